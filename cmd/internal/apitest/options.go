@@ -28,7 +28,7 @@ type OptionCase struct {
 	Node    string
 	Options map[string]any
 	Want    string
-	Except  map[string]string // overrides Want for "command", "gateway", "frame", "python" or "javascript"
+	Except  map[string]string // overrides Want for "command", "gateway", "frame", "go", "python" or "javascript"
 }
 
 // OptionCases returns the cases in options.json, which the tests of all entry points share.

@@ -73,7 +73,7 @@ func (c jobCase) check(t *testing.T, m *mesh, e entryPoint) {
 	if c.code != "" {
 		exit = api.ExitCode(c.code)
 	}
-	if got.exit != exit || !strings.Contains(got.body+got.message, c.words) || m.receivers(d.Body) != c.ran {
+	if got.exit != exit || !strings.Contains(strings.ToLower(got.body+got.message), strings.ToLower(c.words)) || m.receivers(d.Body) != c.ran {
 		t.Errorf("got %+v, received by %q; want exit %d, %q, received by %q", got, m.receivers(d.Body), exit, c.words, c.ran)
 	}
 }

@@ -18,6 +18,9 @@ import (
 // rawFunc sends d with the raw options of c.
 type rawFunc func(c apitest.OptionCase, d api.Delivery) report
 
+// inexpressible is the report of a typed entry point for a value such as an empty duration.
+var inexpressible = report{exit: -2}
+
 var jobID = regexp.MustCompile(`/\d{19}$`)
 
 // checkRawOptions runs the shared option cases against one entry point.
@@ -28,6 +31,8 @@ func checkRawOptions(t *testing.T, m *mesh, entryPoint string, send rawFunc) {
 			r := send(c, d)
 			got := apitest.Accepted
 			switch {
+			case r == inexpressible:
+				t.Skip("the entry point's types cannot express the value")
 			case r.exit == api.ExitCode(api.CodeUsage):
 				got = apitest.Rejected
 			case r.exit != 0:

@@ -130,13 +130,14 @@ var allKinds = []string{api.KindSend, api.KindRequest, api.KindBroadcast, api.Ki
 // The same message has the same outcome, and reaches the same listeners, whichever way it takes.
 func TestEntryPointsAgree(t *testing.T) {
 	m := startMesh(t)
-	all := allKinds
+	all, goClient := allKinds, m.goClient()
 	checkCases(t, m, []entryPoint{
 		{name: "command", kinds: all, deliver: m.command("", "--socket", m.info.Socket), result: m.commandResult},
 		{name: "lines", kinds: all[:2], onlyKilled: true, deliver: m.secondLine, result: m.commandResult},
 		{name: "join", kinds: all[:5], noKeys: true, deliver: m.command("", "--join", m.info.Addr)},
 		{name: "gateway", kinds: all, program: true, deliver: m.gateway, result: m.gatewayResult},
 		{name: "websocket", kinds: all, program: true, deliver: m.websocket, result: m.websocketResult},
+		{name: "go", kinds: all, program: true, deliver: goClient.deliver, result: goClient.result},
 		{name: "trace", kinds: all[:1], noKeys: true, deliver: m.command("trace", "--socket", m.info.Socket)},
 		{name: "trace-join", kinds: all[:1], noKeys: true, deliver: m.command("trace", "--join", m.info.Addr)},
 		{name: "dry-run", kinds: all[:1], dryRun: true, noKeys: true, deliver: m.command("trace", "--dry-run", "--socket", m.info.Socket)},
@@ -144,6 +145,7 @@ func TestEntryPointsAgree(t *testing.T) {
 	checkRawOptions(t, m, "command", m.rawCommand)
 	checkRawOptions(t, m, "gateway", m.rawGateway)
 	checkRawOptions(t, m, "frame", m.rawFrame)
+	checkRawOptions(t, m, "go", goClient.raw)
 }
 
 // So it does through each client, by the socket and by the gateway.

@@ -1,0 +1,138 @@
+package client
+
+import (
+	"context"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+// jobPollTime limits one request that waits for a job. The agent requires a limit, so longer waits are repeated.
+const jobPollTime = time.Minute
+
+// JobState is the state of a [Job].
+type JobState string
+
+// The states of a job. The last three are final, unless a failed job is retried.
+const (
+	JobDelayed  JobState = api.StateDelayed   // its start time has not come yet
+	JobWaiting  JobState = api.StateWaiting   // it is waiting for a receiver, or for its next attempt
+	JobRunning  JobState = api.StateRunning   // a handler has it
+	JobDone     JobState = api.StateDone      // a handler has succeeded
+	JobFailed   JobState = api.StateFailed    // it is a dead letter
+	JobCanceled JobState = api.StateCancelled // it was canceled
+)
+
+// Job is the status of a message in the agent's outbox.
+type Job struct {
+	ID       string
+	State    JobState
+	Why      string    // the last error, or why the job is waiting or has no result
+	Attempts int       // how often its handler has failed
+	Member   string    // the member of the group that has or had the job, if any
+	At       time.Time // when a delayed job starts
+	Ended    time.Time // when it reached a final state
+
+	// MaybeHandled reports whether a handler may have done some or all of the work of a job that is not done.
+	MaybeHandled bool
+}
+
+// Put stores a message in the agent's outbox, and returns its job ID once the message is on disk. The agent then
+// delivers it at least once, even if the receiver is down now or either node crashes. The agent must have a data
+// directory.
+//
+// to is a node or a group, as for [Client.Send]. The ID is valid only at this agent. To retry Put safely after
+// [ErrUnknownOutcome], pass a [Key].
+func (c *Client) Put(ctx context.Context, to, topic string, body []byte, opts ...CallOption) (id string, err error) {
+	r, err := c.deliver(ctx, newOutgoing(api.KindOutbox, to, topic, body), opts)
+	return r.Stored.ID, err
+}
+
+// Job returns the current status of a job. A failed job is not an error. If the ID is unknown or has expired, the
+// error matches [ErrNotFound].
+func (c *Client) Job(ctx context.Context, id string) (Job, error) {
+	return c.jobCall(ctx, api.JobCall{ID: id})
+}
+
+// CancelJob cancels a job and the context of its running handler, and returns the new status. A job that is done
+// stays done.
+func (c *Client) CancelJob(ctx context.Context, id string) (Job, error) {
+	return c.jobCall(ctx, api.JobCall{ID: id, Action: api.JobCancel})
+}
+
+// RetryJob starts a failed, delayed or waiting job immediately, and returns the new status. The job may get a new ID,
+// but its old ID remains valid.
+func (c *Client) RetryJob(ctx context.Context, id string) (Job, error) {
+	return c.jobCall(ctx, api.JobCall{ID: id, Action: api.JobRetry})
+}
+
+func (c *Client) jobCall(ctx context.Context, call api.JobCall) (Job, error) {
+	if call.ID == "" {
+		return Job{}, errNoID()
+	}
+	var job api.Job
+	err := c.call(ctx, "", func(ctx context.Context) (err error) {
+		job, err = c.agent.JobState(ctx, call)
+		return err
+	})
+	return publicJob(job), err
+}
+
+// WaitJob waits until a job is done, has failed or is canceled, and returns its status. It keeps waiting across
+// restarts of the agent. If ctx is done first, WaitJob returns an error, and the job continues.
+func (c *Client) WaitJob(ctx context.Context, id string) (Job, error) {
+	job, err := c.waitJob(ctx, id, func(ctx context.Context) (api.Job, error) {
+		return c.agent.JobState(ctx, api.JobCall{ID: id, Wait: true})
+	})
+	return publicJob(job), err
+}
+
+// JobResult waits like [Client.WaitJob], and returns the reply of the job's handler. The job must have been stored
+// with [KeepResult]. If there is no result, the error matches [ErrJobFailed], [ErrJobCanceled] or [ErrNoJobResult].
+func (c *Client) JobResult(ctx context.Context, id string) ([]byte, error) {
+	job, err := c.waitJob(ctx, id, func(ctx context.Context) (api.Job, error) { return c.agent.Job(ctx, id, true) })
+	if err != nil {
+		return nil, err
+	}
+	return job.Result, publicError(ctx, inGoWords(job.CheckResult()))
+}
+
+// waitJob repeats poll until the job has ended.
+func (c *Client) waitJob(ctx context.Context, id string, poll func(context.Context) (api.Job, error)) (job api.Job, err error) {
+	if id == "" {
+		return job, errNoID()
+	}
+	err = c.await(ctx, "", func(ctx context.Context) (err error) {
+		for {
+			polling, cancel := context.WithTimeout(ctx, jobPollTime)
+			job, err = poll(polling)
+			cancel()
+			if err != nil || job.HasEnded() {
+				return err
+			}
+			// The agent's timer can fire before that of ctx.
+			if deadline, ok := ctx.Deadline(); ctx.Err() != nil || ok && time.Until(deadline) <= 0 {
+				<-ctx.Done()
+				return unfinished(ctx, job)
+			}
+		}
+	})
+	return job, err
+}
+
+// unfinished returns the fault for a job that has not ended when ctx is done.
+func unfinished(ctx context.Context, job api.Job) error {
+	if ctx.Err() == context.Canceled {
+		return api.NewFault(api.CodeCanceled, "", "", nil) // publicError supplies the message
+	}
+	return inGoWords(job.CheckResult())
+}
+
+func errNoID() error { return usage("the job ID is empty; pass the ID that Client.Put returned") }
+
+func publicJob(j api.Job) Job {
+	return Job{
+		ID: j.ID, State: JobState(j.State), Why: j.Why, Attempts: j.Attempts, Member: j.Member,
+		At: j.At, Ended: j.Ended, MaybeHandled: j.MaybeHandled,
+	}
+}

@@ -1,0 +1,140 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+// Message is a received message. The handler owns its Body and Headers.
+type Message struct {
+	ID string // the same for every redelivery of a stored message
+
+	// Kind reports how the message was sent: "send", "request", "push", "broadcast", "outbox" for a stored message,
+	// "publish", or "kept" for a retained message that was published before the subscription started.
+	Kind string
+
+	From    string // the sending node
+	Proven  bool   // whether From is authenticated
+	Topic   string
+	Group   string // the group that the message was sent to, if any
+	Headers map[string]string
+	Body    []byte
+
+	// Attempt counts the attempts to handle a stored message, starting at 1. It is 0 for other messages.
+	Attempt int
+}
+
+// Handler handles a message for [Client.Listen]. Its reply is the response to a request, or the result of a job that
+// was stored with [KeepResult], and can be up to 1 MiB. For other messages, the reply is ignored.
+//
+// An error or a panic fails only this message. The sender receives the error's text, and a stored message is retried
+// unless the error matches [ErrNever].
+//
+// ctx is canceled when the sender stops waiting, when a job is canceled, when the [HandlerTimeout] expires, and when
+// the listener is closed. For a send, a request or a stored message, it is also canceled when the connection to the
+// agent is lost. A stored message is then delivered again, so its handler must be idempotent.
+type Handler func(ctx context.Context, m Message) (reply []byte, err error)
+
+// ListenOption is an option of [Client.Listen] or [Client.Subscribe].
+type ListenOption struct {
+	apply func(*Listener) error
+}
+
+// InGroup joins a group such as "@workers". With Listen, the node is a member of the group while the listener is
+// active, and the option can be repeated. With Subscribe, each message goes to only one subscriber in the group.
+func InGroup(group string) ListenOption {
+	return ListenOption{func(l *Listener) error {
+		if l.isSubscription && len(l.opts.Groups) > 0 {
+			return errors.New("a subscription can be in only one group")
+		}
+		l.opts.Groups = append(l.opts.Groups, group)
+		return codec.ValidGroup(group)
+	}}
+}
+
+// Slots sets how many handlers run concurrently, from 1 to 1,024. The default is 1, which handles messages in order.
+// A subscription can have more than one slot only with [InGroup].
+func Slots(n int) ListenOption {
+	return ListenOption{func(l *Listener) error {
+		if n < 1 || n > api.MaxSlots {
+			return fmt.Errorf("client.Slots is %d; use 1 to %d", n, api.MaxSlots)
+		}
+		l.opts.Slots = n
+		return nil
+	}}
+}
+
+// HandlerTimeout sets the time after which a handler of Listen is canceled and its message fails. The default is one
+// hour. It does not apply to Subscribe.
+func HandlerTimeout(d time.Duration) ListenOption {
+	return ListenOption{func(l *Listener) error {
+		if l.isSubscription || d <= 0 {
+			return errors.New("client.HandlerTimeout is only for Listen, and must be positive")
+		}
+		l.opts.Timeout = d
+		return nil
+	}}
+}
+
+// OnLagged sets a function that is called when messages were missed, before the next message is handled. missed is
+// their number if the handler was too slow. It is 0 after a reconnect, when any number of pushes, broadcasts or
+// published messages may have been missed. Reload any state that you derive from those messages.
+//
+// f occupies a slot while it runs. Without this option, missed messages are logged.
+func OnLagged(f func(missed int)) ListenOption {
+	return ListenOption{func(l *Listener) error {
+		l.onLagged = f
+		return nil
+	}}
+}
+
+// Listen starts to handle the messages that are sent, requested, pushed, broadcast or stored for this node with a
+// topic that matches pattern. The pattern is a topic such as "price", or has wildcards as in "orders.*" and "*".
+// If several listeners on a node match a message, one of them receives it.
+//
+// Listen returns when the agent has registered the listener, and waits for the agent if necessary. ctx limits only
+// that wait. The listener then runs until it or the client is shut down or closed. Other nodes learn about its groups
+// a moment later, which senders can allow for with [Wait].
+func (c *Client) Listen(ctx context.Context, pattern string, h Handler, opts ...ListenOption) (*Listener, error) {
+	if h == nil {
+		return nil, usage("cannot listen to %q: the handler is nil", pattern)
+	}
+	return c.startListener(ctx, &Listener{handler: h}, pattern, opts)
+}
+
+// Subscribe starts to handle the messages that any node publishes with a topic that matches pattern. It returns when
+// all publishers know about the subscription, and is otherwise like [Client.Listen].
+//
+// An error from h is logged, and is also reported to a publisher that uses [Acked]. A subscription that is too slow
+// misses messages instead of blocking the publishers; see [OnLagged].
+func (c *Client) Subscribe(ctx context.Context, pattern string, h func(ctx context.Context, m Message) error, opts ...ListenOption) (*Listener, error) {
+	if h == nil {
+		return nil, usage("cannot subscribe to %q: the handler is nil", pattern)
+	}
+	handler := func(ctx context.Context, m Message) ([]byte, error) { return nil, h(ctx, m) }
+	return c.startListener(ctx, &Listener{handler: handler, isSubscription: true}, pattern, opts)
+}
+
+// configure applies the options to l and validates them.
+func (l *Listener) configure(pattern string, opts []ListenOption) error {
+	l.opts = api.ListenOptions{Topics: []string{pattern}, Slots: 1}
+	for _, o := range opts {
+		if o.apply == nil {
+			continue
+		}
+		if err := o.apply(l); err != nil {
+			return err
+		}
+	}
+	// A subscription without a group streams its messages, which avoids a round trip for each of them.
+	l.opts.Answer = !l.isSubscription || len(l.opts.Groups) > 0
+	if !l.opts.Answer && l.opts.Slots > 1 {
+		return errors.New("client.Slots requires client.InGroup, because other subscriptions handle their messages in order")
+	}
+	return api.CheckTopics(l.opts.Topics)
+}

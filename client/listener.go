@@ -1,0 +1,188 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
+)
+
+// declineTime is how long a listener that is stopping waits for a response that the agent normally sends immediately.
+const declineTime = time.Second
+
+// Listener is an active listener or subscription. It registers with the agent again after each reconnect. Its methods
+// are safe for concurrent use.
+type Listener struct {
+	client         *Client
+	log            *slog.Logger
+	isSubscription bool
+	opts           api.ListenOptions
+	handler        Handler
+	onLagged       func(missed int)
+
+	// slots has an element for each running handler. It spans connections, because the agent does not know about
+	// handlers that were started before it restarted.
+	slots    chan struct{}
+	handlers sync.WaitGroup
+	running  atomic.Int64 // handlers that have not returned
+	dropped  atomic.Int64 // accepted messages that were not started because of an abort
+
+	// The stages of stopping, in order. Each context is canceled when its stage begins.
+	draining, aborting, handling      context.Context
+	drain, beginAbort, cancelHandlers context.CancelFunc
+
+	attached chan struct{} // closed when the agent has registered the listener for the first time
+	detached chan struct{} // closed when its last connection is closed
+	done     chan struct{} // closed when its handlers have returned too
+	failure  error         // why the latest connection ended; valid after detached
+	err      error         // failure, if that is what stopped the listener; valid after detached
+}
+
+func (c *Client) startListener(ctx context.Context, l *Listener, pattern string, opts []ListenOption) (*Listener, error) {
+	if err := l.configure(pattern, opts); err != nil {
+		return nil, usage("cannot receive %q: %v", pattern, err)
+	}
+	if ctx.Err() != nil {
+		return nil, interrupted(ctx, "")
+	}
+	l.client, l.log = c, c.log.With("pattern", pattern)
+	l.slots = make(chan struct{}, l.opts.Slots)
+	l.draining, l.drain = context.WithCancel(context.Background())
+	l.aborting, l.beginAbort = context.WithCancel(context.Background())
+	l.handling, l.cancelHandlers = context.WithCancel(context.Background())
+	l.attached, l.detached, l.done = make(chan struct{}), make(chan struct{}), make(chan struct{})
+	if !c.addListener(l) {
+		return nil, errClosed("")
+	}
+	go l.run() // Shutdown and Close stop it, and wait for l.done
+
+	select {
+	case <-l.attached:
+		return l, nil
+	case <-l.detached:
+		if await.IsClosed(l.attached) {
+			return l, nil
+		}
+		return nil, cmp.Or(l.err, error(errClosed("")))
+	case <-ctx.Done():
+	}
+	_ = l.abort(ctx, grace) // it logs any message that arrived at the last moment
+	if await.IsClosed(l.detached) && l.failure != nil {
+		return nil, publicError(ctx, l.failure)
+	}
+	return nil, interrupted(ctx, "")
+}
+
+func (c *Client) addListener(l *Listener) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.stopping {
+		c.listeners[l] = struct{}{}
+	}
+	return !c.stopping
+}
+
+func (c *Client) removeListener(l *Listener) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.listeners, l)
+}
+
+// run keeps the listener registered until it is stopped or the agent rejects it.
+func (l *Listener) run() {
+	defer close(l.done)
+	defer l.client.removeListener(l)
+	_ = follow(l.draining, l.log, func(started func()) error {
+		err := newConnection(l).serve(started)
+		if err != nil {
+			l.failure = err
+		}
+		return err
+	})
+	if l.draining.Err() == nil {
+		l.err = publicError(l.draining, l.failure)
+	}
+	if l.err != nil && await.IsClosed(l.attached) {
+		l.log.Error("the Parley agent rejected the listener, which has stopped", "err", l.err)
+	}
+	close(l.detached)
+	l.handlers.Wait()
+}
+
+// Shutdown stops the listener gracefully. The node leaves the listener's groups, and the handler finishes the
+// messages that the agent has accepted for it. Later sends and requests go to another listener, or fail as not
+// delivered.
+//
+// If ctx is done first, Shutdown stops the listener as [Listener.Close] does, but does not wait for the handlers.
+// A handler that shuts down its own listener must do so in another goroutine.
+func (l *Listener) Shutdown(ctx context.Context) error {
+	l.drain()
+	select {
+	case <-l.done:
+		return nil
+	case <-ctx.Done():
+		return l.abort(ctx, grace)
+	}
+}
+
+// Close stops the listener immediately. It cancels the running handlers and waits for them to return, so a handler
+// must not call it. The senders of their messages receive an unknown outcome, and a stored message uses up an
+// attempt and is delivered again.
+//
+// Queued messages go to another listener if there is one. If any accepted message was left unfinished, Close logs and
+// returns an error that counts them. It is safe to call Close more than once, and after [Listener.Shutdown].
+func (l *Listener) Close() error {
+	err := l.abort(context.Background(), declineTime)
+	<-l.done
+	return err
+}
+
+// abort returns the unfinished messages to the agent and cancels the handlers. It waits up to patience for the agent
+// to count the messages. ctx is that of the Shutdown that has run out of time, if any.
+func (l *Listener) abort(ctx context.Context, patience time.Duration) error {
+	running, isFirst := l.running.Load(), l.aborting.Err() == nil
+	l.drain()
+	l.beginAbort()
+	// The agent must learn of the abort first. Otherwise it would report the canceled handlers' errors as their results.
+	var unconfirmed string
+	select {
+	case <-l.detached:
+	case <-time.After(patience):
+		unconfirmed = "at least "
+	}
+	running = max(running, l.running.Load()) // a handler may have started just before the abort
+	l.cancelHandlers()
+
+	dropped := l.dropped.Load()
+	if !isFirst || running == 0 && dropped == 0 && unconfirmed == "" {
+		return nil
+	}
+	text := fmt.Sprintf("the listener for %q was stopped with %s running and %s%s not handled",
+		l.opts.Topics[0], display.Count(int(running), "handler"), unconfirmed, display.Count(int(dropped), "queued message"))
+	err := newError(api.CodeCanceled, "", text, nil)
+	if ctx.Err() != nil {
+		err = interrupted(ctx, "")
+		err.Message = text
+	}
+	l.log.Warn("a Parley listener did not finish its messages", "err", err)
+	return err
+}
+
+// Done returns a channel that is closed when the listener has stopped and all of its handlers have returned.
+func (l *Listener) Done() <-chan struct{} { return l.done }
+
+// Err returns the error that has stopped the listener. That happens only if the agent rejects the listener, for
+// example because its policy has changed. Err returns nil for a listener that is active, or that the program stopped.
+func (l *Listener) Err() error {
+	if !await.IsClosed(l.detached) {
+		return nil
+	}
+	return l.err
+}

@@ -1,0 +1,227 @@
+package client_test
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/client"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+func TestServiceStartsBeforeItsAgent(t *testing.T) {
+	t.Parallel()
+	n := newNode(t, harness.NewMachine(t), "a")
+	c := n.client()
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
+	defer cancel()
+	_, err := c.Listen(ctx, "t", echo)
+	wantError(t, err, context.DeadlineExceeded)
+
+	listening := inBackground(t, func() error {
+		_, err := c.Listen(t.Context(), "t", echo)
+		return err
+	})
+	sent := inBackground(t, func() error { return c.Send(t.Context(), "a", "t", nil, client.Wait()) })
+	testwait.For(t, "the wait is logged", func() bool { return strings.Contains(n.log.String(), "waiting for the Parley agent") })
+	n.start()
+	check(listening())
+	check(sent())
+}
+
+func TestListenersResume(t *testing.T) {
+	eachExit(t, func(t *testing.T, exit func(*node)) {
+		n, c := startNode(t)
+		ctx, g, gaps := t.Context(), newGate(), make(chan int, 10)
+		close(g.opened)
+		onLagged := client.OnLagged(func(missed int) { gaps <- missed })
+		must(c.Listen(ctx, "t", echo, client.InGroup("@g"), onLagged))
+		must(c.Subscribe(ctx, "news", g.receive, onLagged))
+		must(c.Subscribe(ctx, "news", g.receive, client.InGroup("@readers"), onLagged))
+
+		for range 2 {
+			exit(n)
+			stored := inBackground(t, func() error { // this call has to wait for the agent
+				_, err := c.Put(ctx, "away", "t", nil)
+				return err
+			})
+			n.start()
+			check(stored())
+			for range 3 {
+				if missed := testwait.Receive(t, "the gap is reported", gaps); missed != 0 {
+					t.Errorf("missed %d", missed)
+				}
+			}
+			check(c.Send(ctx, "@g", "t", nil, client.Wait()))
+			must(c.Publish(ctx, "news", nil, client.Acked()))
+		}
+		if len(g.entered) != 4 || len(gaps) != 0 {
+			t.Errorf("%d published messages were handled, and %d further gaps reported", len(g.entered), len(gaps))
+		}
+	})
+}
+
+func TestCallInFlightIsNotRepeated(t *testing.T) {
+	eachExit(t, func(t *testing.T, exit func(*node)) {
+		n, c := startNode(t, "--grace", "1s")
+		g := newGate()
+		must(c.Listen(t.Context(), "t", g.handle))
+		sent := inBackground(t, func() error { return c.Send(t.Context(), "a", "t", []byte("first"), client.Wait()) })
+		testwait.Receive(t, "the handler runs", g.entered)
+		exit(n)
+		testwait.Receive(t, "the handler is canceled", g.canceled)
+		close(g.opened)
+		n.start()
+		wantError(t, sent(), client.ErrUnknownOutcome)
+
+		check(c.Send(t.Context(), "a", "t", []byte("second"), client.Wait()))
+		if m := <-g.entered; string(m.Body) != "second" {
+			t.Errorf("%s was handled again", m.Body)
+		}
+	})
+}
+
+func TestJobAndItsWaiterSurviveACrash(t *testing.T) {
+	n, c := startNode(t)
+	entered, release, gaps := make(chan string, 10), make(chan struct{}), make(chan int, 10)
+	var running, overlaps atomic.Int32
+	must(c.Listen(t.Context(), "t", func(_ context.Context, m client.Message) ([]byte, error) { // it ignores its context
+		overlaps.Add(running.Add(1) - 1)
+		defer running.Add(-1)
+		entered <- m.ID
+		select {
+		case <-release:
+		case <-t.Context().Done():
+		}
+		return m.Body, nil
+	}))
+	must(c.Listen(t.Context(), "other", echo, client.OnLagged(func(missed int) { gaps <- missed })))
+	id := must(c.Put(t.Context(), "a", "t", []byte("x"), client.KeepResult()))
+	var result []byte
+	finished := inBackground(t, func() (err error) {
+		result, err = c.JobResult(t.Context(), id)
+		return err
+	})
+	first := testwait.Receive(t, "the job runs", entered)
+	n.kill()
+	n.start()
+	testwait.For(t, "the job is delivered again", func() bool { return must(c.Job(t.Context(), id)).State == client.JobRunning })
+	testwait.Receive(t, "the client has reconnected", gaps)
+	time.Sleep(300 * time.Millisecond) // for a wrong second run to start
+	close(release)
+
+	check(finished())
+	if second := <-entered; second != first || string(result) != "x" || overlaps.Load() != 0 {
+		t.Errorf("IDs %s and %s, result %q, %d handlers beyond the only slot", first, second, result, overlaps.Load())
+	}
+}
+
+// Nobody would resend published messages, so a crash must not discard those that have reached the client.
+func TestSubscriberFinishesItsMessagesAfterACrash(t *testing.T) {
+	n, c := startNode(t)
+	_, g := backlog(t, c, "subscription", 1)
+	n.kill()
+	testwait.For(t, "the client notices", func() bool { return strings.Contains(n.log.String(), "waiting for the Parley agent") })
+	close(g.opened)
+	check(c.Shutdown(t.Context()))
+	if len(g.canceled) != 0 {
+		t.Error("the handler was canceled")
+	}
+}
+
+func TestStoppingAgentWaitsForASubscriber(t *testing.T) {
+	n, c := startNode(t, "--grace", "1m")
+	entered, release, forwarded := make(chan struct{}), make(chan struct{}), make(chan error, 1)
+	must(c.Subscribe(t.Context(), "t", func(ctx context.Context, _ client.Message) error {
+		close(entered)
+		<-release
+		_, err := c.Put(ctx, "away", "t", nil)
+		forwarded <- err
+		return nil
+	}))
+	must(c.Publish(t.Context(), "t", nil))
+	<-entered
+	n.Interrupt()
+	time.Sleep(500 * time.Millisecond) // for a wrong exit of the agent
+	close(release)
+	check(testwait.Receive(t, "the handler's call returns", forwarded))
+	n.End(0)
+}
+
+// pull returns a function that returns the next item of a stream.
+func pull[T any](t *testing.T, stream func(context.Context) iter.Seq2[T, error]) func() T {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*testwait.Limit)
+	next, stop := iter.Pull2(stream(ctx))
+	t.Cleanup(func() { cancel(); stop() })
+	return func() T {
+		t.Helper()
+		item, err, ok := next()
+		if err != nil || !ok {
+			t.Fatalf("the stream has ended: %v", err)
+		}
+		return item
+	}
+}
+
+func TestEventsResume(t *testing.T) {
+	eachExit(t, func(t *testing.T, exit func(*node)) {
+		n, c := startNode(t)
+		next := pull(t, c.Events)
+		if e := next(); e.Type != client.EventResync {
+			t.Fatalf("the first event is %+v", e)
+		}
+		exit(n)
+		n.start()
+		for next().Type != client.EventResync {
+		}
+		newNode(t, n.machine, "b", "--join", n.Addr, "--tag", "role=web").start()
+		e := next()
+		for e.Member.Name != "b" {
+			e = next()
+		}
+		if e.Type != client.EventJoined || e.Member.Status != client.StatusAlive || e.Member.Tags["role"] != "web" {
+			t.Errorf("got %+v", e)
+		}
+	})
+}
+
+func TestWatchReportsDeletionsThatItMissed(t *testing.T) {
+	testwait.Heavy(t) // the restarted agent waits 15 s for peers that may have the keys
+	eachExit(t, func(t *testing.T, exit func(*node)) {
+		n, c := startNode(t)
+		ctx, flags := t.Context(), client.NewMap[int](c, "flags")
+		check(flags.Set(ctx, "gone", 1))
+		check(flags.Set(ctx, "kept", 2))
+		next := pull(t, func(ctx context.Context) iter.Seq2[client.Change[int], error] { return flags.Watch(ctx, "") })
+		untilReady := func() (changes string) {
+			for change := next(); !change.Ready; change = next() {
+				changes += fmt.Sprintln(change.Key, change.Value, change.Deleted)
+			}
+			return changes
+		}
+		if got := untilReady(); got != "gone 1 false\nkept 2 false\n" {
+			t.Fatalf("at first:\n%s", got)
+		}
+
+		// The watch is not being read, so it cannot reconnect before these changes. The agent also loses its
+		// data, so it has no record of the deletion.
+		exit(n)
+		check(os.RemoveAll(filepath.Join(n.machine.Dir, "a.data")))
+		n.start()
+		check(flags.Set(ctx, "kept", 3))
+		if got := untilReady(); got != "kept 3 false\ngone 0 true\n" {
+			t.Fatalf("after the restart:\n%s", got)
+		}
+		check(flags.Delete(ctx, "kept"))
+		if change := next(); change.Key != "kept" || !change.Deleted {
+			t.Errorf("got %+v", change)
+		}
+	})
+}

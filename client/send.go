@@ -1,0 +1,113 @@
+package client
+
+import (
+	"context"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+// Send sends a message and waits until the receiver has handled it. If Send returns nil, the handler has succeeded.
+//
+// to is the name of a node, or a group such as "@workers" or "@role=web", in which case one free member receives the
+// message. The body of any message can be up to 1 MiB.
+func (c *Client) Send(ctx context.Context, to, topic string, body []byte, opts ...CallOption) error {
+	_, err := c.deliver(ctx, newOutgoing(api.KindSend, to, topic, body), opts)
+	return err
+}
+
+// Request is like [Client.Send], but returns the handler's reply.
+func (c *Client) Request(ctx context.Context, to, topic string, body []byte, opts ...CallOption) ([]byte, error) {
+	r, err := c.deliver(ctx, newOutgoing(api.KindRequest, to, topic, body), opts)
+	if err != nil {
+		return nil, err
+	}
+	return r.Reply, nil
+}
+
+// Push sends a message without waiting for its handler. It returns when the agent has queued the message, which is
+// lost if either node crashes. Consecutive pushes to one node arrive in order.
+func (c *Client) Push(ctx context.Context, to, topic string, body []byte, opts ...CallOption) error {
+	_, err := c.deliver(ctx, newOutgoing(api.KindPush, to, topic, body), opts)
+	return err
+}
+
+// Receipt reports who has received a broadcast or a published message. It is valid even if the call fails.
+type Receipt struct {
+	// Receivers is the number of live nodes that the message was addressed to. For a published message, each group of
+	// subscribers counts as one receiver.
+	Receivers int
+
+	// Handled lists the receivers whose handlers have succeeded. It is empty if the call did not wait for them.
+	Handled []string
+
+	// Failed has an [*Error] for each receiver that has missed the message, or may have.
+	Failed map[string]error
+}
+
+// Broadcast sends a message to all other nodes, and waits until each of them has handled it or failed. If a node has
+// missed it, the error matches [ErrIncomplete] and the receipt has the reason.
+//
+// The message reaches one listener on each node. To reach every process, use [Client.Publish].
+func (c *Client) Broadcast(ctx context.Context, topic string, body []byte, opts ...CallOption) (Receipt, error) {
+	return c.broadcast(ctx, newOutgoing(api.KindBroadcast, "", topic, body), opts)
+}
+
+// BroadcastTo is like [Client.Broadcast], but sends the message only to the members of a group such as "@role=web".
+// That includes the local node if it is a member. An empty group is an error.
+func (c *Client) BroadcastTo(ctx context.Context, group, topic string, body []byte, opts ...CallOption) (Receipt, error) {
+	m := newOutgoing(api.KindBroadcast, group, topic, body)
+	if err := api.CheckBroadcastGroup(group, api.InFrame); err != nil {
+		return Receipt{}, publicError(ctx, m.rejected(err))
+	}
+	return c.broadcast(ctx, m, opts)
+}
+
+func (c *Client) broadcast(ctx context.Context, m *outgoing, opts []CallOption) (Receipt, error) {
+	result, err := c.deliver(ctx, m, opts)
+	r := result.Receipt
+	return Receipt{Receivers: r.Members, Handled: r.Handled, Failed: failures(r.Failed, api.Missed(r.Unreached, m.Alive))}, err
+}
+
+// Publish sends a message to all subscribers of the topic, on any node. It returns when the agent has queued the
+// message, unless you pass [Acked]. A topic without subscribers is not an error, unless you pass [RequireSubscribers].
+func (c *Client) Publish(ctx context.Context, topic string, body []byte, opts ...CallOption) (Receipt, error) {
+	result, err := c.deliver(ctx, newOutgoing(api.KindPublish, "", topic, body), opts)
+	p := result.Published
+	return Receipt{Receivers: p.Nodes + p.Groups, Handled: p.Handled, Failed: failures(p.Failed)}, err
+}
+
+func failures(sets ...map[string]api.Failure) (errs map[string]error) {
+	for _, set := range sets {
+		for receiver, f := range set {
+			if errs == nil {
+				errs = make(map[string]error)
+			}
+			errs[receiver] = receiverError(f)
+		}
+	}
+	return errs
+}
+
+func newOutgoing(kind, to, topic string, body []byte) *outgoing {
+	return &outgoing{Delivery: api.Delivery{Kind: kind, SendOptions: api.SendOptions{Node: to, Topic: topic}, Body: body}}
+}
+
+func (c *Client) deliver(ctx context.Context, m *outgoing, opts []CallOption) (r api.Result, err error) {
+	if err := m.prepare(opts); err != nil {
+		return r, publicError(ctx, err)
+	}
+	err = c.call(ctx, api.NotDelivered, func(ctx context.Context) (err error) {
+		r, err = c.agent.Deliver(ctx, m.Delivery)
+		if err != nil {
+			return err
+		}
+		return inGoWords(m.Check(r))
+	})
+	if m.reportNode != nil {
+		*m.reportNode = m.Node
+		if m.Group() != "" {
+			*m.reportNode = r.Member
+		}
+	}
+	return r, err
+}
