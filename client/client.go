@@ -175,7 +175,7 @@ func (c *Client) await(ctx context.Context, unsent string, try func(context.Cont
 	err := agentconn.Reconnect(ctx, func(func()) (bool, error) {
 		err := try(ctx)
 		f, ok := errors.AsType[*api.Fault](err)
-		return ok && f.Code == api.CodeUnreachable && f.Outcome != api.Unknown, err
+		return ok && f.Code == api.CodeUnreachable && (f.Outcome == api.NotDelivered || f.Outcome == unsent), err
 	})
 	return publicError(ctx, err)
 }

@@ -123,10 +123,10 @@ func TestJobAndItsWaiterSurviveACrash(t *testing.T) {
 	}
 }
 
-// Nobody would resend published messages, so a crash must not discard those that have reached the client.
-func TestSubscriberFinishesItsMessagesAfterACrash(t *testing.T) {
+// Nobody would resend a push, so a crash of the agent must not cancel its handler.
+func TestPushIsFinishedAfterACrash(t *testing.T) {
 	n, c := startNode(t)
-	_, g := backlog(t, c, "subscription", 1)
+	_, g := backlog(t, c, "listener", 1)
 	n.kill()
 	testwait.For(t, "the client notices", func() bool { return strings.Contains(n.log.String(), "waiting for the Parley agent") })
 	close(g.opened)
@@ -147,7 +147,7 @@ func TestStoppingAgentWaitsForASubscriber(t *testing.T) {
 		return nil
 	}))
 	must(c.Publish(t.Context(), "t", nil))
-	<-entered
+	testwait.Receive(t, "the handler runs", entered)
 	n.Interrupt()
 	time.Sleep(500 * time.Millisecond) // for a wrong exit of the agent
 	close(release)

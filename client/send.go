@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -56,7 +57,7 @@ func (c *Client) Broadcast(ctx context.Context, topic string, body []byte, opts 
 // That includes the local node if it is a member. An empty group is an error.
 func (c *Client) BroadcastTo(ctx context.Context, group, topic string, body []byte, opts ...CallOption) (Receipt, error) {
 	m := newOutgoing(api.KindBroadcast, group, topic, body)
-	if err := api.CheckBroadcastGroup(group, api.InFrame); err != nil {
+	if err := codec.ValidGroup(group); err != nil {
 		return Receipt{}, publicError(ctx, m.rejected(err))
 	}
 	return c.broadcast(ctx, m, opts)
