@@ -45,6 +45,8 @@ func goOption(o Option) string {
 		return "client.AliveOnly"
 	case OptionResult.Name:
 		return "client.KeepResult"
+	case OptionFailFast.Name:
+		return "client.FailFast"
 	case "require":
 		return "client.RequireSubscribers"
 	}
