@@ -20,9 +20,11 @@ import (
 const (
 	defaultTimeout = 5 * time.Second
 
-	// grace is how long a call waits beyond its deadline for the agent's report. The agent often knows that a message
-	// was not delivered, whereas the client alone would have to report an unknown outcome.
-	grace = 50 * time.Millisecond
+	// The agent often knows that a message was not delivered, whereas the client alone would have to report an unknown
+	// outcome. To get that report even on a busy machine, a call makes the agent give up as much as reserve before the
+	// deadline, and waits for grace beyond the deadline.
+	reserve = 250 * time.Millisecond
+	grace   = 50 * time.Millisecond
 )
 
 // Config configures a [Client]. The zero value selects the local agent in the same way as the parley command.
@@ -88,7 +90,7 @@ func New(cfg Config) (*Client, error) {
 		log:       cmp.Or(cfg.Logger, slog.Default()),
 		listeners: make(map[*Listener]struct{}),
 	}
-	c.agent.Grace = grace
+	c.agent.Grace, c.agent.Reserve = grace, reserve
 	c.open, c.close = context.WithCancel(context.Background())
 	return c, nil
 }

@@ -102,30 +102,25 @@ func (c *Client) waitJob(ctx context.Context, id string, poll func(context.Conte
 	if id == "" {
 		return job, errNoID()
 	}
-	err = c.await(ctx, "", func(ctx context.Context) (err error) {
+	err = c.await(ctx, "", func(ctx context.Context) error {
 		for {
 			polling, cancel := context.WithTimeout(ctx, jobPollTime)
-			job, err = poll(polling)
+			latest, err := poll(polling)
 			cancel()
-			if err != nil || job.HasEnded() {
-				return err
+			if err == nil {
+				job = latest
 			}
-			// The agent's timer can fire before that of ctx.
-			if deadline, ok := ctx.Deadline(); ctx.Err() != nil || ok && time.Until(deadline) <= 0 {
-				<-ctx.Done()
-				return unfinished(ctx, job)
+			switch {
+			case job.HasEnded():
+				return nil
+			case ctx.Err() == context.DeadlineExceeded && job.ID != "":
+				return inGoWords(job.CheckResult()) // a timeout that describes the job's latest known state
+			case err != nil:
+				return err
 			}
 		}
 	})
 	return job, err
-}
-
-// unfinished returns the fault for a job that has not ended when ctx is done.
-func unfinished(ctx context.Context, job api.Job) error {
-	if ctx.Err() == context.Canceled {
-		return api.NewFault(api.CodeCanceled, "", "", nil) // publicError supplies the message
-	}
-	return inGoWords(job.CheckResult())
 }
 
 func errNoID() error { return usage("the job ID is empty; pass the ID that Client.Put returned") }

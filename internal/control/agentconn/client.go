@@ -22,6 +22,10 @@ type Client struct {
 	// after the first call.
 	Grace time.Duration
 
+	// Reserve shortens the timeout that a call passes to the agent, by at most a twentieth. It lets the agent's
+	// report arrive in time if Grace is short. It must not change after the first call.
+	Reserve time.Duration
+
 	path     func() string
 	language string // empty for a command
 	dial     func(context.Context) (net.Conn, error)

@@ -111,7 +111,8 @@ func (c *Client) WithGrace(ctx context.Context, q url.Values) (context.Context, 
 	if q == nil {
 		q = url.Values{}
 	}
-	q.Set(api.ParamTimeout, max(time.Until(deadline), 0).String())
+	left := max(time.Until(deadline), 0)
+	q.Set(api.ParamTimeout, (left - min(c.Reserve, left/20)).String())
 	longer, cancel := context.WithDeadline(context.WithoutCancel(ctx), deadline.Add(c.Grace))
 	stop := context.AfterFunc(ctx, func() {
 		if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
