@@ -75,7 +75,7 @@ func TestRequestAll(t *testing.T) {
 	// None of these may reach all nodes.
 	for args, want := range map[string]string{
 		"": "first argument is empty", "role=web": "write it as @role=web", "web1": "is a node", "web|x": "needs a group",
-		"--parallel=0": "between 1 and 1024", "--parallel=1025": "from 1 to 1024", "--lines": "cannot be combined", "@role=web|--owner=k": "omit --owner",
+		"--parallel=0": "between 1 and 1024", "--parallel=1025": "from 1 to 1024", "--lines": "cannot be combined", "--topic=$t": "reserved", "@role=web|--owner=k": "omit --owner",
 	} {
 		if r := h.requestAll(strings.Split(args, "|")...); r.code != 1 || r.out != "" || !strings.Contains(r.err, want) {
 			t.Errorf("%q: %+v", args, r)

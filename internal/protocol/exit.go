@@ -14,14 +14,20 @@ const (
 )
 
 // EncodeExit returns the body of the reply to a request whose command has failed. If the body would exceed limit
-// bytes, it keeps the end of the output. It returns nil if not even the exit code fits.
+// bytes, it replaces the beginning of the output with "…". It returns nil if not even that fits.
 func EncodeExit(code int, output []byte, limit int) []byte {
-	if limit < exitHeader {
-		return nil
+	var mark string
+	if exitHeader+len(output) > limit {
+		mark = "…"
+		kept := limit - exitHeader - len(mark)
+		if kept < 0 {
+			return nil
+		}
+		output = output[len(output)-kept:]
 	}
-	output = output[max(exitHeader+len(output)-limit, 0):]
-	body := append(make([]byte, 0, exitHeader+len(output)), exitVersion)
-	return append(binary.BigEndian.AppendUint32(body, uint32(code)), output...)
+	body := append(make([]byte, 0, exitHeader+len(mark)+len(output)), exitVersion)
+	body = binary.BigEndian.AppendUint32(body, uint32(code))
+	return append(append(body, mark...), output...)
 }
 
 // ParseExit is the inverse of [EncodeExit]. The output aliases body. For any other body, the code is 0.

@@ -12,10 +12,9 @@ func TestExitFormatStays(t *testing.T) {
 		limit int
 		want  string
 	}{
-		{100, "\x01\x00\x00\x01\x02output"},
-		{8, "\x01\x00\x00\x01\x02put"},
-		{5, "\x01\x00\x00\x01\x02"},
-		{4, ""},
+		{11, "\x01\x00\x00\x01\x02output"},
+		{10, "\x01\x00\x00\x01\x02…ut"},
+		{7, ""},
 	} {
 		if got := EncodeExit(258, []byte("output"), c.limit); string(got) != c.want {
 			t.Errorf("within %d bytes: got %q, want %q", c.limit, got, c.want)

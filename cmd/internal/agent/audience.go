@@ -3,16 +3,26 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // Audience lists the nodes that a query is for.
 func (n *Node) Audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	to = api.SendOptions{Node: to.Node, Topic: to.Topic, Wait: to.Wait}
+	err := codec.ValidTopic(to.Topic)
+	if protocol.IsReserved(to.Topic) {
+		err = fmt.Errorf("topic %q: %w", to.Topic, unicast.ErrReservedTopic)
+	}
+	if err != nil { // it would fail at every node in the same way
+		return api.Audience{}, fault(ctx, senderOf(n.Cluster), api.KindRequest, to, err)
+	}
 	live, unreached, err := friend.Of(n.Cast).Audience(ctx, to.Node)
 	if err != nil && to.Wait && to.Node != "" {
 		if err := n.await(ctx, api.KindRequest, to, unicast.ServiceRep); err != nil {
