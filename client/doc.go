@@ -1,5 +1,5 @@
 // Package client lets a Go program use the Parley agent on its machine. The program can send and handle messages,
-// publish and subscribe, run background jobs, follow the cluster's membership and use shared maps.
+// ask every node, publish and subscribe, run background jobs, follow the cluster's membership and use shared maps.
 //
 // The program is not a node. It opens no port and holds no keys, and several programs can share one agent. To run a
 // node inside your process instead, use package [github.com/parley-mesh/parley].
@@ -25,7 +25,7 @@
 // The deadline of a call's context covers the whole call, including the receiver's handler. If the context has no
 // deadline, [Config.Timeout] applies, which is 5 seconds by default. The exceptions are the calls whose purpose is to
 // wait: [Client.Listen], [Client.Subscribe], [Client.Events], [Client.WaitJob], [Client.JobResult], [Map.Watch] and
-// the Shutdown methods wait for as long as their context allows.
+// the Shutdown methods wait for as long as their context allows. [Client.RequestAll] has a timeout for each node.
 //
 // # Errors
 //

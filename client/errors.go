@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/fanout"
 )
 
 // Outcomes of a message that has failed. The error of a call that sends a message matches exactly one of them, unless
@@ -36,6 +37,7 @@ var (
 	ErrJobFailed   = errors.New("the job has failed")         // the job is a dead letter
 	ErrJobCanceled = errors.New("the job was canceled")       // the job was canceled before it was done
 	ErrNoJobResult = errors.New("the job has no result")      // the job is done, but no result was kept
+	ErrSkipped     = fanout.ErrSkipped                        // a query had stopped before it reached the node
 	ErrClosed      = net.ErrClosed                            // the Client is closed
 )
 
@@ -86,6 +88,11 @@ type Error struct {
 
 	// Message describes what failed and how to fix it. It can contain text from a remote handler.
 	Message string
+
+	// ExitCode and Output are the exit code and the standard output of a request's handler, if that is a command
+	// and has failed. They are zero for other errors, and if the agent or the receiver is too old to report them.
+	ExitCode int
+	Output   []byte
 
 	outcome string
 	cause   error // such as the error of a context; may be nil
@@ -142,6 +149,7 @@ func publicError(ctx context.Context, err error) error {
 		return interrupted(ctx, f.Outcome)
 	}
 	e := newError(f.Code, f.Outcome, f.Message, nil)
+	e.ExitCode, e.Output = f.ExitCode, f.Output
 	if isDone && (f.Code == api.CodeTimeout || f.Code == api.CodeUnreachable || f.Code == api.CodeNoReply) {
 		e.cause = await.Cause(ctx)
 	}

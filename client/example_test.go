@@ -56,6 +56,25 @@ func ExampleClient_Send() {
 	// Output: safe to retry; unknown node: true
 }
 
+func ExampleClient_RequestAll() {
+	ctx, c := context.Background(), connect()
+	defer c.Close()
+
+	_, err := c.Listen(ctx, "version", func(context.Context, client.Message) ([]byte, error) {
+		return []byte("1.4.2"), nil
+	})
+	check(err)
+
+	for reply, err := range c.RequestAll(ctx, client.AllNodes, "version", nil) {
+		if err != nil {
+			fmt.Println(err)
+			continue
+		}
+		fmt.Println(reply.Node, string(reply.Body))
+	}
+	// Output: shop 1.4.2
+}
+
 func ExampleClient_Subscribe() {
 	ctx, c := context.Background(), connect()
 	defer c.Close()

@@ -20,6 +20,7 @@ type outgoing struct {
 	headers    []string // names and values
 	bestEffort bool
 	reportNode *string
+	query      *api.Query // receives the options of RequestAll; nil for other calls
 }
 
 // option returns a CallOption that cannot be invalid.
@@ -73,7 +74,7 @@ func Idempotent() CallOption { return option(func(m *outgoing) { m.Idempotent = 
 // or may have handled the message, or an empty string if there is none.
 func ReportNode(name *string) CallOption {
 	return CallOption{func(m *outgoing) error {
-		if m.Kind != api.KindSend && m.Kind != api.KindRequest {
+		if m.Kind != api.KindSend && m.Kind != api.KindRequest || m.query != nil {
 			return errors.New("client.ReportNode is only for Send and Request")
 		}
 		m.reportNode = name
@@ -153,7 +154,7 @@ func (m *outgoing) apply(opts []CallOption) (err error) {
 		return errors.New("client.BestEffort is only for a Broadcast without headers")
 	}
 	m.Reliable = m.Kind == api.KindBroadcast && !m.bestEffort
-	if m.Kind != api.KindBroadcast && m.Kind != api.KindPublish {
+	if m.Kind != api.KindBroadcast && m.Kind != api.KindPublish && m.query == nil {
 		if err := codec.ValidTarget(m.Node); err != nil {
 			return err
 		}

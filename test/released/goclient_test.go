@@ -65,6 +65,17 @@ func useGoClient(t *testing.T, c *client.Client) {
 	}
 	reply, err := c.Request(ctx, "@g", "t", []byte("x"), client.Header("h", "y"), client.Wait())
 	expect("request", string(reply) == "xy", err)
+	for _, group := range []string{"@g", client.AllNodes} {
+		var replies []string
+		for reply, err := range c.RequestAll(ctx, group, "t", []byte("x")) {
+			check(t, err)
+			replies = append(replies, reply.Node+": "+string(reply.Body))
+		}
+		expect("query to "+group, strings.Join(replies, ",") == "a: x", nil)
+	}
+	for _, err := range c.RequestAll(ctx, "@nobody", "t", nil) {
+		expect("query to nobody", errors.Is(err, client.ErrEmptyGroup) && !strings.Contains(err.Error(), "--"), err)
+	}
 	check(t, c.Push(ctx, "a", "t", nil))
 	err = c.Send(ctx, "a", "t", []byte("bad"))
 	expect("failing send", errors.Is(err, client.ErrHandlerFailed), err)

@@ -2,6 +2,7 @@ package agentconn
 
 import (
 	"context"
+	"errors"
 	"net/http"
 
 	"github.com/parley-mesh/parley/internal/control/api"
@@ -14,6 +15,9 @@ func (c *Client) Audience(ctx context.Context, to api.SendOptions) (a api.Audien
 		err := c.Call(ctx, api.NotDelivered, http.MethodGet, api.PathAudience, to.Query(), nil, &a)
 		if isUnknownRoute(err) {
 			a, err = c.releasedAudience(ctx, to)
+		}
+		if f, ok := errors.AsType[*api.Fault](err); ok {
+			f.Outcome = api.NotDelivered // the agent omits it, because this call has no message
 		}
 		return err
 	}

@@ -1,0 +1,150 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+// AllNodes makes [Client.RequestAll] address the whole cluster. An empty group is an error, so that an unset variable
+// never does.
+const AllNodes = "*"
+
+// Reply is one node's answer to [Client.RequestAll].
+type Reply struct {
+	Node string
+	Body []byte // nil if the node has failed
+}
+
+// RequestAll is like [Client.Request], but sends the request to every member of a group, such as "@web" or
+// "@role=web", or to [AllNodes]. That includes the local node if it is a member. It returns an iterator that yields
+// the replies as they arrive.
+//
+// Every addressed node appears exactly once, with its reply or an [*Error], even if the agent exits or ctx is done
+// during the query. That includes nodes that are listed as failed, or that left in the last 30 seconds. If there is no
+// such node, or the query is invalid, the iterator yields a single error with an empty Reply.Node.
+//
+// The nodes are determined when the loop starts, and each loop over the iterator sends the requests again. Leaving the
+// loop cancels the running requests. A deadline of ctx limits the whole query; prefer [NodeTimeout], with which
+// unresponsive nodes do not use up the time of the others.
+//
+// [Parallel] and [FailFast] control the query. The options of Request, such as [Wait], apply to each node.
+func (c *Client) RequestAll(ctx context.Context, group, topic string, body []byte, opts ...CallOption) iter.Seq2[Reply, error] {
+	return func(yield func(Reply, error) bool) {
+		q, err := c.newQuery(group, topic, body, opts)
+		if err != nil {
+			yield(Reply{}, publicError(ctx, err))
+			return
+		}
+		ctx, cancel := c.untilClosed(ctx)
+		defer cancel()
+		audience, err := c.audience(ctx, q)
+		if err != nil {
+			yield(Reply{}, err)
+			return
+		}
+		for r := range q.Run(ctx, audience, c.requestNode) {
+			if !yield(Reply{Node: r.Node, Body: r.Body}, replyError(r)) {
+				return
+			}
+		}
+	}
+}
+
+// newQuery applies opts and validates the result. The error is an *api.Fault.
+func (c *Client) newQuery(group, topic string, body []byte, opts []CallOption) (api.Query, error) {
+	m := newOutgoing(api.KindRequest, "", topic, body)
+	m.query = &api.Query{Timeout: c.timeout}
+	var invalidGroup error
+	if group != AllNodes {
+		m.Node, invalidGroup = group, codec.ValidGroup(group)
+	}
+	if invalidGroup != nil {
+		invalidGroup = fmt.Errorf(`RequestAll needs a group such as "@web", or client.AllNodes: %w`, invalidGroup)
+	}
+	if err := cmp.Or(invalidGroup, m.apply(opts)); err != nil {
+		return api.Query{}, m.rejected(err)
+	}
+	q := *m.query
+	q.SendOptions, q.Headers, q.Body = m.SendOptions, m.Headers, m.Body
+	return q, inGoWords(q.Check())
+}
+
+func (c *Client) audience(ctx context.Context, q api.Query) (a api.Audience, err error) {
+	ctx, cancel := context.WithTimeout(ctx, q.Timeout)
+	defer cancel()
+	err = c.await(ctx, api.NotDelivered, func(ctx context.Context) (err error) {
+		a, err = c.agent.Audience(ctx, q.SendOptions)
+		return err
+	})
+	return a, err
+}
+
+// requestNode makes one request of a query. The error is an *Error.
+func (c *Client) requestNode(ctx context.Context, d api.Delivery) (r api.Result, err error) {
+	err = c.await(ctx, api.NotDelivered, func(ctx context.Context) (err error) {
+		r, err = c.agent.Deliver(ctx, d)
+		return err
+	})
+	return r, err
+}
+
+// replyError returns the *Error of one node of a query, or nil.
+func replyError(r api.Reply) error {
+	f := r.Fault
+	if f == nil {
+		return nil
+	}
+	if e, isFromRequest := errors.AsType[*Error](f); isFromRequest {
+		return e
+	}
+	return newError(f.Code, f.Outcome, f.MessageIn(api.GoClient), f.Unwrap()) // the node was down or skipped
+}
+
+// Parallel limits RequestAll to n concurrent requests, and therefore to n replies in memory. n must be from 1 to 1024.
+// The default is 32.
+func Parallel(n int) CallOption {
+	return queryOption("Parallel", func(q *api.Query) error {
+		if n < 1 {
+			return fmt.Errorf("client.Parallel is %d; it must be from 1 to %d", n, api.MaxParallel)
+		}
+		q.Parallel = n
+		return nil
+	})
+}
+
+// FailFast makes RequestAll start no further request after a node has failed. Running requests still finish, and the
+// remaining nodes fail with [ErrSkipped]. A node that is known to be down counts as a failure, so no request is sent at
+// all in that case.
+func FailFast() CallOption {
+	return queryOption("FailFast", func(q *api.Query) error {
+		q.FailFast = true
+		return nil
+	})
+}
+
+// NodeTimeout limits each request of RequestAll to d, from the moment it starts. The default is [Config.Timeout].
+func NodeTimeout(d time.Duration) CallOption {
+	return queryOption("NodeTimeout", func(q *api.Query) error {
+		if d <= 0 {
+			return fmt.Errorf("client.NodeTimeout is %v; it must be positive", d)
+		}
+		q.Timeout = d
+		return nil
+	})
+}
+
+func queryOption(name string, set func(*api.Query) error) CallOption {
+	return CallOption{func(m *outgoing) error {
+		if m.query == nil {
+			return fmt.Errorf("client.%s is only for RequestAll", name)
+		}
+		return set(m.query)
+	}}
+}

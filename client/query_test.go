@@ -1,0 +1,170 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/client"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+)
+
+// startFleet returns the agent "a" and a client of it, and an agent with the tag role=web for each handler.
+func startFleet(t *testing.T, handlers ...client.Handler) (a *node, c *client.Client, web []*node) {
+	a, c = startNode(t)
+	for i, handler := range handlers {
+		n := newNode(t, a.machine, "web"+string(rune('1'+i)), "--join", a.Addr, "--tag", "role=web").start()
+		must(n.client().Listen(t.Context(), "t", handler))
+		web = append(web, n)
+	}
+	awaitMembers(t, c, client.StatusAlive, 1+len(web))
+	return a, c, web
+}
+
+func awaitMembers(t *testing.T, c *client.Client, status client.Status, count int) {
+	t.Helper()
+	testwait.For(t, "the members are "+string(status), func() bool {
+		members := must(c.Members(t.Context()))
+		return len(slices.DeleteFunc(members, func(m client.Member) bool { return m.Status != status })) == count
+	})
+}
+
+// collect runs a query and checks that each wanted node appears exactly once. It calls each, if given, for every reply.
+func collect(t *testing.T, query iter.Seq2[client.Reply, error], want string, each func()) (bodies map[string]string, errs map[string]error) {
+	t.Helper()
+	bodies, errs = make(map[string]string), make(map[string]error)
+	var nodes []string
+	for reply, err := range query {
+		nodes = append(nodes, reply.Node)
+		bodies[reply.Node], errs[reply.Node] = string(reply.Body), err
+		if each != nil {
+			each()
+		}
+	}
+	if slices.Sort(nodes); strings.Join(nodes, " ") != want {
+		t.Fatalf("got the nodes %q, want %q; errors: %v", nodes, want, errs)
+	}
+	return bodies, errs
+}
+
+func TestRequestAll(t *testing.T) {
+	fail := func(context.Context, client.Message) ([]byte, error) { return nil, errors.New("broken") }
+	header := func(_ context.Context, m client.Message) ([]byte, error) { return []byte(m.Headers["h"]), nil }
+	_, c, web := startFleet(t, echo, fail, header)
+	ctx := t.Context()
+
+	bodies, errs := collect(t, c.RequestAll(ctx, client.AllNodes, "t", []byte("x"), client.Header("h", "y")), "a web1 web2 web3", nil)
+	if !maps.Equal(bodies, map[string]string{"a": "", "web1": "x", "web2": "", "web3": "y"}) || errs["web1"] != nil || errs["web3"] != nil {
+		t.Errorf("got %q and %v", bodies, errs)
+	}
+	wantError(t, errs["a"], client.ErrNotDelivered, client.ErrNoListener)
+	wantError(t, errs["web2"], client.ErrHandlerFailed)
+
+	rolling := c.RequestAll(ctx, "@role=web", "t", nil, client.Parallel(1), client.FailFast(), client.Key("k"))
+	_, errs = collect(t, rolling, "web1 web2 web3", nil)
+	wantError(t, errs["web3"], client.ErrNotDelivered, client.ErrSkipped)
+
+	web[2].stop()
+	awaitMembers(t, c, client.StatusLeft, 1)
+	_, errs = collect(t, rolling, "web1 web2 web3", nil)
+	wantError(t, errs["web1"], client.ErrNotDelivered, client.ErrSkipped)
+	wantError(t, errs["web3"], client.ErrNotDelivered, client.ErrLeft)
+	if text := errs["web3"].Error(); !strings.Contains(text, "client.Wait") {
+		t.Errorf("the advice is not for Go: %s", text)
+	}
+
+	_, errs = collect(t, c.RequestAll(ctx, "@role=db", "t", nil), "", nil)
+	wantError(t, errs[""], client.ErrNotDelivered, client.ErrEmptyGroup)
+}
+
+func TestRequestAllTimesOutEachNode(t *testing.T) {
+	_, c, _ := startFleet(t, newGate().handle, echo)
+	testwait.For(t, "the node after the stuck one replies in time", func() bool { // a busy machine can be too slow once
+		query := c.RequestAll(t.Context(), "@role=web", "t", nil, client.Parallel(1), client.NodeTimeout(time.Second))
+		errs := make(map[string]error)
+		for reply, err := range query {
+			errs[reply.Node] = err
+		}
+		return len(errs) == 2 && errors.Is(errs["web1"], context.DeadlineExceeded) && errs["web2"] == nil
+	})
+}
+
+func TestInterruptedQueryReportsEveryNode(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		interrupt func(context.CancelFunc, *client.Client)
+		cause     error
+	}{
+		"canceled": {func(cancel context.CancelFunc, _ *client.Client) { cancel() }, context.Canceled},
+		"closed":   {func(_ context.CancelFunc, c *client.Client) { check(c.Close()) }, client.ErrClosed},
+	} {
+		t.Run(name, func(t *testing.T) {
+			stuck := newGate()
+			_, c, _ := startFleet(t, echo, stuck.handle, echo)
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			interrupted := false
+			_, errs := collect(t, c.RequestAll(ctx, "@role=web", "t", nil, client.Parallel(2)), "web1 web2 web3", func() {
+				if !interrupted {
+					testwait.Receive(t, "the second request runs", stuck.entered)
+					test.interrupt(cancel, c)
+					interrupted = true
+				}
+			})
+			check(errs["web1"])
+			wantError(t, errs["web2"], client.ErrUnknownOutcome, test.cause)
+			wantError(t, errs["web3"], client.ErrNotDelivered, client.ErrSkipped, test.cause)
+			testwait.Receive(t, "the handler is canceled", stuck.canceled)
+		})
+	}
+}
+
+func TestQueryOutlastsAnAgentRestart(t *testing.T) {
+	stuck := newGate()
+	a, c, web := startFleet(t, echo, stuck.handle, echo)
+	a.flags = append(a.flags, "--join", web[0].Addr)
+	restarted := false
+	query := c.RequestAll(t.Context(), "@role=web", "t", nil, client.Parallel(2), client.Wait())
+	_, errs := collect(t, query, "web1 web2 web3", func() {
+		if !restarted {
+			testwait.Receive(t, "the second request runs", stuck.entered)
+			a.kill()
+			a.start()
+			restarted = true
+		}
+	})
+	wantError(t, errs["web2"], client.ErrUnknownOutcome)
+	check(errs["web3"])
+}
+
+func TestInvalidQueries(t *testing.T) {
+	t.Parallel()
+	c := must(client.New(client.Config{Socket: "/no/agent.sock"}))
+	defer c.Close()
+	ctx := t.Context()
+	for want, query := range map[string]iter.Seq2[client.Reply, error]{
+		"client.AllNodes":    c.RequestAll(ctx, "", "t", nil),
+		"needs a group":      c.RequestAll(ctx, "web", "t", nil),
+		"topic":              c.RequestAll(ctx, "@web", strings.Repeat("t", 1000), nil),
+		"Parallel is 0":      c.RequestAll(ctx, "@web", "t", nil, client.Parallel(0)),
+		"client.Parallel to": c.RequestAll(ctx, "@web", "t", nil, client.Parallel(1025)),
+		"client.NodeTimeout": c.RequestAll(ctx, "@web", "t", nil, client.NodeTimeout(0)),
+		"client.Owner":       c.RequestAll(ctx, "@web", "t", nil, client.Owner("k")),
+		"client.ReportNode":  c.RequestAll(ctx, "@web", "t", nil, client.ReportNode(new(string))),
+		"client.Acked":       c.RequestAll(ctx, "@web", "t", nil, client.Acked()),
+	} {
+		_, errs := collect(t, query, "", nil)
+		wantError(t, errs[""], client.ErrNotDelivered)
+		if err := errs[""]; codeOf(err) != "usage" || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want a usage error with %q", err, want)
+		}
+	}
+	if err := c.Send(ctx, "a", "t", nil, client.FailFast()); codeOf(err) != "usage" {
+		t.Errorf("Send with FailFast: %v", err)
+	}
+}
