@@ -36,7 +36,7 @@ func (m *meter) stop() { m.last = m.read() }
 func (m *meter) read() reading {
 	return reading{time.Now(), [counterCount]int64{
 		wakeUps:         rig.Sum(m.processes, (*rig.Process).WakeUps),
-		bytes:           rig.Sum(m.processes, hostTraffic),
+		bytes:           rig.Sum(m.processes, (*rig.Process).HostTraffic),
 		cpuMicroseconds: rig.Sum(m.processes, (*rig.Process).CPU).Microseconds(),
 	}}
 }

@@ -27,11 +27,11 @@ func startTrial(r *rig.Rig, row row) *trial {
 
 // startAgents returns the processes to measure.
 func startAgents(r *rig.Rig, cluster *rig.Cluster, row row) (members []*rig.Process) {
-	lan := newNetwork(r)
+	lan := r.NewNetwork()
 	start := func(name string, flags ...string) *rig.Process {
-		h := lan.addHost()
+		h := lan.AddHost()
 		flags = append(flags, "--profile", row.profile, "--data-dir", r.NewDir())
-		return cluster.StartAgent(rig.AgentConfig{Name: name, Bind: h.addr + ":7946", Flags: flags, Wrapper: h.enter()}).Process
+		return cluster.StartAgent(rig.AgentConfig{Name: name, Bind: h.Addr + ":7946", Flags: flags, Wrapper: h.Enter()}).Process
 	}
 	for i := range row.members {
 		members = append(members, start(fmt.Sprint("node", i+1)))
@@ -48,19 +48,19 @@ func startAgents(r *rig.Rig, cluster *rig.Cluster, row row) (members []*rig.Proc
 // startNATS returns the processes to measure.
 func startNATS(r *rig.Rig, row row) (members []*rig.Process) {
 	const clientPort, routePort, leafPort = ":4222", ":6222", ":7422"
-	lan := newNetwork(r)
+	lan := r.NewNetwork()
 	var seed string
 	for i := range row.members {
-		h := lan.addHost()
-		seed = cmp.Or(seed, h.addr)
+		h := lan.AddHost()
+		seed = cmp.Or(seed, h.Addr)
 		var settings string
 		if row.members > 1 {
-			settings = rig.NATSCluster(h.addr+routePort, seed+routePort)
+			settings = rig.NATSCluster(h.Addr+routePort, seed+routePort)
 		}
 		if row.leaf != noLeaf {
-			settings += fmt.Sprintf("leafnodes { listen: %q }", h.addr+leafPort)
+			settings += fmt.Sprintf("leafnodes { listen: %q }", h.Addr+leafPort)
 		}
-		member := r.StartNATS(h.addr+clientPort, settings, h.enter())
+		member := r.StartNATS(h.Addr+clientPort, settings, h.Enter())
 		if i > 0 {
 			member.AwaitOutput("Route connection created")
 		}
@@ -69,8 +69,8 @@ func startNATS(r *rig.Rig, row row) (members []*rig.Process) {
 	if row.leaf == noLeaf {
 		return members
 	}
-	h := lan.addHost()
-	leaf := r.StartNATS(h.addr+clientPort, fmt.Sprintf("leafnodes { remotes: [{url: %q}] }", "nats://"+seed+leafPort), h.enter())
+	h := lan.AddHost()
+	leaf := r.StartNATS(h.Addr+clientPort, fmt.Sprintf("leafnodes { remotes: [{url: %q}] }", "nats://"+seed+leafPort), h.Enter())
 	leaf.AwaitOutput("Leafnode connection created")
 	return []*rig.Process{leaf}
 }

@@ -1,0 +1,99 @@
+package rig
+
+import (
+	"fmt"
+	"os"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// namespace is a network namespace. It lasts as long as a process that sleeps in it, so a run leaves none behind.
+type namespace struct {
+	rig *Rig
+	pid int
+}
+
+func newNamespace(r *Rig) namespace {
+	sleeper := r.Command("sleep", "infinity")
+	sleeper.SysProcAttr.Cloneflags = syscall.CLONE_NEWNET
+	return namespace{r, r.Start(sleeper).PID()}
+}
+
+// Enter returns the wrapper that runs a command in the namespace.
+func (n namespace) Enter() Wrapper {
+	return Wrapper{"nsenter", "--net", "--target", strconv.Itoa(n.pid)}
+}
+
+// Do calls f on a thread that is in the namespace. Sockets that f opens on its own goroutine stay there.
+func (n namespace) Do(f func()) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	home, there := Must(os.Open("/proc/thread-self/ns/net")), Must(os.Open(fmt.Sprintf("/proc/%d/ns/net", n.pid)))
+	defer home.Close()
+	defer there.Close()
+	Check(unix.Setns(int(there.Fd()), unix.CLONE_NEWNET))
+	defer func() { Check(unix.Setns(int(home.Fd()), unix.CLONE_NEWNET)) }()
+	f()
+}
+
+// ip runs that command of iproute2 in the namespace.
+func (n namespace) ip(format string, args ...any) {
+	Run(n.Enter().Wrap(n.rig.Command("ip", strings.Fields(fmt.Sprintf(format, args...))...)))
+}
+
+// Network is a bridge between hosts. It has no link to the machine's own network.
+type Network struct {
+	namespace
+	hosts int
+}
+
+// NewNetwork returns a network without hosts. It needs root.
+func (r *Rig) NewNetwork() *Network {
+	n := &Network{namespace: newNamespace(r)}
+	n.ip("link add name lan up type bridge mcast_snooping 0")
+	return n
+}
+
+// Host is a namespace with one address in a Network.
+type Host struct {
+	namespace
+	Addr string
+}
+
+// AddHost connects a new host to the network.
+func (n *Network) AddHost() Host {
+	n.hosts++
+	h := Host{newNamespace(n.rig), fmt.Sprintf("10.0.0.%d", n.hosts)}
+	n.ip("link add name port%d master lan up type veth peer name eth0 netns %d", n.hosts, h.pid)
+	h.ip("address add %s/24 dev eth0", h.Addr)
+	h.ip("link set eth0 up")
+	h.ip("link set lo up")
+	return h
+}
+
+// HostTraffic returns the bytes of IPv4 that the host of a process has sent to and received from other hosts.
+func (p *Process) HostTraffic() (sum int64) {
+	var table [][]string // a line of names, and one of their values
+	for line := range strings.Lines(string(Must(os.ReadFile(p.procFile("net/netstat"))))) {
+		if strings.HasPrefix(line, "IpExt:") {
+			table = append(table, strings.Fields(line))
+		}
+	}
+	names, values := table[0], table[1]
+	for _, name := range []string{"InOctets", "OutOctets"} {
+		sum += Must(strconv.ParseInt(values[slices.Index(names, name)], 10, 64))
+	}
+	return sum - 2*p.loopbackBytes()
+}
+
+// loopbackBytes returns the bytes that the host has sent to itself. The kernel counts them as sent and as received.
+func (p *Process) loopbackBytes() (n int64) {
+	_, counters, _ := strings.Cut(string(Must(os.ReadFile(p.procFile("net/dev")))), " lo:")
+	Must(fmt.Sscan(counters, &n))
+	return n
+}
