@@ -78,8 +78,8 @@ type Event struct {
 // The first event is an [EventResync]. Another follows whenever the agent has restarted or the loop has fallen too far
 // behind. A loop that calls [Client.Members] at each of them therefore misses no change.
 //
-// The iterator waits for the agent if necessary. It finishes without an error when ctx is done. It yields an error, as
-// its last item, if the client is closed or the agent rejects the call.
+// The iterator waits until the agent is running and has tried its seeds. It finishes without an error when ctx is done.
+// It yields an error, as its last item, if the client is closed or the agent rejects the call.
 func (c *Client) Events(ctx context.Context) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		stream(ctx, c, c.log.With("stream", "events"), yield, c.events)
@@ -88,8 +88,13 @@ func (c *Client) Events(ctx context.Context) iter.Seq2[Event, error] {
 
 // events yields the events of one connection.
 func (c *Client) events(ctx context.Context, started func(), yield func(Event) bool) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	events, err := c.agent.OpenEvents(ctx)
 	if err != nil {
+		return err
+	}
+	if _, err := c.agent.AwaitReady(ctx, nil); err != nil { // the loop reloads the members at the first event
 		return err
 	}
 	started()

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -49,7 +50,10 @@ func (c *Client) RequestAll(ctx context.Context, group, topic string, body []byt
 			yield(Reply{}, err)
 			return
 		}
-		for r := range q.Run(ctx, audience, c.requestNode) {
+		request := func(nodeCtx context.Context, d api.Delivery) (api.Result, error) {
+			return c.requestNode(ctx, nodeCtx, d)
+		}
+		for r := range q.Run(ctx, audience, request) {
 			if !yield(Reply{Node: r.Node, Body: r.Body}, replyError(r)) {
 				return
 			}
@@ -86,13 +90,22 @@ func (c *Client) audience(ctx context.Context, q api.Query) (a api.Audience, err
 	return a, err
 }
 
-// requestNode makes one request of a query. The error is an *Error.
-func (c *Client) requestNode(ctx context.Context, d api.Delivery) (r api.Result, err error) {
+// requestNode makes one request of a query. ctx is queryCtx with the node's timeout. The error is an *Error.
+func (c *Client) requestNode(queryCtx, ctx context.Context, d api.Delivery) (r api.Result, err error) {
 	err = c.await(ctx, api.NotDelivered, func(ctx context.Context) (err error) {
 		r, err = c.agent.Deliver(ctx, d)
 		return err
 	})
-	return r, err
+	e, ok := errors.AsType[*Error](err)
+	if !ok || !errors.Is(e, context.DeadlineExceeded) {
+		return r, err
+	}
+	if deadline, ok := queryCtx.Deadline(); ok && time.Until(deadline) <= reserve {
+		<-queryCtx.Done() // the agent gives up early, and no other node must start in the time that is left
+	} else { // the agent does not know that the request is part of a query
+		e.Message = strings.Replace(e.Message, api.GoClient.Option(api.OptionTimeout), "client.NodeTimeout", 1)
+	}
+	return r, e
 }
 
 // replyError returns the *Error of one node of a query, or nil.

@@ -90,8 +90,20 @@ func TestRequestAllTimesOutEachNode(t *testing.T) {
 		for reply, err := range query {
 			errs[reply.Node] = err
 		}
-		return len(errs) == 2 && errors.Is(errs["web1"], context.DeadlineExceeded) && errs["web2"] == nil
+		return len(errs) == 2 && errors.Is(errs["web1"], context.DeadlineExceeded) && errs["web2"] == nil &&
+			strings.Contains(errs["web1"].Error(), "client.NodeTimeout")
 	})
+}
+
+func TestNoRequestStartsAtTheDeadlineOfAQuery(t *testing.T) {
+	_, c, _ := startFleet(t, newGate().handle, echo)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+	defer cancel()
+	for reply, err := range c.RequestAll(ctx, "@role=web", "t", nil, client.Parallel(1)) {
+		if !errors.Is(err, context.DeadlineExceeded) || reply.Node == "web2" && !errors.Is(err, client.ErrSkipped) {
+			t.Errorf("%s: %v", reply.Node, err)
+		}
+	}
 }
 
 func TestInterruptedQueryReportsEveryNode(t *testing.T) {

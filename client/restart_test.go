@@ -2,11 +2,15 @@ package client_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"iter"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -190,6 +194,87 @@ func TestEventsResume(t *testing.T) {
 			t.Errorf("got %+v", e)
 		}
 	})
+}
+
+func TestEventsWaitUntilTheAgentHasJoined(t *testing.T) {
+	seed, _ := startNode(t)
+	slowSeed, release := delayedProxy(t, seed.Addr)
+	n := newNode(t, seed.machine, "b")
+	n.machine.Parley("agent", "--name", "b", "--bind", "127.0.0.1:0", "--join", slowSeed)
+	c := n.client()
+	must(c.Members(t.Context()))
+	time.AfterFunc(300*time.Millisecond, release)
+	if e := pull(t, c.Events)(); e.Type != client.EventResync || len(must(c.Members(t.Context()))) != 2 {
+		t.Errorf("at the event %+v, the members are %+v", e, must(c.Members(t.Context())))
+	}
+}
+
+// delayedProxy returns the address of a TCP proxy for target, which forwards nothing until release is called.
+func delayedProxy(t *testing.T, target string) (addr string, release func()) {
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	released, release := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	t.Cleanup(func() {
+		_ = listener.Close()
+		running.Wait()
+	})
+	forward := func(to, from net.Conn) {
+		defer to.Close()
+		defer context.AfterFunc(t.Context(), func() { _ = from.Close() })()
+		_, _ = io.Copy(to, from)
+	}
+	running.Go(func() {
+		<-released.Done()
+		for {
+			in, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			out := must(net.Dial("tcp", target))
+			running.Go(func() { forward(out, in) })
+			running.Go(func() { forward(in, out) })
+		}
+	})
+	return listener.Addr().String(), release
+}
+
+func TestStreamsDoNotResumeAtAnAgentThatIsShuttingDown(t *testing.T) {
+	n, c := startNode(t)
+	ctx, g := t.Context(), newGate()
+	must(n.client().Listen(ctx, "slow", g.handle))
+	must(c.Listen(ctx, "t", echo))
+	must(c.Subscribe(ctx, "news", g.receive))
+	var resyncs, readies atomic.Int32
+	eventsDone := inBackground(t, func() error {
+		for e := range c.Events(ctx) {
+			if e.Type == client.EventResync {
+				resyncs.Add(1)
+			}
+		}
+		return nil
+	})
+	watchDone := inBackground(t, func() error {
+		for change := range client.NewMap[int](c, "flags").Watch(ctx, "") {
+			if change.Ready {
+				readies.Add(1)
+			}
+		}
+		return nil
+	})
+	testwait.For(t, "both streams start", func() bool { return resyncs.Load() == 1 && readies.Load() == 1 })
+
+	sent := inBackground(t, func() error { return c.Send(ctx, "a", "slow", nil) })
+	testwait.Receive(t, "the handler that delays the shutdown runs", g.entered)
+	n.Interrupt()
+	testwait.For(t, "a stream ends", func() bool { return strings.Contains(n.log.String(), "waiting for the Parley agent") })
+	time.Sleep(time.Second) // several attempts to reconnect
+	close(g.opened)
+	_ = sent() // the agent may have stopped waiting on a slow machine
+	n.Wait()
+	check(errors.Join(c.Close(), eventsDone(), watchDone()))
+	if log := n.log.String(); resyncs.Load() != 1 || readies.Load() != 1 || strings.Contains(log, "connected to") {
+		t.Errorf("%d resyncs and %d ready changes; the log is:\n%s", resyncs.Load(), readies.Load(), log)
+	}
 }
 
 func TestWatchReportsDeletionsThatItMissed(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/eventhandler"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
-	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
 )
 
@@ -53,29 +53,21 @@ type eventSource struct {
 	follower *follower
 }
 
-// AwaitJoin polls the agent's readiness. An agent that is shutting down is not ready either, so the command does not
-// run again until the next instance has joined.
+// AwaitJoin waits for the agent, and explains a long wait.
 func (s eventSource) AwaitJoin(ctx context.Context) error {
 	f := s.follower
-	pause := await.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
-	explainAt := time.Now().Add(time.Second) // an ordinary restart needs no explanation
-	for explained := false; ; {
-		info, err := s.Info(ctx)
-		if err != nil {
-			return err
-		}
+	explainAt, explained := time.Now().Add(time.Second), false // an ordinary restart needs no explanation
+	info, err := s.AwaitReady(ctx, func(info api.Info) {
 		f.name = info.Name
-		if !info.NotReady {
-			f.attached = true
-			f.call.Say("watching the cluster at %s; press Ctrl-C to stop", info.Name)
-			return nil
-		}
 		if !explained && time.Now().After(explainAt) {
 			explained = true
 			f.call.Say("waiting until %s is ready: %s", info.Name, display.Line(cmp.Or(info.NotReadyReason, "it is joining or shutting down")))
 		}
-		if !pause.Sleep(ctx) {
-			return ctx.Err()
-		}
+	})
+	if err != nil {
+		return err
 	}
+	f.name, f.attached = info.Name, true
+	f.call.Say("watching the cluster at %s; press Ctrl-C to stop", info.Name)
+	return nil
 }

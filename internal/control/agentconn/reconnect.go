@@ -43,6 +43,25 @@ func whileAgentIsAway(ctx context.Context, try func() error) error {
 	return err
 }
 
+// AwaitReady polls the agent until it has tried its seeds, before which its member list is incomplete. An agent that is
+// shutting down is not ready either, so the wait then ends with an error when it exits. waiting, which may be nil,
+// receives each report of an agent that is not ready.
+func (c *Client) AwaitReady(ctx context.Context, waiting func(api.Info)) (api.Info, error) {
+	pause := await.Backoff{Min: minPause, Max: time.Second}
+	for {
+		info, err := c.Info(ctx)
+		if err != nil || !info.NotReady {
+			return info, err
+		}
+		if waiting != nil {
+			waiting(info)
+		}
+		if !pause.Sleep(ctx) {
+			return info, ctx.Err()
+		}
+	}
+}
+
 // IsUnreachable reports whether err means that the agent is not running, is shutting down or does not respond.
 func IsUnreachable(err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)
