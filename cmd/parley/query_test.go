@@ -72,9 +72,16 @@ func TestRequestAll(t *testing.T) {
 		t.Errorf("a single request with --json: %+v", r)
 	}
 
+	for _, args := range [][]string{{"*", "web1"}, {"*"}, {"see web1, too"}} {
+		if r := h.requestAll(args...); !strings.Contains(r.out, "web3:\n") {
+			t.Errorf("%q: %+v", args, r)
+		}
+	}
+
 	// None of these may reach all nodes.
 	for args, want := range map[string]string{
-		"": "first argument is empty", "role=web": "write it as @role=web", "web1": "is a node", "web|x": "needs a group",
+		"": "first argument is empty", "role=web": "write it as @role=web", "role=wbe": "write it as @role=wbe",
+		"web1": "like a node", "web9": "like a node", "w*": "like a node", "db,web2": "like a node", "web|x": "needs a group",
 		"--parallel=0": "between 1 and 1024", "--parallel=1025": "from 1 to 1024", "--lines": "cannot be combined", "--topic=$t": "reserved", "@role=web|--owner=k": "omit --owner",
 	} {
 		if r := h.requestAll(strings.Split(args, "|")...); r.code != 1 || r.out != "" || !strings.Contains(r.err, want) {
@@ -145,6 +152,9 @@ func TestQueryAccountsForEveryNodeWhenItsAgentDies(t *testing.T) {
 	checkInterruptedQuery(t, func(admin *node, query *process) {
 		admin.kill()
 		query.ends(6)
+		if got := query.Err(); strings.Contains(got, "for web2") || !strings.Contains(got, "the agent at") {
+			t.Errorf("the error does not blame the local agent: %s", got)
+		}
 	})
 }
 

@@ -3,7 +3,9 @@ package cli
 import (
 	"cmp"
 	"context"
+	"maps"
 	"os"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -13,14 +15,15 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 // This file has "parley request --all".
 
 const queryHelp = `
 
-With --all, the request goes to every member of @GROUP, or to every node if you omit the group,
-and BODY is optional. Replies are printed as they arrive, each line after the name of its node.
+With --all, the request goes to every member of @GROUP, or to every node if the group is '*' or omitted.
+BODY is optional. Replies are printed as they arrive, each line after the name of its node.
 Every node appears once, including nodes that are down. --json prints one object for each node.
 --timeout applies to each node. The exit code is 6 if any node failed, and 3 if there is none.
 For a rolling restart, use --parallel 1 --fail-fast.`
@@ -115,20 +118,29 @@ func (o *requestOptions) checkQueryFlags() error {
 	return nil
 }
 
+// allNodes is the optional argument that addresses the whole cluster.
+const allNodes = "*"
+
 // queryGroup returns the group in the arguments, or "" for all nodes, and the position of the body.
 func queryGroup(args []string) (group string, bodyAt int, err error) {
 	switch {
 	case len(args) == 0:
 		return "", 0, nil
+	case args[0] == allNodes:
+		return "", 1, nil
 	case args[0] == "": // an unset variable must not select all nodes
-		return "", 0, usage("the first argument is empty; name a group such as @role=web, or omit the argument to ask all nodes")
-	case len(args) == 1 && !strings.HasPrefix(args[0], "@"):
+		return "", 0, usage("the first argument is empty; name a group such as @role=web, or use '*' to ask all nodes")
+	case hasOnlyBody(args):
 		return "", 0, nil
 	}
 	if err := codec.ValidGroup(args[0]); err != nil {
-		return "", 0, usage("--all needs a group such as @role=web, or only a BODY to ask all nodes: %v", err)
+		return "", 0, usage("--all needs a group such as @role=web, or '*' in quotes to ask all nodes: %v", err)
 	}
 	return args[0], 1, nil
+}
+
+func hasOnlyBody(args []string) bool {
+	return len(args) == 1 && args[0] != allNodes && !strings.HasPrefix(args[0], "@")
 }
 
 // findAudience returns the nodes that q is for, within its timeout.
@@ -139,24 +151,43 @@ func findAudience(ctx context.Context, c *command.Invocation, m admin.Cluster, q
 	if err != nil {
 		return audience, explainMiss(ctx, m, api.Miss{Kind: api.KindRequest, Node: q.Node, Topic: q.Topic}, err)
 	}
-	if q.Node == "" && len(c.Args) == 1 {
+	if hasOnlyBody(c.Args) {
 		err = rejectReceiverAsBody(ctx, m, audience, c.Args[0])
 	}
 	return audience, err
 }
 
-// rejectReceiverAsBody refuses a query to all nodes whose body names a node, or a group without its @. The user
-// probably meant to address fewer nodes.
+// rejectReceiverAsBody refuses a query to all nodes whose only argument looks like an attempt to address fewer nodes.
 func rejectReceiverAsBody(ctx context.Context, m admin.Cluster, all api.Audience, body string) error {
-	const asBody = "To send it to all nodes as the body, pass it on standard input"
-	if _, isDown := all.Unreached[body]; isDown || slices.Contains(all.Nodes, body) {
-		return usage("%s is a node; omit --all to ask only that node. %s", quote(body), asBody)
+	const asBody = "To send it to all nodes as the body, put '*' before it"
+	if resemblesNodes(body, slices.AppendSeq(slices.Clone(all.Nodes), maps.Keys(all.Unreached))) {
+		return usage("%s looks like a node's name; omit --all to ask one node, or name a group such as @role=web. %s", quote(body), asBody)
 	}
-	if codec.ValidGroup("@"+body) != nil {
+	group := "@" + body
+	if codec.ValidGroup(group) != nil {
 		return nil
 	}
-	if _, err := m.Audience(ctx, api.SendOptions{Node: "@" + body}); err == nil {
-		return usage("%s is a group; write it as %s. %s", quote(body), display.Argument("@"+body, "@GROUP"), asBody)
+	if !strings.Contains(body, "=") { // a tag is rejected even if no node has it
+		if _, err := m.Audience(ctx, api.SendOptions{Node: group}); err != nil {
+			return nil
+		}
 	}
-	return nil
+	return usage("%s looks like a group; write it as %s. %s", quote(body), display.Argument(group, "@GROUP"), asBody)
+}
+
+// resemblesNodes reports whether text is a comma-separated list that has a name, a misspelling or a glob of one of nodes.
+func resemblesNodes(text string, nodes []string) bool {
+	for item := range strings.SplitSeq(text, ",") {
+		if codec.ValidName(strings.NewReplacer("*", "x", "?", "x").Replace(item)) != nil {
+			return false
+		}
+		matches := func(node string) bool {
+			ok, _ := path.Match(item, node)
+			return ok
+		}
+		if suggest.Word(item, nodes) != "" || slices.ContainsFunc(nodes, matches) {
+			return true
+		}
+	}
+	return false
 }

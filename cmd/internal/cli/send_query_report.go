@@ -2,8 +2,11 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"io"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -17,15 +20,16 @@ import (
 
 // queryReport prints the results of "parley request --all". On a terminal, it also shows progress and a summary.
 type queryReport struct {
-	call     *command.Invocation
-	target   string
-	total    int
-	asJSON   bool
-	coloured bool
-	start    time.Time
+	call       *command.Invocation
+	target     string
+	total      int
+	asJSON     bool
+	coloured   bool
+	summarizes bool // even if every node has replied
+	start      time.Time
 
 	mu                       sync.Mutex  // requests start concurrently with printing
-	status                   *statusLine // nil unless standard error is a terminal
+	status                   *statusLine // nil if no progress is shown
 	running                  map[string]bool
 	replied, failed, skipped int
 	advice                   string // for the first failure that needs some; completes the final error
@@ -33,10 +37,20 @@ type queryReport struct {
 
 func newQueryReport(c *command.Invocation, q api.Query, total int, asJSON bool) *queryReport {
 	r := &queryReport{call: c, target: q.Target(), total: total, asJSON: asJSON, coloured: colours(c), start: time.Now(), running: make(map[string]bool)}
-	if terminal.IsTerminal(c.Stderr) && !asJSON {
+	r.summarizes = terminal.IsTerminal(c.Stderr) && !asJSON
+	if r.summarizes && !isPipe(c.Stdout) { // the reader of a pipe may write to the terminal, in the middle of the progress line
 		r.status = &statusLine{terminal: c.Stderr}
 	}
 	return r
+}
+
+func isPipe(w io.Writer) bool {
+	file, ok := w.(*os.File)
+	if !ok {
+		return false
+	}
+	info, err := file.Stat()
+	return err == nil && info.Mode()&(os.ModeNamedPipe|os.ModeSocket) != 0 // ksh uses sockets for pipelines
 }
 
 type deliverFunc = func(context.Context, api.Delivery) (api.Result, error)
@@ -78,10 +92,7 @@ func (r *queryReport) print(reply api.Reply) error {
 		r.skipped++
 	default:
 		r.failed++
-		// A handler's failure explains itself, in the lines of its node.
-		if _, advice := reply.Fault.Parts(); r.advice == "" && advice != "" && reply.Fault.Code != api.CodeHandlerFailed {
-			r.advice = sprintf("; for %s, %s", display.Word(reply.Node), advice)
-		}
+		r.advice = cmp.Or(r.advice, adviceAfter(reply))
 	}
 	if r.asJSON {
 		return r.call.PrintJSON(reply.JSON())
@@ -91,6 +102,18 @@ func (r *queryReport) print(reply api.Reply) error {
 		defer r.showProgressLocked()
 	}
 	return r.printText(reply)
+}
+
+// adviceAfter returns what the final error says about a node's failure, or "".
+func adviceAfter(reply api.Reply) string {
+	_, advice := reply.Fault.Parts()
+	switch {
+	case reply.Fault.Code == api.CodeUnreachable: // the local agent is the cause, not that node
+		return "; " + reply.Fault.Message
+	case advice == "", reply.Fault.Code == api.CodeHandlerFailed: // a handler's failure explains itself
+		return ""
+	}
+	return sprintf("; for %s: %s", display.Word(reply.Node), advice)
 }
 
 // printText writes a reply, or a failure after the output of its command.
@@ -106,6 +129,7 @@ func (r *queryReport) printText(reply api.Reply) error {
 		}
 	}
 	why, _ := f.Parts()
+	why = strings.Replace(why, " ("+f.Outcome+")", "", 1)
 	return r.printLines(prefix, []byte(f.Outcome+": "+why))
 }
 
@@ -140,7 +164,7 @@ func (r *queryReport) printLines(prefix string, text []byte) error {
 // finish shows the summary, and returns a fault unless every node has replied.
 func (r *queryReport) finish() error {
 	if r.replied == r.total {
-		if r.status != nil {
+		if r.summarizes {
 			r.call.Say("%s replied in %s", counted(r.total, "node"), short(time.Since(r.start)))
 		}
 		return nil

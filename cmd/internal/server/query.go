@@ -96,12 +96,16 @@ func (c *apiCall) query() (api.Query, error) {
 	d := c.message(api.KindRequest)
 	q := api.Query{SendOptions: d.SendOptions, Headers: d.Headers, Body: d.Body, Timeout: c.timeout}
 	q.Node = c.group
-	parallel := api.OptionParallel.Name
-	if err := cmp.Or(parseParam(c.params, parallel, &q.Parallel), parseParam(c.params, api.OptionFailFast.Name, &q.FailFast)); err != nil {
+	parallel, failFast := api.OptionParallel.Name, api.OptionFailFast.Name
+	if err := cmp.Or(parseParam(c.params, parallel, &q.Parallel), parseParam(c.params, failFast, &q.FailFast)); err != nil {
 		return q, err
 	}
-	if c.params.Has(parallel) && q.Parallel == 0 { // an unset variable must not turn a rolling restart into a concurrent one
+	// An unset variable must not remove the safeguards of a rolling restart.
+	if c.params.Has(parallel) && q.Parallel == 0 {
 		return q, usage("%s is %.40q; use a number from 1 to %d", parallel, c.params.Get(parallel), api.MaxParallel)
+	}
+	if c.params.Has(failFast) && c.params.Get(failFast) == "" {
+		return q, usage("%s is empty; use true or false", failFast)
 	}
 	return q, q.Check()
 }

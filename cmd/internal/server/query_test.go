@@ -119,7 +119,7 @@ func TestQueryWritesOneLineForEachNode(t *testing.T) {
 func TestInvalidQueriesSendNothing(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
-	for _, query := range []string{"to=", "to=web", "parallel=", "parallel=0", "parallel=-1", "parallel=1025", "fail_fast=maybe", "owner=k", "timeout=0s", "topic=a&topic=b"} {
+	for _, query := range []string{"to=", "to=web", "parallel=", "parallel=0", "parallel=-1", "parallel=1025", "fail_fast=maybe", "fail_fast=", "owner=k", "timeout=0s", "topic=a&topic=b"} {
 		if got := r.do("POST", pathRequestAll+"?"+query, "x"); got.status != 400 || got.fault(t).Outcome != api.NotDelivered {
 			t.Errorf("%s: %d %s", query, got.status, got.body)
 		}

@@ -133,7 +133,7 @@ func requestFailed(node, outcome, why string) string {
 func unreachedFault(node string, f Failure) *Fault {
 	next := Advise("try again in a moment")
 	if f.isDown() {
-		next = Advise("start that node, use %s to wait for it, or remove it with %s", OptionWait, Command("members --forget --name "+display.Argument(node, "NODE")))
+		next = Advise("bring that node back, use %s to wait for it, or remove it with %s", OptionWait, Command("members --forget --name "+display.Argument(node, "NODE")))
 	}
 	return Explain(f.Code, f.Outcome, requestFailed(node, f.Outcome, f.Error), next, nil)
 }
