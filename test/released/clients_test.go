@@ -3,12 +3,14 @@
 package released
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/control/frame"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -36,9 +38,12 @@ func TestReleasedClients(t *testing.T) {
 	})
 }
 
-// anyFirstID adapts a released test that expects the first message of an outbox to have the number 1.
-// Numbers no longer start there, so that a restored outbox reuses no ID.
-var anyFirstID = strings.NewReplacer(
+// adaptations correct what the released tests assume about an agent, but their clients do not.
+var adaptations = strings.NewReplacer(
+	// A proxy imitates an old agent by replacing the protocol version in the agent's greeting.
+	`b'"version":5'`, fmt.Sprintf(`b'"version":%d'`, frame.Version),
+
+	// An outbox no longer numbers its messages from 1, so that a restored outbox reuses no ID.
 	`self.assertEqual((await storing).id, "away/1")`, `self.assertRegex((await storing).id, r"^away/\d+$")`,
 	`assert.equal((await storing).id, "away/1")`, `assert.match((await storing).id, /^away\/\d+$/)`,
 )
@@ -52,9 +57,9 @@ func clientMachine(t *testing.T, interpreter, tests string) *harness.Machine {
 	m := harness.NewMachine(t)
 	m.Env = append(m.Env, "PARLEY_TEST_PROGRAM="+harness.Build(t))
 	check(t, os.CopyFS(m.Dir, os.DirFS(tests)))
-	for _, name := range []string{"test_faults.py", "faults.test.js"} {
+	for _, name := range []string{"test_faults.py", "test_maps.py", "faults.test.js"} {
 		if text, err := os.ReadFile(filepath.Join(m.Dir, name)); err == nil {
-			check(t, os.WriteFile(filepath.Join(m.Dir, name), []byte(anyFirstID.Replace(string(text))), 0o600))
+			check(t, os.WriteFile(filepath.Join(m.Dir, name), []byte(adaptations.Replace(string(text))), 0o600))
 		}
 	}
 	return m
