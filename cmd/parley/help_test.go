@@ -123,6 +123,10 @@ func newStage(h *host, verb, script string) *stage {
 		if matches(`^(send|request|push|broadcast|addr)$`, verb) {
 			s.listen("node2", "--exec", "cat")
 		}
+		if verb == "request" {
+			s.must("tags", "set", "--agent", "node1", "role=web")
+			s.listen("node1", "--exec", "cat")
+		}
 		if verb == "outbox result" {
 			s.listen("node1", "--group", "workers", "--exec", "cat")
 		}

@@ -30,8 +30,8 @@ $ parley request node2 "what time is it?"
 $ parley request node2 --topic thumbnail --file cat.jpg > cat-small.jpg
 $ parley request node2 --json status
 $ parley request --all --json status
-$ parley request --all @role=web --topic uptime
-$ parley request --all @role=web --topic restart --parallel 1 --fail-fast --timeout 2m
+$ parley request --all @role=web --topic version nginx
+$ parley request --all @role=web --topic restart nginx --parallel 1 --fail-fast --timeout 2m
 $ seq 100 | parley request --lines node2
 $ parley request --join 10.0.0.5:7946 --identity alice node2 status`,
 		Options: command.New[requestOptions],
