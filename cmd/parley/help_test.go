@@ -103,7 +103,7 @@ func newStage(h *host, verb, script string) *stage {
 	switch {
 	case verb == "ca adopt":
 		start("node1")
-	case matches(`^ca( (invite|list|revoke|policy|issuer|replace))?$`, verb):
+	case matches(`^ca( (invite|list|revoke|policy|issuer|replace|sync|withdraw))?$`, verb):
 		s.founded("host1", "host2")
 	case verb == "agent" && remote:
 		s.addresses["10.0.0.5:7946"] = start("seed").addr
