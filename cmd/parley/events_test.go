@@ -169,13 +169,14 @@ func TestEventHandlersWaitForTheSeeds(t *testing.T) {
 func TestEventHandlerFinishesDuringShutdown(t *testing.T) {
 	testwait.Heavy(t)
 	h := newHost(t)
+	record := "(" + recordRun(t) + ")" // tried twice, because on a slow machine SIGTERM interrupts "parley members"
 	h.save("lb.toml", "[[event-handler]]\nexec = '"+
-		`trap "" TERM; touch started; for i in $(seq 600); do test -e left && break; sleep 0.1; done; `+recordRun(t)+"'\n")
+		`trap "" TERM; touch started; for i in $(seq 600); do test -e left && break; sleep 0.1; done; `+record+"; test -e runs || "+record+"'\n")
 	web := h.agent("web")
 	lb := h.agent("lb", "--config", "lb.toml", "--join", web.addr)
 	h.awaitFile("started")
 	lb.signal(syscall.SIGTERM)
-	h.becomes("web", "lb", "left")
+	web.says("member left")
 	h.save("left", "")
 	lb.ends(0)
 	if runs := h.recordedRuns(); len(runs) != 1 || !strings.HasSuffix(runs[0], " web") {
