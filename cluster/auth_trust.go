@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"math/rand/v2"
 	"net"
@@ -12,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/peercache"
 	"github.com/parley-mesh/parley/cluster/internal/share"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
@@ -181,4 +183,26 @@ func (j *joiner) awaitCatchUp(ctx context.Context) error {
 		return alive[addr] || others > 0 && !slices.ContainsFunc(remembered, func(m peercache.Member) bool { return slices.Contains(m.Addrs(), addr) })
 	})...)
 	return n.gate.Await(ctx)
+}
+
+// startTrust precedes the first peer.
+func (n *Node) startTrust() {
+	t := &trustHost{n: n}
+	n.trust = trust.New(n.ctx, trust.Config{
+		Node: t, Identity: n.identity, Gate: n.gate, Observer: n.settings.Observer, Log: n.quiet,
+		Ping:     wire.Labeled(n.settings.Cluster, wire.Message(wire.KindPing, "Node", "")),
+		Patience: n.settings.profile.retryDial, Grace: n.settings.profile.joinGrace / 2,
+	})
+	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Manager: n.trust}, share.Traits{}) // nil beyond the limit; greetings still carry it
+	if !n.settings.Hidden && len(t.Remembered()) > 0 {
+		// A restart. A remembered member may have been revoked while this node was down.
+		n.trust.MarkStale()
+	}
+	n.trust.Start()
+}
+
+func (n *Node) admitGreeting(conn *tls.Conn) error { return n.trust.Admit(conn) }
+
+func (n *Node) serveGreeting(ctx context.Context, conn *tls.Conn, reserve func(int) bool) error {
+	return n.trust.Serve(ctx, conn, reserve)
 }

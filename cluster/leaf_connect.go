@@ -206,10 +206,11 @@ func (h *homes) latestFailureLocked() (err error) {
 // homeConn is a control connection to a home, of a leaf or of a watching member.
 // Node.mu guards its fields, but for the first block.
 type homeConn struct {
-	name string
-	addr netip.AddrPort
-	conn *control.Conn
-	now  func() time.Time // by the home's clock
+	name  string
+	addr  netip.AddrPort
+	conn  *control.Conn
+	level byte             // the home's; see wire.LevelCurrent
+	now   func() time.Time // by the home's clock
 
 	vouches map[string]bool           // by key
 	claimed map[string]*roster.Record // what the leaf held to be alive at its FrameFollow, and has had no entry since

@@ -26,11 +26,12 @@ const (
 	holdBeats = 8
 )
 
-// client is a leaf or a watcher at a home. Node.mu guards its fields, but for the first four.
+// client is a leaf or a watcher at a home. Node.mu guards its fields, but for the first block.
 type client struct {
 	conn   *control.Conn
 	record *roster.Record // of its hello
 	beat   time.Duration  // of its hello
+	level  byte           // of its hello
 	merged bool           // its consumer's state was merged
 
 	latest  *roster.Record // of a leaf, if it has sent another

@@ -163,7 +163,7 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 		// The leaf is refused below. If no member is left, this node may become one for it.
 		n.reachability.noteSought(dial.AddrOf(conn.RemoteAddr()).Addr())
 	}
-	c := &client{conn: conn, record: r, beat: min(max(hello.Beat, minBeat), maxBeat)}
+	c := &client{conn: conn, record: r, beat: min(max(hello.Beat, minBeat), maxBeat), level: hello.Level}
 	if refusal := hs.admitClient(c); refusal != nil {
 		return hs.refuseHello(conn, r, refusal)
 	}
@@ -171,7 +171,7 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 	release()
 	n.verifier.guardControl(conn, stream, func() error { return cmp.Or(checkPeer(), hs.checkOwnRole()) })
 	conn.SetBeat(c.beat)
-	welcome := wire.Welcome{SeenAs: dial.AddrOf(conn.RemoteAddr()), Time: time.Now(), KeyID: n.Keys().IDs()[0]}
+	welcome := wire.Welcome{SeenAs: dial.AddrOf(conn.RemoteAddr()), Time: time.Now(), KeyID: n.Keys().IDs()[0], Level: wire.LevelCurrent}
 	if err := conn.Write(wire.FrameWelcome, welcome.Append(nil)); err != nil {
 		return err
 	}
@@ -183,7 +183,7 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 				welcome.KeyID = id
 				b = control.AppendFrame(b, wire.FrameKey, []byte(id))
 			}
-			return hs.appendEntries(b, c)
+			return n.protocols.appendForClient(hs.appendEntries(b, c), c)
 		},
 	})
 	if err == errHangUp {
@@ -256,6 +256,7 @@ func (hs *homeServer) admitClient(c *client) *wire.Refusal {
 	}
 	all[r.Key] = c
 	c.vouched = earlier != nil && earlier.vouched
+	n.protocols.clientAdmittedLocked(c)
 	return nil
 }
 
@@ -361,6 +362,7 @@ func (hs *homeServer) dropClient(c *client) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	key := c.record.Key
+	defer n.protocols.clientDroppedLocked(c)
 	switch c {
 	case hs.watchers[key]:
 		delete(hs.watchers, key)
@@ -388,7 +390,7 @@ var errHangUp = errors.New("the home closed the connection")
 func (hs *homeServer) handleFrame(ctx context.Context, c *client, kind byte, body []byte) error {
 	n := hs.node
 	limit, rate := "frames "+c.record.Key, otherRate
-	if kind == wire.FrameMsg {
+	if kind == wire.FrameMsg || kind >= wire.FirstFleetFrame {
 		limit, rate = "user messages "+c.record.Key, msgRate
 	}
 	// A client that sends too fast is not read for a while, which slows only that client.
@@ -400,6 +402,8 @@ func (hs *homeServer) handleFrame(ctx context.Context, c *client, kind byte, bod
 	switch {
 	case kind == wire.FrameMsg:
 		hs.forwardMsg(c, body)
+	case kind >= wire.FirstFleetFrame:
+		return n.protocols.clientFrame(c, kind, body)
 	case kind == wire.FrameFollow:
 		follow, err := wire.ParseFollow(body)
 		if err != nil {

@@ -11,11 +11,9 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/conns"
 	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/dial"
-	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/await"
 )
@@ -91,6 +89,8 @@ func (pr *presence) handleFrame(hc *homeConn, kind byte, body []byte) error {
 		pr.node.homes.noteKey(string(body))
 	case wire.FrameState:
 		pr.node.inbox.mergeState(body[:min(len(body), MaxGossipState)])
+	default:
+		return pr.node.protocols.homeFrame(hc, kind, body)
 	}
 	return nil
 }
@@ -337,7 +337,10 @@ func (pr *presence) failUnvouched() {
 }
 
 // addConnLocked begins to take the word of a home. Node.mu is held.
-func (pr *presence) addConnLocked(hc *homeConn) { pr.conns = append(pr.conns, hc) }
+func (pr *presence) addConnLocked(hc *homeConn) {
+	pr.conns = append(pr.conns, hc)
+	pr.node.protocols.homeConnectedLocked(hc)
+}
 
 // controlConnsToLocked returns the connections to the homes that can pass a user message on to an instance, the late
 // ones last.
@@ -377,6 +380,7 @@ func (pr *presence) hangUpOnLocked(name string) {
 func (pr *presence) dropConnLocked(hc *homeConn) {
 	hc.conn.Close()
 	pr.conns = slices.DeleteFunc(pr.conns, func(other *homeConn) bool { return other == hc })
+	pr.node.protocols.homeDroppedLocked(hc)
 	for key := range hc.vouches {
 		pr.failUnlessVouchedLocked(key)
 	}
@@ -418,54 +422,6 @@ func (pr *presence) timeAt(member string) time.Time {
 		return pr.conns[0].now()
 	}
 	return time.Now()
-}
-
-// errAlreadyHome means that the node at an address is a home of this leaf already.
-var errAlreadyHome = errors.New("the node at that address is already a home of this leaf")
-
-// sayHello connects to a home, as its leaf or to watch it.
-func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip.AddrPort, connected func()) (*homeConn, wire.Welcome, error) {
-	n := pr.node
-	conn, stream, err := n.dialer.openControl(ctx, via, addr, connected)
-	if err != nil {
-		return nil, wire.Welcome{}, err
-	}
-	if peer, err := n.identity.Peer(stream.TLS); err == nil && n.homes.isHome(peer.Name) {
-		// The home would replace the working connection with this one.
-		conn.Close()
-		return nil, wire.Welcome{}, errAlreadyHome
-	}
-	stop := context.AfterFunc(ctx, conn.Close)
-	beats := n.timing.controlPace()
-	hello := wire.Hello{Beat: max(n.timing.beat(), beats.Rest), Record: n.record(n.key).Raw}
-	var welcome wire.Welcome
-	var home *identity.Peer
-	body, err := n.dialer.greet(ctx, conn, addr, wire.FrameHello, hello.Append(nil), wire.FrameWelcome)
-	if err == nil {
-		welcome, err = wire.ParseWelcome(body)
-	}
-	if err == nil {
-		home, err = n.verifier.checkHome(stream)
-	}
-	if !stop() && err == nil {
-		// ctx has ended just after the welcome, and has closed the connection.
-		err = context.Cause(ctx)
-	}
-	if err != nil {
-		conn.Close()
-		return nil, welcome, err
-	}
-	conn.SetPace(beats)
-	n.verifier.guardControl(conn, stream, func() error {
-		_, err := n.verifier.checkHome(stream)
-		return err
-	})
-	if stream.Spliced { // the home sees whichever node or proxy has copied it
-		welcome.SeenAs = netip.AddrPort{}
-	}
-	welcomed := time.Now()
-	now := func() time.Time { return welcome.Time.Add(time.Since(welcomed)) } // setting this host's clock changes nothing
-	return &homeConn{name: home.Name, addr: addr, conn: conn, now: now, vouches: make(map[string]bool)}, welcome, nil
 }
 
 // handleMsg takes a FrameMsg at the end of its way.

@@ -173,6 +173,7 @@ func (n *Node) storeLocked(r *roster.Record) {
 	before, after := n.table.Put(r)
 	n.homeServer.tellLocked(previous, r)
 	n.presence.updateWatchLocked(r)
+	n.protocols.recordStoredLocked(previous, r)
 	n.dialer.noteRecordLocked(previous, r)
 	if !r.Leaf {
 		n.agreement.noteChange()
@@ -320,7 +321,7 @@ func (n *Node) findOrRevokedLocked(name string) *roster.Record {
 func (n *Node) collect(records func() iter.Seq[*roster.Record]) []*roster.Record {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	return slices.AppendSeq(make([]*roster.Record, 0, n.table.Len()), records())
+	return slices.Collect(records())
 }
 
 // records returns the listed members, sorted by name.
@@ -329,6 +330,9 @@ func (n *Node) records() []*roster.Record {
 	slices.SortFunc(records, func(a, b *roster.Record) int { return strings.Compare(a.Name, b.Name) })
 	return records
 }
+
+// gossipers returns the listed members that are not leaves, in no order. Its cost does not depend on the leaves.
+func (n *Node) gossipers() []*roster.Record { return n.collect(n.table.Gossipers) }
 
 // live returns the listed members that are alive, in no order.
 func (n *Node) live() []*roster.Record {

@@ -34,6 +34,7 @@ type Table struct {
 	own       string // key of this node's instance, which is never dropped
 	max       int    // of live instances, and of names
 	instances map[string]*Record
+	gossipers map[string]*Record   // the instances that are neither leaves nor observers
 	names     map[string][]*Record // the current instance first; no observers
 	replaced  map[string][]uint64  // by name: instances whose records rank has dropped
 	goodbyes  map[string]goodbye
@@ -49,7 +50,7 @@ type goodbye struct {
 func NewTable(own string, maxMembers int) *Table {
 	return &Table{own: own, max: maxMembers, InMemberlist: make(map[string]uint64),
 		instances: make(map[string]*Record), names: make(map[string][]*Record), goodbyes: make(map[string]goodbye),
-		replaced: make(map[string][]uint64)}
+		gossipers: make(map[string]*Record), replaced: make(map[string][]uint64)}
 }
 
 // Get returns the record of an instance, or nil.
@@ -83,6 +84,17 @@ func (t *Table) Listed() iter.Seq[*Record] {
 	}
 }
 
+// Gossipers yields the records of Listed that are not leaves. Its cost does not depend on the number of leaves.
+func (t *Table) Gossipers() iter.Seq[*Record] {
+	return func(yield func(*Record) bool) {
+		for _, r := range t.gossipers {
+			if t.Current(r.Name) == r && !r.Forgotten && !yield(r) {
+				return
+			}
+		}
+	}
+}
+
 // MemberlistHolds reports whether memberlist holds the instance alive.
 func (t *Table) MemberlistHolds(key string) bool {
 	_, held := t.InMemberlist[key]
@@ -109,6 +121,9 @@ func (t *Table) Put(r *Record) (before, after *Record) {
 	before = t.Current(r.Name)
 	t.Remove(r.Key)
 	t.instances[r.Key] = r
+	if !r.Leaf && !r.Observer {
+		t.gossipers[r.Key] = r
+	}
 	t.sum(r, +1)
 	if !r.Observer {
 		t.names[r.Name] = append(t.names[r.Name], r)
@@ -127,6 +142,7 @@ func (t *Table) Remove(key string) {
 		return
 	}
 	delete(t.instances, key)
+	delete(t.gossipers, key)
 	t.sum(r, -1)
 	if t.names[r.Name] = slices.DeleteFunc(t.names[r.Name], func(o *Record) bool { return o == r }); len(t.names[r.Name]) == 0 {
 		delete(t.names, r.Name)

@@ -38,6 +38,18 @@ const (
 	FrameKey      = 15 // the ID of the gossip key that the home uses now
 )
 
+// The levels of a control connection. Each end announces its own in the Hello or the Welcome, and sends a frame only
+// if the other end has reached that frame's level.
+const (
+	LevelBase  = 0 // the frames above
+	LevelFleet = 1 // the frames from FirstFleetFrame on
+
+	LevelCurrent = LevelFleet
+)
+
+// FirstFleetFrame is the lowest kind of frame that needs LevelFleet. Each protocol defines its frames in a separate file.
+const FirstFleetFrame = 32
+
 // MaxFrame limits the body of a frame.
 const MaxFrame = maxState
 
@@ -163,37 +175,58 @@ func ParseChecked(b []byte) (Checked, error) {
 	return result(r, Checked{Member: r.name(), SeenAs: r.addr(), Outcome: byte(r.number(1))})
 }
 
-// Hello begins a control connection: the time between beats in milliseconds (2), and the dialer's sized record.
+// Hello begins a control connection: the time between beats in milliseconds (2), the dialer's sized record, and its
+// level (1), which LevelBase omits.
 type Hello struct {
 	Beat   time.Duration
 	Record []byte // that of a leaf asks for a home, any other for the home's leaves
+	Level  byte
 }
 
 // Append appends the encoding of h.
-func (h Hello) Append(b []byte) []byte { return append(appendMillis(b, h.Beat), Sized(h.Record)...) }
+func (h Hello) Append(b []byte) []byte {
+	return appendLevel(append(appendMillis(b, h.Beat), Sized(h.Record)...), h.Level)
+}
+
+func appendLevel(b []byte, level byte) []byte {
+	if level == LevelBase {
+		return b
+	}
+	return append(b, level)
+}
+
+func (r *reader) level() byte {
+	if len(r.b) == 0 {
+		return LevelBase
+	}
+	return byte(r.number(1))
+}
 
 // ParseHello decodes a Hello. The result aliases b.
 func ParseHello(b []byte) (Hello, error) {
 	r := &reader{b: b}
-	return result(r, Hello{Beat: r.millis(), Record: r.sized(2)})
+	return result(r, Hello{Beat: r.millis(), Record: r.sized(2), Level: r.level()})
 }
 
-// Welcome accepts a Hello: an address, the time in Unix milliseconds (8), and the short ID of the gossip key in use.
+// Welcome accepts a Hello: an address, the time in Unix milliseconds (8), the short ID of the gossip key in use, and
+// the home's level (1), which LevelBase omits.
 type Welcome struct {
 	SeenAs netip.AddrPort
 	Time   time.Time
 	KeyID  string
+	Level  byte
 }
 
 // Append appends the encoding of w.
 func (w Welcome) Append(b []byte) []byte {
-	return appendShort(binary.BigEndian.AppendUint64(appendAddr(b, w.SeenAs), uint64(w.Time.UnixMilli())), w.KeyID)
+	b = binary.BigEndian.AppendUint64(appendAddr(b, w.SeenAs), uint64(w.Time.UnixMilli()))
+	return appendLevel(appendShort(b, w.KeyID), w.Level)
 }
 
 // ParseWelcome decodes a Welcome.
 func ParseWelcome(b []byte) (Welcome, error) {
 	r := &reader{b: b}
-	return result(r, Welcome{SeenAs: r.addr(), Time: time.UnixMilli(int64(r.number(8))), KeyID: string(r.sized(1))})
+	return result(r, Welcome{SeenAs: r.addr(), Time: time.UnixMilli(int64(r.number(8))), KeyID: string(r.sized(1)), Level: r.level()})
 }
 
 // Refusal rejects a Hello or a Check: the cause, a sized text, a count (1), and that many addresses.

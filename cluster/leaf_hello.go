@@ -1,0 +1,62 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/identity"
+)
+
+// This file opens a control connection to a home, for a leaf or for a watching member.
+
+// errAlreadyHome means that the node at an address is a home of this leaf already.
+var errAlreadyHome = errors.New("the node at that address is already a home of this leaf")
+
+// sayHello connects to a home, as its leaf or to watch it.
+func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip.AddrPort, connected func()) (*homeConn, wire.Welcome, error) {
+	n := pr.node
+	conn, stream, err := n.dialer.openControl(ctx, via, addr, connected)
+	if err != nil {
+		return nil, wire.Welcome{}, err
+	}
+	if peer, err := n.identity.Peer(stream.TLS); err == nil && n.homes.isHome(peer.Name) {
+		// The home would replace the working connection with this one.
+		conn.Close()
+		return nil, wire.Welcome{}, errAlreadyHome
+	}
+	stop := context.AfterFunc(ctx, conn.Close)
+	beats := n.timing.controlPace()
+	hello := wire.Hello{Beat: max(n.timing.beat(), beats.Rest), Record: n.record(n.key).Raw, Level: wire.LevelCurrent}
+	var welcome wire.Welcome
+	var home *identity.Peer
+	body, err := n.dialer.greet(ctx, conn, addr, wire.FrameHello, hello.Append(nil), wire.FrameWelcome)
+	if err == nil {
+		welcome, err = wire.ParseWelcome(body)
+	}
+	if err == nil {
+		home, err = n.verifier.checkHome(stream)
+	}
+	if !stop() && err == nil {
+		// ctx has ended just after the welcome, and has closed the connection.
+		err = context.Cause(ctx)
+	}
+	if err != nil {
+		conn.Close()
+		return nil, welcome, err
+	}
+	conn.SetPace(beats)
+	n.verifier.guardControl(conn, stream, func() error {
+		_, err := n.verifier.checkHome(stream)
+		return err
+	})
+	if stream.Spliced { // the home sees whichever node or proxy has copied it
+		welcome.SeenAs = netip.AddrPort{}
+	}
+	welcomed := time.Now()
+	now := func() time.Time { return welcome.Time.Add(time.Since(welcomed)) } // setting this host's clock changes nothing
+	return &homeConn{name: home.Name, addr: addr, conn: conn, level: welcome.Level, now: now, vouches: make(map[string]bool)}, welcome, nil
+}

@@ -1,0 +1,94 @@
+package cluster
+
+import "github.com/parley-mesh/parley/cluster/internal/roster"
+
+// controlProtocol is a feature that exchanges frames on control connections, alongside the member list. It must send
+// them only to peers that have reached wire.LevelFleet, and ignore the frames of other protocols.
+//
+// Node.mu is held during the methods whose names end in Locked, and not during the others. An error closes the
+// connection.
+type controlProtocol interface {
+	// These methods run on a home. A client that reconnects may be admitted before its earlier connection is dropped.
+	clientAdmittedLocked(c *client)
+	clientFrame(c *client, kind byte, body []byte) error
+	appendForClient(b []byte, c *client) []byte // see control.Handler.More
+	clientDroppedLocked(c *client)
+
+	// These methods run on a leaf or a watching member. A connection may be reported as dropped twice.
+	homeConnectedLocked(hc *homeConn) // before the node asks for the member list
+	homeFrame(hc *homeConn, kind byte, body []byte) error
+	homeDroppedLocked(hc *homeConn)
+
+	// recordStoredLocked follows each record that is put into the table. previous is nil for a new instance.
+	recordStoredLocked(previous, r *roster.Record)
+}
+
+// idleProtocol does nothing. A controlProtocol embeds it for the methods that it does not need.
+type idleProtocol struct{}
+
+func (idleProtocol) clientAdmittedLocked(*client)               {}
+func (idleProtocol) clientFrame(*client, byte, []byte) error    { return nil }
+func (idleProtocol) appendForClient(b []byte, _ *client) []byte { return b }
+func (idleProtocol) clientDroppedLocked(*client)                {}
+func (idleProtocol) homeConnectedLocked(*homeConn)              {}
+func (idleProtocol) homeFrame(*homeConn, byte, []byte) error    { return nil }
+func (idleProtocol) homeDroppedLocked(*homeConn)                {}
+func (idleProtocol) recordStoredLocked(_, _ *roster.Record)     {}
+
+// controlProtocols passes each call to all protocols. The list is complete before the node accepts connections.
+type controlProtocols []controlProtocol
+
+func (all controlProtocols) clientAdmittedLocked(c *client) {
+	for _, p := range all {
+		p.clientAdmittedLocked(c)
+	}
+}
+
+func (all controlProtocols) clientFrame(c *client, kind byte, body []byte) error {
+	for _, p := range all {
+		if err := p.clientFrame(c, kind, body); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (all controlProtocols) appendForClient(b []byte, c *client) []byte {
+	for _, p := range all {
+		b = p.appendForClient(b, c)
+	}
+	return b
+}
+
+func (all controlProtocols) clientDroppedLocked(c *client) {
+	for _, p := range all {
+		p.clientDroppedLocked(c)
+	}
+}
+
+func (all controlProtocols) homeConnectedLocked(hc *homeConn) {
+	for _, p := range all {
+		p.homeConnectedLocked(hc)
+	}
+}
+
+func (all controlProtocols) homeFrame(hc *homeConn, kind byte, body []byte) error {
+	for _, p := range all {
+		if err := p.homeFrame(hc, kind, body); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (all controlProtocols) homeDroppedLocked(hc *homeConn) {
+	for _, p := range all {
+		p.homeDroppedLocked(hc)
+	}
+}
+
+func (all controlProtocols) recordStoredLocked(previous, r *roster.Record) {
+	for _, p := range all {
+		p.recordStoredLocked(previous, r)
+	}
+}
