@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/peercache"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/share"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
@@ -206,3 +207,6 @@ func (n *Node) admitGreeting(conn *tls.Conn) error { return n.trust.Admit(conn) 
 func (n *Node) serveGreeting(ctx context.Context, conn *tls.Conn, reserve func(int) bool) error {
 	return n.trust.Serve(ctx, conn, reserve)
 }
+
+// charterSharers returns the live nodes with which this node replicates the charter as a shared state.
+func (n *Node) charterSharers() []*roster.Record { return n.live() }
