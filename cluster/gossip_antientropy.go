@@ -81,10 +81,7 @@ func (j *joiner) localState() []byte {
 	var left []*roster.Record
 	n.mu.RLock()
 	records := []*roster.Record{n.table.Get(n.key)}
-	for r := range n.table.Listed() {
-		if r.Leaf {
-			continue // homes tell of them, and earlier releases would reject their records
-		}
+	for r := range n.table.Gossipers() { // homes report the leaves, and earlier releases would reject their records
 		if r.Status == roster.Left {
 			left = append(left, r)
 		} else if s.Signed && r.Alive() && r.Key != n.key && r.Stamp > n.table.InMemberlist[r.Key] {

@@ -159,7 +159,7 @@ func (t *timing) tuneLocked() {
 // hasProbersLocked reports whether memberlist holds at least count other members alive, observers excluded. Node.mu is held.
 func (t *timing) hasProbersLocked(count int) bool {
 	n := t.node
-	for r := range n.table.Listed() {
+	for r := range n.table.Gossipers() {
 		if r.Alive() && r.Name != n.name && n.table.MemberlistHolds(r.Key) {
 			count--
 			if count <= 0 {

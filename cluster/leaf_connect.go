@@ -221,10 +221,12 @@ type homeConn struct {
 	listAgain <-chan struct{}
 
 	// Only a leaf uses this block.
-	place     place
-	record    []byte          // this node's, as the home has it
-	unlisted  map[string]bool // see noteUnlistedLocked
-	temporary bool            // see spreadFromSeed
+	place        place
+	record       []byte          // this node's, as the home has it
+	unlisted     map[string]bool // see noteUnlistedLocked
+	temporary    bool            // see spreadFromSeed
+	yields       bool            // the home has asked to be replaced; see leaf_balance.go
+	redialWindow time.Duration   // see wire.FrameRedialWindow
 }
 
 // place is where a leaf's connections come from: on its own host, and as a home sees them.
@@ -320,14 +322,20 @@ func (h *homes) notePlaceLocked(hc *homeConn) {
 func (h *homes) runConn(hc *homeConn) {
 	n := h.node
 	err := hc.conn.Run(control.Handler{
-		Frame: func(kind byte, body []byte) error { return n.presence.handleFrame(hc, kind, body) },
-		Late:  func() { h.wake() },
+		Frame: func(kind byte, body []byte) error { return h.handleFrame(hc, kind, body) },
+		Late: func() {
+			h.delayRedial(hc)
+			h.wake()
+		},
 	})
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !slices.Contains(h.conns, hc) {
 		// This node has dropped the connection itself, as for a newer one.
 		return
+	}
+	if len(h.conns) <= h.wanted() {
+		h.delayRedialLocked(hc)
 	}
 	h.dropConnLocked(hc)
 	if n.stopping() {

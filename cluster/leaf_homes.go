@@ -57,6 +57,8 @@ type homes struct {
 	signer   []byte            // the certificate that the HomeList is signed with
 	joining  int               // calls of joinAtSeed under way
 	wasAlone bool              // when the first of those calls began
+	redialAt time.Time         // no lost home is replaced before, while another answers; see leaf_balance.go
+	isMoving bool              // an attempt of rehome is under way
 
 	// See phase and outage.
 	admitted   bool      // a home has taken this node since it became a leaf
@@ -152,8 +154,8 @@ func (h *homes) wanted() int {
 // pool, the other live ones, and the failed ones.
 func (h *homes) candidates() []*roster.Record {
 	n := h.node
-	candidates := slices.DeleteFunc(n.collect(n.table.Listed), func(r *roster.Record) bool {
-		return r.Leaf || r.Key == n.key || r.Status == roster.Left || !wire.HasOnePort(r.Instance) || !n.verifier.mayBeHome(r)
+	candidates := slices.DeleteFunc(n.gossipers(), func(r *roster.Record) bool {
+		return r.Key == n.key || r.Status == roster.Left || !wire.HasOnePort(r.Instance) || !n.verifier.mayBeHome(r)
 	})
 	sortByHash(candidates, "")
 	slices.SortStableFunc(candidates, func(a, b *roster.Record) int { return cmp.Compare(a.Status, b.Status) }) // alive, failed
@@ -169,10 +171,14 @@ func (h *homes) candidates() []*roster.Record {
 func sortByHash(records []*roster.Record, salt string) {
 	hashes := make(map[*roster.Record]uint64, len(records))
 	for _, r := range records {
-		sum := sha256.Sum256([]byte(salt + " " + r.Name))
-		hashes[r] = binary.BigEndian.Uint64(sum[:])
+		hashes[r] = hashOfName(r.Name, salt)
 	}
 	slices.SortFunc(records, func(a, b *roster.Record) int { return cmp.Compare(hashes[a], hashes[b]) })
+}
+
+func hashOfName(name, salt string) uint64 {
+	sum := sha256.Sum256([]byte(salt + " " + name))
+	return binary.BigEndian.Uint64(sum[:])
 }
 
 // keep replaces the homes that are lost or late, until the node stops.
@@ -228,6 +234,9 @@ func (h *homes) untilNextTrial() time.Duration {
 		return n.timing.beat() // nothing tells of its echo
 	}
 	pause := n.timing.ticker.Until(reloadInterval) // the policy may allow other homes by then
+	if wait := time.Until(h.redialAt); wait > 0 {
+		pause = min(pause, wait)
+	}
 	for _, t := range h.tried {
 		if wait := time.Until(t.next); wait > 0 {
 			pause = min(pause, wait)
@@ -253,6 +262,7 @@ func (h *homes) areLacking() bool {
 	if len(kept) < h.wanted() {
 		return true
 	}
+	slices.SortStableFunc(kept, func(a, b *homeConn) int { return compareBool(a.yields, b.yields) })
 	late := false
 	for _, hc := range h.conns {
 		switch {
@@ -260,6 +270,8 @@ func (h *homes) areLacking() bool {
 			late = true
 		case !hc.listed && !n.table.Current(hc.name).Alive():
 			// The other homes do not list this one. Its list has the record that introduce needs.
+		case !hc.listed && kept[len(kept)-1].yields:
+			// This one replaces the yielding home when its list is complete.
 		case !slices.Contains(kept[:h.wanted()], hc):
 			// A temporary home, one that has left, or one too many.
 			hc.conn.Close()
@@ -300,6 +312,9 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	defer n.mu.Unlock()
 	online := h.isOnlineLocked()
 	maps.DeleteFunc(h.tried, func(name string, _ *trial) bool { return n.table.Current(name) == nil })
+	if online && time.Now().Before(h.redialAt) {
+		return false
+	}
 	missing, underWay := h.missingLocked()
 	if online {
 		h.outage.round = 0
@@ -377,8 +392,8 @@ func (h *homes) seekSecondOpinion() {
 	if home == "" || !n.limiter.Allow("lone home", opinionsOfLoneHome) {
 		return
 	}
-	others := slices.DeleteFunc(n.records(), func(r *roster.Record) bool {
-		return r.Leaf || r.Name == home || r.Status == roster.Left
+	others := slices.DeleteFunc(n.gossipers(), func(r *roster.Record) bool {
+		return r.Name == home || r.Status == roster.Left
 	})
 	isLone := !slices.ContainsFunc(others, (*roster.Record).Alive)
 	if len(others) > 0 && (isLone || n.limiter.Allow("any home", opinionsOfAnyHome)) {

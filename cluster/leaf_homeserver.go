@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -21,7 +20,7 @@ import (
 )
 
 // DefaultMaxLeaves is the default for Config.MaxLeaves.
-const DefaultMaxLeaves = 1024
+const DefaultMaxLeaves = 16384
 
 const (
 	// The connections of one name. Observers share names, and a restart leaves a silent connection behind.
@@ -43,24 +42,51 @@ var (
 	otherRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 32}
 )
 
+// frameLimits applies those rates to one connection.
+type frameLimits struct{ msgs, others pace.Bucket }
+
+// delay counts a frame, and returns how long it must wait.
+func (l *frameLimits) delay(kind byte) time.Duration {
+	if kind == wire.FrameMsg || kind >= wire.FirstFleetFrame {
+		return l.msgs.Take(msgRate)
+	}
+	return l.others.Take(otherRate)
+}
+
 // homeServer implements this node's role as a home, which represents leaves that other nodes cannot dial. Its clients
 // are those leaves, and watchers: members that track which leaves are connected. It admits them, serves their control
 // connections, and sends them membership changes (leaf_homefeed.go).
 type homeServer struct {
-	node *Node
+	node     *Node
+	balancer *balancer
 
 	// Node.mu guards this block.
 	leaves   map[string]*client // its leaves
 	watchers map[string]*client
-	lastLeft time.Time // when a leaf last went
+	byName   map[clientName]int // the connections in leaves and watchers
+	spares   map[string]*client // the leaves that this node may displace; see leaf_homepriority.go
+	lastLeft time.Time          // when a leaf last went
 }
 
+// clientName identifies the connections that share a quota.
+type clientName struct {
+	name           string
+	leaf, observer bool
+}
+
+func clientNameOf(r *roster.Record) clientName { return clientName{r.Name, r.Leaf, r.Observer} }
+
 func newHomeServer(n *Node) *homeServer {
-	return &homeServer{
+	hs := &homeServer{
 		node:     n,
 		leaves:   make(map[string]*client),
 		watchers: make(map[string]*client),
+		byName:   make(map[clientName]int),
+		spares:   make(map[string]*client),
 	}
+	hs.balancer = newBalancer(n)
+	n.protocols = append(n.protocols, hs.balancer)
+	return hs
 }
 
 // countLocked returns the number of leaves that this node is a home to. Node.mu is held.
@@ -164,7 +190,7 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 		n.reachability.noteSought(dial.AddrOf(conn.RemoteAddr()).Addr())
 	}
 	c := &client{conn: conn, record: r, beat: min(max(hello.Beat, minBeat), maxBeat), level: hello.Level}
-	if refusal := hs.admitClient(c); refusal != nil {
+	if refusal := hs.admitClient(c, stream.CheckOpenFiles()); refusal != nil {
 		return hs.refuseHello(conn, r, refusal)
 	}
 	defer hs.dropClient(c)
@@ -175,13 +201,25 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 	if err := conn.Write(wire.FrameWelcome, welcome.Append(nil)); err != nil {
 		return err
 	}
+	var limits frameLimits
+	var announced time.Duration // the latest FrameRedialWindow
 	err = conn.Run(control.Handler{
-		Frame: func(kind byte, body []byte) error { return hs.handleFrame(stream.Context, c, kind, body) },
+		Frame: func(kind byte, body []byte) error {
+			// A client that sends too fast is not read for a while, which slows only that client.
+			if delay := limits.delay(kind); delay > 0 {
+				await.Sleep(stream.Context, delay)
+			}
+			return hs.handleFrame(c, kind, body)
+		},
 		More: func(b []byte) []byte { // also after each beat
 			// A rotation passes a leaf by if it is started on a node that does not list it.
 			if id := n.Keys().IDs()[0]; r.Leaf && id != welcome.KeyID {
 				welcome.KeyID = id
 				b = control.AppendFrame(b, wire.FrameKey, []byte(id))
+			}
+			if window := hs.balancer.redialWindow(); r.Leaf && c.level >= wire.LevelFleet && isOutdatedWindow(announced, window) {
+				announced = window
+				b = control.AppendFrame(b, wire.FrameRedialWindow, wire.RedialWindow(window))
 			}
 			return n.protocols.appendForClient(hs.appendEntries(b, c), c)
 		},
@@ -209,8 +247,9 @@ func (hs *homeServer) checkOwnRole() error {
 	return nil
 }
 
-// admitClient registers c, in place of an earlier connection of its instance, or returns why not.
-func (hs *homeServer) admitClient(c *client) *wire.Refusal {
+// admitClient registers c, in place of an earlier connection of its instance, or returns why not. shortage is set if the
+// process is short of file descriptors.
+func (hs *homeServer) admitClient(c *client, shortage error) *wire.Refusal {
 	n := hs.node
 	forNow := func(text string) *wire.Refusal { return &wire.Refusal{Cause: wire.RefusedForNow, Text: text} }
 	if err := hs.checkOwnRole(); err != nil {
@@ -230,10 +269,7 @@ func (hs *homeServer) admitClient(c *client) *wire.Refusal {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	all, limit := hs.watchers, n.settings.MaxMembers
-	if r.Leaf {
-		all, limit = hs.leaves, n.settings.MaxLeaves
-	}
+	all := hs.clientsLike(r)
 	earlier := all[r.Key]
 	switch {
 	case n.stopping() || n.publisher.saysLeafLocked():
@@ -247,12 +283,20 @@ func (hs *homeServer) admitClient(c *client) *wire.Refusal {
 	case earlier != nil:
 		// The client has reconnected before this node noticed the loss. It keeps its place, whatever the limits.
 		earlier.conn.Close()
-	case len(all) >= limit:
-		return forNow(fmt.Sprintf("the node has reached its limit of %d", limit))
-	case r.Leaf && !n.table.MayList(r.Name):
-		return forNow(errFull.Error())
-	case countConns(all, r) >= connsAllowed(r):
+		delete(hs.spares, r.Key)
+	case hs.byName[clientNameOf(r)] >= connsAllowed(r):
 		return forNow(errInstances.Error())
+	case !r.Leaf && len(all) >= n.settings.MaxMembers:
+		return forNow(fmt.Sprintf("the node has reached its limit of %d watching members", n.settings.MaxMembers))
+	case r.Leaf && !n.table.HasCapacityFor(r):
+		return forNow(fmt.Sprintf("the cluster has reached its limit of %d leaves", roster.MaxLeaves))
+	case r.Leaf:
+		if err := hs.findSlotLocked(r, shortage); err != nil {
+			return forNow(err.Error())
+		}
+	}
+	if earlier == nil {
+		hs.byName[clientNameOf(r)]++
 	}
 	all[r.Key] = c
 	c.vouched = earlier != nil && earlier.vouched
@@ -260,13 +304,12 @@ func (hs *homeServer) admitClient(c *client) *wire.Refusal {
 	return nil
 }
 
-func countConns(all map[string]*client, like *roster.Record) (count int) {
-	for _, c := range all {
-		if c.record.Name == like.Name && c.record.Observer == like.Observer {
-			count++
-		}
+// clientsLike returns the leaves or the watchers, whichever r would be. Node.mu guards the result.
+func (hs *homeServer) clientsLike(r *roster.Record) map[string]*client {
+	if r.Leaf {
+		return hs.leaves
 	}
-	return count
+	return hs.watchers
 }
 
 func connsAllowed(r *roster.Record) int {
@@ -284,12 +327,13 @@ func (hs *homeServer) checkReleases(leaf *roster.Record) *wire.Refusal {
 	if known := hs.node.record(leaf.Key); !leaf.Leaf || known != nil && known.Leaf {
 		return nil
 	}
-	for _, r := range hs.node.records() {
-		if r.Alive() && !wire.HasOnePort(r.Instance) {
-			return &wire.Refusal{Cause: wire.RefusedForRelease, Text: r.Name}
-		}
+	members := hs.node.gossipers()
+	members = slices.DeleteFunc(members, func(r *roster.Record) bool { return !r.Alive() || wire.HasOnePort(r.Instance) })
+	if len(members) == 0 {
+		return nil
 	}
-	return nil
+	first := slices.MinFunc(members, func(a, b *roster.Record) int { return cmp.Compare(a.Name, b.Name) })
+	return &wire.Refusal{Cause: wire.RefusedForRelease, Text: first.Name}
 }
 
 // staleRefusal rejects a leaf that seems to be an earlier instance of its name.
@@ -361,16 +405,27 @@ func (hs *homeServer) dropClient(c *client) {
 	n := hs.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	key := c.record.Key
-	defer n.protocols.clientDroppedLocked(c)
-	switch c {
-	case hs.watchers[key]:
-		delete(hs.watchers, key)
-	case hs.leaves[key]:
-		delete(hs.leaves, key)
+	hs.removeClientLocked(c)
+	n.protocols.clientDroppedLocked(c)
+}
+
+// removeClientLocked frees the slot of c, if it still has it. Node.mu is held.
+func (hs *homeServer) removeClientLocked(c *client) {
+	key, name := c.record.Key, clientNameOf(c.record)
+	all := hs.clientsLike(c.record)
+	if all[key] != c {
+		return
+	}
+	delete(all, key)
+	hs.byName[name]--
+	if hs.byName[name] == 0 {
+		delete(hs.byName, name)
+	}
+	if c.record.Leaf {
+		delete(hs.spares, key)
 		hs.lastLeft = time.Now()
 		hs.tellWatchersLocked(key)
-		n.presence.failUnlessVouchedLocked(key)
+		hs.node.presence.failUnlessVouchedLocked(key)
 	}
 }
 
@@ -386,19 +441,9 @@ func (hs *homeServer) dropAllLocked() {
 // errHangUp ends a control connection that has done nothing wrong.
 var errHangUp = errors.New("the home closed the connection")
 
-// handleFrame takes a frame from a leaf or a watcher. ctx ends with the connection.
-func (hs *homeServer) handleFrame(ctx context.Context, c *client, kind byte, body []byte) error {
+// handleFrame takes a frame from a leaf or a watcher.
+func (hs *homeServer) handleFrame(c *client, kind byte, body []byte) error {
 	n := hs.node
-	limit, rate := "frames "+c.record.Key, otherRate
-	if kind == wire.FrameMsg || kind >= wire.FirstFleetFrame {
-		limit, rate = "user messages "+c.record.Key, msgRate
-	}
-	// A client that sends too fast is not read for a while, which slows only that client.
-	for !n.limiter.Allow(limit, rate) {
-		if !await.Sleep(ctx, rate.Every) {
-			break
-		}
-	}
 	switch {
 	case kind == wire.FrameMsg:
 		hs.forwardMsg(c, body)
@@ -472,6 +517,7 @@ func (hs *homeServer) takeHomeList(c *client, body []byte) error {
 	c.vouched = true
 	n.presence.vouchLocked(r.WithHomeList(list))
 	n.presence.applyHomeListLocked(r.Key, list)
+	hs.noteHomesLocked(c, list.Homes)
 	hs.tellWatchersLocked(r.Key)
 	return nil
 }

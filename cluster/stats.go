@@ -143,7 +143,7 @@ type Rejected struct {
 	Name        uint64 // the names in memberlist and in the metadata differ
 	Address     uint64 // not the address of a single host
 	Protocol    uint64 // incompatible memberlist protocol versions
-	Members     uint64 // MaxMembers is reached, or the name has too many new instances
+	Members     uint64 // MaxMembers or the limit on leaves is reached, or the name has too many new instances
 	Departed    uint64 // the instance has already left
 	Unsigned    uint64 // unsigned although this node has a certificate, or the reverse
 	Proof       uint64 // the certificate or signature is invalid, or belongs to another node
@@ -209,16 +209,9 @@ func (n *Node) Stats() Stats {
 	s.Services.Own = n.publisher.serviceCountLocked()
 	s.Services.Known = n.table.Fetched
 	s.Services.Bytes = n.table.Weight
-	for r := range n.table.Listed() {
-		switch r.Status {
-		case roster.Alive:
-			s.Alive++
-		case roster.Left:
-			s.Left++
-		case roster.Failed:
-			s.Failed++
-		}
-	}
+	s.Alive = n.table.CountListed(roster.Alive)
+	s.Left = n.table.CountListed(roster.Left)
+	s.Failed = n.table.CountListed(roster.Failed)
 	return s
 }
 
@@ -239,11 +232,13 @@ func (n *Node) Usage() []meter.Limit {
 	services := n.publisher.furtherServicesLocked().Len()
 	fetched := n.table.Weight
 	leaves := n.homeServer.countLocked()
+	allLeaves := n.table.Leaves
 	spliced, maxSpliced := n.dialer.RelayLoad()
 	n.mu.RUnlock()
 	return []meter.Limit{
 		meter.Count("members", members, n.settings.MaxMembers, "Config.Cluster.MaxMembers"),
 		meter.Count("leaves", leaves, max(n.settings.MaxLeaves, 1), "Config.Cluster.MaxLeaves"),
+		meter.Count("cluster_leaves", allLeaves, roster.MaxLeaves, ""),
 		meter.Count("leaf_splices", spliced, maxSpliced, ""),
 		meter.Count("services", services, codec.MaxServices, ""),
 		meter.Bytes("fetched_service_bytes", fetched, roster.MaxWeight, ""),

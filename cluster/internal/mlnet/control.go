@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/net/openfiles"
 	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
@@ -28,8 +29,12 @@ type ControlStream struct {
 	RoundTrip time.Duration        // of TCP's handshake; 0 if it was accepted
 	Spliced   bool                 // a third node or a proxy copies it, and this end has dialed
 
-	in *bufio.Reader // nil: Conn
+	in  *bufio.Reader // nil: Conn
+	raw net.Conn      // under its TLS
 }
+
+// CheckOpenFiles returns an error if the process had nearly run out of file descriptors when it accepted the stream.
+func (cs *ControlStream) CheckOpenFiles() error { return openfiles.Check(cs.raw) }
 
 func (cs *ControlStream) Read(b []byte) (int, error) {
 	if cs.in != nil && cs.in.Buffered() > 0 {
@@ -41,7 +46,7 @@ func (cs *ControlStream) Read(b []byte) (int, error) {
 
 func newControlStream(s *stream) *ControlStream {
 	tcp.SetKeepAlive(s.raw, net.KeepAliveConfig{}) // beats do that work, and its probes would wake a leaf between them
-	cs := &ControlStream{Conn: s.Conn, Context: s.ctx, End: s.cancel, in: s.in}
+	cs := &ControlStream{Conn: s.Conn, Context: s.ctx, End: s.cancel, in: s.in, raw: s.raw}
 	if c, ok := s.Conn.(*tls.Conn); ok {
 		cs.TLS = new(c.ConnectionState())
 	}

@@ -17,6 +17,19 @@ type Rate struct {
 	Burst int
 }
 
+// Bucket limits the events of one source, like one key of a Limiter. The zero value is ready for use by one goroutine.
+type Bucket struct {
+	recovered time.Time // when it has its whole burst again
+}
+
+// Take counts an event, and returns how long the caller must delay it to stay within the rate.
+func (b *Bucket) Take(r Rate) time.Duration {
+	now := time.Now()
+	debt := max(0, b.recovered.Sub(now)) + r.Every
+	b.recovered = now.Add(debt)
+	return max(0, debt-time.Duration(r.Burst)*r.Every)
+}
+
 // maxKeys bounds a Limiter. Beyond it, new keys wait until others have recovered.
 const maxKeys = 16384
 

@@ -16,6 +16,9 @@ const goodbyeRetention = time.Minute
 // MaxWeight limits Table.Weight.
 const MaxWeight = 64 << 20
 
+// MaxLeaves limits the live leaves of a Table, and the names of leaves. They do not count against the member limit.
+const MaxLeaves = 1 << 16
+
 // Table holds the records of a cluster. Of each name it keeps the live instances and the current one, which the name
 // stands for: the live instance of the highest rank, or else the departed one of the highest rank.
 type Table struct {
@@ -32,25 +35,39 @@ type Table struct {
 	InMemberlist map[string]uint64
 
 	own       string // key of this node's instance, which is never dropped
-	max       int    // of live instances, and of names
+	max       int    // of live instances that are no leaves, and of their names
+	maxLeaves int    // the same for leaves
 	instances map[string]*Record
 	gossipers map[string]*Record   // the instances that are neither leaves nor observers
 	names     map[string][]*Record // the current instance first; no observers
 	replaced  map[string][]uint64  // by name: instances whose records rank has dropped
+	index     nameIndex
 	goodbyes  map[string]goodbye
+
+	leafGoodbyes int // how many of the goodbyes are those of leaves
 }
 
 // goodbye outlives the record of an observer or a replaced instance, which late gossip would otherwise bring back.
 type goodbye struct {
 	time time.Time
 	addr netip.AddrPort
+	leaf bool
 }
 
 // NewTable returns an empty table for the instance own.
 func NewTable(own string, maxMembers int) *Table {
-	return &Table{own: own, max: maxMembers, InMemberlist: make(map[string]uint64),
-		instances: make(map[string]*Record), names: make(map[string][]*Record), goodbyes: make(map[string]goodbye),
-		gossipers: make(map[string]*Record), replaced: make(map[string][]uint64)}
+	return &Table{
+		InMemberlist: make(map[string]uint64),
+		own:          own,
+		max:          maxMembers,
+		maxLeaves:    MaxLeaves,
+		instances:    make(map[string]*Record),
+		gossipers:    make(map[string]*Record),
+		names:        make(map[string][]*Record),
+		replaced:     make(map[string][]uint64),
+		index:        newNameIndex(),
+		goodbyes:     make(map[string]goodbye),
+	}
 }
 
 // Get returns the record of an instance, or nil.
@@ -95,6 +112,9 @@ func (t *Table) Gossipers() iter.Seq[*Record] {
 	}
 }
 
+// CountListed returns how many records of Listed have the status.
+func (t *Table) CountListed(status Status) int { return t.index.listed[status] }
+
 // MemberlistHolds reports whether memberlist holds the instance alive.
 func (t *Table) MemberlistHolds(key string) bool {
 	_, held := t.InMemberlist[key]
@@ -105,7 +125,7 @@ func (t *Table) MemberlistHolds(key string) bool {
 func (t *Table) Gossiping() int { return t.Live - t.Leaves }
 
 // Used returns the number of instances that count against the member limit.
-func (t *Table) Used() int { return max(t.Live, len(t.InMemberlist)+1) }
+func (t *Table) Used() int { return max(t.Gossiping(), len(t.InMemberlist)+1) }
 
 // MayHold reports whether the member limit lets memberlist hold the instance.
 func (t *Table) MayHold(key string) bool {
@@ -115,6 +135,14 @@ func (t *Table) MayHold(key string) bool {
 // MayList reports whether the member limit allows an instance that memberlist does not hold. A listed name may always
 // have one, so that replayed records cannot block a restart by filling the table.
 func (t *Table) MayList(name string) bool { return t.Used() < t.max || t.Current(name) != nil }
+
+// HasCapacityFor is MayList for a record that may be a leaf's, to which the limit on leaves applies instead.
+func (t *Table) HasCapacityFor(r *Record) bool {
+	if r.Leaf {
+		return t.Leaves < t.maxLeaves || t.Current(r.Name) != nil
+	}
+	return t.MayList(r.Name)
+}
 
 // Put inserts or replaces a record. It returns the name's current record before and after; either may be nil.
 func (t *Table) Put(r *Record) (before, after *Record) {
@@ -128,10 +156,10 @@ func (t *Table) Put(r *Record) (before, after *Record) {
 	if !r.Observer {
 		t.names[r.Name] = append(t.names[r.Name], r)
 		t.rank(r.Name)
+		t.reindex(r.Name)
 	}
-	if len(t.names) > t.max {
-		t.evict()
-	}
+	t.evict(&t.index.members, t.max)
+	t.evict(&t.index.leaves, t.maxLeaves)
 	return before, t.Current(r.Name)
 }
 
@@ -146,6 +174,15 @@ func (t *Table) Remove(key string) {
 	t.sum(r, -1)
 	if t.names[r.Name] = slices.DeleteFunc(t.names[r.Name], func(o *Record) bool { return o == r }); len(t.names[r.Name]) == 0 {
 		delete(t.names, r.Name)
+	}
+	t.reindex(r.Name)
+}
+
+// reindex must follow each change of the records of a name.
+func (t *Table) reindex(name string) {
+	t.index.remove(name)
+	if r := t.Current(name); r != nil {
+		t.index.add(r, !r.Alive() && r.Key != t.own)
 	}
 }
 
@@ -211,26 +248,25 @@ func (t *Table) Former(name string) []uint64 {
 	return slices.DeleteFunc(former, func(instance uint64) bool { return instance == records[0].Instance })
 }
 
-// evict drops the member that left longest ago, or else the one that failed longest ago.
-func (t *Table) evict() {
-	var oldest *Record
-	for _, records := range t.names {
-		switch r := records[0]; {
-		case r.Alive(), r.Key == t.own:
-			// A live member and this node are never dropped.
-		case oldest == nil, r.Status == Left && oldest.Status == Failed, r.Status == oldest.Status && r.Since.Before(oldest.Since):
-			oldest = r
-		}
-	}
-	if oldest != nil {
-		t.Remove(oldest.Key)
+// evict drops a departed node if class has more than limit names. A live node and this node are never dropped.
+func (t *Table) evict(class *nameClass, limit int) {
+	if class.count > limit && len(class.departed) > 0 {
+		t.Remove(class.departed[0].current.Key)
 	}
 }
 
 // Expire drops old goodbyes, and the left and failed instances beyond those ages. It reports whether it dropped one.
 func (t *Table) Expire(now time.Time, left, failed time.Duration) bool {
 	before := t.Len()
-	maps.DeleteFunc(t.goodbyes, func(_ string, g goodbye) bool { return now.Sub(g.time) > goodbyeRetention })
+	for key, g := range t.goodbyes {
+		if now.Sub(g.time) <= goodbyeRetention {
+			continue
+		}
+		delete(t.goodbyes, key)
+		if g.leaf {
+			t.leafGoodbyes--
+		}
+	}
 	for key, r := range t.instances {
 		if age := now.Sub(r.Since); key != t.own && (r.Status == Left && age > left || r.Status == Failed && age > failed) {
 			t.Remove(key)
@@ -243,13 +279,17 @@ func (t *Table) Expire(now time.Time, left, failed time.Duration) bool {
 // NoteGoodbye remembers a goodbye, and reports whether it is the first of a live instance.
 func (t *Table) NoteGoodbye(key string) bool {
 	r := t.instances[key]
+	ofMembers := len(t.goodbyes) - t.leafGoodbyes
 	switch _, noted := t.goodbyes[key]; {
 	case noted:
 		return false
-	case r == nil && len(t.goodbyes) < t.max/2: // the other half is for members
+	case r == nil && ofMembers < t.max/2: // the other half is for members
 		t.goodbyes[key] = goodbye{time: time.Now()}
-	case r.Alive() && len(t.goodbyes) < t.max:
-		t.goodbyes[key] = goodbye{time.Now(), r.Addr}
+	case r.Alive() && !r.Leaf && ofMembers < t.max:
+		t.goodbyes[key] = goodbye{time: time.Now(), addr: r.Addr}
+	case r.Alive() && r.Leaf && t.leafGoodbyes < t.maxLeaves:
+		t.goodbyes[key] = goodbye{time: time.Now(), addr: r.Addr, leaf: true}
+		t.leafGoodbyes++
 	}
 	return r.Alive()
 }

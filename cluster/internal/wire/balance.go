@@ -1,0 +1,31 @@
+package wire
+
+import "time"
+
+// The frames with which a home spreads the load of its leaves. They need LevelFleet, and a leaf may ignore them.
+const (
+	// FrameRehome asks a leaf to connect to another member, and then to leave the sender: that member's short name.
+	FrameRehome = 56
+
+	// FrameRedialWindow gives the time over which the sender's leaves should spread their search for a replacement if
+	// they lose the sender and still have another home: milliseconds (2). It is 0 until the first such frame.
+	FrameRedialWindow = 57
+)
+
+// Rehome returns the body of a FrameRehome.
+func Rehome(member string) []byte { return appendShort(nil, member) }
+
+// ParseRehome returns the member in a FrameRehome.
+func ParseRehome(b []byte) (member string, err error) {
+	r := &reader{b: b}
+	return result(r, r.name())
+}
+
+// RedialWindow returns the body of a FrameRedialWindow.
+func RedialWindow(window time.Duration) []byte { return appendMillis(nil, window) }
+
+// ParseRedialWindow returns the time in a FrameRedialWindow.
+func ParseRedialWindow(b []byte) (time.Duration, error) {
+	r := &reader{b: b}
+	return result(r, r.millis())
+}

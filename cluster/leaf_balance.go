@@ -1,0 +1,81 @@
+package cluster
+
+import (
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// This file has the leaf's side of load balancing; see leaf_homebalancer.go.
+
+// maxRedialWindow bounds how long a home can make its leaves wait before they replace it.
+const maxRedialWindow = 30 * time.Second
+
+// rehomeRate limits the moves of a leaf, since each costs a handshake and is reported to all members.
+var rehomeRate = pace.Rate{Every: time.Minute, Burst: 2}
+
+// handleFrame takes a frame from one of this leaf's homes.
+func (h *homes) handleFrame(hc *homeConn, kind byte, body []byte) error {
+	n := h.node
+	switch kind {
+	case wire.FrameRehome:
+		member, err := wire.ParseRehome(body)
+		if err == nil {
+			h.rehome(hc, member)
+		}
+		return err
+	case wire.FrameRedialWindow:
+		window, err := wire.ParseRedialWindow(body)
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		hc.redialWindow = min(window, maxRedialWindow)
+		return err
+	}
+	return n.presence.handleFrame(hc, kind, body)
+}
+
+// rehome makes one attempt to connect to member. If that succeeds, areLacking finds one home too many and closes from,
+// so the leaf never has fewer homes than before.
+func (h *homes) rehome(from *homeConn, member string) {
+	n := h.node
+	candidates := h.candidates()
+	i := slices.IndexFunc(candidates, func(r *roster.Record) bool { return r.Name == member && r.Alive() })
+	if i < 0 {
+		return
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	t := h.trialOfLocked(candidates[i])
+	isBusy := h.isMoving || len(h.conns) > h.wanted() || t.isUnderWay()
+	if isBusy || h.isHomeLocked(member) || !n.limiter.Allow("rehome", rehomeRate) {
+		return
+	}
+	for _, hc := range h.conns {
+		hc.yields = hc == from
+	}
+	h.isMoving = n.spawn(func() {
+		h.tryHome(n.ctx, candidates[i], t, true)
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		h.isMoving = false
+	})
+}
+
+// delayRedial is delayRedialLocked for a home whose echo is overdue.
+func (h *homes) delayRedial(late *homeConn) {
+	h.node.mu.Lock()
+	defer h.node.mu.Unlock()
+	h.delayRedialLocked(late)
+}
+
+// delayRedialLocked picks a random time for replacing a home, so that its leaves do not all dial the other members
+// together. The delay applies only while another home answers, and is not extended. Node.mu is held.
+func (h *homes) delayRedialLocked(lost *homeConn) {
+	if lost.redialWindow > 0 && time.Since(h.redialAt) > lost.redialWindow {
+		h.redialAt = time.Now().Add(rand.N(lost.redialWindow))
+	}
+}

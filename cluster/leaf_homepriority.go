@@ -1,0 +1,71 @@
+package cluster
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+)
+
+// A full home gives a leaf without any home the slot of a leaf that has another. The home learns from its watches which
+// leaves have other homes, so this works for leaves of every release.
+//
+// Two full homes must not displace the same leaf concurrently. Therefore a home displaces a leaf only while a home that
+// ranks higher for that leaf vouches for it. A newcomer that finds no such leaf at one home tries the others.
+
+// maxSparesChecked bounds the search for a leaf to displace. It fails only if most of the other homes are down.
+const maxSparesChecked = 64
+
+// findSlotLocked returns nil if the home can take one more leaf, for which it may displace another. shortage is set if
+// the process is short of file descriptors. Node.mu is held.
+func (hs *homeServer) findSlotLocked(leaf *roster.Record, shortage error) error {
+	n := hs.node
+	full := shortage
+	if len(hs.leaves) >= n.settings.MaxLeaves {
+		full = fmt.Errorf("the node has reached its limit of %d leaves; raise --max-leaves or add members", n.settings.MaxLeaves)
+	}
+	if full == nil || n.presence.hasVoucherLocked(leaf.Key) {
+		return full
+	}
+	spare := hs.findSpareLocked()
+	if spare == nil {
+		return full
+	}
+	spare.conn.Close()
+	hs.removeClientLocked(spare)
+	return nil
+}
+
+// findSpareLocked returns a leaf that this home may displace now, or nil. Node.mu is held.
+func (hs *homeServer) findSpareLocked() *client {
+	checked := 0
+	for key, c := range hs.spares {
+		isKeptBy := func(hc *homeConn) bool { return hc.vouches[key] && !hc.conn.IsLate() && hs.isOutranked(c, hc.name) }
+		if slices.ContainsFunc(hs.node.presence.conns, isKeptBy) {
+			return c
+		}
+		checked++
+		if checked == maxSparesChecked {
+			break
+		}
+	}
+	return nil
+}
+
+// isOutranked reports whether another home ranks higher than this node for a leaf.
+func (hs *homeServer) isOutranked(leaf *client, home string) bool {
+	return hashOfName(home, leaf.record.Name) < hashOfName(hs.node.name, leaf.record.Name)
+}
+
+// noteHomesLocked updates the spares after a leaf has listed its homes. Node.mu is held.
+func (hs *homeServer) noteHomesLocked(leaf *client, homes []string) {
+	key := leaf.record.Key
+	if hs.leaves[key] != leaf {
+		// The connection was replaced or displaced while its frame was verified.
+		return
+	}
+	delete(hs.spares, key)
+	if slices.ContainsFunc(homes, func(home string) bool { return hs.isOutranked(leaf, home) }) {
+		hs.spares[key] = leaf
+	}
+}

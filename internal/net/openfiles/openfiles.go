@@ -1,0 +1,39 @@
+// Package openfiles detects that the process is about to run out of file descriptors, so that a server can reject new
+// connections with a reason while it can still accept them, dial its peers and write its files.
+package openfiles
+
+import (
+	"fmt"
+	"net"
+	"syscall"
+)
+
+// LimitError reports that nearly all file descriptors are in use.
+type LimitError struct{ Limit int }
+
+func (e *LimitError) Error() string {
+	return fmt.Sprintf("the process is close to its limit of %d open files; raise it with ulimit -n or LimitNOFILE", e.Limit)
+}
+
+// reservedFraction is the inverse of the share of descriptors that Check keeps free.
+const reservedFraction = 16
+
+// Check returns a *LimitError if conn, which was just accepted, has one of the last descriptors of the process. The
+// kernel assigns the lowest free number, so all lower ones were in use. Connections without a descriptor always pass.
+func Check(conn net.Conn) error {
+	socket, ok := conn.(syscall.Conn)
+	if !ok {
+		return nil
+	}
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return nil
+	}
+	limit, isLimited := Limit()
+	var descriptor uintptr
+	_ = raw.Control(func(fd uintptr) { descriptor = fd }) // a closed connection passes, and fails at its first use
+	if isLimited && descriptor >= uintptr(limit-limit/reservedFraction) {
+		return &LimitError{limit}
+	}
+	return nil
+}
