@@ -199,6 +199,7 @@ func (d *dialer) Lineage(name string, instance uint64) underlay.Lineage {
 	n := d.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
+	n.demand.needNameLocked(name) // to know about a restart of the sender, and to reach it without a home
 	lineage := underlay.Lineage{Former: n.table.Former(name)}
 	if r := n.table.Current(name); r != nil {
 		lineage.Current = r.Instance

@@ -21,8 +21,8 @@ var (
 	ErrLeft = errors.New("node has left the cluster")
 	// ErrNoService means that the member is alive but does not offer the service.
 	ErrNoService = errors.New("no such service")
-	// ErrNotFetched means that the result depends on services that are still being fetched; see
-	// Config.FetchOnDemand.
+	// ErrNotFetched means that the result depends on services or leaves that are still being fetched; see
+	// Config.FetchOnDemand and Config.LeavesOnDemand.
 	ErrNotFetched = await.ErrNotFetched
 
 	// ErrFailed means that the member stopped responding. So that other packages can detect it without
@@ -161,7 +161,7 @@ type LookupError struct {
 	Since     time.Time // for ErrLeft, ErrFailed and ErrUnproven: when that happened, by the local clock
 	Instance  uint64    // for ErrLeft, ErrFailed, ErrUnproven and ErrNoService: the instance of the node
 	Refusal   Refusal   // for ErrUnknownNode, ErrFailed and ErrEmptyGroup: set if peers reject this node's certificate, the likely cause
-	NoHome    bool      // for ErrUnknownNode, ErrFailed and ErrEmptyGroup: this node is a leaf without a home, so it lists all others as failed
+	NoHome    bool      // for ErrUnknownNode, ErrFailed, ErrEmptyGroup and ErrNotFetched: this node is a leaf without a home, so it lists all others as failed
 	Similar   []string  // for ErrUnknownNode and ErrEmptyGroup: live nodes and groups with similar names, closest match first
 	Elsewhere string    // for ErrNoService: the advertised endpoint, if Config.Endpoints and EndpointDomains do not allow it
 	Offers    []string  // for ErrNoService: up to 16 services that the node does offer, sorted
@@ -201,6 +201,8 @@ func (e *LookupError) Reason() string {
 		return reason
 	case e.Refusal.Node != "":
 		return fmt.Sprintf("%v, or only appears so because %s %s", e.Err, e.Refusal.Node, e.Refusal.Reason)
+	case e.NoHome && errors.Is(e.Err, ErrNotFetched):
+		return fmt.Sprintf("cannot look it up, because %v", dial.ErrNoHome)
 	case e.NoHome:
 		return fmt.Sprintf("%v, or only appears so because %v", e.Err, dial.ErrNoHome)
 	case len(e.Similar) > 0:

@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"hash/crc32"
+	"iter"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -12,7 +14,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A home feeds its leaves the member list, and the members that watch it its leaves. No entry is queued. The home
+// A home feeds its leaves the member list, and the members that watch it its leaves, as far as each client has selected
+// them (leaf_audience.go). No entry is queued. The home
 // notes which instances have changed, and writes their present state when the connection has room. So a slow client
 // costs bounded memory, and a failure that is over by then costs nothing.
 
@@ -40,6 +43,9 @@ type client struct {
 	pending map[string]told // the changed instances; nil before its FrameFollow
 	held    map[string]told // see crowd
 	listed  []byte          // the FrameListed that is due when nothing is pending
+
+	selectors  map[wire.Selector]struct{} // see audience; nil before its first FrameWant or its FrameFollow
+	unanswered uint64                     // the number of its latest Want, or 0 once that is answered
 }
 
 // told is what a leaf believes about an instance. The zero value means nothing.
@@ -75,10 +81,18 @@ func isFed(r *roster.Record, key string) bool {
 	return !r.Observer && !r.Forgotten && !r.Presumed && r.Key != key
 }
 
-// bucketSumsLocked returns the digests of that list. Goodbyes do not count, since nodes forget them at different times.
-// Node.mu is held.
-func bucketSumsLocked(table *roster.Table, key string) (sums [wire.Buckets]wire.Sum) {
-	for r := range table.All() {
+// feedsLocked reports whether this home would tell c about r. A watcher hears only of this home's own leaves. Node.mu is
+// held.
+func (hs *homeServer) feedsLocked(c *client, r *roster.Record) bool {
+	if c.record.Leaf {
+		return isFed(r, c.record.Key)
+	}
+	return hs.leaves[r.Key] != nil
+}
+
+// bucketSums returns the digests of that list. Goodbyes do not count, since nodes forget them at different times.
+func bucketSums(records iter.Seq[*roster.Record], key string) (sums [wire.Buckets]wire.Sum) {
+	for r := range records {
 		if isFed(r, key) && r.Status != roster.Left {
 			sum := &sums[bucketOf(r)]
 			sum.Records ^= r.Digest()
@@ -99,15 +113,17 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 	}
 	defer c.conn.Wake()
 	c.pending = make(map[string]told)
+	n.audience.admitLocked(c)
+	selection := n.audience.selectionLocked(c)
 	if !c.record.Leaf {
-		// A watcher keeps no list between connections, so it gets all leaves of this home.
-		for key := range hs.leaves {
-			c.pending[key] = told{}
+		// A watcher keeps no list between connections, so it gets the whole selection.
+		for _, r := range selection {
+			c.pending[r.Key] = told{}
 		}
 		c.listed = wire.Listed(0)
 		return
 	}
-	sums := bucketSumsLocked(n.table, c.record.Key)
+	sums := bucketSums(slices.Values(selection), c.record.Key)
 	failed := make(map[uint64]bool)
 	for _, instance := range follow.Failed {
 		failed[instance] = true
@@ -120,7 +136,7 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 	}
 	c.listed = wire.Listed(equal)
 	absent := make(map[string]told)
-	for r := range n.table.All() {
+	for _, r := range selection {
 		bucket := bucketOf(r)
 		believed := toldOf(r)
 		believed.alive = !failed[r.Instance]
@@ -129,8 +145,6 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 			believed.homes = "?"
 		}
 		switch {
-		case !isFed(r, c.record.Key):
-			// An observer, a forgotten node or the client itself.
 		case equal&(1<<bucket) == 0, r.Status == roster.Left && equal&(1<<twinOf(bucket)) == 0:
 			// The client's records differ somewhere in this bucket, so it gets all of them in full.
 			c.pending[r.Key] = told{}
@@ -166,42 +180,61 @@ func (c *client) releaseLocked() {
 	c.conn.Wake()
 }
 
-// tellLocked follows each change of the table. previous is the instance's record before r, or nil. Node.mu is held.
-func (hs *homeServer) tellLocked(previous, r *roster.Record) {
-	if len(hs.leaves) == 0 || r.Observer || r.Presumed { // a presumption could not be withdrawn from a leaf
+// tellLocked follows each change of the table. previous is the instance's record before r, and replaced the record that
+// the name stood for; either may be nil. Node.mu is held.
+func (hs *homeServer) tellLocked(previous, replaced, r *roster.Record) {
+	if len(hs.leaves)+len(hs.watchers) == 0 || r.Observer || r.Presumed { // a presumption could not be withdrawn from a leaf
 		return
 	}
-	before, now := toldOf(previous), toldOf(r)
-	if before == now {
+	before := toldOf(previous)
+	if before == toldOf(r) {
 		// Only something local has changed, such as the fetched services.
 		return
 	}
 	if previous != nil && (previous.Forgotten || previous.Presumed) { // a leaf that has come since lacks the record
 		before.stamp = 0
 	}
-	for key, c := range hs.leaves {
-		believed, isHeld := c.held[r.Key]
-		_, noted := c.pending[r.Key]
-		switch {
-		case isHeld && before.stamp != now.stamp:
-			// A new record is more than a passing failure, and does not wait.
-			c.pending[r.Key] = believed
-			delete(c.held, r.Key)
-		case isHeld, noted, c.pending == nil, key == r.Key:
-			// The change is noted already, the client has not asked for the list yet, or it is the client's own.
-			continue
-		default:
-			c.pending[r.Key] = before
+
+	// A client must also learn that a name no longer matches, so the earlier records count too.
+	records := append(hs.node.table.Instances(r.Name), previous, replaced, r)
+	records = slices.DeleteFunc(records, func(r *roster.Record) bool { return r == nil })
+	for c := range hs.node.audience.ofLocked(r.Name, records) {
+		if c.record.Leaf {
+			c.noteChangeLocked(before, r)
+		} else if hs.feedsLocked(c, r) && !hs.node.audience.isSelectedLocked(c, r.Name) {
+			c.noteChangeLocked(told{}, r) // tellWatchersLocked covers the names that still match
 		}
-		c.conn.Wake()
 	}
+	if anyIsMember(records) {
+		for _, c := range hs.leaves {
+			c.noteChangeLocked(before, r)
+		}
+	}
+}
+
+// noteChangeLocked notes that c has to be told of r, which it last knew as before. Node.mu is held.
+func (c *client) noteChangeLocked(before told, r *roster.Record) {
+	believed, isHeld := c.held[r.Key]
+	_, noted := c.pending[r.Key]
+	switch {
+	case isHeld && before.stamp != r.Stamp:
+		// A new record is more than a passing failure, and does not wait.
+		c.pending[r.Key] = believed
+		delete(c.held, r.Key)
+	case isHeld, noted, c.pending == nil, c.record.Key == r.Key:
+		// The change is noted already, the client has not asked for the list yet, or it is the client's own.
+		return
+	default:
+		c.pending[r.Key] = before
+	}
+	c.conn.Wake()
 }
 
 // tellWatchersLocked follows a change of a leaf. Node.mu is held.
 func (hs *homeServer) tellWatchersLocked(key string) {
 	for _, c := range hs.watchers {
 		// A watcher that has not asked for the list yet gets the change with it.
-		if c.pending != nil {
+		if c.pending != nil && hs.node.audience.isSelectedLocked(c, roster.NameOf(key)) {
 			c.pending[key] = told{}
 			c.conn.Wake()
 		}
@@ -212,7 +245,10 @@ func (hs *homeServer) tellWatchersLocked(key string) {
 func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 	hs.node.mu.Lock()
 	defer hs.node.mu.Unlock()
-	for key, believed := range c.pending {
+	if c.pending == nil {
+		return b
+	}
+	for key, believed := range hs.pendingLocked(c) {
 		if len(b) >= feedBatch {
 			return b
 		}
@@ -230,9 +266,26 @@ func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 		// The last entry of the whole list is written.
 		b = control.AppendFrame(b, wire.FrameListed, c.listed)
 		c.listed = nil
+	}
+	if len(b) > 0 {
 		c.pending = make(map[string]told) // a map keeps the room of the whole list
 	}
-	return b
+	return hs.node.audience.appendAnswerLocked(b, c)
+}
+
+// pendingLocked yields the pending entries of c, each of which the caller deletes. The whole list starts with the
+// members, because a leaf of an older version lists only the first 4,096 nodes. Node.mu is held.
+func (hs *homeServer) pendingLocked(c *client) iter.Seq2[string, told] {
+	return func(yield func(string, told) bool) {
+		if c.listed != nil {
+			for r := range hs.node.table.Gossipers() {
+				if believed, isPending := c.pending[r.Key]; isPending && !yield(r.Key, believed) {
+					return
+				}
+			}
+		}
+		maps.All(c.pending)(yield)
+	}
 }
 
 // entryForLeafLocked returns what a leaf lacks about an instance, if anything. Node.mu is held.

@@ -56,7 +56,7 @@ func (pr *presence) grace() time.Duration { return 3 * pr.node.timing.beat() / 2
 // followLocked returns the FrameFollow of a leaf. Node.mu is held.
 func (pr *presence) followLocked(hc *homeConn) *wire.Follow {
 	n := pr.node
-	follow := &wire.Follow{Sums: bucketSumsLocked(n.table, n.key)}
+	follow := &wire.Follow{Sums: bucketSums(n.table.All(), n.key)}
 	hc.claimed = make(map[string]*roster.Record)
 	for r := range n.table.All() {
 		switch {
@@ -138,7 +138,7 @@ func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 	delete(hc.unlisted, entry.Key)
 	delete(hc.vouches, entry.Key)
 	r = cmp.Or(r, n.table.Get(entry.Key))
-	if r == nil && entry.Alive && n.limiter.Allow("list again "+hc.name, listAgainRate) {
+	if r == nil && entry.Alive && n.demand.isInStepLocked(hc) && n.limiter.Allow("list again "+hc.name, listAgainRate) {
 		hc.conn.Close() // this node has forgotten the record sooner than the home; the next connection compares the lists
 	}
 	if r == nil || !pr.isVouchedForLocked(r) {
@@ -154,6 +154,17 @@ func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 	if !n.table.Get(r.Key).Alive() { // also if it was rejected, so that a home cannot fill the map
 		delete(hc.vouches, r.Key)
 	}
+	n.demand.pruneNamesLocked(r.Name) // it may have left the group for which it was tracked
+}
+
+// forgetLocked drops all reports about an instance that is no longer tracked. Node.mu is held.
+func (pr *presence) forgetLocked(key string) {
+	for _, hc := range pr.conns {
+		delete(hc.vouches, key)
+		delete(hc.claimed, key)
+	}
+	delete(pr.unvouched, key)
+	pr.stopListeningLocked(key)
 }
 
 // verifyEntry returns the record and the HomeList of an entry, where it has them.
@@ -213,7 +224,7 @@ func (pr *presence) takeEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry 
 			n.homes.checkLocked()
 		}
 		return
-	case known == nil && !n.isStaleLocked(r) && n.table.MayList(r.Name):
+	case known == nil && !n.isStaleLocked(r) && n.table.HasCapacityFor(r):
 		// It had failed before this leaf heard of it.
 		n.storeLocked(r.With(roster.Failed))
 	case known != nil && known.Status != roster.Left && r.Stamp > known.Stamp && !r.Contradicts(known):
@@ -246,6 +257,7 @@ func (pr *presence) takeListed(hc *homeConn, equal uint64) {
 	n.homes.noteUnlistedLocked(hc)
 	hc.claimed = nil
 	hc.listed = true
+	n.demand.noteListedLocked()
 	n.homes.noteListedLocked()
 	pr.changed.Notify()
 }
@@ -261,8 +273,8 @@ func (pr *presence) vouchLocked(r *roster.Record) {
 	case known == nil && n.isStaleLocked(r):
 		// A newer instance of the name is known.
 		n.count(&n.stats.Rejected.Stale)
-	case known == nil && !n.table.MayList(r.Name):
-		// MaxMembers is reached.
+	case known == nil && !n.table.HasCapacityFor(r):
+		// The limit for members or for leaves is reached.
 		n.count(&n.stats.Rejected.Members)
 	case known != nil && !pr.isVouchedForLocked(known) && r.Stamp <= known.Stamp: // it has become a member since
 	case r.Leaving:
@@ -293,6 +305,11 @@ func (pr *presence) applyHomeListLocked(key string, list wire.HomeList) {
 		// The leaf or its router has another address, so the connections to the old one are dead.
 		n.dialer.closeConns(func(way conns.Way) bool { return way.Peer == known.Name && way.LeavesSite() })
 	}
+}
+
+// hasListLocked reports whether a connected home has sent its whole list. Node.mu is held.
+func (pr *presence) hasListLocked() bool {
+	return slices.ContainsFunc(pr.conns, func(hc *homeConn) bool { return hc.listed })
 }
 
 // hasVoucherLocked reports whether some home vouches for an instance now. Node.mu is held.

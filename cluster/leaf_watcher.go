@@ -103,6 +103,16 @@ func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWat
 	return err
 }
 
+// isConnectingLocked reports whether the first attempt to watch some home is still in progress. Node.mu is held.
+func (pr *presence) isConnectingLocked() bool {
+	for _, w := range pr.watches {
+		if !w.failed && w.conn == nil {
+			return true
+		}
+	}
+	return false
+}
+
 // awaitWatches completes a join: it waits until the homes have sent their leaves. A home that is silent holds it up
 // only for a moment, since every leaf has another.
 func (pr *presence) awaitWatches(ctx context.Context) {

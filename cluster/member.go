@@ -82,7 +82,8 @@ func newMember(r *roster.Record) Member {
 }
 
 // Members returns the live, left and failed nodes, including leaves, sorted by name. The list includes this
-// node unless it is an observer; observers are never listed.
+// node unless it is an observer; observers are never listed. With [Config.LeavesOnDemand], a leaf or an observer
+// lists only the leaves that it tracks.
 func (n *Node) Members() []Member {
 	records := n.records()
 	members := make([]Member, len(records))
@@ -93,9 +94,10 @@ func (n *Node) Members() []Member {
 }
 
 // Member returns the member with the given name, and reports whether it exists. An observer can also look up
-// itself.
+// itself. With [Config.LeavesOnDemand], the first call for a leaf reports false and starts to track it.
 func (n *Node) Member(name string) (Member, bool) {
 	n.mu.RLock()
+	n.demand.needNameLocked(name)
 	r := n.findLocked(name)
 	n.mu.RUnlock()
 	if r == nil {
@@ -194,7 +196,7 @@ func (n *Node) Expected(group string, leftWithin time.Duration) map[string]error
 		inGroup := group == "" || (unsure || claimsGroup(r, group)) && n.mayEnter(r, group)
 		if inGroup && r.Key != n.key && (r.Status != roster.Left || time.Since(r.Since) <= leftWithin) {
 			n.mu.RLock()
-			expected[r.Name] = n.lookupErrorLocked(r.Name)
+			expected[r.Name] = n.listedErrorLocked(r.Name)
 			if unsure && expected[r.Name] == nil {
 				expected[r.Name] = notFetchedError(r)
 			}

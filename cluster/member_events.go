@@ -120,6 +120,8 @@ func (v *view) logEvent(kind EventType, r *roster.Record) {
 	switch {
 	case r.Key == n.key:
 		// This node is no peer.
+	case kind == EventJoined && r.Leaf && n.settings.LeavesOnDemand && (n.isLeaf() || n.settings.Observer):
+		n.log.Debug("tracking a leaf", attrs...) // it may have joined long ago
 	case kind == EventJoined:
 		line(slog.LevelInfo, "member joined")
 		if r.Addr.Addr().IsLoopback() && !r.Leaf && !n.transport.Advertise.Addr().IsLoopback() {

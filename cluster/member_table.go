@@ -118,7 +118,7 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 		// A record from before the goodbye, or one of this node's name, which member_conflict.go checks.
 	case n.isStaleLocked(r):
 		n.count(&n.stats.Rejected.Stale)
-	case n.table.MayList(r.Name) && n.liveness.hasRoomLocked():
+	case n.table.HasCapacityFor(r) && n.liveness.hasRoomLocked():
 		n.liveness.startLocked(r) // the record alone could be a replay
 	}
 	return r
@@ -171,7 +171,7 @@ func (n *Node) applyLocked(r *roster.Record) {
 func (n *Node) storeLocked(r *roster.Record) {
 	previous := n.table.Get(r.Key)
 	before, after := n.table.Put(r)
-	n.homeServer.tellLocked(previous, r)
+	n.homeServer.tellLocked(previous, before, r)
 	n.presence.updateWatchLocked(r)
 	n.protocols.recordStoredLocked(previous, r)
 	n.dialer.noteRecordLocked(previous, r)

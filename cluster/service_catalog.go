@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
@@ -242,11 +243,13 @@ func (c *catalog) demandAll(target, service string) (last time.Time, missing err
 	}
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	for r := range n.table.Listed() {
-		if target == "" || target == r.Name {
-			if due := c.demandLocked(r, service); due.After(last) {
-				missing, last = notFetchedError(r), due
-			}
+	records := n.table.Listed()
+	if target != "" {
+		records = slices.Values([]*roster.Record{n.table.Current(target)})
+	}
+	for r := range records {
+		if due := c.demandLocked(r, service); due.After(last) {
+			missing, last = notFetchedError(r), due
 		}
 	}
 	return last, missing

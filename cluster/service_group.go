@@ -125,7 +125,7 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	if err := codec.ValidGroup(group); err != nil {
 		return nil, err
 	}
-	due, missing := n.catalog.demandAll(group, "")
+	due, missing := n.demandGroup(group)
 	claiming := slices.DeleteFunc(n.live(), func(r *roster.Record) bool { return !claimsGroup(r, group) })
 	var names []string
 	for _, r := range claiming {
@@ -146,6 +146,21 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 		return nil, &LookupError{Node: group, Err: fmt.Errorf("%w: this node's policy does not let %s enter it", ErrEmptyGroup, claiming[0].Name)}
 	}
 	return names, nil
+}
+
+// demandGroup fetches what is needed to list a group. Unless that is complete, it returns an ErrNotFetched, and the time
+// after which the known members have to do.
+func (n *Node) demandGroup(group string) (due time.Time, missing error) {
+	if n.demand.need(group, "") {
+		return n.catalog.demandAll(group, "")
+	}
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	unanswered := n.demand.unansweredErrorLocked(group)
+	if !unanswered.NoHome {
+		due = time.Now().Add(time.Hour) // a home answers, or is lost
+	}
+	return due, unanswered
 }
 
 // emptyGroupError says why no live node claims group.

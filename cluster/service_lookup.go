@@ -24,7 +24,8 @@ import (
 // The service must be a full name: one that the node passed to [Node.Advertise], or a built-in name such as
 // "unicast-rep", "rep/rep" or "prices/pub". The package overview lists them under "Service discovery".
 //
-// Errors: [*LookupError], [ErrClosed]. For [ErrNotFetched], see [Config.FetchOnDemand].
+// Errors: [*LookupError], [ErrClosed]. For [ErrNotFetched], see [Config.FetchOnDemand] and
+// [Config.LeavesOnDemand].
 func (n *Node) Lookup(node, service string) (Endpoint, error) {
 	if node == access.ProbeName {
 		return access.AnswerLookup(service, n.identity)
@@ -88,6 +89,14 @@ func (n *Node) withSuggestions(err error) error {
 
 // lookupErrorLocked returns nil if node is alive and offers all the services, else the reason. n.mu is held.
 func (n *Node) lookupErrorLocked(node string, services ...string) error {
+	if !n.demand.needNameLocked(node) {
+		return n.demand.unansweredErrorLocked(node)
+	}
+	return n.listedErrorLocked(node, services...)
+}
+
+// listedErrorLocked is lookupErrorLocked for a node that is tracked already. n.mu is held.
+func (n *Node) listedErrorLocked(node string, services ...string) error {
 	r := n.findOrRevokedLocked(node)
 	if r == nil {
 		return &LookupError{Node: node, Refusal: n.refusalIfAloneLocked(), NoHome: n.isAloneLocked() && n.homes.isHomelessLocked(), Err: ErrUnknownNode}
@@ -181,16 +190,22 @@ func (n *Node) WaitForNode(ctx context.Context, node string, services ...string)
 	}
 }
 
+// maxProvidersGap keeps a returning leaf from waiting long for the outbox of a member in a large fleet.
+const maxProvidersGap = 2 * time.Second
+
 // Providers watches the live nodes that offer a service, including this node, for example for client-side load
 // balancing. It yields a map from node name to endpoint immediately, and a new copy after each change, until
 // ctx is done or the node stops.
 //
 // A slow reader may skip updates but always receives the latest. Changes to other services do not wake the
-// reader. Updates of large sets are rate-limited: they are 30 ms apart for 100 nodes, and a second apart for
-// 1,000.
+// reader. Updates of large sets are rate-limited: they are 30 ms apart for 100 nodes, a second apart for
+// 1,000, and never more than two seconds apart.
 //
 // With [Config.FetchOnDemand], the first result waits as [Node.FetchServices] does. Nodes listed by
 // [Node.Overdue] are omitted, and an update follows when one of them responds or goes away.
+//
+// With [Config.LeavesOnDemand], the node tracks the leaves that offer the service during the iteration. The services
+// "unicast-rep" and "unicast-pull" are exceptions, because nearly every node offers them.
 func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[string]Endpoint] {
 	return func(yield func(map[string]Endpoint) bool) {
 		if access.Answer(ctx, n.identity) {
@@ -198,6 +213,9 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 		}
 		w := &providerWatcher{service: service}
 		defer n.catalog.watch(w)()
+		if s, ok := selectorOf("", service); ok && service != "" {
+			defer n.demand.hold(s)()
+		}
 		_ = n.FetchServices(ctx, "", service) // a member that answers late is in a later set
 		for ctx.Err() == nil {
 			n.mu.RLock()
@@ -206,6 +224,7 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 			ended := n.ended.Load()
 			n.mu.RUnlock()
 			gap := n.timing.scaled(time.Duration(len(set)/largeCluster) * 30 * time.Millisecond) // or a mass start copies the set for each join
+			gap = min(gap, maxProvidersGap)
 			if ended || !yield(set) {
 				return
 			}
@@ -223,8 +242,8 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 
 // FetchServices refreshes the services of target, which is a node name, a group such as "@workers" (meaning
 // every node that may be in it), or empty for all members. If service is not empty, it skips nodes whose
-// gossip metadata already shows whether they offer that service. It does nothing unless [Config.FetchOnDemand]
-// is set.
+// gossip metadata already shows whether they offer that service. With [Config.LeavesOnDemand], it first asks
+// the homes for the leaves of target. Without either that option or [Config.FetchOnDemand], it does nothing.
 //
 // With the LAN profile, it waits for each member until about two seconds after the fetch from that member
 // started. Fetches continue in the background after it returns.
@@ -232,6 +251,9 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 // Errors: a [*LookupError] with [ErrNotFetched] that identifies a missing member, together with the cause of
 // ctx; [ErrClosed].
 func (n *Node) FetchServices(ctx context.Context, target, service string) error {
+	if err := n.demand.await(ctx, target, service); err != nil {
+		return err
+	}
 	changed := n.view.nextChange()
 	due, missing := n.catalog.demandAll(target, service)
 	overdue := time.After(time.Until(due))

@@ -115,7 +115,14 @@ func (n *Node) openMap(name string, options MapOptions) (*openMap, error) {
 	if _, taken := n.mapNames.LoadOrStore(name, true); taken {
 		return nil, fmt.Errorf("cluster: share %s: %w", name, ErrShared)
 	}
-	release := sync.OnceFunc(func() { n.mapNames.Delete(name) })
+	untrack := func() {}
+	if options.Owned {
+		untrack = n.demand.hold(holdersOf(name))
+	}
+	release := sync.OnceFunc(func() {
+		untrack()
+		n.mapNames.Delete(name)
+	})
 
 	m := &openMap{node: n, name: name}
 	kind, err := m.makeReplica(options)
@@ -306,20 +313,26 @@ func (s *sharing) Rest(least time.Duration) time.Duration {
 func (s *sharing) Changed() <-chan struct{} { return s.node.view.nextChange() }
 
 // IsJoining reads Hidden first, since a join is counted before it ends that.
-func (s *sharing) IsJoining() bool {
+func (s *sharing) IsJoining(state string) bool {
 	if s.node.transport.Hidden.Load() {
 		return true
 	}
 	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.joins > 0 || s.untried
+	isJoining := s.joins > 0 || s.untried
+	s.mu.Unlock()
+	return isJoining || !s.needHolders(state, 0)
 }
 
 func (s *sharing) Self(state string) share.Peer { return s.peerOf(s.node.record(s.node.key), state) }
 
 func (s *sharing) Peers(state string) (peers []share.Peer) {
+	s.needHolders(state, writerRestartTime)
 	has := make(map[codec.ServiceFilter]bool) // most nodes have the same filter
-	for _, r := range s.node.live() {
+	records := s.node.live
+	if state == share.CharterState {
+		records = s.node.charterSharers
+	}
+	for _, r := range records() {
 		if _, known := has[r.States]; !known {
 			has[r.States] = share.IsReserved(state) || r.States != "" && r.States.MayHave(state)
 		}

@@ -28,6 +28,14 @@ func RouterOf(directory any) underlay.Router {
 // LeafCheckerOf returns directory as a LeafChecker, or one for which every node is a member.
 func LeafCheckerOf(directory any) LeafChecker { return resolve[LeafChecker](directory, standalone{}) }
 
+// LeafTrackerOf returns the LeafTracker behind a directory, or one for a directory that lists all nodes.
+func LeafTrackerOf(directory any) LeafTracker {
+	if t, ok := friend.As[LeafTracker](directory); ok {
+		return t
+	}
+	return standalone{}
+}
+
 // ServiceFetcherOf returns directory as a ServiceFetcher, or one that has nothing to fetch.
 func ServiceFetcherOf(directory any) ServiceFetcher {
 	return resolve[ServiceFetcher](directory, standalone{})

@@ -36,6 +36,12 @@ const (
 // there, so memberlist never has to decide whether a restarted node may have its old name.
 func Key(name string, instance uint64) string { return fmt.Sprintf("%s~%016x", name, instance) }
 
+// NameOf returns the name in a Key.
+func NameOf(key string) string {
+	name, _, _ := strings.Cut(key, "~")
+	return name
+}
+
 // Record describes one instance. A record in a Table is replaced, never changed, so reading it needs no lock.
 type Record struct {
 	// What the instance says about itself.

@@ -171,7 +171,7 @@ func (n *testNode) Self(string) Peer {
 
 func (n *testNode) Changed() <-chan struct{}               { return n.cluster.changed.Next() }
 func (n *testNode) HasLeft(Peer) bool                      { return false }
-func (n *testNode) IsJoining() bool                        { return n.joining.Load() }
+func (n *testNode) IsJoining(string) bool                  { return n.joining.Load() }
 func (n *testNode) Rest(least time.Duration) time.Duration { return least }
 func (n *testNode) Explain(err error) error                { return err }
 

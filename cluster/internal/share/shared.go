@@ -59,6 +59,7 @@ type Shared struct {
 
 	mu        sync.Mutex
 	ring      ring
+	ringBuilt time.Time
 	outdated  <-chan struct{} // closed when ring is
 	version   uint64          // counts the changes that this package knows of
 	forgotten uint64          // the version of the last NoteForgotten
@@ -195,19 +196,27 @@ func (sh *Shared) noteChange(size int) {
 	sh.sharer.louder.Notify()
 }
 
+// A ring of more than largeRing peers is kept for ringTimePerPeer each, even if the members change. During a mass start,
+// every arrival would otherwise rebuild it. The digests cover a peer that misses a change in that time.
+const (
+	largeRing       = 256
+	ringTimePerPeer = 50 * time.Microsecond
+)
+
 // peers returns the other nodes that share the state.
 func (sh *Shared) peers() ring {
 	sh.mu.Lock()
 	r, outdated := sh.ring, sh.outdated
+	isRecent := len(r) > largeRing && time.Since(sh.ringBuilt) < time.Duration(len(r))*ringTimePerPeer
 	sh.mu.Unlock()
-	if outdated != nil && !await.IsClosed(outdated) {
+	if isRecent || outdated != nil && !await.IsClosed(outdated) {
 		return r
 	}
 	outdated = sh.sharer.cluster.Changed()
 	r = newRing(sh.sharer.cluster.Peers(sh.name))
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	sh.ring, sh.outdated = r, outdated
+	sh.ring, sh.outdated, sh.ringBuilt = r, outdated, time.Now()
 	return r
 }
 

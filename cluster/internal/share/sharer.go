@@ -107,8 +107,8 @@ type Cluster interface {
 	// HasLeft reports whether a peer has said goodbye.
 	HasLeft(peer Peer) bool
 
-	// IsJoining reports whether the node has yet to learn who the members are.
-	IsJoining() bool
+	// IsJoining reports whether the node has yet to learn which nodes share a state.
+	IsJoining(state string) bool
 
 	// Rest lengthens a pause if this node saves power.
 	Rest(least time.Duration) time.Duration

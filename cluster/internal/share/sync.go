@@ -54,7 +54,7 @@ func (sh *Shared) whyUnsynced() error {
 	if sh.isSynced() {
 		return nil
 	}
-	if cluster.IsJoining() {
+	if cluster.IsJoining(sh.name) {
 		return errJoining
 	}
 	if err := sh.refusal(); err != nil {
@@ -102,7 +102,7 @@ func (sh *Shared) catchUp() {
 	for !sh.isSynced() && sh.ctx.Err() == nil {
 		members := sh.sharer.cluster.Changed()
 		var err error
-		if !sh.sharer.cluster.IsJoining() {
+		if !sh.sharer.cluster.IsJoining(sh.name) {
 			err = sh.askWriters(asked)
 		}
 		switch {
@@ -187,7 +187,7 @@ func (sh *Shared) unaskedWriters(asked map[uint64]bool) []Peer {
 func (sh *Shared) concludeFrom(asked map[uint64]bool) {
 	anyHadIt := slices.Contains(slices.Collect(maps.Values(asked)), true)
 	switch {
-	case len(asked) == 0 || sh.sharer.cluster.IsJoining():
+	case len(asked) == 0 || sh.sharer.cluster.IsJoining(sh.name):
 		// No other writer is known, or a join may bring more of them.
 	case anyHadIt || sh.sharer.cluster.Self(sh.name).Writes:
 		// A new cluster: this node includes the copies of all writers.
@@ -202,7 +202,7 @@ func (sh *Shared) statusFor(ask wire.Ask) byte {
 	switch {
 	case sh.isSynced():
 		return wire.TellSynced
-	case sh.sharer.cluster.IsJoining() || sh.peers().writersBesides(ask.From) > ask.Others:
+	case sh.sharer.cluster.IsJoining(sh.name) || sh.peers().writersBesides(ask.From) > ask.Others:
 		return wire.TellMoreToAsk
 	}
 	return wire.TellUnsynced

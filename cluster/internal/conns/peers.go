@@ -1,0 +1,16 @@
+package conns
+
+import "github.com/parley-mesh/parley/internal/underlay"
+
+// Peers returns the names of the nodes to which a connection is open.
+func (o *Open) Peers() map[string]bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	peers := make(map[string]bool)
+	for conn, way := range o.ways {
+		if way.Peer != "" && !underlay.IsClosed(conn) {
+			peers[way.Peer] = true
+		}
+	}
+	return peers
+}

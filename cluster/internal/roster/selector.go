@@ -1,0 +1,27 @@
+package roster
+
+import (
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// Matches reports whether s selects r. A leaf and its home must agree on that, so the result depends only on the signed
+// metadata. It is therefore true for a service or a state that the instance merely might have.
+func (r *Record) Matches(s wire.Selector) bool {
+	switch s.Kind {
+	case wire.SelectAll:
+		return true
+	case wire.SelectName:
+		return r.Name == s.Text
+	case wire.SelectService:
+		return r.Services[s.Text] != "" || r.Revision > 0 && r.Filter.MayHave(s.Text)
+	case wire.SelectTag:
+		key, value, _ := strings.Cut(s.Text, "=")
+		has, ok := r.Tags[key]
+		return ok && has == value
+	case wire.SelectState:
+		return r.States != "" && r.States.MayHave(s.Text)
+	}
+	return false
+}

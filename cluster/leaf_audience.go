@@ -1,0 +1,226 @@
+package cluster
+
+import (
+	"fmt"
+	"iter"
+	"slices"
+
+	"github.com/parley-mesh/parley/cluster/internal/control"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+var everyLeaf = wire.Selector{Kind: wire.SelectAll}
+
+func leafNamed(name string) wire.Selector { return wire.Selector{Kind: wire.SelectName, Text: name} }
+
+// audience is a home's index of which client is told about which leaves. Every leaf is told about the members. A
+// client with Config.LeavesOnDemand chooses leaves with selectors (leaf_demand.go), and any other has everyLeaf.
+//
+// A selector applies to a name: if one instance matches, the client is told about all. Node.mu guards the fields.
+type audience struct {
+	idleProtocol
+	node *Node
+
+	clients  map[wire.Selector]map[*client]struct{}
+	matching map[wire.Selector]map[string]struct{} // for the selectors that need a search: the names that may match
+}
+
+func newAudience(n *Node) *audience {
+	return &audience{
+		node:     n,
+		clients:  make(map[wire.Selector]map[*client]struct{}),
+		matching: make(map[wire.Selector]map[string]struct{}),
+	}
+}
+
+func (a *audience) clientFrame(c *client, kind byte, body []byte) error {
+	if kind != wire.FrameWant {
+		return nil
+	}
+	want, err := wire.ParseWant(body)
+	if err != nil {
+		return err
+	}
+	a.node.mu.Lock()
+	defer a.node.mu.Unlock()
+	if c.selectors == nil {
+		c.selectors = make(map[wire.Selector]struct{})
+	}
+	for _, s := range want.Add {
+		a.feedMatchesLocked(c, s)
+		a.addLocked(c, s)
+	}
+	for _, s := range want.Drop {
+		a.dropLocked(c, s)
+	}
+	if len(c.selectors) > wire.MaxSelectors {
+		return fmt.Errorf("%s asked for more than %d leaves, groups and services", c.record.Name, wire.MaxSelectors)
+	}
+	c.unanswered = want.Number
+	c.conn.Wake()
+	return nil
+}
+
+// clientDroppedLocked implements controlProtocol. Node.mu is held.
+func (a *audience) clientDroppedLocked(c *client) {
+	for s := range c.selectors {
+		a.dropLocked(c, s)
+	}
+}
+
+// admitLocked gives everyLeaf to a client that asks for the member list without having sent selectors. Node.mu is held.
+func (a *audience) admitLocked(c *client) {
+	if c.selectors == nil {
+		c.selectors = make(map[wire.Selector]struct{})
+		a.addLocked(c, everyLeaf)
+	}
+}
+
+// addLocked gives c a selector. Node.mu is held.
+func (a *audience) addLocked(c *client, s wire.Selector) {
+	if s.Kind != wire.SelectAll && s.Kind != wire.SelectName {
+		a.matching[s] = a.searchLocked(s)
+	}
+	addTo(a.clients, s, c)
+	c.selectors[s] = struct{}{}
+}
+
+// dropLocked takes a selector from c. Node.mu is held.
+func (a *audience) dropLocked(c *client, s wire.Selector) {
+	delete(c.selectors, s)
+	removeFrom(a.clients, s, c)
+	if a.clients[s] == nil {
+		delete(a.matching, s)
+	}
+}
+
+// searchLocked returns the names that match s. Node.mu is held.
+func (a *audience) searchLocked(s wire.Selector) map[string]struct{} {
+	if names := a.matching[s]; names != nil {
+		return names
+	}
+	names := make(map[string]struct{})
+	if s.Kind == wire.SelectName {
+		names[s.Text] = struct{}{}
+		return names
+	}
+	for r := range a.node.table.All() {
+		if r.Matches(s) {
+			names[r.Name] = struct{}{}
+		}
+	}
+	return names
+}
+
+// matchesLocked yields the instances of the names that match s. Node.mu is held.
+func (a *audience) matchesLocked(s wire.Selector) iter.Seq[*roster.Record] {
+	return func(yield func(*roster.Record) bool) {
+		names := a.searchLocked(s)
+		for name := range names {
+			instances := a.node.table.Instances(name)
+			if !anyMatches(instances, s) { // it has changed or expired
+				delete(names, name)
+				continue
+			}
+			for _, r := range instances {
+				if !yield(r) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func anyMatches(records []*roster.Record, s wire.Selector) bool {
+	return slices.ContainsFunc(records, func(r *roster.Record) bool { return r.Matches(s) })
+}
+
+func anyIsMember(records []*roster.Record) bool {
+	return slices.ContainsFunc(records, func(r *roster.Record) bool { return !r.Leaf })
+}
+
+// feedMatchesLocked sends c what a selector adds to those that it has. Node.mu is held.
+func (a *audience) feedMatchesLocked(c *client, s wire.Selector) {
+	if c.pending == nil {
+		return // startFeed compares the whole selection
+	}
+	for r := range a.matchesLocked(s) {
+		if a.node.homeServer.feedsLocked(c, r) && !a.isSelectedLocked(c, r.Name) {
+			c.pending[r.Key] = told{}
+		}
+	}
+}
+
+// isSelectedLocked reports whether c is told about a name. Node.mu is held.
+func (a *audience) isSelectedLocked(c *client, name string) bool {
+	_, wantsAll := c.selectors[everyLeaf]
+	_, wantsName := c.selectors[leafNamed(name)]
+	if wantsAll || wantsName {
+		return true
+	}
+	instances := a.node.table.Instances(name)
+	for s := range c.selectors {
+		if s.Kind != wire.SelectName && anyMatches(instances, s) {
+			return true
+		}
+	}
+	return c.record.Leaf && anyIsMember(instances)
+}
+
+// selectionLocked returns the instances that c is told about. Node.mu is held.
+func (a *audience) selectionLocked(c *client) (selection []*roster.Record) {
+	table := a.node.table
+	seen := make(map[*roster.Record]bool)
+	add := func(records iter.Seq[*roster.Record]) {
+		for r := range records {
+			if !seen[r] && a.node.homeServer.feedsLocked(c, r) {
+				seen[r] = true
+				selection = append(selection, r)
+			}
+		}
+	}
+	if _, wantsAll := c.selectors[everyLeaf]; wantsAll {
+		add(table.All())
+		return selection
+	}
+	for r := range table.Gossipers() {
+		add(slices.Values(table.Instances(r.Name)))
+	}
+	for s := range c.selectors {
+		add(a.matchesLocked(s))
+	}
+	return selection
+}
+
+// ofLocked yields the clients whose selectors match one of the records, which belong to one name. A client may be
+// yielded more than once. Node.mu is held.
+func (a *audience) ofLocked(name string, records []*roster.Record) iter.Seq[*client] {
+	selectors := []wire.Selector{everyLeaf, leafNamed(name)}
+	for s, names := range a.matching {
+		if anyMatches(records, s) {
+			names[name] = struct{}{}
+			selectors = append(selectors, s)
+		}
+	}
+	return func(yield func(*client) bool) {
+		for _, s := range selectors {
+			for c := range a.clients[s] {
+				if !yield(c) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// appendAnswerLocked confirms the latest Want of a client that has no entry pending. Node.mu is held.
+func (a *audience) appendAnswerLocked(b []byte, c *client) []byte {
+	if c.unanswered == 0 {
+		return b
+	}
+	table := a.node.table
+	answer := wire.Answer{Number: c.unanswered, Alive: uint32(table.Live - table.Observers)}
+	c.unanswered = 0
+	return control.AppendFrame(b, wire.FrameAnswer, answer.Append(nil))
+}

@@ -1,0 +1,270 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// maxWants is the number of selectors beyond which a node tracks all leaves instead.
+const maxWants = wire.MaxSelectors / 2
+
+// demand implements Config.LeavesOnDemand for a leaf or an observer. A read that depends on leaves registers a selector
+// with the homes, which send the matching leaves and their later changes (leaf_audience.go). The read is reliable once
+// the homes have answered (leaf_demand_answers.go). Selectors expire when nothing reads them (leaf_demand_expiry.go).
+//
+// The table holds only the leaves that a selector matches, because no home would correct any other.
+type demand struct {
+	idleProtocol
+	node *Node
+	wake chan struct{} // buffered: wakes tend
+
+	mu         sync.Mutex // taken after Node.mu, so that a reader can register a selector
+	wants      map[wire.Selector]*want
+	unanswered map[*want]struct{}
+	number     uint64               // of the latest wire.Want
+	answers    map[*homeConn]uint64 // the connections that get the selectors, with the latest number that each has answered
+	alive      int                  // the size of the cluster in the latest answer
+	lostHome   time.Time            // when a connection to a home last ended
+}
+
+// want is the state of one selector.
+type want struct {
+	number      uint64    // of the wire.Want that added it
+	firstAnswer time.Time // by any home
+	used        time.Time
+	holds       int       // see demand.hold
+	probed      time.Time // when the readers were woken because it is about to expire; zero after a read
+}
+
+func newDemand(n *Node) *demand {
+	d := &demand{
+		node:       n,
+		wake:       make(chan struct{}, 1),
+		wants:      make(map[wire.Selector]*want),
+		unanswered: make(map[*want]struct{}),
+		answers:    make(map[*homeConn]uint64),
+	}
+	if !n.settings.Observer {
+		d.wants[leafNamed(n.name)] = &want{holds: 1} // to notice another leaf with this name
+	}
+	return d
+}
+
+// isActiveLocked reports whether this node tracks only some leaves. Node.mu is held.
+func (d *demand) isActiveLocked() bool {
+	n := d.node
+	return n.settings.LeavesOnDemand && n.identity != nil && (n.settings.Observer || n.publisher.saysLeafLocked())
+}
+
+// selectorOf returns the selector for the arguments of Node.FetchServices. It reports false for the services of
+// mailboxes, which nearly every node offers: their watchers follow only the nodes that are tracked for other reasons.
+func selectorOf(target, service string) (wire.Selector, bool) {
+	switch {
+	case codec.IsGroup(target) && groupService(target) == "":
+		return wire.Selector{Kind: wire.SelectTag, Text: strings.TrimPrefix(target, "@")}, true
+	case codec.IsGroup(target):
+		return wire.Selector{Kind: wire.SelectService, Text: groupService(target)}, true
+	case target != "":
+		return leafNamed(target), codec.ValidName(target) == nil
+	case service != "":
+		return wire.Selector{Kind: wire.SelectService, Text: service}, service != underlay.ServiceCalls && service != underlay.ServicePushes
+	}
+	return everyLeaf, true
+}
+
+// need is needLocked for the arguments of Node.FetchServices.
+func (d *demand) need(target, service string) (known bool) {
+	s, ok := selectorOf(target, service)
+	if !ok || !d.node.settings.LeavesOnDemand {
+		return true
+	}
+	d.node.mu.RLock()
+	defer d.node.mu.RUnlock()
+	if s.Kind == wire.SelectName {
+		return d.needNameLocked(target)
+	}
+	return d.needLocked(s)
+}
+
+// needNameLocked is needLocked for a name. It also reports true for a live node, whose record is up to date for
+// whichever reason it is tracked. Node.mu is held.
+func (d *demand) needNameLocked(name string) (known bool) {
+	if !d.isActiveLocked() {
+		return true
+	}
+	r := d.node.findOrRevokedLocked(name)
+	if r != nil && (!r.Leaf || r.Key == d.node.key) || codec.ValidName(name) != nil {
+		return true
+	}
+	return d.needLocked(leafNamed(name)) || r.Alive() || r != nil && len(d.node.presence.conns) == 0
+}
+
+// needLocked notes that a read depends on s, asks the homes for it if necessary, and reports whether the table has all
+// its leaves. Node.mu is held, at least for reading.
+func (d *demand) needLocked(s wire.Selector) (known bool) {
+	if !d.isActiveLocked() {
+		return true
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	all := d.wants[everyLeaf]
+	if s != everyLeaf && d.wants[s] == nil && all != nil && all.probed.IsZero() && d.isKnownLocked(all) {
+		return true // a broadcast looks up every leaf, and should not leave a selector for each
+	}
+	return d.isKnownLocked(d.useLocked(s)) || all != nil && d.isKnownLocked(all)
+}
+
+// useLocked returns the want that stands for s, and marks it as used. Node.mu and d.mu are held.
+func (d *demand) useLocked(s wire.Selector) *want {
+	if d.wants[s] == nil && len(d.wants) >= maxWants || len(s.Text) > wire.MaxSelectorText {
+		s = everyLeaf
+	}
+	w := d.wants[s]
+	if w == nil {
+		w = d.askLocked(s)
+		d.wants[s] = w
+	}
+	w.used = time.Now()
+	w.probed = time.Time{}
+	return w
+}
+
+// askLocked sends additional selectors to the homes, and returns the want that waits for their answers. Node.mu and
+// d.mu are held.
+func (d *demand) askLocked(add ...wire.Selector) *want {
+	w := &want{number: d.sendLocked(wire.Want{Add: add})}
+	if !d.isAnsweredLocked(w) {
+		d.unanswered[w] = struct{}{}
+		d.node.homes.checkLocked()
+	}
+	trySend(d.wake, struct{}{})
+	return w
+}
+
+// sendLocked numbers a change of the selectors, and sends it to the homes. Node.mu and d.mu are held.
+func (d *demand) sendLocked(change wire.Want) (number uint64) {
+	d.number++
+	change.Number = d.number
+	for hc := range d.answers {
+		if !hc.conn.Send(wire.FrameWant, change.Append(nil)) {
+			hc.conn.Close() // the next connection starts with all selectors
+		}
+	}
+	return d.number
+}
+
+// hold tracks the leaves of s until release is called, once. It does not wait for them.
+func (d *demand) hold(s wire.Selector) (release func()) {
+	d.node.mu.RLock()
+	defer d.node.mu.RUnlock()
+	return d.holdLocked(s)
+}
+
+// holdLocked is hold while Node.mu is held. A member registers the selector too, because it may become a leaf.
+func (d *demand) holdLocked(s wire.Selector) (release func()) {
+	if !d.node.settings.LeavesOnDemand {
+		return func() {}
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	w := d.useLocked(s)
+	w.holds++
+	return func() {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		w.holds--
+		w.used = time.Now()
+		trySend(d.wake, struct{}{})
+	}
+}
+
+// await waits until the table has all leaves that match the arguments of Node.FetchServices. It fails if this leaf has
+// been without a home for more than a moment.
+func (d *demand) await(ctx context.Context, target, service string) error {
+	n := d.node
+	for {
+		changed := n.view.nextChange()
+		if d.need(target, service) {
+			return nil
+		}
+		n.mu.RLock()
+		missing := d.unansweredErrorLocked(cmp.Or(target, "*"))
+		n.mu.RUnlock()
+		if missing.NoHome {
+			return missing
+		}
+		select {
+		case <-changed:
+		case <-time.After(n.presence.grace() / 4): // no event marks the end of that moment
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", missing, context.Cause(ctx))
+		case <-n.done:
+			return n.closedError("lookup " + missing.Node)
+		}
+	}
+}
+
+// awaitAll waits until the table has every leaf.
+func (d *demand) awaitAll(ctx context.Context) error { return d.await(ctx, "", "") }
+
+// awaitName waits until the table has the named leaf, if it exists.
+func (d *demand) awaitName(ctx context.Context, name string) error { return d.await(ctx, name, "") }
+
+// homeConnectedLocked gives a new home all selectors. Node.mu is held.
+func (d *demand) homeConnectedLocked(hc *homeConn) {
+	if !d.isActiveLocked() || hc.level < wire.LevelFleet {
+		return
+	}
+	d.mu.Lock()
+	d.answers[hc] = 0
+	d.number++
+	all := wire.Want{Number: d.number, Add: slices.Collect(maps.Keys(d.wants))}
+	hc.conn.Send(wire.FrameWant, all.Append(nil))
+	d.mu.Unlock()
+	d.pruneLocked() // this node may have been a member until now
+}
+
+// homeDroppedLocked implements controlProtocol. Node.mu is held.
+func (d *demand) homeDroppedLocked(hc *homeConn) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	delete(d.answers, hc)
+	d.lostHome = time.Now()
+	trySend(d.wake, struct{}{})
+}
+
+var _ wiring.LeafTracker = nodeAPI{}
+
+func (a nodeAPI) Track(target string) (release func()) {
+	if s, ok := selectorOf(target, ""); ok {
+		return a.n.demand.hold(s)
+	}
+	return func() {}
+}
+
+func (a nodeAPI) AwaitTracked(ctx context.Context, target string) error {
+	err := a.n.demand.await(ctx, target, "")
+	if missing, ok := err.(*LookupError); ok && missing.NoHome {
+		return nil
+	}
+	return err
+}
+
+func (a nodeAPI) IsSelective() bool {
+	a.n.mu.RLock()
+	defer a.n.mu.RUnlock()
+	return a.n.demand.isActiveLocked()
+}
+
+func (a nodeAPI) CountAlive(ctx context.Context) int { return a.n.demand.countAlive(ctx) }

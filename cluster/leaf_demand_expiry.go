@@ -1,0 +1,183 @@
+package cluster
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// This file drops the selectors that nothing reads any more, and the leaves that no selector matches.
+
+const (
+	// How long a selector outlasts its last read. Tracking every leaf is expensive, so it ends as soon as the
+	// connections of a broadcast have closed.
+	wantLifetime    = 10 * time.Minute
+	wantAllLifetime = 2 * time.Minute
+
+	// probeTime is how long the readers have to repeat their reads before a selector is dropped. It covers the longest
+	// pause of a shared state on a leaf that saves power.
+	probeTime = time.Minute
+
+	// answerPoll is how often unanswered selectors are checked, because no event marks a home as late.
+	answerPoll = 100 * time.Millisecond
+)
+
+// tend settles and expires selectors until the node stops.
+func (d *demand) tend() {
+	for d.node.settings.LeavesOnDemand {
+		var due <-chan time.Time
+		if pause, ok := d.review(); ok {
+			due = time.After(pause)
+		}
+		select {
+		case <-due:
+		case <-d.wake:
+		case <-d.node.ctx.Done():
+			return
+		}
+	}
+}
+
+// review does the work that is due, and returns the time until there is more, if there is any.
+func (d *demand) review() (pause time.Duration, ok bool) {
+	n := d.node
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	isWaiting := d.settleLocked()
+	if n.homes.isHomelessLocked() {
+		// Nothing could be fetched again. The first answer of the next home ends the pause.
+		return 0, false
+	}
+	next := d.expireLocked()
+	if isWaiting {
+		return answerPoll, true
+	}
+	return time.Until(next), !next.IsZero()
+}
+
+// expireLocked drops the idle selectors, and returns when the next one is due, or zero. Node.mu is held.
+//
+// Readers that wait for changes do not repeat their reads by themselves. They are therefore woken first, and a
+// selector is dropped only if that has not caused a read.
+func (d *demand) expireLocked() (next time.Time) {
+	d.mu.Lock()
+	var idle []wire.Selector
+	for s, w := range d.wants {
+		due := w.used.Add(wantLifetime)
+		if s == everyLeaf {
+			due = w.used.Add(wantAllLifetime)
+		}
+		switch {
+		case w.holds > 0:
+			continue
+		case time.Now().Before(due):
+		case w.probed.IsZero():
+			w.probed = time.Now()
+			d.node.view.noteChange()
+			due = w.probed.Add(probeTime)
+		case time.Since(w.probed) < probeTime:
+			due = w.probed.Add(probeTime)
+		default:
+			idle = append(idle, s)
+			continue
+		}
+		if next.IsZero() || due.Before(next) {
+			next = due
+		}
+	}
+	d.mu.Unlock()
+	if len(idle) > 0 {
+		d.dropLocked(idle)
+		return time.Now() // the connected leaves have selectors of their own now
+	}
+	return next
+}
+
+// dropLocked withdraws the selectors that are still idle once the connected leaves are accounted for. Node.mu is held.
+func (d *demand) dropLocked(idle []wire.Selector) {
+	d.needConnectedLocked()
+	d.mu.Lock()
+	idle = slices.DeleteFunc(idle, func(s wire.Selector) bool { return d.wants[s].probed.IsZero() })
+	for _, s := range idle {
+		delete(d.unanswered, d.wants[s])
+		delete(d.wants, s)
+	}
+	if len(idle) > 0 {
+		d.sendLocked(wire.Want{Drop: idle})
+	}
+	d.mu.Unlock()
+	d.pruneLocked()
+}
+
+// needConnectedLocked counts each open connection to a leaf as a read of its name. Node.mu is held.
+func (d *demand) needConnectedLocked() {
+	for name := range d.node.dialer.Conns.Peers() {
+		d.needNameLocked(name)
+	}
+}
+
+// isSelectiveLocked reports whether all homes send only the selected leaves. Node.mu is held.
+func (d *demand) isSelectiveLocked() bool {
+	if !d.isActiveLocked() {
+		return false
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return len(d.answers) > 0 && len(d.answers) == len(d.node.presence.conns) && d.wants[everyLeaf] == nil
+}
+
+// pruneLocked removes all leaves that no selector matches. Node.mu is held.
+func (d *demand) pruneLocked() {
+	names := make(map[string]bool)
+	for r := range d.node.table.All() {
+		names[r.Name] = true
+	}
+	d.pruneNamesLocked(slices.Collect(maps.Keys(names))...)
+}
+
+// pruneNamesLocked removes those of the named leaves that no selector matches. Node.mu is held.
+func (d *demand) pruneNamesLocked(names ...string) {
+	if !d.isSelectiveLocked() {
+		return
+	}
+	names = slices.DeleteFunc(names, d.isSelectedLocked)
+	if len(names) == 0 {
+		return
+	}
+	d.needConnectedLocked()
+	for _, name := range slices.DeleteFunc(names, d.isSelectedLocked) {
+		d.node.untrackLocked(name)
+	}
+}
+
+// isSelectedLocked reports whether the homes keep a name up to date. Node.mu is held.
+func (d *demand) isSelectedLocked(name string) bool {
+	n := d.node
+	instances := n.table.Instances(name)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if len(instances) == 0 || anyIsMember(instances) || d.wants[leafNamed(name)] != nil {
+		return true
+	}
+	for s := range d.wants {
+		if s.Kind != wire.SelectName && anyMatches(instances, s) {
+			return true
+		}
+	}
+	return false
+}
+
+// untrackLocked removes a leaf from the table. That is no event, because nothing has happened to the leaf. n.mu is held.
+func (n *Node) untrackLocked(name string) {
+	for _, r := range n.table.Instances(name) {
+		n.table.Remove(r.Key)
+		n.presence.forgetLocked(r.Key)
+	}
+	n.view.countMembersLocked()
+	n.view.advance()
+	n.catalog.updateFetchLocked(name, nil)
+	n.view.noteChange()
+	n.catalog.updateWatchersLocked(name, nil)
+}

@@ -1,0 +1,268 @@
+package cluster
+
+import (
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/parley-mesh/parley/cluster/internal/control"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// sites lets the leaves of one local network track each other, so that they can still connect while their uplink is
+// down and no home can be asked. Each leaf tells its homes the ID of its site, the homes tell the members that watch
+// them, and each home sends its leaves the names at their site. A site with more than wire.MaxNeighbors leaves has an
+// empty list, because its cost would grow with the fleet.
+//
+// A site is only a hint about which records to fetch, so it is not signed. Node.mu guards the fields.
+type sites struct {
+	idleProtocol
+	node *Node
+
+	// As a member.
+	siteOf   map[string]uint64 // by the leaf's name
+	leavesAt map[uint64]map[string]struct{}
+	sweepAt  int // the size of siteOf at which the names that are no longer listed are removed
+
+	// As a home.
+	readers map[uint64]map[*client]struct{} // by site: the leaves that are sent its list
+	reading map[*client]uint64
+	stale   map[*client]struct{}            // the leaves whose list has changed
+	news    map[*client]map[string]struct{} // by watcher: the leaves whose site it lacks
+
+	// As a leaf.
+	own       uint64
+	behindNAT bool              // own includes a public address
+	neighbors map[string]func() // releases each name's selector
+}
+
+func newSites(n *Node) *sites {
+	return &sites{
+		node:      n,
+		siteOf:    make(map[string]uint64),
+		leavesAt:  make(map[uint64]map[string]struct{}),
+		readers:   make(map[uint64]map[*client]struct{}),
+		reading:   make(map[*client]uint64),
+		stale:     make(map[*client]struct{}),
+		news:      make(map[*client]map[string]struct{}),
+		neighbors: make(map[string]func()),
+	}
+}
+
+// siteID identifies the network of a place. The same private network exists at many sites, so the ID includes the
+// router's public address. It returns 0 for a connection that does not leave the host.
+func siteID(p place, networks []netip.Prefix) (id uint64, behindNAT bool) {
+	i := slices.IndexFunc(networks, func(network netip.Prefix) bool { return network.Addr() == p.local })
+	if i < 0 || p.local.IsLoopback() {
+		return 0, false
+	}
+	var router netip.Addr
+	if p.seenAs != p.local {
+		router = p.seenAs
+	}
+	return wire.DigestOf(fmt.Append(nil, networks[i].Masked(), " ", router)), router.IsValid()
+}
+
+// homeConnectedLocked tells the homes this leaf's site. Node.mu is held.
+func (s *sites) homeConnectedLocked(hc *homeConn) {
+	n := s.node
+	if !n.publisher.saysLeafLocked() || n.settings.Observer || n.settings.NoLeafDirect {
+		return
+	}
+	receivers := []*homeConn{hc}
+	id, behindNAT := siteID(hc.place, underlay.NetworksOf(n.settings.network))
+	// A home inside the site does not see the router, so another one that does takes precedence.
+	if isOnly := len(n.presence.conns) == 1; id != s.own && (isOnly || behindNAT && !s.behindNAT) {
+		s.own, s.behindNAT = id, behindNAT
+		receivers = n.presence.conns
+	}
+	for _, hc := range receivers {
+		if hc.level >= wire.LevelFleet {
+			hc.conn.Send(wire.FrameSite, wire.Site{Leaf: n.name, ID: s.own}.Append(nil))
+		}
+	}
+}
+
+func (s *sites) homeFrame(hc *homeConn, kind byte, body []byte) error {
+	n := s.node
+	switch kind {
+	case wire.FrameSite:
+		site, err := wire.ParseSite(body)
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		if err == nil && !n.publisher.saysLeafLocked() && n.table.Current(site.Leaf) != nil {
+			s.moveLocked(site)
+		}
+		return err
+	case wire.FrameNeighbors:
+		names, err := wire.ParseNeighbors(body)
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		if err == nil {
+			s.trackLocked(names)
+		}
+		return err
+	}
+	return nil
+}
+
+// trackLocked holds a selector for each neighbor. A released one lasts for a while, so a home that has just started and
+// knows few of them does no harm. Node.mu is held.
+func (s *sites) trackLocked(names []string) {
+	for name, release := range s.neighbors {
+		if !slices.Contains(names, name) {
+			release()
+			delete(s.neighbors, name)
+		}
+	}
+	for _, name := range names {
+		if s.neighbors[name] == nil && name != s.node.name {
+			s.neighbors[name] = s.node.demand.holdLocked(leafNamed(name))
+		}
+	}
+}
+
+// clientAdmittedLocked prepares the sites of this home's leaves for a watching member. Node.mu is held.
+func (s *sites) clientAdmittedLocked(c *client) {
+	if c.record.Leaf || c.record.Observer || c.level < wire.LevelFleet {
+		return
+	}
+	s.news[c] = make(map[string]struct{}, len(s.reading))
+	for leaf := range s.reading {
+		s.news[c][leaf.record.Name] = struct{}{}
+	}
+}
+
+func (s *sites) clientFrame(c *client, kind byte, body []byte) error {
+	if kind != wire.FrameSite || !c.record.Leaf || c.record.Observer {
+		return nil
+	}
+	site, err := wire.ParseSite(body)
+	if err != nil {
+		return err
+	}
+	site.Leaf = c.record.Name
+	s.node.mu.Lock()
+	defer s.node.mu.Unlock()
+	s.clientDroppedLocked(c)
+	s.moveLocked(site)
+	if site.ID != 0 {
+		s.reading[c] = site.ID
+		addTo(s.readers, site.ID, c)
+		s.stale[c] = struct{}{}
+		c.conn.Wake()
+		s.tellWatchersLocked(site.Leaf)
+	}
+	return nil
+}
+
+// recordStoredLocked implements controlProtocol. Node.mu is held.
+func (s *sites) recordStoredLocked(previous, r *roster.Record) {
+	if previous == nil && r.Leaf && s.siteOf[r.Name] != 0 && s.node.homeServer.connOfLocked(r.Key) != nil {
+		s.tellWatchersLocked(r.Name) // a watcher ignores the site of a leaf that it does not list yet
+	}
+}
+
+// tellWatchersLocked queues the site of a leaf of this home for the watching members. Node.mu is held.
+func (s *sites) tellWatchersLocked(name string) {
+	for watcher, names := range s.news {
+		names[name] = struct{}{}
+		watcher.conn.Wake()
+	}
+}
+
+// clientDroppedLocked implements controlProtocol. The leaf stays at its site, since it may only be asleep. Node.mu is
+// held.
+func (s *sites) clientDroppedLocked(c *client) {
+	removeFrom(s.readers, s.reading[c], c)
+	delete(s.reading, c)
+	delete(s.stale, c)
+	delete(s.news, c)
+}
+
+// moveLocked records the site of a leaf. Node.mu is held.
+func (s *sites) moveLocked(site wire.Site) {
+	if len(s.siteOf) > s.sweepAt {
+		s.sweepLocked()
+	}
+	former := s.siteOf[site.Leaf]
+	if former == site.ID {
+		return
+	}
+	delete(s.siteOf, site.Leaf)
+	removeFrom(s.leavesAt, former, site.Leaf)
+	s.noteChangeLocked(former)
+	if site.ID != 0 {
+		s.siteOf[site.Leaf] = site.ID
+		addTo(s.leavesAt, site.ID, site.Leaf)
+		s.noteChangeLocked(site.ID)
+	}
+}
+
+// sweepLocked forgets the leaves that are no longer listed. Node.mu is held.
+func (s *sites) sweepLocked() {
+	s.sweepAt = 2*len(s.siteOf) + wire.MaxNeighbors
+	connected := make(map[string]bool) // a new leaf names its site before it is listed
+	for c := range s.reading {
+		connected[c.record.Name] = true
+	}
+	for name := range s.siteOf {
+		if s.node.table.Current(name) == nil && !connected[name] {
+			s.moveLocked(wire.Site{Leaf: name})
+		}
+	}
+}
+
+// noteChangeLocked follows a leaf's arrival at a site, or its departure. Node.mu is held.
+func (s *sites) noteChangeLocked(site uint64) {
+	if len(s.leavesAt[site]) > wire.MaxNeighbors+1 {
+		return // the list was empty before, too
+	}
+	for c := range s.readers[site] {
+		s.stale[c] = struct{}{}
+		c.conn.Wake()
+	}
+}
+
+func (s *sites) appendForClient(b []byte, c *client) []byte {
+	s.node.mu.Lock()
+	defer s.node.mu.Unlock()
+	if _, isStale := s.stale[c]; isStale {
+		delete(s.stale, c)
+		var names wire.Neighbors
+		if leaves := s.leavesAt[s.reading[c]]; len(leaves) <= wire.MaxNeighbors {
+			names = slices.Collect(maps.Keys(leaves))
+		}
+		return control.AppendFrame(b, wire.FrameNeighbors, names.Append(nil))
+	}
+	if c.pending == nil || len(c.pending) > 0 {
+		return b // the entries go first
+	}
+	for name := range s.news[c] {
+		if len(b) >= feedBatch {
+			break
+		}
+		delete(s.news[c], name)
+		b = control.AppendFrame(b, wire.FrameSite, wire.Site{Leaf: name, ID: s.siteOf[name]}.Append(nil))
+	}
+	return b
+}
+
+// addTo adds a value to the set of a key.
+func addTo[K, V comparable](sets map[K]map[V]struct{}, key K, value V) {
+	if sets[key] == nil {
+		sets[key] = make(map[V]struct{})
+	}
+	sets[key][value] = struct{}{}
+}
+
+// removeFrom removes a value from the set of a key, and the set once it is empty.
+func removeFrom[K, V comparable](sets map[K]map[V]struct{}, key K, value V) {
+	delete(sets[key], value)
+	if len(sets[key]) == 0 {
+		delete(sets, key)
+	}
+}

@@ -1,0 +1,33 @@
+package wiring
+
+import (
+	"context"
+)
+
+// LeafTracker is the internal API of a *cluster.Node for Config.LeavesOnDemand. A target is the name of a node, a
+// group, or empty for all nodes. On a node that lists all leaves anyway, the methods return immediately.
+type LeafTracker interface {
+	// Track keeps the leaves of target listed until release is called. It does not wait for them.
+	Track(target string) (release func())
+
+	// AwaitTracked waits until the leaves of target are listed, and otherwise returns a HomeLookup error. It does not
+	// wait on a leaf without a home, which lists what it had, and all members as failed.
+	AwaitTracked(ctx context.Context, target string) error
+
+	// IsSelective reports whether the node currently omits leaves from its member list.
+	IsSelective() bool
+
+	// CountAlive returns the number of live nodes, including the leaves that are not listed.
+	CountAlive(ctx context.Context) int
+}
+
+// HomeLookup is the error of a lookup that waits for the answer of a home, rather than for a node's services.
+type HomeLookup interface {
+	error
+	AwaitsHome()
+}
+
+func (standalone) Track(string) func()                        { return func() {} }
+func (standalone) AwaitTracked(context.Context, string) error { return nil }
+func (standalone) IsSelective() bool                          { return false }
+func (standalone) CountAlive(context.Context) int             { return 0 }
