@@ -23,6 +23,8 @@ func (b *Broadcaster) queryAudience(ctx context.Context, group string) (live []s
 	}
 	to, err := b.knownAudience(ctx, group)
 	switch {
+	case group == "" && err != nil:
+		return nil, nil, err
 	case b.isObserver():
 		b.addDown(ctx, &to)
 	case group == "":
@@ -41,6 +43,9 @@ func (b *Broadcaster) queryAudience(ctx context.Context, group string) (live []s
 // unreached members along with the error.
 func (b *Broadcaster) knownAudience(ctx context.Context, group string) (audience, error) {
 	if group == "" {
+		if err := b.deps.tracker.AwaitTracked(ctx, ""); err != nil {
+			return audience{}, err // a partial list would hide the nodes that are missed
+		}
 		live, unreached := b.members()
 		return audience{"", live, unreached}, nil
 	}

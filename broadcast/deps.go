@@ -13,6 +13,7 @@ type deps struct {
 	groups   wiring.GroupRoster    // nil: groups are not supported
 	digester wiring.GossipDigester // nil: nodes that agree still exchange their states
 	fetcher  wiring.ServiceFetcher
+	tracker  wiring.LeafTracker
 	lineages underlay.Lineages
 
 	authorizer wiring.Authorizer    // nil: only the node's policy applies
@@ -26,6 +27,7 @@ type deps struct {
 func resolveDeps(g Gossip, s Sender, h Handler) deps {
 	d := deps{
 		fetcher:  wiring.ServiceFetcherOf(g),
+		tracker:  wiring.LeafTrackerOf(g),
 		lineages: underlay.LineagesOf(wiring.RouterOf(g)),
 		results:  wiring.ResultRecorderOf(s),
 	}

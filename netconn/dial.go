@@ -115,7 +115,7 @@ func (n *Network) dialNode(ctx context.Context, node, listener string, r route) 
 
 // connect returns a connection that has passed its handshake. The caller owns its socket.
 func (n *Network) connect(ctx context.Context, node, listener string, r route) (*Conn, error) {
-	if _, err := n.lookup(node); err != nil {
+	if _, err := await.Fetched(ctx, n.node, node, func() (cluster.Member, error) { return n.lookup(node) }); err != nil {
 		return nil, err
 	}
 	r.unneeded = cmp.Or(r.unneeded, context.Background())
@@ -213,7 +213,12 @@ func (n *Network) lookup(node string) (cluster.Member, error) {
 	member, listed := n.node.Member(node)
 	if !listed || member.Status != cluster.Alive {
 		_, err := n.node.Lookup(node, underlay.ServiceCalls)
-		return member, cmp.Or(err, cluster.ErrUnknownNode) // it has appeared in between
+		if err != nil {
+			return member, err
+		}
+		if member, listed = n.node.Member(node); !listed { // it has appeared in between
+			return member, cluster.ErrUnknownNode
+		}
 	}
 	if !member.OnePort {
 		return member, fmt.Errorf("%w: it runs an older release (upgrade it)", ErrUnsupported)

@@ -9,14 +9,15 @@ import (
 
 // deps holds the optional interfaces of the Sender and Directory that were passed to Open.
 type deps struct {
-	mail      *unicast.Messenger   // nil: batches are sent one at a time; see messengerOf
+	mail      *unicast.Messenger // nil: batches are sent one at a time; see messengerOf
+	tracker   wiring.LeafTracker
 	groups    *groups              // nil: groups are not supported
 	headers   wiring.HeaderChecker // nil: every receiver is assumed to read headers
 	sizeLimit wiring.SizeLimited   // nil: the largest reply is derived from Config.MaxMessage
 }
 
 func resolveDeps(s Sender, dir Directory) deps {
-	d := deps{mail: messengerOf(s), groups: groupsOf(s, dir)}
+	d := deps{mail: messengerOf(s), tracker: wiring.LeafTrackerOf(dir), groups: groupsOf(s, dir)}
 	d.headers, _ = s.(wiring.HeaderChecker)
 	d.sizeLimit, _ = s.(wiring.SizeLimited)
 	return d

@@ -93,12 +93,13 @@ type Outbox struct {
 	tidyRounds int
 	hasHistory bool // a receiver without a state may have had messages, so its numbers cannot start at 1
 
-	mu     sync.Mutex
-	closed bool
-	ops    []*op // for commits; their messages are counted in reserved
-	queues map[string]*queue
-	online map[string]codec.Endpoint // nodes with a mailbox
-	acks   map[string][][16]byte     // by member, see addAcks
+	mu      sync.Mutex
+	closed  bool
+	ops     []*op // for commits; their messages are counted in reserved
+	queues  map[string]*queue
+	tracked map[string]func()         // see trackLocked
+	online  map[string]codec.Endpoint // nodes with a mailbox
+	acks    map[string][][16]byte     // by member, see addAcks
 	totals
 	reserved int64          // bytes of Puts that are not yet in a queue
 	changed  await.Notifier // notified after each commit
@@ -154,6 +155,7 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 		rescheduled: make(chan struct{}, 1),
 		watched:     make(map[ID]*watchers),
 		queues:      make(map[string]*queue),
+		tracked:     make(map[string]func()),
 		acks:        make(map[string][][16]byte),
 	}
 	friend.Own(&o.outboxFriend).o = o
@@ -194,6 +196,9 @@ func (o *Outbox) Close() (err error) {
 	o.closing.Do(func() {
 		o.mu.Lock()
 		o.closed = true
+		for node := range o.tracked {
+			o.trackLocked(node, false)
+		}
 		o.mu.Unlock()
 		o.cancel(ErrClosed)
 		await.Signal(o.wake)

@@ -59,6 +59,7 @@ func (o *Outbox) reachableLocked(node string) bool {
 // kickLocked starts the delivery to node if there is something to do. o.mu is held.
 func (o *Outbox) kickLocked(node string) {
 	q := o.queues[node]
+	o.trackLocked(node, q != nil && q.state.count > 0 && !o.closed)
 	if q != nil && q.pool != nil {
 		await.Signal(q.wake)
 	}
@@ -74,6 +75,18 @@ func (o *Outbox) kickLocked(node string) {
 	}
 	q.running = true
 	o.tasks.Go(func() { deliver(q) }) // ended by an empty queue, an absent receiver, or Close, which waits
+}
+
+// trackLocked keeps a receiver in the Directory while messages wait for it. A leaf may otherwise never hear of another
+// leaf. o.mu is held.
+func (o *Outbox) trackLocked(node string, isAwaited bool) {
+	switch release := o.tracked[node]; {
+	case isAwaited && release == nil:
+		o.tracked[node] = o.deps.tracker.Track(node)
+	case !isAwaited && release != nil:
+		release()
+		delete(o.tracked, node)
+	}
 }
 
 // goesOn reports whether there is something to deliver. If not, it records the end of the delivery.

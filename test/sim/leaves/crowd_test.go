@@ -70,7 +70,7 @@ func homesOf(leaves []*node) (homes []string) {
 
 const tagRounds = 20
 
-// measureCrowd lets all leaves vanish and return.
+// measureCrowd lets all leaves vanish and return. They track each other, as a Go program does by default.
 func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.quiet, w.meter = true, new(atomic.Int64)
@@ -78,7 +78,7 @@ func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
 		var leaves []*node
 		var joins sync.WaitGroup
 		for i := range leafCount {
-			leaf := w.prepare(fmt.Sprint("leaf", i), true)
+			leaf := w.prepare(fmt.Sprint("leaf", i), true, trackAll)
 			leaves = append(leaves, leaf)
 			joins.Go(func() {
 				if err := leaf.Join(t.Context()); err != nil {

@@ -230,6 +230,7 @@ func TestMemberMovesBehindNAT(t *testing.T) {
 			open = w.net.Firewall(to, nil)
 		}, 3*time.Second)
 		time.Sleep(time.Minute)
+		must(t, s.a.Cluster.FetchServices(t.Context(), "server", ""))
 		if m, _ := s.a.Cluster.Member("server"); !m.Leaf || m.Status != cluster.Alive {
 			t.Errorf("listed as %+v", m)
 		}
@@ -343,7 +344,7 @@ func TestLeafBecomesAMemberThoughItsSeedIsALeafNow(t *testing.T) {
 		a := w.leaf("a")
 		w.net.Firewall(seed.first, nil)
 		seed.process.Move(w.newAddress(true))
-		w.until("the seed is a leaf", func() bool { return a.Cluster.IsLeaf("seed") })
+		w.until("the seed is a leaf", func() bool { return a.listsAsLeaf("seed") })
 		a.open()
 		w.until("a is a member", func() bool { return !a.Cluster.Reach().Leaf })
 	})
@@ -379,7 +380,7 @@ func TestMemberBehindANewFirewallBecomesALeaf(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		s := w.site()
 		w.net.Firewall(s.member.process.Addr(), nil)
-		w.within(125*time.Second, "it is a leaf", func() bool { return s.a.Cluster.IsLeaf("server") })
+		w.within(125*time.Second, "it is a leaf", func() bool { return s.a.listsAsLeaf("server") })
 		w.settle()
 		must(t, s.home.Mail.Send(t.Context(), "server", "", nil))
 		must(t, s.a.Mail.Send(t.Context(), "server", "", nil))

@@ -1,0 +1,330 @@
+//go:build integration
+
+package leaves
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/outbox"
+)
+
+// pastExpiry outlasts every selector that nothing reads.
+const pastExpiry = 15 * time.Minute
+
+func asObserver(cfg *parley.Config) { cfg.Cluster.Observer, cfg.Handler = true, nil }
+
+// trackedLeaves returns the other leaves in the member list, without causing a lookup.
+func (n *node) trackedLeaves() (names []string) {
+	for _, m := range n.Cluster.Members() {
+		if m.Leaf && m.Name != n.Name() {
+			names = append(names, m.Name)
+		}
+	}
+	return names
+}
+
+func (w *world) wantTracked(n *node, want ...string) {
+	w.t.Helper()
+	if got := n.trackedLeaves(); !slices.Equal(got, want) {
+		w.t.Errorf("%s tracks %v, want %v", n.Name(), got, want)
+	}
+}
+
+func (w *world) devices(count int, changes ...func(*parley.Config)) (leaves []*node) {
+	for i := range count {
+		leaves = append(leaves, w.leaf(fmt.Sprint("dev", i), changes...))
+	}
+	time.Sleep(5 * time.Second)
+	return leaves
+}
+
+// viewers are the kinds of node that track leaves on demand.
+var viewers = map[string]func(*world) *node{
+	"leaf":     func(w *world) *node { return w.leaf("viewer") },
+	"observer": func(w *world) *node { return w.member("viewer", asObserver) },
+	"observer as a leaf": func(w *world) *node {
+		return w.leaf("viewer", asObserver, func(cfg *parley.Config) { cfg.Cluster.Leaf = cluster.LeafAlways })
+	},
+}
+
+func forEachViewer(t *testing.T, test func(t *testing.T, w *world, viewer *node, devices []*node)) {
+	for kind, start := range viewers {
+		t.Run(kind, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				w.members(4)
+				devices := w.devices(3)
+				test(t, w, start(w), devices)
+			})
+		})
+	}
+}
+
+func TestLeafIsTrackedOnlyWhileItIsUsed(t *testing.T) {
+	forEachViewer(t, func(t *testing.T, w *world, viewer *node, _ []*node) {
+		w.wantTracked(viewer)
+		for range 2 {
+			must(t, viewer.Mail.Send(t.Context(), "dev1", "", nil))
+			w.wantTracked(viewer, "dev1")
+			time.Sleep(pastExpiry)
+			w.wantTracked(viewer)
+		}
+	})
+}
+
+func TestUnknownNodeIsReportedOnlyAfterTheAnswer(t *testing.T) {
+	forEachViewer(t, func(t *testing.T, w *world, viewer *node, _ []*node) {
+		for _, name := range []string{"dev0", "late"} {
+			if _, err := viewer.Cluster.Lookup(name, "unicast-rep"); !errors.Is(err, cluster.ErrNotFetched) {
+				t.Errorf("the first lookup of %s: %v", name, err)
+			}
+		}
+		var err error
+		took := timed(func() { err = viewer.Mail.Send(t.Context(), "late", "", nil) })
+		if !errors.Is(err, cluster.ErrUnknownNode) || took > 3*leafTrip {
+			t.Errorf("got %v after %v", err, took)
+		}
+		w.leaf("late")
+		time.Sleep(time.Second)
+		must(t, viewer.Mail.Send(t.Context(), "late", "", nil))
+	})
+}
+
+func TestGroupsAreTrackedOnDemand(t *testing.T) {
+	forEachViewer(t, func(t *testing.T, w *world, viewer *node, devices []*node) {
+		must(t, devices[0].Enter("workers"))
+		must(t, devices[1].Cluster.SetTags(map[string]string{"role": "camera"}))
+		time.Sleep(time.Second)
+		for group, want := range map[string]string{"@workers": "dev0", "@role=camera": "dev1"} {
+			if reply, err := viewer.Mail.Request(t.Context(), group, "", nil); err != nil || string(reply) != want {
+				t.Errorf("%s: got %q, %v", group, reply, err)
+			}
+		}
+		if err := viewer.Mail.Send(t.Context(), "@nobody", "", nil); !errors.Is(err, cluster.ErrEmptyGroup) {
+			t.Errorf("@nobody: %v", err)
+		}
+		w.wantTracked(viewer, "dev0", "dev1")
+	})
+}
+
+func TestLeafThatExitsAGroupIsNoLongerListed(t *testing.T) {
+	forEachViewer(t, func(t *testing.T, w *world, viewer *node, devices []*node) {
+		must(t, viewer.Cluster.FetchServices(t.Context(), "@workers", ""))
+		must(t, devices[2].Cluster.Enter("workers"))
+		time.Sleep(2 * time.Second)
+		w.wantTracked(viewer, "dev2")
+		must(t, devices[2].Cluster.Exit("workers"))
+		time.Sleep(2 * time.Second)
+		w.wantTracked(viewer)
+	})
+}
+
+func TestWatchedGroupDoesNotExpire(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(2)
+		viewer, worker := w.leaf("viewer"), w.leaf("worker")
+		must(t, worker.Enter("workers"))
+		time.Sleep(time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), 3*pastExpiry)
+		defer cancel()
+		for group := range viewer.Watch(ctx, "workers") {
+			if members := group.Members(); !slices.Equal(members, []string{"worker"}) {
+				t.Fatalf("the group has %v", members)
+			}
+		}
+		w.wantTracked(viewer, "worker")
+	})
+}
+
+func TestReliableBroadcastCoversTheWholeFleet(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		accept := func(cfg *parley.Config) {
+			cfg.BroadcastHandler = broadcast.HandlerFunc(func(context.Context, broadcast.Message) error { return nil })
+		}
+		w.member("hub", accept)
+		devices := w.devices(4, accept)
+		devices[3].process.Kill()
+		time.Sleep(20 * time.Second)
+		receipt, _ := devices[0].Broadcast.Reliable(t.Context(), "", nil)
+		if !slices.Equal(receipt.Handled, []string{"dev1", "dev2", "hub"}) || !errors.Is(receipt.Unreached["dev3"], cluster.ErrFailed) {
+			t.Errorf("the receipt is %+v", receipt)
+		}
+		time.Sleep(4 * time.Minute)
+		w.wantTracked(devices[0])
+	})
+}
+
+func TestOutboxWaitsForALeafThatItHasNeverSeen(t *testing.T) {
+	for _, target := range []string{"late", "@late"} {
+		t.Run(target, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				w.members(2)
+				sender := w.leaf("sender", func(cfg *parley.Config) { cfg.DataDir = t.TempDir() })
+				_, err := sender.Outbox.Put(t.Context(), target, "", nil, outbox.Options{})
+				must(t, err)
+				time.Sleep(pastExpiry)
+				var handled atomic.Bool
+				late := w.leaf("late", func(cfg *parley.Config) {
+					cfg.DataDir = t.TempDir()
+					cfg.InboxHandler = outbox.HandlerFunc(func(context.Context, *outbox.Tx, outbox.Message) error {
+						handled.Store(true)
+						return nil
+					})
+				})
+				must(t, late.Enter("late"))
+				w.within(3*time.Second, "the message is handled", handled.Load)
+				time.Sleep(pastExpiry)
+				w.wantTracked(sender)
+			})
+		})
+	}
+}
+
+func TestIdleConnectionKeepsItsLeafTracked(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(2)
+		devices := w.devices(2)
+		listener, err := devices[1].Listen("echo")
+		must(t, err)
+		go func() {
+			if conn, err := listener.Accept(); err == nil {
+				_, _ = io.Copy(conn, conn)
+			}
+		}()
+		conn, err := devices[0].Dial(t.Context(), "dev1", "echo")
+		must(t, err)
+		defer conn.Close()
+		time.Sleep(2 * pastExpiry)
+		_, err = conn.Write([]byte("x"))
+		must(t, err)
+		_, err = conn.Read(make([]byte, 1))
+		must(t, err)
+	})
+}
+
+func TestFrozenHomeDelaysAFirstContactOnlyBriefly(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		members := w.members(2)
+		viewer := w.leaf("viewer", savePower)
+		time.Sleep(5 * time.Second)
+		w.cut(members[1])
+		var err error
+		took := timed(func() { err = viewer.Mail.Send(t.Context(), "nobody", "", nil) })
+		if !errors.Is(err, cluster.ErrUnknownNode) || took > time.Second {
+			t.Errorf("got %v after %v", err, took)
+		}
+	})
+}
+
+func TestLeafWithoutAHomeDoesNotCallALeafUnknown(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(2)
+		devices := w.devices(2)
+		heal := w.cut(devices[0])
+		time.Sleep(20 * time.Second)
+		err := devices[0].Mail.Send(t.Context(), "dev1", "", nil)
+		if lookup, ok := errors.AsType[*cluster.LookupError](err); !ok || !lookup.NoHome || errors.Is(err, cluster.ErrUnknownNode) {
+			t.Errorf("got %v", err)
+		}
+		heal()
+		w.within(5*time.Second, "a send succeeds", func() bool { return devices[0].Mail.Send(t.Context(), "dev1", "", nil) == nil })
+	})
+}
+
+func TestNeighborsFirstTalkWhileTheirUplinkIsDown(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(8) // so that some neighbors have no home in common
+		w.office = w.net.AddSite(netip.MustParseAddr("203.0.113.2"), simnet.NATDrops)
+		w.leaf("elsewhere") // in a network with the same addresses
+		w.office = w.net.AddSite(netip.MustParseAddr("203.0.113.1"), simnet.NATDrops)
+		devices := w.devices(5)
+		time.Sleep(pastExpiry)
+		w.wantTracked(devices[0], "dev1", "dev2", "dev3", "dev4")
+		w.office.SetUplink(simnet.Fault{Cut: true})
+		time.Sleep(2 * pastExpiry)
+		for _, from := range devices {
+			for _, to := range devices {
+				must(t, from.Mail.Send(t.Context(), to.Name(), "", nil))
+			}
+		}
+	})
+}
+
+func TestMapsOnDemand(t *testing.T) {
+	tests := map[string]struct {
+		options      cluster.MapOptions
+		onTheMember  bool
+		wantsTracked []string
+	}{
+		"a member shares it":    {onTheMember: true},
+		"only leaves share it":  {wantsTracked: []string{"dev0"}},
+		"its keys have holders": {options: cluster.MapOptions{Owned: true}, onTheMember: true, wantsTracked: []string{"dev0"}},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				open := func(n *node) *cluster.Map[int] {
+					m, err := cluster.ShareMapWith[int](n.Cluster, "flags", test.options)
+					must(t, err)
+					must(t, m.Synced(t.Context()))
+					return m
+				}
+				if members := w.members(2); test.onTheMember {
+					open(members[0])
+				}
+				devices := w.devices(3)
+				first := open(devices[0])
+				must(t, first.Set("before", 1))
+				time.Sleep(5 * time.Second)
+				second := open(devices[1])
+				if _, ok := second.Get("before"); !ok {
+					t.Error("the synced map lacks a key")
+				}
+				time.Sleep(pastExpiry)
+				must(t, first.Set("after", 1))
+				w.within(2*time.Second, "the change arrives", func() bool { return second.Len() == 2 })
+				w.wantTracked(devices[1], test.wantsTracked...)
+			})
+		})
+	}
+}
+
+// TestCostOfALeafDoesNotDependOnTheFleet checks promise P26 for the member list.
+func TestCostOfALeafDoesNotDependOnTheFleet(t *testing.T) {
+	type cost struct{ start, churn int64 }
+	measure := func(size int) (c cost) {
+		simulate(t, func(t *testing.T, w *world) {
+			w.members(3)
+			others := w.devices(size)
+			w.meter = new(atomic.Int64)
+			meter := w.meter
+			w.leaf("metered", savePower)
+			w.meter = nil
+			time.Sleep(time.Minute)
+			c.start = meter.Swap(0)
+			for _, other := range others {
+				other.process.Kill()
+				w.leaf(other.Name())
+			}
+			time.Sleep(20 * time.Second)
+			c.churn = meter.Load()
+		})
+		return c
+	}
+	small, large := measure(2), measure(20)
+	t.Logf("among 2 leaves: %+v; among 20: %+v", small, large)
+	if large.start > small.start*5/4 || large.churn > small.churn+500 {
+		t.Error("the cost grows with the fleet")
+	}
+}
