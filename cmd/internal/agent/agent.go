@@ -125,6 +125,8 @@ func (a *Agent) tags() map[string]string {
 func (a *Agent) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	both, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(a.ctx, cancel)
+	release, _ := a.trackAll(both) // first, or each fetched leaf would seem to join; an error ends the events too
+	context.AfterFunc(both, release)
 	events := a.Cluster.Events(both)
 	noWait, expire := context.WithCancel(ctx)
 	expire()
@@ -204,7 +206,7 @@ func (a *Agent) Info(ctx context.Context) (api.Info, error) {
 		Name: m.Name, Cluster: a.cfg.Cluster.Cluster, Instance: m.Instance, Addr: a.Cluster.Addr(), BindHost: a.Cluster.BindHost(), Services: m.Services,
 		Socket: a.ports.control.Current(), Profile: string(profile), Encrypted: len(a.cfg.Cluster.Key) > 0 || a.cfg.Cluster.Security != nil,
 		Identity: a.identity(), Insecure: a.insecure(), Leaf: describeLeaf(reach), Guests: reach.Guests,
-		Members: &api.MemberCounts{Alive: membership.Alive, Left: membership.Left, Failed: membership.Failed, Away: min(len(a.awayLeaves()), membership.Failed)},
+		Members: &api.MemberCounts{Alive: membership.Alive, Left: membership.Left, Failed: membership.Failed, Away: min(len(a.awayLeaves()), membership.Failed), Partial: a.tracker().IsSelective()},
 		Tags:    m.Tags, PID: os.Getpid(), Started: a.started, Version: a.cfg.Version,
 		Limits:    api.Limits{Message: api.MaxMessage, Gossip: broadcast.MaxGossip},
 		Listeners: a.hub.Size(), Topics: a.hub.Topics(), Print: a.cfg.Print.String(), Seeds: a.seeds(),

@@ -47,7 +47,7 @@ func (n *Node) Audience(ctx context.Context, to api.SendOptions) (api.Audience, 
 // Audience waits for the group as Deliver does.
 func (c *Temporary) Audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	if to.Node != "" {
-		c.awaitTarget(ctx, to)
+		c.awaitNewTarget(ctx, to)
 	}
 	return c.Node.Audience(ctx, to)
 }

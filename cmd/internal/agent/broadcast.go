@@ -19,7 +19,7 @@ func (n *Node) broadcast(ctx context.Context, d api.Delivery) (api.Receipt, erro
 		if err := n.Cast.BestEffort(d.Topic, d.Body); err != nil {
 			return api.Receipt{}, fault(ctx, senderOf(n.Cluster), "broadcast", d.SendOptions, err)
 		}
-		return api.Receipt{Members: len(n.Cluster.Recipients(unicast.ServiceRep))}, nil
+		return api.Receipt{Members: n.countOthers(ctx)}, nil
 	case d.Node == "":
 		receipt, err := n.Cast.Reliable(ctx, d.Topic, d.Body)
 		return n.receipt(ctx, d.SendOptions, receipt, err)

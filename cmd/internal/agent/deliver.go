@@ -49,7 +49,7 @@ func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, 
 	}
 	var trace *tracer // nil records nothing
 	if d.Trace {
-		trace = n.startTrace(d.SendOptions)
+		trace = n.startTrace(ctx, d.SendOptions)
 	}
 	err = n.untilListened(ctx, d.Kind, d.SendOptions, begun, func(to api.SendOptions) (err error) {
 		options := append(callOptions(to, &r.Member), trace.options()...)

@@ -16,7 +16,13 @@ import (
 )
 
 // Page returns the handler of the live page.
-func (a *Agent) Page() http.Handler { return doctor.Page(a.examiner.Examine) }
+func (a *Agent) Page() http.Handler {
+	return doctor.Page(func(ctx context.Context, q doctor.Query) doctor.View {
+		release, _ := a.trackAll(ctx) // the error is that of ctx, so nobody reads the view
+		defer release()
+		return a.examiner.Examine(ctx, q)
+	})
+}
 
 // listensTo reports whether a send to topic would be handled now, or else a topic that it may be a typo of.
 func (a *Agent) listensTo(topic string) (ok bool, near string) {
@@ -30,7 +36,13 @@ func (a *Agent) listensTo(topic string) (ok bool, near string) {
 // Examine diagnoses the cluster.
 func (n *Node) Examine(ctx context.Context, q doctor.Query) (doctor.View, error) {
 	if q.Report {
+		n.awaitTarget(ctx, q.Node)
 		return n.reportOf(ctx, q.Node)
+	}
+	release, err := n.trackAll(ctx)
+	defer release()
+	if err != nil {
+		return doctor.View{}, err
 	}
 	view := n.examiner.Examine(ctx, q)
 	// A node that cannot join is no member, yet it may have findings.

@@ -144,11 +144,18 @@ type membership struct{ agent *Agent }
 
 func (m membership) AwaitJoin(ctx context.Context) error { return m.agent.AwaitJoin(ctx) }
 
-func (m membership) Members(context.Context) ([]api.Member, error) {
+func (m membership) Members(ctx context.Context) ([]api.Member, error) {
+	release, err := m.agent.trackAll(ctx)
+	defer release()
+	if err != nil {
+		return nil, err
+	}
 	return m.agent.knownMembers(), nil
 }
 
 func (m membership) Events(ctx context.Context) iter.Seq2[api.Event, error] {
+	release, _ := m.agent.trackAll(ctx) // as in Agent.Events
+	context.AfterFunc(ctx, release)
 	events := m.agent.Cluster.Events(ctx)
 	return func(yield func(api.Event, error) bool) {
 		for e := range events {

@@ -112,6 +112,11 @@ func explain(ctx context.Context, own sender, op string, to api.SendOptions, err
 		return api.CodeNodeFailed, "it has failed" + ago(err), api.Advise("check its machine and its log, or wait for it with %s", api.OptionWait)
 	case errors.Is(err, cluster.ErrUnproven):
 		return api.CodeRefused, unproven(err), own.adviseUnproven(to.Node, err)
+	case errors.As(err, new(wiring.HomeLookup)) && to.Node == "":
+		why, next = explainFleetFetch("this node")
+		return api.CodeTimeout, why, next
+	case errors.As(err, new(wiring.HomeLookup)):
+		return api.CodeTimeout, "no home has answered the lookup yet", api.Advise("increase %s, or check the homes with %s", api.OptionTimeout, api.Command("doctor"))
 	case errors.Is(err, cluster.ErrNotFetched):
 		lookup, _ := errors.AsType[*cluster.LookupError](err)
 		return api.CodeNoReply, display.Word(lookup.Node) + " has not sent its services yet", api.Advise("try again, use %s, or check its gossip port with %s", api.OptionWait, api.Command("doctor"))

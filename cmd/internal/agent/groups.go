@@ -25,6 +25,14 @@ const groupQueries = 64
 // A member that does not report its figures has an Error. So has a node that may be a member
 // and whose services are overdue; in the list of all groups its Group is "?".
 func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, error) {
+	if group == "" {
+		release, err := n.trackAll(ctx)
+		defer release()
+		if err != nil {
+			return nil, err
+		}
+	}
+	n.awaitTarget(ctx, group)
 	unknown := n.fetchMembership(ctx, group)
 	groups := n.Cluster.Groups()
 	if group != "" {

@@ -18,6 +18,11 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 	if a.parts.Keys == nil {
 		return r, api.NewFault(api.CodeUsage, "", `changing gossip keys at run time requires identities, because the keys are sent between nodes; create identities with "parley ca"`, nil)
 	}
+	release, err := a.trackAll(ctx)
+	defer release()
+	if err != nil {
+		return r, err
+	}
 	var nodes rekey.Report
 	switch change.Do {
 	case api.KeysList:

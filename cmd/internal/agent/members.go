@@ -18,6 +18,11 @@ import (
 
 // Members lists the nodes of the cluster, by name.
 func (n *Node) Members(ctx context.Context) ([]api.Member, error) {
+	release, err := n.trackAll(ctx)
+	defer release()
+	if err != nil {
+		return nil, err
+	}
 	n.fetchServices(ctx, "")
 	return n.knownMembers(), nil
 }
@@ -71,8 +76,12 @@ func (n *Node) Ping(ctx context.Context, to api.SendOptions) (pong api.Pong, err
 
 // await checks the target's options, and waits for the node or a member of the group if to.Wait is set.
 func (n *Node) await(ctx context.Context, op string, to api.SendOptions, service string) error {
-	if err := to.CheckOptions(op); err != nil || !to.Wait {
+	if err := to.CheckOptions(op); err != nil {
 		return err
+	}
+	if !to.Wait {
+		n.awaitTarget(ctx, to.Node)
+		return nil
 	}
 	start := time.Now()
 	err := n.Cluster.WaitForNode(ctx, to.Node, service)

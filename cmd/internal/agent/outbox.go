@@ -87,6 +87,7 @@ func (a *Agent) OutboxPut(ctx context.Context, to api.SendOptions, body []byte, 
 	if a.parts.Outbox == nil {
 		return api.Stored{}, a.noOutbox(api.NotDelivered)
 	}
+	a.peekAtTarget(ctx, to.Node)
 	missing := a.queryReceivers(ctx, to)
 	if missing != nil && len(missing.Near) > 0 && !to.Force {
 		reason := fmt.Sprintf("the message for %s was not stored (%s): %v", display.Word(to.Node), api.NotDelivered, missing)

@@ -32,6 +32,11 @@ func (n *Node) Revocations(ctx context.Context, p api.Publication) (r api.Public
 	}
 	ctx, cancel := await.Share(ctx, 0.9) // the rest is for the report
 	defer cancel()
+	release, err := n.trackAll(ctx)
+	defer release()
+	if err != nil {
+		return r, err
+	}
 	var failed []string
 	var asking sync.WaitGroup
 	defer asking.Wait()

@@ -167,7 +167,7 @@ func (c *Temporary) Deliver(ctx context.Context, d api.Delivery) (api.Result, er
 		return api.Result{}, api.NewFault(api.CodeUsage, api.NotDelivered, "--keep requires a local agent, because the temporary node of --join exits with this command", nil)
 	}
 	if d.Node != "" {
-		c.awaitTarget(ctx, d.SendOptions)
+		c.awaitNewTarget(ctx, d.SendOptions)
 	}
 	dropped := c.parts.Topics.Stats().Dropped
 	r, err := c.Node.Deliver(ctx, d)
@@ -204,13 +204,14 @@ func (c *Temporary) flushPublished(ctx context.Context, topic string, dropped ui
 
 // Ping waits for the target as Deliver does.
 func (c *Temporary) Ping(ctx context.Context, to api.SendOptions) (api.Pong, error) {
-	c.awaitTarget(ctx, to)
+	c.awaitNewTarget(ctx, to)
 	return c.Node.Ping(ctx, to)
 }
 
-// awaitTarget waits briefly for an unknown target, which a seed that has just
+// awaitNewTarget waits briefly for an unknown target, which a seed that has just
 // started may still learn of. The call itself reports a target that stays unknown.
-func (c *Temporary) awaitTarget(ctx context.Context, to api.SendOptions) {
+func (c *Temporary) awaitNewTarget(ctx context.Context, to api.SendOptions) {
+	c.awaitTarget(ctx, to.Node)
 	if _, ok := c.Cluster.Member(to.Node); ok || to.Wait {
 		return
 	}

@@ -48,8 +48,9 @@ func (t *tracer) step(name, detail string, err error) {
 }
 
 // startTrace returns a tracer whose first step is the lookup of the receiver.
-func (n *Node) startTrace(to api.SendOptions) *tracer {
+func (n *Node) startTrace(ctx context.Context, to api.SendOptions) *tracer {
 	t := &tracer{begun: time.Now()}
+	n.awaitTarget(ctx, to.Node)
 	found, err := n.describeReceiver(to)
 	t.step("lookup", found, err)
 	return t

@@ -90,7 +90,7 @@ func (c *Temporary) Connector(to api.PortTarget) tunnel.Connect {
 	return func(ctx context.Context, local func() tunnel.End) error {
 		dialing, cancel := context.WithTimeout(ctx, to.Timeout)
 		defer cancel()
-		c.awaitTarget(dialing, api.SendOptions{Node: to.Node, Wait: to.Wait})
+		c.awaitNewTarget(dialing, api.SendOptions{Node: to.Node, Wait: to.Wait})
 		remote, err := c.dialPort(dialing, to)
 		if err != nil {
 			return err
