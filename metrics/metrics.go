@@ -62,12 +62,15 @@ func Collector(node *parley.Node) prometheus.Collector {
 // PeerCollector returns a collector for the parley_peer_* metrics, which have one series per peer. Series
 // whose value is zero are omitted. Scraping it on all N nodes of a cluster produces on the order of N²
 // series, so register it in a separate registry.
+//
+// If more than 256 leaves are peers, it omits the healthy ones, and includes at most 256 that are unresponsive or
+// have lost pushes. The totals of [Collector] cover all peers.
 func PeerCollector(node *parley.Node) prometheus.Collector {
 	c := new(collector)
 	peers := newTable[unicast.PeerStats](c, "parley_peer_", peerRows, "peer").Sparse()
 	rtt := c.gauge("parley_peer_rtt_seconds", "Median round-trip time of recent gossip probes.", "peer")
 	c.add(func(ch sink) {
-		for _, p := range node.Mail.Stats().Peers {
+		for _, p := range limitLeaves(node.Mail.Stats().Peers, node.Cluster.IsLeaf) {
 			peers.Collect(ch, p, p.Node)
 		}
 		for name, trip := range node.Cluster.RoundTrips() {
@@ -75,6 +78,29 @@ func PeerCollector(node *parley.Node) prometheus.Collector {
 		}
 	})
 	return c
+}
+
+// maxLeafPeers limits the leaves that have series of their own.
+const maxLeafPeers = 256
+
+// limitLeaves returns the peers without the surplus leaves of a large fleet.
+func limitLeaves(peers []unicast.PeerStats, isLeaf func(string) bool) (kept []unicast.PeerStats) {
+	var troubled []unicast.PeerStats
+	leaves := 0
+	for _, p := range peers {
+		if !isLeaf(p.Node) {
+			kept = append(kept, p)
+			continue
+		}
+		leaves++
+		if !p.Unresponsive.IsZero() || p.PushesLost != (unicast.LostPushes{}) || p.PushesDropped != (unicast.DroppedPushes{}) {
+			troubled = append(troubled, p)
+		}
+	}
+	if leaves <= maxLeafPeers {
+		return peers
+	}
+	return append(kept, troubled[:min(len(troubled), maxLeafPeers)]...)
 }
 
 // SocketCollector returns a collector for the parley_socket_* metrics of an SP socket. name becomes the value
