@@ -23,7 +23,7 @@ busiest. On a terminal the table is redrawn; a file or pipe gets one table per u
 RTT is the median round-trip time of the local node's probes, or of one ping for a leaf. A
 leaf's STATUS lists its homes. LIMIT is the limit that the node is closest to. Rates cover
 the last five to ten seconds. With an --interval below 10s, each update queries 16 nodes, so
-some rows are older in a large cluster.`,
+some rows are older in a large cluster. The table lists at most 256 leaves, and counts the rest.`,
 		Examples: `
 $ parley top --count 1
 $ parley top --interval 5s  # until Ctrl-C`,
@@ -93,7 +93,11 @@ func topText(c *command.Invocation, view doctor.View) string {
 	for _, m := range view.Members {
 		rows = append(rows, topRow(m))
 	}
-	return tableText(c, head) + tableText(c, findings) + tableText(c, [][]cell{{last}, nil}) + tableText(c, rows)
+	summary := [][]cell{{last}}
+	if unlisted := view.DescribeUnlisted(); unlisted != "" {
+		summary = append(summary, []cell{{unlisted, faint}})
+	}
+	return tableText(c, head) + tableText(c, findings) + tableText(c, append(summary, nil)) + tableText(c, rows)
 }
 
 func topRow(m doctor.Member) []cell {

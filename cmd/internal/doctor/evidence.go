@@ -22,6 +22,7 @@ type evidence struct {
 	events []status.Event
 
 	// Of the examining node.
+	selfIsLeaf  bool
 	whyHomeless error
 	invited     invitations
 	forgotten   map[string]bool // members that others miss, and that the operator has removed here

@@ -3,7 +3,6 @@ package doctor
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"time"
 
@@ -11,10 +10,8 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/net/middlebox"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/status"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 // Query says how to examine a cluster.
@@ -55,6 +52,9 @@ const (
 	// maxSpliced is how many other leaves a leaf asks. Each takes one of the few connections that its homes copy for it.
 	maxSpliced = 32
 
+	// listedLeaves is how many leaves a View lists, and how many a member always asks. A live view asks no others.
+	listedLeaves = 256
+
 	// However many viewers there are, live views ask liveBatch nodes per liveInterval.
 	liveBatch    = 16
 	liveInterval = 1500 * time.Millisecond
@@ -75,6 +75,9 @@ type Examiner struct {
 	mu      sync.Mutex
 	entries map[string]*entry // of live members
 	renewed time.Time         // when queries were last started
+
+	examining int         // calls of collect in progress
+	discard   *time.Timer // see discardLater
 }
 
 // entry is the state of the queries to one instance.
@@ -110,6 +113,9 @@ func NewExaminer(node *parley.Node, cluster string) *Examiner {
 func (x *Examiner) Close() {
 	x.mu.Lock()
 	x.cancel() // under the lock, so that no query starts during Wait
+	if x.discard != nil {
+		x.discard.Stop()
+	}
 	x.mu.Unlock()
 	x.wg.Wait()
 }
@@ -131,8 +137,12 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 		ctx, cancel = context.WithTimeout(ctx, liveWait)
 		defer cancel()
 	}
+	x.mu.Lock()
+	x.examining++
+	x.mu.Unlock()
+	defer x.discardLater()
 	begun := time.Now()
-	for _, done := range x.renew(q) {
+	for _, done := range x.renew(ctx, q) {
 		select {
 		case <-done:
 		case <-ctx.Done():
@@ -140,7 +150,7 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 	}
 	e := &evidence{now: time.Now(), self: x.node.Name(), focus: q.Node, events: x.node.Status.Events()}
 	members, trips := x.node.Cluster.Members(), x.node.Cluster.RoundTrips()
-	selfIsLeaf := x.node.Cluster.Reach().Leaf
+	e.selfIsLeaf = x.node.Cluster.Reach().Leaf
 	router := x.node.Cluster.Router()
 	e.whyHomeless = underlay.InspectorOf(router).WhyHomeless()
 	if id := x.node.Cluster.Identity(); id != nil {
@@ -152,7 +162,7 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 		if known := x.entries[m.Name]; known != nil && known.instance == m.Instance && n.alive() && (q.Live || !known.ended.Before(begun)) {
 			n.result = known.result
 		}
-		if n.trip.Samples == 0 && !n.self && (m.Leaf || selfIsLeaf) { // a leaf has no probes
+		if n.trip.Samples == 0 && !n.self && (m.Leaf || e.selfIsLeaf) { // a leaf has no probes
 			n.trip = cluster.RoundTrip{Last: n.ping, Median: n.ping}
 		}
 		if q.Gather {
@@ -190,127 +200,4 @@ func (x *Examiner) Report(ctx context.Context, name string) (View, error) {
 		Now: time.Now(), Node: x.node.Name(), Cluster: x.cluster, Reports: map[string]status.Answer{name: answer},
 		Members: []Member{{Name: name, Addr: m.Addr, Status: m.Status, Since: m.Since, Tags: m.Tags, Leaf: m.Leaf, Homes: m.Homes}},
 	}, nil
-}
-
-// renew starts the queries that are due, and returns channels that are closed as they end.
-func (x *Examiner) renew(q Query) (waits []chan struct{}) {
-	live := q.Live
-	members := slices.DeleteFunc(x.node.Cluster.Members(), func(m cluster.Member) bool { return m.Status != cluster.Alive })
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	idle := time.Since(x.renewed)
-	if x.ctx.Err() != nil || live && idle < liveInterval {
-		return nil
-	}
-	kept := x.entries
-	x.entries, x.renewed = make(map[string]*entry, len(members)), time.Now()
-	for _, m := range members {
-		e := kept[m.Name]
-		if e == nil || e.instance != m.Instance || idle > liveGap && e.done == nil {
-			e = &entry{instance: m.Instance}
-		}
-		x.entries[m.Name] = e
-	}
-	manyLeaves := countLeaves(members) > maxDialBacks
-	members = x.skipSurplusLeavesLocked(members, q.Node)
-	slices.SortStableFunc(members, func(a, b cluster.Member) int { return x.entries[a.Name].ended.Compare(x.entries[b.Name].ended) })
-	for _, m := range members {
-		e := x.entries[m.Name]
-		if errors.Is(e.err, status.ErrUnsupported) {
-			e.ended = time.Now() // the instance would only count and log another rejection
-			continue
-		}
-		if live && (e.done != nil || len(waits) >= liveBatch && m.Name != x.node.Name()) {
-			continue
-		}
-		if e.done == nil {
-			e.done = make(chan struct{})
-			chosen := m.Name == q.Node || m.Name == x.node.Name()
-			query := status.Query{Fresh: !live, DialBack: chosen || !m.Leaf || !manyLeaves}
-			x.wg.Go(func() {
-				r := x.ask(m.Name, query, chosen && m.Leaf)
-				r.stalled = r.err != nil && m.Leaf && x.stalls(m.Name)
-				x.mu.Lock()
-				defer x.mu.Unlock()
-				close(e.done)
-				e.result, e.ended, e.done = r, time.Now(), nil
-			})
-		}
-		waits = append(waits, e.done)
-	}
-	return waits
-}
-
-func countLeaves(members []cluster.Member) (n int) {
-	for _, m := range members {
-		if m.Leaf {
-			n++
-		}
-	}
-	return n
-}
-
-// skipSurplusLeavesLocked returns the members that are to be asked, and marks the others as skipped. x.mu is held.
-func (x *Examiner) skipSurplusLeavesLocked(members []cluster.Member, focus string) (asked []cluster.Member) {
-	selfIsLeaf, spliced := x.node.Cluster.Reach().Leaf, 0
-	for _, m := range members {
-		needsSplice := selfIsLeaf && m.Leaf && m.Name != x.node.Name() && m.Name != focus
-		if needsSplice {
-			spliced++
-		}
-		if needsSplice && spliced > maxSpliced {
-			x.entries[m.Name].result, x.entries[m.Name].ended = result{skipped: true}, time.Now()
-		} else {
-			asked = append(asked, m)
-		}
-	}
-	return asked
-}
-
-// ask makes one query. A patient one leaves time for a dial-back on a far link.
-func (x *Examiner) ask(name string, q status.Query, patient bool) result {
-	x.slots <- struct{}{}
-	defer func() { <-x.slots }()
-	if patient {
-		return x.askWithin(maxAskTime, name, q)
-	}
-	limit := x.askTime(name)
-	r := x.askWithin(limit, name, q)
-
-	// A node that has just joined learns only now that members are far.
-	if longer := x.askTime(name); r.timedOut() && longer > limit+askTrips*longTrip {
-		r = x.askWithin(longer, name, q)
-	}
-	return r
-}
-
-// stalls reports whether a live leaf connects, and then does not finish its handshake.
-func (x *Examiner) stalls(leaf string) bool {
-	if m, _ := x.node.Cluster.Member(leaf); m.Status != cluster.Alive || leaf == x.node.Name() {
-		return false
-	}
-	x.slots <- struct{}{}
-	defer func() { <-x.slots }()
-	check := underlay.InspectorOf(x.node.Cluster.Router()).CheckWay(x.ctx, leaf, callBackTime)
-	return errors.As(check.ProofErr, new(*middlebox.StallError))
-}
-
-// askTime returns the time that a query to a node gets.
-func (x *Examiner) askTime(name string) time.Duration {
-	longest := x.node.Status.LongestRoundTrip()
-	limit := askTimeout + askTrips*longest
-	if longest == 0 || x.node.Cluster.IsLeaf(name) {
-		limit += blindTime
-	}
-	return min(limit, maxAskTime)
-}
-
-func (x *Examiner) askWithin(limit time.Duration, name string, q status.Query) (r result) {
-	ctx, cancel := context.WithTimeout(x.ctx, limit)
-	defer cancel()
-	r.Answer, r.err = x.node.Status.Ask(ctx, name, q)
-	if r.err == nil {
-		r.ping, _ = x.node.Mail.Ping(ctx, name, unicast.ReportVia(&r.via))
-	}
-	return r
 }

@@ -11,6 +11,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
@@ -31,6 +32,9 @@ type View struct {
 	Passed   []Finding `json:"passed"`          // a row for each check without a finding
 	Members  []Member  `json:"members"`
 	Reach    *Reach    `json:"reach"` // nil if every node reaches every other
+
+	// Unlisted counts the leaves of a large fleet that Members omits, by Member.State. The findings cover them.
+	Unlisted map[cluster.Status]int `json:"unlisted,omitempty"`
 
 	// Of Node itself.
 	Flows       []status.Flow    `json:"flows"`
@@ -117,6 +121,8 @@ func (e *evidence) view(q Query) View {
 		for n := range e.reporters {
 			v.Reports[n.Name] = n.Answer
 		}
+	} else {
+		v.Members, v.Unlisted = shorten(v.Members, q.Node)
 	}
 	v.Summary = display.Count(states[cluster.Alive], "node") + " alive"
 	for _, state := range []cluster.Status{away, cluster.Failed, cluster.Left} {
@@ -129,7 +135,7 @@ func (e *evidence) view(q Query) View {
 		v.Summary += fmt.Sprintf(", %d pending", v.Pending)
 	}
 	if skipped > 0 {
-		v.Summary += fmt.Sprintf(", %d not queried: only a full member queries all leaves", skipped)
+		v.Summary += fmt.Sprintf(", %d not queried: %s", skipped, e.whySkipped(q))
 	}
 	v.Summary += "."
 	switch {
@@ -147,6 +153,49 @@ func (e *evidence) view(q Query) View {
 		v.Verdict = fmt.Sprintf("%d nodes, all healthy", states[cluster.Alive])
 	}
 	return v
+}
+
+// whySkipped explains why some leaves were not asked for their reports.
+func (e *evidence) whySkipped(q Query) string {
+	switch {
+	case e.selfIsLeaf:
+		return "only a full member queries all leaves"
+	case q.Live:
+		return `only "parley doctor" queries all leaves`
+	}
+	return "increase --timeout to query all leaves"
+}
+
+// shorten limits the other leaves to listedLeaves, and counts the rest. It keeps those with a finding first, then those
+// that have reported, and then those that are away. The order of members does not change.
+func shorten(members []Member, focus string) (listed []Member, unlisted map[cluster.Status]int) {
+	rank := func(m Member) int {
+		return slices.Index([]bool{m.Finding != "", m.Rates != nil, m.Away, true}, true)
+	}
+	leaves := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return !m.Leaf || m.Self || m.Name == focus })
+	if len(leaves) <= listedLeaves {
+		return members, nil
+	}
+	slices.SortStableFunc(leaves, func(a, b Member) int { return rank(a) - rank(b) })
+	unlisted = make(map[cluster.Status]int)
+	omitted := make(map[string]bool)
+	for _, m := range leaves[listedLeaves:] {
+		unlisted[m.State()]++
+		omitted[m.Name] = true
+	}
+	return slices.DeleteFunc(members, func(m Member) bool { return omitted[m.Name] }), unlisted
+}
+
+// DescribeUnlisted returns a sentence about Unlisted, or "".
+func (v View) DescribeUnlisted() string {
+	var counts []string
+	for state, count := range sorted(v.Unlisted) {
+		counts = append(counts, fmt.Sprintf("%d %s", count, state))
+	}
+	if len(counts) == 0 {
+		return ""
+	}
+	return "Leaves not shown: " + strings.Join(counts, ", ") + `. "parley members" lists all nodes.`
 }
 
 func (e *evidence) member(n *node) Member {

@@ -111,7 +111,14 @@ function drawNodes() {
       (showAll ? found : found.slice(0, shortList)).map(nodeRow)),
     !found.length && dim('No node matches.'),
     found.length > shortList && html('button', {class: 'more', onclick: () => { showAll = !showAll; drawNodes(); }},
-      showAll ? `Show ${shortList}` : `Show all ${found.length}`));
+      showAll ? `Show ${shortList}` : `Show all ${found.length}`),
+    describeUnlisted());
+}
+
+// The list of a large fleet has only some leaves, starting with those that have a finding.
+function describeUnlisted() {
+  const counts = Object.entries(view.unlisted ?? {}).map(([state, n]) => `${number(n)} ${clean(state)}`);
+  return counts.length > 0 && dim(`Leaves not shown: ${counts.join(', ')}. `, html('code', {}, 'parley members'), ' lists all nodes.');
 }
 
 const tagsOf = m => clean(Object.entries(m.tags ?? {}).map(tag => tag.join('=')).join(' '));

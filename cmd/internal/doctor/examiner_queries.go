@@ -1,0 +1,218 @@
+package doctor
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/middlebox"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// This file decides which nodes an Examiner asks for their reports, and asks them.
+
+// query is a request for one node's report.
+type query struct {
+	status.Query
+	node     cluster.Member
+	entry    *entry
+	patient  bool // see ask
+	optional bool // it is skipped if time runs short
+}
+
+// renew starts the queries that are due, and returns channels that are closed as they end.
+func (x *Examiner) renew(ctx context.Context, q Query) (waits []chan struct{}) {
+	members := slices.DeleteFunc(x.node.Cluster.Members(), func(m cluster.Member) bool { return m.Status != cluster.Alive })
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	idle := time.Since(x.renewed)
+	if x.ctx.Err() != nil || q.Live && idle < liveInterval {
+		return nil
+	}
+	kept := x.entries
+	x.entries, x.renewed = make(map[string]*entry, len(members)), time.Now()
+	for _, m := range members {
+		e := kept[m.Name]
+		if e == nil || e.instance != m.Instance || idle > liveGap && e.done == nil {
+			e = &entry{instance: m.Instance}
+		}
+		x.entries[m.Name] = e
+	}
+	manyLeaves := countLeaves(members) > maxDialBacks
+	required, optional := x.chooseLocked(members, q)
+	var due []query
+	for i, m := range slices.Concat(required, optional) {
+		e := x.entries[m.Name]
+		if errors.Is(e.err, status.ErrUnsupported) {
+			e.ended = time.Now() // the instance would only count and log another rejection
+			continue
+		}
+		if q.Live && (e.done != nil || len(waits) >= liveBatch && m.Name != x.node.Name()) {
+			continue
+		}
+		if e.done == nil {
+			e.done = make(chan struct{})
+			chosen := m.Name == q.Node || m.Name == x.node.Name()
+			due = append(due, query{
+				Query: status.Query{Fresh: !q.Live, DialBack: chosen || !m.Leaf || !manyLeaves},
+				node:  m, entry: e, patient: chosen && m.Leaf, optional: i >= len(required),
+			})
+		}
+		waits = append(waits, e.done)
+	}
+	x.wg.Go(func() { x.askAll(ctx, due) })
+	return waits
+}
+
+func countLeaves(members []cluster.Member) (n int) {
+	for _, m := range members {
+		if m.Leaf {
+			n++
+		}
+	}
+	return n
+}
+
+// chooseLocked returns the nodes that must be asked, the longest unasked first, and the leaves of a large fleet that
+// are asked as far as time allows. It marks the others as skipped. x.mu is held.
+func (x *Examiner) chooseLocked(members []cluster.Member, q Query) (required, optional []cluster.Member) {
+	var leaves []cluster.Member
+	for _, m := range members {
+		if m.Leaf && m.Name != x.node.Name() && m.Name != q.Node {
+			leaves = append(leaves, m)
+		} else {
+			required = append(required, m)
+		}
+	}
+	limit, selfIsLeaf := listedLeaves, x.node.Cluster.Reach().Leaf
+	if selfIsLeaf {
+		limit = maxSpliced
+	}
+	if len(leaves) > limit && !q.Live { // so that the next run covers others
+		rand.Shuffle(len(leaves), func(i, j int) { leaves[i], leaves[j] = leaves[j], leaves[i] })
+	}
+	limit = min(limit, len(leaves))
+	required = append(required, leaves[:limit]...)
+	slices.SortStableFunc(required, func(a, b cluster.Member) int { return x.entries[a.Name].ended.Compare(x.entries[b.Name].ended) })
+	if !q.Live && !selfIsLeaf {
+		return required, leaves[limit:]
+	}
+	for _, m := range leaves[limit:] {
+		if e := x.entries[m.Name]; e.done == nil {
+			e.result, e.ended = result{skipped: true}, time.Now()
+		}
+	}
+	return required, nil
+}
+
+// askAll runs the queries in order, maxAsking at a time. An optional one must start within two thirds of ctx's time, so
+// that its answer still counts.
+func (x *Examiner) askAll(ctx context.Context, queries []query) {
+	starting, cancel := await.Share(ctx, 2.0/3)
+	defer cancel()
+	for _, q := range queries {
+		if !q.optional {
+			x.slots <- struct{}{}
+		} else if !x.takeSlot(starting) {
+			x.finish(q.entry, result{skipped: true})
+			continue
+		}
+		x.wg.Go(func() {
+			defer func() { <-x.slots }()
+			r := x.ask(q.node.Name, q.Query, q.patient)
+			r.stalled = r.err != nil && q.node.Leaf && x.stalls(q.node.Name)
+			x.finish(q.entry, r)
+		})
+	}
+}
+
+// takeSlot reports false if ctx is done before a slot is free.
+func (x *Examiner) takeSlot(ctx context.Context) bool {
+	if ctx.Err() != nil {
+		return false
+	}
+	select {
+	case x.slots <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func (x *Examiner) finish(e *entry, r result) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	close(e.done)
+	e.result, e.ended, e.done = r, time.Now(), nil
+}
+
+// discardLater frees the reports once no view can use them any more. Those of a large fleet take much memory.
+func (x *Examiner) discardLater() {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.examining--
+	if x.discard != nil {
+		x.discard.Stop()
+	}
+	if x.ctx.Err() != nil {
+		return
+	}
+	x.discard = time.AfterFunc(2*liveGap, func() {
+		x.mu.Lock()
+		defer x.mu.Unlock()
+		if x.examining == 0 {
+			maps.DeleteFunc(x.entries, func(_ string, e *entry) bool { return e.done == nil })
+		}
+	})
+}
+
+// ask makes one query. A patient one leaves time for a dial-back on a far link.
+func (x *Examiner) ask(name string, q status.Query, patient bool) result {
+	if patient {
+		return x.askWithin(maxAskTime, name, q)
+	}
+	limit := x.askTime(name)
+	r := x.askWithin(limit, name, q)
+
+	// A node that has just joined learns only now that members are far.
+	if longer := x.askTime(name); r.timedOut() && longer > limit+askTrips*longTrip {
+		r = x.askWithin(longer, name, q)
+	}
+	return r
+}
+
+// stalls reports whether a live leaf connects, and then does not finish its handshake.
+func (x *Examiner) stalls(leaf string) bool {
+	if m, _ := x.node.Cluster.Member(leaf); m.Status != cluster.Alive || leaf == x.node.Name() {
+		return false
+	}
+	check := underlay.InspectorOf(x.node.Cluster.Router()).CheckWay(x.ctx, leaf, callBackTime)
+	return errors.As(check.ProofErr, new(*middlebox.StallError))
+}
+
+// askTime returns the time that a query to a node gets.
+func (x *Examiner) askTime(name string) time.Duration {
+	longest := x.node.Status.LongestRoundTrip()
+	limit := askTimeout + askTrips*longest
+	if longest == 0 || x.node.Cluster.IsLeaf(name) {
+		limit += blindTime
+	}
+	return min(limit, maxAskTime)
+}
+
+func (x *Examiner) askWithin(limit time.Duration, name string, q status.Query) (r result) {
+	ctx, cancel := context.WithTimeout(x.ctx, limit)
+	defer cancel()
+	r.Answer, r.err = x.node.Status.Ask(ctx, name, q)
+	if r.err == nil {
+		r.ping, _ = x.node.Mail.Ping(ctx, name, unicast.ReportVia(&r.via))
+	}
+	return r
+}
