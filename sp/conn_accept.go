@@ -3,6 +3,7 @@ package sp
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"sync"
@@ -11,6 +12,7 @@ import (
 	"go.nanomsg.org/mangos/v3"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/openfiles"
 	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp/internal/stream"
@@ -103,7 +105,30 @@ func (l *listener) accept(conn net.Conn) {
 
 // beginHandshake takes a slot for conn's handshake.
 func (l *listener) beginHandshake(conn net.Conn) bool {
-	return l.admit(conn, "", func() error { return l.slots.BeginHandshake(conn.RemoteAddr(), l.set.namesPeers()) })
+	return l.admit(conn, "", func() error {
+		err := l.slots.BeginHandshake(conn.RemoteAddr(), l.set.namesPeers())
+		if err == tcp.ErrConnections && l.set.wired().ExplainFull {
+			return l.slots.BeginSurplusHandshake(conn.RemoteAddr())
+		}
+		return err
+	})
+}
+
+// takeSlot takes a connection's slot after the handshake on secured, which runs over conn. With ExplainFull, it also
+// keeps some file descriptors free, and tells the dialer which limit is reached.
+func (l *listener) takeSlot(conn, secured net.Conn, peer string) error {
+	if !l.set.wired().ExplainFull {
+		return l.slots.Take(conn.RemoteAddr(), peer)
+	}
+	full := openfiles.Check(conn)
+	if full == nil {
+		if err := l.slots.Take(conn.RemoteAddr(), peer); err != tcp.ErrConnections {
+			return err
+		}
+		full = fmt.Errorf("the node has reached its limit of %d incoming connections; spread the senders over more nodes", l.set.MaxPipes)
+	}
+	_, _ = secured.Write(wire.Refusal(full.Error())) // the connection is closed either way
+	return full
 }
 
 // handshake runs the listener's handshake and takes a slot for the connection.
@@ -129,7 +154,7 @@ func (l *listener) handshake(conn net.Conn) (_ *pipe, err error) {
 		return nil, err
 	}
 	remote := conn.RemoteAddr()
-	if !l.admit(conn, peer.name, func() error { return l.slots.Take(remote, peer.name) }) {
+	if !l.admit(conn, peer.name, func() error { return l.takeSlot(conn, secured, peer.name) }) {
 		return nil, errRejected
 	}
 	free := func() { l.slots.Release(remote, peer.name) }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
@@ -193,6 +194,9 @@ func (r *RequestConn) readLateHeader() {
 	}
 	_ = p.conn.SetReadDeadline(p.peer.headerDue)
 	err := wire.ReadHeader(listenerEnd{r}, p.set.info)
+	if _, isFull := errors.AsType[*tcp.FullError](err); isFull {
+		r.rejected.Store(true)
+	}
 	if err != nil {
 		p.abort(err)
 		return

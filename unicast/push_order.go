@@ -29,7 +29,7 @@ type order struct {
 }
 
 // orderedSenders is how many lanes are kept at least.
-const orderedSenders = 2048
+const orderedSenders = maxIncoming
 
 // isCompleteLocked reports whether every instance that has pushed to this one has a lane.
 func (o *order) isCompleteLocked() bool { return !o.reopened && o.added <= orderedSenders }

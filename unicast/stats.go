@@ -277,7 +277,7 @@ func (m *Messenger) Usage() []meter.Limit {
 	return []meter.Limit{
 		meter.Bytes("memory_bytes", m.budget.Used(), m.budget.Limit(), "Config.Mail.MemoryBytes"),
 		meter.Count("outgoing_connections", u.Connections, m.cfg.MaxConnections, "Config.Mail.MaxConnections"),
-		meter.Count("incoming_connections", incoming, maxIncoming, ""),
+		meter.Count("incoming_connections", incoming, m.cfg.maxIncoming, ""),
 		meter.Count("relayed_connections", relayed, maxRelayed, ""),
 		meter.Count("handshakes", handshakes, maxHandshakes, ""),
 		meter.Count("calls_per_peer", min(u.MostCalls, m.cfg.InFlight), m.cfg.InFlight, "Config.Mail.InFlight"),

@@ -32,4 +32,8 @@ type Options struct {
 	// MayDisableStore lets an outbox or inbox open although its file is unusable. Its calls then fail, and its Stats
 	// report the cause. The agent sets this, because it may be the only way to reach its machine.
 	MayDisableStore bool
+
+	// ExplainFull makes an SP listener that has no capacity for a connection tell the dialer which limit it has reached.
+	// That is not part of SP, so only the endpoints between nodes set it.
+	ExplainFull bool
 }

@@ -1,7 +1,6 @@
 package tcp
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -16,6 +15,11 @@ var (
 	ErrConnections = errors.New("too many connections")
 	ErrPerPeer     = errors.New("too many connections from one peer")
 )
+
+// FullError is the reason that a listener has sent for rejecting a connection at one of its limits.
+type FullError struct{ Reason string }
+
+func (e *FullError) Error() string { return e.Reason }
 
 // Slots bounds a listener's handshakes and connections. Authenticated peers share the connections
 // by name; everything else is shared by network. It is safe for concurrent use.
@@ -45,7 +49,22 @@ func check(p *fairlimit.Limiter, from net.Addr, named bool, full error) error {
 func (s *Slots) BeginHandshake(from net.Addr, named bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	err := cmp.Or(check(&s.connections, from, named, ErrConnections), check(&s.handshakes, from, false, ErrHandshakes))
+	if err := check(&s.connections, from, named, ErrConnections); err != nil {
+		return err
+	}
+	return s.beginHandshakeLocked(from)
+}
+
+// BeginSurplusHandshake takes a handshake's slot although all connections are taken, so that the peer can be told so.
+func (s *Slots) BeginSurplusHandshake(from net.Addr) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.beginHandshakeLocked(from)
+}
+
+// beginHandshakeLocked takes a handshake's slot, if one is free. s.mu is held.
+func (s *Slots) beginHandshakeLocked(from net.Addr) error {
+	err := check(&s.handshakes, from, false, ErrHandshakes)
 	if err == nil {
 		s.handshakes.Take(fairlimit.Owner(from), 1)
 	}

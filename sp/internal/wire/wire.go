@@ -70,6 +70,9 @@ func ReadHeaderOrTunnel(c io.Reader, info Protocol, allowed bool) (tunnel bool, 
 	if allowed && b == Header(Tunnel.Peer) {
 		return true, nil
 	}
+	if b == Header(protocolRefusal) {
+		return false, readRefusal(c)
+	}
 	return false, checkHeader(b, info)
 }
 

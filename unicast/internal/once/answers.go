@@ -18,6 +18,10 @@ const (
 	keptInAll    = 64 << 20  // bytes for all senders; while they have more,
 	keptAtLeast  = 64 << 10  // each keeps this many bytes of each size
 
+	// Thousands of senders exceed keptInAll even so. While they have more than keptInCrowd, each keeps less still.
+	keptInCrowd       = 3 * keptInAll
+	keptByEachOfCrowd = 2 << 10
+
 	blockSize  = 16 << 10
 	blockBytes = 64 // counted for a block beside its contents
 )
@@ -98,12 +102,14 @@ func (r *answers) extend(l *answerLog, limit, size int, body []byte) *block {
 		// The sender was evicted while the handler ran.
 		return nil
 	}
-	if r.inAll.Load() > keptInAll {
+	if total := r.inAll.Load(); total > keptInCrowd {
+		limit = keptByEachOfCrowd
+	} else if total > keptInAll {
 		limit = keptAtLeast
 	}
 	defer func(before int) { r.inAll.Add(int64(l.bytes - before)) }(l.bytes)
 	if last := l.last(); last != nil && body == nil && size <= blockSize/8 {
-		size = max(size, min(2*len(last.records), blockSize)) // a sender of few calls costs little
+		size = max(size, min(2*len(last.records), blockSize, limit/2)) // a sender of few calls costs little
 	}
 	b, need := block{body: body}, blockBytes+size+cap(body)
 	if need <= limit { // else the others stay, as far as they may

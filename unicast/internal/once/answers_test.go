@@ -104,6 +104,28 @@ func TestAnswersAreBoundedInAll(t *testing.T) {
 	}
 }
 
+func TestAnswersOfACrowdAreBounded(t *testing.T) {
+	var inAll atomic.Int64
+	senders := make([]answers, 10_000)
+	body := make([]byte, 16<<10)
+	for i := range senders {
+		r := &senders[i]
+		r.inAll = &inAll
+		for seq := range uint64(4) {
+			r.add(seq, &Answer{Body: body}, false)
+		}
+		for seq := range uint64(200) {
+			r.add(4+seq, &Answer{Text: "small"}, false)
+			if _, ok := r.get(4 + seq); !ok {
+				t.Fatalf("sender %d: the latest answer is forgotten", i)
+			}
+		}
+	}
+	if most := int64(keptInCrowd + largeKept + len(senders)*2*keptByEachOfCrowd); inAll.Load() > most {
+		t.Errorf("%d bytes are kept, over %d", inAll.Load(), most)
+	}
+}
+
 // TestTooLargeAnAnswer: one that is not kept does not have the others forgotten.
 func TestTooLargeAnAnswer(t *testing.T) {
 	a := answers{inAll: new(atomic.Int64)}

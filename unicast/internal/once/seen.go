@@ -3,6 +3,7 @@
 package once
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"sync"
@@ -14,12 +15,12 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
-// A receiver remembers the last 32,768 ids of each of 1024 sender instances; pushes and each bulk
-// connection count as further senders. Of pushes behind their window it remembers the last 512. That is about 9 MiB without
-// the answers. Names with the most instances lose their oldest first, so a node that restarts often
-// evicts only itself.
+// A receiver remembers the last 32,768 ids of each of 32,768 sender instances; pushes and each bulk connection count as
+// further senders. Of pushes behind their window it remembers the last 512. Without the answers, a sender costs 1.3 KiB,
+// and 10 KiB once it has filled its window. Names with the most instances lose their oldest first, so a node that
+// restarts often evicts only itself.
 const (
-	seenSenders = 1024
+	seenSenders = 1 << 15
 	seenWindow  = 1 << 15
 	seenLate    = 512
 )
@@ -41,6 +42,7 @@ func BulkSeq(lane uint8, n uint64) uint64 { return 1<<63 | uint64(lane)<<60 | n&
 type Seen struct {
 	shards [64]shard
 	bytes  atomic.Int64 // of the answers of all
+	limit  int          // replaces seenSenders in tests
 
 	mu      sync.Mutex
 	senders map[windowKey]*window
@@ -70,11 +72,10 @@ type window struct {
 	key  windowKey
 	used time.Time // when it left shard.latest; Seen.mu guards it
 
-	*shard                      // its mu guards the rest
-	top     uint64              // the highest number seen
-	bits    [windowWords]uint64 // of number n: bit n%64 of word n/64%windowWords
-	ok      [windowWords]uint64 // handled without error or reply
-	running [runningLists]*Run  // in linked lists
+	*shard         // its mu guards the rest
+	top     uint64 // the highest number seen
+	marks   marks
+	running [runningLists]*Run // in linked lists
 	answers answers
 
 	confirmed bool // the Directory has once said that this instance of the sender runs
@@ -149,7 +150,7 @@ func (s *Seen) Begin(e *Run, env *codec.Envelope) (Progress, *Waiters, Answer) {
 		}
 		return IsRunning, running.waiters, Answer{}
 	}
-	if !late && w.ok[seq/64%windowWords]&(1<<(seq%64)) != 0 {
+	if !late && w.marks.wordOf(seq).ok&(1<<(seq%64)) != 0 {
 		return IsAnswered, nil, Answer{Status: codec.StatusOK}
 	}
 	if a, ok := w.answers.get(seq); ok {
@@ -177,7 +178,7 @@ func (s *Seen) Finish(e *Run, a Answer, lent bool) {
 	}
 	if inWindow := w.top/64-seq/64 < windowWords; inWindow && a.Status == codec.StatusOK && a.Body == nil {
 		// Success without a reply is the usual answer, and takes one bit.
-		w.ok[seq/64%windowWords] |= 1 << (seq % 64)
+		w.marks.wordOf(seq).ok |= 1 << (seq % 64)
 	} else {
 		w.answers.add(seq, &a, lent)
 	}
@@ -228,7 +229,7 @@ type Contact struct {
 func (s *Seen) FirstContact(from string) (Contact, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.contacts.Get(from, seenSenders)
+	return s.contacts.Get(from, s.maxSenders())
 }
 
 type lateKey struct {
@@ -287,6 +288,8 @@ func (s *Seen) First(from string, id codec.ID) bool {
 	return !known
 }
 
+func (s *Seen) maxSenders() int { return cmp.Or(s.limit, seenSenders) }
+
 // of returns the window of key.
 func (s *Seen) of(key windowKey) *window {
 	shard := &s.shards[(key.instance^uint64(key.of))%uint64(len(s.shards))]
@@ -297,7 +300,7 @@ func (s *Seen) of(key windowKey) *window {
 	defer s.mu.Unlock()
 	w := s.senders[key]
 	if w == nil {
-		if len(s.senders) >= seenSenders {
+		if len(s.senders) >= s.maxSenders() {
 			s.evictLocked()
 		}
 		if s.senders == nil {
@@ -305,8 +308,8 @@ func (s *Seen) of(key windowKey) *window {
 		}
 		w = &window{key: key, shard: shard, answers: answers{inAll: &s.bytes}}
 		s.senders[key] = w
-		if c, _ := s.contacts.Get(key.from, seenSenders); c.Instance != key.instance {
-			s.contacts.Put(key.from, Contact{key.instance, time.Now()}, seenSenders)
+		if c, _ := s.contacts.Get(key.from, s.maxSenders()); c.Instance != key.instance {
+			s.contacts.Put(key.from, Contact{key.instance, time.Now()}, s.maxSenders())
 		}
 	}
 	if before := shard.latest.Swap(w); before != nil {
@@ -322,14 +325,14 @@ func (s *Seen) evictLocked() {
 			w.used = time.Now()
 		}
 	}
-	if s.gone == nil || len(s.gone) >= seenSenders {
+	if s.gone == nil || len(s.gone) >= s.maxSenders() {
 		// The names are forgotten too. One time, the latest, then stands for all of them.
 		for _, used := range s.gone {
 			s.others = later(s.others, used)
 		}
 		s.gone = make(map[string]time.Time)
 	}
-	for _, w := range excess(maps.Values(s.senders), seenSenders/8*7, func(w *window) share {
+	for _, w := range excess(maps.Values(s.senders), s.maxSenders()/8*7, func(w *window) share {
 		return share{w.key.from, w.used, 1}
 	}) {
 		delete(s.senders, w.key)
@@ -381,13 +384,13 @@ func (w *window) markLocked(seq uint64) (first, late bool) {
 	case word > top:
 		// The window slides forward, and reuses the words that it leaves behind.
 		for n := top + 1; n <= word && n <= top+windowWords; n++ {
-			w.bits[n%windowWords], w.ok[n%windowWords] = 0, 0
+			w.marks.reset(n)
 		}
 	case top-word >= windowWords:
 		return false, true
 	}
 	w.top = max(w.top, seq)
-	p := &w.bits[word%windowWords]
+	p := &w.marks.wordOf(seq).seen
 	first = *p&bit == 0
 	*p |= bit
 	return first, false

@@ -6,9 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"pgregory.net/rapid"
+
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
-	"pgregory.net/rapid"
 )
 
 // modelled is what a test knows of one message, for certain.
@@ -143,7 +144,7 @@ func (x *seenMachine) crowd(t *rapid.T) {
 	if rapid.IntRange(0, 9).Draw(t, "rarely") > 0 {
 		t.Skip("not now")
 	}
-	for range 2 * seenSenders {
+	for range 2 * testSenders {
 		x.strangers++
 		x.s.First("x", codec.NewID(1000+x.strangers, 1))
 	}
@@ -154,13 +155,13 @@ func (x *seenMachine) crowd(t *rapid.T) {
 // answer is that of the message.
 func TestSeenModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		x := new(seenMachine)
+		x := &seenMachine{s: Seen{limit: testSenders}}
 		x.s.Start(time.Now())
 		x.next = [3]uint64{1, 1 << 40, 1<<63 - 100*seenWindow}
 		t.Repeat(map[string]func(*rapid.T){
 			"send": x.send, "arrive": x.arrive, "arrive again": x.arrive, "finish": x.finish, "cancel": x.cancel, "crowd": x.crowd,
 			"": func(t *rapid.T) {
-				if n := len(x.s.senders); n > seenSenders {
+				if n := len(x.s.senders); n > testSenders {
 					t.Fatalf("%d senders are remembered", n)
 				}
 			},

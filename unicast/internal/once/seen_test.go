@@ -5,6 +5,7 @@ import (
 	"maps"
 	"math"
 	"math/rand/v2"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,8 +15,43 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
+// testSenders replaces seenSenders, so that evictions are quick to provoke.
+const testSenders = 1024
+
+// TestSeenRemembersAFleet checks that a collector can answer the retries of 10,000 senders, with little memory.
+func TestSeenRemembersAFleet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const senders = 10_000
+		var s Seen
+		s.Start(time.Now())
+		time.Sleep(time.Minute)
+		call := func(sender uint64) *codec.Envelope {
+			return &codec.Envelope{From: fmt.Sprint("dev", sender), ID: codec.NewID(sender, 1<<62+sender)}
+		}
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		for sender := range uint64(senders) {
+			run := new(Run)
+			s.Begin(run, call(sender))
+			s.Finish(run, Answer{Status: codec.StatusOK}, false)
+			s.First(call(sender).From, codec.NewID(sender, PushSeq|1))
+		}
+		runtime.ReadMemStats(&after)
+		if each := (after.TotalAlloc - before.TotalAlloc) / senders; each > 6<<10 {
+			t.Errorf("a sender costs %d bytes", each)
+		}
+		for sender := range uint64(senders) {
+			retry := call(sender)
+			retry.Extras = codec.Extras{Resent: true, Age: time.Second}
+			if progress, _, _ := s.Begin(new(Run), retry); progress != IsAnswered {
+				t.Fatalf("the retry of sender %d is %d", sender, progress)
+			}
+		}
+	})
+}
+
 func TestSeenRefusesDuplicates(t *testing.T) {
-	var s Seen
+	s := Seen{limit: testSenders}
 	for seq := range uint64(10 * seenWindow) {
 		if !s.First("x", codec.NewID(1, seq)) {
 			t.Fatalf("message %d was taken for a duplicate", seq)
@@ -79,8 +115,8 @@ func TestWindowIsASet(t *testing.T) {
 
 // TestSeenIsConcurrent: of many that bring the same messages, one is the first.
 func TestSeenIsConcurrent(t *testing.T) {
-	const n = 3 * seenSenders
-	var s Seen
+	const n = 3 * testSenders
+	s := Seen{limit: testSenders}
 	var firsts [n]atomic.Int32
 	var wg sync.WaitGroup
 	for range 4 {
@@ -101,19 +137,19 @@ func TestSeenIsConcurrent(t *testing.T) {
 }
 
 func TestSeenIsBounded(t *testing.T) {
-	var s Seen
-	for instance := range uint64(5 * seenSenders) {
+	s := Seen{limit: testSenders}
+	for instance := range uint64(5 * testSenders) {
 		s.First("x", codec.NewID(instance, 1))
 		s.First("x", codec.NewID(0, instance)) // one that is always there
 		s.First(fmt.Sprint(instance), codec.NewID(instance, 1))
 	}
-	if n := len(s.senders); n > seenSenders {
+	if n := len(s.senders); n > testSenders {
 		t.Errorf("%d senders are remembered", n)
 	}
-	if n := len(s.gone); n > 2*seenSenders {
+	if n := len(s.gone); n > 2*testSenders {
 		t.Errorf("of %d names it is remembered that something was forgotten", n)
 	}
-	if s.First("x", codec.NewID(0, 5*seenSenders-1)) {
+	if s.First("x", codec.NewID(0, 5*testSenders-1)) {
 		t.Error("an active sender was forgotten because of the others")
 	}
 	for seq := range uint64(10 * seenLate) {
@@ -127,11 +163,11 @@ func TestSeenIsBounded(t *testing.T) {
 // TestStartsOfOthers: whoever starts again and again has its own starts forgotten.
 func TestStartsOfOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var s Seen
+		s := Seen{limit: testSenders}
 		s.Start(time.Now())
 		time.Sleep(time.Minute)
 		s.First("node1", codec.NewID(1, 1))
-		for instance := range uint64(5 * seenSenders) {
+		for instance := range uint64(5 * testSenders) {
 			s.First("mallory", codec.NewID(instance, 1))
 		}
 		if s.First("node1", codec.NewID(1, 1)) {
@@ -152,9 +188,9 @@ func TestStartsOfOthers(t *testing.T) {
 // TestBusyNodesAreRemembered: many who came once do not have a node forgotten that sends all the time.
 func TestBusyNodesAreRemembered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var s Seen
+		s := Seen{limit: testSenders}
 		s.Start(time.Now())
-		for i := range uint64(5 * seenSenders) {
+		for i := range uint64(5 * testSenders) {
 			time.Sleep(time.Second)
 			s.First(fmt.Sprint("once ", i), codec.NewID(i, 1))
 			s.First("busy", codec.NewID(1, PushSeq|i))
@@ -167,7 +203,7 @@ func TestBusyNodesAreRemembered(t *testing.T) {
 }
 
 func BenchmarkSeen(b *testing.B) {
-	var s Seen
+	s := Seen{limit: testSenders}
 	var seq uint64
 	b.ReportAllocs()
 	for b.Loop() {

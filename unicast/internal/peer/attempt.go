@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -197,6 +198,11 @@ func (a *attempt) judgeFailure(err error) {
 	a.mu.Unlock()
 	l := a.link
 	p, node := l.pool, l.peer.name
+	if _, isFull := errors.AsType[*tcp.FullError](err); isFull {
+		// The node itself has answered, so no other path helps.
+		l.noteFailure(fmt.Errorf("%w: %w", ErrBusy, Cause(err)), true)
+		return
+	}
 	isOtherNode := errors.Is(err, identity.ErrNotMeant)
 	final := true
 	// No other path makes a certificate valid.

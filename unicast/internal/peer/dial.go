@@ -171,8 +171,8 @@ func (l *Link) awaitOpen(ctx context.Context, patience Patience, failed <-chan s
 		failed = l.failed.Next()
 		l.pool.mu.Unlock()
 		switch {
-		// Even a caller that waits through failed dials ends at a failed authentication.
-		case woken && (patience != UntilOpen || errors.Is(last, sp.ErrIdentity)):
+		// Even a caller that waits through failed dials ends at a failed authentication, or at a full node.
+		case woken && (patience != UntilOpen || errors.Is(last, sp.ErrIdentity) || errors.Is(last, ErrBusy)):
 			return last
 		case ctx.Err() != nil && last != nil:
 			return &wiring.InterruptedError{State: last, Cause: await.Cause(ctx), IsStale: true}

@@ -44,7 +44,7 @@ func NodeFailed(err error) bool {
 	return errors.As(err, &dead) && dead.NodeFailed()
 }
 
-// IsLocal reports whether a failure to connect has its cause in this node, so that no retry helps.
+// IsLocal reports whether a failure to connect has its cause in this node or in a limit, so that no retry helps.
 func IsLocal(err error) bool {
 	return errors.Is(err, ErrBusy) || errors.Is(err, ErrClosed) || errors.As(err, new(*sp.URLError))
 }
