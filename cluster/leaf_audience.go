@@ -219,8 +219,8 @@ func (a *audience) appendAnswerLocked(b []byte, c *client) []byte {
 	if c.unanswered == 0 {
 		return b
 	}
-	table := a.node.table
-	answer := wire.Answer{Number: c.unanswered, Alive: uint32(table.Live - table.Observers)}
+	count := func(status roster.Status) uint32 { return uint32(a.node.table.CountListed(status)) }
+	answer := wire.Answer{Number: c.unanswered, Alive: count(roster.Alive), Left: count(roster.Left), Failed: count(roster.Failed)}
 	c.unanswered = 0
 	return control.AppendFrame(b, wire.FrameAnswer, answer.Append(nil))
 }

@@ -34,7 +34,7 @@ type demand struct {
 	unanswered map[*want]struct{}
 	number     uint64               // of the latest wire.Want
 	answers    map[*homeConn]uint64 // the connections that get the selectors, with the latest number that each has answered
-	alive      int                  // the size of the cluster in the latest answer
+	counts     wiring.NodeCounts    // in the latest answer
 	lostHome   time.Time            // when a connection to a home last ended
 }
 
@@ -238,9 +238,13 @@ func (d *demand) homeConnectedLocked(hc *homeConn) {
 // homeDroppedLocked implements controlProtocol. Node.mu is held.
 func (d *demand) homeDroppedLocked(hc *homeConn) {
 	d.mu.Lock()
-	defer d.mu.Unlock()
+	_, wasSelective := d.answers[hc]
 	delete(d.answers, hc)
 	d.lostHome = time.Now()
+	d.mu.Unlock()
+	if !wasSelective {
+		d.pruneLocked() // or the leaves that only an older home has sent would seem to fail
+	}
 	trySend(d.wake, struct{}{})
 }
 
@@ -267,4 +271,6 @@ func (a nodeAPI) IsSelective() bool {
 	return a.n.demand.isActiveLocked()
 }
 
-func (a nodeAPI) CountAlive(ctx context.Context) int { return a.n.demand.countAlive(ctx) }
+func (a nodeAPI) CountAtHome(ctx context.Context) (wiring.NodeCounts, bool) {
+	return a.n.demand.count(ctx)
+}

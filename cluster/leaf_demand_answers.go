@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // This file decides when the homes have answered a selector, after which "unknown node" and "empty group" are true.
@@ -108,7 +109,7 @@ func (d *demand) homeFrame(hc *homeConn, kind byte, body []byte) error {
 	d.mu.Lock()
 	if _, selects := d.answers[hc]; selects {
 		d.answers[hc] = min(answer.Number, d.number)
-		d.alive = int(answer.Alive)
+		d.counts = wiring.NodeCounts{Alive: int(answer.Alive), Left: int(answer.Left), Failed: int(answer.Failed)}
 	}
 	d.mu.Unlock()
 	trySend(d.wake, struct{}{})
@@ -124,36 +125,31 @@ func (d *demand) isInStepLocked(hc *homeConn) bool {
 	return !selects || latest == d.number
 }
 
-// countAlive returns the number of live nodes in the cluster, including the leaves that this node does not track. If no
-// home answers before ctx is done, the result is the latest known count.
-func (d *demand) countAlive(ctx context.Context) int {
+// count asks the homes how many nodes they list. It reports false if this node lists them all, or has no home to ask.
+// If ctx is done first, the result is that of an earlier answer.
+func (d *demand) count(ctx context.Context) (_ wiring.NodeCounts, ok bool) {
 	n := d.node
 	n.mu.RLock()
-	tracked := n.table.Live - n.table.Observers
-	if !d.isActiveLocked() || len(n.presence.conns) == 0 {
+	if !d.isSelectiveLocked() {
 		n.mu.RUnlock()
-		return tracked
+		return wiring.NodeCounts{}, false
 	}
 	d.mu.Lock()
+	defer d.mu.Unlock()
 	w := d.askLocked()
-	d.mu.Unlock()
 	n.mu.RUnlock()
-	for {
+	defer delete(d.unanswered, w)
+	for ctx.Err() == nil && !n.stopping() {
 		changed := n.view.nextChange()
-		d.mu.Lock()
-		_, waits := d.unanswered[w]
-		if ctx.Err() != nil || n.ended.Load() {
-			delete(d.unanswered, w)
-			waits = false
+		if _, waits := d.unanswered[w]; !waits {
+			break
 		}
-		alive := max(d.alive, tracked)
 		d.mu.Unlock()
-		if !waits {
-			return alive
-		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
 		}
+		d.mu.Lock()
 	}
+	return d.counts, d.counts.Alive > 0
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
@@ -128,8 +129,20 @@ func (d *demand) isSelectiveLocked() bool {
 	return len(d.answers) > 0 && len(d.answers) == len(d.node.presence.conns) && d.wants[everyLeaf] == nil
 }
 
+// selectionLocked returns the records that a home keeps up to date. Node.mu is held.
+func (d *demand) selectionLocked(hc *homeConn) []*roster.Record {
+	records := slices.Collect(d.node.table.All())
+	if !d.isActiveLocked() || hc.level < wire.LevelFleet {
+		return records
+	}
+	return slices.DeleteFunc(records, func(r *roster.Record) bool { return !d.isSelectedLocked(r.Name) })
+}
+
 // pruneLocked removes all leaves that no selector matches. Node.mu is held.
 func (d *demand) pruneLocked() {
+	if !d.isSelectiveLocked() {
+		return
+	}
 	names := make(map[string]bool)
 	for r := range d.node.table.All() {
 		names[r.Name] = true

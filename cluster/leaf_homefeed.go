@@ -15,9 +15,9 @@ import (
 )
 
 // A home feeds its leaves the member list, and the members that watch it its leaves, as far as each client has selected
-// them (leaf_audience.go). No entry is queued. The home
-// notes which instances have changed, and writes their present state when the connection has room. So a slow client
-// costs bounded memory, and a failure that is over by then costs nothing.
+// them (leaf_audience.go). No entry is queued. The home notes which instances have changed, and writes their present
+// state when the connection has room. So a slow client costs bounded memory, and a failure that is over by then costs
+// nothing.
 
 const (
 	// feedBatch is how many bytes of entries are written at once. Connect requests and echoes go between two batches.
@@ -91,8 +91,8 @@ func (hs *homeServer) feedsLocked(c *client, r *roster.Record) bool {
 }
 
 // bucketSums returns the digests of that list. Goodbyes do not count, since nodes forget them at different times.
-func bucketSums(records iter.Seq[*roster.Record], key string) (sums [wire.Buckets]wire.Sum) {
-	for r := range records {
+func bucketSums(records []*roster.Record, key string) (sums [wire.Buckets]wire.Sum) {
+	for _, r := range records {
 		if isFed(r, key) && r.Status != roster.Left {
 			sum := &sums[bucketOf(r)]
 			sum.Records ^= r.Digest()
@@ -123,7 +123,7 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 		c.listed = wire.Listed(0)
 		return
 	}
-	sums := bucketSums(slices.Values(selection), c.record.Key)
+	sums := bucketSums(selection, c.record.Key)
 	failed := make(map[uint64]bool)
 	for _, instance := range follow.Failed {
 		failed[instance] = true

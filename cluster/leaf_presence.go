@@ -56,9 +56,10 @@ func (pr *presence) grace() time.Duration { return 3 * pr.node.timing.beat() / 2
 // followLocked returns the FrameFollow of a leaf. Node.mu is held.
 func (pr *presence) followLocked(hc *homeConn) *wire.Follow {
 	n := pr.node
-	follow := &wire.Follow{Sums: bucketSums(n.table.All(), n.key)}
+	selection := n.demand.selectionLocked(hc)
+	follow := &wire.Follow{Sums: bucketSums(selection, n.key)}
 	hc.claimed = make(map[string]*roster.Record)
-	for r := range n.table.All() {
+	for _, r := range selection {
 		switch {
 		case !isFed(r, n.key) || r.Status == roster.Left:
 			// It is in no sum, so the home assumes nothing about it.

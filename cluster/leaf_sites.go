@@ -77,6 +77,7 @@ func (s *sites) homeConnectedLocked(hc *homeConn) {
 	// A home inside the site does not see the router, so another one that does takes precedence.
 	if isOnly := len(n.presence.conns) == 1; id != s.own && (isOnly || behindNAT && !s.behindNAT) {
 		s.own, s.behindNAT = id, behindNAT
+		s.trackLocked(nil)
 		receivers = n.presence.conns
 	}
 	for _, hc := range receivers {

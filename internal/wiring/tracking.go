@@ -17,9 +17,13 @@ type LeafTracker interface {
 	// IsSelective reports whether the node currently omits leaves from its member list.
 	IsSelective() bool
 
-	// CountAlive returns the number of live nodes, including the leaves that are not listed.
-	CountAlive(ctx context.Context) int
+	// CountAtHome returns the size of the whole cluster, which takes a round trip. It reports false if the node's own
+	// list is complete, or if it has no home to ask.
+	CountAtHome(ctx context.Context) (_ NodeCounts, ok bool)
 }
+
+// NodeCounts are the nodes of a cluster by status.
+type NodeCounts struct{ Alive, Left, Failed int }
 
 // HomeLookup is the error of a lookup that waits for the answer of a home, rather than for a node's services.
 type HomeLookup interface {
@@ -27,7 +31,7 @@ type HomeLookup interface {
 	AwaitsHome()
 }
 
-func (standalone) Track(string) func()                        { return func() {} }
-func (standalone) AwaitTracked(context.Context, string) error { return nil }
-func (standalone) IsSelective() bool                          { return false }
-func (standalone) CountAlive(context.Context) int             { return 0 }
+func (standalone) Track(string) func()                            { return func() {} }
+func (standalone) AwaitTracked(context.Context, string) error     { return nil }
+func (standalone) IsSelective() bool                              { return false }
+func (standalone) CountAtHome(context.Context) (NodeCounts, bool) { return NodeCounts{}, false }

@@ -76,22 +76,27 @@ func (r *reader) selectors() (list []Selector) {
 	return list
 }
 
-// Answer follows the last entry that a Want has caused, and also answers all earlier ones: the Want's number (8), and a
-// count (4).
+// Answer follows the last entry that a Want has caused, and also answers all earlier ones: the Want's number (8), and
+// three counts (4 each).
 type Answer struct {
 	Number uint64
-	Alive  uint32 // the nodes that the home lists as alive
+
+	Alive, Left, Failed uint32 // the nodes that the home lists, by status
 }
 
 // Append appends the encoding of a.
 func (a Answer) Append(b []byte) []byte {
-	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(b, a.Number), a.Alive)
+	b = binary.BigEndian.AppendUint64(b, a.Number)
+	for _, count := range []uint32{a.Alive, a.Left, a.Failed} {
+		b = binary.BigEndian.AppendUint32(b, count)
+	}
+	return b
 }
 
 // ParseAnswer decodes an Answer.
 func ParseAnswer(b []byte) (Answer, error) {
 	r := &reader{b: b}
-	return result(r, Answer{Number: r.number(8), Alive: uint32(r.number(4))})
+	return result(r, Answer{Number: r.number(8), Alive: uint32(r.number(4)), Left: uint32(r.number(4)), Failed: uint32(r.number(4))})
 }
 
 // Site says in which local network a leaf is: its short name, and an ID (8) that all leaves of that network share.

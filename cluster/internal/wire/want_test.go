@@ -15,7 +15,7 @@ func wantFormats() map[string]format {
 	return map[string]format{
 		"want": {Want{7, []Selector{{SelectName, "a"}, {SelectAll, ""}}, []Selector{{SelectTag, "k=v"}}}, parser(ParseWant),
 			"0000000000000007" + "0002" + "02000161" + "010000" + "0001" + "0400036b3d76"},
-		"answer":    {Answer{7, 258}, parser(ParseAnswer), "0000000000000007" + "00000102"},
+		"answer":    {Answer{7, 258, 1, 2}, parser(ParseAnswer), "0000000000000007" + "00000102" + "00000001" + "00000002"},
 		"site":      {Site{"a", 7}, parser(ParseSite), "0161" + "0000000000000007"},
 		"neighbors": {Neighbors{"a", "b"}, parser(ParseNeighbors), "02" + "0161" + "0162"},
 	}
