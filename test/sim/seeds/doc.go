@@ -17,7 +17,8 @@
 // older than what that node has read before. Five seconds after the members agree, each must have what any had.
 //
 // Every third seed has identities, and three of its eight nodes cannot be dialed, so they are
-// leaves. Running nodes of those seeds also take other addresses. The flag -leaves makes all seeds so.
+// leaves. Two of them track other leaves on demand. Running nodes of those seeds also take other addresses.
+// The flag -leaves makes all seeds so.
 //
 // With the integration tag, go test runs a few seeds for one round each, starting at PARLEY_TEST_SEED.
 // "make sim" runs a thousand seeds for ten minutes each, and prints a summary. The flags -nodes and
