@@ -52,14 +52,24 @@ func (n *Node) peekAtTarget(ctx context.Context, target string) {
 	n.awaitTarget(ctx, target)
 }
 
-// countOthers returns the number of other live nodes.
-func (n *Node) countOthers(ctx context.Context) int {
-	if !n.tracker().IsSelective() {
-		return len(n.Cluster.Recipients(""))
-	}
+// countNodes counts the nodes of the whole cluster.
+func (n *Node) countNodes(ctx context.Context) api.MemberCounts {
+	stats := n.Cluster.Stats()
+	listed := api.MemberCounts{Alive: stats.Alive, Left: stats.Left, Failed: stats.Failed, Away: min(len(n.awayLeaves()), stats.Failed)}
 	ctx, cancel := context.WithTimeout(ctx, peekTime)
 	defer cancel()
-	alive := n.tracker().CountAlive(ctx)
+	all, ok := n.tracker().CountAtHome(ctx)
+	if !ok {
+		return listed
+	}
+	// The home may not have heard of this node yet. The failed nodes that this node does not list are leaves.
+	failed := max(all.Failed, listed.Failed)
+	return api.MemberCounts{Alive: max(all.Alive, listed.Alive), Left: all.Left, Failed: failed, Away: listed.Away + failed - listed.Failed}
+}
+
+// countOthers returns the number of other live nodes.
+func (n *Node) countOthers(ctx context.Context) int {
+	alive := n.countNodes(ctx).Alive
 	if n.Cluster.IsObserver() {
 		return alive
 	}

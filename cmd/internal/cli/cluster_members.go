@@ -171,9 +171,6 @@ func memberSummary(n api.MemberCounts) string {
 	if n.Away > 0 {
 		summary += sprintf(", %d away", n.Away)
 	}
-	if n.Partial {
-		summary += " (not counting leaves that this node does not use)"
-	}
 	return summary
 }
 

@@ -78,9 +78,6 @@ type MemberCounts struct {
 	Left   int `json:"left"`
 	Failed int `json:"failed"`
 	Away   int `json:"away,omitempty"` // those of Failed that are leaves, with certificates in order
-
-	// Partial says that the agent is a leaf, and counts only the members and the leaves that it uses.
-	Partial bool `json:"partial,omitempty"`
 }
 
 // HTTPStats are a gateway's counters since it started.

@@ -1,0 +1,49 @@
+//go:build integration && unix
+
+package main
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// A leaf agent tracks only the leaves that it uses, but its commands must answer as those of a member do.
+func TestCommandsOfALeafCoverTheFleet(t *testing.T) {
+	h := newHost(t)
+	h.founded("hub")
+	invitation := h.invitation("dev-*")
+	leaf := func(name string) *node { return h.invited(name, invitation, "--name", name, "--leaf") }
+	leaf("dev-1")
+	leaf("dev-2")
+	for _, name := range []string{"hub", "dev-1", "dev-2"} {
+		h.listen(name, "--exec", "echo "+name)
+	}
+	h.listen("dev-2", "--group", "workers", "--exec", "echo worker")
+
+	for command, want := range map[string]string{
+		"members":                      "dev-2",
+		"groups":                       "dev-2",
+		"request --all * x":            "dev-2: dev-2",
+		"broadcast --reliable x":       "3 other nodes",
+		"broadcast x":                  "3 other nodes",
+		"doctor":                       "4 nodes alive",
+		"info":                         "4 alive",
+		"info dev-2":                   "dev-2",
+		"trace dev-2":                  "alive",
+		"send --outbox --json dev-2 x": `"receiver":"alive"`,
+	} {
+		viewer := leaf("dev-viewer") // a new instance, which has not used any leaf yet
+		verb, rest, _ := strings.Cut(command, " ")
+		h.says(0, []string{want}, append([]string{verb, "--agent", viewer.name}, strings.Fields(rest)...)...)
+		viewer.stop()
+	}
+
+	events := h.start("", "events", "--agent", leaf("dev-viewer").name)
+	events.says("watching")
+	leaf("dev-late")
+	events.prints("dev-late")
+	if out := events.Out(); regexp.MustCompile(`joined +dev-1`).MatchString(out) {
+		t.Errorf("a leaf that was only fetched is reported:\n%s", out)
+	}
+}
