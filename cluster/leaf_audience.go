@@ -3,11 +3,20 @@ package cluster
 import (
 	"fmt"
 	"iter"
+	"maps"
 	"slices"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// A client whose selector took longer than slowSelector is not read for a while, up to maxSelectorPause.
+const (
+	slowSelector     = time.Millisecond
+	maxSelectorPause = 50 * time.Millisecond
 )
 
 var everyLeaf = wire.Selector{Kind: wire.SelectAll}
@@ -42,23 +51,40 @@ func (a *audience) clientFrame(c *client, kind byte, body []byte) error {
 	if err != nil {
 		return err
 	}
+	for _, s := range want.Add {
+		begun := time.Now()
+		if err := a.add(c, s); err != nil {
+			return err
+		}
+		if took := time.Since(begun); took > slowSelector && s.Kind != wire.SelectName {
+			await.Sleep(a.node.ctx, min(3*took, maxSelectorPause)) // one client must not monopolize the table
+		}
+	}
 	a.node.mu.Lock()
 	defer a.node.mu.Unlock()
 	if c.selectors == nil {
 		c.selectors = make(map[wire.Selector]struct{})
 	}
-	for _, s := range want.Add {
-		a.feedMatchesLocked(c, s)
-		a.addLocked(c, s)
-	}
 	for _, s := range want.Drop {
 		a.dropLocked(c, s)
 	}
-	if len(c.selectors) > wire.MaxSelectors {
-		return fmt.Errorf("%s asked for more than %d leaves, groups and services", c.record.Name, wire.MaxSelectors)
-	}
 	c.unanswered = want.Number
 	c.conn.Wake()
+	return nil
+}
+
+// add gives c a selector, and sends it the leaves that it lacks.
+func (a *audience) add(c *client, s wire.Selector) error {
+	a.node.mu.Lock()
+	defer a.node.mu.Unlock()
+	if len(c.selectors) >= wire.MaxSelectors || s.IsSearch() && wire.CountSearches(maps.Keys(c.selectors)) >= wire.MaxSearches {
+		return fmt.Errorf("%s asked for more than %d leaves, or for more than %d groups and services", c.record.Name, wire.MaxSelectors, wire.MaxSearches)
+	}
+	if s.IsSearch() {
+		a.matching[s] = a.searchLocked(s)
+	}
+	a.feedMatchesLocked(c, s)
+	a.addLocked(c, s)
 	return nil
 }
 
@@ -72,15 +98,14 @@ func (a *audience) clientDroppedLocked(c *client) {
 // admitLocked gives everyLeaf to a client that asks for the member list without having sent selectors. Node.mu is held.
 func (a *audience) admitLocked(c *client) {
 	if c.selectors == nil {
-		c.selectors = make(map[wire.Selector]struct{})
 		a.addLocked(c, everyLeaf)
 	}
 }
 
 // addLocked gives c a selector. Node.mu is held.
 func (a *audience) addLocked(c *client, s wire.Selector) {
-	if s.Kind != wire.SelectAll && s.Kind != wire.SelectName {
-		a.matching[s] = a.searchLocked(s)
+	if c.selectors == nil {
+		c.selectors = make(map[wire.Selector]struct{})
 	}
 	addTo(a.clients, s, c)
 	c.selectors[s] = struct{}{}
@@ -161,7 +186,7 @@ func (a *audience) isSelectedLocked(c *client, name string) bool {
 	}
 	instances := a.node.table.Instances(name)
 	for s := range c.selectors {
-		if s.Kind != wire.SelectName && anyMatches(instances, s) {
+		if s.IsSearch() && anyMatches(instances, s) {
 			return true
 		}
 	}

@@ -16,9 +16,6 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// maxWants is the number of selectors beyond which a node tracks all leaves instead.
-const maxWants = wire.MaxSelectors / 2
-
 // demand implements Config.LeavesOnDemand for a leaf or an observer. A read that depends on leaves registers a selector
 // with the homes, which send the matching leaves and their later changes (leaf_audience.go). The read is reliable once
 // the homes have answered (leaf_demand_answers.go). Selectors expire when nothing reads them (leaf_demand_expiry.go).
@@ -127,7 +124,7 @@ func (d *demand) needLocked(s wire.Selector) (known bool) {
 
 // useLocked returns the want that stands for s, and marks it as used. Node.mu and d.mu are held.
 func (d *demand) useLocked(s wire.Selector) *want {
-	if d.wants[s] == nil && len(d.wants) >= maxWants || len(s.Text) > wire.MaxSelectorText {
+	if d.wants[s] == nil && !d.hasCapacityLocked(s) {
 		s = everyLeaf
 	}
 	w := d.wants[s]
@@ -138,6 +135,15 @@ func (d *demand) useLocked(s wire.Selector) *want {
 	w.used = time.Now()
 	w.probed = time.Time{}
 	return w
+}
+
+// hasCapacityLocked reports whether the homes would accept a further selector. A node that needs more than half of their
+// limits tracks all leaves instead. d.mu is held.
+func (d *demand) hasCapacityLocked(s wire.Selector) bool {
+	if s.IsSearch() && wire.CountSearches(maps.Keys(d.wants)) >= wire.MaxSearches/2 {
+		return false
+	}
+	return len(d.wants) < wire.MaxSelectors/2 && len(s.Text) <= wire.MaxSelectorText
 }
 
 // askLocked sends additional selectors to the homes, and returns the want that waits for their answers. Node.mu and

@@ -1,6 +1,9 @@
 package wire
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+	"iter"
+)
 
 // A client that sends a FrameWant before its FrameFollow is told only of the members, and of the leaves that match its
 // selectors. It may change them at any time.
@@ -31,9 +34,23 @@ const (
 	SelectState   = 5 // the leaves that may share the state
 )
 
+// IsSearch reports whether a home has to examine every leaf to find the matches of s.
+func (s Selector) IsSearch() bool { return s.Kind != SelectAll && s.Kind != SelectName }
+
+// CountSearches returns the number of selectors for which IsSearch is true.
+func CountSearches(selectors iter.Seq[Selector]) (count int) {
+	for s := range selectors {
+		if s.IsSearch() {
+			count++
+		}
+	}
+	return count
+}
+
 const (
-	// MaxSelectors limits the selectors of one client.
+	// MaxSelectors limits the selectors of one client, and MaxSearches those among them for which IsSearch is true.
 	MaxSelectors = 2048
+	MaxSearches  = 256
 
 	// MaxSelectorText limits the text of a selector. Half of MaxSelectors then fit into one frame.
 	MaxSelectorText = 240

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -326,5 +327,25 @@ func TestCostOfALeafDoesNotDependOnTheFleet(t *testing.T) {
 	t.Logf("among 2 leaves: %+v; among 20: %+v", small, large)
 	if large.start > small.start*5/4 || large.churn > small.churn+500 {
 		t.Error("the cost grows with the fleet")
+	}
+}
+
+func TestLeafThatUsesVeryMuchTracksAllLeaves(t *testing.T) {
+	for prefix, count := range map[string]int{"name": 3000, "@group": 300} {
+		t.Run(prefix, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				w.members(2)
+				devices := w.devices(2)
+				for i := range count {
+					must(t, devices[0].Cluster.FetchServices(t.Context(), fmt.Sprint(prefix, i), ""))
+				}
+				w.wantTracked(devices[0], "dev1")
+				if log := w.named("hub0").log.String(); strings.Contains(log, "closed a control connection") {
+					t.Errorf("the home has logged:\n%s", log)
+				}
+				time.Sleep(pastExpiry)
+				w.wantTracked(devices[0])
+			})
+		})
 	}
 }
