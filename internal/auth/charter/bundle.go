@@ -15,12 +15,15 @@ const MaxBundle = 32 << 20
 // Bundle is some or all of a State, on its way or in a file. It may come from anybody.
 type Bundle struct {
 	Editions []SignedCharter `json:"editions,omitempty"`
+	Delta    *Delta          `json:"delta,omitempty"` // instead of Editions
 	Passes   [][]byte        `json:"passes,omitempty"`
 	Secrets  [][]byte        `json:"secrets,omitempty"` // the gossip keys that the editions name
 }
 
 // IsZero reports whether the bundle has nothing.
-func (b Bundle) IsZero() bool { return len(b.Editions)+len(b.Passes)+len(b.Secrets) == 0 }
+func (b Bundle) IsZero() bool {
+	return len(b.Editions)+len(b.Passes)+len(b.Secrets) == 0 && b.Delta == nil
+}
 
 // Public returns the bundle without its secrets.
 func (b Bundle) Public() Bundle {
@@ -102,3 +105,6 @@ func (s Summary) sum(bucket int) ID {
 
 // SameCharter reports whether two states have the same editions.
 func (s Summary) SameCharter(other Summary) bool { return bytes.Equal(s.editions(), other.editions()) }
+
+// Digest returns the State.Digest of the state that the summary describes.
+func (s Summary) Digest() Digest { return digestOfEditions(s.editions()) }

@@ -3,6 +3,7 @@
 //
 //   - The [Charter] records the CA's decisions: invitations, revocations, issuers, the policy and the gossip key.
 //     An [Editor] signs each change as a new [SignedCharter], also called an edition. Concurrent editions are merged.
+//     A node that has a recent edition gets only a [Delta].
 //   - An [Invitation] is the secret of one [Grant] in the charter. A node uses it to sign its own name and public
 //     key. That signature is the node's admission.
 //   - A [NodeCert], called a pass in the stored formats, is a certificate that contains an admission. By signing it,

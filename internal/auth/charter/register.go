@@ -85,7 +85,7 @@ func (r *register) toggle(p *NodeCert) {
 func (r *register) beyond(other Summary) (passes []*NodeCert) {
 	var grants []ID
 	for grant := range r.passes {
-		if bucket := bucketOf(grant); r.sums[bucket] != other.sum(bucket) {
+		if r.differsAt(grant, other) {
 			grants = append(grants, grant)
 		}
 	}
@@ -94,4 +94,10 @@ func (r *register) beyond(other Summary) (passes []*NodeCert) {
 		passes = append(passes, r.passes[grant]...)
 	}
 	return passes
+}
+
+// differsAt reports whether the part that contains a grant differs from a summary.
+func (r *register) differsAt(grant ID, other Summary) bool {
+	bucket := bucketOf(grant)
+	return r.sums[bucket] != other.sum(bucket)
 }

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"maps"
 	"slices"
+
+	"github.com/parley-mesh/parley/internal/lru"
 )
 
 // State is what one process knows. It is never changed; Merge returns another.
@@ -23,11 +25,16 @@ type State struct {
 
 	register register
 	rulings  uint64
+	history  history
+
+	// Caches. Each is replaced when the fields that it depends on change.
+	deltas     *lru.SyncMap[Digest, *Delta]
+	essentials *essentials
 }
 
 // NewState returns a state without a charter, which accepts those of the anchors and their successors.
 func NewState(cluster string, anchors []*x509.Certificate) *State {
-	return &State{cluster: cluster, anchors: anchors, charter: unite()}
+	return &State{cluster: cluster, anchors: anchors, charter: unite(), essentials: new(essentials)}
 }
 
 // Exists reports whether the cluster has a charter.
@@ -43,7 +50,9 @@ func (s *State) Forked() bool { return len(s.editions) > 1 }
 func (s *State) Rulings() uint64 { return s.rulings }
 
 // Digest identifies the editions.
-func (s *State) Digest() Digest { return digestOf("editions", s.Summary().editions()) }
+func (s *State) Digest() Digest { return s.Summary().Digest() }
+
+func digestOfEditions(ids []byte) Digest { return digestOf("editions", ids) }
 
 // Summary describes the state for Beyond.
 func (s *State) Summary() (summary Summary) {
@@ -73,27 +82,17 @@ func (s *State) SummaryForStranger(other Summary) Summary {
 
 // Beyond returns what a state with that summary may lack, and the secrets. With nil it returns everything.
 func (s *State) Beyond(other Summary) Bundle {
-	return s.beyond(other, func(ID) bool { return true })
+	return s.beyond(other, s.register.beyond(other))
 }
 
-// Essentials is Beyond with only those entries of the register that the check of other passes depends on.
-func (s *State) Essentials(other Summary) Bundle {
-	return s.beyond(other, func(grant ID) bool {
-		g := s.charter.Grants[grant]
-		return len(g.Keys) == 0 && (g.Appointed != 0 || len(s.keysOf(grant)) > 1 || s.hasRival(grant))
-	})
-}
-
-func (s *State) beyond(other Summary, wanted func(grant ID) bool) (b Bundle) {
+func (s *State) beyond(other Summary, passes []*NodeCert) (b Bundle) {
 	for _, e := range s.editions {
 		if !other.hasEdition(e.id) {
 			b.Editions = append(b.Editions, e.SignedCharter)
 		}
 	}
-	for _, p := range s.register.beyond(other) {
-		if wanted(p.Grant) {
-			b.Passes = append(b.Passes, p.Bytes())
-		}
+	for _, p := range passes {
+		b.Passes = append(b.Passes, p.Bytes())
 	}
 	b.Secrets = slices.SortedFunc(maps.Values(s.secrets), bytes.Compare)
 	return b
@@ -113,11 +112,15 @@ func (s *State) Merge(b Bundle) (next *State, news Bundle, err error) { return s
 
 func (s *State) merge(b Bundle, from provenance) (next *State, news Bundle, err error) {
 	next = new(*s)
-	news.Editions, err = next.addEditions(b.Editions)
+	next.essentials = new(essentials)
+	rebuilt, misfit := s.rebuild(b.Delta)
+	news.Editions, err = next.addEditions(slices.Concat(b.Editions, rebuilt))
 	news.Secrets = next.addSecrets(b.Secrets)
 
 	var candidates []candidate
-	if len(news.Editions) > 0 { // they may void passes
+	if len(news.Editions) > 0 {
+		next.history = s.historyAfter(next)
+		// The editions may void passes.
 		for _, p := range s.register.beyond(nil) {
 			candidates = append(candidates, candidate{NodeCert: p, from: fromOwnFile})
 		}
@@ -129,7 +132,7 @@ func (s *State) merge(b Bundle, from provenance) (next *State, news Bundle, err 
 	if news.IsZero() {
 		next = s
 	}
-	return next, news, cmp.Or(err, malformed, forged)
+	return next, news, cmp.Or(misfit, err, malformed, forged)
 }
 
 func (s *State) addEditions(offered []SignedCharter) (news []SignedCharter, failure error) {
@@ -149,7 +152,11 @@ func (s *State) addEditions(offered []SignedCharter) (news []SignedCharter, fail
 		}
 		failure = cmp.Or(failure, err)
 	}
-	if len(news) > 0 {
+	switch {
+	case len(news) == 0:
+	case len(s.editions) == 1:
+		s.setCharter(s.editions[0].charter) // a copy would double the memory of a large charter
+	default:
 		var charters []*Charter
 		for _, e := range s.editions {
 			charters = append(charters, e.charter)
@@ -162,6 +169,7 @@ func (s *State) addEditions(offered []SignedCharter) (news []SignedCharter, fail
 func (s *State) setCharter(c *Charter) {
 	s.charter = c
 	s.rulings++
+	s.deltas = new(lru.SyncMap[Digest, *Delta])
 	s.named, s.patterns = grantsByName(c)
 	s.offices = nil
 	for id, g := range c.Grants {

@@ -28,6 +28,7 @@ type Stored struct {
 	Pass         []byte         `json:"pass,omitempty"`         // the identity's own
 	Seeds        []string       `json:"seeds,omitempty"`        // of its invitation
 	Introduction *SignedCharter `json:"introduction,omitempty"` // see Editor.Introduce
+	History      []byte         `json:"history,omitempty"`      // for deltas; release 0.4 drops it
 }
 
 // Encode returns the text of the file, which can also be read as a Bundle.
@@ -176,6 +177,11 @@ func (h *Store) takeLocked(text []byte, from provenance) (complete bool, err err
 	}
 	hasOwn := own == nil || p != nil && p.until == own.until
 	hasEditions := slices.EqualFunc(f.Editions, s.editions, func(a SignedCharter, b *edition) bool { return a.digest(s.cluster) == b.id })
+	if stored := parseHistory(f.History); hasEditions && len(stored) > len(s.history) {
+		withHistory := *s
+		withHistory.history = stored
+		h.state.Store(&withHistory)
+	}
 	return hasOwn && hasEditions && len(f.Secrets) == len(s.secrets) && len(f.Passes) >= len(s.register.passes), err
 }
 
@@ -184,7 +190,8 @@ func (h *Store) writeIfDueLocked() {
 		return
 	}
 	h.readFilesLocked() // another process may know more
-	text := Stored{Bundle: h.State().Beyond(nil), Pass: h.passBytes(), Seeds: h.seeds, Introduction: h.introduction}.Encode()
+	s := h.State()
+	text := Stored{Bundle: s.Beyond(nil), Pass: h.passBytes(), Seeds: h.seeds, Introduction: h.introduction, History: s.history.encode()}.Encode()
 	for _, path := range h.files.paths {
 		h.files.unstored = fsutil.WriteFileForOwner(path, 0o600, text)
 		if h.files.unstored == nil {

@@ -1,0 +1,54 @@
+package charter
+
+import (
+	"slices"
+	"sync"
+)
+
+// Only issuers and members keep the whole register. Other nodes need just its essential entries, on which the check of
+// a pass depends: those of issuers, of contested names, and of names that another grant covers too. An entry stops
+// being essential once an edition lists the node's key.
+
+// essentials caches the essential entries of one State, because every greeting asks for them.
+type essentials struct {
+	once   sync.Once
+	grants []ID // sorted
+	digest ID
+}
+
+func (s *State) essential() *essentials {
+	e := s.essentials
+	e.once.Do(func() {
+		for grant := range s.register.passes {
+			if g := s.charter.Grants[grant]; len(g.Keys) == 0 && (g.Appointed != 0 || len(s.keysOf(grant)) > 1 || s.hasRival(grant)) {
+				e.grants = append(e.grants, grant)
+			}
+		}
+		slices.SortFunc(e.grants, ID.compare)
+		var parts [][]byte
+		for _, grant := range e.grants {
+			var holder Key // none for a contested name, since nodes may know different claimants
+			if keys := s.keysOf(grant); len(keys) == 1 {
+				holder = keys[0]
+			}
+			parts = append(parts, grant[:], holder)
+		}
+		digest := digestOf("essentials", parts...)
+		e.digest = ID(digest[:])
+	})
+	return e
+}
+
+// EssentialsDigest identifies who holds the grants of the essential entries. A renewal does not change it.
+func (s *State) EssentialsDigest() ID { return s.essential().digest }
+
+// Essentials is Beyond with only the essential entries of the register.
+func (s *State) Essentials(other Summary) Bundle {
+	var passes []*NodeCert
+	for _, grant := range s.essential().grants {
+		if s.register.differsAt(grant, other) {
+			passes = append(passes, s.register.passes[grant]...)
+		}
+	}
+	return s.beyond(other, passes)
+}

@@ -1,0 +1,142 @@
+package charter
+
+import (
+	"bytes"
+	"encoding/binary"
+	"reflect"
+	"slices"
+)
+
+// Limits of a history. A node that is further behind gets the whole edition.
+const (
+	maxSteps   = 4096
+	maxEntries = 2 * MaxGrants // that all steps name together
+)
+
+// history lists which entries each recent change of the charter has touched, the oldest change first. It holds no
+// values, because a Delta takes those from the current charter. The slice is never modified.
+type history []step
+
+// step is one change.
+type step struct {
+	base    Digest // of the state before the change
+	parts   byte
+	grants  []ID
+	revoked []string
+}
+
+// The parts of a charter that a Delta contains either whole or not at all.
+const (
+	partPolicy = 1 << iota
+	partLists  // Serials, Copies and Trusted
+)
+
+// since returns the steps that lead from the state with the given digest to the current one, or nil.
+func (h history) since(base Digest) []step {
+	for i, step := range slices.Backward(h) {
+		if step.base == base {
+			return h[i:]
+		}
+	}
+	return nil
+}
+
+// historyAfter returns the history of next, which has more editions than s. A handover to another CA starts a new
+// history, because a Delta can neither name a CA nor remove an entry.
+func (s *State) historyAfter(next *State) history {
+	hasOtherLine := func(e *edition) bool { return !reflect.DeepEqual(e.Line, next.editions[0].Line) }
+	if !s.Exists() || slices.ContainsFunc(slices.Concat(s.editions, next.editions), hasOtherLine) {
+		return nil
+	}
+	h := append(slices.Clip(s.history), stepBetween(s.Digest(), s.charter, next.charter))
+	entries := 0
+	for i, step := range slices.Backward(h) {
+		entries += len(step.grants) + len(step.revoked)
+		if entries > maxEntries || len(h)-i > maxSteps {
+			return h[i+1:]
+		}
+	}
+	return h
+}
+
+func stepBetween(base Digest, before, after *Charter) step {
+	s := step{base: base}
+	for id, g := range after.Grants {
+		if earlier, known := before.Grants[id]; !known || !g.hasStateOf(earlier) {
+			s.grants = append(s.grants, id)
+		}
+	}
+	for name, stamp := range after.Revoked {
+		if stamp != before.Revoked[name] {
+			s.revoked = append(s.revoked, name)
+		}
+	}
+	slices.SortFunc(s.grants, ID.compare)
+	slices.Sort(s.revoked)
+	if after.Policy.Stamp != before.Policy.Stamp || !bytes.Equal(after.Policy.Text, before.Policy.Text) {
+		s.parts |= partPolicy
+	}
+	// The lists only grow.
+	if len(after.Serials) != len(before.Serials) || len(after.Copies) != len(before.Copies) || len(after.Trusted) != len(before.Trusted) {
+		s.parts |= partLists
+	}
+	return s
+}
+
+// hasStateOf compares the fields that can change during the life of a grant.
+func (g Grant) hasStateOf(other Grant) bool {
+	return g.Closed == other.Closed && g.Appointed == other.Appointed && g.Dismissed == other.Dismissed && slices.EqualFunc(g.Keys, other.Keys, Key.Equal)
+}
+
+// historyVersion is the first byte of a stored history. Each step follows as its base (32 bytes), its parts (1), the
+// number of grants (4), their IDs (8 each), the number of revoked names (4), and those names as fields.
+const historyVersion = 1
+
+func (h history) encode() []byte {
+	if len(h) == 0 {
+		return nil
+	}
+	b := []byte{historyVersion}
+	for _, s := range h {
+		b = append(append(b, s.base[:]...), s.parts)
+		b = binary.BigEndian.AppendUint32(b, uint32(len(s.grants)))
+		for _, id := range s.grants {
+			b = append(b, id[:]...)
+		}
+		b = binary.BigEndian.AppendUint32(b, uint32(len(s.revoked)))
+		b = appendFields(b, s.revoked...)
+	}
+	return b
+}
+
+// parseHistory returns nil for a damaged history, or one of another version. Peers then get whole editions.
+func parseHistory(b []byte) (h history) {
+	r := fieldReader{rest: b}
+	if r.fixed(1)[0] != historyVersion {
+		return nil
+	}
+	room := uint32(maxEntries)
+	count := func() int {
+		n := binary.BigEndian.Uint32(r.fixed(4))
+		if n > room || int(n) > len(r.rest) {
+			r.rest, r.short = nil, true
+			return 0
+		}
+		room -= n
+		return int(n)
+	}
+	for len(r.rest) > 0 && len(h) < maxSteps {
+		s := step{base: Digest(r.fixed(len(Digest{}))), parts: r.fixed(1)[0]}
+		for range count() {
+			s.grants = append(s.grants, ID(r.fixed(len(ID{}))))
+		}
+		for range count() {
+			s.revoked = append(s.revoked, string(r.field()))
+		}
+		h = append(h, s)
+	}
+	if r.short || len(r.rest) > 0 {
+		return nil
+	}
+	return h
+}
