@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/netip"
 	"time"
 
@@ -155,6 +156,15 @@ func (v *verifier) guard(conn closer, check func() error) (release func()) {
 // guardControl is guard for as long as the stream of a control connection lasts.
 func (v *verifier) guardControl(conn *control.Conn, stream *mlnet.ControlStream, check func() error) {
 	context.AfterFunc(stream.Context, v.guard(conn, check))
+}
+
+// checkGuard runs the check of one connection, and fails if the connection has none.
+func (v *verifier) checkGuard(conn closer) error {
+	check, guarded := v.guards.Load(conn)
+	if !guarded {
+		return net.ErrClosed
+	}
+	return check.(func() error)()
 }
 
 // checkGuards follows a reload of the identity.

@@ -40,15 +40,33 @@ func (t *trustHost) Dial(ctx context.Context, to trust.Contact) (net.Conn, error
 	return t.n.transport.Network.DialContext(ctx, to.Addr.String())
 }
 
-func (t *trustHost) Members() (members []trust.Member) {
-	for _, r := range t.n.collect(t.n.table.Listed) {
+func (t *trustHost) Members() []trust.Member { return t.othersAmong(t.n.gossipers()) }
+func (t *trustHost) Nodes() []trust.Member   { return t.othersAmong(t.n.collect(t.n.table.Listed)) }
+func (t *trustHost) IsAlone() bool           { return t.n.view.isAlone() }
+
+func (t *trustHost) AwaitLeaves(context.Context) error { return nil }
+
+func (t *trustHost) Find(name string) (trust.Member, bool) {
+	r := t.n.current(name)
+	if r == nil || r.Forgotten || r.Key == t.n.key {
+		return trust.Member{}, false
+	}
+	return t.memberOf(r), true
+}
+
+func (t *trustHost) othersAmong(records []*roster.Record) (members []trust.Member) {
+	for _, r := range records {
 		if r.Key != t.n.key {
-			contact := trust.Contact{Name: r.Name, Addr: t.n.dialer.Addr(r), Leaf: r.Leaf}
-			members = append(members, trust.Member{Contact: contact, Status: string(r.Status), Alive: r.Alive(), Seal: r.Seal})
+			members = append(members, t.memberOf(r))
 		}
 	}
 	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
 	return members
+}
+
+func (t *trustHost) memberOf(r *roster.Record) trust.Member {
+	contact := trust.Contact{Name: r.Name, Addr: t.n.dialer.Addr(r), Leaf: r.Leaf}
+	return trust.Member{Contact: contact, Key: r.Key, Homes: r.HomeList.Homes, Status: string(r.Status), Alive: r.Alive(), Seal: r.Seal}
 }
 
 // Remembered adds the missing seeds and the failed members, which are all that a node without a data directory has.
@@ -195,6 +213,7 @@ func (n *Node) startTrust() {
 		Patience: n.settings.profile.retryDial, Grace: n.settings.profile.joinGrace / 2,
 	})
 	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Manager: n.trust}, share.Traits{}) // nil beyond the limit; greetings still carry it
+	n.protocols = append(n.protocols, newCharterLinks(n))
 	if !n.settings.Hidden && len(t.Remembered()) > 0 {
 		// A restart. A remembered member may have been revoked while this node was down.
 		n.trust.MarkStale()
@@ -207,6 +226,3 @@ func (n *Node) admitGreeting(conn *tls.Conn) error { return n.trust.Admit(conn) 
 func (n *Node) serveGreeting(ctx context.Context, conn *tls.Conn, reserve func(int) bool) error {
 	return n.trust.Serve(ctx, conn, reserve)
 }
-
-// charterSharers returns the live nodes with which this node replicates the charter as a shared state.
-func (n *Node) charterSharers() []*roster.Record { return n.live() }

@@ -47,7 +47,7 @@ func (r *ring) follow() {
 	if key := known.GossipKey(); key != nil && !bytes.Equal(key, r.next) {
 		r.addLocked(r.next) // others may have begun to use it
 		r.next, r.useAt = key, time.Now()
-		if k.cfg.Gate.IsOpen() && !k.isAlone() { // otherwise it is this node that is late
+		if k.cfg.Gate.IsOpen() && !k.node.IsAlone() { // otherwise it is this node that is late
 			r.useAt = r.useAt.Add(k.settleTime())
 		}
 	}
@@ -144,7 +144,10 @@ func (k *Manager) keepFollowing() {
 	for {
 		changed := k.store.Changed()
 		news := k.node.KeyNews()
-		k.spread(k.store.TakeCarried())
+		if carried := k.store.TakeCarried(); !carried.IsZero() {
+			k.spread(nil, carried)
+			k.greetHomesSoon()
+		}
 		k.ring.follow()
 		var next <-chan time.Time
 		if k.ring.isChanging() {
@@ -183,6 +186,13 @@ func (k *Manager) keepUp() {
 	doubts := await.Backoff{Min: k.cfg.Patience, Max: 30 * k.cfg.Patience} // a revoked node may send for ever
 	var foreign uint64
 	var rested time.Time
+	withLeaves := true
+	greet := func(changed <-chan struct{}) {
+		if !k.awaitHomes(changed) {
+			withLeaves = !withLeaves
+			k.greetAnyMember(withLeaves)
+		}
+	}
 	for {
 		changed := k.store.Changed()
 		news := k.node.KeyNews()
@@ -191,13 +201,14 @@ func (k *Manager) keepUp() {
 		case !known.Exists():
 			next = nil
 		case known.LacksGossipKey():
-			changed, next = nil, time.After(fetches.Next())
-			k.greetAnyMember()
+			next = time.After(fetches.Next())
+			greet(changed)
+			changed = nil
 		case time.Now().Before(rested):
 			fetches.Reset()
 		case k.node.ForeignPackets() != foreign:
 			foreign, rested = k.node.ForeignPackets(), time.Now().Add(doubts.Next())
-			k.greetAnyMember()
+			greet(changed)
 		default:
 			fetches.Reset()
 			doubts.Reset()
@@ -209,12 +220,17 @@ func (k *Manager) keepUp() {
 	}
 }
 
-// greetAnyMember includes leaves, since the authority's file may have been carried to one.
-func (k *Manager) greetAnyMember() {
+// greetAnyMember chooses a live member at random. Every other call includes the leaves, since the authority's file may
+// have been carried to one.
+func (k *Manager) greetAnyMember(withLeaves bool) {
 	ctx, cancel := context.WithTimeout(k.ctx, briefGreeting)
 	defer cancel()
+	isAlive := func(m Member) bool { return m.Alive }
 	members := k.node.Members()
-	if i := slices.IndexFunc(members, func(m Member) bool { return m.Alive }); i >= 0 {
+	if withLeaves || !slices.ContainsFunc(members, isAlive) {
+		members = k.node.Nodes()
+	}
+	if i := slices.IndexFunc(members, isAlive); i >= 0 {
 		_, _ = k.greetBriefly(ctx, members[i].Contact, hello{}, 2*k.cfg.Patience) // the caller tries another one later
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -89,7 +90,8 @@ type outcome struct {
 	peer *x509.Certificate // nil unless the node has answered, if only as an earlier release
 	name string            // of peer, if that is a member
 
-	updated bool // the peer has taken an update
+	updated     bool // the peer has taken an update
+	deltaFailed bool // in either direction
 }
 
 // progress is how far a greeting has come. It tells a far node from a silent one.
@@ -110,6 +112,10 @@ func (p progress) handshakeTime(patience time.Duration) time.Duration {
 // greet swaps what this node and another lack.
 func (k *Manager) greet(ctx context.Context, to Contact, h hello, note func(progress)) (outcome, error) {
 	o, err := k.greetOnce(ctx, to, h, note)
+	if o.deltaFailed {
+		h.avoidsDeltas = true
+		o, err = k.greetOnce(ctx, to, h, note)
+	}
 	if o.updated && o.Refusal != nil {
 		// The other node may have refused only because it lacked the update.
 		return k.greetOnce(ctx, to, h, note)
@@ -132,6 +138,7 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 	k.limitAnswers(c)
 	note(progress{connected: c.peer})
 	h.Knows = k.knowledge()
+	h.Knows.Deltas = !h.avoidsDeltas
 	h.Register = h.Register || k.isIssuer()
 	o.answer, err = c.ask(h)
 	if err == ErrEarlierRelease {
@@ -143,7 +150,8 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 	if err != nil {
 		return o, err
 	}
-	rejected := k.take(o.Update.Bundle, o.Update.Lists)
+	rejected := k.take(o.Update)
+	o.deltaFailed = rejected == charter.ErrDelta
 	o.Update = update{}
 	if o.Knows == nil {
 		return o, cmp.Or(o.Refusal, &Refusal{Reason: "nothing"})
@@ -160,7 +168,7 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 	if rejected == nil {
 		k.ring.accept(o.Gossip.Secret)
 	}
-	if err := k.bringUpToDate(c, known, &o); err != nil {
+	if err := k.bringUpToDate(c, known, h, &o); err != nil {
 		return o, err
 	}
 	if o.Refusal != nil {
@@ -171,14 +179,18 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 
 // bringUpToDate sends a member what it lacks. Entries of the register can wait, unless the member has refused this
 // node: it may not know the issuer of this node's certificate.
-func (k *Manager) bringUpToDate(c *greetingClient, known *charter.State, o *outcome) error {
-	u := k.updateFor(known, *o.Knows, false)
-	isUrgent := len(u.Editions)+len(u.Secrets)+len(u.Lists) > 0 || o.Refusal != nil && len(u.Passes) > 0
+func (k *Manager) bringUpToDate(c *greetingClient, known *charter.State, h hello, o *outcome) error {
+	theirs := *o.Knows
+	theirs.Deltas = theirs.Deltas && !h.avoidsDeltas
+	u := k.updateFor(known, theirs, false)
+	u.Published = h.publishes
+	isUrgent := len(u.Editions)+len(u.Secrets)+len(u.Lists) > 0 || u.Delta != nil || (o.Refusal != nil || h.offersRegister) && len(u.Passes) > 0
 	if !isUrgent {
 		return nil
 	}
 	receipt, err := c.ask(u)
 	o.updated = err == nil && receipt.Refusal == nil
+	o.deltaFailed = o.deltaFailed || u.Delta != nil && receipt.Refusal != nil
 	o.Knows = cmp.Or(receipt.Knows, o.Knows)
 	if o.Refusal != nil && receipt.Refusal != nil && receipt.Refusal.Final {
 		o.Refusal = receipt.Refusal // the update has given it a better reason
@@ -202,7 +214,11 @@ func (k *Manager) member(known *charter.State, cert *x509.Certificate) (string, 
 
 func (k *Manager) knowledge() knowledge {
 	known := k.store.State()
-	return knowledge{Charter: known.Summary(), Lists: hashOf(k.id.Published()), LacksKey: known.LacksGossipKey()}
+	own := knowledge{Charter: known.Summary(), Lists: hashOf(k.id.Published()), LacksKey: known.LacksGossipKey(), Deltas: true}
+	for _, digest := range known.Predecessors(maxFormer) {
+		own.Former = append(own.Former, charter.ID(digest[:]))
+	}
+	return own
 }
 
 // updateFor returns what a member lacks.
@@ -212,8 +228,16 @@ func (k *Manager) updateFor(known *charter.State, theirs knowledge, wholeRegiste
 	} else {
 		u.Bundle = known.Essentials(theirs.Charter)
 	}
+	if digest := known.Digest(); slices.Contains(theirs.Former, charter.ID(digest[:])) {
+		u.Editions = nil // the member has replaced them
+	}
 	if len(u.Editions) == 0 && !theirs.LacksKey {
 		u.Secrets = nil
+	}
+	if len(u.Editions) > 0 && theirs.Deltas {
+		if u.Delta = known.DeltaFrom(theirs.Charter.Digest()); u.Delta != nil {
+			u.Editions = nil
+		}
 	}
 	if lists := k.id.Published(); !bytes.Equal(hashOf(lists), theirs.Lists) {
 		u.Lists = lists

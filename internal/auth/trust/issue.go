@@ -59,6 +59,12 @@ func (k *Manager) obtain(ctx context.Context, shown *x509.Certificate, clock int
 	}
 	var failures []string
 	issuers := k.issuersFor(request.Name)
+	if grant, _ := k.store.State().GrantOf(request.Serial()); charter.IsPattern(grant.Name) {
+		// No issuer records the uses of a pattern, so this node saves a handshake by trying itself first.
+		if i := slices.Index(issuers, Contact{Name: k.id.Name()}); i > 0 {
+			issuers[0], issuers[i] = issuers[i], issuers[0]
+		}
+	}
 	for i, issuer := range issuers {
 		share := 0.5 // so that a silent issuer leaves time for the next
 		if i == len(issuers)-1 {
@@ -94,9 +100,8 @@ func (k *Manager) requestOf(shown *x509.Certificate) (charter.Role, *charter.Nod
 
 // issuersFor returns the live issuers, this node included.
 func (k *Manager) issuersFor(name string) (issuers []Contact) {
-	names := k.store.State().Issuers()
-	for _, m := range k.node.Members() {
-		if m.Alive && slices.Contains(names, m.Name) && m.Name != k.id.Name() {
+	for _, issuer := range k.store.State().Issuers() {
+		if m, listed := k.node.Find(issuer); listed && m.Alive && issuer != k.id.Name() {
 			issuers = append(issuers, m.Contact)
 		}
 	}
@@ -168,7 +173,7 @@ func (k *Manager) issue(ctx context.Context, shown *x509.Certificate, clock int6
 	if err != nil {
 		return nil, err
 	}
-	k.spread(news)
+	k.spread(nil, news)
 	if role == charter.Applicant {
 		const text = "enrolled a node with its invitation"
 		k.cfg.Log.Line(text+pass.Name, slog.LevelInfo, text, "peer", pass.Name, "serial", pass.Serial())
@@ -182,11 +187,10 @@ func (k *Manager) wouldEvict(request *charter.NodeCert) bool {
 	if grant, _ := k.store.State().GrantOf(request.Serial()); charter.IsPattern(grant.Name) {
 		return false
 	}
-	return slices.ContainsFunc(k.node.Members(), func(m Member) bool {
-		if !m.Alive || m.Name != request.Name {
-			return false
-		}
-		cert := k.store.SealedBy(m.Seal)
-		return cert != nil && charter.IsNodeCert(cert) && !request.Key.Equal(charter.KeyOf(cert.PublicKey))
-	})
+	m, listed := k.node.Find(request.Name)
+	if !listed || !m.Alive {
+		return false
+	}
+	cert := k.store.SealedBy(m.Seal)
+	return cert != nil && charter.IsNodeCert(cert) && !request.Key.Equal(charter.KeyOf(cert.PublicKey))
 }

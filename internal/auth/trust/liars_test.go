@@ -130,7 +130,7 @@ func TestIssuerHidesNoNodeFromTheAuthority(t *testing.T) {
 	publish(desk, all...)
 	public, _, _ := ed25519.GenerateKey(nil)
 	_, news, err := thief.store.Issue(i.Apply("laptop", charter.KeyOf(public)))
-	check(errors.Join(err, member.take(news, nil)))
+	check(errors.Join(err, member.take(update{Bundle: news})))
 
 	thief.override = func(_ *x509.Certificate, h hello) answer { return answer{Knows: &h.Knows} }
 	command.peers = all[:2]

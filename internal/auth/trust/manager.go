@@ -5,6 +5,8 @@
 // catching up after a suspend and confirming a revocation all use it. A greeting precedes the usual certificate check,
 // because a returning node may have an expired certificate and may not know the current issuers.
 //
+// Leaves follow the charter on their control connections (link.go), and greet only if that is not enough.
+//
 // Package charter defines the rules. A [Manager] applies them for a running node. Packages cluster, sp and netconn each
 // close their own connections to a revoked peer.
 package trust
@@ -13,7 +15,6 @@ import (
 	"context"
 	"net"
 	"net/netip"
-	"slices"
 	"sync"
 	"time"
 
@@ -43,7 +44,9 @@ func (c Contact) String() string {
 // Member is a node of the member list.
 type Member struct {
 	Contact
-	Status string // as the list shows it
+	Key    string   // of its instance
+	Homes  []string // of a leaf
+	Status string   // as the list shows it
 	Alive  bool
 	Seal   []byte // of its record
 }
@@ -53,8 +56,19 @@ type Node interface {
 	// Dial connects to a gossip port, without TLS.
 	Dial(context.Context, Contact) (net.Conn, error)
 
-	// Members returns the other members, also those that have departed, in random order.
+	// Members returns the other members, also those that have departed, in random order. It omits the leaves, and its
+	// cost does not depend on them.
 	Members() []Member
+
+	// Nodes is Members with the leaves. On a leaf, it has all of them only for a while after AwaitLeaves.
+	Nodes() []Member
+	AwaitLeaves(context.Context) error
+
+	// Find returns the entry of Nodes with the given name.
+	Find(name string) (Member, bool)
+
+	// IsAlone reports whether no other node is alive.
+	IsAlone() bool
 
 	// Remembered returns some members of earlier times.
 	Remembered() []Contact
@@ -65,7 +79,7 @@ type Node interface {
 	// MergeLists takes published revocation lists.
 	MergeLists(signed []byte)
 
-	// Spread sends a change of Shared to all members.
+	// Spread sends a change of Shared to all members and issuers.
 	Spread(change []byte)
 
 	// GossipKey returns the key that the node sends with. SetGossipKeys replaces it, and those that it also accepts.
@@ -118,6 +132,8 @@ type Manager struct {
 	ring         ring
 	largeAnswers await.KeyedSemaphore[string]
 	offers       offerBudget
+	homes        homeLinks
+	leaves       leafLinks
 
 	applying await.Mutex
 	applied  <-chan struct{} // Identity.Changed at the last Apply
@@ -130,6 +146,7 @@ func New(ctx context.Context, cfg Config) *Manager {
 	k.renewals.turn = make(chan struct{}, 1)
 	k.ring.manager = k
 	k.offers.bytes = fairlimit.New(offerMemory)
+	k.leaves.links = make(map[*LeafLink]bool)
 	k.applied = k.id.Changed()
 	return k
 }
@@ -141,21 +158,35 @@ func (k *Manager) Start() {
 	k.node.Go(k.keepRenewed)
 	k.node.Go(k.keepFollowing)
 	k.node.Go(k.keepUp)
+	k.node.Go(k.keepFollowingHomes)
+	k.node.Go(k.keepLeavesInformed)
 }
 
-// take merges what a peer or an authority has sent, and passes the news on.
-func (k *Manager) take(b charter.Bundle, lists []byte) error {
-	news, err := k.store.Merge(b)
-	if len(lists) > 0 {
-		k.node.MergeLists(lists)
+// take merges what a peer has sent, and passes the news on.
+func (k *Manager) take(u update) error {
+	before := k.store.State()
+	news, err := k.store.Merge(u.Bundle)
+	if len(u.Lists) > 0 {
+		k.node.MergeLists(u.Lists)
 	}
 	k.apply()
-	k.spread(news)
+	if u.Published {
+		news.Editions = nil
+	}
+	k.spread(before, news)
 	return err
 }
 
+// spread sends the news since an earlier state to the other members, as a delta if possible. Members of release 0.4
+// ignore a delta, and fetch the edition when they next compare digests. If before is nil, editions are sent whole.
+//
 // spread never sends a secret: a change may reach the node that it revokes.
-func (k *Manager) spread(news charter.Bundle) {
+func (k *Manager) spread(before *charter.State, news charter.Bundle) {
+	if before != nil && len(news.Editions) > 0 {
+		if news.Delta = k.store.State().DeltaFrom(before.Digest()); news.Delta != nil {
+			news.Editions = nil
+		}
+	}
 	if change := news.Public().Encode(); change != nil {
 		k.node.Spread(change)
 	}
@@ -175,15 +206,11 @@ func (k *Manager) apply() {
 // dialable returns up to most live members that are no leaves.
 func (k *Manager) dialable(most int) (contacts []Contact) {
 	for _, m := range k.node.Members() {
-		if m.Alive && !m.Leaf && len(contacts) < most {
+		if m.Alive && len(contacts) < most {
 			contacts = append(contacts, m.Contact)
 		}
 	}
 	return contacts
-}
-
-func (k *Manager) isAlone() bool {
-	return !slices.ContainsFunc(k.node.Members(), func(m Member) bool { return m.Alive })
 }
 
 // inParallel calls f with each index below count, for a bounded number at once.
@@ -218,5 +245,8 @@ func (s Shared) Merge(change []byte) error {
 	}
 	_, err = s.store.Merge(b)
 	s.apply()
+	if err == charter.ErrDelta {
+		return nil // this node has missed an earlier change, and the next comparison of digests fetches both
+	}
 	return err
 }

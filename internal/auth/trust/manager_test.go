@@ -43,13 +43,14 @@ func check(err error) {
 // stub is a node without gossip, whose manager does nothing by itself.
 type stub struct {
 	*Manager
-	peers    []*stub
-	key      GossipKey
-	spread   [][]byte
-	trickles bool
-	trickled atomic.Int64                          // pieces
-	onKey    func()                                // runs when the gossip key is next read
-	override func(*x509.Certificate, hello) answer // in place of the manager's
+	peers        []*stub
+	listedLeaves []Member
+	key          GossipKey
+	spread       [][]byte
+	trickles     bool
+	trickled     atomic.Int64                          // pieces
+	onKey        func()                                // runs when the gossip key is next read
+	override     func(*x509.Certificate, hello) answer // in place of the manager's
 }
 
 func (s *stub) Dial(ctx context.Context, to Contact) (net.Conn, error) {
@@ -88,6 +89,19 @@ func (s *stub) Members() (members []Member) {
 	}
 	return members
 }
+
+func (s *stub) Find(name string) (Member, bool) {
+	for _, m := range s.Nodes() {
+		if m.Name == name {
+			return m, true
+		}
+	}
+	return Member{}, false
+}
+
+func (s *stub) Nodes() []Member                   { return append(s.Members(), s.listedLeaves...) }
+func (s *stub) AwaitLeaves(context.Context) error { return nil }
+func (s *stub) IsAlone() bool                     { return len(s.peers) == 0 }
 
 func (s *stub) GossipKey() GossipKey {
 	if f := s.onKey; f != nil {
@@ -136,7 +150,7 @@ func loaded(t testing.TB, dir string) *stub {
 func publish(desk *charter.Editor, to ...*stub) {
 	b := must(charter.ParseBundle(must(desk.Sign())))
 	for _, s := range to {
-		check(s.take(b, nil))
+		check(s.take(update{Bundle: b}))
 	}
 }
 
@@ -194,7 +208,7 @@ func TestBadIssuerIsPassedOver(t *testing.T) {
 	}
 
 	own := node.id.Certificate()
-	check(node.take(charter.Bundle{Passes: [][]byte{issuedAt(time.Hour)}}, nil))
+	check(node.take(update{Bundle: charter.Bundle{Passes: [][]byte{issuedAt(time.Hour)}}}))
 	if !node.id.Certificate().Equal(own) {
 		t.Error("the node uses a pass that it has not asked for")
 	}
@@ -271,7 +285,7 @@ func FuzzGreeting(f *testing.F) {
 			node.takeOffer(u.Bundle)
 		}
 		if a := new(answer); receive(a) {
-			_ = node.take(a.Update.Bundle, a.Update.Lists)
+			_ = node.take(a.Update)
 		}
 		if node.store.State().Digest() != before {
 			t.Error("the charter has changed")

@@ -96,7 +96,7 @@ func (k *Manager) takeOffer(b charter.Bundle) (hasEdition bool) {
 	_, registered, _ := known.Merge(charter.Bundle{Passes: firstUses})
 	news.Passes = registered.Passes
 	if !news.IsZero() {
-		_ = k.take(news, nil) // it is genuine
+		_ = k.take(update{Bundle: news}) // it is genuine
 	}
 	return len(news.Editions) > 0
 }

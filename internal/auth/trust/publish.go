@@ -1,11 +1,10 @@
 package trust
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/auth/charter"
@@ -17,6 +16,9 @@ type Survey struct {
 	Bundle []byte   `json:"bundle,omitempty"` // for charter.Editor.Learn
 	Self   Report   `json:"self"`             // the node that has asked; without a Status for a command's
 	Nodes  []Report `json:"nodes"`            // the other members, by name
+
+	// Incomplete is why Nodes may lack leaves: the node is a leaf itself, and its homes have not listed them in time.
+	Incomplete string `json:"incomplete,omitempty"`
 }
 
 // Report is about one node.
@@ -29,7 +31,7 @@ type Report struct {
 	Earlier     bool   `json:"earlier,omitempty"`     // it is of a release without charters
 	Error       string `json:"error,omitempty"`       // why it was asked and has not confirmed
 
-	// Started is when the node's process started. It is zero if the node has not answered, or is of release 0.4 or
+	// Started is when the node's process started. It is zero if the node was not greeted, or is of release 0.4 or
 	// earlier, which does not enforce the withdrawal of a pattern.
 	Started time.Time `json:"started,omitzero"`
 }
@@ -38,24 +40,43 @@ type Report struct {
 const witnesses = 2
 
 // Read asks the live issuers, which know who has joined. It also asks other members: the authority would close an
-// invitation whose use a stolen issuer hides.
+// invitation whose use a stolen issuer hides. Leaves are the last choice, because they keep little of the register.
 func (k *Manager) Read(ctx context.Context) Survey {
 	_ = k.cfg.Gate.Await(ctx) // the reports have the error
-	asked := k.store.State().Issuers()
-	most := len(asked) + witnesses
-	for _, m := range k.node.Members() {
-		if m.Alive && len(asked) < most && !slices.Contains(asked, m.Name) {
-			asked = append(asked, m.Name)
+	nodes, missing := k.fleet(ctx)
+	issuers := k.store.State().Issuers()
+	var asked, members, leaves []Contact
+	for _, m := range nodes {
+		switch {
+		case !m.Alive:
+		case slices.Contains(issuers, m.Name):
+			asked = append(asked, m.Contact)
+		case m.Leaf:
+			leaves = append(leaves, m.Contact)
+		default:
+			members = append(members, m.Contact)
 		}
 	}
-	return k.survey(ctx, func(m Member) bool { return slices.Contains(asked, m.Name) }, 1)
+	others := slices.Concat(members, leaves)
+	asked = append(asked, others[:min(len(others), witnesses)]...)
+	q := k.newInquiry(k.cfg.Patience)
+	inParallel(len(asked), func(i int) { q.confirm(ctx, asked[i], q.hello) })
+	return q.survey(nodes, missing)
+}
+
+// fleet returns all other nodes in random order, and an error if some leaves may be missing.
+func (k *Manager) fleet(ctx context.Context) ([]Member, error) {
+	ctx, cancel := await.Share(ctx, 0.8)
+	defer cancel()
+	err := k.node.AwaitLeaves(ctx)
+	return k.node.Nodes(), err
 }
 
 // ErrRevokesPublisher means that a charter would give its new gossip key to a node that it revokes.
 var ErrRevokesPublisher = errors.New("the charter revokes the node that would publish it; use another agent or identity")
 
-// Publish puts the result of charter.Editor.Sign in force, and brings it to each live member. Without a charter it only
-// asks them. A member that does not answer takes three times Config.Patience, within ctx.
+// Publish puts the result of charter.Editor.Sign in force, and brings it to each live node. Without a charter it only
+// asks them. A node that does not answer takes three times Config.Patience, within ctx.
 //
 // Errors: ErrRevokesPublisher, charter.ErrNotSigned, charter.ErrReplaced, or that the charter is damaged.
 func (k *Manager) Publish(ctx context.Context, signed []byte) (Survey, error) {
@@ -73,71 +94,58 @@ func (k *Manager) Publish(ctx context.Context, signed []byte) (Survey, error) {
 	if err := k.cfg.Gate.Await(ctx); err != nil {
 		return Survey{}, err
 	}
-	if err := k.take(b, nil); err != nil {
+	before := k.store.State()
+	news, err := k.store.Merge(b)
+	k.apply()
+	if err != nil {
+		k.spread(before, news)
 		return Survey{}, err
 	}
-	return k.survey(ctx, func(Member) bool { return true }, 3), nil
+	k.spread(before, charter.Bundle{Passes: news.Passes})
+	return k.confirmAll(ctx, sync.OnceFunc(func() { k.spread(before, charter.Bundle{Editions: news.Editions}) })), nil
 }
 
-// survey gives each chosen member so many times Config.Patience.
-func (k *Manager) survey(ctx context.Context, chosen func(Member) bool, patiences int) Survey {
-	members := k.node.Members()
-	slices.SortFunc(members, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
-	s := Survey{Nodes: make([]Report, len(members))}
-	inParallel(len(members), func(i int) {
-		m, r := members[i], &s.Nodes[i]
-		r.Name, r.Status = m.Name, m.Status
-		if !m.Leaf {
-			r.Addr = m.Addr.String()
-		}
-		if cert := k.store.SealedBy(m.Seal); cert != nil {
-			r.Certificate = cert.Raw
-		}
-		if !m.Alive || !chosen(m) {
-			return
-		}
-		uptime, err := k.confirm(ctx, m.Contact, time.Duration(patiences)*k.cfg.Patience)
-		if uptime > 0 {
-			r.Started = time.Now().Add(-uptime)
-		}
-		r.Confirmed, r.Earlier = err == nil, err == ErrEarlierRelease
-		if err != nil {
-			r.Error = err.Error()
-		}
+// confirmAll brings the charter to each live node, and collects the confirmations. It calls spread if a member fails
+// or is slow, because other members may still reach that member.
+func (k *Manager) confirmAll(ctx context.Context, spread func()) Survey {
+	q := k.newInquiry(3 * k.cfg.Patience)
+	q.hello.publishes = true
+	digest := k.store.State().Digest()
+	members := slices.DeleteFunc(k.node.Members(), func(m Member) bool { return !m.Alive })
+
+	var homes sync.WaitGroup
+	askOwn := func(wait time.Duration) *leafReport { return k.reportLeaves(ctx, leafQuery{digest, wait}) }
+	own := askOwn(0)
+	q.noteReport(k.id.Name(), own)
+	homes.Go(func() { q.followHome(ctx, k.id.Name(), own, askOwn) })
+	greeted := make(chan struct{})
+	homes.Go(func() {
+		defer close(greeted)
+		inParallel(len(members), func(i int) {
+			h := q.hello
+			h.publishes = i > 0 || k.homes.isEmpty() // a leaf cannot spread the change, so it leaves that to one member
+			homes.Go(q.askMember(ctx, members[i].Contact, h, digest))
+			if c, _ := q.resultFor(members[i]); c.err != nil {
+				spread()
+			}
+		})
 	})
-	known := k.store.State()
-	s.Bundle = known.Beyond(nil).Public().Encode()
-	s.Self = Report{Name: k.id.Name(), Certificate: k.id.Certificate().Raw, Confirmed: !known.LacksGossipKey()}
-	s.Self.Started = time.Now().Add(-time.Since(k.started)) // the wall clock may have been set since
-	if !k.cfg.Observer {
-		s.Self.Status = "alive"
+	select {
+	case <-greeted:
+	case <-time.After(k.cfg.Patience):
+		spread()
 	}
-	return s
-}
 
-// confirm greets a member, and again after a failure that may pass. It returns the member's uptime, if it has told that.
-func (k *Manager) confirm(ctx context.Context, m Contact, patience time.Duration) (uptime time.Duration, err error) {
-	const attempts = 3
-	pauses := await.Backoff{Min: k.cfg.Grace / 4, Max: k.cfg.Grace}
-	for range attempts {
-		var o outcome
-		o, err = k.greetBriefly(ctx, m, hello{Register: true}, patience)
-		switch {
-		case err == ErrEarlierRelease, err == ErrNoAnswer:
-			return 0, err
-		case err != nil:
-		case o.name != m.Name:
-			return 0, fmt.Errorf("%s responded at its address", o.name)
-		case !o.Knows.Charter.SameCharter(k.store.State().Summary()):
-			err = errors.New("it has a different charter")
-		case o.Knows.LacksKey:
-			err = errors.New("it does not have the charter's gossip key")
-		default:
-			return o.Uptime, nil
-		}
-		if !pauses.Sleep(ctx) {
-			break
-		}
-	}
-	return 0, err
+	nodes, missing := k.fleet(ctx)
+	q.greetLeaves(ctx, nodes, func(confirming, denying int) bool { return confirming+denying == 0 })
+	homes.Wait()
+	q.greetLeaves(ctx, nodes, func(confirming, denying int) bool { return (confirming == 0) == (denying == 0) })
+
+	// These nodes have joined, or have become members, since the greetings began.
+	late := slices.DeleteFunc(slices.Clone(nodes), func(m Member) bool {
+		_, asked := q.resultFor(m)
+		return asked || !m.Alive
+	})
+	inParallel(len(late), func(i int) { q.confirm(ctx, late[i].Contact, q.hello) })
+	return q.survey(nodes, missing)
 }

@@ -58,7 +58,7 @@ func (k *Manager) Serve(ctx context.Context, conn *tls.Conn, reserve func(size i
 	if err := c.receive(&u, charter.MaxBundle); err != nil {
 		return err // mostly that the caller has nothing to add
 	}
-	refusal := refusalOf(k.take(u.Bundle, u.Lists))
+	refusal := refusalOf(k.take(u))
 	return c.send(answer{Refusal: refusal, Knows: new(k.knowledge())})
 }
 
@@ -71,6 +71,13 @@ func (k *Manager) answer(ctx context.Context, caller *x509.Certificate, h hello)
 		a.Refusal = refusalOf(err)
 		if err == nil {
 			a.Pass = pass.Bytes()
+		}
+	}
+
+	var leaves *leafReport
+	if h.Leaves != nil {
+		if _, err := k.member(k.store.State(), caller); err == nil {
+			leaves = k.reportLeaves(ctx, *h.Leaves)
 		}
 	}
 
@@ -88,6 +95,7 @@ func (k *Manager) answer(ctx context.Context, caller *x509.Certificate, h hello)
 		return refusal
 	}
 	a.Knows = new(k.knowledge())
+	a.Leaves = leaves
 	a.Uptime = max(time.Since(k.started), 1)
 	a.Update = k.updateFor(known, h.Knows, h.Register)
 	if !mayBeBehind {

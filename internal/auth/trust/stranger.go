@@ -37,16 +37,19 @@ func (k *Manager) Admit(conn *tls.Conn) error {
 	return rejection
 }
 
-// recognize returns the role of a caller, or why it is a stranger.
-//
-// It first registers the caller's pass. After a restore the register may lack a use of an invitation, and would
-// otherwise let a second machine take the name unnoticed.
+// recognize registers the pass of a caller, and returns the caller's role or why it is a stranger.
 func (k *Manager) recognize(caller *x509.Certificate) (charter.Role, error) {
-	if pass, err := charter.NodeCertOf(caller); err == nil {
-		k.takeOffer(charter.Bundle{Passes: [][]byte{pass.Bytes()}})
-	}
+	k.register(caller)
 	role, _, err := k.store.Recognize(k.store.State(), caller)
 	return role, err
+}
+
+// register records the use of an invitation that a peer's certificate proves. After a restore the register may lack that
+// use, and would otherwise let a second machine take the name unnoticed.
+func (k *Manager) register(cert *x509.Certificate) {
+	if pass, err := charter.NodeCertOf(cert); err == nil && k.store.State().IsUnregistered(pass) {
+		k.takeOffer(charter.Bundle{Passes: [][]byte{pass.Bytes()}})
+	}
 }
 
 // refuse returns the answer to a caller that is no member. If that caller has a charter, the answer asks for it.

@@ -32,9 +32,15 @@ const earlierProtocol = "parley/certified"
 
 // hello goes to a node that is not authenticated yet, and has nothing secret.
 type hello struct {
-	Knows    knowledge `json:"knows"`
-	Register bool      `json:"register,omitempty"` // send all of it, and not only what the check of passes needs
-	Renew    *renewal  `json:"renew,omitempty"`
+	Knows    knowledge  `json:"knows"`
+	Register bool       `json:"register,omitempty"` // send all of it, and not only what the check of passes needs
+	Renew    *renewal   `json:"renew,omitempty"`
+	Leaves   *leafQuery `json:"leaves,omitempty"`
+
+	// These options of the caller are not sent.
+	publishes      bool // see update.Published
+	offersRegister bool // the update is sent even if it has only entries of the register
+	avoidsDeltas   bool // one has failed
 }
 
 // renewal asks for a pass.
@@ -48,7 +54,14 @@ type knowledge struct {
 	Charter  charter.Summary `json:"charter,omitempty"`
 	Lists    []byte          `json:"lists,omitempty"` // their hash
 	LacksKey bool            `json:"lacks_key,omitempty"`
+
+	// Release 0.4 omits these fields, and gets whole editions.
+	Deltas bool         `json:"deltas,omitempty"` // the node accepts a charter.Delta
+	Former []charter.ID `json:"former,omitempty"` // the start of the digests of its latest earlier charters
 }
+
+// maxFormer is the length of knowledge.Former. A node that is further behind sends its outdated edition in vain.
+const maxFormer = 4
 
 // agrees reports whether both have the same revocations.
 func (k knowledge) agrees(other knowledge) bool {
@@ -64,6 +77,9 @@ func hashOf(lists []byte) []byte {
 type update struct {
 	charter.Bundle
 	Lists []byte `json:"lists,omitempty"`
+
+	// Published means that the sender brings the edition to every member, so the receiver need not spread it.
+	Published bool `json:"published,omitempty"`
 }
 
 type answer struct {
@@ -72,7 +88,8 @@ type answer struct {
 	Update  update           `json:"update"`
 	Pass    []byte           `json:"pass,omitempty"`
 	Members []netip.AddrPort `json:"members,omitempty"`
-	Gossip  GossipKey        `json:"gossip,omitzero"` // which the node sends with
+	Gossip  GossipKey        `json:"gossip,omitzero"`  // which the node sends with
+	Leaves  *leafReport      `json:"leaves,omitempty"` // nil from release 0.4
 
 	// Uptime is told to members. It is zero from release 0.4, which does not enforce the withdrawal of a pattern.
 	Uptime time.Duration `json:"uptime,omitempty"`

@@ -1,0 +1,125 @@
+package cluster
+
+import (
+	"slices"
+
+	"github.com/parley-mesh/parley/cluster/internal/control"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/friend"
+)
+
+// charterLinks is the controlProtocol with which leaves and observers follow the charter. It connects each control
+// connection to a link of package trust. Node.mu guards the maps.
+type charterLinks struct {
+	idleProtocol
+	node    *Node
+	clients map[*client]*trust.LeafLink
+	homes   map[*homeConn]*trust.HomeLink
+}
+
+func newCharterLinks(n *Node) *charterLinks {
+	return &charterLinks{node: n, clients: make(map[*client]*trust.LeafLink), homes: make(map[*homeConn]*trust.HomeLink)}
+}
+
+func charterSender(conn *control.Conn) func([]byte) {
+	return func(message []byte) {
+		if !conn.Send(wire.FrameCharter, message) {
+			conn.Close() // the next connection begins with both positions
+		}
+	}
+}
+
+func (cl *charterLinks) clientAdmittedLocked(c *client) {
+	n, r := cl.node, c.record
+	if c.level < wire.LevelFleet || !r.Leaf && !r.Observer {
+		return
+	}
+	leaf := trust.Leaf{Seal: r.Seal, Send: charterSender(c.conn), Check: func() error { return n.verifier.checkGuard(c.conn) }}
+	if !r.Observer {
+		leaf.Key = r.Key
+	}
+	cl.clients[c] = n.trust.AddLeaf(leaf)
+}
+
+func (cl *charterLinks) clientFrame(c *client, kind byte, body []byte) error {
+	if kind != wire.FrameCharter {
+		return nil
+	}
+	cl.node.mu.RLock()
+	link := cl.clients[c]
+	cl.node.mu.RUnlock()
+	if link == nil {
+		return nil
+	}
+	return link.Receive(body)
+}
+
+func (cl *charterLinks) clientDroppedLocked(c *client) {
+	if link := cl.clients[c]; link != nil {
+		link.Close()
+		delete(cl.clients, c)
+	}
+}
+
+func (cl *charterLinks) homeConnectedLocked(hc *homeConn) {
+	n := cl.node
+	if !n.followsHomesLocked() {
+		return
+	}
+	n.view.noteChange() // for charterSharers
+	if hc.level >= wire.LevelFleet {
+		cl.homes[hc] = n.trust.AddHome(trust.Contact{Name: hc.name, Addr: hc.addr}, charterSender(hc.conn))
+	}
+}
+
+func (cl *charterLinks) homeFrame(hc *homeConn, kind byte, body []byte) error {
+	if kind != wire.FrameCharter {
+		return nil
+	}
+	cl.node.mu.RLock()
+	link := cl.homes[hc]
+	cl.node.mu.RUnlock()
+	if link == nil {
+		return nil
+	}
+	return link.Receive(body)
+}
+
+func (cl *charterLinks) homeDroppedLocked(hc *homeConn) {
+	if link := cl.homes[hc]; link != nil {
+		link.Close()
+		delete(cl.homes, hc)
+		cl.node.view.noteChange() // for charterSharers
+	}
+}
+
+// followsHomesLocked reports whether this node gets the charter from the homes that support that. Node.mu is held.
+func (n *Node) followsHomesLocked() bool { return n.publisher.saysLeafLocked() || n.settings.Observer }
+
+// charterSharers returns the live nodes with which this node replicates the charter as a shared state, which includes
+// the whole register: the members and the issuers. It returns none if this node follows its homes instead.
+//
+// A leaf of release 0.4, or one with a home of that release, still compares its digest with the members, and is greeted
+// when a change is published.
+func (n *Node) charterSharers() []*roster.Record {
+	if n.identity == nil {
+		return nil
+	}
+	issuers := friend.Of(n.identity).Charter.State().Issuers()
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	hasOldHome := slices.ContainsFunc(n.presence.conns, func(hc *homeConn) bool { return hc.level < wire.LevelFleet })
+	hasHomes := n.publisher.saysLeafLocked() || n.settings.Observer && len(n.presence.conns) > 0
+	if hasHomes && !hasOldHome && !slices.Contains(issuers, n.name) {
+		return nil
+	}
+	records := slices.Collect(n.table.Gossipers())
+	for _, name := range issuers {
+		if r := n.table.Current(name); r != nil && r.Leaf {
+			records = append(records, r)
+		}
+	}
+	return slices.DeleteFunc(records, func(r *roster.Record) bool { return !r.Alive() })
+}

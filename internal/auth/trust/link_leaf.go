@@ -1,0 +1,241 @@
+package trust
+
+import (
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// HomeLink is a leaf's end of a link.
+type HomeLink struct {
+	manager *Manager
+	home    Contact
+	send    func([]byte)
+
+	// homeLinks.mu guards the remaining fields.
+	theirs *position // nil before the home's first message
+	told   position
+
+	asked     [2]position // this node's and the home's, at the latest request
+	askedAt   time.Time
+	isAwaited bool   // that request has no response yet
+	update    []byte // the response, until keepFollowingHomes merges it
+
+	greetAt    time.Time // zero while the positions agree
+	greetings  await.Backoff
+	isGreeting bool
+}
+
+// homeLinks holds the links of a leaf.
+type homeLinks struct {
+	changed await.Notifier
+
+	mu    sync.Mutex // the node may hold its own lock, so it is not called under this one
+	links []*HomeLink
+}
+
+// change runs f under the lock, and wakes keepFollowingHomes.
+func (all *homeLinks) change(f func()) {
+	all.mu.Lock()
+	f()
+	all.mu.Unlock()
+	all.changed.Notify()
+}
+
+func (all *homeLinks) isEmpty() bool {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return len(all.links) == 0
+}
+
+// AddHome returns the link for a control connection that this leaf or observer has dialed. send queues a message or
+// closes the connection, and does not block. Close must follow. Neither AddHome nor Close calls the node.
+func (k *Manager) AddHome(home Contact, send func([]byte)) *HomeLink {
+	// A home that is merely late catches up within settleTime, and all its leaves would greet it at once.
+	l := &HomeLink{manager: k, home: home, send: send, greetings: await.Backoff{Min: k.settleTime(), Max: 50 * k.settleTime()}}
+	k.homes.change(func() { k.homes.links = append(k.homes.links, l) })
+	return l
+}
+
+// Close forgets the link.
+func (l *HomeLink) Close() {
+	all := &l.manager.homes
+	all.change(func() { all.links = slices.DeleteFunc(all.links, func(other *HomeLink) bool { return other == l }) })
+}
+
+// Receive handles a message of the home, and does not block. After an error the connection must be closed.
+func (l *HomeLink) Receive(message []byte) error {
+	kind, theirs, err := parseLinkMessage(message)
+	if err != nil {
+		return err
+	}
+	k := l.manager
+	k.homes.change(func() {
+		switch {
+		case kind == msgPosition:
+			l.theirs = &theirs
+		case kind != msgUpdate || !l.isAwaited:
+		case len(message) == 1:
+			l.isAwaited = false
+			l.greetSoonLocked()
+		default:
+			l.isAwaited, l.update = false, message[1:]
+		}
+	})
+	return nil
+}
+
+// greetSoonLocked is for a difference that only a greeting can settle. Repeated greetings keep their backoff, whatever
+// the home says. homeLinks.mu is held.
+func (l *HomeLink) greetSoonLocked() {
+	if l.greetings.Pause() == l.greetings.Min {
+		l.greetAt = time.Now().Add(rand.N(l.manager.cfg.Grace + 1))
+	}
+}
+
+// greetHomesSoon passes on news that has not come from any other node.
+func (k *Manager) greetHomesSoon() {
+	k.homes.change(func() {
+		for _, l := range k.homes.links {
+			l.greetSoonLocked()
+		}
+	})
+}
+
+// keepFollowingHomes serves all links of a leaf, until the node stops.
+func (k *Manager) keepFollowingHomes() {
+	for {
+		stateChanged, linksChanged := k.store.Changed(), k.homes.changed.Next()
+		var next <-chan time.Time
+		if !k.homes.isEmpty() {
+			k.mergeUpdates()
+			own := positionOf(k.store.State())
+			k.apply() // the position confirms that the charter is in force
+			if due := k.advanceLinks(own); !due.IsZero() {
+				next = time.After(time.Until(due))
+			}
+		}
+		select {
+		case <-stateChanged:
+		case <-linksChanged:
+		case <-next:
+		case <-k.ctx.Done():
+			return
+		}
+	}
+}
+
+func (k *Manager) mergeUpdates() {
+	updates := make(map[*HomeLink][]byte)
+	k.homes.mu.Lock()
+	for _, l := range k.homes.links {
+		if l.update != nil {
+			updates[l] = l.update
+		}
+	}
+	k.homes.mu.Unlock()
+	for l, update := range updates {
+		b, err := charter.ParseBundle(update)
+		if err == nil {
+			_, err = k.store.Merge(b)
+		}
+		k.homes.mu.Lock()
+		l.update = nil
+		if err != nil {
+			l.greetSoonLocked()
+		}
+		k.homes.mu.Unlock()
+	}
+}
+
+// advanceLinks sends the positions and the request that are due, and starts the greetings. It returns when it must be
+// called again, or the zero time.
+func (k *Manager) advanceLinks(own position) (due time.Time) {
+	var toGreet []*HomeLink
+	k.homes.mu.Lock()
+	due = k.requestLocked(own)
+	for _, l := range k.homes.links {
+		if l.told != own {
+			l.told = own
+			l.send(own.message(msgPosition))
+		}
+		switch {
+		case l.theirs == nil || l.isGreeting:
+			continue
+		case *l.theirs == own:
+			l.greetAt = time.Time{}
+			l.greetings.Reset()
+			continue
+		case l.greetAt.IsZero():
+			pause := l.greetings.Pause()
+			l.greetAt = time.Now().Add(pause + rand.N(pause+1))
+		case !time.Now().Before(l.greetAt):
+			l.greetings.Next()
+			l.greetAt, l.isGreeting = time.Time{}, true
+			toGreet = append(toGreet, l)
+			continue
+		}
+		if due.IsZero() || l.greetAt.Before(due) {
+			due = l.greetAt
+		}
+	}
+	k.homes.mu.Unlock()
+	for _, l := range toGreet {
+		k.node.Go(l.greet)
+	}
+	return due
+}
+
+// requestLocked asks one home for what this node lacks, so that the change arrives once. A home that does not respond
+// within Config.Patience cannot hold back the other, which it might do to hide its own revocation. requestLocked
+// returns when the pending request's time is over, or the zero time. homeLinks.mu is held.
+func (k *Manager) requestLocked(own position) (due time.Time) {
+	var chosen *HomeLink
+	for _, l := range k.homes.links {
+		end := l.askedAt.Add(k.cfg.Patience)
+		switch {
+		case l.isAwaited && time.Now().Before(end):
+			return end
+		case l.theirs == nil || l.isAwaited || l.update != nil || !l.theirs.mayAddTo(own) || l.asked == [2]position{own, *l.theirs}:
+		case chosen == nil || l.askedAt.Before(chosen.askedAt):
+			chosen = l
+		}
+	}
+	if chosen == nil {
+		return due
+	}
+	chosen.asked, chosen.askedAt, chosen.isAwaited = [2]position{own, *chosen.theirs}, time.Now(), true
+	chosen.send(own.message(msgRequest))
+	return chosen.askedAt.Add(k.cfg.Patience)
+}
+
+func (l *HomeLink) greet() {
+	k := l.manager
+	_, _ = k.greetBriefly(k.ctx, l.home, hello{offersRegister: true}, 2*k.cfg.Patience) // repeated while the positions differ
+	k.homes.change(func() { l.isGreeting = false })
+}
+
+// awaitHomes gives the homes time to bring a change that they have announced, and reports whether the state has changed.
+// Without it, every leaf that is late for a gossip key would add a greeting to the load of its homes.
+func (k *Manager) awaitHomes(changed <-chan struct{}) bool {
+	own := positionOf(k.store.State())
+	k.homes.mu.Lock()
+	isExpected := slices.ContainsFunc(k.homes.links, func(l *HomeLink) bool {
+		return l.theirs != nil && (l.theirs.mayAddTo(own) || own.lacksKey)
+	})
+	k.homes.mu.Unlock()
+	if !isExpected {
+		return false
+	}
+	select {
+	case <-changed:
+		return true
+	case <-time.After(k.settleTime() + rand.N(k.settleTime()+1)):
+	case <-k.ctx.Done():
+	}
+	return false
+}

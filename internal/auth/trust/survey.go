@@ -1,0 +1,212 @@
+package trust
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// inquiry collects the confirmations for one Survey. Members confirm in a greeting. Leaves confirm to their homes,
+// which report them in bulk. A leaf is greeted only if no home reports it, as with release 0.4, or if its homes disagree.
+type inquiry struct {
+	manager  *Manager
+	patience time.Duration // for a node that does not respond
+	hello    hello
+
+	mu      sync.Mutex
+	greeted map[string]confirmation    // by name
+	reports map[string]map[string]bool // by the name of the home and the key of the leaf: whether it has confirmed
+}
+
+// confirmation is the result of asking one node.
+type confirmation struct {
+	started time.Time // zero if the node has not told its uptime
+	err     error
+}
+
+func (k *Manager) newInquiry(patience time.Duration) *inquiry {
+	return &inquiry{
+		manager: k, patience: patience, hello: hello{Register: true},
+		greeted: make(map[string]confirmation), reports: make(map[string]map[string]bool),
+	}
+}
+
+// confirm greets a node, and again after a failure that may pass. It records the result, and returns the node's answer
+// if the node has confirmed.
+func (q *inquiry) confirm(ctx context.Context, m Contact, h hello) (o outcome, confirmed bool) {
+	k := q.manager
+	const attempts = 3
+	pauses := await.Backoff{Min: k.cfg.Grace / 4, Max: k.cfg.Grace}
+	var c confirmation
+	for range attempts {
+		var isFinal bool
+		o, c.err = k.greetBriefly(ctx, m, h, q.patience)
+		switch {
+		case c.err == ErrEarlierRelease, c.err == ErrNoAnswer:
+			isFinal = true
+		case c.err != nil:
+		case o.name != m.Name:
+			c.err, isFinal = fmt.Errorf("%s responded at its address", o.name), true
+		case !o.Knows.Charter.SameCharter(k.store.State().Summary()):
+			c.err = errors.New("it has a different charter")
+		case o.Knows.LacksKey:
+			c.err = errors.New("it does not have the charter's gossip key")
+		case o.Uptime > 0:
+			c.started = time.Now().Add(-o.Uptime)
+		}
+		if c.err == nil || isFinal || !pauses.Sleep(ctx) {
+			break
+		}
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.greeted[m.Name] = c
+	return o, c.err == nil
+}
+
+// followHome records the reports of a home until all its leaves have confirmed, or none has for the inquiry's patience.
+// ask returns nil if the home does not report.
+func (q *inquiry) followHome(ctx context.Context, home string, report *leafReport, ask func(wait time.Duration) *leafReport) {
+	waiting, cancel := await.Share(ctx, 0.8) // the rest is for the last report, and for the leaves that need a greeting
+	defer cancel()
+	mostConfirmed, progressAt := -1, time.Now()
+	for {
+		confirmed := q.noteReport(home, report)
+		if confirmed > mostConfirmed {
+			mostConfirmed, progressAt = confirmed, time.Now()
+		}
+		wait := q.patience - time.Since(progressAt)
+		if end, limited := waiting.Deadline(); limited {
+			wait = min(wait, time.Until(end))
+		}
+		if report == nil || report.Lagging == "" || wait <= 0 || ctx.Err() != nil {
+			return
+		}
+		report = ask(min(wait, q.manager.cfg.Patience))
+	}
+}
+
+// noteReport replaces what a home has reported, and returns the number of its leaves that have confirmed.
+func (q *inquiry) noteReport(home string, report *leafReport) (confirmed int) {
+	leaves := make(map[string]bool)
+	if report != nil {
+		for key := range strings.FieldsSeq(report.Lagging) {
+			leaves[key] = false
+		}
+		for key := range strings.FieldsSeq(report.Confirmed) {
+			leaves[key] = true
+			confirmed++
+		}
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.reports[home] = leaves
+	return confirmed
+}
+
+// askMember confirms a member, and returns the function that waits for the member's leaves.
+func (q *inquiry) askMember(ctx context.Context, m Contact, h hello, digest charter.Digest) (awaitLeaves func()) {
+	h.Leaves = &leafQuery{Charter: digest}
+	o, confirmed := q.confirm(ctx, m, h)
+	if !confirmed {
+		o.Leaves = nil
+	}
+	q.noteReport(m.Name, o.Leaves)
+	return func() {
+		q.followHome(ctx, m.Name, o.Leaves, func(wait time.Duration) *leafReport {
+			o, err := q.manager.greetBriefly(ctx, m, hello{Leaves: &leafQuery{digest, wait}}, q.patience)
+			if err != nil || o.name != m.Name {
+				return nil
+			}
+			return o.Leaves
+		})
+	}
+}
+
+// homesOnLocked returns how many homes of a leaf report that it has confirmed, and how many that it has not. q.mu is held.
+func (q *inquiry) homesOnLocked(leaf Member) (confirming, denying int) {
+	for _, home := range leaf.Homes {
+		switch confirmed, reported := q.reports[home][leaf.Key]; {
+		case confirmed:
+			confirming++
+		case reported:
+			denying++
+		}
+	}
+	return confirming, denying
+}
+
+// greetLeaves greets the live leaves that were not greeted yet, and for whose reports needsGreeting holds.
+func (q *inquiry) greetLeaves(ctx context.Context, nodes []Member, needsGreeting func(confirming, denying int) bool) {
+	issuers := q.manager.store.State().Issuers() // the CA needs their uptime and their register
+	isDue := func(m Member) bool {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		_, greeted := q.greeted[m.Name]
+		return m.Alive && !greeted && (slices.Contains(issuers, m.Name) || needsGreeting(q.homesOnLocked(m)))
+	}
+	due := slices.DeleteFunc(slices.Clone(nodes), func(m Member) bool { return !m.Leaf || !isDue(m) })
+	inParallel(len(due), func(i int) {
+		if isDue(due[i]) { // a report may have arrived meanwhile
+			q.confirm(ctx, due[i].Contact, q.hello)
+		}
+	})
+}
+
+var errNotConfirmed = errors.New("it has not confirmed to its homes in time")
+
+// resultFor returns the confirmation of a node, if the node was asked.
+func (q *inquiry) resultFor(m Member) (c confirmation, asked bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if c, asked = q.greeted[m.Name]; asked {
+		return c, true
+	}
+	confirming, denying := q.homesOnLocked(m)
+	if denying > 0 {
+		c.err = errNotConfirmed
+	}
+	return c, confirming+denying > 0
+}
+
+// survey describes the nodes and their confirmations. missing is why nodes may not be the whole cluster.
+func (q *inquiry) survey(nodes []Member, missing error) Survey {
+	k := q.manager
+	slices.SortFunc(nodes, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
+	s := Survey{Nodes: make([]Report, len(nodes))}
+	if missing != nil {
+		s.Incomplete = missing.Error()
+	}
+	for i, m := range nodes {
+		r := &s.Nodes[i]
+		r.Name, r.Status = m.Name, m.Status
+		if !m.Leaf {
+			r.Addr = m.Addr.String()
+		}
+		if cert := k.store.SealedBy(m.Seal); cert != nil {
+			r.Certificate = cert.Raw
+		}
+		if c, asked := q.resultFor(m); asked && m.Alive {
+			r.Started, r.Confirmed, r.Earlier = c.started, c.err == nil, c.err == ErrEarlierRelease
+			if c.err != nil {
+				r.Error = c.err.Error()
+			}
+		}
+	}
+	known := k.store.State()
+	s.Bundle = known.Beyond(nil).Public().Encode()
+	s.Self = Report{Name: k.id.Name(), Certificate: k.id.Certificate().Raw, Confirmed: !known.LacksGossipKey()}
+	s.Self.Started = time.Now().Add(-time.Since(k.started)) // the wall clock may have been set since
+	if !k.cfg.Observer {
+		s.Self.Status = "alive"
+	}
+	return s
+}
