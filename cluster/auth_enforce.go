@@ -21,7 +21,7 @@ import (
 
 // This file applies a change of the identity, or an expiry, to the member list and to the open connections.
 
-// reloadInterval is how often the identity's files and all members' certificates are checked.
+// reloadInterval is how often the identity's files are read, and the clock is compared with the certificates.
 const reloadInterval = 10 * time.Second
 
 // watchIdentity reloads the identity, signs this node's record with a renewed certificate, and checks the members.
@@ -100,15 +100,42 @@ func (v *verifier) certificateError(r *roster.Record) (err error) {
 	return err
 }
 
+// fullCheck describes a check of all records and connections.
+type fullCheck struct {
+	identity <-chan struct{} // Identity.Changed when it began
+	period   uint64
+	at       time.Time
+}
+
+// maxCheckGap is the longest time between two full checks, which also keep the members' certificates in the cache.
+const maxCheckGap = 10 * time.Minute
+
+// isCheckDue reports whether the identity or the clock may have changed a verdict since the last full check. Records and
+// connections that have arrived since were checked then. v.checking is held.
+func (v *verifier) isCheckDue() bool {
+	id := v.node.identity
+	last, now := v.lastCheck, fullCheck{id.Changed(), friend.Of(id).Period(), time.Now()}
+	if now.identity == last.identity && now.period == last.period && time.Since(last.at) < maxCheckGap {
+		return false
+	}
+	v.lastCheck = now
+	return true
+}
+
 // checkCertificates fails the members whose certificates have expired or were revoked, and reverses that if they are
 // valid again.
 func (v *verifier) checkCertificates() {
 	n := v.node
+	n.sharing.Review() // the revocation lists or the register may have changed
+	v.checking.Lock()
+	defer v.checking.Unlock()
+	if !v.isCheckDue() {
+		return
+	}
 	n.view.noteChange() // the policy may have changed
-	n.sharing.Review()  // and so may the revocation lists
 	v.checkGuards()
 	for _, r := range n.collect(n.table.All) {
-		err := v.certificateError(r) // slow after a change
+		err := v.certificateError(r)
 		switch {
 		case r.Key == n.key && err != nil:
 			n.quiet.Warn("this node's certificate is not valid, so peers reject it", "err", err)
@@ -147,9 +174,12 @@ func (v *verifier) withInvalidCertificate(r *roster.Record, err error) *roster.R
 type closer interface{ Close() }
 
 // guard closes conn when check fails: after a revocation, an expiry or a change of the policy. It does so until
-// release is called.
+// release is called. Node.mu is not held.
 func (v *verifier) guard(conn closer, check func() error) (release func()) {
 	v.guards.Store(conn, check)
+	if check() != nil { // the identity has changed since the caller's own check
+		conn.Close()
+	}
 	return func() { v.guards.Delete(conn) }
 }
 

@@ -220,7 +220,7 @@ type certificateRefusal struct {
 // noteRefusal records that the peer at addr rejects this node's certificate.
 func (v *verifier) noteRefusal(addr netip.AddrPort, certificate []byte, err *CertificateError) {
 	r := &certificateRefusal{Refusal{Node: addr.String(), Time: time.Now(), Reason: err.Reason, Remedy: err.Remedy}, certificate}
-	for _, other := range v.node.records() {
+	for _, other := range v.node.gossipers() {
 		if other.Addr == addr {
 			r.Node = other.Name
 		}

@@ -22,6 +22,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // With certificates, a node accepts only what a peer has signed about itself. A holder of the gossip key can replay
@@ -35,6 +36,9 @@ type verifier struct {
 	requestsSeen map[string]uint64 // the latest number, by kind and instance; guarded by Node.mu
 	guards       sync.Map          // func() error by closer; see guard
 	lastRefusal  atomic.Pointer[certificateRefusal]
+
+	checking  await.Mutex // held by checkCertificates; guards lastCheck
+	lastCheck fullCheck
 
 	mu         sync.Mutex                         // guards this block
 	missing    map[identity.Fingerprint]time.Time // see noteMissing

@@ -102,7 +102,7 @@ func (j *joiner) listDepartedLocked(r *roster.Record) {
 	known, p := n.table.Current(r.Name), j.absent.peers[r.Name]
 	isGone := (p.Status == peercache.StatusLeft || p.Status == peercache.StatusForgotten) && startedBefore(r.Epoch, p.Since)
 	switch {
-	case r.Name == n.name, !n.table.MayList(r.Name):
+	case r.Name == n.name, !n.table.HasCapacityFor(r):
 		return
 	case isGone && (r.Status == roster.Failed || p.Status == peercache.StatusForgotten), r.Status == roster.Failed && n.table.HasLeft(r.Key):
 		return
@@ -241,13 +241,11 @@ func (j *joiner) catchUpIfDue(ctx context.Context) {
 	if n.isLeaf() || n.settings.Observer {
 		return
 	}
-	records := n.collect(n.table.Listed)
-	hasPresumed := slices.ContainsFunc(records, func(r *roster.Record) bool { return r.Presumed })
-	members := slices.DeleteFunc(records, func(r *roster.Record) bool { return !r.Alive() || r.Leaf || r.Key == n.key })
+	members := slices.DeleteFunc(n.gossipers(), func(r *roster.Record) bool { return !r.Alive() || r.Key == n.key })
 	isDue := !j.caughtUp.Load()
-	if !isDue && hasPresumed {
+	if !isDue {
 		members = slices.DeleteFunc(members, func(r *roster.Record) bool { return r.Since.Before(j.queriedAt) })
-		isDue = true
+		isDue = len(members) > 0 && slices.ContainsFunc(n.collect(n.table.Listed), func(r *roster.Record) bool { return r.Presumed })
 	}
 	if isDue && len(members) > 0 && n.limiter.Allow("catch up", catchUpRate) {
 		member := members[rand.IntN(len(members))] // the one that was asked before may be unreachable

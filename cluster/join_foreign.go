@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -102,8 +103,8 @@ func (j *joiner) knowsAddressLocked(addr netip.AddrPort) bool {
 			return true
 		}
 	}
-	for r := range j.node.table.Listed() {
-		if !r.Alive() && !r.Leaf && r.Addr == addr {
+	for r := range j.node.table.Gossipers() {
+		if !r.Alive() && r.Addr == addr {
 			return true
 		}
 	}
@@ -184,8 +185,8 @@ func (j *joiner) noticeMove() {
 
 // oldestPeerLocked returns the other live member that has run longest, or nil. Node.mu is held.
 func (j *joiner) oldestPeerLocked() (oldest *roster.Record) {
-	for r := range j.node.table.Listed() {
-		if r.Alive() && !r.Leaf && r.Key != j.node.key && (oldest == nil || oldest.Outranks(r)) {
+	for r := range j.node.table.Gossipers() {
+		if r.Alive() && r.Key != j.node.key && (oldest == nil || oldest.Outranks(r)) {
 			oldest = r
 		}
 	}
@@ -255,8 +256,10 @@ func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
 	n := j.node
 	isJoining := j.isJoining()
 	view := wire.View{HasJoined: j.hasJoinedSeed() || isJoining, Seeds: pick(j.seedAddresses(), wire.MaxViewEntries)}
-	for _, r := range n.records() {
-		if r.Alive() && !r.Leaf && len(view.Members) < wire.MaxViewEntries {
+	members := n.gossipers()
+	slices.SortFunc(members, func(a, b *roster.Record) int { return cmp.Compare(a.Name, b.Name) })
+	for _, r := range members {
+		if r.Alive() && len(view.Members) < wire.MaxViewEntries {
 			view.Members = append(view.Members, wire.ViewMember{Instance: wire.Instance{Name: r.Name, ID: r.Instance}, Addr: r.Addr})
 		}
 	}

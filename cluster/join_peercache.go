@@ -90,10 +90,10 @@ func (j *joiner) contactCandidates() (listed []peercache.Listed) {
 	if n.identity != nil {
 		issuers = friend.Of(n.identity).Charter.State().Issuers()
 	}
-	for _, r := range n.collect(n.table.Listed) {
+	for _, r := range n.gossipers() {
 		rank := peercache.Departed
 		switch {
-		case r.Leaf || r.Key == n.key:
+		case r.Key == n.key:
 			continue
 		case isRevoked(r):
 			rank = peercache.Revoked
@@ -362,8 +362,8 @@ func (j *joiner) revokedAbsent() map[string]bool {
 	}
 	j.checkedIdentity = n.identity.Changed()
 	revoked := make(map[string]bool)
-	for _, r := range n.collect(n.table.Listed) {
-		if r.Status == roster.Left && !r.Leaf {
+	for _, r := range n.gossipers() {
+		if r.Status == roster.Left {
 			revoked[r.Name] = errors.Is(n.verifier.certificateError(r), identity.ErrRevoked)
 		}
 	}

@@ -250,8 +250,12 @@ func (j *joiner) census() census {
 func (j *joiner) censusLocked() census {
 	n := j.node
 	c := census{alive: make(map[netip.AddrPort]bool)}
-	for r := range n.table.Listed() {
-		if !r.Alive() || r.Leaf && r.Key != n.key {
+	records := slices.Collect(n.table.Gossipers())
+	if own := n.table.Current(n.name); own != nil && own.Key == n.key && own.Leaf {
+		records = append(records, own)
+	}
+	for _, r := range records {
+		if !r.Alive() {
 			continue
 		}
 		for _, addr := range append(n.dialer.Candidates(r), n.dialer.Addr(r)) {
@@ -284,8 +288,8 @@ func (j *joiner) departedAddresses() (map[netip.AddrPort]redial.Target, census) 
 			add(redial.Target{Addr: addr, Name: p.Name, Since: p.Since})
 		}
 	}
-	for r := range n.table.Listed() {
-		if r.Status == roster.Failed && !r.Leaf && !isRevoked(r) {
+	for r := range n.table.Gossipers() {
+		if r.Status == roster.Failed && !isRevoked(r) {
 			add(redial.Target{Addr: n.dialer.Addr(r), Name: r.Name, Since: r.Since, Failed: true})
 		}
 	}

@@ -22,12 +22,12 @@ func (s *state) verify(leaf *x509.Certificate, now time.Time) (checked, error) {
 	if err != nil {
 		return checked{}, &PeerError{Err: fmt.Errorf("%w: %w", ErrNotANode, err)}
 	}
-	c := checked{cert: leaf, peer: p, until: leaf.NotAfter}
+	c := checked{cert: leaf, peer: p, until: leaf.NotAfter, generation: s.generation}
 	isPass := charter.IsNodeCert(leaf)
 	if !isPass {
 		err = s.checkIssued(p.Name, leaf, now)
 	} else if cluster == s.cluster {
-		c.until, err = s.checkPass(leaf, now)
+		err = s.checkPass(&c, now)
 	}
 	switch {
 	case err != nil:
@@ -56,11 +56,14 @@ func (s *state) checkIssued(name string, leaf *x509.Certificate, now time.Time) 
 			return fmt.Errorf("%w: it must allow both client and server authentication", ErrNotANode)
 		}
 	}
-	if err := inTime(leaf.NotBefore, leaf.NotAfter, now); err != nil {
+	if err := s.inTime(leaf.NotBefore, leaf.NotAfter, now); err != nil {
 		return err
 	}
 	if s.charter.State().Adopted(name, leaf) != nil {
 		return nil // whatever has become of its authority
+	}
+	for _, a := range s.authorities {
+		s.period.noteBounds(now, a.NotBefore, a.NotAfter)
 	}
 	_, err := leaf.Verify(x509.VerifyOptions{Roots: s.roots, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
 	if _, unknown := errors.AsType[x509.UnknownAuthorityError](err); !unknown {
@@ -72,7 +75,8 @@ func (s *state) checkIssued(name string, leaf *x509.Certificate, now time.Time) 
 	return ErrStranger
 }
 
-func inTime(from, until, now time.Time) error {
+func (s *state) inTime(from, until, now time.Time) error {
+	s.period.noteBounds(now, from, until)
 	switch {
 	case now.After(until):
 		return fmt.Errorf("%w: it was valid until %s, and the local time is %s", ErrExpired, until.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))

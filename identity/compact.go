@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"time"
 
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
@@ -23,13 +22,6 @@ const (
 	maxCompact  = maxLeaf + 64 // the compact form of a certificate that does not compress
 	maxLeaf     = 4 << 10      // a certificate in DER
 )
-
-// checked is a certificate that was believed once, under this list of the revoked; its time is looked at again.
-type checked struct {
-	cert  *x509.Certificate
-	peer  *Peer
-	until time.Time
-}
 
 var (
 	errIssuer    = errors.New("the issuing certificate must be listed directly in ca.crt")
@@ -76,7 +68,7 @@ func (s *state) pack() ([]byte, error) {
 // a carrier can compress a certificate in thousands of ways, and no signature covers the choice.
 func (id *Identity) unpack(s *state, compact []byte) (checked, error) {
 	sum := sha256.Sum256(compact)
-	if f, ok := s.unpacked.Get(sum, cacheSize); ok {
+	if f, ok := id.unpacked.Get(sum, cacheSize); ok {
 		if der, ok := id.certificates.Get(f, cacheSize); ok {
 			return id.verifyDER(s, der)
 		}
@@ -87,34 +79,9 @@ func (id *Identity) unpack(s *state, compact []byte) (checked, error) {
 	}
 	c, err := id.verifyDER(s, der)
 	if err == nil {
-		s.unpacked.Put(sum, sha256.Sum256(der), cacheSize)
+		id.unpacked.Put(sum, sha256.Sum256(der), cacheSize)
 	}
 	return c, err
-}
-
-// verifyDER verifies a certificate and remembers a valid one. It keeps der.
-func (id *Identity) verifyDER(s *state, der []byte) (checked, error) {
-	now, sum := time.Now(), sha256.Sum256(der)
-	if c, ok := s.leaves.Get(sum, cacheSize); ok {
-		if err := inTime(c.cert.NotBefore, c.until, now); err != nil {
-			return checked{}, &PeerError{Name: c.peer.Name, Err: err}
-		}
-		if _, ok := id.certificates.Get(sum, cacheSize); !ok {
-			id.certificates.Put(sum, der, cacheSize)
-		}
-		return c, nil
-	}
-	cert, err := x509.ParseCertificate(der)
-	if err != nil {
-		return checked{}, &PeerError{Err: fmt.Errorf("%w: %w", errCompact, err)}
-	}
-	c, err := s.verify(cert, now)
-	if err != nil {
-		return checked{}, err
-	}
-	id.certificates.Put(sum, der, cacheSize)
-	s.leaves.Put(sum, c, cacheSize)
-	return c, nil
 }
 
 func (id *Identity) decompress(s *state, compact []byte) ([]byte, error) {

@@ -241,7 +241,7 @@ func TestCompactForms(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if n := two.current.Load().leaves.Len(); n != 1 {
+	if n := two.verified.Len(); n != 1 {
 		t.Errorf("%d certificates are remembered", n)
 	}
 	if _, err := two.Open(with(append(bytes.Clone(s.compact), 0)), "test"); !errors.Is(err, errCompact) {

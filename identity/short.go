@@ -44,7 +44,7 @@ func (id *Identity) ShortSeal(purpose string, message ...[]byte) ([]byte, error)
 }
 
 // Remember verifies a peer's DER-encoded certificate and caches it for verifying short seals. The cache holds
-// at least the 8,192 most recently used certificates. Each use verifies the certificate against the current
+// at least the 32,768 most recently used certificates. Each use verifies the certificate against the current
 // files.
 //
 // Errors: [*PeerError].

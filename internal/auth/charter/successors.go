@@ -9,7 +9,7 @@ import (
 )
 
 // maxSuccessors bounds each of the two generations of successors.
-const maxSuccessors = 8192
+const maxSuccessors = 32768
 
 // successors remembers the latest valid pass of each key. A renewal keeps the key, so a connection can go on when the
 // certificate of its handshake ends.
