@@ -10,6 +10,7 @@ import (
 	"errors"
 	"io/fs"
 	"log/slog"
+	mathrand "math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -171,9 +172,9 @@ func (o *agentOptions) openMembership(ctx context.Context, c *command.Invocation
 		}
 	}
 	if !o.waits {
-		ctx, cancel := context.WithTimeout(ctx, agent.JoinTime)
-		defer cancel()
-		return openMembership(ctx, c, o.GossipOptions, o.invitation, node)
+		return whileSeedsAreBusy(ctx, func(ctx context.Context) (membership, error) {
+			return openMembership(ctx, c, o.GossipOptions, o.invitation, node)
+		})
 	}
 	for said := false; ; said = true {
 		m, err = openMembership(ctx, c, o.GossipOptions, o.invitation, node)
@@ -186,6 +187,24 @@ func (o *agentOptions) openMembership(ctx context.Context, c *command.Invocation
 		if !await.Sleep(ctx, time.Second) {
 			return m, err
 		}
+	}
+}
+
+// busyMinutes is how long an agent with --join waits for seeds that accept its connections but do not serve them.
+const busyMinutes = 10
+
+// whileSeedsAreBusy gives open agent.JoinTime, and then one further minute at a time while the seeds are busy. So an
+// agent outlasts a mass start, but fails quickly if no seed is running or its invitation is unusable.
+func whileSeedsAreBusy(ctx context.Context, open func(context.Context) (membership, error)) (membership, error) {
+	limit := agent.JoinTime
+	for minutes := 0; ; minutes++ {
+		attempt, cancel := context.WithTimeout(ctx, limit)
+		m, err := open(attempt)
+		cancel()
+		if !errors.Is(err, trust.ErrSeedsBusy) || minutes == busyMinutes || !await.Sleep(ctx, mathrand.N(agent.JoinTime)) {
+			return m, err
+		}
+		limit = time.Minute
 	}
 }
 

@@ -58,6 +58,7 @@ func (k *Manager) obtain(ctx context.Context, shown *x509.Certificate, clock int
 		return nil, err
 	}
 	var failures []string
+	isBusy := false
 	issuers := k.issuersFor(request.Name)
 	if grant, _ := k.store.State().GrantOf(request.Serial()); charter.IsPattern(grant.Name) {
 		// No issuer records the uses of a pattern, so this node saves a handshake by trying itself first.
@@ -83,11 +84,16 @@ func (k *Manager) obtain(ctx context.Context, shown *x509.Certificate, clock int
 			return pass, err
 		}
 		failures = append(failures, fmt.Sprintf("issuer %s: %v", issuer, err))
+		isBusy = isBusy || isOverload(err)
 	}
 	if len(failures) == 0 {
 		return nil, errNoIssuer
 	}
-	return nil, errors.New(strings.Join(failures, "; "))
+	err = errors.New(strings.Join(failures, "; "))
+	if isBusy {
+		err = busyError{err}
+	}
+	return nil, err
 }
 
 func (k *Manager) requestOf(shown *x509.Certificate) (charter.Role, *charter.NodeCert, error) {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	mathrand "math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -88,7 +89,7 @@ func (s Source) renewAdopted(ctx context.Context, id *identity.Identity) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTime)
 	defer cancel()
 	holder := friend.Of(id).Charter
-	return askSeeds(ctx, s.Network, s.Seeds, id.TLS(), func(a answer, clock int64) error {
+	return askSeeds(ctx, s.Network, s.Seeds, seedGap, id.TLS(), func(a answer, clock int64) error {
 		_, _ = holder.Merge(a.Update.Bundle) // the next lines fail if something that they need was rejected
 		request := holder.State().Adopted(id.Name(), id.Certificate())
 		if request == nil {
@@ -160,17 +161,24 @@ func (s Source) enroll(ctx context.Context, i charter.Invitation) error {
 		return err
 	}
 	pauses := await.Backoff{Min: 250 * time.Millisecond, Max: 5 * time.Second}
+	busyPauses := await.Backoff{Min: 2 * time.Second, Max: 30 * time.Second}
 	var last error
 	var logged time.Time
 	for {
-		err := Enroll(ctx, s.Network, s.Dir, name, i, s.Seeds)
+		err := enroll(ctx, s.Network, s.Dir, name, i, s.Seeds, errors.Is(last, ErrSeedsBusy))
 		if !errors.Is(err, ErrNoSeed) {
 			return err
 		}
 		if last == nil || ctx.Err() == nil { // an interrupted attempt says nothing about the seeds
 			last = fmt.Errorf("join with %v: %w", i, err)
 		}
-		if !pauses.Sleep(ctx) {
+		pause := pauses.Next()
+		if errors.Is(err, ErrSeedsBusy) {
+			// Nodes that have started together must not return together.
+			pause = busyPauses.Next()
+			pause = pause/2 + mathrand.N(pause)
+		}
+		if !await.Sleep(ctx, pause) {
 			return last
 		}
 		if time.Since(logged) > time.Minute {

@@ -31,7 +31,8 @@ func refusalOf(err error) *Refusal {
 			return &Refusal{Reason: final.Error(), Final: true}
 		}
 	}
-	return &Refusal{Reason: err.Error(), Final: errors.Is(err, charter.ErrEnded) || errors.Is(err, identity.ErrRevoked)}
+	final := errors.Is(err, charter.ErrEnded) || errors.Is(err, identity.ErrRevoked)
+	return &Refusal{Reason: err.Error(), Final: final, Busy: errors.Is(err, ErrSeedsBusy)}
 }
 
 // Serve answers a greeting that Admit has let in. reserve takes bytes of the node's budget until ctx ends.

@@ -104,6 +104,9 @@ type Refusal struct {
 	Reason string `json:"reason"`
 	Final  bool   `json:"final,omitempty"` // no node that knows as much would say otherwise, now or later
 
+	// Busy means that the issuers have not responded in time.
+	Busy bool `json:"busy,omitempty"`
+
 	// OnlyName means that the caller's name is revoked, and that its invitation works for other names.
 	OnlyName bool `json:"only_name,omitempty"`
 }
