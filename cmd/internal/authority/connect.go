@@ -68,6 +68,9 @@ func (ed *Editor) Connect(ctx context.Context, links ...Link) error {
 		ed.GoOffline(failure)
 		return nil
 	}
+	if why := ed.cluster.Incomplete; why != "" {
+		ed.say("warning: %s may not know all leaves: %s", ed.cluster.Self.Name, display.Line(why))
+	}
 	ed.oldLists = ed.cluster.Revoked
 	if err := ed.compare(ed.cluster.Bundle); err != nil {
 		return err

@@ -3,7 +3,6 @@ package authority
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
@@ -74,10 +73,12 @@ func (ed *Editor) noIssuer() error {
 
 func (ed *Editor) invite(r Request) (invitations []charter.Invitation, err error) {
 	rows := ed.List()
-	for i, name := range r.Names {
-		if slices.Contains(r.Names[:i], name) {
+	listed := make(map[string]bool)
+	for _, name := range r.Names {
+		if listed[name] {
 			return nil, usage("no invitation was created: %.80q is listed twice", name)
 		}
+		listed[name] = true
 		if err := ed.checkFree(name, rows); err != nil {
 			return nil, usage("no invitation was created: %v", err)
 		}
@@ -99,8 +100,11 @@ func (ed *Editor) invite(r Request) (invitations []charter.Invitation, err error
 	return invitations, nil
 }
 
-// checkFree fails if an invitation would take a name from the machine that has it.
+// checkFree fails if an invitation would take a name from the machine that has it. The rows are sorted.
 func (ed *Editor) checkFree(name string, rows []Row) error {
+	if !charter.IsPattern(name) {
+		rows = rowsNamed(rows, name)
+	}
 	next := fmt.Sprintf(`choose another name, or first run "parley ca revoke %s", which evicts the machine that has it`, name)
 	for _, row := range rows {
 		switch {

@@ -12,7 +12,7 @@ import (
 
 // entriesOf returns the charter's entries for a name or a pattern, the oldest first. Only a pattern has several.
 func (ed *Editor) entriesOf(name string) []charter.Entry {
-	return slices.DeleteFunc(ed.draft.State().List(time.Now()), func(e charter.Entry) bool { return e.Name != name })
+	return ed.draft.State().EntriesOf(name, time.Now())
 }
 
 // entryOf returns the latest of entriesOf.
@@ -38,12 +38,7 @@ func (ed *Editor) repeatedEntry(name string) (charter.Entry, bool) {
 
 // formerTerms returns the tags and the role of the latest grant for a name, even if it was revoked.
 func (ed *Editor) formerTerms(name string) charter.Terms {
-	var latest charter.Grant
-	for _, g := range ed.draft.State().Charter().Grants {
-		if g.Name == name && g.Stamp > latest.Stamp {
-			latest = g
-		}
-	}
+	latest := ed.draft.State().LatestGrant(name)
 	return charter.Terms{Tags: tagMap(latest.Tags), Issuer: latest.Appointed != 0}
 }
 

@@ -106,10 +106,14 @@ func (ed *Editor) List() []Row {
 
 // markPending marks the rows that the cluster does not know in this state.
 func (l *listing) markPending() {
+	changes := make(map[string][]charter.Change)
 	for _, c := range l.pending {
-		for i, row := range l.rows {
+		changes[c.Name] = append(changes[c.Name], c)
+	}
+	for i, row := range l.rows {
+		for _, c := range changes[row.Name] {
 			isOtherInvitation := row.InvitationID != "" && c.Grant != charter.ID{} && row.InvitationID != shortID(c.Grant)
-			if c.Name == row.Name && !isOtherInvitation {
+			if !isOtherInvitation {
 				l.rows[i].Pending = true
 			}
 		}
@@ -191,4 +195,14 @@ func namesOf(rows []Row) (names []string) {
 		names = append(names, row.Name)
 	}
 	return names
+}
+
+// rowsNamed returns the part of a result of List that has the given name.
+func rowsNamed(rows []Row, name string) []Row {
+	first, _ := slices.BinarySearchFunc(rows, name, func(row Row, name string) int { return cmp.Compare(row.Name, name) })
+	end := first
+	for end < len(rows) && rows[end].Name == name {
+		end++
+	}
+	return rows[first:end]
 }

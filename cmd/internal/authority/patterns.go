@@ -55,7 +55,7 @@ func (ed *Editor) sayWhatRemains(revoked string, rows []Row) {
 		ed.say(`not revoked: the separate pattern %s and its nodes; to evict them, run "parley ca revoke '%[1]s'"`, pattern)
 	}
 	if len(nodes) > 0 {
-		ed.say("not revoked, because they did not join with an invitation for %s: %s", revoked, strings.Join(nodes, ", "))
+		ed.say("not revoked, because they did not join with an invitation for %s: %s", revoked, display.Some(nodes))
 	}
 	if len(invited) > 0 {
 		ed.say("not revoked, because they have their own open invitations: %s", display.Some(invited))

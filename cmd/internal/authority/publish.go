@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // The states of a node beside those of a member.
@@ -29,6 +31,7 @@ type Outcome struct {
 	Away        []string       // the other admitted nodes, which fetch it before they send
 	Departed    []string       // the failed nodes of patterns, which are mostly gone for good
 	Unenforced  error          // why a published change may not have its effect yet
+	Incomplete  error          // why Nodes may lack leaves
 }
 
 // Lacking returns the members that have not confirmed.
@@ -79,6 +82,11 @@ func (ed *Editor) outcomeOf(failure error) (r Outcome) {
 	if len(r.Lacking()) == len(r.Nodes) {
 		r.Unpublished = ed.unpublished(api.NewFault(api.CodeNoReply, "", "no member has confirmed it", nil))
 		return r
+	}
+	if why := ed.cluster.Incomplete; why != "" {
+		r.Incomplete = api.NewFault(api.CodePartial, "", fmt.Sprintf(
+			`%s could not list all leaves, so some may not have confirmed (%s); check them with "%s" on a server, or with a longer --timeout`,
+			ed.cluster.Self.Name, display.Line(why), ed.syncCommand()), nil)
 	}
 	ed.notePublished()
 	return r

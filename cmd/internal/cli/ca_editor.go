@@ -1,9 +1,11 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/admin"
@@ -125,13 +127,7 @@ func (o *editorOptions) confirm(c *command.Invocation, r authority.Outcome, what
 			return err
 		}
 	} else if len(lacking) > 0 {
-		rows := [][]cell{{{"NODE", faint}, {"STATUS", faint}, {"HAS NOT CONFIRMED BECAUSE", faint}}}
-		for _, n := range r.Nodes {
-			if n.Error != "" {
-				rows = append(rows, []cell{{n.Node, bold}, {n.Status, statusColour(n.Status)}, {n.Error, plain}})
-			}
-		}
-		printTable(c, rows)
+		printTable(c, unconfirmedRows(r.Nodes))
 	}
 	c.Say("%s at %d of %s%s", what, len(r.Nodes)-len(lacking), counted(len(r.Nodes), "node"), also)
 	if len(r.Away) > 0 {
@@ -140,13 +136,48 @@ func (o *editorOptions) confirm(c *command.Invocation, r authority.Outcome, what
 	if len(r.Departed) > 0 {
 		c.Say("not counted, because they joined with a pattern and have failed (any that are still running get the change when they reconnect): %s", display.Some(r.Departed))
 	}
-	if r.Unenforced != nil {
-		return r.Unenforced
+	if err := cmp.Or(r.Unenforced, r.Incomplete); err != nil {
+		return err
 	}
 	if len(lacking) > 0 {
 		return api.NewFault(api.CodePartial, "", sprintf(`not confirmed by %s; other nodes will forward the change, and "parley doctor" shows when all agree`, display.Some(lacking)), nil)
 	}
 	return nil
+}
+
+// maxUnconfirmedRows limits the table of the nodes that have not confirmed. JSON output has all of them.
+const maxUnconfirmedRows = 20
+
+// unconfirmedRows has a row for each node that has not confirmed. If those are many, nodes with the same reason share
+// a row, and the most frequent reasons come first.
+func unconfirmedRows(nodes []api.NodeList) [][]cell {
+	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n api.NodeList) bool { return n.Error == "" })
+	var groups [][]api.NodeList
+	index := make(map[[2]string]int)
+	for _, n := range nodes {
+		reason := [2]string{n.Status, n.Error}
+		if i, seen := index[reason]; seen && len(nodes) > maxUnconfirmedRows {
+			groups[i] = append(groups[i], n)
+			continue
+		}
+		index[reason] = len(groups)
+		groups = append(groups, []api.NodeList{n})
+	}
+	slices.SortStableFunc(groups, func(a, b []api.NodeList) int { return cmp.Compare(len(b), len(a)) })
+	rows := [][]cell{{{"NODE", faint}, {"STATUS", faint}, {"HAS NOT CONFIRMED BECAUSE", faint}}}
+	unlisted := len(nodes)
+	for _, group := range groups[:min(len(groups), maxUnconfirmedRows)] {
+		n := group[0]
+		if len(group) > 1 {
+			n.Node += sprintf(" and %d more", len(group)-1)
+		}
+		rows = append(rows, []cell{{n.Node, bold}, {n.Status, statusColour(n.Status)}, {n.Error, plain}})
+		unlisted -= len(group)
+	}
+	if unlisted > 0 {
+		rows = append(rows, []cell{{sprintf("%d more", unlisted), bold}, {"-", plain}, {"other reasons; --json lists every node", plain}})
+	}
+	return rows
 }
 
 // namesAre returns "a is" or "a, b are".

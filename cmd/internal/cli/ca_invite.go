@@ -75,8 +75,12 @@ func (o *caInviteOptions) Run(ctx context.Context, c *command.Invocation) error 
 		if err != nil {
 			return err
 		}
+		isBulk := len(invitations) > maxInvitationNotes
+		if isBulk && !o.json {
+			c.Say(`the %d invitations follow in the order of the arguments and expire in %s; pass each to "parley agent --join"`, len(invitations), roughly(o.lasts))
+		}
 		for _, i := range invitations {
-			if err := o.print(c, invited{i.Name, i.Reveal(), terms.Until, i.Seeds}); err != nil {
+			if err := o.print(c, invited{i.Name, i.Reveal(), terms.Until, i.Seeds}, isBulk); err != nil {
 				return err
 			}
 		}
@@ -84,9 +88,15 @@ func (o *caInviteOptions) Run(ctx context.Context, c *command.Invocation) error 
 	})
 }
 
-func (o *caInviteOptions) print(c *command.Invocation, i invited) error {
+// maxInvitationNotes is the number of invitations beyond which only those for patterns get a note of their own.
+const maxInvitationNotes = 20
+
+func (o *caInviteOptions) print(c *command.Invocation, i invited, isBulk bool) error {
 	if o.json {
 		return c.PrintJSON(i)
+	}
+	if isBulk && !charter.IsPattern(i.Name) {
+		return c.Print(i.Invitation + "\n")
 	}
 	uses := "one node"
 	if charter.IsPattern(i.Name) {

@@ -30,6 +30,30 @@ type Editor struct {
 	state     *State
 	draft     *Charter
 	newKey    bool // the next edition gets a new gossip key
+
+	// See grantsNamed.
+	byName  map[string][]ID
+	indexed *Charter
+}
+
+// grantsNamed returns the draft's grants for a name or a pattern, in no order. It builds its index once for each draft,
+// so that a command with thousands of names takes linear time.
+func (d *Editor) grantsNamed(name string) []ID {
+	if d.indexed != d.draft {
+		d.byName, d.indexed = make(map[string][]ID), d.draft
+		for id, g := range d.draft.Grants {
+			d.byName[g.Name] = append(d.byName[g.Name], id)
+		}
+	}
+	return d.byName[name]
+}
+
+// insert puts a grant into the draft.
+func (d *Editor) insert(id ID, g Grant) {
+	if others := d.grantsNamed(g.Name); !slices.Contains(others, id) {
+		d.byName[g.Name] = append(others, id)
+	}
+	d.draft.Grants[id] = g
 }
 
 // NewEditor returns an Editor without a charter.

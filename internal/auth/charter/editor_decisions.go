@@ -85,7 +85,7 @@ func (d *Editor) Adopt(cert *x509.Certificate) error {
 	if _, taken := d.grantOf(name); taken {
 		return ErrAdmitted
 	}
-	d.draft.Grants[ID(g.Certificate[:])] = g
+	d.insert(ID(g.Certificate[:]), g)
 	return nil
 }
 
@@ -101,15 +101,15 @@ func (d *Editor) add(id ID, g Grant) error {
 	}
 	d.dismiss(g.Name)
 	g.Stamp = d.nextStamp()
-	d.draft.Grants[id] = g
+	d.insert(id, g)
 	return nil
 }
 
 // grantOf returns the grant that represents a single name, unless it is revoked.
 func (d *Editor) grantOf(name string) (grant ID, found bool) {
 	var grants []ID
-	for id, g := range d.draft.Grants {
-		if g.Name == name && !IsPattern(name) && !d.draft.isRevoked(id) {
+	for _, id := range d.grantsNamed(name) {
+		if !IsPattern(name) && !d.draft.isRevoked(id) {
 			grants = append(grants, id)
 		}
 	}
@@ -150,8 +150,8 @@ func (d *Editor) Withdraw(grant ID) error {
 
 // dismiss ends the offices of a name. The stamp then stays, however often the name is revoked later.
 func (d *Editor) dismiss(name string) {
-	for id, g := range d.draft.Grants {
-		if g.Name == name && g.Appointed > g.Dismissed {
+	for _, id := range d.grantsNamed(name) {
+		if g := d.draft.Grants[id]; g.Appointed > g.Dismissed {
 			g.Dismissed = d.nextStamp()
 			d.draft.Grants[id] = g
 		}

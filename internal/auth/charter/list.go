@@ -51,6 +51,35 @@ func (s *State) List(now time.Time) (entries []Entry) {
 	return entries
 }
 
+// EntriesOf returns the entries of List for one name or pattern. For a name, its cost does not depend on the charter.
+func (s *State) EntriesOf(name string, now time.Time) []Entry {
+	if IsPattern(name) {
+		return slices.DeleteFunc(s.List(now), func(e Entry) bool { return e.Name != name })
+	}
+	if owner, found := s.ownerOf(name); found && !s.charter.isRevoked(owner) {
+		return []Entry{s.entryOf(owner, now)}
+	}
+	if stamp, revoked := s.charter.Revoked[name]; revoked {
+		return []Entry{{Name: name, Condition: Revoked, Since: stamp.Time()}}
+	}
+	return nil
+}
+
+// LatestGrant returns the latest grant for a name or a pattern, even if it was revoked, or the zero Grant.
+func (s *State) LatestGrant(name string) (latest Grant) {
+	if grants := s.named[name]; len(grants) > 0 {
+		return s.charter.Grants[grants[0]]
+	}
+	if IsPattern(name) {
+		for _, g := range s.charter.Grants {
+			if g.Name == name && g.Stamp > latest.Stamp {
+				latest = g
+			}
+		}
+	}
+	return latest
+}
+
 func (s *State) entryOf(id ID, now time.Time) Entry {
 	g := s.charter.Grants[id]
 	e := Entry{Name: g.Name, Grant: id, Tags: g.Tags, Since: g.Stamp.Time(), Issuer: g.Appointed > g.Dismissed}

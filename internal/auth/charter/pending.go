@@ -124,9 +124,11 @@ func (g Grant) changesBeyond(other Grant, known bool) (kinds []ChangeKind) {
 // The editions that the cluster lacks are discarded too, and their other decisions are signed again.
 func (d *Editor) DropConflicts(cluster *State, members []string) (names []string, err error) {
 	draft := unite(d.draft)
+	members = slices.Sorted(slices.Values(members))
 	for _, c := range d.Pending(cluster) {
 		isUnused := c.Kind == ChangeInvitation && !IsPattern(c.Name) && len(d.state.keysOf(c.Grant)) == 0
-		if isUnused && (slices.Contains(members, c.Name) || d.hasHolder(cluster, c.Name)) {
+		_, isMember := slices.BinarySearch(members, c.Name)
+		if isUnused && (isMember || d.hasHolder(cluster, c.Name)) {
 			draft.dropInvitation(c.Grant, cluster)
 			names = append(names, c.Name)
 		}
