@@ -110,9 +110,9 @@ type fullCheck struct {
 // maxCheckGap is the longest time between two full checks, which also keep the members' certificates in the cache.
 const maxCheckGap = 10 * time.Minute
 
-// isCheckDue reports whether the identity or the clock may have changed a verdict since the last full check. Records and
+// isCheckDueLocked reports whether the identity or the clock may have changed a verdict since the last full check. Records and
 // connections that have arrived since were checked then. v.checking is held.
-func (v *verifier) isCheckDue() bool {
+func (v *verifier) isCheckDueLocked() bool {
 	id := v.node.identity
 	last, now := v.lastCheck, fullCheck{id.Changed(), friend.Of(id).Period(), time.Now()}
 	if now.identity == last.identity && now.period == last.period && time.Since(last.at) < maxCheckGap {
@@ -129,7 +129,7 @@ func (v *verifier) checkCertificates() {
 	n.sharing.Review() // the revocation lists or the register may have changed
 	v.checking.Lock()
 	defer v.checking.Unlock()
-	if !v.isCheckDue() {
+	if !v.isCheckDueLocked() {
 		return
 	}
 	n.view.noteChange() // the policy may have changed

@@ -44,7 +44,11 @@ func (t *trustHost) Members() []trust.Member { return t.othersAmong(t.n.gossiper
 func (t *trustHost) Nodes() []trust.Member   { return t.othersAmong(t.n.collect(t.n.table.Listed)) }
 func (t *trustHost) IsAlone() bool           { return t.n.view.isAlone() }
 
-func (t *trustHost) AwaitLeaves(context.Context) error { return nil }
+func (t *trustHost) AwaitLeaves(ctx context.Context) error { return t.n.demand.awaitAll(ctx) }
+
+func (t *trustHost) AwaitName(ctx context.Context, name string) error {
+	return t.n.demand.awaitName(ctx, name)
+}
 
 func (t *trustHost) Find(name string) (trust.Member, bool) {
 	r := t.n.current(name)

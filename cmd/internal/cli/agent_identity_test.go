@@ -3,6 +3,8 @@
 package cli
 
 import (
+	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"strings"
@@ -10,7 +12,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/auth/trust"
 )
 
 // makeIdentities makes "founded/identity" as for an invited node, and "issued" by files.
@@ -71,5 +75,33 @@ func TestSetupRepeatsTheFlagsOfALeaf(t *testing.T) {
 		if code != 0 || !strings.HasSuffix(stderr, "--bind 127.0.0.1:0"+want+"\n") {
 			t.Errorf("with %q: exit code %d: %s", given, code, stderr)
 		}
+	}
+}
+
+func TestJoinOutlastsBusySeeds(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		busy   time.Duration
+		then   error
+		want   error
+		within time.Duration
+	}{
+		{"a mass start", 5 * time.Minute, nil, nil, 7 * time.Minute},
+		{"no seed", 0, trust.ErrNoSeed, trust.ErrNoSeed, agent.JoinTime},
+		{"a frozen seed", time.Hour, nil, trust.ErrSeedsBusy, 12 * time.Minute},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			begun := time.Now()
+			_, err := whileSeedsAreBusy(t.Context(), func(ctx context.Context) (membership, error) {
+				<-ctx.Done()
+				if time.Since(begun) < c.busy {
+					return membership{}, invitationFault(errors.Join(trust.ErrNoSeed, trust.ErrSeedsBusy))
+				}
+				return membership{}, c.then
+			})
+			if !errors.Is(err, c.want) || time.Since(begun) > c.within {
+				t.Errorf("%s: after %v: %v", c.name, time.Since(begun), err)
+			}
+		})
 	}
 }

@@ -2,7 +2,10 @@ package charter
 
 import (
 	"bytes"
+	"crypto/ed25519"
 	"errors"
+	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -213,4 +216,41 @@ func TestRegisterDoesNotDependOnOrder(t *testing.T) {
 				conditionOf(one, "laptop"), conditionOf(two, "laptop"), err, again)
 		}
 	})
+}
+
+func TestEntriesOfAgreesWithList(t *testing.T) {
+	w := newTown(t)
+	for _, name := range []string{"twice", "twice", "revoked", "again", "web-*", "web-*"} {
+		w.invite(name, false)
+	}
+	check(errors.Join(w.desk.Revoke("revoked"), w.desk.Revoke("again"), w.desk.Revoke("web-1")))
+	w.invite("again", true)
+	s, now := w.desk.State(), time.Now()
+	for _, name := range []string{"host", "twice", "revoked", "again", "web-*", "web-1", "unknown"} {
+		want := slices.DeleteFunc(s.List(now), func(e Entry) bool { return e.Name != name })
+		if got := s.EntriesOf(name, now); fmt.Sprint(got) != fmt.Sprint(want) {
+			t.Errorf("%s: got %v, want %v", name, got, want)
+		}
+	}
+}
+
+func TestProofIsVerifiedAgainUnderOtherKeys(t *testing.T) {
+	w := newTown(t)
+	p, _ := w.admit(w.invite("web-*", false), "web-1")
+	s := w.desk.State()
+	proof, _, err := s.CheckProof(ProofOf(p))
+	check(err)
+
+	other := *s
+	other.charter = unite(s.charter)
+	g := other.charter.Grants[p.Grant]
+	g.Invitation = ed25519.PublicKey(KeyOf(newKey().Public()))
+	other.charter.Grants[p.Grant] = g
+	if _, _, err := other.CheckProof(proof); err != ErrForged {
+		t.Errorf("with another invitation key: %v", err)
+	}
+	forged := forge(*p, newKey(), func(forged *NodeCert) { forged.issuer = p.issuer })
+	if _, _, err := s.CheckProof(ProofOf(forged)); err != ErrForged {
+		t.Errorf("with a forged signature: %v", err)
+	}
 }

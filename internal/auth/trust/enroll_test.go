@@ -4,9 +4,11 @@ import (
 	"context"
 	"crypto/x509"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"net/netip"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,6 +21,8 @@ import (
 type oneSeed struct {
 	node      *stub
 	downUntil time.Time
+	busyUntil time.Time // it closes each connection
+	dials     *atomic.Int64
 }
 
 func (oneSeed) Resolve(context.Context, string) ([]netip.AddrPort, error) {
@@ -30,6 +34,14 @@ func (s oneSeed) Dial(ctx context.Context, _ Contact) (net.Conn, error) {
 		return nil, errors.New("the seed is down")
 	}
 	near, far := net.Pipe()
+	if time.Now().Before(s.busyUntil) {
+		s.dials.Add(1)
+		go func() {
+			_, _ = far.Read(make([]byte, 1<<16))
+			far.Close()
+		}()
+		return near, nil
+	}
 	go s.node.serve(ctx, far)
 	return near, nil
 }
@@ -146,4 +158,34 @@ func TestCertificateForAnotherKeyIsNotAccepted(t *testing.T) {
 			t.Errorf("got %v, want %v", err, ErrNoSeed)
 		}
 	})
+}
+
+func TestEnrollmentBacksOffFromBusySeeds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e, dir := newEnrollment(t, "web"), t.TempDir()
+		e.seed.busyUntil, e.seed.dials = time.Now().Add(61*time.Second), new(atomic.Int64)
+		if _, err := e.open(t, dir, ""); !errors.Is(err, ErrNoSeed) || !errors.Is(err, ErrSeedsBusy) || e.seed.dials.Load() > 9 {
+			t.Errorf("after %d dials: %v", e.seed.dials.Load(), err)
+		}
+		must(e.open(t, dir, ""))
+	})
+}
+
+func TestOnlyOverloadCountsAsBusy(t *testing.T) {
+	down, busy := &DialError{io.EOF}, busyError{io.EOF}
+	unknown := refusalOf(charter.ErrUnknownGrant)
+	for _, c := range []struct {
+		errs []error
+		want bool
+	}{
+		{[]error{down, ErrNoAnswer}, false},
+		{[]error{down, busy}, true},
+		{[]error{refusalOf(busy), down}, true},
+		{[]error{busy, unknown}, false},
+		{[]error{busy, refusalOf(charter.ErrEnded)}, false},
+	} {
+		if err := seedsError([]string{"a", "b"}, c.errs); errors.Is(err, ErrSeedsBusy) != c.want {
+			t.Errorf("busy is not %v for: %v", c.want, err)
+		}
+	}
 }

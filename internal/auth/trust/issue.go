@@ -172,8 +172,10 @@ func (k *Manager) issue(ctx context.Context, shown *x509.Certificate, clock int6
 	if role == charter.Applicant && k.cfg.Gate.Await(ctx) != nil { // the invitation may have been used meanwhile
 		return nil, errors.New("it has only just rejoined the cluster")
 	}
-	if role == charter.Applicant && k.wouldEvict(request) {
-		return nil, charter.ErrAdmitted
+	if role == charter.Applicant {
+		if err := k.checkNoEviction(ctx, request); err != nil {
+			return nil, err
+		}
 	}
 	pass, news, err := k.store.Issue(request)
 	if err != nil {
@@ -187,16 +189,21 @@ func (k *Manager) issue(ctx context.Context, shown *x509.Certificate, clock int6
 	return pass, nil
 }
 
-// wouldEvict reports whether the invitation for a single name would take that name from a running node. The charter
+// checkNoEviction fails if the invitation for a single name would take that name from a running node. The charter
 // does not list the nodes of a pattern, so only the member list shows them.
-func (k *Manager) wouldEvict(request *charter.NodeCert) bool {
+func (k *Manager) checkNoEviction(ctx context.Context, request *charter.NodeCert) error {
 	if grant, _ := k.store.State().GrantOf(request.Serial()); charter.IsPattern(grant.Name) {
-		return false
+		return nil
+	}
+	if err := k.node.AwaitName(ctx, request.Name); err != nil {
+		return fmt.Errorf("it cannot check whether a node named %s is running: %w", request.Name, err)
 	}
 	m, listed := k.node.Find(request.Name)
 	if !listed || !m.Alive {
-		return false
+		return nil
 	}
-	cert := k.store.SealedBy(m.Seal)
-	return cert != nil && charter.IsNodeCert(cert) && !request.Key.Equal(charter.KeyOf(cert.PublicKey))
+	if cert := k.store.SealedBy(m.Seal); cert != nil && charter.IsNodeCert(cert) && !request.Key.Equal(charter.KeyOf(cert.PublicKey)) {
+		return charter.ErrAdmitted
+	}
+	return nil
 }

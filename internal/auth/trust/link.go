@@ -74,3 +74,6 @@ func (p position) mayAddTo(other position) bool {
 	}
 	return p.essentials != other.essentials || other.lacksKey && !p.lacksKey
 }
+
+// confirms reports whether a node at p has the given charter and its gossip key.
+func (p position) confirms(digest charter.Digest) bool { return p.digest == digest && !p.lacksKey }

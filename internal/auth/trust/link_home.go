@@ -174,13 +174,25 @@ func (k *Manager) reportLeaves(ctx context.Context, q leafQuery) *leafReport {
 	const interval = 50 * time.Millisecond // thousands of leaves confirm each second, so none of them wakes this loop
 	ctx, cancel := context.WithTimeout(ctx, min(q.Wait, maxLeafWait))
 	defer cancel()
-	for {
-		confirmed, lagging := k.leaves.split(q.Charter)
-		if len(lagging) == 0 || ctx.Err() != nil {
-			return &leafReport{strings.Join(confirmed, " "), strings.Join(lagging, " ")}
-		}
+	for ctx.Err() == nil && k.leaves.isAnyLagging(q.Charter) {
 		await.Sleep(ctx, interval)
 	}
+	confirmed, lagging := k.leaves.split(q.Charter)
+	return &leafReport{strings.Join(confirmed, " "), strings.Join(lagging, " ")}
+}
+
+// isReportedLocked reports whether a leafReport lists the leaf. leafLinks.mu is held.
+func (l *LeafLink) isReportedLocked() bool { return l.theirs != nil && l.leaf.Key != "" }
+
+func (all *leafLinks) isAnyLagging(digest charter.Digest) bool {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	for l := range all.links {
+		if l.isReportedLocked() && !l.theirs.confirms(digest) {
+			return true
+		}
+	}
+	return false
 }
 
 // split returns the keys of the leaves that have confirmed a charter, and those of the others.
@@ -189,8 +201,8 @@ func (all *leafLinks) split(digest charter.Digest) (confirmed, lagging []string)
 	defer all.mu.Unlock()
 	for l := range all.links {
 		switch {
-		case l.theirs == nil || l.leaf.Key == "":
-		case l.theirs.digest == digest && !l.theirs.lacksKey:
+		case !l.isReportedLocked():
+		case l.theirs.confirms(digest):
 			confirmed = append(confirmed, l.leaf.Key)
 		default:
 			lagging = append(lagging, l.leaf.Key)

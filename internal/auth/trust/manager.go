@@ -64,8 +64,9 @@ type Node interface {
 	Nodes() []Member
 	AwaitLeaves(context.Context) error
 
-	// Find returns the entry of Nodes with the given name.
+	// Find returns the entry of Nodes with the given name. On a leaf, it finds another leaf reliably only after AwaitName.
 	Find(name string) (Member, bool)
+	AwaitName(ctx context.Context, name string) error
 
 	// IsAlone reports whether no other node is alive.
 	IsAlone() bool

@@ -17,6 +17,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -47,6 +48,7 @@ type stub struct {
 	listedLeaves []Member
 	key          GossipKey
 	spread       [][]byte
+	spreading    sync.Mutex
 	trickles     bool
 	trickled     atomic.Int64                          // pieces
 	onKey        func()                                // runs when the gossip key is next read
@@ -99,9 +101,10 @@ func (s *stub) Find(name string) (Member, bool) {
 	return Member{}, false
 }
 
-func (s *stub) Nodes() []Member                   { return append(s.Members(), s.listedLeaves...) }
-func (s *stub) AwaitLeaves(context.Context) error { return nil }
-func (s *stub) IsAlone() bool                     { return len(s.peers) == 0 }
+func (s *stub) Nodes() []Member                         { return append(s.Members(), s.listedLeaves...) }
+func (s *stub) AwaitLeaves(context.Context) error       { return nil }
+func (s *stub) AwaitName(context.Context, string) error { return nil }
+func (s *stub) IsAlone() bool                           { return len(s.peers) == 0 }
 
 func (s *stub) GossipKey() GossipKey {
 	if f := s.onKey; f != nil {
@@ -111,10 +114,16 @@ func (s *stub) GossipKey() GossipKey {
 	return s.key
 }
 
-func (s *stub) Remembered() []Contact                   { return nil }
-func (s *stub) Apply()                                  {}
-func (s *stub) MergeLists([]byte)                       {}
-func (s *stub) Spread(change []byte)                    { s.spread = append(s.spread, change) }
+func (s *stub) Remembered() []Contact { return nil }
+func (s *stub) Apply()                {}
+func (s *stub) MergeLists([]byte)     {}
+
+func (s *stub) Spread(change []byte) {
+	s.spreading.Lock()
+	defer s.spreading.Unlock()
+	s.spread = append(s.spread, change)
+}
+
 func (s *stub) SetGossipKeys(key GossipKey, _ [][]byte) { s.key = key }
 func (s *stub) ForeignPackets() uint64                  { return 0 }
 func (s *stub) KeyNews() <-chan struct{}                { return nil }

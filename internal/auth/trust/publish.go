@@ -40,24 +40,21 @@ type Report struct {
 const witnesses = 2
 
 // Read asks the live issuers, which know who has joined. It also asks other members: the authority would close an
-// invitation whose use a stolen issuer hides. Leaves are the last choice, because they keep little of the register.
+// invitation whose use a stolen issuer hides. Leaves cannot tell, because they keep little of the register.
 func (k *Manager) Read(ctx context.Context) Survey {
 	_ = k.cfg.Gate.Await(ctx) // the reports have the error
 	nodes, missing := k.fleet(ctx)
 	issuers := k.store.State().Issuers()
-	var asked, members, leaves []Contact
+	var asked, others []Contact
 	for _, m := range nodes {
 		switch {
 		case !m.Alive:
 		case slices.Contains(issuers, m.Name):
 			asked = append(asked, m.Contact)
-		case m.Leaf:
-			leaves = append(leaves, m.Contact)
-		default:
-			members = append(members, m.Contact)
+		case !m.Leaf:
+			others = append(others, m.Contact)
 		}
 	}
-	others := slices.Concat(members, leaves)
 	asked = append(asked, others[:min(len(others), witnesses)]...)
 	q := k.newInquiry(k.cfg.Patience)
 	inParallel(len(asked), func(i int) { q.confirm(ctx, asked[i], q.hello) })

@@ -1,6 +1,9 @@
 package trust
 
 import (
+	"crypto/x509"
+	"errors"
+	"runtime"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -63,6 +66,36 @@ func TestExpiredCertificateLoadsOnlyIfItRenewsAutomatically(t *testing.T) {
 			if (openErr == nil) != renews || (loadErr == nil) != renews {
 				t.Errorf("renews = %v: the agent gets %v, and a command %v", renews, openErr, loadErr)
 			}
+		}
+	})
+}
+
+func TestCachedCertificateFollowsTheCharter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEnrollment(t, "web-*")
+		server, cert := e.seed.node, must(e.open(t, t.TempDir(), "web-1")).Certificate()
+		check(server.id.Remember(cert.Raw))
+
+		// A full check parses the certificate, which allocates far more than the charter's rules do.
+		const rounds = 20
+		var stats [2]runtime.MemStats
+		var allocations uint64
+		for range rounds {
+			publish(e.ca, server)
+			runtime.ReadMemStats(&stats[0])
+			check(server.id.Remember(cert.Raw))
+			runtime.ReadMemStats(&stats[1])
+			allocations += stats[1].Mallocs - stats[0].Mallocs
+		}
+		parsing := testing.AllocsPerRun(rounds, func() { must(x509.ParseCertificate(cert.Raw)) })
+		if float64(allocations)/rounds >= parsing {
+			t.Errorf("a check after an edition allocates %d times, and parsing %v times", allocations/rounds, parsing)
+		}
+
+		check(e.ca.Revoke("web-1"))
+		publish(e.ca, server)
+		if err := server.id.Remember(cert.Raw); !errors.Is(err, identity.ErrRevoked) {
+			t.Errorf("after the revocation: %v", err)
 		}
 	})
 }

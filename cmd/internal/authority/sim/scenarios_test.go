@@ -5,6 +5,7 @@ package sim
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
 // revokedLeaf adds a leaf, and revokes it while it is off, so that it never learns of that.
@@ -215,16 +217,23 @@ func TestLeafListsANodeThatItHeardOfBeforeItsInvitation(t *testing.T) {
 		server := w.found("server")
 		laptop := w.add(server, "laptop", false, true)
 
-		// Only the server gets the edition, since it is merged without being published or spread.
+		// The laptop needs a round trip to request the edition, while the entry is already on its way.
 		invitation, _ := w.invite(nil, "member", false)
+		defer w.net.Add(simnet.Fault{Latency: 300 * time.Millisecond, Hits: func(a, b netip.Addr) bool { return a == laptop.ip || b == laptop.ip }})()
 		edition := w.unionOf(backUp(w.t, w.ca)).Beyond(nil)
 		_, err := friend.Of(server.node.Cluster.Identity()).Charter.Merge(edition)
 		must(w.t, err)
 		member, err := w.enroll("member", w.newAddress(), false, invitation)
 		must(w.t, err)
 		w.await("the entry is rejected", func() error {
-			if !strings.Contains(w.log.String(), "rejected a home's report") || laptop.lists(member) {
+			if !strings.Contains(w.log.String(), "rejected a home's report") {
 				return errors.New("the laptop has not rejected it")
+			}
+			return nil
+		})
+		w.await("the entry is sent again", func() error {
+			if !laptop.lists(member) {
+				return errors.New("the laptop does not list the member")
 			}
 			return nil
 		})
