@@ -44,6 +44,8 @@ type plan struct {
 	*route
 	fullPeers  []*peer
 	fullGroups []*groupRoute
+
+	isUnconfirmed bool // the topic directory has not named all subscribers of the topic
 }
 
 // awaitPlanLocked fills the plan for a message with size bytes of body when there is nothing more to wait for:
@@ -58,7 +60,7 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 	if x.node.IsObserver() {
 		x.renewLeasesLocked()
 	}
-	var began time.Time
+	var began, beganSearch time.Time
 	var w *waiter
 	for {
 		err := ctx.Err()
@@ -72,6 +74,16 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 		}
 		x.followMembersLocked()
 
+		to.isUnconfirmed = x.versionOfLocked(h.Topic) > x.declared.confirmed
+		if to.isUnconfirmed {
+			if beganSearch.IsZero() {
+				beganSearch = time.Now()
+			}
+			if pause := x.directoryPauseLocked(beganSearch); pause > 0 {
+				x.awaitLocked(ctx, pause)
+				continue
+			}
+		}
 		if len(x.lacking) > 0 {
 			if began.IsZero() {
 				began = time.Now()

@@ -11,6 +11,17 @@ import (
 
 var errMalformed = errors.New("malformed pub/sub message")
 
+// Two values of codec.TopicCall.Number belong to the topic directory.
+const (
+	// introducesDeclared marks the TopicIntroduce of a subscriber that finds publishing leaves through the directory.
+	// Earlier releases ignore it.
+	introducesDeclared = 1
+
+	// fetchesSelectively is a bit in the revision of a TopicFetchChanges. The publisher has declared its topics, and wants
+	// to be notified only of matching changes. It is sent only to a node that has declared its patterns.
+	fetchesSelectively = 1 << 63
+)
+
 // run is consecutive messages of one publisher. Subscriptions share it and decode it as they go.
 type run struct {
 	codec.TopicRun

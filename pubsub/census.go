@@ -27,6 +27,8 @@ const maxCensusCalls = 128
 // subscriptions" lists the cluster's subscriptions.
 func (t *Topics) Census(ctx context.Context, topic string, nodes ...string) []census.Entry {
 	if len(nodes) == 0 {
+		// A leaf that tracks other leaves on demand needs all of them. Without a home, it lists those that it has.
+		_ = t.deps.fetcher.FetchServices(ctx, "", "")
 		nodes = t.possibleSubscribers()
 	}
 	results := make([][]census.Entry, len(nodes))

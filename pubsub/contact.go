@@ -2,6 +2,7 @@ package pubsub
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -36,23 +37,33 @@ const (
 	alive
 	down // it has failed or has no mailbox, and may return
 	left
+	unfetched // this leaf has asked its homes for the record; only presenceOf returns it
 )
 
 func (p presence) mayBeAlive() bool { return p == unlisted || p == alive }
+
+func (p presence) isListed() bool { return p != unlisted && p != unfetched }
 
 // gossipTime is how long gossip may take to bring an instance, or its offer of Service.
 const gossipTime = 10 * time.Second
 
 func (t *Topics) presenceOf(i instance) presence {
-	if ep, err := t.node.Lookup(i.name, unicast.ServiceRep); err == nil && ep.Instance == i.id {
+	ep, err := t.node.Lookup(i.name, unicast.ServiceRep)
+	if err == nil && ep.Instance == i.id {
 		return alive
 	}
 	switch m, ok := t.node.Member(i.name); {
+	case !ok && errors.Is(err, cluster.ErrNotFetched):
+		return unfetched
 	case !ok || m.Instance != i.id:
 		// Gossip has not brought this instance yet, or another one has the name.
 		return unlisted
 	case m.Status == cluster.Left:
 		return left
+	}
+	// The record may have arrived between the two reads.
+	if ep, err := t.node.Lookup(i.name, unicast.ServiceRep); err == nil && ep.Instance == i.id {
+		return alive
 	}
 	return down
 }
@@ -65,12 +76,15 @@ type contact struct {
 }
 
 func (t *Topics) hearOf(i instance) contact {
-	return contact{i, time.Now(), t.presenceOf(i) != unlisted}
+	return contact{i, time.Now(), t.presenceOf(i).isListed()}
 }
 
 // locate returns the presence of c. One that was replaced or forgotten, or never appeared, counts as left.
 func (t *Topics) locate(c *contact) presence {
 	p := t.presenceOf(c.instance)
+	if p == unfetched {
+		return unlisted
+	}
 	if p != unlisted {
 		c.listed = true
 		return p
@@ -81,23 +95,31 @@ func (t *Topics) locate(c *contact) presence {
 	return unlisted
 }
 
-// admits reports whether a table has room for i. Listed instances always fit. Other instance numbers are
-// only claims, of which a name gets a few.
-func admits[V any](t *Topics, table map[instance]V, i instance) bool {
-	if t.presenceOf(i) != unlisted {
-		return true
+// instancesByName indexes the keys of a table of instances.
+type instancesByName map[string][]uint64
+
+func (ids instancesByName) add(i instance) { ids[i.name] = append(ids[i.name], i.id) }
+
+func (ids instancesByName) remove(i instance) {
+	ids[i.name] = slices.DeleteFunc(ids[i.name], func(id uint64) bool { return id == i.id })
+	if len(ids[i.name]) == 0 {
+		delete(ids, i.name)
 	}
-	if len(table) >= maxPeers {
-		return false
-	}
+}
+
+// admit returns an error unless a table of that size has room for i. Listed instances always fit. Other instance
+// numbers are only claims, of which a name gets a few.
+func (t *Topics) admit(size int, ids instancesByName, i instance) error {
 	const maxPerName = 4
-	n := 0
-	for other := range table {
-		if other.name == i.name {
-			n++
-		}
+	switch {
+	case size < maxContacts && len(ids[i.name]) < maxPerName, t.presenceOf(i).isListed():
+		return nil
+	case size < maxContacts:
+		return notListed(i)
 	}
-	return n < maxPerName
+	err := fmt.Errorf("%w: %s has reached its limit of %d pub/sub peers", unicast.ErrBusy, t.node.Name(), maxContacts)
+	t.log.Warn("rejected a publisher or subscriber", "peer", i.name, "err", err)
+	return err
 }
 
 func notListed(i instance) error {

@@ -1,21 +1,52 @@
 package pubsub
 
 import (
+	"context"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // deps holds the optional interfaces of the Directory that was passed to Open, or their fallbacks.
 type deps struct {
-	node     wiring.Node
-	leaves   wiring.LeafChecker
-	lineages underlay.Lineages
+	node      wiring.Node
+	leaves    wiring.LeafChecker
+	fetcher   wiring.ServiceFetcher
+	lineages  underlay.Lineages
+	directory wiring.TopicDirectory
+	gossipers func() []cluster.Member // may include leaves
 }
 
 func resolveDeps(dir Directory) deps {
-	return deps{
-		node:     wiring.NodeOf(dir),
-		leaves:   wiring.LeafCheckerOf(dir),
-		lineages: underlay.LineagesOf(wiring.RouterOf(dir)),
+	d := deps{
+		node:      wiring.NodeOf(dir),
+		leaves:    wiring.LeafCheckerOf(dir),
+		fetcher:   wiring.ServiceFetcherOf(dir),
+		lineages:  underlay.LineagesOf(wiring.RouterOf(dir)),
+		directory: noDirectory{},
+		gossipers: dir.Members,
 	}
+	// A cluster without certificates has no leaves.
+	if source, ok := friend.As[wiring.TopicSource[cluster.Member]](dir); ok && dir.Identity() != nil {
+		d.directory = source.TopicDirectory()
+		d.gossipers = source.Gossipers
+	}
+	return d
+}
+
+// noDirectory is the topic directory of a node that has to use its member list.
+type noDirectory struct{}
+
+func (noDirectory) DeclarePatterns(uint64, map[string]uint64)     {}
+func (noDirectory) DeclareTopics([]string, time.Duration)         {}
+func (noDirectory) TakeNews() (wiring.TopicNews, <-chan struct{}) { return wiring.TopicNews{}, nil }
+func (noDirectory) View() wiring.TopicView                        { return wiring.TopicView{IsFlat: true} }
+func (noDirectory) Recipients(string) map[string]bool             { return nil }
+func (noDirectory) Covers(wiring.TopicInstance) bool              { return false }
+
+func (noDirectory) Find(context.Context, wiring.TopicQuery) wiring.TopicResult {
+	return wiring.TopicResult{}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -28,6 +29,10 @@ type peerInterest struct {
 	offers  bool // its metadata has Service; of a peer that is down, the last known
 	named   bool // a rendezvous node has named it, or it has notified this node
 	excused bool
+
+	// What the topic directory has said.
+	isDeclared bool // it has declared its patterns
+	isDoubted  bool // it may subscribe to more of this node's topics than selectors shows
 
 	// Of an observer.
 	renewing     bool      // the next lease is due, and its fetch has not begun yet
@@ -72,6 +77,7 @@ func (x *publisher) startFetchingLocked(p *peer) {
 // renewLeasesLocked fetches the interest that an observer may not use much longer. It does so early enough that
 // a steady publisher never waits.
 func (x *publisher) renewLeasesLocked() {
+	x.renewSearchLocked()
 	now := time.Now()
 	for _, p := range x.peers {
 		renewalRuns := now.Before(p.nextLeaseEnd)
@@ -231,6 +237,11 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 		// The peer failed or left during the call. If it returns, it is fetched anew.
 		err = errPeerGone
 	}
+	if err == nil && p.isDoubted && p.want > in.Revision && in.Revision != 0 {
+		// The directory has named a later revision during the call, and the held messages have to wait for it.
+		p.expired = true
+		return nil
+	}
 	if err == nil {
 		err = x.installLocked(p, in)
 	}
@@ -245,6 +256,7 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 	awaitsOwnChange := p.instance == x.self() && p.want > p.have
 	// If the copy became outdated during the call, Publish waits for the next fetch too.
 	if !p.expired && !awaitsOwnChange {
+		p.isDoubted = false
 		delete(x.lacking, p)
 	}
 	x.routesChangedLocked()
@@ -261,12 +273,15 @@ func (x *publisher) fetchCallLocked(p *peer) (c codec.TopicCall, lease time.Dura
 	// Newcomers matter only if this node was not registered all the time; otherwise they notify it.
 	withNewcomers := p.expired || p.have == 0 || lease > 0
 	switch {
-	case p.extended:
+	case p.extended || p.isDeclared:
 		if lease > 0 {
 			// A far observer needs a longer lease, or each would run out during its own renewal.
 			lease = min(max(4*x.roundTripToLocked(p), minLease), maxLease)
 		}
-		c = codec.TopicCall{Op: codec.TopicFetchChanges, Number: p.have, Newcomers: withNewcomers, Lease: lease}
+		c = codec.TopicCall{Op: codec.TopicFetchChanges, Number: p.have, Newcomers: withNewcomers && x.usesRendezvousLocked(), Lease: lease}
+		if x.isSelectiveLocked(p) {
+			c.Number |= fetchesSelectively
+		}
 	case withNewcomers:
 		// The peer may run an earlier release. Its reply shows whether it reads the extended formats.
 		c.Number = codec.TopicFetchExtended
@@ -289,7 +304,8 @@ func (x *publisher) requestInterest(p *peer, c codec.TopicCall) (codec.TopicInte
 // installLocked updates the interest of p, and sends it what its new subscriptions need.
 func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 	had := p.have
-	if err := p.apply(in); err != nil {
+	x.inheritHeldLocked(p)
+	if err := x.applyLocked(p, in); err != nil {
 		return err
 	}
 	if p.maxCall == 0 && !p.noTopics { // both hold for the life of an instance, and queued batches rely on that
@@ -298,11 +314,14 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 	}
 
 	for _, i := range in.Newcomers.Named {
+		if !x.usesRendezvousLocked() || x.deps.directory.Covers(wiring.TopicInstance(i)) {
+			continue // the directory names it if it matches
+		}
 		if newcomer := x.peerLocked(instance{i.Name, i.ID}); newcomer != nil {
 			x.noteNamedLocked(newcomer)
 		}
 	}
-	if in.Newcomers.Cut {
+	if in.Newcomers.Cut && x.usesRendezvousLocked() {
 		// The rendezvous node knows more new subscribers than its reply holds, so any member may be one.
 		x.addPeersLocked(unicast.ServiceRep)
 	} else if in.Newcomers.Unsteady && had == 0 {
@@ -310,13 +329,32 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 		x.relied = slices.DeleteFunc(x.relied, func(w *peer) bool { return w == p })
 	}
 
+	// Only now is it known which of the earlier messages the peer wants.
+	x.releaseHeldLocked(p)
 	if had == 0 {
-		// Only now is it known which of the earlier messages the peer wants.
-		x.releaseHeldLocked(p)
 		x.queueGapsLocked(p)
 	}
 	x.replayKeptLocked(p, had)
 	return nil
+}
+
+// applyLocked updates the selectors of p, and its entries in the publisher's index.
+func (x *publisher) applyLocked(p *peer, in codec.TopicInterest) error {
+	if in.Since != 0 && len(in.Selectors) == 0 && in.Since == p.have {
+		return p.apply(in) // the selectors are the same, as in most renewals
+	}
+	x.unindexLocked(p)
+	err := p.apply(in)
+	for s := range p.selectors {
+		x.index.Add(s.pattern, p)
+	}
+	return err
+}
+
+func (x *publisher) unindexLocked(p *peer) {
+	for s := range p.selectors {
+		x.index.Remove(s.pattern, p)
+	}
 }
 
 // apply replaces or changes the selectors. After an error there are none, so the next fetch gets all.

@@ -56,8 +56,11 @@ func (x *publisher) holdsLocked(last uint64) bool {
 			return true
 		}
 	}
-	return false
+	return x.declared.delaysFlush(last)
 }
+
+// delaysFlush is false for a leaf without homes, just as Flush does not wait for failed nodes.
+func (d *declaredTopics) delaysFlush(last uint64) bool { return !d.isCutOff && d.held.holds(last) }
 
 func (p *peer) delaysFlush(last uint64) bool {
 	return p.presence == alive && (p.holds(last) || p.maySubscribe() && p.held.holds(last))
@@ -75,6 +78,9 @@ func (x *publisher) queuedLocked(last uint64) tally {
 		if q.holds(last) {
 			queued[name] = q.countMessages(last)
 		}
+	}
+	if d := &x.declared; d.delaysFlush(last) {
+		queued[lackingNames(d.lacking)[0]] += len(d.held.messages) - len(d.held.after(last))
 	}
 	return queued
 }

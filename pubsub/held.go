@@ -2,6 +2,8 @@ package pubsub
 
 import (
 	"bytes"
+	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -35,6 +37,7 @@ type heldMessage struct {
 	head   codec.TopicHead
 	body   []byte
 	kept   *keptMessage // nil without Keep
+	route  *route       // at the time of its Publish
 	groups []string     // that have got it, or have counted it as missed
 }
 
@@ -51,9 +54,17 @@ func (h *heldMessages) holds(number uint64) bool {
 	return len(h.messages) > 0 && h.messages[0].number <= number
 }
 
-// add holds m, or else counts it.
+// after returns the messages with a higher number.
+func (h *heldMessages) after(number uint64) []*heldMessage {
+	i, _ := slices.BinarySearchFunc(h.messages, number+1, func(m *heldMessage, number uint64) int { return cmp.Compare(m.number, number) })
+	return h.messages[i:]
+}
+
+func (h *heldMessages) isExpired() bool { return len(h.messages) > 0 && time.Since(h.since) >= holdTime }
+
+// add holds m, or else counts it. Missed messages are reported after the held ones, so none is held once one was missed.
 func (h *heldMessages) add(m *heldMessage) {
-	if !h.memory.Take(m.cost()) {
+	if h.missed != nil || !h.memory.Take(m.cost()) {
 		h.miss(m.head.Topic, m.groups)
 		return
 	}
@@ -82,6 +93,13 @@ func (h *heldMessages) miss(topic string, groups []string) {
 	}
 }
 
+// noteReported records that a group has been told of some missed messages.
+func (h *heldMessages) noteReported(topic, group string, count int) {
+	if missed := h.missed[topic]; missed != nil {
+		missed.atGroups[group] = min(missed.atGroups[group]+count, missed.count)
+	}
+}
+
 // take removes and returns the messages.
 func (h *heldMessages) take() []*heldMessage {
 	messages := h.messages
@@ -100,30 +118,62 @@ func (h *heldMessages) giveUp() {
 // maySubscribe reports whether a peer has shown a sign of subscriptions.
 func (p *peer) maySubscribe() bool { return p.offers || p.named || len(p.selectors) > 0 }
 
-// holdLocked holds a message that was published on route for the lacking peers that have never answered.
-func (x *publisher) holdLocked(route *route, h *codec.TopicHead, body []byte, kept *keptMessage) {
-	m := &heldMessage{number: x.nextNumberLocked(), head: *h, kept: kept, groups: route.groupNames}
+// holdLocked holds a message for the lacking peers whose patterns are unknown, and for the subscribers that the topic
+// directory has not named yet.
+func (x *publisher) holdLocked(to *plan, h *codec.TopicHead, body []byte, kept *keptMessage) {
+	m := &heldMessage{number: x.nextNumberLocked(), head: *h, kept: kept, route: to.route, groups: to.groupNames}
 	isCopied := false
+	hold := func(held *heldMessages) {
+		// An Acked message is only ever reported as missed, and needs no body.
+		if !isCopied && h.Ack == 0 && held.missed == nil {
+			m.body = bytes.Clone(body)
+			isCopied = true
+		}
+		held.add(m)
+	}
 	for p := range x.lacking {
-		switch {
-		case p.have != 0 || p.noTopics: // route follows its last known interest
-		case p.held.missed != nil:
-			// Missed messages are reported after the held ones, so none is held once one was missed.
-			p.held.miss(h.Topic, m.groups)
-		default:
-			// An Acked message is only ever reported as missed, and needs no body.
-			if !isCopied && h.Ack == 0 {
-				m.body = bytes.Clone(body)
-				isCopied = true
-			}
+		// For any other peer, the route follows its last known interest.
+		if (p.have == 0 && !p.noTopics || p.isDoubted) && !m.wasRoutedTo(p) {
+			x.inheritHeldLocked(p)
+			hold(&p.held)
+		}
+	}
+	if to.isUnconfirmed {
+		hold(&x.declared.held)
+	}
+}
+
+func (m *heldMessage) wasRoutedTo(p *peer) bool {
+	return slices.Contains(m.route.peers, p) || slices.Contains(m.route.down, p)
+}
+
+// inheritHeldLocked holds for p what is held for the directory's answer, because p may be one of the missing subscribers.
+func (x *publisher) inheritHeldLocked(p *peer) {
+	if p.instance == x.self() {
+		return
+	}
+	for _, m := range x.declared.held.after(p.heldThrough) {
+		if !m.wasRoutedTo(p) {
 			p.held.add(m)
+		}
+	}
+	p.heldThrough = x.number
+	for topic, missed := range x.declared.held.missed {
+		if topic == "" && p.have != 0 || p.subscribesTo(topic, 0) {
+			continue // it was routed those messages, or has had this count
+		}
+		if own := p.held.missed[topic]; own == nil || own.count < missed.count {
+			if p.held.missed == nil {
+				p.held.missed = make(map[string]*missedMessages)
+			}
+			p.held.missed[topic] = &missedMessages{count: missed.count, atGroups: maps.Clone(missed.atGroups)}
 		}
 	}
 }
 
 // expireHeldLocked gives up the messages that have waited too long for the interest of p.
 func (x *publisher) expireHeldLocked(p *peer) {
-	if len(p.held.messages) == 0 || time.Since(p.held.since) < holdTime {
+	if !p.held.isExpired() {
 		return
 	}
 	if p.maySubscribe() {
@@ -201,9 +251,8 @@ func (x *publisher) reportMissedLocked(p *peer, topic string, m *missedMessages)
 		q.untold += count
 		q.untoldTopic = topic
 		for _, other := range x.peers { // another member may be silent too, and the group is told once
-			if same := other.held.missed[topic]; same != nil {
-				same.atGroups[g.name] = min(same.atGroups[g.name]+count, same.count)
-			}
+			other.held.noteReported(topic, g.name, count)
 		}
+		x.declared.held.noteReported(topic, g.name, count)
 	}
 }

@@ -23,7 +23,8 @@ const (
 )
 
 // interest is the set of patterns that this node subscribes to, and all that makes publishers learn of it:
-// the offer of Service (offer.go), the notification of publishers (known.go), and the rendezvous nodes (rendezvous.go).
+// the offer of Service (offer.go), the notification of publishers (known.go), the rendezvous nodes (rendezvous.go), and
+// the topic directory (directory_subscriber.go).
 type interest struct {
 	*Topics
 
@@ -44,9 +45,14 @@ type interest struct {
 	horizon   uint64              // all removals after this revision are remembered
 	isHidden  bool                // other nodes see no selectors
 
-	watchers    map[instance]*watcher
+	watchers    map[instance]*watcher // the publishers that are notified of all changes
+	selective   map[instance]*watcher // those that are notified of the changes that match their topics
+	watcherIDs  instancesByName       // of both
+	unconfirmed map[*watcher]struct{} // those that are being notified
+	search      publisherSearch
 	lapsed      map[string]contact // see retireLocked
 	newcomers   map[instance]*contact
+	newcomerIDs instancesByName
 	swept       time.Time
 	leasedUntil time.Time      // by this node itself
 	leases      []lease        // of this node and of its rendezvous nodes
@@ -73,7 +79,11 @@ func (x *interest) init(t *Topics) {
 	x.revision = 1
 	x.selectors = make(map[selector]uint64)
 	x.watchers = make(map[instance]*watcher)
+	x.selective = make(map[instance]*watcher)
+	x.watcherIDs = make(instancesByName)
+	x.unconfirmed = make(map[*watcher]struct{})
 	x.newcomers = make(map[instance]*contact)
+	x.newcomerIDs = make(instancesByName)
 }
 
 // maxBytes is the quota for the selectors, which must fit into one reply.
@@ -112,7 +122,7 @@ func (x *interest) add(s selector) uint64 {
 	if x.selectors[s] == 0 {
 		x.bytes += s.size()
 	}
-	x.beginRevisionLocked()
+	x.beginRevisionLocked(s)
 	x.selectors[s] = x.revision
 	return x.revision
 }
@@ -121,7 +131,7 @@ func (x *interest) add(s selector) uint64 {
 func (x *interest) remove(s selector) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.beginRevisionLocked()
+	x.beginRevisionLocked(s)
 	delete(x.selectors, s)
 	x.bytes -= s.size()
 	if len(x.removals) == maxRemovals {
@@ -138,16 +148,20 @@ func (x *interest) hide() {
 	x.isHidden = true
 	if len(x.selectors) > 0 {
 		x.beginRevisionLocked()
+		for _, w := range x.selective {
+			x.requireLocked(w, x.revision)
+		}
 	}
 }
 
-// beginRevisionLocked tells all publishers of a change, which they fetch once x.mu is released.
-func (x *interest) beginRevisionLocked() {
+// beginRevisionLocked tells the publishers of a change to some selectors, which they fetch once x.mu is released.
+func (x *interest) beginRevisionLocked(changed ...selector) {
 	x.revision++
 	x.pub.announce(x.self(), x.revision)
 	for _, w := range x.watchers {
-		x.startNotifyingLocked(w)
+		x.requireLocked(w, x.revision)
 	}
+	x.requestSearchLocked(x.revision, changed...)
 }
 
 // serveFetch registers a publisher or grants an observer a lease, and returns the interest.
@@ -155,9 +169,13 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	in := codec.TopicInterest{Revision: x.revision, MaxCall: x.mail.MaxReserved()}
+	wanted := allChanges
 	if c.Op == codec.TopicFetchChanges {
+		if c.Number&fetchesSelectively != 0 {
+			wanted = matchingChanges
+		}
 		in.Extended = true
-		in.Since, in.Selectors = x.changesSinceLocked(c.Number)
+		in.Since, in.Selectors = x.changesSinceLocked(c.Number &^ fetchesSelectively)
 	} else {
 		// A first fetch, a census, or any fetch of an earlier release. Its Number is no revision, but says what it wants.
 		in.Extended = c.Number == codec.TopicFetchExtended
@@ -168,8 +186,8 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 		// This node is stopping. Only its own handlers may still publish for its subscriptions.
 		in.Since, in.Selectors = 0, nil
 	}
+	x.sweepLocked()
 	if c.Newcomers {
-		x.sweepLocked()
 		in.Newcomers = x.testifyLocked(slices.Collect(maps.Values(x.newcomers)))
 	}
 
@@ -177,8 +195,8 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 	if isObserver {
 		until := x.addLeaseLocked(x.revision, min(max(c.Lease, minLease), maxLease))
 		x.leasedUntil = later(x.leasedUntil, until)
-	} else if !x.watchLocked(from) {
-		return nil, notListed(from)
+	} else if _, err := x.watchLocked(from, wanted); err != nil {
+		return nil, err
 	}
 	return in.Append(nil), nil
 }

@@ -122,6 +122,7 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 	for _, p := range x.peers {
 		switch {
 		case p.have == 0 || p.subscribesTo(h.Topic, 0): // it gets the stamp after its first fetch, or with the message
+		case !x.getsAllStamps(p):
 		case p.presence == alive:
 			// It does not subscribe, but may keep an older message of the topic.
 			x.queueStampLocked(p, m, 0)
@@ -131,6 +132,10 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 	}
 	return m, nil
 }
+
+// getsAllStamps reports whether p is told of retained topics that it does not subscribe to. A leaf that has declared its
+// patterns is not, or retaining one topic for each leaf would cost every leaf.
+func (x *publisher) getsAllStamps(p *peer) bool { return !p.isDeclared || !x.deps.leaves.IsLeaf(p.name) }
 
 // outdate drops the kept message of a topic if another node has kept a later one.
 func (x *publisher) outdate(topic string, stamp uint64) {
@@ -156,7 +161,7 @@ func (x *publisher) replayKeptLocked(p *peer, had uint64) {
 				h.After = had
 				_, _ = x.queueLocked(p, &h, m.body, m, !x.hasRoomLocked(p, 0)) // a failure is a gap
 			}
-		case isWanted || had == 0:
+		case isWanted || had == 0 && x.getsAllStamps(p):
 			// A new subscription learns of a release, or a new peer learns which of its own kept messages are outdated.
 			x.queueStampLocked(p, m, had)
 		}

@@ -1,6 +1,7 @@
 package pubsub
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,23 +21,28 @@ const (
 	minGap          = 10 * time.Millisecond
 	gapPerPublisher = 500 * time.Microsecond
 
+	// These two keep the work that visits all publishers at a constant share of the time.
+	sweepGapPerPublisher = 10 * time.Millisecond
+	pollGapPerPublisher  = 20 * time.Microsecond
+
 	maxLapsed = 1024
 )
 
 // watcher is a publisher that is notified of this node's changes.
 type watcher struct {
 	contact
+	needed    uint64 // the revision that it has to fetch
 	confirmed uint64 // the revision that it is known to have
-	notifying bool
 }
 
 // Known blocks until every publisher among the live members sends to this subscription. The guarantee extends
-// to nodes that publish for the first time later, unless their receipt lists this node or a rendezvous node in
-// Lacking. Call Known after the node has joined the cluster.
+// to nodes that publish for the first time later, unless their receipt lists this node, a rendezvous node or a
+// home in Lacking. Call Known after the node has joined the cluster.
 //
 // Known normally takes a few round trips. If a publisher has crashed, Known waits until it is marked as
-// failed. During this node's first 40 s, it also waits for a crashed rendezvous node. If ctx is done first, the error
-// lists the nodes that have not responded, and the subscription remains active.
+// failed. It also waits for a crashed home, and during this node's first 40 s for a crashed rendezvous node. On a
+// leaf that has lost its homes, it waits until one is back. If ctx is done first, the error lists the nodes
+// that have not responded, and the subscription remains active.
 func (s *Subscription) Known(ctx context.Context) error {
 	x := &s.t.interest
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -45,16 +51,20 @@ func (s *Subscription) Known(ctx context.Context) error {
 
 	// Nothing announces the end of a lease or the failure of a publisher, so it also looks by itself.
 	poll := await.Backoff{Min: 15 * time.Millisecond, Max: 120 * time.Millisecond}
+	request := x.requestFor(s)
 	for s.ctx.Err() == nil {
-		var news <-chan struct{}
-		missing := x.introduce(ctx)
+		missing, news := x.unsearched(request)
+		if missing == nil && x.needsIntroduction() {
+			missing = x.introduce(ctx)
+		}
 		if missing == nil {
 			// The publishers are known now, and each must confirm the revision.
-			missing, news = x.unconfirmed(s.revision)
+			missing, news = x.unconfirmedBy(s.revision)
 		}
 		if missing == nil {
 			return nil
 		}
+		await.Sleep(ctx, time.Duration(len(missing)-1)*pollGapPerPublisher)
 		if !wait(ctx, news, poll.Next()) {
 			return fmt.Errorf("pubsub: the subscription to %q is not confirmed by %s: %w", s.pattern, nameSome(missing), context.Cause(ctx))
 		}
@@ -62,13 +72,13 @@ func (s *Subscription) Known(ctx context.Context) error {
 	return fmt.Errorf("pubsub: the subscription to %q is %w", s.pattern, ErrClosed)
 }
 
-// unconfirmed returns the publishers that may lack revision.
-func (x *interest) unconfirmed(revision uint64) (names []string, news <-chan struct{}) {
+// unconfirmedBy returns the publishers that need revision and may lack it.
+func (x *interest) unconfirmedBy(revision uint64) (names []string, news <-chan struct{}) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.reviveLapsedLocked()
-	for _, w := range x.watchers {
-		if w.confirmed < revision && x.locate(&w.contact).mayBeAlive() {
+	for w := range x.unconfirmed {
+		if w.confirmed < min(w.needed, revision) && x.locate(&w.contact).mayBeAlive() {
 			names = append(names, w.name)
 		}
 	}
@@ -78,38 +88,64 @@ func (x *interest) unconfirmed(revision uint64) (names []string, news <-chan str
 	return names, x.progress.Next()
 }
 
-// watchLocked registers a publisher, if there is room. x.mu is held.
-func (x *interest) watchLocked(publisher instance) bool {
-	if x.watchers[publisher] != nil {
-		return true
+// watchKind selects the changes that a publisher is notified of.
+type watchKind bool
+
+const (
+	allChanges      watchKind = false
+	matchingChanges watchKind = true // those for which the topic directory names the publisher
+)
+
+// watcherLocked returns a registered publisher, or nil. x.mu is held.
+func (x *interest) watcherLocked(publisher instance) *watcher {
+	return cmp.Or(x.watchers[publisher], x.selective[publisher])
+}
+
+// watchLocked registers a publisher if there is room, or changes what it is notified of. x.mu is held.
+func (x *interest) watchLocked(publisher instance, kind watchKind) (*watcher, error) {
+	w := x.watcherLocked(publisher)
+	if w == nil {
+		if err := x.admit(len(x.watchers)+len(x.selective), x.watcherIDs, publisher); err != nil {
+			return nil, err
+		}
+		w = &watcher{contact: x.hearOf(publisher)}
+		x.watcherIDs.add(publisher)
 	}
-	if !admits(x.Topics, x.watchers, publisher) {
-		return false
+	switch {
+	case kind == matchingChanges:
+		delete(x.watchers, publisher)
+		x.selective[publisher] = w
+	case x.watchers[publisher] == nil:
+		delete(x.selective, publisher)
+		x.watchers[publisher] = w
+		if len(x.selectors) > 0 {
+			// Known needs a confirmation from this publisher too.
+			x.requireLocked(w, x.revision)
+		}
 	}
-	w := &watcher{contact: x.hearOf(publisher)}
-	x.watchers[publisher] = w
-	if len(x.selectors) > 0 {
-		// Known needs a confirmation from this publisher too.
-		x.startNotifyingLocked(w)
-	}
-	return true
+	return w, nil
 }
 
 // sweepLocked retires the publishers that are gone, and forgets newcomers that are gone or that gossip has spread.
 // x.mu is held.
 func (x *interest) sweepLocked() {
-	if time.Since(x.swept) < time.Second {
+	if time.Since(x.swept) < time.Second+time.Duration(len(x.selective))*sweepGapPerPublisher {
 		return
 	}
 	x.swept = time.Now()
-	for _, w := range x.watchers {
-		if x.locate(&w.contact) == left {
-			x.retireLocked(w)
+	for _, watchers := range []map[instance]*watcher{x.watchers, x.selective} {
+		for _, w := range watchers {
+			if x.locate(&w.contact) == left {
+				x.retireLocked(w)
+			}
 		}
 	}
-	maps.DeleteFunc(x.newcomers, func(_ instance, n *contact) bool {
-		return time.Since(n.heard) > newcomerTime || x.locate(n) == left
-	})
+	for i, n := range x.newcomers {
+		if time.Since(n.heard) > newcomerTime || x.locate(n) == left {
+			delete(x.newcomers, i)
+			x.newcomerIDs.remove(i)
+		}
+	}
 }
 
 // retireLocked stops notifying a publisher that counts as left. x.mu is held.
@@ -117,12 +153,15 @@ func (x *interest) sweepLocked() {
 // One that this node has only forgotten, or never listed, may still run, as a laptop does after a long sleep.
 // It has seen no fault and relies on being notified. So it becomes lapsed: it is watched again once it is listed.
 func (x *interest) retireLocked(w *watcher) {
-	if x.watchers[w.instance] != w {
+	if x.watcherLocked(w.instance) != w {
 		// The sweep and the notifying goroutine both retire, and the other one was first.
 		return
 	}
+	isSelective := x.selective[w.instance] != nil // the directory tells it what it has missed
 	delete(x.watchers, w.instance)
-	if x.hasEnded(w.contact) {
+	delete(x.selective, w.instance)
+	x.watcherIDs.remove(w.instance)
+	if isSelective || x.hasEnded(w.contact) {
 		return
 	}
 	if x.lapsed == nil {
@@ -169,8 +208,9 @@ func (x *interest) awaitLapsed() {
 func (x *interest) reviveLapsedLocked() {
 	for name, c := range x.lapsed {
 		if x.presenceOf(c.instance) == alive {
-			x.watchLocked(c.instance)
-			x.startNotifyingLocked(x.watchers[c.instance]) // also of the end of the last subscription
+			if w, err := x.watchLocked(c.instance, allChanges); err == nil {
+				x.requireLocked(w, x.revision) // also after the end of the last subscription
+			}
 			delete(x.lapsed, name)
 		} else if x.hasEnded(c) {
 			delete(x.lapsed, name)
@@ -178,25 +218,29 @@ func (x *interest) reviveLapsedLocked() {
 	}
 }
 
-func (x *interest) startNotifyingLocked(w *watcher) {
-	if !w.notifying {
-		w.notifying = x.tasks.Start(func() { x.notify(w) })
+// requireLocked notifies w until it has a revision. x.mu is held.
+func (x *interest) requireLocked(w *watcher, revision uint64) {
+	w.needed = max(w.needed, revision)
+	if _, isNotifying := x.unconfirmed[w]; !isNotifying && w.confirmed < w.needed && x.tasks.Start(func() { x.notify(w) }) {
+		x.unconfirmed[w] = struct{}{}
 	}
 }
 
-// notify runs until w has the latest revision or is retired.
+// notify runs until w has the revision that it needs or is retired.
 func (x *interest) notify(w *watcher) {
 	retry := newBackoff()
 	for {
 		x.mu.Lock()
 		revision := x.revision
 		presence := x.locate(&w.contact)
-		pause := minGap + time.Duration(len(x.watchers))*gapPerPublisher
+		pause := minGap + time.Duration(max(len(x.watchers), len(x.unconfirmed)))*gapPerPublisher
 		if presence == left {
 			x.retireLocked(w)
 		}
-		w.notifying = presence != left && w.confirmed < revision
-		done := !w.notifying
+		done := presence == left || w.confirmed >= w.needed
+		if done {
+			delete(x.unconfirmed, w)
+		}
 		x.mu.Unlock()
 		if done {
 			return

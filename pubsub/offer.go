@@ -11,7 +11,7 @@ import (
 
 // Service is the reserved service name that a node advertises while it has subscriptions, and for up to a
 // minute afterward. Its endpoint is that of the Messenger.
-const Service = "parley-topics"
+const Service = "parley-topics" // equals wiring.TopicsService
 
 // offerLinger keeps short-lived subscriptions from changing the node's metadata each time.
 const offerLinger = time.Minute

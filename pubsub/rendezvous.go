@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -19,7 +20,7 @@ import (
 // second learns about the first. A node that cannot rely on the rendezvous nodes calls all members instead.
 //
 // Leaves are never rendezvous nodes: they may sleep, and older releases, which must choose the same nodes, do not list
-// them.
+// them. A leaf that uses the topic directory needs the rendezvous nodes only while the cluster has older nodes.
 
 const (
 	rendezvousPerRank = 3
@@ -54,7 +55,7 @@ func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 		*cluster.Member
 		key uint64
 	}
-	members := slices.DeleteFunc(t.node.Members(), func(m cluster.Member) bool { return m.Leaf })
+	members := slices.DeleteFunc(t.deps.gossipers(), func(m cluster.Member) bool { return m.Leaf })
 	order := make([]ranked, len(members))
 	steady = make(map[instance]bool)
 	self := t.self()
@@ -92,9 +93,17 @@ func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 	return steady
 }
 
-// mailboxes returns the other live members that have a mailbox and offer service.
+// recipients returns the other live nodes that the topic directory does not cover, and whether each offers service.
+func (t *Topics) recipients(service string) map[string]bool {
+	if t.deps.directory.View().IsFlat {
+		return t.node.Recipients(service)
+	}
+	return t.deps.directory.Recipients(service)
+}
+
+// mailboxes returns the recipients that have a mailbox and offer service.
 func (t *Topics) mailboxes(service string) (all []instance) {
-	for name, offers := range t.node.Recipients(service) {
+	for name, offers := range t.recipients(service) {
 		if !offers {
 			continue
 		}
@@ -165,6 +174,7 @@ func (x *interest) introduce(ctx context.Context) (missing []string) {
 	case reliable+open < quorum:
 		// Publishers may have registered with other rendezvous nodes, so each member is asked itself.
 		missing = x.introduceTo(ctx, x.mailboxes(unicast.ServiceRep), func() bool { return false })
+		missing = append(missing, x.watchUndeclaredLeaves(ctx)...)
 	}
 	if missing == nil {
 		*in = introduction{complete: len(in.reliable) > 1} // a lone node may join later
@@ -223,7 +233,11 @@ func (x *interest) longestFirstCall(members []instance) (longest time.Duration) 
 // learnPublishers introduces this node to a rendezvous node, and registers the publishers that it names.
 func (x *interest) learnPublishers(ctx context.Context, member instance) (sure bool, err error) {
 	x.count.notified.Add(1)
-	reply, err := x.call(ctx, member, codec.TopicCall{Op: codec.TopicIntroduce})
+	c := codec.TopicCall{Op: codec.TopicIntroduce}
+	if !x.deps.directory.View().IsFlat {
+		c.Number = introducesDeclared
+	}
+	reply, err := x.call(ctx, member, c)
 	if err != nil {
 		return false, err
 	}
@@ -234,7 +248,7 @@ func (x *interest) learnPublishers(ctx context.Context, member instance) (sure b
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, p := range answer.Publishers.Named {
-		x.watchLocked(instance{p.Name, p.ID})
+		_, _ = x.watchLocked(instance{p.Name, p.ID}, allChanges) // a refusal is logged, or concerns a false claim
 	}
 	if answer.Leased > 0 {
 		x.addLeaseLocked(0, min(answer.Leased, maxLease)) // an observer has none of this node's revisions
@@ -243,19 +257,33 @@ func (x *interest) learnPublishers(ctx context.Context, member instance) (sure b
 }
 
 // serveIntroduce notes a new subscriber for later publishers, and names the present ones.
-func (x *interest) serveIntroduce(from instance) ([]byte, error) {
+func (x *interest) serveIntroduce(ctx context.Context, from instance, isDeclared bool) ([]byte, error) {
+	var declared wiring.TopicResult
+	if !isDeclared {
+		var err error
+		if declared, err = x.findAllPublishers(ctx, from); err != nil {
+			return nil, err
+		}
+	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.sweepLocked()
-	if x.newcomers[from] == nil && !admits(x.Topics, x.newcomers, from) {
-		return nil, notListed(from)
+	if x.newcomers[from] == nil {
+		if err := x.admit(len(x.newcomers), x.newcomerIDs, from); err != nil {
+			return nil, err
+		}
+		x.newcomerIDs.add(from)
 	}
 	x.newcomers[from] = new(x.hearOf(from))
 	var publishers []*contact
 	for _, w := range x.watchers {
 		publishers = append(publishers, &w.contact)
 	}
-	answer := codec.TopicPublishers{Leased: time.Until(x.leasedUntil), Publishers: x.testifyLocked(publishers)}
+	answer := codec.TopicPublishers{Leased: max(time.Until(x.leasedUntil), declared.Lease), Publishers: x.testifyLocked(publishers)}
+	for _, p := range declared.Publishers {
+		answer.Publishers.Named = append(answer.Publishers.Named, codec.TopicInstance(p))
+	}
+	answer.Publishers.Unsteady = answer.Publishers.Unsteady || len(declared.Lacking) > 0
 	return answer.Append(nil, x.mail.MaxReserved()), nil
 }
 

@@ -10,6 +10,7 @@ const maxRoutes = 4096 // cached topics
 // route is where the messages of one topic go.
 type route struct {
 	topic             string
+	version           uint64 // of the declaration that covers the topic; see declaredTopics
 	peers, down       []*peer
 	groups            []*groupRoute
 	downNames, denied []string
@@ -45,6 +46,14 @@ func (x *publisher) knownRouteLocked(topic string) *route {
 	return x.latest
 }
 
+// versionOfLocked is declareLocked for a topic that probably has a cached route.
+func (x *publisher) versionOfLocked(topic string) uint64 {
+	if r := x.knownRouteLocked(topic); r != nil {
+		return r.version
+	}
+	return x.declareLocked(topic)
+}
+
 // routeLocked returns the route of a valid topic.
 func (x *publisher) routeLocked(topic string) *route {
 	if r := x.knownRouteLocked(topic); r != nil {
@@ -61,11 +70,28 @@ func (x *publisher) routeLocked(topic string) *route {
 	return r
 }
 
+// hasUnknownPatterns reports whether p has shown a sign of subscriptions that this node has not fetched.
+func (p *peer) hasUnknownPatterns() bool { return p.have == 0 && p.offers || p.isDoubted }
+
+// candidatesLocked returns the peers that the route of topic may include.
+func (x *publisher) candidatesLocked(topic string) map[*peer]struct{} {
+	candidates := make(map[*peer]struct{})
+	for p := range x.index.Matching(topic) {
+		candidates[p] = struct{}{}
+	}
+	for p := range x.down {
+		if p.hasUnknownPatterns() {
+			candidates[p] = struct{}{}
+		}
+	}
+	return candidates
+}
+
 func (x *publisher) newRouteLocked(topic string) *route {
-	r := &route{topic: topic}
+	r := &route{topic: topic, version: x.declareLocked(topic)}
 	groups := make(map[string]*groupRoute)
-	for _, p := range x.peers {
-		if p.presence == down && p.have == 0 && p.offers {
+	for p := range x.candidatesLocked(topic) {
+		if p.presence == down && p.hasUnknownPatterns() {
 			// It subscribes to something. The gaps are compared with its patterns when it returns.
 			r.down = append(r.down, p)
 			r.downNames = append(r.downNames, p.name)

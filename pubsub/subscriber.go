@@ -79,6 +79,7 @@ func (x *subscriber) add(s *Subscription) error {
 		return ErrClosed
 	}
 	x.working[s] = true
+	s.era = x.deps.directory.View().Era
 	for _, sel := range selectors {
 		e := x.entries[sel]
 		if e == nil {

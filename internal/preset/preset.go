@@ -19,6 +19,7 @@ const (
 // Agent changes cfg to the settings of "parley agent" that no flag sets.
 func Agent(cfg *parley.Config) {
 	cfg.Cluster.FetchOnDemand = true
+	cfg.Cluster.LeavesOnDemand = true
 	cfg.Mail.MaxMessage = MaxMessage
 	cfg.Broadcast.MaxMessage = MaxMessage
 	cfg.Outbox.MaxMessage = MaxMessage

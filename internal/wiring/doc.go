@@ -11,5 +11,6 @@
 //   - handoff.go, keyedqueue.go: handlers that queue messages, so that a slow one delays only its own topic
 //   - fencing.go: dropping late messages from a node's previous instance
 //   - jobslot.go: the handler slot of a stored job
+//   - topics.go: the directory that matches publishers with subscribers
 //   - ports.go: the ports that an agent exposes
 package wiring

@@ -1,0 +1,167 @@
+// Package topicindex stores the declarations of the topic directory, and finds the publishers and subscribers that may
+// match each other. The cost of a search depends on the entries that share a prefix with its text, not on their total
+// number. The package has no locks and no goroutines.
+package topicindex
+
+import (
+	"cmp"
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/google/btree"
+
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// Index holds one declaration for each instance. Stored declarations must not be modified.
+type Index struct {
+	declarations     map[wiring.TopicInstance]*wire.Declaration
+	patterns, topics texts
+}
+
+// New returns an empty Index.
+func New() *Index {
+	return &Index{declarations: make(map[wiring.TopicInstance]*wire.Declaration), patterns: newTexts(), topics: newTexts()}
+}
+
+// Get returns the declaration of an instance, or nil.
+func (x *Index) Get(node wiring.TopicInstance) *wire.Declaration { return x.declarations[node] }
+
+// Len returns the number of declarations.
+func (x *Index) Len() int { return len(x.declarations) }
+
+// Nodes yields the instances that have a declaration.
+func (x *Index) Nodes() iter.Seq[wiring.TopicInstance] { return maps.Keys(x.declarations) }
+
+// Put replaces the declaration of d.Node. It returns the patterns that were added, removed or subscribed to again, and
+// the topics that were added.
+func (x *Index) Put(d *wire.Declaration) (patterns, topics []string) {
+	before := cmp.Or(x.declarations[d.Node], new(wire.Declaration))
+	x.declarations[d.Node] = d
+	for p := range before.Patterns {
+		if _, remains := d.Patterns[p]; !remains {
+			x.patterns.remove(p, d.Node)
+			patterns = append(patterns, p)
+		}
+	}
+	for p, revision := range d.Patterns {
+		if earlier, existed := before.Patterns[p]; !existed || earlier != revision {
+			x.patterns.add(p, d.Node)
+			patterns = append(patterns, p)
+		}
+	}
+	for _, topic := range before.Topics {
+		if _, remains := slices.BinarySearch(d.Topics, topic); !remains {
+			x.topics.remove(topic, d.Node)
+		}
+	}
+	for _, topic := range d.Topics {
+		if _, existed := slices.BinarySearch(before.Topics, topic); !existed {
+			x.topics.add(topic, d.Node)
+			topics = append(topics, topic)
+		}
+	}
+	return patterns, topics
+}
+
+// Remove drops the declaration of an instance, if there is one.
+func (x *Index) Remove(node wiring.TopicInstance) {
+	x.Put(&wire.Declaration{Node: node})
+	delete(x.declarations, node)
+}
+
+// Subscribers returns the instances with a pattern that may match one of the topics, and the highest revision of those
+// patterns.
+func (x *Index) Subscribers(topics []string) map[wiring.TopicInstance]uint64 {
+	found := make(map[wiring.TopicInstance]uint64)
+	for _, topic := range topics {
+		x.patterns.visit(topic, func(e entry) {
+			if pattern.Overlaps(e.text, topic) {
+				found[e.node] = max(found[e.node], x.declarations[e.node].Patterns[e.text])
+			}
+		})
+	}
+	return found
+}
+
+// Publishers returns the instances with a topic that may match one of the patterns.
+func (x *Index) Publishers(patterns []string) map[wiring.TopicInstance]struct{} {
+	found := make(map[wiring.TopicInstance]struct{})
+	for _, p := range patterns {
+		x.topics.visit(p, func(e entry) {
+			if pattern.Overlaps(p, e.text) {
+				found[e.node] = struct{}{}
+			}
+		})
+	}
+	return found
+}
+
+// entry is one pattern or topic of one instance.
+type entry struct {
+	head, text string // head is the part of text before its first star
+	node       wiring.TopicInstance
+}
+
+func newEntry(text string, node wiring.TopicInstance) entry {
+	head, _ := pattern.Head(text)
+	return entry{head, text, node}
+}
+
+func (e entry) hasStar() bool { return len(e.head) < len(e.text) }
+
+// texts is a set of entries, sorted by their heads.
+type texts struct {
+	tree    *btree.BTreeG[entry]
+	starred map[int]int // how many entries with a star have a head of each length
+}
+
+func newTexts() texts {
+	isLess := func(a, b entry) bool {
+		if a.head != b.head {
+			return a.head < b.head
+		}
+		return cmp.Or(cmp.Compare(a.text, b.text), cmp.Compare(a.node.ID, b.node.ID), cmp.Compare(a.node.Name, b.node.Name)) < 0
+	}
+	return texts{tree: btree.NewG(16, isLess), starred: make(map[int]int)}
+}
+
+func (t texts) add(text string, node wiring.TopicInstance) {
+	e := newEntry(text, node)
+	if _, existed := t.tree.ReplaceOrInsert(e); !existed && e.hasStar() {
+		t.starred[len(e.head)]++
+	}
+}
+
+func (t texts) remove(text string, node wiring.TopicInstance) {
+	if e, existed := t.tree.Delete(newEntry(text, node)); existed && e.hasStar() {
+		t.starred[len(e.head)]--
+	}
+}
+
+// visit calls f for every entry whose head allows it to overlap text.
+func (t texts) visit(text string, f func(entry)) {
+	head, hasStar := pattern.Head(text)
+	for length := range len(head) {
+		if t.starred[length] > 0 {
+			// The entry without a star sorts first among those with this head, and cannot match a longer text.
+			first := entry{head: head[:length], text: head[:length] + "*"}
+			t.visitWhile(first, f, func(e entry) bool { return e.head == first.head })
+		}
+	}
+	t.visitWhile(entry{head: head}, f, func(e entry) bool { return e.head == head || hasStar && strings.HasPrefix(e.head, head) })
+}
+
+func (t texts) visitWhile(first entry, f func(entry), isInRange func(entry) bool) {
+	t.tree.AscendGreaterOrEqual(first, func(e entry) bool {
+		if !isInRange(e) {
+			return false
+		}
+		f(e)
+		return true
+	})
+}

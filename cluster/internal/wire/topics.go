@@ -1,0 +1,235 @@
+package wire
+
+import (
+	"encoding/binary"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// The frames of the topic directory, which need LevelFleet. A list is a count (2) and that many items. An instance is a
+// short name and a number (8).
+//
+//	client                         home
+//	FrameDeclare, on each change   FrameTopicStatus, on each change
+//	                               FrameSubscribers, whenever there are new matches
+//	FrameFind                      FrameFound …, behind the FrameSubscribers that are due
+//
+//	watching member                home
+//	                               FrameDeclare, for each of its leaves and observers
+//	FrameBarrier                   FrameBarrier, behind the FrameDeclares and FrameEntries that are due
+const (
+	FrameDeclare     = 40 // a Declaration
+	FrameSubscribers = 41 // Subscribers
+	FrameFind        = 42 // a Find
+	FrameFound       = 43 // a Found
+	FrameBarrier     = 44 // a Barrier
+	FrameTopicStatus = 45 // a TopicStatus
+)
+
+// MaxTopicBatch limits the instances in one frame, and the names in each list of a Found.
+const MaxTopicBatch = 128
+
+// Declaration summarizes what an instance subscribes to and publishes on: the instance, version (8), 1 if opaque,
+// lease in milliseconds (2), revision (8), a list of short patterns with a revision each (8), and a list of short topics.
+type Declaration struct {
+	Node    wiring.TopicInstance
+	Version uint64 // orders the declarations of one instance
+
+	// IsOpaque means that the instance cannot declare, as with an older release. It may match anything.
+	IsOpaque bool
+
+	Lease    time.Duration     // how long an observer relies on a Found; 0 for other nodes
+	Revision uint64            // of the latest change to the subscriptions
+	Patterns map[string]uint64 // with the revision of the latest subscription to each
+	Topics   []string          // sorted; a final star makes one a prefix
+}
+
+// Append appends the encoding of d.
+func (d Declaration) Append(b []byte) []byte {
+	b = binary.BigEndian.AppendUint64(appendTopicInstance(b, d.Node), d.Version)
+	b = binary.BigEndian.AppendUint64(appendMillis(appendBool(b, d.IsOpaque), d.Lease), d.Revision)
+	b = appendCount(b, len(d.Patterns))
+	for _, p := range slices.Sorted(maps.Keys(d.Patterns)) {
+		b = binary.BigEndian.AppendUint64(appendShort(b, p), d.Patterns[p])
+	}
+	return appendTexts(b, d.Topics)
+}
+
+// ParseDeclaration decodes a Declaration, and rejects one that exceeds the limits of package wiring.
+func ParseDeclaration(b []byte) (Declaration, error) {
+	r := &reader{b: b}
+	d := Declaration{Node: r.topicInstance(), Version: r.number(8), IsOpaque: r.number(1) == 1, Lease: r.millis(), Revision: r.number(8)}
+	bytes := 0
+	for range r.listLength(wiring.MaxDeclaredPatterns) {
+		if d.Patterns == nil {
+			d.Patterns = make(map[string]uint64)
+		}
+		p := r.topicPattern(&bytes)
+		d.Patterns[p] = r.number(8)
+	}
+	d.Topics = r.topicPatterns(wiring.MaxDeclaredTopics)
+	for i := 1; i < len(d.Topics); i++ {
+		r.malformed = r.malformed || d.Topics[i-1] >= d.Topics[i]
+	}
+	return result(r, d)
+}
+
+// Subscriber is an instance whose patterns may match a client's topics.
+type Subscriber struct {
+	wiring.TopicInstance
+	Revision uint64 // that the client needs; 0 if the instance is opaque
+}
+
+// Subscribers is a list of instances with a revision each (8).
+type Subscribers []Subscriber
+
+// Append appends the encoding of all.
+func (all Subscribers) Append(b []byte) []byte {
+	b = appendCount(b, len(all))
+	for _, s := range all {
+		b = binary.BigEndian.AppendUint64(appendTopicInstance(b, s.TopicInstance), s.Revision)
+	}
+	return b
+}
+
+// ParseSubscribers decodes Subscribers.
+func ParseSubscribers(b []byte) (all Subscribers, _ error) {
+	r := &reader{b: b}
+	for range r.listLength(MaxTopicBatch) {
+		all = append(all, Subscriber{r.topicInstance(), r.number(8)})
+	}
+	return result(r, all)
+}
+
+// Find asks a home for publishers: number (8), patience in milliseconds (2), 1 for the opaque leaves too, and a list of
+// short patterns.
+type Find struct {
+	Number uint64
+	wiring.TopicQuery
+}
+
+// Append appends the encoding of f.
+func (f Find) Append(b []byte) []byte {
+	b = appendMillis(binary.BigEndian.AppendUint64(b, f.Number), f.Patience)
+	return appendTexts(appendBool(b, f.Undeclared), f.Patterns)
+}
+
+// ParseFind decodes a Find.
+func ParseFind(b []byte) (Find, error) {
+	r := &reader{b: b}
+	f := Find{Number: r.number(8)}
+	f.Patience = r.millis()
+	f.Undeclared = r.number(1) == 1
+	f.Patterns = r.topicPatterns(wiring.MaxDeclaredPatterns)
+	return result(r, f)
+}
+
+// Found is one part of the answer to a Find: number (8), 1 if it is the last, lease in milliseconds (2), a list of
+// instances, and two lists of short names.
+type Found struct {
+	Number     uint64
+	IsLast     bool
+	Lease      time.Duration // the longest of the matching observers
+	Publishers []wiring.TopicInstance
+	Heard      []string // the homes whose declarations the answer includes
+	Lacking    []string // the homes and members whose declarations may be missing
+}
+
+// Append appends the encoding of f.
+func (f Found) Append(b []byte) []byte {
+	b = appendMillis(appendBool(binary.BigEndian.AppendUint64(b, f.Number), f.IsLast), f.Lease)
+	b = appendCount(b, len(f.Publishers))
+	for _, i := range f.Publishers {
+		b = appendTopicInstance(b, i)
+	}
+	return appendTexts(appendTexts(b, f.Heard), f.Lacking)
+}
+
+// ParseFound decodes a Found.
+func ParseFound(b []byte) (Found, error) {
+	r := &reader{b: b}
+	f := Found{Number: r.number(8), IsLast: r.number(1) == 1, Lease: r.millis()}
+	for range r.listLength(MaxTopicBatch) {
+		f.Publishers = append(f.Publishers, r.topicInstance())
+	}
+	for _, names := range []*[]string{&f.Heard, &f.Lacking} {
+		for range r.listLength(MaxTopicBatch) {
+			*names = append(*names, r.name())
+		}
+	}
+	return result(r, f)
+}
+
+// Barrier is a number (8) that a home returns once it has sent everything that it knew when the number arrived.
+type Barrier uint64
+
+// Append appends the encoding of n.
+func (n Barrier) Append(b []byte) []byte { return binary.BigEndian.AppendUint64(b, uint64(n)) }
+
+// ParseBarrier decodes a Barrier.
+func ParseBarrier(b []byte) (Barrier, error) {
+	r := &reader{b: b}
+	return result(r, Barrier(r.number(8)))
+}
+
+// TopicStatus reports which live instances are opaque: 1 if a member is, and 1 if any node is. A connection starts with
+// the zero value.
+type TopicStatus struct{ HasOldMembers, HasOldNodes bool }
+
+// Append appends the encoding of s.
+func (s TopicStatus) Append(b []byte) []byte {
+	return appendBool(appendBool(b, s.HasOldMembers), s.HasOldNodes)
+}
+
+// ParseTopicStatus decodes a TopicStatus.
+func ParseTopicStatus(b []byte) (TopicStatus, error) {
+	r := &reader{b: b}
+	return result(r, TopicStatus{r.number(1) == 1, r.number(1) == 1})
+}
+
+func appendCount(b []byte, count int) []byte { return binary.BigEndian.AppendUint16(b, uint16(count)) }
+
+func (r *reader) listLength(limit uint64) uint64 {
+	count := r.number(2)
+	if count > limit {
+		r.malformed = true
+		return 0
+	}
+	return count
+}
+
+func appendTopicInstance(b []byte, i wiring.TopicInstance) []byte {
+	return binary.BigEndian.AppendUint64(appendShort(b, i.Name), i.ID)
+}
+
+func (r *reader) topicInstance() wiring.TopicInstance {
+	return wiring.TopicInstance{Name: r.name(), ID: r.number(8)}
+}
+
+func appendTexts(b []byte, texts []string) []byte {
+	b = appendCount(b, len(texts))
+	for _, text := range texts {
+		b = appendShort(b, text)
+	}
+	return b
+}
+
+// topicPattern reads a pattern or a topic, and adds its length to the size of its list.
+func (r *reader) topicPattern(listBytes *int) string {
+	p := string(r.sized(1))
+	*listBytes += len(p)
+	r.malformed = r.malformed || *listBytes > wiring.MaxDeclaredBytes || pattern.Check(p) != nil
+	return p
+}
+
+func (r *reader) topicPatterns(limit uint64) (list []string) {
+	bytes := 0
+	for range r.listLength(limit) {
+		list = append(list, r.topicPattern(&bytes))
+	}
+	return list
+}

@@ -1,0 +1,284 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// A publisher and a subscriber may declare to different homes at the same moment. A member therefore answers a search
+// only after a read barrier: each home returns a number behind everything that it still had to forward. Both nodes
+// declare before they search, so the later search sees the other's declaration.
+
+const (
+	maxPatience = 10 * time.Second
+
+	// answerTime is how long a client waits for its homes, in addition to their patience and the round trips.
+	answerTime = 250 * time.Millisecond
+
+	// declareTime is how long searches wait for a live member to connect and declare. After that it counts as opaque.
+	declareTime = 30 * time.Second
+
+	// maxTopicMatches limits the instances that homes can make a client store.
+	maxTopicMatches = 1 << 17
+)
+
+var errTooManyMatches = errors.New("the home reported more publishers or subscribers than a node can track")
+
+// localSearch is a search in this member's index that waits for its barrier.
+type localSearch struct {
+	wiring.TopicQuery
+	asker    wiring.TopicInstance
+	barrier  uint64
+	deadline time.Time
+	finish   func(wire.Found) // called once, with Node.mu held
+}
+
+// remoteSearch is a search of a leaf or an observer that waits for the answers of its homes.
+type remoteSearch struct {
+	wire.Find
+	answers map[*homeConn]*wire.Found
+}
+
+func (d *topicDirectory) Find(ctx context.Context, q wiring.TopicQuery) wiring.TopicResult {
+	n := d.node
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	switch {
+	case !d.view.HasHomes:
+		return wiring.TopicResult{}
+	case d.isClientLocked():
+		return d.findRemoteLocked(ctx, q)
+	}
+	done := make(chan wire.Found, 1)
+	d.searchLocked(d.self, q, func(found wire.Found) { done <- found })
+	n.mu.Unlock()
+	defer n.mu.Lock()
+	select {
+	case found := <-done:
+		return wiring.TopicResult{Publishers: found.Publishers, Lease: found.Lease, Lacking: found.Lacking}
+	case <-ctx.Done():
+	case <-n.ctx.Done():
+	}
+	return wiring.TopicResult{Lacking: []string{n.name}, IsCutOff: true}
+}
+
+// searchLocked starts a local search. Node.mu is held.
+func (d *topicDirectory) searchLocked(asker wiring.TopicInstance, q wiring.TopicQuery, finish func(wire.Found)) {
+	d.number++
+	d.barrier = d.number
+	deadline := time.Now().Add(min(q.Patience, maxPatience))
+	d.local = append(d.local, &localSearch{TopicQuery: q, asker: asker, barrier: d.barrier, deadline: deadline, finish: finish})
+	await.Signal(d.wake)
+}
+
+// takeBarrierLocked applies a barrier that a home has returned. Node.mu is held.
+func (d *topicDirectory) takeBarrierLocked(hc *homeConn, barrier wire.Barrier) error {
+	link := d.links[hc]
+	link.passed = min(uint64(barrier), link.asked)
+	await.Signal(d.wake)
+	return nil
+}
+
+// homesLocked returns the other live homes. Node.mu is held.
+func (d *topicDirectory) homesLocked() (homes []*roster.Record) {
+	n := d.node
+	for r := range n.table.Gossipers() {
+		if r.Alive() && r.Home && r.Key != n.key && n.verifier.mayBeHome(r) {
+			homes = append(homes, r)
+		}
+	}
+	return homes
+}
+
+// passedLocked returns the latest barrier that a home has returned. An older home has no declarations, and passes every
+// barrier once it has listed its leaves. Node.mu is held.
+func (d *topicDirectory) passedLocked(home *roster.Record) uint64 {
+	hc := d.node.presence.watchConnLocked(home.Key)
+	switch {
+	case d.links[hc] == nil:
+		return 0
+	case hc.level < wire.LevelFleet && hc.listed:
+		return d.barrier
+	}
+	return d.links[hc].passed
+}
+
+// undeclaredMembersLocked returns the live members that this home still expects a declaration from. Node.mu is held.
+func (d *topicDirectory) undeclaredMembersLocked() (names []string) {
+	for r := range d.node.table.Gossipers() {
+		i := topicInstanceOf(r)
+		_, isOpaque := d.opaque[i]
+		switch {
+		case !r.Alive() || i == d.self || isOpaque || d.index.Get(i) != nil:
+			// Nothing is expected.
+		case wire.HasOnePort(r.Instance) && min(time.Since(r.Since), time.Since(d.homeSince)) < declareTime:
+			names = append(names, r.Name)
+		default:
+			d.markOpaqueLocked(i)
+		}
+	}
+	return names
+}
+
+// finishLocalLocked answers the local searches that are complete or out of time, and returns the earliest deadline of
+// the others. Node.mu is held.
+func (d *topicDirectory) finishLocalLocked() (next time.Time) {
+	if len(d.local) == 0 {
+		return next
+	}
+	homes := d.homesLocked()
+	passed := make([]uint64, len(homes))
+	passedAll := d.barrier
+	for i, home := range homes {
+		passed[i] = d.passedLocked(home)
+		passedAll = min(passedAll, passed[i])
+	}
+	var undeclared []string
+	if !d.homeSince.IsZero() {
+		undeclared = d.undeclaredMembersLocked()
+	}
+	now := time.Now()
+	d.local = slices.DeleteFunc(d.local, func(s *localSearch) bool {
+		var lacking []string
+		if s.asker != d.self { // members find each other without the directory
+			lacking = undeclared
+		}
+		if (s.barrier > passedAll || len(lacking) > 0) && now.Before(s.deadline) {
+			if next.IsZero() || s.deadline.Before(next) {
+				next = s.deadline
+			}
+			return false
+		}
+		found := d.matchLocked(s)
+		found.Heard = []string{d.node.name}
+		found.Lacking = slices.Clone(lacking)
+		for i, home := range homes {
+			if passed[i] >= s.barrier {
+				found.Heard = append(found.Heard, home.Name)
+			} else if !slices.Contains(lacking, home.Name) {
+				found.Lacking = append(found.Lacking, home.Name)
+			}
+		}
+		found.Heard = found.Heard[:min(len(found.Heard), wire.MaxTopicBatch)]
+		found.Lacking = found.Lacking[:min(len(found.Lacking), wire.MaxTopicBatch)]
+		s.finish(found)
+		return true
+	})
+	return next
+}
+
+// matchLocked returns the publishers that a search selects. Node.mu is held.
+func (d *topicDirectory) matchLocked(s *localSearch) wire.Found {
+	found := wire.Found{IsLast: true}
+	for i := range d.index.Publishers(s.Patterns) {
+		if lease := d.index.Get(i).Lease; lease > 0 {
+			found.Lease = max(found.Lease, lease)
+		} else if i != s.asker {
+			found.Publishers = append(found.Publishers, i)
+		}
+	}
+	if s.Undeclared {
+		for i, o := range d.opaque {
+			if o.isAlive && o.isLeaf && i != s.asker {
+				found.Publishers = append(found.Publishers, i)
+			}
+		}
+	}
+	return found
+}
+
+// findRemoteLocked asks all homes of this node, and returns the first complete answer, or else the best. Node.mu is
+// held, and is released while it waits.
+func (d *topicDirectory) findRemoteLocked(ctx context.Context, q wiring.TopicQuery) wiring.TopicResult {
+	n := d.node
+	d.number++
+	s := &remoteSearch{Find: wire.Find{Number: d.number, TopicQuery: q}, answers: make(map[*homeConn]*wire.Found)}
+	d.remote[s.Number] = s
+	defer delete(d.remote, s.Number)
+	await.Signal(d.wake)
+
+	var roundTrip time.Duration
+	for hc := range d.links {
+		roundTrip = max(roundTrip, hc.conn.RoundTrip())
+	}
+	ctx, cancel := context.WithTimeout(ctx, q.Patience+answerTime+4*roundTrip)
+	defer cancel()
+	for {
+		result := d.bestResultLocked(s)
+		if len(result.Lacking) == 0 || ctx.Err() != nil {
+			return result
+		}
+		progress := d.progress.Next()
+		n.mu.Unlock()
+		select {
+		case <-progress:
+		case <-ctx.Done():
+		}
+		n.mu.Lock()
+	}
+}
+
+// takeFoundLocked applies one part of a home's answer. Node.mu is held.
+func (d *topicDirectory) takeFoundLocked(hc *homeConn, part wire.Found) error {
+	s := d.remote[part.Number]
+	if s == nil {
+		return nil // another home has answered, or the search has timed out
+	}
+	if earlier := s.answers[hc]; earlier != nil {
+		part.Publishers = append(earlier.Publishers, part.Publishers...)
+	}
+	if len(part.Publishers) > maxTopicMatches {
+		return errTooManyMatches
+	}
+	s.answers[hc] = &part
+	if part.IsLast {
+		d.progress.Notify()
+	}
+	return nil
+}
+
+// bestResultLocked returns the answer that lacks the fewest nodes. A home that has just started may not know all other
+// homes yet, so an answer must also include those that this node knows. Node.mu is held.
+func (d *topicDirectory) bestResultLocked(s *remoteSearch) wiring.TopicResult {
+	var homes []string
+	for _, r := range d.homesLocked() {
+		if hc := d.node.presence.watchConnLocked(r.Key); hc == nil || hc.level >= wire.LevelFleet {
+			homes = append(homes, r.Name)
+		}
+	}
+	best := wiring.TopicResult{Lacking: homes, IsCutOff: true}
+	if own := d.node.table.Get(d.node.key); own.Leaf && len(own.HomeList.Homes) > 0 {
+		best.Lacking = slices.Clone(own.HomeList.Homes) // a leaf that is cut off lists all members as failed
+	}
+	for _, answer := range s.answers {
+		result := wiring.TopicResult{Publishers: answer.Publishers, Lease: answer.Lease, Lacking: slices.Clone(answer.Lacking)}
+		for _, home := range homes {
+			isListed := slices.Contains(answer.Heard, home) || slices.Contains(answer.Lacking, home)
+			if !isListed && len(answer.Heard) < wire.MaxTopicBatch {
+				result.Lacking = append(result.Lacking, home)
+			}
+		}
+		if answer.IsLast && (best.IsCutOff || len(result.Lacking) < len(best.Lacking)) {
+			best = result
+		}
+	}
+	return best
+}
+
+// watchesAnyLocked reports whether this member or observer knows of a live home. Node.mu is held.
+func (pr *presence) watchesAnyLocked() bool { return len(pr.watches) > 0 }
+
+// watchConnLocked returns the connection on which this node watches a home, or nil. Node.mu is held.
+func (pr *presence) watchConnLocked(key string) *homeConn {
+	if w := pr.watches[key]; w != nil {
+		return w.conn
+	}
+	return nil
+}

@@ -1,0 +1,255 @@
+package cluster
+
+import (
+	"errors"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/control"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// This file serves the topic directory to the clients of a home. As in leaf_homefeed.go, the home notes what has changed
+// and writes the current state when the connection has room.
+
+// maxClientSearches limits the searches of one client that are waiting or not written yet. The home ignores further
+// ones, and the client repeats them.
+const maxClientSearches = 8
+
+// topicClient is the directory's state for one client of LevelFleet. Node.mu guards it.
+type topicClient struct {
+	*client
+	hasDeclared bool             // on this connection
+	status      wire.TopicStatus // as it was last told
+
+	// These fields are for a leaf or an observer.
+	subscribers map[wiring.TopicInstance]uint64 // the matches that are due
+	searches    int                             // see maxClientSearches
+	answers     []wire.Found                    // each with all its remaining publishers
+
+	// These fields are for a member.
+	changed map[wiring.TopicInstance]struct{} // the instances whose declarations are due
+	barrier wire.Barrier                      // the one that is due, or 0
+}
+
+func (c *topicClient) isMember() bool { return !c.record.Leaf && !c.record.Observer }
+
+// noteRoleLocked records when this node became a home. Node.mu is held.
+func (d *topicDirectory) noteRoleLocked() {
+	switch {
+	case !d.node.publisher.saysHomeLocked():
+		d.homeSince = time.Time{}
+	case d.homeSince.IsZero():
+		d.homeSince = time.Now()
+	}
+}
+
+// clientAdmittedLocked implements controlProtocol. Node.mu is held.
+func (d *topicDirectory) clientAdmittedLocked(admitted *client) {
+	i := topicInstanceOf(admitted.record)
+	if admitted.level < wire.LevelFleet {
+		d.sweepLocked()
+		d.markOpaqueLocked(i)
+		d.forwardLocked(i)
+		return
+	}
+	delete(d.replicas, d.clients[i])
+	c := &topicClient{client: admitted, subscribers: make(map[wiring.TopicInstance]uint64)}
+	d.clients[i] = c
+	if !c.isMember() {
+		return
+	}
+	d.replicas[c] = struct{}{}
+	c.changed = make(map[wiring.TopicInstance]struct{})
+	for other := range d.clients {
+		if d.isForwardedLocked(other) {
+			c.changed[other] = struct{}{}
+		}
+	}
+	for other := range d.opaque {
+		if d.isForwardedLocked(other) {
+			c.changed[other] = struct{}{}
+		}
+	}
+}
+
+// clientDroppedLocked implements controlProtocol. Node.mu is held.
+func (d *topicDirectory) clientDroppedLocked(dropped *client) {
+	if c := d.clientLocked(dropped); c != nil {
+		delete(d.clients, topicInstanceOf(c.record))
+		delete(d.replicas, c)
+	}
+}
+
+// clientLocked returns the state of a connection, or nil if it has a lower level or was replaced. Node.mu is held.
+func (d *topicDirectory) clientLocked(of *client) *topicClient {
+	if c := d.clients[topicInstanceOf(of.record)]; c != nil && c.client == of {
+		return c
+	}
+	return nil
+}
+
+// isForwardedLocked reports whether this home speaks for an instance. Members declare to every home themselves. Node.mu
+// is held.
+func (d *topicDirectory) isForwardedLocked(i wiring.TopicInstance) bool {
+	if c := d.clients[i]; c != nil {
+		return !c.isMember() && c.hasDeclared
+	}
+	r := d.recordLocked(i)
+	return r != nil && d.node.homeServer.vouchesForLocked(r.Key)
+}
+
+// forwardLocked notes that the watching members need the declaration of an instance. Node.mu is held.
+func (d *topicDirectory) forwardLocked(i wiring.TopicInstance) {
+	if !d.isForwardedLocked(i) {
+		return
+	}
+	for c := range d.replicas {
+		c.changed[i] = struct{}{}
+		c.conn.Wake()
+	}
+}
+
+func (d *topicDirectory) clientFrame(c *client, kind byte, body []byte) error {
+	switch kind {
+	case wire.FrameDeclare:
+		return takeClientFrame(d, c, body, wire.ParseDeclaration, d.takeDeclarationLocked)
+	case wire.FrameFind:
+		return takeClientFrame(d, c, body, wire.ParseFind, d.takeFindLocked)
+	case wire.FrameBarrier:
+		return takeClientFrame(d, c, body, wire.ParseBarrier, func(c *topicClient, barrier wire.Barrier) error {
+			c.barrier = barrier
+			c.conn.Wake()
+			return nil
+		})
+	}
+	return nil
+}
+
+// takeClientFrame parses a frame, and applies it with Node.mu held unless the connection has been replaced.
+func takeClientFrame[T any](d *topicDirectory, from *client, body []byte, parse func([]byte) (T, error), apply func(*topicClient, T) error) error {
+	frame, err := parse(body)
+	if err != nil {
+		return err
+	}
+	d.node.mu.Lock()
+	defer d.node.mu.Unlock()
+	if c := d.clientLocked(from); c != nil {
+		return apply(c, frame)
+	}
+	return nil
+}
+
+// takeDeclarationLocked applies a client's own declaration. Node.mu is held.
+func (d *topicDirectory) takeDeclarationLocked(c *topicClient, declaration wire.Declaration) error {
+	i := topicInstanceOf(c.record)
+	if declaration.Node != i {
+		return errors.New("the peer sent the topic declaration of another instance")
+	}
+	if !c.record.Observer {
+		declaration.Lease = 0
+	}
+	isFirst := !c.hasDeclared
+	c.hasDeclared = true
+	d.acceptLocked(&declaration)
+	d.forwardLocked(i)
+	if isFirst {
+		// The client may have missed matches while it was not connected.
+		d.tellSubscribersOfLocked(i, declaration.Topics)
+	}
+	if isFirst && c.isMember() {
+		trySend(d.wake, struct{}{}) // searches may be waiting for this member
+	}
+	return nil
+}
+
+// takeFindLocked starts a search for a client. Node.mu is held.
+func (d *topicDirectory) takeFindLocked(c *topicClient, find wire.Find) error {
+	if c.searches == maxClientSearches {
+		return nil
+	}
+	c.searches++
+	d.searchLocked(topicInstanceOf(c.record), find.TopicQuery, func(found wire.Found) {
+		found.Number = find.Number
+		c.answers = append(c.answers, found)
+		c.conn.Wake()
+	})
+	return nil
+}
+
+func (d *topicDirectory) appendForClient(b []byte, to *client) []byte {
+	if to.level < wire.LevelFleet {
+		return b
+	}
+	d.node.mu.Lock()
+	defer d.node.mu.Unlock()
+	c := d.clientLocked(to)
+	if c == nil {
+		return b
+	}
+	if c.status != d.status {
+		c.status = d.status
+		b = control.AppendFrame(b, wire.FrameTopicStatus, c.status.Append(nil))
+	}
+	if c.isMember() {
+		return d.appendDeclarationsLocked(b, c)
+	}
+	return c.appendMatches(b)
+}
+
+// appendDeclarationsLocked appends the next batch for a member. Node.mu is held.
+func (d *topicDirectory) appendDeclarationsLocked(b []byte, c *topicClient) []byte {
+	if c.pending == nil || len(c.pending) > 0 {
+		// A member accepts a declaration only after the leaf's entry, and a barrier has to cover the entries too.
+		return b
+	}
+	limit := len(b) + feedBatch
+	for i := range c.changed {
+		if len(b) >= limit {
+			return b
+		}
+		delete(c.changed, i)
+		declaration := d.index.Get(i)
+		if _, isOpaque := d.opaque[i]; isOpaque {
+			declaration = &wire.Declaration{Node: i, IsOpaque: true}
+		}
+		if declaration != nil {
+			b = control.AppendFrame(b, wire.FrameDeclare, declaration.Append(nil))
+		}
+	}
+	if c.barrier != 0 {
+		b = control.AppendFrame(b, wire.FrameBarrier, c.barrier.Append(nil))
+		c.barrier = 0
+	}
+	return b
+}
+
+// appendMatches appends the next batch for a leaf or an observer. An answer implies that all subscribers have been sent,
+// so they go first.
+func (c *topicClient) appendMatches(b []byte) []byte {
+	if len(c.subscribers) > 0 {
+		var batch wire.Subscribers
+		for i, revision := range c.subscribers {
+			delete(c.subscribers, i)
+			batch = append(batch, wire.Subscriber{TopicInstance: i, Revision: revision})
+			if len(batch) == wire.MaxTopicBatch {
+				return control.AppendFrame(b, wire.FrameSubscribers, batch.Append(nil))
+			}
+		}
+		c.subscribers = make(map[wiring.TopicInstance]uint64) // a map keeps the memory of its largest size
+		b = control.AppendFrame(b, wire.FrameSubscribers, batch.Append(nil))
+	}
+	for len(c.answers) > 0 {
+		answer := &c.answers[0]
+		if len(answer.Publishers) > wire.MaxTopicBatch {
+			part := wire.Found{Number: answer.Number, Publishers: answer.Publishers[:wire.MaxTopicBatch]}
+			answer.Publishers = answer.Publishers[wire.MaxTopicBatch:]
+			return control.AppendFrame(b, wire.FrameFound, part.Append(nil))
+		}
+		b = control.AppendFrame(b, wire.FrameFound, answer.Append(nil))
+		*answer = wire.Found{}
+		c.answers = c.answers[1:]
+		c.searches--
+	}
+	return b
+}

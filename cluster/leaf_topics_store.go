@@ -1,0 +1,243 @@
+package cluster
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// This file stores declarations, and tells publishers of the subscribers that match them. A declaration lasts as long as
+// the record of its instance, so a publisher also learns of a subscriber that has failed and may return.
+
+const (
+	// topicSweepTime is how often declarations without a record are looked for.
+	topicSweepTime = time.Minute
+
+	// maxStrays is how many more declarations than records a member accepts from its homes.
+	maxStrays = 4096
+)
+
+// opaqueNode describes an instance that cannot declare: it runs an older release, or is a leaf with only older homes.
+type opaqueNode struct {
+	isAlive    bool
+	isMember   bool
+	isLeaf     bool // and no observer
+	subscribes bool // it offers wiring.TopicsService, and therefore matches every topic
+}
+
+// opaqueCounts counts the live opaque instances.
+type opaqueCounts struct{ nodes, members int }
+
+func (c *opaqueCounts) add(o opaqueNode, sign int) {
+	if o.isAlive {
+		c.nodes += sign
+	}
+	if o.isAlive && o.isMember {
+		c.members += sign
+	}
+}
+
+func (c opaqueCounts) status() wire.TopicStatus {
+	return wire.TopicStatus{HasOldMembers: c.members > 0, HasOldNodes: c.nodes > 0}
+}
+
+// acceptLocked stores a declaration unless a later one is known, and reports the matches that it creates. Node.mu is held.
+func (d *topicDirectory) acceptLocked(declaration *wire.Declaration) {
+	i := declaration.Node
+	d.sweepLocked()
+	if declaration.IsOpaque {
+		d.markOpaqueLocked(i)
+		return
+	}
+	d.unmarkOpaqueLocked(i)
+	if known := d.index.Get(i); known == nil || known.Version < declaration.Version {
+		patterns, topics := d.index.Put(declaration)
+		for publisher := range d.index.Publishers(patterns) {
+			d.tellLocked(publisher, i, declaration.Revision)
+		}
+		d.tellSubscribersOfLocked(i, topics)
+	}
+}
+
+// takeForwardedLocked applies a declaration that a home has forwarded. Node.mu is held.
+func (d *topicDirectory) takeForwardedLocked(hc *homeConn, declaration wire.Declaration) error {
+	i := declaration.Node
+	r := d.recordLocked(i)
+	isItsLeaf := r != nil && r.Leaf && (hc.vouches[r.Key] || slices.Contains(r.HomeList.Homes, hc.name))
+
+	// No home vouches for an observer, and its record may still be on its way. It has no subscriptions to falsify.
+	isObserver := (r == nil || r.Observer) && declaration.Lease > 0 && len(declaration.Patterns) == 0 && !declaration.IsOpaque
+	hasRoom := d.index.Get(i) != nil || d.index.Len() < d.node.table.Len()+maxStrays
+
+	// The instance itself is the better source while it is connected.
+	c := d.clients[i]
+	isDirect := c != nil && c.hasDeclared && (declaration.IsOpaque || r == nil || r.Observer)
+	if (isItsLeaf || isObserver && hasRoom) && !isDirect && !d.isClientLocked() && !d.node.table.HasLeft(roster.Key(i.Name, i.ID)) {
+		d.acceptLocked(&declaration)
+	}
+	return nil
+}
+
+// tellSubscribersOfLocked tells a publisher of all subscribers to some of its topics. Node.mu is held.
+func (d *topicDirectory) tellSubscribersOfLocked(publisher wiring.TopicInstance, topics []string) {
+	if len(topics) == 0 || publisher != d.self && d.clients[publisher] == nil {
+		return
+	}
+	for subscriber, revision := range d.index.Subscribers(topics) {
+		d.tellLocked(publisher, subscriber, revision)
+	}
+	for subscriber, o := range d.opaque {
+		if o.subscribes {
+			d.tellLocked(publisher, subscriber, 0)
+		}
+	}
+}
+
+// tellLocked tells a publisher of a subscriber, if the publisher is this node or one of its clients. Node.mu is held.
+func (d *topicDirectory) tellLocked(publisher, subscriber wiring.TopicInstance, revision uint64) {
+	c := d.clients[publisher]
+	switch {
+	case publisher == subscriber:
+		// A node knows its own subscriptions.
+	case publisher == d.self:
+		d.noteSubscriberLocked(subscriber, revision)
+	case c != nil && c.hasDeclared && !c.isMember():
+		c.subscribers[subscriber] = max(c.subscribers[subscriber], revision)
+		c.conn.Wake()
+	}
+}
+
+// markOpaqueLocked records that an instance cannot declare, or brings that entry up to date. Node.mu is held.
+func (d *topicDirectory) markOpaqueLocked(i wiring.TopicInstance) {
+	var now opaqueNode
+	if r := d.recordLocked(i); r != nil {
+		now.isAlive = r.Alive()
+		now.isMember = !r.Leaf && !r.Observer
+		now.isLeaf = r.Leaf && !r.Observer
+		now.subscribes = r.Offer(wiring.TopicsService) != "" || d.node.catalog.unfetched(r, wiring.TopicsService)
+	}
+	before := d.opaque[i]
+	d.opaque[i] = now
+	d.countLocked(before, now)
+	if now.subscribes && (!before.subscribes || now.isAlive && !before.isAlive) {
+		for publisher := range d.index.Publishers([]string{"*"}) {
+			d.tellLocked(publisher, i, 0)
+		}
+	}
+}
+
+// unmarkOpaqueLocked undoes markOpaqueLocked. Node.mu is held.
+func (d *topicDirectory) unmarkOpaqueLocked(i wiring.TopicInstance) {
+	if before, isOpaque := d.opaque[i]; isOpaque {
+		delete(d.opaque, i)
+		d.countLocked(before, opaqueNode{})
+	}
+}
+
+// countLocked follows a change of one opaque instance. Node.mu is held.
+func (d *topicDirectory) countLocked(before, now opaqueNode) {
+	d.live.add(before, -1)
+	d.live.add(now, +1)
+	if status := d.live.status(); status != d.status {
+		d.status = status
+		d.updateViewLocked()
+		for _, c := range d.clients {
+			c.conn.Wake()
+		}
+	}
+}
+
+// recordStoredLocked implements controlProtocol. Node.mu is held.
+func (d *topicDirectory) recordStoredLocked(previous, r *roster.Record) {
+	n := d.node
+	if n.identity == nil {
+		return
+	}
+	d.noteChangeLocked(previous, r)
+	if r.Key == n.key {
+		d.noteOwnRecordLocked(r)
+		d.noteRoleLocked()
+	} else {
+		d.notePeerRecordLocked(previous, r)
+	}
+	if !r.Leaf || previous != nil && !previous.Leaf || r.Key == n.key {
+		// The homes may have changed, and with them what a search waits for.
+		d.updateViewLocked()
+		d.progress.Notify()
+		await.Signal(d.wake)
+	}
+}
+
+// notePeerRecordLocked brings the entries of an instance in line with its record. Node.mu is held.
+func (d *topicDirectory) notePeerRecordLocked(previous, r *roster.Record) {
+	n := d.node
+	i := topicInstanceOf(r)
+	for _, former := range n.table.Former(r.Name) {
+		if other := (wiring.TopicInstance{Name: r.Name, ID: former}); d.recordLocked(other) == nil {
+			d.forgetLocked(other)
+		}
+	}
+	_, isOpaque := d.opaque[i]
+	declaration := d.index.Get(i)
+	switch {
+	case r.Status == roster.Left, r.CertificateErr != nil, r.Observer && !r.Alive(), n.table.Get(r.Key) == nil:
+		d.forgetLocked(i)
+	case isOpaque || d.hasOnlyOldHomesLocked(r):
+		d.markOpaqueLocked(i)
+		d.forwardLocked(i)
+	case declaration != nil && r.Alive() && !previous.Alive():
+		// A publisher may have given up on this subscriber while it was not listed.
+		for p, revision := range declaration.Patterns {
+			for publisher := range d.index.Publishers([]string{p}) {
+				d.tellLocked(publisher, i, revision)
+			}
+		}
+	}
+}
+
+// hasOnlyOldHomesLocked reports whether r is a leaf for which no home of this release may speak. If one does after all,
+// its next declaration corrects that. Node.mu is held.
+func (d *topicDirectory) hasOnlyOldHomesLocked(r *roster.Record) bool {
+	if !r.Leaf || d.node.publisher.saysLeafLocked() || d.clients[topicInstanceOf(r)] != nil {
+		return false
+	}
+	old := 0
+	for hc := range d.links {
+		if hc.level < wire.LevelFleet && slices.Contains(r.HomeList.Homes, hc.name) {
+			old++
+		}
+	}
+	return old > 0 && (old == len(r.HomeList.Homes) || d.index.Get(topicInstanceOf(r)) == nil)
+}
+
+// forgetLocked drops all entries of an instance. Node.mu is held.
+func (d *topicDirectory) forgetLocked(i wiring.TopicInstance) {
+	d.index.Remove(i)
+	d.unmarkOpaqueLocked(i)
+}
+
+// sweepLocked forgets the instances that had no record at two sweeps in a row. Records expire without notice, and a
+// declaration may arrive before its record. Node.mu is held.
+func (d *topicDirectory) sweepLocked() {
+	if time.Since(d.swept) < topicSweepTime {
+		return
+	}
+	d.swept = time.Now()
+	strays := make(map[wiring.TopicInstance]bool)
+	for _, i := range slices.AppendSeq(slices.Collect(d.index.Nodes()), maps.Keys(d.opaque)) {
+		switch {
+		case d.clients[i] != nil || d.recordLocked(i) != nil:
+			// The instance is still known.
+		case d.strays[i]:
+			d.forgetLocked(i)
+		default:
+			strays[i] = true
+		}
+	}
+	d.strays = strays
+}

@@ -1,0 +1,105 @@
+package wiring
+
+import (
+	"context"
+	"time"
+)
+
+// TopicsService is pubsub.Service.
+const TopicsService = "parley-topics"
+
+// TopicSource is what a *cluster.Node offers to package pubsub. M is cluster.Member.
+type TopicSource[M any] interface {
+	// TopicDirectory returns the node's directory, which works only if the node has an identity.
+	TopicDirectory() TopicDirectory
+
+	// Gossipers is Node.Members without the leaves, in no order. Its cost does not depend on the number of leaves.
+	Gossipers() []M
+}
+
+// Limits of what one node declares to a TopicDirectory. pattern.Summarize makes a larger set fit.
+const (
+	MaxDeclaredPatterns = 256
+	MaxDeclaredTopics   = 1024
+	MaxDeclaredBytes    = 24 << 10 // of the text of the patterns, and separately of the topics
+)
+
+// TopicDirectory matches publishers with subscribers in a cluster with leaves, so that neither has to contact every
+// node. A *cluster.Node with an identity provides one to package pubsub. Its methods are safe for concurrent use, and
+// only Find blocks.
+//
+// Every node declares first and then calls Find. If both results are complete, the node that came second has learned of
+// the first.
+type TopicDirectory interface {
+	// DeclarePatterns replaces this node's patterns. Each value is the revision of the latest subscription to the
+	// pattern, and revision is that of the latest change. The directory takes ownership of the map.
+	DeclarePatterns(revision uint64, patterns map[string]uint64)
+
+	// DeclareTopics replaces the topics that this node publishes on. A final star makes a topic a prefix. An observer
+	// passes the time for which it relies on a result of Find. The directory takes ownership of the slice.
+	DeclareTopics(topics []string, lease time.Duration)
+
+	// Find returns the publishers that match q. If the result is complete, TakeNews has also received all subscribers
+	// of this node's topics. Find gives up shortly after q.Patience.
+	Find(ctx context.Context, q TopicQuery) TopicResult
+
+	// TakeNews returns what has happened since its previous call. The channel is closed when there are more subscribers.
+	TakeNews() (TopicNews, <-chan struct{})
+
+	// View describes this node's relation to the directory. A change closes the channel of Node.GroupsChanged.
+	View() TopicView
+
+	// Recipients is Node.Recipients without the leaves.
+	Recipients(service string) map[string]bool
+
+	// Covers reports whether an instance is a leaf whose declaration this member has.
+	Covers(TopicInstance) bool
+}
+
+// TopicInstance identifies one run of a node. It can be converted to the type of that name in package codec.
+type TopicInstance struct {
+	Name string
+	ID   uint64
+}
+
+// TopicQuery selects publishers. The zero value selects none.
+type TopicQuery struct {
+	Patterns   []string // selects the nodes whose topics may match; within the limits of a declaration
+	Undeclared bool     // also selects the leaves that cannot declare their topics
+
+	Patience time.Duration // how long a home waits for the other homes
+}
+
+// TopicResult is the answer to a TopicQuery.
+type TopicResult struct {
+	Publishers []TopicInstance // without observers
+	Lease      time.Duration   // the longest lease of a matching observer
+
+	Lacking  []string // the homes and members whose declarations may be missing; empty if the result is complete
+	IsCutOff bool     // no home has answered
+}
+
+// TopicNews lists what a publisher has to act on.
+type TopicNews struct {
+	// Subscribers maps the nodes whose patterns may match this node's topics to the revision that the publisher needs.
+	// The revision is 0 for a node that cannot declare its patterns.
+	Subscribers map[TopicInstance]uint64
+
+	Leaves  map[string]struct{} // the names of the leaves whose records have changed
+	Members bool                // any other record may have changed
+}
+
+// TopicView is a node's relation to its TopicDirectory.
+type TopicView struct {
+	// Era increases when earlier results of Find no longer count, as after a join or after a leaf had lost all homes.
+	Era uint64
+
+	HasHomes bool // without homes, every result is complete and empty
+	IsLeaf   bool
+	IsFlat   bool // there is no directory, as for a leaf with only older homes, so the member list has to be used
+
+	HasOldMembers bool // a live member cannot use the directory
+	HasOldNodes   bool // a live member, leaf or observer cannot use the directory
+
+	RoundTrip time.Duration // to the farthest home; its changes are not announced
+}

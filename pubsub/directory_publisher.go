@@ -1,0 +1,279 @@
+package pubsub
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// In a cluster with leaves, a publisher declares each new topic to the topic directory, which names the nodes that may
+// subscribe to it. Publish waits briefly for that answer. After that it holds the topic's messages for the subscribers
+// that the directory names later.
+
+// spareTopics is how many topics a publisher declares exactly, in addition to two for each peer. Further ones are merged
+// into prefixes. Unique topics such as "orders.12345" therefore soon cost no round trip, whereas topics that each lead to
+// another subscriber stay exact.
+const spareTopics = 32
+
+// declaredTopics is a publisher's side of the topic directory. publisher.mu guards it.
+type declaredTopics struct {
+	view    wiring.TopicView
+	matched <-chan struct{} // closed when the directory has further subscribers
+	wake    chan struct{}   // buffered: wakes searchSubscribers
+
+	topics    map[string]uint64 // the version that added each topic or prefix
+	prefixes  []string          // the keys of topics that end in a star
+	version   uint64
+	confirmed uint64 // the directory has named all subscribers of the topics up to this version
+
+	// These fields describe the wait for an answer.
+	since    time.Time
+	lacking  []string
+	isCutOff bool
+	held     heldMessages
+
+	// An observer cannot be notified, so it relies on an answer for a limited time, which Known waits out.
+	lease             time.Duration
+	renewAt, leaseEnd time.Time
+}
+
+func (d *declaredTopics) isUnconfirmed() bool { return d.confirmed < d.version }
+
+// newPatience returns how long the homes wait for each other in successive attempts of a search.
+func newPatience() await.Backoff {
+	return await.Backoff{Min: 500 * time.Millisecond, Max: 8 * time.Second}
+}
+
+// lackingNames returns the names for a receipt or an error while the directory's answer is missing.
+func lackingNames(reported []string) []string {
+	if len(reported) == 0 {
+		return []string{"the homes"} // the first attempt has not finished
+	}
+	return reported
+}
+
+// usesRendezvousLocked reports whether this node finds subscribing members through gossip and the rendezvous nodes.
+func (x *publisher) usesRendezvousLocked() bool {
+	view := x.declared.view
+	return !view.HasHomes || view.HasOldMembers || !view.IsLeaf && !x.node.IsObserver()
+}
+
+// isSelectiveLocked reports whether p should notify this node only of the changes that match its topics.
+func (x *publisher) isSelectiveLocked(p *peer) bool {
+	return p.isDeclared && !x.usesRendezvousLocked() && !x.node.IsObserver()
+}
+
+// declareLocked returns the version that covers topic, and declares the topic if none does.
+func (x *publisher) declareLocked(topic string) (version uint64) {
+	d := &x.declared
+	if version, isDeclared := d.topics[topic]; isDeclared {
+		return version
+	}
+	for _, prefix := range d.prefixes {
+		if pattern.Match(prefix, topic) {
+			return d.topics[prefix]
+		}
+	}
+	x.beginWaitLocked()
+	d.version++
+	earlier := d.prefixes
+	d.topics[topic] = d.version
+	pattern.Summarize(d.topics, min(spareTopics+2*len(x.peers), wiring.MaxDeclaredTopics), wiring.MaxDeclaredBytes)
+	d.prefixes = nil
+	added := []string{topic}
+	for text := range d.topics {
+		if !strings.HasSuffix(text, "*") {
+			continue
+		}
+		d.prefixes = append(d.prefixes, text)
+		if !slices.Contains(earlier, text) {
+			// A new prefix covers topics that the directory has not been asked about.
+			d.topics[text] = d.version
+			added = append(added, text)
+		}
+	}
+	x.sendTopicsLocked()
+	if !d.view.HasHomes {
+		d.confirmed = d.version
+	}
+	x.refreshPeersLocked(added)
+	return d.version
+}
+
+func (x *publisher) sendTopicsLocked() {
+	d := &x.declared
+	if x.node.IsObserver() {
+		d.lease = min(max(4*d.view.RoundTrip, minLease), maxLease)
+	}
+	x.deps.directory.DeclareTopics(slices.Collect(maps.Keys(d.topics)), d.lease)
+}
+
+// beginWaitLocked precedes a change that leaves some topics unconfirmed.
+func (x *publisher) beginWaitLocked() {
+	d := &x.declared
+	if !d.isUnconfirmed() {
+		d.since = time.Now()
+	}
+	await.Signal(d.wake)
+}
+
+// refreshPeersLocked follows new topics. A peer has not reported its changes that matched none of the earlier topics.
+// The directory reveals the subscriptions that were added, but not those that were removed.
+func (x *publisher) refreshPeersLocked(topics []string) {
+	if x.usesRendezvousLocked() {
+		return
+	}
+	for _, p := range x.peers {
+		switch {
+		case !x.isSelectiveLocked(p):
+			// The peer reports every change.
+		case x.declared.isCutOff && p.presence == alive:
+			x.doubtLocked(p)
+			x.expireLocked(p)
+		case p.mayMatch(topics):
+			x.expireLocked(p)
+		}
+	}
+}
+
+// mayMatch reports whether a known pattern of p may match one of the topics or prefixes.
+func (p *peer) mayMatch(topics []string) bool {
+	for s := range p.selectors {
+		if slices.ContainsFunc(topics, func(topic string) bool { return pattern.Overlaps(s.pattern, topic) }) {
+			return true
+		}
+	}
+	return false
+}
+
+// followViewLocked applies the directory's current view, and reports whether it has changed.
+func (x *publisher) followViewLocked() (hasChanged bool) {
+	d := &x.declared
+	before, usedRendezvous := d.view, x.usesRendezvousLocked()
+	d.view = x.deps.directory.View()
+	before.RoundTrip = d.view.RoundTrip
+	if d.view.Era != before.Era && d.view.HasHomes {
+		x.beginWaitLocked()
+		d.confirmed = 0
+		d.since, d.lacking, d.isCutOff = time.Now(), nil, false
+	}
+	switch {
+	case !x.usesRendezvousLocked():
+		x.relied = nil
+	case !usedRendezvous:
+		// The peers have to report all changes again.
+		x.started = false
+		for _, p := range x.peers {
+			x.expireLocked(p)
+		}
+	}
+	return d.view != before
+}
+
+// noteSubscriberLocked adds a node that the directory has named, and fetches the revision that matches this node's topics.
+func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
+	p := x.peerLocked(i)
+	if p == nil {
+		return
+	}
+	p.isDeclared = revision != 0
+	x.noteOfferLocked(p, true)
+	x.noteNamedLocked(p)
+	if revision <= p.have {
+		return
+	}
+	p.want = max(p.want, revision)
+	if x.declared.isUnconfirmed() {
+		// The subscription may be older than the topic, so its Known has not waited for this node.
+		x.doubtLocked(p)
+		x.lackLocked(p)
+	}
+	x.startFetchingLocked(p)
+}
+
+// doubtLocked notes that p may subscribe to a topic of this node although the fetched interest does not show it.
+func (x *publisher) doubtLocked(p *peer) {
+	p.isDoubted = true
+	x.inheritHeldLocked(p)
+}
+
+// directoryPauseLocked returns how much longer a Publish that began then waits for the directory's answer. The time runs
+// only once, so silent homes do not delay each message.
+func (x *publisher) directoryPauseLocked(began time.Time) time.Duration {
+	const roundTrips = 3 // the search, the barrier, and one to spare
+	d := &x.declared
+	return x.cfg.InterestWait + roundTrips*d.view.RoundTrip - max(time.Since(d.since), time.Since(began))
+}
+
+// renewSearchLocked repeats an observer's search half way through its lease, so that a steady publisher never waits.
+func (x *publisher) renewSearchLocked() {
+	d := &x.declared
+	switch now := time.Now(); {
+	case !d.view.HasHomes || d.confirmed == 0 || now.Before(d.renewAt):
+		// There is no answer to renew, or its lease is in the first half.
+	case now.Before(d.leaseEnd):
+		await.Signal(d.wake)
+	default:
+		x.beginWaitLocked()
+		d.confirmed = 0
+	}
+}
+
+// searchSubscribers asks the directory whenever topics are unconfirmed, until the Topics is closed.
+func (x *publisher) searchSubscribers() {
+	for {
+		select {
+		case <-x.declared.wake:
+		case <-x.ctx.Done():
+			return
+		}
+		patience, retry := newPatience(), newBackoff()
+		for !x.searchOnce(patience.Next()) {
+			if !retry.Sleep(x.ctx) {
+				return
+			}
+		}
+	}
+}
+
+// searchOnce reports whether the directory's answer was complete.
+func (x *publisher) searchOnce(patience time.Duration) bool {
+	d := &x.declared
+	x.mu.Lock()
+	version, era, leaseEnd := d.version, d.view.Era, time.Now().Add(d.lease)
+	isDue := d.isUnconfirmed() || d.lease > 0 && !time.Now().Before(d.renewAt)
+	x.mu.Unlock()
+	if !isDue {
+		return true
+	}
+	result := x.deps.directory.Find(x.ctx, wiring.TopicQuery{Patience: patience})
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.reconcileLocked() // which adds the subscribers, and wakes Publish
+	if era != d.view.Era {
+		return false
+	}
+	if result.IsCutOff && !d.isCutOff {
+		// Peers at the same site can still be asked directly.
+		d.isCutOff = true
+		x.refreshPeersLocked(nil)
+	}
+	d.lacking, d.isCutOff = result.Lacking, result.IsCutOff
+	if len(result.Lacking) > 0 {
+		return false
+	}
+	d.confirmed = version
+	d.since = time.Now()
+	d.renewAt, d.leaseEnd = leaseEnd.Add(-d.lease/2), leaseEnd
+	if !d.isUnconfirmed() {
+		// Every subscriber has inherited the held messages.
+		d.held.take()
+		d.held.missed = nil
+	}
+	return true
+}

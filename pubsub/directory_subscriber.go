@@ -1,0 +1,212 @@
+package pubsub
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// In a cluster with leaves, a subscriber declares its patterns to the topic directory, and asks it for the publishers
+// that match each change. Publishing leaves are notified only of those changes.
+
+// publisherSearch is a subscriber's side of the topic directory. interest.mu guards it.
+type publisherSearch struct {
+	isRunning bool               // searchPublishers runs
+	interrupt context.CancelFunc // cancels an attempt that follows a failed one; may be nil
+	declared  uint64             // the revision that the directory has
+
+	changed             map[string]uint64 // the patterns to search for, with the revision that their publishers need
+	requested, finished uint64            // count the requests, and those whose answers were complete
+	lacking             []string
+}
+
+// requestSearchLocked declares the current patterns, and has the publishers of some patterns fetch a revision. x.mu is
+// held.
+func (x *interest) requestSearchLocked(revision uint64, selectors ...selector) {
+	s := &x.search
+	if s.changed == nil {
+		s.changed = make(map[string]uint64)
+	}
+	for _, sel := range selectors {
+		s.changed[sel.pattern] = max(s.changed[sel.pattern], revision)
+	}
+	if len(s.changed) > MaxPatterns {
+		summarizePatterns(s.changed)
+	}
+	s.requested++
+	if s.interrupt != nil {
+		s.interrupt()
+	}
+	if !s.isRunning {
+		s.isRunning = x.tasks.Start(x.searchPublishers)
+	}
+}
+
+func summarizePatterns(patterns map[string]uint64) {
+	pattern.Summarize(patterns, wiring.MaxDeclaredPatterns, wiring.MaxDeclaredBytes)
+}
+
+// searchPublishers runs until every request has had a complete answer.
+func (x *interest) searchPublishers() {
+	s := &x.search
+	patience, retry := newPatience(), newBackoff()
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for isRetry := false; s.finished < s.requested && x.ctx.Err() == nil; {
+		ctx, cancel := context.WithCancel(x.ctx)
+		if isRetry {
+			// A silent home must not keep a further change from the other homes.
+			s.interrupt = cancel
+		}
+		isRetry = !x.searchOnceLocked(ctx, patience.Next())
+		x.mu.Unlock()
+		if isRetry {
+			retry.Sleep(ctx)
+		} else {
+			patience.Reset()
+			retry.Reset()
+		}
+		x.mu.Lock()
+		s.interrupt = nil
+		cancel()
+	}
+	s.isRunning = false
+}
+
+// searchOnceLocked reports whether the directory's answer was complete. It releases x.mu during the search.
+func (x *interest) searchOnceLocked(ctx context.Context, patience time.Duration) bool {
+	s := &x.search
+	request, revision, changed := s.requested, x.revision, s.changed
+	s.changed = make(map[string]uint64)
+	var patterns map[string]uint64
+	if s.declared < revision {
+		s.declared = revision
+		patterns = x.visiblePatternsLocked()
+	}
+	x.mu.Unlock()
+	if patterns != nil {
+		summarizePatterns(patterns)
+		x.deps.directory.DeclarePatterns(revision, patterns)
+	}
+	summarizePatterns(changed)
+	result := x.deps.directory.Find(ctx, wiring.TopicQuery{Patterns: slices.Collect(maps.Keys(changed)), Patience: patience})
+	isFlat := x.deps.directory.View().IsFlat
+	x.mu.Lock()
+
+	var needed uint64
+	for _, revision := range changed {
+		needed = max(needed, revision)
+	}
+	x.notifyMatchesLocked(result, needed)
+	if isFlat || result.IsCutOff && ctx.Err() == nil {
+		// No home can tell which publishers match, but those at the same site can still be notified directly.
+		for _, w := range x.selective {
+			if w.needed < needed && (isFlat || x.presenceOf(w.instance) == alive) {
+				x.requireLocked(w, needed)
+			}
+		}
+	}
+	s.lacking = result.Lacking
+	if len(result.Lacking) > 0 {
+		for p, revision := range changed {
+			s.changed[p] = max(s.changed[p], revision)
+		}
+		return false
+	}
+	s.finished = request
+	x.progress.Notify()
+	return true
+}
+
+// visiblePatternsLocked returns the patterns that other nodes see, with the revision of the latest subscription to each.
+// x.mu is held.
+func (x *interest) visiblePatternsLocked() map[string]uint64 {
+	patterns := make(map[string]uint64)
+	if !x.isHidden {
+		for s, revision := range x.selectors {
+			patterns[s.pattern] = max(patterns[s.pattern], revision)
+		}
+	}
+	return patterns
+}
+
+// notifyMatchesLocked has the publishers that the directory has named fetch a revision. x.mu is held.
+func (x *interest) notifyMatchesLocked(result wiring.TopicResult, revision uint64) {
+	for _, p := range result.Publishers {
+		i := instance{p.Name, p.ID}
+		w := x.watcherLocked(i)
+		if w == nil {
+			w, _ = x.watchLocked(i, matchingChanges) // a refusal is logged
+		}
+		if w != nil {
+			x.requireLocked(w, revision)
+		}
+	}
+	if result.Lease > 0 {
+		x.addLeaseLocked(0, min(result.Lease, maxLease)) // the observer may not know of this node at all
+	}
+}
+
+// requestFor returns the request that has to be finished before s is known.
+func (x *interest) requestFor(s *Subscription) uint64 {
+	era := x.deps.directory.View().Era
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if s.era != era {
+		// The earlier search may have been made before this node joined.
+		s.era = era
+		x.requestSearchLocked(s.revision, s.selectors()...)
+	}
+	return x.search.requested
+}
+
+// unsearched returns the homes and members that keep a request from being finished.
+func (x *interest) unsearched(request uint64) (names []string, news <-chan struct{}) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.search.finished >= request {
+		return nil, nil
+	}
+	return lackingNames(x.search.lacking), x.progress.Next()
+}
+
+// needsIntroduction reports whether some publishers can be found only through the rendezvous nodes.
+func (x *interest) needsIntroduction() bool {
+	view := x.deps.directory.View()
+	return !view.IsLeaf || !view.HasHomes || view.HasOldNodes
+}
+
+// watchUndeclaredLeaves registers the leaves that cannot declare their topics, as if all were publishers. It returns the
+// homes and members that must still answer.
+func (x *interest) watchUndeclaredLeaves(ctx context.Context) (missing []string) {
+	if !x.deps.directory.View().HasOldNodes {
+		return nil
+	}
+	result := x.deps.directory.Find(ctx, wiring.TopicQuery{Undeclared: true, Patience: newPatience().Max})
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, p := range result.Publishers {
+		_, _ = x.watchLocked(instance{p.Name, p.ID}, allChanges) // a refusal is logged
+	}
+	return result.Lacking
+}
+
+// findAllPublishers answers for the directory to a subscriber that cannot use it, because publishing leaves do not
+// register with the rendezvous nodes.
+func (x *interest) findAllPublishers(ctx context.Context, subscriber instance) (wiring.TopicResult, error) {
+	view := x.deps.directory.View()
+	if !view.HasHomes || view.IsLeaf {
+		return wiring.TopicResult{}, nil
+	}
+	// Later publishers learn of a subscribing leaf from its offer, so that has to be in the directory first.
+	if m, ok := x.node.Member(subscriber.name); !ok || m.Leaf {
+		if offer, err := x.node.Lookup(subscriber.name, Service); err != nil || offer.Instance != subscriber.id {
+			return wiring.TopicResult{}, notListed(subscriber)
+		}
+	}
+	return x.deps.directory.Find(ctx, wiring.TopicQuery{Patterns: []string{"*"}, Patience: 2 * newPatience().Min}), nil
+}
