@@ -100,7 +100,7 @@ func TestLeavesMoveToARestartedHome(t *testing.T) {
 
 func TestHomesBackOffFromAMemberThatTakesNoLeaves(t *testing.T) {
 	withFleetSite(t, takesLeaves(0), func(t *testing.T, s *fleetSite) {
-		s.addLeaves(12)
+		s.addLeaves(24)
 		worker := s.join("worker", takesLeaves(-1))
 		time.Sleep(5 * time.Minute)
 		if refused := worker.Stats().Leaves.Refused; refused == 0 || refused > 24 {

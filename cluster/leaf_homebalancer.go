@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"math"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -23,7 +24,7 @@ const (
 	// maxMovesPerRound bounds the leaves that all homes together send to one member in a beat.
 	maxMovesPerRound = 256
 
-	// A home tolerates an excess over another member of minImbalance leaves, plus its own divided by imbalanceDivisor.
+	// A home stops moving leaves at an excess of minImbalance, plus its own leaves divided by imbalanceDivisor.
 	minImbalance     = 4
 	imbalanceDivisor = 10
 
@@ -49,10 +50,11 @@ type balancer struct {
 
 // moveTarget is the state of the moves to one member.
 type moveTarget struct {
-	asked  int // leaves in the latest round; 0 if the target was not chosen
-	load   int // its leaves before that round
-	stalls int // consecutive rounds without a gain
-	next   time.Time
+	isLight bool // it had far fewer leaves than this home, and has not caught up yet
+	asked   int  // leaves in the latest round; 0 if the target was not chosen
+	load    int  // its leaves before that round
+	stalls  int  // consecutive rounds without a gain
+	next    time.Time
 }
 
 func newBalancer(n *Node) *balancer {
@@ -147,7 +149,10 @@ func (b *balancer) moveSome() (unbalanced bool) {
 		load, isKnown := b.loadOfLocked(member)
 		batch := t.nextBatch(load)
 		excess := own - load
-		if !isKnown || excess <= minImbalance+own/imbalanceDivisor || time.Now().Before(t.next) {
+		if isKnown {
+			t.isLight = excess > toleratedExcess(own, t.isLight)
+		}
+		if !isKnown || !t.isLight || time.Now().Before(t.next) {
 			continue
 		}
 		// The other homes send leaves there too.
@@ -158,6 +163,16 @@ func (b *balancer) moveSome() (unbalanced bool) {
 	}
 	b.targets = targets
 	return unbalanced
+}
+
+// toleratedExcess returns how many more leaves than another member a home may have. The leaves' own choice is random, so
+// moves begin only at a difference that chance does not explain.
+func toleratedExcess(own int, isMoving bool) int {
+	const deviations = 3
+	if isMoving {
+		return minImbalance + own/imbalanceDivisor
+	}
+	return int(deviations*math.Sqrt(float64(own))) + own/imbalanceDivisor
 }
 
 // nextBatch judges the latest round by the target's current load, and returns how many leaves the next may move.
