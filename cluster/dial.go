@@ -263,7 +263,7 @@ type dialHost struct{ n *Node }
 func (h dialHost) Self() *roster.Record               { return h.n.record(h.n.key) }
 func (h dialHost) Record(key string) *roster.Record   { return h.n.record(key) }
 func (h dialHost) Current(name string) *roster.Record { return h.n.current(name) }
-func (h dialHost) Live() []*roster.Record             { return h.n.live() }
+func (h dialHost) Gossipers() []*roster.Record        { return h.n.gossipers() }
 func (h dialHost) AgeOf(t time.Time) time.Duration    { return h.n.homes.ageOf(t) }
 func (h dialHost) MayBeHome(r *roster.Record) bool    { return h.n.verifier.mayBeHome(r) }
 

@@ -197,8 +197,8 @@ func (re *reachability) searchMapping(ctx context.Context, addr netip.AddrPort, 
 
 // isClaimed reports whether another live member has signed ip with this node's port.
 func (re *reachability) isClaimed(ip netip.Addr) bool {
-	return slices.ContainsFunc(re.node.live(), func(r *roster.Record) bool {
-		return !r.Leaf && r.Name != re.node.name && slices.Contains(r.Addrs(), re.withPort(ip))
+	return slices.ContainsFunc(re.node.gossipers(), func(r *roster.Record) bool {
+		return r.Alive() && r.Name != re.node.name && slices.Contains(r.Addrs(), re.withPort(ip))
 	})
 }
 

@@ -307,8 +307,8 @@ type prober struct {
 func (re *reachability) probers() (all []prober) {
 	n := re.node
 	local := re.addresses().local
-	for _, r := range n.live() {
-		if r.Leaf || r.Name == n.name || !wire.HasOnePort(r.Instance) {
+	for _, r := range n.gossipers() {
+		if !r.Alive() || r.Name == n.name || !wire.HasOnePort(r.Instance) {
 			continue
 		}
 		if s := re.scopeOf(n.dialer.Addr(r).Addr(), local); s > scopeHost {

@@ -34,7 +34,7 @@ type Cluster interface {
 	Self() *roster.Record
 	Record(key string) *roster.Record   // nil if unknown
 	Current(name string) *roster.Record // nil if unknown
-	Live() []*roster.Record
+	Gossipers() []*roster.Record        // the listed members that are no leaves
 
 	// Homes returns those that this node has a control connection to, and that can call leaf.
 	Homes(leaf *roster.Record) []Home

@@ -206,7 +206,7 @@ func (n *testNode) AgeOf(t time.Time) time.Duration { return time.Since(t).Abs()
 func (n *testNode) MayBeHome(*roster.Record) bool   { return true }
 func (n *testNode) CloseConns(func(conns.Way) bool) {}
 
-func (n *testNode) Live() (records []*roster.Record) {
+func (n *testNode) Gossipers() (records []*roster.Record) {
 	for _, node := range n.cluster.nodes.Range {
 		records = append(records, node.(*testNode).record)
 	}
@@ -214,7 +214,7 @@ func (n *testNode) Live() (records []*roster.Record) {
 }
 
 func (n *testNode) Record(key string) *roster.Record {
-	for _, r := range n.Live() {
+	for _, r := range n.Gossipers() {
 		if r.Key == key {
 			return r
 		}
@@ -230,7 +230,7 @@ func (n *testNode) Current(name string) *roster.Record {
 }
 
 func (n *testNode) Homes(*roster.Record) (homes []Home) {
-	for _, r := range n.Live() {
+	for _, r := range n.Gossipers() {
 		if r.Home && r != n.record {
 			homes = append(homes, Home{Name: r.Name})
 		}

@@ -109,7 +109,7 @@ func (d *Dialer) relaysFor(r *roster.Record) []*roster.Record {
 	if r.Observer || !wire.HasOnePort(r.Instance) || d.relayOff.Load() {
 		return nil
 	}
-	relays := slices.DeleteFunc(d.Cluster.Live(), func(relay *roster.Record) bool {
+	relays := slices.DeleteFunc(d.Cluster.Gossipers(), func(relay *roster.Record) bool {
 		return !mayRelay(relay) || relay.Name == r.Name || relay.Key == d.Transport.Name
 	})
 	latest := d.known(r).way.Via

@@ -17,7 +17,8 @@ const (
 	// While all callers together have fewer requests, none gives way. So a caller's clock may be set back.
 	roomyRequests = 1 << 15
 
-	maxCallers = 4096
+	// maxCallers lets a whole fleet call one leaf, or relay through one home.
+	maxCallers = 1 << 15
 )
 
 // requestsSeen tells copies of accepted requests for as long as they would count as fresh. The zero value is ready for
