@@ -46,6 +46,9 @@ func (r *Rig) NewCluster(security Security) *Cluster {
 	return c
 }
 
+// Path returns the path of a file in the cluster's directory.
+func (c *Cluster) Path(name string) string { return filepath.Join(c.dir, name) }
+
 // Command returns a parley command that runs in the cluster's directory and finds its agents by name.
 func (c *Cluster) Command(args ...string) *exec.Cmd {
 	cmd := c.rig.Command(c.rig.parley, args...)

@@ -3,6 +3,7 @@ package rig
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"sync"
 )
@@ -12,11 +13,16 @@ var natsServer = sync.OnceValue(func() string { return goOutput("tool", "-n", "n
 
 // StartNATS starts a NATS server for clients at addr, and returns when it is ready. settings are lines of its configuration file.
 func (r *Rig) StartNATS(addr, settings string, wrapper Wrapper) *Process {
-	config := filepath.Join(r.NewDir(), "nats.conf")
-	Check(os.WriteFile(config, fmt.Appendf(nil, "listen: %q\n%s\n", addr, settings), 0o600))
-	p := r.Start(wrapper.Wrap(r.Command(natsServer(), "--config", config)))
+	p := r.Start(wrapper.Wrap(r.NATSCommand(addr, settings)))
 	p.AwaitOutput("Server is ready")
 	return p
+}
+
+// NATSCommand returns the command that StartNATS runs.
+func (r *Rig) NATSCommand(addr, settings string) *exec.Cmd {
+	config := filepath.Join(r.NewDir(), "nats.conf")
+	Check(os.WriteFile(config, fmt.Appendf(nil, "listen: %q\n%s\n", addr, settings), 0o600))
+	return r.Command(natsServer(), "--config", config)
 }
 
 // NATSCluster returns the settings of a server that accepts routes at addr and joins seed. The first server is its own seed.

@@ -14,14 +14,16 @@ import (
 
 // namespace is a network namespace. It lasts as long as a process that sleeps in it, so a run leaves none behind.
 type namespace struct {
-	rig *Rig
-	pid int
+	rig     *Rig
+	pid     int
+	sleeper *Process
 }
 
 func newNamespace(r *Rig) namespace {
 	sleeper := r.Command("sleep", "infinity")
 	sleeper.SysProcAttr.Cloneflags = syscall.CLONE_NEWNET
-	return namespace{r, r.Start(sleeper).PID()}
+	p := r.Start(sleeper)
+	return namespace{r, p.PID(), p}
 }
 
 // Enter returns the wrapper that runs a command in the namespace.
@@ -76,19 +78,30 @@ func (n *Network) AddHost() Host {
 	return h
 }
 
+// Traffic is [Process.HostTraffic] for a host whose processes come and go.
+func (h Host) Traffic() int64 { return h.sleeper.HostTraffic() }
+
+// Connections returns the number of the host's established TCP connections, including both ends of local ones.
+func (h Host) Connections() int64 { return h.sleeper.readNetCounters("net/snmp", "Tcp:", "CurrEstab") }
+
 // HostTraffic returns the bytes of IPv4 that the host of a process has sent to and received from other hosts.
-func (p *Process) HostTraffic() (sum int64) {
+func (p *Process) HostTraffic() int64 {
+	return p.readNetCounters("net/netstat", "IpExt:", "InOctets", "OutOctets") - 2*p.loopbackBytes()
+}
+
+// readNetCounters returns the sum of some counters in one section of a file such as /proc/net/snmp.
+func (p *Process) readNetCounters(file, section string, counters ...string) (sum int64) {
 	var table [][]string // a line of names, and one of their values
-	for line := range strings.Lines(string(Must(os.ReadFile(p.procFile("net/netstat"))))) {
-		if strings.HasPrefix(line, "IpExt:") {
+	for line := range strings.Lines(string(Must(os.ReadFile(p.procFile(file))))) {
+		if strings.HasPrefix(line, section) {
 			table = append(table, strings.Fields(line))
 		}
 	}
 	names, values := table[0], table[1]
-	for _, name := range []string{"InOctets", "OutOctets"} {
+	for _, name := range counters {
 		sum += Must(strconv.ParseInt(values[slices.Index(names, name)], 10, 64))
 	}
-	return sum - 2*p.loopbackBytes()
+	return sum
 }
 
 // loopbackBytes returns the bytes that the host has sent to itself. The kernel counts them as sent and as received.

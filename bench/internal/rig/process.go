@@ -43,6 +43,40 @@ func (p *Process) Stop() {
 	<-p.ended
 }
 
+// Signal sends the process a signal, unless it has exited.
+func (p *Process) Signal(signal os.Signal) { _ = p.cmd.Process.Signal(signal) }
+
+// Exited returns a channel that is closed when the process has exited.
+func (p *Process) Exited() <-chan struct{} { return p.ended }
+
+// Runs reports whether the process has not exited yet.
+func (p *Process) Runs() bool {
+	select {
+	case <-p.ended:
+		return false
+	default:
+		return true
+	}
+}
+
+// ExitCode returns the exit code of a process that has exited, or -1 if a signal has killed it.
+func (p *Process) ExitCode() int { return p.cmd.ProcessState.ExitCode() }
+
+// Output returns what the process has logged so far.
+func (p *Process) Output() string { return p.output() }
+
+// TotalCPU is like CPU, but also works after the process has exited.
+func (p *Process) TotalCPU() time.Duration {
+	if used, err := p.readCPU(); err == nil && p.Runs() {
+		return used
+	}
+	<-p.ended
+	return p.cmd.ProcessState.UserTime() + p.cmd.ProcessState.SystemTime()
+}
+
+// PrivateMemory returns the resident bytes of the process that no file backs. They exclude the program's code.
+func (p *Process) PrivateMemory() int64 { return readCounter(p.procFile("status"), "RssAnon") << 10 }
+
 // PID returns the id of the process.
 func (p *Process) PID() int { return p.cmd.Process.Pid }
 
@@ -71,10 +105,14 @@ func (p *Process) output() string { return string(Must(os.ReadFile(p.logFile))) 
 // CPU returns the CPU time that the process has used.
 func (p *Process) CPU() time.Duration {
 	p.checkRuns()
+	return Must(p.readCPU())
+}
+
+func (p *Process) readCPU() (time.Duration, error) {
 	const schedulerClock = 2 // see clock_getcpuclockid(3)
 	var t unix.Timespec
-	Check(unix.ClockGettime(int32(^p.PID()<<3|schedulerClock), &t))
-	return time.Duration(t.Nano())
+	err := unix.ClockGettime(int32(^p.PID()<<3|schedulerClock), &t)
+	return time.Duration(t.Nano()), err
 }
 
 // Written returns the bytes of the page cache that the process has made dirty. A large folio counts whole.

@@ -1,0 +1,71 @@
+package main
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/internal/underlay"
+)
+
+// leafNetwork is the network of one lightweight leaf. It dials real TCP connections from the leaf's own address. Its
+// listeners are stubs that need no file descriptors, since the firewall lets nothing in anyway.
+type leafNetwork struct {
+	addr      netip.Addr
+	listeners atomic.Int32
+}
+
+var _ underlay.Network = (*leafNetwork)(nil)
+
+func (n *leafNetwork) DialContext(ctx context.Context, address string) (net.Conn, error) {
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: n.addr.AsSlice()}}
+	return dialer.DialContext(ctx, "tcp", address)
+}
+
+func (n *leafNetwork) Listen(address string) (net.Listener, error) {
+	const firstFreePort = 40000
+	at, err := netip.ParseAddrPort(address)
+	if err != nil {
+		return nil, err
+	}
+	if at.Port() == 0 {
+		at = netip.AddrPortFrom(at.Addr(), uint16(firstFreePort+n.listeners.Add(1)))
+	}
+	return newSilentPort(at), nil
+}
+
+func (n *leafNetwork) ListenPacket(address netip.AddrPort) (underlay.PacketConn, error) {
+	return newSilentPort(address), nil
+}
+
+// silentPort is a TCP or UDP port at which nothing arrives. It drops outgoing packets, of which a leaf sends none.
+type silentPort struct {
+	addr   netip.AddrPort
+	once   sync.Once
+	closed chan struct{}
+}
+
+func newSilentPort(addr netip.AddrPort) *silentPort {
+	return &silentPort{addr: addr, closed: make(chan struct{})}
+}
+
+func (p *silentPort) Addr() net.Addr { return net.TCPAddrFromAddrPort(p.addr) }
+
+func (p *silentPort) Accept() (net.Conn, error) {
+	<-p.closed
+	return nil, net.ErrClosed
+}
+
+func (p *silentPort) ReadFromUDPAddrPort([]byte) (int, netip.AddrPort, error) {
+	<-p.closed
+	return 0, netip.AddrPort{}, net.ErrClosed
+}
+
+func (p *silentPort) WriteToUDPAddrPort(b []byte, _ netip.AddrPort) (int, error) { return len(b), nil }
+
+func (p *silentPort) Close() error {
+	p.once.Do(func() { close(p.closed) })
+	return nil
+}
