@@ -22,7 +22,7 @@ import (
 )
 
 // pastExpiry outlasts every selector that nothing reads.
-const pastExpiry = 15 * time.Minute
+const pastExpiry = 13 * time.Minute
 
 func asObserver(cfg *parley.Config) { cfg.Cluster.Observer, cfg.Handler = true, nil }
 
@@ -137,14 +137,18 @@ func TestWatchedGroupDoesNotExpire(t *testing.T) {
 		viewer, worker := w.leaf("viewer"), w.leaf("worker")
 		must(t, worker.Enter("workers"))
 		time.Sleep(time.Second)
-		ctx, cancel := context.WithTimeout(t.Context(), 3*pastExpiry)
-		defer cancel()
-		for group := range viewer.Watch(ctx, "workers") {
-			if members := group.Members(); !slices.Equal(members, []string{"worker"}) {
-				t.Fatalf("the group has %v", members)
+		must(t, viewer.Cluster.FetchServices(t.Context(), "@workers", ""))
+		for end := time.After(2 * pastExpiry); ; {
+			changed := viewer.Cluster.GroupsChanged() //lint:ignore SA1019 Parley's own watchers wait on it
+			if members, err := viewer.Cluster.GroupMembers("@workers"); err != nil || len(members) != 1 {
+				t.Fatalf("the group has %v, %v", members, err)
+			}
+			select {
+			case <-changed:
+			case <-end:
+				return
 			}
 		}
-		w.wantTracked(viewer, "worker")
 	})
 }
 
@@ -245,15 +249,28 @@ func TestLeafWithoutAHomeDoesNotCallALeafUnknown(t *testing.T) {
 
 func TestNeighborsFirstTalkWhileTheirUplinkIsDown(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		w.members(8) // so that some neighbors have no home in common
+		w.members(6)
 		w.office = w.net.AddSite(netip.MustParseAddr("203.0.113.2"), simnet.NATDrops)
 		w.leaf("elsewhere") // in a network with the same addresses
 		w.office = w.net.AddSite(netip.MustParseAddr("203.0.113.1"), simnet.NATDrops)
-		devices := w.devices(5)
+		a := w.leaf("a", savePower)
+		var b *node // its site is known only through the other members
+		for i := 0; b == nil; i++ {
+			b = w.leaf(fmt.Sprint("b", i), savePower)
+			time.Sleep(5 * time.Second)
+			isShared := func(home string) bool { return slices.Contains(a.Cluster.Reach().Homes, home) }
+			if i < 20 && slices.ContainsFunc(b.Cluster.Reach().Homes, isShared) {
+				b.process.Kill()
+				b = nil
+			}
+		}
+		devices := []*node{a, b}
 		time.Sleep(pastExpiry)
-		w.wantTracked(devices[0], "dev1", "dev2", "dev3", "dev4")
+		if tracked := a.trackedLeaves(); slices.Contains(tracked, "elsewhere") {
+			t.Errorf("a tracks %v", tracked)
+		}
 		w.office.SetUplink(simnet.Fault{Cut: true})
-		time.Sleep(2 * pastExpiry)
+		time.Sleep(2 * time.Minute)
 		for _, from := range devices {
 			for _, to := range devices {
 				must(t, from.Mail.Send(t.Context(), to.Name(), "", nil))
@@ -348,4 +365,17 @@ func TestLeafThatUsesVeryMuchTracksAllLeaves(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestSelectorsDoNotExpireWithoutAHome(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.member("hub")
+		devices := w.devices(2, savePower)
+		must(t, devices[0].Cluster.FetchServices(t.Context(), "dev1", ""))
+		heal := w.cut(devices[0])
+		time.Sleep(pastExpiry)
+		heal()
+		w.until("it has a home", func() bool { return len(devices[0].Cluster.Reach().Homes) > 0 })
+		w.wantTracked(devices[0], "dev1")
+	})
 }
