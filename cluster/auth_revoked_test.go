@@ -124,3 +124,27 @@ func TestExpiredNodesFindEachOtherAfterRenewal(t *testing.T) {
 		waitStatus(t, b, "a", Alive)
 	})
 }
+
+func TestConnectionsAreCheckedOnlyWhenTheirVerdictCanChange(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newPKI(t)
+		n := w.start(t, "a")
+		time.Sleep(reloadInterval)
+		brief := w.security(t, "brief", identity.Leaf{Lifetime: 2 * time.Minute}).Identity.Certificate()
+		var checks atomic.Int64
+		var closed atomic.Bool
+		defer n.verifier.guard(&ender{func() { closed.Store(true) }}, func() error {
+			checks.Add(1)
+			return n.identity.Remember(brief.Raw)
+		})()
+
+		time.Sleep(time.Minute)
+		if checks.Load() != 1 || closed.Load() {
+			t.Errorf("while nothing changed, the connection was checked %d times", checks.Load())
+		}
+		time.Sleep(time.Until(brief.NotAfter) + reloadInterval + time.Second)
+		if !closed.Load() {
+			t.Error("the connection has outlasted its certificate")
+		}
+	})
+}

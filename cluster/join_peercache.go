@@ -222,7 +222,8 @@ func addressOf(s seed) netip.AddrPort {
 // absent holds what the node knows about peers beyond its member list: for a day, those that left or were forgotten, and
 // those of the list before a restart. A peer is removed as soon as it is alive again. Node.mu guards the fields.
 type absent struct {
-	peers map[string]peercache.Peer // by name
+	peers        map[string]peercache.Peer // by name
+	storedLeaves int                       // that were loaded into peers; they do not count against the member limit
 
 	// vacated has the latest addresses that members, including this node, used before they restarted elsewhere.
 	// Containers that restart together often swap addresses.
@@ -259,7 +260,16 @@ func loadAbsent(memory *peercache.Memory, s *settings) absent {
 	if stored.Self.IsValid() {
 		a.noteVacated(stored.Self)
 	}
-	for _, p := range stored.Peers[:min(len(stored.Peers), s.MaxMembers)] {
+	members := 0
+	for _, p := range stored.Peers {
+		switch isLeaf := len(p.Addrs) == 0; {
+		case isLeaf && a.storedLeaves < roster.MaxLeaves:
+			a.storedLeaves++
+		case !isLeaf && members < s.MaxMembers:
+			members++
+		default:
+			continue
+		}
 		if p.Status == peercache.StatusAlive || p.Since.After(a.loaded) {
 			p.Since = a.loaded
 		}
@@ -305,7 +315,7 @@ func (j *joiner) noteRecordLocked(before, r *roster.Record) {
 func (j *joiner) noteAbsentLocked(p peercache.Peer) {
 	peers := j.absent.peers
 	peers[p.Name] = p
-	if len(peers) <= j.node.settings.MaxMembers {
+	if len(peers) <= j.node.settings.MaxMembers+j.absent.storedLeaves {
 		return
 	}
 	for _, other := range peers {

@@ -4,6 +4,7 @@ package trust
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
 // fleet starts three servers, and leaves that save power and track other leaves on demand.
@@ -173,5 +175,29 @@ func TestLeavesLearnOfAContestedNameFromTheirHomes(t *testing.T) {
 		second.on().off()
 		heal()
 		w.within(2*time.Minute, "the leaf rejects both", func() bool { return slices.Equal(leaves[0].status().Contested, []string{"twin"}) })
+	})
+}
+
+func TestRevocationReachesAServerThatThePublisherCannot(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		servers, leaves := w.fleet(4)
+		a, b := servers[0].ip, servers[2].ip
+		defer w.net.Add(simnet.Fault{Cut: true, Hits: func(x, y netip.Addr) bool { return x == a && y == b || x == b && y == a }})()
+		w.decide(w.desk, servers[0], func() error { return w.desk.Revoke("other") })
+		time.Sleep(10 * time.Second)
+		w.haveOneCharter(slices.Concat(servers, leaves)...)
+	})
+}
+
+func TestLeafPassesOnACarriedCharter(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		servers, leaves := w.fleet(3)
+		must(t, w.desk.Revoke("other"))
+		signed, err := w.desk.Sign()
+		must(t, err)
+		leaves[0].write(charter.FileSigned, string(signed))
+		must(t, leaves[0].Cluster.ReloadIdentity())
+		time.Sleep(5 * time.Second)
+		w.haveOneCharter(slices.Concat(servers, leaves)...)
 	})
 }
