@@ -85,6 +85,9 @@ func (n *Node) sample(service string, preferred ...string) []string {
 		add(n.Cluster.Name())
 	}
 	offers := n.Cluster.Recipients(service)
+	if len(offers) > maxNearbyNodes { // a few arbitrary devices of a fleet are unlikely to help, and each would pay for it
+		maps.DeleteFunc(offers, func(node string, _ bool) bool { return n.Cluster.IsLeaf(node) })
+	}
 	names := slices.Sorted(maps.Keys(offers))
 	for _, node := range names {
 		if offers[node] {
