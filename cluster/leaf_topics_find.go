@@ -180,7 +180,7 @@ func (d *topicDirectory) matchLocked(s *localSearch) wire.Found {
 	for i := range d.index.Publishers(s.Patterns) {
 		if lease := d.index.Get(i).Lease; lease > 0 {
 			found.Lease = max(found.Lease, lease)
-		} else if i != s.asker {
+		} else if i != s.asker && d.isListedLocked(i) {
 			found.Publishers = append(found.Publishers, i)
 		}
 	}

@@ -187,7 +187,8 @@ func (d *topicDirectory) appendForClient(b []byte, to *client) []byte {
 	if c == nil {
 		return b
 	}
-	if c.status != d.status {
+	// HasOldNodes matters only after a search. Sending it earlier would cost every leaf for each restart of an older one.
+	if c.status.HasOldMembers != d.status.HasOldMembers || c.status != d.status && len(c.answers) > 0 {
 		c.status = d.status
 		b = control.AppendFrame(b, wire.FrameTopicStatus, c.status.Append(nil))
 	}

@@ -104,12 +104,23 @@ func (d *topicDirectory) tellLocked(publisher, subscriber wiring.TopicInstance, 
 	switch {
 	case publisher == subscriber:
 		// A node knows its own subscriptions.
+	case publisher != d.self && c == nil, !d.isListedLocked(subscriber):
+		// Another home serves the publisher, or it would wait in vain for the subscriber's record.
 	case publisher == d.self:
 		d.noteSubscriberLocked(subscriber, revision)
-	case c != nil && c.hasDeclared && !c.isMember():
+	case c.hasDeclared && !c.isMember():
 		c.subscribers[subscriber] = max(c.subscribers[subscriber], revision)
 		c.conn.Wake()
 	}
+}
+
+// isListedLocked reports whether an instance is in the member list, or is connected and will be. Node.mu is held.
+func (d *topicDirectory) isListedLocked(i wiring.TopicInstance) bool {
+	if i == d.self || d.clients[i] != nil {
+		return true
+	}
+	r := d.recordLocked(i)
+	return r != nil && !r.Forgotten
 }
 
 // markOpaqueLocked records that an instance cannot declare, or brings that entry up to date. Node.mu is held.
@@ -143,9 +154,12 @@ func (d *topicDirectory) unmarkOpaqueLocked(i wiring.TopicInstance) {
 func (d *topicDirectory) countLocked(before, now opaqueNode) {
 	d.live.add(before, -1)
 	d.live.add(now, +1)
-	if status := d.live.status(); status != d.status {
-		d.status = status
+	told := d.status
+	d.status = d.live.status()
+	if d.status != told {
 		d.updateViewLocked()
+	}
+	if d.status.HasOldMembers != told.HasOldMembers {
 		for _, c := range d.clients {
 			c.conn.Wake()
 		}

@@ -53,11 +53,15 @@
 // gossip. In a cluster of up to 16 members with no leaves, a publisher registers with every member.
 //
 // Gossip cannot confirm that all publishers have learned of a new subscriber. Publishers therefore also register with
-// up to six rendezvous node nodes, which every node derives from its member list. The first call to [Subscription.Known] on a
+// up to six rendezvous nodes, which every node derives from its member list. The first call to [Subscription.Known] on a
 // node contacts the rendezvous nodes. They return the registered publishers, and report the subscriber to publishers that
 // register later. If nearly all rendezvous nodes have just failed, have just joined or do not run this package, the node
-// contacts all members instead. Leaves cannot be rendezvous nodes, so this also happens if all nodes but one are leaves. In
-// all other cases, a leaf that neither subscribes nor publishes is not contacted.
+// contacts all members instead.
+//
+// Leaves take part in neither mechanism. In a cluster with leaves, every node reports its patterns and the topics that it
+// has published on to the homes, which name the nodes that may match. A leaf therefore contacts, and is contacted by, only
+// those nodes, and is notified only of the changes that match its topics. The first message on a topic waits one round
+// trip for the homes' answer. Nodes of earlier releases count as matching every topic.
 //
 // An observer cannot receive notifications, so it caches fetched interest for one second or four round trips, whichever
 // is longer. Known waits for that cache to expire.

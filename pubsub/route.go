@@ -140,7 +140,8 @@ func appendOnce[T comparable](s []T, v T) []T {
 }
 
 // Patterns returns the patterns that live members subscribe to, sorted. It includes only those that this node
-// has fetched, so it returns nothing before the node's first Publish.
+// has fetched, so it returns nothing before the node's first Publish. In a cluster with leaves, a node fetches
+// mainly from the nodes that subscribe to its topics.
 func (t *Topics) Patterns() (all []string) {
 	t.pub.mu.Lock()
 	for _, p := range t.pub.peers {

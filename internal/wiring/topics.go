@@ -99,7 +99,7 @@ type TopicView struct {
 	IsFlat   bool // there is no directory, as for a leaf with only older homes, so the member list has to be used
 
 	HasOldMembers bool // a live member cannot use the directory
-	HasOldNodes   bool // a live member, leaf or observer cannot use the directory
+	HasOldNodes   bool // a live member, leaf or observer cannot use the directory; a leaf learns this with each Find
 
 	RoundTrip time.Duration // to the farthest home; its changes are not announced
 }

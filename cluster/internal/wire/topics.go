@@ -14,7 +14,7 @@ import (
 // short name and a number (8).
 //
 //	client                         home
-//	FrameDeclare, on each change   FrameTopicStatus, on each change
+//	FrameDeclare, on each change   FrameTopicStatus, when it matters
 //	                               FrameSubscribers, whenever there are new matches
 //	FrameFind                      FrameFound …, behind the FrameSubscribers that are due
 //

@@ -337,3 +337,38 @@ func TestCensusOfLeafCoversTheFleet(t *testing.T) {
 		}
 	})
 }
+
+func TestForgottenLeafIsNotWaitedFor(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hub := w.member("hub0")
+		devices := w.subscribers(2)
+		w.publish(devices[0], "readings", "")
+		devices[0].process.Kill()
+		w.until("the leaf has failed", func() bool { return list([]*node{hub}, devices[:1], cluster.Failed) })
+		_, err := hub.Cluster.Forget("dev-0")
+		must(t, err)
+		if r := w.publish(devices[1], "config.dev-0", ""); !r.Complete() || r.Down != nil {
+			t.Errorf("%+v", r)
+		}
+		must(t, w.known(w.listen(devices[1], "readings"), time.Second))
+	})
+}
+
+// A user's wrapper of the node hides the directory from package pubsub, which then behaves like an earlier release.
+func TestSubscriberWithoutDirectoryMatchesEverything(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(3)
+		devices := w.subscribers(2)
+		w.publish(devices[0], "news", "")
+		plain := w.plainLeaf("plain")
+		in := w.subscribe(plain, "news")
+		for _, n := range devices {
+			w.handledBy(n, "news", "plain")
+		}
+		w.receives(in, "[news news]")
+
+		w.publish(plain, "alarms", "")
+		w.subscribe(devices[1], "alarms")
+		w.handledBy(plain, "alarms", "dev-1")
+	})
+}
