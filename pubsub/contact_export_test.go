@@ -1,0 +1,9 @@
+package pubsub
+
+import "github.com/parley-mesh/parley/codec"
+
+// Register serves the first fetch of a publishing leaf that this node does not list.
+func (t *Topics) Register(name string, id uint64) error {
+	_, err := t.interest.serveFetch(instance{name, id}, codec.TopicCall{Op: codec.TopicFetchChanges, Number: fetchesSelectively})
+	return err
+}
