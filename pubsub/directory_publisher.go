@@ -20,14 +20,19 @@ import (
 // another subscriber stay exact.
 const spareTopics = 32
 
+// topicIdleTime is how long a topic must have been unused to be withdrawn in favor of a new one. It is much longer than
+// lookEvery, after which a topic in use needs a new route.
+const topicIdleTime = 10 * time.Minute
+
 // declaredTopics is a publisher's side of the topic directory. publisher.mu guards it.
 type declaredTopics struct {
 	view    wiring.TopicView
 	matched <-chan struct{} // closed when the directory has further subscribers
 	wake    chan struct{}   // buffered: wakes searchSubscribers
 
-	topics    map[string]uint64 // the version that added each topic or prefix
-	prefixes  []string          // the keys of topics that end in a star
+	topics    map[string]uint64    // the version that added each topic or prefix
+	used      map[string]time.Time // when each of them last got a route
+	prefixes  []string             // the keys of topics that end in a star
 	version   uint64
 	confirmed uint64 // the directory has named all subscribers of the topics up to this version
 
@@ -72,18 +77,24 @@ func (x *publisher) isSelectiveLocked(p *peer) bool {
 func (x *publisher) declareLocked(topic string) (version uint64) {
 	d := &x.declared
 	if version, isDeclared := d.topics[topic]; isDeclared {
+		d.used[topic] = time.Now()
 		return version
 	}
 	for _, prefix := range d.prefixes {
 		if pattern.Match(prefix, topic) {
+			d.used[prefix] = time.Now()
 			return d.topics[prefix]
 		}
+	}
+	limit := min(spareTopics+2*len(x.peers), wiring.MaxDeclaredTopics)
+	if len(d.topics) >= limit {
+		x.withdrawIdleTopicsLocked()
 	}
 	x.beginWaitLocked()
 	d.version++
 	earlier := d.prefixes
 	d.topics[topic] = d.version
-	pattern.Summarize(d.topics, min(spareTopics+2*len(x.peers), wiring.MaxDeclaredTopics), wiring.MaxDeclaredBytes)
+	pattern.Summarize(d.topics, limit, wiring.MaxDeclaredBytes)
 	d.prefixes = nil
 	added := []string{topic}
 	for text := range d.topics {
@@ -97,12 +108,34 @@ func (x *publisher) declareLocked(topic string) (version uint64) {
 			added = append(added, text)
 		}
 	}
+	for _, text := range added {
+		d.used[text] = time.Now()
+	}
+	maps.DeleteFunc(d.used, func(text string, _ time.Time) bool { return d.topics[text] == 0 })
 	x.sendTopicsLocked()
 	if !d.view.HasHomes {
 		d.confirmed = d.version
 	}
 	x.refreshPeersLocked(added)
 	return d.version
+}
+
+// withdrawIdleTopicsLocked keeps topics that accumulate over days from being merged. It leaves the topics whose
+// messages may still be due to a new subscriber.
+func (x *publisher) withdrawIdleTopicsLocked() {
+	d := &x.declared
+	if d.isUnconfirmed() || len(x.groups) > 0 {
+		return
+	}
+	for text, used := range d.used {
+		isKept := func(m *keptMessage) bool { return pattern.Match(text, m.head.Topic) }
+		if time.Since(used) > topicIdleTime && !slices.ContainsFunc(x.kept.all, isKept) {
+			delete(d.topics, text)
+		}
+	}
+	d.prefixes = slices.DeleteFunc(d.prefixes, func(prefix string) bool { return d.topics[prefix] == 0 })
+	clear(x.routes)
+	x.latest = nil
 }
 
 func (x *publisher) sendTopicsLocked() {

@@ -372,3 +372,23 @@ func TestSubscriberWithoutDirectoryMatchesEverything(t *testing.T) {
 		w.handledBy(plain, "alarms", "dev-1")
 	})
 }
+
+func TestIdleTopicsMakeRoomForNewOnes(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.member("hub0")
+		devices := w.subscribers(2)
+		publisher := devices[0]
+		w.publish(publisher, "state", "kept", pubsub.Keep)
+		w.undisturbed("publishing on other topics", devices[1:], func() {
+			for i := range 60 {
+				w.publish(publisher, fmt.Sprint("config.retired-", i), "")
+				if i == 29 {
+					time.Sleep(11 * time.Minute)
+				}
+			}
+		})
+		w.receives(w.subscribe(devices[1], "state"), "[kept]")
+		w.subscribe(devices[1], "config.retired-0")
+		w.handledBy(publisher, "config.retired-0", "dev-1")
+	})
+}
