@@ -1,6 +1,9 @@
 package identity
 
 import (
+	"errors"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 )
@@ -17,5 +20,28 @@ func TestPeriodEndsWhenTheClockCrossesABound(t *testing.T) {
 		if (after != before) != ends || p.current(now.Add(shift)) != after {
 			t.Errorf("after %v: the period was %d, and is %d", shift, before, after)
 		}
+	}
+}
+
+func TestReloadOfUnchangedFilesParsesNothing(t *testing.T) {
+	_, dirs := town(t, "shop", "node")
+	id := load(t, dirs["node"])
+	reload := func() {
+		if _, err := id.Reload(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	reload()
+	states := id.generations.Load()
+	reload()
+	if id.generations.Load() != states {
+		t.Error("the files were parsed again")
+	}
+	if err := os.WriteFile(filepath.Join(dirs["node"], FileRevoked), []byte("node:other\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	reload()
+	if _, err := id.Known("other 1"); !errors.Is(err, ErrRevoked) {
+		t.Errorf("after a change: %v", err)
 	}
 }

@@ -1,0 +1,56 @@
+package identity
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/fsutil"
+)
+
+// inputs is everything that the result of a reload depends on. A node reloads every few seconds, and parsing its keys,
+// certificates and policies each time would be a large part of an idle leaf's work.
+//
+// It covers the contents of the files, since their timestamps can miss a change.
+type inputs struct {
+	state  *state
+	period uint64
+	files  [sha256.Size]byte
+}
+
+func (id *Identity) currentInputs() inputs {
+	h := sha256.New()
+	entries, err := os.ReadDir(id.dir) // a misnamed file causes a warning
+	if err != nil {
+		return inputs{} // the files may be readable although the directory is not
+	}
+	fmt.Fprintln(h, checkSecret(filepath.Join(id.dir, FileKey)))
+	for _, entry := range entries {
+		name := entry.Name()
+		fmt.Fprintf(h, "%q\n", name)
+		switch strings.ToLower(name) { // some file systems ignore case
+		case FileAuthority, FileCertificate, FileKey, FileRevoked, FilePolicy, FilePublished:
+			text, err := fsutil.ReadRegular(filepath.Join(id.dir, name), max(maxFile, MaxPublished))
+			fmt.Fprintln(h, len(text), err)
+			h.Write(text)
+		}
+	}
+	return inputs{id.current.Load(), id.period.current(time.Now()), [sha256.Size]byte(h.Sum(nil))}
+}
+
+// reloadIfChanged is reload, unless that would repeat the last successful one. id.reloading is held.
+func (id *Identity) reloadIfChanged() error {
+	before := id.currentInputs()
+	if before.state != nil && before == id.reloaded {
+		return nil
+	}
+	id.reloaded = inputs{}
+	err := id.reload()
+	if err == nil && id.currentInputs() == before { // otherwise reload may have seen other contents
+		id.reloaded = before
+	}
+	return err
+}
