@@ -92,6 +92,8 @@ type outcome struct {
 
 	updated     bool // the peer has taken an update
 	deltaFailed bool // in either direction
+
+	leaderDone <-chan struct{} // not nil if the peer has withheld a change; see lead.go
 }
 
 // progress is how far a greeting has come. It tells a far node from a silent one.
@@ -112,6 +114,16 @@ func (p progress) handshakeTime(patience time.Duration) time.Duration {
 // greet swaps what this node and another lack.
 func (k *Manager) greet(ctx context.Context, to Contact, h hello, note func(progress)) (outcome, error) {
 	o, err := k.greetOnce(ctx, to, h, note)
+	h.isRepeated = true
+	if o.leaderDone != nil {
+		k.awaitLeader(ctx, o.leaderDone)
+		// The peer is a member, which the catch-up must keep waiting for while it is dialed again.
+		o, err = k.greetOnce(ctx, to, h, func(p progress) {
+			if p.connected != nil {
+				note(p)
+			}
+		})
+	}
 	if o.deltaFailed {
 		h.avoidsDeltas = true
 		o, err = k.greetOnce(ctx, to, h, note)
@@ -137,10 +149,20 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 	defer c.end()
 	k.limitAnswers(c)
 	note(progress{connected: c.peer})
+	leaderDone, release := k.lead.take()
+	defer release()
+	if leaderDone != nil && !h.isRepeated && h.Renew == nil {
+		// A catch-up does not wait long for an unknown peer, so that peer's answer must be complete.
+		_, unknown := k.member(k.store.State(), c.peer)
+		h.Follower = unknown == nil
+	}
 	h.Knows = k.knowledge()
 	h.Knows.Deltas = !h.avoidsDeltas
 	h.Register = h.Register || k.isIssuer()
 	o.answer, err = c.ask(h)
+	if err == nil && o.Withheld && h.Follower {
+		return outcome{leaderDone: leaderDone}, nil
+	}
 	if err == ErrEarlierRelease {
 		c.takeLeave(k.cfg.Ping, k.cfg.Patience)
 	}
@@ -151,6 +173,7 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 		return o, err
 	}
 	rejected := k.take(o.Update)
+	release()
 	o.deltaFailed = rejected == charter.ErrDelta
 	o.Update = update{}
 	if o.Knows == nil {

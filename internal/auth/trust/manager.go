@@ -132,6 +132,7 @@ type Manager struct {
 	renewals     renewals
 	ring         ring
 	largeAnswers await.KeyedSemaphore[string]
+	lead         lead
 	offers       offerBudget
 	homes        homeLinks
 	leaves       leafLinks

@@ -99,6 +99,9 @@ func (k *Manager) answer(ctx context.Context, caller *x509.Certificate, h hello)
 	a.Leaves = leaves
 	a.Uptime = max(time.Since(k.started), 1)
 	a.Update = k.updateFor(known, h.Knows, h.Register)
+	if h.Follower && a.Update.changeSize() > maxDuplicate {
+		return answer{Withheld: true}
+	}
 	if !mayBeBehind {
 		a.Gossip = gossip
 	}

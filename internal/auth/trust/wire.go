@@ -36,11 +36,13 @@ type hello struct {
 	Register bool       `json:"register,omitempty"` // send all of it, and not only what the check of passes needs
 	Renew    *renewal   `json:"renew,omitempty"`
 	Leaves   *leafQuery `json:"leaves,omitempty"`
+	Follower bool       `json:"follower,omitempty"` // withhold a large change; see lead.go
 
 	// These options of the caller are not sent.
 	publishes      bool // see update.Published
 	offersRegister bool // the update is sent even if it has only entries of the register
 	avoidsDeltas   bool // one has failed
+	isRepeated     bool // it accepts a large change even if another greeting leads
 }
 
 // renewal asks for a pass.
@@ -90,6 +92,9 @@ type answer struct {
 	Members []netip.AddrPort `json:"members,omitempty"`
 	Gossip  GossipKey        `json:"gossip,omitzero"`  // which the node sends with
 	Leaves  *leafReport      `json:"leaves,omitempty"` // nil from release 0.4
+
+	// Withheld means that the answer is only this, because of hello.Follower.
+	Withheld bool `json:"withheld,omitempty"`
 
 	// Uptime is told to members. It is zero from release 0.4, which does not enforce the withdrawal of a pattern.
 	Uptime time.Duration `json:"uptime,omitempty"`

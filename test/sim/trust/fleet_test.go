@@ -44,6 +44,13 @@ func (w *world) inviteMany(through *machine, count int) {
 	})
 }
 
+func (w *world) publishPolicy(through *machine, size int) {
+	w.decide(w.desk, through, func() error {
+		_, err := w.desk.SetPolicy([]byte("node:* * *\n" + strings.Repeat("# twenty characters\n", size/20)))
+		return err
+	})
+}
+
 func (m *machine) bytes() int {
 	traffic := m.process.Host().Traffic()
 	return traffic.Sent + traffic.Received
@@ -86,12 +93,7 @@ func TestLeafGetsOnlyTheChangeAndOnlyOnce(t *testing.T) {
 		var invitation string
 		w.costsAtMost(4000, "an invitation", leaves, func() { invitation = w.invite("new", servers[0]) })
 		w.costsAtMost(2000, "its use", leaves, func() { w.leaf("new", invitation).on().off() }) // if it stayed, a home might move a leaf
-		w.costsAtMost(45_000, "a policy of 20 KB", leaves, func() {
-			w.decide(w.desk, servers[0], func() error {
-				_, err := w.desk.SetPolicy([]byte("node:* * *\n" + strings.Repeat("# twenty characters\n", 1000)))
-				return err
-			})
-		})
+		w.costsAtMost(45_000, "a policy of 20 KB", leaves, func() { w.publishPolicy(servers[0], 20_000) })
 		w.costsAtMost(4000, "a revocation", leaves[1:], func() { w.revoke(servers[0], "dev-0") })
 		w.haveOneCharter(leaves[1:]...)
 		for _, m := range leaves[1:] {
@@ -124,12 +126,14 @@ func TestLeafThatWasOfflineGetsOnlyTheChanges(t *testing.T) {
 			w.invite(fmt.Sprint("new-", i), servers[0])
 		}
 		w.revoke(servers[0], "unit-1")
+		w.publishPolicy(servers[0], 60_000) // 107 KB on the wire
 		for _, m := range servers {
 			m.off()
 			m.on()
 			w.settle(servers...)
 		}
-		w.costsAtMost(130_000, "a start", leaves, func() { leaves[0].on() })
+		defer w.net.Add(simnet.Fault{Latency: 20 * time.Millisecond, Rate: 2_000_000, Hits: func(a, b netip.Addr) bool { return a == leaves[0].ip || b == leaves[0].ip }})()
+		w.costsAtMost(220_000, "a start", leaves, func() { leaves[0].on() })
 		w.haveOneCharter(leaves...)
 	})
 }
