@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -67,7 +68,8 @@ func connect(t *testing.T, leaf, home *stub) *pipe {
 		for {
 			select {
 			case message := <-up:
-				_ = toLeaf.Receive(message) // a real home would close the connection
+				await.Sleep(t.Context(), 10*time.Millisecond) // both homes announce before either responds
+				_ = toLeaf.Receive(message)                   // a real home would close the connection
 			case <-t.Context().Done():
 				return
 			}
@@ -86,8 +88,7 @@ func TestLeafAsksOneHomeAndThenTheOther(t *testing.T) {
 			t.Helper()
 			check(ca.Revoke(name))
 			publish(ca, homes...)
-			time.Sleep(wait)
-			synctest.Wait()
+			time.Sleep(wait + time.Second)
 			for _, home := range homes {
 				if confirmed, _ := home.leaves.split(ca.State().Digest()); len(confirmed) != 1 {
 					t.Errorf("the leaf has not confirmed the revocation of %s to %s", name, home.id.Name())
@@ -113,7 +114,7 @@ func TestRevokedLeafGetsNoUpdate(t *testing.T) {
 		go thief.keepFollowingHomes()
 		check(ca.Revoke("thief"))
 		publish(ca, home)
-		synctest.Wait()
+		time.Sleep(time.Second)
 		if p.updates.Load() > 0 || bytes.Equal(thief.store.State().GossipKey(), ca.State().GossipKey()) {
 			t.Error("the thief has received the new gossip key")
 		}
