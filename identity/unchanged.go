@@ -41,8 +41,8 @@ func (id *Identity) currentInputs() inputs {
 	return inputs{id.current.Load(), id.period.current(time.Now()), [sha256.Size]byte(h.Sum(nil))}
 }
 
-// reloadIfChanged is reload, unless that would repeat the last successful one. id.reloading is held.
-func (id *Identity) reloadIfChanged() error {
+// reloadIfChangedLocked is reload, unless that would repeat the last successful one. id.reloading is held.
+func (id *Identity) reloadIfChangedLocked() error {
 	before := id.currentInputs()
 	if before.state != nil && before == id.reloaded {
 		return nil
