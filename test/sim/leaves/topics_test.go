@@ -381,14 +381,14 @@ func TestIdleTopicsMakeRoomForNewOnes(t *testing.T) {
 		w.publish(publisher, "state", "kept", pubsub.Keep)
 		w.undisturbed("publishing on other topics", devices[1:], func() {
 			for i := range 60 {
-				w.publish(publisher, fmt.Sprint("config.retired-", i), "")
+				w.publish(publisher, fmt.Sprint("config.dev-", 100+i), "")
 				if i == 29 {
 					time.Sleep(11 * time.Minute)
 				}
 			}
 		})
 		w.receives(w.subscribe(devices[1], "state"), "[kept]")
-		w.subscribe(devices[1], "config.retired-0")
-		w.handledBy(publisher, "config.retired-0", "dev-1")
+		w.subscribe(devices[1], "config.dev-100")
+		w.handledBy(publisher, "config.dev-100", "dev-1")
 	})
 }
