@@ -69,7 +69,7 @@ func TestSubscriptionAfterRollingRestartDialsNoLeaf(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		hubs := w.members(3)
 		devices := w.subscribers(4)
-		late := w.leaf("late", device)
+		late := w.leaf("late", device, trackAll) // it could dial every other leaf
 		w.undisturbed("a first subscription", devices, func() {
 			for _, hub := range hubs[1:] {
 				must(t, hub.Shutdown(t.Context()))
