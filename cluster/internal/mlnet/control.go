@@ -47,6 +47,7 @@ func (cs *ControlStream) Read(b []byte) (int, error) {
 func newControlStream(s *stream) *ControlStream {
 	tcp.SetKeepAlive(s.raw, net.KeepAliveConfig{}) // beats do that work, and its probes would wake a leaf between them
 	cs := &ControlStream{Conn: s.Conn, Context: s.ctx, End: s.cancel, in: s.in, raw: s.raw}
+	s.in = nil // s lasts as long as the connection, and cs frees the buffer when it is empty
 	if c, ok := s.Conn.(*tls.Conn); ok {
 		cs.TLS = new(c.ConnectionState())
 	}

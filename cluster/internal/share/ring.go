@@ -106,12 +106,22 @@ func (r ring) writers() []Peer {
 	return slices.Concat(members, leaves, resting)
 }
 
-// anyWriter returns what writers would return first. It seldom has to look at the whole ring.
+// anyWriter returns what writers would return first. It shuffles the ring only if no member writes.
 func (r ring) anyWriter() (Peer, bool) {
 	for range min(len(r), 4) {
 		if p := r[rand.N(len(r))]; p.Writes && !p.Leaf {
 			return p, true
 		}
+	}
+	// Among thousands of leaves, those draws miss the few members.
+	var members []Peer
+	for _, p := range r {
+		if p.Writes && !p.Leaf {
+			members = append(members, p)
+		}
+	}
+	if len(members) > 0 {
+		return members[rand.N(len(members))], true
 	}
 	if writers := r.writers(); len(writers) > 0 {
 		return writers[0], true
