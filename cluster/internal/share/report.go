@@ -85,7 +85,8 @@ func (sh *Shared) compareTally(from wire.Instance, theirs wire.Tally) report {
 // compareDigest acts on a peer's digest, and reports whether it differs.
 func (sh *Shared) compareDigest(from wire.Instance, theirs uint64) bool {
 	if m := sh.lastMeasurement(); m.digest == theirs {
-		if sh.peers().hasWriter(from.ID) {
+		// The digest shows that the peer shares the state. Asking the ring would rebuild it for each new leaf.
+		if peer, ok := sh.sharer.cluster.Find(sh.name, from); ok && peer.Writes {
 			sh.noteEqual(m, from.ID)
 		}
 		return false
