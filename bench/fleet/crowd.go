@@ -17,7 +17,7 @@ const (
 	leavesPerProcess = 2500
 
 	// concurrentStarts is how many lightweight leaves enroll at the same time, in all processes together.
-	concurrentStarts = 64
+	concurrentStarts = 32
 
 	// crowdStallLimit is how long the enrollment may make no progress.
 	crowdStallLimit = 2 * time.Minute

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"runtime"
 	"sync"
 	"sync/atomic"
 
@@ -14,12 +15,32 @@ import (
 // listeners are stubs that need no file descriptors, since the firewall lets nothing in anyway.
 type leafNetwork struct {
 	addr      netip.Addr
+	turns     <-chan struct{} // see dialTurns
 	listeners atomic.Int32
+}
+
+// dialTurns returns a channel that yields one value each time the process has worked through its run queue. The leaves
+// share a CPU, unlike real devices. If thousands began their handshakes together, none would finish in time, and their
+// retries would keep it so.
+func dialTurns() <-chan struct{} {
+	turns := make(chan struct{})
+	go func() {
+		for {
+			turns <- struct{}{}
+			runtime.Gosched()
+		}
+	}()
+	return turns
 }
 
 var _ underlay.Network = (*leafNetwork)(nil)
 
 func (n *leafNetwork) DialContext(ctx context.Context, address string) (net.Conn, error) {
+	select {
+	case <-n.turns:
+	case <-ctx.Done():
+		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: ctx.Err()}
+	}
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: n.addr.AsSlice()}}
 	return dialer.DialContext(ctx, "tcp", address)
 }

@@ -88,10 +88,10 @@ func (p *crowdProcess) count(field *int, err error) {
 
 func (p *crowdProcess) startAll(order crowdOrder) {
 	slots := make(chan struct{}, order.Parallel)
-	addr := p.block.Addr()
+	addr, turns := p.block.Addr(), dialTurns()
 	for i := range order.Start {
 		addr = addr.Next()
-		name, network := fmt.Sprint(p.prefix, i), &leafNetwork{addr: addr}
+		name, network := fmt.Sprint(p.prefix, i), &leafNetwork{addr: addr, turns: turns}
 		slots <- struct{}{}
 		go func() {
 			leaf := p.startWithRetries(name, network, order.Invitation)
