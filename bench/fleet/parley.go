@@ -78,19 +78,19 @@ func (f *parleyFleet) launch(device *node) {
 	f.startAgent(device, "agent", "--name", device.name, "--join", f.invitation)
 }
 
-func (f *parleyFleet) subscribe(n *node, pattern string, handle func(context.Context, client.Message) error) {
+func (f *parleyFleet) subscribe(n *node, pattern string, handle func(context.Context, client.Message) error, options ...client.ListenOption) {
 	config := client.Config{Socket: f.cluster.Path(n.name + ".sock"), Timeout: f.t.timeout, Logger: slog.New(slog.DiscardHandler)}
 	f.clients[n] = rig.Must(client.New(config))
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
-	rig.Must(f.clients[n].Subscribe(ctx, pattern, handle))
+	rig.Must(f.clients[n].Subscribe(ctx, pattern, handle, options...))
 }
 
 func (f *parleyFleet) collect(n *node, pattern string) {
 	f.subscribe(n, pattern, func(_ context.Context, m client.Message) error {
 		f.t.arrivals.add(m.Topic)
 		return nil
-	})
+	}, client.OnLagged(func(missed int) { f.t.arrivals.dropped.Add(int64(missed)) }))
 }
 
 func (f *parleyFleet) attach(device *node) {

@@ -25,12 +25,12 @@ var steps = []step{
 	{"sleep", (*trial).sleep, false},
 	{"join", (*trial).sendWithJoin, false},
 	{"publish", (*trial).firstPublish, true},
-	{"policy", (*trial).policy, false},
 	{"revoke", (*trial).revoke, false},
+	{"policy", (*trial).policy, false},
 	{"invite", (*trial).invite, false},
 	{"failover", (*trial).failover, false},
-	{"commands", (*trial).commands, false},
 	{"collect", (*trial).collect, true},
+	{"commands", (*trial).commands, false},
 }
 
 const (
@@ -158,7 +158,9 @@ func (t *trial) firstPublish() {
 // collect has every leaf publish one reading to the same subscriber.
 func (t *trial) collect() {
 	const title = "all publish to one collector"
+	begun := time.Now()
 	collector := t.system.startCollector()
+	t.put(inFleet, "a collector joins and subscribes: s", format(time.Since(begun).Seconds()))
 	m, before := newMeter(append([]*node{collector}, t.servers...)), t.arrivals.count()
 	if t.crowd > 0 {
 		t.parley.crowd.publish(time.Duration(t.crowd) * time.Second / collectRate)
@@ -168,12 +170,18 @@ func (t *trial) collect() {
 			t.logf("%s cannot publish: %v", d.name, err)
 		}
 	}
-	t.putTime(title, m.begun, collectLimit, func() bool { return t.arrivals.count()-before >= t.leaves() })
+	t.putTime(title, m.begun, collectLimit, func() bool {
+		return t.arrivals.count()-before+int(t.arrivals.dropped.Load()) >= t.leaves()
+	})
 	t.put(inFleet, title+": readings missing", fmt.Sprint(t.leaves()-t.arrivals.count()+before))
 	t.put(inFleet, title+": its MB", format(m.sum(collector).bytes/1e6))
 	t.put(inFleet, title+": its CPU s", format(m.sum(collector).cpuSeconds))
 	t.put(inFleet, title+": its private MiB", format(collector.privateMiB()))
 	t.putServerCost(title, m)
+	if !t.isNATS {
+		t.system.detach(collector)
+		collector.shutDown()
+	}
 	t.keepLog("collector", collector.process.Output())
 	if status := t.crowdStatus(); status.FailedPublishes > 0 {
 		t.logf("%d lightweight leaves could not publish; the latest error is: %s", status.FailedPublishes, status.LastError)

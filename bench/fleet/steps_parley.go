@@ -95,7 +95,7 @@ func (t *trial) revoke() {
 	if t.crowd > 0 {
 		f.crowd.watchCertificate(f.cluster.Path(victim.name + "/identity/node.crt"))
 	}
-	m := t.newMeter()
+	m, crowdBefore := t.newMeter(), t.crowdCPU()
 	command := t.startCA("revoke", victim.name)
 	if t.crowd > 0 {
 		var confirmed time.Time
@@ -108,6 +108,7 @@ func (t *trial) revoke() {
 		t.putTime(title+" is in force at all lightweight leaves", m.begun, revocationLimit, func() bool {
 			return t.crowdStatus().Rejecting == t.crowd
 		})
+		t.put(inFleet, title+", all lightweight leaves until then: CPU s", format((t.crowdCPU() - crowdBefore).Seconds()))
 		<-finished
 		t.putExit(title, confirmed.Sub(m.begun), command)
 	} else {

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/bench/internal/rig"
@@ -185,6 +186,8 @@ func (t *trial) keepLog(name, text string) {
 type arrivals struct {
 	mu     sync.Mutex
 	topics map[string]bool
+
+	dropped atomic.Int64 // readings that were reported as missed
 }
 
 func (a *arrivals) add(topic string) {
