@@ -182,6 +182,10 @@ func (ed *Editor) commit(ctx context.Context) (Outcome, error) {
 	if err := ed.store(signed); err != nil {
 		return Outcome{}, err
 	}
+	if backlog := ed.draft.KeyBacklog(); backlog > 0 {
+		ed.say(`to keep this change small, it omits the keys of %d enrolled nodes; "%s" adds them, which protects their invitations from a stolen issuer`,
+			backlog, ed.syncCommand())
+	}
 	return ed.publish(ctx, signed), nil
 }
 

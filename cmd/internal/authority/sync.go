@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
 )
 
@@ -67,8 +68,31 @@ func (ed *Editor) PolicyIsPending() bool {
 }
 
 // Sync gives the CA directory and every live member the union of their charters. It signs a new edition only to unite
-// a fork, to take over the file "revoked", or to replace a gossip key that nobody has. It fails if the editor is offline.
+// a fork, to take over the file "revoked", to replace a gossip key that nobody has, or to list the keys that a large
+// charter lacks. It fails if the editor is offline.
 func (ed *Editor) Sync(ctx context.Context) (Outcome, error) {
+	outcome, err := ed.syncDecisions(ctx)
+	backlog := ed.draft.KeyBacklog()
+	if err != nil || outcome.Unpublished != nil || backlog == 0 {
+		return outcome, err
+	}
+	// The keys can be megabytes for each node, so they must not get ahead of a revocation.
+	isBehind := func(n api.NodeList) bool { return n.Status == stateAlive && n.Error != "" }
+	if outcome.Incomplete != nil || slices.ContainsFunc(outcome.Nodes, isBehind) {
+		ed.say("the keys of %d enrolled nodes are not added to the charter until all live nodes have confirmed it; repeat the command then", backlog)
+		return outcome, nil
+	}
+	if ed.unlocked != nil {
+		ed.say("warning: the keys of %d enrolled nodes are not added to the charter, because %s cannot be written", backlog, ed.dir)
+		return outcome, nil
+	}
+	ed.say("adding the keys of %d enrolled nodes to the charter", backlog)
+	ed.draft.ListAllKeys()
+	return ed.commit(ctx)
+}
+
+// syncDecisions is Sync without the keys.
+func (ed *Editor) syncDecisions(ctx context.Context) (Outcome, error) {
 	if ed.offline != nil {
 		return Outcome{}, fmt.Errorf("nothing was synchronized: %w", ed.offline)
 	}

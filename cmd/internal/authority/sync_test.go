@@ -214,3 +214,48 @@ func TestOfflineCommandsMakeNoClaimsAboutTheCluster(t *testing.T) {
 		}
 	})
 }
+
+func TestSyncAddsTheKeysOfAMassEnrollment(t *testing.T) {
+	c, dir := newFakeCluster(t)
+	r := request("device-0")
+	for n := 1; n < 150; n++ {
+		r.Names = append(r.Names, fmt.Sprint("device-", n))
+	}
+	c.online(dir, func(o *Editor) {
+		invitations, _, err := o.Invite(t.Context(), r)
+		for _, i := range must(invitations, err) {
+			key, _, _ := ed25519.GenerateKey(nil)
+			_, _, err := friend.Of(c.own).Charter.Issue(i.Apply(i.Name, charter.KeyOf(key)))
+			must(0, err)
+		}
+	})
+	unlisted := func() (count int) {
+		for _, g := range c.state().Charter().Grants {
+			if len(g.Keys) == 0 {
+				count++
+			}
+		}
+		return count
+	}
+
+	c.online(dir, c.revoke("device-7"))
+	backlog := unlisted()
+	c.noted(fmt.Sprintf("omits the keys of %d enrolled nodes", backlog), "parley ca sync")
+
+	c.nodes = []trust.Report{{Name: "device-8", Status: stateAlive, Error: "it does not respond"}}
+	c.online(dir, c.sync)
+	c.noted("until all live nodes have confirmed")
+	if unlisted() != backlog {
+		t.Error("the keys were published while a node lacked the revocation")
+	}
+
+	c.nodes = nil
+	c.online(dir, c.sync)
+	if unlisted() > 0 {
+		t.Errorf("the charter still lacks %d keys", unlisted())
+	}
+	digest := c.state().Digest()
+	if c.online(dir, c.sync); c.state().Digest() != digest {
+		t.Error("a repeated command has signed another edition")
+	}
+}

@@ -30,6 +30,7 @@ type Editor struct {
 	state     *State
 	draft     *Charter
 	newKey    bool // the next edition gets a new gossip key
+	allKeys   bool // the next edition lists the keys of all enrolled nodes
 
 	// See grantsNamed.
 	byName  map[string][]ID
@@ -118,20 +119,14 @@ func (d *Editor) HandOver(next Authority) (err error) {
 	d.line = append(slices.Clone(d.line), h)
 	d.authority = next
 	d.newKey = true
+	d.allKeys = true // nodes get this edition whole anyway
 	return nil
 }
 
-// Sign makes the next edition. It lists the keys of the nodes that have joined, which spends their invitations for
-// good. The result is an encoded Bundle of all that the desk knows. It is a secret, since it may have the gossip key.
+// Sign makes the next edition, which also lists keys of nodes that have enrolled (editor_keys.go). The result is an
+// encoded Bundle of all that the Editor knows. It is a secret, since it may have the gossip key.
 func (d *Editor) Sign() ([]byte, error) {
-	for id, g := range d.draft.Grants {
-		if len(g.Keys) == 0 {
-			g.Keys = d.state.keysOf(id)
-			d.draft.Grants[id] = g
-			// A machine that has lost its name, to a second user or to another grant, must lose the gossip key too.
-			d.newKey = d.newKey || len(g.Keys) > 1 || len(g.Keys) == 1 && d.state.sharesName(id)
-		}
-	}
+	d.listKeys()
 	d.draft.Lifetime = cmp.Or(d.draft.Lifetime, Lifetime)
 	stamp := d.nextStamp()
 	var b Bundle
@@ -148,7 +143,7 @@ func (d *Editor) Sign() ([]byte, error) {
 	if d.state, _, err = d.state.Merge(b); err != nil {
 		return nil, err
 	}
-	d.newKey = false
+	d.newKey, d.allKeys = false, false
 	return d.state.Beyond(nil).Encode(), nil
 }
 

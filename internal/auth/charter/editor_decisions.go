@@ -151,7 +151,10 @@ func (d *Editor) Withdraw(grant ID) error {
 // dismiss ends the offices of a name. The stamp then stays, however often the name is revoked later.
 func (d *Editor) dismiss(name string) {
 	for _, id := range d.grantsNamed(name) {
-		if g := d.draft.Grants[id]; g.Appointed > g.Dismissed {
+		g := d.draft.Grants[id]
+		// Even a former issuer's key can sign a second pass for an invitation, until the charter lists the first key.
+		d.allKeys = d.allKeys || g.Appointed != 0
+		if g.Appointed > g.Dismissed {
 			g.Dismissed = d.nextStamp()
 			d.draft.Grants[id] = g
 		}

@@ -16,11 +16,17 @@ type essentials struct {
 	digest ID
 }
 
+// isEssential reports whether the register's entry for a used grant is essential.
+func (s *State) isEssential(grant ID) bool {
+	g := s.charter.Grants[grant]
+	return len(g.Keys) == 0 && (g.Appointed != 0 || len(s.keysOf(grant)) > 1 || s.hasRival(grant))
+}
+
 func (s *State) essential() *essentials {
 	e := s.essentials
 	e.once.Do(func() {
 		for grant := range s.register.passes {
-			if g := s.charter.Grants[grant]; len(g.Keys) == 0 && (g.Appointed != 0 || len(s.keysOf(grant)) > 1 || s.hasRival(grant)) {
+			if s.isEssential(grant) {
 				e.grants = append(e.grants, grant)
 			}
 		}

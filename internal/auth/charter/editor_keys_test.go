@@ -1,0 +1,116 @@
+package charter
+
+import (
+	"bytes"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// enrolledFleet returns a town whose CA has just learnt that all devices of a large charter have enrolled. It also
+// returns the invitation and the pass of the device whose key is listed last.
+func enrolledFleet(t *testing.T) (*town, Invitation, *NodeCert) {
+	w := newTown(t)
+	applications := w.inviteFleet(smallCharter)
+	last := w.invite("last", false)
+	pass, _ := w.admit(last, "last")
+	register := w.issueAll(applications)
+	register.Passes = append(register.Passes, pass.Bytes())
+	check(w.desk.Learn(register.Encode()))
+	return w, last, pass
+}
+
+func TestChangeAfterAMassEnrollmentIsSmall(t *testing.T) {
+	for name, decide := range map[string]func(*town){
+		"revocation": func(w *town) { check(w.desk.Revoke("device-00007")) },
+		"invitation": func(w *town) { must(w.desk.Invite(Terms{Name: "new"})) },
+	} {
+		w, _, _ := enrolledFleet(t)
+		before, backlog := w.desk.State(), w.desk.KeyBacklog()
+		decide(w)
+		must(w.desk.Sign())
+		update := w.desk.State().Essentials(nil)
+		update.Editions, update.Delta = nil, w.desk.State().DeltaFrom(before.Digest())
+		if size := len(update.Encode()); size > 4000 {
+			t.Errorf("the %s costs a leaf %d bytes", name, size)
+		}
+		if w.desk.KeyBacklog() >= backlog {
+			t.Errorf("the %s lists no key", name)
+		}
+	}
+}
+
+func TestInvitationWithAnUnlistedKeyStaysUsed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, invitation, pass := enrolledFleet(t)
+		stored := must(w.desk.Sign())
+		second := invitation.Apply("last", KeyOf(newKey().Public()))
+		if _, err := w.node(must(ParseBundle(stored))).Issue(second, w.host, time.Now()); err != ErrSpent {
+			t.Errorf("an issuer that has only the CA's file answers a second use with %v", err)
+		}
+
+		time.Sleep(2 * closeAfter)
+		later := NewEditor(w.authority)
+		check(later.Learn(stored))
+		if _, err := later.Invite(Terms{Name: "last"}); err != ErrAdmitted {
+			t.Errorf("a second invitation: %v", err)
+		}
+		later.CloseUnused(time.Time{})
+		w.expect(w.node(Bundle{Editions: signed(later).Editions}), pass, nil)
+	})
+}
+
+func TestDecisionsThatNeedAllKeys(t *testing.T) {
+	for name, decide := range map[string]func(*Editor) error{
+		"an issuer is revoked":   func(d *Editor) error { return d.Revoke("host") },
+		"an issuer is dismissed": func(d *Editor) error { return d.SetIssuer("host", false) },
+		"the CA is replaced":     func(d *Editor) error { return d.HandOver(newAuthority()) },
+		"a pattern covers the names": func(d *Editor) error {
+			_, err := d.Invite(Terms{Name: "*"})
+			return err
+		},
+		"a former issuer is revoked": func(d *Editor) error {
+			check(d.SetIssuer("host", false))
+			d.allKeys = false // as if the nodes had enrolled after the dismissal
+			return d.Revoke("host")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w, invitation, pass := enrolledFleet(t)
+			second := must(w.node(Bundle{Editions: w.desk.State().Beyond(nil).Editions}).
+				Issue(invitation.Apply("last", KeyOf(newKey().Public())), w.host, time.Now()))
+			check(decide(w.desk))
+			leaf := w.node(Bundle{Editions: signed(w.desk).Editions})
+			w.expect(leaf, pass, nil)
+			w.expect(leaf, second, ErrSpent)
+		})
+	}
+}
+
+func TestEssentialKeysDoNotWait(t *testing.T) {
+	w, _, _ := enrolledFleet(t)
+	issuer, _ := w.admit(w.invite("issuer", true), "issuer")
+	twice := w.invite("twice", false)
+	one, _ := w.admit(twice, "twice")
+	two, _ := w.admit(twice, "twice")
+	check(w.desk.Learn(Bundle{Passes: [][]byte{issuer.Bytes(), one.Bytes(), two.Bytes()}}.Encode()))
+	gossipKey := w.desk.State().GossipKey()
+
+	leaf := w.node(Bundle{Editions: signed(w.desk).Editions})
+	w.expect(leaf, one, ErrContested)
+	if !leaf.Issues(issuer.Key) {
+		t.Error("the edition lacks the key of the issuer")
+	}
+	if bytes.Equal(gossipKey, w.desk.State().GossipKey()) {
+		t.Error("the machines with the contested name keep the gossip key")
+	}
+}
+
+func TestSmallCharterListsAllKeys(t *testing.T) {
+	w := newTown(t)
+	check(w.desk.Learn(w.issueAll(w.inviteFleet(smallCharter - 1)).Encode()))
+	must(w.desk.Sign())
+	if unlisted := len(w.desk.unlisted()); unlisted > 0 {
+		t.Errorf("%d keys are not listed", unlisted)
+	}
+}
