@@ -199,7 +199,7 @@ func (s *State) Issue(shown *NodeCert, issuer crypto.Signer, now time.Time) (*No
 	p.until = uint32(min(max(now.Add(s.charter.Lifetime).Unix(), 0), math.MaxUint32))
 	p.issuer = key.id()
 	p.byECDSA = !key.isEd25519()
-	for _, recent := range s.register.passes[p.Grant] {
+	for _, recent := range s.register.passesOf(p.Grant) {
 		// However often a member asks, the cluster hears of few renewals.
 		if age := p.Until().Sub(recent.Until()); compareSlots(recent, &p) == 0 && 0 <= age && age < s.charter.Lifetime/100 {
 			return recent, nil

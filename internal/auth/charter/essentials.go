@@ -9,7 +9,8 @@ import (
 // a pass depends: those of issuers, of contested names, and of names that another grant covers too. An entry stops
 // being essential once an edition lists the node's key.
 
-// essentials caches the essential entries of one State, because every greeting asks for them.
+// essentials caches the essential entries of a State, because every greeting asks for them. Successive states share
+// the cache until the charter or an essential entry changes.
 type essentials struct {
 	once   sync.Once
 	grants []ID // sorted
@@ -25,9 +26,11 @@ func (s *State) isEssential(grant ID) bool {
 func (s *State) essential() *essentials {
 	e := s.essentials
 	e.once.Do(func() {
-		for grant := range s.register.passes {
-			if s.isEssential(grant) {
-				e.grants = append(e.grants, grant)
+		for _, part := range s.register.parts {
+			for grant := range part {
+				if s.isEssential(grant) {
+					e.grants = append(e.grants, grant)
+				}
 			}
 		}
 		slices.SortFunc(e.grants, ID.compare)
@@ -53,7 +56,7 @@ func (s *State) Essentials(other Summary) Bundle {
 	var passes []*NodeCert
 	for _, grant := range s.essential().grants {
 		if s.register.differsAt(grant, other) {
-			passes = append(passes, s.register.passes[grant]...)
+			passes = append(passes, s.register.passesOf(grant)...)
 		}
 	}
 	return s.beyond(other, passes)

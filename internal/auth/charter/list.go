@@ -96,7 +96,7 @@ func (s *State) entryOf(id ID, now time.Time) Entry {
 		}
 	case 1:
 		e.Condition = Admitted
-		for _, p := range s.register.passes[id] {
+		for _, p := range s.register.passesOf(id) {
 			issuer, _ := s.issuerOf(p)
 			if end := s.endOf(p, issuer); end.After(e.Until) {
 				e.Until = end

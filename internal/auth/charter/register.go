@@ -22,15 +22,20 @@ const (
 //
 // The nodes of a pattern are not registered. So the register grows only with the charter, and needs no clock.
 type register struct {
-	passes map[ID][]*NodeCert // by grant. The slices are sorted, and never changed
-	sums   [buckets]ID
+	parts [buckets]map[ID][]*NodeCert // by grant. The slices are sorted, and never changed
+	owned [buckets]bool               // the parts that are not shared with an earlier register
+	sums  [buckets]ID
+	size  int // the number of grants
 }
 
+// clone copies a part only when put changes it, so that an enrollment does not copy the entries of all nodes.
 func (r register) clone() register {
-	passes := make(map[ID][]*NodeCert, len(r.passes))
-	maps.Copy(passes, r.passes)
-	return register{passes, r.sums}
+	r.owned = [buckets]bool{}
+	return r
 }
+
+// passesOf returns the entries of a grant, which must not be modified.
+func (r *register) passesOf(grant ID) []*NodeCert { return r.parts[bucketOf(grant)][grant] }
 
 func bucketOf(grant ID) int { return int(grant[0]) % buckets }
 
@@ -45,7 +50,7 @@ func compareEnds(a, b *NodeCert) int {
 
 // keys returns those that have used an invitation.
 func (r *register) keys(grant ID) (keys []Key) {
-	for _, p := range r.passes[grant] {
+	for _, p := range r.passesOf(grant) {
 		keys = append(keys, p.Key)
 	}
 	return slices.CompactFunc(keys, Key.Equal)
@@ -53,7 +58,7 @@ func (r *register) keys(grant ID) (keys []Key) {
 
 // wants reports whether a pass is news.
 func (r *register) wants(p *NodeCert) bool {
-	known := r.passes[p.Grant]
+	known := r.passesOf(p.Grant)
 	if i, found := slices.BinarySearchFunc(known, p, compareSlots); found {
 		return compareEnds(p, known[i]) > 0
 	}
@@ -63,7 +68,10 @@ func (r *register) wants(p *NodeCert) bool {
 
 // put adds a pass that the register wants.
 func (r *register) put(p *NodeCert) {
-	passes := slices.Clone(r.passes[p.Grant])
+	passes := slices.Clone(r.passesOf(p.Grant))
+	if len(passes) == 0 {
+		r.size++
+	}
 	if i, found := slices.BinarySearchFunc(passes, p, compareSlots); found {
 		r.toggle(passes[i])
 		passes[i] = p
@@ -71,7 +79,13 @@ func (r *register) put(p *NodeCert) {
 		passes = slices.Insert(passes, i, p)
 	}
 	r.toggle(p)
-	r.passes[p.Grant] = passes
+	bucket := bucketOf(p.Grant)
+	if !r.owned[bucket] {
+		part := make(map[ID][]*NodeCert, len(r.parts[bucket])+1)
+		maps.Copy(part, r.parts[bucket])
+		r.parts[bucket], r.owned[bucket] = part, true
+	}
+	r.parts[bucket][p.Grant] = passes
 }
 
 // toggle adds a pass to the sums, or takes it out.
@@ -84,14 +98,14 @@ func (r *register) toggle(p *NodeCert) {
 // beyond returns the passes of the parts that differ from a summary, in a fixed order.
 func (r *register) beyond(other Summary) (passes []*NodeCert) {
 	var grants []ID
-	for grant := range r.passes {
-		if r.differsAt(grant, other) {
-			grants = append(grants, grant)
+	for bucket, part := range r.parts {
+		if r.sums[bucket] != other.sum(bucket) {
+			grants = slices.AppendSeq(grants, maps.Keys(part))
 		}
 	}
 	slices.SortFunc(grants, ID.compare)
 	for _, grant := range grants {
-		passes = append(passes, r.passes[grant]...)
+		passes = append(passes, r.passesOf(grant)...)
 	}
 	return passes
 }

@@ -112,7 +112,6 @@ func (s *State) Merge(b Bundle) (next *State, news Bundle, err error) { return s
 
 func (s *State) merge(b Bundle, from provenance) (next *State, news Bundle, err error) {
 	next = new(*s)
-	next.essentials = new(essentials)
 	rebuilt, misfit := s.rebuild(b.Delta)
 	news.Editions, err = next.addEditions(slices.Concat(b.Editions, rebuilt))
 	news.Secrets = next.addSecrets(b.Secrets)
@@ -170,6 +169,7 @@ func (s *State) setCharter(c *Charter) {
 	s.charter = c
 	s.rulings++
 	s.deltas = new(lru.SyncMap[Digest, *Delta])
+	s.essentials = new(essentials)
 	s.named, s.patterns = grantsByName(c)
 	s.offices = nil
 	for id, g := range c.Grants {
@@ -276,6 +276,9 @@ func (s *State) enter(p *NodeCert) {
 		s.rulings++ // the node may have taken the name from another
 	}
 	s.register.put(p)
+	if s.isEssential(p.Grant) {
+		s.essentials = new(essentials)
+	}
 }
 
 // IsUnregistered reports whether a pass claims a use of a single invitation that the state does not know about.

@@ -103,8 +103,12 @@ func (h *Store) Merge(b Bundle) (news Bundle, err error) {
 }
 
 func (h *Store) mergeLocked(b Bundle, from provenance) (Bundle, error) {
-	next, news, err := h.State().merge(b, from)
+	before := h.State()
+	next, news, err := before.merge(b, from)
 	h.state.Store(next)
+	if next.register.size > before.register.size {
+		h.files.recent.add(news.Passes)
+	}
 	return news, err
 }
 

@@ -37,7 +37,7 @@ func (f Stored) Encode() []byte {
 	return append(text, '\n')
 }
 
-// ReadStored returns the contents of FileTrust in dir. A missing or damaged file counts as empty.
+// ReadStored returns the contents of FileTrust in dir, with the recent passes. A missing or damaged file counts as empty.
 func ReadStored(dir string) (Stored, error) {
 	text, err := fsutil.ReadRegular(filepath.Join(dir, FileTrust), MaxBundle)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -47,6 +47,7 @@ func ReadStored(dir string) (Stored, error) {
 	if err != nil || Decode(text, &f) != nil {
 		return Stored{}, err
 	}
+	f.Passes = append(f.Passes, readRecent(filepath.Join(dir, FileTrust))...)
 	return f, nil
 }
 
@@ -61,6 +62,7 @@ type storeFiles struct {
 	stored   milestone
 	unstored error
 	carried  Bundle
+	recent   recentPasses
 }
 
 // milestone is what is worth a write. The renewals of other nodes are not, and go along with the next one.
@@ -80,7 +82,7 @@ func (s *storeFiles) begin(dir string) {
 
 func (h *Store) milestoneLocked() milestone {
 	s := h.State()
-	return milestone{s.rulings, len(s.secrets), len(s.register.passes), h.NodeCert()}
+	return milestone{s.rulings, len(s.secrets), s.register.size, h.NodeCert()}
 }
 
 // UseDataDir reads the file of a data directory, and writes there while the identity's directory is read-only.
@@ -113,17 +115,25 @@ func (h *Store) Problems() (unusable []error, unstored error) {
 
 func (h *Store) readFilesLocked() {
 	for _, path := range h.files.paths {
-		if !h.files.hasChanged(path) {
-			continue
+		if h.files.hasChanged(path) {
+			h.files.stored = milestone{}
+			if complete := h.readLocked(path, fromOwnFile); complete {
+				h.noteStoredLocked(path)
+			}
 		}
-		h.files.stored = milestone{}
-		if complete := h.readLocked(path, fromOwnFile); complete {
-			h.files.stored, h.files.unstored = h.milestoneLocked(), nil
+		if h.files.hasChanged(path + recentSuffix) {
+			h.readRecentLocked(path)
 		}
 	}
 	if h.files.hasChanged(h.files.signed) {
 		h.readLocked(h.files.signed, fromAnybody)
 	}
+}
+
+// noteStoredLocked records that the FileTrust at path has all that is worth a write.
+func (h *Store) noteStoredLocked(path string) {
+	h.files.stored, h.files.unstored = h.milestoneLocked(), nil
+	h.files.recent = recentPasses{base: path}
 }
 
 // hasChanged reports whether a file has come, gone or changed since the last call.
@@ -182,22 +192,26 @@ func (h *Store) takeLocked(text []byte, from provenance) (complete bool, err err
 		withHistory.history = stored
 		h.state.Store(&withHistory)
 	}
-	return hasOwn && hasEditions && len(f.Secrets) == len(s.secrets) && len(f.Passes) >= len(s.register.passes), err
+	return hasOwn && hasEditions && len(f.Secrets) == len(s.secrets) && len(f.Passes) >= s.register.size, err
 }
 
 func (h *Store) writeIfDueLocked() {
-	if h.files.fed || !h.State().Exists() || h.files.stored == h.milestoneLocked() {
+	if h.files.fed || !h.State().Exists() || h.files.stored == h.milestoneLocked() && !h.files.recent.hasSettled() {
 		return
 	}
 	h.readFilesLocked() // another process may know more
+	if h.writeRecentLocked() {
+		return
+	}
 	s := h.State()
 	text := Stored{Bundle: s.Beyond(nil), Pass: h.passBytes(), Seeds: h.seeds, Introduction: h.introduction, History: s.history.encode()}.Encode()
 	for _, path := range h.files.paths {
 		h.files.unstored = fsutil.WriteFileForOwner(path, 0o600, text)
 		if h.files.unstored == nil {
-			h.files.stored = h.milestoneLocked()
+			h.noteStoredLocked(path)
 			h.files.hasChanged(path)
 			delete(h.files.unusable, path)
+			h.files.removeRecent(path)
 			return
 		}
 	}

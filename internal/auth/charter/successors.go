@@ -56,7 +56,7 @@ func (h *Store) Latest(cert *x509.Certificate) *x509.Certificate {
 // laterRegistered is for a process that sees no records of members.
 func (s *State) laterRegistered(name string, cert *x509.Certificate) *x509.Certificate {
 	owner, _ := s.ownerOf(name)
-	for _, p := range s.register.passes[owner] {
+	for _, p := range s.register.passesOf(owner) {
 		issuer, _ := s.issuerOf(p)
 		if !p.Until().After(cert.NotAfter) || !p.Key.Equal(KeyOf(cert.PublicKey)) || s.endOf(p, issuer).Before(p.Until()) {
 			continue

@@ -158,7 +158,9 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 	}
 	h.Knows = k.knowledge()
 	h.Knows.Deltas = !h.avoidsDeltas
-	h.Register = h.Register || k.isIssuer()
+	// In a mass enrollment the registers of two issuers always differ, and each forwarded request would fetch most of one.
+	isForwarded := h.Renew != nil && h.Renew.For != nil
+	h.Register = h.Register || k.isIssuer() && !isForwarded
 	o.answer, err = c.ask(h)
 	if err == nil && o.Withheld && h.Follower {
 		return outcome{leaderDone: leaderDone}, nil

@@ -301,3 +301,17 @@ func FuzzGreeting(f *testing.F) {
 		}
 	})
 }
+
+func TestForwardedRequestDoesNotFetchTheRegister(t *testing.T) {
+	_, all := issuers(t, "seed", "issuer", "node")
+	seed, issuer, node := all[0], all[1], all[2]
+	seed.peers = []*stub{issuer}
+	issuer.override = func(caller *x509.Certificate, h hello) answer {
+		if h.Register {
+			t.Error("the seed asks for the whole register")
+		}
+		return issuer.answer(t.Context(), caller, h)
+	}
+	r := renewal{Clock: time.Now().Unix(), For: node.id.Certificate().Raw}
+	must(seed.askFor(t.Context(), Contact{Name: "issuer"}, node.store.NodeCert(), r))
+}
