@@ -43,10 +43,12 @@ groups:
           summary: "a member of {{ $labels.job }} is listed as failed"
           runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleymemberfailed
 
+      # A leaf that has a home lists only the leaves that it uses.
       - alert: ParleyNodeCutOff
         expr: |
           max by (job, instance) (parley_members{status="alive"})
           <= on (job) group_left count by (job) (parley_members{status="alive"}) / 2
+          unless on (job, instance) parley_leaf_homes > 0
         for: 2m
         labels: {severity: critical}
         annotations:

@@ -64,6 +64,8 @@ tests:
     input_series:
       - {series: 'parley_members{job="parley",instance="bad",status="alive"}', values: 1x30}
       - {series: 'parley_members{job="parley",instance="good",status="alive"}', values: 2x30}
+      - {series: 'parley_members{job="parley",instance="leaf",status="alive"}', values: 1x30}
+      - {series: 'parley_leaf_homes{job="parley",instance="leaf"}', values: 2x30}
     alert_rule_test:
       - alertname: ParleyNodeCutOff
         eval_time: 20m
