@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // In a cluster with leaves, a publisher declares each new topic to the topic directory, which names the nodes that may
@@ -296,6 +297,13 @@ func (x *publisher) searchOnce(patience time.Duration) bool {
 		d.isCutOff = true
 		x.refreshPeersLocked(nil)
 	}
+	if result.IsCutOff {
+		for _, i := range x.neighbors(Service) {
+			if x.peers[i] == nil {
+				x.noteSubscriberLocked(i, 0)
+			}
+		}
+	}
 	d.lacking, d.isCutOff = result.Lacking, result.IsCutOff
 	if len(result.Lacking) > 0 {
 		return false
@@ -309,4 +317,18 @@ func (x *publisher) searchOnce(patience time.Duration) bool {
 		d.held.missed = nil
 	}
 	return true
+}
+
+// neighbors returns the leaves that offer service and still answer, once this leaf has lost all members. No home can
+// match them with this node then, and there are few of them.
+func (t *Topics) neighbors(service string) (all []instance) {
+	if len(t.deps.directory.Recipients(service)) > 0 {
+		return nil
+	}
+	for name, offers := range t.node.Recipients(service) {
+		if ep, err := t.node.Lookup(name, unicast.ServiceRep); offers && err == nil {
+			all = append(all, instance{name, ep.Instance})
+		}
+	}
+	return all
 }

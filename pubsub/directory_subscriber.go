@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/pattern"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // In a cluster with leaves, a subscriber declares its patterns to the topic directory, and asks it for the publishers
@@ -107,6 +108,13 @@ func (x *interest) searchOnceLocked(ctx context.Context, patience time.Duration)
 		for _, w := range x.selective {
 			if w.needed < needed && (isFlat || x.presenceOf(w.instance) == alive) {
 				x.requireLocked(w, needed)
+			}
+		}
+	}
+	if result.IsCutOff && ctx.Err() == nil {
+		for _, i := range x.neighbors(unicast.ServiceRep) {
+			if x.watcherLocked(i) == nil {
+				_, _ = x.watchLocked(i, allChanges) // a refusal is logged
 			}
 		}
 	}
