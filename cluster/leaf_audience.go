@@ -68,6 +68,7 @@ func (a *audience) clientFrame(c *client, kind byte, body []byte) error {
 	for _, s := range want.Drop {
 		a.dropLocked(c, s)
 	}
+	c.isSelective = true
 	c.unanswered = want.Number
 	c.conn.Wake()
 	return nil

@@ -52,9 +52,8 @@ func newDemand(n *Node) *demand {
 		unanswered: make(map[*want]struct{}),
 		answers:    make(map[*homeConn]uint64),
 	}
-	if !n.settings.Observer {
-		d.wants[leafNamed(n.name)] = &want{holds: 1} // to notice another leaf with this name
-	}
+	// A leaf must notice another one with its name, and an observer may use the identity of a running leaf.
+	d.wants[leafNamed(n.name)] = &want{holds: 1}
 	return d
 }
 

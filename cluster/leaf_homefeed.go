@@ -44,8 +44,9 @@ type client struct {
 	held    map[string]told // see crowd
 	listed  []byte          // the FrameListed that is due when nothing is pending
 
-	selectors  map[wire.Selector]struct{} // see audience; nil before its first FrameWant or its FrameFollow
-	unanswered uint64                     // the number of its latest Want, or 0 once that is answered
+	selectors   map[wire.Selector]struct{} // see audience; nil before its first FrameWant or its FrameFollow
+	isSelective bool                       // it has sent a Want
+	unanswered  uint64                     // the number of its latest Want, or 0 once that is answered
 }
 
 // told is what a leaf believes about an instance. The zero value means nothing.
@@ -78,14 +79,19 @@ func twinOf(bucket int) int { return (bucket + wire.Buckets/2) % wire.Buckets }
 
 // isFed reports whether a record is part of the member list that a home and the leaf key compare.
 func isFed(r *roster.Record, key string) bool {
-	return !r.Observer && !r.Forgotten && !r.Presumed && r.Key != key
+	return !r.Observer && !r.Forgotten && r.Key != key
 }
+
+// accepts reports false for a failure that this home only presumes after its restart, because that could not be
+// withdrawn from a leaf. A leaf that tracks others on demand gets it anyway: it has no older record to fall back on,
+// and would report a leaf that is about to reconnect as unknown.
+func (c *client) accepts(r *roster.Record) bool { return !r.Presumed || r.Leaf && c.isSelective }
 
 // feedsLocked reports whether this home would tell c about r. A watcher hears only of this home's own leaves. Node.mu is
 // held.
 func (hs *homeServer) feedsLocked(c *client, r *roster.Record) bool {
 	if c.record.Leaf {
-		return isFed(r, c.record.Key)
+		return isFed(r, c.record.Key) && c.accepts(r)
 	}
 	return hs.leaves[r.Key] != nil
 }
@@ -183,11 +189,11 @@ func (c *client) releaseLocked() {
 // tellLocked follows each change of the table. previous is the instance's record before r, and replaced the record that
 // the name stood for; either may be nil. Node.mu is held.
 func (hs *homeServer) tellLocked(previous, replaced, r *roster.Record) {
-	if len(hs.leaves)+len(hs.watchers) == 0 || r.Observer || r.Presumed { // a presumption could not be withdrawn from a leaf
+	if len(hs.leaves)+len(hs.watchers) == 0 || r.Observer {
 		return
 	}
 	before := toldOf(previous)
-	if before == toldOf(r) {
+	if before == toldOf(r) && (previous == nil || previous.Presumed == r.Presumed) {
 		// Only something local has changed, such as the fetched services.
 		return
 	}
@@ -217,6 +223,8 @@ func (c *client) noteChangeLocked(before told, r *roster.Record) {
 	believed, isHeld := c.held[r.Key]
 	_, noted := c.pending[r.Key]
 	switch {
+	case !c.accepts(r):
+		return
 	case isHeld && before.stamp != r.Stamp:
 		// A new record is more than a passing failure, and does not wait.
 		c.pending[r.Key] = believed

@@ -49,11 +49,12 @@ type topicDirectory struct {
 	homeSince time.Time
 
 	// See leaf_topics_find.go.
-	number   uint64 // of the latest search or barrier
-	barrier  uint64 // the latest one that a search waits for
-	local    []*localSearch
-	remote   map[uint64]*remoteSearch
-	progress await.Notifier // of a remote search
+	number    uint64               // of the latest search or barrier
+	returning map[string]time.Time // see expectsSubscribersLocked
+	barrier   uint64               // the latest one that a search waits for
+	local     []*localSearch
+	remote    map[uint64]*remoteSearch
+	progress  await.Notifier // of a remote search
 }
 
 // topicLink is the directory's state on a control connection that this node has dialed.
@@ -71,16 +72,17 @@ const maxChangedLeaves = 4096
 func newTopicDirectory(n *Node) *topicDirectory {
 	self := wiring.TopicInstance{Name: n.name, ID: n.instance}
 	return &topicDirectory{
-		node:     n,
-		self:     self,
-		wake:     make(chan struct{}, 1),
-		own:      wire.Declaration{Node: self, Version: 1},
-		links:    make(map[*homeConn]*topicLink),
-		index:    topicindex.New(),
-		opaque:   make(map[wiring.TopicInstance]opaqueNode),
-		clients:  make(map[wiring.TopicInstance]*topicClient),
-		replicas: make(map[*topicClient]struct{}),
-		remote:   make(map[uint64]*remoteSearch),
+		node:      n,
+		self:      self,
+		wake:      make(chan struct{}, 1),
+		own:       wire.Declaration{Node: self, Version: 1},
+		links:     make(map[*homeConn]*topicLink),
+		index:     topicindex.New(),
+		opaque:    make(map[wiring.TopicInstance]opaqueNode),
+		clients:   make(map[wiring.TopicInstance]*topicClient),
+		replicas:  make(map[*topicClient]struct{}),
+		returning: make(map[string]time.Time),
+		remote:    make(map[uint64]*remoteSearch),
 	}
 }
 

@@ -25,6 +25,10 @@ const (
 	// declareTime is how long searches wait for a live member to connect and declare. After that it counts as opaque.
 	declareTime = 30 * time.Second
 
+	// reconnectTime is how long a restarted home expects its former leaves back. It covers two rests of a leaf that
+	// saves power.
+	reconnectTime = time.Minute
+
 	// maxTopicMatches limits the instances that homes can make a client store.
 	maxTopicMatches = 1 << 17
 )
@@ -127,6 +131,21 @@ func (d *topicDirectory) undeclaredMembersLocked() (names []string) {
 	return names
 }
 
+// expectsSubscribersLocked reports whether this node has restarted, and still lacks the patterns of a leaf that
+// subscribed before. Node.mu is held.
+func (d *topicDirectory) expectsSubscribersLocked() bool {
+	for name, until := range d.returning {
+		if r := d.node.table.Current(name); r != nil && time.Now().Before(until) {
+			i := topicInstanceOf(r)
+			if _, isOpaque := d.opaque[i]; r.Presumed || r.Alive() && !isOpaque && d.index.Get(i) == nil {
+				return true
+			}
+		}
+		delete(d.returning, name)
+	}
+	return false
+}
+
 // finishLocalLocked answers the local searches that are complete or out of time, and returns the earliest deadline of
 // the others. Node.mu is held.
 func (d *topicDirectory) finishLocalLocked() (next time.Time) {
@@ -149,6 +168,9 @@ func (d *topicDirectory) finishLocalLocked() (next time.Time) {
 		var lacking []string
 		if s.asker != d.self { // members find each other without the directory
 			lacking = undeclared
+		}
+		if isOfPublisher := len(s.Patterns) == 0 && !s.Undeclared; isOfPublisher && d.expectsSubscribersLocked() {
+			lacking = append(slices.Clip(lacking), d.node.name)
 		}
 		if (s.barrier > passedAll || len(lacking) > 0) && now.Before(s.deadline) {
 			if next.IsZero() || s.deadline.Before(next) {

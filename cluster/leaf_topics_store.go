@@ -173,6 +173,9 @@ func (d *topicDirectory) recordStoredLocked(previous, r *roster.Record) {
 		return
 	}
 	d.noteChangeLocked(previous, r)
+	if r.Presumed && r.Leaf && r.Matches(wire.Selector{Kind: wire.SelectService, Text: wiring.TopicsService}) {
+		d.returning[r.Name] = time.Now().Add(reconnectTime)
+	}
 	if r.Key == n.key {
 		d.noteOwnRecordLocked(r)
 		d.noteRoleLocked()

@@ -379,3 +379,62 @@ func TestSelectorsDoNotExpireWithoutAHome(t *testing.T) {
 		w.wantTracked(devices[0], "dev1")
 	})
 }
+
+func TestObserverReachesTheLeafWhoseNameItHas(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(2)
+		w.devices(1)
+		if reply, err := w.member("dev0", asObserver).Mail.Request(t.Context(), "dev0", "", nil); err != nil || string(reply) != "dev0" {
+			t.Errorf("got %q, %v", reply, err)
+		}
+	})
+}
+
+// The only server restarts, and one leaf reconnects before the other, which it has never used.
+func TestRestartedHomeExpectsItsLeaves(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		dir := t.TempDir()
+		withData := func(cfg *parley.Config) { cfg.DataDir, cfg.Seeds = dir, nil }
+		hub := w.member("hub", withData)
+		early, late := w.leaf("early"), w.leaf("late")
+		readings := w.subscribe(late, "readings")
+		time.Sleep(time.Minute)
+		heal := w.cut(late)
+		hub.process.Kill()
+		_ = hub.Close()
+		w.hosts, w.dir = 0, t.TempDir() // the same address again
+		hub = w.member("hub", withData)
+		w.until("one leaf is back", func() bool { return list([]*node{hub}, []*node{early}, cluster.Alive) })
+
+		time.AfterFunc(3*time.Second, heal)
+		if r := w.publish(early, "readings", "first"); !slices.Equal(r.Lacking, []string{"hub"}) {
+			t.Errorf("the receipt is %+v, want the home lacking", r)
+		}
+		must(t, early.Mail.Send(t.Context(), "late", "", nil))
+		w.receives(readings, "[first]")
+		time.Sleep(10 * time.Second)
+		if r := w.publish(early, "other", ""); len(r.Lacking) > 0 {
+			t.Errorf("after all leaves have returned, the receipt is %+v", r)
+		}
+	})
+}
+
+func TestNeighborsFirstPublishWhileTheirUplinkIsDown(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(2)
+		w.office = w.net.AddSite(netip.MustParseAddr("203.0.113.1"), simnet.NATDrops)
+		sensor, siren, panel := w.leaf("sensor"), w.leaf("siren"), w.leaf("panel")
+		alarms := w.subscribe(siren, "door")
+		time.Sleep(5 * time.Second)
+		w.office.SetUplink(simnet.Fault{Cut: true})
+		time.Sleep(time.Minute)
+		w.publish(sensor, "door", "open")
+		w.receives(alarms, "[open]")
+
+		time.Sleep(time.Minute) // the first message is no longer held
+		shown := w.listen(panel, "door")
+		time.Sleep(10 * time.Second)
+		w.publish(sensor, "door", "closed")
+		w.receives(shown, "[closed]")
+	})
+}
