@@ -435,6 +435,6 @@ func TestNeighborsFirstPublishWhileTheirUplinkIsDown(t *testing.T) {
 		shown := w.listen(panel, "door")
 		time.Sleep(10 * time.Second)
 		w.publish(sensor, "door", "closed")
-		w.receives(shown, "[closed]")
+		w.receives(shown, "[closed] missed 1") // the publisher cannot tell that the subscription is newer
 	})
 }
