@@ -26,8 +26,8 @@ func TestStolenIssuerAdmitsNobody(t *testing.T) {
 			func(p *NodeCert) { p.Tags = nil },
 			func(p *NodeCert) { p.admission = nil },
 			func(p *NodeCert) { p.Name, p.Grant = "bob", unused.Grant() },
-			func(p *NodeCert) { p.Name, p.Grant, p.Tags = "host", s.named["host"][0], nil },
-			func(p *NodeCert) { p.Key, p.Grant, p.Tags = KeyOf(w.host.Public()), s.named["host"][0], nil },
+			func(p *NodeCert) { p.Name, p.Grant, p.Tags = "host", s.grantsNamed("host")[0], nil },
+			func(p *NodeCert) { p.Key, p.Grant, p.Tags = KeyOf(w.host.Public()), s.grantsNamed("host")[0], nil },
 		} {
 			forged := forge(*p, w.host, change)
 			w.expect(s, forged, ErrForged)

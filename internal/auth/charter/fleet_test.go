@@ -1,8 +1,12 @@
 package charter
 
 import (
+	"crypto/ed25519"
 	"crypto/x509"
 	"fmt"
+	"runtime"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -31,6 +35,69 @@ func (w *town) issueAll(applications []*NodeCert) (register Bundle) {
 // openStore opens the store of the town's issuer.
 func (w *town) openStore(dir string) *Store {
 	return NewStore(idleOwner{}, dir, Self{Cluster: "shop", Name: "host", Key: w.host, Anchors: []*x509.Certificate{w.authority.Certificate}})
+}
+
+// fleetEdition returns an edition in which all devices have enrolled, and have tags.
+func (w *town) fleetEdition(devices int, tags map[string]string) ([]byte, error) {
+	for n := range devices {
+		g := Grant{
+			Name: fmt.Sprintf("device-%05d", n), Tags: tagList(tags), Until: time.Now().Unix(),
+			Invitation: randomBytes(ed25519.PublicKeySize), Keys: []Key{randomBytes(ed25519.PublicKeySize)},
+		}
+		check(w.desk.add(ID(randomBytes(len(ID{}))), g))
+	}
+	return w.desk.Sign()
+}
+
+func TestLargestFleetFitsTheLimits(t *testing.T) {
+	w := newTown(t)
+	tags := map[string]string{"role": "sensor", "site": "warehouse-12"}
+	b := must(ParseBundle(must(w.fleetEdition(MaxGrants-1, tags))))
+
+	// The register has one pass from each issuer that has renewed a node.
+	const issuers = 3
+	signature := make([]byte, ed25519.SignatureSize)
+	pass := NodeCert{Name: "device-00000", Tags: tagList(tags), Key: KeyOf(w.host.Public()), admission: signature, signature: signature}
+	b.Passes = slices.Repeat([][]byte{pass.Bytes()}, issuers*MaxGrants)
+	if _, err := ParseBundle(b.Encode()); err != nil {
+		t.Errorf("the charter with its register: %v", err)
+	}
+
+	must(w.desk.Invite(Terms{Name: "one-more"}))
+	if _, err := w.desk.Sign(); err == nil || !strings.Contains(err.Error(), "more than 20000 invitations") {
+		t.Errorf("one more invitation: %v", err)
+	}
+}
+
+func TestOversizedCharterIsRefusedWithItsLimit(t *testing.T) {
+	tags := make(map[string]string)
+	for n := range maxTags {
+		tags[fmt.Sprint("tag", n)] = strings.Repeat("x", 60)
+	}
+	if _, err := newTown(t).fleetEdition(10_000, tags); err == nil || !strings.Contains(err.Error(), "the limit is 12582912; use fewer tags") {
+		t.Errorf("got %v", err)
+	}
+}
+
+// BenchmarkLeafWithNamedFleet measures the charter at a leaf, once it lists the keys of 10,000 devices.
+func BenchmarkLeafWithNamedFleet(b *testing.B) {
+	heap := func() float64 {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.GC() // the first one leaves the buffers of sync.Pool
+		runtime.ReadMemStats(&stats)
+		return float64(stats.HeapAlloc)
+	}
+	w := newTown(b)
+	download := must(w.fleetEdition(10_000, nil))
+	before := heap()
+	var leaf *State
+	for b.Loop() {
+		leaf = w.node(must(ParseBundle(download)))
+	}
+	b.ReportMetric(heap()-before, "heap-bytes")
+	b.ReportMetric(float64(len(download)), "download-bytes")
+	runtime.KeepAlive([]any{w, leaf, download})
 }
 
 // BenchmarkNamedEnrollment measures an issuer's store during the last 200 enrollments of a fleet.

@@ -67,7 +67,7 @@ func (s *State) EntriesOf(name string, now time.Time) []Entry {
 
 // LatestGrant returns the latest grant for a name or a pattern, even if it was revoked, or the zero Grant.
 func (s *State) LatestGrant(name string) (latest Grant) {
-	if grants := s.named[name]; len(grants) > 0 {
+	if grants := s.grantsNamed(name); len(grants) > 0 {
 		return s.charter.Grants[grants[0]]
 	}
 	if IsPattern(name) {
@@ -110,12 +110,14 @@ func (s *State) entryOf(id ID, now time.Time) Entry {
 
 // Contested returns the names whose invitation was used twice, sorted.
 func (s *State) Contested() (names []string) {
-	for name := range s.named {
-		id, _ := s.ownerOf(name)
-		if len(s.keysOf(id)) > 1 && !s.charter.isRevoked(id) {
+	for _, id := range s.named {
+		if len(s.keysOf(id)) <= 1 || s.charter.isRevoked(id) {
+			continue
+		}
+		name := s.charter.Grants[id].Name
+		if owner, _ := s.ownerOf(name); owner == id {
 			names = append(names, name)
 		}
 	}
-	slices.Sort(names)
 	return names
 }

@@ -2,7 +2,6 @@ package charter
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 )
 
@@ -10,19 +9,35 @@ import (
 // This file decides between them. An invitation alone never takes a name from an admitted node, because the copy of
 // the CA that made it may not have known about that node. Only a later grant that has been used does.
 
-// grantsByName returns the grants of each single name, the latest first, and the patterns that are not revoked.
-func grantsByName(c *Charter) (named map[string][]ID, patterns []string) {
-	named = make(map[string][]ID)
-	for _, id := range slices.SortedFunc(maps.Keys(c.Grants), c.latestFirst) {
-		g := c.Grants[id]
+// grantsByName returns the grants for single names, sorted by name and then the latest first, and the patterns that are
+// not revoked. Every leaf holds this index, and a map would take ten times the memory.
+func grantsByName(c *Charter) (named []ID, patterns []string) {
+	for id, g := range c.Grants {
 		if !IsPattern(g.Name) {
-			named[g.Name] = append(named[g.Name], id)
+			named = append(named, id)
 		} else if !c.isRevoked(id) {
 			patterns = append(patterns, g.Name)
 		}
 	}
+	slices.SortFunc(named, func(a, b ID) int {
+		if order := cmp.Compare(c.Grants[a].Name, c.Grants[b].Name); order != 0 {
+			return order
+		}
+		return c.latestFirst(a, b)
+	})
 	slices.Sort(patterns)
 	return named, slices.Compact(patterns)
+}
+
+// grantsNamed returns the grants of a single name, the latest first. The result must not be modified.
+func (s *State) grantsNamed(name string) []ID {
+	compareName := func(id ID, name string) int { return cmp.Compare(s.charter.Grants[id].Name, name) }
+	start, _ := slices.BinarySearchFunc(s.named, name, compareName)
+	end := start
+	for end < len(s.named) && compareName(s.named[end], name) == 0 {
+		end++
+	}
+	return s.named[start:end:end]
 }
 
 func (c *Charter) latestFirst(a, b ID) int {
@@ -59,14 +74,14 @@ func (c *Charter) ownerAmong(grants []ID, keysOf func(ID) []Key) (grant ID, foun
 
 // ownerOf returns the grant that represents a single name. It may be revoked.
 func (s *State) ownerOf(name string) (grant ID, found bool) {
-	return s.charter.ownerAmong(s.named[name], s.keysOf)
+	return s.charter.ownerAmong(s.grantsNamed(name), s.keysOf)
 }
 
 // supersededAt returns the stamp of the grant that has taken a name from a node that was admitted, or 0.
 // A grant for the name itself takes precedence over any pattern.
 // keysOf says which grants have been used.
 func (s *State) supersededAt(name string, grant ID, keysOf func(ID) []Key) Stamp {
-	rival, used := s.charter.latestUsed(s.named[name], keysOf)
+	rival, used := s.charter.latestUsed(s.grantsNamed(name), keysOf)
 	if !used || rival == grant {
 		return 0
 	}
@@ -93,12 +108,12 @@ func (s *State) hasRival(grant ID) bool {
 	name := s.charter.Grants[grant].Name
 	isOther := func(id ID) bool { return id != grant && !s.charter.isRevoked(id) }
 	covers := func(pattern string) bool { return Matches(pattern, name) }
-	return slices.ContainsFunc(s.named[name], isOther) || slices.ContainsFunc(s.patterns, covers)
+	return slices.ContainsFunc(s.grantsNamed(name), isOther) || slices.ContainsFunc(s.patterns, covers)
 }
 
 // sharesName reports whether another grant for the same single name has been used, and is not revoked.
 func (s *State) sharesName(grant ID) bool {
-	return slices.ContainsFunc(s.named[s.charter.Grants[grant].Name], func(id ID) bool {
+	return slices.ContainsFunc(s.grantsNamed(s.charter.Grants[grant].Name), func(id ID) bool {
 		return id != grant && !s.charter.isRevoked(id) && len(s.keysOf(id)) > 0
 	})
 }
@@ -106,7 +121,7 @@ func (s *State) sharesName(grant ID) bool {
 // Unused returns the invitations for a single name that nobody has used and that are not closed, the latest first.
 // Those that a later one has replaced are among them, since a stolen issuer could still honour them.
 func (s *State) Unused(name string) []ID {
-	return slices.DeleteFunc(slices.Clone(s.named[name]), func(id ID) bool {
+	return slices.DeleteFunc(slices.Clone(s.grantsNamed(name)), func(id ID) bool {
 		return s.charter.isRevoked(id) || s.charter.Grants[id].Closed || len(s.keysOf(id)) > 0
 	})
 }

@@ -59,8 +59,11 @@ type edition struct {
 }
 
 func (e SignedCharter) open(cluster string, anchors []*x509.Certificate) (*edition, error) {
-	if len(e.Line) > maxLine || len(e.Charter) > maxEdition {
-		return nil, fmt.Errorf("the charter is larger than %d bytes, or has had more than %d CAs", maxEdition, maxLine)
+	if len(e.Line) > maxLine {
+		return nil, fmt.Errorf("the charter has had more than %d CAs", maxLine)
+	}
+	if len(e.Charter) > maxEdition {
+		return nil, fmt.Errorf("the charter has %d bytes, and the limit is %d; use fewer tags, or one pattern invitation for many nodes", len(e.Charter), maxEdition)
 	}
 	opened := &edition{SignedCharter: e, id: e.digest(cluster)}
 	anchored := false

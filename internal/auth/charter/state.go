@@ -18,7 +18,7 @@ type State struct {
 
 	editions editions
 	charter  *Charter          // the editions, united
-	named    map[string][]ID   // the grants of each single name, the latest first
+	named    []ID              // see grantsByName
 	patterns []string          // those that are not revoked
 	offices  []ID              // the grants of present and former issuers, sorted
 	secrets  map[Digest][]byte // those that the editions name
