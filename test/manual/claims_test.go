@@ -238,6 +238,9 @@ var securityClaims = map[string][]string{
 	"An issuer stolen together with an invitation": {
 		"internal/auth/charter.TestFormerIssuer",
 		"internal/auth/charter.TestInvitationOlderThanTheIssuersIsNotClosed",
+		"internal/auth/charter.TestSmallCharterListsAllKeys",
+		"internal/auth/charter.TestDecisionsThatNeedAllKeys",
+		"cmd/internal/authority.TestSyncAddsTheKeysOfAMassEnrollment",
 	},
 	"A dishonest agent": {
 		"internal/auth/charter.TestHiddenUseOfAnInvitationShutsOutItsNode",
@@ -302,11 +305,14 @@ var securityClaims = map[string][]string{
 		"test/sim/reach.TestPublicWitnessCannotNameAnInnerAddress", "test/sim/reach.TestLiarCannotChangeAConfirmedAddress",
 		"test/sim/reach.TestSecondWitnessEndsALie", "test/sim/reach.TestOneWitnessMakesNoLeafOfAHome",
 	},
-	"A home's liveness reports": {"cluster.TestOnlyItsPresentHomesKeepALeafListed", "cluster.TestOneHomeFailsNobody"},
-	"A leaf's ports":            {"cluster.TestLeafOpensOnlySharedPorts"},
+	"A home's liveness reports": {
+		"cluster.TestOnlyItsPresentHomesKeepALeafListed", "cluster.TestOneHomeFailsNobody",
+		"internal/auth/trust.TestHomesConfirmTenThousandLeavesInBulk",
+	},
+	"A leaf's ports": {"cluster.TestLeafOpensOnlySharedPorts"},
 	"Quotas of a home": {
 		"cluster.TestLeafTakesNoConnectionOfAnother", "cluster.TestQuotasOfAHome", "cluster.TestSplicesOfOneNameAreLimited",
-		"cluster.TestLeafRateBoundsAllSplicesOfAName",
+		"cluster.TestLeafRateBoundsAllSplicesOfAName", "cluster.TestFirstHomeDisplacesASecond",
 	},
 	"Who can be a home": {"cluster.TestPolicySaysWhoIsAHome", "identity.TestMayBeHome"},
 	"A stolen leaf":     {"cluster.TestRevocationEndsALeafsConnections"},
