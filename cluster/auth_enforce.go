@@ -27,13 +27,17 @@ const reloadInterval = 10 * time.Second
 // watchIdentity reloads the identity, signs this node's record with a renewed certificate, and checks the members.
 func (v *verifier) watchIdentity() {
 	n := v.node
+	interval := reloadInterval
+	if n.settings.wired().InCrowd {
+		interval = time.Hour
+	}
 	for {
 		reloaded := n.identity.Changed()
 		before := versionOf(n.identity)
 		v.applyIdentity()
 		select {
 		case <-reloaded: // reloaded by another caller
-		case <-time.After(n.timing.ticker.Until(reloadInterval)):
+		case <-time.After(n.timing.ticker.Until(interval)):
 			if _, err := n.identity.Reload(); err != nil {
 				n.quiet.Warn("cannot reload the identity; keeping the current one", "identity", n.identity.Dir(), "err", err)
 			}

@@ -17,7 +17,7 @@ const (
 	leavesPerProcess = 2500
 
 	// concurrentStarts is how many lightweight leaves enroll at the same time, in all processes together.
-	concurrentStarts = 32
+	concurrentStarts = 16
 
 	// crowdStallLimit is how long the enrollment may make no progress.
 	crowdStallLimit = 2 * time.Minute

@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -93,6 +94,7 @@ func (p *crowdProcess) startAll(order crowdOrder) {
 		addr = addr.Next()
 		name, network := fmt.Sprint(p.prefix, i), &leafNetwork{addr: addr, turns: turns}
 		slots <- struct{}{}
+		awaitSpareCPU()
 		go func() {
 			leaf := p.startWithRetries(name, network, order.Invitation)
 			<-slots
@@ -102,6 +104,20 @@ func (p *crowdProcess) startAll(order crowdOrder) {
 			p.mu.Unlock()
 			p.watchIdentity(leaf.Cluster.Identity())
 		}()
+	}
+}
+
+// awaitSpareCPU waits until the run queue is short, so that new leaves do not delay the heartbeats of the others.
+func awaitSpareCPU() {
+	const maxDelay = 10 * time.Millisecond
+	for {
+		begun := time.Now()
+		runtime.Gosched()
+		delay := time.Since(begun)
+		if delay < maxDelay {
+			return
+		}
+		time.Sleep(min(delay, time.Second))
 	}
 }
 
@@ -130,8 +146,9 @@ func (p *crowdProcess) start(name string, network *leafNetwork, invitation strin
 	preset.Agent(&cfg)
 	cfg.Cluster.Leaf = cluster.LeafAlways
 	cfg.Cluster.SavePower = true
-	cfg.Cluster.LeavesOnDemand = true
+	cfg.Cluster.Profile = cluster.WAN // its heartbeats are the same, and it tolerates the delays of a shared CPU
 	friend.Of(&cfg.Cluster).Network = network
+	friend.Of(&cfg.Cluster).InCrowd = true
 	leaf, err := parley.Start(cfg)
 	if err != nil {
 		return nil, err

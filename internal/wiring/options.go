@@ -36,4 +36,8 @@ type Options struct {
 	// ExplainFull makes an SP listener that has no capacity for a connection tell the dialer which limit it has reached.
 	// That is not part of SP, so only the endpoints between nodes set it.
 	ExplainFull bool
+
+	// InCrowd is for bench/fleet, which runs thousands of nodes in one process. The node does not take a pause of the
+	// process for a suspend, and seldom polls its identity's files. That delays revocations, so nothing else may set it.
+	InCrowd bool
 }
