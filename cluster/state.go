@@ -213,6 +213,8 @@ type sharing struct {
 	*share.Sharer
 	node *Node
 
+	falseMatches sync.Map // from stateAt to codec.ServiceFilter; see NoteNotShared
+
 	mu      sync.Mutex
 	joins   int  // calls of Join and its kin that are under way
 	untried bool // RetryJoin has seeds whose first attempt has not begun

@@ -28,7 +28,8 @@ func (s *sharing) needHolders(state string, patience time.Duration) (known bool)
 		return true
 	}
 	hasWriter := slices.ContainsFunc(n.gossipers(), func(r *roster.Record) bool {
-		return r.Matches(holders) && (r.Alive() || time.Since(r.Since) < patience) && s.peerOf(r, state).Writes
+		isAvailable := r.Alive() || time.Since(r.Since) < patience
+		return isAvailable && r.Matches(holders) && !s.isFalseMatch(state, r) && s.peerOf(r, state).Writes
 	})
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -39,4 +40,23 @@ func (s *sharing) needHolders(state string, patience time.Duration) (known bool)
 		return !n.demand.isAwaitedLocked(holders)
 	}
 	return n.demand.needLocked(holders)
+}
+
+// stateAt is a shared state at one member.
+type stateAt struct{ state, member string }
+
+// NoteNotShared remembers a member whose filter of states has matched by chance, for as long as it has that filter.
+func (s *sharing) NoteNotShared(state string, peer share.Peer) {
+	r := s.node.record(roster.Key(peer.Name, peer.Instance))
+	if r == nil || r.Leaf || !s.node.settings.LeavesOnDemand {
+		return
+	}
+	if earlier, _ := s.falseMatches.Swap(stateAt{state, r.Name}, r.States); earlier != r.States {
+		s.node.view.noteChange()
+	}
+}
+
+func (s *sharing) isFalseMatch(state string, r *roster.Record) bool {
+	filter, _ := s.falseMatches.Load(stateAt{state, r.Name})
+	return filter == r.States
 }

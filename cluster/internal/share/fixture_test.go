@@ -170,6 +170,7 @@ func (n *testNode) Self(string) Peer {
 }
 
 func (n *testNode) Changed() <-chan struct{}               { return n.cluster.changed.Next() }
+func (n *testNode) NoteNotShared(string, Peer)             {}
 func (n *testNode) HasLeft(Peer) bool                      { return false }
 func (n *testNode) IsJoining(string) bool                  { return n.joining.Load() }
 func (n *testNode) Rest(least time.Duration) time.Duration { return least }

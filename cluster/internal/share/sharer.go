@@ -107,6 +107,9 @@ type Cluster interface {
 	// HasLeft reports whether a peer has said goodbye.
 	HasLeft(peer Peer) bool
 
+	// NoteNotShared reports that a peer which Peers has returned does not share the state after all.
+	NoteNotShared(state string, peer Peer)
+
 	// IsJoining reports whether the node has yet to learn which nodes share a state.
 	IsJoining(state string) bool
 

@@ -147,6 +147,7 @@ func (sh *Shared) askWriters(asked map[uint64]bool) (failure error) {
 			case errors.Is(err, errNotShared):
 				// The filter in its record has matched by chance, or it has closed the state.
 				asked[peer.Instance] = false
+				sh.sharer.cluster.NoteNotShared(sh.name, peer)
 			case errors.Is(err, ErrOtherOptions):
 				conflict = err
 			case err != nil:
