@@ -103,7 +103,8 @@ func (cl *charterLinks) homeDroppedLocked(hc *homeConn) {
 func (n *Node) followsHomesLocked() bool { return n.publisher.saysLeafLocked() || n.settings.Observer }
 
 // charterSharers returns the live nodes with which this node replicates the charter as a shared state, which includes
-// the whole register: the members and the issuers. It returns none if this node follows its homes instead.
+// the whole register: the members and the issuers. It returns none if this node follows its homes instead,
+// and the leaves that still answer if it has lost them.
 //
 // A leaf of release 0.4, or one with a home of that release, still compares its digest with the members, and is greeted
 // when a change is published.
@@ -114,6 +115,10 @@ func (n *Node) charterSharers() []*roster.Record {
 	issuers := friend.Of(n.identity).Charter.State().Issuers()
 	n.mu.RLock()
 	defer n.mu.RUnlock()
+	if n.publisher.saysLeafLocked() && len(n.presence.conns) == 0 && !slices.Contains(issuers, n.name) {
+		// The uplink may have failed after only some leaves of the site received a revocation.
+		return slices.DeleteFunc(slices.Collect(n.table.Listed()), func(r *roster.Record) bool { return !r.Leaf || !r.Alive() })
+	}
 	hasOldHome := slices.ContainsFunc(n.presence.conns, func(hc *homeConn) bool { return hc.level < wire.LevelFleet })
 	hasHomes := n.publisher.saysLeafLocked() || n.settings.Observer && len(n.presence.conns) > 0
 	if hasHomes && !hasOldHome && !slices.Contains(issuers, n.name) {
