@@ -25,7 +25,15 @@ import (
 // reports the goodbye, or when a member that has kept running does not list the peer.
 
 // listStoredFailures lists the peers that had failed before the restart.
-func (j *joiner) listStoredFailures() { j.listStored(peercache.StatusFailed, wire.DepartedFailed) }
+func (j *joiner) listStoredFailures() {
+	n := j.node
+	n.mu.Lock()
+	for _, p := range j.absent.peers {
+		n.topicDirectory.restoreSubscriptionsLocked(p.Subscriptions)
+	}
+	n.mu.Unlock()
+	j.listStored(peercache.StatusFailed, wire.DepartedFailed)
+}
 
 // listExpectedAsFailed presumes that the peers that have not been found since the restart have failed. It follows an
 // attempt to join, so a node that finds its cluster running does not list them even briefly.

@@ -125,6 +125,7 @@ func (j *joiner) rosterPeers() []peercache.Peer {
 		if !r.Leaf {
 			p.Addrs = j.contactOf(r).Addrs()
 		}
+		p.Subscriptions = n.topicDirectory.savedSubscriptions(r)
 		if !r.Alive() && !r.Presumed {
 			p.Status, p.Since = peercache.StatusFailed, r.Since
 		}

@@ -136,8 +136,7 @@ func (d *topicDirectory) undeclaredMembersLocked() (names []string) {
 func (d *topicDirectory) expectsSubscribersLocked() bool {
 	for name, until := range d.returning {
 		if r := d.node.table.Current(name); r != nil && time.Now().Before(until) {
-			i := topicInstanceOf(r)
-			if _, isOpaque := d.opaque[i]; r.Presumed || r.Alive() && !isOpaque && d.index.Get(i) == nil {
+			if r.Presumed || r.Alive() && !d.hasDeclaredLocked(topicInstanceOf(r)) {
 				return true
 			}
 		}

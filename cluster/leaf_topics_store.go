@@ -108,6 +108,8 @@ func (d *topicDirectory) tellLocked(publisher, subscriber wiring.TopicInstance, 
 		// Another home serves the publisher, or it would wait in vain for the subscriber's record.
 	case publisher == d.self:
 		d.noteSubscriberLocked(subscriber, revision)
+	case c.record.Observer && d.clients[subscriber] == nil && subscriber != d.self && !d.recordLocked(subscriber).Alive():
+		// An observer does not list failed nodes, and will be gone before it could report a gap.
 	case c.hasDeclared && !c.isMember():
 		c.subscribers[subscriber] = max(c.subscribers[subscriber], revision)
 		c.conn.Wake()
@@ -257,4 +259,31 @@ func (d *topicDirectory) sweepLocked() {
 		}
 	}
 	d.strays = strays
+}
+
+// savedSubscriptions returns the patterns of a leaf for the stored member list, or nil. They have version 0, so any
+// declaration of the leaf replaces them.
+func (d *topicDirectory) savedSubscriptions(r *roster.Record) []byte {
+	d.node.mu.RLock()
+	defer d.node.mu.RUnlock()
+	declaration := d.index.Get(topicInstanceOf(r))
+	if !r.Leaf || declaration == nil || len(declaration.Patterns) == 0 {
+		return nil
+	}
+	return wire.Declaration{Node: declaration.Node, Revision: declaration.Revision, Patterns: declaration.Patterns}.Append(nil)
+}
+
+// restoreSubscriptionsLocked applies a result of savedSubscriptions after a restart, so that publishers still count the
+// messages that an offline leaf misses. Node.mu is held.
+func (d *topicDirectory) restoreSubscriptionsLocked(saved []byte) {
+	if declaration, err := wire.ParseDeclaration(saved); err == nil && d.node.identity != nil && !d.isClientLocked() {
+		d.acceptLocked(&declaration)
+	}
+}
+
+// hasDeclaredLocked reports whether the directory has heard from an instance since this node started. Node.mu is held.
+func (d *topicDirectory) hasDeclaredLocked(i wiring.TopicInstance) bool {
+	_, isOpaque := d.opaque[i]
+	declaration := d.index.Get(i)
+	return isOpaque || declaration != nil && declaration.Version > 0
 }

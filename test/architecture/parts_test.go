@@ -27,7 +27,7 @@ var partUses = map[string]string{
 	"homes":          "dialer hostNetwork inbox joiner presence publisher reachability timing verifier view",
 	"hostNetwork":    "dialer homes timing",
 	"inbox":          "",
-	"joiner":         "agreement conflicts dialer homes inbox presence publisher reachability revocations sharing timing verifier view",
+	"joiner":         "agreement conflicts dialer homes inbox presence publisher reachability revocations sharing timing topicDirectory verifier view",
 	"liveness":       "dialer joiner presence publisher timing verifier view",
 	"presence":       "conflicts demand dialer homeServer homes inbox publisher timing verifier",
 	"publisher":      "homes timing view",

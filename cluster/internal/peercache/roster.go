@@ -47,6 +47,9 @@ type Peer struct {
 	Record      []byte         `json:"record,omitempty"`
 	RecordAddr  netip.AddrPort `json:"record_addr,omitzero"`  // an unsigned record has no address
 	Certificate []byte         `json:"certificate,omitempty"` // if the record only names it
+
+	// Subscriptions is a wire.Declaration with a leaf's patterns. A leaf that is offline cannot declare them again.
+	Subscriptions []byte `json:"subscriptions,omitempty"`
 }
 
 // Roster is the content of [RosterFile].

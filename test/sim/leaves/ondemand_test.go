@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/outbox"
 )
@@ -411,7 +412,7 @@ func TestRestartedHomeExpectsItsLeaves(t *testing.T) {
 			t.Errorf("the receipt is %+v, want the home lacking", r)
 		}
 		must(t, early.Mail.Send(t.Context(), "late", "", nil))
-		w.receives(readings, "[first]")
+		w.receives(readings, "[] missed 1")
 		time.Sleep(10 * time.Second)
 		if r := w.publish(early, "other", ""); len(r.Lacking) > 0 {
 			t.Errorf("after all leaves have returned, the receipt is %+v", r)
@@ -436,5 +437,72 @@ func TestNeighborsFirstPublishWhileTheirUplinkIsDown(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		w.publish(sensor, "door", "closed")
 		w.receives(shown, "[closed] missed 1") // the publisher cannot tell that the subscription is newer
+	})
+}
+
+func TestMapOfLeavesThatAMembersFilterMatchesByChance(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		open := func(n *node, name string) *cluster.Map[int] {
+			m, err := cluster.ShareMap[int](n.Cluster, name)
+			must(t, err)
+			must(t, m.Synced(t.Context()))
+			return m
+		}
+		hub, names := w.member("hub"), []string{"settings", "flags", "users", "sessions"}
+		for _, name := range names {
+			open(hub, name)
+		}
+		var md codec.Metadata
+		md.SetStates(names, 100)
+		name := "site"
+		for i := 0; !md.States.MayHave(name); i++ {
+			name = fmt.Sprint("site", i)
+		}
+		devices := w.devices(2)
+		must(t, open(devices[0], name).Set("a", 1))
+		time.Sleep(5 * time.Second)
+		if _, ok := open(devices[1], name).Get("a"); !ok {
+			t.Errorf("the synced map %s lacks its key", name)
+		}
+	})
+}
+
+func TestObserverDoesNotWaitForAFailedSubscriber(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(2)
+		devices := w.devices(2)
+		w.subscribe(devices[0], "config")
+		present := w.subscribe(devices[1], "config")
+		devices[0].process.Kill()
+		time.Sleep(time.Minute)
+		observer := w.member("command", asObserver)
+		if r := w.publish(observer, "config", "new"); len(r.Lacking) > 0 {
+			t.Errorf("the receipt is %+v", r)
+		}
+		w.receives(present, "[new]")
+	})
+}
+
+func TestRestartedHomeRemembersTheSubscriptionsOfAnOfflineLeaf(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		dir := t.TempDir()
+		withData := func(cfg *parley.Config) { cfg.DataDir, cfg.Seeds = dir, nil }
+		hub := w.member("hub", withData)
+		publisher, sleeper := w.leaf("publisher"), w.leaf("sleeper")
+		readings := w.subscribe(sleeper, "readings")
+		heal := w.cut(sleeper)
+		time.Sleep(time.Minute)
+		hub.process.Kill()
+		_ = hub.Close()
+		w.hosts, w.dir = 0, t.TempDir() // the same address again
+		hub = w.member("hub", withData)
+		w.until("one leaf is back", func() bool { return list([]*node{hub}, []*node{publisher}, cluster.Alive) })
+		time.Sleep(5 * time.Second)
+
+		if r := w.publish(publisher, "readings", "missed"); !slices.Equal(r.Down, []string{"sleeper"}) {
+			t.Errorf("the receipt is %+v, want the subscriber down", r)
+		}
+		heal()
+		w.receives(readings, "[] missed 1")
 	})
 }
