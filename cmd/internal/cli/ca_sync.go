@@ -13,7 +13,8 @@ func caSyncCommand() *command.Command {
 		Name: "sync", Summary: "publish pending changes, and update the CA from the cluster",
 		Description: `Merges the copies of the charter in the CA directory and on the nodes, and sends the result
 to all live members. Run it after a "ca" command that reached no node, or after restoring
-the CA or a server from a backup.
+the CA or a server from a backup. Also run it after many nodes have enrolled with named
+invitations, to add their keys to the charter.
 
 It is safe to repeat. It revokes nothing new, and discards an unpublished invitation whose
 name already belongs to a node.`,
