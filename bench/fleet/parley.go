@@ -20,11 +20,12 @@ const (
 
 // parleyFleet is a cluster from "parley init", whose devices share one reusable invitation.
 type parleyFleet struct {
-	t          *trial
-	cluster    *rig.Cluster
-	invitation string
-	clients    map[*node]*client.Client
-	crowd      *crowd // nil without lightweight leaves
+	t                                    *trial
+	cluster                              *rig.Cluster
+	invitation                           string // of the devices
+	adminInvitation, collectorInvitation string
+	clients                              map[*node]*client.Client
+	crowd                                *crowd // nil without lightweight leaves
 }
 
 func newParleyFleet(t *trial) *parleyFleet {
@@ -59,6 +60,8 @@ func (f *parleyFleet) startServers() {
 		f.startServer(s)
 	}
 	f.invitation = f.invite("dev-*")
+	// These come first, since each later change of the charter keeps a large crowd busy.
+	f.adminInvitation, f.collectorInvitation = f.invite("admin"), f.invite("collector")
 	rig.Run(f.cluster.Command("map", "set", "--agent", first.name, mapName, "level", "1"))
 	f.collect(first, "readings.*")
 }
@@ -105,7 +108,7 @@ func (f *parleyFleet) detach(device *node) {
 // startCollector adds a member that takes no leaves, so that its memory and file descriptors are those of a collector.
 func (f *parleyFleet) startCollector() *node {
 	collector := &node{name: "collector", host: f.t.internet.AddHost()}
-	f.startAgent(collector, "agent", "--max-leaves", "0", "--join", f.invite(collector.name))
+	f.startAgent(collector, "agent", "--max-leaves", "0", "--join", f.collectorInvitation)
 	f.awaitReady(collector)
 	f.collect(collector, "fleet.*")
 	return collector

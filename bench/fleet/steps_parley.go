@@ -26,7 +26,7 @@ const (
 func (t *trial) sendWithJoin() {
 	f := t.parley
 	admin := &node{name: "admin", host: t.internet.AddFirewalledHost()}
-	rig.Run(admin.host.Enter().Wrap(f.cluster.Command("context", "add", "admin", "--join", f.invite("admin"))))
+	rig.Run(admin.host.Enter().Wrap(f.cluster.Command("context", "add", "admin", "--join", f.adminInvitation)))
 	m := newMeter([]*node{admin})
 	admin.start(t.rig, f.cluster.Command("send", "--context", "admin", "--topic", handlerTopic, "s2", "x"))
 	t.putOutcome("`send --join`", m.begun, admin.process)
