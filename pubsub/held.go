@@ -60,7 +60,9 @@ func (h *heldMessages) after(number uint64) []*heldMessage {
 	return h.messages[i:]
 }
 
-func (h *heldMessages) isExpired() bool { return len(h.messages) > 0 && time.Since(h.since) >= holdTime }
+func (h *heldMessages) isExpired() bool {
+	return len(h.messages) > 0 && time.Since(h.since) >= holdTime
+}
 
 // add holds m, or else counts it. Missed messages are reported after the held ones, so none is held once one was missed.
 func (h *heldMessages) add(m *heldMessage) {

@@ -135,7 +135,9 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 
 // getsAllStamps reports whether p is told of retained topics that it does not subscribe to. A leaf that has declared its
 // patterns is not, or retaining one topic for each leaf would cost every leaf.
-func (x *publisher) getsAllStamps(p *peer) bool { return !p.isDeclared || !x.deps.leaves.IsLeaf(p.name) }
+func (x *publisher) getsAllStamps(p *peer) bool {
+	return !p.isDeclared || !x.deps.leaves.IsLeaf(p.name)
+}
 
 // outdate drops the kept message of a topic if another node has kept a later one.
 func (x *publisher) outdate(topic string, stamp uint64) {
