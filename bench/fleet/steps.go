@@ -28,9 +28,9 @@ var steps = []step{
 	{"revoke", (*trial).revoke, false},
 	{"policy", (*trial).policy, false},
 	{"invite", (*trial).invite, false},
-	{"failover", (*trial).failover, false},
+	{"commands", (*trial).commands, false}, // before collect, because a query reports a member that has just left
 	{"collect", (*trial).collect, true},
-	{"commands", (*trial).commands, false},
+	{"failover", (*trial).failover, false},
 }
 
 const (
