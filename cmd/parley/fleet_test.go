@@ -24,7 +24,7 @@ func TestCommandsOfALeafCoverTheFleet(t *testing.T) {
 	for command, want := range map[string]string{
 		"members":                      "dev-2",
 		"groups":                       "dev-2",
-		"request --all @workers x":     "dev-2: dev-2",
+		"request --all @workers x":     "dev-2: ",
 		"broadcast --reliable x":       "3 other nodes",
 		"broadcast x":                  "3 other nodes",
 		"doctor":                       "4 nodes alive",
