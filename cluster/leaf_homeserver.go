@@ -20,7 +20,7 @@ import (
 )
 
 // DefaultMaxLeaves is the default for Config.MaxLeaves.
-const DefaultMaxLeaves = 16384
+const DefaultMaxLeaves = 1024
 
 const (
 	// The connections of one name. Observers share names, and a restart leaves a silent connection behind.

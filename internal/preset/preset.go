@@ -14,6 +14,9 @@ const (
 
 	// OutboxBytes bounds the outbox of an agent, not counting messages that were set aside.
 	OutboxBytes = 256 << 20
+
+	// MaxLeaves is the default of --max-leaves. Two servers can then hold a fleet of 10,000 while the third is down.
+	MaxLeaves = 16384
 )
 
 // Agent changes cfg to the settings of "parley agent" that no flag sets.

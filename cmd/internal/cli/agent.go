@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
 	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/internal/preset"
 )
 
 func agentCommand() *command.Command {
@@ -118,7 +118,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Default("auto").OnOff().Choices("auto", "on", "off").Heading("Network")
 	f.Bool(&o.savePower, "save-power", "as a leaf, send heartbeats only every 24s; failure detection for this node then takes about a minute").
 		Heading("Network")
-	f.Int(&o.maxLeaves, "max-leaves", "serve as a home for at most `N` leaves; 0: none").Default(cluster.DefaultMaxLeaves).Heading("Network")
+	f.Int(&o.maxLeaves, "max-leaves", "serve as a home for at most `N` leaves; 0: none").Default(preset.MaxLeaves).Heading("Network")
 	f.String(&o.leafRate, "leaf-rate", "as a home or relay, limit the bandwidth per caller to `SIZE` per second, such as 2MiB (default: no limit)").
 		Heading("Network")
 	o.DialFlags(f, "Network")
