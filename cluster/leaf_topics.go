@@ -21,7 +21,6 @@ import (
 // This file has the node's own declaration, its connections to homes, and the goroutine that sends. Node.mu guards all
 // fields after the first block.
 type topicDirectory struct {
-	idleProtocol
 	node *Node
 	self wiring.TopicInstance
 	wake chan struct{} // buffered: wakes run

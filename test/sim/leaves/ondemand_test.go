@@ -140,7 +140,7 @@ func TestWatchedGroupDoesNotExpire(t *testing.T) {
 		time.Sleep(time.Second)
 		must(t, viewer.Cluster.FetchServices(t.Context(), "@workers", ""))
 		for end := time.After(2 * pastExpiry); ; {
-			changed := viewer.Cluster.GroupsChanged() //lint:ignore SA1019 Parley's own watchers wait on it
+			changed := viewer.Cluster.GroupsChanged()
 			if members, err := viewer.Cluster.GroupMembers("@workers"); err != nil || len(members) != 1 {
 				t.Fatalf("the group has %v, %v", members, err)
 			}

@@ -327,7 +327,7 @@ func TestCensusOfLeafCoversTheFleet(t *testing.T) {
 		devices := w.subscribers(4)
 		for _, n := range []*node{devices[0], w.start("cli", false, command)} {
 			var patterns []string
-			for _, e := range n.Topics.Census(t.Context(), "") { //lint:ignore SA1019 the agent's command is built on it
+			for _, e := range n.Topics.Census(t.Context(), "") {
 				must(t, e.Err)
 				patterns = append(patterns, e.Pattern)
 			}

@@ -49,12 +49,6 @@ func (in *inbox) String() string {
 	return fmt.Sprint(in.bodies)
 }
 
-func (in *inbox) has(body string) bool {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	return slices.Contains(in.bodies, body)
-}
-
 func (in *inbox) count() int {
 	in.mu.Lock()
 	defer in.mu.Unlock()
