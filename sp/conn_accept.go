@@ -108,7 +108,10 @@ func (l *listener) beginHandshake(conn net.Conn) bool {
 	return l.admit(conn, "", func() error {
 		err := l.slots.BeginHandshake(conn.RemoteAddr(), l.set.namesPeers())
 		if err == tcp.ErrConnections && l.set.wired().ExplainFull {
-			return l.slots.BeginSurplusHandshake(conn.RemoteAddr())
+			err = l.slots.BeginSurplusHandshake(conn.RemoteAddr())
+		}
+		if errors.Is(err, tcp.ErrHandshakes) && l.set.wired().ExplainFull && l.set.TLS != nil {
+			tcp.ReportOverload(conn)
 		}
 		return err
 	})

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
@@ -97,6 +98,29 @@ func TestPathIsForgottenWhenTheNodeMoves(t *testing.T) {
 		a.dialer.NoteRecord(b.record, &moved)
 		if path := a.dialer.Way("b"); path.Kind != underlay.WayUnknown {
 			c.Errorf("the path is still %+v", path)
+		}
+	})
+}
+
+func TestOverloadedMemberIsNotSearchedForAgain(t *testing.T) {
+	withCluster(t, func(c *testCluster) {
+		a, b := c.member("a"), c.member("b")
+		c.member("relay")
+		b.dialer.Transport.Shutdown()
+		ln, err := b.host.Start().Listen(b.record.Addr.String())
+		c.check(err)
+		defer ln.Close()
+		go func() {
+			if conn, err := ln.Accept(); err == nil {
+				conn.Read(make([]byte, 64<<10)) // otherwise the close would be a reset, which discards the report
+				tcp.ReportOverload(conn)
+				conn.Close()
+			}
+		}()
+		a.dialer.Doubt("b", "")
+		a.wantFailure(b, underlay.DialOptions{DirectOnly: true}, tcp.ErrOverloaded)
+		if a.dialer.known(b.record).doubted {
+			c.Error("the next dial would search again")
 		}
 	})
 }

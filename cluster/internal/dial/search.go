@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/dialrace"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 )
 
 const (
@@ -128,6 +129,8 @@ func (d *Dialer) startSearchLocked(r *roster.Record, p *path, candidates []netip
 		case r.Leaf: // it has other ways, which should not wait for this one
 			p.winner = netip.AddrPort{}
 			p.doubted = false
+		case s.err == tcp.ErrOverloaded: // the path works, and further searches and relays would add to the load
+			p.doubted = false
 		}
 	})
 	if !started {
@@ -154,6 +157,9 @@ func (d *Dialer) raceCandidates(r *roster.Record, candidates []netip.AddrPort) (
 	if winner >= 0 {
 		return candidates[winner], nil
 	}
+	if slices.Contains(errs, tcp.ErrOverloaded) {
+		return netip.AddrPort{}, tcp.ErrOverloaded
+	}
 	// Only the word of all addresses, or of one that has proved itself before, says that the process is gone.
 	if former := slices.Index(candidates[:len(errs)], d.known(r).winner); former >= 0 {
 		return netip.AddrPort{}, errs[former]
@@ -173,9 +179,18 @@ func (d *Dialer) raceCandidates(r *roster.Record, candidates []netip.AddrPort) (
 }
 
 func (d *Dialer) proveAt(ctx context.Context, r *roster.Record, addr netip.AddrPort) error {
-	return d.ping(ctx, r, searchTime+4*d.roundTrip(r), func(ctx context.Context) (found, error) {
-		return d.dialAt(ctx, Request{To: r}, addr)
+	var detector tcp.OverloadDetector
+	err := d.ping(ctx, r, searchTime+4*d.roundTrip(r), func(ctx context.Context) (found, error) {
+		f, err := d.dialAt(ctx, Request{To: r}, addr)
+		if err == nil && !isSpliced(f.Conn) {
+			detector.Conn, f.Conn = f.Conn, &detector
+		}
+		return f, err
 	})
+	if detector.IsOverloaded() {
+		return tcp.ErrOverloaded
+	}
+	return err
 }
 
 // ping returns nil if r proves its name and instance on the connection that dial makes.

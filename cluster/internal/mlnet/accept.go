@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 )
 
 // This file follows a connection from the gossip port to memberlist, or to Config.OnPreamble.
@@ -23,6 +24,7 @@ const (
 // acceptStreams runs the opening of each connection on its own goroutine.
 func (t *Transport) acceptStreams() {
 	retry := await.Backoff{Min: 5 * time.Millisecond, Max: time.Second}
+	var backlog tcp.Backlog
 	for {
 		conn, err := t.tcp.Accept()
 		if err != nil {
@@ -33,8 +35,21 @@ func (t *Transport) acceptStreams() {
 			continue
 		}
 		retry.Reset()
+		if backlog.IsOverdue(conn) && !t.Hidden.Load() {
+			t.rejectSurplus(conn)
+			_ = conn.Close()
+			continue
+		}
 		t.Accept(conn)
 	}
+}
+
+// rejectSurplus reports a connection for which the node has no capacity. The caller closes it.
+func (t *Transport) rejectSurplus(conn net.Conn) {
+	if t.Identity != nil { // otherwise the dialer may not speak TLS
+		tcp.ReportOverload(conn)
+	}
+	t.OnReject(conn.RemoteAddr(), ErrHandshakes)
 }
 
 // Accept takes a connection as if it had arrived at the gossip port. It does not wait.
@@ -49,7 +64,7 @@ func (t *Transport) Accept(conn net.Conn) {
 	case t.surplus.Acquire(ctx, conn.RemoteAddr(), 1):
 		admitting = t.tasks.Start(func() { t.admitSurplus(ctx, release, conn) })
 	default:
-		t.OnReject(conn.RemoteAddr(), ErrHandshakes)
+		t.rejectSurplus(conn)
 	}
 	if !admitting {
 		release()
@@ -128,7 +143,7 @@ func (t *Transport) admitSurplus(ctx context.Context, release func(), raw net.Co
 		t.OnPreamble(t.ctx, raw, o.first, o.preamble)
 		return
 	}
-	t.OnReject(raw.RemoteAddr(), ErrHandshakes)
+	t.rejectSurplus(raw)
 	_ = raw.Close()
 }
 

@@ -42,7 +42,7 @@ type tcpInfo struct {
 	state, _, retransmits, probes, _, _, _, _ uint8
 	_, _, _, _                                uint32
 	_, _, _, _, _                             uint32
-	_, _, _, sinceAck/* in milliseconds */ uint32
+	_, _, sinceData, sinceAck/* in milliseconds */ uint32
 	_, _, rtt /* in microseconds */, _, _, _, _, _, _, _, _ uint32
 	_, _, bytesAcked, _                                     uint64
 	_, _, _, minRTT/* in microseconds */ uint32
@@ -86,6 +86,12 @@ func (info *tcpInfo) unanswered() time.Duration {
 	}
 	// A segment of the peer can reset the time, even one that acknowledges nothing new.
 	return time.Duration(max(info.sinceAck, 1)) * time.Millisecond
+}
+
+// sinceData returns the time since data last arrived on conn, or since it was established. It is 0 if unknown.
+func sinceData(conn net.Conn) time.Duration {
+	info, _ := kernelInfo(conn)
+	return time.Duration(info.sinceData) * time.Millisecond
 }
 
 func kernelRetransmissions(conn net.Conn) int {

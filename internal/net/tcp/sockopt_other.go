@@ -24,3 +24,5 @@ func unanswered(net.Conn) time.Duration { return 0 }
 
 // isOver is not known here.
 func isOver(net.Conn) bool { return false }
+
+func sinceData(net.Conn) time.Duration { return 0 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/net/nonblock"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
@@ -58,9 +59,11 @@ func ClientTLS(cfg *tls.Config, hostport string) *tls.Config {
 	return cfg
 }
 
-// StartTLS runs the TLS handshake. The caller sets conn's deadline and closes it after an error.
+// StartTLS runs the TLS handshake. The caller sets conn's deadline and closes it after an error. A dialer gets
+// tcp.ErrOverloaded if the listener has called tcp.ReportOverload.
 func StartTLS(conn net.Conn, cfg *tls.Config, dialed bool) (*tlsConn, *tls.ConnectionState, error) {
-	under := &underTLS{Conn: conn}
+	detector := &tcp.OverloadDetector{Conn: conn}
+	under := &underTLS{Conn: detector}
 	c := &tlsConn{under: under, hold: hold{closing: make(chan struct{})}}
 	if dialed {
 		c.Conn = tls.Client(under, cfg)
@@ -68,8 +71,12 @@ func StartTLS(conn net.Conn, cfg *tls.Config, dialed bool) (*tlsConn, *tls.Conne
 		c.Conn = tls.Server(under, cfg)
 	}
 	if err := c.Handshake(); err != nil {
+		if dialed && detector.IsOverloaded() {
+			return nil, nil, tcp.ErrOverloaded
+		}
 		return nil, nil, tlsError(err)
 	}
+	under.Conn = conn
 	state := c.ConnectionState()
 	return c, &state, nil
 }
