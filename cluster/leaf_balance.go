@@ -79,3 +79,13 @@ func (h *homes) delayRedialLocked(lost *homeConn) {
 		h.redialAt = time.Now().Add(rand.N(lost.redialWindow))
 	}
 }
+
+// RedialWindow implements wiring.FleetSizer.
+func (a nodeAPI) RedialWindow() (window time.Duration) {
+	a.n.mu.RLock()
+	defer a.n.mu.RUnlock()
+	for _, hc := range a.n.homes.conns {
+		window = max(window, hc.redialWindow)
+	}
+	return window
+}

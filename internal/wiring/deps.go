@@ -36,6 +36,14 @@ func LeafTrackerOf(directory any) LeafTracker {
 	return standalone{}
 }
 
+// FleetSizerOf returns the FleetSizer behind a directory, or one for a small cluster.
+func FleetSizerOf(directory any) FleetSizer {
+	if s, ok := friend.As[FleetSizer](directory); ok {
+		return s
+	}
+	return standalone{}
+}
+
 // ServiceFetcherOf returns directory as a ServiceFetcher, or one that has nothing to fetch.
 func ServiceFetcherOf(directory any) ServiceFetcher {
 	return resolve[ServiceFetcher](directory, standalone{})

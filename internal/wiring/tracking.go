@@ -2,6 +2,7 @@ package wiring
 
 import (
 	"context"
+	"time"
 )
 
 // LeafTracker is the internal API of a *cluster.Node for Config.LeavesOnDemand. A target is the name of a node, a
@@ -22,6 +23,13 @@ type LeafTracker interface {
 	CountAtHome(ctx context.Context) (_ NodeCounts, ok bool)
 }
 
+// FleetSizer is the internal API of a *cluster.Node that lets a leaf pace its retries by the size of its fleet.
+type FleetSizer interface {
+	// RedialWindow returns the time over which a home's leaves should spread connections that all of them make. It is
+	// zero on a member, in a small fleet, and without a home.
+	RedialWindow() time.Duration
+}
+
 // NodeCounts are the nodes of a cluster by status.
 type NodeCounts struct{ Alive, Left, Failed int }
 
@@ -35,3 +43,4 @@ func (standalone) Track(string) func()                            { return func(
 func (standalone) AwaitTracked(context.Context, string) error     { return nil }
 func (standalone) IsSelective() bool                              { return false }
 func (standalone) CountAtHome(context.Context) (NodeCounts, bool) { return NodeCounts{}, false }
+func (standalone) RedialWindow() time.Duration                    { return 0 }

@@ -48,6 +48,9 @@ func (a *attempt) run() {
 	a.wg.Go(func() { done <- a.connect(ctx) })
 	giveWay := sync.OnceFunc(func() {
 		a.link.pool.Counters.DialFailures.Add(1)
+		if ctx.Err() == nil {
+			a.link.backOff()
+		}
 		a.next <- struct{}{}
 	})
 
@@ -205,11 +208,14 @@ func (a *attempt) judgeFailure(err error) {
 	}
 	isOtherNode := errors.Is(err, identity.ErrNotMeant)
 	final := true
-	// No other path makes a certificate valid.
-	if way.Kind != underlay.WayUnknown && (isOtherNode || !errors.Is(err, sp.ErrIdentity)) {
+	switch {
+	case errors.Is(err, tcp.ErrOverloaded) && l.believesOverload():
+		// The path works, and a relay would only add to the peer's load.
+		final = a.hasRetried.Swap(true)
+	case way.Kind != underlay.WayUnknown && (isOtherNode || !errors.Is(err, sp.ErrIdentity)): // no other path makes a certificate valid
 		p.Paths.Doubt(node, way.Via)
 		hasChoice := isOtherNode || len(p.Paths.Relays(node)) > 0
-		final = !hasChoice || a.hasDoubted.Swap(true)
+		final = !hasChoice || a.hasRetried.Swap(true)
 	}
 	if way.Via != "" {
 		err = fmt.Errorf("via %s: %w", way.Via, err)

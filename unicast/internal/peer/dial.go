@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -13,7 +14,7 @@ import (
 )
 
 // Pauses count from the start of a dial. The kernel repeats its SYN after a second, so a peer
-// that becomes reachable is found within about two seconds.
+// that becomes reachable is found within about two seconds, except in a large fleet; see fleet_backoff.go.
 //
 // DialTimeout holds for a near peer. A far one gets dialTrips round trips, once one has been measured.
 const (
@@ -42,7 +43,7 @@ type attempts struct {
 	next chan struct{} // buffered: the latest attempt has failed or is overdue
 
 	lingering  atomic.Pointer[attempt] // the overdue one that goes on
-	hasDoubted atomic.Bool             // see attempt.judgeFailure
+	hasRetried atomic.Bool             // see attempt.judgeFailure
 }
 
 // start begins a further attempt.
@@ -85,14 +86,22 @@ func (l *Link) dial(after []*Link) (connection, error) {
 
 	var nextDial <-chan time.Time
 	pauses, begun := redial, time.Now()
-	all.start()
+	if pause, cause := l.backoffPause(); pause > 0 {
+		// Callers that do not wait through failed dials give up if the pause is longer than a dial may take.
+		l.noteFailure(cmp.Or(cause, errNoConnection), pause > DialTimeout)
+		nextDial = time.After(pause)
+	} else {
+		all.start()
+	}
 	for {
 		select {
 		case d := <-all.won:
+			l.resetBackoff()
 			l.path = d.path
 			return d.conn, nil
 		case <-all.next:
-			nextDial = time.After(pauses.Next() - time.Since(begun))
+			pause, _ := l.backoffPause()
+			nextDial = time.After(max(pauses.Next()-time.Since(begun), pause))
 		case <-nextDial:
 			l.reconcile() // the node may have moved
 			if l.ctx.Err() == nil {
@@ -125,7 +134,7 @@ func (l *Link) noteFailure(err error, final bool) {
 		return
 	}
 	if final || !l.hasFailed { // a final error also has what the third nodes said
-		l.dialErr = err
+		l.dialErr, l.backoffLocked().err = err, err
 	}
 	if final {
 		l.hasFailed = true

@@ -33,6 +33,8 @@ type monitor struct {
 	peer  *peer
 	since time.Time // when a check last ended
 
+	skipped time.Time // when maySkipCheck last applied
+
 	unanswered map[*Link]time.Time // since when replaceLostLinks has found a link without acknowledgements
 }
 
@@ -51,13 +53,34 @@ func (p *Pool) startMonitorLocked(n *peer) {
 }
 
 func (m *monitor) run() {
-	for await.Sleep(m.ctx, max(m.Heartbeat-time.Since(m.lastHeard()), m.Heartbeat/4)) {
+	for await.Sleep(m.ctx, m.untilDue()) {
 		m.watchStuckLinks()
-		if time.Since(m.lastHeard()) >= m.Heartbeat {
+		switch {
+		case time.Since(m.lastHeard()) < m.Heartbeat:
+		case m.maySkipCheck():
+			m.skipped = time.Now()
+		default:
 			m.check()
 		}
 		m.replaceLostLinks()
 	}
+}
+
+func (m *monitor) untilDue() time.Duration {
+	quiet := min(time.Since(m.lastHeard()), time.Since(m.skipped))
+	return max(m.Heartbeat-quiet, m.Heartbeat/4)
+}
+
+// maySkipCheck reports whether a check can wait. In a large fleet, the pings on idle links would cost a collector more
+// than the messages, so a leaf sends them only once in two of its homes' windows.
+func (m *monitor) maySkipCheck() bool {
+	if time.Since(m.lastHeard()) >= 2*m.fleet.RedialWindow() || m.HasStreams(m.peer.name) {
+		return false
+	}
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	// A link for pushes has no user that would notice its loss.
+	return !slices.ContainsFunc(m.peer.links, func(l *Link) bool { return l.kind == Pushes || l.users.Count() > 0 })
 }
 
 func (m *monitor) lastHeard() time.Time {

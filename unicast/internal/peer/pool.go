@@ -54,6 +54,7 @@ type Pool struct {
 	generation *atomic.Uint64 // of the Directory; nil: it has none, so no target is cached
 	leaves     wiring.LeafChecker
 	fetcher    wiring.ServiceFetcher
+	fleet      wiring.FleetSizer
 	seed       maphash.Seed
 	targets    [1024]atomic.Pointer[Target]
 	epoch      atomic.Uint64 // see Link.touch
@@ -88,6 +89,7 @@ func NewPool(cfg Config) *Pool {
 
 		generation: wiring.GenerationOf(cfg.Directory),
 		leaves:     wiring.LeafCheckerOf(cfg.Directory),
+		fleet:      wiring.FleetSizerOf(cfg.Directory),
 		fetcher:    wiring.ServiceFetcherOf(cfg.Directory),
 	}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
