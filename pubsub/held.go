@@ -15,7 +15,8 @@ import (
 // briefly for the fetch. After that the publisher holds all messages for the peer, and sorts them when the interest arrives.
 
 const (
-	// holdTime is how long messages are held for a peer that is listed as alive and does not answer.
+	// holdTime is how long messages are held for a peer that is listed as alive and does not answer. It does not apply
+	// to a peer that the topic directory has named: that is a known subscriber, whose messages wait like those in a queue.
 	holdTime = 30 * time.Second
 
 	// heldOverhead is the memory of a heldMessage beside its head and body.
@@ -175,7 +176,7 @@ func (x *publisher) inheritHeldLocked(p *peer) {
 
 // expireHeldLocked gives up the messages that have waited too long for the interest of p.
 func (x *publisher) expireHeldLocked(p *peer) {
-	if !p.held.isExpired() {
+	if p.isDeclared || !p.held.isExpired() {
 		return
 	}
 	if p.maySubscribe() {

@@ -121,7 +121,7 @@ func (o *publishOptions) report(c *command.Invocation, d api.Delivery, r api.Res
 	for _, name := range slices.Sorted(maps.Keys(p.Failed)) {
 		add([]string{name}, cell{p.Failed[name].Outcome, red}, p.Failed[name].Error)
 	}
-	add(p.Lacking, cell{"silent", yellow}, "its subscriptions are not known")
+	add(p.Lacking, cell{"silent", yellow}, "it has not reported its subscribers")
 	add(p.Down, cell{"down", yellow}, "it subscribed, and is listed as failed")
 	add(p.Denied, cell{"denied", yellow}, `this node's policy has no "subscribe" line for it`)
 	printTable(c, rows)

@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/pubsub"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 func TestPublishersContactOnlyMatchingNodes(t *testing.T) {
@@ -192,6 +193,24 @@ func TestUniqueTopicsSoonCostNoRoundTrip(t *testing.T) {
 		must(t, w.known(w.listen(devices[2], "things.last.state"), time.Minute))
 		w.handledBy(devices[3], "things.7.state", "dev-2")
 		w.handledBy(devices[3], "config.dev-2", "dev-2")
+	})
+}
+
+func TestFirstMessageWaitsForAnOverloadedCollector(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		collector := w.members(3)[0]
+		sensor := w.subscribers(1)[0]
+		in := w.subscribe(collector, "readings")
+		endpoint, err := collector.Cluster.Lookup(collector.Name(), unicast.ServiceRep)
+		must(t, err)
+		must(t, collector.Cluster.Advertise(unicast.ServiceRep, ":9")) // it stays alive, but takes no connections
+		time.Sleep(5 * time.Second)
+		if r := w.publish(sensor, "readings", "first"); !slices.Contains(r.Lacking, collector.Name()) {
+			t.Fatalf("the receipt is %+v, want the collector lacking", r)
+		}
+		time.Sleep(2 * time.Minute)
+		must(t, collector.Cluster.Advertise(unicast.ServiceRep, endpoint.URL))
+		w.receives(in, "[first]")
 	})
 }
 
