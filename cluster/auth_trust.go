@@ -92,6 +92,8 @@ func (t *trustHost) MergeLists(signed []byte) {
 	_ = t.n.revocations.Merge(signed) // the sender may be a stranger. A member's list comes again as a shared state
 }
 
+func (t *trustHost) RedialWindow() time.Duration { return nodeAPI{t.n}.RedialWindow() }
+
 func (t *trustHost) Spread(change []byte) {
 	if t.shared != nil {
 		_ = t.shared.Write(func() ([]byte, error) { return change, nil }) // fails only if the node is stopping

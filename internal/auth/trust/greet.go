@@ -260,7 +260,8 @@ func (k *Manager) updateFor(known *charter.State, theirs knowledge, wholeRegiste
 		u.Secrets = nil
 	}
 	if len(u.Editions) > 0 && theirs.Deltas {
-		if u.Delta = known.DeltaFrom(theirs.Charter.Digest()); u.Delta != nil {
+		u.Delta = known.DeltaFrom(theirs.Charter.Digest())
+		if u.Delta != nil {
 			u.Editions = nil
 		}
 	}

@@ -152,12 +152,17 @@ func (k *Manager) mergeUpdates() {
 	}
 }
 
+// maxQueueTime bounds the additional time that a home with thousands of leaves gets for a response, since all of them
+// ask together. It leaves time to learn of a revocation from the other home within 30 s.
+const maxQueueTime = 10 * time.Second
+
 // advanceLinks sends the positions and the request that are due, and starts the greetings. It returns when it must be
 // called again, or the zero time.
 func (k *Manager) advanceLinks(own position) (due time.Time) {
 	var toGreet []*HomeLink
+	queueTime := min(k.node.RedialWindow(), maxQueueTime)
 	k.homes.mu.Lock()
-	due = k.requestLocked(own)
+	due = k.requestLocked(own, k.cfg.Patience+queueTime)
 	for _, l := range k.homes.links {
 		if l.told != own {
 			l.told = own
@@ -171,7 +176,7 @@ func (k *Manager) advanceLinks(own position) (due time.Time) {
 			l.greetings.Reset()
 			continue
 		case l.greetAt.IsZero():
-			pause := l.greetings.Pause()
+			pause := l.greetings.Pause() + queueTime
 			l.greetAt = time.Now().Add(pause + rand.N(pause+1))
 		case !time.Now().Before(l.greetAt):
 			l.greetings.Next()
@@ -191,12 +196,12 @@ func (k *Manager) advanceLinks(own position) (due time.Time) {
 }
 
 // requestLocked asks one home for what this node lacks, so that the change arrives once. A home that does not respond
-// within Config.Patience cannot hold back the other, which it might do to hide its own revocation. requestLocked
+// within timeout cannot hold back the other, which it might do to hide its own revocation. requestLocked
 // returns when the pending request's time is over, or the zero time. homeLinks.mu is held.
-func (k *Manager) requestLocked(own position) (due time.Time) {
+func (k *Manager) requestLocked(own position, timeout time.Duration) (due time.Time) {
 	var chosen *HomeLink
 	for _, l := range k.homes.links {
-		end := l.askedAt.Add(k.cfg.Patience)
+		end := l.askedAt.Add(timeout)
 		switch {
 		case l.isAwaited && time.Now().Before(end):
 			return end
@@ -210,7 +215,7 @@ func (k *Manager) requestLocked(own position) (due time.Time) {
 	}
 	chosen.asked, chosen.askedAt, chosen.isAwaited = [2]position{own, *chosen.theirs}, time.Now(), true
 	chosen.send(own.message(msgRequest))
-	return chosen.askedAt.Add(k.cfg.Patience)
+	return chosen.askedAt.Add(timeout)
 }
 
 func (l *HomeLink) greet() {

@@ -106,6 +106,30 @@ func TestLeafAsksOneHomeAndThenTheOther(t *testing.T) {
 	})
 }
 
+func TestLeafOfALargeFleetWaitsLongerForABusyHome(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ca, all := issuers(t, "leaf", "first", "second")
+		leaf, busy, other := all[0], all[1], all[2]
+		leaf.redialWindow = time.Minute
+		connect(t, leaf, busy).mute.Store(true)
+		toOther := connect(t, leaf, other)
+		go leaf.keepFollowingHomes()
+		check(ca.Revoke("a"))
+		publish(ca, busy)
+		time.Sleep(time.Second)
+		publish(ca, other)
+
+		time.Sleep(maxQueueTime - time.Second)
+		if toOther.updates.Load() != 0 {
+			t.Error("the leaf has asked both homes")
+		}
+		time.Sleep(leaf.cfg.Patience + time.Second)
+		if toOther.updates.Load() != 1 {
+			t.Error("the busy home has held back the other")
+		}
+	})
+}
+
 func TestRevokedLeafGetsNoUpdate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca, all := issuers(t, "thief", "home")

@@ -96,6 +96,9 @@ type Node interface {
 	// LastHeard returns when a member last showed that this node has a network.
 	LastHeard() time.Time
 
+	// RedialWindow returns the time that a home needs to serve all its leaves. It is zero except on a leaf of a large fleet.
+	RedialWindow() time.Duration
+
 	// Go runs f on a goroutine that the node waits for, unless the node is stopping.
 	Go(f func()) bool
 }
@@ -185,7 +188,8 @@ func (k *Manager) take(u update) error {
 // spread never sends a secret: a change may reach the node that it revokes.
 func (k *Manager) spread(before *charter.State, news charter.Bundle) {
 	if before != nil && len(news.Editions) > 0 {
-		if news.Delta = k.store.State().DeltaFrom(before.Digest()); news.Delta != nil {
+		news.Delta = k.store.State().DeltaFrom(before.Digest())
+		if news.Delta != nil {
 			news.Editions = nil
 		}
 	}

@@ -43,6 +43,8 @@ func check(err error) {
 
 // stub is a node without gossip, whose manager does nothing by itself.
 type stub struct {
+	redialWindow time.Duration
+
 	*Manager
 	peers        []*stub
 	listedLeaves []Member
@@ -117,6 +119,8 @@ func (s *stub) GossipKey() GossipKey {
 func (s *stub) Remembered() []Contact { return nil }
 func (s *stub) Apply()                {}
 func (s *stub) MergeLists([]byte)     {}
+
+func (s *stub) RedialWindow() time.Duration { return s.redialWindow }
 
 func (s *stub) Spread(change []byte) {
 	s.spreading.Lock()

@@ -167,7 +167,8 @@ var errNotConfirmed = errors.New("it has not confirmed to its homes in time")
 func (q *inquiry) resultFor(m Member) (c confirmation, asked bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if c, asked = q.greeted[m.Name]; asked {
+	c, asked = q.greeted[m.Name]
+	if asked {
 		return c, true
 	}
 	confirming, denying := q.homesOnLocked(m)
