@@ -89,6 +89,7 @@ func TestEventsExec(t *testing.T) {
 	h.listen("node1", "--group", "workers") // only changes services
 	h.must("tags", "set", "--agent", "node2", "role=web")
 	next("updated:node2 node1 node2")
+	testwait.For(t, "the end of the second run", func() bool { return strings.Count(events.out.String(), "node2.sock") == 2 })
 
 	two.signal(syscall.SIGINT)
 	two.ends(0)
