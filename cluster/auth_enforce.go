@@ -28,7 +28,7 @@ const reloadInterval = 10 * time.Second
 func (v *verifier) watchIdentity() {
 	n := v.node
 	interval := reloadInterval
-	if n.settings.wired().InCrowd {
+	if n.settings.wired().SharesProcess {
 		interval = time.Hour
 	}
 	for {

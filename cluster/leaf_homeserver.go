@@ -247,7 +247,7 @@ func (hs *homeServer) checkOwnRole() error {
 	return nil
 }
 
-// admitClient registers c, in place of an earlier connection of its instance, or returns why not. shortage is set if the
+// admitClient registers c, which replaces an earlier connection of its instance, or returns why not. shortage is set if the
 // process is short of file descriptors.
 func (hs *homeServer) admitClient(c *client, shortage error) *wire.Refusal {
 	n := hs.node

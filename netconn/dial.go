@@ -216,7 +216,8 @@ func (n *Network) lookup(node string) (cluster.Member, error) {
 		if err != nil {
 			return member, err
 		}
-		if member, listed = n.node.Member(node); !listed { // it has appeared in between
+		member, listed = n.node.Member(node) // it has appeared in between
+		if !listed {
 			return member, cluster.ErrUnknownNode
 		}
 	}

@@ -148,7 +148,7 @@ func (p *crowdProcess) start(name string, network *leafNetwork, invitation strin
 	cfg.Cluster.SavePower = true
 	cfg.Cluster.Profile = cluster.WAN // its heartbeats are the same, and it tolerates the delays of a shared CPU
 	friend.Of(&cfg.Cluster).Network = network
-	friend.Of(&cfg.Cluster).InCrowd = true
+	friend.Of(&cfg.Cluster).SharesProcess = true
 	leaf, err := parley.Start(cfg)
 	if err != nil {
 		return nil, err

@@ -37,7 +37,7 @@ type Options struct {
 	// That is not part of SP, so only the endpoints between nodes set it.
 	ExplainFull bool
 
-	// InCrowd is for bench/fleet, which runs thousands of nodes in one process. The node does not take a pause of the
+	// SharesProcess is for bench/fleet, which runs thousands of nodes in one process. The node does not take a pause of the
 	// process for a suspend, and seldom polls its identity's files. That delays revocations, so nothing else may set it.
-	InCrowd bool
+	SharesProcess bool
 }

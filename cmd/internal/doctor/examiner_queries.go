@@ -21,10 +21,10 @@ import (
 // query is a request for one node's report.
 type query struct {
 	status.Query
-	node     cluster.Member
-	entry    *entry
-	patient  bool // see ask
-	optional bool // it is skipped if time runs short
+	node       cluster.Member
+	entry      *entry
+	waitLonger bool // see ask
+	optional   bool // it is skipped if time runs short
 }
 
 // renew starts the queries that are due, and returns channels that are closed as they end.
@@ -62,7 +62,7 @@ func (x *Examiner) renew(ctx context.Context, q Query) (waits []chan struct{}) {
 			chosen := m.Name == q.Node || m.Name == x.node.Name()
 			due = append(due, query{
 				Query: status.Query{Fresh: !q.Live, DialBack: chosen || !m.Leaf || !manyLeaves},
-				node:  m, entry: e, patient: chosen && m.Leaf, optional: i >= len(required),
+				node:  m, entry: e, waitLonger: chosen && m.Leaf, optional: i >= len(required),
 			})
 		}
 		waits = append(waits, e.done)
@@ -126,7 +126,7 @@ func (x *Examiner) askAll(ctx context.Context, queries []query) {
 		}
 		x.wg.Go(func() {
 			defer func() { <-x.slots }()
-			r := x.ask(q.node.Name, q.Query, q.patient)
+			r := x.ask(q.node.Name, q.Query, q.waitLonger)
 			r.stalled = r.err != nil && q.node.Leaf && x.stalls(q.node.Name)
 			x.finish(q.entry, r)
 		})
@@ -173,9 +173,9 @@ func (x *Examiner) discardLater() {
 	})
 }
 
-// ask makes one query. A patient one leaves time for a dial-back on a far link.
-func (x *Examiner) ask(name string, q status.Query, patient bool) result {
-	if patient {
+// ask makes one query. With waitLonger, it leaves time for a dial-back on a high-latency link.
+func (x *Examiner) ask(name string, q status.Query, waitLonger bool) result {
+	if waitLonger {
 		return x.askWithin(maxAskTime, name, q)
 	}
 	limit := x.askTime(name)

@@ -18,9 +18,9 @@ const (
 	keptInAll    = 64 << 20  // bytes for all senders; while they have more,
 	keptAtLeast  = 64 << 10  // each keeps this many bytes of each size
 
-	// Thousands of senders exceed keptInAll even so. While they have more than keptInCrowd, each keeps less still.
-	keptInCrowd       = 3 * keptInAll
-	keptByEachOfCrowd = 2 << 10
+	// Thousands of senders exceed keptInAll even so. While they have more than hardLimit, each keeps less still.
+	hardLimit          = 3 * keptInAll
+	keptAboveHardLimit = 2 << 10
 
 	blockSize  = 16 << 10
 	blockBytes = 64 // counted for a block beside its contents
@@ -102,8 +102,8 @@ func (r *answers) extend(l *answerLog, limit, size int, body []byte) *block {
 		// The sender was evicted while the handler ran.
 		return nil
 	}
-	if total := r.inAll.Load(); total > keptInCrowd {
-		limit = keptByEachOfCrowd
+	if total := r.inAll.Load(); total > hardLimit {
+		limit = keptAboveHardLimit
 	} else if total > keptInAll {
 		limit = keptAtLeast
 	}

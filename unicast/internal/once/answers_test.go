@@ -121,7 +121,7 @@ func TestAnswersOfACrowdAreBounded(t *testing.T) {
 			}
 		}
 	}
-	if most := int64(keptInCrowd + largeKept + len(senders)*2*keptByEachOfCrowd); inAll.Load() > most {
+	if most := int64(hardLimit + largeKept + len(senders)*2*keptAboveHardLimit); inAll.Load() > most {
 		t.Errorf("%d bytes are kept, over %d", inAll.Load(), most)
 	}
 }
