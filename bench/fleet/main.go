@@ -23,6 +23,7 @@ type options struct {
 	settle  time.Duration
 	window  time.Duration
 	timeout time.Duration
+	rate    uint
 	logs    string
 }
 
@@ -40,6 +41,7 @@ func main() {
 	flag.DurationVar(&o.settle, "settle", 80*time.Second, "longest wait for unused connections to close before the idle step")
 	flag.DurationVar(&o.window, "window", 24*time.Second, "of the idle step; best a multiple of the 24 s between the heartbeats of a leaf that saves power")
 	flag.DurationVar(&o.timeout, "timeout", 40*time.Second, "of each command that covers the whole fleet")
+	flag.UintVar(&o.rate, "rate", 200, "how many lightweight leaves per second begin to publish to the collector")
 	flag.StringVar(&o.logs, "logs", "", "directory in which to keep the logs of the servers, the first leaves and the commands")
 	program := flag.String("parley", "", "the program to measure (default: build it); the lightweight leaves always come from this clone")
 	flag.Parse()

@@ -28,9 +28,9 @@ var steps = []step{
 	{"revoke", (*trial).revoke, false},
 	{"policy", (*trial).policy, false},
 	{"invite", (*trial).invite, false},
-	{"commands", (*trial).commands, false}, // before collect, because a query reports a member that has just left
 	{"collect", (*trial).collect, true},
 	{"failover", (*trial).failover, false},
+	{"commands", (*trial).commands, false},
 }
 
 const (
@@ -38,10 +38,7 @@ const (
 	aftermath = 3 * time.Second
 
 	enrollLimit  = 5 * time.Minute
-	collectLimit = 2 * time.Minute
-
-	// collectRate is how many leaves begin to publish per second.
-	collectRate = 400
+	collectLimit = 3 * time.Minute
 )
 
 // enroll starts the lightweight leaves, and then all devices concurrently. It restarts a device that exits, as a
@@ -163,7 +160,7 @@ func (t *trial) collect() {
 	t.put(inFleet, "a collector joins and subscribes: s", format(time.Since(begun).Seconds()))
 	m, before := newMeter(append([]*node{collector}, t.servers...)), t.arrivals.count()
 	if t.crowd > 0 {
-		t.parley.crowd.publish(time.Duration(t.crowd) * time.Second / collectRate)
+		t.parley.crowd.publish(time.Duration(t.crowd) * time.Second / time.Duration(t.rate))
 	}
 	for _, d := range t.devices {
 		if err := t.system.publish(d, "fleet"); err != nil {
