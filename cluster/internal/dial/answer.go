@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
 
@@ -73,6 +74,8 @@ func parseAnswer(r io.Reader, keys mlnet.Ring) (a answer, _ error) {
 		return a, underlay.ErrCrowded
 	case wire.RelayOff:
 		return a, errCopyOff
+	case tcp.OverloadKind:
+		return a, tcp.ErrOverloaded
 	}
 	return a, errHungUp
 }

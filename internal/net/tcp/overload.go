@@ -13,7 +13,10 @@ var ErrOverloaded = errors.New("the node is overloaded with new connections; ret
 // overloadAlert is the TLS alert user_canceled at the warning level, which RFC 8446 defines for a handshake that is
 // abandoned for a reason other than a protocol failure. crypto/tls skips it, so a dialer that does not look for it sees
 // only a closed connection. A fatal alert would count as a rejected certificate, and would not be retried.
-var overloadAlert = []byte{21, 3, 3, 0, 2, 1, 90}
+var overloadAlert = []byte{OverloadKind, 3, 3, 0, 2, 1, 90}
+
+// OverloadKind is the first byte that ReportOverload writes: the type of a TLS alert record.
+const OverloadKind = 21
 
 // ReportOverload tells a TLS dialer why its connection is about to be closed, without the cost of a handshake. Nothing
 // must have been written to conn, so the write does not block.

@@ -48,9 +48,6 @@ func (a *attempt) run() {
 	a.wg.Go(func() { done <- a.connect(ctx) })
 	giveWay := sync.OnceFunc(func() {
 		a.link.pool.Counters.DialFailures.Add(1)
-		if ctx.Err() == nil {
-			a.link.backOff()
-		}
 		a.next <- struct{}{}
 	})
 
@@ -61,6 +58,9 @@ func (a *attempt) run() {
 			if d.err == nil {
 				a.win(d)
 				return
+			}
+			if ctx.Err() == nil && !isOverdue {
+				a.link.backOff(a.suggestsOverload(d.err))
 			}
 			giveWay()
 			// A cancelled attempt says nothing about the peer.
@@ -74,6 +74,9 @@ func (a *attempt) run() {
 				isJudged = a.judgeDial(isOverdue)
 			}
 		case <-a.timer.C:
+			if !isOverdue {
+				a.link.backOff(a.suggestsOverload(nil))
+			}
 			if !isJudged {
 				isJudged = a.judgeDial(true) || a.judgeStall()
 			}
@@ -216,6 +219,9 @@ func (a *attempt) judgeFailure(err error) {
 		p.Paths.Doubt(node, way.Via)
 		hasChoice := isOtherNode || len(p.Paths.Relays(node)) > 0
 		final = !hasChoice || a.hasRetried.Swap(true)
+	}
+	if pause, _ := l.backoffPause(); pause > DialTimeout {
+		final = true // the next attempt is too far away to wait for
 	}
 	if way.Via != "" {
 		err = fmt.Errorf("via %s: %w", way.Via, err)

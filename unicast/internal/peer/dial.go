@@ -14,7 +14,7 @@ import (
 )
 
 // Pauses count from the start of a dial. The kernel repeats its SYN after a second, so a peer
-// that becomes reachable is found within about two seconds, except in a large fleet; see fleet_backoff.go.
+// that becomes reachable is found within about two seconds. fleet.go adds longer pauses for an overloaded peer.
 //
 // DialTimeout holds for a near peer. A far one gets dialTrips round trips, once one has been measured.
 const (
@@ -89,7 +89,7 @@ func (l *Link) dial(after []*Link) (connection, error) {
 	if pause, cause := l.backoffPause(); pause > 0 {
 		// Callers that do not wait through failed dials give up if the pause is longer than a dial may take.
 		l.noteFailure(cmp.Or(cause, errNoConnection), pause > DialTimeout)
-		nextDial = time.After(pause)
+		nextDial = time.After(min(pause, redialMax))
 	} else {
 		all.start()
 	}
@@ -100,11 +100,12 @@ func (l *Link) dial(after []*Link) (connection, error) {
 			l.path = d.path
 			return d.conn, nil
 		case <-all.next:
-			pause, _ := l.backoffPause()
-			nextDial = time.After(max(pauses.Next()-time.Since(begun), pause))
+			nextDial = time.After(pauses.Next() - time.Since(begun))
 		case <-nextDial:
 			l.reconcile() // the node may have moved
-			if l.ctx.Err() == nil {
+			if pause, _ := l.backoffPause(); pause > 0 {
+				nextDial = time.After(min(pause, redialMax)) // a shutdown or another link's success ends the pause early
+			} else if l.ctx.Err() == nil {
 				begun = time.Now()
 				all.start()
 			}

@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/underlay"
@@ -318,6 +319,7 @@ type fakeRouter struct {
 	underlay.Paths
 	sender, relay *simnet.Process
 	needsRelay    atomic.Bool
+	isOverloaded  atomic.Bool // the receivers are
 	conns         recorded[net.Conn]
 	doubts        recorded[string] // the relay of each reported path, or ""
 }
@@ -325,6 +327,8 @@ type fakeRouter struct {
 func (r *fakeRouter) DialWith(ctx context.Context, _, _, address string, o underlay.DialOptions) (net.Conn, error) {
 	relayed, host := r.needsRelay.Load() || o.Via != "", r.sender
 	switch {
+	case r.isOverloaded.Load():
+		return nil, tcp.ErrOverloaded
 	case relayed && o.DirectOnly:
 		return nil, errNoDirectPath
 	case relayed:

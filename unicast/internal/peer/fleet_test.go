@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/net/tcp"
+	"github.com/parley-mesh/parley/sp"
 )
 
 // fleetOf10000 is the window that the homes of such a fleet announce.
@@ -22,37 +23,89 @@ func (f *fixture) retryFor(d time.Duration, node string) uint64 {
 	return f.pool.Counters.Dials.Load() - before
 }
 
+// startBusy lists a node whose host accepts connections, but that starts no handshake until serve is called.
+func (f *fixture) startBusy(name string) (serve func()) {
+	host := f.startHost()
+	entry := listing{host: host.Addr(), instance: uint64(f.instances)}
+	mute, err := host.Listen(entry.endpoint(ServiceCalls).HostPort())
+	f.wantErr("listen", err, nil)
+	f.Cleanup(func() { mute.Close() })
+	f.directory.set(name, entry)
+	return func() {
+		mute.Close()
+		calls, err := sp.ListenReplier(entry.endpoint(ServiceCalls).URL, new(receiver).handleCall, socketConfig(host))
+		f.wantErr("listen", err, nil)
+		f.Cleanup(func() { calls.Close() })
+	}
+}
+
 func TestFleetBackoffOutlivesCalls(t *testing.T) {
 	withPool(t, func(f *fixture) {
 		f.pool.fleet = fleetOf10000{}
-		repair := f.partition(f.start("a").host)
+		serve := f.startBusy("a")
 		if dials := f.retryFor(2*time.Minute, "a"); dials < 5 || dials > 12 {
 			f.Errorf("%d dials in two minutes, want about 8", dials)
 		}
-		repair()
-		f.wantErr("after the repair", f.connectErr("a", UntilOpen, maxFleetPause+DialTimeout), nil)
+		serve()
+		f.wantErr("after the overload", f.connectErr("a", UntilOpen, maxFleetPause+DialTimeout), nil)
 	})
 }
 
-func TestFleetBackoffEndsWithNewsOfThePeer(t *testing.T) {
-	for name, news := range map[string]func(f *fixture, entry listing){
-		"it restarts": func(f *fixture, _ listing) { f.start("a") },
-		"it returns": func(f *fixture, entry listing) {
+func TestFleetBackoffContinuesWhenThePeerDropsConnections(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		f.pool.fleet = fleetOf10000{}
+		f.startBusy("a")
+		f.retryFor(time.Second, "a")
+		f.partition(f.router.sender)
+		if dials := f.retryFor(2*time.Minute, "a"); dials > 12 {
+			f.Errorf("%d dials in two minutes, want about 6", dials)
+		}
+	})
+}
+
+func TestPartitionCausesNoFleetBackoff(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		f.pool.fleet = fleetOf10000{}
+		repair := f.partition(f.start("a").host)
+		f.retryFor(2*time.Minute, "a")
+		if b := f.backoffOf("a"); b.failures != 0 {
+			f.Errorf("the backoff is %+v", b)
+		}
+		repair()
+		f.wantErr("after the repair", f.connectErr("a", UntilOpen, time.Second), nil)
+	})
+}
+
+func TestFleetBackoffEndsEarly(t *testing.T) {
+	for name, event := range map[string]func(f *fixture, entry listing){
+		"the peer restarts": func(f *fixture, _ listing) { f.start("a") },
+		"the peer returns": func(f *fixture, entry listing) {
 			f.directory.set("a", listing{err: failedError{}})
 			f.directory.set("a", entry)
 		},
+		"the sender shuts down": func(f *fixture, _ listing) { f.pool.BeginShutdown() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			withPool(t, func(f *fixture) {
 				f.pool.fleet = fleetOf10000{}
-				repair := f.partition(f.start("a").host)
-				for time.Until(f.backoffOf("a").until) < 20*time.Second {
-					f.retryFor(time.Second, "a")
+				serve := f.startBusy("a")
+				for range 100 {
+					if time.Until(f.backoffOf("a").until) < 20*time.Second {
+						f.retryFor(time.Second, "a")
+					}
 				}
-				f.wantErr("during the pause", f.connectErr("a", NextDial, time.Second), errNoConnection)
-				repair()
-				news(f, f.directory.snapshot()["a"])
-				f.wantErr("after the news", f.connectErr("a", UntilOpen, time.Second), nil)
+				serve()
+				if begun := time.Now(); f.connectErr("a", NextDial, time.Second) == nil || time.Since(begun) > 0 {
+					f.Fatal("a caller that does not wait through failed dials has not failed immediately")
+				}
+				waiting := make(chan error, 1)
+				go func() { waiting <- f.connectErr("a", UntilOpen, 2*redialMax) }()
+				sleep(time.Millisecond)
+				event(f, f.directory.snapshot()["a"])
+				if err := <-waiting; !NodeFailed(err) {
+					f.wantErr("a waiting caller", err, nil)
+				}
+				f.wantErr("a new caller", f.connectErr("a", UntilOpen, time.Second), nil)
 			})
 		})
 	}
@@ -72,7 +125,7 @@ func TestOverloadIsRarelyAReasonToTryRelays(t *testing.T) {
 		defer l.Release()
 		a := &attempt{attempts: &attempts{link: l}, path: l.path}
 		for range 2 * failuresPerDoubt {
-			l.backOff()
+			l.backOff(true)
 			a.judgeFailure(tcp.ErrOverloaded)
 		}
 		if doubts := len(f.router.doubts.all()); doubts != 2 {
@@ -94,5 +147,16 @@ func TestIdleLinkInAFleetIsRarelyChecked(t *testing.T) {
 		l := f.connect(Calls, "a")
 		sleep(4 * testHeartbeat)
 		f.wantErr("a link in use", l.Err(), errUnresponsive)
+	})
+}
+
+func TestOverloadedPeerIsNotUnresponsive(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		f.start("a")
+		l := f.connect(Calls, "a")
+		f.router.isOverloaded.Store(true)
+		f.router.sender.LoseStreams()
+		sleep(3*testHeartbeat + testHeartbeat/2)
+		f.wantErr("the link", l.Err(), nil)
 	})
 }

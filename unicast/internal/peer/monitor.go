@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -71,18 +72,6 @@ func (m *monitor) untilDue() time.Duration {
 	return max(m.Heartbeat-quiet, m.Heartbeat/4)
 }
 
-// maySkipCheck reports whether a check can wait. In a large fleet, the pings on idle links would cost a collector more
-// than the messages, so a leaf sends them only once in two of its homes' windows.
-func (m *monitor) maySkipCheck() bool {
-	if time.Since(m.lastHeard()) >= 2*m.fleet.RedialWindow() || m.HasStreams(m.peer.name) {
-		return false
-	}
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	// A link for pushes has no user that would notice its loss.
-	return !slices.ContainsFunc(m.peer.links, func(l *Link) bool { return l.kind == Pushes || l.users.Count() > 0 })
-}
-
 func (m *monitor) lastHeard() time.Time {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -121,6 +110,9 @@ func (m *monitor) check() {
 	result := m.pingOnNewConnection(ctx, l)
 	switch {
 	case isMoot(): // the first ping may have been answered late
+	case result == pingOverloaded:
+		// The peer is probably just slow to answer, and a new link would add to its load.
+		m.since = time.Now()
 	case result != pingUnanswered:
 		// The peer lives, and only the old connection is silent.
 		m.since = time.Now()
@@ -162,7 +154,7 @@ func (m *monitor) pingOverLink(ctx context.Context) (*Link, error) {
 	l, pushing := m.peer.current[Calls], m.peer.current[Pushes] != nil
 	m.mu.RUnlock()
 	if l == nil || !l.isOpen() || pushing {
-		if !m.hasSlotForCalls(m.peer) {
+		if !m.hasSlotForCalls(m.peer) || m.isBackingOff() {
 			return nil, errNoCheck
 		}
 		dialing, cancel := context.WithTimeout(ctx, m.TimeFor(m.peer.name, dialTrips, m.Heartbeat))
@@ -200,6 +192,7 @@ type pingResult int
 const (
 	pingUnanswered pingResult = iota
 	pingRejected              // no connection works, but the peer is not silent
+	pingOverloaded            // the peer reports that it has no capacity for a handshake
 	pingAnswered
 )
 
@@ -223,6 +216,9 @@ func (m *monitor) pingOnNewConnection(ctx context.Context, silent *Link) pingRes
 	ctx, cancel := context.WithTimeout(ctx, m.TimeFor(node, trips, m.Heartbeat))
 	defer cancel()
 	d := m.handshake(ctx, handshake{kind: Calls, node: node, ep: ep, options: taken.again()})
+	if errors.Is(d.err, tcp.ErrOverloaded) {
+		return pingOverloaded
+	}
 	if err := d.err; err != nil {
 		// Through a relay, a rejection may be the relay's, and says nothing about the peer.
 		isRejected := sockerr.Refused(err) || sockerr.Reset(err) || errors.Is(err, sp.ErrHandshake)
