@@ -45,6 +45,7 @@ func (j *joiner) remember() {
 		j.saved.contacts = version
 		j.noteSaveError(j.memory.Update(dir, j.contactCandidates()))
 	}
+	version += n.topicDirectory.patternChanges.Load() // the roster has the patterns of leaves
 	// A large roster changes all the time, and is costly to write.
 	isDue := j.saved.rosterSize <= largeCluster || n.stopping() || time.Since(j.saved.rosterAt) >= n.settings.profile.recheck
 	if j.saved.roster != version && isDue && !n.settings.Observer {

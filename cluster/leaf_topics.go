@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
@@ -46,6 +47,8 @@ type topicDirectory struct {
 	replicas  map[*topicClient]struct{} // the clients that are members
 	status    wire.TopicStatus          // as the clients are told
 	homeSince time.Time
+
+	patternChanges atomic.Uint64 // of all nodes; a change makes the stored member list outdated
 
 	// See leaf_topics_find.go.
 	number    uint64               // of the latest search or barrier

@@ -56,6 +56,9 @@ func (d *topicDirectory) acceptLocked(declaration *wire.Declaration) {
 	}
 	d.unmarkOpaqueLocked(i)
 	if known := d.index.Get(i); known == nil || known.Version < declaration.Version {
+		if known == nil && len(declaration.Patterns) > 0 || known != nil && known.Revision != declaration.Revision {
+			d.patternChanges.Add(1)
+		}
 		patterns, topics := d.index.Put(declaration)
 		for publisher := range d.index.Publishers(patterns) {
 			d.tellLocked(publisher, i, declaration.Revision)

@@ -16,7 +16,7 @@ import (
 
 const (
 	// holdTime is how long messages are held for a peer that is listed as alive and does not answer. It does not apply
-	// to a peer that the topic directory has named: that is a known subscriber, whose messages wait like those in a queue.
+	// if the topic directory has matched the peer's declared patterns, because then the messages wait like those in a queue.
 	holdTime = 30 * time.Second
 
 	// heldOverhead is the memory of a heldMessage beside its head and body.
@@ -24,7 +24,7 @@ const (
 )
 
 // heldMessages is what was published while the interest of a peer was unknown. It holds up to Config.QueueBytes,
-// for up to holdTime and while the peer has not failed. Beyond that it only counts.
+// while the peer has not failed and holdTime allows. Beyond that it only counts.
 type heldMessages struct {
 	messages []*heldMessage // oldest first
 	since    time.Time      // of the oldest

@@ -89,6 +89,13 @@ func parseRoster(text []byte, cluster string) (r Roster) {
 func (m *Memory) SaveRoster(dir string, self netip.AddrPort, peers []Peer) error {
 	slices.SortFunc(peers, func(a, b Peer) int { return strings.Compare(a.Name, b.Name) })
 	text, err := json.Marshal(Roster{Cluster: m.cluster, Self: self, Peers: peers})
+	if len(text) > maxRosterBytes {
+		// Such a file could not be read again, and the peers matter more than their patterns.
+		for i := range peers {
+			peers[i].Subscriptions = nil
+		}
+		text, err = json.Marshal(Roster{Cluster: m.cluster, Self: self, Peers: peers})
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err != nil || bytes.Equal(text, m.roster) || len(peers) == 0 && m.roster == nil {

@@ -47,3 +47,14 @@ func FuzzRoster(f *testing.F) {
 		}
 	})
 }
+
+func TestOversizedRosterKeepsItsPeers(t *testing.T) {
+	dir, self := t.TempDir(), netip.MustParseAddrPort("192.0.2.9:7946")
+	peers := []Peer{{Name: "leaf", Status: StatusAlive, Subscriptions: make([]byte, maxRosterBytes*3/4)}}
+	if err := Load("self", "shop", dir).SaveRoster(dir, self, peers); err != nil {
+		t.Fatal(err)
+	}
+	if got := Load("self", "shop", dir).LoadRoster(dir); len(got.Peers) != 1 {
+		t.Errorf("the roster has %d peers, want 1", len(got.Peers))
+	}
+}

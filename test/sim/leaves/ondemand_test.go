@@ -484,25 +484,30 @@ func TestObserverDoesNotWaitForAFailedSubscriber(t *testing.T) {
 }
 
 func TestRestartedHomeRemembersTheSubscriptionsOfAnOfflineLeaf(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
-		dir := t.TempDir()
-		withData := func(cfg *parley.Config) { cfg.DataDir, cfg.Seeds = dir, nil }
-		hub := w.member("hub", withData)
-		publisher, sleeper := w.leaf("publisher"), w.leaf("sleeper")
-		readings := w.subscribe(sleeper, "readings")
-		heal := w.cut(sleeper)
-		time.Sleep(time.Minute)
-		hub.process.Kill()
-		_ = hub.Close()
-		w.hosts, w.dir = 0, t.TempDir() // the same address again
-		hub = w.member("hub", withData)
-		w.until("one leaf is back", func() bool { return list([]*node{hub}, []*node{publisher}, cluster.Alive) })
-		time.Sleep(5 * time.Second)
+	for _, offline := range []time.Duration{0, time.Minute} {
+		simulate(t, func(t *testing.T, w *world) {
+			dir := t.TempDir()
+			withData := func(cfg *parley.Config) { cfg.DataDir, cfg.Seeds = dir, nil }
+			hub := w.member("hub", withData)
+			publisher, sleeper := w.leaf("publisher"), w.leaf("sleeper")
+			w.subscribe(sleeper, "earlier")
+			time.Sleep(time.Minute)
+			readings := w.subscribe(sleeper, "readings") // which does not change the member list
+			time.Sleep(time.Minute)
+			heal := w.cut(sleeper)
+			time.Sleep(offline)
+			hub.process.Kill()
+			_ = hub.Close()
+			w.hosts, w.dir = 0, t.TempDir() // the same address again
+			hub = w.member("hub", withData)
+			w.until("one leaf is back", func() bool { return list([]*node{hub}, []*node{publisher}, cluster.Alive) })
+			time.Sleep(5 * time.Second)
 
-		if r := w.publish(publisher, "readings", "missed"); !slices.Equal(r.Down, []string{"sleeper"}) {
-			t.Errorf("the receipt is %+v, want the subscriber down", r)
-		}
-		heal()
-		w.receives(readings, "[] missed 1")
-	})
+			if r := w.publish(publisher, "readings", "missed"); !slices.Equal(r.Down, []string{"sleeper"}) {
+				t.Errorf("the receipt is %+v, want the subscriber down", r)
+			}
+			heal()
+			w.receives(readings, "[] missed 1")
+		})
+	}
 }
