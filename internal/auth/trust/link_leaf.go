@@ -156,11 +156,13 @@ func (k *Manager) mergeUpdates() {
 // ask together. It leaves time to learn of a revocation from the other home within 30 s.
 const maxQueueTime = 10 * time.Second
 
+func (k *Manager) queueTime() time.Duration { return min(k.node.RedialWindow(), maxQueueTime) }
+
 // advanceLinks sends the positions and the request that are due, and starts the greetings. It returns when it must be
 // called again, or the zero time.
 func (k *Manager) advanceLinks(own position) (due time.Time) {
 	var toGreet []*HomeLink
-	queueTime := min(k.node.RedialWindow(), maxQueueTime)
+	queueTime := k.queueTime()
 	k.homes.mu.Lock()
 	due = k.requestLocked(own, k.cfg.Patience+queueTime)
 	for _, l := range k.homes.links {
@@ -239,7 +241,7 @@ func (k *Manager) awaitHomes(changed <-chan struct{}) bool {
 	select {
 	case <-changed:
 		return true
-	case <-time.After(k.settleTime() + rand.N(k.settleTime()+1)):
+	case <-time.After(k.queueTime() + k.settleTime() + rand.N(k.settleTime()+1)):
 	case <-k.ctx.Done():
 	}
 	return false
