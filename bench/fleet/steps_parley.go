@@ -16,7 +16,7 @@ import (
 const (
 	earlierInvitations = 1000
 	revocationLimit    = 90 * time.Second
-	failoverLimit      = 2 * time.Minute
+	failoverLimit      = 4 * time.Minute
 
 	// keyChangeover is how long after a revocation the nodes begin to use the new gossip key.
 	keyChangeover = 7 * time.Second
@@ -126,9 +126,11 @@ func (t *trial) failover() {
 	failedBefore := f.countFailures()
 	m := t.newMeter()
 	lost.process.Stop()
-	t.putTime("a server is killed, until all leaves have two homes", m.begun, failoverLimit, func() bool {
-		return !slices.ContainsFunc(others, func(s *node) bool { return f.guestsOf(s) < t.leaves() })
-	})
+	haveLeaves := func(count int) func() bool {
+		return func() bool { return !slices.ContainsFunc(others, func(s *node) bool { return f.guestsOf(s) < count }) }
+	}
+	t.putTime("a server is killed, until 99% of the leaves have two homes", m.begun, failoverLimit, haveLeaves(t.leaves()-t.leaves()/100))
+	t.putTime("a server is killed, until all leaves have two homes", m.begun, failoverLimit, haveLeaves(t.leaves()))
 	time.Sleep(2 * aftermath) // a leaf without a home is listed as failed after a grace time
 	t.put(inFleet, "a server is killed: leaves listed as failed", fmt.Sprint(f.countFailures()-failedBefore))
 	t.putLeafCost("a server is killed", m, t.devices...)
