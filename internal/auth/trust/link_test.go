@@ -119,11 +119,11 @@ func TestLeafOfALargeFleetWaitsLongerForABusyHome(t *testing.T) {
 		time.Sleep(time.Second)
 		publish(ca, other)
 
-		time.Sleep(maxQueueTime - time.Second)
+		time.Sleep(leaf.cfg.Patience + maxQueueTime - 2*time.Second)
 		if toOther.updates.Load() != 0 {
 			t.Error("the leaf has asked both homes")
 		}
-		time.Sleep(leaf.cfg.Patience + time.Second)
+		time.Sleep(2 * time.Second)
 		if toOther.updates.Load() != 1 {
 			t.Error("the busy home has held back the other")
 		}

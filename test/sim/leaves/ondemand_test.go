@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -496,6 +497,9 @@ func TestRestartedHomeRemembersTheSubscriptionsOfAnOfflineLeaf(t *testing.T) {
 			time.Sleep(time.Minute)
 			heal := w.cut(sleeper)
 			time.Sleep(offline)
+			atCrash := t.TempDir() // without what Close would save
+			must(t, os.CopyFS(atCrash, os.DirFS(dir)))
+			dir = atCrash
 			hub.process.Kill()
 			_ = hub.Close()
 			w.hosts, w.dir = 0, t.TempDir() // the same address again
