@@ -14,6 +14,7 @@ import (
 type deps struct {
 	node      wiring.Node
 	leaves    wiring.LeafChecker
+	fleet     wiring.FleetSizer
 	fetcher   wiring.ServiceFetcher
 	lineages  underlay.Lineages
 	directory wiring.TopicDirectory
@@ -24,6 +25,7 @@ func resolveDeps(dir Directory) deps {
 	d := deps{
 		node:      wiring.NodeOf(dir),
 		leaves:    wiring.LeafCheckerOf(dir),
+		fleet:     wiring.FleetSizerOf(dir),
 		fetcher:   wiring.ServiceFetcherOf(dir),
 		lineages:  underlay.LineagesOf(wiring.RouterOf(dir)),
 		directory: noDirectory{},

@@ -74,6 +74,12 @@ func (x *publisher) isSelectiveLocked(p *peer) bool {
 	return p.isDeclared && !x.usesRendezvousLocked() && !x.node.IsObserver()
 }
 
+// acknowledgesLocked reports whether this node confirms each revision of p unasked. The subscriber's Known would otherwise
+// need a connection to every publisher of a large fleet, in addition to the one from it.
+func (x *publisher) acknowledgesLocked(p *peer) bool {
+	return x.isSelectiveLocked(p) && x.deps.fleet.RedialWindow() > 0
+}
+
 // declareLocked returns the version that covers topic, and declares the topic if none does.
 func (x *publisher) declareLocked(topic string) (version uint64) {
 	d := &x.declared

@@ -24,6 +24,7 @@ type peerInterest struct {
 
 	fetching bool
 	expired  bool // changes may have been missed, and the fetch for that has not begun yet
+	mustAck  bool // a further fetch has to tell the peer that this node has its revision; see acknowledgesLocked
 
 	// Signs of subscriptions, for a peer that does not answer; see excuseLocked.
 	offers  bool // its metadata has Service; of a peer that is down, the last known
@@ -41,7 +42,7 @@ type peerInterest struct {
 	nextLeaseEnd time.Time // of the fetch that is running
 }
 
-func (p *peer) needsFetch() bool { return p.expired || p.renewing || p.want > p.have }
+func (p *peer) needsFetch() bool { return p.expired || p.renewing || p.mustAck || p.want > p.have }
 
 // subscribesTo reports whether p has a subscription outside of groups that matches topic and is newer than revision.
 func (p *peer) subscribesTo(topic string, revision uint64) bool {
@@ -221,7 +222,7 @@ func (x *publisher) fetch(p *peer) {
 // fetchOnceLocked fetches and installs the interest of p. It releases x.mu during the call.
 func (x *publisher) fetchOnceLocked(p *peer) error {
 	c, lease := x.fetchCallLocked(p)
-	wasExpired, wanted := p.expired, p.want
+	wasExpired, wanted, had := p.expired, p.want, p.have
 	// The reply will be newer than all notifications so far.
 	p.expired, p.renewing, p.want = false, false, 0
 	p.nextLeaseEnd = time.Now().Add(lease) // it begins later at the peer, so it ends later there
@@ -253,6 +254,7 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 	}
 	p.leaseEnd, p.renewAt = leaseEnd, leaseEnd.Add(-lease/2)
 	p.excused = false
+	p.mustAck = p.have != had && x.acknowledgesLocked(p)
 	awaitsOwnChange := p.instance == x.self() && p.want > p.have
 	// If the copy became outdated during the call, Publish waits for the next fetch too.
 	if !p.expired && !awaitsOwnChange {

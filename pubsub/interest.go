@@ -195,8 +195,16 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 	if isObserver {
 		until := x.addLeaseLocked(x.revision, min(max(c.Lease, minLease), maxLease))
 		x.leasedUntil = later(x.leasedUntil, until)
-	} else if _, err := x.watchLocked(from, wanted); err != nil {
+		return in.Append(nil), nil
+	}
+	w, err := x.watchLocked(from, wanted)
+	if err != nil {
 		return nil, err
+	}
+	if wanted == matchingChanges && in.Since > w.confirmed {
+		// The publisher asks for the changes after a revision, so it has that revision.
+		w.confirmed = in.Since
+		x.progress.Notify()
 	}
 	return in.Append(nil), nil
 }

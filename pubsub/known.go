@@ -26,6 +26,11 @@ const (
 	pollGapPerPublisher  = 20 * time.Microsecond
 
 	maxLapsed = 1024
+
+	// Publishing leaves learn of a subscription from their homes, and in a large fleet they confirm it unasked. So only
+	// promptLeaves are notified immediately, and the others at the rate at which the homes let a node connect to leaves.
+	promptLeaves = 256
+	gapPerLeaf   = 20 * time.Millisecond
 )
 
 // watcher is a publisher that is notified of this node's changes.
@@ -221,13 +226,23 @@ func (x *interest) reviveLapsedLocked() {
 // requireLocked notifies w until it has a revision. x.mu is held.
 func (x *interest) requireLocked(w *watcher, revision uint64) {
 	w.needed = max(w.needed, revision)
-	if _, isNotifying := x.unconfirmed[w]; !isNotifying && w.confirmed < w.needed && x.tasks.Start(func() { x.notify(w) }) {
+	if _, isNotifying := x.unconfirmed[w]; isNotifying || w.confirmed >= w.needed {
+		return
+	}
+	var delay time.Duration
+	if x.selective[w.instance] != nil {
+		delay = time.Duration(len(x.unconfirmed)-promptLeaves) * gapPerLeaf
+	}
+	if x.tasks.Start(func() { x.notify(w, delay) }) {
 		x.unconfirmed[w] = struct{}{}
 	}
 }
 
-// notify runs until w has the revision that it needs or is retired.
-func (x *interest) notify(w *watcher) {
+// notify begins after delay, and runs until w has the revision that it needs or is retired.
+func (x *interest) notify(w *watcher, delay time.Duration) {
+	if delay > 0 && !await.Sleep(x.notifying, delay) {
+		return
+	}
 	retry := newBackoff()
 	for {
 		x.mu.Lock()
@@ -267,7 +282,7 @@ func (x *interest) confirm(w *watcher, revision uint64) bool {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	w.confirmed = revision
+	w.confirmed = max(w.confirmed, revision)
 	x.progress.Notify()
 	return true
 }

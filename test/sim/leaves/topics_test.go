@@ -214,6 +214,26 @@ func TestFirstMessageWaitsForAnOverloadedCollector(t *testing.T) {
 	})
 }
 
+func TestPublishersOfALargeFleetConfirmANewCollectorUnasked(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		const publishers = 280
+		collector := w.members(1)[0]
+		var sensors []*node
+		for i := range publishers {
+			sensors = append(sensors, w.leaf(fmt.Sprint("dev-", i), device))
+			w.publish(sensors[i], "readings", "before")
+		}
+		time.Sleep(time.Minute) // until the home has announced the size of the fleet
+		in := w.listen(collector, "readings")
+		// Notifying them all takes more than two seconds.
+		if took := timed(func() { must(t, w.known(in, time.Minute)) }); took > time.Second {
+			t.Errorf("Known took %v", took)
+		}
+		w.publish(sensors[publishers-1], "readings", "after")
+		w.receives(in, "[after]")
+	})
+}
+
 func TestSilentHomeMakesAnswersPartial(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.members(3)
