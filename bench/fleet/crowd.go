@@ -92,6 +92,20 @@ func (t *trial) crowdCPU() (sum time.Duration) {
 	return sum
 }
 
+// awaitIdleCrowd waits until the lightweight leaves have finished the work of the previous step, which real devices
+// would have done in parallel.
+func (t *trial) awaitIdleCrowd() {
+	const idleCPUs = 0.9 // 10,000 idle leaves need about 0.6
+	until(time.Minute, func() bool {
+		if t.crowd == 0 {
+			return true
+		}
+		before := t.crowdCPU()
+		time.Sleep(aftermath)
+		return (t.crowdCPU() - before).Seconds() < idleCPUs*aftermath.Seconds()
+	})
+}
+
 // watchCertificate makes crowdStatus.Rejecting count the leaves that reject the certificate in a file.
 func (c *crowd) watchCertificate(file string) {
 	for _, process := range c.processes {

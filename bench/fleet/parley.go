@@ -114,6 +114,16 @@ func (f *parleyFleet) startCollector() *node {
 	return collector
 }
 
+// retire shuts a member down. The nodes that run the commands forget it, or their queries would report it as missing.
+func (f *parleyFleet) retire(member *node) {
+	f.detach(member)
+	member.shutDown()
+	for _, at := range []*node{f.t.servers[1], f.t.devices[0]} {
+		forget := []string{"members", "--forget", "--name", member.name, "--agent", at.name, "--timeout", f.t.timeout.String()}
+		until(f.t.timeout, func() bool { return f.cluster.Command(forget...).Run() == nil }) // it fails while the member is listed as alive
+	}
+}
+
 func (f *parleyFleet) publish(device *node, prefix string) error {
 	_, err := f.clients[device].Publish(context.Background(), prefix+"."+device.name, reading)
 	return err

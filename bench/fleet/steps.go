@@ -29,6 +29,7 @@ var steps = []step{
 	{"policy", (*trial).policy, false},
 	{"invite", (*trial).invite, false},
 	{"collect", (*trial).collect, true},
+	{"recollect", (*trial).recollect, false},
 	{"failover", (*trial).failover, false},
 	{"commands", (*trial).commands, false},
 }
@@ -153,11 +154,17 @@ func (t *trial) firstPublish() {
 }
 
 // collect has every leaf publish one reading to the same subscriber.
-func (t *trial) collect() {
-	const title = "all publish to one collector"
+func (t *trial) collect() { t.collectAs("a collector", "all publish to one collector") }
+
+// recollect repeats collect after a restart of the collector, which now finds the leaves as publishers.
+func (t *trial) recollect() { t.collectAs("the restarted collector", "all publish to it again") }
+
+func (t *trial) collectAs(name, title string) {
+	t.awaitIdleCrowd()
 	begun := time.Now()
 	collector := t.system.startCollector()
-	t.put(inFleet, "a collector joins and subscribes: s", format(time.Since(begun).Seconds()))
+	t.put(inFleet, name+" joins and subscribes: s", format(time.Since(begun).Seconds()))
+	t.arrivals.reset()
 	m, before := newMeter(append([]*node{collector}, t.servers...)), t.arrivals.count()
 	if t.crowd > 0 {
 		t.parley.crowd.publish(time.Duration(t.crowd) * time.Second / time.Duration(t.rate))
@@ -176,10 +183,9 @@ func (t *trial) collect() {
 	t.put(inFleet, title+": its private MiB", format(collector.privateMiB()))
 	t.putServerCost(title, m)
 	if !t.isNATS {
-		t.system.detach(collector)
-		collector.shutDown()
+		t.parley.retire(collector)
 	}
-	t.keepLog("collector", collector.process.Output())
+	t.keepLog(name, collector.process.Output())
 	if status := t.crowdStatus(); status.FailedPublishes > 0 {
 		t.logf("%d lightweight leaves could not publish; the latest error is: %s", status.FailedPublishes, status.LastError)
 	}

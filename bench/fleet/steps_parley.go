@@ -123,6 +123,7 @@ func (t *trial) revoke() {
 func (t *trial) failover() {
 	f := t.parley
 	lost, others := t.servers[2], t.servers[:2]
+	t.awaitIdleCrowd()
 	failedBefore := f.countFailures()
 	m := t.newMeter()
 	lost.process.Stop()

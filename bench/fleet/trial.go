@@ -199,6 +199,13 @@ func (a *arrivals) add(topic string) {
 	a.topics[topic] = true
 }
 
+func (a *arrivals) reset() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.topics = nil
+	a.dropped.Store(0)
+}
+
 func (a *arrivals) count() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
