@@ -37,6 +37,8 @@ type interest struct {
 	introducing  semaphore // guards introduction
 	introduction introduction
 
+	leafTurn semaphore // see awaitTurn
+
 	mu        sync.Mutex
 	revision  uint64
 	selectors map[selector]uint64 // the revision of the latest subscription to each
@@ -76,6 +78,7 @@ func (x *interest) init(t *Topics) {
 	x.notifying, x.stopNotifying = context.WithCancel(t.ctx)
 	x.offering = make(semaphore, 1)
 	x.introducing = make(semaphore, 1)
+	x.leafTurn = make(semaphore, 1)
 	x.revision = 1
 	x.selectors = make(map[selector]uint64)
 	x.watchers = make(map[instance]*watcher)

@@ -27,8 +27,8 @@ const (
 
 	maxLapsed = 1024
 
-	// Publishing leaves learn of a subscription from their homes, and in a large fleet they confirm it unasked. So only
-	// promptLeaves are notified immediately, and the others at the rate at which the homes let a node connect to leaves.
+	// Publishing leaves learn of a subscription from their homes, and in a large fleet they confirm it unasked. While
+	// more than promptLeaves are due, they are notified only at the rate at which the homes let a node connect to leaves.
 	promptLeaves = 256
 	gapPerLeaf   = 20 * time.Millisecond
 )
@@ -44,10 +44,10 @@ type watcher struct {
 // to nodes that publish for the first time later, unless their receipt lists this node, a rendezvous node or a
 // home in Lacking. Call Known after the node has joined the cluster.
 //
-// Known normally takes a few round trips. If a publisher has crashed, Known waits until it is marked as
-// failed. It also waits for a crashed home, and during this node's first 40 s for a crashed rendezvous node. On a
-// leaf that has lost its homes, it waits until one is back. If ctx is done first, the error lists the nodes
-// that have not responded, and the subscription remains active.
+// Known normally takes a few round trips, or as long as thousands of publishers need to connect. If a publisher has
+// crashed, Known waits until it is marked as failed. It also waits for a crashed home, and during this node's first
+// 40 s for a crashed rendezvous node. On a leaf that has lost its homes, it waits until one is back. If ctx is done
+// first, the error lists the nodes that have not responded, and the subscription remains active.
 func (s *Subscription) Known(ctx context.Context) error {
 	x := &s.t.interest
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -226,25 +226,36 @@ func (x *interest) reviveLapsedLocked() {
 // requireLocked notifies w until it has a revision. x.mu is held.
 func (x *interest) requireLocked(w *watcher, revision uint64) {
 	w.needed = max(w.needed, revision)
-	if _, isNotifying := x.unconfirmed[w]; isNotifying || w.confirmed >= w.needed {
-		return
-	}
-	var delay time.Duration
-	if x.selective[w.instance] != nil {
-		delay = time.Duration(len(x.unconfirmed)-promptLeaves) * gapPerLeaf
-	}
-	if x.tasks.Start(func() { x.notify(w, delay) }) {
+	if _, isNotifying := x.unconfirmed[w]; !isNotifying && w.confirmed < w.needed && x.tasks.Start(func() { x.notify(w) }) {
 		x.unconfirmed[w] = struct{}{}
 	}
 }
 
-// notify begins after delay, and runs until w has the revision that it needs or is retired.
-func (x *interest) notify(w *watcher, delay time.Duration) {
-	if delay > 0 && !await.Sleep(x.notifying, delay) {
+// awaitTurn spaces the notifications of many leaves by gapPerLeaf. A leaf that confirms while it waits uses no turn.
+func (x *interest) awaitTurn(w *watcher) {
+	if !x.needsTurn(w) || !x.leafTurn.acquire(x.notifying) {
 		return
 	}
+	defer x.leafTurn.release()
+	if x.needsTurn(w) {
+		await.Sleep(x.notifying, gapPerLeaf)
+	}
+}
+
+func (x *interest) needsTurn(w *watcher) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if len(x.unconfirmed) <= promptLeaves || x.selective[w.instance] == nil || w.confirmed >= w.needed {
+		return false
+	}
+	return x.deps.leaves.IsLeaf(w.name) && x.presenceOf(w.instance) == alive
+}
+
+// notify runs until w has the revision that it needs or is retired.
+func (x *interest) notify(w *watcher) {
 	retry := newBackoff()
 	for {
+		x.awaitTurn(w)
 		x.mu.Lock()
 		revision := x.revision
 		presence := x.locate(&w.contact)
