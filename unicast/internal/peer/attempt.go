@@ -74,7 +74,7 @@ func (a *attempt) run() {
 				isJudged = a.judgeDial(isOverdue)
 			}
 		case <-a.timer.C:
-			if !isOverdue {
+			if ctx.Err() == nil && !isOverdue {
 				a.link.backOff(a.suggestsOverload(nil))
 			}
 			if !isJudged {

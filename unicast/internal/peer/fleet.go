@@ -15,7 +15,7 @@ import (
 // The leaves of a fleet tend to dial one node together, for example a collector that has restarted. If thousands of them
 // redialed every redialMax, the node would spend all its time on connections that their dialers have already given up.
 // In a large fleet, a leaf therefore backs off further from a node that its connections reach, but that does not complete
-// their handshakes. It does not back off from an unreachable node, so it notices the end of a partition as quickly as ever.
+// their handshakes. A node that is merely unreachable starts no backoff, so the end of a partition is noticed quickly.
 
 const (
 	// The longest pause is windowsPerPause of the windows that the homes announce, up to maxFleetPause.

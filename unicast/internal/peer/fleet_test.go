@@ -152,6 +152,7 @@ func TestIdleLinkInAFleetIsRarelyChecked(t *testing.T) {
 
 func TestOverloadedPeerIsNotUnresponsive(t *testing.T) {
 	withPool(t, func(f *fixture) {
+		f.pool.fleet = fleetOf10000{}
 		f.start("a")
 		l := f.connect(Calls, "a")
 		f.router.isOverloaded.Store(true)

@@ -153,8 +153,8 @@ func (m *monitor) pingOverLink(ctx context.Context) (*Link, error) {
 	m.mu.RLock()
 	l, pushing := m.peer.current[Calls], m.peer.current[Pushes] != nil
 	m.mu.RUnlock()
-	if l == nil || !l.isOpen() || pushing {
-		if !m.hasSlotForCalls(m.peer) || m.isBackingOff() {
+	if isOpen := l != nil && l.isOpen(); !isOpen || pushing {
+		if !m.hasSlotForCalls(m.peer) || !isOpen && m.isBackingOff() {
 			return nil, errNoCheck
 		}
 		dialing, cancel := context.WithTimeout(ctx, m.TimeFor(m.peer.name, dialTrips, m.Heartbeat))
@@ -192,7 +192,7 @@ type pingResult int
 const (
 	pingUnanswered pingResult = iota
 	pingRejected              // no connection works, but the peer is not silent
-	pingOverloaded            // the peer reports that it has no capacity for a handshake
+	pingOverloaded            // in a large fleet: the peer reports that it has no capacity for a handshake
 	pingAnswered
 )
 
@@ -216,12 +216,13 @@ func (m *monitor) pingOnNewConnection(ctx context.Context, silent *Link) pingRes
 	ctx, cancel := context.WithTimeout(ctx, m.TimeFor(node, trips, m.Heartbeat))
 	defer cancel()
 	d := m.handshake(ctx, handshake{kind: Calls, node: node, ep: ep, options: taken.again()})
-	if errors.Is(d.err, tcp.ErrOverloaded) {
+	isOverloaded := errors.Is(d.err, tcp.ErrOverloaded)
+	if isOverloaded && m.fleet.RedialWindow() > 0 {
 		return pingOverloaded
 	}
 	if err := d.err; err != nil {
 		// Through a relay, a rejection may be the relay's, and says nothing about the peer.
-		isRejected := sockerr.Refused(err) || sockerr.Reset(err) || errors.Is(err, sp.ErrHandshake)
+		isRejected := isOverloaded || sockerr.Refused(err) || sockerr.Reset(err) || errors.Is(err, sp.ErrHandshake)
 		if ctx.Err() == nil && isRejected && taken.Via == "" {
 			return pingRejected
 		}
