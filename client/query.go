@@ -45,6 +45,8 @@ func (c *Client) RequestAll(ctx context.Context, group, topic string, body []byt
 		}
 		ctx, cancel := c.untilClosed(ctx)
 		defer cancel()
+		ctx, interrupt := context.WithCancelCause(ctx)
+		defer interrupt(nil)
 		audience, err := c.audience(ctx, q)
 		if err != nil {
 			yield(Reply{}, err)
@@ -56,6 +58,9 @@ func (c *Client) RequestAll(ctx context.Context, group, topic string, body []byt
 		for r := range q.Run(ctx, audience, request) {
 			if !yield(Reply{Node: r.Node, Body: r.Body}, replyError(r)) {
 				return
+			}
+			if c.open.Err() != nil {
+				interrupt(ErrClosed) // untilClosed cancels asynchronously, which may be after the next request has started
 			}
 		}
 	}
