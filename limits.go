@@ -19,6 +19,12 @@ func (n *Node) Limits() []status.Limit {
 	if n.Outbox != nil {
 		usage = append(usage, n.Outbox.Usage()...)
 	}
+	if shared := n.sharedOutbox.Load(); shared != nil {
+		for _, limit := range shared.Usage() {
+			limit.Name, limit.Setting = "shared_"+limit.Name, ""
+			usage = append(usage, limit)
+		}
+	}
 	if n.Inbox != nil {
 		usage = append(usage, n.Inbox.Usage()...)
 	}

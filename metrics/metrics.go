@@ -24,8 +24,6 @@ package metrics
 
 import (
 	"errors"
-	"math"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -33,7 +31,6 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/underlay"
-	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
@@ -50,9 +47,7 @@ func Collector(node *parley.Node) prometheus.Collector {
 	addStats(c, "parley_broadcast_", broadcastRows, node.Broadcast.Stats)
 	addStats(c, "parley_topic_", topicRows, node.Topics.Stats)
 	addStats(c, "parley_net_", netRows, node.Net.Stats)
-	if node.Outbox != nil {
-		c.addOutbox(node.Outbox)
-	}
+	c.addOutboxes(node.Status)
 	if node.Inbox != nil {
 		addStats(c, "parley_inbox_", inboxRows, node.Inbox.Stats)
 	}
@@ -204,19 +199,4 @@ func oneIf(condition bool) float64 {
 		return 1
 	}
 	return 0
-}
-
-func (c *collector) addOutbox(box *outbox.Outbox) {
-	addStats(c, "parley_outbox_", outboxRows, box.Stats)
-	oldest := c.gauge("parley_outbox_oldest_seconds", "Age of the oldest waiting message; 0 if there is none, NaN if the file cannot be read.")
-	c.add(func(ch sink) {
-		switch put, err := box.Oldest(); {
-		case err != nil:
-			oldest(ch, math.NaN()) // an invalid metric would fail the whole scrape
-		case put.IsZero():
-			oldest(ch, 0)
-		default:
-			oldest(ch, max(0, time.Since(put).Seconds()))
-		}
-	})
 }

@@ -2,6 +2,7 @@ package outbox
 
 import (
 	"fmt"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -126,3 +127,6 @@ func (o *Outbox) Usage() []meter.Limit {
 		meter.Count("outbox_receivers", int(s.Receivers), maxReceivers, ""),
 	}
 }
+
+// Dir returns the directory of the Outbox's file.
+func (a outboxAPI) Dir() string { return filepath.Dir(a.o.store.Path()) }

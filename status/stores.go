@@ -8,12 +8,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // Store describes the health of one kind of data that a node persists on disk.
 type Store struct {
-	Name string `json:"name"` // "outbox", "inbox", "maps" or "epoch"
+	Name string `json:"name"` // "outbox", "shared_outbox", "inbox", "maps" or "epoch"
 
 	Disabled   string `json:"disabled,omitempty"`    // why the store is out of service
 	Remedy     string `json:"remedy,omitempty"`      // what the operator should do about Disabled
@@ -38,14 +38,14 @@ func (s Store) HasDamage() bool { return s.Damaged > 0 || s.Vanished > 0 || len(
 // Stores returns the health of each of this node's stores. Write failures of maps are reported only by an
 // agent.
 func (r *Reporter) Stores() (all []Store) {
-	if box := r.parts.Outbox; box != nil {
+	for _, box := range r.outboxes.all() {
 		stats := box.Stats()
 		s := Store{
-			Name: "outbox", Disabled: stats.Disabled, Remedy: stats.Remedy, WriteError: stats.WriteError,
-			Damaged: stats.Damaged, Vanished: stats.Vanished, DamagedFiles: r.damagedFiles("outbox", ""),
+			Name: box.name, Disabled: stats.Disabled, Remedy: stats.Remedy, WriteError: stats.WriteError,
+			Damaged: stats.Damaged, Vanished: stats.Vanished, DamagedFiles: damagedFilesIn(friend.Of(box.Outbox).Dir(), ""),
 		}
 		if len(s.DamagedFiles) == 0 {
-			s.Damaged, s.Vanished = s.Damaged-r.salvage.Damaged, s.Vanished-r.salvage.Vanished
+			s.Damaged, s.Vanished = s.Damaged-box.salvage.Damaged, s.Vanished-box.salvage.Vanished
 		}
 		all = append(all, s)
 	}
@@ -66,22 +66,18 @@ func (r *Reporter) Stores() (all []Store) {
 	return all
 }
 
-// salvageOf returns the counters of an outbox that was salvaged when it was opened, and otherwise zeros.
-func salvageOf(box *outbox.Outbox) outbox.Stats {
-	if box != nil {
-		if stats := box.Stats(); stats.Salvaged > 0 {
-			return stats
-		}
-	}
-	return outbox.Stats{}
-}
-
 // damagedFiles returns the files with a prefix that were set aside in a subdirectory of the data directory.
-func (r *Reporter) damagedFiles(subdirectory, prefix string) (paths []string) {
+func (r *Reporter) damagedFiles(subdirectory, prefix string) []string {
 	if r.parts.DataDir == "" {
 		return nil
 	}
-	dir := filepath.Join(r.parts.DataDir, subdirectory)
+	return damagedFilesIn(filepath.Join(r.parts.DataDir, subdirectory), prefix)
+}
+
+func damagedFilesIn(dir, prefix string) (paths []string) {
+	if absolute, err := filepath.Abs(dir); err == nil {
+		dir = absolute
+	}
 	entries, _ := os.ReadDir(dir) // a store creates its directory on demand, and reports its own errors
 	for _, entry := range entries {
 		if name := entry.Name(); strings.HasPrefix(name, prefix) && strings.Contains(name, ".damaged-") {

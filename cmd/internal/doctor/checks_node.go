@@ -100,6 +100,7 @@ func fullLimits(e *evidence) (found []Finding) {
 				Result: Warn, Nodes: []string{n.Name}, Title: fmt.Sprintf("%s is at %.0f %% of its limit %s", name(n.Name), Percent(l), name(l.Name)),
 				Why: strings.TrimSpace(fmt.Sprintf("It uses %d of %d %s", l.Used, l.Max, text(l.Unit))) + ". docs/reference/limits.md describes what happens at the limit.",
 			}
+			l.Name = strings.TrimPrefix(l.Name, "shared_") // the shared outbox needs the same advice as the local one
 			do, show := "Reduce the load", "info"
 			switch {
 			case strings.HasPrefix(l.Name, "outbox"):

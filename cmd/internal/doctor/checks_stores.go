@@ -14,6 +14,10 @@ var storeEffects = map[string]struct{ failing, damaged string }{
 		failing: "The node cannot store new messages or record deliveries.",
 		damaged: "Messages or results may be lost, and only their senders can recreate them. `parley outbox ls --dead` lists the damaged messages that are still known.",
 	},
+	"shared_outbox": {
+		failing: "The agents that use this node with --outbox-at cannot store jobs for groups.",
+		damaged: "Jobs or results may be lost, and only their producers can recreate them. `parley outbox ls --dead` lists the damaged jobs that are still known.",
+	},
 	"inbox": {
 		failing: "Stored messages for this node wait at their senders.",
 		damaged: "Messages that were already handled may be handled again.",
@@ -29,7 +33,7 @@ func describeStore(n *node, s status.Store) string {
 	if s.Name == "maps" || s.Name == "epoch" {
 		return strings.TrimSuffix(s.Name, "s") + " storage of " + name(n.Name)
 	}
-	return text(s.Name) + " of " + name(n.Name)
+	return words(s.Name) + " of " + name(n.Name)
 }
 
 // failingStores finds the stores that are disabled or cannot be written.
