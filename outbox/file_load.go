@@ -33,7 +33,7 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 		}
 		c = o.newChange(tx)
 		c.inPlace = inPlace
-		store.Must(store.CheckOwner(tx.Bucket(store.MetaBucket), o.name, c.damaged))
+		store.Must(store.CheckOwner(tx.Bucket(store.MetaBucket), o.senderName(), c.damaged))
 		var clockErr error
 		o.clock, clockErr = startClock(tx.Bucket(store.MetaBucket).Get(keyClock), time.Now())
 		c.loadResults() // before damaged records can add to them

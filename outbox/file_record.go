@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -21,6 +22,8 @@ import (
 //	format 1   header:5 stream:16 put:8 ttl:8 expires:8 topic-length:1 key-length:1 topic key body
 //	format 2   has recordExtended, and flags:1 headers before the body
 //	format 3   has jobFormat in its header too, and jobID:8 begin:8 attempts:4 behind the flags
+//
+// In a shared outbox, flagOrigin adds origin-length:2 origin after those fields.
 type record struct {
 	stream  codec.OutboxStream // when it was put, to rebuild a damaged state; for a group, the message's own id
 	put     time.Time          // by the machine's clock, for people
@@ -36,6 +39,7 @@ type record struct {
 	begin    int64  // its time to begin, in Unix milliseconds; 0: none
 	attempts uint32 // failures that make it a dead letter; 0: as configured
 	result   bool   // its sender wants the result
+	origin   string // see wiring.PutOptions.Origin; empty in a local outbox
 }
 
 // jobFormat is the format version of a record with a job ID.
@@ -48,6 +52,7 @@ const recordExtended = 0x80
 const (
 	flagOnce   = 1
 	flagResult = 2 // from format 3 on
+	flagOrigin = 4 // likewise
 )
 
 // jobFields is what format 3 adds, in bytes.
@@ -56,7 +61,7 @@ const jobFields = 8 + 8 + 4
 func (r *record) extended() bool { return r.once || !r.headers.IsZero() || r.jobID != 0 }
 
 func (r *record) flags() byte {
-	return store.BitIf(r.once, flagOnce) | store.BitIf(r.result, flagResult)
+	return store.BitIf(r.once, flagOnce) | store.BitIf(r.result, flagResult) | store.BitIf(r.origin != "", flagOrigin)
 }
 
 // queuedAt returns since when r waits for its receiver.
@@ -98,7 +103,7 @@ func addRecordChecksum(id ID, value []byte) []byte {
 }
 
 func (r *record) encode(id ID) []byte {
-	b := make([]byte, store.HeaderSize, recordHeader+len(r.topic)+len(r.key)+1+jobFields+r.headers.Size()+len(r.body))
+	b := make([]byte, store.HeaderSize, recordHeader+len(r.topic)+len(r.key)+1+jobFields+2+len(r.origin)+r.headers.Size()+len(r.body))
 	b = append(b, r.stream[:]...)
 	b = store.Append64(b, uint64(r.put.UnixMilli()), uint64(r.ttl.Milliseconds()), uint64(r.expires))
 	b = append(b, byte(len(r.topic)), byte(len(r.key))|store.BitIf(r.extended(), recordExtended))
@@ -109,6 +114,9 @@ func (r *record) encode(id ID) []byte {
 		if r.jobID != 0 {
 			b[0] = jobFormat
 			b = binary.BigEndian.AppendUint32(store.Append64(b, r.jobID, uint64(r.begin)), r.attempts)
+		}
+		if r.origin != "" {
+			b = delivery.AppendText(b, r.origin)
 		}
 		b = r.headers.Append(b)
 	}
@@ -154,12 +162,18 @@ func (r *record) cutExtension(format int) (err error) {
 		r.jobID = binary.BigEndian.Uint64(b)
 		r.begin = int64(binary.BigEndian.Uint64(b[8:]))
 		r.attempts = binary.BigEndian.Uint32(b[16:])
-		known, b = known|flagResult, b[jobFields:]
+		known, b = known|flagResult|flagOrigin, b[jobFields:]
 	}
 	if unknown := flags &^ known; unknown != 0 {
 		return fmt.Errorf("it has flags %#x from a newer release; upgrade this node, and retry the message", unknown)
 	}
 	r.once, r.result = flags&flagOnce != 0, flags&flagResult != 0
+	if flags&flagOrigin != 0 {
+		r.origin, b, _ = delivery.CutText(b)
+		if r.origin == "" {
+			return errors.New("it has no origin")
+		}
+	}
 	r.headers, r.body, err = codec.CutHeaders(b)
 	return err
 }

@@ -109,6 +109,10 @@ func (t *task) send(claim *unicast.Claim) (finish func()) {
 	if level == protocol.LevelUnknown {
 		return func() { t.next = inItsPlace } // the member has gone since it reserved the slot
 	}
+	if t.o.isShared() && level < protocol.LevelSharedOutbox {
+		t.at = &attempt{member: claim.Member()}
+		return func() { t.rejected(errWorkerTooOld) }
+	}
 	t.canWait = level >= protocol.LevelJobPrefetch && !t.crashSensitive && !t.result
 	body, err := t.prepare(claim.Member(), level)
 	if err != nil {
@@ -225,8 +229,8 @@ func (t *task) prepare(member string, level int) ([]byte, error) {
 	if level >= protocol.LevelJobResults {
 		*job.Item = r.itemWithAttempt(o.clock.now(), a.failures, o.maxResult())
 	}
-	job.Acks = o.takeAcks(member, codec.MaxOutboxAcks)
-	body, err := job.Append(nil)
+	job.Acks = o.takeAcks(member, o.maxAcks())
+	body, err := job.Append(o.requestHeader(r.origin))
 	t.at.acks, t.at.size = job.Acks, len(body)
 	o.count(&o.stats.Batches, 1)
 	return body, err
@@ -423,7 +427,7 @@ func (t *task) askSince() {
 func (o *Outbox) queryResult(ctx context.Context, limit time.Duration, at *attempt) (codec.OutboxResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	body, err := at.query.Append(nil)
+	body, err := at.query.Append(o.requestHeader(""))
 	if err == nil {
 		body, err = o.sender.RequestReserved(ctx, at.member, protocol.TopicOutboxResult, body)
 	}

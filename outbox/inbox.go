@@ -34,7 +34,7 @@ type Named interface{ Name() string }
 // Message is a delivered message.
 type Message struct {
 	ID    string    // unique across all nodes, and unchanged on redelivery
-	From  string    // the sender; authenticated in a secured cluster
+	From  string    // the node that stored the message; authenticated in a secured cluster, see also InboxConfig.OutboxAt
 	Seq   uint64    // ID.Seq in the sender's outbox; for a job with a 19-digit ID that is sent to a node, its queue position instead
 	Topic string    // as given to Put
 	Key   string    // the idempotency key, if any

@@ -42,6 +42,8 @@ type Entry struct {
 	At          time.Time // when the delay expires; zero if the message is not currently delayed
 	MaxAttempts int       // Options.Attempts
 	WantsResult bool      // Options.Result
+
+	origin string // see outboxAPI.Origin
 }
 
 // entryOf describes a message that locate has found.
@@ -134,6 +136,7 @@ func (o *Outbox) deadLetterEntry(tx *bbolt.Tx, id ID, a *deadLetter) Entry {
 
 func (o *Outbox) describe(id ID, r *record) Entry {
 	e := Entry{ID: id, Topic: r.topic, Key: r.key, Size: len(r.body), Put: r.put, TTL: r.ttl, MaxAttempts: int(r.attempts), WantsResult: r.result}
+	e.origin = r.origin
 	if r.expires > 0 {
 		e.Left = max(r.expires.sub(o.clock.now()), 0)
 	}
@@ -202,22 +205,11 @@ func (o *Outbox) List(node string, after ID, limit int) ([]Entry, error) {
 // Iteration stops after an error: ErrClosed or *StoreError.
 func (o *Outbox) DeadLetters(node string) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
-		from := ID{Node: node}
-		for more := true; more; {
-			var page []Entry
-			err := o.store.View(func(tx *bbolt.Tx) error {
-				keys := firstListed(node, deadLettersBySeq(tx, from))
-				more = len(keys) == listChunk
-				for _, k := range keys {
-					from = k.key.successor()
-					if a, _, err := findDeadLetter(tx, k.key); err == nil {
-						page = append(page, o.deadLetterEntry(tx, k.key, &a))
-					}
-				}
-				return nil
-			})
+		var cursor ID
+		for {
+			page, next, err := o.deadLetterPage(node, cursor)
 			if err != nil {
-				yield(Entry{}, fmt.Errorf("outbox: dead letters: %w", err))
+				yield(Entry{}, err)
 				return
 			}
 			for _, e := range page {
@@ -225,8 +217,31 @@ func (o *Outbox) DeadLetters(node string) iter.Seq2[Entry, error] {
 					return
 				}
 			}
+			if next == (ID{}) {
+				return
+			}
+			cursor = next
 		}
 	}
+}
+
+func (o *Outbox) deadLetterPage(node string, cursor ID) (page []Entry, next ID, err error) {
+	err = o.store.View(func(tx *bbolt.Tx) error {
+		keys := firstListed(node, deadLettersBySeq(tx, cmp.Or(cursor, ID{Node: node})))
+		if len(keys) == listChunk {
+			next = keys[listChunk-1].key.successor()
+		}
+		for _, k := range keys {
+			if a, _, err := findDeadLetter(tx, k.key); err == nil {
+				page = append(page, o.deadLetterEntry(tx, k.key, &a))
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, ID{}, fmt.Errorf("outbox: dead letters: %w", err)
+	}
+	return page, next, nil
 }
 
 // successor returns the least ID that sorts behind id.

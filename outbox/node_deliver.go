@@ -135,7 +135,7 @@ type running struct {
 func (o *Outbox) askRun(ctx context.Context, limit time.Duration, node string, asked codec.OutboxRun) (codec.OutboxRun, error) {
 	ctx, cancel := context.WithTimeout(ctx, o.timeFor(node, limit))
 	defer cancel()
-	answer, err := o.sender.RequestReserved(ctx, node, protocol.TopicOutboxRun, asked.Append(nil))
+	answer, err := o.sender.RequestReserved(ctx, node, protocol.TopicOutboxRun, asked.Append(o.requestHeader("")))
 	if err != nil {
 		return codec.OutboxRun{}, err
 	}

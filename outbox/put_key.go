@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"errors"
 
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -17,6 +19,38 @@ func (r *record) fingerprint() fingerprint {
 	h.Write(append([]byte{r.flags(), byte(len(r.topic))}, r.topic...))
 	h.Write(r.body)
 	return fingerprint(h.Sum(nil))
+}
+
+// putKeys holds everything by which a Put is recognized as the repeat of an earlier one.
+type putKeys struct {
+	key      string // the idempotency key, or empty
+	otherKey string // its other form; see protocol.BindKey
+	scope    string // see record.keyScope
+	sum      fingerprint
+	request  forwardedPut
+}
+
+func (r *record) putKeys(extra wiring.PutOptions) putKeys {
+	keys := putKeys{key: r.key, request: forwardedPutOf(extra)}
+	if r.key == "" {
+		return keys
+	}
+	keys.otherKey, keys.scope, keys.sum = extra.PlainKey, r.keyScope(), r.fingerprint()
+	if keys.otherKey == "" {
+		keys.otherKey = protocol.BindKey("outbox", r.topic, r.key)
+	}
+	return keys
+}
+
+func (k putKeys) mayRepeat() bool { return k.key != "" || k.request.Number != 0 }
+
+// keyScope returns the prefix of r's idempotency key in the file. A shared outbox has separate keys for each topic,
+// or a node could block jobs on a topic that the policy denies it.
+func (r *record) keyScope() string {
+	if r.origin == "" {
+		return ""
+	}
+	return r.topic + "\x00"
 }
 
 // keyEntry is one idempotency key. bucketKeys maps its key to the other fields. bucketKeyTimes
@@ -59,8 +93,8 @@ func (c *change) forgetKey(timeKey []byte) {
 
 // keyed returns the number of the message for node that was put with key, or 0. If that message
 // has another fingerprint than sum, the error is a *KeyError.
-func (c *change) keyed(node, key string, sum fingerprint) (seq uint64, err error) {
-	e, err := c.readKey(node, key)
+func (c *change) keyed(node, scope, key string, sum fingerprint) (seq uint64, err error) {
+	e, err := c.readKey(node, scope+key)
 	switch {
 	case e.seq == 0:
 		return 0, err
@@ -82,32 +116,36 @@ func (c *change) keyed(node, key string, sum fingerprint) (seq uint64, err error
 	return 0, reused
 }
 
-// repeated is keyed that also finds the same message under the other form of its key; see protocol.BindKey.
-func (c *change) repeated(node, key, otherKey string, sum fingerprint) (seq uint64, err error) {
-	if key == "" {
-		return 0, nil
+// repeated returns the number of the message that an earlier Put with any of these keys has stored, or 0.
+func (c *change) repeated(node string, keys putKeys) (seq uint64, err error) {
+	seq, err = c.repeatedRequest(keys.request)
+	if seq > 0 || err != nil || keys.key == "" {
+		return seq, err
 	}
-	seq, err = c.keyed(node, otherKey, sum)
+	seq, err = c.keyed(node, keys.scope, keys.otherKey, keys.sum)
 	if seq > 0 || err != nil && !errors.As(err, new(*KeyError)) {
 		return seq, err
 	}
-	return c.keyed(node, key, sum)
+	return c.keyed(node, keys.scope, keys.key, keys.sum)
 }
 
 // remember keeps the key of a message, and forgets the keys that are too old or too many.
-func (c *change) remember(id ID, key string, sum fingerprint) {
+func (c *change) remember(id ID, keys putKeys) {
+	if keys.key == "" {
+		return
+	}
 	now, times := c.o.clock.now(), c.tx.Bucket(bucketKeyTimes).Cursor()
 	for k, _ := times.First(); k != nil && (instant(binary.BigEndian.Uint64(k)) <= now || c.keys >= maxKeys); k, _ = times.First() {
 		c.forgetKey(k)
 	}
 	c.keysEnd = now.add(keyMemory)
-	c.writeKey(keyEntry{[]byte(id.Node + "\x00" + key), id.Seq, c.keysEnd, sum})
+	c.writeKey(keyEntry{[]byte(id.Node + "\x00" + keys.scope + keys.key), id.Seq, c.keysEnd, keys.sum})
 }
 
 // rekey moves the key of the record at id to message seq, if it still stands for that record. With 0 it is forgotten.
 func (c *change) rekey(id ID, record []byte, seq uint64) {
 	r, _ := decodeRecord(id, record)
-	if e, _ := c.readKey(id.Node, r.key); e.seq > 0 && e.seq == jobIDOf(id, record).Seq {
+	if e, _ := c.readKey(id.Node, r.keyScope()+r.key); e.seq > 0 && e.seq == jobIDOf(id, record).Seq {
 		c.forgetKey(e.timeKey())
 		if seq > 0 {
 			e.seq = seq

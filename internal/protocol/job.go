@@ -4,3 +4,34 @@ package protocol
 // and stay below it. The agent relies on the difference for access control: a token with scopes can access jobs,
 // but not plain messages, whose numbers are easy to guess.
 const FirstJobNumber = 1 << 60
+
+// The number of a shared job has its highest bit set, so an agent can tell from an ID which outbox to ask. The lowest
+// bit marks a job that would have been a plain message in a local outbox.
+const (
+	sharedJobBit = 1 << 63
+	plainJobBit  = 1
+)
+
+// SharedJobNumber converts the number of a local job to one of the shared outbox.
+func SharedJobNumber(local uint64, hasOptions bool) uint64 {
+	number := sharedJobBit | local<<1
+	if !hasOptions {
+		number |= plainJobBit
+	}
+	return number
+}
+
+// IsSharedJob reports whether a shared outbox issued number.
+func IsSharedJob(number uint64) bool { return number&sharedJobBit != 0 }
+
+// HasJobOptions reports whether number belongs to a job rather than a plain message; see [FirstJobNumber].
+func HasJobOptions(number uint64) bool {
+	if IsSharedJob(number) {
+		return number&plainJobBit == 0
+	}
+	return number >= FirstJobNumber
+}
+
+// SharedSender is the name under which workers record the jobs of the shared outbox, whichever node hosts it.
+// It is not a valid node name.
+const SharedSender = "$shared"

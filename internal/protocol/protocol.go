@@ -9,15 +9,16 @@ import "strings"
 // The protocol levels of a Messenger. Each includes the ones before it. A sender asks for a peer's level with
 // [TopicHello], and uses a feature only if the peer has reached that feature's level.
 const (
-	LevelUnknown     = 0 // the peer has not answered yet
-	LevelBase        = 1 // calls, pushes and streams
-	LevelHeaders     = 2 // headers, short frames and splices; published as codec.Protocol
-	LevelLinks       = 3 // bulk connections, tunnels and pipelined batches; published as codec.LinksProtocol
-	LevelPushSeries  = 4 // numbered pushes, which can be resent after a connection breaks
-	LevelJobResults  = 5 // the attempt numbers and results of stored messages
-	LevelJobPrefetch = 6 // jobs that are sent while earlier ones are being committed; see codec.Job.Place
+	LevelUnknown      = 0 // the peer has not answered yet
+	LevelBase         = 1 // calls, pushes and streams
+	LevelHeaders      = 2 // headers, short frames and splices; published as codec.Protocol
+	LevelLinks        = 3 // bulk connections, tunnels and pipelined batches; published as codec.LinksProtocol
+	LevelPushSeries   = 4 // numbered pushes, which can be resent after a connection breaks
+	LevelJobResults   = 5 // the attempt numbers and results of stored messages
+	LevelJobPrefetch  = 6 // jobs that are sent while earlier ones are being committed; see codec.Job.Place
+	LevelSharedOutbox = 7 // jobs from a shared outbox
 
-	LevelCurrent = LevelJobPrefetch // the level of this release
+	LevelCurrent = LevelSharedOutbox // the level of this release
 )
 
 // IsReserved reports whether topic is reserved for Parley's own protocols.
@@ -66,6 +67,12 @@ const (
 	TopicListener       = "$listener"        // asks whether a topic has a listener
 	TopicListenerGroup  = "$listener.group"  // asks the same for a message to a group
 	TopicListenerTopics = "$listener.topics" // returns the patterns of the listeners
+)
+
+// Topics of the agents' shared outbox. Package sharedoutbox documents their formats.
+const (
+	TopicSharedOutbox = "$jobs"         // carries an agent's calls to the host
+	TopicJobChanged   = "$jobs.changed" // notifies an agent that is waiting for a job
 )
 
 // Topics that are never sent. Package access uses them to find the identity behind a wrapped Mailbox.

@@ -21,6 +21,20 @@ type PutOptions struct {
 	// OnQueued, if not nil, is called once the message's position in the order is fixed. The caller may then start
 	// the next Put, so that both share one write to disk. A Put that fails may not call it.
 	OnQueued func()
+
+	// Origin is the node that stores a job in a shared outbox. In a secured cluster, it has the format of
+	// identity.Peer.String, so that workers can apply their policy to it. Otherwise it is the node's name.
+	Origin string
+
+	// Request identifies a Put that Origin has forwarded.
+	Request PutRequest
+}
+
+// PutRequest makes a forwarded Put safe to repeat: all copies of a request return the same job.
+type PutRequest struct {
+	Session uint64 `json:"session"` // random for each start of the sender
+	Number  uint64 `json:"number"`  // counts from 1 within the session
+	Floor   uint64 `json:"floor"`   // the sender will not repeat requests with lower numbers
 }
 
 // Options are the settings of a part that only Parley itself may change.
@@ -32,6 +46,9 @@ type Options struct {
 	// MayDisableStore lets an outbox or inbox open although its file is unusable. Its calls then fail, and its Stats
 	// report the cause. The agent sets this, because it may be the only way to reach its machine.
 	MayDisableStore bool
+
+	// SharedOutbox opens an outbox for the group jobs of many nodes. Each Put then needs PutOptions.Origin.
+	SharedOutbox bool
 
 	// ExplainFull makes an SP listener that has no capacity for a connection tell the dialer which limit it has reached.
 	// That is not part of SP, so only the endpoints between nodes set it.

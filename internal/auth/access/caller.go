@@ -7,6 +7,7 @@ package access
 
 import (
 	"context"
+	"strings"
 
 	"github.com/parley-mesh/parley/identity"
 )
@@ -16,6 +17,8 @@ type Caller struct {
 	Receiver *identity.Identity // its policy applies
 	Peer     string             // the authenticated name of the connection, as identity.Peer.String returns it
 	IsSelf   bool               // the node has sent the message to itself, which is always allowed
+
+	isDelegated bool // see OnBehalfOf
 }
 
 type callerKey struct{}
@@ -23,6 +26,23 @@ type callerKey struct{}
 // WithCaller returns the context for the function that serves a reserved topic.
 func WithCaller(ctx context.Context, c Caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
+}
+
+// PeerOf returns the authenticated sender in ctx. It is empty for this node itself and in an insecure cluster.
+func PeerOf(ctx context.Context) string {
+	c, _ := ctx.Value(callerKey{}).(Caller)
+	return c.Peer
+}
+
+// OnBehalfOf replaces the caller in ctx with origin, for which that caller vouches. Revocations do not apply to origin:
+// its message was accepted earlier, and a machine is routinely revoked when it is retired.
+func OnBehalfOf(ctx context.Context, origin string) context.Context {
+	c, found := ctx.Value(callerKey{}).(Caller)
+	if !found {
+		return ctx
+	}
+	name, _, _ := strings.Cut(origin, " ")
+	return WithCaller(ctx, Caller{Receiver: c.Receiver, Peer: origin, IsSelf: name == c.Receiver.Name(), isDelegated: true})
 }
 
 // Receiver applies a node's policy to the [Caller] in a context. The zero value is a node that is not known to have
@@ -42,6 +62,11 @@ const LostCaller = "message rejected because its sender is not authenticated; " 
 // HasLostCaller reports whether ctx lacks the caller that it should have on a node with an identity.
 func (r Receiver) HasLostCaller(ctx context.Context) bool {
 	return (r.Identity != nil || r.hasHiddenIdentity) && ctx.Value(callerKey{}) == nil
+}
+
+// IsSecured reports whether the node that received the message of ctx has an identity.
+func (r Receiver) IsSecured(ctx context.Context) bool {
+	return r.Identity != nil || r.hasHiddenIdentity || ctx.Value(callerKey{}) != nil
 }
 
 // Allows reports whether the policy lets the caller in ctx use topic for a kind of message.
@@ -64,6 +89,13 @@ func (r Receiver) decide(ctx context.Context, allows func(*identity.Identity, *i
 	}
 	if c.IsSelf {
 		return true
+	}
+	if c.isDelegated {
+		peer, err := identity.ParsePeer(c.Peer)
+		if err != nil { // stored before the cluster was secured
+			peer = new(identity.Peer)
+		}
+		return allows(c.Receiver, peer)
 	}
 	peer, err := c.Receiver.Known(c.Peer)
 	return err == nil && allows(c.Receiver, peer)

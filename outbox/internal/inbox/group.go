@@ -102,7 +102,12 @@ func (m *groupMember) Slots(group, topic string) *unicast.Slots {
 
 // acceptJob handles a message in the slot that the mailbox holds for it. It goes on when ctx
 // ends, since the sender will query the result.
-func (m *groupMember) acceptJob(ctx context.Context, from string, body []byte) ([]byte, error) {
+func (m *groupMember) acceptJob(ctx context.Context, peer string, body []byte) ([]byte, error) {
+	src, body, err := m.cutSource(ctx, peer, body)
+	if err != nil {
+		return nil, err
+	}
+	from := src.sender
 	j, err := codec.ParseOutboxJob(body)
 	if err == nil && (j.Item == nil || unicast.GroupOf(ctx) == "") {
 		err = errors.New("a job needs a message and a group")
@@ -111,7 +116,7 @@ func (m *groupMember) acceptJob(ctx context.Context, from string, body []byte) (
 		m.count(&m.stats.Malformed, 1)
 		return nil, &refusal{codec.StatusMalformed, err}
 	}
-	if err := m.checkPolicy(ctx, from, j.Item); err != nil {
+	if err := m.checkJobPolicy(ctx, src, j.Item); err != nil {
 		return nil, &refusal{codec.StatusForbidden, err}
 	}
 	if !m.beginCall() {
@@ -121,7 +126,7 @@ func (m *groupMember) acceptJob(ctx context.Context, from string, body []byte) (
 	result := codec.OutboxResult{State: codec.AttemptPending}
 	var busy, queried bool
 	if m.begin(from, &j) {
-		result, busy = m.handle(ctx, from, &j)
+		result, busy = m.handle(ctx, src, &j)
 		queried = m.end(from, &j, result)
 	}
 	if result.State == codec.AttemptLost && result.Note != codec.NoteStopped {
@@ -213,8 +218,8 @@ func (m *groupMember) noteEvictionLocked(sender string) {
 
 // handle runs the handler, and commits its effect together with the receipt. busy means that the
 // handler had no slot for the message after all.
-func (m *groupMember) handle(call context.Context, from string, j *codec.OutboxJob) (result codec.OutboxResult, busy bool) {
-	arrived, it := time.Now(), j.Item
+func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJob) (result codec.OutboxResult, busy bool) {
+	arrived, from, it := time.Now(), src.sender, j.Item
 	if slot := wiring.JobSlotOf(call); slot != nil {
 		arrived = arrived.Add(-slot.Waited())
 	}
@@ -226,7 +231,7 @@ func (m *groupMember) handle(call context.Context, from string, j *codec.OutboxJ
 		return codec.OutboxResult{State: codec.AttemptPending}, false
 	}
 	tx := m.deferredTx()
-	r := &run{key: receiptKey(from, j.ID), from: from, topic: it.Topic, seq: j.Seq, job: &attemptKey{from, j.Attempt}, expires: expiryOf(it, arrived)}
+	r := &run{key: receiptKey(from, j.ID), from: src.peer, topic: it.Topic, seq: j.Seq, job: &attemptKey{from, j.Attempt}, expires: expiryOf(it, arrived)}
 	var err error
 	switch {
 	case !m.cfg.Concurrent && !tx.usable(): // it waits for its turn here
@@ -241,7 +246,7 @@ func (m *groupMember) handle(call context.Context, from string, j *codec.OutboxJ
 		tx.rollback()
 		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}, false
 	}
-	msg := newMessage(from, j.ID, j.Seq, it)
+	msg := newMessage(delivery.OriginName(src.origin), j.ID, j.Seq, it)
 	msg.Group = unicast.GroupOf(call)
 	var handlerErr error
 	var out *codec.OutboxOutput // not a part of r, which may be kept for long
@@ -275,7 +280,12 @@ func (m *groupMember) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, out 
 }
 
 // answerQuery returns the result of an attempt. It waits a while for a handler that still runs.
-func (m *groupMember) answerQuery(ctx context.Context, from string, body []byte) ([]byte, error) {
+func (m *groupMember) answerQuery(ctx context.Context, peer string, body []byte) ([]byte, error) {
+	src, body, err := m.cutSource(ctx, peer, body)
+	if err != nil {
+		return nil, err
+	}
+	from := src.sender
 	j, err := codec.ParseOutboxJob(body)
 	if err != nil {
 		m.count(&m.stats.Malformed, 1)

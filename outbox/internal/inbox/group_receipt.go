@@ -34,7 +34,7 @@ func (m *groupMember) commitReceipt(r *run, tx *deferredTx, j *codec.OutboxJob, 
 	slot := wiring.JobSlotOf(r.ctx)
 	leaves := slot != nil && unsynced <= maxUnsyncedBytes && !m.diskFails.Load()
 	receipt, err := tx.submit(leaves && out == nil, func(tx *Tx) error {
-		m.writeReceipt(tx, r.from, j)
+		m.writeReceipt(tx, r.job.from, j)
 		m.writeOutput(tx, r.key, out)
 		return nil
 	})

@@ -45,7 +45,7 @@ func TestQueryOvertakesItsJob(t *testing.T) {
 func TestReceiptsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
 	m := testMember(t, new(fakeNode))
 	handle := func(from string, id byte) {
-		m.handle(t.Context(), from, &codec.OutboxJob{ID: [16]byte{id}, Item: &codec.OutboxItem{}})
+		m.handle(t.Context(), source{from, from, from}, &codec.OutboxJob{ID: [16]byte{id}, Item: &codec.OutboxItem{}})
 	}
 	handle("quiet", 0)
 	for id := range byte(40) {

@@ -290,7 +290,11 @@ func (r *run) cancel(call context.Context) bool {
 
 // answerRun says which message of the asking outbox is being handled, and cancels that on request.
 // If the sender knows the answer already, it is held until the handler ends, for up to queryHold.
-func (b *Inbox) answerRun(ctx context.Context, from string, body []byte) ([]byte, error) {
+func (b *Inbox) answerRun(ctx context.Context, peer string, body []byte) ([]byte, error) {
+	src, body, err := b.cutSource(ctx, peer, body)
+	if err != nil {
+		return nil, err
+	}
 	asked, err := codec.ParseOutboxRun(body)
 	if err != nil {
 		b.count(&b.stats.Malformed, 1)
@@ -300,7 +304,7 @@ func (b *Inbox) answerRun(ctx context.Context, from string, body []byte) ([]byte
 		return nil, &refusal{codec.StatusForbidden, unicast.ErrForbidden}
 	}
 	none := codec.OutboxRun{ID: asked.ID}.Append(nil)
-	r, _ := b.runs.find(watermarkKey(from, asked.ID))
+	r, _ := b.runs.find(watermarkKey(src.sender, asked.ID))
 	switch {
 	case r == nil:
 		return none, nil

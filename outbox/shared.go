@@ -1,0 +1,52 @@
+package outbox
+
+import (
+	"errors"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
+)
+
+// A shared outbox stores the group jobs of many nodes; see wiring.Options.SharedOutbox. Neither its file nor the
+// records of its workers contain the host's name, so another node can continue with the same file.
+
+// A job's request must fit the mailbox's limit even with the largest body. A shared outbox makes space for the
+// origin by sending fewer acknowledgments with each job.
+const (
+	maxSharedAcks = 8
+	originSpace   = (codec.MaxOutboxAcks - maxSharedAcks) * 16
+)
+
+var errWorkerTooOld = errors.New("its version of Parley is too old for jobs from a shared outbox; upgrade it")
+
+func (o *Outbox) isShared() bool { return o.cfg.wired().SharedOutbox }
+
+// senderName returns the name under which receivers record this outbox's messages.
+func (o *Outbox) senderName() string {
+	if o.isShared() {
+		return protocol.SharedSender
+	}
+	return o.name
+}
+
+// requestHeader returns the bytes that precede a request to a group member. Only a job has an origin.
+func (o *Outbox) requestHeader(origin string) []byte {
+	if !o.isShared() {
+		return nil
+	}
+	return delivery.SharedHeader{Sender: o.senderName(), Origin: origin}.Append(nil)
+}
+
+// maxAcks returns the number of acknowledgments that may accompany a job.
+func (o *Outbox) maxAcks() int {
+	if o.isShared() {
+		return maxSharedAcks
+	}
+	return codec.MaxOutboxAcks
+}
+
+// maxBody returns the size limit of a message from origin, which is empty for a local outbox.
+func (o *Outbox) maxBody(origin string) int {
+	return o.cfg.MaxMessage - max(len(origin)-originSpace, 0)
+}
