@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/server"
+	"github.com/parley-mesh/parley/cmd/internal/sharedoutbox"
 	"github.com/parley-mesh/parley/cmd/internal/tunnel"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
@@ -49,6 +50,11 @@ type Agent struct {
 
 	tagsMu   sync.Mutex     // one change of tags at a time
 	watchers sync.WaitGroup // end with ctx
+
+	localOutbox  sharedoutbox.Store // nil without a data directory
+	sharedOutbox sharedoutbox.Store // nil without Config.OutboxAt
+	hosted       *hostedOutbox      // nil unless this agent hosts the shared outbox
+	topicChecks  topicChecks
 
 	leases    leases
 	selfCheck selfCheck
@@ -212,6 +218,6 @@ func (a *Agent) Info(ctx context.Context) (api.Info, error) {
 		Listeners: a.hub.Size(), Topics: a.hub.Topics(), Print: a.cfg.Print.String(), Seeds: a.seeds(),
 		NotReady: notReady != "", NotReadyReason: notReady, Handlers: configured, Attached: attached, Ports: a.tunnels.List(), Reload: a.lastReload(),
 		HTTP: http, Monitor: a.ports.monitor.URL(), DataDir: a.dataDir(), Outbox: a.outboxInfo(), Maps: a.maps.Describe(), Stats: stats,
-		EventHandlers: a.eventHandlers.describe(),
+		EventHandlers: a.eventHandlers.describe(), OutboxAt: a.cfg.OutboxAt,
 	}, nil
 }

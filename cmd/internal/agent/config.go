@@ -27,6 +27,7 @@ type Config struct {
 	Cluster   cluster.Config // membership; Logger is required, and an empty Bind means a port on loopback
 	Mail      unicast.Config // ports of the mailbox
 	Outbox    outbox.Config  // retries of stored messages
+	OutboxAt  string         // the node that hosts the shared outbox; empty: group jobs use the local outbox
 	Join      []string       // seeds, of which one must answer
 	HostNamed bool           // Cluster.Name is that of the host, not the user's choice
 	Invited   bool           // the identity comes from an invitation, so an empty Bind means all interfaces
@@ -82,7 +83,7 @@ type Settings struct {
 // Check returns the fault that Start would return for a wrong setting. It is the first step of
 // Start, binds no port and changes no file.
 func (cfg Config) Check() error {
-	if err := cmp.Or(socket.CheckPath(cfg.socketPath()), cfg.checkNode()); err != nil {
+	if err := cmp.Or(socket.CheckPath(cfg.socketPath()), cfg.checkNode(), cfg.checkOutboxAt()); err != nil {
 		return StartFault(cfg.Cluster, err)
 	}
 	if cfg.HTTP.Addr != "" {

@@ -22,7 +22,7 @@ func (a *Agent) noOutbox(outcome string) *api.Fault {
 }
 
 // putFault explains why a message was not stored.
-func putFault(ctx context.Context, to api.SendOptions, err error) *api.Fault {
+func putFault(ctx context.Context, receiver string, err error) *api.Fault {
 	outcome, state := api.NotDelivered, "is not in the outbox"
 	if errors.Is(err, outbox.ErrUncertain) {
 		outcome, state = api.Unknown, "may or may not be in the outbox"
@@ -31,7 +31,7 @@ func putFault(ctx context.Context, to api.SendOptions, err error) *api.Fault {
 	if outcome == api.Unknown {
 		next = api.Advise("%s. You can safely resend it with the same %s, and it is stored only once", next, api.OptionKey)
 	}
-	return api.Explain(code, outcome, fmt.Sprintf("the message for %s %s (%s): %s", display.Word(to.Node), state, outcome, why), next, err)
+	return api.Explain(code, outcome, fmt.Sprintf("the message for %s %s (%s): %s", display.Word(receiver), state, outcome, why), next, err)
 }
 
 // boxFault explains an error of the outbox about the message id. what begins its sentence.
@@ -41,10 +41,10 @@ func boxFault(ctx context.Context, what, id string, err error) *api.Fault {
 }
 
 // messageFault is boxFault for one message. It says what has become of one that is gone.
-func (a *Agent) messageFault(ctx context.Context, what string, id outbox.ID, err error) *api.Fault {
+func (d diskOutbox) messageFault(ctx context.Context, what string, id outbox.ID, err error) *api.Fault {
 	what = id.String() + " " + what
 	if errors.Is(err, outbox.ErrNotFound) {
-		switch job, unknown := a.parts.Outbox.Job(id); {
+		switch job, unknown := d.box.Job(id); {
 		case unknown != nil:
 		case job.State == outbox.JobDone, job.State == outbox.JobCancelled:
 			reason := fmt.Sprintf("%s: the message no longer exists, because it is %s", what, job.State)

@@ -12,36 +12,33 @@ import (
 )
 
 // Job returns the state of a stored message, after the action or the wait of call.
-func (a *Agent) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
-	id, err := a.jobID(call.ID)
+func (d diskOutbox) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
+	id, err := parseJobID(call.ID)
 	if err != nil {
 		return api.Job{}, err
 	}
-	job, err := a.parts.Outbox.Job(id)
+	job, err := d.box.Job(id)
 	what := "reading"
 	switch {
 	case err != nil:
 	case call.Action == api.JobCancel:
 		what = "cancelling"
-		job, err = a.cancelJob(ctx, job.ID)
+		job, err = d.cancelJob(ctx, job.ID)
 	case call.Action == api.JobRetry:
 		what = "retrying"
-		job, err = a.retryJob(ctx, job.ID)
+		job, err = d.retryJob(ctx, job.ID)
 	case call.Wait && !(api.Job{State: string(job.State)}).HasEnded():
 		what = "waiting for"
-		job, err = a.awaitJob(ctx, job.ID)
+		job, err = d.awaitJob(ctx, job.ID)
 	}
 	if err != nil {
-		return api.Job{}, a.jobFault(ctx, call.ID, what, err)
+		return api.Job{}, d.jobFault(ctx, id, what, err)
 	}
-	return a.describeJob(&job), nil
+	return d.describeJob(&job), nil
 }
 
-// jobID is outboxID for which a malformed ID is an unknown one. Programs take IDs from their users, and cannot check them.
-func (a *Agent) jobID(text string) (outbox.ID, error) {
-	if a.parts.Outbox == nil {
-		return outbox.ID{}, a.noOutbox("")
-	}
+// parseJobID is parseMessageID for which a malformed ID is an unknown one. Programs take IDs from their users, and cannot check them.
+func parseJobID(text string) (outbox.ID, error) {
 	id, err := outbox.ParseID(text)
 	if err != nil {
 		return id, api.NewFault(api.CodeNoMessage, "", fmt.Sprintf("there is no job %.100q; use an ID of the form RECEIVER/NUMBER, such as node2/17", text), err)
@@ -49,29 +46,29 @@ func (a *Agent) jobID(text string) (outbox.ID, error) {
 	return id, nil
 }
 
-func (a *Agent) cancelJob(ctx context.Context, id outbox.ID) (outbox.Job, error) {
-	removed, err := a.parts.Outbox.Remove(ctx, id)
+func (d diskOutbox) cancelJob(ctx context.Context, id outbox.ID) (outbox.Job, error) {
+	removed, err := d.box.Remove(ctx, id)
 	if errors.Is(err, outbox.ErrNotFound) { // it has ended already
-		return a.parts.Outbox.Job(id)
+		return d.box.Job(id)
 	}
 	if err != nil {
 		return outbox.Job{}, err
 	}
-	if job, err := a.parts.Outbox.Job(id); err == nil && job.State == outbox.JobCancelled {
+	if job, err := d.box.Job(id); err == nil && job.State == outbox.JobCancelled {
 		return job, nil
 	}
 	return outbox.Job{Entry: removed, State: outbox.JobCancelled}, nil // the outbox had no room to keep its end
 }
 
-func (a *Agent) retryJob(ctx context.Context, id outbox.ID) (outbox.Job, error) {
-	now, err := a.parts.Outbox.Retry(ctx, id)
+func (d diskOutbox) retryJob(ctx context.Context, id outbox.ID) (outbox.Job, error) {
+	now, err := d.box.Retry(ctx, id)
 	if err == nil {
-		return a.parts.Outbox.Job(now)
+		return d.box.Job(now)
 	}
 	if !errors.Is(err, outbox.ErrNotFound) {
 		return outbox.Job{}, err
 	}
-	job, err := a.parts.Outbox.Job(id)
+	job, err := d.box.Job(id)
 	if err != nil || !(api.Job{State: string(job.State)}).HasEnded() { // another caller's retry was first
 		return job, err
 	}
@@ -80,43 +77,52 @@ func (a *Agent) retryJob(ctx context.Context, id outbox.ID) (outbox.Job, error) 
 }
 
 // awaitJob waits for the end of a job. At the deadline of ctx it returns the present state.
-func (a *Agent) awaitJob(ctx context.Context, id outbox.ID) (outbox.Job, error) {
+func (d diskOutbox) awaitJob(ctx context.Context, id outbox.ID) (outbox.Job, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(a.ctx, cancel)()
-	job, err := a.parts.Outbox.Wait(ctx, id)
+	defer context.AfterFunc(d.agent.ctx, cancel)()
+	job, err := d.box.Wait(ctx, id)
 	switch {
 	case err == nil:
-	case a.ctx.Err() != nil:
+	case d.agent.ctx.Err() != nil:
 		err = outbox.ErrClosed
 	case ctx.Err() == context.DeadlineExceeded:
-		return a.parts.Outbox.Job(id)
+		return d.box.Job(id)
 	}
 	return job, err
 }
 
-func (a *Agent) jobFault(ctx context.Context, id, what string, err error) *api.Fault {
+func (d diskOutbox) jobFault(ctx context.Context, id outbox.ID, what string, err error) *api.Fault {
 	if f, ok := errors.AsType[*api.Fault](err); ok {
 		return f
 	}
 	if errors.Is(err, outbox.ErrNotFound) {
-		reason := fmt.Sprintf("the agent %s has no job %s", display.Word(a.Cluster.Name()), display.Word(id))
-		return api.Explain(api.CodeNoMessage, "", reason, api.Advise("check the ID, and ask the agent that stored the job. A finished job expires after that agent's --keep-results period, or earlier if newer results exceed 256 MiB or the outbox was restored or damaged"), err)
+		return d.agent.unknownJob(id)
 	}
-	return boxFault(ctx, what+" the job "+display.Word(id)+" failed", id, err)
+	return boxFault(ctx, what+" the job "+display.Word(id.String())+" failed", id.String(), err)
 }
 
-func (a *Agent) describeJob(j *outbox.Job) api.Job {
+func (a *Agent) unknownJob(id outbox.ID) *api.Fault {
+	reason := fmt.Sprintf("the agent %s has no job %s", display.Word(a.Cluster.Name()), display.Word(id.String()))
+	check := "check the ID, and ask the agent that stored the job"
+	if protocol.IsSharedJob(id.Seq) {
+		check = "check the ID"
+	}
+	next := api.Advise("%s. A finished job expires after that agent's --keep-results period, or earlier if newer results exceed 256 MiB or the outbox was restored or damaged", check)
+	return api.Explain(api.CodeNoMessage, "", reason, next, outbox.ErrNotFound)
+}
+
+func (d diskOutbox) describeJob(j *outbox.Job) api.Job {
 	out := api.Job{
 		ID: j.ID.String(), State: string(j.State), Why: j.Text, Topic: j.Topic, Attempts: j.Attempts, At: j.At, Ended: j.When,
 		Member: j.Member, MaybeHandled: j.MaybeHandled, HasResult: j.Result != nil, Result: j.Result,
-		HasOptions: j.ID.Seq >= protocol.FirstJobNumber, IsBehind: j.Behind != outbox.ID{},
+		HasOptions: protocol.HasJobOptions(j.ID.Seq), IsBehind: j.Behind != outbox.ID{},
 	}
 	switch {
 	case j.State == outbox.JobFailed:
 		out.Reason = j.Reason.String()
 	case j.State == outbox.JobWaiting && out.Why == "":
-		out.Why = a.absence(j.ID.Node)
+		out.Why = d.agent.absence(j.ID.Node)
 	}
 	return out
 }

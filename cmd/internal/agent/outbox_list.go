@@ -4,26 +4,23 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"iter"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/sharedoutbox"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/outbox"
 )
 
-// OutboxCounts counts the messages of each receiver.
-func (a *Agent) OutboxCounts(ctx context.Context) ([]api.OutboxCount, error) {
-	if a.parts.Outbox == nil {
-		return nil, a.noOutbox("")
-	}
-	counts, err := a.parts.Outbox.Counts()
+func (d diskOutbox) Counts(ctx context.Context) ([]api.OutboxCount, error) {
+	counts, err := d.box.Counts()
 	if err != nil {
 		return nil, boxFault(ctx, "cannot count the outbox", "", err)
 	}
 	why := make(map[string]string)
-	for _, r := range a.parts.Outbox.Receivers() {
-		why[r.Node] = cmp.Or(a.absence(r.Node), r.Problem)
+	for _, r := range d.box.Receivers() {
+		why[r.Node] = cmp.Or(d.agent.absence(r.Node), r.Problem)
 	}
 	all := make([]api.OutboxCount, len(counts))
 	for i, c := range counts {
@@ -32,60 +29,37 @@ func (a *Agent) OutboxCounts(ctx context.Context) ([]api.OutboxCount, error) {
 	return all, nil
 }
 
-// OutboxList yields the messages for node, or for all nodes; with dead, only those set aside.
-func (a *Agent) OutboxList(ctx context.Context, node string, dead bool) iter.Seq2[api.OutboxEntry, error] {
-	return func(yield func(api.OutboxEntry, error) bool) {
-		if a.parts.Outbox == nil {
-			yield(api.OutboxEntry{}, a.noOutbox(""))
-			return
-		}
-		entries := a.allMessages
-		if dead {
-			entries = a.parts.Outbox.DeadLetters
-		}
-		absent := make(map[string]string)
-		for e, err := range entries(node) {
-			if err != nil {
-				yield(api.OutboxEntry{}, boxFault(ctx, "cannot list the outbox", "", err))
-				return
-			}
-			if ctx.Err() != nil || !yield(a.entry(&e, absent), nil) {
-				return
-			}
-		}
+func (d diskOutbox) List(ctx context.Context, q sharedoutbox.ListQuery) (sharedoutbox.Page, error) {
+	list := d.messagePage
+	if q.Dead {
+		list = friend.Of(d.box).DeadLetterPage
 	}
+	entries, next, err := list(q.Node, outbox.ID(q.Cursor))
+	if err != nil {
+		return sharedoutbox.Page{}, boxFault(ctx, "cannot list the outbox", "", err)
+	}
+	page, absent := sharedoutbox.Page{Next: sharedoutbox.Cursor(next)}, make(map[string]string)
+	for i := range entries {
+		page.Entries = append(page.Entries, d.entry(&entries[i], absent))
+	}
+	return page, nil
 }
 
-// allMessages reads the outbox page by page, so a slow reader holds no transaction.
-func (a *Agent) allMessages(node string) iter.Seq2[outbox.Entry, error] {
-	const page = 256
-	return func(yield func(outbox.Entry, error) bool) {
-		var after outbox.ID
-		for {
-			entries, err := a.parts.Outbox.List(node, after, page)
-			if err != nil {
-				yield(outbox.Entry{}, err)
-				return
-			}
-			for _, e := range entries {
-				if !yield(e, nil) {
-					return
-				}
-			}
-			if len(entries) < page {
-				return
-			}
-			after = entries[page-1].ID
-		}
+func (d diskOutbox) messagePage(node string, after outbox.ID) (entries []outbox.Entry, next outbox.ID, err error) {
+	const pageSize = 256
+	entries, err = d.box.List(node, after, pageSize)
+	if len(entries) == pageSize {
+		next = entries[pageSize-1].ID
 	}
+	return entries, next, err
 }
 
 // entry describes e. absent caches the results of absence.
-func (a *Agent) entry(e *outbox.Entry, absent map[string]string) api.OutboxEntry {
+func (d diskOutbox) entry(e *outbox.Entry, absent map[string]string) api.OutboxEntry {
 	out := api.OutboxEntry{
 		ID: e.ID.String(), Node: e.ID.Node, Member: e.Member, State: api.StateWaiting, Topic: e.Topic, Key: e.Key, Size: e.Size,
 		Put: e.Put, TTL: e.TTL.Milliseconds(), Attempts: e.Attempts, MaybeHandled: e.MaybeHandled, Why: e.Text, Cancelled: e.Cancelled,
-		At: e.At, MaxAttempts: e.MaxAttempts, WantsResult: e.WantsResult,
+		At: e.At, MaxAttempts: e.MaxAttempts, WantsResult: e.WantsResult, Origin: friend.Of(d.box).Origin(e),
 	}
 	if e.Behind != (outbox.ID{}) {
 		out.Behind = e.Behind.String()
@@ -111,7 +85,7 @@ func (a *Agent) entry(e *outbox.Entry, absent map[string]string) api.OutboxEntry
 	if out.Why == "" && out.RunningSince == nil {
 		why, asked := absent[e.ID.Node]
 		if !asked {
-			why = a.absence(e.ID.Node)
+			why = d.agent.absence(e.ID.Node)
 			absent[e.ID.Node] = why
 		}
 		out.Why = why

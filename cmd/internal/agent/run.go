@@ -119,10 +119,13 @@ func (a *Agent) stop() {
 	a.cancel()
 	a.watchers.Wait()
 	a.examiner.Close()
+	a.topicChecks.close()
+	a.hosted.stopDelivery()
 	a.hub.Drain()
 	a.err = errors.Join(a.Cluster.Err(), a.shutDownNode(ctx, grace), a.lostAtListeners(), a.awaitReaders(ctx, grace))
 	a.hub.Close()
 	_ = a.parts.Close() // waits until the data directory is free, which Shutdown does only within ctx
+	a.err = errors.Join(a.err, a.hosted.close())
 	a.logBacklog()
 	close(a.left)
 	if a.gateway != nil {

@@ -92,6 +92,7 @@ func newAgent(cfg Config, ports ports) (*Agent, error) {
 		started: time.Now(), ready: make(chan struct{}), left: make(chan struct{}), done: make(chan struct{}),
 	}
 	a.eventHandlers.agent = a
+	a.topicChecks.query = a.queryGroup
 	a.printer = newPrinter(cfg.Output, a.log)
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	a.hub = hub.New(hub.Config{Node: cfg.Cluster.Name, Mode: cfg.Print, Print: a.printer.print, Proven: a.HasIdentity(), Groups: cfg.Groups})
@@ -118,7 +119,7 @@ func (a *Agent) openNode() (err error) {
 		}
 	}
 	a.Node, err = startNode(parley.Config{
-		Cluster: a.cfg.Cluster, Mail: a.cfg.Mail, Outbox: a.cfg.Outbox,
+		Cluster: a.cfg.Cluster, Mail: a.cfg.Mail, Outbox: a.cfg.Outbox, Inbox: outbox.InboxConfig{OutboxAt: a.cfg.OutboxAt},
 		Handler: a.mux, BroadcastHandler: a.hub, InboxHandler: outbox.HandlerFunc(a.hub.HandleOutbox),
 	}, a.cfg.Insecure)
 	if err != nil {
@@ -136,10 +137,13 @@ func (a *Agent) openNode() (err error) {
 		a.maps.Add(a.cfg.Maps),
 	)
 	if err == nil {
+		err = a.openOutboxes()
+	}
+	if err == nil {
 		err = a.openTunnels()
 	}
 	if err != nil {
-		return errors.Join(err, a.Node.Close())
+		return errors.Join(err, a.hosted.close(), a.Node.Close())
 	}
 	return nil
 }

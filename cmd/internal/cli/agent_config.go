@@ -118,6 +118,7 @@ func (o *agentOptions) configOf(c *command.Invocation, member membership, log *s
 		return cfg, usage("--keep-results is %v; it must be positive", o.keepResults)
 	}
 	cfg.Outbox = outbox.Config{RetryFor: o.retryFor, GroupRetryFor: o.groupRetryFor, KeepResults: o.keepResults}
+	cfg.OutboxAt = o.outboxAt
 	if c.ConfigPath != "" {
 		cfg.Reread = func() (agent.Settings, error) { return rereadConfig(c) }
 	}

@@ -147,6 +147,9 @@ func infoRows(info api.Info) [][]cell {
 	if info.DataDir != "" {
 		rows = append(rows, []cell{{"data-dir", faint}, {display.Line(info.DataDir), plain}})
 	}
+	if info.OutboxAt != "" {
+		rows = append(rows, []cell{{"group jobs", faint}, {"in the shared outbox at " + info.OutboxAt, plain}})
+	}
 	if info.Outbox != nil {
 		rows = append(rows, []cell{{"outbox", faint}, {outboxText(*info.Outbox), plain}})
 	}

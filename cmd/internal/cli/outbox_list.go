@@ -32,7 +32,8 @@ func (o *outboxOptions) Run(ctx context.Context, c *command.Invocation) error {
 		counts, err = a.OutboxCounts(ctx)
 		return err
 	})
-	if err != nil && !errors.Is(err, agentconn.ErrOldAgent) {
+	// If the shared outbox fails, the listing shows the local messages before it reports that.
+	if err != nil && !errors.Is(err, agentconn.ErrOldAgent) && faultOf(err).Code != api.CodeUnavailable && faultOf(err).Code != api.CodeRefused {
 		return err
 	}
 	var total uint64

@@ -7,6 +7,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/rights"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // deliverFor is deliver for a caller that may send d. It closes two side ways out of a caller's scopes: an idempotency
@@ -21,9 +22,9 @@ func (b *base) deliverFor(ctx context.Context, caller rights.Rights, d api.Deliv
 	}
 	r, err := b.deliver(ctx, d)
 	r.Published.Similar, r.Stored.Similar = "", nil
-	r.Stored.Warning = withoutSuggestion(r.Stored.Warning)
+	r.Stored.Warning = wiretext.WithoutSuggestion(r.Stored.Warning)
 	for node, failure := range r.Receipt.Failed {
-		failure.Error = withoutSuggestion(failure.Error)
+		failure.Error = wiretext.WithoutSuggestion(failure.Error)
 		r.Receipt.Failed[node] = failure
 	}
 	return r, err
@@ -56,7 +57,7 @@ func (b *base) jobFor(ctx context.Context, caller rights.Rights, call api.JobCal
 	case job.IsBehind: // that message may have another topic
 		job.Why = "behind an earlier message"
 	case job.Attempts == 0 && job.Reason != api.StateFailed: // the text is not its handler's
-		job.Why = withoutSuggestion(job.Why)
+		job.Why = wiretext.WithoutSuggestion(job.Why)
 	}
 	return job, err
 }
@@ -66,7 +67,7 @@ func (c *apiCall) callerFault(err error, isMessage bool, w api.Wording) *api.Fau
 	f := c.gateway.publicFault(err, isMessage, w)
 	// Any undelivered message can carry a suggestion, for example after waiting for a node until its timeout.
 	if c.rights.IsScoped() && (f.Outcome == api.NotDelivered || deniesReceiver(f) || f.Code == api.CodeNoListener) {
-		f.Message = withoutSuggestion(f.Message)
+		f.Message = wiretext.WithoutSuggestion(f.Message)
 	}
 	return f
 }

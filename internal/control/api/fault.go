@@ -35,6 +35,7 @@ const (
 	CodeKeyReused     Code = "key_reused"        // the idempotency key belongs to another message
 	CodeTooLarge      Code = "too_large"         // over a size limit
 	CodeNoOutbox      Code = "no_outbox"         // the agent has no data directory
+	CodeUnavailable   Code = "unavailable"       // the outbox cannot serve the call at the moment
 	CodeNoMessage     Code = "no_such_message"   // in the outbox
 	CodeJobFailed     Code = "job_failed"        // the stored job is a dead letter
 	CodeJobCancelled  Code = "job_cancelled"     // the stored job was removed
@@ -74,6 +75,7 @@ var table = map[Code]struct{ exit, http int }{
 	CodeTooLarge:      {9, http.StatusRequestEntityTooLarge},
 	CodeNameConflict:  {10, http.StatusConflict},
 	CodeNoOutbox:      {1, http.StatusBadRequest},
+	CodeUnavailable:   {2, http.StatusServiceUnavailable},
 	CodeNoMessage:     {1, http.StatusNotFound},
 	CodeJobFailed:     {7, statusNoRetry},
 	CodeJobCancelled:  {4, http.StatusGone},

@@ -20,7 +20,7 @@ func TestExitCodes(t *testing.T) {
 		CodeTooLarge:     9,
 		CodeNameConflict: 10,
 		CodeUnauthorized: 8, CodeForbidden: 8, CodeNoPath: 1, CodeMethod: 1,
-		CodeNoOutbox: 1, CodeNoMessage: 1, CodeNoMap: 1, CodeNoKey: 3, CodeStorage: 1, CodeDiskFull: 8,
+		CodeNoOutbox: 1, CodeUnavailable: 2, CodeNoMessage: 1, CodeNoMap: 1, CodeNoKey: 3, CodeStorage: 1, CodeDiskFull: 8,
 		CodeJobFailed: 7, CodeJobCancelled: 4, CodeNoResult: 6,
 	}
 	if len(want) != len(table) {

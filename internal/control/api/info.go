@@ -36,7 +36,8 @@ type Info struct {
 	HTTP      *Gateway          `json:"http,omitempty"`
 	Monitor   string            `json:"monitor,omitempty"` // URL of the page
 	DataDir   string            `json:"data_dir,omitempty"`
-	Outbox    *OutboxInfo       `json:"outbox,omitempty"` // nil without a data directory
+	Outbox    *OutboxInfo       `json:"outbox,omitempty"`    // nil without a data directory
+	OutboxAt  string            `json:"outbox_at,omitempty"` // the host of the shared outbox
 	Stats     any               `json:"stats"`
 
 	// EventHandlers are the [[event-handler]] tables of the configuration.

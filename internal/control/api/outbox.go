@@ -89,4 +89,5 @@ type OutboxEntry struct {
 	At          time.Time `json:"at,omitzero"`            // when a delayed job begins
 	MaxAttempts int       `json:"max_attempts,omitempty"` // if the job has its own
 	WantsResult bool      `json:"wants_result,omitempty"`
+	Origin      string    `json:"origin,omitempty"` // the node that stored the job in a shared outbox
 }

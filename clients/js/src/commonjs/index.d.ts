@@ -50,7 +50,7 @@ export type Outcome = typeof NOT_DELIVERED | typeof HANDLER_FAILED | typeof UNKN
 export type ErrorCode =
   | (AgentError | HandlerError | JobCancelledError | JobFailedError | NoReceiverError | NoResultError | NotFoundError)["code"]
   | (PartialError | RefusedError | TimeoutError | TooLargeError | UsageError)["code"]
-  | "canceled" | "internal" | "lagged" | "no_outbox" | "storage";
+  | "canceled" | "internal" | "lagged" | "no_outbox" | "storage" | "unavailable";
 
 /** The base class of errors from the agent or the client. The code determines the subclass, even when you call this constructor. */
 export class ParleyError extends Error {

@@ -1,0 +1,148 @@
+package sharedoutbox
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// Client is the [Store] of an agent that forwards its calls to the host. While the host is unavailable, a call is
+// retried until its context is done, and then fails with api.CodeUnavailable.
+type Client struct {
+	host      string
+	transport Transport
+	running   context.Context
+	session   putSession
+	waiters   waiters
+}
+
+var _ Store = (*Client)(nil)
+
+// NewClient returns a client of the outbox at host. Waits for jobs fail once running is done.
+func NewClient(running context.Context, host string, transport Transport) (*Client, error) {
+	c := &Client{
+		host: host, transport: transport, running: running,
+		session: putSession{id: rand.Uint64(), floor: 1, open: make(map[uint64]bool)},
+		waiters: waiters{byJob: make(map[string]*jobWaiters)},
+	}
+	return c, transport.Reserve(protocol.TopicJobChanged, c.onJobChanged)
+}
+
+// Put implements Store. However often the request is repeated, it stores at most one job.
+func (c *Client) Put(ctx context.Context, m Message, body []byte, extra wiring.PutOptions) (string, error) {
+	// JSON would silently replace invalid UTF-8.
+	if err := cmp.Or(codec.ValidGroup(m.To), codec.ValidTopic(m.Topic), codec.ValidKey(m.Key)); err != nil {
+		return "", api.NewFault(api.CodeUsage, api.NotDelivered, fmt.Sprintf("the job was not stored (%s): %v", api.NotDelivered, err), err)
+	}
+	put := c.session.begin()
+	defer c.session.finish(put)
+	if extra.OnQueued != nil {
+		extra.OnQueued() // the jobs of a group are unordered
+	}
+	r, err := c.call(ctx, &request{Op: opPut, Message: m, PlainKey: extra.PlainKey, Put: put, payload: payload{codec.HeadersFrom(ctx), body}})
+	return r.ID, err
+}
+
+// Job implements Store.
+func (c *Client) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
+	if call.Wait && call.Action == "" {
+		return c.awaitJob(ctx, call.ID)
+	}
+	return c.job(ctx, &request{Op: opJob, ID: call.ID, Action: call.Action})
+}
+
+func (c *Client) job(ctx context.Context, req *request) (api.Job, error) {
+	r, err := c.call(ctx, req)
+	job := r.Job
+	job.HasOptions = r.HasOptions
+	if job.HasResult {
+		job.Result = append([]byte{}, r.body...)
+	}
+	return job, err
+}
+
+// Show implements Store.
+func (c *Client) Show(ctx context.Context, id string) (api.OutboxEntry, error) {
+	r, err := c.call(ctx, &request{Op: opShow, ID: id})
+	r.Entry.Content = r.body
+	return r.Entry, err
+}
+
+// Remove implements Store.
+func (c *Client) Remove(ctx context.Context, id string) (api.OutboxEntry, error) {
+	r, err := c.call(ctx, &request{Op: opRemove, ID: id})
+	return r.Entry, err
+}
+
+// Retry implements Store.
+func (c *Client) Retry(ctx context.Context, id string) (string, error) {
+	r, err := c.call(ctx, &request{Op: opRetry, ID: id})
+	return r.ID, err
+}
+
+// Counts implements Store.
+func (c *Client) Counts(ctx context.Context) ([]api.OutboxCount, error) {
+	r, err := c.call(ctx, &request{Op: opCounts})
+	return r.Counts, err
+}
+
+// List implements Store.
+func (c *Client) List(ctx context.Context, q ListQuery) (Page, error) {
+	// A listing has no deadline, because it may be long. Without this check, an absent host would look like a hang.
+	if q.Cursor == (Cursor{}) {
+		if err := c.ping(ctx); err != nil {
+			return Page{}, err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	r, err := c.call(ctx, &request{Op: opList, List: q})
+	return r.Page, err
+}
+
+func (c *Client) ping(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, c.responseTime())
+	defer cancel()
+	_, err := c.call(ctx, &request{Op: opPing})
+	return err
+}
+
+// responseTime is how long an available host may take for a small request, including a new connection.
+func (c *Client) responseTime() time.Duration {
+	return max(3*time.Second, 5*c.transport.RoundTrip(c.host))
+}
+
+// putSession numbers the stores of one Client; see wiring.PutRequest.
+type putSession struct {
+	id uint64
+
+	mu    sync.Mutex
+	last  uint64
+	floor uint64 // the lowest open number, or last+1
+	open  map[uint64]bool
+}
+
+func (s *putSession) begin() wiring.PutRequest {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.last++
+	s.open[s.last] = true
+	return wiring.PutRequest{Session: s.id, Number: s.last, Floor: s.floor}
+}
+
+func (s *putSession) finish(r wiring.PutRequest) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.open, r.Number)
+	for s.floor <= s.last && !s.open[s.floor] {
+		s.floor++
+	}
+}

@@ -1,0 +1,174 @@
+package sharedoutbox
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// maxCallTime limits the retries of one call. It is well below the time for which the host recognizes a repeated store.
+const maxCallTime = time.Hour
+
+// failure describes the unsuccessful attempts of a call.
+type failure struct {
+	cause       error // an *api.Fault if the host replied
+	mayHaveRun  bool  // the host may have executed one of the attempts
+	interrupted bool  // the caller has canceled the call
+}
+
+// call sends req until the host executes or rejects it. The reply is never nil.
+func (c *Client) call(ctx context.Context, req *request) (*reply, error) {
+	frame, err := encodeFrame(req, req.payload)
+	if err != nil {
+		return new(reply), c.explain(req, failure{cause: err})
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxCallTime)
+	defer cancel()
+	backoff := await.Backoff{Min: 20 * time.Millisecond, Max: 500 * time.Millisecond}
+	var failed failure
+	for {
+		r, err := c.attempt(ctx, frame)
+		if err == nil {
+			return r, nil
+		}
+		failed.mayHaveRun = failed.mayHaveRun || mayHaveRun(req, err)
+		if failed.cause == nil || ctx.Err() == nil { // an attempt that the deadline cut short explains nothing
+			failed.cause = err
+		}
+		isSafe := req.isIdempotent() || !failed.mayHaveRun
+		if !isSafe || !isTransient(err) || !backoff.Sleep(ctx) {
+			failed.interrupted = ctx.Err() == context.Canceled
+			return new(reply), c.explain(req, failed)
+		}
+	}
+}
+
+func (c *Client) attempt(ctx context.Context, frame []byte) (*reply, error) {
+	answer, err := c.transport.RequestReserved(ctx, c.host, protocol.TopicSharedOutbox, frame)
+	if err != nil {
+		return nil, err
+	}
+	r, err := parseReply(answer)
+	if err != nil {
+		return nil, fmt.Errorf("its reply is malformed: %w", err)
+	}
+	if r.Fault != nil {
+		return nil, r.Fault
+	}
+	return r, nil
+}
+
+// mayHaveRun reports whether an attempt that failed with err may have taken effect.
+func mayHaveRun(req *request, err error) bool {
+	if fault, ok := errors.AsType[*api.Fault](err); ok {
+		// Only the fault of a store has an outcome. Any other call may have been interrupted during its commit.
+		return fault.Outcome == api.Unknown || req.Op != opPut && fault.Code == api.CodeUnavailable
+	}
+	failure, ok := errors.AsType[*unicast.Error](err)
+	return !ok || failure.Outcome != unicast.NotDelivered
+}
+
+// isTransient reports whether a later attempt may succeed. That includes a node that does not serve the outbox, because
+// it may be starting.
+func isTransient(err error) bool {
+	if fault, ok := errors.AsType[*api.Fault](err); ok {
+		return fault.Code == api.CodeUnavailable
+	}
+	failure, ok := errors.AsType[*unicast.Error](err)
+	return ok && failure.Outcome != unicast.Handled && !errors.Is(err, unicast.ErrClosed) && !errors.As(err, new(*codec.LimitError))
+}
+
+// explain returns the fault of a call. Its outcome covers all attempts: a rejection proves nothing about an earlier
+// attempt whose reply was lost.
+func (c *Client) explain(req *request, failed failure) *api.Fault {
+	outcome := ""
+	if failed.mayHaveRun && req.changesOutbox() {
+		outcome = api.Unknown
+	} else if req.Op == opPut {
+		outcome = api.NotDelivered
+	}
+	where := "the shared outbox at " + c.host
+	fault, hasReplied := errors.AsType[*api.Fault](failed.cause)
+	if hasReplied && fault.Code != api.CodeUnavailable && fault.Outcome == outcome {
+		return api.NewFault(fault.Code, outcome, where+": "+fault.Message, nil)
+	}
+	if hasReplied && fault.Code == api.CodeRefused { // the host has not passed the call to its store
+		return api.NewFault(fault.Code, outcome, describe(req, outcome)+": "+where+": "+fault.Message, nil)
+	}
+
+	code, why, next := c.diagnose(failed)
+	if code == api.CodeUnavailable {
+		where += " is unavailable"
+	}
+	if req.Op == opPut && outcome == api.Unknown {
+		next = api.Advise("%s. A job that is resent with the same %s is stored only once", next, api.OptionKey)
+	}
+	// The cause is not wrapped, or the host's absence would be mistaken for that of the job's receiver.
+	return api.Explain(code, outcome, describe(req, outcome)+": "+where+": "+why, next, nil)
+}
+
+func (c *Client) diagnose(failed failure) (code api.Code, why string, next api.Advice) {
+	err := failed.cause
+	if failure, ok := errors.AsType[*unicast.Error](err); ok {
+		err = failure.Err
+	}
+	code, why = api.CodeUnavailable, err.Error()
+	next = api.Advise("check that node with %s, and try again", api.Command("doctor"))
+	switch fault, hasReplied := errors.AsType[*api.Fault](err); {
+	case failed.interrupted:
+		code, why, next = api.CodeCanceled, "the call was interrupted", api.Advise("retry if it is still needed")
+	case hasReplied && fault.Outcome == api.NotDelivered && failed.mayHaveRun:
+		code, why = fault.Code, fmt.Sprintf("one attempt got no reply, and a later one failed with the code %s", fault.Code)
+	case hasReplied:
+		code, why = fault.Code, cmp.Or(fault.Reason, fault.Message)
+	case errors.Is(err, unicast.ErrClosed):
+		code, why, next = api.CodeUnreachable, "this agent is shutting down", api.Advise("restart it with %s", api.Command("agent"))
+	case errors.As(err, new(*codec.LimitError)):
+		code, next = api.CodeTooLarge, api.Advise("send a smaller job")
+	case errors.Is(err, unicast.ErrNoListener):
+		why, next = "that node does not host one", api.Advise("restart it with --outbox-at %s, after upgrading it if necessary", c.host)
+	case errors.Is(err, cluster.ErrUnknownNode):
+		why, next = "this agent knows no node of that name", api.Advise("start that node, or compare --outbox-at with %s", api.Command("members"))
+	case errors.Is(err, cluster.ErrLeft):
+		why, next = "that node has left the cluster", api.Advise("start it again")
+	case errors.Is(err, cluster.ErrFailed):
+		why = "that node is down or unreachable"
+	case errors.Is(err, context.DeadlineExceeded):
+		why = "that node did not respond in time"
+	}
+	return code, why, next
+}
+
+// describe returns the beginning of a fault's message.
+func describe(req *request, outcome string) string {
+	job, verb := "the job "+display.Word(req.ID), ""
+	switch {
+	case req.Op == opPut:
+		job, verb = "the job for "+display.Word(req.Message.To), "stored"
+	case req.Op == opRetry, req.Action == api.JobRetry:
+		verb = "retried"
+	case req.changesOutbox():
+		verb = "canceled"
+	case req.ID != "":
+		return "cannot read " + job
+	default:
+		return "cannot list the group jobs"
+	}
+	switch outcome {
+	case api.Unknown:
+		return fmt.Sprintf("%s may or may not have been %s (%s)", job, verb, outcome)
+	case api.NotDelivered:
+		return fmt.Sprintf("%s was not %s (%s)", job, verb, outcome)
+	}
+	return job + " was not " + verb
+}

@@ -1,0 +1,35 @@
+package sharedoutbox
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+const goldenPut = "\x01\x00\x00\x00\x66" +
+	`{"op":"put","message":{"to":"@g","topic":"t","ttl_ns":1000},"put":{"session":7,"number":2,"floor":1}}` + "\n\x00\x00body"
+
+func TestFrameFormat(t *testing.T) {
+	req := &request{Op: opPut, Message: Message{To: "@g", Topic: "t", TTL: time.Microsecond}, Put: wiring.PutRequest{Session: 7, Number: 2, Floor: 1}}
+	if got, err := encodeFrame(req, payload{body: []byte("body")}); string(got) != goldenPut {
+		t.Errorf("got %q, %v", got, err)
+	}
+	if _, err := parseRequest([]byte(strings.Replace(goldenPut, "ttl_ns", "future", 1))); err == nil {
+		t.Error("an unknown option was ignored")
+	}
+}
+
+func FuzzParseFrame(f *testing.F) {
+	fuzzing.Add(f, []byte(goldenPut))
+	f.Fuzz(func(t *testing.T, frame []byte) {
+		fuzzing.LibraryAllocs(t, len(frame), func() {
+			if r, err := parseRequest(frame); err == nil && !strings.HasSuffix(string(frame), string(r.body)) {
+				t.Errorf("the body of %q is %q", frame, r.body)
+			}
+			_, _ = parseReply(frame)
+		})
+	})
+}

@@ -1,0 +1,192 @@
+package sharedoutbox
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// Policy decides what the sender of a request may do. access.Receiver implements it.
+type Policy interface {
+	Allows(ctx context.Context, kind, topic string) bool
+	AllowsSome(ctx context.Context, kind string) bool
+}
+
+// Host serves a Store to other agents.
+//
+// Rights belong to topics, not to the agent that stored a job: an agent that may store jobs on a topic may also read,
+// cancel and retry all of them. Job IDs are not secret.
+type Host struct {
+	store    Store
+	policy   Policy
+	notifier *notifier
+}
+
+// Serve starts serving store. Call [Host.Close] before the transport shuts down.
+func Serve(store Store, transport Transport, policy Policy) (*Host, error) {
+	h := &Host{store: store, policy: policy, notifier: newNotifier(store, transport)}
+	if err := transport.Reserve(protocol.TopicSharedOutbox, h.answer); err != nil {
+		h.Close()
+		return nil, err
+	}
+	return h, nil
+}
+
+// Close stops the notifications. Requests are served for as long as the transport accepts them.
+func (h *Host) Close() { h.notifier.close() }
+
+func (h *Host) answer(ctx context.Context, from string, frame []byte) ([]byte, error) {
+	r, err := h.execute(ctx, from, frame)
+	if err != nil {
+		fault, ok := errors.AsType[*api.Fault](err)
+		if !ok {
+			return nil, err
+		}
+		r = reply{Fault: fault}
+		if fault.Code == api.CodeUnreachable || fault.Code == api.CodeCanceled { // the caller would blame its own agent
+			r.Fault = api.NewFault(api.CodeUnavailable, fault.Outcome, cmp.Or(fault.Reason, fault.Message), nil)
+		}
+	}
+	return encodeFrame(&r, r.payload)
+}
+
+func (h *Host) execute(ctx context.Context, from string, frame []byte) (r reply, err error) {
+	if !h.policy.AllowsSome(ctx, api.KindOutbox) {
+		return r, forbidden(from, api.KindOutbox, "any topic")
+	}
+	req, err := parseRequest(frame)
+	if err != nil {
+		return r, notUnderstood(err)
+	}
+	switch req.Op {
+	case opPing:
+	case opPut:
+		r.ID, err = h.put(ctx, from, req)
+	case opCounts:
+		r.Counts, err = h.counts(ctx)
+	case opList:
+		r.Page, err = h.list(ctx, req.List)
+	case opJob, opShow, opRemove, opRetry:
+		r, err = h.executeOnJob(ctx, from, req)
+	default:
+		err = notUnderstood(fmt.Errorf("unknown operation %.40q", req.Op))
+	}
+	return r, err
+}
+
+func (h *Host) put(ctx context.Context, from string, req *request) (string, error) {
+	err := h.authorize(ctx, from, api.KindOutbox, req.Message.Topic)
+	if err == nil && req.Message.Result {
+		err = h.authorize(ctx, from, api.KindRequest, req.Message.Topic)
+	}
+	if err != nil {
+		return "", err
+	}
+	extra := wiring.PutOptions{Origin: cmp.Or(access.PeerOf(ctx), from), Request: req.Put, PlainKey: req.PlainKey}
+	return h.store.Put(codec.WithHeaders(ctx, req.headers), req.Message, req.body, extra)
+}
+
+// executeOnJob executes a request that has the ID of a job.
+func (h *Host) executeOnJob(ctx context.Context, from string, req *request) (r reply, err error) {
+	job, err := h.store.Job(ctx, api.JobCall{ID: req.ID})
+	if err != nil {
+		return r, err
+	}
+	if !h.policy.Allows(ctx, api.KindOutbox, job.Topic) {
+		return r, forbidden(from, api.KindOutbox, "the topic of the job "+job.ID)
+	}
+	switch req.Op {
+	case opJob:
+		return h.job(ctx, from, req, job)
+	case opShow:
+		r.Entry, err = h.store.Show(ctx, req.ID)
+		r.body, r.Entry.Content = r.Entry.Content, nil
+	case opRemove:
+		r.Entry, err = h.store.Remove(ctx, req.ID)
+	case opRetry:
+		r.ID, err = h.store.Retry(ctx, req.ID)
+	}
+	r.Entry.Why = h.redact(ctx, r.Entry.Why)
+	return r, err
+}
+
+func (h *Host) job(ctx context.Context, from string, req *request, job api.Job) (r reply, err error) {
+	switch req.Action {
+	case "":
+	case api.JobCancel, api.JobRetry:
+		job, err = h.store.Job(ctx, api.JobCall{ID: req.ID, Action: req.Action})
+	default:
+		err = notUnderstood(fmt.Errorf("unknown action %.40q", req.Action))
+	}
+	if err != nil {
+		return r, err
+	}
+	if req.Notify && !job.HasEnded() {
+		h.notifier.watch(from, req.ID)
+	}
+	job.Why = h.redact(ctx, job.Why)
+	if job.HasResult && !h.policy.Allows(ctx, api.KindRequest, job.Topic) {
+		job.HasResult, job.Result = false, nil
+		job.Why = fmt.Sprintf("to read the result, %s needs a policy rule that allows request on the job's topic", from)
+	}
+	return reply{Job: job, HasOptions: job.HasOptions, payload: payload{body: job.Result}}, nil
+}
+
+func (h *Host) counts(ctx context.Context) ([]api.OutboxCount, error) {
+	counts, err := h.store.Counts(ctx)
+	if !h.seesAllTopics(ctx) {
+		for i := range counts {
+			counts[i].Why = "" // it may be the error of any job
+		}
+	}
+	return counts, err
+}
+
+func (h *Host) list(ctx context.Context, q ListQuery) (Page, error) {
+	page, err := h.store.List(ctx, q)
+	page.Entries = slices.DeleteFunc(page.Entries, func(e api.OutboxEntry) bool {
+		return !h.policy.Allows(ctx, api.KindOutbox, e.Topic)
+	})
+	for i := range page.Entries {
+		page.Entries[i].Why = h.redact(ctx, page.Entries[i].Why)
+	}
+	return page, err
+}
+
+// seesAllTopics relies on the fact that only a lone wildcard matches the empty topic.
+func (h *Host) seesAllTopics(ctx context.Context) bool {
+	return h.policy.Allows(ctx, api.KindOutbox, "")
+}
+
+// redact removes the similar topics that a worker has suggested according to the host's rights.
+func (h *Host) redact(ctx context.Context, why string) string {
+	if why == "" || h.seesAllTopics(ctx) {
+		return why
+	}
+	return wiretext.WithoutSuggestion(why)
+}
+
+func (h *Host) authorize(ctx context.Context, from, kind, topic string) error {
+	if h.policy.Allows(ctx, kind, topic) {
+		return nil
+	}
+	return forbidden(from, kind, fmt.Sprintf("the topic %.255q", topic))
+}
+
+func forbidden(node, kind, topic string) *api.Fault {
+	reason := fmt.Sprintf("the policy does not allow %s to use %s on %s", node, kind, topic)
+	return api.Explain(api.CodeRefused, "", reason, api.Advise("add a rule, and publish it with %s", api.Command("ca policy")), nil)
+}
+
+func notUnderstood(err error) *api.Fault {
+	return api.Explain(api.CodeRefused, "", "the request was not understood: "+err.Error(), api.Advise("upgrade that node"), err)
+}

@@ -1,0 +1,48 @@
+package sharedoutbox
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+func TestHostAppliesThePolicyToEveryCall(t *testing.T) {
+	withFixture(t, func(ctx context.Context, t *testing.T, f *fixture) {
+		f.rules = []string{"outbox mail"}
+		close(f.finished)
+		c := f.client
+		wantFault(t, f.put(ctx, "deploy"), api.CodeRefused, api.NotDelivered, "web1 to use outbox")
+		_, err := c.Put(ctx, Message{To: "@g", Topic: "mail", Result: true}, nil, wiring.PutOptions{})
+		wantFault(t, err, api.CodeRefused, api.NotDelivered, "web1 to use request")
+		for _, err := range []error{
+			errOf(c.Job(ctx, api.JobCall{ID: "deploy"})),
+			errOf(c.Job(ctx, api.JobCall{ID: "deploy", Wait: true})),
+			errOf(c.Job(ctx, api.JobCall{ID: "deploy", Action: api.JobCancel})),
+			errOf(c.Job(ctx, api.JobCall{ID: "deploy", Action: api.JobRetry})),
+			errOf(c.Show(ctx, "deploy")),
+			errOf(c.Remove(ctx, "deploy")),
+			errOf(c.Retry(ctx, "deploy")),
+		} {
+			wantFault(t, err, api.CodeRefused, "", "policy")
+		}
+		if len(f.puts)+f.changes > 0 {
+			t.Errorf("forbidden calls made %d stores and %d changes", len(f.puts), f.changes)
+		}
+
+		if job, err := c.Job(ctx, api.JobCall{ID: "mail"}); job.State != api.StateDone || job.HasResult || !strings.Contains(job.Why, "request") {
+			t.Errorf("without the right to request: %+v, %v", job, err)
+		}
+		page, _ := c.List(ctx, ListQuery{})
+		counts, _ := c.Counts(ctx)
+		if seen := fmt.Sprint(page, counts); len(page.Entries) != 1 || len(counts) != 1 || strings.Contains(seen, "deploy") {
+			t.Errorf("the caller sees %s", seen)
+		}
+
+		f.rules = []string{}
+		wantFault(t, errOf(c.Counts(ctx)), api.CodeRefused, "", "any topic")
+	})
+}
