@@ -2,6 +2,7 @@
 //
 // Parley is two secured agents with data directories, and the worker is the one member of a group. Beside it are
 // a JetStream work queue and a Redis stream, each one server without TLS. All sync a job before they confirm it.
+// The system "shared" adds a third agent, which hosts a shared outbox.
 // The files are in TMPDIR. METHOD.md says how each system is driven.
 //
 // Each row has new servers and a warm-up. Then the systems take turns within each round. The tables have the medians

@@ -147,4 +147,4 @@ async def run_all(calls: list[Awaitable[None]]) -> None:
         await asyncio.gather(*calls)
 
 
-SYSTEMS: dict[str, Callable[..., Queue]] = {"parley": Parley, "jetstream": JetStream, "redis": Redis}
+SYSTEMS: dict[str, Callable[..., Queue]] = {"parley": Parley, "shared": Parley, "jetstream": JetStream, "redis": Redis}

@@ -3,7 +3,7 @@ package main
 import "github.com/parley-mesh/parley/bench/internal/figures"
 
 func printRates(results []result) {
-	figures.PrintHead(1, "jobs a second", "Parley", "JetStream", "Redis", "ratio to JetStream", "ratio to Redis")
+	figures.PrintHead(1, "jobs a second", "Parley", "shared outbox", "JetStream", "Redis", "ratio to JetStream", "ratio to Redis", "shared to local")
 	for _, r := range results {
 		if r.arrival == lone {
 			continue // its rate is that of the pauses
@@ -11,15 +11,16 @@ func printRates(results []result) {
 		ours := r.series(parley, rate)
 		toJetStream := ours.Over(r.series(jetStream, rate)).RatioAndRange()
 		toRedis := ours.Over(r.series(redis, rate)).RatioAndRange()
-		r.printRow(r.title, rate, figures.Series.Figure, toJetStream, toRedis)
+		sharedToLocal := r.series(shared, rate).Over(ours).RatioAndRange()
+		r.printRow(r.title, rate, figures.Series.Figure, toJetStream, toRedis, sharedToLocal)
 		if r.work > 0 {
-			r.printRow("the same, as a share of what the slots allow", slotShare, figures.Series.Ratio, "", "")
+			r.printRow("the same, as a share of what the slots allow", slotShare, figures.Series.Ratio, "", "", "")
 		}
 	}
 }
 
 func printCosts(results []result) {
-	figures.PrintHead(1, "for each job", "Parley", "JetStream", "Redis")
+	figures.PrintHead(1, "for each job", "Parley", "shared outbox", "JetStream", "Redis")
 	for _, r := range results {
 		if r.hasSlowDisk {
 			continue // being traced costs CPU

@@ -11,11 +11,12 @@ type system string
 
 const (
 	parley    system = "parley"
+	shared    system = "shared" // Parley with --outbox-at
 	jetStream system = "jetstream"
 	redis     system = "redis"
 )
 
-var systems = []system{parley, jetStream, redis}
+var systems = []system{parley, shared, jetStream, redis}
 
 func (s system) String() string { return string(s) }
 
@@ -31,6 +32,8 @@ type servers struct {
 
 func (s system) start(r *rig.Rig, disk rig.Wrapper) servers {
 	switch s {
+	case shared:
+		return startSharedAgents(r, disk)
 	case jetStream:
 		return startJetStream(r, disk)
 	case redis:
@@ -45,6 +48,21 @@ func startAgents(r *rig.Rig, disk rig.Wrapper) servers {
 	member := cluster.StartAgent(rig.AgentConfig{Name: "b", Flags: []string{"--data-dir", r.NewDir()}, Wrapper: disk})
 	return servers{
 		processes:   []*rig.Process{sender.Process, member.Process},
+		forProducer: []string{sender.Socket, r.Parley()},
+		forWorker:   []string{member.Socket, r.Parley()},
+	}
+}
+
+func startSharedAgents(r *rig.Rig, disk rig.Wrapper) servers {
+	cluster := r.NewCluster(rig.Secured)
+	config := func(name string) rig.AgentConfig {
+		return rig.AgentConfig{Name: name, Flags: []string{"--data-dir", r.NewDir(), "--outbox-at", "host"}, Wrapper: disk}
+	}
+	host := cluster.StartAgent(config("host"))
+	sender := cluster.StartAgent(config("a"))
+	member := cluster.StartAgent(config("b"))
+	return servers{
+		processes:   []*rig.Process{host.Process, sender.Process, member.Process},
 		forProducer: []string{sender.Socket, r.Parley()},
 		forWorker:   []string{member.Socket, r.Parley()},
 	}
