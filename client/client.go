@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/ratelog"
 )
 
 const (
@@ -53,6 +54,7 @@ type Client struct {
 	agent   *agentconn.Client
 	timeout time.Duration
 	log     *slog.Logger
+	quiet   *ratelog.Log // for warnings that every call may repeat
 
 	open  context.Context // canceled when calls and streams must fail with ErrClosed
 	close context.CancelFunc
@@ -88,6 +90,7 @@ func New(cfg Config) (*Client, error) {
 		agent:     agentconn.NewForLibrary(path, name),
 		timeout:   cmp.Or(cfg.Timeout, defaultTimeout),
 		log:       cmp.Or(cfg.Logger, slog.Default()),
+		quiet:     ratelog.New(cmp.Or(cfg.Logger, slog.Default())),
 		listeners: make(map[*Listener]struct{}),
 	}
 	c.agent.Grace, c.agent.Reserve = grace, reserve

@@ -24,7 +24,7 @@ var (
 
 // Common causes of errors. A timeout matches [context.DeadlineExceeded], and a canceled call [context.Canceled].
 var (
-	ErrNoAgent     = errors.New("the agent is unavailable")   // the local agent is not running or does not respond
+	ErrNoAgent     = errors.New("the agent is unavailable")   // the local agent, or the host of a shared outbox, is down
 	ErrUnknownNode = errors.New("unknown node")               // no node has that name
 	ErrLeft        = errors.New("the node has left")          // the node has left the cluster
 	ErrFailed      = errors.New("the node has failed")        // the node has crashed or is unreachable
@@ -65,6 +65,7 @@ var outcomes = map[string]error{
 var causes = map[api.Code]error{
 	api.CodeTimeout:      context.DeadlineExceeded,
 	api.CodeUnreachable:  ErrNoAgent,
+	api.CodeUnavailable:  ErrNoAgent,
 	api.CodeUnknownNode:  ErrUnknownNode,
 	api.CodeNodeLeft:     ErrLeft,
 	api.CodeNodeFailed:   ErrFailed,

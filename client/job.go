@@ -39,12 +39,15 @@ type Job struct {
 
 // Put stores a message in the agent's outbox, and returns its job ID once the message is on disk. The agent then
 // delivers it at least once, even if the receiver is down now or either node crashes. The agent must have a data
-// directory.
+// directory or, for a group, a shared outbox. Warnings, such as a topic without a listener, go to Config.Logger.
 //
-// to is a node or a group, as for [Client.Send]. The ID is valid only at this agent. To retry Put safely after
-// [ErrUnknownOutcome], pass a [Key].
+// to is a node or a group, as for [Client.Send]. The ID is valid at this agent, and at all that share its outbox. To
+// retry Put safely after [ErrUnknownOutcome], pass a [Key].
 func (c *Client) Put(ctx context.Context, to, topic string, body []byte, opts ...CallOption) (id string, err error) {
 	r, err := c.deliver(ctx, newOutgoing(api.KindOutbox, to, topic, body), opts)
+	if r.Stored.Warning != "" {
+		c.quiet.Warn("the Parley agent stored a message with a warning", "id", r.Stored.ID, "warning", r.Stored.Warning)
+	}
 	return r.Stored.ID, err
 }
 

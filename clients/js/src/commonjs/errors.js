@@ -42,7 +42,7 @@ class UsageError extends ParleyError {}
 
 /** @type {[typeof ParleyError, string[]][]} */
 const CODES = [
-  [AgentError, ["agent_ambiguous", "agent_replaced", "agent_too_old", "agent_unreachable"]],
+  [AgentError, ["agent_ambiguous", "agent_replaced", "agent_too_old", "agent_unreachable", "unavailable"]],
   [HandlerError, ["handler_failed"]],
   [JobCancelledError, ["job_cancelled"]],
   [JobFailedError, ["job_failed"]],

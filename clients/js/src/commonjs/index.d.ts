@@ -50,7 +50,7 @@ export type Outcome = typeof NOT_DELIVERED | typeof HANDLER_FAILED | typeof UNKN
 export type ErrorCode =
   | (AgentError | HandlerError | JobCancelledError | JobFailedError | NoReceiverError | NoResultError | NotFoundError)["code"]
   | (PartialError | RefusedError | TimeoutError | TooLargeError | UsageError)["code"]
-  | "canceled" | "internal" | "lagged" | "no_outbox" | "storage" | "unavailable";
+  | "canceled" | "internal" | "lagged" | "no_outbox" | "storage";
 
 /** The base class of errors from the agent or the client. The code determines the subclass, even when you call this constructor. */
 export class ParleyError extends Error {
@@ -69,9 +69,9 @@ export class ParleyError extends Error {
   output: Uint8Array | undefined;
 }
 
-/** The client's agent is unreachable, ambiguous, too old, or has been replaced by a different node. */
+/** The client's agent is unreachable, ambiguous or too old, has been replaced by a different node, or cannot reach its shared outbox. */
 export class AgentError extends ParleyError {
-  code: "agent_ambiguous" | "agent_replaced" | "agent_too_old" | "agent_unreachable";
+  code: "agent_ambiguous" | "agent_replaced" | "agent_too_old" | "agent_unreachable" | "unavailable";
 }
 
 /** A handler ran and failed. The message quotes its error. */

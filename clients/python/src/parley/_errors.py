@@ -56,7 +56,10 @@ class UsageError(Error):
 
 
 class AgentError(Error):
-    """The client's agent is unreachable, ambiguous, too old, or has been replaced by a different node."""
+    """The client's agent is unreachable, ambiguous, too old, or has been replaced by a different node.
+
+    The code "unavailable" means that the agent cannot reach its shared outbox.
+    """
 
 
 class NoReceiverError(Error):
@@ -101,7 +104,7 @@ class NoResultError(Error):
 
 _CODES: dict[type[Error], list[str]] = {
     UsageError: ["usage"],
-    AgentError: [UNREACHABLE, "agent_ambiguous", "agent_replaced", "agent_too_old"],
+    AgentError: [UNREACHABLE, "agent_ambiguous", "agent_replaced", "agent_too_old", "unavailable"],
     NoReceiverError: ["unknown_node", "empty_group", "node_failed", "node_left", "no_listener", "no_service"],
     TimeoutError: ["timeout", "no_reply"],
     HandlerError: ["handler_failed"],

@@ -44,7 +44,7 @@ class JobStatus:
 
 
 class Job:
-    """A handle for a stored job. Any client of the agent that stored the job can use it.
+    """A handle for a stored job. Any client of the agent that stored the job, or of its shared outbox, can use it.
 
     Its methods raise NotFoundError if the agent does not know the ID.
     """
