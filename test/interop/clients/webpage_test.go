@@ -49,7 +49,11 @@ func newSite(t *testing.T) *site {
 	s := &site{Machine: harness.NewMachine(t), t: t, addr: freeport.Addr(t)}
 	_, port, err := net.SplitHostPort(s.addr)
 	must(t, err)
-	s.page = strings.NewReplacer("127.0.0.1:7946", freeport.Addr(t), "127.0.0.1:7947", freeport.Addr(t), "8000", port).Replace(readWebPage(t))
+	ports := []string{"8000", port}
+	for _, shown := range []string{"7946", "7947", "8001", "8002", "8003"} {
+		ports = append(ports, "127.0.0.1:"+shown, freeport.Addr(t))
+	}
+	s.page = strings.NewReplacer(ports...).Replace(readWebPage(t))
 
 	files := make(map[string]string)
 	for _, block := range savedBlock.FindAllStringSubmatch(s.page, -1) {
@@ -77,10 +81,11 @@ func (s *site) command(prefix string) (words []string, next string) {
 	return strings.Fields(found[1]), found[2]
 }
 
-func (s *site) agent(name string) *harness.Agent {
+// agent starts the first agent on the page whose arguments after --name begin with prefix.
+func (s *site) agent(prefix string) *harness.Agent {
 	s.t.Helper()
-	words, _ := s.command("parley agent --name " + name)
-	return s.Agent(name, words[4:]...)
+	words, _ := s.command("parley agent --name " + prefix)
+	return s.Agent(words[3], words[4:]...)
 }
 
 // run starts the command that begins with prefix. Python's tools run in the environment that has the client.
