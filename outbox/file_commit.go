@@ -40,6 +40,8 @@ type change struct {
 
 	ended       []ID // IDs of the jobs that it ends
 	foundDamage bool
+
+	unqueued unqueuedCounts // what it adds to those of the Outbox
 }
 
 // totals describe the whole file. Only the committing goroutine changes them.
@@ -139,6 +141,9 @@ func (c *change) apply() {
 		await.Signal(o.rescheduled)
 	}
 	o.totals = c.totals
+	for node, delta := range c.unqueued {
+		o.unqueued.add(node, delta)
+	}
 	c.wakeWatchersLocked()
 	o.changed.Notify()
 	for _, f := range c.after {

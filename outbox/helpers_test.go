@@ -158,7 +158,10 @@ func (r fakeNode) open(t testing.TB, dir string, cfg Config) *Outbox {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { o.Close() })
+	t.Cleanup(func() {
+		o.Close()
+		checkUnqueuedCounts(t, o)
+	})
 	return o
 }
 

@@ -101,6 +101,7 @@ type Outbox struct {
 	online  map[string]codec.Endpoint // nodes with a mailbox
 	acks    map[string][][16]byte     // by member, see addAcks
 	totals
+	unqueued unqueuedCounts
 	reserved int64          // bytes of Puts that are not yet in a queue
 	changed  await.Notifier // notified after each commit
 

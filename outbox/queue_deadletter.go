@@ -76,7 +76,7 @@ func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 	failures := c.failuresOf(s.ID)
 	c.dequeue(s)
 	o, id := c.o, ID{s.Node, cmp.Or(s.Seq, 1<<62)}
-	c.dead++
+	c.countDead(id.Node, 1)
 	if _, covered := tombstoneOf(c.tx, s.ID); covered {
 		c.cover(id, reason, text)
 	} else {
@@ -140,7 +140,7 @@ func (c *change) dropDeadLetter(id ID, order []byte) {
 	if err != nil {
 		return
 	}
-	c.dead--
+	c.countDead(id.Node, -1)
 	c.unindexJob(id, a.value)
 	c.takeAssignment(id)
 	if _, covered := tombstoneOf(c.tx, id); covered {
@@ -204,11 +204,11 @@ func storedDeadLetters(tx *bbolt.Tx, first []byte) iter.Seq2[[]byte, []byte] {
 // loadDeadLetters counts the dead letters, and reports those that bucketOrder lists but the file has lost.
 func (c *change) loadDeadLetters() {
 	var present, listed uint64
-	for _, v := range storedDeadLetters(c.tx, nil) {
+	for k, v := range storedDeadLetters(c.tx, nil) {
+		c.countDead(string(nodeOfKey(k)), 1)
 		present++
 		c.deadSize += store.Cost(len(v))
 	}
-	c.dead += present
 	var lost [][]byte
 	for k, v := range store.Pairs(c.tx.Bucket(bucketOrder), nil) {
 		listed++

@@ -39,7 +39,7 @@ func hasDelayed(tx *bbolt.Tx, node string) bool {
 func (c *change) delay(id ID, begin int64, value []byte) {
 	store.Must(growingBucket(c.tx, bucketDelayed).Put(idKey(id), addRecordChecksum(id, value)))
 	store.Must(store.EnsureBucket(c.tx, bucketDue).Put(dueKey(begin, id), nil))
-	c.delayed++
+	c.countDelayed(id.Node, 1)
 	c.used += store.Cost(len(value))
 }
 
@@ -47,7 +47,7 @@ func (c *change) delay(id ID, begin int64, value []byte) {
 func (c *change) undelay(s stored, begin int64) assignment {
 	store.Must(c.tx.Bucket(bucketDelayed).Delete(s.key))
 	store.Must(store.EnsureBucket(c.tx, bucketDue).Delete(dueKey(begin, s.ID)))
-	c.delayed--
+	c.countDelayed(string(nodeOfKey(s.key)), -1) // a damaged key has no ID
 	c.used -= store.Cost(len(s.value))
 	return c.takeAssignment(s.ID)
 }
@@ -91,7 +91,7 @@ func (c *change) begin(s stored) {
 // damagedDelayed makes a dead letter of a delayed job that undelay has removed.
 func (c *change) damagedDelayed(s stored, err error) {
 	c.damaged(err)
-	c.dead++
+	c.countDead(s.Node, 1)
 	c.indexJob(c.storeDeadLetter(s.ID, deadLetter{when: time.Now(), reason: Damaged, text: err.Error(), value: s.value}), s.value)
 }
 
@@ -160,8 +160,8 @@ func (o *Outbox) awaitDue() bool {
 
 // loadDelayed counts and verifies the delayed jobs.
 func (c *change) loadDelayed() {
-	for _, v := range store.Pairs(c.tx.Bucket(bucketDelayed), nil) {
-		c.delayed++
+	for k, v := range store.Pairs(c.tx.Bucket(bucketDelayed), nil) {
+		c.countDelayed(string(nodeOfKey(k)), 1)
 		c.used += store.Cost(len(v))
 	}
 	var damaged []stored

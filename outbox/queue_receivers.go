@@ -12,7 +12,6 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // Receiver describes the queue for one node or group.
@@ -100,43 +99,34 @@ type Count struct {
 	Dead    uint64 // dead letters
 }
 
-// Counts returns the message counts of every receiver that has messages, sorted by name. It does not decode
+// Counts returns the message counts of every receiver that has messages, sorted by name. It does not read
 // messages, so it is fast even for long queues.
 //
 // Errors: ErrClosed, *StoreError.
 func (o *Outbox) Counts() ([]Count, error) {
-	counts := make(map[string]*Count)
-	of := func(node []byte) *Count {
-		n := counts[string(node)]
-		if n == nil {
-			n = &Count{Node: string(node)}
-			counts[n.Node] = n
-		}
-		return n
-	}
-	err := o.store.View(func(tx *bbolt.Tx) error {
-		for _, r := range o.queueStates() {
-			counts[r.Node] = &Count{Node: r.Node, Waiting: r.Messages, Running: uint64(r.Running)}
-		}
-		for k := range store.Pairs(tx.Bucket(bucketDelayed), nil) {
-			of(nodeOfKey(k)).Delayed++
-		}
-		for k := range storedDeadLetters(tx, nil) {
-			of(nodeOfKey(k)).Dead++
-		}
-		for id := range deadLettersInPlace(tx, ID{}) {
-			of([]byte(id.Node)).Dead++
-		}
-		return nil
-	})
-	if err != nil {
+	if err := o.store.View(func(*bbolt.Tx) error { return nil }); err != nil {
 		return nil, fmt.Errorf("outbox: counts: %w", err)
 	}
-	var all []Count
-	for _, node := range slices.Sorted(maps.Keys(counts)) {
-		all = append(all, *counts[node])
+	o.mu.Lock()
+	counts := o.countsLocked()
+	o.mu.Unlock()
+	maps.DeleteFunc(counts, func(node string, n Count) bool { return n == Count{Node: node} })
+	return slices.SortedFunc(maps.Values(counts), func(a, b Count) int { return cmp.Compare(a.Node, b.Node) }), nil
+}
+
+// countsLocked returns the counts of all known receivers, including those without messages. o.mu is held.
+func (o *Outbox) countsLocked() map[string]Count {
+	counts := make(map[string]Count, len(o.queues))
+	for node, q := range o.queues {
+		// The handler of a removed message may still be running.
+		counts[node] = Count{Node: node, Waiting: q.state.count, Running: min(uint64(q.countRunningLocked()), q.state.count)}
 	}
-	return all, nil
+	for node, unqueued := range o.unqueued {
+		n := counts[node]
+		n.Node, n.Delayed, n.Dead = node, uint64(unqueued.delayed), uint64(unqueued.dead)
+		counts[node] = n
+	}
+	return counts
 }
 
 // Flush blocks until all queues are empty. It does not wait for dead letters or delayed jobs.

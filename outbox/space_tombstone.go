@@ -172,8 +172,8 @@ func (c *change) loadTombstones() (last map[string]uint64) {
 	for _, k := range damaged {
 		store.Must(c.tx.Bucket(bucketTombstones).Delete(k))
 	}
-	for range deadLettersInPlace(c.tx, ID{}) {
-		c.dead++
+	for id := range deadLettersInPlace(c.tx, ID{}) {
+		c.countDead(id.Node, 1)
 	}
 	return last
 }
