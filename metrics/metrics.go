@@ -48,6 +48,7 @@ func Collector(node *parley.Node) prometheus.Collector {
 	addStats(c, "parley_topic_", topicRows, node.Topics.Stats)
 	addStats(c, "parley_net_", netRows, node.Net.Stats)
 	c.addOutboxes(node.Status)
+	c.addBacklog(node.Status)
 	if node.Inbox != nil {
 		addStats(c, "parley_inbox_", inboxRows, node.Inbox.Stats)
 	}

@@ -4,6 +4,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/status"
@@ -36,4 +37,23 @@ func oldestSeconds(boxes []*outbox.Outbox) (age float64) {
 		return math.NaN() // an invalid metric would fail the whole scrape
 	}
 	return age
+}
+
+// addBacklog exports the jobs that the node stores for each group.
+func (c *collector) addBacklog(reporter *status.Reporter) {
+	jobs := newTable[backlog.Jobs](c, "parley_group_", backlogRows, "group")
+	c.add(func(ch sink) {
+		busiest, rest := backlog.Busiest(friend.Of(reporter).Backlog())
+		for _, g := range busiest {
+			jobs.Collect(ch, g.Jobs, g.Name)
+		}
+		if len(rest) == 0 {
+			return
+		}
+		var other backlog.Jobs
+		for _, g := range rest {
+			other.Add(g.Jobs)
+		}
+		jobs.Collect(ch, other, "other") // the name of a real group starts with "@"
+	})
 }

@@ -123,6 +123,12 @@ var groupRows = []statstable.Row{
 	{"received_total", "{result:Handled,Failed,Rejected}", "Messages received for the group. Rejected ones were returned to their sender."},
 }
 
+// backlogRows export backlog.Jobs as parley_group_*, for the groups that the node stores jobs for.
+var backlogRows = []statstable.Row{
+	{"jobs", "{state:Waiting,Delayed,Running,Dead}", "Jobs that this node stores for the group. The sum over all nodes is the group's backlog."},
+	{"oldest_job_seconds", "OldestSeconds", "Age of the oldest waiting job that this node stores for the group, excluding its delay; 0 if there is none."},
+}
+
 // peerRows export unicast.PeerStats as parley_peer_*.
 var peerRows = []statstable.Row{
 	{excused, "Node", "The label peer."},

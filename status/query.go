@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/backlog"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -29,6 +31,13 @@ type Query struct {
 	Peer string `json:"peer,omitempty"`
 }
 
+// wireQuery is a Query as nodes exchange it.
+type wireQuery struct {
+	Query
+	Backlog bool   `json:"backlog,omitempty"` // requests only the job counts
+	Group   string `json:"group,omitempty"`   // with Backlog: only those of this group
+}
+
 // ErrUnsupported means that a node does not support the status query, because it runs an earlier release or
 // was assembled without package parley.
 var ErrUnsupported = errors.New("the node does not support the status query")
@@ -44,10 +53,19 @@ type Answer struct {
 //
 // Errors: [ErrUnsupported], [*unicast.Error], or an error for a malformed report.
 func (r *Reporter) Ask(ctx context.Context, node string, q Query) (Answer, error) {
-	if m, ok := r.parts.Cluster.Member(node); ok && m.Instance == r.parts.Cluster.Instance() {
+	if r.isSelf(node) {
 		report, err := r.Report(ctx, q)
 		return Answer{Report: report}, err
 	}
+	return r.askPeer(ctx, node, wireQuery{Query: q})
+}
+
+func (r *Reporter) isSelf(node string) bool {
+	m, ok := r.parts.Cluster.Member(node)
+	return ok && m.Instance == r.parts.Cluster.Instance()
+}
+
+func (r *Reporter) askPeer(ctx context.Context, node string, q wireQuery) (Answer, error) {
 	body, _ := json.Marshal(q) // cannot fail
 	sent := time.Now()
 	reply, err := r.parts.Mail.RequestReserved(ctx, node, protocol.TopicStatus, body)
@@ -67,14 +85,20 @@ func (r *Reporter) Ask(ctx context.Context, node string, q Query) (Answer, error
 }
 
 func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte, error) {
-	var q Query
+	var q wireQuery
 	if len(body) > maxQuery || json.Unmarshal(body, &q) != nil {
 		return nil, errors.New("the status query is malformed")
+	}
+	limit := min(maxReport, r.parts.Mail.MaxReserved())
+	if q.Backlog {
+		report := new(Report)
+		friend.Of(report).backlog = r.reportBacklog(q.Group)
+		return encodeWithin(limit, report)
 	}
 	hidden := func(topic string) bool {
 		return !slices.ContainsFunc([]string{"send", "request", "push", "outbox", "publish"}, func(kind string) bool { return r.parts.Mail.Allows(ctx, kind, topic) })
 	}
-	report, err := r.report(ctx, q, hidden)
+	report, err := r.report(ctx, q.Query, hidden)
 	if err != nil {
 		return nil, err
 	}
@@ -91,23 +115,28 @@ func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte
 			report.Unheard[i].Near = ""
 		}
 	}
-	return encodeWithin(min(maxReport, r.parts.Mail.MaxReserved()), report)
+	return encodeWithin(limit, report)
 }
 
-// encodeWithin leaves out handlers, those without trouble first, until the report fits. If that is not enough, it
-// leaves out the membership.
+// encodeWithin shortens the report until it fits. It drops groups and handlers from the end of the longer of those
+// lists, where the least important ones are. If that is not enough, it omits the membership.
 func encodeWithin(limit int, report *Report) ([]byte, error) {
+	jobs := &friend.Of(report).backlog
+	wire := wireReport{report, jobs}
 	for {
-		b, err := json.Marshal(report)
-		if len(b) <= limit {
+		b, err := json.Marshal(wire)
+		switch {
+		case len(b) <= limit:
 			return b, err
-		}
-		if len(report.Handlers) == 0 {
+		case len(jobs.Groups) > len(report.Handlers):
+			jobs.Groups, jobs.Incomplete = jobs.Groups[:len(jobs.Groups)/2], backlog.TooManyGroups
+		case len(report.Handlers) > 0:
+			keep := len(report.Handlers) / 2
+			report.MoreHandlers += len(report.Handlers) - keep
+			report.Handlers = report.Handlers[:keep]
+		default:
 			report.Membership = Membership{}
-			return json.Marshal(report)
+			return json.Marshal(wire)
 		}
-		keep := len(report.Handlers) / 2
-		report.MoreHandlers += len(report.Handlers) - keep
-		report.Handlers = report.Handlers[:keep]
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/backlog"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // Report is a node's description of its own state. All times are from that node's clock.
@@ -44,6 +46,14 @@ type Report struct {
 	Trust    *Trust         `json:"trust,omitempty"`    // nil without an identity, and from earlier releases
 	Revoked  RevocationList `json:"revoked,omitzero"`   // zero without an identity, and from earlier releases
 	Warnings []string       `json:"warnings,omitempty"` // the Problem of each warning from [cluster.Node.Warnings]
+
+	reportFriend
+}
+
+// wireReport is a Report as nodes exchange it.
+type wireReport struct {
+	*Report
+	Backlog *backlog.Report `json:"backlog"` // nil from earlier releases
 }
 
 // RevocationList identifies the revocation list in effect on a node.
@@ -166,13 +176,21 @@ func parseReport(b []byte) (*Report, error) {
 		return nil, fmt.Errorf("the report is %d bytes, the limit is %d", len(b), maxReport)
 	}
 	r := new(Report)
-	if err := json.Unmarshal(b, r); err != nil {
+	wire := wireReport{Report: r}
+	if err := json.Unmarshal(b, &wire); err != nil {
 		return nil, fmt.Errorf("the report is malformed: %w", err)
 	}
 	if n := max(len(r.Limits), len(r.Links), len(r.Seeds), len(r.Rejections), len(r.Unheard), len(r.Waiting), len(r.Warnings), len(r.Forbidden), len(r.Handlers), len(r.Exposed), len(r.Maps),
 		len(r.Membership.Alive), len(r.Membership.Missing), len(r.Stores)); n > maxList {
 		return nil, fmt.Errorf("the report has a list of %d entries, the limit is %d", n, maxList)
 	}
+	if wire.Backlog == nil {
+		wire.Backlog = backlogOfOlderNode(r)
+	}
+	if n := len(wire.Backlog.Groups); n > backlog.MaxGroups {
+		return nil, fmt.Errorf("the report has %d groups, the limit is %d", n, backlog.MaxGroups)
+	}
+	friend.Own(&r.reportFriend).backlog = *wire.Backlog
 	for i, h := range r.Handlers {
 		r.Handlers[i].Topics, r.Handlers[i].Groups = first(maxScope, h.Topics), first(maxScope, h.Groups)
 	}

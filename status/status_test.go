@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/backlog"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -118,12 +120,26 @@ func TestLongestReportFits(t *testing.T) {
 	}
 }
 
+func TestLongestBacklogFits(t *testing.T) {
+	var r Report
+	jobs := &friend.Of(&r).backlog
+	for range backlog.MaxGroups {
+		jobs.Groups = append(jobs.Groups, backlog.Group{Name: "@k=" + strings.Repeat("<", 255)})
+	}
+	b, _ := encodeWithin(maxReport, &r)
+	got, err := parseReport(b)
+	if err != nil || friend.Of(got).Backlog().Incomplete != backlog.TooManyGroups {
+		t.Errorf("%d bytes: %v", len(b), err)
+	}
+}
+
 func FuzzReport(f *testing.F) {
 	fuzzing.Add(f, []byte(`{"version":"v1.0.0","begun":"2026-01-02T03:04:05Z","links":[{"peer":"a","instance":"7","udp":"open"}],"later":1}`))
 	fuzzing.Add(f, []byte(`{"begun":"2026-01-02T03:04:05+24:00"}`))
 	fuzzing.Add(f, []byte(`{"handlers":[{"topics":["a"],"trouble":"later","failing_since":"2026-01-02T03:04:05Z"}],"maps":[{"name":"m","conflict":"why"}],"disk":{"free":1},"reload":{"refused":true}}`))
 	fuzzing.Add(f, []byte(`{"reach":{"addr":"10.0.0.1:1","bound":"","leaf":true,"homes":["a"],"dial_back":{"seen_as":"fe80::1%eth0"}}}`))
 	fuzzing.Add(f, []byte(`{"membership":{"alive":["a"],"missing":[{"name":"c","since":"2026-01-02T03:04:05Z"}]},"stores":[{"name":"outbox","damaged_files":["/a"]}]}`))
+	fuzzing.Add(f, []byte(`{"backlog":{"groups":[{"group":"@w","waiting":1,"oldest_seconds":1.5}],"incomplete":"why"}}`))
 	fuzzing.Add(f, []byte(`null`))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r, err := parseReport(b)

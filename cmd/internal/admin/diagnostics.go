@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/status"
@@ -15,6 +16,8 @@ type Cluster interface {
 
 	// Examine asks the nodes for their reports and diagnoses them.
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
+	// Backlog counts the jobs that all nodes store for one group, or for each if group is empty.
+	Backlog(ctx context.Context, group string) (backlog.Summary, error)
 	// RoundTrip returns what the probes between two nodes have measured.
 	RoundTrip(ctx context.Context, between api.Pair) (status.Link, error)
 	// Subscriptions lists the subscriptions of all nodes, or those that match topic.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
@@ -79,6 +80,18 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 		all = append(all, api.GroupMember{Group: cmp.Or(group, "?"), Node: node, Error: "it has not sent its services yet, so its groups are unknown"})
 	}
 	return all, nil
+}
+
+// Backlog counts the jobs that all nodes store for one group, or for each if group is empty.
+func (n *Node) Backlog(ctx context.Context, group string) (backlog.Summary, error) {
+	release, err := n.trackAll(ctx)
+	defer release()
+	if err != nil {
+		return backlog.Summary{}, err
+	}
+	ctx, cancel := await.Share(ctx, 0.5) // a silent node must not use up the caller's time
+	defer cancel()
+	return n.examiner.Backlog(ctx, group), nil
 }
 
 // fetchMembership fetches the services of the nodes that may be in group, within half of the time that ctx has left.

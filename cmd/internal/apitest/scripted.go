@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/session"
 	"github.com/parley-mesh/parley/cmd/internal/tunnel"
+	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/status"
@@ -64,6 +65,10 @@ func (s *Scripted) Subscriptions(ctx context.Context, topic string) ([]api.Subsc
 }
 
 func (s *Scripted) Nearby(context.Context, api.Miss) (api.Nearby, error) { return api.Nearby{}, nil }
+
+func (s *Scripted) Backlog(context.Context, string) (backlog.Summary, error) {
+	return backlog.Summary{}, nil
+}
 
 func (s *Scripted) Info(ctx context.Context) (api.Info, error) {
 	return api.Info{Name: "n1", PID: 7}, s.note(ctx, "info")

@@ -5,11 +5,13 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
 )
@@ -17,7 +19,7 @@ import (
 func groupsCommand() *command.Command {
 	return &command.Command{
 		Name: "groups", Category: "Cluster", Args: "[@GROUP]", MaxArgs: 1,
-		Summary: "list groups, their members, and how busy they are",
+		Summary: "list groups, their members, and their stored jobs",
 		Description: `A group load-balances messages: use it instead of a node name, and one free member gets
 each message. @workers consists of the nodes that entered it with
 "parley listen --group workers", a [[handler]], or "parley agent --group workers".
@@ -25,7 +27,11 @@ each message. @workers consists of the nodes that entered it with
 For subscription groups, see "parley subscriptions" instead.
 
 BUSY shows the member's running commands and its limit. WAITING counts the senders queued
-for it. HANDLED and FAILED count the group's messages since the member started.`,
+for it. HANDLED and FAILED count the group's messages since the member started.
+
+A second table shows the jobs that the outboxes of all nodes hold for each group, even for
+a group without members. OLDEST is the age of the oldest waiting job. With --json, each line
+has its group's totals under "jobs", and a group without members has a line without "node".`,
 		Examples: `
 $ parley listen --group workers --exec 'tr a-z A-Z' &
 $ parley request --wait @workers hello
@@ -53,19 +59,53 @@ func (o *groupsOptions) Run(ctx context.Context, c *command.Invocation) error {
 		group = "@" + strings.TrimPrefix(c.Arg(0), "@")
 	}
 	return o.withCluster(ctx, c, func(ctx context.Context, m admin.Cluster) error {
+		var stored backlog.Summary
+		var storedErr error
+		var counting sync.WaitGroup
+		counting.Go(func() { stored, storedErr = m.Backlog(ctx, group) })
 		members, err := m.Groups(ctx, group)
-		switch {
-		case err != nil:
-			return explainMiss(ctx, m, api.Miss{Node: group}, err)
-		case o.json:
-			return printEach(c, members)
-		case len(members) == 0:
-			c.Say("%s", noGroupsText(nearby(ctx, m, api.Miss{}).Subscriber))
-		default:
-			printTable(c, groupRows(members))
+		counting.Wait()
+
+		// Naming a group without members is an error that scripts rely on, but the group's jobs are still printed.
+		if err != nil && faultOf(err).Code != api.CodeEmptyGroup {
+			return err
 		}
-		return nil
+		if err := o.print(c, members, stored, storedErr); err != nil {
+			return err
+		}
+		if err == nil && len(members) == 0 && !o.json {
+			c.Say("%s", noGroupsText(nearby(ctx, m, api.Miss{}).Subscriber))
+		}
+		return explainMiss(ctx, m, api.Miss{Node: group}, err)
 	})
+}
+
+// print writes the members and the stored jobs. storedErr is why the jobs could not be counted.
+func (o *groupsOptions) print(c *command.Invocation, members []api.GroupMember, stored backlog.Summary, storedErr error) error {
+	if storedErr != nil {
+		c.Say("warning: stored jobs are not shown: %s", display.Line(storedErr.Error()))
+	} else if stored.Uncounted != "" {
+		c.Say("warning: the job counts may omit these nodes: %s", display.Line(stored.Uncounted))
+	}
+	if o.json && storedErr != nil {
+		return printEach(c, members) // zeros would look like an empty queue
+	}
+	if o.json {
+		return printEach(c, groupLines(members, stored))
+	}
+	if len(members) > 0 {
+		printTable(c, groupRows(members))
+	}
+	if len(stored.Groups) == 0 {
+		return nil
+	}
+	if len(members) > 0 {
+		if err := c.Print("\n"); err != nil {
+			return err
+		}
+	}
+	printTable(c, backlogRows(members, stored.Groups))
+	return nil
 }
 
 // noGroupsText explains an empty list. s may be a subscription in a group.

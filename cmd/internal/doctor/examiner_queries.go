@@ -80,6 +80,14 @@ func countLeaves(members []cluster.Member) (n int) {
 	return n
 }
 
+// leafLimit returns how many other leaves this node always asks.
+func (x *Examiner) leafLimit() int {
+	if x.node.Cluster.Reach().Leaf {
+		return maxSpliced
+	}
+	return listedLeaves
+}
+
 // chooseLocked returns the nodes that must be asked, the longest unasked first, and the leaves of a large fleet that
 // are asked as far as time allows. It marks the others as skipped. x.mu is held.
 func (x *Examiner) chooseLocked(members []cluster.Member, q Query) (required, optional []cluster.Member) {
@@ -91,10 +99,7 @@ func (x *Examiner) chooseLocked(members []cluster.Member, q Query) (required, op
 			required = append(required, m)
 		}
 	}
-	limit, selfIsLeaf := listedLeaves, x.node.Cluster.Reach().Leaf
-	if selfIsLeaf {
-		limit = maxSpliced
-	}
+	limit, selfIsLeaf := x.leafLimit(), x.node.Cluster.Reach().Leaf
 	if len(leaves) > limit && !q.Live { // so that the next run covers others
 		rand.Shuffle(len(leaves), func(i, j int) { leaves[i], leaves[j] = leaves[j], leaves[i] })
 	}

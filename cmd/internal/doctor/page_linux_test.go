@@ -52,6 +52,8 @@ func story(t *testing.T) map[string]View {
 		s.drop(func(from, to int, port string) bool { return from == 2 && to == 3 && port == "gossip" })
 		_, err := s.nodes[1].Outbox.Put(s.Context(), "node4", "logs", make([]byte, 60_000), outbox.Options{})
 		s.check(err)
+		storeJobs(s, 1, "@video", 37, outbox.Options{})
+		storeJobs(s, 1, "@mail", 5, outbox.Options{At: time.Now().Add(time.Hour)})
 		work(45)
 		views["died"] = s.examine(1, Query{})
 
@@ -63,6 +65,7 @@ func story(t *testing.T) map[string]View {
 		s.alter(3, hostileReport)
 		v := s.examine(1, Query{})
 		v.Members[1].Name, v.Members[1].Tags = hostile, map[string]string{"note": hostile} // gossip would reject the name
+		v.Backlog.Groups[0].Name, v.Backlog.Uncounted = hostile, hostile
 		views["hostile"] = v
 	})
 	simulate(t, func(s *site) {
@@ -113,6 +116,8 @@ func TestPageInChromium(t *testing.T) {
 	b.Shows("#todo", "parley members --forget --name node4")
 	b.Shows("#reach", "relayed")
 	b.Shows("#waits", "the receiver is offline")
+	b.Shows("#jobs", "@video")
+	b.Shows("#jobs", "node4 (offline)")
 	b.Shows("#limits", "outbox bytes")
 	if focus := b.Eval("document.activeElement.id"); focus != "pic" {
 		t.Errorf("an update moved the focus to %q", focus)

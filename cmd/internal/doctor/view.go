@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/status"
 )
@@ -35,6 +36,8 @@ type View struct {
 
 	// Unlisted counts the leaves of a large fleet that Members omits, by Member.State. The findings cover them.
 	Unlisted map[cluster.Status]int `json:"unlisted,omitempty"`
+
+	Backlog backlog.Summary `json:"backlog,omitzero"` // the stored jobs of all groups
 
 	// Of Node itself.
 	Flows       []status.Flow    `json:"flows"`
@@ -90,7 +93,7 @@ type Event struct {
 
 // view diagnoses the evidence. With q.Node, only findings that involve that node count.
 func (e *evidence) view(q Query) View {
-	v := View{Now: e.now, Node: e.self, Reach: e.reach(), Events: e.history()}
+	v := View{Now: e.now, Node: e.self, Reach: e.reach(), Events: e.history(), Backlog: e.backlog()}
 	v.Findings, v.Notes, v.Passed = e.diagnose(q.Node)
 	worst := make(map[string]Finding)
 	for _, f := range slices.Backward(v.Findings) {

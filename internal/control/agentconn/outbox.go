@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -32,6 +33,12 @@ func (c *Client) OutboxList(ctx context.Context, node string, dead bool) iter.Se
 func (c *Client) OutboxCounts(ctx context.Context) (counts []api.OutboxCount, err error) {
 	err = c.Call(ctx, "", http.MethodGet, api.PathOutboxCounts, nil, nil, &counts)
 	return counts, c.explainOldAgent(err, "", "counts")
+}
+
+// Backlog counts the jobs that all nodes store for one group, or for each if group is empty.
+func (c *Client) Backlog(ctx context.Context, group string) (backlog.Summary, error) {
+	summary, err := PostJSON[backlog.Summary](ctx, c, api.PathBacklog, group)
+	return summary, c.explainOldAgent(err, "", "job counts")
 }
 
 // messagePath returns the path of a message. The tag of a group may have any character.

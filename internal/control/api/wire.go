@@ -37,6 +37,7 @@ const (
 	PathDryRun      = "/v1/dry-run"
 
 	PathSubscriptions = "/v1/subscriptions"
+	PathBacklog       = "/v1/backlog"
 	PathNearby        = "/v1/nearby"
 
 	// PathSession answers 101 with UpgradeSession. Frames may follow the request at once.

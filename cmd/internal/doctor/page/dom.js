@@ -60,8 +60,9 @@ export const clock = time => new Date(time).toTimeString().slice(0, 8);
 let skew = 0;
 export const setNow = time => { skew = Date.now() - new Date(time); };
 
-export function ago(time) {
-  const seconds = Math.max(0, (Date.now() - skew - new Date(time)) / 1000);
+export const ago = time => age(Math.max(0, (Date.now() - skew - new Date(time)) / 1000));
+
+export function age(seconds) {
   const [size, unit] = seconds < 60 ? [1, 's'] : seconds < 3600 ? [60, 'min'] : seconds < 172800 ? [3600, 'h'] : [86400, 'd'];
   return `${Math.round(seconds / size)} ${unit}`;
 }

@@ -1,7 +1,7 @@
 // The page draws the View in status.json: the verdict, then what to do, then the evidence.
 
 import {
-  $, ago, byUrgency, bytes, clean, clock, count, homesOf, html, isLeaf, kindOf, kinds,
+  $, age, ago, byUrgency, bytes, clean, clock, count, homesOf, html, isLeaf, kindOf, kinds,
   mark, millis, name, number, put, sentence, setNow, svg, wayOf, words,
 } from './dom.js';
 import {drawPicture} from './picture.js';
@@ -12,6 +12,7 @@ let view;
 let lost = false;    // the agent did not answer the last request
 let only = '';       // the kind of node that the viewer chose
 let showAll = false; // of the list of nodes
+let hadJobs = false; // some group has had stored jobs
 
 const heading = (title, note) => html('h2', {}, title, ' ', html('small', {}, note));
 const dim = (...text) => html('p', {class: 'dim'}, text);
@@ -22,6 +23,7 @@ function draw() {
   $('main').classList.toggle('old', lost);
   drawVerdict();
   drawNodes();
+  drawJobs();
   drawReach();
   drawFlows();
   drawOutbox();
@@ -134,6 +136,26 @@ function nodeRow(m) {
     html('td', {class: 'wide way'}, wayOf(m)),
     html('td', {class: 'wide', title: version}, version.replace(/^v.*\d{14}-(\w{7})\w{5}/, '$1')), // of an untagged build, the commit
     html('td', {class: 'wide dim', title: tagsOf(m)}, tagsOf(m)));
+}
+
+function drawJobs() {
+  const {groups = [], uncounted} = view.backlog ?? {};
+  // Once shown, the section stays, so that the page does not jump whenever the queues are briefly empty.
+  hadJobs ||= groups.length > 0;
+  $('jobs').hidden = !hadJobs;
+  const titles = ['Group', 'Waiting', 'Delayed', 'Running', 'Dead', 'Oldest'];
+  put('jobs', heading('Jobs', 'stored for groups, on all nodes'),
+    !groups.length ? dim('None.') : html('div', {class: 'scroll'}, html('table', {},
+      html('tr', {}, titles.map(title => html('th', {scope: 'col'}, title))), groups.map(jobRow))),
+    uncounted && html('p', {class: 'WARN'}, mark('WARN'), ` The counts may omit these nodes: ${clean(uncounted)}.`));
+}
+
+function jobRow(g) {
+  return html('tr', {},
+    html('td', {}, name(g.group)),
+    [g.waiting, g.delayed, g.running].map(n => html('td', {class: n ? '' : 'dim'}, number(n))),
+    html('td', {class: g.dead ? 'WARN' : 'dim'}, number(g.dead)),
+    html('td', {}, g.waiting ? age(g.oldest_seconds) : '–'));
 }
 
 const linkStates = {

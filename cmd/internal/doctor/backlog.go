@@ -1,0 +1,70 @@
+package doctor
+
+import (
+	"context"
+	"errors"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/backlog"
+	"github.com/parley-mesh/parley/internal/fanout"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/status"
+)
+
+// Backlog asks the nodes how many jobs they store for one group, or for each group if group is empty. Like a live
+// view, it asks all members but only a limited number of leaves.
+func (x *Examiner) Backlog(ctx context.Context, group string) backlog.Summary {
+	leavesLeft := x.leafLimit()
+	reports := make(map[string]backlog.Report)
+	plan := fanout.Plan{Parallel: maxAsking, Timeout: maxAskTime, MeetDeadline: true}
+	for _, m := range x.node.Cluster.Members() {
+		switch {
+		case m.Status == cluster.Left:
+		case m.Status != cluster.Alive:
+			reports[m.Name] = backlog.Report{Incomplete: backlog.Offline}
+		case !m.Leaf || m.Name == x.node.Name():
+			plan.Nodes = append(plan.Nodes, m.Name)
+		case leavesLeft > 0:
+			plan.Nodes = append(plan.Nodes, m.Name)
+			leavesLeft--
+		default:
+			reports[m.Name] = backlog.Report{Incomplete: backlog.NotQueried}
+		}
+	}
+	ask := func(ctx context.Context, node string) (backlog.Report, error) {
+		return friend.Of(x.node.Status).AskBacklog(ctx, node, group)
+	}
+	for r := range fanout.Run(ctx, plan, ask) {
+		if r.Err != nil {
+			r.Value = unanswered(r.Err)
+		}
+		reports[r.Node] = r.Value
+	}
+	return backlog.Summarize(reports)
+}
+
+// backlog adds up the jobs in the reports that were collected.
+func (e *evidence) backlog() backlog.Summary {
+	reports := make(map[string]backlog.Report)
+	for _, n := range e.nodes {
+		switch {
+		case n.Status == cluster.Left:
+		case !n.alive():
+			reports[n.Name] = backlog.Report{Incomplete: backlog.Offline}
+		case n.Report != nil:
+			reports[n.Name] = friend.Of(n.Report).Backlog()
+		case n.skipped:
+			reports[n.Name] = backlog.Report{Incomplete: backlog.NotQueried}
+		default:
+			reports[n.Name] = unanswered(n.err)
+		}
+	}
+	return backlog.Summarize(reports)
+}
+
+func unanswered(err error) backlog.Report {
+	if errors.Is(err, status.ErrUnsupported) {
+		return backlog.Report{Incomplete: backlog.OlderVersion}
+	}
+	return backlog.Report{Incomplete: backlog.NoResponse}
+}

@@ -1,0 +1,51 @@
+package doctor
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/backlog"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/status"
+)
+
+func storeJobs(s *site, node int, group string, n int, opts outbox.Options) {
+	for range n {
+		_, err := s.nodes[node].Outbox.Put(s.Context(), group, "job", nil, opts)
+		s.check(err)
+	}
+}
+
+func TestBacklogOfCluster(t *testing.T) {
+	simulate(t, func(s *site) {
+		s.up(6, func(_ int, c *parley.Config) { c.DataDir = s.TempDir() })
+		storeJobs(s, 2, "@video", 3, outbox.Options{})
+		storeJobs(s, 2, "@mail", 1, outbox.Options{TTL: time.Second})
+		storeJobs(s, 3, "@video", 1, outbox.Options{})
+		for _, older := range []int{3, 4} { // node4 has no jobs, so nothing of it is missing
+			s.alter(older, func(*status.Report) {})
+		}
+		s.check(s.nodes[5].Mail.Reserve("$status", nil))
+		s.check(s.nodes[5].Mail.Reserve("$status", func(context.Context, string, []byte) ([]byte, error) { return nil, errors.New("broken") }))
+		s.kill(6)
+		time.Sleep(time.Minute)
+		storeJobs(s, 1, "@video", 2, outbox.Options{})
+
+		x := NewExaminer(s.nodes[1], "")
+		defer x.Close()
+		for _, got := range []backlog.Summary{x.Backlog(s.Context(), ""), s.examine(1, Query{}).Backlog} {
+			if g := got.Groups; len(g) != 2 || g[0].Jobs != (backlog.Jobs{Dead: 1}) || g[1].Waiting != 5 || g[1].OldestSeconds < 60 {
+				s.Errorf("the groups are %+v", g)
+			}
+			if want := "node5 (no response); node6 (offline); node3 (older version)"; got.Uncounted != want {
+				s.Errorf("uncounted: %q, want %q", got.Uncounted, want)
+			}
+		}
+		if g := x.Backlog(s.Context(), "@mail").Groups; len(g) != 1 || g[0].Name != "@mail" {
+			s.Errorf("the backlog of @mail is %+v", g)
+		}
+	})
+}

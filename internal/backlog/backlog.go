@@ -1,0 +1,109 @@
+// Package backlog describes how many stored jobs each group has, in one outbox or in a whole cluster.
+package backlog
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/display"
+)
+
+// MaxGroups limits the groups in one node's report, and in its metrics.
+const MaxGroups = 256
+
+// Jobs counts stored jobs. Each job is in exactly one state.
+type Jobs struct {
+	Waiting uint64 `json:"waiting"` // due, but not at a worker
+	Delayed uint64 `json:"delayed"`
+	Running uint64 `json:"running"`
+	Dead    uint64 `json:"dead"`
+
+	// OldestSeconds is how long the oldest waiting job has been due. An age, unlike a time, is immune to clock skew.
+	OldestSeconds float64 `json:"oldest_seconds"`
+}
+
+// Add includes the jobs of other in j.
+func (j *Jobs) Add(other Jobs) {
+	j.Waiting += other.Waiting
+	j.Delayed += other.Delayed
+	j.Running += other.Running
+	j.Dead += other.Dead
+	j.OldestSeconds = max(j.OldestSeconds, other.OldestSeconds)
+}
+
+// Total returns the number of jobs in all states.
+func (j Jobs) Total() uint64 { return j.Waiting + j.Delayed + j.Running + j.Dead }
+
+// Group is the backlog of one group.
+type Group struct {
+	Name string `json:"group"` // with its "@"
+	Jobs
+	LastUsed time.Time `json:"-"` // when its queue last had a job; zero if that was before the node started
+}
+
+// Merge adds up the groups that have the same name, and returns them sorted by name. It reorders its argument.
+func Merge(groups []Group) (merged []Group) {
+	slices.SortFunc(groups, func(a, b Group) int { return cmp.Or(cmp.Compare(a.Name, b.Name), b.LastUsed.Compare(a.LastUsed)) })
+	for _, g := range groups {
+		if last := len(merged) - 1; last >= 0 && merged[last].Name == g.Name {
+			merged[last].Add(g.Jobs)
+		} else {
+			merged = append(merged, g)
+		}
+	}
+	return merged
+}
+
+// Busiest splits groups into the MaxGroups with the most jobs, and the rest. Among equals, it prefers recently used
+// groups. It reorders its argument.
+func Busiest(groups []Group) (busiest, rest []Group) {
+	slices.SortStableFunc(groups, func(a, b Group) int {
+		return cmp.Or(cmp.Compare(b.Total(), a.Total()), b.LastUsed.Compare(a.LastUsed))
+	})
+	n := min(len(groups), MaxGroups)
+	return groups[:n], groups[n:]
+}
+
+// Reasons why some of a node's jobs may not be counted.
+const (
+	NoResponse    = "no response"
+	Offline       = "offline"
+	NotQueried    = "not queried"
+	OlderVersion  = "older version"
+	Unreadable    = "unreadable outbox"
+	TooManyGroups = "too many groups"
+)
+
+// Report is the backlog in the outboxes of one node.
+type Report struct {
+	Groups     []Group `json:"groups,omitempty"`
+	Incomplete string  `json:"incomplete,omitempty"` // why jobs may be missing from Groups
+}
+
+// Summary is the backlog of a cluster.
+type Summary struct {
+	Groups    []Group `json:"groups,omitempty"`    // sorted by name
+	Uncounted string  `json:"uncounted,omitempty"` // the nodes whose jobs may be missing, as in "web1, web2 (offline)"
+}
+
+// Summarize adds up reports, which are keyed by node.
+func Summarize(reports map[string]Report) Summary {
+	var groups []Group
+	byReason := make(map[string][]string)
+	for _, node := range slices.Sorted(maps.Keys(reports)) {
+		r := reports[node]
+		groups = append(groups, r.Groups...)
+		if r.Incomplete != "" {
+			byReason[r.Incomplete] = append(byReason[r.Incomplete], node)
+		}
+	}
+	var uncounted []string
+	for _, reason := range slices.Sorted(maps.Keys(byReason)) {
+		uncounted = append(uncounted, fmt.Sprintf("%s (%.40s)", display.Some(byReason[reason]), reason))
+	}
+	return Summary{Groups: Merge(groups), Uncounted: strings.Join(uncounted, "; ")}
+}

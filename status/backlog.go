@@ -1,0 +1,33 @@
+package status
+
+import (
+	"slices"
+
+	"github.com/parley-mesh/parley/internal/backlog"
+	"github.com/parley-mesh/parley/internal/friend"
+)
+
+// backlog returns the job counts of all groups that the outboxes know, including empty ones.
+func (o *outboxes) backlog() (report backlog.Report) {
+	for _, box := range o.all() {
+		groups, err := friend.Of(box.Outbox).Backlog()
+		if err != nil {
+			report.Incomplete = backlog.Unreadable
+		}
+		report.Groups = append(report.Groups, groups...)
+	}
+	report.Groups = backlog.Merge(report.Groups)
+	return report
+}
+
+// reportBacklog returns the groups that have jobs, for a report. A non-empty group selects only that one.
+func (r *Reporter) reportBacklog(group string) backlog.Report {
+	report := r.outboxes.backlog()
+	selected := slices.DeleteFunc(report.Groups, func(g backlog.Group) bool { return g.Total() == 0 || group != "" && g.Name != group })
+	busiest, rest := backlog.Busiest(selected)
+	report.Groups = busiest
+	if len(rest) > 0 {
+		report.Incomplete = backlog.TooManyGroups
+	}
+	return report
+}

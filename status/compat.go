@@ -1,0 +1,21 @@
+package status
+
+import (
+	"slices"
+
+	"github.com/parley-mesh/parley/internal/backlog"
+)
+
+// noPeer is a Query.Peer that no node can have. An earlier release ignores wireQuery.Backlog and sends its whole
+// report, and this value makes it skip the slow port checks.
+const noPeer = "-"
+
+// backlogOfOlderNode stands in for the backlog that an earlier release does not report. Nothing is missing if that
+// node's outbox is empty.
+func backlogOfOlderNode(r *Report) *backlog.Report {
+	isUsed := func(l Limit) bool { return (l.Name == "outbox_bytes" || l.Name == "dead_letter_bytes") && l.Used > 0 }
+	if slices.ContainsFunc(r.Limits, isUsed) {
+		return &backlog.Report{Incomplete: backlog.OlderVersion}
+	}
+	return new(backlog.Report)
+}
