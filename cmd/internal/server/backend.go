@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/session"
 	"github.com/parley-mesh/parley/cmd/internal/tunnel"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/status"
@@ -32,6 +33,8 @@ type Backend interface {
 	Charter(ctx context.Context, call admin.CharterCall) (admin.CharterAnswer, error)
 	// Examine asks the nodes for their reports and diagnoses them.
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
+	// Backlog counts the jobs that all nodes store for one group, or for each if group is empty.
+	Backlog(ctx context.Context, group string) (backlog.Summary, error)
 	// RoundTrip returns what the probes between two nodes have measured.
 	RoundTrip(ctx context.Context, between api.Pair) (status.Link, error)
 	// Subscriptions lists the subscriptions of all nodes, or those that match topic.

@@ -118,6 +118,7 @@ var routes = []route{
 	{method: "POST", local: api.PathExamine, handle: withJSON(Backend.Examine)},
 	{method: "POST", local: api.PathRoundTrip, joined: true, needs: isProgram, handle: withJSON(Backend.RoundTrip)},
 	{method: "POST", local: api.PathSubscriptions, joined: true, needs: isProgram, handle: withJSON(Backend.Subscriptions)},
+	{method: "POST", local: api.PathBacklog, joined: true, needs: isProgram, handle: withJSON(Backend.Backlog)},
 	{method: "POST", local: api.PathNearby, needs: isProgram, handle: withJSON(Backend.Nearby)},
 	{method: "POST", local: api.PathTrace, kind: api.KindSend, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).trace},
 	{method: "POST", local: api.PathTraceOwner, kind: api.KindSend, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).trace},
