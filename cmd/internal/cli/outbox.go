@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"errors"
 
 	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
@@ -12,8 +11,14 @@ import (
 	"github.com/parley-mesh/parley/outbox"
 )
 
+// retryAllExample uses xargs, because the IDs may exceed the system's limit on arguments. It finishes the listing first,
+// so that a job that fails again is not listed twice.
+const retryAllExample = `$ parley outbox ls --dead --json | jq -r 'select(.maybe_handled|not).id|@sh' > ids
+$ xargs -r parley outbox retry < ids`
+
 func outboxCommand() *command.Command {
 	ids := "\n" + `"parley send --outbox" and "parley outbox ls" print the IDs.`
+	manyIDs := ids + " --timeout applies to each ID."
 	return &command.Command{
 		Name: "outbox", Category: "Messages",
 		Summary: "manage the durable messages stored by send --outbox",
@@ -34,7 +39,7 @@ $ parley outbox
 $ parley outbox ls --node node2 --json
 $ parley outbox show node2/17 > body
 $ parley outbox rm node2/17
-$ parley outbox retry $(parley outbox ls --dead --json | jq -r 'select(.maybe_handled|not).id')`,
+` + retryAllExample,
 		Options: command.New[outboxOptions],
 		Subcommands: []*command.Command{
 			{
@@ -64,7 +69,7 @@ $ parley outbox show node2/17 --json`,
 			{
 				Name: "rm", Summary: "remove messages", Args: "ID...", MinArgs: 1, MaxArgs: command.Many,
 				Description: `A removed message is not delivered, unless it is already in flight. If its handler is
-running, the receiver stops the handler, and the output reports that.` + ids,
+running, the receiver stops the handler, and the output reports that.` + manyIDs,
 				Examples: `
 $ parley outbox rm node2/17
 $ parley outbox rm node2/17 node2/18`,
@@ -75,10 +80,10 @@ $ parley outbox rm node2/17 node2/18`,
 				Description: `A dead letter moves to the end of its queue with its full time to live. It gets a new ID
 unless it was sent with --result, --delay, --at or --attempts. A waiting or delayed message is
 tried immediately. An unknown or damaged message may already have been handled, so check
-with its receiver first.` + ids,
+with its receiver first.` + manyIDs,
 				Examples: `
 $ parley outbox retry node2/17
-$ parley outbox retry $(parley outbox ls --dead --json | jq -r 'select(.maybe_handled|not).id')`,
+` + retryAllExample,
 				Options: command.New[outboxRetryOptions],
 			},
 		},
@@ -131,10 +136,28 @@ func (o *outboxShowOptions) Run(ctx context.Context, c *command.Invocation) erro
 type outboxRemoveOptions struct{ outboxIDOptions }
 
 func (o *outboxRemoveOptions) Run(ctx context.Context, c *command.Invocation) error {
-	return o.eachMessage(ctx, c, "removed", func(ctx context.Context, a *admin.Client, id string) (any, string, error) {
-		e, err := a.OutboxRemove(ctx, id)
+	return o.eachMessage(ctx, c, messageAction{done: "removed", do: removeMessage})
+}
+
+// needsJobRoute reports whether the agent has denied a call on its outbox. A user in the socket's group may use only the
+// job routes, which reveal less about a message.
+func needsJobRoute(err error) bool { return err != nil && faultOf(err).Code == api.CodeForbidden }
+
+func removeMessage(ctx context.Context, a *admin.Client, id string) (any, string, error) {
+	e, err := a.OutboxRemove(ctx, id)
+	if !needsJobRoute(err) {
 		return e, removedText(id, &e), err
-	})
+	}
+	job, err := a.JobState(ctx, api.JobCall{ID: id, Action: api.JobCancel})
+	switch {
+	case err != nil:
+		return nil, "", err
+	case job.State != api.StateCancelled:
+		return nil, "", api.NewFault(api.CodeNoMessage, "", sprintf("%s was not removed, because it has already finished (%s)", display.Word(id), job.State), nil)
+	case job.MaybeHandled:
+		return job, "removed " + id + "; its handler may have done all or part of the work", nil
+	}
+	return job, "removed " + id, nil
 }
 
 // removedText says what became of a removed message, and of its handler.
@@ -154,53 +177,24 @@ func removedText(id string, e *api.OutboxEntry) string {
 type outboxRetryOptions struct{ outboxIDOptions }
 
 func (o *outboxRetryOptions) Run(ctx context.Context, c *command.Invocation) error {
-	return o.eachMessage(ctx, c, "tried again", func(ctx context.Context, a *admin.Client, id string) (any, string, error) {
-		now, err := a.OutboxRetry(ctx, id)
-		text := "trying " + id + " again"
-		if now != id {
-			text += ", as " + now
-		}
-		return struct {
-			ID  string `json:"id"`
-			Was string `json:"was"`
-		}{now, id}, text, err
-	})
+	return o.eachMessage(ctx, c, messageAction{done: "tried again", requeues: true, do: retryMessage})
 }
 
-// eachMessage calls do for each ID among the arguments, and goes on after a failure.
-// do returns a JSON record and a note; done names the action in a summary.
-func (o *outboxIDOptions) eachMessage(ctx context.Context, c *command.Invocation, done string, do func(context.Context, *admin.Client, string) (any, string, error)) error {
-	if err := checkMessageIDs(c.Args); err != nil {
-		return err
+func retryMessage(ctx context.Context, a *admin.Client, id string) (any, string, error) {
+	now, err := a.OutboxRetry(ctx, id)
+	if needsJobRoute(err) {
+		var job api.Job
+		job, err = a.JobState(ctx, api.JobCall{ID: id, Action: api.JobRetry})
+		now = job.ID
 	}
-	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
-		var failed error
-		good := 0
-		for _, id := range c.Args {
-			v, text, err := do(ctx, a, id)
-			if err != nil {
-				if failed == nil {
-					failed = err
-				} else {
-					c.Say("%s", display.Line(err.Error()))
-				}
-				continue
-			}
-			good++
-			if o.json {
-				if err := c.PrintJSON(v); err != nil {
-					return err
-				}
-			} else {
-				c.Say("%s", text)
-			}
-		}
-		var f *api.Fault
-		if good > 0 && errors.As(failed, &f) {
-			return api.NewFault(api.CodePartial, "", sprintf("%s %d of %d: %s", done, good, len(c.Args), f.Message), failed)
-		}
-		return failed
-	})
+	text := "trying " + id + " again"
+	if now != id {
+		text += ", as " + now
+	}
+	return struct {
+		ID  string `json:"id"`
+		Was string `json:"was"`
+	}{now, id}, text, err
 }
 
 func checkMessageIDs(ids []string) error {

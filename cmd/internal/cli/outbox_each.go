@@ -1,0 +1,158 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/admin"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/outbox"
+)
+
+// maxOutboxCalls limits the concurrent calls of "outbox rm" and "outbox retry". Concurrent calls share disk syncs.
+const maxOutboxCalls = 64
+
+// messageAction is what a command does with each message ID among its arguments.
+type messageAction struct {
+	done     string // describes the action in a summary
+	requeues bool   // the order of the calls for one node becomes the order of delivery
+
+	// do returns a JSON record and a line of text.
+	do func(ctx context.Context, a *admin.Client, id string) (any, string, error)
+}
+
+// messageCall is the action on one message. Its results are valid once finished is closed.
+type messageCall struct {
+	receiver string
+	finished chan struct{}
+
+	record   any
+	text     string
+	err      error
+	timedOut bool
+}
+
+// messageBatch runs an action on many messages, and prints the results in the order of the arguments.
+type messageBatch struct {
+	messageAction
+	call    *command.Invocation
+	json    bool
+	timeout time.Duration // of each call
+
+	running   sync.WaitGroup
+	pending   []*messageCall // started, but not yet printed
+	started   int
+	succeeded int
+	failure   error // the first one
+	stopped   bool  // the agent does not respond, so each further call would only wait for its timeout
+}
+
+// eachMessage applies action to each ID among the arguments. It continues after a failure, unless a call gets no response.
+func (o *outboxIDOptions) eachMessage(ctx context.Context, c *command.Invocation, action messageAction) error {
+	if err := checkMessageIDs(c.Args); err != nil {
+		return err
+	}
+	if o.timeout <= 0 {
+		return usage("--timeout is %v; it must be greater than 0", o.timeout)
+	}
+	return command.Interruptible(ctx, func(ctx context.Context) error {
+		a, err := o.agent(ctx, c)
+		if err != nil {
+			return err
+		}
+		defer a.Close()
+		batch := &messageBatch{messageAction: action, call: c, json: o.json, timeout: o.timeout}
+		return batch.run(ctx, a, c.Args)
+	})
+}
+
+func (b *messageBatch) run(ctx context.Context, a *admin.Client, ids []string) error {
+	defer b.running.Wait()
+	for {
+		if b.started < len(ids) && ctx.Err() == nil && b.mayStart(ids[b.started]) {
+			b.start(ctx, a, ids[b.started])
+		} else if len(b.pending) == 0 {
+			return b.summary(ctx, len(ids))
+		} else if err := b.printNext(); err != nil {
+			return err
+		}
+	}
+}
+
+func receiverOfID(id string) string {
+	parsed, _ := outbox.ParseID(id) // checkMessageIDs has accepted it
+	return parsed.Node
+}
+
+func (b *messageBatch) mayStart(id string) bool {
+	if b.stopped || len(b.pending) == maxOutboxCalls {
+		return false
+	}
+	receiver := receiverOfID(id)
+	if !b.requeues || codec.IsGroup(receiver) {
+		return true
+	}
+	return !slices.ContainsFunc(b.pending, func(m *messageCall) bool { return m.receiver == receiver })
+}
+
+func (b *messageBatch) start(ctx context.Context, a *admin.Client, id string) {
+	m := &messageCall{receiver: receiverOfID(id), finished: make(chan struct{})}
+	b.pending = append(b.pending, m)
+	b.started++
+	b.running.Go(func() {
+		defer close(m.finished)
+		ctx, cancel := context.WithTimeout(ctx, b.timeout)
+		defer cancel()
+		m.record, m.text, m.err = b.do(ctx, a, id)
+		m.timedOut = ctx.Err() != nil
+	})
+}
+
+// printNext waits for the oldest pending call and prints its result. It returns only errors of the output.
+func (b *messageBatch) printNext() error {
+	m := b.pending[0]
+	b.pending = b.pending[1:]
+	<-m.finished
+	if m.err != nil {
+		b.noteFailure(m)
+		return nil
+	}
+	b.succeeded++
+	if b.json {
+		return b.call.PrintJSON(m.record)
+	}
+	b.call.Say("%s", m.text)
+	return nil
+}
+
+func (b *messageBatch) noteFailure(m *messageCall) {
+	if code := faultOf(m.err).Code; m.timedOut || code == api.CodeTimeout || code == api.CodeUnreachable {
+		b.stopped = true
+	}
+	if b.failure == nil {
+		b.failure = m.err
+	} else if text := m.err.Error(); text != b.failure.Error() {
+		b.call.Say("%s", display.Line(text))
+	}
+}
+
+// summary returns the command's error.
+func (b *messageBatch) summary(ctx context.Context, total int) error {
+	if b.succeeded == total {
+		return nil
+	}
+	if skipped := total - b.started; skipped > 0 {
+		b.call.Say("stopped before the last %s", counted(skipped, "ID"))
+	}
+	failure := cmp.Or(b.failure, ctx.Err())
+	if b.succeeded == 0 {
+		return failure
+	}
+	return api.NewFault(api.CodePartial, "", sprintf("%s %d of %d: %s", b.done, b.succeeded, total, faultOf(failure).Message), failure)
+}
