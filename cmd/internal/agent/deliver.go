@@ -15,6 +15,9 @@ func (a *Agent) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err 
 		return a.Node.Deliver(ctx, d)
 	}
 	r.Stored, err = a.OutboxPut(codec.WithHeaders(ctx, d.Headers), d.SendOptions, d.Body, d.Put)
+	if err == nil {
+		r.Stored = r.Stored.WithWarning(d.PastWarning())
+	}
 	return r, err
 }
 

@@ -55,7 +55,7 @@ func configSections() []command.Section {
 	return []command.Section{
 		{Title: "Configuration", Prose: `You can also set a flag with an environment variable, or with a key in the TOML file given
 by --config. Flags override variables, and variables override the file. A TIME is a duration
-such as 500ms, 5s or 1h30m, or a number of seconds. A FILE, DIRECTORY or PATH may begin
+such as 500ms, 1h30m or 7d, or a number of seconds. A FILE, DIRECTORY or PATH may begin
 with ~ or $HOME.
 
 Each key has the name of its flag. Agent flags and global flags go at the top of the file.

@@ -5,11 +5,11 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/humantime"
 	"github.com/parley-mesh/parley/pubsub"
 )
 
@@ -122,6 +122,6 @@ func areFiles(paths []string) bool {
 }
 
 func isDuration(s string) bool {
-	_, err := time.ParseDuration(s)
-	return err == nil
+	_, ok := humantime.ParseDuration(s)
+	return ok
 }

@@ -53,3 +53,17 @@ func TestListGivesUpOnASilentAgent(t *testing.T) {
 		t.Errorf("exit %d", exit)
 	}
 }
+
+func TestTimesAreNormalizedForOlderAgents(t *testing.T) {
+	var out bytes.Buffer
+	exit := runAgainst(t, func(w http.ResponseWriter, r *http.Request) {
+		if q := r.URL.Query(); q.Get("at") != "2020-01-01T09:00:00Z" || q.Get("ttl") != "36h0m0s" {
+			t.Errorf("the agent got %v", q)
+		}
+		io.Copy(io.Discard, r.Body)
+		io.WriteString(w, `{"id":"n/1"}`)
+	}, &out, "send", "--outbox", "--json", "--at", "Wed Jan  1 10:00:00 CET 2020", "--ttl", "1d12h", "n", "x")
+	if exit != 0 || !strings.Contains(out.String(), "is in the past") {
+		t.Errorf("exit %d, %q", exit, &out)
+	}
+}

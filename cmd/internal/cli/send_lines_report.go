@@ -116,8 +116,13 @@ func (r *linesReport) noteSuccess(l lines.Result) {
 	switch p := l.Published; {
 	case r.json:
 	case r.message.Kind == api.KindOutbox:
-		sayStored(r.call, sprintf("line %d is stored", l.Line), r.message.Node, l.Stored)
-		if waitsForMiss(r.message.Node, l.Stored) {
+		past := r.message.PastWarning()
+		stored := l.Stored.WithoutWarning(past)
+		sayStored(r.call, sprintf("line %d is stored", l.Line), r.message.Node, stored)
+		if past != "" || r.message.Key == "" { // a key may have matched an earlier job with another start time
+			sayStart(r.call, past, r.message.Start())
+		}
+		if waitsForMiss(r.message.Node, stored) {
 			r.sayAdvice(true)
 		}
 	case r.message.Kind == api.KindPublish && p.Nodes+p.Groups+len(p.Lacking) == 0 && !r.message.Keep:

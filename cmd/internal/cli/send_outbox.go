@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/humantime"
 )
 
 // jobFlags says which of the flags for api.JobOptions were given.
@@ -21,12 +22,16 @@ func (j *jobFlags) declare(f *command.Flags, o *api.JobOptions) {
 	const heading = "Jobs, with --outbox"
 	f.Bool(&o.KeepResult, "result", `store the handler's reply for "parley outbox result"`).Heading(heading).CommandLineOnly()
 	f.Duration(&o.Delay, "delay", "start the job after `TIME`").Heading(heading).CommandLineOnly().Source(&j.delay)
-	f.String(&o.At, "at", "start the job at `DATE`, in RFC 3339 format such as 2031-03-01T09:30:00Z").Heading(heading).CommandLineOnly().Source(&j.at)
+	f.String(&o.At, "at", "start the job at `DATE`, such as 2031-03-01T09:30:00Z or the output of the date command").Heading(heading).CommandLineOnly().Source(&j.at)
 	f.Int(&o.Attempts, "attempts", "make the job a dead letter after `N` failures (default: limited by the agent's --retry-for)").Heading(heading).CommandLineOnly().Source(&j.attempts)
 }
 
-// accept calls acceptFlag for each of the flags.
+// accept calls acceptFlag for each of the flags, and converts --at to RFC 3339. An older agent accepts no other format,
+// and no agent knows the user's time zone.
 func (j *jobFlags) accept(to *api.SendOptions) error {
+	if at, err := humantime.ParseTime(to.At, time.Local); err == nil { // CheckOptions reports an invalid time
+		to.At = at.UTC().Format(time.RFC3339Nano)
+	}
 	return cmp.Or(
 		acceptFlag(api.OptionAttempts, j.attempts, to),
 		acceptFlag(api.OptionAt, j.at, to),
@@ -42,24 +47,27 @@ func (o *sendOptions) store(ctx context.Context, c *command.Invocation, d api.De
 		if err != nil {
 			return err
 		}
-		s, took := r.Stored, time.Since(start)
+		past := d.PastWarning()
+		s, took := r.Stored.WithoutWarning(past), time.Since(start)
+		isMissed := waitsForMiss(d.Node, s)
 		if s.Warning == "" && s.Receiver == "alive" {
 			if e, err := a.OutboxShow(ctx, s.ID); err == nil && e.Behind != "" {
 				s.Warning = "the message is waiting " + e.Why + `; see "parley outbox ls"`
 			}
 		}
 		if o.json {
-			return c.PrintJSON(sentOf(d, api.Result{Stored: s}, took))
+			return c.PrintJSON(sentOf(d, api.Result{Stored: s.WithWarning(past)}, took))
 		}
 		if !d.IsJob() || s.Warning != "" || receiverText(d.Node, s) != "" {
 			sayStored(c, "stored", d.Node, s)
 		}
 		if d.IsJob() {
+			sayStart(c, past, startOf(ctx, a, d, s.ID))
 			if err := c.PrintBodyLine([]byte(s.ID)); err != nil {
 				return fmt.Errorf("the job is stored as %s, but its ID could not be printed: %w", s.ID, err)
 			}
 		}
-		if !waitsForMiss(d.Node, r.Stored) {
+		if !isMissed {
 			return nil
 		}
 		if advice := adviseAbout(ctx, a, d, true); advice != "" {
@@ -67,6 +75,25 @@ func (o *sendOptions) store(ctx context.Context, c *command.Invocation, d api.De
 		}
 		return nil
 	})
+}
+
+// startOf returns when a stored job is due, or the zero time if it has no start time or that is unknown.
+func startOf(ctx context.Context, a *admin.Client, d api.Delivery, id string) time.Time {
+	if start := d.Start(); d.Key == "" || start.IsZero() {
+		return start
+	}
+	// The key may have matched an earlier job, which keeps its own start time.
+	job, _ := a.JobState(ctx, api.JobCall{ID: id})
+	return job.At
+}
+
+// sayStart prints when a delayed job starts, or else pastWarning if it is not empty.
+func sayStart(c *command.Invocation, pastWarning string, start time.Time) {
+	if time.Until(start) > 0 {
+		c.Say("the job %s", delayedText(&api.OutboxEntry{At: start}))
+	} else if pastWarning != "" {
+		c.Say("warning: %s", pastWarning)
+	}
 }
 
 // sayStored names the ID of a message for node, and says why it may wait. what begins the sentence.

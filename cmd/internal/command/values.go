@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/humantime"
 	"github.com/parley-mesh/parley/internal/net/discover"
 )
 
@@ -86,8 +87,9 @@ func (f *flag) check(value string) ([]string, error) {
 		normal, ok = normalInteger(strings.TrimSpace(value))
 		cure = "use a whole number"
 	case *time.Duration:
-		normal, ok = normalDuration(strings.TrimSpace(value))
-		cure = "use a duration such as 5s, 500ms or 1h30m"
+		var d time.Duration
+		d, ok = humantime.ParseDurationOrSeconds(strings.TrimSpace(value))
+		normal, cure = d.String(), "use a duration such as "+humantime.DurationExamples
 	}
 	if !ok {
 		return nil, f.invalid(value, cure)
@@ -130,17 +132,6 @@ func normalInteger(s string) (string, bool) {
 		n, err = strconv.ParseInt(s, 0, 0)
 	}
 	return strconv.FormatInt(n, 10), err == nil
-}
-
-// normalDuration accepts Go's durations, plain seconds, and whole days such as 7d.
-func normalDuration(s string) (string, bool) {
-	if n, err := strconv.ParseFloat(s, 64); err == nil {
-		s = strconv.FormatFloat(n, 'f', -1, 64) + "s"
-	} else if days, err := strconv.ParseUint(strings.TrimSuffix(s, "d"), 10, 32); err == nil {
-		s = fmt.Sprintf("%dh", 24*days)
-	}
-	_, err := time.ParseDuration(s)
-	return s, err == nil
 }
 
 // ParseSeeds splits a list of addresses at commas and white space, and checks

@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/humantime"
 )
 
 const optionOwned = "owned"
@@ -20,7 +21,6 @@ type Spec struct {
 
 // ParseSpec reads one Spec.
 func ParseSpec(text string) (Spec, error) {
-	const maxOption = 32 // bytes; the error of a longer duration would copy it several times
 	name, option, hasOption := strings.Cut(text, ":")
 	if codec.ValidService(name) != nil {
 		return Spec{}, fmt.Errorf("%.80q is not a valid map name; use 1 to 63 letters, digits and . _ - /, beginning with a letter or digit, and put any option after a colon", name)
@@ -30,11 +30,9 @@ func ParseSpec(text string) (Spec, error) {
 	if !hasOption || s.Owned {
 		return s, nil
 	}
-	if len(option) <= maxOption {
-		s.MaxAge, _ = time.ParseDuration(option) // 0 if it is none
-	}
+	s.MaxAge, _ = humantime.ParseDuration(option) // 0 if it is invalid
 	if s.MaxAge < time.Millisecond {
-		return Spec{}, fmt.Errorf("%.40q is not a map option; use %s:owned, or a maximum age in s, m or h, such as %[2]s:24h", option, name)
+		return Spec{}, fmt.Errorf("%.40q is not a map option; use %s:owned, or a maximum age in s, m, h or d, such as %[2]s:24h", option, name)
 	}
 	return s, nil
 }

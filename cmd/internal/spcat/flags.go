@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/humantime"
 )
 
 // Headings of the flags of "parley sp".
@@ -137,15 +138,8 @@ func parseTime(name, s string) (time.Duration, error) {
 	if s == "" || s == "-1" && strings.HasSuffix(name, "-timeout") { // nanocat's "never"
 		return 0, nil
 	}
-	d, err := time.ParseDuration(s)
-	if err != nil {
-		var seconds float64
-		seconds, err = strconv.ParseFloat(s, 64)
-		if err == nil {
-			d = time.Duration(seconds * float64(time.Second))
-		}
-	}
-	if err != nil || d < 0 {
+	d, ok := humantime.ParseDurationOrSeconds(s)
+	if !ok || d < 0 {
 		return 0, command.Usage("--%s is %s; use a duration such as 500ms, or 2 for seconds", name, strconv.Quote(s))
 	}
 	return d, nil

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/humantime"
 )
 
 // SendOptions specifies where and how to send a message. Each entry point fills it in from flags, query parameters or
@@ -232,10 +233,11 @@ func ParseParam(q url.Values, name string, into any) (err error) {
 			return fmt.Errorf("%s is %.40q, not a non-negative number", name, text)
 		}
 	case *time.Duration:
-		*v, err = time.ParseDuration(text)
-		if err != nil || *v < 0 {
-			return fmt.Errorf("%s is %.40q; use a duration such as 500ms, 5s or 2m", name, text)
+		d, ok := humantime.ParseDuration(text)
+		if !ok || d < 0 {
+			return fmt.Errorf("%s is %.40q; use a duration such as %s", name, text, humantime.DurationExamples)
 		}
+		*v = d
 	default:
 		panic(fmt.Sprintf("api: the parameter %s cannot be stored in a %T", name, into))
 	}

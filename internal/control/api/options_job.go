@@ -2,14 +2,17 @@ package api
 
 import (
 	"fmt"
+	"strings"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/humantime"
 )
 
 // JobOptions are the options that make a stored message a job with an ID of its own.
 type JobOptions struct {
 	KeepResult bool          // keep the handler's reply
 	Delay      time.Duration // begin after this time
-	At         string        // or begin at this time, in RFC 3339
+	At         string        // or begin at this time; see humantime.ParseTime. Earlier releases accept only RFC 3339
 	Attempts   int           // the most failures before it is a dead letter; 0: as the agent says
 }
 
@@ -33,10 +36,50 @@ func (o JobOptions) Start() time.Time {
 	if o.Delay == 0 && o.At == "" {
 		return time.Time{}
 	}
-	if at, _ := time.Parse(time.RFC3339, o.At); at.After(time.Now()) {
+	if at, _ := o.parseAt(); at.After(time.Now()) {
 		return at
 	}
 	return time.Now().Add(o.Delay)
+}
+
+// parseAt returns At, or the zero time if it is empty. The caller may be in another time zone than this process.
+func (o JobOptions) parseAt() (time.Time, error) {
+	if o.At == "" {
+		return time.Time{}, nil
+	}
+	return humantime.ParseTime(o.At, nil)
+}
+
+// pastTolerance is how old a start time may be and still mean "now".
+const pastTolerance = 5 * time.Second
+
+// PastWarning returns a warning if At is in the past, and otherwise "".
+func (t SendOptions) PastWarning() string {
+	at, err := t.parseAt()
+	if t.At == "" || err != nil || time.Since(at) <= pastTolerance {
+		return ""
+	}
+	warning := "the start time " + at.UTC().Format(time.RFC3339) + " is in the past, so the job is due now"
+	if t.TTL > 0 {
+		warning += ", and its time to live counts from now"
+	}
+	return warning
+}
+
+// WithWarning returns s with another warning, which may be empty. That warning comes first, because a suggestion at
+// the end of the text is cut off for some callers.
+func (s Stored) WithWarning(warning string) Stored {
+	if warning != "" && s.Warning != "" {
+		warning += "; "
+	}
+	s.Warning = warning + s.Warning
+	return s
+}
+
+// WithoutWarning undoes [Stored.WithWarning].
+func (s Stored) WithoutWarning(warning string) Stored {
+	s.Warning = strings.TrimPrefix(strings.TrimPrefix(s.Warning, warning), "; ")
+	return s
 }
 
 // findJobConflict is findConflict for the JobOptions of t.
@@ -44,12 +87,12 @@ func (t SendOptions) findJobConflict() (why string, next Advice) {
 	if !t.IsJob() {
 		return "", Advice{}
 	}
-	at, err := time.Parse(time.RFC3339, t.At)
+	at, err := t.parseAt()
 	switch {
 	case t.At != "" && t.Delay != 0:
 		return "it has two start times", Advise("omit %s or %s", OptionDelay, OptionAt)
-	case t.At != "" && err != nil:
-		return fmt.Sprintf("%.40q is not a timestamp with a time zone", t.At), Advise("write %s as in 2031-03-01T09:30:00Z or 2031-03-01T10:30:00+01:00 (in a URL, + is %%2B)", OptionAt)
+	case err != nil:
+		return err.Error(), Advise("write %s as in 2031-03-01T09:30:00Z or 2031-03-01T10:30:00+01:00 (in a URL, + is %%2B)", OptionAt)
 	case t.Delay < 0:
 		return "its delay is negative", Advise("omit %s to start now", OptionDelay)
 	case t.Delay > MaxDelay, time.Until(at) > MaxDelay:

@@ -14,6 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/humantime"
 	"github.com/parley-mesh/parley/internal/jsonlimit"
 	"github.com/parley-mesh/parley/internal/suggest"
 )
@@ -209,12 +210,8 @@ func decode(data []byte, into any) error {
 }
 
 func parseDuration(text string) (d time.Duration, ok bool) {
-	const maxLength = 64 // the error of a longer text would copy it several times
-	if len(text) > maxLength {
-		return 0, false
-	}
-	d, err := time.ParseDuration(text)
-	return d, err == nil && d > 0
+	d, ok = humantime.ParseDuration(text)
+	return d, ok && d > 0
 }
 
 // describe names the JSON that fits into.
