@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/humantime"
 )
 
 // This file reads for how long a command puts off a stored job.
@@ -23,11 +24,8 @@ func delayIn(output string) string {
 
 // parseDelay reads a duration, or a number of seconds as in Retry-After.
 func parseDelay(text string) (delay time.Duration, ok bool) {
-	if strings.Trim(text, "0123456789.") == "" {
-		text += "s"
-	}
-	delay, err := time.ParseDuration(text)
-	return delay, err == nil && delay >= 0 && delay <= api.MaxDelay
+	delay, ok = humantime.ParseDurationOrSeconds(text)
+	return delay, ok && delay >= 0 && delay <= api.MaxDelay
 }
 
 // putOff returns the delay that the failure of m asks for, or 0, and the words for the log.
