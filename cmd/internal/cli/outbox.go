@@ -11,10 +11,9 @@ import (
 	"github.com/parley-mesh/parley/outbox"
 )
 
-// retryAllExample uses xargs, because the IDs may exceed the system's limit on arguments. It finishes the listing first,
-// so that a job that fails again is not listed twice.
-const retryAllExample = `$ parley outbox ls --dead --json | jq -r 'select(.maybe_handled|not).id|@sh' > ids
-$ xargs -r parley outbox retry < ids`
+// retryAllExample uses xargs, because the IDs may exceed the system's limit on arguments. With -s, jq reads the
+// whole listing first, so that a job that fails again is not listed twice.
+const retryAllExample = `$ parley outbox ls --dead --json | jq -rs '.[]|select(.maybe_handled|not).id|@sh' | xargs -r parley outbox retry`
 
 func outboxCommand() *command.Command {
 	ids := "\n" + `"parley send --outbox" and "parley outbox ls" print the IDs.`
