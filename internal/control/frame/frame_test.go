@@ -47,6 +47,7 @@ func TestStream(t *testing.T) {
 		"raw and empty":        {raw("", 0) + flush, `send 1 ""|flush 9 ""|EOF`},
 		"text":                 {`{ "body": "t\u00e9", "ref": "a", "type": "send" }` + "\n", `send "a" "té"|EOF`},
 		"base64":               {`{"type":"send","ref":0,"body_base64":"/w=="}` + "\n", `send 0 "\xff"|EOF`},
+		"days":                 {raw(`"ttl":"1d12h",`, 0), `send 1 ""|EOF`},
 		"CRLF and empty line":  {"\r\n\n" + `{"type":"send","ref":1,"size":1}` + "\r\nx\n" + flush, `send 1 "x"|flush 9 ""|EOF`},
 		"largest body":         {raw("", api.MaxMessage) + flush, `send 1 "` + strings.Repeat(`\n`, 20) + `"|flush 9 ""|EOF`},
 		"too large":            {raw("", api.MaxMessage+1) + flush, `send 1 too_large|flush 9 ""|EOF`},
