@@ -10,7 +10,7 @@ import (
 )
 
 // DurationExamples shows the syntax of durations, for error messages.
-const DurationExamples = "500ms, 5s, 1h30m or 7d"
+const DurationExamples = "5s, 500ms, 1h30m or 7d"
 
 // maxLength exceeds the length of any sensible input. Package time copies a longer one into its errors several times.
 const maxLength = 64

@@ -132,13 +132,16 @@ func (b *messageBatch) printNext() error {
 }
 
 func (b *messageBatch) noteFailure(m *messageCall) {
-	if code := faultOf(m.err).Code; m.timedOut || code == api.CodeTimeout || code == api.CodeUnreachable {
-		b.stopped = true
-	}
-	if b.failure == nil {
+	code := faultOf(m.err).Code
+	hitsAllCalls := code == api.CodeUnreachable || code == api.CodeCanceled
+	switch {
+	case b.failure == nil:
 		b.failure = m.err
-	} else if text := m.err.Error(); text != b.failure.Error() {
-		b.call.Say("%s", display.Line(text))
+	case !b.stopped || !hitsAllCalls:
+		b.call.Say("%s", display.Line(m.err.Error()))
+	}
+	if hitsAllCalls || m.timedOut || code == api.CodeTimeout {
+		b.stopped = true
 	}
 }
 
