@@ -18,7 +18,7 @@ import (
 func TestGroupAgainstEveryRoute(t *testing.T) {
 	allowed := map[string]string{
 		"GET": "members events info session recipients audience listen subscribe watch enter providers lookup jobs/{job} jobs/{job}/result",
-		"POST": "send request push outbox broadcast broadcast/group publish groups ping rtt subscriptions nearby " +
+		"POST": "send request push outbox broadcast broadcast/group publish groups ping rtt subscriptions backlog nearby " +
 			"trace trace/owner dry-run dry-run/owner listen/s listen/s/1 pipe connect expose expose/{id} jobs jobs/{job}/retry",
 		"DELETE": "jobs/{job}",
 	}
