@@ -81,6 +81,7 @@ type Outbox struct {
 	tasks    sync.WaitGroup // commits, follow, sweep, schedule, and the deliveries
 	memory   batchMemory
 	ownLimit atomic.Int64 // bytes of a batch that sender takes, as far as it is known
+	drains   atomic.Int32 // while it is above 0, new messages are refused
 
 	delivering   context.Context // ends with StopDelivery or Close
 	stopDelivery context.CancelFunc
