@@ -48,8 +48,8 @@
 // together with the removal of the message from its queue. A result therefore survives a crash of either side, and
 // always comes from a run that took effect.
 //
-// The ID of a message with Result, At or Attempts contains a 19-digit number derived from the time and a random value.
-// The message keeps this ID across delays and retries. Do not treat the ID as a secret.
+// The ID of a message with Result, At or Attempts contains a 19-digit number derived from the time, the node's name and
+// a random value. The message keeps this ID across delays and retries. Do not treat the ID as a secret.
 //
 // # Retries and ordering
 //
@@ -106,8 +106,9 @@
 //
 // Neither an [ID] nor a Message.ID is ever issued twice, even if the directory is restored from a backup. Sequence
 // numbers start at 1 only in a new directory. After each later Open, they continue from the system time in
-// microseconds, so they increase but are not consecutive. If the clock is unset or behind, they jump by a random amount
-// instead. [Outbox.Job] returns [ErrNotFound] for an ID that was issued after the backup was taken.
+// microseconds plus a hash of the node's name, so they increase but are not consecutive, and differ from those of other
+// nodes. If the clock is unset or behind, they jump by a random amount instead. [Outbox.Job] returns [ErrNotFound] for
+// an ID that was issued after the backup was taken.
 //
 // Every message that is stored after either side has been restored is delivered and gets its own result.
 //

@@ -57,6 +57,7 @@ type totals struct {
 	delayed      uint64
 	due          int64 // the earliest record.begin among them; 0: none
 	results      uint64
+	outputs      uint64 // the job results that contain a handler's result
 	resultsSize  int64
 	oldestResult instant // 0: none
 

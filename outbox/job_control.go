@@ -92,6 +92,11 @@ func (c *change) withdraw(s stored) {
 //
 // Errors: those of Remove, *FullError, and *DamagedError for an unreadable record.
 func (o *Outbox) Retry(ctx context.Context, id ID) (ID, error) {
+	return o.retry(ctx, id, false)
+}
+
+// retry implements Retry. With uniqueID, a new ID is never a short one.
+func (o *Outbox) retry(ctx context.Context, id ID, uniqueID bool) (ID, error) {
 	now := id
 	err := o.doOp(ctx, &op{room: 1, apply: func(c *change) (err error) {
 		switch m := locate(c.tx, id); m.shelf {
@@ -105,7 +110,7 @@ func (o *Outbox) Retry(ctx context.Context, id ID) (ID, error) {
 			}
 			c.begin(m.stored)
 		case amongDead:
-			now, err = c.revive(&m)
+			now, err = c.revive(&m, uniqueID)
 		}
 		return err
 	}})
@@ -135,7 +140,7 @@ func (c *change) hurry(seqID ID) {
 }
 
 // revive is Retry for a dead letter. After an error nothing has changed.
-func (c *change) revive(m *located) (ID, error) {
+func (c *change) revive(m *located, uniqueID bool) (ID, error) {
 	o := c.o
 	r, err := m.decode()
 	if err != nil {
@@ -152,6 +157,9 @@ func (c *change) revive(m *located) (ID, error) {
 	}
 	if err := c.admitReceiver(m.Node); err != nil {
 		return ID{}, err
+	}
+	if uniqueID && r.jobID == 0 {
+		c.requireUniqueSeq(m.Node)
 	}
 	id := jobIDOf(c.enqueue(m.Node, r.expires, value), value)
 	c.dropDeadLetter(m.ID, m.order)

@@ -4,12 +4,9 @@ import (
 	"bytes"
 	"encoding/binary"
 	"iter"
-	"math/rand/v2"
-	"time"
 
 	"go.etcd.io/bbolt"
 
-	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -23,27 +20,6 @@ import (
 var bucketJobIndex = []byte("places")
 
 func jobIndexKey(jobID, seqID ID) []byte { return store.Append64(idKey(jobID), seqID.Seq) }
-
-// firstJobID is above all sequence numbers, and below all numbers of newJobID.
-const firstJobID = protocol.FirstJobNumber
-
-// newJobID returns the number for a job. It is made of the time and of chance: an ID that is taken to another
-// node, or to a restored file, must not find another job's result there.
-func (o *Outbox) newJobID() uint64 {
-	const randomBits, maxStep = 20, 1 << 10
-	now := time.Now()
-	fresh := uint64(now.UnixMilli())<<randomBits + rand.Uint64N(1<<randomBits)
-	if !clockIsSet(now) {
-		fresh = firstJobID + rand.Uint64N(firstJobID/4)
-	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.lastJobID = max(fresh, o.lastJobID+1+rand.Uint64N(maxStep))
-	return o.lastJobID
-}
-
-// clockIsSet reports whether now is after 2004. A clock that is not set may show the same time after each boot.
-func clockIsSet(now time.Time) bool { return now.UnixMilli() >= firstJobID>>20 }
 
 // indexJob maps the job ID of a record, if it has one, to seqID.
 func (c *change) indexJob(seqID ID, value []byte) {

@@ -60,7 +60,10 @@ const (
 	resultFlags = 1<<iota - 1
 )
 
-const jobResultSize = 4*8 + 4 + 3
+const (
+	jobResultSize = 4*8 + 4 + 3
+	resultFlagsAt = 4*8 + 4 + 1
+)
 
 func (e *jobResult) encode(id ID) []byte {
 	flags := store.BitIf(e.maybeHandled, resultMaybeHandled) | store.BitIf(e.wantsResult, resultWanted) | store.BitIf(e.hasResult, resultPresent)
@@ -80,7 +83,7 @@ func decodeJobResult(id ID, value []byte) (jobResult, error) {
 		return jobResult{}, err
 	}
 	number := func(i int) uint64 { return binary.BigEndian.Uint64(b[8*i:]) }
-	how, flags, topic, rest := fate(b[36]), b[37], int(b[38]), b[jobResultSize:]
+	how, flags, topic, rest := fate(b[36]), b[resultFlagsAt], int(b[38]), b[jobResultSize:]
 	if how > fateDropped || flags&^resultFlags != 0 || topic > len(rest) {
 		return jobResult{}, &DamagedError{what, "its format is unknown"}
 	}
@@ -95,6 +98,16 @@ func decodeJobResult(id ID, value []byte) (jobResult, error) {
 // resultCost is what a job result and its entry in the index count for in Config.MaxResultBytes.
 func resultCost(key, value []byte) int64 {
 	return store.Cost(len(key)+len(value)) + store.Cost(len(key))
+}
+
+// countResult adds an encoded job result to the totals if sign is 1, and subtracts it if sign is -1.
+func (c *change) countResult(key, value []byte, sign int64) {
+	const flags = store.HeaderSize + resultFlagsAt
+	c.results += uint64(sign)
+	c.resultsSize += sign * resultCost(key, value)
+	if len(value) > flags && value[flags]&resultPresent != 0 {
+		c.outputs += uint64(sign)
+	}
 }
 
 // roomFor returns op.room for storing outputs.
@@ -157,8 +170,7 @@ func (c *change) storeResult(id ID, e jobResult) {
 	c.evictResults(resultCost(key, value))
 	store.Must(growingBucket(c.tx, bucketResults).Put(key, value))
 	store.Must(growingBucket(c.tx, bucketResultTimes).Put(timeKey(e.at, id), nil))
-	c.results++
-	c.resultsSize += resultCost(key, value)
+	c.countResult(key, value, 1)
 	c.ended = append(c.ended, id)
 }
 
@@ -189,8 +201,7 @@ func (c *change) forgetResult(timeKey []byte) {
 
 func (c *change) deleteResult(key []byte) {
 	if value := store.Lookup(c.tx.Bucket(bucketResults), key); value != nil {
-		c.results--
-		c.resultsSize -= resultCost(key, value)
+		c.countResult(key, value, -1)
 		store.Must(c.tx.Bucket(bucketResults).Delete(key))
 	}
 }
@@ -220,8 +231,7 @@ func (o *Outbox) forgetOldResults() {
 // loadResults counts the job results, and deletes the damaged ones.
 func (c *change) loadResults() {
 	for k, v := range store.Pairs(c.tx.Bucket(bucketResults), nil) {
-		c.results++
-		c.resultsSize += resultCost(k, v)
+		c.countResult(k, v, 1)
 	}
 	damaged := make(map[string]error)
 	had := c.verifyIndex(bucketResultTimes, func(add func(key []byte)) {

@@ -2,13 +2,11 @@ package outbox
 
 import (
 	"log/slog"
-	"math/rand/v2"
 	"time"
 
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -21,28 +19,12 @@ import (
 //  2. It offers nothing new to a receiver until that receiver has reported its watermark. A watermark above state.offered
 //     proves a restore, and the queue then moves to a new stream.
 
-// maxClockNumber keeps a clock that is far in the future from producing numbers that look like job IDs.
-const maxClockNumber = 1e17
-
-// numberAfterOpen returns the first number to issue when the file's next number is next.
-//
-// That is the time in microseconds, which exceeds the numbers of every earlier run, because an outbox stores
-// fewer than a million messages a second. If the clock is unset or behind the file, a random jump makes a
-// collision improbable instead.
-func numberAfterOpen(next uint64, now time.Time) uint64 {
-	least := next + delivery.MinJump
-	if micros := uint64(now.UnixMicro()); clockIsSet(now) && least <= micros && micros < maxClockNumber {
-		return micros
-	}
-	return least + rand.Uint64N(1<<36)
-}
-
 // jump applies the first rule to the queue of a receiver, before a message is added to it.
 func (c *change) jump(queue *bbolt.Bucket, st *state) {
 	if !st.mustJump {
 		return
 	}
-	first := numberAfterOpen(st.next, time.Now())
+	first := numberAfterJump(c.o.name, st.next, time.Now())
 	switch {
 	case st.tracedFrom >= st.next:
 		st.tracedFrom = first

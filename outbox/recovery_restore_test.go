@@ -15,7 +15,6 @@ import (
 
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
-	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/inbox"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
@@ -99,7 +98,11 @@ func testRandomRestores(t *testing.T, name string) {
 	for range 14 {
 		for range random.IntN(4) {
 			body := fmt.Sprintf("job %d %s", len(issued), strings.Repeat(".", random.IntN(2)*2000))
-			id := put(t, o, "node2", body, Options{Result: random.IntN(3) == 0})
+			putEither := put
+			if random.IntN(2) == 0 {
+				putEither = putUnique
+			}
+			id := putEither(t, o, "node2", body, Options{Result: random.IntN(3) == 0})
 			if other, seen := issued[id]; seen {
 				t.Fatalf("%s: %v is issued for %.9s and %.9s", name, id, other, body)
 			}
@@ -283,18 +286,5 @@ func TestReplacementOfADamagedOutboxHasNewIDs(t *testing.T) {
 	put(t, o, "node2", "new")
 	if j, err := o.Job(ID{"node2", 1}); !errors.Is(err, ErrNotFound) {
 		t.Errorf("%+v, %v", j, err)
-	}
-}
-
-func TestNumberAfterOpen(t *testing.T) {
-	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
-	micros := uint64(now.UnixMicro())
-	if got := numberAfterOpen(17, now); got != micros {
-		t.Errorf("with a correct clock it is %d, want %d", got, micros)
-	}
-	for _, clock := range []time.Time{{}, time.Unix(60, 0), now.Add(-time.Hour), now, now.AddDate(40_000, 0, 0)} {
-		if got := numberAfterOpen(micros, clock); got < micros+delivery.MinJump || got > 2*micros {
-			t.Errorf("at %v it is %d", clock, got)
-		}
 	}
 }

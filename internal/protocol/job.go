@@ -1,8 +1,8 @@
 package protocol
 
-// FirstJobNumber is the lowest sequence number that the outbox gives to a job. Plain stored messages count from 1,
-// and stay below it. The agent relies on the difference for access control: a token with scopes can access jobs,
-// but not plain messages, whose numbers are easy to guess.
+// FirstJobNumber is the lowest sequence number that the outbox gives to a job. Plain stored messages are numbered
+// consecutively below it. The agent relies on the difference for access control: a token with scopes can
+// access jobs, but not plain messages, whose numbers are easy to guess.
 const FirstJobNumber = 1 << 60
 
 // The number of a shared job has its highest bit set, so an agent can tell from an ID which outbox to ask. The lowest

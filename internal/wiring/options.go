@@ -18,6 +18,10 @@ type PutOptions struct {
 	// PlainKey is the caller's own idempotency key, if the message has its bound form; see protocol.BindKey.
 	PlainKey string
 
+	// UniqueID rules out a short ID such as depot/1, which other nodes also issue. All later messages for the same
+	// receiver then have unique IDs too.
+	UniqueID bool
+
 	// OnQueued, if not nil, is called once the message's position in the order is fixed. The caller may then start
 	// the next Put, so that both share one write to disk. A Put that fails may not call it.
 	OnQueued func()

@@ -1,0 +1,21 @@
+package wiring
+
+// DrainingError is the error of a Put while the outbox is being drained. The message was not stored.
+type DrainingError struct {
+	Node string // the node that has the outbox
+}
+
+func (e *DrainingError) Error() string {
+	return e.Node + " is draining its outbox in order to leave the cluster"
+}
+
+// OutboxContents is a consistent snapshot of what an outbox holds.
+type OutboxContents struct {
+	Waiting uint64 // includes running jobs
+	Delayed uint64
+	Dead    uint64
+	Results uint64 // handler results, whether or not they were fetched
+
+	// Disabled and Remedy are those of outbox.Stats. If they are set, the counts are unreliable.
+	Disabled, Remedy string
+}

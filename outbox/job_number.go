@@ -1,0 +1,80 @@
+package outbox
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"math/rand/v2"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
+)
+
+// A load balancer can take an ID to any node, where it must not match another job. A unique number is therefore the
+// sum of the time, which separates the runs of one node, and a hash of the node's name, which separates the nodes.
+// Neither is stored, so this also holds after a restore or a rebuild.
+//
+//	from 1               short sequence numbers of a new file, and the jumps of earlier releases
+//	from firstUniqueSeq  unique sequence numbers (18 digits)
+//	from firstJobID      job IDs (19 digits), which stay below 1<<63
+const (
+	firstUniqueSeq = 2e17
+	firstJobID     = protocol.FirstJobNumber
+)
+
+// nodeOffset returns a number below limit that depends only on the name of a node. The function must never change,
+// because the numbers of a restored file would then no longer exceed those that were issued after its backup.
+func nodeOffset(name string, limit uint64) uint64 {
+	sum := sha256.Sum256([]byte(name))
+	return binary.BigEndian.Uint64(sum[:]) % limit
+}
+
+// The times that are taken for real, in Unix milliseconds.
+const (
+	earliestClock = 1 << 40 // in 2004
+	latestClock   = 1 << 42 // in 2109
+)
+
+// clockIsSet reports whether now is plausible. A clock that is not set may show the same time after each boot.
+func clockIsSet(now time.Time) bool {
+	return earliestClock <= now.UnixMilli() && now.UnixMilli() < latestClock
+}
+
+// numberAfterJump returns the unique sequence number at which the named node continues, instead of next.
+//
+// It contains the time in microseconds, and so exceeds the numbers of every earlier run, because an outbox stores
+// fewer than a million messages a second. If the clock is unset or behind the file, a random jump makes a
+// collision improbable instead.
+func numberAfterJump(name string, next uint64, now time.Time) uint64 {
+	base := firstUniqueSeq + nodeOffset(name, 7e17)
+	least := next + delivery.MinJump
+	switch byClock := base + uint64(now.UnixMicro()); {
+	case clockIsSet(now) && least <= byClock:
+		return byClock
+	case least <= base:
+		return base + rand.Uint64N(earliestClock*1000)
+	}
+	return least + rand.Uint64N(1<<36)
+}
+
+// requireUniqueSeq makes the next sequence number for node, which has a state, and all later ones unique.
+func (c *change) requireUniqueSeq(node string) {
+	if st := c.state(node); st.next < firstUniqueSeq {
+		st.mustJump = true
+	}
+}
+
+// newJobID returns a unique number for a job. Its low bits are random, so it does not reveal the next one.
+func (o *Outbox) newJobID() uint64 {
+	const randomBits, maxStep = 20, 1 << 10
+	now := time.Now()
+	fresh := uint64(now.UnixMilli())<<randomBits + rand.Uint64N(1<<randomBits)
+	if !clockIsSet(now) {
+		fresh = firstJobID + rand.Uint64N(firstJobID/4)
+	}
+	fresh += nodeOffset(o.name, 4e18)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.lastJobID = max(fresh, o.lastJobID+1+rand.Uint64N(maxStep))
+	return o.lastJobID
+}

@@ -1,0 +1,38 @@
+package outbox
+
+import (
+	"context"
+	"sync"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+func (o *Outbox) refusePuts(ctx context.Context) (resume func(), err error) {
+	o.drains.Add(1)
+	resume = sync.OnceFunc(func() { o.drains.Add(-1) })
+
+	// The commit in progress may have admitted messages. An empty op waits for that commit, even if the op itself fails.
+	_ = o.do(ctx, func(*change) error { return nil })
+	if ctx.Err() != nil {
+		resume()
+		return nil, await.Cause(ctx)
+	}
+	return resume, nil
+}
+
+// admitPut is admitReceiver for a new message, which a drain refuses. It must follow the lookup of the idempotency
+// key, or a retry would be told that its stored message was not stored.
+func (c *change) admitPut(node string) error {
+	if c.o.drains.Load() > 0 {
+		return &wiring.DrainingError{Node: c.o.name}
+	}
+	return c.admitReceiver(node)
+}
+
+func (o *Outbox) contents() wiring.OutboxContents {
+	disabled, remedy, _ := o.store.Condition()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return wiring.OutboxContents{Waiting: o.pending, Delayed: o.delayed, Dead: o.dead, Results: o.outputs, Disabled: disabled, Remedy: remedy}
+}
