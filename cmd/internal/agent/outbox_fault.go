@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
 )
 
@@ -65,6 +66,7 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 		damaged *outbox.DamagedError
 		store   *outbox.StoreError
 
+		draining *wiring.DrainingError
 		disabled interface{ Remedy() string }
 	)
 	code, why, next = api.CodeInternal, err.Error(), api.Advise("see the agent's log for details")
@@ -88,6 +90,8 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 		code, why, next = api.CodeBusy, full.Error(), api.Advise("wait for messages to be delivered, or list them with %s and remove some with %s", api.Command("outbox ls"), api.Command("outbox rm"))
 	case errors.Is(err, outbox.ErrDiskFull):
 		code, why, next = api.CodeDiskFull, "the disk is full"+where(err), api.Advise("free some disk space and try again (messages that are already stored are safe)")
+	case errors.As(err, &draining):
+		code, why, next = api.CodeUnreachable, draining.Error(), api.Advise("store the message on another node")
 	case errors.Is(err, outbox.ErrClosed):
 		code, why, next = api.CodeUnreachable, "this agent is shutting down", api.Advise("restart it with %s", api.Command("agent"))
 	case errors.As(err, &damaged):

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox"
 )
@@ -61,7 +62,7 @@ func (d diskOutbox) cancelJob(ctx context.Context, id outbox.ID) (outbox.Job, er
 }
 
 func (d diskOutbox) retryJob(ctx context.Context, id outbox.ID) (outbox.Job, error) {
-	now, err := d.box.Retry(ctx, id)
+	now, err := friend.Of(d.box).RetryWithUniqueID(ctx, id)
 	if err == nil {
 		return d.box.Job(now)
 	}
