@@ -86,6 +86,7 @@ func (c *clientCall) store(ctx context.Context, cancel context.CancelFunc, d api
 	placed := make(chan struct{})
 	place := sync.OnceFunc(func() { close(placed) })
 	d.Put.OnQueued = place
+	d.Put.UniqueID = !c.IsLocal || !c.forCommand
 	c.goroutinePool.run(func() { // ends with ctx
 		defer place()
 		c.run(ctx, cancel, d)

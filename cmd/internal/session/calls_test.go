@@ -3,6 +3,7 @@ package session_test
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -142,16 +143,20 @@ func TestPushesAndStoredMessagesKeepTheirOrder(t *testing.T) {
 		for i := range count {
 			caller.call(uint64(i), kind, "b", "t", fmt.Append(nil, i))
 		}
+		ids := make([]string, count)
 		for i := range count {
 			got := caller.hear(frame.TypeResult)
-			if ref, _ := got.Ref.Number(); kind == api.KindOutbox && got.Stored.ID != fmt.Sprint("b/", ref+1) {
-				t.Fatalf("%s %d: %+v", kind, i, got)
+			if ref, _ := got.Ref.Number(); kind == api.KindOutbox {
+				ids[ref] = got.Stored.ID
 			}
 			m := service.hear(frame.TypeMessage)
 			if m.Message.Kind != kind || string(m.Message.Body) != fmt.Sprint(i) {
 				t.Fatalf("%s %d: %+v", kind, i, m.Message)
 			}
 			service.answer(m, nil)
+		}
+		if !slices.IsSorted(ids) {
+			t.Errorf("the IDs are out of order: %v", ids)
 		}
 	}
 }
