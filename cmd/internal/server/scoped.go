@@ -35,7 +35,7 @@ var errJobHidden = api.Explain(api.CodeNoMessage, "", "no such job is visible to
 	`it needs the scope "outbox" for the job's topic, and can see only jobs that were stored with a start time, %s or %s`, api.OptionAttempts, api.OptionResult), nil)
 
 // jobFor makes a call on a job within the caller's rights. Scopes do not reach a message without api.JobOptions:
-// its number counts from 1, and a token that was issued only to store such messages must not cancel those of others.
+// its number is easy to guess, and a token that was issued only to store such messages must not cancel those of others.
 func (b *base) jobFor(ctx context.Context, caller rights.Rights, call api.JobCall) (api.Job, error) {
 	if !caller.IsScoped() {
 		return b.agent.Job(ctx, call)
