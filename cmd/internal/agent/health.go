@@ -37,6 +37,9 @@ func (a *Agent) checkReady(ctx context.Context, handlers bool) error {
 	if a.stopped.Load() {
 		return errors.New("the agent is shutting down")
 	}
+	if a.drains.Load() > 0 {
+		return errors.New("the agent is draining its outbox in order to leave the cluster")
+	}
 	if id := a.Cluster.Identity(); id != nil {
 		if err := checkValidity(id.Name(), id.Certificate(), a.parts.Status.Trust(), time.Now()); err != nil {
 			return err

@@ -32,7 +32,7 @@ func startAgentWith(t *testing.T, cfg Config) *Agent {
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	cfg.Socket, cfg.Print = filepath.Join(dir, "s"), hub.PrintOff
-	cfg.Cluster = cluster.Config{Name: "agent", Cluster: filepath.Base(dir), Bind: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)}
+	cfg.Cluster = cluster.Config{Name: "agent", Cluster: filepath.Base(dir), DataDir: cfg.Cluster.DataDir, Bind: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)}
 	if cfg.Say == nil {
 		cfg.Say = t.Logf
 	}

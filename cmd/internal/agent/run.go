@@ -234,8 +234,17 @@ func (a *Agent) Leave(ctx context.Context) error {
 	case <-ctx.Done():
 		return api.StillLeaving(a.grace()+countingOvertime, ctx.Err())
 	}
-	if a.err != nil {
-		return api.NewFault(api.CodeInternal, "", "the agent has exited, but did not leave cleanly: "+describeStop(a.err), a.err)
+	return a.leaveFault()
+}
+
+// leaveFault returns nil if the node has left cleanly. a.left must be closed.
+func (a *Agent) leaveFault() error {
+	if a.err == nil {
+		return nil
 	}
-	return nil
+	message := "the agent has exited, but did not leave cleanly: " + describeStop(a.err)
+	if warning := a.OutboxContents().Warning(); warning != "" {
+		message += "; " + warning
+	}
+	return api.NewFault(api.CodeInternal, "", message, a.err)
 }

@@ -109,6 +109,14 @@ func (s *Scripted) Forget(ctx context.Context, names []string) ([]string, error)
 
 func (s *Scripted) Leave(ctx context.Context) error { return s.note(ctx, "leave") }
 
+func (s *Scripted) OutboxContents() api.OutboxContents { return api.OutboxContents{} }
+
+func (s *Scripted) Drain(ctx context.Context, timeout time.Duration) iter.Seq2[api.DrainProgress, error] {
+	return func(yield func(api.DrainProgress, error) bool) {
+		yield(api.DrainProgress{Phase: api.DrainLeft}, s.note(ctx, "drain %v", timeout))
+	}
+}
+
 func (s *Scripted) Keys(ctx context.Context, c api.KeyChange) (api.KeyReport, error) {
 	return api.KeyReport{ID: "1a2b3c4d", Nodes: []api.NodeKeys{{Node: "n1", Keys: []string{"1a2b3c4d"}}}}, s.note(ctx, "keys %s %s", c.Do, c.ID)
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 func leaveCommand() *command.Command {
@@ -15,7 +16,13 @@ func leaveCommand() *command.Command {
 		Summary: "gracefully shut down the local agent",
 		Description: `The agent finishes the messages in flight, leaves the cluster, and exits with code 0. Other
 nodes list it as left, not as failed. When this command returns, you can start the agent again.
-Unless you set --timeout, the command waits for as long as the agent's --grace requires.`,
+Unless you set --timeout, the command waits for as long as the agent's --grace requires.
+It reports any messages and results that remain in the outbox on disk.
+
+Use --drain before you delete a machine. The agent then refuses new jobs, fails its readiness
+check, and delivers all stored messages, including delayed ones, before it leaves. --timeout
+limits that delivery, and defaults to 5m. If the time runs out, dead letters remain, or you
+interrupt the command, the agent keeps running and accepts jobs again.`,
 		Examples: `
 $ parley leave
 $ parley leave --agent node2`,
@@ -23,27 +30,30 @@ $ parley leave --agent node2`,
 	}
 }
 
-type leaveOptions struct{ localOptions }
+type leaveOptions struct {
+	localOptions
+	drain bool
+}
 
 func (o *leaveOptions) Flags(f *command.Flags) {
+	f.Bool(&o.drain, "drain", "refuse new jobs, and leave only once the outbox is empty").CommandLineOnly()
 	o.AgentOptions.Flags(f)
 	f.Timeout(&o.timeout).Default(10 * time.Second)
 }
 
 func (o *leaveOptions) Run(ctx context.Context, c *command.Invocation) error {
+	if o.drain {
+		return command.Interruptible(ctx, func(ctx context.Context) error { return o.drainAndLeave(ctx, c) })
+	}
 	if !c.Settings()["timeout"].From.Given() {
 		return command.Interruptible(ctx, func(ctx context.Context) error { return o.leaveWithinGrace(ctx, c) })
 	}
 	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
-		if err := a.Leave(ctx); err != nil {
+		remains, err := a.LeaveWithBacklog(ctx)
+		if err != nil {
 			return err
 		}
-		// The next agent needs the socket.
-		if err := a.WaitGone(ctx); err != nil {
-			return err
-		}
-		c.Say("left")
-		return nil
+		return finishLeave(ctx, c, a, remains)
 	})
 }
 
@@ -60,18 +70,33 @@ func (o *leaveOptions) leaveWithinGrace(ctx context.Context, c *command.Invocati
 		return err
 	}
 	defer a.Close()
-	err := within(o.timeout, a.Leave)
+	var remains api.OutboxContents
+	leave := func(ctx context.Context) (err error) {
+		remains, err = a.LeaveWithBacklog(ctx)
+		return err
+	}
+	err := within(o.timeout, leave)
 	if longest, ok := api.TimeToLeave(err); ok {
 		c.Say("the agent is still finishing its work; waiting up to %s", longest)
-		if err = within(longest, a.Leave); err != nil && faultOf(err).Code == api.CodeUnreachable {
+		err = within(longest, leave)
+		if err != nil && faultOf(err).Code == api.CodeUnreachable {
 			err = nil // it exited between the two calls
 		}
 	}
-	if err == nil {
-		err = within(o.timeout, a.WaitGone)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		c.Say("left")
+	return within(o.timeout, func(ctx context.Context) error { return finishLeave(ctx, c, a, remains) })
+}
+
+// finishLeave reports what an agent has left on disk, and waits until the next agent can use its socket.
+func finishLeave(ctx context.Context, c *command.Invocation, a *admin.Client, remains api.OutboxContents) error {
+	if warning := remains.Warning(); warning != "" {
+		c.Say("%s", display.Line(warning))
 	}
-	return err
+	if err := a.WaitGone(ctx); err != nil {
+		return err
+	}
+	c.Say("left")
+	return nil
 }

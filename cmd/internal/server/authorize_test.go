@@ -24,7 +24,7 @@ func TestGroupAgainstEveryRoute(t *testing.T) {
 	}
 	refused := map[string]string{
 		"GET":    "identity/feed outbox outbox/counts outbox/n/1",
-		"POST":   "join forget tags keys charter revocations leave reload examine offer dial accept outbox/n/1",
+		"POST":   "join forget tags keys charter revocations leave drain reload examine offer dial accept outbox/n/1",
 		"DELETE": "outbox/n/1",
 	}
 	for _, rt := range routes {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/admin"
@@ -45,6 +46,10 @@ type Backend interface {
 	Job(ctx context.Context, call api.JobCall) (api.Job, error)
 	// OutboxCounts counts the stored messages of each receiver without reading them, sorted by name.
 	OutboxCounts(ctx context.Context) ([]api.OutboxCount, error)
+	// OutboxContents returns what the agent's outboxes hold. It also works after Leave.
+	OutboxContents() api.OutboxContents
+	// Drain refuses new jobs, delivers the stored ones within timeout, and then leaves.
+	Drain(ctx context.Context, timeout time.Duration) iter.Seq2[api.DrainProgress, error]
 
 	// IdentityFeed yields the state that other processes need to use the agent's identity, and then each change.
 	IdentityFeed(ctx context.Context) iter.Seq2[api.IdentityFeed, error]

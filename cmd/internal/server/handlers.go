@@ -58,7 +58,17 @@ func (c *apiCall) info(ctx context.Context) (any, error) {
 	return info, err
 }
 
-func (c *apiCall) leave(ctx context.Context) (any, error) { return struct{}{}, c.agent.Leave(ctx) }
+func (c *apiCall) leave(ctx context.Context) (any, error) {
+	if err := c.agent.Leave(ctx); err != nil {
+		return nil, err
+	}
+	return c.agent.OutboxContents(), nil
+}
+
+// drain ties the drain to the connection, so the agent accepts jobs again even if the client is killed.
+func (c *apiCall) drain(ctx context.Context) (any, error) {
+	return streamLines(c, c.agent.Drain(ctx, c.timeout))
+}
 
 func (c *apiCall) members(ctx context.Context) (any, error) {
 	members, err := c.agent.Members(ctx)

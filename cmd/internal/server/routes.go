@@ -109,6 +109,7 @@ var routes = []route{
 	{method: "POST", local: api.PathCharter, handle: withJSONUpTo(admin.MaxCharterCall, Backend.Charter)},
 	{method: "POST", local: api.PathRevocations, joined: true, handle: withJSONUpTo(api.MaxPublication, Backend.Revocations)},
 	{method: "POST", local: api.PathLeave, handle: (*apiCall).leave},
+	{method: "POST", local: api.PathDrain, stream: true, handle: (*apiCall).drain},
 	{method: "POST", local: api.PathReload, stream: true, handle: withJSON(Backend.Reload)},
 	{method: "GET", local: api.PathSession, stream: true, needs: anyCaller, handle: (*apiCall).session},
 	{method: "POST", local: api.PathBroadcastTo, kind: api.KindBroadcast, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).deliverBody},

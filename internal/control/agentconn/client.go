@@ -107,7 +107,14 @@ func (c *Client) Reload(ctx context.Context, opts api.ReloadOptions) (api.Reload
 
 // Leave makes the agent leave the cluster and end.
 func (c *Client) Leave(ctx context.Context) error {
-	return c.Call(ctx, "", http.MethodPost, api.PathLeave, nil, nil, nil)
+	_, err := c.LeaveWithBacklog(ctx)
+	return err
+}
+
+// LeaveWithBacklog is Leave that also returns what remains on the agent's disk.
+func (c *Client) LeaveWithBacklog(ctx context.Context) (remains api.OutboxContents, err error) {
+	err = c.Call(ctx, "", http.MethodPost, api.PathLeave, nil, nil, &remains)
+	return remains, err
 }
 
 // Tags changes the tags of the agent's node and returns all of them.

@@ -8,6 +8,7 @@ const (
 	PathForget      = "/v1/forget"
 	PathJoin        = "/v1/join"
 	PathLeave       = "/v1/leave"
+	PathDrain       = "/v1/drain"
 	PathReload      = "/v1/reload"
 	PathTags        = "/v1/tags"
 	PathKeys        = "/v1/keys"

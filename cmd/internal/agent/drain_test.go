@@ -1,0 +1,132 @@
+//go:build unix
+
+package agent
+
+import (
+	"errors"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/runner"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// startWithJob starts an agent, and stores a job that the agent itself handles by running command.
+func startWithJob(t *testing.T, command string, options api.JobOptions) (a *Agent, id string) {
+	t.Parallel()
+	a = startAgentWith(t, Config{Cluster: cluster.Config{DataDir: t.TempDir()}, Handlers: []runner.Spec{handlerOf("t", command, false)}})
+	stored, err := a.OutboxPut(t.Context(), api.SendOptions{Node: "agent", Topic: "t", JobOptions: options}, nil, wiring.PutOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return a, stored.ID
+}
+
+func storeAnother(t *testing.T, a *Agent) error {
+	_, err := a.OutboxPut(t.Context(), api.SendOptions{Node: "away", Topic: "t"}, nil, wiring.PutOptions{})
+	return err
+}
+
+// wantFailedDrain runs a drain that must fail, and calls meanwhile for each report of progress.
+func wantFailedDrain(t *testing.T, a *Agent, timeout time.Duration, code api.Code, words string, meanwhile func()) {
+	t.Helper()
+	for _, err := range a.Drain(t.Context(), timeout) {
+		if f, ok := errors.AsType[*api.Fault](err); ok {
+			if f.Code != code || !strings.Contains(f.Message, words) {
+				t.Errorf("got %s: %v; want %s: %s", f.Code, f, code, words)
+			}
+			return
+		}
+		meanwhile()
+	}
+	t.Error("the drain succeeded")
+}
+
+func wantInService(t *testing.T, a *Agent) {
+	t.Helper()
+	if err := errors.Join(a.checkReady(t.Context(), false), storeAnother(t, a)); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestDrainDeliversDelayedJobsAndLeaves(t *testing.T) {
+	a, id := startWithJob(t, "echo done", api.JobOptions{Delay: time.Hour, KeepResult: true})
+	var last api.DrainProgress
+	for p, err := range a.Drain(t.Context(), testwait.Limit) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		last = p
+		f, _ := errors.AsType[*api.Fault](storeAnother(t, a))
+		if f == nil || f.Outcome != api.NotDelivered || f.HTTPStatus() != http.StatusServiceUnavailable {
+			t.Fatalf("a store while %s: %v", p.Phase, f)
+		}
+		if a.checkReady(t.Context(), false) == nil {
+			t.Errorf("the agent is ready while %s", p.Phase)
+		}
+		if p.Delayed > 0 {
+			if _, err := a.OutboxRetry(t.Context(), id); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	if last.Phase != api.DrainLeft || !strings.Contains(last.Warning(), "holds 1 job result;") {
+		t.Errorf("%+v", last)
+	}
+}
+
+func TestDrainTimesOutWhileItsCallerIsSuspended(t *testing.T) {
+	a, _ := startWithJob(t, "true", api.JobOptions{Delay: time.Hour})
+	wantFailedDrain(t, a, 300*time.Millisecond, api.CodeTimeout, "1 delayed job", func() {
+		testwait.For(t, "readiness", func() bool { return a.checkReady(t.Context(), false) == nil })
+	})
+	wantInService(t, a)
+}
+
+func TestDrainEndsWithItsCaller(t *testing.T) {
+	a, _ := startWithJob(t, "true", api.JobOptions{Delay: time.Hour})
+	for range a.Drain(t.Context(), time.Hour) {
+		break
+	}
+	wantInService(t, a)
+}
+
+func TestDrainKeepsDeadLetters(t *testing.T) {
+	a, _ := startWithJob(t, "exit 65", api.JobOptions{})
+	wantFailedDrain(t, a, time.Hour, api.CodeJobFailed, "1 dead letter", func() {})
+	wantInService(t, a)
+}
+
+func TestDrainFailsIfTheAgentIsStopped(t *testing.T) {
+	a, _ := startWithJob(t, "true", api.JobOptions{Delay: time.Hour})
+	wantFailedDrain(t, a, time.Hour, api.CodeUnreachable, "1 delayed job", a.stop)
+}
+
+func TestDrainOfADisabledOutboxFails(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	a := startAgentWith(t, Config{Cluster: cluster.Config{DataDir: dir}})
+	if err := os.Remove(filepath.Join(dir, "outbox", "outbox.db")); err != nil {
+		t.Fatal(err)
+	}
+	wantFailedDrain(t, a, time.Hour, api.CodeStorage, "the outbox is disabled", func() {})
+	if err := a.checkReady(t.Context(), false); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestRetryByAClientReturnsAUniqueID(t *testing.T) {
+	a, short := startWithJob(t, "exit 65", api.JobOptions{})
+	testwait.For(t, "the dead letter", func() bool { return a.OutboxContents().Dead == 1 })
+	job, err := a.Job(t.Context(), api.JobCall{ID: short, Action: api.JobRetry})
+	if short != "agent/1" || len(job.ID) != len("agent/")+18 || job.HasOptions {
+		t.Errorf("%s became %+v, %v", short, job, err)
+	}
+}

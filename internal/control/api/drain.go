@@ -1,0 +1,70 @@
+package api
+
+import (
+	"strings"
+
+	"github.com/parley-mesh/parley/internal/display"
+)
+
+// OutboxContents is what an agent's outboxes hold, and would be lost with its disk. It is the response at PathLeave, where an
+// older agent sends no fields.
+type OutboxContents struct {
+	Waiting  uint64 `json:"waiting,omitempty"` // includes running jobs
+	Delayed  uint64 `json:"delayed,omitempty"`
+	Dead     uint64 `json:"dead,omitempty"`
+	Results  uint64 `json:"results,omitempty"`  // whether or not they were fetched
+	Disabled string `json:"disabled,omitempty"` // why an outbox cannot be counted, and the remedy
+	DataDir  string `json:"data_dir,omitempty"`
+}
+
+// Undelivered returns the number of messages that the agent still has to deliver.
+func (b OutboxContents) Undelivered() uint64 { return b.Waiting + b.Delayed }
+
+// Counts returns the counts that are not zero, such as "2 waiting messages, 1 dead letter".
+func (b OutboxContents) Counts() string {
+	var counts []string
+	add := func(n uint64, noun string) {
+		if n > 0 {
+			counts = append(counts, display.Count(int(n), noun))
+		}
+	}
+	add(b.Waiting, "waiting message")
+	add(b.Delayed, "delayed job")
+	add(b.Dead, "dead letter")
+	add(b.Results, "job result")
+	return strings.Join(counts, ", ")
+}
+
+// Warning describes what an agent has left on its disk and what to do about it, or returns "" if there is nothing.
+func (b OutboxContents) Warning() string {
+	var advice string
+	switch {
+	case b.Disabled != "":
+		return "the outbox is disabled, and may hold undelivered messages: " + b.Disabled
+	case b.Undelivered() > 0:
+		advice = `delivery resumes when the agent restarts. Before you delete this disk, restart the agent and run "parley leave --drain"`
+	case b.Dead > 0:
+		advice = `before you delete this disk, restart the agent and review "parley outbox ls --dead"`
+	case b.Results > 0:
+		advice = "if a program has yet to fetch its result, restart the agent"
+	default:
+		return ""
+	}
+	return "the outbox in " + b.DataDir + " still holds " + b.Counts() + "; " + advice
+}
+
+// DrainProgress is one line of the stream at PathDrain. The agent sends several each second.
+type DrainProgress struct {
+	Phase DrainPhase `json:"phase"`
+	OutboxContents
+}
+
+// DrainPhase is how far a drain has come.
+type DrainPhase string
+
+// The phases of a drain, in order.
+const (
+	DrainDelivering DrainPhase = "delivering" // closing the stream cancels the drain
+	DrainLeaving    DrainPhase = "leaving"    // the agent is shutting down, which cannot be cancelled
+	DrainLeft       DrainPhase = "left"       // the last line
+)
