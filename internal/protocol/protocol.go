@@ -17,8 +17,9 @@ const (
 	LevelJobResults   = 5 // the attempt numbers and results of stored messages
 	LevelJobPrefetch  = 6 // jobs that are sent while earlier ones are being committed; see codec.Job.Place
 	LevelSharedOutbox = 7 // jobs from a shared outbox
+	LevelJobIsolation = 7 // jobs that must run alone in their worker after a crash
 
-	LevelCurrent = LevelSharedOutbox // the level of this release
+	LevelCurrent = LevelJobIsolation // the level of this release
 )
 
 // IsReserved reports whether topic is reserved for Parley's own protocols.
