@@ -18,14 +18,23 @@ type OutboxJob struct {
 	Instance uint64      // the member's instance ID when the attempt began
 	Acks     [][16]byte  // messages that the sender has recorded as handled by this member
 	Item     *OutboxItem // the message, which must not be a skip marker; nil in a query
+
+	outboxJobFriend
 }
+
+// jobIsolated is a flag in the byte that counts an OutboxJob's acknowledgments.
+const jobIsolated = 0x80
 
 // Append appends the encoding to dst. On error, dst is returned unchanged. Errors: *FormatError.
 func (j *OutboxJob) Append(dst []byte) ([]byte, error) {
 	if err := j.check(); err != nil {
 		return dst, &FormatError{What: "outbox job", Err: err}
 	}
-	b := append(append(dst, Version, byte(len(j.Acks))), j.ID[:]...)
+	acks := byte(len(j.Acks))
+	if j.flags().Isolated {
+		acks |= jobIsolated
+	}
+	b := append(append(dst, Version, acks), j.ID[:]...)
 	b = append64(b, j.Seq, j.Attempt, j.Instance)
 	for _, id := range j.Acks {
 		b = append(b, id[:]...)
@@ -54,7 +63,8 @@ func ParseOutboxJob(b []byte) (OutboxJob, error) {
 	r := newReader("outbox job", b)
 	acks := r.uint(1)
 	j := OutboxJob{ID: r.id(), Seq: r.uint(8), Attempt: r.uint(8), Instance: r.uint(8)}
-	for range acks {
+	j.flags().Isolated = acks&jobIsolated != 0
+	for range acks &^ jobIsolated {
 		j.Acks = append(j.Acks, r.id())
 	}
 	if len(r.b) > 0 {

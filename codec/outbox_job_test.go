@@ -37,6 +37,17 @@ func TestOutboxJobBytes(t *testing.T) {
 	}
 }
 
+func TestIsolatedOutboxJobBytes(t *testing.T) {
+	job := sampleOutboxJob()
+	want, _ := job.Append(nil)
+	want[1] |= 0x80
+	job.flags().Isolated = true
+	b, _ := job.Append(nil)
+	if got, err := ParseOutboxJob(b); err != nil || string(b) != string(want) || !reflect.DeepEqual(got, job) {
+		t.Errorf("%x decodes to %+v, %v", b, got, err)
+	}
+}
+
 func FuzzParseOutboxJob(f *testing.F) {
 	b, _ := new(sampleOutboxJob()).Append(nil)
 	for n := range len(b) + 1 {

@@ -1,0 +1,13 @@
+package codec
+
+import "github.com/parley-mesh/parley/internal/friend"
+
+// outboxJobFlags holds the parts of an OutboxJob that only Parley's own packages use.
+type outboxJobFlags struct {
+	// Isolated asks the member to run no other job in the same worker. It requires protocol.LevelJobIsolation.
+	Isolated bool
+}
+
+type outboxJobFriend = friend.Field[outboxJobFlags]
+
+func (j *OutboxJob) flags() *outboxJobFlags { return friend.Own(&j.outboxJobFriend) }
