@@ -58,6 +58,9 @@ type Options struct {
 	// That is not part of SP, so only the endpoints between nodes set it.
 	ExplainFull bool
 
+	// Isolator is set for an inbox whose handler passes jobs to other processes. If nil, the node itself is the worker.
+	Isolator Isolator
+
 	// SharesProcess is for bench/fleet, which runs thousands of nodes in one process. The node does not take a pause of the
 	// process for a suspend, and seldom polls its identity's files. That delays revocations, so nothing else may set it.
 	SharesProcess bool

@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/failing"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // activity is what the hub knows of the work of a listener or subscriber.
@@ -77,7 +78,7 @@ func (a *activity) answerLimit() time.Duration {
 
 // timeoutError is the failure of a message whose work was stopped at the answerLimit.
 func (a *activity) timeoutError() error {
-	return fmt.Errorf("it exceeded its listener's timeout of %v", cmp.Or(a.command.Timeout, a.timeout))
+	return fmt.Errorf(wiretext.ListenerTimeout+"%v", cmp.Or(a.command.Timeout, a.timeout))
 }
 
 // count records the answer to m.

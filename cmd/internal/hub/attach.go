@@ -26,6 +26,7 @@ func (h *Hub) attach(opts api.ListenOptions) (*listener, error) {
 	}
 	l := newListener(opts, h.memory)
 	l.hasMoved = true
+	h.joinProcessLocked(l)
 	h.roster.add(l)
 	h.rememberPatternsLocked(l)
 	h.resumeLocked(l)

@@ -22,9 +22,10 @@ type delivery struct {
 	decides bool  // of a copy: its confirmation counts
 	pool    *pool // of which a group's message holds a slot
 
-	due     time.Time // of its answer; zero: never
-	stopped *stop     // nil unless the listener was told to stop the work
-	stuckAt time.Time // when its time to stop the work ended; zero: it has not
+	due       time.Time // of its answer; zero: never
+	stopped   *stop     // nil unless the listener was told to stop the work
+	stuckAt   time.Time // when its time to stop the work ended; zero: it has not
+	chargedAt time.Time // when a stored job that was told to stop last used up an attempt
 }
 
 // stop has the results of a message whose work was told to stop, unless the work still succeeds.
@@ -66,6 +67,7 @@ func (h *Hub) sendLocked(d *delivery) {
 func (h *Hub) finishLocked(d *delivery, r result) {
 	l, m := d.to, d.msg
 	delete(l.given, d.seq)
+	l.forgetAbandoned(d)
 	l.bytes -= d.size()
 	l.answered++
 	l.isStalled = false
@@ -83,7 +85,7 @@ func (h *Hub) finishLocked(d *delivery, r result) {
 		h.finishCopyLocked(d, r.err)
 	case m.at != d: // its sender has given up
 	case d.stopped != nil && r.err != nil:
-		h.settleLocked(m, result{err: d.stopped.answered, attempted: r.attempted})
+		h.settleLocked(m, result{err: d.stopped.answered, attempted: r.attempted, stopped: true})
 	case r.err != errUnseen:
 		h.settleLocked(m, r)
 		m.isReusable = m.pending != nil
@@ -120,6 +122,7 @@ func (h *Hub) cancelLocked(d *delivery, cause error) {
 // stopWorkLocked tells the listener to stop the work on d at once.
 func (h *Hub) stopWorkLocked(d *delivery, s stop) {
 	d.stopped = &s
+	d.to.noteAbandoned(d)
 	d.to.sendCancel(d, s.answered.Error())
 	h.expectAnswerLocked(d, time.Now().Add(stopTime))
 }
@@ -153,7 +156,7 @@ func (h *Hub) endLocked(l *listener, err error) {
 func (h *Hub) failGivenLocked(l *listener, err error) {
 	for _, seq := range slices.Sorted(maps.Keys(l.given)) {
 		if d := l.given[seq]; l.release == nil || !d.isResumable() {
-			h.finishLocked(d, result{err: err, attempted: true})
+			h.finishLocked(d, result{err: err, attempted: true, crashed: l.hasCrashed && err == errListenerGone})
 		}
 	}
 }

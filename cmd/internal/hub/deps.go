@@ -13,6 +13,7 @@ var (
 	_ unicast.TopicChecker                     = (*Hub)(nil)
 	_ wiring.Taker[unicast.Message]            = (*Hub)(nil)
 	_ wiring.BroadcastTaker[broadcast.Message] = (*Hub)(nil)
+	_ wiring.Isolator                          = (*Hub)(nil)
 	_ wiring.GroupTopicChecker                 = (*Hub)(nil)
 	_ wiring.GroupLoader[*unicast.Slots]       = (*Hub)(nil)
 )

@@ -97,6 +97,10 @@ func (h *Hub) HandleOutbox(ctx context.Context, tx *outbox.Tx, om outbox.Message
 	case errors.Is(r.err, outbox.ErrNotNow):
 	case !r.attempted || errors.Is(r.err, ErrStopping) && m.Group == "": // the sender to a group must know that it ran
 		return fmt.Errorf("%w: %w", outbox.ErrNotNow, r.err)
+	case r.crashed:
+		return wiring.CrashError{Err: r.err}
+	case r.stopped:
+		return fmt.Errorf("%w: %w", unicast.ErrNoResult, r.err)
 	}
 	return r.err
 }

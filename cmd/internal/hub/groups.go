@@ -29,8 +29,15 @@ type pool struct {
 
 func (p *pool) resize() {
 	size := p.jobs
+	// If all listeners are reserved, the inbox holds back the stored jobs, and the slots remain open to other messages.
+	hasUnreserved := slices.ContainsFunc(p.listeners, (*listener).isUnreserved)
 	for _, l := range p.listeners {
-		size += max(l.capacity()-l.load(), 0)
+		switch {
+		case l.isUnreserved() || !hasUnreserved:
+			size += max(l.capacity()-l.load(), 0)
+		case l.process.reservedBy == l && l.process.isDraining:
+			size++ // the waiting job holds a slot of the mailbox, but is not in p.jobs yet
+		}
 	}
 	p.slots.Resize(size)
 }

@@ -37,6 +37,7 @@ type Hub struct {
 	roster   roster
 	bySecret map[string]*listener // those that can be resumed; see resume.go
 	strays   map[string]string    // by ID, the secret of the lost remote client that may still run a job
+	isolated map[string]*listener // by ID, the listener that is reserved for a job; see isolation.go
 	output   output
 	held     []string // groups of Hold, once for each holder
 	patterns []string // that listeners have had, the latest last
@@ -90,6 +91,7 @@ func New(cfg Config) *Hub {
 	h := &Hub{
 		node: cfg.Node, mode: cfg.Mode, print: cfg.Print, proven: cfg.Proven, groups: cfg.Groups,
 		roster: newRoster(), bySecret: make(map[string]*listener), strays: make(map[string]string), shown: make(map[string]*shown),
+		isolated: make(map[string]*listener),
 	}
 	h.output.listener = newListener(api.ListenOptions{Answer: true}, nil)
 	h.draining, h.drain = context.WithCancel(context.Background())
@@ -140,6 +142,9 @@ func (h *Hub) unlock(b *flush.Batch) {
 // followLocked draws the consequences of a change of l.
 func (h *Hub) followLocked(l *listener) {
 	l.isTouched = false
+	if l.process.reservedBy != nil {
+		l.process.changed.Notify()
+	}
 	if l.hasMoved || l.blocked > 0 {
 		h.room.Notify()
 	}

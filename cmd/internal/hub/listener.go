@@ -42,6 +42,8 @@ type listener struct {
 	role       role
 	activity
 	resumption
+	process    *process
+	hasCrashed bool // its client disconnected without canceling it
 
 	// judge makes the presence from the activity and these three.
 	presence presence
@@ -58,6 +60,7 @@ type listener struct {
 	seq        uint64
 	unsent     []*delivery          // that its client has not been sent yet
 	given      map[uint64]*delivery // sent, not answered
+	abandoned  map[string]*delivery // by lineage, the stored jobs in given that were told to stop
 	bytes      int                  // of unsent and given
 	answered   uint64               // deliveries, ever
 	isStalled  bool                 // a push has waited for it in vain, and it has confirmed nothing since
@@ -83,6 +86,7 @@ func newListener(opts api.ListenOptions, memory *budget.Budget) *listener {
 	return &listener{
 		listenerID: rand.Text(), opts: opts, role: roleOf(opts), activity: newActivity(opts),
 		waiting: newQueue(memory), given: make(map[uint64]*delivery), wake: make(chan struct{}, 1),
+		process: new(process), abandoned: make(map[string]*delivery),
 	}
 }
 

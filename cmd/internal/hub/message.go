@@ -36,7 +36,8 @@ type message struct {
 	charged int             // bytes, to payer
 	resume  func()          // starts its handler's clock again; nil unless it is queued
 
-	at *delivery // while it is assigned
+	at         *delivery // while it is assigned
+	isolatedAt *listener // the only listener that may get it, or nil
 
 	copies      int         // unanswered ones, which share its body
 	printers    []*listener // whose copies can decide it
@@ -74,6 +75,8 @@ type result struct {
 	isResult  bool // reply is that of a handler, even if it is empty
 	err       error
 	attempted bool // an answering listener had the message
+	crashed   bool // that listener's client disappeared
+	stopped   bool // that listener was told to stop, so err is not the handler's own outcome
 }
 
 var (

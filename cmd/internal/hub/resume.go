@@ -35,6 +35,7 @@ type resumption struct {
 func (h *Hub) lose(l *listener) {
 	h.mu.Lock()
 	defer h.unlock(nil)
+	l.hasCrashed = true
 	hasJobs := slices.ContainsFunc(slices.Collect(maps.Values(l.given)), (*delivery).isResumable)
 	if hasJobs && l.presence == serving && l.opts.ReturnTime > 0 {
 		l.release = time.AfterFunc(l.opts.ReturnTime, func() {
@@ -141,6 +142,7 @@ func (h *Hub) handOverLocked(d *delivery, l *listener) {
 	l.given[d.seq] = d
 	l.notes = append(l.notes, d.event())
 	if d.stopped != nil {
+		l.noteAbandoned(d)
 		l.sendCancel(d, d.stopped.answered.Error())
 	}
 	delete(l.expected, m.ID)

@@ -14,6 +14,7 @@ import (
 func (h *Hub) acceptLocked(m *message) {
 	h.arrivals++
 	m.number = h.arrivals
+	m.isolatedAt = h.isolated[m.ID]
 	if !h.isRefusedLocked(m) {
 		h.showLocked(m)
 	}
@@ -45,8 +46,12 @@ func (h *Hub) routeLocked(m *message) {
 		h.assignLocked(m, l)
 		return
 	}
+	if r, hangs := retryOfAbandoned(a, m); hangs {
+		h.settleLocked(m, r)
+		return
+	}
 	switch {
-	case decider == byHandlers && m.canGoElsewhere():
+	case decider == byHandlers && (m.canGoElsewhere() || a.find(m.fits) == nil):
 		h.settleLocked(m, result{err: errNoSlot})
 	case m.claim == forHandlers && h.enqueueLocked(m, a.listeners):
 		// It waits for a slot, or for its handler to return.
@@ -74,10 +79,26 @@ func (h *Hub) rerouteLocked(match func(*message) bool) {
 	}
 }
 
+// fits reports whether l is a handler that may get m when it has a free slot.
+func (m *message) fits(l *listener) bool { return l.isServingHandler() && l.admits(m) }
+
+func (l *listener) isServingHandler() bool { return l.role == answers && l.presence == serving }
+
+// admits reports whether l may start m, given the stored jobs that l is running or is reserved for.
+func (l *listener) admits(m *message) bool {
+	switch {
+	case m.Kind != api.KindOutbox:
+		return true
+	case m.isolatedAt != nil:
+		return l == m.isolatedAt
+	}
+	return l.process.reservedBy == nil && l.abandoned[m.lineage()] == nil
+}
+
 // nextFree returns the answering listener whose turn it is to get m now, or nil.
 func nextFree(listeners []*listener, m *message) (next *listener) {
 	for _, l := range listeners {
-		if l.role == answers && l.presence == serving && l.hasSlot() && (next == nil || l.turn < next.turn) && l.waiting.isTurnOf(m) {
+		if m.fits(l) && l.hasSlot() && (next == nil || l.turn < next.turn) && l.waiting.isTurnOf(m) {
 			next = l
 		}
 	}
@@ -156,7 +177,7 @@ func (h *Hub) occupyLocked(d *delivery, now time.Time) {
 // holds reports whether m may wait in the queue of l.
 func (l *listener) holds(m *message) bool {
 	switch {
-	case l.role == watches, l.role == prints && m.claim != unclaimed, l.waiting.hasOvertaken(m):
+	case l.role == watches, l.role == prints && m.claim != unclaimed, l.waiting.hasOvertaken(m), !l.admits(m):
 		return false
 	case l.presence == serving:
 		return l.role == answers

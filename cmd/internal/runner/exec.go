@@ -85,6 +85,8 @@ func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
 		s.stop(stoppedOver{err, m.storedID()}) // the message still fails: earlier lines of a script may have run
 	case shell.ExitCode(err) == exitNotNow:
 		return reply, &exitError{text: err.Error(), code: exitNotNow, delay: delayIn(stdout.String())}
+	case !unstarted && (ctx.Err() != nil || shell.WasKilled(err)):
+		return reply, unreportedError{err}
 	}
 	return reply, err
 }

@@ -8,7 +8,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox"
 )
@@ -88,5 +90,24 @@ func TestRetriesOfOneBadJobLeaveAnyCommandInService(t *testing.T) {
 				t.Errorf("%+v", s)
 			}
 		})
+	}
+}
+
+func TestKilledCommandsReportNoResult(t *testing.T) {
+	t.Parallel()
+	for command, want := range map[Command]bool{
+		{Line: "exit 1"}:     false,
+		{Line: "exit 255"}:   false,
+		{Line: "kill -9 $$"}: true,
+		{Line: "sleep 600", Timeout: time.Millisecond}: true,
+		{Line: "read -r job; exit 1", Worker: true}:    true,
+	} {
+		a := newTestAgent()
+		command.Parallel = 1
+		a.serve(t, Spec{Command: command}, nil)
+		err := a.hub.HandleOutbox(t.Context(), nil, outbox.Message{ID: "n2/s/1"})
+		if err == nil || strings.HasPrefix(err.Error(), wiretext.NoResult) != want {
+			t.Errorf("%s: got %v", command.Line, err)
+		}
 	}
 }

@@ -65,6 +65,12 @@ func (e *exitError) Error() string { return e.text }
 // noResultError says that a stored job is done, and that its reply cannot be its result.
 type noResultError struct{ error }
 
+// unreportedError is the failure of a command that was killed, or of a worker that exited without answering.
+// Its work may be complete.
+type unreportedError struct{ error }
+
+func (e unreportedError) Unwrap() error { return e.error }
+
 // exitCode returns the exit code of a message's failure, or -1.
 func exitCode(err error) int {
 	if e, ok := errors.AsType[*exitError](err); ok {

@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // callTime is how long the agent has to accept an answer or a report, before that is sent again.
@@ -309,6 +310,9 @@ func (l *listener) answerFor(m api.Message, reply []byte, err error) api.Answer 
 		a.Delay, what = putOff(m, err)
 	case exitCode(err) == exitNever:
 		a.Verdict, what = api.Never, "failed permanently"
+	}
+	if m.Kind == api.KindOutbox && a.Verdict == api.Finished && errors.As(err, new(unreportedError)) {
+		a.Err = wiretext.NoResult + a.Err
 	}
 	l.warn("%s from %s on %q %s: %s", m.Kind, m.Sender(), m.Topic, what, display.Line(err.Error()))
 	return a

@@ -154,7 +154,7 @@ func (w *worker) run(ctx context.Context, m job) ([]byte, error) {
 	w.used = true
 	if !answered {
 		w.fatalJob = m.storedID()
-		return nil, w.exit
+		return nil, unreportedError{w.exit}
 	}
 	w.answered = true
 	switch {

@@ -76,7 +76,7 @@ func (s *session) attach(f *frame.FromClient) error {
 	if opts.Answer {
 		s.holder.hasJobs.Store(true)
 	}
-	opts.Sink = a
+	opts.Sink, opts.Process = a, s
 	open := s.Agent.Listen
 	if isSubscription {
 		open = s.Agent.Subscribe

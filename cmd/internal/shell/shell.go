@@ -165,3 +165,10 @@ func ExitStatus(err error) int {
 
 // CannotExecute reports whether a shell has ended as it does when it cannot execute a program.
 func CannotExecute(err error) bool { return ExitCode(err) == 126 || ExitCode(err) == 127 }
+
+// WasKilled reports whether a signal has killed the command, or the last program that its shell ran.
+func WasKilled(err error) bool {
+	const maxSignal = 64
+	signal := ExitStatus(err) - 128
+	return signal > 0 && signal <= maxSignal
+}

@@ -35,6 +35,10 @@ type ListenOptions struct {
 	Held       []string      // IDs of the jobs that its client has; not nil if the client returns
 	ReturnTime time.Duration // for which its jobs wait for the successor, unless it ends with ErrListenerCancelled
 
+	// Process is a comparable value that is equal for the listeners of one client, which crash together.
+	// It is nil if unknown, and cannot cross the socket.
+	Process any
+
 	// Sink may get messages in place of the sequence of events. It cannot cross the socket.
 	// With it, a subscription without Answer and Groups streams: only messages with a Seq are answered.
 	Sink Sink

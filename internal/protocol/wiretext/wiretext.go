@@ -56,6 +56,12 @@ const (
 	NoFreeListener     = "no listener was free in time"
 )
 
+// Prefixes of the reasons why a handler did not finish.
+const (
+	NoResult        = "no result: " // the handler may have run, but did not report its outcome
+	ListenerTimeout = "it exceeded its listener's timeout of "
+)
+
 // Parts of the agent's responses, which the command line and the client libraries read.
 const (
 	UnknownRoute  = "the agent has no "

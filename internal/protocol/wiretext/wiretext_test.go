@@ -39,6 +39,8 @@ func TestTextsAreUnchanged(t *testing.T) {
 		{HandlerCannotRun, "(its handler cannot run", "agent.peerCouldNotStart"},
 		{NoBroadcasts, "the node does not accept broadcasts", "agent.peerRejectsBroadcasts"},
 		{NoFreeListener, "no listener was free in time", "agent.peerHadNoFreeListener"},
+		{NoResult, "no result: ", "delivery.IsUnreported"},
+		{ListenerTimeout, "it exceeded its listener's timeout of ", "client.isTimeout, and the Python and JavaScript clients"},
 		{UnknownRoute, "the agent has no ", "client.isUnknownRoute"},
 		{TopicsField, `"topics"`, "client.rejectsTopicsField"},
 		{RestartAdvice, `; restart it with "parley agent"`, "api.remoteStopReason"},

@@ -1,0 +1,157 @@
+package hub
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// workshop is a hub with workers in the group @g.
+type workshop struct {
+	*Hub
+	t *testing.T
+}
+
+func inWorkshop(t *testing.T, test func(*testing.T, workshop)) {
+	synctest.Test(t, func(t *testing.T) {
+		h, _ := groupHub()
+		defer h.Close()
+		test(t, workshop{h, t})
+	})
+}
+
+func (w workshop) worker(process, topic string) *listener {
+	l, _ := w.attach(api.ListenOptions{Topics: []string{topic}, Groups: []string{"@g"}, Answer: true, Slots: 4, Timeout: time.Minute, Process: process})
+	return l
+}
+
+// storedID returns the message ID of a job whose dead letter was retried that often.
+func storedID(job, retries int) string {
+	return fmt.Sprintf("n2/%016x%016x/%d", job, retries, job+retries)
+}
+
+func (w workshop) bring(group, topic, id string) <-chan error {
+	done := make(chan error, 1)
+	go func() { done <- w.HandleOutbox(w.t.Context(), nil, outbox.Message{ID: id, Group: group, Topic: topic}) }()
+	synctest.Wait()
+	return done
+}
+
+// receive returns the sequence number of the next message of l.
+func (w workshop) receive(l *listener) uint64 {
+	w.t.Helper()
+	for ev, ok := w.next(l); ok; ev, ok = w.next(l) {
+		if ev.Type == api.ListenerMessage {
+			return ev.Seq
+		}
+	}
+	w.t.Fatal("the listener has no message")
+	return 0
+}
+
+func (w workshop) expect(result <-chan error, want error) {
+	w.t.Helper()
+	if err := <-result; !errors.Is(err, want) {
+		w.t.Fatalf("got %v, want %v", err, want)
+	}
+}
+
+func TestHungJobTakesOneSlot(t *testing.T) {
+	for group, retry := range map[string]string{"": storedID(1, 0), "@g": storedID(1, 1)} {
+		inWorkshop(t, func(t *testing.T, w workshop) {
+			l := w.worker("p", "t")
+			first := w.bring(group, "t", storedID(1, 0))
+			hung := w.receive(l)
+			w.expect(first, unicast.ErrNoResult)
+			for range 2 { // it uses up one attempt per timeout
+				w.expect(w.bring(group, "t", retry), errStillRunning)
+				w.expect(w.bring(group, "t", retry), outbox.ErrNotNow)
+				time.Sleep(time.Minute + stopTime)
+				w.expect(w.bring(group, "t", retry), unicast.ErrNoResult)
+			}
+			good := w.bring(group, "t", storedID(2, 0))
+			w.Answer(l.listenerID, w.receive(l), api.Answer{})
+			w.expect(good, nil)
+
+			other := w.worker("q", "t")
+			w.bring(group, "t", retry)
+			w.receive(other)
+			w.detach(other)
+
+			w.Answer(l.listenerID, hung, api.Answer{Err: "late"})
+			w.bring(group, "t", retry)
+			w.receive(l)
+		})
+	}
+}
+
+func TestUnreportedOutcomes(t *testing.T) {
+	inWorkshop(t, func(t *testing.T, w workshop) {
+		for name, end := range map[string]func(*listener){
+			"crash":  w.lose,
+			"cancel": w.detach,
+			"timeout": func(l *listener) {
+				time.Sleep(time.Minute + time.Second)
+				w.Answer(l.listenerID, 1, api.Answer{Err: "canceled"})
+			},
+		} {
+			l := w.worker(name, name)
+			result := w.bring("@g", name, storedID(1, 0))
+			w.receive(l)
+			end(l)
+			if err := <-result; !errors.Is(err, unicast.ErrNoResult) || errors.As(err, new(wiring.CrashError)) != (name == "crash") {
+				t.Errorf("%s: %#v", name, err)
+			}
+		}
+	})
+}
+
+func TestIsolationReservesOneProcess(t *testing.T) {
+	inWorkshop(t, func(t *testing.T, w workshop) {
+		l, sibling := w.worker("p", "a"), w.worker("p", "b")
+		w.bring("@g", "b", storedID(1, 0))
+		reserved := make(chan func(), 1)
+		go func() {
+			release, _ := w.Isolate(t.Context(), storedID(2, 0), "@g", "a")
+			reserved <- release
+		}()
+		synctest.Wait()
+		if len(reserved) > 0 || !w.IsReserved("@g", "b") {
+			t.Fatal("the reservation ignores the other listener of the process")
+		}
+		w.Answer(sibling.listenerID, w.receive(sibling), api.Answer{})
+		release := <-reserved
+		if _, err := w.Isolate(t.Context(), storedID(3, 0), "@g", "b"); !errors.Is(err, unicast.ErrBusy) {
+			t.Errorf("a second suspect: %v", err)
+		}
+		w.expect(w.bring("@g", "a", storedID(4, 0)), unicast.ErrBusy)
+		w.expect(w.bring("", "b", storedID(4, 0)), unicast.ErrBusy)
+		submit(t, w.Hub, "@g", "b") // messages that are not stored still arrive
+		w.receive(sibling)
+
+		other := w.worker("q", "a")
+		w.bring("@g", "a", storedID(4, 0))
+		w.receive(other)
+		w.bring("@g", "a", storedID(2, 0))
+		w.Answer(l.listenerID, w.receive(l), api.Answer{})
+		release()
+		w.bring("@g", "b", storedID(5, 0))
+		w.receive(sibling)
+	})
+}
+
+func TestHeldJobNeedsNoIsolation(t *testing.T) {
+	inWorkshop(t, func(t *testing.T, w workshop) {
+		_, _ = w.attach(api.ListenOptions{Groups: []string{"@g"}, Answer: true, Resume: "secret", Held: []string{storedID(1, 0)}})
+		if _, err := w.Isolate(t.Context(), storedID(1, 0), "@g", "t"); !errors.Is(err, wiring.ErrWorkerSurvived) {
+			t.Error(err)
+		}
+	})
+}
