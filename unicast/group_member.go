@@ -229,7 +229,7 @@ func (g *groups) slotsReplaced(slots *jobs.Slots, env *codec.Envelope) bool {
 func (g *groups) run(ctx context.Context, slot *heldSlot, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	s = codec.StatusHandlerPanic // if the handler ends its goroutine
 	slot.count.running.Add(1)
-	defer func() { slot.end(slot.count.note(s, time.Since(slot.begun))) }()
+	defer func() { slot.end(slot.count.note(handlerStatus(env, s, body), time.Since(slot.begun))) }()
 	return g.m.handle(ctx, env, in)
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -38,6 +39,21 @@ func (c *groupCounters) note(s codec.Status, took time.Duration) time.Duration {
 		c.failed.Add(1)
 	}
 	return 0 // a quick failure says nothing about the next job
+}
+
+// handlerStatus returns the status under which a reply is counted. An inbox reports some unsuccessful attempts, such as
+// a permanent rejection, in the body of a successful reply.
+func handlerStatus(env *codec.Envelope, s codec.Status, reply []byte) codec.Status {
+	if s != codec.StatusOK || env.Topic != protocol.TopicOutboxJob {
+		return s
+	}
+	switch result, err := codec.ParseOutboxResult(reply); {
+	case err != nil, result.State == codec.AttemptHandled:
+		return s
+	case result.State == codec.AttemptFailed, result.State == codec.AttemptLost:
+		return codec.StatusHandlerError
+	}
+	return codec.StatusBusy
 }
 
 // countersOf returns the counters for j. They are kept only for groups that this node has been in,
