@@ -78,8 +78,9 @@
 //   - stopped or restarted without committing the message, or
 //   - does not respond for Config.FailOver.
 //
-// A message therefore takes effect at most once on each member and at least once in the group. An attempt that is lost
-// in this way counts as a failure, unless a shutdown interrupted it. [Options.Once] disables second attempts.
+// A message therefore takes effect at most once on each member and at least once in the group. After an attempt is lost
+// in this way, the message is retried while no other group message runs on its member, and only the loss of such an
+// isolated attempt counts as a failure. A graceful shutdown has neither effect. [Options.Once] disables second attempts.
 //
 // To keep handler slots from waiting for the disk, messages are prefetched, and the next one starts while the previous
 // one is being committed. A crash of the member therefore also affects the messages that were prefetched, and repeats

@@ -13,7 +13,8 @@ import (
 )
 
 // bucketAssignments maps idKey to assignment. It is created with the first message for a group.
-// A job keeps its count of failures there while it is delayed or a dead letter.
+// A job keeps its count of failures there while it is delayed or a dead letter. A message for a node has an
+// entry only if it is doubtful.
 var bucketAssignments = []byte("assignments")
 
 // assignment is the delivery state of a message for a group, on disk. The member is recorded
@@ -23,9 +24,18 @@ type assignment struct {
 	instance uint64 // of that member
 	attempt  uint64
 	failures uint32
-	doubtful bool   // an earlier attempt was lost, and may have been handled
+	doubtful bool   // an earlier attempt did not report its outcome, and may have been handled
+	lost     bool   // implies doubtful: the member itself did not report that attempt
+	suspect  bool   // its worker crashed, so it runs in isolation until a handler reports an outcome
 	text     string // why the last attempt ended
 }
+
+// The flags of an assignment. Earlier releases read any flag as flagLost.
+const (
+	flagLost = 1 << iota
+	flagDoubtful
+	flagSuspect
+)
 
 const assignmentSize = 8 + 8 + 4 + 1 + 1
 
@@ -33,7 +43,8 @@ func (a *assignment) encode(id ID) []byte {
 	b := binary.BigEndian.AppendUint64(make([]byte, store.HeaderSize), a.instance)
 	b = binary.BigEndian.AppendUint64(b, a.attempt)
 	b = binary.BigEndian.AppendUint32(b, a.failures)
-	b = append(b, store.BitIf(a.doubtful, 1), byte(len(a.member)))
+	flags := store.BitIf(a.lost, flagLost) | store.BitIf(a.doubtful, flagDoubtful) | store.BitIf(a.suspect, flagSuspect)
+	b = append(b, flags, byte(len(a.member)))
 	b = append(append(b, a.member...), a.text[:min(len(a.text), delivery.MaxFailText)]...)
 	return store.AddChecksum("assignment "+id.String(), b)
 }
@@ -47,12 +58,13 @@ func readAssignment(tx *bbolt.Tx, id ID) assignment {
 	}
 	b, err := verifyChecksum("the record of its member", "assignment "+id.String(), value, assignmentSize)
 	if err != nil {
-		return assignment{doubtful: true, text: err.Error()}
+		return assignment{doubtful: true, lost: true, text: err.Error()}
 	}
 	end := min(assignmentSize+int(b[21]), len(b))
 	return assignment{
 		instance: binary.BigEndian.Uint64(b), attempt: binary.BigEndian.Uint64(b[8:]), failures: binary.BigEndian.Uint32(b[16:]),
-		doubtful: b[20] != 0, member: string(b[assignmentSize:end]), text: string(b[end:]),
+		doubtful: b[20]&(flagLost|flagDoubtful) != 0, lost: b[20]&flagLost != 0, suspect: b[20]&flagSuspect != 0,
+		member: string(b[assignmentSize:end]), text: string(b[end:]),
 	}
 }
 
@@ -110,12 +122,12 @@ func (c *change) deliverable(id ID, a assignment) *record {
 func (o *Outbox) isCrashSensitive(r *record, a assignment) bool {
 	isLastAttempt := int64(a.failures)+1 >= r.attemptLimit(o.cfg.groupAttempts)
 	mayMissFailOver := r.expires > 0 && r.expires.sub(o.clock.now())/2 <= o.cfg.FailOver
-	return r.once || a.doubtful || isLastAttempt || mayMissFailOver
+	return r.once || a.doubtful || a.suspect || isLastAttempt || mayMissFailOver
 }
 
 // giveUp makes a message a dead letter. Its reason is Unknown if an attempt was lost.
 func (c *change) giveUp(s stored, a assignment, reason Reason, text string) {
-	if a.doubtful {
+	if a.lost {
 		reason, text = Unknown, text+"; it may have been handled"
 	}
 	c.writeAssignment(s.ID, a) // with its last failure
@@ -147,12 +159,20 @@ func (c *change) endAttempt(id ID, member string, result codec.OutboxResult) (ag
 	case codec.AttemptFailed:
 		c.count(&c.o.stats.Failures, 1)
 		a.failures++
+		a.doubtful = a.doubtful || delivery.IsUnreported(result.Text)
+		a.suspect = false
+	case codec.AttemptNotBegun:
+		a.suspect = a.suspect && result.Pause == 0 // only a worker that has survived the job requests a delay
 	case codec.AttemptLost:
 		c.count(&c.o.stats.Lost, 1)
 		if result.Note != codec.NoteStopped {
-			a.failures++ // the message may be what kills its members
+			if a.suspect { // any job in the worker may have caused the first crash
+				a.failures++
+			}
+			a.suspect = true
 		}
 		a.doubtful = true
+		a.lost = a.lost || !delivery.IsUnreported(result.Text) // otherwise the member has reported the crash of a listener
 	}
 	a.member, a.text = "", member+": "+result.Text
 	if result.State == codec.AttemptFailed && result.Note == codec.NoteNever {

@@ -41,6 +41,7 @@ type topicKey struct {
 type backlogKey struct {
 	avoid          string // the members that they avoid, sorted
 	crashSensitive bool   // see isCrashSensitive
+	suspect        bool   // see assignment.suspect
 }
 
 // backlog lists the messages of a topicState that are ready to send and have the same routing constraints. It offers
@@ -59,6 +60,7 @@ type dueMessage struct {
 	seq            uint64
 	size           int
 	crashSensitive bool
+	suspect        bool
 	result         bool // a caller may wait for it
 }
 
@@ -78,7 +80,7 @@ func (p *pool) topicStateLocked(key topicKey) *topicState {
 
 // backlogOf returns the backlog of ts for m, which avoids those members. It adds it if need be.
 func (ts *topicState) backlogOf(m dueMessage, avoid []string) *backlog {
-	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.crashSensitive}
+	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.crashSensitive, m.suspect}
 	if ts.backlogs[key] == nil {
 		ts.backlogs[key] = &backlog{key: key, topicState: ts, avoid: slices.Clone(avoid)}
 	}
@@ -114,6 +116,9 @@ func (p *pool) offerLocked(b *backlog) {
 	} else if ts.rejections > probes {
 		due = min(due, probes-ts.tasks)
 	}
+	if b.key.suspect {
+		due = min(due, p.suspectsAllowedLocked())
+	}
 	allowed := min(due, p.o.cfg.maxTasks-p.tasks)
 	if b.supply == nil && (p.feeds == maxFeeds || b.blocked) {
 		allowed = 0
@@ -139,7 +144,7 @@ func (p *pool) openFeedLocked(b *backlog) {
 	}
 	s := new(supply)
 	s.feed = p.o.groups.Feed(unicast.FeedConfig{
-		Group: p.q.node, Topic: b.topicState.topic, Reserved: protocol.TopicOutboxJob, Avoid: b.avoid, Stored: true, NotAhead: b.key.crashSensitive,
+		Group: p.q.node, Topic: b.topicState.topic, Reserved: protocol.TopicOutboxJob, Avoid: p.avoidedByLocked(b), Stored: true, NotAhead: b.key.crashSensitive,
 		Pull: func(claim *unicast.Claim) { p.pull(b, s, claim) },
 	})
 	b.supply = s
@@ -178,7 +183,7 @@ func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
 	o.mu.Lock()
 	var t *task
 	s.offered--
-	if !p.ended && p.tasks < o.cfg.maxTasks {
+	if !p.ended && p.tasks < o.cfg.maxTasks && (!b.key.suspect || p.admitSuspectLocked(claim.Member())) {
 		t = p.bindOldestLocked(b)
 	}
 	p.reviewLocked(b.topicState)
@@ -186,7 +191,8 @@ func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
 		o.mu.Unlock()
 		return
 	}
-	claim.Member() // under the lock, so that the member gets the order of the backlog
+	member := claim.Member() // under the lock, so that the member gets the order of the backlog
+	endIsolation := t.beginIsolationLocked(member)
 	o.tasks.Add(1) // the pool's own goroutine still counts, so Close has not finished waiting
 	o.mu.Unlock()
 	defer o.tasks.Done()
@@ -195,6 +201,7 @@ func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
 	o.tasks.Go(func() { // not in the mailbox's goroutine, since the mailbox may close first
 		finish()
 		t.end()
+		endIsolation()
 	})
 }
 
@@ -244,7 +251,7 @@ func (p *pool) whyWaitingLocked(topic string) string {
 		return ""
 	}
 	for key, b := range ts.backlogs {
-		if key.avoid != "" || b.supply == nil || !p.hasMembers {
+		if key.avoid != "" || b.supply == nil || len(p.members) == 0 {
 			continue
 		}
 		if why := b.supply.feed.Why(); !errors.Is(why, unicast.ErrBusy) {

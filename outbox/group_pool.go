@@ -49,17 +49,18 @@ type pool struct {
 	q   *queue
 	ctx context.Context // ends when the queue is empty or delivery stops
 
-	ended      bool
-	hasMembers bool
-	scanned    uint64 // the messages up to this one are in a backlog, or have a task or a retry
-	due        int    // messages in all backlogs
-	topics     map[topicKey]*topicState
-	blocked    []*backlog // that wait for a task or a feed to end, in the order of their turns
-	feeds      int
-	tasks      int
-	bound      map[uint64]*task  // by the number of their message
-	retries    map[uint64]*retry // likewise
-	gone       map[uint64]bool   // see noteGoneLocked
+	ended     bool
+	members   []string
+	scanned   uint64 // the messages up to this one are in a backlog, or have a task or a retry
+	due       int    // messages in all backlogs
+	topics    map[topicKey]*topicState
+	blocked   []*backlog // that wait for a task or a feed to end, in the order of their turns
+	feeds     int
+	tasks     int
+	bound     map[uint64]*task  // by the number of their message
+	retries   map[uint64]*retry // likewise
+	gone      map[uint64]bool   // see noteGoneLocked
+	isolation isolation
 }
 
 // deliverToGroup runs a pool until q is empty or delivery stops.
@@ -109,7 +110,8 @@ func (p *pool) followMembers(known []string) []string {
 	members := p.o.groups.members(p.q.node)
 	p.o.mu.Lock()
 	defer p.o.mu.Unlock()
-	p.hasMembers = len(members) > 0
+	p.members = members
+	p.reofferSuspectsLocked()
 	if slices.ContainsFunc(members, func(name string) bool { return !slices.Contains(known, name) }) {
 		p.resumeLocked(nil)
 	}
@@ -142,7 +144,7 @@ func (p *pool) scan() error {
 			n++
 			r, _ := s.decode() // its task dead-letters a damaged one
 			a := readAssignment(tx, id)
-			p.add(dueMessage{seq: id.Seq, size: len(s.value), crashSensitive: o.isCrashSensitive(&r, a), result: r.result}, &r, a)
+			p.add(dueMessage{seq: id.Seq, size: len(s.value), crashSensitive: o.isCrashSensitive(&r, a), suspect: a.suspect, result: r.result}, &r, a)
 			p.scanned = id.Seq
 		}
 		p.scanned = last
@@ -171,9 +173,11 @@ func (p *pool) add(m dueMessage, r *record, a assignment) {
 	case a.member != "": // only that member knows what became of it
 		t := p.newTaskLocked(m, p.topicStateLocked(topicKey{r.topic, false}))
 		t.at, t.since, t.resumed = newAttempt(m.seq, r, a), time.Now(), true
+		endIsolation := t.beginIsolationLocked(a.member)
 		p.o.tasks.Go(func() {
 			t.conclude(codec.OutboxResult{State: codec.AttemptPending})
 			t.end()
+			endIsolation()
 		})
 	case a.text != "": // an attempt has ended
 		retry := p.retryOfLocked(m, r.topic)

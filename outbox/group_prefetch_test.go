@@ -130,7 +130,7 @@ func TestPowerCutAtAMemberWithJobsAhead(t *testing.T) {
 				if name == "plain" && (s.Delivered != jobs || s.Lost < 2 || runs == jobs) {
 					t.Errorf("all must be delivered, some by a second run; %d runs: %+v", runs, s)
 				}
-				if name != "plain" && (s.Lost > 1 || s.Delivered < jobs-1 || opts.TTL == 0 && runs > jobs) {
+				if name != "plain" && (s.Lost > 1 || s.Delivered < jobs-1 || opts.Once && runs > jobs) {
 					t.Errorf("one slot may cost one job; %d runs: %+v", runs, s)
 				}
 			})

@@ -13,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
@@ -225,6 +226,7 @@ func (t *task) prepare(member string, level int) ([]byte, error) {
 	t.setSince(time.Now())
 	t.at = newAttempt(t.seq, r, a)
 	job := t.at.query
+	friend.Of(&job).Isolated = t.suspect && level >= protocol.LevelJobIsolation
 	job.Item = new(r.item(o.clock.now()))
 	if level >= protocol.LevelJobResults {
 		*job.Item = r.itemWithAttempt(o.clock.now(), a.failures, o.maxResult())
@@ -272,14 +274,14 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 	var failures uint32
 	store := func(c *change) error {
 		again = c.endAttempt(t.id(), at.member, result)
-		crashSensitive := false
+		var crashSensitive, suspect bool
 		if again {
 			r, _ := queued(c.tx, t.id()).decode()
 			a := readAssignment(c.tx, t.id())
-			failures, crashSensitive = a.failures, o.isCrashSensitive(&r, a)
+			failures, crashSensitive, suspect = a.failures, o.isCrashSensitive(&r, a), a.suspect
 		}
 		c.then(func() {
-			t.since, t.crashSensitive = time.Time{}, crashSensitive
+			t.since, t.crashSensitive, t.suspect = time.Time{}, crashSensitive, suspect
 			t.handled = result.State == codec.AttemptHandled
 			if result.State != codec.AttemptNotBegun {
 				t.progressedLocked(t.topicState.topic)

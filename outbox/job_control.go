@@ -2,11 +2,13 @@ package outbox
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -147,7 +149,7 @@ func (c *change) revive(m *located, uniqueID bool) (ID, error) {
 		return ID{}, err
 	}
 	r.live(r.ttl, o.clock.now())
-	r.stream = newStream()
+	rand.Read(r.stream[protocol.LineageBytes:])
 	value := r.encode(m.ID)
 	o.mu.Lock()
 	used := max(c.used, o.used+o.reserved)
@@ -161,7 +163,11 @@ func (c *change) revive(m *located, uniqueID bool) (ID, error) {
 	if uniqueID && r.jobID == 0 {
 		c.requireUniqueSeq(m.Node)
 	}
-	id := jobIDOf(c.enqueue(m.Node, r.expires, value), value)
+	seqID := c.enqueue(m.Node, r.expires, value)
+	if readAssignment(c.tx, m.ID).suspect {
+		c.writeAssignment(seqID, assignment{suspect: true})
+	}
+	id := jobIDOf(seqID, value)
 	c.dropDeadLetter(m.ID, m.order)
 	if id != m.jobID() {
 		c.rekey(m.ID, m.value, id.Seq)

@@ -32,7 +32,7 @@ type Entry struct {
 	Text   string        // the last error, or "behind ID: " followed by the error of the message that blocks this one
 
 	Attempts     int    // handler errors so far; without Result, At or Attempts, reported only while the message is queued
-	MaybeHandled bool   // whether the receiver may have seen the message
+	MaybeHandled bool   // whether a handler may have run without reporting its outcome
 	Member       string // the group member to which the message is assigned, until that member responds
 
 	Running   time.Time // when the handler started; zero if it is not running or the receiver does not respond
@@ -129,8 +129,9 @@ func (o *Outbox) deadLetterEntry(tx *bbolt.Tx, id ID, a *deadLetter) Entry {
 	r, err := decodeRecord(id, a.value)
 	e := o.describe(jobIDOf(id, a.value), &r)
 	e.Reason, e.When, e.Text = a.reason, a.when, a.text
-	e.Attempts = int(readAssignment(tx, id).failures)
-	e.MaybeHandled = err != nil || a.reason == Damaged || a.reason == Unknown
+	history := readAssignment(tx, id)
+	e.Attempts = int(history.failures)
+	e.MaybeHandled = err != nil || history.doubtful || a.reason == Damaged || a.reason == Unknown
 	return e
 }
 

@@ -47,6 +47,9 @@ func (c *change) applyReply(q *queue, a *answer) error {
 	c.dequeueUpTo(q.node, st, reply)
 	st.inbox = reply.Inbox
 	st.offered = max(st.offered, st.next-1)
+	if reply.Note == codec.NoteStopped || reply.Verdict == codec.OutboxFailed && delivery.IsUnreported(reply.Text) {
+		c.markDoubtful(ID{q.node, reply.Last + 1})
+	}
 	if reply.Verdict == codec.OutboxFailed && reply.Last+1 <= a.last {
 		if st.failed != reply.Last+1 {
 			st.failed, st.attempts = reply.Last+1, 0
@@ -105,6 +108,9 @@ const whySkippedEarlier = "an earlier run abandoned or removed it, probably befo
 
 // deadLetterSkipped finds out why a message was skipped, and makes it a dead letter.
 func (c *change) deadLetterSkipped(s stored, st *state, peerLimit int64) {
+	if c.o.wasLost(s.ID) {
+		c.markDoubtful(s.ID)
+	}
 	r, _ := s.decode()
 	switch it := r.itemWithAttempt(0, 0, 0); {
 	case tooLarge(&it, c.o.ownLimit.Load()):

@@ -272,6 +272,7 @@ func (f *flight) receive() (a answer, err error) {
 	f.memory.give(len(b.body))
 	f.mu.Lock()
 	q.peerLimit, q.limitOf = cmp.Or(int64(a.Most), codec.MaxBody), b.at
+	q.unanswered.answeredBy(b.at.Instance)
 	f.mu.Unlock()
 
 	if !a.isComplete() || q.carrier.Protocol() < protocol.LevelLinks {
@@ -298,6 +299,7 @@ func (f *flight) roundTrip() time.Duration {
 // land abandons the batches that are still in flight. The receiver may get them, and takes them for late copies.
 func (f *flight) land(err error) {
 	q := f.q
+	f.noteUnanswered(err)
 	if errors.Is(err, unicast.ErrBusy) && len(f.batches) > 1 {
 		q.withheld = max(q.withheld, maxFlightBytes-f.bytes/2)
 	}

@@ -40,6 +40,7 @@ type queue struct {
 	landed        time.Time // when that last changed
 	handling      running
 	paused        headPause
+	unanswered    unanswered
 
 	linkState // not guarded
 }

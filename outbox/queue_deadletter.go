@@ -73,15 +73,22 @@ func decodeDeadLetter(id ID, value []byte) (deadLetter, error) {
 
 // makeDeadLetter makes a dead letter of a waiting message.
 func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
-	failures := c.failuresOf(s.ID)
+	a := readAssignment(c.tx, s.ID)
+	kept := assignment{doubtful: a.doubtful, suspect: a.suspect}
+	if s.jobID() != s.ID {
+		kept.failures = c.failuresOf(s.ID)
+	}
 	c.dequeue(s)
 	o, id := c.o, ID{s.Node, cmp.Or(s.Seq, 1<<62)}
 	c.countDead(id.Node, 1)
 	if _, covered := tombstoneOf(c.tx, s.ID); covered {
+		if a.doubtful && reason != Damaged {
+			reason = Unknown // on a full disk, only the reason can record the doubt
+		}
 		c.cover(id, reason, text)
 	} else {
-		if failures > 0 && s.jobID() != s.ID { // the released format of a letter has no room for them
-			c.writeAssignment(id, assignment{failures: failures})
+		if kept != (assignment{}) { // the released format of a dead letter has no fields for it
+			c.writeAssignment(id, kept)
 		}
 		id = c.storeDeadLetter(id, deadLetter{when: time.Now(), reason: reason, text: text, value: s.value})
 	}
@@ -166,6 +173,8 @@ func (c *change) dequeue(s stored) {
 	if codec.IsGroup(s.Node) {
 		c.dropAssignment(s.ID)
 		c.then(func() { c.o.noteGoneLocked(s.ID) })
+	} else {
+		c.takeAssignment(s.ID)
 	}
 	if c.inPlace && s.Seq > 0 && s.Seq < st.next { // a damaged key must not cover a later message
 		c.cover(s.ID, 0, "")

@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -118,8 +119,10 @@ func (a *Agent) openNode() (err error) {
 			return err
 		}
 	}
+	inbox := outbox.InboxConfig{OutboxAt: a.cfg.OutboxAt}
+	friend.Of(&inbox).Isolator = a.hub
 	a.Node, err = startNode(parley.Config{
-		Cluster: a.cfg.Cluster, Mail: a.cfg.Mail, Outbox: a.cfg.Outbox, Inbox: outbox.InboxConfig{OutboxAt: a.cfg.OutboxAt},
+		Cluster: a.cfg.Cluster, Mail: a.cfg.Mail, Outbox: a.cfg.Outbox, Inbox: inbox,
 		Handler: a.mux, BroadcastHandler: a.hub, InboxHandler: outbox.HandlerFunc(a.hub.HandleOutbox),
 	}, a.cfg.Insecure)
 	if err != nil {

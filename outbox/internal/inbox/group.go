@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -36,6 +37,8 @@ type groupMember struct {
 	slots    *unicast.Slots // where the handler has none
 	reopened bool           // an earlier Inbox of this instance may have begun jobs
 
+	isolation *isolation
+
 	unsynced  atomic.Int64 // bytes of the jobs whose receipts wait for the disk
 	diskFails atomic.Bool  // the last receipt could not be stored
 
@@ -59,7 +62,7 @@ type attemptKey struct {
 
 func newGroupMember(b *Inbox, limits groupMailbox, instance uint64) *groupMember {
 	return &groupMember{
-		Inbox: b, limits: limits, instance: instance, slots: unicast.NewSlots(1),
+		Inbox: b, limits: limits, instance: instance, slots: unicast.NewSlots(1), isolation: newIsolation(b.cfg.Isolator),
 		running: make(map[string]*activeJob), results: make(map[attemptKey]codec.OutboxResult),
 		order: make(map[string][]attemptKey), evicted: make(map[string]bool),
 	}
@@ -94,6 +97,9 @@ func (b *Inbox) stopServingGroups() {
 
 // Slots implements unicast.Limiter.
 func (m *groupMember) Slots(group, topic string) *unicast.Slots {
+	if m.isolation.workers.IsReserved(group, topic) {
+		return m.isolation.noSlots
+	}
 	if s := m.limits.Slots(group, topic); s != nil && m.cfg.Concurrent {
 		return s
 	}
@@ -129,7 +135,7 @@ func (m *groupMember) acceptJob(ctx context.Context, peer string, body []byte) (
 		result, busy = m.handle(ctx, src, &j)
 		queried = m.end(from, &j, result)
 	}
-	if result.State == codec.AttemptLost && result.Note != codec.NoteStopped {
+	if result.State == codec.AttemptLost && result.Note != codec.NoteStopped && !delivery.IsUnreported(result.Text) {
 		result.State = codec.AttemptPending // a commit that failed may be on disk all the same, which a query finds out
 	}
 	if result.State != codec.AttemptPending && !queried {
@@ -250,7 +256,7 @@ func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJo
 	msg.Group = unicast.GroupOf(call)
 	var handlerErr error
 	var out *codec.OutboxOutput // not a part of r, which may be kept for long
-	handle := func(tx *Tx) error { return m.handler(r.ctx, tx, msg) }
+	handle := func(tx *Tx) error { return m.runJob(r, tx, msg, friend.Of(j).Isolated) }
 	goWithTx(&tx.Tx, handle, func(err error) { // counted in runs.handlers; a shutdown may give the run up before the handler returns
 		handlerErr = err
 		out = m.outputFor(0, it.MaxOutput, tx.result)

@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
@@ -216,9 +217,11 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 		result.State = codec.AttemptNotBegun
 		if pause := b.cfg.PauseOf(err); pause > 0 {
 			result.Pause = pause
+		} else if errors.As(err, new(clearedError)) {
+			result.Pause = clearedPause
 		} else if errors.Is(err, unicast.ErrNoListener) {
 			result.Note = codec.NoteNoListener
-		} else if !errors.Is(err, unicast.ErrBusy) {
+		} else if !errors.Is(err, unicast.ErrBusy) && !errors.Is(err, errWorkerNotIdle) {
 			b.failing().Failed(r.topic, result.Text, true)
 		}
 		return result
@@ -226,6 +229,12 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 		result.Note = codec.NoteNever
 	default:
 		b.failing().FailedJob(r.topic, r.jobID(), result.Text, false)
+		if errors.Is(err, unicast.ErrNoResult) || errors.Is(cause, context.DeadlineExceeded) {
+			result.Text = delivery.MarkUnreported(result.Text)
+		}
+		if r.job != nil && errors.As(err, new(wiring.CrashError)) {
+			result.State = codec.AttemptLost
+		}
 	}
 	b.count(&b.stats.Failures, 1)
 	if p, ok := err.(*panicError); ok {

@@ -23,7 +23,8 @@ const (
 	// reportTrips come on top here too.
 	maxReserve = 2 * time.Second
 
-	// stoppedBucket has the attempts that the latest shutdown has cut off: stoppedKey → nothing.
+	// stoppedBucket has the attempts that the latest shutdown has cut off, and those that are waiting to run in
+	// isolation: stoppedKey → nothing.
 	stoppedBucket = "\x00stopped"
 )
 
