@@ -33,7 +33,7 @@ type Job struct {
 	At       time.Time // when a delayed job starts
 	Ended    time.Time // when it reached a final state
 
-	// MaybeHandled reports whether a handler may have done some or all of the work of a job that is not done.
+	// MaybeHandled reports whether a handler of a job that is not done may have run without reporting its outcome.
 	MaybeHandled bool
 }
 

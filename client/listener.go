@@ -34,6 +34,10 @@ type Listener struct {
 	running  atomic.Int64 // handlers that have not returned
 	dropped  atomic.Int64 // accepted messages that were not started because of an abort
 
+	active    activeHandlers
+	isWatched atomic.Bool           // Done has been called
+	stuckErr  atomic.Pointer[Error] // set if the listener was stopped because all of its handlers were stuck
+
 	// The stages of stopping, in order. Each context is canceled when its stage begins.
 	draining, aborting, handling      context.Context
 	drain, beginAbort, cancelHandlers context.CancelFunc
@@ -53,6 +57,7 @@ func (c *Client) startListener(ctx context.Context, l *Listener, pattern string,
 		return nil, interrupted(ctx, "")
 	}
 	l.client, l.log = c, c.log.With("pattern", pattern)
+	l.active.jobs = make(map[string]bool)
 	l.slots = make(chan struct{}, l.opts.Slots)
 	l.draining, l.drain = context.WithCancel(context.Background())
 	l.aborting, l.beginAbort = context.WithCancel(context.Background())
@@ -132,9 +137,9 @@ func (l *Listener) Shutdown(ctx context.Context) error {
 	}
 }
 
-// Close stops the listener immediately. It cancels the running handlers and waits for them to return, so a handler
-// must not call it. The senders of their messages receive an unknown outcome, and a stored message uses up an
-// attempt and is delivered again.
+// Close stops the listener immediately. It cancels the running handlers and waits for them to return, unless they
+// are stuck, so a handler must not call it. The senders of their messages receive an unknown outcome, and a stored
+// message uses up an attempt and is delivered again.
 //
 // Queued messages go to another listener if there is one. If any accepted message was left unfinished, Close logs and
 // returns an error that counts them. It is safe to call Close more than once, and after [Listener.Shutdown].
@@ -175,14 +180,25 @@ func (l *Listener) abort(ctx context.Context, patience time.Duration) error {
 	return err
 }
 
-// Done returns a channel that is closed when the listener has stopped and all of its handlers have returned.
-func (l *Listener) Done() <-chan struct{} { return l.done }
+// Done returns a channel that is closed when the listener has stopped and all of its handlers have returned or are
+// stuck. A handler is stuck if it is still running six seconds after its [HandlerTimeout].
+//
+// Once Done has been called, the listener stops with an error if stuck handlers occupy all of its slots. A worker should
+// then exit, so that its supervisor restarts it.
+func (l *Listener) Done() <-chan struct{} {
+	l.isWatched.Store(true)
+	return l.done
+}
 
-// Err returns the error that has stopped the listener. That happens only if the agent rejects the listener, for
-// example because its policy has changed. Err returns nil for a listener that is active, or that the program stopped.
+// Err returns the error that has stopped the listener. That happens if the agent rejects the listener, for example
+// because its policy has changed, or if all of its slots are stuck; see [Listener.Done].
+// Err returns nil for a listener that is active, or that the program stopped.
 func (l *Listener) Err() error {
 	if !await.IsClosed(l.detached) {
 		return nil
+	}
+	if err := l.stuckErr.Load(); err != nil {
+		return err
 	}
 	return l.err
 }

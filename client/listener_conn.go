@@ -36,6 +36,7 @@ type connection struct {
 
 // delivery is a message that the agent expects an answer for.
 type delivery struct {
+	id     string
 	cancel context.CancelCauseFunc
 
 	// isAwaited reports whether a sender or an outbox waits for the answer. If not, nobody would resend the message,
@@ -138,6 +139,9 @@ func (c *connection) dispatch(ev api.ListenerEvent) {
 		c.mu.Lock()
 		d, ok := c.inFlight[ev.Seq]
 		c.mu.Unlock()
+		if ok && isTimeout(ev.Reason) {
+			c.log.Warn("a Parley handler timed out", "id", d.id, "reason", ev.Reason)
+		}
 		if ok {
 			d.cancel(errors.New(cmp.Or(ev.Reason, "the sender has stopped waiting")))
 		}
@@ -176,6 +180,10 @@ func (c *connection) lagged(missed int) {
 
 // start runs the handler for a message once a slot is free. seq is 0 if the agent expects no answer.
 func (c *connection) start(seq uint64, in *api.Message) {
+	if in.Kind == api.KindOutbox && c.active.isRunning(in.ID) { // the agent does not know that after a reconnect
+		c.answer(seq, api.Answer{Verdict: api.NotNow, Err: "its worker is still running an earlier attempt"})
+		return
+	}
 	if !c.acquireSlot() {
 		c.dropped.Add(1)
 		if seq != 0 {
@@ -195,11 +203,13 @@ func (c *connection) start(seq uint64, in *api.Message) {
 	ctx, cancel := context.WithCancelCause(c.handling)
 	if seq != 0 {
 		c.mu.Lock()
-		c.inFlight[seq] = delivery{cancel, isAwaited}
+		c.inFlight[seq] = delivery{m.ID, cancel, isAwaited}
 		c.mu.Unlock()
 	}
 	c.running.Add(1)
-	c.handlers.Go(func() {
+	call := c.beginCall(&m)
+	go func() {
+		defer call.release()
 		var reply []byte
 		err := errors.New("the handler exited its goroutine")
 		defer func() { // also runs after a panic or runtime.Goexit
@@ -210,13 +220,14 @@ func (c *connection) start(seq uint64, in *api.Message) {
 			}
 			cancel(nil)
 			c.running.Add(-1)
+			call.returned()
 			if !wantsReply {
 				reply = nil
 			}
 			c.finish(seq, answerFor(reply, cmp.Or(panicked, err)))
 		}()
 		reply, err = c.handler(ctx, m)
-	})
+	}()
 }
 
 func (c *connection) finish(seq uint64, a api.Answer) {

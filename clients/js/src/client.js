@@ -213,6 +213,7 @@ class Client {
     const connection = this.#connection;
     const receiver = new Receiver({
       connection, fields, onLagged, platform: this.#platform, onEnd: (ended, error) => this.#receiverEnded(ended, error),
+      onAllStuck: (error) => this.#failServe(error),
     });
     const settings = { slots: fields.slots ?? 1, encode: this.#encode, inOwnContext: this.#platform.captureContext() };
     const consumer = handler ? new Listener(receiver, handler, settings) : new Subscription(receiver);
@@ -264,6 +265,14 @@ class Client {
       this.#connection.report(error);
     }
     if (error || !this.#hasWork) this.#stopped?.resolve();
+  }
+
+  /**
+   * Makes serve drain and reject. Without serve, nothing would restart the listener, so it stays attached.
+   * @param {ParleyError} error
+   */
+  #failServe(error) {
+    if (this.#stopped && !this.#receiverError) this.#noteEnd(error);
   }
 
   /** @type {PublicClient["serve"]} */

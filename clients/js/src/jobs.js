@@ -92,6 +92,14 @@ export class StoredJobs {
   }
 
   /**
+   * Returns whether the handler of an earlier attempt was canceled and has not returned.
+   * @param {Delivery} repeat
+   */
+  isAbandoned(repeat) {
+    return this.#running.get(repeat.message.id)?.isCancelled ?? false;
+  }
+
+  /**
    * Lets a running job answer its repeat. Returns whether there is such a job.
    * @param {Delivery} repeat
    */

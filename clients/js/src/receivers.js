@@ -5,6 +5,7 @@ import { Delivery } from "./delivery.js";
 import { HANDLER_FAILED, Never, NotNow, ParleyError, UNREACHABLE, callBack, decodeError, textOf } from "./errors.js";
 import { JOBS_VERSION, duration } from "./frames.js";
 import { StoredJobs } from "./jobs.js";
+import { StuckHandlers, TIMEOUT_REASON } from "./stuck.js";
 import { Deferred, Queue, waitAtMost } from "./waiting.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */
@@ -17,6 +18,7 @@ import { Deferred, Queue, waitAtMost } from "./waiting.js";
  * @property {((lost: number | undefined) => void) | undefined} onLagged
  * @property {import("./session.js").Platform} platform
  * @property {(receiver: Receiver, error: ParleyError | undefined) => void} onEnd
+ * @property {(error: ParleyError) => void} onAllStuck is called periodically while stuck handlers occupy all slots
  */
 
 const CLEANUP_TIME = 1000; // for cancelled handlers
@@ -60,6 +62,8 @@ export class Receiver {
   #name;
   #hasJobs; // a job is worthless once its sender or its session is gone, unless it is stored
   #stored;
+  #stuck;
+  #receivedAtCheck = -1;
   /** @type {Session | undefined} */
   #session;
   #ref = 0;
@@ -92,6 +96,7 @@ export class Receiver {
     this.#name = `${type} on ${topic ?? topics?.join(", ") ?? "all topics"}`;
     this.#hasJobs = slots !== undefined;
     this.#stored = type === "listen" && this.#hasJobs ? new StoredJobs(settings.platform.randomBytes(SECRET_BYTES)) : undefined;
+    this.#stuck = this.#stored && new StuckHandlers(settings.fields.timeout, (count) => this.#checkStuck(count));
     this.isBoundToNode = type === "listen" && !groups;
   }
 
@@ -109,6 +114,7 @@ export class Receiver {
     this.#detach();
     this.#interrupt("it was cancelled", () => true);
     this.#exhaust(undefined);
+    this.#stuck?.stop();
   }
 
   beginDrain() {
@@ -231,6 +237,10 @@ export class Receiver {
    */
   #takeRepeat(delivery) {
     if (!this.#stored || delivery.message.kind !== "outbox") return false;
+    if (this.#stored.isAbandoned(delivery)) { // the agent does not know that after a reconnect
+      this.#answer(delivery, { error: "its worker is still running an earlier attempt", not_now: true });
+      return true;
+    }
     const known = this.#stored.recall(delivery);
     if (!known) return this.#stored.rejoin(delivery);
     this.#answer(delivery, known.answer, known.result);
@@ -361,7 +371,31 @@ export class Receiver {
   #cancelJob(seq, reason) {
     const [waiting] = this.#queue.remove((item) => item instanceof Delivery && item.seq === seq);
     if (waiting instanceof Delivery) this.#answer(waiting, { error: "it was canceled before its handler started", not_now: true });
-    this.#interrupt(reason ?? "the sender stopped waiting", (job) => job.seq === seq && job.session === this.#session);
+    const running = [...this.inProgress].find((job) => job.seq === seq && job.session === this.#session);
+    this.#interrupt(reason ?? "the sender stopped waiting", (job) => job === running);
+    if (running && reason?.startsWith(TIMEOUT_REASON)) {
+      this.#stuck?.timedOut(running);
+      const problem = `the handler of message ${running.message.id} was canceled: ${reason}`;
+      this.#settings.connection.report(new ParleyError("timeout", `${this.#name}: ${problem}`));
+    }
+  }
+
+  /**
+   * Reports that all slots are stuck, and keeps stuck handlers from blocking a drain.
+   * @param {number} count
+   */
+  async #checkStuck(count) {
+    const isQuiet = this.#received === this.#receivedAtCheck;
+    this.#receivedAtCheck = this.#received;
+    if (this.#isDraining && isQuiet && count === this.inProgress.size) {
+      await this.cutOff();
+      this.inProgress.clear();
+      this.#endIfDone();
+    } else if (count === this.#settings.fields.slots && !this.#isDraining) {
+      const problem = "every slot is occupied by a handler that has not returned after its timeout";
+      const advice = "restart the process, and pass m.signal to the handler's calls";
+      this.#settings.onAllStuck(new ParleyError("timeout", `${this.#name} is stuck: ${problem}; ${advice}`));
+    }
   }
 
   /**
@@ -370,7 +404,9 @@ export class Receiver {
    */
   #interrupt(reason, matches) {
     for (const delivery of this.inProgress) {
-      if (matches(delivery)) delivery.controller.abort(new ParleyError("canceled", reason));
+      if (!matches(delivery)) continue;
+      this.#stuck?.cancelled(delivery);
+      delivery.controller.abort(new ParleyError("canceled", reason));
     }
   }
 
@@ -480,6 +516,7 @@ export class Receiver {
       if (!mayWait) this.#session.writeNow();
     }
     this.inProgress.delete(delivery);
+    this.#stuck?.returned(delivery);
     this.#endIfDone();
   }
 

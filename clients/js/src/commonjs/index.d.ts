@@ -299,6 +299,8 @@ export interface Client {
    * Running handlers are canceled when `grace` expires, or on a second signal or call to `stop`.
    * Two signals within half a second count as one.
    * This also resolves when no listener, subscription, watch or held key remains, and rejects if one of them fails permanently.
+   * It rejects with a `TimeoutError` if all slots of a listener are occupied by handlers that have not returned after their timeout.
+   * Exit the process then, so that its supervisor restarts it.
    */
   serve(options?: ServeOptions): Promise<void>;
   /**

@@ -13,6 +13,7 @@ from ._arguments import (
 from ._changes import Changes
 from ._connection import Connection
 from ._errors import Error
+from ._forced_exit import limit_exit_time
 from ._frames import DEFAULT_TIMEOUT, Encode, encode_body, options, plain_template, publish_template, template
 from ._gateway import Gateway
 from ._jobs import Job, StoredJob, stored_job
@@ -27,6 +28,7 @@ from ._receivers import CLEANUP_SECONDS, Handler, OnLagged, Receiver
 from ._session import Frame
 from ._signals import stop_on_signals
 from ._standing import Standing
+from ._stuck import DEFAULT_TIMEOUT_SECONDS
 from ._subscription import Subscription
 from ._token import Token
 
@@ -279,6 +281,8 @@ class Client:
             timeout=timeout and duration(time_limit("timeout", timeout)),
         )
         listener = Listener(self._connection, "listen", fields, on_lagged, self._receiver_ended, handler, self._encode)
+        if answer:
+            listener._detect_stuck(time_limit("timeout", timeout or DEFAULT_TIMEOUT_SECONDS), self._fail_serve)
         await self._begin(listener)
         return listener
 
@@ -348,6 +352,12 @@ class Client:
         for hold in [standing for standing in self._standing if not isinstance(standing, Changes)]:
             await hold.ended.wait()
 
+    def _fail_serve(self, error: Error) -> None:
+        """Make serve drain and raise error. Without serve, nothing would restart the listener, so it stays attached."""
+        if self._stopped and not self._stopped.is_set():
+            limit_exit_time()
+            self._note_end(error)
+
     def _note_end(self, error: Error | None) -> None:
         if error:
             self._receiver_error = error
@@ -362,7 +372,8 @@ class Client:
         a second count as one.
 
         This also returns when no listener, subscription, watch or held key remains, and raises the error of one that
-        has failed permanently.
+        has failed permanently. It raises TimeoutError if all slots of a listener are occupied by handlers that have not
+        returned after their timeout. Let the program exit then, so that its supervisor restarts it.
         """
         self._check_caller("serve")
         grace = time_limit("grace", grace)

@@ -16,6 +16,7 @@ from ._handling import Never, NotNow, Outcome, Unencodable, finish_run, make_run
 from ._messages import Head, Message
 from ._receivers import TURN_SECONDS, Handler, OnLagged, Receiver
 from ._session import Frame, Session
+from ._stuck import TIMEOUT_REASON, StuckHandlers
 
 _QUICK_REPLIES = 16  # in a row, after which a listener's replies may leave together
 
@@ -34,6 +35,23 @@ class Listener(Receiver):
         self._workers: dict[asyncio.Task[None], Message | None] = {}  # with the message that each one handles
         self._starting: asyncio.Task[None] | None = None  # a worker that has not run yet
         self._quick_replies = 0  # since a handler last ran beyond its turn
+        self._stuck: StuckHandlers | None = None
+        self._received_at_check = -1
+
+    def _detect_stuck(self, timeout: float, on_all_stuck: Callable[[Error], None]) -> None:
+        """Call on_all_stuck periodically while stuck handlers occupy all slots, and keep them from blocking a drain."""
+        def check(count: int) -> None:
+            is_quiet = self._received == self._received_at_check
+            self._received_at_check = self._received
+            if self._draining and is_quiet and count == len(self._workers):
+                self._cut_off()
+            elif count == self._slots and not self._draining:
+                problem = "every slot is occupied by a handler that has not returned after its timeout"
+                on_all_stuck(Error("timeout", f"{self._name} is stuck: {problem}; restart the process, and add timeouts to the handler's calls"))
+
+        stuck = StuckHandlers(timeout, check)
+        self._stuck = stuck
+        self._ended.add_done_callback(lambda _: stuck.close())
 
     async def _begin(self, session: Session) -> None:
         if self._has_jobs:
@@ -114,7 +132,9 @@ class Listener(Receiver):
             self._answer_error(head, "the handler was cancelled")
             raise
         finally:
-            del workers[worker]
+            last = workers.pop(worker)
+            if last and self._stuck:
+                self._stuck.returned(last._head)
             self._wake()
             if self._session:
                 self._session.write_now()
@@ -162,6 +182,17 @@ class Listener(Receiver):
             if message and matches(message._head) and not message._head.cancelled:
                 message._head.cancelled = True
                 worker.cancel()
+                if self._stuck:
+                    self._stuck.cancelled(message._head)
+
+    def _cancel_job(self, seq: int, reason: str) -> None:
+        super()._cancel_job(seq, reason)
+        if not self._stuck or not reason.startswith(TIMEOUT_REASON):
+            return
+        for message in self._running():
+            if message._head.seq == seq and message._head.session is self._session:
+                self._stuck.timed_out(message._head)
+                self._connection.report(Error("timeout", f"{self._name}: the handler of message {message.id} was canceled: {reason}"))
 
 
 def _delay_field(head: Head, delay: object) -> Frame:

@@ -214,6 +214,9 @@ class Receiver:
 
     def _take_repeat(self, stored: StoredJobs, head: Head) -> bool:
         """Return whether the message is a stored job that runs or has run, and see to its answer."""
+        if stored.is_abandoned(head):  # the agent does not know that after a reconnect
+            self._answer_error(head, "its worker is still running an earlier attempt", not_now=True)
+            return True
         answer = stored.recall(head)
         if answer is None:
             return stored.rejoin(head)
@@ -246,7 +249,7 @@ class Receiver:
             self._queue.append(Mark(fields["seq"], self._session))
             self._wake()
         elif kind == "cancel" and self._has_jobs:
-            self._cancel_job(fields["seq"])
+            self._cancel_job(fields["seq"], fields.get("reason", ""))
         elif kind == "fault" and error and self._is_attached:
             self._connection.report(error)
         elif kind == "fault" and "timeout" in self._fields and self._session and self._session.version < 2:
@@ -341,7 +344,7 @@ class Receiver:
             self._queue.append(Gap(lost))
             self._wake()
 
-    def _cancel_job(self, seq: int) -> None:
+    def _cancel_job(self, seq: int, reason: str) -> None:
         for item in self._queue:
             if isinstance(item, Message) and item._head.seq == seq:
                 self._queue.remove(item)

@@ -78,6 +78,11 @@ class StoredJobs:
         for head in self._running.values():
             head.session = None
 
+    def is_abandoned(self, repeat: Head) -> bool:
+        """Return whether the handler of an earlier attempt was canceled and has not returned."""
+        head = self._running.get(repeat.fields.get("id", ""))
+        return head is not None and head.cancelled
+
     def rejoin(self, repeat: Head) -> bool:
         """Let a running job answer its repeat. Return whether there is such a job."""
         head = self._running.get(repeat.fields.get("id", ""))

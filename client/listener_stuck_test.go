@@ -1,0 +1,50 @@
+package client_test
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/client"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+)
+
+// ignoreCancel is a handler that blocks until the gate is opened.
+func (g *gate) ignoreCancel(ctx context.Context, m client.Message) ([]byte, error) {
+	return g.handle(context.WithoutCancel(ctx), m)
+}
+
+func TestStuckListenerStops(t *testing.T) {
+	testwait.Heavy(t)
+	n, c := startNode(t)
+	g := newGate()
+	defer close(g.opened)
+	l := must(c.Listen(t.Context(), "t", g.ignoreCancel, client.HandlerTimeout(100*time.Millisecond)))
+	done := l.Done()
+	must(c.Put(t.Context(), "a", "t", nil))
+	testwait.Receive(t, "the listener stops", done)
+	wantError(t, l.Err(), context.DeadlineExceeded)
+	_ = inBackground(t, c.Close)()
+	if log := n.log.String(); !strings.Contains(log, "handler timed out") {
+		t.Errorf("the log lacks the timeout:\n%s", log)
+	}
+}
+
+func TestRunningJobDoesNotStartAgainAfterAReconnect(t *testing.T) {
+	n, c := startNode(t)
+	g := newGate()
+	defer close(g.opened)
+	must(c.Listen(t.Context(), "t", g.ignoreCancel, client.Slots(2)))
+	id := must(c.Put(t.Context(), "a", "t", nil))
+	testwait.Receive(t, "the job starts", g.entered)
+	n.kill()
+	n.start()
+	testwait.For(t, "the job is redelivered", func() bool {
+		job, _ := c.Job(t.Context(), id)
+		return strings.Contains(job.Why, "still running") || len(g.entered) > 0
+	})
+	if len(g.entered) > 0 {
+		t.Error("the job occupies a second slot")
+	}
+}
