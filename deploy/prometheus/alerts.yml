@@ -185,6 +185,14 @@ groups:
           summary: "a handler of {{ $labels.instance }} fails or defers every message"
           runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlerstuck
 
+      - alert: ParleyHandlerFrozen
+        expr: max by (job, instance) (parley_handlers_troubled{trouble="frozen"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "a listener of {{ $labels.instance }} is suspended, or all of its slots are stuck"
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlerfrozen
+
       - alert: ParleyDeadLetters
         expr: max by (job, instance) (parley_outbox_messages{state="dead"}) > 0
         for: 15m

@@ -230,6 +230,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'parley_handlers_troubled{trouble="frozen",job="parley",instance="bad"}', values: 1x30}
+      - {series: 'parley_handlers_troubled{trouble="frozen",job="parley",instance="good"}', values: 0x30}
+    alert_rule_test:
+      - alertname: ParleyHandlerFrozen
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: parley, instance: bad}
+            exp_annotations:
+              summary: a listener of bad is suspended, or all of its slots are stuck
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlerfrozen
+
+  - interval: 1m
+    input_series:
       - {series: 'parley_handlers_troubled{trouble="not_now",job="parley",instance="bad"}', values: 1x30}
       - {series: 'parley_handlers_troubled{trouble="not_now",job="parley",instance="good"}', values: 0x30}
     alert_rule_test:
