@@ -83,6 +83,12 @@ var deliveryClaims = map[string][4]string{
 		noPromise,
 		"cmd/internal/hub.TestTimeoutOfAClient",
 	},
+	"a job hangs or crashes its worker": {
+		noPromise,
+		noPromise,
+		noPromise,
+		"cmd/internal/hub.TestHungJobTakesOneSlot cmd/internal/hub.TestIsolationReservesOneProcess outbox.TestOnlyTheJobThatCrashesItsNodeIsCharged",
+	},
 	"the handler fails": {
 		"unicast.TestPushesDroppedAreCounted",
 		"unicast.TestHandlerOutcomes",
