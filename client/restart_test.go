@@ -116,7 +116,7 @@ func TestJobAndItsWaiterSurviveACrash(t *testing.T) {
 	first := testwait.Receive(t, "the job runs", entered)
 	n.kill()
 	n.start()
-	testwait.For(t, "the job is delivered again", func() bool { return must(c.Job(t.Context(), id)).State == client.JobRunning })
+	testwait.For(t, "the job is delivered again", func() bool { return strings.Contains(must(c.Job(t.Context(), id)).Why, "still running") })
 	testwait.Receive(t, "the client has reconnected", gaps)
 	time.Sleep(300 * time.Millisecond) // for a wrong second run to start
 	close(release)

@@ -43,7 +43,7 @@ var flagUsers = []string{"cmd/internal/cli", "cmd/internal/command", "cmd/intern
 // program, the examples, the tests) may import every layer.
 var layers = map[string][]string{
 	"internal":  {},
-	"codec":     {"internal/friend"},
+	"codec":     {"internal"},
 	"control":   {"codec", "internal"},
 	"client":    {"control", "codec", "internal"},
 	"trust":     {"identity", "codec", "internal"},
