@@ -65,6 +65,11 @@ func TestSharedOutboxMovesToAnotherHost(t *testing.T) {
 	old := h.agent("old", "--data-dir", oldDir, "--outbox-at", "old")
 	h.agent("new", "--data-dir", newDir, "--join", old.addr, "--outbox-at", "old")
 	id := h.storesJob("--agent", "new", "--result", "@g", "body")
+	h.outputHas(`"waiting":1`, "groups", "--agent", "new", "--json")
+	h.outputHas("1 message", "info", "--agent", "old")
+	if r := h.do("leave", "--agent", "old", "--drain", "--timeout", "300ms"); r.code != 5 {
+		t.Fatalf("the drain ignored the shared job: %+v", r)
+	}
 	h.must("leave", "--agent", "old")
 	h.becomes("new", "old", "left")
 

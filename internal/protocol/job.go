@@ -12,7 +12,7 @@ const (
 	plainJobBit  = 1
 )
 
-// SharedJobNumber converts the number of a local job to one of the shared outbox.
+// SharedJobNumber converts the number of a local job to one of the shared outbox. Only its low 62 bits are kept.
 func SharedJobNumber(local uint64, hasOptions bool) uint64 {
 	number := sharedJobBit | local<<1
 	if !hasOptions {

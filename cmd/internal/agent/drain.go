@@ -12,20 +12,10 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/outbox"
 )
 
 // drainInterval is how often a drain counts the backlog and reports its progress.
 const drainInterval = 200 * time.Millisecond
-
-// outboxes returns the outboxes on this agent's disk.
-func (a *Agent) outboxes() []*outbox.Outbox {
-	var all []*outbox.Outbox
-	if a.parts.Outbox != nil {
-		all = append(all, a.parts.Outbox)
-	}
-	return all
-}
 
 // OutboxContents returns what the agent's outboxes hold. It also works after the agent has stopped.
 func (a *Agent) OutboxContents() api.OutboxContents {

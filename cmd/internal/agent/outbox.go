@@ -1,12 +1,15 @@
 package agent
 
 import (
+	"cmp"
 	"log/slog"
 	"maps"
 	"path/filepath"
 
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/preset"
+	"github.com/parley-mesh/parley/outbox"
 )
 
 // dataDir returns the absolute path of the data directory, or "" if there is none.
@@ -21,6 +24,18 @@ func (a *Agent) dataDir() string {
 // Logger returns the agent's log.
 func (a *Agent) Logger() *slog.Logger { return a.log }
 
+// outboxes returns the outboxes on this agent's disk.
+func (a *Agent) outboxes() []*outbox.Outbox {
+	var all []*outbox.Outbox
+	if a.parts.Outbox != nil {
+		all = append(all, a.parts.Outbox)
+	}
+	if a.hosted != nil {
+		all = append(all, a.hosted.box)
+	}
+	return all
+}
+
 // logBacklog logs how many messages remain in the outbox.
 func (a *Agent) logBacklog() {
 	if box := a.outboxInfo(); box != nil && box.Waiting+box.Delayed > 0 {
@@ -32,6 +47,9 @@ func (a *Agent) logBacklog() {
 func (a *Agent) boxStats(stats map[string]any) {
 	if a.parts.Outbox != nil {
 		stats["outbox"] = storeStats(a.parts.Outbox.Stats())
+	}
+	if a.hosted != nil {
+		stats["shared_outbox"] = storeStats(a.hosted.box.Stats())
 	}
 	if a.parts.Inbox != nil {
 		stats["inbox"] = storeStats(a.parts.Inbox.Stats())
@@ -45,10 +63,10 @@ func storeStats(stats any) map[string]any {
 	return fields
 }
 
-// disabledStore returns why the outbox or the inbox is disabled, or "" if neither is.
+// disabledStore returns why an outbox or the inbox is disabled, or "" if none is.
 func (a *Agent) disabledStore() (cause string) {
-	if a.parts.Outbox != nil {
-		cause = a.parts.Outbox.Stats().Disabled
+	for _, box := range a.outboxes() {
+		cause = cmp.Or(cause, box.Stats().Disabled)
 	}
 	if a.parts.Inbox != nil && cause == "" {
 		cause = a.parts.Inbox.Stats().Disabled
@@ -56,13 +74,15 @@ func (a *Agent) disabledStore() (cause string) {
 	return cause
 }
 
+// outboxInfo sums up the outboxes on this agent's disk.
 func (a *Agent) outboxInfo() *api.OutboxInfo {
 	if a.parts.Outbox == nil {
 		return nil
 	}
-	s := a.parts.Outbox.Stats()
+	s := friend.Of(a.parts.Status).OutboxStats()
+	limit := preset.OutboxBytes * uint64(len(a.outboxes()))
 	return &api.OutboxInfo{
-		Waiting: s.Pending, Receivers: s.Receivers, Bytes: s.PendingBytes, Limit: preset.OutboxBytes, SetAside: s.Dead,
+		Waiting: s.Pending, Receivers: s.Receivers, Bytes: s.PendingBytes, Limit: limit, SetAside: s.Dead,
 		Delayed: s.Delayed, Results: s.Results, ResultBytes: s.ResultBytes,
 	}
 }
