@@ -223,3 +223,13 @@ func TestGroupCountsOnlySuccessAsHandled(t *testing.T) {
 		}
 	})
 }
+
+func TestFailedOnceJobMayBeHandled(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.worker("w1", 1, func(context.Context, unicast.Message) error { return errors.New("charged, but not recorded") })
+		id := f.put("@workers", "job", "order", outbox.Options{Once: true})
+		if job := f.wait(id); job.State != outbox.JobFailed || !job.MaybeHandled {
+			t.Errorf("got %+v", job)
+		}
+	})
+}

@@ -132,6 +132,9 @@ func (o *Outbox) deadLetterEntry(tx *bbolt.Tx, id ID, a *deadLetter) Entry {
 	history := readAssignment(tx, id)
 	e.Attempts = int(history.failures)
 	e.MaybeHandled = err != nil || history.doubtful || a.reason == Damaged || a.reason == Unknown
+	if r.once && a.reason == Failed { // it must not run twice, and even a handler that failed may have done part of the work
+		e.MaybeHandled = true
+	}
 	return e
 }
 
