@@ -97,6 +97,10 @@ func TestUnreportedOutcomes(t *testing.T) {
 		for name, end := range map[string]func(*listener){
 			"crash":  w.lose,
 			"cancel": w.detach,
+			"deploy": func(l *listener) {
+				w.Answer(l.listenerID, api.SeqDrain, api.Answer{})
+				w.lose(l)
+			},
 			"timeout": func(l *listener) {
 				time.Sleep(time.Minute + time.Second)
 				w.Answer(l.listenerID, 1, api.Answer{Err: "canceled"})

@@ -43,7 +43,7 @@ type listener struct {
 	activity
 	resumption
 	process    *process
-	hasCrashed bool // its client disconnected without canceling it
+	hasCrashed bool // its client disconnected without draining or canceling it
 
 	// judge makes the presence from the activity and these three.
 	presence presence
