@@ -29,11 +29,22 @@ func (x *isolation) isAt(member string) bool { return slices.Contains(x.members,
 
 // suspectsAllowedLocked returns how many suspects a backlog may offer now. o.mu is held.
 func (p *pool) suspectsAllowedLocked() int {
-	hasFreeMember := slices.ContainsFunc(p.members, func(member string) bool { return !p.isolation.isAt(member) })
-	if len(p.isolation.members) == 0 || hasFreeMember && !p.isolation.paused {
+	if len(p.isolation.members) == 0 || p.maySpreadIsolationLocked() && !p.isolation.paused {
 		return 1
 	}
 	return 0
+}
+
+// maySpreadIsolationLocked reports whether one more member may get a suspect. Half of the members are kept for ordinary
+// jobs, because a suspect can run for long, hang, or wait for the result of an ordinary job. o.mu is held.
+func (p *pool) maySpreadIsolationLocked() bool {
+	isolating := 0
+	for _, member := range p.members {
+		if p.isolation.isAt(member) {
+			isolating++
+		}
+	}
+	return len(p.isolation.members) == 0 || 2*isolating < len(p.members)
 }
 
 // avoidedByLocked returns the members that should not get the messages of b. o.mu is held.
@@ -48,7 +59,7 @@ func (p *pool) avoidedByLocked(b *backlog) []string {
 // and would choose the same one again immediately, so a refusal pauses the suspects. o.mu is held.
 func (p *pool) admitSuspectLocked(member string) bool {
 	if !p.isolation.isAt(member) {
-		return true
+		return p.maySpreadIsolationLocked() // several backlogs may have offered a suspect concurrently
 	}
 	if !p.isolation.paused {
 		p.isolation.paused = true

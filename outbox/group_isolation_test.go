@@ -119,6 +119,25 @@ func TestIsolationStarvesNoJob(t *testing.T) {
 	})
 }
 
+func TestSuspectsLeaveAMemberForOtherJobs(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.worker("w1", 4, takes(time.Hour))
+		for _, topic := range []string{"a", "a", "b"} {
+			f.put("@workers", topic, "suspect", outbox.Options{})
+		}
+		time.Sleep(time.Second)
+		f.worker("w2", 4, takes(time.Hour))
+		f.Kill("w1")
+		f.worker("w1", 4, takes(time.Hour))
+		time.Sleep(time.Minute)
+		f.put("@workers", "a", "ordinary", outbox.Options{})
+		time.Sleep(5 * time.Second)
+		if len(f.ran("ordinary")) != 1 || len(f.ran("suspect")) != 4 {
+			t.Error(f.ran(""))
+		}
+	})
+}
+
 func TestSuspectIsNotChargedWhileItWaits(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		id := suspectBehindLongJob(f, time.Hour)
