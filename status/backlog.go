@@ -29,5 +29,8 @@ func (r *Reporter) reportBacklog(group string) backlog.Report {
 	if len(rest) > 0 {
 		report.Incomplete = backlog.TooManyGroups
 	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	report.OutboxAt = r.outboxAt
 	return report
 }

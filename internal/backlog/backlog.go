@@ -82,6 +82,7 @@ const (
 type Report struct {
 	Groups     []Group `json:"groups,omitempty"`
 	Incomplete string  `json:"incomplete,omitempty"` // why jobs may be missing from Groups
+	OutboxAt   string  `json:"outbox_at,omitempty"`  // the host of the shared outbox that the node uses
 }
 
 // Summary is the backlog of a cluster.
@@ -94,11 +95,17 @@ type Summary struct {
 func Summarize(reports map[string]Report) Summary {
 	var groups []Group
 	byReason := make(map[string][]string)
+	absentHosts := make(map[string]bool)
 	for _, node := range slices.Sorted(maps.Keys(reports)) {
 		r := reports[node]
 		groups = append(groups, r.Groups...)
 		if r.Incomplete != "" {
 			byReason[r.Incomplete] = append(byReason[r.Incomplete], node)
+		}
+		// Nodes that have left have no report, but the host of a shared outbox still has its jobs.
+		if _, isListed := reports[r.OutboxAt]; r.OutboxAt != "" && !isListed && !absentHosts[r.OutboxAt] {
+			absentHosts[r.OutboxAt] = true
+			byReason[Offline] = append(byReason[Offline], r.OutboxAt)
 		}
 	}
 	var uncounted []string

@@ -85,6 +85,7 @@ var checks = []check{
 	{"handler_starting", "No worker is starting", startingWorkers, nil},
 	{"port_down", "A program is listening behind each offered port", portsWithoutPrograms, nil},
 	{"no_listener", "Every recent message found a listener", unheardTopics, nil},
+	{"shared_outbox", "The shared outbox has one running host", sharedOutboxFaults, hasSharedOutbox},
 	{"outbox_stuck", "No outbox is stuck", stuckOutboxes, nil},
 	{"dead_letters", "No outbox has dead letters", deadLetters, nil},
 	{"certificate_expiry", "No certificate is overdue for renewal", endingCertificates, hasCertificates},

@@ -329,6 +329,9 @@ var faults = []struct {
 	{"policy", 0, forbiddenSend, `WARN policy The policy of node2 denies send messages from node1 on topic payroll .* node:node1 send payroll`},
 	{"disk", 0, altered(func(r *status.Report) { r.Disk = status.Disk{Free: 50 << 20, Size: 1 << 30} }), `WARN disk .* node3 is nearly full .* 50 of 1024 MiB`},
 	{"disabled outbox", 2, removedOutbox, `FAIL store_failing The outbox of node1 is disabled .* removed .* On node1, restart the node`},
+	{"misspelled outbox host", 2, outboxesAt("nod2", "nod2"), `FAIL shared_outbox The shared outbox at nod2 is unavailable .* No node has that name`},
+	{"outbox host without the flag", 2, outboxesAt("node2", ""), `FAIL shared_outbox .* does not host one`},
+	{"two outbox hosts", 2, outboxesAt("node1", "node2"), `FAIL shared_outbox There are separate shared outboxes`},
 	{"failing writes", 0, altered(func(r *status.Report) { r.Stores = []status.Store{{Name: "inbox", WriteError: "input/output error"}} }),
 		`FAIL store_failing Writes to the inbox of node3 are failing .* input/output error`},
 	{"damaged map", 2, func(s *site) {
