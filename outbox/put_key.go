@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"errors"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox/internal/store"
@@ -127,6 +129,19 @@ func (c *change) repeated(node string, keys putKeys) (seq uint64, err error) {
 		return seq, err
 	}
 	return c.keyed(node, keys.scope, keys.key, keys.sum)
+}
+
+// hasKey reports whether a Put for node would find its idempotency key, in either form.
+func (o *Outbox) hasKey(node string, keys putKeys) (found bool) {
+	_ = o.store.View(func(tx *bbolt.Tx) error { // an unreadable file has no keys
+		reader := change{tx: tx}
+		for _, key := range []string{keys.key, keys.otherKey} {
+			e, _ := reader.readKey(node, key)
+			found = found || e.seq > 0 && e.until > o.clock.now()
+		}
+		return nil
+	})
+	return found
 }
 
 // remember keeps the key of a message, and forgets the keys that are too old or too many.

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
@@ -21,7 +22,7 @@ import (
 // restarting or not deployed yet.
 func (a *Agent) OutboxPut(ctx context.Context, to api.SendOptions, body []byte, extra wiring.PutOptions) (api.Stored, error) {
 	isGroup, store := codec.IsGroup(to.Node), a.localOutbox
-	if isGroup && a.sharedOutbox != nil {
+	if isGroup && a.sharedOutbox != nil && !a.repeatsLocalJob(to, extra) {
 		store = a.sharedOutbox
 	}
 	if store == nil {
@@ -36,6 +37,11 @@ func (a *Agent) OutboxPut(ctx context.Context, to api.SendOptions, body []byte, 
 		return api.Stored{}, err
 	}
 	return a.describeStored(id, to, check.result(ctx)), nil
+}
+
+// repeatsLocalJob reports whether the key of a job was used in the local outbox, before the agent had a shared one.
+func (a *Agent) repeatsLocalJob(to api.SendOptions, extra wiring.PutOptions) bool {
+	return a.parts.Outbox != nil && friend.Of(a.parts.Outbox).HasKey(to.Node, to.Topic, to.Key, extra)
 }
 
 // putForNode rejects a topic that looks misspelled unless to.Force is set, because the message would block all later
