@@ -15,9 +15,14 @@ func TestSharedJobsWorkFromAnyAgent(t *testing.T) {
 	h.agent("web1", "--join", store.addr, "--outbox-at", "store")
 	web2Flags := []string{"--join", store.addr, "--data-dir", h.dataDir("web2")}
 	web2 := h.agent("web2", web2Flags...)
-	earlier := h.storesJob("--agent", "web2", "--result", "@g", "echo earlier")
+	earlierJob := []string{"--agent", "web2", "--result", "--idempotency-key", "k", "@g", "echo earlier"}
+	earlier := h.storesJob(earlierJob...)
 	web2.Kill()
 	h.agent("web2", append(web2Flags, "--outbox-at", "store")...)
+	if again := h.storesJob(earlierJob...); again != earlier {
+		t.Errorf("the key of the local job %s also stored %s", earlier, again)
+	}
+	store.says(" --outbox-at store\n")
 
 	job := func(agent string) string {
 		return h.storesJob("--agent", agent, "--result", "--idempotency-key", "cron", "--header", "x=y", "@g", `echo "$PARLEY_FROM $PARLEY_HEADER_X"`)

@@ -91,7 +91,7 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 	case errors.Is(err, outbox.ErrDiskFull):
 		code, why, next = api.CodeDiskFull, "the disk is full"+where(err), api.Advise("free some disk space and try again (messages that are already stored are safe)")
 	case errors.As(err, &draining):
-		code, why, next = api.CodeUnreachable, draining.Error(), api.Advise("store the message on another node")
+		code, why, next = api.CodeUnreachable, draining.Error(), api.Advise("store the message on a node that uses another outbox")
 	case errors.Is(err, outbox.ErrClosed):
 		code, why, next = api.CodeUnreachable, "this agent is shutting down", api.Advise("restart it with %s", api.Command("agent"))
 	case errors.As(err, &damaged):

@@ -147,6 +147,9 @@ func (o *agentOptions) howToJoin(c *command.Invocation, info api.Info) string {
 	if info.Profile != string(cluster.LAN) {
 		flag += " --profile " + info.Profile
 	}
+	if info.OutboxAt != "" {
+		flag += " --outbox-at " + info.OutboxAt
+	}
 	local := net.ParseIP(info.BindHost).IsLoopback()
 	if !local { // it has to be reached, too
 		flag += " --bind 0.0.0.0:7946"

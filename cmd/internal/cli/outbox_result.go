@@ -81,11 +81,18 @@ func askForJob(ctx context.Context, a *admin.Client, id string, wait bool) (api.
 	return a.Job(ctx, id, wait)
 }
 
-// awaitJob returns the state of a job when that or ctx has ended. It waits for an agent that is away.
+// awaitJob returns the state of a job when that or ctx has ended. It waits for an agent or a shared outbox that is down.
 func awaitJob(ctx context.Context, c *command.Invocation, a *admin.Client, id string) (job api.Job, err error) {
 	wasAway := false
 	err = agentconn.Reconnect(ctx, func(connected func()) (again bool, err error) {
 		job, err = askForJob(ctx, a, id, true)
+		if err != nil && faultOf(err).Code == api.CodeUnavailable {
+			if !wasAway {
+				c.Say("the shared outbox is unavailable; waiting for it")
+			}
+			wasAway = true
+			return true, err
+		}
 		isAway := err != nil && faultOf(err).Code == api.CodeUnreachable
 		if isAway && !wasAway {
 			c.Say("the agent has stopped or does not respond; waiting for it")

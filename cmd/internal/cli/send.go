@@ -39,7 +39,7 @@ A delayed job joins the end of its queue when it is due, and --ttl counts from t
 --idempotency-key makes it safe to retry after UNKNOWN: the node acknowledges a duplicate
 without handling it, and the outbox ignores duplicates for an hour. Reusing a key with a
 different topic or body fails with exit code 8.` + linesHelp + linesOrderHelp + `
-With --outbox, order is always preserved. Line N gets the idempotency key KEY/N.`,
+With --outbox, a named node gets them in order. Line N gets the idempotency key KEY/N.`,
 		Examples: `
 $ parley send node2 "hello"
 $ parley send node2 --topic backup.done --file report.json
@@ -70,7 +70,7 @@ func (o *sendOptions) Flags(f *command.Flags) {
 	o.fileFlag(f)
 	o.ttlFlag(f)
 	o.keyFlag(f)
-	f.Bool(&o.outbox, "outbox", "store the message on the local agent's disk until the node has handled it").Alias("o")
+	f.Bool(&o.outbox, "outbox", "store the message on disk until the node has handled it").Alias("o")
 	f.Bool(&o.to.Force, "force", "with --outbox: store the message even if its topic looks misspelled").Source(&o.forceFrom)
 	f.Bool(&o.to.Once, "once", "with --outbox and a group: deliver at most once, and make the message a dead letter instead of running it again")
 	o.job.declare(f, &o.to.JobOptions)

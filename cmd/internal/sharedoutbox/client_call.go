@@ -99,16 +99,15 @@ func (c *Client) explain(req *request, failed failure) *api.Fault {
 	}
 	where := "the shared outbox at " + c.host
 	fault, hasReplied := errors.AsType[*api.Fault](failed.cause)
-	if hasReplied && fault.Code != api.CodeUnavailable && fault.Outcome == outcome {
+	code, why, next := c.diagnose(failed)
+	if code == api.CodeUnavailable {
+		where += " is unavailable"
+	}
+	if hasReplied && fault.Outcome == outcome {
 		return api.NewFault(fault.Code, outcome, where+": "+fault.Message, nil)
 	}
 	if hasReplied && fault.Code == api.CodeRefused { // the host has not passed the call to its store
 		return api.NewFault(fault.Code, outcome, describe(req, outcome)+": "+where+": "+fault.Message, nil)
-	}
-
-	code, why, next := c.diagnose(failed)
-	if code == api.CodeUnavailable {
-		where += " is unavailable"
 	}
 	if req.Op == opPut && outcome == api.Unknown {
 		next = api.Advise("%s. A job that is resent with the same %s is stored only once", next, api.OptionKey)
@@ -124,6 +123,10 @@ func (c *Client) diagnose(failed failure) (code api.Code, why string, next api.A
 	}
 	code, why = api.CodeUnavailable, err.Error()
 	next = api.Advise("check that node with %s, and try again", api.Command("doctor"))
+	var refusal cluster.Refusal
+	if lookup, ok := errors.AsType[*cluster.LookupError](err); ok {
+		refusal = lookup.Refusal
+	}
 	switch fault, hasReplied := errors.AsType[*api.Fault](err); {
 	case failed.interrupted:
 		code, why, next = api.CodeCanceled, "the call was interrupted", api.Advise("retry if it is still needed")
@@ -137,6 +140,8 @@ func (c *Client) diagnose(failed failure) (code api.Code, why string, next api.A
 		code, next = api.CodeTooLarge, api.Advise("send a smaller job")
 	case errors.Is(err, unicast.ErrNoListener):
 		why, next = "that node does not host one", api.Advise("restart it with --outbox-at %s, after upgrading it if necessary", c.host)
+	case refusal.Node != "": // the host may be healthy
+		why, next = "this node cannot reach it, and "+refusal.Node+" "+refusal.Reason, api.Advise("%s", refusal.Remedy)
 	case errors.Is(err, cluster.ErrUnknownNode):
 		why, next = "this agent knows no node of that name", api.Advise("start that node, or compare --outbox-at with %s", api.Command("members"))
 	case errors.Is(err, cluster.ErrLeft):

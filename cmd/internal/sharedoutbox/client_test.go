@@ -37,6 +37,7 @@ func TestFloorStaysAtTheOldestOpenStore(t *testing.T) {
 
 func TestOutcomeCoversAllAttempts(t *testing.T) {
 	full := api.NewFault(api.CodeBusy, api.NotDelivered, "it is full (NOT DELIVERED)", nil)
+	revoked := &cluster.LookupError{Err: cluster.ErrFailed, Refusal: cluster.Refusal{Node: "host", Reason: "has revoked it"}}
 	for name, c := range map[string]struct {
 		attempts      []error
 		putErr        error
@@ -45,6 +46,7 @@ func TestOutcomeCoversAllAttempts(t *testing.T) {
 	}{
 		"down":               {[]error{errDown}, nil, api.CodeUnavailable, api.NotDelivered, "at host is unavailable"},
 		"misspelled":         {[]error{&unicast.Error{Err: cluster.ErrUnknownNode}}, nil, api.CodeUnavailable, api.NotDelivered, "compare --outbox-at"},
+		"revoked":            {[]error{&unicast.Error{Err: revoked}}, nil, api.CodeUnavailable, api.NotDelivered, "host has revoked it"},
 		"not hosting":        {[]error{&unicast.Error{Err: unicast.ErrNoListener}}, nil, api.CodeUnavailable, api.NotDelivered, "--outbox-at host"},
 		"shutting down":      {[]error{nil}, api.Stopping(api.NotDelivered, nil), api.CodeUnavailable, api.NotDelivered, "at host"},
 		"rejected":           {[]error{nil}, full, api.CodeBusy, api.NotDelivered, "at host: it is full"},

@@ -53,7 +53,7 @@ func (h *Host) answer(ctx context.Context, from string, frame []byte) ([]byte, e
 		}
 		r = reply{Fault: fault}
 		if fault.Code == api.CodeUnreachable || fault.Code == api.CodeCanceled { // the caller would blame its own agent
-			r.Fault = api.NewFault(api.CodeUnavailable, fault.Outcome, cmp.Or(fault.Reason, fault.Message), nil)
+			r.Fault = api.Explain(api.CodeUnavailable, fault.Outcome, cmp.Or(fault.Reason, fault.Message), api.Advise("try again when that node is back in service"), nil)
 		}
 	}
 	return encodeFrame(&r, r.payload)
