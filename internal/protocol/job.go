@@ -31,7 +31,3 @@ func HasJobOptions(number uint64) bool {
 	}
 	return number >= FirstJobNumber
 }
-
-// SharedSender is the name under which workers record the jobs of the shared outbox, whichever node hosts it.
-// It is not a valid node name.
-const SharedSender = "$shared"

@@ -81,3 +81,7 @@ const (
 	TopicProbeIdentity = "$probe.identity" // reserving it fails with an error that carries the identity
 	TopicProbeControl  = "$probe.control"  // reserving it succeeds, unless the Mailbox rejects every unknown topic
 )
+
+// SharedSender is the name under which workers record the jobs of the shared outbox, whichever node hosts it.
+// It is not a valid node name.
+const SharedSender = "$shared"
