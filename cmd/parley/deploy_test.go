@@ -52,6 +52,7 @@ func TestDeployedNamesAreExported(t *testing.T) {
 	}
 	n := h.agent("node1", "--config", config, "--identity", h.dir+"/node1", "--data-dir", h.dir+"/data",
 		"--rep-port", "0", "--pull-port", "0", "--monitor", "0", "--http", "127.0.0.1:0")
+	h.must("send", "--outbox", "@workers", "x") // a group has series only after its first job
 	scrape := n.monitored("GET /metrics", 200, `parley_limit{limit="http_streams"} `)
 	checkWith(t, scrape, "promtool", "check", "metrics")
 

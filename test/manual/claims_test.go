@@ -334,6 +334,9 @@ var securityClaims = map[string][]string{
 	"Files": {
 		"unicast.TestPolicy", "cmd/parley.TestFilesOutOfReach",
 	},
+	"Shared outbox": {
+		"outbox.TestWorkerAuthorizesHostAndOrigin", "cmd/internal/sharedoutbox.TestHostAppliesThePolicyToEveryCall",
+	},
 	"Disks": {
 		"cmd/parley.TestDataDirectories",
 	},
