@@ -105,7 +105,7 @@ func Summarize(reports map[string]Report) Summary {
 		// Nodes that have left have no report, but the host of a shared outbox still has its jobs.
 		if _, isListed := reports[r.OutboxAt]; r.OutboxAt != "" && !isListed && !absentHosts[r.OutboxAt] {
 			absentHosts[r.OutboxAt] = true
-			byReason[Offline] = append(byReason[Offline], r.OutboxAt)
+			byReason[Offline] = append(byReason[Offline], display.Word(r.OutboxAt))
 		}
 	}
 	var uncounted []string
