@@ -228,7 +228,7 @@ func TestStreams(t *testing.T) {
 		if last == nil || last.Error() != "stopping" {
 			t.Errorf("the last error is %v", last)
 		}
-		if want := "listen {Topics:[a b.*] Answer:true Slots:3 Paused:false Limit:5 Watch:true Groups:[] Timeout:0s Resume: Held:[] ReturnTime:0s Sink:<nil>}"; a.Asked != want {
+		if want := "listen {Topics:[a b.*] Answer:true Slots:3 Paused:false Limit:5 Watch:true Groups:[] Timeout:0s Resume: Held:[] ReturnTime:0s Process:<nil> Sink:<nil>}"; a.Asked != want {
 			t.Errorf("asked %s, want %s", a.Asked, want)
 		}
 	})

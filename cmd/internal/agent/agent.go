@@ -160,6 +160,14 @@ func (a *Agent) Self() (name, instance string) {
 	return a.Cluster.Name(), strconv.FormatUint(a.Cluster.Instance(), 16)
 }
 
+// SharedOutbox implements server.Backend. It includes the cluster's name, because node names repeat across clusters.
+func (a *Agent) SharedOutbox() string {
+	if a.cfg.OutboxAt == "" {
+		return ""
+	}
+	return a.cfg.Cluster.Cluster + "/" + a.cfg.OutboxAt
+}
+
 // LinkIsFull implements server.Backend.
 func (a *Agent) LinkIsFull(node string) bool { return a.Mail.LinkIsFull(node) }
 

@@ -247,6 +247,8 @@ func (s *Scripted) RoundTrip(ctx context.Context, between api.Pair) (status.Link
 
 func (*Scripted) Self() (name, instance string) { return "n1", "7" }
 
+func (*Scripted) SharedOutbox() string { return "" }
+
 func (*Scripted) LinkIsFull(string) bool { return false }
 
 func (*Scripted) AwaitJoin(context.Context) error { return nil }

@@ -28,6 +28,8 @@ type Backend interface {
 
 	// Self returns the node's name, and its instance in hexadecimal.
 	Self() (name, instance string)
+	// SharedOutbox returns a string that is equal on agents that use the same shared outbox, or "" without one.
+	SharedOutbox() string
 	// LinkIsFull reports whether bytes for node wait for a link that carries them.
 	LinkIsFull(node string) bool
 	// Charter serves one step of a CA command.

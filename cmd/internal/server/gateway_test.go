@@ -121,12 +121,17 @@ func (s *puppet) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err
 
 func (s *puppet) Self() (name, instance string) { return "node1", "1f" }
 
+func (s *puppet) SharedOutbox() string { return "shop/store" }
+
 func (s *puppet) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	return fromChannel(ctx, s, s.events)
 }
 
 func (s *puppet) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	opts.Sink = nil
+	if opts.Process != nil {
+		opts.Process = fmt.Sprintf("%T", opts.Process) // its address differs between runs
+	}
 	_ = s.note(context.Background(), "listen %+v", opts)
 	s.mu.Lock()
 	rest := fromChannel(ctx, s, s.records)

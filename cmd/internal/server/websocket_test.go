@@ -159,7 +159,7 @@ func TestWebsocketAnswers(t *testing.T) {
 	c := r.dial("/v1/ws")
 	c.say(`{"type":"listen","answer":true,"slots":4}`)
 	c.hear()
-	if got := r.agent.wasAsked()[0]; got != "listen {Topics:[] Answer:true Slots:4 Paused:false Limit:0 Watch:false Groups:[] Timeout:1h0m0s Resume: Held:[] ReturnTime:10s Sink:<nil>}" {
+	if got := r.agent.wasAsked()[0]; got != "listen {Topics:[] Answer:true Slots:4 Paused:false Limit:0 Watch:false Groups:[] Timeout:1h0m0s Resume: Held:[] ReturnTime:10s Process:*session.session Sink:<nil>}" {
 		t.Errorf("the agent was asked %s", got)
 	}
 	for i, test := range []struct{ frame, answer string }{

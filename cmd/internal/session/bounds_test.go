@@ -33,6 +33,8 @@ func (a fakeAgent) Deliver(ctx context.Context, d api.Delivery) (api.Result, err
 
 func (fakeAgent) Self() (name, instance string) { return "a", "1" }
 
+func (fakeAgent) SharedOutbox() string { return "" }
+
 func (fakeAgent) LinkIsFull(node string) bool { return node == "far" }
 
 const fakeWindow = 64 << 10

@@ -223,7 +223,7 @@ func (s *session) hello(f *frame.FromClient) error {
 	}
 	node, instance := s.Agent.Self()
 	s.send(frame.FromAgent{
-		Type: frame.TypeWelcome, Ref: f.Ref, Version: frame.Version, Node: node, Instance: instance,
+		Type: frame.TypeWelcome, Ref: f.Ref, Version: frame.Version, Node: node, Instance: instance, SharedOutbox: s.Agent.SharedOutbox(),
 		Limits: frame.Limits{Message: api.MaxMessage, Calls: s.Calls, Window: s.Window},
 	})
 	return nil

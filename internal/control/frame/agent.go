@@ -20,8 +20,9 @@ type FromAgent struct {
 	Outcome string `json:"outcome,omitempty"` // result
 	Node    string `json:"node,omitempty"`    // welcome and attached: the agent; result and fault: the member of a group
 
-	Instance string `json:"instance,omitempty"` // welcome
-	Limits   Limits `json:"limits,omitzero"`    // welcome
+	Instance     string `json:"instance,omitempty"`      // welcome
+	SharedOutbox string `json:"shared_outbox,omitempty"` // welcome
+	Limits       Limits `json:"limits,omitzero"`         // welcome
 
 	Stored    *api.Stored    `json:"stored,omitempty"`    // result of outbox
 	Receipt   *api.Receipt   `json:"receipt,omitempty"`   // result of broadcast
