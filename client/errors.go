@@ -146,12 +146,13 @@ func publicError(ctx context.Context, err error) error {
 		return newError(api.CodeInternal, "", err.Error(), err)
 	}
 	isDone := ctx.Err() != nil
-	if isDone && (f.Code == api.CodeCanceled || f.Code == api.CodeUnreachable && ctx.Err() == context.Canceled) {
+	isOutage := f.Code == api.CodeUnreachable || f.Code == api.CodeUnavailable
+	if isDone && (f.Code == api.CodeCanceled || isOutage && ctx.Err() == context.Canceled) {
 		return interrupted(ctx, f.Outcome)
 	}
 	e := newError(f.Code, f.Outcome, f.Message, nil)
 	e.ExitCode, e.Output = f.ExitCode, f.Output
-	if isDone && (f.Code == api.CodeTimeout || f.Code == api.CodeUnreachable || f.Code == api.CodeNoReply) {
+	if isDone && (f.Code == api.CodeTimeout || isOutage || f.Code == api.CodeNoReply) {
 		e.cause = await.Cause(ctx)
 	}
 	return e

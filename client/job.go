@@ -2,8 +2,10 @@ package client
 
 import (
 	"context"
+	"errors"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -82,7 +84,8 @@ func (c *Client) jobCall(ctx context.Context, call api.JobCall) (Job, error) {
 }
 
 // WaitJob waits until a job is done, has failed or is canceled, and returns its status. It keeps waiting across
-// restarts of the agent. If ctx is done first, WaitJob returns an error, and the job continues.
+// restarts of the agent and outages of a shared outbox. If ctx is done first, WaitJob returns an error, and the job
+// continues.
 func (c *Client) WaitJob(ctx context.Context, id string) (Job, error) {
 	job, err := c.waitJob(ctx, id, func(ctx context.Context) (api.Job, error) {
 		return c.agent.JobState(ctx, api.JobCall{ID: id, Wait: true})
@@ -106,6 +109,7 @@ func (c *Client) waitJob(ctx context.Context, id string, poll func(context.Conte
 		return job, errNoID()
 	}
 	err = c.await(ctx, "", func(ctx context.Context) error {
+		backoff := await.Backoff{Min: 250 * time.Millisecond, Max: time.Second}
 		for {
 			polling, cancel := context.WithTimeout(ctx, jobPollTime)
 			latest, err := poll(polling)
@@ -116,6 +120,10 @@ func (c *Client) waitJob(ctx context.Context, id string, poll func(context.Conte
 			switch {
 			case job.HasEnded():
 				return nil
+			case isHostDown(err):
+				if !backoff.Sleep(ctx) {
+					return err
+				}
 			case ctx.Err() == context.DeadlineExceeded && job.ID != "":
 				return inGoWords(job.CheckResult()) // a timeout that describes the job's latest known state
 			case err != nil:
@@ -124,6 +132,12 @@ func (c *Client) waitJob(ctx context.Context, id string, poll func(context.Conte
 		}
 	})
 	return job, err
+}
+
+// isHostDown reports whether the agent could not reach the host of its shared outbox.
+func isHostDown(err error) bool {
+	f, ok := errors.AsType[*api.Fault](err)
+	return ok && f.Code == api.CodeUnavailable
 }
 
 func errNoID() error { return usage("the job ID is empty; pass the ID that Client.Put returned") }

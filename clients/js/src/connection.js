@@ -4,7 +4,7 @@ import { onAbort } from "./aborts.js";
 import { Dialer, FIRST_PAUSE, jittered } from "./dialer.js";
 import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, atCaller, callBack, errorLog, failure } from "./errors.js";
 import { JOBS_VERSION, duration } from "./frames.js";
-import { UsedKeys } from "./keys.js";
+import { UsedKeys, keyScope } from "./keys.js";
 import { Lost } from "./session.js";
 import { Deferred, Queue, waitAtMost } from "./waiting.js";
 import { laneKey } from "./window.js";
@@ -58,6 +58,7 @@ export class Connection {
   /** @type {Set<Attachment>} */
   attachments = new Set();
   node = "";
+  sharedOutbox = "";
   isClosed = false;
   /** @type {ParleyError | undefined} */
   thrownQuietFailure; // the latest
@@ -132,6 +133,7 @@ export class Connection {
     if (session.node !== former) this.#checkMove(session.node);
     this.session = session;
     this.node = session.node;
+    this.sharedOutbox = session.sharedOutbox;
     for (const attachment of this.attachments) attachment.attach(session);
     this.roomFreed();
     if (session.node !== former) {
@@ -381,16 +383,18 @@ export class Connection {
     const deadline = performance.now() + timeout;
     let instance = ""; // of the agent that got the latest attempt
     let maybeHandledBy = ""; // the instance that got an attempt and gave no answer
-    const key = fields.key && !fields.idempotent ? `${fields.node} ${fields.key}` : "";
+    const namespace = fields.type === "outbox" ? "stored" : "direct";
+    const key = fields.key && !fields.idempotent ? `${namespace} ${fields.node} ${fields.key}` : "";
     for (let isRepeat = false; ; isRepeat = true) {
       try {
         /** @type {(session: Session, hasWaited: boolean) => Promise<Frame>} */
         const write = (session, hasWaited) => {
           if (fields.type === "outbox") checkJobOptions(session, fields);
           instance = session.instance;
-          const other = key && this.#keys.usedElsewhere(key, session.node);
+          const scope = key && keyScope(session, fields);
+          const other = key && this.#keys.usedElsewhere(key, scope);
           if (other) {
-            const reason = `its idempotency key was used on "${other}", and "${session.node}" does not know it; a new key may create a duplicate`;
+            const reason = `its idempotency key was used on ${other}, and ${scope} does not know it; a new key may create a duplicate`;
             throw failure(REPLACED, fields, UNKNOWN, reason);
           }
           if (maybeHandledBy && !mayRepeat(fields, maybeHandledBy === instance)) {
@@ -398,7 +402,7 @@ export class Connection {
           }
           const left = hasWaited || isRepeat ? deadline - performance.now() : timeout;
           const { result } = session.call(withTimeout(fields, left), body, deadline, signal);
-          if (key) this.#keys.track(key, session.node, result);
+          if (key) this.#keys.track(key, scope, result);
           return result;
         };
         return await (admittedBy && !isRepeat ? write(admittedBy, false) : this.withRoom(message, deadline, false, write));

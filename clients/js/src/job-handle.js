@@ -15,6 +15,7 @@ import { query } from "./queries.js";
 /** @typedef {import("./frames.js").Frame} Frame */
 
 const LONGEST_WAIT = 3600000; // of one frame
+const SHARED_JOB_BIT = 1n << 63n;
 const ENDS = ["done", "failed", "cancelled"];
 const METHODS = /** @type {const} */ (["status", "wait", "result", "cancel", "retry"]);
 
@@ -22,6 +23,7 @@ const METHODS = /** @type {const} */ (["status", "wait", "result", "cancel", "re
 export class Job {
   #connection;
   #node; // another agent may have another job of this id
+  #sharedOutbox; // that has the job, if any
 
   /**
    * @param {Connection} connection
@@ -30,6 +32,7 @@ export class Job {
   constructor(connection, id) {
     this.#connection = connection;
     this.#node = connection.node;
+    this.#sharedOutbox = isShared(id) ? connection.sharedOutbox : "";
     this.id = id;
   }
 
@@ -85,8 +88,8 @@ export class Job {
         const answer = await this.#ask(waiting, LONGEST_WAIT, signal);
         if (ENDS.includes(answer.job.state)) return answer;
       } catch (e) {
-        const isAgentAway = e instanceof ParleyError && (e.code === UNREACHABLE || e.code === "timeout");
-        if (!isAgentAway) throw e;
+        const isOutage = e instanceof ParleyError && [UNREACHABLE, "unavailable", "timeout"].includes(e.code);
+        if (!isOutage) throw e;
       }
     }
     return await this.#ask(waiting, deadline - performance.now(), signal);
@@ -109,10 +112,21 @@ export class Job {
 
   /** @param {import("./session.js").Session} session */
   #objection(session) {
-    if (session.node === this.#node) return session.tooOldFor(JOBS_VERSION, "job handles");
-    const problem = `the job ${this.id} is stored on the agent "${this.#node}", but the client is now connected to "${session.node}"`;
+    const sharesOutbox = this.#sharedOutbox && this.#sharedOutbox === session.sharedOutbox;
+    if (session.node === this.#node || sharesOutbox) return session.tooOldFor(JOBS_VERSION, "job handles");
+    const where = this.#sharedOutbox ? "in the shared outbox of" : "on";
+    const problem = `the job ${this.id} is stored ${where} the agent "${this.#node}", but the client is now connected to "${session.node}"`;
     return new ParleyError("agent_replaced", `${problem}; connect to "${this.#node}", and call job(id) there`);
   }
+}
+
+/**
+ * Returns whether a shared outbox issued an ID. An agent that uses one can still have older group jobs in its local outbox.
+ * @param {string} id
+ */
+function isShared(id) {
+  const number = /^@.+\/(\d{1,20})$/.exec(id)?.[1] ?? 0;
+  return (BigInt(number) & SHARED_JOB_BIT) !== 0n;
 }
 
 /**

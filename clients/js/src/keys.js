@@ -1,4 +1,4 @@
-// Idempotency keys hold at one agent only, so the client remembers where it has used them.
+// Idempotency keys are valid only on one agent or shared outbox, so the client remembers where it has used them.
 
 import { NOT_DELIVERED } from "./errors.js";
 import { Lost } from "./session.js";
@@ -6,21 +6,31 @@ import { Lost } from "./session.js";
 const KEYS = 10000;
 const KEY_TIME = 3600000; // for which an outbox knows a key
 
+/**
+ * Describes the agent or shared outbox that records a message's key. Equal scopes know the same keys.
+ * @param {import("./session.js").Session} session
+ * @param {import("./frames.js").Frame} fields
+ */
+export function keyScope(session, fields) {
+  const isShared = session.sharedOutbox && fields.type === "outbox" && fields.node.startsWith("@");
+  return isShared ? `the shared outbox "${session.sharedOutbox}"` : `"${session.node}"`;
+}
+
 /** The latest keys whose messages may have been delivered. A key is given together with its receiver. */
 export class UsedKeys {
-  /** @type {Map<string, {node: string, time: number}>} */
+  /** @type {Map<string, {scope: string, time: number}>} */
   #uses = new Map(); // the oldest first
 
   /**
    * Remembers the key of a call when it ends, unless nothing was delivered.
    * @param {string} key
-   * @param {string} node of the agent
+   * @param {string} scope
    * @param {Promise<unknown>} result
    */
-  track(key, node, result) {
+  track(key, scope, result) {
     const add = () => {
       this.#uses.delete(key);
-      this.#uses.set(key, { node, time: performance.now() });
+      this.#uses.set(key, { scope, time: performance.now() });
       if (this.#uses.size > KEYS) this.#uses.delete(this.#uses.keys().next().value);
     };
     result.then(add, (e) => {
@@ -29,12 +39,12 @@ export class UsedKeys {
   }
 
   /**
-   * Returns the node that knows the key, if that is not the given one.
+   * Returns the scope that knows the key, if that is not the given one.
    * @param {string} key
-   * @param {string} node
+   * @param {string} scope
    */
-  usedElsewhere(key, node) {
+  usedElsewhere(key, scope) {
     const use = this.#uses.get(key);
-    return use && use.node !== node && performance.now() - use.time < KEY_TIME ? use.node : undefined;
+    return use && use.scope !== scope && performance.now() - use.time < KEY_TIME ? use.scope : undefined;
   }
 }

@@ -36,8 +36,9 @@ export async function query(connection, { fields, body, timeout, signal, isRepea
       } else {
         if (!(e instanceof ParleyError)) throw e;
         if (fields.map !== undefined) e.outcome ??= NOT_DELIVERED; // a fault leaves the map unchanged
-        if (e.code !== UNREACHABLE || performance.now() + 2 * FIRST_PAUSE >= deadline) throw atCaller(e);
-        await connection.pause(FIRST_PAUSE); // the agent is stopping
+        const isOutage = e.code === UNREACHABLE || e.code === "unavailable" && fields.wait;
+        if (!isOutage || performance.now() + 2 * FIRST_PAUSE >= deadline) throw atCaller(e);
+        await connection.pause(FIRST_PAUSE); // the agent is stopping, or the host of its shared outbox is down
       }
     }
     if (connection.isClosed && fields.type === "job") throw failure("canceled", fields, UNKNOWN, "the client was closed");

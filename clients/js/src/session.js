@@ -75,6 +75,7 @@ export class Lost {
 export class Session {
   node = "";
   instance = "";
+  sharedOutbox = ""; // equal on agents that use the same one
   version = 0; // of the agent's protocol
   messageBytes = 0;
   window = new SendWindow((lane) => this.#writeFlush(lane), (error, count) => this.#owner.quietFailed(error, count));
@@ -386,9 +387,10 @@ export class Session {
   }
 
   /** @param {Frame} frame */
-  #welcome({ version, node, instance, limits }) {
+  #welcome({ version, node, instance, shared_outbox = "", limits }) {
     this.node = node;
     this.instance = instance;
+    this.sharedOutbox = shared_outbox;
     this.messageBytes = limits.message_bytes;
     this.version = version;
     this.window.open(limits);

@@ -5,7 +5,7 @@ import { once } from "node:events";
 import net from "node:net";
 import { test } from "node:test";
 import { UNKNOWN, connect } from "parley-mesh";
-import { Gate, LIMIT as timeout, Machine, TOKEN, fails, until } from "./agents.js";
+import { Gate, LIMIT as timeout, Machine, TOKEN, fails, startProxy, until } from "./agents.js";
 
 /** Returns the URL of a server that ends with the test. */
 async function serve(t, onConnection) {
@@ -111,6 +111,48 @@ test("a worker moves without its keys and handles", { timeout }, async (t) => {
   assert.equal(await d.client.send("@workers", "job", "", { wait: true, timeout }), "b");
   await fails(d.client.outbox("away", "job", "", { key: "k" }), "agent_replaced", UNKNOWN);
   await fails(job.cancel(), "agent_replaced", undefined);
+});
+
+test("shared jobs and their keys fail over", { timeout }, async (t) => {
+  const d = await new Deployment().start(t);
+  const host = await d.machine.agent("host", "--outbox-at", "host");
+  d.switchTo(await d.machine.agent("web", "--outbox-at", "host", "--join", host.info.addr));
+  const worker = await d.machine.connect({ socket: host.socket });
+  await worker.listen("job", { group: "g" }, (m) => m.body);
+  const client = await d.machine.connect({ url: [d.url], token: TOKEN });
+  const storeShared = () => client.outbox("@g", "job", "x", { key: "k", result: true, timeout });
+  const storeLocal = () => client.outbox("away", "job", "", { key: "k", timeout });
+  const send = () => client.send("@g", "job", "", { key: "k", owner: "o", wait: true, timeout });
+  const job = await storeShared();
+  const sharedHandles = [job, client.job(job.id)];
+  const localHandles = [await storeLocal(), client.job("@g/1"), client.job("@g/1885979862345671234")];
+  await send();
+
+  d.switchTo(host);
+  assert.deepEqual([(await storeShared()).id, client.node], [job.id, "host"]);
+  for (const handle of sharedHandles) assert.equal((await handle.result()).text, "x");
+  for (const handle of localHandles) await fails(handle.cancel(), "agent_replaced", undefined);
+  await fails(storeLocal(), "agent_replaced", UNKNOWN);
+  await fails(send(), "agent_replaced", UNKNOWN);
+
+  for (const agent of [d.agent, await d.machine.agent("b", "--outbox-at", "b")]) {
+    d.switchTo(agent);
+    await until(() => client.node === agent.name);
+    await fails(job.status(), "agent_replaced", undefined);
+    await fails(storeShared(), "agent_replaced", UNKNOWN);
+  }
+});
+
+test("a wait outlasts an outage of the shared outbox", { timeout }, async (t) => {
+  const proxy = await startProxy(t, await Machine.of(t).agent("a"));
+  const job = await proxy.client.outbox("@g", "job", "", { timeout });
+  await job.cancel({ timeout });
+  let faults = 3; // a real agent sends one for each hour of an outage
+  proxy.forge = (text) => text.replace(/"type":"result"/, (result) => {
+    return faults-- > 0 ? '"type":"fault","error":{"code":"unavailable","message":"the host is down"}' : result;
+  });
+  await fails(job.status({ timeout }), "unavailable", undefined);
+  assert.equal((await job.wait()).state, "cancelled");
 });
 
 test("a new job does not wait behind one from before the reconnect", { timeout }, async (t) => {

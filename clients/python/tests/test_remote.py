@@ -10,7 +10,7 @@ from typing import Callable
 from unittest import mock
 from urllib.parse import urlsplit
 
-import parley
+import parley.blocking
 from agents import LIMIT, TOKEN, Agent, AsyncCase, Gate, Machine, until, wait_for
 from parley import UNKNOWN
 
@@ -73,7 +73,7 @@ class Remote(AsyncCase):
     async def begin_job(self, once: bool = False) -> Gate:
         gate = Gate()
         await self.client.listen("job", gate, group="workers")
-        await self.client.outbox("@workers", "job", once=once, timeout=LIMIT)
+        self.job = await self.client.outbox("@workers", "job", once=once, timeout=LIMIT)
         await until(lambda: gate.began)
         return gate
 
@@ -117,6 +117,49 @@ class Remote(AsyncCase):
         await self.fails(self.client.outbox("away", "job", key="k"), "agent_replaced", UNKNOWN)
         await self.fails(job.status(), "agent_replaced", None)
 
+    async def test_shared_jobs_and_their_keys_fail_over(self) -> None:
+        host = self.machine.agent("host", "--outbox-at", "host")
+        web = self.machine.agent("web", "--outbox-at", "host", "--join", host.info()["addr"])
+        worker = await self.connect(socket=host.socket)
+        await worker.listen("job", lambda m: m.body, group="g")
+        self.proxy.switch(web)
+        client = await self.connect(url=[self.url], token=TOKEN)
+        job = await client.outbox("@g", "job", "x", key="k", result=True, timeout=LIMIT)
+        local = await client.outbox("away", "job", key="k", timeout=LIMIT)
+        await client.send("@g", "job", key="k", owner="o", wait=True, timeout=LIMIT)
+        blocking = await asyncio.to_thread(lambda: parley.blocking.connect(url=[self.url], token=TOKEN, on_error=self.errors.append))
+        self.addAsyncCleanup(lambda: asyncio.to_thread(blocking.close, 0))
+        blocking_job = await asyncio.to_thread(lambda: blocking.outbox("@g", "job", "y", result=True, timeout=LIMIT))
+
+        self.proxy.switch(host)
+        self.assertEqual((await asyncio.to_thread(blocking_job.result, LIMIT)).body, b"y")
+        repeated = await client.outbox("@g", "job", "x", key="k", result=True, timeout=LIMIT)
+        self.assertEqual((client.node, repeated.id, (await job.result(LIMIT)).body), ("host", job.id, b"x"))
+        await self.fails(local.status(), "agent_replaced", None)
+        await self.fails(client.outbox("away", "job", key="k"), "agent_replaced", UNKNOWN)
+        await self.fails(client.send("@g", "job", key="k", owner="o"), "agent_replaced", UNKNOWN)
+
+        other_host = self.machine.agent("b", "--outbox-at", "b")
+        other_cluster = self.machine.agent("c", "--outbox-at", "host", "--cluster", "other")
+        for agent in (self.agent, other_host, other_cluster):
+            self.proxy.switch(agent)
+            await until(lambda: client.node == agent.name)
+            await self.fails(job.status(), "agent_replaced", None)
+            await self.fails(client.outbox("@g", "job", "x", key="k", result=True), "agent_replaced", UNKNOWN)
+
+    async def test_wait_outlasts_an_outage_of_the_shared_outbox(self) -> None:
+        host = self.machine.agent("host", "--outbox-at", "host")
+        web = self.machine.agent("web", "--outbox-at", "host", "--join", host.info()["addr"])
+        client = await self.connect(socket=web.socket)
+        job = await client.outbox("@g", "job", timeout=LIMIT)
+        await job.cancel(LIMIT)
+        host.freeze()
+        with mock.patch("parley._jobs.LONGEST_CALL_SECONDS", 0.05):
+            waiting = asyncio.ensure_future(job.wait())
+            await self.fails(job.wait(1), "unavailable", None)
+        host.thaw()
+        self.assertEqual((await asyncio.wait_for(waiting, LIMIT)).state, "cancelled")
+
     async def test_sender_moves_only_with_a_list_of_urls(self) -> None:
         mover = await self.connect(url=[self.url], token=TOKEN)
         self.proxy.switch(self.machine.agent("b"))
@@ -154,7 +197,7 @@ class Remote(AsyncCase):
     async def test_job_is_removed_while_its_worker_is_away(self) -> None:
         gate = await self.begin_job()
         self.proxy.cut()
-        self.agent.run("outbox", "rm", "@workers/1")  # it blocks the event loop
+        self.agent.run("outbox", "rm", self.job.id)  # it blocks the event loop
         await until(lambda: gate.cancelled)
         self.assertEqual(len(gate.began), 1)
 

@@ -116,19 +116,20 @@ class Subscription(_Part):
 class Job:
     """A stored job; see parley.Job."""
 
-    __slots__ = ("_client", "_node", "__dict__")  # so that vars() of a StoredJob has only the fields of Stored
+    __slots__ = ("_client", "_node", "_shared_outbox", "__dict__")  # so that vars() of a StoredJob has only the fields of Stored
 
     def __init__(self, client: _Owner, id: str) -> None:
         self.id = text("the job's id", id)
         self._client = client
         self._node: str | None = None
+        self._shared_outbox = ""
 
     def __repr__(self) -> str:
         return f"<Job {self.id}>"
 
     def _run(self, method: Callable[[AsyncJob, Timeout], Coroutine[Any, Any, _T]], timeout: Timeout) -> _T:
         engine = self._client._engines.current()
-        return engine.loop.run(method(AsyncJob(engine.connection, self.id, self._node), timeout))
+        return engine.loop.run(method(AsyncJob(engine.connection, self.id, self._node, self._shared_outbox), timeout))
 
     def status(self, timeout: Timeout = DEFAULT_TIMEOUT) -> JobStatus:
         """Return the job's current status. See parley.Job.status."""

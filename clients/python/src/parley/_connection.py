@@ -13,7 +13,7 @@ from ._arguments import FOREVER_SECONDS, Timeout, call_timeout, require_plain
 from ._dialer import FIRST_PAUSE, Dialer, jittered
 from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failure, log
 from ._frames import DEFAULT_TIMEOUT, plain_template, template
-from ._keys import UsedKeys
+from ._keys import UsedKeys, key_scope
 from ._link import Address
 from ._session import JOBS_VERSION, PROBE_SECONDS, SILENT, Lost, Result, Session, require_loop
 from ._window import OVERHEAD, Lane, LaneKey
@@ -64,6 +64,7 @@ class Connection:
         self.session: Session | None = None
         self.attachments: list[Attachment] = []
         self.node = ""
+        self.shared_outbox = ""
         self.is_forked = False
 
     @property
@@ -127,6 +128,7 @@ class Connection:
             self._check_move(session.node)
         self.session = session
         self.node = session.node
+        self.shared_outbox = session.shared_outbox
         for attachment in list(self.attachments):
             attachment.attach(session)
         self.room_freed()
@@ -348,7 +350,8 @@ class Connection:
         if lane and loop is not self._loop:
             self.require_own_loop()
         maybe_handled_by = None  # the instance of the agent that got the call and gave no answer
-        key = f"{node} {more['key']}" if more and "key" in more and "idempotent" not in more else None
+        namespace = "stored" if kind == "outbox" else "direct"
+        key = f"{namespace} {node} {more['key']}" if more and "key" in more and "idempotent" not in more else None
         while True:
             try:
                 if lane is None or not lane.session.window.has_call_for(lane):
@@ -356,8 +359,9 @@ class Connection:
                     timeout = deadline - self._loop.time()
                     more = more or {}  # keeps this timeout out of the cache
                 session = lane.session
-                if key and (other := self._keys.used_elsewhere(key, session.node)):
-                    reason = f'its idempotency key was used on "{other}", and "{session.node}" does not know it; a new key may create a duplicate'
+                scope = key_scope(session, kind, node) if key else ""
+                if key and (other := self._keys.used_elsewhere(key, scope)):
+                    reason = f"its idempotency key was used on {other}, and {scope} does not know it; a new key may create a duplicate"
                     raise failure(_REPLACED, _describe(kind, node, topic), UNKNOWN, reason)
                 if maybe_handled_by and not _may_repeat(kind, more, maybe_handled_by == session.instance):
                     raise Error(UNREACHABLE, "the agent has restarted, and no longer knows the idempotency key", NOT_DELIVERED)
@@ -368,7 +372,7 @@ class Connection:
                 else:
                     ref, answer = session.call(lane, template(kind, node, topic, timeout, False, more), body, deadline)
                 try:
-                    return await (self._keys.track(key, session.node, answer) if key else answer)
+                    return await (self._keys.track(key, scope, answer) if key else answer)
                 except asyncio.CancelledError:
                     session.cancel(ref)
                     raise

@@ -18,6 +18,7 @@ from ._window import Lane
 
 _ENDED = ("done", "failed", "cancelled")
 _CONNECT_SECONDS = 1.0  # that even a shorter wait has for reaching the agent
+_RETRY_SECONDS = 0.25  # between waits while the host of a shared outbox is unavailable
 
 
 @dataclass(frozen=True)
@@ -49,12 +50,13 @@ class Job:
     Its methods raise NotFoundError if the agent does not know the ID.
     """
 
-    __slots__ = ("_connection", "_node", "__dict__")  # so that vars() of a StoredJob has only the fields of Stored
+    __slots__ = ("_connection", "_node", "_shared_outbox", "__dict__")  # so that vars() of a StoredJob has only the fields of Stored
 
-    def __init__(self, connection: Connection, id: str, node: str | None = None) -> None:
+    def __init__(self, connection: Connection, id: str, node: str | None = None, shared_outbox: str = "") -> None:
         self.id = text("the job's id", id)
         self._connection = connection
         self._node = node  # of the agent that has the job, if that is known
+        self._shared_outbox = shared_outbox  # that has the job, if any
 
     def __repr__(self) -> str:
         return f"<Job {self.id}>"
@@ -96,10 +98,25 @@ class Job:
         loop = asyncio.get_running_loop()
         end = loop.time() + left
         while True:  # one frame waits for a day at most
-            answer = await self._ask(method, left, fields, waits=True)
+            try:
+                answer = await self._ask(method, left, fields, waits=True)
+            except Error as e:
+                if e.code != "unavailable" or loop.time() + 2 * _RETRY_SECONDS >= end:
+                    raise
+                await asyncio.sleep(_RETRY_SECONDS)
+                left = max(end - loop.time(), _RETRY_SECONDS)
+                continue
             left = end - loop.time()
             if left <= 0 or answer[0]["job"]["state"] in _ENDED:
                 return answer
+
+    def _check_agent(self, session: Session) -> None:
+        """Raise Error if the session's agent cannot access the job. It may have another job with the same ID."""
+        if self._node in (None, session.node) or self._shared_outbox and self._shared_outbox == session.shared_outbox:
+            return
+        where = "in the shared outbox of" if self._shared_outbox else "on"
+        problem = f'the job {self.id} is stored {where} the agent "{self._node}", not on "{session.node}"; connect to that agent'
+        raise Error("agent_replaced", problem)
 
     async def _ask(self, method: str, timeout: float, fields: Frame, waits: bool = False) -> Result:
         loop = asyncio.get_running_loop()
@@ -109,9 +126,7 @@ class Job:
         def begin(lane: Lane[Session]) -> tuple[int, asyncio.Future[Result]]:
             session = lane.session
             session.require_version(JOBS_VERSION, "job handles")
-            if self._node not in (None, session.node):
-                problem = f'the job {self.id} is stored on the agent "{self._node}", not on "{session.node}"; connect to that agent'
-                raise Error("agent_replaced", problem)
+            self._check_agent(session)
             left = duration(min(end - loop.time(), LONGEST_CALL_SECONDS))
             form = call_template("job", options(id=self.id, timeout=left, wait=waits, **fields))
             return session.call_outside_window(form, deadline) if waits else session.call(lane, form, b"", deadline)
@@ -152,6 +167,7 @@ def stored_job(connection: Connection, result: Frame) -> StoredJob:
     job = StoredJob(stored["id"], stored["receiver"], stored.get("warning"))
     job._connection = connection
     job._node = connection.node
+    job._shared_outbox = connection.shared_outbox if job.id.startswith("@") else ""
     return job
 
 

@@ -1,4 +1,4 @@
-"""Idempotency keys hold at one agent only, so the client remembers where it has used them."""
+"""Idempotency keys are valid only on one agent or shared outbox, so the client remembers where it has used them."""
 
 from __future__ import annotations
 
@@ -7,19 +7,26 @@ from time import monotonic
 from typing import Awaitable
 
 from ._errors import NOT_DELIVERED, Error
-from ._session import Lost, Result
+from ._session import Lost, Result, Session
 
 _KEYS = 10_000
 _KEY_SECONDS = 3600  # for which an outbox knows a key
+
+
+def key_scope(session: Session, kind: str, receiver: str | None) -> str:
+    """Describe the agent or shared outbox that records a message's key. Equal scopes know the same keys."""
+    if session.shared_outbox and kind == "outbox" and receiver and receiver.startswith("@"):
+        return f'the shared outbox "{session.shared_outbox}"'
+    return f'"{session.node}"'
 
 
 class UsedKeys:
     """The latest keys whose messages may have been delivered. A key is given together with its receiver."""
 
     def __init__(self) -> None:
-        self._uses: OrderedDict[str, tuple[str, float]] = OrderedDict()  # the agent's node, and the time
+        self._uses: OrderedDict[str, tuple[str, float]] = OrderedDict()  # the scope, and the time
 
-    async def track(self, key: str, node: str, answer: Awaitable[Result]) -> Result:
+    async def track(self, key: str, scope: str, answer: Awaitable[Result]) -> Result:
         """Await the answer to a call, and remember its key unless nothing was delivered."""
         is_used = True
         try:
@@ -32,15 +39,15 @@ class UsedKeys:
             raise
         finally:
             if is_used:
-                self._add(key, node)
+                self._add(key, scope)
 
-    def _add(self, key: str, node: str) -> None:
-        self._uses[key] = (node, monotonic())
+    def _add(self, key: str, scope: str) -> None:
+        self._uses[key] = (scope, monotonic())
         self._uses.move_to_end(key)
         if len(self._uses) > _KEYS:
             self._uses.popitem(last=False)
 
-    def used_elsewhere(self, key: str, node: str) -> str | None:
-        """Return the node that knows the key, if that is not the given one."""
-        used_at, when = self._uses.get(key, (node, 0.0))
-        return used_at if used_at != node and monotonic() - when < _KEY_SECONDS else None
+    def used_elsewhere(self, key: str, scope: str) -> str | None:
+        """Return the scope that knows the key, if that is not the given one."""
+        used_at, when = self._uses.get(key, (scope, 0.0))
+        return used_at if used_at != scope and monotonic() - when < _KEY_SECONDS else None

@@ -88,6 +88,7 @@ class Session:
         self.refusal: Error | None = None  # of a frame, for which the agent ends the session
         self.node = ""
         self.instance = ""
+        self.shared_outbox = ""  # equal on agents that use the same one
         self.message_bytes = 0
         self.version = 0  # of the agent's protocol
 
@@ -447,5 +448,6 @@ class Session:
         self.version = fields.get("version", 1)
         self.node = fields["node"]
         self.instance = fields["instance"]
+        self.shared_outbox = fields.get("shared_outbox", "")
         self.message_bytes = limits["message_bytes"]
         self._greeted.set()

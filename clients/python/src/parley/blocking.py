@@ -80,6 +80,7 @@ def _with_handle(outbox: Callable[Concatenate[Client, _P], AsyncStoredJob]) -> C
         job = StoredJob(stored.id, stored.receiver, stored.warning)
         job._client = self
         job._node = stored._node
+        job._shared_outbox = stored._shared_outbox
         return job
 
     return call
