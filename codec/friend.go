@@ -6,6 +6,9 @@ import "github.com/parley-mesh/parley/internal/friend"
 type outboxJobFlags struct {
 	// Isolated asks the member to run no other job in the same worker. It requires protocol.LevelJobIsolation.
 	Isolated bool
+
+	// Strict removes the time limit from the isolation. It is set only together with Isolated.
+	Strict bool
 }
 
 type outboxJobFriend = friend.Field[outboxJobFlags]

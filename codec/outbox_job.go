@@ -22,8 +22,11 @@ type OutboxJob struct {
 	outboxJobFriend
 }
 
-// jobIsolated is a flag in the byte that counts an OutboxJob's acknowledgments.
-const jobIsolated = 0x80
+// The flags in the byte that counts an OutboxJob's acknowledgments.
+const (
+	jobIsolated = 0x80
+	jobStrict   = 0x40
+)
 
 // Append appends the encoding to dst. On error, dst is returned unchanged. Errors: *FormatError.
 func (j *OutboxJob) Append(dst []byte) ([]byte, error) {
@@ -33,6 +36,9 @@ func (j *OutboxJob) Append(dst []byte) ([]byte, error) {
 	acks := byte(len(j.Acks))
 	if j.flags().Isolated {
 		acks |= jobIsolated
+	}
+	if j.flags().Strict {
+		acks |= jobStrict
 	}
 	b := append(append(dst, Version, acks), j.ID[:]...)
 	b = append64(b, j.Seq, j.Attempt, j.Instance)
@@ -64,7 +70,8 @@ func ParseOutboxJob(b []byte) (OutboxJob, error) {
 	acks := r.uint(1)
 	j := OutboxJob{ID: r.id(), Seq: r.uint(8), Attempt: r.uint(8), Instance: r.uint(8)}
 	j.flags().Isolated = acks&jobIsolated != 0
-	for range acks &^ jobIsolated {
+	j.flags().Strict = acks&jobStrict != 0
+	for range acks &^ (jobIsolated | jobStrict) {
 		j.Acks = append(j.Acks, r.id())
 	}
 	if len(r.b) > 0 {

@@ -40,11 +40,14 @@ func TestOutboxJobBytes(t *testing.T) {
 func TestIsolatedOutboxJobBytes(t *testing.T) {
 	job := sampleOutboxJob()
 	want, _ := job.Append(nil)
-	want[1] |= 0x80
-	job.flags().Isolated = true
-	b, _ := job.Append(nil)
-	if got, err := ParseOutboxJob(b); err != nil || string(b) != string(want) || !reflect.DeepEqual(got, job) {
-		t.Errorf("%x decodes to %+v, %v", b, got, err)
+	count := want[1]
+	for bits, flags := range map[byte]outboxJobFlags{0x80: {Isolated: true}, 0xc0: {Isolated: true, Strict: true}} {
+		want[1] = count | bits
+		*job.flags() = flags
+		b, _ := job.Append(nil)
+		if got, err := ParseOutboxJob(b); err != nil || string(b) != string(want) || !reflect.DeepEqual(got, job) {
+			t.Errorf("%x decodes to %+v, %v", b, got, err)
+		}
 	}
 }
 

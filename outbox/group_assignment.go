@@ -14,7 +14,7 @@ import (
 
 // bucketAssignments maps idKey to assignment. It is created with the first message for a group.
 // A job keeps its count of failures there while it is delayed or a dead letter. A message for a node has an
-// entry only if it is doubtful.
+// entry only if it may have been handled.
 var bucketAssignments = []byte("assignments")
 
 // assignment is the delivery state of a message for a group, on disk. The member is recorded
@@ -27,14 +27,20 @@ type assignment struct {
 	doubtful bool   // an earlier attempt did not report its outcome, and may have been handled
 	lost     bool   // implies doubtful: the member itself did not report that attempt
 	suspect  bool   // its worker crashed, so it runs in isolation until a handler reports an outcome
+	strict   bool   // implies suspect: its isolation has no time limit, because a limited one was inconclusive
+	oldDoubt bool   // it may have been handled before Retry revived it; unlike doubtful, this does not affect delivery
 	text     string // why the last attempt ended
 }
+
+func (a assignment) maybeHandled() bool { return a.doubtful || a.oldDoubt }
 
 // The flags of an assignment. Earlier releases read any flag as flagLost.
 const (
 	flagLost = 1 << iota
 	flagDoubtful
 	flagSuspect
+	flagStrict
+	flagOldDoubt
 )
 
 const assignmentSize = 8 + 8 + 4 + 1 + 1
@@ -44,6 +50,7 @@ func (a *assignment) encode(id ID) []byte {
 	b = binary.BigEndian.AppendUint64(b, a.attempt)
 	b = binary.BigEndian.AppendUint32(b, a.failures)
 	flags := store.BitIf(a.lost, flagLost) | store.BitIf(a.doubtful, flagDoubtful) | store.BitIf(a.suspect, flagSuspect)
+	flags |= store.BitIf(a.strict, flagStrict) | store.BitIf(a.oldDoubt, flagOldDoubt)
 	b = append(b, flags, byte(len(a.member)))
 	b = append(append(b, a.member...), a.text[:min(len(a.text), delivery.MaxFailText)]...)
 	return store.AddChecksum("assignment "+id.String(), b)
@@ -64,6 +71,7 @@ func readAssignment(tx *bbolt.Tx, id ID) assignment {
 	return assignment{
 		instance: binary.BigEndian.Uint64(b), attempt: binary.BigEndian.Uint64(b[8:]), failures: binary.BigEndian.Uint32(b[16:]),
 		doubtful: b[20]&(flagLost|flagDoubtful) != 0, lost: b[20]&flagLost != 0, suspect: b[20]&flagSuspect != 0,
+		strict: b[20]&flagStrict != 0, oldDoubt: b[20]&flagOldDoubt != 0,
 		member: string(b[assignmentSize:end]), text: string(b[end:]),
 	}
 }
@@ -146,7 +154,7 @@ func (c *change) assign(id ID, member string, instance, attempt uint64) *record 
 }
 
 // endAttempt records the result of an attempt, and reports whether the message needs another.
-func (c *change) endAttempt(id ID, member string, result codec.OutboxResult) (again bool) {
+func (c *change) endAttempt(id ID, at *attempt, result codec.OutboxResult) (again bool) {
 	s := queued(c.tx, id)
 	if s.value == nil {
 		return false
@@ -159,22 +167,23 @@ func (c *change) endAttempt(id ID, member string, result codec.OutboxResult) (ag
 	case codec.AttemptFailed:
 		c.count(&c.o.stats.Failures, 1)
 		a.failures++
-		a.doubtful = a.doubtful || delivery.IsUnreported(result.Text)
+		// A handler that failed may have done part of the work, which matters if the job must not run twice.
+		a.doubtful = a.doubtful || delivery.IsUnreported(result.Text) || at.once && !at.rejected
 		a.suspect = false
 	case codec.AttemptNotBegun:
 		a.suspect = a.suspect && result.Pause == 0 // only a worker that has survived the job requests a delay
 	case codec.AttemptLost:
 		c.count(&c.o.stats.Lost, 1)
 		if result.Note != codec.NoteStopped {
-			if a.suspect { // any job in the worker may have caused the first crash
-				a.failures++
-			}
-			a.suspect = true
+			a.noteCrash(at)
 		}
 		a.doubtful = true
 		a.lost = a.lost || !delivery.IsUnreported(result.Text) // otherwise the member has reported the crash of a listener
 	}
-	a.member, a.text = "", member+": "+result.Text
+	a.member, a.strict = "", a.strict && a.suspect
+	if !at.unavailable || !a.doubtful { // a crash or timeout explains more than a busy member does
+		a.text = at.member + ": " + result.Text
+	}
 	if result.State == codec.AttemptFailed && result.Note == codec.NoteNever {
 		c.giveUp(s, a, Failed, "its handler rejected it permanently at "+a.text)
 		return false

@@ -61,6 +61,7 @@ type dueMessage struct {
 	size           int
 	crashSensitive bool
 	suspect        bool
+	strict         bool // see assignment.strict
 	result         bool // a caller may wait for it
 }
 

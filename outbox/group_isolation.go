@@ -4,16 +4,26 @@ import (
 	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
 
 // This file schedules suspects, which are the jobs that were in a worker when it crashed. A member runs a suspect alone
 // in a worker. The pool gives each member only one at a time, so that the others cannot be lost in the next crash.
+//
+// The isolation expires after delivery.IsolationLimit, so that a hung suspect does not block the worker. A later crash
+// proves nothing, so it makes the suspect strict: its next isolation does not expire.
 
 const (
-	// maxIsolationGap limits the time between two suspects at a member, in which ordinary jobs get its slots. It exceeds
+	// isolationBurst is how long a member runs suspects back to back, which saves draining its worker for each of them.
+	isolationBurst = 10 * time.Second
+
+	// isolationGap is the time between two bursts at a member, in which ordinary jobs get its slots. It exceeds
 	// the interval at which a member checks the slots of waiting senders.
-	maxIsolationGap = 500 * time.Millisecond
+	isolationGap = 500 * time.Millisecond
 
 	// suspectPause is how long suspects wait after the only available member turned out to have one already.
 	suspectPause = time.Second
@@ -21,7 +31,9 @@ const (
 
 // isolation is a pool's state for scheduling suspects.
 type isolation struct {
-	members []string // that have a suspect
+	members []string                 // that have a suspect
+	expired []string                 // members that still run a suspect whose isolation has expired, once for each suspect
+	bursts  map[string]time.Duration // by member, the time spent on suspects since the last gap
 	paused  bool
 }
 
@@ -49,8 +61,11 @@ func (p *pool) maySpreadIsolationLocked() bool {
 
 // avoidedByLocked returns the members that should not get the messages of b. o.mu is held.
 func (p *pool) avoidedByLocked(b *backlog) []string {
-	if !b.key.suspect || len(p.isolation.members) == 0 {
+	switch {
+	case !b.key.suspect:
 		return b.avoid
+	case len(p.isolation.members) == 0:
+		return slices.Concat(b.avoid, p.isolation.expired)
 	}
 	return slices.Clone(p.isolation.members)
 }
@@ -65,10 +80,7 @@ func (p *pool) admitSuspectLocked(member string) bool {
 		p.isolation.paused = true
 		p.o.tasks.Go(func() {
 			await.Sleep(p.ctx, suspectPause)
-			p.o.mu.Lock()
-			defer p.o.mu.Unlock()
-			p.isolation.paused = false
-			p.reofferSuspectsLocked()
+			p.updateIsolation(func() { p.isolation.paused = false })
 		})
 	}
 	return false
@@ -86,21 +98,95 @@ func (p *pool) reofferSuspectsLocked() {
 	}
 }
 
-// beginIsolationLocked keeps other suspects away from member if t has one. The caller must call end after the attempt,
-// without the lock. end first waits for a gap that keeps ordinary jobs from starving. o.mu is held.
+// beginIsolationLocked keeps other suspects away from member if t has one, until its isolation expires. The caller must
+// call end after the attempt. o.mu is held.
 func (t *task) beginIsolationLocked(member string) (end func()) {
 	if !t.suspect {
 		return func() {}
 	}
-	started, x := time.Now(), &t.isolation
+	x := &t.isolation
+	t.crowded = slices.Contains(x.expired, member)
 	x.members = append(x.members, member)
 	t.reofferSuspectsLocked()
-	return func() {
-		await.Sleep(t.ctx, min(time.Since(started), maxIsolationGap))
-		t.o.mu.Lock()
-		defer t.o.mu.Unlock()
-		i := slices.Index(x.members, member)
-		x.members = slices.Delete(x.members, i, i+1)
-		t.reofferSuspectsLocked()
+	var limit <-chan time.Time
+	if !t.strict {
+		limit = time.After(delivery.IsolationLimit)
+	}
+	done := make(chan struct{})
+	t.o.tasks.Go(func() { t.trackIsolation(member, limit, done) })
+	return func() { close(done) }
+}
+
+// trackIsolation lets member have the next suspect when the current one is done or reaches its time limit.
+func (p *pool) trackIsolation(member string, limit <-chan time.Time, done <-chan struct{}) {
+	started, x := time.Now(), &p.isolation
+	select {
+	case <-done:
+		if p.completesBurst(member, time.Since(started)) {
+			await.Sleep(p.ctx, isolationGap)
+		}
+		p.updateIsolation(func() { x.members = deleteFirst(x.members, member) })
+	case <-limit:
+		await.Sleep(p.ctx, isolationGap)
+		p.updateIsolation(func() {
+			x.members = deleteFirst(x.members, member)
+			x.expired = append(x.expired, member)
+		})
+		<-done
+		p.updateIsolation(func() { x.expired = deleteFirst(x.expired, member) })
+	}
+}
+
+// completesBurst adds d to the time that member has spent on suspects, and reports whether ordinary jobs are next.
+func (p *pool) completesBurst(member string, d time.Duration) bool {
+	p.o.mu.Lock()
+	defer p.o.mu.Unlock()
+	x := &p.isolation
+	if x.bursts[member]+d >= isolationBurst {
+		delete(x.bursts, member)
+		return true
+	}
+	if x.bursts == nil {
+		x.bursts = make(map[string]time.Duration)
+	}
+	x.bursts[member] += d
+	return false
+}
+
+// updateIsolation calls update with o.mu held, and then offers the suspects again.
+func (p *pool) updateIsolation(update func()) {
+	p.o.mu.Lock()
+	defer p.o.mu.Unlock()
+	update()
+	p.reofferSuspectsLocked()
+}
+
+func deleteFirst(names []string, name string) []string {
+	i := slices.Index(names, name)
+	return slices.Delete(names, i, i+1)
+}
+
+// requestIsolation sets the flags of job for a member at that protocol level. Only a strict suspect waits for one
+// whose isolation has expired, because that job may hang. The others run alongside it as ordinary jobs.
+func (t *task) requestIsolation(job *codec.OutboxJob, level int) {
+	if !t.suspect || t.crowded && !t.strict {
+		return
+	}
+	t.at.aloneUntil = time.Now().Add(delivery.IsolationLimit)
+	if level >= protocol.LevelJobIsolation {
+		flags := friend.Of(job)
+		flags.Isolated, flags.Strict = true, t.strict
+	}
+}
+
+// noteCrash records that the worker crashed during an attempt. That is a failure only if the job was certainly alone.
+func (a *assignment) noteCrash(at *attempt) {
+	switch {
+	case !a.suspect:
+		a.suspect = true
+	case a.strict || time.Now().Before(at.aloneUntil):
+		a.failures++
+	default:
+		a.strict = true
 	}
 }

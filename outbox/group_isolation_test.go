@@ -16,6 +16,10 @@ import (
 // crashable starts workers with 8 slots. A job whose body starts with "poison" kills its node after a second, and all
 // other jobs run w. The returned function restarts killed nodes until the outbox is empty.
 func (f *farm) crashable(w work, names ...string) (supervise func()) {
+	return f.crashableAfter(time.Second, w, names...)
+}
+
+func (f *farm) crashableAfter(delay time.Duration, w work, names ...string) (supervise func()) {
 	crashes := make(chan string, 100)
 	start := func(name string) {
 		var hasCrashed atomic.Bool
@@ -23,7 +27,7 @@ func (f *farm) crashable(w work, names ...string) (supervise func()) {
 			if !strings.HasPrefix(string(m.Body), "poison") {
 				return w(ctx, m)
 			}
-			if takes(time.Second)(ctx, m) == nil && !hasCrashed.Swap(true) {
+			if takes(delay)(ctx, m) == nil && !hasCrashed.Swap(true) {
 				crashes <- name
 			}
 			return takes(time.Hour)(ctx, m)
@@ -129,7 +133,7 @@ func TestSuspectsLeaveAMemberForOtherJobs(t *testing.T) {
 		f.worker("w2", 4, takes(time.Hour))
 		f.Kill("w1")
 		f.worker("w1", 4, takes(time.Hour))
-		time.Sleep(time.Minute)
+		time.Sleep(20 * time.Second) // the first isolation has not expired yet
 		f.put("@workers", "a", "ordinary", outbox.Options{})
 		time.Sleep(5 * time.Second)
 		if len(f.ran("ordinary")) != 1 || len(f.ran("suspect")) != 4 {

@@ -144,7 +144,10 @@ func (p *pool) scan() error {
 			n++
 			r, _ := s.decode() // its task dead-letters a damaged one
 			a := readAssignment(tx, id)
-			p.add(dueMessage{seq: id.Seq, size: len(s.value), crashSensitive: o.isCrashSensitive(&r, a), suspect: a.suspect, result: r.result}, &r, a)
+			p.add(dueMessage{
+				seq: id.Seq, size: len(s.value), result: r.result,
+				crashSensitive: o.isCrashSensitive(&r, a), suspect: a.suspect, strict: a.strict,
+			}, &r, a)
 			p.scanned = id.Seq
 		}
 		p.scanned = last

@@ -13,7 +13,6 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
@@ -37,6 +36,7 @@ type task struct {
 	avoid   []string // members at which it has not succeeded
 	resumed bool     // the member got it before Open, and has not said when
 	canWait bool     // neither a slot nor a caller waits for its commits
+	crowded bool     // the message is a suspect, and its member still runs another whose isolation has expired
 
 	// What the task leaves to its pool.
 	next  nextStep
@@ -61,6 +61,10 @@ type attempt struct {
 	size    int        // of the job
 	once    bool
 	expires instant
+
+	aloneUntil  time.Time // the earliest time at which a limited isolation expires; zero if unknown or not isolated
+	rejected    bool      // the member rejected the job before any handler ran
+	unavailable bool      // the member was busy or unreachable
 }
 
 func newAttempt(seq uint64, r *record, a assignment) *attempt {
@@ -142,6 +146,7 @@ func (t *task) answered(reply []byte, failure *unicast.Error, final bool) {
 	case errors.Is(failure, unicast.ErrClosed):
 		t.notSent(failure.Err)
 	default: // the mailbox spares that member for a while
+		t.at.unavailable = true
 		t.record(codec.OutboxResult{State: codec.AttemptNotBegun, Text: failure.Err.Error()}, inItsPlace)
 	}
 }
@@ -163,7 +168,8 @@ func (t *task) notSent(cause error) {
 
 // rejected ends an attempt at a member that would reject the message again. The other members get it in turn.
 func (t *task) rejected(cause error) {
-	result := codec.OutboxResult{State: codec.AttemptNotBegun, Text: cause.Error()}
+	t.at.rejected = true
+	result := codec.OutboxResult{State: codec.AttemptNotBegun, Text: delivery.RejectionText(cause)}
 	repeated := slices.Contains(t.avoid, t.at.member) // the others were busy or out of reach
 	if !repeated {
 		t.avoid = append(slices.Clip(t.avoid), t.at.member)
@@ -226,7 +232,7 @@ func (t *task) prepare(member string, level int) ([]byte, error) {
 	t.setSince(time.Now())
 	t.at = newAttempt(t.seq, r, a)
 	job := t.at.query
-	friend.Of(&job).Isolated = t.suspect && level >= protocol.LevelJobIsolation
+	t.requestIsolation(&job, level)
 	job.Item = new(r.item(o.clock.now()))
 	if level >= protocol.LevelJobResults {
 		*job.Item = r.itemWithAttempt(o.clock.now(), a.failures, o.maxResult())
@@ -273,15 +279,17 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 	var again bool
 	var failures uint32
 	store := func(c *change) error {
-		again = c.endAttempt(t.id(), at.member, result)
-		var crashSensitive, suspect bool
+		again = c.endAttempt(t.id(), at, result)
+		var crashSensitive bool
+		var a assignment
 		if again {
 			r, _ := queued(c.tx, t.id()).decode()
-			a := readAssignment(c.tx, t.id())
-			failures, crashSensitive, suspect = a.failures, o.isCrashSensitive(&r, a), a.suspect
+			a = readAssignment(c.tx, t.id())
+			failures, crashSensitive = a.failures, o.isCrashSensitive(&r, a)
 		}
 		c.then(func() {
-			t.since, t.crashSensitive, t.suspect = time.Time{}, crashSensitive, suspect
+			t.since, t.crashSensitive = time.Time{}, crashSensitive
+			t.suspect, t.strict = a.suspect, a.strict
 			t.handled = result.State == codec.AttemptHandled
 			if result.State != codec.AttemptNotBegun {
 				t.progressedLocked(t.topicState.topic)
@@ -388,6 +396,7 @@ func (t *task) awaitResult() codec.OutboxResult {
 			since, silent = time.Time{}, whileSilent
 			t.sleep(whileSilent.Min)
 		case result.State == codec.AttemptNotBegun && result.Most > 0 && int64(t.at.size) > int64(result.Most):
+			t.at.rejected = true
 			return codec.OutboxResult{State: codec.AttemptFailed, Text: fmt.Sprintf("%d bytes exceed its size limit", t.at.size)}
 		default:
 			return result

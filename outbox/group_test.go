@@ -327,8 +327,8 @@ func TestGroupDeadLettersWhatIsTooLargeForItsMembers(t *testing.T) {
 		f.enter(cfg)
 		id := f.put("@workers", "job", strings.Repeat("x", 200<<10), outbox.Options{Once: true})
 		f.flush(time.Minute)
-		if e := f.show(id); e.Reason != outbox.Failed {
-			t.Error(e.Reason, e.Text)
+		if e := f.show(id); e.Reason != outbox.Failed || e.MaybeHandled {
+			t.Errorf("%+v", e)
 		}
 	})
 }

@@ -43,7 +43,7 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 		switch m.shelf {
 		case inQueue:
 			runsAt, cancel = o.whereRunning(c.tx, m.stored)
-			job, wasLost = attemptAt(c.tx, m.stored), readAssignment(c.tx, m.ID).doubtful
+			job, wasLost = attemptAt(c.tx, m.stored), readAssignment(c.tx, m.ID).maybeHandled()
 			mayBeForgotten = o.watchReceipt(m.ID)
 			c.withdraw(m.stored)
 		case amongDelayed:
@@ -87,7 +87,7 @@ func (c *change) withdraw(s stored) {
 
 // Retry moves a dead letter to the end of its queue, resets its attempts and TTL, and returns its ID. The ID
 // is new unless the message has Options.Result, At or Attempts, or was delayed by [NotNowFor]. If
-// Entry.MaybeHandled is set, the message may be handled twice.
+// Entry.MaybeHandled is set, the message may be handled twice, and the flag stays set.
 //
 // For a queued or delayed message, Retry keeps the ID, resets the failed attempts, and skips the remaining
 // backoff or delay.
@@ -163,9 +163,10 @@ func (c *change) revive(m *located, uniqueID bool) (ID, error) {
 	if uniqueID && r.jobID == 0 {
 		c.requireUniqueSeq(m.Node)
 	}
+	kept := assignment{suspect: readAssignment(c.tx, m.ID).suspect, oldDoubt: o.entryOf(c.tx, m).MaybeHandled}
 	seqID := c.enqueue(m.Node, r.expires, value)
-	if readAssignment(c.tx, m.ID).suspect {
-		c.writeAssignment(seqID, assignment{suspect: true})
+	if kept != (assignment{}) {
+		c.writeAssignment(seqID, kept)
 	}
 	id := jobIDOf(seqID, value)
 	c.dropDeadLetter(m.ID, m.order)

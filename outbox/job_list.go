@@ -65,7 +65,7 @@ func (o *Outbox) delayedEntry(tx *bbolt.Tx, s stored) Entry {
 		return e
 	}
 	e.At = time.UnixMilli(r.begin)
-	e.Attempts, e.MaybeHandled, e.Text = int(a.failures), a.doubtful, a.text
+	e.Attempts, e.MaybeHandled, e.Text = int(a.failures), a.maybeHandled(), a.text
 	if r.ttl > 0 && r.expires == 0 {
 		e.Left = max(time.Until(e.At.Add(r.ttl)), 0)
 	}
@@ -95,7 +95,7 @@ func (o *Outbox) entry(tx *bbolt.Tx, s stored) Entry {
 	if q == nil {
 		return e
 	}
-	e.MaybeHandled = id.Seq <= q.state.offered
+	e.MaybeHandled = id.Seq <= q.state.offered || readAssignment(tx, id).maybeHandled()
 	head, problem := ID{id.Node, q.state.acked + 1}, q.problem
 	if q.handling.seq != 0 {
 		head.Seq, problem = q.handling.seq, "it is running"
@@ -131,10 +131,7 @@ func (o *Outbox) deadLetterEntry(tx *bbolt.Tx, id ID, a *deadLetter) Entry {
 	e.Reason, e.When, e.Text = a.reason, a.when, a.text
 	history := readAssignment(tx, id)
 	e.Attempts = int(history.failures)
-	e.MaybeHandled = err != nil || history.doubtful || a.reason == Damaged || a.reason == Unknown
-	if r.once && a.reason == Failed { // it must not run twice, and even a handler that failed may have done part of the work
-		e.MaybeHandled = true
-	}
+	e.MaybeHandled = err != nil || history.maybeHandled() || a.reason == Damaged || a.reason == Unknown
 	return e
 }
 
@@ -150,7 +147,7 @@ func (o *Outbox) describe(id ID, r *record) Entry {
 // describeAttempt completes the entry of a message that waits for a group.
 func (o *Outbox) describeAttempt(e *Entry, seqID ID, a assignment) {
 	e.Member, e.Attempts = a.member, int(a.failures)
-	e.MaybeHandled = a.member != "" || a.doubtful
+	e.MaybeHandled = a.member != "" || a.maybeHandled()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	switch q, t := o.queues[e.ID.Node], o.taskOfLocked(seqID); {
@@ -158,6 +155,11 @@ func (o *Outbox) describeAttempt(e *Entry, seqID ID, a assignment) {
 		e.Text = t.problem
 		if t.isRunningLocked() {
 			e.Running = t.since
+		}
+	case a.suspect:
+		e.Text = "waiting to run in isolation after a crash"
+		if a.text != "" {
+			e.Text += "; " + a.text
 		}
 	case a.text != "":
 		e.Text = a.text

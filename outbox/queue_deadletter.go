@@ -74,7 +74,7 @@ func decodeDeadLetter(id ID, value []byte) (deadLetter, error) {
 // makeDeadLetter makes a dead letter of a waiting message.
 func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 	a := readAssignment(c.tx, s.ID)
-	kept := assignment{doubtful: a.doubtful, suspect: a.suspect}
+	kept := assignment{doubtful: a.maybeHandled(), suspect: a.suspect}
 	if s.jobID() != s.ID {
 		kept.failures = c.failuresOf(s.ID)
 	}
@@ -82,7 +82,7 @@ func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 	o, id := c.o, ID{s.Node, cmp.Or(s.Seq, 1<<62)}
 	c.countDead(id.Node, 1)
 	if _, covered := tombstoneOf(c.tx, s.ID); covered {
-		if a.doubtful && reason != Damaged {
+		if kept.doubtful && reason != Damaged {
 			reason = Unknown // on a full disk, only the reason can record the doubt
 		}
 		c.cover(id, reason, text)

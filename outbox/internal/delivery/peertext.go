@@ -14,3 +14,13 @@ func IsUnreported(text string) bool { return strings.HasPrefix(text, wiretext.No
 func MarkUnreported(text string) string {
 	return wiretext.NoResult + strings.TrimPrefix(text, wiretext.NoResult)
 }
+
+// RejectionText describes why a member rejected a job. A member reports "not now" with the status for a missing
+// listener even if it has a listener, so that status is omitted.
+func RejectionText(cause error) string {
+	text := strings.TrimPrefix(cause.Error(), wiretext.NoListener+": ")
+	if strings.HasPrefix(text, "not now") {
+		return text
+	}
+	return cause.Error()
+}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -256,7 +255,7 @@ func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJo
 	msg.Group = unicast.GroupOf(call)
 	var handlerErr error
 	var out *codec.OutboxOutput // not a part of r, which may be kept for long
-	handle := func(tx *Tx) error { return m.runJob(r, tx, msg, friend.Of(j).Isolated) }
+	handle := func(tx *Tx) error { return m.runJob(r, tx, msg, j) }
 	goWithTx(&tx.Tx, handle, func(err error) { // counted in runs.handlers; a shutdown may give the run up before the handler returns
 		handlerErr = err
 		out = m.outputFor(0, it.MaxOutput, tx.result)

@@ -8,8 +8,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -23,7 +26,7 @@ const (
 	clearedPause = 100 * time.Millisecond
 )
 
-var errWorkerNotIdle = errors.New("the job must run alone after a crash, and is waiting for a worker to finish its other jobs")
+var errWorkerNotIdle = errors.New("no worker has finished its other jobs yet")
 
 // clearedError is an ErrNotNow for a job that turned out not to crash its worker.
 type clearedError struct{ error }
@@ -56,7 +59,8 @@ func newIsolation(workers wiring.Isolator) *isolation {
 }
 
 // runJob calls the handler for a group's job. It returns an ErrNotNow if the job may not start yet.
-func (m *groupMember) runJob(r *run, tx *Tx, msg Message, isolated bool) error {
+func (m *groupMember) runJob(r *run, tx *Tx, msg Message, j *codec.OutboxJob) error {
+	isolated := friend.Of(j).Isolated
 	if isolated {
 		release, err := m.awaitWorker(r, &msg)
 		if errors.Is(err, wiring.ErrWorkerSurvived) {
@@ -68,6 +72,9 @@ func (m *groupMember) runJob(r *run, tx *Tx, msg Message, isolated bool) error {
 		release = sync.OnceFunc(release)
 		defer release()
 		defer context.AfterFunc(r.ctx, release)() // a handler that ignores its timeout must not keep the worker
+		if !friend.Of(j).Strict {
+			defer time.AfterFunc(delivery.IsolationLimit, release).Stop()
+		}
 		if m.runs.isShut() {
 			return notNow(errInboxClosing)
 		}
