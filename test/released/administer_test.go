@@ -13,7 +13,7 @@ import (
 func TestCAAdministersReleasedNodes(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseBetween(t, v04, v04+1, func(t *testing.T, r release) {
+	eachReleaseBetween(t, v04, v05, func(t *testing.T, r release) {
 		m := newMachine(t, "parley")
 		r.unpack(t, "invited.tar.gz", m.Dir)
 		if time.Now().Before(readCertificate(t, m.Dir, "ca", "ca.crt").NotBefore) {

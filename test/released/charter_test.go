@@ -15,7 +15,7 @@ import (
 func TestCharterReachesReleasedLeavesAndHomes(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v04, func(t *testing.T, r release) {
+	eachReleaseBetween(t, v04, slowTestsBefore(), func(t *testing.T, r release) {
 		released, current := r.build(t), harness.Build(t)
 		for name, programs := range map[string][2]string{"released homes": {released, released}, "mixed homes": {current, released}, "current homes": {current, current}} {
 			t.Run(name, func(t *testing.T) {

@@ -21,7 +21,10 @@ func TestReleasedClients(t *testing.T) {
 	eachReleaseSince(t, v03, func(t *testing.T, r release) {
 		clients := filepath.Join(r.source(t), "clients")
 		python, javascript := []string{"test_messages", "test_faults", "test_programs"}, []string{"messages.test.js", "faults.test.js"}
-		if r.version >= v04 { // only the new features, to keep the gate short
+		switch { // only the new features, to keep the gate short
+		case r.version >= v05:
+			python, javascript = []string{"test_queries.Queries"}, []string{"--test-name-pattern=^requestAll$", "queries.test.js"}
+		case r.version >= v04:
 			python, javascript = []string{"test_jobs", "test_maps"}, []string{"jobs.test.js", "maps.test.js"}
 		}
 		t.Run("python", func(t *testing.T) {

@@ -15,6 +15,31 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
+// newClient returns today's Go client of an agent, and closes it when the test ends.
+func newClient(t *testing.T, m *harness.Machine, agent string) *client.Client {
+	c, err := client.New(client.Config{
+		Socket: filepath.Join(m.Dir, "parley", agent+".sock"), Timeout: testwait.Limit, Logger: slog.New(slog.DiscardHandler),
+	})
+	check(t, err)
+	t.Cleanup(func() { _ = c.Close() })
+	return c
+}
+
+// A program that was built with the Go client of a release works with today's agent.
+func TestReleasedGoClient(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachReleaseSince(t, v05, func(t *testing.T, r release) {
+		source, err := filepath.Abs(filepath.Join("testdata", r.commit, "client.go"))
+		check(t, err)
+		program := harness.BuildIn(t, r.source(t), source) // the working directory's module provides the imports
+		m := harness.NewMachine(t)
+		a := m.Agent("a", "--data-dir", "data", "--map", "flags")
+		a.Parley("listen", "--topic", "fails", "--exec", "printf out; exit 3").Await("listening")
+		m.Start(program).End(0)
+	})
+}
+
 // Today's Go client works with the agent of a release, and resumes when that agent is upgraded.
 func TestGoClientWithReleasedAgents(t *testing.T) {
 	needHistory(t)
@@ -24,15 +49,11 @@ func TestGoClientWithReleasedAgents(t *testing.T) {
 		m.Program = r.build(t)
 		flags := []string{"--data-dir", "data", "--map", "flags"}
 		old := m.Agent("a", flags...)
-		c, err := client.New(client.Config{
-			Socket: filepath.Join(m.Dir, "parley", "a.sock"), Timeout: testwait.Limit, Logger: slog.New(slog.DiscardHandler),
-		})
-		check(t, err)
-		defer c.Close()
+		c := newClient(t, m, "a")
 
 		gaps := make(chan int, 10)
 		onLagged := client.OnLagged(func(missed int) { gaps <- missed })
-		_, err = c.Listen(t.Context(), "t", func(_ context.Context, m client.Message) ([]byte, error) {
+		_, err := c.Listen(t.Context(), "t", func(_ context.Context, m client.Message) ([]byte, error) {
 			if string(m.Body) == "bad" {
 				return nil, client.ErrNever
 			}

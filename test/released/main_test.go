@@ -4,16 +4,18 @@
 //
 // A release is one line in [releases] and one folder in testdata, named after its commit:
 //
-//	verbs.txt      each verb or alias, a colon, its flags (hidden ones too) and the variables of its help
-//	openapi.json   the description that its gateway served
-//	socket.txt     the routes of its control socket; a test of cmd/internal/server reads them
-//	frames.txt     frames of clients, with every field; a test of internal/control/frame reads them (since 0.3)
-//	metrics.txt    the series of its metrics; see [metricNames] (since 0.3)
-//	data.tar.gz    the authority, identities and data directories that it wrote
-//	contents.json  what data.tar.gz holds; see [contents]
-//	invited.tar.gz a cluster that it created with invitations; see invited_test.go (since 0.4)
+//	verbs.txt          each verb or alias, a colon, its flags (hidden ones too) and the variables of its help
+//	openapi.json       the description that its gateway served
+//	socket.txt         the routes of its control socket; a test of cmd/internal/server reads them
+//	frames.txt         frames of clients, with every field; a test of internal/control/frame reads them (since 0.3)
+//	metrics.txt        the series of its metrics; see [metricNames] (since 0.3)
+//	data.tar.gz        the authority, identities and data directories that it wrote
+//	contents.json      what data.tar.gz holds; see [contents]
+//	invited.tar.gz     a cluster that it created with invitations; see invited_test.go (since 0.4)
+//	replicated.tar.gz  its shared outboxes; see replicated_test.go (since 0.5)
+//	client.go          a program that uses its Go client (since 0.5)
 //
-// The release wrote these files, so newer code must not regenerate them. Their keys protect nothing.
+// These files record the release, so newer code must not regenerate them. Their keys protect nothing.
 //
 // testdata/api.txt is different: it lists today's exported API, and -update rewrites it.
 //
@@ -55,6 +57,7 @@ const (
 	v02         // topics, groups and headers
 	v03         // leaves, connections, URLs of any scheme, published revocations and the clients
 	v04         // invitations, job results and delays, map options, and relays for all connections
+	v05         // shared and replicated outboxes, queries, withdrawals, fleets and the Go client
 	unreleased
 )
 
@@ -63,6 +66,7 @@ var releases = []release{
 	{commit: "c7b2abf", version: v02, command: "./cmd/parley"},
 	{commit: "c6aab5e", version: v03, command: "./cmd/parley"},
 	{commit: "9bf022d", version: v04, command: "./cmd/parley"},
+	{commit: "e8a2463", version: v05, command: "./cmd/parley"},
 }
 
 const root = "../.."
@@ -86,6 +90,10 @@ func eachReleaseBefore(t *testing.T, v version, test func(*testing.T, release)) 
 func eachReleaseBetween(t *testing.T, since, before version, test func(*testing.T, release)) {
 	eachOf(t, slices.DeleteFunc(slices.Clone(releases), func(r release) bool { return r.version < since || r.version >= before }), test)
 }
+
+// slowTestsBefore limits the releases of slow scenarios that mainly test the fallbacks for 0.4 and earlier. To keep the gate
+// short, later releases run these scenarios only in the long form.
+func slowTestsBefore() version { return testwait.Size(v05, unreleased) }
 
 func eachOf(t *testing.T, some []release, test func(*testing.T, release)) {
 	for _, r := range some {

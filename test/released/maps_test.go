@@ -42,7 +42,7 @@ func embed(t *testing.T, name string, seeds ...string) *parley.Node {
 }
 
 func TestMapBesideAReleasedNode(t *testing.T) {
-	besideFlags(t, unreleased, func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
+	besideFlags(t, slowTestsBefore(), func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
 		flags, err := parley.ShareMap[string](seed, "flags")
 		check(t, err)
 		check(t, flags.SetDefault("colour", "grey"))
@@ -69,7 +69,7 @@ func TestMapBesideAReleasedNode(t *testing.T) {
 }
 
 func TestMapIsHandedToAReleasedNode(t *testing.T) {
-	besideFlags(t, unreleased, func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
+	besideFlags(t, slowTestsBefore(), func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
 		old, job := startOld(), embed(t, "job")
 		flags, err := parley.ShareMap[string](job, "flags")
 		check(t, err)

@@ -40,7 +40,8 @@ func metricNames(t *testing.T) (names []string) {
 	m := harness.NewMachine(t)
 	m.Env = append(m.Env, "PARLEY_HTTP_TOKEN="+strings.Repeat("0123456789abcdef", 4))
 	m.Parley("ca", "issue", "--init", "node1").End(0)
-	a := m.Agent("node1", "--identity", "node1", "--data-dir", "data", "--group", "workers", "--http", "127.0.0.1:0", "--monitor", "127.0.0.1:0")
+	a := m.Agent("node1", "--identity", "node1", "--data-dir", "data", "--group", "workers", "--outbox-at", "node1,node2,node3",
+		"--http", "127.0.0.1:0", "--monitor", "127.0.0.1:0")
 	for _, line := range lines(get(t, a.Await(`monitor +(http://\S+)\n`)[1]+"/metrics")) {
 		switch {
 		case strings.HasPrefix(line, "# TYPE parley_"):

@@ -27,7 +27,9 @@ func TestQueriesWithAReleasedNode(t *testing.T) {
 			fromOld, fromToday, _ := strings.Cut(today.Parley(append(query, "--json", "bad")...).End(6), "\n")
 			contains(t, fromOld, `"node":"old","outcome":"HANDLER FAILED"`, "exit status 3")
 			contains(t, fromToday, `"exit_code":3`, `"body":"xxx`)
-			if strings.Contains(fromOld, "exit_code") {
+			if r.version >= v05 {
+				contains(t, fromOld, `"exit_code":3`, `"body":"xxx`)
+			} else if strings.Contains(fromOld, "exit_code") {
 				t.Errorf("the released node reports an exit code: %s", fromOld)
 			}
 		}
@@ -39,7 +41,7 @@ func TestQueriesWithAReleasedNode(t *testing.T) {
 			m.Parley("request", "--agent", "old", "--all", "@role=db", "good").End(3)
 		}
 
-		// The released node and the released command ignore the output.
+		// The released node and the released command report the failure, even if they ignore the output.
 		for _, agent := range []string{"old", "today"} {
 			failed := m.Start(program, "request", "--agent", agent, "--timeout", "1m", "--topic", "t", "today", "bad")
 			failed.End(7)

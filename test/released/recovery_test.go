@@ -62,7 +62,7 @@ func copyPrivately(t *testing.T, to, from string) {
 func TestReleasedLeafUpdatesARecoveredServer(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v04, func(t *testing.T, r release) {
+	eachReleaseBetween(t, v04, slowTestsBefore(), func(t *testing.T, r release) {
 		for _, recovery := range []string{"restored", "rebuilt"} {
 			t.Run(recovery, func(t *testing.T) {
 				t.Parallel()
@@ -95,7 +95,7 @@ func TestReleasedLeafUpdatesARecoveredServer(t *testing.T) {
 func TestWithdrawalBesideAReleasedIssuer(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v04, func(t *testing.T, r release) {
+	eachReleaseBetween(t, v04, v05, func(t *testing.T, r release) {
 		l, program := newRecoveryLab(t), r.build(t)
 		old := releasedAgent(l.Machine, program, "old", "--data-dir", "old", "--join", l.invite("--issuer", "old"))
 		pattern := l.invite("worker-*")

@@ -17,7 +17,7 @@ import (
 func TestRestoreWithAReleasedReceiver(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v04, func(t *testing.T, r release) {
+	eachReleaseBetween(t, v04, slowTestsBefore(), func(t *testing.T, r release) {
 		m, program, backup := harness.NewMachine(t), r.build(t), t.TempDir()
 		leave := func(agents ...*harness.Agent) {
 			for _, a := range agents {

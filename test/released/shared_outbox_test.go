@@ -12,7 +12,7 @@ import (
 func TestSharedJobsWaitForAnUpgradedWorker(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseBetween(t, v02, unreleased, func(t *testing.T, r release) {
+	eachReleaseBetween(t, v02, v05, func(t *testing.T, r release) {
 		m, program := harness.NewMachine(t), r.build(t)
 		host := m.Agent("host", "--data-dir", "host", "--outbox-at", "host")
 		releasedAgent(m, program, "old", "--data-dir", "old", "--join", host.Addr)

@@ -8,12 +8,12 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A released node cannot declare its patterns and topics to the homes. A subscription that it or any other node has
+// A node of 0.4 cannot declare its patterns and topics to the homes. A subscription that it or any other node has
 // confirmed still receives the next message of every publisher, whether or not that has published on the topic before.
 func TestTopicsInFleetWithReleasedNodes(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v04, func(t *testing.T, r release) {
+	eachReleaseBetween(t, v04, slowTestsBefore(), func(t *testing.T, r release) {
 		released, current := r.build(t), harness.Build(t)
 		for name, second := range map[string]string{"released leaf": current, "released leaf and home": released} {
 			t.Run(name, func(t *testing.T) {
