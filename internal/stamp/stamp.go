@@ -4,7 +4,7 @@ package stamp
 
 // Unversioned is what a node reports as its version if it was built from a source tree without a commit. It includes the
 // upcoming release, so that "parley doctor" can tell such builds of different releases apart.
-const Unversioned = "0.5-devel"
+const Unversioned = "0.6-devel"
 
 var (
 	// Version is that of the release, such as v0.3.0, or of a snapshot, such as v0.3.0+snapshot.20260102030405.g0123456.
