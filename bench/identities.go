@@ -1,8 +1,6 @@
 package main
 
 import (
-	"crypto/rand"
-	"encoding/base64"
 	"fmt"
 	"io"
 	"os"
@@ -10,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/parley-mesh/parley/bench/internal/rig"
 	"github.com/parley-mesh/parley/identity"
 )
 
@@ -21,26 +20,11 @@ const secured = "-tls"
 // issueIdentities makes an identity for each role and for each node of a cluster, in the
 // directory where loadIdentity finds them.
 func issueIdentities() error {
-	a, err := identity.NewAuthority("bench", identity.AuthorityConfig{})
-	if err != nil {
-		return err
-	}
-	var key [32]byte
-	_, _ = rand.Read(key[:]) // never fails
 	names := []string{"help", "receive", "send", "receiver", "sender"}
 	for i := range firstCluster - 2 {
 		names = append(names, furtherNode(i))
 	}
-	for _, name := range names {
-		if _, err := a.Issue(identityDir(name), name, identity.Leaf{}); err != nil {
-			return err
-		}
-		line := base64.StdEncoding.EncodeToString(key[:]) + "\n"
-		if err := os.WriteFile(filepath.Join(identityDir(name), identity.FileGossipKeys), []byte(line), 0o600); err != nil {
-			return err
-		}
-	}
-	return nil
+	return rig.IssueIdentities(identityDir(""), names...)
 }
 
 // identityDir is within the run's own directory: see build.

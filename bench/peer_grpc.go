@@ -7,28 +7,13 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/encoding"
-	"google.golang.org/grpc/mem"
+
+	"github.com/parley-mesh/parley/bench/internal/rawcodec"
 )
 
 // grpcPeer is gRPC without TLS: unary calls for requests, a client's stream for one-way
 // messages. Its codec hands bytes through, so that no protobuf is in the figures.
 type grpcPeer struct{}
-
-type rawCodec struct{}
-
-func (rawCodec) Name() string { return "raw" }
-
-func (rawCodec) Marshal(v any) (mem.BufferSlice, error) {
-	return mem.BufferSlice{mem.SliceBuffer(*v.(*[]byte))}, nil
-}
-
-func (rawCodec) Unmarshal(data mem.BufferSlice, v any) error {
-	*v.(*[]byte) = data.Materialize()
-	return nil
-}
-
-var _ encoding.CodecV2 = rawCodec{}
 
 var grpcPush = grpc.StreamDesc{StreamName: "Push", ClientStreams: true}
 
@@ -51,7 +36,7 @@ func (grpcPeer) receive(_ task, s *sink) (string, error) {
 			}
 		}
 	}
-	srv := grpc.NewServer(grpc.ForceServerCodecV2(rawCodec{}))
+	srv := grpc.NewServer(grpc.ForceServerCodecV2(rawcodec.Codec{}))
 	srv.RegisterService(&grpc.ServiceDesc{
 		ServiceName: "bench",
 		HandlerType: (*any)(nil),
@@ -68,7 +53,7 @@ func (grpcPeer) receive(_ task, s *sink) (string, error) {
 
 func (grpcPeer) connect(t task) (sender, error) {
 	conn, err := grpc.NewClient(t.receiver, grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(rawCodec{})))
+		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(rawcodec.Codec{})))
 	if err != nil {
 		return nil, err
 	}

@@ -9,6 +9,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/parley-mesh/parley/bench/internal/natsd"
 )
 
 // jetstreamPeer is NATS JetStream: a stream with file storage and one replica, by a server
@@ -21,7 +23,7 @@ func (jetstreamPeer) help(task) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return startNATS(server.Options{JetStream: true, StoreDir: dir, SyncAlways: true})
+	return natsd.Start(server.Options{JetStream: true, StoreDir: dir, SyncAlways: true})
 }
 
 // receive makes the stream.

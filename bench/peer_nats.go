@@ -1,11 +1,11 @@
 package main
 
 import (
-	"errors"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
+	"github.com/parley-mesh/parley/bench/internal/natsd"
 	"github.com/parley-mesh/parley/identity"
 )
 
@@ -22,7 +22,7 @@ func (p natsPeer) help(task) (string, error) {
 	if p.identity != nil {
 		o.TLSConfig = p.identity.TLS()
 	}
-	return startNATS(o)
+	return natsd.Start(o)
 }
 
 func (p natsPeer) dial(url string) (*nats.Conn, error) {
@@ -30,20 +30,6 @@ func (p natsPeer) dial(url string) (*nats.Conn, error) {
 		return nats.Connect(url, nats.Secure(p.identity.TLS()))
 	}
 	return nats.Connect(url)
-}
-
-// startNATS starts a server on loopback, which ends with the process, and returns its URL.
-func startNATS(o server.Options) (string, error) {
-	o.Host, o.Port, o.NoLog, o.NoSigs = "127.0.0.1", server.RANDOM_PORT, true, true
-	s, err := server.NewServer(&o)
-	if err != nil {
-		return "", err
-	}
-	go s.Start()
-	if !s.ReadyForConnections(10 * time.Second) {
-		return "", errors.New("the NATS server does not start")
-	}
-	return s.ClientURL(), nil
 }
 
 func (p natsPeer) receive(t task, s *sink) (string, error) {

@@ -21,6 +21,8 @@ import (
 	"runtime/pprof"
 	"slices"
 	"strings"
+
+	"github.com/parley-mesh/parley/bench/internal/rig"
 )
 
 // dialer makes a connection to the server.
@@ -54,7 +56,7 @@ func main() {
 
 	dir := must(os.MkdirTemp("", "bench"))
 	defer os.RemoveAll(dir)
-	issueIdentities(dir)
+	check(rig.IssueIdentities(dir, "server", "dialer"))
 	server, stopServer := spawnServer(dir)
 	defer stopServer()
 	var rows []*row

@@ -2,9 +2,7 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/tls"
-	"encoding/base64"
 	"encoding/json"
 	"io"
 	"log/slog"
@@ -14,7 +12,6 @@ import (
 	"path/filepath"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/identity"
 )
 
 const (
@@ -24,18 +21,6 @@ const (
 
 // addresses are those of the server's bare listeners and of its two nodes.
 type addresses struct{ TCP, TLS, PlainNode, SecuredNode string }
-
-// issueIdentities makes the directories "server" and "dialer" in dir.
-func issueIdentities(dir string) {
-	authority := must(identity.NewAuthority("bench", identity.AuthorityConfig{}))
-	key := make([]byte, 32)
-	rand.Read(key)
-	line := base64.StdEncoding.EncodeToString(key) + "\n"
-	for _, name := range []string{"server", "dialer"} {
-		must(authority.Issue(filepath.Join(dir, name), name, identity.Leaf{}))
-		check(os.WriteFile(filepath.Join(dir, name, identity.FileGossipKeys), []byte(line), 0o600))
-	}
-}
 
 // startNode starts a node that runs until the process ends.
 func startNode(cfg parley.Config) *parley.Node {

@@ -11,18 +11,18 @@
 package main
 
 import (
-	"bufio"
 	"encoding/binary"
 	"flag"
 	"fmt"
-	"io"
 	"log"
 	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/parley-mesh/parley/bench/internal/figures"
+	"github.com/parley-mesh/parley/bench/internal/rig"
 )
 
 const members, senders = 10, 4
@@ -64,21 +64,21 @@ func main() {
 	flag.Parse()
 	switch flag.Arg(0) {
 	case "server":
-		serve(startServer(flag.Arg(1)))
+		rig.Serve(startServer(flag.Arg(1)))
 	case "members":
-		serve(startMembers(flag.Arg(1)))
+		rig.Serve(startMembers(flag.Arg(1)))
 	}
 	dir := must(os.MkdirTemp("", "bench"))
 	defer os.RemoveAll(dir)
-	url, stopServer := spawn("server", dir)
+	url, stopServer := rig.Spawn("server", dir)
 	defer stopServer()
-	seed, stopMembers := spawn("members", url)
+	seed, stopMembers := rig.Spawn("members", url)
 	defer stopMembers()
 	systems := slices.Concat(parleySystems(seed), natsSystems(url))
 
 	fmt.Println("| test | handler | senders | callers | system | jobs/s | p50, µs | p99, µs | busiest / mean |\n|---|--:|--:|--:|---|--:|--:|--:|--:|")
 	for i, sc := range scenarios {
-		results := make([][4][]float64, len(systems))
+		results := make([][4]figures.Series, len(systems))
 		for range *rounds {
 			for k, sys := range systems {
 				if strings.Contains(*tests, sc.name) && strings.Contains(*peers, sys.name) && (!sys.baseline || sc.handler == 0 && sc.jobs == 0) {
@@ -91,7 +91,7 @@ func main() {
 		for k, r := range results {
 			if r[0] != nil {
 				fmt.Printf("| %s | %v | %d | %d | %s | %.0f | %.1f | %.0f | %.2f |\n", sc.name, sc.handler, sc.senders, sc.callers,
-					systems[k].name, rank(r[0], 50), rank(r[1], 50), rank(r[2], 50), rank(r[3], 50))
+					systems[k].name, r[0].Percentile(50), r[1].Percentile(50), r[2].Percentile(50), r[3].Percentile(50))
 			}
 		}
 	}
@@ -106,7 +106,7 @@ func (sc scenario) measure(sys system, topic string, d time.Duration) [4]float64
 		job[8] = 1
 	}
 	var mu sync.Mutex
-	var times []float64
+	var times figures.Series
 	var handled [members]float64
 	var callers sync.WaitGroup
 	from := time.Now().Add(d / 4)
@@ -134,7 +134,7 @@ func (sc scenario) measure(sys system, topic string, d time.Duration) [4]float64
 	}
 	callers.Wait()
 	d, n := min(d, time.Since(from)), float64(len(times))
-	return [4]float64{n / d.Seconds(), rank(times, 50), rank(times, 99), slices.Max(handled[:]) * members / n}
+	return [4]float64{n / d.Seconds(), times.Percentile(50), times.Percentile(99), slices.Max(handled[:]) * members / n}
 }
 
 // work is a member's handler.
@@ -145,34 +145,6 @@ func work(member int, job []byte) (reply []byte) {
 	}
 	time.Sleep(d)
 	return []byte{byte(member)}
-}
-
-// rank sorts xs and returns a percentile, or 0 of none.
-func rank(xs []float64, percent int) float64 {
-	if len(xs) == 0 {
-		return 0
-	}
-	slices.Sort(xs)
-	return xs[(len(xs)*percent+99)/100-1]
-}
-
-// spawn runs this program in a role and returns the address that it serves at.
-func spawn(args ...string) (addr string, stop func()) {
-	cmd := exec.Command(must(os.Executable()), args...)
-	cmd.Stderr = os.Stderr
-	in, out := must(cmd.StdinPipe()), must(cmd.StdoutPipe())
-	check(cmd.Start())
-	return strings.TrimSpace(must(bufio.NewReader(out).ReadString('\n'))), func() {
-		check(in.Close())
-		check(cmd.Wait())
-	}
-}
-
-// serve reports addr to the parent, and exits when that closes the input.
-func serve(addr string) {
-	fmt.Println(addr)
-	must(io.Copy(io.Discard, os.Stdin))
-	os.Exit(0)
 }
 
 func check(err error) {

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"log"
 	"log/slog"
 	"math/rand/v2"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/parley-mesh/parley/bench/internal/natsd"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -19,12 +19,7 @@ import (
 const patience = 30 * time.Second
 
 func startServer(dir string) (url string) {
-	s := must(server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoLog: true, NoSigs: true, JetStream: true, StoreDir: dir}))
-	go s.Start()
-	if !s.ReadyForConnections(patience) {
-		log.Fatal("the NATS server does not start")
-	}
-	return s.ClientURL()
+	return must(natsd.Start(server.Options{JetStream: true, StoreDir: dir}))
 }
 
 // startNode starts a node, which is a member of the group if it has a handler.

@@ -15,6 +15,14 @@ type Series []float64
 // Median returns the middle value of a series that is not empty.
 func (s Series) Median() float64 { return slices.Sorted(slices.Values(s))[len(s)/2] }
 
+// Percentile returns a percentile from 1 to 100 by the nearest-rank method, or 0 if s is empty.
+func (s Series) Percentile(percent int) float64 {
+	if len(s) == 0 {
+		return 0
+	}
+	return slices.Sorted(slices.Values(s))[(len(s)*percent+99)/100-1]
+}
+
 // Over returns s divided by other, round by round.
 func (s Series) Over(other Series) (ratios Series) {
 	for round := range min(len(s), len(other)) {

@@ -1,0 +1,30 @@
+package rig
+
+import (
+	"crypto/rand"
+	"encoding/base64"
+	"os"
+	"path/filepath"
+
+	"github.com/parley-mesh/parley/identity"
+)
+
+// IssueIdentities creates a CA and a gossip key, and writes the identity of each named node to dir/NAME.
+func IssueIdentities(dir string, names ...string) error {
+	ca, err := identity.NewAuthority("bench", identity.AuthorityConfig{})
+	if err != nil {
+		return err
+	}
+	var key [32]byte
+	_, _ = rand.Read(key[:]) // never fails
+	line := base64.StdEncoding.EncodeToString(key[:]) + "\n"
+	for _, name := range names {
+		if _, err := ca.Issue(filepath.Join(dir, name), name, identity.Leaf{}); err != nil {
+			return err
+		}
+		if err := os.WriteFile(filepath.Join(dir, name, identity.FileGossipKeys), []byte(line), 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
+}
