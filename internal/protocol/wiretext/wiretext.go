@@ -54,6 +54,7 @@ const (
 	HandlerCannotRun   = "(its handler cannot run"
 	NoBroadcasts       = "the node does not accept broadcasts"
 	NoFreeListener     = "no listener was free in time"
+	Shed               = "shed because it could not finish in time"
 )
 
 // Prefixes of the reasons why a handler did not finish.

@@ -1,0 +1,159 @@
+package overload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+)
+
+// ErrShed is the cause of a call that did not start by its cutoff. It matches context.DeadlineExceeded.
+var ErrShed error = shedError{}
+
+type shedError struct{}
+
+func (shedError) Error() string { return wiretext.Shed }
+func (shedError) Unwrap() error { return context.DeadlineExceeded }
+
+// Wait follows one call from its arrival in a queue until it is shed or finishes. A nil Wait stands for a call that is
+// never shed. The queue's lock must be held for all methods except Finish.
+type Wait struct {
+	rule    *Rule
+	arrived time.Time
+	timeout time.Duration // from its arrival, without Deadline.Margin
+	loss    time.Duration // Rule.loss at its arrival, so that a burst is not shortened by its own losses
+
+	// rule.mu guards writes to these fields.
+	isWaiting bool
+	isLate    bool
+	started   time.Time
+	timer     *time.Timer
+}
+
+// Enqueue begins the wait of a call. It returns nil if the call has no deadline.
+//
+// The wait lasts until Start returns true, or until Leave or Cancel is called. If the cutoff precedes the deadline,
+// expire is called at the cutoff in a separate goroutine. It should lock the queue, and remove the call if it
+// [Wait.IsWaiting]. The queue must watch the deadline itself.
+func (r *Rule) Enqueue(arrived time.Time, deadline Deadline, expire func(*Wait)) *Wait {
+	if deadline.At.IsZero() {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.waiting == 0 {
+		r.loss = 0
+	}
+	r.waiting++
+	w := &Wait{rule: r, arrived: arrived, timeout: deadline.At.Sub(arrived) - deadline.Margin, loss: r.loss, isWaiting: true}
+	if maxWait := r.maxWaitLocked(w.timeout, w.loss, arrived); maxWait < w.timeout+deadline.Margin {
+		w.timer = time.AfterFunc(maxWait-time.Since(arrived), func() {
+			if w.reachedCutoff() {
+				expire(w)
+			}
+		})
+	}
+	return w
+}
+
+// Bypass returns the Wait of a call that starts immediately. Finish must follow.
+func (r *Rule) Bypass(now, deadline time.Time) *Wait {
+	return &Wait{rule: r, arrived: now, started: now, timeout: deadline.Sub(now)}
+}
+
+// reachedCutoff handles the timer, and sets it again if the estimate has improved during the wait.
+func (w *Wait) reachedCutoff() bool {
+	w.rule.mu.Lock()
+	defer w.rule.mu.Unlock()
+	if !w.isWaiting {
+		return false
+	}
+	left := w.timeLeftLocked(time.Now())
+	if left > 0 {
+		w.timer.Reset(left)
+	}
+	return left <= 0
+}
+
+// timeLeftLocked returns the time until the cutoff. A call that has been late stays late.
+func (w *Wait) timeLeftLocked(now time.Time) time.Duration {
+	if w.isLate {
+		return 0
+	}
+	left := w.rule.maxWaitLocked(w.timeout, w.loss, now) - now.Sub(w.arrived)
+	w.isLate = left <= 0
+	return left
+}
+
+// IsWaiting reports whether the call is still in its queue.
+func (w *Wait) IsWaiting() bool { return w != nil && w.isWaiting }
+
+// Start reports whether the call may take a free slot. If not, the queue must reject it with the error of Leave.
+func (w *Wait) Start(now time.Time) bool {
+	if !w.IsWaiting() {
+		return true
+	}
+	r := w.rule
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if w.timeLeftLocked(now) <= 0 {
+		return false
+	}
+	w.stopLocked()
+	w.started = now
+	r.loss -= r.loss / lossGain
+	return true
+}
+
+// Leave removes a call that has not started, and returns the cause for its error. The argument is the cause of the call's
+// context, or ErrShed after expire or a failed Start. The result matches ErrShed if the call has run out of time.
+func (w *Wait) Leave(cause error) error {
+	if !w.IsWaiting() {
+		return cause
+	}
+	w.rule.mu.Lock()
+	defer w.rule.mu.Unlock()
+	w.stopLocked()
+	now := time.Now()
+	if !errors.Is(cause, context.DeadlineExceeded) || w.timeLeftLocked(now) > 0 {
+		return cause
+	}
+	w.rule.noteLossLocked(max(w.timeout, 0), now)
+	if cause == ErrShed {
+		return cause
+	}
+	return fmt.Errorf("%w: %w", ErrShed, cause)
+}
+
+// Cancel removes a call for a reason that has nothing to do with load. It does nothing if the wait is over.
+func (w *Wait) Cancel() { _ = w.Leave(nil) }
+
+func (w *Wait) stopLocked() {
+	w.isWaiting = false
+	w.rule.waiting--
+	if w.timer != nil {
+		w.timer.Stop()
+	}
+}
+
+// Finish records that a started call has released its slot. It returns the share of its timeout for which the call
+// held the slot, and whether it missed its deadline.
+func (w *Wait) Finish(now time.Time) (share float64, timedOut bool) {
+	if w == nil || w.started.IsZero() {
+		return 0, false
+	}
+	r, took := w.rule, now.Sub(w.started)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	timedOut = now.Sub(w.arrived) >= w.timeout
+	if !timedOut {
+		r.observeLocked(took, now)
+	} else if w.started.Sub(w.arrived) > w.timeout/minTimeoutShare {
+		// The queue is to blame only if it has used a significant part of the call's time.
+		r.observeTimeoutLocked(took, now)
+		r.noteLossLocked(w.timeout, now)
+	}
+	return float64(took) / float64(max(w.timeout, 1)), timedOut
+}
