@@ -51,6 +51,8 @@ func (s Source) String() string {
 
 // Inbound is a message received by a Replier or Puller. Its memory is reused after the handler returns.
 type Inbound struct {
+	inboundFriend
+
 	Body    []byte   // valid until the handler returns, which may modify it; see Take
 	Scratch []byte   // Replier: an empty buffer for the reply, usually of 64 KiB; valid as long as Body
 	Remote  net.Addr // the peer's address

@@ -88,7 +88,8 @@ func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
 	if !p.admit(conn, env, in) {
 		return false
 	}
-	conn.noteSender(env)
+	conn.noteSender(env, in)
+	p.ctx.roundTrip = conn.roundTrip()
 	msg.fill(env, in)
 	p.start(msg, b)
 	return true
@@ -137,7 +138,7 @@ func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) 
 	p.ctx.Parent, p.ctx.Until, p.ctx.run.Context = m.ctx, in.ReadAt().Add(m.cfg.handlingTime(env.Timeout)), &p.ctx.Lazy
 	if isJob(env) {
 		ok = p.takeSlot(env)
-	} else if ok = conn.tryTurn(m.cfg.InFlight); ok {
+	} else if ok = conn.tryTurn(m.cfg.concurrentCalls()); ok {
 		p.turn = conn
 	}
 	if ok && p.beginNew(env) {

@@ -2,6 +2,7 @@ package unicast
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/flush"
 	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/internal/overload"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
@@ -155,8 +157,8 @@ func (c *Call) findWayLocked() bool {
 	if !codec.IsGroup(env.To) {
 		return c.enterLinkLocked()
 	}
-	c.group, c.queue = env.To, m.groups.sender.Queue(jobs.Key{Group: env.To, Topic: env.Topic, Kind: env.Kind})
-	c.job.Size, c.job.Grace = len(env.Body), m.cfg.RestartWait
+	c.group, c.queue = env.To, m.groups.sender.Queue(jobs.Key{Group: env.To, Topic: env.Topic, Kind: env.Kind, Large: len(env.Body) > jobs.LargeJob})
+	c.job.Size, c.job.Grace, c.job.Deadline = len(env.Body), m.cfg.RestartWait, m.started.Add(c.deadline)
 	waits, ok := c.queue.Submit(&c.job, (*listener)(c))
 	if !ok {
 		c.queue.Release()
@@ -190,7 +192,7 @@ func (c *Call) advanceLocked(now time.Duration) *sp.RequestConn {
 		c.handOverLocked(nil)
 		return nil
 	}
-	if c.stage != awaitsSlot && !c.link.RequestSlot(&c.waiter, c.class(), c.env.Topic, len(c.env.Body), (*listener)(c)) {
+	if c.stage != awaitsSlot && !c.link.RequestSlot(&c.waiter, c.class(), c.env.Topic, len(c.env.Body), c.m.started.Add(c.deadline), (*listener)(c)) {
 		c.stage = awaitsSlot
 		return nil
 	}
@@ -369,7 +371,7 @@ func (c *Call) interruptLocked(cause error) {
 	case awaitsMember:
 		c.queue.Withdraw(&c.job, cause)
 	case awaitsSlot:
-		c.waiter.Withdraw()
+		c.waiter.Withdraw(cause)
 	case awaitsReply:
 		c.request.Abandon(cause)
 	case handedOver:
@@ -433,6 +435,11 @@ func (c *Call) generalOptions() callOptions {
 func (c *Call) attempt(general *callState, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
 	m, l := c.m, c.carrier
 	defer c.link.Release()
+	if cause := c.waiter.Err(); errors.Is(cause, overload.ErrShed) {
+		err := c.link.NoSlot(c.class(), cause)
+		m.noteIfShed(env.To, env.Topic, err)
+		return nil, notDelivered(c.link.Endpoint.URL, err), final
+	}
 	if l == nil {
 		// The message was never queued.
 		return m.exchangeOn(general, c.link, env)
@@ -450,7 +457,7 @@ func (c *Call) attempt(general *callState, env *codec.Envelope, frame []byte) ([
 func (c *Call) resumeJob(general *callState, env *codec.Envelope, frame []byte) ([]byte, *Error) {
 	g, spec := &c.m.groups, &Job{Group: c.group}
 	if err := c.queue.Refusal(&c.job); err != nil {
-		return nil, waitFailure(err)
+		return nil, g.waitFailure(c.group, env.Topic, err)
 	}
 	loss := general.options.narrowToMember()
 	first := memberCall{afterLoss: loss}

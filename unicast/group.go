@@ -33,6 +33,9 @@ func ReportNode(to *string) CallOption {
 // When one of N members is added or removed, about one in N keys moves. This provides affinity, not mutual
 // exclusion: senders may disagree about the owner until a change has spread by gossip, and during a partition.
 //
+// If the owner's port refuses connections, as after a crash, an [Idempotent] call goes to the key's next owner
+// without waiting for gossip.
+//
 // With cluster.Config.FetchOnDemand, it may not be known yet whether a live node is in the group. If that node
 // would own key, the call waits to find out, and fails with cluster.ErrNotFetched if ctx is done first.
 func Owner(key string) CallOption {

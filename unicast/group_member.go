@@ -30,7 +30,7 @@ func (e *execution) Value(key any) any {
 	if key == (jobKey{}) {
 		return e.job
 	}
-	return e.Lazy.Value(key)
+	return e.callContext.Value(key)
 }
 
 func jobOf(ctx context.Context) runningJob {
@@ -195,6 +195,10 @@ func (g *groups) awaitTurn(e *execution, slots *jobs.Slots, a jobs.Admission, en
 func waitLimit(env *codec.Envelope, a jobs.Admission, left time.Duration) time.Duration {
 	rtt := jobs.BoundRTT(env.Extras.Job.RTT)
 	limit := left - 2*rtt // then the rejection still reaches the caller, who would otherwise not know the outcome
+	if isSheddable(env) {
+		// A job that could not finish here returns to its sender's queue, which decides whether to shed it.
+		limit -= a.Expected
+	}
 	if env.Extras.TTL > 0 {
 		limit = min(limit, env.Extras.TTL)
 	}

@@ -59,6 +59,8 @@ func (r *memberCall) verdict(before jobs.Route) jobs.Verdict {
 	case r.Legacy != before.Legacy, errors.Is(failure, ErrKeyReused):
 		// The message was at fault: its format is too new for this member, or its key was used.
 		return jobs.Blameless
+	case wasShed(failure):
+		return jobs.Unsent // resting the member would only leave it idle
 	case r.unreachable:
 		return jobs.Unreachable
 	case failure.Err == ErrBusy:
@@ -66,6 +68,8 @@ func (r *memberCall) verdict(before jobs.Route) jobs.Verdict {
 		return jobs.Full
 	case failure.Outcome == NotDelivered:
 		return jobs.Rejected
+	case errors.Is(failure, context.DeadlineExceeded) && !errors.Is(failure, ErrInTransit):
+		return jobs.TimedOut
 	}
 	return jobs.Blameless
 }
@@ -127,7 +131,7 @@ func (g *groups) dispatch(c *callState, env *codec.Envelope) ([]byte, *Error) {
 	if o.extras.Key != "" && !o.owned {
 		return nil, notDelivered("", errKeyNeedsNode)
 	}
-	key := jobs.Key{Group: env.To, Topic: env.Topic, Kind: env.Kind}
+	key := jobs.Key{Group: env.To, Topic: env.Topic, Kind: env.Kind, Large: len(env.Body) > jobs.LargeJob}
 	spec := o.job
 	if spec == nil {
 		// This is a user's message, and no job of Dispatch.
@@ -140,7 +144,10 @@ func (g *groups) dispatch(c *callState, env *codec.Envelope) ([]byte, *Error) {
 	if key.Unlisted {
 		q.SetMembers(spec.Members, spec.Revision)
 	}
-	j := jobs.Job{OwnerKey: o.owner, Owned: o.owned, Size: len(env.Body), Costly: spec.Prepare != nil, Grace: o.restartWait, Avoid: spec.Avoid}
+	j := jobs.Job{
+		OwnerKey: o.owner, Owned: o.owned, FailOver: o.idempotent, Deadline: c.shedDeadline(env),
+		Size: len(env.Body), Costly: spec.Prepare != nil, Grace: o.restartWait, Avoid: spec.Avoid,
+	}
 	return g.tryMembers(c, env, spec, q, &j, o.narrowToMember(), nil)
 }
 
@@ -164,7 +171,7 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 			// The first attempt was begun by Messenger.Start.
 			r = *made
 		} else if err := q.Next(j, c.waiting); err != nil {
-			return nil, afterUnknown(unknown, waitFailure(err))
+			return nil, afterUnknown(unknown, g.waitFailure(spec.Group, env.Topic, err))
 		} else {
 			g.attempt(c, env, spec, a, &r)
 		}
@@ -180,6 +187,9 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 			return nil, failure
 		case errors.Is(failure, ErrKeyReused), r.unsent:
 			// The fault is the caller's, and no other member would do better.
+			return nil, afterUnknown(unknown, failure)
+		case failure.Outcome == NotDelivered && wasShed(failure):
+			// The job has used up its time for waiting, and would start too late at another member.
 			return nil, afterUnknown(unknown, failure)
 		case failure.Outcome == Unknown:
 			// Only an Idempotent job goes on, and only if its member has vanished.
@@ -227,10 +237,11 @@ func (r *memberCall) blame(member string) {
 }
 
 // waitFailure returns the failure of a job for which its queue has no member.
-func waitFailure(err error) *Error {
+func (g *groups) waitFailure(group, topic string, err error) *Error {
 	if rejection, ok := err.(*Error); ok { // of the last member that was excluded
 		return rejection
 	}
+	g.m.noteIfShed(group, topic, err)
 	return notDelivered("", err)
 }
 

@@ -2,6 +2,7 @@ package unicast
 
 import (
 	"context"
+	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -14,6 +15,9 @@ import (
 // While all n slots are in use, messages for the node's groups go to other members. Messages addressed to the
 // node by name wait for a slot, and take turns with the senders of group messages. A member without a limit is
 // always considered free. Streams do not use slots.
+//
+// Under overload, a Send or Request that has waited too long to finish before its deadline is shed. It fails with
+// [ErrBusy] and the Outcome NotDelivered, and the slots go to calls that can still succeed.
 //
 // Limit can wrap a whole [Mux] or individual routes. If limits are nested, load balancing uses the outermost.
 func Limit(n int, h Handler) Handler { return &limited{NewSlots(max(n, 1)), h} }
@@ -63,17 +67,19 @@ func NewSlots(n int) *Slots {
 // Resize sets the number of slots, which may be 0. Running handlers continue.
 func (s *Slots) Resize(n int) { s.state.Resize(n) }
 
-// Acquire waits for a slot. The caller must then call release exactly once. If ctx is done first, the error
-// matches [ErrBusy]. Acquire succeeds without using a slot if s is nil, or if ctx belongs to a message that
-// already holds a slot of s.
+// Acquire waits for a slot. The caller must then call release exactly once. If ctx is done first, or its message
+// is shed as described at [Limit], the error matches [ErrBusy]. Acquire succeeds without using a slot if s is nil,
+// or if ctx belongs to a message that already holds a slot of s.
 func (s *Slots) Acquire(ctx context.Context) (release func(), err error) {
 	if s == nil || jobOf(ctx).slots == &s.state {
 		return func() {}, nil
 	}
-	if err := s.state.Acquire(ctx); err != nil {
-		return nil, err
+	release, err = s.state.Acquire(ctx)
+	if err != nil {
+		size, _ := s.state.Load()
+		return nil, fmt.Errorf("%w: %d slots in use, which is the handler's Limit: %w", ErrBusy, size, err)
 	}
-	return func() { s.state.Finish(0) }, nil
+	return release, nil
 }
 
 // unwrap returns the state of s, or nil for no limit.

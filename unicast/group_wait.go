@@ -49,9 +49,9 @@ func (g groupHost) Probe(member string) jobs.Result {
 	return jobs.Result{Verdict: jobs.Unreachable, Err: failure.Err}
 }
 
-func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line codec.Line, notAhead bool) (codec.LineAnswer, jobs.Result) {
+func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line codec.Line, terms jobs.Terms) (codec.LineAnswer, jobs.Result) {
 	env := codec.Envelope{Kind: codec.KindRequest, From: g.m.name, To: member, Topic: protocol.TopicLine, Extras: codec.Extras{Job: job}}
-	r := memberCall{Route: route, notAhead: notAhead}
+	r := memberCall{Route: route, notAhead: terms.NotAhead}
 	if g.isSelf(member) {
 		// This node stands in its own line, in turn with the other senders.
 		var reply codec.Reply
@@ -60,7 +60,7 @@ func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line
 		reply.Status, reply.Text, reply.Body = g.serveLine(g.m.ctx, &env, nil)
 		r.body, r.failure = outcome(&env, &reply)
 	} else {
-		g.sendLine(&env, line, &r)
+		g.sendLine(&env, line, terms, &r)
 	}
 
 	result := jobs.Result{Route: r.Route, Verdict: jobs.Answered}
@@ -79,7 +79,7 @@ func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line
 }
 
 // sendLine sends env with line as its body.
-func (g *groups) sendLine(env *codec.Envelope, line codec.Line, r *memberCall) {
+func (g *groups) sendLine(env *codec.Envelope, line codec.Line, terms jobs.Terms, r *memberCall) {
 	m := g.m
 	ctx, cancel := context.WithTimeout(m.ctx, jobs.LineTime)
 	defer cancel()
@@ -91,9 +91,11 @@ func (g *groups) sendLine(env *codec.Envelope, line codec.Line, r *memberCall) {
 		return
 	}
 	defer l.Release()
-	if !line.Release {
+	if !line.Release && !terms.Small {
 		// A job that is queued on a thin link can go to no other member, so the earlier ones leave first.
 		l.AwaitBulk(ctx, peer.Jobs, queuedJobBytes)
+	}
+	if !line.Release {
 		r.RTT = 0 // each ticket measures it anew
 	}
 	if line.MayShare {
@@ -140,7 +142,7 @@ func (g *groups) serveLine(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 	}
 	defer g.tickets.remove(env.From)
 
-	t := &jobs.Ticket{TicketID: id, Group: j.Group, Want: int(line.Slots), RTT: j.RTT, Sender: ctx, MayShare: line.MayShare}
+	t := &jobs.Ticket{TicketID: id, Group: j.Group, Want: int(line.Slots), RTT: j.RTT, Sender: ctx, MayShare: line.MayShare, Prompt: line.Reserved == ""}
 	answer := codec.LineAnswer{Shared: slots.Enqueue(t)}
 	if answer.Shared == 0 {
 		if len(t.Granted()) == 0 {

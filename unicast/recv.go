@@ -11,12 +11,13 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/unicast/internal/jobs"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/series"
-	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
 // This file receives calls. The fast path comes first: it serves senders and topics whose route is cached.
@@ -38,39 +39,41 @@ func (m *Messenger) onRequest(ctx context.Context, in sp.Inbound) []byte {
 			continue
 		}
 		id, deadline := codec.NewID(r.env.ID.Instance(), seq), in.ReadAt().Add(m.cfg.handlingTime(timeout))
-		if m.beginCall(conn, r, seq, len(body), deadline) {
-			return m.serve(conn, r, &in, &id, body)
+		if call := m.beginCall(conn, r, seq, len(body), deadline); call != nil {
+			return m.serve(call, conn, r, &in, &id, body)
 		}
 	}
 	return m.receiveCall(ctx, conn, &in)
 }
 
-// beginCall admits call number seq, and gives conn.run the context for its handler. False means that the
-// Messenger is closing or has seen that number, and that nothing was recorded.
-func (m *Messenger) beginCall(conn *inboundConn, r *knownRoute, seq uint64, size int, deadline time.Time) bool {
+// beginCall admits call number seq, and returns the context for its handler. It returns nil, and records nothing,
+// if the Messenger is closing or has seen that number.
+func (m *Messenger) beginCall(conn *inboundConn, r *knownRoute, seq uint64, size int, deadline time.Time) *callContext {
 	if !m.handlers.Enter() {
-		return false
+		return nil
 	}
 	if len(conn.contexts) == 0 {
-		conn.contexts = make([]wait.Lazy, 10) // none is reused, because a handler may keep its context
+		conn.contexts = make([]callContext, 8) // none is reused, because a handler may keep its context
 	}
-	conn.run.Context, conn.contexts = &conn.contexts[0], conn.contexts[1:]
-	conn.run.Context.Parent, conn.run.Context.Until = m.ctx, deadline // not the connection's: a retry may collect the answer
+	ctx := &conn.contexts[0]
+	conn.run.Context, conn.contexts = &ctx.Lazy, conn.contexts[1:]
+	ctx.Parent, ctx.Until = m.ctx, deadline // not the connection's: a retry may collect the answer
+	ctx.roundTrip = conn.roundTrip()
 	if !m.seen.BeginNew(&conn.run, &r.env, seq, size) {
 		m.handlers.Leave()
-		return false
+		return nil
 	}
-	return true
+	return ctx
 }
 
 // serve runs the handler of an admitted call, and returns the reply.
-func (m *Messenger) serve(conn *inboundConn, r *knownRoute, in *sp.Inbound, id *codec.ID, body []byte) (frame []byte) {
+func (m *Messenger) serve(ctx *callContext, conn *inboundConn, r *knownRoute, in *sp.Inbound, id *codec.ID, body []byte) (frame []byte) {
 	msg := r.msg
 	msg.ID, msg.Body = *id, body
 	if !r.borrows {
 		msg.Body = taken(in, body) // out of the connection's buffer
 	}
-	ctx, timing := conn.run.Context, &m.timings.handlers[r.env.Kind]
+	timing := &m.timings.handlers[r.env.Kind]
 	m.watchSenders() // cancels ctx if the sender dies
 
 	returned := false
@@ -198,7 +201,7 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 	r, rules := codec.Reply{ID: env.ID}, m.rules()
 	r.Status, r.Text = m.verify(&env, in)
 	if r.Status == codec.StatusOK {
-		conn.noteSender(&env)
+		conn.noteSender(&env, in)
 	}
 	switch {
 	case r.Status != codec.StatusOK:
@@ -212,10 +215,13 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 		}
 		// Only the user's calls take turns. Jobs are bounded by their slots, and pings and Parley's own calls pass.
 		if env.Kind != codec.KindPing && peer.ClassOf(env.Topic, isJob(&env)) == peer.User {
-			if !m.awaitTurn(ctx, conn, &env, in) {
-				return nil // not "busy": this may be the copy of a call that was handled
+			if conn.tryTurn(m.cfg.concurrentCalls()) {
+				defer conn.endTurn()
+			} else if release, err := m.awaitTurn(ctx, conn, &env, in); err == nil {
+				defer release()
+			} else {
+				return m.rejectWithoutTurn(&env, in, err)
 			}
-			defer conn.endTurn()
 		}
 		r.Status, r.Text, r.Body = m.receive(ctx, &env, in)
 		if r.Status == noReply {
@@ -228,28 +234,6 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 	}
 	r.Room = m.groups.room(&env)
 	return encode(in, &r)
-}
-
-// awaitTurn waits until fewer than Config.InFlight calls of the connection are at the user's handler.
-// Only the call waits, so the connection is read on and other classes of traffic pass it. The wait counts
-// against the time of env. After true, endTurn must follow.
-func (m *Messenger) awaitTurn(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
-	if conn.tryTurn(m.cfg.InFlight) {
-		return true
-	}
-	in.Detach()
-	due := time.Now().Add(m.cfg.handlingTime(env.Timeout))
-	expiry := time.NewTimer(time.Until(due))
-	defer expiry.Stop()
-	select {
-	case conn.handlers <- struct{}{}:
-		env.Timeout = max(time.Until(due), time.Millisecond)
-		return true
-	case <-expiry.C:
-		// The caller has given up by now.
-	case <-ctx.Done():
-	}
-	return false
 }
 
 // readEnvelope decodes an envelope. Its size limits are those of a sender with the same Config.
@@ -374,15 +358,16 @@ func (m *Messenger) onControl(conn *inboundConn, env *codec.Envelope, in *sp.Inb
 type inboundConn struct {
 	relayed atomic.Pointer[net.Addr]    // a passedOn, if a relay splices the connection
 	sender  atomic.Pointer[instanceKey] // of its first authenticated call
+	rtt     atomic.Int64                // a time.Duration, measured at that call
 
-	handlers     chan struct{} // a token for each of the user's calls at its handler; see awaitTurn
-	makeHandlers sync.Once
+	turns     jobs.Slots // one for each of the user's calls at its handler; see recv_turns.go
+	sizeTurns sync.Once
 
 	// Only the goroutine that reads the connection uses these. If another takes over from a slow
 	// handler, it runs no call inline until that handler has returned.
 	calls    []*knownRoute
 	run      once.Run      // of the call at its handler
-	contexts []wait.Lazy   // for the next calls
+	contexts []callContext // for the next calls
 	pushes   []*knownRoute // by the index of their short frames
 	lane     *lane
 	start    series.Start
@@ -408,26 +393,16 @@ func inboundConnOf(in *sp.Inbound) *inboundConn {
 }
 
 // noteSender records whose connection it is. env is authenticated.
-func (conn *inboundConn) noteSender(env *codec.Envelope) {
+func (conn *inboundConn) noteSender(env *codec.Envelope, in *sp.Inbound) {
 	if conn.sender.Load() == nil {
+		conn.rtt.Store(int64(friend.Of(in).RoundTrip(in)))
 		conn.sender.Store(&instanceKey{env.From, env.ID.Instance()})
 	}
 }
+
+func (conn *inboundConn) roundTrip() time.Duration { return time.Duration(conn.rtt.Load()) }
 
 func (conn *inboundConn) isOf(key instanceKey) bool {
 	sender := conn.sender.Load()
 	return sender != nil && *sender == key
 }
-
-// tryTurn is awaitTurn without waiting.
-func (conn *inboundConn) tryTurn(inFlight int) bool {
-	conn.makeHandlers.Do(func() { conn.handlers = make(chan struct{}, inFlight) })
-	select {
-	case conn.handlers <- struct{}{}:
-		return true
-	default:
-		return false
-	}
-}
-
-func (conn *inboundConn) endTurn() { <-conn.handlers }

@@ -17,14 +17,13 @@ import (
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
-	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
 // This file lets an incoming call reach its handler at most once, and cancels the handler when its caller is gone.
 
 // execution is a Send or Request at the handler, and the handler's context; see Handler.
 type execution struct {
-	wait.Lazy
+	callContext
 	run  once.Run
 	lent bool        // the handler borrowed the body, and may have replied with it
 	job  *runningJob // nil: the sender named this node
@@ -94,6 +93,10 @@ func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (
 	}
 	m.watchSenders()
 	e.Until = time.Now().Add(m.cfg.handlingTime(env.Timeout))
+	e.neverShed = !isSheddable(env)
+	if in != nil {
+		e.roundTrip = inboundConnOf(in).roundTrip()
+	}
 	defer e.Stop()
 	if env.Extras.Key != "" && !protocol.IsReserved(env.Topic) { // no policy limits reserved topics, so they get no keys
 		return m.handleKeyed(e, env, in)

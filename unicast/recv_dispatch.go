@@ -121,6 +121,9 @@ func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.I
 	switch limit := m.cfg.maxReply(env.Topic); {
 	case err != nil:
 		s, text = statusOf(ctx, env, err), errorText(err)
+		if s == codec.StatusBusy {
+			m.noteIfShed(m.name, env.Topic, err)
+		}
 		if s == codec.StatusBusy && m.wasCancelledHere(ctx, env, err) {
 			s = codec.StatusClosing // senders of every release retry after this status
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/slots"
@@ -68,12 +69,13 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 		var slot slots.Slot
 		if c.options.claim == nil || l.NeedsSlot(waiting) {
 			var err error
-			slot, err = l.TakeSlot(waiting, class, env.Topic, len(env.Body))
+			slot, err = l.TakeSlot(waiting, class, env.Topic, len(env.Body), c.shedDeadline(env))
 			if err == sp.ErrConnectionLost {
 				// The link was retired during the wait.
 				return nil, notDelivered(url, err), notSent
 			} else if err != nil {
-				// The call's time or its TTL has run out.
+				// The call was shed, or its time or its TTL has run out.
+				m.noteIfShed(env.To, env.Topic, err)
 				return nil, notDelivered(url, err), final
 			}
 			defer slot.Release()
@@ -249,6 +251,9 @@ func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {
 	}
 	if isKeyReused(reply) {
 		return nil, notDelivered("", &refusal{reply.Text, ErrKeyReused})
+	}
+	if reply.Status == codec.StatusBusy && strings.Contains(reply.Text, wiretext.Shed) {
+		return nil, notDelivered("", &refusal{reply.Text, errShedByPeer})
 	}
 	if refused := rejections[reply.Status]; refused != nil {
 		if strings.Contains(reply.Text, refused.Error()) {

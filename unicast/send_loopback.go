@@ -25,6 +25,9 @@ func (*loopback) FarRoundTrip() time.Duration { return 0 }
 // HasSpare implements slots.Path.
 func (*loopback) HasSpare() bool { return true }
 
+// HasExtra implements slots.Path.
+func (*loopback) HasExtra() bool { return true }
+
 // exchange is a Send, Request or Ping to this node.
 func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]byte, *Error) {
 	ctx := c.ctx
@@ -32,12 +35,15 @@ func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]b
 	if env.Kind != codec.KindPing {
 		waiting, stop := c.waiting()
 		defer stop()
-		slot = o.slots.Take(waiting, slots.Need{Path: o, Topic: env.Topic, Size: len(env.Body)}, m.ctx.Done())
+		var err error
+		slot, err = o.slots.Take(waiting, slots.Need{Path: o, Topic: env.Topic, Size: len(env.Body), Deadline: c.shedDeadline(&env)}, m.ctx.Done())
 		if !slot.IsHeld() && m.ctx.Err() != nil {
 			return nil, notDelivered("", ErrClosed)
 		}
 		if !slot.IsHeld() {
-			return nil, notDelivered("", peer.Busy(waiting, o.slots.Taken(), "requests in flight"))
+			err = peer.TooManyCalls(o.slots.Taken(), err)
+			m.noteIfShed(env.To, env.Topic, err)
+			return nil, notDelivered("", err)
 		}
 	}
 	env.ID = m.nextID()

@@ -30,6 +30,10 @@ type Stats struct {
 
 	HeadersDropped uint64 // attempts sent without their headers, because the receiver's version does not support them
 
+	// Shed counts the sends and requests that this node rejected because they waited too long for a busy receiver to
+	// finish in time. A call counts on the node where it waited, which may be its sender or its receiver.
+	Shed uint64
+
 	InFlight int // outgoing calls in progress
 	Handling int // running handlers
 
@@ -189,6 +193,7 @@ func (m *Messenger) Stats() Stats {
 		Foreign:        c.foreign.Load(),
 		Canceled:       c.canceled.Load(),
 		AcceptedLost:   c.acceptedLost.Load(),
+		Shed:           c.shed.Load(),
 		CancelsUnsent:  pool.CancelsUnsent.Load(),
 		InFlight:       m.calls.Count() + m.lateCalls.Count(),
 		Handling:       int(m.handling.Load()),
@@ -280,7 +285,7 @@ func (m *Messenger) Usage() []meter.Limit {
 		meter.Count("incoming_connections", incoming, m.cfg.maxIncoming, ""),
 		meter.Count("relayed_connections", relayed, maxRelayed, ""),
 		meter.Count("handshakes", handshakes, maxHandshakes, ""),
-		meter.Count("calls_per_peer", min(u.MostCalls, m.cfg.InFlight), m.cfg.InFlight, "Config.Mail.InFlight"),
+		meter.Count("calls_per_peer", min(u.MostCalls, m.cfg.concurrentCalls()), m.cfg.concurrentCalls(), "Config.Mail.InFlight"),
 		meter.Bytes("push_queue_bytes", u.MostBytes, m.cfg.QueueBytes, "Config.Mail.QueueBytes"),
 		meter.Bytes("accepted_bytes", int64(accepted), acceptedInAll*int64(m.cfg.QueueBytes), "Config.Mail.QueueBytes"),
 		meter.Count("plain_messages", max(len(m.plain.requests), len(m.plain.pushes)), m.cfg.InFlight, "Config.Mail.InFlight"),

@@ -27,7 +27,7 @@ type counters struct {
 
 	notUnderstood, foreign     atomic.Uint64
 	canceled, headersDropped   atomic.Uint64
-	acceptedLost               atomic.Uint64
+	acceptedLost, shed         atomic.Uint64
 	relayed                    atomic.Uint64
 	relayRefused, relayArrived atomic.Uint64
 

@@ -18,8 +18,9 @@ const (
 	LevelJobPrefetch  = 6 // jobs that are sent while earlier ones are being committed; see codec.Job.Place
 	LevelSharedOutbox = 7 // jobs from a shared outbox
 	LevelJobIsolation = 7 // jobs that must run alone in their worker after a crash
+	LevelExtraCalls   = 8 // up to 1,024 concurrent calls per connection by default
 
-	LevelCurrent = LevelJobIsolation // the level of this release
+	LevelCurrent = LevelExtraCalls // the level of this release
 )
 
 // IsReserved reports whether topic is reserved for Parley's own protocols.

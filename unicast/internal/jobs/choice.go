@@ -2,22 +2,17 @@ package jobs
 
 import (
 	"cmp"
-	"math/bits"
-	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
+	"github.com/parley-mesh/parley/internal/overload"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
 const (
 	assumedRoom = 64  // jobs, of a member that has not reported its room
 	staleTrips  = 100 // round trips for which "no room" is believed
-
-	// A member whose handler fails at once is always free, and would attract most jobs.
-	pauseAfter = 5 // failures in a row
-	minPause   = time.Second
-	maxPause   = 30 * time.Second
 
 	// A slow member is chosen last among the free ones.
 	slowFactor = 4  // times the typical answer
@@ -54,7 +49,8 @@ const (
 	Full                       // it had no free slot
 	Rejected                   // it has rejected the job for another reason
 	Unreachable                // no answer came, and the connection is at fault
-	Blameless                  // the member is not at fault, as when the caller's time has run out
+	Blameless                  // the member is not at fault, as when the caller has canceled
+	TimedOut                   // it had the job until the caller's deadline
 )
 
 // Result is what came of one attempt at one member.
@@ -85,8 +81,9 @@ type memberView struct {
 
 	recording time.Duration // mean of Result.Recording
 
-	pinned int // waiting jobs that it owns
-	barred int // waiting jobs without an owner that it must not get
+	pinned int           // waiting jobs that it owns
+	barred int           // waiting jobs without an owner that it must not get
+	rule   overload.Rule // for the jobs that it owns
 
 	line        *waitQueue // in which the queue stands at this member; nil: none
 	sharesUntil time.Time  // then it asks again whether the shared line is still the right one
@@ -97,14 +94,13 @@ type memberView struct {
 	trouble   error // why it rejected the last job or ticket
 	down      bool  // unreachable, until a probe is answered
 	probing   bool
+	refuses   bool // it is down, and its port refuses connections, so its process has exited
 	rests     await.Backoff
 	restUntil time.Time // zero: it has handled a job since its last rest
 
-	failures   uint8 // a bit for each of its last results, the latest lowest
-	pause      time.Duration
-	pauseUntil time.Time
-	slow       int       // slow answers in a row
-	slowAt     time.Time // of the last one
+	breaker
+	slow   int       // slow answers in a row
+	slowAt time.Time // of the last one
 }
 
 func newMemberView(q *Queue, m Member) *memberView {
@@ -146,6 +142,7 @@ func (q *Queue) probe(w *memberView) {
 	if r.Verdict == Answered {
 		// The member is back. One job finds out how much room it has.
 		w.down = false
+		w.setRefuses(false, now)
 		w.trouble = nil
 		w.room = 1
 	} else {
@@ -187,14 +184,6 @@ func (q *Queue) isSlowLocked(w *memberView) bool {
 	return w.slow >= slowAfter && q.turns-w.turn < uint64(slowRounds*len(q.members))
 }
 
-// pausedLocked reports whether w gets no jobs because its handler keeps failing. That needs another
-// member which does well, or bad messages could close the whole group.
-func (q *Queue) pausedLocked(w *memberView, now time.Time) bool {
-	return w.pause > 0 && now.Before(w.pauseUntil) && slices.ContainsFunc(q.members, func(other *memberView) bool {
-		return bits.OnesCount8(other.failures) <= 1 && (other.trouble == nil || other.trouble == peer.ErrBusy)
-	})
-}
-
 // learnLocked updates the view of a member from the result of an attempt.
 func (q *Queue) learnLocked(a *Attempt, r *Result, now time.Time) {
 	w := a.to
@@ -209,11 +198,15 @@ func (q *Queue) learnLocked(a *Attempt, r *Result, now time.Time) {
 		if r.Room < 0 {
 			w.room = 1 // the answer has freed one slot at least
 		}
-		w.failures <<= 1
+		w.noteReply(now.Sub(a.begun), now)
 		if r.Verdict == Failed {
 			q.learnFailureLocked(w, now)
 		} else {
 			q.learnSpeedLocked(w, now.Sub(a.begun), now)
+		}
+	case TimedOut:
+		if a.rule != nil { // the owners of other jobs have their own retry schedules
+			q.learnTimeoutLocked(a, now)
 		}
 	case Full:
 		// Its line will tell when it is free. That is no help if it rejects jobs although it reports room or has
@@ -232,7 +225,18 @@ func (q *Queue) learnLocked(a *Attempt, r *Result, now time.Time) {
 func (w *memberView) backOff(r *Result, now time.Time) {
 	w.trouble = r.Err
 	w.down = w.down || r.Verdict == Unreachable
+	if r.Verdict == Unreachable && sockerr.Refused(r.Err) {
+		w.setRefuses(true, now)
+	}
 	w.rest(now)
+}
+
+// setRefuses moves the waiting jobs that may fail over from or back to w.
+func (w *memberView) setRefuses(refuses bool, now time.Time) {
+	if w.refuses != refuses {
+		w.refuses = refuses
+		w.queue.recountLocked(now)
+	}
 }
 
 func (w *memberView) rest(now time.Time) {
@@ -244,21 +248,6 @@ func (w *memberView) rest(now time.Time) {
 		w.rests.Max = maxDownRest
 	}
 	w.restUntil = now.Add(w.rests.Next())
-}
-
-// learnFailureLocked pauses w once its handler has failed pauseAfter times in a row.
-func (q *Queue) learnFailureLocked(w *memberView, now time.Time) {
-	w.failures |= 1
-	inRow := bits.TrailingZeros8(^w.failures)
-	// Failures during a pause, as of jobs that were in flight already, do not lengthen it.
-	if inRow < pauseAfter || w.pause > 0 && now.Before(w.pauseUntil) {
-		return
-	}
-	w.pause = min(max(2*w.pause, minPause), maxPause)
-	w.pauseUntil = now.Add(w.pause)
-	if q.pausedLocked(w, now) {
-		q.warnPaused(w)
-	}
 }
 
 // learnSpeedLocked records how long a successful answer of w took.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/overload"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
@@ -18,16 +19,19 @@ const LargeJob = 64 << 10
 type Job struct {
 	OwnerKey string // with Owned, the job goes to the member that this key belongs to
 	Owned    bool
+	FailOver bool          // with Owned, the job goes to the key's next owner while the first refuses connections
 	Size     int           // in bytes
 	Costly   bool          // an attempt is expensive whatever the size, so it needs a reserved slot
 	Grace    time.Duration // how long it waits when the last member has gone
 	Avoid    []string      // members that get it only if no other can
+	Deadline time.Time     // at which its caller gives up; zero if the job must not be shed
 
 	// Attempt is set by Next.
 	Attempt Attempt
 
 	number       uint64 // its rank among the waiting jobs
-	copies       int    // the jobs that it stands for: one, or those of its feed
+	arrived      time.Time
+	copies       int // the jobs that it stands for: one, or those of its feed
 	feed         *Feed
 	tries        int
 	avoiding     bool     // Avoid is in force
@@ -38,6 +42,7 @@ type Job struct {
 	entry *list.Element // nil: it does not wait
 	owner *memberView
 	since time.Time
+	wait  *overload.Wait
 	ready chan struct{} // closed when Attempt or err is set
 	err   error
 
@@ -51,6 +56,10 @@ type Attempt struct {
 	ticket ticket
 	begun  time.Time
 	worker *worker // that runs it, if a Feed has pulled it
+
+	rule   *overload.Rule // nil if the job must not be shed
+	wait   *overload.Wait // nil if it has not waited
+	waited time.Duration  // from the start of the call until begun
 }
 
 // Member returns the name of the member.
@@ -69,6 +78,16 @@ func (a *Attempt) Place() uint8 {
 
 // Age returns the time since the member was chosen.
 func (a *Attempt) Age() time.Duration { return time.Since(a.begun) }
+
+// reportServiceTime tells the job's overload rule how long the attempt took, if it reached a handler.
+func (a *Attempt) reportServiceTime(v Verdict, now time.Time) {
+	switch {
+	case v == TimedOut:
+		a.wait.Finish(now)
+	case a.rule != nil && (v == Answered || v == Failed):
+		a.rule.Observe(now.Sub(a.begun), now)
+	}
+}
 
 // Exclude keeps j from a member that would reject it again. When no member is left, Next returns rejection.
 func (j *Job) Exclude(member string, rejection error) {
@@ -92,9 +111,20 @@ func (j *Job) fits(w *memberView) bool {
 	return !slices.Contains(j.excluded, w.Name)
 }
 
+// ruleIn returns the rule for j's wait. Each owner has its own, so that one busy owner does not affect other keys.
+func (j *Job) ruleIn(q *Queue) *overload.Rule {
+	if j.owner != nil {
+		return &j.owner.rule
+	}
+	return &q.rule
+}
+
 func (j *Job) assign(a Attempt) {
 	j.tries++
-	j.Attempt = a
+	if !j.Deadline.IsZero() {
+		a.rule, a.wait, a.waited = j.ruleIn(a.to.queue), j.wait, a.begun.Sub(j.arrived)
+	}
+	j.Attempt, j.wait = a, nil
 }
 
 // WaitFunc returns the context for a wait. Most jobs never wait, and a context would cost them an allocation.
@@ -108,7 +138,7 @@ func (q *Queue) Next(j *Job, wait WaitFunc) error {
 	q.refreshLocked(now)
 	first := j.number == 0
 	if first {
-		j.number, j.copies = q.s.tickLocked(), 1
+		j.number, j.copies, j.arrived = q.s.tickLocked(), 1, now
 	}
 	if first && q.partial {
 		// The Directory fetches on demand, and does not know all members yet.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/overload"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
@@ -37,12 +38,13 @@ type Queue struct {
 	latest     *memberView   // that got the last job; nil if it has gone
 	run        uint64        // jobs that it got in a row
 
-	waiting list.List   // of *Job, oldest first
-	total   int         // waiting jobs; the entry of a Feed stands for many
-	shared  int         // those without an owner
-	rank    uint64      // when it began to wait or was last served; the lowest gets the next slot of a shared line
-	alarm   *time.Timer // wakes watch; nil while that does not run
-	alarmAt time.Time   // zero: it is not set
+	waiting list.List     // of *Job, oldest first
+	rule    overload.Rule // for the jobs without an owner
+	total   int           // waiting jobs; the entry of a Feed stands for many
+	shared  int           // those without an owner
+	rank    uint64        // when it began to wait or was last served; the lowest gets the next slot of a shared line
+	alarm   *time.Timer   // wakes watch; nil while that does not run
+	alarmAt time.Time     // zero: it is not set
 }
 
 // Release ends a use of q that Sender.Queue has begun.
@@ -148,6 +150,9 @@ func (q *Queue) oldestLocked() *Job { return q.waiting.Front().Value.(*Job) }
 func (q *Queue) constrainLocked(j *Job, now time.Time) error {
 	if j.Owned {
 		j.owner = q.ownerOfLocked(j.OwnerKey)
+		if j.FailOver && j.owner != nil && j.owner.refuses {
+			j.owner = q.nextOwnerLocked(j, now)
+		}
 	}
 	j.avoiding = len(j.Avoid) > 0 && !j.avoidExpired
 	if j.avoiding {
@@ -164,6 +169,18 @@ func (q *Queue) ownerOfLocked(key string) *memberView {
 		return nil
 	}
 	return q.members[Owner(q.members, key)]
+}
+
+// nextOwnerLocked returns the member that will own j's key once gossip has removed those that refuse connections. If all
+// refuse, it returns the current owner.
+func (q *Queue) nextOwnerLocked(j *Job, now time.Time) *memberView {
+	running := slices.DeleteFunc(slices.Clone(q.members), func(w *memberView) bool {
+		return w.refuses && !q.usableLocked(w, now) // this also probes whether it is back
+	})
+	if len(running) == 0 {
+		return j.owner
+	}
+	return running[Owner(running, j.OwnerKey)]
 }
 
 // reconsiderLocked is constrain for a job that waits, while the members are the same.
@@ -271,6 +288,7 @@ func (q *Queue) beginLocked(w *memberView, t ticket, now time.Time) Attempt {
 	w.turn = q.turns
 	w.inFlight++
 	w.room--
+	w.noteAttempt(now)
 	a := Attempt{Route: w.Route, to: w, ticket: t, begun: now}
 	a.Lead = t.lead
 	return a
@@ -279,16 +297,22 @@ func (q *Queue) beginLocked(w *memberView, t ticket, now time.Time) Attempt {
 // assignWaitingLocked assigns up to n waiting jobs to w, and returns how many. With onCredit it stops at a job that needs a ticket.
 func (q *Queue) assignWaitingLocked(w *memberView, n int, t ticket, onCredit bool, now time.Time) (assigned int) {
 	n = min(n, q.demandLocked(w, now))
-	paused := q.pausedLocked(w, now)
 	for e := q.waiting.Front(); e != nil && assigned < n; {
 		j := e.Value.(*Job)
 		next := e.Next()
-		if !j.fits(w) || paused && !j.Owned {
+		if !j.fits(w) || !j.Owned && q.pausedLocked(w, now) {
 			e = next
 			continue
 		}
-		if onCredit && j.needsTicket() {
-			break // later jobs must not overtake it for ever
+		if onCredit && (j.needsTicket() || j.tries > 0) {
+			// A credit is void if another sender has joined the line. A job that was rejected therefore waits for a
+			// reservation, or it could lose one round trip after another while later jobs take the reserved slots.
+			break
+		}
+		if !j.wait.Start(now) {
+			q.interruptLocked(j, overload.ErrShed, now)
+			e = next
+			continue
 		}
 		assigned++
 		t.dealt++
@@ -326,6 +350,7 @@ func (q *Queue) insertLocked(j *Job, now time.Time) {
 		j.entry = q.waiting.InsertAfter(j, before)
 	}
 	q.countLocked(j, j.copies)
+	j.wait = j.ruleIn(q).Enqueue(j.arrived, overload.Deadline{At: j.Deadline}, func(wait *overload.Wait) { q.shed(j, wait) })
 	if q.alarm == nil {
 		// The goroutine runs only while jobs wait.
 		q.alarm = time.NewTimer(LineTime)
@@ -347,6 +372,7 @@ func (q *Queue) removeLocked(j *Job) {
 
 func (q *Queue) failLocked(j *Job, err error) {
 	j.err = err
+	j.wait.Cancel()
 	q.removeLocked(j)
 }
 
@@ -358,7 +384,9 @@ func (q *Queue) whyWaitingLocked(j *Job, now time.Time) error {
 		case !j.fits(w):
 			// The job cannot go there, so the state of this member explains nothing.
 		case q.pausedLocked(w, now) && !j.Owned:
-			why = fmt.Errorf("%s is paused because its handler keeps failing", w.Name)
+			why = fmt.Errorf("%s is paused because %s", w.Name, w.pauseReason())
+		case w.timeouts > 0 && w.trouble == nil:
+			why = fmt.Errorf("%s: %w", w.Name, errHangs)
 		case w.trouble == nil || w.trouble == peer.ErrBusy:
 			full++
 		default:
@@ -389,6 +417,7 @@ func (q *Queue) finishLocked(a *Attempt, r *Result, now time.Time) {
 	if r.Verdict != Unsent {
 		q.learnLocked(a, r, now)
 	}
+	a.reportServiceTime(r.Verdict, now)
 	if r.SlotUnused {
 		// Other senders get the reserved slot now, and not only when it lapses.
 		q.s.releaseLocked(w, a.ticket, 1)

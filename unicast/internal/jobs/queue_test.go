@@ -242,3 +242,20 @@ func TestTopicStopsSharingATicketWhenItGetsDedicatedSlots(t *testing.T) {
 		}
 	})
 }
+
+func TestRejectedJobWaitsForAReservation(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		m, q := g.join("a", 0), g.queue("topic")
+		earlier := g.assign(q)
+		go g.run(Job{}, "", 0)
+		sleep(time.Second)
+		q.Finish(earlier, &Result{Verdict: Answered, Room: 10}) // another sender has taken this room since
+		sleep(time.Second)
+		m.Resize(1)
+		sleep(time.Second)
+		g.wantHandled("a", 1)
+		if n := m.attempts.Load(); n != 2 {
+			g.Errorf("the job needed %d attempts", n)
+		}
+	})
+}

@@ -2,7 +2,6 @@ package jobs
 
 import (
 	"context"
-	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"sync"
@@ -22,11 +21,16 @@ type Host interface {
 	FetchMembers(ctx context.Context, group string)
 
 	// CallLine sends one request to a member's line and waits for the answer.
-	// With notAhead the request states no round trip, so the member reserves no slot that is still taken.
-	CallLine(member string, route Route, job codec.Job, line codec.Line, notAhead bool) (codec.LineAnswer, Result)
+	CallLine(member string, route Route, job codec.Job, line codec.Line, terms Terms) (codec.LineAnswer, Result)
 
 	// Probe pings a member. The Verdict is Answered if a job can reach it.
 	Probe(member string) Result
+}
+
+// Terms describe how a ticket is sent.
+type Terms struct {
+	NotAhead bool // it states no round trip, so the member reserves no slot that is still taken
+	Small    bool // its jobs do not use the bulk connection, so it need not wait for that to drain
 }
 
 // Membership is the members of a group at one moment.
@@ -88,14 +92,15 @@ type Key struct {
 	Unlisted bool // the members are named by the jobs, not by the Directory
 	Stored   bool // the owner records each attempt, so tickets ask further ahead
 	NotAhead bool // tickets ask only for slots that are free
+	Large    bool // the jobs exceed LargeJob; they have a separate queue so that small jobs need not wait for their transfer
 
 	// Class, if set, stands for several topics that use the same slots at each member. Topic is any one of them.
 	Class string
 }
 
-// hasTermsOf reports whether the tickets of both keys ask equally far ahead.
+// hasTermsOf reports whether the tickets of both keys ask equally far ahead, for jobs of the same size class.
 func (k *Key) hasTermsOf(other *Key) bool {
-	return k.Stored == other.Stored && k.NotAhead == other.NotAhead
+	return k.Stored == other.Stored && k.NotAhead == other.NotAhead && k.Large == other.Large
 }
 
 // Queue returns the queue for key. Its Release must follow.
@@ -137,9 +142,4 @@ func (s *Sender) closed() bool {
 	default:
 		return false
 	}
-}
-
-func (q *Queue) warnPaused(w *memberView) {
-	q.s.cfg.Warn("member is paused because its handler keeps failing", slog.String("peer", w.Name),
-		slog.String("group", q.key.Group), slog.String("topic", q.key.Topic), slog.Duration("for", w.pause))
 }

@@ -1,13 +1,9 @@
 package jobs
 
 import (
-	"context"
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/parley-mesh/parley/internal/timeout"
-	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
 const (
@@ -28,6 +24,7 @@ type Slots struct {
 	ranks     uint64      // that were given out
 	alarm     *time.Timer // see defersLocked
 	line      []*Ticket
+	local     localQueue
 	passing   passing
 
 	mean      time.Duration // of the jobs' handlers; 0: unknown
@@ -43,36 +40,11 @@ func (s *Slots) Resize(n int) {
 	s.advanceLocked()
 }
 
-// Load returns the number of slots, and of the tickets in line.
+// Load returns the number of slots, and of the tickets and local calls that wait.
 func (s *Slots) Load() (size, waiting int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.size, len(s.line)
-}
-
-// Acquire waits for a slot, in turn with the senders in line. Finish must follow, unless ctx has ended first.
-func (s *Slots) Acquire(ctx context.Context) error {
-	s.mu.Lock()
-	if len(s.line) == 0 && s.takenLocked() < s.size {
-		s.running++
-		s.mu.Unlock()
-		return nil
-	}
-	t := &Ticket{local: true, granted: make(chan int, 1)}
-	size := s.size
-	s.line = append(s.line, t)
-	s.mu.Unlock()
-
-	defer timeout.Pause(ctx)()
-	select {
-	case <-t.granted:
-	case <-ctx.Done():
-		// A slot that was granted as ctx ended is used.
-		if s.Withdraw(t) == 0 {
-			return peer.Busy(ctx, size, "slots in use")
-		}
-	}
-	return nil
+	return s.size, len(s.line) + max(s.local.calls.Len()-1, 0)
 }
 
 // takenLocked counts the jobs that run or are about to. s.mu is held.
@@ -114,6 +86,8 @@ func (s *Slots) Room(rtt time.Duration) int {
 type Admission struct {
 	// Turn is closed when the job has its slot. It is nil if the job has one already.
 	Turn chan struct{}
+
+	Expected time.Duration // the mean time of the handler, if the job must wait
 
 	Quick bool // the handler is known to take microseconds
 	Late  bool // the job's reserved slot has gone to others, because the job took too long to arrive
@@ -158,7 +132,7 @@ func (s *Slots) admitLocked(id TicketID, place uint8, rtt time.Duration) (a Admi
 		s.lastBegun = time.Now()
 		return a, true
 	}
-	a.Turn = make(chan struct{})
+	a.Turn, a.Expected = make(chan struct{}), s.mean
 	w.turn = a.Turn
 	s.lineUpLocked(w)
 	return a, true
@@ -209,12 +183,12 @@ func (s *Slots) advanceLocked() {
 func (s *Slots) grantLocked(i, n int, stage holdStage) {
 	t := s.line[i]
 	s.line = slices.Delete(s.line, i, i+1)
-	if t.local {
-		// A call of Acquire is here already, and needs no reservation.
-		s.running++
-	} else {
-		s.reserveLocked(t, n, stage)
+	if t == &s.local.ticket {
+		// These calls are here already, and need no reservation.
+		s.grantLocalLocked()
+		return
 	}
+	s.reserveLocked(t, n, stage)
 	s.moveBackLocked(t.From)
 	t.granted <- n
 }

@@ -6,8 +6,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
 func enqueue(sender context.Context, s *Slots, from string, number uint32) *Ticket {
@@ -28,15 +26,15 @@ func TestAcquireWaitsForASlotOrItsContext(t *testing.T) {
 			t.Helper()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			if err := s.Acquire(ctx); !errors.Is(err, want) {
+			if _, err := s.Acquire(ctx); !errors.Is(err, want) {
 				t.Fatalf("got %v, want %v", err, want)
 			}
 		}
 		acquire(nil)
-		acquire(peer.ErrBusy)
+		acquire(context.DeadlineExceeded)
 		time.AfterFunc(time.Second, func() { s.Finish(0) })
 		acquire(nil)
-		acquire(peer.ErrBusy)
+		acquire(context.DeadlineExceeded)
 	})
 }
 

@@ -1,8 +1,11 @@
 package jobs
 
 import (
+	"context"
+	"errors"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/overload"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
@@ -20,7 +23,7 @@ func (q *Queue) Submit(j *Job, ready interface{ Ready() }) (waits, ok bool) {
 	if q.partial || q.empty != nil {
 		return false, false
 	}
-	j.number, j.copies = q.s.tickLocked(), 1
+	j.number, j.copies, j.arrived = q.s.tickLocked(), 1, now
 	if w := q.findFreeLocked(j, now); w != nil {
 		j.assign(q.beginLocked(w, ticket{}, now))
 		return false, true
@@ -46,9 +49,29 @@ func (q *Queue) giveUpLocked(j *Job, cause error) {
 	if cause == nil {
 		q.failLocked(j, peer.ErrClosed)
 	} else {
-		q.failLocked(j, wiring.Interrupted(q.whyWaitingLocked(j, now), cause))
+		q.interruptLocked(j, cause, now)
 	}
 	q.scheduleLocked(now)
+}
+
+// interruptLocked fails a waiting job with the reason for its wait. It counts as shed only if members are busy.
+func (q *Queue) interruptLocked(j *Job, cause error, now time.Time) {
+	why := q.whyWaitingLocked(j, now)
+	if errors.Is(why, peer.ErrBusy) {
+		cause = j.wait.Leave(cause)
+	} else if cause == overload.ErrShed {
+		cause = context.DeadlineExceeded
+	}
+	q.failLocked(j, wiring.Interrupted(why, cause))
+}
+
+// shed fails a job at the cutoff of its wait. If the wait is over, j may already belong to another call.
+func (q *Queue) shed(j *Job, wait *overload.Wait) {
+	q.s.mu.Lock()
+	defer q.s.mu.Unlock()
+	if wait.IsWaiting() {
+		q.giveUpLocked(j, overload.ErrShed)
+	}
 }
 
 // Err returns why a submitted job, which waits no longer, has no member, or nil.

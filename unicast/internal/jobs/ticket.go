@@ -24,7 +24,9 @@ type Ticket struct {
 	// MayShare says that the sender can use another ticket of its own instead.
 	MayShare bool
 
-	local   bool     // it is a call of Acquire
+	// Prompt means that the sender sends its jobs as soon as it has the answer, without recording them first.
+	Prompt bool
+
 	granted chan int // receives the number of slots, once
 }
 
@@ -117,12 +119,21 @@ func (s *Slots) reserveLocked(t *Ticket, n int, stage holdStage) {
 	if s.holds == nil {
 		s.holds = make(map[TicketID]*hold)
 	}
-	h := &hold{slots: n, stage: stage, since: time.Now(), limit: holdTime(t.RTT), places: places{before: s.ranks}}
+	h := &hold{slots: n, stage: stage, since: time.Now(), limit: s.holdTimeLocked(t), places: places{before: s.ranks}}
 	s.ranks += uint64(n)
 	h.timer = time.AfterFunc(h.limit, func() { s.lapse(t.TicketID, h) })
 	h.unwatch = context.AfterFunc(t.Sender, func() { s.Release(t.TicketID, n) })
 	s.holds[t.TicketID] = h
 	s.countLocked(h, n)
+}
+
+// holdTimeLocked returns how long the slots of t stay reserved. Once they have been idle for as long as a job takes, as
+// while a large job is in transit, it is cheaper to let the late job wait for another one to finish.
+func (s *Slots) holdTimeLocked(t *Ticket) time.Duration {
+	if t.Prompt && s.mean > 0 {
+		return min(holdTime(t.RTT), 2*BoundRTT(t.RTT)+max(s.mean, minHold))
+	}
+	return holdTime(t.RTT)
 }
 
 // countLocked adds n slots of h, which may be negative, to the sums. s.mu is held.

@@ -45,5 +45,8 @@ func movingMean(mean, sample time.Duration) time.Duration {
 // round trip, and the sender may write to its disk in between.
 func holdTime(rtt time.Duration) time.Duration { return time.Second + 2*BoundRTT(rtt) }
 
+// minHold is the least time that a reservation allows for scheduling delays.
+const minHold = 10 * time.Millisecond
+
 // LineTime is how long a ticket is valid. Then the sender asks anew, and the member forgets a job that never came.
 const LineTime = time.Hour

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
 const (
@@ -31,6 +32,7 @@ type ticket struct {
 	number uint32        // 0: there is none
 	key    *Key          // whose topic it named, by which the member finds the Slots again
 	lead   time.Duration // that it stated
+	small  bool          // see Terms
 	dealt  uint8         // of its slots; in an Attempt, that is the job's place
 }
 
@@ -101,7 +103,7 @@ func (s *Sender) sendTicketLocked(l *waitQueue, now time.Time) {
 	s.lastTicket = max(s.lastTicket+1, 1)
 	delete(s.lines, l.previous)
 	l.previous = l.ticket.number
-	l.ticket = ticket{number: s.lastTicket, key: &w.queue.key, lead: w.recording}
+	l.ticket = ticket{number: s.lastTicket, key: &w.queue.key, lead: w.recording, small: l.isSmallLocked()}
 	l.ending = false
 	s.lines[l.ticket.number] = l
 
@@ -116,7 +118,18 @@ func (s *Sender) callLine(member string, route Route, t ticket, request codec.Li
 	request.Kind, request.Reserved = t.key.Kind, t.key.Reserved
 	route.Lead = t.lead
 	job := codec.Job{Group: t.key.Group, Topic: t.key.Topic, RTT: route.RTT, Ticket: t.number, Unlisted: t.key.Unlisted}
-	return s.cfg.Host.CallLine(member, route, job, request, t.key.NotAhead)
+	return s.cfg.Host.CallLine(member, route, job, request, Terms{NotAhead: t.key.NotAhead, Small: t.small})
+}
+
+// isSmallLocked reports whether the next job of each queue is a small call. A Feed only estimates its sizes.
+func (l *waitQueue) isSmallLocked() bool {
+	return !slices.ContainsFunc(l.views, func(w *memberView) bool {
+		if w.queue.waiting.Len() == 0 {
+			return false
+		}
+		next := w.queue.oldestLocked()
+		return next.feed != nil || next.Costly || next.Size > peer.SmallCall
+	})
 }
 
 // wantLocked returns how many slots to ask for.

@@ -13,9 +13,9 @@ import (
 // TCP delivers a connection's bytes in order, so a small call waits for all that was written before it. Bulk
 // therefore leaves the connection for calls: each class opens one of its own when it first has any.
 const (
-	largeCall  = 16 << 10 // a call or reply above this is bulk
-	mediumCall = 2 << 10  // calls above this are bulk when they add up to manyBytes
-	manyBytes  = 64 << 10
+	largeCall = 16 << 10 // a call or reply above this is bulk
+	SmallCall = 2 << 10  // calls above this are bulk when they add up to manyBytes
+	manyBytes = 64 << 10
 
 	noBulkTime = 5 * time.Second // after a failed dial, bulk shares the connection for calls
 	bulkTrips  = 4               // of a call that opens a bulk connection: the peer's protocol, two for the dial, and its own
@@ -41,7 +41,7 @@ func (l *Link) NextNumber() uint64 {
 func (l *Link) WantsBulk(class Class, topic string, size int) bool {
 	n := l.peer
 	bulk := size > largeCall ||
-		size > mediumCall && size*l.slots[class].Taken() > manyBytes ||
+		size > SmallCall && size*l.slots[class].Taken() > manyBytes ||
 		n.largeReplies.Load()&topicBit(topic) != 0
 	return bulk && l.HasSpare()
 }

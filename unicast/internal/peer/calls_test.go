@@ -17,7 +17,7 @@ func TestSlotsAreLimitedPerClassAndOutliveTheirLink(t *testing.T) {
 		l := f.connect(Calls, "a")
 		take := func(topic string, want error) (release func()) {
 			f.Helper()
-			slot, err := l.TakeSlot(f.within(time.Second), ClassOf(topic, false), topic, 1)
+			slot, err := l.TakeSlot(f.within(time.Second), ClassOf(topic, false), topic, 1, time.Time{})
 			f.wantErr("slot for "+topic, err, want)
 			return slot.Release
 		}

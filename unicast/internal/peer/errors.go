@@ -75,3 +75,8 @@ func dialCause(err error) error {
 func Busy(ctx context.Context, limit int, what string) error {
 	return fmt.Errorf("%w: %d %s: %w", ErrBusy, limit, what, await.Cause(ctx))
 }
+
+// TooManyCalls is the error of a call that stopped waiting at the limit of calls in flight because of cause.
+func TooManyCalls(calls int, cause error) error {
+	return fmt.Errorf("%w: %d requests in flight, which is the limit per peer: %w", ErrBusy, calls, cause)
+}

@@ -37,12 +37,15 @@ func (l *Link) HasSpare() bool {
 	return level == protocol.LevelUnknown || level >= protocol.LevelLinks
 }
 
+// HasExtra implements slots.Path.
+func (l *Link) HasExtra() bool { return l.protocolSoon() >= protocol.LevelExtraCalls }
+
 // slotNeed describes a call to its slots. Only the user's calls wait for handlers by topic.
-func (l *Link) slotNeed(class Class, topic string, size int) slots.Need {
+func (l *Link) slotNeed(class Class, topic string, size int, deadline time.Time) slots.Need {
 	if class != User {
-		return slots.Need{Path: l, Size: size}
+		return slots.Need{Path: l, Size: size, Deadline: deadline}
 	}
-	return slots.Need{Path: l, Topic: topic, Size: size, Bulk: l.WantsBulk(class, topic, size)}
+	return slots.Need{Path: l, Topic: topic, Size: size, Deadline: deadline, Bulk: l.WantsBulk(class, topic, size)}
 }
 
 // NeedsSlot reports whether a job that its member limits must take a slot too. Such jobs may run for hours, and
@@ -57,12 +60,12 @@ func (l *Link) NeedsSlot(ctx context.Context) bool {
 }
 
 // TakeSlot waits until one more call may be in flight to the peer. The slot's Release must follow.
-// It fails with sp.ErrConnectionLost if l was retired meanwhile, and with ErrBusy when ctx ends.
-func (l *Link) TakeSlot(ctx context.Context, class Class, topic string, size int) (slots.Slot, error) {
-	slot := l.slots[class].Take(ctx, l.slotNeed(class, topic, size), l.retired)
+// It fails with sp.ErrConnectionLost if l was retired meanwhile, and with ErrBusy when ctx is done or the call is shed.
+func (l *Link) TakeSlot(ctx context.Context, class Class, topic string, size int, deadline time.Time) (slots.Slot, error) {
+	slot, err := l.slots[class].Take(ctx, l.slotNeed(class, topic, size, deadline), l.retired)
 	switch {
-	case !slot.IsHeld() && ctx.Err() != nil:
-		return slot, Busy(ctx, l.slots[class].Taken(), "requests in flight")
+	case err != nil:
+		return slot, l.NoSlot(class, err)
 	case !slot.IsHeld() || l.users.IsShut():
 		// The link was retired during the wait. The call retries on the next one.
 		slot.Release()
@@ -71,7 +74,12 @@ func (l *Link) TakeSlot(ctx context.Context, class Class, topic string, size int
 	return slot, nil
 }
 
+// NoSlot returns the error of a call that stopped waiting for a slot because of cause.
+func (l *Link) NoSlot(class Class, cause error) error {
+	return TooManyCalls(l.slots[class].Taken(), cause)
+}
+
 // RequestSlot is TakeSlot for a call without a goroutine; see slots.Pool.Request.
-func (l *Link) RequestSlot(w *slots.Waiter, class Class, topic string, size int, ready interface{ Ready() }) bool {
-	return l.slots[class].Request(w, l.slotNeed(class, topic, size), ready)
+func (l *Link) RequestSlot(w *slots.Waiter, class Class, topic string, size int, deadline time.Time, ready interface{ Ready() }) bool {
+	return l.slots[class].Request(w, l.slotNeed(class, topic, size, deadline), ready)
 }

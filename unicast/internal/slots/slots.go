@@ -11,13 +11,15 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/overload"
 )
 
 // Config is what a receiver admits on one connection.
 type Config struct {
 	Calls, Bytes int
 
-	// Elastic allows more than Calls: a window that fills a far link, and spare slots.
+	// Elastic allows more than Calls: a window that fills a high-latency link, extra slots and spare slots.
 	Elastic bool
 }
 
@@ -28,6 +30,9 @@ type Path interface {
 
 	// HasSpare reports whether the receiver may take a further connection.
 	HasSpare() bool
+
+	// HasExtra reports whether the receiver handles ExtraFactor times the usual number of calls concurrently.
+	HasExtra() bool
 }
 
 // Need describes a call that needs a slot.
@@ -36,6 +41,9 @@ type Need struct {
 	Topic string
 	Size  int
 	Bulk  bool // it shares its connection with large calls
+
+	// Deadline is when the caller gives up. If it is zero, the call is never shed and gets no extra slot.
+	Deadline time.Time
 }
 
 // Pool is the slots of one class of traffic at one node. It is safe for concurrent use once Config is set.
@@ -49,6 +57,7 @@ type Pool struct {
 	topics        topics
 	waiting       list.List // of *topic: those with a line, which take turns
 	window        window
+	backoff       backoff
 }
 
 // load is a number of calls and their size.
@@ -78,6 +87,7 @@ type Slot struct {
 	topic *topic
 	size  int
 	kind  kind
+	wait  *overload.Wait // nil unless the call has waited or uses an extra slot
 }
 
 // IsHeld reports whether s is a slot that has not been released.
@@ -95,6 +105,12 @@ func (s *Slot) Release() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.countLocked(s, -1)
+	if s.wait != nil {
+		share, timedOut := s.wait.Finish(time.Now())
+		p.backoff.record(share, timedOut, p.Calls)
+	} else if 2*p.common.calls < p.Calls {
+		p.backoff = backoff{} // the load has gone
+	}
 	// While few slots are taken, the rate of answers is that of the callers, and not of the link.
 	if s.kind == common && 2*p.common.calls >= p.Calls {
 		p.window.answered++
@@ -117,7 +133,7 @@ func (p *Pool) TryTake(need Need) Slot {
 	if p.waiting.Len() > 0 || p.kindForLocked(t, &need) != common {
 		return Slot{}
 	}
-	return p.takeLocked(t, need.Size, common)
+	return p.takeLocked(t, &need, common)
 }
 
 // kindForLocked returns the kind of slot that a call of t can have now.
@@ -132,7 +148,11 @@ func (p *Pool) kindForLocked(t *topic, need *Need) kind {
 }
 
 func (p *Pool) hasCommonLocked(need *Need) bool {
-	return p.common.calls < p.Calls || p.Elastic && p.common.calls < p.window.slots(need, p.Bytes)
+	return p.common.calls < p.Calls || p.Elastic && (p.common.calls < p.window.slots(need, p.Bytes) || p.hasExtraLocked(need))
+}
+
+func (p *Pool) hasExtraLocked(need *Need) bool {
+	return !need.Deadline.IsZero() && p.common.admits(need.Size, p.backoff.slots(p.Calls), p.Bytes/2) && need.Path.HasExtra()
 }
 
 // isCloggedLocked reports whether the calls of other topics may fill the receiver's memory for the connection,
@@ -152,8 +172,11 @@ func (p *Pool) hasSpareLocked(t *topic, need *Need) bool {
 		need.Path.HasSpare()
 }
 
-func (p *Pool) takeLocked(t *topic, size int, k kind) Slot {
-	s := Slot{pool: p, topic: t, size: size, kind: k}
+func (p *Pool) takeLocked(t *topic, need *Need, k kind) Slot {
+	s := Slot{pool: p, topic: t, size: need.Size, kind: k}
+	if k == common && p.common.calls >= p.Calls && !need.Deadline.IsZero() {
+		s.wait = t.rule.Bypass(time.Now(), need.Deadline)
+	}
 	p.countLocked(&s, 1)
 	return s
 }

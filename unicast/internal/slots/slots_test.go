@@ -13,6 +13,7 @@ type near struct{ isOld bool }
 
 func (near) FarRoundTrip() time.Duration { return 0 }
 func (n near) HasSpare() bool            { return !n.isOld }
+func (n near) HasExtra() bool            { return !n.isOld }
 
 func request(p *Pool, path Path, topic string, count int) (waiters []*Waiter) {
 	for range count {
@@ -73,7 +74,7 @@ func TestRandomCalls(t *testing.T) {
 			p.Request(w, Need{Path: near{}, Topic: topic, Size: size, Bulk: size > 50}, make(signal))
 			open = append(open, w)
 			if i := random.IntN(60); i < len(open) {
-				open[i].Withdraw()
+				open[i].Withdraw(nil)
 				open[i].Release()
 				open = slices.Delete(open, i, i+1)
 			}

@@ -3,6 +3,8 @@ package slots
 import (
 	"container/list"
 	"strings"
+
+	"github.com/parley-mesh/parley/internal/overload"
 )
 
 // idleTopics is how many topics without calls may be kept, so that a lone call allocates nothing.
@@ -14,7 +16,8 @@ type topic struct {
 	all, common load
 	family      *load // the spare slots of all topics with the same first token, as "render.1" and "render.2"
 
-	line list.List     // of *Waiter
+	line list.List // of *Waiter
+	rule overload.Rule
 	turn *list.Element // in Pool.waiting, while line is not empty
 }
 

@@ -37,3 +37,29 @@ func (w *window) slots(need *Need, memory int) int {
 	*w = window{size: size, fitted: now, nextFit: now.Add(max(roundTrip, 10*time.Millisecond))}
 	return size
 }
+
+// ExtraFactor is by how much a user's calls may exceed Config.Calls. Slow handlers need many concurrent calls even on a
+// nearby node. The factor is small because all senders share the receiver's memory for about 16,000 handlers.
+const ExtraFactor = 4
+
+// recoveryCalls is how many calls must finish in time to regain one extra slot.
+const recoveryCalls = 16
+
+// backoff withdraws the extra slots while calls time out. The receiver is then hung, or limited by its CPU or a resource
+// inside its handler, and further calls are better kept in a queue that can shed them.
+type backoff struct {
+	debt int // in calls that must finish in time
+}
+
+// slots returns the number of common slots, including the extra ones.
+func (b *backoff) slots(calls int) int { return ExtraFactor*calls - b.debt/recoveryCalls }
+
+// record takes the results of overload.Wait.Finish. A timeout counts only if the call spent nearly all of its time at the
+// receiver, and a success only if it had time to spare.
+func (b *backoff) record(share float64, timedOut bool, calls int) {
+	if timedOut && share > 0.85 {
+		b.debt = min(b.debt+2*recoveryCalls, (ExtraFactor-1)*calls*recoveryCalls)
+	} else if !timedOut && share < 0.7 {
+		b.debt = max(b.debt-1, 0)
+	}
+}

@@ -1,0 +1,117 @@
+package jobs
+
+import (
+	"container/list"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/overload"
+	"github.com/parley-mesh/parley/internal/timeout"
+)
+
+// localQueue holds the calls that wait for Slots at the member itself, such as those that address it by name. One ticket
+// represents all of them, so together they get the turns of one sender. Slots.mu guards it.
+type localQueue struct {
+	calls  list.List // of *localCall, oldest first
+	ticket Ticket    // in Slots.line while calls is not empty
+	rule   overload.Rule
+}
+
+type localCall struct {
+	wait   *overload.Wait
+	entry  *list.Element // nil once the call has left the queue
+	result chan error
+}
+
+// TryAcquire takes a slot if that needs no waiting. If it returns true, Finish must follow.
+func (s *Slots) TryAcquire() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.line) > 0 || s.takenLocked() >= s.size {
+		return false
+	}
+	s.running++
+	return true
+}
+
+// Acquire waits for a slot, in turn with the senders in line. It fails with the cause of ctx, or with overload.ErrShed
+// if ctx belongs to a call that could not finish in time.
+func (s *Slots) Acquire(ctx context.Context) (release func(), err error) {
+	arrived := time.Now()
+	if s.TryAcquire() {
+		return func() {
+			if ctx.Err() == nil {
+				now := time.Now()
+				s.local.rule.Observe(now.Sub(arrived), now)
+			}
+			s.Finish(0)
+		}, nil
+	}
+
+	c := s.enqueueLocal(arrived, overload.DeadlineOf(ctx))
+	defer timeout.Pause(ctx)()
+	select {
+	case err = <-c.result:
+	case <-ctx.Done():
+		s.withdrawLocal(c, await.Cause(ctx))
+		err = <-c.result // nil if a slot was granted at the same moment
+	}
+	if err != nil {
+		return nil, err
+	}
+	return func() {
+		c.wait.Finish(time.Now())
+		s.Finish(0)
+	}, nil
+}
+
+func (s *Slots) enqueueLocal(arrived time.Time, deadline overload.Deadline) *localCall {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c := &localCall{result: make(chan error, 1)}
+	c.wait = s.local.rule.Enqueue(arrived, deadline, func(*overload.Wait) { s.withdrawLocal(c, overload.ErrShed) })
+	c.entry = s.local.calls.PushBack(c)
+	if s.local.calls.Len() == 1 {
+		s.line = append(s.line, &s.local.ticket)
+		s.advanceLocked() // a slot may have become free since TryAcquire
+	}
+	return c
+}
+
+func (s *Slots) withdrawLocal(c *localCall, cause error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c.entry == nil {
+		return
+	}
+	s.local.remove(c, c.wait.Leave(cause))
+	if s.local.calls.Len() == 0 {
+		s.line = slices.DeleteFunc(s.line, func(t *Ticket) bool { return t == &s.local.ticket })
+		s.advanceLocked()
+	}
+}
+
+// grantLocalLocked gives a free slot to the oldest call that can still finish. The queue's ticket has left the line.
+func (s *Slots) grantLocalLocked() {
+	q, now := &s.local, time.Now()
+	for q.calls.Len() > 0 {
+		c := q.calls.Front().Value.(*localCall)
+		if c.wait.Start(now) {
+			s.running++
+			q.remove(c, nil)
+			break
+		}
+		q.remove(c, c.wait.Leave(overload.ErrShed))
+	}
+	if q.calls.Len() > 0 {
+		s.line = append(s.line, &q.ticket)
+	}
+}
+
+func (q *localQueue) remove(c *localCall, result error) {
+	q.calls.Remove(c.entry)
+	c.entry = nil
+	c.result <- result
+}

@@ -1,0 +1,120 @@
+package jobs
+
+import (
+	"errors"
+	"log/slog"
+	"math/bits"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/unicast/internal/peer"
+)
+
+// The circuit breaker pauses a member whose handler keeps failing or hangs. Such a member frees its slots as quickly
+// as it fails, so it would otherwise keep attracting jobs.
+const (
+	pauseAfter = 5 // consecutive failures
+	minPause   = time.Second
+	maxPause   = 30 * time.Second
+
+	// A timeout costs its caller more than an error, so the breaker opens sooner and its pauses grow faster.
+	hangAfter    = 3 // consecutive timeouts
+	hangBackoff  = 4
+	maxHangPause = 20 * time.Second
+)
+
+var errHangs = errors.New("its recent calls timed out without a reply")
+
+// breaker is the state of the circuit breaker for one member.
+type breaker struct {
+	failures   uint8 // a bit for each of the member's last results, the latest lowest
+	timeouts   int   // since repliedAt
+	repliedAt  time.Time
+	replyTime  time.Duration // moving mean
+	pause      time.Duration // 0 after a success
+	pausedAt   time.Time
+	pauseUntil time.Time
+}
+
+func (b *breaker) hangs() bool { return b.timeouts >= hangAfter }
+
+// pausedLocked reports whether the breaker keeps jobs from w. That needs another member that is healthy, so that bad
+// messages or an overload cannot disable the whole group.
+func (q *Queue) pausedLocked(w *memberView, now time.Time) bool {
+	return w.pause > 0 && now.Before(w.pauseUntil) && slices.ContainsFunc(q.members, func(other *memberView) bool {
+		return bits.OnesCount8(other.failures) <= 1 && (other.trouble == nil || other.trouble == peer.ErrBusy)
+	})
+}
+
+// noteAttempt lets only one trial job through to a hung member, by pausing the member again until that job has a result.
+func (b *breaker) noteAttempt(now time.Time) {
+	if b.hangs() && !now.Before(b.pauseUntil) {
+		b.pauseUntil = now.Add(maxHangPause)
+	}
+}
+
+// noteReply records that the member's handler has returned, with or without an error.
+func (b *breaker) noteReply(took time.Duration, now time.Time) {
+	if b.hangs() {
+		b.pauseUntil = now
+	}
+	b.failures <<= 1
+	b.timeouts, b.repliedAt, b.replyTime = 0, now, movingMean(b.replyTime, took)
+}
+
+// learnFailureLocked pauses w once its handler has failed pauseAfter times in a row.
+func (q *Queue) learnFailureLocked(w *memberView, now time.Time) {
+	w.failures |= 1
+	inRow := bits.TrailingZeros8(^w.failures)
+	// Failures during a pause, as of jobs that were in flight already, do not lengthen it.
+	if inRow < pauseAfter || w.pause > 0 && now.Before(w.pauseUntil) {
+		return
+	}
+	q.pauseLocked(w, min(2*w.pause, maxPause), now)
+}
+
+// learnTimeoutLocked pauses the member of a once it is to blame for hangAfter timeouts in a row.
+func (q *Queue) learnTimeoutLocked(a *Attempt, now time.Time) {
+	w := a.to
+	isTrial := w.hangs() && a.begun.After(w.pausedAt)
+	if !q.isToBlameLocked(a, now) {
+		if isTrial {
+			w.pauseUntil = w.pausedAt.Add(w.pause) // the next job repeats the trial
+		}
+		return
+	}
+	w.failures = w.failures<<1 | 1
+	w.timeouts++
+	if w.timeouts == hangAfter || isTrial {
+		q.pauseLocked(w, min(hangBackoff*w.pause, maxHangPause), now)
+	}
+}
+
+// isToBlameLocked reports whether the timeout of a suggests that its member hangs.
+func (q *Queue) isToBlameLocked(a *Attempt, now time.Time) bool {
+	w, took := a.to, now.Sub(a.begun)
+	switch usual := max(q.typical, w.replyTime); {
+	case w.repliedAt.After(a.begun):
+		return false // the member is serving other jobs
+	case usual == 0 || took < usual+usual/4+w.RTT+rapid:
+		return false // the deadline may be too short for a healthy member
+	}
+	// A job that has spent much of its time in the queue is a victim of overload.
+	return w.hangs() || a.waited < took/4
+}
+
+func (q *Queue) pauseLocked(w *memberView, pause time.Duration, now time.Time) {
+	w.pause = max(pause, minPause)
+	w.pausedAt, w.pauseUntil = now, now.Add(w.pause)
+	if q.pausedLocked(w, now) {
+		q.s.cfg.Warn("member is paused because "+w.pauseReason(), slog.String("peer", w.Name),
+			slog.String("group", q.key.Group), slog.String("topic", q.key.Topic), slog.Duration("for", w.pause))
+	}
+}
+
+func (b *breaker) pauseReason() string {
+	if b.hangs() {
+		return errHangs.Error()
+	}
+	return "its handler keeps failing"
+}

@@ -1,0 +1,73 @@
+package slots
+
+import (
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/overload"
+)
+
+func requestWithin(p *Pool, need Need, timeout time.Duration, count int) (waiters []*Waiter) {
+	need.Deadline = time.Now().Add(timeout)
+	for range count {
+		w := new(Waiter)
+		p.Request(w, need, make(signal))
+		waiters = append(waiters, w)
+	}
+	return waiters
+}
+
+func TestExtraSlots(t *testing.T) {
+	for name, c := range map[string]struct {
+		need    Need
+		elastic bool
+		want    int
+	}{
+		"default":        {Need{Path: near{}}, true, 32},
+		"explicit limit": {Need{Path: near{}}, false, 8},
+		"older receiver": {Need{Path: near{isOld: true}}, true, 8},
+		"larger calls":   {Need{Path: near{}, Size: 50}, true, 10},
+	} {
+		p := &Pool{Config: Config{Calls: 8, Bytes: 1000, Elastic: c.elastic}}
+		if got := len(held(requestWithin(p, c.need, time.Hour, 50))); got != c.want {
+			t.Errorf("%s: %d slots, want %d", name, got, c.want)
+		}
+	}
+}
+
+func TestTimeoutsWithdrawTheExtraSlots(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, need := &Pool{Config: Config{Calls: 8, Bytes: 1000, Elastic: true}}, Need{Path: near{}}
+		hung, next := requestWithin(p, need, time.Second, 32), requestWithin(p, need, time.Hour, 500)
+		time.Sleep(time.Second)
+		for _, w := range hung {
+			w.Release()
+		}
+		if p.Taken() != 8 {
+			t.Errorf("%d calls are in flight after the timeouts", p.Taken())
+		}
+		for _, w := range next[:400] {
+			w.Release()
+		}
+		if p.Taken() != 32 {
+			t.Errorf("%d calls are in flight after the recovery", p.Taken())
+		}
+	})
+}
+
+func TestSlotSkipsCallsThatCannotFinish(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, need := &Pool{Config: Config{Calls: 1, Bytes: 1000}}, Need{Path: near{}}
+		hurried := requestWithin(p, need, 2100*time.Millisecond, 3)
+		late, patient := requestWithin(p, need, 2500*time.Millisecond, 1)[0], requestWithin(p, need, time.Minute, 1)[0]
+		for i, d := range []time.Duration{time.Second, time.Second, 100 * time.Millisecond} {
+			time.Sleep(d)
+			hurried[i].Release()
+		}
+		if late.IsHeld() || !errors.Is(late.Err(), overload.ErrShed) || !patient.IsHeld() {
+			t.Errorf("the late call was not skipped: %v", late.Err())
+		}
+	})
+}

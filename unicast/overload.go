@@ -1,0 +1,62 @@
+package unicast
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/overload"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/unicast/internal/wait"
+)
+
+// This file connects the Messenger to package overload: it selects the calls that may be shed, and reports those that were.
+
+// isSheddable reports whether env is a user's call whose sender waits for the handler.
+func isSheddable(env *codec.Envelope) bool {
+	return (env.Kind == codec.KindSend || env.Kind == codec.KindRequest) && !env.Extras.Accept && !protocol.IsReserved(env.Topic)
+}
+
+// shedDeadline returns the deadline for the sender's queues, or zero if env must not be shed.
+func (c *callState) shedDeadline(env *codec.Envelope) time.Time {
+	if !isSheddable(env) {
+		return time.Time{}
+	}
+	return c.deadline()
+}
+
+// callContext is the context of a received call. It provides the caller's deadline to the queues inside the Handler.
+type callContext struct {
+	wait.Lazy
+	roundTrip time.Duration // to the caller
+	neverShed bool
+}
+
+// Value implements context.Context.
+func (c *callContext) Value(key any) any {
+	if key == (overload.ContextKey{}) && !c.neverShed {
+		return overload.Remote(c.Until, c.roundTrip)
+	}
+	return c.Lazy.Value(key)
+}
+
+// noteIfShed counts and logs a call to a node or group if err means that one of this node's queues has shed it.
+func (m *Messenger) noteIfShed(to, topic string, err error) {
+	if !errors.Is(err, overload.ErrShed) {
+		return
+	}
+	m.counters.shed.Add(1)
+	m.overloads.Add(to, topic)
+	m.quiet.Warn("call shed because its receiver is overloaded", slog.String("to", to), slog.String("topic", topic), slog.Any("err", err))
+}
+
+// errShedByPeer is what the rejection of a call matches if its receiver has shed it.
+var errShedByPeer = fmt.Errorf("%w: %w", ErrBusy, context.DeadlineExceeded)
+
+// wasShed reports whether this node or the receiver has shed a call.
+func wasShed(err error) bool {
+	return errors.Is(err, overload.ErrShed) || errors.Is(err, errShedByPeer)
+}
