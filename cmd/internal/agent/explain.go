@@ -84,7 +84,7 @@ func explain(ctx context.Context, own sender, op string, to api.SendOptions, err
 	case to.Group() != "" && errors.Is(err, cluster.ErrNoService):
 		return api.CodeNoService, "all of its members are starting or shutting down", api.Advise("use %s to wait for one", api.OptionWait)
 	case to.Group() != "" && errors.Is(err, unicast.ErrBusy):
-		return api.CodeBusy, reason(err), api.Advise("increase %s, or add members (%s shows their load)", api.OptionTimeout, api.Command("groups"))
+		return api.CodeBusy, reason(err), api.Advise("increase %s or the listeners' %s, or add members (%s shows their load)", api.OptionTimeout, api.OptionSlots, api.Command("groups"))
 	case errors.Is(err, cluster.ErrUnknownNode):
 		if obstacle, remedy := explainIsolation(err); obstacle != "" {
 			return api.CodeUnknownNode, whyUnknown + " (" + obstacle + ")", remedy
@@ -156,7 +156,7 @@ func explain(ctx context.Context, own sender, op string, to api.SendOptions, err
 	case errors.Is(err, unicast.ErrWrongNode):
 		return api.CodeRefused, "another node responded at its address", api.Advise("wait until the cluster has learned its new address, and try again")
 	case errors.Is(err, unicast.ErrBusy) && peerHadNoFreeListener(err):
-		return api.CodeTimeout, "its listeners were busy until the timeout", api.Advise("increase %s, or the listener's %s", api.OptionTimeout, api.OptionSlots)
+		return api.CodeTimeout, "it is " + causeOf(err).Error(), api.Advise("increase %s, or the listener's %s", api.OptionTimeout, api.OptionSlots)
 	case errors.Is(err, cluster.ErrGossipBusy):
 		return api.CodeBusy, "the cluster's gossip bandwidth limit has been reached", api.Advise("try again in a moment, or use %s, which does not use gossip", api.OptionReliable)
 	case errors.Is(err, unicast.ErrBusy):

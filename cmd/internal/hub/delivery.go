@@ -22,6 +22,7 @@ type delivery struct {
 	decides bool  // of a copy: its confirmation counts
 	pool    *pool // of which a group's message holds a slot
 
+	begun     time.Time // when it took a slot
 	due       time.Time // of its answer; zero: never
 	stopped   *stop     // nil unless the listener was told to stop the work
 	stuckAt   time.Time // when its time to stop the work ended; zero: it has not
@@ -73,6 +74,8 @@ func (h *Hub) finishLocked(d *delivery, r result) {
 	l.isStalled = false
 	if r.err == errUnseen {
 		l.taken--
+	} else if l.role == answers {
+		d.reportServiceTime()
 	}
 	d.leavePool()
 	h.touchLocked(l)
@@ -95,6 +98,16 @@ func (h *Hub) finishLocked(d *delivery, r result) {
 		m.at = nil
 		l.waiting.release(m.lane)
 		h.routeLocked(m)
+	}
+}
+
+// reportServiceTime tells the overload rule how long a call has held its slot.
+func (d *delivery) reportServiceTime() {
+	m, now := d.msg, time.Now()
+	if m.wait != nil {
+		m.wait.Finish(now)
+	} else if m.at == d && !m.acknowledged && m.Kind != api.KindOutbox {
+		d.to.waiting.rule.Observe(now.Sub(d.begun), now)
 	}
 }
 

@@ -9,7 +9,9 @@ import (
 
 	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/overload"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -35,6 +37,7 @@ type message struct {
 	payer   *budget.Account // of its memory while it is queued, if it has a lane
 	charged int             // bytes, to payer
 	resume  func()          // starts its handler's clock again; nil unless it is queued
+	wait    *overload.Wait  // nil unless it is a call that has been queued
 
 	at         *delivery // while it is assigned
 	isolatedAt *listener // the only listener that may get it, or nil
@@ -97,13 +100,24 @@ var errCancelled = fmt.Errorf("%w: the message was canceled before a listener re
 // notBegun rejects m, whose context was done before an answering listener had it. A retry with the same
 // idempotency key is then handled. An outbox retries in any case.
 func (m *message) notBegun(cause error) error {
+	cause = m.wait.Leave(cause)
 	switch {
 	case m.Kind == api.KindOutbox:
 		return cause
+	case errors.Is(cause, overload.ErrShed):
+		return fmt.Errorf("%w (limit: %s): %w", ErrNotBegun, display.Count(m.awaitedSlots(), "slot"), cause)
 	case errors.Is(cause, context.DeadlineExceeded), errors.Is(cause, unicast.ErrExpired):
 		return fmt.Errorf("%w: %w", ErrNotBegun, cause)
 	}
 	return fmt.Errorf("%w: %w", errCancelled, cause)
+}
+
+// awaitedSlots returns the number of slots of the listeners for which m is queued.
+func (m *message) awaitedSlots() (n int) {
+	for _, p := range m.places {
+		n += p.at.command.Parallel
+	}
+	return n
 }
 
 // tooLate returns why m may no longer begin, or nil.

@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// The sender words ErrNotBegun as "its listeners were busy until the time was over", so no other cause may match it.
+// The sender reports ErrNotBegun as a timeout, so no other cause may match it.
 func TestOnlyATimeoutIsBlamedOnTheListeners(t *testing.T) {
 	for cause, isTimeout := range map[error]bool{
 		context.DeadlineExceeded: true, unicast.ErrExpired: true,

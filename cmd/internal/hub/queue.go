@@ -4,6 +4,7 @@ import (
 	"container/list"
 
 	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/overload"
 )
 
 // placeBytes is the memory of one place in a queue.
@@ -27,6 +28,7 @@ type queue struct {
 	lanes  map[laneKey]*list.List // of *message, the oldest first; none is empty
 	len    int
 	memory budget.Account
+	rule   overload.Rule
 
 	busy   map[laneKey]bool   // ordered lanes of which the listener has a message
 	latest map[laneKey]uint64 // the number of the latest message that it got of each

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/overload"
 	"github.com/parley-mesh/parley/internal/timeout"
 )
 
@@ -152,6 +153,11 @@ func (h *Hub) assignLocked(m *message, l *listener) {
 		h.settleLocked(m, result{err: err})
 		return
 	}
+	now := time.Now()
+	if !m.wait.Start(now) {
+		h.settleLocked(m, result{err: m.notBegun(overload.ErrShed)})
+		return
+	}
 	h.leaveQueuesLocked(m)
 	h.unlistLocked(m)
 	d := &delivery{to: l, msg: m}
@@ -159,13 +165,14 @@ func (h *Hub) assignLocked(m *message, l *listener) {
 		timeout.SetRemote(m.ctx, true)
 	}
 	h.sendLocked(d)
-	h.occupyLocked(d, time.Now())
+	h.occupyLocked(d, now)
 }
 
 // occupyLocked records that d holds a slot of its listener, whose turn is then the last.
 func (h *Hub) occupyLocked(d *delivery, now time.Time) {
 	l, m := d.to, d.msg
 	m.stage, m.at = assigned, d
+	d.begun = now
 	l.waiting.begin(m)
 	h.turns++
 	l.turn = h.turns
@@ -217,6 +224,8 @@ func (h *Hub) enqueueLocked(m *message, listeners []*listener) bool {
 	if m.stage != queued {
 		m.stage = queued
 		m.resume = timeout.Pause(m.ctx) // it counts as waiting, not as running
+		// Listeners that share a message share their load, so the rule of the first stands for all.
+		m.wait = m.places[0].at.waiting.rule.Enqueue(m.Time, overload.DeadlineOf(m.ctx), func(wait *overload.Wait) { h.shed(m, wait) })
 		m.charge()
 		h.listLocked(m)
 	}
@@ -229,6 +238,7 @@ func (h *Hub) leaveQueuesLocked(m *message) {
 		return
 	}
 	h.leaveQueuesIfLocked(m, func(*listener) bool { return true })
+	m.wait.Cancel()
 	m.resume()
 	m.resume = nil
 	m.refund()
@@ -260,6 +270,15 @@ func (h *Hub) unlistLocked(m *message) {
 	if m.entry != nil {
 		h.waiting.Remove(m.entry)
 		m.entry = nil
+	}
+}
+
+// shed rejects m at the cutoff of its wait.
+func (h *Hub) shed(m *message, wait *overload.Wait) {
+	h.mu.Lock()
+	defer h.unlock(nil)
+	if wait.IsWaiting() {
+		h.settleLocked(m, result{err: m.notBegun(overload.ErrShed)})
 	}
 }
 
