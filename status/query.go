@@ -109,6 +109,12 @@ func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte
 			report.Forbidden[i].Topic = ""
 		}
 	}
+	overloads := friend.Of(report).overloads
+	for i, episode := range overloads {
+		if hidden(episode.Topic) {
+			overloads[i].Topic = ""
+		}
+	}
 	report.Unheard = slices.DeleteFunc(report.Unheard, func(u Unheard) bool { return hidden(u.Topic) })
 	for i, u := range report.Unheard {
 		if hidden(u.Near) {
@@ -122,7 +128,7 @@ func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte
 // lists, where the least important ones are. If that is not enough, it omits the membership.
 func encodeWithin(limit int, report *Report) ([]byte, error) {
 	jobs := &friend.Of(report).backlog
-	wire := wireReport{report, jobs, friend.Of(report).replication}
+	wire := wireReport{report, jobs, friend.Of(report).replication, friend.Of(report).overloads}
 	for {
 		b, err := json.Marshal(wire)
 		switch {

@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/overload"
 	"github.com/parley-mesh/parley/internal/replication"
 )
 
@@ -57,6 +58,7 @@ type wireReport struct {
 	*Report
 	Backlog     *backlog.Report     `json:"backlog"` // nil from earlier releases
 	Replication *replication.Status `json:"replication,omitempty"`
+	Overloads   []overload.Episode  `json:"overloads,omitempty"`
 }
 
 // RevocationList identifies the revocation list in effect on a node.
@@ -197,6 +199,7 @@ func parseReport(b []byte) (*Report, error) {
 		return nil, fmt.Errorf("the report lists %d outbox servers, the limit is %d", n, maxList)
 	}
 	friend.Own(&r.reportFriend).backlog = *wire.Backlog
+	friend.Own(&r.reportFriend).overloads = first(maxList, wire.Overloads)
 	if s := wire.Replication; s != nil {
 		s.Servers = first(maxList, s.Servers)
 		friend.Own(&r.reportFriend).replication = s

@@ -80,6 +80,7 @@ var checks = []check{
 	{"handler_crashing", "No handler keeps crashing", crashingHandlers, nil},
 	{"handler_failing", "No handler fails every message", failingHandlers, nil},
 	{"handler_full", "No handler blocks its senders", fullHandlers, nil},
+	{"overload", "No node or group is overloaded", overloads, nil},
 	{"handler_not_now", "No handler keeps deferring messages", deferringHandlers, nil},
 	{"job_failing", "No stored job keeps failing", failingJobs, nil},
 	{"handler_starting", "No worker is starting", startingWorkers, nil},

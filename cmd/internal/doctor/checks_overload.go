@@ -1,0 +1,63 @@
+package doctor
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/overload"
+)
+
+// minShedCalls keeps a single impatient caller from causing a finding.
+const minShedCalls = 3
+
+// overloadedReceiver sums the episodes that all nodes report for one node or group. Its times are by this node's clock.
+type overloadedReceiver struct {
+	overload.Episode
+	topics    []string
+	reporters []string
+}
+
+func (e *evidence) overloadedReceivers() map[string]overloadedReceiver {
+	receivers := make(map[string]overloadedReceiver)
+	for n := range e.reporters {
+		for _, episode := range friend.Of(n.Report).Overloads() {
+			r := receivers[episode.To]
+			r.Calls += episode.Calls
+			r.First = earlier(r.First, e.local(n, episode.First))
+			if last := e.local(n, episode.Last); last.After(r.Last) {
+				r.Last = last
+			}
+			if episode.Topic != "" {
+				r.topics = append(r.topics, episode.Topic)
+			}
+			r.reporters = append(r.reporters, n.Name)
+			receivers[episode.To] = r
+		}
+	}
+	return receivers
+}
+
+func overloads(e *evidence) (found []Finding) {
+	for to, r := range sorted(e.overloadedReceivers()) {
+		if r.Calls < minShedCalls {
+			continue
+		}
+		calls := fmt.Sprintf("%d calls", r.Calls)
+		if len(r.topics) > 0 {
+			calls += " on " + names(distinct(r.topics))
+		}
+		f := Finding{Result: Warn, Title: name(to) + " is overloaded", Since: r.First}
+		f.Why = fmt.Sprintf("%s waited too long for a slot and were not delivered, most recently %s ago.", calls, span(max(e.now.Sub(r.Last), time.Second)))
+		if codec.IsGroup(to) {
+			f.Nodes, f.Command = r.reporters, command("parley groups %s", to)
+			f.Do = "Add members, raise their handlers' `--parallel` or `Limit`, or send fewer calls. To see the members' load:"
+		} else {
+			f.Nodes, f.Peers, f.Command = []string{to}, r.reporters, command("parley info %s", to)
+			f.Do = "Raise the handler's `--parallel` or `Limit`, spread the calls over a group, or send fewer calls. To see the handlers' load:"
+		}
+		found = append(found, f)
+	}
+	return found
+}
