@@ -55,6 +55,13 @@ func (r *Rule) Observe(took time.Duration, now time.Time) {
 	r.observeLocked(took, now)
 }
 
+// Mean returns the mean service time of recent calls, or 0 if it is unknown.
+func (r *Rule) Mean() time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.mean
+}
+
 func (r *Rule) observeLocked(took time.Duration, now time.Time) {
 	if r.mean == 0 {
 		r.mean = took

@@ -49,7 +49,10 @@ func overloads(e *evidence) (found []Finding) {
 			calls += " on " + names(distinct(r.topics))
 		}
 		f := Finding{Result: Warn, Title: name(to) + " is overloaded", Since: r.First}
-		f.Why = fmt.Sprintf("%s waited too long for a slot and were not delivered, most recently %s ago.", calls, span(max(e.now.Sub(r.Last), time.Second)))
+		f.Why = calls + " waited too long for a slot, and were not delivered."
+		if quiet := e.now.Sub(r.Last); quiet > 10*time.Second {
+			f.Why += " The last one was " + span(quiet) + " ago, so the overload may be over."
+		}
 		if codec.IsGroup(to) {
 			f.Nodes, f.Command = r.reporters, command("parley groups %s", to)
 			f.Do = "Add members, raise their handlers' `--parallel` or `Limit`, or send fewer calls. To see the members' load:"

@@ -199,7 +199,11 @@ func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Ba
 	if d.msg.pending == nil {
 		r.reply = bytes.Clone(r.reply)
 	}
-	l.count(&d.msg.Message, a)
+	if r.err != nil && r.attempted && d.wasCutShort() {
+		l.counts.Failed++ // the handler is not at fault, so it must not be reported as failing
+	} else {
+		l.count(&d.msg.Message, a)
+	}
 	h.finishLocked(d, r)
 }
 

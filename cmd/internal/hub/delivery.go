@@ -111,6 +111,12 @@ func (d *delivery) reportServiceTime() {
 	}
 }
 
+// wasCutShort reports whether the sender gave up before the handler had had its usual time, as after a long wait.
+func (d *delivery) wasCutShort() bool {
+	usual := d.to.waiting.rule.Mean()
+	return d.msg.at != d && time.Since(d.begun) < usual+usual/4
+}
+
 // cancelLocked withdraws d, whose sender has given up.
 func (h *Hub) cancelLocked(d *delivery, cause error) {
 	l, m := d.to, d.msg

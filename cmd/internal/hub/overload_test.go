@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -59,6 +60,29 @@ func TestOverloadedListenerShedsOnlyCalls(t *testing.T) {
 		calls.Wait()
 		if succeeded.Load() < capacity*95/100 || shed.Load() < 2*capacity*95/100 {
 			t.Errorf("%d calls succeeded, and %d were shed in time", succeeded.Load(), shed.Load())
+		}
+	})
+}
+
+func TestCallsThatStartTooLateDoNotMakeAHandlerFailing(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		l := w.withSlots(1)
+		call := func(timeout, took time.Duration, a api.Answer) {
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			go w.Handle(ctx, mail(codec.KindRequest, "t", ""))
+			synctest.Wait()
+			events := take(w.Hub, l)
+			time.Sleep(took)
+			synctest.Wait()
+			w.Answer(l.listenerID, events[len(events)-1].Seq, a)
+		}
+		call(time.Minute, time.Second, api.Answer{})
+		for wantInARow, timeout := range []time.Duration{time.Second / 2, 5 * time.Second} {
+			call(timeout, timeout, api.Answer{Err: "killed"})
+			if got := w.Handlers()[0].FailedInARow; got != wantInARow {
+				t.Errorf("%d consecutive failures after a timeout of %v", got, timeout)
+			}
 		}
 	})
 }
