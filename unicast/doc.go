@@ -75,7 +75,8 @@
 //   - After Handled, the message is not sent to another member.
 //
 // A member whose handler fails five times in a row while another member succeeds receives no messages for 1 to
-// 30 seconds, like a circuit breaker. A [Failure] does not count toward this.
+// 30 seconds, like a circuit breaker. A [Failure] does not count toward this. A member that hangs is paused
+// in the same way after three timeouts in a row.
 //
 // A call to an empty group fails immediately with the Directory's error. Calls that were already waiting wait
 // up to Config.RestartWait for a new member.
