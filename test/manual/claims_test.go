@@ -61,7 +61,7 @@ var deliveryClaims = map[string][4]string{
 	},
 	"the receiver is slow": {
 		"unicast.TestPushesToASlowNodeAreBoundedAndDisturbNobody",
-		"unicast.TestRequestsInFlightAreBounded unicast.TestWaitingCallsLeaveRoomForOtherTopics test/faults/processes.TestSlowReceiver",
+		"unicast.TestRequestsInFlightAreBounded unicast.TestWaitingCallsLeaveRoomForOtherTopics test/faults/processes.TestSlowReceiver test/scenarios.TestShedCallsAreReported",
 		"unicast.TestStreamBackPressure",
 		"outbox.TestPutRefuses outbox.TestReceiversDoNotWaitForEachOther",
 	},
