@@ -88,7 +88,7 @@ var mailRows = []statstable.Row{
 	{"cancellations_unsent_total", "CancelsUnsent", "Cancellations that did not reach the peer."},
 	{"headers_dropped_total", "HeadersDropped", "Attempts sent without their headers, to or through an older release."},
 	{"accepted_lost_total", "AcceptedLost", "Accepted messages still queued when the Messenger closed."},
-	{"calls_shed_total", "Shed", "Sends and requests that waited on this node for an overloaded receiver, and were rejected."},
+	{"calls_shed_total", "Shed", "Sends and requests that this node rejected because their receiver was overloaded."},
 	{"calls_in_flight", "InFlight", "Calls in progress."},
 	{"handlers_running", "Handling", "Handlers in progress."},
 	{"pushes_queued", "PushesQueued", "Pushes not yet written."},

@@ -173,10 +173,10 @@ func (p *Pending) takeSlot(env *codec.Envelope) bool {
 	count.active.Add(1) // before the membership is checked, or DrainGroup could miss the job
 	if g.serves(j, env.Topic) {
 		slots := g.slotsFor(j, env.Topic)
-		if slots == nil || slots.AdmitNow(jobs.TicketID{From: env.From, Number: j.Ticket}, j.RTT) {
+		if slots == nil || !isTooLate(slots, env) && slots.AdmitNow(jobs.TicketID{From: env.From, Number: j.Ticket}, j.RTT) {
 			count.running.Add(1)
 			p.job, p.count, p.begun = runningJob{j.Group, jobs.BoundRTT(j.RTT), slots}, count, time.Since(p.m.started)
-			p.ctx.job = &p.job
+			p.ctx.job, p.hadTicket = &p.job, j.Ticket != 0
 			return true
 		}
 	}
@@ -202,9 +202,10 @@ type Pending struct {
 	keyed *once.Keyed  // nil: it has no key
 
 	// Of a job.
-	job   runningJob
-	count *groupCounters
-	begun time.Duration // after Messenger.started
+	job       runningJob
+	count     *groupCounters
+	hadTicket bool
+	begun     time.Duration // after Messenger.started
 }
 
 // Finish answers the message. The arguments reply and err have the same meaning as the results of
@@ -282,6 +283,7 @@ func (p *Pending) answer(a once.Answer, b *flush.Batch) {
 	if p.count == nil {
 		p.release(0)
 	} else {
+		p.job.slots.Observe(p.route.env.Topic, m.started.Add(p.begun), p.ctx.Until, p.hadTicket)
 		// The answer to a job reports the room that is left.
 		p.release(p.count.note(a.Status, time.Since(m.started)-p.begun))
 		r.Room = uint16(1 + p.job.slots.Room(p.job.roundTrip))

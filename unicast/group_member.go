@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/overload"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
@@ -134,12 +135,21 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 		// The handler of a stored job may free its slot before its receipt is on disk.
 		return g.run(wiring.WithJobSlot(e, slot), slot, env, in)
 	}
+	if isSheddable(env) {
+		defer job.slots.Observe(env.Topic, slot.begun, e.Until, j.Ticket != 0)
+	}
 	return g.run(e, slot, env, in)
 }
 
 // takeSlot takes one of slots for a job, or returns why the job is rejected.
 func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
 	j := &env.Extras.Job
+	if isTooLate(slots, env) {
+		slots.Release(jobs.TicketID{From: env.From, Number: j.Ticket}, 1)
+		err := limitError(slots, overload.ErrShed)
+		g.m.noteIfShed(j.Group, env.Topic, err)
+		return codec.StatusBusy, err.Error()
+	}
 	a, admitted := slots.Admit(jobs.TicketID{From: env.From, Number: j.Ticket}, j.Place, j.RTT)
 	if !admitted {
 		return codec.StatusBusy, ""
@@ -158,7 +168,12 @@ func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, 
 // that is known, so that its sender gives it to another member or reports it as not delivered.
 func (g *groups) awaitTurn(e *execution, slots *jobs.Slots, a jobs.Admission, env *codec.Envelope) (codec.Status, string) {
 	arrived := time.Now()
-	until := arrived.Add(waitLimit(env, a, e.Until.Sub(arrived)))
+	left := e.Until.Sub(arrived)
+	if isSheddable(env) {
+		// A job that could not finish here returns to its sender's queue, which decides whether to shed it.
+		left -= slots.Usual(env.Topic)
+	}
+	until := arrived.Add(waitLimit(env, a, left))
 	check := time.NewTimer(min(until.Sub(arrived), recheckSlots))
 	defer check.Stop()
 	for {
@@ -191,14 +206,10 @@ func (g *groups) awaitTurn(e *execution, slots *jobs.Slots, a jobs.Admission, en
 	}
 }
 
-// waitLimit returns how long a job waits for its turn. left is the time until its caller gives up.
+// waitLimit returns how long a job waits for its turn. left is the time that its caller allows for that.
 func waitLimit(env *codec.Envelope, a jobs.Admission, left time.Duration) time.Duration {
 	rtt := jobs.BoundRTT(env.Extras.Job.RTT)
 	limit := left - 2*rtt // then the rejection still reaches the caller, who would otherwise not know the outcome
-	if isSheddable(env) {
-		// A job that could not finish here returns to its sender's queue, which decides whether to shed it.
-		limit -= a.Expected
-	}
 	if env.Extras.TTL > 0 {
 		limit = min(limit, env.Extras.TTL)
 	}

@@ -60,7 +60,7 @@ func (r *memberCall) verdict(before jobs.Route) jobs.Verdict {
 		// The message was at fault: its format is too new for this member, or its key was used.
 		return jobs.Blameless
 	case wasShed(failure):
-		return jobs.Unsent // resting the member would only leave it idle
+		return jobs.Shed
 	case r.unreachable:
 		return jobs.Unreachable
 	case failure.Err == ErrBusy:
@@ -70,6 +70,8 @@ func (r *memberCall) verdict(before jobs.Route) jobs.Verdict {
 		return jobs.Rejected
 	case errors.Is(failure, context.DeadlineExceeded) && !errors.Is(failure, ErrInTransit):
 		return jobs.TimedOut
+	case errors.Is(failure, context.Canceled):
+		return jobs.Canceled
 	}
 	return jobs.Blameless
 }
@@ -79,7 +81,7 @@ func (r *memberCall) result(a *jobs.Attempt) jobs.Result {
 	result := jobs.Result{Route: r.Route, Verdict: r.verdict(a.Route), Room: r.room}
 	if r.failure != nil {
 		result.Err = r.failure.Err
-		result.SlotUnused = r.failure.Outcome == NotDelivered
+		result.SlotUnused = r.failure.Outcome == NotDelivered && !errors.Is(r.failure, errShedByPeer)
 	}
 	return result
 }

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
@@ -31,7 +32,7 @@ func (l *limited) Unwrap() Handler          { return l.next }
 func (l *limited) Slots(_, _ string) *Slots { return l.slots }
 
 func (l *limited) Handle(ctx context.Context, m Message) ([]byte, error) {
-	release, err := l.slots.Acquire(ctx)
+	release, err := l.slots.acquire(ctx, m.Topic)
 	if err != nil {
 		return nil, err
 	}
@@ -70,16 +71,23 @@ func (s *Slots) Resize(n int) { s.state.Resize(n) }
 // Acquire waits for a slot. The caller must then call release exactly once. If ctx is done first, or its message
 // is shed as described at [Limit], the error matches [ErrBusy]. Acquire succeeds without using a slot if s is nil,
 // or if ctx belongs to a message that already holds a slot of s.
-func (s *Slots) Acquire(ctx context.Context) (release func(), err error) {
+func (s *Slots) Acquire(ctx context.Context) (release func(), err error) { return s.acquire(ctx, "") }
+
+func (s *Slots) acquire(ctx context.Context, topic string) (release func(), err error) {
 	if s == nil || jobOf(ctx).slots == &s.state {
 		return func() {}, nil
 	}
-	release, err = s.state.Acquire(ctx)
+	release, err = s.state.Acquire(ctx, topic)
 	if err != nil {
-		size, _ := s.state.Load()
-		return nil, fmt.Errorf("%w: %d slots in use, which is the handler's Limit: %w", ErrBusy, size, err)
+		return nil, limitError(&s.state, err)
 	}
 	return release, nil
+}
+
+// limitError is the error of a message that got none of slots because of cause.
+func limitError(slots *jobs.Slots, cause error) error {
+	size, _ := slots.Load()
+	return fmt.Errorf("%w: the handler is at its limit of %s: %w", ErrBusy, display.Count(size, "slot"), cause)
 }
 
 // unwrap returns the state of s, or nil for no limit.

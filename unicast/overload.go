@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/overload"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/unicast/internal/jobs"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
@@ -26,6 +27,12 @@ func (c *callState) shedDeadline(env *codec.Envelope) time.Time {
 		return time.Time{}
 	}
 	return c.deadline()
+}
+
+// isTooLate reports whether a group's member should shed a call that has waited on its sender.
+func isTooLate(slots *jobs.Slots, env *codec.Envelope) bool {
+	j := &env.Extras.Job
+	return j.Ticket != 0 && isSheddable(env) && slots.IsTooLate(env.Topic, env.Timeout-j.RTT)
 }
 
 // callContext is the context of a received call. It provides the caller's deadline to the queues inside the Handler.

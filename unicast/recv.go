@@ -53,7 +53,7 @@ func (m *Messenger) beginCall(conn *inboundConn, r *knownRoute, seq uint64, size
 		return nil
 	}
 	if len(conn.contexts) == 0 {
-		conn.contexts = make([]callContext, 8) // none is reused, because a handler may keep its context
+		conn.contexts = make([]callContext, 10) // none is reused, because a handler may keep its context
 	}
 	ctx := &conn.contexts[0]
 	conn.run.Context, conn.contexts = &ctx.Lazy, conn.contexts[1:]
@@ -395,7 +395,8 @@ func inboundConnOf(in *sp.Inbound) *inboundConn {
 // noteSender records whose connection it is. env is authenticated.
 func (conn *inboundConn) noteSender(env *codec.Envelope, in *sp.Inbound) {
 	if conn.sender.Load() == nil {
-		conn.rtt.Store(int64(friend.Of(in).RoundTrip(in)))
+		first := *in // friend.Of would move every Inbound to the heap
+		conn.rtt.Store(int64(friend.Of(&first).RoundTrip(in)))
 		conn.sender.Store(&instanceKey{env.From, env.ID.Instance()})
 	}
 }

@@ -29,7 +29,7 @@ func (m *Messenger) awaitTurn(ctx context.Context, conn *inboundConn, env *codec
 	waiting := &callContext{roundTrip: conn.roundTrip(), neverShed: env.Extras.Resent || !isSheddable(env)}
 	waiting.Parent, waiting.Until = ctx, time.Now().Add(m.cfg.handlingTime(env.Timeout))
 	defer waiting.Stop()
-	release, err = conn.turns.Acquire(waiting)
+	release, err = conn.turns.Acquire(waiting, env.Topic)
 	env.Timeout = max(time.Until(waiting.Until), time.Millisecond)
 	return release, err
 }

@@ -31,7 +31,7 @@ type Stats struct {
 	HeadersDropped uint64 // attempts sent without their headers, because the receiver's version does not support them
 
 	// Shed counts the sends and requests that this node rejected because they waited too long for a busy receiver to
-	// finish in time. A call counts on the node where it waited, which may be its sender or its receiver.
+	// finish in time. A call counts either on its sender or on its receiver.
 	Shed uint64
 
 	InFlight int // outgoing calls in progress

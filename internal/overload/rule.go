@@ -4,13 +4,14 @@
 // queues stay FIFO, which keeps every ordering and starves no call, but each waiting call has a cutoff. A call that has
 // not started by its cutoff is shed: it is rejected before its handler runs, so it is safe to retry.
 //
-// Normally the cutoff is the call's deadline, so a burst that fits within its deadlines loses nothing. Once a queue has
-// lost a call, the cutoff moves forward in two ways:
+// The cutoff depends on the evidence of overload:
 //
-//   - It leaves the time that a call needs, which is estimated from the mean and deviation of recent calls.
-//   - It shortens the wait by the share of calls that are being lost. A long queue adds no throughput, and would take
-//     long to drain when the overload is over. Shortening it any further would keep a fixed number of callers failing
-//     after a brief stall, although the queue could serve them all in time.
+//   - Normally it is the call's deadline.
+//   - If the queue has recently lost a call with a similar timeout, the cutoff leaves the time that even a fast call
+//     needs. A burst that fits within its deadlines still loses nothing.
+//   - If the losses continue and fresher calls are waiting for the slot, the cutoff leaves the time that a slow call
+//     needs. The wait also shrinks by the share of calls that are being lost, because a long queue adds no throughput
+//     and takes long to drain. Shrinking it further would keep a fixed number of callers failing after a brief stall.
 package overload
 
 import (
@@ -19,13 +20,12 @@ import (
 )
 
 const (
-	// memory is how long a queue counts as overloaded after a loss, in addition to the timeout of the lost call. It must
-	// span the gaps between the losses of one sender among many.
+	// memory is how long a loss or an estimate counts, in addition to a call's timeout. It must span the gaps between the
+	// losses of one sender among many.
 	memory = 30 * time.Second
 
-	serviceGain = 16 // number of calls over which the service time is averaged
-	lossGain    = 64 // number of calls over which losses are averaged
-	deviations  = 8  // covers about 99% of the calls of a long-tailed handler
+	ongoingTimeouts = 5  // losses are ongoing until there has been none for this many timeouts
+	lossGain        = 64 // number of calls over which losses are averaged
 
 	// A call may always wait for these fractions of its slack and of its timeout. Without a queue, slots would be idle
 	// between arrivals.
@@ -34,64 +34,90 @@ const (
 )
 
 // Rule is the state of one queue. The zero value is ready to use, and its methods are safe for concurrent use.
+// A queue that serves a single topic passes "" for it.
 type Rule struct {
 	mu      sync.Mutex
-	waiting int
+	service estimates
 
-	mean, deviation time.Duration // of the service time
-	measuredAt      time.Time
+	waiting  int
+	epoch    time.Time     // the arrival of the call that last found the queue empty
+	arrivals time.Duration // the sum over the waiting calls, each counted from epoch
 
-	overloadedUntil time.Time
+	lostAt      time.Time
+	lostTimeout time.Duration // the timeout of that call
 
-	// loss is the share of calls that were lost since the queue was last empty, weighted by their timeouts. The weight
-	// keeps callers with short timeouts from shortening the waits of the others.
+	// loss is a moving average since epoch, in which a lost call counts as its timeout and a started call as 0. Divided
+	// by a timeout, it is the share of lost calls, in which callers with shorter timeouts have little weight.
 	loss time.Duration
+
+	lateStartAt time.Time // see ObserveTimeout
 }
 
-// Observe records the service time of a call that completed without having waited.
-func (r *Rule) Observe(took time.Duration, now time.Time) {
+// Observe records the service time of a call that has completed.
+func (r *Rule) Observe(topic string, begun time.Time, took time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.observeLocked(took, now)
+	r.service.add(topic, took, begun)
 }
 
-// Mean returns the mean service time of recent calls, or 0 if it is unknown.
-func (r *Rule) Mean() time.Duration {
+// Usual returns the time within which most calls on topic complete, or 0 if it is unknown.
+func (r *Rule) Usual(topic string) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.mean
+	return r.usualLocked(topic)
 }
 
-func (r *Rule) observeLocked(took time.Duration, now time.Time) {
-	if r.mean == 0 {
-		r.mean = took
+func (r *Rule) usualLocked(topic string) time.Duration { return r.service.of(topic).plus(2) }
+
+// ObserveTimeout records that a call which had waited on another node timed out after running for took.
+func (r *Rule) ObserveTimeout(topic string, took time.Duration, now time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if took < r.usualLocked(topic) {
+		r.lateStartAt = now
 	}
-	r.deviation += ((took - r.mean).Abs() - r.deviation) / serviceGain
-	r.mean += (took - r.mean) / serviceGain
-	r.measuredAt = now
 }
 
-// observeTimeoutLocked records that a call needed more than took. The mean stays as it is, because the handler may hang.
-func (r *Rule) observeTimeoutLocked(took time.Duration, now time.Time) {
-	r.deviation = max(r.deviation, (took+took/4-r.mean)/deviations)
-	r.measuredAt = now
+// IsTooLate reports whether to shed a call that has waited on another node. A sender with few calls learns of an overload
+// only slowly, so the receiver checks the remaining time once it has seen such a call start too late.
+func (r *Rule) IsTooLate(topic string, left time.Duration, now time.Time) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	usual := r.usualLocked(topic)
+	return left < usual && now.Sub(r.lateStartAt) < memory+ongoingTimeouts*usual
 }
 
 func (r *Rule) noteLossLocked(timeout time.Duration, now time.Time) {
 	r.loss += (timeout - r.loss) / lossGain
-	if until := now.Add(memory + timeout); until.After(r.overloadedUntil) {
-		r.overloadedUntil = until
+	// The losses of an impatient caller must neither prolong nor hide those of the others.
+	if timeout >= r.lostTimeout*3/4 || now.Sub(r.lostAt) > r.lostTimeout {
+		r.lostAt, r.lostTimeout = now, timeout
 	}
 }
 
-// maxWaitLocked returns how long a call may wait. loss is r.loss at the call's arrival.
-func (r *Rule) maxWaitLocked(timeout, loss time.Duration, now time.Time) time.Duration {
-	// An outdated estimate could shed every call, and would then never be corrected.
-	if timeout <= 0 || now.After(r.overloadedUntil) || now.Sub(r.measuredAt)-timeout > memory {
-		return timeout
+// maxWaitLocked returns how long w may wait if fresher calls are waiting too, and how long if not.
+func (r *Rule) maxWaitLocked(w *Wait, now time.Time) (contested, alone time.Duration) {
+	e, timeout, sinceLoss := r.service.of(w.topic), w.timeout, now.Sub(r.lostAt)
+	switch {
+	case timeout/2 > r.lostTimeout || sinceLoss > memory+timeout:
+		return timeout, timeout
+	case e.mean >= timeout || now.Sub(e.measuredAt)-e.mean > memory+timeout:
+		// The estimate is for other work, or outdated. It could shed every call, and would then never be corrected.
+		return timeout, timeout
 	}
-	slack := max(timeout-r.mean, 0)
-	reserve := r.mean/16 + deviations*r.deviation
-	shortening := time.Duration(float64(slack) * min(float64(loss)/float64(timeout), 1))
-	return max(slack-max(reserve, shortening), slack/minSlackShare, timeout/minTimeoutShare)
+	slack := timeout - e.mean
+	least := max(slack/minSlackShare, timeout/minTimeoutShare)
+	alone = max(timeout-e.plus(-deviations/2), least)
+	if sinceLoss/ongoingTimeouts > timeout {
+		return alone, alone
+	}
+	lostShare := min(float64(w.loss)/float64(timeout), 1)
+	return max(min(timeout-e.plus(deviations), time.Duration(float64(slack)*(1-lostShare))), least), alone
+}
+
+// leadLocked returns by how much the arrival of w precedes that of the average waiting call. It is near 0 in a burst,
+// and half of the oldest call's wait under a steady load.
+func (r *Rule) leadLocked(w *Wait) time.Duration {
+	n := time.Duration(r.waiting)
+	return (r.arrivals - n*w.arrived.Sub(r.epoch)) / n // overflows cancel out
 }

@@ -12,7 +12,7 @@ import (
 const ms = time.Millisecond
 
 func enqueue(r *Rule, timeout time.Duration) *Wait {
-	return r.Enqueue(time.Now(), Deadline{At: time.Now().Add(timeout)}, func(*Wait) {})
+	return r.Enqueue("", time.Now(), Deadline{At: time.Now().Add(timeout)}, func(*Wait) {})
 }
 
 // lose lets n calls expire in the queue.
@@ -29,19 +29,25 @@ func lose(r *Rule, n int, timeout time.Duration) {
 
 func observe(r *Rule, times ...time.Duration) {
 	for i := range 400 {
-		r.Observe(times[i%len(times)], time.Now())
+		r.Observe("", time.Now(), times[i%len(times)])
 	}
 }
 
-// cutoff returns how long a call with a timeout of 1 s can wait.
-func cutoff(r *Rule, margin time.Duration) time.Duration {
+// cutoff returns how long a call with a timeout of 1 s can wait. If it is contested, a later call arrives every 10 ms.
+func cutoff(r *Rule, topic string, margin time.Duration, isContested bool) time.Duration {
 	begun, expired := time.Now(), make(chan struct{})
-	defer r.Enqueue(begun, Deadline{begun.Add(time.Second), margin}, func(*Wait) { close(expired) }).Cancel()
-	select {
-	case <-expired:
-	case <-time.After(time.Second):
+	defer r.Enqueue(topic, begun, Deadline{begun.Add(time.Second), margin}, func(*Wait) { close(expired) }).Cancel()
+	for time.Since(begun) < time.Second {
+		select {
+		case <-expired:
+			return time.Since(begun).Round(10 * ms)
+		case <-time.After(10 * ms):
+			if isContested {
+				enqueue(r, time.Hour)
+			}
+		}
 	}
-	return time.Since(begun).Round(10 * ms)
+	return time.Second
 }
 
 func TestCutoff(t *testing.T) {
@@ -67,19 +73,20 @@ func TestCutoff(t *testing.T) {
 		"timeout beyond the estimate": {timeOutAfterWaiting(600 * ms), 490 * ms},
 		"losses, then an empty queue": {func(r *Rule) { lose(r, 500, time.Second) }, overloaded},
 		"losses in a standing queue":  {func(r *Rule) { enqueue(r, time.Hour); lose(r, 500, time.Second) }, shortest},
-		"losses of impatient callers": {func(r *Rule) { enqueue(r, time.Hour); lose(r, 500, 5*ms) }, overloaded},
-		"variable handler":            {func(r *Rule) { lose(r, 1, ms); observe(r, 130*ms, 190*ms) }, 580 * ms},
-		"handler beyond the timeout":  {func(r *Rule) { lose(r, 1, ms); observe(r, time.Minute) }, 60 * ms},
-		"old loss":                    {func(r *Rule) { lose(r, 1, ms); time.Sleep(time.Minute); observe(r, 160*ms) }, never},
-		"old estimate":                {func(r *Rule) { time.Sleep(time.Minute); lose(r, 1, ms) }, never},
-		"handler speeds up meanwhile": {func(r *Rule) { lose(r, 1, ms); time.AfterFunc(ms, func() { observe(r, 20*ms) }) }, 980 * ms},
+		"losses of impatient callers": {func(r *Rule) { enqueue(r, time.Hour); lose(r, 500, 5*ms) }, never},
+		"variable handler":            {func(r *Rule) { lose(r, 1, time.Second); observe(r, 130*ms, 190*ms) }, 580 * ms},
+		"handler beyond the timeout":  {func(r *Rule) { lose(r, 1, time.Second); observe(r, time.Minute) }, never},
+		"losses have stopped":         {func(r *Rule) { lose(r, 1, time.Second); observe(r, 60*ms, 260*ms); time.Sleep(6 * time.Second) }, never},
+		"old loss":                    {func(r *Rule) { lose(r, 1, time.Second); time.Sleep(time.Minute); observe(r, 160*ms) }, never},
+		"old estimate":                {func(r *Rule) { time.Sleep(time.Minute); lose(r, 1, time.Second) }, never},
+		"handler speeds up meanwhile": {func(r *Rule) { lose(r, 1, time.Second); time.AfterFunc(ms, func() { observe(r, 20*ms) }) }, 980 * ms},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := new(Rule)
 				observe(r, 160*ms)
 				c.prepare(r)
-				if got := cutoff(r, 0); got != c.want {
+				if got := cutoff(r, "", 0, true); got != c.want {
 					t.Errorf("the cutoff is at %v, want %v", got, c.want)
 				}
 			})
@@ -89,7 +96,7 @@ func TestCutoff(t *testing.T) {
 
 func TestReceiverLeavesTimeForTheRejection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		if got := cutoff(new(Rule), Remote(time.Now().Add(time.Second), 100*ms).Margin); got != 880*ms {
+		if got := cutoff(new(Rule), "", Remote(time.Now().Add(time.Second), 100*ms).Margin, false); got != 880*ms {
 			t.Errorf("the cutoff is at %v", got)
 		}
 	})
@@ -99,7 +106,7 @@ func TestLossAppliesToCallsThatAreAlreadyWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := new(Rule)
 		observe(r, 160*ms)
-		late, timely, stored := enqueue(r, time.Second), enqueue(r, 2*time.Second), r.Enqueue(time.Now(), Deadline{}, nil)
+		late, timely, stored := enqueue(r, time.Second), enqueue(r, 2*time.Second), r.Enqueue("", time.Now(), Deadline{}, nil)
 		lose(r, 1, 900*ms)
 		if now := time.Now(); late.Start(now) || !timely.Start(now) || !stored.Start(now.Add(time.Hour)) {
 			t.Error("want all but the first call to start")
@@ -137,4 +144,32 @@ func TestEpisodesAreBoundedAndExpire(t *testing.T) {
 			t.Error(all)
 		}
 	})
+}
+
+func TestSlowCallsDoNotShortenOtherWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := new(Rule)
+		r.Observe("fast", time.Now(), 10*ms)
+		observe(r, 100*ms, 700*ms)
+		lose(r, 1, time.Second)
+		if got := cutoff(r, "", 0, false); got != time.Second {
+			t.Errorf("a call that nothing could replace waits for %v", got)
+		}
+		if got := cutoff(r, "fast", 0, true); got != 990*ms {
+			t.Errorf("a call on a fast topic waits for %v", got)
+		}
+	})
+}
+
+func TestReceiverChecksRemainingTimeOnlyAfterALateStart(t *testing.T) {
+	r, now := new(Rule), time.Now()
+	observe(r, 100*ms)
+	r.ObserveTimeout("", time.Second, now)
+	if r.IsTooLate("", 50*ms, now) {
+		t.Error("a call that hung counts as a late start")
+	}
+	r.ObserveTimeout("", 50*ms, now)
+	if !r.IsTooLate("", 50*ms, now) || r.IsTooLate("", 120*ms, now) || r.IsTooLate("", 50*ms, now.Add(time.Minute)) {
+		t.Error("want to shed only calls with too little time, and only for a while")
+	}
 }

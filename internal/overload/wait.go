@@ -21,6 +21,7 @@ func (shedError) Unwrap() error { return context.DeadlineExceeded }
 // never shed. The queue's lock must be held for all methods except Finish.
 type Wait struct {
 	rule    *Rule
+	topic   string
 	arrived time.Time
 	timeout time.Duration // from its arrival, without Deadline.Margin
 	loss    time.Duration // Rule.loss at its arrival, so that a burst is not shortened by its own losses
@@ -37,18 +38,19 @@ type Wait struct {
 // The wait lasts until Start returns true, or until Leave or Cancel is called. If the cutoff precedes the deadline,
 // expire is called at the cutoff in a separate goroutine. It should lock the queue, and remove the call if it
 // [Wait.IsWaiting]. The queue must watch the deadline itself.
-func (r *Rule) Enqueue(arrived time.Time, deadline Deadline, expire func(*Wait)) *Wait {
+func (r *Rule) Enqueue(topic string, arrived time.Time, deadline Deadline, expire func(*Wait)) *Wait {
 	if deadline.At.IsZero() {
 		return nil
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.waiting == 0 {
-		r.loss = 0
+		r.epoch, r.loss = arrived, 0
 	}
 	r.waiting++
-	w := &Wait{rule: r, arrived: arrived, timeout: deadline.At.Sub(arrived) - deadline.Margin, loss: r.loss, isWaiting: true}
-	if maxWait := r.maxWaitLocked(w.timeout, w.loss, arrived); maxWait < w.timeout+deadline.Margin {
+	r.arrivals += arrived.Sub(r.epoch)
+	w := &Wait{rule: r, topic: topic, arrived: arrived, timeout: deadline.At.Sub(arrived) - deadline.Margin, loss: r.loss, isWaiting: true}
+	if maxWait, _ := r.maxWaitLocked(w, arrived); maxWait < w.timeout+deadline.Margin {
 		w.timer = time.AfterFunc(maxWait-time.Since(arrived), func() {
 			if w.reachedCutoff() {
 				expire(w)
@@ -63,7 +65,7 @@ func (r *Rule) Bypass(now, deadline time.Time) *Wait {
 	return &Wait{rule: r, arrived: now, started: now, timeout: deadline.Sub(now)}
 }
 
-// reachedCutoff handles the timer, and sets it again if the estimate has improved during the wait.
+// reachedCutoff handles the timer, and sets it again if the call may wait longer.
 func (w *Wait) reachedCutoff() bool {
 	w.rule.mu.Lock()
 	defer w.rule.mu.Unlock()
@@ -82,7 +84,12 @@ func (w *Wait) timeLeftLocked(now time.Time) time.Duration {
 	if w.isLate {
 		return 0
 	}
-	left := w.rule.maxWaitLocked(w.timeout, w.loss, now) - now.Sub(w.arrived)
+	contested, alone := w.rule.maxWaitLocked(w, now)
+	waited := now.Sub(w.arrived)
+	left := contested - waited
+	if left <= 0 && w.rule.leadLocked(w) < contested/4 {
+		left = alone - waited
+	}
 	w.isLate = left <= 0
 	return left
 }
@@ -115,7 +122,7 @@ func (w *Wait) Leave(cause error) error {
 	}
 	w.rule.mu.Lock()
 	defer w.rule.mu.Unlock()
-	w.stopLocked()
+	defer w.stopLocked()
 	now := time.Now()
 	if !errors.Is(cause, context.DeadlineExceeded) || w.timeLeftLocked(now) > 0 {
 		return cause
@@ -133,9 +140,20 @@ func (w *Wait) Cancel() { _ = w.Leave(nil) }
 func (w *Wait) stopLocked() {
 	w.isWaiting = false
 	w.rule.waiting--
+	w.rule.arrivals -= w.arrived.Sub(w.rule.epoch)
 	if w.timer != nil {
 		w.timer.Stop()
 	}
+}
+
+// ShedElsewhere records that a started call was shed further along its path.
+func (w *Wait) ShedElsewhere(now time.Time) {
+	if w == nil {
+		return
+	}
+	w.rule.mu.Lock()
+	defer w.rule.mu.Unlock()
+	w.rule.noteLossLocked(w.timeout, now)
 }
 
 // Finish records that a started call has released its slot. It returns the share of its timeout for which the call
@@ -149,10 +167,10 @@ func (w *Wait) Finish(now time.Time) (share float64, timedOut bool) {
 	defer r.mu.Unlock()
 	timedOut = now.Sub(w.arrived) >= w.timeout
 	if !timedOut {
-		r.observeLocked(took, now)
+		r.service.add(w.topic, took, now)
 	} else if w.started.Sub(w.arrived) > w.timeout/minTimeoutShare {
 		// The queue is to blame only if it has used a significant part of the call's time.
-		r.observeTimeoutLocked(took, now)
+		r.service.of(w.topic).addTimeout(took, now)
 		r.noteLossLocked(w.timeout, now)
 	}
 	return float64(took) / float64(max(w.timeout, 1)), timedOut

@@ -16,6 +16,13 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
+func sendAndCancel(ctx context.Context, mail *unicast.Messenger, i int) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer time.AfterFunc(200*ms, cancel).Stop()
+	return sendTo("@api")(ctx, mail, i)
+}
+
 func TestGroupAvoidsAHungReplica(t *testing.T) {
 	for name, c := range map[string]struct {
 		call           callFunc
@@ -24,6 +31,7 @@ func TestGroupAvoidsAHungReplica(t *testing.T) {
 	}{
 		"many callers": {sendTo("@api"), testwait.Size(2, 10), 0, 5 * ms, 200 * ms},
 		"async, limit": {startTo("@api"), 1, 4, 40 * ms, 200 * ms},
+		"canceled":     {sendAndCancel, 1, 0, 5 * ms, time.Minute},
 		"slow handler": {sendTo("@api"), 1, 0, 120 * ms, 200 * ms},
 		"long timeout": {sendTo("@api"), 1, 4, 200 * ms, 5 * time.Second},
 	} {
@@ -47,6 +55,20 @@ func TestGroupAvoidsAHungReplica(t *testing.T) {
 	}
 }
 
+// The replica's slots stay occupied, so it sheds later calls instead of letting them time out.
+func TestGroupAvoidsADeadlockedReplica(t *testing.T) {
+	withService(t, 1, func(t *testing.T, s *service) {
+		s.addReplica(limitInMiddleware(2, unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) {
+			<-t.Context().Done()
+			return nil, nil
+		})))
+		s.addReplicas(2, 2, constant(5*ms))
+		if r := s.offer(10, time.Minute, 200*ms, sendTo("@api")).wait(); r.failed > 12 {
+			t.Error(r)
+		}
+	})
+}
+
 // pauseCounter is a log that counts the pauses of the circuit breaker.
 type pauseCounter struct{ atomic.Int32 }
 
@@ -65,6 +87,7 @@ func TestGroupPausesOnlyHungReplicas(t *testing.T) {
 		"hung":                        {constant(time.Hour), constant(40 * ms), 20, 200 * ms, true},
 		"too short for all":           {constant(40 * ms), constant(40 * ms), 20, 5 * ms, false},
 		"too short for a slower host": {constant(40 * ms), constant(15 * ms), 20, 30 * ms, false},
+		"too short for most calls":    {longTailed(40 * ms), longTailed(40 * ms), 40, 20 * ms, false},
 		"overload":                    {longTailed(40 * ms), longTailed(40 * ms), 150, 200 * ms, false},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -154,6 +154,34 @@ func TestBurstThatFitsLosesNothing(t *testing.T) {
 	}
 }
 
+func TestBatchesThatFitLoseNothingAfterAnOverload(t *testing.T) {
+	for _, to := range []string{"r0", "@api"} {
+		withService(t, 1, func(t *testing.T, s *service) {
+			var calls atomic.Int32
+			s.addReplicas(1, 4, working(func() time.Duration { return 100*ms + time.Duration(calls.Add(1)%2)*900*ms }))
+			if r := s.burst(60, 5*time.Second, sendTo(to)).wait(); r.shed == 0 {
+				t.Error(r)
+			}
+			for range 3 {
+				s.burst(24, 5*time.Second, sendTo(to)).wantNoFailure(t)
+			}
+		})
+	}
+}
+
+// Each call has its own queue at the sender, like the only call of a short-lived program.
+func TestMemberShedsForSendersThatCannotSeeTheOverload(t *testing.T) {
+	withService(t, 3, func(t *testing.T, s *service) {
+		s.addReplicas(1, 1, constant(time.Second))
+		r := s.offer(3, time.Minute, 5*time.Second, func(ctx context.Context, mail *unicast.Messenger, i int) error {
+			return mail.Send(ctx, "@api", fmt.Sprint("user.", i), nil)
+		}).wait()
+		if len(r.latencies) < 54 || r.shed < r.failed*9/10 {
+			t.Error(r)
+		}
+	})
+}
+
 func TestOverloadInBurstsKeepsGoodput(t *testing.T) {
 	for _, period := range []time.Duration{200 * ms, 500 * ms, 800 * ms, time.Second} {
 		t.Run(period.String(), func(t *testing.T) {
@@ -233,7 +261,7 @@ func TestSlowHandlerWithoutLimitFailsNoCall(t *testing.T) {
 }
 
 func TestShedCallsAreReported(t *testing.T) {
-	for to, limit := range map[string]string{"r0": "2 slots in use, which is the handler's Limit", "@api": "no free slot at 1 of 1 members"} {
+	for to, limit := range map[string]string{"r0": "its limit of 2 slots", "@api": "no free slot at 1 of 1 members"} {
 		withService(t, 1, func(t *testing.T, s *service) {
 			var begun atomic.Int32
 			s.addReplicas(1, 0, timed(2, lasting(time.Second), &begun))

@@ -103,18 +103,18 @@ func (h *Hub) finishLocked(d *delivery, r result) {
 
 // reportServiceTime tells the overload rule how long a call has held its slot.
 func (d *delivery) reportServiceTime() {
-	m, now := d.msg, time.Now()
+	m := d.msg
 	if m.wait != nil {
-		m.wait.Finish(now)
+		m.wait.Finish(time.Now())
 	} else if m.at == d && !m.acknowledged && m.Kind != api.KindOutbox {
-		d.to.waiting.rule.Observe(now.Sub(d.begun), now)
+		d.to.waiting.rule.Observe(m.Topic, d.begun, time.Since(d.begun))
 	}
 }
 
 // wasCutShort reports whether the sender gave up before the handler had had its usual time, as after a long wait.
 func (d *delivery) wasCutShort() bool {
-	usual := d.to.waiting.rule.Mean()
-	return d.msg.at != d && time.Since(d.begun) < usual+usual/4
+	usual := d.to.waiting.rule.Usual(d.msg.Topic)
+	return d.msg.at != d && time.Since(d.begun) < usual+usual/8
 }
 
 // cancelLocked withdraws d, whose sender has given up.

@@ -225,7 +225,7 @@ func (h *Hub) enqueueLocked(m *message, listeners []*listener) bool {
 		m.stage = queued
 		m.resume = timeout.Pause(m.ctx) // it counts as waiting, not as running
 		// Listeners that share a message share their load, so the rule of the first stands for all.
-		m.wait = m.places[0].at.waiting.rule.Enqueue(m.Time, overload.DeadlineOf(m.ctx), func(wait *overload.Wait) { h.shed(m, wait) })
+		m.wait = m.places[0].at.waiting.rule.Enqueue(m.Topic, m.Time, overload.DeadlineOf(m.ctx), func(wait *overload.Wait) { h.shed(m, wait) })
 		m.charge()
 		h.listLocked(m)
 	}

@@ -16,7 +16,6 @@ import (
 type localQueue struct {
 	calls  list.List // of *localCall, oldest first
 	ticket Ticket    // in Slots.line while calls is not empty
-	rule   overload.Rule
 }
 
 type localCall struct {
@@ -38,19 +37,19 @@ func (s *Slots) TryAcquire() bool {
 
 // Acquire waits for a slot, in turn with the senders in line. It fails with the cause of ctx, or with overload.ErrShed
 // if ctx belongs to a call that could not finish in time.
-func (s *Slots) Acquire(ctx context.Context) (release func(), err error) {
+func (s *Slots) Acquire(ctx context.Context, topic string) (release func(), err error) {
 	arrived := time.Now()
 	if s.TryAcquire() {
 		return func() {
-			if ctx.Err() == nil {
-				now := time.Now()
-				s.local.rule.Observe(now.Sub(arrived), now)
+			// An interrupted call says nothing about the handler. Checking for that would slow down the fastest calls.
+			if took := time.Since(arrived); took < rapid || ctx.Err() == nil {
+				s.rule.Observe(topic, arrived, took)
 			}
 			s.Finish(0)
 		}, nil
 	}
 
-	c := s.enqueueLocal(arrived, overload.DeadlineOf(ctx))
+	c := s.enqueueLocal(topic, arrived, overload.DeadlineOf(ctx))
 	defer timeout.Pause(ctx)()
 	select {
 	case err = <-c.result:
@@ -67,11 +66,11 @@ func (s *Slots) Acquire(ctx context.Context) (release func(), err error) {
 	}, nil
 }
 
-func (s *Slots) enqueueLocal(arrived time.Time, deadline overload.Deadline) *localCall {
+func (s *Slots) enqueueLocal(topic string, arrived time.Time, deadline overload.Deadline) *localCall {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c := &localCall{result: make(chan error, 1)}
-	c.wait = s.local.rule.Enqueue(arrived, deadline, func(*overload.Wait) { s.withdrawLocal(c, overload.ErrShed) })
+	c.wait = s.rule.Enqueue(topic, arrived, deadline, func(*overload.Wait) { s.withdrawLocal(c, overload.ErrShed) })
 	c.entry = s.local.calls.PushBack(c)
 	if s.local.calls.Len() == 1 {
 		s.line = append(s.line, &s.local.ticket)

@@ -21,6 +21,8 @@ const (
 	hangAfter    = 3 // consecutive timeouts
 	hangBackoff  = 4
 	maxHangPause = 20 * time.Second
+
+	replyScale = 1 << 16 // the fixed-point unit of Queue.timeoutsPerReply
 )
 
 var errHangs = errors.New("its recent calls timed out without a reply")
@@ -28,7 +30,9 @@ var errHangs = errors.New("its recent calls timed out without a reply")
 // breaker is the state of the circuit breaker for one member.
 type breaker struct {
 	failures   uint8 // a bit for each of the member's last results, the latest lowest
-	timeouts   int   // since repliedAt
+	timeouts   int   // since repliedAt, for which the member is to blame
+	misses     int   // the same, including those that narrowly escaped blame
+	hangs      bool
 	repliedAt  time.Time
 	replyTime  time.Duration // moving mean
 	pause      time.Duration // 0 after a success
@@ -36,31 +40,47 @@ type breaker struct {
 	pauseUntil time.Time
 }
 
-func (b *breaker) hangs() bool { return b.timeouts >= hangAfter }
-
 // pausedLocked reports whether the breaker keeps jobs from w. That needs another member that is healthy, so that bad
 // messages or an overload cannot disable the whole group.
 func (q *Queue) pausedLocked(w *memberView, now time.Time) bool {
-	return w.pause > 0 && now.Before(w.pauseUntil) && slices.ContainsFunc(q.members, func(other *memberView) bool {
+	if w.pause == 0 || !now.Before(w.pauseUntil) {
+		return false
+	}
+	return slices.ContainsFunc(q.members, func(other *memberView) bool {
 		return bits.OnesCount8(other.failures) <= 1 && (other.trouble == nil || other.trouble == peer.ErrBusy)
 	})
 }
 
-// noteAttempt lets only one trial job through to a hung member, by pausing the member again until that job has a result.
-func (b *breaker) noteAttempt(now time.Time) {
-	if b.hangs() && !now.Before(b.pauseUntil) {
-		b.pauseUntil = now.Add(maxHangPause)
+// beginTrial reports whether a job is the trial of a hung member. If so, the member stays paused until endTrial.
+func (b *breaker) beginTrial(now time.Time) bool {
+	if !b.hangs || now.Before(b.pauseUntil) {
+		return false
+	}
+	b.pauseUntil = now.Add(maxHangPause)
+	return true
+}
+
+// endTrial lets the next job repeat the trial, unless the result of this one starts a new pause.
+func (b *breaker) endTrial() {
+	if b.hangs {
+		b.pauseUntil = b.pausedAt.Add(b.pause)
 	}
 }
 
-// noteReply records that the member's handler has returned, with or without an error.
-func (b *breaker) noteReply(took time.Duration, now time.Time) {
-	if b.hangs() {
-		b.pauseUntil = now
+// learnReplyLocked records that the handler of w has returned, with or without an error.
+func (q *Queue) learnReplyLocked(w *memberView, took time.Duration, now time.Time) {
+	if w.hangs {
+		w.hangs, w.pauseUntil = false, now
 	}
-	b.failures <<= 1
-	b.timeouts, b.repliedAt, b.replyTime = 0, now, movingMean(b.replyTime, took)
+	q.timeoutsPerReply += (min(w.misses, 8)*replyScale - q.timeoutsPerReply) >> 5
+	w.failures <<= 1
+	w.timeouts, w.misses = 0, 0
+	w.repliedAt, w.replyTime = now, movingMean(w.replyTime, took)
 }
+
+// hangThresholdLocked returns the number of consecutive timeouts that chance does not explain. It grows if members often
+// reply again after timeouts, which means that the callers' deadlines are short.
+func (q *Queue) hangThresholdLocked() int { return hangAfter + 32*q.timeoutsPerReply/replyScale }
 
 // learnFailureLocked pauses w once its handler has failed pauseAfter times in a row.
 func (q *Queue) learnFailureLocked(w *memberView, now time.Time) {
@@ -73,19 +93,19 @@ func (q *Queue) learnFailureLocked(w *memberView, now time.Time) {
 	q.pauseLocked(w, min(2*w.pause, maxPause), now)
 }
 
-// learnTimeoutLocked pauses the member of a once it is to blame for hangAfter timeouts in a row.
+// learnTimeoutLocked pauses the member of a once it is to blame for too many timeouts in a row.
 func (q *Queue) learnTimeoutLocked(a *Attempt, now time.Time) {
 	w := a.to
-	isTrial := w.hangs() && a.begun.After(w.pausedAt)
+	if now.Sub(a.begun) > q.typical/4 {
+		w.misses++
+	}
 	if !q.isToBlameLocked(a, now) {
-		if isTrial {
-			w.pauseUntil = w.pausedAt.Add(w.pause) // the next job repeats the trial
-		}
 		return
 	}
 	w.failures = w.failures<<1 | 1
 	w.timeouts++
-	if w.timeouts == hangAfter || isTrial {
+	if w.hangs && a.isTrial || !w.hangs && w.timeouts >= q.hangThresholdLocked() {
+		w.hangs = true
 		q.pauseLocked(w, min(hangBackoff*w.pause, maxHangPause), now)
 	}
 }
@@ -100,7 +120,7 @@ func (q *Queue) isToBlameLocked(a *Attempt, now time.Time) bool {
 		return false // the deadline may be too short for a healthy member
 	}
 	// A job that has spent much of its time in the queue is a victim of overload.
-	return w.hangs() || a.waited < took/4
+	return w.hangs || a.waited < took/4
 }
 
 func (q *Queue) pauseLocked(w *memberView, pause time.Duration, now time.Time) {
@@ -113,7 +133,7 @@ func (q *Queue) pauseLocked(w *memberView, pause time.Duration, now time.Time) {
 }
 
 func (b *breaker) pauseReason() string {
-	if b.hangs() {
+	if b.hangs {
 		return errHangs.Error()
 	}
 	return "its handler keeps failing"

@@ -58,3 +58,29 @@ func TestTimeoutIsBlamedOnlyOnASilentMemberThatHadTime(t *testing.T) {
 		}
 	}
 }
+
+func TestInconclusiveTrialIsRepeated(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		g.join("a", 100)
+		q := g.queue("topic")
+		g.assign(q).to.hangs = true
+		first, concurrent := g.assign(q), g.assign(q)
+		q.Finish(first, &Result{Verdict: Unsent})
+		if !first.isTrial || concurrent.isTrial || !g.assign(q).isTrial {
+			g.Error("want one trial at a time")
+		}
+	})
+}
+
+func TestFrequentTimeoutsRaiseTheThreshold(t *testing.T) {
+	q, w := new(Queue), new(memberView)
+	for _, c := range []struct{ timeouts, least, most int }{{1, 20, 40}, {0, hangAfter, hangAfter}} {
+		for range 200 {
+			w.misses = c.timeouts
+			q.learnReplyLocked(w, time.Millisecond, time.Now())
+		}
+		if got := q.hangThresholdLocked(); got < c.least || got > c.most {
+			t.Errorf("with %d timeouts per reply, the threshold is %d", c.timeouts, got)
+		}
+	}
+}

@@ -49,8 +49,10 @@ const (
 	Full                       // it had no free slot
 	Rejected                   // it has rejected the job for another reason
 	Unreachable                // no answer came, and the connection is at fault
-	Blameless                  // the member is not at fault, as when the caller has canceled
+	Blameless                  // the member is not at fault
 	TimedOut                   // it had the job until the caller's deadline
+	Canceled                   // it had the job until the caller canceled
+	Shed                       // the job waited too long for it
 )
 
 // Result is what came of one attempt at one member.
@@ -189,7 +191,9 @@ func (q *Queue) learnLocked(a *Attempt, r *Result, now time.Time) {
 	w := a.to
 	w.Route = r.Route
 	w.recording = movingMean(w.recording, min(r.Recording, maxLead))
-	w.room, w.heard = max(r.Room, 0), now
+	if r.Verdict != Shed { // such a job may not have left this node
+		w.room, w.heard = max(r.Room, 0), now
+	}
 	switch r.Verdict {
 	case Answered, Failed:
 		w.trouble = nil
@@ -198,14 +202,14 @@ func (q *Queue) learnLocked(a *Attempt, r *Result, now time.Time) {
 		if r.Room < 0 {
 			w.room = 1 // the answer has freed one slot at least
 		}
-		w.noteReply(now.Sub(a.begun), now)
+		q.learnReplyLocked(w, now.Sub(a.begun), now)
 		if r.Verdict == Failed {
 			q.learnFailureLocked(w, now)
 		} else {
 			q.learnSpeedLocked(w, now.Sub(a.begun), now)
 		}
-	case TimedOut:
-		if a.rule != nil { // the owners of other jobs have their own retry schedules
+	case TimedOut, Canceled, Shed:
+		if a.isCall() { // stored jobs and published messages have their own retry schedules
 			q.learnTimeoutLocked(a, now)
 		}
 	case Full:

@@ -52,10 +52,11 @@ type Job struct {
 // Attempt is a job's assignment to a member.
 type Attempt struct {
 	Route
-	to     *memberView
-	ticket ticket
-	begun  time.Time
-	worker *worker // that runs it, if a Feed has pulled it
+	to      *memberView
+	ticket  ticket
+	begun   time.Time
+	worker  *worker // that runs it, if a Feed has pulled it
+	isTrial bool    // it tests whether a hung member has recovered
 
 	rule   *overload.Rule // nil if the job must not be shed
 	wait   *overload.Wait // nil if it has not waited
@@ -79,13 +80,18 @@ func (a *Attempt) Place() uint8 {
 // Age returns the time since the member was chosen.
 func (a *Attempt) Age() time.Duration { return time.Since(a.begun) }
 
-// reportServiceTime tells the job's overload rule how long the attempt took, if it reached a handler.
+// isCall reports whether the job is a user's send or request, whose caller waits for the result.
+func (a *Attempt) isCall() bool { return a.rule != nil }
+
+// reportServiceTime tells the job's overload rule how long the handler took, or that the job was lost.
 func (a *Attempt) reportServiceTime(v Verdict, now time.Time) {
 	switch {
 	case v == TimedOut:
 		a.wait.Finish(now)
-	case a.rule != nil && (v == Answered || v == Failed):
-		a.rule.Observe(now.Sub(a.begun), now)
+	case v == Shed:
+		a.wait.ShedElsewhere(now)
+	case a.isCall() && (v == Answered || v == Failed):
+		a.rule.Observe("", a.begun, now.Sub(a.begun))
 	}
 }
 

@@ -32,11 +32,12 @@ type Queue struct {
 	partial  bool             // the Directory is fetching services that may add members
 	overdue  map[string]error // see Membership
 
-	turns      uint64        // counts attempts
-	typical    time.Duration // moving median of the time to a successful answer
-	answeredAt time.Time     // of the last one
-	latest     *memberView   // that got the last job; nil if it has gone
-	run        uint64        // jobs that it got in a row
+	turns            uint64        // counts attempts
+	typical          time.Duration // moving median of the time to a successful answer
+	answeredAt       time.Time     // of the last one
+	latest           *memberView   // that got the last job; nil if it has gone
+	run              uint64        // jobs that it got in a row
+	timeoutsPerReply int           // moving mean; see hangThresholdLocked
 
 	waiting list.List     // of *Job, oldest first
 	rule    overload.Rule // for the jobs without an owner
@@ -288,8 +289,7 @@ func (q *Queue) beginLocked(w *memberView, t ticket, now time.Time) Attempt {
 	w.turn = q.turns
 	w.inFlight++
 	w.room--
-	w.noteAttempt(now)
-	a := Attempt{Route: w.Route, to: w, ticket: t, begun: now}
+	a := Attempt{Route: w.Route, to: w, ticket: t, begun: now, isTrial: w.beginTrial(now)}
 	a.Lead = t.lead
 	return a
 }
@@ -350,7 +350,7 @@ func (q *Queue) insertLocked(j *Job, now time.Time) {
 		j.entry = q.waiting.InsertAfter(j, before)
 	}
 	q.countLocked(j, j.copies)
-	j.wait = j.ruleIn(q).Enqueue(j.arrived, overload.Deadline{At: j.Deadline}, func(wait *overload.Wait) { q.shed(j, wait) })
+	j.wait = j.ruleIn(q).Enqueue("", j.arrived, overload.Deadline{At: j.Deadline}, func(wait *overload.Wait) { q.shed(j, wait) })
 	if q.alarm == nil {
 		// The goroutine runs only while jobs wait.
 		q.alarm = time.NewTimer(LineTime)
@@ -385,7 +385,7 @@ func (q *Queue) whyWaitingLocked(j *Job, now time.Time) error {
 			// The job cannot go there, so the state of this member explains nothing.
 		case q.pausedLocked(w, now) && !j.Owned:
 			why = fmt.Errorf("%s is paused because %s", w.Name, w.pauseReason())
-		case w.timeouts > 0 && w.trouble == nil:
+		case w.hangs && w.trouble == nil:
 			why = fmt.Errorf("%s: %w", w.Name, errHangs)
 		case w.trouble == nil || w.trouble == peer.ErrBusy:
 			full++
@@ -395,9 +395,9 @@ func (q *Queue) whyWaitingLocked(j *Job, now time.Time) error {
 	}
 	switch {
 	case full > 0 && j.Owned:
-		return fmt.Errorf("%w: the key's owner %s has no free slot", peer.ErrBusy, j.owner.Name)
+		return fmt.Errorf("%w: the key's owner %s has no free slot (concurrency limit reached)", peer.ErrBusy, j.owner.Name)
 	case why == nil:
-		return fmt.Errorf("%w: no free slot at %d of %d members", peer.ErrBusy, full, len(q.members))
+		return fmt.Errorf("%w: no free slot at %d of %d members (concurrency limit reached)", peer.ErrBusy, full, len(q.members))
 	case full > 0:
 		return fmt.Errorf("%w: no free slot at %d of %d members; %v", peer.ErrBusy, full, len(q.members), why)
 	}
@@ -414,6 +414,9 @@ func (q *Queue) Finish(a *Attempt, r *Result) {
 func (q *Queue) finishLocked(a *Attempt, r *Result, now time.Time) {
 	w := a.to
 	w.inFlight--
+	if a.isTrial {
+		w.endTrial()
+	}
 	if r.Verdict != Unsent {
 		q.learnLocked(a, r, now)
 	}

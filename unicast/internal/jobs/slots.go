@@ -4,6 +4,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/overload"
 )
 
 const (
@@ -25,6 +27,7 @@ type Slots struct {
 	alarm     *time.Timer // see defersLocked
 	line      []*Ticket
 	local     localQueue
+	rule      overload.Rule
 	passing   passing
 
 	mean      time.Duration // of the jobs' handlers; 0: unknown
@@ -87,8 +90,6 @@ type Admission struct {
 	// Turn is closed when the job has its slot. It is nil if the job has one already.
 	Turn chan struct{}
 
-	Expected time.Duration // the mean time of the handler, if the job must wait
-
 	Quick bool // the handler is known to take microseconds
 	Late  bool // the job's reserved slot has gone to others, because the job took too long to arrive
 }
@@ -132,7 +133,7 @@ func (s *Slots) admitLocked(id TicketID, place uint8, rtt time.Duration) (a Admi
 		s.lastBegun = time.Now()
 		return a, true
 	}
-	a.Turn, a.Expected = make(chan struct{}), s.mean
+	a.Turn = make(chan struct{})
 	w.turn = a.Turn
 	s.lineUpLocked(w)
 	return a, true

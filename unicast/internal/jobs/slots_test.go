@@ -26,7 +26,7 @@ func TestAcquireWaitsForASlotOrItsContext(t *testing.T) {
 			t.Helper()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			if _, err := s.Acquire(ctx); !errors.Is(err, want) {
+			if _, err := s.Acquire(ctx, ""); !errors.Is(err, want) {
 				t.Fatalf("got %v, want %v", err, want)
 			}
 		}

@@ -1,7 +1,6 @@
 package jobs
 
 import (
-	"context"
 	"errors"
 	"time"
 
@@ -59,8 +58,6 @@ func (q *Queue) interruptLocked(j *Job, cause error, now time.Time) {
 	why := q.whyWaitingLocked(j, now)
 	if errors.Is(why, peer.ErrBusy) {
 		cause = j.wait.Leave(cause)
-	} else if cause == overload.ErrShed {
-		cause = context.DeadlineExceeded
 	}
 	q.failLocked(j, wiring.Interrupted(why, cause))
 }
@@ -69,8 +66,13 @@ func (q *Queue) interruptLocked(j *Job, cause error, now time.Time) {
 func (q *Queue) shed(j *Job, wait *overload.Wait) {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
-	if wait.IsWaiting() {
+	if !wait.IsWaiting() {
+		return
+	}
+	if errors.Is(q.whyWaitingLocked(j, time.Now()), peer.ErrBusy) {
 		q.giveUpLocked(j, overload.ErrShed)
+	} else {
+		wait.Cancel() // no other job could use its turn, so it waits for a member until its deadline
 	}
 }
 

@@ -78,5 +78,5 @@ func Busy(ctx context.Context, limit int, what string) error {
 
 // TooManyCalls is the error of a call that stopped waiting at the limit of calls in flight because of cause.
 func TooManyCalls(calls int, cause error) error {
-	return fmt.Errorf("%w: %d requests in flight, which is the limit per peer: %w", ErrBusy, calls, cause)
+	return fmt.Errorf("%w: %d requests in flight, which is the current limit per peer (Config.InFlight): %w", ErrBusy, calls, cause)
 }

@@ -40,7 +40,7 @@ func (p *Pool) Request(w *Waiter, need Need, ready interface{ Ready() }) bool {
 	}
 	*w = Waiter{Slot: Slot{pool: p, topic: t}, need: need, ready: ready}
 	w.place = t.line.PushBack(w)
-	w.wait = t.rule.Enqueue(time.Now(), overload.Deadline{At: need.Deadline}, func(wait *overload.Wait) { p.shed(w, wait) })
+	w.wait = t.rule.Enqueue("", time.Now(), overload.Deadline{At: need.Deadline}, func(wait *overload.Wait) { p.shed(w, wait) })
 	return false
 }
 

@@ -109,7 +109,7 @@ func (s *Slot) Release() {
 		share, timedOut := s.wait.Finish(time.Now())
 		p.backoff.record(share, timedOut, p.Calls)
 	} else if 2*p.common.calls < p.Calls {
-		p.backoff = backoff{} // the load has gone
+		p.backoff.expire()
 	}
 	// While few slots are taken, the rate of answers is that of the callers, and not of the link.
 	if s.kind == common && 2*p.common.calls >= p.Calls {

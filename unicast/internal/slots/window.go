@@ -45,10 +45,14 @@ const ExtraFactor = 4
 // recoveryCalls is how many calls must finish in time to regain one extra slot.
 const recoveryCalls = 16
 
+// recoveryTime is the time without timeouts after which a lightly loaded Pool regains all extra slots.
+const recoveryTime = 10 * time.Second
+
 // backoff withdraws the extra slots while calls time out. The receiver is then hung, or limited by its CPU or a resource
 // inside its handler, and further calls are better kept in a queue that can shed them.
 type backoff struct {
-	debt int // in calls that must finish in time
+	debt       int // in calls that must finish in time
+	timedOutAt time.Time
 }
 
 // slots returns the number of common slots, including the extra ones.
@@ -59,7 +63,14 @@ func (b *backoff) slots(calls int) int { return ExtraFactor*calls - b.debt/recov
 func (b *backoff) record(share float64, timedOut bool, calls int) {
 	if timedOut && share > 0.85 {
 		b.debt = min(b.debt+2*recoveryCalls, (ExtraFactor-1)*calls*recoveryCalls)
+		b.timedOutAt = time.Now()
 	} else if !timedOut && share < 0.7 {
 		b.debt = max(b.debt-1, 0)
+	}
+}
+
+func (b *backoff) expire() {
+	if b.debt > 0 && time.Since(b.timedOutAt) > recoveryTime {
+		b.debt = 0
 	}
 }

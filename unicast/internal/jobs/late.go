@@ -1,0 +1,31 @@
+package jobs
+
+import "time"
+
+// This file applies the overload rule at the member, to the calls that have waited on their senders.
+
+// IsTooLate reports whether a call with a reservation should be shed, so that its slot goes to one that can finish.
+// A nil s has no limit.
+func (s *Slots) IsTooLate(topic string, left time.Duration) bool {
+	if s == nil || !s.rule.IsTooLate(topic, left, time.Now()) {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.contended || len(s.line) > 0
+}
+
+// Observe records the handler's time for a call. A nil s has no limit.
+func (s *Slots) Observe(topic string, begun, deadline time.Time, hadTicket bool) {
+	if s == nil {
+		return
+	}
+	if took, allowed := time.Since(begun), deadline.Sub(begun); took < allowed {
+		s.rule.Observe(topic, begun, took)
+	} else if hadTicket {
+		s.rule.ObserveTimeout(topic, allowed, time.Now())
+	}
+}
+
+// Usual returns the time within which most calls on topic complete.
+func (s *Slots) Usual(topic string) time.Duration { return s.rule.Usual(topic) }
