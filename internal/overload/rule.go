@@ -15,7 +15,9 @@
 package overload
 
 import (
+	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -27,6 +29,10 @@ const (
 	ongoingTimeouts = 5  // losses are ongoing until there has been none for this many timeouts
 	lossGain        = 64 // number of calls over which losses are averaged
 
+	// Measuring every call would slow down the fastest handlers by several percent.
+	fastCall     = time.Millisecond
+	fastSampling = 16
+
 	// A call may always wait for these fractions of its slack and of its timeout. Without a queue, slots would be idle
 	// between arrivals.
 	minSlackShare   = 3
@@ -36,6 +42,8 @@ const (
 // Rule is the state of one queue. The zero value is ready to use, and its methods are safe for concurrent use.
 // A queue that serves a single topic passes "" for it.
 type Rule struct {
+	isFast atomic.Bool // calls take less than fastCall on average
+
 	mu      sync.Mutex
 	service estimates
 
@@ -53,11 +61,15 @@ type Rule struct {
 	lateStartAt time.Time // see ObserveTimeout
 }
 
+// WantsSample reports whether the caller should measure a call and pass it to Observe.
+func (r *Rule) WantsSample() bool { return !r.isFast.Load() || rand.N(fastSampling) == 0 }
+
 // Observe records the service time of a call that has completed.
 func (r *Rule) Observe(topic string, begun time.Time, took time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.service.add(topic, took, begun)
+	r.isFast.Store(r.service.overall.mean < fastCall)
 }
 
 // Usual returns the time within which most calls on topic complete, or 0 if it is unknown.

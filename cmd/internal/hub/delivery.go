@@ -106,7 +106,7 @@ func (d *delivery) reportServiceTime() {
 	m := d.msg
 	if m.wait != nil {
 		m.wait.Finish(time.Now())
-	} else if m.at == d && !m.acknowledged && m.Kind != api.KindOutbox {
+	} else if m.at == d && !m.acknowledged && m.Kind != api.KindOutbox && d.to.waiting.rule.WantsSample() {
 		d.to.waiting.rule.Observe(m.Topic, d.begun, time.Since(d.begun))
 	}
 }

@@ -38,18 +38,10 @@ func (s *Slots) TryAcquire() bool {
 // Acquire waits for a slot, in turn with the senders in line. It fails with the cause of ctx, or with overload.ErrShed
 // if ctx belongs to a call that could not finish in time.
 func (s *Slots) Acquire(ctx context.Context, topic string) (release func(), err error) {
-	arrived := time.Now()
 	if s.TryAcquire() {
-		return func() {
-			// An interrupted call says nothing about the handler. Checking for that would slow down the fastest calls.
-			if took := time.Since(arrived); took < rapid || ctx.Err() == nil {
-				s.rule.Observe(topic, arrived, took)
-			}
-			s.Finish(0)
-		}, nil
+		return s.releaseFunc(ctx, topic), nil
 	}
-
-	c := s.enqueueLocal(topic, arrived, overload.DeadlineOf(ctx))
+	c := s.enqueueLocal(topic, overload.DeadlineOf(ctx))
 	defer timeout.Pause(ctx)()
 	select {
 	case err = <-c.result:
@@ -66,11 +58,25 @@ func (s *Slots) Acquire(ctx context.Context, topic string) (release func(), err 
 	}, nil
 }
 
-func (s *Slots) enqueueLocal(topic string, arrived time.Time, deadline overload.Deadline) *localCall {
+// releaseFunc returns the function that frees the slot of a call that has not waited.
+func (s *Slots) releaseFunc(ctx context.Context, topic string) func() {
+	if !s.rule.WantsSample() {
+		return func() { s.Finish(0) }
+	}
+	begun := time.Now()
+	return func() {
+		if ctx.Err() == nil {
+			s.rule.Observe(topic, begun, time.Since(begun))
+		}
+		s.Finish(0)
+	}
+}
+
+func (s *Slots) enqueueLocal(topic string, deadline overload.Deadline) *localCall {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c := &localCall{result: make(chan error, 1)}
-	c.wait = s.rule.Enqueue(topic, arrived, deadline, func(*overload.Wait) { s.withdrawLocal(c, overload.ErrShed) })
+	c.wait = s.rule.Enqueue(topic, time.Now(), deadline, func(*overload.Wait) { s.withdrawLocal(c, overload.ErrShed) })
 	c.entry = s.local.calls.PushBack(c)
 	if s.local.calls.Len() == 1 {
 		s.line = append(s.line, &s.local.ticket)

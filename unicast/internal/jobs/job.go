@@ -90,7 +90,7 @@ func (a *Attempt) reportServiceTime(v Verdict, now time.Time) {
 		a.wait.Finish(now)
 	case v == Shed:
 		a.wait.ShedElsewhere(now)
-	case a.isCall() && (v == Answered || v == Failed):
+	case a.isCall() && (v == Answered || v == Failed) && a.rule.WantsSample():
 		a.rule.Observe("", a.begun, now.Sub(a.begun))
 	}
 }

@@ -17,7 +17,7 @@ func (s *Slots) IsTooLate(topic string, left time.Duration) bool {
 
 // Observe records the handler's time for a call. A nil s has no limit.
 func (s *Slots) Observe(topic string, begun, deadline time.Time, hadTicket bool) {
-	if s == nil {
+	if s == nil || !s.rule.WantsSample() {
 		return
 	}
 	if took, allowed := time.Since(begun), deadline.Sub(begun); took < allowed {
