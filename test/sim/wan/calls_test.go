@@ -241,11 +241,11 @@ func TestSlowHandlersKeepTheWindowShut(t *testing.T) {
 			return nil, ctx.Err()
 		})
 		w.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})
-		flood(t, a, 256, "", nil)
+		flood(t, a, 1024, "", nil)
 		time.Sleep(time.Second)
 		err := a.Mail.Send(t.Context(), "b", "", nil)
 		wantOutcome(t, err, unicast.NotDelivered)
-		if !errors.Is(err, unicast.ErrBusy) || begun.Load() != 256 {
+		if !errors.Is(err, unicast.ErrBusy) || begun.Load() != 1024 {
 			t.Errorf("%d handlers run, and a further call gets %v", begun.Load(), err)
 		}
 	})
