@@ -93,27 +93,51 @@ const maxSkew = 5 * time.Minute
 
 var errForgotten = errors.New("possible replay: later messages from the same sender are no longer remembered")
 
-// verifyGossip checks the signature and rejects old messages, which a forwarding node could be replaying.
+// verifyGossip checks the signature, unless the connection has authenticated the sender. It rejects old messages, which
+// may have been handled already, or which a forwarding node could be replaying.
 func (b *Broadcaster) verifyGossip(l *signedEnvelope) error {
-	if err := b.verify(l); err != nil || b.identity == nil {
-		return err
+	if l.peer == nil {
+		if err := b.verify(l); err != nil {
+			return err
+		}
 	}
-	b.mu.Lock()
-	forgotten := b.heard.isOld(keyOf(&l.env))
-	b.mu.Unlock()
 	age := time.Since(time.Unix(0, int64(l.env.ID.Seq()))) // see nextID
 	var err error
 	switch {
-	case age > maxRecentAge+maxSkew:
+	case b.identity != nil && age > maxRecentAge+maxSkew:
 		err = fmt.Errorf("sent %v ago by the local clock: the message is a replay, or a clock is wrong", age.Round(time.Second))
 		b.tellClock(l.env.From)
-	case forgotten:
+	case b.mayBeForgotten(&l.env):
 		err = errForgotten
 	default:
 		return nil
 	}
 	b.count(&b.stats.Old, 1)
 	return err
+}
+
+// mayBeForgotten reports whether a best-effort message is too old to tell if it is a duplicate. Only a secured cluster
+// depends on the clocks, so only there is the ID compared with those of the sender's other instances.
+func (b *Broadcaster) mayBeForgotten(env *codec.Envelope) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.identity == nil {
+		return b.heard.isOldOfInstance(keyOf(env))
+	}
+	return b.heard.isOld(keyOf(env))
+}
+
+// connectedPeer returns the node that the connection of a call has authenticated, or nil. ctx is that of the function
+// given to Reserve.
+func (b *Broadcaster) connectedPeer(ctx context.Context) *identity.Peer {
+	if b.identity == nil {
+		return nil
+	}
+	peer, err := b.identity.Known(access.PeerOf(ctx))
+	if err != nil {
+		return nil
+	}
+	return peer
 }
 
 // mayHear reports whether the policy lets the sender of l broadcast on its topic. It counts

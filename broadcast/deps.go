@@ -12,6 +12,7 @@ type deps struct {
 	roster   wiring.Roster         // nil: members that are down are not reported
 	groups   wiring.GroupRoster    // nil: groups are not supported
 	digester wiring.GossipDigester // nil: nodes that agree still exchange their states
+	direct   wiring.DirectGossip   // nil: direct broadcasts are received, but not acknowledged by datagram
 	fetcher  wiring.ServiceFetcher
 	tracker  wiring.LeafTracker
 	lineages underlay.Lineages
@@ -20,6 +21,10 @@ type deps struct {
 	headers    wiring.HeaderChecker // nil: every peer is assumed to read headers
 	requester  wiring.Requester     // nil: an observer cannot ask for the members that are down
 	results    wiring.ResultRecorder
+	maxBatch   int // the largest batch that the Sender carries in either direction, in bytes
+
+	// sendsDirectly is false for a wrapped Gossip, because direct sends would bypass the methods that it overrides.
+	sendsDirectly bool
 
 	taker wiring.BroadcastTaker[Message] // nil: the Broadcaster runs the handler itself
 }
@@ -30,6 +35,7 @@ func resolveDeps(g Gossip, s Sender, h Handler) deps {
 		tracker:  wiring.LeafTrackerOf(g),
 		lineages: underlay.LineagesOf(wiring.RouterOf(g)),
 		results:  wiring.ResultRecorderOf(s),
+		maxBatch: minBatch,
 	}
 	d.roster, _ = g.(wiring.Roster)
 	d.groups, _ = g.(wiring.GroupRoster)
@@ -37,6 +43,12 @@ func resolveDeps(g Gossip, s Sender, h Handler) deps {
 	d.authorizer, _ = s.(wiring.Authorizer)
 	d.headers, _ = s.(wiring.HeaderChecker)
 	d.requester, _ = s.(wiring.Requester)
+	d.direct, _ = friend.As[wiring.DirectGossip](g)
+	_, isNode := friend.AsExact[wiring.DirectGossip](g)
+	d.sendsDirectly = isNode && d.requester != nil
+	if limiter, ok := s.(wiring.ReservedLimiter); ok {
+		d.maxBatch = min(limiter.MaxReserved(), maxBatch)
+	}
 	d.taker, _ = h.(wiring.BroadcastTaker[Message])
 	return d
 }

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	maxQueued      = 1024    // messages
+	maxQueued      = 16384   // messages; several senders may each send a burst of best-effort messages
 	maxQueuedBytes = 8 << 20 // bytes of bodies and topics; more when messages may be larger
 	maxWaiting     = 256     // reliable messages that wait for room
 

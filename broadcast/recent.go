@@ -82,6 +82,22 @@ func (r *recent) drop(n int) {
 	r.msgs = slices.Delete(r.msgs, 0, n)
 }
 
+// filledFrom returns the messages of r, and as many of the newest messages of other as a state has space for. The result
+// is only for encode.
+func (r *recent) filledFrom(other *recent, now time.Time) *recent {
+	r.prune(now)
+	other.prune(now)
+	start, bytes := len(other.msgs), r.bytes
+	for ; start > 0 && len(r.msgs)+len(other.msgs)-start < maxRecent; start-- {
+		size := recordHeader + len(other.msgs[start-1].payload)
+		if bytes+size > maxRecentBytes-stateHeader {
+			break
+		}
+		bytes += size
+	}
+	return &recent{msgs: slices.Concat(r.msgs, other.msgs[start:]), bytes: bytes}
+}
+
 func hashOf(payload []byte) uint64 {
 	sum := sha256.Sum256(payload)
 	return binary.BigEndian.Uint64(sum[:])

@@ -18,11 +18,11 @@ type window[V any] struct {
 	order  []key // ring, oldest at next once it is full
 	next   int
 	size   int
-	floors map[string]uint64 // by sender, the highest number that was forgotten
+	floors map[string]codec.ID // by sender, the forgotten ID with the highest number
 }
 
 func newWindow[V any](size int) window[V] {
-	return window[V]{vals: make(map[key]V), size: size, floors: make(map[string]uint64)}
+	return window[V]{vals: make(map[key]V), size: size, floors: make(map[string]codec.ID)}
 }
 
 func (w *window[V]) get(k key) (V, bool) {
@@ -40,7 +40,9 @@ func (w *window[V]) put(k key, v V) {
 		if len(w.floors) > w.size { // by names that are claims
 			clear(w.floors)
 		}
-		w.floors[old.from] = max(w.floors[old.from], old.id.Seq())
+		if old.id.Seq() > w.floors[old.from].Seq() {
+			w.floors[old.from] = old.id
+		}
 		w.order[w.next] = k
 		w.next = (w.next + 1) % w.size
 	}
@@ -48,7 +50,19 @@ func (w *window[V]) put(k key, v V) {
 }
 
 // isOld reports whether k may have been forgotten: later messages of its sender were.
-func (w *window[V]) isOld(k key) bool { return k.id.Seq() <= w.floors[k.from] }
+func (w *window[V]) isOld(k key) bool { return k.id.Seq() <= w.floors[k.from].Seq() }
+
+// isOldOfInstance is isOld for the messages of one instance. It does not compare the clocks of different instances.
+func (w *window[V]) isOldOfInstance(k key) bool {
+	return w.isOld(k) && w.floors[k.from].Instance() == k.id.Instance()
+}
+
+// update changes the value of k, if k is still in the window.
+func (w *window[V]) update(k key, v V) {
+	if _, ok := w.vals[k]; ok {
+		w.vals[k] = v
+	}
+}
 
 // forget makes k unknown again. Its place in the ring stays taken, so a message
 // that is forgotten and put again may be lost up to one window early.

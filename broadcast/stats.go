@@ -9,7 +9,7 @@ type Stats struct {
 	GossipRefused    uint64 // BestEffort calls that returned an error
 	GossipReceived   uint64 // distinct messages from other nodes
 	GossipDuplicates uint64 // duplicates of those messages
-	GossipRelayed    uint64 // messages relayed
+	GossipRelayed    uint64 // messages relayed by gossip
 	RelaysDropped    uint64 // messages not relayed: the gossip queue rejected them
 	CaughtUp         uint64 // subset of GossipReceived that arrived in a state exchange
 	Skipped          uint64 // not delivered: sent before this node joined or Open was called
@@ -67,8 +67,8 @@ func (b *Broadcaster) Stats() Stats {
 	s.MaxQueueMessages, s.MaxQueueBytes = b.queue.maxItems, b.queue.maxBytes
 	s.QueueMessages, s.QueueBytes, s.QueueWaiting = b.queue.load()
 	b.mu.Lock()
-	b.recent.prune(time.Now())
-	s.RecentMessages, s.RecentBytes = len(b.recent.msgs), b.recent.bytes
+	offered := b.recent.filledFrom(&b.recentDirect, time.Now())
+	s.RecentMessages, s.RecentBytes = len(offered.msgs), offered.bytes
 	b.mu.Unlock()
 	return s
 }

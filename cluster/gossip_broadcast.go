@@ -53,14 +53,10 @@ func (n *Node) AttachGossip(receive func(payload []byte), state func() []byte, m
 // Internal to Parley. Use package broadcast, or [Node.Share] for state.
 func (n *Node) Gossip(payload []byte, relay bool) error {
 	g := n.gossip
-	switch {
-	case n.stopping():
-		return n.closedError("gossip")
-	case len(payload) == 0:
-		return fmt.Errorf("cluster: gossip: %w", ErrEmpty)
-	case len(payload) > g.limit():
-		return fmt.Errorf("cluster: gossip: %w", &codec.LimitError{What: "gossip payload", Size: len(payload), Limit: g.limit()})
-	case n.view.isAlone():
+	if err := n.checkGossip(len(payload)); err != nil {
+		return err
+	}
+	if n.view.isAlone() {
 		n.count(&n.stats.GossipAlone)
 		return nil
 	}
@@ -83,13 +79,31 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 	return nil
 }
 
+// checkGossip returns why a payload of that size cannot be gossiped, or nil.
+func (n *Node) checkGossip(size int) error {
+	switch limit := n.gossip.limit(); {
+	case n.stopping():
+		return n.closedError("gossip")
+	case size == 0:
+		return fmt.Errorf("cluster: gossip: %w", ErrEmpty)
+	case size > limit:
+		return fmt.Errorf("cluster: gossip: %w", &codec.LimitError{What: "gossip payload", Size: size, Limit: limit})
+	}
+	return nil
+}
+
 // gossipOverControl sends a user message to the homes of a leaf, or to the leaves of a home.
 func (n *Node) gossipOverControl(msg []byte, relay bool) {
 	// What a leaf relays has come from its homes.
 	if !relay {
 		n.homes.gossip(msg)
 	}
-	if missed := n.homeServer.gossip(msg); missed > 0 {
+	n.forwardToLeaves(msg)
+}
+
+// forwardToLeaves sends a user message to the leaves of a home.
+func (n *Node) forwardToLeaves(msg []byte) {
+	if missed := n.homeServer.broadcast(msg); missed > 0 {
 		n.count(&n.stats.GossipDropped)
 		n.quiet.Warn("gossip not forwarded to some leaves: their send queues are full", "leaves", missed)
 	}
@@ -149,7 +163,7 @@ func (n *Node) SendReliable(ctx context.Context, node string, payload []byte) (e
 		return err
 	}
 	if r.Key == n.key {
-		n.inbox.deliver(payload)
+		n.inbox.deliver(payload, true)
 		n.count(&n.stats.ReliableSent)
 		return nil
 	}
@@ -252,6 +266,7 @@ type gossip struct {
 	packet int // bytes of a packet that messages can use
 	config *memberlist.Config
 	held   heldGossip
+	direct directState
 
 	mu     sync.Mutex
 	tokens float64 // packets

@@ -72,7 +72,9 @@ func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
 	defer n.mu.Unlock()
 	n.table.InMemberlist[r.Key] = r.Stamp
 	n.liveness.stopLocked(r)
+	r.Broadcasts = transportOf(peer)
 	n.applyLocked(r)
+	n.noteTransportLocked(r.Key, r.Broadcasts)
 	n.timing.tuneLocked()
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // Limits of the consumer's queue. An empty queue accepts a payload of any size.
@@ -57,13 +58,17 @@ func (in *inbox) attach(receive func(payload []byte), c *consumer) (detach func(
 		return nil, fmt.Errorf("cluster: attach: %w", ErrAttached)
 	}
 	receiving.Go(func() {
-		for payload := c.next(ctx); payload != nil; payload = c.next(ctx) {
+		for m, ok := c.next(ctx); ok; m, ok = c.next(ctx) {
 			// The gate is closed while this node may have missed a revocation, perhaps that of the sender.
 			if n.gate.Await(ctx) != nil {
 				return
 			}
 			n.count(&n.stats.GossipReceived)
-			receive(payload)
+			if direct := c.direct.Load(); direct != nil && m.isDirect {
+				direct.Receive(m.payload)
+			} else {
+				receive(m.payload)
+			}
 		}
 	})
 	return c.detach, nil
@@ -80,7 +85,8 @@ func (in *inbox) detach() {
 type consumer struct {
 	detach   func()
 	hasState bool
-	digest   atomic.Pointer[func() uint64] // of the state; nil if the consumer gives none
+	digest   atomic.Pointer[func() uint64]         // of the state; nil if the consumer gives none
+	direct   atomic.Pointer[wiring.DirectConsumer] // nil unless the consumer sends directly
 
 	calling sync.RWMutex // held while merge runs, and for reading while state does
 	state   func() []byte
@@ -88,12 +94,17 @@ type consumer struct {
 
 	mu     sync.Mutex
 	queued await.Notifier
-	queue  [][]byte
+	queue  []inboxMessage
 	bytes  int
 }
 
+type inboxMessage struct {
+	payload  []byte
+	isDirect bool // it was addressed to this node, not gossiped
+}
+
 // deliver queues a copy of payload for the consumer.
-func (in *inbox) deliver(payload []byte) {
+func (in *inbox) deliver(payload []byte, isDirect bool) {
 	n := in.node
 	c := in.consumer.Load()
 	if c == nil {
@@ -107,24 +118,24 @@ func (in *inbox) deliver(payload []byte) {
 		n.quiet.Warn("gossip dropped: the consumer is too slow", "messages", inboxMessages, "bytes", inboxBytes)
 		return
 	}
-	c.queue = append(c.queue, bytes.Clone(payload))
+	c.queue = append(c.queue, inboxMessage{bytes.Clone(payload), isDirect})
 	c.bytes += len(payload)
 	c.queued.Notify()
 }
 
-// next waits for the oldest payload. It returns nil once ctx has ended.
-func (c *consumer) next(ctx context.Context) []byte {
+// next waits for the oldest message. It returns false once ctx is done.
+func (c *consumer) next(ctx context.Context) (inboxMessage, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.queued.Await(&c.mu, ctx.Done(), nil, func() bool { return len(c.queue) > 0 })
 	if ctx.Err() != nil {
-		return nil
+		return inboxMessage{}, false
 	}
-	payload := c.queue[0]
-	c.queue[0] = nil
+	m := c.queue[0]
+	c.queue[0] = inboxMessage{}
 	c.queue = c.queue[1:]
-	c.bytes -= len(payload)
-	return payload
+	c.bytes -= len(m.payload)
+	return m, true
 }
 
 func (in *inbox) queued() int {
@@ -213,7 +224,7 @@ func (n *Node) handleMsg(msg []byte) {
 	}
 	switch payload := msg[wire.MsgHeader:]; msg[1] {
 	case wire.MsgGossip, wire.MsgDirect:
-		n.inbox.deliver(payload)
+		n.inbox.deliver(payload, msg[1] == wire.MsgDirect)
 	case wire.MsgGoodbye:
 		if len(payload) < 8 || len(payload) > 8+codec.MaxName {
 			n.count(&n.stats.Malformed)

@@ -31,7 +31,8 @@ func FuzzReceive(f *testing.F) {
 		if len(c.queue) == 0 {
 			return nil, false
 		}
-		return c.next(context.Background()), true
+		m, ok := c.next(context.Background())
+		return m.payload, ok
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() {

@@ -272,9 +272,10 @@ func TestInboxIsBounded(t *testing.T) {
 		n = start(t, "node2")
 		c := &consumer{detach: func() {}}
 		n.inbox.consumer.Store(c)
-		n.inbox.deliver(make([]byte, inboxBytes+1))
-		n.inbox.deliver(make([]byte, 1))
-		if size := len(c.next(t.Context())); size != inboxBytes+1 || c.bytes != 0 || n.Stats().InboundDropped != 1 {
+		n.inbox.deliver(make([]byte, inboxBytes+1), false)
+		n.inbox.deliver(make([]byte, 1), false)
+		m, _ := c.next(t.Context())
+		if size := len(m.payload); size != inboxBytes+1 || c.bytes != 0 || n.Stats().InboundDropped != 1 {
 			t.Errorf("got %d bytes, %d are still counted", size, c.bytes)
 		}
 	})

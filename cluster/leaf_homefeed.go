@@ -37,6 +37,8 @@ type client struct {
 	level  byte           // of its hello
 	merged bool           // its consumer's state was merged
 
+	broadcasts broadcastQueue // has its own lock
+
 	latest  *roster.Record // of a leaf, if it has sent another
 	vouched bool           // it is a leaf, and has named this node as a home
 

@@ -221,7 +221,8 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 				announced = window
 				b = control.AppendFrame(b, wire.FrameRedialWindow, wire.RedialWindow(window))
 			}
-			return n.protocols.appendForClient(hs.appendEntries(b, c), c)
+			b = n.protocols.appendForClient(hs.appendEntries(b, c), c)
+			return c.broadcasts.appendFrames(b, r.Key)
 		},
 	})
 	if err == errHangUp {
@@ -548,16 +549,4 @@ func (hs *homeServer) forwardMsg(from *client, body []byte) {
 		// A member, which gets a packet, or a leaf of another home.
 		_ = n.sendPacket(to, msg)
 	}
-}
-
-// gossip passes a payload of Gossip on to this home's leaves, and reports how many could not take it.
-func (hs *homeServer) gossip(msg []byte) (dropped int) {
-	hs.node.mu.RLock()
-	defer hs.node.mu.RUnlock()
-	for key, c := range hs.leaves {
-		if !c.record.Observer && !c.conn.Send(wire.FrameMsg, wire.Addressed(key, msg)) {
-			dropped++
-		}
-	}
-	return dropped
 }

@@ -37,6 +37,7 @@ import (
 //
 // It is safe to call Leave more than once, or after Close.
 func (n *Node) Leave(ctx context.Context) error {
+	n.drainBroadcasts(ctx)
 	n.dialer.drain(ctx)
 	unconfirmed := n.sharing.drain(ctx)
 	return cmp.Or(unconfirmed, n.depart(ctx))

@@ -23,6 +23,11 @@ const (
 	LevelCurrent = LevelExtraCalls // the level of this release
 )
 
+// GossipDirectBroadcasts is the version of memberlist's delegate protocol from which a node accepts direct best-effort
+// broadcasts. A node announces it as the highest version that it understands, which every alive message has a byte for.
+// The version that the node claims to speak stays 0, or earlier releases would reject its state exchanges.
+const GossipDirectBroadcasts = 1
+
 // IsReserved reports whether topic is reserved for Parley's own protocols.
 func IsReserved(topic string) bool { return strings.HasPrefix(topic, "$") }
 
@@ -44,6 +49,7 @@ const (
 // Topics of package broadcast.
 const (
 	TopicBroadcast      = "$broadcast"       // carries reliable broadcasts
+	TopicBroadcastBatch = "$broadcast.batch" // carries best-effort broadcasts that are sent directly
 	TopicBroadcastClock = "$broadcast.clock" // notifies a sender that its broadcasts were rejected because of its clock
 	TopicBroadcastDown  = "$broadcast.down"  // returns the members that are down, one name per line
 )

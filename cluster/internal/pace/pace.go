@@ -30,6 +30,16 @@ func (b *Bucket) Take(r Rate) time.Duration {
 	return max(0, debt-time.Duration(r.Burst)*r.Every)
 }
 
+// TryTake counts an event and returns 0 if it is within the rate. Otherwise it returns the time until it would be.
+func (b *Bucket) TryTake(r Rate) time.Duration {
+	before := *b
+	wait := b.Take(r)
+	if wait > 0 {
+		*b = before
+	}
+	return wait
+}
+
 // maxKeys bounds a Limiter. Beyond it, new keys wait until others have recovered.
 const maxKeys = 16384
 

@@ -10,6 +10,7 @@
 package roster
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -61,9 +62,19 @@ type Record struct {
 	Forgotten      bool          // see cluster.Node.Forget
 	Presumed       bool          // the Status is Failed only because the instance was not found after a restart
 	HomeList       wire.HomeList // of a leaf: the newest. A leaf knows only the Homes of others
+	Broadcasts     BroadcastTransport
 
 	hosts *Hosts // of services, beside Addr; nil allows none
 }
+
+// BroadcastTransport is how an instance can receive best-effort broadcasts. The zero value means that memberlist has
+// not reported it.
+type BroadcastTransport uint8
+
+const (
+	GossipOnly BroadcastTransport = iota + 1
+	DirectOrGossip
+)
 
 // New returns the record of an instance that is alive, or is leaving. md is the parsed form of raw.
 func New(addr netip.AddrPort, raw []byte, md codec.Metadata, hosts *Hosts) *Record {
@@ -125,6 +136,7 @@ func (r Record) Inherit(previous *Record) *Record {
 		r.Since = previous.Since
 	}
 	r.Forgotten = previous.Forgotten && r.Status != Alive
+	r.Broadcasts = cmp.Or(r.Broadcasts, previous.Broadcasts)
 	if r.Leaf && previous.Leaf {
 		r.HomeList = previous.HomeList
 	}

@@ -20,7 +20,7 @@ const (
 // The kinds of user message, and their payloads.
 const (
 	MsgGossip          = 1  // the payload of Node.Gossip
-	MsgDirect          = 2  // the payload of Node.SendReliable
+	MsgDirect          = 2  // for the gossip consumer, but not to be relayed: Node.SendReliable, and direct broadcasts
 	MsgGoodbye         = 3  // instance (8 bytes), name
 	MsgQuery           = 4  // a codec.ServiceQuery; with certificates, inside a Request
 	MsgAnswer          = 5  // a codec.ServiceAnswer; with certificates, behind a sized seal

@@ -1,0 +1,211 @@
+package broadcast
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// This file receives best-effort messages. A message arrives by gossip, in a state exchange (besteffort_exchange.go),
+// or directly (direct_receive.go), and hear passes its first copy to the handler.
+
+// gossiped is the carrier of a message that is spreading by gossip. Any other carrier is the instance of the node that
+// has sent the message here directly.
+const gossiped uint64 = 0
+
+// parseGossip reads best-effort gossip.
+func parseGossip(payload []byte, sealed bool) (signedEnvelope, error) {
+	l, err := parseSigned(payload, sealed, MaxGossip)
+	if err != nil {
+		return l, err
+	}
+	return l, checkGossip(&l.env)
+}
+
+func checkGossip(env *codec.Envelope) error {
+	if env.Kind != codec.KindGossip {
+		return fmt.Errorf("a %v is not gossip", env.Kind)
+	}
+	if len(env.Body) > MaxGossip {
+		return &codec.LimitError{What: "body", Size: len(env.Body), Limit: MaxGossip}
+	}
+	return checkForAll(env)
+}
+
+// checkForAll holds what arrives to what we send.
+func checkForAll(env *codec.Envelope) error {
+	if env.To != "" || env.ToInstance != 0 || env.Timeout != 0 {
+		return errors.New("a broadcast must not have a receiver or a deadline")
+	}
+	return checkTopic(env.Topic)
+}
+
+// receive handles a payload from the cluster. It does not block.
+func (b *Broadcaster) receive(payload []byte) { b.receivePayload(payload, false) }
+
+// receiveDirect is receive for a payload that was addressed to this node, and so needs no relaying.
+func (b *Broadcaster) receiveDirect(payload []byte) { b.receivePayload(payload, true) }
+
+func (b *Broadcaster) receivePayload(payload []byte, isDirect bool) {
+	if isDirectFormat(payload) {
+		b.receivePacket(payload)
+		return
+	}
+	l, err := parseSigned(payload, b.identity != nil, max(b.cfg.MaxMessage, MaxGossip))
+	switch {
+	case err != nil:
+	case l.env.Kind == codec.KindBroadcast:
+		err = b.receiveWritten(&l)
+	case isDirect: // from a home
+		err = b.receiveBestEffort(&l, payload, l.env.ID.Instance())
+	default:
+		err = b.receiveBestEffort(&l, payload, gossiped)
+	}
+	if err != nil {
+		b.bad("gossip", l.env.From, err)
+	}
+}
+
+// receiveWritten handles a reliable broadcast that was sent with SendReliable, because this node has no mailbox.
+func (b *Broadcaster) receiveWritten(l *signedEnvelope) error {
+	if b.mailbox {
+		return errNotAcked
+	}
+	if err := b.checkReliable(&l.env); err != nil {
+		return err
+	}
+	if err := b.verify(l, []byte(b.self)); err != nil {
+		return err
+	}
+	b.written(l)
+	return nil
+}
+
+func (b *Broadcaster) receiveBestEffort(l *signedEnvelope, payload []byte, carrier uint64) error {
+	if err := checkGossip(&l.env); err != nil {
+		return err
+	}
+	if carrier != gossiped || b.carrierOf(keyOf(&l.env)) == gossiped {
+		_, err := b.hear(l, payload, 0, carrier)
+		return err
+	}
+	// The sender could not reach some member, and has fallen back to gossip. That works only if the nodes that have
+	// the message already relay it.
+	if err := b.verify(l); err != nil {
+		return err
+	}
+	b.mu.Lock()
+	b.heard.update(keyOf(&l.env), gossiped)
+	b.recent.add(time.Now(), payload)
+	b.mu.Unlock()
+	b.count(&b.stats.GossipDuplicates, 1)
+	b.relay(payload, true)
+	return nil
+}
+
+// hear passes on and delivers a message, unless it is a duplicate. A duplicate costs only a lookup.
+func (b *Broadcaster) hear(l *signedEnvelope, payload []byte, age time.Duration, carrier uint64) (isNew bool, err error) {
+	if b.isKnown(&l.env) {
+		return false, nil
+	}
+	if err := b.verifyGossip(l); err != nil {
+		return false, err
+	}
+	if !b.take(&l.env, payload, age, carrier) {
+		return false, nil
+	}
+	switch {
+	case carrier == gossiped:
+		b.relay(payload, true)
+	case b.deps.direct != nil:
+		b.deps.direct.ForwardToLeaves(payload)
+	case b.identity != nil:
+		// This node may be a home, and a custom Gossip has no other way to reach its leaves. A relay would bypass
+		// the rate limit, which direct broadcasts may far exceed.
+		b.relay(payload, false)
+	}
+	if b.mayHear(l) {
+		b.deliver(l)
+	}
+	return true, nil
+}
+
+// carrierOf returns the latest carrier of a message, or gossiped if the message is unknown.
+func (b *Broadcaster) carrierOf(k key) uint64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	carrier, _ := b.heard.get(k)
+	return carrier
+}
+
+// isKnown reports whether gossip was seen before, or is this node's own.
+func (b *Broadcaster) isKnown(env *codec.Envelope) bool {
+	if env.ID.Instance() == b.inst {
+		return true // ours, come back
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	_, seen := b.heard.get(keyOf(env))
+	if seen {
+		b.count(&b.stats.GossipDuplicates, 1)
+	}
+	return seen
+}
+
+// take reports whether nobody else has brought the same gossip meanwhile, and remembers it.
+func (b *Broadcaster) take(env *codec.Envelope, payload []byte, age time.Duration, carrier uint64) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	k := keyOf(env)
+	if _, seen := b.heard.get(k); seen {
+		b.count(&b.stats.GossipDuplicates, 1)
+		return false
+	}
+	b.heard.put(k, carrier)
+	recent := &b.recentDirect
+	if carrier == gossiped {
+		recent = &b.recent
+	}
+	recent.add(time.Now().Add(-age), payload)
+	b.count(&b.stats.GossipReceived, 1)
+	return true
+}
+
+// relay passes on what was seen for the first time: memberlist spreads a message
+// from its originator only, to a dozen nodes. Unless isExempt is set, the rate limit applies.
+func (b *Broadcaster) relay(payload []byte, isExempt bool) {
+	if err := b.gossip.Gossip(payload, isExempt); err != nil {
+		b.count(&b.stats.RelaysDropped, 1)
+		b.log.Warn("cannot relay gossip", slog.Any("err", err))
+		return
+	}
+	b.count(&b.stats.GossipRelayed, 1)
+}
+
+// deliver hands gossip to the handler's queue.
+func (b *Broadcaster) deliver(l *signedEnvelope) {
+	env := &l.env
+	if b.handler == nil || env.From == b.self { // ourselves, before a restart
+		return
+	}
+	m := Message{ID: env.ID, From: env.From, Topic: env.Topic, Body: append([]byte(nil), env.Body...), Proven: l.peer != nil}
+	j := &job{msg: m}
+	if err := b.queue.offer(j); err != nil {
+		b.refuse(j, err)
+	}
+}
+
+func (b *Broadcaster) dropped(m Message, err error) {
+	b.count(&b.stats.Dropped, 1)
+	b.log.Warn("broadcast dropped before it reached the handler", slog.String("peer", m.From),
+		slog.String("topic", m.Topic), slog.Bool("reliable", m.Reliable), slog.Any("err", err))
+}
+
+// bad counts and logs what could not be read, or believed.
+func (b *Broadcaster) bad(what, peer string, err error) {
+	b.count(&b.stats.Malformed, 1)
+	b.log.Warn(what+" rejected", slog.String("peer", peer), slog.Any("err", err))
+}

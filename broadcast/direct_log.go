@@ -1,0 +1,71 @@
+package broadcast
+
+import (
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+const (
+	maxLogBytes   = 8 << 20
+	entryOverhead = 128 // bytes that are charged for a stored message in addition to its payload
+)
+
+// logEntry is a best-effort message that is sent directly.
+type logEntry struct {
+	payload        []byte    // as it is gossiped; never changed
+	seal, envelope []byte    // the parts of payload
+	born           time.Time // when its origin broadcast it, by the local clock
+
+	queued  time.Time // when it was added to the log
+	offset  uint64    // the bytes of all earlier entries
+	isLight bool      // it is within the budget for datagrams
+}
+
+// newLogEntry returns the entry for a valid payload.
+func newLogEntry(payload []byte, sealed bool, born time.Time) logEntry {
+	e := logEntry{payload: payload, envelope: payload, born: born}
+	if sealed {
+		e.seal, e.envelope, _ = codec.ParseSealed(payload)
+	}
+	return e
+}
+
+// outgoingLog holds the messages that some member has not acknowledged. Positions count the entries that were ever
+// added. It is not safe for concurrent use, but entries never change, so the result of from can be read without a lock.
+type outgoingLog struct {
+	entries []logEntry
+	first   uint64 // the position of entries[0]
+	bytes   uint64 // of all entries that were ever added
+}
+
+// end returns the position of the next entry.
+func (l *outgoingLog) end() uint64 { return l.first + uint64(len(l.entries)) }
+
+func (l *outgoingLog) add(e logEntry, now time.Time) {
+	e.queued, e.offset = now, l.bytes
+	l.entries = append(l.entries, e)
+	l.bytes += uint64(len(e.payload) + entryOverhead)
+}
+
+// from returns the entries from a position between first and end.
+func (l *outgoingLog) from(position uint64) []logEntry { return l.entries[position-l.first:] }
+
+// bytesFrom returns the size of the result of from.
+func (l *outgoingLog) bytesFrom(position uint64) int {
+	if position == l.end() {
+		return 0
+	}
+	return int(l.bytes - l.from(position)[0].offset)
+}
+
+// trim drops the entries before a position, and then the oldest ones until the log is within its limits.
+func (l *outgoingLog) trim(position uint64, now time.Time) {
+	for position < l.end() && (l.bytesFrom(position) > maxLogBytes || now.Sub(l.from(position)[0].born) >= maxRecentAge) {
+		position++
+	}
+	l.entries, l.first = l.from(position), position
+	if len(l.entries) == 0 {
+		l.entries = nil
+	}
+}

@@ -1,0 +1,93 @@
+package broadcast
+
+import (
+	"context"
+	"encoding/binary"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+)
+
+// receivePacket handles a batch or an acknowledgment that has arrived at the gossip port.
+func (b *Broadcaster) receivePacket(payload []byte) {
+	if token, ok := parseAck(payload); ok {
+		b.outgoing.acks.arrived(token)
+		return
+	}
+	header, err := b.receiveBatch(payload, "", nil)
+	if err != nil || header.token == 0 || b.deps.direct == nil {
+		return
+	}
+	b.outgoing.noteDatagram()
+	if carrier, ok := b.deps.direct.DirectPeers().ByInstance[header.carrier]; ok {
+		_ = b.deps.direct.SendPacket(carrier, encodeAck(header.token)) // the carrier retries
+	}
+}
+
+// acceptBatch handles a batch that has arrived on a unicast connection.
+func (b *Broadcaster) acceptBatch(ctx context.Context, from string, batch []byte) ([]byte, error) {
+	if !b.begin() {
+		return nil, errClosing
+	}
+	defer b.running.Done()
+	if _, err := b.receiveBatch(batch, from, b.connectedPeer(ctx)); err != nil {
+		return nil, malformed("batch of broadcasts rejected: %v", err)
+	}
+	return binary.BigEndian.AppendUint32(nil, uint32(b.deps.maxBatch)), nil
+}
+
+// receiveBatch delivers the messages of a batch. connected is the authenticated sender of the batch, or nil. A message
+// that is rejected does not fail the batch, because the carrier would only repeat it.
+func (b *Broadcaster) receiveBatch(batch []byte, from string, connected *identity.Peer) (batchHeader, error) {
+	r, err := openBatch(batch)
+	if err != nil {
+		b.bad("batch of broadcasts", from, err)
+		return batchHeader{}, err
+	}
+	if err := r.useBase(b.carriers.lastSeal(r.carrier)); err != nil {
+		return batchHeader{}, err // the carrier repeats the batch with the certificate
+	}
+	var held []heldMessage
+	for position := r.first; r.more(); position++ {
+		payload, age, err := r.next()
+		if err != nil {
+			b.bad("batch of broadcasts", from, err)
+			return batchHeader{}, err
+		}
+		l, err := parseGossip(payload, b.identity != nil)
+		if connected != nil && connected.Name == l.env.From {
+			l.peer = connected
+		}
+		if err == nil {
+			err = b.hearFromCarrier(&l, payload, age, r.carrier)
+		}
+		if err != nil {
+			b.bad("gossip", l.env.From, err)
+			continue
+		}
+		held = append(held, heldMessage{remembered{time.Now().Add(-age), payload}, keyOf(&l.env), position})
+	}
+	b.hold(r.batchHeader, r.seal, held)
+	return r.batchHeader, nil
+}
+
+// hearFromCarrier is hear for a message of a batch.
+func (b *Broadcaster) hearFromCarrier(l *signedEnvelope, payload []byte, age time.Duration, carrier uint64) error {
+	switch isAdopted := l.env.ID.Instance() != carrier; {
+	case isAdopted && b.mayBeForgotten(&l.env):
+		// The origin has delivered later messages to this node, and so this one too.
+		return nil
+	case b.predatesOpen(age):
+		b.skip(l)
+		return nil
+	}
+	isNew, err := b.hear(l, payload, age, carrier)
+	if !isNew && err == nil {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if previous, _ := b.heard.get(keyOf(&l.env)); previous != gossiped {
+			b.heard.update(keyOf(&l.env), carrier)
+		}
+	}
+	return err
+}

@@ -1,0 +1,305 @@
+package broadcast
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// A node that sends directly appends each best-effort message to a log, and keeps one feed per member: a position in
+// that log, and a goroutine that runs while the member is behind (direct_feed.go). A feed has at most one batch in
+// flight. A lone message therefore leaves immediately, messages that arrive meanwhile form the next batch, and a slow
+// member delays only its own feed.
+//
+// Three mechanisms repair what a feed cannot deliver:
+//   - If a live member does not acknowledge, the sender also gossips the messages, within the gossip budget.
+//   - If a member fails and returns, its feed resumes where it stopped.
+//   - If the sender is gone, a receiver adopts the messages that may not have reached everyone (direct_adopt.go).
+
+const (
+	// tendInterval is how often a log with entries is checked for stalled feeds and changed members.
+	tendInterval = 100 * time.Millisecond
+
+	// stallTime is how long a feed may wait for an acknowledgment, beyond two round trips, before gossip takes over.
+	stallTime = 400 * time.Millisecond
+
+	// New messages are refused while even the fastest member is half a log behind, or both maxLagMessages and
+	// maxLagTime. The bottleneck is then the sender's own link, not a slow receiver.
+	maxLagMessages = 256
+	maxLagTime     = 5 * time.Second
+
+	// drain gives up when no member has acknowledged anything for drainSilence. Once one member has all messages, the
+	// others get drainGrace, because that member can adopt the rest.
+	drainSilence = time.Second
+	drainGrace   = 250 * time.Millisecond
+)
+
+// outgoing sends best-effort messages directly. Its lock comes before the locks of the Gossip.
+type outgoing struct {
+	b      *Broadcaster
+	direct wiring.DirectGossip // used only once the log has had an entry
+	ctx    context.Context     // outlasts Broadcaster.ctx, for the final drain
+	cancel context.CancelFunc
+	tasks  await.TaskGroup
+	acks   pendingAcks
+
+	mu         sync.Mutex
+	log        outgoingLog
+	peers      *wiring.DirectPeers
+	feeds      map[uint64]*feed // by instance
+	settled    uint64           // all live members have the entries before this position
+	gossipedTo uint64           // the entries before this position need no fallback to gossip
+	reportedTo uint64           // finish has reported the loss of the entries before this position
+	datagrams  datagramBudget
+	isTending  bool
+	progress   await.Notifier
+}
+
+func newOutgoing(b *Broadcaster) *outgoing {
+	o := &outgoing{b: b, direct: b.deps.direct, feeds: make(map[uint64]*feed)}
+	o.ctx, o.cancel = context.WithCancel(context.Background())
+	return o
+}
+
+// send queues one of this node's messages for all members and for its own leaves.
+func (o *outgoing) send(payload []byte) error {
+	if err := o.admit(payload); err != nil {
+		return err
+	}
+	o.direct.ForwardToLeaves(payload)
+	return nil
+}
+
+func (o *outgoing) admit(payload []byte) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	now := time.Now()
+	o.updateFeedsLocked()
+	if f := o.fastestLocked(); f != nil && o.isFarBehindLocked(f, now) {
+		return o.direct.RefuseDirect(len(payload), f.rate)
+	}
+	if err := o.direct.AdmitDirect(len(payload)); err != nil {
+		return err
+	}
+	o.addLocked(newLogEntry(payload, o.b.identity != nil, now), now)
+	o.startFeedsLocked(now)
+	return nil
+}
+
+// forward queues the messages of other nodes for all members.
+func (o *outgoing) forward(messages []heldMessage) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	now := time.Now()
+	o.updateFeedsLocked()
+	for _, m := range messages {
+		o.addLocked(newLogEntry(m.payload, o.b.identity != nil, m.born), now)
+	}
+	o.startFeedsLocked(now)
+}
+
+func (o *outgoing) addLocked(e logEntry, now time.Time) {
+	e.isLight = o.datagrams.take(now)
+	o.log.add(e, now)
+	if !o.isTending {
+		o.isTending = o.tasks.Start(o.tend)
+	}
+}
+
+// noteDatagram charges a datagram of another node to the budget, which the whole cluster shares.
+func (o *outgoing) noteDatagram() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.datagrams.take(time.Now())
+}
+
+// updateFeedsLocked applies changes of the membership. A new member gets only the messages that are added later.
+func (o *outgoing) updateFeedsLocked() {
+	peers := o.direct.DirectPeers()
+	if peers == o.peers {
+		return
+	}
+	o.peers = peers
+	for instance, f := range o.feeds {
+		if _, ok := peers.ByInstance[instance]; !ok {
+			f.peer.IsAlive = false // stops its goroutine
+			delete(o.feeds, instance)
+		}
+	}
+	for instance, peer := range peers.ByInstance {
+		if o.feeds[instance] == nil {
+			o.feeds[instance] = &feed{next: o.log.end()}
+		}
+		o.feeds[instance].peer = peer
+	}
+	o.progress.Notify()
+}
+
+// startFeedsLocked trims the log, and starts the feeds of the live members that are behind.
+func (o *outgoing) startFeedsLocked(now time.Time) {
+	needed := o.log.end()
+	for _, f := range o.feeds {
+		needed = min(needed, f.next)
+	}
+	o.log.trim(needed, now)
+	o.settled = o.log.end()
+	for _, f := range o.feeds {
+		if f.next < o.log.first && f.peer.IsAlive {
+			f.dropped += int(o.log.first - f.next)
+		}
+		f.next = max(f.next, o.log.first)
+		if !f.peer.IsAlive {
+			continue
+		}
+		o.settled = min(o.settled, f.next)
+		if f.next < o.log.end() && !f.isRunning {
+			f.progressed = now
+			f.isRunning = o.tasks.Start(func() { o.run(f) })
+		}
+	}
+}
+
+// fastestLocked returns the feed of the live member that has acknowledged the most, or nil.
+func (o *outgoing) fastestLocked() (fastest *feed) {
+	for _, f := range o.feeds {
+		if f.peer.IsAlive && (fastest == nil || f.next > fastest.next) {
+			fastest = f
+		}
+	}
+	return fastest
+}
+
+func (o *outgoing) isFarBehindLocked(f *feed, now time.Time) bool {
+	pending := o.log.from(f.next)
+	return o.log.bytesFrom(f.next) > maxLogBytes/2 || len(pending) > maxLagMessages && now.Sub(pending[0].queued) > maxLagTime
+}
+
+// tend does the periodic work until the log is empty.
+func (o *outgoing) tend() {
+	for isTending := true; isTending && await.Sleep(o.ctx, tendInterval); {
+		o.mu.Lock()
+		now := time.Now()
+		o.updateFeedsLocked()
+		o.startFeedsLocked(now)
+		stalled, dropped := o.takeStalledLocked(now), o.takeDroppedLocked()
+		isTending = len(o.log.entries) > 0
+		o.isTending = isTending
+		o.mu.Unlock()
+
+		o.gossip(stalled)
+		for name, count := range dropped {
+			o.direct.CountDropped(count)
+			o.b.log.Warn("best-effort broadcasts dropped: a member is too slow or unreachable; check its load and its network",
+				slog.String("peer", name), slog.Int("messages", count))
+		}
+	}
+}
+
+// takeStalledLocked returns the entries that a silent member is waiting for, and that were not returned before.
+func (o *outgoing) takeStalledLocked(now time.Time) []logEntry {
+	from := o.log.end()
+	for _, f := range o.feeds {
+		if silence := now.Sub(f.progressed); f.peer.IsAlive && f.next < from && silence > stallTime+2*o.direct.RoundTrip(f.peer) {
+			from = f.next
+		}
+	}
+	if from == o.log.end() {
+		return nil
+	}
+	from, o.gossipedTo = max(from, o.gossipedTo), o.log.end()
+	return o.log.from(from)
+}
+
+// takeDroppedLocked returns how many messages each live member has lost since the last call.
+func (o *outgoing) takeDroppedLocked() map[string]int {
+	dropped := make(map[string]int)
+	for _, f := range o.feeds {
+		if f.dropped > 0 {
+			dropped[f.peer.Name], f.dropped = f.dropped, 0
+		}
+	}
+	return dropped
+}
+
+// gossip gossips as many entries as the gossip budget allows. The others stay in the log for their feeds.
+func (o *outgoing) gossip(entries []logEntry) {
+	for _, e := range entries {
+		if !o.direct.GossipAgain(e.payload) {
+			return
+		}
+		o.b.mu.Lock()
+		o.b.recent.add(e.born, e.payload)
+		o.b.mu.Unlock()
+	}
+}
+
+// drain waits until the live members have acknowledged the log, or until waiting is no longer worthwhile.
+func (o *outgoing) drain(ctx context.Context) {
+	ticker := time.NewTicker(tendInterval / 2)
+	defer ticker.Stop()
+	for {
+		progress := o.progress.Next()
+		if o.isDrained() || ctx.Err() != nil {
+			return
+		}
+		select {
+		case <-progress:
+		case <-ticker.C:
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (o *outgoing) isDrained() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if len(o.log.entries) == 0 {
+		return true
+	}
+	now := time.Now()
+	o.updateFeedsLocked()
+	o.startFeedsLocked(now)
+	if o.settled == o.log.end() {
+		return true
+	}
+	fastest := o.fastestLocked()
+	if fastest.next == o.log.end() {
+		return now.Sub(fastest.progressed) > drainGrace
+	}
+	for _, f := range o.feeds {
+		if f.peer.IsAlive && now.Sub(f.progressed) < drainSilence+2*o.direct.RoundTrip(f.peer) {
+			return false
+		}
+	}
+	return true
+}
+
+// finish is drain for a node that stops sending. It reports the messages that no member has acknowledged.
+func (o *outgoing) finish(ctx context.Context) {
+	o.drain(ctx)
+	lost := 0
+	o.mu.Lock()
+	if f := o.fastestLocked(); f != nil {
+		lost = int(o.log.end() - max(f.next, o.reportedTo))
+		o.reportedTo = o.log.end()
+	}
+	o.mu.Unlock()
+	if lost > 0 {
+		o.direct.CountDropped(lost)
+		o.b.log.Warn("stopping before any member has acknowledged the latest best-effort broadcasts; they may be lost", slog.Int("messages", lost))
+	}
+}
+
+// close drains the log briefly, and stops all goroutines.
+func (o *outgoing) close() {
+	ctx, cancel := context.WithTimeout(o.ctx, drainSilence)
+	defer cancel()
+	o.finish(ctx)
+	o.tasks.Close()
+	o.cancel()
+	o.tasks.Wait()
+}

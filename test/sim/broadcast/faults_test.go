@@ -1,0 +1,167 @@
+//go:build integration
+
+package broadcast
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/parleytest"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+func withoutRelays(cfg *parley.Config) { cfg.Mail.Relay = unicast.RelayOff }
+
+func TestGossipReachesAMemberThatTheSenderCannotReach(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.members(5, withoutRelays)
+		w.CutLink("node0", "node4")
+		w.offer(2, 20*time.Second, nodes[0])
+		w.wantDelivered(7*time.Second, names(nodes...)...) // a state exchange repairs what gossip misses
+		if latencies, _ := w.tally("node4"); latencies[len(latencies)/2] > time.Second {
+			t.Errorf("got a median latency of %v, want at most a second", latencies[len(latencies)/2])
+		}
+	})
+}
+
+func TestRelayCarriesHeavyTrafficToAMemberThatTheSenderCannotReach(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.members(5)
+		w.offer(500, time.Second, nodes[0]) // opens the connections
+		w.CutLink("node0", "node4")
+		w.offer(500, 15*time.Second, nodes[0])
+		w.wantNoRefusal()
+		w.wantDelivered(20*ms, "node1", "node2", "node3")
+		w.wantDelivered(12*time.Second, "node4")
+	})
+}
+
+func TestMessagesSpreadAfterTheirSenderCrashes(t *testing.T) {
+	for name, count := range map[string]int{"one message": 1, "burst": 1000} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				nodes := w.members(6, withoutRelays)
+				for _, n := range nodes[2:] {
+					w.CutLink("node0", n.Name())
+				}
+				w.burst(nodes[0], count)
+				w.wantDelivered(50*ms, "node1")
+				w.Kill("node0")
+				w.offer(200, 5*time.Second, nodes[2]) // displaces the messages from the state exchanges
+				w.wantDelivered(25*time.Second, names(nodes[1:]...)...)
+			})
+		})
+	}
+}
+
+func TestMessagesSpreadAfterTheirSenderShutsDown(t *testing.T) {
+	stops := map[string]func(*testing.T, *parley.Node){
+		"Shutdown": func(t *testing.T, n *parley.Node) { must(t, n.Shutdown(t.Context())) },
+		"Leave":    func(t *testing.T, n *parley.Node) { must(t, n.Cluster.Leave(t.Context())) },
+		"Messenger first": func(t *testing.T, n *parley.Node) {
+			must(t, n.Mail.Close())
+			must(t, n.Cluster.Leave(t.Context()))
+		},
+		"Broadcaster first": func(t *testing.T, n *parley.Node) {
+			must(t, n.Broadcast.Close())
+			must(t, n.Cluster.Leave(t.Context()))
+		},
+	}
+	for name, stop := range stops {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				nodes := w.members(4)
+				w.burst(nodes[0], 1000)
+				stop(t, nodes[0])
+				w.wantDelivered(200*ms, names(nodes[1:]...)...)
+			})
+		})
+	}
+}
+
+func TestUnreachableMemberDelaysShutdownOnlyBriefly(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.members(4, withoutRelays)
+		w.CutLink("node0", "node3")
+		w.burst(nodes[0], 1000)
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		must(t, nodes[0].Shutdown(ctx))
+		w.wantDelivered(15*time.Second, names(nodes[1:]...)...)
+	})
+}
+
+func TestCutOffSenderReportsItsLostMessagesAtShutdown(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.members(3)
+		w.Cut("node0")
+		w.burst(nodes[0], 10)
+		must(t, nodes[0].Shutdown(t.Context()))
+		if got := nodes[0].Cluster.Stats().GossipDropped; got != 10 || len(w.warnings("they may be lost")) != 1 {
+			t.Errorf("got %d dropped messages and the warnings %q, want 10 and one warning about them", got, w.warnings(""))
+		}
+	})
+}
+
+func TestMemberCatchesUpAfterAPartition(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.members(4)
+		w.Cut("node3")
+		w.offer(100, 30*time.Second, nodes[0], nodes[1])
+		w.wantNoRefusal()
+		w.Heal()
+		w.wantDelivered(time.Minute, names(nodes...)...)
+	})
+}
+
+func TestNewMemberGetsOnlyLaterMessages(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.members(3)
+		w.burst(nodes[0], 500)
+		time.Sleep(10 * ms)
+		w.Kill("node0") // its messages are adopted after the new member has joined
+		w.start("late")
+		w.offer(100, 20*time.Second, nodes[1])
+		time.Sleep(time.Second)
+		if latencies, missing := w.tally("late"); len(latencies) != 2000 || missing != 500 {
+			t.Errorf("got %d messages and lacks %d, want the 2000 later ones and none of the 500 earlier ones", len(latencies), missing)
+		}
+	})
+}
+
+// Members that run throughout get every message of the senders that run throughout, and nobody gets one twice.
+func TestRandomFaultsLoseNothing(t *testing.T) {
+	random := testwait.Rand("broadcast faults")
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.members(8)
+		stable, restarting := nodes[:6], names(nodes[6:]...)
+		for range testwait.Count(testwait.Size(8, 40)) {
+			pair := random.Perm(len(stable))
+			a, b := stable[pair[0]].Name(), stable[pair[1]].Name()
+			victim := restarting[random.IntN(len(restarting))]
+			switch random.IntN(5) {
+			case 0:
+				w.CutLink(a, b)
+			case 1:
+				w.Cut(a)
+			case 2:
+				w.SetLinks(parleytest.Link{Loss: 0.1, RoundTrip: time.Duration(random.IntN(100)) * ms})
+			case 3:
+				w.Kill(victim)
+				w.start(victim)
+			case 4:
+				w.Stop(victim)
+				w.start(victim)
+			}
+			w.burst(stable[pair[0]], random.IntN(300))
+			w.offer(1+random.IntN(100), time.Duration(1+random.IntN(10))*time.Second, stable...)
+			w.Heal()
+			w.SetLinks(parleytest.Link{})
+			w.Converge()
+		}
+		w.wantDelivered(time.Minute, names(stable...)...)
+	})
+}

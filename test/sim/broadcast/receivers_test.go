@@ -1,0 +1,140 @@
+//go:build integration
+
+package broadcast
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+func TestHomesForwardToTheirLeaves(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := append(w.members(3), w.leaf("leaf1"), w.leaf("leaf2"))
+		w.burst(nodes[0], 1000)
+		w.offer(500, 4*time.Second, nodes[:3]...)
+		w.wantDelivered(100*ms, names(nodes...)...)
+
+		// Direct broadcasts do not use the gossip budget, which a leaf needs for its own.
+		w.burst(nodes[3], 5)
+		w.wantNoRefusal()
+		w.wantDelivered(7*time.Second, names(nodes...)...)
+	})
+}
+
+type gossipMethods = broadcast.Gossip
+
+// customGossip hides everything but the methods of broadcast.Gossip and the identity.
+type customGossip struct {
+	gossipMethods
+	id *identity.Identity
+}
+
+func (g customGossip) Identity() *identity.Identity { return g.id }
+
+// open starts a node from its components. It has a Broadcaster unless gossipOf is nil.
+func (w *world) open(name string, hasMessenger bool, gossipOf func(*cluster.Node) broadcast.Gossip) *broadcast.Broadcaster {
+	node, err := cluster.Start(w.BareConfig(cluster.Config{Name: name, Logger: w.logger()}))
+	must(w.t, err)
+	w.Adopt(node)
+	var sender broadcast.Sender
+	if hasMessenger {
+		mail, err := unicast.Listen(node, unicast.NewMux(), unicast.Config{MaxMessage: 100, Logger: w.logger()})
+		must(w.t, err)
+		w.t.Cleanup(func() { must(w.t, mail.Close()) })
+		sender = mail
+	}
+	var b *broadcast.Broadcaster
+	if gossipOf != nil {
+		b, err = broadcast.Open(gossipOf(node), sender, w.handler(name), broadcast.Config{Logger: w.logger()})
+		must(w.t, err)
+		w.t.Cleanup(func() { must(w.t, b.Close()) })
+	}
+	_, err = node.Bootstrap(w.t.Context())
+	must(w.t, err)
+	w.Converge()
+	return b
+}
+
+func TestNodesWithOtherComponentsReceiveHeavyTraffic(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.members(2)
+		plain := func(n *cluster.Node) broadcast.Gossip { return n }
+		custom := func(n *cluster.Node) broadcast.Gossip { return customGossip{n, n.Identity()} }
+		w.open("only-cluster", false, nil)
+		w.open("no-broadcaster", true, nil)
+		senders := map[string]*broadcast.Broadcaster{
+			"no-messenger":   w.open("no-messenger", false, plain),
+			"small-messages": w.open("small-messages", true, plain),
+			"custom-gossip":  w.open("custom-gossip", true, custom),
+		}
+		for name, b := range senders {
+			w.sendWith(name, b)
+		}
+		w.burst(nodes[0], 1000)
+		w.offer(500, 3*time.Second, nodes[0])
+		w.wantNoRefusal()
+		w.wantDelivered(7*time.Second, "node0", "node1", "no-messenger", "small-messages", "custom-gossip")
+		time.Sleep(3 * time.Minute)
+		if dropped := nodes[0].Cluster.Stats().GossipDropped; dropped > 0 {
+			t.Errorf("%d messages were dropped for the nodes without a Broadcaster; warnings: %q", dropped, w.warnings(""))
+		}
+	})
+}
+
+func TestHomeWithACustomGossipForwardsToItsLeaves(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.open("home", true, func(n *cluster.Node) broadcast.Gossip { return customGossip{n, n.Identity()} })
+		sender := w.start("sender", func(cfg *parley.Config) { cfg.Cluster.MaxLeaves = -1 })
+		w.leaf("leaf")
+		w.offer(2, 5*time.Second, sender)
+		w.wantDelivered(time.Second, "home", "leaf")
+	})
+}
+
+// countingGossip overrides the Gossip method of the node that it embeds.
+type countingGossip struct {
+	*cluster.Node
+	calls chan struct{}
+}
+
+func (g countingGossip) Gossip(payload []byte, relay bool) error {
+	g.calls <- struct{}{}
+	return g.Node.Gossip(payload, relay)
+}
+
+func TestDecoratedGossipSeesEveryMessageOfItsNode(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(2)
+		calls := make(chan struct{}, 100)
+		b := w.open("decorated", true, func(n *cluster.Node) broadcast.Gossip { return countingGossip{n, calls} })
+		w.sendWith("decorated", b)
+		w.wantDelivered(time.Second, "node0", "node1")
+		if len(calls) != 1 {
+			t.Errorf("got %d calls of Gossip, want 1", len(calls))
+		}
+	})
+}
+
+func TestHandlerMayBroadcast(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		var echo *parley.Node
+		echo = w.start("echo", func(cfg *parley.Config) {
+			record := cfg.BroadcastHandler
+			cfg.BroadcastHandler = broadcast.HandlerFunc(func(ctx context.Context, m broadcast.Message) error {
+				w.send(echo)
+				return record.HandleBroadcast(ctx, m)
+			})
+		})
+		nodes := w.members(2)
+		w.burst(nodes[0], 500)
+		w.wantDelivered(100*ms, "echo", "node0", "node1")
+		w.wantNoRefusal()
+	})
+}
