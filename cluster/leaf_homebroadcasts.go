@@ -2,20 +2,34 @@ package cluster
 
 import (
 	"sync"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/control"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// maxLeafBacklog bounds the bytes of the broadcasts that wait for one leaf. All leaves share the messages themselves.
-const maxLeafBacklog = 4 << 20
+const (
+	// maxLeafBacklog bounds the bytes of the broadcasts that wait for one leaf. All leaves share the messages themselves.
+	maxLeafBacklog = 4 << 20
+
+	// leafWindow bounds the bytes of broadcasts in the socket's send buffer, where other frames cannot pass them. It
+	// takes 1.3 s at 200 kbit/s.
+	leafWindow = 32 << 10
+
+	// A full window is checked twice per round trip, within these limits.
+	minWindowPoll = 2 * time.Millisecond
+	maxWindowPoll = 100 * time.Millisecond
+)
 
 // broadcastQueue holds the best-effort broadcasts that a home has yet to write to one leaf. They are queued apart from
 // the connection's other frames and written last, so that a flood neither displaces nor delays membership changes.
 type broadcastQueue struct {
-	mu    sync.Mutex
-	msgs  [][]byte
-	bytes int
+	mu     sync.Mutex
+	msgs   [][]byte
+	bytes  int
+	credit int         // bytes that can be written without checking the send buffer
+	poll   *time.Timer // wakes the connection's writer
 }
 
 // add queues a user message, and reports false if the queue is full.
@@ -30,12 +44,22 @@ func (q *broadcastQueue) add(msg []byte) bool {
 	return true
 }
 
-// appendFrames moves up to about feedBatch bytes of messages to b, as frames for the leaf key.
-func (q *broadcastQueue) appendFrames(b []byte, key string) []byte {
+// appendBroadcasts appends the next queued broadcasts to b, as far as the window of stream has space for them.
+func (c *client) appendBroadcasts(b []byte, stream *mlnet.ControlStream) []byte {
+	q := &c.broadcasts
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for end := len(b) + feedBatch; len(q.msgs) > 0 && len(b) < end; q.msgs = q.msgs[1:] {
-		b = control.AppendFrame(b, wire.FrameMsg, wire.Addressed(key, nil), q.msgs[0])
+	if len(q.msgs) > 0 && q.credit <= 0 {
+		progress := stream.Progress()
+		q.credit = leafWindow - progress.Pending
+		if q.credit <= 0 {
+			q.wakeAfterLocked(min(max(progress.RoundTrip/2, minWindowPoll), maxWindowPoll), c.conn)
+		}
+	}
+	for ; len(q.msgs) > 0 && q.credit > 0; q.msgs = q.msgs[1:] {
+		start := len(b)
+		b = control.AppendFrame(b, wire.FrameMsg, wire.Addressed(c.record.Key, nil), q.msgs[0])
+		q.credit -= len(b) - start
 		q.bytes -= len(q.msgs[0])
 		q.msgs[0] = nil
 	}
@@ -43,6 +67,14 @@ func (q *broadcastQueue) appendFrames(b []byte, key string) []byte {
 		q.msgs = nil
 	}
 	return b
+}
+
+func (q *broadcastQueue) wakeAfterLocked(delay time.Duration, conn *control.Conn) {
+	if q.poll == nil {
+		q.poll = time.AfterFunc(delay, conn.Wake)
+	} else {
+		q.poll.Reset(delay)
+	}
 }
 
 // broadcast queues a user message for this home's leaves, and returns how many of their queues were full.

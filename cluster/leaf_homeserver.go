@@ -222,7 +222,7 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 				b = control.AppendFrame(b, wire.FrameRedialWindow, wire.RedialWindow(window))
 			}
 			b = n.protocols.appendForClient(hs.appendEntries(b, c), c)
-			return c.broadcasts.appendFrames(b, r.Key)
+			return c.appendBroadcasts(b, stream)
 		},
 	})
 	if err == errHangUp {

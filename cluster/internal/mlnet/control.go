@@ -36,6 +36,12 @@ type ControlStream struct {
 // CheckOpenFiles returns an error if the process had nearly run out of file descriptors when it accepted the stream.
 func (cs *ControlStream) CheckOpenFiles() error { return openfiles.Check(cs.raw) }
 
+// Progress reports on the bytes that were written. It is the zero value where the system does not tell.
+func (cs *ControlStream) Progress() underlay.Progress {
+	progress, _ := tcp.Progress(cs.raw)
+	return progress
+}
+
 func (cs *ControlStream) Read(b []byte) (int, error) {
 	if cs.in != nil && cs.in.Buffered() > 0 {
 		return cs.in.Read(b)

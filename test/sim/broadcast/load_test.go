@@ -143,7 +143,7 @@ func TestFloodDoesNotDelayMembershipChanges(t *testing.T) {
 		nodes := w.members(4)
 		leaf := w.leaf("leaf")
 		for _, n := range nodes {
-			w.SetLink(n.Name(), "leaf", parleytest.Link{Rate: 2e6, Buffer: 20 * ms})
+			w.SetLink(n.Name(), "leaf", parleytest.Link{Rate: 500e3, Buffer: 20 * ms})
 		}
 		all := append(nodes, leaf)
 		wantNoFailure := watchFailures(t, all)
@@ -161,6 +161,7 @@ func TestFloodDoesNotDelayMembershipChanges(t *testing.T) {
 			}
 		}
 		<-done
+		w.wantDelivered(20*ms, names(nodes...)...)
 		wantNoFailure()
 	})
 }
