@@ -319,7 +319,7 @@ func FuzzParseState(f *testing.F) {
 	})
 }
 
-// Nothing that arrives, by any of the three ways, may break a node, and what is
+// Nothing that arrives, by any route, may break a node, and what is
 // delivered is within the limits.
 func FuzzReceive(f *testing.F) {
 	fuzzing.Add(f, []byte{}, "x")
@@ -328,6 +328,7 @@ func FuzzReceive(f *testing.F) {
 	var r recent
 	r.add(time.Now(), gossipFrom(f, "x", 7, 1, "one"))
 	fuzzing.Add(f, r.encode(time.Now()), "y")
+	fuzzing.Add(f, batchOf(&fakeNode{instance: 7}, gossipFrom(f, "x", 7, 1, "one"), gossipFrom(f, "y", 8, 1, "two")), "x")
 	f.Fuzz(func(t *testing.T, b []byte, from string) {
 		n := newNetwork(t)
 		node := n.member("a")
@@ -345,6 +346,7 @@ func FuzzReceive(f *testing.F) {
 		node.mergeFrom(b)
 		node.mergeFrom(b)
 		_, _ = node.all.accept(t.Context(), from, bytes.Clone(b))
+		_, _ = node.all.acceptBatch(t.Context(), from, bytes.Clone(b))
 		node.close()
 	})
 }
