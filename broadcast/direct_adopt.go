@@ -24,7 +24,7 @@ const (
 	adoptionInterval = time.Second
 
 	maxCarriers  = 1024
-	maxHeldBytes = 2 * maxLogBytes // of all carriers
+	maxHeldBytes = 2 * maxLogBytes // of all carriers; the one that holds the most gives way
 )
 
 // heldMessage is a received message that some member may lack.
@@ -41,6 +41,7 @@ type carrier struct {
 	seal    []byte // of the last message
 	heard   time.Time
 	held    []heldMessage // by position
+	bytes   int           // of held
 	wasGone bool          // at the last check; a node that has just joined can be unknown for a moment
 }
 
@@ -87,17 +88,33 @@ func (cs *carriers) note(h batchHeader, seal []byte, messages []heldMessage) (ne
 	for _, m := range messages {
 		if len(c.held) == 0 || m.position > c.held[len(c.held)-1].position { // a retry repeats positions
 			c.held = append(c.held, m)
+			c.bytes += m.size()
 			cs.heldBytes += m.size()
 		}
 	}
-	for len(c.held) > 0 && (c.held[0].position < h.settled || cs.heldBytes > maxHeldBytes) {
-		cs.heldBytes -= c.held[0].size()
-		c.held[0] = heldMessage{}
-		c.held = c.held[1:]
+	for len(c.held) > 0 && c.held[0].position < h.settled {
+		cs.dropOldestLocked(c)
+	}
+	for cs.heldBytes > maxHeldBytes {
+		largest := c
+		for _, other := range cs.byInstance {
+			if other.bytes > largest.bytes {
+				largest = other
+			}
+		}
+		cs.dropOldestLocked(largest)
 	}
 	needsWatcher = !cs.isWatched
 	cs.isWatched = true
 	return needsWatcher
+}
+
+// dropOldestLocked releases the oldest message of c. cs.mu is held.
+func (cs *carriers) dropOldestLocked(c *carrier) {
+	c.bytes -= c.held[0].size()
+	cs.heldBytes -= c.held[0].size()
+	c.held[0] = heldMessage{}
+	c.held = c.held[1:]
 }
 
 // sweep forgets idle carriers, and removes and returns the messages of those that are gone, by carrier. If it reports
@@ -117,10 +134,8 @@ func (cs *carriers) sweep(isAlive func(instance uint64) bool) (orphans map[uint6
 			c.wasGone = isGone
 			continue
 		}
-		for _, m := range c.held {
-			cs.heldBytes -= m.size()
-		}
-		c.held = nil
+		cs.heldBytes -= c.bytes
+		c.held, c.bytes = nil, 0
 	}
 	cs.isWatched = len(cs.byInstance) > 0
 	return orphans, cs.isWatched

@@ -31,9 +31,8 @@ const (
 	datagramAttempts = 3
 	datagramTimeout  = 50 * time.Millisecond // beyond two round trips; doubles with each attempt
 
-	// callTimeout limits one call or stream, beyond four round trips. It is short because the shutdown of a Messenger
-	// waits for its calls. Batches shrink until they fit.
-	callTimeout = 2 * time.Second
+	// batchTime is the most that one batch should take, beyond four round trips. Batches grow until they take that long.
+	batchTime = 500 * time.Millisecond
 
 	// After a failure, a feed avoids datagrams or calls for a while.
 	datagramPause = time.Minute
@@ -124,18 +123,16 @@ func (o *outgoing) transmit(f *feed, work backlog) (count int, pause time.Durati
 			return count, 0, nil
 		}
 	}
-	ctx, cancel := context.WithTimeout(o.ctx, callTimeout+4*o.direct.RoundTrip(work.peer))
-	defer cancel()
 	start := time.Now()
 	f.batchLimit = max(f.batchLimit, minBatch)
 	maxLimit := maxBatch
-	if work.peer.HasMailbox && start.After(f.avoidCalls) {
-		count, maxLimit, err = o.sendCall(ctx, f, work)
+	if work.peer.HasMailbox && start.After(f.avoidCalls) && o.callsCtx.Err() == nil {
+		count, maxLimit, err = o.sendCall(f, work)
 	} else {
 		// Nothing acknowledges a stream, so its batch must not depend on an earlier one.
 		var batch []byte
 		batch, count = encodeBatch(work.header, nil, work.entries, f.batchLimit, start)
-		err = o.b.gossip.SendReliable(ctx, work.peer.Name, batch)
+		err = o.b.gossip.SendReliable(o.ctx, work.peer.Name, batch)
 		if count == len(work.entries) {
 			pause = streamInterval
 		}
@@ -143,7 +140,7 @@ func (o *outgoing) transmit(f *feed, work backlog) (count int, pause time.Durati
 	switch {
 	case err != nil:
 		f.batchLimit = minBatch
-	case time.Since(start) > callTimeout/4+4*o.direct.RoundTrip(work.peer):
+	case time.Since(start) > batchTime+4*o.direct.RoundTrip(work.peer):
 		f.batchLimit /= 2
 	case count < len(work.entries):
 		f.batchLimit *= 2
@@ -153,10 +150,11 @@ func (o *outgoing) transmit(f *feed, work backlog) (count int, pause time.Durati
 }
 
 // sendCall sends a batch over the unicast connection. It also returns the largest batch that both ends accept.
-func (o *outgoing) sendCall(ctx context.Context, f *feed, work backlog) (count, maxLimit int, err error) {
+func (o *outgoing) sendCall(f *feed, work backlog) (count, maxLimit int, err error) {
 	maxLimit = o.b.deps.maxBatch
 	batch, count := encodeBatch(work.header, f.seal, work.entries, min(f.batchLimit, maxLimit), time.Now())
-	reply, err := o.b.deps.requester.RequestReserved(ctx, work.peer.Name, protocol.TopicBroadcastBatch, batch)
+	// Without a deadline, the Messenger waits for as long as a slow link is carrying the call.
+	reply, err := o.b.deps.requester.RequestReserved(o.callsCtx, work.peer.Name, protocol.TopicBroadcastBatch, batch)
 	if err != nil && f.seal == nil && !errors.Is(err, context.DeadlineExceeded) {
 		// One of the two Messengers is closing, or the member's has no Broadcaster.
 		f.avoidCalls = time.Now().Add(callPause)

@@ -58,29 +58,27 @@ func (b *Broadcaster) receiveBatch(batch []byte, from string, connected *identit
 		if connected != nil && connected.Name == l.env.From {
 			l.peer = connected
 		}
-		if err == nil {
-			err = b.hearFromCarrier(&l, payload, age, r.carrier)
+		switch {
+		case err != nil:
+		case l.env.ID.Instance() != r.carrier && b.mayBeForgotten(&l.env):
+			// The origin has delivered later messages to this node, and so this adopted one too.
+		case b.predatesOpen(age):
+			b.skip(&l)
+		default:
+			if err = b.hearFromCarrier(&l, payload, age, r.carrier); err == nil {
+				held = append(held, heldMessage{remembered{time.Now().Add(-age), payload}, keyOf(&l.env), position})
+			}
 		}
 		if err != nil {
 			b.bad("gossip", l.env.From, err)
-			continue
 		}
-		held = append(held, heldMessage{remembered{time.Now().Add(-age), payload}, keyOf(&l.env), position})
 	}
 	b.hold(r.batchHeader, r.seal, held)
 	return r.batchHeader, nil
 }
 
-// hearFromCarrier is hear for a message of a batch.
+// hearFromCarrier is hear for a message of a batch. For a duplicate, it records the new carrier.
 func (b *Broadcaster) hearFromCarrier(l *signedEnvelope, payload []byte, age time.Duration, carrier uint64) error {
-	switch isAdopted := l.env.ID.Instance() != carrier; {
-	case isAdopted && b.mayBeForgotten(&l.env):
-		// The origin has delivered later messages to this node, and so this one too.
-		return nil
-	case b.predatesOpen(age):
-		b.skip(l)
-		return nil
-	}
 	isNew, err := b.hear(l, payload, age, carrier)
 	if !isNew && err == nil {
 		b.mu.Lock()

@@ -132,13 +132,16 @@ func TestCarriersHoldOnlyUnsettledMessagesWithinTheLimit(t *testing.T) {
 		note(3+position, 2)
 	}
 	wantHeld(4, 5, 6, 7)
+	cs.note(batchHeader{carrier: 2}, nil, []heldMessage{{remembered: large}})
+	cs.note(batchHeader{carrier: 2, first: 1, settled: 1}, nil, nil)
+	wantHeld(5, 6, 7) // the larger carrier has made space
 
 	isGone := func(uint64) bool { return false }
 	if orphans, _ := cs.sweep(isGone); len(orphans) > 0 {
 		t.Error("the first check adopted the messages of a carrier that may just have joined")
 	}
-	if orphans, _ := cs.sweep(isGone); len(orphans[1]) != 4 {
-		t.Errorf("got %d orphans, want 4", len(orphans[1]))
+	if orphans, _ := cs.sweep(isGone); len(orphans[1]) != 3 {
+		t.Errorf("got %d orphans, want 3", len(orphans[1]))
 	}
 	wantHeld()
 }

@@ -47,6 +47,9 @@ type outgoing struct {
 	tasks  await.TaskGroup
 	acks   pendingAcks
 
+	callsCtx  context.Context // done once the feeds must not use the Messenger
+	stopCalls context.CancelFunc
+
 	mu         sync.Mutex
 	log        outgoingLog
 	peers      *wiring.DirectPeers
@@ -62,6 +65,7 @@ type outgoing struct {
 func newOutgoing(b *Broadcaster) *outgoing {
 	o := &outgoing{b: b, direct: b.deps.direct, feeds: make(map[uint64]*feed)}
 	o.ctx, o.cancel = context.WithCancel(context.Background())
+	o.callsCtx, o.stopCalls = context.WithCancel(o.ctx)
 	return o
 }
 

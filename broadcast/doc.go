@@ -1,12 +1,12 @@
 // Package broadcast sends a message to every node in a cluster, either reliably with acknowledgments or
-// best-effort by gossip. Package [github.com/parley-mesh/parley] sets it up for you, as Node.Broadcast.
+// best-effort. Package [github.com/parley-mesh/parley] sets it up for you, as Node.Broadcast.
 //
 // The main names are:
 //
 //   - [Open] creates a [Broadcaster] for a node.
 //   - [Broadcaster.Reliable] sends to every live member and waits for their handlers.
 //   - [Broadcaster.To] does the same for the members of a group.
-//   - [Broadcaster.BestEffort] gossips a small message without acknowledgments.
+//   - [Broadcaster.BestEffort] queues a small message for all nodes, and does not wait.
 //   - [Receipt] reports the result for each member, and [Receipt.Complete] checks that none was missed.
 //   - [PartialError] lists the members that failed.
 //   - [Handler] handles each incoming [Message].
@@ -35,18 +35,24 @@
 //
 // # Best-effort broadcasts
 //
-// [Broadcaster.BestEffort] spreads the message by gossip, with no ordering or acknowledgments. Each node
-// relays and handles it once. A node that missed the message receives it in a later state exchange
-// (push/pull), provided that the message is at most two minutes old.
+// [Broadcaster.BestEffort] is for hints such as cache invalidation. It sends the message directly to each member
+// in the background, and homes forward it to their leaves. Each node handles it at most once, in no particular
+// order. If the sender cannot reach a member or stops, other nodes pass the message on. A member that was cut off
+// catches up on the last two minutes, up to 8 MiB from each sender.
 //
-// Use it for hints such as cache invalidation. The whole cluster shares a small amount of gossip bandwidth:
-// about ten 200-byte messages per second for 50 nodes. A call that exceeds the limit fails and queues nothing.
+// A node can send up to 10,000 messages per second, or 200,000 divided by the number of nodes if that is less.
+// A call that exceeds the limit, or what the node's network can carry, fails and queues nothing.
+//
+// The message is gossiped instead if the node has more than 100 other members, if one of them runs version 0.5 or
+// earlier, if the node is a leaf or an observer, or if Open was not given a *cluster.Node and a
+// *unicast.Messenger. The whole cluster then shares a small amount of bandwidth: about ten 200-byte messages per
+// second.
 //
 // A node does not receive messages that were sent before it started; its first state exchange only marks them
 // as seen. Likewise, state exchanges do not deliver messages that were sent before the Broadcaster was opened.
 // A Broadcaster that replaces another on the same node may receive gossip from the last second or two again.
 //
-// In a secured cluster, gossip that is more than seven minutes old by the receiver's clock is rejected as a
+// In a secured cluster, a message that is more than seven minutes old by the receiver's clock is rejected as a
 // replay. Broadcasts from a node whose clock is more than five minutes behind may therefore be dropped.
 // Receivers log this and count it in Stats.Old.
 //
@@ -57,7 +63,7 @@
 // node with a Messenger drops late reliable messages from the old instance once it has received one from the
 // new instance.
 //
-// The handler's queue holds 1,024 messages and 8 MiB, or four messages of the maximum size if that is larger.
+// The handler's queue holds 16,384 messages and 8 MiB, or four messages of the maximum size if that is larger.
 // When the queue is full:
 //
 //   - Best-effort messages are dropped and counted.

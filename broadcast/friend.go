@@ -17,8 +17,12 @@ type broadcasterAPI struct{ b *Broadcaster }
 
 type broadcasterFriend = friend.Field[broadcasterAPI]
 
-// Drain waits until the members have acknowledged this node's direct broadcasts, for as long as that is worthwhile.
-func (a broadcasterAPI) Drain(ctx context.Context) { a.b.outgoing.drain(ctx) }
+// ReleaseMessenger gives the members time to acknowledge this node's direct broadcasts, and then stops sending them through
+// the Messenger, whose shutdown would wait for a hung member. The rest are sent to the gossip port.
+func (a broadcasterAPI) ReleaseMessenger(ctx context.Context) {
+	a.b.outgoing.drain(ctx)
+	a.b.outgoing.stopCalls()
+}
 
 // Audience returns the nodes that a query is for: the members of group, or all members if group is empty, including
 // this node. The live ones are sorted. It fails if there is no such node, not even one that is down.

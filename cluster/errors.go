@@ -57,7 +57,7 @@ var (
 	// Either it advertises a loopback address, or a DialBackError gives the reason.
 	ErrUnreachableFrom = errors.New("cannot reach this node")
 
-	// ErrGossipBusy means that the cluster's gossip bandwidth is exhausted; see GossipBusyError.
+	// ErrGossipBusy means that the capacity for best-effort broadcasts is exhausted; see GossipBusyError.
 	ErrGossipBusy = errors.New("gossip bandwidth limit reached")
 
 	// ErrAttached means that AttachGossip has already set a consumer.
@@ -219,7 +219,8 @@ func (e *LookupError) Reason() string {
 	return e.Err.Error()
 }
 
-// GossipBusyError reports that the gossip rate limit was exceeded. It wraps [ErrGossipBusy].
+// GossipBusyError reports that the rate limit of best-effort broadcasts was exceeded. It wraps [ErrGossipBusy].
+// If the node sends its broadcasts directly, Rate applies to this node instead of the whole cluster.
 type GossipBusyError struct {
 	Size       int           // size of the rejected payload, in bytes
 	Rate       float64       // messages of that size per second that the whole cluster can carry

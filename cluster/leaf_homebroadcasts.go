@@ -53,7 +53,7 @@ func (c *client) appendBroadcasts(b []byte, stream *mlnet.ControlStream) []byte 
 		progress := stream.Progress()
 		q.credit = leafWindow - progress.Pending
 		if q.credit <= 0 {
-			q.wakeAfterLocked(min(max(progress.RoundTrip/2, minWindowPoll), maxWindowPoll), c.conn)
+			q.wakeAfter(min(max(progress.RoundTrip/2, minWindowPoll), maxWindowPoll), c.conn)
 		}
 	}
 	for ; len(q.msgs) > 0 && q.credit > 0; q.msgs = q.msgs[1:] {
@@ -69,7 +69,8 @@ func (c *client) appendBroadcasts(b []byte, stream *mlnet.ControlStream) []byte 
 	return b
 }
 
-func (q *broadcastQueue) wakeAfterLocked(delay time.Duration, conn *control.Conn) {
+// wakeAfter is called with q.mu held.
+func (q *broadcastQueue) wakeAfter(delay time.Duration, conn *control.Conn) {
 	if q.poll == nil {
 		q.poll = time.AfterFunc(delay, conn.Wake)
 	} else {

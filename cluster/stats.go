@@ -37,7 +37,7 @@ type Stats struct {
 	GossipRelayed  uint64 // messages from other nodes that were accepted for relaying
 	GossipAlone    uint64 // messages accepted while no other member was alive
 	GossipBusy     uint64 // messages from this node that were rejected with ErrGossipBusy
-	GossipDropped  uint64 // messages dropped from the full queue before their last transmission
+	GossipDropped  uint64 // messages dropped before their last transmission, or before a member or leaf had them
 	GossipQueued   int    // messages being transmitted
 	GossipReceived uint64 // messages passed to the consumer, including reliable ones
 

@@ -74,13 +74,18 @@ func TestNodesWithOtherComponentsReceiveHeavyTraffic(t *testing.T) {
 			"small-messages": w.open("small-messages", true, plain),
 			"custom-gossip":  w.open("custom-gossip", true, custom),
 		}
+		w.burst(nodes[0], 1000)
+		w.offer(500, 3*time.Second, nodes[0])
+		receivers := []string{"node0", "node1", "no-messenger", "small-messages", "custom-gossip"}
+		w.wantDelivered(2*time.Second, receivers...)
+
+		// Some of these nodes gossip, and some do not relay, so a message may need several state exchanges.
+		time.Sleep(time.Minute)
 		for name, b := range senders {
 			w.sendWith(name, b)
 		}
-		w.burst(nodes[0], 1000)
-		w.offer(500, 3*time.Second, nodes[0])
 		w.wantNoRefusal()
-		w.wantDelivered(7*time.Second, "node0", "node1", "no-messenger", "small-messages", "custom-gossip")
+		w.wantDelivered(time.Minute, receivers...)
 		time.Sleep(3 * time.Minute)
 		if dropped := nodes[0].Cluster.Stats().GossipDropped; dropped > 0 {
 			t.Errorf("%d messages were dropped for the nodes without a Broadcaster; warnings: %q", dropped, w.warnings(""))

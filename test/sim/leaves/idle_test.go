@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
@@ -61,13 +62,15 @@ func TestIdleMembersSpreadNewsAndNoticeFailures(t *testing.T) {
 
 func TestIdleMemberGetsTheBroadcastThatItMissed(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		members := w.idleMembers()
+		members := w.members(3)
 		missed := members[2]
+		gossiper := w.start("observer", false, func(cfg *parley.Config) { cfg.Cluster.Observer = true })
+		time.Sleep(30 * time.Second)
 
 		// All transmissions fall between two probes, so only the digest of the broadcasts shows the loss.
 		awaitProbes()
 		heal := w.net.Add(simnet.Fault{Hits: func(_, to netip.Addr) bool { return to == missed.first }, Cut: true})
-		must(t, members[0].Broadcast.BestEffort("news", nil))
+		must(t, gossiper.Broadcast.BestEffort("news", nil))
 		time.Sleep(800 * time.Millisecond)
 		heal()
 		w.within(7*time.Second, "it arrives", func() bool { return missed.has("news ") })
