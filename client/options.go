@@ -82,7 +82,7 @@ func ReportNode(name *string) CallOption {
 	}}
 }
 
-// BestEffort makes Broadcast use gossip, and return as soon as the agent has queued the message. Such a message is
+// BestEffort makes Broadcast return as soon as the agent has queued the message. Such a message is
 // limited to 1 KiB, cannot have headers, and may be lost.
 func BestEffort() CallOption { return option(func(m *outgoing) { m.bestEffort = true }) }
 

@@ -158,7 +158,7 @@ func explain(ctx context.Context, own sender, op string, to api.SendOptions, err
 	case errors.Is(err, unicast.ErrBusy) && peerHadNoFreeListener(err):
 		return api.CodeTimeout, "it is " + causeOf(err).Error(), api.Advise("increase %s, or the listener's %s", api.OptionTimeout, api.OptionSlots)
 	case errors.Is(err, cluster.ErrGossipBusy):
-		return api.CodeBusy, "the cluster's gossip bandwidth limit has been reached", api.Advise("try again in a moment, or use %s, which does not use gossip", api.OptionReliable)
+		return api.CodeBusy, "the cluster's gossip bandwidth limit has been reached", api.Advise("try again in a moment, or use %s, which has no rate limit", api.OptionReliable)
 	case errors.Is(err, unicast.ErrBusy):
 		return api.CodeBusy, reason(err), api.Advise("try again in a moment")
 	case errors.Is(err, gate.ErrShut) && !errors.Is(ctx.Err(), context.Canceled):

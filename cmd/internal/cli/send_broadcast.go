@@ -15,10 +15,10 @@ func broadcastCommand() *command.Command {
 	return &command.Command{
 		Name: "broadcast", Category: "Messages", Args: "[BODY]", MaxArgs: 1,
 		Summary: "send a message to all nodes, or to all members of a group",
-		Description: `By default the message spreads by gossip on a best-effort basis: it is limited to 1 KiB,
-rate limited, and not acknowledged. Exit code 0 means queued, not delivered.
+		Description: `By default the broadcast is best-effort: it is limited to 1 KiB, and the command does not
+wait for the receivers. Exit code 0 means queued, not delivered.
 
-With --reliable, the message (up to 1 MiB) is sent directly to each member, and the output
+With --reliable, the command sends up to 1 MiB and waits for every member, and the output
 has one line per member. Members that have failed, or that left in the last 30 seconds and
 may be restarting, count as not reached unless you pass --alive. The exit code is:
 
@@ -82,7 +82,7 @@ func (o *broadcastOptions) Run(ctx context.Context, c *command.Invocation) error
 		case o.json:
 			return c.PrintJSON(r.Receipt)
 		}
-		c.Say("queued for gossip to %s (not acknowledged)", counted(r.Receipt.Members, "other node"))
+		c.Say("queued for %s (not acknowledged)", counted(r.Receipt.Members, "other node"))
 		return nil
 	})
 }

@@ -13,7 +13,7 @@ import (
 //	KindRequest    with the receiver's reply
 //	KindPush       when it is queued for the receiver
 //	KindOutbox     when it is on the agent's disk
-//	KindBroadcast  when it is queued for gossip, or else when all members have answered
+//	KindBroadcast  when it is queued, or if it is reliable, when all members have answered
 //	KindPublish    when it is queued for the subscribers, or with Acked when they have answered
 type Delivery struct {
 	Kind string
@@ -29,7 +29,7 @@ type Delivery struct {
 	Put wiring.PutOptions // KindOutbox: set within the agent, never by a client
 }
 
-// IsGossip reports whether d is a broadcast that travels by gossip. Gossip reaches no group and carries no headers.
+// IsGossip reports whether d is a best-effort broadcast, which reaches no group and carries no headers.
 func (d Delivery) IsGossip() bool {
 	return d.Kind == KindBroadcast && !d.Reliable && d.Node == "" && d.Headers.IsZero()
 }
