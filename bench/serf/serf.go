@@ -18,6 +18,7 @@ import (
 type serfCluster struct {
 	processes  []*rig.Process
 	clients    []*serf.RPCClient
+	hosts      []rig.Host
 	responders sync.WaitGroup
 }
 
@@ -42,9 +43,17 @@ func startSerf(r *rig.Rig) *serfCluster {
 		host.Do(func() { local = rig.Must(serf.NewRPCClient("127.0.0.1:7373")) })
 		c.respond(local)
 		c.processes, c.clients = append(c.processes, agent), append(c.clients, local)
+		c.hosts = append(c.hosts, host)
 	}
 	for _, local := range c.clients {
-		rig.Await("Serf's member list", func() bool { return len(rig.Must(local.Members())) == *nodes })
+		rig.Await("Serf's member list", func() bool {
+			if len(rig.Must(local.Members())) == *nodes {
+				return true
+			}
+			// An agent that has missed the gossip about a join would wait up to 30 s for its next state exchange.
+			rig.Must(local.Join([]string{c.hosts[0].Addr}, false))
+			return false
+		})
 	}
 	return c
 }
