@@ -5,9 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"log/slog"
-	"math/rand/v2"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
@@ -20,23 +18,11 @@ import (
 // signature checks, and can pass through a relay. A member without a Messenger gets a memberlist stream instead.
 
 const (
-	// The whole cluster sends at most datagramRate messages per second as datagrams. That bounds the load on the gossip
-	// port, and the number of packets that one gossip key encrypts.
-	datagramRate  = 200
-	datagramBurst = 64
-
-	// maxDatagramBacklog is the largest backlog that is sent as a series of datagrams, in bytes of the log.
-	maxDatagramBacklog = 8 << 10
-
-	datagramAttempts = 3
-	datagramTimeout  = 50 * time.Millisecond // beyond two round trips; doubles with each attempt
-
-	// batchTime is the most that one batch should take, beyond four round trips. Batches grow until they take that long.
+	// batchTime is the most that one batch should take, beyond twice the time for an acknowledgment. Batches grow until they take that long.
 	batchTime = 500 * time.Millisecond
 
-	// After a failure, a feed avoids datagrams or calls for a while.
-	datagramPause = time.Minute
-	callPause     = 10 * time.Second
+	// callPause is how long a feed uses streams after a call was rejected.
+	callPause = 10 * time.Second
 
 	// streamInterval lets messages accumulate between two streams, each of which needs a new connection.
 	streamInterval = 200 * time.Millisecond
@@ -140,7 +126,7 @@ func (o *outgoing) transmit(f *feed, work backlog) (count int, pause time.Durati
 	switch {
 	case err != nil:
 		f.batchLimit = minBatch
-	case time.Since(start) > batchTime+4*o.direct.RoundTrip(work.peer):
+	case time.Since(start) > batchTime+2*o.ackTime(work.peer):
 		f.batchLimit /= 2
 	case count < len(work.entries):
 		f.batchLimit *= 2
@@ -163,77 +149,4 @@ func (o *outgoing) sendCall(f *feed, work backlog) (count, maxLimit int, err err
 		return count, minBatch, err
 	}
 	return count, int(min(binary.BigEndian.Uint32(reply), uint32(maxLimit))), err
-}
-
-// sendDatagram sends the entries that fit into one packet. It returns their number, or 0 without an acknowledgment.
-func (o *outgoing) sendDatagram(f *feed, work backlog) int {
-	token, acked := o.acks.expect()
-	defer o.acks.forget(token)
-	work.header.token = token
-	timeout := datagramTimeout
-	timer := time.NewTimer(timeout)
-	defer timer.Stop()
-	for range datagramAttempts {
-		batch, count := encodeBatch(work.header, f.seal, work.entries, o.direct.MaxPacket(), time.Now())
-		if count == 0 || o.direct.SendPacket(work.peer, batch) != nil {
-			return 0
-		}
-		timer.Reset(timeout + 2*o.direct.RoundTrip(work.peer))
-		select {
-		case <-acked:
-			return count
-		case <-o.ctx.Done():
-			return 0
-		case <-timer.C:
-		}
-		// A late acknowledgment of this attempt also counts for the next, which must therefore have no more entries.
-		work.entries, f.seal, timeout = work.entries[:count], nil, 2*timeout
-	}
-	f.avoidDatagrams = time.Now().Add(datagramPause)
-	return 0
-}
-
-// pendingAcks matches acknowledgments to the datagrams in flight. The tokens are unpredictable, so that a third node
-// cannot acknowledge for a member.
-type pendingAcks struct {
-	mu      sync.Mutex
-	byToken map[uint64]chan struct{}
-}
-
-func (p *pendingAcks) expect() (token uint64, acked <-chan struct{}) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.byToken == nil {
-		p.byToken = make(map[uint64]chan struct{})
-	}
-	token = rand.Uint64() | 1 // the generator is ChaCha8, seeded by the system
-	p.byToken[token] = make(chan struct{}, 1)
-	return token, p.byToken[token]
-}
-
-func (p *pendingAcks) forget(token uint64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	delete(p.byToken, token)
-}
-
-func (p *pendingAcks) arrived(token uint64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	await.Signal(p.byToken[token])
-}
-
-// datagramBudget is a token bucket for datagramRate. It is not safe for concurrent use.
-type datagramBudget struct {
-	full time.Time // when the bucket has its whole burst again
-}
-
-func (d *datagramBudget) take(now time.Time) bool {
-	const cost = time.Second / datagramRate
-	debt := max(0, d.full.Sub(now)) + cost
-	if debt > datagramBurst*cost {
-		return false
-	}
-	d.full = now.Add(debt)
-	return true
 }

@@ -24,7 +24,7 @@ const (
 	// tendInterval is how often a log with entries is checked for stalled feeds and changed members.
 	tendInterval = 100 * time.Millisecond
 
-	// stallTime is how long a feed may wait for an acknowledgment, beyond two round trips, before gossip takes over.
+	// stallTime is how long a feed may wait for an acknowledgment, beyond ackTime, before gossip takes over.
 	stallTime = 400 * time.Millisecond
 
 	// New messages are refused while even the fastest member is half a log behind, or both maxLagMessages and
@@ -207,7 +207,7 @@ func (o *outgoing) tend() {
 func (o *outgoing) takeStalledLocked(now time.Time) []logEntry {
 	from := o.log.end()
 	for _, f := range o.feeds {
-		if silence := now.Sub(f.progressed); f.peer.IsAlive && f.next < from && silence > stallTime+2*o.direct.RoundTrip(f.peer) {
+		if silence := now.Sub(f.progressed); f.peer.IsAlive && f.next < from && silence > stallTime+o.ackTime(f.peer) {
 			from = f.next
 		}
 	}
@@ -275,7 +275,7 @@ func (o *outgoing) isDrained() bool {
 		return now.Sub(fastest.progressed) > drainGrace
 	}
 	for _, f := range o.feeds {
-		if f.peer.IsAlive && now.Sub(f.progressed) < drainSilence+2*o.direct.RoundTrip(f.peer) {
+		if f.peer.IsAlive && now.Sub(f.progressed) < drainSilence+o.ackTime(f.peer) {
 			return false
 		}
 	}

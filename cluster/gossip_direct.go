@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -150,6 +151,8 @@ func (a nodeAPI) SendPacket(to wiring.DirectPeer, payload []byte) error {
 		return &LookupError{Node: to.Name, Err: ErrFailed}
 	case !n.gate.IsOpen():
 		return gate.ErrShut
+	case n.transport.LosesPackets(r.Key):
+		return errors.New("the member does not answer datagrams")
 	}
 	return n.sendPacket(r, wire.UserMsg(wire.MsgDirect, payload))
 }

@@ -29,7 +29,8 @@ type DirectGossip interface {
 	// MaxPacket returns the largest payload of SendPacket and of Gossip, in bytes.
 	MaxPacket() int
 
-	// SendPacket sends a payload to the gossip consumer of a member in one datagram, which may be lost.
+	// SendPacket sends a payload to the gossip consumer of a member in one datagram, which may be lost. It
+	// fails if datagrams are known not to arrive.
 	SendPacket(to DirectPeer, payload []byte) error
 
 	// RoundTrip returns the latest round-trip time to a member, or 0 if it is unknown.
