@@ -94,6 +94,9 @@ func (n *Node) serve(ctx context.Context, ready func(context.Context) error) err
 // every seed has been tried without a response. Join therefore also succeeds on the first node of a cluster.
 // Seeds are retried in the background.
 //
+// In a cluster of up to 100 members, Join also waits, for less than a second, until every live member lists the
+// node. Broadcasts that start afterwards include it. See [cluster.Node.Join].
+//
 // To require a seed to respond, use [cluster.Node.JoinWait] or [cluster.Node.Join] on n.Cluster. To wait for a
 // particular node, use [cluster.Node.WaitForNode].
 //

@@ -24,6 +24,11 @@ import (
 // Long-running services should usually call [Node.Bootstrap] or [Node.JoinWait] instead, which tolerate any
 // start order.
 //
+// In a cluster of up to 100 members, Join then waits until every live member lists this node and this node lists
+// every member, so that later broadcasts include it. That typically takes two round trips. A member that does not
+// respond delays Join by less than a second, and is not an error. In a larger cluster, and for a leaf or an observer,
+// Join does not wait, and the other members learn of the node within about a second.
+//
 // A seed is "host:port", "host" (port 7946), or an IPv6 address with or without brackets. A DNS name expands
 // to up to 32 addresses. Three other forms each discover up to 32 addresses, with a timeout of 10 s:
 //   - "dns+srv://NAME" uses the hosts and ports in the SRV records of NAME.
@@ -51,6 +56,7 @@ import (
 //   - [ErrNameTaken] if the cluster has a newer node with this name. This node then stops.
 //   - [ErrClosed].
 func (n *Node) Join(ctx context.Context, seeds ...string) (joined int, err error) {
+	defer n.finishJoin(ctx, &err)
 	defer n.sharing.beginJoin()()
 	parsed, err := n.joiner.prepare(seeds)
 	if err != nil {
@@ -65,7 +71,8 @@ func (n *Node) Join(ctx context.Context, seeds ...string) (joined int, err error
 // JoinWait returns those errors of Join that retrying cannot fix. A [*JoinError] means that ctx is done, that
 // no seeds were given, or that a seed failed with [ErrKeyMismatch], [ErrUnreachableFrom] or a
 // [*CertificateError].
-func (n *Node) JoinWait(ctx context.Context, seeds ...string) error {
+func (n *Node) JoinWait(ctx context.Context, seeds ...string) (err error) {
+	defer n.finishJoin(ctx, &err)
 	defer n.sharing.beginJoin()()
 	parsed, err := n.joiner.prepare(seeds)
 	if err != nil {
@@ -106,13 +113,15 @@ func (n *Node) JoinWait(ctx context.Context, seeds ...string) error {
 
 // Bootstrap joins a cluster through the given seeds, or creates a new cluster if no seed is running. It is the
 // recommended way for a service to join: every node can use the same seeds, including its own address, and the
-// nodes can start in any order. The node is ready when Bootstrap returns a nil error.
+// nodes can start in any order. The node is ready when Bootstrap returns a nil error. Like [Node.Join], it waits
+// briefly until the members list this node.
 //
 // Bootstrap calls [Node.RetryJoin], tries every seed in [Node.Seeds] once, and returns the number that
 // accepted this node. It returns 0 and nil if no other node responded, or if there are no seeds.
 //
 // It returns the errors of [Node.JoinWait]. Background retries continue after a [*JoinError].
 func (n *Node) Bootstrap(ctx context.Context, seeds ...string) (joined int, err error) {
+	defer n.finishJoin(ctx, &err)
 	defer n.sharing.beginJoin()()
 	if err := n.RetryJoin(seeds...); err != nil {
 		return 0, err
@@ -189,6 +198,7 @@ type joiner struct {
 	responders        sync.Map                         // a CancelFunc for each name that the node answers mDNS queries for
 	rejoinNow         chan struct{}                    // buffered: wakes rejoin
 	exchangeNow       chan netip.AddrPort              // buffered: the peer for the next exchange of rejoin
+	introducing       chan struct{}                    // a lock, held during Node.introduce
 	selfExchanges     atomic.Uint64                    // state exchanges that reached this node itself
 	comparison        comparison
 
@@ -210,6 +220,7 @@ func newJoiner(n *Node) *joiner {
 		memory:      peercache.Load(n.name, n.settings.Cluster, n.settings.memoryDir()),
 		rejoinNow:   make(chan struct{}, 1),
 		exchangeNow: make(chan netip.AddrPort, 1),
+		introducing: make(chan struct{}, 1),
 		comparison:  comparison{agreed: time.Now()},
 	}
 	j.absent = loadAbsent(j.memory, n.settings)

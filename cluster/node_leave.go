@@ -231,11 +231,16 @@ func (n *Node) deliverGoodbye(ctx context.Context, msg []byte) bool {
 // member that gets the message gossips it, also to new members that this node does not know yet.
 func (n *Node) drawOwnRecord() []byte {
 	for _, m := range n.transport.DrawNews(n.ml) {
-		if m[0] == wire.KindAlive && bytes.Contains(m, n.record(n.key).Raw) {
+		if n.isOwnAlive(m) {
 			return m
 		}
 	}
 	return nil
+}
+
+// isOwnAlive reports whether m is memberlist's alive message with this node's latest record.
+func (n *Node) isOwnAlive(m []byte) bool {
+	return m[0] == wire.KindAlive && bytes.Contains(m, n.record(n.key).Raw)
 }
 
 // unconfirmed returns the live members that have not confirmed the goodbye.

@@ -13,11 +13,16 @@ import (
 // receiptBits keeps the sequence numbers of Receipts apart from those of memberlist and of padded probes.
 const receiptBits = paddedBit | 1<<30
 
+// receiptRange is how many sequence numbers each Receipts has. Successive ones use different ranges, so that a late ack
+// for one does not count for the next.
+const receiptRange = 1 << 20
+
 // Receipts sends packets that their receivers acknowledge. Each packet includes a memberlist ping, which peers of
 // every release answer, so an ack proves that the other messages of the packet have arrived too.
 type Receipts struct {
 	transport *Transport
 	self      string // the key of this instance
+	first     uint32 // the start of the range of sequence numbers
 	arrived   await.Notifier
 
 	mu       sync.Mutex
@@ -27,25 +32,32 @@ type Receipts struct {
 
 // NewReceipts returns the Receipts of the instance self. An earlier Receipts of the transport gets no further acks.
 func (t *Transport) NewReceipts(self string) *Receipts {
-	r := &Receipts{transport: t, self: self, numbers: make(map[string]uint32), payloads: make(map[uint32][]byte)}
+	r := &Receipts{transport: t, self: self, first: receiptBits, numbers: make(map[string]uint32), payloads: make(map[uint32][]byte)}
+	if earlier := t.receipts.Load(); earlier != nil {
+		r.first |= earlier.first + receiptRange
+	}
 	t.receipts.Store(r)
 	return r
 }
 
-// Send sends a user message to the instance key, and forgets the earlier ack of that instance. The memberlist message
-// news may be nil. It is included if the packet then has at most limit bytes.
+// Send sends the user message msg to the instance key, and forgets the earlier ack of that instance. The memberlist
+// message news is included if the packet then has at most limit bytes. Either message may be nil.
 func (r *Receipts) Send(key string, to netip.AddrPort, msg, news []byte, limit int) {
 	r.mu.Lock()
 	number, known := r.numbers[key]
 	if !known {
-		number = receiptBits | uint32(len(r.numbers))
+		number = r.first + uint32(len(r.numbers))
 		r.numbers[key] = number
 	}
 	delete(r.payloads, number)
 	r.mu.Unlock()
 
 	// The ping is last, so that the receiver has queued the other messages when it answers.
-	messages := [][]byte{news, append([]byte{wire.KindUser}, msg...), wire.Message(wire.KindPing, "SeqNo", number, "Node", key, "SourceNode", r.self)}
+	messages := [][]byte{news}
+	if msg != nil {
+		messages = append(messages, append([]byte{wire.KindUser}, msg...))
+	}
+	messages = append(messages, wire.Message(wire.KindPing, "SeqNo", number, "Node", key, "SourceNode", r.self))
 	packet := wire.Packet(r.transport.Label, messages)
 	if news == nil || len(packet) > limit {
 		packet = wire.Packet(r.transport.Label, messages[1:])
@@ -72,7 +84,7 @@ func (r *Receipts) noteReceived(packet []byte) {
 	number, ok := wire.ProbeNumber(packet, wire.KindAck)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if ok && number&receiptBits == receiptBits && int(number&^receiptBits) < len(r.numbers) {
+	if ok && number-r.first < uint32(len(r.numbers)) {
 		r.payloads[number] = wire.AckPayload(packet)
 		r.arrived.Notify()
 	}

@@ -1,0 +1,138 @@
+package cluster
+
+import (
+	"context"
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// After a join, only the seeds list the new node, and gossip needs a few intervals to reach the other members. Their
+// broadcasts would omit the node in the meantime. So the node introduces itself: it sends each member its alive message
+// together with a ping, and retransmits that until the member's ack has the digest of this node's own member list.
+//
+// The digest proves that the member has applied the message, which the ack alone does not. It also proves that this
+// node knows every node that the member knows, so two nodes that join through different seeds wait for each other.
+
+// maxIntroductionTime limits how long an unresponsive member delays a join.
+const maxIntroductionTime = 900 * time.Millisecond
+
+// finishJoin introduces the node after a successful join. Running out of time is not an error, because gossip reaches
+// the remaining members.
+func (n *Node) finishJoin(ctx context.Context, err *error) {
+	if *err != nil || n.settings.Observer || n.isLeaf() || len(n.membersToMeet()) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, min(n.spreadTime(), maxIntroductionTime))
+	defer cancel()
+	defer context.AfterFunc(n.ctx, cancel)()
+	select {
+	case n.joiner.introducing <- struct{}{}:
+		n.introduce(ctx)
+		<-n.joiner.introducing
+	case <-ctx.Done():
+	}
+	if n.stopping() {
+		*err = n.closedError("join")
+	}
+}
+
+// membersToMeet returns the members that a join waits for, which is none in a large cluster.
+func (n *Node) membersToMeet() []*roster.Record {
+	if n.view.gossiping() > largeCluster+1 {
+		return nil
+	}
+	return slices.DeleteFunc(n.liveMembers(), func(r *roster.Record) bool { return r.Observer || r.Name == n.name })
+}
+
+func (n *Node) introduce(ctx context.Context) {
+	receipts := n.receiptsUnlessStopping()
+	if receipts == nil {
+		return
+	}
+	interval := n.timing.gossipInterval()
+	timeout, pause := interval/4, await.Backoff{Min: time.Millisecond, Max: interval}
+	fetched := time.Now()
+	digests := make(map[uint64]bool) // an ack may match any list that this node has had since it began
+	pending := func() []*roster.Record {
+		n.mu.RLock()
+		digests[n.table.Digest] = true
+		n.mu.RUnlock()
+		return slices.DeleteFunc(n.membersToMeet(), func(r *roster.Record) bool {
+			ack, _ := receipts.Ack(r.Key)
+			return len(ack) >= digestSize && digests[binary.BigEndian.Uint64(ack[1:])]
+		})
+	}
+	var alive []byte
+	for members, isRetry := pending(), false; len(members) > 0; members, isRetry = pending(), true {
+		size := n.view.gossiping()
+		if alive == nil || !n.isOwnAlive(alive) {
+			alive = n.findOwnAlive()
+		}
+		for _, r := range members {
+			if _, answered := receipts.Ack(r.Key); answered && time.Since(fetched) > interval/2 {
+				// Two new nodes with short seals reject each other's records until one has fetched the other's certificate.
+				if addr := n.dialer.Addr(r); n.verifier.fetchCertificates(ctx, addr, fetched) {
+					n.joiner.requestExchange(addr)
+				}
+				fetched = time.Now()
+			}
+			if isRetry {
+				n.publisher.sendCertificate(r) // the first copy, sent when r was listed, may have been lost
+			}
+			receipts.Send(r.Key, r.Addr, nil, alive, n.timing.packetSize())
+		}
+		n.awaitAcks(ctx, receipts, members, timeout)
+		timeout = min(2*timeout, interval)
+		for isGrowing := true; isGrowing; {
+			if len(pending()) == 0 || !pause.Sleep(ctx) {
+				return
+			}
+			// While other nodes keep joining, the lists cannot agree, and retransmissions would only slow a mass start.
+			isGrowing, size = n.view.gossiping() > size, n.view.gossiping()
+		}
+	}
+}
+
+// receiptsUnlessStopping returns nil once the node is stopping, because new Receipts would take the goodbye's acks.
+func (n *Node) receiptsUnlessStopping() *mlnet.Receipts {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	if n.stopping() {
+		return nil
+	}
+	return n.transport.NewReceipts(n.key)
+}
+
+// findOwnAlive returns memberlist's alive message with this node's latest record, or nil if the record has just changed
+// again. Only memberlist knows the incarnation number, so the message has to come from its queue.
+func (n *Node) findOwnAlive() []byte {
+	n.publisher.flush()
+	if alive := n.searchQueue(); alive != nil {
+		return alive
+	}
+	n.publisher.gossipAgain() // the message has used up its transmissions
+	return n.searchQueue()
+}
+
+// searchQueue looks for this node's alive message behind those of the members that it has just learned of. Each draw
+// counts as a transmission, so the search stops when messages begin to repeat.
+func (n *Node) searchQueue() []byte {
+	defer n.rounds.drawing.Store(false)
+	seen := make(map[string]bool)
+	for count := -1; count < len(seen) && len(seen) <= 2*largeCluster; {
+		count = len(seen)
+		n.rounds.drawing.Store(true) // keeps best-effort broadcasts out of the draw
+		for _, m := range n.transport.DrawNews(n.ml) {
+			if n.isOwnAlive(m) {
+				return m
+			}
+			seen[string(m)] = true
+		}
+	}
+	return nil
+}
