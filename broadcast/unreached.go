@@ -89,9 +89,13 @@ func (a *audience) addListedDown(member string, down []string) {
 		if _, isLive := a.live[name]; isLive || a.unreached[name] != nil || codec.ValidName(name) != nil {
 			continue
 		}
-		if a.unreached == nil {
-			a.unreached = make(map[string]error)
-		}
-		a.unreached[name] = fmt.Errorf("%s %w", member, ErrListedDown)
+		a.addUnreached(name, fmt.Errorf("%s %w", member, ErrListedDown))
 	}
+}
+
+func (a *audience) addUnreached(name string, err error) {
+	if a.unreached == nil {
+		a.unreached = make(map[string]error)
+	}
+	a.unreached[name] = err
 }

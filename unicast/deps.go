@@ -3,6 +3,7 @@ package unicast
 import (
 	"sync/atomic"
 
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
@@ -15,6 +16,7 @@ type deps struct {
 	generation *atomic.Uint64  // nil: lookups are not cached
 	lineages   underlay.Lineages
 	fetcher    wiring.ServiceFetcher
+	instances  wiring.InstanceWatcher // nil: only the current instance of a name is known
 
 	groups      wiring.GroupDirectory // nil: groups are not supported
 	groupPolicy wiring.GroupPolicy    // nil: see Messenger.mayEnter
@@ -28,6 +30,7 @@ func resolveDeps(dir Directory) deps {
 		fetcher:    wiring.ServiceFetcherOf(dir),
 	}
 	d.lineages = underlay.LineagesOf(d.router)
+	d.instances, _ = friend.As[wiring.InstanceWatcher](dir)
 	d.groups, _ = dir.(wiring.GroupDirectory)
 	d.groupPolicy, _ = dir.(wiring.GroupPolicy)
 	d.overdue = wiring.OverdueListerOf(d.groups)

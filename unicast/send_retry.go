@@ -191,10 +191,7 @@ func (m *Messenger) expectedUntil(node string, err error, delay time.Duration) (
 	if since, gone := m.pool.GoneSince(node, err); gone {
 		until = since.Add(delay)
 	}
-	var listed uint64 // the instance that the Directory knows
-	if about := wiring.NodeInstance(nil); errors.As(err, &about) {
-		listed = about.NodeInstance()
-	}
+	listed := instanceOf(err)
 	if first, ok := m.seen.FirstContact(node); ok && first.Instance != listed {
 		// An instance that gossip has not announced yet has sent this node a message.
 		until = slices.MaxFunc([]time.Time{until, first.At.Add(delay)}, time.Time.Compare)

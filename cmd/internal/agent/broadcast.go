@@ -53,8 +53,21 @@ func (n *Node) receipt(ctx context.Context, to api.SendOptions, receipt broadcas
 		Members: len(receipt.Handled) + len(receipt.Written) + len(receipt.Failed),
 		Handled: receipt.Handled, Written: receipt.Written,
 		Failed:    n.failures(ctx, to.Topic, receipt.Failed),
-		Unreached: n.failures(ctx, to.Topic, receipt.Unreached),
+		Unreached: n.unreached(ctx, to.Topic, receipt.Unreached),
 	}, nil
+}
+
+// unreached is failures for Receipt.Unreached. A member that shut down during the call gets the code of one that left
+// before it, so that --alive ignores both.
+func (n *Node) unreached(ctx context.Context, topic string, errs map[string]error) map[string]api.Failure {
+	all := n.failures(ctx, topic, errs)
+	for name, failure := range all {
+		if errors.As(errs[name], new(*unicast.Error)) {
+			failure.Code = api.CodeNodeLeft
+			all[name] = failure
+		}
+	}
+	return all
 }
 
 // failures describes the errors of a broadcast, by member.

@@ -1,0 +1,29 @@
+package wiring
+
+import (
+	"context"
+	"time"
+)
+
+// RecipientChecker is the internal API with which a *unicast.Messenger tells a reliable broadcast which of its
+// recipients are shutting down gracefully.
+type RecipientChecker interface {
+	// Mailbox returns the current instance of node, and reports whether that instance has a mailbox or has withdrawn
+	// it within the given time.
+	Mailbox(ctx context.Context, node string, withdrawnWithin time.Duration) (instance uint64, ok bool)
+
+	// IsLeaving reports whether a send failed with err because the instance is shutting down or has left, and whether
+	// the instance may have handled the message nevertheless.
+	IsLeaving(ctx context.Context, node string, instance uint64, err error) (leaving, mayBeHandled bool)
+}
+
+// InstanceWatcher is the internal API of a *cluster.Node on which a RecipientChecker relies.
+type InstanceWatcher interface {
+	// AwaitServices waits for a background fetch of the services of node, unless that fetch is overdue. It returns
+	// since when the node has been listed with its current status.
+	AwaitServices(ctx context.Context, node string) (since time.Time)
+
+	// HasLeft reports whether an instance has left gracefully. With wait, an instance that is still listed as alive
+	// gets a few gossip intervals for its goodbye to arrive.
+	HasLeft(ctx context.Context, node string, instance uint64, wait bool) bool
+}
