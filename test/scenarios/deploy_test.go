@@ -55,21 +55,21 @@ func withAndWithoutCertificates(t *testing.T, test func(*testing.T, *parleytest.
 
 func TestBroadcastIncludesANodeThatHasJoined(t *testing.T) {
 	for name, variant := range map[string]struct {
-		loss float64
+		link parleytest.Link
 		tags map[string]string
 	}{
 		"plain": {},
-		"lossy": {loss: 0.05},
+		"lossy": {link: parleytest.Link{Loss: 0.05}},
 		// With a certificate, such tags leave no space for the mailbox in the gossip metadata.
-		"full metadata": {tags: map[string]string{"t": strings.Repeat("x", 120)}},
+		"full metadata": {tags: map[string]string{"t": strings.Repeat("x", 128), "u": strings.Repeat("x", 10)}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withAndWithoutCertificates(t, func(t *testing.T, c *parleytest.Cluster) {
 				var members []*parley.Node
-				for i := range 6 {
+				for i := range 12 {
 					members = append(members, c.Start(castReplica(fmt.Sprint("r", i), nil)))
 				}
-				c.SetLinks(parleytest.Link{Loss: variant.loss})
+				c.SetLinks(variant.link)
 				for i := range 3 {
 					time.Sleep(3 * time.Second)
 					cfg := castReplica(fmt.Sprint("new", i), nil)
@@ -244,6 +244,30 @@ func TestBroadcastInterruptedAtAMember(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The new instance interrupts the call, and the goodbye of the old one arrives only afterwards.
+func TestBroadcastToAMemberThatIsReplacedBeforeItLeaves(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		sender := c.Start(parley.Config{Name: "sender"})
+		c.Start(castReplica("steady", nil))
+		c.Start(castReplica("busy", func(ctx context.Context, _ broadcast.Message) error {
+			<-ctx.Done()
+			return ctx.Err()
+		}))
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() {
+			r, err := sender.Broadcast.Reliable(t.Context(), "drop", nil)
+			if e, _ := errors.AsType[*unicast.Error](r.Unreached["busy"]); err != nil || e == nil || e.Outcome != unicast.Unknown {
+				t.Errorf("%+v, %v", r, err)
+			}
+		})
+		time.Sleep(time.Second)
+		cfg := c.Config(castReplica("second-host", nil))
+		cfg.Name = "busy"
+		must(t, open(t, cfg).Join(t.Context()))
+	})
 }
 
 func TestHandlerErrorDuringAShutdownIsAFailure(t *testing.T) {

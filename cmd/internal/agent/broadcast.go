@@ -63,6 +63,9 @@ func (n *Node) unreached(ctx context.Context, topic string, errs map[string]erro
 	all := n.failures(ctx, topic, errs)
 	for name, failure := range all {
 		if errors.As(errs[name], new(*unicast.Error)) {
+			if failure.Code == api.CodeNoService && failure.Outcome == api.NotDelivered {
+				failure.Error = "it is shutting down"
+			}
 			failure.Code = api.CodeNodeLeft
 			all[name] = failure
 		}
