@@ -21,7 +21,8 @@ type deps struct {
 	headers    wiring.HeaderChecker // nil: every peer is assumed to read headers
 	requester  wiring.Requester     // nil: an observer cannot ask for the members that are down
 	results    wiring.ResultRecorder
-	maxBatch   int // the largest batch that the Sender carries in either direction, in bytes
+	recipients wiring.RecipientChecker // nil: a member that is shutting down counts as failed
+	maxBatch   int                     // the largest batch that the Sender carries in either direction, in bytes
 
 	// sendsDirectly is false for a wrapped Gossip, because direct sends would bypass the methods that it overrides.
 	sendsDirectly bool
@@ -43,6 +44,7 @@ func resolveDeps(g Gossip, s Sender, h Handler) deps {
 	d.authorizer, _ = s.(wiring.Authorizer)
 	d.headers, _ = s.(wiring.HeaderChecker)
 	d.requester, _ = s.(wiring.Requester)
+	d.recipients, _ = friend.As[wiring.RecipientChecker](s)
 	d.direct, _ = friend.As[wiring.DirectGossip](g)
 	_, isNode := friend.AsExact[wiring.DirectGossip](g)
 	d.sendsDirectly = isNode && d.requester != nil
