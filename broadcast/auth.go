@@ -116,15 +116,11 @@ func (b *Broadcaster) verifyGossip(l *signedEnvelope) error {
 	return err
 }
 
-// mayBeForgotten reports whether a best-effort message is too old to tell if it is a duplicate. Only a secured cluster
-// depends on the clocks, so only there is the ID compared with those of the sender's other instances.
+// mayBeForgotten reports whether a best-effort message is too old to tell if it is a duplicate.
 func (b *Broadcaster) mayBeForgotten(env *codec.Envelope) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.identity == nil {
-		return b.heard.isOldOfInstance(keyOf(env))
-	}
-	return b.heard.isOld(keyOf(env))
+	return b.heard.isOld(keyOf(env), b.identity != nil)
 }
 
 // connectedPeer returns the node that the connection of a call has authenticated, or nil. ctx is that of the function

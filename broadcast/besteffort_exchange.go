@@ -23,8 +23,8 @@ func (b *Broadcaster) digest() uint64 {
 	return b.recent.digest
 }
 
-// merge delivers the new messages in another node's state. It also relays them, because after a partition many nodes
-// may lack them, unless their origin sends to this node directly and so takes care of the other nodes too.
+// merge delivers the new messages in another node's state. They count as gossip, because after a partition many nodes
+// may lack them, unless their origin sends to this node directly.
 //
 // Messages from before this node joined (fresh marks its first exchange) are only marked as seen. So are those from
 // before this Broadcaster was opened, which an earlier Broadcaster of the node may have delivered.
@@ -43,11 +43,11 @@ func (b *Broadcaster) merge(state []byte, fresh bool) {
 			b.skip(&l)
 			continue
 		}
-		carrier := gossiped
+		by := route{isCatchUp: true}
 		if origin := l.env.ID.Instance(); b.carriers.has(origin) {
-			carrier = origin
+			by.carrier = origin
 		}
-		isNew, err := b.hear(&l, bytes.Clone(r.payload), r.age, carrier) // a slice would keep all of state in memory
+		isNew, err := b.hear(&l, bytes.Clone(r.payload), r.age, by) // a slice would keep all of state in memory
 		if err != nil {
 			b.bad("push/pull state", l.env.From, err)
 		}
@@ -60,7 +60,7 @@ func (b *Broadcaster) merge(state []byte, fresh bool) {
 // predatesOpen reports whether a message of that age was sent before this Broadcaster was opened.
 func (b *Broadcaster) predatesOpen(age time.Duration) bool { return time.Since(b.opened) < age }
 
-// skip marks old news as seen.
+// skip marks a message as seen without delivering it.
 func (b *Broadcaster) skip(l *signedEnvelope) {
 	b.mu.Lock()
 	_, seen := b.heard.get(keyOf(&l.env))
@@ -71,7 +71,7 @@ func (b *Broadcaster) skip(l *signedEnvelope) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if _, seen := b.heard.get(keyOf(&l.env)); !seen {
-		b.heard.put(keyOf(&l.env), gossiped)
+		b.heard.put(keyOf(&l.env), route{})
 		b.count(&b.stats.Skipped, 1)
 	}
 }

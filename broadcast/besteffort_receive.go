@@ -16,6 +16,13 @@ import (
 // has sent the message here directly.
 const gossiped uint64 = 0
 
+// route is how a message has arrived. The zero value is gossip.
+type route struct {
+	carrier   uint64
+	isInOrder bool // the carrier has sent its earlier messages first
+	isCatchUp bool // by a state exchange
+}
+
 // parseGossip reads best-effort gossip.
 func parseGossip(payload []byte, sealed bool) (signedEnvelope, error) {
 	l, err := parseSigned(payload, sealed, MaxGossip)
@@ -35,7 +42,7 @@ func checkGossip(env *codec.Envelope) error {
 	return checkForAll(env)
 }
 
-// checkForAll holds what arrives to what we send.
+// checkForAll rejects a received broadcast that this package would not have sent.
 func checkForAll(env *codec.Envelope) error {
 	if env.To != "" || env.ToInstance != 0 || env.Timeout != 0 {
 		return errors.New("a broadcast must not have a receiver or a deadline")
@@ -60,9 +67,9 @@ func (b *Broadcaster) receivePayload(payload []byte, isDirect bool) {
 	case l.env.Kind == codec.KindBroadcast:
 		err = b.receiveWritten(&l)
 	case isDirect: // from a home
-		err = b.receiveBestEffort(&l, payload, l.env.ID.Instance())
+		err = b.receiveBestEffort(&l, payload, route{carrier: l.env.ID.Instance(), isInOrder: true})
 	default:
-		err = b.receiveBestEffort(&l, payload, gossiped)
+		err = b.receiveBestEffort(&l, payload, route{})
 	}
 	if err != nil {
 		b.bad("gossip", l.env.From, err)
@@ -84,12 +91,12 @@ func (b *Broadcaster) receiveWritten(l *signedEnvelope) error {
 	return nil
 }
 
-func (b *Broadcaster) receiveBestEffort(l *signedEnvelope, payload []byte, carrier uint64) error {
+func (b *Broadcaster) receiveBestEffort(l *signedEnvelope, payload []byte, by route) error {
 	if err := checkGossip(&l.env); err != nil {
 		return err
 	}
-	if carrier != gossiped || b.carrierOf(keyOf(&l.env)) == gossiped {
-		_, err := b.hear(l, payload, 0, carrier)
+	if by.carrier != gossiped || b.carrierOf(keyOf(&l.env)) == gossiped {
+		_, err := b.hear(l, payload, 0, by)
 		return err
 	}
 	// The sender could not reach some member, and has fallen back to gossip. That works only if the nodes that have
@@ -107,18 +114,25 @@ func (b *Broadcaster) receiveBestEffort(l *signedEnvelope, payload []byte, carri
 }
 
 // hear passes on and delivers a message, unless it is a duplicate. A duplicate costs only a lookup.
-func (b *Broadcaster) hear(l *signedEnvelope, payload []byte, age time.Duration, carrier uint64) (isNew bool, err error) {
+func (b *Broadcaster) hear(l *signedEnvelope, payload []byte, age time.Duration, by route) (isNew bool, err error) {
 	if b.isKnown(&l.env) {
 		return false, nil
 	}
 	if err := b.verifyGossip(l); err != nil {
 		return false, err
 	}
-	if !b.take(&l.env, payload, age, carrier) {
+	if !b.take(&l.env, payload, age, by) {
 		return false, nil
 	}
 	switch {
-	case carrier == gossiped:
+	case by.carrier == gossiped && by.isCatchUp && b.sendsDirectly():
+		// A state can hold far more direct messages than gossip can carry. A live origin repairs its own losses, and
+		// further exchanges spread the rest.
+		b.deps.direct.ForwardToLeaves(payload)
+		if !b.deps.direct.DirectPeers().ByInstance[l.env.ID.Instance()].IsAlive {
+			b.deps.direct.GossipAgain(payload)
+		}
+	case by.carrier == gossiped:
 		b.relay(payload, true)
 	case b.deps.direct != nil:
 		b.deps.direct.ForwardToLeaves(payload)
@@ -156,7 +170,7 @@ func (b *Broadcaster) isKnown(env *codec.Envelope) bool {
 }
 
 // take reports whether nobody else has brought the same gossip meanwhile, and remembers it.
-func (b *Broadcaster) take(env *codec.Envelope, payload []byte, age time.Duration, carrier uint64) bool {
+func (b *Broadcaster) take(env *codec.Envelope, payload []byte, age time.Duration, by route) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	k := keyOf(env)
@@ -164,9 +178,9 @@ func (b *Broadcaster) take(env *codec.Envelope, payload []byte, age time.Duratio
 		b.count(&b.stats.GossipDuplicates, 1)
 		return false
 	}
-	b.heard.put(k, carrier)
+	b.heard.put(k, by)
 	recent := &b.recentDirect
-	if carrier == gossiped {
+	if by.carrier == gossiped {
 		recent = &b.recent
 	}
 	recent.add(time.Now().Add(-age), payload)

@@ -24,8 +24,8 @@ type deps struct {
 	recipients wiring.RecipientChecker // nil: a member that is shutting down counts as failed
 	maxBatch   int                     // the largest batch that the Sender carries in either direction, in bytes
 
-	// sendsDirectly is false for a wrapped Gossip, because direct sends would bypass the methods that it overrides.
-	sendsDirectly bool
+	// canSendDirectly is false for a wrapped Gossip, because direct sends would bypass the methods that it overrides.
+	canSendDirectly bool
 
 	taker wiring.BroadcastTaker[Message] // nil: the Broadcaster runs the handler itself
 }
@@ -47,7 +47,7 @@ func resolveDeps(g Gossip, s Sender, h Handler) deps {
 	d.recipients, _ = friend.As[wiring.RecipientChecker](s)
 	d.direct, _ = friend.As[wiring.DirectGossip](g)
 	_, isNode := friend.AsExact[wiring.DirectGossip](g)
-	d.sendsDirectly = isNode && d.requester != nil
+	d.canSendDirectly = isNode && d.requester != nil
 	if limiter, ok := s.(wiring.ReservedLimiter); ok {
 		d.maxBatch = min(limiter.MaxReserved(), maxBatch)
 	}

@@ -24,7 +24,7 @@ const (
 	adoptionInterval = time.Second
 
 	maxCarriers  = 1024
-	maxHeldBytes = 2 * maxLogBytes // of all carriers; the one that holds the most gives way
+	maxHeldBytes = 2 * maxLogBytes // of all carriers; beyond it, the carrier with the most loses its oldest
 )
 
 // heldMessage is a received message that some member may lack.
@@ -155,7 +155,7 @@ func (b *Broadcaster) hold(h batchHeader, seal []byte, messages []heldMessage) {
 func (b *Broadcaster) watchCarriers() {
 	for anyLeft := true; anyLeft && await.Sleep(b.ctx, adoptionInterval/2+rand.N(adoptionInterval)); {
 		isAlive := func(uint64) bool { return true }
-		if b.deps.sendsDirectly {
+		if b.deps.canSendDirectly {
 			peers := b.deps.direct.DirectPeers()
 			isAlive = func(instance uint64) bool { return peers.ByInstance[instance].IsAlive }
 		}

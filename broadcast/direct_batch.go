@@ -36,9 +36,12 @@ const (
 	fixedBatchHeader = 1 + 8 + 8 + 4
 	ackSize          = 1 + 8
 
-	// minBatch is a batch size that every Messenger accepts. It holds any message that fits into a gossip packet.
+	// minBatch is a batch size that every Messenger accepts.
 	minBatch = 2 << 10
 	maxBatch = 256 << 10
+
+	// maxBatchedMessage is more than fits into a gossip packet, and leaves space in minBatch for the other fields.
+	maxBatchedMessage = minBatch - 64
 )
 
 // isDirectFormat reports whether a payload is a batch or an acknowledgment.
@@ -156,8 +159,8 @@ func (r *batchReader) next() (payload []byte, age time.Duration, err error) {
 	if r.err != nil {
 		return nil, 0, r.err
 	}
-	if size := int(shared) + len(sealRest) + len(envelope); size > minBatch {
-		return nil, 0, fmt.Errorf("batch: %w", &codec.LimitError{What: "message", Size: size, Limit: minBatch})
+	if size := int(shared) + len(sealRest) + len(envelope); size > maxBatchedMessage {
+		return nil, 0, fmt.Errorf("batch: %w", &codec.LimitError{What: "message", Size: size, Limit: maxBatchedMessage})
 	}
 	r.seal = slices.Concat(r.seal[:shared], sealRest)
 	if len(r.seal) == 0 {

@@ -95,6 +95,19 @@ func TestBatchNeedsTheSealThatItRefersTo(t *testing.T) {
 	}
 }
 
+// A receiver may have to adopt any message that it accepts.
+func TestEveryAcceptedMessageFitsTheSmallestBatch(t *testing.T) {
+	now := time.Now()
+	header := batchHeader{carrier: 1, first: 1 << 62}
+	for size := maxBatchedMessage - 10; size <= minBatch; size++ {
+		entries := []logEntry{sealedEntry(string(make([]byte, 300)), string(make([]byte, size-300)), now.Add(-maxRecentAge))}
+		batch, _ := encodeBatch(header, nil, entries, maxBatch, now)
+		if _, _, err := readBatch(batch, nil); err == nil && len(batch) > minBatch {
+			t.Errorf("accepted a message of %d bytes, whose batch has %d", size, len(batch))
+		}
+	}
+}
+
 func FuzzReadBatch(f *testing.F) {
 	now := time.Now()
 	for _, entries := range [][]logEntry{
@@ -113,7 +126,7 @@ func FuzzReadBatch(f *testing.F) {
 			}
 		})
 		header, payloads, _ := readBatch(b, nil)
-		isTooLarge := func(p []byte) bool { return len(p) > minBatch+codec.SealedOverhead }
+		isTooLarge := func(p []byte) bool { return len(p) > maxBatchedMessage+codec.SealedOverhead }
 		if header.settled > header.first || slices.ContainsFunc(payloads, isTooLarge) {
 			t.Errorf("accepted %+v with %x", header, payloads)
 		}

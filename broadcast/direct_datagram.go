@@ -43,7 +43,7 @@ func (o *outgoing) sendDatagram(f *feed, work backlog) int {
 		// A late acknowledgment of this attempt also counts for the next, which must therefore have no more entries.
 		work.entries, f.seal = work.entries[:count], nil
 	}
-	f.avoidDatagrams = time.Now().Add(datagramPause)
+	f.avoidDatagramsUntil = time.Now().Add(datagramPause)
 	return 0
 }
 

@@ -39,11 +39,11 @@ type feed struct {
 	dropped    int       // entries that left the log before the member had them, and are not reported yet
 
 	// Only the feed's goroutine uses this block.
-	seal           []byte // the last one that the member has acknowledged
-	sealTime       time.Time
-	batchLimit     int // in bytes, for calls
-	avoidDatagrams time.Time
-	avoidCalls     time.Time
+	seal                []byte // the last one that the member has acknowledged
+	sealTime            time.Time
+	batchLimit          int // in bytes, for calls
+	avoidDatagramsUntil time.Time
+	avoidCallsUntil     time.Time
 }
 
 // backlog is what a feed has to send.
@@ -97,14 +97,15 @@ func (o *outgoing) acknowledge(f *feed, next uint64, rate float64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	f.next, f.progressed, f.rate = max(f.next, next), time.Now(), rate
+	o.confirmed = max(o.confirmed, next)
 	o.progress.Notify()
 }
 
 // transmit sends the start of a backlog over the most suitable transport. It returns the number of entries that were
 // delivered, and how long to pause before the next batch.
 func (o *outgoing) transmit(f *feed, work backlog) (count int, pause time.Duration, err error) {
-	isHeavy := func(e logEntry) bool { return !e.isLight }
-	if time.Now().After(f.avoidDatagrams) && work.bytes <= maxDatagramBacklog && !slices.ContainsFunc(work.entries, isHeavy) {
+	needsConnection := func(e logEntry) bool { return !e.mayUseDatagram }
+	if time.Now().After(f.avoidDatagramsUntil) && work.bytes <= maxDatagramBacklog && !slices.ContainsFunc(work.entries, needsConnection) {
 		if count = o.sendDatagram(f, work); count > 0 {
 			return count, 0, nil
 		}
@@ -112,7 +113,7 @@ func (o *outgoing) transmit(f *feed, work backlog) (count int, pause time.Durati
 	start := time.Now()
 	f.batchLimit = max(f.batchLimit, minBatch)
 	maxLimit := maxBatch
-	if work.peer.HasMailbox && start.After(f.avoidCalls) && o.callsCtx.Err() == nil {
+	if work.peer.HasMailbox && start.After(f.avoidCallsUntil) && o.callsCtx.Err() == nil {
 		count, maxLimit, err = o.sendCall(f, work)
 	} else {
 		// Nothing acknowledges a stream, so its batch must not depend on an earlier one.
@@ -143,7 +144,7 @@ func (o *outgoing) sendCall(f *feed, work backlog) (count, maxLimit int, err err
 	reply, err := o.b.deps.requester.RequestReserved(o.callsCtx, work.peer.Name, protocol.TopicBroadcastBatch, batch)
 	if err != nil && f.seal == nil && !errors.Is(err, context.DeadlineExceeded) {
 		// One of the two Messengers is closing, or the member's has no Broadcaster.
-		f.avoidCalls = time.Now().Add(callPause)
+		f.avoidCallsUntil = time.Now().Add(callPause)
 	}
 	if len(reply) < 4 {
 		return count, minBatch, err

@@ -17,9 +17,9 @@ type logEntry struct {
 	seal, envelope []byte    // the parts of payload
 	born           time.Time // when its origin broadcast it, by the local clock
 
-	queued  time.Time // when it was added to the log
-	offset  uint64    // the bytes of all earlier entries
-	isLight bool      // it is within the budget for datagrams
+	queued         time.Time // when it was added to the log
+	offset         uint64    // the bytes of all earlier entries
+	mayUseDatagram bool      // it is within the budget for datagrams
 }
 
 // newLogEntry returns the entry for a valid payload.

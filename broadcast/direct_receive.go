@@ -61,7 +61,7 @@ func (b *Broadcaster) receiveBatch(batch []byte, from string, connected *identit
 		switch {
 		case err != nil:
 		case l.env.ID.Instance() != r.carrier && b.mayBeForgotten(&l.env):
-			// The origin has delivered later messages to this node, and so this adopted one too.
+			// This node has had later messages from the origin, which sends in order. So this one is a duplicate.
 		case b.predatesOpen(age):
 			b.skip(&l)
 		default:
@@ -79,7 +79,7 @@ func (b *Broadcaster) receiveBatch(batch []byte, from string, connected *identit
 
 // hearFromCarrier is hear for a message of a batch. For a duplicate, it records the new carrier.
 func (b *Broadcaster) hearFromCarrier(l *signedEnvelope, payload []byte, age time.Duration, carrier uint64) error {
-	isNew, err := b.hear(l, payload, age, carrier)
+	isNew, err := b.hear(l, payload, age, route{carrier: carrier, isInOrder: true})
 	if !isNew && err == nil {
 		b.mu.Lock()
 		defer b.mu.Unlock()

@@ -31,11 +31,6 @@ const (
 	// maxLagTime. The bottleneck is then the sender's own link, not a slow receiver.
 	maxLagMessages = 256
 	maxLagTime     = 5 * time.Second
-
-	// drain gives up when no member has acknowledged anything for drainSilence. Once one member has all messages, the
-	// others get drainGrace, because that member can adopt the rest.
-	drainSilence = time.Second
-	drainGrace   = 250 * time.Millisecond
 )
 
 // outgoing sends best-effort messages directly. Its lock comes before the locks of the Gossip.
@@ -50,20 +45,27 @@ type outgoing struct {
 	callsCtx  context.Context // done once the feeds must not use the Messenger
 	stopCalls context.CancelFunc
 
-	mu         sync.Mutex
-	log        outgoingLog
-	peers      *wiring.DirectPeers
-	feeds      map[uint64]*feed // by instance
-	settled    uint64           // all live members have the entries before this position
-	gossipedTo uint64           // the entries before this position need no fallback to gossip
-	reportedTo uint64           // finish has reported the loss of the entries before this position
-	datagrams  datagramBudget
-	isTending  bool
-	progress   await.Notifier
+	mu        sync.Mutex
+	log       outgoingLog
+	peers     *wiring.DirectPeers
+	feeds     map[uint64]*feed // by instance
+	datagrams datagramBudget
+	isTending bool
+	progress  await.Notifier
+
+	// mu also guards these positions. Each describes the entries before it.
+	settled   uint64 // all live members have them
+	confirmed uint64 // some member has them, they had no recipient, or their loss was reported
+
+	gossipedTo uint64 // the entries before this position need no fallback to gossip; only tend uses it
 }
 
 func newOutgoing(b *Broadcaster) *outgoing {
 	o := &outgoing{b: b, direct: b.deps.direct, feeds: make(map[uint64]*feed)}
+	// Receivers expect the positions of an instance to grow, also if a Broadcaster replaces another. This clock ticks
+	// faster than the rate limit.
+	o.log.first = uint64(time.Now().UnixMicro()) / 64
+	o.confirmed = o.log.first
 	o.ctx, o.cancel = context.WithCancel(context.Background())
 	o.callsCtx, o.stopCalls = context.WithCancel(o.ctx)
 	return o
@@ -107,7 +109,7 @@ func (o *outgoing) forward(messages []heldMessage) {
 }
 
 func (o *outgoing) addLocked(e logEntry, now time.Time) {
-	e.isLight = o.datagrams.take(now)
+	e.mayUseDatagram = o.datagrams.take(now)
 	o.log.add(e, now)
 	if !o.isTending {
 		o.isTending = o.tasks.Start(o.tend)
@@ -151,8 +153,11 @@ func (o *outgoing) startFeedsLocked(now time.Time) {
 	}
 	o.log.trim(needed, now)
 	o.settled = o.log.end()
+	if len(o.feeds) == 0 && o.peers.ByInstance != nil {
+		o.confirmed = o.log.end() // no other member is left
+	}
 	for _, f := range o.feeds {
-		if f.next < o.log.first && f.peer.IsAlive {
+		if f.next < o.log.first {
 			f.dropped += int(o.log.first - f.next)
 		}
 		f.next = max(f.next, o.log.first)
@@ -189,121 +194,54 @@ func (o *outgoing) tend() {
 		now := time.Now()
 		o.updateFeedsLocked()
 		o.startFeedsLocked(now)
-		stalled, dropped := o.takeStalledLocked(now), o.takeDroppedLocked()
+		stalled, dropped := o.stalledLocked(now), o.takeDroppedLocked()
+		first := o.log.end() - uint64(len(stalled))
 		isTending = len(o.log.entries) > 0
 		o.isTending = isTending
 		o.mu.Unlock()
 
-		o.gossip(stalled)
+		o.gossip(stalled, first)
 		for name, count := range dropped {
 			o.direct.CountDropped(count)
-			o.b.log.Warn("best-effort broadcasts dropped: a member is too slow or unreachable; check its load and its network",
+			o.b.log.Warn("best-effort broadcasts dropped: a member was too slow or unreachable; check its load and its network",
 				slog.String("peer", name), slog.Int("messages", count))
 		}
 	}
 }
 
-// takeStalledLocked returns the entries that a silent member is waiting for, and that were not returned before.
-func (o *outgoing) takeStalledLocked(now time.Time) []logEntry {
+// stalledLocked returns the newest entries that a silent member is waiting for, and that have not been gossiped.
+func (o *outgoing) stalledLocked(now time.Time) []logEntry {
 	from := o.log.end()
 	for _, f := range o.feeds {
 		if silence := now.Sub(f.progressed); f.peer.IsAlive && f.next < from && silence > stallTime+o.ackTime(f.peer) {
 			from = f.next
 		}
 	}
-	if from == o.log.end() {
-		return nil
-	}
-	from, o.gossipedTo = max(from, o.gossipedTo), o.log.end()
-	return o.log.from(from)
+	stalled := o.log.from(max(from, o.gossipedTo))
+	return stalled[max(0, len(stalled)-maxRecent):]
 }
 
-// takeDroppedLocked returns how many messages each live member has lost since the last call.
+// takeDroppedLocked returns how many messages each live member has lost since the last call. The losses of a failed
+// member are returned when it is alive again.
 func (o *outgoing) takeDroppedLocked() map[string]int {
 	dropped := make(map[string]int)
 	for _, f := range o.feeds {
-		if f.dropped > 0 {
+		if f.dropped > 0 && f.peer.IsAlive {
 			dropped[f.peer.Name], f.dropped = f.dropped, 0
 		}
 	}
 	return dropped
 }
 
-// gossip gossips as many entries as the gossip budget allows. The others stay in the log for their feeds.
-func (o *outgoing) gossip(entries []logEntry) {
-	for _, e := range entries {
+// gossip gossips as many entries as the gossip budget allows. first is the position of entries[0].
+func (o *outgoing) gossip(entries []logEntry, first uint64) {
+	for i, e := range entries {
 		if !o.direct.GossipAgain(e.payload) {
 			return
 		}
+		o.gossipedTo = first + uint64(i) + 1
 		o.b.mu.Lock()
 		o.b.recent.add(e.born, e.payload)
 		o.b.mu.Unlock()
 	}
-}
-
-// drain waits until the live members have acknowledged the log, or until waiting is no longer worthwhile.
-func (o *outgoing) drain(ctx context.Context) {
-	ticker := time.NewTicker(tendInterval / 2)
-	defer ticker.Stop()
-	for {
-		progress := o.progress.Next()
-		if o.isDrained() || ctx.Err() != nil {
-			return
-		}
-		select {
-		case <-progress:
-		case <-ticker.C:
-		case <-ctx.Done():
-		}
-	}
-}
-
-func (o *outgoing) isDrained() bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if len(o.log.entries) == 0 {
-		return true
-	}
-	now := time.Now()
-	o.updateFeedsLocked()
-	o.startFeedsLocked(now)
-	if o.settled == o.log.end() {
-		return true
-	}
-	fastest := o.fastestLocked()
-	if fastest.next == o.log.end() {
-		return now.Sub(fastest.progressed) > drainGrace
-	}
-	for _, f := range o.feeds {
-		if f.peer.IsAlive && now.Sub(f.progressed) < drainSilence+o.ackTime(f.peer) {
-			return false
-		}
-	}
-	return true
-}
-
-// finish is drain for a node that stops sending. It reports the messages that no member has acknowledged.
-func (o *outgoing) finish(ctx context.Context) {
-	o.drain(ctx)
-	lost := 0
-	o.mu.Lock()
-	if f := o.fastestLocked(); f != nil {
-		lost = int(o.log.end() - max(f.next, o.reportedTo))
-		o.reportedTo = o.log.end()
-	}
-	o.mu.Unlock()
-	if lost > 0 {
-		o.direct.CountDropped(lost)
-		o.b.log.Warn("stopping before any member has acknowledged the latest best-effort broadcasts; they may be lost", slog.Int("messages", lost))
-	}
-}
-
-// close drains the log briefly, and stops all goroutines.
-func (o *outgoing) close() {
-	ctx, cancel := context.WithTimeout(o.ctx, drainSilence)
-	defer cancel()
-	o.finish(ctx)
-	o.tasks.Close()
-	o.cancel()
-	o.tasks.Wait()
 }

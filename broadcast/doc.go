@@ -38,14 +38,14 @@
 // [Broadcaster.BestEffort] is for hints such as cache invalidation. It sends the message directly to each member
 // in the background, and homes forward it to their leaves. Each node handles it at most once, in no particular
 // order. If the sender cannot reach a member or stops, other nodes pass the message on. A member that was cut off
-// catches up on the last two minutes, up to 8 MiB from each sender.
+// catches up on the last two minutes, up to 8 MiB from each sender that is still running.
 //
 // A node can send up to 10,000 messages per second, or 200,000 divided by the number of nodes if that is less.
 // A call that exceeds the limit, or what the node's network can carry, fails and queues nothing.
 //
 // The message is gossiped instead if the node has more than 100 other members, if one of them runs version 0.5 or
-// earlier, if the node is a leaf or an observer, or if Open was not given a *cluster.Node and a
-// *unicast.Messenger. The whole cluster then shares a small amount of bandwidth: about ten 200-byte messages per
+// earlier, if the node is a leaf or an observer, or if Open was given a custom Gossip or no
+// Messenger. The whole cluster then shares a small amount of bandwidth: about ten 200-byte messages per
 // second.
 //
 // A node does not receive messages that were sent before it started; its first state exchange only marks them

@@ -91,7 +91,7 @@ func TestGossipOverflow(t *testing.T) {
 		a.post(gossipFrom(t, "x", 7, 1, "first"))
 		synctest.Wait()
 		for i := range sent - 1 {
-			a.post(gossipFrom(t, fmt.Sprint("x", i%5), 7, uint64(i+2), "m"))
+			a.all.receive(gossipFrom(t, fmt.Sprint("x", i%5), 7, uint64(i+2), "m"))
 		}
 		synctest.Wait()
 		s := a.all.Stats()

@@ -52,11 +52,6 @@ func (w *window[V]) put(k key, v V) {
 // isOld reports whether k may have been forgotten: later messages of its sender were.
 func (w *window[V]) isOld(k key) bool { return k.id.Seq() <= w.floors[k.from].Seq() }
 
-// isOldOfInstance is isOld for the messages of one instance. It does not compare the clocks of different instances.
-func (w *window[V]) isOldOfInstance(k key) bool {
-	return w.isOld(k) && w.floors[k.from].Instance() == k.id.Instance()
-}
-
 // update changes the value of k, if k is still in the window.
 func (w *window[V]) update(k key, v V) {
 	if _, ok := w.vals[k]; ok {
@@ -67,3 +62,46 @@ func (w *window[V]) update(k key, v V) {
 // forget makes k unknown again. Its place in the ring stays taken, so a message
 // that is forgotten and put again may be lost up to one window early.
 func (w *window[V]) forget(k key) { delete(w.vals, k) }
+
+// heardIDs remembers best-effort messages, each with its latest carrier. It is not safe for concurrent use.
+//
+// Forgetting a message rejects all earlier ones of its sender. Gossip and state exchanges can overtake a carrier's
+// backlog, so their messages have a separate window, which a flood of direct messages does not advance.
+type heardIDs struct {
+	inOrder, outOfOrder window[uint64]
+}
+
+func newHeardIDs() heardIDs {
+	return heardIDs{inOrder: newWindow[uint64](8 * seenIDs), outOfOrder: newWindow[uint64](2 * seenIDs)}
+}
+
+func (h *heardIDs) get(k key) (carrier uint64, ok bool) {
+	if carrier, ok = h.inOrder.get(k); ok {
+		return carrier, true
+	}
+	return h.outOfOrder.get(k)
+}
+
+func (h *heardIDs) put(k key, by route) {
+	if by.isInOrder {
+		h.inOrder.put(k, by.carrier)
+	} else {
+		h.outOfOrder.put(k, by.carrier)
+	}
+}
+
+func (h *heardIDs) update(k key, carrier uint64) {
+	h.inOrder.update(k, carrier)
+	h.outOfOrder.update(k, carrier)
+}
+
+// isOld reports whether k may have been forgotten. Unless comparesClocks is set, it considers only the messages of the
+// same instance, so that a sender can restart with an earlier clock.
+func (h *heardIDs) isOld(k key, comparesClocks bool) bool {
+	for _, w := range []*window[uint64]{&h.inOrder, &h.outOfOrder} {
+		if w.isOld(k) && (comparesClocks || w.floors[k.from].Instance() == k.id.Instance()) {
+			return true
+		}
+	}
+	return false
+}

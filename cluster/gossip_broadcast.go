@@ -295,6 +295,23 @@ func (g *gossip) perPacket(size int) int {
 	return max(1, g.packet/(size+wire.MsgHeader+messageHeader))
 }
 
+// refillLocked adds the tokens that have accrued by now, and returns the size of the bucket. g.mu is held.
+func (g *gossip) refillLocked(rate float64, now time.Time) (size float64) {
+	size = max(gossipBurstPackets, gossipBurst.Seconds()*rate)
+	g.tokens = min(g.tokens+now.Sub(g.last).Seconds()*rate, size)
+	g.last = now
+	return size
+}
+
+// hasSpareBudget reports whether more than half of the burst is left. Repairs of direct broadcasts use only that part,
+// so that the nodes that have to gossip are not refused because of them.
+func (g *gossip) hasSpareBudget(now time.Time) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	size := g.refillLocked(g.rate(g.queue.NumNodes()), now)
+	return g.tokens > size/2
+}
+
 // enqueue charges payload to the budget and, if transmit is set, queues it. A relay is never rejected: it takes what
 // is left of the budget, and in a full queue it replaces the message transmitted most often.
 func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (dropped bool, busy *GossipBusyError) {
@@ -304,8 +321,7 @@ func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (d
 	full := g.queue.NumQueued() >= gossipQueue
 	rate := g.rate(members)
 	cost := 1 / float64(g.perPacket(len(payload)))
-	g.tokens = min(g.tokens+now.Sub(g.last).Seconds()*rate, max(gossipBurstPackets, gossipBurst.Seconds()*rate))
-	g.last = now
+	g.refillLocked(rate, now)
 	missing := cost - g.tokens
 	if full {
 		// The budget does not matter then. The caller may retry after the time of one packet.

@@ -21,8 +21,9 @@ import (
 // This file implements wiring.DirectGossip, which lets package broadcast send to each member instead of gossiping.
 
 const (
-	// failedPeerRetention is how long broadcasts are kept for a failed member. State exchanges keep them equally long.
-	failedPeerRetention = 2 * time.Minute
+	// oldMemberGrace is how long a failed member of an earlier release keeps the cluster on gossip. If it returns within
+	// that time, a state exchange gives it the messages that it has missed.
+	oldMemberGrace = 2 * time.Minute
 
 	// A node sends at most maxDirectRate broadcasts per second, which an ordinary receiver can handle. With many
 	// receivers, maxDeliveryRate limits the work of the sender and of the homes.
@@ -39,7 +40,7 @@ type directState struct {
 	mu      sync.Mutex
 	peers   *wiring.DirectPeers
 	version uint64    // of the view that peers was built from
-	built   time.Time // failed members expire without a new version
+	built   time.Time // oldMemberGrace expires without a new version
 	budget  pace.Bucket
 }
 
@@ -78,7 +79,7 @@ func (n *Node) listDirectPeers() *wiring.DirectPeers {
 	peers := &wiring.DirectPeers{ByInstance: make(map[uint64]wiring.DirectPeer)}
 	live := 0
 	for _, r := range n.gossipers() {
-		mayReturn := r.Status == roster.Failed && r.CertificateErr == nil && time.Since(r.Since) < failedPeerRetention
+		mayReturn := r.Status == roster.Failed && r.CertificateErr == nil
 		if r.Name == n.name || !r.Alive() && !mayReturn {
 			continue
 		}
@@ -89,7 +90,7 @@ func (n *Node) listDirectPeers() *wiring.DirectPeers {
 		case r.Broadcasts == roster.DirectOrGossip:
 			hasMailbox := r.Offer(underlay.ServiceCalls) != "" || r.Behind()
 			peers.ByInstance[r.Instance] = wiring.DirectPeer{Name: r.Name, Key: r.Key, IsAlive: r.Alive(), HasMailbox: hasMailbox}
-		case r.Broadcasts == roster.GossipOnly, r.Alive():
+		case r.Alive(), r.Broadcasts == roster.GossipOnly && time.Since(r.Since) < oldMemberGrace:
 			peers.NeedsGossip = true
 		}
 	}
@@ -128,6 +129,9 @@ func (a nodeAPI) RefuseDirect(size int, rate float64) error {
 
 func (a nodeAPI) GossipAgain(payload []byte) bool {
 	n := a.n
+	if !n.gossip.hasSpareBudget(time.Now()) {
+		return false
+	}
 	if _, busy := n.gossip.enqueue(payload, false, true, time.Now()); busy != nil {
 		return false
 	}
@@ -176,13 +180,15 @@ func (a nodeAPI) SetDirectConsumer(direct wiring.DirectConsumer) {
 	}
 }
 
-// drainBroadcasts lets the gossip consumer finish its direct broadcasts, in the time that the goodbye can spare.
+// drainBroadcasts lets the gossip consumer and the home finish their broadcasts, in the time that the goodbye can spare.
 func (n *Node) drainBroadcasts(ctx context.Context) {
-	c := n.inbox.consumer.Load()
-	if c == nil || c.direct.Load() == nil {
-		return
-	}
 	ctx, cancel := await.Reserve(ctx, n.goodbyeTime()+n.timing.gossipInterval(), 0.5)
 	defer cancel()
-	c.direct.Load().Drain(ctx)
+	if c := n.inbox.consumer.Load(); c != nil && c.direct.Load() != nil {
+		c.direct.Load().Drain(ctx)
+	}
+	if left := n.homeServer.drainBroadcasts(ctx); left > 0 {
+		nodeAPI{n}.CountDropped(left)
+		n.log.Warn("leaving before slow leaves have received the latest broadcasts; they may have them from another home", "messages", left)
+	}
 }

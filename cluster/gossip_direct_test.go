@@ -25,7 +25,7 @@ func TestBroadcastsAreDirectOnlyIfAllMembersCanReceiveThem(t *testing.T) {
 		"old member":               {members: 1, other: roster.Record{Status: roster.Alive, Broadcasts: old}, needsGossip: true, peers: 1},
 		"unknown member":           {members: 1, other: roster.Record{Status: roster.Alive, Broadcasts: unknown}, needsGossip: true, peers: 1},
 		"old member may return":    {members: 1, other: roster.Record{Status: roster.Failed, Broadcasts: old}, needsGossip: true, peers: 1},
-		"old member failed before": {members: 1, other: roster.Record{Status: roster.Failed, Broadcasts: old}, down: failedPeerRetention, peers: 1},
+		"old member failed before": {members: 1, other: roster.Record{Status: roster.Failed, Broadcasts: old}, down: oldMemberGrace, peers: 1},
 		"old member left":          {members: 1, other: roster.Record{Status: roster.Left, Broadcasts: old}, peers: 1},
 		"member presumed failed":   {members: 1, other: roster.Record{Status: roster.Failed, Broadcasts: unknown}, peers: 1},
 		"only a failed member":     {other: roster.Record{Status: roster.Failed, Broadcasts: current}, peers: 1},

@@ -1,12 +1,14 @@
 package cluster
 
 import (
+	"context"
 	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 const (
@@ -20,6 +22,9 @@ const (
 	// A full window is checked twice per round trip, within these limits.
 	minWindowPoll = 2 * time.Millisecond
 	maxWindowPoll = 100 * time.Millisecond
+
+	// leafDrainTime is how long a leaving home waits for its leaves' queues.
+	leafDrainTime = 2 * time.Second
 )
 
 // broadcastQueue holds the best-effort broadcasts that a home has yet to write to one leaf. They are queued apart from
@@ -92,4 +97,27 @@ func (hs *homeServer) broadcast(msg []byte) (dropped int) {
 		}
 	}
 	return dropped
+}
+
+// drainBroadcasts waits until the leaves' queues are empty, and returns the number of messages that remain.
+func (hs *homeServer) drainBroadcasts(ctx context.Context) (left int) {
+	ctx, cancel := context.WithTimeout(ctx, leafDrainTime)
+	defer cancel()
+	for {
+		left = hs.queuedBroadcasts()
+		if left == 0 || !await.Sleep(ctx, maxWindowPoll/5) {
+			return left
+		}
+	}
+}
+
+func (hs *homeServer) queuedBroadcasts() (count int) {
+	hs.node.mu.RLock()
+	defer hs.node.mu.RUnlock()
+	for _, c := range hs.leaves {
+		c.broadcasts.mu.Lock()
+		count += len(c.broadcasts.msgs)
+		c.broadcasts.mu.Unlock()
+	}
+	return count
 }

@@ -201,6 +201,10 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 	if err := conn.Write(wire.FrameWelcome, welcome.Append(nil)); err != nil {
 		return err
 	}
+	if r.Leaf {
+		// A new leaf skips the broadcasts in this state, so it must not include those that are sent after the welcome.
+		n.inbox.sendState(conn)
+	}
 	var limits frameLimits
 	var announced time.Duration // the latest FrameRedialWindow
 	err = conn.Run(control.Handler{
@@ -463,9 +467,8 @@ func (hs *homeServer) handleFrame(c *client, kind byte, body []byte) error {
 	case kind == wire.FrameHomeList:
 		return hs.takeHomeList(c, body)
 	case kind == wire.FrameState && len(body) <= MaxGossipState && !c.merged:
-		// The one exchange of the gossip consumers' states on this connection.
+		// The leaf's half of the one exchange of the gossip consumers' states on this connection.
 		c.merged = true
-		n.inbox.sendState(c.conn)
 		n.inbox.mergeState(body)
 	case kind == wire.FrameCheck:
 		// The leaf wants to know whether it could be a member by now.

@@ -19,7 +19,9 @@ import (
 // Leave leaves the cluster gracefully and closes the node. Other members immediately list it as [Left]. If the
 // node has a unicast.Messenger, call its Shutdown method first, because calls in progress need the cluster.
 //
-// Before announcing its departure, Leave does two things, as far as the deadline of ctx leaves time for them:
+// Before announcing its departure, Leave does the following, as far as the deadline of ctx leaves time for it:
+//   - It finishes sending best-effort broadcasts. A member or leaf that is slow or unreachable delays that by
+//     a few seconds at most.
 //   - If the node is a home, it forwards the pushes that it is relaying between leaves, for up to 30 s if ctx
 //     has no deadline. It logs a warning if it runs out of time.
 //   - It hands each shared state over to a remaining node that may write it. If such nodes exist but none

@@ -56,7 +56,7 @@ func (c *counters) of(env *codec.Envelope) *kindCounters {
 	if env.From == "" {
 		return &c.plain[env.Kind]
 	}
-	if env.Topic == protocol.TopicStatus { // counts as a ping, so that monitoring a node does not show as traffic
+	if protocol.IsCountedAsPing(env.Topic) {
 		return &c.kinds[codec.KindPing]
 	}
 	return &c.kinds[env.Kind]

@@ -19,8 +19,8 @@ type DirectGossip interface {
 	// carry rate messages per second.
 	RefuseDirect(size int, rate float64) error
 
-	// GossipAgain gossips a payload that AdmitDirect has admitted, and reports false if the gossip budget has no
-	// capacity for it.
+	// GossipAgain gossips a payload that some members already have, and reports false if that would take more
+	// than a share of the gossip budget.
 	GossipAgain(payload []byte) bool
 
 	// CountDropped counts accepted messages that were not delivered to a live member.
@@ -54,7 +54,8 @@ type DirectConsumer struct {
 
 // DirectPeers is a snapshot of the other members that accept direct broadcasts.
 type DirectPeers struct {
-	// ByInstance has the live members, and the members that failed recently and may return.
+	// ByInstance has the live members, and the failed ones, which may return. It is nil if this node is a leaf or an
+	// observer, or has stopped.
 	ByInstance map[uint64]DirectPeer
 
 	// NeedsGossip means that new broadcasts must be gossiped: the cluster is large, a member runs an earlier release,

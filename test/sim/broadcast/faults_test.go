@@ -4,7 +4,9 @@ package broadcast
 
 import (
 	"context"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/parley-mesh/parley"
@@ -94,15 +96,96 @@ func TestUnreachableMemberDelaysShutdownOnlyBriefly(t *testing.T) {
 	})
 }
 
+func TestShutdownDoesNotWaitForLaterMessages(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.members(3, func(cfg *parley.Config) { cfg.BroadcastHandler = nil })
+		w.SetLinks(parleytest.Link{RoundTrip: 20 * ms})
+		var sending sync.WaitGroup
+		defer sending.Wait()
+		sending.Go(func() {
+			for i := 0; i < 2000 && nodes[0].Broadcast.BestEffort("news", nil) == nil; i++ {
+				time.Sleep(10 * ms)
+			}
+		})
+		time.Sleep(time.Second)
+		start := time.Now()
+		must(t, nodes[0].Shutdown(t.Context()))
+		if took := time.Since(start); took > time.Second {
+			t.Errorf("Shutdown took %v, want at most a second", took)
+		}
+	})
+}
+
+func TestHomeForwardsItsQueueBeforeItLeaves(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		home := w.members(1)[0]
+		w.leaf("leaf")
+		w.SetLinks(parleytest.Link{RoundTrip: 50 * ms})
+		w.burst(home, 1000)
+		must(t, home.Shutdown(t.Context()))
+		w.wantDelivered(2*time.Second, "leaf")
+	})
+}
+
 func TestCutOffSenderReportsItsLostMessagesAtShutdown(t *testing.T) {
+	for name, isolation := range map[string]time.Duration{"members seem alive": 0, "members have failed": 30 * time.Second} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				nodes := w.members(3)
+				w.Cut("node0")
+				w.burst(nodes[0], 10)
+				time.Sleep(isolation)
+				must(t, nodes[0].Shutdown(t.Context()))
+				if got := nodes[0].Cluster.Stats().GossipDropped; got != 10 || len(w.warnings("they may be lost")) != 1 {
+					t.Errorf("got %d dropped messages and the warnings %q, want 10 and one warning about them", got, w.warnings(""))
+				}
+			})
+		})
+	}
+}
+
+func TestMemberCatchesUpOnTheEndOfALongPartition(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.members(3)
-		w.Cut("node0")
-		w.burst(nodes[0], 10)
-		must(t, nodes[0].Shutdown(t.Context()))
-		if got := nodes[0].Cluster.Stats().GossipDropped; got != 10 || len(w.warnings("they may be lost")) != 1 {
-			t.Errorf("got %d dropped messages and the warnings %q, want 10 and one warning about them", got, w.warnings(""))
+		w.Cut("node2")
+		w.burst(nodes[0], 7) // these expire
+		time.Sleep(150 * time.Second)
+		w.offer(50, 20*time.Second, nodes[0])
+		w.Heal()
+		time.Sleep(time.Minute)
+		_, missing := w.tally("node2")
+		if dropped := nodes[0].Cluster.Stats().GossipDropped; missing != 7 || dropped != 7 {
+			t.Errorf("%d messages are missing and %d were counted, want 7", missing, dropped)
 		}
+	})
+}
+
+func TestBacklogIsAcceptedAfterAFloodFromAnotherSender(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, false)
+		nodes := w.members(3, withoutRelays)
+		w.CutLink("node0", "node2")
+		w.burst(nodes[0], 1000) // gossip takes some of the newest past the others
+		time.Sleep(3 * time.Second)
+		for range 34 {
+			w.burst(nodes[1], 2000)
+			time.Sleep(400 * ms)
+		}
+		w.Heal()
+		w.wantDelivered(time.Minute, "node2")
+	})
+}
+
+func TestRepairsLeaveGossipCapacityForLeaves(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.members(4, withoutRelays)
+		leaf := w.leaf("leaf")
+		w.CutLink("node0", "node3")
+		for range 20 {
+			w.offer(50, time.Second, nodes[0])
+			w.send(leaf)
+		}
+		w.wantNoRefusal()
 	})
 }
 

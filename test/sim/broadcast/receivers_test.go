@@ -90,6 +90,9 @@ func TestNodesWithOtherComponentsReceiveHeavyTraffic(t *testing.T) {
 		if dropped := nodes[0].Cluster.Stats().GossipDropped; dropped > 0 {
 			t.Errorf("%d messages were dropped for the nodes without a Broadcaster; warnings: %q", dropped, w.warnings(""))
 		}
+		if s := nodes[0].Mail.Stats().Request; s.Sent > 0 {
+			t.Errorf("got %+v, want no batch counted as a request", s)
+		}
 	})
 }
 

@@ -1,0 +1,82 @@
+package broadcast
+
+import (
+	"context"
+	"log/slog"
+	"time"
+)
+
+const (
+	// drainSilence is how long a drain waits if no member acknowledges anything.
+	drainSilence = time.Second
+
+	// drainGrace is how long a drain waits for the other members once one has all messages, and so can adopt them.
+	drainGrace = 250 * time.Millisecond
+)
+
+// drain waits until the live members have acknowledged the messages that are in the log now, or until waiting is no longer
+// worthwhile. It returns the position that follows those messages.
+func (o *outgoing) drain(ctx context.Context) (target uint64) {
+	ticker := time.NewTicker(tendInterval / 2)
+	defer ticker.Stop()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	target = o.log.end()
+	var firstDone time.Time
+	for len(o.log.entries) > 0 && ctx.Err() == nil {
+		now := time.Now()
+		o.updateFeedsLocked()
+		o.startFeedsLocked(now)
+		if o.settled >= target {
+			break
+		}
+		if fastest := o.fastestLocked(); fastest.next >= target && firstDone.IsZero() {
+			firstDone = fastest.progressed
+		}
+		if !firstDone.IsZero() && now.Sub(firstDone) > drainGrace || o.isSilentLocked(now) {
+			break
+		}
+		progress := o.progress.Next()
+		o.mu.Unlock()
+		select {
+		case <-progress:
+		case <-ticker.C:
+		case <-ctx.Done():
+		}
+		o.mu.Lock()
+	}
+	return target
+}
+
+// isSilentLocked reports whether no live member has acknowledged anything lately. o.mu is held.
+func (o *outgoing) isSilentLocked(now time.Time) bool {
+	for _, f := range o.feeds {
+		if f.peer.IsAlive && now.Sub(f.progressed) < drainSilence+o.ackTime(f.peer) {
+			return false
+		}
+	}
+	return true
+}
+
+// finish is drain for a node that stops sending. It reports the messages that no member has acknowledged.
+func (o *outgoing) finish(ctx context.Context) {
+	target := o.drain(ctx)
+	o.mu.Lock()
+	lost := int(target - min(o.confirmed, target))
+	o.confirmed = max(o.confirmed, target)
+	o.mu.Unlock()
+	if lost > 0 {
+		o.direct.CountDropped(lost)
+		o.b.log.Warn("stopping before any member has acknowledged the latest best-effort broadcasts; they may be lost", slog.Int("messages", lost))
+	}
+}
+
+// close drains the log briefly, and stops all goroutines.
+func (o *outgoing) close() {
+	ctx, cancel := context.WithTimeout(o.ctx, drainSilence)
+	defer cancel()
+	o.finish(ctx)
+	o.tasks.Close()
+	o.cancel()
+	o.tasks.Wait()
+}
