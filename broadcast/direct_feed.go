@@ -24,7 +24,9 @@ const (
 	// callPause is how long a feed uses streams after a call was rejected.
 	callPause = 10 * time.Second
 
-	// streamInterval lets messages accumulate between two streams, each of which needs a new connection.
+	// Once a feed has caught up, messages accumulate until this long after the start of its last batch. Without that,
+	// a fast network would carry thousands of calls per second with one message each. A stream needs a new connection.
+	callInterval   = 2 * time.Millisecond
 	streamInterval = 200 * time.Millisecond
 )
 
@@ -112,7 +114,7 @@ func (o *outgoing) transmit(f *feed, work backlog) (count int, pause time.Durati
 	}
 	start := time.Now()
 	f.batchLimit = max(f.batchLimit, minBatch)
-	maxLimit := maxBatch
+	maxLimit, interval := maxBatch, callInterval
 	if work.peer.HasMailbox && start.After(f.avoidCallsUntil) && o.callsCtx.Err() == nil {
 		count, maxLimit, err = o.sendCall(f, work)
 	} else {
@@ -120,9 +122,10 @@ func (o *outgoing) transmit(f *feed, work backlog) (count int, pause time.Durati
 		var batch []byte
 		batch, count = encodeBatch(work.header, nil, work.entries, f.batchLimit, start)
 		err = o.b.gossip.SendReliable(o.ctx, work.peer.Name, batch)
-		if count == len(work.entries) {
-			pause = streamInterval
-		}
+		interval = streamInterval
+	}
+	if count == len(work.entries) {
+		pause = interval - time.Since(start)
 	}
 	switch {
 	case err != nil:
