@@ -189,11 +189,17 @@ func TestReplay(t *testing.T) {
 		answered, _ := io.Copy(io.Discard, c)
 		_ = c.Close()
 		const dialBack = 0xb1 // it brings a token that nobody waits for any more, and no handshake
-		if !bytes.HasPrefix(s.Bytes(), []byte{dialBack}) {
+		const unicast = 0xb0  // a broadcast may have opened one; its handshake fails at the Messenger, not at the gossip port
+		switch {
+		case bytes.HasPrefix(s.Bytes(), []byte{unicast}):
+		case !bytes.HasPrefix(s.Bytes(), []byte{dialBack}):
 			refused++
-		} else if answered > 0 {
+		case answered > 0:
 			t.Errorf("the copy of a dial back has got %d bytes", answered)
 		}
 	}
-	victim.wait("the streams are refused", func(now nodeReport) bool { return strangers(now) == refused })
+	last := victim.wait("the streams are refused", func(now nodeReport) bool { return strangers(now) == refused })
+	if len(last.Heard) != 2 {
+		t.Errorf("got the broadcasts %q after the replay, want two", last.Heard)
+	}
 }
