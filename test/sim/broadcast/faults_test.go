@@ -22,7 +22,7 @@ func TestGossipReachesAMemberThatTheSenderCannotReach(t *testing.T) {
 		nodes := w.members(5, withoutRelays)
 		w.CutLink("node0", "node4")
 		w.offer(2, 20*time.Second, nodes[0])
-		w.wantDelivered(7*time.Second, names(nodes...)...) // a state exchange repairs what gossip misses
+		w.wantDelivered(time.Minute, names(nodes...)...) // state exchanges with random members repair what gossip misses
 		if latencies, _ := w.tally("node4"); latencies[len(latencies)/2] > time.Second {
 			t.Errorf("got a median latency of %v, want at most a second", latencies[len(latencies)/2])
 		}

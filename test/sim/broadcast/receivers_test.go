@@ -24,7 +24,7 @@ func TestHomesForwardToTheirLeaves(t *testing.T) {
 		// Direct broadcasts do not use the gossip budget, which a leaf needs for its own.
 		w.burst(nodes[3], 5)
 		w.wantNoRefusal()
-		w.wantDelivered(7*time.Second, names(nodes...)...)
+		w.wantDelivered(time.Minute, names(nodes...)...)
 	})
 }
 

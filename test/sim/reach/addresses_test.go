@@ -196,8 +196,10 @@ func TestSecondWitnessEndsALie(t *testing.T) {
 		w.Start("liar", liar(public(3), public(9)).on(w.server(1)))
 		honest := w.Start("honest", w.server(2), seedAt(1))
 		cloud := w.Start("cloud", w.cloud(3), seedAt(1))
-		w.wantAddr(cloud, public(9)) // a join knows no second witness yet
-		w.Within(5*time.Second, "it withdraws the address", func() bool { return cloud.Addr() != gossip(public(9)).String() })
+		// A join knows no second witness at first, but may meet one while it waits for the members to list the node.
+		w.Within(5*time.Second, "it takes the address and withdraws it", func() bool {
+			return said(cloud, "no longer reachable at its mapped address") && cloud.Addr() != gossip(public(9)).String()
+		})
 		w.Within(30*time.Second, "it signs the true one", func() bool { return hasSigned(cloud, public(3)) })
 		w.wantTalk(honest, cloud)
 	})
