@@ -242,7 +242,7 @@ const (
 //	Handled []string          // with Acked, the nodes whose handlers succeeded
 //	Failed  map[string]error  // nodes and groups that may not have handled the message
 //	Down    []string          // subscribers that are listed as failed
-//	Complete() bool           // false if a subscriber failed or a member did not report its subscriptions
+//	Complete() bool           // false if a subscriber failed or may be unknown, or with Acked, if all are down
 type PublishReceipt = pubsub.Receipt
 
 // BroadcastReceipt reports the result of a [Broadcast] for each member.

@@ -310,3 +310,20 @@ func TestWatchReportsDeletionsThatItMissed(t *testing.T) {
 		}
 	})
 }
+
+func TestPublishToASubscriberThatIsDown(t *testing.T) {
+	ctx := t.Context()
+	a, c := startNode(t, "--profile", "local")
+	b := newNode(t, a.machine, "b", "--profile", "local", "--join", must(c.Members(ctx))[0].Addr).start()
+	must(b.client().Subscribe(ctx, "t", func(context.Context, client.Message) error { return nil }))
+	if r := must(c.Publish(ctx, "t", nil, client.Acked())); r.Nodes != 1 || !r.Complete {
+		t.Errorf("while b is alive: %+v", r)
+	}
+	b.kill()
+	testwait.For(t, "b is down", func() bool { return len(must(c.Publish(ctx, "t", nil)).Down) == 1 })
+	r, err := c.Publish(ctx, "t", nil, client.Acked())
+	wantError(t, err, client.ErrIncomplete, client.ErrNotDelivered)
+	if r.Complete || len(r.Down) != 1 {
+		t.Errorf("while b is down: %+v", r)
+	}
+}

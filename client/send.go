@@ -43,6 +43,19 @@ type Receipt struct {
 
 	// Failed has an [*Error] for each receiver that has missed the message, or may have.
 	Failed map[string]error
+
+	// The remaining fields are set only by [Client.Publish].
+
+	Nodes  int // nodes with a subscriber outside of groups
+	Groups int // groups of subscribers
+
+	// Complete reports whether Failed and Lacking are empty. With [Acked], it also requires that a subscriber has
+	// handled the message if any are down.
+	Complete bool
+
+	Lacking []string // nodes that did not report their subscribers in time
+	Down    []string // subscribing nodes that are listed as failed
+	Denied  []string // subscribing nodes that the policy excludes
 }
 
 // Broadcast sends a message to all other nodes, and waits until each of them has handled it or failed. If a node has
@@ -71,10 +84,14 @@ func (c *Client) broadcast(ctx context.Context, m *outgoing, opts []CallOption) 
 
 // Publish sends a message to all subscribers of the topic, on any node. It returns when the agent has queued the
 // message, unless you pass [Acked]. A topic without subscribers is not an error, unless you pass [RequireSubscribers].
+// With Acked, the error matches [ErrIncomplete] unless the receipt is complete.
 func (c *Client) Publish(ctx context.Context, topic string, body []byte, opts ...CallOption) (Receipt, error) {
 	result, err := c.deliver(ctx, newOutgoing(api.KindPublish, "", topic, body), opts)
 	p := result.Published
-	return Receipt{Receivers: p.Nodes + p.Groups, Handled: p.Handled, Failed: failures(p.Failed)}, err
+	return Receipt{
+		Receivers: p.Nodes + p.Groups, Handled: p.Handled, Failed: failures(p.Failed),
+		Nodes: p.Nodes, Groups: p.Groups, Complete: p.Complete, Lacking: p.Lacking, Down: p.Down, Denied: p.Denied,
+	}, err
 }
 
 func failures(sets ...map[string]api.Failure) (errs map[string]error) {

@@ -124,7 +124,8 @@ func TestPublisherThatBeginsDuringAPartitionTellsTheGap(t *testing.T) {
 		w.Cut("b", "idle")
 		w.Converge()
 		for range 10 {
-			w.equal("down", w.publish(a, "t", "lost", pubsub.Acked).Down, "[b]")
+			r, err := a.Topics.Publish(w.Context(), "t", []byte("lost"), pubsub.Acked)
+			w.equal("incomplete, down", []any{errors.Is(err, pubsub.ErrIncomplete), r.Down}, "[true [b]]")
 		}
 		w.Heal()
 		w.Converge()

@@ -50,3 +50,26 @@ func TestSubscribersThatWereDownLearnWhatTheyMissed(t *testing.T) {
 		w.equal("missed", []uint64{plain.Missed(), alone.Missed(), shared[0].Missed() + shared[1].Missed()}, "[3 3 0]")
 	})
 }
+
+func TestAckedPublishFailsIfAllSubscribersAreDown(t *testing.T) {
+	simulate(t, func(w *world) {
+		a, b := w.node("a"), w.node("b")
+		w.subscribe(b, "*", ignore)
+		w.subscribe(a, "shared", ignore)
+		w.subscribe(a, "deferred", func(context.Context, pubsub.Message) error { return pubsub.ErrDeferred })
+		w.publish(a, "t", "", pubsub.Acked)
+		w.Cut("b")
+		w.Converge()
+
+		r, err := a.Topics.Publish(w.Context(), "t", nil, pubsub.Acked)
+		w.equal("incomplete, complete, down", []any{errors.Is(err, pubsub.ErrIncomplete), r.Complete(), r.Down}, "[true false [b]]")
+		_, err = a.Topics.Publish(w.Context(), "t", nil, pubsub.Acked, pubsub.RequireSubscribers)
+		w.equal("no subscribers", errors.Is(err, pubsub.ErrNoSubscribers), true)
+		r, err = a.Topics.Publish(w.Context(), "deferred", nil, pubsub.Acked)
+		w.equal("deferred", []any{errors.Is(err, pubsub.ErrIncomplete), outcomes(r)}, "[true map[a:UNKNOWN]]")
+
+		w.equal("complete without Acked", w.publish(a, "t", "").Complete(), true)
+		r = w.publish(a, "shared", "", pubsub.Acked)
+		w.equal("with a live subscriber", []any{r.Complete(), r.Handled, r.Down}, "[true [a] [b]]")
+	})
+}

@@ -166,6 +166,10 @@ func TestLinesThatFail(t *testing.T) {
 	h.feed(three, "push", "--lines", "--keep-going", "-t", "unheard", "node1").ended(t, 7, "NOT DELIVERED: lines 1-3\n")
 	h.feed(three, "publish", "--lines", "--keep-going", "--require", "unheard").ended(t, 7, "NOT DELIVERED: lines 1-3\n")
 	h.feed(three, "publish", "--lines", "unheard").ended(t, 0, "line 1 went to no subscriber", "3 lines queued")
+	h.feed(three, "publish", "--lines", "--acked", "unheard").ended(t, 0, "3 lines published (3 to no subscriber)")
+	if r := h.feed(three, "publish", "--lines", "--acked", "--json", "unheard"); strings.Count(r.out, `"outcome":"queued"`) != 3 {
+		t.Errorf("acknowledged lines without a subscriber: %s", r.out)
+	}
 	h.feed("\xff\xfea\x00", "send", "--lines", "node1").ended(t, 1, "no line was sent", "UTF-16")
 	h.fails(1, []string{"--file"}, "send", "--lines", "node1", "jobs.txt")
 	h.fails(1, []string{"require --lines"}, "send", "--parallel", "1", "node1", "x")

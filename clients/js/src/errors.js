@@ -54,15 +54,22 @@ export function textOf(thrown) {
  */
 export function decodeError(fields, node, body) {
   const error = new ParleyError(fields.code ?? "internal", fields.message ?? "", fields.outcome);
-  const receipt = fields.receipt ?? fields.published ?? {};
-  const failures = Object.entries({ ...receipt.unreached, ...receipt.failed });
-  error.failed = Object.fromEntries(failures.map(([name, f]) => [name, new ParleyError(f.code ?? "internal", f.error, f.outcome)]));
+  error.failed = decodeFailures(fields.receipt ?? fields.published ?? {});
   error.node = node;
   if (fields.exit_code !== undefined) {
     error.exitCode = fields.exit_code;
     error.output = body;
   }
   return error;
+}
+
+/**
+ * Returns the error of each receiver that the receipt of a broadcast or publish reports as failed.
+ * @param {any} receipt
+ */
+export function decodeFailures(receipt) {
+  const failures = Object.entries({ ...receipt.unreached, ...receipt.failed });
+  return Object.fromEntries(failures.map(([name, f]) => [name, new ParleyError(f.code ?? "internal", f.error, f.outcome)]));
 }
 
 /**

@@ -151,6 +151,19 @@ test("a gap is reported when it is over", async (t) => {
   assert.deepEqual(wasConnected, [true, false]);
 });
 
+test("the receipt lists a subscriber that is down", async (t) => {
+  const machine = Machine.of(t);
+  const a = await machine.agent("a", "--profile", "local");
+  const b = await machine.agent("b", "--profile", "local", "--join", a.info.addr);
+  await (await machine.connect({ agent: "b" })).subscribe("t", () => {});
+  const client = await machine.connect({ agent: "a" });
+  await client.publish("t", "", { acked: true, timeout });
+  await b.kill();
+  await until(() => a.run("members").includes("failed"));
+  assert.deepEqual((await client.publish("t", "", { confirm: true })).down, ["b"]);
+  await fails(client.publish("t", "", { acked: true }), "partial", NOT_DELIVERED);
+});
+
 test("a publisher waits for room, and hears of the loss", async (t) => {
   const { agent, client } = await agentAndClient(t);
   let published = 0;

@@ -224,7 +224,7 @@ for (const way of ["socket", "gateway"]) {
       const subscription = await b.subscribe(topic, { limit: 1 });
       const publishing = a.publish(topic, "still", { acked: true, timeout });
       for await (const m of subscription) assert.equal(await Promise.race([publishing, sleep(50, m.text)]), "still");
-      assert.deepEqual(await publishing, { nodes: 1, groups: 0, handled: ["b"] });
+      assert.deepEqual(await publishing, { nodes: 1, groups: 0, handled: ["b"], complete: true, failed: {}, lacking: [], down: [], denied: [] });
     });
 
     it("never reports the message of a broken loop as handled", async () => {

@@ -42,6 +42,17 @@ class Finding(AsyncCase):
         self.machine.dir.chmod(0o777)
         await self.fails(parley.connect(), "agent_unreachable", None)
 
+    async def test_receipt_lists_a_subscriber_that_is_down(self) -> None:
+        a = self.machine.agent("a", "--profile", "local")
+        b = self.machine.agent("b", "--profile", "local", "--join", a.info()["addr"])
+        await (await self.connect(agent="b")).subscribe("t", lambda m: None)
+        client = await self.connect(agent="a")
+        await client.publish("t", acked=True, timeout=LIMIT)
+        b.kill()
+        await until(lambda: "failed" in a.run("members"))
+        self.assertEqual(await client.publish("t", confirm=True), parley.Published(0, 0, [], down=["b"]))
+        await self.fails(client.publish("t", acked=True), "partial", NOT_DELIVERED)
+
     async def test_client_stays_with_its_node(self) -> None:
         a = self.machine.agent("a")
         client = await self.connect()

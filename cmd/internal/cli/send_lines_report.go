@@ -26,6 +26,7 @@ type linesReport struct {
 	note       string      // what is printed for them
 	blanks     int         // empty lines that stand for failed requests, and are not yet printed
 	succeeded  bool        // some line has
+	unhandled  int64       // acknowledged publishes that succeeded without a subscriber
 	escaped    bool        // a line end in a reply was
 	outputLost error
 }
@@ -43,12 +44,13 @@ type (
 		api.Published
 	}
 	failedLine struct {
-		Line    int64                  `json:"line"`
-		Outcome string                 `json:"outcome"`
-		Code    api.Code               `json:"code"`
-		Error   string                 `json:"error"`
-		Node    string                 `json:"node,omitempty"`   // the member of a group that had the message
-		Failed  map[string]api.Failure `json:"failed,omitempty"` // receivers of a publish
+		Line    int64    `json:"line"`
+		Outcome string   `json:"outcome"`
+		Code    api.Code `json:"code"`
+		Error   string   `json:"error"`
+		Node    string   `json:"node,omitempty"` // the member of a group that had the message
+
+		*api.Published // nil without a receipt
 	}
 )
 
@@ -74,9 +76,13 @@ func (r *linesReport) record(l lines.Result) any {
 	switch {
 	case l.Err != nil:
 		code, outcome := lines.Classify(l.Err)
-		return failedLine{Line: l.Line, Outcome: outcome, Code: code, Error: l.Err.Error(), Node: l.Member, Failed: l.Published.Failed}
+		failed := failedLine{Line: l.Line, Outcome: outcome, Code: code, Error: l.Err.Error(), Node: l.Member}
+		if l.Published.Topic != "" {
+			failed.Published = &l.Published
+		}
+		return failed
 	case r.message.Kind == api.KindPublish:
-		return publishedLine{Line: l.Line, Outcome: r.message.Outcome(), Size: l.Size, Published: l.Published}
+		return publishedLine{Line: l.Line, Outcome: r.message.OutcomeOf(l.Result), Size: l.Size, Published: l.Published}
 	}
 	s := sentOf(r.message, l.Result, l.Took)
 	s.Size, s.Bytes = int(l.Size), int(l.Size)
@@ -109,6 +115,9 @@ func (r *linesReport) printReply(l lines.Result, reply []byte) error {
 // noteSuccess warns if the first message that succeeds has no receiver yet.
 func (r *linesReport) noteSuccess(l lines.Result) {
 	r.sayFailure()
+	if r.message.OutcomeOf(l.Result) != r.message.Outcome() {
+		r.unhandled++
+	}
 	if r.succeeded {
 		return
 	}
@@ -205,15 +214,18 @@ func (r *linesReport) summary(s lines.Summary) error {
 	case api.KindOutbox:
 		what = "send to " + d.Node
 	}
-	total := counted(int(s.Lines), "line")
+	total, outcome := counted(int(s.Lines), "line"), d.Outcome()
+	if r.unhandled > 0 {
+		outcome = sprintf("published (%d to no subscriber)", r.unhandled)
+	}
 	if s.Succeeded == s.Lines && s.Stop == nil {
 		if !r.json && d.Kind != api.KindRequest {
-			r.call.Say("%s: %s %s, %s", what, total, d.Outcome(), counted(int(s.Bytes), "byte"))
+			r.call.Say("%s: %s %s, %s", what, total, outcome, counted(int(s.Bytes), "byte"))
 		}
 		return nil
 	}
 
-	parts := append([]string{sprintf("%s: %d of %s %s", what, s.Succeeded, total, d.Outcome())}, s.Failures()...)
+	parts := append([]string{sprintf("%s: %d of %s %s", what, s.Succeeded, total, outcome)}, s.Failures()...)
 	switch {
 	case s.Stop == nil:
 	case s.Lines == 0:

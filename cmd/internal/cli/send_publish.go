@@ -20,7 +20,9 @@ subscription group, and prints the count. Exit code 0 means that the copies are 
 if there are no subscribers. To reach "parley listen", use "parley send --topic" instead.
 
 With --acked, the output has one line per receiver, and the exit code is 6 if any did not
-handle the message. With --require or --wait, the exit code is 7 if there is no subscriber.
+handle the message. Subscribers that are listed as failed cause that code only if no other
+subscriber handled it. With --require or --wait, the exit code is 7 if there is no live
+subscriber.
 
 With --keep, the local agent retains the message for later subscribers, until any node
 publishes another with --keep on that topic or the agent exits. --keep with an empty body

@@ -19,6 +19,9 @@ func (s *puppet) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq
 // publish fails for the body "partial".
 func (s *puppet) publish(ctx context.Context, d api.Delivery) (api.Published, error) {
 	p := api.Published{Topic: d.Topic, Nodes: 1, Complete: true}
+	if d.Acked {
+		p.Handled = []string{"a"}
+	}
 	if some := []string{"a"}; string(d.Body) == "partial" {
 		p = api.Published{Handled: some, Lacking: some, Down: some, Denied: some, Similar: "t", Failed: map[string]api.Failure{"b": {Error: "why", Outcome: api.Unknown}}}
 	}

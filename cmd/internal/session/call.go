@@ -112,7 +112,7 @@ func (c *clientCall) run(ctx context.Context, cancel context.CancelFunc, d api.D
 		c.fail(r.Member, err)
 		return
 	}
-	result := frame.FromAgent{Type: frame.TypeResult, Outcome: d.Outcome()}
+	result := frame.FromAgent{Type: frame.TypeResult, Outcome: d.OutcomeOf(r)}
 	switch d.Kind {
 	case api.KindSend, api.KindRequest:
 		c.handled(r.Member, r.Reply, nil)

@@ -55,6 +55,15 @@ func ListenerAdvice(node, topic string) string {
 		display.Word(node), display.Word(topic), display.Argument(topic, "TOPIC"), display.Argument(node, "NODE"))
 }
 
+// OutcomeOf is like Outcome, but takes the result into account. An acknowledged publish succeeds if the topic has no
+// subscribers, and is then only queued.
+func (d Delivery) OutcomeOf(r Result) string {
+	if d.Kind == KindPublish && len(r.Published.Handled) == 0 {
+		return OutcomeQueued
+	}
+	return d.Outcome()
+}
+
 // check returns the fault that the receipt amounts to, or nil.
 func (p Published) check(o SendOptions) error {
 	var f *Fault
@@ -62,14 +71,18 @@ func (p Published) check(o SendOptions) error {
 	case o.Acked && len(p.Failed) > 0:
 		reason := fmt.Sprintf("publish to %q failed for %d of %d receivers", p.Topic, len(p.Failed), p.Nodes+p.Groups)
 		f = Explain(CodePartial, "", reason, Advise("%s", SeeReceipt{}), nil)
-	case o.Acked && !p.Complete:
+	case o.Acked && len(p.Lacking) > 0:
 		f = NewFault(CodePartial, "", fmt.Sprintf(`publish to %q may have missed subscribers at %s, which did not respond; run "parley doctor"`, p.Topic, strings.Join(p.Lacking, ", ")), nil)
-	case o.Require && p.Nodes+p.Groups == 0:
+	case p.Nodes+p.Groups == 0 && (o.Require || o.Acked && len(p.Down) > 0):
+		code := CodePartial
+		if o.Require {
+			code = CodeNoListener
+		}
 		why, next := p.whyNobody()
 		if o.Keep {
-			f = Explain(CodeNoListener, Unknown, fmt.Sprintf("publish to %q has not reached any subscriber yet (%s), and is retained for later ones: %s", p.Topic, Unknown, why), next, nil)
+			f = Explain(code, Unknown, fmt.Sprintf("publish to %q has not reached any subscriber yet (%s), and is retained for later ones: %s", p.Topic, Unknown, why), next, nil)
 		} else {
-			f = Explain(CodeNoListener, NotDelivered, fmt.Sprintf("publish to %q failed (%s): %s", p.Topic, NotDelivered, why), next, nil)
+			f = Explain(code, NotDelivered, fmt.Sprintf("publish to %q failed (%s): %s", p.Topic, NotDelivered, why), next, nil)
 		}
 	default:
 		return nil
@@ -82,7 +95,9 @@ func (p Published) check(o SendOptions) error {
 func (p Published) whyNobody() (why string, next Advice) {
 	switch {
 	case len(p.Down) > 0:
-		return "its subscribers are listed as failed", Advise("see %s", Command("members"))
+		return "its subscribers are listed as failed: " + display.Some(p.Down), Advise("see %s", Command("members"))
+	case len(p.Lacking) > 0:
+		return "its subscribers are unknown, because " + display.Some(p.Lacking) + " did not respond", Advise("run %s", Command("doctor"))
 	case len(p.Denied) > 0:
 		return "this node's policy excludes its subscribers", Advise(`add a "subscribe" line to the "policy" file, or to the published policy`)
 	case p.advice() != "":

@@ -544,4 +544,14 @@ export interface Published {
   nodes: number;
   groups: number;
   handled: string[];
+  /** Whether `failed` and `lacking` are both empty. */
+  complete: boolean;
+  /** An error for each receiver whose copy was dropped. */
+  failed: Record<string, ParleyError>;
+  /** The nodes that did not report their subscribers in time. */
+  lacking: string[];
+  /** The subscribing nodes that are listed as failed. */
+  down: string[];
+  /** The subscribing nodes that the policy excludes. */
+  denied: string[];
 }

@@ -12,7 +12,7 @@ from ._arguments import (
 )
 from ._changes import Changes
 from ._connection import Connection
-from ._errors import Error
+from ._errors import Error, decode_failures
 from ._forced_exit import limit_exit_time
 from ._frames import DEFAULT_TIMEOUT, Encode, encode_body, options, plain_template, publish_template, template
 from ._gateway import Gateway
@@ -231,8 +231,9 @@ class Client:
         if acked or require or confirm:
             more = message_options(headers, keep=keep, acked=acked, require=require)
             result, _ = await self._connection.call("publish", None, topic, data, timeout, more)
-            published = result["published"]
-            return Published(published["nodes"], published["groups"], published.get("handled", []))
+            p = result["published"]
+            return Published(p["nodes"], p["groups"], p.get("handled", []), p["complete"], decode_failures(p),
+                             p.get("lacking", []), p.get("down", []), p.get("denied", []))
         if headers or keep:
             await self._send_quiet("publish", None, topic, data, timeout, message_options(headers, keep=keep))
         elif timeout != DEFAULT_TIMEOUT or not (lane := self._connection.publishes_with_room(len(data))):

@@ -141,10 +141,14 @@ def decode_error(fields: dict[str, Any], node: str | None = None, body: bytes = 
     if "exit_code" in fields:
         error.exit_code = fields["exit_code"]
         error.output = body
-    receipt = fields.get("receipt") or fields.get("published") or {}
-    for name, at_node in {**receipt.get("unreached", {}), **receipt.get("failed", {})}.items():
-        error.failed[name] = Error(at_node.get("code", "internal"), at_node.get("error", ""), at_node.get("outcome"))
+    error.failed = decode_failures(fields.get("receipt") or fields.get("published") or {})
     return error
+
+
+def decode_failures(receipt: dict[str, Any]) -> dict[str, Error]:
+    """Return the error of each receiver that the receipt of a broadcast or publish reports as failed."""
+    failures = {**receipt.get("unreached", {}), **receipt.get("failed", {})}
+    return {name: Error(f.get("code", "internal"), f.get("error", ""), f.get("outcome")) for name, f in failures.items()}
 
 
 class ErrorLog:
