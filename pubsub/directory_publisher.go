@@ -2,6 +2,7 @@ package pubsub
 
 import (
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -232,8 +233,30 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 		// The subscription may be older than the topic, so its Known has not waited for this node.
 		x.doubtLocked(p)
 		x.lackLocked(p)
+	} else if p.have == 0 && x.acknowledgesLocked(p) {
+		x.deferFetchLocked(p)
 	}
 	x.startFetchingLocked(p)
+}
+
+// deferFetchLocked delays the first fetch from a new subscriber by a random time, because the homes report it to all
+// publishers of a large fleet at the same moment. The subscriber gets about 300 connections per second, after an
+// initial second's worth.
+func (x *publisher) deferFetchLocked(p *peer) {
+	if spread := 3*x.deps.fleet.RedialWindow() - time.Second; spread > 0 && p.deferredUntil.IsZero() {
+		p.deferredUntil = time.Now().Add(rand.N(spread))
+	}
+}
+
+// hastenFetchLocked ends that delay, because a Publish or the subscriber is waiting for the fetch.
+func (x *publisher) hastenFetchLocked(p *peer) {
+	if now := time.Now(); now.Before(p.deferredUntil) {
+		p.deferredUntil = now
+		if _, isLacking := x.lacking[p]; isLacking {
+			x.lacking[p] = now // Publish waits as long as for any other fetch
+		}
+		x.progress.Notify()
+	}
 }
 
 // doubtLocked notes that p may subscribe to a topic of this node although the fetched interest does not show it.

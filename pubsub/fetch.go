@@ -26,6 +26,8 @@ type peerInterest struct {
 	expired  bool // changes may have been missed, and the fetch for that has not begun yet
 	mustAck  bool // a further fetch has to tell the peer that this node has its revision; see acknowledgesLocked
 
+	deferredUntil time.Time // no fetch starts earlier; see deferFetchLocked
+
 	// Signs of subscriptions, for a peer that does not answer; see excuseLocked.
 	offers  bool // its metadata has Service; of a peer that is down, the last known
 	named   bool // a rendezvous node has named it, or it has notified this node
@@ -102,6 +104,9 @@ func (x *publisher) renewLeasesLocked() {
 // interestPauseLocked returns how much longer a Publish that began then waits for lacking interest.
 // The time of a peer runs only once, so a silent one does not delay each message anew.
 func (x *publisher) interestPauseLocked(began time.Time) (pause time.Duration) {
+	for p := range x.lacking {
+		x.hastenFetchLocked(p)
+	}
 	for p, since := range x.lacking {
 		waited := max(time.Since(since), time.Since(began))
 		if waited < x.cfg.InterestWait {
@@ -169,6 +174,7 @@ func (x *publisher) announce(i instance, revision uint64) *peer {
 	}
 	p.want = max(p.want, revision)
 	x.noteNamedLocked(p)
+	x.hastenFetchLocked(p)
 	// Another node's Known waits for the fetch, so Publish need not. A subscription of this node
 	// gets what the node publishes as soon as Subscribe has returned.
 	if i == x.self() {
@@ -202,6 +208,10 @@ func (x *publisher) fetch(p *peer) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for p.presence == alive && p.ctx.Err() == nil && p.needsFetch() {
+		if delay := time.Until(p.deferredUntil); delay > 0 {
+			x.awaitLocked(p.ctx, delay)
+			continue
+		}
 		err := x.fetchOnceLocked(p)
 		if err == nil {
 			retry.Reset()

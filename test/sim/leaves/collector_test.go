@@ -1,0 +1,69 @@
+//go:build integration
+
+package leaves
+
+import (
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+)
+
+// sensors starts leaves that have each published a reading.
+func (w *world) sensors(count int) (all []*node) {
+	for i := range count {
+		n := w.leaf(fmt.Sprint("dev-", i), device)
+		w.publish(n, "readings", "before")
+		all = append(all, n)
+	}
+	return all
+}
+
+// collector starts a member that is no home, and counts the SYNs that reach its host. Its host accepts one connection
+// per gap after a burst of two, and drops the other SYNs.
+func (w *world) collector(gap time.Duration) (_ *node, syns *atomic.Int64) {
+	n := w.prepare("collector", false, func(cfg *parley.Config) { cfg.Cluster.MaxLeaves = -1 })
+	syns = new(atomic.Int64)
+	var due time.Time // the network serializes the calls
+	w.net.Firewall(n.first, func(_ uint16, udp bool) bool {
+		if udp {
+			return true
+		}
+		syns.Add(1)
+		if earliest := time.Now().Add(-gap); due.Before(earliest) {
+			due = earliest
+		}
+		if due.After(time.Now()) {
+			return false
+		}
+		due = due.Add(gap)
+		return true
+	})
+	must(w.t, n.Join(w.t.Context()))
+	return n, syns
+}
+
+func TestLargeFleetSpreadsItsFirstFetches(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.quiet = true
+		w.members(1)
+		sensors := w.sensors(300)
+		time.Sleep(time.Minute) // until the home has announced the size of the fleet
+		collector, syns := w.collector(0)
+		time.Sleep(5 * time.Second)
+		before := syns.Load()
+		in := w.listen(collector, "readings")
+		time.Sleep(150 * time.Millisecond)
+		if early := syns.Load() - before; early > 150 {
+			t.Errorf("%d of %d publishers have dialed within 150 ms", early, len(sensors))
+		}
+		// A publisher with a message does not wait for its turn.
+		for _, n := range sensors[:20] {
+			go func() { _, _ = n.Topics.Publish(t.Context(), "readings", []byte("after")) }()
+		}
+		w.within(350*time.Millisecond, "the readings arrive", func() bool { return in.count() == 20 })
+		must(t, w.known(in, time.Second))
+	})
+}
