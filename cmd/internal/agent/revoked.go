@@ -17,15 +17,16 @@ const (
 	hearsayInterval = time.Hour   // between the warnings while members still answer
 )
 
-// isRevoked reports whether a peer calls this node revoked, and no member answers it.
-func isRevoked(s cluster.Stats) bool {
-	return s.Alive <= 1 && isCalledRevoked(s)
+// isRevoked reports whether a peer calls this node revoked, and no member answers it. The neighbors of a leaf do not
+// count, because they have no home to learn of the revocation from if they were revoked too.
+func isRevoked(s cluster.Stats, isLeaf bool) bool {
+	return (s.Alive <= 1 || isLeaf && s.Leaves.Homes == 0) && isCalledRevoked(s)
 }
 
 // whyRevoked returns the cause and its remedy, or "".
 func (a *Agent) whyRevoked() string {
 	s := a.Cluster.Stats()
-	if !isRevoked(s) {
+	if !isRevoked(s, a.Cluster.Reach().Leaf) {
 		return ""
 	}
 	remedy := s.Refusal.Remedy
@@ -44,12 +45,12 @@ func (a *Agent) watchRevoked() {
 		changed = a.Cluster.GroupsChanged()
 		checked = time.Now()
 
-		// Nodes that were revoked together still answer each other.
-		if s := a.Cluster.Stats(); isCalledRevoked(s) && !isRevoked(s) && time.Since(warned) > hearsayInterval {
+		// Members that were revoked together still answer each other.
+		why := a.whyRevoked()
+		if s := a.Cluster.Stats(); isCalledRevoked(s) && why == "" && time.Since(warned) > hearsayInterval {
 			a.log.Warn(`a peer reports that this node is revoked; check with "parley ca list"`, "peer", s.Refusal.Node)
 			warned = time.Now()
 		}
-		why := a.whyRevoked()
 		switch {
 		case why != "" && !wasRevoked:
 			a.log.Error(why)

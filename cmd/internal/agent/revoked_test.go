@@ -8,10 +8,21 @@ import (
 
 func TestOnePeersWordShutsNoMemberOut(t *testing.T) {
 	revoked := cluster.Refusal{Node: "liar", Reason: `rejects this node's certificate: "it is revoked"`}
-	if isRevoked(cluster.Stats{Alive: 2, Refusal: revoked}) {
+	if isRevoked(cluster.Stats{Alive: 2, Refusal: revoked}, false) {
 		t.Error("a node that a member accepts is shut out")
 	}
-	if isRevoked(cluster.Stats{Alive: 1}) {
+	if isRevoked(cluster.Stats{Alive: 1}, false) {
 		t.Error("a node that is only alone is shut out")
+	}
+}
+
+func TestOnlyAHomeKeepsARevokedLeafReady(t *testing.T) {
+	s := cluster.Stats{Alive: 2, Refusal: cluster.Refusal{Node: "hub", Reason: `rejects this node's certificate: "it is revoked"`}}
+	if !isRevoked(s, true) {
+		t.Error("a leaf that only its neighbor accepts is ready")
+	}
+	s.Leaves.Homes = 1
+	if isRevoked(s, true) {
+		t.Error("a leaf that a home accepts is not ready")
 	}
 }
