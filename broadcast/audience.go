@@ -1,17 +1,15 @@
 package broadcast
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/fanout"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
-
-// downTimeout is how long an observer waits for the list of members that are down before it starts a query.
-const downTimeout = 2 * time.Second
 
 // queryAudience returns the nodes that a query is for: the members of group, or all members if group is empty. Unlike
 // for a broadcast, that includes this node, and a group is not an error if its members are only down.
@@ -26,13 +24,15 @@ func (b *Broadcaster) queryAudience(ctx context.Context, group string) (live []s
 	case group == "" && err != nil:
 		return nil, nil, err
 	case b.isObserver():
-		b.addDown(ctx, &to)
+		b.fetchDown(ctx, to).addTo(&to)
 	case group == "":
 		to.live[b.self] = true
 	}
 	switch {
-	case len(to.live)+len(to.unreached) > 0:
+	case len(to.live) > 0 || countNodes(to.unreached) > 0:
 		return slices.Sorted(maps.Keys(to.live)), to.unreached, nil
+	case len(to.unreached) > 0 && !errors.Is(err, wiring.ErrPartialView):
+		return nil, to.unreached, nil // neither "alone" nor "empty group" is known to be true
 	case err == nil:
 		return nil, nil, ErrAlone
 	}
@@ -43,37 +43,49 @@ func (b *Broadcaster) queryAudience(ctx context.Context, group string) (live []s
 // unreached members along with the error.
 func (b *Broadcaster) knownAudience(ctx context.Context, group string) (audience, error) {
 	if group == "" {
-		if err := b.deps.tracker.AwaitTracked(ctx, ""); err != nil {
-			return audience{}, err // a partial list would hide the nodes that are missed
+		err := b.deps.tracker.AwaitTracked(ctx, "")
+		if err != nil && !errors.Is(err, wiring.ErrPartialView) {
+			return audience{}, err
 		}
-		live, unreached := b.members()
-		return audience{"", live, unreached}, nil
+		var to audience
+		to.live, to.unreached = b.members()
+		to.notePartial(err)
+		return to, nil
 	}
 	to, err := b.audienceOf(ctx, group)
 	if err != nil && b.deps.roster != nil {
 		to.unreached = notAmong(nil, b.deps.roster.Expected(group, RestartWindow))
+		to.notePartial(err)
 	}
 	return to, err
 }
 
-// addDown asks a few members concurrently for the nodes that are down, and uses the first answer. It prefers members of
-// the audience, so that other nodes see no traffic.
-func (b *Broadcaster) addDown(ctx context.Context, to *audience) {
-	candidates := to.live
-	if len(candidates) == 0 {
-		candidates = b.gossip.Recipients(mailboxService)
+// notePartial adds the entry for the nodes that could not be looked up, if err reports that there may be some.
+func (a *audience) notePartial(err error) {
+	if errors.Is(err, wiring.ErrPartialView) {
+		a.addUnreached(cmp.Or(a.group, allNodes), &partialViewError{"this node is a leaf that cannot reach any home", err})
 	}
-	plan := fanout.Plan{Parallel: downQueries, Timeout: downTimeout}
-	for node, hasMailbox := range candidates {
-		if hasMailbox && len(plan.Nodes) < downQueries {
-			plan.Nodes = append(plan.Nodes, node)
+}
+
+// allNodes is the key of a partialViewError if the audience is not a group.
+const allNodes = "*"
+
+// partialViewError is the entry of Receipt.Unreached for the nodes that could not be looked up.
+type partialViewError struct {
+	why   string
+	cause error // may be nil
+}
+
+func (e *partialViewError) Error() string        { return wiring.ErrPartialView.Error() + ": " + e.why }
+func (e *partialViewError) Unwrap() error        { return e.cause }
+func (e *partialViewError) Is(target error) bool { return target == wiring.ErrPartialView }
+
+// countNodes returns the number of entries that stand for a single node.
+func countNodes(errs map[string]error) (count int) {
+	for name := range errs {
+		if name != allNodes && !codec.IsGroup(name) {
+			count++
 		}
 	}
-	fetch := func(ctx context.Context, member string) ([]string, error) { return b.fetchDown(ctx, member, to.group) }
-	for r := range fanout.Run(ctx, plan, fetch) {
-		if r.Err == nil {
-			to.addListedDown(r.Node, r.Value)
-			return
-		}
-	}
+	return count
 }

@@ -15,6 +15,7 @@ type deps struct {
 	direct   wiring.DirectGossip   // nil: direct broadcasts are received, but not acknowledged by datagram
 	fetcher  wiring.ServiceFetcher
 	tracker  wiring.LeafTracker
+	leaves   wiring.LeafChecker
 	lineages underlay.Lineages
 
 	authorizer wiring.Authorizer    // nil: only the node's policy applies
@@ -34,6 +35,7 @@ func resolveDeps(g Gossip, s Sender, h Handler) deps {
 	d := deps{
 		fetcher:  wiring.ServiceFetcherOf(g),
 		tracker:  wiring.LeafTrackerOf(g),
+		leaves:   wiring.LeafCheckerOf(g),
 		lineages: underlay.LineagesOf(wiring.RouterOf(g)),
 		results:  wiring.ResultRecorderOf(s),
 		maxBatch: minBatch,

@@ -49,10 +49,13 @@ type PartialError struct {
 func (e *PartialError) Error() string {
 	const shown = 3
 	var s strings.Builder
-	if errors.Is(e, errUnconfirmed) {
+	switch failed := countNodes(e.Failed); {
+	case errors.Is(e, errUnconfirmed):
 		s.WriteString("broadcast: no handler confirmed the message: ")
-	} else {
-		fmt.Fprintf(&s, "broadcast: %d of %d members failed: ", len(e.Failed), len(e.Failed)+e.Handled+e.Written)
+	case failed == 0:
+		s.WriteString("broadcast: the list of recipients is incomplete: ")
+	default:
+		fmt.Fprintf(&s, "broadcast: %d of %d members failed: ", failed, failed+e.Handled+e.Written)
 	}
 	for i, name := range e.Names() {
 		if i == shown {

@@ -1,19 +1,23 @@
 package broadcast
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/fanout"
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 const (
 	maxDown     = 1024 // names in a reply
-	downQueries = 3    // members that an observer tries
+	downQueries = 3    // members that an observer asks
+	downTimeout = 10 * time.Second
 )
 
 // members returns the recipients, and the expected members that are not among them.
@@ -56,40 +60,54 @@ func (b *Broadcaster) answerDown(ctx context.Context, _ string, group []byte) ([
 // joined, and gossip does not tell it of members that went down before.
 func (b *Broadcaster) isObserver() bool { return b.deps.roster != nil && b.deps.roster.IsObserver() }
 
-// queryDown completes r.Unreached on an observer, by asking members that have just handled the broadcast.
-func (b *Broadcaster) queryDown(ctx context.Context, r *Receipt, to audience) {
-	if !b.isObserver() {
-		return
+// downList is the result of asking the members for the nodes that are down.
+type downList struct {
+	member string // the one that answered, or one that should have
+	names  []string
+	err    error
+}
+
+// fetchDown asks a few members concurrently for the nodes of an audience that are down, and returns the first answer.
+// It never asks a leaf, whose own list may be partial.
+func (b *Broadcaster) fetchDown(ctx context.Context, to audience) (list downList) {
+	if b.deps.requester == nil {
+		return list
 	}
-	for _, member := range r.Handled[:min(len(r.Handled), downQueries)] {
-		if down, err := b.fetchDown(ctx, member, to.group); err == nil {
-			to.addListedDown(member, down)
-			r.Unreached = to.unreached
-			return
+	plan := fanout.Plan{Parallel: downQueries, Timeout: downTimeout}
+	for _, candidates := range []map[string]bool{to.live, b.gossip.Recipients(mailboxService)} {
+		for node, hasMailbox := range candidates {
+			if hasMailbox && len(plan.Nodes) < downQueries && !b.deps.leaves.IsLeaf(node) && !slices.Contains(plan.Nodes, node) {
+				plan.Nodes = append(plan.Nodes, node)
+			}
 		}
 	}
+	ask := func(ctx context.Context, member string) ([]byte, error) {
+		return b.deps.requester.RequestReserved(ctx, member, protocol.TopicBroadcastDown, []byte(to.group))
+	}
+	for r := range fanout.Run(ctx, plan, ask) {
+		switch {
+		case r.Err == nil:
+			return downList{member: r.Node, names: strings.SplitN(string(r.Value), "\n", maxDown)}
+		case b.deps.recipients != nil && b.deps.recipients.IsDeclined(r.Err):
+			// The member runs an older version, receives no broadcasts, or knows no node of the group.
+		default:
+			list = downList{member: r.Node, err: r.Err}
+		}
+	}
+	return list
 }
 
-// fetchDown returns the nodes of a group, or of the whole cluster, that member lists as down.
-func (b *Broadcaster) fetchDown(ctx context.Context, member, group string) ([]string, error) {
-	if b.deps.requester == nil {
-		return nil, ErrNoSender
+// addTo adds the nodes that are down to a, unless it has them already.
+func (l downList) addTo(a *audience) {
+	if target := cmp.Or(a.group, allNodes); l.err != nil && a.unreached[target] == nil {
+		// The cause is not wrapped, because it would pass for the outcome of the message itself.
+		a.addUnreached(target, &partialViewError{why: fmt.Sprintf("%s did not report which nodes are down (%v)", l.member, l.err)})
 	}
-	reply, err := b.deps.requester.RequestReserved(ctx, member, protocol.TopicBroadcastDown, []byte(group))
-	if err != nil {
-		b.log.Debug("cannot fetch the list of members that are down", "peer", member, "err", err)
-		return nil, err
-	}
-	return strings.SplitN(string(reply), "\n", maxDown), nil
-}
-
-// addListedDown adds the nodes that member lists as down, unless they are in the audience already.
-func (a *audience) addListedDown(member string, down []string) {
-	for _, name := range down {
+	for _, name := range l.names {
 		if _, isLive := a.live[name]; isLive || a.unreached[name] != nil || codec.ValidName(name) != nil {
 			continue
 		}
-		a.addUnreached(name, fmt.Errorf("%s %w", member, ErrListedDown))
+		a.addUnreached(name, fmt.Errorf("%s %w", l.member, ErrListedDown))
 	}
 }
 

@@ -22,7 +22,8 @@ var (
 	// ErrNoService means that the member is alive but does not offer the service.
 	ErrNoService = errors.New("no such service")
 	// ErrNotFetched means that the result depends on services or leaves that are still being fetched; see
-	// Config.FetchOnDemand and Config.LeavesOnDemand.
+	// Config.FetchOnDemand and Config.LeavesOnDemand. A leaf without a home cannot ask the cluster, so it returns
+	// this error instead of ErrUnknownNode or ErrEmptyGroup; see LookupError.NoHome.
 	ErrNotFetched = await.ErrNotFetched
 
 	// ErrFailed means that the member stopped responding. So that other packages can detect it without
@@ -160,8 +161,8 @@ type LookupError struct {
 	Service   string    // empty if the error concerns the node rather than a service
 	Since     time.Time // for ErrLeft, ErrFailed and ErrUnproven: when that happened, by the local clock
 	Instance  uint64    // for ErrLeft, ErrFailed, ErrUnproven and ErrNoService: the instance of the node
-	Refusal   Refusal   // for ErrUnknownNode, ErrFailed and ErrEmptyGroup: set if peers reject this node's certificate, the likely cause
-	NoHome    bool      // for ErrUnknownNode, ErrFailed, ErrEmptyGroup and ErrNotFetched: this node is a leaf without a home, so it lists all others as failed
+	Refusal   Refusal   // for ErrUnknownNode, ErrFailed, ErrEmptyGroup and ErrNotFetched: set if peers reject this node's certificate, the likely cause
+	NoHome    bool      // for ErrFailed and ErrNotFetched: this node is a leaf without a home, so it cannot look up nodes, and lists those that it cannot reach as failed
 	Similar   []string  // for ErrUnknownNode and ErrEmptyGroup: live nodes and groups with similar names, closest match first
 	Elsewhere string    // for ErrNoService: the advertised endpoint, if Config.Endpoints and EndpointDomains do not allow it
 	Offers    []string  // for ErrNoService: up to 16 services that the node does offer, sorted
@@ -199,12 +200,12 @@ func (e *LookupError) Reason() string {
 			reason += ", or only appears so because " + dial.ErrNoHome.Error()
 		}
 		return reason
+	case e.Refusal.Node != "" && e.NoHome:
+		return fmt.Sprintf("cannot look it up, because %s %s", e.Refusal.Node, e.Refusal.Reason)
 	case e.Refusal.Node != "":
 		return fmt.Sprintf("%v, or only appears so because %s %s", e.Err, e.Refusal.Node, e.Refusal.Reason)
-	case e.NoHome && errors.Is(e.Err, ErrNotFetched):
-		return fmt.Sprintf("cannot look it up, because %v", dial.ErrNoHome)
 	case e.NoHome:
-		return fmt.Sprintf("%v, or only appears so because %v", e.Err, dial.ErrNoHome)
+		return fmt.Sprintf("cannot look it up, because %v", dial.ErrNoHome)
 	case len(e.Similar) > 0:
 		return fmt.Sprintf("%v ("+wiretext.DidYouMean+"%s?)", e.Err, strings.Join(e.Similar, " or "))
 	case e.Elsewhere != "":

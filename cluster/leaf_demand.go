@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -32,7 +31,6 @@ type demand struct {
 	number     uint64               // of the latest wire.Want
 	answers    map[*homeConn]uint64 // the connections that get the selectors, with the latest number that each has answered
 	counts     wiring.NodeCounts    // in the latest answer
-	lostHome   time.Time            // when a connection to a home last ended
 }
 
 // want is the state of one selector.
@@ -195,23 +193,21 @@ func (d *demand) holdLocked(s wire.Selector) (release func()) {
 }
 
 // await waits until the table has all leaves that match the arguments of Node.FetchServices. It fails if this leaf has
-// been without a home for more than a moment.
+// no home; see gapLocked.
 func (d *demand) await(ctx context.Context, target, service string) error {
 	n := d.node
 	for {
 		changed := n.view.nextChange()
-		if d.need(target, service) {
+		missing := d.gap(target, service)
+		if missing == nil {
 			return nil
 		}
-		n.mu.RLock()
-		missing := d.unansweredErrorLocked(cmp.Or(target, "*"))
-		n.mu.RUnlock()
 		if missing.NoHome {
 			return missing
 		}
 		select {
 		case <-changed:
-		case <-time.After(n.presence.grace() / 4): // no event marks the end of that moment
+		case <-time.After(n.presence.grace() / 4): // no event marks the end of the grace time
 		case <-ctx.Done():
 			return fmt.Errorf("%w: %w", missing, context.Cause(ctx))
 		case <-n.done:
@@ -245,8 +241,8 @@ func (d *demand) homeDroppedLocked(hc *homeConn) {
 	d.mu.Lock()
 	_, wasSelective := d.answers[hc]
 	delete(d.answers, hc)
-	d.lostHome = time.Now()
 	d.mu.Unlock()
+	d.node.homes.lostAt = time.Now()
 	if !wasSelective {
 		d.pruneLocked() // or the leaves that only an older home has sent would seem to fail
 	}
@@ -263,11 +259,13 @@ func (a nodeAPI) Track(target string) (release func()) {
 }
 
 func (a nodeAPI) AwaitTracked(ctx context.Context, target string) error {
-	err := a.n.demand.await(ctx, target, "")
-	if missing, ok := err.(*LookupError); ok && missing.NoHome {
-		return nil
-	}
-	return err
+	return a.n.demand.await(ctx, target, "")
+}
+
+func (a nodeAPI) IsCutOff() bool {
+	a.n.mu.RLock()
+	defer a.n.mu.RUnlock()
+	return a.n.homes.isHomelessLocked() || a.n.homes.isFormerLeafLocked()
 }
 
 func (a nodeAPI) IsSelective() bool {

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -15,32 +16,49 @@ import (
 const stragglerTime = 500 * time.Millisecond
 
 // unansweredError is ErrNotFetched for a selector that no home has answered.
-type unansweredError struct{}
+type unansweredError struct{ noHome bool }
 
 func (unansweredError) Error() string { return "no home has answered the lookup yet" }
 func (unansweredError) Unwrap() error { return ErrNotFetched }
 
+func (e unansweredError) Is(target error) bool { return e.noHome && target == wiring.ErrPartialView }
+
 // AwaitsHome implements wiring.HomeLookup.
 func (unansweredError) AwaitsHome() {}
 
-// unansweredErrorLocked returns the error of a read whose selector is not answered. Node.mu is held.
-func (d *demand) unansweredErrorLocked(target string) *LookupError {
+// gapLocked returns nil if the table has every node of target, so that "none" would be a true result. Otherwise, a home
+// is about to answer, or the error has NoHome set. isAnswered is the result of need. Node.mu is held.
+func (d *demand) gapLocked(target string, isAnswered bool) *LookupError {
 	n := d.node
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	isCutOff := len(n.presence.conns) == 0 && time.Since(d.lostHome) > n.presence.grace()
-	e := &LookupError{Node: target, NoHome: isCutOff, Err: unansweredError{}}
-	if isCutOff {
-		e.Refusal = n.refusalIfAloneLocked()
+	isHomeless := n.homes.isHomelessLocked()
+	switch {
+	case isHomeless && !isAnswered && time.Since(n.homes.lostAt) <= n.presence.grace():
+		// The leaf has just started or is changing homes, so the reader should wait for the next home.
+	case isHomeless || n.homes.isFormerLeafLocked():
+		// An earlier answer does not help, because it omits the nodes that have joined since.
+		return &LookupError{Node: target, NoHome: true, Refusal: n.refusalIfAloneLocked(), Err: unansweredError{noHome: true}}
+	case isAnswered && (!n.publisher.saysLeafLocked() || n.presence.hasListLocked()):
+		return nil
 	}
-	return e
+	return &LookupError{Node: target, Err: unansweredError{}}
 }
 
-// isKnownLocked reports whether the table has the leaves of w. A leaf that has not joined yet has no cluster to ask.
-// Node.mu and d.mu are held.
+// gap is gapLocked for the arguments of Node.FetchServices. It registers their selector.
+func (d *demand) gap(target, service string) *LookupError {
+	n := d.node
+	isAnswered := d.need(target, service)
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	if isAnswered && n.findOrRevokedLocked(target) != nil {
+		return nil
+	}
+	return d.gapLocked(cmp.Or(target, "*"), isAnswered)
+}
+
+// isKnownLocked reports whether the homes have answered w. d.mu is held.
 func (d *demand) isKnownLocked(w *want) bool {
 	_, waits := d.unanswered[w]
-	return !waits || d.node.publisher.saysLeafLocked() && !d.node.homes.isAdmittedLocked()
+	return !waits
 }
 
 // isAwaitedLocked reports whether s has been asked for, and is not answered yet. Node.mu is held.
@@ -95,6 +113,7 @@ func (d *demand) settleLocked() (isWaiting bool) {
 // noteListedLocked follows the whole list of a home, which is the only answer that an older one gives. Node.mu is held.
 func (d *demand) noteListedLocked() {
 	d.settleLocked()
+	d.node.view.noteChange() // for the readers that wait only for the list
 	trySend(d.wake, struct{}{})
 }
 

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/peercache"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
@@ -62,6 +63,7 @@ type homes struct {
 
 	// See phase and outage.
 	admitted   bool      // a home has taken this node since it became a leaf
+	lostAt     time.Time // when a connection to a home last closed, or this node started as a leaf
 	eagerUntil time.Time // the end of phaseEager
 	outage     outage
 }
@@ -72,6 +74,7 @@ func newHomes(n *Node) *homes {
 		wakeKeep: make(chan struct{}, 1),
 		tried:    make(map[string]*trial),
 		places:   make(map[string]place),
+		lostAt:   time.Now(),
 	}
 }
 
@@ -130,6 +133,7 @@ func (h *homes) noteListedLocked() {
 func (h *homes) resetLocked() {
 	h.admitted = false
 	h.conns = nil
+	h.lostAt = time.Now()
 }
 
 // ageOf returns how far t is from now, by the clock that favours it: this node's or, at a leaf, that of a home.
@@ -451,6 +455,22 @@ func (h *homes) isOnlineLocked() bool {
 // isHomelessLocked reports whether this node is a leaf that hears of no other node. Node.mu is held.
 func (h *homes) isHomelessLocked() bool {
 	return h.node.publisher.saysLeafLocked() && len(h.conns) == 0
+}
+
+// isFormerLeafLocked reports whether this node was a leaf before its restart, and has reached no member since. With
+// LeafAuto, only a member can make it a leaf again. A former leaf remembers contacts, but has stored no member list.
+// Node.mu is held.
+func (h *homes) isFormerLeafLocked() bool {
+	n := h.node
+	if n.identity == nil || n.settings.Leaf != LeafAuto || n.settings.Observer || n.view.hasMetPeer() {
+		return false
+	}
+	for _, p := range n.joiner.absent.peers {
+		if p.Status != peercache.StatusUnknown {
+			return false
+		}
+	}
+	return len(n.joiner.absent.peers) > 0 && n.table.CountListed(roster.Failed) == 0
 }
 
 // isAdmittedLocked reports whether a home has taken this node since it became a leaf. Node.mu is held.

@@ -118,14 +118,16 @@ func groupService(group string) string {
 // Errors:
 //   - A [*LookupError] that wraps [ErrEmptyGroup] and lists groups with similar names.
 //   - [ErrNotFetched], returned together with the members known so far. Once the fetch is overdue (see
-//     [Node.Overdue]), the known members are returned without this error, if there are any.
+//     [Node.Overdue]), the known members are returned without this error, if there are any. A leaf without
+//     a home always returns this error, with NoHome set, because the group may have other members.
 //   - [*codec.NameError], [ErrClosed].
 func (n *Node) GroupMembers(group string) ([]string, error) {
 	group = "@" + strings.TrimPrefix(group, "@")
 	if err := codec.ValidGroup(group); err != nil {
 		return nil, err
 	}
-	due, missing := n.demandGroup(group)
+	gap := n.demand.gap(group, "")
+	due, missing := n.catalog.demandAll(group, "")
 	claiming := slices.DeleteFunc(n.live(), func(r *roster.Record) bool { return !claimsGroup(r, group) })
 	var names []string
 	for _, r := range claiming {
@@ -137,6 +139,9 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	switch {
 	case n.ended.Load():
 		return nil, n.closedError("lookup " + group)
+	case gap != nil && (!gap.NoHome || !time.Now().Before(due)):
+		// A leaf without a home first waits for the services of its neighbors, like any other node.
+		return names, gap
 	case missing != nil && (len(names) == 0 || time.Now().Before(due)):
 		// A fetch may yet find nodes of the group. Once it is overdue, the known ones have to do.
 		return names, missing
@@ -148,27 +153,11 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	return names, nil
 }
 
-// demandGroup fetches what is needed to list a group. Unless that is complete, it returns an ErrNotFetched, and the time
-// after which the known members have to do.
-func (n *Node) demandGroup(group string) (due time.Time, missing error) {
-	if n.demand.need(group, "") {
-		return n.catalog.demandAll(group, "")
-	}
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	unanswered := n.demand.unansweredErrorLocked(group)
-	if !unanswered.NoHome {
-		due = time.Now().Add(time.Hour) // a home answers, or is lost
-	}
-	return due, unanswered
-}
-
 // emptyGroupError says why no live node claims group.
 func (n *Node) emptyGroupError(group string) error {
 	e := &LookupError{Node: group, Similar: n.similarTargets(group), Err: ErrEmptyGroup}
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	e.NoHome = n.homes.isHomelessLocked()
 	e.Refusal = n.refusalIfAloneLocked()
 	return e
 }

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"maps"
@@ -15,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/suggest"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // Lookup returns the endpoint at which a node, possibly this one, offers a service. It reads from memory and
@@ -25,7 +27,7 @@ import (
 // "unicast-rep", "rep/rep" or "prices/pub". The package overview lists them under "Service discovery".
 //
 // Errors: [*LookupError], [ErrClosed]. For [ErrNotFetched], see [Config.FetchOnDemand] and
-// [Config.LeavesOnDemand].
+// [Config.LeavesOnDemand]. A leaf without a home also returns it for a name that it does not list.
 func (n *Node) Lookup(node, service string) (Endpoint, error) {
 	if node == access.ProbeName {
 		return access.AnswerLookup(service, n.identity)
@@ -90,7 +92,7 @@ func (n *Node) withSuggestions(err error) error {
 // lookupErrorLocked returns nil if node is alive and offers all the services, else the reason. n.mu is held.
 func (n *Node) lookupErrorLocked(node string, services ...string) error {
 	if !n.demand.needNameLocked(node) {
-		return n.demand.unansweredErrorLocked(node)
+		return n.demand.gapLocked(node, false)
 	}
 	return n.listedErrorLocked(node, services...)
 }
@@ -99,7 +101,7 @@ func (n *Node) lookupErrorLocked(node string, services ...string) error {
 func (n *Node) listedErrorLocked(node string, services ...string) error {
 	r := n.findOrRevokedLocked(node)
 	if r == nil {
-		return &LookupError{Node: node, Refusal: n.refusalIfAloneLocked(), NoHome: n.isAloneLocked() && n.homes.isHomelessLocked(), Err: ErrUnknownNode}
+		return cmp.Or(n.demand.gapLocked(node, true), &LookupError{Node: node, Refusal: n.refusalIfAloneLocked(), Err: ErrUnknownNode})
 	}
 	if !r.Alive() {
 		e := &LookupError{Node: node, Since: r.Since, Instance: r.Instance, Err: cmp.Or(r.CertificateErr, ErrFailed)}
@@ -243,16 +245,18 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 // FetchServices refreshes the services of target, which is a node name, a group such as "@workers" (meaning
 // every node that may be in it), or empty for all members. If service is not empty, it skips nodes whose
 // gossip metadata already shows whether they offer that service. With [Config.LeavesOnDemand], it first asks
-// the homes for the leaves of target. Without either that option or [Config.FetchOnDemand], it does nothing.
+// the homes for the leaves of target. Without either that option or [Config.FetchOnDemand], it fetches nothing.
 //
 // With the LAN profile, it waits for each member until about two seconds after the fetch from that member
 // started. Fetches continue in the background after it returns.
 //
 // Errors: a [*LookupError] with [ErrNotFetched] that identifies a missing member, together with the cause of
-// ctx; [ErrClosed].
+// ctx; [ErrClosed]. On a leaf without a home, the LookupError has NoHome set: the known nodes were refreshed, but
+// target may have others.
 func (n *Node) FetchServices(ctx context.Context, target, service string) error {
-	if err := n.demand.await(ctx, target, service); err != nil {
-		return err
+	partial := n.demand.await(ctx, target, service)
+	if partial != nil && !errors.Is(partial, wiring.ErrPartialView) {
+		return partial
 	}
 	changed := n.view.nextChange()
 	due, missing := n.catalog.demandAll(target, service)
@@ -262,7 +266,7 @@ func (n *Node) FetchServices(ctx context.Context, target, service string) error 
 		case <-changed:
 			changed = n.view.nextChange()
 		case <-overdue:
-			return missing
+			return cmp.Or(partial, missing)
 		case <-ctx.Done():
 			return fmt.Errorf("%w: %w", missing, context.Cause(ctx))
 		case <-n.done:
@@ -270,7 +274,7 @@ func (n *Node) FetchServices(ctx context.Context, target, service string) error 
 		}
 		_, missing = n.catalog.demandAll(target, service)
 	}
-	return nil
+	return partial
 }
 
 // Overdue returns the live members that did not send their services in time, and that might offer service or,

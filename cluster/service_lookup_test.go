@@ -330,7 +330,7 @@ func TestDroppedUpdateIsRepeated(t *testing.T) {
 
 func TestUnknownNameIsCheap(t *testing.T) {
 	n := &Node{settings: &settings{}, table: roster.NewTable("", DefaultMaxMembers)}
-	n.demand = newDemand(n)
+	n.demand, n.homes, n.publisher = newDemand(n), newHomes(n), new(publisher)
 	for i := range 1000 {
 		n.table.Put(testRecord(fmt.Sprint("worker-", i), 1, 1, Alive))
 	}

@@ -44,6 +44,10 @@ func (a messengerAPI) IsLeaving(ctx context.Context, node string, instance uint6
 	return hasLeft || m.hasWithdrawn(node, instance), mayBeHandled
 }
 
+func (messengerAPI) IsDeclined(err error) bool {
+	return errors.Is(err, ErrNoListener) || errors.As(err, new(*RemoteError)) && !errors.Is(err, context.DeadlineExceeded)
+}
+
 // hasWithdrawn reports whether the Directory lists the instance as left, or without the mailbox that it had.
 func (m *Messenger) hasWithdrawn(node string, instance uint64) bool {
 	_, err := m.dir.Lookup(node, ServiceRep)

@@ -268,6 +268,9 @@ func (g *groups) list(group string, names []string) (members []jobs.Member, err 
 		names, err = g.dir.GroupMembers(group)
 	}
 	incomplete := err
+	if errors.Is(err, wiring.ErrPartialView) {
+		incomplete = nil // no fetch can add members, and a call needs only one
+	}
 	for _, name := range names {
 		var ep codec.Endpoint
 		ep, err = g.m.dir.Lookup(name, ServiceRep)

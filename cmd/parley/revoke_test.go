@@ -90,8 +90,8 @@ func TestLeafWithoutHomeNamesItsObstacle(t *testing.T) {
 	home.kill()
 	h.becomes("node1", "node2", "failed")
 
-	const obstacle, unknown = "cannot reach any home", "no node with that name is known"
-	h.says(3, []string{unknown, obstacle}, "send", "--agent", "node1", "--timeout", "1m", "node3", "x")
+	const obstacle, unknown = "cannot reach any home", "cannot look up other nodes"
+	h.says(4, []string{unknown, obstacle}, "send", "--agent", "node1", "--timeout", "1m", "node3", "x")
 	for _, receiver := range []string{"node2", "node3", "@workers"} {
 		h.timesOut([]string{obstacle}, "send", "--agent", "node1", "--wait", "--timeout", "100ms", receiver, "x")
 		h.hints(0, obstacle, "send --outbox "+receiver+" x")
@@ -99,6 +99,8 @@ func TestLeafWithoutHomeNamesItsObstacle(t *testing.T) {
 	}
 	h.says(0, []string{unknown}, "outbox", "ls", "--agent", "node1", "--node", "node3")
 	h.neverSays("has failed", "send --outbox node2 x")
+	h.hints(0, obstacle, "members")
+	h.hints(6, "others may exist", "broadcast --reliable --alive x")
 }
 
 func TestRevokeWithoutAWayToTheCluster(t *testing.T) {

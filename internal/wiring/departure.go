@@ -15,6 +15,10 @@ type RecipientChecker interface {
 	// IsLeaving reports whether a send failed with err because the instance is shutting down or has left, and whether
 	// the instance may have handled the message nevertheless.
 	IsLeaving(ctx context.Context, node string, instance uint64, err error) (leaving, mayBeHandled bool)
+
+	// IsDeclined reports whether a request failed with err because the node has no handler for it, or because its
+	// handler returned an error.
+	IsDeclined(err error) bool
 }
 
 // InstanceWatcher is the internal API of a *cluster.Node on which a RecipientChecker relies.

@@ -2,18 +2,22 @@ package wiring
 
 import (
 	"context"
+	"errors"
 	"time"
 )
 
 // LeafTracker is the internal API of a *cluster.Node for Config.LeavesOnDemand. A target is the name of a node, a
-// group, or empty for all nodes. On a node that lists all leaves anyway, the methods return immediately.
+// group, or empty for all nodes.
 type LeafTracker interface {
 	// Track keeps the leaves of target listed until release is called. It does not wait for them.
 	Track(target string) (release func())
 
-	// AwaitTracked waits until the leaves of target are listed, and otherwise returns a HomeLookup error. It does not
-	// wait on a leaf without a home, which lists what it had, and all members as failed.
+	// AwaitTracked waits until the leaves of target are listed, and otherwise returns a HomeLookup error. A leaf
+	// without a home does not wait, and its error matches ErrPartialView.
 	AwaitTracked(ctx context.Context, target string) error
+
+	// IsCutOff reports whether the node is a leaf without a home, whose lookups return ErrPartialView.
+	IsCutOff() bool
 
 	// IsSelective reports whether the node currently omits leaves from its member list.
 	IsSelective() bool
@@ -30,6 +34,10 @@ type FleetSizer interface {
 	RedialWindow() time.Duration
 }
 
+// ErrPartialView is in the error of a lookup that could not ask the cluster. The nodes that were found are valid, but
+// others may exist. Such an error never matches the errors for an unknown node or an empty group.
+var ErrPartialView = errors.New("other nodes may exist, but could not be looked up")
+
 // NodeCounts are the nodes of a cluster by status.
 type NodeCounts struct{ Alive, Left, Failed int }
 
@@ -41,6 +49,7 @@ type HomeLookup interface {
 
 func (standalone) Track(string) func()                            { return func() {} }
 func (standalone) AwaitTracked(context.Context, string) error     { return nil }
+func (standalone) IsCutOff() bool                                 { return false }
 func (standalone) IsSelective() bool                              { return false }
 func (standalone) CountAtHome(context.Context) (NodeCounts, bool) { return NodeCounts{}, false }
 func (standalone) RedialWindow() time.Duration                    { return 0 }

@@ -19,6 +19,9 @@ func (n *Node) broadcast(ctx context.Context, d api.Delivery) (api.Receipt, erro
 		if err := n.Cast.BestEffort(d.Topic, d.Body); err != nil {
 			return api.Receipt{}, fault(ctx, senderOf(n.Cluster), "broadcast", d.SendOptions, err)
 		}
+		if n.tracker().IsCutOff() {
+			return api.Receipt{}, nil // only homes forward the message, even to the neighbors
+		}
 		return api.Receipt{Members: n.countOthers(ctx)}, nil
 	case d.Node == "":
 		receipt, err := n.Cast.Reliable(ctx, d.Topic, d.Body)
@@ -81,8 +84,11 @@ func (n *Node) failures(ctx context.Context, topic string, errs map[string]error
 	all := make(map[string]api.Failure, len(errs))
 	for name, err := range errs {
 		code, why, _ := explain(ctx, senderOf(n.Cluster), "broadcast", api.SendOptions{Node: name, Topic: topic}, err)
-		if errors.Is(err, broadcast.ErrListedDown) {
+		switch {
+		case errors.Is(err, broadcast.ErrListedDown):
 			code, why = api.CodeNodeFailed, err.Error()
+		case api.IsTarget(name):
+			code, why = api.CodeNoReply, err.Error() // released clients treat any other code as a node that is down
 		}
 		all[name] = api.Failure{Error: why, Outcome: outcomeOf(err), Code: code}
 	}

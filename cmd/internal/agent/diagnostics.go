@@ -71,7 +71,7 @@ func (n *Node) reportOf(ctx context.Context, node string) (doctor.View, error) {
 func (n *Node) checkAlive(action, node string) error {
 	_, err := n.Cluster.Lookup(node, unicast.ServiceRep)
 	lookup, ok := errors.AsType[*cluster.LookupError](err)
-	if !ok || errors.Is(err, cluster.ErrNoService) || errors.Is(err, cluster.ErrNotFetched) {
+	if !ok || errors.Is(err, cluster.ErrNoService) || errors.Is(err, cluster.ErrNotFetched) && !lookup.NoHome {
 		return nil
 	}
 	code := api.CodeNodeFailed

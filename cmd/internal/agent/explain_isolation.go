@@ -5,6 +5,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // explainIsolation says why this node is cut off from its cluster, if that is why a lookup failed with err.
@@ -15,11 +16,17 @@ func explainIsolation(err error) (why string, next api.Advice) {
 		return "it does not respond to this node, and " + r.Node + " " + r.Reason, api.Advise("%s", r.Remedy)
 	case r.Node != "":
 		return "no other node responds to this one, and " + r.Node + " " + r.Reason, api.Advise("%s", r.Remedy)
+	case errors.Is(err, wiring.ErrPartialView):
+		return whyCutOff + ", so it cannot look up other nodes", adviseCutOff()
 	case lacksHome(err):
-		return "this node is a leaf that cannot reach any home, so it lists all other nodes as failed", api.Advise("check this machine's network and the members")
+		return whyCutOff + ", so it lists all other nodes as failed", adviseCutOff()
 	}
 	return "", api.Advice{}
 }
+
+const whyCutOff = "this node is a leaf that cannot reach any home"
+
+func adviseCutOff() api.Advice { return api.Advise("check this machine's network and the members") }
 
 // refusal returns a peer's rejection of this node. Nodes listed as failed may be alive then.
 func refusal(err error) cluster.Refusal {
@@ -29,7 +36,7 @@ func refusal(err error) cluster.Refusal {
 	return cluster.Refusal{}
 }
 
-// lacksHome reports whether a leaf that has no home finds a node failed or unknown, or a group empty.
+// lacksHome reports whether a leaf that has no home lists a node as failed, or cannot look up a node or group.
 func lacksHome(err error) bool {
 	lookup, ok := errors.AsType[*cluster.LookupError](err)
 	return ok && lookup.NoHome

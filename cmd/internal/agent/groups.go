@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -24,7 +25,8 @@ const groupQueries = 64
 
 // Groups lists the members of one group, or of all that nodes have entered if group is empty.
 // A member that does not report its figures has an Error. So has a node that may be a member
-// and whose services are overdue; in the list of all groups its Group is "?".
+// and whose services are overdue; in the list of all groups its Group is "?". A leaf without a home adds such a row
+// with the Node "*" for the members that it cannot look up.
 func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, error) {
 	if group == "" {
 		release, err := n.trackAll(ctx)
@@ -79,6 +81,9 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 	for _, node := range unknown {
 		all = append(all, api.GroupMember{Group: cmp.Or(group, "?"), Node: node, Error: "it has not sent its services yet, so its groups are unknown"})
 	}
+	if n.tracker().IsCutOff() {
+		all = append(all, api.GroupMember{Group: cmp.Or(group, "?"), Node: "*", Error: wiring.ErrPartialView.Error() + ": " + whyCutOff})
+	}
 	return all, nil
 }
 
@@ -101,7 +106,7 @@ func (n *Node) fetchMembership(ctx context.Context, group string) (unknown []str
 	defer cancel()
 	err := n.Cluster.FetchServices(ctx, group, "")
 	unknown = slices.Sorted(maps.Keys(n.Cluster.Overdue(group)))
-	if late, ok := errors.AsType[*cluster.LookupError](err); ok && ctx.Err() != nil && len(unknown) == 0 { // no fetch is due yet
+	if late, ok := errors.AsType[*cluster.LookupError](err); ok && !late.NoHome && ctx.Err() != nil && len(unknown) == 0 { // no fetch is due yet
 		return []string{late.Node}
 	}
 	return unknown
@@ -135,9 +140,6 @@ func explainEmptyGroup(op string, err error) (code api.Code, why string, next ap
 		if strings.Contains(lookup.Node, "=") {
 			next = api.Advise("groups match gossip tags, not certificate tags (%s shows them)", api.Command("members"))
 		}
-	}
-	if lacksHome(err) {
-		why, next = explainIsolation(err)
 	}
 	if op != "groups" && op != api.KindBroadcast {
 		next = api.Advise("%s, and %s waits for a member", next, api.OptionWait)

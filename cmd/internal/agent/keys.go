@@ -23,6 +23,9 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 	if err != nil {
 		return r, err
 	}
+	if change.Do != api.KeysList && a.tracker().IsCutOff() { // the nodes that it cannot look up would miss the change
+		return r, api.Explain(api.CodeNodeFailed, "", "keys "+change.Do+" failed: "+whyCutOff, adviseCutOff(), nil)
+	}
 	var nodes rekey.Report
 	switch change.Do {
 	case api.KeysList:

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -32,7 +33,8 @@ func startAgentWith(t *testing.T, cfg Config) *Agent {
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	cfg.Socket, cfg.Print = filepath.Join(dir, "s"), hub.PrintOff
-	cfg.Cluster = cluster.Config{Name: "agent", Cluster: filepath.Base(dir), DataDir: cfg.Cluster.DataDir, Bind: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)}
+	cfg.Cluster.Name, cfg.Cluster.Cluster = "agent", cmp.Or(cfg.Cluster.Cluster, filepath.Base(dir))
+	cfg.Cluster.Bind, cfg.Cluster.Logger = "127.0.0.1:0", slog.New(slog.DiscardHandler)
 	if cfg.Say == nil {
 		cfg.Say = t.Logf
 	}

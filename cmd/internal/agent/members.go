@@ -36,6 +36,9 @@ func (n *Node) knownMembers() []api.Member {
 		members[i] = n.member(m)
 		members[i].Away = away[m.Name] && m.Status == cluster.Failed
 		members[i].Way = display.WayTo(n.Cluster.Router(), m.Name)
+		if members[i].Self && n.tracker().IsCutOff() {
+			members[i].Leaf, members[i].Homes = true, nil // this marks the list as partial
+		}
 	}
 	return members
 }

@@ -82,11 +82,14 @@ func (a *Agent) describeStored(id string, to api.SendOptions, missing *hub.NoLis
 }
 
 // findReceiver returns why a node or group cannot receive messages, or nil.
-func (a *Agent) findReceiver(name string) (err error) {
-	if codec.IsGroup(name) {
-		_, err = a.Cluster.GroupMembers(name)
-	} else {
-		_, err = a.Cluster.Lookup(name, unicast.ServiceRep)
+func (a *Agent) findReceiver(name string) error {
+	if !codec.IsGroup(name) {
+		_, err := a.Cluster.Lookup(name, unicast.ServiceRep)
+		return err
+	}
+	members, err := a.Cluster.GroupMembers(name)
+	if len(members) > 0 && lacksHome(err) {
+		return nil
 	}
 	return err
 }
@@ -97,7 +100,7 @@ func receiverStatus(err error) (status string, similar []string) {
 	switch {
 	case errors.Is(err, cluster.ErrLeft):
 		return string(cluster.Left), nil
-	case errors.Is(err, cluster.ErrFailed), errors.Is(err, cluster.ErrUnproven):
+	case errors.Is(err, cluster.ErrFailed), errors.Is(err, cluster.ErrUnproven), lacksHome(err):
 		return string(cluster.Failed), nil
 	case errors.Is(err, cluster.ErrNoService), errors.Is(err, cluster.ErrNotFetched):
 		return api.ReceiverStarting, nil

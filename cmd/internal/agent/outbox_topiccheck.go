@@ -115,9 +115,9 @@ func (a *Agent) queryGroup(key groupTopic) (missing *hub.NoListenerError) {
 	members, err := a.Cluster.GroupMembers(key.group)
 	if errors.Is(err, cluster.ErrNotFetched) {
 		a.fetchServices(ctx, key.group)
-		members, _ = a.Cluster.GroupMembers(key.group)
+		members, err = a.Cluster.GroupMembers(key.group)
 	}
-	if len(members) > maxCheckedMembers {
+	if len(members) > maxCheckedMembers || lacksHome(err) {
 		return nil
 	}
 	for _, member := range members {

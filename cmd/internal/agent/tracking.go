@@ -18,12 +18,13 @@ const peekTime = time.Second
 
 func (n *Node) tracker() wiring.LeafTracker { return wiring.LeafTrackerOf(n.Cluster) }
 
-// trackAll lists all nodes of the cluster until release is called, which is necessary even after an error.
+// trackAll lists all nodes of the cluster until release is called, which is necessary even after an error. A leaf
+// without a home lists the nodes that it knows, which is no error; see wiring.LeafTracker.IsCutOff.
 func (n *Node) trackAll(ctx context.Context) (release func(), err error) {
 	release = n.tracker().Track("")
 	err = n.tracker().AwaitTracked(ctx, "")
 	switch {
-	case err == nil:
+	case err == nil, errors.Is(err, wiring.ErrPartialView):
 		return release, nil
 	case errors.Is(err, cluster.ErrClosed):
 		return release, api.Stopping("", err)

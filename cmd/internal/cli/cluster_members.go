@@ -91,9 +91,15 @@ func (o *membersOptions) Run(ctx context.Context, c *command.Invocation) error {
 		if err != nil {
 			return err
 		}
+		if slices.ContainsFunc(all, isCutOff) {
+			c.Say("warning: this node is a leaf that cannot reach any home, so nodes may be missing, and failed ones may be alive")
+		}
 		return o.print(c, slices.DeleteFunc(all, func(m api.Member) bool { return !keep(m) }))
 	})
 }
+
+// isCutOff reports whether m is the agent itself, and a leaf without a home.
+func isCutOff(m api.Member) bool { return m.Self && m.Leaf && len(m.Homes) == 0 }
 
 // forgetMembers makes the agent forget the matching members that are not alive.
 func (o *membersOptions) forgetMembers(ctx context.Context, c *command.Invocation, match func(api.Member) bool) error {

@@ -161,6 +161,9 @@ func (r *copying) copyToGroup(ctx context.Context, s *files.Sender, line *progre
 	if err := cmp.Or(printReceipt(r.call, lines, r.json), context.Cause(ctx)); err != nil {
 		return err
 	}
+	if f := api.PartialView("cp", result.Unreached, missed-1, len(lines)-1); f != nil { // one line is not a node
+		return f
+	}
 	members := counted(len(lines), "member") + " of " + r.node
 	if missed > 0 {
 		advice := api.Advise("%s, and %s ignores members that are down", api.SeeReceipt{}, api.OptionAlive)

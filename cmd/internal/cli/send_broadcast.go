@@ -97,7 +97,8 @@ func (o *broadcastOptions) deliver(ctx context.Context, m admin.Cluster, d api.D
 	}
 	for {
 		r, err := m.Deliver(ctx, d)
-		if !o.wait || !foundNoReceiver(cmp.Or(err, d.Check(r))) || !pauseBeforeRepeat(ctx) {
+		lacksHome := err != nil && faultOf(err).Code == api.CodeNodeFailed // a receiver's failure is in the receipt instead
+		if !o.wait || !lacksHome && !foundNoReceiver(cmp.Or(err, d.Check(r))) || !pauseBeforeRepeat(ctx) {
 			return r, err
 		}
 	}
@@ -117,6 +118,9 @@ func awaitOtherNode(ctx context.Context, m admin.Cluster) error {
 			return nil
 		}
 		if !pauseBeforeRepeat(ctx) {
+			if slices.ContainsFunc(members, isCutOff) {
+				return api.NewFault(api.CodeNodeFailed, api.NotDelivered, `broadcast failed (NOT DELIVERED): this node is a leaf that cannot reach any home; check this machine's network and the members`, nil)
+			}
 			return api.NewFault(api.CodeEmptyGroup, api.NotDelivered, `broadcast failed (NOT DELIVERED): no other node is alive; see "parley members"`, nil)
 		}
 	}

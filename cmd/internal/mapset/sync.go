@@ -18,7 +18,15 @@ func (m *Map) AwaitSync(ctx context.Context) (api.MapState, error) {
 	if state.Sync == api.SyncBehind {
 		return state, fault(api.CodeTimeout, `%s; try again, and see "parley doctor"`, state.Warning)
 	}
-	return state, err
+	return m.reported(state), err
+}
+
+// reported returns the state that clients see. A leaf without a home has nothing to wait for, but may lack changes.
+func (m *Map) reported(state api.MapState) api.MapState {
+	if state.Warning != "" || !wiring.LeafTrackerOf(m.set.node).IsCutOff() {
+		return state
+	}
+	return api.MapState{Sync: api.SyncBehind, Warning: "this node's copy of the map " + m.spec.Name + " may be out of date: this node is a leaf that cannot reach any home"}
 }
 
 // AwaitStart is AwaitSync that accepts a copy which is behind, once the map has been held for so long or most of the
@@ -37,7 +45,7 @@ func (m *Map) AwaitStart(ctx context.Context, held time.Duration) (api.MapState,
 	if err == nil && state.Sync != api.SyncBehind {
 		m.wasUsed.Store(true)
 	}
-	return state, err
+	return m.reported(state), err
 }
 
 // stateAfter waits within ctx while the copy is behind. The error is that of a conflict, or of the map's end.
@@ -69,7 +77,7 @@ func (m *Map) stateNow() api.MapState {
 }
 
 func (m *Map) describe() api.MapInfo {
-	info := api.MapInfo{Name: m.spec.Name, Owned: m.spec.Owned, MaxAge: m.spec.age(), Keys: m.shared.Len(), MapState: m.stateNow()}
+	info := api.MapInfo{Name: m.spec.Name, Owned: m.spec.Owned, MaxAge: m.spec.age(), Keys: m.shared.Len(), MapState: m.reported(m.stateNow())}
 	if err := friend.Of(m.shared).WriteError(); err != nil {
 		info.WriteError = err.Error()
 	}

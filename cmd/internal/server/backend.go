@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -91,5 +92,5 @@ func (b *base) awaitJoin(ctx context.Context, toOne bool) error {
 // has failed. An agent cannot know that before it has joined.
 func deniesReceiver(err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)
-	return ok && (f.Code == api.CodeUnknownNode || f.Code == api.CodeEmptyGroup || errors.Is(err, cluster.ErrFailed))
+	return ok && (f.Code == api.CodeUnknownNode || f.Code == api.CodeEmptyGroup || errors.Is(err, cluster.ErrFailed) || errors.Is(err, wiring.ErrPartialView))
 }

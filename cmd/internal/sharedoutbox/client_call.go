@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -185,6 +186,8 @@ func diagnose(failed failure, outboxAt string) (code api.Code, why string, next 
 		why, next = "that node does not host one", api.Advise("restart it with --outbox-at %s, after upgrading it if necessary", outboxAt)
 	case refusal.Node != "": // the host may be healthy
 		why, next = "this node cannot reach it, and "+refusal.Node+" "+refusal.Reason, api.Advise("%s", refusal.Remedy)
+	case errors.Is(err, wiring.ErrPartialView):
+		why, next = "this node is a leaf that cannot reach any home", api.Advise("check this machine's network and the members")
 	case errors.Is(err, cluster.ErrUnknownNode):
 		why, next = "this agent knows no node of that name", api.Advise("start that node, or compare --outbox-at with %s", api.Command("members"))
 	case errors.Is(err, cluster.ErrLeft):

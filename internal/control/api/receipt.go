@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/display"
 )
 
@@ -18,7 +19,7 @@ type Receipt struct {
 	Failed   map[string]Failure `json:"failed,omitempty"`  // by node name
 
 	// Unreached has the known members that a reliable broadcast was not sent to, by name.
-	// Missed says which of them count as failures.
+	// Missed says which of them count as failures. One key may be a target instead of a name; see IsTarget.
 	Unreached map[string]Failure `json:"unreached,omitempty"`
 }
 
@@ -45,6 +46,32 @@ func Missed(unreached map[string]Failure, alive bool) map[string]Failure {
 	return missed
 }
 
+// IsTarget reports whether a key of an Unreached map is a group, or "*" for all nodes, rather than the name of a node.
+// Such an entry reports that the target may have other nodes, which could not be looked up. Its code is CodeNoReply.
+func IsTarget(key string) bool { return key == "*" || codec.IsGroup(key) }
+
+// CountNodes returns the number of entries of an Unreached map that stand for a single node.
+func CountNodes(unreached map[string]Failure) (count int) {
+	for key := range unreached {
+		if !IsTarget(key) {
+			count++
+		}
+	}
+	return count
+}
+
+// PartialView returns the fault of an operation, such as "broadcast", if unreached has an entry for its target.
+// Otherwise it returns nil. failed and known count the nodes that were found.
+func PartialView(op string, unreached map[string]Failure, failed, known int) *Fault {
+	for key := range unreached {
+		if IsTarget(key) {
+			reason := fmt.Sprintf("%s is incomplete: it succeeded for %d of %s, but others may exist", op, known-failed, display.Count(known, "known node"))
+			return Explain(CodePartial, "", reason, Advise("%s. Check this machine's connection to the members, or repeat it on a member", SeeReceipt{}), nil)
+		}
+	}
+	return nil
+}
+
 // isDown reports whether an unreached member has failed or left.
 func (f Failure) isDown() bool { return f.Code != CodeNoReply }
 
@@ -62,11 +89,14 @@ func (r Receipt) check(to SendOptions) error {
 			notListening++
 		}
 	}
-	var f *Fault
-	if notListening > 0 && notListening == r.Members {
+	down := CountNodes(unreached)
+	f := PartialView("broadcast", unreached, len(r.Failed)+down, r.Members+down)
+	switch {
+	case f != nil:
+	case notListening > 0 && notListening == r.Members:
 		reason := fmt.Sprintf("broadcast failed (%s): no node has a listener for topic %q", NotDelivered, to.Topic)
 		f = Explain(CodeNoListener, NotDelivered, reason, Advise("check %s, or run %s on the receivers", OptionTopic, Command("listen")), nil)
-	} else {
+	default:
 		next := Advise("use %s to reach one of them individually", Command("send"))
 		if len(r.Failed) == 0 && slices.ContainsFunc(slices.Collect(maps.Values(unreached)), Failure.isDown) {
 			next = Advise("use %s to ignore members that are down, or %s to remove them", OptionAlive, Command("members --forget"))

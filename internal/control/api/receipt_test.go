@@ -20,6 +20,8 @@ func TestVerdictOnABroadcast(t *testing.T) {
 		{"one has no listener", Receipt{Members: 2, Failed: with(CodeNoListener)}, false, CodePartial, "1 of 2 nodes"},
 		{"none has a listener", Receipt{Members: 1, Failed: with(CodeNoListener)}, false, CodeNoListener, "check --topic"},
 		{"one is down", Receipt{Members: 1, Unreached: with(CodeNodeFailed)}, false, CodePartial, "--alive"},
+		{"others may exist, with alive", Receipt{Members: 2, Unreached: map[string]Failure{"*": {Code: CodeNoReply}}}, true, CodePartial, "2 of 2 known nodes"},
+		{"others may exist, and one is down", Receipt{Members: 2, Unreached: map[string]Failure{"@g": {Code: CodeNoReply}, "b": {Code: CodeNodeFailed}}}, false, CodePartial, "2 of 3 known nodes"},
 		{"one is down, with alive", Receipt{Members: 1, Unreached: with(CodeNodeFailed)}, true, "", ""},
 		{"a live one is unreached, with alive", Receipt{Members: 1, Unreached: with(CodeNoReply)}, true, CodePartial, "to reach one of them individually"},
 	} {

@@ -73,7 +73,7 @@ type Member struct {
 	Self     bool              `json:"self,omitempty"`  // the node that answered the call
 	Stale    bool              `json:"stale,omitempty"` // the node has changed its services since they were fetched
 	Leaf     bool              `json:"leaf,omitempty"`  // it cannot be dialed at Addr, and is reached through its homes
-	Homes    []string          `json:"homes,omitempty"` // of a leaf
+	Homes    []string          `json:"homes,omitempty"` // of a leaf; if the Self entry is a leaf without any, the list is partial
 	Away     bool              `json:"away,omitempty"`  // a leaf whose Status is failed, and whose certificate is in order
 	Way      display.Way       `json:"way,omitzero"`    // of the latest connection that the answering node has dialed to it
 }
