@@ -31,10 +31,11 @@ func (unansweredError) AwaitsHome() {}
 func (d *demand) gapLocked(target string, isAnswered bool) *LookupError {
 	n := d.node
 	isHomeless := n.homes.isHomelessLocked()
+	watchesNoHome := n.settings.Observer && len(n.presence.watches) > 0 && len(n.presence.conns) == 0 && !n.presence.isConnectingLocked()
 	switch {
 	case isHomeless && !isAnswered && time.Since(n.homes.lostAt) <= n.presence.grace():
 		// The leaf has just started or is changing homes, so the reader should wait for the next home.
-	case isHomeless || n.homes.isFormerLeafLocked():
+	case isHomeless || watchesNoHome || n.homes.isFormerLeafLocked():
 		// An earlier answer does not help, because it omits the nodes that have joined since.
 		return &LookupError{Node: target, NoHome: true, Refusal: n.refusalIfAloneLocked(), Err: unansweredError{noHome: true}}
 	case isAnswered && (!n.publisher.saysLeafLocked() || n.presence.hasListLocked()):

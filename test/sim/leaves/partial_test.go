@@ -1,0 +1,85 @@
+//go:build integration
+
+package leaves
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// recordBroadcasts adds broadcasts to the messages that node.has reports.
+func (w *world) recordBroadcasts(cfg *parley.Config) {
+	cfg.BroadcastHandler = broadcast.HandlerFunc(func(ctx context.Context, m broadcast.Message) error {
+		_, err := cfg.Handler.Handle(ctx, unicast.Message{Topic: m.Topic, Body: m.Body})
+		return err
+	})
+}
+
+func TestObserverReportsThatNoMemberListedTheNodesThatAreDown(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hub := w.member("hub", w.recordBroadcasts)
+		w.leaf("device", w.recordBroadcasts, func(cfg *parley.Config) { cfg.Cluster.Tags = map[string]string{"role": "till"} })
+		observer := w.member("command", asObserver)
+		complete := func() error {
+			r, err := observer.Broadcast.To(t.Context(), "@role=till", "prices", nil)
+			must(t, err)
+			return r.Complete()
+		}
+		must(t, complete())
+
+		// The device would still answer, but a leaf's list may be partial.
+		must(t, hub.Mail.Reserve(protocol.TopicBroadcastDown, nil))
+		must(t, hub.Mail.Reserve(protocol.TopicBroadcastDown, func(ctx context.Context, _ string, _ []byte) ([]byte, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}))
+		err := complete()
+		if !errors.Is(err, wiring.ErrPartialView) || !strings.Contains(err.Error(), "is incomplete: @role=till: ") {
+			t.Errorf("with a hung member: %v", err)
+		}
+
+		must(t, hub.Mail.Reserve(protocol.TopicBroadcastDown, nil)) // as in an older version
+		must(t, complete())
+	})
+}
+
+func TestLookupDuringAStartWaitsForTheFirstHome(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.member("hub")
+		w.leaf("device")
+		leaf := w.prepare("leaf", true, func(cfg *parley.Config) { cfg.Cluster.Leaf = cluster.LeafAlways })
+		sent := make(chan error)
+		go func() { sent <- leaf.Mail.Send(t.Context(), "device", "early", nil) }()
+		if took := timed(func() { must(t, leaf.Join(t.Context())) }); took > time.Second {
+			t.Errorf("the join took %v", took)
+		}
+		must(t, <-sent)
+	})
+}
+
+func TestObserverThatReachesNoHomeHasAPartialView(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		till := func(cfg *parley.Config) { cfg.Cluster.Tags = map[string]string{"role": "till"} }
+		home := w.member("home", w.recordBroadcasts)
+		w.leaf("device", w.recordBroadcasts, till)
+		server := w.member("server", w.recordBroadcasts, till, func(cfg *parley.Config) { cfg.Cluster.MaxLeaves = -1 })
+		observer := w.prepare("command", false, asObserver, func(cfg *parley.Config) { cfg.Seeds = []string{server.Addr()} })
+		home.process.Kill() // the server still lists it and its leaf as alive
+		must(t, observer.Join(t.Context()))
+		r, err := observer.Broadcast.To(t.Context(), "@role=till", "prices", nil)
+		must(t, err)
+		if !w.named("device").has("prices ") && !errors.Is(r.Complete(), wiring.ErrPartialView) {
+			t.Errorf("the device was neither reached nor reported: %+v", r)
+		}
+	})
+}
