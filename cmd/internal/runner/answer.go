@@ -24,6 +24,8 @@ type answer struct {
 // errNoAnswer says that a line of a worker's standard output is a line of its log.
 var errNoAnswer = errors.New("the line is not a reply")
 
+var errReplyTooLarge = fmt.Errorf("the reply exceeds the limit of %d bytes", api.MaxMessage)
+
 // answerKeys are the keys of a worker's line that matter. Others are ignored, so a worker may
 // change the object that it got.
 type answerKeys struct {
@@ -56,10 +58,13 @@ func parseAnswer(line []byte, id string) (answer, error) {
 	}
 	var keys answerKeys
 	if err := json.Unmarshal(line, &keys); err != nil {
-		if beginsWithID(line, id) {
-			return answer{}, fmt.Errorf("it is not a single JSON object: %v", err)
+		switch {
+		case !beginsWithID(line, id):
+			return answer{}, errNoAnswer
+		case len(line) > api.MaxMessage: // the line was cut off at maxAnswerLine, which is no reason to restart the worker
+			return answer{err: errReplyTooLarge}, nil
 		}
-		return answer{}, errNoAnswer
+		return answer{}, fmt.Errorf("it is not a single JSON object: %v", err)
 	}
 	var named string
 	_ = json.Unmarshal(keys.ID, &named) // any other value is not the id
@@ -90,7 +95,7 @@ func (k *answerKeys) answer() answer {
 	}
 	reply, err := k.reply()
 	if err == nil && len(reply) > api.MaxMessage {
-		err = fmt.Errorf("the reply exceeds the limit of %d bytes", api.MaxMessage)
+		err = errReplyTooLarge
 	}
 	if err != nil {
 		return answer{badReply: err}

@@ -56,19 +56,16 @@ func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
 		Line: s.line, Env: slices.Concat(variables(m.Message), s.env), Body: m.Body,
 		Stdout: &stdout, Stderr: stderr, LateStderr: newLogWriter(s.log),
 	}
-	switch {
-	case m.Kind == api.KindRequest:
-		reply, err = command.Output(ctx, api.MaxMessage)
-	case m.WantsResult:
+	if m.Kind == api.KindRequest || m.WantsResult {
 		reply, err = command.OutputIfSmall(ctx, api.MaxMessage)
-	default:
+	} else {
 		err = command.Explain(ctx)
 	}
 	stderr.flush()
 	if err == nil {
 		return reply, nil
 	}
-	if errors.Is(err, shell.ErrOutputDropped) {
+	if dropped, ok := errors.AsType[*shell.OutputDroppedError](err); ok && dropped.Err == nil {
 		return nil, noResultError{err}
 	}
 

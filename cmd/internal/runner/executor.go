@@ -62,7 +62,8 @@ type exitError struct {
 
 func (e *exitError) Error() string { return e.text }
 
-// noResultError says that a stored job is done, and that its reply cannot be its result.
+// noResultError means that a command has succeeded, and that its output cannot be returned. A stored job then counts as
+// done, whereas a request fails.
 type noResultError struct{ error }
 
 // unreportedError is the failure of a command that was killed, or of a worker that exited without answering.

@@ -291,7 +291,7 @@ func (l *listener) answerFor(m api.Message, reply []byte, err error) api.Answer 
 	switch {
 	case err == nil:
 		return api.Answer{Reply: reply}
-	case errors.As(err, new(noResultError)):
+	case m.WantsResult && errors.As(err, new(noResultError)):
 		l.warn("%s from %s on %q finished without a result: %s", m.Kind, m.Sender(), m.Topic, display.Line(err.Error()))
 		return api.Answer{NoResult: true}
 	case errors.Is(err, errUnseen) && l.reports:

@@ -29,21 +29,32 @@ func (c Command) Output(ctx context.Context, limit int) ([]byte, error) {
 	return out.bytes, err
 }
 
-// ErrOutputDropped says that a command has succeeded, and has written too much.
-var ErrOutputDropped = errors.New("it was dropped")
+// OutputDroppedError means that a command has run to its end, and that its output was too large to return.
+type OutputDroppedError struct {
+	Limit int   // in bytes
+	Err   error // why the command failed; nil if it succeeded
+}
 
-// OutputIfSmall is Output that lets a command finish when it writes over limit bytes. If it then succeeds, the error
-// matches ErrOutputDropped.
+func (e *OutputDroppedError) Error() string {
+	dropped := fmt.Sprintf("the output exceeds the limit of %d bytes, so it was dropped", e.Limit)
+	if e.Err == nil {
+		return "the command succeeded (exit status 0), but " + dropped
+	}
+	return fmt.Sprintf("%v; %s", e.Err, dropped)
+}
+
+func (e *OutputDroppedError) Unwrap() error { return e.Err }
+
+// OutputIfSmall is like Output, but lets a command finish when it writes more than limit bytes. The error is then an
+// [*OutputDroppedError].
 func (c Command) OutputIfSmall(ctx context.Context, limit int) ([]byte, error) {
 	out := &limitedBuffer{bytes: []byte{}, limit: limit, stop: func(error) {}}
 	c.Stdout = tee(out, c.Stdout)
-	if err := c.Explain(ctx); err != nil {
-		return nil, err
-	}
+	err := c.Explain(ctx)
 	if out.err != nil {
-		return nil, fmt.Errorf("%v, so %w", out.err, ErrOutputDropped)
+		return nil, &OutputDroppedError{Limit: limit, Err: err}
 	}
-	return out.bytes, nil
+	return out.bytes, err
 }
 
 // Explain is Run with the end of standard error in the error of a command that fails.
