@@ -102,6 +102,8 @@ func (m *Messenger) isStartable(env *codec.Envelope) bool {
 		return false
 	case x.Key != "" && isJob(env): // a repeat must not take a slot
 		return false
+	case queryIDOf(env) != "": // only the slow path records it
+		return false
 	}
 	return !protocol.IsReserved(env.Topic) && m.isReceiver(env) && !m.cfg.exceedsLimit(env.Timeout)
 }

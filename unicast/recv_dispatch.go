@@ -40,7 +40,7 @@ func (m *Messenger) handle(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 }
 
 // dispatch passes env to the handler of its topic.
-func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.Inbound) ([]byte, error) {
+func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (reply []byte, err error) {
 	if protocol.IsReserved(env.Topic) {
 		return m.routeReserved(ctx, env, in)
 	}
@@ -63,7 +63,11 @@ func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.In
 	}
 	t := &m.timings.handlers[env.Kind]
 	span := t.Start(env.ID.Seq())
-	reply, err := m.callHandler(ctx, h, env, msg)
+	if id := queryIDOf(env); id != "" {
+		reply, err = m.callQueryHandler(ctx, h, env, msg, id)
+	} else {
+		reply, err = m.callHandler(ctx, h, env, msg)
+	}
 	t.Stop(span)
 	return reply, err
 }

@@ -33,7 +33,9 @@ func IsReserved(topic string) bool { return strings.HasPrefix(topic, "$") }
 
 // IsCountedAsPing reports whether the calls on a topic are kept out of the statistics of users' messages. Monitoring a
 // node must not show as traffic, and a batch of broadcasts that will be retried must not raise an alert.
-func IsCountedAsPing(topic string) bool { return topic == TopicStatus || topic == TopicBroadcastBatch }
+func IsCountedAsPing(topic string) bool {
+	return topic == TopicStatus || topic == TopicQuery || topic == TopicBroadcastBatch
+}
 
 // Pings and sends that control the connection between two Messengers.
 const (
@@ -48,6 +50,7 @@ const (
 	TopicStream     = "$stream" // carries the frames of streams
 	TopicLine       = "$line"   // waits for a group member's slots, and releases them; see codec.Line
 	TopicGroupStats = "$groups" // returns a node's GroupStats as JSON
+	TopicQuery      = "$query"  // returns the state of the handler that a query has started; see HeaderQuery
 )
 
 // Topics of package broadcast.

@@ -70,6 +70,7 @@ func TestNoParameterTravelsInAContext(t *testing.T) {
 			"access.callerKey":    "passes through the user's decorators, which must not disable the policy",
 			"access.probeKey":     "passes through the user's decorators, which must not hide the identity",
 			"wiring.jobSlotKey":   "passes through outbox.Mailbox, whose signatures are released",
+			"wiring.queryKey":     "passes through unicast.Handler, whose signature is released",
 			"netconn.routeKey":    "net/http passes only the context to a dial function",
 			"server.rightsKey":    "net/http passes only the context from a connection to its requests",
 			"mlnet.limitKey":      "is the context's own deadline, which can be extended",

@@ -132,6 +132,12 @@ func (h *Hub) cancelLocked(d *delivery, cause error) {
 		h.settleLocked(m, result{err: cause, attempted: true})
 	case m.Kind == api.KindOutbox:
 		h.stopWorkLocked(d, stop{answered: cause, silent: cause})
+	case m.isQuery:
+		// A command that is stopped halfway may leave a service down, so only its own timeout stops it. A client's handler
+		// is notified and decides for itself. In both cases, the message is settled only when the work has ended.
+		if l.command.Command == "" {
+			l.sendCancel(d, "")
+		}
 	default:
 		l.sendCancel(d, "")
 		h.settleLocked(m, result{err: cause, attempted: true})

@@ -20,7 +20,9 @@ import (
 
 // Handle delivers a send, a request or a push to a group, and waits for the result.
 func (h *Hub) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
-	r := h.deliver(newMessage(ctx, fromMailbox(&m)))
+	msg := newMessage(ctx, fromMailbox(&m))
+	msg.isQuery = wiring.IsQuery(ctx)
+	r := h.deliver(msg)
 	return r.reply, r.err
 }
 

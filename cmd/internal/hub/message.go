@@ -22,6 +22,7 @@ type message struct {
 	ctx          context.Context // ends when its sender gives up
 	expires      time.Time       // after which it is not begun; zero: never
 	acknowledged bool            // its sender has stopped waiting, so a rejection would lose it
+	isQuery      bool            // see wiring.IsQuery
 	lane         laneKey
 
 	// One of these gets the result. On the fast path the message has no body.

@@ -1,0 +1,99 @@
+package unicast
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/lru"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// Bounds of a queryTable.
+const (
+	maxQueryID         = 64   // bytes
+	maxFinishedQueries = 4096 // callers ask within a second of the end
+)
+
+// queryTable records the handlers that queries have started, so that a caller that has stopped waiting for a reply can
+// find out when the work ends. See protocol.HeaderQuery. The zero value is empty.
+type queryTable struct {
+	mu       sync.Mutex
+	running  map[queryKey]int // bounded by the number of running handlers
+	finished lru.Map[queryKey, string]
+}
+
+type queryKey struct{ from, id string }
+
+// queryIDOf returns the ID of the query that env is part of, or "".
+func queryIDOf(env *codec.Envelope) string {
+	if env.Headers.IsZero() || env.Kind != codec.KindRequest || isJob(env) {
+		return ""
+	}
+	if id := env.Headers.Get(protocol.HeaderQuery); len(id) <= maxQueryID {
+		return id
+	}
+	return ""
+}
+
+// callQueryHandler is callHandler for the request of a query.
+func (m *Messenger) callQueryHandler(ctx context.Context, h Handler, env *codec.Envelope, msg Message, id string) ([]byte, error) {
+	key, state := queryKey{env.From, id}, protocol.QueryFailed // remains if the handler panics
+	m.queries.begin(key)
+	defer func() { m.queries.end(key, state) }()
+
+	msg.Headers = withoutHeader(msg.Headers, protocol.HeaderQuery)
+	reply, err := m.callHandler(wiring.WithQuery(ctx), h, env, msg)
+	if err == nil {
+		state = protocol.QuerySucceeded
+	} else if errors.Is(err, ErrNoResult) {
+		state = protocol.QueryUnknown
+	}
+	return reply, err
+}
+
+func withoutHeader(h codec.Headers, name string) codec.Headers {
+	var pairs []string
+	for other, value := range h.All() {
+		if other != name {
+			pairs = append(pairs, other, value)
+		}
+	}
+	rest, _ := codec.NewHeaders(pairs...) // a subset of valid headers is valid
+	return rest
+}
+
+func (t *queryTable) begin(key queryKey) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.running == nil {
+		t.running = make(map[queryKey]int)
+	}
+	t.running[key]++
+}
+
+func (t *queryTable) end(key queryKey, state string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.running[key]--
+	if t.running[key] == 0 {
+		delete(t.running, key)
+	}
+	t.finished.Put(key, state, maxFinishedQueries)
+}
+
+// answer answers a request on protocol.TopicQuery.
+func (t *queryTable) answer(_ context.Context, from string, id []byte) ([]byte, error) {
+	key := queryKey{from, string(id)}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.running[key] > 0 {
+		return []byte(protocol.QueryRunning), nil
+	}
+	if state, ok := t.finished.Peek(key); ok {
+		return []byte(state), nil
+	}
+	return []byte(protocol.QueryUnknown), nil
+}
