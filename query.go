@@ -10,14 +10,16 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/fanout"
-	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/queries"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // AllNodes makes [AskAll] address the whole cluster. An empty group is an error, so that an unset variable never does.
-const AllNodes = "*"
+const AllNodes = queries.AllNodes
 
 // ErrSkipped is the cause of the error that [AskAll] yields for a node that it did not send to, because
-// QueryOptions.FailFast or the context had stopped the query.
+// QueryOptions.FailFast, QueryOptions.Parallel or the context had stopped the query.
 var ErrSkipped = fanout.ErrSkipped
 
 // defaultQueryTimeout matches the default of unicast.Config.Timeout.
@@ -26,7 +28,13 @@ const defaultQueryTimeout = 10 * time.Second
 // QueryOptions configures [AskAll]. The zero value selects the defaults.
 type QueryOptions struct {
 	// Parallel is the maximum number of concurrent requests, and therefore of replies in memory. The default is 32.
+	//
+	// If it is set, it also limits the handlers that run concurrently. A node whose outcome is unknown, as after a
+	// timeout, keeps its slot until its handler has finished. If the node cannot confirm that, the query stops.
 	Parallel int
+
+	// AliveOnly omits the nodes that have failed or left, instead of reporting them as errors.
+	AliveOnly bool
 
 	// FailFast starts no further request after a node has failed. Running requests still finish. A node that is
 	// known to be down counts as a failure, so no request is sent at all in that case.
@@ -46,8 +54,9 @@ type Reply[T any] struct {
 	Value T // the zero T if the node failed
 }
 
-// AskAll is like [Ask], but sends req to every member of a group, such as "@web" or "@role=web", or to [AllNodes].
-// That includes n itself if it is a member. It returns an iterator that yields the replies as they arrive:
+// AskAll is like [Ask], but sends req to many nodes. The target is a group such as "@web" or "@role=web", a list of
+// names such as "web1,web2", or [AllNodes]. It may include n itself. AskAll returns an iterator that yields the
+// replies as they arrive:
 //
 //	for reply, err := range parley.AskAll[Load](ctx, node, "@role=web", "load", struct{}{}, parley.QueryOptions{}) {
 //		if err != nil {
@@ -58,15 +67,19 @@ type Reply[T any] struct {
 //	}
 //
 // Every addressed node appears exactly once, with its reply or an [*Error]. That includes nodes that are listed as
-// failed, or that left in the last 30 seconds. If there is no such node, or the query is invalid, the iterator yields
-// a single error with an empty Reply.Node.
+// failed, or that left in the last 30 seconds. If there is no such node, a name is unknown, or the query is invalid,
+// the iterator yields a single error with an empty Reply.Node. If n cannot find out who else is addressed, as on a leaf
+// without a home, there is an additional error whose Reply.Node is the target.
 //
-// The nodes are determined when the loop starts, and are asked in order of their names. Each loop over the iterator
-// sends the requests again. Leaving the loop, or canceling ctx, cancels the running requests. A deadline of ctx limits
-// the whole query; prefer QueryOptions.Timeout, with which unresponsive nodes do not use up the time of the others.
+// The nodes are determined when the loop starts, and are asked in the order of the list, or else of their names. Each
+// loop over the iterator sends the requests again. Leaving the loop, or canceling ctx, cancels the running requests
+// and the contexts of their Go handlers. A command that an agent has started runs to its end.
+//
+// A deadline of ctx limits the whole query; prefer QueryOptions.Timeout, with which unresponsive nodes do not use up the
+// time of the others.
 //
 // The call options, such as [Idempotent], apply to each request.
-func AskAll[Res, Req any](ctx context.Context, n *Node, group, topic string, req Req, opts QueryOptions, call ...CallOption) iter.Seq2[Reply[Res], error] {
+func AskAll[Res, Req any](ctx context.Context, n *Node, target, topic string, req Req, opts QueryOptions, call ...CallOption) iter.Seq2[Reply[Res], error] {
 	c := cmp.Or[codec.Codec](opts.Codec, codec.JSON{})
 	body, marshalErr := c.Marshal(req)
 	ask := func(ctx context.Context, node string) (Res, error) {
@@ -75,13 +88,17 @@ func AskAll[Res, Req any](ctx context.Context, n *Node, group, topic string, req
 	return func(yield func(Reply[Res], error) bool) {
 		plan, err := fanout.Plan{}, marshalErr
 		if err == nil {
-			plan, err = n.planQuery(ctx, group, opts)
+			plan, err = n.planQuery(ctx, target, opts)
 		}
 		if err != nil {
-			yield(Reply[Res]{}, requestNotSent(group, err))
+			yield(Reply[Res]{}, requestNotSent(target, err))
 			return
 		}
-		for r := range fanout.Run(ctx, plan, ask) {
+		id, headers := queries.NewID(codec.HeadersFrom(ctx))
+		if opts.Parallel > 0 {
+			plan.Watcher = n.queryWatcher(id, plan.Timeout)
+		}
+		for r := range fanout.Run(codec.WithHeaders(ctx, headers), plan, ask) {
 			if r.Err != nil && !errors.As(r.Err, new(*Error)) { // the node was down or skipped
 				r.Err = requestNotSent(r.Node, r.Err)
 			}
@@ -92,14 +109,13 @@ func AskAll[Res, Req any](ctx context.Context, n *Node, group, topic string, req
 	}
 }
 
-func (n *Node) planQuery(ctx context.Context, group string, opts QueryOptions) (plan fanout.Plan, err error) {
-	switch {
-	case opts.Parallel < 0 || opts.Timeout < 0:
+func (n *Node) planQuery(ctx context.Context, target string, opts QueryOptions) (plan fanout.Plan, err error) {
+	if opts.Parallel < 0 || opts.Timeout < 0 {
 		return plan, fmt.Errorf("QueryOptions has Parallel %d and Timeout %v; neither may be negative", opts.Parallel, opts.Timeout)
-	case group == "":
-		return plan, errors.New(`the group is empty; use a group such as "@web", or parley.AllNodes`)
-	case group == AllNodes:
-		group = ""
+	}
+	to, err := queries.ParseTarget(target)
+	if err != nil {
+		return plan, fmt.Errorf(`the target must be a group such as "@web", node names, or parley.AllNodes: %w`, err)
 	}
 	plan = fanout.Plan{
 		Parallel: cmp.Or(opts.Parallel, fanout.DefaultParallel),
@@ -108,6 +124,32 @@ func (n *Node) planQuery(ctx context.Context, group string, opts QueryOptions) (
 	}
 	ctx, cancel := context.WithTimeout(ctx, plan.Timeout)
 	defer cancel()
-	plan.Nodes, plan.Unreached, err = friend.Of(n.Broadcast).Audience(ctx, group)
+	audience, err := n.audience(ctx, to, opts.AliveOnly)
+	plan.Nodes, plan.Unreached = audience.Nodes, audience.Unreached
 	return plan, err
+}
+
+// queryWatcher follows the handlers of the query with the given ID.
+func (n *Node) queryWatcher(id string, timeout time.Duration) *fanout.Watcher {
+	return &fanout.Watcher{
+		MayBeRunning: func(err error) bool {
+			e, ok := errors.AsType[*Error](err)
+			return ok && e.Outcome == unicast.Unknown
+		},
+		AwaitEnd: func(ctx context.Context, node string) error {
+			_, err := queries.AwaitFinished(ctx, timeout, func(ctx context.Context) ([]byte, error) {
+				return n.queryState(ctx, node, []byte(id))
+			})
+			return err
+		},
+	}
+}
+
+// queryState asks node for the state of the handler that a query has started; see protocol.TopicQuery.
+func (n *Node) queryState(ctx context.Context, node string, id []byte) ([]byte, error) {
+	state, err := n.Mail.RequestReserved(ctx, node, protocol.TopicQuery, id)
+	if errors.Is(err, unicast.ErrNoListener) {
+		return nil, queries.ErrOldReceiver
+	}
+	return state, err
 }

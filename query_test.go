@@ -30,7 +30,7 @@ type fleet struct {
 }
 
 // startFleet starts the nodes. Their handlers reply with the node's name, except that nodes named "bad..." fail as a
-// command does, and "hung..." never reply.
+// command does, "hung..." wait until they are canceled, and "slow..." take a minute in any case.
 func startFleet(t *testing.T, web ...string) *fleet {
 	f := &fleet{Cluster: parleytest.New(t)}
 	f.asker = f.start("asker", "admin")
@@ -43,7 +43,7 @@ func startFleet(t *testing.T, web ...string) *fleet {
 
 func (f *fleet) start(name, role string) *parley.Node {
 	mux := parley.NewMux()
-	parley.Handle(mux, "name", func(ctx context.Context, _ parley.Message, _ struct{}) (string, error) {
+	parley.Handle(mux, "name", func(ctx context.Context, m parley.Message, _ struct{}) (string, error) {
 		f.mu.Lock()
 		f.asked = append(f.asked, name)
 		f.mu.Unlock()
@@ -52,6 +52,10 @@ func (f *fleet) start(name, role string) *parley.Node {
 			return "", &wiring.ExitError{Text: "exit status 3", Code: 3, Output: []byte("so far")}
 		case strings.HasPrefix(name, "hung"):
 			<-ctx.Done()
+		case strings.HasPrefix(name, "slow"):
+			time.Sleep(time.Minute)
+		case !m.Headers.IsZero():
+			return "", fmt.Errorf("unexpected headers %v", m.Headers)
 		}
 		return name, ctx.Err()
 	})
@@ -90,7 +94,7 @@ func TestAskAllReachesExactlyItsAudience(t *testing.T) {
 		wantResults(t, f.ask(t, "@role=db", parley.QueryOptions{}), map[string]error{"": cluster.ErrEmptyGroup})
 
 		f.asked = nil
-		for group, opts := range map[string]parley.QueryOptions{"": {}, "web1": {}, "@role=web": {Parallel: -1}, parley.AllNodes: {Codec: codec.Raw{}}} {
+		for group, opts := range map[string]parley.QueryOptions{"": {}, "role=web": {}, "@role=web": {Parallel: -1}, parley.AllNodes: {Codec: codec.Raw{}}} {
 			if got := f.ask(t, group, opts); len(got) != 1 || got[""] == nil || len(f.asked) > 0 {
 				t.Errorf("the invalid query to %q gave %v, and reached %v", group, got, f.asked)
 			}
@@ -122,9 +126,38 @@ func TestAskAllGivesEachNodeItsOwnTime(t *testing.T) {
 		start := time.Now()
 		got := f.ask(t, "@role=web", parley.QueryOptions{Parallel: 1, Timeout: time.Minute})
 		wantResults(t, got, map[string]error{"hung1": context.DeadlineExceeded, "hung2": context.DeadlineExceeded, "web": nil})
-		if took := time.Since(start).Round(time.Second); took != 2*time.Minute {
+		if took := time.Since(start).Round(time.Second); took < 2*time.Minute || took > 2*time.Minute+time.Second {
 			t.Errorf("the query took %v", took)
 		}
+	})
+}
+
+func TestAskAllTakesNamesAndCanOmitNodesThatAreDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := startFleet(t, "killed", "web1", "web2")
+		f.Kill("killed")
+		f.Converge()
+		wantResults(t, f.ask(t, "web1,web9", parley.QueryOptions{}), map[string]error{"": cluster.ErrUnknownNode})
+		wantResults(t, f.ask(t, "web2,killed,web1", parley.QueryOptions{Parallel: 1}), map[string]error{"killed": cluster.ErrFailed, "web1": nil, "web2": nil})
+		if want := []string{"web2", "web1"}; !slices.Equal(f.asked, want) {
+			t.Errorf("the handlers of %v ran, want %v", f.asked, want)
+		}
+		wantResults(t, f.ask(t, "@role=web", parley.QueryOptions{AliveOnly: true, FailFast: true}), map[string]error{"web1": nil, "web2": nil})
+	})
+}
+
+func TestAskAllKeepsTheSlotOfARunningHandler(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := startFleet(t, "slow", "web")
+		start := time.Now()
+		wantResults(t, f.ask(t, "@role=web", parley.QueryOptions{Parallel: 1}), map[string]error{"slow": context.DeadlineExceeded, "web": nil})
+		if took := time.Since(start).Round(time.Second); took != time.Minute {
+			t.Errorf("the query took %v, want the minute of the slow handler", took)
+		}
+
+		time.AfterFunc(20*time.Second, func() { f.Cut("slow") })
+		wantResults(t, f.ask(t, "@role=web", parley.QueryOptions{Parallel: 1}), map[string]error{"slow": context.DeadlineExceeded, "web": parley.ErrSkipped})
+		time.Sleep(time.Minute) // the handler must return before the cluster closes
 	})
 }
 

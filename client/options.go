@@ -87,6 +87,7 @@ func ReportNode(name *string) CallOption {
 func BestEffort() CallOption { return option(func(m *outgoing) { m.bestEffort = true }) }
 
 // AliveOnly makes Broadcast or BroadcastTo ignore members that are down, instead of failing with [ErrIncomplete].
+// It makes RequestAll omit them.
 func AliveOnly() CallOption { return option(func(m *outgoing) { m.Alive = true }) }
 
 // Acked makes Publish wait until all subscribers have handled the message.

@@ -9,13 +9,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/queries"
 )
 
 // AllNodes makes [Client.RequestAll] address the whole cluster. An empty group is an error, so that an unset variable
 // never does.
-const AllNodes = "*"
+const AllNodes = queries.AllNodes
 
 // Reply is one node's answer to [Client.RequestAll].
 type Reply struct {
@@ -23,22 +23,23 @@ type Reply struct {
 	Body []byte // nil if the node has failed
 }
 
-// RequestAll is like [Client.Request], but sends the request to every member of a group, such as "@web" or
-// "@role=web", or to [AllNodes]. That includes the local node if it is a member. It returns an iterator that yields
-// the replies as they arrive.
+// RequestAll is like [Client.Request], but sends the request to many nodes. The target is a group such as "@web" or
+// "@role=web", a list of names such as "web1,web2", or [AllNodes]. It may include the local node. RequestAll returns an
+// iterator that yields the replies as they arrive.
 //
 // Every addressed node appears exactly once, with its reply or an [*Error], even if the agent exits or ctx is done
 // during the query. That includes nodes that are listed as failed, or that left in the last 30 seconds. If there is no
-// such node, or the query is invalid, the iterator yields a single error with an empty Reply.Node.
+// such node, a name is unknown, or the query is invalid, the iterator yields a single error with an empty Reply.Node. If
+// the agent cannot find out who else is addressed, there is an additional error whose Reply.Node is the target.
 //
 // The nodes are determined when the loop starts, and each loop over the iterator sends the requests again. Leaving the
-// loop cancels the running requests. A deadline of ctx limits the whole query; prefer [NodeTimeout], with which
-// unresponsive nodes do not use up the time of the others.
+// loop cancels the running requests, but a command that has started runs to its end. A deadline of ctx limits the whole
+// query; prefer [NodeTimeout], with which unresponsive nodes do not use up the time of the others.
 //
-// [Parallel] and [FailFast] control the query. The options of Request, such as [Wait], apply to each node.
-func (c *Client) RequestAll(ctx context.Context, group, topic string, body []byte, opts ...CallOption) iter.Seq2[Reply, error] {
+// [Parallel], [FailFast] and [AliveOnly] control the query. The options of Request, such as [Wait], apply to each node.
+func (c *Client) RequestAll(ctx context.Context, target, topic string, body []byte, opts ...CallOption) iter.Seq2[Reply, error] {
 	return func(yield func(Reply, error) bool) {
-		q, err := c.newQuery(group, topic, body, opts)
+		q, err := c.newQuery(target, topic, body, opts)
 		if err != nil {
 			yield(Reply{}, publicError(ctx, err))
 			return
@@ -67,17 +68,17 @@ func (c *Client) RequestAll(ctx context.Context, group, topic string, body []byt
 }
 
 // newQuery applies opts and validates the result. The error is an *api.Fault.
-func (c *Client) newQuery(group, topic string, body []byte, opts []CallOption) (api.Query, error) {
+func (c *Client) newQuery(target, topic string, body []byte, opts []CallOption) (api.Query, error) {
 	m := newOutgoing(api.KindRequest, "", topic, body)
 	m.query = &api.Query{Timeout: c.timeout}
-	var invalidGroup error
-	if group != AllNodes {
-		m.Node, invalidGroup = group, codec.ValidGroup(group)
+	if target != AllNodes {
+		m.Node = target
 	}
-	if invalidGroup != nil {
-		invalidGroup = fmt.Errorf(`RequestAll needs a group such as "@web", or client.AllNodes: %w`, invalidGroup)
+	_, invalid := queries.ParseTarget(target)
+	if invalid != nil {
+		invalid = fmt.Errorf(`RequestAll needs a group such as "@web", node names, or client.AllNodes: %w`, invalid)
 	}
-	if err := cmp.Or(invalidGroup, m.apply(opts)); err != nil {
+	if err := cmp.Or(invalid, m.apply(opts)); err != nil {
 		return api.Query{}, m.rejected(err)
 	}
 	q := *m.query
@@ -127,6 +128,9 @@ func replyError(r api.Reply) error {
 
 // Parallel limits RequestAll to n concurrent requests, and therefore to n replies in memory. n must be from 1 to 1024.
 // The default is 32.
+//
+// The option also limits the handlers that run concurrently. A node whose outcome is unknown, as after a timeout, keeps
+// its slot until its handler has finished. If the node cannot confirm that, the query stops.
 func Parallel(n int) CallOption {
 	return queryOption("Parallel", func(q *api.Query) error {
 		if n < 1 {

@@ -78,6 +78,11 @@ func TestRequestAll(t *testing.T) {
 		t.Errorf("the advice is not for Go: %s", text)
 	}
 
+	_, errs = collect(t, c.RequestAll(ctx, "web1,web3", "t", nil, client.AliveOnly()), "web1", nil)
+	check(errs["web1"])
+	_, errs = collect(t, c.RequestAll(ctx, "web1,web9", "t", nil), "", nil)
+	wantError(t, errs[""], client.ErrNotDelivered, client.ErrUnknownNode)
+
 	_, errs = collect(t, c.RequestAll(ctx, "@role=db", "t", nil), "", nil)
 	wantError(t, errs[""], client.ErrNotDelivered, client.ErrEmptyGroup)
 }
@@ -161,7 +166,7 @@ func TestInvalidQueries(t *testing.T) {
 	ctx := t.Context()
 	for want, query := range map[string]iter.Seq2[client.Reply, error]{
 		"client.AllNodes":    c.RequestAll(ctx, "", "t", nil),
-		"needs a group":      c.RequestAll(ctx, "web", "t", nil),
+		"needs a group":      c.RequestAll(ctx, "role=web", "t", nil),
 		"topic":              c.RequestAll(ctx, "@web", strings.Repeat("t", 1000), nil),
 		"Parallel is 0":      c.RequestAll(ctx, "@web", "t", nil, client.Parallel(0)),
 		"client.Parallel to": c.RequestAll(ctx, "@web", "t", nil, client.Parallel(1025)),

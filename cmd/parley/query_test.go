@@ -80,7 +80,7 @@ func TestRequestAll(t *testing.T) {
 
 	// None of these may reach all nodes.
 	for args, want := range map[string]string{
-		"": "first argument is empty", "role=web": "write it as @role=web", "role=wbe": "write it as @role=wbe",
+		"": "first argument is empty", "role=web": "write it as --to @role=web", "role=wbe": "write it as --to @role=wbe",
 		"web1": "like a node", "web9": "like a node", "w*": "like a node", "db,web2": "like a node", "web|x": "needs a group",
 		"--parallel=0": "between 1 and 1024", "--parallel=1025": "from 1 to 1024", "--lines": "cannot be combined", "--topic=$t": "reserved", "@role=web|--owner=k": "omit --owner",
 	} {

@@ -66,7 +66,7 @@ func TestQueryAtATerminal(t *testing.T) {
 	h.agent("node1")
 	h.listen("node1", "--exec", "cat")
 	for pipe, wantProgress := range map[string]bool{"": true, " >/dev/null": true, " | cat": false} {
-		got := h.bash(`script -qec "parley request --all --timeout 1m hello$PIPE" /dev/null`, "SHELL=/bin/sh", "TERM=xterm", "PIPE="+pipe).End(0)
+		got := h.bash(`script -qec "parley request --all --to node1 --timeout 1m hello$PIPE" /dev/null`, "SHELL=/bin/sh", "TERM=xterm", "PIPE="+pipe).End(0)
 		if strings.Contains(got, "0 of 1 done; waiting for node1") != wantProgress || !strings.Contains(got, "1 node replied in") {
 			t.Errorf("with %q, the terminal gets %q", pipe, got)
 		}

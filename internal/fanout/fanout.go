@@ -18,8 +18,8 @@ import (
 // DefaultParallel is the number of concurrent calls if the user does not choose one.
 const DefaultParallel = 32
 
-// ErrSkipped is in the error of a node whose call was never started, because the context was done or another node
-// had failed.
+// ErrSkipped is in the error of a node whose call was never started, because the context was done, or another node
+// had failed or could still be running.
 var ErrSkipped = errors.New("not sent")
 
 // Plan specifies which nodes to call, and how.
@@ -35,6 +35,16 @@ type Plan struct {
 	// time is divided evenly among the batches of Parallel nodes, and each batch starts when its share begins at the
 	// latest. Unresponsive nodes then cannot occupy all slots until the deadline.
 	MeetDeadline bool
+
+	// Watcher, if not nil, makes Parallel limit the work at the nodes, rather than only the calls.
+	Watcher *Watcher
+}
+
+// Watcher follows work that outlives its call. The node keeps its slot until that work has ended, and if the end cannot
+// be confirmed, no further call starts. A run does not wait for such work once it has no more calls to start.
+type Watcher struct {
+	MayBeRunning func(callErr error) bool
+	AwaitEnd     func(ctx context.Context, node string) error
 }
 
 // Result is the result of one node.
@@ -51,7 +61,7 @@ type Result[T any] struct {
 // Leaving the loop cancels the running calls and waits for them to return.
 func Run[T any](ctx context.Context, p Plan, call func(ctx context.Context, node string) (T, error)) iter.Seq[Result[T]] {
 	return func(yield func(Result[T]) bool) {
-		r := &run[T]{Plan: p, call: call, caller: ctx, results: make(chan Result[T]), abandoned: make(chan struct{})}
+		r := &run[T]{Plan: p, call: call, caller: ctx, results: make(chan Result[T]), released: make(chan struct{}), abandoned: make(chan struct{})}
 		ctx, cancel := context.WithCancel(ctx)
 		defer r.calls.Wait()
 		defer close(r.abandoned)
@@ -84,9 +94,10 @@ type run[T any] struct {
 	started   int // the number of nodes that have been called
 	calls     sync.WaitGroup
 	results   chan Result[T]
+	released  chan struct{} // receives when the Watcher has finished with a node
 	abandoned chan struct{} // closed when no more results are read
 
-	firstFailed atomic.Pointer[string] // set only with FailFast
+	stopped atomic.Pointer[error] // the first reason why no further call may start
 }
 
 // callNodes starts calls until all have started or the run stops, and yields their results. It returns false if yield does.
@@ -97,14 +108,15 @@ func (r *run[T]) callNodes(ctx context.Context, yield func(Result[T]) bool) bool
 		defer ticker.Stop()
 		nextBatch = ticker.C
 	}
-	running, due := 0, r.Parallel // the first due nodes start even without a free slot
+	running, watched := 0, 0 // each holds a slot
+	due := r.Parallel        // the first due nodes start even without a free slot
 	for {
-		for r.started < len(r.Nodes) && (running < r.Parallel || r.started < due) && r.stopCause() == nil {
+		for r.hasMore() && (running+watched < r.Parallel || r.started < due) {
 			r.start(ctx, r.Nodes[r.started])
 			r.started++
 			running++
 		}
-		if running == 0 {
+		if running == 0 && !r.hasMore() {
 			return true
 		}
 		select {
@@ -113,10 +125,31 @@ func (r *run[T]) callNodes(ctx context.Context, yield func(Result[T]) bool) bool
 			if !yield(result) {
 				return false
 			}
+			if r.Watcher != nil && r.Watcher.MayBeRunning(result.Err) && r.hasMore() {
+				r.watch(ctx, result.Node)
+				watched++
+			}
+		case <-r.released:
+			watched--
 		case <-nextBatch:
 			due += r.Parallel
 		}
 	}
+}
+
+// hasMore reports whether another call is to start.
+func (r *run[T]) hasMore() bool { return r.started < len(r.Nodes) && r.stopCause() == nil }
+
+func (r *run[T]) watch(ctx context.Context, node string) {
+	r.calls.Go(func() {
+		if err := r.Watcher.AwaitEnd(ctx, node); err != nil {
+			r.stop(fmt.Errorf("the query stopped because it cannot tell whether %s has finished: %v", node, err))
+		}
+		select {
+		case r.released <- struct{}{}:
+		case <-r.abandoned:
+		}
+	})
 }
 
 // batchShare returns the time that each batch has under MeetDeadline, or 0 if that does not apply.
@@ -153,17 +186,19 @@ func (r *run[T]) callWithTimeout(ctx context.Context, node string) (T, error) {
 
 func (r *run[T]) noteFailure(node string) {
 	if r.FailFast {
-		r.firstFailed.CompareAndSwap(nil, &node)
+		r.stop(fmt.Errorf("the query stopped after %s failed", node))
 	}
 }
+
+func (r *run[T]) stop(cause error) { r.stopped.CompareAndSwap(nil, &cause) }
 
 // stopCause returns why no further call may start, or nil.
 func (r *run[T]) stopCause() error {
 	if r.caller.Err() != nil {
 		return context.Cause(r.caller)
 	}
-	if node := r.firstFailed.Load(); node != nil {
-		return fmt.Errorf("the query stopped after %s failed", *node)
+	if cause := r.stopped.Load(); cause != nil {
+		return *cause
 	}
 	return nil
 }

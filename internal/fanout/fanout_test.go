@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 var errBroken = errors.New("broken")
@@ -143,4 +145,43 @@ func TestLeavingTheLoopCancelsAndStartsNothing(t *testing.T) {
 			t.Errorf("%d calls started and %d returned, after %v", started.Load(), returned.Load(), time.Since(start))
 		}
 	})
+}
+
+func TestWatchedNodesKeepTheirSlots(t *testing.T) {
+	// Calls time out after 2 s. The work of "frozen" nodes ends 5 s later, except that "frozen-lost" cannot confirm it.
+	watcher := &Watcher{
+		MayBeRunning: func(err error) bool { return errors.Is(err, context.DeadlineExceeded) },
+		AwaitEnd: func(ctx context.Context, node string) error {
+			if !await.Sleep(ctx, 5*time.Second) || node == "frozen-lost" {
+				return errBroken
+			}
+			return nil
+		},
+	}
+	for name, c := range map[string]struct {
+		plan        Plan
+		nodes, want string
+		took        time.Duration
+	}{
+		"the next node waits for the end": {Plan{Parallel: 1}, "frozen a", "frozen@2s:timeout a@8s:ok", 8 * time.Second},
+		"each node keeps one slot":        {Plan{Parallel: 2}, "frozen slow a b", "frozen@2s:timeout slow@2s:timeout a@8s:ok b@8s:ok", 8 * time.Second},
+		"the last node is not awaited":    {Plan{Parallel: 1}, "a frozen", "a@1s:ok frozen@3s:timeout", 3 * time.Second},
+		"an unknown end stops the run":    {Plan{Parallel: 1}, "frozen-lost a", "frozen-lost@2s:timeout a@7s:skipped", 7 * time.Second},
+		"a stopped run does not wait":     {Plan{Parallel: 1, FailFast: true}, "frozen a", "frozen@2s:timeout a@2s:skipped", 2 * time.Second},
+		"a failure frees its slot":        {Plan{Parallel: 1}, "bad a", "bad@1s:failed a@2s:ok", 2 * time.Second},
+		"a finished run does not wait":    {Plan{Parallel: 2}, "frozen a b c d", "a@1s:ok b@2s:ok frozen@2s:timeout c@3s:ok d@4s:ok", 4 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c.plan.Nodes, c.plan.Timeout, c.plan.Watcher = strings.Fields(c.nodes), 2*time.Second, watcher
+				start := time.Now()
+				got, want := trace(t.Context(), c.plan), strings.Fields(c.want)
+				slices.Sort(got) // results of the same instant come in any order
+				slices.Sort(want)
+				if !slices.Equal(got, want) || time.Since(start) != c.took {
+					t.Errorf("got %v after %v, want %v after %v", got, time.Since(start), want, c.took)
+				}
+			})
+		})
+	}
 }

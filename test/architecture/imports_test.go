@@ -46,8 +46,9 @@ var flagUsers = []string{"cmd/internal/cli", "cmd/internal/command", "cmd/intern
 var layers = map[string][]string{
 	"internal":  {},
 	"codec":     {"internal"},
-	"control":   {"codec", "internal"},
-	"client":    {"control", "codec", "internal"},
+	"queries":   {"codec", "internal"},
+	"control":   {"queries", "codec", "internal"},
+	"client":    {"control", "queries", "codec", "internal"},
 	"trust":     {"identity", "codec", "internal"},
 	"identity":  {"codec", "internal"},
 	"sp":        {"identity", "codec", "internal"},
@@ -95,10 +96,13 @@ func (f goFile) within(dirs []string) bool {
 
 // layerOf returns the first element of a path. internal/preset configures a whole node, so it
 // counts as a part of the program. The packages in internal/auth use the lowest layers, and those in
-// internal/control, which define the control socket, use codec.
+// internal/control, which define the control socket, use codec, as does internal/queries.
 func layerOf(path string) string {
 	if strings.HasPrefix(path, "internal/preset/") {
 		return "cmd"
+	}
+	if path == "internal/queries" || strings.HasPrefix(path, "internal/queries/") {
+		return "queries"
 	}
 	if strings.HasPrefix(path, "internal/control/") {
 		return "control"

@@ -1,21 +1,26 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 
 	"github.com/parley-mesh/parley/broadcast"
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/queries"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Audience lists the nodes that a query is for.
+// Audience lists the nodes that a query is for. to.Node is its target, or empty for all nodes.
 func (n *Node) Audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
-	to = api.SendOptions{Node: to.Node, Topic: to.Topic, Wait: to.Wait}
+	to = to.ForAudience()
 	err := codec.ValidTopic(to.Topic)
 	if protocol.IsReserved(to.Topic) {
 		err = fmt.Errorf("topic %q: %w", to.Topic, unicast.ErrReservedTopic)
@@ -23,30 +28,65 @@ func (n *Node) Audience(ctx context.Context, to api.SendOptions) (api.Audience, 
 	if err != nil { // it would fail at every node in the same way
 		return api.Audience{}, fault(ctx, senderOf(n.Cluster), api.KindRequest, to, err)
 	}
-	live, unreached, err := friend.Of(n.Cast).Audience(ctx, to.Node)
-	if err != nil && to.Wait && to.Node != "" {
+	target, err := queries.ParseTarget(cmp.Or(to.Node, queries.AllNodes))
+	if err != nil {
+		return api.Audience{}, api.NewFault(api.CodeUsage, api.NotDelivered, "invalid target: "+err.Error(), err)
+	}
+	found, err := friend.Of(n.parts).Audience(ctx, target, to.Alive)
+	if err != nil && to.Wait && target.Group != "" {
 		if err := n.await(ctx, api.KindRequest, to, unicast.ServiceRep); err != nil {
 			return api.Audience{}, err
 		}
-		live, unreached, err = friend.Of(n.Cast).Audience(ctx, to.Node)
-	}
-	if errors.Is(err, broadcast.ErrAlone) {
-		reason := "request to all nodes failed (" + api.NotDelivered + "): no member is known"
-		return api.Audience{}, api.Explain(api.CodeEmptyGroup, api.NotDelivered, reason, api.Advise("see %s", api.Command("members")), err)
+		found, err = friend.Of(n.parts).Audience(ctx, target, to.Alive)
 	}
 	if err != nil {
-		return api.Audience{}, fault(ctx, senderOf(n.Cluster), api.KindRequest, to, err)
+		return api.Audience{}, n.audienceFault(ctx, to, err)
 	}
-	a := api.Audience{Nodes: live, Unreached: n.failures(ctx, to.Topic, unreached)}
+	a := api.Audience{Nodes: found.Nodes, Unreached: n.failures(ctx, to.Topic, found.Unreached), Ignored: found.Ignored}
 	if to.Wait {
 		a = a.IncludingDown()
 	}
 	return a, nil
 }
 
-// Audience waits for the group as Deliver does.
+// audienceFault explains why a query has no audience.
+func (n *Node) audienceFault(ctx context.Context, to api.SendOptions, err error) *api.Fault {
+	failed := fmt.Sprintf(wiretext.Failed, "request to "+api.Query{SendOptions: to}.Target(), api.NotDelivered)
+	seeMembers := api.Advise("see %s", api.Command("members"))
+	lookup, isLookup := errors.AsType[*cluster.LookupError](err)
+	switch {
+	case errors.Is(err, broadcast.ErrAlone):
+		return api.Explain(api.CodeEmptyGroup, api.NotDelivered, failed+"no member is known", seeMembers, err)
+	case errors.Is(err, queries.ErrAllDown):
+		return api.Explain(api.CodeEmptyGroup, api.NotDelivered, failed+err.Error(), seeMembers, err)
+	case isLookup && errors.Is(err, cluster.ErrUnknownNode):
+		next := seeMembers
+		if near := similar(err); near != "" {
+			next = api.Advise(wiretext.DidYouMean+"%s? (%s)", near, next)
+		}
+		return api.Explain(api.CodeUnknownNode, api.NotDelivered, failed+"no node is named "+display.Word(lookup.Node), next, err)
+	}
+	return fault(ctx, senderOf(n.Cluster), api.KindRequest, to, err)
+}
+
+// queryState passes on a caller's request on protocol.TopicQuery. Its caller quotes the error, which therefore has only
+// the cause.
+func (n *Node) queryState(ctx context.Context, d api.Delivery) ([]byte, error) {
+	state, err := friend.Of(n.parts).QueryState(ctx, d.Node, d.Body)
+	switch {
+	case err == nil:
+		return state, nil
+	case errors.Is(err, queries.ErrOldReceiver):
+		return nil, api.NewFault(api.CodeNoListener, api.NotDelivered, err.Error(), err)
+	}
+	code, why, _ := explain(ctx, senderOf(n.Cluster), api.KindRequest, d.SendOptions, err)
+	return nil, api.NewFault(code, outcomeOf(err), why, err)
+}
+
+// Audience waits for the target as Deliver does.
 func (c *Temporary) Audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
-	if to.Node != "" {
+	target, _ := queries.ParseTarget(to.Node) // Node.Audience reports an invalid one
+	if target.Group != "" {
 		c.awaitNewTarget(ctx, to)
 	}
 	return c.Node.Audience(ctx, to)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -24,6 +25,10 @@ func (a *Agent) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err 
 // Deliver sends a message. Every entry point of the program ends here.
 func (n *Node) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err error) {
 	ctx = codec.WithHeaders(ctx, d.Headers) // where the library takes them from
+	if d.Kind == api.KindRequest && d.Topic == protocol.TopicQuery {
+		r.Reply, err = n.queryState(ctx, d)
+		return r, err
+	}
 	switch d.Kind {
 	case api.KindSend, api.KindRequest, api.KindPush:
 		r, err = n.deliverToOne(ctx, d)

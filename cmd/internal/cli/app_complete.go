@@ -26,6 +26,11 @@ func (o *clusterOptions) completeGroups(ctx context.Context, c *command.Invocati
 	return o.fromMembers(ctx, c, groupsOf)
 }
 
+// completeTargets is a Completer for a flag that takes a node or a group.
+func (o *clusterOptions) completeTargets(ctx context.Context, c *command.Invocation) []string {
+	return o.fromMembers(ctx, c, targetsOf)
+}
+
 // targetsOf returns the names by which a message can reach m.
 func targetsOf(m api.Member) []string { return append(groupsOf(m), m.Name) }
 

@@ -32,7 +32,7 @@ var foreignFlags = []struct{ commands, flags, advice string }{
 	{"", "creds user password nkey tlscert tlskey tlsca", `nodes authenticate with certificates (see "parley help ca")`},
 	{"publish", "m message", `use "parley publish TOPIC BODY"`},
 	{"publish", "count sleep", "send one message per line: seq 10 | parley publish --lines TOPIC"},
-	{"request", "node tag", `to ask several nodes, use "parley request --all @KEY=VALUE"`},
+	{"request", "node tag", `to ask several nodes, use "parley request --all --to @KEY=VALUE"`},
 	{"request", "count", "send one request per line: seq 10 | parley request --lines NODE"},
 	{"publish", "q quiet", "the summary goes to standard error, and --json prints the receipt instead"},
 	{"publish", "send-on", "--lines sends a message for each line"},

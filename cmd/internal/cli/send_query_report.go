@@ -14,8 +14,10 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 // queryReport prints the results of "parley request --all". On a terminal, it also shows progress and a summary.
@@ -26,22 +28,47 @@ type queryReport struct {
 	asJSON     bool
 	coloured   bool
 	summarizes bool // even if every node has replied
+	isRollout  bool // the user has limited the concurrency, or stops at a failure
+	resume     resumeHint
 	start      time.Time
 
 	mu                       sync.Mutex  // requests start concurrently with printing
 	status                   *statusLine // nil if no progress is shown
 	running                  map[string]bool
 	replied, failed, skipped int
-	advice                   string // for the first failure that needs some; completes the final error
+	late                     int             // the nodes that succeeded after the query had reported them as unknown
+	advice                   string          // for the first failure that needs some; completes the final error
+	isPartial                bool            // the target may have more nodes than the agent knows
+	mayBeRunning             map[string]bool // the nodes whose outcome is unknown, unless they have finished since
+	remaining                []string        // the nodes that certainly have not handled the request successfully
 }
 
-func newQueryReport(c *command.Invocation, q api.Query, total int, asJSON bool) *queryReport {
-	r := &queryReport{call: c, target: q.Target(), total: total, asJSON: asJSON, coloured: colours(c), start: time.Now(), running: make(map[string]bool)}
+func newQueryReport(c *command.Invocation, q api.Query, a api.Audience, asJSON bool, resume resumeHint) *queryReport {
+	r := &queryReport{
+		call: c, target: q.Target(), total: nodeCount(a), asJSON: asJSON, coloured: colours(c), isRollout: q.FailFast || q.Parallel > 0,
+		resume: resume, start: time.Now(), running: make(map[string]bool), mayBeRunning: make(map[string]bool),
+	}
+	if len(a.Ignored) > 0 && (r.isRollout || q.Alive) {
+		c.Say("not asking %s that had failed or left: %s", counted(len(a.Ignored), "node"), display.Line(display.Some(a.Ignored)))
+	}
 	r.summarizes = terminal.IsTerminal(c.Stderr) && !asJSON
 	if r.summarizes && !isPipe(c.Stdout) { // the reader of a pipe may write to the terminal, in the middle of the progress line
 		r.status = &statusLine{terminal: c.Stderr}
 	}
 	return r
+}
+
+// isNode distinguishes a node from the entry that stands for the unknown rest of a query's target.
+func isNode(name string) bool { return codec.ValidName(name) == nil }
+
+func nodeCount(a api.Audience) int {
+	count := len(a.Nodes)
+	for name := range a.Unreached {
+		if isNode(name) {
+			count++
+		}
+	}
+	return count
 }
 
 func isPipe(w io.Writer) bool {
@@ -69,11 +96,34 @@ func (r *queryReport) tracking(deliver deliverFunc) deliverFunc {
 	}
 }
 
+// noteWatch implements api.Query.OnWatch.
+func (r *queryReport) noteWatch(node, state string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.status != nil {
+		r.status.clear()
+		defer r.showProgressLocked()
+	}
+	if state == protocol.QueryRunning {
+		r.call.Say("%s keeps its slot until it has finished", display.Word(node))
+		return
+	}
+	delete(r.running, node)
+	delete(r.mayBeRunning, node)
+	if state == protocol.QueryFailed {
+		r.remaining = append(r.remaining, node)
+	} else {
+		r.failed--
+		r.late++
+	}
+	r.call.Say("%s has finished and %s, too late for its reply", display.Word(node), state)
+}
+
 func (r *queryReport) showProgressLocked() {
 	if r.status == nil || len(r.running) == 0 {
 		return
 	}
-	text := sprintf("%d of %d done", r.replied+r.failed+r.skipped, r.total)
+	text := sprintf("%d of %d done", r.replied+r.late+r.failed+r.skipped, r.total)
 	if r.failed > 0 {
 		text += sprintf(", %d failed", r.failed)
 	}
@@ -88,10 +138,18 @@ func (r *queryReport) print(reply api.Reply) error {
 	switch {
 	case reply.Fault == nil:
 		r.replied++
+	case !isNode(reply.Node):
+		r.isPartial = true
 	case reply.IsSkipped():
 		r.skipped++
+		r.remaining = append(r.remaining, reply.Node)
+	case reply.Fault.Outcome == api.Unknown:
+		r.failed++
+		r.mayBeRunning[reply.Node] = true
+		r.advice = cmp.Or(r.advice, adviceAfter(reply))
 	default:
 		r.failed++
+		r.remaining = append(r.remaining, reply.Node)
 		r.advice = cmp.Or(r.advice, adviceAfter(reply))
 	}
 	if r.asJSON {
@@ -163,18 +221,34 @@ func (r *queryReport) printLines(prefix string, text []byte) error {
 
 // finish shows the summary, and returns a fault unless every node has replied.
 func (r *queryReport) finish() error {
-	if r.replied == r.total {
+	if r.status != nil {
+		r.status.clear()
+	}
+	if r.replied == r.total && !r.isPartial {
 		if r.summarizes {
 			r.call.Say("%s replied in %s", counted(r.total, "node"), short(time.Since(r.start)))
 		}
 		return nil
 	}
 	counts := []string{sprintf("%d of %s replied", r.replied, counted(r.total, "node"))}
+	if r.late > 0 {
+		counts = append(counts, sprintf("%d succeeded too late", r.late))
+		r.advice = "; to get their replies, use a longer --timeout"
+	}
 	if r.failed > 0 {
 		counts = append(counts, sprintf("%d failed", r.failed))
 	}
 	if r.skipped > 0 {
 		counts = append(counts, sprintf("%d skipped", r.skipped))
+	}
+	if r.isPartial {
+		counts = append(counts, "and other nodes may exist")
+	}
+	if len(r.mayBeRunning) > 0 {
+		r.call.Say("the command may still be running on: %s", display.Line(strings.Join(slices.Sorted(maps.Keys(r.mayBeRunning)), ", ")))
+	}
+	if (r.isRollout || r.skipped > 0) && len(r.remaining) > 0 && !r.isPartial {
+		r.resume.say(r.remaining, len(r.mayBeRunning) > 0)
 	}
 	message := sprintf("request to %s is incomplete: %s", r.target, strings.Join(counts, ", "))
 	return api.NewFault(api.CodePartial, "", message+r.advice, nil)

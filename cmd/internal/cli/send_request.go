@@ -29,9 +29,9 @@ Each reply is printed on one line, with newlines escaped as \n. A failed line pr
 $ parley request node2 "what time is it?"
 $ parley request node2 --topic thumbnail --file cat.jpg > cat-small.jpg
 $ parley request node2 --json status
-$ parley request --all --json status
-$ parley request --all @role=web --topic version nginx
-$ parley request --all @role=web --topic restart nginx --parallel 1 --fail-fast --timeout 2m
+$ parley request --all --to '*' --json status
+$ parley request --all --to @role=web --topic version nginx
+$ parley request --all --to @role=web --topic restart nginx --parallel 1 --fail-fast --timeout 2m
 $ seq 100 | parley request --lines node2
 $ parley request --join 10.0.0.5:7946 --identity alice node2 status`,
 		Options: command.New[requestOptions],
@@ -54,7 +54,7 @@ func (o *requestOptions) Flags(f *command.Flags) {
 	o.headerFlag(f)
 	o.waitFlag(f)
 	f.JSON(&o.json).Source(&o.jsonFrom)
-	o.all.Flags(f)
+	o.all.declare(f, o.completeTargets)
 	o.lines.parallelAlso = "; with --all, ask up to N nodes concurrently (default: 32)"
 	o.lines.Flags(f)
 	o.clusterOptions.Flags(f)
@@ -65,13 +65,15 @@ func (o *requestOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err := rejectServer(c, o.Socket); err != nil {
 		return err
 	}
-	switch {
-	case o.all.enabled:
+	if o.all.enabled {
 		return o.requestAll(ctx, c)
+	}
+	if err := o.all.checkUnused(); err != nil {
+		return err
+	}
+	switch {
 	case len(c.Args) == 0:
-		return usage("missing argument; usage: parley request NODE [BODY], or parley request --all [@GROUP] [BODY]")
-	case o.all.failFast:
-		return usage("--fail-fast requires --all")
+		return usage("missing argument; usage: parley request NODE [BODY], or parley request --all --to TARGET [BODY]")
 	case o.lines.parallelFrom == command.FromFlag && !o.lines.enabled:
 		return usage("--parallel requires --lines or --all")
 	}

@@ -31,8 +31,9 @@ func (c *Invocation) Arg(i int) string {
 
 // Setting is the value of a flag as text, and its source.
 type Setting struct {
-	Values []string // one, unless the flag is a list
-	From   Source
+	Values   []string // one, unless the flag is a list
+	From     Source
+	IsSwitch bool // the flag needs no value
 }
 
 // Settings returns all flags of the command by name. It is for code that treats

@@ -79,7 +79,7 @@ func (c *Invocation) fill(flags []*flag) (ignored []string, err error) {
 		if err := f.set(a.values, a.from); err != nil {
 			return nil, Usage("%s: %v", a.origin, err)
 		}
-		c.settings[f.name] = Setting{f.values(), a.from}
+		c.settings[f.name] = Setting{f.values(), a.from, !f.takesValue()}
 	}
 	return ignored, nil
 }

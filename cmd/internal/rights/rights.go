@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 // Rights are what one caller may do. The zero value allows nothing. Errors of its methods are faults with api.CodeForbidden.
@@ -62,6 +63,9 @@ func (r Rights) CheckProgram(what string) error {
 
 // Check requires the right to do kind on name. If name is a pattern, one word of a scope must cover all that it matches.
 func (r Rights) Check(kind, name string) error {
+	if kind == api.KindRequest && name == protocol.TopicQuery { // every caller that may run a query needs it
+		kind, name = kindMembers, all
+	}
 	if !r.IsScoped() || slices.ContainsFunc(r.scopes, func(s Scope) bool { return s.allows(kind, name) }) {
 		return nil
 	}

@@ -43,6 +43,18 @@ func (a args) delivery(kind string, body []byte) api.Delivery {
 	return d
 }
 
+// checkTo validates the parameter that selects the receivers of a broadcast or query.
+func (c *apiCall) checkTo() error {
+	check := api.CheckBroadcastGroup
+	if c.route.public == pathRequestAll {
+		check = api.CheckQueryTarget
+	}
+	if err := check(c.group, api.InQuery); err != nil && c.params.Has(api.ParamTo) {
+		return usage("%v", err)
+	}
+	return nil
+}
+
 // parseArgs converts the parameters that checkQuery has let pass.
 func parseArgs(p url.Values) (args, error) {
 	a := args{
@@ -58,11 +70,6 @@ func parseArgs(p url.Values) (args, error) {
 	a.headers, err = api.ParseHeaders(p[api.ParamHeader])
 	if err != nil {
 		return a, usage("%v", err)
-	}
-	if p.Has(api.ParamTo) {
-		if err := api.CheckBroadcastGroup(a.group, api.InQuery); err != nil {
-			return a, usage("%v", err)
-		}
 	}
 	err = cmp.Or(
 		parseParam(p, api.ParamTimeout, &a.timeout),
@@ -118,7 +125,7 @@ func (c *apiCall) parse() error {
 	maps.Copy(query, c.params)
 	c.params = query
 	c.args, err = parseArgs(query)
-	if err != nil || !isPublicMessage {
+	if err := cmp.Or(err, c.checkTo()); err != nil || !isPublicMessage {
 		return err
 	}
 	if !query.Has(api.ParamTopic) {

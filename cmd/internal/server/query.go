@@ -19,7 +19,7 @@ const (
 
 // requestAllQuery returns the parameters of a query at the gateway.
 func requestAllQuery() []string {
-	names := []string{api.ParamTo, api.ParamTopic, api.ParamTimeout, api.OptionParallel.Name, api.OptionFailFast.Name}
+	names := []string{api.ParamTo, api.ParamTopic, api.ParamTimeout, api.OptionParallel.Name, api.OptionFailFast.Name, api.OptionAlive.Name}
 	for _, name := range messageQuery(api.KindRequest) {
 		if name != api.OptionOwner.Name {
 			names = append(names, name)

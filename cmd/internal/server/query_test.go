@@ -30,6 +30,9 @@ func (s *puppet) Audience(_ context.Context, to api.SendOptions) (api.Audience, 
 		return api.Audience{Nodes: []string{"a", "b"}}, nil
 	}
 	down := api.Failure{Error: "it has failed", Outcome: api.NotDelivered, Code: api.CodeNodeFailed}
+	if to.Alive {
+		return api.Audience{Nodes: []string{"a", "b"}, Ignored: []string{"c"}}, nil
+	}
 	return api.Audience{Nodes: []string{"a", "b"}, Unreached: map[string]api.Failure{"c": down}}, nil
 }
 
@@ -85,6 +88,8 @@ func (w *witness) queries() {
 func (w *witness) queryFrames(say, hear func(string)) {
 	say(`{"type":"audience","ref":1,"to":"@g","topic":"t","wait":true,"timeout":"1s"}`)
 	hear("result")
+	say(`{"type":"audience","ref":1,"to":"a,b,c","alive":true}`)
+	hear("result")
 	for _, output := range []string{"text", "\xff"} {
 		w.agent.say(commandFailure(output))
 		say(`{"type":"request","ref":1,"node":"n"}`)
@@ -116,10 +121,19 @@ func TestQueryWritesOneLineForEachNode(t *testing.T) {
 	}
 }
 
+func TestQueryTakesNamesAndAlive(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	got := r.do("POST", pathRequestAll+"?to=a,b,c&alive=true&parallel=1", "")
+	if want := []string{"a handled", "b handled"}; !slices.Equal(outcomesIn(t, got.body), want) {
+		t.Errorf("got %d %s, want %q", got.status, got.body, want)
+	}
+}
+
 func TestInvalidQueriesSendNothing(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
-	for _, query := range []string{"to=", "to=web", "parallel=", "parallel=0", "parallel=-1", "parallel=1025", "fail_fast=maybe", "fail_fast=", "owner=k", "timeout=0s", "topic=a&topic=b"} {
+	for _, query := range []string{"to=", "to=role%3Dweb", "parallel=", "parallel=0", "parallel=-1", "parallel=1025", "fail_fast=maybe", "fail_fast=", "owner=k", "timeout=0s", "topic=a&topic=b"} {
 		if got := r.do("POST", pathRequestAll+"?"+query, "x"); got.status != 400 || got.fault(t).Outcome != api.NotDelivered {
 			t.Errorf("%s: %d %s", query, got.status, got.body)
 		}

@@ -18,7 +18,7 @@ func TestAudienceFrame(t *testing.T) {
 	}
 	p.say(`{"type":"audience","ref":2,"to":"@none"}`)
 	p.hearFault(api.CodeEmptyGroup, api.NotDelivered)
-	for _, to := range []string{"", "b"} {
+	for _, to := range []string{"", "role=web"} {
 		p.say(`{"type":"audience","ref":3,"to":%q}`, to)
 		p.hearFault(api.CodeUsage, "")
 	}

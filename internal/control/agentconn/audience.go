@@ -10,7 +10,7 @@ import (
 
 // Audience lists the nodes that a query is for. With to.Wait it outlasts a restart of the agent.
 func (c *Client) Audience(ctx context.Context, to api.SendOptions) (a api.Audience, err error) {
-	to = api.SendOptions{Node: to.Node, Topic: to.Topic, Wait: to.Wait}
+	to = to.ForAudience()
 	try := func() error {
 		err := c.Call(ctx, api.NotDelivered, http.MethodGet, api.PathAudience, to.Query(), nil, &a)
 		if isUnknownRoute(err) {
@@ -25,6 +25,9 @@ func (c *Client) Audience(ctx context.Context, to api.SendOptions) (a api.Audien
 		err = whileAgentIsAway(ctx, try)
 	} else {
 		err = try()
+	}
+	if alive := api.Missed(a.Unreached, to.Alive); len(a.Nodes) > 0 {
+		a.Unreached = alive // an older agent ignores to.Alive
 	}
 	return a, err
 }

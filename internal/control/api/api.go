@@ -29,8 +29,9 @@ type Sender interface {
 	// Deliver sends a message of any kind. The Outcome of an error says whether the message may have been
 	// handled. [Delivery.Check] judges the receipt of a broadcast or publish.
 	Deliver(ctx context.Context, d Delivery) (Result, error)
-	// Audience lists the nodes that a [Query] is for: the members of the group to.Node, or all members if that is
-	// empty. Of the options, it uses only Wait. It fails with CodeEmptyGroup if there is no such node.
+	// Audience lists the nodes that a [Query] is for: those of the target to.Node, or all members if that is
+	// empty. It uses only the options of [SendOptions.ForAudience]. It fails with CodeEmptyGroup if there is no such node,
+	// and with CodeUnknownNode if the target has an unknown name.
 	Audience(ctx context.Context, to SendOptions) (Audience, error)
 	// Ping measures a round trip to a node.
 	Ping(ctx context.Context, to SendOptions) (Pong, error)

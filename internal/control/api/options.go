@@ -29,7 +29,7 @@ type SendOptions struct {
 	JobOptions
 
 	Reliable bool // broadcast: send to each member, and wait for its acknowledgement
-	Alive    bool // broadcast: members that are down do not count as missed
+	Alive    bool // broadcast and query: members that are down do not count as missed
 
 	Acked   bool // publish: wait until the subscribers have handled the message
 	Keep    bool // publish: keep the message for later subscribers

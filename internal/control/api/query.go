@@ -12,7 +12,9 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/fanout"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/queries"
 )
 
 // MaxParallel is the largest number of concurrent requests of one query.
@@ -24,22 +26,48 @@ var (
 	OptionFailFast = Option{Name: "fail_fast", long: "fail-fast"}
 )
 
-// Query is a request to every member of a group, or of the cluster. Its caller asks for the [Audience], and then runs
-// it as ordinary requests. The caller therefore knows the outcome at every node, even if the agent exits meanwhile.
+// Query is a request to a list of nodes, or to every member of a group or of the cluster. Its caller asks for the
+// [Audience], and then runs it as ordinary requests. The caller therefore knows the outcome at every node, even if the
+// agent exits meanwhile.
 type Query struct {
-	SendOptions // Node is the group, or empty for all nodes
+	SendOptions // Node is the target (see queries.ParseTarget), or empty for all nodes
 	Headers     codec.Headers
 	Body        []byte
 
 	Timeout  time.Duration // for each node, and for finding the audience
-	Parallel int           // 0: fanout.DefaultParallel
+	Parallel int           // 0: fanout.DefaultParallel, without a fanout.Watcher
 	FailFast bool          // start no further request after a failure
+
+	// OnWatch, if not nil, is called with protocol.QueryRunning when the query starts to wait for a node whose outcome is
+	// unknown, and with the final state if that node finishes. Calls may be concurrent.
+	OnWatch func(node, state string)
+}
+
+// CheckQueryTarget validates the target that a caller specified for a query.
+func CheckQueryTarget(target string, in Syntax) error {
+	_, err := queries.ParseTarget(target)
+	switch {
+	case err == nil:
+		return nil
+	case in == InFlag:
+		return fmt.Errorf("--%s needs a group such as @role=web, node names, or '*' for all nodes: %w", ParamTo, err)
+	}
+	return fmt.Errorf("invalid %s: %w", ParamTo, err)
+}
+
+// ForAudience returns the options of t that select the audience of a query.
+func (t SendOptions) ForAudience() SendOptions {
+	if t.Node == queries.AllNodes {
+		t.Node = ""
+	}
+	return SendOptions{Node: t.Node, Topic: t.Topic, Wait: t.Wait, Alive: t.Alive}
 }
 
 // Audience lists the nodes that a query is for. It is never empty.
 type Audience struct {
 	Nodes     []string           `json:"nodes,omitempty"`     // to send to, in this order
 	Unreached map[string]Failure `json:"unreached,omitempty"` // to report as failed without sending
+	Ignored   []string           `json:"ignored,omitempty"`   // down, and left out of the query
 }
 
 // Size returns the number of nodes.
@@ -56,7 +84,8 @@ func (a Audience) IncludingDown() Audience {
 		}
 	}
 	slices.Sort(down)
-	return Audience{Nodes: append(down, a.Nodes...), Unreached: unreached}
+	a.Nodes, a.Unreached = append(down, a.Nodes...), unreached
+	return a
 }
 
 // Reply is the result of a query at one node.
@@ -80,9 +109,15 @@ func (q Query) Check() error {
 	case len(q.Body) > MaxMessage:
 		return TooLarge("the body", fmt.Sprintf("%d bytes", len(q.Body)))
 	}
-	each := q.SendOptions
-	each.Node = "" // each request names one node, so the rules for groups do not apply
+	each := q.optionsFor("") // each request names one node, so the rules for groups do not apply
 	return each.CheckOptions(KindRequest)
+}
+
+// optionsFor returns the options of the request to one node.
+func (q Query) optionsFor(node string) SendOptions {
+	to := q.SendOptions
+	to.Node, to.Alive = node, false
+	return to
 }
 
 func (q Query) usage(why string, next Advice) *Fault {
@@ -91,10 +126,14 @@ func (q Query) usage(why string, next Advice) *Fault {
 
 // Target names the addressed nodes for a message to the user.
 func (q Query) Target() string {
-	if q.Node == "" {
+	target, err := queries.ParseTarget(cmp.Or(q.Node, queries.AllNodes))
+	switch {
+	case err != nil, target.Group != "":
+		return display.Word(q.Node)
+	case target.Names == nil:
 		return "all nodes"
 	}
-	return display.Word(q.Node)
+	return display.Some(target.Names)
 }
 
 // Concurrency returns how many requests run at most concurrently for that audience.
@@ -109,9 +148,12 @@ func (q Query) Run(ctx context.Context, a Audience, deliver func(context.Context
 	for node, failure := range a.Unreached {
 		plan.Unreached[node] = unreachedFault(node, failure)
 	}
+	id, headers := queries.NewID(q.Headers)
+	if q.Parallel > 0 {
+		plan.Watcher = q.watcher(id, deliver)
+	}
 	request := func(ctx context.Context, node string) (Reply, error) {
-		d := Delivery{Kind: KindRequest, SendOptions: q.SendOptions, Headers: q.Headers, Body: q.Body}
-		d.Node = node
+		d := Delivery{Kind: KindRequest, SendOptions: q.optionsFor(node), Headers: headers, Body: q.Body}
 		start := time.Now()
 		r, err := deliver(ctx, d)
 		return Reply{Body: r.Reply, Took: time.Since(start)}, err
@@ -126,6 +168,32 @@ func (q Query) Run(ctx context.Context, a Audience, deliver func(context.Context
 	}
 }
 
+// watcher follows the handlers of the query with the given ID.
+func (q Query) watcher(id string, deliver func(context.Context, Delivery) (Result, error)) *fanout.Watcher {
+	notify := q.OnWatch
+	if notify == nil {
+		notify = func(string, string) {}
+	}
+	return &fanout.Watcher{
+		MayBeRunning: func(err error) bool { return err != nil && faultAt("", err).Outcome == Unknown },
+		AwaitEnd: func(ctx context.Context, node string) error {
+			notify(node, protocol.QueryRunning)
+			poll := Delivery{Kind: KindRequest, SendOptions: SendOptions{Node: node, Topic: protocol.TopicQuery}, Body: []byte(id)}
+			state, err := queries.AwaitFinished(ctx, q.Timeout, func(ctx context.Context) ([]byte, error) {
+				r, err := deliver(ctx, poll)
+				if f, ok := errors.AsType[*Fault](err); ok && f.Code == CodeUsage { // it rejects every reserved topic
+					err = errors.New("the local agent runs an older version of Parley, which cannot ask")
+				}
+				return r.Reply, err
+			})
+			if err == nil {
+				notify(node, state)
+			}
+			return err
+		},
+	}
+}
+
 func requestFailed(node, outcome, why string) string {
 	return fmt.Sprintf(wiretext.Failed, "request to "+display.Word(node), outcome) + why
 }
@@ -133,7 +201,7 @@ func requestFailed(node, outcome, why string) string {
 func unreachedFault(node string, f Failure) *Fault {
 	next := Advise("try again in a moment")
 	if f.isDown() {
-		next = Advise("bring that node back, use %s to wait for it, or remove it with %s", OptionWait, Command("members --forget --name "+display.Argument(node, "NODE")))
+		next = Advise("bring that node back, use %s to skip it or %s to wait for it, or remove it with %s", OptionAlive, OptionWait, Command("members --forget --name "+display.Argument(node, "NODE")))
 	}
 	return Explain(f.Code, f.Outcome, requestFailed(node, f.Outcome, f.Error), next, nil)
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // Version is that of the protocol. It grows with each addition that a client may want to check for.
-const Version = 6
+const Version = 7
 
 // VersionQueries is the first Version with TypeAudience, and with the exit code and output of a failed command.
 const VersionQueries = 6

@@ -85,6 +85,7 @@ var layouts = map[string]layout{
 		{name: api.ParamTo, in: func(f *FromClient) any { return &f.Node }},
 		{name: api.ParamTopic, in: func(f *FromClient) any { return &f.Topic }},
 		{name: "wait", in: func(f *FromClient) any { return &f.Wait }},
+		{name: "alive", in: func(f *FromClient) any { return &f.Alive }},
 		fieldTimeout,
 	}},
 	TypeJob: {fields: []field{

@@ -104,10 +104,14 @@ func (f *FromClient) takeFields(layout layout, given map[string]json.RawMessage)
 		known := Fields(f.Type)
 		return usage("a frame of type %s has no field %.40q%s", f.Type, name, suggest.Hint(name, known, "it accepts "+strings.Join(known, ", ")))
 	}
-	if namesGroup && (f.Type == api.KindBroadcast || f.Type == TypeAudience) {
-		if err := api.CheckBroadcastGroup(f.Node, api.InFrame); err != nil {
-			return usage("%v", err)
-		}
+	switch {
+	case namesGroup && f.Type == api.KindBroadcast:
+		err = api.CheckBroadcastGroup(f.Node, api.InFrame)
+	case namesGroup && f.Type == TypeAudience:
+		err = api.CheckQueryTarget(f.Node, api.InFrame)
+	}
+	if err != nil {
+		return usage("%v", err)
 	}
 	return nil
 }

@@ -1,0 +1,74 @@
+package cli
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/queries"
+)
+
+// resumeHint tells the user how to continue a query that has stopped.
+type resumeHint struct {
+	call       *command.Invocation
+	bodyArgs   []string // the BODY argument, if there was one
+	readsInput bool     // the body came from standard input
+}
+
+// say prints the command that repeats the query for the given nodes only.
+func (h resumeHint) say(nodes []string, mayBeRunning bool) {
+	if len(nodes) > queries.MaxNames {
+		h.call.Say("to resume, pass the nodes that failed or were skipped to --to, at most %d at a time", queries.MaxNames)
+		return
+	}
+	intro := "to resume"
+	if mayBeRunning {
+		intro = "when it has finished, to resume"
+	}
+	if h.readsInput {
+		intro += " with the same standard input"
+	}
+	h.call.Say("%s, run:\n  %s", intro, h.commandLine(nodes))
+}
+
+func (h resumeHint) commandLine(nodes []string) string {
+	words := []string{"parley request --all --to", strings.Join(nodes, ",")}
+	settings := h.call.Settings()
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		// With the same idempotency key, a node would return its earlier failure instead of running the command.
+		if settings[name].From != command.FromFlag || name == "all" || name == "to" || name == "idempotency-key" {
+			continue
+		}
+		for _, value := range settings[name].Values {
+			words = append(words, flagWords(name, value, settings[name].IsSwitch))
+		}
+	}
+	for _, arg := range h.bodyArgs {
+		if strings.HasPrefix(arg, "-") && arg != "-" {
+			words = append(words, "--")
+		}
+		words = append(words, printableWord(arg, "BODY"))
+	}
+	return strings.Join(words, " ")
+}
+
+func flagWords(name, value string, isSwitch bool) string {
+	switch {
+	case isSwitch && value == "true":
+		return "--" + name
+	case isSwitch:
+		return "--" + name + "=" + value
+	}
+	return "--" + name + " " + printableWord(command.Conceal(value), strings.ToUpper(name))
+}
+
+// printableWord quotes text for a shell. It returns the placeholder if the text would not survive being printed.
+func printableWord(text, placeholder string) string {
+	const maxLength = 1024
+	if len(text) > maxLength || display.Line(text) != text {
+		return placeholder
+	}
+	return shellWord(text)
+}

@@ -1,0 +1,143 @@
+package cli
+
+import (
+	"context"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/admin"
+	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/queries"
+	"github.com/parley-mesh/parley/internal/suggest"
+)
+
+// This file determines which nodes "parley request --all" addresses. Besides --to, it supports the forms of version 0.5,
+// in which the first argument is a group, '*', or already the body.
+
+// cancelTime is how long a user can cancel a query whose only argument may have been meant as its target.
+const cancelTime = 3 * time.Second
+
+// queryTarget is the target of a query as the command line gives it.
+type queryTarget struct {
+	nodes      string // as for api.Query; empty for all nodes
+	bodyAt     int    // the position of the BODY argument
+	isImplicit bool   // the command line has no target
+}
+
+func (o *queryOptions) target(c *command.Invocation) (queryTarget, error) {
+	if !o.toFrom.Given() {
+		return positionalTarget(c)
+	}
+	nodes := strings.Join(o.to, ",")
+	if len(o.to) > 1 && codec.IsGroup(nodes) { // the value of a tag may contain commas
+		return queryTarget{}, usage("--to takes either one group or node names")
+	}
+	if err := api.CheckQueryTarget(nodes, api.InFlag); err != nil {
+		return queryTarget{}, usage("%v", err)
+	}
+	switch {
+	case len(c.Args) > 1:
+		return queryTarget{}, usage("unexpected argument %s; separate the nodes of --to with commas, and quote the body", quote(c.Args[1]))
+	case codec.ValidGroup(c.Arg(0)) == nil:
+		return queryTarget{}, usage("%s looks like a second target, but a query has only one; to send it as the body, pass it on standard input", quote(c.Args[0]))
+	case nodes == queries.AllNodes:
+		nodes = ""
+	}
+	return queryTarget{nodes: nodes}, nil
+}
+
+func positionalTarget(c *command.Invocation) (queryTarget, error) {
+	first := c.Arg(0)
+	switch {
+	case len(c.Args) == 0:
+		return queryTarget{isImplicit: true}, nil
+	case first == queries.AllNodes:
+		return queryTarget{bodyAt: 1}, nil
+	case first == "": // an unset variable must not select all nodes
+		return queryTarget{}, usage("the first argument is empty; choose the nodes with --to, such as --to @role=web or --to '*'")
+	case len(c.Args) == 1 && !codec.IsGroup(first):
+		return queryTarget{isImplicit: true}, nil
+	}
+	if err := codec.ValidGroup(first); err != nil {
+		return queryTarget{}, usage("--all needs a group such as --to @role=web, names such as --to web1,web2, or --to '*' for all nodes: %v", err)
+	}
+	if codec.ValidGroup(c.Arg(1)) == nil {
+		c.Say("sending %s as the body to all of %s; a query has only one target", quote(c.Args[1]), display.Word(first))
+	}
+	return queryTarget{nodes: first, bodyAt: 1}, nil
+}
+
+// announceAllNodes tells the user what a query without a target is about to do.
+func announceAllNodes(ctx context.Context, c *command.Invocation, m admin.Cluster, q api.Query, all api.Audience) error {
+	isBodyArgument := len(c.Args) == 1 && c.Args[0] != "-"
+	if isBodyArgument {
+		lookup, cancel := context.WithTimeout(ctx, q.Timeout)
+		defer cancel()
+		if err := rejectReceiverAsBody(lookup, m, all, c.Args[0]); err != nil {
+			return err
+		}
+	}
+	c.Say("no --to was given, so this request goes to all nodes (%d), with %s", nodeCount(all), describeBody(q.Body))
+	if !isBodyArgument || !terminal.IsTerminal(c.Stderr) {
+		return nil
+	}
+	c.Say("press Ctrl-C within %s to cancel; --to '*' skips this wait", short(cancelTime))
+	if !await.Sleep(ctx, cancelTime) {
+		return api.NewFault(api.CodeCanceled, api.NotDelivered, "the request was canceled, and no node has received it", ctx.Err())
+	}
+	return nil
+}
+
+func describeBody(body []byte) string {
+	const shown = 60
+	switch {
+	case len(body) == 0:
+		return "an empty body"
+	case len(body) > shown:
+		return sprintf("a body of %d bytes that starts with %q", len(body), body[:shown])
+	}
+	return sprintf("the body %q", body)
+}
+
+// rejectReceiverAsBody refuses a query to all nodes whose only argument looks like an attempt to address fewer nodes.
+func rejectReceiverAsBody(ctx context.Context, m admin.Cluster, all api.Audience, body string) error {
+	const asBody = "To send it to all nodes as the body, add --to '*'"
+	if resemblesNodes(body, slices.AppendSeq(slices.Clone(all.Nodes), maps.Keys(all.Unreached))) {
+		return usage("%s looks like a node's name; choose nodes with --to, as in --to web1,web2. %s", quote(body), asBody)
+	}
+	group := "@" + body
+	if codec.ValidGroup(group) != nil {
+		return nil
+	}
+	if !strings.Contains(body, "=") { // a tag is rejected even if no node has it
+		if _, err := m.Audience(ctx, api.SendOptions{Node: group}); err != nil {
+			return nil
+		}
+	}
+	return usage("%s looks like a group; write it as --to %s. %s", quote(body), display.Argument(group, "@GROUP"), asBody)
+}
+
+// resemblesNodes reports whether text is a comma-separated list that has a name, a misspelling or a glob of one of nodes.
+func resemblesNodes(text string, nodes []string) bool {
+	for item := range strings.SplitSeq(text, ",") {
+		if codec.ValidName(strings.NewReplacer("*", "x", "?", "x").Replace(item)) != nil {
+			return false
+		}
+		matches := func(node string) bool {
+			ok, _ := path.Match(item, node)
+			return ok
+		}
+		if suggest.Word(item, nodes) != "" || slices.ContainsFunc(nodes, matches) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,51 @@
+package queries
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
+)
+
+const (
+	pollInterval   = 250 * time.Millisecond
+	minPollTimeout = 5 * time.Second // a short timeout for the requests must not stop the query at the first delay
+)
+
+// ErrOldReceiver means that a node does not know protocol.TopicQuery.
+var ErrOldReceiver = errors.New("it runs an older version of Parley, which stops a command when the caller's timeout expires")
+
+var errNoRecord = errors.New("the node has restarted, has lost its listener, or never received the request")
+
+// NewID returns an ID for a query, and the headers for its requests; see protocol.HeaderQuery. If h has no capacity
+// for another header, it is returned unchanged, and the receivers treat the requests as ordinary ones.
+func NewID(h codec.Headers) (id string, marked codec.Headers) {
+	id = rand.Text()
+	h.Set(protocol.HeaderQuery, id)
+	return id, h
+}
+
+// AwaitFinished polls a node until the handler that a query has started there has finished. poll sends the query's ID
+// to protocol.TopicQuery. The result is protocol.QuerySucceeded or protocol.QueryFailed. An error explains why the end
+// cannot be confirmed.
+func AwaitFinished(ctx context.Context, timeout time.Duration, poll func(context.Context) ([]byte, error)) (string, error) {
+	for {
+		pollCtx, cancel := context.WithTimeout(ctx, max(timeout, minPollTimeout))
+		state, err := poll(pollCtx)
+		cancel()
+		switch {
+		case err != nil:
+			return "", err
+		case string(state) == protocol.QuerySucceeded, string(state) == protocol.QueryFailed:
+			return string(state), nil
+		case string(state) != protocol.QueryRunning:
+			return "", errNoRecord
+		case !await.Sleep(ctx, pollInterval):
+			return "", context.Cause(ctx)
+		}
+	}
+}

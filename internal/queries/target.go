@@ -1,0 +1,65 @@
+// Package queries has what all callers of a query share: the syntax of its target, and the tracking of its handlers.
+// Package fanout schedules its requests.
+package queries
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// AllNodes is the target that addresses the whole cluster.
+const AllNodes = "*"
+
+// MaxNames is the largest number of node names in a target.
+const MaxNames = 1000
+
+// Target is the set of nodes that a query is for. The zero value is the whole cluster.
+type Target struct {
+	Group string
+	Names []string // distinct, in the order given
+}
+
+// ParseTarget parses [AllNodes], a group, or node names that are separated by commas or white space. An empty text is
+// an error, so that an unset variable never selects the whole cluster.
+func ParseTarget(text string) (Target, error) {
+	switch {
+	case text == AllNodes:
+		return Target{}, nil
+	case codec.IsGroup(text):
+		return Target{Group: text}, codec.ValidGroup(text)
+	}
+	var t Target
+	for name := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == ',' || unicode.IsSpace(r) }) {
+		if name == AllNodes || codec.IsGroup(name) {
+			return Target{}, fmt.Errorf("%.70q cannot be combined with other targets", name)
+		}
+		if err := codec.ValidName(name); err != nil {
+			return Target{}, err
+		}
+		if !slices.Contains(t.Names, name) {
+			t.Names = append(t.Names, name)
+		}
+		if len(t.Names) > MaxNames {
+			return Target{}, fmt.Errorf("it lists more than %d nodes; split the list, or use a group", MaxNames)
+		}
+	}
+	if len(t.Names) == 0 {
+		return Target{}, errors.New("it is empty")
+	}
+	return t, nil
+}
+
+// ErrAllDown means that a query ignores the nodes that are down, and that no other node is left.
+var ErrAllDown = errors.New("all of its nodes have failed or left")
+
+// Audience lists the nodes of a [Target].
+type Audience struct {
+	Nodes     []string         // to send to, in this order
+	Unreached map[string]error // to report as failed without sending
+	Ignored   []string         // down, and left out of the query; sorted
+}
