@@ -1,9 +1,9 @@
-// The scheduler of requestAll, which sends a request to every node of a group or of the cluster.
+// The scheduler of requestAll, which sends a request to many nodes.
 
 import { onAbort } from "./aborts.js";
 import { Reply } from "./classes.js";
-import { NOT_DELIVERED, ParleyError, failure } from "./errors.js";
-import { QUERIES_VERSION } from "./frames.js";
+import { NOT_DELIVERED, ParleyError, UNKNOWN, failure } from "./errors.js";
+import { QUERIES_VERSION, ROLLOUTS_VERSION } from "./frames.js";
 import { query } from "./queries.js";
 import { Deferred, Queue } from "./waiting.js";
 
@@ -16,7 +16,9 @@ import { Deferred, Queue } from "./waiting.js";
  * @property {import("./connection.js").Outgoing} message The request, without its type and node.
  * @property {string | undefined} to
  * @property {number} parallel
+ * @property {boolean} keepsSlots Whether a node keeps its slot while its handler may still be running.
  * @property {boolean} failFast
+ * @property {boolean} alive
  */
 
 /**
@@ -26,16 +28,37 @@ import { Deferred, Queue } from "./waiting.js";
  * @property {Record<string, {code?: string, outcome: import("./api.js").Outcome, error: string}>} [unreached]
  */
 
+const QUERY_HEADER = "parley-query"; // lets a command outlive the request's timeout
+const QUERY_TOPIC = "$query"; // returns the state of that command
+const MAX_HEADERS = 16;
+const MAX_HEADER_BYTES = 1024;
+const POLL_INTERVAL = 250;
+const MIN_POLL_TIMEOUT = 5000;
+
+/**
+ * Adds the query's ID to the headers. If it does not fit, the receivers treat the requests as ordinary ones.
+ * @param {import("./frames.js").Frame} fields
+ * @param {string} id
+ */
+function withQueryHeader(fields, id) {
+  const headers = { ...fields.headers, [QUERY_HEADER]: id };
+  const entries = Object.entries(headers);
+  const size = new TextEncoder().encode(entries.flat().join("")).length;
+  return entries.length > MAX_HEADERS || size > MAX_HEADER_BYTES ? fields : { ...fields, headers };
+}
+
 /** One run of requestAll. */
 export class Fanout {
   #connection;
   #plan;
+  #id = Math.random().toString(36).slice(2) + Date.now().toString(36); // unique, but not secret
+  #watched = 0; // the slots of nodes whose handlers may still be running
   #sending = new AbortController(); // aborted, with the reason, when no further request may start
   #running = new AbortController(); // aborted to cancel the requests that have started
   /** @type {Queue<Promise<NodeResult | undefined>>} */
   #finished = new Queue();
   /** @type {Deferred<void>} */
-  #woken = new Deferred(); // by a finished request
+  #woken = new Deferred(); // by a finished request or watch
 
   /**
    * @param {Connection} connection
@@ -79,12 +102,16 @@ export class Fanout {
 
   /** @returns {Promise<Audience>} */
   async #findAudience() {
-    const { to, message: { fields: { topic, wait }, body, timeout, signal } } = this.#plan;
-    const fields = { type: "audience", to, topic, wait };
+    const { to, alive, message: { fields: { topic, wait }, body, timeout, signal } } = this.#plan;
+    const fields = { type: "audience", to, topic, wait, alive: alive || undefined };
+    const isRollout = alive || to !== undefined && !to.startsWith("@");
     /** @param {import("./session.js").Session} session */
     const objection = (session) => {
-      if (body.length <= session.messageBytes) return session.tooOldFor(QUERIES_VERSION, "requestAll()");
-      return failure("too_large", fields, NOT_DELIVERED, `${body.length} bytes is too large; the limit is ${session.messageBytes}`);
+      if (body.length > session.messageBytes) {
+        return failure("too_large", fields, NOT_DELIVERED, `${body.length} bytes is too large; the limit is ${session.messageBytes}`);
+      }
+      if (isRollout) return session.tooOldFor(ROLLOUTS_VERSION, "requestAll() with alive or node names");
+      return session.tooOldFor(QUERIES_VERSION, "requestAll()");
     };
     try {
       return (await query(this.#connection, { fields, timeout, signal, isRepeatable: true, objection })).audience;
@@ -100,15 +127,20 @@ export class Fanout {
    */
   async *#requestEach(nodes) {
     let started = 0;
-    for (let taken = 0; ; taken++) {
-      while (started < nodes.length && started - taken < this.#plan.parallel && !this.#sending.signal.aborted) this.#start(nodes[started++]);
-      if (taken === started) return;
+    let taken = 0;
+    const hasMore = () => started < nodes.length && !this.#sending.signal.aborted;
+    while (taken < started || hasMore()) {
+      while (hasMore() && started - taken + this.#watched < this.#plan.parallel) this.#start(nodes[started++]);
       if (this.#finished.length === 0) {
         this.#woken = new Deferred();
         await this.#woken.promise;
+        continue;
       }
       const result = await this.#finished.shift();
-      if (result) yield result;
+      taken++;
+      if (!result) continue;
+      if (this.#plan.keepsSlots && result.error?.outcome === UNKNOWN && hasMore()) this.#watch(result.node);
+      yield result;
     }
   }
 
@@ -123,13 +155,41 @@ export class Fanout {
   }
 
   /**
+   * Keeps the slot of a node until its handler has finished, and stops the query if the node cannot confirm that.
+   * @param {string} node
+   */
+  #watch(node) {
+    this.#watched++;
+    this.#awaitEnd(node)
+      .catch((e) => this.#sending.abort(`the query stopped because it cannot tell whether ${node} has finished: ${e.message}`))
+      .finally(() => {
+        this.#watched--;
+        this.#woken.resolve();
+      });
+  }
+
+  /** @param {string} node */
+  async #awaitEnd(node) {
+    const body = new TextEncoder().encode(this.#id);
+    const timeout = Math.max(this.#plan.message.timeout, MIN_POLL_TIMEOUT);
+    const { signal } = this.#sending;
+    while (!signal.aborted) {
+      const result = await this.#connection.call({ fields: { type: "request", node, topic: QUERY_TOPIC }, body, timeout, signal });
+      const state = new TextDecoder().decode(result.body);
+      if (state === "succeeded" || state === "failed") return;
+      if (state !== "running") throw new Error("the node has restarted, has lost its listener, or never received the request");
+      await this.#connection.pause(POLL_INTERVAL);
+    }
+  }
+
+  /**
    * Returns the result at a node, or undefined if the query stopped while the request waited for the session's window.
    * @param {string} node
    * @returns {Promise<NodeResult | undefined>}
    */
   async #request(node) {
     const { fields, body, timeout } = this.#plan.message;
-    const message = { fields: { type: "request", node, ...fields }, body, timeout };
+    const message = { fields: { type: "request", node, ...withQueryHeader(fields, this.#id) }, body, timeout };
     let isSent = false;
     try {
       const result = await this.#connection.withWindow({ ...message, signal: this.#sending.signal }, (session) => {

@@ -8,6 +8,8 @@ import { NOT_DELIVERED, ParleyError } from "./errors.js";
 export const JOBS_VERSION = 5;
 /** The first version with the audience frame. */
 export const QUERIES_VERSION = 6;
+/** The first version whose audience frame takes "alive" and node names. */
+export const ROLLOUTS_VERSION = 7;
 
 const NEWLINE = 10;
 const SMALLEST_BUFFER = 4096;

@@ -27,7 +27,13 @@ const MAX_PARALLEL = 1024;
 /** @type {import("./checks.js").Kind} */
 const PARALLEL = { expected: `a whole number from 1 to ${MAX_PARALLEL}`, accepts: (value) => COUNT.accepts(value) && value <= MAX_PARALLEL };
 /** @type {import("./checks.js").Kind} */
-const AUDIENCE = { expected: 'a group such as "@workers" or "@role=web"', accepts: (value) => TEXT.accepts(value) && value.startsWith("@") };
+const AUDIENCE = {
+  expected: 'a group such as "@workers" or "@role=web", or node names',
+  accepts(value) {
+    const names = [value].flat();
+    return names.length > 0 && names.every((name) => TEXT.accepts(name) && name !== "" && (names.length === 1 || !name.startsWith("@")));
+  },
+};
 
 /** The fields of a message that requestAll passes on to each request. */
 const FANOUT_FIELDS = new Set(["topic", "headers", "ttl", "key", "wait", "idempotent"]);
@@ -76,15 +82,17 @@ function addOption(fields, name, value) {
  */
 export function fanoutPlan(topic, body, options, encode) {
   const method = "requestAll";
-  const { to, parallel, failFast, ...others } = optionsOf(method, options, NOT_DELIVERED);
+  const { to, parallel, failFast, alive, ...others } = optionsOf(method, options, NOT_DELIVERED);
   const message = outgoing({ type: method, topic }, body, others, encode);
   delete message.fields.type;
   const unknown = Object.keys(message.fields).find((name) => !FANOUT_FIELDS.has(name));
   if (unknown) throw new ParleyError("usage", `${method} has no option "${unknown}"`, NOT_DELIVERED);
   return {
     message,
-    to: to === undefined || to === null ? undefined : check(method, "to", to, AUDIENCE, NOT_DELIVERED),
+    to: to === undefined || to === null ? undefined : [check(method, "to", to, AUDIENCE, NOT_DELIVERED)].flat().join(","),
     parallel: check(method, "parallel", parallel ?? DEFAULT_PARALLEL, PARALLEL, NOT_DELIVERED),
+    keepsSlots: parallel !== undefined && parallel !== null,
+    alive: Boolean(check(method, "alive", alive, FLAG, NOT_DELIVERED)),
     failFast: Boolean(check(method, "failFast", failFast, FLAG, NOT_DELIVERED)),
   };
 }

@@ -2,6 +2,9 @@
 
 import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";
+import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { after, afterEach, before, beforeEach, describe, it } from "node:test";
 import { HANDLER_FAILED, HandlerError, NOT_DELIVERED, NoReceiverError, TimeoutError, UNKNOWN } from "parley-mesh";
 import { Gate, LIMIT, MIB, Machine, TOKEN, collect, fails, randomName, range, startProxy, until } from "./agents.js";
@@ -98,13 +101,36 @@ describe("requestAll", { timeout }, () => {
   });
 
   it("throws if the whole query fails", async (t) => {
-    const wrong = [{ to: "" }, { to: "b" }, { to: false }, { parallel: 0 }, { parallel: 1025 }, { failFast: "no" }, { ttl: 0 }, { owner: "ada" }];
+    const wrong = [
+      { to: "" }, { to: [] }, { to: ["@a", "@b"] }, { to: false }, { parallel: 0 }, { parallel: 1025 }, { failFast: "no" }, { alive: "no" },
+      { ttl: 0 }, { owner: "ada" },
+    ];
     for (const options of wrong) assert.throws(() => query(options), { code: "usage", message: new RegExp(Object.keys(options)[0]) });
     await fails(collect(query({ to: "@nobody" })), "empty_group", NOT_DELIVERED);
     await fails(collect(query({}, new Uint8Array(MIB + 1))), "too_large", NOT_DELIVERED);
     await fails(collect(query({ signal: AbortSignal.abort() })), "canceled", NOT_DELIVERED);
     ({ client } = await startProxy(t, agents.a, (text) => text.replace(/"version":\d+/, '"version":5')));
     assert.match((await fails(collect(query()), "agent_too_old", NOT_DELIVERED)).message, /too old for requestAll\(\)/);
+  });
+
+  it("asks named nodes in their order", async () => {
+    await echo("bcd");
+    for (const to of ["d,b", ["d", "b"]]) assert.deepEqual(await summaries(query({ to, parallel: 1, alive: true })), ["d ok", "b ok"]);
+    await fails(collect(query({ to: ["b", "nobody"] })), "unknown_node", NOT_DELIVERED);
+  });
+
+  it("keeps the slot of a node until its command has finished", async (t) => {
+    const directory = mkdtempSync(join(tmpdir(), "parley-"));
+    t.after(() => rmSync(directory, { recursive: true }));
+    const release = join(directory, "release");
+    const line = `grep -q ok || exit 0; until [ -e ${release} ]; do sleep 0.1; done`;
+    machine.spawn(process.env.PARLEY_TEST_PROGRAM, ["listen", "--socket", agents.b.socket, "--topic", topic, "--exec", line], { stdio: "ignore" });
+    await client.request("b", topic, "ready?", { wait: true, timeout });
+    await clients.c.listen(topic, () => String(existsSync(release)));
+    const results = query({ to: "b,c", parallel: 1, timeout: 4000 });
+    assert.equal(await next(results), `b timeout ${UNKNOWN}`);
+    setTimeout(() => writeFileSync(release, ""), 1000);
+    assert.deepEqual(await summaries(results), ["c true"]);
   });
 
   it("has the exit code and output of a failed command, as request does", async () => {

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import pathlib
 import pickle
 import secrets
 import subprocess
+import tempfile
 from typing import Any, AsyncIterator, Callable
 
 import parley
@@ -64,6 +66,13 @@ class QueryCase(AsyncCase):
         for node in nodes:
             await self.clients[node].listen(self.topic, lambda m: m.body)
 
+    def listen_with_command(self, node: str, line: str) -> None:
+        agent = self.agents[node]
+        command = [agent.machine.program, "listen", "--socket", agent.socket, "--topic", self.topic, "--exec", line]
+        listener = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        self.addCleanup(listener.wait)
+        self.addCleanup(listener.kill)
+
     async def gates(self, nodes: str) -> list[Gate]:
         gates = [Gate() for _ in nodes]
         for node, gate in zip(nodes, gates):
@@ -97,6 +106,24 @@ class Queries(QueryCase):
         await self.clients["c"].listen("other", print, group=self.topic)
         self.assertEqual(await waiting, [("c", "12")])
 
+    async def test_names_are_asked_in_their_order(self) -> None:
+        await self.echo("bcd")
+        for to in ["d,b", ["d", "b"]]:
+            self.assertEqual(await summaries(self.query(to=to, parallel=1, alive=True)), [("d", "ok"), ("b", "ok")])
+        await self.fails(collect(self.query(to=["b", "nobody"])), "unknown_node", NOT_DELIVERED)
+
+    async def test_node_keeps_its_slot_until_its_command_has_finished(self) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            started, release = pathlib.Path(directory, "started"), pathlib.Path(directory, "release")
+            self.listen_with_command("b", f"grep -q ok || exit 0; touch {started}; until [ -e {release} ]; do sleep 0.1; done")
+            await self.client.request("b", self.topic, "ready?", wait=True, timeout=LIMIT)
+            await self.clients["c"].listen(self.topic, lambda m: str(release.exists()))
+            results = self.query(to="b,c", parallel=1, timeout=4)
+            self.assertEqual(summary(await results.__anext__()), ("b", ("timeout", UNKNOWN)))
+            await until(started.exists)
+            asyncio.get_running_loop().call_later(1, release.touch)
+            self.assertEqual(await summaries(results), [("c", "True")])
+
     async def test_key_applies_to_each_node(self) -> None:
         runs: list[parley.Message] = []
         for node in "bcd":
@@ -107,7 +134,8 @@ class Queries(QueryCase):
 
     async def test_failures_of_the_whole_query(self) -> None:
         wrong: list[tuple[str, Any]] = [
-            ("to", ""), ("to", "b"), ("to", False), ("parallel", 0), ("parallel", 1025), ("parallel", 1.5), ("fail_fast", "no"), ("ttl", 0),
+            ("to", ""), ("to", []), ("to", ["@a", "@b"]), ("alive", "no"),
+            ("to", False), ("parallel", 0), ("parallel", 1025), ("parallel", 1.5), ("fail_fast", "no"), ("ttl", 0),
         ]
         for name, value in wrong:
             with self.assertRaisesRegex(parley.UsageError, name):
@@ -121,11 +149,7 @@ class Queries(QueryCase):
         self.assertIn("too old for request_all()", error.message)
 
     async def test_failed_command(self) -> None:
-        agent = self.agents["b"]
-        command = [agent.machine.program, "listen", "--socket", agent.socket, "--topic", self.topic, "--exec", "cat; exit 3"]
-        listener = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        self.addCleanup(listener.wait)
-        self.addCleanup(listener.kill)
+        self.listen_with_command("b", "cat; exit 3")
         await self.clients["c"].listen(self.topic, lambda m: 1 / 0)
         await self.echo("d")
         for self.client in (self.client, await self.connect(url=self.agents["a"].info()["http"]["url"], token=TOKEN)):

@@ -163,13 +163,21 @@ export interface SendOptions extends CallOptions {
 
 /** The options of `requestAll`. Those that `request` also has apply to each node's request, including `timeout`. */
 export interface RequestAllOptions extends Omit<SendOptions, "owner"> {
-  /** A group, including its "@", such as "@role=web". The default is all nodes, including the agent's own. */
-  to?: string;
-  /** The maximum number of concurrent requests, from 1 to 1024. The default is 32. */
+  /** A group, including its "@", such as "@role=web", or node names. The default is all nodes, including the agent's own. */
+  to?: string | readonly string[];
+  /**
+   * The maximum number of concurrent requests, from 1 to 1024. The default is 32. If it is set, a node whose outcome is
+   * unknown keeps its slot until its handler has finished, and the query stops if the node cannot confirm that.
+   */
   parallel?: number;
+  /** Omit the nodes that have failed or left, instead of reporting them as errors. */
+  alive?: boolean;
   /** Start no further request after a node has failed. Running requests finish. */
   failFast?: boolean;
-  /** Cancels the running requests and skips the remaining nodes. The loop still receives a result for every node. */
+  /**
+   * Cancels the running requests and skips the remaining nodes, but a command that has started runs to its end. The loop
+   * still receives a result for every node.
+   */
   signal?: AbortSignal;
 }
 

@@ -23,7 +23,7 @@ from ._map_access import MapAccess
 from ._maps import Map
 from ._members import Member, list_members
 from ._messages import Published, Receipt, Reply
-from ._query import DEFAULT_PARALLEL, NodeResult, Query
+from ._query import NodeResult, Query, Target
 from ._receivers import CLEANUP_SECONDS, Handler, OnLagged, Receiver
 from ._session import Frame
 from ._signals import stop_on_signals
@@ -133,21 +133,24 @@ class Client:
         return Reply(result.get("node", node), reply)
 
     def request_all(self, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT,
-                    headers: Mapping[str, str] | None = None, to: str | None = None, wait: bool = False, ttl: Seconds | None = None,
-                    key: Key | None = None, idempotent: bool = False, parallel: int = DEFAULT_PARALLEL,
-                    fail_fast: bool = False) -> AsyncGenerator[NodeResult, None]:
-        """Send a request to all nodes, including the agent's own, or to every node in the group to, such as "@role=web".
+                    headers: Mapping[str, str] | None = None, to: Target = None, wait: bool = False, ttl: Seconds | None = None,
+                    key: Key | None = None, idempotent: bool = False, parallel: int | None = None,
+                    fail_fast: bool = False, alive: bool = False) -> AsyncGenerator[NodeResult, None]:
+        """Send a request to all nodes, including the agent's own, or to those of to: a group such as "@role=web", or names.
 
         Iterate over the result with "async for", which starts the query. It yields exactly one NodeResult for each
         node: first the nodes that are known to be unreachable, then the requests as they finish, and finally the nodes
         that were skipped. Only a failure of the whole query, such as an empty group, raises Error.
 
-        Up to parallel requests run concurrently, and timeout applies to each one. With fail_fast, no request starts
-        after a node has failed. Leaving the loop cancels the running requests; if you keep a reference to the
-        iterator, call its aclose method.
+        Up to parallel requests (default: 32) run concurrently, and timeout applies to each one. If parallel is set, a node
+        whose outcome is unknown keeps its slot until its handler has finished, and the query stops if the node cannot
+        confirm that. With fail_fast, no request starts after a node has failed. With alive, nodes that are down are omitted.
+
+        Leaving the loop cancels the running requests, but a command that has started runs to its end. If you keep a
+        reference to the iterator, call its aclose method.
         """
         more = message_options(headers, ttl, key, wait=wait, idempotent=idempotent)
-        return Query(self._connection, to, topic, encode_body(body, self._encode), timeout, more, parallel, fail_fast).results()
+        return Query(self._connection, to, topic, encode_body(body, self._encode), timeout, more, parallel, fail_fast, alive).results()
 
     async def outbox(self, node: str, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT,
                      headers: Mapping[str, str] | None = None, ttl: Seconds | None = None, key: Key | None = None,

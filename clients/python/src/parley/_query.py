@@ -1,23 +1,50 @@
-"""Queries, which send a request to every node of a group or of the cluster. Both clients use this scheduler."""
+"""Queries, which send a request to many nodes. Both clients use this scheduler."""
 
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections import deque
 from dataclasses import dataclass
-from typing import AsyncGenerator
+from typing import Any, AsyncGenerator, Sequence, Union
 
 from ._arguments import Timeout, call_timeout, duration, text, wrong
 from ._asking import ask
 from ._connection import Connection
-from ._errors import NOT_DELIVERED, Error, failure
+from ._errors import NOT_DELIVERED, UNKNOWN, Error, failure
 from ._frames import call_template, options, template
 from ._messages import Reply
-from ._session import QUERIES_VERSION, Frame, Result, Session
+from ._session import QUERIES_VERSION, ROLLOUTS_VERSION, Frame, Result, Session
 from ._window import Lane
 
-DEFAULT_PARALLEL = 32
+Target = Union[str, Sequence[str], None]
+
+_DEFAULT_PARALLEL = 32
 _MAX_PARALLEL = 1024
+
+_QUERY_HEADER = "parley-query"  # lets a command outlive the request's timeout
+_QUERY_TOPIC = "$query"  # returns the state of that command
+_MAX_HEADERS = 16
+_MAX_HEADER_BYTES = 1024
+_POLL_INTERVAL = 0.25
+_MIN_POLL_TIMEOUT = 5.0
+
+
+def _target(to: Target) -> str | None:
+    """Return the "to" field of the audience frame. The agent validates the names."""
+    if to is None:
+        return None
+    names = [text("to", name) for name in to] if isinstance(to, (list, tuple)) else [text("to", to)]
+    if not names or "" in names or len(names) > 1 and any(name.startswith("@") for name in names):
+        raise wrong("to", to, 'a group such as "@workers" or "@role=web", node names, or None for all nodes')
+    return ",".join(names)
+
+
+def _with_query_header(fields: Frame, query_id: str) -> Frame:
+    """Add the query's ID to the headers. If it does not fit, the receivers treat the requests as ordinary ones."""
+    headers = {**fields.get("headers", {}), _QUERY_HEADER: query_id}
+    size = sum(len(f"{name}{value}".encode(errors="replace")) for name, value in headers.items())
+    return fields if len(headers) > _MAX_HEADERS or size > _MAX_HEADER_BYTES else {**fields, "headers": headers}
 
 
 @dataclass(frozen=True)
@@ -32,31 +59,34 @@ class NodeResult:
 class Query:
     """One run of request_all. The constructor validates the arguments in any thread, and the methods run in the event loop."""
 
-    _finished: asyncio.Queue[asyncio.Task[NodeResult]]  # created with the audience, because Python 3.9 binds it to the current loop
+    _finished: asyncio.Queue[asyncio.Task[Any]]  # created with the audience, because Python 3.9 binds it to the current loop
 
-    def __init__(self, connection: Connection, to: str | None, topic: str, body: bytes, timeout: Timeout, fields: Frame,
-                 parallel: int, fail_fast: bool) -> None:
-        if to is not None and not text("to", to).startswith("@"):
-            raise wrong("to", to, 'a group such as "@workers" or "@role=web", or None for all nodes')
-        if isinstance(parallel, bool) or not isinstance(parallel, int) or not 1 <= parallel <= _MAX_PARALLEL:
+    def __init__(self, connection: Connection, to: Target, topic: str, body: bytes, timeout: Timeout, fields: Frame,
+                 parallel: int | None, fail_fast: bool, alive: bool) -> None:
+        self._to = _target(to)
+        if parallel is not None and (isinstance(parallel, bool) or not isinstance(parallel, int) or not 1 <= parallel <= _MAX_PARALLEL):
             raise wrong("parallel", parallel, f"an int from 1 to {_MAX_PARALLEL}")
-        if fail_fast and fail_fast is not True:
-            raise wrong("fail_fast", fail_fast, "True or False")
+        for name, switch in (("fail_fast", fail_fast), ("alive", alive)):
+            if switch and switch is not True:
+                raise wrong(name, switch, "True or False")
         self._timeout = call_timeout(timeout)
         template("request", "", topic, self._timeout, False, fields)  # a frame that cannot be encoded fails the whole query
         self._connection = connection
-        self._to = to
         self._topic = topic
         self._body = body
-        self._fields = fields
-        self._parallel = parallel
+        self._id = secrets.token_hex(13)
+        self._fields = _with_query_header(fields, self._id)
+        self._parallel = parallel or _DEFAULT_PARALLEL
+        self._keeps_slots = parallel is not None
         self._fail_fast = fail_fast
+        self._alive = bool(alive)
 
         self._has_audience = False
         self._unreached: deque[NodeResult] = deque()
         self._pending: deque[str] = deque()  # the nodes that have not had a slot
         self._slots: set[asyncio.Task[NodeResult]] = set()  # the requests whose results have not been returned
         self._unsent: dict[str, asyncio.Task[NodeResult]] = {}  # the requests that have a slot, and wait for the session's window
+        self._watchers: set[asyncio.Task[None]] = set()  # each keeps the slot of a node whose handler may still be running
         self._stop_reason = ""
 
     async def results(self) -> AsyncGenerator[NodeResult, None]:
@@ -75,13 +105,19 @@ class Query:
             await self._find_audience()
         if self._unreached:
             return self._unreached.popleft()
-        while self._pending and len(self._slots) < self._parallel and not self._stop_reason:
-            self._start(self._pending.popleft())
-        while self._slots:
+        while self._slots or self._has_more():
+            while self._has_more() and len(self._slots) + len(self._watchers) < self._parallel:
+                self._start(self._pending.popleft())
             task = await self._finished.get()
+            if task in self._watchers:
+                self._watchers.remove(task)
+                continue
             self._slots.remove(task)
             if not (task.cancelled() and task in self._unsent.values()):
-                return task.result()
+                result: NodeResult = task.result()
+                if self._keeps_slots and result.error and result.error.outcome == UNKNOWN and self._has_more():
+                    self._watch(result.node)
+                return result
         self._pending.extendleft(reversed(self._unsent))
         self._unsent.clear()
         if not self._pending:
@@ -91,8 +127,11 @@ class Query:
 
     def cancel(self) -> None:
         """Cancel the running requests. The caller must not call next afterwards."""
-        for task in self._slots:
+        for task in (*self._slots, *self._watchers):
             task.cancel()
+
+    def _has_more(self) -> bool:
+        return bool(self._pending) and not self._stop_reason
 
     async def _find_audience(self) -> None:
         loop = asyncio.get_running_loop()
@@ -102,9 +141,12 @@ class Query:
         def begin(lane: Lane[Session]) -> tuple[int, asyncio.Future[Result]]:
             session = lane.session
             session.require_version(QUERIES_VERSION, "request_all()")
+            if self._alive or self._to and not self._to.startswith("@"):
+                session.require_version(ROLLOUTS_VERSION, "request_all() with alive or node names")
             if len(self._body) > session.message_bytes:
                 raise failure("too_large", what, NOT_DELIVERED, f"{len(self._body)} bytes is too large; the limit is {session.message_bytes}")
-            fields = options(to=self._to, topic=self._topic, wait=self._fields.get("wait"), timeout=duration(deadline - loop.time()))
+            fields = options(to=self._to, topic=self._topic, wait=self._fields.get("wait"), alive=self._alive or None,
+                             timeout=duration(deadline - loop.time()))
             return session.call(lane, call_template("audience", fields), b"", deadline)
 
         try:
@@ -127,6 +169,28 @@ class Query:
         self._slots.add(task)
         self._unsent[node] = task
 
+    def _watch(self, node: str) -> None:
+        task = asyncio.create_task(self._await_end(node), name="parley query")
+        task.add_done_callback(self._finished.put_nowait)
+        self._watchers.add(task)
+
+    async def _await_end(self, node: str) -> None:
+        """Wait until the handler at node has finished. Stop the query if the node cannot confirm that."""
+        timeout = max(self._timeout, _MIN_POLL_TIMEOUT)
+        try:
+            while True:
+                _, state = await self._connection.call("request", node, _QUERY_TOPIC, self._id.encode(), timeout, None)
+                if state != b"running":
+                    break
+                await asyncio.sleep(_POLL_INTERVAL)
+        except Error as e:
+            cause = e.message
+        else:
+            if state in (b"succeeded", b"failed"):
+                return
+            cause = "the node has restarted, has lost its listener, or never received the request"
+        self._stop(f"the query stopped because it cannot tell whether {node} has finished: {cause}")
+
     async def _request(self, node: str) -> NodeResult:
         connection = self._connection
         try:
@@ -141,8 +205,12 @@ class Query:
 
     def _failed(self, node: str, error: Error) -> NodeResult:
         """Return the result for a failure. With fail_fast, stop the query now, because the caller may read other results first."""
-        if self._fail_fast and not self._stop_reason:
-            self._stop_reason = f"the query stopped after {node} failed"
+        if self._fail_fast:
+            self._stop(f"the query stopped after {node} failed")
+        return NodeResult(node, None, error)
+
+    def _stop(self, reason: str) -> None:
+        if not self._stop_reason:
+            self._stop_reason = reason
             for task in self._unsent.values():
                 task.cancel()
-        return NodeResult(node, None, error)

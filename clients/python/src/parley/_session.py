@@ -15,6 +15,7 @@ from ._window import OVERHEAD, Lane, LaneKey, Window
 
 JOBS_VERSION = 5  # the first of the protocol with results, delays, handles and members
 QUERIES_VERSION = 6  # the first with the audience frame
+ROLLOUTS_VERSION = 7  # the first whose audience frame takes "alive" and node names
 PROBE_SECONDS = 1.0  # after which an agent that leaves a probe unanswered counts as frozen
 SILENT = "the agent is not responding; check whether it is suspended or overloaded"
 

@@ -25,7 +25,7 @@ from ._jobs import StoredJob as AsyncStoredJob
 from ._listener import Listener as AsyncListener
 from ._loop_thread import inherited_error
 from ._messages import Published
-from ._query import DEFAULT_PARALLEL, NodeResult, Query
+from ._query import NodeResult, Query, Target
 from ._receivers import Handler, OnLagged
 from ._signals import stop_on_signals
 from ._token import Token
@@ -168,17 +168,17 @@ class Client:
         return self._publish(topic, body, timeout=timeout, headers=headers, keep=keep, acked=acked, require=require, confirm=confirm)
 
     def request_all(self, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT,
-                    headers: Mapping[str, str] | None = None, to: str | None = None, wait: bool = False, ttl: Seconds | None = None,
-                    key: Key | None = None, idempotent: bool = False, parallel: int = DEFAULT_PARALLEL,
-                    fail_fast: bool = False) -> Generator[NodeResult, None, None]:
-        """Send a request to all nodes, or to every node in the group to, and yield each node's result. See parley.Client.request_all.
+                    headers: Mapping[str, str] | None = None, to: Target = None, wait: bool = False, ttl: Seconds | None = None,
+                    key: Key | None = None, idempotent: bool = False, parallel: int | None = None,
+                    fail_fast: bool = False, alive: bool = False) -> Generator[NodeResult, None, None]:
+        """Send a request to all nodes, or to those of to, and yield each node's result. See parley.Client.request_all.
 
         Iterate with "for", which starts the query. Leaving the loop cancels the running requests; if you keep a
         reference to the iterator, call its close method.
         """
         engine = self._engines.current()
         more = message_options(headers, ttl, key, wait=wait, idempotent=idempotent)
-        query = Query(engine.connection, to, topic, encode_body(body, engine.client._encode), timeout, more, parallel, fail_fast)
+        query = Query(engine.connection, to, topic, encode_body(body, engine.client._encode), timeout, more, parallel, fail_fast, alive)
         return self._results(engine, query)
 
     def _results(self, engine: Engine, query: Query) -> Generator[NodeResult, None, None]:
