@@ -14,7 +14,7 @@ root=$(mktemp -d)
 trap 'rm -rf --one-file-system "$root"' EXIT
 chmod 755 "$root"
 # In a mount namespace of its own, a debootstrap that is interrupted leaves no mounts behind.
-unshare --mount debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,sudo,man-db,bash-completion,procps,rpm bookworm "$root"
+unshare --mount debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,sudo,man-db,bash-completion,procps,rpm,libpam-systemd,polkitd bookworm "$root"
 rm -f "$root"/var/cache/apt/archives/*.deb
 : >"$root/etc/machine-id" # each container draws its own
 tar -C "$root" -cf - . | docker import - "$image"

@@ -13,7 +13,7 @@ import (
 )
 
 // image stays in the engine for the next run. Give it a new number when image.sh changes.
-const image = "parley-test-debian:1"
+const image = "parley-test-debian:2"
 
 // boot makes the container's own control groups writable, of version 2 or 1, and becomes systemd.
 const boot = `mount -o remount,bind,rw /sys/fs/cgroup; mount -o remount,bind,rw /sys/fs/cgroup/systemd
