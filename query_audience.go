@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/queries"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -22,7 +23,8 @@ func (n *Node) audience(ctx context.Context, to queries.Target, onlyAlive bool) 
 		a.Nodes, a.Unreached, err = friend.Of(n.Broadcast).Audience(ctx, to.Group)
 		a.Ignored = n.leftLongAgo(to.Group, a)
 	}
-	if err != nil || !onlyAlive {
+	// A leaf without a home lists every node that it cannot reach as failed, although that node may be running.
+	if err != nil || !onlyAlive || friend.Of(n.Cluster).IsCutOff() {
 		return a, err
 	}
 	for node, cause := range a.Unreached {
@@ -39,7 +41,9 @@ func (n *Node) audience(ctx context.Context, to queries.Target, onlyAlive bool) 
 }
 
 // isDown distinguishes a node that has failed or left from one that could not be looked up.
-func isDown(cause error) bool { return !errors.Is(cause, cluster.ErrNotFetched) }
+func isDown(cause error) bool {
+	return !errors.Is(cause, cluster.ErrNotFetched) && !errors.Is(cause, wiring.ErrPartialView)
+}
 
 // leftLongAgo returns the former members of group that are still listed, but are not part of a.
 func (n *Node) leftLongAgo(group string, a queries.Audience) []string {

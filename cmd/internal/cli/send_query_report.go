@@ -14,7 +14,6 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/terminal"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/protocol"
@@ -58,18 +57,7 @@ func newQueryReport(c *command.Invocation, q api.Query, a api.Audience, asJSON b
 	return r
 }
 
-// isNode distinguishes a node from the entry that stands for the unknown rest of a query's target.
-func isNode(name string) bool { return codec.ValidName(name) == nil }
-
-func nodeCount(a api.Audience) int {
-	count := len(a.Nodes)
-	for name := range a.Unreached {
-		if isNode(name) {
-			count++
-		}
-	}
-	return count
-}
+func nodeCount(a api.Audience) int { return len(a.Nodes) + api.CountNodes(a.Unreached) }
 
 func isPipe(w io.Writer) bool {
 	file, ok := w.(*os.File)
@@ -138,7 +126,7 @@ func (r *queryReport) print(reply api.Reply) error {
 	switch {
 	case reply.Fault == nil:
 		r.replied++
-	case !isNode(reply.Node):
+	case api.IsTarget(reply.Node):
 		r.isPartial = true
 	case reply.IsSkipped():
 		r.skipped++

@@ -26,8 +26,5 @@ func (c *Client) Audience(ctx context.Context, to api.SendOptions) (a api.Audien
 	} else {
 		err = try()
 	}
-	if alive := api.Missed(a.Unreached, to.Alive); len(a.Nodes) > 0 {
-		a.Unreached = alive // an older agent ignores to.Alive
-	}
 	return a, err
 }
