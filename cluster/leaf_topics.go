@@ -223,6 +223,10 @@ func (d *topicDirectory) updateViewLocked() {
 		view.IsFlat = !hasNewHome
 	case d.view.IsLeaf:
 		view = d.view // the leaf has lost its homes, and expects them back
+		view.IsCutOff = view.HasHomes
+	case !n.settings.Observer:
+		// A new leaf starts as if it had lost its homes. An observer already has the member list of its seed.
+		view.HasHomes, view.IsCutOff = true, true
 	}
 	if isOnline && !d.isOnline || view.IsLeaf != d.view.IsLeaf {
 		view.Era++

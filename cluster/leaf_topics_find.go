@@ -231,7 +231,7 @@ func (d *topicDirectory) findRemoteLocked(ctx context.Context, q wiring.TopicQue
 	}
 	ctx, cancel := context.WithTimeout(ctx, q.Patience+answerTime+4*roundTrip)
 	defer cancel()
-	for {
+	for d.view.HasHomes { // the next home may turn out to have no directory
 		result := d.bestResultLocked(s)
 		if len(result.Lacking) == 0 || ctx.Err() != nil {
 			return result
@@ -244,6 +244,7 @@ func (d *topicDirectory) findRemoteLocked(ctx context.Context, q wiring.TopicQue
 		}
 		n.mu.Lock()
 	}
+	return wiring.TopicResult{}
 }
 
 // takeFoundLocked applies one part of a home's answer. Node.mu is held.
@@ -277,6 +278,8 @@ func (d *topicDirectory) bestResultLocked(s *remoteSearch) wiring.TopicResult {
 	best := wiring.TopicResult{Lacking: homes, IsCutOff: true}
 	if own := d.node.table.Get(d.node.key); own.Leaf && len(own.HomeList.Homes) > 0 {
 		best.Lacking = slices.Clone(own.HomeList.Homes) // a leaf that is cut off lists all members as failed
+	} else if own.Leaf && len(homes) == 0 {
+		best.Lacking = []string{wiring.UnknownHomes}
 	}
 	for _, answer := range s.answers {
 		result := wiring.TopicResult{Publishers: answer.Publishers, Lease: answer.Lease, Lacking: slices.Clone(answer.Lacking)}

@@ -96,6 +96,10 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 		}
 
 		to.route, to.fullPeers, to.fullGroups = x.routeLocked(h.Topic), nil, nil
+		if x.declared.view.IsCutOff && len(to.peers)+len(to.groups)+len(to.downNames) == 0 {
+			// Nodes may have subscribed since the homes last answered, so the empty route proves nothing.
+			to.isUnconfirmed = true
+		}
 		var pause time.Duration
 		for _, p := range to.peers {
 			if x.hasRoomLocked(p, x.bytesAheadLocked(p, w)) {

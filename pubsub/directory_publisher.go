@@ -59,7 +59,7 @@ func newPatience() await.Backoff {
 // lackingNames returns the names for a receipt or an error while the directory's answer is missing.
 func lackingNames(reported []string) []string {
 	if len(reported) == 0 {
-		return []string{"the homes"} // the first attempt has not finished
+		return []string{wiring.UnknownHomes} // no attempt has finished
 	}
 	return reported
 }

@@ -60,7 +60,9 @@ func (x *publisher) holdsLocked(last uint64) bool {
 }
 
 // delaysFlush is false for a leaf without homes, just as Flush does not wait for failed nodes.
-func (d *declaredTopics) delaysFlush(last uint64) bool { return !d.isCutOff && d.held.holds(last) }
+func (d *declaredTopics) delaysFlush(last uint64) bool {
+	return d.isUnconfirmed() && !d.isCutOff && d.held.holds(last)
+}
 
 func (p *peer) delaysFlush(last uint64) bool {
 	return p.presence == alive && (p.holds(last) || p.maySubscribe() && p.held.holds(last))

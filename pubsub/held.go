@@ -40,6 +40,10 @@ type heldMessage struct {
 	kept   *keptMessage // nil without Keep
 	route  *route       // at the time of its Publish
 	groups []string     // that have got it, or have counted it as missed
+
+	// isCounted is set once Stats.Dropped covers the message, or will if a known subscriber misses it. The subscribers
+	// that the topic directory has not named then add nothing, since they may be the same or may not exist.
+	isCounted bool
 }
 
 // missedMessages counts the messages of one topic that were not held.
@@ -65,16 +69,18 @@ func (h *heldMessages) isExpired() bool {
 	return len(h.messages) > 0 && time.Since(h.since) >= holdTime
 }
 
-// add holds m, or else counts it. Missed messages are reported after the held ones, so none is held once one was missed.
-func (h *heldMessages) add(m *heldMessage) {
+// add reports whether it could hold m, and otherwise counts m as missed. Missed messages are reported after the held
+// ones, so none is held once one was missed.
+func (h *heldMessages) add(m *heldMessage) bool {
 	if h.missed != nil || !h.memory.Take(m.cost()) {
 		h.miss(m.head.Topic, m.groups)
-		return
+		return false
 	}
 	if len(h.messages) == 0 {
 		h.since = time.Now()
 	}
 	h.messages = append(h.messages, m)
+	return true
 }
 
 // miss counts a message, which those groups have not missed.
@@ -111,10 +117,32 @@ func (h *heldMessages) take() []*heldMessage {
 	return messages
 }
 
-// giveUp keeps only the counts of the messages.
-func (h *heldMessages) giveUp() {
-	for _, m := range h.take() {
-		h.miss(m.head.Topic, m.groups)
+// holdForLocked holds m until the patterns of p are known.
+func (x *publisher) holdForLocked(p *peer, m *heldMessage) {
+	m.isCounted = m.isCounted || p.maySubscribe()
+	if !p.held.add(m) && p.maySubscribe() {
+		x.stats.Dropped++
+	}
+}
+
+// dropHeldLocked keeps only the counts of the messages that are held for p.
+func (x *publisher) dropHeldLocked(p *peer) {
+	for _, m := range p.held.take() {
+		p.held.miss(m.head.Topic, m.groups)
+		if p.maySubscribe() {
+			x.stats.Dropped++
+		}
+	}
+}
+
+// dropUnconfirmedLocked keeps only the counts of the messages that are held for the topic directory's answer.
+func (x *publisher) dropUnconfirmedLocked() {
+	held := &x.declared.held
+	for _, m := range held.take() {
+		held.miss(m.head.Topic, m.groups)
+		if !m.isCounted {
+			x.stats.Dropped++
+		}
 	}
 }
 
@@ -125,24 +153,28 @@ func (p *peer) maySubscribe() bool { return p.offers || p.named || len(p.selecto
 // directory has not named yet.
 func (x *publisher) holdLocked(to *plan, h *codec.TopicHead, body []byte, kept *keptMessage) {
 	m := &heldMessage{number: x.nextNumberLocked(), head: *h, kept: kept, route: to.route, groups: to.groupNames}
+	m.isCounted = len(to.down)+len(to.downGroups) > 0
 	isCopied := false
-	hold := func(held *heldMessages) {
+	copyBodyFor := func(held *heldMessages) {
 		// An Acked message is only ever reported as missed, and needs no body.
 		if !isCopied && h.Ack == 0 && held.missed == nil {
 			m.body = bytes.Clone(body)
 			isCopied = true
 		}
-		held.add(m)
 	}
 	for p := range x.lacking {
 		// For any other peer, the route follows its last known interest.
 		if (p.have == 0 && !p.noTopics || p.isDoubted) && !m.wasRoutedTo(p) {
 			x.inheritHeldLocked(p)
-			hold(&p.held)
+			copyBodyFor(&p.held)
+			x.holdForLocked(p, m)
 		}
 	}
 	if to.isUnconfirmed {
-		hold(&x.declared.held)
+		copyBodyFor(&x.declared.held)
+		if !x.declared.held.add(m) && !m.isCounted {
+			x.stats.Dropped++
+		}
 	}
 }
 
@@ -157,7 +189,7 @@ func (x *publisher) inheritHeldLocked(p *peer) {
 	}
 	for _, m := range x.declared.held.after(p.heldThrough) {
 		if !m.wasRoutedTo(p) {
-			p.held.add(m)
+			x.holdForLocked(p, m)
 		}
 	}
 	p.heldThrough = x.number
@@ -182,7 +214,7 @@ func (x *publisher) expireHeldLocked(p *peer) {
 	if p.maySubscribe() {
 		x.noteGivenUpLocked(p.name, len(p.held.messages))
 	}
-	p.held.giveUp()
+	x.dropHeldLocked(p)
 }
 
 // releaseHeldLocked queues what p has turned out to subscribe to: the held messages, and then the counts of the missed ones.
@@ -219,6 +251,7 @@ func (x *publisher) releaseToNodeLocked(p *peer, m *heldMessage) {
 	switch {
 	case m.head.Ack != 0: // its Publish has failed, and may have been repeated
 		p.noteGap(m.head.Topic, 1)
+		x.stats.Dropped++
 	case m.kept != nil && len(m.kept.body) > 0 && !p.extended: // without stamps it would not recognize the replay as a copy
 	default:
 		_, _ = x.queueLocked(p, &m.head, m.body, m.kept, false) // a failure is a gap
@@ -230,6 +263,7 @@ func (x *publisher) releaseToGroupLocked(g *groupRoute, m *heldMessage) {
 	if m.head.Ack != 0 {
 		// Its Publish has failed, and may have been repeated.
 		x.groupQueueLocked(g.name).miss(m.head.Topic)
+		x.stats.Dropped++
 		return
 	}
 	_ = x.queueJobLocked(g, newJob(&m.head, m.body), false) // a failure is a gap

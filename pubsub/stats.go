@@ -11,7 +11,7 @@ type Stats struct {
 	Published  uint64 // messages that Publish accepted
 	Incomplete uint64 // messages published while a member's subscriptions were unknown
 	Sent       uint64 // copies delivered to a node or a group
-	Dropped    uint64 // copies dropped because the queue was full or the receiver went away
+	Dropped    uint64 // copies dropped because the queue was full, or the receiver was down, went away or remained unknown
 	Fetches    uint64 // requests for a member's subscriptions
 	Notified   uint64 // notifications of this node's subscriptions sent to publishers and rendezvous nodes
 

@@ -109,6 +109,7 @@ groups:
       - alert: ParleyMessagesLost
         expr: |
           sum by (job, instance) (increase(parley_pushes_lost_total[10m])) > 0
+          or sum by (job, instance) (increase(parley_topic_copies_total{outcome="dropped"}[10m])) > 0
           or sum by (job, instance) (increase(parley_outbox_lost_total[10m])) > 0
           or sum by (job, instance) (increase(parley_outbox_dead_letters_total[10m])) > 0
         labels: {severity: warning}

@@ -79,6 +79,9 @@ type TopicResult struct {
 	IsCutOff bool     // no home has answered
 }
 
+// UnknownHomes takes the place of names in TopicResult.Lacking if the node does not know which homes are missing.
+const UnknownHomes = "the homes"
+
 // TopicNews lists what a publisher has to act on.
 type TopicNews struct {
 	// Subscribers maps the nodes whose patterns may match this node's topics to the revision that the publisher needs.
@@ -96,6 +99,7 @@ type TopicView struct {
 
 	HasHomes bool // without homes, every result is complete and empty
 	IsLeaf   bool
+	IsCutOff bool // this leaf has no home at present, so it does not learn of new subscribers
 	IsFlat   bool // there is no directory, as for a leaf with only older homes, so the member list has to be used
 
 	HasOldMembers bool // a live member cannot use the directory
