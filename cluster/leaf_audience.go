@@ -191,7 +191,7 @@ func (a *audience) isSelectedLocked(c *client, name string) bool {
 			return true
 		}
 	}
-	return c.record.Leaf && anyIsMember(instances)
+	return (c.record.Leaf || c.listsDown()) && anyIsMember(instances)
 }
 
 // selectionLocked returns the instances that c is told about. Node.mu is held.

@@ -15,7 +15,9 @@ import (
 )
 
 // A home feeds its leaves the member list, and the members that watch it its leaves, as far as each client has selected
-// them (leaf_audience.go). No entry is queued. The home notes which instances have changed, and writes their present
+// them (leaf_audience.go). An observer that watches it also gets the nodes that are down, which gossip omits.
+//
+// No entry is queued. The home notes which instances have changed, and writes their present
 // state when the connection has room. So a slow client costs bounded memory, and a failure that is over by then costs
 // nothing.
 
@@ -53,16 +55,17 @@ type client struct {
 
 // told is what a leaf believes about an instance. The zero value means nothing.
 type told struct {
-	stamp uint64
-	alive bool
-	homes string
+	stamp     uint64
+	alive     bool
+	forgotten bool
+	homes     string
 }
 
 func toldOf(r *roster.Record) told {
 	if r == nil {
 		return told{}
 	}
-	return told{r.Stamp, r.Alive(), strings.Join(r.HomeList.Homes, " ")}
+	return told{r.Stamp, r.Alive(), r.Forgotten, strings.Join(r.HomeList.Homes, " ")}
 }
 
 // bucketOf keeps members and leaves apart. A bucket that differs is sent whole, and every returning leaf has missed the
@@ -87,15 +90,25 @@ func isFed(r *roster.Record, key string) bool {
 // accepts reports false for a failure that this home only presumes after its restart, because that could not be
 // withdrawn from a leaf. A leaf that tracks others on demand gets it anyway: it has no older record to fall back on,
 // and would report a leaf that is about to reconnect as unknown.
-func (c *client) accepts(r *roster.Record) bool { return !r.Presumed || r.Leaf && c.isSelective }
+// It also reports false for a forgotten record if c cannot be told to forget it.
+func (c *client) accepts(r *roster.Record) bool {
+	if r.Forgotten {
+		return c.listsDown()
+	}
+	return !r.Presumed || r.Leaf && c.isSelective
+}
 
-// feedsLocked reports whether this home would tell c about r. A watcher hears only of this home's own leaves. Node.mu is
-// held.
+// listsDown reports whether c takes the nodes that are down, and their ages, from this home. A member keeps its own list.
+func (c *client) listsDown() bool {
+	return c.level >= wire.LevelDown && (c.record.Leaf || c.record.Observer)
+}
+
+// feedsLocked reports whether this home would tell c about r. Node.mu is held.
 func (hs *homeServer) feedsLocked(c *client, r *roster.Record) bool {
 	if c.record.Leaf {
-		return isFed(r, c.record.Key) && c.accepts(r)
+		return !r.Observer && r.Key != c.record.Key && c.accepts(r)
 	}
-	return hs.leaves[r.Key] != nil
+	return hs.leaves[r.Key] != nil || c.listsDown() && !r.Alive() && c.accepts(r)
 }
 
 // bucketSums returns the digests of that list. Goodbyes do not count, since nodes forget them at different times.
@@ -144,6 +157,7 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 	}
 	c.listed = wire.Listed(equal)
 	absent := make(map[string]told)
+	isNew := follow.Sums == [wire.Buckets]wire.Sum{}
 	for _, r := range selection {
 		bucket := bucketOf(r)
 		believed := toldOf(r)
@@ -153,6 +167,11 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 			believed.homes = "?"
 		}
 		switch {
+		case r.Forgotten && (isNew || r.Status == roster.Failed && equal&(1<<bucket) != 0):
+			// The client does not list it either.
+		case r.Forgotten, r.Status == roster.Left && isNew && c.listsDown():
+			// No sum shows whether the client has a goodbye.
+			c.pending[r.Key] = told{}
 		case equal&(1<<bucket) == 0, r.Status == roster.Left && equal&(1<<twinOf(bucket)) == 0:
 			// The client's records differ somewhere in this bucket, so it gets all of them in full.
 			c.pending[r.Key] = told{}
@@ -209,8 +228,8 @@ func (hs *homeServer) tellLocked(previous, replaced, r *roster.Record) {
 	for c := range hs.node.audience.ofLocked(r.Name, records) {
 		if c.record.Leaf {
 			c.noteChangeLocked(before, r)
-		} else if hs.feedsLocked(c, r) && !hs.node.audience.isSelectedLocked(c, r.Name) {
-			c.noteChangeLocked(told{}, r) // tellWatchersLocked covers the names that still match
+		} else if hs.feedsLocked(c, r) && (!r.Alive() || !hs.node.audience.isSelectedLocked(c, r.Name)) {
+			c.noteChangeLocked(told{}, r) // tellWatchersLocked covers the live leaves that still match
 		}
 	}
 	if anyIsMember(records) {
@@ -267,6 +286,9 @@ func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 		if c.record.Leaf {
 			entry, isNews = hs.entryForLeafLocked(key, believed)
 		}
+		if r := hs.node.table.Get(key); r != nil && !r.Alive() && c.listsDown() && c.accepts(r) {
+			hs.describeDown(&entry, r, c)
+		}
 		// A change may have been undone while it waited.
 		if isNews {
 			b = control.AppendFrame(b, wire.FrameEntry, entry.Append(nil))
@@ -281,6 +303,17 @@ func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 		c.pending = make(map[string]told) // a map keeps the room of the whole list
 	}
 	return hs.node.audience.appendAnswerLocked(b, c)
+}
+
+// describeDown completes the entry about a node that has left or failed, for a client of wire.LevelDown.
+func (hs *homeServer) describeDown(entry *wire.Entry, r *roster.Record, c *client) {
+	entry.Down, entry.Age = wire.DownListed, time.Since(r.Since)
+	switch {
+	case r.Forgotten:
+		entry.Down, entry.Record, entry.Certificate = wire.DownForgotten, nil, nil
+	case !c.record.Leaf && r.CertificateErr == nil:
+		entry.Record, entry.Certificate, entry.Homes = r.Raw, hs.node.identity.CertificateOf(r.Seal), r.HomeList.Homes
+	}
 }
 
 // pendingLocked yields the pending entries of c, each of which the caller deletes. The whole list starts with the

@@ -142,20 +142,55 @@ func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 	if r == nil && entry.Alive && n.demand.isInStepLocked(hc) && n.limiter.Allow("list again "+hc.name, listAgainRate) {
 		hc.conn.Close() // this node has forgotten the record sooner than the home; the next connection compares the lists
 	}
-	if r == nil || !pr.isVouchedForLocked(r) {
-		// There is no record to apply the word to, or the instance is a member, which memberlist judges.
+	known := n.table.Get(entry.Key)
+	switch {
+	case r == nil:
 		return
-	}
-	n.conflicts.noteOwnNameLocked(r)
-	if n.publisher.saysLeafLocked() {
+	case entry.Down != 0 && n.settings.Observer && !n.publisher.saysLeafLocked() && known == nil:
+		// It was down before this observer heard of it, so neither gossip nor a home's list of its leaves has it.
+		if !r.Leaving {
+			r = r.With(roster.Failed)
+		}
+		n.joiner.listDepartedLocked(r.WithHomeList(wire.HomeList{Homes: entry.Homes}))
+	case !pr.isVouchedForLocked(r):
+		return // the instance is a member, which memberlist judges
+	case n.publisher.saysLeafLocked():
+		n.conflicts.noteOwnNameLocked(r)
 		pr.takeEntryAsLeafLocked(hc, r, entry)
-	} else {
+	default:
+		n.conflicts.noteOwnNameLocked(r)
 		pr.takeEntryAsMemberLocked(hc, r, entry.Alive, list)
+	}
+	if n.followsHomesLocked() {
+		pr.takeAgeLocked(hc, entry, known)
 	}
 	if !n.table.Get(r.Key).Alive() { // also if it was rejected, so that a home cannot fill the map
 		delete(hc.vouches, r.Key)
 	}
 	n.demand.pruneNamesLocked(r.Name) // it may have left the group for which it was tracked
+}
+
+// takeAgeLocked makes the record of a node that is down agree with the home on since when, and on whether it is
+// forgotten. known is the record before the entry was applied, or nil. Node.mu is held.
+func (pr *presence) takeAgeLocked(hc *homeConn, entry wire.Entry, known *roster.Record) {
+	r := pr.node.table.Get(entry.Key)
+	if r == nil || r.Alive() || r.CertificateErr != nil {
+		return
+	}
+	dated := *r
+	switch {
+	case entry.Down != 0:
+		dated.Since, dated.Undated = time.Now().Add(-entry.Age), false
+		dated.Forgotten = r.Forgotten || entry.Down == wire.DownForgotten
+	case known.Alive() && hc.listed, known != nil && known.Status == r.Status:
+		return // this node has seen the change itself
+	case r.Status == roster.Left:
+		// An older home sends no age, but the node has signed its goodbye with the time.
+		dated.Since = time.Now().Add(-max(hc.now().Sub(time.UnixMilli(int64(r.Stamp))), 0))
+	default:
+		dated.Undated = true
+	}
+	pr.node.storeLocked(&dated)
 }
 
 // forgetLocked drops all reports about an instance that is no longer tracked. Node.mu is held.

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
@@ -14,5 +15,29 @@ func TestLeafFetchesARecordThatItHasForgotten(t *testing.T) {
 		s.a.mu.Unlock()
 		s.tellAs("home1", s.a, wire.Entry{Key: s.server.key, Alive: true})
 		waitStatus(t, s.a, "server", Alive)
+	})
+}
+
+func TestEntryWithoutAnAgeDoesNotDateADeparture(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		crashed := s.b.record(s.b.key)
+		must(t, s.server.Leave(t.Context()))
+		left := time.Now()
+		s.b.Close()
+		time.Sleep(10 * time.Minute)
+		goodbye := s.home1.record(s.server.key)
+		s.a.mu.Lock()
+		s.a.table.Remove(crashed.Key)
+		s.a.table.Remove(goodbye.Key)
+		s.a.mu.Unlock()
+
+		s.tellAs("home1", s.a, wire.Entry{Key: crashed.Key, Record: crashed.Raw})
+		s.tellAs("home1", s.a, wire.Entry{Key: goodbye.Key, Record: goodbye.Raw})
+		if m, _ := s.a.Member("b"); m.Status != Failed || !m.Since.IsZero() {
+			t.Errorf("b is %s since %v, want failed since an unknown time", m.Status, m.Since)
+		}
+		if m, _ := s.a.Member("server"); m.Status != Left || m.Since.Sub(left).Abs() > 10*time.Second {
+			t.Errorf("server is %s since %v, want left since %v", m.Status, m.Since, left)
+		}
 	})
 }

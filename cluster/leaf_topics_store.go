@@ -111,8 +111,8 @@ func (d *topicDirectory) tellLocked(publisher, subscriber wiring.TopicInstance, 
 		// Another home serves the publisher, or it would wait in vain for the subscriber's record.
 	case publisher == d.self:
 		d.noteSubscriberLocked(subscriber, revision)
-	case c.record.Observer && d.clients[subscriber] == nil && subscriber != d.self && !d.recordLocked(subscriber).Alive():
-		// An observer does not list failed nodes, and will be gone before it could report a gap.
+	case c.record.Observer && !c.listsDown() && d.clients[subscriber] == nil && subscriber != d.self && !d.recordLocked(subscriber).Alive():
+		// An older observer may not list the failed subscriber, and would wait for its record.
 	case c.hasDeclared && !c.isMember():
 		c.subscribers[subscriber] = max(c.subscribers[subscriber], revision)
 		c.conn.Wake()

@@ -54,7 +54,7 @@ type Member struct {
 	Leaf     bool      // the node cannot accept inbound connections; Addr and its service hosts are local to its own network
 	Homes    []string  // for a leaf, the members that it keeps connections to, sorted
 	OnePort  bool      // the node's version accepts all traffic on the gossip port, and supports leaves
-	Since    time.Time // when Status or Leaf last changed, by the local clock
+	Since    time.Time // when Status or Leaf last changed, by the local clock; zero if an older home has reported a failure without its time
 }
 
 // newMember returns the public copy of a record. A field that peers tell each other travels in codec.Metadata, which
@@ -73,7 +73,7 @@ func newMember(r *roster.Record) Member {
 		Leaf:     r.Leaf,
 		Homes:    slices.Clone(r.HomeList.Homes),
 		OnePort:  wire.HasOnePort(r.Instance),
-		Since:    r.Since,
+		Since:    r.KnownSince(),
 	}
 	for service := range r.ServiceNames {
 		m.Services[service] = r.Endpoint(service)
@@ -108,7 +108,8 @@ func (n *Node) Member(name string) (Member, bool) {
 
 // Forget removes left or failed members, including those saved from an earlier run, from this node's list, and
 // stops trying to reconnect to them. With no names, it removes all of them. It returns the removed names,
-// sorted. Other nodes are not affected, and a member that comes back is listed again.
+// sorted. The leaves of which this node is a home forget them too, but other members are not affected. A member that
+// comes back is listed again.
 //
 // On error, nothing is removed. Errors: [ErrUnknownNode], [ErrAlive], [ErrClosed].
 func (n *Node) Forget(names ...string) (forgotten []string, err error) {

@@ -57,6 +57,7 @@ type Record struct {
 	// What this node has found out. Inherit carries it over to the next record of the instance.
 	Status         Status
 	Since          time.Time     // when Status began
+	Undated        bool          // Since is only when this node learned of the failure, which may be much older
 	Fetched        Services      // those outside the metadata; out of date while its Revision is below the record's
 	CertificateErr error         // set if the Status is Failed because the certificate is no longer valid
 	Forgotten      bool          // see cluster.Node.Forget
@@ -99,6 +100,14 @@ func New(addr netip.AddrPort, raw []byte, md codec.Metadata, hosts *Hosts) *Reco
 // Alive reports whether r is not nil and has the status Alive.
 func (r *Record) Alive() bool { return r != nil && r.Status == Alive }
 
+// KnownSince returns Since, or the zero time if the record is Undated.
+func (r *Record) KnownSince() time.Time {
+	if r.Undated {
+		return time.Time{}
+	}
+	return r.Since
+}
+
 // Behind reports whether the instance has changed its services since they were Fetched.
 func (r *Record) Behind() bool { return r.Revision > r.Fetched.Revision }
 
@@ -118,7 +127,7 @@ func (r *Record) Contradicts(known *Record) bool {
 // With returns a copy of r that has the status from now on.
 func (r Record) With(status Status) *Record {
 	r.Status, r.Since, r.CertificateErr, r.Presumed = status, time.Now(), nil, false
-	r.Forgotten = r.Forgotten && status != Alive
+	r.Forgotten, r.Undated = r.Forgotten && status != Alive, false
 	return &r
 }
 
@@ -133,7 +142,7 @@ func (r Record) WithHomeList(list wire.HomeList) *Record {
 // Inherit returns a copy of r with the local knowledge of the instance's previous record.
 func (r Record) Inherit(previous *Record) *Record {
 	if r.Status == previous.Status && r.Leaf == previous.Leaf {
-		r.Since = previous.Since
+		r.Since, r.Undated = previous.Since, previous.Undated
 	}
 	r.Forgotten = previous.Forgotten && r.Status != Alive
 	r.Broadcasts = cmp.Or(r.Broadcasts, previous.Broadcasts)

@@ -43,8 +43,9 @@ const (
 const (
 	LevelBase  = 0 // the frames above
 	LevelFleet = 1 // the frames from FirstFleetFrame on
+	LevelDown  = 2 // Entry.Down, and entries about the nodes that are down for observers
 
-	LevelCurrent = LevelFleet
+	LevelCurrent = LevelDown
 )
 
 // FirstFleetFrame is the lowest kind of frame that needs LevelFleet. Each protocol defines its frames in a separate file.
@@ -338,14 +339,24 @@ func ParseFollow(b []byte) (*Follow, error) {
 }
 
 // Entry is a home's word about an instance: short key, 1 if alive, homes as in a HomeList, and three sized fields.
+// Down (1) and the age in milliseconds (4) follow, unless Down is 0.
 type Entry struct {
 	Key         string
 	Alive       bool
-	Homes       []string // of a leaf; only to leaves
+	Homes       []string // of a leaf; only to leaves, and with Down to observers
 	Record      []byte   // empty: unchanged
 	Certificate []byte   // in DER, if the record's seal only names it
 	HomeList    []byte   // only to members
+
+	Down byte          // 0 if the home lists the instance as alive, has no record of it, or is below LevelDown
+	Age  time.Duration // since the instance left or failed
 }
+
+// The values of Entry.Down.
+const (
+	DownListed    = 1 // the home lists the instance as left or failed
+	DownForgotten = 2 // the home has removed it from its list
+)
 
 // Append appends the encoding of e.
 func (e Entry) Append(b []byte) []byte {
@@ -353,16 +364,23 @@ func (e Entry) Append(b []byte) []byte {
 	for _, field := range [][]byte{e.Record, e.Certificate, e.HomeList} {
 		b = append(b, Sized(field)...)
 	}
+	if e.Down != 0 {
+		b = binary.BigEndian.AppendUint32(append(b, e.Down), uint32(min(max(e.Age.Milliseconds(), 0), 1<<32-1)))
+	}
 	return b
 }
 
 // ParseEntry decodes an Entry. The result aliases b.
 func ParseEntry(b []byte) (Entry, error) {
 	r := &reader{b: b}
-	return result(r, Entry{
+	e := Entry{
 		Key: string(r.sized(1)), Alive: r.number(1) == 1, Homes: r.homes(),
 		Record: r.sized(2), Certificate: r.sized(2), HomeList: r.sized(2),
-	})
+	}
+	if len(r.b) > 0 && r.b[0] != 0 {
+		e.Down, e.Age = byte(r.number(1)), time.Duration(r.number(4))*time.Millisecond
+	}
+	return result(r, e)
 }
 
 // Addressed returns the body of a FrameMsg.

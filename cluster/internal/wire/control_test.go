@@ -46,7 +46,7 @@ func formats() map[string]format {
 		"refusal": {Refusal{RefusedForNow, "t", []netip.AddrPort{addr}}, parser(ParseRefusal), "01" + "000174" + "01" + addrHex},
 		"stay":    {HomeList{1, 2, []string{"a", "b"}, []byte("s")}, parser(ParseHomeList), "0000000000000001" + "00000002" + "0201610162" + "000173"},
 		"follow":  {&Follow{Sums: [Buckets]Sum{{1, 2}, 63: {3, 4}}, Failed: []uint64{5, 6}}, parser(ParseFollow), ""},
-		"entry": {Entry{"k", true, []string{"a"}, []byte("r"), []byte("c"), []byte("s")}, parser(ParseEntry),
+		"entry": {Entry{"k", true, []string{"a"}, []byte("r"), []byte("c"), []byte("s"), 0, 0}, parser(ParseEntry),
 			"016b" + "01" + "010161" + "000172" + "000163" + "000173"},
 		"introduction": {Introduction{addr, addr, true, []byte("s")}, parser(ParseIntroduction), addrHex + addrHex + "01" + "000173"},
 		"call": {ConnectRequest{"l", port, "f", "m", token, at, []byte("s"), 0}, parser(ParseConnectRequest),
@@ -79,6 +79,22 @@ func TestKeyOfACheckIsOptional(t *testing.T) {
 	}
 }
 
+func TestAgeOfAnEntryIsOptional(t *testing.T) {
+	const withoutAge = "016b" + "00" + "00" + "0000" + "0000" + "0000"
+	for down, want := range map[byte]string{DownListed: "01" + "000003e8", DownForgotten: "02" + "000003e8"} {
+		b := Entry{Key: "k", Down: down, Age: time.Second}.Append(nil)
+		if got := hex.EncodeToString(b); got != withoutAge+want {
+			t.Errorf("written as %s, want %s", got, withoutAge+want)
+		}
+		if got, err := ParseEntry(append(b, "a later field"...)); err != nil || got.Down != down || got.Age != time.Second {
+			t.Errorf("%x is read as %+v, %v", b, got, err)
+		}
+		if _, err := ParseEntry(b[:len(b)-1]); err == nil {
+			t.Error("a truncated age is accepted")
+		}
+	}
+}
+
 // Earlier releases know only checks, and must find nothing to do in a query.
 func TestQueryIsAnEmptyCheck(t *testing.T) {
 	if check, err := ParseCheck(Query{"a", true}.Append(nil)); err != nil || check != (Check{}) {
@@ -97,6 +113,7 @@ func FuzzFrames(f *testing.F) {
 		fuzzing.Add(f, all[name].value.Append(nil))
 	}
 	fuzzing.Add(f, Check{Key: "a~1"}.Append(nil))
+	fuzzing.Add(f, Entry{Key: "a~1", Down: DownListed, Age: time.Hour}.Append(nil))
 	fuzzing.Add(f, Message(KindError, "Error", "a reason"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for name, format := range all {
