@@ -159,7 +159,7 @@ func (e *JoinError) Unwrap() []error {
 type LookupError struct {
 	Node      string
 	Service   string    // empty if the error concerns the node rather than a service
-	Since     time.Time // for ErrLeft, ErrFailed and ErrUnproven: when that happened, by the local clock
+	Since     time.Time // for ErrLeft, ErrFailed and ErrUnproven: when that happened, by the local clock, if known
 	Instance  uint64    // for ErrLeft, ErrFailed, ErrUnproven and ErrNoService: the instance of the node
 	Refusal   Refusal   // for ErrUnknownNode, ErrFailed, ErrEmptyGroup and ErrNotFetched: set if peers reject this node's certificate, the likely cause
 	NoHome    bool      // for ErrFailed and ErrNotFetched: this node is a leaf without a home, so it cannot look up nodes, and lists those that it cannot reach as failed

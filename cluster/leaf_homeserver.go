@@ -401,6 +401,9 @@ func (hs *homeServer) retireAsHome() {
 		if !n.publisher.saysHomeLocked() || len(hs.leaves) > 0 || time.Since(hs.lastLeft) < homeLinger {
 			return nil
 		}
+		if n.table.Leaves == 0 && n.table.HasDepartedLeaves() {
+			return nil // every leaf is down, and observers learn that only from a home
+		}
 		return n.publisher.setLocked(func(md *codec.Metadata) { md.Home = false })
 	})
 }

@@ -215,6 +215,8 @@ func (d *topicDirectory) updateViewLocked() {
 	// A node that was not online may have missed matches.
 	isOnline := hasNewHome
 	switch {
+	case !view.IsLeaf && n.isAloneLocked() && n.homes.isFormerLeafLocked():
+		view.HasHomes, view.IsCutOff = true, true
 	case !view.IsLeaf:
 		view.HasHomes = n.presence.watchesAnyLocked() || n.publisher.saysHomeLocked()
 		isOnline = view.HasHomes

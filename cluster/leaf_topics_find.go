@@ -57,7 +57,7 @@ func (d *topicDirectory) Find(ctx context.Context, q wiring.TopicQuery) wiring.T
 	switch {
 	case !d.view.HasHomes:
 		return wiring.TopicResult{}
-	case d.isClientLocked():
+	case d.isClientLocked() || d.view.IsCutOff:
 		return d.findRemoteLocked(ctx, q)
 	}
 	done := make(chan wire.Found, 1)
@@ -278,7 +278,7 @@ func (d *topicDirectory) bestResultLocked(s *remoteSearch) wiring.TopicResult {
 	best := wiring.TopicResult{Lacking: homes, IsCutOff: true}
 	if own := d.node.table.Get(d.node.key); own.Leaf && len(own.HomeList.Homes) > 0 {
 		best.Lacking = slices.Clone(own.HomeList.Homes) // a leaf that is cut off lists all members as failed
-	} else if own.Leaf && len(homes) == 0 {
+	} else if len(homes) == 0 && (own.Leaf || !own.Observer) {
 		best.Lacking = []string{wiring.UnknownHomes}
 	}
 	for _, answer := range s.answers {

@@ -104,7 +104,7 @@ func (n *Node) listedErrorLocked(node string, services ...string) error {
 		return cmp.Or(n.demand.gapLocked(node, true), &LookupError{Node: node, Refusal: n.refusalIfAloneLocked(), Err: ErrUnknownNode})
 	}
 	if !r.Alive() {
-		e := &LookupError{Node: node, Since: r.Since, Instance: r.Instance, Err: cmp.Or(r.CertificateErr, ErrFailed)}
+		e := &LookupError{Node: node, Since: r.KnownSince(), Instance: r.Instance, Err: cmp.Or(r.CertificateErr, ErrFailed)}
 		why := n.verifier.refusal()
 		if r.Status == roster.Left {
 			e.Err = ErrLeft

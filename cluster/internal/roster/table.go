@@ -115,6 +115,9 @@ func (t *Table) Gossipers() iter.Seq[*Record] {
 // CountListed returns how many records of Listed have the status.
 func (t *Table) CountListed(status Status) int { return t.index.listed[status] }
 
+// HasDepartedLeaves reports whether a name stands for a leaf that has left or failed.
+func (t *Table) HasDepartedLeaves() bool { return len(t.index.leaves.departed) > 0 }
+
 // MemberlistHolds reports whether memberlist holds the instance alive.
 func (t *Table) MemberlistHolds(key string) bool {
 	_, held := t.InMemberlist[key]

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
@@ -152,7 +153,7 @@ func (o *membersOptions) rows(members []api.Member) [][]cell {
 	rows := [][]cell{{{"NAME", faint}, {"ADDRESS", faint}, {"STATUS", faint}, {"SINCE", faint}, {"TAGS", faint}, {"WAY", faint}}}
 	for _, m := range members {
 		since := age(m.Since)
-		if len(o.Join) > 0 {
+		if len(o.Join) > 0 && m.Status == string(cluster.Alive) {
 			since = "-" // a node that came a moment ago has not seen it
 		}
 		addr := m.Addr

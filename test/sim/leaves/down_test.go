@@ -102,3 +102,12 @@ func TestLeavesForgetWhatTheirHomesForget(t *testing.T) {
 }
 
 func forcedLeaf(cfg *parley.Config) { cfg.Cluster.Leaf = cluster.LeafAlways }
+
+func TestContextLearnsOfTheLastLeafLongAfterItsFailure(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hub := w.member("hub")
+		w.leaf("only").process.Kill()
+		time.Sleep(time.Hour)
+		w.agrees(w.start("office", false, command), hub)
+	})
+}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/pubsub"
@@ -97,5 +98,26 @@ func TestCopiesForAFailedSubscriberAreCounted(t *testing.T) {
 		w.publish(sensor, "readings.2", "")
 		time.Sleep(time.Minute)
 		w.wantDropped(sensor, 21)
+	})
+}
+
+func TestFormerLeafThatBootsOfflineHoldsItsMessages(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		hub := w.member("hub")
+		readings := w.subscribe(hub, "readings")
+		w.office = w.net.AddSite(netip.MustParseAddr("203.0.113.1"), simnet.NATDrops)
+		dir := t.TempDir()
+		withData := func(cfg *parley.Config) { cfg.Cluster.DataDir = dir }
+		sensor := w.leaf("sensor", withData)
+		time.Sleep(time.Minute)
+		must(t, sensor.Shutdown(t.Context()))
+
+		w.office.SetUplink(simnet.Fault{Cut: true})
+		sensor = w.prepare("sensor", true, withData)
+		w.publish(sensor, "readings", "held")
+		w.wantIncomplete(sensor, "readings")
+		w.office.SetUplink(simnet.Fault{})
+		must(t, sensor.Join(t.Context()))
+		w.receives(readings, "[held] missed 1")
 	})
 }
