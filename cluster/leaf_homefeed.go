@@ -93,7 +93,7 @@ func isFed(r *roster.Record, key string) bool {
 // It also reports false for a forgotten record if c cannot be told to forget it.
 func (c *client) accepts(r *roster.Record) bool {
 	if r.Forgotten {
-		return c.listsDown()
+		return c.listsDown() && !isRevoked(r) // each node applies a revocation itself
 	}
 	return !r.Presumed || r.Leaf && c.isSelective
 }

@@ -22,6 +22,13 @@ func (a topicsAPI) Drain(ctx context.Context, othersAreIdle func() bool) error {
 	return a.t.drain(ctx, othersAreIdle)
 }
 
+// DroppedForLive is Stats.Dropped without the copies for subscribers that a receipt has listed as down.
+func (a topicsAPI) DroppedForLive() uint64 {
+	a.t.pub.mu.Lock()
+	defer a.t.pub.mu.Unlock()
+	return a.t.pub.stats.Dropped
+}
+
 // AwaitConsumer is for a handler that only forwards messages. A stopping node calls f to wait for their consumer.
 func (topicsAPI) AwaitConsumer(f func(context.Context)) SubscribeOption {
 	return func(s *Subscription) { s.awaitConsumer = f }

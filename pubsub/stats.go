@@ -36,6 +36,7 @@ type counters struct {
 func (t *Topics) Stats() Stats {
 	t.pub.mu.Lock()
 	s := t.pub.stats
+	s.Dropped += t.pub.droppedForDown
 	s.Kept, s.KeptBytes = t.pub.kept.count, t.pub.kept.bytes
 	t.pub.mu.Unlock()
 	c := &t.count

@@ -47,3 +47,17 @@ func TestCommandsOfALeafCoverTheFleet(t *testing.T) {
 		t.Errorf("a leaf that was only fetched is reported:\n%s", out)
 	}
 }
+
+func TestContextReportsAnOfflineDevice(t *testing.T) {
+	h := newHost(t)
+	h.founded("hub")
+	device := h.invited("dev-1", h.invitation("dev-*"), "--name", "dev-1", "--leaf")
+	h.subscriber("dev-1", "commands")
+	h.says(0, nil, "context", "add", "prod", "--join", h.invitation("laptop"))
+	device.kill()
+	h.becomes("hub", "dev-1", "failed")
+
+	h.says(0, []string{`"down":["dev-1"]`}, "publish", "--context", "prod", "--json", "commands", "x")
+	h.says(6, []string{"listed as failed: dev-1"}, "publish", "--context", "prod", "--acked", "commands", "x")
+	h.says(0, []string{"dev-1"}, "members", "--context", "prod", "--status", "failed")
+}

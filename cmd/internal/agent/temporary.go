@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/discover"
 )
 
@@ -169,7 +170,7 @@ func (c *Temporary) Deliver(ctx context.Context, d api.Delivery) (api.Result, er
 	if d.Node != "" {
 		c.awaitNewTarget(ctx, d.SendOptions)
 	}
-	dropped := c.parts.Topics.Stats().Dropped
+	dropped := friend.Of(c.parts.Topics).DroppedForLive()
 	r, err := c.Node.Deliver(ctx, d)
 	switch {
 	case err != nil:
@@ -195,7 +196,7 @@ func (c *Temporary) flushGossip(ctx context.Context) {
 // flushPublished waits until a published message has left. dropped is the count of dropped messages before it.
 func (c *Temporary) flushPublished(ctx context.Context, topic string, dropped uint64) error {
 	err := c.parts.Topics.Flush(ctx)
-	if err == nil && c.parts.Topics.Stats().Dropped == dropped {
+	if err == nil && friend.Of(c.parts.Topics).DroppedForLive() == dropped {
 		return nil
 	}
 	return api.Explain(api.CodePartial, api.Unknown, fmt.Sprintf("publish to %q may not have reached all subscribers (%s)", topic, api.Unknown),

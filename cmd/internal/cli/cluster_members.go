@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
@@ -153,7 +152,7 @@ func (o *membersOptions) rows(members []api.Member) [][]cell {
 	rows := [][]cell{{{"NAME", faint}, {"ADDRESS", faint}, {"STATUS", faint}, {"SINCE", faint}, {"TAGS", faint}, {"WAY", faint}}}
 	for _, m := range members {
 		since := age(m.Since)
-		if len(o.Join) > 0 && m.Status == string(cluster.Alive) {
+		if len(o.Join) > 0 && m.Status == "alive" {
 			since = "-" // a node that came a moment ago has not seen it
 		}
 		addr := m.Addr
