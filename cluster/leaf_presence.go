@@ -151,7 +151,9 @@ func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 		if !r.Leaving {
 			r = r.With(roster.Failed)
 		}
-		n.joiner.listDepartedLocked(r.WithHomeList(wire.HomeList{Homes: entry.Homes}))
+		if !n.isStaleLocked(r) && n.table.HasCapacityFor(r) {
+			n.storeLocked(r.WithHomeList(wire.HomeList{Homes: entry.Homes}))
+		}
 	case !pr.isVouchedForLocked(r):
 		return // the instance is a member, which memberlist judges
 	case n.publisher.saysLeafLocked():

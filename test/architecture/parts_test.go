@@ -37,7 +37,7 @@ var partUses = map[string]string{
 	"sharing":        "demand dialer homeServer presence publisher timing verifier view",
 	"sites":          "demand homeServer presence publisher",
 	"timing":         "homes view",
-	"topicDirectory": "catalog homeServer presence publisher verifier view",
+	"topicDirectory": "catalog homeServer homes presence publisher verifier view",
 	"verifier":       "dialer homeServer homes joiner liveness presence publisher revocations sharing timing view",
 	"view":           "",
 }
