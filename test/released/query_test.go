@@ -34,6 +34,11 @@ func TestQueriesWithAReleasedNode(t *testing.T) {
 			}
 		}
 
+		// A released receiver stops its command at the timeout, so a rollout must not continue.
+		m.Start(program, "listen", "--agent", "old", "--topic", "slow", "--exec", "sleep 60").Await("listening")
+		stopped := today.Parley("request", "--all", "--to", "old,today", "--timeout", "5s", "--parallel", "1", "--topic", "slow", "x").End(6)
+		contains(t, stopped, "today: NOT DELIVERED: not sent: the query stopped because it cannot tell whether old has finished: it runs an older version")
+
 		// Today's command asks through the released agent.
 		contains(t, m.Parley("request", "--agent", "old", "--all", "--timeout", "1m", "--parallel", "1", "--topic", "t", "good").End(0), "old: good\ntoday: good\n")
 		if r.version >= v02 {
