@@ -34,8 +34,8 @@ The WAY column shows the route of this node's last connection to each member:
    away            a leaf that is asleep or offline (its status is failed)
    -               not connected yet
 
---forget affects only the local agent's list, and prints the removed nodes. A node that comes
-back is listed again.`,
+--forget removes nodes from the lists of the local agent and of its leaves, and prints them.
+Other members are not affected. A node that comes back is listed again.`,
 		Examples: `
 $ parley members
 $ parley members --status alive --tag role=web
