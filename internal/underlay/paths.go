@@ -67,6 +67,9 @@ type DialOptions struct {
 // node as it may. None of them was idle.
 var ErrCrowded = errors.New("it has reached its limit of relayed connections for this node")
 
+// ErrNoWay is in the error of a dial for which a third node has answered that it cannot connect to the destination.
+var ErrNoWay = errors.New("no route to the destination")
+
 // WayKind says how a connection was made.
 type WayKind string
 

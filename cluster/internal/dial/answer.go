@@ -67,7 +67,7 @@ func parseAnswer(r io.Reader, keys mlnet.Ring) (a answer, _ error) {
 	case wire.NotShared:
 		return a, underlay.ErrDirect
 	case wire.NoWay:
-		return a, ErrNoWay
+		return a, underlay.ErrNoWay
 	case wire.HomeBusy:
 		return a, ErrRefused
 	case wire.Crowded:

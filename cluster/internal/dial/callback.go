@@ -106,7 +106,7 @@ func (d *Dialer) HandleConnectRequest(payload []byte) {
 func (d *Dialer) callBack(request wire.ConnectRequest, meet *roster.Record) {
 	ctx := d.Transport.Context()
 	serve := d.portOf(request.Port.Number)
-	q := Request{To: meet, use: forPreamble}
+	q := Request{To: meet, use: forPreamble, isCallBack: true}
 	var home string
 	if request.Meet != request.From {
 		// The caller cannot be dialed, so the two meet at that home.

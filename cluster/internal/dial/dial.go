@@ -97,6 +97,8 @@ type Dialer struct {
 	mu    sync.Mutex         // taken after all locks of the node
 	paths map[string]*path   // by the instance's key
 	met   map[string][]metAt // by name, the latest first
+
+	windows map[netip.AddrPort]*window // of the addresses that are being dialed; guarded by mu
 }
 
 // Counts are the events of a Dialer.
@@ -116,6 +118,7 @@ func New(cfg Config) *Dialer {
 		callBacks: make(chan struct{}, maxCallBacks),
 		copies:    copies{byName: make(map[string]*copyShare)},
 		paths:     make(map[string]*path),
+		windows:   make(map[netip.AddrPort]*window),
 		met:       make(map[string][]metAt),
 	}
 }
@@ -146,6 +149,7 @@ type Request struct {
 	underlay.DialOptions
 
 	use         use
+	isCallBack  bool          // it yields to this node's own dials, because a home can relay for the caller
 	line        string        // in which it has waited for its turn
 	connectTime time.Duration // for reaching a relay
 }

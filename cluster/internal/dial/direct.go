@@ -81,7 +81,7 @@ func (d *Dialer) dialAt(ctx context.Context, q Request, addr netip.AddrPort) (f 
 			return f, err
 		}
 	}
-	conn, took, err := connect(ctx, q, func(ctx context.Context) (net.Conn, error) {
+	conn, took, err := d.connect(ctx, q, addr, func(ctx context.Context) (net.Conn, error) {
 		if q.Port == Gossip && q.use != forPreamble && q.use != forMeeting {
 			// Gossip begins with its own handshake, and has no preamble.
 			return d.Transport.Network.DialContext(ctx, addr.String())
@@ -114,7 +114,7 @@ func (d *Dialer) noteTrip(r *roster.Record, took time.Duration) {
 func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayCopy bool) (net.Conn, error) {
 	dialing, cancel := context.WithTimeoutCause(ctx, cmp.Or(q.connectTime, requestTime), mlnet.ErrNoAnswer)
 	defer cancel()
-	conn, firstLeg, err := connect(dialing, q, func(ctx context.Context) (net.Conn, error) {
+	conn, firstLeg, err := d.connect(dialing, q, addr, func(ctx context.Context) (net.Conn, error) {
 		return d.Transport.DialForPreamble(ctx, addr, q.use == forMeeting)
 	})
 	if err != nil {

@@ -11,7 +11,6 @@ import (
 
 // What the other end of a connection answers.
 var (
-	ErrNoWay   = errors.New("no route to the destination")
 	ErrRefused = errors.New("it refuses to relay this connection (see its log)")
 	errHungUp  = errors.New("the gossip port closed the connection: the node has restarted, is starting, or is overloaded")
 	errCopyOff = errors.New("relaying is disabled on that node; enable it")
@@ -40,7 +39,7 @@ type viaError struct {
 func (e *viaError) Error() string { return fmt.Sprintf("via %s: %v", e.via, mlnet.Cause(e.err)) }
 
 func (e *viaError) Is(target error) bool {
-	return (target == underlay.ErrCrowded || target == errCopyOff) && errors.Is(e.err, target)
+	return (target == underlay.ErrCrowded || target == underlay.ErrNoWay || target == errCopyOff) && errors.Is(e.err, target)
 }
 
 // failedVia wraps an error that is not the last word of the node that was dialed.

@@ -148,7 +148,7 @@ func (d *Dialer) dialAtHome(ctx context.Context, q Request, name string, plan me
 		return found{}, failedVia(name, errors.New("it is not a member that accepts inbound connections"))
 	}
 	f, err := d.makingRoom(ctx, q, home, func() (found, error) { return d.askHome(ctx, q, home, plan) })
-	if err == ErrNoWay {
+	if err == underlay.ErrNoWay {
 		err = errLeafGone
 	}
 	return f, failedVia(name, err)

@@ -6,6 +6,8 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/conns"
@@ -54,7 +56,7 @@ func (d *Dialer) refuseCopy(conn net.Conn, request wire.ConnectRequest, err erro
 		// The target's own answer, which is passed on.
 		say(conn, wire.NotShared)
 		return
-	case err == ErrNoWay:
+	case err == underlay.ErrNoWay:
 		kind = wire.NoWay
 	case request.Wishes&wire.WishDetails == 0:
 		// The caller is of an earlier release, and knows only the general refusal.
@@ -98,12 +100,12 @@ func (d *Dialer) copyFor(ctx context.Context, end func(), caller net.Conn, reque
 	join := underlay.Splice
 	if isPushes {
 		if d.pushes.IsDraining() { // the caller tries another node
-			return ErrNoWay
+			return underlay.ErrNoWay
 		}
 		join = d.pushes.Splice
 	}
 	d.Conns.Add(caller, conns.Way{Peer: request.From})
-	next, answer, err := d.dialOnward(ctx, request, to)
+	next, answer, err := d.dialOnward(ctx, caller, request, to)
 	if err != nil {
 		return err
 	}
@@ -158,32 +160,48 @@ func (d *Dialer) admitCopy(request wire.ConnectRequest) (*roster.Record, error) 
 	switch {
 	case to == nil || to.Name == self.Name:
 		// The instance is unknown here, or is an earlier one of this node.
-		return nil, ErrNoWay
+		return nil, underlay.ErrNoWay
 	case isForMember(request) && (!mayRelay(to) || !mayRelay(self)), !isForMember(request) && !to.Leaf:
 		// A relay copies only to a live member, and a home only to a leaf.
-		return nil, ErrNoWay
+		return nil, underlay.ErrNoWay
 	}
 	return to, d.Cluster.CheckCopy(request, to)
 }
 
 // dialOnward makes the second leg, and returns the first byte of the answer for the caller.
-func (d *Dialer) dialOnward(ctx context.Context, request wire.ConnectRequest, to *roster.Record) (_ net.Conn, answer byte, _ error) {
+func (d *Dialer) dialOnward(ctx context.Context, caller net.Conn, request wire.ConnectRequest, to *roster.Record) (_ net.Conn, answer byte, _ error) {
 	if to.Leaf {
 		ctx, cancel := context.WithTimeout(ctx, requestTime)
 		defer cancel()
 		conn, err := d.awaitCallBack(ctx, to, request)
 		if err != nil {
-			return nil, 0, ErrNoWay
+			return nil, 0, underlay.ErrNoWay
 		}
 		return conn, awaitKind(ctx, conn), nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, onwardTime+8*d.roundTrip(to))
 	defer cancel()
+	defer onHangUp(caller, cancel)() // a slow member should accept only connections that will be used
 	f, err := d.dialDirect(ctx, Request{To: to, Port: request.Port.Number, use: forCopy})
 	if err != nil && err != underlay.ErrDirect {
-		err = ErrNoWay
+		err = underlay.ErrNoWay
 	}
 	return f.Conn, wire.Accepted, err
+}
+
+// onHangUp calls f if the caller closes conn before stop is called. A caller sends nothing while it waits for an answer.
+func onHangUp(conn net.Conn, f func()) (stop func()) {
+	var reading sync.WaitGroup
+	reading.Go(func() {
+		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
+			f()
+		}
+	})
+	return func() {
+		_ = conn.SetReadDeadline(time.Now())
+		reading.Wait()
+		_ = conn.SetReadDeadline(time.Time{})
+	}
 }
 
 // awaitKind is readKind that closes conn when ctx ends or the time of a connect request has passed.

@@ -66,7 +66,7 @@ func TestRelayReportsWhyItRefuses(t *testing.T) {
 	withCluster(t, func(c *testCluster) {
 		a, b, relay := c.member("a"), c.member("b"), c.member("relay")
 		c.partition(relay, b)
-		a.wantFailure(b, viaRelay, ErrNoWay)
+		a.wantFailure(b, viaRelay, underlay.ErrNoWay)
 		relay.forbidsRelaying.Store(true)
 		a.wantFailure(b, viaRelay, ErrRefused)
 		relay.dialer.SetRelay(false)

@@ -45,6 +45,32 @@ func (w *world) collector(gap time.Duration) (_ *node, syns *atomic.Int64) {
 	return n, syns
 }
 
+func TestSlowCollectorIsNotStormed(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.quiet = true
+		w.members(3)
+		first, _ := w.collector(0)
+		w.subscribe(first, "readings")
+		sensors := w.sensors(60)
+		must(t, first.Shutdown(t.Context()))
+
+		begun := time.Now()
+		second, syns := w.collector(time.Second / 2)
+		in := w.listen(second, "readings")
+		time.Sleep(3 * time.Second)
+		for _, n := range sensors {
+			go func() { _, _ = n.Topics.Publish(t.Context(), "readings", []byte("after")) }()
+		}
+		w.until("all readings arrive", func() bool { return in.count() == len(sensors) })
+		took := time.Since(begun)
+		time.Sleep(time.Minute) // nothing may keep dialing
+		t.Logf("%d SYNs, and all readings after %v", syns.Load(), took)
+		if syns.Load() > 4000 || took > 70*time.Second {
+			t.Error("want at most 4,000 SYNs and 70 s")
+		}
+	})
+}
+
 func TestLargeFleetSpreadsItsFirstFetches(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.quiet = true

@@ -46,7 +46,14 @@ func (a *attempt) run() {
 	defer a.timer.Stop()
 	done := make(chan dialed, 1)
 	a.wg.Go(func() { done <- a.connect(ctx) })
+	begun := time.Now()
+	postpone := sync.OnceFunc(func() {
+		if ctx.Err() == nil {
+			a.link.postpone(begun)
+		}
+	})
 	giveWay := sync.OnceFunc(func() {
+		postpone()
 		a.link.pool.Counters.DialFailures.Add(1)
 		a.next <- struct{}{}
 	})
@@ -59,8 +66,8 @@ func (a *attempt) run() {
 				a.win(d)
 				return
 			}
-			if ctx.Err() == nil && !isOverdue {
-				a.link.backOff(a.suggestsOverload(d.err))
+			if ctx.Err() == nil && a.suggestsOverload(d.err) {
+				a.link.noteOverload()
 			}
 			giveWay()
 			// A cancelled attempt says nothing about the peer.
@@ -73,10 +80,14 @@ func (a *attempt) run() {
 			if !isJudged {
 				isJudged = a.judgeDial(isOverdue)
 			}
-		case <-a.timer.C:
-			if ctx.Err() == nil && !isOverdue {
-				a.link.backOff(a.suggestsOverload(nil))
+			if isOverdue && a.isFutile() {
+				cancel()
 			}
+		case <-a.timer.C:
+			if ctx.Err() == nil && a.suggestsOverload(nil) {
+				a.link.noteOverload()
+			}
+			postpone()
 			if !isJudged {
 				isJudged = a.judgeDial(true) || a.judgeStall()
 			}
@@ -85,7 +96,7 @@ func (a *attempt) run() {
 				continue
 			}
 			isOverdue = true
-			if a.lingering.CompareAndSwap(nil, a) {
+			if !a.isFutile() && a.lingering.CompareAndSwap(nil, a) {
 				// No other overdue attempt runs, so this one may go on beside the next.
 				continue
 			}
@@ -93,6 +104,17 @@ func (a *attempt) run() {
 			isJudged = true
 		}
 	}
+}
+
+// isFutile reports whether an overdue attempt would only keep sending SYNs to an overloaded peer, past the schedule.
+func (a *attempt) isFutile() bool {
+	a.mu.Lock()
+	isSilent := a.stage == directOnly
+	a.mu.Unlock()
+	if isSilent && a.suggestsOverload(nil) {
+		a.link.noteOverload()
+	}
+	return isSilent && a.link.schedule().isOverloaded
 }
 
 // connect dials, and shakes hands.
@@ -220,7 +242,7 @@ func (a *attempt) judgeFailure(err error) {
 		hasChoice := isOtherNode || len(p.Paths.Relays(node)) > 0
 		final = !hasChoice || a.hasRetried.Swap(true)
 	}
-	if pause, _ := l.backoffPause(); pause > DialTimeout {
+	if time.Until(l.schedule().next) > DialTimeout {
 		final = true // the next attempt is too far away to wait for
 	}
 	if way.Via != "" {

@@ -199,7 +199,7 @@ func (p *Pool) redialForCarried(n *peer) {
 			if err := p.startLinkLocked(n, Pushes, ep); err != nil {
 				// All connections are in use, or the pool is closing.
 				c.tries, c.err = c.tries+1, err
-				pause := redial.After(c.tries)
+				pause := redialPauses.After(c.tries)
 				p.mu.Unlock()
 				await.Sleep(p.ctx, pause)
 				p.mu.Lock()

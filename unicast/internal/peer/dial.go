@@ -13,19 +13,11 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Pauses count from the start of a dial. The kernel repeats its SYN after a second, so a peer
-// that becomes reachable is found within about two seconds. fleet.go adds longer pauses for an overloaded peer.
-//
 // DialTimeout holds for a near peer. A far one gets dialTrips round trips, once one has been measured.
 const (
 	DialTimeout = 2 * time.Second
 	dialTrips   = 4
-	redialMin   = 100 * time.Millisecond // doubles
-	redialMax   = 2 * time.Second
 )
-
-// redial spaces the dials of one link. Each user has a copy.
-var redial = await.Backoff{Min: redialMin, Max: redialMax}
 
 // dialed is the result of an attempt to connect. The path is also known after a failed handshake.
 type dialed struct {
@@ -77,7 +69,7 @@ func (l *Link) dial(after []*Link) (connection, error) {
 	}
 	if stalls := l.stalls(); stalls > 0 {
 		// The last links connected and then got no push through. Without a pause they would spin.
-		await.Sleep(l.ctx, redial.After(stalls-1))
+		await.Sleep(l.ctx, redialPauses.After(stalls-1))
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
 	all := &attempts{link: l, ctx: ctx, won: make(chan dialed), next: make(chan struct{}, 1)}
@@ -85,28 +77,33 @@ func (l *Link) dial(after []*Link) (connection, error) {
 	defer cancel()
 
 	var nextDial <-chan time.Time
-	pauses, begun := redial, time.Now()
-	if pause, cause := l.backoffPause(); pause > 0 {
+	// A shutdown or another link's success ends a long pause early, so the schedule is read again after redialMax.
+	awaitTurn := func() { nextDial = time.After(min(time.Until(l.schedule().next), redialMax)) }
+	switch s := l.schedule(); {
+	case !s.isOverloaded:
+		// A new caller does not wait for the short pauses of an earlier link.
+		l.resetSchedule()
+		all.start()
+	case time.Now().Before(s.next):
 		// Callers that do not wait through failed dials give up if the pause is longer than a dial may take.
-		l.noteFailure(cmp.Or(cause, errNoConnection), pause > DialTimeout)
-		nextDial = time.After(min(pause, redialMax))
-	} else {
+		l.noteFailure(cmp.Or(s.err, errNoConnection), time.Until(s.next) > DialTimeout)
+		awaitTurn()
+	default:
 		all.start()
 	}
 	for {
 		select {
 		case d := <-all.won:
-			l.resetBackoff()
+			l.resetSchedule()
 			l.path = d.path
 			return d.conn, nil
 		case <-all.next:
-			nextDial = time.After(pauses.Next() - time.Since(begun))
+			awaitTurn()
 		case <-nextDial:
 			l.reconcile() // the node may have moved
-			if pause, _ := l.backoffPause(); pause > 0 {
-				nextDial = time.After(min(pause, redialMax)) // a shutdown or another link's success ends the pause early
+			if time.Now().Before(l.schedule().next) {
+				awaitTurn()
 			} else if l.ctx.Err() == nil {
-				begun = time.Now()
 				all.start()
 			}
 		case <-l.ctx.Done():
@@ -135,7 +132,7 @@ func (l *Link) noteFailure(err error, final bool) {
 		return
 	}
 	if final || !l.hasFailed { // a final error also has what the third nodes said
-		l.dialErr, l.backoffLocked().err = err, err
+		l.dialErr, l.scheduleLocked().err = err, err
 	}
 	if final {
 		l.hasFailed = true

@@ -320,6 +320,7 @@ type fakeRouter struct {
 	sender, relay *simnet.Process
 	needsRelay    atomic.Bool
 	isOverloaded  atomic.Bool // the receivers are
+	hasNoWay      atomic.Bool // a relay answers that it cannot connect either
 	conns         recorded[net.Conn]
 	doubts        recorded[string] // the relay of each reported path, or ""
 }
@@ -333,6 +334,8 @@ func (r *fakeRouter) DialWith(ctx context.Context, _, _, address string, o under
 		return nil, errNoDirectPath
 	case relayed:
 		host = r.relay
+	case o.ThirdsFailed != nil && r.hasNoWay.Load():
+		o.ThirdsFailed(underlay.ErrNoWay)
 	case o.ThirdsFailed != nil:
 		o.ThirdsFailed(nil)
 	}

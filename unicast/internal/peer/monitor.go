@@ -320,3 +320,15 @@ func (l *Link) Suspect(silence time.Duration) {
 		})
 	}
 }
+
+// maySkipCheck reports whether a check can wait. In a large fleet, the pings on idle links would cost a collector more
+// than the messages, so a leaf sends them only once in two of its homes' windows.
+func (m *monitor) maySkipCheck() bool {
+	if time.Since(m.lastHeard()) >= 2*m.fleet.RedialWindow() || m.HasStreams(m.peer.name) {
+		return false
+	}
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	// A link for pushes has no user that would notice its loss.
+	return !slices.ContainsFunc(m.peer.links, func(l *Link) bool { return l.kind == Pushes || l.users.Count() > 0 })
+}

@@ -64,7 +64,7 @@ type peer struct {
 	cautious bool          // it has not admitted the latest connection, so the next dial waits for that
 	crawled  time.Time     // when a liveness check last found a slow transfer
 
-	backoffs [firstBulk]fleetBackoff // by Kind.endpoint
+	schedules [firstBulk]schedule // by Kind.endpoint
 
 	stopMonitor context.CancelFunc // nil: no link is open
 	silent      time.Time          // since when it fails liveness checks; a direct connection resets it
@@ -130,7 +130,7 @@ func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
 		}
 		n.noteGoneLocked()
 		n.silent, n.replaced = time.Time{}, time.Time{}
-		clear(n.backoffs[:]) // its return is news that the path works
+		clear(n.schedules[:]) // its return is news that the path works
 		if len(n.links) == 0 && n.carried == nil && !n.cancelling && time.Since(n.gone) >= p.RestartWait {
 			// No call waits for this node's return any more.
 			delete(p.peers, node)

@@ -16,14 +16,28 @@ const (
 
 	meetingTime   = 10 * time.Second // for a direct connection to a leaf, which its home has to arrange
 	balancedPause = time.Minute      // between two tries of an address that has led to a third node
+
+	usesPerProbe = 2 // pauses between probes in which a link was used; one would be true of every link
 )
 
 // awaitDirectPath dials the peer of a spliced link, and replaces the link when that succeeds.
 // The dialer decides which of these dials reach the network.
 func (l *Link) awaitDirectPath() {
-	pauses, begun := redial, time.Now()
+	p := l.pool
+	pauses, begun := await.Backoff{Min: redialMin, Max: l.longestPause()}, time.Now()
+	// If many leaves are relayed because a member accepts slowly, their probes would keep it so. Between a leaf and a
+	// member, only a link that is in use is worth a probe.
+	needsUse := p.leaves.IsLeaf(l.peer.name) != p.leaves.IsLeaf(p.name)
+	uses, epoch := 0, p.epoch.Add(1)
 	for await.Sleep(l.ctx, pauses.Next()-time.Since(begun)) {
 		begun = time.Now()
+		if l.used.Load() >= epoch {
+			uses, epoch = uses+1, p.epoch.Add(1)
+		}
+		if needsUse && uses < usesPerProbe {
+			continue
+		}
+		uses = 0
 		found, err := l.probeDirectPath()
 		switch {
 		case found.Way.Via != "": // a load balancer
@@ -32,7 +46,7 @@ func (l *Link) awaitDirectPath() {
 			l.leaveThirdNode()
 			return
 		case found.Way.Kind != underlay.WayUnknown && l.ctx.Err() == nil: // it connects, and carries no handshake
-			l.pool.Paths.Doubt(l.peer.name, "")
+			p.Paths.Doubt(l.peer.name, "")
 		}
 	}
 }

@@ -63,12 +63,33 @@ func TestFleetBackoffContinuesWhenThePeerDropsConnections(t *testing.T) {
 	})
 }
 
+func TestSilenceThatARelayConfirmsStartsTheFleetBackoff(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		f.pool.fleet = fleetOf10000{}
+		f.router.hasNoWay.Store(true)
+		f.partition(f.start("a").host)
+		if dials := f.retryFor(2*time.Minute, "a"); dials > 12 {
+			f.Errorf("%d dials in two minutes, want about 8", dials)
+		}
+	})
+}
+
+func TestSmallClusterKeepsRedialing(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		f.router.hasNoWay.Store(true)
+		repair := f.partition(f.start("a").host)
+		f.retryFor(2*time.Minute, "a")
+		repair()
+		f.wantErr("after the repair", f.connectErr("a", UntilOpen, time.Second), nil)
+	})
+}
+
 func TestPartitionCausesNoFleetBackoff(t *testing.T) {
 	withPool(t, func(f *fixture) {
 		f.pool.fleet = fleetOf10000{}
 		repair := f.partition(f.start("a").host)
 		f.retryFor(2*time.Minute, "a")
-		if b := f.backoffOf("a"); b.failures != 0 {
+		if b := f.scheduleOf("a"); b.isOverloaded {
 			f.Errorf("the backoff is %+v", b)
 		}
 		repair()
@@ -90,7 +111,7 @@ func TestFleetBackoffEndsEarly(t *testing.T) {
 				f.pool.fleet = fleetOf10000{}
 				serve := f.startBusy("a")
 				for range 100 {
-					if time.Until(f.backoffOf("a").until) < 20*time.Second {
+					if time.Until(f.scheduleOf("a").next) < 20*time.Second {
 						f.retryFor(time.Second, "a")
 					}
 				}
@@ -111,10 +132,10 @@ func TestFleetBackoffEndsEarly(t *testing.T) {
 	}
 }
 
-func (f *fixture) backoffOf(node string) fleetBackoff {
+func (f *fixture) scheduleOf(node string) schedule {
 	f.pool.mu.Lock()
 	defer f.pool.mu.Unlock()
-	return f.pool.peerLocked(node).backoffs[Calls]
+	return f.pool.peerLocked(node).schedules[Calls]
 }
 
 func TestOverloadIsRarelyAReasonToTryRelays(t *testing.T) {
@@ -125,7 +146,8 @@ func TestOverloadIsRarelyAReasonToTryRelays(t *testing.T) {
 		defer l.Release()
 		a := &attempt{attempts: &attempts{link: l}, path: l.path}
 		for range 2 * failuresPerDoubt {
-			l.backOff(true)
+			l.noteOverload()
+			l.postpone(time.Now())
 			a.judgeFailure(tcp.ErrOverloaded)
 		}
 		if doubts := len(f.router.doubts.all()); doubts != 2 {

@@ -1,0 +1,131 @@
+package peer
+
+import (
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/tcp"
+	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/sp"
+)
+
+const (
+	// Pauses double from redialMin to redialMax, and count from the start of a dial. The kernel repeats its SYN after a
+	// second, so a peer that becomes reachable is found within about two seconds.
+	redialMin = 100 * time.Millisecond
+	redialMax = 2 * time.Second
+
+	// For an overloaded member of a large fleet, the longest pause is windowsPerPause of the windows that the homes
+	// announce, up to maxFleetPause. fleetPauseRange is its ratio to the first pause.
+	windowsPerPause = 6
+	maxFleetPause   = time.Minute
+	fleetPauseRange = 32
+
+	// A report of overload is not authenticated, so the relays are tried despite it after every failuresPerDoubt failures.
+	failuresPerDoubt = 8
+)
+
+var redialPauses = await.Backoff{Min: redialMin, Max: redialMax}
+
+// schedule decides when the links to one endpoint of a peer dial again.
+//
+// The leaves of a fleet tend to dial one member together, for example a collector that has restarted. If thousands of them
+// redialed every redialMax, the member would spend all its time on connections that their dialers have already given up.
+// The pauses therefore grow further once the member seems overloaded. Plain silence is not enough for that, because this
+// node's own uplink may be down, and the end of a partition must be noticed quickly.
+type schedule struct {
+	endpoint     codec.Endpoint
+	failures     int // since the schedule started, or since isOverloaded was set
+	isOverloaded bool
+	next         time.Time
+	err          error // of the latest failure
+}
+
+// scheduleLocked returns the schedule for the link's endpoint. It starts anew if the peer has restarted or moved, or if
+// nothing has failed for a long time. pool.mu is held for writing.
+func (l *Link) scheduleLocked() *schedule {
+	s := &l.peer.schedules[l.kind.endpoint()]
+	if s.endpoint != l.Endpoint || s.failures > 0 && time.Since(s.next) > maxFleetPause {
+		*s = schedule{endpoint: l.Endpoint}
+	}
+	return s
+}
+
+// longestPause exceeds redialMax only on a leaf of a large fleet. A leaf's homes limit the connections to it.
+func (l *Link) longestPause() time.Duration {
+	if l.pool.leaves.IsLeaf(l.peer.name) {
+		return redialMax
+	}
+	return max(redialMax, min(windowsPerPause*l.pool.fleet.RedialWindow(), maxFleetPause))
+}
+
+// suggestsOverload reports whether an attempt has failed or is overdue although this node's network works: the peer has
+// reported overload, its handshake has stalled, or a relay has answered that it cannot connect to the peer either. err is
+// nil for an overdue attempt.
+func (a *attempt) suggestsOverload(err error) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	all := errors.Join(err, a.directErr, a.thirdsErr)
+	isReported := errors.Is(all, tcp.ErrOverloaded) || errors.Is(all, underlay.ErrNoWay) || errors.Is(all, underlay.ErrCrowded)
+	return isReported || a.stage == connected && !errors.Is(err, sp.ErrIdentity)
+}
+
+// noteOverload switches the schedule to the long pauses, if the fleet is large.
+func (l *Link) noteOverload() {
+	isLarge := l.longestPause() > redialMax
+	l.pool.mu.Lock()
+	defer l.pool.mu.Unlock()
+	if s := l.scheduleLocked(); isLarge && !s.isOverloaded {
+		s.isOverloaded, s.failures = true, 0
+	}
+}
+
+// postpone schedules the dial that follows an attempt that started at begun, and has failed or is overdue.
+func (l *Link) postpone(begun time.Time) {
+	longest := l.longestPause()
+	l.pool.mu.Lock()
+	defer l.pool.mu.Unlock()
+	s := l.scheduleLocked()
+	if s.isOverloaded = s.isOverloaded && longest > redialMax; s.isOverloaded {
+		pause := await.Backoff{Min: longest / fleetPauseRange, Max: longest}.After(s.failures)
+		s.next = time.Now().Add(pause - rand.N(pause/2)) // the leaves have failed together, and should not return together
+	} else {
+		s.next = begun.Add(redialPauses.After(s.failures))
+	}
+	s.failures++
+}
+
+// schedule returns a copy of the link's schedule. A mailbox that is shutting down skips the long pauses, because it has
+// only a few seconds left for its messages.
+func (l *Link) schedule() schedule {
+	l.pool.mu.Lock()
+	defer l.pool.mu.Unlock()
+	s := l.scheduleLocked()
+	if s.isOverloaded && l.pool.draining.Load() {
+		*s = schedule{}
+	}
+	return *s
+}
+
+func (l *Link) resetSchedule() {
+	l.pool.mu.Lock()
+	defer l.pool.mu.Unlock()
+	*l.scheduleLocked() = schedule{}
+}
+
+// believesOverload reports whether the latest failure, which was tcp.ErrOverloaded, calls only for a pause.
+func (l *Link) believesOverload() bool {
+	s := l.schedule()
+	return s.isOverloaded && s.failures%failuresPerDoubt != 0
+}
+
+// isBackingOff reports whether the dials for calls to the peer are paused because it is overloaded.
+func (m *monitor) isBackingOff() bool {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	s := &m.peer.schedules[Calls]
+	return s.isOverloaded && time.Now().Before(s.next)
+}
