@@ -105,6 +105,7 @@ func TestStarvedNodeIsNotSuspected(t *testing.T) {
 		if a.Stats().Asked+b.Stats().Asked > 0 {
 			t.Error("there was a verdict")
 		}
+		b.transport.Leaf.Store(true) // a stopped process sends no packets, unlike a stalled one in the simulation
 		if starved.Stall(30 * time.Second); status(a, "b") != Failed {
 			t.Error("a process that stays stopped is not found")
 		}

@@ -30,6 +30,9 @@ const (
 	// exchangesPerCheck is how many members, on average, exchange states with an instance that has passed a check.
 	exchangesPerCheck = 3
 
+	// patientProbes limits how long a member stays listed that can send but not receive.
+	patientProbes = 3
+
 	// All members check an instance at about the same time. These pauses, per member, spread their handshakes.
 	firstCheckSpread = time.Millisecond
 	checkPause       = 10 * time.Millisecond
@@ -138,8 +141,9 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 
 // check makes one liveness check. Its probe is short and takes no relay, so that a crash is soon known.
 //
-// A member whose bytes have arrived lately gets a second, patient probe, by the way that messages take. That holds
-// after a refusal too, which may be a firewall's.
+// A member whose messages or gossip have arrived during the suspicion gets a second, patient probe, by the way that
+// messages take, and further ones while its gossip keeps arriving. Its uplink may be so full that it loses most packets.
+// A refusal may be a firewall's, so it counts as silence.
 // The bytes alone prove nothing, since a slow reader finds them in the kernel long after their sender has died.
 func (l *liveness) check(ctx context.Context, r *roster.Record) bool {
 	n := l.node
@@ -148,11 +152,20 @@ func (l *liveness) check(ctx context.Context, r *roster.Record) bool {
 		return true
 	}
 	member := n.record(r.Key)
-	if ctx.Err() != nil || !member.Alive() || !n.dialer.hasHeard(member, time.Since(suspected)) {
+	if ctx.Err() != nil || !member.Alive() {
 		return false
 	}
-	n.count(&n.stats.Asked)
-	return n.transport.Ping(ctx, n.dialer.anyPath(member), member.Addr, member.Name, member.Key, n.timing.streamTimeout()) == nil
+	hasGossiped := func() bool { return n.transport.LastPacket(n.dialer.PacketAddr(member)).After(suspected) }
+	isHeard := hasGossiped() || n.dialer.hasHeard(member, time.Since(suspected))
+	for probes := 0; isHeard && probes < patientProbes && ctx.Err() == nil; probes++ {
+		n.count(&n.stats.Asked)
+		if n.transport.Ping(ctx, n.dialer.anyPath(member), member.Addr, member.Name, member.Key, n.timing.streamTimeout()) == nil {
+			return true
+		}
+		suspected = time.Now().Add(-n.timing.shortestSuspicion())
+		isHeard = hasGossiped()
+	}
+	return false
 }
 
 func (l *liveness) timeout() time.Duration {

@@ -13,7 +13,10 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-const maxDatagram = 64 << 10
+const (
+	maxDatagram = 64 << 10
+	maxSenders  = 256 // a node hears from far fewer members during one suspicion
+)
 
 // Reasons for not sending a packet.
 var (
@@ -50,6 +53,7 @@ func (t *Transport) readPackets() {
 			continue
 		}
 		t.Heard.Store(time.Now().Unix())
+		t.senders.Put(from, time.Now(), maxSenders)
 		if p := t.distances.noteReceived(packet, from); p != nil && t.OnLateAck != nil && time.Since(p.sent) > t.AckTimeout {
 			t.OnLateAck(p.key, time.Since(p.sent), wire.AckPayload(packet))
 		}
@@ -63,6 +67,12 @@ func (t *Transport) readPackets() {
 		t.sources.Store(&[2]netip.AddrPort{t.sources.Load()[1], from}) // for checkProbe
 		t.deliver(packet, from)
 	}
+}
+
+// LastPacket returns when a valid packet last came from addr, or zero if none has come recently.
+func (t *Transport) LastPacket(addr netip.AddrPort) time.Time {
+	last, _ := t.senders.Get(addr, maxSenders)
+	return last
 }
 
 // Inject hands memberlist a message as if it had arrived.

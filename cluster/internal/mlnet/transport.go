@@ -20,6 +20,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/lru"
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
 	"github.com/parley-mesh/parley/internal/underlay"
 )
@@ -111,6 +112,7 @@ type Transport struct {
 	padded    paddedProbes
 	receipts  atomic.Pointer[Receipts]
 	uncovered uncovered
+	senders   lru.SyncMap[netip.AddrPort, time.Time] // when the latest valid packet came from each
 
 	// sources are those of the packet that memberlist handles and of the next one. memberlist answers a
 	// probe before it takes another packet.

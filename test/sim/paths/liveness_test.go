@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/test/tools/internet"
@@ -83,5 +84,31 @@ func TestBytesAloneKeepNoMemberListed(t *testing.T) {
 		underlay.PathsOf(wiring.RouterOf(b.Cluster)).AddHearing(func(string, uint64) time.Time { return time.Now() })
 		a.Host.Power(false)
 		w.Within(25*time.Second, "the failure of a", func() bool { return !b.Lists(a) })
+	})
+}
+
+// A member that fills its uplink loses many packets, and the members that get none of its data hear only its gossip.
+func TestMemberWithLossyUplinkStaysListed(t *testing.T) {
+	internet.Simulate(t, func(t *testing.T, w *world) {
+		hub := w.Start("hub", w.Server())
+		edge := w.Start("edge", w.Server())
+		w.Settle()
+		// Probes and refutations are late, and a handshake takes longer than the first liveness probe waits.
+		w.Net.Add(simnet.Fault{HitsHosts: func(from, _ *simnet.Host) bool { return from == edge.Host }, Loss: 0.4, Latency: 50 * time.Millisecond})
+		for begun := time.Now(); time.Since(begun) < 5*time.Minute; time.Sleep(100 * time.Millisecond) {
+			if !hub.Lists(edge) {
+				t.Fatalf("the member is listed as failed after %v", time.Since(begun))
+			}
+		}
+	})
+}
+
+func TestGossipAloneKeepsNoMemberListed(t *testing.T) {
+	internet.Simulate(t, func(_ *testing.T, w *world) {
+		hub := w.Start("hub", w.Server())
+		deaf := w.Start("deaf", w.Server())
+		w.Settle()
+		w.Net.Add(simnet.Fault{HitsHosts: func(_, to *simnet.Host) bool { return to == deaf.Host }, Cut: true})
+		w.Within(45*time.Second, "the failure of a member that only sends", func() bool { return !hub.Lists(deaf) })
 	})
 }
