@@ -51,7 +51,12 @@ func (j *joiner) remember() {
 	if j.saved.roster != version && isDue && !n.settings.Observer {
 		peers := j.rosterPeers()
 		j.saved.roster, j.saved.rosterAt, j.saved.rosterSize = version, time.Now(), len(peers)
-		j.noteSaveError(j.memory.SaveRoster(dir, n.address(), peers))
+		isCut, err := j.memory.SaveRoster(dir, n.address(), peers)
+		j.noteSaveError(err)
+		if isCut {
+			n.quiet.Warn("the member list is too large to store with the leaves' subscriptions, so after a restart this node "+
+				"will not know those of offline leaves; use fewer or shorter patterns", "nodes", len(peers))
+		}
 	}
 }
 

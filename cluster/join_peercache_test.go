@@ -16,7 +16,8 @@ func TestStoredLeavesDoNotCountAgainstTheMemberLimit(t *testing.T) {
 		peers = append(peers, peercache.Peer{Name: fmt.Sprint("dev-", i), Status: peercache.StatusAlive})
 	}
 	memory := peercache.Load("s1", "shop", s.DataDir)
-	must(t, memory.SaveRoster(s.DataDir, addr, peers))
+	_, saveErr := memory.SaveRoster(s.DataDir, addr, peers)
+	must(t, saveErr)
 	if loaded := loadAbsent(memory, s).peers; len(loaded) != len(peers) {
 		t.Errorf("the node remembers %d of %d peers: %v", len(loaded), len(peers), loaded)
 	}

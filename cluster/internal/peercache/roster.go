@@ -3,6 +3,7 @@ package peercache
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -85,12 +86,12 @@ func parseRoster(text []byte, cluster string) (r Roster) {
 	return r
 }
 
-// SaveRoster writes the roster to dir if it has changed. It creates no file for a node without peers.
-func (m *Memory) SaveRoster(dir string, self netip.AddrPort, peers []Peer) error {
+// SaveRoster writes the roster to dir if it has changed. It creates no file for a node without peers. If the roster is
+// too large to be read again, SaveRoster leaves out the subscriptions, and reports that it was cut.
+func (m *Memory) SaveRoster(dir string, self netip.AddrPort, peers []Peer) (isCut bool, _ error) {
 	slices.SortFunc(peers, func(a, b Peer) int { return strings.Compare(a.Name, b.Name) })
 	text, err := json.Marshal(Roster{Cluster: m.cluster, Self: self, Peers: peers})
-	if len(text) > maxRosterBytes {
-		// Such a file could not be read again, and the peers matter more than their patterns.
+	if isCut = len(text) > maxRosterBytes; isCut {
 		for i := range peers {
 			peers[i].Subscriptions = nil
 		}
@@ -98,18 +99,21 @@ func (m *Memory) SaveRoster(dir string, self netip.AddrPort, peers []Peer) error
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if err != nil || bytes.Equal(text, m.roster) || len(peers) == 0 && m.roster == nil {
-		return err
+	switch {
+	case len(text) > maxRosterBytes:
+		return false, fmt.Errorf("the list of %d nodes exceeds %d MiB", len(peers), maxRosterBytes>>20)
+	case err != nil, bytes.Equal(text, m.roster), len(peers) == 0 && m.roster == nil:
+		return isCut, err
 	}
 	if _, err := os.Stat(filepath.Join(dir, File)); err != nil {
 		// A server whose peers are all leaves has nobody to list there.
 		if err := m.writeLocked(dir); err != nil {
-			return err
+			return false, err
 		}
 	}
 	if err := fsutil.WriteFileForOwner(filepath.Join(dir, RosterFile), 0o644, text); err != nil {
-		return err
+		return false, err
 	}
 	m.roster = text
-	return nil
+	return isCut, nil
 }

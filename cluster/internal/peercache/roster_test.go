@@ -18,7 +18,7 @@ func TestRosterSurvivesARestart(t *testing.T) {
 		{Name: "a", Addrs: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:7946")}, Status: StatusLeft, Since: time.Unix(1e9, 0).UTC()},
 		{Name: "leaf", Status: StatusAlive, Record: []byte("record"), RecordAddr: self},
 	}
-	if err := Load("self", "shop", dir).SaveRoster(dir, self, peers); err != nil {
+	if _, err := Load("self", "shop", dir).SaveRoster(dir, self, peers); err != nil {
 		t.Fatal(err)
 	}
 	if got := Load("self", "shop", dir).LoadRoster(dir); got.Self != self || !reflect.DeepEqual(got.Peers, peers) {
@@ -51,8 +51,13 @@ func FuzzRoster(f *testing.F) {
 func TestOversizedRosterKeepsItsPeers(t *testing.T) {
 	dir, self := t.TempDir(), netip.MustParseAddrPort("192.0.2.9:7946")
 	peers := []Peer{{Name: "leaf", Status: StatusAlive, Subscriptions: make([]byte, maxRosterBytes*3/4)}}
-	if err := Load("self", "shop", dir).SaveRoster(dir, self, peers); err != nil {
-		t.Fatal(err)
+	if isCut, err := Load("self", "shop", dir).SaveRoster(dir, self, peers); err != nil || !isCut {
+		t.Fatalf("SaveRoster returned %v, %v; want it to report the cut", isCut, err)
+	}
+	// A file that could not be read must not replace the one that can.
+	peers[0].Record = make([]byte, maxRosterBytes*3/4)
+	if _, err := Load("self", "shop", dir).SaveRoster(dir, self, peers); err == nil {
+		t.Error("SaveRoster has accepted a roster that is too large without its subscriptions")
 	}
 	if got := Load("self", "shop", dir).LoadRoster(dir); len(got.Peers) != 1 {
 		t.Errorf("the roster has %d peers, want 1", len(got.Peers))
