@@ -167,7 +167,11 @@ func (j *joiner) explainByGreeting(err, greeting error) error {
 	refusal, refused := greeting.(*trust.Refusal)
 	if refused && (errors.Is(err, charter.ErrUnknownGrant) || errors.Is(err, charter.ErrUnknownIssuer)) {
 		// This node cannot check the peer only because that has not given it the charter.
-		err = explainRejection(n.identity, mlnet.TextRejected+refusal.Reason)
+		theirs := explainRejection(n.identity, mlnet.TextRejected+refusal.Reason)
+		if e, ok := theirs.(*CertificateError); ok && e.Err == identity.ErrStranger {
+			e.Err = err // neither knows the other, which isOtherCA has to see
+		}
+		err = theirs
 	}
 	if n.settings.hasCharter() && (greeting == nil || errors.Is(greeting, identity.ErrRevoked)) {
 		return errors.New(err.Error()) // not permanent: a renewal, a clock that is set or another seed will end it

@@ -208,6 +208,7 @@ type joiner struct {
 
 	// Only the goroutine of rejoin uses this block.
 	checkedIdentity <-chan struct{} // see revokedAbsent
+	dialedIdentity  <-chan struct{} // see retry
 	queriedAt       time.Time       // see catchUpIfDue
 
 	saving sync.Mutex // held while the memory is written; comes before Node.mu

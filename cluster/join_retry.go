@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/redial"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
@@ -106,6 +107,10 @@ func (j *joiner) retry(ctx context.Context) redial.Round {
 	needsSeed := j.needsSeed(c)
 	j.resolveDueSeeds(ctx, needsSeed)
 	j.updateTargets()
+	if n.identity != nil && j.dialedIdentity != n.identity.Changed() { // as after "parley ca sync"
+		j.dialedIdentity = n.identity.Changed()
+		j.targets.RetryForeign()
+	}
 	j.noticeMove()
 	round := j.targets.Next(j.retryBudget(c))
 	if len(round.Dial) > 0 {
@@ -181,7 +186,11 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 		if ctx.Err() != nil || errors.Is(err, errOutrun) {
 			continue // an interrupted attempt says nothing about the address
 		}
-		j.targets.Record(t.Addr, outcomeOf(err), err)
+		outcome := outcomeOf(err)
+		if isOtherCA(err) && !slices.Contains(j.seedAddresses(), t.Addr) { // an operator may be fixing a configured seed
+			outcome = redial.Foreign
+		}
+		j.targets.Record(t.Addr, outcome, err)
 		attrs := []any{"addr", t.Addr.String()}
 		if t.Name != "" {
 			attrs = append(attrs, "peer", t.Name)
@@ -191,6 +200,9 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 		case err == nil && (t.Seed && alive[t.Addr] || wasAlone && !n.view.isAlone()):
 			n.log.Info("rejoined", attrs...)
 		case err == nil, errors.Is(err, ErrSelf):
+		case outcome == redial.Foreign:
+			n.log.Info("a node of another CA has the address of a former member, so it is no longer retried", append(attrs, "err", err)...)
+			continue
 		case t.Seed || t.Failed || errors.As(err, new(*foreignError)): // a member that left is expected to be gone
 			n.rejoinLog.Line(t.Addr.String(), slog.LevelInfo, "cannot reach a node; retrying", append(attrs, "err", err)...)
 		}
@@ -208,6 +220,13 @@ func outcomeOf(err error) redial.Outcome {
 		return redial.Rejected
 	}
 	return redial.Unreachable
+}
+
+// isOtherCA reports whether a join has failed because nothing that this node trusts vouches for the peer's certificate.
+// If only one of the two nodes has an outdated charter, the greeting has updated it before.
+func isOtherCA(err error) bool {
+	peer, ok := errors.AsType[*identity.PeerError](err)
+	return ok && (errors.Is(peer, identity.ErrStranger) || errors.Is(peer, identity.ErrOtherCluster))
 }
 
 // attempt exchanges states with addresses that are known to belong to this cluster, and returns the result of each.

@@ -72,6 +72,7 @@ const (
 	Unreachable Outcome = iota // nothing listens, or nothing answers
 	Rejected                   // something answers, and the join fails
 	Joined                     // the join succeeded; the target remains only if the address is not a member's own
+	Foreign                    // a node of another CA answers, so the address has a new owner
 )
 
 // Set is safe for concurrent use. The zero value is empty.
@@ -98,7 +99,7 @@ func (s *Set) Update(targets map[netip.AddrPort]Target) {
 	entries := make(map[netip.AddrPort]*entry, len(targets))
 	for addr, t := range targets {
 		e := s.entries[addr]
-		if e == nil || t.Since.After(e.Since) && t.Since.After(e.tried) {
+		if e == nil || t.Since.After(e.Since) && t.Since.After(e.tried) || e.outcome == Foreign && t.Seed && !e.Seed {
 			e = &entry{added: time.Now()}
 		}
 		t.Name = cmp.Or(t.Name, e.Name) // a seed outlasts the memory of its member
@@ -125,6 +126,12 @@ func (s *Set) Next(c Cluster) (round Round) {
 	for _, e := range s.byPriorityLocked() {
 		age := time.Since(cmp.Or(e.Since, e.added))
 		switch {
+		case e.outcome == Foreign:
+			// Only a node that has no other way to find its cluster looks there again, and rarely.
+			if e.Urgent && time.Since(e.tried) > maxPause {
+				urgent = append(urgent, e)
+			}
+			continue
 		case e.Urgent:
 			urgent = append(urgent, e)
 		case e.outcome == Joined && e.isBackingOff(time.Second, maxPause):
@@ -246,6 +253,17 @@ func (s *Set) Record(addr netip.AddrPort, outcome Outcome, err error) {
 	e.answers++
 	if outcome == Unreachable {
 		e.answers = 0
+	}
+}
+
+// RetryForeign has the addresses of another CA dialed once more, for when this node may have come to trust that CA.
+func (s *Set) RetryForeign() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, e := range s.entries {
+		if e.outcome == Foreign {
+			e.outcome, e.answers = Rejected, 0
+		}
 	}
 }
 

@@ -143,6 +143,12 @@ func (e *evidence) rejectedOwners(owners map[string]dispute) (found []Finding) {
 				f.Do = "No action is needed. To reuse the name, run this on the machine that has the CA:"
 			}
 		}
+		// No node rejects itself, so a caller with the rejecting node's name is unlisted too.
+		if d.isAboutStranger() && !d.listed && (n == nil || slices.Equal(d.by, []string{owner})) {
+			f.Result, f.Title = Note, "An unknown node called "+name(owner)+" is rejected by "+names(d.by)
+			f.Why = "The reason: " + text(d.reason) + ". It may belong to another cluster, which used to have a member at that address. " +
+				"In that case no action is needed, and this note clears a few minutes after its last attempt."
+		}
 		if n == nil && strings.HasPrefix(owner, issued.CredentialPrefix) {
 			f.Result, f.Title = Note, "A command used a CA that is rejected by "+names(d.by)
 			f.Why = "The reason: " + text(d.reason) + ". The command failed, and this note clears after a few minutes."

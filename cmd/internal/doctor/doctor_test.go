@@ -221,7 +221,7 @@ var faults = []struct {
 	}, `WARN policy_excess The policy of node1 and node2 allows too much .* line 1 of the policy .* --check`},
 	{"key alone", 0, altered(func(r *status.Report) { r.Warnings = []string{"a gossip key protects only the member list"} }),
 		`WARN protection node3 accepts messages from hosts without the gossip key .* parley ca issue`},
-	{"another authority", 0, otherAuthority, `FAIL certificate_refused The certificate of node3 is rejected by node1 .* authority`},
+	{"another authority", 0, otherAuthority, `^NOTE certificate_refused An unknown node called node3 is rejected by node1 .* authority.* parley ca issue node3`},
 	{"another authority, from inside", 3, otherAuthority, `FAIL certificate_refused node3 and its seed`},
 	{"certificate ends", 0, func(s *site) {
 		s.up(2, s.secured, on(2, func(c *parley.Config) { s.issue(c, 72*time.Hour) }))

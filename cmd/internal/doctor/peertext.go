@@ -19,6 +19,11 @@ func (d dispute) isAboutCharter() bool {
 	return strings.Contains(d.reason, wiretext.UnknownInvitation) || strings.Contains(d.reason, wiretext.UnknownIssuer)
 }
 
+// isAboutStranger reports whether a certificate may be from another CA or cluster.
+func (d dispute) isAboutStranger() bool {
+	return d.isAboutCharter() || strings.Contains(d.reason, wiretext.UnknownCA) || strings.Contains(d.reason, wiretext.OtherCluster)
+}
+
 // isAboutTime reports whether a clock has decided the dispute.
 func (d dispute) isAboutTime() bool {
 	return strings.Contains(d.reason, wiretext.CertificateExpired) || strings.Contains(d.reason, wiretext.CertificateNotYetValid)

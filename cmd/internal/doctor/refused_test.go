@@ -35,6 +35,22 @@ func (s *site) wantRows(from int, want string) {
 	}
 }
 
+func TestInheritedAddressIsNoFault(t *testing.T) {
+	for _, name := range []string{"node1", "prod"} { // separate clusters often use the same names
+		simulate(t, func(s *site) {
+			s.up(3, s.secured)
+			s.check(s.nodes[3].Shutdown(s.Context()))
+			s.kill(3)
+			time.Sleep(40 * time.Second)
+			s.authority = nil
+			s.start(3, func(_ int, c *parley.Config) { c.Name, c.Seeds = name, nil }, s.secured)
+			time.Sleep(30 * time.Second)
+			s.wantRows(3, "^(NOTE certificate_refused An unknown node called node[12] [^\n]*\n)+$")
+			s.wantNoFault(1, 2)
+		})
+	}
+}
+
 func TestFindingsEndWithARenewal(t *testing.T) {
 	testwait.Heavy(t)
 	simulate(t, func(s *site) {
