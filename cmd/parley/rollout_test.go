@@ -109,6 +109,25 @@ func TestTooMuchOutputDoesNotStopACommand(t *testing.T) {
 	}
 }
 
+func TestResumeOmitsACommandThatSucceededWithTooMuchOutput(t *testing.T) {
+	h := newHost(t)
+	h.webFleet("head -c 3000000 /dev/zero", "true")
+	if r := h.requestAll("--to", "@role=web", "--parallel", "1", "--fail-fast"); !strings.Contains(r.err, "parley request --all --to web2 ") {
+		t.Errorf("got %+v, want a command for web2 only", r)
+	}
+}
+
+func TestRolloutWhoseOutputClosesSaysWhereItStopped(t *testing.T) {
+	h, s := newHost(t), restartScripts{t, t.TempDir()}
+	h.installProgram()
+	h.webFleet(s.command("web1"), "true")
+	pipeline := `parley request --all --agent admin --to @role=web --parallel 1 --timeout 1m 2>"$DIR/err" </dev/null |
+		{ exec <&-; touch "$DIR/web1.release"; }; cat "$DIR/err"`
+	if got := h.bash(pipeline, "DIR="+s.dir).End(0); !strings.Contains(got, "parley request --all --to web2 ") {
+		t.Errorf("got %q, want a command for web2", got)
+	}
+}
+
 func TestQueryTargets(t *testing.T) {
 	h := newHost(t)
 	_, web := h.webFleet("cat", `env | grep -c ^PARLEY_HEADER; true`, "cat")
@@ -134,6 +153,8 @@ func TestQueryTargets(t *testing.T) {
 		want string
 	}{
 		{[]string{"--to", ""}, 1, "it is empty"},
+		{[]string{"--to", "web1", "--to", ""}, 1, "it is empty"},
+		{[]string{"--to", "web1", "web2"}, 1, "is a node; separate"},
 		{[]string{"--to", "role=web"}, 1, "needs a group"},
 		{[]string{"--to", "@role=web", "--to", "@zone=a"}, 1, "either one group or node names"},
 		{[]string{"--to", "@role=web", "@zone=a"}, 1, "looks like a second target"},

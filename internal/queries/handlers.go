@@ -19,7 +19,7 @@ const (
 // ErrOldReceiver means that a node does not know protocol.TopicQuery.
 var ErrOldReceiver = errors.New("it runs an older version of Parley, which stops a command when the caller's timeout expires")
 
-var errNoRecord = errors.New("the node has restarted, has lost its listener, or never received the request")
+var errNoRecord = errors.New("it has no record of the handler, perhaps because it has restarted or lost its listener")
 
 // NewID returns an ID for a query, and the headers for its requests; see protocol.HeaderQuery. If h has no capacity
 // for another header, it is returned unchanged, and the receivers treat the requests as ordinary ones.

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 func TestParseTarget(t *testing.T) {
@@ -35,7 +36,7 @@ func TestParseTarget(t *testing.T) {
 
 func FuzzParseTarget(f *testing.F) {
 	for _, text := range []string{"*", "@role=web", "a, b\n", ""} {
-		f.Add(text)
+		fuzzing.Add(f, text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		got, err := ParseTarget(text)

@@ -177,7 +177,7 @@ export class Fanout {
       const result = await this.#connection.call({ fields: { type: "request", node, topic: QUERY_TOPIC }, body, timeout, signal });
       const state = new TextDecoder().decode(result.body);
       if (state === "succeeded" || state === "failed") return;
-      if (state !== "running") throw new Error("the node has restarted, has lost its listener, or never received the request");
+      if (state !== "running") throw new Error("it has no record of the handler, perhaps because it has restarted or lost its listener");
       await this.#connection.pause(POLL_INTERVAL);
     }
   }

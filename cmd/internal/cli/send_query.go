@@ -1,13 +1,17 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"os"
+	"os/signal"
+	"syscall"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/queries"
 )
 
 // This file has "parley request --all".
@@ -70,23 +74,39 @@ func (o *requestOptions) requestAll(ctx context.Context, c *command.Invocation) 
 		defer cancel()
 		return o.connect(connecting, c, func(_ context.Context, m admin.Cluster) error {
 			audience, err := findAudience(ctx, m, q)
-			if err == nil && target.isImplicit {
-				err = announceAllNodes(ctx, c, m, q, audience)
+			if err == nil {
+				err = target.confirm(ctx, c, m, q, audience)
 			}
 			if err != nil {
 				return err
 			}
-			resume := resumeHint{call: c, bodyArgs: c.Args[target.bodyAt:], readsInput: o.readsInput(c, target) && len(q.Body) > 0}
+			if _, marked := queries.NewID(q.Headers); marked == q.Headers {
+				c.Say("the headers leave no room for that of a query, so a timeout or Ctrl-C stops the commands; use fewer or shorter headers")
+			}
+			resume := resumeHint{call: c, order: audience.Nodes, bodyArgs: c.Args[target.bodyAt:], readsInput: o.readsInput(c, target) && len(q.Body) > 0}
 			report := newQueryReport(c, q, audience, o.json, resume)
 			q.OnWatch = report.noteWatch
-			for reply := range q.Run(ctx, audience, report.tracking(m.Deliver)) {
-				if err := report.print(reply); err != nil {
-					return err
-				}
-			}
-			return report.finish()
+			return runQuery(ctx, m, q, audience, report)
 		})
 	})
+}
+
+// runQuery runs q and reports its results. If standard output closes, as it does when Ctrl-C also ends a pipeline, the
+// query stops, but the summary still says where it stopped.
+func runQuery(ctx context.Context, m admin.Cluster, q api.Query, audience api.Audience, report *queryReport) error {
+	pipe := make(chan os.Signal, 1)
+	signal.Notify(pipe, syscall.SIGPIPE)
+	defer signal.Stop(pipe)
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	var printErr error
+	for reply := range q.Run(ctx, audience, report.tracking(m.Deliver)) {
+		if err := report.print(reply); err != nil {
+			printErr = err
+			stop(err)
+		}
+	}
+	return cmp.Or(report.finish(), printErr)
 }
 
 // query returns the query that the command line describes.

@@ -99,11 +99,12 @@ func (r *queryReport) noteWatch(node, state string) {
 	delete(r.running, node)
 	delete(r.mayBeRunning, node)
 	if state == protocol.QueryFailed {
+		r.failed++
 		r.remaining = append(r.remaining, node)
 	} else {
-		r.failed--
 		r.late++
 	}
+	r.advice = "; to get every reply, use a longer --timeout"
 	r.call.Say("%s has finished and %s, too late for its reply", display.Word(node), state)
 }
 
@@ -111,7 +112,7 @@ func (r *queryReport) showProgressLocked() {
 	if r.status == nil || len(r.running) == 0 {
 		return
 	}
-	text := sprintf("%d of %d done", r.replied+r.late+r.failed+r.skipped, r.total)
+	text := sprintf("%d of %d done", r.replied+r.late+r.failed+len(r.mayBeRunning)+r.skipped, r.total)
 	if r.failed > 0 {
 		text += sprintf(", %d failed", r.failed)
 	}
@@ -132,12 +133,13 @@ func (r *queryReport) print(reply api.Reply) error {
 		r.skipped++
 		r.remaining = append(r.remaining, reply.Node)
 	case reply.Fault.Outcome == api.Unknown:
-		r.failed++
 		r.mayBeRunning[reply.Node] = true
 		r.advice = cmp.Or(r.advice, adviceAfter(reply))
 	default:
 		r.failed++
-		r.remaining = append(r.remaining, reply.Node)
+		if !reply.HasSucceeded() {
+			r.remaining = append(r.remaining, reply.Node)
+		}
 		r.advice = cmp.Or(r.advice, adviceAfter(reply))
 	}
 	if r.asJSON {
@@ -221,10 +223,12 @@ func (r *queryReport) finish() error {
 	counts := []string{sprintf("%d of %s replied", r.replied, counted(r.total, "node"))}
 	if r.late > 0 {
 		counts = append(counts, sprintf("%d succeeded too late", r.late))
-		r.advice = "; to get their replies, use a longer --timeout"
 	}
 	if r.failed > 0 {
 		counts = append(counts, sprintf("%d failed", r.failed))
+	}
+	if len(r.mayBeRunning) > 0 {
+		counts = append(counts, sprintf("%d unknown", len(r.mayBeRunning)))
 	}
 	if r.skipped > 0 {
 		counts = append(counts, sprintf("%d skipped", r.skipped))

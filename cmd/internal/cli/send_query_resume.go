@@ -13,6 +13,7 @@ import (
 // resumeHint tells the user how to continue a query that has stopped.
 type resumeHint struct {
 	call       *command.Invocation
+	order      []string // the nodes that the query was to ask
 	bodyArgs   []string // the BODY argument, if there was one
 	readsInput bool     // the body came from standard input
 }
@@ -25,7 +26,7 @@ func (h resumeHint) say(nodes []string, mayBeRunning bool) {
 	}
 	intro := "to resume"
 	if mayBeRunning {
-		intro = "when it has finished, to resume"
+		intro = "check that it succeeds there. Then, to resume"
 	}
 	if h.readsInput {
 		intro += " with the same standard input"
@@ -34,11 +35,15 @@ func (h resumeHint) say(nodes []string, mayBeRunning bool) {
 }
 
 func (h resumeHint) commandLine(nodes []string) string {
+	position := make(map[string]int) // 0 for the nodes that were down, which come first
+	for i, node := range h.order {
+		position[node] = i + 1
+	}
+	slices.SortStableFunc(nodes, func(a, b string) int { return position[a] - position[b] })
 	words := []string{"parley request --all --to", strings.Join(nodes, ",")}
 	settings := h.call.Settings()
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		// With the same idempotency key, a node would return its earlier failure instead of running the command.
-		if settings[name].From != command.FromFlag || name == "all" || name == "to" || name == "idempotency-key" {
+		if !isRepeated(name, settings[name].From) {
 			continue
 		}
 		for _, value := range settings[name].Values {
@@ -54,12 +59,27 @@ func (h resumeHint) commandLine(nodes []string) string {
 	return strings.Join(words, " ")
 }
 
+// isRepeated reports whether the command that resumes a query needs a setting as a flag.
+func isRepeated(name string, from command.Source) bool {
+	switch name {
+	case "all", "to":
+		return false
+	case "idempotency-key": // a node would return its earlier failure instead of running the command
+		return false
+	case "agent", "socket", "context": // the variable may have been set for one command only, and selects the cluster
+		return from == command.FromFlag || from == command.FromEnv
+	}
+	return from == command.FromFlag
+}
+
 func flagWords(name, value string, isSwitch bool) string {
 	switch {
 	case isSwitch && value == "true":
 		return "--" + name
 	case isSwitch:
 		return "--" + name + "=" + value
+	case strings.HasPrefix(value, "/dev/fd/"): // the shell's process substitution
+		return "--" + name + " FILE"
 	}
 	return "--" + name + " " + printableWord(command.Conceal(value), strings.ToUpper(name))
 }

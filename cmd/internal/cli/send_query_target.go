@@ -40,8 +40,10 @@ func (o *queryOptions) target(c *command.Invocation) (queryTarget, error) {
 	if len(o.to) > 1 && codec.IsGroup(nodes) { // the value of a tag may contain commas
 		return queryTarget{}, usage("--to takes either one group or node names")
 	}
-	if err := api.CheckQueryTarget(nodes, api.InFlag); err != nil {
-		return queryTarget{}, usage("%v", err)
+	for _, target := range append([]string{nodes}, o.to...) { // joining hides an empty value
+		if err := api.CheckQueryTarget(target, api.InFlag); err != nil {
+			return queryTarget{}, usage("%v", err)
+		}
 	}
 	switch {
 	case len(c.Args) > 1:
@@ -73,6 +75,22 @@ func positionalTarget(c *command.Invocation) (queryTarget, error) {
 		c.Say("sending %s as the body to all of %s; a query has only one target", quote(c.Args[1]), display.Word(first))
 	}
 	return queryTarget{nodes: first, bodyAt: 1}, nil
+}
+
+// confirm checks, once the nodes are known, that the query addresses those that the user intended.
+func (t queryTarget) confirm(ctx context.Context, c *command.Invocation, m admin.Cluster, q api.Query, a api.Audience) error {
+	if t.isImplicit {
+		return announceAllNodes(ctx, c, m, q, a)
+	}
+	if t.nodes == "" || q.Group() != "" || codec.ValidName(c.Arg(0)) != nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, q.Timeout)
+	defer cancel()
+	if found, _ := m.Audience(ctx, api.SendOptions{Node: c.Args[0]}); len(found.Nodes) > 0 {
+		return usage("%s is a node; separate the nodes of --to with commas. To send it as the body, pass it on standard input", quote(c.Args[0]))
+	}
+	return nil
 }
 
 // announceAllNodes tells the user what a query without a target is about to do.

@@ -7,6 +7,8 @@ import (
 	"io"
 	"os/exec"
 	"strings"
+
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // Output runs a command line with input on its standard input. It returns the standard output,
@@ -38,7 +40,7 @@ type OutputDroppedError struct {
 func (e *OutputDroppedError) Error() string {
 	dropped := fmt.Sprintf("the output exceeds the limit of %d bytes, so it was dropped", e.Limit)
 	if e.Err == nil {
-		return "the command succeeded (exit status 0), but " + dropped
+		return wiretext.OnlyOutputFailed + dropped
 	}
 	return fmt.Sprintf("%v; %s", e.Err, dropped)
 }

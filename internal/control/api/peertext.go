@@ -38,3 +38,9 @@ func (f *Fault) Parts() (why, advice string) {
 	}
 	return why, advice
 }
+
+// HasSucceeded reports whether the node's handler has succeeded, even if its output was too large to return.
+func (r Reply) HasSucceeded() bool {
+	f := r.Fault
+	return f == nil || f.Outcome == HandlerFailed && f.ExitCode == 0 && strings.Contains(f.Message, wiretext.OnlyOutputFailed)
+}

@@ -59,8 +59,9 @@ const (
 
 // Prefixes of the reasons why a handler did not finish.
 const (
-	NoResult        = "no result: " // the handler may have run, but did not report its outcome
-	ListenerTimeout = "it exceeded its listener's timeout of "
+	NoResult         = "no result: " // the handler may have run, but did not report its outcome
+	ListenerTimeout  = "it exceeded its listener's timeout of "
+	OnlyOutputFailed = "the command succeeded (exit status 0), but " // its output was too large to return
 )
 
 // Parts of the agent's responses, which the command line and the client libraries read.

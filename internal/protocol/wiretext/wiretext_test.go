@@ -42,6 +42,7 @@ func TestTextsAreUnchanged(t *testing.T) {
 		{NoFreeListener, "no listener was free in time", "agent.peerHadNoFreeListener"},
 		{NoResult, "no result: ", "delivery.IsUnreported"},
 		{ListenerTimeout, "it exceeded its listener's timeout of ", "client.isTimeout, and the Python and JavaScript clients"},
+		{OnlyOutputFailed, "the command succeeded (exit status 0), but ", "api.Reply.HasSucceeded"},
 		{UnknownRoute, "the agent has no ", "client.isUnknownRoute"},
 		{TopicsField, `"topics"`, "client.rejectsTopicsField"},
 		{RestartAdvice, `; restart it with "parley agent"`, "api.remoteStopReason"},

@@ -188,7 +188,7 @@ class Query:
         else:
             if state in (b"succeeded", b"failed"):
                 return
-            cause = "the node has restarted, has lost its listener, or never received the request"
+            cause = "it has no record of the handler, perhaps because it has restarted or lost its listener"
         self._stop(f"the query stopped because it cannot tell whether {node} has finished: {cause}")
 
     async def _request(self, node: str) -> NodeResult:
