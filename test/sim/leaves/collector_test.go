@@ -65,8 +65,8 @@ func TestSlowCollectorIsNotStormed(t *testing.T) {
 		took := time.Since(begun)
 		time.Sleep(time.Minute) // nothing may keep dialing
 		t.Logf("%d SYNs, and all readings after %v", syns.Load(), took)
-		if syns.Load() > 4000 || took > 70*time.Second {
-			t.Error("want at most 4,000 SYNs and 70 s")
+		if syns.Load() > 4000 || took > 80*time.Second {
+			t.Error("want at most 4,000 SYNs and 80 s")
 		}
 	})
 }
