@@ -125,6 +125,11 @@ func (h *homes) beginGreeting(a *homeAttempt) bool {
 		// The attempt has only shown that the network is back.
 		return false
 	}
+	if a.trial.greeting > 0 {
+		// Both ends keep only the newest connection. If concurrent ones finished in a different order at each end, both
+		// would be closed, and the leaf would lose this home.
+		return false
+	}
 	a.connected = true
 	a.trial.greeting++
 	return true

@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"context"
+	"io"
 	"testing"
 	"time"
 
@@ -38,6 +40,23 @@ func TestEntryWithoutAnAgeDoesNotDateADeparture(t *testing.T) {
 		}
 		if m, _ := s.a.Member("server"); m.Status != Left || m.Since.Sub(left).Abs() > 10*time.Second {
 			t.Errorf("server is %s since %v, want left since %v", m.Status, m.Since, left)
+		}
+	})
+}
+
+// When an outage is over, several pending dials of one member connect together. If more than one sent its hello, the leaf
+// and the home could each close the connection that the other keeps.
+func TestConcurrentDialsOfAHomeSendOneHello(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		h, dials := s.a.homes, &trial{member: s.a.current("server")}
+		first, second := &homeAttempt{trial: dials}, &homeAttempt{trial: dials}
+		if !h.beginGreeting(first) || h.beginGreeting(second) {
+			t.Fatal("the first connection, and no other, should send a hello")
+		}
+		h.endAttempt(second, context.Canceled)
+		h.endAttempt(first, io.EOF)
+		if !h.beginGreeting(&homeAttempt{trial: dials}) {
+			t.Error("a failed hello blocks the next one")
 		}
 	})
 }
