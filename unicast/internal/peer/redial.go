@@ -73,12 +73,12 @@ func (a *attempt) suggestsOverload(err error) bool {
 	return isReported || a.stage == connected && !errors.Is(err, sp.ErrIdentity)
 }
 
-// noteOverload switches the schedule to the long pauses, if the fleet is large.
+// noteOverload switches the schedule to the long pauses, if the fleet is large and the mailbox is not shutting down.
 func (l *Link) noteOverload() {
 	isLarge := l.longestPause() > redialMax
 	l.pool.mu.Lock()
 	defer l.pool.mu.Unlock()
-	if s := l.scheduleLocked(); isLarge && !s.isOverloaded {
+	if s := l.scheduleLocked(); isLarge && !s.isOverloaded && !l.pool.draining.Load() {
 		s.isOverloaded, s.failures = true, 0
 	}
 }

@@ -183,3 +183,20 @@ func TestOverloadedPeerIsNotUnresponsive(t *testing.T) {
 		f.wantErr("the link", l.Err(), nil)
 	})
 }
+
+func TestShutdownKeepsTheShortPausesAtAnOverloadedPeer(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		f.pool.fleet = fleetOf10000{}
+		f.start("a")
+		l := f.connect(Calls, "a")
+		defer l.Release()
+		f.pool.BeginShutdown()
+		for range 8 {
+			l.noteOverload()
+			l.postpone(time.Now())
+			if pause := time.Until(l.schedule().next); pause <= 0 || pause > 2*redialMax {
+				f.Fatalf("the next dial is in %v", pause)
+			}
+		}
+	})
+}
