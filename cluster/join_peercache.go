@@ -51,13 +51,26 @@ func (j *joiner) remember() {
 	if j.saved.roster != version && isDue && !n.settings.Observer {
 		peers := j.rosterPeers()
 		j.saved.roster, j.saved.rosterAt, j.saved.rosterSize = version, time.Now(), len(peers)
-		isCut, err := j.memory.SaveRoster(dir, n.address(), peers)
+		isCut, err := j.memory.SaveRoster(dir, j.memberAddress(), peers)
 		j.noteSaveError(err)
 		if isCut {
 			n.quiet.Warn("the member list is too large to store with the leaves' subscriptions, so after a restart this node "+
 				"will not know those of offline leaves; use fewer or shorter patterns", "nodes", len(peers))
 		}
 	}
+}
+
+// memberAddress returns the address to store with the roster. A leaf stores none, which distinguishes it from a member
+// after a restart.
+func (j *joiner) memberAddress() netip.AddrPort {
+	n := j.node
+	n.mu.RLock()
+	isLeaf := n.publisher.saysLeafLocked() || n.homes.isFormerLeafLocked()
+	n.mu.RUnlock()
+	if isLeaf {
+		return netip.AddrPort{}
+	}
+	return n.address()
 }
 
 // saved has the versions of the member list that remember last stored.
@@ -237,6 +250,7 @@ type absent struct {
 	vacated map[netip.AddrPort]time.Time
 
 	loaded    time.Time
+	wasMember bool            // this node was a member, and not a leaf, before its restart
 	survivors map[string]bool // the keys of the members that have kept running since before this node restarted
 }
 
@@ -266,6 +280,7 @@ func loadAbsent(memory *peercache.Memory, s *settings) absent {
 	stored := memory.LoadRoster(s.memoryDir())
 	if stored.Self.IsValid() {
 		a.noteVacated(stored.Self)
+		a.wasMember = true
 	}
 	members := 0
 	for _, p := range stored.Peers {

@@ -462,7 +462,7 @@ func (h *homes) isHomelessLocked() bool {
 // Node.mu is held.
 func (h *homes) isFormerLeafLocked() bool {
 	n := h.node
-	if n.identity == nil || n.settings.Leaf != LeafAuto || n.settings.Observer || n.view.hasMetPeer() {
+	if n.identity == nil || n.settings.Leaf != LeafAuto || n.settings.Observer || n.joiner.absent.wasMember || n.view.hasMetPeer() {
 		return false
 	}
 	for _, p := range n.joiner.absent.peers {

@@ -56,7 +56,7 @@ type Peer struct {
 // Roster is the content of [RosterFile].
 type Roster struct {
 	Cluster string         `json:"cluster"`
-	Self    netip.AddrPort `json:"self,omitzero"` // where this node was; another member may be there after a restart
+	Self    netip.AddrPort `json:"self,omitzero"` // where this node was, unless it was a leaf; another member may be there after a restart
 	Peers   []Peer         `json:"peers,omitempty"`
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -80,6 +81,54 @@ func TestObserverThatReachesNoHomeHasAPartialView(t *testing.T) {
 		must(t, err)
 		if !w.named("device").has("prices ") && !errors.Is(r.Complete(), wiring.ErrPartialView) {
 			t.Errorf("the device was neither reached nor reported: %+v", r)
+		}
+		if err := wiring.LeafTrackerOf(observer.Cluster).AwaitTracked(t.Context(), "*"); !errors.Is(err, wiring.ErrPartialView) {
+			t.Errorf("the member list passes for complete: %v", err)
+		}
+	})
+}
+
+// Such a server remembers the addresses of members but no records, just as a former leaf does.
+func TestLastServerIsNotMistakenForALeafAfterARestart(t *testing.T) {
+	dir := t.TempDir()
+	simulate(t, func(t *testing.T, w *world) {
+		withData := func(cfg *parley.Config) { cfg.DataDir, cfg.Seeds = dir, nil }
+		server := w.member("server", withData)
+		retired := w.member("retired")
+		time.Sleep(time.Minute)
+		must(t, retired.Shutdown(t.Context()))
+		retired.process.Kill()
+		time.Sleep(cluster.FailedRetention + time.Hour)
+		for range 2 {
+			must(t, server.Shutdown(t.Context()))
+			server.process.Kill()
+			server = w.member("server", withData)
+			time.Sleep(time.Minute)
+			if _, err := server.Cluster.Lookup("nobody", unicast.ServiceRep); !errors.Is(err, cluster.ErrUnknownNode) {
+				t.Fatalf("got %v, want an unknown node", err)
+			}
+		}
+	})
+}
+
+func TestFormerLeafKeepsItsPartialViewAcrossOfflineRestarts(t *testing.T) {
+	dir := t.TempDir()
+	simulate(t, func(t *testing.T, w *world) {
+		withData := func(cfg *parley.Config) { cfg.DataDir = dir }
+		w.member("hub")
+		device := w.leaf("device", withData)
+		time.Sleep(time.Minute)
+		device.process.Kill()
+		for _, isOffline := range []bool{true, true, false, true} {
+			_ = device.Close()
+			heal := w.net.Add(simnet.Fault{Hits: anyFar, Cut: isOffline})
+			device = w.start("device", true, withData)
+			time.Sleep(time.Minute)
+			if got := wiring.LeafTrackerOf(device.Cluster).IsCutOff(); got != isOffline {
+				t.Fatalf("cut off: %t, want %t", got, isOffline)
+			}
+			device.process.Kill()
+			heal()
 		}
 	})
 }
