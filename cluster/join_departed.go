@@ -15,6 +15,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/peercache"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // Gossip carries only live nodes. A node that starts learns which nodes are down from its stored list, and by a query
@@ -177,7 +179,7 @@ func (j *joiner) departedNodes() (departed []wire.Departed) {
 }
 
 // catchUpAt learns the departed nodes from the member at addr, unless this node has done so before. A leaf gets them
-// from its homes, and an observer does without. If the member is slow, the query continues in the background.
+// from its homes, and an observer calls catchUpOnDemand. If the member is slow, the query continues in the background.
 func (j *joiner) catchUpAt(ctx context.Context, addr netip.AddrPort) {
 	n := j.node
 	if n.settings.Observer || n.isLeaf() || j.caughtUp.Swap(true) {
@@ -186,7 +188,7 @@ func (j *joiner) catchUpAt(ctx context.Context, addr netip.AddrPort) {
 	done := make(chan struct{})
 	started := n.spawn(func() {
 		defer close(done)
-		if err := j.learnDeparted(addr); err != nil {
+		if err := j.learnDeparted(n.ctx, addr); err != nil {
 			j.caughtUp.Store(false)
 			n.log.Debug("cannot fetch the list of departed nodes; retrying", "addr", addr.String(), "err", err)
 		}
@@ -201,9 +203,46 @@ func (j *joiner) catchUpAt(ctx context.Context, addr netip.AddrPort) {
 	}
 }
 
-func (j *joiner) learnDeparted(addr netip.AddrPort) error {
+// catchUpOnDemand fetches the departed nodes for an observer that needs them to look up target, and has no home to
+// learn them from. It reports false if no member has answered.
+func (j *joiner) catchUpOnDemand(ctx context.Context, target string) bool {
+	const maxAsked = 3
 	n := j.node
-	ctx, cancel := mlnet.WithinTrips(n.ctx, n.timing.scaled(n.settings.profile.dial), exchangeTrips)
+	if !n.settings.Observer || target == "" || codec.IsGroup(target) || j.caughtUp.Load() {
+		return true
+	}
+	n.mu.RLock()
+	isNeeded := n.findOrRevokedLocked(target) == nil && !n.publisher.saysLeafLocked() && !n.presence.watchesAnyLocked()
+	n.mu.RUnlock()
+	if !isNeeded {
+		return true
+	}
+	var addrs []netip.AddrPort
+	for _, r := range n.gossipers() {
+		if r.Alive() && r.Key != n.key {
+			addrs = append(addrs, n.dialer.Addr(r))
+		}
+	}
+	seeds := j.seedAddresses() // one of them has just answered, so they go first
+	slices.SortFunc(addrs, func(a, b netip.AddrPort) int {
+		return compareBool(slices.Contains(seeds, b), slices.Contains(seeds, a))
+	})
+	for _, addr := range addrs[:min(len(addrs), maxAsked)] {
+		attempt, cancel := await.Share(ctx, 0.25) // the caller still needs time for its own work
+		err := j.learnDeparted(attempt, addr)
+		cancel()
+		if err == nil {
+			j.caughtUp.Store(true)
+			return true
+		}
+		n.log.Debug("cannot fetch the list of departed nodes", "addr", addr.String(), "err", err)
+	}
+	return false
+}
+
+func (j *joiner) learnDeparted(ctx context.Context, addr netip.AddrPort) error {
+	n := j.node
+	ctx, cancel := mlnet.WithinTrips(ctx, n.timing.scaled(n.settings.profile.dial), exchangeTrips)
 	defer cancel()
 	result, err := j.query(ctx, addr, true)
 	if errors.Is(err, ErrHungUp) { // as the first releases do

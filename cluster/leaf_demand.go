@@ -259,7 +259,11 @@ func (a nodeAPI) Track(target string) (release func()) {
 }
 
 func (a nodeAPI) AwaitTracked(ctx context.Context, target string) error {
-	return a.n.demand.await(ctx, target, "")
+	err := a.n.demand.await(ctx, target, "")
+	if err == nil && !a.n.joiner.catchUpOnDemand(ctx, target) {
+		return fmt.Errorf("%w: no member reported the nodes that are down", wiring.ErrPartialView)
+	}
+	return err
 }
 
 func (a nodeAPI) IsCutOff() bool {

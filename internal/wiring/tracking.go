@@ -14,6 +14,9 @@ type LeafTracker interface {
 
 	// AwaitTracked waits until the leaves of target are listed, and otherwise returns a HomeLookup error. A leaf
 	// without a home does not wait, and its error matches ErrPartialView.
+	//
+	// In a cluster without homes, an observer does not know the members that were down before it joined. It fetches
+	// them if target is "*" or a name that it does not list, and returns ErrPartialView if no member answers.
 	AwaitTracked(ctx context.Context, target string) error
 
 	// IsCutOff reports whether the node is a leaf without a home, whose lookups return ErrPartialView.

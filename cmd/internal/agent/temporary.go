@@ -203,17 +203,23 @@ func (c *Temporary) flushPublished(ctx context.Context, topic string, dropped ui
 		api.Advise("use %s to list them", api.OptionAcked), err)
 }
 
+// Members is Node.Members, including the members that were down before this node joined.
+func (c *Temporary) Members(ctx context.Context) ([]api.Member, error) {
+	c.awaitTarget(ctx, "*")
+	return c.Node.Members(ctx)
+}
+
 // Ping waits for the target as Deliver does.
 func (c *Temporary) Ping(ctx context.Context, to api.SendOptions) (api.Pong, error) {
 	c.awaitNewTarget(ctx, to)
 	return c.Node.Ping(ctx, to)
 }
 
-// awaitNewTarget waits briefly for an unknown target, which a seed that has just
-// started may still learn of. The call itself reports a target that stays unknown.
+// awaitNewTarget waits briefly for a target that is unknown or down, because a seed that has just
+// started may still learn of it. The call itself reports a target that does not appear.
 func (c *Temporary) awaitNewTarget(ctx context.Context, to api.SendOptions) {
 	c.awaitTarget(ctx, to.Node)
-	if _, ok := c.Cluster.Member(to.Node); ok || to.Wait {
+	if m, _ := c.Cluster.Member(to.Node); m.Status == cluster.Alive || to.Wait {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, knowTime)

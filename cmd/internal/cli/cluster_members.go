@@ -9,9 +9,11 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/admin"
+	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 func membersCommand() *command.Command {
@@ -91,11 +93,23 @@ func (o *membersOptions) Run(ctx context.Context, c *command.Invocation) error {
 		if err != nil {
 			return err
 		}
-		if slices.ContainsFunc(all, isCutOff) {
-			c.Say("warning: this node is a leaf that cannot reach any home, so nodes may be missing, and failed ones may be alive")
+		if warning := partialViewWarning(ctx, m, all); warning != "" {
+			c.Say("warning: %s", warning)
 		}
 		return o.print(c, slices.DeleteFunc(all, func(m api.Member) bool { return !keep(m) }))
 	})
+}
+
+// partialViewWarning explains why the list of members that m returned may be incomplete, or returns "".
+func partialViewWarning(ctx context.Context, m admin.Cluster, members []api.Member) string {
+	if slices.ContainsFunc(members, isCutOff) {
+		return "this node is a leaf that cannot reach any home, so nodes may be missing, and failed ones may be alive"
+	}
+	// A temporary node is not in its own list, so no entry can mark the list as partial.
+	if node, ok := m.(*agent.Temporary); ok && errors.Is(wiring.LeafTrackerOf(node.Cluster).AwaitTracked(ctx, "*"), wiring.ErrPartialView) {
+		return "nodes may be missing, because this command cannot reach the members that list the leaves and the nodes that are down"
+	}
+	return ""
 }
 
 // isCutOff reports whether m is the agent itself, and a leaf without a home.

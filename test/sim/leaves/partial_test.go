@@ -88,6 +88,31 @@ func TestObserverThatReachesNoHomeHasAPartialView(t *testing.T) {
 	})
 }
 
+func TestObserverWithoutHomesListsTheMembersThatAreDown(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		members := w.members(3)
+		members[1].process.Kill()
+		must(t, members[2].Shutdown(t.Context()))
+		time.Sleep(10 * time.Minute)
+		for _, target := range []string{"*", "hub1"} {
+			observer := w.member("command", asObserver)
+			tracker := wiring.LeafTrackerOf(observer.Cluster)
+			must(t, tracker.AwaitTracked(t.Context(), "hub0"))
+			if _, isListed := observer.Cluster.Member("hub1"); isListed {
+				t.Error("the lookup of a live member has fetched the nodes that are down")
+			}
+			must(t, tracker.AwaitTracked(t.Context(), target))
+			for _, name := range []string{"hub1", "hub2"} {
+				got, _ := observer.Cluster.Member(name)
+				want, _ := members[0].Cluster.Member(name)
+				if got.Status != want.Status || got.Since.Sub(want.Since).Abs() > time.Second {
+					t.Errorf("after a lookup of %s, %s is %q since %v, want %q since %v", target, name, got.Status, got.Since, want.Status, want.Since)
+				}
+			}
+		}
+	})
+}
+
 // Such a server remembers the addresses of members but no records, just as a former leaf does.
 func TestLastServerIsNotMistakenForALeafAfterARestart(t *testing.T) {
 	dir := t.TempDir()
