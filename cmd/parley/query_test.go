@@ -127,6 +127,9 @@ func TestRequestAllNamesNodesThatAreDown(t *testing.T) {
 	h.becomes("admin", "web1", "failed")
 	h.becomes("web2", "web1", "failed")
 	check(map[string]api.Code{"web1": api.CodeNodeFailed})
+	if r := h.do("request", "--all", "--join", admin.addr, "--timeout", "1m", "--to", "web1,web2", "--alive"); r.code != 0 || r.out != "web2: ok\n" {
+		t.Errorf("by name, from a node that joined after the failure: %+v", r)
+	}
 	web[1].kill()
 	h.becomes("admin", "web2", "failed")
 	check(map[string]api.Code{"web1": api.CodeNodeFailed, "web2": api.CodeNodeFailed})

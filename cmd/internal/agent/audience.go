@@ -89,5 +89,11 @@ func (c *Temporary) Audience(ctx context.Context, to api.SendOptions) (api.Audie
 	if target.Group != "" {
 		c.awaitNewTarget(ctx, to)
 	}
+	for _, name := range target.Names {
+		defer c.tracker().Track(name)() // asks the homes for all names in one round trip
+	}
+	for _, name := range target.Names {
+		c.awaitTarget(ctx, name)
+	}
 	return c.Node.Audience(ctx, to)
 }
