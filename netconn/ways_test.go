@@ -60,6 +60,7 @@ func TestRelayIsUsedOnlyWhileItIsNeeded(t *testing.T) {
 		within(t, 2*time.Second, func() { dial(t, a, "b", "echo") })
 		within(t, 100*time.Millisecond, func() { dial(t, a, "b", "echo") })
 		c.Heal()
+		time.Sleep(time.Second) // a silent address is dialed at most once a second
 		dial(t, a, "b", "echo")
 		if s := a.Net.Stats(); s.Dialed != 3 || s.Relayed != 2 {
 			t.Errorf("%+v", s)
