@@ -43,7 +43,7 @@ func (h resumeHint) commandLine(nodes []string) string {
 	words := []string{"parley request --all --to", strings.Join(nodes, ",")}
 	settings := h.call.Settings()
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		if !isRepeated(name, settings[name].From) {
+		if !isRepeated(name, settings) {
 			continue
 		}
 		for _, value := range settings[name].Values {
@@ -59,17 +59,21 @@ func (h resumeHint) commandLine(nodes []string) string {
 	return strings.Join(words, " ")
 }
 
+// clusterFlags select the cluster that a command talks to.
+var clusterFlags = []string{"agent", "socket", "context", "join"}
+
 // isRepeated reports whether the command that resumes a query needs a setting as a flag.
-func isRepeated(name string, from command.Source) bool {
-	switch name {
-	case "all", "to":
+func isRepeated(name string, settings map[string]command.Setting) bool {
+	isTyped := func(name string) bool { return settings[name].From == command.FromFlag }
+	switch {
+	case name == "all", name == "to":
 		return false
-	case "idempotency-key": // a node would return its earlier failure instead of running the command
+	case name == "idempotency-key": // a node would return its earlier failure instead of running the command
 		return false
-	case "agent", "socket", "context": // the variable may have been set for one command only, and selects the cluster
-		return from == command.FromFlag || from == command.FromEnv
+	case slices.Contains(clusterFlags, name) && !slices.ContainsFunc(clusterFlags, isTyped):
+		return settings[name].From == command.FromEnv // the variable may have been set for one command only
 	}
-	return from == command.FromFlag
+	return isTyped(name)
 }
 
 func flagWords(name, value string, isSwitch bool) string {
