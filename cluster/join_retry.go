@@ -187,7 +187,7 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 			continue // an interrupted attempt says nothing about the address
 		}
 		outcome := outcomeOf(err)
-		if isOtherCA(err) && !slices.Contains(j.seedAddresses(), t.Addr) { // an operator may be fixing a configured seed
+		if isOtherCA(err, t) && !slices.Contains(j.seedAddresses(), t.Addr) { // an operator may be fixing a configured seed
 			outcome = redial.Foreign
 		}
 		j.targets.Record(t.Addr, outcome, err)
@@ -224,9 +224,15 @@ func outcomeOf(err error) redial.Outcome {
 
 // isOtherCA reports whether a join has failed because nothing that this node trusts vouches for the peer's certificate.
 // If only one of the two nodes has an outdated charter, the greeting has updated it before.
-func isOtherCA(err error) bool {
+//
+// Two nodes of one CA look the same if both charters are outdated, as after a restore. A node that has no other way to
+// its cluster therefore keeps trying a peer with the expected name, which a third node may update at any time.
+func isOtherCA(err error, t redial.Target) bool {
 	peer, ok := errors.AsType[*identity.PeerError](err)
-	return ok && (errors.Is(peer, identity.ErrStranger) || errors.Is(peer, identity.ErrOtherCluster))
+	if !ok || t.Urgent && peer.Name == t.Name {
+		return false
+	}
+	return errors.Is(peer, identity.ErrStranger) || errors.Is(peer, identity.ErrOtherCluster)
 }
 
 // attempt exchanges states with addresses that are known to belong to this cluster, and returns the result of each.
