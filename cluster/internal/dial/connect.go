@@ -115,7 +115,8 @@ func (d *Dialer) leaveWindow(addr netip.AddrPort) {
 	time.AfterFunc(redialGap, func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		if d.windows[addr].users--; d.windows[addr].users == 0 {
+		d.windows[addr].users--
+		if d.windows[addr].users == 0 {
 			delete(d.windows, addr)
 		}
 	})

@@ -91,7 +91,8 @@ func parseRoster(text []byte, cluster string) (r Roster) {
 func (m *Memory) SaveRoster(dir string, self netip.AddrPort, peers []Peer) (isCut bool, _ error) {
 	slices.SortFunc(peers, func(a, b Peer) int { return strings.Compare(a.Name, b.Name) })
 	text, err := json.Marshal(Roster{Cluster: m.cluster, Self: self, Peers: peers})
-	if isCut = len(text) > maxRosterBytes; isCut {
+	isCut = len(text) > maxRosterBytes
+	if isCut {
 		for i := range peers {
 			peers[i].Subscriptions = nil
 		}

@@ -89,7 +89,8 @@ func (l *Link) postpone(begun time.Time) {
 	l.pool.mu.Lock()
 	defer l.pool.mu.Unlock()
 	s := l.scheduleLocked()
-	if s.isOverloaded = s.isOverloaded && longest > redialMax; s.isOverloaded {
+	s.isOverloaded = s.isOverloaded && longest > redialMax
+	if s.isOverloaded {
 		pause := await.Backoff{Min: longest / fleetPauseRange, Max: longest}.After(s.failures)
 		s.next = time.Now().Add(pause - rand.N(pause/2)) // the leaves have failed together, and should not return together
 	} else {
