@@ -1,10 +1,10 @@
 package sp
 
 import (
+	"container/list"
 	"context"
 	"errors"
 	"net"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -61,6 +61,8 @@ type link struct {
 
 	credit *await.ByteSemaphore // bytes of received messages
 	inlineHandler
+
+	element *list.Element // in Socket.links
 }
 
 // reading is the state of a goroutine that reads a connection or runs a handler.
@@ -131,7 +133,7 @@ func (l *link) end() {
 	}
 	l.stopWatchdog()
 	l.s.mu.Lock()
-	l.s.links.Store(new(slices.DeleteFunc(slices.Clone(l.s.snapshot()), func(have *link) bool { return have == l })))
+	l.s.links.remove(l)
 	l.s.mu.Unlock()
 	l.in.Close()
 	if l.freeSlot != nil {
