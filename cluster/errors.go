@@ -163,7 +163,7 @@ type LookupError struct {
 	Instance  uint64    // for ErrLeft, ErrFailed, ErrUnproven and ErrNoService: the instance of the node
 	Refusal   Refusal   // for ErrUnknownNode, ErrFailed, ErrEmptyGroup and ErrNotFetched: set if peers reject this node's certificate, the likely cause
 	NoHome    bool      // for ErrFailed and ErrNotFetched: this node is a leaf without a home, so it cannot look up nodes, and lists those that it cannot reach as failed
-	Similar   []string  // for ErrUnknownNode and ErrEmptyGroup: live nodes and groups with similar names, closest match first
+	Similar   []string  // for ErrUnknownNode and ErrEmptyGroup: live nodes and groups with similar names, closest match first; may be omitted while many lookups fail in a large cluster
 	Elsewhere string    // for ErrNoService: the advertised endpoint, if Config.Endpoints and EndpointDomains do not allow it
 	Offers    []string  // for ErrNoService: up to 16 services that the node does offer, sorted
 	More      int       // for ErrNoService: the number of services omitted from Offers

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/access"
@@ -66,10 +67,22 @@ func (n *Node) Generation(directory any) *atomic.Uint64 {
 	return n.view.counter()
 }
 
+// A search for similar names visits every node. A member that joins a large fleet is called by thousands of leaves
+// before it has their records, so the searches are rate-limited once it knows more than cheapSuggestions nodes.
+const cheapSuggestions = 256
+
+var suggestionRate = pace.Rate{Every: 500 * time.Millisecond, Burst: 20}
+
 // withSuggestions adds similar names to the error for an unknown node. It compares them without holding n.mu.
 func (n *Node) withSuggestions(err error) error {
 	e, ok := err.(*LookupError)
 	if !ok || e.Err != ErrUnknownNode {
+		return err
+	}
+	n.mu.RLock()
+	isCheap := n.table.Len() <= cheapSuggestions
+	n.mu.RUnlock()
+	if !isCheap && !n.limiter.Allow("suggestions", suggestionRate) {
 		return err
 	}
 	live := n.live()

@@ -355,3 +355,34 @@ func TestIgnoredServicesAreNotNamedAsOffers(t *testing.T) {
 		}
 	})
 }
+
+func TestSuggestionsAreRateLimitedOnlyInALargeCluster(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		n := start(t, "node1")
+		countSuggestions := func() (count int) {
+			for range 100 {
+				_, err := n.Lookup("node2", "mail")
+				e, ok := errors.AsType[*LookupError](err)
+				if !ok || e.Err != ErrUnknownNode {
+					t.Fatal(err)
+				}
+				count += len(e.Similar)
+			}
+			return count
+		}
+		if got := countSuggestions(); got != 100 {
+			t.Errorf("%d of 100 errors in a small cluster have a suggestion", got)
+		}
+		n.mu.Lock()
+		for i := range cheapSuggestions {
+			r := *n.table.Get(n.key)
+			r.Name, r.Leaf = fmt.Sprint("device-", i), true
+			r.Key = roster.Key(r.Name, r.Instance)
+			n.table.Put(&r)
+		}
+		n.mu.Unlock()
+		if got := countSuggestions(); got != suggestionRate.Burst {
+			t.Errorf("%d errors in a large cluster have a suggestion, want %d", got, suggestionRate.Burst)
+		}
+	})
+}
