@@ -89,3 +89,11 @@ func (a nodeAPI) RedialWindow() (window time.Duration) {
 	}
 	return window
 }
+
+// CheckUplink implements wiring.FleetSizer.
+func (a nodeAPI) CheckUplink() bool {
+	a.n.mu.RLock()
+	defer a.n.mu.RUnlock()
+	a.n.homes.checkLocked()
+	return slices.ContainsFunc(a.n.homes.conns, func(hc *homeConn) bool { return !hc.conn.IsLate() })
+}

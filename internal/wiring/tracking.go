@@ -35,6 +35,10 @@ type FleetSizer interface {
 	// RedialWindow returns the time over which a home's leaves should spread connections that all of them make. It is
 	// zero on a member, in a small fleet, and without a home.
 	RedialWindow() time.Duration
+
+	// CheckUplink reports whether this node is a leaf with a home that answers its heartbeats in time. A leaf that
+	// saves power also sends a heartbeat, so that the next result is up to date.
+	CheckUplink() bool
 }
 
 // ErrPartialView is in the error of a lookup that could not ask the cluster. The nodes that were found are valid, but
@@ -56,3 +60,4 @@ func (standalone) IsCutOff() bool                                 { return false
 func (standalone) IsSelective() bool                              { return false }
 func (standalone) CountAtHome(context.Context) (NodeCounts, bool) { return NodeCounts{}, false }
 func (standalone) RedialWindow() time.Duration                    { return 0 }
+func (standalone) CheckUplink() bool                              { return false }

@@ -47,13 +47,13 @@ func (a *attempt) run() {
 	done := make(chan dialed, 1)
 	a.wg.Go(func() { done <- a.connect(ctx) })
 	begun := time.Now()
-	postpone := sync.OnceFunc(func() {
+	var postponed sync.Once
+	postpone := func(err error) {
 		if ctx.Err() == nil {
-			a.link.postpone(begun)
+			postponed.Do(func() { a.link.postpone(begun, a.suggestsOverload(err)) })
 		}
-	})
+	}
 	giveWay := sync.OnceFunc(func() {
-		postpone()
 		a.link.pool.Counters.DialFailures.Add(1)
 		a.next <- struct{}{}
 	})
@@ -66,9 +66,7 @@ func (a *attempt) run() {
 				a.win(d)
 				return
 			}
-			if ctx.Err() == nil && a.suggestsOverload(d.err) {
-				a.link.noteOverload()
-			}
+			postpone(d.err)
 			giveWay()
 			// A cancelled attempt says nothing about the peer.
 			if ctx.Err() == nil && !isJudged {
@@ -84,10 +82,7 @@ func (a *attempt) run() {
 				cancel()
 			}
 		case <-a.timer.C:
-			if ctx.Err() == nil && a.suggestsOverload(nil) {
-				a.link.noteOverload()
-			}
-			postpone()
+			postpone(nil)
 			if !isJudged {
 				isJudged = a.judgeDial(true) || a.judgeStall()
 			}
@@ -107,13 +102,11 @@ func (a *attempt) run() {
 }
 
 // isFutile reports whether an overdue attempt would only keep sending SYNs to an overloaded peer, past the schedule.
+// Unless a relay has failed to reach the peer too, the answer may just be slow.
 func (a *attempt) isFutile() bool {
 	a.mu.Lock()
-	isSilent := a.stage == directOnly
+	isSilent := a.stage == directOnly && errors.Is(a.thirdsErr, underlay.ErrNoWay)
 	a.mu.Unlock()
-	if isSilent && a.suggestsOverload(nil) {
-		a.link.noteOverload()
-	}
 	return isSilent && a.link.schedule().isOverloaded
 }
 

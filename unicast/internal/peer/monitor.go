@@ -91,6 +91,11 @@ func (m *monitor) check() {
 	began := time.Now()
 	l, err := m.pingOverLink(ctx)
 	isMoot := func() bool { return ctx.Err() != nil || m.lastHeard().After(began) }
+	if err != nil && l != nil && !isMoot() {
+		if patience := l.timeForSlowPeer(); patience > 0 {
+			err = l.ping(ctx, patience)
+		}
+	}
 	switch {
 	case err == nil:
 		// The link works, so a later silence is a new fault, and need not wait for replacePause.
@@ -309,6 +314,9 @@ func (l *Link) Suspect(silence time.Duration) {
 	if time.Since(crawled) < silence || silence < 2*l.Progress().RoundTrip {
 		return // the call's time was too short for the link
 	}
+	if l.timeForSlowPeer() > 0 {
+		return // the monitor decides
+	}
 	if silence >= suspectTime && !l.Spliced {
 		l.Retire(nil)
 	} else if !l.probing.Swap(true) {
@@ -319,6 +327,21 @@ func (l *Link) Suspect(silence time.Duration) {
 			}
 		})
 	}
+}
+
+// timeForSlowPeer returns how much longer a silent link may take to answer before a new connection is tried. It is zero
+// unless this node is a leaf of a large fleet, and the member's host has acknowledged all that was sent. The path works
+// then, and new handshakes from all leaves would turn a short stall of the member into a lasting one. If the member is
+// frozen, the homes report its failure.
+func (l *Link) timeForSlowPeer() time.Duration {
+	window := l.pool.fleet.RedialWindow()
+	if window == 0 || l.Spliced || l.pool.leaves.IsLeaf(l.peer.name) {
+		return 0
+	}
+	if progress := l.Progress(); progress.Acknowledged == 0 || progress.Pending > 0 {
+		return 0
+	}
+	return 2 * window
 }
 
 // maySkipCheck reports whether a check can wait. In a large fleet, the pings on idle links would cost a collector more

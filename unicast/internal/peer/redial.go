@@ -34,8 +34,8 @@ var redialPauses = await.Backoff{Min: redialMin, Max: redialMax}
 //
 // The leaves of a fleet tend to dial one member together, for example a collector that has restarted. If thousands of them
 // redialed every redialMax, the member would spend all its time on connections that their dialers have already given up.
-// The pauses therefore grow further once the member seems overloaded. Plain silence is not enough for that, because this
-// node's own uplink may be down, and the end of a partition must be noticed quickly.
+// The pauses therefore grow further once the member seems overloaded. Silence counts as overload only while a home
+// answers. Otherwise this node's own uplink may be down, and the end of that outage must be noticed quickly.
 type schedule struct {
 	endpoint     codec.Endpoint
 	failures     int // since the schedule started, or since isOverloaded was set
@@ -62,35 +62,33 @@ func (l *Link) longestPause() time.Duration {
 	return max(redialMax, min(windowsPerPause*l.pool.fleet.RedialWindow(), maxFleetPause))
 }
 
-// suggestsOverload reports whether an attempt has failed or is overdue although this node's network works: the peer has
-// reported overload, its handshake has stalled, or a relay has answered that it cannot connect to the peer either. err is
+// suggestsOverload reports whether an attempt has failed or is overdue although this node's network works: a home
+// answers, the peer has reported overload, its handshake has stalled, or a relay cannot connect to the peer either. err is
 // nil for an overdue attempt.
 func (a *attempt) suggestsOverload(err error) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	all := errors.Join(err, a.directErr, a.thirdsErr)
-	isReported := errors.Is(all, tcp.ErrOverloaded) || errors.Is(all, underlay.ErrNoWay) || errors.Is(all, underlay.ErrCrowded)
-	return isReported || a.stage == connected && !errors.Is(err, sp.ErrIdentity)
-}
-
-// noteOverload switches the schedule to the long pauses, if the fleet is large and the mailbox is not shutting down.
-func (l *Link) noteOverload() {
-	isLarge := l.longestPause() > redialMax
-	l.pool.mu.Lock()
-	defer l.pool.mu.Unlock()
-	if s := l.scheduleLocked(); isLarge && !s.isOverloaded && !l.pool.draining.Load() {
-		s.isOverloaded, s.failures = true, 0
+	if errors.Is(err, sp.ErrIdentity) {
+		return false
 	}
+	a.mu.Lock()
+	all, isConnected := errors.Join(err, a.directErr, a.thirdsErr), a.stage == connected
+	a.mu.Unlock()
+	isReported := errors.Is(all, tcp.ErrOverloaded) || errors.Is(all, underlay.ErrNoWay) || errors.Is(all, underlay.ErrCrowded)
+	return isReported || isConnected || a.link.longestPause() > redialMax && a.link.pool.fleet.CheckUplink()
 }
 
-// postpone schedules the dial that follows an attempt that started at begun, and has failed or is overdue.
-func (l *Link) postpone(begun time.Time) {
+// postpone schedules the dial that follows an attempt that started at begun, and has failed or is overdue. It chooses
+// the long pauses if the attempt suggests overload, the fleet is large, and the mailbox is not shutting down.
+func (l *Link) postpone(begun time.Time, suggestsOverload bool) {
 	longest := l.longestPause()
+	isOverloaded := suggestsOverload && longest > redialMax && !l.pool.draining.Load()
 	l.pool.mu.Lock()
 	defer l.pool.mu.Unlock()
 	s := l.scheduleLocked()
-	s.isOverloaded = s.isOverloaded && longest > redialMax
-	if s.isOverloaded {
+	if isOverloaded && !s.isOverloaded {
+		s.failures = 0
+	}
+	s.isOverloaded = isOverloaded
+	if isOverloaded {
 		pause := await.Backoff{Min: longest / fleetPauseRange, Max: longest}.After(s.failures)
 		s.next = time.Now().Add(pause - rand.N(pause/2)) // the leaves have failed together, and should not return together
 	} else {

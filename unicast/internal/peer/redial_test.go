@@ -2,17 +2,23 @@ package peer
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/net/tcp"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/sp"
 )
 
 // fleetOf10000 is the window that the homes of such a fleet announce.
-type fleetOf10000 struct{}
+type fleetOf10000 struct {
+	isCutOff *atomic.Bool // nil: the homes always answer
+}
 
 func (fleetOf10000) RedialWindow() time.Duration { return 13 * time.Second }
+
+func (f fleetOf10000) CheckUplink() bool { return f.isCutOff == nil || !f.isCutOff.Load() }
 
 // retryFor calls a node with a short timeout again and again, as a publisher does, and returns the number of dials.
 func (f *fixture) retryFor(d time.Duration, node string) uint64 {
@@ -63,14 +69,29 @@ func TestFleetBackoffContinuesWhenThePeerDropsConnections(t *testing.T) {
 	})
 }
 
-func TestSilenceThatARelayConfirmsStartsTheFleetBackoff(t *testing.T) {
+func TestSilenceStartsTheFleetBackoff(t *testing.T) {
+	for name, isRelayAnswering := range map[string]bool{"a home answers": false, "only a relay answers": true} {
+		t.Run(name, func(t *testing.T) {
+			withPool(t, func(f *fixture) {
+				var isCutOff atomic.Bool
+				isCutOff.Store(isRelayAnswering)
+				f.pool.fleet = fleetOf10000{&isCutOff}
+				f.router.hasNoWay.Store(isRelayAnswering)
+				f.partition(f.start("a").host)
+				if dials := f.retryFor(2*time.Minute, "a"); dials > 12 {
+					f.Errorf("%d dials in two minutes, want about 8", dials)
+				}
+			})
+		})
+	}
+}
+
+func TestFleetBackoffLetsASlowDialFinish(t *testing.T) {
 	withPool(t, func(f *fixture) {
 		f.pool.fleet = fleetOf10000{}
-		f.router.hasNoWay.Store(true)
-		f.partition(f.start("a").host)
-		if dials := f.retryFor(2*time.Minute, "a"); dials > 12 {
-			f.Errorf("%d dials in two minutes, want about 8", dials)
-		}
+		f.pool.NoRelays = true
+		f.degrade(f.start("a").host, simnet.Fault{Latency: 1200 * time.Millisecond})
+		f.wantErr("connect", f.connectErr("a", UntilOpen, 10*time.Second), nil)
 	})
 }
 
@@ -84,10 +105,12 @@ func TestSmallClusterKeepsRedialing(t *testing.T) {
 	})
 }
 
-func TestPartitionCausesNoFleetBackoff(t *testing.T) {
+func TestLostUplinkCausesNoLastingFleetBackoff(t *testing.T) {
 	withPool(t, func(f *fixture) {
-		f.pool.fleet = fleetOf10000{}
+		var isCutOff atomic.Bool
+		f.pool.fleet = fleetOf10000{&isCutOff}
 		repair := f.partition(f.start("a").host)
+		time.AfterFunc(3*time.Second, func() { isCutOff.Store(true) }) // the first failure precedes the missed heartbeat
 		f.retryFor(2*time.Minute, "a")
 		if b := f.scheduleOf("a"); b.isOverloaded {
 			f.Errorf("the backoff is %+v", b)
@@ -146,8 +169,7 @@ func TestOverloadIsRarelyAReasonToTryRelays(t *testing.T) {
 		defer l.Release()
 		a := &attempt{attempts: &attempts{link: l}, path: l.path}
 		for range 2 * failuresPerDoubt {
-			l.noteOverload()
-			l.postpone(time.Now())
+			l.postpone(time.Now(), true)
 			a.judgeFailure(tcp.ErrOverloaded)
 		}
 		if doubts := len(f.router.doubts.all()); doubts != 2 {
@@ -192,11 +214,29 @@ func TestShutdownKeepsTheShortPausesAtAnOverloadedPeer(t *testing.T) {
 		defer l.Release()
 		f.pool.BeginShutdown()
 		for range 8 {
-			l.noteOverload()
-			l.postpone(time.Now())
+			l.postpone(time.Now(), true)
 			if pause := time.Until(l.schedule().next); pause <= 0 || pause > 2*redialMax {
 				f.Fatalf("the next dial is in %v", pause)
 			}
 		}
+	})
+}
+
+func TestStalledMemberOfAFleetKeepsItsLink(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		f.pool.fleet = fleetOf10000{}
+		r := f.start("a")
+		l := f.connect(Calls, "a")
+		r.host.Stall(15 * time.Second)
+		sleep(10 * time.Second)
+		l.Suspect(10 * time.Second)
+		sleep(10 * time.Second)
+		if f.connect(Calls, "a") != l || len(f.router.doubts.all()) > 0 {
+			f.Fatalf("a short stall has replaced the link: %v", l.Err())
+		}
+		r.host.Stall(time.Minute)
+		sleep(2*f.pool.fleet.RedialWindow() + 4*testHeartbeat)
+		f.wantErr("after a long stall", l.Err(), errUnresponsive)
+		sleep(time.Minute)
 	})
 }
