@@ -75,10 +75,11 @@ func (x *publisher) isSelectiveLocked(p *peer) bool {
 	return p.isDeclared && !x.usesRendezvousLocked() && !x.node.IsObserver()
 }
 
-// acknowledgesLocked reports whether this node confirms each revision of p unasked. The subscriber's Known would otherwise
-// need a connection to every publisher of a large fleet, in addition to the one from it.
-func (x *publisher) acknowledgesLocked(p *peer) bool {
-	return x.isSelectiveLocked(p) && x.deps.fleet.RedialWindow() > 0
+// acknowledgesLocked reports whether this node confirms the revision that follows previous unasked. It confirms the first
+// revision of p, and in a large fleet every one. The subscriber's Known would otherwise need a connection to every
+// publisher, in addition to the one from it.
+func (x *publisher) acknowledgesLocked(p *peer, previous uint64) bool {
+	return x.isSelectiveLocked(p) && (previous == 0 || x.deps.fleet.RedialWindow() > 0)
 }
 
 // declareLocked returns the version that covers topic, and declares the topic if none does.
@@ -233,7 +234,7 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 		// The subscription may be older than the topic, so its Known has not waited for this node.
 		x.doubtLocked(p)
 		x.lackLocked(p)
-	} else if p.have == 0 && x.acknowledgesLocked(p) {
+	} else if p.have == 0 && x.isSelectiveLocked(p) {
 		x.deferFetchLocked(p)
 	}
 	x.startFetchingLocked(p)

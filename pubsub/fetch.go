@@ -264,7 +264,7 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 	}
 	p.leaseEnd, p.renewAt = leaseEnd, leaseEnd.Add(-lease/2)
 	p.excused = false
-	p.mustAck = p.have != had && x.acknowledgesLocked(p)
+	p.mustAck = p.have != had && x.acknowledgesLocked(p, had)
 	awaitsOwnChange := p.instance == x.self() && p.want > p.have
 	// If the copy became outdated during the call, Publish waits for the next fetch too.
 	if !p.expired && !awaitsOwnChange {

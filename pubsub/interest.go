@@ -23,7 +23,7 @@ const (
 )
 
 // interest is the set of patterns that this node subscribes to, and all that makes publishers learn of it:
-// the offer of Service (offer.go), the notification of publishers (known.go), the rendezvous nodes (rendezvous.go), and
+// the offer of Service (offer.go), the notification of publishers (notify.go), the rendezvous nodes (rendezvous.go), and
 // the topic directory (directory_subscriber.go).
 type interest struct {
 	*Topics
@@ -37,7 +37,8 @@ type interest struct {
 	introducing  semaphore // guards introduction
 	introduction introduction
 
-	leafTurn semaphore // see awaitTurn
+	leafTurn      semaphore // see awaitTurn
+	firstContacts semaphore // see awaitFirstContact
 
 	mu        sync.Mutex
 	revision  uint64
@@ -79,6 +80,7 @@ func (x *interest) init(t *Topics) {
 	x.offering = make(semaphore, 1)
 	x.introducing = make(semaphore, 1)
 	x.leafTurn = make(semaphore, 1)
+	x.firstContacts = make(semaphore, maxFirstContacts)
 	x.revision = 1
 	x.selectors = make(map[selector]uint64)
 	x.watchers = make(map[instance]*watcher)
@@ -204,6 +206,7 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 	if err != nil {
 		return nil, err
 	}
+	w.noteFetchLocked()
 	if wanted == matchingChanges && in.Since > w.confirmed {
 		// The publisher asks for the changes after a revision, so it has that revision.
 		w.confirmed = in.Since

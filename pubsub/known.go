@@ -3,34 +3,21 @@ package pubsub
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 const (
-	// The changes within a gap are gathered. It grows with the publishers, so that a node sends
-	// fewer than 2,000 notifications a second.
-	minGap          = 10 * time.Millisecond
-	gapPerPublisher = 500 * time.Microsecond
-
 	// These two keep the work that visits all publishers at a constant share of the time.
 	sweepGapPerPublisher = 10 * time.Millisecond
 	pollGapPerPublisher  = 20 * time.Microsecond
 
 	maxLapsed = 1024
-
-	// Publishing leaves learn of a subscription from their homes, and in a large fleet they confirm it unasked. While
-	// more than promptLeaves are due, they are notified only at the rate at which the homes let a node connect to leaves.
-	promptLeaves = 256
-	gapPerLeaf   = 20 * time.Millisecond
 )
 
 // watcher is a publisher that is notified of this node's changes.
@@ -38,6 +25,8 @@ type watcher struct {
 	contact
 	needed    uint64 // the revision that it has to fetch
 	confirmed uint64 // the revision that it is known to have
+
+	fetched chan struct{} // closed by its first fetch
 }
 
 // Known blocks until every publisher among the live members sends to this subscription. The guarantee extends
@@ -113,7 +102,7 @@ func (x *interest) watchLocked(publisher instance, kind watchKind) (*watcher, er
 		if err := x.admit(len(x.watchers)+len(x.selective), x.watcherIDs, publisher); err != nil {
 			return nil, err
 		}
-		w = &watcher{contact: x.hearOf(publisher)}
+		w = &watcher{contact: x.hearOf(publisher), fetched: make(chan struct{})}
 		x.watcherIDs.add(publisher)
 	}
 	switch {
@@ -221,79 +210,4 @@ func (x *interest) reviveLapsedLocked() {
 			delete(x.lapsed, name)
 		}
 	}
-}
-
-// requireLocked notifies w until it has a revision. x.mu is held.
-func (x *interest) requireLocked(w *watcher, revision uint64) {
-	w.needed = max(w.needed, revision)
-	if _, isNotifying := x.unconfirmed[w]; !isNotifying && w.confirmed < w.needed && x.tasks.Start(func() { x.notify(w) }) {
-		x.unconfirmed[w] = struct{}{}
-	}
-}
-
-// awaitTurn spaces the notifications of many leaves by gapPerLeaf. A leaf that confirms while it waits uses no turn.
-func (x *interest) awaitTurn(w *watcher) {
-	if !x.needsTurn(w) || !x.leafTurn.acquire(x.notifying) {
-		return
-	}
-	defer x.leafTurn.release()
-	if x.needsTurn(w) {
-		await.Sleep(x.notifying, gapPerLeaf)
-	}
-}
-
-func (x *interest) needsTurn(w *watcher) bool {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if len(x.unconfirmed) <= promptLeaves || x.selective[w.instance] == nil || w.confirmed >= w.needed {
-		return false
-	}
-	return x.deps.leaves.IsLeaf(w.name) && x.presenceOf(w.instance) == alive
-}
-
-// notify runs until w has the revision that it needs or is retired.
-func (x *interest) notify(w *watcher) {
-	retry := newBackoff()
-	for {
-		x.awaitTurn(w)
-		x.mu.Lock()
-		revision := x.revision
-		presence := x.locate(&w.contact)
-		pause := minGap + time.Duration(max(len(x.watchers), len(x.unconfirmed)))*gapPerPublisher
-		if presence == left {
-			x.retireLocked(w)
-		}
-		done := presence == left || w.confirmed >= w.needed
-		if done {
-			delete(x.unconfirmed, w)
-		}
-		x.mu.Unlock()
-		if done {
-			return
-		}
-
-		if presence == alive && x.confirm(w, revision) {
-			retry.Reset()
-		} else {
-			// The publisher is down, not listed yet, or has not confirmed.
-			pause = retry.Next()
-		}
-		if !await.Sleep(x.notifying, pause) {
-			return
-		}
-	}
-}
-
-// confirm tells w of a revision, and reports whether w has fetched it.
-func (x *interest) confirm(w *watcher, revision uint64) bool {
-	x.count.notified.Add(1)
-	_, err := x.call(x.notifying, w.instance, codec.TopicCall{Op: codec.TopicNotify, Number: revision})
-	if err != nil && !errors.Is(err, unicast.ErrNoListener) { // a node that has closed its topics publishes no more
-		return false
-	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	w.confirmed = max(w.confirmed, revision)
-	x.progress.Notify()
-	return true
 }

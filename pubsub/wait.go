@@ -12,15 +12,22 @@ type semaphore chan struct{}
 
 // acquire takes a slot. It returns false if ctx ends while none is free.
 func (s semaphore) acquire(ctx context.Context) bool {
-	select {
-	case s <- struct{}{}:
+	if s.tryAcquire() {
 		return true
-	default:
 	}
 	select {
 	case s <- struct{}{}:
 		return true
 	case <-ctx.Done():
+		return false
+	}
+}
+
+func (s semaphore) tryAcquire() bool {
+	select {
+	case s <- struct{}{}:
+		return true
+	default:
 		return false
 	}
 }

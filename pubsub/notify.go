@@ -1,0 +1,170 @@
+package pubsub
+
+import (
+	"errors"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// This file notifies publishers of changes to this node's subscriptions, and paces those notifications.
+
+const (
+	// The changes within a gap are gathered. It grows with the publishers, so that a node sends
+	// fewer than 2,000 notifications a second.
+	minGap          = 10 * time.Millisecond
+	gapPerPublisher = 500 * time.Microsecond
+
+	// Publishing leaves learn of a subscription from their homes, and in a large fleet they confirm it unasked. While
+	// more than promptLeaves are due, they are notified only at the rate at which the homes let a node connect to leaves.
+	promptLeaves = 256
+	gapPerLeaf   = 20 * time.Millisecond
+
+	// These limit the first notifications of leaves; see awaitFirstContact.
+	maxFirstContacts = 4
+	slowContact      = time.Second // a dropped SYN takes this long
+	slowContactPause = 20 * time.Second
+
+	// confirmationTime is how long a leaf has after its first fetch to confirm it unasked. Older leaves do so only in a
+	// large fleet.
+	confirmationTime = 200 * time.Millisecond
+)
+
+// requireLocked notifies w until it has a revision. x.mu is held.
+func (x *interest) requireLocked(w *watcher, revision uint64) {
+	w.needed = max(w.needed, revision)
+	if _, isNotifying := x.unconfirmed[w]; !isNotifying && w.confirmed < w.needed && x.tasks.Start(func() { x.notify(w) }) {
+		x.unconfirmed[w] = struct{}{}
+	}
+}
+
+// awaitTurn spaces the notifications of many leaves by gapPerLeaf. A leaf that confirms while it waits uses no turn.
+func (x *interest) awaitTurn(w *watcher) {
+	if !x.needsTurn(w) || !x.leafTurn.acquire(x.notifying) {
+		return
+	}
+	defer x.leafTurn.release()
+	if x.needsTurn(w) {
+		await.Sleep(x.notifying, gapPerLeaf)
+	}
+}
+
+func (x *interest) needsTurn(w *watcher) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return len(x.unconfirmed) > promptLeaves && x.isDueLeafLocked(w)
+}
+
+// isDueLeafLocked reports whether w is a live leaf that has declared its topics and lacks a revision. x.mu is held.
+func (x *interest) isDueLeafLocked(w *watcher) bool {
+	if x.selective[w.instance] == nil || w.confirmed >= w.needed {
+		return false
+	}
+	return x.deps.leaves.IsLeaf(w.name) && x.presenceOf(w.instance) == alive
+}
+
+// noteFetchLocked records that w has connected to this node. x.mu is held.
+func (w *watcher) noteFetchLocked() {
+	select {
+	case <-w.fetched:
+	default:
+		close(w.fetched)
+	}
+}
+
+// awaitFirstContact limits the concurrent notifications of leaves that have never confirmed a revision. Their homes tell
+// them to connect to this node anyway, and a notification needs a second connection, which competes with the first if
+// this node accepts slowly. A leaf that fetches while it waits needs no slot, so unresponsive leaves cannot delay it.
+func (x *interest) awaitFirstContact(w *watcher) (release func()) {
+	x.mu.Lock()
+	isFirst := w.confirmed == 0 && x.isDueLeafLocked(w)
+	grace := confirmationTime + x.gapLocked()
+	x.mu.Unlock()
+	if !isFirst {
+		return func() {}
+	}
+	if x.firstContacts.tryAcquire() {
+		return x.startFirstContact()
+	}
+	select {
+	case x.firstContacts <- struct{}{}:
+		return x.startFirstContact()
+	case <-w.fetched:
+		await.Sleep(x.notifying, grace)
+	case <-x.notifying.Done():
+	}
+	return func() {}
+}
+
+// startFirstContact returns the function that releases a slot that was just acquired. A slow notification suggests that
+// this node is short of capacity, so its slot stays unused for a while.
+func (x *interest) startFirstContact() (release func()) {
+	begun := time.Now()
+	return func() {
+		if time.Since(begun) < slowContact {
+			x.firstContacts.release()
+			return
+		}
+		time.AfterFunc(slowContactPause, x.firstContacts.release)
+	}
+}
+
+// gapLocked returns the pause between two notifications of one publisher. x.mu is held.
+func (x *interest) gapLocked() time.Duration {
+	return minGap + time.Duration(max(len(x.watchers), len(x.unconfirmed)))*gapPerPublisher
+}
+
+// notify runs until w has the revision that it needs or is retired.
+func (x *interest) notify(w *watcher) {
+	retry := newBackoff()
+	for {
+		release := x.awaitFirstContact(w)
+		x.awaitTurn(w)
+		x.mu.Lock()
+		revision := x.revision
+		presence := x.locate(&w.contact)
+		pause := x.gapLocked()
+		if presence == left {
+			x.retireLocked(w)
+		}
+		done := presence == left || w.confirmed >= w.needed
+		if done {
+			delete(x.unconfirmed, w)
+		}
+		x.mu.Unlock()
+		if done {
+			release()
+			return
+		}
+
+		if presence == alive && x.confirm(w, revision) {
+			retry.Reset()
+		} else {
+			// The publisher is down, not listed yet, or has not confirmed.
+			pause = retry.Next()
+		}
+		release()
+		if !await.Sleep(x.notifying, pause) {
+			return
+		}
+	}
+}
+
+// confirm tells w of a revision, and reports whether w has fetched it.
+func (x *interest) confirm(w *watcher, revision uint64) bool {
+	if x.notifying.Err() != nil {
+		return false // a call would start a dial that outlives it, for each leaf that was waiting for its turn
+	}
+	x.count.notified.Add(1)
+	_, err := x.call(x.notifying, w.instance, codec.TopicCall{Op: codec.TopicNotify, Number: revision})
+	if err != nil && !errors.Is(err, unicast.ErrNoListener) { // a node that has closed its topics publishes no more
+		return false
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	w.confirmed = max(w.confirmed, revision)
+	x.progress.Notify()
+	return true
+}
