@@ -2,11 +2,9 @@ package dial
 
 import (
 	"context"
-	"math"
 	"net"
 	"net/netip"
-	"slices"
-	"sync"
+	"os"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/net/dialrace"
@@ -49,13 +47,23 @@ func (d *Dialer) connect(ctx context.Context, q Request, addr netip.AddrPort, di
 	defer cancel()
 	patient := func(ctx context.Context) (timedConn, error) {
 		defer cancel()
-		release, err := window.acquire(ctx, overdue, q.isCallBack)
-		if err != nil {
-			return timedConn{}, &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(addr), Err: err}
+		for {
+			slot, err := window.acquire(ctx, q, overdue)
+			if err != nil {
+				return timedConn{}, &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(addr), Err: err}
+			}
+			turn, endTurn := ctx, func() {}
+			if slot.isThrottled {
+				turn, endTurn = context.WithTimeout(ctx, max(redialGap, overdue))
+			}
+			c, err := timed(turn)
+			isAnswered := isAnswer(turn, err)
+			endTurn()
+			slot.release(isAnswered)
+			if isAnswered || !slot.isThrottled {
+				return c, err
+			}
 		}
-		c, err := timed(ctx)
-		release(ctx.Err() == nil)
-		return c, err
 	}
 	if q.isCallBack { // the caller repeats its request
 		c, err := patient(ctx)
@@ -63,13 +71,13 @@ func (d *Dialer) connect(ctx context.Context, q Request, addr netip.AddrPort, di
 	}
 	fresh := func(ctx context.Context) (timedConn, error) {
 		for {
-			release, err := window.acquire(ctx, overdue, q.isCallBack)
+			slot, err := window.acquire(ctx, q, overdue)
 			if err != nil {
 				return timedConn{}, err
 			}
 			turn, endTurn := context.WithTimeout(ctx, redialGap)
 			c, err := timed(turn)
-			release(turn.Err() == nil)
+			slot.release(isAnswer(turn, err))
 			if err == nil {
 				endTurn()
 				return c, nil
@@ -85,100 +93,7 @@ func (d *Dialer) connect(ctx context.Context, q Request, addr netip.AddrPort, di
 	return c.Conn, c.took, nil
 }
 
-// window limits the concurrent dials of one address, so that the retries of links, call-backs and relayed callers do
-// not add up at a host that drops SYNs. Like TCP's congestion window, it shrinks to one dial when a dial is overdue,
-// and grows by one with each answer. It starts unlimited, and is forgotten soon after the last dial.
-type window struct {
-	users int // calls of connect; guarded by Dialer.mu
-
-	mu         sync.Mutex
-	size, used int
-	waiting    []chan struct{} // the newest is served first, because its caller has the most time left
-}
-
-const unlimited = math.MaxInt
-
-func newWindow() *window { return &window{size: unlimited} }
-
-func (d *Dialer) enterWindow(addr netip.AddrPort) *window {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.windows[addr] == nil {
-		d.windows[addr] = newWindow()
-	}
-	d.windows[addr].users++
-	return d.windows[addr]
-}
-
-// leaveWindow keeps the window for a while, because callers that have failed together also return together.
-func (d *Dialer) leaveWindow(addr netip.AddrPort) {
-	time.AfterFunc(redialGap, func() {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.windows[addr].users--
-		if d.windows[addr].users == 0 {
-			delete(d.windows, addr)
-		}
-	})
-}
-
-// acquire waits for a slot, which the dial holds until it calls release or redialGap has passed. A dial that starts
-// while the window is unlimited needs no slot, so that one lost SYN delays no other dial.
-func (w *window) acquire(ctx context.Context, overdue time.Duration, yields bool) (release func(isAnswered bool), _ error) {
-	granted, needsSlot := make(chan struct{}), false
-	w.update(func() {
-		switch needsSlot = w.size != unlimited; {
-		case !needsSlot:
-			close(granted)
-		case yields:
-			w.waiting = slices.Insert(w.waiting, 0, granted)
-		default:
-			w.waiting = append(w.waiting, granted)
-		}
-	})
-	free := sync.OnceFunc(func() {
-		w.update(func() {
-			if i := slices.Index(w.waiting, granted); i >= 0 {
-				w.waiting = slices.Delete(w.waiting, i, i+1)
-			} else if needsSlot {
-				w.used--
-			}
-		})
-	})
-	select {
-	case <-granted:
-	case <-ctx.Done():
-	}
-	if ctx.Err() != nil {
-		free()
-		return nil, ctx.Err()
-	}
-	shrink := time.AfterFunc(overdue, func() { w.update(func() { w.size = 1 }) })
-	expire, begun := time.AfterFunc(redialGap, free), time.Now()
-	return func(isAnswered bool) {
-		shrink.Stop()
-		if !isAnswered && needsSlot {
-			expire.Reset(synGap - time.Since(begun)) // impatient callers must not speed up the dials
-			return
-		}
-		expire.Stop()
-		w.update(func() {
-			if isAnswered && w.size != unlimited {
-				w.size++
-			}
-		})
-		free()
-	}, nil
-}
-
-// update applies a change, and grants the slots that are free afterwards.
-func (w *window) update(change func()) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	change()
-	for last := len(w.waiting) - 1; last >= 0 && w.used < w.size; last-- {
-		close(w.waiting[last])
-		w.waiting = w.waiting[:last]
-		w.used++
-	}
+// isAnswer reports whether the result of a dial came from the network. A dial can time out just before ctx does.
+func isAnswer(ctx context.Context, err error) bool {
+	return err == nil || ctx.Err() == nil && !os.IsTimeout(err)
 }

@@ -109,6 +109,10 @@ func (d *Dialer) dialThroughRelay(ctx context.Context, q Request, name string) (
 	if isLetDown(ctx, err) {
 		d.avoid(q.To, name)
 	}
+	if err == underlay.ErrNoWay && d.Transport.Leaf.Load() {
+		// The fault is at the member, so the other leaves are probably dialing it too.
+		d.throttle(d.Addr(q.To))
+	}
 	if err == mlnet.ErrNoAnswer {
 		// The relay may answer at another of its addresses.
 		d.Search(relay)

@@ -3,6 +3,7 @@
 package leaves
 
 import (
+	"context"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -65,8 +66,8 @@ func TestSlowCollectorIsNotStormed(t *testing.T) {
 		took := time.Since(begun)
 		time.Sleep(time.Minute) // nothing may keep dialing
 		t.Logf("%d SYNs, and all readings after %v", syns.Load(), took)
-		if syns.Load() > 4000 || took > 80*time.Second {
-			t.Error("want at most 4,000 SYNs and 80 s")
+		if syns.Load() > 2100 || took > 80*time.Second {
+			t.Error("want at most 2,100 SYNs and 80 s")
 		}
 	})
 }
@@ -91,5 +92,47 @@ func TestLargeFleetSpreadsItsFirstFetches(t *testing.T) {
 		}
 		w.within(350*time.Millisecond, "the readings arrive", func() bool { return in.count() == 20 })
 		must(t, w.known(in, time.Second))
+
+		// The notifications that a shutdown cancels must not dial.
+		time.Sleep(5 * time.Second)
+		dials := collector.Mail.Stats().Dials
+		must(t, collector.Shutdown(t.Context()))
+		if dials = collector.Mail.Stats().Dials - dials; dials > 150 {
+			t.Errorf("the shutdown has made %d dials", dials)
+		}
+	})
+}
+
+func TestNewCollectorDialsFewPublishers(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.quiet = true
+		w.members(1)
+		w.sensors(40)
+		collector, _ := w.collector(0)
+		time.Sleep(5 * time.Second)
+		must(t, w.known(w.listen(collector, "readings"), time.Second))
+		time.Sleep(5 * time.Second)
+		if dialed := collector.Mail.Stats().Dials; dialed > 10 {
+			t.Errorf("the collector has dialed %d of 40 publishers, which connect to it anyway", dialed)
+		}
+	})
+}
+
+func TestLeafFindsACollectorThatAcceptsAgain(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.quiet = true
+		w.members(2)
+		collector, _ := w.collector(0)
+		for i := range 12 { // the outages end at different phases of the retries
+			leaf := w.leaf(fmt.Sprint("dev-", i), device)
+			outage := 10*time.Second + time.Duration(i)*450*time.Millisecond
+			time.AfterFunc(outage, w.net.Firewall(collector.first, func(_ uint16, udp bool) bool { return udp }))
+			ctx, cancel := context.WithTimeout(t.Context(), outage+3*time.Second)
+			took := timed(func() { must(t, leaf.Mail.Send(ctx, "collector", "reading", nil)) })
+			cancel()
+			if took < outage {
+				t.Fatalf("the message has passed the firewall after %v", took)
+			}
+		}
 	})
 }
