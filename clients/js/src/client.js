@@ -4,7 +4,7 @@ import { FUNCTION, LIMIT, TEXT, TIME, TIMEOUT, check, optionsOf, rejectUnknown }
 import { NO_BYTES, Reply } from "./classes.js";
 import { Connection, DEFAULT_TIMEOUT } from "./connection.js";
 import { HANDLER, Listener, Subscription } from "./consumers.js";
-import { NOT_DELIVERED, ParleyError, UNKNOWN, atCaller, decodeFailures } from "./errors.js";
+import { NOT_DELIVERED, ParleyError, UNKNOWN, atCaller, decodePublished } from "./errors.js";
 import { Fanout } from "./fanout.js";
 import { JOBS_VERSION } from "./frames.js";
 import { Job, withHandle } from "./job-handle.js";
@@ -154,8 +154,7 @@ class Client {
     const message = outgoing({ type: "publish", topic }, body, options, this.#encode);
     if (!options?.confirm && !options?.acked && !options?.require) return this.#connection.sendQuiet(message);
     const { published } = await this.#connection.call(message);
-    const { nodes, groups, handled = [], complete, lacking = [], down = [], denied = [] } = published;
-    return { nodes, groups, handled, complete, failed: decodeFailures(published), lacking, down, denied };
+    return decodePublished(published);
   }
 
   /** @param {{timeout?: number}} [options] */

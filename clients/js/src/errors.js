@@ -55,6 +55,7 @@ export function textOf(thrown) {
 export function decodeError(fields, node, body) {
   const error = new ParleyError(fields.code ?? "internal", fields.message ?? "", fields.outcome);
   error.failed = decodeFailures(fields.receipt ?? fields.published ?? {});
+  if (fields.published) error.published = decodePublished(fields.published);
   error.node = node;
   if (fields.exit_code !== undefined) {
     error.exitCode = fields.exit_code;
@@ -64,10 +65,19 @@ export function decodeError(fields, node, body) {
 }
 
 /**
+ * Returns the receipt of a publish, including the empty lists that the protocol omits.
+ * @param {any} published
+ */
+export function decodePublished(published) {
+  const { nodes, groups, handled = [], complete, lacking = [], down = [], denied = [] } = published;
+  return { nodes, groups, handled, complete, failed: decodeFailures(published), lacking, down, denied };
+}
+
+/**
  * Returns the error of each receiver that the receipt of a broadcast or publish reports as failed.
  * @param {any} receipt
  */
-export function decodeFailures(receipt) {
+function decodeFailures(receipt) {
   const failures = Object.entries({ ...receipt.unreached, ...receipt.failed });
   return Object.fromEntries(failures.map(([name, f]) => [name, new ParleyError(f.code ?? "internal", f.error, f.outcome)]));
 }

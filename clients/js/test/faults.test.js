@@ -161,7 +161,8 @@ test("the receipt lists a subscriber that is down", async (t) => {
   await b.kill();
   await until(() => a.run("members").includes("failed"));
   assert.deepEqual((await client.publish("t", "", { confirm: true })).down, ["b"]);
-  await fails(client.publish("t", "", { acked: true }), "partial", NOT_DELIVERED);
+  const error = await fails(client.publish("t", "", { acked: true }), "partial", NOT_DELIVERED);
+  assert.deepEqual(error.published, { nodes: 0, groups: 0, handled: [], complete: false, failed: {}, lacking: [], down: ["b"], denied: [] });
 });
 
 test("a publisher waits for room, and hears of the loss", async (t) => {

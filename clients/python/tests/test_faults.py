@@ -51,7 +51,8 @@ class Finding(AsyncCase):
         b.kill()
         await until(lambda: "failed" in a.run("members"))
         self.assertEqual(await client.publish("t", confirm=True), parley.Published(0, 0, [], down=["b"]))
-        await self.fails(client.publish("t", acked=True), "partial", NOT_DELIVERED)
+        error = await self.fails(client.publish("t", acked=True), "partial", NOT_DELIVERED)
+        self.assertEqual(error.published, parley.Published(0, 0, [], complete=False, down=["b"]))
 
     async def test_client_stays_with_its_node(self) -> None:
         a = self.machine.agent("a")

@@ -9,6 +9,8 @@ class ParleyError extends Error {
   node;
   /** @type {Record<string, ParleyError>} */
   failed = {};
+  /** @type {import("./index.js").Published | undefined} */
+  published;
   /** @type {number | undefined} */
   exitCode;
   /** @type {Uint8Array | undefined} */

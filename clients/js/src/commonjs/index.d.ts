@@ -63,6 +63,8 @@ export class ParleyError extends Error {
   node: string | undefined;
   /** If the code is "partial", the error for each node that failed. */
   failed: Record<string, ParleyError>;
+  /** The receipt of a publish that failed because of its subscribers. Undefined for other errors. */
+  published: Published | undefined;
   /** If a request failed because its handler's command did, the command's exit code. Undefined if the agent or the receiver is too old. */
   exitCode: number | undefined;
   /** The standard output of that command, which may be empty. Undefined if `exitCode` is undefined. */
@@ -552,7 +554,7 @@ export interface Published {
   nodes: number;
   groups: number;
   handled: string[];
-  /** Whether `failed` and `lacking` are both empty. */
+  /** Whether `failed` and `lacking` are both empty. With `acked`, also false if all subscribers are down. */
   complete: boolean;
   /** An error for each receiver whose copy was dropped. */
   failed: Record<string, ParleyError>;

@@ -9,14 +9,14 @@ from ._client import Client, connect
 from ._errors import (
     HANDLER_FAILED, NOT_DELIVERED, UNKNOWN,
     AgentError, Error, HandlerError, JobCancelledError, JobFailedError, NoReceiverError, NoResultError, NotFoundError, PartialError,
-    RefusedError, TooLargeError, UsageError,
+    Published, RefusedError, TooLargeError, UsageError,
 )
 from ._handling import Never, NotNow
 from ._jobs import Job, JobStatus, StoredJob
 from ._listener import Listener
 from ._maps import Hold, Map, Watch
 from ._members import Member
-from ._messages import Message, Published, Receipt, Reply, Stored
+from ._messages import Message, Receipt, Reply, Stored
 from ._query import NodeResult
 from ._subscription import Subscription
 

@@ -12,7 +12,7 @@ from ._arguments import (
 )
 from ._changes import Changes
 from ._connection import Connection
-from ._errors import Error, decode_failures
+from ._errors import Error, Published, decode_published
 from ._forced_exit import limit_exit_time
 from ._frames import DEFAULT_TIMEOUT, Encode, encode_body, options, plain_template, publish_template, template
 from ._gateway import Gateway
@@ -22,7 +22,7 @@ from ._listener import Listener
 from ._map_access import MapAccess
 from ._maps import Map
 from ._members import Member, list_members
-from ._messages import Published, Receipt, Reply
+from ._messages import Receipt, Reply
 from ._query import NodeResult, Query, Target
 from ._receivers import CLEANUP_SECONDS, Handler, OnLagged, Receiver
 from ._session import Frame
@@ -234,9 +234,7 @@ class Client:
         if acked or require or confirm:
             more = message_options(headers, keep=keep, acked=acked, require=require)
             result, _ = await self._connection.call("publish", None, topic, data, timeout, more)
-            p = result["published"]
-            return Published(p["nodes"], p["groups"], p.get("handled", []), p["complete"], decode_failures(p),
-                             p.get("lacking", []), p.get("down", []), p.get("denied", []))
+            return decode_published(result["published"])
         if headers or keep:
             await self._send_quiet("publish", None, topic, data, timeout, message_options(headers, keep=keep))
         elif timeout != DEFAULT_TIMEOUT or not (lane := self._connection.publishes_with_room(len(data))):

@@ -1,10 +1,11 @@
-"""Errors, and the log that gets those without a caller."""
+"""Errors, the publish receipt that they carry, and the log for errors without a caller."""
 
 from __future__ import annotations
 
 import builtins
 import logging
 import time
+from dataclasses import dataclass, field
 from typing import Any
 
 NOT_DELIVERED = "NOT DELIVERED"
@@ -27,6 +28,8 @@ class Error(Exception):
     """The group member that received the message."""
     failed: dict[str, Error]
     """If the code is "partial", the error for each node that failed."""
+    published: Published | None
+    """The receipt of a publish that failed because of its subscribers. None for other errors."""
     exit_code: int | None
     """If a request failed because its handler's command did, the command's exit code. None if the agent or the receiver is too old."""
     output: bytes | None
@@ -44,6 +47,7 @@ class Error(Exception):
         self.outcome = outcome
         self.node = None
         self.failed = {}
+        self.published = None
         self.exit_code = None
         self.output = None
 
@@ -122,6 +126,25 @@ for _class in (Error, *_CODES):
     _class.__module__ = "parley"  # a traceback then shows the name to write after except
 
 
+@dataclass(frozen=True)
+class Published:
+    """The result of a publish: the numbers of target nodes and groups and, with acked, the receivers that handled it.
+
+    failed has an error for each receiver whose copy was dropped, and lacking lists the nodes that did not report their
+    subscribers in time. complete is true if both are empty, unless all subscribers of an acked publish are down. down lists
+    the subscribing nodes that are listed as failed, and denied lists those that the policy excludes.
+    """
+
+    nodes: int
+    groups: int
+    handled: list[str]
+    complete: bool = True
+    failed: dict[str, Error] = field(default_factory=dict)
+    lacking: list[str] = field(default_factory=list)
+    down: list[str] = field(default_factory=list)
+    denied: list[str] = field(default_factory=list)
+
+
 def failure(code: str, what: str, outcome: str, reason: object) -> Error:
     """Return the error of a message, worded like those of the agent."""
     return Error(code, f"{what} failed ({outcome}): {reason}", outcome)
@@ -142,7 +165,15 @@ def decode_error(fields: dict[str, Any], node: str | None = None, body: bytes = 
         error.exit_code = fields["exit_code"]
         error.output = body
     error.failed = decode_failures(fields.get("receipt") or fields.get("published") or {})
+    if fields.get("published"):
+        error.published = decode_published(fields["published"])
     return error
+
+
+def decode_published(p: dict[str, Any]) -> Published:
+    """Return the Published for the receipt of a publish."""
+    return Published(p["nodes"], p["groups"], p.get("handled", []), p["complete"], decode_failures(p),
+                     p.get("lacking", []), p.get("down", []), p.get("denied", []))
 
 
 def decode_failures(receipt: dict[str, Any]) -> dict[str, Error]:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Mapping
 
 from ._arguments import checked_headers, group_name
-from ._errors import Error
 from ._frames import encode_body, options
 
 _allocate = object.__new__
@@ -172,22 +171,3 @@ class Receipt:
 
     members: int
     handled: list[str]
-
-
-@dataclass(frozen=True)
-class Published:
-    """The result of a publish: the numbers of target nodes and groups and, with acked, the receivers that handled it.
-
-    failed has an error for each receiver whose copy was dropped, and lacking lists the nodes that did not report their
-    subscribers in time. complete is true if both are empty. down lists the subscribing nodes that are listed as failed,
-    and denied lists those that the policy excludes.
-    """
-
-    nodes: int
-    groups: int
-    handled: list[str]
-    complete: bool = True
-    failed: dict[str, Error] = field(default_factory=dict)
-    lacking: list[str] = field(default_factory=list)
-    down: list[str] = field(default_factory=list)
-    denied: list[str] = field(default_factory=list)

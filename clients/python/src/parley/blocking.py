@@ -18,13 +18,12 @@ from ._arguments import Key, Seconds, Timeout, call_timeout, message_options, re
 from ._blocking_parts import Hold, Job, Listener, Map, StoredJob, Subscription, Watch
 from ._client import Client as AsyncClient, connect as async_connect
 from ._engines import Engine, Engines
-from ._errors import Error
+from ._errors import Error, Published
 from ._frames import DEFAULT_TIMEOUT, Encode, encode_body
 from ._handler_threads import HandlerThreads, calling
 from ._jobs import StoredJob as AsyncStoredJob
 from ._listener import Listener as AsyncListener
 from ._loop_thread import inherited_error
-from ._messages import Published
 from ._query import NodeResult, Query, Target
 from ._receivers import Handler, OnLagged
 from ._signals import stop_on_signals
