@@ -220,11 +220,18 @@ type certificateRefusal struct {
 // noteRefusal records that the peer at addr rejects this node's certificate.
 func (v *verifier) noteRefusal(addr netip.AddrPort, certificate []byte, err *CertificateError) {
 	r := &certificateRefusal{Refusal{Node: addr.String(), Time: time.Now(), Reason: err.Reason, Remedy: err.Remedy}, certificate}
-	for _, other := range v.node.gossipers() {
+	members := v.node.gossipers()
+	refusals := make(map[netip.AddrPort]*certificateRefusal)
+	v.mu.Lock()
+	for _, other := range members {
+		refusals[other.Addr] = v.refusals[other.Addr]
 		if other.Addr == addr {
 			r.Node = other.Name
 		}
 	}
+	refusals[addr] = r
+	v.refusals = refusals
+	v.mu.Unlock()
 	v.lastRefusal.Store(r)
 	v.node.view.noteChange()
 }
@@ -243,4 +250,35 @@ func (v *verifier) refusal() Refusal {
 		return Refusal{}
 	}
 	return r.Refusal
+}
+
+// MajorityRefusal returns a Refusal if two or more members reject this member for the same reason, and they are at least
+// as many as the live members, including this one. Unlike Stats.Refusal, it remains set when another peer accepts it.
+func (a nodeAPI) MajorityRefusal() Refusal {
+	n := a.n
+	n.verifier.mu.Lock()
+	refusals := n.verifier.refusals // noteRefusal replaces the map instead of changing it
+	n.verifier.mu.Unlock()
+	if refusals == nil || n.isLeaf() {
+		return Refusal{}
+	}
+	alive := 0
+	var most Refusal
+	votes := make(map[string]int)
+	for _, m := range n.gossipers() {
+		switch r := refusals[m.Addr]; {
+		case m.Alive():
+			alive++
+		case r != nil && r.Node == m.Name && r.Time.After(m.Since) && bytes.Equal(r.certificate, n.certificate()):
+			// The member has not been alive since its refusal, so the refusal still applies.
+			votes[r.Reason]++
+			if votes[r.Reason] > votes[most.Reason] {
+				most = r.Refusal
+			}
+		}
+	}
+	if votes[most.Reason] < max(alive, 2) { // one member's report cannot be verified
+		return Refusal{}
+	}
+	return most
 }

@@ -40,9 +40,10 @@ type verifier struct {
 	checking  await.Mutex // held by checkCertificates; guards lastCheck
 	lastCheck fullCheck
 
-	mu         sync.Mutex                         // guards this block
-	missing    map[identity.Fingerprint]time.Time // see noteMissing
-	rejections []listedRejection                  // the latest last
+	mu         sync.Mutex                             // guards this block
+	missing    map[identity.Fingerprint]time.Time     // see noteMissing
+	rejections []listedRejection                      // the latest last
+	refusals   map[netip.AddrPort]*certificateRefusal // the latest of each member
 }
 
 func newVerifier(n *Node) *verifier {

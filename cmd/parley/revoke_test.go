@@ -143,3 +143,20 @@ func TestRevokeLiftsNothingUnseen(t *testing.T) {
 	h.identityFile("ca", "revoked", "node:a\n")
 	h.says(0, []string{"accepts node:b, node:c again", "2 revocations"}, append(publish, "f")...)
 }
+
+func TestMembersThatAreRevokedTogetherAreNotReady(t *testing.T) {
+	h := newHost(t)
+	one, _, _ := h.securedTrio()
+	h.issued("node4")
+	h.secured("node4", "--join", one.addr)
+	h.becomes("node2", "node4", "alive")
+	h.becomes("node3", "node4", "alive")
+	h.must("ca", "revoke", "node3", "node4", "--agent", "node1", "--timeout", "1m")
+	for _, name := range []string{"node3", "node4"} {
+		eventually(t, name+" is not ready", func() bool {
+			r := h.do("info", "--ready", "--agent", name)
+			return r.code != 0 && strings.Contains(r.out+r.err, "this node is revoked, and at least half")
+		})
+	}
+	h.must("info", "--ready", "--agent", "node1")
+}

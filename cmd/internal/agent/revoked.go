@@ -7,10 +7,11 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // A node learns of its revocation only from a peer's rejection, which it cannot verify. The agent therefore keeps
-// running, logs the rejection, and reports that it is not ready until a member accepts it.
+// running, logs the rejection, and reports that it is not ready while no member accepts it, or half of them reject it.
 
 const (
 	revokedInterval = time.Second // at least, between the checks for the log
@@ -26,14 +27,19 @@ func isRevoked(s cluster.Stats, isLeaf bool) bool {
 // whyRevoked returns the cause and its remedy, or "".
 func (a *Agent) whyRevoked() string {
 	s := a.Cluster.Stats()
+	evidence := "no member accepts it"
 	if !isRevoked(s, a.Cluster.Reach().Leaf) {
-		return ""
+		// Members that were revoked together still accept each other.
+		s.Refusal, evidence = friend.Of(a.Cluster).MajorityRefusal(), "at least half of the members that respond agree"
+		if !isCalledRevoked(s) {
+			return ""
+		}
 	}
 	remedy := s.Refusal.Remedy
 	if own := senderOf(a.Cluster); own.hasCharter {
 		remedy = fmt.Sprintf(`if it belongs to the cluster, run "parley ca invite %s" on the machine that has the CA, and restart the agent with that invitation as --join`, own.name)
 	}
-	return fmt.Sprintf("%s reports that this node is revoked, and no member accepts it; %s", display.Word(s.Refusal.Node), remedy)
+	return fmt.Sprintf("%s reports that this node is revoked, and %s; %s", display.Word(s.Refusal.Node), evidence, remedy)
 }
 
 // watchRevoked tells the log and systemd when that state begins and ends, until a.ctx ends.
@@ -45,7 +51,6 @@ func (a *Agent) watchRevoked() {
 		changed = a.Cluster.GroupsChanged()
 		checked = time.Now()
 
-		// Members that were revoked together still answer each other.
 		why := a.whyRevoked()
 		if s := a.Cluster.Stats(); isCalledRevoked(s) && why == "" && time.Since(warned) > hearsayInterval {
 			a.log.Warn(`a peer reports that this node is revoked; check with "parley ca list"`, "peer", s.Refusal.Node)

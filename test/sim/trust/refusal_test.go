@@ -1,0 +1,54 @@
+//go:build integration
+
+package trust
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
+)
+
+func (m *machine) isOutvoted() bool {
+	return strings.Contains(friend.Of(m.Cluster).MajorityRefusal().Reason, "revoked")
+}
+
+func TestRevocationReportsCountOnlyIfHalfOfTheMembersAgree(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a := w.withFiles("a", identity.Leaf{}).on()
+		start := func(name string) *machine { return w.withFiles(name, identity.Leaf{}, a).on() }
+		b, c, d := start("b"), start("c"), start("d")
+		w.settle(a, b, c, d)
+		expect := func(when string, want bool) {
+			t.Helper()
+			time.Sleep(time.Minute)
+			for range 120 {
+				time.Sleep(time.Second)
+				if c.isOutvoted() != want || d.isOutvoted() != want || a.isOutvoted() {
+					t.Fatalf("%s: a %t, c %t, d %t", when, a.isOutvoted(), c.isOutvoted(), d.isOutvoted())
+				}
+			}
+		}
+		a.write("revoked", "node:c\nnode:d\n")
+		expect("one member rejects them", false)
+		b.write("revoked", "node:c\nnode:d\n")
+		expect("two members reject them", true)
+		a.write("revoked", "# nobody\n")
+		b.write("revoked", "# nobody\n")
+		expect("the revocation is lifted", false)
+		w.cut(a, b)
+		expect("the same members are unreachable", false)
+	})
+}
+
+// A charter also replaces the gossip key, which must not hide the reason from the revoked members.
+func TestMembersThatACharterRevokesTogetherLearnOfIt(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		all := w.found("a", "b", "c", "d", "e")
+		w.decide(w.desk, all[0], func() error { return errors.Join(w.desk.Revoke("d"), w.desk.Revoke("e")) })
+		w.within(time.Minute, "both know", func() bool { return all[3].isOutvoted() && all[4].isOutvoted() })
+	})
+}
