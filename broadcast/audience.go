@@ -63,7 +63,7 @@ func (b *Broadcaster) knownAudience(ctx context.Context, group string) (audience
 // notePartial adds the entry for the nodes that could not be looked up, if err reports that there may be some.
 func (a *audience) notePartial(err error) {
 	if errors.Is(err, wiring.ErrPartialView) {
-		a.addUnreached(cmp.Or(a.group, allNodes), &partialViewError{"this node is a leaf that cannot reach any home", err})
+		a.addUnreached(cmp.Or(a.group, allNodes), &partialViewError{wiring.WhyPartial(err), err})
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // Errors to test for with errors.Is. Methods wrap them with the operation and the node concerned.
@@ -162,7 +163,7 @@ type LookupError struct {
 	Since     time.Time // for ErrLeft, ErrFailed and ErrUnproven: when that happened, by the local clock, if known
 	Instance  uint64    // for ErrLeft, ErrFailed, ErrUnproven and ErrNoService: the instance of the node
 	Refusal   Refusal   // for ErrUnknownNode, ErrFailed, ErrEmptyGroup and ErrNotFetched: set if peers reject this node's certificate, the likely cause
-	NoHome    bool      // for ErrFailed and ErrNotFetched: this node is a leaf without a home, so it cannot look up nodes, and lists those that it cannot reach as failed
+	NoHome    bool      // for ErrFailed and ErrNotFetched: this node is a leaf without a home, so it cannot look up nodes, and lists those that it cannot reach as failed; also set if an observer cannot ask the members that would know
 	Similar   []string  // for ErrUnknownNode and ErrEmptyGroup: live nodes and groups with similar names, closest match first; may be omitted while many lookups fail in a large cluster
 	Elsewhere string    // for ErrNoService: the advertised endpoint, if Config.Endpoints and EndpointDomains do not allow it
 	Offers    []string  // for ErrNoService: up to 16 services that the node does offer, sorted
@@ -204,6 +205,8 @@ func (e *LookupError) Reason() string {
 		return fmt.Sprintf("cannot look it up, because %s %s", e.Refusal.Node, e.Refusal.Reason)
 	case e.Refusal.Node != "":
 		return fmt.Sprintf("%v, or only appears so because %s %s", e.Err, e.Refusal.Node, e.Refusal.Reason)
+	case errors.As(e.Err, new(wiring.ObserverGap)):
+		return fmt.Sprintf("cannot look it up, because %v", e.Err)
 	case e.NoHome:
 		return fmt.Sprintf("cannot look it up, because %v", dial.ErrNoHome)
 	case len(e.Similar) > 0:

@@ -195,6 +195,7 @@ type joiner struct {
 	firstJoin         atomic.Pointer[time.Time]        // when the node first tried a seed
 	seedJoins         atomic.Int32                     // see beginSeedJoin
 	caughtUp          atomic.Bool                      // see catchUpAt
+	catchUpFailed     atomic.Bool                      // no member has answered catchUpOnDemand
 	responders        sync.Map                         // a CancelFunc for each name that the node answers mDNS queries for
 	rejoinNow         chan struct{}                    // buffered: wakes rejoin
 	exchangeNow       chan netip.AddrPort              // buffered: the peer for the next exchange of rejoin

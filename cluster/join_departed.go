@@ -237,6 +237,7 @@ func (j *joiner) catchUpOnDemand(ctx context.Context, target string) bool {
 		}
 		n.log.Debug("cannot fetch the list of departed nodes", "addr", addr.String(), "err", err)
 	}
+	j.catchUpFailed.Store(true)
 	return false
 }
 

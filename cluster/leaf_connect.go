@@ -225,6 +225,10 @@ type homeConn struct {
 	// It is closed once this node's identity has changed.
 	listAgain <-chan struct{}
 
+	// referrals has the homes of the live leaves that this home does not serve, by key. Only an observer gets them,
+	// and the map is nil on a leaf.
+	referrals map[string][]string
+
 	// Only a leaf uses this block.
 	place        place
 	record       []byte          // this node's, as the home has it

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -260,10 +261,13 @@ func (a nodeAPI) Track(target string) (release func()) {
 
 func (a nodeAPI) AwaitTracked(ctx context.Context, target string) error {
 	err := a.n.demand.await(ctx, target, "")
-	if err == nil && !a.n.joiner.catchUpOnDemand(ctx, target) {
-		return fmt.Errorf("%w: no member reported the nodes that are down", wiring.ErrPartialView)
+	if err != nil && !errors.Is(err, wiring.ErrDownUnknown) {
+		return err
 	}
-	return err
+	if !a.n.joiner.catchUpOnDemand(ctx, target) {
+		return fmt.Errorf("%w: %w", wiring.ErrPartialView, wiring.ErrDownUnknown)
+	}
+	return nil
 }
 
 func (a nodeAPI) IsCutOff() bool {

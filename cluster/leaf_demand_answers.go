@@ -3,9 +3,11 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -31,17 +33,37 @@ func (unansweredError) AwaitsHome() {}
 func (d *demand) gapLocked(target string, isAnswered bool) *LookupError {
 	n := d.node
 	isHomeless := n.homes.isHomelessLocked()
-	watchesNoHome := n.settings.Observer && len(n.presence.watches) > 0 && len(n.presence.conns) == 0 && !n.presence.isConnectingLocked()
 	switch {
 	case isHomeless && !isAnswered && time.Since(n.homes.lostAt) <= n.presence.grace():
 		// The leaf has just started or is changing homes, so the reader should wait for the next home.
-	case isHomeless || watchesNoHome || n.homes.isFormerLeafLocked():
+	case isHomeless || n.homes.isFormerLeafLocked():
 		// An earlier answer does not help, because it omits the nodes that have joined since.
 		return &LookupError{Node: target, NoHome: true, Refusal: n.refusalIfAloneLocked(), Err: unansweredError{noHome: true}}
+	case isAnswered && n.settings.Observer && !n.publisher.saysLeafLocked():
+		return n.observerGapLocked(target)
 	case isAnswered && (!n.publisher.saysLeafLocked() || n.presence.hasListLocked()):
 		return nil
 	}
 	return &LookupError{Node: target, Err: unansweredError{}}
+}
+
+// observerGapLocked is demand.gapLocked for an observer that is not a leaf, once it has stopped waiting for answers.
+// n.mu is held.
+func (n *Node) observerGapLocked(target string) *LookupError {
+	name := target
+	if target == "*" || codec.IsGroup(target) {
+		name = ""
+	}
+	var why wiring.ObserverGap
+	switch {
+	case n.presence.missesLeavesLocked(name):
+		why = wiring.ErrHomesUnreachable
+	case name != "" && n.joiner.catchUpFailed.Load() && !n.joiner.caughtUp.Load() && !n.presence.watchesAnyLocked():
+		why = wiring.ErrDownUnknown
+	default:
+		return nil
+	}
+	return &LookupError{Node: target, NoHome: true, Refusal: n.refusalIfAloneLocked(), Err: fmt.Errorf("%w%.0w", why, unansweredError{noHome: true})}
 }
 
 // gap is gapLocked for the arguments of Node.FetchServices. It registers their selector.

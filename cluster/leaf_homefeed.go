@@ -15,7 +15,8 @@ import (
 )
 
 // A home feeds its leaves the member list, and the members that watch it its leaves, as far as each client has selected
-// them (leaf_audience.go). An observer that watches it also gets the nodes that are down, which gossip omits.
+// them (leaf_audience.go). An observer that watches it also gets the nodes that are down, which gossip omits, and
+// referrals to the homes of the other leaves, from which it can tell whether an unreachable home hides any.
 //
 // No entry is queued. The home notes which instances have changed, and writes their present
 // state when the connection has room. So a slow client costs bounded memory, and a failure that is over by then costs
@@ -108,7 +109,7 @@ func (hs *homeServer) feedsLocked(c *client, r *roster.Record) bool {
 	if c.record.Leaf {
 		return !r.Observer && r.Key != c.record.Key && c.accepts(r)
 	}
-	return hs.leaves[r.Key] != nil || c.listsDown() && !r.Alive() && c.accepts(r)
+	return hs.leaves[r.Key] != nil || c.listsDown() && (!r.Alive() || r.Leaf && !r.Observer) && c.accepts(r)
 }
 
 // bucketSums returns the digests of that list. Goodbyes do not count, since nodes forget them at different times.
@@ -228,8 +229,8 @@ func (hs *homeServer) tellLocked(previous, replaced, r *roster.Record) {
 	for c := range hs.node.audience.ofLocked(r.Name, records) {
 		if c.record.Leaf {
 			c.noteChangeLocked(before, r)
-		} else if hs.feedsLocked(c, r) && (!r.Alive() || !hs.node.audience.isSelectedLocked(c, r.Name)) {
-			c.noteChangeLocked(told{}, r) // tellWatchersLocked covers the live leaves that still match
+		} else if hs.feedsLocked(c, r) && (!r.Alive() || hs.leaves[r.Key] == nil || !hs.node.audience.isSelectedLocked(c, r.Name)) {
+			c.noteChangeLocked(told{}, r) // tellWatchersLocked covers this home's live leaves that still match
 		}
 	}
 	if anyIsMember(records) {
@@ -288,6 +289,8 @@ func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 		}
 		if r := hs.node.table.Get(key); r != nil && !r.Alive() && c.listsDown() && c.accepts(r) {
 			hs.describeDown(&entry, r, c)
+		} else if r.Alive() && !r.Observer && !entry.Alive && c.listsDown() && hs.node.audience.isSelectedLocked(c, r.Name) {
+			entry.Homes = r.HomeList.Homes // a referral
 		}
 		// A change may have been undone while it waited.
 		if isNews {

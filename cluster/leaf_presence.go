@@ -138,6 +138,7 @@ func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 	delete(hc.claimed, entry.Key)
 	delete(hc.unlisted, entry.Key)
 	delete(hc.vouches, entry.Key)
+	hc.noteReferralLocked(entry)
 	r = cmp.Or(r, n.table.Get(entry.Key))
 	if r == nil && entry.Alive && n.demand.isInStepLocked(hc) && n.limiter.Allow("list again "+hc.name, listAgainRate) {
 		hc.conn.Close() // this node has forgotten the record sooner than the home; the next connection compares the lists
@@ -200,6 +201,7 @@ func (pr *presence) forgetLocked(key string) {
 	for _, hc := range pr.conns {
 		delete(hc.vouches, key)
 		delete(hc.claimed, key)
+		delete(hc.referrals, key)
 	}
 	delete(pr.unvouched, key)
 	pr.stopListeningLocked(key)

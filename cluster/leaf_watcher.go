@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/control"
@@ -89,6 +90,7 @@ func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWat
 	defer context.AfterFunc(ctx, hc.conn.Close)()
 	n.mu.Lock()
 	w.conn = hc
+	hc.referrals = make(map[string][]string)
 	pr.addConnLocked(hc)
 	n.mu.Unlock()
 	hc.conn.Send(wire.FrameFollow, nil)
@@ -107,6 +109,46 @@ func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWat
 func (pr *presence) isConnectingLocked() bool {
 	for _, w := range pr.watches {
 		if !w.failed && w.conn == nil {
+			return true
+		}
+	}
+	return false
+}
+
+// noteReferralLocked updates hc.referrals from an entry. Node.mu is held.
+func (hc *homeConn) noteReferralLocked(entry wire.Entry) {
+	delete(hc.referrals, entry.Key)
+	if hc.referrals != nil && entry.Down == 0 && len(entry.Homes) > 0 && len(hc.referrals) < roster.MaxLeaves {
+		hc.referrals[entry.Key] = entry.Homes
+	}
+}
+
+// missesLeavesLocked reports whether this observer may lack a selected leaf because none of that leaf's homes responds.
+// If name is not empty, only the leaf with that name counts. Node.mu is held.
+func (pr *presence) missesLeavesLocked(name string) bool {
+	n := pr.node
+	responding := make(map[string]bool)
+	hasReferrals := false
+	for _, hc := range pr.conns {
+		if !hc.conn.IsLate() || hc.listed && n.demand.isInStepLocked(hc) {
+			responding[hc.name] = true
+			hasReferrals = hasReferrals || hc.level >= wire.LevelDown
+		}
+	}
+	responds := func(home string) bool { return responding[home] }
+	for _, hc := range pr.conns {
+		for key, homes := range hc.referrals {
+			if !slices.ContainsFunc(homes, responds) && !n.table.Get(key).Alive() && (name == "" || name == roster.NameOf(key)) {
+				return true
+			}
+		}
+	}
+	if hasReferrals || pr.isConnectingLocked() {
+		return false
+	}
+	// Without referrals, any home that does not respond may be the only one of some leaf.
+	for key := range pr.watches {
+		if home := n.table.Get(key); home != nil && !responds(home.Name) && n.verifier.mayBeHome(home) {
 			return true
 		}
 	}

@@ -45,6 +45,24 @@ type FleetSizer interface {
 // others may exist. Such an error never matches the errors for an unknown node or an empty group.
 var ErrPartialView = errors.New("other nodes may exist, but could not be looked up")
 
+// ObserverGap is the cause of an observer's ErrPartialView.
+type ObserverGap string
+
+const (
+	ErrHomesUnreachable ObserverGap = "this node cannot reach the homes of some leaves"
+	ErrDownUnknown      ObserverGap = "no member reported which nodes are down"
+)
+
+func (g ObserverGap) Error() string { return string(g) }
+
+// WhyPartial describes the cause of an error that matches ErrPartialView.
+func WhyPartial(err error) string {
+	if gap, ok := errors.AsType[ObserverGap](err); ok {
+		return string(gap)
+	}
+	return "this node is a leaf that cannot reach any home"
+}
+
 // NodeCounts are the nodes of a cluster by status.
 type NodeCounts struct{ Alive, Left, Failed int }
 

@@ -43,7 +43,7 @@ const (
 const (
 	LevelBase  = 0 // the frames above
 	LevelFleet = 1 // the frames from FirstFleetFrame on
-	LevelDown  = 2 // Entry.Down, and entries about the nodes that are down for observers
+	LevelDown  = 2 // Entry.Down, and entries about the nodes that are down or have other homes for observers
 
 	LevelCurrent = LevelDown
 )
@@ -343,7 +343,7 @@ func ParseFollow(b []byte) (*Follow, error) {
 type Entry struct {
 	Key         string
 	Alive       bool
-	Homes       []string // of a leaf; only to leaves, and with Down to observers
+	Homes       []string // of a leaf; only to leaves, and to observers unless Alive is set
 	Record      []byte   // empty: unchanged
 	Certificate []byte   // in DER, if the record's seal only names it
 	HomeList    []byte   // only to members

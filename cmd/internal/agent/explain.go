@@ -105,7 +105,7 @@ func explain(ctx context.Context, own sender, op string, to api.SendOptions, err
 		return api.CodeRefused, why, next
 	case lacksHome(err):
 		why, next = explainIsolation(err)
-		return api.CodeNodeFailed, why, api.Advise("%s, or wait for a home with %s", next, api.OptionWait)
+		return api.CodeNodeFailed, why, api.Advise("%s, or wait with %s", next, api.OptionWait)
 	case errors.Is(err, cluster.ErrFailed) && outcomeOf(err) == api.Unknown:
 		return api.CodeNodeFailed, "it has failed" + ago(err), adviseUnknown(to)
 	case errors.Is(err, cluster.ErrFailed):

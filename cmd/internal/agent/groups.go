@@ -25,7 +25,7 @@ const groupQueries = 64
 
 // Groups lists the members of one group, or of all that nodes have entered if group is empty.
 // A member that does not report its figures has an Error. So has a node that may be a member
-// and whose services are overdue; in the list of all groups its Group is "?". A leaf without a home adds such a row
+// and whose services are overdue; in the list of all groups its Group is "?". A node with a partial view adds such a row
 // with the Node "*" for the members that it cannot look up.
 func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, error) {
 	if group == "" {
@@ -35,7 +35,7 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 			return nil, err
 		}
 	}
-	n.awaitTarget(ctx, group)
+	gap := n.tracker().AwaitTracked(ctx, group)
 	unknown := n.fetchMembership(ctx, group)
 	groups := n.Cluster.Groups()
 	if group != "" {
@@ -81,8 +81,8 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 	for _, node := range unknown {
 		all = append(all, api.GroupMember{Group: cmp.Or(group, "?"), Node: node, Error: "it has not sent its services yet, so its groups are unknown"})
 	}
-	if n.tracker().IsCutOff() {
-		all = append(all, api.GroupMember{Group: cmp.Or(group, "?"), Node: "*", Error: wiring.ErrPartialView.Error() + ": " + whyCutOff})
+	if errors.Is(gap, wiring.ErrPartialView) || n.tracker().IsCutOff() {
+		all = append(all, api.GroupMember{Group: cmp.Or(group, "?"), Node: "*", Error: wiring.ErrPartialView.Error() + ": " + wiring.WhyPartial(gap)})
 	}
 	return all, nil
 }

@@ -187,7 +187,7 @@ func diagnose(failed failure, outboxAt string) (code api.Code, why string, next 
 	case refusal.Node != "": // the host may be healthy
 		why, next = "this node cannot reach it, and "+refusal.Node+" "+refusal.Reason, api.Advise("%s", refusal.Remedy)
 	case errors.Is(err, wiring.ErrPartialView):
-		why, next = "this node is a leaf that cannot reach any home", api.Advise("check this machine's network and the members")
+		why, next = wiring.WhyPartial(err), api.Advise("check this machine's network and the members")
 	case errors.Is(err, cluster.ErrUnknownNode):
 		why, next = "this agent knows no node of that name", api.Advise("start that node, or compare --outbox-at with %s", api.Command("members"))
 	case errors.Is(err, cluster.ErrLeft):

@@ -5,6 +5,8 @@ package leaves
 import (
 	"context"
 	"errors"
+	"fmt"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -155,5 +157,69 @@ func TestFormerLeafKeepsItsPartialViewAcrossOfflineRestarts(t *testing.T) {
 			device.process.Kill()
 			heal()
 		}
+	})
+}
+
+func TestObserverThatReachesSomeHomes(t *testing.T) {
+	for _, lost := range []int{1, 2} {
+		simulate(t, func(t *testing.T, w *world) {
+			till := func(cfg *parley.Config) { cfg.Cluster.Tags = map[string]string{"role": "till"} }
+			for i := range 4 {
+				w.member(fmt.Sprint("hub", i), w.recordBroadcasts)
+			}
+			for i := range 8 {
+				w.leaf(fmt.Sprint("other", i)) // so that every member is a home
+			}
+			device := w.leaf("device", w.recordBroadcasts, till)
+			server := w.member("server", w.recordBroadcasts, till, func(cfg *parley.Config) { cfg.Cluster.MaxLeaves = -1 })
+			time.Sleep(time.Minute)
+			observer := w.prepare("command", false, asObserver, func(cfg *parley.Config) { cfg.Seeds = []string{server.Addr()} })
+			listed, _ := server.Cluster.Member("device")
+			for _, name := range listed.Homes[:lost] {
+				w.net.Add(simnet.Fault{Cut: true, Hits: func(a, b netip.Addr) bool {
+					home := w.named(name).first
+					return a == home && b == observer.first || a == observer.first && b == home
+				}})
+			}
+			must(t, observer.Join(t.Context()))
+			r, err := observer.Broadcast.To(t.Context(), "@role=till", "prices", nil)
+			must(t, err)
+			sendErr := observer.Mail.Send(t.Context(), "device", "hello", nil)
+			for _, err := range []error{r.Complete(), sendErr} {
+				if lost == 1 && (err != nil || !device.has("prices ")) || lost == 2 && !errors.Is(err, wiring.ErrPartialView) {
+					t.Errorf("without %d of the device's 2 homes: %v", lost, err)
+				}
+			}
+			if err := observer.Mail.Send(t.Context(), "nobody", "hello", nil); !errors.Is(err, cluster.ErrUnknownNode) {
+				t.Errorf("got %v, want an unknown node", err)
+			}
+
+			must(t, device.Shutdown(t.Context()))
+			time.Sleep(time.Second)
+			_, err = observer.Cluster.GroupMembers("@role=till")
+			must(t, err)
+		})
+	}
+}
+
+func TestObserverDoesNotCallANodeUnknownIfNoMemberListsThoseThatAreDown(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(2)[1].process.Kill()
+		time.Sleep(10 * time.Minute)
+		observer := w.member("command", asObserver)
+		send := func(to string, want error) {
+			t.Helper()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_ = wiring.LeafTrackerOf(observer.Cluster).AwaitTracked(ctx, to)
+			if err := observer.Mail.Send(ctx, to, "hello", nil); !errors.Is(err, want) {
+				t.Errorf("got %v, want %v", err, want)
+			}
+		}
+		heal := w.cut(observer)
+		send("hub1", wiring.ErrPartialView)
+		heal()
+		send("hub1", cluster.ErrFailed)
+		send("nobody", cluster.ErrUnknownNode)
 	})
 }
