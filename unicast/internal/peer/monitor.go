@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/underlay"
@@ -330,7 +331,7 @@ func (l *Link) Suspect(silence time.Duration) {
 }
 
 // timeForSlowPeer returns how much longer a silent link may take to answer before a new connection is tried. It is zero
-// unless this node is a leaf of a large fleet, and the member's host has acknowledged all that was sent. The path works
+// unless this node is a leaf of a large fleet, and the member's host keeps acknowledging what is sent. The path works
 // then, and new handshakes from all leaves would turn a short stall of the member into a lasting one. If the member is
 // frozen, the homes report its failure.
 func (l *Link) timeForSlowPeer() time.Duration {
@@ -338,7 +339,7 @@ func (l *Link) timeForSlowPeer() time.Duration {
 	if window == 0 || l.Spliced || l.pool.leaves.IsLeaf(l.peer.name) {
 		return 0
 	}
-	if progress := l.Progress(); progress.Acknowledged == 0 || progress.Pending > 0 {
+	if progress := l.Progress(); progress.Acknowledged == 0 || progress.Pending > 0 && friend.Of(l.Conn).Retransmissions() > 0 {
 		return 0
 	}
 	return 2 * window

@@ -240,3 +240,24 @@ func TestStalledMemberOfAFleetKeepsItsLink(t *testing.T) {
 		sleep(time.Minute)
 	})
 }
+
+func TestOnlyLostDataEndsThePatienceWithAStalledMember(t *testing.T) {
+	withPool(t, func(f *fixture) {
+		f.pool.fleet = fleetOf10000{}
+		r := f.start("a")
+		f.degrade(r.host, simnet.Fault{Latency: 20 * time.Millisecond})
+		l := f.connect(Calls, "a")
+		go r.host.Stall(5 * time.Second)
+		sleep(time.Second)
+		_ = l.ping(l.ctx, time.Millisecond)
+		if l.Suspect(time.Second); l.IsRetired() {
+			f.Error("data in flight has retired the link")
+		}
+		f.partition(r.host)
+		_ = l.ping(l.ctx, time.Second)
+		if l.Suspect(time.Second); !l.IsRetired() {
+			f.Error("lost data has not retired the link")
+		}
+		sleep(5 * time.Second)
+	})
+}
