@@ -168,7 +168,7 @@ func (c *Call) findWayLocked() bool {
 	return ok
 }
 
-// enterLinkLocked enters the link to env.To, if that is open and direct and the peer is known to read the message.
+// enterLinkLocked enters the link to env.To, if that is open, direct and not stalled, and the peer is known to read the message.
 func (c *Call) enterLinkLocked() bool {
 	if c.m.groups.isSelf(c.env.To) {
 		return false
@@ -177,7 +177,7 @@ func (c *Call) enterLinkLocked() bool {
 	if l == nil {
 		return false
 	}
-	if l.Via != "" || !c.env.Headers.IsZero() && l.KnownProtocol() < protocol.LevelHeaders {
+	if l.Via != "" || l.IsStalled() || !c.env.Headers.IsZero() && l.KnownProtocol() < protocol.LevelHeaders {
 		l.Release()
 		return false
 	}

@@ -20,7 +20,10 @@ const (
 	maxUnknown = 2
 )
 
-var errSlowConnect = fmt.Errorf("no connection within %v", connectWait)
+var (
+	errSlowConnect = fmt.Errorf("no connection within %v", connectWait)
+	errStalled     = fmt.Errorf("no reply to a ping within %v", connectWait)
+)
 
 // afterLoss says what happens to a job whose connection breaks after it was written.
 type afterLoss uint8
@@ -383,6 +386,10 @@ func roundTripOf(l *peer.Link) time.Duration {
 // connect returns a connection to node within connectWait. Release must follow.
 func (g *groups) connect(ctx context.Context, node string) (*peer.Link, *Error) {
 	if l := g.m.pool.Enter(peer.Calls, node); l != nil {
+		if l.IsStalled() && !l.Responds(ctx, connectWait) {
+			l.Release()
+			return nil, notDelivered(l.Endpoint.URL, errStalled)
+		}
 		return l, nil
 	}
 	brief, cancel := context.WithTimeout(ctx, connectWait)

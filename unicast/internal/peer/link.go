@@ -60,6 +60,8 @@ type Link struct {
 	protocol atomic.Int32  // see KnownProtocol
 	relaying atomic.Int64  // bytes; see EnterRelay
 
+	stalledAt atomic.Pointer[time.Time] // see IsStalled
+
 	// pool.mu guards these.
 	isRetired bool
 	evicted   bool           // another link has its slot

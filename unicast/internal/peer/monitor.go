@@ -94,6 +94,7 @@ func (m *monitor) check() {
 	isMoot := func() bool { return ctx.Err() != nil || m.lastHeard().After(began) }
 	if err != nil && l != nil && !isMoot() {
 		if patience := l.timeForSlowPeer(); patience > 0 {
+			l.stalledAt.Store(&began)
 			err = l.ping(ctx, patience)
 		}
 	}
@@ -316,6 +317,7 @@ func (l *Link) Suspect(silence time.Duration) {
 		return // the call's time was too short for the link
 	}
 	if l.timeForSlowPeer() > 0 {
+		l.stalledAt.Store(new(time.Now().Add(-silence)))
 		return // the monitor decides
 	}
 	if silence >= suspectTime && !l.Spliced {
@@ -343,6 +345,17 @@ func (l *Link) timeForSlowPeer() time.Duration {
 		return 0
 	}
 	return 2 * window
+}
+
+// IsStalled reports whether l is silent, and stays open only because of timeForSlowPeer.
+func (l *Link) IsStalled() bool {
+	since := l.stalledAt.Load()
+	return since != nil && !l.Conn.LastRead().After(*since)
+}
+
+// Responds reports whether the peer answers a ping on l within timeout.
+func (l *Link) Responds(ctx context.Context, timeout time.Duration) bool {
+	return l.ping(ctx, timeout) == nil
 }
 
 // maySkipCheck reports whether a check can wait. In a large fleet, the pings on idle links would cost a collector more
