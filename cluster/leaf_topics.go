@@ -191,9 +191,16 @@ func (d *topicDirectory) View() wiring.TopicView {
 	d.node.mu.RLock()
 	defer d.node.mu.RUnlock()
 	view := d.view
+	window := d.node.homeServer.balancer.redialWindow()
 	for hc := range d.links {
 		view.RoundTrip = max(view.RoundTrip, hc.conn.RoundTrip())
+		if view.IsLeaf {
+			window = max(window, hc.redialWindow)
+		} else { // homes announce their windows only to leaves
+			window = max(window, time.Duration(len(hc.vouches))*redialTimePerLeaf)
+		}
 	}
+	view.IsLargeFleet = window > minRedialWindow
 	return view
 }
 

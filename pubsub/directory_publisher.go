@@ -198,7 +198,7 @@ func (x *publisher) followViewLocked() (hasChanged bool) {
 	d := &x.declared
 	before, usedRendezvous := d.view, x.usesRendezvousLocked()
 	d.view = x.deps.directory.View()
-	before.RoundTrip = d.view.RoundTrip
+	before.RoundTrip, before.IsLargeFleet = d.view.RoundTrip, d.view.IsLargeFleet
 	if d.view.Era != before.Era && d.view.HasHomes {
 		x.beginWaitLocked()
 		d.confirmed = 0

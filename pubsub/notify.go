@@ -77,12 +77,16 @@ func (w *watcher) noteFetchLocked() {
 // awaitFirstContact limits the concurrent notifications of leaves that have never confirmed a revision. Their homes tell
 // them to connect to this node anyway, and a notification needs a second connection, which competes with the first if
 // this node accepts slowly. A leaf that fetches while it waits needs no slot, so unresponsive leaves cannot delay it.
+//
+// The leaves of a large fleet defer their fetches as if all of them published on the topic. If only a few do, their
+// notifications are not limited, because they end that delay.
 func (x *interest) awaitFirstContact(w *watcher) (release func()) {
 	x.mu.Lock()
 	isFirst := w.confirmed == 0 && x.isDueLeafLocked(w)
 	grace := confirmationTime + x.gapLocked()
+	areFew := len(x.unconfirmed) <= promptLeaves
 	x.mu.Unlock()
-	if !isFirst {
+	if !isFirst || areFew && x.deps.directory.View().IsLargeFleet {
 		return func() {}
 	}
 	if x.firstContacts.tryAcquire() {

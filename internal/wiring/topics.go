@@ -105,5 +105,7 @@ type TopicView struct {
 	HasOldMembers bool // a live member cannot use the directory
 	HasOldNodes   bool // a live member, leaf or observer cannot use the directory; a leaf learns this with each Find
 
-	RoundTrip time.Duration // to the farthest home; its changes are not announced
+	// Changes of these fields are not announced.
+	RoundTrip    time.Duration // to the farthest home
+	IsLargeFleet bool          // some home has enough leaves to announce a redial window; see FleetSizer
 }

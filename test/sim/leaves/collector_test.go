@@ -22,6 +22,16 @@ func (w *world) sensors(count int) (all []*node) {
 	return all
 }
 
+// largeFleet starts a home with enough leaves to announce a redial window to those that join later.
+func (w *world) largeFleet() (home *node) {
+	w.quiet = true
+	home = w.member("hub")
+	for i := range 300 {
+		w.leaf(fmt.Sprint("idle-", i), device)
+	}
+	return home
+}
+
 // collector starts a member that is no home, and counts the SYNs that reach its host. Its host accepts one connection
 // per gap after a burst of two, and drops the other SYNs.
 func (w *world) collector(gap time.Duration) (_ *node, syns *atomic.Int64) {
@@ -134,5 +144,15 @@ func TestLeafFindsACollectorThatAcceptsAgain(t *testing.T) {
 				t.Fatalf("the message has passed the firewall after %v", took)
 			}
 		}
+	})
+}
+
+func TestFewPublishersInALargeFleetConfirmPromptly(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.largeFleet()
+		w.sensors(40)
+		collector, _ := w.collector(0)
+		time.Sleep(5 * time.Second)
+		must(t, w.known(w.listen(collector, "readings"), 12*leafTrip))
 	})
 }
