@@ -90,11 +90,11 @@ func (x *interest) awaitFirstContact(w *watcher) (release func()) {
 		return func() {}
 	}
 	if x.firstContacts.tryAcquire() {
-		return x.startFirstContact()
+		return x.startFirstContact(w)
 	}
 	select {
 	case x.firstContacts <- struct{}{}:
-		return x.startFirstContact()
+		return x.startFirstContact(w)
 	case <-w.fetched:
 		await.Sleep(x.notifying, grace)
 	case <-x.notifying.Done():
@@ -104,10 +104,11 @@ func (x *interest) awaitFirstContact(w *watcher) (release func()) {
 
 // startFirstContact returns the function that releases a slot that was just acquired. A slow notification suggests that
 // this node is short of capacity, so its slot stays unused for a while.
-func (x *interest) startFirstContact() (release func()) {
+func (x *interest) startFirstContact(w *watcher) (release func()) {
 	begun := time.Now()
 	return func() {
-		if time.Since(begun) < slowContact {
+		// The notification and the fetch that it causes each need a new connection.
+		if time.Since(begun) < slowContact+2*x.firstCallTime(w.name) {
 			x.firstContacts.release()
 			return
 		}

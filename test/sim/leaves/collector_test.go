@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
 // sensors starts leaves that have each published a reading.
@@ -154,5 +155,20 @@ func TestFewPublishersInALargeFleetConfirmPromptly(t *testing.T) {
 		collector, _ := w.collector(0)
 		time.Sleep(5 * time.Second)
 		must(t, w.known(w.listen(collector, "readings"), 12*leafTrip))
+	})
+}
+
+// A publisher that has closed its topics never fetches, so each one needs a notification.
+func TestHighLatencyDoesNotPauseNotifications(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.quiet = true
+		w.members(1)
+		for _, n := range w.sensors(12) {
+			must(t, n.Topics.Close())
+		}
+		collector, _ := w.collector(0)
+		w.net.Add(simnet.Fault{Hits: anyFar, Latency: 150 * time.Millisecond})
+		time.Sleep(time.Minute)
+		must(t, w.known(w.listen(collector, "readings"), 10*time.Second))
 	})
 }
