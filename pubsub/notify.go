@@ -159,9 +159,6 @@ func (x *interest) notify(w *watcher) {
 
 // confirm tells w of a revision, and reports whether w has fetched it.
 func (x *interest) confirm(w *watcher, revision uint64) bool {
-	if x.notifying.Err() != nil {
-		return false // a call would start a dial that outlives it, for each leaf that was waiting for its turn
-	}
 	x.count.notified.Add(1)
 	_, err := x.call(x.notifying, w.instance, codec.TopicCall{Op: codec.TopicNotify, Number: revision})
 	if err != nil && !errors.Is(err, unicast.ErrNoListener) { // a node that has closed its topics publishes no more

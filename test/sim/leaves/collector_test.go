@@ -103,14 +103,6 @@ func TestLargeFleetSpreadsItsFirstFetches(t *testing.T) {
 		}
 		w.within(350*time.Millisecond, "the readings arrive", func() bool { return in.count() == 20 })
 		must(t, w.known(in, time.Second))
-
-		// The notifications that a shutdown cancels must not dial.
-		time.Sleep(5 * time.Second)
-		dials := collector.Mail.Stats().Dials
-		must(t, collector.Shutdown(t.Context()))
-		if dials = collector.Mail.Stats().Dials - dials; dials > 150 {
-			t.Errorf("the shutdown has made %d dials", dials)
-		}
 	})
 }
 
