@@ -244,6 +244,9 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 // publishers of a large fleet at the same moment. The subscriber gets about 300 connections per second, after an
 // initial second's worth.
 func (x *publisher) deferFetchLocked(p *peer) {
+	if p.isDoubted || len(p.held.messages) > 0 {
+		return // a Publish has found p through one home, and the other home is only repeating the news
+	}
 	if spread := 3*x.deps.fleet.RedialWindow() - time.Second; spread > 0 && p.deferredUntil.IsZero() {
 		p.deferredUntil = time.Now().Add(rand.N(spread))
 	}

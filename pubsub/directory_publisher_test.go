@@ -1,0 +1,24 @@
+package pubsub
+
+import (
+	"testing"
+	"time"
+)
+
+type largeFleet struct{}
+
+func (largeFleet) RedialWindow() time.Duration { return 13 * time.Second }
+func (largeFleet) CheckUplink() bool           { return true }
+
+func TestFetchIsDeferredOnlyWhileNoMessageWaitsForIt(t *testing.T) {
+	x := &publisher{Topics: &Topics{deps: deps{fleet: largeFleet{}}}}
+	var idle, searched, holding peer
+	searched.isDoubted = true
+	holding.held.messages = []*heldMessage{{}}
+	for name, p := range map[string]*peer{"idle": &idle, "found by a Publish": &searched, "with a held message": &holding} {
+		x.deferFetchLocked(p)
+		if isDeferred := !p.deferredUntil.IsZero(); isDeferred != (p == &idle) {
+			t.Errorf("%s: deferred is %v", name, isDeferred)
+		}
+	}
+}
