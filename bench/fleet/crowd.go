@@ -37,6 +37,7 @@ type crowdStatus struct {
 	Rejecting       int // leaves that reject the watched certificate as revoked
 	Handled         int // broadcasts and requests
 	FailedPublishes int
+	EarlyPublishes  int // found no subscriber, and were repeated
 	LastError       string
 }
 
@@ -78,6 +79,7 @@ func (t *trial) crowdStatus() (sum crowdStatus) {
 		sum.Rejecting += s.Rejecting
 		sum.Handled += s.Handled
 		sum.FailedPublishes += s.FailedPublishes
+		sum.EarlyPublishes += s.EarlyPublishes
 		sum.LastError = cmp.Or(sum.LastError, s.LastError)
 	}
 	return sum

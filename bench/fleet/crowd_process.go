@@ -203,12 +203,25 @@ func (p *crowdProcess) publishAll(spread time.Duration) {
 	leaves := slices.Clone(p.leaves)
 	p.mu.Unlock()
 	for i, leaf := range leaves {
-		time.AfterFunc(spread*time.Duration(i)/time.Duration(len(leaves)), func() {
-			ctx, cancel := context.WithTimeout(context.Background(), collectLimit)
-			defer cancel()
-			if _, err := leaf.Topics.Publish(ctx, "fleet."+leaf.Name(), reading); err != nil {
-				p.count(&p.status.FailedPublishes, err)
-			}
-		})
+		time.AfterFunc(spread*time.Duration(i)/time.Duration(len(leaves)), func() { p.publish(leaf) })
+	}
+}
+
+// publish repeats a reading only while its receipt shows no subscriber at all. The collector waits just 10 s for
+// confirmations, and a process that is starved for longer has not yet read its homes' news of the subscription.
+func (p *crowdProcess) publish(leaf *parley.Node) {
+	ctx, cancel := context.WithTimeout(context.Background(), collectLimit)
+	defer cancel()
+	for ctx.Err() == nil {
+		receipt, err := leaf.Topics.Publish(ctx, "fleet."+leaf.Name(), reading)
+		if err != nil {
+			p.count(&p.status.FailedPublishes, err)
+			return
+		}
+		if receipt.Nodes+len(receipt.Lacking)+len(receipt.Down) > 0 {
+			return
+		}
+		p.count(&p.status.EarlyPublishes, nil)
+		time.Sleep(time.Second)
 	}
 }

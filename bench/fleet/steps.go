@@ -161,6 +161,7 @@ func (t *trial) recollect() { t.collectAs("the restarted collector", "all publis
 
 func (t *trial) collectAs(name, title string) {
 	t.awaitIdleCrowd()
+	earlyBefore := t.crowdStatus().EarlyPublishes
 	begun := time.Now()
 	collector := t.system.startCollector()
 	t.put(inFleet, name+" joins and subscribes: s", format(time.Since(begun).Seconds()))
@@ -182,6 +183,9 @@ func (t *trial) collectAs(name, title string) {
 	t.put(inFleet, title+": its CPU s", format(m.sum(collector).cpuSeconds))
 	t.put(inFleet, title+": its private MiB", format(collector.privateMiB()))
 	t.putServerCost(title, m)
+	if t.crowd > 0 {
+		t.put(inFleet, title+": publishes repeated for lack of a subscriber", fmt.Sprint(t.crowdStatus().EarlyPublishes-earlyBefore))
+	}
 	if !t.isNATS {
 		t.parley.retire(collector)
 	}
