@@ -75,9 +75,9 @@ func (x *publisher) isSelectiveLocked(p *peer) bool {
 	return p.isDeclared && !x.usesRendezvousLocked() && !x.node.IsObserver()
 }
 
-// acknowledgesLocked reports whether this node confirms the revision that follows previous unasked. It confirms the first
-// revision of p, and in a large fleet every one. The subscriber's Known would otherwise need a connection to every
-// publisher, in addition to the one from it.
+// acknowledgesLocked reports whether this node confirms a fetched revision without waiting for a notification. previous
+// is the revision that it had before. It confirms the first revision of p, and in a large fleet every one. The
+// subscriber's Known would otherwise need a second connection to every publisher.
 func (x *publisher) acknowledgesLocked(p *peer, previous uint64) bool {
 	return x.isSelectiveLocked(p) && (previous == 0 || x.deps.fleet.RedialWindow() > 0)
 }

@@ -12,8 +12,8 @@ import (
 // This file notifies publishers of changes to this node's subscriptions, and paces those notifications.
 
 const (
-	// The changes within a gap are gathered. It grows with the publishers, so that a node sends
-	// fewer than 2,000 notifications a second.
+	// Changes during the gap between two notifications are batched. The gap grows with the number of publishers, so that
+	// a node sends fewer than 2,000 notifications per second.
 	minGap          = 10 * time.Millisecond
 	gapPerPublisher = 500 * time.Microsecond
 
