@@ -165,7 +165,7 @@ func (c *change) dropDeadLetter(id ID, order []byte) {
 func (c *change) dequeue(s stored) {
 	st := c.state(s.Node)
 	if st == nil || queueOf(c.tx, s.Node).Get(s.key) == nil { // a cursor has found it, and a search does not
-		store.Must(&DamagedError{"queue of receiver " + s.Node, "its keys are out of order"})
+		store.Must(&store.DamagedError{What: "queue of receiver " + s.Node, Text: "its keys are out of order"})
 	}
 	c.resize(st, -1, -store.Cost(len(s.value)))
 	if codec.IsGroup(s.Node) {

@@ -1,11 +1,14 @@
 package outbox
 
 import (
+	"bytes"
+	"context"
 	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -173,6 +176,68 @@ func TestWriteErrorOfAnIdleStoreEndsWithItsCause(t *testing.T) {
 				t.Errorf("healthy idle stores made %d commits", n)
 			}
 		})
+	}
+}
+
+// zeroPagesWith zeroes the pages of an open file that contain marker.
+func zeroPagesWith(t *testing.T, path, marker string) {
+	content := contentOf(t, path)
+	for page := range slices.Chunk(content, os.Getpagesize()) {
+		if bytes.Contains(page, []byte(marker)) {
+			clear(page)
+		}
+	}
+	if err := overwrite(path, content); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestDamageToAnOpenOutboxIsReportedUntilItIsReopened(t *testing.T) {
+	for name, findDamage := range map[string]func(*Outbox, ID) error{
+		"read":  func(o *Outbox, id ID) error { _, err := o.Show(id); return err },
+		"write": func(o *Outbox, id ID) error { _, err := o.Remove(context.Background(), id); return err },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				node, dir := newNetwork().node("node1"), t.TempDir()
+				o := node.open(t, dir, Config{noSync: true})
+				id := put(t, o, "node2", "marker"+strings.Repeat("x", os.Getpagesize()/2))
+				zeroPagesWith(t, o.store.Path(), "marker")
+				failure, ok := errors.AsType[*StoreError](findDamage(o, id))
+				if !ok {
+					t.Fatal("the call has not failed with a *StoreError")
+				}
+				if _, ok := failure.Err.(*DamagedError); !ok {
+					t.Errorf("the cause is a %T", failure.Err)
+				}
+
+				put(t, o, "node3", "this message uses other pages")
+				time.Sleep(time.Minute)
+				if s := o.Stats(); !strings.Contains(s.WriteError, "is damaged") || !strings.Contains(s.Remedy, "restart") || s.Disabled != "" {
+					t.Errorf("while the file is open: %+v", s)
+				}
+				o.Close()
+				if s := node.open(t, dir, Config{noSync: true}).Stats(); s.WriteError != "" || s.Remedy != "" || s.Salvaged != 1 || s.Pending != 1 {
+					t.Errorf("after reopening: %+v", s)
+				}
+			})
+		})
+	}
+}
+
+func TestDamageToAnOpenInboxIsReported(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	b := newNetwork().node("node1").inbox(t, dir, journal)
+	value := []byte("marker" + strings.Repeat("x", os.Getpagesize()/2))
+	write := func(tx *Tx) error { return tx.Put("bucket", []byte("key"), value) }
+	if err := b.Update(t.Context(), write); err != nil {
+		t.Fatal(err)
+	}
+	zeroPagesWith(t, filepath.Join(dir, inbox.FileName), "marker")
+	err := b.Update(t.Context(), write)
+	if s := b.Stats(); !isDamage(err) || !strings.Contains(s.WriteError, "is damaged") || s.Remedy == "" {
+		t.Errorf("%v; %+v", err, s)
 	}
 }
 

@@ -95,9 +95,9 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 	case errors.Is(err, outbox.ErrClosed):
 		code, why, next = api.CodeUnreachable, "this agent is shutting down", api.Advise("restart it with %s", api.Command("agent"))
 	case errors.As(err, &damaged):
-		code, why, next = api.CodeStorage, damaged.Error(), api.Advise("remove it with %s", api.Command("outbox rm"))
+		code, why, next = api.CodeStorage, damaged.Error(), api.Advise("remove it with %s, or restart the outbox's agent if that fails", api.Command("outbox rm"))
 		if id == "" {
-			next = api.Advise("see the agent's log for details")
+			next = api.Advise("restart the outbox's agent, which then repairs the file or reports how to replace it")
 		}
 	case errors.As(err, &store):
 		code, why, next = api.CodeStorage, store.Error(), api.Advise("check the disk and the agent's log")

@@ -154,6 +154,7 @@ func infoRows(info api.Info) [][]cell {
 	if info.Outbox != nil {
 		rows = append(rows, []cell{{"outbox", faint}, {outboxText(*info.Outbox), plain}})
 	}
+	rows = append(rows, localStoreRows(info.Stats)...)
 	if info.Identity != nil {
 		trust := (*status.Trust)(info.Identity.Trust)
 		left, colour := certificateLeft(info.Identity.From, info.Identity.Until, trust)

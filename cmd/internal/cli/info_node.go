@@ -109,14 +109,7 @@ func nodeRows(n nodeInfo) (rows [][]cell) {
 		add("disk", colourIf(n.Disk.NearlyFull(), red), "%d of %d MiB free", n.Disk.Free>>20, n.Disk.Size>>20)
 	}
 	for _, s := range n.Stores {
-		if s.Disabled != "" {
-			add(s.Name, red, "disabled: %s; %s", s.Disabled, s.Remedy)
-		} else if s.WriteError != "" {
-			add(s.Name, red, "writes are failing: %s", s.WriteError)
-		}
-		if s.HasDamage() {
-			add(s.Name, yellow, `damaged; run "parley doctor" for details`)
-		}
+		rows = append(rows, storeRows(s)...)
 	}
 	for _, m := range n.Membership.Missing {
 		add("missing", red, "%s at %s, for %s", m.Name, m.Addr, ago(m.Since))

@@ -36,7 +36,7 @@ func describeStore(n *node, s status.Store) string {
 	return words(s.Name) + " of " + name(n.Name)
 }
 
-// failingStores finds the stores that are disabled or cannot be written.
+// failingStores finds the stores that are disabled, are using a damaged file, or cannot be written.
 func failingStores(e *evidence) (found []Finding) {
 	for n := range e.reporters {
 		for _, s := range n.Stores {
@@ -51,6 +51,10 @@ func failingStores(e *evidence) (found []Finding) {
 					f.Do = "On " + name(n.Name) + ", " + longText(sentence) + "."
 					f.Command = move
 				}
+			case s.Remedy != "":
+				f.Title = "The file of the " + describeStore(n, s) + " is damaged"
+				f.Why = "The error: " + text(s.WriteError) + ". Every read or write that needs the damaged part fails."
+				f.Do = "On " + name(n.Name) + ", " + longText(s.Remedy) + ". Then check the result:"
 			case s.WriteError != "" && !n.hasFullDisk():
 				f.Title = "Writes to the " + describeStore(n, s) + " are failing"
 				f.Why = "The last error: " + text(s.WriteError) + ". " + effect

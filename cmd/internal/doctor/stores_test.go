@@ -64,6 +64,14 @@ func TestFullDiskIsOneFinding(t *testing.T) {
 	}
 }
 
+func TestDamageToAnOpenFileNeedsARestart(t *testing.T) {
+	e := reported([]string{"a"})
+	e.byName["a"].Stores = []status.Store{{Name: "outbox", WriteError: "file structure is damaged", Remedy: "restart the node"}}
+	if found := failingStores(e); len(found) != 1 || found[0].Result != Fail || !strings.Contains(found[0].Do, "restart the node") {
+		t.Errorf("got %v", found)
+	}
+}
+
 func TestRemedyBecomesTheCommand(t *testing.T) {
 	for remedy, want := range map[string]string{
 		`run "mv /d/inbox.db /d/inbox.db.damaged-1" and restart`: "mv /d/inbox.db /d/inbox.db.damaged-1",

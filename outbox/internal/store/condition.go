@@ -52,7 +52,10 @@ type condition struct {
 	disabled   atomic.Pointer[DisabledError] // permanent
 	locksLost  atomic.Bool                   // bbolt has panicked while it held its locks, so any further call would block
 	writeError atomic.Pointer[error]         // of the latest write
+	damage     atomic.Pointer[error]         // permanent, because a transaction that succeeds may have used other pages
 }
+
+const damageRemedy = "check the disk and restart the node, which then repairs the file or reports how to replace it"
 
 // watchLocked records the file that db has open. s.mu is write-locked.
 func (s *Store) watchLocked(db *bbolt.DB) (err error) {
@@ -149,8 +152,9 @@ func (s *Store) closeDBLocked() error {
 	return Guarded(db.Close)
 }
 
-// Condition reports why the Store is disabled and what to do about it, or else the error of the latest write.
-// All results are empty for a Store that works. Condition does not wait for transactions.
+// Condition reports why the Store is disabled, or else the damage that any transaction has found, or else the error of
+// the latest write. The first two have a remedy. All results are empty for a Store that works. Condition does not wait
+// for transactions.
 func (s *Store) Condition() (disabled, remedy, writeError string) {
 	cause := s.disabled.Load()
 	if s.mu.TryRLock() {
@@ -159,6 +163,9 @@ func (s *Store) Condition() (disabled, remedy, writeError string) {
 	}
 	if cause != nil {
 		return fmt.Sprint(s.error(cause)), cause.Advice, ""
+	}
+	if err := s.damage.Load(); err != nil {
+		return "", damageRemedy, (*err).Error()
 	}
 	if err := s.writeError.Load(); err != nil {
 		return "", "", (*err).Error()

@@ -26,7 +26,7 @@ var recheckPauses = await.Backoff{Min: 2 * time.Second, Max: 30 * time.Second}
 // are failing, so a healthy Store has no timer.
 func (s *Store) RecheckDue() <-chan time.Time {
 	// A write that touches no page would not prove that a damaged page is readable again.
-	if err := s.writeError.Load(); err == nil || isDamage(*err) || s.disabled.Load() != nil {
+	if s.writeError.Load() == nil || s.damage.Load() != nil || s.disabled.Load() != nil {
 		s.recheckAt, s.recheckPauses = time.Time{}, recheckPauses
 		return nil
 	}

@@ -112,7 +112,7 @@ func (s *Store) write(fn func(*bbolt.Tx) error) (committed bool, err error) {
 			s.txid.Store(int64(id))
 			_ = s.verifyFileLocked() // records the new size; the next transaction reports an error
 		}
-		if triedCommit || isDamage(err) { // any other error is a decision of fn
+		if triedCommit { // any other error is damage, which is already recorded, or a decision of fn
 			s.noteWrite(err)
 		}
 	}()
@@ -179,7 +179,7 @@ func (s *Store) SetCommit(commit func(*bbolt.Tx) error) {
 	s.WhileIdle(func() { s.commit = commit })
 }
 
-// error returns what the Store reports for err, which may be nil.
+// error returns what the Store reports for err, which may be nil. It also records damage for Condition.
 func (s *Store) error(err error) error {
 	if err == nil {
 		return nil
@@ -187,5 +187,9 @@ func (s *Store) error(err error) error {
 	if fsutil.IsFull(err) && !errors.Is(err, ErrUncertain) && !errors.Is(err, ErrDiskFull) {
 		err = fmt.Errorf("%w: %w", ErrDiskFull, err)
 	}
-	return s.wrap(s.path, err)
+	reported := s.wrap(s.path, err)
+	if isDamage(err) { // the owner may have replaced the type in reported
+		s.damage.CompareAndSwap(nil, &reported)
+	}
+	return reported
 }
