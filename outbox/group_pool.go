@@ -60,6 +60,8 @@ type pool struct {
 	retries   map[uint64]*retry // likewise
 	gone      map[uint64]bool   // see noteGoneLocked
 	isolation isolation
+
+	serverRejectedAt time.Time // see countsAsFailure
 }
 
 // deliverToGroup runs a pool until q is empty or delivery stops.

@@ -169,6 +169,7 @@ func (t *task) notSent(cause error) {
 // rejected ends an attempt at a member that would reject the message again. The other members get it in turn.
 func (t *task) rejected(cause error) {
 	t.at.rejected = true
+	isFailure := t.countsAsFailure(cause)
 	result := codec.OutboxResult{State: codec.AttemptNotBegun, Text: delivery.RejectionText(cause)}
 	repeated := slices.Contains(t.avoid, t.at.member) // the others were busy or out of reach
 	if !repeated {
@@ -181,7 +182,7 @@ func (t *task) rejected(cause error) {
 	switch {
 	case othersLeft && !repeated:
 		t.record(result, afterPause)
-	case !othersLeft && isPermanent(cause):
+	case !othersLeft && isFailure:
 		result.State = codec.AttemptFailed // so that it is dead-lettered in the end
 		t.record(result, afterPause)
 	default:
@@ -408,6 +409,10 @@ func (t *task) awaitResult() codec.OutboxResult {
 		case t.ctx.Err() != nil && err != nil:
 		case errors.Is(err, unicast.ErrBusy):
 			since = time.Time{}
+			t.sleep(silent.Next())
+		case t.o.isRejectedServer(err):
+			since = time.Time{}
+			t.setProblem(t.describeRejectedQuery(err))
 			t.sleep(silent.Next())
 		case err != nil:
 			t.o.count(&t.o.stats.Unanswered, 1)

@@ -88,6 +88,8 @@ func (f HandlerFunc) Handle(ctx context.Context, tx *Tx, m Message) error { retu
 // one with [OpenInbox], and call [Inbox.Close] when done. It is safe for concurrent use.
 type Inbox struct {
 	impl *inbox.Inbox
+
+	inboxFriend
 }
 
 // OpenInbox opens or creates the inbox in dir and starts accepting messages.
@@ -117,7 +119,7 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 	if err != nil {
 		return nil, fmt.Errorf("outbox: open inbox: %w", err)
 	}
-	return &Inbox{impl}, nil
+	return newInbox(impl), nil
 }
 
 // Update runs fn in a write transaction and returns nil once the transaction is committed. It waits for

@@ -88,7 +88,7 @@ func TestWorkerAuthorizesHostAndOrigin(t *testing.T) {
 	}{
 		{"both allowed", "front", "node:front outbox job\ntag:role=web outbox job\n", outbox.JobDone, ""},
 		{"only the host", "front", "node:front outbox job\n", outbox.JobFailed, "stored by web1"},
-		{"only the origin", "front", "node:front outbox other\ntag:role=web outbox job\n", outbox.JobFailed, "front hosts the shared outbox"},
+		{"only the origin", "front", "node:front outbox other\ntag:role=web outbox job\n", outbox.JobWaiting, "front hosts the shared outbox"},
 		{"another host", "other", "node:* outbox job\n", outbox.JobWaiting, "the same --outbox-at as front"},
 		{"one of the servers", "other, front,third", "node:* outbox job\n", outbox.JobDone, ""},
 		{"other servers", "front1,front2,front3", "node:* outbox job\n", outbox.JobWaiting, "the same --outbox-at as front"},

@@ -15,11 +15,18 @@ func MarkUnreported(text string) string {
 	return wiretext.NoResult + strings.TrimPrefix(text, wiretext.NoResult)
 }
 
-// RejectionText describes why a member rejected a job. A member reports "not now" with the status for a missing
-// listener even if it has a listener, so that status is omitted.
+// IsServerRejection reports whether a worker has rejected the server of a shared outbox, because of its policy or its
+// list of servers. The same worker may accept the job from another server.
+func IsServerRejection(cause error) bool {
+	text := cause.Error()
+	return strings.Contains(text, wiretext.ServerForbidden) || strings.Contains(text, wiretext.ServerNotListed)
+}
+
+// RejectionText describes why a member rejected a job. A member reports "not now" and a rejected server with the
+// status for a missing listener even if it has a listener, so that status is omitted.
 func RejectionText(cause error) string {
 	text := strings.TrimPrefix(cause.Error(), wiretext.NoListener+": ")
-	if strings.HasPrefix(text, "not now") {
+	if strings.HasPrefix(text, "not now") || IsServerRejection(cause) {
 		return text
 	}
 	return cause.Error()

@@ -137,7 +137,7 @@ func (m *groupMember) acceptJob(ctx context.Context, peer string, body []byte) (
 		return nil, &refusal{codec.StatusMalformed, err}
 	}
 	if err := m.checkJobPolicy(ctx, src, j.Item); err != nil {
-		return nil, &refusal{codec.StatusForbidden, err}
+		return nil, err
 	}
 	if src.isShared() && j.Instance != 0 && j.Instance != m.instance {
 		// A deposed leader can send a job that its successor has already delivered, and only the instance that the job

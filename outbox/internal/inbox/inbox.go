@@ -10,6 +10,7 @@ import (
 	"math"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -79,6 +80,8 @@ type Inbox struct {
 
 	name string // of the node
 	runs runs
+
+	serverCheck atomic.Pointer[ServerCheck]
 
 	mu      sync.Mutex
 	closed  bool

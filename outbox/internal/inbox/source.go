@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
 
@@ -23,7 +24,7 @@ func (s source) isShared() bool { return s.sender != s.peer }
 
 // cutSource returns the source of a request from peer, and the request without its shared outbox header.
 //
-// A host vouches for the origins of its jobs, so a secured node accepts the header only from the configured servers.
+// A host vouches for the origins of its jobs, so a secured node accepts the header only from the outbox's servers.
 func (b *Inbox) cutSource(ctx context.Context, peer string, request []byte) (source, []byte, error) {
 	header, rest, err := delivery.CutSharedHeader(request)
 	switch {
@@ -32,29 +33,46 @@ func (b *Inbox) cutSource(ctx context.Context, peer string, request []byte) (sou
 		return source{}, nil, &refusal{codec.StatusMalformed, err}
 	case header.Sender == "":
 		return source{peer: peer, sender: peer, origin: peer}, rest, nil
-	case b.policy.IsSecured(ctx) && !slices.Contains(b.cfg.OutboxServers, peer):
-		err := fmt.Errorf("this worker does not accept jobs from a shared outbox at %s; restart it with the same --outbox-at as %[1]s (in Go, InboxConfig.OutboxAt)", peer)
+	case b.policy.IsSecured(ctx) && !b.isServer(ctx, peer):
+		err := fmt.Errorf(wiretext.ServerNotListed+"%s; restart it with the same --outbox-at as %[1]s (in Go, InboxConfig.OutboxAt)", peer)
 		b.quiet.Warn("job rejected", slog.String("peer", peer), slog.Any("err", err))
 		return source{}, nil, &refusal{codec.StatusNoHandler, err} // the job waits, without using an attempt
 	}
 	return source{peer: peer, sender: header.Sender, origin: header.Origin}, rest, nil
 }
 
+// ServerCheck reports whether a node that is not in Config.OutboxServers is a server of the same outbox.
+type ServerCheck func(ctx context.Context, node string) bool
+
+// SetServerCheck makes the Inbox also accept shared jobs from the nodes that check confirms.
+func (b *Inbox) SetServerCheck(check ServerCheck) { b.serverCheck.Store(&check) }
+
+func (b *Inbox) isServer(ctx context.Context, peer string) bool {
+	if slices.Contains(b.cfg.OutboxServers, peer) {
+		return true
+	}
+	check := b.serverCheck.Load()
+	return check != nil && (*check)(ctx, peer)
+}
+
 // checkJobPolicy applies the policy to both the host and the origin of a shared job, so that neither gains the
-// rights of the other.
+// rights of the other. Its error is a *refusal.
 func (b *Inbox) checkJobPolicy(ctx context.Context, src source, it *codec.OutboxItem) error {
 	err := b.checkPolicy(ctx, src.peer, it)
 	switch {
+	case !src.isShared() && err == nil:
+		return nil
 	case !src.isShared():
-		return err
+		return &refusal{codec.StatusForbidden, err}
 	case err != nil:
-		return fmt.Errorf("%w; %s hosts the shared outbox, so the policy must also allow it to send this job", err, src.peer)
+		// With this status, servers of every version let the job wait without using an attempt.
+		return &refusal{codec.StatusNoHandler, fmt.Errorf("%w; %s%s", err, src.peer, wiretext.ServerForbidden)}
 	case src.origin == "":
-		return errors.New("the job has no origin")
+		return &refusal{codec.StatusForbidden, errors.New("the job has no origin")}
 	}
 	origin := delivery.OriginName(src.origin)
 	if err := b.checkPolicy(access.OnBehalfOf(ctx, src.origin), origin, it); err != nil {
-		return fmt.Errorf("%w; the job was stored by %s", err, origin)
+		return &refusal{codec.StatusForbidden, fmt.Errorf("%w; the job was stored by %s", err, origin)}
 	}
 	return nil
 }

@@ -1,0 +1,40 @@
+package outbox
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// A worker can reject the server of a shared outbox although it accepted the previous leader. That says nothing about
+// the job, which therefore waits until the worker's configuration is fixed or another server takes over.
+
+// countsAsFailure reports whether a rejection uses an attempt if no other member takes the job.
+func (p *pool) countsAsFailure(cause error) bool {
+	if !p.o.isShared() {
+		return isPermanent(cause)
+	}
+	p.o.mu.Lock()
+	defer p.o.mu.Unlock()
+	if delivery.IsServerRejection(cause) {
+		p.serverRejectedAt = time.Now()
+		return false
+	}
+	// The member that has rejected this server may be the only one whose policy allows the job.
+	return isPermanent(cause) && time.Since(p.serverRejectedAt) > delivery.AttemptTimeout
+}
+
+// isRejectedServer reports whether a result query has failed because the worker rejects this server.
+func (o *Outbox) isRejectedServer(err error) bool {
+	return err != nil && o.isShared() && (errors.Is(err, unicast.ErrForbidden) || delivery.IsServerRejection(err))
+}
+
+func (t *task) describeRejectedQuery(err error) string {
+	if failure, ok := errors.AsType[*unicast.Error](err); ok {
+		err = failure.Err
+	}
+	return fmt.Sprintf("%s has the job, but rejects the request of %s for its result: %s", t.at.member, t.o.name, delivery.RejectionText(err))
+}
