@@ -27,6 +27,7 @@ func (c *collector) addReplication(node *parley.Node) {
 	term := c.gauge("parley_replication_term", "Raft's election term, which grows with every change of leader.")
 	tolerance := c.gauge("parley_replication_failure_tolerance", "Further servers that can fail without stopping the replicated outbox.")
 	problem := c.gauge("parley_replication_problem", "1 if this server of the replicated outbox needs an operator.")
+	syncTime := c.gauge("parley_replication_sync_seconds", "Recent average duration of a sync of this server's log of the replicated outbox.")
 	servers := c.gauge("parley_replication_servers", "Servers of the replicated outbox, by the state in which this server sees them.", "state")
 	c.add(func(ch sink) {
 		s := friend.Of(node.Status).Replication()
@@ -38,6 +39,9 @@ func (c *collector) addReplication(node *parley.Node) {
 		term(ch, float64(s.Term))
 		tolerance(ch, float64(s.FailureTolerance))
 		problem(ch, oneIf(s.Server(node.Name()).Problem != ""))
+		if own := s.Server(node.Name()); own.SyncTime > 0 {
+			syncTime(ch, own.SyncTime.Seconds())
+		}
 		counts := make(map[replication.State]float64)
 		for _, server := range s.Servers {
 			counts[server.State]++

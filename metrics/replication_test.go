@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/friend"
@@ -24,10 +25,11 @@ func TestReplication(t *testing.T) {
 		}
 
 		current.Store(&replication.Status{Leader: "a", Term: 7, FailureTolerance: 1, Servers: []replication.Server{
-			{Name: "a", State: replication.Current}, {Name: "b", State: replication.Stopped, Problem: "the disk is full"},
+			{Name: "a", State: replication.Current, SyncTime: 250 * time.Millisecond},
+			{Name: "b", State: replication.Stopped, Problem: "the disk is full"},
 		}})
 		scrape("parley_replication_has_leader 1\n", "parley_replication_is_leader 1\n", "parley_replication_term 7\n",
-			"parley_replication_failure_tolerance 1\n", "parley_replication_problem 0\n",
+			"parley_replication_failure_tolerance 1\n", "parley_replication_problem 0\n", "parley_replication_sync_seconds 0.25\n",
 			`parley_replication_servers{state="stopped"} 1`, `parley_replication_servers{state="missing"} 0`)
 
 		current.Store(&replication.Status{Servers: []replication.Server{{Name: "a", State: replication.Stopped, Problem: "the disk is full"}}})

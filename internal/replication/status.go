@@ -1,5 +1,7 @@
 package replication
 
+import "time"
+
 // Status is one server's view of a replicated outbox.
 type Status struct {
 	// Leader is the server that is serving the outbox. It is empty during a failover, and without a majority.
@@ -26,6 +28,9 @@ type Server struct {
 
 	// Lag is the number of log entries that were committed over a second ago, and that the server has not applied.
 	Lag uint64 `json:"lag"`
+
+	// SyncTime is the recent average duration of a sync of the server's log. It is 0 if the server does not report one.
+	SyncTime time.Duration `json:"sync_ns,omitempty"`
 
 	// Problem is what the server reports as needing an operator, and Remedy is what to do. Both are lowercase clauses
 	// without a final period. A server that is Stopped always has a problem, and any other may have one.

@@ -20,6 +20,9 @@ func replicationRows(s *replication.Status) [][]cell {
 	rows := [][]cell{{{"leader", faint}, leaderCell(s)}}
 	for _, server := range s.Servers {
 		state := cell{server.Name + " is " + server.Describe(), colourIf(server.State != replication.Current, yellow)}
+		if server.SyncTime > 0 && server.Problem == "" {
+			state.text += sprintf(" (a sync takes %.1f ms)", server.SyncTime.Seconds()*1000)
+		}
 		if server.Problem != "" {
 			state = cell{state.text + ": " + server.Problem, red}
 		}

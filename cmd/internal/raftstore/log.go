@@ -76,7 +76,7 @@ func (s *Store) DeleteRange(first, last uint64) error {
 
 // commit syncs the pending records, and then applies the same change in memory.
 func (s *Store) commit(change func(*Contents)) error {
-	if err := s.file.flush(s.sync); err != nil {
+	if err := s.file.flush(s.measuredSync); err != nil {
 		return err
 	}
 	s.mu.Lock()

@@ -50,6 +50,7 @@ type Store struct {
 	logBytes         int64
 	uncompacted      int64 // the cost of the entries that were added since the snapshot
 	snapshotIsFaulty bool
+	syncs            syncMeter
 }
 
 // Create creates the files of a new voter in dir.
@@ -105,6 +106,9 @@ type Stats struct {
 	SnapshotBytes int64
 	Uncompacted   int64 // the bytes of memory that the entries after the snapshot use
 	NeedsSnapshot bool  // the snapshot has been damaged since Open
+
+	// SyncTime is the recent average duration of a sync of the log. It is 0 before the first one.
+	SyncTime time.Duration
 }
 
 // Stats never waits for the disk.
@@ -115,10 +119,12 @@ func (s *Store) Stats() Stats {
 	return Stats{
 		Identity: meta.Identity, Records: meta.Records,
 		LogBytes: s.logBytes, SnapshotBytes: s.contents.snapshot.Size, Uncompacted: s.uncompacted, NeedsSnapshot: s.snapshotIsFaulty,
+		SyncTime: s.syncs.read(),
 	}
 }
 
-// CheckFiles notices files that were deleted, replaced or truncated while the Store was open.
+// CheckFiles notices files that were deleted, replaced or truncated while the Store was open, and keeps the
+// measurements in Stats current. Call it regularly.
 func (s *Store) CheckFiles() {
 	_ = s.write(func() error { // Healthy reports the error
 		opened, err := s.file.Stat()
@@ -134,7 +140,7 @@ func (s *Store) CheckFiles() {
 				s.noteFaultySnapshot()
 			}
 		}
-		return nil
+		return s.probeIfIdle()
 	})
 }
 

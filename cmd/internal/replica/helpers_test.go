@@ -47,7 +47,7 @@ type labServer struct {
 	client    *sharedoutbox.Client
 	isFull    atomic.Bool
 	isStalled atomic.Bool
-	isSlow    atomic.Bool
+	syncDelay atomic.Int64 // a time.Duration
 }
 
 func inLab(t *testing.T, test func(*testing.T, *lab)) {
@@ -116,10 +116,7 @@ func (l *lab) start(names ...string) {
 }
 
 func (s *labServer) syncFile(*os.File) error {
-	time.Sleep(time.Millisecond)
-	if s.isSlow.Load() {
-		time.Sleep(400 * time.Millisecond)
-	}
+	time.Sleep(time.Millisecond + time.Duration(s.syncDelay.Load()))
 	for s.isStalled.Load() {
 		time.Sleep(100 * time.Millisecond)
 	}

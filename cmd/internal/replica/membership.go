@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -84,17 +85,23 @@ func (v *view) belongs(name string) bool {
 	return r != nil && nodeOf(r.Voter) == name && r.Lineage.ID == v.self.Lineage.ID && r.Lineage.Generation == v.self.Lineage.Generation
 }
 
-// successor returns the voter that the leader should hand over to, or "".
-func (v *view) successor() (best raft.ServerID) {
-	var bestApplied uint64
+// successor returns the voter that the leader should hand over to, or "". It prefers one whose disk is not slow.
+func (v *view) successor(maxSyncTime time.Duration) raft.ServerID {
+	var best, bestFast report
 	for _, id := range votersOf(v.self.Members) {
 		name := nodeOf(id)
 		r := v.reports[name]
-		if id != v.self.Voter && r != nil && r.Voter == id && slices.Contains(r.Servers, name) && v.lag[name] == 0 && r.Applied > bestApplied {
-			best, bestApplied = id, r.Applied
+		if id == v.self.Voter || r == nil || r.Voter != id || !slices.Contains(r.Servers, name) || v.lag[name] > 0 {
+			continue
+		}
+		if r.Applied > best.Applied {
+			best = *r
+		}
+		if r.Applied > bestFast.Applied && r.SyncTime <= maxSyncTime {
+			bestFast = *r
 		}
 	}
-	return best
+	return cmp.Or(bestFast.Voter, best.Voter)
 }
 
 // isReplaced reports whether the leader's voters are exactly the servers in this server's list.

@@ -63,6 +63,9 @@ func (s *Server) vote(store *raftstore.Store) (next func() error, err error) {
 			voters = now
 			s.cfg.Logger.Info("the outbox has these voters", "voters", voters)
 		}
+		if p := s.diskProblem(view.self); p != (problem{}) {
+			s.quiet.Warn("this outbox server has a problem", "problem", p.Text, "remedy", p.Remedy)
+		}
 		v.adaptElectionTimeout(view.self)
 		if s.manageLeadership(v, view) {
 			return nil, nil
@@ -91,10 +94,15 @@ func (s *Server) manageLeadership(v *voter, view *view) (hasHandedOver bool) {
 		v.stopLeading(0)
 	}
 	v.keepsLog.Store(term != 0 && slices.ContainsFunc(nodesOf(view.self.Members), func(name string) bool { return view.lag[name] > 0 }))
+	isTooSlow := v.shouldYield(view)
 	if term == 0 || !view.self.isLeader() || view.self.Term != term {
 		return false
 	}
-	if successor := view.successor(); successor != "" && (s.ctx.Err() != nil || !s.isListed()) {
+	if successor := view.successor(s.cfg.maxSyncTime()); successor != "" && (s.ctx.Err() != nil || !s.isListed() || isTooSlow) {
+		if isTooSlow {
+			s.cfg.Logger.Warn("handing over the leadership of the outbox, because this server's disk is slow",
+				"sync_time", view.self.SyncTime, "successor", nodeOf(successor))
+		}
 		v.handOver(successor)
 		return true
 	}

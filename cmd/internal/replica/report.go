@@ -26,6 +26,7 @@ type report struct {
 	Records     int64             `json:"records,omitempty"`
 	Idle        time.Duration     `json:"idle_ns,omitempty"`         // since it stored the last change; 0 if its log has none
 	SnapshotAge time.Duration     `json:"snapshot_age_ns,omitempty"` // 0 without a snapshot
+	SyncTime    time.Duration     `json:"sync_ns,omitempty"`         // 0 if unknown
 
 	// These are set while Raft is running.
 	Members   []raft.Server `json:"members,omitempty"`
@@ -92,7 +93,7 @@ func (s *Server) report() *report {
 		stats := local.store.Stats()
 		r.Lineage, r.Voter, r.Run, r.Records = stats.Lineage, voterID(stats.Identity), local.run, stats.Records
 		r.IsEmpty = stats.SnapshotBytes == 0
-		r.Idle = idleTime(local.store)
+		r.Idle, r.SyncTime = idleTime(local.store), stats.SyncTime
 		if !r.IsEmpty {
 			r.SnapshotAge = max(time.Since(local.store.Snapshot().Saved), 1)
 		}
@@ -102,7 +103,16 @@ func (s *Server) report() *report {
 		r.Members, r.Term, r.Applied = v.members(), v.raft.CurrentTerm(), v.raft.AppliedIndex()
 		r.IsServing = r.isLeader() && v.isServing.Load()
 	}
+	r.Problem = cmp.Or(r.Problem, s.diskProblem(r))
 	return r
+}
+
+// diskProblem returns what is wrong with a disk that still works.
+func (s *Server) diskProblem(self *report) problem {
+	if limit := s.cfg.maxSyncTime(); self.SyncTime > limit {
+		return slowDiskProblem(self.SyncTime, limit)
+	}
+	return problem{}
 }
 
 func idleTime(store *raftstore.Store) time.Duration {

@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/internal/fsutil"
 	"github.com/parley-mesh/parley/internal/memkv"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/ratelog"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/unicast"
@@ -49,10 +50,11 @@ type Config struct {
 
 // Server is one server of a replicated outbox. It never stops the agent: it reports failures in its status, and retries.
 type Server struct {
-	cfg  Config
-	name string
-	dir  directory
-	lock *filelock.Lock
+	cfg   Config
+	name  string
+	dir   directory
+	lock  *filelock.Lock
+	quiet *ratelog.Log
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -93,6 +95,7 @@ func Start(cfg Config) (*Server, error) {
 		cfg.sync = raftstore.Sync
 	}
 	s := &Server{cfg: cfg, name: cfg.Cluster.Name(), dir: directory(cfg.Dir), peers: make(map[string]*peer)}
+	s.quiet = ratelog.NewLimited(cfg.Logger, 1, time.Minute)
 	if err := cfg.Mail.Reserve(protocol.TopicReplica, s.answerPoll); err != nil {
 		return nil, err
 	}

@@ -202,7 +202,7 @@ func TestSlowDisksElectALeader(t *testing.T) {
 	withJobs(t, func(_ *testing.T, l *lab) {
 		leader, _ := l.awaitHealthy()
 		for _, s := range l.servers {
-			s.isSlow.Store(true)
+			s.syncDelay.Store(int64(400 * time.Millisecond))
 		}
 		l.kill(leader)
 		l.must(l.tryPut(2*time.Minute, nil))

@@ -30,7 +30,7 @@ func (s *Server) Status() *replication.Status {
 	for _, name := range union(view.self.names(), []string{s.name}) {
 		server := replication.Server{Name: name, State: view.stateOf(name), Lag: view.lag[name]}
 		if r := view.reports[name]; r != nil {
-			server.Problem, server.Remedy = r.Problem.Text, r.Problem.Remedy
+			server.Problem, server.Remedy, server.SyncTime = r.Problem.Text, r.Problem.Remedy, r.SyncTime
 		}
 		status.Servers = append(status.Servers, server)
 	}

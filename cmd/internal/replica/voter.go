@@ -30,25 +30,27 @@ func nodeOf(id raft.ServerID) string {
 
 // voter is one run of a Raft server. After any failure, it is closed and another is started from the files.
 type voter struct {
-	cfg     *Config
-	id      raft.ServerID
-	store   *raftstore.Store
-	machine *stateMachine
-	raft    *raft.Raft
-	started time.Time
+	cfg       *Config
+	id        raft.ServerID
+	store     *raftstore.Store
+	machine   *stateMachine
+	raft      *raft.Raft
+	transport *transport
+	started   time.Time
 
 	running context.Context
 	fail    context.CancelCauseFunc
 	tasks   sync.WaitGroup
 
-	leadership *leadership // belongs to the goroutine of Server.run
-	stableTerm uint64      // likewise; the last term that had a leader
-	isServing  atomic.Bool
-	keepsLog   atomic.Bool // a follower is catching up, and would have to start again after a compaction
+	leadership   *leadership // belongs to the goroutine of Server.run
+	stableTerm   uint64      // likewise; the last term that had a leader
+	lastAdequate time.Time   // likewise; see shouldYield
+	isServing    atomic.Bool
+	keepsLog     atomic.Bool // a follower is catching up, and would have to start again after a compaction
 }
 
 func startVoter(cfg *Config, store *raftstore.Store) (*voter, error) {
-	v := &voter{cfg: cfg, id: voterID(store.Stats().Identity), store: store, started: time.Now()}
+	v := &voter{cfg: cfg, id: voterID(store.Stats().Identity), store: store, started: time.Now(), lastAdequate: time.Now()}
 	v.running, v.fail = context.WithCancelCause(store.Healthy())
 	v.machine = &stateMachine{state: state{contents: memkv.New()}, store: store, running: v.running, fail: v.fail}
 
@@ -64,6 +66,7 @@ func startVoter(cfg *Config, store *raftstore.Store) (*voter, error) {
 
 	transport, err := newTransport(v.running, store.Healthy(), cfg.Network, v.id, rc.Logger)
 	if err == nil {
+		v.transport = transport
 		v.raft, err = raft.NewRaft(rc, v.machine, guardedLog{store, v}, store, store, transport)
 		if err != nil {
 			_ = transport.Close()

@@ -1,0 +1,57 @@
+package raftstore
+
+import (
+	"math"
+	"os"
+	"time"
+)
+
+const (
+	// syncWindow is the time constant of the average in Stats.SyncTime.
+	syncWindow = 5 * time.Second
+
+	// probeInterval is the longest time for which an idle log is not synced.
+	probeInterval = 5 * time.Second
+)
+
+// syncMeter keeps a moving average of the duration of syncs. Each sync is weighted by the time since the previous one
+// finished, so that many fast syncs cannot hide a few that take most of the time.
+type syncMeter struct {
+	average  time.Duration
+	finished time.Time // the last sync
+	started  time.Time // the sync in progress; zero if there is none
+}
+
+// read includes a sync in progress once that has taken longer than the average.
+func (m *syncMeter) read() time.Duration {
+	if m.started.IsZero() {
+		return m.average
+	}
+	return max(m.average, m.averageIfFinished())
+}
+
+func (m *syncMeter) averageIfFinished() time.Duration {
+	weight := 1 - math.Exp(-time.Since(m.finished).Seconds()/syncWindow.Seconds())
+	return m.average + time.Duration(weight*float64(time.Since(m.started)-m.average))
+}
+
+// measuredSync syncs the log. The caller must hold s.writing.
+func (s *Store) measuredSync(file *os.File) error {
+	s.mu.Lock()
+	s.syncs.started = time.Now()
+	s.mu.Unlock()
+	err := s.sync(file)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.syncs = syncMeter{average: s.syncs.averageIfFinished(), finished: time.Now()}
+	return err
+}
+
+// probeIfIdle keeps the average current without traffic. The sync has data to write, because every flush leaves the log's
+// header unsynced. The caller must hold s.writing.
+func (s *Store) probeIfIdle() error {
+	if time.Since(s.syncs.finished) < probeInterval {
+		return nil
+	}
+	return s.file.flush(s.measuredSync)
+}

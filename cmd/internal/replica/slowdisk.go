@@ -1,0 +1,64 @@
+package replica
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// slowPatience is how long a leader with a slow disk waits before it hands over. It outlasts a brief stall, and lets the
+// followers measure their disks again in case those have become slow too.
+const slowPatience = 10 * time.Second
+
+// maxSyncTime returns the sync time above which a disk is slow. Elections become unreliable at the election timeout.
+func (c *Config) maxSyncTime() time.Duration { return c.Timeout * 4 / 5 }
+
+func slowDiskProblem(syncTime, limit time.Duration) problem {
+	return problem{
+		Text:   fmt.Sprintf("its disk is slow: a sync takes %v, and should take less than %v", syncTime.Round(10*time.Millisecond), limit),
+		Remedy: "reduce the load on that disk, or move the server to a faster one",
+	}
+}
+
+// isBottleneck reports whether this server's disk is slow, and a majority could commit much faster without it. With fewer
+// fast voters, the election and every later commit would still wait for a slow disk.
+//
+// A server that reports no sync time counts as fast. Such a version never hands the leadership back.
+func (v *view) isBottleneck(limit time.Duration) bool {
+	if v.self.SyncTime <= limit {
+		return false
+	}
+	voters, fast := votersOf(v.self.Members), 0
+	for _, id := range voters {
+		if v.isCurrent(id, v.self) && v.reports[nodeOf(id)].SyncTime <= min(limit, v.self.SyncTime/2) {
+			fast++
+		}
+	}
+	return fast > len(voters)/2
+}
+
+// shouldYield reports whether this leader has been the bottleneck for slowPatience.
+func (v *voter) shouldYield(view *view) bool {
+	if !view.self.isLeader() || !view.isBottleneck(v.cfg.maxSyncTime()) {
+		v.lastAdequate = time.Now()
+	}
+	return time.Since(v.lastAdequate) >= slowPatience
+}
+
+// StoreLogs answers heartbeats while Raft's main loop waits for the disk. Otherwise, a leader whose followers are all slow
+// would step down at every commit. The replies change no state, and only extend the lease, on which no read depends.
+func (l guardedLog) StoreLogs(entries []*raft.Log) error {
+	t := l.voter.transport
+	t.NetworkTransport.SetHeartbeatHandler(t.answerHeartbeat)
+	defer t.NetworkTransport.SetHeartbeatHandler(nil)
+	return l.Store.StoreLogs(entries)
+}
+
+func (t *transport) answerHeartbeat(rpc raft.RPC) {
+	reply := &raft.AppendEntriesResponse{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
+	if v := t.voter.Load(); v != nil {
+		reply.Term = v.raft.CurrentTerm()
+	}
+	rpc.Respond(reply, nil)
+}
