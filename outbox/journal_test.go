@@ -81,6 +81,8 @@ func (j *fakeJournal) Load() (*memkv.Map, time.Duration) {
 	return j.contents.Clone(), time.Since(j.lastCommit)
 }
 
+func (*fakeJournal) Space() (forJobs, forResults int64) { return 1 << 40, 1 << 40 }
+
 func (j *fakeJournal) Append(changes memkv.WriteSet) (*memkv.Map, error) {
 	j.mu.Lock()
 	contents, err := j.appendLocked(changes, j.fault)

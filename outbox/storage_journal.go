@@ -64,6 +64,14 @@ func (c *change) loadReplicated(idle time.Duration) (err error) {
 // records that it moves, and a large log entry blocks replication.
 func (c *change) isLarge() bool { return c.tx.WriteSetSize() >= commitBytes }
 
+// lacksSpaceFor reports whether p must be refused, so that the servers keep the disk space to finish the stored jobs.
+func (c *change) lacksSpaceFor(p *op) bool {
+	const smallResult = 1 << 10 // costs about as much as any other completion
+	forJobs, forResults := c.o.replicated.Space()
+	written := int64(c.tx.WriteSetSize())
+	return p.size > 0 && written+p.size > forJobs || p.room > smallResult && written > forResults
+}
+
 // commitReplicated commits ops in as few transactions as isLarge allows.
 func (o *Outbox) commitReplicated(ops []*op) {
 	for len(ops) > 0 {
@@ -73,6 +81,10 @@ func (o *Outbox) commitReplicated(ops []*op) {
 				if c.isLarge() {
 					part = ops[:i]
 					break
+				}
+				if c.lacksSpaceFor(p) {
+					p.Err = ErrDiskFull
+					continue
 				}
 				p.Err = p.apply(c)
 			}

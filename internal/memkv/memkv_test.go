@@ -30,6 +30,13 @@ func checkReads(t *testing.T, m *Map, model map[string]string, key string) {
 	if got := m.KeyBefore([]byte(key)); (got == nil) != (at == 0) || at > 0 && string(got) != keys[at-1] {
 		t.Errorf("KeyBefore(%q) = %q", key, got)
 	}
+	var size int64
+	for k, v := range model {
+		size += int64(len(k) + len(v) + putOverhead)
+	}
+	if m.Size() != size {
+		t.Errorf("Size() = %d, want %d", m.Size(), size)
+	}
 	var following []string
 	for k := range m.From([]byte(key)) {
 		following = append(following, string(k))

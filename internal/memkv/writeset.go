@@ -14,6 +14,8 @@ type WriteSet []byte
 const (
 	opPut    = 1
 	opDelete = 2
+
+	putOverhead = 5 // the operation and two typical lengths
 )
 
 var errMalformed = errors.New("the write set is malformed or has a newer format")

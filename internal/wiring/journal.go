@@ -17,6 +17,10 @@ type Journal interface {
 	// An error means that this node is no longer the leader, and that all later calls fail. Unless the error is
 	// ErrNotAppended, the changes may still be committed.
 	Append(changes memkv.WriteSet) (*memkv.Map, error)
+
+	// Space returns the bytes of new jobs, and of results, for which a majority of the servers has disk space. Either may
+	// be negative. A call must not overlap Append.
+	Space() (forJobs, forResults int64)
 }
 
 // ErrNotAppended means that a Journal rejected the changes before any server stored them.

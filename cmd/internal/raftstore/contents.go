@@ -38,6 +38,7 @@ type Contents struct {
 	meta     logMeta
 	entries  entries
 	snapshot SnapshotInfo // its Index is 0 if there is none
+	tail     logTail      // as of Read
 }
 
 // Read verifies the files in dir without changing them. If only the log is damaged, it returns the usable contents along
@@ -69,6 +70,7 @@ func Read(dir string) (*Contents, error) {
 		c.entries = nil
 		return c, damaged("the snapshot is missing, or older than the log")
 	}
+	c.tail.isUsable = c.snapshot.Index == 0 || c.entries.contains(&c.snapshot.SnapshotMeta)
 	if c.snapshot.Index > 0 { // a crash may have interrupted the compaction
 		c.entries = c.entries.compact(&c.snapshot.SnapshotMeta)
 	}

@@ -7,8 +7,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// trailingBytes of the log are kept before a snapshot, so that a follower that is slightly behind does not need it.
-const trailingBytes = 4 << 20
+// MaxTrailingBytes of the log are kept before a snapshot, so that a follower that is slightly behind does not need it.
+// A smaller snapshot is cheap to send, and keeps only about its own size.
+const MaxTrailingBytes = 4 << 20
 
 // entries is a log with consecutive indexes.
 type entries []*raft.Log
@@ -48,16 +49,23 @@ func (l entries) at(index uint64) *raft.Log {
 	return l[index-l[0].Index]
 }
 
+// contains reports whether the log has the last entry of a snapshot.
+func (l entries) contains(snapshot *raft.SnapshotMeta) bool {
+	e := l.at(snapshot.Index)
+	return e != nil && e.Term == snapshot.Term
+}
+
 // compact returns what remains of the log once a snapshot is stored.
 //
 // A log that does not contain the snapshot's last entry is obsolete (section 7 of the Raft paper). It is replaced by a
 // placeholder for that entry, because a follower looks up the term there. A leader never sends the first entry of its log.
 func (l entries) compact(snapshot *raft.SnapshotMeta) entries {
-	if e := l.at(snapshot.Index); e == nil || e.Term != snapshot.Term {
+	if !l.contains(snapshot) {
 		return entries{{Index: snapshot.Index, Term: snapshot.Term, Type: raft.LogNoop}}
 	}
 	first := len(l.before(snapshot.Index))
-	for kept := int64(0); first > 0 && kept < trailingBytes; first-- {
+	trailing := min(max(snapshot.Size, growthStep), MaxTrailingBytes)
+	for kept := int64(0); first > 0 && kept < trailing; first-- {
 		kept += cost(l[first])
 	}
 	return slices.Clone(l[first:])

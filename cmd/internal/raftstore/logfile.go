@@ -98,6 +98,7 @@ func (c *Contents) readLog(from io.Reader) error {
 	}
 	synced := int64(binary.BigEndian.Uint64(header[1:]))
 	for {
+		c.tail = logTail{synced: min(synced, r.offset), end: r.offset, sum: r.sum}
 		payload, err := r.next()
 		if errors.Is(err, ErrUntrusted) && r.offset >= synced && c.meta.Disk != "" {
 			return nil

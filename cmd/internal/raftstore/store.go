@@ -81,7 +81,11 @@ func Open(dir string, sync SyncFunc) (*Store, error) {
 func newStore(dir string, contents Contents, sync SyncFunc) (*Store, error) {
 	s := &Store{dir: dir, sync: sync, contents: contents}
 	s.healthy, s.fail = context.WithCancelCause(context.Background())
-	if err := s.rewriteLog(contents.entries, contents.snapshot); err != nil {
+	err := s.rewriteLog(contents.entries, contents.snapshot)
+	if fsutil.IsFull(err) && contents.tail.isUsable {
+		err = s.reopenLog(contents.tail)
+	}
+	if err != nil {
 		return nil, err
 	}
 	return s, nil
@@ -187,7 +191,7 @@ func (s *Store) rewriteLog(kept entries, snapshot SnapshotInfo) error {
 	s.file = file
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.contents = Contents{meta, kept, snapshot}
+	s.contents = Contents{meta: meta, entries: kept, snapshot: snapshot}
 	s.logBytes, s.uncompacted, s.snapshotIsFaulty = file.allocated, kept.after(snapshot.Index).cost(), false
 	return nil
 }

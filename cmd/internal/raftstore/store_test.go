@@ -216,3 +216,44 @@ func FuzzFiles(f *testing.F) {
 		}
 	})
 }
+
+func TestReopenWithoutSpaceForACopy(t *testing.T) {
+	noCopy := func(file *os.File) error {
+		if filepath.Ext(file.Name()) == tempSuffix {
+			return syscall.ENOSPC
+		}
+		return nil
+	}
+	s := filled(t)
+	s.sync = func(*os.File) error { return syscall.ENOSPC }
+	_ = s.StoreLogs([]*raft.Log{{Index: 7, Term: 1}, {Index: 8, Term: 1, Data: []byte("torn")}, {Index: 9, Term: 1}})
+	torn := bytes.Replace(contentOf(t, s, logName), []byte("torn"), []byte("t\x00\x00\x00"), 1)
+	s.Close()
+	must(t, os.WriteFile(filepath.Join(s.dir, logName), torn, 0o600))
+
+	s, err := Open(s.dir, noCopy)
+	must(t, err)
+	wantRange(t, s, 2, 7)
+	must(t, s.StoreLog(&raft.Log{Index: 8, Term: 2}))
+	records := s.Stats().Records
+	s = reopen(t, s)
+	wantRange(t, s, 2, 8)
+	if got := s.Stats().Records; got != records {
+		t.Errorf("the log has %d records, want %d", got, records)
+	}
+
+	// This snapshot replaces the whole log, but the disk is full before the new log is written.
+	syncs := 0
+	s.sync = func(*os.File) error {
+		if syncs++; syncs > 1 {
+			return syscall.ENOSPC
+		}
+		return nil
+	}
+	_ = saveSnapshot(s, 20, 3)
+	s.Close()
+	if _, err := Open(s.dir, noCopy); !errors.Is(err, syscall.ENOSPC) {
+		t.Errorf("an obsolete log was continued: %v", err)
+	}
+	wantRange(t, reopen(t, s), 20, 20)
+}

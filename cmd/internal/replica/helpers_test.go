@@ -47,6 +47,7 @@ type labServer struct {
 	client    *sharedoutbox.Client
 	isFull    atomic.Bool
 	isStalled atomic.Bool
+	diskSize  atomic.Int64 // 0 is unlimited
 	syncDelay atomic.Int64 // a time.Duration
 }
 
@@ -107,6 +108,7 @@ func (l *lab) start(names ...string) {
 			OpenEngine: func(j wiring.Journal) (func(), error) { return l.openEngine(node, host, j) },
 			Import:     func() (*memkv.Map, error) { return memkv.New(), nil },
 			sync:       s.syncFile,
+			freeSpace:  s.freeSpace,
 			logLimit:   64 << 10,
 		})
 		l.must(err)
@@ -115,12 +117,30 @@ func (l *lab) start(names ...string) {
 	}
 }
 
-func (s *labServer) syncFile(*os.File) error {
+func (s *labServer) freeSpace(dir string) (int64, bool) {
+	size := s.diskSize.Load()
+	return size - diskUsage(dir), size > 0
+}
+
+func diskUsage(dir string) (bytes int64) {
+	files, _ := filepath.Glob(filepath.Join(dir, replicaDir, "*"))
+	for _, file := range files {
+		if info, err := os.Stat(file); err == nil {
+			bytes += info.Size()
+		}
+	}
+	return bytes
+}
+
+func (s *labServer) syncFile(file *os.File) error {
 	time.Sleep(time.Millisecond + time.Duration(s.syncDelay.Load()))
 	for s.isStalled.Load() {
 		time.Sleep(100 * time.Millisecond)
 	}
 	if s.isFull.Load() {
+		return syscall.ENOSPC
+	}
+	if size := s.diskSize.Load(); size > 0 && diskUsage(filepath.Dir(filepath.Dir(file.Name()))) > size {
 		return syscall.ENOSPC
 	}
 	return nil
@@ -152,6 +172,8 @@ type engine struct {
 func (e engine) Put(ctx context.Context, m sharedoutbox.Message, body []byte, extra wiring.PutOptions) (string, error) {
 	id, err := friend.Of(e.box).Put(ctx, m.To, m.Topic, body, outbox.Options{Once: m.Once, Result: true, At: m.Start(), TTL: m.TTL}, extra)
 	switch {
+	case errors.Is(err, outbox.ErrDiskFull):
+		return "", api.NewFault(api.CodeDiskFull, api.NotDelivered, err.Error(), err)
 	case errors.Is(err, outbox.ErrUncertain):
 		return "", api.NewFault(api.CodeUnreachable, api.Unknown, err.Error(), err)
 	case err != nil:

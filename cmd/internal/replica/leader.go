@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -23,6 +24,7 @@ type journal struct {
 	committed chan *state
 	latest    *state
 	maxIdle   time.Duration
+	capacity  *atomic.Int64
 }
 
 func (j *journal) Load() (*memkv.Map, time.Duration) {
@@ -68,7 +70,8 @@ func (v *voter) startLeading(term uint64, maxIdle time.Duration) {
 	v.leadership = &leadership{term: term, stop: stop, abort: abort, done: done}
 	go func() {
 		defer close(done)
-		err := v.lead(serving, &journal{raft: v.raft, term: term, leading: leading, committed: make(chan *state, 1), maxIdle: maxIdle})
+		j := &journal{raft: v.raft, term: term, leading: leading, committed: make(chan *state, 1), maxIdle: maxIdle, capacity: &v.capacity}
+		err := v.lead(serving, j)
 		if err != nil && leading.Err() == nil {
 			v.fail(fmt.Errorf("cannot open the outbox: %w", err))
 		}

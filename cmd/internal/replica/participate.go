@@ -63,7 +63,7 @@ func (s *Server) vote(store *raftstore.Store) (next func() error, err error) {
 			voters = now
 			s.cfg.Logger.Info("the outbox has these voters", "voters", voters)
 		}
-		if p := s.diskProblem(view.self); p != (problem{}) {
+		if p := v.diskProblem(); p != (problem{}) {
 			s.quiet.Warn("this outbox server has a problem", "problem", p.Text, "remedy", p.Remedy)
 		}
 		v.adaptElectionTimeout(view.self)
@@ -106,6 +106,7 @@ func (s *Server) manageLeadership(v *voter, view *view) (hasHandedOver bool) {
 		v.handOver(successor)
 		return true
 	}
+	v.capacity.Store(view.capacity())
 	if v.leadership == nil && view.mayServe(time.Since(v.started)) {
 		v.startLeading(term, view.shortestIdle())
 	}

@@ -34,6 +34,7 @@ type report struct {
 	Term      uint64        `json:"term,omitempty"`
 	Applied   uint64        `json:"applied,omitempty"`
 	IsServing bool          `json:"serving,omitempty"`
+	Capacity  int64         `json:"capacity,omitempty"` // see usage.capacity; 0 if unknown
 
 	// Witnessed is what it remembers of the server that asked for the report.
 	Witnessed witness `json:"witnessed,omitzero"`
@@ -102,17 +103,18 @@ func (s *Server) report() *report {
 		_, r.Leader = v.raft.LeaderWithID()
 		r.Members, r.Term, r.Applied = v.members(), v.raft.CurrentTerm(), v.raft.AppliedIndex()
 		r.IsServing = r.isLeader() && v.isServing.Load()
+		r.Capacity, r.Problem = v.usage().capacity(), cmp.Or(r.Problem, v.diskProblem())
 	}
-	r.Problem = cmp.Or(r.Problem, s.diskProblem(r))
 	return r
 }
 
 // diskProblem returns what is wrong with a disk that still works.
-func (s *Server) diskProblem(self *report) problem {
-	if limit := s.cfg.maxSyncTime(); self.SyncTime > limit {
-		return slowDiskProblem(self.SyncTime, limit)
+func (v *voter) diskProblem() problem {
+	u := v.usage()
+	if limit := v.cfg.maxSyncTime(); u.SyncTime > limit {
+		return slowDiskProblem(u.SyncTime, limit)
 	}
-	return problem{}
+	return u.problem()
 }
 
 func idleTime(store *raftstore.Store) time.Duration {

@@ -44,8 +44,9 @@ type Config struct {
 	Import func() (*memkv.Map, error)
 
 	// For tests.
-	sync     raftstore.SyncFunc
-	logLimit int64
+	sync      raftstore.SyncFunc
+	freeSpace func(dir string) (bytes int64, isKnown bool)
+	logLimit  int64
 }
 
 // Server is one server of a replicated outbox. It never stops the agent: it reports failures in its status, and retries.
@@ -92,7 +93,7 @@ func (p problem) Error() string { return p.Text + "; " + p.Remedy }
 // Start starts a server in the background. Call [Server.Close] before the node shuts down.
 func Start(cfg Config) (*Server, error) {
 	if cfg.sync == nil {
-		cfg.sync = raftstore.Sync
+		cfg.sync, cfg.freeSpace = raftstore.Sync, fsutil.FreeSpace
 	}
 	s := &Server{cfg: cfg, name: cfg.Cluster.Name(), dir: directory(cfg.Dir), peers: make(map[string]*peer)}
 	s.quiet = ratelog.NewLimited(cfg.Logger, 1, time.Minute)

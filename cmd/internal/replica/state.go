@@ -83,6 +83,7 @@ type stateMachine struct {
 	fail    context.CancelCauseFunc
 
 	applied atomic.Uint64 // the index of the last command
+	size    atomic.Int64  // of the contents
 
 	mu      sync.Mutex
 	journal *journal // of this server's current term as the leader, or nil
@@ -104,6 +105,7 @@ func (m *stateMachine) Apply(e *raft.Log) any {
 		m.fail(fmt.Errorf("cannot apply log entry %d: %w", e.Index, err))
 		return nil
 	}
+	m.size.Store(m.contents.Size())
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if isApplied && m.journal != nil && m.journal.term == e.Term {
@@ -127,5 +129,6 @@ func (m *stateMachine) Restore(snapshot io.ReadCloser) (err error) {
 	if err != nil {
 		m.fail(fmt.Errorf("cannot load the snapshot: %v", err))
 	}
+	m.size.Store(m.contents.Size())
 	return err
 }

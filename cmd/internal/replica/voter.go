@@ -2,7 +2,6 @@ package replica
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"log/slog"
 	"math"
@@ -16,7 +15,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/parley-mesh/parley/cmd/internal/raftstore"
-	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/memkv"
 )
 
@@ -47,6 +45,9 @@ type voter struct {
 	lastAdequate time.Time   // likewise; see shouldYield
 	isServing    atomic.Bool
 	keepsLog     atomic.Bool // a follower is catching up, and would have to start again after a compaction
+
+	budget   atomic.Int64 // the free disk space plus the size of the files
+	capacity atomic.Int64 // of a majority; see view.capacity
 }
 
 func startVoter(cfg *Config, store *raftstore.Store) (*voter, error) {
@@ -77,6 +78,7 @@ func startVoter(cfg *Config, store *raftstore.Store) (*voter, error) {
 		return nil, context.Cause(v.running)
 	}
 	transport.voter.Store(v)
+	v.measureBudget()
 	v.stableTerm = v.raft.CurrentTerm()
 	v.tasks.Go(v.maintainFiles)
 	return v, nil
@@ -131,32 +133,6 @@ func (l guardedLog) DeleteRange(first, last uint64) error {
 	}
 	l.voter.fail(raftstore.ErrReopen)
 	return raftstore.ErrReopen
-}
-
-// minLogLimit is the size at which the log of a small outbox is compacted. For a large outbox, the limit is a quarter of
-// the snapshot, so that the cost of snapshots stays proportional to the traffic.
-const minLogLimit = 16 << 20
-
-// maintainFiles bounds the log in bytes, and replaces a damaged snapshot with the contents in memory.
-func (v *voter) maintainFiles() {
-	for await.Sleep(v.running, pollInterval) {
-		v.store.CheckFiles()
-		stats := v.store.Stats()
-		limit := cmp.Or(v.cfg.logLimit, max(minLogLimit, stats.SnapshotBytes/4))
-		if v.keepsLog.Load() {
-			limit *= 4
-		}
-		if stats.NeedsSnapshot {
-			v.cfg.Logger.Error("the outbox's snapshot is damaged or missing; writing a new one", "dir", v.cfg.Dir)
-		}
-		isDue := stats.Uncompacted > limit && v.raft.AppliedIndex() > v.store.Snapshot().Index
-		if !isDue && !stats.NeedsSnapshot {
-			continue
-		}
-		if err := v.raft.Snapshot().Error(); err != nil {
-			await.Sleep(v.running, time.Second) // Raft has logged the reason, and a disk error stops the voter
-		}
-	}
 }
 
 // debugWriter logs Raft's messages at debug level, because they repeat for as long as a server is down.

@@ -64,6 +64,10 @@ func (h *ReplicatedHost) respond(ctx context.Context, from string, frame []byte)
 	case err != nil:
 	case r.Fault != nil && r.Fault.Code == api.CodeUnavailable:
 		r.Fault = api.Explain(api.CodeUnavailable, r.Fault.Outcome, "its leader stepped down during the call", api.Advise("try again"), nil)
+	case r.Fault != nil && r.Fault.Code == api.CodeDiskFull:
+		reason := describe(req, r.Fault.Outcome) + ": its servers have too little disk space for new jobs"
+		advice := api.Advise("stored jobs are safe and still run; wait for them to finish, or add disk space on the servers that %s lists", api.Command("doctor"))
+		r.Fault = api.Explain(api.CodeDiskFull, r.Fault.Outcome, reason, advice, nil)
 	case mayBeStale(req, &r) && term.confirm(ctx) != nil:
 		r = h.redirect()
 	}

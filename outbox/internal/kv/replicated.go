@@ -62,5 +62,8 @@ func (r *Replicated) Update(fn func(Tx) error) error {
 	return fmt.Errorf("%w: %w: %s", store.ErrClosed, store.ErrUncertain, err.Error())
 }
 
+// Space is wiring.Journal.Space. It belongs to the writer.
+func (r *Replicated) Space() (forJobs, forResults int64) { return r.journal.Space() }
+
 // Close makes all later transactions fail with store.ErrClosed.
 func (r *Replicated) Close() { r.committed.Store(nil) }

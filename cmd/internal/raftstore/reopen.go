@@ -1,0 +1,42 @@
+package raftstore
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+
+	"github.com/parley-mesh/parley/internal/fsutil"
+)
+
+// logTail locates the end of a log that has been read.
+type logTail struct {
+	synced   int64 // the offset in the header
+	end      int64 // of the last valid record
+	sum      checksum
+	isUsable bool // false if a snapshot has made the log obsolete, so that new entries cannot follow its last one
+}
+
+// reopenLog continues the existing log, for a disk that has no space for a copy. It writes the records after the synced
+// offset again, because they may be only in the cache. Writing the same bytes cannot damage them.
+func (s *Store) reopenLog(tail logTail) error {
+	file, err := os.OpenFile(filepath.Join(s.dir, logName), os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	s.file = &logFile{File: file, sum: tail.sum, end: tail.end, allocated: tail.end}
+	s.logBytes, s.uncompacted = tail.end, entries(s.contents.AfterSnapshot()).cost()
+	_, err = io.Copy(io.NewOffsetWriter(file, tail.synced), io.NewSectionReader(file, tail.synced, tail.end-tail.synced))
+	if err == nil {
+		err = file.Truncate(tail.end) // the remains of an interrupted write must not become valid later
+	}
+	if err == nil {
+		err = s.file.flush(s.sync)
+	}
+	if err == nil {
+		err = fsutil.SyncDir(s.dir)
+	}
+	if err != nil {
+		_ = file.Close()
+	}
+	return err
+}
