@@ -35,7 +35,7 @@ func (m *syncMeter) averageIfFinished() time.Duration {
 	return m.average + time.Duration(weight*float64(time.Since(m.started)-m.average))
 }
 
-// measuredSync syncs the log. The caller must hold s.writing.
+// measuredSync syncs the log. It runs within Store.write.
 func (s *Store) measuredSync(file *os.File) error {
 	s.mu.Lock()
 	s.syncs.started = time.Now()
@@ -48,7 +48,7 @@ func (s *Store) measuredSync(file *os.File) error {
 }
 
 // probeIfIdle keeps the average current without traffic. The sync has data to write, because every flush leaves the log's
-// header unsynced. The caller must hold s.writing.
+// header unsynced. It runs within Store.write.
 func (s *Store) probeIfIdle() error {
 	if time.Since(s.syncs.finished) < probeInterval {
 		return nil
