@@ -31,7 +31,7 @@ func inboxTo(h unicast.Handler, proven bool) outbox.HandlerFunc {
 		if m.WantsResult {
 			kind = codec.KindRequest
 		}
-		reply, err := h.Handle(context.WithValue(ctx, storedKey{}, stored{tx, m.Attempt}), unicast.Message{
+		reply, err := h.Handle(context.WithValue(ctx, storedKey{}, stored{tx, m.Attempt, m.JobID}), unicast.Message{
 			ID: codec.ID(id[:]), Kind: kind, From: m.From, Proven: proven, Group: m.Group, Topic: m.Topic, Body: m.Body, Headers: m.Headers,
 		})
 		if unicast.IsRejection(err) {
@@ -48,6 +48,7 @@ func inboxTo(h unicast.Handler, proven bool) outbox.HandlerFunc {
 type stored struct {
 	tx      *outbox.Tx
 	attempt int
+	jobID   outbox.ID
 }
 
 type storedKey struct{}
@@ -67,10 +68,19 @@ func Durable(ctx context.Context) *outbox.Tx {
 }
 
 // Attempt returns the delivery attempt number, starting at 1, of the stored message that [Config.Handler] is
-// handling with ctx. Only failed attempts increase the number, and [ErrNotNow] does not count as a failure.
+// handling with ctx. The number also counts starts that a crash or a shutdown may have interrupted, so it can
+// exceed PutOptions.Attempts, which limits only failures. [ErrNotNow] does not increase it.
+//
 // Attempt returns 0 if the message did not come from an outbox, or if the sender's version does not report
 // attempts.
 func Attempt(ctx context.Context) int {
 	s, _ := ctx.Value(storedKey{}).(stored)
 	return s.attempt
+}
+
+// JobID returns the ID that the producer received for the stored message that [Config.Handler] is handling with
+// ctx. It returns the zero ID if the message did not come from an outbox. See also outbox.Message.JobID.
+func JobID(ctx context.Context) outbox.ID {
+	s, _ := ctx.Value(storedKey{}).(stored)
+	return s.jobID
 }

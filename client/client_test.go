@@ -192,6 +192,27 @@ func TestBroadcastReceipts(t *testing.T) {
 	}
 }
 
+func TestClosingAListenerUsesNoAttempt(t *testing.T) {
+	_, c := startNode(t)
+	ctx, started := t.Context(), make(chan struct{})
+	old := must(c.Listen(ctx, "t", func(ctx context.Context, _ client.Message) ([]byte, error) {
+		close(started)
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}, client.InGroup("@g")))
+	id := must(c.Put(ctx, "@g", "t", nil, client.KeepResult(), client.Attempts(1)))
+	<-started
+	if err := old.Close(); err == nil {
+		t.Error("Close does not report the interrupted handler")
+	}
+	must(c.Listen(ctx, "t", func(_ context.Context, m client.Message) ([]byte, error) {
+		return []byte(m.JobID + " attempt " + strconv.Itoa(m.Attempt)), nil
+	}, client.InGroup("@g")))
+	if result, err := c.JobResult(ctx, id); err != nil || string(result) != id+" attempt 2" {
+		t.Errorf("the result of %s is %q, %v", id, result, err)
+	}
+}
+
 func TestJobs(t *testing.T) {
 	_, c := startNode(t)
 	ctx, g := t.Context(), newGate()

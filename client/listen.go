@@ -25,8 +25,13 @@ type Message struct {
 	Headers map[string]string
 	Body    []byte
 
-	// Attempt counts the attempts to handle a stored message, starting at 1. It is 0 for other messages.
+	// Attempt numbers the starts of a stored message, from 1. It includes those that a crash or a shutdown may have
+	// interrupted, but not those that returned [ErrNotNow]. It is 0 for other messages.
 	Attempt int
+
+	// JobID is the ID that the producer of a stored message received, as from [Client.Put]. It is empty for other
+	// messages, and if the sender or the agent is too old to report it.
+	JobID string
 }
 
 // Handler handles a message for [Client.Listen]. Its reply is the response to a request, or the result of a job that

@@ -139,7 +139,7 @@ func (l *Listener) Shutdown(ctx context.Context) error {
 
 // Close stops the listener immediately. It cancels the running handlers and waits for them to return, unless they
 // are stuck, so a handler must not call it. The senders of their messages receive an unknown outcome, and a stored
-// message uses up an attempt and is delivered again.
+// message is delivered again without using up an attempt.
 //
 // Queued messages go to another listener if there is one. If any accepted message was left unfinished, Close logs and
 // returns an error that counts them. It is safe to call Close more than once, and after [Listener.Shutdown].

@@ -193,7 +193,7 @@ func (c *connection) start(seq uint64, in *api.Message) {
 	}
 	m := Message{
 		ID: in.ID, Kind: in.Kind, From: in.From, Proven: in.Proven, Topic: in.Topic, Group: in.Group,
-		Headers: in.Headers.Map(), Body: in.Body, Attempt: in.Attempt,
+		Headers: in.Headers.Map(), Body: in.Body, JobID: in.JobID, Attempt: in.Attempt,
 	}
 	if !c.opts.Answer {
 		m.Body = bytes.Clone(m.Body) // the receiver reuses the buffer of a streaming subscription
@@ -237,6 +237,9 @@ func (c *connection) finish(seq uint64, a api.Answer) {
 	c.mu.Lock()
 	delete(c.inFlight, seq)
 	c.mu.Unlock()
+	if a.Err != "" && c.opts.Answer && c.handling.Err() != nil {
+		return // the abort has caused the error, and the agent must not count it as the handler's failure
+	}
 	c.answer(seq, a)
 }
 

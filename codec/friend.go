@@ -11,6 +11,17 @@ type outboxJobFlags struct {
 	Strict bool
 }
 
+// outboxItemJob holds the part of an OutboxItem that only Parley's own packages use.
+type outboxItemJob struct {
+	// Number is the number in the message's job ID, or 0. It requires protocol.LevelJobIDs. An OutboxJob has
+	// the number in Seq instead.
+	Number uint64
+}
+
+type outboxItemFriend = friend.Field[outboxItemJob]
+
+func (it *OutboxItem) job() *outboxItemJob { return friend.Own(&it.outboxItemFriend) }
+
 type outboxJobFriend = friend.Field[outboxJobFlags]
 
 func (j *OutboxJob) flags() *outboxJobFlags { return friend.Own(&j.outboxJobFriend) }

@@ -29,6 +29,7 @@ const (
 
 	outboxMessageHeader = 19
 	outboxAttemptSize   = 9
+	outboxJobNumberSize = 9
 	outboxSkipSize      = 10
 	outboxRangeSize     = 16
 )
@@ -68,6 +69,8 @@ type OutboxItem struct {
 	// The following fields require a receiver at protocol level 5 or later.
 	Attempt   uint32 // the attempt number, starting at 1; 0 if not reported
 	MaxOutput uint32 // the maximum size in bytes of the handler's output, if the sender wants it; only with Attempt
+
+	outboxItemFriend
 }
 
 // SkipReason describes why messages are skipped.
@@ -152,6 +155,9 @@ func (it *OutboxItem) Size() int {
 	if it.Attempt > 0 {
 		size += outboxAttemptSize
 	}
+	if it.job().Number > 0 {
+		size += outboxJobNumberSize
+	}
 	return size
 }
 
@@ -190,6 +196,9 @@ func (it *OutboxItem) append(b []byte) []byte {
 	if it.Attempt > 0 {
 		b = binary.BigEndian.AppendUint32(append(b, 4), it.Attempt)
 		b = binary.BigEndian.AppendUint32(b, it.MaxOutput)
+	}
+	if it.job().Number > 0 {
+		b = binary.BigEndian.AppendUint64(append(b, 5), it.job().Number)
 	}
 	b = append(b, 1)
 	b = binary.BigEndian.AppendUint32(b, wireTimeout(it.TTL))
@@ -290,6 +299,12 @@ func (r *reader) outboxItem() (it OutboxItem) {
 	if kind == 4 {
 		it.Attempt, it.MaxOutput = uint32(r.uint(4)), uint32(r.uint(4))
 		if it.Attempt > 0 {
+			kind = r.uint(1)
+		}
+	}
+	if kind == 5 {
+		it.job().Number = r.uint(8)
+		if it.job().Number > 0 {
 			kind = r.uint(1)
 		}
 	}

@@ -51,8 +51,24 @@ func TestIsolatedOutboxJobBytes(t *testing.T) {
 	}
 }
 
+func TestOutboxItemWithJobNumberBytes(t *testing.T) {
+	item := OutboxItem{Put: time.UnixMilli(4), Topic: "t", Attempt: 2}
+	item.job().Number = 7
+	want := "04" + "00000002" + "00000000" + "05" + "0000000000000007" + "01" + "00000000" + "0000000000000004" + "01000000000074"
+	if b := item.append(nil); hex.EncodeToString(b) != want || len(b) != item.Size() {
+		t.Errorf("got %x, and the size %d", b, item.Size())
+	}
+	batch := OutboxBatch{Stream: OutboxStream{1}, First: 1, Items: []OutboxItem{item}}
+	b, _ := batch.Append(nil)
+	if got, err := ParseOutboxBatch(b); err != nil || !reflect.DeepEqual(got, batch) {
+		t.Errorf("%x decodes to %+v, %v", b, got, err)
+	}
+}
+
 func FuzzParseOutboxJob(f *testing.F) {
-	b, _ := new(sampleOutboxJob()).Append(nil)
+	job := sampleOutboxJob()
+	job.Item.job().Number = 7
+	b, _ := job.Append(nil)
 	for n := range len(b) + 1 {
 		fuzzing.Add(f, b[:n])
 	}

@@ -127,7 +127,8 @@ var groupRows = []statstable.Row{
 // backlogRows export backlog.Jobs as parley_group_*, for the groups that the node stores jobs for.
 var backlogRows = []statstable.Row{
 	{"jobs", "{state:Waiting,Delayed,Running,Dead}", "Jobs that this node stores for the group. The sum over all nodes is the group's backlog."},
-	{"oldest_job_seconds", "OldestSeconds", "Age of the oldest waiting job that this node stores for the group, excluding its delay; 0 if there is none."},
+	{"oldest_job_seconds", "OldestSeconds", "Longest wait for a worker among the jobs that this node stores for the group, excluding delays and backoff; 0 if there is none."},
+	{excused, "Isolated", "Included in the waiting and running jobs. The groups command shows it."},
 }
 
 // peerRows export unicast.PeerStats as parley_peer_*.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"strconv"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
@@ -13,7 +14,7 @@ import (
 
 // bucketAssignments maps idKey to assignment. It is created with the first message for a group.
 // A job keeps its count of failures there while it is delayed or a dead letter. A message for a node has an
-// entry only if it may have been handled.
+// entry only if it may have been handled or has free starts.
 var bucketAssignments = []byte("assignments")
 
 // assignment is the delivery state of a message for a group, on disk. The member is recorded
@@ -25,10 +26,14 @@ type assignment struct {
 	failures uint32
 	doubtful bool   // an earlier attempt did not report its outcome, and may have been handled
 	lost     bool   // implies doubtful: the member itself did not report that attempt
-	suspect  bool   // its worker crashed, so it runs in isolation until a handler reports an outcome
-	strict   bool   // implies suspect: its isolation has no time limit, because a limited one was inconclusive
 	oldDoubt bool   // it may have been handled before Retry revived it; unlike doubtful, this does not affect delivery
 	text     string // why the last attempt ended
+
+	crashes crashState
+
+	// freeStarts counts the attempts that may have reached a handler but do not count toward the attempt limit,
+	// such as those that a crash or a shutdown interrupted.
+	freeStarts uint32
 
 	// retryAt is when the backoff after the last attempt expires, or 0. Only a replicated outbox stores it, because
 	// earlier releases cannot read it. Without it, frequent failovers would use up a job's attempts.
@@ -37,15 +42,20 @@ type assignment struct {
 
 func (a assignment) maybeHandled() bool { return a.doubtful || a.oldDoubt }
 
-// The flags of an assignment. Earlier releases read any flag as flagLost.
+// The flags of an assignment. Releases up to 0.4 read any flag as flagLost, and 0.5 ignores the last two.
 const (
 	flagLost = 1 << iota
 	flagDoubtful
-	flagSuspect
-	flagStrict
+	flagIsolated
+	flagIsolatedToEnd // only with flagIsolated
 	flagOldDoubt
 	flagRetryAt // retryAt:8 follows the member
+	flagCrashedOnce
+	flagFreeStarts // the text ends with freeStartsLabel and a decimal number
 )
+
+// freeStartsLabel is readable, because earlier releases display the field as part of the text.
+const freeStartsLabel = "; free starts: "
 
 const assignmentSize = 8 + 8 + 4 + 1 + 1
 
@@ -53,15 +63,38 @@ func (a *assignment) encode(id ID) []byte {
 	b := binary.BigEndian.AppendUint64(make([]byte, store.HeaderSize), a.instance)
 	b = binary.BigEndian.AppendUint64(b, a.attempt)
 	b = binary.BigEndian.AppendUint32(b, a.failures)
-	flags := store.BitIf(a.lost, flagLost) | store.BitIf(a.doubtful, flagDoubtful) | store.BitIf(a.suspect, flagSuspect)
-	flags |= store.BitIf(a.strict, flagStrict) | store.BitIf(a.oldDoubt, flagOldDoubt) | store.BitIf(a.retryAt != 0, flagRetryAt)
+	flags := store.BitIf(a.lost, flagLost) | store.BitIf(a.doubtful, flagDoubtful) | store.BitIf(a.oldDoubt, flagOldDoubt)
+	flags |= crashFlags[a.crashes] | store.BitIf(a.retryAt != 0, flagRetryAt) | store.BitIf(a.freeStarts > 0, flagFreeStarts)
 	b = append(b, flags, byte(len(a.member)))
 	b = append(b, a.member...)
 	if a.retryAt != 0 {
 		b = store.Append64(b, uint64(a.retryAt))
 	}
 	b = append(b, a.text[:min(len(a.text), delivery.MaxFailText)]...)
+	if a.freeStarts > 0 {
+		b = strconv.AppendUint(append(b, freeStartsLabel...), uint64(a.freeStarts), 10)
+	}
 	return store.AddChecksum("assignment "+id.String(), b)
+}
+
+var crashFlags = [...]byte{crashedOnce: flagCrashedOnce, isolated: flagIsolated, isolatedToEnd: flagIsolated | flagIsolatedToEnd}
+
+func crashStateOf(flags byte) crashState {
+	state := isolatedToEnd
+	for flags&crashFlags[state] != crashFlags[state] {
+		state--
+	}
+	return state
+}
+
+// cutFreeStarts splits the text of an assignment that has flagFreeStarts.
+func cutFreeStarts(b []byte) (text []byte, freeStarts uint32) {
+	i := bytes.LastIndex(b, []byte(freeStartsLabel))
+	if i < 0 {
+		return b, 0
+	}
+	n, _ := strconv.ParseUint(string(b[i+len(freeStartsLabel):]), 10, 32) // the checksum has been verified
+	return b[:i], uint32(n)
 }
 
 // readAssignment returns the zero assignment for a message that has none, and a doubtful one
@@ -75,17 +108,26 @@ func readAssignment(tx kv.Tx, id ID) assignment {
 	if err != nil {
 		return assignment{doubtful: true, lost: true, text: err.Error()}
 	}
-	end := min(assignmentSize+int(b[21]), len(b))
-	text, retryAt := b[end:], instant(0)
-	if b[20]&flagRetryAt != 0 && len(text) >= 8 {
-		text, retryAt = text[8:], instant(binary.BigEndian.Uint64(text))
-	}
-	return assignment{
+	return decodeAssignment(b)
+}
+
+// decodeAssignment decodes the content of a record, which has at least assignmentSize bytes.
+func decodeAssignment(b []byte) assignment {
+	flags, end := b[20], min(assignmentSize+int(b[21]), len(b))
+	a := assignment{
 		instance: binary.BigEndian.Uint64(b), attempt: binary.BigEndian.Uint64(b[8:]), failures: binary.BigEndian.Uint32(b[16:]),
-		doubtful: b[20]&(flagLost|flagDoubtful) != 0, lost: b[20]&flagLost != 0, suspect: b[20]&flagSuspect != 0,
-		strict: b[20]&flagStrict != 0, oldDoubt: b[20]&flagOldDoubt != 0,
-		member: string(b[assignmentSize:end]), text: string(text), retryAt: retryAt,
+		doubtful: flags&(flagLost|flagDoubtful) != 0, lost: flags&flagLost != 0, oldDoubt: flags&flagOldDoubt != 0,
+		crashes: crashStateOf(flags), member: string(b[assignmentSize:end]),
 	}
+	text := b[end:]
+	if flags&flagRetryAt != 0 && len(text) >= 8 {
+		text, a.retryAt = text[8:], instant(binary.BigEndian.Uint64(text))
+	}
+	if flags&flagFreeStarts != 0 {
+		text, a.freeStarts = cutFreeStarts(text)
+	}
+	a.text = string(text)
+	return a
 }
 
 func (c *change) writeAssignment(id ID, a assignment) {
@@ -142,7 +184,7 @@ func (c *change) deliverable(id ID, a assignment) *record {
 func (o *Outbox) isCrashSensitive(r *record, a assignment) bool {
 	isLastAttempt := int64(a.failures)+1 >= r.attemptLimit(o.cfg.groupAttempts)
 	mayMissFailOver := r.expires > 0 && r.expires.sub(o.clock.now())/2 <= o.cfg.FailOver
-	return r.once || a.doubtful || a.suspect || isLastAttempt || mayMissFailOver
+	return r.once || a.doubtful || a.crashes != noCrash || isLastAttempt || mayMissFailOver
 }
 
 // giveUp makes a message a dead letter. Its reason is Unknown if an attempt was lost.
@@ -181,18 +223,22 @@ func (c *change) endAttempt(id ID, at *attempt, result codec.OutboxResult) (agai
 		a.failures++
 		// A handler that failed may have done part of the work, which matters if the job must not run twice.
 		a.doubtful = a.doubtful || delivery.IsUnreported(result.Text) || at.once && !at.rejected
-		a.suspect = false
+		a.crashes = noCrash
 	case codec.AttemptNotBegun:
-		a.suspect = a.suspect && result.Pause == 0 // only a worker that has survived the job requests a delay
+		if result.Pause > 0 { // only a worker that has survived the job requests a delay
+			a.crashes = noCrash
+		}
 	case codec.AttemptLost:
 		c.count(&c.o.stats.Lost, 1)
-		if result.Note != codec.NoteStopped {
+		if result.Note == codec.NoteStopped {
+			a.noteShutdown(at)
+		} else {
 			a.noteCrash(at)
 		}
 		a.doubtful = true
 		a.lost = a.lost || !delivery.IsUnreported(result.Text) // otherwise the member has reported the crash of a listener
 	}
-	a.member, a.strict = "", a.strict && a.suspect
+	a.member = ""
 	if !at.unavailable || !a.doubtful { // a crash or timeout explains more than a busy member does
 		a.text = at.member + ": " + result.Text
 	}
@@ -230,6 +276,7 @@ func (c *change) expireUnassigned(id ID) {
 // resetFailures is Retry for a message that waits for a group.
 func (c *change) resetFailures(id ID) {
 	a := readAssignment(c.tx, id)
+	a.freeStarts += a.failures // the message keeps its ID, so its attempt number must not repeat
 	a.failures, a.retryAt = 0, 0
 	c.then(func() { c.o.wakeMessageLocked(id) })
 	c.writeAssignment(id, a)

@@ -41,7 +41,7 @@ type topicKey struct {
 type backlogKey struct {
 	avoid          string // the members that they avoid, sorted
 	crashSensitive bool   // see isCrashSensitive
-	suspect        bool   // see assignment.suspect
+	suspect        bool   // see crashState.needsIsolation
 }
 
 // backlog lists the messages of a topicState that are ready to send and have the same routing constraints. It offers
@@ -60,8 +60,7 @@ type dueMessage struct {
 	seq            uint64
 	size           int
 	crashSensitive bool
-	suspect        bool
-	strict         bool // see assignment.strict
+	crashes        crashState
 	result         bool // a caller may wait for it
 }
 
@@ -81,7 +80,7 @@ func (p *pool) topicStateLocked(key topicKey) *topicState {
 
 // backlogOf returns the backlog of ts for m, which avoids those members. It adds it if need be.
 func (ts *topicState) backlogOf(m dueMessage, avoid []string) *backlog {
-	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.crashSensitive, m.suspect}
+	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.crashSensitive, m.crashes.needsIsolation()}
 	if ts.backlogs[key] == nil {
 		ts.backlogs[key] = &backlog{key: key, topicState: ts, avoid: slices.Clone(avoid)}
 	}

@@ -8,14 +8,17 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )
 
-// Backlog returns the job counts of every group that the Outbox has stored jobs for, in any order. Its cost does not
-// depend on the length of the queues. After an error, the counts are the last known ones, and the ages are missing.
+// Backlog returns the job counts of every group that the Outbox has stored jobs for, in any order. Its cost grows only
+// with the number of jobs that are running or being retried. After an error, the counts are the last known ones, and the ages are missing.
 func (a outboxAPI) Backlog() ([]counts.Group, error) {
 	groups := a.o.groupCounts()
 	err := a.o.view(func(tx kv.Tx) error {
 		for i, g := range groups {
-			if g.Waiting > 0 {
-				groups[i].OldestSeconds = a.o.longestWait(tx, g.Name).Round(time.Millisecond).Seconds()
+			if g.Waiting == 0 {
+				continue
+			}
+			if since := a.o.waitingSince(tx, g.Name); !since.IsZero() {
+				groups[i].OldestSeconds = max(time.Since(since), 0).Round(time.Millisecond).Seconds()
 			}
 		}
 		return nil
@@ -31,33 +34,59 @@ func (o *Outbox) groupCounts() (groups []counts.Group) {
 			continue
 		}
 		g := counts.Group{Name: name, Jobs: counts.Jobs{Waiting: n.Waiting - n.Running, Delayed: n.Delayed, Running: n.Running, Dead: n.Dead}}
-		if q := o.queues[name]; q != nil && q.running {
+		q := o.queues[name]
+		if q != nil && q.running {
 			g.LastUsed = time.Now()
 		} else if q != nil {
 			g.LastUsed = q.ended
+		}
+		if q != nil && q.pool != nil {
+			g.Isolated = uint64(len(q.pool.isolation.suspects))
 		}
 		groups = append(groups, g)
 	}
 	return groups
 }
 
-// longestWait returns how long the first job in a group's queue that is not running has been due.
-func (o *Outbox) longestWait(tx kv.Tx, group string) time.Duration {
+// waitingSince returns the earliest time since which a job in a group's queue has been ready for a worker, or the zero
+// time if none is ready. A job that has failed is ready again when its backoff expires.
+func (o *Outbox) waitingSince(tx kv.Tx, group string) (since time.Time) {
+	now := time.Now()
 	for s := range records(tx, group, nil) {
-		if o.countsAsRunning(s.ID) {
+		isRunning, backoffEnd := o.progressOf(s.ID)
+		if isRunning || backoffEnd.After(now) {
+			continue
+		}
+		if !backoffEnd.IsZero() {
+			since = earlier(since, backoffEnd)
 			continue
 		}
 		if r, err := s.decode(); err == nil {
-			return max(time.Since(r.queuedAt()), 0)
+			return earlier(since, r.queuedAt()) // the remaining jobs were queued later
 		}
 	}
-	return 0
+	return since
 }
 
-// countsAsRunning reports whether countRunningLocked includes a group's job.
-func (o *Outbox) countsAsRunning(seqID ID) bool {
+// earlier returns the earlier of two times, and ignores a time that is zero.
+func earlier(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
+}
+
+// progressOf reports whether countRunningLocked includes a group's job, and returns its retry.backoffEnd, if any.
+func (o *Outbox) progressOf(seqID ID) (isRunning bool, backoffEnd time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	t := o.taskOfLocked(seqID)
-	return t != nil && t.isRunningLocked() && !t.mayBePutOffAgainLocked()
+	q := o.queues[seqID.Node]
+	if q == nil || q.pool == nil {
+		return false, time.Time{}
+	}
+	if r := q.pool.retries[seqID.Seq]; r != nil {
+		backoffEnd = r.backoffEnd
+	}
+	t := q.pool.bound[seqID.Seq]
+	return t != nil && t.isRunningLocked() && !t.mayBePutOffAgainLocked(), backoffEnd
 }

@@ -11,11 +11,10 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
 
-// This file schedules suspects, which are the jobs that were in a worker when it crashed. A member runs a suspect alone
+// This file schedules suspects, which are the jobs whose crashState needs isolation. A member runs a suspect alone
 // in a worker. The pool gives each member only one at a time, so that the others cannot be lost in the next crash.
 //
-// The isolation expires after delivery.IsolationLimit, so that a hung suspect does not block the worker. A later crash
-// proves nothing, so it makes the suspect strict: its next isolation does not expire.
+// A first isolation expires after delivery.IsolationLimit, so that a hung suspect does not block the worker.
 
 const (
 	// isolationBurst is how long a member runs suspects back to back, which saves draining its worker for each of them.
@@ -31,13 +30,26 @@ const (
 
 // isolation is a pool's state for scheduling suspects.
 type isolation struct {
-	members []string                 // that have a suspect
-	expired []string                 // members that still run a suspect whose isolation has expired, once for each suspect
-	bursts  map[string]time.Duration // by member, the time spent on suspects since the last gap
-	paused  bool
+	suspects map[uint64]struct{}      // by sequence number; only for monitoring
+	members  []string                 // that have a suspect
+	expired  []string                 // members that still run a suspect whose isolation has expired, once for each suspect
+	bursts   map[string]time.Duration // by member, the time spent on suspects since the last gap
+	paused   bool
 }
 
 func (x *isolation) isAt(member string) bool { return slices.Contains(x.members, member) }
+
+// track records whether a message that is in the queue is a suspect.
+func (x *isolation) track(m dueMessage) {
+	if !m.crashes.needsIsolation() {
+		delete(x.suspects, m.seq)
+		return
+	}
+	if x.suspects == nil {
+		x.suspects = make(map[uint64]struct{})
+	}
+	x.suspects[m.seq] = struct{}{}
+}
 
 // suspectsAllowedLocked returns how many suspects a backlog may offer now. o.mu is held.
 func (p *pool) suspectsAllowedLocked() int {
@@ -101,15 +113,16 @@ func (p *pool) reofferSuspectsLocked() {
 // beginIsolationLocked keeps other suspects away from member if t has one, until its isolation expires. The caller must
 // call end after the attempt. o.mu is held.
 func (t *task) beginIsolationLocked(member string) (end func()) {
-	if !t.suspect {
+	if !t.crashes.needsIsolation() {
 		return func() {}
 	}
 	x := &t.isolation
-	t.crowded = slices.Contains(x.expired, member)
+	// Only a job that is isolated to its end waits for an expired suspect, which may hang. Others run alongside it.
+	t.runsAlone = t.crashes == isolatedToEnd || !slices.Contains(x.expired, member)
 	x.members = append(x.members, member)
 	t.reofferSuspectsLocked()
 	var limit <-chan time.Time
-	if !t.strict {
+	if t.crashes == isolated {
 		limit = time.After(delivery.IsolationLimit)
 	}
 	done := make(chan struct{})
@@ -166,27 +179,14 @@ func deleteFirst(names []string, name string) []string {
 	return slices.Delete(names, i, i+1)
 }
 
-// requestIsolation sets the flags of job for a member at that protocol level. Only a strict suspect waits for one
-// whose isolation has expired, because that job may hang. The others run alongside it as ordinary jobs.
+// requestIsolation sets the flags of job for a member at that protocol level.
 func (t *task) requestIsolation(job *codec.OutboxJob, level int) {
-	if !t.suspect || t.crowded && !t.strict {
+	if !t.runsAlone {
 		return
 	}
 	t.at.aloneUntil = time.Now().Add(delivery.IsolationLimit)
 	if level >= protocol.LevelJobIsolation {
 		flags := friend.Of(job)
-		flags.Isolated, flags.Strict = true, t.strict
-	}
-}
-
-// noteCrash records that the worker crashed during an attempt. That is a failure only if the job was certainly alone.
-func (a *assignment) noteCrash(at *attempt) {
-	switch {
-	case !a.suspect:
-		a.suspect = true
-	case a.strict || time.Now().Before(at.aloneUntil):
-		a.failures++
-	default:
-		a.strict = true
+		flags.Isolated, flags.Strict = true, t.crashes == isolatedToEnd
 	}
 }

@@ -49,6 +49,20 @@ func (f *farm) crashableAfter(delay time.Duration, w work, names ...string) (sup
 	}
 }
 
+// crashAndRerun kills w1, which is the only worker, and returns when its replacement runs the same jobs again. They
+// are isolated after the next crash.
+func (f *farm) crashAndRerun(slots int) {
+	f.t.Helper()
+	time.Sleep(time.Second)
+	running := len(f.ran(""))
+	f.Kill("w1")
+	f.worker("w1", slots, takes(time.Hour))
+	time.Sleep(3 * time.Second)
+	if runs := f.ran(""); len(runs) != 2*running {
+		f.t.Fatalf("%d jobs were interrupted, and these are all runs: %v", running, runs)
+	}
+}
+
 func TestOnlyTheJobThatCrashesItsNodeIsCharged(t *testing.T) {
 	for _, names := range [][]string{{"w1"}, {"w1", "w2", "w3"}} {
 		t.Run(fmt.Sprint(len(names)), func(t *testing.T) {
@@ -66,7 +80,7 @@ func TestOnlyTheJobThatCrashesItsNodeIsCharged(t *testing.T) {
 						t.Errorf("a good job: %+v", j)
 					}
 				}
-				if e := f.show(poison); e.Attempts != 2 || !e.MaybeHandled || len(f.ran("poison")) != 3 || len(f.ran("once")) != 1 {
+				if e := f.show(poison); e.Attempts != 2 || !e.MaybeHandled || len(f.ran("poison")) != 4 || len(f.ran("once")) != 1 {
 					t.Errorf("poison ran %v and once ran %v: %+v", f.ran("poison"), f.ran("once"), e)
 				}
 
@@ -77,7 +91,7 @@ func TestOnlyTheJobThatCrashesItsNodeIsCharged(t *testing.T) {
 					t.Fatal(err)
 				}
 				supervise()
-				if len(f.ran("later")) != 1 || len(f.ran("poison")) != 5 {
+				if len(f.ran("later")) != 1 || len(f.ran("poison")) != 6 {
 					t.Errorf("later ran %v and poison ran %v", f.ran("later"), f.ran("poison"))
 				}
 			})
@@ -89,6 +103,7 @@ func TestOnlyTheJobThatCrashesItsNodeIsCharged(t *testing.T) {
 func suspectBehindLongJob(f *farm, long time.Duration) outbox.ID {
 	f.worker("w1", 1, takes(time.Hour))
 	id := f.put("@workers", "job", "suspect", outbox.Options{Attempts: 1})
+	f.crashAndRerun(1)
 	f.worker("w2", 4, func(ctx context.Context, m unicast.Message) error {
 		if string(m.Body) == "long" {
 			return takes(long)(ctx, m)
@@ -110,14 +125,14 @@ func TestIsolationStarvesNoJob(t *testing.T) {
 		id := suspectBehindLongJob(f, 4*time.Minute)
 		f.put("@workers", "job", "short", outbox.Options{})
 		time.Sleep(40 * time.Second)
-		if len(f.ran("short")) != 1 || len(f.ran("suspect")) != 1 {
+		if len(f.ran("short")) != 1 || len(f.ran("suspect")) != 2 {
 			t.Fatalf("during the long job: %v", f.ran(""))
 		}
-		for i := 0; i < 20 && len(f.ran("suspect")) == 1; i++ { // the worker would never become idle on its own
+		for i := 0; i < 20 && len(f.ran("suspect")) == 2; i++ { // the worker would never become idle on its own
 			f.put("@workers", "job", "long", outbox.Options{})
 			time.Sleep(90 * time.Second)
 		}
-		if len(f.ran("suspect")) != 2 {
+		if len(f.ran("suspect")) != 3 {
 			t.Errorf("%+v", f.show(id))
 		}
 	})
@@ -129,14 +144,14 @@ func TestSuspectsLeaveAMemberForOtherJobs(t *testing.T) {
 		for _, topic := range []string{"a", "a", "b"} {
 			f.put("@workers", topic, "suspect", outbox.Options{})
 		}
-		time.Sleep(time.Second)
+		f.crashAndRerun(4)
 		f.worker("w2", 4, takes(time.Hour))
 		f.Kill("w1")
 		f.worker("w1", 4, takes(time.Hour))
 		time.Sleep(20 * time.Second) // the first isolation has not expired yet
 		f.put("@workers", "a", "ordinary", outbox.Options{})
 		time.Sleep(5 * time.Second)
-		if len(f.ran("ordinary")) != 1 || len(f.ran("suspect")) != 4 {
+		if len(f.ran("ordinary")) != 1 || len(f.ran("suspect")) != 7 {
 			t.Error(f.ran(""))
 		}
 	})
@@ -157,7 +172,7 @@ func TestSuspectThatDefersItselfIsNoLongerIsolated(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		f.worker("w1", 2, takes(time.Hour))
 		f.put("@workers", "defers", "suspect", outbox.Options{})
-		time.Sleep(time.Second)
+		f.crashAndRerun(2)
 		f.Kill("w1")
 		f.worker("w1", 2, func(ctx context.Context, m unicast.Message) error {
 			if m.Topic == "defers" {

@@ -147,7 +147,7 @@ func (p *pool) scan() error {
 			a := readAssignment(tx, id)
 			p.add(dueMessage{
 				seq: id.Seq, size: len(s.value), result: r.result,
-				crashSensitive: o.isCrashSensitive(&r, a), suspect: a.suspect, strict: a.strict,
+				crashSensitive: o.isCrashSensitive(&r, a), crashes: a.crashes,
 			}, &r, a)
 			p.scanned = id.Seq
 		}
@@ -172,8 +172,12 @@ func (p *pool) startOverLocked() {
 func (p *pool) add(m dueMessage, r *record, a assignment) {
 	p.o.mu.Lock()
 	defer p.o.mu.Unlock()
-	switch known := p.retries[m.seq]; {
-	case p.bound[m.seq] != nil, known != nil && known.timer != nil: // the scan has started over
+	known := p.retries[m.seq]
+	if p.bound[m.seq] != nil || known != nil && known.timer != nil {
+		return // the scan has started over
+	}
+	p.isolation.track(m)
+	switch {
 	case a.member != "": // only that member knows what became of it
 		t := p.newTaskLocked(m, p.topicStateLocked(topicKey{r.topic, false}))
 		t.at, t.since, t.resumed = newAttempt(m.seq, r, a), time.Now(), true
@@ -184,9 +188,12 @@ func (p *pool) add(m dueMessage, r *record, a assignment) {
 			endIsolation()
 		})
 	case known == nil && a.retryAt != 0 && a.retryAt > p.o.clock.now(): // an earlier leader started its backoff
-		p.makeDueAfterLocked(p.retryOfLocked(m, r.topic), a.retryAt.sub(p.o.clock.now()))
+		p.backOffLocked(p.retryOfLocked(m, r.topic), a.retryAt.sub(p.o.clock.now()))
 	case a.text != "": // an attempt has ended
 		retry := p.retryOfLocked(m, r.topic)
+		if known == nil && a.failures+a.freeStarts > 0 {
+			retry.backoffEnd = time.Now() // the actual time was not stored
+		}
 		p.pushLocked(retry.topicState.backlogOf(m, retry.avoid), m)
 	default:
 		p.pushLocked(p.topicStateLocked(topicKey{r.topic, false}).backlogOf(m, nil), m)

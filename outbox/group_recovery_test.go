@@ -17,10 +17,10 @@ func TestHungSuspectReleasesItsWorker(t *testing.T) {
 		for i := range 4 {
 			f.put("@workers", "job", fmt.Sprint(i), outbox.Options{})
 		}
-		time.Sleep(time.Second)
+		f.crashAndRerun(8)
 		f.Kill("w1")
 		f.worker("w1", 8, func(ctx context.Context, m unicast.Message) error {
-			if len(f.ran("")) == 5 { // the first suspect
+			if len(f.ran("")) == 9 { // the first suspect
 				return takes(time.Hour)(ctx, m)
 			}
 			return nil
@@ -48,7 +48,7 @@ func TestLateCrashIsChargedOnlyToItsCause(t *testing.T) {
 			}
 			supervise()
 			for body, id := range ids {
-				if j := f.wait(id); (j.State == outbox.JobDone) == (body == "poison") || len(f.ran(body)) > 3 {
+				if j := f.wait(id); (j.State == outbox.JobDone) == (body == "poison") || len(f.ran(body)) > 4 {
 					t.Errorf("crash after %v: %s ran %d times: %+v", crashAfter, body, len(f.ran(body)), j)
 				}
 			}
@@ -63,12 +63,12 @@ func TestSuspectsRunBackToBack(t *testing.T) {
 		for range slots {
 			f.put("@workers", "job", "suspect", outbox.Options{})
 		}
-		time.Sleep(time.Second)
+		f.crashAndRerun(slots)
 		f.Kill("w1")
 		f.worker("w1", slots, takes(2100*time.Millisecond)) // out of step with the periodic check for free slots
 		f.putJobs(25 * slots)
 		f.flush(5 * time.Minute)
-		bursts, runs := 0, f.ran("")[slots:]
+		bursts, runs := 0, f.ran("")[2*slots:]
 		for i, r := range runs {
 			if r.body == "suspect" && (i == 0 || runs[i-1].body != "suspect") {
 				bursts++
@@ -84,7 +84,7 @@ func TestListExplainsIsolation(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		f.worker("w1", 1, takes(time.Hour))
 		id := f.put("@workers", "job", "suspect", outbox.Options{})
-		time.Sleep(time.Second)
+		f.crashAndRerun(1)
 		f.Kill("w1")
 		cfg := f.config("w1")
 		cfg.Handler = unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) { return nil, nil })

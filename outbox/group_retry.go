@@ -21,6 +21,10 @@ type retry struct {
 	putOff     bool        // its last attempt was rejected or put off, and has not failed
 	notNow     await.Backoff
 	avoid      []string // members at which it has not succeeded
+
+	// backoffEnd is when the backoff after its latest failed or lost attempt expires or has expired. It is zero if
+	// members have only rejected the message, which has then been waiting for a worker all along.
+	backoffEnd time.Time
 }
 
 // retryOfLocked returns the retry of a message, which it adds if need be. o.mu is held.
@@ -36,6 +40,7 @@ func (p *pool) retryOfLocked(m dueMessage, topic string) *retry {
 
 // forgetRetryLocked is for a message that has left its queue. o.mu is held.
 func (p *pool) forgetRetryLocked(seq uint64) {
+	delete(p.isolation.suspects, seq)
 	if r := p.retries[seq]; r != nil {
 		r.stop()
 		delete(p.retries, seq)
@@ -55,6 +60,7 @@ func (r *retry) stop() {
 func (p *pool) postponeLocked(t *task) {
 	r := p.retryOfLocked(t.dueMessage, t.topicState.topic)
 	r.message, r.avoid, r.putOff = t.dueMessage, t.avoid, t.next == afterPutOff
+	p.isolation.track(t.dueMessage)
 	pause := t.pause
 	switch {
 	case len(t.wake) > 0: // Retry was called during the attempt
@@ -68,6 +74,16 @@ func (p *pool) postponeLocked(t *task) {
 			p.restLocked(r.topicState)
 		}
 	}
+	if t.hasRun {
+		p.backOffLocked(r, pause)
+	} else {
+		p.makeDueAfterLocked(r, pause)
+	}
+}
+
+// backOffLocked is makeDueAfterLocked for a message whose attempt has failed or was lost. o.mu is held.
+func (p *pool) backOffLocked(r *retry, pause time.Duration) {
+	r.backoffEnd = time.Now().Add(pause)
 	p.makeDueAfterLocked(r, pause)
 }
 
@@ -88,6 +104,9 @@ func (p *pool) makeDueAfterLocked(r *retry, pause time.Duration) {
 func (p *pool) makeDueLocked(r *retry) {
 	if r.timer != nil {
 		r.stop()
+		if r.backoffEnd.After(time.Now()) { // Retry has cut the backoff short
+			r.backoffEnd = time.Now()
+		}
 		p.pushLocked(r.topicState.backlogOf(r.message, r.avoid), r.message)
 	}
 }

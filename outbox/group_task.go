@@ -36,11 +36,13 @@ type task struct {
 	avoid   []string // members at which it has not succeeded
 	resumed bool     // the member got it before Open, and has not said when
 	canWait bool     // neither a slot nor a caller waits for its commits
-	crowded bool     // the message is a suspect, and its member still runs another whose isolation has expired
+
+	runsAlone bool // the member is asked to isolate the message
 
 	// What the task leaves to its pool.
-	next  nextStep
-	pause time.Duration
+	next   nextStep
+	pause  time.Duration
+	hasRun bool // a handler may have had the message
 }
 
 // nextStep is when a message gets its next attempt.
@@ -221,9 +223,11 @@ func (t *task) prepare(member string, level int) ([]byte, error) {
 		return nil, fmt.Errorf("%s is no longer available", member)
 	}
 	var r *record
+	var starts uint32
 	err := o.doOp(context.Background(), &op{canWait: t.canWait, apply: func(c *change) error {
 		r = c.assign(t.id(), member, a.instance, a.attempt)
-		a.failures = readAssignment(c.tx, t.id()).failures
+		history := readAssignment(c.tx, t.id())
+		starts = history.failures + history.freeStarts
 		return nil
 	}})
 	if err != nil {
@@ -238,7 +242,7 @@ func (t *task) prepare(member string, level int) ([]byte, error) {
 	t.requestIsolation(&job, level)
 	job.Item = new(r.item(o.clock.now()))
 	if level >= protocol.LevelJobResults {
-		*job.Item = r.itemWithAttempt(o.clock.now(), a.failures, o.maxResult())
+		*job.Item = r.itemWithAttempt(o.clock.now(), starts, o.maxResult())
 	}
 	job.Acks = o.takeAcks(member, o.maxAcks())
 	body, err := job.Append(o.requestHeader(r.origin))
@@ -314,8 +318,7 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 			failures, crashSensitive = a.failures, o.isCrashSensitive(&r, a)
 		}
 		c.then(func() {
-			t.since, t.crashSensitive = time.Time{}, crashSensitive
-			t.suspect, t.strict = a.suspect, a.strict
+			t.since, t.crashSensitive, t.crashes = time.Time{}, crashSensitive, a.crashes
 			t.handled = result.State == codec.AttemptHandled
 			if result.State != codec.AttemptNotBegun {
 				t.progressedLocked(t.topicState.topic)
@@ -336,8 +339,13 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 	case codec.AttemptHandled:
 		at.acks = [][16]byte{at.query.ID}
 	case codec.AttemptFailed, codec.AttemptLost:
-		o.quiet.Warn("a delivery attempt to a group member failed", slog.String("id", ID{t.q.node, at.query.Seq}.String()),
+		log, what := o.quiet.Warn, "a delivery attempt to a group member failed"
+		if result.Note == codec.NoteStopped {
+			log, what = o.quiet.Info, "a shutdown interrupted a job"
+		}
+		log(what, slog.String("id", ID{t.q.node, at.query.Seq}.String()),
 			slog.String("peer", at.member), slog.String("err", result.Text))
+		t.hasRun = true
 		t.avoidMember(at.member)
 		if needsBackoff(result) {
 			t.pause = o.cfg.backoffAfter(failures).Next()

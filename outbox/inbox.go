@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -44,12 +45,28 @@ type Message struct {
 	Group   string        // the destination group, such as "@workers"; empty if the message is addressed to this node
 	Headers codec.Headers // from the context passed to Put
 
-	// Attempt is the number of failures that the sender has counted, plus one; see Options.Attempts.
-	// [ErrNotNow] does not count as a failure. Attempt is 0 if the sender runs an earlier release that does
-	// not report it.
+	// Attempt numbers the starts of the message, from 1. It includes those that a crash or a shutdown may have
+	// interrupted, so it can exceed Options.Attempts, which limits only failures. [ErrNotNow] does not increase
+	// it. Attempt is 0 if the sender runs an earlier release that does not report it.
 	Attempt int
 
 	WantsResult bool // whether Options.Result was set; see [Tx.SetResult]
+
+	// JobID is the ID that Put returned, or that [Outbox.Retry] returned for a dead letter. It is zero if the message
+	// is addressed to this node and the sender runs an earlier release.
+	JobID ID
+}
+
+// messageOf converts a message that has arrived at node.
+func messageOf(m *inbox.Message, node string) Message {
+	public := Message{
+		ID: m.ID, From: m.From, Seq: m.Seq, Topic: m.Topic, Key: m.Key, Put: m.Put, Body: m.Body,
+		Group: m.Group, Headers: m.Headers, Attempt: m.Attempt, WantsResult: m.WantsResult,
+	}
+	if m.JobNumber != 0 {
+		public.JobID = ID{cmp.Or(m.Group, node), m.JobNumber}
+	}
+	return public
 }
 
 // Handler handles the messages of an Inbox, one at a time and in order for each sender. Messages for groups
@@ -113,7 +130,7 @@ func OpenInbox(dir string, m Mailbox, n Named, h Handler, cfg InboxConfig) (*Inb
 		return nil, errors.New("outbox: open inbox: no handler given")
 	}
 	handle := func(ctx context.Context, tx *inbox.Tx, m inbox.Message) error {
-		return h.Handle(ctx, (*Tx)(tx), Message(m))
+		return h.Handle(ctx, (*Tx)(tx), messageOf(&m, n.Name()))
 	}
 	impl, err := inbox.Open(dir, m, n, handle, cfg.internal())
 	if err != nil {

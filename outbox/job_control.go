@@ -91,7 +91,7 @@ func (c *change) withdraw(s stored) {
 // Entry.MaybeHandled is set, the message may be handled twice, and the flag stays set.
 //
 // For a queued or delayed message, Retry keeps the ID, resets the failed attempts, and skips the remaining
-// backoff or delay.
+// backoff or delay. Message.Attempt continues to count.
 //
 // Errors: those of Remove, *FullError, and *DamagedError for an unreadable record.
 func (o *Outbox) Retry(ctx context.Context, id ID) (ID, error) {
@@ -131,6 +131,7 @@ func (c *change) hurry(seqID ID) {
 		return
 	}
 	if st := c.state(seqID.Node); st.failed == seqID.Seq {
+		c.addFreeStarts(seqID, st.attempts&^never) // the message keeps its ID, so its attempt number must not repeat
 		st.attempts = 0
 	}
 	c.then(func() {
@@ -164,7 +165,7 @@ func (c *change) revive(m *located, uniqueID bool) (ID, error) {
 	if uniqueID && r.jobID == 0 {
 		c.requireUniqueSeq(m.Node)
 	}
-	kept := assignment{suspect: readAssignment(c.tx, m.ID).suspect, oldDoubt: o.entryOf(c.tx, m).MaybeHandled}
+	kept := assignment{crashes: min(readAssignment(c.tx, m.ID).crashes, isolated), oldDoubt: o.entryOf(c.tx, m).MaybeHandled}
 	seqID := c.enqueue(m.Node, r.expires, value)
 	if kept != (assignment{}) {
 		c.writeAssignment(seqID, kept)

@@ -154,7 +154,7 @@ func (o *Outbox) describeAttempt(e *Entry, seqID ID, a assignment) {
 		if t.isRunningLocked() {
 			e.Running = t.since
 		}
-	case a.suspect:
+	case a.crashes.needsIsolation():
 		e.Text = "waiting to run in isolation after a crash"
 		if a.text != "" {
 			e.Text += "; " + a.text

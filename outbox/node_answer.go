@@ -47,10 +47,8 @@ func (c *change) applyReply(q *queue, a *answer) error {
 	c.dequeueUpTo(q.node, st, reply)
 	st.inbox = reply.Inbox
 	st.offered = max(st.offered, st.next-1)
-	if reply.Note == codec.NoteStopped || reply.Verdict == codec.OutboxFailed && delivery.IsUnreported(reply.Text) {
-		c.markDoubtful(ID{q.node, reply.Last + 1})
-	}
-	if reply.Verdict == codec.OutboxFailed && reply.Last+1 <= a.last {
+	hasFailed := c.noteUnfinished(ID{q.node, reply.Last + 1}, reply)
+	if hasFailed && reply.Last+1 <= a.last {
 		if st.failed != reply.Last+1 {
 			st.failed, st.attempts = reply.Last+1, 0
 			c.log(o.quiet.Warn, "the receiver's handler failed", slog.String("peer", q.node), slog.Uint64("seq", queued(c.tx, ID{q.node, st.failed}).jobID().Seq),

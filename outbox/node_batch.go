@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
@@ -56,7 +58,7 @@ type batchSpec struct {
 	streamed  bool
 	empty     bool // it only asks how far the receiver is
 	noHeaders bool
-	jobs      bool // the receiver has protocol.LevelJobResults
+	level     int // the receiver's protocol level
 }
 
 // errNoMemory says that too many bytes are in flight to other receivers.
@@ -73,7 +75,8 @@ type builder struct {
 	limit int
 	most  int64 // the largest batch that both nodes take
 
-	maxResult int
+	maxResult  int
+	unanswered unanswered
 }
 
 // build reads the next batch for q.
@@ -89,7 +92,7 @@ func (o *Outbox) build(q *queue, spec batchSpec) (*batch, error) {
 	err := o.view(func(tx kv.Tx) (err error) {
 		now := o.clock.now()
 		for s := range records(tx, q.node, store.SeqKey(b.next)) {
-			if spec.empty || !b.add(s, now, o.cfg.nodeAttempts) {
+			if spec.empty || !b.add(tx, s, now, o.cfg.nodeAttempts) {
 				break
 			}
 		}
@@ -119,6 +122,10 @@ func (o *Outbox) newBuilder(q *queue, spec batchSpec) (b *builder, isOnline bool
 	b = &builder{spec: spec, state: st, next: st.acked + 1, size: codec.OutboxBatchSize, most: o.ownLimit.Load()}
 	b.stream = st.stream
 	b.at, isOnline = o.online[q.node]
+	if isOnline && spec.after == nil {
+		q.unanswered.setInstance(b.at.Instance, st.acked)
+	}
+	b.unanswered = q.unanswered
 
 	// The first batch for an instance is a small probe: a batch over the receiver's limit would break
 	// the connection, and only its answer states that limit. A probe may be empty, so it can also ask for the watermark.
@@ -135,7 +142,7 @@ func (o *Outbox) newBuilder(q *queue, spec batchSpec) (b *builder, isOnline bool
 	b.limit = min(b.limit, int(b.most))
 
 	b.wire = codec.OutboxBatch{Stream: st.stream, Acked: st.acked, Streamed: spec.streamed}
-	if spec.jobs {
+	if spec.level >= protocol.LevelJobResults {
 		b.wire.ReplyKiB, b.maxResult = uint16(o.maxReply()>>10), o.maxResult()
 	}
 	switch {
@@ -157,7 +164,7 @@ func (o *Outbox) newBuilder(q *queue, spec batchSpec) (b *builder, isOnline bool
 }
 
 // add adds the item for a record, and reports whether another may follow.
-func (b *builder) add(s stored, now instant, configuredAttempts int64) bool {
+func (b *builder) add(tx kv.Tx, s stored, now instant, configuredAttempts int64) bool {
 	skips := 2 * (&codec.OutboxItem{Skip: 1}).Size() // a record adds two at most, beside a message that fits
 	if s.Seq > b.state.offered || len(b.wire.Items) >= codec.MaxOutboxItems-2 || b.size+skips > b.limit {
 		return false
@@ -175,8 +182,12 @@ func (b *builder) add(s stored, now instant, configuredAttempts int64) bool {
 	b.headers = b.headers || !r.headers.IsZero()
 
 	it, failures := r.item(now), b.state.failuresOf(s.Seq)
-	if b.spec.jobs {
-		it = r.itemWithAttempt(now, failures, b.maxResult)
+	if b.spec.level >= protocol.LevelJobResults {
+		starts := failures&^never + readAssignment(tx, s.ID).freeStarts + b.unanswered.lostStarts(s.Seq)
+		it = r.itemWithAttempt(now, starts, b.maxResult)
+	}
+	if b.spec.level >= protocol.LevelJobIDs {
+		it = withJobID(it, s.jobID(), b.most)
 	}
 	hasFailed := int64(failures) >= r.attemptLimit(configuredAttempts)
 	mayExceed := len(b.wire.Items) == 0 && !b.probe // any message travels alone
@@ -195,6 +206,16 @@ func (b *builder) add(s stored, now instant, configuredAttempts int64) bool {
 		b.next++
 	}
 	return true
+}
+
+// withJobID adds the job ID to an item, unless that would make it too large to be delivered.
+func withJobID(plain codec.OutboxItem, id ID, most int64) codec.OutboxItem {
+	it := plain
+	friend.Of(&it).Number = id.Seq
+	if tooLarge(&it, most) {
+		return plain
+	}
+	return it
 }
 
 // skip adds an item that tells the receiver not to handle the next n messages.

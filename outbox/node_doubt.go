@@ -3,6 +3,8 @@ package outbox
 import (
 	"errors"
 
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -11,8 +13,36 @@ import (
 // markDoubtful ensures that Entry.MaybeHandled stays set if a queued message for a node becomes a dead letter.
 func (c *change) markDoubtful(id ID) {
 	if queued(c.tx, id).value != nil {
-		c.writeAssignment(id, assignment{doubtful: true})
+		a := readAssignment(c.tx, id)
+		a.doubtful = true
+		c.writeAssignment(id, a)
 	}
+}
+
+// addFreeStarts increases assignment.freeStarts of a queued message for a node.
+func (c *change) addFreeStarts(id ID, n uint32) {
+	if n > 0 && queued(c.tx, id).value != nil {
+		a := readAssignment(c.tx, id)
+		a.freeStarts += n
+		c.writeAssignment(id, a)
+	}
+}
+
+// noteUnfinished records why the receiver has not handled the message id, and reports whether that is a failure.
+func (c *change) noteUnfinished(id ID, reply *codec.OutboxReply) (hasFailed bool) {
+	hasFailed = reply.Verdict == codec.OutboxFailed
+	wasStopped := reply.Note == codec.NoteStopped
+	if wasStopped || hasFailed && delivery.IsUnreported(reply.Text) {
+		c.markDoubtful(id)
+	}
+	if !wasStopped {
+		return hasFailed
+	}
+	if readAssignment(c.tx, id).freeStarts >= maxFreeStarts {
+		return true
+	}
+	c.addFreeStarts(id, 1)
+	return false
 }
 
 // unanswered detects the messages that a receiver had when it crashed. Its next instance has no record of them.
@@ -20,17 +50,29 @@ type unanswered struct {
 	instance uint64 // of the receiver
 	last     uint64 // the last message that this instance has not answered, or 0
 	lostUpTo uint64 // the last message that an earlier instance never answered, or 0
+	crashes  uint32 // the instances that never answered some of the messages up to lostUpTo
 }
 
-func (u *unanswered) setInstance(instance uint64) {
-	if instance != u.instance {
-		*u = unanswered{instance: instance, lostUpTo: max(u.lostUpTo, u.last)}
+// setInstance records the instance that gets the next batch. The receiver has acknowledged the messages up to acked.
+func (u *unanswered) setInstance(instance, acked uint64) {
+	if instance == u.instance {
+		return
 	}
+	if u.lostUpTo <= acked {
+		u.crashes = 0
+	}
+	if u.last > acked {
+		u.crashes++
+	}
+	u.instance, u.last, u.lostUpTo = instance, 0, max(u.lostUpTo, u.last)
 }
 
-func (u *unanswered) answeredBy(instance uint64) {
-	u.setInstance(instance)
-	u.last = 0
+// lostStarts returns how often a handler may have started a message before the receiver crashed.
+func (u *unanswered) lostStarts(seq uint64) uint32 {
+	if seq > u.lostUpTo {
+		return 0
+	}
+	return u.crashes
 }
 
 // noteUnanswered records the messages of a flight that has failed with err.
@@ -46,7 +88,6 @@ func (f *flight) noteUnanswered(err error) {
 	u := &f.q.unanswered
 	for _, b := range f.batches {
 		if len(b.ends) > 0 {
-			u.setInstance(b.at.Instance)
 			u.last = max(u.last, b.ends[len(b.ends)-1].seq)
 		}
 	}

@@ -145,7 +145,7 @@ func (f *flight) firstBatch(collect bool) (*batch, error) {
 // spec describes the next batch.
 func (f *flight) spec() batchSpec {
 	q := f.q
-	spec := batchSpec{streamed: f.streamed, after: f.latest, limit: q.budget, jobs: q.carrier.Protocol() >= protocol.LevelJobResults}
+	spec := batchSpec{streamed: f.streamed, after: f.latest, limit: q.budget, level: q.carrier.Protocol()}
 	if f.streamed {
 		spec.limit = max(f.window()/2, firstBytes)
 	}
@@ -272,7 +272,7 @@ func (f *flight) receive() (a answer, err error) {
 	f.memory.give(len(b.body))
 	f.mu.Lock()
 	q.peerLimit, q.limitOf = cmp.Or(int64(a.Most), codec.MaxBody), b.at
-	q.unanswered.answeredBy(b.at.Instance)
+	q.unanswered.last = 0
 	f.mu.Unlock()
 
 	if !a.isComplete() || q.carrier.Protocol() < protocol.LevelLinks {

@@ -73,7 +73,7 @@ func decodeDeadLetter(id ID, value []byte) (deadLetter, error) {
 // makeDeadLetter makes a dead letter of a waiting message.
 func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 	a := readAssignment(c.tx, s.ID)
-	kept := assignment{doubtful: a.maybeHandled(), suspect: a.suspect}
+	kept := assignment{doubtful: a.maybeHandled(), crashes: a.crashes}
 	if s.jobID() != s.ID {
 		kept.failures = c.failuresOf(s.ID)
 	}

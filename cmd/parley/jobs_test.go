@@ -3,7 +3,11 @@
 package main
 
 import (
+	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 )
 
@@ -41,6 +45,49 @@ func TestEndsOfAJob(t *testing.T) {
 	h.fails(5, []string{"delayed until"}, "outbox", "result", "--no-wait", later)
 	h.must("outbox", "rm", later)
 	h.fails(4, []string{"canceled"}, "outbox", "result", later)
+}
+
+func TestDeployOfAListenerUsesNoAttempt(t *testing.T) {
+	h := newHost(t)
+	h.agent("node1", "--data-dir", h.dataDir("node1"), "--print", "off")
+	for _, to := range []string{"@g", "node1"} {
+		id := h.storesJob("--result", "--attempts", "1", to, "x")
+		started := func() string {
+			content, _ := os.ReadFile(filepath.Join(h.dir, "started"))
+			return string(content)
+		}
+		const command = `echo "$PARLEY_JOB_ID $PARLEY_ATTEMPT" >%s/started; `
+
+		// In the first deploy the grace period expires. In the second, the supervisor signals the command too.
+		old := h.listen("node1", "--group", "g", "--grace", "100ms", "--exec", fmt.Sprintf(command, h.dir)+"exec sleep 600")
+		eventually(t, "the job starts", func() bool { return started() == id+" 1\n" })
+		old.Signal(syscall.SIGTERM)
+		old.Wait()
+		h.start("", "listen", "--agent", "node1", "--group", "g", "--exec", "kill $PPID $$").Wait()
+
+		worker := h.listen("node1", "--group", "g", "--worker", `while read -r m; do
+			case $m in *'"job_id":"`+id+`","attempt":3'*) echo "${m%?},\"body\":\"third\"}" ;; *) echo "$m" ;; esac
+		done`)
+		if out := h.must("outbox", "result", id); strings.TrimSpace(out) != "third" {
+			t.Errorf("the result of %s is %q", id, out)
+		}
+		worker.Signal(syscall.SIGTERM)
+		worker.Wait()
+	}
+}
+
+func TestGroupsShowsIsolatedJobs(t *testing.T) {
+	h := newHost(t)
+	h.agent("node1", "--data-dir", h.dataDir("node1"))
+	h.storesJob("@g", "x")
+	crash := func() { h.start("", "listen", "--agent", "node1", "--group", "g", "--exec", "kill -9 $PPID").Wait() }
+	crash()
+	h.outputHas(`"waiting":1,"delayed":0,"running":0,"dead":0,"oldest_seconds"`, "groups", "--json")
+	crash()
+	h.outputHas(`"isolated":1`, "groups", "--json")
+	if r := h.do("groups"); !strings.Contains(r.err, "@g: 1 job in isolation") {
+		t.Errorf("got %+v", r)
+	}
 }
 
 func TestShorterKeepResultsHoldsFromTheStart(t *testing.T) {

@@ -16,14 +16,18 @@ import (
 // MaxGroups limits the groups in one node's report, and in its metrics.
 const MaxGroups = 256
 
-// Jobs counts stored jobs. Each job is in exactly one state.
+// Jobs counts stored jobs. Each job is in exactly one of the first four counts.
 type Jobs struct {
 	Waiting uint64 `json:"waiting"` // due, but not at a worker
 	Delayed uint64 `json:"delayed"`
 	Running uint64 `json:"running"`
 	Dead    uint64 `json:"dead"`
 
-	// OldestSeconds is how long the oldest waiting job has been due. An age, unlike a time, is immune to clock skew.
+	// Isolated counts the waiting and running jobs that must run alone, because their workers have crashed twice.
+	Isolated uint64 `json:"isolated,omitempty"`
+
+	// OldestSeconds is the longest time for which a waiting job has been ready for a worker, which excludes backoff.
+	// An age, unlike a time, is immune to clock skew.
 	OldestSeconds float64 `json:"oldest_seconds"`
 }
 
@@ -33,6 +37,7 @@ func (j *Jobs) Add(other Jobs) {
 	j.Delayed += other.Delayed
 	j.Running += other.Running
 	j.Dead += other.Dead
+	j.Isolated += other.Isolated
 	j.OldestSeconds = max(j.OldestSeconds, other.OldestSeconds)
 }
 

@@ -19,8 +19,9 @@ const (
 	LevelSharedOutbox = 7 // jobs from a shared outbox
 	LevelJobIsolation = 7 // jobs that must run alone in their worker after a crash
 	LevelExtraCalls   = 8 // up to 1,024 concurrent calls per connection by default
+	LevelJobIDs       = 9 // the job IDs of stored messages for a node
 
-	LevelCurrent = LevelExtraCalls // the level of this release
+	LevelCurrent = LevelJobIDs // the level of this release
 )
 
 // GossipDirectBroadcasts is the version of memberlist's delegate protocol from which a node accepts direct best-effort

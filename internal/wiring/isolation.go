@@ -21,6 +21,10 @@ type Isolator interface {
 // ErrWorkerSurvived means that a job needs no isolation, because its worker only lost its connection and still has it.
 var ErrWorkerSurvived = errors.New("its worker has reconnected and still has the job")
 
+// ErrInterrupted is the cause of the error of a stored job whose worker shut down gracefully before the job finished.
+// The job is not at fault, so it is retried without using an attempt.
+var ErrInterrupted = errors.New("its listener shut down while the handler was running")
+
 // CrashError is the error of a stored job whose worker process disappeared. Any job in that process may be the cause.
 type CrashError struct{ Err error }
 

@@ -121,7 +121,8 @@ export class StoredJobs {
     if (!known) return undefined;
     this.#answers.delete(id);
     const { answer } = known;
-    const hasArrived = known.sentAt === this.#losses || known.attempt !== attempt;
+    // If the answer was never sent, the interruption alone may have increased the attempt.
+    const hasArrived = known.sentAt !== undefined && (known.sentAt === this.#losses || known.attempt !== attempt);
     if (answer.error && hasArrived || answer.delay) return undefined; // this is the next attempt, or the delay may be over
     this.#answers.set(id, { ...known, sentAt: this.#losses });
     const result = this.#results.get(id);

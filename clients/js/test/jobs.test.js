@@ -75,6 +75,12 @@ describe("a job", { timeout }, () => {
     await Promise.all([fails(sender.job(id).result(), "canceled", undefined), sender.close()]);
   });
 
+  it("shows its ID to the handler", async () => {
+    await work((m) => m.jobId);
+    const job = await store();
+    assert.equal((await job.result()).text, job.id);
+  });
+
   it("has its own number of attempts", async () => {
     await work((m) => Promise.reject(new Error(`bug ${m.attempt}`)));
     const { state, attempts, why } = await (await store("", { attempts: 2 })).wait();
@@ -139,6 +145,16 @@ describe("a job", { timeout }, () => {
     await agent.start();
     assert.deepEqual([(await result).text, gate.began.length], ["tea", 1]);
   });
+});
+
+test("a failure that was never sent answers a later attempt", () => {
+  const jobs = new StoredJobs(new Uint8Array(1));
+  const [first, second] = [1, 2].map((attempt) => ({ message: { kind: "outbox", id: "job", attempt }, session: {} }));
+  jobs.begin(first);
+  jobs.orphanAll();
+  jobs.finish(first, { error: "bad input", never: true });
+  assert.deepEqual(jobs.recall(second).answer, { error: "bad input", never: true });
+  assert.equal(jobs.recall(second), undefined);
 });
 
 test("a worker repeats its latest results, and no failure of an earlier attempt", () => {

@@ -72,6 +72,7 @@ class BadJobs(BlockingCase):
     def test_only_the_crashing_job_fails(self) -> None:
         jobs = [self.client.outbox("@workers", "job", body, attempts=1) for body in ("poison", "a", "b", "c")]
         self.start(CRASHING, "first").wait(LIMIT)
+        self.start(CRASHING, "first").wait(LIMIT)  # isolation starts after the second crash
         self.start(CRASHING, "second").wait(LIMIT)
         self.start(CRASHING, "third")
         self.assertEqual([job.wait(LIMIT).state for job in jobs], ["failed", "done", "done", "done"])

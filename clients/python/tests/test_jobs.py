@@ -33,10 +33,10 @@ class Jobs(AsyncCase):
 
     async def test_any_client_gets_the_result(self) -> None:
         with parley.blocking.connect() as blocking:
-            blocking.listen("job", lambda m: [m.json(), m.attempt] if m.body else None, group="workers")
+            blocking.listen("job", lambda m: [m.json(), m.attempt, m.job_id] if m.body else None, group="workers")
             job = blocking.outbox("@workers", "job", 3, result=True, timeout=LIMIT)
             for reply in (job.result(LIMIT), blocking.job(job.id).result(0), await self.client.job(job.id).result()):
-                self.assertEqual((reply.node, reply.json()), ("@workers", [3, 1]))
+                self.assertEqual((reply.node, reply.json()), ("@workers", [3, 1, job.id]))
             self.assertIsNone((await (await self.store()).result(LIMIT)).json())
             self.assertEqual(job.cancel(LIMIT).state, "done")
             self.assertRaises(parley.RefusedError, job.retry, LIMIT)

@@ -31,6 +31,15 @@ class Repeats(unittest.TestCase):
         self.assertEqual(self.jobs.recall(delivery(1)), ({}, result))
         self.assertEqual(self.jobs.recall(delivery("empty")), ({}, b""))
 
+    def test_unsent_failure_answers_a_later_attempt(self) -> None:
+        first, second = delivery("job"), delivery("job")
+        first.fields["attempt"], second.fields["attempt"] = 1, 2
+        self.jobs.begin(first)
+        self.jobs.orphan_all()
+        self.jobs.finish(first, {"error": "bad input", "never": True})
+        self.assertEqual(self.jobs.recall(second), ({"error": "bad input", "never": True}, b""))
+        self.assertIsNone(self.jobs.recall(second))
+
     def test_upgraded_agent_gets_no_false_empty_result(self) -> None:
         self.handle(delivery("finished", wants_result=False), b"")
         running = delivery("running", wants_result=False)

@@ -30,8 +30,10 @@ BUSY shows the member's running commands and its limit. WAITING counts the sende
 for it. HANDLED and FAILED count the group's messages since the member started.
 
 A second table shows the jobs that the outboxes of all nodes hold for each group, even for
-a group without members. OLDEST is the age of the oldest waiting job. With --json, each line
-has its group's totals under "jobs", and a group without members has a line without "node".`,
+a group without members. OLDEST is the longest time for which a job has been waiting for a
+worker, not counting backoff. A note counts the jobs that are isolated after repeated
+crashes. With --json, each line has its group's totals under "jobs", and a group without
+members has a line without "node".`,
 		Examples: `
 $ parley listen --group workers --exec 'tr a-z A-Z' &
 $ parley request --wait @workers hello
@@ -105,6 +107,11 @@ func (o *groupsOptions) print(c *command.Invocation, members []api.GroupMember, 
 		}
 	}
 	printTable(c, backlogRows(members, stored.Groups))
+	for _, g := range stored.Groups {
+		if g.Isolated > 0 {
+			c.Say("%s", isolationNote(g))
+		}
+	}
 	return nil
 }
 

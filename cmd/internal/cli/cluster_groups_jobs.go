@@ -6,6 +6,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // groupLine is a line of "parley groups --json": a member, or a group that has jobs but no members.
@@ -37,6 +38,12 @@ func groupLines(members []api.GroupMember, stored backlog.Summary) (lines []grou
 		}
 	}
 	return lines
+}
+
+// isolationNote explains why the members of g leave slots idle while jobs are waiting.
+func isolationNote(g backlog.Group) string {
+	return sprintf(`%s: %s in isolation after repeated worker crashes; each runs alone in its worker, so other slots stay idle`,
+		display.Word(g.Name), display.Count(int(g.Isolated), "job"))
 }
 
 // backlogRows returns the table of the groups that have stored jobs.

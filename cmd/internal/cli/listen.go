@@ -34,7 +34,8 @@ gets these variables:
    PARLEY_TOPIC        the topic
    PARLEY_KIND         push, send, request, broadcast or outbox
    PARLEY_ID           the message ID, which is the same on redelivery
-   PARLEY_ATTEMPT      for a stored message: 1, plus 1 for each failure
+   PARLEY_JOB_ID       for a stored message: the ID that "parley outbox" takes
+   PARLEY_ATTEMPT      for a stored message: 1, plus 1 for each earlier start
    PARLEY_HEADER_NAME  each header, such as PARLEY_HEADER_TRACEPARENT
 
 With --worker, COMMAND keeps running. It reads one message per line, in the format of --json,

@@ -28,7 +28,7 @@ func appendPlainJSON(b []byte, m *api.Message) (_ []byte, ok bool) {
 	if !m.Headers.IsZero() || m.Plain || !isPrintableASCII(m.Body) {
 		return b, false
 	}
-	for _, text := range []string{m.Kind, m.ID, m.From, m.Remote, m.Group, m.Topic} {
+	for _, text := range []string{m.Kind, m.ID, m.From, m.Remote, m.Group, m.Topic, m.JobID} {
 		if !isPrintableASCII(text) {
 			return b, false
 		}
@@ -48,6 +48,9 @@ func appendPlainJSON(b []byte, m *api.Message) (_ []byte, ok bool) {
 	}
 	b = appendQuoted(append(b, `,"topic":`...), m.Topic)
 	b = strconv.AppendInt(append(b, `,"size":`...), int64(len(m.Body)), 10)
+	if m.JobID != "" {
+		b = appendQuoted(append(b, `,"job_id":`...), m.JobID)
+	}
 	if m.Attempt != 0 {
 		b = strconv.AppendInt(append(b, `,"attempt":`...), int64(m.Attempt), 10)
 	}

@@ -196,6 +196,9 @@ func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Ba
 	if r.err != nil {
 		r.reply = nil
 	}
+	if l.drain != nil && isUnreported(a) { // a supervisor such as systemd signals the commands along with their listener
+		r.cutoff = byShutdown
+	}
 	if d.msg.pending == nil {
 		r.reply = bytes.Clone(r.reply)
 	}

@@ -88,7 +88,7 @@ func (h *Hub) finishLocked(d *delivery, r result) {
 		h.finishCopyLocked(d, r.err)
 	case m.at != d: // its sender has given up
 	case d.stopped != nil && r.err != nil:
-		h.settleLocked(m, result{err: d.stopped.answered, attempted: r.attempted, stopped: true})
+		h.settleLocked(m, result{err: d.stopped.answered, attempted: r.attempted, cutoff: byStopOrder})
 	case r.err != errUnseen:
 		h.settleLocked(m, r)
 		m.isReusable = m.pending != nil
@@ -179,9 +179,15 @@ func (h *Hub) endLocked(l *listener, err error) {
 
 // failGivenLocked fails the messages that l has been sent, except those that are held for its successor.
 func (h *Hub) failGivenLocked(l *listener, err error) {
+	r := result{err: err, attempted: true}
+	if err == errListenerGone && l.hasCrashed {
+		r.cutoff = byCrash
+	} else if err == errListenerGone {
+		r.cutoff = byShutdown
+	}
 	for _, seq := range slices.Sorted(maps.Keys(l.given)) {
 		if d := l.given[seq]; l.release == nil || !d.isResumable() {
-			h.finishLocked(d, result{err: err, attempted: true, crashed: l.hasCrashed && err == errListenerGone})
+			h.finishLocked(d, r)
 		}
 	}
 }

@@ -75,13 +75,16 @@ func (h *Hub) TakeBroadcast(ctx context.Context, b broadcast.Message, done wirin
 // HandleOutbox delivers a message of an outbox. Listeners work outside the transaction,
 // so they may see a message twice; the repeat has the same ID.
 //
-// Only the failure of an answering listener counts as an attempt, unless it says "not now".
-// Every other error matches outbox.ErrNotNow, and the message waits in the sender's outbox.
+// Only the failure of an answering listener counts as an attempt, unless it says "not now" or is shutting down.
+// If no listener has had the message, the error matches outbox.ErrNotNow, and the message waits in the sender's outbox.
 func (h *Hub) HandleOutbox(ctx context.Context, tx *outbox.Tx, om outbox.Message) error {
 	m := newMessage(ctx, api.Message{
 		Time: time.Now(), Kind: api.KindOutbox, ID: om.ID, From: om.From, Proven: h.proven, Topic: om.Topic, Body: om.Body, Headers: om.Headers, Group: om.Group,
 		Attempt: om.Attempt, WantsResult: om.WantsResult,
 	})
+	if om.JobID != (outbox.ID{}) {
+		m.JobID = om.JobID.String()
+	}
 	if pause := h.timeToGather(m); pause > 0 {
 		timeout.SetRemote(ctx, true) // its holder may be on the way
 		await.Sleep(ctx, pause)      // deliver sees the end of ctx
@@ -99,9 +102,11 @@ func (h *Hub) HandleOutbox(ctx context.Context, tx *outbox.Tx, om outbox.Message
 	case errors.Is(r.err, outbox.ErrNotNow):
 	case !r.attempted || errors.Is(r.err, ErrStopping) && m.Group == "": // the sender to a group must know that it ran
 		return fmt.Errorf("%w: %w", outbox.ErrNotNow, r.err)
-	case r.crashed:
+	case r.cutoff == byCrash:
 		return wiring.CrashError{Err: r.err}
-	case r.stopped:
+	case r.cutoff == byShutdown:
+		return fmt.Errorf("%w: %w", unicast.ErrNoResult, wiring.ErrInterrupted)
+	case r.cutoff == byStopOrder:
 		return fmt.Errorf("%w: %w", unicast.ErrNoResult, r.err)
 	}
 	return r.err

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
@@ -92,29 +93,56 @@ func TestHungJobTakesOneSlot(t *testing.T) {
 	}
 }
 
-func TestUnreportedOutcomes(t *testing.T) {
+func TestJobThatItsListenerDoesNotFinish(t *testing.T) {
 	inWorkshop(t, func(t *testing.T, w workshop) {
-		for name, end := range map[string]func(*listener){
-			"crash":  w.lose,
-			"cancel": w.detach,
-			"deploy": func(l *listener) {
-				w.Answer(l.listenerID, api.SeqDrain, api.Answer{})
-				w.lose(l)
-			},
-			"timeout": func(l *listener) {
-				time.Sleep(time.Minute + time.Second)
-				w.Answer(l.listenerID, 1, api.Answer{Err: "canceled"})
-			},
+		drain := func(l *listener) { w.Answer(l.listenerID, api.SeqDrain, api.Answer{}) }
+		abort := func(l *listener) { w.Answer(l.listenerID, api.SeqDrain, api.Answer{Verdict: api.Declined}) }
+		answer := func(text string) func(*listener) {
+			return func(l *listener) { w.Answer(l.listenerID, 1, api.Answer{Err: text}) }
+		}
+		timeOut := func(*listener) { time.Sleep(time.Minute + time.Second) }
+		killed := answer(wiretext.NoResult + "signal: terminated")
+		for _, c := range []struct {
+			name  string
+			steps []func(*listener)
+			want  string
+		}{
+			{"crash", []func(*listener){w.lose}, "crash"},
+			{"cancel", []func(*listener){w.detach}, "interruption"},
+			{"grace expires", []func(*listener){drain, abort}, "interruption"},
+			{"killed while draining", []func(*listener){drain, w.lose}, "interruption"},
+			{"command killed while draining", []func(*listener){drain, killed}, "interruption"},
+			{"command killed", []func(*listener){killed}, "failure"},
+			{"error while draining", []func(*listener){drain, answer("no good")}, "failure"},
+			{"timeout", []func(*listener){timeOut, answer("canceled")}, "unreported failure"},
+			{"shutdown after a timeout", []func(*listener){timeOut, drain, abort}, "unreported failure"},
 		} {
-			l := w.worker(name, name)
-			result := w.bring("@g", name, storedID(1, 0))
+			l := w.worker(c.name, c.name)
+			result := w.bring("@g", c.name, storedID(1, 0))
 			w.receive(l)
-			end(l)
-			if err := <-result; !errors.Is(err, unicast.ErrNoResult) || errors.As(err, new(wiring.CrashError)) != (name == "crash") {
-				t.Errorf("%s: %#v", name, err)
+			for _, step := range c.steps {
+				step(l)
+			}
+			if err := <-result; outcomeOf(err) != c.want {
+				t.Errorf("%s: got the outcome %q, want %q: %v", c.name, outcomeOf(err), c.want, err)
 			}
 		}
 	})
+}
+
+// outcomeOf names the way in which an inbox treats an error of HandleOutbox.
+func outcomeOf(err error) string {
+	switch {
+	case err == nil || errors.Is(err, outbox.ErrNotNow):
+		return "no failure"
+	case !errors.Is(err, unicast.ErrNoResult):
+		return "failure"
+	case errors.As(err, new(wiring.CrashError)):
+		return "crash"
+	case errors.Is(err, wiring.ErrInterrupted):
+		return "interruption"
+	}
+	return "unreported failure"
 }
 
 func TestIsolationReservesOneProcess(t *testing.T) {

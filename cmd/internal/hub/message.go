@@ -79,9 +79,18 @@ type result struct {
 	isResult  bool // reply is that of a handler, even if it is empty
 	err       error
 	attempted bool // an answering listener had the message
-	crashed   bool // that listener's client disappeared
-	stopped   bool // that listener was told to stop, so err is not the handler's own outcome
+	cutoff    cutoff
 }
+
+// cutoff is the reason why the error of a result is not the handler's own outcome.
+type cutoff uint8
+
+const (
+	notCutOff   cutoff = iota
+	byCrash            // the listener's client disappeared
+	byShutdown         // the client stopped the listener, or disappeared while it was draining
+	byStopOrder        // the hub told the listener to stop the work
+)
 
 var (
 	errListenerGone = fmt.Errorf("%w: the listener disconnected before it replied, and may have handled the message", unicast.ErrNoResult)

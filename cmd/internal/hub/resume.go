@@ -35,7 +35,7 @@ type resumption struct {
 func (h *Hub) lose(l *listener) {
 	h.mu.Lock()
 	defer h.unlock(nil)
-	// Supervisors routinely kill a worker that drains for too long, which is no reason to isolate its jobs.
+	// Supervisors routinely kill a worker that drains for too long, which is not the fault of its jobs.
 	l.hasCrashed = l.drain == nil
 	hasJobs := slices.ContainsFunc(slices.Collect(maps.Values(l.given)), (*delivery).isResumable)
 	if hasJobs && l.presence == serving && l.opts.ReturnTime > 0 {

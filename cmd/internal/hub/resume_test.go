@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
 )
 
@@ -120,7 +121,7 @@ func TestStoredJobOfAReturningClient(t *testing.T) {
 			ctx, cancel := context.WithCancelCause(w.Context())
 			cancel(api.ErrListenerCancelled)
 			w.disconnect(ctx, w.first)
-			w.ends(errListenerGone, 0)
+			w.ends(wiring.ErrInterrupted, 0)
 		},
 		"the hub closes meanwhile": func(w *resumeWorld) {
 			w.lose(w.first)

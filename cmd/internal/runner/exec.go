@@ -102,7 +102,8 @@ func variables(m api.Message) []string {
 	}
 	env := []string{
 		"PARLEY_FROM=" + m.From, "PARLEY_PROVEN=" + proven, "PARLEY_REMOTE=" + m.Remote, "PARLEY_TO=" + m.Group,
-		"PARLEY_TOPIC=" + m.Topic, "PARLEY_ID=" + m.ID, "PARLEY_KIND=" + m.Kind, "PARLEY_ATTEMPT=" + attempt,
+		"PARLEY_TOPIC=" + m.Topic, "PARLEY_ID=" + m.ID, "PARLEY_KIND=" + m.Kind,
+		"PARLEY_JOB_ID=" + m.JobID, "PARLEY_ATTEMPT=" + attempt,
 	}
 	for name, value := range m.Headers.All() {
 		env = append(env, "PARLEY_HEADER_"+variableName.Replace(strings.ToUpper(name))+"="+value)

@@ -19,6 +19,10 @@ import (
 // callTime is how long the agent has to accept an answer or a report, before that is sent again.
 const callTime = 5 * time.Second
 
+// signalSkew delays the answer for a job whose command was killed. If a supervisor has signaled this process too, the
+// agent then learns of the drain first, and does not count the interruption as a failure.
+const signalSkew = 100 * time.Millisecond
+
 // listener is a Runner while it is attached to an agent. Each attachment has a new one.
 type listener struct {
 	*Runner
@@ -238,6 +242,9 @@ func (l *listener) accept(ctx context.Context, seq uint64, m api.Message) error 
 		reply, err := l.handle(work, room, reserved, job{m, sender})
 		if ctx.Err() != nil {
 			l.noteStopped(m.Kind)
+		}
+		if m.Kind == api.KindOutbox && errors.As(err, new(unreportedError)) {
+			await.Sleep(work, signalSkew)
 		}
 		a := l.answerFor(m, reply, err)
 		l.endTask(seq, m, a)

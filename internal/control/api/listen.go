@@ -92,8 +92,9 @@ type Message struct {
 	Headers codec.Headers `json:"headers,omitzero"` // as sent
 
 	// Only a stored message has these.
-	Attempt     int  `json:"attempt,omitempty"`      // from 1; 0 if its sender is of an earlier release
-	WantsResult bool `json:"wants_result,omitempty"` // its sender keeps the reply
+	JobID       string `json:"job_id,omitempty"`       // as its producer received it; empty if that is unknown
+	Attempt     int    `json:"attempt,omitempty"`      // from 1; 0 if its sender is of an earlier release
+	WantsResult bool   `json:"wants_result,omitempty"` // its sender keeps the reply
 }
 
 // ListenerReport is what a listener that runs commands tells its agent after each change.

@@ -26,8 +26,9 @@ type MessageJSON struct {
 
 	Headers codec.Headers `json:"headers,omitzero"`
 
-	Attempt     int  `json:"attempt,omitempty"`
-	WantsResult bool `json:"wants_result,omitempty"`
+	JobID       string `json:"job_id,omitempty"`
+	Attempt     int    `json:"attempt,omitempty"`
+	WantsResult bool   `json:"wants_result,omitempty"`
 
 	Body   *string `json:"body,omitempty"`
 	Base64 *string `json:"body_base64,omitempty"`
@@ -44,7 +45,7 @@ func (m Message) JSON() MessageJSON {
 func (m Message) head() MessageJSON {
 	return MessageJSON{
 		Time: m.Time, Kind: m.Kind, ID: m.ID, From: m.From, Proven: m.Proven, Plain: m.Plain, Remote: m.Remote, Group: m.Group,
-		Topic: m.Topic, Size: len(m.Body), Headers: m.Headers, Attempt: m.Attempt, WantsResult: m.WantsResult,
+		Topic: m.Topic, Size: len(m.Body), Headers: m.Headers, JobID: m.JobID, Attempt: m.Attempt, WantsResult: m.WantsResult,
 	}
 }
 

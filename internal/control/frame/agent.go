@@ -122,6 +122,7 @@ func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byt
 	if !m.Headers.IsZero() {
 		b = appendHeaders(append(b, `,"headers":`...), m.Headers)
 	}
+	b = appendText(b, `,"job_id":`, m.JobID)
 	b = appendNumber(b, `,"attempt":`, uint64(m.Attempt))
 	if m.WantsResult {
 		b = append(b, `,"wants_result":true`...)
@@ -191,7 +192,7 @@ func parseAgent(line []byte, f *FromAgent) (size int64, err error) {
 	f.Message = api.Message{
 		Time: h.Time, Kind: h.Kind, ID: h.ID, From: h.From, Topic: h.Topic,
 		Group: h.Group, Proven: h.Proven, Plain: h.Plain, Remote: h.Remote, Headers: h.Headers,
-		Attempt: h.Attempt, WantsResult: h.WantsResult,
+		JobID: h.JobID, Attempt: h.Attempt, WantsResult: h.WantsResult,
 	}
 	f.Message.Body, err = decodeBody(h.Body, h.Base64)
 	return whole.Size, err

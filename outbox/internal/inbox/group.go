@@ -277,7 +277,7 @@ func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJo
 		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}, false
 	}
 	msg := newMessage(delivery.OriginName(src.origin), j.ID, j.Seq, it)
-	msg.Group = unicast.GroupOf(call)
+	msg.Group, msg.JobNumber = unicast.GroupOf(call), j.Seq
 	var handlerErr error
 	var out *codec.OutboxOutput // not a part of r, which may be kept for long
 	handle := func(tx *Tx) error { return m.runJob(r, tx, msg, j) }

@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/fsutil"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/ratelog"
@@ -35,7 +36,7 @@ func (b *Inbox) most() uint32 {
 // Named provides the name of an Inbox's node. *cluster.Node implements it.
 type Named interface{ Name() string }
 
-// Message is a delivered message. It is converted to outbox.Message, which documents the fields.
+// Message is a delivered message. outbox.Message documents the fields.
 type Message struct {
 	ID    string
 	From  string
@@ -50,13 +51,15 @@ type Message struct {
 	Attempt int
 
 	WantsResult bool
+
+	JobNumber uint64 // the number in the job ID; 0 if it is unknown
 }
 
 func newMessage(from string, stream codec.OutboxStream, seq uint64, it *codec.OutboxItem) Message {
 	return Message{
 		ID:   fmt.Sprintf("%s/%x/%d", from, stream[:], seq),
 		From: from, Seq: seq, Topic: it.Topic, Key: it.Key, Put: it.Put, Headers: it.Headers,
-		Attempt: int(min(it.Attempt, math.MaxInt32)), WantsResult: it.MaxOutput > 0,
+		Attempt: int(min(it.Attempt, math.MaxInt32)), WantsResult: it.MaxOutput > 0, JobNumber: friend.Of(it).Number,
 		Body: append([]byte(nil), it.Body...), // a copy: a handler may keep it longer than the batch
 	}
 }

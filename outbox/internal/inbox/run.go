@@ -195,6 +195,11 @@ func (x *runs) cancelAll() (cancelled []*run) {
 var (
 	resultHandled = codec.OutboxResult{State: codec.AttemptHandled}
 	resultStopped = codec.OutboxResult{State: codec.AttemptLost, Note: codec.NoteStopped, Text: "it shut down while the handler was running"}
+
+	// resultInterrupted is resultStopped for a worker process of a node that keeps running.
+	resultInterrupted = codec.OutboxResult{
+		State: codec.AttemptLost, Note: codec.NoteStopped, Text: delivery.MarkUnreported(wiring.ErrInterrupted.Error()),
+	}
 )
 
 func notStored(err error) codec.OutboxResult {
@@ -210,6 +215,8 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 		return resultStopped
 	case cause == ErrRemoved:
 		return result
+	case cause == nil && errors.Is(err, wiring.ErrInterrupted):
+		return resultInterrupted
 	case cause == errExpired: // its sender dead-letters it
 		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: errExpired.Error()}
 	case errors.Is(err, ErrNotNow):

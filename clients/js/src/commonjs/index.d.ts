@@ -467,7 +467,12 @@ export interface Message extends Content {
   readonly headers: Record<string, string>;
   /** An ID that stays the same when the message is redelivered. Published messages have one only in a queue group. */
   readonly id: string | undefined;
-  /** The attempt number of a stored job, starting at 1. NotNow does not increase it. Undefined if the sender or the agent is too old. */
+  /** The ID that the producer of a stored job received. Undefined for other messages, or if the sender or the agent is too old. */
+  readonly jobId?: string | undefined;
+  /**
+   * The attempt number of a stored job, starting at 1. Failures and interruptions increase it, and NotNow does not.
+   * Undefined if the sender or the agent is too old.
+   */
   readonly attempt?: number | undefined;
   /** Aborted when the handler should stop, because the sender has stopped waiting or the connection was lost. */
   readonly signal: AbortSignal;

@@ -97,6 +97,7 @@ class Message extends Content {
     this.group = head.group;
     this.headers = head.headers ?? {};
     this.id = head.id;
+    this.jobId = head.job_id;
     this.attempt = head.attempt;
     this.#source = delivery ?? head;
   }
@@ -106,7 +107,7 @@ class Message extends Content {
   }
 }
 
-const FIELDS = ["kind", "sender", "proven", "topic", "group", "headers", "id", "attempt", "signal"];
+const FIELDS = ["kind", "sender", "proven", "topic", "group", "headers", "id", "jobId", "attempt", "signal"];
 
 /**
  * Returns the fields of a test's message as the agent would send them.
@@ -115,9 +116,9 @@ const FIELDS = ["kind", "sender", "proven", "topic", "group", "headers", "id", "
 function headOf(fields = {}) {
   const unknown = Object.keys(fields).find((name) => !FIELDS.includes(name));
   if (unknown) throw new TypeError(`a Message has no field "${unknown}"; it takes a body, and then an object with ${FIELDS.join(", ")}`);
-  const { kind = "request", topic = "default", sender, headers = {}, signal = new AbortController().signal, ...others } = fields;
+  const { kind = "request", topic = "default", sender, jobId, headers = {}, signal = new AbortController().signal, ...others } = fields;
   const lowerCased = Object.entries(headers).map(([name, value]) => [name.toLowerCase(), value]);
-  return { ...others, kind, topic, from: sender, headers: Object.fromEntries(lowerCased), signal };
+  return { ...others, kind, topic, from: sender, job_id: jobId, headers: Object.fromEntries(lowerCased), signal };
 }
 
 const exported = { Message, Reply, NO_BYTES, encodeBody, isOpaque };

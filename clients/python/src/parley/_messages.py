@@ -84,8 +84,8 @@ class Message(_Body):
 
     def __init__(self, body: object = None, *, topic: str = "default", sender: str = "", kind: str = "request", group: str | None = None,
                  headers: Mapping[str, str] | None = None, id: str | None = None, attempt: int | None = None, proven: bool = False,
-                 cancelled: bool = False) -> None:
-        fields = options(kind=kind, topic=topic, group=group and group_name(group), id=id, attempt=attempt, proven=proven)
+                 cancelled: bool = False, job_id: str | None = None) -> None:
+        fields = options(kind=kind, topic=topic, group=group and group_name(group), id=id, job_id=job_id, attempt=attempt, proven=proven)
         fields["from"] = sender
         fields["headers"] = {name.lower(): value for name, value in checked_headers(headers or {}).items()}
         self._head = Head(fields, None, kind == "request", None)
@@ -128,8 +128,16 @@ class Message(_Body):
         return self._head.fields.get("id")
 
     @property
+    def job_id(self) -> str | None:
+        """The ID that the producer of a stored job received.
+
+        None for other messages, or if the sender or the agent is too old to report it.
+        """
+        return self._head.fields.get("job_id")
+
+    @property
     def attempt(self) -> int | None:
-        """The attempt number of a stored job, starting at 1. NotNow does not increase it.
+        """The attempt number of a stored job, starting at 1. Failures and interruptions increase it, and NotNow does not.
 
         None for other messages, or if the sender or the agent is too old to report it.
         """

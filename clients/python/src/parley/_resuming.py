@@ -110,4 +110,8 @@ class StoredJobs:
 
     def _is_next_attempt(self, failure: _Answer, repeat: Head) -> bool:
         """Return whether the failure has reached the outbox. "Not now" leaves no trace in the attempt, but its job is safe to run again."""
-        return failure.sent_at == self._losses or failure.attempt != repeat.fields.get("attempt") or "not_now" in failure.fields
+        if "not_now" in failure.fields:
+            return True
+        if failure.sent_at is None:  # the interruption alone may have increased the attempt
+            return False
+        return failure.sent_at == self._losses or failure.attempt != repeat.fields.get("attempt")
