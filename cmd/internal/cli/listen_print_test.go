@@ -12,7 +12,7 @@ import (
 )
 
 func TestPlainJSONKnowsEachField(t *testing.T) {
-	if n := reflect.TypeFor[api.MessageJSON]().NumField(); n != 15 {
+	if n := reflect.TypeFor[api.MessageJSON]().NumField(); n != 16 {
 		t.Errorf("api.MessageJSON has %d fields; teach appendPlainJSON the new ones", n)
 	}
 }
@@ -26,7 +26,7 @@ func FuzzPlainJSON(f *testing.F) {
 		p := strings.SplitN(string(b)+"||||||", "|", 7)
 		m := api.Message{
 			Time: time.Unix(1e9, int64(len(b)%3)*1000), Proven: len(b)%2 == 0, Plain: len(b)%7 == 0, Attempt: len(b) % 5, WantsResult: len(b)%3 == 0,
-			Kind: p[0], ID: p[1], From: p[2], Remote: p[3], Group: p[4], Topic: p[5], Body: []byte(strings.TrimRight(p[6], "|")),
+			Kind: p[0], ID: p[1], JobID: p[4], From: p[2], Remote: p[3], Group: p[4], Topic: p[5], Body: []byte(strings.TrimRight(p[6], "|")),
 		}
 		var got, want strings.Builder
 		_ = messagePrinter(&command.Invocation{Console: &command.Console{Stdout: &got}}, true)(m)

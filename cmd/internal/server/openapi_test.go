@@ -300,7 +300,7 @@ func TestOpenAPIResponses(t *testing.T) {
 	binary := message(2, "\xff")
 	binary.Message.Proven, binary.Message.Group = true, "@workers"
 	binary.Message.Headers, _ = api.ParseHeaders([]string{"a=b"})
-	binary.Message.Attempt, binary.Message.WantsResult = 2, true
+	binary.Message.JobID, binary.Message.Attempt, binary.Message.WantsResult = "@workers/1", 2, true
 	a.records <- binary
 	w.event(s, "message")
 	plain := message(3, "from another program")
