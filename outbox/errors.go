@@ -80,18 +80,33 @@ func boundedPause(asked time.Duration) time.Duration {
 	return min(max(asked, whileNotNow.Min), maxDelay)
 }
 
-// FullError reports the limit that a Put would exceed. Nothing was stored.
+// FullError reports the limit that a Put would exceed. Nothing was stored. If Used and Size add up to no more than
+// Limit, the rest is reserved for other receivers; see Config.MaxBytes.
 type FullError struct {
-	What              string // "messages" (measured in bytes) or "receivers"
+	What              string // "messages" or "keys" (both measured in bytes), or "receivers"
 	Used, Size, Limit int64  // the amount in use, the amount that the message needs, and the maximum
 }
 
+// Values of FullError.What.
+const (
+	fullOfMessages  = "messages"
+	fullOfKeys      = "keys"
+	fullOfReceivers = "receivers"
+)
+
 // Error describes the limit.
 func (e *FullError) Error() string {
-	if e.What == "receivers" {
+	if e.What == fullOfReceivers {
 		return fmt.Sprintf("the outbox is full: it has reached its limit of %d receivers", e.Limit)
 	}
-	return fmt.Sprintf("the outbox is full: %d of %d bytes are used, and the message needs %d", e.Used, e.Limit, e.Size)
+	usage := fmt.Sprintf("%d of %d bytes are used", e.Used, e.Limit)
+	if e.What == fullOfKeys {
+		usage += " for the idempotency keys of the last hour"
+	}
+	if e.Used+e.Size <= e.Limit {
+		return fmt.Sprintf("the outbox is full for this receiver: %s, and the rest is reserved for receivers that use less", usage)
+	}
+	return fmt.Sprintf("the outbox is full: %s, and the message needs %d", usage, e.Size)
 }
 
 // KeyError is returned by Put if the idempotency key was already used for a message with a different topic,

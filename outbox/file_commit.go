@@ -20,6 +20,7 @@ const maxCommitDelay = 3 * time.Millisecond
 type op struct {
 	store.Completion
 	size  int64                 // bytes of the quota that are reserved for it
+	node  string                // the receiver of those bytes
 	room  int64                 // bytes that it adds beside those, or 1 if it may need some; on a full disk it holds up no other op
 	apply func(c *change) error // with an error it must have changed nothing
 
@@ -40,7 +41,9 @@ type change struct {
 	ended       []ID // IDs of the jobs that it ends
 	foundDamage bool
 
-	unqueued unqueuedCounts // what it adds to those of the Outbox
+	// What it adds to those of the Outbox.
+	unqueued unqueuedCounts
+	shares   shares
 }
 
 // totals describe the whole file. Only the committing goroutine changes them.
@@ -49,9 +52,11 @@ type totals struct {
 	pending  uint64 // messages of all queues
 	dead     uint64 // dead letters, damaged ones included
 	deadSize int64
-	keys     int     // that are remembered
-	keysEnd  instant // by when all of them have expired
 	expiry   instant // the earliest end of a time to live; 0: none
+
+	keys      int     // idempotency keys
+	keysSize  int64   // see keyCost
+	keyExpiry instant // the earliest among them
 
 	delayed      uint64
 	due          int64 // the earliest record.begin among them; 0: none
@@ -121,6 +126,9 @@ func (c *change) write() {
 	c.expiry = firstTime(c.tx, bucketExpiry)
 	c.due = int64(firstTime(c.tx, bucketDue))
 	c.oldestResult = firstTime(c.tx, bucketResultTimes)
+	if c.keys > 0 {
+		c.keyExpiry = firstKeyExpiry(c.tx)
+	}
 	c.tx.Bucket(store.MetaBucket).Put(keyClock, c.o.clock.save(time.Now()))
 }
 
@@ -137,7 +145,7 @@ func (c *change) apply() {
 			o.queues[node] = newQueue(node, *st)
 		}
 	}
-	if now := o.clock.now(); c.expiry != o.expiry || c.ages(now) && !o.ages(now) {
+	if c.expiry != o.expiry || c.ages() && !o.ages() {
 		await.Signal(o.swept)
 	}
 	if c.due != o.due {
@@ -147,6 +155,7 @@ func (c *change) apply() {
 	for node, delta := range c.unqueued {
 		o.unqueued.add(node, delta)
 	}
+	o.shares.merge(&c.shares)
 	c.wakeWatchersLocked()
 	o.changed.Notify()
 	for _, f := range c.after {
@@ -181,8 +190,10 @@ func (o *Outbox) submit(p *op) error {
 	if o.closed {
 		return ErrClosed
 	}
-	if p.size > 0 && o.used+o.reserved+p.size > o.cfg.MaxBytes {
-		return &FullError{What: "messages", Used: o.used + o.reserved, Size: p.size, Limit: o.cfg.MaxBytes}
+	if p.size > 0 {
+		if err := o.mayReserveLocked(p.node, p.size); err != nil {
+			return err
+		}
 	}
 	o.reserved += p.size
 	o.ops = append(o.ops, p)

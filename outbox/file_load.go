@@ -71,11 +71,10 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 
 // countAllKeys adds the stored idempotency keys to the totals.
 func (c *change) countAllKeys() {
-	for range c.tx.Bucket(bucketKeyTimes).Pairs(nil) {
-		c.keys++
-	}
-	if c.keys > 0 {
-		c.keysEnd = c.o.clock.now().add(keyMemory)
+	for _, index := range keyIndexes {
+		for k := range c.tx.Bucket(index).Pairs(nil) {
+			c.countKey(keyOfTimeKey(k), 1)
+		}
 	}
 }
 

@@ -104,6 +104,7 @@ type Outbox struct {
 	acks    map[string][][16]byte     // by member, see addAcks
 	totals
 	unqueued unqueuedCounts
+	shares   shares
 	reserved int64          // bytes of Puts that are not yet in a queue
 	changed  await.Notifier // notified after each commit
 

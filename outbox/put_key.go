@@ -1,6 +1,8 @@
 package outbox
 
 import (
+	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
@@ -54,7 +56,17 @@ func (r *record) keyScope() string {
 	return r.topic + "\x00"
 }
 
-// keyEntry is one idempotency key. bucketKeys maps its key to the other fields. bucketKeyTimes
+// Release 0.5 deletes all but releasedMaxKeys entries of bucketKeyTimes in a single commit. A Raft entry of that size would
+// exhaust the servers' memory after a rollback, so a replicated outbox indexes further keys in a bucket that release 0.5
+// ignores. A file does not, because that release would take their space for unused and compact the file every minute.
+const releasedMaxKeys = 65536
+
+var (
+	bucketMoreKeyTimes = []byte("morekeytimes")
+	keyIndexes         = [][]byte{bucketKeyTimes, bucketMoreKeyTimes}
+)
+
+// keyEntry is one idempotency key. bucketKeys maps its key to the other fields. One of keyIndexes
 // has until and key, so that the oldest come first.
 type keyEntry struct {
 	key   []byte // node, 0, idempotency key
@@ -65,8 +77,31 @@ type keyEntry struct {
 
 func (e keyEntry) timeKey() []byte { return append(store.SeqKey(uint64(e.until)), e.key...) }
 
+// keyOfTimeKey is the inverse of keyEntry.timeKey. It tolerates a damaged key.
+func keyOfTimeKey(timeKey []byte) []byte { return timeKey[min(len(timeKey), 8):] }
+
+func entryKey(node, key string) []byte { return []byte(node + "\x00" + key) }
+
+// keyCost is what an entry and its index count toward Config.maxKeyBytes.
+func keyCost(key []byte) int64 {
+	const valueSize = store.HeaderSize + 8 + 8 + len(fingerprint{})
+	return store.Cost(len(key)+valueSize) + store.Cost(8+len(key))
+}
+
+// countKey adds an entry to the totals if sign is 1, and subtracts it if sign is -1.
+func (c *change) countKey(key []byte, sign int64) {
+	node, _, _ := bytes.Cut(key, []byte{0})
+	c.keys += int(sign)
+	c.keysSize += sign * keyCost(key)
+	c.shares.add(keyShare, string(node), share{bytes: sign * keyCost(key)})
+}
+
 func (c *change) readKey(node, key string) (keyEntry, error) {
-	e := keyEntry{key: []byte(node + "\x00" + key)}
+	return c.readEntry(entryKey(node, key))
+}
+
+func (c *change) readEntry(key []byte) (keyEntry, error) {
+	e := keyEntry{key: key}
 	v := c.tx.Bucket(bucketKeys).Get(e.key)
 	if v == nil {
 		return e, nil
@@ -82,14 +117,32 @@ func (c *change) readKey(node, key string) (keyEntry, error) {
 func (c *change) writeKey(e keyEntry) {
 	value := append(store.Append64(make([]byte, store.HeaderSize), e.seq, uint64(e.until)), e.sum[:]...)
 	c.tx.Bucket(bucketKeys).Put(e.key, store.AddChecksum("key "+string(e.key), value))
-	c.tx.Bucket(bucketKeyTimes).Put(e.timeKey(), nil)
-	c.keys++
+	index := bucketKeyTimes
+	if c.o.isReplicated() && c.keys >= releasedMaxKeys {
+		index = bucketMoreKeyTimes
+	}
+	growingBucket(c.tx, index).Put(e.timeKey(), nil)
+	c.countKey(e.key, 1)
 }
 
 func (c *change) forgetKey(timeKey []byte) {
-	c.tx.Bucket(bucketKeys).Delete(timeKey[8:])
-	c.tx.Bucket(bucketKeyTimes).Delete(timeKey)
-	c.keys--
+	key := keyOfTimeKey(timeKey)
+	// Release 0.5 may have stored the key again without deleting its entry in bucketMoreKeyTimes.
+	if e, _ := c.readEntry(key); e.seq == 0 || bytes.Equal(e.timeKey(), timeKey) {
+		c.tx.Bucket(bucketKeys).Delete(key)
+	}
+	for _, name := range keyIndexes {
+		if index := c.tx.Bucket(name); index.Exists() {
+			index.Delete(timeKey)
+		}
+	}
+	c.countKey(key, -1)
+}
+
+// firstKeyExpiry returns when the oldest key expires.
+func firstKeyExpiry(tx kv.Tx) instant {
+	first, more := firstTime(tx, bucketKeyTimes), firstTime(tx, bucketMoreKeyTimes)
+	return min(cmp.Or(first, more), cmp.Or(more, first))
 }
 
 // keyed returns the number of the message for node that was put with key, or 0. If that message
@@ -143,17 +196,47 @@ func (o *Outbox) hasKey(node string, keys putKeys) (found bool) {
 	return found
 }
 
-// remember keeps the key of a message, and forgets the keys that are too old or too many.
-func (c *change) remember(id ID, keys putKeys) {
+// admitKey returns a *FullError if the idempotency key of a new message does not fit.
+func (c *change) admitKey(node string, keys putKeys) error {
 	if keys.key == "" {
-		return
+		return nil
 	}
-	now, times := c.o.clock.now(), c.tx.Bucket(bucketKeyTimes)
-	for k, _ := times.First(); k != nil && (instant(binary.BigEndian.Uint64(k)) <= now || c.keys >= maxKeys); k, _ = times.First() {
-		c.forgetKey(k)
+	size := keyCost(entryKey(node, keys.scope+keys.key))
+	return checkShare(fullOfKeys, c.share(keyShare, node).bytes, size, c.keysSize, c.o.cfg.maxKeyBytes)
+}
+
+// remember stores the idempotency key of a message, if it has one.
+func (c *change) remember(id ID, keys putKeys) {
+	if keys.key != "" {
+		c.writeKey(keyEntry{entryKey(id.Node, keys.scope+keys.key), id.Seq, c.o.clock.now().add(keyMemory), keys.sum})
 	}
-	c.keysEnd = now.add(keyMemory)
-	c.writeKey(keyEntry{[]byte(id.Node + "\x00" + keys.scope + keys.key), id.Seq, c.keysEnd, keys.sum})
+}
+
+// forgetExpiredKeys deletes the expired keys in small commits. After an error, which is logged, the next call continues.
+func (o *Outbox) forgetExpiredKeys() {
+	const keysPerCommit = 512 // each may be on another page of the file, and Puts wait for the commit
+	now := o.clock.now()
+	hasExpired := func() bool {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		return o.keys > 0 && o.keyExpiry <= now
+	}
+	forget := func(c *change) error {
+		expired := keysUntil(c.tx, bucketKeyTimes, now, keysPerCommit)
+		expired = append(expired, keysUntil(c.tx, bucketMoreKeyTimes, now, keysPerCommit-len(expired))...)
+		if len(expired) == 0 {
+			return errNoWork // after damage, the count may be wrong
+		}
+		for _, k := range expired {
+			c.forgetKey(k)
+		}
+		return nil
+	}
+	for hasExpired() {
+		if o.doOp(o.ctx, &op{room: 1, apply: forget}) != nil {
+			return
+		}
+	}
 }
 
 // rekey moves the key of the record at id to message seq, if it still stands for that record. With 0 it is forgotten.

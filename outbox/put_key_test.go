@@ -1,16 +1,24 @@
 package outbox
 
 import (
+	"context"
 	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/bbolt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/memkv"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/outbox/internal/kv"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -116,5 +124,142 @@ func TestKeyIsKnownWithoutRoom(t *testing.T) {
 			return tx.Commit()
 		})
 		check(t, o, first)
+	})
+}
+
+func keyedPut(o *Outbox, node, key string) (ID, error) {
+	return o.Put(context.Background(), node, "topic", nil, Options{Key: key})
+}
+
+func longKey(i int) putKeys {
+	return putKeys{key: fmt.Sprintf("%064d", i), scope: "invoices.monthly.render\x00"}
+}
+
+// addKeys stores count keys of the maximum length without their messages.
+func addKeys(t *testing.T, o *Outbox, node string, count int) {
+	t.Helper()
+	for first := 0; first < count; first += commitOps {
+		err := o.do(t.Context(), func(c *change) error {
+			for i := first; i < min(first+commitOps, count); i++ {
+				keys := longKey(i)
+				if err := c.admitKey(node, keys); err != nil {
+					return err
+				}
+				c.remember(ID{node, uint64(i + 1)}, keys)
+			}
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestKeyOutlastsManyLaterKeys(t *testing.T) {
+	count := testwait.Size(70_000, 720_000)
+	synctest.Test(t, func(t *testing.T) {
+		log := NewFakeLog(memkv.New())
+		open := func() *Outbox {
+			var cfg Config
+			log.Elect(&cfg)
+			return newNetwork().node("node1").open(t, "", cfg)
+		}
+		o := open()
+		addKeys(t, o, "@payments", 1)
+		addKeys(t, o, "@accounting-workers", count)
+		before := o.Usage()
+		_ = o.view(func(tx kv.Tx) error {
+			if n := len(keysUntil(tx, bucketKeyTimes, math.MaxUint64, count)); n > releasedMaxKeys {
+				t.Errorf("after a rollback, one commit would delete most of %d keys", n)
+			}
+			return nil
+		})
+		o.Close()
+
+		o = open()
+		if after := o.Usage(); !slices.Equal(after, before) {
+			t.Errorf("the next leader's usage is %v, want %v", after, before)
+		}
+		time.Sleep(keyMemory - time.Second)
+		err := o.do(t.Context(), func(c *change) error {
+			seq, err := c.repeated("@payments", longKey(0))
+			if seq != 1 {
+				t.Error("the first key was forgotten")
+			}
+			return err
+		})
+		if err != nil {
+			t.Error(err)
+		}
+
+		commits := len(log.Appends())
+		time.Sleep(2 * clockLook)
+		if keys, largest := o.Stats().Keys, slices.Max(log.Appends()[commits:]); keys != 0 || largest > 256<<10 {
+			t.Errorf("%d expired keys remain, and the largest commit had %d bytes", keys, largest)
+		}
+	})
+}
+
+func TestStaleIndexEntryDoesNotExpireAKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, dir := newNetwork().node("node1"), t.TempDir()
+		o := node.open(t, dir, Config{noSync: true})
+		first := put(t, o, "node2", "", Options{Key: "k"})
+		o.Close()
+		edit(t, dir, func(tx *bbolt.Tx) error {
+			stale := keyEntry{key: entryKey("node2", "k"), until: 1}
+			return store.EnsureBucket(tx, bucketMoreKeyTimes).Put(stale.timeKey(), nil)
+		})
+		o = node.open(t, dir, Config{noSync: true})
+		time.Sleep(2 * clockLook)
+		if again := put(t, o, "node2", "", Options{Key: "k"}); again != first || o.Stats().Keys != 1 {
+			t.Errorf("the repeat of %v is %v; %+v", first, again, o.Stats())
+		}
+	})
+}
+
+func TestKeysAreRefusedAtTheirLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, dir, cfg := newNetwork().node("node1"), t.TempDir(), Config{noSync: true, maxKeyBytes: 10_000}
+		o := node.open(t, dir, cfg)
+		var ids []ID
+		for range 100 {
+			if id, err := keyedPut(o, "import", strconv.Itoa(len(ids))); err == nil {
+				ids = append(ids, id)
+			}
+		}
+		o.Close()
+
+		o = node.open(t, dir, cfg)
+		_, err := keyedPut(o, "import", "new")
+		if full, ok := errors.AsType[*FullError](err); !ok || full.What != "keys" || full.Used < 8_800 || !strings.Contains(err.Error(), "idempotency keys") {
+			t.Fatalf("a new key: %v", err)
+		}
+		for i, id := range ids {
+			if again, err := keyedPut(o, "import", strconv.Itoa(i)); again != id || err != nil {
+				t.Errorf("the repeat of %v: %v, %v", id, again, err)
+			}
+		}
+		if pending := o.Stats().Pending; pending != uint64(len(ids)) {
+			t.Errorf("%d messages are stored, want %d", pending, len(ids))
+		}
+		put(t, o, "import", "without a key")
+		for i := range 5 {
+			put(t, o, "payments", "", Options{Key: strconv.Itoa(i)})
+		}
+
+		time.Sleep(keyMemory + 2*clockLook)
+		put(t, o, "import", "", Options{Key: "new"})
+	})
+}
+
+func TestExpiredKeysReturnTheirDiskSpace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
+		addKeys(t, o, "node2", 5000)
+		time.Sleep(keyMemory + time.Minute)
+		if size := len(contentOf(t, o.store.Path())); size > shrinkGain {
+			t.Errorf("the file of an idle outbox has %d bytes", size)
+		}
 	})
 }

@@ -225,7 +225,7 @@ func (c *change) admitReceiver(node string) error {
 		return nil
 	}
 	if len(c.o.queues)+len(c.states) >= maxReceivers && !c.evictReceiver() {
-		return &FullError{What: "receivers", Used: maxReceivers, Size: 1, Limit: maxReceivers}
+		return &FullError{What: fullOfReceivers, Used: maxReceivers, Size: 1, Limit: maxReceivers}
 	}
 	c.addReceiver(node)
 	return nil

@@ -1,5 +1,7 @@
 package outbox
 
+import "github.com/parley-mesh/parley/outbox/internal/store"
+
 // unqueuedCount counts the messages of one receiver that are outside its queue.
 type unqueuedCount struct{ delayed, dead int64 }
 
@@ -20,14 +22,24 @@ func (u *unqueuedCounts) add(node string, delta unqueuedCount) {
 	}
 }
 
-// countDelayed changes the number of delayed jobs for node by delta.
-func (c *change) countDelayed(node string, delta int64) {
-	c.delayed += uint64(delta)
-	c.unqueued.add(node, unqueuedCount{delayed: delta})
+// countDelayed adds the record of a delayed job to the totals if sign is 1, and subtracts it if sign is -1.
+func (c *change) countDelayed(node string, record []byte, sign int64) {
+	size := sign * store.Cost(len(record))
+	c.delayed += uint64(sign)
+	c.used += size
+	c.unqueued.add(node, unqueuedCount{delayed: sign})
+	c.shares.add(delayedShare, node, share{bytes: size})
 }
 
 // countDead changes the number of dead letters for node by delta.
 func (c *change) countDead(node string, delta int64) {
 	c.dead += uint64(delta)
 	c.unqueued.add(node, unqueuedCount{dead: delta})
+}
+
+// countDeadBytes adds a value of bucketDeadLetters to the totals if sign is 1, and subtracts it if sign is -1.
+func (c *change) countDeadBytes(node string, letter []byte, sign int64) {
+	size := sign * store.Cost(len(letter))
+	c.deadSize += size
+	c.shares.add(deadShare, node, share{bytes: size})
 }

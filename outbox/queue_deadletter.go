@@ -112,7 +112,7 @@ func (c *change) failuresOf(seqID ID) uint32 {
 	return readAssignment(c.tx, seqID).failures
 }
 
-// storeDeadLetter writes a dead letter, and drops the oldest ones beyond their bound. It returns the
+// storeDeadLetter writes a dead letter, and evicts others if they exceed their limit. It returns the
 // letter's ID, which is id unless that is taken.
 func (c *change) storeDeadLetter(id ID, a deadLetter) ID {
 	o, dead, order := c.o, c.tx.Bucket(bucketDeadLetters), c.tx.Bucket(bucketOrder)
@@ -124,8 +124,12 @@ func (c *change) storeDeadLetter(id ID, a deadLetter) ID {
 	v := a.encode(id)
 	dead.Put(idKey(id), v)
 	order.Put(store.SeqKey(number), idKey(id))
-	c.deadSize += store.Cost(len(v))
-	for k, v := order.First(); k != nil && c.deadSize > o.cfg.MaxDeadBytes; k, v = order.First() {
+	c.countDeadBytes(id.Node, v, 1)
+	for c.deadSize > o.cfg.MaxDeadBytes {
+		k, v := c.nextToEvict(deadShare, order, func(_, v []byte) []byte { return nodeOfKey(v) })
+		if k == nil {
+			break
+		}
 		seqID, _ := parseIDKey(v)
 		letter, _, _ := findDeadLetter(c.tx, seqID)
 		oldest := o.deadLetterEntry(c.tx, seqID, &letter)
@@ -153,7 +157,7 @@ func (c *change) dropDeadLetter(id ID, order []byte) {
 		return
 	}
 	dead := c.tx.Bucket(bucketDeadLetters)
-	c.deadSize -= store.Cost(len(dead.Get(idKey(id))))
+	c.countDeadBytes(id.Node, dead.Get(idKey(id)), -1)
 	if st := c.state(id.Node); c.inPlace && st != nil && id.Seq < st.next {
 		c.cover(id, 0, "")
 	} else {
@@ -214,7 +218,7 @@ func (c *change) loadDeadLetters() {
 	for k, v := range storedDeadLetters(c.tx, nil) {
 		c.countDead(string(nodeOfKey(k)), 1)
 		present++
-		c.deadSize += store.Cost(len(v))
+		c.countDeadBytes(string(nodeOfKey(k)), v, 1)
 	}
 	var lost [][]byte
 	for k, v := range c.tx.Bucket(bucketOrder).Pairs(nil) {

@@ -6,7 +6,6 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
-	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // A delayed job is in no queue, and takes no memory. When it is due, it joins the end of its queue.
@@ -38,16 +37,14 @@ func hasDelayed(tx kv.Tx, node string) bool {
 func (c *change) delay(id ID, begin int64, value []byte) {
 	growingBucket(c.tx, bucketDelayed).Put(idKey(id), addRecordChecksum(id, value))
 	c.tx.EnsureBucket(bucketDue).Put(dueKey(begin, id), nil)
-	c.countDelayed(id.Node, 1)
-	c.used += store.Cost(len(value))
+	c.countDelayed(id.Node, value, 1)
 }
 
 // undelay undoes delay, and returns what is known of the job's earlier attempts.
 func (c *change) undelay(s stored, begin int64) assignment {
 	c.tx.Bucket(bucketDelayed).Delete(s.key)
 	c.tx.EnsureBucket(bucketDue).Delete(dueKey(begin, s.ID))
-	c.countDelayed(string(nodeOfKey(s.key)), -1) // a damaged key has no ID
-	c.used -= store.Cost(len(s.value))
+	c.countDelayed(string(nodeOfKey(s.key)), s.value, -1) // a damaged key has no ID
 	return c.takeAssignment(s.ID)
 }
 
@@ -160,8 +157,7 @@ func (o *Outbox) awaitDue() bool {
 // countAllDelayed adds the stored delayed jobs to the totals.
 func (c *change) countAllDelayed() {
 	for k, v := range c.tx.Bucket(bucketDelayed).Pairs(nil) {
-		c.countDelayed(string(nodeOfKey(k)), 1)
-		c.used += store.Cost(len(v))
+		c.countDelayed(string(nodeOfKey(k)), v, 1)
 	}
 }
 

@@ -21,15 +21,6 @@ func (o *Outbox) refusePuts(ctx context.Context) (resume func(), err error) {
 	return resume, nil
 }
 
-// admitPut is admitReceiver for a new message, which a drain refuses. It must follow the lookup of the idempotency
-// key, or a retry would be told that its stored message was not stored.
-func (c *change) admitPut(node string) error {
-	if c.o.drains.Load() > 0 {
-		return &wiring.DrainingError{Node: c.o.name}
-	}
-	return c.admitReceiver(node)
-}
-
 func (o *Outbox) contents() wiring.OutboxContents {
 	disabled, remedy, _ := o.condition()
 	o.mu.Lock()

@@ -60,11 +60,11 @@ func (c *clock) save(wall time.Time) []byte {
 const clockLook = 10 * time.Second
 
 // ages reports whether the file has anything whose end depends on the Outbox's clock.
-func (t *totals) ages(now instant) bool {
-	return t.expiry > 0 || t.delayed > 0 || t.results > 0 || t.keysEnd > now
+func (t *totals) ages() bool {
+	return t.expiry > 0 || t.delayed > 0 || t.results > 0 || t.keys > 0
 }
 
-// sweep dead-letters what expires and forgets old job results, until the Outbox is closed.
+// sweep dead-letters what expires and forgets old job results and idempotency keys, until the Outbox is closed.
 func (o *Outbox) sweep() {
 	// The clock goes to disk with each change. When the machine's is set anew it must,
 	// lest the difference be taken for time that has passed.
@@ -74,10 +74,11 @@ func (o *Outbox) sweep() {
 	for {
 		if time.Since(forgotten) >= clockLook {
 			o.forgetOldResults()
+			o.forgetExpiredKeys()
 			forgotten = time.Now()
 		}
 		o.mu.Lock()
-		expiry, ages := o.expiry, o.ages(o.clock.now())
+		expiry, ages := o.expiry, o.ages()
 		o.mu.Unlock()
 		var look <-chan time.Time
 		if expiry > 0 {

@@ -15,7 +15,7 @@ const (
 	// shrinkGain is the least that shrinking the file must be expected to free.
 	shrinkGain = 256 << 10
 
-	// entryBytes is the most that a key with its index, the index of a delayed job, or the state of a receiver, usually takes.
+	// entryBytes is the most that the index of a delayed job or the state of a receiver usually takes.
 	entryBytes = 256
 
 	// moveBytes bounds the dead letters that one commit moves, unless it is one letter. A commit
@@ -35,7 +35,7 @@ func (o *Outbox) untidy() bool { return o.tombstones > 0 || o.oversized() }
 
 // oversized reports whether most of the file is unused.
 func (o *Outbox) oversized() bool {
-	content := o.used + o.deadSize + o.resultsSize + int64(o.keys+len(o.queues)+int(o.delayed))*entryBytes
+	content := o.used + o.deadSize + o.resultsSize + o.keysSize + int64(len(o.queues)+int(o.delayed))*entryBytes
 	return o.fileSize > 3*content+shrinkGain
 }
 

@@ -120,10 +120,13 @@ func (o *Outbox) Oldest() (put time.Time, err error) {
 // Internal to Parley. Use parley.Node.Limits.
 func (o *Outbox) Usage() []meter.Limit {
 	s := o.Stats()
+	o.mu.Lock()
+	defer o.mu.Unlock()
 	return []meter.Limit{
 		meter.Bytes("outbox_bytes", int64(s.PendingBytes), o.cfg.MaxBytes, "Config.Outbox.MaxBytes"),
 		meter.Bytes("dead_letter_bytes", int64(s.DeadBytes), o.cfg.MaxDeadBytes, "Config.Outbox.MaxDeadBytes"),
 		meter.Bytes("result_bytes", int64(s.ResultBytes), o.cfg.MaxResultBytes, "Config.Outbox.MaxResultBytes"),
+		meter.Bytes("idempotency_key_bytes", o.keysSize, o.cfg.maxKeyBytes, "Config.Outbox.MaxBytes"),
 		meter.Count("outbox_receivers", int(s.Receivers), maxReceivers, ""),
 	}
 }

@@ -88,6 +88,9 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 		code, why, next = api.CodeKeyReused, reused.Error(), api.Advise("use a unique key for each message")
 	case errors.As(err, &full):
 		code, why, next = api.CodeBusy, full.Error(), api.Advise("wait for messages to be delivered, or list them with %s and remove some with %s", api.Command("outbox ls"), api.Command("outbox rm"))
+		if full.What == "keys" {
+			next = api.Advise("try again when older keys have expired, or send without %s", api.OptionKey)
+		}
 	case errors.Is(err, outbox.ErrDiskFull):
 		code, why, next = api.CodeDiskFull, "the disk is full"+where(err), api.Advise("free some disk space and try again (messages that are already stored are safe)")
 	case errors.As(err, &draining):

@@ -111,6 +111,8 @@ func fullLimits(e *evidence) (found []Finding) {
 				show = "map"
 			case l.Name == "result_bytes":
 				do = "At the limit, the oldest results are evicted early. Return smaller results, or shorten the agent's --keep-results"
+			case l.Name == "idempotency_key_bytes":
+				do = "Near the limit, messages with new keys are rejected. Keys expire after an hour, so use fewer or shorter keys, especially in bulk imports"
 			case l.Name == "leaves":
 				do = "Add members, or raise --max-leaves"
 			case strings.HasPrefix(l.Name, "dead_letter"):
