@@ -213,6 +213,7 @@ func (o *agentOptions) run(ctx context.Context, c *command.Invocation) (err erro
 	nothingToReload := cfg.Reread == nil && cfg.RereadTokens == nil && cfg.Cluster.Security == nil
 	s := catchSignals(ctx, c, interactive || nothingToReload, stderr)
 	defer s.stop()
+	configureMemory(cfg)
 	a, err := agent.Start(cfg)
 	if err != nil {
 		return err
