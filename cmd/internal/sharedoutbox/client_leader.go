@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 )
@@ -227,10 +228,14 @@ func (f *leaderFinder) explain() *redirect {
 	defer f.mu.Unlock()
 	var causes []string
 	var best *probeState
+	remedy := `check that --outbox-at has the node names that "parley members" shows, not addresses, and start those nodes`
 	for _, name := range slices.Sorted(maps.Keys(f.servers)) {
 		p := f.servers[name]
 		if p.reply != nil && p.reply.Redirect != nil && (best == nil || p.next.After(best.next)) {
 			best = p
+		}
+		if !errors.Is(p.err, cluster.ErrUnknownNode) {
+			remedy = "start them with --outbox-at " + strings.Join(f.listed, ",")
 		}
 		_, why, _ := diagnose(failure{cause: cmp.Or(p.err, context.DeadlineExceeded)}, "")
 		causes = append(causes, name+": "+why)
@@ -243,6 +248,6 @@ func (f *leaderFinder) explain() *redirect {
 	}
 	return &redirect{
 		Reason: "none of its servers is serving it (" + strings.Join(causes, "; ") + ")",
-		Remedy: "start them with --outbox-at " + strings.Join(f.listed, ","),
+		Remedy: remedy,
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
@@ -17,7 +18,7 @@ import (
 // scriptedServers is a Transport whose nodes each have a role. A node that executes a call returns its name as the ID.
 type scriptedServers struct {
 	mu       sync.Mutex
-	roles    map[string]string // "leader", "recovered", "single", "frozen" or "follows NAME"; other nodes are down
+	roles    map[string]string // "leader", "recovered", "single", "frozen", "unknown" or "follows NAME"; other nodes are down
 	requests int
 }
 
@@ -42,6 +43,8 @@ func (s *scriptedServers) RequestReserved(ctx context.Context, node, _ string, _
 		return encodeFrame(&reply{ID: node}, payload{})
 	case "follows":
 		return encodeFrame(&reply{Redirect: &redirect{Leader: leader, Reason: "missing: b, c", Remedy: "start them"}}, payload{})
+	case "unknown":
+		return nil, &unicast.Error{Outcome: unicast.NotDelivered, Err: cluster.ErrUnknownNode}
 	case "frozen":
 		<-ctx.Done()
 		return nil, &unicast.Error{Outcome: unicast.Unknown, Err: context.Cause(ctx)}
@@ -106,6 +109,14 @@ func TestClientLeavesAFrozenLeader(t *testing.T) {
 		wantFault(t, errOf(putWithin(c, 2*time.Second)), api.CodeUnavailable, api.Unknown, "missing: b, c")
 		time.Sleep(2 * time.Second)
 		wantFault(t, errOf(putWithin(c, time.Second)), api.CodeUnavailable, api.NotDelivered, "missing: b, c")
+	})
+}
+
+func TestClientDoubtsAListOfUnknownNodes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		servers := &scriptedServers{roles: map[string]string{"10.0.0.1": "unknown", "10.0.0.2": "unknown", "10.0.0.3": "unknown"}}
+		wantFault(t, errOf(putWithin(servers.client(t, "10.0.0.1,10.0.0.2,10.0.0.3"), time.Second)), api.CodeUnavailable, api.NotDelivered, "not addresses")
+		wantFault(t, errOf(putWithin(servers.client(t, "10.0.0.1,b,c"), time.Second)), api.CodeUnavailable, api.NotDelivered, "start them")
 	})
 }
 
