@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/replication"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -115,6 +116,13 @@ func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte
 			overloads[i].Topic = ""
 		}
 	}
+	denials := friend.Of(report).outboxUsage.Denials
+	isServer := slices.Contains(replication.Servers(friend.Of(r).OutboxAt()), from) // it can read all jobs anyway
+	for i, d := range denials {
+		if !isServer && hidden(d.Topic) {
+			denials[i].Topic = ""
+		}
+	}
 	report.Unheard = slices.DeleteFunc(report.Unheard, func(u Unheard) bool { return hidden(u.Topic) })
 	for i, u := range report.Unheard {
 		if hidden(u.Near) {
@@ -128,7 +136,7 @@ func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte
 // lists, where the least important ones are. If that is not enough, it omits the membership.
 func encodeWithin(limit int, report *Report) ([]byte, error) {
 	jobs := &friend.Of(report).backlog
-	wire := wireReport{report, jobs, friend.Of(report).replication, friend.Of(report).overloads}
+	wire := wireReport{report, jobs, friend.Of(report).replication, friend.Of(report).overloads, friend.Of(report).outboxUsage}
 	for {
 		b, err := json.Marshal(wire)
 		switch {

@@ -59,6 +59,7 @@ type wireReport struct {
 	Backlog     *backlog.Report     `json:"backlog"` // nil from earlier releases
 	Replication *replication.Status `json:"replication,omitempty"`
 	Overloads   []overload.Episode  `json:"overloads,omitempty"`
+	OutboxUsage *replication.Usage  `json:"outbox_usage,omitempty"` // nil from earlier releases
 }
 
 // RevocationList identifies the revocation list in effect on a node.
@@ -200,6 +201,7 @@ func parseReport(b []byte) (*Report, error) {
 	}
 	friend.Own(&r.reportFriend).backlog = *wire.Backlog
 	friend.Own(&r.reportFriend).overloads = first(maxList, wire.Overloads)
+	friend.Own(&r.reportFriend).outboxUsage = boundUsage(wire.OutboxUsage)
 	if s := wire.Replication; s != nil {
 		s.Servers = first(maxList, s.Servers)
 		friend.Own(&r.reportFriend).replication = s

@@ -1,0 +1,66 @@
+package status
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/replication"
+)
+
+// This file finds the jobs that a worker's policy accepts from one server of a replicated outbox, but would reject
+// after a failover. It compares the servers, because a group whose topic no server may use may serve only requests.
+
+// jobTopics returns the topic patterns that a node handles for its groups. An embedded node does not report them.
+func jobTopics(handlers []Handler) (topics []string) {
+	for _, h := range handlers {
+		if len(h.Groups) > 0 && !h.Subscribes {
+			topics = append(topics, h.Topics...)
+		}
+	}
+	if len(topics) == 0 {
+		return []string{"*"}
+	}
+	return topics
+}
+
+func (r *Reporter) serverDenials(handled []string) (denials []replication.Denial) {
+	node := r.parts.Cluster
+	servers := slices.DeleteFunc(replication.Servers(friend.Of(r).OutboxAt()), func(name string) bool {
+		m, _ := node.Member(name)
+		return m.Status != cluster.Alive // its certificate tags are unknown
+	})
+	if node.Identity() == nil || len(servers) < 2 {
+		return nil
+	}
+	policy := friend.Of(node.Identity())
+	granted := map[string][]string{"outbox": policy.PolicyTopics("outbox"), "request": policy.PolicyTopics("request")}
+	allows := func(server, kind, topic string) bool {
+		// A worker that is a server needs no rule for its own deliveries, so it runs whatever an origin may store.
+		isOwn := server == node.Name() && slices.ContainsFunc(granted[kind], func(p string) bool { return p != "*" && pattern.Match(p, topic) })
+		return isOwn || node.AllowsMember(server, kind, topic)
+	}
+
+	topics := slices.DeleteFunc(slices.Concat(granted["outbox"], granted["request"]), func(topic string) bool {
+		return !slices.ContainsFunc(handled, func(p string) bool { return pattern.Match(p, topic) })
+	})
+	for _, topic := range slices.Compact(slices.Sorted(slices.Values(append(topics, handled...)))) {
+		var needed []string
+		for _, server := range servers {
+			if allows(server, "outbox", topic) && len(needed) < 2 {
+				needed = []string{"outbox"}
+				if allows(server, "request", topic) {
+					needed = append(needed, "request")
+				}
+			}
+		}
+		for _, server := range servers {
+			if server != node.Name() && slices.ContainsFunc(needed, func(kind string) bool { return !allows(server, kind, topic) }) {
+				denials = append(denials, replication.Denial{Server: server, Kinds: strings.Join(needed, ","), Topic: topic})
+			}
+		}
+	}
+	return denials
+}

@@ -1,0 +1,157 @@
+package status_test
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/parleytest"
+)
+
+var silent = slog.New(slog.DiscardHandler)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// serveSharedOutbox starts a node with a shared outbox. The result stores a job, and returns its state ten seconds later.
+func serveSharedOutbox(t *testing.T, c *parleytest.Cluster, name string) (runJob func() outbox.JobState) {
+	n := c.Start(parley.Config{Name: name, Logger: silent})
+	cfg := outbox.Config{Logger: silent}
+	friend.Of(&cfg).SharedOutbox = true
+	box, err := outbox.Open(t.TempDir(), n.Mail, n.Cluster, cfg)
+	must(t, err)
+	t.Cleanup(func() { box.Close() })
+	return func() outbox.JobState {
+		id, err := friend.Of(box).Put(t.Context(), "@workers", "job", nil, outbox.Options{Once: true}, wiring.PutOptions{Origin: "web"})
+		must(t, err)
+		time.Sleep(10 * time.Second)
+		job, err := box.Job(id)
+		must(t, err)
+		return job.State
+	}
+}
+
+// reportPeers makes n report these servers of a replicated outbox, and returns the count of its reports.
+func reportPeers(n *parley.Node, peers ...string) *atomic.Int64 {
+	status, reports := new(replication.Status), new(atomic.Int64)
+	for _, name := range peers {
+		status.Servers = append(status.Servers, replication.Server{Name: name})
+	}
+	friend.Of(n).SetReplication(func() *replication.Status {
+		reports.Add(1)
+		return status
+	})
+	return reports
+}
+
+func TestWorkerTrustsThePeersOfItsListedServers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := parleytest.NewSecured(t)
+		outgoing, stranger := serveSharedOutbox(t, c, "a"), serveSharedOutbox(t, c, "stranger")
+		listed := c.Start(parley.Config{Name: "b", Logger: silent})
+		reports := reportPeers(listed, "a", "b", "c")
+		reportPeers(c.Start(parley.Config{Name: "unlisted", Logger: silent}), "stranger", "unlisted")
+		cfg := parley.Config{Name: "worker", Logger: silent, Inbox: outbox.InboxConfig{OutboxAt: "b,c,d"}}
+		cfg.Handler = parley.HandlerFunc(func(context.Context, parley.Message) ([]byte, error) { return nil, nil })
+		must(t, c.Start(cfg).Enter("workers"))
+
+		for range 2 {
+			if state := outgoing(); state != outbox.JobDone {
+				t.Fatalf("a job from the outgoing server is %s", state)
+			}
+		}
+		if n := reports.Load(); n != 1 {
+			t.Errorf("two jobs caused %d queries", n)
+		}
+		if state := stranger(); state != outbox.JobWaiting {
+			t.Errorf("a job from a node that is no server is %s", state)
+		}
+		if state := outgoing(); state != outbox.JobDone {
+			t.Errorf("while the stranger keeps trying, a job from the outgoing server is %s", state)
+		}
+
+		reportPeers(listed, "b", "c", "d")
+		time.Sleep(30 * time.Second)
+		if state := outgoing(); state != outbox.JobWaiting {
+			t.Errorf("a job from the replaced server is %s", state)
+		}
+	})
+}
+
+type logBuffer struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (b *logBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.Write(p)
+}
+
+func (b *logBuffer) count(text string) int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return strings.Count(b.text.String(), text)
+}
+
+func TestLocalGroupJobsAreLogged(t *testing.T) {
+	for name, c := range map[string]struct {
+		to, outboxAt, remedy string
+		isAdvertised, isLeaf bool
+		otherServices        int // push the advertisement out of the gossip metadata
+		want                 int
+	}{
+		"no shared outbox":    {to: "@workers"},
+		"message for a node":  {to: "host", isAdvertised: true},
+		"no flag":             {to: "@workers", isAdvertised: true, remedy: "--outbox-at as host", want: 2},
+		"leaf without a flag": {to: "@workers", isAdvertised: true, isLeaf: true, otherServices: 20, remedy: "--outbox-at as host", want: 2},
+		"embedded worker":     {to: "@workers", outboxAt: "host", remedy: "package client", want: 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				nodes, log := parleytest.NewSecured(t), new(logBuffer)
+				hostCfg := parley.Config{Name: "host", Logger: silent}
+				hostCfg.Cluster.FetchOnDemand = true
+				host := nodes.Start(hostCfg)
+				for i := range c.otherServices {
+					must(t, host.Cluster.Advertise(fmt.Sprint("service", i), ":80"))
+				}
+				if c.isAdvertised {
+					must(t, host.Cluster.Advertise(replication.Service, ":7946"))
+				}
+				cfg := parley.Config{Name: "web", DataDir: t.TempDir(), Logger: slog.New(slog.NewTextHandler(log, nil))}
+				cfg.Inbox.OutboxAt = c.outboxAt
+				if c.isLeaf {
+					cfg.Cluster.Leaf = cluster.LeafAlways
+				}
+				cfg.Cluster.FetchOnDemand, cfg.Cluster.LeavesOnDemand = true, true
+				web := nodes.Start(cfg)
+				for range 10 {
+					_, err := web.Outbox.Put(t.Context(), c.to, "job", nil, outbox.Options{})
+					must(t, err)
+					time.Sleep(10 * time.Second)
+				}
+				if n := log.count("the cluster has a shared outbox"); n != c.want || log.count(c.remedy) < n {
+					t.Errorf("got %d warnings, want %d with %q", n, c.want, c.remedy)
+				}
+			})
+		})
+	}
+}
