@@ -78,7 +78,12 @@ func (e *evidence) adviceForRejected(owner string, d dispute) (do, cmd string) {
 
 // adviceForForbidden says where a rule belongs that the policy of n lacks.
 func adviceForForbidden(n *node, rule string) (do, cmd string) {
-	do = "Stop the sender. Or, if these messages are intended, add the line " + rule
+	return adviceForRule(n, "Stop the sender. Or, if these messages are intended, add the line "+rule)
+}
+
+// adviceForRule completes an instruction to add a rule with the policies that apply to n.
+func adviceForRule(n *node, add string) (do, cmd string) {
+	do = add
 	switch t := n.trust(); {
 	case t.PublishedPolicy == "":
 		return do + " to the `policy` file there, and validate it:", "parley agent --check --identity DIRECTORY"

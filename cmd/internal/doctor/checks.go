@@ -90,6 +90,7 @@ var checks = []check{
 	{"outbox_server", "No outbox server reports a problem", serverProblems, hasReplication},
 	{"outbox_leader", "The outbox has not lost its leader", missingLeader, hasReplication},
 	{"outbox_redundancy", "No replica is behind without a known cause", lostRedundancy, hasLeader},
+	{"outbox_policy", "No worker's policy denies an outbox server", deniedServers, hasReplication},
 	{"outbox_stuck", "No outbox is stuck", stuckOutboxes, nil},
 	{"dead_letters", "No outbox has dead letters", deadLetters, nil},
 	{"certificate_expiry", "No certificate is overdue for renewal", endingCertificates, hasCertificates},

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/replication"
 )
 
@@ -60,10 +61,8 @@ func outboxListFaults(e *evidence) (found []Finding) {
 	} else if len(users) > 1 || len(outdated) > 0 {
 		found = append(found, e.differingLists(users, serving))
 	}
-	if unset = slices.DeleteFunc(unset, func(n string) bool { return slices.Contains(outdated, n) }); len(unset) > 0 {
-		found = append(found, unusedOutbox(unset))
-	}
-	return found
+	unset = slices.DeleteFunc(unset, func(n string) bool { return slices.Contains(outdated, n) })
+	return append(found, e.bypassedOutbox(unset)...)
 }
 
 // differingLists gives the steps toward each list, because the reports do not show which list is the newer one.
@@ -96,10 +95,10 @@ func (e *evidence) differingLists(users map[string][]string, serving []string) F
 		}
 	} else if rejecting := e.rejectingJobsOf(serving[0]); len(rejecting) > 0 {
 		f.Result = Fail
-		f.Why += fmt.Sprintf(" Secured workers accept jobs only from the servers that they list, so the jobs from %s cannot run on %s.",
+		f.Why += fmt.Sprintf(" Secured workers accept jobs only from servers that they know, so the jobs from %s cannot run on %s.",
 			name(serving[0]), names(rejecting))
 	} else if hasCertificates(e) {
-		f.Why += " Secured workers accept jobs only from the servers that they list, so a failover could stop their jobs."
+		f.Why += " Secured workers accept jobs only from servers that they know, so losing those that they list could stop their jobs."
 	}
 	return f
 }
@@ -112,10 +111,17 @@ func (e *evidence) listsBlockOutbox() bool {
 	return slices.ContainsFunc(slices.Collect(e.reporters), e.awaitsList)
 }
 
-// rejectingJobsOf returns the secured nodes whose lists omit server.
+// rejectingJobsOf returns the secured nodes whose lists omit server, and that cannot learn of it from a listed one.
 func (e *evidence) rejectingJobsOf(server string) (nodes []string) {
+	confirms := func(listed string) bool {
+		n := e.byName[listed]
+		return n != nil && n.Report != nil && n.replication() != nil && n.replication().Server(server).Name == server
+	}
 	for n := range e.reporters {
-		if list := n.outboxAt(); list != "" && !n.Expires.IsZero() && !slices.Contains(replication.Servers(list), server) {
+		list := replication.Servers(n.outboxAt())
+		canAsk := friend.Of(n.Report).OutboxUsage() != nil // earlier releases do not
+		isKnown := slices.Contains(list, server) || canAsk && slices.ContainsFunc(list, confirms)
+		if len(list) > 0 && !n.Expires.IsZero() && !isKnown {
 			nodes = append(nodes, n.Name)
 		}
 	}

@@ -38,11 +38,7 @@ func sharedOutboxFaults(e *evidence) (found []Finding) {
 		impact := fmt.Sprintf(", so %s cannot store or look up group jobs.", names(nodes))
 		switch host := e.byName[hostName]; {
 		case hostName == "":
-			nodes = slices.DeleteFunc(nodes, func(n string) bool { return users[n] != nil }) // a host has its own finding
-			if len(nodes) == 0 {
-				continue
-			}
-			f = unusedOutbox(nodes)
+			continue
 		case host == nil:
 			f.Why, f.Do = "No node has that name"+impact, "Start that node, or correct --outbox-at. To list the nodes:"
 		case !host.alive():
@@ -59,17 +55,8 @@ func sharedOutboxFaults(e *evidence) (found []Finding) {
 	if len(serving) > 1 {
 		found = append(found, separateOutboxes(serving))
 	}
-	return found
-}
-
-func unusedOutbox(nodes []string) Finding {
-	return Finding{
-		Result: Note, Nodes: nodes,
-		Title:   "The shared outbox is not used by " + names(nodes),
-		Why:     "Group jobs that are stored there stay on the local disk, and other nodes cannot look them up.",
-		Do:      "If that is not intended, set the same --outbox-at on every agent. To see its value, run this on that node:",
-		Command: "parley info",
-	}
+	unset := slices.DeleteFunc(users[""], func(n string) bool { return users[n] != nil }) // a host has its own finding
+	return append(found, e.bypassedOutbox(unset)...)
 }
 
 func separateOutboxes(serving []string) Finding {

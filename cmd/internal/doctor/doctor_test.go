@@ -334,6 +334,7 @@ var faults = []struct {
 	{"misspelled outbox host", 2, outboxesAt("nod2", "nod2"), `FAIL shared_outbox The shared outbox at nod2 is unavailable .* No node has that name`},
 	{"outbox host without the flag", 2, outboxesAt("node2", ""), `FAIL shared_outbox .* does not host one`},
 	{"two outbox hosts", 2, outboxesAt("node1", "node2"), `FAIL shared_outbox There are separate shared outboxes`},
+	{"denied outbox server", 0, workerPolicy(4, "work", "node:node1 outbox work\nnode:node2 outbox work"), `WARN outbox_policy .* node:node3 outbox work`},
 	{"stopped replica", 0, replicated(replicas("node1", 0, "current", "current", "stopped"), oldList, oldList, oldList),
 		`FAIL outbox_server The outbox replica of node3 has stopped .* cannot write 'log'.* one more server fails.* replace the disk`},
 	{"lagging replica", 0, replicated(replicas("node1", 0, "current", "current", "lagging"), oldList, oldList, oldList),

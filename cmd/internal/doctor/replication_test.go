@@ -69,6 +69,8 @@ func TestReplicationFindings(t *testing.T) {
 		"swapping": {replicated(replicas("node1", 1, "current", "current", "current", "joining"), newList, oldList, oldList, newList),
 			`WARN shared_outbox .* If node1,node2,node4 is the intended value, restart node2 and node3 with it`},
 		"stale worker": {replicated(healthy, oldList, oldList, oldList, "node1"),
+			`WARN shared_outbox .* If node1,node2,node3 is the intended value, restart node4 with it. Restart`},
+		"worker that lists no server": {replicated(healthy, oldList, oldList, oldList, "gone"),
 			`FAIL shared_outbox .* from node2 cannot run on node4. \| If node1,node2,node3 is the intended value, restart node4 with it. Restart`},
 		"another host": {replicated(healthy, oldList, oldList, oldList, "node4"), `FAIL shared_outbox .* separate shared outboxes at node2 and node4`},
 		"crashed follower": {func(s *site) {

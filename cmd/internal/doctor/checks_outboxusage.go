@@ -1,0 +1,123 @@
+package doctor
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/replication"
+)
+
+// outboxUsage returns how n deals with group jobs. For an older node, it is derived from the rest of the report.
+func (n *node) outboxUsage() replication.Usage {
+	if usage := friend.Of(n.Report).OutboxUsage(); usage != nil {
+		return *usage
+	}
+	var usage replication.Usage
+	jobs := friend.Of(n.Report).Backlog()
+	for _, g := range jobs.Groups {
+		usage.StoresLocally = usage.StoresLocally || jobs.OutboxAt == "" && g.Total() > g.Dead
+		if jobs.HasShared {
+			usage.JobGroups = append(usage.JobGroups, g.Name)
+		}
+	}
+	for _, h := range n.Handlers {
+		if !h.Subscribes {
+			usage.Groups = append(usage.Groups, h.Groups...)
+		}
+	}
+	return usage
+}
+
+// worksFor reports whether n is in one of the groups. Without groups, any group that n has entered counts.
+func (n *node) worksFor(groups []string) bool {
+	entered := n.outboxUsage().Groups
+	return len(groups) == 0 && len(entered) > 0 || slices.ContainsFunc(groups, func(group string) bool {
+		key, value, isTag := strings.Cut(strings.TrimPrefix(group, "@"), "=")
+		tag, hasTag := n.Tags[key]
+		return isTag && hasTag && tag == value || slices.Contains(entered, group)
+	})
+}
+
+// bypassedOutbox reports the nodes that store group jobs locally, and those of unset, which lack --outbox-at.
+func (e *evidence) bypassedOutbox(unset []string) (found []Finding) {
+	var jobGroups, producers, workers, idle []string
+	list := ""
+	for n := range e.reporters {
+		jobGroups = append(jobGroups, n.outboxUsage().JobGroups...)
+		if list == "" || n.isLeader() || n.isSingleHost() {
+			list = n.outboxAt()
+		}
+		if n.outboxUsage().StoresLocally {
+			producers = append(producers, n.Name)
+		}
+	}
+	for _, node := range unset {
+		if n := e.byName[node]; n.worksFor(jobGroups) {
+			workers = append(workers, node)
+		} else if !n.outboxUsage().StoresLocally {
+			idle = append(idle, node)
+		}
+	}
+	restart := command("parley agent --outbox-at %s", list)
+	if len(producers) > 0 {
+		found = append(found, Finding{
+			Result: Warn, Nodes: producers, Command: restart,
+			Title: subject(producers, "stores", "store") + " group jobs locally instead of in the shared outbox",
+			Why:   "Those jobs are lost with the local disk, other nodes cannot look them up, and one idempotency key can create several jobs.",
+			Do:    "A Go program must store shared jobs through an agent, with package `client`. Restart an agent with this flag, in addition to its others:",
+		})
+	}
+	if len(workers) > 0 {
+		f := Finding{
+			Result: Warn, Nodes: workers, Command: restart,
+			Title: subject(workers, "is a worker", "are workers") + " without --outbox-at",
+			Why:   "Any group jobs that the handlers store stay on the local disk.",
+			Do:    "In a Go program, set `InboxConfig.OutboxAt`. Restart an agent with this flag, in addition to its others:",
+		}
+		if hasCertificates(e) {
+			f.Why = "A secured worker without the flag rejects all jobs from the shared outbox, which then wait for another worker."
+		}
+		found = append(found, f)
+	}
+	if len(idle) > 0 {
+		found = append(found, Finding{
+			Result: Note, Nodes: idle, Command: restart,
+			Title: "The shared outbox is not used by " + names(idle),
+			Why:   "Group jobs that are stored there would stay on the local disk, and other nodes could not look them up.",
+			Do:    "Before such an agent stores or handles group jobs, restart it with this flag, in addition to its others:",
+		})
+	}
+	return found
+}
+
+// deniedServers reports the servers whose jobs a worker's policy would reject if they became the leader.
+func deniedServers(e *evidence) (found []Finding) {
+	workers := make(map[string][]string) // by server
+	rules := make(map[string][]string)
+	for n := range e.reporters {
+		for _, d := range n.outboxUsage().Denials {
+			kinds := "outbox"
+			if d.Kinds != kinds {
+				kinds = "outbox,request"
+			}
+			topic := "TOPIC"
+			if policyWord(strings.ReplaceAll(d.Topic, "*", "x"), "") != "" { // the worker's own policy or handler has the pattern
+				topic = d.Topic
+			}
+			workers[d.Server] = append(workers[d.Server], n.Name)
+			rules[d.Server] = append(rules[d.Server], fmt.Sprintf("node:%s %s %s", policyWord(d.Server, "NAME"), kinds, topic))
+		}
+	}
+	for server, nodes := range sorted(workers) {
+		f := Finding{
+			Result: Warn, Nodes: nodes, Peers: []string{server},
+			Title: "The policy of " + names(nodes) + " denies jobs from the outbox server " + name(server),
+			Why:   "Another server may deliver these jobs. While " + name(server) + " is the leader, they wait instead of running there.",
+		}
+		f.Do, f.Command = adviceForRule(e.byName[nodes[0]], "Add "+names(rules[server]))
+		found = append(found, f)
+	}
+	return found
+}
