@@ -38,4 +38,6 @@ type CharterAnswer struct {
 	trust.Survey
 	Proof   []byte `json:"proof,omitempty"`   // the signature of the challenge
 	Revoked []byte `json:"revoked,omitempty"` // the published revocation lists
+
+	OutboxAt string `json:"outbox_at,omitempty"` // of StepRead: the host or the servers of the cluster's shared outbox
 }

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"net"
 	"slices"
 
 	"github.com/parley-mesh/parley"
@@ -70,6 +71,12 @@ func (a *Agent) openOutboxes() (err error) {
 	if len(servers) == 0 {
 		return nil
 	}
+	if a.parts.Outbox != nil {
+		friend.Of(a.parts.Outbox).OnGroupPut = nil // a group job reaches the local outbox only as a repeat of an earlier one
+	}
+	if isListed {
+		a.advertiseOutbox()
+	}
 	if len(servers) == 1 && isListed {
 		return a.hostOutbox()
 	}
@@ -82,6 +89,14 @@ func (a *Agent) openOutboxes() (err error) {
 		return a.startReplica(servers)
 	}
 	return nil
+}
+
+// advertiseOutbox lets nodes without --outbox-at notice that the cluster has a shared outbox.
+func (a *Agent) advertiseOutbox() {
+	_, port, _ := net.SplitHostPort(a.Cluster.Addr())
+	if err := a.Cluster.Advertise(replication.Service, ":"+port); err != nil {
+		a.log.Warn("cannot advertise the shared outbox, so agents that lack --outbox-at will not warn about it", "err", err)
+	}
 }
 
 func (a *Agent) sharedOutboxConfig() outbox.Config {

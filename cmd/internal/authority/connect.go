@@ -71,7 +71,7 @@ func (ed *Editor) Connect(ctx context.Context, links ...Link) error {
 	if why := ed.cluster.Incomplete; why != "" {
 		ed.say("warning: %s may not know all leaves: %s", ed.cluster.Self.Name, display.Line(why))
 	}
-	ed.oldLists = ed.cluster.Revoked
+	ed.oldLists, ed.outboxAt = ed.cluster.Revoked, ed.cluster.OutboxAt
 	if err := ed.compare(ed.cluster.Bundle); err != nil {
 		return err
 	}
@@ -80,6 +80,9 @@ func (ed *Editor) Connect(ctx context.Context, links ...Link) error {
 	}
 	return nil
 }
+
+// OutboxAt returns the --outbox-at of the cluster. It is empty without a shared outbox, or if Connect reached no node.
+func (ed *Editor) OutboxAt() string { return ed.outboxAt }
 
 // checkInformants fails if the command's own node has reached only nodes that the CA has revoked. That node may not
 // know of the revocation, and a revoked node lists all others as failed.

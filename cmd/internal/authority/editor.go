@@ -47,9 +47,10 @@ type Editor struct {
 	publishers []publisher
 	offline    error               // why there are none
 	cluster    admin.CharterAnswer // the latest
-	oldLists   []byte              // the revocation lists that the cluster has
-	inForce    *charter.State      // the cluster's replica; nil if it was not compared
-	pending    []charter.Change    // what that replica lacks
+	outboxAt   string
+	oldLists   []byte           // the revocation lists that the cluster has
+	inForce    *charter.State   // the cluster's replica; nil if it was not compared
+	pending    []charter.Change // what that replica lacks
 }
 
 // HasCharter reports whether the authority in dir has signed one.

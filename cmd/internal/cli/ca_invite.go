@@ -7,6 +7,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/authority"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 func caInviteCommand() *command.Command {
@@ -83,6 +84,9 @@ func (o *caInviteOptions) Run(ctx context.Context, c *command.Invocation) error 
 			if err := o.print(c, invited{i.Name, i.Reveal(), terms.Until, i.Seeds}, isBulk); err != nil {
 				return err
 			}
+		}
+		if servers := editor.OutboxAt(); servers != "" {
+			c.Say("the cluster has a shared outbox, so start each new agent with --outbox-at %s", display.Word(servers))
 		}
 		return outcome.Unpublished
 	})
