@@ -3,6 +3,7 @@
 package netns
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -21,6 +22,10 @@ func TestJobHistoryChecker(t *testing.T) {
 	cancel := func(j *jobHistory, last client.JobState) {
 		j.kind, j.runs, j.reads = canceledJob, nil, []jobCall{{state: client.JobCanceled}, {state: last}}
 	}
+	refuse := func(j *jobHistory, mayBeFull bool, code string) {
+		err := errors.Join(&client.Error{Code: code}, client.ErrNotDelivered)
+		j.stores, j.runs, j.reads = []jobCall{{mustWork: true, mayBeFull: mayBeFull, err: err}}, nil, nil
+	}
 	tests := []struct {
 		name   string
 		change func(j *jobHistory)
@@ -33,7 +38,10 @@ func TestJobHistoryChecker(t *testing.T) {
 		{"cancellation", func(j *jobHistory) { cancel(j, client.JobCanceled) }, ""},
 		{"concurrent reads", func(j *jobHistory) { j.reads[1] = jobCall{start: 15, state: client.JobRunning} }, ""},
 		{"short timeout", func(j *jobHistory) { j.reads[1] = jobCall{start: 30, err: client.ErrNoAgent} }, ""},
+		{"refusal on full disks", func(j *jobHistory) { refuse(j, true, "disk_full") }, ""},
 
+		{"needless refusal", func(j *jobHistory) { refuse(j, false, "disk_full") }, "long timeout"},
+		{"outage on full disks", func(j *jobHistory) { refuse(j, true, "unavailable") }, "long timeout"},
 		{"forgotten key", func(j *jobHistory) { j.stores = append(j.stores, jobCall{id: "other"}) }, "two IDs"},
 		{"false outcome", func(j *jobHistory) { j.stores[0].err = client.ErrNotDelivered }, "NOT DELIVERED"},
 		{"wrong origin", func(j *jobHistory) { j.runs[0].from = "server" }, "origin"},

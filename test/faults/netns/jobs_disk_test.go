@@ -7,7 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
+	"strings"
 	"syscall"
+	"time"
+
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 const diskSize = 128 << 20
@@ -29,6 +34,29 @@ func (m *jobMachine) fillDisk() (free func()) {
 		m.t.Fatalf("the disk of %s is not full: %v", m.name, err)
 	}
 	return func() { m.must(os.Remove(filler)) }
+}
+
+// limitDisk shrinks the file system to leave at most free bytes, until restore is called.
+func (m *jobMachine) limitDisk(free int64) (restore func()) {
+	resize := func(size int64) {
+		m.must(syscall.Mount("", m.dataPath(""), "", syscall.MS_REMOUNT, fmt.Sprint("size=", size)))
+	}
+	var fs syscall.Statfs_t
+	m.must(syscall.Statfs(m.dataPath(""), &fs))
+	resize(min(int64(fs.Blocks-fs.Bfree)*int64(fs.Bsize)+free, diskSize))
+	return func() { resize(diskSize) }
+}
+
+// slowDisk delays every sync of the running agent until restore is called. It returns after the first delayed sync.
+func (m *jobMachine) slowDisk(delay time.Duration) (restore func()) {
+	const syncs = "fsync,fdatasync"
+	tracer := harness.Launch(m.t, exec.Command("strace", "-qq", "-f", "-e", "signal=none", "-e", "trace="+syncs,
+		"-e", fmt.Sprintf("inject=%s:delay_enter=%d", syncs, delay.Microseconds()), "-p", fmt.Sprint(m.agent.PID())))
+	tracer.Until("it has delayed a sync", func() bool { return strings.Contains(tracer.Err(), "DELAYED") })
+	return func() {
+		tracer.Interrupt()
+		tracer.Wait()
+	}
 }
 
 // corrupt returns a function that flips one bit in a file of a stopped server.

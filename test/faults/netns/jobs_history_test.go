@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/client"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // jobKind selects the options of a job, and what its producer does with it.
@@ -23,14 +24,19 @@ const (
 	keyedJob            // is stored repeatedly with one idempotency key
 	expiringJob         // has a TTL that is longer than the test, and no worker until the faults are over
 	canceledJob         // is delayed for longer than the test, and then canceled
-	jobKinds
+	jobKinds            // the number of kinds that producers cycle through
+
+	bulkJob // is padded to bulkJobSize, and has no worker until the disks are nearly full
 )
+
+const bulkJobSize = 256 << 10
 
 // jobHistory records what callers were told about one job, and how workers ran it. Times count from the start of the test.
 type jobHistory struct {
 	body   string // unique
 	kind   jobKind
 	origin string
+	group  string // of a bulkJob
 	stores []jobCall
 	reads  []jobCall // lookups and cancellations in the order of their completion; the last one follows all faults
 	runs   []jobRun
@@ -41,6 +47,7 @@ type jobCall struct {
 	agent      string
 	start, end time.Duration
 	mustWork   bool // the timeout outlasts every fault, and the agent is never a victim
+	mayBeFull  bool // the call overlapped a shortage of disk space
 	err        error
 
 	id     string          // of a store
@@ -163,10 +170,16 @@ func (j *jobHistory) checkReads() string {
 }
 
 func (j *jobHistory) checkAvailability() string {
-	for _, call := range slices.Concat(j.stores, j.reads) {
-		if call.mustWork && call.err != nil {
+	for i, call := range slices.Concat(j.stores, j.reads) {
+		isExcused := i == 0 && call.mayBeFull && isRefusedForSpace(call.err) // only a new job needs space
+		if call.mustWork && call.err != nil && !isExcused {
 			return "a call with a long timeout failed"
 		}
 	}
 	return ""
+}
+
+func isRefusedForSpace(err error) bool {
+	e, ok := errors.AsType[*client.Error](err)
+	return ok && e.Code == string(api.CodeDiskFull) && errors.Is(err, client.ErrNotDelivered)
 }

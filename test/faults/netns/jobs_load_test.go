@@ -3,6 +3,7 @@
 package netns
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -43,6 +44,7 @@ type jobLoad struct {
 	callers sync.WaitGroup
 
 	acknowledged, failed atomic.Int64 // numbers of stores
+	isSpaceShort         atomic.Bool  // the outbox may refuse new jobs
 
 	mu      sync.Mutex // also guards the histories
 	jobs    map[string]*jobHistory
@@ -77,7 +79,7 @@ func (l *jobLoad) work(m *jobMachine, group string, duration time.Duration) {
 func (l *jobLoad) recordRun(worker string, m client.Message) (result string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	j := l.jobs[string(m.Body)]
+	j := l.jobs[string(bytes.TrimRight(m.Body, " "))]
 	if j == nil {
 		l.t.Errorf("%s received a job that nobody stored: %q", worker, m.Body)
 		return ""
@@ -112,9 +114,7 @@ func (l *jobLoad) produce(c jobCaller) *atomic.Int64 {
 			l.failed.Add(1)
 			return
 		}
-		l.mu.Lock()
-		l.stored = append(l.stored, j)
-		l.mu.Unlock()
+		l.noteStored(j)
 		if j.kind == canceledJob {
 			l.lookUp(c, j, c.client.CancelJob)
 		}
@@ -122,6 +122,12 @@ func (l *jobLoad) produce(c jobCaller) *atomic.Int64 {
 		count.Add(1)
 	})
 	return count
+}
+
+func (l *jobLoad) noteStored(j *jobHistory) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.stored = append(l.stored, j)
 }
 
 // watch starts a reader of the latest jobs, whose state a failover is most likely to lose.
@@ -154,17 +160,18 @@ func (l *jobLoad) newJob(origin string) *jobHistory {
 func (l *jobLoad) record(c jobCaller, calls *[]jobCall, do func(context.Context) jobCall) jobCall {
 	ctx, cancel := context.WithTimeout(l.t.Context(), c.timeout)
 	defer cancel()
-	start := l.now()
+	start, wasSpaceShort := l.now(), l.isSpaceShort.Load()
 	call := do(ctx)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	call.agent, call.mustWork, call.start, call.end = c.name, c.mustWork, start, l.now()
+	call.mayBeFull = wasSpaceShort || l.isSpaceShort.Load()
 	*calls = append(*calls, call)
 	return call
 }
 
 func (l *jobLoad) store(c jobCaller, j *jobHistory) error {
-	group := "@workers"
+	group, body := "@workers", j.body
 	var option client.CallOption
 	switch j.kind {
 	case onceJob:
@@ -177,9 +184,11 @@ func (l *jobLoad) store(c jobCaller, j *jobHistory) error {
 		group, option = "@late", client.TTL(45*time.Minute)
 	case canceledJob:
 		option = client.Delay(30 * 24 * time.Hour)
+	case bulkJob:
+		group, body = j.group, fmt.Sprintf("%-*s", bulkJobSize, body)
 	}
 	return l.record(c, &j.stores, func(ctx context.Context) jobCall {
-		id, err := c.client.Put(ctx, group, "job", []byte(j.body), client.KeepResult(), option)
+		id, err := c.client.Put(ctx, group, "job", []byte(body), client.KeepResult(), option)
 		return jobCall{id: id, err: err}
 	}).err
 }
@@ -193,11 +202,11 @@ func (l *jobLoad) read(c jobCaller, j *jobHistory) {
 }
 
 // lookUp records the state that get returns, and the result if the job is done.
-func (l *jobLoad) lookUp(c jobCaller, j *jobHistory, get func(context.Context, string) (client.Job, error)) {
+func (l *jobLoad) lookUp(c jobCaller, j *jobHistory, get func(context.Context, string) (client.Job, error)) jobCall {
 	l.mu.Lock()
 	id := j.id()
 	l.mu.Unlock()
-	l.record(c, &j.reads, func(ctx context.Context) jobCall {
+	return l.record(c, &j.reads, func(ctx context.Context) jobCall {
 		job, err := get(ctx, id)
 		var result []byte
 		if job.State == client.JobDone {

@@ -30,7 +30,7 @@ type jobMachine struct {
 
 // newJobMachines prepares machines without starting their agents. The first one is the seed, and has the CA.
 func newJobMachines(t *testing.T, outboxAt string, names ...string) (machines []*jobMachine) {
-	hosts := harness.QuickHosts(t, len(names), "iptables")
+	hosts := harness.QuickHosts(t, len(names), "iptables", "strace")
 	identities := t.TempDir()
 	for i, name := range names {
 		m := &jobMachine{Machine: newMachine(t), t: t, name: name, identity: filepath.Join(identities, name)}

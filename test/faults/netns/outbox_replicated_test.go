@@ -63,10 +63,11 @@ func (c *replicatedCluster) startLoad() {
 	}
 }
 
-// awaitProgress waits until the outbox serves every producer that has a long timeout.
+// awaitProgress waits until the outbox serves every producer that has a long timeout, and new jobs complete.
 func (c *replicatedCluster) awaitProgress() {
 	c.t.Helper()
 	awaitMore(c.t, 6, c.progress...)
+	c.load.awaitCompletions(c.webs[0], 4, longTimeout)
 }
 
 // awaitRedundancy waits until all servers report the same leader and three current voters, and returns the leader.
@@ -119,8 +120,8 @@ func (c *replicatedCluster) schedule() (round []scheduledFault) {
 
 var onlyFaults = flag.String("faults", "", "limit TestReplicatedOutboxUnderFaults to the faults whose name contains this `text`")
 
-// After each fault, the servers must regain full redundancy without a command. jobHistory.violation has the
-// guarantees for jobs. PARLEY_TEST_COUNT sets the number of rounds.
+// While a healthy majority and a worker exist, jobs must keep completing. After each fault, the servers must regain full
+// redundancy without a command. jobHistory.violation has the guarantees for jobs. PARLEY_TEST_COUNT sets the number of rounds.
 func TestReplicatedOutboxUnderFaults(t *testing.T) {
 	t.Parallel()
 	c := startReplicatedCluster(t)
