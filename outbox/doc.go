@@ -137,7 +137,7 @@
 //	queued messages            Config.MaxBytes        Put returns *FullError
 //	idempotency keys           see Config.MaxBytes    Put returns *FullError for a new key
 //	receivers                  16,384                 Put returns *FullError
-//	finished jobs              Config.MaxResultBytes  the oldest are dropped; lost results are counted and logged
+//	finished jobs              Config.MaxResultBytes  the largest receiver's oldest are dropped; lost results are counted and logged
 //	dead letters               Config.MaxDeadBytes    the largest receiver's oldest are dropped, counted and logged
 //	in flight to one node      7 MiB or one message   (lower with little bandwidth or a slow handler)
 //	in flight in total         Messenger's memory     other receivers wait

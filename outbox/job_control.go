@@ -153,11 +153,8 @@ func (c *change) revive(m *located, uniqueID bool) (ID, error) {
 	r.live(r.ttl, o.clock.now())
 	rand.Read(r.stream[protocol.LineageBytes:])
 	value := r.encode(m.ID)
-	o.mu.Lock()
-	used := max(c.used, o.used+o.reserved)
-	o.mu.Unlock()
-	if used+store.Cost(len(value)) > o.cfg.MaxBytes {
-		return ID{}, &FullError{What: "messages", Used: used, Size: store.Cost(len(value)), Limit: o.cfg.MaxBytes}
+	if err := c.admitMessage(m.Node, store.Cost(len(value))); err != nil {
+		return ID{}, err
 	}
 	if err := c.admitReceiver(m.Node); err != nil {
 		return ID{}, err

@@ -103,7 +103,9 @@ func resultCost(key, value []byte) int64 {
 func (c *change) countResult(key, value []byte, sign int64) {
 	const flags = store.HeaderSize + resultFlagsAt
 	c.results += uint64(sign)
-	c.resultsSize += sign * resultCost(key, value)
+	size := sign * resultCost(key, value)
+	c.resultsSize += size
+	c.shares.add(resultShare, string(nodeOfKey(key)), share{bytes: size})
 	if len(value) > flags && value[flags]&resultPresent != 0 {
 		c.outputs += uint64(sign)
 	}
@@ -173,10 +175,10 @@ func (c *change) storeResult(id ID, e jobResult) {
 	c.ended = append(c.ended, id)
 }
 
-// evictResults forgets the oldest job results until size more bytes are within their bound.
+// evictResults deletes job results until size more bytes are within their limit.
 func (c *change) evictResults(size int64) {
 	for c.resultsSize+size > c.o.cfg.MaxResultBytes {
-		oldest := firstKey(c.tx.Bucket(bucketResultTimes), nil)
+		oldest, _ := c.nextToEvict(resultShare, c.tx.Bucket(bucketResultTimes), func(k, _ []byte) []byte { return nodeOfKey(keyOfTimeKey(k)) })
 		if oldest == nil {
 			return
 		}

@@ -98,3 +98,47 @@ func TestDeadLettersOfTheLargestReceiverAreEvicted(t *testing.T) {
 		wantKept(images, 5)
 	})
 }
+
+func TestRetriedDeadLettersLeaveSpace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true, MaxBytes: 10_000})
+		var letters []ID
+		for range 40 {
+			letters = append(letters, put(t, o, "images", strings.Repeat("x", 200), Options{TTL: time.Second}))
+			time.Sleep(2 * time.Second)
+		}
+		var err error
+		for _, id := range letters {
+			_, err = o.Retry(t.Context(), id)
+		}
+		if !errors.As(err, new(*FullError)) {
+			t.Errorf("the last retry: %v", err)
+		}
+		put(t, o, "payments", strings.Repeat("x", 900))
+	})
+}
+
+func TestResultsOfTheLargestReceiverAreEvicted(t *testing.T) {
+	t.Parallel()
+	o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true, MaxResultBytes: 10_000})
+	finish := func(node string, seq uint64) ID {
+		id := ID{node, firstJobID + seq}
+		err := o.do(t.Context(), func(c *change) error {
+			c.storeResult(id, jobResult{wantsResult: true, hasResult: true, body: make([]byte, 800)})
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return id
+	}
+	payment, images := finish("payments", 0), []ID(nil)
+	for seq := range uint64(30) {
+		images = append(images, finish("images", seq))
+	}
+	for id, isKept := range map[ID]bool{payment: true, images[20]: false, images[21]: true} {
+		if _, err := o.Job(id); (err == nil) != isKept {
+			t.Errorf("%v: %v", id, err)
+		}
+	}
+}
