@@ -1,0 +1,150 @@
+//go:build integration
+
+package released
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/client"
+	"github.com/parley-mesh/parley/test/tools/harness"
+)
+
+// The servers are upgraded one at a time and then rolled back, while agents of both versions store and run jobs.
+// The leader goes last each time, so each version leads followers of the other.
+func TestReplicatedOutboxUpgradeAndRollbackUnderLoad(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachReleaseSince(t, v05, func(t *testing.T, r release) {
+		released, current := r.build(t), harness.Build(t)
+		c := newOutboxCluster(t, r, "replicated", released, "s1", "s2", "s3")
+		c.clearBirthTimes()
+		leader := c.start(released, c.servers...)
+		releasedAgent(c.machine, current, "upgraded", "--join", c.web.Addr)
+		load := startJobLoad(t, c.client, newClient(t, c.machine, "upgraded"))
+
+		replaceServers := func(program string) {
+			for _, server := range append(missing(c.servers, []string{leader}), leader) {
+				c.stop(server)
+				load.awaitProgress(c.web, "without "+server)
+				leader = c.start(program, server)
+				load.awaitProgress(c.web, "after the restart of "+server)
+			}
+		}
+		load.awaitProgress(c.web, "before the upgrade")
+		replaceServers(current)
+		c.forceSnapshots()
+		replaceServers(released)
+
+		load.stopAndCheck(c)
+		c.runJobs(c.checkJobs())
+		c.checkNothingDiscarded()
+	})
+}
+
+// forceSnapshots grows the log until every server has replaced its snapshot. It needs the workers of a jobLoad.
+func (c *outboxCluster) forceSnapshots() {
+	read := func(server string) []byte {
+		content, _ := os.ReadFile(filepath.Join(c.dir, server, "shared-outbox", "replica", "snapshot"))
+		return content
+	}
+	before := make(map[string][]byte)
+	for _, server := range c.servers {
+		before[server] = read(server)
+	}
+	for _, server := range c.servers {
+		c.web.Until(server+" has written a snapshot", func() bool {
+			_, err := c.client.Put(c.t.Context(), "@load", "load", make([]byte, 1_000_000))
+			check(c.t, err)
+			return !bytes.Equal(read(server), before[server])
+		})
+	}
+}
+
+// jobLoad stores keyed jobs through several agents, each of which also runs them.
+type jobLoad struct {
+	stopped   atomic.Bool
+	producers sync.WaitGroup
+	completed []atomic.Int64 // by producer
+
+	mu           sync.Mutex
+	acknowledged []sampleJob
+	runs         map[string]int // by body
+}
+
+const producersPerAgent = 2
+
+func startJobLoad(t *testing.T, agents ...*client.Client) *jobLoad {
+	l := &jobLoad{completed: make([]atomic.Int64, len(agents)*producersPerAgent), runs: make(map[string]int)}
+	t.Cleanup(l.producers.Wait)
+	for _, agent := range agents {
+		_, err := agent.Listen(t.Context(), "load", l.run, client.InGroup("@load"))
+		check(t, err)
+	}
+	for producer := range l.completed {
+		l.producers.Go(func() { l.produce(t, agents[producer%len(agents)], producer) })
+	}
+	return l
+}
+
+func (l *jobLoad) run(_ context.Context, m client.Message) ([]byte, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.runs[string(m.Body)]++
+	return m.Body, nil
+}
+
+func putLoadJob(ctx context.Context, agent *client.Client, body string) (id string, err error) {
+	return agent.Put(ctx, "@load", "load", []byte(body), client.KeepResult(), client.Key(body))
+}
+
+// produce stores one job after another, and waits for the result of each.
+func (l *jobLoad) produce(t *testing.T, agent *client.Client, producer int) {
+	for ctx := t.Context(); !l.stopped.Load(); l.completed[producer].Add(1) {
+		body := fmt.Sprintf("job-%d-%d", producer, l.completed[producer].Load())
+		id, err := putLoadJob(ctx, agent, body)
+		if err == nil {
+			l.mu.Lock()
+			l.acknowledged = append(l.acknowledged, sampleJob{id: id, body: body})
+			l.mu.Unlock()
+			_, err = agent.JobResult(ctx, id)
+		}
+		if err != nil {
+			if ctx.Err() == nil {
+				t.Errorf("%s: %v", body, err)
+			}
+			return
+		}
+		time.Sleep(25 * time.Millisecond) // stopAndCheck takes two commits for each job
+	}
+}
+
+// awaitProgress waits until every producer has stored and completed further jobs.
+func (l *jobLoad) awaitProgress(web *harness.Agent, when string) {
+	for producer := range l.completed {
+		goal := l.completed[producer].Load() + 3
+		web.Until("jobs complete "+when, func() bool { return l.completed[producer].Load() >= goal })
+	}
+}
+
+// stopAndCheck verifies that every acknowledged job has run once, and still has its result and its key.
+func (l *jobLoad) stopAndCheck(c *outboxCluster) {
+	l.stopped.Store(true)
+	l.producers.Wait()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c.t.Logf("%d jobs were acknowledged", len(l.acknowledged))
+	for _, j := range l.acknowledged {
+		c.checkResult(j, j.body)
+		if id, err := putLoadJob(c.t.Context(), c.client, j.body); id != j.id || err != nil || l.runs[j.body] != 1 {
+			c.t.Fatalf("%s ran %d times as %s, and its repeat is %q, %v", j.body, l.runs[j.body], j.id, id, err)
+		}
+	}
+}
