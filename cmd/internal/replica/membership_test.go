@@ -53,6 +53,16 @@ func TestDeadServerIsSwapped(t *testing.T) {
 	})
 }
 
+func TestRestartingSurvivorIsNoReasonToRecover(t *testing.T) {
+	withJobs(t, func(_ *testing.T, l *lab) {
+		l.kill("a")
+		l.stop("b")
+		l.wantUnavailable("is restarting")
+		time.Sleep(5 * time.Minute)
+		l.wantUnavailable("outbox recover")
+	})
+}
+
 func TestCreationNeedsAllServersWithOneList(t *testing.T) {
 	inLab(t, func(_ *testing.T, l *lab) {
 		l.start("a", "b")

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/replication"
 )
 
@@ -108,6 +110,15 @@ func (s *Server) Redirect() (leader, reason, remedy string) {
 	case !exists:
 		return "", "no running server has the outbox, and creating it requires all of them" + detail, cmp.Or(remedy, "start the missing servers")
 	}
+	if slices.ContainsFunc(missing, s.hasJustLeft) {
+		remedy = cmp.Or(remedy, "try again if a missing server is restarting, and otherwise start it with its data")
+	}
 	return "", "it has no leader, which requires a majority of its servers" + detail,
 		cmp.Or(remedy, `start the missing servers with their data, or use "parley outbox recover" if they are lost for good`)
+}
+
+// hasJustLeft reports whether a node has recently shut down gracefully. Its data is then intact, and a recovery could lose jobs.
+func (s *Server) hasJustLeft(name string) bool {
+	m, _ := s.cfg.Cluster.Member(name)
+	return m.Status == cluster.Left && time.Since(m.Since) < 5*time.Minute
 }
