@@ -43,19 +43,26 @@ func TestReplicatedOutboxRecoversFromABackup(t *testing.T) {
 	c := startWithJobs(t, list)
 	c.copy(c.replication("a").Leader+"/shared-outbox", "backup")
 	lostJob := c.storesJob("--result", "@g", "after-the-backup")
+	survivor := c.replication("a").Leader // it has every job
+	others := slices.DeleteFunc(replication.Servers(list), func(name string) bool { return name == survivor })
+	restored, empty := others[0], others[1]
 	c.kill("a", "b", "c")
 
-	c.remove("c/shared-outbox")
-	c.copy("backup", "c/shared-outbox")
-	c.must("outbox", "recover", "--data-dir", "c", "--yes")
+	c.remove(restored + "/shared-outbox")
+	c.copy("backup", restored+"/shared-outbox")
+	c.must("outbox", "recover", "--data-dir", restored, "--yes")
+	c.startAgents(list, survivor, restored)
+	c.wants(c.finds("web", "outbox_server", "has stopped").Why, "has a later copy")
 
-	// The old servers have a longer log, but the recovered server fences them. They return in turn, because on an
-	// overloaded machine, two could elect a leader before they reach it. Package replica tests them together.
-	c.startAgents(list, "c", "a")
+	// The operator accepts the loss. The later copy returns after the recovery, and is fenced.
+	c.interrupt(survivor, restored)
+	c.must("outbox", "recover", "--data-dir", restored, "--yes")
+	c.remove(empty + "/shared-outbox")
+	c.startAgents(list, restored, empty)
 	c.store("after-the-recovery")
-	c.startAgents(list, "b")
+	c.startAgents(list, survivor)
 	c.awaitRedundancy(list)
-	c.interrupt("c")
+	c.interrupt(restored)
 	c.checkJobs()
 	c.fails(1, []string{"has no job"}, "outbox", "result", "--no-wait", lostJob)
 }

@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/replication"
 )
 
 // liveTime is how long an agent has to answer itself.
@@ -34,7 +32,7 @@ func (a *Agent) CheckLive(ctx context.Context) error {
 // work, or nil. With handlers set, every configured handler must also have started once.
 //
 // The test is local to the node. Once the agent has joined, unreachable peers do not make it unready, and neither
-// does a failing store, because the agent still serves everything else. For the exception, see checkReplica.
+// does a failing store, because the agent still serves everything else. The exception is replica.Server.CheckReady.
 func (a *Agent) checkReady(ctx context.Context, handlers bool) error {
 	if a.stopped.Load() {
 		return errors.New("the agent is shutting down")
@@ -56,8 +54,10 @@ func (a *Agent) checkReady(ctx context.Context, handlers bool) error {
 		}
 		return errors.New(`the agent is still joining, or its seeds reject it; see "parley info" for each seed`)
 	}
-	if err := checkReplica(friend.Of(a.parts.Status).Replication(), a.Cluster.Name(), time.Since(a.started)); err != nil {
-		return err
+	if a.replica != nil {
+		if err := a.replica.CheckReady(); err != nil {
+			return err
+		}
 	}
 	for _, h := range a.handlers.list() {
 		if handlers && !h.State().CameUp {
@@ -65,24 +65,6 @@ func (a *Agent) checkReady(ctx context.Context, handlers bool) error {
 		}
 	}
 	return a.CheckLive(ctx)
-}
-
-// leaderDiscoveryTime is how long after its start a server assumes that there is a leader that it has not found yet.
-const leaderDiscoveryTime = 5 * time.Second
-
-// checkReplica makes a rolling replacement of the outbox's servers wait until this one can vote. Without a leader, it
-// passes, because an outage of the outbox must not take the servers' other work out of service. s may be nil.
-func checkReplica(s *replication.Status, self string, uptime time.Duration) error {
-	if s == nil || s.Leader == "" && uptime > leaderDiscoveryTime {
-		return nil
-	}
-	switch own := s.Server(self); own.State {
-	case replication.Joining:
-		return errors.New(`this server is still joining the replicated outbox; see "parley info" for its state`)
-	case replication.Stopped:
-		return fmt.Errorf("this server's outbox replica has stopped: %s", display.Line(own.Problem))
-	}
-	return nil
 }
 
 // selfCheck runs a check that may hang. Callers share the one in progress, so a deadlock costs one goroutine.

@@ -11,7 +11,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/replication"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -52,24 +51,6 @@ func TestReasonsNotToBeReady(t *testing.T) {
 	for now, want := range map[int64]string{5: "clock", 15: "<nil>", 25: "expired"} {
 		if err := checkValidity("node1", cert, new(status.Trust), time.Unix(now, 0)); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("at %d: %v, want %s", now, err, want)
-		}
-	}
-}
-
-func TestReadinessOfAnOutboxServer(t *testing.T) {
-	for state, want := range map[replication.State]bool{
-		replication.Current: true, replication.Lagging: true, replication.Joining: false, replication.Stopped: false,
-	} {
-		s := &replication.Status{Servers: []replication.Server{{Name: "a", State: replication.Stopped}, {Name: "b", State: state}}}
-		if err := checkReplica(s, "b", time.Hour); err != nil {
-			t.Errorf("%s without a leader: %v", state, err)
-		}
-		if err := checkReplica(s, "b", time.Second); (err == nil) != want {
-			t.Errorf("%s before it can know the leader: %v", state, err)
-		}
-		s.Leader = "c"
-		if err := checkReplica(s, "b", time.Hour); (err == nil) != want {
-			t.Errorf("%s with a leader: %v", state, err)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/raftstore"
 	"github.com/parley-mesh/parley/cmd/internal/replica"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
@@ -25,8 +26,9 @@ Stop the agent of a surviving server, or restore a backup of its data directory,
 this command there. Without --yes, it only reports what may be lost. If you have several
 copies, choose the one with the latest position: compare generation, term and index in turn.
 
-The recovery takes effect when that agent starts, and the outbox resumes once a second
-server has joined. The other servers are fenced: they set their old files aside.`,
+The recovery takes effect when that agent starts, unless it can reach a server with a later
+copy. The outbox resumes once a second server has joined. The other servers are fenced: they
+set their old files aside.`,
 		Examples: `
 $ parley outbox recover --data-dir store1.data
 $ parley outbox recover --data-dir store1.data --yes`,
@@ -69,7 +71,8 @@ func (o *outboxRecoverOptions) Run(_ context.Context, c *command.Invocation) err
 		"Jobs, results, keys and cancellations that the other servers stored after this position are lost.",
 		"Jobs that started after it may run again, even with --once.", "")
 	if o.yes {
-		lines = append(lines, "Recovered. Start this agent first, and then the other servers.")
+		lines = append(lines, "Recovered. Start this agent first, and then the other servers.",
+			`The agent refuses the recovery if it reaches a server with a later copy, so check the result with "parley doctor".`)
 	} else {
 		lines = append(lines, "Nothing was changed. To recover from this copy, add --yes.")
 	}
@@ -92,6 +95,9 @@ func (o *outboxRecoverOptions) recover() (*replica.Copy, error) {
 	}
 	if errors.Is(err, syscall.EROFS) {
 		return nil, usage("%s is read-only; copy it into the data directory of a server first", display.Line(dir))
+	}
+	if errors.Is(err, raftstore.ErrNewerFormat) {
+		return nil, api.NewFault(api.CodeStorage, "", sprintf("cannot recover from %s: %v; upgrade this program", display.Line(dir), err), err)
 	}
 	if err != nil {
 		return nil, api.NewFault(api.CodeStorage, "", sprintf("cannot recover from %s: %v; use another server or backup", display.Line(dir), err), err)

@@ -20,5 +20,5 @@
 //	'e' index:8 term:8 time:8 type:1 data   an entry, with the time at which this server stored it
 //	't' index:8                             removes the entries from that index on
 //
-// The snapshot's header is JSON. Its records are chunks of the state machine, and an empty record ends them.
+// The snapshot's header is JSON. Its records are a format version, the chunks of the state machine, and an empty record.
 package raftstore

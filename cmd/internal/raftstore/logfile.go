@@ -25,7 +25,8 @@ const (
 	growthStep = 256 << 10
 )
 
-var errNewerFormat = errors.New("its files were written by a newer version of Parley")
+// ErrNewerFormat means that a log or snapshot is intact, but has an unknown format version.
+var ErrNewerFormat = errors.New("its copy of the outbox has the format of a newer version of Parley")
 
 // logMeta is everything in the log other than entries.
 type logMeta struct {
@@ -94,7 +95,7 @@ func (c *Contents) readLog(from io.Reader) error {
 		return err
 	}
 	if len(header) != 1+8 || header[0] != formatVersion {
-		return errNewerFormat
+		return ErrNewerFormat
 	}
 	synced := int64(binary.BigEndian.Uint64(header[1:]))
 	for {

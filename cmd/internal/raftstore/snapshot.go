@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"io"
@@ -19,10 +20,20 @@ type SnapshotInfo struct {
 	Saved   time.Time // by this server's clock
 }
 
+// The first chunk of a snapshot is snapshotMagic and a version byte. It is in the body, because Raft does not send the
+// header to followers. Version 0.5 writes no such chunk, and reads it as the deletion of a 17-byte key that never exists.
+const (
+	snapshotMagic   = "\x02\x11snapshot format "
+	snapshotVersion = 1
+)
+
 // WriteChunks writes the body of a snapshot. No chunk may be empty.
 func WriteChunks(to io.Writer, chunks iter.Seq[[]byte]) error {
 	var sum checksum
-	var record []byte
+	record := sum.appendRecord(nil, []byte(snapshotMagic), []byte{snapshotVersion})
+	if _, err := to.Write(record); err != nil {
+		return err
+	}
 	for chunk := range chunks {
 		record = sum.appendRecord(record[:0], chunk, nil)
 		if _, err := to.Write(record); err != nil {
@@ -39,15 +50,19 @@ func ReadChunks(from io.Reader, use func(chunk []byte) error) error {
 }
 
 func (r *recordReader) chunks(use func([]byte) error) error {
-	for {
-		chunk, err := r.next()
-		if err != nil || len(chunk) == 0 {
-			return err
+	chunk, err := r.next()
+	if version, ok := bytes.CutPrefix(chunk, []byte(snapshotMagic)); ok {
+		if !bytes.Equal(version, []byte{snapshotVersion}) {
+			return ErrNewerFormat
 		}
+		chunk, err = r.next()
+	}
+	for ; err == nil && len(chunk) > 0; chunk, err = r.next() {
 		if err := use(chunk); err != nil {
 			return err
 		}
 	}
+	return err
 }
 
 // HasSnapshot reports whether dir may contain a snapshot. Without one, the log is of no use.

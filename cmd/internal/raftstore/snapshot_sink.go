@@ -76,6 +76,9 @@ func (w *snapshotSink) Close() error {
 		return err
 	}
 	info, _, err := verifySnapshot(w.file)
+	if errors.Is(err, ErrNewerFormat) {
+		s.fail(err) // so that the server reports it, because no retry can succeed
+	}
 	if err != nil {
 		return err
 	}

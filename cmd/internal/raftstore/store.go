@@ -105,6 +105,7 @@ func (s *Store) Healthy() context.Context { return s.healthy }
 // Stats describes a Store.
 type Stats struct {
 	Identity
+	Position      Position
 	Records       int64 // the number ever synced to the log; it decreases only if the disk is rolled back
 	LogBytes      int64
 	SnapshotBytes int64
@@ -121,7 +122,7 @@ func (s *Store) Stats() Stats {
 	defer s.mu.Unlock()
 	meta := &s.contents.meta
 	return Stats{
-		Identity: meta.Identity, Records: meta.Records,
+		Identity: meta.Identity, Position: s.contents.Position(), Records: meta.Records,
 		LogBytes: s.logBytes, SnapshotBytes: s.contents.snapshot.Size, Uncompacted: s.uncompacted, NeedsSnapshot: s.snapshotIsFaulty,
 		SyncTime: s.syncs.read(),
 	}

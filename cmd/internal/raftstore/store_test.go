@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/parley-mesh/parley/internal/memkv"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -203,11 +204,13 @@ func FuzzFiles(f *testing.F) {
 	s := filled(f)
 	fuzzing.Add(f, contentOf(f, s, logName))
 	fuzzing.Add(f, contentOf(f, s, snapshotName))
+	fuzzing.Add(f, []byte(snapshotMagic+"\x01"))
 	fuzzing.Add(f, append([]byte{kindEntry}, make([]byte, entryHead)...))
 	f.Fuzz(func(t *testing.T, content []byte) {
 		var c Contents
 		_ = c.readLog(bytes.NewReader(content))
 		c.applyRecord(content) // behind the checksum
+		_ = ReadChunks(bytes.NewReader(headerRecord(content)), func([]byte) error { return nil })
 		if n := uint64(len(c.entries)); n > 0 && c.entries.lastIndex()-c.entries[0].Index != n-1 {
 			t.Error("the log has a gap")
 		}
@@ -256,4 +259,50 @@ func TestReopenWithoutSpaceForACopy(t *testing.T) {
 		t.Errorf("an obsolete log was continued: %v", err)
 	}
 	wantRange(t, reopen(t, s), 20, 20)
+}
+
+func TestSnapshotVersions(t *testing.T) {
+	body := func(chunks ...string) (b []byte) {
+		var sum checksum
+		for _, chunk := range append(chunks, "") {
+			b = sum.appendRecord(b, []byte(chunk), nil)
+		}
+		return b
+	}
+	var current bytes.Buffer
+	must(t, WriteChunks(&current, slices.Values([][]byte{[]byte("data")})))
+	if !bytes.Equal(current.Bytes(), body(snapshotMagic+"\x01", "data")) {
+		t.Errorf("the snapshot is %q", current.Bytes())
+	}
+	for _, readable := range [][]byte{current.Bytes(), body("data")} {
+		var got []byte
+		must(t, ReadChunks(bytes.NewReader(readable), func(chunk []byte) error {
+			got = append(got, chunk...)
+			return nil
+		}))
+		if string(got) != "data" {
+			t.Errorf("read %q from %q", got, readable)
+		}
+	}
+	if m := memkv.New(); m.Apply([]byte(snapshotMagic+"\x01")) != nil || m.Size() != 0 {
+		t.Error("a version that applies every chunk cannot read the snapshot")
+	}
+
+	newer := body(snapshotMagic+"\x02", "data")
+	s := filled(t)
+	sink, err := s.Create(1, 9, 2, raft.Configuration{}, 1, nil)
+	must(t, err)
+	_, err = sink.Write(newer)
+	must(t, err)
+	if err := sink.Close(); !errors.Is(err, ErrNewerFormat) || s.Healthy().Err() == nil {
+		t.Errorf("receiving a newer snapshot: %v", err)
+	}
+	s = reopen(t, s)
+	wantRange(t, s, 2, 6)
+
+	s.Close()
+	must(t, os.WriteFile(filepath.Join(s.dir, snapshotName), append(headerRecord([]byte("{}")), newer...), 0o600))
+	if _, err := Open(s.dir, noSync); !errors.Is(err, ErrNewerFormat) || errors.Is(err, ErrUntrusted) {
+		t.Errorf("opening a newer snapshot: %v", err)
+	}
 }

@@ -26,7 +26,7 @@ func (s *Server) keepFencing(name string) {
 		if time.Now().Before(nextPoll) || slices.Contains(self.names(), name) { // the regular polls fence the current servers
 			continue
 		}
-		if _, err := s.poll(s.ctx, name, pollRequest{self.Lineage}); isDeclined(err) {
+		if _, err := s.poll(s.ctx, name, pollRequest{Lineage: self.Lineage}); isDeclined(err) {
 			nextPoll = time.Now().Add(time.Since(firstSeen))
 		}
 	}

@@ -17,6 +17,7 @@ import (
 func (s *Server) participate(store *raftstore.Store) error {
 	next, err := s.vote(store)
 	store.Close()
+	s.setPosition(store.Stats().Position)
 	s.setLocal(localState{})
 	if next != nil {
 		return next()
@@ -45,7 +46,7 @@ func (s *Server) vote(store *raftstore.Store) (next func() error, err error) {
 			return nil, nil
 		}
 	}
-	v, err := startVoter(&s.cfg, store)
+	v, err := startVoter(&s.cfg, store, s.quiet)
 	if err != nil {
 		return nil, err
 	}
@@ -65,6 +66,9 @@ func (s *Server) vote(store *raftstore.Store) (next func() error, err error) {
 		}
 		if p := v.diskProblem(); p != (problem{}) {
 			s.quiet.Warn("this outbox server has a problem", "problem", p.Text, "remedy", p.Remedy)
+		}
+		if v.hasCaughtUp(view) {
+			s.hasCaughtUp.Store(true)
 		}
 		v.adaptElectionTimeout(view.self)
 		if s.manageLeadership(v, view) {

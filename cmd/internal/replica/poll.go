@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -18,11 +19,18 @@ import (
 const (
 	pollInterval = 250 * time.Millisecond
 	maxPollBytes = 64 << 10
+
+	// pollVersion is the format of requests and reports. It changes only if older servers would misread them, because
+	// they ignore unknown fields.
+	pollVersion = 1
 )
+
+var errNewerPoll = errors.New("the poll has the format of a newer version of Parley; upgrade the older server")
 
 // pollRequest asks for a report. It also fences the servers of earlier generations, which may not know the sender's name.
 // Only servers learn the ID in a lineage, so no other node can do that.
 type pollRequest struct {
+	Version int               `json:"version,omitempty"`
 	Lineage raftstore.Lineage `json:"lineage,omitzero"`
 }
 
@@ -31,6 +39,7 @@ type peer struct {
 	stop      context.CancelFunc
 	wasPolled bool    // excludes failed polls that began before Server.hasContact
 	report    *report // nil if the last poll failed
+	isNewer   bool    // its last report had an unknown format
 	lag       uint64
 	witnessed witness
 }
@@ -77,13 +86,14 @@ func (s *Server) keepPolling(ctx context.Context, name string, p *peer) {
 		progress := s.progress // as of before the poll, so that a slow reply is not mistaken for lag
 		hadContact := s.hasContact
 		s.mu.Unlock()
-		r, _ := s.poll(ctx, name, pollRequest{self.Lineage})
+		r, err := s.poll(ctx, name, pollRequest{Lineage: self.Lineage})
 		if ctx.Err() != nil {
 			return // the last report is still needed for the handover
 		}
 		s.mu.Lock()
 		// Until a peer has responded, a failure may only mean that this node had not joined the cluster.
 		p.wasPolled, p.report = r != nil || hadContact, r
+		p.isNewer = errors.Is(err, errNewerPoll)
 		s.hasContact = s.hasContact || r != nil
 		if r != nil {
 			p.witnessed.observe(r)
@@ -101,6 +111,7 @@ func (s *Server) keepPolling(ctx context.Context, name string, p *peer) {
 func (s *Server) poll(ctx context.Context, name string, req pollRequest) (*report, error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*s.cfg.Timeout)
 	defer cancel()
+	req.Version = pollVersion
 	body, err := json.Marshal(req)
 	if err != nil {
 		return nil, err
@@ -125,7 +136,25 @@ func decodePoll(body []byte, into any) error {
 	if len(body) > maxPollBytes {
 		return &codec.LimitError{What: "report", Size: len(body), Limit: maxPollBytes}
 	}
+	var format struct{ Version int }
+	if json.Unmarshal(body, &format) == nil && format.Version > pollVersion {
+		return errNewerPoll
+	}
 	return json.Unmarshal(body, into)
+}
+
+// newerPeerLocked returns a problem if the reports of a peer have an unknown format.
+func (s *Server) newerPeerLocked() problem {
+	var newer string
+	for name, p := range s.peers {
+		if p.isNewer {
+			newer = max(newer, name)
+		}
+	}
+	if newer == "" {
+		return problem{}
+	}
+	return problem{Text: "it cannot read the reports of " + newer + ", which runs a newer version of Parley", Remedy: "upgrade this server"}
 }
 
 func (s *Server) answerPoll(_ context.Context, from string, body []byte) ([]byte, error) {
@@ -134,9 +163,11 @@ func (s *Server) answerPoll(_ context.Context, from string, body []byte) ([]byte
 		return nil, err
 	}
 	r := s.report()
-	knowsID := r.Lineage.ID != "" && req.Lineage.ID == r.Lineage.ID
+	knowsID := req.Lineage.ID != "" && req.Lineage.ID == cmp.Or(r.Lineage.ID, r.Position.ID)
 	if !knowsID && !slices.Contains(r.names(), from) {
-		return json.Marshal(report{Servers: r.Servers, IsEmpty: r.IsEmpty, IsOpening: r.IsOpening, Problem: problem{IsStopped: r.Problem.IsStopped}})
+		return json.Marshal(report{
+			Version: pollVersion, Servers: r.Servers, IsEmpty: r.IsEmpty, IsOpening: r.IsOpening, Problem: problem{IsStopped: r.Problem.IsStopped},
+		})
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -22,8 +22,9 @@ type Copy struct {
 	LastWrite  time.Time `json:"last_write"`       // a server that was catching up lacks earlier changes too
 	Damage     string    `json:"damage,omitempty"` // why later entries are unreadable
 
-	lineage raftstore.Lineage
-	state   state
+	lineage  raftstore.Lineage
+	position raftstore.Position
+	state    state
 }
 
 // Recover examines the files of a stopped server. With confirm, it also makes the next [Server] in dir start a new
@@ -44,6 +45,7 @@ func Recover(dir string, confirm bool) (*Copy, error) {
 	if err != nil || !confirm {
 		return c, err
 	}
+	// Only version 0.5 reads the time.
 	return c, fsutil.WriteFileForOwner(d.path(replicaDir, recoverFile), 0o600, time.Now().AppendFormat(nil, time.RFC3339Nano))
 }
 
@@ -58,7 +60,7 @@ func readCopy(dir string) (*Copy, error) {
 		return nil, err
 	}
 	defer snapshot.Close()
-	c := &Copy{Servers: nodesOf(info.Configuration.Servers), Term: info.Term, Index: info.Index, lineage: info.Lineage}
+	c := &Copy{Servers: nodesOf(info.Configuration.Servers), lineage: info.Lineage}
 	if c.state, err = readState(snapshot, info.Saved); err != nil {
 		return nil, err
 	}
@@ -78,8 +80,9 @@ func readCopy(dir string) (*Copy, error) {
 				return nil, fmt.Errorf("cannot apply log entry %d: %w", e.Index, err)
 			}
 		}
-		c.Term, c.Index = e.Term, e.Index
 	}
+	c.position = contents.Position()
+	c.Term, c.Index = c.position.Term, c.position.Index
 	c.Generation, c.LastWrite = time.Unix(0, c.lineage.Generation), c.state.changed
 	return c, nil
 }

@@ -4,6 +4,9 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/raftstore"
+	"github.com/parley-mesh/parley/parleytest"
 )
 
 // abandonRecovery requests a recovery on c, after which a and b return and store more jobs.
@@ -180,4 +183,79 @@ func TestRefusedDrillDoesNotBlockARealRecovery(t *testing.T) {
 		l.start("c", "a")
 		l.wantAllJobs()
 	})
+}
+
+func TestRecoveryYieldsToALaterCopy(t *testing.T) {
+	for name, startSurvivor := range map[string]func(*lab){
+		"intact": func(l *lab) { l.start("a") },
+		"full disk": func(l *lab) {
+			l.start("a")
+			l.servers["a"].isFull.Store(true)
+		},
+		"restored": func(l *lab) {
+			store, err := raftstore.Open(l.path("a", replicaDir), raftstore.Sync)
+			l.must(err)
+			store.MarkRestored()
+			store.Close()
+			l.start("a")
+		},
+		"slow to respond": func(l *lab) {
+			l.start("a")
+			l.SetLink("a", "c", parleytest.Link{RoundTrip: 2 * time.Second})
+			time.AfterFunc(6*time.Second, func() { l.SetLink("a", "c", parleytest.Link{}) })
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withJobs(t, func(_ *testing.T, l *lab) {
+				l.stored = append(l.stored, l.requestRollback())
+				l.wipe("b")
+				startSurvivor(l)
+				l.start("b", "c")
+				l.wantProblem("c", "a has a later copy")
+
+				l.stop("a")
+				l.recover("a")
+				l.start("a")
+				l.awaitHealthy()
+				l.wantAllJobs()
+			})
+		})
+	}
+}
+
+func TestRecoveryYieldsToAServerThatReportsNoPosition(t *testing.T) {
+	withJobs(t, func(_ *testing.T, l *lab) {
+		leader, followers := l.awaitHealthy()
+		old := l.servers[followers[0]].report()
+		l.kill("a", "b", "c")
+		l.startFakeServer(followers[0], report{Servers: old.Servers, Lineage: old.Lineage, Voter: old.Voter})
+		l.recover(leader)
+		l.start(leader)
+		l.wantProblem(leader, "cannot report how recent")
+
+		l.Stop(followers[0])
+		l.stop(leader)
+		l.recover(leader)
+		l.start(followers[0], leader)
+		l.wantAllJobs()
+	})
+}
+
+func TestCopiesAreComparedByPosition(t *testing.T) {
+	own := raftstore.Position{ID: "x", Generation: 5, Term: 5, Index: 5}
+	for position, isAhead := range map[raftstore.Position]bool{
+		own: false,
+		{}:  false,
+		{ID: "x", Generation: 5, Term: 5, Index: 6}: true,
+		{ID: "x", Generation: 5, Term: 6, Index: 1}: true,
+		{ID: "x", Generation: 6, Term: 1, Index: 1}: true,
+		{ID: "x", Generation: 5, Term: 4, Index: 9}: false,
+		{ID: "x", Generation: 4, Term: 9, Index: 9}: false,
+		{ID: "y", Generation: 9, Term: 9, Index: 9}: false,
+	} {
+		peer := &report{Version: pollVersion, Position: position, Lineage: raftstore.Lineage{ID: position.ID, Generation: position.Generation}}
+		if got := compareCopies(own, map[string]*report{"b": peer}); (got != nil) != isAhead {
+			t.Errorf("%+v: got %+v", position, got)
+		}
+	}
 }

@@ -19,12 +19,16 @@ const slowOpening = 30 * time.Second
 // refusal is the reason not to recover. It replaces the time in recoverFile, so that a later restart cannot complete the
 // recovery while the other server is down.
 type refusal struct {
-	Server    string `json:"server"`
-	IsUnknown bool   `json:"unknown,omitempty"` // see findUnknownServer; otherwise, the server is running or has newer jobs
+	Server string `json:"server"`
+
+	// If none of these is set, the server has a leader.
+	IsAhead   bool `json:"ahead,omitempty"`
+	IsTooOld  bool `json:"too_old,omitempty"` // see report.hidesPosition
+	IsUnknown bool `json:"unknown,omitempty"` // see findUnknownServer
 }
 
 // recover starts a new generation, as [Recover] has requested. That fences the old servers irreversibly, so it first
-// checks that they are not serving, and have stored nothing since the operator accepted the loss.
+// checks that they are not serving, and that none has a later copy.
 func (s *Server) recover() error {
 	if !s.isListed() {
 		return problem{
@@ -41,16 +45,12 @@ func (s *Server) recover() error {
 	if r := new(refusal); json.Unmarshal(request, r) == nil {
 		return s.joinNextLeader(r.explain(marker))
 	}
-	requested, err := time.Parse(time.RFC3339Nano, string(request))
-	if err != nil {
-		return err
-	}
 	s.setLocal(localState{isRecovering: true})
 	c, err := readCopy(s.dir.path(replicaDir))
 	if err != nil {
 		return err
 	}
-	if r := s.checkRecovery(c, requested); r != nil {
+	if r := s.checkRecovery(c); r != nil {
 		text, err := json.Marshal(r)
 		if err != nil {
 			return err
@@ -72,62 +72,82 @@ func (s *Server) recover() error {
 }
 
 func (r *refusal) explain(marker string) problem {
-	if r.IsUnknown {
-		return problem{
-			Text:      fmt.Sprintf("its recovery could lose jobs, because %s is a server that neither its list nor its copy includes", r.Server),
-			Remedy:    `recover from that server instead, or stop it and move its shared-outbox directory away, and repeat "parley outbox recover"`,
-			IsStopped: true,
-		}
+	const repeat = `repeat "parley outbox recover"`
+	cancel := fmt.Sprintf("to cancel the recovery of a server that was not restored from a backup, delete %s and restart it", marker)
+	p := problem{IsStopped: true}
+	switch {
+	case r.IsUnknown:
+		p.Text = fmt.Sprintf("its recovery could lose jobs, because %s is a server that neither its list nor its copy includes", r.Server)
+		p.Remedy = "recover from that server instead, or stop it and move its shared-outbox directory away, and " + repeat
+	case r.IsTooOld:
+		p.Text = fmt.Sprintf("its recovery could lose jobs, because %s has a copy, and its version of Parley cannot report how recent that is", r.Server)
+		p.Remedy = fmt.Sprintf("upgrade %s, stop this server, and %s; %s", r.Server, repeat, cancel)
+	case r.IsAhead:
+		p.Text = fmt.Sprintf("its recovery would lose jobs, because %s has a later copy of the outbox", r.Server)
+		p.Remedy = fmt.Sprintf(`stop %s and run "parley outbox recover" there, and this server rejoins automatically; `+
+			"to recover anyway, stop both, move that server's shared-outbox directory away, and repeat the command here; %s", r.Server, cancel)
+	default:
+		p.Text = fmt.Sprintf("its recovery would lose jobs, because the outbox on %s is running", r.Server)
+		p.Remedy = "let it rejoin the other servers; to recover anyway, stop all servers, move their shared-outbox directories away, " +
+			"restore your copy, and " + repeat + "; " + cancel
 	}
-	return problem{
-		Text: fmt.Sprintf("its recovery would lose jobs, because the outbox on %s is running or has changed since", r.Server),
-		Remedy: "let it rejoin the other servers; to recover anyway, stop all servers, move their shared-outbox directories away, " +
-			`restore your copy, and repeat "parley outbox recover"; ` +
-			fmt.Sprintf("to cancel the recovery of a server that was not restored from a backup, delete %s and restart it", marker),
-		IsStopped: true,
-	}
+	return p
 }
 
 // checkRecovery returns nil if no reachable server is a reason to refuse the recovery of c.
-func (s *Server) checkRecovery(c *Copy, requested time.Time) *refusal {
+func (s *Server) checkRecovery(c *Copy) *refusal {
 	known := union(s.cfg.Servers, c.Servers)
-	if r := s.findNewerCopy(known, c.lineage.ID, requested); r != nil {
+	if r := s.findLaterCopy(known, c.position); r != nil {
 		return r
 	}
 	if r := s.findUnknownServer(known); r != nil {
 		return r
 	}
 	// The first check may have overlapped this node's joining the cluster, and is outdated after a long search.
-	return s.findNewerCopy(known, c.lineage.ID, requested)
+	return s.findLaterCopy(known, c.position)
 }
 
-// findNewerCopy looks for a known server on which the outbox with the given ID is running, or has changed since requested.
-// It waits until at least one server responds, or this one closes.
-func (s *Server) findNewerCopy(known []string, id string, requested time.Time) *refusal {
+// findLaterCopy compares own with the known servers. It waits until at least one of them responds and every live one has
+// been compared, or until this server closes.
+func (s *Server) findLaterCopy(known []string, own raftstore.Position) *refusal {
 	started := time.Now()
 	for s.pause() {
-		sinceRequest := time.Since(requested) // before the polls, or their duration would make an earlier change look later
-		reports := s.pollOthers(known, pollRequest{raftstore.Lineage{ID: id}})
-		var opening string
+		reports, awaited := s.pollOthers(known, pollRequest{Lineage: raftstore.Lineage{ID: own.ID}})
+		if r := compareCopies(own, reports); r != nil {
+			return r
+		}
 		for name, r := range reports {
-			if r.Lineage.ID == id && (r.Leader != "" || r.hasChangedWithin(sinceRequest)) {
-				return &refusal{Server: name}
-			}
 			if r.IsOpening {
-				opening = max(opening, name)
+				awaited = max(awaited, name)
 			}
 		}
 		switch {
-		case opening == "" && len(reports) > 0:
+		case awaited == "" && len(reports) > 0:
 			return nil
-		case opening != "" && time.Since(started) > slowOpening:
+		case awaited != "" && time.Since(started) > slowOpening:
 			s.setProblem(problem{
-				Text:   fmt.Sprintf("its recovery is waiting for %s to open its files", opening),
-				Remedy: "if that continues, check the disk of that server, or stop it",
+				Text:   fmt.Sprintf("its recovery is waiting for %s to report the position of its files", awaited),
+				Remedy: "if that continues, check the disk, network and version of that server, or stop it",
 			})
 		}
 	}
 	return nil
+}
+
+// compareCopies returns nil unless a server has a leader, or may be ahead. It chooses the server that is furthest ahead.
+func compareCopies(own raftstore.Position, reports map[string]*report) (found *refusal) {
+	latest := own
+	for name, r := range reports {
+		switch {
+		case r.Lineage.ID == own.ID && r.Leader != "":
+			return &refusal{Server: name}
+		case r.Position.IsAfter(latest):
+			found, latest = &refusal{Server: name, IsAhead: true}, r.Position
+		case found == nil && r.hidesPosition(own):
+			found = &refusal{Server: name, IsTooOld: true}
+		}
+	}
+	return found
 }
 
 // findUnknownServer looks for a live member that has a usable replica, but is not among the known servers. Such a
@@ -140,7 +160,8 @@ func (s *Server) findUnknownServer(known []string) *refusal {
 		}
 	}
 	for batch := range slices.Chunk(others, surveyBatch) {
-		for name, r := range s.pollOthers(batch, pollRequest{}) {
+		reports, _ := s.pollOthers(batch, pollRequest{})
+		for name, r := range reports {
 			if len(r.Servers) >= minServers && !r.IsEmpty && !r.Problem.IsStopped {
 				return &refusal{Server: name, IsUnknown: true}
 			}
@@ -149,21 +170,25 @@ func (s *Server) findUnknownServer(known []string) *refusal {
 	return nil
 }
 
-// pollOthers returns the reports of the other named servers that respond.
-func (s *Server) pollOthers(names []string, req pollRequest) map[string]*report {
-	replies := make([]*report, len(names))
+// pollOthers returns the reports of the other named servers that respond. silent is one that is alive, but has neither
+// sent a report nor declined the poll.
+func (s *Server) pollOthers(names []string, req pollRequest) (reports map[string]*report, silent string) {
+	replies, errs := make([]*report, len(names)), make([]error, len(names))
 	var polls sync.WaitGroup
 	for i, name := range names {
 		if name != s.name {
-			polls.Go(func() { replies[i], _ = s.poll(s.ctx, name, req) })
+			polls.Go(func() { replies[i], errs[i] = s.poll(s.ctx, name, req) })
 		}
 	}
 	polls.Wait()
-	reports := make(map[string]*report)
+	reports = make(map[string]*report)
 	for i, r := range replies {
 		if r != nil {
 			reports[names[i]] = r
 		}
+		if m, ok := s.cfg.Cluster.Member(names[i]); ok && m.Status == cluster.Alive && errs[i] != nil && !isDeclined(errs[i]) {
+			silent = names[i]
+		}
 	}
-	return reports
+	return reports, silent
 }

@@ -124,19 +124,12 @@ func (l *lab) wantRollback(lostJob string) {
 	}
 }
 
-func TestSlowPollsDoNotPreventARecovery(t *testing.T) {
-	withJobs(t, func(_ *testing.T, l *lab) {
-		lostJob := l.requestRollback()
-		l.SetLink("a", "c", parleytest.Link{RoundTrip: 100 * time.Millisecond})
-		l.start("c", "a")
-		l.wantRollback(lostJob)
-	})
-}
-
 // An agent starts its server before it has joined the cluster, so its first polls fail.
 func TestOldServersThatJoinLateWaitForARecovery(t *testing.T) {
-	withJobs(t, func(_ *testing.T, l *lab) {
-		lostJob := l.requestRollback()
+	withJobs(t, func(t *testing.T, l *lab) {
+		generation := l.servers["c"].Generation()
+		l.kill("a", "b", "c")
+		l.recover("c")
 		time.Sleep(time.Minute)
 		l.start("c")
 		for _, name := range []string{"a", "b"} {
@@ -147,7 +140,10 @@ func TestOldServersThatJoinLateWaitForARecovery(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		l.Heal()
 		l.awaitHealthy()
-		l.wantRollback(lostJob)
+		l.wantAllJobs()
+		if l.servers["a"].Generation() == generation {
+			t.Error("the old servers have elected a leader instead")
+		}
 	})
 }
 

@@ -12,12 +12,16 @@ import (
 
 // report is what a server tells the others about itself.
 type report struct {
-	Servers      []string `json:"servers"` // its --outbox-at; empty once it has retired
+	Version      int      `json:"version,omitempty"` // see pollVersion
+	Servers      []string `json:"servers"`           // its --outbox-at; empty once it has retired
 	IsEmpty      bool     `json:"empty,omitempty"`
 	CanImport    bool     `json:"can_import,omitempty"`
 	IsRecovering bool     `json:"recovering,omitempty"`
 	IsOpening    bool     `json:"opening,omitempty"` // it does not know yet what its files contain
 	Problem      problem  `json:"problem,omitzero"`
+
+	// Position is that of its files, even if it cannot vote with them.
+	Position raftstore.Position `json:"position,omitzero"`
 
 	// These are set while its store is open.
 	Lineage     raftstore.Lineage `json:"lineage,omitzero"`
@@ -25,7 +29,7 @@ type report struct {
 	Run         uint64            `json:"run,omitempty"`
 	Records     int64             `json:"records,omitempty"`
 	Idle        time.Duration     `json:"idle_ns,omitempty"`         // since it stored the last change; 0 if its log has none
-	SnapshotAge time.Duration     `json:"snapshot_age_ns,omitempty"` // 0 without a snapshot
+	SnapshotAge time.Duration     `json:"snapshot_age_ns,omitempty"` // see snapshotAge
 	SyncTime    time.Duration     `json:"sync_ns,omitempty"`         // 0 if unknown
 
 	// These are set while Raft is running.
@@ -41,12 +45,6 @@ type report struct {
 }
 
 func (r *report) isLeader() bool { return r.Voter != "" && r.Leader == r.Voter }
-
-// hasChangedWithin reports whether the server has recently stored a change, in its log or by copying a snapshot.
-func (r *report) hasChangedWithin(period time.Duration) bool {
-	age := cmp.Or(r.Idle, r.SnapshotAge)
-	return age > 0 && age < period
-}
 
 // names returns the servers in the reporter's list or in its Raft configuration, sorted.
 func (r *report) names() []string { return union(r.Servers, nodesOf(r.Members)) }
@@ -83,21 +81,19 @@ func (w *witness) provesRollback(self *report, found int64) bool {
 // report describes this server. It never waits for the disk or the network.
 func (s *Server) report() *report {
 	s.mu.Lock()
-	local, problem := s.local, s.problem
+	local, problem, position := s.local, cmp.Or(s.problem, s.newerPeerLocked()), s.closedAt
 	s.mu.Unlock()
 	if local.isRetired {
-		return new(report)
+		return &report{Version: pollVersion}
 	}
 	r := &report{Servers: s.cfg.Servers, IsEmpty: local.isEmpty, CanImport: local.canImport, IsRecovering: local.isRecovering, Problem: problem}
+	r.Version, r.Position = pollVersion, position
 	r.IsOpening = local == (localState{}) && !problem.IsStopped
 	if local.store != nil {
 		stats := local.store.Stats()
 		r.Lineage, r.Voter, r.Run, r.Records = stats.Lineage, voterID(stats.Identity), local.run, stats.Records
-		r.IsEmpty = stats.SnapshotBytes == 0
-		r.Idle, r.SyncTime = idleTime(local.store), stats.SyncTime
-		if !r.IsEmpty {
-			r.SnapshotAge = max(time.Since(local.store.Snapshot().Saved), 1)
-		}
+		r.IsEmpty, r.Position = stats.SnapshotBytes == 0, stats.Position
+		r.Idle, r.SnapshotAge, r.SyncTime = idleTime(local.store), snapshotAge(local.store), stats.SyncTime
 	}
 	if v := local.voter; v != nil && v.running.Err() == nil {
 		_, r.Leader = v.raft.LeaderWithID()

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
@@ -57,6 +58,9 @@ type Server struct {
 	lock  *filelock.Lock
 	quiet *ratelog.Log
 
+	started     time.Time
+	hasCaughtUp atomic.Bool // once since it started
+
 	ctx    context.Context
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
@@ -64,6 +68,7 @@ type Server struct {
 	mu         sync.Mutex
 	local      localState
 	problem    problem
+	closedAt   raftstore.Position // of the files while the store is not open
 	peers      map[string]*peer
 	successor  raftstore.Lineage // a newer generation that has polled this server
 	progress   progress
@@ -96,7 +101,7 @@ func Start(cfg Config) (*Server, error) {
 		cfg.sync, cfg.freeSpace = raftstore.Sync, fsutil.FreeSpace
 	}
 	s := &Server{cfg: cfg, name: cfg.Cluster.Name(), dir: directory(cfg.Dir), peers: make(map[string]*peer)}
-	s.quiet = ratelog.NewLimited(cfg.Logger, 1, time.Minute)
+	s.quiet, s.started = ratelog.NewLimited(cfg.Logger, 1, time.Minute), time.Now()
 	if err := cfg.Mail.Reserve(protocol.TopicReplica, s.answerPoll); err != nil {
 		return nil, err
 	}
@@ -148,6 +153,7 @@ func (s *Server) runOnce() (err error) {
 		}
 	}
 	if s.dir.has(replicaDir, recoverFile) {
+		s.readPosition()
 		return s.recover()
 	}
 	return s.openReplica()
@@ -155,6 +161,9 @@ func (s *Server) runOnce() (err error) {
 
 func (s *Server) openReplica() error {
 	store, err := raftstore.Open(s.dir.path(replicaDir), s.cfg.sync)
+	if err != nil {
+		s.readPosition()
+	}
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return s.createOrJoin()
@@ -164,6 +173,21 @@ func (s *Server) openReplica() error {
 		return err
 	}
 	return s.participate(store)
+}
+
+// readPosition lets a recovery on another server compare its copy with files that this server cannot open.
+func (s *Server) readPosition() {
+	var position raftstore.Position
+	if contents, _ := raftstore.Read(s.dir.path(replicaDir)); contents != nil {
+		position = contents.Position()
+	}
+	s.setPosition(position)
+}
+
+func (s *Server) setPosition(position raftstore.Position) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.closedAt = position
 }
 
 func (s *Server) unlock() {
@@ -181,6 +205,9 @@ func (s *Server) diagnose(err error) problem {
 	p.Remedy = fmt.Sprintf("check its disk; if the other servers are healthy, you can delete %s to rebuild this copy", s.cfg.Dir)
 	if fsutil.IsFull(err) {
 		p.Text, p.Remedy = "its disk is full", fmt.Sprintf("free some space for %s, and the server resumes automatically", s.cfg.Dir)
+	}
+	if errors.Is(err, raftstore.ErrNewerFormat) {
+		p.Remedy = "upgrade this server"
 	}
 	return p
 }

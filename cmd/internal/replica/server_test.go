@@ -189,7 +189,7 @@ func TestOnlyServersReachRaft(t *testing.T) {
 			t.Errorf("dial: %v", err)
 		}
 		outsider := &Server{cfg: Config{Mail: l.Node("web").Mail, Timeout: time.Second}}
-		r, err := outsider.poll(t.Context(), "a", pollRequest{raftstore.Lineage{ID: "guess", Generation: 1 << 62}})
+		r, err := outsider.poll(t.Context(), "a", pollRequest{Lineage: raftstore.Lineage{ID: "guess", Generation: 1 << 62}})
 		l.must(err)
 		time.Sleep(5 * time.Second)
 		if r.Lineage.ID != "" || l.servers["a"].report().Voter != self.Voter {

@@ -17,8 +17,7 @@ func (l *lab) slowDown(delay time.Duration, names ...string) {
 // keepStoring tries to store jobs for a period, and returns the number of failures.
 func (l *lab) keepStoring(period, timeout time.Duration) (failed int) {
 	for end := time.Now().Add(period); time.Now().Before(end); time.Sleep(500 * time.Millisecond) {
-		if err := l.tryPut(timeout, nil); err != nil {
-			l.t.Log(err)
+		if l.tryPut(timeout, nil) != nil {
 			failed++
 		}
 	}

@@ -77,7 +77,7 @@ func (h *SingleHost) AnswerPolls(mail *unicast.Messenger, name string) error {
 		if req.Lineage.ID != "" {
 			h.lastClaim.Store(new(time.Now()))
 		}
-		return json.Marshal(report{Servers: []string{name}})
+		return json.Marshal(report{Version: pollVersion, Servers: []string{name}})
 	})
 }
 

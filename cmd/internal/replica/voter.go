@@ -1,9 +1,7 @@
 package replica
 
 import (
-	"bytes"
 	"context"
-	"log/slog"
 	"math"
 	"slices"
 	"strings"
@@ -11,11 +9,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"github.com/parley-mesh/parley/cmd/internal/raftstore"
 	"github.com/parley-mesh/parley/internal/memkv"
+	"github.com/parley-mesh/parley/internal/ratelog"
 )
 
 // voterID returns the ID of a Raft server, which is also its address.
@@ -43,6 +41,7 @@ type voter struct {
 	leadership   *leadership // belongs to the goroutine of Server.run
 	stableTerm   uint64      // likewise; the last term that had a leader
 	lastAdequate time.Time   // likewise; see shouldYield
+	catchUpIndex uint64      // likewise; see hasCaughtUp
 	isServing    atomic.Bool
 	keepsLog     atomic.Bool // a follower is catching up, and would have to start again after a compaction
 
@@ -50,14 +49,14 @@ type voter struct {
 	capacity atomic.Int64 // of a majority; see view.capacity
 }
 
-func startVoter(cfg *Config, store *raftstore.Store) (*voter, error) {
+func startVoter(cfg *Config, store *raftstore.Store, quiet *ratelog.Log) (*voter, error) {
 	v := &voter{cfg: cfg, id: voterID(store.Stats().Identity), store: store, started: time.Now(), lastAdequate: time.Now()}
 	v.running, v.fail = context.WithCancelCause(store.Healthy())
 	v.machine = &stateMachine{state: state{contents: memkv.New()}, store: store, running: v.running, fail: v.fail}
 
 	rc := raft.DefaultConfig()
 	rc.LocalID = v.id
-	rc.Logger = hclog.New(&hclog.LoggerOptions{Output: debugWriter{cfg.Logger}, Level: hclog.Info, DisableTime: true})
+	rc.Logger = (&raftLog{debug: cfg.Logger, errors: quiet, running: v.running}).logger()
 	rc.HeartbeatTimeout, rc.ElectionTimeout, rc.LeaderLeaseTimeout = cfg.Timeout, cfg.Timeout, cfg.Timeout
 	rc.CommitTimeout = pollInterval / 2
 	rc.MaxAppendEntries = 512
@@ -133,12 +132,4 @@ func (l guardedLog) DeleteRange(first, last uint64) error {
 	}
 	l.voter.fail(raftstore.ErrReopen)
 	return raftstore.ErrReopen
-}
-
-// debugWriter logs Raft's messages at debug level, because they repeat for as long as a server is down.
-type debugWriter struct{ log *slog.Logger }
-
-func (w debugWriter) Write(line []byte) (int, error) {
-	w.log.Debug("raft", "message", string(bytes.TrimSpace(line)))
-	return len(line), nil
 }

@@ -1,0 +1,38 @@
+package replica
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/parley-mesh/parley/internal/ratelog"
+)
+
+func TestRaftErrorsAreRateLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		log := slog.New(slog.NewTextHandler(&out, nil))
+		running, stop := context.WithCancel(t.Context())
+		logger := (&raftLog{debug: log, errors: ratelog.NewLimited(log, 1, time.Minute), running: running}).logger()
+		for range 100 {
+			logger.Warn("heartbeat timeout reached")
+			logger.Error("failed to get log", "error", raft.ErrLogNotFound)
+			logger.Error("failed to decode incoming command", "error", &net.OpError{Op: "read", Err: syscall.ECONNRESET})
+			logger.With("id", 7).Error("failed to open snapshot", "error", "bad disk")
+			time.Sleep(time.Second)
+		}
+		stop()
+		logger.Error("failed during the shutdown")
+		const want = `level=ERROR msg="raft: failed to open snapshot" id=7 error="bad disk"`
+		if got := out.String(); strings.Count(got, want) != 2 || strings.Count(got, "\n") != 2 {
+			t.Errorf("got:\n%s", got)
+		}
+	})
+}
