@@ -123,12 +123,13 @@ func (j *journal) Space() (forJobs, forResults int64) {
 }
 
 func (u usage) problem() problem {
-	if u.capacity()-u.contents >= minGain {
+	const margin = 2 << 20 // for about one more MiB of jobs
+	if u.headroom() >= margin {
 		return problem{}
 	}
 	return problem{
-		Text: fmt.Sprintf("its disk has too little space for more jobs: %d MiB are free, and it needs most of that to compact its %d MiB of data",
-			max(u.free, 0)>>20, u.contents>>20),
+		Text: fmt.Sprintf("its disk has too little space for more jobs: it has %d MiB free, and needs %d MiB so that it can still compact its log",
+			max(u.free, 0)>>20, (u.free-u.headroom()+margin)>>20+1),
 		Remedy: "free some disk space or enlarge the volume, or let the workers finish the stored jobs",
 	}
 }

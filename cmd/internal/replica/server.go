@@ -224,8 +224,8 @@ func (s *Server) setProblem(p problem) {
 	isNew := p != s.problem
 	s.problem = p
 	s.mu.Unlock()
-	if isNew && p.Text != "" {
-		s.cfg.Logger.Error("this outbox server has a problem", "problem", p.Text, "remedy", p.Remedy)
+	if isNew && p.Text != "" { // a server with a full disk meets the same problem at every retry
+		s.quiet.Line(p.Text, slog.LevelError, "this outbox server has a problem", "problem", p.Text, "remedy", p.Remedy)
 	}
 }
 
