@@ -93,3 +93,20 @@ func TestJobsThroughARollbackToAReleasedAgent(t *testing.T) {
 		}
 	})
 }
+
+func TestJobIDFromAReleasedSender(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachReleaseSince(t, v04, func(t *testing.T, r release) {
+		m := harness.NewMachine(t)
+		today := m.Agent("today", "--data-dir", "today", "--tag", "is=today")
+		old := releasedAgent(m, r.build(t), "old", "--data-dir", "old", "--join", today.Addr)
+		today.Parley("listen", "--topic", "t", "--exec", `echo "[$PARLEY_JOB_ID]"`).Await("listening")
+
+		id := storeJob(old, "@is=today", "x")
+		contains(t, old.Parley("outbox", "result", id).End(0), "["+id+"]")
+
+		// These releases send only the position in the queue, which must not pass for the ID.
+		contains(t, old.Parley("outbox", "result", storeJob(old, "today", "x")).End(0), "[]")
+	})
+}
