@@ -257,9 +257,9 @@ func (r *record) item(now instant) codec.OutboxItem {
 }
 
 // itemWithAttempt is item for a receiver of protocol.LevelJobResults.
-func (r *record) itemWithAttempt(now instant, failures uint32, maxResult int) codec.OutboxItem {
+func (r *record) itemWithAttempt(now instant, earlierStarts uint32, maxResult int) codec.OutboxItem {
 	it := r.item(now)
-	it.Attempt = failures&^never + 1
+	it.Attempt = earlierStarts + 1
 	if r.result {
 		it.MaxOutput = uint32(maxResult)
 	}

@@ -22,10 +22,19 @@ func (f *farm) backlog() backlog.Jobs {
 	return groups[0].Jobs
 }
 
+// wantAge checks the age of the group, and that of the whole outbox.
 func (f *farm) wantAge(when string, least, most time.Duration) {
 	f.t.Helper()
-	if age := time.Duration(f.backlog().OldestSeconds * float64(time.Second)); age < least || age > most {
-		f.t.Fatalf("the age is %v %s, want %v to %v", age, when, least, most)
+	var ofOutbox time.Duration
+	if since, err := f.front.Oldest(); err != nil {
+		f.t.Fatal(err)
+	} else if !since.IsZero() {
+		ofOutbox = time.Since(since)
+	}
+	for _, age := range []time.Duration{time.Duration(f.backlog().OldestSeconds * float64(time.Second)), ofOutbox} {
+		if age < least || age > most {
+			f.t.Fatalf("the age is %v %s, want %v to %v", age, when, least, most)
+		}
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/meter"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )
@@ -88,19 +89,24 @@ func (o *Outbox) Stats() Stats {
 
 // Oldest returns the time at which the oldest message at the head of any queue was stored, or the zero time if
 // no message is waiting. It ignores messages whose handlers are running or have requested a delay. For a
-// delayed message, the scheduled start time is used.
+// delayed message, the scheduled start time is used. A group message that has failed blocks no others, so it
+// counts only from the end of its backoff.
 //
 // Errors: ErrClosed, *StoreError.
 func (o *Outbox) Oldest() (put time.Time, err error) {
 	err = o.view(func(tx kv.Tx) error {
 		for node := range tx.Bucket(bucketQueues).Pairs(nil) {
+			if codec.IsGroup(string(node)) {
+				put = earlier(put, o.waitingSince(tx, string(node)))
+				continue
+			}
 			for s := range records(tx, string(node), nil) {
 				if o.isRunning(s.ID) || o.isPaused(s.ID) {
 					continue
 				}
 				// Delivery dead-letters a damaged record.
-				if r, err := s.decode(); err == nil && (put.IsZero() || r.queuedAt().Before(put)) {
-					put = r.queuedAt()
+				if r, err := s.decode(); err == nil {
+					put = earlier(put, r.queuedAt())
 				}
 				break
 			}
