@@ -27,7 +27,6 @@ func slowAllDisks(c *replicatedCluster, _ *jobMachine) {
 		defer server.slowDisk(slowSync / 3)()
 	}
 	c.awaitProgress()
-	c.awaitProgress()
 }
 
 // nearlyFillServerDisk expects no refusal, because the other two servers have space.
