@@ -12,16 +12,18 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-const diskSize = 128 << 20
+// diskSize is large enough for the results of a whole run, which may take up less than half of it.
+func diskSize() int64 { return int64(testwait.Size(128, 384)) << 20 }
 
 // mountDisk puts the data directory on a file system that the test can fill.
 func (m *jobMachine) mountDisk() {
 	dir := m.dataPath("")
 	m.must(os.Mkdir(dir, 0o700))
-	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprint("mode=700,size=", diskSize)); err != nil {
+	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprint("mode=700,size=", diskSize())); err != nil {
 		m.t.Skipf("cannot mount a tmpfs: %v", err)
 	}
 	m.t.Cleanup(func() { m.must(syscall.Unmount(dir, syscall.MNT_DETACH)) })
@@ -30,7 +32,7 @@ func (m *jobMachine) mountDisk() {
 // fillDisk occupies the remaining space until free is called.
 func (m *jobMachine) fillDisk() (free func()) {
 	filler := m.dataPath("filler")
-	if err := os.WriteFile(filler, make([]byte, diskSize), 0o600); !errors.Is(err, syscall.ENOSPC) {
+	if err := os.WriteFile(filler, make([]byte, diskSize()), 0o600); !errors.Is(err, syscall.ENOSPC) {
 		m.t.Fatalf("the disk of %s is not full: %v", m.name, err)
 	}
 	return func() { m.must(os.Remove(filler)) }
@@ -43,8 +45,8 @@ func (m *jobMachine) limitDisk(free int64) (restore func()) {
 	}
 	var fs syscall.Statfs_t
 	m.must(syscall.Statfs(m.dataPath(""), &fs))
-	resize(min(int64(fs.Blocks-fs.Bfree)*int64(fs.Bsize)+free, diskSize))
-	return func() { resize(diskSize) }
+	resize(min(int64(fs.Blocks-fs.Bfree)*int64(fs.Bsize)+free, diskSize()))
+	return func() { resize(diskSize()) }
 }
 
 // slowDisk delays every sync of the running agent until restore is called. It returns after the first delayed sync.

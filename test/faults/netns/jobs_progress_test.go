@@ -51,7 +51,7 @@ func (l *jobLoad) isDone(reader *jobMachine, j *jobHistory) bool {
 // storeUntilRefused stores large jobs for a group that has no worker, and returns those that were acknowledged.
 func (l *jobLoad) storeUntilRefused(c jobCaller, group string) (backlog []*jobHistory) {
 	l.t.Helper()
-	for range diskSize / bulkJobSize {
+	for range diskSize() / bulkJobSize {
 		j := l.newJob(c.name)
 		j.kind, j.group = bulkJob, group
 		err := l.store(c, j)

@@ -125,7 +125,7 @@ var onlyFaults = flag.String("faults", "", "limit TestReplicatedOutboxUnderFault
 func TestReplicatedOutboxUnderFaults(t *testing.T) {
 	t.Parallel()
 	c := startReplicatedCluster(t)
-	if testwait.Long() {
+	if slices.ContainsFunc(c.schedule(), func(f scheduledFault) bool { return strings.Contains(f.name, "clock") }) {
 		buildWithClockOffset(t) // this can take minutes, in which the load would fill the disks
 	}
 	c.startLoad()
