@@ -58,7 +58,11 @@ func (u usage) compactionNeeds() int64 {
 	return u.contents + max(min(u.contents, raftstore.MaxTrailingBytes)-u.SnapshotBytes, 0)
 }
 
-func (u usage) headroom() int64 { return u.free - u.compactionNeeds() - reserve(u.contents) }
+// headroom returns the free space that is not reserved. It always allows for the longest trailing log, which a burst of
+// jobs can fill before the next report.
+func (u usage) headroom() int64 {
+	return u.free - u.contents - max(raftstore.MaxTrailingBytes-u.SnapshotBytes, 0) - reserve(u.contents)
+}
 
 // capacity returns the size to which the contents can grow. Every added byte is needed in the log, in the next snapshot,
 // and to an eighth in the reserve. Storing jobs therefore leaves the result unchanged, and an older report stays accurate.
