@@ -8,7 +8,7 @@ import (
 )
 
 // MaxTrailingBytes of the log are kept before a snapshot, so that a follower that is slightly behind does not need it.
-// A smaller snapshot is cheap to send, and keeps only about its own size.
+// A smaller snapshot is cheap to send, and keeps no more than its own size.
 const MaxTrailingBytes = 4 << 20
 
 // entries is a log with consecutive indexes.
@@ -64,8 +64,8 @@ func (l entries) compact(snapshot *raft.SnapshotMeta) entries {
 		return entries{{Index: snapshot.Index, Term: snapshot.Term, Type: raft.LogNoop}}
 	}
 	first := len(l.before(snapshot.Index))
-	trailing := min(max(snapshot.Size, growthStep), MaxTrailingBytes)
-	for kept := int64(0); first > 0 && kept < trailing; first-- {
+	limit := max(snapshot.Size, growthStep/2)
+	for kept := int64(0); first > 0 && kept < MaxTrailingBytes && kept+cost(l[first])+cost(l[first-1]) <= limit; first-- {
 		kept += cost(l[first])
 	}
 	return slices.Clone(l[first:])

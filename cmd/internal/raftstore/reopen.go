@@ -24,7 +24,7 @@ func (s *Store) reopenLog(tail logTail) error {
 		return err
 	}
 	s.file = &logFile{File: file, sum: tail.sum, end: tail.end, allocated: tail.end}
-	s.logBytes, s.uncompacted = tail.end, entries(s.contents.AfterSnapshot()).cost()
+	s.logBytes, s.uncompacted = tail.end, tail.end // a compaction may have been interrupted
 	_, err = io.Copy(io.NewOffsetWriter(file, tail.synced), io.NewSectionReader(file, tail.synced, tail.end-tail.synced))
 	if err == nil {
 		err = file.Truncate(tail.end) // the remains of an interrupted write must not become valid later

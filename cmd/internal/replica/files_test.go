@@ -63,6 +63,7 @@ func TestNearlyFullDisksRefuseJobsAndDrain(t *testing.T) {
 	for name, afterFilling := range map[string]func(*lab){
 		"filled by jobs": func(*lab) {},
 		"no space for a snapshot": func(l *lab) {
+			time.Sleep(time.Second) // a compaction that has already started would fail
 			for name := range l.servers {
 				l.resizeDisks(diskUsage(l.path(name))+1<<20, name)
 			}
