@@ -128,9 +128,12 @@ func (c *Client) ping(ctx context.Context) error {
 	return err
 }
 
-// probe asks one server whether it is serving the outbox.
-func (c *Client) probe(ctx context.Context, host string) (*reply, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.responseTime())
+// probe asks one server whether it is serving the outbox. previous is the duration of its last probe. A leader replies
+// only after a commit, so one whose disks are slow gets more time.
+func (c *Client) probe(ctx context.Context, host string, previous time.Duration) (*reply, error) {
+	const maxSlowdown = 4
+	usual := c.responseTime()
+	ctx, cancel := context.WithTimeout(ctx, max(usual, maxSlowdown*min(previous, usual)))
 	defer cancel()
 	frame, err := encodeFrame(&request{Op: opPing}, payload{})
 	if err != nil {

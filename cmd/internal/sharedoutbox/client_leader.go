@@ -41,7 +41,7 @@ type route struct {
 // slow. Calls wait for the result instead of trying each server, so without a leader they are certainly not delivered.
 type leaderFinder struct {
 	listed []string
-	ping   func(ctx context.Context, host string) (*reply, error)
+	ping   pingFunc
 	log    *slog.Logger
 
 	ctx    context.Context
@@ -56,14 +56,18 @@ type leaderFinder struct {
 	found      await.Notifier
 }
 
+// pingFunc probes a server; see Client.probe.
+type pingFunc func(ctx context.Context, host string, previous time.Duration) (*reply, error)
+
 type probeState struct {
 	isRunning bool
 	next      time.Time
 	reply     *reply // to the last probe; nil if there was none
 	err       error
+	duration  time.Duration // of the last probe; only the running probe uses it
 }
 
-func newLeaderFinder(listed []string, ping func(context.Context, string) (*reply, error), log *slog.Logger) *leaderFinder {
+func newLeaderFinder(listed []string, ping pingFunc, log *slog.Logger) *leaderFinder {
 	f := &leaderFinder{listed: listed, ping: ping, log: log, servers: make(map[string]*probeState)}
 	f.ctx, f.cancel = context.WithCancel(context.Background())
 	for _, name := range listed {
@@ -195,7 +199,9 @@ func (f *leaderFinder) probeAll() {
 }
 
 func (f *leaderFinder) probe(name string, p *probeState) {
-	r, err := f.ping(f.ctx, name)
+	started := time.Now()
+	r, err := f.ping(f.ctx, name, p.duration)
+	p.duration = time.Since(started)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	p.isRunning, p.reply, p.err = false, r, err

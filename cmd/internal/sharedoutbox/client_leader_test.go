@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
@@ -18,7 +19,7 @@ import (
 // scriptedServers is a Transport whose nodes each have a role. A node that executes a call returns its name as the ID.
 type scriptedServers struct {
 	mu       sync.Mutex
-	roles    map[string]string // "leader", "recovered", "single", "frozen", "unknown" or "follows NAME"; other nodes are down
+	roles    map[string]string // "leader", "recovered", "slow", "single", "frozen", "unknown" or "follows NAME"; other nodes are down
 	requests int
 }
 
@@ -37,6 +38,11 @@ func (s *scriptedServers) RequestReserved(ctx context.Context, node, _ string, _
 	case "leader":
 		time.Sleep(10 * time.Millisecond) // so that any other reply comes first
 		return encodeFrame(&reply{ID: node, Generation: 1}, payload{})
+	case "slow":
+		if await.Sleep(ctx, 4*time.Second) {
+			return encodeFrame(&reply{ID: node, Generation: 1}, payload{})
+		}
+		return nil, &unicast.Error{Outcome: unicast.Unknown, Err: context.Cause(ctx)}
 	case "recovered":
 		return encodeFrame(&reply{ID: node, Generation: 2}, payload{})
 	case "single":
@@ -109,6 +115,22 @@ func TestClientLeavesAFrozenLeader(t *testing.T) {
 		wantFault(t, errOf(putWithin(c, 2*time.Second)), api.CodeUnavailable, api.Unknown, "missing: b, c")
 		time.Sleep(2 * time.Second)
 		wantFault(t, errOf(putWithin(c, time.Second)), api.CodeUnavailable, api.NotDelivered, "missing: b, c")
+	})
+}
+
+// A leader answers a probe only after a commit, which takes long if all disks are slow.
+func TestClientUsesASlowLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		servers := &scriptedServers{roles: map[string]string{"a": "slow", "b": "follows a", "c": "follows a"}}
+		c := servers.client(t, "a,b,c")
+		if got, err := putWithin(c, 15*time.Second); got != "a" {
+			t.Fatalf("stored at %q, %v", got, err)
+		}
+		for range 5 {
+			if got, err := putWithin(c, 5*time.Second); got != "a" {
+				t.Errorf("stored at %q, %v", got, err)
+			}
+		}
 	})
 }
 
