@@ -92,7 +92,6 @@ spec:
           env:
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-            - {name: GOMEMLIMIT, value: 900MiB}
           ports:
             - {name: gossip, containerPort: 7946} # all traffic between nodes
             - {name: gossip-udp, containerPort: 7946, protocol: UDP} # optional

@@ -58,7 +58,6 @@ spec:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-            - {name: GOMEMLIMIT, value: 900MiB}
           ports:
             - {name: gossip, containerPort: 7946} # all traffic between nodes
             - {name: gossip-udp, containerPort: 7946, protocol: UDP} # optional
@@ -78,7 +77,7 @@ spec:
             timeoutSeconds: 5
           resources:
             requests: {cpu: 100m, memory: 128Mi}
-            limits: {memory: 1Gi}
+            limits: {memory: 1Gi} # a server of a replicated outbox needs 2Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
