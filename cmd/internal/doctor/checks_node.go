@@ -110,9 +110,10 @@ func fullLimits(e *evidence) (found []Finding) {
 					"switch to a map with a maximum age, as in --map NEW:24h"
 				show = "map"
 			case l.Name == "result_bytes":
-				do = "At the limit, the oldest results are evicted early. Return smaller results, or shorten the agent's --keep-results"
+				do = "At the limit, the receiver with the most results loses its oldest early. Return smaller results, or shorten the agent's --keep-results"
 			case l.Name == "idempotency_key_bytes":
 				do = "Near the limit, messages with new keys are rejected. Keys expire after an hour, so use fewer or shorter keys, especially in bulk imports"
+				show = "info --json"
 			case l.Name == "leaves":
 				do = "Add members, or raise --max-leaves"
 			case strings.HasPrefix(l.Name, "dead_letter"):
