@@ -99,8 +99,10 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 		code, why, next = api.CodeUnreachable, "this agent is shutting down", api.Advise("restart it with %s", api.Command("agent"))
 	case errors.As(err, &damaged):
 		code, why, next = api.CodeStorage, damaged.Error(), api.Advise("remove it with %s, or restart the outbox's agent if that fails", api.Command("outbox rm"))
-		if id == "" {
+		if id == "" && errors.As(err, &store) {
 			next = api.Advise("restart the outbox's agent, which then repairs the file or reports how to replace it")
+		} else if id == "" { // one record, such as an idempotency key, which a restart does not repair
+			next = api.Advise("see the agent's log for details")
 		}
 	case errors.As(err, &store):
 		code, why, next = api.CodeStorage, store.Error(), api.Advise("check the disk and the agent's log")
