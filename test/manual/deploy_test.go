@@ -104,8 +104,8 @@ func (p pod) container(name string) string {
 // exec runs a command with the variables of a container.
 func (p pod) exec(container string, command ...string) *harness.Process {
 	var env []string
-	for _, variable := range captures(p.t, `name: (\w+, value: [^}]+)`, p.container(container)) {
-		env = append(env, strings.Replace(variable, ", value: ", "=", 1))
+	for _, variable := range regexp.MustCompile(`name: (\w+), value: ([^}]+)`).FindAllStringSubmatch(p.container(container), -1) {
+		env = append(env, variable[1]+"="+variable[2])
 	}
 	return p.Start("env", append(env, command...)...)
 }
