@@ -192,13 +192,16 @@ type InboxStats struct {
 	Damaged                uint64 // damaged items found on disk
 
 	// Disabled explains why the Inbox rejects all calls and includes the file's path. Remedy tells the
-	// operator how to fix it. Both are empty unless the file is unusable, or was replaced or truncated while
-	// open.
+	// operator how to fix it. Disabled is empty unless the file is unusable, or was replaced or truncated
+	// while open.
 	Disabled, Remedy string
 
 	// WriteError is the error from the latest write. It is empty if that write succeeded or if Disabled is
 	// set. While writes are failing, a test write is made at least every 30 seconds, so the error clears once
 	// its cause is fixed.
+	//
+	// If a read or write has found that the file's structure is damaged, WriteError reports that damage until
+	// the Inbox is reopened, and Remedy is set. Calls that do not use the damaged part may still succeed.
 	WriteError string
 }
 
