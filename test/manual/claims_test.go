@@ -336,7 +336,7 @@ var securityClaims = map[string][]string{
 	},
 	"Shared outbox": {
 		"outbox.TestWorkerAuthorizesHostAndOrigin", "cmd/internal/sharedoutbox.TestHostAppliesThePolicyToEveryCall",
-		"cmd/internal/replica.TestOnlyServersReachRaft",
+		"cmd/internal/replica.TestOnlyServersReachRaft", "status.TestWorkerTrustsThePeersOfItsListedServers",
 	},
 	"Disks": {
 		"cmd/parley.TestDataDirectories",
