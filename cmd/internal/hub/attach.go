@@ -196,7 +196,8 @@ func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Ba
 	if r.err != nil {
 		r.reply = nil
 	}
-	if l.drain != nil && isUnreported(a) { // a supervisor such as systemd signals the commands along with their listener
+	// A supervisor such as systemd signals the commands along with their listener, or with the agent that runs them.
+	if (l.drain != nil || h.state >= stopping) && isUnreported(a) {
 		r.cutoff = byShutdown
 	}
 	if d.msg.pending == nil {

@@ -101,6 +101,7 @@ func TestJobThatItsListenerDoesNotFinish(t *testing.T) {
 			return func(l *listener) { w.Answer(l.listenerID, 1, api.Answer{Err: text}) }
 		}
 		timeOut := func(*listener) { time.Sleep(time.Minute + time.Second) }
+		stopAgent := func(*listener) { w.Drain() }
 		killed := answer(wiretext.NoResult + "signal: terminated")
 		for _, c := range []struct {
 			name  string
@@ -116,6 +117,7 @@ func TestJobThatItsListenerDoesNotFinish(t *testing.T) {
 			{"error while draining", []func(*listener){drain, answer("no good")}, "failure"},
 			{"timeout", []func(*listener){timeOut, answer("canceled")}, "unreported failure"},
 			{"shutdown after a timeout", []func(*listener){timeOut, drain, abort}, "unreported failure"},
+			{"command killed while the agent stops", []func(*listener){stopAgent, killed}, "interruption"}, // must be last
 		} {
 			l := w.worker(c.name, c.name)
 			result := w.bring("@g", c.name, storedID(1, 0))
