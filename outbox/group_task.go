@@ -418,6 +418,8 @@ func (t *task) awaitResult() codec.OutboxResult {
 		case errors.Is(err, unicast.ErrBusy):
 			since = time.Time{}
 			t.sleep(silent.Next())
+		case t.o.isRejectedServer(err) && t.canLeaveRejectingMember():
+			return codec.OutboxResult{State: codec.AttemptLost, Text: "it rejects the request for the result: " + rejectionOf(err)}
 		case t.o.isRejectedServer(err):
 			since = time.Time{}
 			t.setProblem(t.describeRejectedQuery(err))
@@ -489,5 +491,7 @@ func (o *Outbox) queryResult(ctx context.Context, limit time.Duration, at *attem
 // canGiveUp reports whether anything is gained by giving up a silent member. If no other member
 // is in sight, this node may be the one that is cut off.
 func (t *task) canGiveUp() bool {
-	return t.at.once || t.at.expires > 0 && t.at.expires <= t.o.clock.now() || t.hasMemberBeside(t.at.member)
+	return t.at.once || t.hasExpired() || t.hasMemberBeside(t.at.member)
 }
+
+func (t *task) hasExpired() bool { return t.at.expires > 0 && t.at.expires <= t.o.clock.now() }

@@ -32,9 +32,22 @@ func (o *Outbox) isRejectedServer(err error) bool {
 	return err != nil && o.isShared() && (errors.Is(err, unicast.ErrForbidden) || delivery.IsServerRejection(err))
 }
 
+// canLeaveRejectingMember reports whether to stop waiting for a result that the member withholds. A member that has
+// restarted no longer runs the job, and may never accept this server again. A job with Once still waits, because it
+// could only become a dead letter.
+func (t *task) canLeaveRejectingMember() bool {
+	assigned, current := t.at.query.Instance, t.o.instanceOf(t.at.member)
+	hasRestarted := assigned != 0 && current != 0 && current != assigned
+	return t.hasExpired() || hasRestarted && !t.at.once
+}
+
 func (t *task) describeRejectedQuery(err error) string {
+	return fmt.Sprintf("%s has the job, but rejects the request of %s for its result: %s", t.at.member, t.o.name, rejectionOf(err))
+}
+
+func rejectionOf(err error) string {
 	if failure, ok := errors.AsType[*unicast.Error](err); ok {
 		err = failure.Err
 	}
-	return fmt.Sprintf("%s has the job, but rejects the request of %s for its result: %s", t.at.member, t.o.name, delivery.RejectionText(err))
+	return delivery.RejectionText(err)
 }

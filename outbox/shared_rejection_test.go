@@ -119,3 +119,33 @@ func TestJobWaitsForTheOnlyWorkerThatAllowsItsOrigin(t *testing.T) {
 		f.wantStateAfter(5*time.Minute, outbox.JobDone, "", ids...)
 	})
 }
+
+func TestJobLeavesAWorkerThatRestartsWithoutTheServer(t *testing.T) {
+	onSecuredFarm(t, func(t *testing.T, f *farm) {
+		const policy = "node:* outbox job\n"
+		f.workerWithPolicy("w1", policy)
+		plain := f.putFrom(webOrigin, "job", "x", outbox.Options{})
+		once := f.putFrom(webOrigin, "job", "x", outbox.Options{Once: true})
+		f.wantStateAfter(5*time.Second, outbox.JobRunning, "", plain, once)
+		f.Kill("w1")
+		withoutFlag := f.config("w1")
+		withoutFlag.Handler = unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) { return nil, nil })
+		f.Start(withoutFlag)
+		f.workerWithPolicy("w2", policy)
+
+		f.wantStateAfter(10*time.Minute, outbox.JobDone, "", plain)
+		f.wantStateAfter(0, outbox.JobWaiting, "w1 has the job, but rejects", once)
+	})
+}
+
+func TestJobExpiresWhileItsWorkerRejectsTheServer(t *testing.T) {
+	onSecuredFarm(t, func(t *testing.T, f *farm) {
+		f.workerWithPolicy("w1", "node:front outbox job\ntag:role=web outbox job\n")
+		id := f.putFrom(webOrigin, "job", "x", outbox.Options{TTL: 5 * time.Minute})
+		time.Sleep(5 * time.Second)
+		f.Kill("front")
+		f.front.Close()
+		f.hostShared(f.Start(f.config("successor")))
+		f.wantStateAfter(20*time.Minute, outbox.JobFailed, "", id)
+	})
+}
