@@ -24,7 +24,8 @@ type op struct {
 	room  int64                 // bytes that it adds beside those, or 1 if it may need some; on a full disk it holds up no other op
 	apply func(c *change) error // with an error it must have changed nothing
 
-	canWait bool // it may wait to share a commit; see store.CommitDelay
+	canWait     bool // it may wait to share a commit; see store.CommitDelay
+	outgrowsJob bool // it replaces a job with a larger result
 }
 
 // change is a write transaction in progress, and its methods implement all modifications of the file. It works on

@@ -361,7 +361,9 @@ func (t *task) commitResult(result codec.OutboxResult, apply func(*change) error
 	if result.Output != nil {
 		room = roomFor(*result.Output)
 	}
-	commit := func() error { return t.o.doOp(context.Background(), &op{room: room, canWait: t.canWait, apply: apply}) }
+	commit := func() error {
+		return t.o.doOp(context.Background(), &op{room: room, outgrowsJob: room > int64(t.size), canWait: t.canWait, apply: apply})
+	}
 	err := commit()
 	if err == nil {
 		return true

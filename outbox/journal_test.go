@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/memkv"
@@ -19,6 +20,8 @@ type FakeLog struct {
 	fault      Fault
 	stall      chan struct{}
 	appends    []int
+
+	DisksAreFull atomic.Bool
 }
 
 // Fault is the outcome of an Append.
@@ -81,7 +84,12 @@ func (j *fakeJournal) Load() (*memkv.Map, time.Duration) {
 	return j.contents.Clone(), time.Since(j.lastCommit)
 }
 
-func (*fakeJournal) Space() (forJobs, forResults int64) { return 1 << 40, 1 << 40 }
+func (j *fakeJournal) Space() (forJobs, forResults int64) {
+	if j.DisksAreFull.Load() {
+		return -1, -1
+	}
+	return 1 << 40, 1 << 40
+}
 
 func (j *fakeJournal) Append(changes memkv.WriteSet) (*memkv.Map, error) {
 	j.mu.Lock()

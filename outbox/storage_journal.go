@@ -66,10 +66,9 @@ func (c *change) isLarge() bool { return c.tx.WriteSetSize() >= commitBytes }
 
 // lacksSpaceFor reports whether p must be refused, so that the servers keep the disk space to finish the stored jobs.
 func (c *change) lacksSpaceFor(p *op) bool {
-	const smallResult = 1 << 10 // costs about as much as any other completion
 	forJobs, forResults := c.o.replicated.Space()
 	written := int64(c.tx.WriteSetSize())
-	return p.size > 0 && written+p.size > forJobs || p.room > smallResult && written > forResults
+	return p.size > 0 && written+p.size > forJobs || p.outgrowsJob && written > forResults
 }
 
 // commitReplicated commits ops in as few transactions as isLarge allows.

@@ -134,6 +134,6 @@ func (u usage) problem() problem {
 	return problem{
 		Text: fmt.Sprintf("its disk has too little space for more jobs: it has %d MiB free, and needs %d MiB so that it can still compact its log",
 			max(u.free, 0)>>20, (u.free-u.headroom()+margin)>>20+1),
-		Remedy: "free some disk space or enlarge the volume, or let the workers finish the stored jobs",
+		Remedy: "free some disk space or enlarge the volume, or let the workers finish the stored jobs; if results use the space, shorten --keep-results",
 	}
 }
