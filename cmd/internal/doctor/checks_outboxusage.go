@@ -66,7 +66,7 @@ func (e *evidence) bypassedOutbox(unset []string) (found []Finding) {
 			Result: Warn, Nodes: producers, Command: restart,
 			Title: subject(producers, "stores", "store") + " group jobs locally instead of in the shared outbox",
 			Why:   "Those jobs are lost with the local disk, other nodes cannot look them up, and one idempotency key can create several jobs.",
-			Do:    "A Go program must store shared jobs through an agent, with package `client`. Restart an agent with this flag, in addition to its others:",
+			Do:    "If the node is a Go program, store the jobs through an agent, with package `client`. If it is an agent, restart it with this flag added:",
 		})
 	}
 	if len(workers) > 0 {
@@ -74,7 +74,7 @@ func (e *evidence) bypassedOutbox(unset []string) (found []Finding) {
 			Result: Warn, Nodes: workers, Command: restart,
 			Title: subject(workers, "is a worker", "are workers") + " without --outbox-at",
 			Why:   "Any group jobs that the handlers store stay on the local disk.",
-			Do:    "In a Go program, set `InboxConfig.OutboxAt`. Restart an agent with this flag, in addition to its others:",
+			Do:    "If the worker is a Go program, set `InboxConfig.OutboxAt`. If it is an agent, restart it with this flag added:",
 		}
 		if hasCertificates(e) {
 			f.Why = "A secured worker without the flag rejects all jobs from the shared outbox, which then wait for another worker."
@@ -86,7 +86,7 @@ func (e *evidence) bypassedOutbox(unset []string) (found []Finding) {
 			Result: Note, Nodes: idle, Command: restart,
 			Title: "The shared outbox is not used by " + names(idle),
 			Why:   "Group jobs that are stored there would stay on the local disk, and other nodes could not look them up.",
-			Do:    "Before such an agent stores or handles group jobs, restart it with this flag, in addition to its others:",
+			Do:    "Before such an agent stores or handles group jobs, restart it with this flag added:",
 		})
 	}
 	return found
