@@ -81,9 +81,13 @@ func Open(dir string, sync SyncFunc) (*Store, error) {
 func newStore(dir string, contents Contents, sync SyncFunc) (*Store, error) {
 	s := &Store{dir: dir, sync: sync, contents: contents}
 	s.healthy, s.fail = context.WithCancelCause(context.Background())
+	original, _ := os.Stat(filepath.Join(dir, logName))
 	err := s.rewriteLog(contents.entries, contents.snapshot)
 	if fsutil.IsFull(err) && contents.tail.isUsable {
-		err = s.reopenLog(contents.tail)
+		// If only the directory's sync has failed, the copy has replaced the file that the tail describes.
+		if current, _ := os.Stat(filepath.Join(dir, logName)); os.SameFile(original, current) {
+			err = s.reopenLog(contents.tail)
+		}
 	}
 	if err != nil {
 		return nil, err
