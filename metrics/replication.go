@@ -27,7 +27,7 @@ func (c *collector) addReplication(node *parley.Node) {
 	term := c.gauge("parley_replication_term", "Raft's election term, which grows with every change of leader.")
 	tolerance := c.gauge("parley_replication_failure_tolerance", "Further servers that can fail without stopping the replicated outbox.")
 	problem := c.gauge("parley_replication_problem", "1 if this server of the replicated outbox needs an operator.")
-	syncTime := c.gauge("parley_replication_sync_seconds", "Recent average duration of a sync of this server's log of the replicated outbox.")
+	syncTime := c.gauge("parley_replication_sync_seconds", "Recent average duration of a sync of this server's log of the replicated outbox; 0 if it has no log.")
 	servers := c.gauge("parley_replication_servers", "Servers of the replicated outbox, by the state in which this server sees them.", "state")
 	c.add(func(ch sink) {
 		s := friend.Of(node.Status).Replication()
@@ -39,9 +39,7 @@ func (c *collector) addReplication(node *parley.Node) {
 		term(ch, float64(s.Term))
 		tolerance(ch, float64(s.FailureTolerance))
 		problem(ch, oneIf(s.Server(node.Name()).Problem != ""))
-		if own := s.Server(node.Name()); own.SyncTime > 0 {
-			syncTime(ch, own.SyncTime.Seconds())
-		}
+		syncTime(ch, s.Server(node.Name()).SyncTime.Seconds())
 		counts := make(map[replication.State]float64)
 		for _, server := range s.Servers {
 			counts[server.State]++
