@@ -240,7 +240,7 @@ func (c *change) endAttempt(id ID, at *attempt, result codec.OutboxResult) (agai
 	}
 	a.member = ""
 	if !at.unavailable || !a.doubtful { // a crash or timeout explains more than a busy member does
-		a.text = at.member + ": " + result.Text
+		a.text = at.member + ": " + c.fitErrorText(result.Text)
 	}
 	if result.State == codec.AttemptFailed && result.Note == codec.NoteNever {
 		c.giveUp(s, a, Failed, "its handler rejected it permanently at "+a.text)

@@ -362,7 +362,7 @@ func (t *task) commitResult(result codec.OutboxResult, apply func(*change) error
 		room = roomFor(*result.Output)
 	}
 	commit := func() error {
-		return t.o.doOp(context.Background(), &op{room: room, outgrowsJob: room > int64(t.size), canWait: t.canWait, apply: apply})
+		return t.o.doOp(context.Background(), &op{room: room, outgrowsJob: room > int64(t.size+jobGrowth), canWait: t.canWait, apply: apply})
 	}
 	err := commit()
 	if err == nil {

@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"sync"
@@ -22,6 +23,7 @@ type FakeLog struct {
 	appends    []int
 
 	DisksAreFull atomic.Bool
+	Capacity     atomic.Int64 // of the disks, in bytes; 0 means unlimited
 }
 
 // Fault is the outcome of an Append.
@@ -84,11 +86,19 @@ func (j *fakeJournal) Load() (*memkv.Map, time.Duration) {
 	return j.contents.Clone(), time.Since(j.lastCommit)
 }
 
-func (j *fakeJournal) Space() (forJobs, forResults int64) {
+func (j *fakeJournal) Space(growth int64) (forJobs, forResults int64) {
 	if j.DisksAreFull.Load() {
 		return -1, -1
 	}
-	return 1 << 40, 1 << 40
+	free := cmp.Or(j.Capacity.Load(), 1<<40) - j.Size() - growth
+	return free, free
+}
+
+// Size returns the size of the committed contents.
+func (l *FakeLog) Size() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.contents.Size()
 }
 
 func (j *fakeJournal) Append(changes memkv.WriteSet) (*memkv.Map, error) {

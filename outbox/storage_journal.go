@@ -2,6 +2,7 @@ package outbox
 
 import (
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -64,11 +65,32 @@ func (c *change) loadReplicated(idle time.Duration) (err error) {
 // records that it moves, and a large log entry blocks replication.
 func (c *change) isLarge() bool { return c.tx.WriteSetSize() >= commitBytes }
 
+// jobGrowth is the disk space that is set aside for each unfinished job. It covers the job's assignment with a shortened
+// error, its dead letter, or a small result.
+const jobGrowth = 256
+
+func (c *change) space() (forJobs, forResults int64) {
+	return c.o.replicated.Space(jobGrowth * int64(c.pending+c.delayed))
+}
+
 // lacksSpaceFor reports whether p must be refused, so that the servers keep the disk space to finish the stored jobs.
 func (c *change) lacksSpaceFor(p *op) bool {
-	forJobs, forResults := c.o.replicated.Space()
+	forJobs, forResults := c.space()
 	written := int64(c.tx.WriteSetSize())
 	return p.size > 0 && written+p.size > forJobs || p.outgrowsJob && written > forResults
+}
+
+// fitErrorText shortens the error of an attempt while the servers are short of disk space. A failure cannot wait for
+// space as a result does, because the job must be retried, and the errors of a large backlog could fill the disks.
+func (c *change) fitErrorText(text string) string {
+	const shortText = 48
+	if len(text) <= shortText || !c.o.isReplicated() {
+		return text
+	}
+	if forJobs, _ := c.space(); forJobs > int64(c.tx.WriteSetSize()+len(text)) {
+		return text
+	}
+	return strings.ToValidUTF8(text[:shortText], "") + "..."
 }
 
 // commitReplicated commits ops in as few transactions as isLarge allows.

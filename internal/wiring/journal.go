@@ -19,8 +19,8 @@ type Journal interface {
 	Append(changes memkv.WriteSet) (*memkv.Map, error)
 
 	// Space returns the bytes of new jobs, and of results, for which a majority of the servers has disk space. Either may
-	// be negative. A call must not overlap Append.
-	Space() (forJobs, forResults int64)
+	// be negative. growth is set aside for the stored jobs. A call must not overlap Append.
+	Space(growth int64) (forJobs, forResults int64)
 }
 
 // ErrNotAppended means that a Journal rejected the changes before any server stored them.

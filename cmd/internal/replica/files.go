@@ -120,14 +120,16 @@ func (v *view) capacity() int64 {
 }
 
 // Space implements wiring.Journal. Results may use a part of the reserve.
-func (j *journal) Space() (forJobs, forResults int64) {
+func (j *journal) Space(growth int64) (forJobs, forResults int64) {
+	j.growth.Store(growth)
 	size := j.latest.contents.Size()
-	forJobs = j.capacity.Load() - size
+	forJobs = j.capacity.Load() - size - growth
 	return forJobs, forJobs + reserve(size)/4
 }
 
-func (u usage) problem() problem {
-	const margin = 2 << 20 // for about one more MiB of jobs
+// problem reports a disk that is about to refuse jobs. growth is set aside for the stored jobs.
+func (u usage) problem(growth int64) problem {
+	margin := (growth + 1<<20) * 17 / 8 // see capacity
 	if u.headroom() >= margin {
 		return problem{}
 	}

@@ -125,6 +125,20 @@ func TestLargeResultsWaitForDiskSpace(t *testing.T) {
 	})
 }
 
+func TestEveryServerCountsTheSpaceThatIsSetAsideForJobs(t *testing.T) {
+	withJobs(t, func(_ *testing.T, l *lab) {
+		l.resizeDisks(smallDisk, "a", "b", "c")
+		leader, followers := l.awaitHealthy()
+		l.eventually("the followers know the leader's figure", func() bool {
+			growth := l.servers[leader].report().Growth
+			return growth > 0 && l.servers[followers[0]].report().Growth == growth && l.servers[followers[1]].report().Growth == growth
+		})
+	})
+	if u := (usage{free: smallDisk}); u.problem(0) != (problem{}) || u.problem(u.capacity()) == (problem{}) {
+		t.Errorf("the problem is %q without growth, and %q at the limit", u.problem(0), u.problem(u.capacity()))
+	}
+}
+
 func TestOneSmallDiskRefusesNoJob(t *testing.T) {
 	for _, role := range []string{"leader", "follower"} {
 		t.Run(role, func(t *testing.T) {

@@ -25,6 +25,7 @@ type journal struct {
 	latest    *state
 	maxIdle   time.Duration
 	capacity  *atomic.Int64
+	growth    *atomic.Int64
 }
 
 func (j *journal) Load() (*memkv.Map, time.Duration) {
@@ -70,7 +71,10 @@ func (v *voter) startLeading(term uint64, maxIdle time.Duration) {
 	v.leadership = &leadership{term: term, stop: stop, abort: abort, done: done}
 	go func() {
 		defer close(done)
-		j := &journal{raft: v.raft, term: term, leading: leading, committed: make(chan *state, 1), maxIdle: maxIdle, capacity: &v.capacity}
+		j := &journal{
+			raft: v.raft, term: term, leading: leading, committed: make(chan *state, 1), maxIdle: maxIdle,
+			capacity: &v.capacity, growth: &v.growth,
+		}
 		err := v.lead(serving, j)
 		if err != nil && leading.Err() == nil {
 			v.fail(fmt.Errorf("cannot open the outbox: %w", err))

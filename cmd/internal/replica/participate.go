@@ -64,6 +64,9 @@ func (s *Server) vote(store *raftstore.Store) (next func() error, err error) {
 			voters = now
 			s.cfg.Logger.Info("the outbox has these voters", "voters", voters)
 		}
+		if leader := view.leader(); leader != nil && leader.Voter != v.id {
+			v.growth.Store(leader.Growth)
+		}
 		if p := v.diskProblem(); p != (problem{}) {
 			s.quiet.Warn("this outbox server has a problem", "problem", p.Text, "remedy", p.Remedy)
 		}

@@ -39,6 +39,7 @@ type report struct {
 	Applied   uint64        `json:"applied,omitempty"`
 	IsServing bool          `json:"serving,omitempty"`
 	Capacity  int64         `json:"capacity,omitempty"` // see usage.capacity; 0 if unknown
+	Growth    int64         `json:"growth,omitempty"`   // see voter.growth
 
 	// Witnessed is what it remembers of the server that asked for the report.
 	Witnessed witness `json:"witnessed,omitzero"`
@@ -98,6 +99,7 @@ func (s *Server) report() *report {
 	if v := local.voter; v != nil && v.running.Err() == nil {
 		_, r.Leader = v.raft.LeaderWithID()
 		r.Members, r.Term, r.Applied = v.members(), v.raft.CurrentTerm(), v.raft.AppliedIndex()
+		r.Growth = v.growth.Load()
 		r.IsServing = r.isLeader() && v.isServing.Load()
 		r.Capacity, r.Problem = v.usage().capacity(), cmp.Or(r.Problem, v.diskProblem())
 	}
@@ -110,7 +112,7 @@ func (v *voter) diskProblem() problem {
 	if limit := v.cfg.maxSyncTime(); u.SyncTime > limit {
 		return slowDiskProblem(u.SyncTime, limit)
 	}
-	return u.problem()
+	return u.problem(v.growth.Load())
 }
 
 func idleTime(store *raftstore.Store) time.Duration {

@@ -47,6 +47,7 @@ type voter struct {
 
 	budget   atomic.Int64 // the free disk space plus the size of the files
 	capacity atomic.Int64 // of a majority; see view.capacity
+	growth   atomic.Int64 // the space that the leader sets aside for the stored jobs
 }
 
 func startVoter(cfg *Config, store *raftstore.Store, quiet *ratelog.Log) (*voter, error) {

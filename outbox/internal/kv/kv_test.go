@@ -24,7 +24,7 @@ type journal struct {
 
 func (j *journal) Load() (*memkv.Map, time.Duration) { return j.contents.Clone(), 0 }
 
-func (*journal) Space() (forJobs, forResults int64) { return 0, 0 }
+func (*journal) Space(int64) (forJobs, forResults int64) { return 0, 0 }
 
 func (j *journal) Append(changes memkv.WriteSet) (*memkv.Map, error) {
 	err := errors.Join(j.onAppend(), j.contents.Apply(changes))

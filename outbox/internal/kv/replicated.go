@@ -63,7 +63,7 @@ func (r *Replicated) Update(fn func(Tx) error) error {
 }
 
 // Space is wiring.Journal.Space. It belongs to the writer.
-func (r *Replicated) Space() (forJobs, forResults int64) { return r.journal.Space() }
+func (r *Replicated) Space(growth int64) (forJobs, forResults int64) { return r.journal.Space(growth) }
 
 // Close makes all later transactions fail with store.ErrClosed.
 func (r *Replicated) Close() { r.committed.Store(nil) }
