@@ -33,12 +33,12 @@ func (o *Outbox) isRejectedServer(err error) bool {
 }
 
 // canLeaveRejectingMember reports whether to stop waiting for a result that the member withholds. A member that has
-// restarted no longer runs the job, and may never accept this server again. A job with Once still waits, because it
-// could only become a dead letter.
+// restarted no longer runs the job, and may never accept this server again. A job with Once still waits until it
+// expires, because it could only become a dead letter.
 func (t *task) canLeaveRejectingMember() bool {
 	assigned, current := t.at.query.Instance, t.o.instanceOf(t.at.member)
 	hasRestarted := assigned != 0 && current != 0 && current != assigned
-	return t.hasExpired() || hasRestarted && !t.at.once
+	return hasRestarted && (!t.at.once || t.hasExpired())
 }
 
 func (t *task) describeRejectedQuery(err error) string {

@@ -138,14 +138,16 @@ func TestJobLeavesAWorkerThatRestartsWithoutTheServer(t *testing.T) {
 	})
 }
 
-func TestJobExpiresWhileItsWorkerRejectsTheServer(t *testing.T) {
+func TestRunningJobOutlastsItsTTLWhileItsWorkerRejectsTheServer(t *testing.T) {
 	onSecuredFarm(t, func(t *testing.T, f *farm) {
-		f.workerWithPolicy("w1", "node:front outbox job\ntag:role=web outbox job\n")
+		worker := f.workerWithPolicy("w1", "node:front outbox job\ntag:role=web outbox job\n")
 		id := f.putFrom(webOrigin, "job", "x", outbox.Options{TTL: 5 * time.Minute})
 		time.Sleep(5 * time.Second)
 		f.Kill("front")
 		f.front.Close()
 		f.hostShared(f.Start(f.config("successor")))
-		f.wantStateAfter(20*time.Minute, outbox.JobFailed, "", id)
+		f.wantStateAfter(20*time.Minute, outbox.JobWaiting, "rejects the request of successor", id)
+		f.setPolicy(worker, "node:* outbox job\n")
+		f.wantStateAfter(time.Minute, outbox.JobDone, "", id)
 	})
 }
