@@ -109,6 +109,7 @@ func (a *Agent) stop() {
 		return
 	}
 	defer close(a.done)
+	a.hub.ExpectShutdown()
 	grace := a.grace()
 	ctx, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()

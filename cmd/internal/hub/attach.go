@@ -197,7 +197,7 @@ func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Ba
 		r.reply = nil
 	}
 	// A supervisor such as systemd signals the commands along with their listener, or with the agent that runs them.
-	if (l.drain != nil || h.state >= stopping) && isUnreported(a) {
+	if (l.drain != nil || h.isShuttingDown) && isUnreported(a) {
 		r.cutoff = byShutdown
 	}
 	if d.msg.pending == nil {

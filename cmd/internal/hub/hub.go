@@ -31,16 +31,17 @@ type Hub struct {
 	groups []string // that the agent itself has entered
 
 	// Whoever changes a listener or a message under mu releases it by unlock.
-	mu       sync.Mutex
-	state    state
-	memory   *budget.Budget
-	roster   roster
-	bySecret map[string]*listener // those that can be resumed; see resume.go
-	strays   map[string]string    // by ID, the secret of the lost remote client that may still run a job
-	isolated map[string]*listener // by ID, the listener that is reserved for a job; see isolation.go
-	output   output
-	held     []string // groups of Hold, once for each holder
-	patterns []string // that listeners have had, the latest last
+	mu             sync.Mutex
+	state          state
+	isShuttingDown bool // see ExpectShutdown
+	memory         *budget.Budget
+	roster         roster
+	bySecret       map[string]*listener // those that can be resumed; see resume.go
+	strays         map[string]string    // by ID, the secret of the lost remote client that may still run a job
+	isolated       map[string]*listener // by ID, the listener that is reserved for a job; see isolation.go
+	output         output
+	held           []string // groups of Hold, once for each holder
+	patterns       []string // that listeners have had, the latest last
 
 	arrivals uint64         // numbers the messages
 	turns    uint64         // numbers the assignments
@@ -172,6 +173,14 @@ func (h *Hub) followPresenceLocked(l *listener) {
 	}
 	h.watchAbsence(l)
 	h.rerouteLocked(l.matches)
+}
+
+// ExpectShutdown records that the agent has been told to stop, which may be some time before Drain. A stored job whose
+// command is killed from now on counts as interrupted.
+func (h *Hub) ExpectShutdown() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.isShuttingDown = true
 }
 
 // Drain rejects further messages of outboxes. Their senders keep them, so they need not delay the end of the agent.

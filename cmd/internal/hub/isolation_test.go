@@ -101,7 +101,7 @@ func TestJobThatItsListenerDoesNotFinish(t *testing.T) {
 			return func(l *listener) { w.Answer(l.listenerID, 1, api.Answer{Err: text}) }
 		}
 		timeOut := func(*listener) { time.Sleep(time.Minute + time.Second) }
-		stopAgent := func(*listener) { w.Drain() }
+		stopAgent := func(*listener) { w.ExpectShutdown() }
 		killed := answer(wiretext.NoResult + "signal: terminated")
 		for _, c := range []struct {
 			name  string
