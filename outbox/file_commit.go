@@ -25,7 +25,7 @@ type op struct {
 	apply func(c *change) error // with an error it must have changed nothing
 
 	canWait     bool // it may wait to share a commit; see store.CommitDelay
-	outgrowsJob bool // it replaces a job with a result that exceeds the job and its jobGrowth
+	outgrowsJob bool // it stores a result that is larger than the job plus jobGrowth
 }
 
 // change is a write transaction in progress, and its methods implement all modifications of the file. It works on

@@ -91,7 +91,7 @@ func (j *fakeJournal) Space(growth int64) (forJobs, forResults int64) {
 		return -1, -1
 	}
 	free := cmp.Or(j.Capacity.Load(), 1<<40) - j.Size() - growth
-	return free, free
+	return free, free + j.Capacity.Load()/8
 }
 
 // Size returns the size of the committed contents.

@@ -77,7 +77,11 @@ func (c *change) space() (forJobs, forResults int64) {
 func (c *change) lacksSpaceFor(p *op) bool {
 	forJobs, forResults := c.space()
 	written := int64(c.tx.WriteSetSize())
-	return p.size > 0 && written+p.size > forJobs || p.outgrowsJob && written > forResults
+	if p.size > 0 {
+		return written+p.size > forJobs
+	}
+	// Results always get their part of the reserve, so a result waits only if there are others that can expire.
+	return p.outgrowsJob && written > forResults && c.resultsSize >= forResults-forJobs
 }
 
 // fitErrorText shortens the error of an attempt while the servers are short of disk space. A failure cannot wait for
@@ -109,6 +113,7 @@ func (o *Outbox) commitReplicated(ops []*op) {
 				}
 				p.Err = p.apply(c)
 			}
+			c.space() // so that the journal reports the growth of the jobs that are left
 			return nil
 		})
 		o.finish(part, err)

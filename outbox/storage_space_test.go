@@ -82,3 +82,17 @@ func TestFailingJobsStayWithinTheDisksCapacity(t *testing.T) {
 		}
 	})
 }
+
+func TestFirstResultDoesNotWaitForSpaceThatIsOnlySetAside(t *testing.T) {
+	onServers(t, func(_ *testing.T, s *servers) {
+		first := s.store("x", outbox.Options{Result: true})
+		for range 100 {
+			s.putFrom("web1", "unserved", "x", outbox.Options{At: time.Now().Add(time.Hour)})
+		}
+		s.log.Capacity.Store(s.log.Size())
+		cfg := s.config("w1")
+		cfg.Handler = unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) { return make([]byte, 900), nil })
+		s.enter(cfg)
+		s.expectAfter(time.Minute, first, outbox.JobDone)
+	})
+}

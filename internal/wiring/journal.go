@@ -19,7 +19,8 @@ type Journal interface {
 	Append(changes memkv.WriteSet) (*memkv.Map, error)
 
 	// Space returns the bytes of new jobs, and of results, for which a majority of the servers has disk space. Either may
-	// be negative. growth is set aside for the stored jobs. A call must not overlap Append.
+	// be negative. growth is set aside for the stored jobs, and the servers use the latest value to report a lack of
+	// space. A call must not overlap Append.
 	Space(growth int64) (forJobs, forResults int64)
 }
 

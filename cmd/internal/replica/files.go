@@ -129,7 +129,8 @@ func (j *journal) Space(growth int64) (forJobs, forResults int64) {
 
 // problem reports a disk that is about to refuse jobs. growth is set aside for the stored jobs.
 func (u usage) problem(growth int64) problem {
-	margin := (growth + 1<<20) * 17 / 8 // see capacity
+	// There must be space for the growth and one MiB of new jobs. Each byte needs 17/8 on disk; see capacity.
+	margin := (growth + 1<<20) * 17 / 8
 	if u.headroom() >= margin {
 		return problem{}
 	}
