@@ -199,6 +199,7 @@ func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
 
 	finish := t.send(claim)
 	o.tasks.Go(func() { // not in the mailbox's goroutine, since the mailbox may close first
+		await.GrowStack()
 		finish()
 		t.end()
 		endIsolation()

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
@@ -171,6 +172,7 @@ func (l *link) handleAsync(handle handler, frame []byte, header int, own bool) {
 		frame = slices.Clone(frame)
 	}
 	l.handlers.Go(func() {
+		await.GrowStack()
 		charged := size
 		defer func() { l.releaseRequest(charged) }()
 		if waits && !slots.acquire(l) {

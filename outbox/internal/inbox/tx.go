@@ -12,6 +12,7 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -178,6 +179,7 @@ func callWithTx(tx *Tx, fn func(*Tx) error) <-chan error {
 // and passes the result to then.
 func goWithTx(tx *Tx, fn func(*Tx) error, then func(error)) {
 	go func() {
+		await.GrowStack()
 		err := errors.New("the handler exited its goroutine")
 		defer func() {
 			if v := recover(); v != nil {
