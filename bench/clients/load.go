@@ -2,10 +2,15 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"log"
+	"os/signal"
 	"slices"
 	"strconv"
+	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/parley-mesh/parley/bench/internal/figures"
@@ -14,90 +19,83 @@ import (
 
 // The roles of the Go client program. load.py has the same ones, with the same arguments.
 
-// runService answers each request with its body. Arguments: protocol, address.
+// runService answers each request with its body, until SIGTERM. Arguments: protocol, address.
 func runService(args []string) {
-	c := dial(args[0], args[1])
-	c.serve()
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	connect(args[0], args[1]).serveEcho()
 	fmt.Println("ready")
-	for {
-		c.answer(c.next())
-	}
+	<-ctx.Done()
 }
 
-// runCaller keeps requests outstanding. Arguments: protocol, address, receiver, size, seconds, outstanding.
+// runCaller makes requests from concurrent goroutines. Arguments: protocol, address, receiver, size, seconds, callers.
 func runCaller(args []string) {
-	c, to, body, span := dial(args[0], args[1]), args[2], bodyOf(args[3]), secondsOf(args[4])
-	outstanding := rig.Must(strconv.Atoi(args[5]))
+	c, to, body, span := connect(args[0], args[1]), args[2], bodyOf(args[3]), secondsOf(args[4])
+	callers := rig.Must(strconv.Atoi(args[5]))
+	request := func() { expectBody(c.request(to, body), body) }
 	c.awaitService(to)
-	warm, _ := call(c, to, body, outstanding, span)
+	warm := repeat(callers, span, request)
+	if callers == 1 {
+		var times figures.Series
+		count := repeat(1, span, func() {
+			begun := time.Now()
+			request()
+			times = append(times, float64(time.Since(begun))/1e3)
+		})
+		fmt.Println(warm+count, times.Median())
+		return
+	}
 	begun := time.Now()
-	count, times := call(c, to, body, outstanding, span)
-	figure := float64(count) / time.Since(begun).Seconds()
-	if outstanding == 1 {
-		figure = times.Median()
-	}
-	fmt.Println(warm+count, figure)
-}
-
-// call returns the number of requests, and the microseconds of each if they were lone.
-func call(c client, to string, body []byte, outstanding int, span time.Duration) (sent int, times figures.Series) {
-	last := time.Now()
-	end := last.Add(span)
-	for ; sent < outstanding; sent++ {
-		c.request(sent, to, body)
-	}
-	for answered := 0; answered < sent; answered++ {
-		if _, reply := c.next(); !bytes.Equal(reply, body) {
-			log.Fatalf("a wrong reply: %.100q", reply)
-		}
-		now := time.Now()
-		if outstanding == 1 {
-			times, last = append(times, float64(now.Sub(last))/1e3), now
-		}
-		if now.Before(end) {
-			c.request(sent, to, body)
-			sent++
-		}
-	}
-	return sent, times
+	count := repeat(callers, span, request)
+	fmt.Println(warm+count, float64(count)/time.Since(begun).Seconds())
 }
 
 // runPublisher counts the messages that arrive. Arguments: protocol, the publisher's address, the subscriber's, size, seconds.
 func runPublisher(args []string) {
-	publisher, subscriber, body, span := dial(args[0], args[1]), dial(args[0], args[2]), bodyOf(args[3]), secondsOf(args[4])
-	subscriber.subscribe()
-	warm := flood(publisher, subscriber, body, span)
+	publisher, subscriber, body, span := connect(args[0], args[1]), connect(args[0], args[2]), bodyOf(args[3]), secondsOf(args[4])
+	inFlight := make(chan struct{}, min(8192, 2<<20/len(body))) // few enough that neither system drops a message
+	var arriving sync.WaitGroup
+	subscriber.subscribe(func(got []byte) {
+		expectBody(got, body)
+		<-inFlight
+		arriving.Done()
+	})
+	flood := func() int64 {
+		defer arriving.Wait()
+		return repeat(manyCallers, span, func() {
+			inFlight <- struct{}{}
+			arriving.Add(1)
+			publisher.publish(body)
+		})
+	}
+	warm := flood()
 	begun := time.Now()
-	count := flood(publisher, subscriber, body, span)
+	count := flood()
 	fmt.Println(warm+count, float64(count)/time.Since(begun).Seconds())
 }
 
-func flood(publisher, subscriber client, body []byte, span time.Duration) (count int) {
-	burst := min(1024, 256<<10/len(body))
-	underWay := make(chan struct{}, 7) // one more is being received
-	go func() {
-		defer close(underWay)
-		for end := time.Now().Add(span); time.Now().Before(end); {
-			underWay <- struct{}{}
-			for range burst {
-				publisher.publish(body)
+// repeat makes each of the callers call f until span has passed, and at least once. It returns the number of calls.
+func repeat(callers int, span time.Duration, f func()) int64 {
+	var total atomic.Int64
+	var running sync.WaitGroup
+	end := time.Now().Add(span)
+	for range callers {
+		running.Go(func() {
+			var calls int64
+			for ; calls == 0 || time.Until(end) > 0; calls++ {
+				f()
 			}
-			publisher.flush()
-		}
-	}()
-	for range underWay {
-		for range burst {
-			seq, got := subscriber.next()
-			if !bytes.Equal(got, body) {
-				log.Fatalf("a wrong message: %.100q", got)
-			}
-			if len(seq) > 0 {
-				subscriber.answer(seq, nil)
-			}
-		}
-		count += burst
+			total.Add(calls)
+		})
 	}
-	return count
+	running.Wait()
+	return total.Load()
+}
+
+func expectBody(got, want []byte) {
+	if !bytes.Equal(got, want) {
+		log.Fatalf("wrong body: %.100q", got)
+	}
 }
 
 func bodyOf(size string) []byte {

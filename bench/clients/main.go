@@ -1,16 +1,18 @@
-// Command clients measures programs that talk to their agents over the client protocol, beside programs that talk
-// to NATS servers. It prints Markdown.
+// Command clients compares Parley's Go and Python clients with those of NATS. It prints Markdown.
 //
 // Every agent, server and program is a process of its own on this machine. A caller or publisher uses the first agent
 // or server, and the echo service or subscriber the second. Programs reach agents by their unix sockets, and NATS
 // by TCP on loopback, its only way. "Secured" agents have identities, so they speak TLS to each other.
 //
-// The Go program is one minimal client with the frames of either protocol. In Python, Parley has its client
-// from clients/python, and NATS has nats-py.
+// The Go programs use package client and nats.go. The Python programs use clients/python and nats-py.
 //
 //   - Lone request: the median time of one request after another.
 //   - By name, by group: requests a second with 64 outstanding. NATS has a subject, and a queue group.
 //   - Publishes, pushes: messages a second that reach one receiver. At most 8,192 or 2 MiB are under way, so none is dropped.
+//     Package client confirms every publish, so 64 goroutines publish, and with nats.go each calls Publish and then Flush.
+//     Neither Python client waits for a confirmation.
+//
+// A second table has the CPU time of the Go requests, for secured agents and for one NATS server.
 //
 // With -options it prints another table: the CPU time of secured agents for a message with a header or an option,
 // as a multiple of that for a plain one.
@@ -66,6 +68,7 @@ func main() {
 
 // runRole runs this program as one of its own children, if role names one.
 func runRole(role string, args []string) bool {
+	defer startProfile()()
 	switch role {
 	case "serve":
 		runService(args)

@@ -5,8 +5,10 @@ import (
 	"os"
 	"os/exec"
 	"strconv"
+	"syscall"
 	"time"
 
+	"github.com/parley-mesh/parley/bench/internal/figures"
 	"github.com/parley-mesh/parley/bench/internal/rig"
 )
 
@@ -20,11 +22,10 @@ func (l load) command(r *rig.Rig, args ...string) *exec.Cmd {
 
 // measureRound takes each row once. An echo service runs while its language has the turn.
 func measureRound(r *rig.Rig, rows []*row, running []*servers, duration time.Duration) {
-	var services []*rig.Process
 	for i, row := range rows {
 		if i == 0 || rows[i-1].load.language != row.load.language {
-			stopServices(services)
-			services = startServices(r, row.load, running)
+			stopServices(running)
+			startServices(r, row.load, running)
 		}
 		for _, s := range running {
 			if s.protocol == "parley" || row.test.existsInNATS() {
@@ -32,22 +33,26 @@ func measureRound(r *rig.Rig, rows []*row, running []*servers, duration time.Dur
 			}
 		}
 	}
-	stopServices(services)
+	stopServices(running)
 }
 
-func startServices(r *rig.Rig, l load, running []*servers) (services []*rig.Process) {
+func startServices(r *rig.Rig, l load, running []*servers) {
 	for _, s := range running {
-		service := r.Start(l.command(r, "serve", s.protocol, s.serviceAddr))
-		service.AwaitOutput("ready")
-		services = append(services, service)
+		cmd := l.command(r, "serve", s.protocol, s.serviceAddr)
+		requestProfile(cmd, s.system.String()+".service")
+		s.service = r.Start(cmd)
+		s.service.AwaitOutput("ready")
 	}
 	time.Sleep(time.Second) // for the news of the services to reach the other agent or server
-	return services
 }
 
-func stopServices(services []*rig.Process) {
-	for _, service := range services {
-		service.Stop()
+func stopServices(running []*servers) {
+	for _, s := range running {
+		if s.service != nil {
+			s.service.Signal(syscall.SIGTERM) // lets the service write its profile
+			<-s.service.Exited()
+			s.service = nil
+		}
 	}
 }
 
@@ -61,12 +66,28 @@ func measure(r *rig.Rig, row *row, s *servers, duration time.Duration) {
 	} else {
 		args = append(args, s.serviceAddr, size, seconds, row.test.option)
 	}
-	before := rig.Sum(s.processes, (*rig.Process).CPU)
-	out := rig.Run(row.load.command(r, args...))
-	used := rig.Sum(s.processes, (*rig.Process).CPU) - before
+	cmd := row.load.command(r, args...)
+	requestProfile(cmd, s.system.String()+"."+row.name)
+	before := s.readCPU()
+	out := rig.Run(cmd)
+	after := s.readCPU()
 
 	var messages, figure float64
 	rig.Must(fmt.Sscan(out, &messages, &figure))
 	row.figure[s.system] = append(row.figure[s.system], figure)
-	row.cpu[s.system] = append(row.cpu[s.system], used.Seconds()*1e6/messages)
+	record := func(series *[systemCount]figures.Series, used time.Duration) {
+		series[s.system] = append(series[s.system], used.Seconds()*1e6/messages)
+	}
+	caller := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+	record(&row.cpu, after.servers-before.servers)
+	record(&row.callerCPU, caller)
+	record(&row.firstServerCPU, after.firstServer-before.firstServer)
+	record(&row.totalCPU, caller+after.servers-before.servers+after.service-before.service)
+}
+
+// cpuTimes is the CPU time that the long-running processes of a system have used.
+type cpuTimes struct{ firstServer, servers, service time.Duration }
+
+func (s *servers) readCPU() cpuTimes {
+	return cpuTimes{s.processes[0].CPU(), rig.Sum(s.processes, (*rig.Process).CPU), s.service.CPU()}
 }

@@ -27,7 +27,8 @@ type servers struct {
 	system                  system
 	protocol                string // "parley" or "nats"
 	callerAddr, serviceAddr string
-	processes               []*rig.Process
+	processes               []*rig.Process // the caller's agent or server is first
+	service                 *rig.Process   // the current echo service
 }
 
 func (s system) start(r *rig.Rig) *servers {
@@ -40,13 +41,13 @@ func (s system) start(r *rig.Rig) *servers {
 		return startTwoNATS(r)
 	}
 	addr, _ := rig.FreeAddr()
-	return &servers{oneNATS, "nats", addr, addr, []*rig.Process{r.StartNATS(addr, "", nil)}}
+	return &servers{system: oneNATS, protocol: "nats", callerAddr: addr, serviceAddr: addr, processes: []*rig.Process{r.StartNATS(addr, "", nil)}}
 }
 
 func (s system) startAgents(cluster *rig.Cluster) *servers {
 	a := cluster.StartAgent(rig.AgentConfig{Name: "a"})
 	b := cluster.StartAgent(rig.AgentConfig{Name: serviceNode})
-	return &servers{s, "parley", a.Socket, b.Socket, []*rig.Process{a.Process, b.Process}}
+	return &servers{system: s, protocol: "parley", callerAddr: a.Socket, serviceAddr: b.Socket, processes: []*rig.Process{a.Process, b.Process}}
 }
 
 func startTwoNATS(r *rig.Rig) *servers {
@@ -57,5 +58,5 @@ func startTwoNATS(r *rig.Rig) *servers {
 	routeAddr, _ := rig.FreeAddr()
 	b := r.StartNATS(serviceAddr, rig.NATSCluster(routeAddr, seed), nil)
 	b.AwaitOutput("Route connection created")
-	return &servers{twoNATS, "nats", callerAddr, serviceAddr, []*rig.Process{a, b}}
+	return &servers{system: twoNATS, protocol: "nats", callerAddr: callerAddr, serviceAddr: serviceAddr, processes: []*rig.Process{a, b}}
 }

@@ -34,10 +34,12 @@ type test struct {
 	option      string // of each message, as load.py names it; empty for none
 }
 
+const manyCallers = 64
+
 var (
 	loneRequests  = test{role: "request", to: serviceNode, outstanding: 1}
-	requests      = test{role: "request", to: serviceNode, outstanding: 64}
-	groupRequests = test{role: "request", to: serviceGroup, outstanding: 64}
+	requests      = test{role: "request", to: serviceNode, outstanding: manyCallers}
+	groupRequests = test{role: "request", to: serviceGroup, outstanding: manyCallers}
 	publishes     = test{role: "publish"}
 	pushes        = test{role: "push"}
 	copiedPushes  = test{role: "push-copy"}
@@ -60,7 +62,12 @@ type row struct {
 	base        *row // the plain message that it is compared with, or nil
 
 	figure [systemCount]figures.Series // µs for a lone request, and otherwise messages a second
-	cpu    [systemCount]figures.Series // µs of the agents or servers for each message
+
+	// CPU time for each message, in µs.
+	cpu            [systemCount]figures.Series // of the agents or servers
+	callerCPU      [systemCount]figures.Series // of the program that sends
+	firstServerCPU [systemCount]figures.Series // of that program's agent or server
+	totalCPU       [systemCount]figures.Series // of all processes
 }
 
 func (r *row) String() string { return r.name }
@@ -91,7 +98,7 @@ func plainTable() table {
 
 func printPlain(rows []*row) {
 	figures.PrintHead(2, "client", "measurement", "two agents", "secured agents", "two NATS servers", "one NATS server",
-		"ratio", "ratio, secured", "ratio of CPU")
+		"ratio", "ratio, secured", "ratio of CPU", "secured / one server")
 	for i, r := range rows {
 		cells := []string{"", r.title}
 		if i == 0 || rows[i-1].load != r.load {
@@ -104,7 +111,37 @@ func printPlain(rows []*row) {
 			r.figure[agents].Over(r.figure[twoNATS]).RatioAndRange(),
 			r.figure[securedAgents].Over(r.figure[twoNATS]).Ratio(),
 			r.cpu[agents].Over(r.cpu[twoNATS]).Ratio(),
+			r.figure[securedAgents].Over(r.figure[oneNATS]).RatioAndRange(),
 		)...)
+	}
+	printRequestCPU(rows)
+}
+
+// printRequestCPU compares the CPU time of concurrent Go requests through secured agents and through one NATS server.
+func printRequestCPU(rows []*row) {
+	rows = slices.DeleteFunc(slices.Clone(rows), func(r *row) bool { return r.load.language != "Go" || r.test.outstanding != manyCallers })
+	if len(rows) == 0 {
+		return
+	}
+	figures.PrintHead(2, "CPU per request, µs", "to", "caller + its agent", "caller + NATS server", "ratio",
+		"all four processes", "all three with NATS", "ratio")
+	for _, r := range rows {
+		cells := []string{r.load.title, "a node"}
+		if r.test.to == serviceGroup {
+			cells[1] = "a group"
+		}
+		var sums [systemCount]figures.Series
+		for _, s := range []system{securedAgents, oneNATS} {
+			sums[s] = r.callerCPU[s].Plus(r.firstServerCPU[s])
+			cell := ""
+			if len(sums[s]) > 0 {
+				cell = r.callerCPU[s].Figure() + " + " + r.firstServerCPU[s].Figure()
+			}
+			cells = append(cells, cell)
+		}
+		ours, theirs := r.totalCPU[securedAgents], r.totalCPU[oneNATS]
+		figures.PrintRow(append(cells, sums[securedAgents].Over(sums[oneNATS]).RatioAndRange(),
+			ours.Figure(), theirs.Figure(), ours.Over(theirs).RatioAndRange())...)
 	}
 }
 

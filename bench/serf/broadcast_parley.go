@@ -8,11 +8,9 @@ import (
 	"github.com/parley-mesh/parley/client"
 )
 
-// parleyBroadcaster receives through package client. It sends through the client protocol, because package client
-// makes an HTTP request for each call, which would limit the rate.
+// parleyBroadcaster sends and receives through package client.
 type parleyBroadcaster struct {
 	*parleyCluster
-	conns    []*agentConn
 	reliable bool
 }
 
@@ -23,21 +21,20 @@ func startParleyBroadcaster(r *rig.Rig, receive receiveFunc, reliable bool) broa
 			receive(node, m.Body)
 			return nil, nil
 		}, client.Slots(64)))
-		b.conns = append(b.conns, dialAgent(b.sockets[node]))
 	}
 	time.Sleep(*settle)
 	return b
 }
 
 func (b *parleyBroadcaster) broadcast(sender int, body []byte) error {
-	return b.conns[sender].broadcast(body, b.reliable)
+	var options []client.CallOption
+	if !b.reliable {
+		options = append(options, client.BestEffort())
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), max(time.Millisecond, *drain))
+	defer cancel()
+	_, err := b.clients[sender].Broadcast(ctx, broadcastTopic, body, options...)
+	return err
 }
 
 func (b *parleyBroadcaster) network() []rig.Host { return b.hosts }
-
-func (b *parleyBroadcaster) close() {
-	for _, conn := range b.conns {
-		conn.close()
-	}
-	b.parleyCluster.close()
-}

@@ -14,7 +14,6 @@ type parleyCluster struct {
 	processes []*rig.Process
 	clients   []*client.Client
 	hosts     []rig.Host
-	sockets   []string
 }
 
 func startParley(r *rig.Rig) *parleyCluster {
@@ -30,7 +29,7 @@ func startParley(r *rig.Rig) *parleyCluster {
 		local := rig.Must(client.New(client.Config{Socket: agent.Socket}))
 		rig.Must(local.Listen(ctx, "echo", func(_ context.Context, m client.Message) ([]byte, error) { return m.Body, nil }))
 		c.processes, c.clients = append(c.processes, agent.Process), append(c.clients, local)
-		c.hosts, c.sockets = append(c.hosts, host), append(c.sockets, agent.Socket)
+		c.hosts = append(c.hosts, host)
 	}
 	for _, local := range c.clients {
 		rig.Await("Parley's member list", func() bool { return len(rig.Must(local.Members(ctx))) == *nodes })

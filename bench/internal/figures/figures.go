@@ -31,6 +31,14 @@ func (s Series) Over(other Series) (ratios Series) {
 	return ratios
 }
 
+// Plus returns the sum of s and other, round by round.
+func (s Series) Plus(other Series) (sums Series) {
+	for round := range min(len(s), len(other)) {
+		sums = append(sums, s[round]+other[round])
+	}
+	return sums
+}
+
 // Figure returns the median as [Format] prints it.
 func (s Series) Figure() string {
 	if len(s) == 0 {
