@@ -80,7 +80,7 @@ func New(cfg Config) (*Client, error) {
 	}
 	if path != "" {
 		if _, err := socket.Choose(path, ""); err != nil {
-			return nil, usage("the path %s is too long for a Unix socket", path)
+			return nil, publicError(context.Background(), inGoWords(err))
 		}
 	}
 	if cfg.Timeout < 0 {

@@ -1,6 +1,7 @@
 package socket
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -163,8 +164,8 @@ func Agents() (found []Found, err error) {
 // else that of the only agent. Agents in Dir take precedence. Every error is a *Fault.
 func Choose(path, agent string) (string, error) {
 	if path != "" {
-		if err := checkLength(path); err != nil {
-			return "", api.NewFault(api.CodeUsage, "", err.Error(), err)
+		if err := cmp.Or(checkNotURL(path), checkLength(path)); err != nil {
+			return "", err
 		}
 		return path, nil
 	}

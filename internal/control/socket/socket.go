@@ -53,11 +53,8 @@ func Listen(path string) (*Socket, error) { return ListenFor(path, nil) }
 // ListenFor is Listen for a socket that the members of group may use too, unless that is nil.
 // The files beside the socket stay closed to them.
 func ListenFor(path string, group *Group) (*Socket, error) {
-	path, err := filepath.Abs(path)
+	path, err := absolutePath(path)
 	if err != nil {
-		return nil, fmt.Errorf("control socket: %w", err)
-	}
-	if err := checkLength(path); err != nil {
 		return nil, err
 	}
 	dir := filepath.Dir(path)
@@ -73,15 +70,6 @@ func ListenFor(path string, group *Group) (*Socket, error) {
 		return nil, err
 	}
 	return s, nil
-}
-
-// CheckPath returns the error that Listen would return for a path that is too long.
-func CheckPath(path string) error {
-	path, err := filepath.Abs(path)
-	if err != nil {
-		return fmt.Errorf("control socket: %w", err)
-	}
-	return checkLength(path)
 }
 
 // Current returns the path at which the socket is reachable now. It differs from Path
@@ -272,18 +260,6 @@ func removeFile(path string) error {
 // isSocket allows for Windows, which reports a socket as an irregular file.
 func isSocket(info fs.FileInfo) bool {
 	return info.Mode()&fs.ModeSocket != 0 || runtime.GOOS == "windows" && info.Mode()&fs.ModeIrregular != 0
-}
-
-// checkLength rejects a path that the kernel would truncate.
-func checkLength(path string) error {
-	limit := 107
-	if runtime.GOOS != "linux" && runtime.GOOS != "windows" {
-		limit = 103
-	}
-	if len(path) > limit {
-		return fmt.Errorf("control socket: the path %s is %d bytes, and the limit for a Unix socket is %d; choose a shorter path with --socket", path, len(path), limit)
-	}
-	return nil
 }
 
 // writeToken replaces path with a new file that only its owner can read.

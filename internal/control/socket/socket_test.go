@@ -172,6 +172,31 @@ func TestPathTooLong(t *testing.T) {
 	}
 }
 
+func TestURLIsRejected(t *testing.T) {
+	t.Chdir(sockettest.ShortDir(t))
+	const remote = "reaches only a local agent"
+	for url, want := range map[string]string{
+		"http://host:1234":                       remote,
+		"HTTPS://user:secret@host":               remote,
+		"ws://host/v1/ws?ticket=secret":          remote,
+		"wss://host/" + strings.Repeat("x", 200): remote,
+		"tcp://host:1234":                        remote,
+		"unix:///run/parley/a.sock":              `remove "unix://"`,
+	} {
+		_, chooseErr := Choose(url, "")
+		_, listenErr := Listen(url)
+		for _, err := range []error{chooseErr, listenErr, CheckPath(url)} {
+			f, ok := errors.AsType[*api.Fault](err)
+			if !ok || f.Code != api.CodeUsage || !strings.Contains(f.Error(), want) || strings.Contains(f.Error(), "secret") {
+				t.Errorf("%s: got %v, want a usage error with %q", url, err, want)
+			}
+		}
+	}
+	if _, err := Choose("/odd/http://a.sock", ""); err != nil {
+		t.Errorf("a path that contains a scheme: %v", err)
+	}
+}
+
 func TestDirOfAnotherUser(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("Windows has no modes")
