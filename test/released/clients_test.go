@@ -4,6 +4,7 @@ package released
 
 import (
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,17 +12,20 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/control/frame"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// The clients of a release pass their own tests against today's agent. Their tests of reading start no agent.
+// The clients of a release pass their own tests against today's agent. The long form runs all tests of the clients since 0.5.
 func TestReleasedClients(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	eachReleaseSince(t, v03, func(t *testing.T, r release) {
 		clients := filepath.Join(r.source(t), "clients")
 		python, javascript := []string{"test_messages", "test_faults", "test_programs"}, []string{"messages.test.js", "faults.test.js"}
-		switch { // only the new features, to keep the gate short
+		switch { // the gate runs only the new features, to keep it short
+		case r.version >= v05 && testwait.Long():
+			python, javascript = []string{"discover"}, nil
 		case r.version >= v05:
 			python, javascript = []string{"test_queries.Queries"}, []string{"--test-name-pattern=^requestAll$", "queries.test.js"}
 		case r.version >= v04:
@@ -30,21 +34,41 @@ func TestReleasedClients(t *testing.T) {
 		t.Run("python", func(t *testing.T) {
 			m := clientMachine(t, "python3", filepath.Join(clients, "python", "tests"))
 			m.Env = append(m.Env, "PYTHONPATH="+filepath.Join(clients, "python", "src"), "PYTHONDONTWRITEBYTECODE=1")
+			if python[0] == "discover" && exec.Command("python3", "-c", "import gevent, gunicorn").Run() != nil {
+				t.Log("omitting test_processes.py, which needs gevent and gunicorn")
+				check(t, os.Remove(filepath.Join(m.Dir, "test_processes.py")))
+			}
 			passes(t, m, "python3", append([]string{"-m", "unittest"}, python...)...)
 		})
 		t.Run("javascript", func(t *testing.T) {
 			m := clientMachine(t, "node", filepath.Join(clients, "js", "test"))
 			check(t, os.CopyFS(filepath.Join(m.Dir, "node_modules", "parley-mesh"), os.DirFS(filepath.Join(clients, "js"))))
 			check(t, os.WriteFile(filepath.Join(m.Dir, "package.json"), []byte(`{"type": "module"}`), 0o600))
+			if javascript == nil {
+				javascript = matches(t, m.Dir, "*.test.js")
+			}
 			passes(t, m, "node", append([]string{"--test"}, javascript...)...)
 		})
 	})
+}
+
+// matches returns the names of the files in dir that match a pattern.
+func matches(t *testing.T, dir, pattern string) []string {
+	names, err := fs.Glob(os.DirFS(dir), pattern)
+	if len(names) == 0 {
+		t.Fatalf("no file in %s matches %s: %v", dir, pattern, err)
+	}
+	return names
 }
 
 // adaptations correct what the released tests assume about an agent, but their clients do not.
 var adaptations = strings.NewReplacer(
 	// A proxy imitates an old agent by replacing the protocol version in the agent's greeting.
 	`b'"version":5'`, fmt.Sprintf(`b'"version":%d'`, frame.Version),
+	`b'"version":6'`, fmt.Sprintf(`b'"version":%d'`, frame.Version),
+
+	// A job is now isolated after its second crash, not its first.
+	`self.start(CRASHING, "first").wait(LIMIT)`, `for _ in range(2): self.start(CRASHING, "first").wait(LIMIT)`,
 
 	// An outbox no longer numbers its messages from 1, so that a restored outbox reuses no ID.
 	`self.assertEqual((await storing).id, "away/1")`, `self.assertRegex((await storing).id, r"^away/\d+$")`,
@@ -60,7 +84,7 @@ func clientMachine(t *testing.T, interpreter, tests string) *harness.Machine {
 	m := harness.NewMachine(t)
 	m.Env = append(m.Env, "PARLEY_TEST_PROGRAM="+harness.Build(t))
 	check(t, os.CopyFS(m.Dir, os.DirFS(tests)))
-	for _, name := range []string{"test_faults.py", "test_maps.py", "faults.test.js"} {
+	for _, name := range []string{"test_bad_jobs.py", "test_faults.py", "test_maps.py", "faults.test.js"} {
 		if text, err := os.ReadFile(filepath.Join(m.Dir, name)); err == nil {
 			check(t, os.WriteFile(filepath.Join(m.Dir, name), []byte(adaptations.Replace(string(text))), 0o600))
 		}

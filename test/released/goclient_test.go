@@ -4,11 +4,18 @@ package released
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/client"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -40,6 +47,40 @@ func TestReleasedGoClient(t *testing.T) {
 	})
 }
 
+// The Go client of a release passes its own tests against today's agent.
+func TestReleasedGoClientPassesItsTests(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachReleaseSince(t, v05, func(t *testing.T, r release) {
+		source, program := r.source(t), strconv.Quote(harness.Build(t))
+		overlay := writeOverlay(t, source, []edit{
+			{"test/tools/harness/main.go", `BuildProgram(t, "cmd/parley")`, program},
+			{"client/main_test.go", `"go", "run", "../cmd/parley"`, program},
+		})
+		tool(t, source, "go", "test", "-overlay", overlay, "-tags", "integration", "-vet=off", "-count=1", "./client")
+	})
+}
+
+// edit replaces text in a file.
+type edit struct{ file, old, new string }
+
+// writeOverlay returns a file for the go command's flag -overlay, which applies one edit to each of some files in source.
+func writeOverlay(t *testing.T, source string, edits []edit) string {
+	dir, replacements := t.TempDir(), make(map[string]string)
+	for i, e := range edits {
+		text := string(readFile(t, source, e.file))
+		contains(t, text, e.old)
+		edited := filepath.Join(dir, strconv.Itoa(i))
+		check(t, os.WriteFile(edited, []byte(strings.ReplaceAll(text, e.old, e.new)), 0o600))
+		replacements[filepath.Join(source, e.file)] = edited
+	}
+	overlay, err := json.Marshal(map[string]any{"Replace": replacements})
+	check(t, err)
+	path := filepath.Join(dir, "overlay.json")
+	check(t, os.WriteFile(path, overlay, 0o600))
+	return path
+}
+
 // Today's Go client works with the agent of a release, and resumes when that agent is upgraded.
 func TestGoClientWithReleasedAgents(t *testing.T) {
 	needHistory(t)
@@ -63,6 +104,8 @@ func TestGoClientWithReleasedAgents(t *testing.T) {
 		_, err = c.Subscribe(t.Context(), "news.*", func(context.Context, client.Message) error { return nil }, onLagged)
 		check(t, err)
 		useGoClient(t, c)
+		useJobOptions(t, c)
+		useFailingCommand(t, c, old, r.version)
 
 		old.Interrupt()
 		old.End(0)
@@ -140,4 +183,179 @@ func useGoClient(t *testing.T, c *client.Client) {
 	check(t, flags.Delete(ctx, "k"))
 	_, found, err := flags.Get(ctx, "k")
 	expect("get", !found && err == nil, err)
+}
+
+// useJobOptions needs the listener of TestGoClientWithReleasedAgents.
+func useJobOptions(t *testing.T, c *client.Client) {
+	ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
+	defer cancel()
+	for key, postpone := range map[string]client.CallOption{"delay": client.Delay(time.Hour), "at": client.At(time.Now().Add(time.Hour))} {
+		options := []client.CallOption{
+			postpone, client.Key(key), client.KeepResult(), client.Attempts(2), client.TTL(2 * time.Hour), client.Header("h", "y"), client.Force(),
+		}
+		id, err := c.Put(ctx, "@g", "t", []byte("x"), options...)
+		check(t, err)
+		if again, err := c.Put(ctx, "@g", "t", []byte("x"), options...); again != id {
+			t.Errorf("%s: the same key stored %q and %q: %v", key, id, again, err)
+		}
+		if job, err := c.Job(ctx, id); job.State != client.JobDelayed || time.Until(job.At) < time.Hour/2 {
+			t.Errorf("%s: the job is %+v: %v", key, job, err)
+		}
+		_, err = c.RetryJob(ctx, id)
+		check(t, err)
+		if result, err := c.JobResult(ctx, id); string(result) != "xy" {
+			t.Errorf("%s: the result is %q: %v", key, result, err)
+		}
+	}
+
+	id, err := c.Put(ctx, "@g", "t", []byte("bad"), client.Once(), client.KeepResult())
+	check(t, err)
+	if _, err := c.JobResult(ctx, id); !errors.Is(err, client.ErrJobFailed) {
+		t.Errorf("the result of a failed job has the error %v", err)
+	}
+	if _, err := c.Job(ctx, "never/1"); !errors.Is(err, client.ErrNotFound) {
+		t.Errorf("an unknown job has the error %v", err)
+	}
+}
+
+// useFailingCommand checks the exit code and the output of a command, which agents report since 0.5.
+func useFailingCommand(t *testing.T, c *client.Client, a *harness.Agent, v version) {
+	command := a.Parley("listen", "--topic", "fails", "--exec", "printf out; exit 3")
+	defer command.Kill()
+	_, err := c.Request(t.Context(), "a", "fails", nil, client.Wait())
+	failure, ok := errors.AsType[*client.Error](err)
+	if !ok || !errors.Is(err, client.ErrHandlerFailed) {
+		t.Fatalf("a failing command has the error %v", err)
+	}
+	if v >= v05 && (failure.ExitCode != 3 || string(failure.Output) != "out") {
+		t.Errorf("a failing command has the exit code %d and the output %q", failure.ExitCode, failure.Output)
+	}
+}
+
+// The calls that have no reply travel between two of today's Go clients, through two agents of a release.
+func TestGoClientDeliversThroughReleasedAgents(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachReleaseSince(t, v04, deliverBetweenGoClients)
+}
+
+func deliverBetweenGoClients(t *testing.T, r release) {
+	m := harness.NewMachine(t)
+	m.Program = r.build(t)
+	a := m.Agent("a")
+	m.Agent("b", "--join", a.Addr)
+	a.WaitStatus("alive", "b")
+	ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
+	defer cancel()
+	c, peer, received := newClient(t, m, "a"), newClient(t, m, "b"), make(chan string, 10)
+	receive := func(_ context.Context, m client.Message) error {
+		received <- m.Kind + " " + string(m.Body)
+		return nil
+	}
+	_, err := peer.Listen(ctx, "direct", func(ctx context.Context, m client.Message) ([]byte, error) { return nil, receive(ctx, m) })
+	check(t, err)
+	_, err = peer.Subscribe(ctx, "published", receive)
+	check(t, err)
+	expect := func(want string, err error) {
+		t.Helper()
+		check(t, err)
+		if got := testwait.Receive(t, want, received); got != want {
+			t.Errorf("received %q, want %q", got, want)
+		}
+	}
+
+	var node string
+	expect("send 1", c.Send(ctx, "b", "direct", []byte("1"), client.Wait(), client.Key("k"), client.ReportNode(&node)))
+	expect("push 2", c.Push(ctx, "b", "direct", []byte("2")))
+	receipt, err := c.Broadcast(ctx, "direct", []byte("3"))
+	expect("broadcast 3", err)
+	if node != "b" || !slices.Equal(receipt.Handled, []string{"b"}) {
+		t.Errorf("%q has handled the send, and %q the broadcast", node, receipt.Handled)
+	}
+	_, err = c.Broadcast(ctx, "direct", []byte("4"), client.BestEffort())
+	expect("broadcast 4", err)
+	_, err = c.Publish(ctx, "published", []byte("5"))
+	expect("publish 5", err)
+}
+
+// While the agent of a release restarts gracefully under load, today's Go client reports true outcomes.
+func TestGoClientThroughRestartsOfReleasedAgents(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	eachReleaseSince(t, v04, func(t *testing.T, r release) {
+		m := harness.NewMachine(t)
+		m.Program = r.build(t)
+		flags := []string{"--data-dir", "data", "--grace", testwait.Limit.String()}
+		a := m.Agent("a", flags...)
+		c, worker := newClient(t, m, "a"), newClient(t, m, "a")
+		var mu sync.Mutex
+		runs, results, successes := make(map[string]int), make(map[string]error), 0
+		_, err := worker.Listen(t.Context(), "t", func(_ context.Context, m client.Message) ([]byte, error) {
+			mu.Lock()
+			defer mu.Unlock()
+			runs[string(m.Body)]++
+			return nil, nil
+		}, client.InGroup("@g"), client.Slots(16))
+		check(t, err)
+
+		loading, stopLoad := context.WithCancel(t.Context())
+		var callers sync.WaitGroup
+		defer callers.Wait()
+		defer stopLoad()
+		for caller := range 12 {
+			kind := []string{"request", "store", "keyed store"}[caller%3]
+			callers.Go(func() {
+				for n := 0; loading.Err() == nil; n++ {
+					name := fmt.Sprintf("%s %d.%d", kind, caller, n)
+					err := callOfKind(t.Context(), c, kind, name)
+					mu.Lock()
+					if results[name] = err; err == nil && kind != "request" {
+						successes++
+					}
+					mu.Unlock()
+				}
+			})
+		}
+		for round := range 4 {
+			if round > 0 {
+				a.Interrupt()
+				a.End(0)
+				a = m.Agent("a", flags...)
+			}
+			testwait.For(t, "further stores succeed", func() bool {
+				mu.Lock()
+				defer mu.Unlock()
+				if successes < 50 {
+					return false
+				}
+				successes = 0
+				return true
+			})
+		}
+		stopLoad()
+		callers.Wait()
+		testwait.For(t, "the outbox is empty", harness.Paced(func() bool { return a.Parley("outbox", "ls", "--json").End(0) == "" }))
+		check(t, worker.Shutdown(t.Context()))
+
+		for name, err := range results {
+			isTrue := err == nil && runs[name] == 1 ||
+				errors.Is(err, client.ErrNotDelivered) && runs[name] == 0 ||
+				errors.Is(err, client.ErrUnknownOutcome) && runs[name] <= 1
+			if !isTrue || err != nil && strings.HasPrefix(name, "keyed") {
+				t.Errorf("%s ran %d times, with the error %v", name, runs[name], err)
+			}
+		}
+	})
+}
+
+func callOfKind(ctx context.Context, c *client.Client, kind, name string) (err error) {
+	switch kind {
+	case "request":
+		_, err = c.Request(ctx, "@g", "t", []byte(name), client.Wait())
+	case "store":
+		_, err = c.Put(ctx, "@g", "t", []byte(name))
+	case "keyed store":
+		_, err = c.Put(ctx, "@g", "t", []byte(name), client.Key(name))
+	}
+	return err
 }
