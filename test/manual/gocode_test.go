@@ -22,7 +22,7 @@ var (
 
 	goSources = []string{
 		"example_*_test.go", "client/example_test.go", "parleytest/billing_test.go", "examples/hello/main.go", "examples/embed/tracing/tracing.go",
-		"examples/web/web.go", "examples/grpc/client.go", "examples/raft/transport.go",
+		"examples/web/web.go", "examples/grpc/client.go", "examples/raft/transport.go", "test/manual/goclient/guide_test.go",
 	}
 
 	goCodeOrOutput = regexp.MustCompile("(?s)```go\n(.*?)```|prints:\n\n```text\n(.*?)```")
