@@ -72,7 +72,7 @@ func TestNoParameterTravelsInAContext(t *testing.T) {
 			"wiring.jobSlotKey":   "passes through outbox.Mailbox, whose signatures are released",
 			"wiring.queryKey":     "passes through unicast.Handler, whose signature is released",
 			"netconn.routeKey":    "net/http passes only the context to a dial function",
-			"server.rightsKey":    "net/http passes only the context from a connection to its requests",
+			"server.callerKey":    "net/http passes only the context from a connection to its requests",
 			"mlnet.limitKey":      "is the context's own deadline, which can be extended",
 			"timeout.contextKey":  "is the context's own deadline, which can be paused",
 		},

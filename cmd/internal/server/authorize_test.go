@@ -37,7 +37,7 @@ func TestGroupAgainstEveryRoute(t *testing.T) {
 			t.Errorf("%s %s must be in one of this test's lists", rt.method, name)
 			continue
 		}
-		gone, cancel := context.WithCancel(withRights(t.Context(), rights.Program))
+		gone, cancel := context.WithCancel(context.WithValue(t.Context(), callerKey{}, localCaller{rights: rights.Program}))
 		cancel() // streams end at once
 		w, agent := httptest.NewRecorder(), &apitest.Scripted{}
 		srv := &Server{base: &base{agent: agent, log: slog.New(slog.DiscardHandler)}}

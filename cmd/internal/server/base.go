@@ -21,9 +21,12 @@ type base struct {
 	closing chan struct{}      // closed when Close begins
 	serving sync.WaitGroup
 
-	sessions  sync.WaitGroup // at the control socket
-	abandoned budget         // for messages with a key whose callers have gone
-	waits     budget         // for the calls that wait for a job
+	sessions    sync.WaitGroup // at the control socket
+	localBodies *bodyQueue     // for the messages at the control socket
+	unread      budget         // for the responses that are being written there
+	resultTurns chan struct{}  // a semaphore; see respondInTurn
+	abandoned   budget         // for messages with a key whose callers have gone
+	waits       budget         // for the calls that wait for a job
 }
 
 func newBase(h http.Handler, a Backend, log *slog.Logger, lim limits, headerBytes int) *base {
@@ -39,6 +42,7 @@ func newBase(h http.Handler, a Backend, log *slog.Logger, lim limits, headerByte
 	}
 	return &base{
 		agent: a, log: log, limits: lim, http: server, ctx: ctx, stop: cancel, closing: make(chan struct{}),
+		localBodies: newBodyQueue(lim.bodies), unread: budget{left: lim.unread}, resultTurns: make(chan struct{}, maxResultTurns),
 		abandoned: budget{left: lim.abandoned}, waits: budget{left: lim.waits},
 	}
 }

@@ -1,14 +1,13 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
-	"io"
 	"iter"
 	"net/http"
 	"net/url"
-	"os"
 	"runtime/debug"
 	"strconv"
 	"time"
@@ -24,7 +23,8 @@ const (
 // apiCall is one request at the control socket or the gateway.
 type apiCall struct {
 	*base
-	gateway *HTTPServer // nil at the control socket
+	gateway *HTTPServer  // nil at the control socket
+	surplus *surplusConn // nil unless file descriptors are short at the control socket
 	w       http.ResponseWriter
 	r       *http.Request
 
@@ -32,8 +32,9 @@ type apiCall struct {
 	route  route
 	params url.Values // from path, query and headers
 	args
-	body   []byte // of a message
-	status int    // of a successful response
+	body        []byte // of a message
+	releaseBody func() // see dropBody
+	status      int    // of a successful response
 
 	ticketUse *ticketUse // if a ticket has authenticated the call
 	resumable bool       // the client may have that ticket's pass
@@ -52,20 +53,12 @@ func (c *apiCall) run() (err error) {
 	if err := c.parse(); err != nil {
 		return err
 	}
-	if err := c.authorize(); err != nil {
+	if err := cmp.Or(c.authorize(), c.checkSurplus()); err != nil {
 		return err
 	}
 	if c.route.isMessage() {
-		body := c.r.Body
-		if c.gateway != nil {
-			charged, err := c.gateway.chargeBody(body, c.r.ContentLength)
-			if err != nil {
-				return err
-			}
-			defer charged.release()
-			body = charged
-		}
-		if err := c.readBody(body); err != nil {
+		defer c.dropBody()
+		if err := c.readMessage(); err != nil {
 			return err
 		}
 	}
@@ -85,6 +78,7 @@ func (c *apiCall) run() (err error) {
 	c.status = http.StatusOK
 	notJoined := c.agent.CheckJoined()
 	response, err := c.route.handle(c, ctx)
+	c.dropBody() // a client that is slow to read the response must not block other messages
 	if notJoined != nil && deniesReceiver(err) {
 		return notJoined
 	}
@@ -92,29 +86,6 @@ func (c *apiCall) run() (err error) {
 		return err
 	}
 	return c.respond(c.status, response)
-}
-
-// readBody reads up to MaxMessage bytes into c.body.
-func (c *apiCall) readBody(body io.ReadCloser) (err error) {
-	if size := c.r.ContentLength; size > api.MaxMessage {
-		c.stats.tooLarge.Add(1)
-		return api.TooLarge("the body", strconv.FormatInt(size, 10)+" bytes")
-	}
-	c.body, err = io.ReadAll(http.MaxBytesReader(c.w, body, api.MaxMessage))
-	switch {
-	case errors.As(err, new(*http.MaxBytesError)):
-		c.stats.tooLarge.Add(1)
-		return api.TooLarge("the body", "more")
-	case errors.Is(err, errBodiesFull):
-		return reject(api.CodeBusy, "%v", err)
-	case errors.Is(err, os.ErrDeadlineExceeded):
-		c.stats.tooSlow.Add(1)
-		return reject(api.CodeTimeout, "the body did not arrive within %v", c.limits.body).withStatus(http.StatusRequestTimeout)
-	case err != nil:
-		return usage("cannot read the body: %v", err)
-	}
-	_ = http.NewResponseController(c.w).SetReadDeadline(time.Time{}) // its expiry would cancel the call
-	return nil
 }
 
 // respond writes a []byte as it is and any other value as JSON. It flushes, because a
@@ -135,6 +106,13 @@ func (c *apiCall) respond(status int, v any) error {
 		body = append(text, '\n')
 	}
 	c.extendWriteDeadline()
+	if c.gateway == nil && len(body) > smallBody {
+		if c.unread.take(len(body)) {
+			defer c.unread.give(len(body))
+		} else { // a reply cannot wait at its sender, so a frozen client must lose it
+			c.hurryReader()
+		}
+	}
 	c.w.Header().Set("Content-Type", kind)
 	c.w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	c.w.WriteHeader(status)
@@ -146,11 +124,17 @@ func (c *apiCall) respond(status int, v any) error {
 func (c *apiCall) flush() error { return http.NewResponseController(c.w).Flush() }
 
 // extendWriteDeadline gives a client of the gateway its time to read what follows. The
-// control socket has no such limit: a command may be suspended at its terminal.
+// control socket has no such limit, because a command may be suspended at its terminal; but see hurryReader.
 func (c *apiCall) extendWriteDeadline() {
 	if c.gateway != nil {
 		_ = http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(c.limits.write))
 	}
+}
+
+// hurryReader closes the connection of a local client unless it reads the response promptly. It applies while unread
+// responses exceed their budget.
+func (c *apiCall) hurryReader() {
+	_ = http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(c.limits.unreadTime))
 }
 
 // streamLines writes each value of seq as a line of JSON, until seq ends or the client is gone.

@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/net/oswatch"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/ratelog"
 )
 
 // Server serves an Agent on its control socket.
@@ -32,30 +33,40 @@ func Serve(s *socket.Socket, a Backend, log *slog.Logger) *Server {
 func serveSocket(s *socket.Socket, a Backend, log *slog.Logger, lim limits) *Server {
 	srv := &Server{socket: s}
 	srv.base = newBase(srv, a, log, lim, maxLocalHeader)
-	srv.http.ConnContext = withCallerRights
+	srv.http.ConnContext = withCaller
 	if dir := s.ClosedDir(); dir != "" {
 		log.Warn("members of --socket-group cannot enter a parent directory of the control socket; change its mode, or choose another --socket", "directory", dir)
 	}
-	srv.accept(s.Guard(s.Listener(), log))
+	srv.acceptLocal(s.Listener())
 	srv.serving.Go(srv.keepSocket)
 	return srv
 }
 
-// rightsKey is the key of a connection's rights.Rights in its context. Package net/http gives a handler no other
-// access to the state of its connection, and Unix sockets have no distinct remote addresses to look it up by. Only
-// ServeHTTP reads the value.
-type rightsKey struct{}
-
-func withRights(ctx context.Context, r rights.Rights) context.Context {
-	return context.WithValue(ctx, rightsKey{}, r)
+func (s *Server) acceptLocal(l net.Listener) {
+	s.accept(&localListener{
+		Listener: s.socket.Guard(l, s.log), log: ratelog.NewLimited(s.log, 1, time.Minute),
+		closing: s.closing, surplus: make(chan struct{}, maxSurplus),
+	})
 }
 
-// withCallerRights gives rights to a connection that socket.Socket.Guard has admitted.
-func withCallerRights(ctx context.Context, conn net.Conn) context.Context {
+// callerKey is the key of a connection's localCaller in its context. Package net/http gives a handler no other
+// access to the state of its connection, and Unix sockets have no distinct remote addresses to look it up by. Only
+// ServeHTTP reads the value.
+type callerKey struct{}
+
+type localCaller struct {
+	rights  rights.Rights
+	surplus *surplusConn
+}
+
+// withCaller describes a connection that socket.Socket.Guard has admitted.
+func withCaller(ctx context.Context, conn net.Conn) context.Context {
+	caller := localCaller{rights: rights.Program}
 	if socket.IsOwner(conn) {
-		return withRights(ctx, rights.Owner)
+		caller.rights = rights.Owner
 	}
-	return withRights(ctx, rights.Program)
+	caller.surplus, _ = conn.(*surplusConn)
+	return context.WithValue(ctx, callerKey{}, caller)
 }
 
 // keepSocket restores the socket until Close. A logout or a cleaner of /tmp may remove it.
@@ -67,7 +78,7 @@ func (s *Server) keepSocket() {
 		l, err := s.socket.Restore()
 		if l != nil {
 			s.log.Warn("recreated the control socket, which had been removed", "socket", l.Addr().String())
-			s.accept(s.socket.Guard(l, s.log))
+			s.acceptLocal(l)
 		}
 		if err != nil && !failing {
 			s.log.Error("the control socket or its token file is missing and cannot be restored; retrying", "socket", s.socket.Path, "err", err)
@@ -96,8 +107,14 @@ func (s *Server) pause(d time.Duration, wake <-chan struct{}) bool {
 
 // ServeHTTP answers one request of a caller that the listener has authenticated.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	c := &apiCall{base: s.base, w: w, r: r}
-	c.rights, _ = r.Context().Value(rightsKey{}).(rights.Rights)
+	caller, _ := r.Context().Value(callerKey{}).(localCaller)
+	c := &apiCall{base: s.base, surplus: caller.surplus, w: w, r: r}
+	c.rights = caller.rights
+	if c.surplus != nil {
+		c.surplus.expiry.Stop()
+		w.Header().Set("Connection", "close")
+		defer c.surplus.Close() // package http would first wait for the unread body
+	}
 	var err error
 	if c.findRoute(); c.route.handle != nil {
 		err = c.run()

@@ -48,7 +48,7 @@ func FuzzRequest(f *testing.F) {
 	fuzzing.Add(f, []byte("GET /v1/outbox?dead="+strings.Repeat("\xd9", 9000)+" HTTP/1.1\r\nHost: x\r\n\r\n"))
 	a := &apitest.Scripted{}
 	routes := &Server{base: &base{agent: a, ctx: f.Context(), log: slog.New(slog.DiscardHandler)}}
-	gone, cancel := context.WithCancel(withRights(context.Background(), rights.Owner))
+	gone, cancel := context.WithCancel(context.WithValue(context.Background(), callerKey{}, localCaller{rights: rights.Owner}))
 	cancel()
 	f.Fuzz(func(t *testing.T, b []byte) {
 		request, err := fuzzing.Request(b)

@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/rights"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/net/openfiles"
 )
 
 // HTTPConfig configures a gateway.
@@ -139,7 +140,7 @@ type HTTPServer struct {
 
 // ServeHTTP starts serving a on l. The HTTPServer owns l.
 func ServeHTTP(l *HTTPListener, a Backend, log *slog.Logger) *HTTPServer {
-	files := maxOpenFiles()
+	files, _ := openfiles.Limit()
 	clients := min(l.clients, clientsWithin(files))
 	if clients < l.clients {
 		log.Warn("the open file limit allows fewer clients than --http-clients; raise it with ulimit -n or LimitNOFILE", "files", files, "clients", clients)

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// limits of a server. The control socket has only header, idle, and those from inFlight on.
+// limits of a server. The control socket has only bodies, header, body, idle, and those from inFlight on.
 type limits struct {
 	conns     int           // connections
 	streams   int           // event streams and websockets
@@ -31,6 +31,9 @@ type limits struct {
 	abandoned int // bytes of the messages with a key that go on without their callers
 	waits     int // for jobs, of all callers; each has a goroutine, and takes about 18 KiB
 
+	unread     int           // bytes of large responses that local clients may take any time to read
+	unreadTime time.Duration // for reading each further one
+
 	drain      time.Duration // for calls in progress when a server closes
 	closeGrace time.Duration // for canceled calls to write their error
 	restore    time.Duration // between checks of the control socket's files
@@ -43,6 +46,7 @@ func defaultLimits() limits {
 		idle:  90 * time.Second, // proxies reuse a connection for 60 s, and must be the side that closes it
 		alive: 15 * time.Second, ticket: 30 * time.Second, resume: 30 * time.Second, history: 2 << 20, histories: 128 << 20,
 		inFlight: 1024, window: 16 << 20, abandoned: 64 << 20, waits: 8 << 10,
+		unread: 32 << 20, unreadTime: 2 * time.Second,
 		drain: 500 * time.Millisecond, closeGrace: 500 * time.Millisecond, restore: time.Second,
 	}
 }
@@ -68,6 +72,7 @@ const (
 	maxHeader      = 16 << 10        // bytes of a header at the gateway
 	maxTimeout     = 24 * time.Hour  // the longest timeout that a call may ask for
 	callTime       = 5 * time.Second // the default timeout of a call
+	maxResultTurns = 16              // large job results that are written beyond limits.unread
 	bodyCost       = 1 << 10         // bytes of overhead that each body is charged
 )
 
@@ -88,6 +93,13 @@ func (b *budget) take(n int) bool {
 	}
 	b.left -= n
 	return true
+}
+
+// has reports whether take would succeed now.
+func (b *budget) has(n int) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.left >= n
 }
 
 func (b *budget) give(n int) {

@@ -24,7 +24,7 @@ func (c *apiCall) answer(ctx context.Context) (any, error) {
 	if err != nil {
 		return nil, usage("%.40q is not a message sequence number", c.params.Get(api.ParamSeq))
 	}
-	if err := c.readBody(c.r.Body); err != nil {
+	if err := c.readBody(c.r.Body, 0); err != nil {
 		return nil, err
 	}
 	a := api.Answer{Reply: c.body, NoResult: len(c.body) == 0} // the commands that answer here know no results

@@ -74,7 +74,7 @@ func TestLocalRoutesAreStable(t *testing.T) {
 }
 
 func askSocket(t *testing.T, method, target string) *httptest.ResponseRecorder {
-	gone, cancel := context.WithCancel(withRights(t.Context(), rights.Owner))
+	gone, cancel := context.WithCancel(context.WithValue(t.Context(), callerKey{}, localCaller{rights: rights.Owner}))
 	cancel() // streams end at once
 	w, srv := httptest.NewRecorder(), &Server{base: &base{agent: &apitest.Scripted{}}}
 	srv.ServeHTTP(w, httptest.NewRequestWithContext(gone, method, target, strings.NewReader("null")))

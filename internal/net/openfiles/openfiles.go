@@ -21,19 +21,22 @@ const reservedFraction = 16
 // Check returns a *LimitError if conn, which was just accepted, has one of the last descriptors of the process. The
 // kernel assigns the lowest free number, so all lower ones were in use. Connections without a descriptor always pass.
 func Check(conn net.Conn) error {
-	socket, ok := conn.(syscall.Conn)
-	if !ok {
-		return nil
-	}
-	raw, err := socket.SyscallConn()
-	if err != nil {
-		return nil
-	}
 	limit, isLimited := Limit()
-	var descriptor uintptr
-	_ = raw.Control(func(fd uintptr) { descriptor = fd }) // a closed connection passes, and fails at its first use
-	if isLimited && descriptor >= uintptr(limit-limit/reservedFraction) {
+	if descriptor, ok := Descriptor(conn); ok && isLimited && descriptor >= limit-limit/reservedFraction {
 		return &LimitError{limit}
 	}
 	return nil
+}
+
+// Descriptor returns the number of conn's file descriptor. It reports false if conn has none, or is closed.
+func Descriptor(conn net.Conn) (descriptor int, ok bool) {
+	socket, ok := conn.(syscall.Conn)
+	if !ok {
+		return 0, false
+	}
+	raw, err := socket.SyscallConn()
+	if err == nil {
+		err = raw.Control(func(fd uintptr) { descriptor = int(fd) })
+	}
+	return descriptor, err == nil
 }

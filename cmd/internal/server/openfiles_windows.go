@@ -1,5 +1,0 @@
-package server
-
-import "math"
-
-func maxOpenFiles() int { return math.MaxInt32 }
