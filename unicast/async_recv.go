@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/meter"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/timeout"
@@ -138,6 +139,7 @@ func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) 
 		return false
 	}
 	p.ctx.Parent, p.ctx.Until, p.ctx.run.Context = m.ctx, in.ReadAt().Add(m.cfg.handlingTime(env.Timeout)), &p.ctx.Lazy
+	friend.Own(&p.pendingFriend).Deadline = p.ctx.Until
 	if isJob(env) {
 		ok = p.takeSlot(env)
 	} else if ok = conn.tryTurn(m.cfg.concurrentCalls()); ok {
@@ -192,6 +194,8 @@ func (p *Pending) takeSlot(env *codec.Envelope) bool {
 // Deprecated:
 // Internal to Parley. Use a [Handler].
 type Pending struct {
+	pendingFriend
+
 	m        *Messenger
 	route    *startRoute
 	id       codec.ID

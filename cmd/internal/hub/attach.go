@@ -195,6 +195,7 @@ func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Ba
 	r := result{reply: a.Reply, isResult: !a.NoResult, err: errorOf(a, d.msg.Topic), attempted: a.Verdict.HasRun()}
 	if r.err != nil {
 		r.reply = nil
+		h.noteOverdueLocked(d, a)
 	}
 	// A supervisor such as systemd signals the commands along with their listener, or with the agent that runs them.
 	if (l.drain != nil || h.isShuttingDown) && isUnreported(a) {

@@ -1,6 +1,7 @@
 package hub
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -141,6 +142,19 @@ func (h *Hub) cancelLocked(d *delivery, cause error) {
 	default:
 		l.sendCancel(d, "")
 		h.settleLocked(m, result{err: cause, attempted: true})
+	}
+}
+
+// noteOverdueLocked attributes the failure of d to a deadline that has passed. A client that enforces the deadlines itself
+// can answer before the hub's timers have fired, and the sender's error must not depend on that race.
+func (h *Hub) noteOverdueLocked(d *delivery, a api.Answer) {
+	m, now := d.msg, time.Now()
+	switch {
+	case m.at != d || d.stopped != nil || !a.Verdict.HasRun() || d.to.command.Command != "":
+	case !d.due.IsZero() && !now.Before(d.due):
+		d.stopped = &stop{answered: d.to.timeoutError()}
+	case !m.Deadline.IsZero() && !now.Before(m.Deadline):
+		h.settleLocked(m, result{err: context.DeadlineExceeded, attempted: true})
 	}
 }
 

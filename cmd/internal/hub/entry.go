@@ -130,8 +130,11 @@ func (h *Hub) deliver(m *message) result {
 
 func newMessage(ctx context.Context, m api.Message) *message {
 	// Of sends and broadcasts, the Accepted ones and those by gossip have no deadline.
-	_, awaited := ctx.Deadline()
+	deadline, awaited := ctx.Deadline()
 	acknowledged := m.Kind == api.KindPush || !awaited && (m.Kind == api.KindSend || m.Kind == api.KindBroadcast)
+	if !acknowledged && m.Kind != api.KindOutbox {
+		m.Deadline = deadline
+	}
 	return &message{Message: m, ctx: ctx, acknowledged: acknowledged, lane: laneKey{plain: m.Plain}}
 }
 

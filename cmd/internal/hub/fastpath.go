@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -27,7 +28,7 @@ func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) boo
 	id, now := um.ID.String(), time.Now()
 	m := fastMessages.Get().(*message)
 	m.Kind, m.Topic, m.Group = kindName(um.Kind), um.Topic, um.Group
-	m.pending, m.lane.plain = p, um.Plain
+	m.pending, m.lane.plain, m.Deadline = p, um.Plain, friend.Of(p).Deadline
 	h.mu.Lock()
 	defer h.unlock(b)
 	h.arrivals++
@@ -40,6 +41,7 @@ func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) boo
 	h.offered = api.Message{
 		Time: now, Kind: m.Kind, ID: id, From: um.From, Proven: um.Proven,
 		Topic: um.Topic, Body: um.Body, Headers: um.Headers, Plain: um.Plain, Group: um.Group, Remote: h.remote.text(um.Remote),
+		Deadline: m.Deadline,
 	}
 	isTaken := l.opts.Sink.Offer(l.seq+1, &h.offered, b)
 	h.offered.Body = nil

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
@@ -37,10 +38,12 @@ func (w *witness) frames() {
 			t.Errorf("%s, want %s", data, kind)
 		}
 	}
-	say(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true,"results":true,"outputs":true,"language":"python"}`)
+	say(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true,"results":true,"outputs":true,"goodbye":true,"language":"python"}`)
 	hear("welcome")
 	ping := frame.FromAgent{Type: frame.TypePing} // a real one takes seconds
 	w.valid("ServerFrame", ping.Append(nil))
+	goodbye := frame.FromAgent{Type: frame.TypeGoodbye} // a real one ends the session
+	w.valid("ServerFrame", goodbye.Append(nil))
 
 	const acknowledged = `"node":"@g","owner":"o","idempotent":true,"wait":true,"key":"k","ttl":"1m"`
 	for kind, options := range map[string]string{
@@ -93,7 +96,9 @@ func (w *witness) frames() {
 	hear("attached")
 	records <- api.ListenerEvent{Type: api.ListenerAttached, ListenerID: "session", Agent: "node1", Warning: "why"}
 	hear("attached")
-	records <- message(1, "x")
+	awaited := message(1, "x")
+	awaited.Message.Deadline = time.Now().Add(time.Minute)
+	records <- awaited
 	hear("message")
 	say(`{"type":"answer","ref":4,"seq":1,"body":"x"}`)
 	say(`{"type":"answer","ref":4,"seq":1,"body_base64":"/w=="}`)

@@ -15,9 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/flush"
 )
 
-// maxAttachments bounds the attachments of one session, except for its holds, which package mapset bounds.
-const maxAttachments = 256
-
 // returnTime is how long stored jobs wait for a remote client. The socket of a local one ends only with its process.
 const returnTime = 10 * time.Second
 
@@ -25,7 +22,6 @@ const returnTime = 10 * time.Second
 const (
 	minSecret = 16  // bytes
 	maxID     = 256 // bytes of the secret, and of a job's ID
-	maxHeld   = 256
 )
 
 // attachment is a listener or subscription of a session, and the api.Sink of its messages.
@@ -123,8 +119,8 @@ func checkAttachment(o *api.ListenOptions, isSubscription bool) error {
 		return usage("timeout requires answer: other listeners get copies, which have no time limit")
 	case o.Resume != "" && (!o.Answer || len(o.Resume) < minSecret || len(o.Resume) > maxID):
 		return usage("resume requires answer, and must be a random string of %d to %d bytes", minSecret, maxID)
-	case o.Held != nil && o.Resume == "", len(o.Held) > maxHeld, slices.ContainsFunc(o.Held, func(id string) bool { return len(id) > maxID }):
-		return usage("held requires resume, and can list up to %d IDs of stored messages", maxHeld)
+	case o.Held != nil && o.Resume == "", len(o.Held) > frame.MaxHeld, slices.ContainsFunc(o.Held, func(id string) bool { return len(id) > maxID }):
+		return usage("held requires resume, and can list up to %d IDs of stored messages", frame.MaxHeld)
 	}
 	return api.CheckTopics(o.Topics)
 }
@@ -138,8 +134,8 @@ func (as *attachments) add(a *attachment) error {
 		return usage("this connection already has a listener; to use several, start the connection with hello")
 	case as.byRef[a.key(a.ref)] != nil:
 		return usage("the ref %s belongs to another listener or subscription", a.ref)
-	case !a.isHold && len(as.byRef)-as.holds >= maxAttachments:
-		return busy("this connection has %d listeners, subscriptions and watches; cancel one, or use patterns", maxAttachments)
+	case !a.isHold && len(as.byRef)-as.holds >= frame.MaxAttachments: // package mapset bounds the holds
+		return busy("this connection has %d listeners, subscriptions and watches; cancel one, or use patterns", frame.MaxAttachments)
 	}
 	if err := a.work.begin(); err != nil {
 		return err

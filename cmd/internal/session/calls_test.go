@@ -243,6 +243,29 @@ func beginStop(b *agent, caller *peer) {
 	})
 }
 
+// A goodbye promises that the unanswered calls were not started, so it must follow even a reply that waits for the client.
+func TestGoodbyeFollowsEveryResponse(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t, "a")
+	caller, service, old := a.connectWith(`{"type":"hello","raw":true,"goodbye":true}`), a.connect(), a.connect()
+	const calls = 8
+	serve(caller, service, "a", calls)
+	for ref := range uint64(calls) {
+		caller.call(ref, api.KindRequest, "a", "t", nil)
+		service.answer(service.hear(frame.TypeMessage), make([]byte, api.MaxMessage))
+	}
+	service.sync()
+	go a.stop() // the test's cleanup waits for it
+	service.hear(frame.TypeEnd)
+	for range calls {
+		caller.hear(frame.TypeResult)
+	}
+	caller.hear(frame.TypeGoodbye)
+	if f, err := old.read(); err == nil {
+		t.Errorf("a client that has not asked for a goodbye got %s", f.Append(nil))
+	}
+}
+
 func TestCancelledWaitForAListener(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")

@@ -4,14 +4,10 @@ import (
 	"cmp"
 	"context"
 	"sync"
-	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
-
-// maxJobTimeout bounds the timeout of a job frame.
-const maxJobTimeout = 24 * time.Hour
 
 // jobs is what a session keeps for its job frames. Those that wait are outside of the window of calls,
 // which they would fill for hours.
@@ -61,8 +57,8 @@ func checkJobCall(f *frame.FromClient) error {
 		return usage("unknown action %.40q; use %s or %s", action, api.JobCancel, api.JobRetry)
 	case f.Job.Wait && (action != "" || f.Ref.IsZero()):
 		return usage("waiting for a job requires a ref, and cannot have an action")
-	case f.Timeout > maxJobTimeout:
-		return usage("timeout is %v, and the limit is %v; wait again after that time", f.Timeout, maxJobTimeout)
+	case f.Timeout > frame.MaxJobTimeout:
+		return usage("timeout is %v, and the limit is %v; wait again after that time", f.Timeout, frame.MaxJobTimeout)
 	}
 	return nil
 }

@@ -31,7 +31,7 @@ func TestSessionOfTheManual(t *testing.T) {
 	p.write([]byte(strings.ReplaceAll(request, "\n", "\r\n")))
 	for in.Scan() && in.Text() != "" {
 	}
-	varying := regexp.MustCompile(`"(instance|time|id)":"[^"]+"`)
+	varying := regexp.MustCompile(`"(instance|time|id|timeout_ms)":("[^"]+"|\d+)`)
 	for line := range strings.Lines(session) {
 		if said, ok := strings.CutPrefix(line, "> "); ok {
 			p.write([]byte(said))

@@ -60,12 +60,10 @@ func (o *output) park(r parkedReply) {
 		case nil:
 			return
 		case o:
-			r.reportLoss()
+			r.to.send(*r.loss(unreadReason))
 			return
 		}
-		if lost, ok := loser.dropParked(); ok {
-			lost.reportLoss()
-		}
+		loser.dropParked()
 	}
 }
 
@@ -85,14 +83,14 @@ func (o *output) tryPark(r parkedReply) (loser *output) {
 	return nil
 }
 
-// dropParked removes a parked reply, unless the client has just read the last one.
-func (o *output) dropParked() (r parkedReply, ok bool) {
+// dropParked replaces a parked reply with the fault for its loss, unless the client has just read the last one. It does
+// so in one step, because a goodbye in between would tell the client that the request was never started.
+func (o *output) dropParked() {
 	o.lock()
-	defer o.unlock()
-	if len(o.parked) == 0 {
-		return r, false
+	defer o.unlockAndFlushSoon()
+	if len(o.parked) > 0 {
+		o.buf = o.popParkedLocked().loss(unreadReason).Append(o.buf)
 	}
-	return o.popParkedLocked(), true
 }
 
 // unparkLocked moves parked replies into the buffer: one at least, so that other frames cannot starve them.
@@ -121,9 +119,7 @@ func (o *output) popParkedLocked() parkedReply {
 	return r
 }
 
-func (r parkedReply) reportLoss() {
-	r.to.send(*r.loss("this connection has more unread data than the agent can buffer; read faster, or make fewer concurrent requests"))
-}
+const unreadReason = "this connection has more unread data than the agent can buffer; read faster, or make fewer concurrent requests"
 
 func (r parkedReply) loss(reason string) *frame.FromAgent {
 	if r.fault != nil {

@@ -91,6 +91,9 @@ type Message struct {
 
 	Headers codec.Headers `json:"headers,omitzero"` // as sent
 
+	// Deadline is when the sender of a send, request or reliable broadcast stops waiting. Only frames carry it.
+	Deadline time.Time `json:"-"`
+
 	// Only a stored message has these.
 	JobID       string `json:"job_id,omitempty"`       // as its producer received it; empty if that is unknown
 	Attempt     int    `json:"attempt,omitempty"`      // from 1; 0 if its sender is of an earlier release

@@ -48,6 +48,10 @@ type FromAgent struct {
 	// Only reading sets these. [AppendReply], [AppendMessage] and [FromAgent.AppendValue] write the frames that have them.
 	Reply   []byte      `json:"-"` // result of request or job, or the value of a key
 	Message api.Message `json:"-"` // message
+
+	// TimeoutMillis is the time for which the sender of a message keeps waiting, or 0 if that is unknown.
+	// [AppendMessage] derives it from api.Message.Deadline, and only reading sets it.
+	TimeoutMillis uint64 `json:"-"`
 }
 
 // Limits are those of a session.
@@ -127,6 +131,9 @@ func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byt
 	if m.WantsResult {
 		b = append(b, `,"wants_result":true`...)
 	}
+	if !m.Deadline.IsZero() { // rounded up, so that the handler does not give up before the sender
+		b = appendNumber(b, `,"timeout_ms":`, uint64(max(time.Until(m.Deadline).Milliseconds(), 0))+1)
+	}
 	if raw {
 		return append(b, '}')
 	}
@@ -150,7 +157,12 @@ func (r *Reader) ReadAgent(f *FromAgent) error {
 	last := &r.repeat
 	if !bytes.Equal(line, last.line) {
 		last.line = last.line[:0]
-		if last.size, err = parseAgent(line, &last.frame); err != nil {
+		var isScanned bool
+		last.size, isScanned = r.scanner.scanAgent(line, &last.frame)
+		if !isScanned {
+			last.size, err = parseAgent(line, &last.frame)
+		}
+		if err != nil {
 			return fmt.Errorf("cannot parse a frame from the agent: %w", err)
 		}
 		last.line = append(last.line, line...)
@@ -173,10 +185,13 @@ func parseAgent(line []byte, f *FromAgent) (size int64, err error) {
 	*f = FromAgent{}
 	whole := struct {
 		*FromAgent
-		Size    int64           `json:"size"`
-		Text    *string         `json:"body"`
-		Base64  *string         `json:"body_base64"`
-		Message api.MessageJSON `json:"message"`
+		Size    int64   `json:"size"`
+		Text    *string `json:"body"`
+		Base64  *string `json:"body_base64"`
+		Message struct {
+			api.MessageJSON
+			TimeoutMillis uint64 `json:"timeout_ms"`
+		} `json:"message"`
 	}{FromAgent: f, Size: noSize}
 	if err := json.Unmarshal(line, &whole); err != nil {
 		return noSize, err
@@ -189,6 +204,7 @@ func parseAgent(line []byte, f *FromAgent) (size int64, err error) {
 		return whole.Size, err
 	}
 	h := whole.Message
+	f.TimeoutMillis = h.TimeoutMillis
 	f.Message = api.Message{
 		Time: h.Time, Kind: h.Kind, ID: h.ID, From: h.From, Topic: h.Topic,
 		Group: h.Group, Proven: h.Proven, Plain: h.Plain, Remote: h.Remote, Headers: h.Headers,

@@ -3,6 +3,7 @@ package frame
 import (
 	"encoding/json"
 	"reflect"
+	"strconv"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -35,6 +36,7 @@ type FromClient struct {
 
 	Results  bool   // of hello: an answer without a body is an empty result
 	Outputs  bool   // of hello: the fault of a request may have a body, the output of the command that failed
+	Goodbye  bool   // of hello: a graceful shutdown of the agent ends with a frame of TypeGoodbye
 	Language string // of hello: advice is worded for the client of this language
 
 	Kind string // of flush: it covers only the publishes, or only the pushes to Node
@@ -115,6 +117,8 @@ func appendField(b []byte, name string, value any) []byte {
 		return appendJSON(b, v.list)
 	case *bool, verdictFlag:
 		return append(b, "true"...)
+	case *uint64:
+		return strconv.AppendUint(b, *v, 10)
 	}
 	return appendJSON(b, value)
 }

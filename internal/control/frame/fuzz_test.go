@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 	"testing/iotest"
 
 	"github.com/parley-mesh/parley/codec"
@@ -174,6 +175,48 @@ func FuzzStream(f *testing.F) {
 			t.Errorf("%q has the frames %q, and byte by byte %q", stream, whole, cut)
 		}
 	})
+}
+
+var scannedAgentFrames = [][]byte{
+	AppendHandled(nil, NumberRef(1), ""),
+	AppendReply(nil, NumberRef(2), "node2", []byte("reply"), true),
+	AppendStored(nil, NumberRef(3), api.Stored{ID: "@workers/17", Receiver: "alive"}),
+	AppendMessage(nil, NumberRef(4), 0, &api.Message{Kind: api.KindPublish, From: "a", Topic: "t"}, true),
+	AppendMessage(nil, NumberRef(5), 6, &api.Message{
+		Time: time.Unix(1e9, 5), Kind: api.KindOutbox, ID: "id", From: "a", Proven: true, Remote: "10.0.0.1:7946", Group: "@g", Topic: "t",
+		Headers: traceHeader, JobID: "@g/1", Attempt: 2, WantsResult: true, Deadline: time.Unix(1, 0), Body: []byte("body"),
+	}, true),
+}
+
+var traceHeader, _ = codec.NewHeaders("traceparent", "00-01")
+
+// FuzzScanAgent checks that the scanner agrees with the general parser.
+func FuzzScanAgent(f *testing.F) {
+	for _, frame := range scannedAgentFrames {
+		line, _, _ := bytes.Cut(frame, []byte("\n"))
+		fuzzing.Add(f, line)
+	}
+	f.Fuzz(func(t *testing.T, line []byte) { compareAgentScan(t, line) })
+}
+
+func compareAgentScan(t *testing.T, line []byte) (isScanned bool) {
+	var scanned, parsed FromAgent
+	size, ok := new(scanner).scanAgent(line, &scanned)
+	if !ok {
+		return false
+	}
+	if want, err := parseAgent(line, &parsed); err != nil || size != want || !reflect.DeepEqual(scanned, parsed) {
+		t.Errorf("%s is scanned as %+v with %d bytes, and parsed as %+v with %d (%v)", line, scanned, size, parsed, want, err)
+	}
+	return true
+}
+
+func TestFrequentAgentFramesAreScanned(t *testing.T) {
+	for _, frame := range scannedAgentFrames {
+		if line, _, _ := bytes.Cut(frame, []byte("\n")); !compareAgentScan(t, line) {
+			t.Errorf("%s is not scanned", line)
+		}
+	}
 }
 
 // FuzzAgent checks that reading ends for any stream, and that a frame which repeats a line is read like the first.

@@ -50,6 +50,7 @@ var layouts = map[string]layout{
 		{name: "marks", in: func(f *FromClient) any { return &f.Marks }},
 		{name: "results", in: func(f *FromClient) any { return &f.Results }},
 		{name: "outputs", in: func(f *FromClient) any { return &f.Outputs }},
+		{name: "goodbye", in: func(f *FromClient) any { return &f.Goodbye }},
 		{name: "language", in: func(f *FromClient) any { return &f.Language }},
 		{name: "wording", forCommands: true, in: func(f *FromClient) any { return &f.Wording }},
 	}},
