@@ -11,10 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/agentconn"
-	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/ratelog"
 )
 
@@ -48,17 +47,24 @@ type Config struct {
 
 // Client is a client of one local agent. It is safe for concurrent use, and a program normally needs only one.
 //
-// A Client opens connections to the agent's Unix socket as it needs them, and replaces them after the agent restarts.
-// Call [Client.Shutdown] or [Client.Close] to release them.
+// Its calls and listeners share one connection to the agent's Unix socket, which it opens when it is first needed and
+// again after the agent restarts. Call [Client.Shutdown] or [Client.Close] to release it.
+//
+// At most 1,024 calls and 16 MiB of bodies are in flight, and further calls wait. One slow node or handler can use only a
+// part of that capacity, so it does not delay the calls to others.
 type Client struct {
 	agent   *agentconn.Client
+	link    *agentconn.Link
 	timeout time.Duration
 	log     *slog.Logger
 	quiet   *ratelog.Log // for warnings that every call may repeat
 
-	open  context.Context // canceled when calls and streams must fail with ErrClosed
-	close context.CancelFunc
-	calls await.TaskGroup // excludes streams, because a loop over a stream may call Close
+	// The stages of closing, in order. The first context is canceled when streams and waits must fail with ErrClosed,
+	// and the second when the calls in flight must fail too.
+	accepting, open      context.Context
+	stopAccepting, close context.CancelFunc
+
+	calls activeCalls
 
 	mu        sync.Mutex
 	listeners map[*Listener]struct{}
@@ -94,18 +100,29 @@ func New(cfg Config) (*Client, error) {
 		listeners: make(map[*Listener]struct{}),
 	}
 	c.agent.Grace, c.agent.Reserve = grace, reserve
+	c.link = c.agent.NewLink()
+	c.accepting, c.stopAccepting = context.WithCancel(context.Background())
 	c.open, c.close = context.WithCancel(context.Background())
 	return c, nil
 }
 
 // Shutdown closes the client gracefully. It first shuts down all listeners and subscriptions as [Listener.Shutdown]
-// does, and their handlers can still make calls during that time. The remaining calls and streams then fail with
-// [ErrClosed], as do later ones.
+// does, and their handlers can still make calls during that time. It then waits for the calls that were sent to the
+// agent or are queued for it. Streams, waits for jobs and calls that are waiting for the agent to start fail with
+// [ErrClosed], as do later calls.
 //
-// If ctx is done first, Shutdown cancels the handlers and returns an error that counts the unfinished messages.
+// If ctx is done first, Shutdown cancels the handlers and calls, and returns an error that counts them.
 // Call [Client.Close] afterwards to wait for those handlers to return.
 func (c *Client) Shutdown(ctx context.Context) error {
-	return c.stop(func(l *Listener) error { return l.Shutdown(ctx) })
+	err := stopAll(c.stopListening(), func(l *Listener) error { return l.Shutdown(ctx) })
+	c.stopCalling()
+	if left := c.calls.wait(ctx); left > 0 {
+		unfinished := interrupted(ctx, "")
+		unfinished.Message = "the client was shut down with " + display.Count(left, "call") + " in flight"
+		err = errors.Join(err, unfinished)
+	}
+	c.disconnect()
+	return err
 }
 
 // Close closes the client immediately. It closes all listeners and subscriptions as [Listener.Close] does, and makes
@@ -113,124 +130,45 @@ func (c *Client) Shutdown(ctx context.Context) error {
 //
 // It is safe to call Close more than once, and after [Client.Shutdown].
 func (c *Client) Close() error {
-	return c.stop(func(l *Listener) error {
-		err := l.abort(context.Background(), declineTime)
-		c.close() // a handler may be blocked in a call that does not use the handler's context
+	listeners := c.stopListening()
+	err := stopAll(listeners, func(l *Listener) error { return l.abort(context.Background(), declineTime) })
+	c.stopCalling()
+	c.disconnect() // a handler may be blocked in a call that does not use the handler's context
+	for _, l := range listeners {
 		<-l.done
-		return err
-	})
+	}
+	return err
 }
 
-// stop stops all listeners concurrently, and then the calls.
-func (c *Client) stop(stopListener func(*Listener) error) error {
+// stopListening rejects new listeners, and returns the current ones.
+func (c *Client) stopListening() []*Listener {
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.stopping = true
-	listeners := slices.Collect(maps.Keys(c.listeners))
-	c.mu.Unlock()
+	return slices.Collect(maps.Keys(c.listeners))
+}
 
+// stopAll stops the listeners concurrently.
+func stopAll(listeners []*Listener, stop func(*Listener) error) error {
 	errs := make([]error, len(listeners))
 	var stopping sync.WaitGroup
 	for i, l := range listeners {
-		stopping.Go(func() { errs[i] = stopListener(l) })
+		stopping.Go(func() { errs[i] = stop(l) })
 	}
 	stopping.Wait()
-
-	c.close()
-	c.calls.Close()
-	c.calls.Wait()
-	c.agent.Close()
 	return errors.Join(errs...)
 }
 
-// untilClosed returns a context that is also canceled, with the cause ErrClosed, when the client closes.
-func (c *Client) untilClosed(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	if c.open.Err() != nil {
-		cancel(ErrClosed)
-	}
-	stop := context.AfterFunc(c.open, func() { cancel(ErrClosed) })
-	return ctx, func() {
-		stop()
-		cancel(nil)
-	}
+// stopCalling rejects new calls, and interrupts the streams and waits.
+func (c *Client) stopCalling() {
+	c.stopAccepting()
+	c.calls.close()
 }
 
-// call is await with the default timeout.
-func (c *Client) call(ctx context.Context, unsent string, try func(context.Context) error) error {
-	if _, ok := ctx.Deadline(); !ok {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, c.timeout)
-		defer cancel()
-	}
-	return c.await(ctx, unsent, try)
-}
-
-// await runs try, and repeats it while the agent is unavailable and the attempt cannot have had any effect. It
-// returns nil or an *Error. unsent is the outcome if no attempt is made, and is empty for a call without a message.
-func (c *Client) await(ctx context.Context, unsent string, try func(context.Context) error) error {
-	ctx, cancel := c.untilClosed(ctx)
-	defer cancel()
-	if ctx.Err() != nil {
-		return interrupted(ctx, unsent)
-	}
-	if !c.calls.Enter() {
-		return errClosed(unsent)
-	}
-	defer c.calls.Leave()
-	err := agentconn.Reconnect(ctx, func(func()) (bool, error) {
-		err := try(ctx)
-		f, ok := errors.AsType[*api.Fault](err)
-		return ok && f.Code == api.CodeUnreachable && (f.Outcome == api.NotDelivered || f.Outcome == unsent), err
-	})
-	return publicError(ctx, err)
-}
-
-// follow runs a stream across restarts of the agent. stream calls started once the agent has accepted it, and
-// returns nil if it is no longer wanted. follow returns the latest failure if ctx is done or the failure is permanent.
-func follow(ctx context.Context, log *slog.Logger, stream func(started func()) error) error {
-	var hasStarted, isDown bool
-	return agentconn.Reconnect(ctx, func(resetBackoff func()) (bool, error) {
-		err := stream(func() {
-			resetBackoff()
-			if isDown {
-				log.Info("connected to the Parley agent")
-			}
-			hasStarted, isDown = true, false
-		})
-		again := agentconn.IsUnreachable(err) || hasStarted && err != nil && !isPermanent(err)
-		if again && !isDown && ctx.Err() == nil {
-			isDown = true
-			log.Warn("waiting for the Parley agent", "err", publicError(ctx, err))
-		}
-		return again, err
-	})
-}
-
-// isPermanent reports whether the agent would reject a stream again.
-func isPermanent(err error) bool {
-	f, ok := errors.AsType[*api.Fault](err)
-	return ok && slices.Contains([]api.Code{api.CodeUsage, api.CodeForbidden, api.CodeRefused, api.CodeNoMap}, f.Code)
-}
-
-// stream implements an iterator that resumes after a restart of the agent. connect yields the items of one
-// connection, and returns nil if the loop has finished or ctx is done.
-func stream[T any](parent context.Context, c *Client, log *slog.Logger, yield func(T, error) bool,
-	connect func(ctx context.Context, started func(), yield func(T) bool) error) {
-	ctx, cancel := c.untilClosed(parent)
-	defer cancel()
-	wanted := true
-	err := follow(ctx, log, func(started func()) error {
-		return connect(ctx, started, func(item T) bool {
-			wanted = yield(item, nil)
-			return wanted
-		})
-	})
-	var zero T
-	switch {
-	case !wanted, parent.Err() != nil:
-	case ctx.Err() != nil:
-		yield(zero, interrupted(ctx, ""))
-	default:
-		yield(zero, publicError(ctx, err))
-	}
+// disconnect fails the remaining calls, and waits for them to return.
+func (c *Client) disconnect() {
+	c.close()
+	c.link.Close()
+	c.calls.wait(context.Background())
+	c.agent.Close()
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -43,8 +44,8 @@ type Job struct {
 // delivers it at least once, even if the receiver is down now or either node crashes. The agent must have a data
 // directory or, for a group, a shared outbox. Warnings, such as a topic without a listener, go to Config.Logger.
 //
-// to is a node or a group, as for [Client.Send]. The ID is valid at this agent, and at all that share its outbox. To
-// retry Put safely after [ErrUnknownOutcome], pass a [Key].
+// to is a node or a group, as for [Client.Send]. The ID is valid at this agent, and at all that share its outbox.
+// With a [Key], Put is retried automatically if the agent crashes, and is safe to repeat after [ErrUnknownOutcome].
 func (c *Client) Put(ctx context.Context, to, topic string, body []byte, opts ...CallOption) (id string, err error) {
 	r, err := c.deliver(ctx, newOutgoing(api.KindOutbox, to, topic, body), opts)
 	if r.Stored.Warning != "" {
@@ -76,8 +77,8 @@ func (c *Client) jobCall(ctx context.Context, call api.JobCall) (Job, error) {
 		return Job{}, errNoID()
 	}
 	var job api.Job
-	err := c.call(ctx, "", func(ctx context.Context) (err error) {
-		job, err = c.agent.JobState(ctx, call)
+	err := c.call(ctx, "", func(ctx context.Context, session *agentconn.SharedSession) (err error) {
+		job, err = session.Job(ctx, call, false)
 		return err
 	})
 	return publicJob(job), err
@@ -87,32 +88,32 @@ func (c *Client) jobCall(ctx context.Context, call api.JobCall) (Job, error) {
 // restarts of the agent and outages of a shared outbox. If ctx is done first, WaitJob returns an error, and the job
 // continues.
 func (c *Client) WaitJob(ctx context.Context, id string) (Job, error) {
-	job, err := c.waitJob(ctx, id, func(ctx context.Context) (api.Job, error) {
-		return c.agent.JobState(ctx, api.JobCall{ID: id, Wait: true})
-	})
+	job, err := c.waitJob(ctx, id, false)
 	return publicJob(job), err
 }
 
 // JobResult waits like [Client.WaitJob], and returns the reply of the job's handler. The job must have been stored
 // with [KeepResult]. If there is no result, the error matches [ErrJobFailed], [ErrJobCanceled] or [ErrNoJobResult].
 func (c *Client) JobResult(ctx context.Context, id string) ([]byte, error) {
-	job, err := c.waitJob(ctx, id, func(ctx context.Context) (api.Job, error) { return c.agent.Job(ctx, id, true) })
+	job, err := c.waitJob(ctx, id, true)
 	if err != nil {
 		return nil, err
 	}
 	return job.Result, publicError(ctx, inGoWords(job.CheckResult()))
 }
 
-// waitJob repeats poll until the job has ended.
-func (c *Client) waitJob(ctx context.Context, id string, poll func(context.Context) (api.Job, error)) (job api.Job, err error) {
+// waitJob asks the agent repeatedly until the job has ended.
+func (c *Client) waitJob(ctx context.Context, id string, withResult bool) (job api.Job, err error) {
 	if id == "" {
 		return job, errNoID()
 	}
-	err = c.await(ctx, "", func(ctx context.Context) error {
+	ctx, cancel := untilClosed(ctx, c.accepting)
+	defer cancel()
+	err = c.await(ctx, "", func(ctx context.Context, session *agentconn.SharedSession) error {
 		backoff := await.Backoff{Min: 250 * time.Millisecond, Max: time.Second}
 		for {
 			polling, cancel := context.WithTimeout(ctx, jobPollTime)
-			latest, err := poll(polling)
+			latest, err := session.Job(polling, api.JobCall{ID: id, Wait: true}, withResult)
 			cancel()
 			if err == nil {
 				job = latest
@@ -120,12 +121,13 @@ func (c *Client) waitJob(ctx context.Context, id string, poll func(context.Conte
 			switch {
 			case job.HasEnded():
 				return nil
-			case isHostDown(err):
+			case hasCode(err, api.CodeUnavailable): // the agent cannot reach the host of its shared outbox
 				if !backoff.Sleep(ctx) {
 					return err
 				}
 			case ctx.Err() == context.DeadlineExceeded && job.ID != "":
 				return inGoWords(job.CheckResult()) // a timeout that describes the job's latest known state
+			case hasCode(err, api.CodeTimeout) && ctx.Err() == nil: // too many other calls were waiting for jobs
 			case err != nil:
 				return err
 			}
@@ -134,10 +136,9 @@ func (c *Client) waitJob(ctx context.Context, id string, poll func(context.Conte
 	return job, err
 }
 
-// isHostDown reports whether the agent could not reach the host of its shared outbox.
-func isHostDown(err error) bool {
+func hasCode(err error, code api.Code) bool {
 	f, ok := errors.AsType[*api.Fault](err)
-	return ok && f.Code == api.CodeUnavailable
+	return ok && f.Code == code
 }
 
 func errNoID() error { return usage("the job ID is empty; pass the ID that Client.Put returned") }

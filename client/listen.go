@@ -40,9 +40,12 @@ type Message struct {
 // An error or a panic fails only this message. The sender receives the error's text, and a stored message is retried
 // unless the error matches [ErrNever].
 //
-// ctx is canceled when the sender stops waiting, when a job is canceled, when the [HandlerTimeout] expires, and when
-// the listener is closed. For a send, a request or a stored message, it is also canceled when the connection to the
-// agent is lost. A stored message is then delivered again, so its handler must be idempotent.
+// The deadline of ctx is the end of the [HandlerTimeout], or the sender's deadline if that is earlier and the agent
+// reports it. ctx is also canceled when the sender gives up, when a job is canceled, and when the listener is closed.
+//
+// If the connection to the agent is lost, a send or request is canceled. The handler of a stored message continues, and
+// its result is used when the message is delivered again. A stored message can still run twice, for example on another
+// worker, so its handler must be idempotent.
 type Handler func(ctx context.Context, m Message) (reply []byte, err error)
 
 // ListenOption is an option of [Client.Listen] or [Client.Subscribe].

@@ -2,9 +2,12 @@ package client
 
 import (
 	"cmp"
+	"container/list"
 	"context"
+	"crypto/rand"
 	"fmt"
 	"log/slog"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/timeout"
 )
 
 // declineTime is how long a listener that is stopping waits for a response that the agent normally sends immediately.
@@ -27,20 +31,20 @@ type Listener struct {
 	handler        Handler
 	onLagged       func(missed int)
 
-	// slots has an element for each running handler. It spans connections, because the agent does not know about
-	// handlers that were started before it restarted.
-	slots    chan struct{}
-	handlers sync.WaitGroup
-	running  atomic.Int64 // handlers that have not returned
-	dropped  atomic.Int64 // accepted messages that were not started because of an abort
+	idPrefix string // of the message IDs that the client assigns
+	lastID   uint64
 
-	active    activeHandlers
+	mu sync.Mutex
+	slots
+	watchdog
+	jobs storedJobs
+
 	isWatched atomic.Bool           // Done has been called
 	stuckErr  atomic.Pointer[Error] // set if the listener was stopped because all of its handlers were stuck
 
 	// The stages of stopping, in order. Each context is canceled when its stage begins.
-	draining, aborting, handling      context.Context
-	drain, beginAbort, cancelHandlers context.CancelFunc
+	draining, aborting  context.Context
+	drain, requestAbort context.CancelFunc
 
 	attached chan struct{} // closed when the agent has registered the listener for the first time
 	detached chan struct{} // closed when its last connection is closed
@@ -57,11 +61,10 @@ func (c *Client) startListener(ctx context.Context, l *Listener, pattern string,
 		return nil, interrupted(ctx, "")
 	}
 	l.client, l.log = c, c.log.With("pattern", pattern)
-	l.active.jobs = make(map[string]bool)
-	l.slots = make(chan struct{}, l.opts.Slots)
+	l.idPrefix = rand.Text()[:8] + "-"
+	l.jobs = storedJobs{secret: rand.Text(), running: make(map[string]*task), answers: make(map[string]*list.Element)}
 	l.draining, l.drain = context.WithCancel(context.Background())
-	l.aborting, l.beginAbort = context.WithCancel(context.Background())
-	l.handling, l.cancelHandlers = context.WithCancel(context.Background())
+	l.aborting, l.requestAbort = context.WithCancel(context.Background())
 	l.attached, l.detached, l.done = make(chan struct{}), make(chan struct{}), make(chan struct{})
 	if !c.addListener(l) {
 		return nil, errClosed("")
@@ -105,7 +108,7 @@ func (l *Listener) run() {
 	defer close(l.done)
 	defer l.client.removeListener(l)
 	_ = follow(l.draining, l.log, func(started func()) error {
-		err := newConnection(l).serve(started)
+		err := l.connect(started)
 		if err != nil {
 			l.failure = err
 		}
@@ -118,7 +121,22 @@ func (l *Listener) run() {
 		l.log.Error("the Parley agent rejected the listener, which has stopped", "err", l.err)
 	}
 	close(l.detached)
-	l.handlers.Wait()
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.isAborted { // otherwise abort cancels them, once it has counted them
+		l.jobs.cancelOrphans(reasonDisconnected)
+	}
+	l.changed.Await(&l.mu, nil, nil, func() bool { return len(l.queue) == 0 && l.workers == l.stuck })
+	l.stopWatchdogLocked()
+}
+
+func (l *Listener) handlerTimeout() time.Duration { return cmp.Or(l.opts.Timeout, timeout.Default) }
+
+// nextMessageID returns an ID for a published message. Only the goroutine of run calls it.
+func (l *Listener) nextMessageID() string {
+	l.lastID++
+	return l.idPrefix + strconv.FormatUint(l.lastID, 10)
 }
 
 // Shutdown stops the listener gracefully. The node leaves the listener's groups, and the handler finishes the
@@ -152,9 +170,7 @@ func (l *Listener) Close() error {
 // abort returns the unfinished messages to the agent and cancels the handlers. It waits up to patience for the agent
 // to count the messages. ctx is that of the Shutdown that has run out of time, if any.
 func (l *Listener) abort(ctx context.Context, patience time.Duration) error {
-	running, isFirst := l.running.Load(), l.aborting.Err() == nil
-	l.drain()
-	l.beginAbort()
+	running, isFirst := l.beginAbort()
 	// The agent must learn of the abort first. Otherwise it would report the canceled handlers' errors as their results.
 	var unconfirmed string
 	select {
@@ -162,15 +178,12 @@ func (l *Listener) abort(ctx context.Context, patience time.Duration) error {
 	case <-time.After(patience):
 		unconfirmed = "at least "
 	}
-	running = max(running, l.running.Load()) // a handler may have started just before the abort
-	l.cancelHandlers()
-
-	dropped := l.dropped.Load()
+	dropped := l.interruptHandlers()
 	if !isFirst || running == 0 && dropped == 0 && unconfirmed == "" {
 		return nil
 	}
 	text := fmt.Sprintf("the listener for %q was stopped with %s running and %s%s not handled",
-		l.opts.Topics[0], display.Count(int(running), "handler"), unconfirmed, display.Count(int(dropped), "queued message"))
+		l.opts.Topics[0], display.Count(running, "handler"), unconfirmed, display.Count(dropped, "queued message"))
 	err := newError(api.CodeCanceled, "", text, nil)
 	if ctx.Err() != nil {
 		err = interrupted(ctx, "")
@@ -178,6 +191,32 @@ func (l *Listener) abort(ctx context.Context, patience time.Duration) error {
 	}
 	l.log.Warn("a Parley listener did not finish its messages", "err", err)
 	return err
+}
+
+// beginAbort returns the queued messages to the agent, and then makes the connection report the abort. It returns the
+// number of running handlers.
+func (l *Listener) beginAbort() (running int, isFirst bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	isFirst, l.isAborted = !l.isAborted, true
+	l.dequeueLocked(func(t *task) bool {
+		l.dropLocked(t)
+		return true
+	})
+	l.drain()
+	l.requestAbort()
+	return len(l.running), isFirst
+}
+
+// interruptHandlers cancels the running handlers, and returns the number of messages that the abort has dropped.
+func (l *Listener) interruptHandlers() (dropped int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.isInterrupted = true
+	for _, t := range l.running {
+		t.cancel(nil)
+	}
+	return l.dropped
 }
 
 // Done returns a channel that is closed when the listener has stopped and all of its handlers have returned or are

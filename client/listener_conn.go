@@ -1,81 +1,109 @@
 package client
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"runtime/debug"
-	"strings"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// connection is one session of a Listener with the agent.
-//
-// It has no queue. One goroutine reads the agent's events, and waits for a free slot before it starts each handler.
-// The agent sends an answering listener no more messages than it has slots, so the reader normally stays free to
-// receive cancellations. A streaming subscription blocks the reader instead, and its backlog waits in the agent.
+// connection is one registration of a Listener with the agent, which lasts at most as long as the client's session.
 type connection struct {
 	*Listener
-	receiver *agentconn.Receiver
-	ctx      context.Context // canceled to close the connection
-	hangUp   context.CancelFunc
+	stream *agentconn.Stream
+	ctx    context.Context // canceled to end the registration
+	hangUp context.CancelFunc
 
-	id         string        // of the listener at the agent; valid after registered
-	registered chan struct{} // closed when the agent has registered the listener
-
-	mu       sync.Mutex
-	inFlight map[uint64]delivery // by sequence number
+	registered chan struct{}  // closed when the agent has registered the listener
+	helpers    sync.WaitGroup // goroutines that exit with ctx
 }
 
-// delivery is a message that the agent expects an answer for.
-type delivery struct {
-	id     string
-	cancel context.CancelCauseFunc
-
-	// isAwaited reports whether a sender or an outbox waits for the answer. If not, nobody would resend the message,
-	// so its handler continues when the connection is lost.
-	isAwaited bool
-}
-
-func newConnection(l *Listener) *connection {
-	c := &connection{Listener: l, receiver: l.client.agent.Receiver(), registered: make(chan struct{}), inFlight: make(map[uint64]delivery)}
+// connect registers the listener, and handles the agent's frames until the registration ends. It returns nil if the
+// listener was asked to stop.
+func (l *Listener) connect(started func()) error {
+	request, ok := l.nextRequest()
+	if !ok {
+		return nil
+	}
+	stream, err := l.client.link.OpenStream(l.draining, request)
+	if err != nil {
+		return err
+	}
+	c := &connection{Listener: l, stream: stream, registered: make(chan struct{})}
 	c.ctx, c.hangUp = context.WithCancel(context.Background())
-	return c
-}
-
-// serve handles the agent's events until the connection ends. It returns nil if the listener was asked to stop.
-func (c *connection) serve(started func()) error {
-	var stopper sync.WaitGroup
-	stopper.Go(c.relayStop)
-	defer stopper.Wait()
-	defer c.cancelAwaited()
-	defer c.hangUp()
-
-	events := c.receiver.Listen
-	if c.isSubscription {
-		events = c.receiver.Subscribe
-	}
-	for ev, err := range events(c.ctx, c.opts) {
-		if err != nil {
+	defer c.close()
+	c.helpers.Go(c.relayStop)
+	for {
+		f, err := stream.Next(c.ctx, 0)
+		switch {
+		case err != nil && c.ctx.Err() != nil:
+			return nil
+		case err != nil:
 			return err
-		}
-		if ev.Type == api.ListenerAttached {
+		case f.Type == frame.TypeAttached:
 			started()
+		case f.Error != nil && (f.Type == frame.TypeEnd || !await.IsClosed(c.registered)):
+			return agentconn.FaultIn(f)
+		case f.Type == frame.TypeEnd && l.draining.Err() == nil:
+			return api.Stopping("", nil) // the agent has ended the listener without being asked
+		case f.Type == frame.TypeEnd:
+			return nil
 		}
-		c.dispatch(ev)
+		c.dispatch(f)
 	}
-	if c.draining.Err() == nil {
-		return api.Stopping("", nil) // the agent has ended the listener without being asked
-	}
-	return nil
 }
+
+// nextRequest returns the frame that registers the listener. It first waits until the messages of the previous
+// connection have started, so that one connection's window bounds the queue. It reports false if the listener stops.
+func (l *Listener) nextRequest() (*frame.FromClient, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	hasStarted := func() bool { return !slices.ContainsFunc(l.queue, func(t *task) bool { return t.kind == messageTask }) }
+	if !l.changed.Await(&l.mu, l.draining.Done(), nil, hasStarted) {
+		return nil, false
+	}
+	request := &frame.FromClient{Type: frame.TypeSubscribe, Listener: l.opts}
+	if !l.opts.Answer {
+		request.Listener.Slots = 0
+	}
+	if !l.isSubscription {
+		request.Type, request.Listener.Resume = frame.TypeListen, l.jobs.secret
+		if await.IsClosed(l.attached) {
+			request.Listener.Held = l.jobs.held(l.opts.Slots)
+		}
+	}
+	return request, true
+}
+
+// close ends the registration. The answers to its messages can no longer reach the agent, so it cancels the sends and
+// requests, and leaves the stored messages that have not started to their outboxes.
+func (c *connection) close() {
+	c.hangUp()
+	c.helpers.Wait()
+	c.stream.Close()
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.dequeueLocked(func(t *task) bool {
+		t.conn = nil
+		return t.isAwaited() || t.kind == markTask
+	})
+	for _, t := range c.running {
+		t.conn = nil
+		if t.isAwaited() && t.message.Kind != api.KindOutbox {
+			t.cancel(errors.New(reasonDisconnected))
+		}
+	}
+}
+
+const reasonDisconnected = "the connection to the agent was closed"
 
 // relayStop tells the agent about each stage of stopping. It returns when the connection is closed.
 func (c *connection) relayStop() {
@@ -93,9 +121,9 @@ func (c *connection) relayStop() {
 	if !await.IsClosed(c.registered) {
 		return
 	}
-	c.answer(api.SeqDrain, api.Answer{})
+	c.stream.Send(&frame.FromClient{Type: frame.TypeDrain})
 	if c.reached(c.aborting) {
-		c.answer(api.SeqDrain, api.Answer{Verdict: api.Declined})
+		c.stream.Send(&frame.FromClient{Type: frame.TypeDrain, Answer: api.Answer{Verdict: api.Declined}})
 		await.Sleep(c.ctx, declineTime)
 	}
 }
@@ -110,174 +138,89 @@ func (c *connection) reached(stage context.Context) bool {
 	}
 }
 
-// answer needs no error handling, because a broken connection also ends the events.
-func (c *connection) answer(seq uint64, a api.Answer) { _ = c.receiver.Answer(c.ctx, c.id, seq, a) }
+func (c *connection) answer(seq uint64, a api.Answer) {
+	c.stream.Send(&frame.FromClient{Type: frame.TypeAnswer, Seq: seq, Answer: a, Body: a.Reply})
+}
 
-func (c *connection) dispatch(ev api.ListenerEvent) {
-	if ev.Warning != "" {
-		c.log.Warn("the Parley agent reports a problem with the listener", "warning", ev.Warning)
-	}
-	switch ev.Type {
-	case api.ListenerAttached:
-		c.id = ev.ListenerID
+func (c *connection) dispatch(f *frame.FromAgent) {
+	warning := f.Warning
+	switch f.Type {
+	case frame.TypeAttached:
 		close(c.registered)
 		if await.IsClosed(c.attached) {
 			c.lagged(0)
+			c.helpers.Go(c.awaitOrphans)
 		} else {
 			close(c.attached)
 		}
-	case api.ListenerMessage:
-		c.start(ev.Seq, ev.Message)
-	case api.ListenerLagged:
-		c.lagged(ev.Lost)
-	case api.ListenerMark: // an agent that is shutting down asks whether the earlier messages have been handled
-		if c.acquireSlot() {
-			<-c.slots
-		}
-		c.answer(ev.Seq, api.Answer{})
-	case api.ListenerCancel:
-		c.mu.Lock()
-		d, ok := c.inFlight[ev.Seq]
-		c.mu.Unlock()
-		if ok && isTimeout(ev.Reason) {
-			c.log.Warn("a Parley handler timed out", "id", d.id, "reason", ev.Reason)
-		}
-		if ok {
-			d.cancel(errors.New(cmp.Or(ev.Reason, "the sender has stopped waiting")))
-		}
+	case frame.TypeMessage:
+		c.enqueue(c.newTask(f))
+	case frame.TypeLagged:
+		c.lagged(f.Lost)
+	case frame.TypeMark: // an agent that is shutting down asks whether the earlier messages have been handled
+		c.enqueue(&task{kind: markTask, conn: c, seq: f.Seq})
+	case frame.TypeCancel:
+		c.cancel(f.Seq, cmp.Or(f.Reason, "the sender has stopped waiting"))
+	case frame.TypeFault: // the agent has rejected an answer
+		warning = agentconn.FaultIn(f).Message
+	}
+	if warning != "" {
+		c.log.Warn("the Parley agent reports a problem with the listener", "warning", warning)
 	}
 }
 
-// acquireSlot waits for a free slot. It reports false if the listener is aborted.
-func (c *connection) acquireSlot() bool {
-	if c.aborting.Err() != nil {
-		return false
+func (c *connection) newTask(f *frame.FromAgent) *task {
+	in := &f.Message
+	t := &task{conn: c, seq: f.Seq, wantsReply: in.Kind == api.KindRequest || in.WantsResult}
+	t.message = Message{
+		ID: in.ID, Kind: in.Kind, From: in.From, Proven: in.Proven, Topic: in.Topic, Group: in.Group,
+		Headers: in.Headers.Map(), Body: in.Body, JobID: in.JobID, Attempt: in.Attempt,
 	}
-	select {
-	case c.slots <- struct{}{}:
-		return true
-	case <-c.aborting.Done():
-		return false
+	if in.ID == "" { // the agent leaves the IDs of a streaming subscription to the client
+		t.message.ID = c.nextMessageID()
+	}
+	if c.isSubscription {
+		return t
+	}
+	now, timeout := time.Now(), c.handlerTimeout()
+	t.timeoutAt, t.deadline = now.Add(timeout), now.Add(timeout)
+	if f.TimeoutMillis > 0 && f.TimeoutMillis <= uint64(timeout.Milliseconds()) {
+		t.deadline = now.Add(time.Duration(f.TimeoutMillis) * time.Millisecond)
+	}
+	return t
+}
+
+func (c *connection) enqueue(t *task) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if t.message.Kind != api.KindOutbox || !c.jobs.resume(t) {
+		c.enqueueLocked(t)
 	}
 }
 
 func (c *connection) lagged(missed int) {
 	switch {
-	case c.aborting.Err() != nil:
-		c.dropped.Add(int64(missed))
-	case c.onLagged == nil && missed == 0:
+	case c.onLagged != nil || c.aborting.Err() != nil:
+		c.enqueue(&task{kind: gapTask, missed: missed})
+	case missed == 0:
 		c.log.Warn("a Parley listener may have missed messages while it was disconnected")
-	case c.onLagged == nil:
-		c.log.Warn("a Parley listener has missed messages", "missed", missed)
-	case c.acquireSlot():
-		defer func() { <-c.slots }()
-		defer func() { _ = c.panicError(recover()) }()
-		c.onLagged(missed)
 	default:
-		c.dropped.Add(int64(missed))
+		c.log.Warn("a Parley listener has missed messages", "missed", missed)
 	}
 }
 
-// start runs the handler for a message once a slot is free. seq is 0 if the agent expects no answer.
-func (c *connection) start(seq uint64, in *api.Message) {
-	if in.Kind == api.KindOutbox && c.active.isRunning(in.ID) { // the agent does not know that after a reconnect
-		c.answer(seq, api.Answer{Verdict: api.NotNow, Err: "its worker is still running an earlier attempt"})
-		return
-	}
-	if !c.acquireSlot() {
-		c.dropped.Add(1)
-		if seq != 0 {
-			c.answer(seq, api.Answer{Verdict: api.Declined, Err: "the listener was stopped"})
-		}
-		return
-	}
-	m := Message{
-		ID: in.ID, Kind: in.Kind, From: in.From, Proven: in.Proven, Topic: in.Topic, Group: in.Group,
-		Headers: in.Headers.Map(), Body: in.Body, JobID: in.JobID, Attempt: in.Attempt,
-	}
-	if !c.opts.Answer {
-		m.Body = bytes.Clone(m.Body) // the receiver reuses the buffer of a streaming subscription
-	}
-	wantsReply := in.Kind == api.KindRequest || in.WantsResult
-	isAwaited := in.Kind == api.KindSend || in.Kind == api.KindRequest || in.Kind == api.KindOutbox
-	ctx, cancel := context.WithCancelCause(c.handling)
-	if seq != 0 {
-		c.mu.Lock()
-		c.inFlight[seq] = delivery{m.ID, cancel, isAwaited}
-		c.mu.Unlock()
-	}
-	c.running.Add(1)
-	call := c.beginCall(&m)
-	go func() {
-		defer call.release()
-		var reply []byte
-		err := errors.New("the handler exited its goroutine")
-		defer func() { // also runs after a panic or runtime.Goexit
-			defer func() { <-c.slots }()
-			panicked := c.panicError(recover())
-			if panicked == nil && err != nil && !isAwaited && ctx.Err() == nil {
-				c.log.Warn("a Parley handler failed", "topic", m.Topic, "from", m.From, "err", err)
-			}
-			cancel(nil)
-			c.running.Add(-1)
-			call.returned()
-			if !wantsReply {
-				reply = nil
-			}
-			c.finish(seq, answerFor(reply, cmp.Or(panicked, err)))
-		}()
-		reply, err = c.handler(ctx, m)
-	}()
-}
-
-func (c *connection) finish(seq uint64, a api.Answer) {
-	if seq == 0 {
-		return
-	}
-	c.mu.Lock()
-	delete(c.inFlight, seq)
-	c.mu.Unlock()
-	if a.Err != "" && c.opts.Answer && c.handling.Err() != nil {
-		return // the abort has caused the error, and the agent must not count it as the handler's failure
-	}
-	c.answer(seq, a)
-}
-
-// panicError logs the result of recover and returns it as an error. It returns nil if there was no panic.
-func (c *connection) panicError(recovered any) error {
-	if recovered == nil {
-		return nil
-	}
-	c.log.Error("a Parley handler panicked", "panic", recovered, "stack", string(debug.Stack()))
-	return fmt.Errorf("the handler panicked: %v", recovered)
-}
-
-// cancelAwaited cancels the handlers whose answers can no longer reach their senders.
-func (c *connection) cancelAwaited() {
+// cancel stops the work on a message that nobody waits for any more.
+func (c *connection) cancel(seq uint64, reason string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, d := range c.inFlight {
-		if d.isAwaited {
-			d.cancel(errors.New("the connection to the agent was closed"))
+	matches := func(t *task) bool { return t.conn == c && t.seq == seq }
+	if i := slices.IndexFunc(c.running, matches); i >= 0 {
+		// The agent's timer fires just before the context's own. The handler should still see context.DeadlineExceeded.
+		if t := c.running[i]; t.deadline.IsZero() || time.Until(t.deadline) > grace {
+			t.cancel(errors.New(reason))
 		}
+	} else if slices.ContainsFunc(c.queue, matches) {
+		c.dequeueLocked(matches)
+		c.answer(seq, api.Answer{Verdict: api.NotNow, Err: "it was canceled before its handler started"})
 	}
-}
-
-// answerFor converts the results of a handler.
-func answerFor(reply []byte, err error) api.Answer {
-	if err == nil {
-		// The agent decides what an oversized reply means for each kind of message. One extra byte is enough for that.
-		return api.Answer{Reply: reply[:min(len(reply), api.MaxMessage+1)]}
-	}
-	text := cmp.Or(fmt.Sprint(err), "the handler failed") // unlike err.Error, Sprint survives a nil pointer in err
-	a := api.Answer{Err: strings.ToValidUTF8(text[:min(len(text), api.MaxReason)], "\uFFFD")}
-	switch {
-	case errors.Is(err, ErrNever):
-		a.Verdict = api.Never
-	case errors.Is(err, ErrNotNow):
-		a.Verdict = api.NotNow
-		delay, _ := errors.AsType[notNowError](err)
-		a.Delay = min(max(time.Duration(delay), 0), api.MaxDelay)
-	}
-	return a
 }

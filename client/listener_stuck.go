@@ -1,95 +1,83 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/timeout"
 )
 
 // stopTime is how long a handler has to return after its timeout before it counts as stuck. The agent waits equally long.
 const stopTime = 6 * time.Second
 
-// activeHandlers tracks the running handlers of a Listener across its connections.
-type activeHandlers struct {
-	mu    sync.Mutex
-	jobs  map[string]bool // IDs of stored messages
-	stuck int
+// watchdog finds the handlers that have exceeded their timeout, with one timer for all of them. Listener.mu guards it.
+type watchdog struct {
+	timer *time.Timer
+	due   time.Time // zero while the timer is not running
+	stuck int       // handlers
 }
 
-func (a *activeHandlers) isRunning(id string) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.jobs[id]
-}
-
-// handlerCall is one call of a handler. It counts in Listener.handlers until it returns or is stuck.
-type handlerCall struct {
-	l       *Listener
-	id      string
-	timer   *time.Timer // nil for a subscription, which has no timeout
-	release func()      // removes the call from Listener.handlers, once
-
-	hasReturned, isStuck bool // guarded by activeHandlers.mu
-}
-
-// beginCall registers a call of the handler. The caller must call returned and then release.
-func (l *Listener) beginCall(m *Message) *handlerCall {
-	l.handlers.Add(1)
-	call := &handlerCall{l: l, id: m.ID, release: sync.OnceFunc(l.handlers.Done)}
-	l.active.mu.Lock()
-	defer l.active.mu.Unlock()
-	if m.Kind == api.KindOutbox {
-		l.active.jobs[m.ID] = true
-	}
-	if !l.isSubscription {
-		call.timer = time.AfterFunc(cmp.Or(l.opts.Timeout, timeout.Default), call.timedOut)
-	}
-	return call
-}
-
-func (c *handlerCall) timedOut() {
-	c.l.active.mu.Lock()
-	defer c.l.active.mu.Unlock()
-	if !c.hasReturned {
-		c.timer = time.AfterFunc(stopTime, c.giveUp)
-	}
-}
-
-func (c *handlerCall) returned() {
-	a := &c.l.active
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	c.hasReturned = true
-	delete(a.jobs, c.id)
-	if c.timer != nil {
-		c.timer.Stop()
-	}
-	if c.isStuck {
-		a.stuck--
-	}
-}
-
-// giveUp marks the call as stuck, so that the listener can stop without it.
-func (c *handlerCall) giveUp() {
-	a := &c.l.active
-	a.mu.Lock()
-	if c.hasReturned {
-		a.mu.Unlock()
+// watchLocked makes the watchdog check the handlers no later than at due, unless that is zero.
+func (l *Listener) watchLocked(due time.Time) {
+	if due.IsZero() || !l.due.IsZero() && !due.Before(l.due) {
 		return
 	}
-	c.isStuck = true
-	a.stuck++
-	allStuck := a.stuck == c.l.opts.Slots
-	a.mu.Unlock()
-	if allStuck {
-		c.l.failStuck()
+	l.stopWatchdogLocked()
+	l.due, l.timer = due, time.AfterFunc(time.Until(due), l.checkHandlers)
+}
+
+func (l *Listener) stopWatchdogLocked() {
+	if l.timer != nil {
+		l.timer.Stop()
 	}
-	c.release()
+	l.due = time.Time{}
+}
+
+// becomesOverdue reports true once after the task's timeout has expired.
+func (t *task) becomesOverdue(now time.Time) bool {
+	if t.isOverdue || t.timeoutAt.IsZero() || now.Before(t.timeoutAt) {
+		return false
+	}
+	t.isOverdue = true
+	return true
+}
+
+func (l *Listener) logTimeout(t *task) {
+	l.log.Warn("a Parley handler timed out", "id", t.message.ID, "timeout", l.handlerTimeout())
+}
+
+// checkHandlers logs the handlers that have timed out, and marks those that are stuck, so that the listener can stop
+// without them.
+func (l *Listener) checkHandlers() {
+	var overdue []*task
+	l.mu.Lock()
+	l.stopWatchdogLocked()
+	now, stuckBefore := time.Now(), l.stuck
+	for _, t := range l.running {
+		if t.becomesOverdue(now) {
+			overdue = append(overdue, t)
+		}
+		switch stuckAt := t.timeoutAt.Add(stopTime); {
+		case !t.isOverdue:
+			l.watchLocked(t.timeoutAt)
+		case now.Before(stuckAt):
+			l.watchLocked(stuckAt)
+		case !t.isStuck:
+			t.isStuck = true
+			l.stuck++
+		}
+	}
+	allStuck := l.stuck > stuckBefore && l.stuck == l.opts.Slots
+	l.mu.Unlock()
+
+	for _, t := range overdue {
+		l.logTimeout(t)
+	}
+	if allStuck {
+		l.failStuck()
+	}
+	l.changed.Notify()
 }
 
 // failStuck stops a listener that has no usable slot. If the program does not watch Done, nothing would restart the
@@ -100,7 +88,6 @@ func (l *Listener) failStuck() {
 	l.log.Error("a Parley listener is stuck", "err", err)
 	if l.isWatched.Load() || l.draining.Err() != nil {
 		l.stuckErr.Store(err)
-		l.drain()
 		l.beginAbort()
 	}
 }

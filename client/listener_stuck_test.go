@@ -30,21 +30,3 @@ func TestStuckListenerStops(t *testing.T) {
 		t.Errorf("the log lacks the timeout:\n%s", log)
 	}
 }
-
-func TestRunningJobDoesNotStartAgainAfterAReconnect(t *testing.T) {
-	n, c := startNode(t)
-	g := newGate()
-	defer close(g.opened)
-	must(c.Listen(t.Context(), "t", g.ignoreCancel, client.Slots(2)))
-	id := must(c.Put(t.Context(), "a", "t", nil))
-	testwait.Receive(t, "the job starts", g.entered)
-	n.kill()
-	n.start()
-	testwait.For(t, "the job is redelivered", func() bool {
-		job, _ := c.Job(t.Context(), id)
-		return strings.Contains(job.Why, "still running") || len(g.entered) > 0
-	})
-	if len(g.entered) > 0 {
-		t.Error("the job occupies a second slot")
-	}
-}

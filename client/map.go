@@ -185,7 +185,7 @@ func (m *Map[V]) call(ctx context.Context, key string, try func(context.Context,
 	if err := checkKey(key); err != nil {
 		return err
 	}
-	return m.client.call(ctx, "", func(ctx context.Context) error {
+	return m.client.call(ctx, "", func(ctx context.Context, _ *agentconn.SharedSession) error {
 		// An agent that has just started waits for its peers for most of the timeout, so a long one would stall the call.
 		deadline, _ := ctx.Deadline()
 		return try(ctx, m.remote(max(min(time.Until(deadline), defaultTimeout), time.Millisecond)))
@@ -201,7 +201,7 @@ func checkKey(key string) error {
 }
 
 func (m *Map[V]) remote(timeout time.Duration) agentconn.Map {
-	return agentconn.Map{Agent: m.client.agent, Name: m.name, Timeout: timeout, Found: m.noteState}
+	return agentconn.Map{Agent: m.client.agent, Link: m.client.link, Name: m.name, Timeout: timeout, Found: m.noteState}
 }
 
 // noteState logs a warning when the agent's copy starts to be unreliable.

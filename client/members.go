@@ -5,6 +5,7 @@ import (
 	"iter"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -33,8 +34,8 @@ type Member struct {
 // have recently left or failed.
 func (c *Client) Members(ctx context.Context) ([]Member, error) {
 	var members []Member
-	err := c.call(ctx, "", func(ctx context.Context) error {
-		list, err := c.agent.Members(ctx)
+	err := c.call(ctx, "", func(ctx context.Context, session *agentconn.SharedSession) error {
+		list, err := session.Members(ctx)
 		if err != nil {
 			return err
 		}

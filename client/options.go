@@ -67,7 +67,7 @@ func TTL(d time.Duration) CallOption {
 }
 
 // Idempotent declares that the message of Send or Request may be handled twice. The agent then retries it if its
-// outcome is unknown, for example with another member of the group.
+// outcome is unknown, for example with another member of the group, and the client retries it if the agent crashes.
 func Idempotent() CallOption { return option(func(m *outgoing) { m.Idempotent = true }) }
 
 // ReportNode makes Send or Request store the name of the receiver in *name. For a group, that is the member that has

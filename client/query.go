@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/queries"
 )
@@ -44,7 +45,7 @@ func (c *Client) RequestAll(ctx context.Context, target, topic string, body []by
 			yield(Reply{}, publicError(ctx, err))
 			return
 		}
-		ctx, cancel := c.untilClosed(ctx)
+		ctx, cancel := untilClosed(ctx, c.open)
 		defer cancel()
 		ctx, interrupt := context.WithCancelCause(ctx)
 		defer interrupt(nil)
@@ -89,8 +90,8 @@ func (c *Client) newQuery(target, topic string, body []byte, opts []CallOption) 
 func (c *Client) audience(ctx context.Context, q api.Query) (a api.Audience, err error) {
 	ctx, cancel := context.WithTimeout(ctx, q.Timeout)
 	defer cancel()
-	err = c.await(ctx, api.NotDelivered, func(ctx context.Context) (err error) {
-		a, err = c.agent.Audience(ctx, q.SendOptions)
+	err = c.call(ctx, api.NotDelivered, func(ctx context.Context, session *agentconn.SharedSession) (err error) {
+		a, err = session.Audience(ctx, q.SendOptions)
 		return err
 	})
 	return a, err
@@ -98,8 +99,8 @@ func (c *Client) audience(ctx context.Context, q api.Query) (a api.Audience, err
 
 // requestNode makes one request of a query. ctx is queryCtx with the node's timeout. The error is an *Error.
 func (c *Client) requestNode(queryCtx, ctx context.Context, d api.Delivery) (r api.Result, err error) {
-	err = c.await(ctx, api.NotDelivered, func(ctx context.Context) (err error) {
-		r, err = c.agent.Deliver(ctx, d)
+	err = c.call(ctx, api.NotDelivered, func(ctx context.Context, session *agentconn.SharedSession) (err error) {
+		r, err = session.Deliver(ctx, &d)
 		return err
 	})
 	e, ok := errors.AsType[*Error](err)

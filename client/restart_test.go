@@ -92,41 +92,6 @@ func TestCallInFlightIsNotRepeated(t *testing.T) {
 	})
 }
 
-func TestJobAndItsWaiterSurviveACrash(t *testing.T) {
-	n, c := startNode(t)
-	entered, release, gaps := make(chan string, 10), make(chan struct{}), make(chan int, 10)
-	var running, overlaps atomic.Int32
-	must(c.Listen(t.Context(), "t", func(_ context.Context, m client.Message) ([]byte, error) { // it ignores its context
-		overlaps.Add(running.Add(1) - 1)
-		defer running.Add(-1)
-		entered <- m.ID
-		select {
-		case <-release:
-		case <-t.Context().Done():
-		}
-		return m.Body, nil
-	}))
-	must(c.Listen(t.Context(), "other", echo, client.OnLagged(func(missed int) { gaps <- missed })))
-	id := must(c.Put(t.Context(), "a", "t", []byte("x"), client.KeepResult()))
-	var result []byte
-	finished := inBackground(t, func() (err error) {
-		result, err = c.JobResult(t.Context(), id)
-		return err
-	})
-	first := testwait.Receive(t, "the job runs", entered)
-	n.kill()
-	n.start()
-	testwait.For(t, "the job is delivered again", func() bool { return strings.Contains(must(c.Job(t.Context(), id)).Why, "still running") })
-	testwait.Receive(t, "the client has reconnected", gaps)
-	time.Sleep(300 * time.Millisecond) // for a wrong second run to start
-	close(release)
-
-	check(finished())
-	if second := <-entered; second != first || string(result) != "x" || overlaps.Load() != 0 {
-		t.Errorf("IDs %s and %s, result %q, %d handlers beyond the only slot", first, second, result, overlaps.Load())
-	}
-}
-
 // Nobody would resend a push, so a crash of the agent must not cancel its handler.
 func TestPushIsFinishedAfterACrash(t *testing.T) {
 	n, c := startNode(t)

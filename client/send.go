@@ -2,8 +2,11 @@ package client
 
 import (
 	"context"
+	"errors"
+	"fmt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -114,13 +117,26 @@ func (c *Client) deliver(ctx context.Context, m *outgoing, opts []CallOption) (r
 	if err := m.prepare(opts); err != nil {
 		return r, publicError(ctx, err)
 	}
-	err = c.call(ctx, api.NotDelivered, func(ctx context.Context) (err error) {
-		r, err = c.agent.Deliver(ctx, m.Delivery)
-		if err != nil {
-			return err
+	var doubtful *agentconn.SharedSession // the latest that has ended without answering the message
+	err = c.call(ctx, api.NotDelivered, func(ctx context.Context, session *agentconn.SharedSession) (err error) {
+		if doubtful != nil && m.Kind == api.KindOutbox && doubtful.KeyScope(&m.SendOptions) != session.KeyScope(&m.SendOptions) {
+			return api.NewFault(api.CodeUnreachable, api.Unknown, "the agent exited before it responded ("+api.Unknown+
+				"), and its successor uses another outbox, which does not know the idempotency key; a retry may create a duplicate", nil)
 		}
-		return inGoWords(m.Check(r))
+		r, err = session.Deliver(ctx, &m.Delivery)
+		if err == nil {
+			return inGoWords(m.Check(r))
+		}
+		if f, ok := errors.AsType[*api.Fault](err); ok && m.isRepeatable() && f.Code == api.CodeUnreachable && f.Outcome == api.Unknown {
+			doubtful, f.Outcome = session, api.NotDelivered // so that await repeats it; the outcome is corrected below
+		}
+		return err
 	})
+	if e, ok := errors.AsType[*Error](err); ok && doubtful != nil && e.outcome == api.NotDelivered {
+		e.outcome = api.Unknown
+		e.Message = fmt.Sprintf("%s to %s failed (%s): the agent did not respond to it, and no retry has succeeded (%s); "+
+			"it is safe to repeat the same call", m.Kind, m.Node, api.Unknown, e.Code)
+	}
 	if m.reportNode != nil {
 		*m.reportNode = m.Node
 		if m.Group() != "" {
@@ -128,4 +144,13 @@ func (c *Client) deliver(ctx context.Context, m *outgoing, opts []CallOption) (r
 		}
 	}
 	return r, err
+}
+
+// isRepeatable reports whether the message may be sent again after an unknown outcome. The key of a send or request is
+// not enough, because the receiver may be the agent itself, which forgets such keys when it restarts.
+func (m *outgoing) isRepeatable() bool {
+	if m.Kind == api.KindOutbox {
+		return m.Key != ""
+	}
+	return m.Idempotent
 }

@@ -42,7 +42,7 @@ func (a *attachment) answer(seq uint64, answer api.Answer) {
 	if seq == api.SeqDrain {
 		kind = frame.TypeDrain
 	}
-	if a.session.version < frame.VersionQueries {
+	if a.session.welcome.Version < frame.VersionQueries {
 		answer = withoutExit(answer)
 	}
 	a.session.send(&frame.FromClient{Type: kind, Ref: attachmentRef, Seq: seq, Answer: answer, Body: answer.Reply})
@@ -95,18 +95,16 @@ func (a *attachment) event(f *frame.FromAgent) (ev api.ListenerEvent, err error)
 		ev = a.messageEvent(f)
 	case frame.TypeCancel:
 		ev = api.ListenerEvent{Type: api.ListenerCancel, Seq: f.Seq, Reason: f.Reason}
-	case frame.TypeMark:
-		ev = api.ListenerEvent{Type: api.ListenerMark, Seq: f.Seq}
 	case frame.TypeLagged:
 		ev = api.ListenerEvent{Type: api.ListenerLagged, Lost: f.Lost}
 	case frame.TypeFault:
 		if !a.isAttached || f.Ref.IsZero() {
-			return ev, faultIn(f)
+			return ev, FaultIn(f)
 		}
-		ev = api.ListenerEvent{Type: api.ListenerWarning, Warning: faultIn(f).Message} // about an answer or a report
+		ev = api.ListenerEvent{Type: api.ListenerWarning, Warning: FaultIn(f).Message} // about an answer or a report
 	case frame.TypeEnd:
 		if f.Error != nil {
-			return ev, faultIn(f)
+			return ev, FaultIn(f)
 		}
 		ev.Type = api.ListenerEnd
 	}

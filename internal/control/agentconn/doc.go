@@ -5,5 +5,7 @@
 // reports whether it may have been delivered (transport.go, expectcontinue.go). A [Pipeline] sends many messages, and
 // a [Receiver] runs a listener, each over one session of the client protocol (session.go).
 //
+// Package client instead uses a [Link], which carries all of its calls and streams over one [SharedSession].
+//
 // The agent may run an older release than its caller. The fallbacks for that are in compat.go.
 package agentconn

@@ -6,16 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"os"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// Map is a map of the agent. Each call has its own session. Errors are *api.Faults.
+// Map is a map of the agent. Errors are *api.Faults.
 type Map struct {
 	Agent   *Client
+	Link    *Link // of Agent; if it is nil, each call has its own session
 	Name    string
 	Timeout time.Duration // for each answer of the agent, except for the changes of a watch
 	Wait    bool          // fail unless the agent's copy catches up
@@ -48,7 +48,7 @@ func (m Map) Delete(ctx context.Context, key string) error {
 	return err
 }
 
-// List yields the keys that begin with prefix, sorted. A value is valid until the next entry.
+// List yields the keys that begin with prefix, sorted.
 func (m Map) List(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, error] {
 	return m.entries(ctx, frame.FromClient{Type: frame.TypeMapList, Map: frame.MapFields{Prefix: prefix}})
 }
@@ -64,108 +64,103 @@ func (m Map) WatchAgain(ctx context.Context, prefix string) iter.Seq2[api.MapEnt
 	return m.entries(ctx, frame.FromClient{Type: frame.TypeMapWatch, Map: frame.MapFields{Prefix: prefix, Again: true}})
 }
 
-func (m Map) call(ctx context.Context, request frame.FromClient) (result frame.FromAgent, err error) {
-	err = m.exchange(ctx, request, func(f *frame.FromAgent) bool {
-		result = *f
-		return f.Type != frame.TypeResult
-	})
-	return result, err
+func (m Map) call(ctx context.Context, request frame.FromClient) (response frame.FromAgent, err error) {
+	link, release := m.link()
+	defer release()
+	connecting, cancel := context.WithTimeout(ctx, m.Timeout+m.Agent.Grace)
+	defer cancel()
+	s, err := link.Session(connecting)
+	if err != nil {
+		return response, m.explainOldAgent(err)
+	}
+	if _, ok := ctx.Deadline(); !ok {
+		ctx, cancel = context.WithTimeout(ctx, m.Timeout)
+		defer cancel()
+	}
+	if err := s.call(ctx, m.complete(request), &response); err != nil {
+		return response, err
+	}
+	return response, m.check(&response)
 }
 
 func (m Map) entries(ctx context.Context, request frame.FromClient) iter.Seq2[api.MapEntry, error] {
 	return func(yield func(api.MapEntry, error) bool) {
-		err := m.exchange(ctx, request, func(f *frame.FromAgent) bool {
-			switch {
-			case f.Type == frame.TypeReady:
-				return yield(api.MapEntry{Ready: true}, nil)
-			case f.Type == frame.TypeEntry && f.Key != nil:
-				return yield(api.MapEntry{Key: *f.Key, Value: f.Reply, Error: f.Error}, nil)
-			}
-			return f.Type != frame.TypeEnd
-		})
-		if err != nil {
+		if err := m.stream(ctx, request, func(e api.MapEntry) bool { return yield(e, nil) }); err != nil {
 			yield(api.MapEntry{}, err)
 		}
 	}
 }
 
-// exchange sends a request, and passes the agent's frames to take until that returns false or the request fails.
-func (m Map) exchange(ctx context.Context, request frame.FromClient, take func(*frame.FromAgent) (more bool)) error {
-	s, err := m.open(ctx)
+// stream yields the entries of a list or watch until yield returns false.
+func (m Map) stream(ctx context.Context, request frame.FromClient, yield func(api.MapEntry) bool) error {
+	link, release := m.link()
+	defer release()
+	timeout := m.Timeout + m.Agent.Grace
+	connecting, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	stream, err := link.OpenStream(connecting, m.complete(request))
 	if err != nil {
-		return err
+		return m.explainOldAgent(err)
 	}
-	defer s.close(grace)
-	defer context.AfterFunc(ctx, func() { _ = s.conn.Close() })()
-	request.Ref, request.Map.Name, request.Timeout, request.Wait = attachmentRef, m.Name, m.Timeout, m.Wait
-	s.send(&request)
-
-	patience := m.Timeout + m.Agent.Grace
-	frames := frame.NewReader(readerFunc(func(b []byte) (int, error) {
-		if m.Idle != nil {
+	defer stream.Close()
+	for {
+		if m.Idle != nil && !stream.IsReady() {
 			if err := m.Idle(); err != nil {
-				return 0, api.NewFault(api.CodeInternal, "", err.Error(), err)
+				return api.NewFault(api.CodeInternal, "", err.Error(), err)
 			}
 		}
-		var deadline time.Time
-		if patience > 0 {
-			deadline = time.Now().Add(patience)
+		f, err := stream.Next(ctx, timeout)
+		if err == nil {
+			err = m.check(f)
 		}
-		_ = s.conn.SetReadDeadline(deadline)
-		return s.in.Read(b)
-	}))
-	var f frame.FromAgent
-	for {
-		if err := frames.ReadAgent(&f); err != nil {
-			return m.explainBreak(ctx, request.Type, err)
-		}
-		switch {
-		case f.Error != nil && f.Type != frame.TypeEntry:
-			return faultIn(&f)
-		case f.Sync != "":
-			m.Found(api.MapState{Sync: f.Sync, Warning: f.Warning})
+		if err != nil || f.Type == frame.TypeEnd {
+			return err
 		}
 		if f.Type == frame.TypeReady || request.Map.Again {
-			patience = 0 // the next change, or a delayed mark, may take any time
+			timeout = 0 // the next change, or a delayed mark, may take any time
 		}
-		if !take(&f) {
+		if f.Type == frame.TypeReady && !yield(api.MapEntry{Ready: true}) {
+			return nil
+		}
+		if f.Type == frame.TypeEntry && f.Key != nil && !yield(api.MapEntry{Key: *f.Key, Value: f.Reply, Error: f.Error}) {
 			return nil
 		}
 		if f.Seq != 0 {
-			s.send(&frame.FromClient{Type: frame.TypeAnswer, Ref: f.Ref, Seq: f.Seq})
+			stream.Send(&frame.FromClient{Type: frame.TypeAnswer, Seq: f.Seq})
 		}
 	}
 }
 
-func (m Map) open(ctx context.Context) (*session, error) {
-	ctx, cancel := context.WithTimeout(ctx, m.Timeout+m.Agent.Grace)
-	defer cancel()
-	s, err := m.Agent.openSession(ctx)
-	switch {
-	case err == nil && s.version >= frame.VersionMaps:
-		return s, nil
-	case err == nil:
-		s.close(grace)
-	case !errors.Is(err, ErrNoSessions):
-		return nil, err
+// link returns m.Link, or else a temporary one.
+func (m Map) link() (link *Link, release func()) {
+	if m.Link != nil {
+		return m.Link, func() {}
 	}
-	return nil, api.NewFault(api.CodeNoMap, "", fmt.Sprintf(
-		"the agent at %s runs an older release, which does not support maps; restart it with this version and --map", m.Agent.path()), err)
+	link = m.Agent.NewLink()
+	return link, link.Close
 }
 
-// explainBreak returns the fault for a session that has ended before the request of that kind.
-func (m Map) explainBreak(ctx context.Context, kind string, err error) error {
-	var outcome string
-	if kind == frame.TypeMapSet || kind == frame.TypeMapDelete {
-		outcome = api.Unknown
+// complete adds the fields that every frame for the map has.
+func (m Map) complete(request frame.FromClient) *frame.FromClient {
+	request.Map.Name, request.Timeout, request.Wait = m.Name, m.Timeout, m.Wait
+	return &request
+}
+
+// check returns the fault of a frame that ends a call, and reports the state of the agent's copy if the frame has it.
+func (m Map) check(f *frame.FromAgent) error {
+	if f.Error != nil && f.Type != frame.TypeEntry {
+		return FaultIn(f)
 	}
-	switch {
-	case errors.As(err, new(*api.Fault)):
+	if f.Sync != "" {
+		m.Found(api.MapState{Sync: f.Sync, Warning: f.Warning})
+	}
+	return nil
+}
+
+func (m Map) explainOldAgent(err error) error {
+	if !errors.Is(err, ErrOldAgent) {
 		return err
-	case errors.Is(err, os.ErrDeadlineExceeded):
-		return m.Agent.frozen(err, outcome)
-	case kind == frame.TypeMapWatch && ctx.Err() == nil:
-		return m.Agent.ended(err)
 	}
-	return m.Agent.unreachable(ctx, err, outcome)
+	return api.NewFault(api.CodeNoMap, "", fmt.Sprintf(
+		"the agent at %s runs an older release, which does not support maps; restart it with this version and --map", m.Agent.path()), err)
 }

@@ -17,9 +17,9 @@ import (
 func TestSetAtAnOlderOrDyingAgent(t *testing.T) {
 	const upgraded = "HTTP/1.1 101 Switching Protocols\r\n\r\n"
 	for response, want := range map[string]string{
-		"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n": "older release",
-		upgraded + `{"type":"welcome","version":3}` + "\n":    "older release",
-		upgraded + `{"type":"welcome","version":4}` + "\n":    api.Unknown,
+		"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n":                                              "older release",
+		upgraded + `{"type":"welcome","version":1}` + "\n":                                                 "older release",
+		upgraded + `{"type":"welcome","version":5,"limits":{"calls":1024,"window_bytes":16777216}}` + "\n": api.Unknown,
 	} {
 		l, err := net.Listen("unix", filepath.Join(sockettest.ShortDir(t), "a.sock"))
 		if err != nil {

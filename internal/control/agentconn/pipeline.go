@@ -70,7 +70,7 @@ func (c *Client) OpenPipeline(ctx context.Context, timeout time.Duration) (*Pipe
 
 // Limits returns the window of the session.
 func (p *Pipeline) Limits() frame.Limits {
-	limits := p.session.limits
+	limits := p.session.welcome.Limits
 	limits.Calls = min(limits.Calls, MaxCalls)
 	return limits
 }
@@ -140,11 +140,11 @@ func (p *Pipeline) read() {
 			continue
 		}
 		if f.Ref.IsZero() && f.Number == 0 {
-			p.ended = faultIn(&f)
+			p.ended = FaultIn(&f)
 			return
 		}
 		select {
-		case p.results <- resultIn(&f):
+		case p.results <- pipelineResult(&f):
 		case <-p.closed:
 			return
 		}
@@ -165,21 +165,14 @@ func (p *Pipeline) readUnlessFrozen(b []byte) (int, error) {
 	return s.in.Read(b)
 }
 
-func resultIn(f *frame.FromAgent) Result {
-	r := Result{Number: f.Number, Result: api.Result{Member: f.Node, Reply: bytes.Clone(f.Reply)}}
+func pipelineResult(f *frame.FromAgent) Result {
+	r := Result{Number: f.Number, Result: resultIn(f)}
+	r.Reply = bytes.Clone(r.Reply)
 	if ref, ok := f.Ref.Number(); ok {
 		r.Ref = ref
 	}
 	if f.Type == frame.TypeFault {
-		r.Err = faultIn(f)
-	}
-	if f.Stored != nil {
-		r.Stored = *f.Stored
-	}
-	if f.Published != nil {
-		r.Published = *f.Published
-	} else if f.Error != nil && f.Error.Published != nil {
-		r.Published = *f.Error.Published
+		r.Err = FaultIn(f)
 	}
 	return r
 }

@@ -2,9 +2,6 @@ package frame
 
 import "bytes"
 
-// VersionMaps is the first Version that has the frames of maps.
-const VersionMaps = 4
-
 // Types of a [FromClient] about maps.
 const (
 	TypeMaps      = "maps"

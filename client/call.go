@@ -1,0 +1,128 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+// attempt makes a call once, over the client's current session.
+type attempt func(context.Context, *agentconn.SharedSession) error
+
+// call is await for a call that has a deadline, and whose attempts a shutdown of the client waits for.
+func (c *Client) call(ctx context.Context, unsent string, try attempt) error {
+	if _, ok := ctx.Deadline(); !ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, c.timeout)
+		defer cancel()
+	}
+	return c.await(ctx, unsent, func(ctx context.Context, session *agentconn.SharedSession) error {
+		if !c.calls.enter() {
+			return api.NewFault(api.CodeCanceled, unsent, "the client is closed", nil)
+		}
+		defer c.calls.leave()
+		return try(ctx, session)
+	})
+}
+
+// await runs try, and repeats it while the agent is unavailable and the attempt cannot have had any effect. It
+// returns nil or an *Error. unsent is the outcome if no attempt is made, and is empty for a call without a message.
+//
+// A shutdown of the client ends the wait for the agent, but not an attempt that is in progress.
+func (c *Client) await(ctx context.Context, unsent string, try attempt) error {
+	if ctx.Err() != nil {
+		return interrupted(ctx, unsent)
+	}
+	if c.accepting.Err() != nil {
+		return errClosed(unsent)
+	}
+	if session := c.link.Current(); session != nil {
+		if err := try(ctx, session); err == nil || ctx.Err() != nil || !mayRepeat(err, unsent) {
+			return c.callError(ctx, err)
+		}
+	}
+	waiting, cancel := untilClosed(ctx, c.accepting)
+	defer cancel()
+	return c.callError(ctx, agentconn.Reconnect(waiting, func(func()) (bool, error) {
+		session, err := c.link.Session(waiting)
+		if f, ok := errors.AsType[*api.Fault](err); ok {
+			f.Outcome = unsent
+		}
+		if err == nil {
+			err = try(ctx, session)
+		}
+		return mayRepeat(err, unsent), err
+	}))
+}
+
+func mayRepeat(err error, unsent string) bool {
+	f, ok := errors.AsType[*api.Fault](err)
+	return ok && f.Code == api.CodeUnreachable && (f.Outcome == api.NotDelivered || f.Outcome == unsent)
+}
+
+// callError is publicError that also recognizes a call that has failed because the client was closed.
+func (c *Client) callError(ctx context.Context, err error) error {
+	f, ok := errors.AsType[*api.Fault](err)
+	if ok && ctx.Err() == nil && c.accepting.Err() != nil && (f.Code == api.CodeCanceled || f.Code == api.CodeUnreachable) {
+		return errClosed(f.Outcome)
+	}
+	return publicError(ctx, err)
+}
+
+// untilClosed returns a context that is also canceled, with the cause ErrClosed, when the client reaches a stage of closing.
+func untilClosed(ctx, stage context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	if stage.Err() != nil {
+		cancel(ErrClosed)
+	}
+	stop := context.AfterFunc(stage, func() { cancel(ErrClosed) })
+	return ctx, func() {
+		stop()
+		cancel(nil)
+	}
+}
+
+// activeCalls counts the calls that are in flight or queued for the window, so that a shutdown can wait for them.
+type activeCalls struct {
+	mu       sync.Mutex
+	count    int
+	isClosed bool
+	changed  await.Notifier
+}
+
+// enter counts a call, which must then call leave. It reports false after close.
+func (a *activeCalls) enter() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !a.isClosed {
+		a.count++
+	}
+	return !a.isClosed
+}
+
+func (a *activeCalls) leave() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.count--
+	if a.count == 0 {
+		a.changed.Notify()
+	}
+}
+
+func (a *activeCalls) close() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.isClosed = true
+}
+
+// wait waits until no call is left or ctx is done, and returns the number of remaining calls.
+func (a *activeCalls) wait(ctx context.Context) int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.changed.Await(&a.mu, ctx.Done(), nil, func() bool { return a.count == 0 })
+	return a.count
+}

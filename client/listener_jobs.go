@@ -1,0 +1,154 @@
+package client
+
+import (
+	"bytes"
+	"container/list"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
+)
+
+// This file lets stored messages survive a restart of the agent. A job that is running when the connection ends becomes
+// an orphan, and its handler continues. The listener names its orphans and latest answers when it registers again, so the
+// agent prefers it for those jobs. A redelivered job then gets the answer of its first run instead of running again.
+
+// Limits on the answers that a listener remembers. A job that it has forgotten runs again if it is redelivered.
+const (
+	maxAnswers     = 4096
+	maxResultBytes = 64 << 20
+)
+
+// orphanTime is how long an orphan waits for its redelivery after a reconnect. An outbox waits a minute for a silent member.
+const orphanTime = 90 * time.Second
+
+// storedJobs tracks the stored messages of a Listener by their IDs. Listener.mu guards it.
+type storedJobs struct {
+	secret  string // identifies the listener across its connections
+	running map[string]*task
+
+	answers     map[string]*list.Element
+	byAge       list.List // of jobAnswer, the latest first
+	resultBytes int
+}
+
+type jobAnswer struct {
+	id string
+	api.Answer
+}
+
+func (j *storedJobs) begin(t *task) {
+	if t.message.Kind == api.KindOutbox {
+		j.running[t.message.ID] = t
+	}
+}
+
+// finish remembers an answer that may still be needed. The agent does not confirm answers, so that is every success. A
+// failure is kept only if it could not be sent, because otherwise the next delivery is the next attempt.
+func (j *storedJobs) finish(t *task, a api.Answer) {
+	id := t.message.ID
+	if j.running[id] != t {
+		return
+	}
+	delete(j.running, id)
+	if t.ctx.Err() == context.Canceled || a.Err != "" && (t.conn != nil || a.Verdict == api.NotNow) {
+		return
+	}
+	j.forget(id)
+	a.Reply = bytes.Clone(a.Reply)
+	j.answers[id] = j.byAge.PushFront(jobAnswer{id, a})
+	j.resultBytes += len(a.Reply)
+	for j.byAge.Len() > maxAnswers || j.resultBytes > maxResultBytes {
+		j.forget(j.byAge.Back().Value.(jobAnswer).id)
+	}
+}
+
+func (j *storedJobs) forget(id string) {
+	if element := j.answers[id]; element != nil {
+		j.resultBytes -= len(j.byAge.Remove(element).(jobAnswer).Reply)
+		delete(j.answers, id)
+	}
+}
+
+// held returns the IDs of the orphans, and of up to recent finished jobs. The result is not nil.
+func (j *storedJobs) held(recent int) []string {
+	ids := []string{}
+	for id, t := range j.running {
+		if t.ctx.Err() == nil {
+			ids = append(ids, id)
+		}
+	}
+	for element := j.byAge.Front(); element != nil && recent > 0; element, recent = element.Next(), recent-1 {
+		ids = append(ids, element.Value.(jobAnswer).id)
+	}
+	return ids[:min(len(ids), frame.MaxHeld)]
+}
+
+// resume handles the redelivery of a job that is running or has finished. It reports false if the job must run.
+func (j *storedJobs) resume(repeat *task) bool {
+	id := repeat.message.ID
+	if first := j.running[id]; first != nil {
+		if first.conn == nil && first.ctx.Err() == nil {
+			first.conn, first.seq = repeat.conn, repeat.seq
+		} else {
+			repeat.answer(api.Answer{Verdict: api.NotNow, Err: "its worker is still running an earlier attempt"})
+		}
+		return true
+	}
+	element := j.answers[id]
+	if element == nil {
+		return false
+	}
+	a := element.Value.(jobAnswer).Answer
+	if a.Err != "" {
+		j.forget(id)
+	}
+	repeat.answer(a)
+	return true
+}
+
+// hasOrphans reports whether a slot is occupied by a job that the agent does not know about.
+func (j *storedJobs) hasOrphans() bool {
+	for _, t := range j.running {
+		if t.conn == nil {
+			return true
+		}
+	}
+	return false
+}
+
+func (j *storedJobs) cancelOrphans(reason string) {
+	for _, t := range j.running {
+		if t.conn == nil {
+			t.cancel(errors.New(reason))
+		}
+	}
+}
+
+// awaitOrphans runs while the connection lasts and the listener has orphans. The agent considers their slots free, so it
+// returns the jobs that are waiting for those slots, which would otherwise block the redelivery.
+func (c *connection) awaitOrphans() {
+	for start := time.Now(); c.hasOrphans() && await.Sleep(c.ctx, time.Second); {
+		c.mu.Lock()
+		c.dequeueLocked(func(t *task) bool {
+			isBlocked := t.message.Kind == api.KindOutbox && c.workers == c.opts.Slots
+			if isBlocked {
+				t.answer(api.Answer{Verdict: api.NotNow, Err: "its worker is busy with a job from before a reconnect"})
+			}
+			return isBlocked
+		})
+		if time.Since(start) > orphanTime {
+			c.jobs.cancelOrphans("the job was not delivered again after the agent's restart")
+		}
+		c.mu.Unlock()
+	}
+}
+
+func (l *Listener) hasOrphans() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.jobs.hasOrphans()
+}

@@ -1,0 +1,258 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+// This file runs the handlers of a Listener. The connection adds tasks to a queue, and up to Slots worker goroutines take
+// them in order. The connection therefore never waits for a handler, and always sees cancellations and redelivered jobs.
+// The agent bounds the queue: it sends an answering listener no more messages than it has slots, and a streaming
+// subscription a limited window.
+//
+// A worker that takes a task starts the next worker if more tasks are waiting, and exits when the queue is empty. Slow
+// handlers thus get a goroutine each, while a batch of fast ones shares a few.
+
+// slots is the state of a Listener's handlers. It spans connections, because handlers outlive them. Listener.mu guards it.
+type slots struct {
+	queue   []*task
+	running []*task // messages only, in no order
+	workers int     // including stuck ones
+
+	isWorkerStarting bool // a new worker has not looked at the queue yet
+	isReportingGap   bool // no task may start until onLagged has returned
+	isAborted        bool // no task may be queued
+	isInterrupted    bool // the abort has canceled the running handlers
+
+	dropped int            // accepted messages that were not started because of an abort
+	changed await.Notifier // notified when the queue has become empty, and when a worker has exited or is stuck
+}
+
+type taskKind int
+
+const (
+	messageTask taskKind = iota
+	gapTask              // calls onLagged
+	markTask             // is answered when the earlier messages have been handled
+)
+
+// task is something that a listener does in a slot. Listener.mu guards the fields that change.
+type task struct {
+	kind taskKind
+	conn *connection // that expects the answer; nil if it has ended
+	seq  uint64      // of the answer; 0 if none is expected
+
+	missed int // of a gap
+
+	message    Message
+	wantsReply bool
+	deadline   time.Time // of the handler's context; zero if it has none
+	timeoutAt  time.Time // when the HandlerTimeout expires; zero for a subscription
+
+	// Set when the handler starts.
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	index  int // in slots.running
+
+	isOverdue, isStuck bool
+}
+
+// isAwaited reports whether a sender or an outbox waits for the answer. Nobody would resend any other message, so its
+// handler must run even if the connection is lost.
+func (t *task) isAwaited() bool {
+	kind := t.message.Kind
+	return kind == api.KindSend || kind == api.KindRequest || kind == api.KindOutbox
+}
+
+// answer responds to the agent, if it expects that.
+func (t *task) answer(a api.Answer) {
+	if t.conn != nil && t.seq != 0 {
+		t.conn.answer(t.seq, a)
+	}
+}
+
+func (l *Listener) enqueueLocked(t *task) {
+	if l.isAborted {
+		l.dropLocked(t)
+		return
+	}
+	l.queue = append(l.queue, t)
+	l.startWorkerLocked()
+}
+
+// dropLocked counts a task that will not run because of an abort, and returns its message to the agent.
+func (l *Listener) dropLocked(t *task) {
+	switch t.kind {
+	case messageTask:
+		l.dropped++
+		t.answer(api.Answer{Verdict: api.Declined, Err: "the listener was stopped"})
+	case gapTask:
+		l.dropped += t.missed
+	case markTask:
+		t.answer(api.Answer{})
+	}
+}
+
+// dequeueLocked removes the tasks for which remove returns true.
+func (l *Listener) dequeueLocked(remove func(*task) bool) {
+	l.queue = slices.DeleteFunc(l.queue, remove)
+	l.changed.Notify()
+}
+
+func (l *Listener) startWorkerLocked() {
+	if len(l.queue) > 0 && l.workers < l.opts.Slots && !l.isWorkerStarting && !l.isReportingGap {
+		l.workers++
+		l.isWorkerStarting = true
+		go l.work() // run waits for it
+	}
+}
+
+// work runs tasks until the queue is empty.
+func (l *Listener) work() {
+	defer func() { // also runs if a handler calls runtime.Goexit
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.workers--
+		l.startWorkerLocked()
+		l.changed.Notify()
+	}()
+	for t := l.take(true); t != nil; t = l.take(false) {
+		switch t.kind {
+		case messageTask:
+			l.handle(t)
+		case gapTask:
+			l.reportGap(t.missed)
+		case markTask:
+			l.mu.Lock()
+			t.answer(api.Answer{})
+			l.mu.Unlock()
+		}
+	}
+}
+
+// take starts the next task, or returns nil if none may start.
+func (l *Listener) take(isNewWorker bool) *task {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if isNewWorker {
+		l.isWorkerStarting = false
+	}
+	if len(l.queue) == 0 || l.isReportingGap {
+		return nil
+	}
+	t := l.queue[0]
+	l.queue[0], l.queue = nil, l.queue[1:]
+	switch t.kind {
+	case gapTask:
+		l.isReportingGap = true
+	case messageTask:
+		t.ctx, t.cancel = newHandlerContext(t.deadline)
+		t.index, l.running = len(l.running), append(l.running, t)
+		l.jobs.begin(t)
+		l.watchLocked(t.timeoutAt)
+	}
+	if len(l.queue) == 0 {
+		l.changed.Notify()
+	}
+	l.startWorkerLocked()
+	return t
+}
+
+func newHandlerContext(deadline time.Time) (context.Context, context.CancelCauseFunc) {
+	ctx, cancel := context.WithCancelCause(context.Background())
+	if deadline.IsZero() {
+		return ctx, cancel
+	}
+	ctx, stop := context.WithDeadline(ctx, deadline)
+	return ctx, func(cause error) {
+		cancel(cause)
+		stop()
+	}
+}
+
+func (l *Listener) reportGap(missed int) {
+	defer func() {
+		_ = l.panicError(recover())
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.isReportingGap = false
+	}()
+	l.onLagged(missed)
+}
+
+var errGoexit = errors.New("the handler exited its goroutine")
+
+func (l *Listener) handle(t *task) {
+	var reply []byte
+	err := errGoexit
+	defer func() { // also runs after a panic or runtime.Goexit
+		panicked := l.panicError(recover())
+		if panicked == nil && err != nil && !t.isAwaited() && t.ctx.Err() == nil {
+			l.log.Warn("a Parley handler failed", "topic", t.message.Topic, "from", t.message.From, "err", err)
+		}
+		if isOverdue := l.finish(t, answerFor(reply, cmp.Or(panicked, err))); isOverdue {
+			l.logTimeout(t)
+		}
+		t.cancel(nil)
+	}()
+	reply, err = l.handler(t.ctx, t.message)
+}
+
+// finish answers the message of a handler that has returned. It reports whether the handler has exceeded its timeout
+// without the watchdog noticing.
+func (l *Listener) finish(t *task, a api.Answer) (isOverdue bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	last := len(l.running) - 1
+	l.running[t.index], l.running[last].index = l.running[last], t.index
+	l.running[last], l.running = nil, l.running[:last]
+	if t.isStuck {
+		l.stuck--
+	}
+	if !t.wantsReply {
+		a.Reply = nil
+	}
+	l.jobs.finish(t, a)
+	// The agent must not count an error that the abort has caused as the handler's failure.
+	if a.Err == "" || !l.opts.Answer || !l.isInterrupted {
+		t.answer(a)
+	}
+	return a.Err != "" && t.becomesOverdue(time.Now())
+}
+
+// panicError logs the result of recover and returns it as an error. It returns nil if there was no panic.
+func (l *Listener) panicError(recovered any) error {
+	if recovered == nil {
+		return nil
+	}
+	l.log.Error("a Parley handler panicked", "panic", recovered, "stack", string(debug.Stack()))
+	return fmt.Errorf("the handler panicked: %v", recovered)
+}
+
+// answerFor converts the results of a handler.
+func answerFor(reply []byte, err error) api.Answer {
+	if err == nil {
+		// The agent decides what an oversized reply means for each kind of message. One extra byte is enough for that.
+		return api.Answer{Reply: reply[:min(len(reply), api.MaxMessage+1)]}
+	}
+	text := cmp.Or(fmt.Sprint(err), "the handler failed") // unlike err.Error, Sprint survives a nil pointer in err
+	a := api.Answer{Err: strings.ToValidUTF8(text[:min(len(text), api.MaxReason)], "\uFFFD")}
+	switch {
+	case errors.Is(err, ErrNever):
+		a.Verdict = api.Never
+	case errors.Is(err, ErrNotNow):
+		a.Verdict = api.NotNow
+		delay, _ := errors.AsType[notNowError](err)
+		a.Delay = min(max(time.Duration(delay), 0), api.MaxDelay)
+	}
+	return a
+}

@@ -1,0 +1,121 @@
+package agentconn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
+)
+
+// Link provides the [SharedSession] of a client. It connects on demand, and again after the session has ended.
+// It is safe for concurrent use.
+type Link struct {
+	client  *Client
+	current atomic.Pointer[SharedSession]
+	opening chan struct{} // a lock that is held while current is replaced
+
+	open  context.Context // canceled by Close
+	close context.CancelFunc
+
+	mu       sync.Mutex
+	overflow *Link // carries the streams beyond the limit of one session; nil until it is needed
+}
+
+// NewLink returns a Link that has not connected yet. The caller must call Close.
+func (c *Client) NewLink() *Link {
+	l := &Link{client: c, opening: make(chan struct{}, 1)}
+	l.open, l.close = context.WithCancel(context.Background())
+	return l
+}
+
+// Current returns the session, or nil if there is none.
+func (l *Link) Current() *SharedSession {
+	if s := l.current.Load(); s != nil && !s.hasEnded() {
+		return s
+	}
+	return nil
+}
+
+// Session returns the session, and makes one attempt to connect if there is none. The error is an *api.Fault without
+// an outcome. It matches ErrOldAgent if the agent's protocol is too old.
+func (l *Link) Session(ctx context.Context) (*SharedSession, error) {
+	if s := l.Current(); s != nil {
+		return s, nil
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(l.open, cancel)()
+	select {
+	case l.opening <- struct{}{}:
+		defer func() { <-l.opening }()
+	case <-ctx.Done():
+		return nil, l.client.unreachable(ctx, ctx.Err(), "")
+	}
+	if l.open.Err() != nil {
+		return nil, l.client.unreachable(l.open, l.open.Err(), "")
+	}
+	if s := l.Current(); s != nil {
+		return s, nil
+	}
+	s, err := l.connect(ctx)
+	if err == nil {
+		l.current.Store(s)
+	}
+	return s, err
+}
+
+func (l *Link) connect(ctx context.Context) (*SharedSession, error) {
+	conn, err := l.client.openSession(ctx)
+	switch {
+	case err == nil && conn.welcome.Version >= frame.VersionJobs:
+		return newSharedSession(l.client, l.open, conn), nil
+	case err == nil:
+		conn.close(0)
+	case !errors.Is(err, ErrNoSessions):
+		return nil, err
+	}
+	message := fmt.Sprintf("the agent at %s runs an older release than 0.4, which this client requires; upgrade and restart it", l.client.path())
+	return nil, api.NewFault(api.CodeUsage, "", message, ErrOldAgent)
+}
+
+// OpenStream sends a frame that starts a listener, subscription, list or watch. Its errors are those of Session.
+// The caller must close the stream.
+func (l *Link) OpenStream(ctx context.Context, request *frame.FromClient) (*Stream, error) {
+	s, err := l.Session(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if stream, ok := s.openStream(request); ok {
+		return stream, nil
+	}
+	l.mu.Lock()
+	if l.overflow == nil {
+		l.overflow = l.client.NewLink()
+		if l.open.Err() != nil {
+			l.overflow.close() // Close may have missed it
+		}
+	}
+	overflow := l.overflow
+	l.mu.Unlock()
+	return overflow.OpenStream(ctx, request)
+}
+
+// Close ends the session after it has written the queued frames, and makes all current and later calls fail.
+func (l *Link) Close() {
+	l.close()
+	l.opening <- struct{}{} // an attempt to connect ends promptly now
+	<-l.opening
+	if s := l.current.Load(); s != nil {
+		s.close()
+	}
+	l.mu.Lock()
+	overflow := l.overflow
+	l.mu.Unlock()
+	if overflow != nil {
+		overflow.Close()
+	}
+}

@@ -1,0 +1,136 @@
+package agentconn
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
+)
+
+// maxWaits is the agent's limit on calls that wait for a job, which are outside of a session's window.
+const maxWaits = 8192
+
+// closeTime limits how long a session that is being closed tries to write its last frames.
+const closeTime = 50 * time.Millisecond
+
+// SharedSession carries the concurrent calls and streams of a client over one connection. It is safe for concurrent use.
+//
+// One goroutine reads the agent's frames, and passes each to the call or [Stream] with its ref. That goroutine never
+// waits for a caller, so a slow one delays no other. The windows bound the calls and the frames that are waiting to be
+// written, and the protocol bounds the frames that a stream has not consumed.
+type SharedSession struct {
+	client *Client
+	open   context.Context // canceled when the Link is closed
+	conn   *session
+
+	window, waits *window
+
+	ended chan struct{} // closed after the last frame has been dispatched
+
+	mu      sync.Mutex
+	lastRef uint64
+	calls   map[uint64]*call   // until the agent responds, even if the caller has given up; nil after the end
+	streams map[uint64]*Stream // until their last frame; nil after the end
+	cause   error              // of the end
+}
+
+// errGoodbye is the cause of a session's end if the agent has announced it.
+var errGoodbye = errors.New("the agent has shut down")
+
+func newSharedSession(c *Client, open context.Context, conn *session) *SharedSession {
+	limits := conn.welcome.Limits
+	s := &SharedSession{
+		client: c, open: open, conn: conn, ended: make(chan struct{}),
+		window: newWindow(load{limits.Calls, limits.Window}), waits: newWindow(load{maxWaits, math.MaxInt}),
+		calls: make(map[uint64]*call), streams: make(map[uint64]*Stream),
+	}
+	go func() { s.end(s.read()) }() // ends with the connection, and close waits for it
+	return s
+}
+
+func (s *SharedSession) hasEnded() bool { return await.IsClosed(s.ended) }
+
+func (s *SharedSession) close() {
+	s.conn.close(closeTime)
+	<-s.ended
+}
+
+// read dispatches the agent's frames, and returns why the session has ended.
+func (s *SharedSession) read() error {
+	frames := frame.NewReader(s.conn.in)
+	var f frame.FromAgent
+	for {
+		if err := frames.ReadAgent(&f); err != nil {
+			return err
+		}
+		ref, hasRef := f.Ref.Number()
+		switch {
+		case hasRef:
+			f.Reply, f.Message.Body = bytes.Clone(f.Reply), bytes.Clone(f.Message.Body)
+			s.dispatch(ref, &f)
+		case f.Type == frame.TypePing:
+			s.conn.sendEmptyLine()
+		case f.Type == frame.TypeGoodbye:
+			return errGoodbye
+		case f.Type == frame.TypeFault:
+			return FaultIn(&f)
+		}
+	}
+}
+
+func (s *SharedSession) dispatch(ref uint64, f *frame.FromAgent) {
+	s.mu.Lock()
+	if c := s.calls[ref]; c != nil && (f.Type == frame.TypeResult || f.Type == frame.TypeFault) {
+		delete(s.calls, ref)
+		s.mu.Unlock()
+		c.ticket.release()
+		c.response = *f
+		c.done <- true
+		return
+	}
+	defer s.mu.Unlock()
+	if stream := s.streams[ref]; stream != nil && stream.receiveLocked(f) {
+		delete(s.streams, ref)
+	}
+}
+
+// end fails the remaining calls and streams.
+func (s *SharedSession) end(cause error) {
+	s.conn.close(0) // which also makes the count of written bytes final
+	s.mu.Lock()
+	calls := s.calls
+	s.calls, s.streams, s.cause = nil, nil, cause
+	s.mu.Unlock()
+	close(s.ended)
+	for _, c := range calls {
+		c.done <- false
+	}
+}
+
+// streamFault is endFault for a stream.
+func (s *SharedSession) streamFault() *api.Fault {
+	if s.open.Err() == nil && !errors.As(s.cause, new(*api.Fault)) {
+		return s.client.ended(s.cause)
+	}
+	return s.endFault("")
+}
+
+// endFault returns the fault for a call that the end of the session has interrupted.
+func (s *SharedSession) endFault(outcome string) *api.Fault {
+	f, isFault := errors.AsType[*api.Fault](s.cause)
+	switch {
+	case s.open.Err() != nil:
+		return s.client.unreachable(s.open, s.open.Err(), outcome)
+	case isFault:
+		return api.NewFault(f.Code, outcome, "the agent closed the session"+inParens(outcome)+": "+f.Message, f)
+	case s.cause == errGoodbye:
+		return api.Stopping(outcome, nil)
+	}
+	return s.client.unreachable(s.open, s.cause, outcome)
+}

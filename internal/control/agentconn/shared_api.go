@@ -1,0 +1,100 @@
+package agentconn
+
+import (
+	"context"
+	"errors"
+	"unicode/utf8"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
+)
+
+// This file has the typed calls of a SharedSession. Each makes one attempt, and fails with an *api.Fault.
+
+// Deliver sends a message. The caller must judge the receipt of a broadcast or publish with [api.Delivery.Check].
+func (s *SharedSession) Deliver(ctx context.Context, d *api.Delivery) (api.Result, error) {
+	request := frame.Message(frame.Ref{}, *d, 0)
+	if !utf8.ValidString(d.Owner) {
+		return s.deliverOverHTTP(ctx, &request)
+	}
+	var response frame.FromAgent
+	if err := s.call(ctx, &request, &response); err != nil {
+		return api.Result{}, err
+	}
+	r := resultIn(&response)
+	if f := response.Error; f != nil && f.Receipt == nil && f.Published == nil {
+		f.Output, r.Reply = r.Reply, nil
+		return r, FaultIn(&response)
+	}
+	return r, nil
+}
+
+// deliverOverHTTP sends a message with a binary owner key. JSON would alter the key, and with it the member that owns it.
+func (s *SharedSession) deliverOverHTTP(ctx context.Context, request *frame.FromClient) (api.Result, error) {
+	ticket, err := s.admit(ctx, request)
+	if err != nil {
+		return api.Result{}, err
+	}
+	defer ticket.release()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(s.open, cancel)()
+	return s.client.deliver(ctx, request.Delivery())
+}
+
+// KeyScope identifies the outbox that remembers the idempotency key of a stored message for a node or group. Sessions
+// with the same scope know the same keys.
+func (s *SharedSession) KeyScope(to *api.SendOptions) string {
+	if shared := s.conn.welcome.SharedOutbox; shared != "" && to.Group() != "" {
+		return "shared outbox " + shared
+	}
+	return "node " + s.conn.welcome.Node
+}
+
+// Job makes a call on a stored message, and returns the message's state.
+func (s *SharedSession) Job(ctx context.Context, call api.JobCall, withResult bool) (api.Job, error) {
+	request := frame.FromClient{Type: frame.TypeJob, Job: call, WithResult: withResult}
+	if deadline, ok := ctx.Deadline(); ok && s.client.timeoutFor(deadline) > frame.MaxJobTimeout {
+		request.Timeout = frame.MaxJobTimeout
+	}
+	var response frame.FromAgent
+	if err := s.call(ctx, &request, &response); err != nil {
+		return api.Job{}, err
+	}
+	if response.Job == nil {
+		return api.Job{}, FaultIn(&response)
+	}
+	response.Job.Result = response.Reply
+	return *response.Job, nil
+}
+
+// Members lists the nodes.
+func (s *SharedSession) Members(ctx context.Context) ([]api.Member, error) {
+	var response frame.FromAgent
+	if err := s.call(ctx, &frame.FromClient{Type: frame.TypeMembers}, &response); err != nil {
+		return nil, err
+	}
+	if response.Type == frame.TypeFault {
+		return nil, FaultIn(&response)
+	}
+	return response.Members, nil
+}
+
+// Audience lists the nodes that a query is for.
+func (s *SharedSession) Audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
+	if s.conn.welcome.Version < frame.VersionRollouts {
+		return s.client.Audience(ctx, to)
+	}
+	var response frame.FromAgent
+	err := s.call(ctx, &frame.FromClient{Type: frame.TypeAudience, SendOptions: to.ForAudience()}, &response)
+	if err == nil && response.Audience != nil {
+		return *response.Audience, nil
+	}
+	if err == nil {
+		err = FaultIn(&response)
+	}
+	if f, ok := errors.AsType[*api.Fault](err); ok {
+		f.Outcome = api.NotDelivered // no request of the query has been sent
+	}
+	return api.Audience{}, err
+}

@@ -1,0 +1,147 @@
+package agentconn
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
+)
+
+// queueShare is the part of its time that a call may spend waiting for the window. Without such a limit, an overloaded
+// client would send every call just before its deadline, and all of them would fail with an unknown outcome.
+const queueShare = 0.9
+
+// call is a frame that awaits its response.
+type call struct {
+	ticket   ticket
+	done     chan bool // receives true with a response, or false at the end of the session; buffered
+	response frame.FromAgent
+}
+
+var callPool = sync.Pool{New: func() any { return &call{done: make(chan bool, 1)} }}
+
+// call sends request when the window has room for it, and stores the agent's result or fault in response. The deadline
+// of ctx is the request's timeout unless it has one. The error is an *api.Fault, and means that there is no response.
+func (s *SharedSession) call(ctx context.Context, request *frame.FromClient, response *frame.FromAgent) error {
+	ticket, err := s.admit(ctx, request)
+	if err != nil {
+		return err
+	}
+	if deadline, ok := ctx.Deadline(); ok && request.Timeout == 0 {
+		request.Timeout = s.client.timeoutFor(deadline)
+	}
+	unsent, unanswered := outcomesOf(request)
+
+	c := callPool.Get().(*call)
+	c.ticket = ticket
+	if !s.register(c, request) {
+		return s.endFault(unsent)
+	}
+	end := s.conn.send(request)
+
+	var isAnswered bool
+	select {
+	case isAnswered = <-c.done:
+	case <-ctx.Done():
+		if ctx.Err() == context.Canceled { // the agent enforces the deadline itself
+			s.conn.send(&frame.FromClient{Type: frame.TypeCancel, Ref: request.Ref})
+		}
+		select {
+		case isAnswered = <-c.done:
+		case <-time.After(s.client.Grace):
+			return s.client.unreachable(ctx, ctx.Err(), unanswered)
+		}
+	}
+	*response = c.response
+	*c = call{done: c.done}
+	callPool.Put(c)
+	switch {
+	case isAnswered:
+		return nil
+	case s.cause == errGoodbye || s.conn.writtenBytes < end:
+		return s.endFault(unsent)
+	}
+	return s.endFault(unanswered)
+}
+
+// register assigns a ref to request. It reports false if the session has ended.
+func (s *SharedSession) register(c *call, request *frame.FromClient) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.calls == nil {
+		return false
+	}
+	s.lastRef++
+	request.Ref, s.calls[s.lastRef] = frame.NumberRef(s.lastRef), c
+	return true
+}
+
+// admit waits until a window has room for request.
+func (s *SharedSession) admit(ctx context.Context, request *frame.FromClient) (ticket, error) {
+	unsent, _ := outcomesOf(request)
+	if len(request.Body) > api.MaxMessage {
+		f := api.TooLarge("the body", fmt.Sprintf("%d bytes", len(request.Body)))
+		f.Outcome = unsent
+		return ticket{}, s.client.reword(f)
+	}
+	w, key, size := s.window, destinationKey{request.Type, request.Node + request.Map.Name}, len(request.Body)+frame.Overhead
+	var topic string
+	switch {
+	case request.Job.Wait:
+		w = s.waits
+	case request.Type != api.KindPush && request.Type != api.KindOutbox: // these do not wait for the topic's handler
+		topic = request.Topic
+	}
+	if t, ok := w.tryAcquire(key, topic, size); ok {
+		return t, nil
+	}
+
+	queueing, cancel := await.Share(ctx, queueShare)
+	defer cancel()
+	t, ok := w.acquire(queueing, s.ended, key, topic, size)
+	switch {
+	case ok:
+		return t, nil
+	case s.hasEnded():
+		return t, s.endFault(unsent)
+	case ctx.Err() == context.Canceled:
+		return t, s.client.unreachable(ctx, ctx.Err(), unsent)
+	}
+	reason := fmt.Sprintf("%s failed%s: it timed out while it waited behind earlier calls of this client", describe(request), inParens(unsent))
+	advice := api.Advise("make fewer concurrent calls, or use a longer %s", api.OptionTimeout)
+	return t, s.client.reword(api.Explain(api.CodeTimeout, unsent, reason, advice, nil))
+}
+
+func describe(request *frame.FromClient) string {
+	switch {
+	case !request.IsMessage():
+		return "the call"
+	case request.Node == "":
+		return request.Type
+	}
+	return request.Type + " to " + request.Node
+}
+
+// outcomesOf returns the outcome of a request that the agent has not started, and of one that it has not answered.
+func outcomesOf(request *frame.FromClient) (unsent, unanswered string) {
+	switch {
+	case request.IsMessage():
+		return api.NotDelivered, api.Unknown
+	case request.Type == frame.TypeAudience:
+		return api.NotDelivered, api.NotDelivered
+	case request.Type == frame.TypeMapSet, request.Type == frame.TypeMapDelete, request.Job.Action == api.JobRetry:
+		return "", api.Unknown
+	}
+	return "", ""
+}
+
+// timeoutFor returns the timeout that the agent gets for a call with that deadline. It is a whole number of
+// milliseconds, so that consecutive calls have the same one, which the agent parses faster.
+func (c *Client) timeoutFor(deadline time.Time) time.Duration {
+	left := time.Until(deadline)
+	return max(left-min(c.Reserve, left/20), time.Millisecond).Truncate(time.Millisecond)
+}

@@ -1,0 +1,115 @@
+package agentconn
+
+import (
+	"context"
+	"os"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/control/frame"
+)
+
+// Stream is a listener, subscription, list or watch in a [SharedSession]. It buffers the agent's frames until they are
+// consumed. One goroutine may call Next, and any may call the other methods.
+type Stream struct {
+	session *SharedSession
+	ref     frame.Ref
+	wake    chan struct{} // has an element after a frame has arrived
+
+	// Guarded by SharedSession.mu.
+	arrived    []frame.FromAgent
+	isAttached bool
+	isOver     bool // the last frame has arrived, or the stream is closed
+
+	// Only Next uses these.
+	batch []frame.FromAgent
+	next  int // index in batch
+}
+
+// openStream sends request. It reports false if the session has reached its limit of streams.
+func (s *SharedSession) openStream(request *frame.FromClient) (*Stream, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.streams) >= frame.MaxAttachments {
+		return nil, false
+	}
+	s.lastRef++
+	stream := &Stream{session: s, ref: frame.NumberRef(s.lastRef), wake: make(chan struct{}, 1)}
+	if s.streams != nil { // otherwise Next reports the end of the session
+		s.streams[s.lastRef] = stream
+		stream.Send(request)
+	}
+	return stream, true
+}
+
+// Send queues a frame with the stream's ref. It reports no error, because the end of the session also fails Next.
+func (s *Stream) Send(f *frame.FromClient) {
+	f.Ref = s.ref
+	s.session.conn.send(f)
+}
+
+// receiveLocked queues f, and reports whether it is the stream's last frame.
+func (s *Stream) receiveLocked(f *frame.FromAgent) (isLast bool) {
+	s.isAttached = s.isAttached || f.Type == frame.TypeAttached
+	isLast = f.Type == frame.TypeEnd || f.Type == frame.TypeFault && !s.isAttached
+	if !s.isOver {
+		s.arrived, s.isOver = append(s.arrived, *f), isLast
+		notify(s.wake)
+	}
+	return isLast
+}
+
+// IsReady reports whether Next has a frame without waiting. Only the goroutine that calls Next may call it.
+func (s *Stream) IsReady() bool {
+	if s.next < len(s.batch) {
+		return true
+	}
+	const keptFrames = 256 // the buffers of a burst are not worth keeping
+	clear(s.batch)
+	spare := s.batch[:0]
+	if cap(spare) > keptFrames {
+		spare = nil
+	}
+	s.session.mu.Lock()
+	defer s.session.mu.Unlock()
+	s.batch, s.next, s.arrived = s.arrived, 0, spare
+	return len(s.batch) > 0
+}
+
+// Next returns the next frame. The frame is valid until the next call of Next or IsReady, but the caller may keep its
+// contents. The caller must stop after an end frame, and after a fault that precedes the attached frame.
+//
+// Next fails with an *api.Fault if the session ends, if ctx is done, or if timeout is positive and expires.
+func (s *Stream) Next(ctx context.Context, timeout time.Duration) (*frame.FromAgent, error) {
+	var expired <-chan time.Time
+	for {
+		hasEnded := s.session.hasEnded() // read first, because frames can arrive until the end
+		if s.IsReady() {
+			s.next++
+			return &s.batch[s.next-1], nil
+		}
+		if hasEnded {
+			return nil, s.session.streamFault()
+		}
+		if timeout > 0 && expired == nil {
+			expired = time.After(timeout)
+		}
+		select {
+		case <-s.wake:
+		case <-s.session.ended:
+		case <-ctx.Done():
+			return nil, s.session.client.unreachable(ctx, ctx.Err(), "")
+		case <-expired:
+			return nil, s.session.client.frozen(os.ErrDeadlineExceeded, "")
+		}
+	}
+}
+
+// Close cancels the stream at the agent unless it has ended, and discards its further frames.
+func (s *Stream) Close() {
+	s.session.mu.Lock()
+	defer s.session.mu.Unlock()
+	if !s.isOver {
+		s.Send(&frame.FromClient{Type: frame.TypeCancel})
+	}
+	s.arrived, s.isOver = nil, true
+}

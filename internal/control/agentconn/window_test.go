@@ -1,0 +1,79 @@
+package agentconn
+
+import (
+	"context"
+	"math/rand/v2"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+var testCapacity = load{calls: 1024, bytes: 16 << 20}
+
+// fill acquires calls of one size until the next would have to wait, and returns their number.
+func fill(w *window, node, topic string, size int) (n int) {
+	for ; ; n++ {
+		if _, ok := w.tryAcquire(destinationKey{name: node}, topic, size); !ok {
+			return n
+		}
+	}
+}
+
+func TestSlowLanesLeaveRoomForOthers(t *testing.T) {
+	for _, size := range []int{128, 1<<20 + 128} {
+		w := newWindow(testCapacity)
+		if n := fill(w, "slow", "t", size); n < 768 && n*size < 7<<20 {
+			t.Errorf("one lane has only %d calls of %d bytes", n, size)
+		}
+		if fill(w, "slow", "other", size) == 0 {
+			t.Errorf("another topic has no room for %d bytes", size)
+		}
+		for topic := range 2000 {
+			fill(w, "slow", strconv.Itoa(topic), size)
+		}
+		if fill(w, "other", "t", size) == 0 {
+			t.Errorf("another node has no room for %d bytes", size)
+		}
+	}
+}
+
+// Callers with random lanes, sizes and deadlines never exceed the capacity, all get their turn, and leave nothing behind.
+func TestWindowInvariants(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWindow(testCapacity)
+		var calls, bytes atomic.Int64
+		var callers sync.WaitGroup
+		random := rand.New(rand.NewPCG(1, 2))
+		for range 5000 {
+			key, topic := destinationKey{name: strconv.Itoa(random.IntN(8))}, strconv.Itoa(random.IntN(3))
+			size, duration := 1<<random.IntN(21), time.Duration(random.IntN(100))*time.Millisecond
+			givesUp := random.IntN(4) == 0
+			callers.Go(func() {
+				ctx := t.Context()
+				if givesUp {
+					var cancel context.CancelFunc
+					ctx, cancel = context.WithTimeout(ctx, duration)
+					defer cancel()
+				}
+				ticket, ok := w.acquire(ctx, nil, key, topic, size)
+				if !ok {
+					return
+				}
+				if c, b := calls.Add(1), bytes.Add(int64(size)); c > int64(testCapacity.calls) || b > int64(testCapacity.bytes) {
+					t.Errorf("%d calls with %d bytes are in flight", c, b)
+				}
+				time.Sleep(duration)
+				calls.Add(-1)
+				bytes.Add(-int64(size))
+				ticket.release()
+			})
+		}
+		callers.Wait() // synctest reports a deadlock if a caller is never admitted
+		if w.free != testCapacity || len(w.destinations) != 0 || len(w.blocked) != 0 {
+			t.Errorf("the idle window has %+v free, %d destinations and %d blocked", w.free, len(w.destinations), len(w.blocked))
+		}
+	})
+}
