@@ -23,6 +23,10 @@ var (
 )
 
 // Common causes of errors. A timeout matches [context.DeadlineExceeded], and a canceled call [context.Canceled].
+//
+// ErrForbidden matches every denial by a policy, and can accompany another cause. For example, the error for a job that
+// became a dead letter because its receiver denied it also matches ErrJobFailed. A push has no reply, so its sender
+// does not learn of a denial.
 var (
 	ErrNoAgent     = errors.New("the agent is unavailable")   // the local agent, or the host of a shared outbox, is down
 	ErrUnknownNode = errors.New("unknown node")               // no node has that name
@@ -95,15 +99,19 @@ type Error struct {
 	ExitCode int
 	Output   []byte
 
-	outcome string
-	cause   error // such as the error of a context; may be nil
+	outcome  string
+	isDenied bool
+	cause    error // such as the error of a context; may be nil
 }
 
 // Error returns the message.
 func (e *Error) Error() string { return "parley: " + e.Message }
 
-// Is reports whether target is the error's outcome, or the cause that its code stands for.
+// Is reports whether target is the error's outcome or one of its causes.
 func (e *Error) Is(target error) bool {
+	if target == ErrForbidden && e.isDenied {
+		return true
+	}
 	return target != nil && (target == outcomes[e.outcome] || target == causes[api.Code(e.Code)])
 }
 
@@ -151,7 +159,7 @@ func publicError(ctx context.Context, err error) error {
 		return interrupted(ctx, f.Outcome)
 	}
 	e := newError(f.Code, f.Outcome, f.Message, nil)
-	e.ExitCode, e.Output = f.ExitCode, f.Output
+	e.ExitCode, e.Output, e.isDenied = f.ExitCode, f.Output, f.Denied
 	if isDone && (f.Code == api.CodeTimeout || isOutage || f.Code == api.CodeNoReply) {
 		e.cause = await.Cause(ctx)
 	}
@@ -168,5 +176,7 @@ func inGoWords(err error) error {
 
 // receiverError returns the error of one receiver of a broadcast or a published message.
 func receiverError(f api.Failure) error {
-	return newError(cmp.Or(f.Code, api.CodeInternal), f.Outcome, f.Error, nil) // older agents send no code
+	e := newError(cmp.Or(f.Code, api.CodeInternal), f.Outcome, f.Error, nil) // older agents send no code
+	e.isDenied = f.Denied
+	return e
 }

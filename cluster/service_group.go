@@ -10,7 +10,9 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/suggest"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 var (
@@ -18,7 +20,7 @@ var (
 	ErrEmptyGroup = errors.New("the group has no members")
 
 	// ErrMayNotEnter means that this node's policy reserves the group for other nodes.
-	ErrMayNotEnter = errors.New(`the policy reserves the group for other nodes; add an "enter" line for this node`)
+	ErrMayNotEnter = errors.New(wiretext.GroupReserved + `; add an "enter" line for this node`)
 )
 
 // GroupService is the prefix of the service that represents group membership: each node in a group advertises
@@ -148,7 +150,7 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	case len(claiming) == 0:
 		return nil, n.emptyGroupError(group)
 	case len(names) == 0:
-		return nil, &LookupError{Node: group, Err: fmt.Errorf("%w: this node's policy does not let %s enter it", ErrEmptyGroup, claiming[0].Name)}
+		return nil, &LookupError{Node: group, Err: fmt.Errorf("%w: %w", ErrEmptyGroup, wiring.ExcludedMemberError{Node: claiming[0].Name})}
 	}
 	return names, nil
 }

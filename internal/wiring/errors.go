@@ -1,6 +1,10 @@
 package wiring
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+)
 
 // The errors in this file expose the structure of the library's errors to the agent, which words them for the
 // command line and must not depend on their text.
@@ -39,6 +43,11 @@ type WithdrawnError struct{ Err error }
 
 func (e WithdrawnError) Error() string { return e.Err.Error() }
 func (e WithdrawnError) Unwrap() error { return e.Err }
+
+// ExcludedMemberError reports that a group is empty because this node's policy excludes the node that claims to be in it.
+type ExcludedMemberError struct{ Node string }
+
+func (e ExcludedMemberError) Error() string { return wiretext.MemberExcluded + e.Node + " enter it" }
 
 // UnfinishedError lists the work that a Messenger's shutdown did not finish.
 type UnfinishedError struct {

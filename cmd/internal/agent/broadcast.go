@@ -90,7 +90,7 @@ func (n *Node) failures(ctx context.Context, topic string, errs map[string]error
 		case api.IsTarget(name):
 			code, why = api.CodeNoReply, err.Error() // released clients treat any other code as a node that is down
 		}
-		all[name] = api.Failure{Error: why, Outcome: outcomeOf(err), Code: code}
+		all[name] = api.Failure{Error: why, Outcome: outcomeOf(err), Code: code, Denied: isDenial(err)}
 	}
 	return all
 }

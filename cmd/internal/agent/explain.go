@@ -43,10 +43,16 @@ func fault(ctx context.Context, own sender, op string, to api.SendOptions, err e
 		return api.Explain(code, "", what+" failed: "+why, next, err)
 	}
 	f := api.Explain(code, outcome, fmt.Sprintf(wiretext.Failed+"%s", what, outcome, why), next, err)
+	f.Denied = isDenial(err)
 	if remote, ok := errors.AsType[*unicast.RemoteError](err); ok && remote.ExitCode != 0 {
 		f.ExitCode, f.Output = remote.ExitCode, []byte(remote.Output)
 	}
 	return f
+}
+
+// isDenial reports whether the policy of this node or of the receiver has caused err.
+func isDenial(err error) bool {
+	return errors.Is(err, unicast.ErrForbidden) || errors.As(err, new(wiring.ExcludedMemberError))
 }
 
 // outcomeOf is what is known about a message whose call returned err.

@@ -52,7 +52,7 @@ func (n *Node) receiptOf(ctx context.Context, to api.SendOptions, r pubsub.Recei
 		} else if errors.Is(err, unicast.ErrForbidden) {
 			why += "; " + next.String()
 		}
-		p.Failed[name] = api.Failure{Error: why, Outcome: outcomeOf(err), Code: code}
+		p.Failed[name] = api.Failure{Error: why, Outcome: outcomeOf(err), Code: code, Denied: isDenial(err)}
 	}
 	if err != nil && !to.Acked {
 		return p, droppedWhileStopping(p, err)

@@ -31,6 +31,7 @@ func (n *Node) dialPort(ctx context.Context, to api.PortTarget) (tunnel.End, err
 		if last == nil || ctx.Err() == nil { // the reason for a wait says more than its end
 			code, why, next := explainDial(ctx, senderOf(n.Cluster), to, errors.Unwrap(err))
 			last = api.Explain(code, "", fmt.Sprintf("connect to %s of %s failed: %s", display.Word(to.Name), display.Word(to.Node), why), next, err)
+			last.Denied = isDenial(err)
 		}
 		isFinal := last.Code == api.CodeUsage || last.Code == api.CodeRefused || last.Code == api.CodeUnreachable
 		if !to.Wait || isFinal || !pause.Sleep(ctx) {

@@ -194,5 +194,7 @@ func enterFault(group string, err error) *api.Fault {
 	case errors.As(err, new(*codec.LimitError)):
 		code, next = api.CodeTooLarge, "; enter fewer groups"
 	}
-	return api.NewFault(code, "", fmt.Sprintf("entering %s failed: %v%s", display.Word(group), err, next), err)
+	f := api.NewFault(code, "", fmt.Sprintf("entering %s failed: %v%s", display.Word(group), err, next), err)
+	f.Denied = errors.Is(err, cluster.ErrMayNotEnter)
+	return f
 }

@@ -161,8 +161,10 @@ func (m *Map) explain(verb, key string, err error) error {
 	case errors.Is(err, cluster.ErrClosed):
 		return m.whyClosed()
 	case errors.Is(err, cluster.ErrMayNotWrite):
-		return fault(api.CodeForbidden, failed+`the policy does not let %s write it; use the agent of a node with write access, or add "node:%[4]s write %[3]s" to the policy of all nodes`,
+		f := fault(api.CodeForbidden, failed+`the policy does not let %s write it; use the agent of a node with write access, or add "node:%[4]s write %[3]s" to the policy of all nodes`,
 			verb, key, name, m.set.node.Name())
+		f.Denied = true
+		return f
 	}
 	if limit, ok := errors.AsType[*codec.LimitError](err); ok {
 		return fault(api.CodeTooLarge, failed+"it would be %d bytes, and its limit is %d; delete keys with large values, or use an additional map",

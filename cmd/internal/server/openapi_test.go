@@ -223,7 +223,7 @@ func TestOpenAPIResponses(t *testing.T) {
 	w.call(broadcast, 202, "", "x")
 	a.receipt = api.Receipt{ID: "1", Reliable: true, Members: 2, Handled: []string{"a"}, Written: []string{"b"}}
 	w.call(broadcast, 200, "?reliable=true", "x")
-	a.receipt.Failed = map[string]api.Failure{"c": {Error: "why", Outcome: api.Unknown, Code: api.CodeTimeout}}
+	a.receipt.Failed = map[string]api.Failure{"c": {Error: "why", Outcome: api.Unknown, Code: api.CodeTimeout, Denied: true}}
 	a.receipt.Unreached = a.receipt.Failed
 	w.call(broadcast, 424, "?reliable=true", "x")
 	a.receipt.Failed, a.receipt.Unreached = nil, nil
@@ -271,6 +271,12 @@ func TestOpenAPIResponses(t *testing.T) {
 			w.call(op, statusOf(code), "", "x")
 		}
 	}
+	denial := api.Explain(api.CodeRefused, api.NotDelivered, "why", api.Advise("add a rule"), nil)
+	denial.Denied = true
+	a.say(denial)
+	w.call(send, 502, "", "x")
+	line, _, _ := strings.Cut(r.do("POST", pathRequestAll+"?to=@live", "").body, "\n")
+	d.valid("Reply", []byte(line))
 	a.say(errors.New("out of the blue"))
 	w.call("GET /v1/members", 500, "", "")
 	a.say(nil)

@@ -145,10 +145,12 @@ func (c *Client) explain(req *request, failed failure) *api.Fault {
 		where += " is unavailable"
 	}
 	if hasReplied && fault.Outcome == outcome {
-		return api.NewFault(fault.Code, outcome, where+": "+fault.Message, nil)
+		return fault.Prefixed(where + ": ")
 	}
 	if hasReplied && fault.Code == api.CodeRefused { // the host has not passed the call to its store
-		return api.NewFault(fault.Code, outcome, describe(req, outcome)+": "+where+": "+fault.Message, nil)
+		f := fault.Prefixed(describe(req, outcome) + ": " + where + ": ")
+		f.Outcome = outcome
+		return f
 	}
 	if req.Op == opPut && outcome == api.Unknown {
 		next = api.Advise("%s. A job that is resent with the same %s is stored only once", next, api.OptionKey)

@@ -146,7 +146,7 @@ func (h *Host) job(ctx context.Context, from string, req *request, job api.Job) 
 	job.Why = h.redact(ctx, job.Why)
 	if job.HasResult && !h.policy.Allows(ctx, api.KindRequest, job.Topic) {
 		job.HasResult, job.Result = false, nil
-		job.Why = fmt.Sprintf("to read the result, %s needs a policy rule that allows request on the job's topic", from)
+		job.Why = fmt.Sprintf(wiretext.ResultForbidden+"%s needs a policy rule that allows request on the job's topic", from)
 	}
 	return reply{Job: job, HasOptions: job.HasOptions, payload: payload{body: job.Result}}, nil
 }
@@ -193,8 +193,10 @@ func (h *Host) authorize(ctx context.Context, from, kind, topic string) error {
 }
 
 func forbidden(node, kind, topic string) *api.Fault {
-	reason := fmt.Sprintf("the policy does not allow %s to use %s on %s", node, kind, topic)
-	return api.Explain(api.CodeRefused, "", reason, api.Advise("add a rule, and publish it with %s", api.Command("ca policy")), nil)
+	reason := fmt.Sprintf(wiretext.JobForbidden+"%s to use %s on %s", node, kind, topic)
+	f := api.Explain(api.CodeRefused, "", reason, api.Advise("add a rule, and publish it with %s", api.Command("ca policy")), nil)
+	f.Denied = true
+	return f
 }
 
 func notUnderstood(err error) *api.Fault {

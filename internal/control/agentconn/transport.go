@@ -197,7 +197,7 @@ func inParens(s string) string {
 
 // fault reads the Fault in the body of a response.
 func (c *Client) fault(resp *http.Response, outcome string) *api.Fault {
-	response := api.FaultWithOutput{Fault: new(api.Fault)}
+	var response api.FaultWithOutput
 	err := json.NewDecoder(io.LimitReader(resp.Body, api.MaxFaultWithOutput)).Decode(&response)
 	f, outputErr := response.Decode()
 	err = cmp.Or(err, outputErr)

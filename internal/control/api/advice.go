@@ -98,3 +98,9 @@ func (f *Fault) MessageIn(w Wording) string {
 	}
 	return f.Reason + "; " + f.advice.In(w)
 }
+
+// Prefixed returns a copy of f whose message starts with text, which says what was tried.
+func (f Fault) Prefixed(text string) *Fault {
+	f.Message, f.Reason = text+f.Message, ""
+	return &f
+}

@@ -28,7 +28,7 @@ const (
 	CodeHandlerFailed Code = "handler_failed"    // the handler returned an error
 	CodeNoListener    Code = "no_listener"       // the receiver has no listener for the topic
 	CodeNoService     Code = "no_service"        // the node has no mailbox
-	CodeRefused       Code = "refused"           // another node answered, or the keys differ
+	CodeRefused       Code = "refused"           // the policy denies the call, another node answered, or the keys differ
 	CodeBusy          Code = "busy"              // a limit was reached
 	CodeTaken         Code = "name_taken"        // another process on this node offers the service
 	CodeNameConflict  Code = "name_conflict"     // another node has taken the name of the agent
@@ -104,6 +104,7 @@ type Fault struct {
 	Message string   `json:"message"`           // one sentence: what was tried, on whom, what to do next
 	Reason  string   `json:"reason,omitempty"`  // Message without its advice, if that is known; the gateway omits it
 	Outcome string   `json:"outcome,omitempty"` // of the message, if there was one
+	Denied  bool     `json:"denied,omitempty"`  // the policy does not allow the call; Code is usually CodeRefused
 	Receipt *Receipt `json:"receipt,omitempty"` // of a partial broadcast at the gateway
 
 	Published *Published `json:"published,omitempty"` // the receipt of a publish

@@ -8,14 +8,17 @@ const MaxFaultWithOutput = MaxJSON + 6*MaxMessage
 // FaultWithOutput is the JSON form of a [Fault] that includes its Output. Commands of earlier releases cannot read a
 // fault that large, so the control socket sends it only for a call with [HeaderOutput].
 type FaultWithOutput struct {
-	*Fault
+	faultFields
 	Body   *string `json:"body,omitempty"`
 	Base64 *string `json:"body_base64,omitempty"`
 }
 
+// faultFields is a Fault without its JSON methods.
+type faultFields Fault
+
 // WithOutput returns f for JSON, with its output if it has an ExitCode.
 func (f *Fault) WithOutput() FaultWithOutput {
-	j := FaultWithOutput{Fault: f}
+	j := FaultWithOutput{faultFields: faultFields(*f)}
 	j.Body, j.Base64 = f.outputText()
 	return j
 }
@@ -35,5 +38,7 @@ func (j FaultWithOutput) Decode() (f *Fault, err error) {
 	case j.Base64 != nil:
 		j.Output, err = base64.StdEncoding.DecodeString(*j.Base64)
 	}
-	return j.Fault, err
+	f = (*Fault)(&j.faultFields)
+	f.parseText()
+	return f, err
 }

@@ -59,13 +59,20 @@ func (j Job) HasEnded() bool {
 
 // CheckResult returns the fault that says why j has no result, or nil if it has one.
 func (j Job) CheckResult() error {
+	if j.HasResult {
+		return nil
+	}
+	f := j.whyNoResult()
+	f.Denied = j.isDenied()
+	return f
+}
+
+func (j Job) whyNoResult() *Fault {
 	what, why := "the job "+display.Word(j.ID), ""
 	if j.Why != "" {
 		why = ": " + j.Why
 	}
 	switch {
-	case j.HasResult:
-		return nil
 	case j.State == StateDone && j.Why == "":
 		return Explain(CodeNoResult, "", what+" finished without a result", Advise("only a job that is sent with %s stores one", OptionResult), nil)
 	case j.State == StateDone:

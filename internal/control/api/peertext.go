@@ -1,7 +1,9 @@
 package api
 
 import (
+	"encoding/json"
 	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
@@ -10,6 +12,50 @@ import (
 
 // This file parses text from faults that an agent in another process has sent.
 // Package wiretext pins the phrases.
+
+// UnmarshalJSON decodes a fault, and fills in the fields that an older agent sends only as text.
+func (f *Fault) UnmarshalJSON(data []byte) error {
+	err := json.Unmarshal(data, (*faultFields)(f))
+	f.parseText()
+	return err
+}
+
+func (f *Fault) parseText() {
+	f.Denied = f.Denied || reportsDenial(f.Code, f.Message)
+}
+
+// UnmarshalJSON decodes a failure, and fills in the fields that an older agent sends only as text.
+func (f *Failure) UnmarshalJSON(data []byte) error {
+	type fields Failure
+	err := json.Unmarshal(data, (*fields)(f))
+	f.Denied = f.Denied || reportsDenial(f.Code, f.Error)
+	return err
+}
+
+// reportsDenial checks the code first, because the text of another code may be a handler's.
+func reportsDenial(code Code, text string) bool {
+	switch code {
+	case CodeRefused:
+		return strings.Contains(text, wiretext.Forbidden) || strings.Contains(text, wiretext.GroupReserved) ||
+			strings.Contains(text, wiretext.JobForbidden)
+	case CodeEmptyGroup:
+		return strings.Contains(text, wiretext.MemberExcluded)
+	case CodeNoListener:
+		return strings.Contains(text, wiretext.SubscribersExcluded)
+	}
+	return false
+}
+
+// deniedAttempt matches a rejection, which follows a member's name or words such as "its handler failed 3 times". It
+// does not match the error of a handler that quotes a denial of its own call.
+var deniedAttempt = regexp.MustCompile(`^[^:]*: ` + wiretext.Forbidden)
+
+// isDenied reports whether the policy has made the job a dead letter, or withholds its result. An outbox stores only
+// the text of a receiver's rejection.
+func (j Job) isDenied() bool {
+	return j.State == StateFailed && deniedAttempt.MatchString(j.Why) ||
+		j.State == StateDone && strings.HasPrefix(j.Why, wiretext.ResultForbidden)
+}
 
 // TimeToLeave returns the duration in a [StillLeaving] fault. It reports false for any other error.
 func TimeToLeave(err error) (time.Duration, bool) {

@@ -84,6 +84,7 @@ func (p Published) check(o SendOptions) error {
 		} else {
 			f = Explain(code, NotDelivered, fmt.Sprintf("publish to %q failed (%s): %s", p.Topic, NotDelivered, why), next, nil)
 		}
+		f.Denied = len(p.Denied) > 0 && len(p.Down)+len(p.Lacking) == 0
 	default:
 		return nil
 	}
@@ -99,7 +100,7 @@ func (p Published) whyNobody() (why string, next Advice) {
 	case len(p.Lacking) > 0:
 		return "its subscribers are unknown, because " + display.Some(p.Lacking) + " did not respond", Advise("run %s", Command("doctor"))
 	case len(p.Denied) > 0:
-		return "this node's policy excludes its subscribers", Advise(`add a "subscribe" line to the "policy" file, or to the published policy`)
+		return wiretext.SubscribersExcluded, Advise(`add a "subscribe" line to the "policy" file, or to the published policy`)
 	case p.advice() != "":
 		return "it has no subscribers", Advise("%s", p.advice())
 	}

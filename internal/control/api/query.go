@@ -233,6 +233,7 @@ type ReplyJSON struct {
 	Outcome  string  `json:"outcome"` // handled, NOT DELIVERED, UNKNOWN or HANDLER FAILED
 	Code     Code    `json:"code,omitempty"`
 	Error    string  `json:"error,omitempty"`
+	Denied   bool    `json:"denied,omitempty"`
 	ExitCode int     `json:"exit_code,omitempty"`
 	Millis   float64 `json:"time_ms"`
 
@@ -244,7 +245,7 @@ type ReplyJSON struct {
 func (r Reply) JSON() ReplyJSON {
 	j := ReplyJSON{Node: r.Node, Outcome: OutcomeHandled, Millis: float64(r.Took.Microseconds()) / 1000}
 	if f := r.Fault; f != nil {
-		j.Outcome, j.Code, j.Error, j.ExitCode = f.Outcome, f.Code, f.Message, f.ExitCode
+		j.Outcome, j.Code, j.Error, j.Denied, j.ExitCode = f.Outcome, f.Code, f.Message, f.Denied, f.ExitCode
 		j.Body, j.Base64 = f.outputText()
 	} else {
 		j.Body, j.Base64 = BodyText(r.Body)

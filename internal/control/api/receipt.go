@@ -25,9 +25,10 @@ type Receipt struct {
 
 // Failure says why a node has not handled a broadcast.
 type Failure struct {
-	Error   string `json:"error"`          // the reason, for people
-	Outcome string `json:"outcome"`        // NotDelivered, Unknown or HandlerFailed
-	Code    Code   `json:"code,omitempty"` // what a send to this node alone would have failed with
+	Error   string `json:"error"`            // the reason, for people
+	Outcome string `json:"outcome"`          // NotDelivered, Unknown or HandlerFailed
+	Code    Code   `json:"code,omitempty"`   // what a send to this node alone would have failed with
+	Denied  bool   `json:"denied,omitempty"` // the policy does not allow the message
 }
 
 // Recipients are the nodes that something for all members of a group has to reach.

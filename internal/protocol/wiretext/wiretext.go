@@ -74,6 +74,16 @@ const (
 	Failed        = "%s failed (%s): "                                   // a format: the operation, then the outcome
 )
 
+// Parts of the faults and job states that report a denial by the policy, in addition to Forbidden. Agents up to
+// release 0.5 have no field for that.
+const (
+	GroupReserved       = "the policy reserves the group for other nodes"
+	MemberExcluded      = "this node's policy does not let "
+	SubscribersExcluded = "this node's policy excludes its subscribers"
+	JobForbidden        = "the policy does not allow "
+	ResultForbidden     = "to read the result, "
+)
+
 // Parts of the errors and warnings in a node's status report, which the doctor of another node reads.
 const (
 	PeerRefused      = "is refused: "
