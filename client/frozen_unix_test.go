@@ -5,11 +5,16 @@ package client_test
 import (
 	"context"
 	"errors"
+	"runtime"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/parley-mesh/parley/client"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 func TestCallsReturnWhileTheAgentIsFrozen(t *testing.T) {
@@ -38,4 +43,41 @@ func TestCallsReturnWhileTheAgentIsFrozen(t *testing.T) {
 		}
 	}
 	check(inBackground(t, c.Close)())
+}
+
+// Replies are outside of the window, so each must wait in its handler's slot instead of being copied into a buffer.
+func TestLargeRepliesWaitForAFrozenAgent(t *testing.T) {
+	const handlers = 200
+	n := newNode(t, harness.NewMachine(t), "a").start() // not parallel, because the test measures the whole process
+	c, g, reply := n.client(), newGate(), make([]byte, 1<<20)
+	var returned atomic.Int32
+	must(c.Listen(t.Context(), "t", func(ctx context.Context, m client.Message) ([]byte, error) {
+		defer returned.Add(1)
+		return reply, g.receive(ctx, m)
+	}, client.Slots(handlers)))
+	var requests sync.WaitGroup
+	for range handlers {
+		requests.Go(func() {
+			if got, err := c.Request(t.Context(), "a", "t", nil); len(got) != len(reply) {
+				t.Errorf("got %d bytes, %v", len(got), err)
+			}
+		})
+	}
+	testwait.For(t, "all handlers run", func() bool { return len(g.entered) == handlers })
+
+	var before, after runtime.MemStats
+	n.Signal(syscall.SIGSTOP)
+	must(syscall.Wait4(n.PID(), new(syscall.WaitStatus), syscall.WUNTRACED, nil))
+	runtime.ReadMemStats(&before)
+	close(g.opened)
+	testwait.For(t, "all handlers return", func() bool { return returned.Load() == handlers })
+	short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond) // for wrong copies to be made
+	defer cancel()
+	_, _ = c.Members(short)
+	runtime.ReadMemStats(&after)
+	n.Signal(syscall.SIGCONT)
+	requests.Wait()
+	if allocated := (after.TotalAlloc - before.TotalAlloc) >> 20; allocated > handlers/4 {
+		t.Errorf("the client allocated %d MiB for %d replies that it could not send", allocated, handlers)
+	}
 }

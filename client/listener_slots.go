@@ -63,7 +63,7 @@ type task struct {
 	cancel context.CancelCauseFunc
 	index  int // in slots.running
 
-	isOverdue, isStuck bool
+	isOverdue, isStuck, hasReturned bool
 }
 
 // isAwaited reports whether a sender or an outbox waits for the answer. Nobody would resend any other message, so its
@@ -199,6 +199,9 @@ func (l *Listener) handle(t *task) {
 		if panicked == nil && err != nil && !t.isAwaited() && t.ctx.Err() == nil {
 			l.log.Warn("a Parley handler failed", "topic", t.message.Topic, "from", t.message.From, "err", err)
 		}
+		if !t.wantsReply {
+			reply = nil
+		}
 		if isOverdue := l.finish(t, answerFor(reply, cmp.Or(panicked, err))); isOverdue {
 			l.logTimeout(t)
 		}
@@ -207,19 +210,25 @@ func (l *Listener) handle(t *task) {
 	reply, err = l.handler(t.ctx, t.message)
 }
 
+// largeReply is the size above which a reply waits for the connection, in bytes.
+const largeReply = 16 << 10
+
 // finish answers the message of a handler that has returned. It reports whether the handler has exceeded its timeout
 // without the watchdog noticing.
 func (l *Listener) finish(t *task, a api.Answer) (isOverdue bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	t.hasReturned = true
+	if conn := t.conn; conn != nil && len(a.Reply) > largeReply {
+		l.mu.Unlock()
+		defer conn.stream.AwaitRoom(conn.ctx)()
+		l.mu.Lock()
+	}
 	last := len(l.running) - 1
 	l.running[t.index], l.running[last].index = l.running[last], t.index
 	l.running[last], l.running = nil, l.running[:last]
 	if t.isStuck {
 		l.stuck--
-	}
-	if !t.wantsReply {
-		a.Reply = nil
 	}
 	l.jobs.finish(t, a)
 	// The agent must not count an error that the abort has caused as the handler's failure.

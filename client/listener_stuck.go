@@ -55,6 +55,9 @@ func (l *Listener) checkHandlers() {
 	l.stopWatchdogLocked()
 	now, stuckBefore := time.Now(), l.stuck
 	for _, t := range l.running {
+		if t.hasReturned { // its reply is waiting for the connection
+			continue
+		}
 		if t.becomesOverdue(now) {
 			overdue = append(overdue, t)
 		}

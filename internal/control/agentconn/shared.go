@@ -30,6 +30,7 @@ type SharedSession struct {
 	conn   *session
 
 	window, waits *window
+	answerTurn    chan struct{} // a lock; see Stream.AwaitRoom
 
 	ended chan struct{} // closed after the last frame has been dispatched
 
@@ -46,7 +47,7 @@ var errGoodbye = errors.New("the agent has shut down")
 func newSharedSession(c *Client, open context.Context, conn *session) *SharedSession {
 	limits := conn.welcome.Limits
 	s := &SharedSession{
-		client: c, open: open, conn: conn, ended: make(chan struct{}),
+		client: c, open: open, conn: conn, ended: make(chan struct{}), answerTurn: make(chan struct{}, 1),
 		window: newWindow(load{limits.Calls, limits.Window}), waits: newWindow(load{maxWaits, math.MaxInt}),
 		calls: make(map[uint64]*call), streams: make(map[uint64]*Stream),
 	}

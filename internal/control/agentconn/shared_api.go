@@ -3,6 +3,7 @@ package agentconn
 import (
 	"context"
 	"errors"
+	"time"
 	"unicode/utf8"
 
 	"github.com/parley-mesh/parley/internal/control/api"
@@ -54,7 +55,7 @@ func (s *SharedSession) KeyScope(to *api.SendOptions) string {
 // Job makes a call on a stored message, and returns the message's state.
 func (s *SharedSession) Job(ctx context.Context, call api.JobCall, withResult bool) (api.Job, error) {
 	request := frame.FromClient{Type: frame.TypeJob, Job: call, WithResult: withResult}
-	if deadline, ok := ctx.Deadline(); ok && s.client.timeoutFor(deadline) > frame.MaxJobTimeout {
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) > frame.MaxJobTimeout {
 		request.Timeout = frame.MaxJobTimeout
 	}
 	var response frame.FromAgent

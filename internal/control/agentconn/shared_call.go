@@ -27,12 +27,15 @@ var callPool = sync.Pool{New: func() any { return &call{done: make(chan bool, 1)
 // call sends request when the window has room for it, and stores the agent's result or fault in response. The deadline
 // of ctx is the request's timeout unless it has one. The error is an *api.Fault, and means that there is no response.
 func (s *SharedSession) call(ctx context.Context, request *frame.FromClient, response *frame.FromAgent) error {
+	deadline, hasDeadline := ctx.Deadline()
+	deadline = deadline.Add(-min(s.client.Reserve, time.Until(deadline)/20))
 	ticket, err := s.admit(ctx, request)
 	if err != nil {
 		return err
 	}
-	if deadline, ok := ctx.Deadline(); ok && request.Timeout == 0 {
-		request.Timeout = s.client.timeoutFor(deadline)
+	if hasDeadline && request.Timeout == 0 {
+		// With whole milliseconds, consecutive calls have the same timeout, which the agent parses faster.
+		request.Timeout = max(time.Until(deadline), time.Millisecond).Truncate(time.Millisecond)
 	}
 	unsent, unanswered := outcomesOf(request)
 
@@ -137,11 +140,4 @@ func outcomesOf(request *frame.FromClient) (unsent, unanswered string) {
 		return "", api.Unknown
 	}
 	return "", ""
-}
-
-// timeoutFor returns the timeout that the agent gets for a call with that deadline. It is a whole number of
-// milliseconds, so that consecutive calls have the same one, which the agent parses faster.
-func (c *Client) timeoutFor(deadline time.Time) time.Duration {
-	left := time.Until(deadline)
-	return max(left-min(c.Reserve, left/20), time.Millisecond).Truncate(time.Millisecond)
 }

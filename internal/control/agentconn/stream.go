@@ -5,6 +5,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
@@ -45,6 +46,19 @@ func (s *SharedSession) openStream(request *frame.FromClient) (*Stream, bool) {
 func (s *Stream) Send(f *frame.FromClient) {
 	f.Ref = s.ref
 	s.session.conn.send(f)
+}
+
+// AwaitRoom waits until a large answer can be sent without building up a backlog, or until ctx is done. No window covers
+// answers, so the replies of many handlers would otherwise be copied all at once, and delay every later frame. Callers
+// take turns, and each must call done after it has sent its answer.
+func (s *Stream) AwaitRoom(ctx context.Context) (done func()) {
+	select {
+	case s.session.answerTurn <- struct{}{}:
+		s.session.conn.awaitRoom(ctx, api.MaxMessage)
+		return func() { <-s.session.answerTurn }
+	case <-ctx.Done():
+		return func() {}
+	}
 }
 
 // receiveLocked queues f, and reports whether it is the stream's last frame.
