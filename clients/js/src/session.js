@@ -60,7 +60,7 @@ const TICK = 1000;
 const TICKS_TO_PROBE = 15;
 const TICKS_TO_GIVE_UP = 60;
 const PROBE_BYTES = 128 << 10; // of output, after which the agent is asked for a sign of life
-const HELLO = { type: "hello", raw: true, pings: true, marks: true, results: true, outputs: true, language: "javascript" };
+const HELLO = { type: "hello", raw: true, pings: true, marks: true, results: true, outputs: true, goodbye: true, language: "javascript" };
 const SIGN_OF_LIFE = Uint8Array.of(10); // an empty line
 
 /** The session ended before a call had its answer. */
@@ -359,6 +359,9 @@ export class Session {
       this.#answered(frame, body);
     } else if (frame.type === "ping") {
       this.#showLife();
+    } else if (frame.type === "goodbye") {
+      this.#writtenRef = 0; // the agent has started none of the unanswered calls, so they can be sent again
+      this.end("it has shut down");
     } else if (frame.type === "welcome" && !this.instance) {
       this.#welcome(frame);
     }

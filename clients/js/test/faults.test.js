@@ -78,6 +78,26 @@ test("a listener whose frame ends the session fails", async (t) => {
   server.close();
 });
 
+test("a call is sent again after a goodbye", async (t) => {
+  const machine = Machine.of(t);
+  const socket = path.join(machine.dir, "stopping");
+  const limits = { message_bytes: 99, calls: 99, window_bytes: 999999 };
+  const welcome = JSON.stringify({ type: "welcome", version: 8, node: "a", instance: "1", limits });
+  const answers = ['{"type":"goodbye"}\n', '{"type":"result","ref":1,"outcome":"handled","size":2}\nok\n'];
+  let wantsGoodbye = false;
+  const server = net.createServer((peer) => peer.on("error", () => {}).on("data", (data) => {
+    if (data.includes("GET")) peer.write("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: parley\r\n\r\n");
+    if (data.includes("hello")) peer.write(`${welcome}\n`);
+    if (data.includes("tea\n")) peer.end(answers.shift());
+    wantsGoodbye ||= data.includes('"goodbye":true');
+  })).listen(socket).unref();
+  await once(server, "listening");
+  const client = await machine.connect({ socket });
+  assert.equal((await client.request("a", "job", "tea", { timeout })).text, "ok");
+  assert.ok(wantsGoodbye);
+  server.close();
+});
+
 test("the outcomes of a crash", async (t) => {
   const { agent, client, ask } = await agentAndClient(t);
   const gate = new Gate();

@@ -101,6 +101,23 @@ class Finding(AsyncCase):
             await self.fails(client.listen("job", print), "usage", None)
             await client.close()
 
+    async def test_call_is_sent_again_after_a_goodbye(self) -> None:
+        hellos: list[bytes] = []
+
+        async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            writer.write(b"HTTP/1.1 101 Switching Protocols\r\n\r\n" + WELCOME)
+            with contextlib.closing(writer):
+                hellos.append(await reader.readuntil(b"}\n"))
+                await reader.readuntil(b"tea\n")
+                writer.write(b'{"type":"goodbye"}\n' if len(hellos) == 1 else b'{"type":"result","ref":1,"outcome":"handled","size":2}\nok\n')
+
+        path = str(self.machine.dir / "stopping")
+        async with await asyncio.start_unix_server(respond, path):
+            client = await self.connect(socket=path)
+            self.assertEqual((await client.request("a", "job", "tea", timeout=LIMIT)).text, "ok")
+            await client.close()
+        self.assertIn(b'"goodbye":true', hellos[0])
+
 
 class Restarts(AsyncCase):
     def setUp(self) -> None:

@@ -24,7 +24,7 @@ _CACHED_HEADS = 1024
 FROZEN_SECONDS = 5  # after its timeout, a call no longer waits even for an agent that answers probes
 _TICKS_TO_PROBE = 15
 _TICKS_TO_GIVE_UP = 60
-_HELLO = frame("hello", raw=True, pings=True, marks=True, results=True, outputs=True, language="python")
+_HELLO = frame("hello", raw=True, pings=True, marks=True, results=True, outputs=True, goodbye=True, language="python")
 _SIGN_OF_LIFE = b"\n"
 
 _parse = json.JSONDecoder().raw_decode
@@ -409,6 +409,9 @@ class Session:
             self._answered(fields, body)
         elif kind == "ping":
             self.write(_SIGN_OF_LIFE)
+        elif kind == "goodbye":
+            self._written_ref = 0  # the agent has started none of the unanswered calls, so they can be sent again
+            self.end("it has shut down")
         elif kind == "welcome" and not self._greeted.is_set():
             self._welcome(fields)
         elif kind == "welcome" and ref in self._receipts:
