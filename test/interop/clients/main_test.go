@@ -11,4 +11,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-func TestMain(m *testing.M) { os.Exit(harness.Main(m, func() error { return goleak.Find() })) }
+func TestMain(m *testing.M) {
+	harness.Role("driver", runGoDriver)
+	os.Exit(harness.Main(m, func() error { return goleak.Find() }))
+}
