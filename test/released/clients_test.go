@@ -34,8 +34,8 @@ func TestReleasedClients(t *testing.T) {
 		t.Run("python", func(t *testing.T) {
 			m := clientMachine(t, "python3", filepath.Join(clients, "python", "tests"))
 			m.Env = append(m.Env, "PYTHONPATH="+filepath.Join(clients, "python", "src"), "PYTHONDONTWRITEBYTECODE=1")
-			if python[0] == "discover" && exec.Command("python3", "-c", "import gevent, gunicorn").Run() != nil {
-				t.Log("omitting test_processes.py, which needs gevent and gunicorn")
+			if python[0] == "discover" && exec.Command("python3", "-c", "import django, gevent, gunicorn").Run() != nil {
+				t.Log("omitting test_processes.py, which needs Django, gevent and Gunicorn")
 				check(t, os.Remove(filepath.Join(m.Dir, "test_processes.py")))
 			}
 			passes(t, m, "python3", append([]string{"-m", "unittest"}, python...)...)

@@ -289,7 +289,7 @@ func TestGoClientThroughRestartsOfReleasedAgents(t *testing.T) {
 		a := m.Agent("a", flags...)
 		c, worker := newClient(t, m, "a"), newClient(t, m, "a")
 		var mu sync.Mutex
-		runs, results, successes := make(map[string]int), make(map[string]error), 0
+		runs, results, successes := make(map[string]int), make(map[string]error), make(map[string]int)
 		_, err := worker.Listen(t.Context(), "t", func(_ context.Context, m client.Message) ([]byte, error) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -309,10 +309,14 @@ func TestGoClientThroughRestartsOfReleasedAgents(t *testing.T) {
 					name := fmt.Sprintf("%s %d.%d", kind, caller, n)
 					err := callOfKind(t.Context(), c, kind, name)
 					mu.Lock()
-					if results[name] = err; err == nil && kind != "request" {
-						successes++
+					if results[name] = err; err == nil {
+						successes[kind]++
 					}
+					isAhead := successes[kind] > 200
 					mu.Unlock()
+					if isAhead {
+						time.Sleep(50 * time.Millisecond) // a slow restart must not build up a backlog that takes long to process
+					}
 				}
 			})
 		}
@@ -322,13 +326,13 @@ func TestGoClientThroughRestartsOfReleasedAgents(t *testing.T) {
 				a.End(0)
 				a = m.Agent("a", flags...)
 			}
-			testwait.For(t, "further stores succeed", func() bool {
+			testwait.For(t, "further calls of each kind succeed", func() bool {
 				mu.Lock()
 				defer mu.Unlock()
-				if successes < 50 {
+				if min(successes["request"], successes["store"], successes["keyed store"]) < 25 {
 					return false
 				}
-				successes = 0
+				clear(successes)
 				return true
 			})
 		}
