@@ -47,6 +47,8 @@ type Job struct {
 //   - ErrNotFound: this outbox never issued the ID, or no longer retains the job; see Config.KeepResults
 //   - ErrClosed, *StoreError
 func (o *Outbox) Job(id ID) (Job, error) {
+	o.jobReads <- struct{}{}
+	defer func() { <-o.jobReads }()
 	var j Job
 	err := o.view(func(tx kv.Tx) (err error) {
 		j, err = o.job(tx, id)
@@ -60,6 +62,10 @@ func (o *Outbox) Job(id ID) (Job, error) {
 	}
 	return j, nil
 }
+
+// maxJobReads bounds the concurrent calls of Job. Each may hold a copy of a large result while it waits for the
+// database's locks.
+const maxJobReads = 4
 
 func (o *Outbox) job(tx kv.Tx, id ID) (Job, error) {
 	for {

@@ -90,6 +90,7 @@ type Outbox struct {
 	wake        chan struct{} // buffered: there are ops, or closed is set
 	swept       chan struct{} // buffered: expiry has changed, or something has begun to age
 	rescheduled chan struct{} // buffered: due has changed
+	jobReads    chan struct{} // a semaphore; see maxJobReads
 
 	// These belong to the committing goroutine.
 	tidyRounds int
@@ -157,6 +158,7 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 		wake:        make(chan struct{}, 1),
 		swept:       make(chan struct{}, 1),
 		rescheduled: make(chan struct{}, 1),
+		jobReads:    make(chan struct{}, maxJobReads),
 		watched:     make(map[ID]*watchers),
 		queues:      make(map[string]*queue),
 		tracked:     make(map[string]func()),
