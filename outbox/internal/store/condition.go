@@ -3,11 +3,13 @@ package store
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"sync/atomic"
+	"time"
 
 	"go.etcd.io/bbolt"
 
@@ -48,6 +50,8 @@ type condition struct {
 
 	size atomic.Int64 // the file has at least this many bytes
 	txid atomic.Int64 // of the latest commit; 0: none since the file was opened
+
+	verified atomic.Pointer[time.Time] // when the file was last found intact; nil: the latest verification failed
 
 	disabled   atomic.Pointer[DisabledError] // permanent
 	locksLost  atomic.Bool                   // bbolt has panicked while it held its locks, so any further call would block
@@ -91,6 +95,8 @@ func (s *Store) verifyFileLocked() error {
 	if s.opened == nil {
 		return nil
 	}
+	s.verified.Store(nil)
+	began := time.Now()
 	least := s.size.Load() // before Stat, because a concurrent commit may grow the file
 	now, err := os.Stat(s.absolute)
 	switch {
@@ -104,7 +110,24 @@ func (s *Store) verifyFileLocked() error {
 		return s.disable(changedFile("truncated"))
 	}
 	s.size.CompareAndSwap(least, now.Size())
+	s.verified.Store(&began)
 	return nil
+}
+
+// verifyInterval is how long reads rely on an earlier lookup of the file's name.
+const verifyInterval = 10 * time.Millisecond
+
+// verifyBeforeLocked is verifyFileLocked for a new transaction. Reads are frequent, and a file that has lost its name
+// still has what was committed, so most of them check only the size of the open file. That check cannot be skipped:
+// bbolt would fault on a truncated file while it holds its locks, and block the concurrent transactions forever.
+func (s *Store) verifyBeforeLocked(writable bool) error {
+	if at := s.verified.Load(); !writable && s.db != nil && at != nil && time.Since(*at) < verifyInterval {
+		least := s.size.Load()
+		if size, err := fileOf(s.db).Seek(0, io.SeekEnd); err == nil && size >= least { // bbolt does not use the offset
+			return nil
+		}
+	}
+	return s.verifyFileLocked()
 }
 
 // disable disables the Store permanently, and returns the first cause.

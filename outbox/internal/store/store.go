@@ -64,7 +64,7 @@ func (s *Store) lockAndBegin(writable bool) (tx *bbolt.Tx, err error) {
 	for reopened := false; ; reopened = true {
 		s.mu.RLock()
 		db := s.db
-		switch err = s.verifyFileLocked(); {
+		switch err = s.verifyBeforeLocked(writable); {
 		case err != nil:
 		case db == nil:
 			err = bolterrors.ErrInvalidMapping
