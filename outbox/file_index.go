@@ -12,7 +12,11 @@ import (
 
 // idKey is the key of a message where those of all receivers are together.
 func idKey(id ID) []byte {
-	return binary.BigEndian.AppendUint64(append([]byte(id.Node), 0), id.Seq)
+	return appendIDKey(make([]byte, 0, len(id.Node)+9), id)
+}
+
+func appendIDKey(b []byte, id ID) []byte {
+	return binary.BigEndian.AppendUint64(append(append(b, id.Node...), 0), id.Seq)
 }
 
 func parseIDKey(k []byte) (ID, bool) {
@@ -27,7 +31,7 @@ func nodeOfKey(k []byte) []byte { return k[:max(len(k)-9, 0)] }
 
 // timeKey sorts by time, and names a message.
 func timeKey(at instant, id ID) []byte {
-	return append(binary.BigEndian.AppendUint64(nil, uint64(at)), idKey(id)...)
+	return appendIDKey(binary.BigEndian.AppendUint64(make([]byte, 0, 8+len(id.Node)+9), uint64(at)), id)
 }
 
 func parseTimeKey(k []byte) (at instant, id ID, ok bool) {

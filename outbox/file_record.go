@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"strconv"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -124,7 +125,7 @@ func (r *record) encode(id ID) []byte {
 
 // decodeRecord returns a record whose body aliases value. Errors: *DamagedError.
 func decodeRecord(id ID, value []byte) (record, error) {
-	what := fmt.Sprintf("record %d for %s", id.Seq, id.Node)
+	what := "record " + strconv.FormatUint(id.Seq, 10) + " for " + id.Node
 	version, covered := id.checksumScope(value)
 	b, err := verifyVersion(version, what, covered, value, recordHeader-store.HeaderSize)
 	if err != nil {

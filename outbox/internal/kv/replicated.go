@@ -16,6 +16,7 @@ import (
 type Replicated struct {
 	journal   wiring.Journal
 	committed atomic.Pointer[memkv.Map] // nil once closed
+	lastSize  int                       // of the latest write set, which predicts the next one
 }
 
 // OpenReplicated returns the database of a journal, and the time since its last commit.
@@ -45,10 +46,11 @@ func (r *Replicated) Update(fn func(Tx) error) error {
 	if before == nil {
 		return store.ErrClosed
 	}
-	tx := &memoryTx{contents: before.Clone(), isWritable: true}
+	tx := &memoryTx{contents: before.Clone(), changes: make(memkv.WriteSet, 0, r.lastSize+r.lastSize/2), isWritable: true}
 	if err := store.Guarded(func() error { return fn(tx.begin()) }); err != nil {
 		return err
 	}
+	r.lastSize = len(tx.changes)
 	after, err := r.journal.Append(tx.changes)
 	if err == nil {
 		r.committed.Store(after)

@@ -36,4 +36,7 @@ func brokenStructure(format string, args ...any) error {
 }
 
 // isDamage reports whether err is a *DamagedError.
-func isDamage(err error) bool { return errors.As(err, new(*DamagedError)) }
+func isDamage(err error) bool {
+	_, ok := errors.AsType[*DamagedError](err)
+	return ok
+}

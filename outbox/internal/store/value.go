@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"slices"
 )
 
 // Every stored value begins with a header: a format version, and a CRC-32C of the value's key and contents. Because
@@ -48,6 +49,7 @@ func VerifyVersion(version byte, what, key string, value []byte, minSize int) ([
 
 // Append64 appends numbers in big-endian order.
 func Append64(b []byte, numbers ...uint64) []byte {
+	b = slices.Grow(b, 8*len(numbers))
 	for _, n := range numbers {
 		b = binary.BigEndian.AppendUint64(b, n)
 	}
