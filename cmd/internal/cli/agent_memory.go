@@ -35,6 +35,7 @@ func limitMemory(sources ...memlimit.Provider) (usable int64) {
 
 // configureMemory must precede the agent's start, because loading a replicated outbox may already exhaust the memory.
 func configureMemory(cfg agent.Config) {
+	paceGC()
 	warnOfLowMemory(cfg, limitMemory(memlimit.FromCgroup, memlimit.FromSystem))
 }
 

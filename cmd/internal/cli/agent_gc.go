@@ -1,0 +1,54 @@
+package cli
+
+import (
+	"os"
+	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
+	"sync"
+	"time"
+)
+
+const (
+	busyAllocations = 4 << 20  // bytes per second
+	busyHeadroom    = 16 << 20 // the most by which the heap of a busy agent may grow beyond Go's default
+)
+
+// gcPacer lets a small heap grow further between collections while the agent is busy. With Go's default, an agent
+// whose live heap is a few megabytes collects it dozens of times a second, and each collection scans and shrinks the
+// stacks of all running calls. An idle agent keeps the default, and the memory limit always applies.
+type gcPacer struct {
+	since     time.Time // the start of the current measurement
+	allocated uint64    // bytes, at that time
+	isBusy    bool
+	percent   int
+}
+
+// paceGC adjusts the garbage collector for the rest of the process's life, unless GOGC is set.
+var paceGC = sync.OnceFunc(func() {
+	if os.Getenv("GOGC") == "" {
+		(&gcPacer{since: time.Now(), percent: 100}).afterCollection()
+	}
+})
+
+func (p *gcPacer) afterCollection() {
+	samples := []metrics.Sample{{Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/live:bytes"}}
+	metrics.Read(samples)
+	if percent := p.percentAt(time.Now(), samples[0].Value.Uint64(), samples[1].Value.Uint64()); percent != p.percent {
+		p.percent = percent
+		debug.SetGCPercent(percent)
+	}
+	runtime.AddCleanup(new(*byte), (*gcPacer).afterCollection, p) // the next collection frees that object
+}
+
+// percentAt returns the value for GOGC, given the bytes that were ever allocated and those that are live.
+func (p *gcPacer) percentAt(now time.Time, allocated, live uint64) int {
+	if elapsed := now.Sub(p.since); elapsed >= time.Second { // a shorter burst, such as the start, does not count
+		p.isBusy = float64(allocated-p.allocated) > busyAllocations*elapsed.Seconds()
+		p.since, p.allocated = now, allocated
+	}
+	if !p.isBusy {
+		return 100
+	}
+	return 100 + 100*int(min(busyHeadroom/max(live, 1), 3))
+}
