@@ -169,7 +169,7 @@ func publicError(ctx context.Context, err error) error {
 // inGoWords rewords the advice of a fault that was created in this process by package api.
 func inGoWords(err error) error {
 	if f, ok := errors.AsType[*api.Fault](err); ok {
-		f.Message = f.MessageIn(api.GoClient)
+		return f.In(api.GoClient)
 	}
 	return err
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/agentconn"
@@ -101,18 +100,23 @@ func (c *Client) audience(ctx context.Context, q api.Query) (a api.Audience, err
 func (c *Client) requestNode(queryCtx, ctx context.Context, d api.Delivery) (r api.Result, err error) {
 	err = c.call(ctx, api.NotDelivered, func(ctx context.Context, session *agentconn.SharedSession) (err error) {
 		r, err = session.Deliver(ctx, &d)
+		if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeTimeout && isEnding(ctx) && !isEnding(queryCtx) {
+			return f.WithAdvice(nodeTimeoutAdvice) // the agent does not know that the request is part of a query
+		}
 		return err
 	})
-	e, ok := errors.AsType[*Error](err)
-	if !ok || !errors.Is(e, context.DeadlineExceeded) {
-		return r, err
-	}
-	if deadline, ok := queryCtx.Deadline(); ok && time.Until(deadline) <= reserve {
+	if errors.Is(err, context.DeadlineExceeded) && isEnding(queryCtx) {
 		<-queryCtx.Done() // the agent gives up early, and no other node must start in the time that is left
-	} else { // the agent does not know that the request is part of a query
-		e.Message = strings.Replace(e.Message, api.GoClient.Option(api.OptionTimeout), "client.NodeTimeout", 1)
 	}
-	return r, e
+	return r, err
+}
+
+var nodeTimeoutAdvice = api.Advise("increase client.NodeTimeout, or check that node with %s", api.Command("ping"))
+
+// isEnding reports whether the deadline of ctx is so close that the agent has already given up.
+func isEnding(ctx context.Context) bool {
+	deadline, ok := ctx.Deadline()
+	return ok && time.Until(deadline) <= reserve
 }
 
 // replyError returns the *Error of one node of a query, or nil.
@@ -124,7 +128,7 @@ func replyError(r api.Reply) error {
 	if e, isFromRequest := errors.AsType[*Error](f); isFromRequest {
 		return e
 	}
-	return newError(f.Code, f.Outcome, f.MessageIn(api.GoClient), f.Unwrap()) // the node was down or skipped
+	return newError(f.Code, f.Outcome, f.In(api.GoClient).Message, f.Unwrap()) // the node was down or skipped
 }
 
 // Parallel limits RequestAll to n concurrent requests, and therefore to n replies in memory. n must be from 1 to 1024.

@@ -7,6 +7,7 @@ import (
 	"path"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 )
 
@@ -17,6 +18,7 @@ func TestNoDecisionDependsOnErrorText(t *testing.T) {
 		fromPeer   = "the text comes from a peer"
 		memberlist = "memberlist keeps only the text of its errors"
 		tls        = "crypto/tls does not export this error"
+		oneLine    = "it only joins the lines of the text"
 	)
 	rule{
 		find:   findErrorTextMatches,
@@ -26,6 +28,8 @@ func TestNoDecisionDependsOnErrorText(t *testing.T) {
 			"trust.RejectedError.advice":  fromPeer,
 			"trust.seedsError":            fromPeer,
 			"unicast.outcome":             fromPeer,
+			"agent.Agent.reload":          oneLine,
+			"agent.describeStop":          oneLine,
 			"cluster.explainExchange":     memberlist,
 			"cluster.logAdapter.Write":    memberlist,
 			"sockerr.SaysBroken":          memberlist,
@@ -40,11 +44,16 @@ func TestNoDecisionDependsOnErrorText(t *testing.T) {
 			`func f() bool { return text == errStale.Error() }`,
 			`func f() bool { text := err.Error(); return pattern.MatchString(text) }`,
 			`func f() { switch err.Error() { case "x": } }`,
+			`func f() string { return strings.Replace(err.Error(), "x", "y", 1) }`,
+			`func f() bool { return strings.HasSuffix(fault.Message, "x") }`,
+			`func f() string { why := fault.Why(); return strings.Replace(why, "x", "", 1) }`,
+			`func f() { before, _, _ := strings.Cut(text, wiretext.DidYouMean) }`,
+			`func f() { before, _ := wiretext.CutSuggestion(text) }`,
 		},
 	}.enforce(t)
 }
 
-var matchesText = regexp.MustCompile(`^strings\.(Contains|Has|Cut|Index|LastIndex|EqualFold|TrimPrefix|TrimSuffix)|\.(Match|Find)\w*String`)
+var matchesText = regexp.MustCompile(`^strings\.(Contains|Has|Cut|Index|LastIndex|EqualFold|TrimPrefix|TrimSuffix|Replace|Split)|\.(Match|Find)\w*String`)
 
 func findErrorTextMatches(sources []source) (found []finding) {
 	for _, s := range sources {
@@ -74,7 +83,13 @@ func matchesErrorText(fn *ast.FuncDecl) bool {
 				operands = []ast.Expr{n.X, n.Y}
 			}
 		case *ast.CallExpr:
+			if types.ExprString(n.Fun) == "wiretext.CutSuggestion" {
+				return true
+			}
 			if matchesText.MatchString(types.ExprString(n.Fun)) {
+				if slices.ContainsFunc(n.Args, isFaultText) {
+					return true
+				}
 				operands = n.Args
 			}
 		case *ast.SwitchStmt:
@@ -101,7 +116,107 @@ func (variables errorTexts) contains(expr ast.Expr) bool {
 		return e.Op == token.ADD && (variables.contains(e.X) || variables.contains(e.Y))
 	case *ast.CallExpr:
 		method, ok := e.Fun.(*ast.SelectorExpr)
-		return ok && method.Sel.Name == "Error" && len(e.Args) == 0
+		return ok && (method.Sel.Name == "Error" || method.Sel.Name == "Why") && len(e.Args) == 0
 	}
 	return false
+}
+
+var faultText = regexp.MustCompile(`\.(Message|Reason|Cause|Advice|Suggestion|Why|Warning|Error|DidYouMean)$`)
+
+// isFaultText reports whether expr is a text field of a fault, a receipt or a job, or the start of a suggestion.
+func isFaultText(expr ast.Expr) bool { return faultText.MatchString(types.ExprString(expr)) }
+
+// A message that is edited no longer agrees with the fault's other fields, and the next rendering undoes the edit.
+func TestOnlyOneFunctionRendersAFault(t *testing.T) {
+	find := inFunctions(func(node ast.Node) bool {
+		assignment, ok := node.(*ast.AssignStmt)
+		if !ok || len(assignment.Lhs) != len(assignment.Rhs) {
+			return false
+		}
+		for i, target := range assignment.Lhs {
+			if !strings.HasSuffix(types.ExprString(target), ".Message") {
+				continue
+			}
+			switch value := assignment.Rhs[i].(type) {
+			case *ast.BinaryExpr:
+				return true
+			case *ast.CallExpr:
+				return makesText.MatchString(types.ExprString(value.Fun))
+			}
+			return assignment.Tok == token.ADD_ASSIGN || isFaultText(assignment.Rhs[i])
+		}
+		return false
+	})
+	rule{
+		find: func(sources []source) []finding { // the Message of a client.Error has no parts
+			return slices.DeleteFunc(find(sources), func(f finding) bool { return path.Dir(f.path) == "client" })
+		},
+		advice:     "change the fault's parts with a method such as Prefixed or WithAdvice",
+		exceptions: map[string]string{"api.Fault.render": "it is that function"},
+		examples: []string{
+			`func f() { fault.Message += "x" }`,
+			`func f() { fault.Code, fault.Message = code, "x: "+fault.Message }`,
+			`func f() { fault.Message = fmt.Sprintf("%s", x) }`,
+			`func f() { fault.Message = fault.Reason }`,
+		},
+	}.enforce(t)
+}
+
+var makesText = regexp.MustCompile(`^(strings|fmt)\.|^sprintf$`)
+
+// apiCall.fault removes the suggestion for a caller with scopes. A route that converted an error itself would skip that.
+func TestEveryFaultOfTheServerPassesOneFilter(t *testing.T) {
+	rule{
+		find: inFunctions(func(node ast.Node) bool {
+			call, ok := node.(*ast.CallExpr)
+			return ok && (types.ExprString(call.Fun) == "asFault" || strings.HasSuffix(types.ExprString(call.Fun), ".WithoutSuggestion"))
+		}),
+		advice: "use apiCall.fault",
+		exceptions: map[string]string{
+			"server.apiCall.fault":     "it is the filter",
+			"server.apiCall.authorize": "its result is an error, which passes the filter later",
+		},
+		examples: []string{`func f() { respond(asFault(err)) }`, `func f() { respond(fault.WithoutSuggestion()) }`},
+	}.enforce(t)
+}
+
+// The filter finds a suggestion only in a fault's field, so the agent must not write one into any other text.
+func TestAgentKeepsSuggestionsInTheirField(t *testing.T) {
+	find := inFunctions(func(node ast.Node) bool {
+		if literal, ok := node.(*ast.BasicLit); ok {
+			return strings.Contains(literal.Value, "did you mean")
+		}
+		name, ok := node.(*ast.SelectorExpr)
+		return ok && slices.Contains([]string{"wiretext.DidYouMean", "suggest.Hint"}, types.ExprString(name))
+	})
+	rule{
+		find: func(sources []source) []finding {
+			return find(slices.DeleteFunc(slices.Clone(sources), func(s source) bool {
+				return !answersCallers.MatchString(s.path) || path.Base(s.path) == "peertext.go"
+			}))
+		},
+		advice: "use Fault.Suggesting with api.DidYouMean",
+		exceptions: map[string]string{
+			"api.DidYouMean":                "it words the suggestion",
+			"server.route.checkPublicQuery": "it suggests only the names of parameters",
+			"unicast.Messenger.topicHint":   "its text is for a peer, whose agent parses it",
+		},
+		examples: []string{`func f() string { return "unknown; did you mean " + name }`, `func f() string { return suggest.Hint(name, names, "") }`},
+	}.enforce(t)
+}
+
+var answersCallers = regexp.MustCompile(`^(cmd/internal/(agent|hub|mapset|server|session|sharedoutbox)|internal/control/api|unicast)/`)
+
+// inFunctions returns a finder of the functions that have a node for which matches is true.
+func inFunctions(matches func(ast.Node) bool) func([]source) []finding {
+	return func(sources []source) (found []finding) {
+		for _, s := range sources {
+			for name, fn := range s.functions() {
+				if slices.ContainsFunc(slices.Collect(ast.Preorder(fn)), matches) {
+					found = append(found, finding{s.path, name})
+				}
+			}
+		}
+		return found
+	}
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/queries"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -51,20 +50,17 @@ func (n *Node) Audience(ctx context.Context, to api.SendOptions) (api.Audience, 
 
 // audienceFault explains why a query has no audience.
 func (n *Node) audienceFault(ctx context.Context, to api.SendOptions, err error) *api.Fault {
-	failed := fmt.Sprintf(wiretext.Failed, "request to "+api.Query{SendOptions: to}.Target(), api.NotDelivered)
-	seeMembers := api.Advise("see %s", api.Command("members"))
+	failed := func(code api.Code, cause string) *api.Fault {
+		return api.Failed(code, api.NotDelivered, "request to "+api.Query{SendOptions: to}.Target(), cause, api.Advise("see %s", api.Command("members")), err)
+	}
 	lookup, isLookup := errors.AsType[*cluster.LookupError](err)
 	switch {
 	case errors.Is(err, broadcast.ErrAlone):
-		return api.Explain(api.CodeEmptyGroup, api.NotDelivered, failed+"no member is known", seeMembers, err)
+		return failed(api.CodeEmptyGroup, "no member is known")
 	case errors.Is(err, queries.ErrAllDown):
-		return api.Explain(api.CodeEmptyGroup, api.NotDelivered, failed+err.Error(), seeMembers, err)
+		return failed(api.CodeEmptyGroup, err.Error())
 	case isLookup && errors.Is(err, cluster.ErrUnknownNode):
-		next := seeMembers
-		if near := similar(err); near != "" {
-			next = api.Advise(wiretext.DidYouMean+"%s? (%s)", near, next)
-		}
-		return api.Explain(api.CodeUnknownNode, api.NotDelivered, failed+"no node is named "+display.Word(lookup.Node), next, err)
+		return failed(api.CodeUnknownNode, "no node is named "+display.Word(lookup.Node)).Suggesting(similar(err))
 	}
 	return fault(ctx, senderOf(n.Cluster), api.KindRequest, to, err)
 }
@@ -79,8 +75,8 @@ func (n *Node) queryState(ctx context.Context, d api.Delivery) ([]byte, error) {
 	case errors.Is(err, queries.ErrOldReceiver):
 		return nil, api.NewFault(api.CodeNoListener, api.NotDelivered, err.Error(), err)
 	}
-	code, why, _ := explain(ctx, senderOf(n.Cluster), api.KindRequest, d.SendOptions, err)
-	return nil, api.NewFault(code, outcomeOf(err), why, err)
+	f := explain(ctx, senderOf(n.Cluster), api.KindRequest, d.SendOptions, err)
+	return nil, api.NewFault(f.Code, outcomeOf(err), f.Cause, err)
 }
 
 // Audience waits for the target as Deliver does.

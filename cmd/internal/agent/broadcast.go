@@ -67,7 +67,7 @@ func (n *Node) unreached(ctx context.Context, topic string, errs map[string]erro
 	for name, failure := range all {
 		if errors.As(errs[name], new(*unicast.Error)) {
 			if failure.Code == api.CodeNoService && failure.Outcome == api.NotDelivered {
-				failure.Error = "it is shutting down"
+				failure.Error, failure.PlainError = "it is shutting down", ""
 			}
 			failure.Code = api.CodeNodeLeft
 			all[name] = failure
@@ -83,14 +83,23 @@ func (n *Node) failures(ctx context.Context, topic string, errs map[string]error
 	}
 	all := make(map[string]api.Failure, len(errs))
 	for name, err := range errs {
-		code, why, _ := explain(ctx, senderOf(n.Cluster), "broadcast", api.SendOptions{Node: name, Topic: topic}, err)
+		f := explain(ctx, senderOf(n.Cluster), "broadcast", api.SendOptions{Node: name, Topic: topic}, err)
 		switch {
 		case errors.Is(err, broadcast.ErrListedDown):
-			code, why = api.CodeNodeFailed, err.Error()
+			f = explainPeerText(api.CodeNodeFailed, err.Error(), api.Advice{}, err)
 		case api.IsTarget(name):
-			code, why = api.CodeNoReply, err.Error() // released clients treat any other code as a node that is down
+			f = explainPeerText(api.CodeNoReply, err.Error(), api.Advice{}, err) // released clients treat any other code as a node that is down
 		}
-		all[name] = api.Failure{Error: why, Outcome: outcomeOf(err), Code: code, Denied: isDenial(err)}
+		all[name] = failureOf(f, outcomeOf(err))
 	}
 	return all
+}
+
+// failureOf returns the entry of a receipt for a fault of explain.
+func failureOf(f *api.Fault, outcome string) api.Failure {
+	failure := api.Failure{Error: f.Why(), Outcome: outcome, Code: f.Code, Denied: f.Denied}
+	if f.Suggestion != "" {
+		failure.PlainError = f.Cause
+	}
+	return failure
 }

@@ -92,7 +92,7 @@ func TestRoutesFetchServices(t *testing.T) {
 // no_service would say that the service does not exist.
 func TestUnfetchedServicesAreNoReply(t *testing.T) {
 	err := &cluster.LookupError{Node: "owner", Err: cluster.ErrNotFetched}
-	if code, _, _ := explain(t.Context(), sender{name: "node"}, "lookup", api.SendOptions{Node: "owner"}, err); code != api.CodeNoReply {
+	if code := explain(t.Context(), sender{name: "node"}, "lookup", api.SendOptions{Node: "owner"}, err).Code; code != api.CodeNoReply {
 		t.Errorf("the code is %s", code)
 	}
 }

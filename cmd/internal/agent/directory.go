@@ -140,11 +140,11 @@ func (a *Agent) Lookup(ctx context.Context, node, service string) (api.Provider,
 	if err == nil {
 		return provider(e), nil
 	}
-	code, why, next := explain(ctx, senderOf(a.Cluster), "lookup", api.SendOptions{Node: node}, err)
+	f := explain(ctx, senderOf(a.Cluster), "lookup", api.SendOptions{Node: node}, err)
 	if errors.Is(err, cluster.ErrNoService) {
-		why, next = "the node is alive but does not offer that service", api.Advise("%s shows what it offers", api.Command("addr "+display.Word(node)))
+		f = api.Explain(f.Code, "", "the node is alive but does not offer that service", api.Advise("%s shows what it offers", api.Command("addr "+display.Word(node))), err)
 	}
-	return api.Provider{}, api.NewFault(code, "", fmt.Sprintf("%s at %s cannot be reached: %s; %s", display.Word(service), display.Word(node), why, next), err)
+	return api.Provider{}, f.Prefixed(fmt.Sprintf("%s at %s cannot be reached: ", display.Word(service), display.Word(node)))
 }
 
 func provider(e cluster.Endpoint) api.Provider {

@@ -148,9 +148,25 @@ func TestJoinFaults(t *testing.T) {
 
 func TestEmptyTagNamesTheKindOfTag(t *testing.T) {
 	for group, want := range map[string]string{"@role=web": "gossip tags", "@workers": "lists the groups"} {
-		_, _, next := explainEmptyGroup("send", &cluster.LookupError{Node: group, Err: cluster.ErrEmptyGroup})
-		if !strings.Contains(next.String(), want) {
+		next := explain(t.Context(), sender{}, "send", api.SendOptions{Node: group}, &cluster.LookupError{Node: group, Err: cluster.ErrEmptyGroup}).Advice
+		if !strings.Contains(next, want) {
 			t.Errorf("%s: %s", group, next)
+		}
+	}
+}
+
+func TestReceiversSuggestionBecomesAField(t *testing.T) {
+	for _, c := range []struct {
+		err               error
+		cause, suggestion string
+	}{
+		{fmt.Errorf("%w for topic t there (did you mean u or v?)", unicast.ErrNoListener), "no listener for topic t there", "did you mean u or v?"},
+		{fmt.Errorf(`%w on topic "t"; did you mean "u"?`, unicast.ErrNoListener), `no listener on topic "t"`, `did you mean "u"?`},
+		{&unicast.RemoteError{Text: "no such order; did you mean 17?"}, "its handler failed: no such order; did you mean 17?", ""},
+	} {
+		f := fault(t.Context(), sender{}, "send", api.SendOptions{Node: "n2", Topic: "t"}, &unicast.Error{Outcome: unicast.NotDelivered, Err: c.err})
+		if f.Cause != c.cause || f.Suggestion != c.suggestion || !strings.HasSuffix(f.Reason, c.err.Error()) {
+			t.Errorf("%v: %#v", c.err, f)
 		}
 	}
 }

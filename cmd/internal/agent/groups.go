@@ -6,7 +6,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -15,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -41,8 +39,7 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 	if group != "" {
 		names, err := n.Cluster.GroupMembers(group)
 		if len(names) == 0 {
-			code, why, next := explain(ctx, senderOf(n.Cluster), "groups", api.SendOptions{Node: group}, err)
-			return nil, api.Explain(code, "", display.Word(group)+": "+why, next, err)
+			return nil, explain(ctx, senderOf(n.Cluster), "groups", api.SendOptions{Node: group}, err).Prefixed(display.Word(group) + ": ")
 		}
 		groups = map[string][]string{group: names}
 	}
@@ -72,7 +69,7 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 				if errors.Is(err, unicast.ErrNoListener) {
 					all[i].Error = "its version does not report statistics"
 				} else if err != nil {
-					_, all[i].Error, _ = explain(ctx, senderOf(n.Cluster), "ping", api.SendOptions{Node: node}, err)
+					all[i].Error = explain(ctx, senderOf(n.Cluster), "ping", api.SendOptions{Node: node}, err).Why()
 				}
 			}
 		})
@@ -126,26 +123,4 @@ func failedMember(err error) string {
 		return call.Node
 	}
 	return ""
-}
-
-// explainEmptyGroup is explain for cluster.ErrEmptyGroup.
-func explainEmptyGroup(op string, err error) (code api.Code, why string, next api.Advice) {
-	if refusal(err).Node != "" {
-		why, next = explainIsolation(err)
-		return api.CodeEmptyGroup, why, next
-	}
-	why, next = cluster.ErrEmptyGroup.Error(), api.Advise("%s lists the groups", api.Command("groups"))
-	if lookup, ok := errors.AsType[*cluster.LookupError](err); ok {
-		why = lookup.Err.Error() // it may name the policy
-		if strings.Contains(lookup.Node, "=") {
-			next = api.Advise("groups match gossip tags, not certificate tags (%s shows them)", api.Command("members"))
-		}
-	}
-	if op != "groups" && op != api.KindBroadcast {
-		next = api.Advise("%s, and %s waits for a member", next, api.OptionWait)
-	}
-	if near := similar(err); near != "" {
-		next = api.Advise(wiretext.DidYouMean+"%s? (%s)", near, next)
-	}
-	return api.CodeEmptyGroup, why, next
 }

@@ -49,7 +49,7 @@ func (c *Temporary) FetchMap(ctx context.Context, spec mapset.Spec) (*mapset.Map
 	if err := set.Add([]mapset.Spec{spec}); err != nil {
 		return nil, err
 	}
-	m, err := set.Find(spec.Name, nil)
+	m, err := set.Find(spec.Name)
 	if err != nil {
 		return nil, err
 	}

@@ -3,7 +3,6 @@ package agent
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strconv"
 	"time"
 
@@ -11,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -98,15 +96,12 @@ func (n *Node) await(ctx context.Context, op string, to api.SendOptions, service
 			_, lookup = n.Cluster.GroupMembers(to.Node)
 			why, next = "no member entered the group", api.Advise("start one, or increase %s", api.OptionTimeout)
 		}
-		if near := similar(lookup); near != "" {
-			next = api.Advise(wiretext.DidYouMean+"%s? (%s)", near, next)
-		}
 		why += " within " + display.Duration(time.Since(start))
+		near := similar(lookup)
 		if obstacle, remedy := explainIsolation(lookup); obstacle != "" {
-			why, next = why+": "+obstacle, remedy
+			why, next, near = why+": "+obstacle, remedy, ""
 		}
-		reason := fmt.Sprintf(wiretext.Failed, op+" to "+display.Word(to.Node), api.NotDelivered) + why
-		return api.Explain(api.CodeTimeout, api.NotDelivered, reason, next, err)
+		return api.Failed(api.CodeTimeout, api.NotDelivered, op+" to "+display.Word(to.Node), why, next, err).Suggesting(near)
 	}
 	return fault(ctx, senderOf(n.Cluster), op, to, err)
 }

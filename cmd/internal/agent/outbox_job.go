@@ -115,7 +115,7 @@ func (a *Agent) unknownJob(id outbox.ID) *api.Fault {
 
 func (d diskOutbox) describeJob(j *outbox.Job) api.Job {
 	out := api.Job{
-		ID: j.ID.String(), State: string(j.State), Why: j.Text, Topic: j.Topic, Attempts: j.Attempts, At: j.At, Ended: j.When,
+		ID: j.ID.String(), State: string(j.State), Why: j.Text, PlainWhy: plainWhy(j.Text), Topic: j.Topic, Attempts: j.Attempts, At: j.At, Ended: j.When,
 		Member: j.Member, MaybeHandled: j.MaybeHandled, HasResult: j.Result != nil, Result: j.Result,
 		HasOptions: protocol.HasJobOptions(j.ID.Seq), IsBehind: j.Behind != outbox.ID{},
 	}

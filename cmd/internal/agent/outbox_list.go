@@ -59,7 +59,7 @@ func (d diskOutbox) entry(e *outbox.Entry, absent map[string]string) api.OutboxE
 	out := api.OutboxEntry{
 		ID: e.ID.String(), Node: e.ID.Node, Member: e.Member, State: api.StateWaiting, Topic: e.Topic, Key: e.Key, Size: e.Size,
 		Put: e.Put, TTL: e.TTL.Milliseconds(), Attempts: e.Attempts, MaybeHandled: e.MaybeHandled, Why: e.Text, Cancelled: e.Cancelled,
-		At: e.At, MaxAttempts: e.MaxAttempts, WantsResult: e.WantsResult, Origin: friend.Of(d.box).Origin(e),
+		At: e.At, MaxAttempts: e.MaxAttempts, WantsResult: e.WantsResult, Origin: friend.Of(d.box).Origin(e), PlainWhy: plainWhy(e.Text),
 	}
 	if e.Behind != (outbox.ID{}) {
 		out.Behind = e.Behind.String()

@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -50,9 +49,9 @@ func (a *Agent) putForNode(ctx context.Context, to api.SendOptions, body []byte,
 	a.peekAtTarget(ctx, to.Node)
 	missing := a.queryListener(ctx, api.KindOutbox, to)
 	if missing != nil && len(missing.Near) > 0 && !to.Force {
-		reason := fmt.Sprintf("the message for %s was not stored (%s): %v", display.Word(to.Node), api.NotDelivered, missing)
 		next := api.Advise("correct %s, or store the message anyway with %s", api.OptionTopic, api.OptionForce)
-		return api.Stored{}, api.Explain(api.CodeNoListener, api.NotDelivered, reason, next, missing)
+		f := api.Explain(api.CodeNoListener, api.NotDelivered, missing.Cause(), next, missing).WithAside(missing.Aside())
+		return api.Stored{}, f.Prefixed(fmt.Sprintf("the message for %s was not stored (%s): ", display.Word(to.Node), api.NotDelivered))
 	}
 	id, err := a.localOutbox.Put(ctx, sharedoutbox.MessageOf(to), body, extra)
 	if err != nil {
@@ -70,15 +69,24 @@ func (a *Agent) describeStored(id string, to api.SendOptions, missing *hub.NoLis
 	case why != "":
 		s.Warning = why + "; " + next.In(api.CommandLine)
 	case s.MissesGroup(to.Node):
-		s.Warning = fmt.Sprintf("no node named %s is known, so this message waits until one joins; "+wiretext.DidYouMean+"the group @%[1]s?", to.Node)
-	case missing != nil && codec.IsGroup(to.Node):
-		s.Warning = fmt.Sprintf("%v: this message waits until a member of %s has one", missing, display.Word(to.Node))
-	case missing != nil && time.Until(to.Start()) > 0:
-		s.Warning = fmt.Sprintf("%v: once it is due, this message and later ones for %s wait until there is one", missing, display.Word(to.Node))
+		s.PlainWarning = fmt.Sprintf("no node named %s is known, so this message waits until one joins", to.Node)
+		s.Warning = s.PlainWarning + "; " + api.DidYouMean("the group @"+to.Node)
 	case missing != nil:
-		s.Warning = fmt.Sprintf("%v: this message and later ones for %s wait until there is one", missing, display.Word(to.Node))
+		effect := describeWait(to)
+		s.Warning, s.PlainWarning = missing.Error()+effect, missing.Cause()+effect
 	}
 	return s
+}
+
+// describeWait completes the warning for a stored message whose topic has no listener.
+func describeWait(to api.SendOptions) string {
+	switch {
+	case codec.IsGroup(to.Node):
+		return fmt.Sprintf(": this message waits until a member of %s has one", display.Word(to.Node))
+	case time.Until(to.Start()) > 0:
+		return fmt.Sprintf(": once it is due, this message and later ones for %s wait until there is one", display.Word(to.Node))
+	}
+	return fmt.Sprintf(": this message and later ones for %s wait until there is one", display.Word(to.Node))
 }
 
 // findReceiver returns why a node or group cannot receive messages, or nil.

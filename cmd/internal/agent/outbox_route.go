@@ -24,7 +24,9 @@ func (a *Agent) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
 	if err != nil {
 		return api.Job{}, err
 	}
-	return store.Job(ctx, call)
+	job, err := store.Job(ctx, call)
+	job.PlainWhy = plainWhy(job.Why) // the host of a shared outbox sends only Why
+	return job, err
 }
 
 // OutboxShow returns a message with its body.

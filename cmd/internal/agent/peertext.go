@@ -4,7 +4,9 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // This file is the only place in the agent that reads the text of an error.
@@ -42,4 +44,28 @@ func peerRejectsBroadcasts(err error) bool {
 // isCalledRevoked reports whether the last peer that rejected this node's certificate gave revocation as the reason.
 func isCalledRevoked(s cluster.Stats) bool {
 	return strings.Contains(s.Refusal.Reason, wiretext.Revoked)
+}
+
+// peerDroppedOutput reports whether a handler has failed only because the output of its command was too large.
+func peerDroppedOutput(remote *unicast.RemoteError) bool {
+	return remote.ExitCode == 0 && strings.Contains(remote.Text, wiretext.OnlyOutputFailed)
+}
+
+// explainPeerText is api.Explain for a cause that may end with a receiver's suggestion, which it moves to its own
+// field. The text of a handler stays intact.
+func explainPeerText(code api.Code, cause string, advice api.Advice, err error) *api.Fault {
+	aside := ""
+	if code != api.CodeHandlerFailed {
+		cause, aside = wiretext.CutSuggestion(cause)
+	}
+	return api.Explain(code, "", cause, advice, err).WithAside(aside)
+}
+
+// plainWhy returns the text of a stored message's last attempt without the receiver's suggestion, or "" if it has none.
+// An outbox keeps that text as it has arrived.
+func plainWhy(why string) string {
+	if before, aside := wiretext.CutSuggestion(why); aside != "" {
+		return before
+	}
+	return ""
 }

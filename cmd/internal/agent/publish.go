@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/pubsub"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 // publish sends to the subscribers of the topic.
@@ -44,15 +43,17 @@ func (n *Node) receiptOf(ctx context.Context, to api.SendOptions, r pubsub.Recei
 		Failed: make(map[string]api.Failure), Lacking: r.Lacking, Down: r.Down, Denied: r.Denied,
 	}
 	for name, err := range r.Failed {
-		code, why, next := explain(ctx, senderOf(n.Cluster), "publish", api.SendOptions{Node: name, Topic: topic}, err)
+		f := explain(ctx, senderOf(n.Cluster), "publish", api.SendOptions{Node: name, Topic: topic}, err)
 		if errors.Is(err, pubsub.ErrLagged) {
-			code, why = api.CodeBusy, reason(err)
+			f = api.NewFault(api.CodeBusy, "", reason(err), err)
 		} else if errors.Is(err, pubsub.ErrUnseen) {
-			code, why = api.CodeNoListener, reason(err)
-		} else if errors.Is(err, unicast.ErrForbidden) {
-			why += "; " + next.String()
+			f = api.NewFault(api.CodeNoListener, "", reason(err), err)
 		}
-		p.Failed[name] = api.Failure{Error: why, Outcome: outcomeOf(err), Code: code, Denied: isDenial(err)}
+		failure := failureOf(f, outcomeOf(err))
+		if f.Denied { // a receipt has no other place for the rule that is missing
+			failure.Error = f.Message
+		}
+		p.Failed[name] = failure
 	}
 	if err != nil && !to.Acked {
 		return p, droppedWhileStopping(p, err)

@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
-	"github.com/parley-mesh/parley/unicast"
+	"github.com/parley-mesh/parley/pubsub"
 )
 
 // Defaults of Config.Grace.
@@ -191,20 +191,21 @@ func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 		return err
 	}
 	a.log.Warn("the shutdown interrupted unfinished work", "err", describeUnfinished(err))
+	a.log.Debug("the complete error of the shutdown", "err", err)
 	return nil
 }
 
-// describeUnfinished returns the text of a shutdown's error, in terms of the agent's flag instead of Go's context.
+// describeUnfinished lists the work that a shutdown has interrupted, in terms of the agent's flag instead of Go's context.
 func describeUnfinished(err error) string {
-	mail, ok := errors.AsType[*unicast.ShutdownError](err)
-	if !ok {
+	mail, ok := errors.AsType[*wiring.UnfinishedError](err)
+	if !ok || mail.Cause != context.DeadlineExceeded {
 		return err.Error()
 	}
-	unfinished, ok := errors.AsType[*wiring.UnfinishedError](mail)
-	if !ok || unfinished.Cause != context.DeadlineExceeded {
-		return err.Error()
+	text := "--grace expired with " + mail.Work
+	if topics, ok := errors.AsType[*pubsub.DrainError](err); ok {
+		text += "; " + topics.Error()
 	}
-	return strings.Replace(err.Error(), mail.Error(), "--grace expired with "+unfinished.Work, 1)
+	return text
 }
 
 // awaitReaders gives clients the rest of the grace to read the published messages that are queued for them.

@@ -32,7 +32,7 @@ func (n *Node) subscriptionsAt(ctx context.Context, topic string, nodes ...strin
 			all = append(all, s)
 			continue
 		}
-		_, s.Error, _ = explain(asking, senderOf(n.Cluster), "ping", api.SendOptions{Node: e.Node}, e.Err)
+		s.Error = explain(asking, senderOf(n.Cluster), "ping", api.SendOptions{Node: e.Node}, e.Err).Why()
 		silent = append(silent, s)
 	}
 	if topic != "" && n.Cluster.Identity() != nil {

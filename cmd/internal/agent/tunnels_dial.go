@@ -29,9 +29,8 @@ func (n *Node) dialPort(ctx context.Context, to api.PortTarget) (tunnel.End, err
 			return tunnel.Remote(conn), nil
 		}
 		if last == nil || ctx.Err() == nil { // the reason for a wait says more than its end
-			code, why, next := explainDial(ctx, senderOf(n.Cluster), to, errors.Unwrap(err))
-			last = api.Explain(code, "", fmt.Sprintf("connect to %s of %s failed: %s", display.Word(to.Name), display.Word(to.Node), why), next, err)
-			last.Denied = isDenial(err)
+			what := fmt.Sprintf("connect to %s of %s failed: ", display.Word(to.Name), display.Word(to.Node))
+			last = explainDial(ctx, senderOf(n.Cluster), to, errors.Unwrap(err)).Prefixed(what)
 		}
 		isFinal := last.Code == api.CodeUsage || last.Code == api.CodeRefused || last.Code == api.CodeUnreachable
 		if !to.Wait || isFinal || !pause.Sleep(ctx) {
@@ -41,7 +40,7 @@ func (n *Node) dialPort(ctx context.Context, to api.PortTarget) (tunnel.End, err
 }
 
 // explainDial is explain for the cause of a *netconn.DialError.
-func explainDial(ctx context.Context, own sender, to api.PortTarget, err error) (code api.Code, why string, next api.Advice) {
+func explainDial(ctx context.Context, own sender, to api.PortTarget, err error) *api.Fault {
 	// The error of a group names each member with its own reason.
 	ofNode := func(why string) string {
 		if codec.IsGroup(to.Node) {
@@ -50,40 +49,41 @@ func explainDial(ctx context.Context, own sender, to api.PortTarget, err error) 
 		return why
 	}
 	target := api.SendOptions{Node: to.Node, Topic: to.Name}
+	c := failedCall{own, "connect", target, err}
 	reserved, isReserved := errors.AsType[*wiring.ReservedListenerError](err)
 	switch {
 	case isReserved && codec.IsGroup(to.Node): // not final, since a member that may offer the port can still appear
-		return api.CodeEmptyGroup, "no member may offer that port: " + reserved.Error(), own.adviseOffer(reserved)
+		return c.because(api.CodeEmptyGroup, "no member may offer that port: "+reserved.Error(), own.adviseOffer(reserved))
 	case isReserved:
-		return api.CodeRefused, reserved.Error(), own.adviseOffer(reserved)
+		return c.because(api.CodeRefused, reserved.Error(), own.adviseOffer(reserved))
 	case errors.As(err, new(*wiring.PortDownError)):
-		return api.CodeNoService, err.Error(), api.Advise("start the program on that node (%s there shows its address)", api.Command("info"))
+		return c.because(api.CodeNoService, err.Error(), api.Advise("start the program on that node (%s there shows its address)", api.Command("info")))
 	case errors.Is(err, netconn.ErrNoListener):
-		why = "it does not offer that port"
+		why := "it does not offer that port"
 		if others, ok := errors.AsType[*wiring.OtherListenersError](err); ok {
 			why += ", only " + others.Names
 		}
-		return api.CodeNoListener, ofNode(why), api.Advise("offer it with %s on that node", api.Command("expose "+to.Name+" PORT"))
+		return c.because(api.CodeNoListener, ofNode(why), api.Advise("offer it with %s on that node", api.Command("expose "+to.Name+" PORT")))
 	case errors.Is(err, netconn.ErrForbidden):
-		return api.CodeRefused, ofNode("its policy does not allow this node to dial that port"), own.advisePolicy("dial", target)
+		return c.because(api.CodeRefused, ofNode("its policy does not allow this node to dial that port"), own.advisePolicy("dial", target))
 	case errors.Is(err, netconn.ErrBusy):
-		return api.CodeBusy, err.Error(), api.Advise("see %s for its connection count", api.Command("info NODE"))
+		return c.because(api.CodeBusy, err.Error(), api.Advise("see %s for its connection count", api.Command("info NODE")))
 	case errors.Is(err, underlay.ErrCrowded):
-		return api.CodeBusy, err.Error(), api.Advise("close some connections, or give the two nodes a direct route")
+		return c.because(api.CodeBusy, err.Error(), api.Advise("close some connections, or give the two nodes a direct route"))
 	case sockerr.NoFiles(err):
-		return api.CodeBusy, err.Error(), api.Advise("on this node, " + sockerr.RaiseFiles)
+		return c.because(api.CodeBusy, err.Error(), api.Advise("on this node, "+sockerr.RaiseFiles))
 	case errors.Is(err, netconn.ErrClosing), errors.Is(err, netconn.ErrNotInGroup), errors.Is(err, netconn.ErrUnsupported):
-		return api.CodeNoService, err.Error(), api.Advise("use %s to wait for it", api.OptionWait)
+		return c.because(api.CodeNoService, err.Error(), api.Advise("use %s to wait for it", api.OptionWait))
 	case errors.Is(err, netconn.ErrClosed):
 		return explain(ctx, own, "connect", target, cluster.ErrClosed)
 	case errors.As(err, new(*cluster.LookupError)), errors.As(err, new(*codec.NameError)), errors.Is(err, context.Canceled):
 		return explain(ctx, own, "connect", target, err)
 	case errors.As(err, new(*identity.PeerError)):
-		return api.CodeRefused, err.Error(), own.adviseIdentity()
+		return c.because(api.CodeRefused, err.Error(), own.adviseIdentity())
 	case errors.Is(err, context.DeadlineExceeded):
-		return api.CodeTimeout, ofNode("no response before the timeout"), adviseUnreachable()
+		return c.because(api.CodeTimeout, ofNode("no response before the timeout"), adviseUnreachable())
 	}
-	return api.CodeNoReply, err.Error(), adviseUnreachable()
+	return c.because(api.CodeNoReply, err.Error(), adviseUnreachable())
 }
 
 // Connector returns the function that connects to a port from this node.

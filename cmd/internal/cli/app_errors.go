@@ -38,7 +38,7 @@ func reportJSON(c *command.Console, err error, exit int) {
 		return
 	}
 	f := faultOf(err)
-	out := api.Fault{Code: f.Code, Exit: exit, Message: command.Conceal(err.Error()), Outcome: f.Outcome, ExitCode: f.ExitCode, Output: f.Output}
+	out := api.Fault{Code: f.Code, Exit: exit, Message: command.Conceal(err.Error()), Outcome: f.Outcome, Denied: f.Denied, ExitCode: f.ExitCode, Output: f.Output}
 	_ = c.PrintJSON(map[string]api.FaultWithOutput{"error": out.WithOutput()}) // standard error has it too
 	_ = c.Flush()
 }

@@ -54,9 +54,7 @@ func explainMiss(ctx context.Context, m admin.Cluster, miss api.Miss, err error)
 	if advice == "" {
 		return err
 	}
-	explained := *f
-	explained.Message = f.Reason + "; " + advice
-	return &explained
+	return f.WithAdvice(api.Advise("%s", advice))
 }
 
 // adviseAbout looks for the receivers that d may have been meant for, and returns advice or "".

@@ -154,7 +154,7 @@ func (r *queryReport) print(reply api.Reply) error {
 
 // adviceAfter returns what the final error says about a node's failure, or "".
 func adviceAfter(reply api.Reply) string {
-	_, advice := reply.Fault.Parts()
+	advice := reply.Fault.Advice
 	switch {
 	case reply.Fault.Code == api.CodeUnreachable: // the local agent is the cause, not that node
 		return "; " + reply.Fault.Message
@@ -176,9 +176,7 @@ func (r *queryReport) printText(reply api.Reply) error {
 			return err
 		}
 	}
-	why, _ := f.Parts()
-	why = strings.Replace(why, " ("+f.Outcome+")", "", 1)
-	return r.printLines(prefix, []byte(f.Outcome+": "+why))
+	return r.printLines(prefix, []byte(f.Outcome+": "+f.Why()))
 }
 
 func (r *queryReport) prefix(node, colour string) string {

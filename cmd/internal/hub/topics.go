@@ -200,16 +200,23 @@ type NoListenerError struct {
 // NoListenerText begins the text of a NoListenerError.
 const NoListenerText = wiretext.NoListenerForTopic
 
-func (e *NoListenerError) Error() string {
-	s := NoListenerText + display.Word(e.Topic) + " there" + e.detail
+func (e *NoListenerError) Error() string { return e.Cause() + e.Aside() }
+
+// Cause returns the text without its suggestion.
+func (e *NoListenerError) Cause() string {
+	return NoListenerText + display.Word(e.Topic) + " there" + e.detail
+}
+
+// Aside returns the suggestion that ends the text, or "".
+func (e *NoListenerError) Aside() string {
 	if len(e.Near) == 0 {
-		return s
+		return ""
 	}
 	words := make([]string, len(e.Near))
 	for i, topic := range e.Near {
 		words[i] = display.Word(topic)
 	}
-	return s + " (" + wiretext.DidYouMean + strings.Join(words, " or ") + "?)"
+	return " (" + api.DidYouMean(words...) + ")"
 }
 
 func (e *NoListenerError) Unwrap() error { return unicast.ErrNoListener }

@@ -98,8 +98,8 @@ func (s *Set) Describe() (all []api.MapInfo) {
 	return all
 }
 
-// Find returns the map of that name. Its fault suggests only names that mayKnow accepts.
-func (s *Set) Find(name string, mayKnow func(name string) bool) (*Map, error) {
+// Find returns the map of that name.
+func (s *Set) Find(name string) (*Map, error) {
 	s.mu.Lock()
 	m := s.byName[name]
 	s.mu.Unlock()
@@ -113,13 +113,12 @@ func (s *Set) Find(name string, mayKnow func(name string) bool) (*Map, error) {
 	}
 	var known []string
 	for _, spec := range s.Specs() {
-		if mayKnow(spec.Name) {
-			known = append(known, spec.Name)
-		}
+		known = append(known, spec.Name)
 	}
-	advice := fmt.Sprintf(`start the agent with --map %s, or add it to "map" in its configuration file and run "parley reload"`,
+	advice := api.Advise(`start the agent with --map %s, or add it to "map" in its configuration file and run "parley reload"`,
 		display.Argument(name, "NAME"))
-	return nil, fault(api.CodeNoMap, "the agent does not have the map %s%s", name, suggest.Hint(name, known, advice))
+	f := api.Explain(api.CodeNoMap, "", "the agent does not have the map "+name, advice, nil)
+	return nil, f.Suggesting(api.DidYouMean(suggest.Word(name, known)))
 }
 
 func fault(code api.Code, format string, args ...any) *api.Fault {

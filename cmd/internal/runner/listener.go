@@ -60,10 +60,8 @@ func newListener(r *Runner, source Source) *listener {
 
 // withoutAdvice removes the advice to restart the agent from err, which becomes the reason why commands were stopped.
 func withoutAdvice(err error) error {
-	if f, ok := errors.AsType[*api.Fault](err); ok {
-		if reason, isGone := f.StopReason(); isGone {
-			return api.NewFault(f.Code, f.Outcome, reason, err)
-		}
+	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeUnreachable {
+		return api.NewFault(f.Code, f.Outcome, f.WithAdvice(api.Advice{}).Message, err)
 	}
 	return err
 }

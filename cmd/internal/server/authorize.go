@@ -12,7 +12,7 @@ func (c *apiCall) authorize() error {
 		check = isOwner
 	}
 	if err := check(c); err != nil {
-		return &rejection{Fault: asFault(err, false)}
+		return &rejection{Fault: asFault(err)}
 	}
 	return nil
 }

@@ -145,7 +145,7 @@ func streamLines[T any](c *apiCall, seq iter.Seq2[T, error]) (any, error) {
 	for v, err := range seq {
 		var line any = v
 		if err != nil {
-			line = api.StreamEnd{Fault: asFault(err, false)}
+			line = api.StreamEnd{Fault: c.fault(err, false, api.CommandLine)}
 		}
 		if enc.Encode(line) != nil || c.flush() != nil || err != nil {
 			break

@@ -122,10 +122,11 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		err = usage(wiretext.UnknownRoute+"%.20s %.80s and may run a different version; compare \"parley version\" with \"parley info\"", r.Method, r.URL.Path)
 	}
 	if err != nil {
-		f := asFault(err, c.route.isMessage())
+		wording := api.CommandLine
 		if language := r.Header.Get(api.HeaderLanguage); language != "" {
-			f = programFault(err, c.route.isMessage(), sessionWording(language))
+			wording = sessionWording(language)
 		}
+		f := c.fault(err, c.route.isMessage(), wording)
 		var response any = f
 		if r.Header.Get(api.HeaderOutput) != "" {
 			response = f.WithOutput()

@@ -103,7 +103,7 @@ func (c *apiCall) traceSend(ctx context.Context, dryRun bool) (any, error) {
 	r, err := c.deliverFor(ctx, c.rights, d)
 	c.nameMember(r.Member)
 	if f, ok := errors.AsType[*api.Fault](err); ok {
-		return api.Trace{Steps: r.Steps, Fault: f}, nil
+		return api.Trace{Steps: r.Steps, Fault: c.fault(f, false, api.CommandLine)}, nil
 	}
 	return api.Trace{Steps: r.Steps}, err
 }

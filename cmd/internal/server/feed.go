@@ -208,7 +208,7 @@ func (f *feed) end(g *HTTPServer) {
 	delete(g.feeds.all, f.id)
 	g.feeds.mu.Unlock()
 	if f.client != nil && f.err != nil {
-		f.write(feedEvent{through: f.count, name: "fault", data: g.publicFault(f.err, false, queryWording)})
+		f.write(feedEvent{through: f.count, name: "fault", data: f.client.fault(f.err, false, queryWording)})
 	}
 	f.detach()
 	close(f.done)

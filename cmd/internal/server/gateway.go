@@ -181,7 +181,7 @@ func (g *HTTPServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (g *HTTPServer) writeFault(c *apiCall, err error) {
-	f := c.callerFault(err, c.route.isMessage(), queryWording)
+	f := c.fault(err, c.route.isMessage(), queryWording)
 	h, status := c.w.Header(), httpStatus(err, f)
 	if status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable {
 		h.Set("Retry-After", "1")
@@ -194,14 +194,14 @@ func (g *HTTPServer) writeFault(c *apiCall, err error) {
 	_ = c.respond(status, f.WithOutput())
 }
 
-// publicFault is programFault at the gateway. It counts CodeBusy.
-func (g *HTTPServer) publicFault(err error, message bool, w api.Wording) *api.Fault {
-	f := programFault(err, message, w)
+// noteFault counts CodeBusy, and returns f with the shutdown as its cause if that has canceled the call.
+func (g *HTTPServer) noteFault(f *api.Fault) *api.Fault {
 	if f.Code == api.CodeBusy {
 		g.stats.busy.Add(1)
 	}
 	if f.Code == api.CodeCanceled && g.isClosing() {
-		f.Code, f.Message = api.CodeUnreachable, "the agent is shutting down: "+f.Message
+		f = f.Prefixed("the agent is shutting down: ")
+		f.Code = api.CodeUnreachable
 	}
 	return f
 }

@@ -108,7 +108,7 @@ func (c *apiCall) outboxList(ctx context.Context) (any, error) {
 	var last any = api.OutboxEntry{} // marks the list as complete
 	for e, err := range c.agent.OutboxList(ctx, c.to.Node, c.dead) {
 		if err != nil {
-			last = api.StreamEnd{Fault: asFault(err, false)}
+			last = api.StreamEnd{Fault: c.fault(err, false, api.CommandLine)}
 			break
 		}
 		if enc.Encode(e) != nil {

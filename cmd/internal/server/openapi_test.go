@@ -271,7 +271,7 @@ func TestOpenAPIResponses(t *testing.T) {
 			w.call(op, statusOf(code), "", "x")
 		}
 	}
-	denial := api.Explain(api.CodeRefused, api.NotDelivered, "why", api.Advise("add a rule"), nil)
+	denial := api.Explain(api.CodeRefused, api.NotDelivered, "why", api.Advise("add a rule"), nil).Suggesting("did you mean this?")
 	denial.Denied = true
 	a.say(denial)
 	w.call(send, 502, "", "x")

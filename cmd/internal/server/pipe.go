@@ -31,7 +31,7 @@ func (c *apiCall) pipe(ctx context.Context) (any, error) {
 	if err == nil || !begun {
 		return nil, err
 	}
-	if text, err := json.Marshal(asFault(err, false)); err == nil {
+	if text, err := json.Marshal(c.fault(err, false, api.CommandLine)); err == nil {
 		w.Header().Set(api.HeaderFault, strconv.QuoteToASCII(string(text)))
 	}
 	return nil, nil

@@ -81,7 +81,7 @@ func (c *apiCall) requestAll(ctx context.Context) (any, error) {
 	lines := json.NewEncoder(c.w)
 	for reply := range q.Run(ctx, audience, deliver) {
 		if reply.Fault != nil {
-			reply.Fault = c.callerFault(reply.Fault, true, queryWording)
+			reply.Fault = c.fault(reply.Fault, true, queryWording)
 		}
 		c.extendWriteDeadline()
 		if lines.Encode(reply.JSON()) != nil || c.flush() != nil {

@@ -17,7 +17,7 @@ import (
 func (s *puppet) Audience(_ context.Context, to api.SendOptions) (api.Audience, error) {
 	switch to.Node {
 	case "@none":
-		return api.Audience{}, api.NewFault(api.CodeEmptyGroup, api.NotDelivered, "no members; did you mean @secret?", nil)
+		return api.Audience{}, api.NewFault(api.CodeEmptyGroup, api.NotDelivered, "no members", nil).Suggesting("did you mean @secret?")
 	case "@self":
 		return api.Audience{Nodes: []string{"node1"}}, nil
 	case "@slow":
@@ -162,7 +162,7 @@ func TestQueryKeepsSuggestionsFromScopedTokens(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	r.setTokens(token, "a-token-with-two-scopes request t", "a-token-with-two-scopes members *")
-	r.agent.say(api.NewFault(api.CodeNoListener, api.NotDelivered, "no listener; did you mean secret?", nil))
+	r.agent.say(api.NewFault(api.CodeNoListener, api.NotDelivered, "no listener", nil).Suggesting("did you mean secret?"))
 	for group, status := range map[string]int{"@none": 404, "@live": 200} {
 		got := r.do("POST", pathRequestAll+"?topic=t&to="+group, "", "Authorization", "Authorization: Bearer a-token-with-two-scopes")
 		if got.status != status || strings.Contains(got.body, "secret") {

@@ -3,7 +3,6 @@ package server
 import (
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/parley-mesh/parley/internal/control/api"
 )
@@ -37,29 +36,37 @@ func httpStatus(err error, f *api.Fault) int {
 	return f.HTTPStatus()
 }
 
-// asFault returns a new Fault that reports err. If the call carried a message, a
-// rejection is NOT DELIVERED and an unexpected error is UNKNOWN.
-func asFault(err error, message bool) *api.Fault {
-	f := api.NewFault(api.CodeInternal, "", err.Error(), err)
-	if known, ok := errors.AsType[*api.Fault](err); ok {
-		*f = *known
-	} else if message {
-		f.Outcome = api.Unknown
+// asFault returns the Fault in err, or else an internal one. The result is not for a caller; see apiCall.fault.
+func asFault(err error) *api.Fault {
+	if f, ok := errors.AsType[*api.Fault](err); ok {
+		return f
 	}
-	if message && isRejection(err) {
-		f.Outcome = api.NotDelivered
-	}
-	f.Message = strings.ToValidUTF8(f.Message, "\uFFFD")
-	return f
+	return api.NewFault(api.CodeInternal, "", err.Error(), err)
 }
 
-// programFault is asFault for a client that has no command line.
-func programFault(err error, message bool, w api.Wording) *api.Fault {
-	f := asFault(err, message)
-	f.Message = strings.ToValidUTF8(f.MessageIn(w), "\uFFFD")
-	f.Exit, f.Reason = 0, ""
-	if !message {
+// fault returns a new Fault that reports err to the caller in the words of w. Every error of a route, a stream or a
+// session passes through it, so it is the one place where a caller with scopes loses the suggestion.
+//
+// If the call carried a message, a rejection is NOT DELIVERED and an unexpected error is UNKNOWN.
+func (c *apiCall) fault(err error, isMessage bool, w api.Wording) *api.Fault {
+	f := asFault(err)
+	if c.rights.IsScoped() {
+		f = f.WithoutSuggestion()
+	}
+	if c.gateway != nil {
+		f = c.gateway.noteFault(f)
+	}
+	f = f.In(w)
+	switch {
+	case isMessage && isRejection(err):
+		f.Outcome = api.NotDelivered
+	case isMessage && !errors.As(err, new(*api.Fault)):
+		f.Outcome = api.Unknown
+	case !isMessage && !w.IsCommand:
 		f.Outcome = ""
+	}
+	if !w.IsCommand {
+		f.Exit = 0
 	}
 	return f
 }

@@ -1,13 +1,13 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
 	"github.com/parley-mesh/parley/cmd/internal/rights"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // deliverFor is deliver for a caller that may send d. It closes two side ways out of a caller's scopes: an idempotency
@@ -22,10 +22,12 @@ func (b *base) deliverFor(ctx context.Context, caller rights.Rights, d api.Deliv
 	}
 	r, err := b.deliver(ctx, d)
 	r.Published.Similar, r.Stored.Similar = "", nil
-	r.Stored.Warning = wiretext.WithoutSuggestion(r.Stored.Warning)
-	for node, failure := range r.Receipt.Failed {
-		failure.Error = wiretext.WithoutSuggestion(failure.Error)
-		r.Receipt.Failed[node] = failure
+	r.Stored.Warning = cmp.Or(r.Stored.PlainWarning, r.Stored.Warning)
+	for _, failures := range []map[string]api.Failure{r.Receipt.Failed, r.Receipt.Unreached, r.Published.Failed} {
+		for node, failure := range failures {
+			failure.Error = cmp.Or(failure.PlainError, failure.Error)
+			failures[node] = failure
+		}
 	}
 	return r, err
 }
@@ -57,17 +59,7 @@ func (b *base) jobFor(ctx context.Context, caller rights.Rights, call api.JobCal
 	case job.IsBehind: // that message may have another topic
 		job.Why = "behind an earlier message"
 	case job.Attempts == 0 && job.Reason != api.StateFailed: // the text is not its handler's
-		job.Why = wiretext.WithoutSuggestion(job.Why)
+		job.Why = cmp.Or(job.PlainWhy, job.Why)
 	}
 	return job, err
-}
-
-// callerFault is publicFault with no more than the caller may learn.
-func (c *apiCall) callerFault(err error, isMessage bool, w api.Wording) *api.Fault {
-	f := c.gateway.publicFault(err, isMessage, w)
-	// Any undelivered message can carry a suggestion, for example after waiting for a node until its timeout.
-	if c.rights.IsScoped() && (f.Outcome == api.NotDelivered || deniesReceiver(f) || f.Code == api.CodeNoListener) {
-		f.Message = wiretext.WithoutSuggestion(f.Message)
-	}
-	return f
 }

@@ -39,9 +39,9 @@ func (c *apiCall) session(ctx context.Context) (any, error) {
 	cfg.Check = checkMessage
 	cfg.Fault = func(err error, isMessage bool, wording string) *api.Fault {
 		if wording == frame.WordingCommand {
-			return asFault(err, isMessage)
+			return c.fault(err, isMessage, api.CommandLine)
 		}
-		return programFault(err, isMessage, sessionWording(wording))
+		return c.fault(err, isMessage, sessionWording(wording))
 	}
 	cfg.Lost = func(int) {}
 	// Not ctx: it ends as soon as a client that has written its frames closes the connection.

@@ -92,7 +92,7 @@ func streamEvents[T any](ctx context.Context, c *apiCall, subscribe func(context
 	})
 	for v, err := range source {
 		if err != nil {
-			_ = s.event("fault", c.gateway.publicFault(err, false, queryWording))
+			_ = s.event("fault", c.fault(err, false, queryWording))
 		}
 		if err != nil || write(s, v) != nil {
 			break

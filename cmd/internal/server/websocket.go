@@ -44,7 +44,7 @@ func (c *apiCall) websocket(ctx context.Context) (any, error) {
 	cfg.Bodies = bodyBudget{g}
 	cfg.Check = checkPublicMessage
 	cfg.Fault = func(err error, isMessage bool, wording string) *api.Fault {
-		return c.callerFault(err, isMessage, sessionWording(wording))
+		return c.fault(err, isMessage, sessionWording(wording))
 	}
 	cfg.Lost = func(n int) { g.stats.streamsLost.Add(uint64(n)) }
 	session.Serve(ctx, conn, cfg)

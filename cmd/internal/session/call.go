@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"fmt"
 	"sync"
 
 	"github.com/parley-mesh/parley/internal/control/api"
@@ -100,8 +99,7 @@ func notBegun(err error, kind string) error {
 	if err == context.DeadlineExceeded {
 		code, why = api.CodeTimeout, "it timed out"
 	}
-	reason := fmt.Sprintf("%s failed (%s): %s while it waited behind earlier messages of this connection", kind, api.NotDelivered, why)
-	return api.Explain(code, api.NotDelivered, reason, api.Advise("retry with a longer %s, or send fewer messages concurrently", api.OptionTimeout), err)
+	return api.Failed(code, api.NotDelivered, kind, why+" while it waited behind earlier messages of this connection", api.Advise("retry with a longer %s, or send fewer messages concurrently", api.OptionTimeout), err)
 }
 
 // run makes the call on the slow path.

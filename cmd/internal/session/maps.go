@@ -51,7 +51,7 @@ func (s *session) checkMapUse(f *frame.FromClient) (*mapUse, error) {
 		return nil, api.NewFault(api.CodeTooLarge, "", fmt.Sprintf("a key or prefix of %d bytes is too long; the limit is %d", size, api.MaxMapKey), nil)
 	}
 	var err error
-	u.Map, err = s.Maps.Find(u.name, s.mayReadMap)
+	u.Map, err = s.Maps.Find(u.name)
 	if err != nil {
 		return nil, err
 	}

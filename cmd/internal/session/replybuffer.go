@@ -123,9 +123,7 @@ const unreadReason = "this connection has more unread data than the agent can bu
 
 func (r parkedReply) loss(reason string) *frame.FromAgent {
 	if r.fault != nil {
-		f := *r.fault
-		f.Message += " (the command's output was dropped: " + reason + ")"
-		return r.faultFrame(&f)
+		return r.faultFrame(r.fault.WithAdvice(api.Advise("%s (the command's output was dropped: %s)", r.fault.Advice, reason)))
 	}
 	why := api.NewFault(api.CodeBusy, api.Unknown, fmt.Sprintf("the request was handled and its reply dropped (%s): %s", api.Unknown, reason), nil)
 	return r.faultFrame(r.to.fault(why, true))

@@ -134,7 +134,7 @@ func (f *fixture) Counts(context.Context) ([]api.OutboxCount, error) {
 }
 
 func (f *fixture) List(context.Context, ListQuery) (Page, error) {
-	return Page{Entries: []api.OutboxEntry{{Topic: "mail", Why: "no listener (did you mean deploy?)"}, {Topic: "deploy"}}}, nil
+	return Page{Entries: []api.OutboxEntry{{Topic: "mail", Why: "no listener (did you mean deploy?)", PlainWhy: "no listener"}, {Topic: "deploy"}}}, nil
 }
 
 func (f *fixture) put(ctx context.Context, topic string) error {

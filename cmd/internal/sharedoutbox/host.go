@@ -125,7 +125,7 @@ func (h *Host) executeOnJob(ctx context.Context, from string, req *request) (r r
 	case opRetry:
 		r.ID, err = h.store.Retry(ctx, req.ID)
 	}
-	r.Entry.Why = h.redact(ctx, r.Entry.Why)
+	r.Entry.Why = h.redact(ctx, r.Entry.Why, r.Entry.PlainWhy)
 	return r, err
 }
 
@@ -143,7 +143,7 @@ func (h *Host) job(ctx context.Context, from string, req *request, job api.Job) 
 	if req.Notify && !job.HasEnded() {
 		h.notifier.watch(from, req.ID)
 	}
-	job.Why = h.redact(ctx, job.Why)
+	job.Why = h.redact(ctx, job.Why, job.PlainWhy)
 	if job.HasResult && !h.policy.Allows(ctx, api.KindRequest, job.Topic) {
 		job.HasResult, job.Result = false, nil
 		job.Why = fmt.Sprintf(wiretext.ResultForbidden+"%s needs a policy rule that allows request on the job's topic", from)
@@ -166,8 +166,8 @@ func (h *Host) list(ctx context.Context, q ListQuery) (Page, error) {
 	page.Entries = slices.DeleteFunc(page.Entries, func(e api.OutboxEntry) bool {
 		return !h.policy.Allows(ctx, api.KindOutbox, e.Topic)
 	})
-	for i := range page.Entries {
-		page.Entries[i].Why = h.redact(ctx, page.Entries[i].Why)
+	for i, e := range page.Entries {
+		page.Entries[i].Why = h.redact(ctx, e.Why, e.PlainWhy)
 	}
 	return page, err
 }
@@ -177,12 +177,13 @@ func (h *Host) seesAllTopics(ctx context.Context) bool {
 	return h.policy.Allows(ctx, api.KindOutbox, "")
 }
 
-// redact removes the similar topics that a worker has suggested according to the host's rights.
-func (h *Host) redact(ctx context.Context, why string) string {
-	if why == "" || h.seesAllTopics(ctx) {
+// redact returns why without the similar topics that a worker has suggested according to the host's rights, unless the
+// caller may see all topics. plain is that shorter text, or empty if why has no suggestion.
+func (h *Host) redact(ctx context.Context, why, plain string) string {
+	if plain == "" || h.seesAllTopics(ctx) {
 		return why
 	}
-	return wiretext.WithoutSuggestion(why)
+	return plain
 }
 
 func (h *Host) authorize(ctx context.Context, from, kind, topic string) error {

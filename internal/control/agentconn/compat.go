@@ -35,10 +35,11 @@ func (c *Client) explainOldAgent(err error, outcome, lacks string) error {
 
 // dropCommandAdvice removes advice about flags from a fault for a client library. An agent that ignores
 // api.HeaderLanguage words its advice for commands, and only such a fault has a Reason.
-func (c *Client) dropCommandAdvice(f *api.Fault) {
+func (c *Client) dropCommandAdvice(f *api.Fault) *api.Fault {
 	if c.language != "" && f.Reason != "" {
-		f.Message = f.Reason
+		return f.WithAdvice(api.Advice{})
 	}
+	return f
 }
 
 // jobOptions names the options that an agent without jobs lacks.
@@ -147,8 +148,8 @@ func (c *Client) allMembers(ctx context.Context) (api.Audience, error) {
 func (c *Client) groupMembers(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	r, err := c.Recipients(ctx, to)
 	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeEmptyGroup { // its message names cp
-		reason := fmt.Sprintf("request to %s failed (%s): the group has no live member", display.Word(to.Node), api.NotDelivered)
-		err = api.Explain(f.Code, api.NotDelivered, reason, api.Advise("see %s", api.Command("members")), f)
+		empty := api.Failed(f.Code, api.NotDelivered, "request to "+display.Word(to.Node), "the group has no live member", api.Advise("see %s", api.Command("members")), f)
+		empty.Denied, err = f.Denied, empty
 	}
 	return api.Audience{Nodes: r.Alive, Unreached: r.Unreached}, c.explainOldAgent(err, api.NotDelivered, "groups")
 }

@@ -153,27 +153,33 @@ func (c *Client) unreachable(ctx context.Context, err error, outcome string) *ap
 		f.Outcome = notDeliveredIf(outcome)
 		return c.reword(&f)
 	case errors.As(err, &op) && op.Op == "dial" && sockerr.NoFiles(err):
-		return api.NewFault(api.CodeBusy, notDeliveredIf(outcome), fmt.Sprintf(
-			"this process has too many open files to call the agent at %s%s; %s", c.path(), inParens(notDeliveredIf(outcome)), sockerr.RaiseFiles), err)
+		what := "this process has too many open files to call the agent at " + c.path()
+		return noResponse(api.CodeBusy, notDeliveredIf(outcome), what, "", api.Advise("%s", sockerr.RaiseFiles), err)
 	case errors.As(err, &op) && op.Op == "dial" && errors.Is(err, fs.ErrPermission):
-		return api.NewFault(api.CodeUnreachable, notDeliveredIf(outcome), fmt.Sprintf(
-			"this user has no permission to use the agent at %s%s; %s", c.path(), inParens(notDeliveredIf(outcome)), socket.AdviseDenied(c.path())), err)
+		what := "this user has no permission to use the agent at " + c.path()
+		return noResponse(api.CodeUnreachable, notDeliveredIf(outcome), what, "", api.Advise("%s", socket.AdviseDenied(c.path())), err)
 	case errors.As(err, &op) && op.Op == "dial":
-		reason := fmt.Sprintf("no agent responds at %s%s: %v", c.path(), inParens(notDeliveredIf(outcome)), op.Err)
 		next := api.Advise("start one with %s, or select another with %s or %s", api.Command("agent"), api.OptionSocket, api.OptionAgent)
-		return c.reword(api.Explain(api.CodeUnreachable, notDeliveredIf(outcome), reason, next, err))
+		return c.reword(noResponse(api.CodeUnreachable, notDeliveredIf(outcome), "no agent responds at "+c.path(), ": "+op.Err.Error(), next, err))
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return c.frozen(err, outcome)
 	case ctx.Err() != nil:
-		return api.NewFault(api.CodeCanceled, outcome, "interrupted"+inParens(outcome), ctx.Err())
+		return noResponse(api.CodeCanceled, outcome, "interrupted", "", api.Advice{}, ctx.Err())
 	}
-	return api.AgentGone(outcome, fmt.Sprintf("the agent at %s exited before it responded%s", c.path(), inParens(outcome)), err)
+	return api.AgentGone(outcome, fmt.Sprintf("the agent at %s exited before it responded", c.path()), err)
 }
 
 // frozen returns the fault for an agent that keeps its connection and does not answer.
 func (c *Client) frozen(err error, outcome string) *api.Fault {
-	return api.NewFault(api.CodeUnreachable, outcome, fmt.Sprintf(
-		"the agent at %s does not respond%s: it may be stopped or overloaded; see its log for details", c.path(), inParens(outcome)), err)
+	what := fmt.Sprintf("the agent at %s does not respond", c.path())
+	return noResponse(api.CodeUnreachable, outcome, what, ": it may be stopped or overloaded", api.Advise("see its log for details"), err)
+}
+
+// noResponse returns a fault whose message has the outcome between what and detail, which together are its cause.
+func noResponse(code api.Code, outcome, what, detail string, advice api.Advice, err error) *api.Fault {
+	f := api.Explain(code, outcome, what+inParens(outcome)+detail, advice, err)
+	f.Cause = what + detail
+	return f
 }
 
 // ended returns the fault for a stream that has broken.
@@ -205,8 +211,7 @@ func (c *Client) fault(resp *http.Response, outcome string) *api.Fault {
 		reason := fmt.Sprintf("the program at %s responded with %s, and does not seem to be a parley agent", c.path(), resp.Status)
 		return c.reword(api.Explain(api.CodeInternal, outcome, reason, api.Advise("check %s", api.OptionSocket), err))
 	}
-	c.dropCommandAdvice(f)
-	return withExitCode(f)
+	return withExitCode(c.dropCommandAdvice(f))
 }
 
 // withExitCode sets the exit code of the agent's fault. An agent of another version may know codes that this program does not.

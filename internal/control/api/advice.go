@@ -81,26 +81,3 @@ func (a Advice) In(w Wording) string {
 
 // String returns the advice for the command line.
 func (a Advice) String() string { return a.In(CommandLine) }
-
-// Explain makes a Fault whose reason and advice stay apart. reason says what was tried, on whom,
-// and why it failed. See NewFault for the other arguments.
-func Explain(code Code, outcome, reason string, advice Advice, cause error) *Fault {
-	f := NewFault(code, outcome, reason+"; "+advice.String(), cause)
-	f.Reason = reason
-	f.advice = &advice
-	return f
-}
-
-// MessageIn returns the message with its advice in the words of w. The advice does not cross the socket.
-func (f *Fault) MessageIn(w Wording) string {
-	if f.advice == nil {
-		return f.Message
-	}
-	return f.Reason + "; " + f.advice.In(w)
-}
-
-// Prefixed returns a copy of f whose message starts with text, which says what was tried.
-func (f Fault) Prefixed(text string) *Fault {
-	f.Message, f.Reason = text+f.Message, ""
-	return &f
-}

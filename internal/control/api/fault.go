@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"time"
 )
 
 // Code is the stable name of a way to fail. Scripts may rely on it.
@@ -98,6 +99,8 @@ const (
 )
 
 // Fault is the error of a call, for people and for scripts. It travels as JSON.
+//
+// Message and Reason are rendered from the fault's parts. To change them, use a method such as [Fault.WithAdvice].
 type Fault struct {
 	Code    Code     `json:"code"`              // stable
 	Exit    int      `json:"exit,omitempty"`    // exit code of a command; the gateway omits it
@@ -107,27 +110,36 @@ type Fault struct {
 	Denied  bool     `json:"denied,omitempty"`  // the policy does not allow the call; Code is usually CodeRefused
 	Receipt *Receipt `json:"receipt,omitempty"` // of a partial broadcast at the gateway
 
+	// These are parts of Message. A fault from NewFault has none of them.
+	Cause      string `json:"cause,omitempty"`      // why the call has failed
+	Advice     string `json:"advice,omitempty"`     // what to do next
+	Suggestion string `json:"suggestion,omitempty"` // the names that were probably meant, such as "did you mean node2?"
+
 	Published *Published `json:"published,omitempty"` // the receipt of a publish
 
 	// If the handler of a request was a command that failed, these are its exit code and standard output.
 	ExitCode int    `json:"exit_code,omitempty"`
 	Output   []byte `json:"-"` // see FaultWithOutput
 
-	advice     *Advice
-	stopReason string // see AgentGone
-	cause      error
+	OnlyOutputFailed bool `json:"-"` // the handler's command has succeeded, but its output was too large to return
+
+	statement   string        // Message up to the end of Cause; empty if Message has no other parts
+	aside       string        // see WithAside
+	advice      Advice        // the source of Advice; it does not cross the socket
+	leaveWithin time.Duration // see StillLeaving
+	err         error
 }
 
 // NewFault makes a Fault with the exit code that belongs to code. outcome may be
-// empty, and so may cause, which does not cross the socket.
-func NewFault(code Code, outcome, message string, cause error) *Fault {
-	return &Fault{Code: code, Exit: ExitCode(code), Message: message, Outcome: outcome, cause: cause}
+// empty, and so may err, which does not cross the socket.
+func NewFault(code Code, outcome, message string, err error) *Fault {
+	return &Fault{Code: code, Exit: ExitCode(code), Message: message, Outcome: outcome, err: err}
 }
 
 func (f *Fault) Error() string { return f.Message }
 
-// Unwrap returns the cause, nil for a fault that crossed the socket.
-func (f *Fault) Unwrap() error { return f.cause }
+// Unwrap returns the underlying error, or nil for a fault that crossed the socket.
+func (f *Fault) Unwrap() error { return f.err }
 
 // NodeFailed reports whether the node that the call was about has died.
 func (f *Fault) NodeFailed() bool { return f.Code == CodeNodeFailed }

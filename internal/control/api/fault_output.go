@@ -1,6 +1,9 @@
 package api
 
-import "encoding/base64"
+import (
+	"encoding/base64"
+	"encoding/json"
+)
 
 // MaxFaultWithOutput is the size of the largest FaultWithOutput in JSON, in which one byte can take six.
 const MaxFaultWithOutput = MaxJSON + 6*MaxMessage
@@ -16,9 +19,24 @@ type FaultWithOutput struct {
 // faultFields is a Fault without its JSON methods.
 type faultFields Fault
 
+// maxCause is the length of the longest Cause in JSON. A longer one, such as the error of a handler, appears only in
+// Message and Reason, because another copy could exceed the limits that released clients have for a fault.
+const maxCause = 256
+
+func (f *Fault) fields() faultFields {
+	fields := faultFields(*f)
+	if len(f.Cause) > maxCause {
+		fields.Cause = ""
+	}
+	return fields
+}
+
+// MarshalJSON encodes f without its output.
+func (f *Fault) MarshalJSON() ([]byte, error) { return json.Marshal(f.fields()) }
+
 // WithOutput returns f for JSON, with its output if it has an ExitCode.
 func (f *Fault) WithOutput() FaultWithOutput {
-	j := FaultWithOutput{faultFields: faultFields(*f)}
+	j := FaultWithOutput{faultFields: f.fields()}
 	j.Body, j.Base64 = f.outputText()
 	return j
 }

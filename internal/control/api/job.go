@@ -50,6 +50,7 @@ type Job struct {
 	Result     []byte `json:"-"` // not nil with HasResult
 	HasOptions bool   `json:"-"` // it was stored with JobOptions
 	IsBehind   bool   `json:"-"` // Why is about another message
+	PlainWhy   string `json:"-"` // Why without the receiver's suggestion, if it has one
 }
 
 // HasEnded reports whether the state changes only by a further call.

@@ -9,7 +9,6 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // Syntax is the form in which a caller wrote an option. Values can be combined into a set.
@@ -97,7 +96,7 @@ func (t *SendOptions) CheckOptions(op string) error {
 	if t.Node != "" {
 		op += " to " + display.Word(t.Node)
 	}
-	return Explain(CodeUsage, NotDelivered, fmt.Sprintf(wiretext.Failed+"%s", op, NotDelivered, why), next, nil)
+	return Failed(CodeUsage, NotDelivered, op, why, next, nil)
 }
 
 // findConflict returns an empty reason if there is none.

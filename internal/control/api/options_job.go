@@ -2,7 +2,6 @@ package api
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/humantime"
@@ -73,12 +72,9 @@ func (s Stored) WithWarning(warning string) Stored {
 		warning += "; "
 	}
 	s.Warning = warning + s.Warning
-	return s
-}
-
-// WithoutWarning undoes [Stored.WithWarning].
-func (s Stored) WithoutWarning(warning string) Stored {
-	s.Warning = strings.TrimPrefix(strings.TrimPrefix(s.Warning, warning), "; ")
+	if s.PlainWarning != "" {
+		s.PlainWarning = warning + s.PlainWarning
+	}
 	return s
 }
 

@@ -54,6 +54,8 @@ type Stored struct {
 	Receiver string   `json:"receiver"`          // alive, left, failed, unknown, or starting: alive without a mailbox
 	Similar  []string `json:"similar,omitempty"` // unknown: names that were perhaps meant
 	Warning  string   `json:"warning,omitempty"` // why the message may wait for long
+
+	PlainWarning string `json:"-"` // Warning without its suggestion, if it has one
 }
 
 // MissesGroup reports whether the message was stored for an unknown node that has the name of a group.
@@ -90,4 +92,6 @@ type OutboxEntry struct {
 	MaxAttempts int       `json:"max_attempts,omitempty"` // if the job has its own
 	WantsResult bool      `json:"wants_result,omitempty"`
 	Origin      string    `json:"origin,omitempty"` // the node that stored the job in a shared outbox
+
+	PlainWhy string `json:"-"` // Why without the receiver's suggestion, if it has one
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// This file parses text from faults that an agent in another process has sent.
-// Package wiretext pins the phrases.
+// This file turns the text that another process has sent into fields, when its JSON is decoded. Package wiretext pins
+// the phrases.
 
 // UnmarshalJSON decodes a fault, and fills in the fields that an older agent sends only as text.
 func (f *Fault) UnmarshalJSON(data []byte) error {
@@ -22,6 +22,40 @@ func (f *Fault) UnmarshalJSON(data []byte) error {
 
 func (f *Fault) parseText() {
 	f.Denied = f.Denied || reportsDenial(f.Code, f.Message)
+	f.OnlyOutputFailed = f.Outcome == HandlerFailed && f.ExitCode == 0 && strings.Contains(f.Message, wiretext.OnlyOutputFailed)
+	if longest, ok := strings.CutPrefix(f.Message, wiretext.StillLeaving); ok {
+		f.leaveWithin, _ = time.ParseDuration(longest)
+	}
+	f.parseStatement()
+	if f.Cause == "" && f.Outcome != "" {
+		f.parseCause()
+	}
+}
+
+// parseStatement finds the start of the suggestion and the advice in Message, so that the fault can be rendered again.
+func (f *Fault) parseStatement() {
+	if f.Advice == "" && f.Suggestion == "" {
+		if advice, ok := strings.CutPrefix(f.Message, f.Reason+"; "); ok && f.Reason != "" {
+			f.Advice = advice
+		} else if strings.HasSuffix(f.Message, wiretext.RestartAdvice) {
+			f.Advice = restartAdvice.String()
+		} else {
+			return
+		}
+	}
+	var ok bool
+	if f.statement, ok = strings.CutSuffix(f.Message, nextStep(f.Suggestion, f.Advice)); !ok {
+		f.statement, f.aside = wiretext.CutSuggestion(strings.TrimSuffix(f.Message, nextStep("", f.Advice)))
+	}
+}
+
+// parseCause sets Cause to the statement without the words for the call and its outcome, if it has any.
+func (f *Fault) parseCause() {
+	if _, cause, ok := strings.Cut(f.opening(), fmt.Sprintf(wiretext.Failed, "", f.Outcome)); ok {
+		f.Cause = cause
+	} else if before, after, ok := strings.Cut(f.opening(), " ("+f.Outcome+")"); ok {
+		f.Cause = before + after
+	}
 }
 
 // UnmarshalJSON decodes a failure, and fills in the fields that an older agent sends only as text.
@@ -57,36 +91,8 @@ func (j Job) isDenied() bool {
 		j.State == StateDone && strings.HasPrefix(j.Why, wiretext.ResultForbidden)
 }
 
-// TimeToLeave returns the duration in a [StillLeaving] fault. It reports false for any other error.
-func TimeToLeave(err error) (time.Duration, bool) {
-	if err == nil {
-		return 0, false
-	}
-	_, text, _ := strings.Cut(err.Error(), wiretext.StillLeaving)
-	longest, err := time.ParseDuration(text)
-	return longest, err == nil
-}
-
-// remoteStopReason returns the reason in an [AgentGone] fault that was decoded from JSON.
-func remoteStopReason(f *Fault) (reason string, ok bool) {
-	return strings.CutSuffix(f.Message, wiretext.RestartAdvice)
-}
-
-// Parts returns why a message has failed, without the words that name the call and its outcome, and the advice, which
-// may be empty.
-func (f *Fault) Parts() (why, advice string) {
-	why = f.Message
-	if rest, ok := strings.CutPrefix(f.Message, f.Reason+"; "); ok && f.Reason != "" {
-		why, advice = f.Reason, rest
-	}
-	if _, cause, ok := strings.Cut(why, fmt.Sprintf(wiretext.Failed, "", f.Outcome)); ok {
-		why = cause
-	}
-	return why, advice
-}
-
-// HasSucceeded reports whether the node's handler has succeeded, even if its output was too large to return.
-func (r Reply) HasSucceeded() bool {
-	f := r.Fault
-	return f == nil || f.Outcome == HandlerFailed && f.ExitCode == 0 && strings.Contains(f.Message, wiretext.OnlyOutputFailed)
+// WithoutWarning removes the warning that the agent has added with [Stored.WithWarning].
+func (s Stored) WithoutWarning(warning string) Stored {
+	s.Warning = strings.TrimPrefix(strings.TrimPrefix(s.Warning, warning), "; ")
+	return s
 }

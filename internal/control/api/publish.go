@@ -2,6 +2,7 @@ package api
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 
 	"github.com/parley-mesh/parley/internal/display"
@@ -28,14 +29,9 @@ type Published struct {
 func (p Published) HasNoSubscribers() bool { return p.Nodes+p.Groups+len(p.Down)+len(p.Denied) == 0 }
 
 // Hint names Listener or Similar at the end of a sentence. It is empty if the topic has subscribers.
-func (p Published) Hint() string {
-	if advice := p.advice(); advice != "" {
-		return "; " + advice
-	}
-	return ""
-}
+func (p Published) Hint() string { return nextStep(p.suggestion(), "") }
 
-func (p Published) advice() string {
+func (p Published) suggestion() string {
 	switch {
 	case !p.HasNoSubscribers():
 		return ""
@@ -46,7 +42,7 @@ func (p Published) advice() string {
 	case strings.Contains(p.Similar, "*"):
 		return fmt.Sprintf("it does not match %q, which has subscribers", p.Similar)
 	}
-	return fmt.Sprintf(wiretext.DidYouMean+"%q?", p.Similar)
+	return DidYouMean(strconv.Quote(p.Similar))
 }
 
 // ListenerAdvice is for somebody who publishes on a topic that node listens to.
@@ -80,11 +76,14 @@ func (p Published) check(o SendOptions) error {
 		}
 		why, next := p.whyNobody()
 		if o.Keep {
-			f = Explain(code, Unknown, fmt.Sprintf("publish to %q has not reached any subscriber yet (%s), and is retained for later ones: %s", p.Topic, Unknown, why), next, nil)
+			f = Explain(code, Unknown, why, next, nil).Prefixed(fmt.Sprintf("publish to %q has not reached any subscriber yet (%s), and is retained for later ones: ", p.Topic, Unknown))
 		} else {
-			f = Explain(code, NotDelivered, fmt.Sprintf("publish to %q failed (%s): %s", p.Topic, NotDelivered, why), next, nil)
+			f = Failed(code, NotDelivered, fmt.Sprintf("publish to %q", p.Topic), why, next, nil)
 		}
-		f.Denied = len(p.Denied) > 0 && len(p.Down)+len(p.Lacking) == 0
+		if len(p.Lacking) == 0 {
+			f = f.Suggesting(p.suggestion())
+			f.Denied = len(p.Denied) > 0 && len(p.Down) == 0
+		}
 	default:
 		return nil
 	}
@@ -101,8 +100,8 @@ func (p Published) whyNobody() (why string, next Advice) {
 		return "its subscribers are unknown, because " + display.Some(p.Lacking) + " did not respond", Advise("run %s", Command("doctor"))
 	case len(p.Denied) > 0:
 		return wiretext.SubscribersExcluded, Advise(`add a "subscribe" line to the "policy" file, or to the published policy`)
-	case p.advice() != "":
-		return "it has no subscribers", Advise("%s", p.advice())
+	case p.suggestion() != "":
+		return "it has no subscribers", Advice{}
 	}
 	return "it has no subscribers", Advise("run %s on any node%s", Command("subscribe"), MixUp{})
 }

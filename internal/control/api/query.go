@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/fanout"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/queries"
 )
 
@@ -99,6 +98,9 @@ type Reply struct {
 // IsSkipped reports whether the query stopped before it reached the node.
 func (r Reply) IsSkipped() bool { return r.Fault != nil && errors.Is(r.Fault, fanout.ErrSkipped) }
 
+// HasSucceeded reports whether the node's handler has succeeded, even if its output was too large to return.
+func (r Reply) HasSucceeded() bool { return r.Fault == nil || r.Fault.OnlyOutputFailed }
+
 // Check returns a fault if the options of q are invalid.
 func (q Query) Check() error {
 	switch {
@@ -121,7 +123,7 @@ func (q Query) optionsFor(node string) SendOptions {
 }
 
 func (q Query) usage(why string, next Advice) *Fault {
-	return Explain(CodeUsage, NotDelivered, fmt.Sprintf(wiretext.Failed, "request to "+q.Target(), NotDelivered)+why, next, nil)
+	return Failed(CodeUsage, NotDelivered, "request to "+q.Target(), why, next, nil)
 }
 
 // Target names the addressed nodes for a message to the user.
@@ -194,16 +196,14 @@ func (q Query) watcher(id string, deliver func(context.Context, Delivery) (Resul
 	}
 }
 
-func requestFailed(node, outcome, why string) string {
-	return fmt.Sprintf(wiretext.Failed, "request to "+display.Word(node), outcome) + why
-}
+func requestTo(node string) string { return "request to " + display.Word(node) }
 
 func unreachedFault(node string, f Failure) *Fault {
 	next := Advise("try again in a moment")
 	if f.isDown() {
 		next = Advise("bring that node back, use %s to skip it or %s to wait for it, or remove it with %s", OptionAlive, OptionWait, Command("members --forget --name "+display.Argument(node, "NODE")))
 	}
-	return Explain(f.Code, f.Outcome, requestFailed(node, f.Outcome, f.Error), next, nil)
+	return Failed(f.Code, f.Outcome, requestTo(node), f.Error, next, nil)
 }
 
 // faultAt returns the fault for the error of a query at one node, or nil.
@@ -212,11 +212,11 @@ func faultAt(node string, err error) *Fault {
 		return nil
 	}
 	if errors.Is(err, fanout.ErrSkipped) {
-		return Explain(CodeCanceled, NotDelivered, requestFailed(node, NotDelivered, err.Error()), Advise("repeat the request for that node"), err)
+		return Failed(CodeCanceled, NotDelivered, requestTo(node), err.Error(), Advise("repeat the request for that node"), err)
 	}
 	f, ok := errors.AsType[*Fault](err)
 	if !ok {
-		return NewFault(CodeInternal, Unknown, requestFailed(node, Unknown, err.Error()), err)
+		return Failed(CodeInternal, Unknown, requestTo(node), err.Error(), Advice{}, err)
 	}
 	if f.Outcome == "" { // the agent has refused the call itself, as it does while it is joining
 		refused := *f

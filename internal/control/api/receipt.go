@@ -29,6 +29,8 @@ type Failure struct {
 	Outcome string `json:"outcome"`          // NotDelivered, Unknown or HandlerFailed
 	Code    Code   `json:"code,omitempty"`   // what a send to this node alone would have failed with
 	Denied  bool   `json:"denied,omitempty"` // the policy does not allow the message
+
+	PlainError string `json:"-"` // Error without the receiver's suggestion, if it has one
 }
 
 // Recipients are the nodes that something for all members of a group has to reach.
@@ -95,8 +97,8 @@ func (r Receipt) check(to SendOptions) error {
 	switch {
 	case f != nil:
 	case notListening > 0 && notListening == r.Members:
-		reason := fmt.Sprintf("broadcast failed (%s): no node has a listener for topic %q", NotDelivered, to.Topic)
-		f = Explain(CodeNoListener, NotDelivered, reason, Advise("check %s, or run %s on the receivers", OptionTopic, Command("listen")), nil)
+		cause := fmt.Sprintf("no node has a listener for topic %q", to.Topic)
+		f = Failed(CodeNoListener, NotDelivered, "broadcast", cause, Advise("check %s, or run %s on the receivers", OptionTopic, Command("listen")), nil)
 	default:
 		next := Advise("use %s to reach one of them individually", Command("send"))
 		if len(r.Failed) == 0 && slices.ContainsFunc(slices.Collect(maps.Values(unreached)), Failure.isDown) {
@@ -116,13 +118,11 @@ func (r Receipt) checkHandled() error {
 	case !r.Reliable || len(r.Handled) > 0:
 		return nil
 	case len(r.Written) == 0:
-		reason := fmt.Sprintf("broadcast failed (%s): no other node is alive", NotDelivered)
-		f = Explain(CodeEmptyGroup, NotDelivered, reason, Advise("see %s", Command("members")), nil)
+		f = Failed(CodeEmptyGroup, NotDelivered, "broadcast", "no other node is alive", Advise("see %s", Command("members")), nil)
 	default:
 		// Such a node may have a broadcast handler, so the message must not be reported as undelivered.
-		reason := fmt.Sprintf("broadcast failed (%s): no handler confirmed it, and it was only written to %s that cannot acknowledge",
-			Unknown, display.Count(len(r.Written), "node"))
-		f = Explain(CodePartial, Unknown, reason, Advise("%s. A receiver must be an agent, or a program that calls parley.Start", SeeReceipt{}), nil)
+		cause := fmt.Sprintf("no handler confirmed it, and it was only written to %s that cannot acknowledge", display.Count(len(r.Written), "node"))
+		f = Failed(CodePartial, Unknown, "broadcast", cause, Advise("%s. A receiver must be an agent, or a program that calls parley.Start", SeeReceipt{}), nil)
 	}
 	f.Receipt = &r
 	return f

@@ -1,38 +1,42 @@
 package api
 
 import (
+	"errors"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
+// restartAdvice has the words of wiretext.RestartAdvice.
+var restartAdvice = Advise("restart it with %s", Command("agent"))
+
 // Stopping returns the fault of a call to an agent that is stopping. outcome is that of the call's
 // message, or empty.
-func Stopping(outcome string, cause error) *Fault {
-	what := "the agent is shutting down"
+func Stopping(outcome string, err error) *Fault {
+	return AgentGone(outcome, "the agent is shutting down", err)
+}
+
+// AgentGone returns the fault for an agent that is shutting down or has exited. Its message has the cause, the outcome
+// if there is one, and the advice to restart the agent.
+func AgentGone(outcome, cause string, err error) *Fault {
+	f := Explain(CodeUnreachable, outcome, cause, restartAdvice, err)
 	if outcome != "" {
-		what += " (" + outcome + ")"
+		f.statement += " (" + outcome + ")"
 	}
-	return AgentGone(outcome, what, cause)
-}
-
-// AgentGone returns the fault for an agent that is shutting down or has exited. Its message is the reason,
-// followed by the advice to restart the agent.
-func AgentGone(outcome, reason string, cause error) *Fault {
-	f := NewFault(CodeUnreachable, outcome, reason+wiretext.RestartAdvice, cause)
-	f.stopReason = reason
-	return f
-}
-
-// StopReason returns the reason of an [AgentGone] fault. It reports false for any other fault.
-func (f *Fault) StopReason() (reason string, ok bool) {
-	if f.stopReason != "" {
-		return f.stopReason, true
-	}
-	return remoteStopReason(f)
+	return f.render()
 }
 
 // StillLeaving returns the fault of a leave call that timed out while the agent needs up to longest to shut down.
-func StillLeaving(longest time.Duration, cause error) *Fault {
-	return NewFault(CodeTimeout, "", wiretext.StillLeaving+longest.String(), cause)
+func StillLeaving(longest time.Duration, err error) *Fault {
+	f := NewFault(CodeTimeout, "", wiretext.StillLeaving+longest.String(), err)
+	f.leaveWithin = longest
+	return f
+}
+
+// TimeToLeave returns the duration of a [StillLeaving] fault. It reports false for any other error.
+func TimeToLeave(err error) (time.Duration, bool) {
+	if f, ok := errors.AsType[*Fault](err); ok {
+		return f.leaveWithin, f.leaveWithin > 0
+	}
+	return 0, false
 }

@@ -2,13 +2,12 @@ package wiretext
 
 import "strings"
 
-// WithoutSuggestion removes a suggestion, and everything after it, from a message for a caller with limited rights.
-//
-// The suggestions of other nodes arrive only as text, which is then embedded in faults, receipts and stored jobs. The
-// filter therefore runs on the finished message, where it also removes this node's suggestions.
-func WithoutSuggestion(text string) string {
-	if before, _, found := strings.Cut(text, DidYouMean); found {
-		return strings.TrimRight(before, " (;")
+// CutSuggestion splits the text with which a node has rejected a message. aside is the node's suggestion with the
+// punctuation before it and anything after it, or "" if the text has no suggestion.
+func CutSuggestion(text string) (before, aside string) {
+	before, _, found := strings.Cut(text, DidYouMean)
+	if found {
+		before = strings.TrimRight(before, " (;")
 	}
-	return text
+	return before, text[len(before):]
 }

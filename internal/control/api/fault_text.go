@@ -1,0 +1,109 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+)
+
+// This file builds the message of a Fault from its parts. The methods that change a part return a copy, because a
+// fault may be shared between calls.
+
+// Explain returns a Fault whose cause and advice stay separate. See NewFault for the other arguments.
+func Explain(code Code, outcome, cause string, advice Advice, err error) *Fault {
+	f := NewFault(code, outcome, cause, err)
+	f.Cause, f.Reason = cause, cause
+	return f.WithAdvice(advice)
+}
+
+// Failed is Explain for the failure of a message. op says what was tried, such as "send to node2".
+func Failed(code Code, outcome, op, cause string, advice Advice, err error) *Fault {
+	return Explain(code, outcome, cause, advice, err).Prefixed(fmt.Sprintf(wiretext.Failed, op, outcome))
+}
+
+// Prefixed returns f with a message that starts with text, which says what was tried.
+func (f Fault) Prefixed(text string) *Fault {
+	f.statement = text + f.opening()
+	return f.render()
+}
+
+// WithAdvice returns f with other advice, which may be empty. The advice also replaces a suggestion that was made with
+// [Fault.Suggesting].
+func (f Fault) WithAdvice(advice Advice) *Fault {
+	f.advice, f.Advice = advice, advice.String()
+	if f.aside == "" {
+		f.Suggestion = ""
+	}
+	return f.render()
+}
+
+// Suggesting returns f with a suggestion, which precedes the advice. Use it for every text that reveals a name that the
+// caller has not supplied, so that [Fault.WithoutSuggestion] can remove it.
+func (f Fault) Suggesting(suggestion string) *Fault {
+	f.Suggestion, f.aside = suggestion, ""
+	return f.render()
+}
+
+// WithAside is Suggesting for a suggestion that ends a receiver's text. It follows the cause with the receiver's own
+// punctuation, as in " (did you mean orders?)".
+func (f Fault) WithAside(aside string) *Fault {
+	f.Suggestion, f.aside = strings.Trim(aside, " ;()"), aside
+	return f.render()
+}
+
+// WithoutSuggestion returns f for a caller that must not learn the names of other nodes, groups, topics or maps.
+func (f Fault) WithoutSuggestion() *Fault { return f.Suggesting("") }
+
+// DidYouMean returns the suggestion of those names, or "" if there are none.
+func DidYouMean(names ...string) string {
+	if text := strings.Join(names, " or "); text != "" {
+		return wiretext.DidYouMean + text + "?"
+	}
+	return ""
+}
+
+// In returns f with its advice in the words of w, and with a message that is valid UTF-8. Advice that has crossed the
+// socket keeps its words.
+func (f Fault) In(w Wording) *Fault {
+	if f.advice.format != "" {
+		f.Advice = f.advice.In(w)
+	}
+	if !w.IsCommand {
+		f.Reason = ""
+	}
+	f.statement = strings.ToValidUTF8(f.opening(), "\uFFFD")
+	return f.render()
+}
+
+// Why returns the cause with the receiver's suggestion, for a report that already shows the call and its outcome.
+func (f *Fault) Why() string { return cmp.Or(f.Cause, f.opening()) + f.aside }
+
+// opening returns the message up to its suggestion and advice.
+func (f *Fault) opening() string { return cmp.Or(f.statement, f.Message) }
+
+// render sets Message and Reason from the parts, and returns f. It is the only function that joins them.
+func (f *Fault) render() *Fault {
+	f.statement = f.opening()
+	reason, suggestion := f.statement+f.aside, f.Suggestion
+	if f.aside != "" {
+		suggestion = ""
+	}
+	f.Message = reason + nextStep(suggestion, f.Advice)
+	if f.Reason != "" {
+		f.Reason = reason
+	}
+	return f
+}
+
+// nextStep returns the end of a message.
+func nextStep(suggestion, advice string) string {
+	switch {
+	case suggestion != "" && advice != "":
+		return "; " + suggestion + " (" + advice + ")"
+	case suggestion != "" || advice != "":
+		return "; " + suggestion + advice
+	}
+	return ""
+}
