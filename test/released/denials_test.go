@@ -119,3 +119,27 @@ func testDenials(t *testing.T, program string, v version) {
 		t.Errorf("a handler's failure: %v", err)
 	}
 }
+
+func TestDeniedReplicatedJobMatchesErrForbidden(t *testing.T) {
+	t.Parallel()
+	m := harness.NewMachine(t)
+	names := []string{"s1", "s2", "s3", "web", "guest"}
+	m.Parley("ca", "init").End(0)
+	m.Parley(append([]string{"ca", "issue"}, names...)...).End(0)
+	flags := []string{"--outbox-at", "s1,s2,s3"}
+	for i, name := range names {
+		check(t, os.WriteFile(filepath.Join(m.Dir, name, "policy"), []byte("node:s* outbox *\nnode:web outbox open\n"), 0o600))
+		a := m.Agent(name, append(flags, "--identity", name, "--data-dir", name+".data")...)
+		if i == 0 {
+			flags = append(flags, "--join", a.Addr)
+		}
+	}
+	_, err := newClient(t, m, "web").Put(t.Context(), "@jobs", "open", nil)
+	check(t, err)
+	for _, producer := range []string{"web", "guest"} { // guest may not use the outbox at all
+		_, err := newClient(t, m, producer).Put(t.Context(), "@jobs", "closed", nil)
+		if !errors.Is(err, client.ErrForbidden) || !errors.Is(err, client.ErrNotDelivered) {
+			t.Errorf("%s: %v", producer, err)
+		}
+	}
+}
