@@ -163,7 +163,13 @@ func (c *clientCall) stored(stored api.Stored) {
 	isLast := s.calls.remove(c)
 	s.out.lock()
 	s.out.buf = frame.AppendStored(s.out.buf, ref, stored)
-	if !isLast { // the calls that have shared a write to disk end together, so their results can share a write too
+	s.unlockAfterResult(isLast)
+}
+
+// unlockAfterResult unlocks the output, and has it written. While other calls are open, the write is left to the output's
+// goroutine, because the calls of a lane or of one write to disk end together, and their results can share it.
+func (s *session) unlockAfterResult(isLast bool) {
+	if !isLast {
 		s.out.unlockAndFlushSoon()
 		return
 	}
@@ -190,6 +196,8 @@ func (c *clientCall) finish(f frame.FromAgent) {
 	s := c.session
 	defer s.work.done()
 	f.Ref = c.ref
-	s.calls.remove(c)
-	s.send(f)
+	isLast := s.calls.remove(c)
+	s.out.lock()
+	s.out.buf = f.Append(s.out.buf)
+	s.unlockAfterResult(isLast)
 }

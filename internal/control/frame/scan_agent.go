@@ -6,8 +6,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// scanAgent is parseAgent for the most frequent frames, as AppendReply, AppendHandled, AppendStored and AppendMessage
-// write them with raw bodies. It reports false for any other line. FuzzScanAgent checks that the two functions agree.
+// scanAgent is parseAgent for messages and the results of successful calls, exactly as this package writes them with raw
+// bodies. It reports false for any other line. FuzzScanAgent checks that the two functions agree.
 func (s *scanner) scanAgent(line []byte, f *FromAgent) (size int64, ok bool) {
 	*f = FromAgent{}
 	s.rest = line
@@ -38,12 +38,25 @@ func (s *scanner) scanResult(f *FromAgent) bool {
 		f.Outcome = api.OutcomeHandled
 		return s.optionalText(`,"node":`, &f.Node)
 	}
+	if s.skip(`,"outcome":"` + api.OutcomeQueued + `"`) {
+		f.Outcome = api.OutcomeQueued
+		return !s.skip(`,"published":{`) || s.scanPublished(f)
+	}
 	if !s.skip(`,"outcome":"` + api.OutcomeStored + `","stored":{`) {
 		return false
 	}
 	f.Outcome, f.Stored = api.OutcomeStored, new(api.Stored)
 	return s.skip(`"id":`) && s.scanInto(&f.Stored.ID) && s.optionalText(`,"receiver":`, &f.Stored.Receiver) && s.skip("}")
 }
+
+func (s *scanner) scanPublished(f *FromAgent) bool {
+	f.Published = &api.Published{Complete: true}
+	p := f.Published
+	return s.optionalText(`"topic":`, &p.Topic) && s.skip(`,"nodes":`) && s.scanCount(&p.Nodes) &&
+		s.skip(`,"groups":`) && s.scanCount(&p.Groups) && s.skip(`,"complete":true}`)
+}
+
+func (s *scanner) scanCount(into *int) bool { return s.skip("0") || s.scanInto(into) }
 
 func (s *scanner) scanMessage(f *FromAgent) (ok bool) {
 	m := &f.Message
