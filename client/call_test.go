@@ -85,6 +85,19 @@ func TestSlowHandlerDelaysNoOtherCall(t *testing.T) {
 	check(c.Shutdown(ctx))
 }
 
+func TestPushThatWaitsForAListenerDelaysNoOther(t *testing.T) {
+	_, c := startNode(t)
+	ctx, g := t.Context(), newGate()
+	close(g.opened)
+	must(c.Listen(ctx, "present", g.handle))
+	waiting := inBackground(t, func() error { return c.Push(ctx, "a", "absent", nil, client.Wait()) })
+	for range 50 { // most of them follow the waiting push
+		check(c.Push(ctx, "a", "present", nil))
+	}
+	must(c.Listen(ctx, "absent", g.handle))
+	check(waiting())
+}
+
 func TestBurstOfCallsWaitsForTheWindow(t *testing.T) {
 	_, c := startNode(t)
 	must(c.Listen(t.Context(), "t", echo, client.Slots(64)))

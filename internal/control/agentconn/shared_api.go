@@ -15,7 +15,7 @@ import (
 // Deliver sends a message. The caller must judge the receipt of a broadcast or publish with [api.Delivery.Check].
 func (s *SharedSession) Deliver(ctx context.Context, d *api.Delivery) (api.Result, error) {
 	request := frame.Message(frame.Ref{}, *d, 0)
-	if !utf8.ValidString(d.Owner) {
+	if needsHTTP(d) {
 		return s.deliverOverHTTP(ctx, &request)
 	}
 	var response frame.FromAgent
@@ -30,7 +30,13 @@ func (s *SharedSession) Deliver(ctx context.Context, d *api.Delivery) (api.Resul
 	return r, nil
 }
 
-// deliverOverHTTP sends a message with a binary owner key. JSON would alter the key, and with it the member that owns it.
+// needsHTTP reports whether a frame would change the meaning of d. JSON would alter a binary owner key, and with it the
+// member that owns it. A session keeps its pushes to a node in order, so one that waits for a listener would block the rest.
+func needsHTTP(d *api.Delivery) bool {
+	return !utf8.ValidString(d.Owner) || d.Kind == api.KindPush && d.Wait
+}
+
+// deliverOverHTTP sends a message over a separate connection, but within the session's window.
 func (s *SharedSession) deliverOverHTTP(ctx context.Context, request *frame.FromClient) (api.Result, error) {
 	ticket, err := s.admit(ctx, request)
 	if err != nil {

@@ -92,13 +92,10 @@ func (s *SharedSession) admit(ctx context.Context, request *frame.FromClient) (t
 		return ticket{}, s.client.reword(f)
 	}
 	w, key, size := s.window, destinationKey{request.Type, request.Node + request.Map.Name}, len(request.Body)+frame.Overhead
-	var topic string
-	switch {
-	case request.Job.Wait:
+	if request.Job.Wait {
 		w = s.waits
-	case request.Type != api.KindPush && request.Type != api.KindOutbox: // these do not wait for the topic's handler
-		topic = request.Topic
 	}
+	topic := request.Topic
 	if t, ok := w.tryAcquire(key, topic, size); ok {
 		return t, nil
 	}
