@@ -205,7 +205,7 @@ func statusOf(ctx context.Context, env *codec.Envelope, err error) codec.Status 
 		return codec.StatusBusy
 	case errors.As(err, new(*Failure)):
 		// A Failure is the handler's answer, even if the error also wraps that of a context.
-	case errors.Is(err, context.DeadlineExceeded) && errors.Is(ctx.Err(), context.DeadlineExceeded), errors.As(err, new(*timeout.Error)):
+	case errors.Is(err, context.DeadlineExceeded) && hasExpired(ctx), errors.As(err, new(*timeout.Error)):
 		return codec.StatusTimeout
 	case errors.Is(err, context.Canceled) && errors.Is(ctx.Err(), context.Canceled):
 		// The handler was cancelled, and may have done a part of its work. This status means UNKNOWN.
@@ -220,4 +220,10 @@ func statusOf(ctx context.Context, env *codec.Envelope, err error) codec.Status 
 type replyStatus interface {
 	error
 	ReplyStatus() codec.Status
+}
+
+// hasExpired reports whether the deadline of ctx has passed, even if its timer has not fired yet.
+func hasExpired(ctx context.Context) bool {
+	deadline, ok := ctx.Deadline()
+	return errors.Is(ctx.Err(), context.DeadlineExceeded) || ok && !time.Now().Before(deadline)
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 func decodeFault(t *testing.T, text string) *Fault {
@@ -95,9 +96,9 @@ func TestLongestHandlerErrorFitsInAFault(t *testing.T) {
 
 // Rendering a decoded fault again must not change the message of an agent that sends only text.
 func FuzzFaultText(f *testing.F) {
-	f.Add("send failed (UNKNOWN): a (did you mean b?); c", "send failed (UNKNOWN): a (did you mean b?)", "c", "did you mean b?")
-	f.Add("gone (UNKNOWN)"+wiretext.RestartAdvice, "", "", "")
-	f.Add(wiretext.StillLeaving+"3s", "", "", "")
+	fuzzing.Add(f, "send failed (UNKNOWN): a (did you mean b?); c", "send failed (UNKNOWN): a (did you mean b?)", "c", "did you mean b?")
+	fuzzing.Add(f, "gone (UNKNOWN)"+wiretext.RestartAdvice, "", "", "")
+	fuzzing.Add(f, wiretext.StillLeaving+"3s", "", "", "")
 	f.Fuzz(func(t *testing.T, message, reason, advice, suggestion string) {
 		_ = decodeFault(t, encodeFault(t, &Fault{Outcome: Unknown, Message: message, Reason: reason, Advice: advice, Suggestion: suggestion})).Why()
 		old := decodeFault(t, encodeFault(t, &Fault{Outcome: Unknown, Message: message, Reason: reason}))
