@@ -98,6 +98,51 @@ func TestPushThatWaitsForAListenerDelaysNoOther(t *testing.T) {
 	check(waiting())
 }
 
+// The handler's context expires at the same moment as the sender's, and its error must not count as a failure of its own.
+func TestSenderSeesItsOwnTimeout(t *testing.T) {
+	_, c := startNode(t)
+	must(c.Listen(t.Context(), "t", func(ctx context.Context, _ client.Message) ([]byte, error) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}, client.Slots(1024)))
+	var calls sync.WaitGroup
+	var failed atomic.Int32
+	for range 700 {
+		calls.Go(func() {
+			ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+			defer cancel()
+			if errors.Is(c.Send(ctx, "a", "t", nil), client.ErrHandlerFailed) {
+				failed.Add(1)
+			}
+		})
+	}
+	calls.Wait()
+	if failed.Load() > 0 {
+		t.Errorf("%d timeouts were reported as failures of the handler", failed.Load())
+	}
+}
+
+// Each handler calls the next, so the outer calls must not use up the window that the inner ones need.
+func TestHandlersCanCallHandlers(t *testing.T) {
+	_, c := startNode(t)
+	const stages = 4
+	for stage := range stages {
+		must(c.Listen(t.Context(), strconv.Itoa(stage), func(ctx context.Context, m client.Message) ([]byte, error) {
+			return nil, c.Send(ctx, "a", strconv.Itoa(stage+1), m.Body)
+		}, client.Slots(20)))
+	}
+	must(c.Listen(t.Context(), strconv.Itoa(stages), echo))
+	var calls sync.WaitGroup
+	for range 20 {
+		calls.Go(func() {
+			if err := c.Send(t.Context(), "a", "0", make([]byte, 1<<20)); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	calls.Wait()
+}
+
 func TestBurstOfCallsWaitsForTheWindow(t *testing.T) {
 	_, c := startNode(t)
 	must(c.Listen(t.Context(), "t", echo, client.Slots(64)))

@@ -126,6 +126,15 @@ func TestKeyedStoreStaysInDoubtIfTheAgentDoesNotReturn(t *testing.T) {
 	wantError(t, err, client.ErrUnknownOutcome, client.ErrNoAgent, context.DeadlineExceeded)
 }
 
+func TestCallWaitsWhileTheAgentIsShortOfMemory(t *testing.T) {
+	t.Parallel()
+	busy := `{"type":"fault","ref":%s,"error":{"code":"busy","outcome":"NOT DELIVERED","message":"busy"}`
+	full := busy + `,"window_full":true}`
+	c := fakeAgent(t, fakeSession{nodeA, []string{full, full, handled, busy + "}", handled}})
+	check(c.Send(t.Context(), "b", "t", nil))
+	wantError(t, c.Send(t.Context(), "b", "t", nil), client.ErrNotDelivered, client.ErrBusy) // the receiver's rejection is final
+}
+
 func TestAgentThatIsTooOldIsRefused(t *testing.T) {
 	t.Parallel()
 	err := fakeAgent(t, fakeSession{welcome: `"version":1`}).Send(t.Context(), "a", "t", nil)

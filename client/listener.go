@@ -122,11 +122,11 @@ func (l *Listener) run() {
 	}
 	close(l.detached)
 
+	if l.aborting.Err() == nil { // otherwise abort cancels them, once it has counted them
+		l.cancelOrphans(reasonDisconnected)
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.isAborted { // otherwise abort cancels them, once it has counted them
-		l.jobs.cancelOrphans(reasonDisconnected)
-	}
 	l.changed.Await(&l.mu, nil, nil, func() bool { return len(l.queue) == 0 && l.workers == l.stuck })
 	l.stopWatchdogLocked()
 }
@@ -141,7 +141,7 @@ func (l *Listener) nextMessageID() string {
 
 // Shutdown stops the listener gracefully. The node leaves the listener's groups, and the handler finishes the
 // messages that the agent has accepted for it. Later sends and requests go to another listener, or fail as not
-// delivered.
+// delivered. A job that the agent has lost track of in a restart is canceled, because its result could not be recorded.
 //
 // If ctx is done first, Shutdown stops the listener as [Listener.Close] does, but does not wait for the handlers.
 // A handler that shuts down its own listener must do so in another goroutine.

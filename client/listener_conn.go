@@ -65,7 +65,7 @@ func (l *Listener) connect(started func()) error {
 func (l *Listener) nextRequest() (*frame.FromClient, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	hasStarted := func() bool { return !slices.ContainsFunc(l.queue, func(t *task) bool { return t.kind == messageTask }) }
+	hasStarted := func() bool { return !slices.ContainsFunc(l.queue, (*task).isMessage) }
 	if !l.changed.Await(&l.mu, l.draining.Done(), nil, hasStarted) {
 		return nil, false
 	}

@@ -5,6 +5,7 @@ import (
 	"container/list"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
@@ -120,11 +121,19 @@ func (j *storedJobs) hasOrphans() bool {
 	return false
 }
 
-func (j *storedJobs) cancelOrphans(reason string) {
-	for _, t := range j.running {
-		if t.conn == nil {
+// cancelOrphans cancels the jobs whose answers cannot reach the agent.
+func (l *Listener) cancelOrphans(reason string) {
+	l.mu.Lock()
+	canceled := 0
+	for _, t := range l.jobs.running {
+		if t.conn == nil && t.ctx.Err() == nil {
 			t.cancel(errors.New(reason))
+			canceled++
 		}
+	}
+	l.mu.Unlock()
+	if canceled > 0 {
+		l.log.Warn("a Parley listener has canceled running jobs, which will be delivered again", "jobs", canceled, "reason", reason)
 	}
 }
 
@@ -140,10 +149,13 @@ func (c *connection) awaitOrphans() {
 			}
 			return isBlocked
 		})
-		if time.Since(start) > orphanTime {
-			c.jobs.cancelOrphans("the job was not delivered again after the agent's restart")
+		if slices.ContainsFunc(c.queue, (*task).isMessage) { // the agent has no slot for the redelivery yet
+			start = time.Now()
 		}
 		c.mu.Unlock()
+		if time.Since(start) > orphanTime {
+			c.cancelOrphans("the job was not delivered again after the agent's restart")
+		}
 	}
 }
 

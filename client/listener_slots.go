@@ -66,6 +66,8 @@ type task struct {
 	isOverdue, isStuck, hasReturned bool
 }
 
+func (t *task) isMessage() bool { return t.kind == messageTask }
+
 // isAwaited reports whether a sender or an outbox waits for the answer. Nobody would resend any other message, so its
 // handler must run even if the connection is lost.
 func (t *task) isAwaited() bool {

@@ -38,12 +38,14 @@ func (w *witness) frames() {
 			t.Errorf("%s, want %s", data, kind)
 		}
 	}
-	say(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true,"results":true,"outputs":true,"goodbye":true,"language":"python"}`)
+	say(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true,"results":true,"outputs":true,"goodbye":true,"unordered":false,"language":"python"}`)
 	hear("welcome")
 	ping := frame.FromAgent{Type: frame.TypePing} // a real one takes seconds
 	w.valid("ServerFrame", ping.Append(nil))
 	goodbye := frame.FromAgent{Type: frame.TypeGoodbye} // a real one ends the session
 	w.valid("ServerFrame", goodbye.Append(nil))
+	rejected := frame.FromAgent{Type: frame.TypeFault, Error: &api.Fault{Code: api.CodeBusy, Message: "why"}, WindowFull: true}
+	w.valid("ServerFrame", rejected.Append(nil))
 
 	const acknowledged = `"node":"@g","owner":"o","idempotent":true,"wait":true,"key":"k","ttl":"1m"`
 	for kind, options := range map[string]string{

@@ -51,13 +51,20 @@ func (s *session) deliver(f *frame.FromClient) error {
 	}
 	ctx, cancel := context.WithTimeout(parent, timeout)
 	c.cancel = cancel
-	switch d.Kind {
-	case api.KindPublish, api.KindPush, api.KindOutbox:
-		c.awaitTurn(ctx, cancel, d)
-	default:
+	d.Put.UniqueID = !c.IsLocal || !c.forCommand
+	switch {
+	case d.Kind != api.KindPublish && d.Kind != api.KindPush && d.Kind != api.KindOutbox:
 		go c.run(ctx, cancel, d) // ends with ctx
+	case s.isUnordered:
+		c.runInPool(ctx, cancel, d)
+	default:
+		c.awaitTurn(ctx, cancel, d)
 	}
 	return nil
+}
+
+func (c *clientCall) runInPool(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
+	c.goroutinePool.run(func() { c.run(ctx, cancel, d) }) // ends with ctx
 }
 
 // awaitTurn runs the call when the earlier messages of its lane have left.
@@ -85,7 +92,6 @@ func (c *clientCall) store(ctx context.Context, cancel context.CancelFunc, d api
 	placed := make(chan struct{})
 	place := sync.OnceFunc(func() { close(placed) })
 	d.Put.OnQueued = place
-	d.Put.UniqueID = !c.IsLocal || !c.forCommand
 	c.goroutinePool.run(func() { // ends with ctx
 		defer place()
 		c.run(ctx, cancel, d)

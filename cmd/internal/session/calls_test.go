@@ -118,7 +118,9 @@ func TestFullWindow(t *testing.T) {
 			caller.call(i, api.KindRequest, "b", "t", body(i))
 		}
 		caller.call(calls, api.KindRequest, "b", "t", nil)
-		caller.hearFault(api.CodeBusy, api.NotDelivered)
+		if !caller.hearFault(api.CodeBusy, api.NotDelivered).WindowFull {
+			t.Errorf("%s: the fault does not report a full window", door)
+		}
 		for range calls {
 			m := service.hear(frame.TypeMessage)
 			service.answer(m, m.Message.Body)

@@ -1,9 +1,12 @@
 package session
 
 import (
+	"errors"
+	"fmt"
 	"slices"
 	"sync"
 
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
@@ -37,11 +40,11 @@ func (w *calls) add(s *session, ref frame.Ref, size int) (c *clientCall, err err
 	defer w.mu.Unlock()
 	switch {
 	case len(w.open) >= s.Calls:
-		return nil, busy("this connection has %d calls in flight; wait for a result", s.Calls)
+		return nil, windowFull("this connection has %d calls in flight; wait for a result", s.Calls)
 	case size > 0 && w.bytes+size > s.Window:
-		return nil, busy("this connection has %d bytes in flight, and the window is %d; wait for a result", w.bytes, s.Window)
+		return nil, windowFull("this connection has %d bytes in flight, and the window is %d; wait for a result", w.bytes, s.Window)
 	case size > 0 && !w.memory.allows(w.bytes+size):
-		return nil, busy("the agent's memory limit for client calls has been reached, with %d bytes from this connection; wait for a result", w.bytes)
+		return nil, windowFull("the agent's memory limit for client calls has been reached, with %d bytes from this connection; wait for a result", w.bytes)
 	}
 	if s.Bodies != nil {
 		if err := s.Bodies.Take(size); err != nil {
@@ -59,6 +62,12 @@ func (w *calls) add(s *session, ref frame.Ref, size int) (c *clientCall, err err
 	w.bytes += size
 	w.memory.set(w.bytes)
 	return c, nil
+}
+
+var errWindowFull = errors.New("the window is full")
+
+func windowFull(format string, args ...any) *api.Fault {
+	return api.NewFault(api.CodeBusy, "", fmt.Sprintf(format, args...), errWindowFull)
 }
 
 // remove frees the place of c, which must not be used afterwards.

@@ -15,7 +15,7 @@ import (
 // Deliver sends a message. The caller must judge the receipt of a broadcast or publish with [api.Delivery.Check].
 func (s *SharedSession) Deliver(ctx context.Context, d *api.Delivery) (api.Result, error) {
 	request := frame.Message(frame.Ref{}, *d, 0)
-	if needsHTTP(d) {
+	if s.isOld() || !utf8.ValidString(d.Owner) { // JSON would alter a binary key, and with it the member that owns it
 		return s.deliverOverHTTP(ctx, &request)
 	}
 	var response frame.FromAgent
@@ -30,11 +30,9 @@ func (s *SharedSession) Deliver(ctx context.Context, d *api.Delivery) (api.Resul
 	return r, nil
 }
 
-// needsHTTP reports whether a frame would change the meaning of d. JSON would alter a binary owner key, and with it the
-// member that owns it. A session keeps its pushes to a node in order, so one that waits for a listener would block the rest.
-func needsHTTP(d *api.Delivery) bool {
-	return !utf8.ValidString(d.Owner) || d.Kind == api.KindPush && d.Wait
-}
+// isOld reports whether the agent's sessions are unsuitable for concurrent messages. Without a goodbye, a graceful
+// shutdown would leave outcomes unknown. Such an agent also runs a session's pushes and stores one after another.
+func (s *SharedSession) isOld() bool { return s.conn.welcome.Version < frame.VersionGoodbye }
 
 // deliverOverHTTP sends a message over a separate connection, but within the session's window.
 func (s *SharedSession) deliverOverHTTP(ctx context.Context, request *frame.FromClient) (api.Result, error) {
@@ -89,7 +87,7 @@ func (s *SharedSession) Members(ctx context.Context) ([]api.Member, error) {
 
 // Audience lists the nodes that a query is for.
 func (s *SharedSession) Audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
-	if s.conn.welcome.Version < frame.VersionRollouts {
+	if s.isOld() {
 		return s.client.Audience(ctx, to)
 	}
 	var response frame.FromAgent

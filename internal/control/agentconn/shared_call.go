@@ -27,16 +27,36 @@ var callPool = sync.Pool{New: func() any { return &call{done: make(chan bool, 1)
 // call sends request when the window has room for it, and stores the agent's result or fault in response. The deadline
 // of ctx is the request's timeout unless it has one. The error is an *api.Fault, and means that there is no response.
 func (s *SharedSession) call(ctx context.Context, request *frame.FromClient, response *frame.FromAgent) error {
-	deadline, hasDeadline := ctx.Deadline()
-	deadline = deadline.Add(-min(s.client.Reserve, time.Until(deadline)/20))
-	ticket, err := s.admit(ctx, request)
-	if err != nil {
-		return err
+	deadline, setsTimeout := ctx.Deadline()
+	setsTimeout = setsTimeout && request.Timeout == 0
+	reserve := min(s.client.Reserve, time.Until(deadline)/20)
+	backoff := await.Backoff{Min: 10 * time.Millisecond, Max: maxPause}
+	for {
+		ticket, err := s.admit(ctx, request)
+		if err != nil {
+			return err
+		}
+		if setsTimeout {
+			// With whole milliseconds, consecutive calls have the same timeout, which the agent parses faster.
+			request.Timeout = max(time.Until(deadline)-reserve, time.Millisecond).Truncate(time.Millisecond)
+		}
+		if err := s.exchange(ctx, ticket, request, response); err != nil || !response.WindowFull {
+			return err
+		}
+		// The agent's window shrinks while other clients use its memory.
+		pause := backoff.Next()
+		if time.Until(deadline) < pause+2*reserve {
+			return nil
+		}
+		if !await.Sleep(ctx, pause) {
+			unsent, _ := outcomesOf(request)
+			return s.client.unreachable(ctx, ctx.Err(), unsent)
+		}
 	}
-	if hasDeadline && request.Timeout == 0 {
-		// With whole milliseconds, consecutive calls have the same timeout, which the agent parses faster.
-		request.Timeout = max(time.Until(deadline), time.Millisecond).Truncate(time.Millisecond)
-	}
+}
+
+// exchange sends a request that has been admitted, and waits for its response.
+func (s *SharedSession) exchange(ctx context.Context, ticket ticket, request *frame.FromClient, response *frame.FromAgent) error {
 	unsent, unanswered := outcomesOf(request)
 
 	c := callPool.Get().(*call)
@@ -96,6 +116,9 @@ func (s *SharedSession) admit(ctx context.Context, request *frame.FromClient) (t
 		w = s.waits
 	}
 	topic := request.Topic
+	if request.Owner != "" { // the members of a group can be slow independently
+		topic += "\n" + request.Owner
+	}
 	if t, ok := w.tryAcquire(key, topic, size); ok {
 		return t, nil
 	}

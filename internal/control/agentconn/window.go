@@ -11,8 +11,8 @@ import (
 //
 // A slow receiver must not fill the window, so a call is admitted only while its receiver's share is small compared with
 // the free capacity. That share is the average of what the call's lane and its whole destination hold. One lane can thus
-// use three quarters of the calls and half of the bytes, and leaves room both for other destinations and for other topics
-// of the same destination.
+// use three quarters of the calls and half of the bytes. The first call of a lane counts only an eighth of its
+// destination, so that it passes several slow topics, as the call of a handler must pass the calls that wait for it.
 type window struct {
 	mu           sync.Mutex
 	free         load
@@ -129,7 +129,11 @@ func (t ticket) release() {
 
 func (w *window) fitsLocked(destination, lane load, size int) bool {
 	const callsPerFreeCall = 3
-	return (destination.calls+lane.calls)/2 < callsPerFreeCall*w.free.calls && (destination.bytes+lane.bytes)/2+size <= w.free.bytes
+	share := load{(destination.calls + lane.calls) / 2, (destination.bytes + lane.bytes) / 2}
+	if lane.calls == 0 {
+		share = load{destination.calls / 8, destination.bytes / 8}
+	}
+	return share.calls < callsPerFreeCall*w.free.calls && share.bytes+size <= w.free.bytes
 }
 
 // admitLocked charges l for a new call if the call fits and would not overtake another.

@@ -28,8 +28,10 @@ func TestSlowLanesLeaveRoomForOthers(t *testing.T) {
 		if n := fill(w, "slow", "t", size); n < 768 && n*size < 7<<20 {
 			t.Errorf("one lane has only %d calls of %d bytes", n, size)
 		}
-		if fill(w, "slow", "other", size) == 0 {
-			t.Errorf("another topic has no room for %d bytes", size)
+		for topic := range 5 {
+			if fill(w, "slow", "other"+strconv.Itoa(topic), size) == 0 {
+				t.Errorf("after %d slow topics, another has no room for %d bytes", topic+1, size)
+			}
 		}
 		for topic := range 2000 {
 			fill(w, "slow", strconv.Itoa(topic), size)

@@ -40,6 +40,8 @@ type FromAgent struct {
 	Number uint64     `json:"number,omitempty"` // fault: of a quiet message, from 1
 	Error  *api.Fault `json:"error,omitempty"`  // fault, end, entry
 
+	WindowFull bool `json:"window_full,omitempty"` // fault: the call was not started, and can be sent again later
+
 	Warning string `json:"warning,omitempty"` // attached, and with Sync
 	Seq     uint64 `json:"seq,omitempty"`     // message, cancel, mark, entry
 	Reason  string `json:"reason,omitempty"`  // cancel

@@ -34,10 +34,11 @@ type FromClient struct {
 	Pings bool // of hello: the client writes something after each ping
 	Marks bool // of hello: the client answers frames of TypeMark
 
-	Results  bool   // of hello: an answer without a body is an empty result
-	Outputs  bool   // of hello: the fault of a request may have a body, the output of the command that failed
-	Goodbye  bool   // of hello: a graceful shutdown of the agent ends with a frame of TypeGoodbye
-	Language string // of hello: advice is worded for the client of this language
+	Results   bool   // of hello: an answer without a body is an empty result
+	Outputs   bool   // of hello: the fault of a request may have a body, the output of the command that failed
+	Goodbye   bool   // of hello: a graceful shutdown of the agent ends with a frame of TypeGoodbye
+	Unordered bool   // of hello: pushes, publishes and stored messages that are calls may overtake each other
+	Language  string // of hello: advice is worded for the client of this language
 
 	Kind string // of flush: it covers only the publishes, or only the pushes to Node
 

@@ -51,6 +51,7 @@ var layouts = map[string]layout{
 		{name: "results", in: func(f *FromClient) any { return &f.Results }},
 		{name: "outputs", in: func(f *FromClient) any { return &f.Outputs }},
 		{name: "goodbye", in: func(f *FromClient) any { return &f.Goodbye }},
+		{name: "unordered", in: func(f *FromClient) any { return &f.Unordered }},
 		{name: "language", in: func(f *FromClient) any { return &f.Language }},
 		{name: "wording", forCommands: true, in: func(f *FromClient) any { return &f.Wording }},
 	}},
