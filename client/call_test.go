@@ -90,8 +90,13 @@ func TestPushThatWaitsForAListenerDelaysNoOther(t *testing.T) {
 	ctx, g := t.Context(), newGate()
 	close(g.opened)
 	must(c.Listen(ctx, "present", g.handle))
-	waiting := inBackground(t, func() error { return c.Push(ctx, "a", "absent", nil, client.Wait()) })
-	for range 50 { // most of them follow the waiting push
+	started := make(chan struct{})
+	waiting := inBackground(t, func() error {
+		close(started)
+		return c.Push(ctx, "a", "absent", nil, client.Wait())
+	})
+	<-started
+	for range 50 { // the first may still overtake the waiting push
 		check(c.Push(ctx, "a", "present", nil))
 	}
 	must(c.Listen(ctx, "absent", g.handle))

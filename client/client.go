@@ -48,10 +48,11 @@ type Config struct {
 // Client is a client of one local agent. It is safe for concurrent use, and a program normally needs only one.
 //
 // Its calls and listeners share one connection to the agent's Unix socket, which it opens when it is first needed and
-// again after the agent restarts. Call [Client.Shutdown] or [Client.Close] to release it.
+// again after the agent restarts. An agent up to version 0.5 needs another connection for each message in flight.
+// Call [Client.Shutdown] or [Client.Close] to release it.
 //
 // At most 1,024 calls and 16 MiB of bodies are in flight, and further calls wait. One slow node or handler can use only a
-// part of that capacity, so it does not delay the calls to others.
+// part of that capacity, so it does not delay the calls to others. Concurrent calls can arrive in any order.
 type Client struct {
 	agent   *agentconn.Client
 	link    *agentconn.Link

@@ -111,14 +111,14 @@ func (j *storedJobs) resume(repeat *task) bool {
 	return true
 }
 
-// hasOrphans reports whether a slot is occupied by a job that the agent does not know about.
-func (j *storedJobs) hasOrphans() bool {
+// orphans counts the slots that are occupied by jobs that the agent does not know about.
+func (j *storedJobs) orphans() (n int) {
 	for _, t := range j.running {
 		if t.conn == nil {
-			return true
+			n++
 		}
 	}
-	return false
+	return n
 }
 
 // cancelOrphans cancels the jobs whose answers cannot reach the agent.
@@ -149,8 +149,8 @@ func (c *connection) awaitOrphans() {
 			}
 			return isBlocked
 		})
-		if slices.ContainsFunc(c.queue, (*task).isMessage) { // the agent has no slot for the redelivery yet
-			start = time.Now()
+		if c.jobs.orphans() == c.opts.Slots && slices.ContainsFunc(c.queue, (*task).isMessage) {
+			start = time.Now() // the queued message waits for an orphan, and the redelivery waits for that message
 		}
 		c.mu.Unlock()
 		if time.Since(start) > orphanTime {
@@ -162,5 +162,5 @@ func (c *connection) awaitOrphans() {
 func (l *Listener) hasOrphans() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.jobs.hasOrphans()
+	return l.jobs.orphans() > 0
 }

@@ -225,6 +225,9 @@ func (l *Listener) finish(t *task, a api.Answer) (isOverdue bool) {
 		l.mu.Unlock()
 		defer conn.stream.AwaitRoom(conn.ctx)()
 		l.mu.Lock()
+		if t.conn == conn && conn.ctx.Err() != nil { // all waiting replies wake up now, and none must be copied
+			t.conn = nil
+		}
 	}
 	last := len(l.running) - 1
 	l.running[t.index], l.running[last].index = l.running[last], t.index

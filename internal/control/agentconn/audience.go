@@ -10,21 +10,24 @@ import (
 
 // Audience lists the nodes that a query is for. With to.Wait it outlasts a restart of the agent.
 func (c *Client) Audience(ctx context.Context, to api.SendOptions) (a api.Audience, err error) {
-	to = to.ForAudience()
-	try := func() error {
-		err := c.Call(ctx, api.NotDelivered, http.MethodGet, api.PathAudience, to.Query(), nil, &a)
-		if isUnknownRoute(err) {
-			a, err = c.releasedAudience(ctx, to)
-		}
-		if f, ok := errors.AsType[*api.Fault](err); ok {
-			f.Outcome = api.NotDelivered // the agent omits it, because this call has no message
-		}
-		return err
+	if !to.Wait {
+		return c.audience(ctx, to)
 	}
-	if to.Wait {
-		err = whileAgentIsAway(ctx, try)
-	} else {
-		err = try()
+	err = whileAgentIsAway(ctx, func() error {
+		a, err = c.audience(ctx, to)
+		return err
+	})
+	return a, err
+}
+
+func (c *Client) audience(ctx context.Context, to api.SendOptions) (a api.Audience, err error) {
+	to = to.ForAudience()
+	err = c.Call(ctx, api.NotDelivered, http.MethodGet, api.PathAudience, to.Query(), nil, &a)
+	if isUnknownRoute(err) {
+		a, err = c.releasedAudience(ctx, to)
+	}
+	if f, ok := errors.AsType[*api.Fault](err); ok {
+		f.Outcome = api.NotDelivered // the agent omits it, because this call has no message
 	}
 	return a, err
 }

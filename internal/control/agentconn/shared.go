@@ -90,7 +90,7 @@ func (s *SharedSession) dispatch(ref uint64, f *frame.FromAgent) {
 	if c := s.calls[ref]; c != nil && (f.Type == frame.TypeResult || f.Type == frame.TypeFault) {
 		delete(s.calls, ref)
 		s.mu.Unlock()
-		c.ticket.release()
+		c.abandoned.release()
 		c.response = *f
 		c.done <- true
 		return

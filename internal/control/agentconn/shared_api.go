@@ -88,7 +88,7 @@ func (s *SharedSession) Members(ctx context.Context) ([]api.Member, error) {
 // Audience lists the nodes that a query is for.
 func (s *SharedSession) Audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	if s.isOld() {
-		return s.client.Audience(ctx, to)
+		return s.client.audience(ctx, to)
 	}
 	var response frame.FromAgent
 	err := s.call(ctx, &frame.FromClient{Type: frame.TypeAudience, SendOptions: to.ForAudience()}, &response)

@@ -17,9 +17,12 @@ const queueShare = 0.9
 
 // call is a frame that awaits its response.
 type call struct {
-	ticket   ticket
 	done     chan bool // receives true with a response, or false at the end of the session; buffered
 	response frame.FromAgent
+
+	// abandoned is set once the caller has given up. The agent still counts the call, so its response releases the ticket.
+	// SharedSession.mu guards it.
+	abandoned ticket
 }
 
 var callPool = sync.Pool{New: func() any { return &call{done: make(chan bool, 1)} }}
@@ -30,37 +33,41 @@ func (s *SharedSession) call(ctx context.Context, request *frame.FromClient, res
 	deadline, setsTimeout := ctx.Deadline()
 	setsTimeout = setsTimeout && request.Timeout == 0
 	reserve := min(s.client.Reserve, time.Until(deadline)/20)
-	backoff := await.Backoff{Min: 10 * time.Millisecond, Max: maxPause}
-	for {
-		ticket, err := s.admit(ctx, request)
-		if err != nil {
-			return err
-		}
+	ticket, err := s.admit(ctx, request)
+	if err != nil {
+		return err
+	}
+	defer ticket.release()
+	for backoff := (await.Backoff{Min: 10 * time.Millisecond, Max: maxPause}); ; {
 		if setsTimeout {
 			// With whole milliseconds, consecutive calls have the same timeout, which the agent parses faster.
 			request.Timeout = max(time.Until(deadline)-reserve, time.Millisecond).Truncate(time.Millisecond)
 		}
-		if err := s.exchange(ctx, ticket, request, response); err != nil || !response.WindowFull {
+		if err := s.exchange(ctx, &ticket, request, response); err != nil || !response.WindowFull {
 			return err
 		}
-		// The agent's window shrinks while other clients use its memory.
+
+		// The agent's window shrinks while other clients use its memory. The call keeps its ticket, because otherwise
+		// every waiting call would be sent and rejected too.
 		pause := backoff.Next()
 		if time.Until(deadline) < pause+2*reserve {
 			return nil
 		}
-		if !await.Sleep(ctx, pause) {
-			unsent, _ := outcomesOf(request)
+		unsent, _ := outcomesOf(request)
+		select {
+		case <-time.After(pause):
+		case <-s.ended:
+			return s.endFault(unsent)
+		case <-ctx.Done():
 			return s.client.unreachable(ctx, ctx.Err(), unsent)
 		}
 	}
 }
 
-// exchange sends a request that has been admitted, and waits for its response.
-func (s *SharedSession) exchange(ctx context.Context, ticket ticket, request *frame.FromClient, response *frame.FromAgent) error {
+// exchange sends a request that has been admitted, and waits for its response. If it gives up, it takes over the ticket.
+func (s *SharedSession) exchange(ctx context.Context, ticket *ticket, request *frame.FromClient, response *frame.FromAgent) error {
 	unsent, unanswered := outcomesOf(request)
-
 	c := callPool.Get().(*call)
-	c.ticket = ticket
 	if !s.register(c, request) {
 		return s.endFault(unsent)
 	}
@@ -76,6 +83,7 @@ func (s *SharedSession) exchange(ctx context.Context, ticket ticket, request *fr
 		select {
 		case isAnswered = <-c.done:
 		case <-time.After(s.client.Grace):
+			s.abandon(request.Ref, ticket)
 			return s.client.unreachable(ctx, ctx.Err(), unanswered)
 		}
 	}
@@ -89,6 +97,16 @@ func (s *SharedSession) exchange(ctx context.Context, ticket ticket, request *fr
 		return s.endFault(unsent)
 	}
 	return s.endFault(unanswered)
+}
+
+// abandon moves t to the call with that ref, unless its response has just arrived.
+func (s *SharedSession) abandon(ref frame.Ref, t *ticket) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	number, _ := ref.Number()
+	if c := s.calls[number]; c != nil {
+		c.abandoned, *t = *t, ticket{}
+	}
 }
 
 // register assigns a ref to request. It reports false if the session has ended.
@@ -111,13 +129,13 @@ func (s *SharedSession) admit(ctx context.Context, request *frame.FromClient) (t
 		f.Outcome = unsent
 		return ticket{}, s.client.reword(f)
 	}
-	w, key, size := s.window, destinationKey{request.Type, request.Node + request.Map.Name}, len(request.Body)+frame.Overhead
+	w, key, size := s.window, destinationKey{kind: request.Type, name: request.Node + request.Map.Name}, len(request.Body)+frame.Overhead
 	if request.Job.Wait {
 		w = s.waits
 	}
 	topic := request.Topic
 	if request.Owner != "" { // the members of a group can be slow independently
-		topic += "\n" + request.Owner
+		key.byOwner, topic = true, topic+"\n"+request.Owner
 	}
 	if t, ok := w.tryAcquire(key, topic, size); ok {
 		return t, nil

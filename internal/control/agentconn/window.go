@@ -29,7 +29,10 @@ func (l *load) add(calls, bytes int) {
 }
 
 // destinationKey identifies a type of frame and its node, group or map.
-type destinationKey struct{ kind, name string }
+type destinationKey struct {
+	kind, name string
+	byOwner    bool // there is a lane for each owner key, so almost every call may be the first of its lane
+}
 
 // destination exists while it has lanes.
 type destination struct {
@@ -107,16 +110,19 @@ func (w *window) acquire(ctx context.Context, ended <-chan struct{}, key destina
 	return ticket{}, false
 }
 
-// release returns the ticket's capacity, and admits the waiting calls that now fit.
-func (t ticket) release() {
+// release returns the ticket's capacity, and admits the waiting calls that now fit. It ignores the zero ticket.
+func (t *ticket) release() {
 	w := t.window
+	if w == nil {
+		return
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.chargeLocked(t.lane, -1, -t.size)
 	w.pruneLocked(t.lane)
 	for d := range w.blocked { // the random order of maps serves the lanes evenly
 		for l := range d.blocked {
-			if !w.fitsLocked(d.held, load{}, 0) {
+			if !w.fitsLocked(d, load{}, 0) {
 				break // no lane of this destination can fit
 			}
 			w.wakeLaneLocked(l)
@@ -127,18 +133,18 @@ func (t ticket) release() {
 	}
 }
 
-func (w *window) fitsLocked(destination, lane load, size int) bool {
+func (w *window) fitsLocked(d *destination, lane load, size int) bool {
 	const callsPerFreeCall = 3
-	share := load{(destination.calls + lane.calls) / 2, (destination.bytes + lane.bytes) / 2}
-	if lane.calls == 0 {
-		share = load{destination.calls / 8, destination.bytes / 8}
+	share := load{(d.held.calls + lane.calls) / 2, (d.held.bytes + lane.bytes) / 2}
+	if lane.calls == 0 && !d.key.byOwner {
+		share = load{d.held.calls / 8, d.held.bytes / 8}
 	}
 	return share.calls < callsPerFreeCall*w.free.calls && share.bytes+size <= w.free.bytes
 }
 
 // admitLocked charges l for a new call if the call fits and would not overtake another.
 func (w *window) admitLocked(l *lane, size int) bool {
-	if l.waiters.Len() > 0 || !w.fitsLocked(l.destination.held, l.held, size) {
+	if l.waiters.Len() > 0 || !w.fitsLocked(l.destination, l.held, size) {
 		return false
 	}
 	w.chargeLocked(l, 1, size)
@@ -149,7 +155,7 @@ func (w *window) wakeLaneLocked(l *lane) {
 	d := l.destination
 	for l.waiters.Len() > 0 {
 		first := l.waiters.Front().Value.(*waiter)
-		if !w.fitsLocked(d.held, l.held, first.size) {
+		if !w.fitsLocked(d, l.held, first.size) {
 			return
 		}
 		l.waiters.Remove(l.waiters.Front())

@@ -42,6 +42,17 @@ func TestSlowLanesLeaveRoomForOthers(t *testing.T) {
 	}
 }
 
+func TestManyOwnerKeysLeaveRoomForOthers(t *testing.T) {
+	const size = 1<<20 + 128
+	w := newWindow(testCapacity)
+	for owner := range 2000 {
+		w.tryAcquire(destinationKey{name: "@g", byOwner: true}, strconv.Itoa(owner), size)
+	}
+	if first, second := fill(w, "slow", "t", size), fill(w, "other", "t", size); first < 2 || second == 0 {
+		t.Errorf("two other nodes have room for %d and %d large calls", first, second)
+	}
+}
+
 // Callers with random lanes, sizes and deadlines never exceed the capacity, all get their turn, and leave nothing behind.
 func TestWindowInvariants(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
