@@ -138,6 +138,7 @@ func TestOptionalInterfacesAreResolvedInDeps(t *testing.T) {
 			"cluster.closer":              stored,
 			"wiring.JobSlot":              stored,
 			"wiring.Reasoner":             "differs from one error to the next",
+			"agent.joinedError":           "differs from one error to the next",
 			"share.Differ":                "resolved once, by the constructor of a shared state",
 			"identity.publicKey":          "package crypto declares public keys as any",
 			"friend.anyField":             "implements friend.As",
@@ -171,8 +172,9 @@ func TestOptionalInterfacesHaveCompileTimeAssertions(t *testing.T) {
 		},
 		advice: "name the interface, and add var _ INTERFACE = ... to each implementation",
 		exceptions: map[string]string{
-			"cluster.closer": "the function that stores the value takes this type",
-			"wiring.JobSlot": "the function that stores the value takes this type",
+			"agent.joinedError": "package errors implements it",
+			"cluster.closer":    "the function that stores the value takes this type",
+			"wiring.JobSlot":    "the function that stores the value takes this type",
 		},
 		examples: []string{`type leafy interface{ IsLeaf() bool }; func f() { _ = dir.(leafy) }`},
 	}.enforce(t)

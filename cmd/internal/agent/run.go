@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
-	"github.com/parley-mesh/parley/pubsub"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // Defaults of Config.Grace.
@@ -190,22 +190,31 @@ func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 	if cut.Lost {
 		return err
 	}
-	a.log.Warn("the shutdown interrupted unfinished work", "err", describeUnfinished(err))
-	a.log.Debug("the complete error of the shutdown", "err", err)
+	a.log.Warn("the shutdown interrupted unfinished work", "err", describeUnfinished(cut.Err))
 	return nil
 }
 
-// describeUnfinished lists the work that a shutdown has interrupted, in terms of the agent's flag instead of Go's context.
+// joinedError is the result of errors.Join.
+type joinedError interface{ Unwrap() []error }
+
+// describeUnfinished returns the text of a shutdown's joined errors. It reports the mailbox's timeout in terms of the
+// agent's flag instead of Go's context, and every other error as it is.
 func describeUnfinished(err error) string {
-	mail, ok := errors.AsType[*wiring.UnfinishedError](err)
-	if !ok || mail.Cause != context.DeadlineExceeded {
+	unfinished, ok := errors.AsType[*wiring.UnfinishedError](err)
+	if !ok || unfinished.Cause != context.DeadlineExceeded {
 		return err.Error()
 	}
-	text := "--grace expired with " + mail.Work
-	if topics, ok := errors.AsType[*pubsub.DrainError](err); ok {
-		text += "; " + topics.Error()
+	switch err := err.(type) {
+	case *unicast.ShutdownError:
+		return "--grace expired with " + unfinished.Work
+	case joinedError:
+		var parts []string
+		for _, part := range err.Unwrap() {
+			parts = append(parts, describeUnfinished(part))
+		}
+		return strings.Join(parts, "\n")
 	}
-	return text
+	return err.Error()
 }
 
 // awaitReaders gives clients the rest of the grace to read the published messages that are queued for them.
