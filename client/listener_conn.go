@@ -214,12 +214,13 @@ func (c *connection) cancel(seq uint64, reason string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	matches := func(t *task) bool { return t.conn == c && t.seq == seq }
-	if i := slices.IndexFunc(c.running, matches); i >= 0 {
-		// The agent's timer fires just before the context's own. The handler should still see context.DeadlineExceeded.
-		if t := c.running[i]; t.deadline.IsZero() || time.Until(t.deadline) > grace {
-			t.cancel(errors.New(reason))
-		}
-	} else if slices.ContainsFunc(c.queue, matches) {
+	running, queued := slices.IndexFunc(c.running, matches), slices.IndexFunc(c.queue, matches)
+	switch {
+	case running >= 0:
+		c.running[running].stop(errors.New(reason))
+	case queued >= 0 && len(c.running) < c.opts.Slots: // it is about to start
+		c.queue[queued].earlyStop = errors.New(reason)
+	case queued >= 0:
 		c.dequeueLocked(matches)
 		c.answer(seq, api.Answer{Verdict: api.NotNow, Err: "it was canceled before its handler started"})
 	}

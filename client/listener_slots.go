@@ -58,6 +58,8 @@ type task struct {
 	deadline   time.Time // of the handler's context; zero if it has none
 	timeoutAt  time.Time // when the HandlerTimeout expires; zero for a subscription
 
+	earlyStop error // why the agent has canceled the message before its handler started
+
 	// Set when the handler starts.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
@@ -73,6 +75,14 @@ func (t *task) isMessage() bool { return t.kind == messageTask }
 func (t *task) isAwaited() bool {
 	kind := t.message.Kind
 	return kind == api.KindSend || kind == api.KindRequest || kind == api.KindOutbox
+}
+
+// stop cancels the handler at the agent's request. The agent's timers fire just before the context's own, and the handler
+// should then still see context.DeadlineExceeded.
+func (t *task) stop(cause error) {
+	if t.deadline.IsZero() || time.Until(t.deadline) > grace {
+		t.cancel(cause)
+	}
 }
 
 // answer responds to the agent, if it expects that.
@@ -158,6 +168,9 @@ func (l *Listener) take(isNewWorker bool) *task {
 		l.isReportingGap = true
 	case messageTask:
 		t.ctx, t.cancel = newHandlerContext(t.deadline)
+		if t.earlyStop != nil {
+			t.stop(t.earlyStop)
+		}
 		t.index, l.running = len(l.running), append(l.running, t)
 		l.jobs.begin(t)
 		l.watchLocked(t.timeoutAt)
