@@ -3,6 +3,7 @@ package client_test
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -133,6 +134,21 @@ func TestCallWaitsWhileTheAgentIsShortOfMemory(t *testing.T) {
 	c := fakeAgent(t, fakeSession{nodeA, []string{full, full, handled, busy + "}", handled}})
 	check(c.Send(t.Context(), "b", "t", nil))
 	wantError(t, c.Send(t.Context(), "b", "t", nil), client.ErrNotDelivered, client.ErrBusy) // the receiver's rejection is final
+}
+
+func TestOverdueMessageIsCanceled(t *testing.T) {
+	t.Parallel()
+	const silence = ""
+	members := `{"type":"result","ref":%s}`
+	canceled := `{"type":"fault","ref":%s,"error":{"code":"canceled","outcome":"NOT DELIVERED","message":"canceled"}}`
+	c := fakeAgent(t, fakeSession{nodeA, []string{members, silence, canceled, members}})
+	must(c.Members(t.Context()))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	if err := c.Send(ctx, "b", "t", nil); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("got %v, want a timeout", err)
+	}
+	must(c.Members(t.Context())) // it fails unless a cancel has consumed the scripted fault
 }
 
 func TestAgentThatIsTooOldIsRefused(t *testing.T) {

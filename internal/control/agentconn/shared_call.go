@@ -77,7 +77,9 @@ func (s *SharedSession) exchange(ctx context.Context, ticket *ticket, request *f
 	select {
 	case isAnswered = <-c.done:
 	case <-ctx.Done():
-		if ctx.Err() == context.Canceled { // the agent enforces the deadline itself
+		// The agent's timeout starts when it reads the frame, which can be late in a burst. A cancel still gets the
+		// message's exact outcome in time.
+		if ctx.Err() == context.Canceled || request.IsMessage() {
 			s.conn.send(&frame.FromClient{Type: frame.TypeCancel, Ref: request.Ref})
 		}
 		select {
