@@ -2,7 +2,6 @@ package client
 
 import (
 	"cmp"
-	"container/list"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -62,7 +61,7 @@ func (c *Client) startListener(ctx context.Context, l *Listener, pattern string,
 	}
 	l.client, l.log = c, c.log.With("pattern", pattern)
 	l.idPrefix = rand.Text()[:8] + "-"
-	l.jobs = storedJobs{secret: rand.Text(), running: make(map[string]*task), answers: make(map[string]*list.Element)}
+	l.jobs = newStoredJobs()
 	l.draining, l.drain = context.WithCancel(context.Background())
 	l.aborting, l.requestAbort = context.WithCancel(context.Background())
 	l.attached, l.detached, l.done = make(chan struct{}), make(chan struct{}), make(chan struct{})

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"container/list"
 	"context"
+	"crypto/rand"
 	"errors"
 	"slices"
 	"time"
@@ -39,6 +40,10 @@ type storedJobs struct {
 type jobAnswer struct {
 	id string
 	api.Answer
+}
+
+func newStoredJobs() storedJobs {
+	return storedJobs{secret: rand.Text(), running: make(map[string]*task), answers: make(map[string]*list.Element)}
 }
 
 func (j *storedJobs) begin(t *task) {

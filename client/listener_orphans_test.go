@@ -1,0 +1,58 @@
+package client
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+// The agent may have given the job to another worker, and then never delivers it again. Simulated time covers the wait.
+func TestOrphanIsCanceledUnlessItIsDeliveredAgain(t *testing.T) {
+	job := func() *task { return &task{message: Message{Kind: api.KindOutbox, ID: "@g/1"}} }
+	send := func() *task { return &task{message: Message{Kind: api.KindSend}} }
+	for name, test := range map[string]struct {
+		slots      int
+		arrivals   []*task // after the reconnect
+		isCanceled bool
+	}{
+		"no redelivery":                   {1, nil, true},
+		"redelivery":                      {1, []*task{job()}, false},
+		"a message blocks the redelivery": {1, []*task{send()}, false},
+		"messages wait for another slot":  {2, []*task{send(), send()}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l := &Listener{log: slog.New(slog.DiscardHandler), opts: api.ListenOptions{Slots: test.slots}, jobs: newStoredJobs()}
+				l.handler = func(ctx context.Context, _ Message) ([]byte, error) {
+					select {
+					case <-ctx.Done():
+					case <-t.Context().Done():
+					}
+					return nil, context.Canceled
+				}
+				c, orphan := &connection{Listener: l, ctx: t.Context()}, job()
+				c.enqueue(orphan)
+				synctest.Wait()
+				for _, arrival := range test.arrivals {
+					arrival.conn = c
+					c.enqueue(arrival)
+				}
+				go c.awaitOrphans()
+
+				time.Sleep(orphanTime)
+				synctest.Wait()
+				if orphan.ctx.Err() != nil {
+					t.Fatalf("the job was canceled within %v", orphanTime)
+				}
+				time.Sleep(2 * time.Second)
+				if cause := context.Cause(orphan.ctx); (cause != nil) != test.isCanceled {
+					t.Errorf("the job's context has the cause %v, want canceled=%v", cause, test.isCanceled)
+				}
+			})
+		})
+	}
+}
