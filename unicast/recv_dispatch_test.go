@@ -1,0 +1,30 @@
+package unicast
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+)
+
+// lateTimer is a context with a deadline whose timer never fires.
+type lateTimer struct {
+	context.Context
+	deadline time.Time
+}
+
+func (c lateTimer) Deadline() (time.Time, bool) { return c.deadline, true }
+
+// A handler in another process can notice the sender's deadline before the timer of the local context has fired.
+func TestHandlerTimeoutCountsFromTheDeadline(t *testing.T) {
+	for remaining, want := range map[time.Duration]codec.Status{
+		0:         codec.StatusTimeout,
+		time.Hour: codec.StatusHandlerError, // a deadline of the handler's own has expired
+	} {
+		ctx := lateTimer{t.Context(), time.Now().Add(remaining)}
+		if got := statusOf(ctx, new(codec.Envelope), context.DeadlineExceeded); got != want {
+			t.Errorf("%v before the deadline: got %v, want %v", remaining, got, want)
+		}
+	}
+}
