@@ -81,6 +81,7 @@ func TestContextCommands(t *testing.T) {
 		{"context add prod -a node2 --force", 0, "saved"},
 		{"context show prod", 0, "node2"},
 		{"context add x", 1, "exactly one of"},
+		{"context add x --socket https://agent.example", 1, "only a local agent"},
 		{"context add x -a node1 --cluster c", 1, "only with --join"},
 		{"context add x --join a --identity nowhere", 8, "parley ca issue"},
 		{"context add x --join a --profile fast", 1, "lan, wan or local"},

@@ -15,6 +15,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/suggest"
 )
 
@@ -77,6 +78,9 @@ func (s Context) Keys() []ContextKey {
 func (s *Context) Resolve(dir string) (err error) {
 	if !s.profileFrom.Given() {
 		s.Profile = "" // the default is not saved
+	}
+	if err := socket.CheckNotURL(s.Socket); err != nil {
+		return err
 	}
 	for _, path := range []*string{&s.Socket, &s.Identity, &s.KeyFile} {
 		if *path == "" || filepath.IsAbs(*path) {

@@ -164,7 +164,7 @@ func Agents() (found []Found, err error) {
 // else that of the only agent. Agents in Dir take precedence. Every error is a *Fault.
 func Choose(path, agent string) (string, error) {
 	if path != "" {
-		if err := cmp.Or(checkNotURL(path), checkLength(path)); err != nil {
+		if err := cmp.Or(CheckNotURL(path), checkLength(path)); err != nil {
 			return "", err
 		}
 		return path, nil

@@ -17,7 +17,7 @@ func CheckPath(path string) error {
 
 // absolutePath returns the path at which an agent creates the socket that the user has specified.
 func absolutePath(path string) (string, error) {
-	if err := checkNotURL(path); err != nil {
+	if err := CheckNotURL(path); err != nil {
 		return "", err
 	}
 	path, err := filepath.Abs(path)
@@ -27,9 +27,9 @@ func absolutePath(path string) (string, error) {
 	return path, checkLength(path)
 }
 
-// checkNotURL rejects a URL, which the kernel would treat as a relative path. The error omits the rest of a network
+// CheckNotURL rejects a URL, which the kernel would treat as a relative path. The error omits the rest of a network
 // URL, because that may contain a token.
-func checkNotURL(path string) error {
+func CheckNotURL(path string) error {
 	scheme, rest, isURL := strings.Cut(path, "://")
 	if !isURL {
 		return nil
