@@ -218,10 +218,10 @@ func (c *connection) cancel(seq uint64, reason string) {
 	switch {
 	case running >= 0:
 		c.running[running].stop(errors.New(reason))
-	case queued >= 0 && len(c.running) < c.opts.Slots: // it is about to start
+	case queued >= 0 && len(c.running)+queued < c.opts.Slots && !c.isReportingGap: // it is about to start
 		c.queue[queued].earlyStop = errors.New(reason)
 	case queued >= 0:
+		c.queue[queued].answer(api.Answer{Verdict: api.NotNow, Err: "it was canceled before its handler started"})
 		c.dequeueLocked(matches)
-		c.answer(seq, api.Answer{Verdict: api.NotNow, Err: "it was canceled before its handler started"})
 	}
 }

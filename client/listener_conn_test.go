@@ -56,3 +56,20 @@ func TestOrphanIsCanceledUnlessItIsDeliveredAgain(t *testing.T) {
 		})
 	}
 }
+
+func TestCanceledMessageDoesNotWaitForOnLagged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &Listener{log: slog.New(slog.DiscardHandler), opts: api.ListenOptions{Slots: 2}}
+		l.onLagged = func(int) { time.Sleep(time.Minute) }
+		l.handler = func(context.Context, Message) ([]byte, error) {
+			t.Error("the handler ran after its sender had given up")
+			return nil, nil
+		}
+		c := &connection{Listener: l}
+		c.lagged(1)
+		synctest.Wait()
+		c.enqueue(&task{conn: c, message: Message{Kind: api.KindSend}})
+		c.cancel(0, "timeout")
+		time.Sleep(2 * time.Minute)
+	})
+}
