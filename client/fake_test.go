@@ -145,10 +145,35 @@ func TestOverdueMessageIsCanceled(t *testing.T) {
 	must(c.Members(t.Context()))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
-	if err := c.Send(ctx, "b", "t", nil); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("got %v, want a timeout", err)
+	err := c.Send(ctx, "b", "t", nil)
+	missedGrace := errors.Is(err, client.ErrNoAgent) // possible on a busy machine
+	if !errors.Is(err, context.DeadlineExceeded) || !missedGrace && !strings.Contains(err.Error(), "send to b failed (NOT DELIVERED)") {
+		t.Errorf("got %v, want a timeout that names the node", err)
 	}
 	must(c.Members(t.Context())) // it fails unless a cancel has consumed the scripted fault
+}
+
+// The agent would respond to a cancel with errors that match neither of the context's errors.
+func TestOverdueMessageWithoutOneReceiverIsNotCanceled(t *testing.T) {
+	t.Parallel()
+	for name, call := range map[string]func(context.Context, *client.Client) error{
+		"wait": func(ctx context.Context, c *client.Client) error { return c.Send(ctx, "@g", "t", nil, client.Wait()) },
+		"broadcast": func(ctx context.Context, c *client.Client) error {
+			_, err := c.Broadcast(ctx, "t", nil)
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			const silence, members = "", `{"type":"result","ref":%s}`
+			c := fakeAgent(t, fakeSession{nodeA, []string{members, silence, members}})
+			must(c.Members(t.Context()))
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			wantError(t, call(ctx, c), client.ErrUnknownOutcome, context.DeadlineExceeded)
+			must(c.Members(t.Context())) // it fails if a cancel has consumed its scripted result
+		})
+	}
 }
 
 func TestAgentThatIsTooOldIsRefused(t *testing.T) {

@@ -24,6 +24,9 @@ func (s *SharedSession) Deliver(ctx context.Context, d *api.Delivery) (api.Resul
 	}
 	r := resultIn(&response)
 	if f := response.Error; f != nil && f.Receipt == nil && f.Published == nil {
+		if f.Code == api.CodeCanceled && ctx.Err() == context.DeadlineExceeded { // see cancelsAtDeadline
+			return r, s.timedOut(&request, f.Outcome, "it timed out")
+		}
 		f.Output, r.Reply = r.Reply, nil
 		return r, FaultIn(&response)
 	}

@@ -77,9 +77,7 @@ func (s *SharedSession) exchange(ctx context.Context, ticket *ticket, request *f
 	select {
 	case isAnswered = <-c.done:
 	case <-ctx.Done():
-		// The agent's timeout starts when it reads the frame, which can be late in a burst. A cancel still gets the
-		// message's exact outcome in time.
-		if ctx.Err() == context.Canceled || request.IsMessage() {
+		if ctx.Err() == context.Canceled || cancelsAtDeadline(request) {
 			s.conn.send(&frame.FromClient{Type: frame.TypeCancel, Ref: request.Ref})
 		}
 		select {
@@ -99,6 +97,13 @@ func (s *SharedSession) exchange(ctx context.Context, ticket *ticket, request *f
 		return s.endFault(unsent)
 	}
 	return s.endFault(unanswered)
+}
+
+// cancelsAtDeadline reports whether request is canceled if it is overdue. The agent's timeout starts when it reads the
+// frame, which can be late in a burst, and a cancel still gets the exact outcome in time. This excludes messages that wait
+// for a receiver or have several, because the agent's response to their cancel cannot be converted to a timeout.
+func cancelsAtDeadline(request *frame.FromClient) bool {
+	return request.IsMessage() && request.Node != "" && !request.Wait
 }
 
 // abandon moves t to the call with that ref, unless its response has just arrived.
@@ -131,21 +136,17 @@ func (s *SharedSession) admit(ctx context.Context, request *frame.FromClient) (t
 		f.Outcome = unsent
 		return ticket{}, s.client.reword(f)
 	}
-	w, key, size := s.window, destinationKey{kind: request.Type, name: request.Node + request.Map.Name}, len(request.Body)+frame.Overhead
+	w, to, size := s.window, routeOf(request), len(request.Body)+frame.Overhead
 	if request.Job.Wait {
 		w = s.waits
 	}
-	topic := request.Topic
-	if request.Owner != "" { // the members of a group can be slow independently
-		key.byOwner, topic = true, topic+"\n"+request.Owner
-	}
-	if t, ok := w.tryAcquire(key, topic, size); ok {
+	if t, ok := w.tryAcquire(to, size); ok {
 		return t, nil
 	}
 
 	queueing, cancel := await.Share(ctx, queueShare)
 	defer cancel()
-	t, ok := w.acquire(queueing, s.ended, key, topic, size)
+	t, ok := w.acquire(queueing, s.ended, to, size)
 	switch {
 	case ok:
 		return t, nil
@@ -154,9 +155,22 @@ func (s *SharedSession) admit(ctx context.Context, request *frame.FromClient) (t
 	case ctx.Err() == context.Canceled:
 		return t, s.client.unreachable(ctx, ctx.Err(), unsent)
 	}
-	reason := fmt.Sprintf("%s failed%s: it timed out while it waited behind earlier calls of this client", describe(request), inParens(unsent))
+	return t, s.timedOut(request, unsent, "it timed out while it waited behind earlier calls of this client")
+}
+
+// timedOut returns the fault for a request whose deadline the client has enforced.
+func (s *SharedSession) timedOut(request *frame.FromClient, outcome, why string) error {
+	reason := fmt.Sprintf("%s failed%s: %s", describe(request), inParens(outcome), why)
 	advice := api.Advise("make fewer concurrent calls, or use a longer %s", api.OptionTimeout)
-	return t, s.client.reword(api.Explain(api.CodeTimeout, unsent, reason, advice, nil))
+	return s.client.reword(api.Explain(api.CodeTimeout, outcome, reason, advice, nil))
+}
+
+func routeOf(request *frame.FromClient) route {
+	to := route{destinationKey{request.Type, request.Node + request.Map.Name}, laneKey{request.Type, request.Topic}}
+	if request.IsMessage() && request.Node != "" && request.Type != api.KindOutbox {
+		to.destination.kind = "" // a slow node delays all of these kinds, so they have one share
+	}
+	return to
 }
 
 func describe(request *frame.FromClient) string {

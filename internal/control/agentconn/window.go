@@ -4,6 +4,9 @@ import (
 	"container/list"
 	"context"
 	"sync"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 // window limits the calls that a session has in flight, by count and by bytes. Further calls wait in order of arrival
@@ -13,6 +16,7 @@ import (
 // the free capacity. That share is the average of what the call's lane and its whole destination hold. One lane can thus
 // use three quarters of the calls and half of the bytes. The first call of a lane counts only an eighth of its
 // destination, so that it passes several slow topics, as the call of a handler must pass the calls that wait for it.
+// Later calls need room for the largest call whatever their size, so that small calls cannot starve a large one.
 type window struct {
 	mu           sync.Mutex
 	free         load
@@ -28,24 +32,41 @@ func (l *load) add(calls, bytes int) {
 	l.bytes += bytes
 }
 
-// destinationKey identifies a type of frame and its node, group or map.
-type destinationKey struct {
-	kind, name string
-	byOwner    bool // there is a lane for each owner key, so almost every call may be the first of its lane
+const (
+	largestCall = api.MaxMessage + frame.Overhead
+
+	// maxLanes limits the lanes of a destination, apart from one that all further topics share. Otherwise a program
+	// with a topic for each message would make every call the first of its lane.
+	maxLanes = 8
+
+	// maxProbes is the number of blocked destinations at which a release stops looking for calls that fit.
+	maxProbes = 64
+)
+
+// route selects the lane of a call.
+type route struct {
+	destination destinationKey
+	lane        laneKey
 }
+
+// destinationKey identifies a node, group or map. The kind separates calls that do not depend on the same receiver.
+type destinationKey struct{ kind, name string }
+
+// laneKey identifies a type of frame and its topic. The zero value is the shared lane.
+type laneKey struct{ kind, topic string }
 
 // destination exists while it has lanes.
 type destination struct {
 	key     destinationKey
 	held    load
-	lanes   map[string]*lane // by topic
+	lanes   map[laneKey]*lane
 	blocked map[*lane]struct{}
 }
 
 // lane holds the calls for one topic of a destination. It exists while it has calls that are in flight or waiting.
 type lane struct {
 	destination *destination
-	topic       string
+	key         laneKey
 	held        load
 	waiters     list.List // of *waiter
 }
@@ -67,20 +88,20 @@ type ticket struct {
 }
 
 // tryAcquire admits a call of size bytes if it does not have to wait.
-func (w *window) tryAcquire(key destinationKey, topic string, size int) (ticket, bool) {
+func (w *window) tryAcquire(to route, size int) (ticket, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	l := w.laneLocked(key, topic)
+	l := w.laneLocked(to)
 	ok := w.admitLocked(l, size)
 	w.pruneLocked(l)
 	return ticket{w, l, size}, ok
 }
 
 // acquire waits until a call of size bytes is admitted. It reports false if ctx is done or ended is closed first.
-func (w *window) acquire(ctx context.Context, ended <-chan struct{}, key destinationKey, topic string, size int) (ticket, bool) {
+func (w *window) acquire(ctx context.Context, ended <-chan struct{}, to route, size int) (ticket, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	l := w.laneLocked(key, topic)
+	l := w.laneLocked(to)
 	if w.admitLocked(l, size) {
 		return ticket{w, l, size}, true
 	}
@@ -120,31 +141,33 @@ func (t *ticket) release() {
 	defer w.mu.Unlock()
 	w.chargeLocked(t.lane, -1, -t.size)
 	w.pruneLocked(t.lane)
+	probes := 0
 	for d := range w.blocked { // the random order of maps serves the lanes evenly
 		for l := range d.blocked {
-			if !w.fitsLocked(d, load{}, 0) {
-				break // no lane of this destination can fit
-			}
 			w.wakeLaneLocked(l)
 		}
-		if w.free.calls == 0 {
+		if len(d.blocked) > 0 {
+			probes++
+		}
+		if w.free.calls == 0 || probes == maxProbes {
 			return
 		}
 	}
 }
 
-func (w *window) fitsLocked(d *destination, lane load, size int) bool {
+func (w *window) fitsLocked(l *lane, size int) bool {
 	const callsPerFreeCall = 3
-	share := load{(d.held.calls + lane.calls) / 2, (d.held.bytes + lane.bytes) / 2}
-	if lane.calls == 0 && !d.key.byOwner {
-		share = load{d.held.calls / 8, d.held.bytes / 8}
+	all := l.destination.held
+	share := load{all.calls / 8, all.bytes / 8}
+	if l.held.calls > 0 {
+		share, size = load{(all.calls + l.held.calls) / 2, (all.bytes + l.held.bytes) / 2}, largestCall
 	}
 	return share.calls < callsPerFreeCall*w.free.calls && share.bytes+size <= w.free.bytes
 }
 
 // admitLocked charges l for a new call if the call fits and would not overtake another.
 func (w *window) admitLocked(l *lane, size int) bool {
-	if l.waiters.Len() > 0 || !w.fitsLocked(l.destination, l.held, size) {
+	if l.waiters.Len() > 0 || !w.fitsLocked(l, size) {
 		return false
 	}
 	w.chargeLocked(l, 1, size)
@@ -155,7 +178,7 @@ func (w *window) wakeLaneLocked(l *lane) {
 	d := l.destination
 	for l.waiters.Len() > 0 {
 		first := l.waiters.Front().Value.(*waiter)
-		if !w.fitsLocked(d, l.held, first.size) {
+		if !w.fitsLocked(l, first.size) {
 			return
 		}
 		l.waiters.Remove(l.waiters.Front())
@@ -174,16 +197,20 @@ func (w *window) chargeLocked(l *lane, calls, bytes int) {
 	l.destination.held.add(calls, bytes)
 }
 
-func (w *window) laneLocked(key destinationKey, topic string) *lane {
-	d := w.destinations[key]
+func (w *window) laneLocked(to route) *lane {
+	d := w.destinations[to.destination]
 	if d == nil {
-		d = &destination{key: key, lanes: make(map[string]*lane)}
-		w.destinations[key] = d
+		d = &destination{key: to.destination, lanes: make(map[laneKey]*lane)}
+		w.destinations[d.key] = d
 	}
-	l := d.lanes[topic]
+	key := to.lane
+	if len(d.lanes) >= maxLanes && d.lanes[key] == nil {
+		key = laneKey{}
+	}
+	l := d.lanes[key]
 	if l == nil {
-		l = &lane{destination: d, topic: topic}
-		d.lanes[topic] = l
+		l = &lane{destination: d, key: key}
+		d.lanes[key] = l
 	}
 	return l
 }
@@ -194,7 +221,7 @@ func (w *window) pruneLocked(l *lane) {
 		return
 	}
 	d := l.destination
-	delete(d.lanes, l.topic)
+	delete(d.lanes, l.key)
 	if len(d.lanes) == 0 {
 		delete(w.destinations, d.key)
 	}

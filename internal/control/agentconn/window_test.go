@@ -9,14 +9,21 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 var testCapacity = load{calls: 1024, bytes: 16 << 20}
 
+func sendTo(node, topic string) route {
+	return routeOf(&frame.FromClient{Type: api.KindSend, SendOptions: api.SendOptions{Node: node, Topic: topic}})
+}
+
 // fill acquires calls of one size until the next would have to wait, and returns their number.
 func fill(w *window, node, topic string, size int) (n int) {
 	for ; ; n++ {
-		if _, ok := w.tryAcquire(destinationKey{name: node}, topic, size); !ok {
+		if _, ok := w.tryAcquire(sendTo(node, topic), size); !ok {
 			return n
 		}
 	}
@@ -42,14 +49,51 @@ func TestSlowLanesLeaveRoomForOthers(t *testing.T) {
 	}
 }
 
-func TestManyOwnerKeysLeaveRoomForOthers(t *testing.T) {
-	const size = 1<<20 + 128
+func TestSlowNodeWithManyTopicsLeavesRoomForOthers(t *testing.T) {
 	w := newWindow(testCapacity)
-	for owner := range 2000 {
-		w.tryAcquire(destinationKey{name: "@g", byOwner: true}, strconv.Itoa(owner), size)
+	for _, kind := range []string{api.KindSend, api.KindRequest, api.KindPush} {
+		for topic := range 2000 {
+			request := frame.FromClient{Type: kind, SendOptions: api.SendOptions{Node: "slow", Topic: strconv.Itoa(topic)}}
+			w.tryAcquire(routeOf(&request), largestCall)
+		}
 	}
-	if first, second := fill(w, "slow", "t", size), fill(w, "other", "t", size); first < 2 || second == 0 {
+	if first, second := fill(w, "a", "t", largestCall), fill(w, "b", "t", largestCall); first < 2 || second == 0 {
 		t.Errorf("two other nodes have room for %d and %d large calls", first, second)
+	}
+}
+
+func TestSmallCallsDoNotStarveALargeOne(t *testing.T) {
+	for name, to := range map[string]func(caller string) route{
+		"one lane":     func(string) route { return sendTo("a", "t") },
+		"many topics":  func(caller string) route { return sendTo("a", caller) },
+		"many targets": func(caller string) route { return sendTo(caller[:min(len(caller), 2)], "t") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWindow(testCapacity)
+				loading, stop := context.WithTimeout(t.Context(), time.Second)
+				defer stop()
+				var callers sync.WaitGroup
+				for caller := range 600 {
+					callers.Go(func() {
+						for loading.Err() == nil {
+							if ticket, ok := w.acquire(loading, nil, to(strconv.Itoa(100+caller)), 64<<10); ok {
+								time.Sleep(10*time.Millisecond + time.Duration(caller)*time.Microsecond)
+								ticket.release()
+							}
+						}
+					})
+				}
+				time.Sleep(100 * time.Millisecond)
+				ticket, ok := w.acquire(loading, nil, to("large"), largestCall)
+				if !ok {
+					t.Error("the large call was not admitted")
+				}
+				ticket.release()
+				stop()
+				callers.Wait()
+			})
+		})
 	}
 }
 
@@ -61,7 +105,7 @@ func TestWindowInvariants(t *testing.T) {
 		var callers sync.WaitGroup
 		random := rand.New(rand.NewPCG(1, 2))
 		for range 5000 {
-			key, topic := destinationKey{name: strconv.Itoa(random.IntN(8))}, strconv.Itoa(random.IntN(3))
+			to := sendTo(strconv.Itoa(random.IntN(1+random.IntN(4*maxProbes))), strconv.Itoa(random.IntN(2*maxLanes)))
 			size, duration := 1<<random.IntN(21), time.Duration(random.IntN(100))*time.Millisecond
 			givesUp := random.IntN(4) == 0
 			callers.Go(func() {
@@ -71,7 +115,7 @@ func TestWindowInvariants(t *testing.T) {
 					ctx, cancel = context.WithTimeout(ctx, duration)
 					defer cancel()
 				}
-				ticket, ok := w.acquire(ctx, nil, key, topic, size)
+				ticket, ok := w.acquire(ctx, nil, to, size)
 				if !ok {
 					return
 				}
