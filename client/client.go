@@ -51,8 +51,8 @@ type Config struct {
 // again after the agent restarts. An agent up to version 0.5 needs another connection for each message in flight.
 // Call [Client.Shutdown] or [Client.Close] to release it.
 //
-// At most 1,024 calls and 16 MiB of bodies are in flight, and further calls wait. One slow node or handler can use only a
-// part of that capacity, so it does not delay the calls to others. Concurrent calls can arrive in any order.
+// At most 1,024 calls and 16 MiB of bodies are in flight, and further calls wait. One slow node, group or topic can use only
+// a part of that capacity, so it does not block the calls to others. Concurrent calls can arrive in any order.
 type Client struct {
 	agent   *agentconn.Client
 	link    *agentconn.Link

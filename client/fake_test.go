@@ -162,6 +162,10 @@ func TestOverdueMessageWithoutOneReceiverIsNotCanceled(t *testing.T) {
 			_, err := c.Broadcast(ctx, "t", nil)
 			return err
 		},
+		"broadcast to a group": func(ctx context.Context, c *client.Client) error {
+			_, err := c.BroadcastTo(ctx, "@g", "t", nil)
+			return err
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

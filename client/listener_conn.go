@@ -218,7 +218,7 @@ func (c *connection) cancel(seq uint64, reason string) {
 	switch {
 	case running >= 0:
 		c.running[running].stop(errors.New(reason))
-	case queued >= 0 && len(c.running)+queued < c.opts.Slots && !c.isReportingGap: // it is about to start
+	case queued >= 0 && c.isAboutToStartLocked(queued):
 		c.queue[queued].earlyStop = errors.New(reason)
 	case queued >= 0:
 		c.queue[queued].answer(api.Answer{Verdict: api.NotNow, Err: "it was canceled before its handler started"})

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -58,18 +59,15 @@ func TestOrphanIsCanceledUnlessItIsDeliveredAgain(t *testing.T) {
 }
 
 func TestCanceledMessageDoesNotWaitForOnLagged(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		l := &Listener{log: slog.New(slog.DiscardHandler), opts: api.ListenOptions{Slots: 2}}
-		l.onLagged = func(int) { time.Sleep(time.Minute) }
-		l.handler = func(context.Context, Message) ([]byte, error) {
-			t.Error("the handler ran after its sender had given up")
-			return nil, nil
-		}
-		c := &connection{Listener: l}
-		c.lagged(1)
-		synctest.Wait()
+	for name, state := range map[string]func() slots{
+		"running": func() slots { return slots{isReportingGap: true} },
+		"queued":  func() slots { return slots{queue: []*task{{kind: gapTask}}, isWorkerStarting: true} },
+	} {
+		c := &connection{Listener: &Listener{opts: api.ListenOptions{Slots: 2}, slots: state()}}
 		c.enqueue(&task{conn: c, message: Message{Kind: api.KindSend}})
 		c.cancel(0, "timeout")
-		time.Sleep(2 * time.Minute)
-	})
+		if slices.ContainsFunc(c.queue, (*task).isMessage) {
+			t.Errorf("while the call of OnLagged is %s, a canceled message stays in the queue", name)
+		}
+	}
 }

@@ -120,6 +120,12 @@ func (l *Listener) dequeueLocked(remove func(*task) bool) {
 	l.changed.Notify()
 }
 
+// isAboutToStartLocked reports whether the task at that index of the queue waits for no handler and no call of onLagged.
+func (l *Listener) isAboutToStartLocked(index int) bool {
+	isGap := func(t *task) bool { return t.kind == gapTask }
+	return len(l.running)+index < l.opts.Slots && !l.isReportingGap && !slices.ContainsFunc(l.queue[:index], isGap)
+}
+
 func (l *Listener) startWorkerLocked() {
 	if len(l.queue) > 0 && l.workers < l.opts.Slots && !l.isWorkerStarting && !l.isReportingGap {
 		l.workers++

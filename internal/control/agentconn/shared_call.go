@@ -103,7 +103,7 @@ func (s *SharedSession) exchange(ctx context.Context, ticket *ticket, request *f
 // frame, which can be late in a burst, and a cancel still gets the exact outcome in time. This excludes messages that wait
 // for a receiver or have several, because the agent's response to their cancel cannot be converted to a timeout.
 func cancelsAtDeadline(request *frame.FromClient) bool {
-	return request.IsMessage() && request.Node != "" && !request.Wait
+	return request.IsMessage() && !request.Wait && request.Type != api.KindBroadcast && request.Type != api.KindPublish
 }
 
 // abandon moves t to the call with that ref, unless its response has just arrived.

@@ -16,7 +16,6 @@ import (
 // the free capacity. That share is the average of what the call's lane and its whole destination hold. One lane can thus
 // use three quarters of the calls and half of the bytes. The first call of a lane counts only an eighth of its
 // destination, so that it passes several slow topics, as the call of a handler must pass the calls that wait for it.
-// Later calls need room for the largest call whatever their size, so that small calls cannot starve a large one.
 type window struct {
 	mu           sync.Mutex
 	free         load
@@ -35,12 +34,17 @@ func (l *load) add(calls, bytes int) {
 const (
 	largestCall = api.MaxMessage + frame.Overhead
 
-	// maxLanes limits the lanes of a destination, apart from one that all further topics share. Otherwise a program
-	// with a topic for each message would make every call the first of its lane.
-	maxLanes = 8
+	// headroom is the multiple of its size that a call needs free, up to largestCall, unless it is the first of its lane.
+	// Calls that are large enough to fill the window's bytes thus leave room for the largest, and do not starve it.
+	headroom = 64
 
-	// maxProbes is the number of blocked destinations at which a release stops looking for calls that fit.
-	maxProbes = 64
+	// fewLanes is the number of lanes up to which a destination's first calls are preferred. A program with a topic for
+	// each message makes every call the first of its lane.
+	fewLanes = 8
+
+	// These bound the work of a release.
+	maxLanes  = 64 // of a destination, apart from one that all further topics share
+	maxProbes = 64 // lanes of other destinations that stay blocked
 )
 
 // route selects the lane of a call.
@@ -141,17 +145,22 @@ func (t *ticket) release() {
 	defer w.mu.Unlock()
 	w.chargeLocked(t.lane, -1, -t.size)
 	w.pruneLocked(t.lane)
-	probes := 0
-	for d := range w.blocked { // the random order of maps serves the lanes evenly
-		for l := range d.blocked {
-			w.wakeLaneLocked(l)
+	own, probes := t.lane.destination, 0
+	for d := range w.blocked { // the random order of maps serves the destinations and lanes evenly
+		if w.free.calls == 0 || probes >= maxProbes {
+			break
 		}
-		if len(d.blocked) > 0 {
-			probes++
-		}
-		if w.free.calls == 0 || probes == maxProbes {
-			return
-		}
+		w.wakeDestinationLocked(d)
+		probes += len(d.blocked)
+	}
+	if probes >= maxProbes { // it may have no other call whose release would wake it
+		w.wakeDestinationLocked(own)
+	}
+}
+
+func (w *window) wakeDestinationLocked(d *destination) {
+	for l := range d.blocked {
+		w.wakeLaneLocked(l)
 	}
 }
 
@@ -159,8 +168,9 @@ func (w *window) fitsLocked(l *lane, size int) bool {
 	const callsPerFreeCall = 3
 	all := l.destination.held
 	share := load{all.calls / 8, all.bytes / 8}
-	if l.held.calls > 0 {
-		share, size = load{(all.calls + l.held.calls) / 2, (all.bytes + l.held.bytes) / 2}, largestCall
+	if l.held.calls > 0 || len(l.destination.lanes) > fewLanes {
+		share = load{(all.calls + l.held.calls) / 2, (all.bytes + l.held.bytes) / 2}
+		size = min(headroom*size, largestCall)
 	}
 	return share.calls < callsPerFreeCall*w.free.calls && share.bytes+size <= w.free.bytes
 }

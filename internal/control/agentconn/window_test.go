@@ -62,6 +62,62 @@ func TestSlowNodeWithManyTopicsLeavesRoomForOthers(t *testing.T) {
 	}
 }
 
+func TestSmallCallsUseWhatLargeOnesLeave(t *testing.T) {
+	w := newWindow(testCapacity)
+	for node := range 20 {
+		fill(w, strconv.Itoa(node), "t", largestCall)
+	}
+	if n := fill(w, "other", "t", 256); n < 500 {
+		t.Errorf("another node has room for only %d small calls", n)
+	}
+}
+
+// queue starts callers that never release their calls, and returns when each is admitted or waiting.
+func queue(t *testing.T, w *window, to route, callers int) {
+	for range callers {
+		go w.acquire(t.Context(), nil, to, 256)
+	}
+	synctest.Wait()
+}
+
+// The handlers of the waiting calls may make such a call, and would then wait for themselves.
+func TestFirstCallOfATopicPassesManyBlockedOnes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWindow(testCapacity)
+		for range 100 {
+			for topic := range 3 * fewLanes {
+				queue(t, w, sendTo("a", strconv.Itoa(topic)), 1)
+			}
+		}
+		if fill(w, "a", "inner", 256) == 0 {
+			t.Error("the call has to wait")
+		}
+	})
+}
+
+func TestReleaseWakesItsOwnDestinationAmongManyBlockedOnes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, to := newWindow(testCapacity), sendTo("healthy", "t")
+		ticket, _ := w.tryAcquire(to, 256)
+		for node := range 10 * maxProbes {
+			w.tryAcquire(sendTo(strconv.Itoa(node), "t"), 30<<10)
+			go w.acquire(t.Context(), nil, sendTo(strconv.Itoa(node), "t"), largestCall)
+			synctest.Wait()
+		}
+		for range 20 {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			previous := ticket
+			time.AfterFunc(time.Second, previous.release)
+			var ok bool
+			ticket, ok = w.acquire(ctx, nil, to, 256)
+			cancel()
+			if !ok {
+				t.Fatal("the call still waits after its lane has become idle")
+			}
+		}
+	})
+}
+
 func TestSmallCallsDoNotStarveALargeOne(t *testing.T) {
 	for name, to := range map[string]func(caller string) route{
 		"one lane":     func(string) route { return sendTo("a", "t") },
