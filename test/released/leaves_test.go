@@ -5,6 +5,7 @@ package released
 import (
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -61,6 +62,16 @@ func TestReleasedNodeJoinsBesideLeaves(t *testing.T) {
 		// Its rotation passes the leaves by. They are the home's only witnesses here, so the home does not follow.
 		old.verb("keys", "rotate").End(8)
 		old.verb("send", "hub", "after its rotation").End(0)
+
+		// A leaf may now be catching up with that key, and then drops the key of a concurrent rotation, which is refused.
+		testwait.For(t, "a rotation replaces both keys", func() bool {
+			rotation := b.verb("keys", "rotate")
+			if rotation.Wait() == 0 {
+				return true
+			}
+			contains(t, rotation.Err(), "would be locked out")
+			return t.Failed()
+		})
 		exchange(t, b, a)
 		exchange(t, hub, old)
 	})
