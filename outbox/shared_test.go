@@ -110,7 +110,12 @@ func TestWorkerAuthorizesHostAndOrigin(t *testing.T) {
 				id := f.putFrom("web1 1f role=web", "job", "x", outbox.Options{Attempts: 1})
 				time.Sleep(10 * time.Second)
 				synctest.Wait()
-				if job, err := f.front.Job(id); err != nil || job.State != c.state || !strings.Contains(job.Text, c.why) {
+				job, err := f.front.Job(id)
+				for retries := 0; job.State == outbox.JobRunning && retries < 10; retries++ { // an attempt is in flight
+					time.Sleep(10 * time.Millisecond)
+					job, err = f.front.Job(id)
+				}
+				if err != nil || job.State != c.state || !strings.Contains(job.Text, c.why) {
 					t.Errorf("got %s (%s), %v; want %s (%s)", job.State, job.Text, err, c.state, c.why)
 				}
 			})
