@@ -120,7 +120,7 @@ func (l *Listener) dequeueLocked(remove func(*task) bool) {
 	l.changed.Notify()
 }
 
-// isAboutToStartLocked reports whether the task at that index of the queue waits for no handler and no call of onLagged.
+// isAboutToStartLocked reports whether the queued task at index has a free slot, and no call of onLagged ahead of it.
 func (l *Listener) isAboutToStartLocked(index int) bool {
 	isGap := func(t *task) bool { return t.kind == gapTask }
 	return len(l.running)+index < l.opts.Slots && !l.isReportingGap && !slices.ContainsFunc(l.queue[:index], isGap)

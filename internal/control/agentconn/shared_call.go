@@ -99,9 +99,11 @@ func (s *SharedSession) exchange(ctx context.Context, ticket *ticket, request *f
 	return s.endFault(unanswered)
 }
 
-// cancelsAtDeadline reports whether request is canceled if it is overdue. The agent's timeout starts when it reads the
-// frame, which can be late in a burst, and a cancel still gets the exact outcome in time. This excludes messages that wait
-// for a receiver or have several, because the agent's response to their cancel cannot be converted to a timeout.
+// cancelsAtDeadline reports whether the client cancels request when its deadline passes. The agent's timeout starts when
+// it reads the frame, which can be late in a burst, so a cancel obtains the message's outcome sooner.
+//
+// Broadcasts, publishes and messages that wait for a receiver are left to the agent's timeout. If they were canceled, the
+// agent would report errors such as an empty group, which the client cannot recognize as timeouts.
 func cancelsAtDeadline(request *frame.FromClient) bool {
 	return request.IsMessage() && !request.Wait && request.Type != api.KindBroadcast && request.Type != api.KindPublish
 }
@@ -168,7 +170,7 @@ func (s *SharedSession) timedOut(request *frame.FromClient, outcome, why string)
 func routeOf(request *frame.FromClient) route {
 	to := route{destinationKey{request.Type, request.Node + request.Map.Name}, laneKey{request.Type, request.Topic}}
 	if request.IsMessage() && request.Node != "" && request.Type != api.KindOutbox {
-		to.destination.kind = "" // a slow node delays all of these kinds, so they have one share
+		to.destination.kind = "" // a slow receiver delays every kind of message that is not stored, so they have one share
 	}
 	return to
 }

@@ -14,8 +14,9 @@ import (
 //
 // A slow receiver must not fill the window, so a call is admitted only while its receiver's share is small compared with
 // the free capacity. That share is the average of what the call's lane and its whole destination hold. One lane can thus
-// use three quarters of the calls and half of the bytes. The first call of a lane counts only an eighth of its
-// destination, so that it passes several slow topics, as the call of a handler must pass the calls that wait for it.
+// use three quarters of the calls and half of the bytes. While a destination has few lanes, the first call of a lane
+// counts only an eighth of what the destination holds. That call thus overtakes slow topics, which a handler's own call
+// must do when the other calls are waiting for that handler.
 type window struct {
 	mu           sync.Mutex
 	free         load
@@ -34,17 +35,17 @@ func (l *load) add(calls, bytes int) {
 const (
 	largestCall = api.MaxMessage + frame.Overhead
 
-	// headroom is the multiple of its size that a call needs free, up to largestCall, unless it is the first of its lane.
-	// Calls that are large enough to fill the window's bytes thus leave room for the largest, and do not starve it.
+	// headroom keeps medium calls from taking every freed byte ahead of a large one. A call that gets no preference as the
+	// first of its lane is admitted only if this multiple of its size is free, or enough for the largest call.
 	headroom = 64
 
-	// fewLanes is the number of lanes up to which a destination's first calls are preferred. A program with a topic for
-	// each message makes every call the first of its lane.
+	// fewLanes limits the preference for the first call of a lane to destinations with at most this many lanes.
+	// Otherwise every call of a program that uses a new topic for each message would get that preference.
 	fewLanes = 8
 
 	// These bound the work of a release.
-	maxLanes  = 64 // of a destination, apart from one that all further topics share
-	maxProbes = 64 // lanes of other destinations that stay blocked
+	maxLanes  = 64 // per destination; all further topics share one more lane
+	maxProbes = 64 // a release stops searching after it has found this many lanes that remain blocked
 )
 
 // route selects the lane of a call.
@@ -153,7 +154,8 @@ func (t *ticket) release() {
 		w.wakeDestinationLocked(d)
 		probes += len(d.blocked)
 	}
-	if probes >= maxProbes { // it may have no other call whose release would wake it
+	// The search may have skipped the ticket's own destination, and no other release may follow to wake it.
+	if probes >= maxProbes {
 		w.wakeDestinationLocked(own)
 	}
 }
