@@ -45,6 +45,9 @@ func (h *host) awaitFile(name string) {
 func (h *host) recordedRuns() (runs []string) {
 	text, _ := os.ReadFile(filepath.Join(h.dir, "runs"))
 	for line := range strings.Lines(string(text)) {
+		if !strings.HasSuffix(line, "\n") {
+			break // it is still being written
+		}
 		var words []string
 		for dec := json.NewDecoder(strings.NewReader(line)); ; {
 			var v struct {
@@ -82,20 +85,22 @@ func TestEventsExec(t *testing.T) {
 	one, two := h.pair()
 	next := h.runChecker()
 	h.env = append(h.env, "PARLEY_AGENT=node1") // the flag overrides it, also for the command
-	events := h.start("", "events", "--agent", "node2", "--exec", recordRun(t)+`; echo "$PARLEY_SOCKET"`)
+
+	// The test cannot see when a run has succeeded, so the run that precedes the restart never does.
+	const holdSecondRun = `; test $(wc -l <runs) -ne 2 || exec sleep 600`
+	events := h.start("", "events", "--agent", "node2", "--exec", recordRun(t)+`; echo "$PARLEY_SOCKET"`+holdSecondRun)
 	next("lagged joined:node1 joined:node2 node1 node2")
 	events.prints("node2.sock")
 
 	h.listen("node1", "--group", "workers") // only changes services
 	h.must("tags", "set", "--agent", "node2", "role=web")
 	next("updated:node2 node1 node2")
-	testwait.For(t, "the end of the second run", func() bool { return strings.Count(events.out.String(), "node2.sock") == 2 })
 
 	two.signal(syscall.SIGINT)
 	two.ends(0)
 	events.says("the agent node2 has stopped")
 	h.agent("node2", "--join", one.addr)
-	next("lagged joined:node1 joined:node2 node1 node2")
+	next("updated:node2 lagged joined:node1 joined:node2 node1 node2") // the interrupted run's event is repeated
 
 	h.must("leave", "--agent", "node1")
 	next("left:node1 node2")
