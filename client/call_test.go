@@ -148,6 +148,35 @@ func TestHandlersCanCallHandlers(t *testing.T) {
 	calls.Wait()
 }
 
+func TestHandlersOfManyBusyTopicsCanCallAnother(t *testing.T) {
+	_, c := startNode(t)
+	must(c.Listen(t.Context(), "inner", echo))
+	proceed := make(chan struct{})
+	var calls sync.WaitGroup
+	for i := range 12 {
+		topic, entered := strconv.Itoa(i), make(chan struct{})
+		enter := sync.OnceFunc(func() { close(entered) })
+		must(c.Listen(t.Context(), topic, func(ctx context.Context, _ client.Message) ([]byte, error) {
+			enter()
+			select {
+			case <-proceed:
+			case <-ctx.Done():
+			}
+			return nil, c.Send(ctx, "a", "inner", nil)
+		}))
+		for range 50 {
+			calls.Go(func() {
+				if err := c.Send(t.Context(), "a", topic, make([]byte, 64<<10)); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		testwait.Receive(t, "a call for topic "+topic, entered)
+	}
+	close(proceed)
+	calls.Wait()
+}
+
 func TestBurstOfCallsWaitsForTheWindow(t *testing.T) {
 	_, c := startNode(t)
 	must(c.Listen(t.Context(), "t", echo, client.Slots(64)))

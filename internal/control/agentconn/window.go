@@ -14,9 +14,13 @@ import (
 //
 // A slow receiver must not fill the window, so a call is admitted only while its receiver's share is small compared with
 // the free capacity. That share is the average of what the call's lane and its whole destination hold. One lane can thus
-// use three quarters of the calls and half of the bytes. While a destination has few lanes, the first call of a lane
-// counts only an eighth of what the destination holds. That call thus overtakes slow topics, which a handler's own call
-// must do when the other calls are waiting for that handler.
+// use three quarters of the calls and half of the bytes.
+//
+// A first call is one whose lane has nothing else in flight when it is admitted. The first calls of a destination have a
+// separate share, so a topic makes progress beside slow ones. A handler's own call depends on that when the other calls
+// are waiting for that handler.
+//
+// Admission depends only on the calls in flight, so only a release can admit a call that waits in another lane.
 type window struct {
 	mu           sync.Mutex
 	free         load
@@ -35,15 +39,14 @@ func (l *load) add(calls, bytes int) {
 const (
 	largestCall = api.MaxMessage + frame.Overhead
 
-	// headroom keeps medium calls from taking every freed byte ahead of a large one. A call that gets no preference as the
-	// first of its lane is admitted only if this multiple of its size is free, or enough for the largest call.
+	// headroom keeps medium calls from taking every freed byte ahead of a large one. A call needs this multiple of its
+	// size to be free, but never more than the largest call would need.
 	headroom = 64
 
-	// fewLanes limits the preference for the first call of a lane to destinations with at most this many lanes.
-	// Otherwise every call of a program that uses a new topic for each message would get that preference.
-	fewLanes = 8
+	// heldPerFree lets a share grow to three quarters of the capacity that it can use.
+	heldPerFree = 3
 
-	// These bound the work of a release.
+	// These bound the work of a release. maxLanes also bounds the first calls of a destination.
 	maxLanes  = 64 // per destination; all further topics share one more lane
 	maxProbes = 64 // a release stops searching after it has found this many lanes that remain blocked
 )
@@ -64,6 +67,7 @@ type laneKey struct{ kind, topic string }
 type destination struct {
 	key     destinationKey
 	held    load
+	first   load // the part of held that belongs to first calls
 	lanes   map[laneKey]*lane
 	blocked map[*lane]struct{}
 }
@@ -78,6 +82,7 @@ type lane struct {
 
 type waiter struct {
 	size     int
+	ticket   ticket // set before admitted is closed
 	admitted chan struct{}
 }
 
@@ -90,6 +95,7 @@ type ticket struct {
 	window *window
 	lane   *lane
 	size   int
+	first  bool
 }
 
 // tryAcquire admits a call of size bytes if it does not have to wait.
@@ -97,9 +103,8 @@ func (w *window) tryAcquire(to route, size int) (ticket, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	l := w.laneLocked(to)
-	ok := w.admitLocked(l, size)
-	w.pruneLocked(l)
-	return ticket{w, l, size}, ok
+	defer w.pruneLocked(l)
+	return w.admitLocked(l, size)
 }
 
 // acquire waits until a call of size bytes is admitted. It reports false if ctx is done or ended is closed first.
@@ -107,10 +112,10 @@ func (w *window) acquire(ctx context.Context, ended <-chan struct{}, to route, s
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	l := w.laneLocked(to)
-	if w.admitLocked(l, size) {
-		return ticket{w, l, size}, true
+	if t, ok := w.admitLocked(l, size); ok {
+		return t, true
 	}
-	me, d := &waiter{size, make(chan struct{})}, l.destination
+	me, d := &waiter{size: size, admitted: make(chan struct{})}, l.destination
 	element := l.waiters.PushBack(me)
 	if d.blocked == nil {
 		d.blocked = make(map[*lane]struct{})
@@ -127,7 +132,7 @@ func (w *window) acquire(ctx context.Context, ended <-chan struct{}, to route, s
 
 	select {
 	case <-me.admitted:
-		return ticket{w, l, size}, true
+		return me.ticket, true
 	default:
 	}
 	l.waiters.Remove(element)
@@ -144,7 +149,7 @@ func (t *ticket) release() {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.chargeLocked(t.lane, -1, -t.size)
+	t.chargeLocked(-1)
 	w.pruneLocked(t.lane)
 	own, probes := t.lane.destination, 0
 	for d := range w.blocked { // the random order of maps serves the destinations and lanes evenly
@@ -167,35 +172,36 @@ func (w *window) wakeDestinationLocked(d *destination) {
 }
 
 func (w *window) fitsLocked(l *lane, size int) bool {
-	const callsPerFreeCall = 3
-	all := l.destination.held
-	share := load{all.calls / 8, all.bytes / 8}
-	if l.held.calls > 0 || len(l.destination.lanes) > fewLanes {
-		share = load{(all.calls + l.held.calls) / 2, (all.bytes + l.held.bytes) / 2}
-		size = min(headroom*size, largestCall)
+	if l.held.calls == 0 {
+		share := l.destination.first
+		// Headroom beyond the size of the share would make the call wait for other destinations.
+		needed := min(share.bytes/heldPerFree+largestCall, headroom*size, share.bytes+size)
+		return share.calls < heldPerFree*w.free.calls && needed <= w.free.bytes
 	}
-	return share.calls < callsPerFreeCall*w.free.calls && share.bytes+size <= w.free.bytes
+	all := l.destination.held
+	share := load{(all.calls + l.held.calls) / 2, (all.bytes + l.held.bytes) / 2}
+	needed := share.bytes + min(headroom*size, largestCall)
+	return share.calls < heldPerFree*w.free.calls && needed <= w.free.bytes
 }
 
-// admitLocked charges l for a new call if the call fits and would not overtake another.
-func (w *window) admitLocked(l *lane, size int) bool {
+// admitLocked admits a new call if it fits and would not overtake another.
+func (w *window) admitLocked(l *lane, size int) (ticket, bool) {
 	if l.waiters.Len() > 0 || !w.fitsLocked(l, size) {
-		return false
+		return ticket{}, false
 	}
-	w.chargeLocked(l, 1, size)
-	return true
+	return w.issueLocked(l, size), true
 }
 
 func (w *window) wakeLaneLocked(l *lane) {
 	d := l.destination
 	for l.waiters.Len() > 0 {
-		first := l.waiters.Front().Value.(*waiter)
-		if !w.fitsLocked(l, first.size) {
+		next := l.waiters.Front().Value.(*waiter)
+		if !w.fitsLocked(l, next.size) {
 			return
 		}
 		l.waiters.Remove(l.waiters.Front())
-		w.chargeLocked(l, 1, first.size)
-		close(first.admitted)
+		next.ticket = w.issueLocked(l, next.size)
+		close(next.admitted)
 	}
 	delete(d.blocked, l)
 	if len(d.blocked) == 0 {
@@ -203,10 +209,21 @@ func (w *window) wakeLaneLocked(l *lane) {
 	}
 }
 
-func (w *window) chargeLocked(l *lane, calls, bytes int) {
-	w.free.add(-calls, -bytes)
-	l.held.add(calls, bytes)
-	l.destination.held.add(calls, bytes)
+func (w *window) issueLocked(l *lane, size int) ticket {
+	t := ticket{window: w, lane: l, size: size, first: l.held.calls == 0}
+	t.chargeLocked(1)
+	return t
+}
+
+// chargeLocked takes the ticket's capacity from the window if calls is 1, and returns it if calls is -1.
+func (t *ticket) chargeLocked(calls int) {
+	bytes, d := calls*t.size, t.lane.destination
+	t.window.free.add(-calls, -bytes)
+	t.lane.held.add(calls, bytes)
+	d.held.add(calls, bytes)
+	if t.first {
+		d.first.add(calls, bytes)
+	}
 }
 
 func (w *window) laneLocked(to route) *lane {

@@ -3,6 +3,7 @@ package agentconn
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 var testCapacity = load{calls: 1024, bytes: 16 << 20}
@@ -37,14 +39,14 @@ func TestSlowLanesLeaveRoomForOthers(t *testing.T) {
 		}
 		for topic := range 5 {
 			if fill(w, "slow", "other"+strconv.Itoa(topic), size) == 0 {
-				t.Errorf("after %d slow topics, another has no room for %d bytes", topic+1, size)
+				t.Errorf("after %d slow topics, another has no capacity for %d bytes", topic+1, size)
 			}
 		}
 		for topic := range 2000 {
 			fill(w, "slow", strconv.Itoa(topic), size)
 		}
 		if fill(w, "other", "t", size) == 0 {
-			t.Errorf("another node has no room for %d bytes", size)
+			t.Errorf("another node has no capacity for %d bytes", size)
 		}
 	}
 }
@@ -58,7 +60,7 @@ func TestSlowNodeWithManyTopicsLeavesRoomForOthers(t *testing.T) {
 		}
 	}
 	if first, second := fill(w, "a", "t", largestCall), fill(w, "b", "t", largestCall); first < 2 || second == 0 {
-		t.Errorf("two other nodes have room for %d and %d large calls", first, second)
+		t.Errorf("two other nodes have capacity for %d and %d large calls", first, second)
 	}
 }
 
@@ -68,31 +70,76 @@ func TestSmallCallsUseWhatLargeOnesLeave(t *testing.T) {
 		fill(w, strconv.Itoa(node), "t", largestCall)
 	}
 	if n := fill(w, "other", "t", 256); n < 500 {
-		t.Errorf("another node has room for only %d small calls", n)
+		t.Errorf("another node has capacity for only %d small calls", n)
 	}
 }
 
-// queue starts callers that never release their calls, and returns when each is admitted or waiting.
-func queue(t *testing.T, w *window, to route, callers int) {
-	for range callers {
-		go w.acquire(t.Context(), nil, to, 256)
-	}
+// queue starts a call that is never released, and returns when it is admitted or waiting.
+func queue(t *testing.T, w *window, to route, size int) {
+	go w.acquire(t.Context(), nil, to, size)
 	synctest.Wait()
 }
 
-// The handlers of the waiting calls may make such a call, and would then wait for themselves.
-func TestFirstCallOfATopicPassesManyBlockedOnes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newWindow(testCapacity)
-		for range 100 {
-			for topic := range 3 * fewLanes {
-				queue(t, w, sendTo("a", strconv.Itoa(topic)), 1)
+// A handler may call another topic of its node. If that call waited behind the handler's callers, none could finish.
+func TestIdleTopicIsAdmittedBesideSlowOnes(t *testing.T) {
+	for _, size := range []int{256, 4 << 10, 64 << 10, largestCall} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newWindow(testCapacity)
+			for slow := 1; slow < maxLanes; slow++ {
+				to := sendTo("a", strconv.Itoa(slow))
+				fill(w, "a", to.lane.topic, size)
+				queue(t, w, to, size)
+				ticket, ok := w.tryAcquire(sendTo("a", "idle"), 256)
+				if !ok {
+					t.Fatalf("a small call waits beside %d slow topics with calls of %d bytes", slow, size)
+				}
+				ticket.release()
+			}
+		})
+	}
+}
+
+// keepBusy has each caller make calls of about 10 ms until ctx is done, and returns how many each has completed.
+func keepBusy(ctx context.Context, w *window, callers, size int, to func(caller int) route) []int {
+	completed := make([]int, callers)
+	var running sync.WaitGroup
+	for caller := range callers {
+		running.Go(func() {
+			for ctx.Err() == nil {
+				if ticket, ok := w.acquire(ctx, nil, to(caller), size); ok {
+					time.Sleep(10*time.Millisecond + time.Duration(caller)*time.Microsecond)
+					ticket.release()
+					completed[caller]++
+				}
+			}
+		})
+	}
+	running.Wait()
+	return completed
+}
+
+func TestHealthyTopicsKeepMovingBesideSlowOnes(t *testing.T) {
+	for size, slowTopics := range map[int][]int{256: {1, 4, 9, 30}, 64 << 10: {1, 4, 9, 30}, largestCall: {1, 2, 5}} {
+		for _, slow := range slowTopics {
+			for _, healthy := range []int{1, 5, 9, 30} {
+				synctest.Test(t, func(t *testing.T) {
+					w := newWindow(testCapacity)
+					for topic := range slow {
+						fill(w, "a", "slow"+strconv.Itoa(topic), size)
+					}
+					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+					defer cancel()
+					completed := 0
+					for _, n := range keepBusy(ctx, w, 2*healthy, size, func(c int) route { return sendTo("a", strconv.Itoa(c/2)) }) {
+						completed += n
+					}
+					if completed < 99 { // one call at a time
+						t.Errorf("%d topics completed only %d calls of %d bytes beside %d slow topics", healthy, completed, size, slow)
+					}
+				})
 			}
 		}
-		if fill(w, "a", "inner", 256) == 0 {
-			t.Error("the call has to wait")
-		}
-	})
+	}
 }
 
 func TestReleaseWakesItsOwnDestinationAmongManyBlockedOnes(t *testing.T) {
@@ -101,8 +148,7 @@ func TestReleaseWakesItsOwnDestinationAmongManyBlockedOnes(t *testing.T) {
 		ticket, _ := w.tryAcquire(to, 256)
 		for node := range 10 * maxProbes {
 			w.tryAcquire(sendTo(strconv.Itoa(node), "t"), 30<<10)
-			go w.acquire(t.Context(), nil, sendTo(strconv.Itoa(node), "t"), largestCall)
-			synctest.Wait()
+			queue(t, w, sendTo(strconv.Itoa(node), "t"), largestCall)
 		}
 		for range 20 {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -119,38 +165,74 @@ func TestReleaseWakesItsOwnDestinationAmongManyBlockedOnes(t *testing.T) {
 }
 
 func TestSmallCallsDoNotStarveALargeOne(t *testing.T) {
-	for name, to := range map[string]func(caller string) route{
-		"one lane":     func(string) route { return sendTo("a", "t") },
-		"many topics":  func(caller string) route { return sendTo("a", caller) },
-		"many targets": func(caller string) route { return sendTo(caller[:min(len(caller), 2)], "t") },
+	for name, to := range map[string]func(caller int) route{
+		"one lane":        func(int) route { return sendTo("a", "large") },
+		"50 topics":       func(caller int) route { return sendTo("a", strconv.Itoa(caller%50)) },
+		"a topic each":    func(caller int) route { return sendTo("a", strconv.Itoa(caller)) },
+		"60 destinations": func(caller int) route { return sendTo(strconv.Itoa(caller%60), "t") },
 	} {
-		t.Run(name, func(t *testing.T) {
+		for _, size := range []int{256, 12 << 10, 64 << 10, 200 << 10} {
+			if name == "a topic each" && size > 64<<10 {
+				continue // maxLanes such calls fill the destination's share, and the shared lane then gets one call at a time
+			}
 			synctest.Test(t, func(t *testing.T) {
 				w := newWindow(testCapacity)
-				loading, stop := context.WithTimeout(t.Context(), time.Second)
-				defer stop()
-				var callers sync.WaitGroup
-				for caller := range 600 {
-					callers.Go(func() {
-						for loading.Err() == nil {
-							if ticket, ok := w.acquire(loading, nil, to(strconv.Itoa(100+caller)), 64<<10); ok {
-								time.Sleep(10*time.Millisecond + time.Duration(caller)*time.Microsecond)
-								ticket.release()
-							}
-						}
-					})
-				}
-				time.Sleep(100 * time.Millisecond)
-				ticket, ok := w.acquire(loading, nil, to("large"), largestCall)
-				if !ok {
-					t.Error("the large call was not admitted")
-				}
-				ticket.release()
-				stop()
-				callers.Wait()
+				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+				defer cancel()
+				time.AfterFunc(50*time.Millisecond, func() {
+					ticket, ok := w.acquire(ctx, nil, sendTo("a", "large"), largestCall)
+					if !ok {
+						t.Errorf("%s: the large call was not admitted beside calls of %d bytes", name, size)
+					}
+					ticket.release()
+					cancel()
+				})
+				keepBusy(ctx, w, 1200, size, to)
 			})
-		})
+		}
 	}
+}
+
+// After every step of a random sequence, no call waits although it fits.
+func TestNoCallMissesItsTurn(t *testing.T) {
+	random := testwait.Rand(t.Name())
+	synctest.Test(t, func(t *testing.T) {
+		w := newWindow(load{calls: 16, bytes: 4 << 20})
+		var finish []context.CancelFunc
+		for range 5000 {
+			if len(finish) < 10+random.IntN(60) {
+				to, size := sendTo(strconv.Itoa(random.IntN(2)), strconv.Itoa(random.IntN(10))), 1<<random.IntN(21)
+				ctx, cancel := context.WithCancel(t.Context())
+				finish = append(finish, cancel)
+				go func() {
+					ticket, _ := w.acquire(ctx, nil, to, size)
+					<-ctx.Done()
+					ticket.release()
+				}()
+			} else {
+				i := random.IntN(len(finish))
+				finish[i]()
+				finish = slices.Delete(finish, i, i+1)
+			}
+			synctest.Wait()
+			if hasWaiterThatFits(w) {
+				t.Fatal("a call waits although it fits")
+			}
+		}
+	})
+}
+
+func hasWaiterThatFits(w *window) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, d := range w.destinations {
+		for _, l := range d.lanes {
+			if next := l.waiters.Front(); next != nil && w.fitsLocked(l, next.Value.(*waiter).size) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // Callers with random lanes, sizes and deadlines never exceed the capacity, all get their turn, and leave nothing behind.
