@@ -86,7 +86,7 @@ func TestEventsExec(t *testing.T) {
 	next := h.runChecker()
 	h.env = append(h.env, "PARLEY_AGENT=node1") // the flag overrides it, also for the command
 
-	// The test cannot see when a run has succeeded, so the run that precedes the restart never does.
+	// The test cannot see when a run has succeeded, so the second run blocks until the agent's shutdown interrupts it.
 	const holdSecondRun = `; test $(wc -l <runs) -ne 2 || exec sleep 600`
 	events := h.start("", "events", "--agent", "node2", "--exec", recordRun(t)+`; echo "$PARLEY_SOCKET"`+holdSecondRun)
 	next("lagged joined:node1 joined:node2 node1 node2")

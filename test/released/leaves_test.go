@@ -3,6 +3,7 @@
 package released
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -63,13 +64,15 @@ func TestReleasedNodeJoinsBesideLeaves(t *testing.T) {
 		old.verb("keys", "rotate").End(8)
 		old.verb("send", "hub", "after its rotation").End(0)
 
-		// A leaf may now be catching up with that key, and then drops the key of a concurrent rotation, which is refused.
+		// A leaf that is adopting that key can drop the key of a concurrent rotation. That rotation is rejected, so retry it.
 		testwait.For(t, "a rotation replaces both keys", func() bool {
 			rotation := b.verb("keys", "rotate")
 			if rotation.Wait() == 0 {
 				return true
 			}
-			contains(t, rotation.Err(), "would be locked out")
+			if !strings.Contains(rotation.Err(), "did not start using the new key") {
+				contains(t, rotation.Err(), "would be locked out")
+			}
 			return t.Failed()
 		})
 		exchange(t, b, a)
