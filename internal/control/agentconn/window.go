@@ -16,12 +16,14 @@ import (
 // the free capacity. That share is the average of what the call's lane and its whole destination hold. One lane can thus
 // use three quarters of the calls and half of the bytes.
 //
-// A first call is one whose lane has nothing else in flight when it is admitted. The first calls of a destination have a
-// separate share, so a topic makes progress beside slow ones. A handler's own call depends on that when the other calls
-// are waiting for that handler.
+// A first call is one whose lane has nothing else in flight when it is admitted. Its share counts only the destination's
+// other first calls, so a topic makes progress while others are slow. Otherwise a handler that calls another topic of its
+// node could wait behind its own callers.
 //
-// Admission depends only on the calls in flight, so only a release can admit a call that waits in another lane.
+// Whether a call fits depends only on the calls in flight, so only a release can admit a call that waits in another lane.
 type window struct {
+	maxCalls int
+
 	mu           sync.Mutex
 	free         load
 	destinations map[destinationKey]*destination
@@ -39,14 +41,14 @@ func (l *load) add(calls, bytes int) {
 const (
 	largestCall = api.MaxMessage + frame.Overhead
 
-	// headroom keeps medium calls from taking every freed byte ahead of a large one. A call needs this multiple of its
-	// size to be free, but never more than the largest call would need.
+	// headroom keeps medium calls from taking every freed byte ahead of a large one. Where possible, a call leaves this
+	// multiple of its size free, or enough for the largest call.
 	headroom = 64
 
-	// heldPerFree lets a share grow to three quarters of the capacity that it can use.
+	// heldPerFree lets a share grow to three quarters of the calls. For first calls, it also applies to the bytes.
 	heldPerFree = 3
 
-	// These bound the work of a release. maxLanes also bounds the first calls of a destination.
+	// These bound the work of a release. A lane has at most one first call, so maxLanes also limits those.
 	maxLanes  = 64 // per destination; all further topics share one more lane
 	maxProbes = 64 // a release stops searching after it has found this many lanes that remain blocked
 )
@@ -87,7 +89,12 @@ type waiter struct {
 }
 
 func newWindow(capacity load) *window {
-	return &window{free: capacity, destinations: make(map[destinationKey]*destination), blocked: make(map[*destination]struct{})}
+	return &window{
+		maxCalls:     capacity.calls,
+		free:         capacity,
+		destinations: make(map[destinationKey]*destination),
+		blocked:      make(map[*destination]struct{}),
+	}
 }
 
 // ticket is the capacity that one call holds until it is released.
@@ -174,14 +181,22 @@ func (w *window) wakeDestinationLocked(d *destination) {
 func (w *window) fitsLocked(l *lane, size int) bool {
 	if l.held.calls == 0 {
 		share := l.destination.first
-		// Headroom beyond the size of the share would make the call wait for other destinations.
-		needed := min(share.bytes/heldPerFree+largestCall, headroom*size, share.bytes+size)
+		needed := min(
+			share.bytes/heldPerFree+largestCall, // what the largest call needs
+			headroom*size,                       // small calls can continue when large ones have used the share
+			share.bytes+size,                    // more headroom would make the call wait for other destinations
+		)
 		return share.calls < heldPerFree*w.free.calls && needed <= w.free.bytes
 	}
 	all := l.destination.held
 	share := load{(all.calls + l.held.calls) / 2, (all.bytes + l.held.bytes) / 2}
-	needed := share.bytes + min(headroom*size, largestCall)
-	return share.calls < heldPerFree*w.free.calls && needed <= w.free.bytes
+	if share.calls >= heldPerFree*w.free.calls {
+		return false
+	}
+	if size <= w.free.bytes/w.maxCalls {
+		return true // calls this small reach the limit on their number before they can use up the free bytes
+	}
+	return share.bytes+min(headroom*size, largestCall) <= w.free.bytes
 }
 
 // admitLocked admits a new call if it fits and would not overtake another.

@@ -81,7 +81,7 @@ func queue(t *testing.T, w *window, to route, size int) {
 }
 
 // A handler may call another topic of its node. If that call waited behind the handler's callers, none could finish.
-func TestIdleTopicIsAdmittedBesideSlowOnes(t *testing.T) {
+func TestIdleTopicIsAdmittedWhileOthersAreSlow(t *testing.T) {
 	for _, size := range []int{256, 4 << 10, 64 << 10, largestCall} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWindow(testCapacity)
@@ -91,7 +91,7 @@ func TestIdleTopicIsAdmittedBesideSlowOnes(t *testing.T) {
 				queue(t, w, to, size)
 				ticket, ok := w.tryAcquire(sendTo("a", "idle"), 256)
 				if !ok {
-					t.Fatalf("a small call waits beside %d slow topics with calls of %d bytes", slow, size)
+					t.Fatalf("a small call waits behind %d slow topics with calls of %d bytes", slow, size)
 				}
 				ticket.release()
 			}
@@ -118,7 +118,7 @@ func keepBusy(ctx context.Context, w *window, callers, size int, to func(caller 
 	return completed
 }
 
-func TestHealthyTopicsKeepMovingBesideSlowOnes(t *testing.T) {
+func TestHealthyTopicsKeepMovingWhileOthersAreSlow(t *testing.T) {
 	for size, slowTopics := range map[int][]int{256: {1, 4, 9, 30}, 64 << 10: {1, 4, 9, 30}, largestCall: {1, 2, 5}} {
 		for _, slow := range slowTopics {
 			for _, healthy := range []int{1, 5, 9, 30} {
@@ -134,9 +134,29 @@ func TestHealthyTopicsKeepMovingBesideSlowOnes(t *testing.T) {
 						completed += n
 					}
 					if completed < 99 { // one call at a time
-						t.Errorf("%d topics completed only %d calls of %d bytes beside %d slow topics", healthy, completed, size, slow)
+						t.Errorf("%d topics completed only %d calls of %d bytes while %d topics were slow", healthy, completed, size, slow)
 					}
 				})
+			}
+		}
+	}
+}
+
+func TestSmallCallsStayConcurrentWhileOtherTopicsAreSlow(t *testing.T) {
+	for _, size := range []int{16 << 10, 64 << 10, 128 << 10, 256 << 10, largestCall} {
+		w := newWindow(testCapacity)
+		for slow := 1; slow < maxLanes; slow++ {
+			fill(w, "a", strconv.Itoa(slow), size)
+			var tickets []ticket
+			for range 100 {
+				ticket, ok := w.tryAcquire(sendTo("a", "healthy"), 256)
+				if !ok {
+					t.Fatalf("only %d small calls fit with %d slow topics and calls of %d bytes", len(tickets), slow, size)
+				}
+				tickets = append(tickets, ticket)
+			}
+			for _, ticket := range tickets {
+				ticket.release()
 			}
 		}
 	}
@@ -182,7 +202,7 @@ func TestSmallCallsDoNotStarveALargeOne(t *testing.T) {
 				time.AfterFunc(50*time.Millisecond, func() {
 					ticket, ok := w.acquire(ctx, nil, sendTo("a", "large"), largestCall)
 					if !ok {
-						t.Errorf("%s: the large call was not admitted beside calls of %d bytes", name, size)
+						t.Errorf("%s: the large call was not admitted among calls of %d bytes", name, size)
 					}
 					ticket.release()
 					cancel()
