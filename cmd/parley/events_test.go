@@ -185,7 +185,9 @@ func TestEventHandlerFinishesDuringShutdown(t *testing.T) {
 	web.says("member left")
 	h.save("left", "")
 	lb.ends(0)
-	if runs := h.recordedRuns(); len(runs) != 1 || !strings.HasSuffix(runs[0], " web") {
+
+	// The second try records no events, because the first has read them.
+	if runs := h.recordedRuns(); len(runs) != 1 || !slices.Contains(strings.Fields(runs[0]), "web") {
 		t.Errorf("the runs are %q", runs)
 	}
 }
