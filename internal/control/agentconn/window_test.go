@@ -99,6 +99,20 @@ func TestIdleTopicIsAdmittedWhileOthersAreSlow(t *testing.T) {
 	}
 }
 
+func TestIdleTopicIsAdmittedWhileOthersFillEvenly(t *testing.T) {
+	for _, slow := range []int{8, 9, 24, maxLanes - 1} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newWindow(testCapacity)
+			for call := range 2400 {
+				queue(t, w, sendTo("a", strconv.Itoa(call%slow)), 256)
+			}
+			if fill(w, "a", "idle", 256) == 0 {
+				t.Errorf("a small call waits behind %d slow topics", slow)
+			}
+		})
+	}
+}
+
 // keepBusy has each caller make calls of about 10 ms until ctx is done, and returns how many each has completed.
 func keepBusy(ctx context.Context, w *window, callers, size int, to func(caller int) route) []int {
 	completed := make([]int, callers)
@@ -197,7 +211,7 @@ func TestSmallCallsDoNotStarveALargeOne(t *testing.T) {
 			}
 			synctest.Test(t, func(t *testing.T) {
 				w := newWindow(testCapacity)
-				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
 				time.AfterFunc(50*time.Millisecond, func() {
 					ticket, ok := w.acquire(ctx, nil, sendTo("a", "large"), largestCall)
