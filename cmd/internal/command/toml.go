@@ -23,6 +23,9 @@ func DecodeText(b []byte) (string, error) {
 	return strings.TrimPrefix(string(b), "\ufeff"), nil
 }
 
+// windowsLineEnding also matches the CR CR LF of a file that was converted twice.
+var windowsLineEnding = regexp.MustCompile(`\r+\n`)
+
 // rawValues maps keys to their values as TOML decodes them. A single value is a list of one.
 type rawValues map[string][]any
 
@@ -109,7 +112,7 @@ func explainSyntax(text string, err error) error {
 	if strings.TrimPrefix(bad.LastKey, "agent.") == "key" {
 		bad.Message = "cannot read the gossip key" // the parser would quote it
 	}
-	lines := strings.Split(strings.ReplaceAll(text, "\r\n", "\n"), "\n")
+	lines := strings.Split(text, "\n")
 	at := min(max(bad.Position.Line, 1), len(lines)) - 1
 	return fmt.Errorf("line %d: %s; %s", bad.Position.Line, bad.Message, cureForLine(lines[at], lines[:at]))
 }
