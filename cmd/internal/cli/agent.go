@@ -240,12 +240,12 @@ func checkAgent(ctx context.Context, c *command.Invocation, cfg agent.Config) er
 	}
 	for i, h := range cfg.Handlers {
 		if err := shell.Check(ctx, h.Line); err != nil {
-			return usage("configuration file %s: %s cannot run: %v", c.ConfigPath, handlerTable(i), err)
+			return usage("configuration file %s: %s cannot run: %v", c.ConfigPath, c.TableLabel(handlerTables.Name, i), err)
 		}
 	}
 	for i, h := range cfg.EventHandlers {
 		if err := shell.Check(ctx, h.Line); err != nil {
-			return usage("configuration file %s: %s cannot run: %v", c.ConfigPath, eventHandlerTable(i), err)
+			return usage("configuration file %s: %s cannot run: %v", c.ConfigPath, c.TableLabel(eventHandlerTables.Name, i), err)
 		}
 	}
 	handlers := len(cfg.Handlers) + len(cfg.EventHandlers)

@@ -22,6 +22,10 @@ func TestAgentCheck(t *testing.T) {
 
 		handler + "[[event-handler]]\nexec = 'touch ran'\ntimeout = '30s'": "valid: node n with 2 handlers",
 
+		"[[event_handler]]\nexec = 'cat'":          "valid: node n with 1 handler",
+		"[[event_handler]]\nexec = ' '":            "event_handler[1] has no command",
+		"[[event_handler]]\nexec = 'no-such-tool'": "event_handler[1] cannot run",
+
 		"[event-handler]\nexec = 'cat'":                    "[[event-handler]], in double brackets",
 		"[[event-handler]]\nexec = ' '":                    "event-handler[1] has no command",
 		"[[event-handler]]\nexec = 'no-such-tool'":         "event-handler[1] cannot run",

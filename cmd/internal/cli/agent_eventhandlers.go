@@ -24,11 +24,8 @@ func (k *eventHandlerKeys) Flags(f *command.Flags) {
 var eventHandlerTables = command.Table{
 	Name:    "event-handler",
 	Keys:    func() command.FlagSet { return new(eventHandlerKeys) },
-	Guesses: []string{"event", "events", "events.exec", "event-handler", "event-handlers"}, // the last two with underscores
+	Guesses: []string{"event", "events", "events.exec"},
 }
-
-// eventHandlerTable returns how messages refer to the [[event-handler]] at index i.
-func eventHandlerTable(i int) string { return command.TableLabel(eventHandlerTables.Name, i) }
 
 // configuredEventHandlers returns the event handlers of --config.
 func configuredEventHandlers(c *command.Invocation) (specs []eventhandler.Spec, _ error) {
@@ -37,11 +34,12 @@ func configuredEventHandlers(c *command.Invocation) (specs []eventhandler.Spec, 
 		return nil, err
 	}
 	for i, keys := range tables {
+		label := c.TableLabel(eventHandlerTables.Name, i)
 		switch {
 		case strings.TrimSpace(keys.exec) == "":
-			return nil, usage(`configuration file %s: %s has no command; add exec = "COMMAND"`, c.ConfigPath, eventHandlerTable(i))
+			return nil, usage(`configuration file %s: %s has no command; add exec = "COMMAND"`, c.ConfigPath, label)
 		case keys.timeout < 0:
-			return nil, usage("configuration file %s: %s.timeout is %v; use a duration such as 30s, or 0 for no limit", c.ConfigPath, eventHandlerTable(i), keys.timeout)
+			return nil, usage("configuration file %s: %s.timeout is %v; use a duration such as 30s, or 0 for no limit", c.ConfigPath, label, keys.timeout)
 		}
 		specs = append(specs, eventhandler.Spec{Line: keys.exec, Timeout: keys.timeout})
 	}

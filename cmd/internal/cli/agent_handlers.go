@@ -126,9 +126,6 @@ var handlerTables = command.Table{
 	},
 }
 
-// handlerTable returns how messages name the i-th [[handler]], from 0.
-func handlerTable(i int) string { return command.TableLabel(handlerTables.Name, i) }
-
 // configuredHandlers returns the handlers of --config.
 func configuredHandlers(c *command.Invocation) ([]runner.Spec, error) {
 	tables, err := command.Tables[handlerKeys](c, handlerTables.Name)
@@ -137,7 +134,7 @@ func configuredHandlers(c *command.Invocation) ([]runner.Spec, error) {
 	}
 	var specs []runner.Spec
 	for i, keys := range tables {
-		spec, err := keys.tableSpec(handlerTable(i))
+		spec, err := keys.tableSpec(c.TableLabel(handlerTables.Name, i))
 		if err != nil {
 			return nil, usage("configuration file %s: %v", c.ConfigPath, err)
 		}

@@ -56,10 +56,10 @@ func configuredPorts(c *command.Invocation) (specs []tunnel.Spec, _ error) {
 	for i, keys := range tables {
 		spec, err := keys.spec()
 		if twin := slices.IndexFunc(specs, spec.Replaces); err == nil && twin >= 0 {
-			err = fmt.Errorf("%s already uses %s", command.TableLabel(portTables.Name, twin), cmp.Or(keys.listen, keys.name))
+			err = fmt.Errorf("%s already uses %s", c.TableLabel(portTables.Name, twin), cmp.Or(keys.listen, keys.name))
 		}
 		if err != nil {
-			return nil, usage("configuration file %s: %s: %v", c.ConfigPath, command.TableLabel(portTables.Name, i), err)
+			return nil, usage("configuration file %s: %s: %v", c.ConfigPath, c.TableLabel(portTables.Name, i), err)
 		}
 		specs = append(specs, spec)
 	}

@@ -148,15 +148,15 @@ func (s *Context) read() error {
 		return err
 	}
 	for _, f := range flags {
-		values, ok := file.values[f.name]
+		v, ok := file.values[f.name]
 		if !ok {
 			continue
 		}
-		if len(values) > 1 && !f.isList() {
-			return fmt.Errorf("%s accepts one value, not a list", f.name)
+		if len(v.values) > 1 && !f.isList() {
+			return fmt.Errorf("%s accepts one value, not a list", v.label)
 		}
-		if err := f.set(values, FromFile); err != nil {
-			return err
+		if err := f.set(v.values, FromFile); err != nil {
+			return fmt.Errorf("%s: %w", v.label, err)
 		}
 	}
 	return s.Resolve(filepath.Dir(s.File))

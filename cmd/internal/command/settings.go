@@ -121,9 +121,8 @@ func (c *Invocation) readFile(flags []*flag, all assignments) (err error) {
 		return err
 	}
 	for _, f := range flags {
-		key := f.key(c.Command.table())
-		if values, ok := c.file.values[key]; ok && !all[f.name].from.Given() && !f.commandLineOnly {
-			all[f.name] = assignment{values, FromFile, fmt.Sprintf("configuration file %s: %s", c.ConfigPath, key)}
+		if v, ok := c.file.values[f.key(c.Command.table())]; ok && !all[f.name].from.Given() && !f.commandLineOnly {
+			all[f.name] = assignment{v.values, FromFile, fmt.Sprintf("configuration file %s: %s", c.ConfigPath, v.label)}
 		}
 	}
 	return nil

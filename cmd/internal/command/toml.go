@@ -26,13 +26,22 @@ func DecodeText(b []byte) (string, error) {
 // windowsLineEnding also matches the CR CR LF of a file that was converted twice.
 var windowsLineEnding = regexp.MustCompile(`\r+\n`)
 
-// rawValues maps keys to their values as TOML decodes them. A single value is a list of one.
-type rawValues map[string][]any
+// canonicalKey returns the spelling under which the schema lists a key or table: underscores count as dashes.
+func canonicalKey(typed string) string { return strings.ReplaceAll(typed, "_", "-") }
+
+// rawValues maps canonical keys to their values as TOML decodes them.
+type rawValues map[string]rawValue
+
+type rawValue struct {
+	typed string // the key as the file spells it
+	list  []any  // a single value is a list of one
+}
 
 // document is a decoded TOML file.
 type document struct {
 	top    rawValues // by "name" or "table.name"
 	tables map[string][]rawValues
+	typed  map[string]string // the names of tables as the file spells them
 }
 
 // decode decodes text. The table [agent] counts as the top level.
@@ -44,13 +53,11 @@ func (s schema) decode(text string) (document, error) {
 	if _, err := toml.Decode(text, &top); err != nil {
 		return document{}, explainSyntax(text, err)
 	}
-	doc := document{top: make(rawValues), tables: make(map[string][]rawValues)}
+	doc := document{top: make(rawValues), tables: make(map[string][]rawValues), typed: make(map[string]string)}
 	for _, t := range s.tables {
-		tables, err := takeTables(top, t.Name)
-		if err != nil {
+		if err := doc.takeTables(top, t.Name); err != nil {
 			return document{}, err
 		}
-		doc.tables[t.Name] = tables
 	}
 	for _, name := range slices.Sorted(maps.Keys(top)) {
 		prefix := name + "."
@@ -58,48 +65,57 @@ func (s schema) decode(text string) (document, error) {
 		if !ok {
 			prefix, table = "", map[string]any{name: top[name]}
 		}
-		for key, value := range table {
-			if err := doc.top.add("", strings.TrimPrefix(prefix+key, "agent."), value); err != nil {
-				return document{}, err
-			}
+		if err := doc.top.add("", prefix, table); err != nil {
+			return document{}, err
 		}
 	}
 	return doc, nil
 }
 
-// takeTables removes the array of tables called name from top, and returns it.
-func takeTables(top map[string]any, name string) (all []rawValues, err error) {
-	if top[name] == nil && top[name+"s"] == nil {
-		return nil, nil
-	}
-	tables, ok := top[name].([]map[string]any)
-	if !ok {
-		return nil, fmt.Errorf("each %s must begin with the line [[%[1]s]], in double brackets", name)
-	}
-	delete(top, name)
-	for i, table := range tables {
-		values := make(rawValues)
-		for key, value := range table {
-			if err := values.add(TableLabel(name, i)+".", key, value); err != nil {
-				return nil, err
-			}
+// takeTables moves the array of tables called name from top to doc.
+func (doc document) takeTables(top map[string]any, name string) error {
+	for _, typed := range slices.Sorted(maps.Keys(top)) {
+		key := canonicalKey(typed)
+		if key != name && key != name+"s" {
+			continue
 		}
-		all = append(all, values)
+		tables, ok := top[typed].([]map[string]any)
+		if !ok || key != name {
+			return fmt.Errorf("%q: each %s must begin with the line [[%[2]s]], in double brackets", typed, name)
+		}
+		if other := doc.typed[name]; other != "" { // TOML reads them as two arrays, which have no common order
+			return fmt.Errorf("the file has both [[%s]] and [[%s]]; use one spelling for all of these tables", other, typed)
+		}
+		doc.typed[name] = typed
+		delete(top, typed)
+		for i, table := range tables {
+			values := make(rawValues)
+			if err := values.add(tableLabel(typed, i)+".", "", table); err != nil {
+				return err
+			}
+			doc.tables[name] = append(doc.tables[name], values)
+		}
 	}
-	return all, nil
+	return nil
 }
 
-// add adds a key, whose underscores count as dashes. Messages name it with label.
-func (r rawValues) add(label, key string, value any) error {
-	key = strings.ReplaceAll(key, "_", "-")
-	if _, twice := r[key]; twice {
-		return fmt.Errorf("%q is set twice; remove one", label+key)
+// add adds the keys of table, each with prefix. Errors put label before a key.
+func (r rawValues) add(label, prefix string, table map[string]any) error {
+	for _, name := range slices.Sorted(maps.Keys(table)) {
+		typed := prefix + name
+		key := canonicalKey(typed)
+		if label == "" {
+			key = strings.TrimPrefix(key, "agent.")
+		}
+		if other, twice := r[key]; twice {
+			return fmt.Errorf("a key is set twice, as %q and %q; remove one", label+other.typed, label+typed)
+		}
+		list, ok := table[name].([]any)
+		if !ok {
+			list = []any{table[name]}
+		}
+		r[key] = rawValue{typed, list}
 	}
-	list, ok := value.([]any)
-	if !ok {
-		list = []any{value}
-	}
-	r[key] = list
 	return nil
 }
 

@@ -38,3 +38,39 @@ func TestLineEndingsInContext(t *testing.T) {
 		t.Errorf("got %q, %v", saved.Join, err)
 	}
 }
+
+func TestUnderscoresInKeysAndTables(t *testing.T) {
+	p := testProgram()
+	p.Tables = []Table{{Name: "my-table", Keys: func() FlagSet { return new(sendOptions) }}}
+	path := filepath.Join(t.TempDir(), "parley.toml")
+	read := func(config string) ([]*sendOptions, error) {
+		writeConfig(t, path, config)
+		c, _, err := p.Parse(testConsole(), []string{"parley", "send", "--config", path})
+		if err != nil {
+			return nil, err
+		}
+		return Tables[sendOptions](c, "my-table")
+	}
+	got, err := read("[[my_table]]\nkey_file = 'a'\n[[my_table]]\nkey-file = 'b'")
+	if err != nil || len(got) != 2 || got[0].KeyFile != "a" || got[1].KeyFile != "b" {
+		t.Errorf("got %+v, %v", got, err)
+	}
+	for config, want := range map[string]string{
+		"[[my_table]]\n[[my-table]]":                   "both [[my-table]] and [[my_table]]",
+		"[[my_table]]\nkey_file = 'a'\nkey-file = 'b'": `"my_table[1].key-file" and "my_table[1].key_file"`,
+		"key_file = 'a'\n[agent]\nkey-file = 'b'":      `"agent.key-file" and "key_file"`,
+		"[my_table]":                      "[[my-table]], in double brackets",
+		"[[my_tables]]":                   "[[my-table]], in double brackets",
+		"[[my_tabel]]":                    `unknown key "my_tabel"`,
+		"key_fiel = 'a'":                  `unknown key "key_fiel"; did you mean key-file?`,
+		"[[my_table]]\nkey_fiel = 'a'":    `unknown key "my_table.key_fiel"; did you mean my-table.key-file?`,
+		"key_file = 1.10":                 "key_file must be a string",
+		"leaf_direct = 'x'":               "leaf_direct: invalid value",
+		"[[my_table]]\nkey_file = 1.10":   "my_table[1].key_file must be a string",
+		"[[my_table]]\nleaf_direct = 'x'": "my_table[1].leaf_direct: invalid value",
+	} {
+		if _, err := read(config); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v, want %s", config, err, want)
+		}
+	}
+}
