@@ -44,7 +44,12 @@ func Words(word string, candidates []string) []string {
 // Hint is "; did you mean X? (rest)" when one of the candidates is close to word,
 // and "; rest" otherwise: the end of a sentence that says that word is unknown.
 func Hint(word string, candidates []string, rest string) string {
-	if near := Word(word, candidates); near != "" {
+	return Offer(Word(word, candidates), rest)
+}
+
+// Offer is like [Hint] for a suggestion that the caller has chosen. near may be empty.
+func Offer(near, rest string) string {
+	if near != "" {
 		return "; " + wiretext.DidYouMean + near + "? (" + rest + ")"
 	}
 	return "; " + rest

@@ -187,7 +187,7 @@ func TestAgentKeepsSuggestionsInTheirField(t *testing.T) {
 			return strings.Contains(literal.Value, "did you mean")
 		}
 		name, ok := node.(*ast.SelectorExpr)
-		return ok && slices.Contains([]string{"wiretext.DidYouMean", "suggest.Hint"}, types.ExprString(name))
+		return ok && slices.Contains([]string{"wiretext.DidYouMean", "suggest.Hint", "suggest.Offer"}, types.ExprString(name))
 	})
 	rule{
 		find: func(sources []source) []finding {

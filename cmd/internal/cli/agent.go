@@ -125,7 +125,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 	o.DialFlags(f, "Network")
 	f.Int(&o.mtu, "mtu", "limit gossip IP packets to `BYTES`, for tunnels that drop fragments; set it on all nodes (default: 1453)").
 		Heading("Network")
-	f.Bool(&o.Insecure, "insecure", "allow connections from other machines without an --identity; any of them can read messages and claim any name").Heading("Security")
+	f.Bool(&o.Insecure, "insecure", "allow connections from other machines without an --identity; any of them can read messages and claim any name").Dangerous().Heading("Security")
 	f.SeedsOrInvitation(&o.join, "join", "join through the seed at `HOST:PORT` or with an invitation, and fail if no seed responds; repeatable").Heading("Cluster")
 	f.SeedsOrInvitation(&o.retryJoin, "retry-join", "like --join, but keep retrying the seed at `HOST:PORT` or the invitation; repeatable").Heading("Cluster")
 	f.List(&o.endpoints, "endpoints", "allow other nodes to offer services at hosts in `NETWORK`, such as 10.1.0.0/16 or example.com, in addition to their own address; repeatable").
@@ -150,7 +150,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Heading("Messages")
 	f.Int(&o.repPort, "rep-port", "TCP `PORT` for sends and requests from nodes that run Parley 0.2 or older; 0: any free port").Heading("Older releases")
 	f.Int(&o.pullPort, "pull-port", "TCP `PORT` for pushes from nodes that run Parley 0.2 or older; 0: any free port").Heading("Older releases")
-	f.String(&o.plain, "plain", "accept unauthenticated messages from nanomsg and NNG programs (see \"parley help addr\"): `on|off` (default: on, or off with an --identity or a key)").
+	f.String(&o.plain, "plain", "accept unauthenticated messages from nanomsg and NNG programs (see \"parley help addr\"): `on|off` (default: on, or off with an --identity or a key)").Dangerous().
 		OnOff().Choices("on", "off").Heading("Plain SP")
 	f.Int(&o.plainRepPort, "plain-rep-port", "TCP `PORT` for plain requests; 0: any free port").Heading("Plain SP")
 	f.Int(&o.plainPullPort, "plain-pull-port", "TCP `PORT` for plain pushes; 0: any free port").Heading("Plain SP")
@@ -158,7 +158,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Default("on").OnOff().Choices("on", "off").Heading("Network")
 	f.String(&o.print, "print", "print and acknowledge messages that have no listener: `auto|on|off`; auto prints only those without a topic").
 		Default("auto").OnOff().Choices("auto", "on", "off").Heading("Messages")
-	f.String(&o.files, "files", "accept files from \"parley cp\" into `DIRECTORY`, replacing any file with the same name (default: files are rejected)").
+	f.String(&o.files, "files", "accept files from \"parley cp\" into `DIRECTORY`, replacing any file with the same name (default: files are rejected)").Dangerous().
 		Heading("Messages")
 	f.String(&o.socket, "socket", "`PATH` of the control socket (default: NAME.sock in the user's runtime directory)").
 		Alias("s").Global().Heading("Process")

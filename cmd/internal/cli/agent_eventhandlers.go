@@ -15,7 +15,7 @@ type eventHandlerKeys struct {
 }
 
 func (k *eventHandlerKeys) Flags(f *command.Flags) {
-	f.String(&k.exec, "exec", "run the shell `COMMAND` when membership changes")
+	f.String(&k.exec, "exec", "run the shell `COMMAND` when membership changes").SuggestFor(execGuesses...)
 	f.Duration(&k.timeout, "timeout", "stop a run that takes longer than `TIME`; 0: no limit").Default(eventhandler.DefaultTimeout)
 }
 

@@ -15,6 +15,9 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
+// execGuesses are the names that other programs have for exec.
+var execGuesses = []string{"command", "cmd", "run", "script"}
+
 // handlerOptions say which messages a listener, a subscriber or a [[handler]] gets, and how it handles them.
 // Each of the three declares the flags in its own words.
 type handlerOptions struct {
@@ -107,7 +110,7 @@ type handlerKeys struct {
 func (k *handlerKeys) Flags(f *command.Flags) {
 	f.List(&k.topics, "topic", "`TOPIC` or pattern to listen to")
 	f.List(&k.groups, "group", "enter `GROUP`")
-	f.String(&k.exec, "exec", "run the shell `COMMAND` for each message, and reply with its output")
+	f.String(&k.exec, "exec", "run the shell `COMMAND` for each message, and reply with its output").SuggestFor(execGuesses...)
 	f.String(&k.worker, "worker", "handle messages with the long-running shell `COMMAND`")
 	f.Int(&k.parallel, "parallel", "run up to `N` commands concurrently").Source(&k.parallelFrom)
 	k.timeoutFlag(f)

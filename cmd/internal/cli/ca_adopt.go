@@ -10,7 +10,7 @@ import (
 
 func caAdoptCommand() *command.Command {
 	return &command.Command{
-		Name: "adopt", Summary: "switch a cluster from manually issued certificates to invitations", ArgumentFlag: "issuer",
+		Name: "adopt", Dangerous: true, Summary: "switch a cluster from manually issued certificates to invitations", ArgumentFlag: "issuer",
 		Description: `Gives the cluster a charter, without restarting any node. The charter accepts your
 certificate, those of the current members, and those in the CA's log. Repeat the command
 when other nodes come back. Upgrade all nodes first, because releases without this command

@@ -44,7 +44,7 @@ type caInviteOptions struct {
 func (o *caInviteOptions) Flags(f *command.Flags) {
 	f.List(&o.tags, "tag", "add a certificate tag, `KEY=VALUE`, which policies can match; repeatable")
 	f.Duration(&o.lasts, "for", "the invitation expires after `TIME`, such as 10m or 365d").Default(invitationTime)
-	f.Bool(&o.issuer, "issuer", "make the node an issuer, which renews the certificates of other nodes").CommandLineOnly().Source(&o.issuerFrom)
+	f.Bool(&o.issuer, "issuer", "make the node an issuer, which renews the certificates of other nodes").Dangerous().CommandLineOnly().Source(&o.issuerFrom)
 	seedFlag(f, &o.seeds)
 	o.editorOptions.Flags(f)
 }

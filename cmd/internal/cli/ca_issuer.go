@@ -27,7 +27,7 @@ type caIssuerOptions struct {
 }
 
 func (o *caIssuerOptions) Flags(f *command.Flags) {
-	f.Bool(&o.dismiss, "dismiss", "dismiss the nodes as issuers; they remain members").CommandLineOnly()
+	f.Bool(&o.dismiss, "dismiss", "dismiss the nodes as issuers; they remain members").Dangerous().CommandLineOnly()
 	o.editorOptions.Flags(f)
 }
 

@@ -13,7 +13,7 @@ import (
 
 func caReplaceCommand() *command.Command {
 	return &command.Command{
-		Name: "replace", Summary: "replace the cluster's CA with a new one", Args: "DIRECTORY", MinArgs: 1, MaxArgs: 1,
+		Name: "replace", Dangerous: true, Summary: "replace the cluster's CA with a new one", Args: "DIRECTORY", MinArgs: 1, MaxArgs: 1,
 		Description: `Creates a new CA in DIRECTORY, and invalidates the old CA and all its copies. Nodes,
 including offline ones, and open invitations keep working. Certificates from
 "parley ca issue" stop working, unless "parley ca adopt" has adopted them.

@@ -22,7 +22,7 @@ import (
 
 func caRevokeCommand() *command.Command {
 	return &command.Command{
-		Name: "revoke", Summary: "revoke a node, the nodes of a pattern, or one certificate", Args: "[NAME|PATTERN|serial:SERIAL]...", MaxArgs: command.Many,
+		Name: "revoke", Dangerous: true, Summary: "revoke a node, the nodes of a pattern, or one certificate", Args: "[NAME|PATTERN|serial:SERIAL]...", MaxArgs: command.Many,
 		Description: `Revokes the identities and invitations of NAME or PATTERN on all nodes, rotates the gossip
 key, and lists the nodes that have not confirmed. You can invite the name again; the old
 key stays revoked. An unknown NAME is an error; use node:NAME to revoke it anyway. Without

@@ -9,7 +9,7 @@ import (
 
 func caWithdrawCommand() *command.Command {
 	return &command.Command{
-		Name: "withdraw", Summary: "cancel an invitation, and keep the nodes that have joined",
+		Name: "withdraw", Dangerous: true, Summary: "cancel an invitation, and keep the nodes that have joined",
 		Args: "PATTERN|NAME|invitation:ID...", MinArgs: 1, MaxArgs: command.Many,
 		Description: `A withdrawn invitation admits no new nodes. Nodes that have already joined stay, and keep
 renewing their certificates. To remove them, use "parley ca revoke".

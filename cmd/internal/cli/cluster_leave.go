@@ -12,7 +12,7 @@ import (
 
 func leaveCommand() *command.Command {
 	return &command.Command{
-		Name: "leave", Category: "Cluster", ArgumentFlag: "agent",
+		Name: "leave", Dangerous: true, Category: "Cluster", ArgumentFlag: "agent",
 		Summary: "gracefully shut down the local agent",
 		Description: `The agent finishes the messages in flight, leaves the cluster, and exits with code 0. Other
 nodes list it as left, not as failed. When this command returns, you can start the agent again.

@@ -64,7 +64,7 @@ func (o *membersOptions) Flags(f *command.Flags) {
 	f.List(&o.status, "status", "only nodes with this `STATUS`: alive, left or failed; repeatable").Choices(memberStatuses...)
 	f.List(&o.tags, "tag", "only nodes with this gossip tag, `KEY` or KEY=VALUE (a glob); repeatable")
 	f.Bool(&o.watch, "watch", "keep updating the list until interrupted; with --json, print each member again when it changes")
-	f.Bool(&o.forget, "forget", "remove the matching nodes that have left or failed from the local agent's list")
+	f.Bool(&o.forget, "forget", "remove the matching nodes that have left or failed from the local agent's list").Dangerous()
 	f.JSON(&o.json)
 	o.clusterOptions.Flags(f)
 }

@@ -35,7 +35,7 @@ $ parley tags delete zone`,
 				Options:  tagsCall(setTags),
 			},
 			{
-				Name: "delete", Summary: "delete tags", Args: "KEY...", MinArgs: 1, MaxArgs: command.Many,
+				Name: "delete", Dangerous: true, Summary: "delete tags", Args: "KEY...", MinArgs: 1, MaxArgs: command.Many,
 				Examples: "$ parley tags delete zone",
 				Options:  tagsCall(deleteTags),
 			},

@@ -57,7 +57,7 @@ identity, and saves its path and the seeds.`,
 				Options:  command.New[contextShowOptions],
 			},
 			{
-				Name: "rm", Aliases: []string{"remove", "delete"}, Summary: "remove a context, but keep its identity and key files", Args: "NAME", MinArgs: 1, MaxArgs: 1,
+				Name: "rm", Dangerous: true, Aliases: []string{"remove", "delete"}, Summary: "remove a context, but keep its identity and key files", Args: "NAME", MinArgs: 1, MaxArgs: 1,
 				Examples: sample + "\n$ parley context rm prod",
 				Options:  command.New[contextRemoveOptions],
 			},
@@ -74,7 +74,7 @@ type contextAddOptions struct {
 func (o *contextAddOptions) Flags(f *command.Flags) {
 	o.saved.Flags(f)
 	o.dial.DialFlags(f, command.JoinHeading)
-	f.Bool(&o.force, "force", "replace an existing context of that name").CommandLineOnly()
+	f.Bool(&o.force, "force", "replace an existing context of that name").Dangerous().CommandLineOnly()
 }
 
 func (o *contextAddOptions) Run(ctx context.Context, c *command.Invocation) error {

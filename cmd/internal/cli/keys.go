@@ -12,6 +12,7 @@ import (
 func keysCommand() *command.Command {
 	sub := func(action, summary, arg, example string) *command.Command {
 		c := &command.Command{Name: action, Summary: summary, Args: arg, Examples: "$ " + example, Options: keysCall(action)}
+		c.Dangerous = action == api.KeysRemove || action == api.KeysRotate
 		if arg != "" {
 			c.MinArgs, c.MaxArgs = 1, 1
 		}

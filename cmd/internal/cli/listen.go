@@ -90,7 +90,7 @@ type listenOptions struct {
 func (o *listenOptions) Flags(f *command.Flags) {
 	f.List(&o.topics, "topic", "`TOPIC` or pattern to listen to; repeatable").Alias("t")
 	f.List(&o.groups, "group", "enter `GROUP` and also handle its messages; repeatable").Alias("g").Complete(o.enteredGroups)
-	f.String(&o.exec, "exec", "run the shell `COMMAND` for each message, and reply with its output").Alias("e").Verbatim()
+	f.String(&o.exec, "exec", "run the shell `COMMAND` for each message, and reply with its output").SuggestFor(execGuesses...).Alias("e").Verbatim()
 	f.String(&o.worker, "worker", "handle messages with the long-running shell `COMMAND`, which reads and writes JSON lines").Verbatim()
 	f.Int(&o.parallel, "parallel", "run up to `N` commands concurrently (default: 4, or 1 with --worker)").Alias("p").Source(&o.parallelFrom)
 	o.timeoutFlag(f)

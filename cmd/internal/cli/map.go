@@ -62,7 +62,7 @@ $ echo '{"percent": 5}' | parley map set flags beta/search --default`,
 				Options: command.New[mapSetOptions],
 			},
 			{
-				Name: "delete", Aliases: []string{"rm"}, Summary: "delete a key", Args: "MAP KEY", MinArgs: 2, MaxArgs: 2,
+				Name: "delete", Dangerous: true, Aliases: []string{"rm"}, Summary: "delete a key", Args: "MAP KEY", MinArgs: 2, MaxArgs: 2,
 				Description: `Deleting a key that does not exist is not an error. In an owned map, an agent can delete only
 the keys that were set through it.`,
 				Examples: "$ parley map delete flags banner",

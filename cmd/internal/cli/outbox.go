@@ -66,7 +66,7 @@ $ parley outbox show node2/17 --json`,
 			},
 			outboxResultCommand(),
 			{
-				Name: "rm", Summary: "remove messages", Args: "ID...", MinArgs: 1, MaxArgs: command.Many,
+				Name: "rm", Dangerous: true, Summary: "remove messages", Args: "ID...", MinArgs: 1, MaxArgs: command.Many,
 				Description: `A removed message is not delivered, unless it is already in flight. If its handler is
 running, the receiver stops the handler, and the output reports that.` + manyIDs,
 				Examples: `

@@ -18,7 +18,7 @@ import (
 
 func outboxRecoverCommand() *command.Command {
 	return &command.Command{
-		Name: "recover", Summary: "rebuild a replicated outbox from one server or a backup",
+		Name: "recover", Dangerous: true, Summary: "rebuild a replicated outbox from one server or a backup",
 		Description: `Use this only if a majority of the servers in --outbox-at has lost its data. A single lost
 server needs no command: start it with an empty disk.
 
@@ -44,7 +44,7 @@ type outboxRecoverOptions struct {
 
 func (o *outboxRecoverOptions) Flags(f *command.Flags) {
 	f.String(&o.dataDir, "data-dir", "`PATH` of the stopped server's data directory")
-	f.Bool(&o.yes, "yes", "recover from this copy, and accept the loss of later changes").CommandLineOnly()
+	f.Bool(&o.yes, "yes", "recover from this copy, and accept the loss of later changes").Dangerous().CommandLineOnly()
 	f.JSON(&o.json)
 }
 

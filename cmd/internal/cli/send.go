@@ -71,7 +71,7 @@ func (o *sendOptions) Flags(f *command.Flags) {
 	o.ttlFlag(f)
 	o.keyFlag(f)
 	f.Bool(&o.outbox, "outbox", "store the message on disk until the node has handled it").Alias("o")
-	f.Bool(&o.to.Force, "force", "with --outbox: store the message even if its topic looks misspelled").Source(&o.forceFrom)
+	f.Bool(&o.to.Force, "force", "with --outbox: store the message even if its topic looks misspelled").Dangerous().Source(&o.forceFrom)
 	f.Bool(&o.to.Once, "once", "with --outbox and a group: deliver at most once, and make the message a dead letter instead of running it again")
 	o.job.declare(f, &o.to.JobOptions)
 	o.ownerFlag(f)

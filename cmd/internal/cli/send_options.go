@@ -46,7 +46,7 @@ func (o *messageOptions) keyFlag(f *command.Flags) {
 }
 
 func (o *messageOptions) idempotentFlag(f *command.Flags) {
-	f.Bool(&o.to.Idempotent, "idempotent", "the message is safe to handle twice: if the outcome is UNKNOWN, resend it to another member or to the restarted node").
+	f.Bool(&o.to.Idempotent, "idempotent", "the message is safe to handle twice: if the outcome is UNKNOWN, resend it to another member or to the restarted node").Dangerous().
 		Alias("may-repeat")
 }
 

@@ -39,7 +39,7 @@ type queryOptions struct {
 }
 
 func (o *queryOptions) declare(f *command.Flags, completeTarget command.Completer) {
-	f.Bool(&o.enabled, "all", "send to every node of --to, and print all replies").Heading(queryHeading).CommandLineOnly()
+	f.Bool(&o.enabled, "all", "send to every node of --to, and print all replies").Dangerous().Heading(queryHeading).CommandLineOnly()
 	f.List(&o.to, "to", "with --all: the `TARGET`, which is a group such as @role=web, names such as web1,web2, or '*' for all nodes").
 		Source(&o.toFrom).Complete(completeTarget).Heading(queryHeading).CommandLineOnly()
 	f.Bool(&o.alive, "alive", "with --all: ignore nodes that have failed or left").Heading(queryHeading).CommandLineOnly()

@@ -3,7 +3,6 @@ package command
 import (
 	"cmp"
 	"errors"
-	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -52,7 +51,7 @@ func (p *Program) arrange(args []string) ([]string, error) {
 	words = words[min(len(path), len(words)):]
 	if len(words) > 0 && len(c.Subcommands) > 0 && c.Args == "" {
 		return nil, Usage(`unknown command "parley %s %s"%s`, c.Name, words[0],
-			suggest.Hint(words[0], c.nextWords(), "\"parley help "+c.Name+"\" lists its commands"))
+			commandHint(words[0], c.Subcommands, c.folded, "\"parley help "+c.Name+"\" lists its commands"))
 	}
 	if err == errHelp {
 		return slices.Concat(out, []string{"help"}, path), nil
@@ -106,6 +105,8 @@ func (p *Program) findCommand(args []string) (*Command, error) {
 	case len(words) > 0:
 	case len(args) == 0, err == errHelp:
 		return nil, nil
+	case isUnknown && unknown.meansJSON():
+		return nil, Usage("%v%s", unknown, suggest.Offer("--json", `"parley help" lists the commands`))
 	case isUnknown:
 		return nil, Usage("%v; %s", unknown, cmp.Or(p.foreignFlag("", unknown.name), `"parley help" lists the commands`))
 	case p.areDaemonFlags(flags):
@@ -135,16 +136,23 @@ func (p *Program) areDaemonFlags(flags []givenFlag) bool {
 var errHelp = errors.New("help wanted")
 
 // unknownFlag is the error for a flag that the command does not have.
-type unknownFlag struct{ typed, name string }
+type unknownFlag struct {
+	typed, name string
+	value       string // after "=", or else the next argument; it may be a secret
+}
 
 func (e unknownFlag) Error() string { return "unknown flag " + strconv.Quote(e.typed) }
 
 // explainUnknown names a related subcommand that has the flag, or a similar flag of c.
 func (p *Program) explainUnknown(e unknownFlag, c *Command) error {
 	known, top := flagsByName(c), c.top()
+	seeHelp := "see " + strconv.Quote("parley help "+c.Path())
+	if e.meansJSON() && c.HasFlag("json") {
+		return Usage("%v%s", e, suggest.Offer("--json", seeHelp))
+	}
 	advice := p.foreignFlag(top.Name, e.name)
 	for _, sibling := range top.Subcommands {
-		if flagsByName(sibling)[e.name] != nil {
+		if f := flagsByName(sibling)[e.name]; f != nil && !f.dangerous && !sibling.Dangerous {
 			return Usage("%s has no %s; %s", c.Path(), e.typed, cmp.Or(advice, strconv.Quote(sibling.fullName())+" accepts it"))
 		}
 	}
@@ -154,17 +162,15 @@ func (p *Program) explainUnknown(e unknownFlag, c *Command) error {
 	if e.name == "join" && known["agent"] != nil {
 		return Usage(`%s has no --join; it needs a local agent, so start one with "parley agent"`, top.Name)
 	}
-	var long []string
-	for _, name := range slices.Sorted(maps.Keys(known)) {
-		if len(name) > 1 {
-			long = append(long, "--"+name)
-		}
-	}
 	otherwise := `put an argument that begins with "-" after "--"`
 	if strings.HasPrefix(e.typed, "--") { // more likely a flag than an argument
-		otherwise = "see " + strconv.Quote("parley help "+c.Path())
+		otherwise = seeHelp
 	}
-	return Usage("%v%s", e, suggest.Hint("--"+e.name, long, otherwise))
+	similar := similarFlag(e.name, known)
+	if similar != "" {
+		similar = "--" + similar
+	}
+	return Usage("%v%s", e, suggest.Offer(similar, otherwise))
 }
 
 // givenFlag is a flag on the command line.
@@ -221,7 +227,10 @@ func scan(args []string, known map[string]*flag) (words []string, flags []givenF
 			continue
 		case f == nil:
 			typed, _, _ := strings.Cut(arg, "=") // the value may be a secret
-			return words, flags, unknownFlag{typed, name}
+			if !hasValue && len(args) > 0 {
+				value = args[0]
+			}
+			return words, flags, unknownFlag{typed, name, value}
 		case hasValue || !f.takesValue():
 		case len(args) == 0 || strings.HasPrefix(args[0], "--") && slices.Contains([]string{"NAME", "ADDRESS", "HOST:PORT", "DIRECTORY"}, f.placeholder()):
 			return words, flags, Usage("the flag --%s requires a value", f.name)

@@ -38,6 +38,10 @@ type Command struct {
 	// TopLevel puts the keys of all flags at the top of the configuration file, as for global flags.
 	TopLevel bool
 
+	// Dangerous marks a command that destroys data or takes something out of service. No error suggests it for a
+	// mistyped command or flag.
+	Dangerous bool
+
 	// IgnoresBadConfig runs the command even if the configuration file cannot be read.
 	IgnoresBadConfig bool
 

@@ -38,6 +38,9 @@
 // The help lists flags in the order of their declaration. Examples are one "$ COMMAND"
 // a line. TestHelpExamples in cmd/parley runs them and describes what they can rely on.
 //
+// Mark a destructive command with [Command.Dangerous] and such a flag with [Flag.Dangerous], so that no
+// "did you mean" suggests them.
+//
 // # Where a value comes from
 //
 // A flag wins over its variable, and the variable over the configuration file. A saved

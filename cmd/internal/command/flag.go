@@ -110,6 +110,19 @@ func (f Flag[T]) Hidden() Flag[T] {
 	return f
 }
 
+// Dangerous declares that the flag destroys data, grants a privilege or disables a safeguard.
+// No error suggests the flag or its key, because users follow suggestions without reading the help.
+func (f Flag[T]) Dangerous() Flag[T] {
+	f.d.dangerous = true
+	return f
+}
+
+// SuggestFor lists names that users guess for the flag or its key. Unlike aliases, they are rejected, with a suggestion.
+func (f Flag[T]) SuggestFor(guesses ...string) Flag[T] {
+	f.d.guesses = append(f.d.guesses, guesses...)
+	return f
+}
+
 // Global gives the flag the key and the variable that all commands share:
 // timeout and PARLEY_TIMEOUT, not send.timeout and PARLEY_SEND_TIMEOUT.
 func (f Flag[T]) Global() Flag[T] {
@@ -158,6 +171,7 @@ func (f Flag[T]) Verbatim() Flag[T] {
 type flag struct {
 	name, usage string
 	aliases     []string
+	guesses     []string
 	field       any     // *string, *[]string, *bool, *int or *time.Duration
 	source      *Source // may be nil
 	defaultText string
@@ -165,7 +179,7 @@ type flag struct {
 
 	hidden, global, commandLineOnly bool
 	keepSpace, verbatim             bool
-	takesInvitation                 bool
+	takesInvitation, dangerous      bool
 	selectsJSON                     bool // errors are printed as JSON too
 
 	normalize func(value string) ([]string, error) // checks a text; may be nil

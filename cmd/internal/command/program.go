@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 // Program is the set of commands, with what they have in common.
@@ -110,7 +109,13 @@ func (p *Program) Check() error {
 	}
 	for _, c := range withSubcommands(p.Commands...) {
 		seen := make(map[string]bool)
+		if !c.Dangerous && (soundsDangerous.MatchString(c.Name) || soundsDangerous.MatchString(c.Summary)) {
+			mistakes = append(mistakes, fmt.Errorf("%s must be marked Dangerous", c.Path()))
+		}
 		for _, f := range c.flags {
+			if !f.dangerous && (soundsDangerous.MatchString(f.name) || soundsDangerous.MatchString(f.usage)) {
+				mistakes = append(mistakes, fmt.Errorf("%s --%s must be marked Dangerous", c.Path(), f.name))
+			}
 			for _, name := range f.names() {
 				if seen[name] {
 					mistakes = append(mistakes, fmt.Errorf("%s has two flags %s", c.Path(), name))
@@ -160,7 +165,7 @@ func (p *Program) lookup(path []string) (c *Command, err error) {
 		if i == 0 && p.topic(word) != nil {
 			return nil, Usage(`unknown command %q; "parley help %s" shows %s`, word, word, p.topic(word).Summary)
 		}
-		return nil, Usage("unknown command %q%s", word, suggest.Hint(word, names(commands), fmt.Sprintf("%q lists them", help)))
+		return nil, Usage("unknown command %q%s", word, commandHint(word, commands, nil, fmt.Sprintf("%q lists them", help)))
 	}
 	return c, nil
 }
@@ -188,6 +193,8 @@ func (c *Invocation) checkArgs() error {
 	}
 	extra := c.Args[command.MaxArgs]
 	switch _, isSwitch := ParseSwitch(extra); {
+	case len(c.Args) == command.MaxArgs+1 && slices.Contains(c.Args, "json") && command.HasFlag("json"):
+		extra, hint = "json", "did you mean --json? ("+hint+")" // as after "send -o", which takes no value
 	case strings.Contains(wanted, "BODY"):
 		hint += " (put a body of several words in quotes)"
 	case isSwitch && len(extra) > 1:

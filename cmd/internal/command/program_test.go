@@ -210,6 +210,7 @@ func TestNumberOfArguments(t *testing.T) {
 	for line, want := range map[string]string{
 		"send":          "missing argument; usage: parley send NODE [BODY]",
 		"send a b c":    "several words in quotes",
+		"send json a b": `unexpected argument "json"; did you mean --json?`,
 		"listen orders": "did you mean --topic orders?",
 		"listen true":   "--FLAG=false",
 	} {
@@ -217,6 +218,19 @@ func TestNumberOfArguments(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", line, err, want)
 		}
+	}
+}
+
+type forceOptions struct{ listenOptions }
+
+func (*forceOptions) Flags(f *Flags) { f.Bool(new(bool), "force", "do not ask") }
+
+func TestCheckRequiresDangerousMark(t *testing.T) {
+	p := testProgram()
+	p.Commands = append(p.Commands, &Command{Name: "zap", Summary: "delete everything", Examples: "$ parley zap", Options: New[forceOptions]})
+	const want = "zap must be marked Dangerous\nzap --force must be marked Dangerous"
+	if err := p.Check(); err == nil || err.Error() != want {
+		t.Errorf("got %v, want %s", err, want)
 	}
 }
 

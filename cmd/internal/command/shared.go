@@ -152,6 +152,6 @@ func (f *Flags) join(field *[]string) Flag[[]string] {
 }
 
 func (f *Flags) insecure(field *bool) Flag[bool] {
-	return f.Bool(field, "insecure", "join other machines without an --identity; peers are not authenticated, and messages are not encrypted").
+	return f.Bool(field, "insecure", "join other machines without an --identity; peers are not authenticated, and messages are not encrypted").Dangerous().
 		Heading(JoinHeading)
 }

@@ -115,7 +115,7 @@ func (o *socketOptions) tlsFlags(f *command.Flags) {
 		Heading(tlsHeading)
 	f.String(&o.cert, "cert", "TLS: `FILE` with this socket's certificate").Alias("E").Heading(tlsHeading)
 	f.String(&o.tlsKey, "tls-key", "TLS: `FILE` with the certificate's private key (default: the --cert file)").Alias("key").Heading(tlsHeading)
-	f.Bool(&o.cluster.Insecure, "insecure", "TLS: do not verify the peer's certificate; with --join and no --identity: join an unsecured cluster").
+	f.Bool(&o.cluster.Insecure, "insecure", "TLS: do not verify the peer's certificate; with --join and no --identity: join an unsecured cluster").Dangerous().
 		Alias("k").Heading(tlsHeading)
 }
 
