@@ -141,3 +141,10 @@ func TestHandlersInTerminal(t *testing.T) {
 	hangUp()
 	p.ends(0)
 }
+
+func TestTagsInTerminal(t *testing.T) {
+	h := newHost(t)
+	h.agent("node1", "--tag", "role=web,zone=a").says("is one tag")
+	tags, _ := h.inTerminal("tags")
+	tags.says(`role="web,zone=a"`)
+}

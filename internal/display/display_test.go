@@ -70,3 +70,14 @@ func TestClausesHaveAtMostOneSemicolon(t *testing.T) {
 		}
 	}
 }
+
+func TestTag(t *testing.T) {
+	for value, want := range map[string]string{
+		"web": `k=web`, "": `k=`, "a=b": `k=a=b`, `C:\žluť`: `k=C:\žluť`,
+		"web,zone=a": `k="web,zone=a"`, "a b": `k="a b"`, "a;b": `k="a;b"`, `"a"`: `k="\"a\""`, "a\x1b": `k="a\x1b"`,
+	} {
+		if got := Tag("k", value); got != want {
+			t.Errorf("Tag of %q is %s, want %s", value, got, want)
+		}
+	}
+}

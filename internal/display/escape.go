@@ -31,6 +31,14 @@ func Word(s string) string {
 	return s
 }
 
+// Tag returns KEY=VALUE, with the value in quotes if it could be mistaken for several tags or for a quoted value.
+func Tag(key, value string) string {
+	if strings.ContainsAny(value, `,; "`) || Line(value) != value {
+		value = strconv.Quote(value)
+	}
+	return Line(key) + "=" + value
+}
+
 var plainWord = regexp.MustCompile(`^@?\w[\w.:,/=-]*$`)
 
 // Argument returns s for a command line that a message suggests. It returns the placeholder if a shell

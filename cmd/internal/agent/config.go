@@ -78,6 +78,7 @@ type Settings struct {
 	EventHandlers []eventhandler.Spec
 
 	NeedRestart []string // other keys that have changed
+	Warnings    []string // about values that are valid, but probably mistakes
 }
 
 // Check returns the fault that Start would return for a wrong setting. It is the first step of

@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/suggest"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -90,6 +91,10 @@ func (c failedCall) explainEmptyGroup() *api.Fault {
 	why, next := cluster.ErrEmptyGroup.Error(), api.Advise("%s lists the groups", api.Command("groups"))
 	if lookup, ok := errors.AsType[*cluster.LookupError](c.err); ok {
 		why = lookup.Err.Error() // it may name the policy
+		if suggest.Tags(lookup.Node) != nil {
+			next := api.Advise("a group selects by one tag, so everything after the first = is its value (%s shows the tags)", api.Command("members"))
+			return c.because(api.CodeEmptyGroup, why, next).Suggesting(similar(c.err))
+		}
 		if strings.Contains(lookup.Node, "=") {
 			next = api.Advise("groups match gossip tags, not certificate tags (%s shows them)", api.Command("members"))
 		}

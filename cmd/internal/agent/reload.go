@@ -68,7 +68,9 @@ func (a *Agent) reload(ctx context.Context, opts api.ReloadOptions) (result api.
 		return errors.New(result.Error)
 	})
 	result.Time = time.Now()
-	a.reloaded.Store(new(result))
+	stored := result
+	stored.Warnings = nil
+	a.reloaded.Store(&stored)
 	result.Identity = a.identity()
 	return result, started
 }
@@ -142,11 +144,14 @@ func (a *Agent) reloadFileLocked(ctx context.Context, opts api.ReloadOptions) (a
 	a.cfg.LogLevel.Set(s.LogLevel)
 	result, started := a.handlers.apply(ctx, s.Handlers, opts.Workers)
 	a.eventHandlers.apply(s.EventHandlers, &result)
-	result.NeedRestart = s.NeedRestart
+	result.NeedRestart, result.Warnings = s.NeedRestart, s.Warnings
 	result.Maps = mapChange(mapsBefore, a.maps.Specs())
 	log.Info("configuration reloaded: handler, event-handler, port, map, log-level and tag apply now, other keys after a restart", "log-level", s.LogLevel.String())
 	if len(s.NeedRestart) > 0 {
 		log.Warn("changed keys require a restart", "keys", strings.Join(s.NeedRestart, ","))
+	}
+	for _, warning := range s.Warnings {
+		log.Warn(warning)
 	}
 	return result, started, nil
 }

@@ -189,6 +189,7 @@ func (o *agentOptions) run(ctx context.Context, c *command.Invocation) (err erro
 	if err != nil {
 		return err
 	}
+	warnOfTagFlag(c)
 	if hint := o.hintWithoutIdentity(); hint != "" {
 		c.Say("warning: this agent has no identity, so it cannot join a secured cluster; %s", hint)
 		defer func() {
@@ -249,9 +250,7 @@ func checkAgent(ctx context.Context, c *command.Invocation, cfg agent.Config) er
 		}
 	}
 	handlers := len(cfg.Handlers) + len(cfg.EventHandlers)
-	for _, w := range cfg.Warnings() {
-		c.Say("warning: %s", w)
-	}
+	warn(c, cfg.Warnings())
 	if cfg.Cluster.Security != nil && handlers > 0 {
 		c.Say("handlers run as the agent's user, so they can read its private key and change its policy")
 	}

@@ -271,6 +271,7 @@ func rereadConfig(c *command.Invocation) (s agent.Settings, err error) {
 		}
 		s.Tags = make(map[string]string)
 		maps.Copy(s.Tags, tags)
+		s.Warnings = tagWarnings(fresh.tag, command.FromFile)
 	}
 	atStart := c.Settings()
 	for key, now := range again.Settings() {

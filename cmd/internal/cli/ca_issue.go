@@ -67,6 +67,7 @@ func (o *caIssueOptions) Run(_ context.Context, c *command.Invocation) error {
 	if err != nil {
 		return err
 	}
+	warnOfTagFlag(c)
 	tags, err := parseTags(slices.DeleteFunc(o.tags, func(tag string) bool { return tag == noTags }))
 	if err != nil {
 		return err

@@ -23,6 +23,9 @@ func membersCommand() *command.Command {
 		Description: `Each node is alive, left (it shut down gracefully) or failed (it stopped responding). A node
 must match all filters, but only one of several --status values.
 
+A tag value with a comma, semicolon, space or quote is shown in quotes: role=web,zone=a is
+two tags, and role="web,zone=a" is one.
+
 A leaf is a node without an inbound port, such as one behind NAT. Its address is shown as
 leaf@HOME,HOME, with the members through which other nodes find it.
 
@@ -79,6 +82,12 @@ func (o *membersOptions) Run(ctx context.Context, c *command.Invocation) error {
 	keep, err := memberFilter(o.name, o.status, o.tags)
 	if err != nil {
 		return err
+	}
+	warnOfTagFlag(c)
+	for _, tag := range o.tags {
+		if key, _, _ := strings.Cut(tag, "="); strings.Contains(key, ",") {
+			c.Say("warning: %s is read as one tag key, which no node can have; repeat --tag for each tag", quote(key))
+		}
 	}
 	switch {
 	case o.watch && o.forget:

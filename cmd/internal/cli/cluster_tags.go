@@ -8,8 +8,10 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/terminal"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/suggest"
 )
 
 func tagsCommand() *command.Command {
@@ -65,6 +67,53 @@ func parseTags(args []string) (map[string]string, error) {
 	return tags, nil
 }
 
+// fromArguments is the source of tags that are not the values of a flag.
+const fromArguments = command.FromDefault
+
+// tagWarnings returns a warning for each KEY=VALUE that looks like several tags. It is not an error, because
+// gossip tags may have such values. The advice uses the syntax of the place where the tags were written.
+func tagWarnings(tags []string, from command.Source) (warnings []string) {
+	for _, tag := range tags {
+		meant := suggest.Tags(tag)
+		if meant == nil {
+			continue
+		}
+		join := func(spell func(string) string, separator string) string {
+			var words []string
+			for _, tag := range meant {
+				words = append(words, spell(tag))
+			}
+			return strings.Join(words, separator)
+		}
+		var advice string
+		switch from {
+		case fromArguments:
+			advice = join(display.Word, " ")
+		case command.FromFile:
+			advice = "tag = [" + join(quote, ", ") + "]"
+		case command.FromEnv:
+			advice = display.Word(strings.Join(meant, ",")) + " in the variable"
+		case command.FromFlag:
+			advice = "--tag " + join(display.Word, " --tag ")
+		}
+		key, value, _ := strings.Cut(tag, "=")
+		warnings = append(warnings, sprintf("%q is one tag, %s, with the value %q; for %d tags, write %s", tag, key, value, len(meant), advice))
+	}
+	return warnings
+}
+
+// warnOfTagFlag prints the tagWarnings for the command's --tag.
+func warnOfTagFlag(c *command.Invocation) {
+	tag := c.Settings()["tag"]
+	warn(c, tagWarnings(tag.Values, tag.From))
+}
+
+func warn(c *command.Invocation, warnings []string) {
+	for _, w := range warnings {
+		c.Say("warning: %s", w)
+	}
+}
+
 type tagsOptions struct {
 	localOptions
 	json bool
@@ -86,6 +135,9 @@ func (o *tagsOptions) Run(ctx context.Context, c *command.Invocation) error {
 	if err != nil {
 		return err
 	}
+	if change.Set != nil {
+		warn(c, tagWarnings(c.Args, fromArguments))
+	}
 	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		tags, err := a.Tags(ctx, change)
 		if err != nil {
@@ -95,7 +147,11 @@ func (o *tagsOptions) Run(ctx context.Context, c *command.Invocation) error {
 			return c.PrintJSON(tags)
 		}
 		for _, k := range slices.Sorted(maps.Keys(tags)) {
-			if err := c.Print(display.Line(k+"="+tags[k]) + "\n"); err != nil {
+			line := display.Line(k + "=" + tags[k]) // scripts read one unquoted tag per line
+			if terminal.IsTerminal(c.Stdout) {
+				line = display.Tag(k, tags[k])
+			}
+			if err := c.Print(line + "\n"); err != nil {
 				return err
 			}
 		}

@@ -94,7 +94,7 @@ func tagText(tags map[string]string) string {
 	}
 	var out []string
 	for _, k := range slices.Sorted(maps.Keys(tags)) {
-		out = append(out, k+"="+display.Line(tags[k]))
+		out = append(out, display.Tag(k, tags[k]))
 	}
 	return strings.Join(out, ",")
 }

@@ -75,6 +75,7 @@ type Reload struct {
 	NeedRestart []string `json:"need_restart,omitempty"` // changed keys that apply only after a restart
 
 	Identity *Identity `json:"identity,omitempty"` // as it is in force afterwards; only in the answer to a reload
+	Warnings []string  `json:"warnings,omitempty"` // about the configuration file; only in the answer to a reload
 }
 
 // MapChange names the maps that a reload has added and removed, with their options.
