@@ -84,6 +84,7 @@ func TestSuggestions(t *testing.T) {
 		"--output json members": "did you mean --json?",
 		"members --format yaml": `"--format"; see "parley help members"`,
 		"send --topc json":      "did you mean --topic?",
+		"agent --conf x":        "did you mean --config?",
 		"agent --secure":        `"--secure"; see`,
 		"request --al":          `"--al"; see`,
 		"ca invite --issue":     `"--issue"; see`,

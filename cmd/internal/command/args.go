@@ -166,11 +166,7 @@ func (p *Program) explainUnknown(e unknownFlag, c *Command) error {
 	if strings.HasPrefix(e.typed, "--") { // more likely a flag than an argument
 		otherwise = seeHelp
 	}
-	similar := similarFlag(e.name, known)
-	if similar != "" {
-		similar = "--" + similar
-	}
-	return Usage("%v%s", e, suggest.Offer(similar, otherwise))
+	return Usage("%v%s", e, suggest.Offer(similarFlag("--", e.name, known), otherwise))
 }
 
 // givenFlag is a flag on the command line.

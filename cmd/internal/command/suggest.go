@@ -28,8 +28,8 @@ func commandHint(word string, commands []*Command, folded map[string]*Command, o
 	return suggest.Hint(word, safe, otherwise)
 }
 
-// similarFlag returns the name in known that the user probably meant, or "".
-func similarFlag(name string, known map[string]*flag) string {
+// similarFlag returns the name in known that the user probably meant, with prefix, or "".
+func similarFlag(prefix, name string, known map[string]*flag) string {
 	var safe []string
 	for _, candidate := range slices.Sorted(maps.Keys(known)) {
 		f := known[candidate]
@@ -37,11 +37,11 @@ func similarFlag(name string, known map[string]*flag) string {
 			continue
 		}
 		if slices.Contains(f.guesses, name) {
-			return candidate
+			return prefix + candidate
 		}
-		safe = append(safe, candidate)
+		safe = append(safe, prefix+candidate)
 	}
-	return suggest.Word(name, safe)
+	return suggest.Word(prefix+name, safe)
 }
 
 // meansJSON reports whether the flag is how another program selects JSON output.
@@ -83,9 +83,9 @@ func (s schema) similarKey(key string) string {
 		}
 	}
 	if len(inTable) == 0 {
-		return similarFlag(key, s.keys)
+		return similarFlag("", key, s.keys)
 	}
-	if similar := similarFlag(name, inTable); similar != "" {
+	if similar := similarFlag("", name, inTable); similar != "" {
 		return table + "." + similar
 	}
 	return ""
