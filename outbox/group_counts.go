@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -26,6 +27,9 @@ func (a outboxAPI) Backlog() ([]counts.Group, error) {
 	return groups, err
 }
 
+// GroupCounts is like Backlog, but omits the ages, and therefore does not read the disk.
+func (a outboxAPI) GroupCounts() []counts.Group { return a.o.groupCounts() }
+
 func (o *Outbox) groupCounts() (groups []counts.Group) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -42,6 +46,7 @@ func (o *Outbox) groupCounts() (groups []counts.Group) {
 		}
 		if q != nil && q.pool != nil {
 			g.Isolated = uint64(len(q.pool.isolation.suspects))
+			g.IsolatedAt = slices.Clone(q.pool.isolation.members)
 		}
 		groups = append(groups, g)
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
@@ -79,6 +80,9 @@ func TestIsolatedJobsAreCounted(t *testing.T) {
 		f.worker("w1", 4, takes(20*time.Second))
 		time.Sleep(5 * time.Second)
 		wantIsolated("after two crashes", 3)
+		if at := friend.Of(f.front).GroupCounts()[0].IsolatedAt; !slices.Equal(at, []string{"w1"}) {
+			t.Errorf("the isolating workers are %v, want w1", at)
+		}
 
 		f.restartFront(outbox.Config{})
 		time.Sleep(time.Second)

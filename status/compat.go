@@ -3,12 +3,22 @@ package status
 import (
 	"slices"
 
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/backlog"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // noPeer is a Query.Peer that no node can have. An earlier release ignores wireQuery.Backlog and sends its whole
 // report, and this value makes it skip the slow port checks.
 const noPeer = "-"
+
+// reasonOfOlderNode returns w.Why. An earlier release describes a group without workers as an offline receiver.
+func reasonOfOlderNode(w Waiting) string {
+	if codec.IsGroup(w.Node) && w.Why == wiretext.ReceiverOffline {
+		return wiretext.NoWorkers
+	}
+	return w.Why
+}
 
 // backlogOfOlderNode stands in for the backlog that an earlier release does not report. Nothing is missing if that
 // node's outbox is empty.

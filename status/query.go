@@ -132,16 +132,19 @@ func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte
 	return encodeWithin(limit, report)
 }
 
-// encodeWithin shortens the report until it fits. It drops groups and handlers from the end of the longer of those
-// lists, where the least important ones are. If that is not enough, it omits the membership.
+// encodeWithin shortens the report until it fits. It first drops the activity, which no finding depends on. It then drops
+// groups and handlers from the end of the longer of those lists, where the least important ones are. If that is not
+// enough, it omits the membership.
 func encodeWithin(limit int, report *Report) ([]byte, error) {
-	jobs := &friend.Of(report).backlog
-	wire := wireReport{report, jobs, friend.Of(report).replication, friend.Of(report).overloads, friend.Of(report).outboxUsage}
+	extra := friend.Of(report)
+	jobs := &extra.backlog
+	wire := wireReport{report, jobs, extra.replication, extra.overloads, extra.outboxUsage, extra.activity}
 	for {
 		b, err := json.Marshal(wire)
 		switch {
 		case len(b) <= limit:
 			return b, err
+		case shortenActivity(wire.Activity):
 		case len(jobs.Groups) > len(report.Handlers):
 			jobs.Groups, jobs.Incomplete = jobs.Groups[:len(jobs.Groups)/2], backlog.TooManyGroups
 		case len(report.Handlers) > 0:

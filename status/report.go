@@ -26,7 +26,7 @@ type Report struct {
 	Seeds      []Seed      `json:"seeds,omitempty"`      // the dead seeds; see [cluster.SeedStatus.Dead]
 	Rejections []Rejection `json:"rejections,omitempty"` // peers that failed authentication within the period Recent
 	Unheard    []Unheard   `json:"unheard,omitempty"`    // topics whose messages had no listener within the period Recent
-	Waiting    []Waiting   `json:"waiting,omitempty"`    // the longest queues of the outbox
+	Waiting    []Waiting   `json:"waiting,omitempty"`    // the longest queues of the outbox, and others that are stuck
 	Forbidden  []Forbidden `json:"forbidden,omitempty"`  // messages that the policy rejected within the period Recent
 
 	// Earlier releases do not report the fields in this group.
@@ -60,6 +60,7 @@ type wireReport struct {
 	Replication *replication.Status `json:"replication,omitempty"`
 	Overloads   []overload.Episode  `json:"overloads,omitempty"`
 	OutboxUsage *replication.Usage  `json:"outbox_usage,omitempty"` // nil from earlier releases
+	Activity    *backlog.Activity   `json:"activity,omitempty"`     // nil from earlier releases
 }
 
 // RevocationList identifies the revocation list in effect on a node.
@@ -199,6 +200,9 @@ func parseReport(b []byte) (*Report, error) {
 	if n := strings.Count(wire.Backlog.OutboxAt, ",") + 1; n > maxList {
 		return nil, fmt.Errorf("the report lists %d outbox servers, the limit is %d", n, maxList)
 	}
+	if wire.Activity != nil && !exceedsLimits(wire.Activity) {
+		friend.Own(&r.reportFriend).activity = wire.Activity
+	}
 	friend.Own(&r.reportFriend).backlog = *wire.Backlog
 	friend.Own(&r.reportFriend).overloads = first(maxList, wire.Overloads)
 	friend.Own(&r.reportFriend).outboxUsage = boundUsage(wire.OutboxUsage)
@@ -208,6 +212,9 @@ func parseReport(b []byte) (*Report, error) {
 	}
 	for i, h := range r.Handlers {
 		r.Handlers[i].Topics, r.Handlers[i].Groups = first(maxScope, h.Topics), first(maxScope, h.Groups)
+	}
+	for i, w := range r.Waiting {
+		r.Waiting[i].Why = reasonOfOlderNode(w)
 	}
 	for i, s := range r.Stores {
 		r.Stores[i].DamagedFiles = first(maxDamagedFiles, s.DamagedFiles)

@@ -133,6 +133,39 @@ func TestLongestBacklogFits(t *testing.T) {
 	}
 }
 
+func TestActivityGivesWayToTheBacklog(t *testing.T) {
+	var r Report
+	activity := &backlog.Activity{Loads: make(map[string]backlog.Load), History: make(map[string][]uint64)}
+	jobs := &friend.Of(&r).backlog
+	friend.Of(&r).activity = activity
+	for i := range backlog.MaxGroups {
+		group := fmt.Sprint("@group-", i)
+		jobs.Groups = append(jobs.Groups, backlog.Group{Name: group})
+		activity.Loads[group] = backlog.Load{Slots: 1}
+		for step := range Steps {
+			activity.History[group] = append(activity.History[group], 1e9+uint64(step))
+		}
+	}
+	b, _ := encodeWithin(maxReport, &r)
+	got, err := parseReport(b)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if kept := friend.Of(got).Backlog(); len(kept.Groups) != backlog.MaxGroups || len(friend.Of(got).Activity().Loads) != backlog.MaxGroups {
+		t.Errorf("groups or loads were dropped before the history: %q", kept.Incomplete)
+	}
+	if history := friend.Of(got).Activity().History["@group-0"]; len(history) != Steps/2 || history[len(history)-1] != 1e9+Steps-1 {
+		t.Errorf("want the recent half of the history, got %v", history)
+	}
+}
+
+func TestEmptyGroupOfAnEarlierReleaseIsNotOffline(t *testing.T) {
+	r, err := parseReport([]byte(`{"waiting":[{"node":"@g","why":"the receiver is offline"},{"node":"n","why":"the receiver is offline"}]}`))
+	if err != nil || r.Waiting[0].Why != "the group has no workers" || r.Waiting[1].Why != "the receiver is offline" {
+		t.Errorf("got %+v, %v", r, err)
+	}
+}
+
 func FuzzReport(f *testing.F) {
 	fuzzing.Add(f, []byte(`{"version":"v1.0.0","begun":"2026-01-02T03:04:05Z","links":[{"peer":"a","instance":"7","udp":"open"}],"later":1}`))
 	fuzzing.Add(f, []byte(`{"begun":"2026-01-02T03:04:05+24:00"}`))
@@ -142,6 +175,7 @@ func FuzzReport(f *testing.F) {
 	fuzzing.Add(f, []byte(`{"backlog":{"groups":[{"group":"@w","waiting":1,"oldest_seconds":1.5}],"incomplete":"why"}}`))
 	fuzzing.Add(f, []byte(`{"backlog":{"outbox_at":"a,b,c"},"replication":{"leader":"a","servers":[{"name":"a","state":"lagging","lag":2}]}}`))
 	fuzzing.Add(f, []byte(`{"outbox_usage":{"stores_locally":true,"groups":["@w"],"denials":[{"server":"a","kinds":"outbox","topic":"t"}]}}`))
+	fuzzing.Add(f, []byte(`{"activity":{"loads":{"@w":{"slots":2,"rate":0.5,"trouble":"frozen"}},"history":{"@w":[1,2]}}}`))
 	fuzzing.Add(f, []byte(`null`))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r, err := parseReport(b)

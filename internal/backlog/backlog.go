@@ -1,4 +1,4 @@
-// Package backlog describes how many stored jobs each group has, in one outbox or in a whole cluster.
+// Package backlog describes the stored jobs and the workers of each group, on one node or in a whole cluster.
 package backlog
 
 import (
@@ -48,7 +48,8 @@ func (j Jobs) Total() uint64 { return j.Waiting + j.Delayed + j.Running + j.Dead
 type Group struct {
 	Name string `json:"group"` // with its "@"
 	Jobs
-	LastUsed time.Time `json:"-"` // when its queue last had a job; zero if that was before the node started
+	IsolatedAt []string  `json:"isolated_at,omitempty"` // the workers that are running an isolated job, or are reserved for one
+	LastUsed   time.Time `json:"-"`                     // when its queue last had a job; zero if that was before the node started
 }
 
 // Merge adds up the groups that have the same name, and returns them sorted by name. It reorders its argument.
@@ -57,7 +58,9 @@ func Merge(groups []Group) (merged []Group) {
 	for _, g := range groups {
 		if last := len(merged) - 1; last >= 0 && merged[last].Name == g.Name {
 			merged[last].Add(g.Jobs)
+			merged[last].IsolatedAt = append(merged[last].IsolatedAt, g.IsolatedAt...)
 		} else {
+			g.IsolatedAt = slices.Clone(g.IsolatedAt)
 			merged = append(merged, g)
 		}
 	}

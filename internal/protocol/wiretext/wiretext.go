@@ -96,5 +96,7 @@ const (
 	LostCharter      = "lost its charter"
 	AllowsTooMuch    = "allows more than it appears to"
 	PublishedPolicy  = "the published policy"
+	NoWorkers        = "the group has no workers"
+	ReceiverOffline  = "the receiver is offline"
 	MoveAside        = `"mv %s %s"` // a format: the damaged file, then its new name
 )

@@ -59,6 +59,8 @@ func TestTextsAreUnchanged(t *testing.T) {
 		{Proxy, "the proxy ", "doctor.interference"},
 		{ProxyProtocol, "a load balancer sends the PROXY protocol, which nodes do not read; turn that off for the gossip port", "doctor.interference"},
 		{LeafBehindProxy, "it dials through a proxy", "doctor.isBehindProxy"},
+		{NoWorkers, "the group has no workers", "doctor.hasNoWorkers"},
+		{ReceiverOffline, "the receiver is offline", "status.reasonOfOlderNode"},
 		{CharterFile, "file with the charter", "doctor.isAboutCharterFile"},
 		{StillLeaving, "the agent is still leaving; it should exit within ", "api.Fault.parseText"},
 		{MoveAside, `"mv %s %s"`, "doctor.quotedMove"},
