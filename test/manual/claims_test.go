@@ -190,6 +190,7 @@ var securityClaims = map[string][]string{
 	"Topics": {"pubsub.TestPolicyLimitsPublishersAndSubscribers", "pubsub.TestOneNameGetsOnlyItsShare"},
 	"Status reports": {
 		"cmd/internal/doctor.TestReportsRespectThePolicy", "cmd/internal/doctor.TestTextOfOthersStaysText", "cmd/internal/doctor.TestPageInChromium",
+		"cmd/internal/doctor.TestWorkInChromium",
 	},
 	"Connections": {
 		"netconn.TestDialerCannotClaimAnotherName", "netconn.TestListenerMustBeTheNamedNode", "netconn.TestPolicySaysWhoMayDial",

@@ -40,25 +40,6 @@ func unheardTopics(e *evidence) (found []Finding) {
 	return found
 }
 
-// stuckTime is how long an outbox may wait before that is a finding.
-const stuckTime = time.Minute
-
-func stuckOutboxes(e *evidence) (found []Finding) {
-	for n := range e.reporters {
-		for _, w := range n.Waiting {
-			if w.Stuck && n.Finished.Sub(w.Oldest) > stuckTime {
-				found = append(found, Finding{
-					Result: Warn, Nodes: []string{n.Name}, Peers: []string{w.Node}, Since: e.local(n, w.Oldest),
-					Title: "The outbox of " + name(n.Name) + " cannot deliver to " + name(w.Node),
-					Why:   fmt.Sprintf("The reason: %s. Messages kept on disk: %d.", text(w.Why), w.Messages),
-					Do:    "To list them with their errors, run this on " + name(n.Name) + ":", Command: command("parley outbox ls --agent %s --node %s", n.Name, w.Node),
-				})
-			}
-		}
-	}
-	return found
-}
-
 const clockTolerance = 5 * time.Second
 
 // clocksApart compares each clock with the median, since the examining node's own may be the wrong one.

@@ -132,7 +132,7 @@ func lostRedundancy(e *evidence) []Finding {
 		return nil
 	}
 	f := Finding{
-		Result: Note, Nodes: serverNames(behind), Peers: []string{s.Leader}, Title: "The replicated outbox has reduced redundancy",
+		Result: Warn, Nodes: serverNames(behind), Peers: []string{s.Leader}, Title: "The replicated outbox has reduced redundancy",
 		Why: e.describeServers(behind) + " " + describeTolerance(s), Command: command("parley info %s", s.Leader),
 	}
 	if s.FailureTolerance <= 0 {
@@ -140,9 +140,6 @@ func lostRedundancy(e *evidence) []Finding {
 	}
 	var advice []string
 	for _, server := range behind {
-		if !e.explained[server.Name] { // otherwise, the cause has its own finding
-			f.Result = Warn
-		}
 		if isMissing(server) {
 			advice = append(advice, "Start each missing server. If its disk is lost, start it with an empty data directory, never from a backup.")
 		} else {

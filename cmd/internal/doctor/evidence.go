@@ -25,7 +25,8 @@ type evidence struct {
 	selfIsLeaf  bool
 	whyHomeless error
 	invited     invitations
-	forgotten   map[string]bool // members that others miss, and that the operator has removed here
+	groups      map[string][]string // the live nodes of each group that has been entered, as far as gossip tells
+	forgotten   map[string]bool     // members that others miss, and that the operator has removed here
 
 	// Set by index.
 	byName map[string]*node
@@ -63,6 +64,9 @@ type link struct {
 const earlierRelease = "earlier release"
 
 func (n *node) alive() bool { return n.Status == cluster.Alive }
+
+// isPending reports whether the answer of n is still to come.
+func (n *node) isPending() bool { return n.alive() && n.Report == nil && n.err == nil && !n.skipped }
 
 func (n *node) version() string {
 	switch {

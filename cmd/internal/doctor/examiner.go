@@ -29,6 +29,9 @@ type Query struct {
 	// Public is for readers who have not authenticated. Like Gather, it leaves out the errors of
 	// handlers and reloads, which may quote bodies and files.
 	Public bool `json:"-"`
+
+	// Work asks for View.Work, which only the live page shows.
+	Work bool `json:"-"`
 }
 
 const (
@@ -150,7 +153,7 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 	}
 	e := &evidence{now: time.Now(), self: x.node.Name(), focus: q.Node, events: x.node.Status.Events()}
 	members, trips := x.node.Cluster.Members(), x.node.Cluster.RoundTrips()
-	e.selfIsLeaf = x.node.Cluster.Reach().Leaf
+	e.selfIsLeaf, e.groups = x.node.Cluster.Reach().Leaf, x.node.Cluster.Groups()
 	router := x.node.Cluster.Router()
 	e.whyHomeless = underlay.InspectorOf(router).WhyHomeless()
 	if id := x.node.Cluster.Identity(); id != nil {

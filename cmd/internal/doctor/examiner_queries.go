@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/middlebox"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/status"
@@ -54,7 +55,9 @@ func (x *Examiner) renew(ctx context.Context, q Query) (waits []chan struct{}) {
 			e.ended = time.Now() // the instance would only count and log another rejection
 			continue
 		}
-		if q.Live && (e.done != nil || len(waits) >= liveBatch && m.Name != x.node.Name()) {
+		// One node may have the whole cluster's jobs, so it does not wait for its turn.
+		hasPriority := m.Name == x.node.Name() || e.Report != nil && friend.Of(e.Report).Backlog().HasShared
+		if q.Live && (e.done != nil || len(waits) >= liveBatch && !hasPriority) {
 			continue
 		}
 		if e.done == nil {
@@ -103,6 +106,9 @@ func (x *Examiner) chooseLocked(members []cluster.Member, q Query) (required, op
 	if len(leaves) > limit && !q.Live { // so that the next run covers others
 		rand.Shuffle(len(leaves), func(i, j int) { leaves[i], leaves[j] = leaves[j], leaves[i] })
 	}
+	if len(leaves) > limit && q.Live {
+		interleaveGroups(leaves, x.node.Cluster.Groups())
+	}
 	limit = min(limit, len(leaves))
 	required = append(required, leaves[:limit]...)
 	slices.SortStableFunc(required, func(a, b cluster.Member) int { return x.entries[a.Name].ended.Compare(x.entries[b.Name].ended) })
@@ -115,6 +121,25 @@ func (x *Examiner) chooseLocked(members []cluster.Member, q Query) (required, op
 		}
 	}
 	return required, nil
+}
+
+// interleaveGroups orders leaves so that any prefix has about equally many of each group, and of the leaves that are
+// in no group. The order is the same each time, so that a live view keeps asking the same leaves.
+func interleaveGroups(leaves []cluster.Member, groups map[string][]string) {
+	groupOf := make(map[string]string) // a leaf in several groups stands for the smallest
+	for group, members := range sorted(groups) {
+		for _, member := range members {
+			if known, ok := groupOf[member]; !ok || len(members) < len(groups[known]) {
+				groupOf[member] = group
+			}
+		}
+	}
+	turn, taken := make(map[string]int, len(leaves)), make(map[string]int)
+	for _, leaf := range leaves {
+		turn[leaf.Name] = taken[groupOf[leaf.Name]]
+		taken[groupOf[leaf.Name]]++
+	}
+	slices.SortStableFunc(leaves, func(a, b cluster.Member) int { return turn[a.Name] - turn[b.Name] })
 }
 
 // askAll runs the queries in order, maxAsking at a time. An optional one must start within two thirds of ctx's time, so

@@ -9,7 +9,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -70,4 +73,68 @@ func TestOptionalQueriesAreSkippedWhenTimeRunsShort(t *testing.T) {
 			t.Errorf("the optional query has %+v, and the required one %+v", optional.result, required.result)
 		}
 	})
+}
+
+// fleetOfWorkers returns a server that stores jobs for 200 groups, and 10,000 leaves that are their workers. The leaves
+// that a live view would ask have reported.
+func fleetOfWorkers(t *testing.T) *evidence {
+	const groups, workers = 200, 50
+	e := &evidence{now: time.Now(), self: "server", groups: make(map[string][]string)}
+	var leaves []cluster.Member
+	reports := make(map[string]*status.Report) // by node; the workers of a group share one
+	simulate(t, func(s *site) {
+		alone := func(_ int, c *parley.Config) { c.Seeds = nil }
+		s.start(1, alone, stores(s, 1))
+		s.start(2, alone, on(2, func(c *parley.Config) { c.Handler = parley.Limit(4, parley.NewMux()) }))
+		report := func(i int) *status.Report {
+			r, err := s.nodes[i].Status.Report(s.Context(), status.Query{})
+			s.check(err)
+			r.Waiting, r.Membership, r.Reach = nil, status.Membership{}, nil // these would contradict the invented fleet
+			return r
+		}
+		for g := range groups {
+			group := fmt.Sprintf("@group-%03d", g)
+			storeJobs(s, 1, group, 1, outbox.Options{})
+			s.check(s.nodes[2].Enter(group))
+			shared := report(2)
+			s.check(s.nodes[2].Cluster.Exit(group))
+			for w := range workers {
+				name := fmt.Sprintf("dev-%03d-%02d", g, w)
+				leaves = append(leaves, cluster.Member{Name: name, Addr: "10.0.0.1:7946", Status: cluster.Alive, Leaf: true, Since: e.now})
+				e.groups[group], reports[name] = append(e.groups[group], name), shared
+			}
+		}
+		time.Sleep(status.Steps * status.Step)
+		reports[e.self] = report(1)
+		jobs := friend.Of(reports[e.self]).Backlog().Groups
+		for i := range jobs {
+			jobs[i].Running, jobs[i].OldestSeconds = workers, 3
+		}
+	})
+	interleaveGroups(leaves, e.groups)
+	server := cluster.Member{Name: e.self, Status: cluster.Alive, OnePort: true, Since: e.now}
+	for i, m := range slices.Insert(leaves, 0, server) {
+		n := &node{Member: m, self: i == 0, result: result{skipped: i > listedLeaves}}
+		if !n.skipped {
+			n.Report = reports[m.Name]
+		}
+		e.nodes = append(e.nodes, n)
+	}
+	e.index()
+	return e
+}
+
+func TestWorkOfALargeFleet(t *testing.T) {
+	v := fleetOfWorkers(t).view(Query{Live: true, Work: true})
+	if len(v.Work.Groups) != 200 {
+		t.Fatalf("%d groups are listed", len(v.Work.Groups))
+	}
+	for _, g := range v.Work.Groups {
+		if g.State != flowing || len(g.History) != status.Steps || g.Size != 50 || g.Reported == 0 || len(g.Workers) != 10 || g.Workers[0].Load == nil {
+			t.Fatalf("every group should have a sample of its workers, with those that have reported first: %+v", g)
+		}
+	}
+	if b, _ := json.Marshal(v); len(b) > 400<<10 {
+		t.Errorf("the view takes %d bytes", len(b))
+	}
 }

@@ -7,11 +7,15 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
+	"path"
 	"strings"
 )
 
 //go:embed page
 var pageFiles embed.FS
+
+// mediaTypes replaces package mime, whose answers depend on the machine's configuration.
+var mediaTypes = map[string]string{".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
 
 const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src data:; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
@@ -20,24 +24,20 @@ const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; 
 // authentication, so the server must check the Host header.
 func Page(examine func(context.Context, Query) View) http.Handler {
 	mux := http.NewServeMux()
-	for path, file := range map[string]struct{ name, mediaType string }{
-		"/{$}":        {"index.html", "text/html"},
-		"/page.css":   {"page.css", "text/css"},
-		"/page.js":    {"page.js", "text/javascript"},
-		"/dom.js":     {"dom.js", "text/javascript"},
-		"/picture.js": {"picture.js", "text/javascript"},
-	} {
-		mux.HandleFunc("GET "+path, func(w http.ResponseWriter, _ *http.Request) {
-			content, _ := pageFiles.ReadFile("page/" + file.name) // embedded
-			w.Header().Set("Content-Type", file.mediaType+"; charset=utf-8")
+	files, _ := pageFiles.ReadDir("page") // embedded
+	for _, file := range files {
+		route := "GET /" + strings.Replace(file.Name(), "index.html", "{$}", 1)
+		mux.HandleFunc(route, func(w http.ResponseWriter, _ *http.Request) {
+			content, _ := pageFiles.ReadFile("page/" + file.Name())
+			w.Header().Set("Content-Type", mediaTypes[path.Ext(file.Name())]+"; charset=utf-8")
 			_, _ = w.Write(content)
 		})
 	}
 	mux.HandleFunc("GET /status.json", func(w http.ResponseWriter, r *http.Request) {
-		view := examine(r.Context(), Query{Live: true, Public: true})
+		view := examine(r.Context(), Query{Live: true, Public: true, Work: true})
 		w.Header().Set("Content-Type", "application/json")
 		out := io.Writer(w)
-		if len(view.Members) > 32 && strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
+		if len(view.Members)+len(view.Work.Groups) > 32 && strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
 			w.Header().Set("Content-Encoding", "gzip")
 			zipped := gzip.NewWriter(w)
 			defer zipped.Close()

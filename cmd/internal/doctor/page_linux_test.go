@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/replication"
 	"github.com/parley-mesh/parley/internal/testutil/browsertest"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -31,7 +32,7 @@ func story(t *testing.T) map[string]View {
 		s.start(1, configure, on(1, func(c *parley.Config) {
 			c.DataDir, c.Outbox.MaxBytes, c.Outbox.MaxMessage = s.TempDir(), 100_000, 70_000
 		}))
-		views["alone"] = s.examine(1, Query{})
+		views["alone"] = s.examine(1, Query{Work: true})
 		for i := 2; i <= 6; i++ {
 			s.start(i, configure)
 		}
@@ -45,7 +46,7 @@ func story(t *testing.T) map[string]View {
 			}
 		}
 		work(300)
-		views["well"] = s.examine(1, Query{})
+		views["well"] = s.examine(1, Query{Work: true})
 		views["well"].Members[1].RTT = 26 // one slow probe is not a finding
 
 		s.kill(4)
@@ -55,24 +56,28 @@ func story(t *testing.T) map[string]View {
 		storeJobs(s, 1, "@video", 37, outbox.Options{})
 		storeJobs(s, 1, "@mail", 5, outbox.Options{At: time.Now().Add(time.Hour)})
 		work(45)
-		views["died"] = s.examine(1, Query{})
+		views["died"] = s.examine(1, Query{Work: true})
 
 		s.firewall.Store(nil)
 		s.start(4, configure)
 		s.cut(5)
-		views["cut"] = s.examine(1, Query{})
+		views["cut"] = s.examine(1, Query{Work: true})
 
 		s.alter(3, hostileReport)
-		v := s.examine(1, Query{})
+		v := s.examine(1, Query{Work: true})
 		v.Members[1].Name, v.Members[1].Tags = hostile, map[string]string{"note": hostile} // gossip would reject the name
-		v.Backlog.Groups[0].Name, v.Backlog.Uncounted = hostile, hostile
+		v.Backlog.Uncounted = hostile
+		v.Work.Groups[0].Name, v.Work.Groups[0].StoredAt = hostile, []string{hostile}
+		v.Work.Groups[0].Workers = []Worker{{Name: hostile, State: hostile}}
+		v.Work.Queues = []Queue{{Node: hostile, StoredAt: []string{hostile}, Why: hostile}}
+		v.Replication = &replication.Status{Leader: hostile, Servers: []replication.Server{{Name: hostile, State: hostile, Problem: hostile}}}
 		views["hostile"] = v
 	})
 	simulate(t, func(s *site) {
 		withLeaf(s)
-		views["leaf"] = s.examine(1, Query{})
+		views["leaf"] = s.examine(1, Query{Work: true})
 		s.cut(3)
-		views["away"] = s.examine(1, Query{})
+		views["away"] = s.examine(1, Query{Work: true})
 	})
 	e := &evidence{now: time.Now(), self: "node0"}
 	for i := range 600 {
@@ -84,7 +89,7 @@ func story(t *testing.T) map[string]View {
 		e.nodes = append(e.nodes, n)
 	}
 	e.index()
-	views["large"] = e.view(Query{})
+	views["large"] = e.view(Query{Work: true})
 	return views
 }
 
@@ -108,6 +113,7 @@ func TestPageInChromium(t *testing.T) {
 		t.Errorf("the headline calls all nodes healthy, and the legend reads %q", keys)
 	}
 	b.Shows("#flows", "push")
+	b.Shows("#work", "No groups, and no stored messages are waiting.")
 	b.press("Tab", 9, "")
 	b.press("ArrowLeft", 37, "")
 	b.Shows("#say", "usually in 81 ms")
@@ -115,9 +121,9 @@ func TestPageInChromium(t *testing.T) {
 	becomes("died", "node4 has failed")
 	b.Shows("#todo", "parley members --forget --name node4")
 	b.Shows("#reach", "relayed")
-	b.Shows("#waits", "the receiver is offline")
-	b.Shows("#jobs", "@video")
-	b.Shows("#jobs", "node4 (offline)")
+	b.Shows("#queues", "the receiver is offline")
+	b.Shows("#groups", "@video")
+	b.Shows("#uncounted", "node4 (offline)")
 	b.Shows("#limits", "outbox bytes")
 	if focus := b.Eval("document.activeElement.id"); focus != "pic" {
 		t.Errorf("an update moved the focus to %q", focus)
@@ -134,6 +140,11 @@ func TestPageInChromium(t *testing.T) {
 	b.Shows("#todo", "zone=nyc")
 	becomes("hostile", "The certificate of <img src=x")
 	b.Shows("#list", `\u001b[2J\u202e`)
+	b.Eval("document.querySelector('#groups button').click()")
+	for _, part := range []string{"#groups .title button", "#groups .workers", "#queues", "#replicas"} {
+		b.Shows(part, "<img src=x")
+	}
+	b.look("hostile")
 	if b.Eval(`document.images.length > 0 || /[\x1b\u202e]/.test(document.documentElement.textContent)`) != false {
 		t.Error("text of another node became markup or control characters")
 	}

@@ -69,5 +69,8 @@ func isRevokedSeed(joinError string) bool {
 	return strings.Contains(joinError, wiretext.PeerRefused+wiretext.Revoked)
 }
 
+// hasNoWorkers reports whether an outbox's reason for waiting is that the group is empty.
+func hasNoWorkers(why string) bool { return why == wiretext.NoWorkers }
+
 // isBehindProxy reports whether a node's reason for being a leaf is its proxy.
 func isBehindProxy(reason string) bool { return reason == wiretext.LeafBehindProxy }

@@ -77,7 +77,7 @@ func TestReplicationFindings(t *testing.T) {
 			replicated(replicas("node1", 0, "current", "current", "missing"), oldList, oldList, oldList)(s)
 			s.kill(3)
 			time.Sleep(time.Minute)
-		}, `FAIL node_failed .*\nNOTE outbox_redundancy .* no redundancy \| node3 is missing`},
+		}, `FAIL node_failed .*\nWARN outbox_redundancy .* no redundancy \| node3 is missing`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(s *site) {

@@ -39,6 +39,7 @@ type View struct {
 	Unlisted map[cluster.Status]int `json:"unlisted,omitempty"`
 
 	Backlog backlog.Summary `json:"backlog,omitzero"` // the stored jobs of all groups
+	Work    Work            `json:"work,omitzero"`    // with Query.Work
 
 	// Replication is the state of the replicated outbox, preferably from its leader. With Query.Report, it is from that node.
 	Replication *replication.Status `json:"replication,omitempty"`
@@ -99,6 +100,9 @@ type Event struct {
 func (e *evidence) view(q Query) View {
 	v := View{Now: e.now, Node: e.self, Reach: e.reach(), Events: e.history(), Backlog: e.backlog()}
 	v.Findings, v.Notes, v.Passed = e.diagnose(q.Node)
+	if q.Work {
+		v.Work = e.work(v.Backlog)
+	}
 	worst := make(map[string]Finding)
 	for _, f := range slices.Backward(v.Findings) {
 		for _, name := range f.Nodes {
@@ -119,7 +123,7 @@ func (e *evidence) view(q Query) View {
 			}
 		case n.skipped:
 			skipped++
-		case n.alive() && n.err == nil:
+		case n.isPending():
 			v.Pending++
 		}
 	}

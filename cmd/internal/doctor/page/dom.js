@@ -14,8 +14,13 @@ export const html = (tag, attributes, ...children) => build(document.createEleme
 export const svg = (tag, attributes, ...children) => build(document.createElementNS('http://www.w3.org/2000/svg', tag), attributes, children);
 
 // put gives an element new children. It replaces only what differs, so focus and selection survive.
+// An element with a data-key keeps the focus even if it moves to another position.
 export function put(id, ...children) {
+  const key = $(id).contains(document.activeElement) && document.activeElement.dataset.key;
   update($(id), build($(id).cloneNode(false), {}, children));
+  if (key && document.activeElement.dataset.key !== key) {
+    [...$(id).querySelectorAll('[data-key]')].find(element => element.dataset.key === key)?.focus({preventScroll: true});
+  }
 }
 
 function update(old, next) {
@@ -27,7 +32,7 @@ function update(old, next) {
     else {
       const focused = present === document.activeElement;
       present.replaceWith(child);
-      if (focused) child.focus?.();
+      if (focused) child.focus?.({preventScroll: true});
     }
   });
   while (old.childNodes.length > children.length) old.lastChild.remove();
@@ -43,11 +48,34 @@ export function clip(text, most) {
 
 export const name = text => html('bdi', {title: clean(text)}, clip(text, 48));
 
+export const nameList = names => names.map((each, i) => [i > 0 && ', ', name(each)]);
+
 // sentence renders a text of the agent, which has its names between backquotes.
 export const sentence = (text = '') => text.split('`').map((part, i) => i % 2 ? name(part) : withFlags(clean(part)));
 
 // withFlags keeps a line from breaking inside a --flag.
 const withFlags = text => text.split(/(--[a-z-]+)/).map((part, i) => i % 2 ? name(part) : part);
+
+export const dim = (...text) => html('p', {class: 'dim'}, text);
+
+export const moreButton = (list, isShowingAll, total, onclick) =>
+  html('button', {class: 'more', 'data-key': 'more ' + list, onclick}, isShowingAll ? 'Show fewer' : `Show all ${number(total)}`);
+
+export function commandBox(command) {
+  const unbroken = command.split(' ').map((word, i) => [i > 0 && ' ', html('span', {}, word)]);
+  return html('div', {class: 'cmd'}, html('code', {}, unbroken), html('button', {'data-key': 'copy ' + command, onclick: copy}, 'Copy'));
+}
+
+// copy selects the command, too: plain HTTP to another host has no clipboard.
+async function copy({target}) {
+  getSelection().selectAllChildren(target.previousSibling);
+  try {
+    await navigator.clipboard.writeText(target.previousSibling.textContent);
+    target.textContent = 'Copied';
+  } catch {
+    target.textContent = 'Selected';
+  }
+}
 
 export const words = code => clean(code).replaceAll('_', ' ');
 export const number = n => n && n < 10 && n % 1 ? n.toFixed(1) : Math.round(n).toLocaleString('en');
@@ -87,7 +115,7 @@ export function kindOf(m) {
 }
 
 export const isLeaf = m => m.leaf && m.status === 'alive';
-export const homesOf = m => m.homes?.length ? m.homes.map((home, i) => [i > 0 && ', ', name(home)]) : 'no home';
+export const homesOf = m => m.homes?.length ? nameList(m.homes) : 'no home';
 
 // wayOf says how this node's latest connection to a member was made. The usual address goes without saying.
 export function wayOf({way, addr, leaf}) {

@@ -1,10 +1,12 @@
 // The page draws the View in status.json: the verdict, then what to do, then the evidence.
 
 import {
-  $, age, ago, byUrgency, bytes, clean, clock, count, homesOf, html, isLeaf, kindOf, kinds,
-  mark, millis, name, number, put, sentence, setNow, svg, wayOf, words,
+  $, ago, byUrgency, bytes, clean, clock, commandBox, count, dim, homesOf, html, isLeaf, kindOf, kinds,
+  mark, millis, moreButton, name, number, put, sentence, setNow, svg, wayOf, words,
 } from './dom.js';
 import {drawPicture} from './picture.js';
+import {drawReplicas} from './replicas.js';
+import {describeProblems, drawWork} from './work.js';
 
 const interval = 2000, timeout = 8000, shortList = 12;
 
@@ -12,21 +14,19 @@ let view;
 let lost = false;    // the agent did not answer the last request
 let only = '';       // the kind of node that the viewer chose
 let showAll = false; // of the list of nodes
-let hadJobs = false; // some group has had stored jobs
 
 const heading = (title, note) => html('h2', {}, title, ' ', html('small', {}, note));
-const dim = (...text) => html('p', {class: 'dim'}, text);
 const sum = values => values.reduce((a, b) => a + b, 0);
 
 function draw() {
   $('main').hidden = false;
   $('main').classList.toggle('old', lost);
   drawVerdict();
+  drawWork(view);
+  drawReplicas(view.replication);
   drawNodes();
-  drawJobs();
   drawReach();
   drawFlows();
-  drawOutbox();
   drawLimits();
   drawNotes();
   const passed = view.passed.filter(c => c.result === 'PASS');
@@ -42,7 +42,8 @@ function drawVerdict() {
   put('where', html('b', {}, 'Parley'), view.cluster && [' · cluster ', name(view.cluster)], ', seen from ', name(view.node));
   put('when', lost ? `Last update ${clock(view.now)}, reconnecting` : `Live, ${clock(view.now)}`);
   put('head', mark(kinds[level] ? level : 'lost', ''), html('span', {}, lost ? [name(view.node), ' is not responding'] : sentence(view.verdict)));
-  put('sub', lost ? 'This is the last known state. The other nodes may be healthy, so try the page of another node.' : sentence(view.summary));
+  put('sub', lost ? 'This is the last known state. The other nodes may be healthy, so try the page of another node.' :
+    [sentence(view.summary), !view.findings.length && describeProblems(view)]);
   document.title = $('head').textContent + ' · Parley';
 
   let rows = view.findings;
@@ -74,22 +75,6 @@ function findingRow(f, withTitle) {
     html('div', {}, html('p', {}, sentence(f.do)), f.command && commandBox(f.command)));
 }
 
-function commandBox(command) {
-  const unbroken = command.split(' ').map((word, i) => [i > 0 && ' ', html('span', {}, word)]);
-  return html('div', {class: 'cmd'}, html('code', {}, unbroken), html('button', {onclick: copy}, 'Copy'));
-}
-
-// copy selects the command, too: plain HTTP to another host has no clipboard.
-async function copy({target}) {
-  getSelection().selectAllChildren(target.previousSibling);
-  try {
-    await navigator.clipboard.writeText(target.previousSibling.textContent);
-    target.textContent = 'Copied';
-  } catch {
-    target.textContent = 'Selected';
-  }
-}
-
 function drawNodes() {
   const tally = {};
   for (const m of view.members) tally[kindOf(m)] = (tally[kindOf(m)] ?? 0) + 1;
@@ -112,8 +97,7 @@ function drawNodes() {
     html('table', {}, html('tr', {}, Object.entries(columns).map(([title, className]) => html('th', {class: className, scope: 'col'}, title))),
       (showAll ? found : found.slice(0, shortList)).map(nodeRow)),
     !found.length && dim('No node matches.'),
-    found.length > shortList && html('button', {class: 'more', onclick: () => { showAll = !showAll; drawNodes(); }},
-      showAll ? `Show ${shortList}` : `Show all ${found.length}`),
+    found.length > shortList && moreButton('nodes', showAll, found.length, () => { showAll = !showAll; drawNodes(); }),
     describeUnlisted());
 }
 
@@ -123,7 +107,9 @@ function describeUnlisted() {
   return counts.length > 0 && dim(`Leaves not shown: ${counts.join(', ')}. `, html('code', {}, 'parley members'), ' lists all nodes.');
 }
 
-const tagsOf = m => clean(Object.entries(m.tags ?? {}).map(tag => tag.join('=')).join(' '));
+// A value is quoted if it could be read as several tags.
+const tagText = ([key, value]) => `${key}=${/[\s,="]/.test(value) ? JSON.stringify(value) : value}`;
+const tagsOf = m => clean(Object.entries(m.tags ?? {}).map(tagText).join(' '));
 
 function nodeRow(m) {
   const kind = kindOf(m), version = clean(m.version ?? '–');
@@ -136,26 +122,6 @@ function nodeRow(m) {
     html('td', {class: 'wide way'}, wayOf(m)),
     html('td', {class: 'wide', title: version}, version.replace(/^v.*\d{14}-(\w{7})\w{5}/, '$1')), // of an untagged build, the commit
     html('td', {class: 'wide dim', title: tagsOf(m)}, tagsOf(m)));
-}
-
-function drawJobs() {
-  const {groups = [], uncounted} = view.backlog ?? {};
-  // Once shown, the section stays, so that the page does not jump whenever the queues are briefly empty.
-  hadJobs ||= groups.length > 0 || Boolean(view.replication);
-  $('jobs').hidden = !hadJobs;
-  const titles = ['Group', 'Waiting', 'Delayed', 'Running', 'Dead', 'Oldest'];
-  put('jobs', heading('Jobs', 'stored for groups, on all nodes'),
-    !groups.length ? dim(uncounted ? 'None counted.' : 'None.') : html('div', {class: 'scroll'}, html('table', {},
-      html('tr', {}, titles.map(title => html('th', {scope: 'col'}, title))), groups.map(jobRow))),
-    uncounted && html('p', {class: 'WARN'}, mark('WARN'), ` The counts may omit these nodes: ${clean(uncounted)}.`));
-}
-
-function jobRow(g) {
-  return html('tr', {},
-    html('td', {}, name(g.group)),
-    [g.waiting, g.delayed, g.running].map(n => html('td', {class: n ? '' : 'dim'}, number(n))),
-    html('td', {class: g.dead ? 'WARN' : 'dim'}, number(g.dead)),
-    html('td', {}, g.waiting ? age(g.oldest_seconds) : '–'));
 }
 
 const linkStates = {
@@ -206,14 +172,6 @@ function gauge(above, kind, part, below) {
   return html('div', {class: 'row'}, html('p', {}, spans(above)), html('div', {class: 'meter ' + kind}, bar), dim(spans(below)));
 }
 
-function drawOutbox() {
-  const most = Math.max(...view.waiting.map(w => w.messages));
-  put('waits', heading('Outbox'), !view.waiting.length && dim('No messages are waiting.'), view.waiting.map(w =>
-    gauge([['for ', name(w.node)], count(w.messages, 'message')], w.stuck ? 'FAIL' : 'well', w.messages / most,
-      [w.why, w.oldest && `oldest ${ago(w.oldest)}`])),
-    view.dead_letters > 0 && html('p', {class: 'WARN'}, mark('WARN'), ' ', count(view.dead_letters, 'dead letter')));
-}
-
 function drawLimits() {
   const near = view.limits.filter(l => l.max > 0 && l.used >= l.max / 2), others = view.limits.length - near.length;
   $('limits').hidden = !view.limits.length;
@@ -234,7 +192,7 @@ async function refresh() {
     const response = await fetch('status.json', {signal: AbortSignal.timeout(timeout)});
     if (!response.ok) throw new Error(response.statusText);
     view = await response.json();
-    for (const list of ['findings', 'notes', 'passed', 'members', 'flows', 'waiting', 'limits', 'events']) view[list] ??= [];
+    for (const list of ['findings', 'notes', 'passed', 'members', 'flows', 'limits', 'events']) view[list] ??= [];
     setNow(view.now);
     lost = false;
   } catch {

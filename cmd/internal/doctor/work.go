@@ -1,0 +1,267 @@
+package doctor
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/backlog"
+	"github.com/parley-mesh/parley/internal/friend"
+)
+
+// Work shows whether jobs and stored messages are flowing.
+type Work struct {
+	Groups         []Group `json:"groups,omitempty"` // those with a problem first, and then by name
+	UnlistedGroups int     `json:"unlisted_groups,omitempty"`
+
+	Queues         []Queue `json:"queues,omitempty"` // those that are stuck first, and then by name
+	UnlistedQueues int     `json:"unlisted_queues,omitempty"`
+
+	// NodeDeadLetters counts the dead letters that were addressed to single nodes.
+	NodeDeadLetters uint64 `json:"node_dead_letters,omitempty"`
+
+	// OutboxDown means that no node is serving the shared outbox, so its jobs are missing from all counts.
+	OutboxDown bool `json:"outbox_down,omitempty"`
+}
+
+// Group is the state of one group.
+type Group struct {
+	Name string `json:"group"`
+	Assessment
+
+	Jobs     backlog.Jobs `json:"jobs"`
+	StoredAt []string     `json:"stored_at,omitempty"` // some of the nodes whose outboxes hold the jobs
+	History  []uint64     `json:"history,omitempty"`   // see backlog.Activity.History
+	Shed     uint64       `json:"shed,omitempty"`      // calls that were shed during the current overload
+
+	Size     int      `json:"size"`              // the number of workers
+	Reported int      `json:"reported"`          // the workers that the following sums cover
+	Workers  []Worker `json:"workers,omitempty"` // those with a problem first; only some of a large group
+
+	Busy      int     `json:"busy"`
+	Free      int     `json:"free"`
+	Slots     int     `json:"slots"`
+	Unlimited bool    `json:"unlimited,omitempty"` // some worker has no limit, which Free and Slots cannot express
+	Rate      float64 `json:"rate"`
+
+	isolatedAt      []string
+	obstacle        string // why an outbox cannot deliver to the group's workers, if one reports that
+	outboxHasWorker bool   // an outbox knows a worker, which the examining node may not
+}
+
+// Worker is a node in a group.
+type Worker struct {
+	Name    string        `json:"name"`
+	State   WorkState     `json:"state"`
+	Problem bool          `json:"problem,omitempty"`
+	Load    *backlog.Load `json:"load,omitempty"` // nil if the node has not reported it
+}
+
+// Queue sums the messages that outboxes hold for one node.
+type Queue struct {
+	Node     string    `json:"node"`
+	StoredAt []string  `json:"stored_at"` // some of the nodes whose outboxes hold the messages
+	Messages uint64    `json:"messages"`
+	Oldest   time.Time `json:"oldest,omitzero"`
+	Why      string    `json:"why"`
+	Stuck    bool      `json:"stuck,omitempty"`
+}
+
+// These limits keep a View small enough to fetch every two seconds.
+const (
+	listedGroups = 1000
+	listedQueues = 100
+	listedStores = 8
+
+	// All groups together list about listedWorkers workers.
+	listedWorkers   = 2000
+	minGroupWorkers = 5
+	maxGroupWorkers = 100
+)
+
+// work describes every group that has workers, jobs or shed calls. stored is the backlog of the cluster.
+func (e *evidence) work(stored backlog.Summary) (w Work) {
+	overloads := e.overloadedReceivers()
+	groups := e.groupsByName(stored, overloads)
+	workers := e.workersByGroup(groups)
+	for _, g := range sorted(groups) {
+		g.addWorkers(workers[g.Name])
+		g.assess(overloads)
+		w.Groups = append(w.Groups, *g)
+	}
+	slices.SortStableFunc(w.Groups, func(a, b Group) int { return trueFirst(a.Problem, b.Problem) })
+	w.Groups, w.UnlistedGroups = truncate(w.Groups, listedGroups)
+	perGroup := min(max(listedWorkers/max(len(w.Groups), 1), minGroupWorkers), maxGroupWorkers)
+	for i := range w.Groups {
+		g := &w.Groups[i]
+		g.Workers, _ = truncate(g.Workers, perGroup)
+		g.StoredAt, _ = truncate(g.StoredAt, listedStores)
+	}
+	w.Queues, w.UnlistedQueues = truncate(e.queues(), listedQueues)
+	w.NodeDeadLetters = e.nodeDeadLetters()
+	w.OutboxDown = hasSharedOutbox(e) && len(e.servingNodes()) == 0 && !slices.ContainsFunc(e.nodes, (*node).isPending)
+	return w
+}
+
+// groupsByName returns all groups with their jobs, but without their workers.
+func (e *evidence) groupsByName(stored backlog.Summary, overloads map[string]overloadedReceiver) map[string]*Group {
+	groups := make(map[string]*Group)
+	named := func(name string) *Group {
+		if groups[name] == nil {
+			groups[name] = &Group{Name: name}
+		}
+		return groups[name]
+	}
+	for name := range e.groups {
+		named(name)
+	}
+	for _, jobs := range stored.Groups {
+		g := named(jobs.Name)
+		g.Jobs, g.isolatedAt = jobs.Jobs, jobs.IsolatedAt
+	}
+	for to, r := range overloads {
+		if codec.IsGroup(to) && r.Calls >= minShedCalls {
+			named(to).Shed = r.Calls
+		}
+	}
+	for n := range e.reporters {
+		for name := range n.activity().Loads {
+			named(name)
+		}
+		for _, jobs := range friend.Of(n.Report).Backlog().Groups {
+			g := named(jobs.Name)
+			g.StoredAt = append(g.StoredAt, n.Name)
+		}
+		for _, w := range n.Waiting {
+			g := groups[w.Node]
+			if g == nil || hasNoWorkers(w.Why) {
+				continue
+			}
+			g.outboxHasWorker = true
+			if w.Stuck {
+				g.obstacle = w.Why
+			}
+		}
+	}
+	for n := range e.reporters {
+		for name, history := range n.activity().History {
+			if g := groups[name]; g != nil {
+				g.History = backlog.AddHistory(g.History, history)
+			}
+		}
+	}
+	return groups
+}
+
+// workersByGroup returns the live nodes of each group. A node's own report counts as well as gossip, because the
+// examining node fetches the groups of a node that has many only when it needs them.
+func (e *evidence) workersByGroup(groups map[string]*Group) map[string][]*node {
+	workers := make(map[string][]*node)
+	for group, members := range e.groups {
+		for _, member := range members {
+			if n := e.byName[member]; n != nil && n.alive() {
+				workers[group] = append(workers[group], n)
+			}
+		}
+	}
+	for _, n := range e.nodes {
+		if !n.alive() {
+			continue
+		}
+		for group := range n.activity().Loads {
+			workers[group] = append(workers[group], n)
+		}
+		for key, value := range n.Tags {
+			if group := "@" + key + "=" + value; groups[group] != nil {
+				workers[group] = append(workers[group], n)
+			}
+		}
+	}
+	for group, nodes := range workers {
+		slices.SortFunc(nodes, func(a, b *node) int { return strings.Compare(a.Name, b.Name) })
+		workers[group] = slices.Compact(nodes)
+	}
+	return workers
+}
+
+func (g *Group) addWorkers(nodes []*node) {
+	g.Size = len(nodes)
+	for _, n := range nodes {
+		load, ok := n.activity().Loads[g.Name]
+		if !ok {
+			g.Workers = append(g.Workers, Worker{Name: n.Name, State: stateWithoutLoad(n, g.Name)})
+			continue
+		}
+		g.Workers = append(g.Workers, Worker{Name: n.Name, Load: &load})
+		g.Reported++
+		g.Busy += load.Busy
+		g.Free += load.Free
+		g.Slots += load.Slots
+		g.Rate += load.Rate
+		g.Unlimited = g.Unlimited || load.Slots == 0
+	}
+}
+
+// activity returns the zero value if n has not reported any.
+func (n *node) activity() backlog.Activity {
+	if n.Report == nil || friend.Of(n.Report).Activity() == nil {
+		return backlog.Activity{}
+	}
+	return *friend.Of(n.Report).Activity()
+}
+
+// queues sums the stored messages for single nodes over all outboxes.
+func (e *evidence) queues() []Queue {
+	byNode := make(map[string]Queue)
+	for n := range e.reporters {
+		for _, w := range n.Waiting {
+			if codec.IsGroup(w.Node) {
+				continue
+			}
+			q := byNode[w.Node]
+			q.Node, q.Messages, q.Oldest = w.Node, q.Messages+w.Messages, earlier(q.Oldest, e.local(n, w.Oldest))
+			q.StoredAt, _ = truncate(append(q.StoredAt, n.Name), listedStores)
+			if !q.Stuck {
+				q.Why, q.Stuck = text(w.Why), w.Stuck
+			}
+			byNode[w.Node] = q
+		}
+	}
+	return slices.SortedFunc(maps.Values(byNode), func(a, b Queue) int {
+		return cmp.Or(trueFirst(a.Stuck, b.Stuck), cmp.Compare(a.Node, b.Node))
+	})
+}
+
+func (e *evidence) nodeDeadLetters() (sum uint64) {
+	for n := range e.reporters {
+		jobs := friend.Of(n.Report).Backlog()
+		if jobs.Incomplete != "" {
+			continue // its dead letters cannot be attributed
+		}
+		dead := n.DeadLetters
+		for _, g := range jobs.Groups {
+			dead -= min(dead, g.Dead)
+		}
+		sum += dead
+	}
+	return sum
+}
+
+// truncate returns at most limit elements, and the number of the others.
+func truncate[T any](list []T, limit int) (kept []T, omitted int) {
+	n := min(len(list), limit)
+	return list[:n], len(list) - n
+}
+
+func trueFirst(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case a:
+		return -1
+	}
+	return 1
+}

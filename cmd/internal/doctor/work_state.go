@@ -1,0 +1,231 @@
+package doctor
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/internal/backlog"
+	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/failing"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/status"
+)
+
+// WorkState is the condition of a group or of one of its workers. docs/operations/monitoring.md lists the states.
+type WorkState string
+
+const (
+	// The states of a worker that cannot do its work, and of a group that has such a worker.
+	notResponding WorkState = "not_responding"
+	stuck         WorkState = "stuck"
+	crashing      WorkState = "crashing"
+	failingWork   WorkState = "failing"
+	deferring     WorkState = "deferring"
+
+	// Further problems.
+	noWorkers     WorkState = "no_workers"
+	blocked       WorkState = "blocked"
+	overloaded    WorkState = "overloaded"
+	fallingBehind WorkState = "falling_behind"
+	isolating     WorkState = "isolating_a_job"
+
+	// The normal states.
+	starting     WorkState = "starting"
+	busy         WorkState = "busy"
+	flowing      WorkState = "flowing"
+	backingOff   WorkState = "waiting_to_retry"
+	waiting      WorkState = "waiting"
+	idle         WorkState = "idle"
+	unknownState WorkState = "unknown"
+)
+
+// impairments lists the states of a worker that cannot do its work, the most severe first.
+var impairments = []WorkState{notResponding, stuck, crashing, failingWork, deferring}
+
+var stateOfTrouble = map[status.Trouble]WorkState{
+	failing.Frozen: stuck, status.Crashing: crashing, status.Failing: failingWork, status.NotNow: deferring,
+}
+
+// Assessment tells whether a group's work is flowing. For a problem, it has the cause and the remedy, as a Finding does.
+type Assessment struct {
+	State    WorkState `json:"state"`
+	Problem  bool      `json:"problem,omitempty"`
+	Impaired int       `json:"impaired,omitempty"` // the number of workers in State, if that is one of the impairments
+	Why      string    `json:"why,omitempty"`
+	Do       string    `json:"do,omitempty"`
+	Command  string    `json:"command,omitempty"`
+}
+
+// assess sets the states of the group and its workers, and puts the workers with a problem first.
+func (g *Group) assess(overloads map[string]overloadedReceiver) {
+	isOverloaded := g.Shed > 0 || g.isFallingBehind()
+	for i := range g.Workers {
+		w := &g.Workers[i]
+		if w.Load != nil {
+			w.State = stateOfWorker(*w.Load, isOverloaded || overloads[w.Name].Calls >= minShedCalls)
+		}
+		if slices.Contains(g.isolatedAt, w.Name) && !slices.Contains(impairments, w.State) {
+			w.State = isolating
+		}
+		w.Problem = slices.Contains(impairments, w.State) || w.State == overloaded || w.State == isolating
+	}
+	slices.SortStableFunc(g.Workers, func(a, b Worker) int {
+		return cmp.Or(
+			trueFirst(a.Problem && a.State != overloaded, b.Problem && b.State != overloaded), // rarer, so never cut off
+			trueFirst(a.Problem, b.Problem),
+			trueFirst(a.Load != nil, b.Load != nil))
+	})
+	if g.Assessment = g.findProblem(); g.State != "" {
+		g.Problem = true
+		return
+	}
+	g.State = g.normalState()
+}
+
+func stateOfWorker(load backlog.Load, isInDemand bool) WorkState {
+	isFull := load.Slots > 0 && load.Busy > 0 && load.Free == 0
+	if state := stateOfTrouble[status.Trouble(load.Trouble)]; state != "" {
+		return state
+	}
+	switch {
+	case isInDemand && (isFull || load.Senders > 0):
+		return overloaded
+	case isFull:
+		return busy
+	case load.Busy > 0 || load.Rate > 0:
+		return flowing
+	case status.Trouble(load.Trouble) == status.Starting:
+		return starting
+	}
+	return idle
+}
+
+// stateWithoutLoad returns the state of a worker that has not reported its load for the group.
+func stateWithoutLoad(n *node, group string) WorkState {
+	switch {
+	case n.timedOut() || n.down():
+		return notResponding
+	case isTagGroup(group) && n.Report != nil && friend.Of(n.Report).Activity() != nil:
+		return idle // a node keeps no statistics for a tag's group before its first message
+	}
+	return unknownState
+}
+
+// findProblem returns the most direct reason why work is not flowing, or the zero value.
+func (g *Group) findProblem() Assessment {
+	for _, state := range impairments {
+		if impaired := g.workersIn(state); len(impaired) > 0 {
+			return describeImpaired(state, impaired)
+		}
+	}
+	addCapacity := "Add workers, or raise their `--parallel` or `Limit`."
+	switch {
+	case g.isEmpty() && g.Jobs.Waiting > 0:
+		do, command := adviceForEmptyGroup(g.Name)
+		return Assessment{State: noWorkers, Why: "No live node is in this group, so its jobs stay on disk.", Do: do, Command: command}
+	case g.obstacle != "":
+		return Assessment{
+			State: blocked, Why: "The jobs cannot be delivered: " + text(g.obstacle) + ".",
+			Do: "Check that a worker handles their topic. To list them with their errors:", Command: g.listJobs(),
+		}
+	case g.Shed > 0:
+		return Assessment{
+			State: overloaded, Why: fmt.Sprintf("%d calls waited too long for a slot, and were not delivered.", g.Shed), Do: addCapacity,
+		}
+	case g.Jobs.Isolated > 0:
+		return Assessment{
+			State: isolating,
+			Why:   display.Count(clampInt(g.Jobs.Isolated), "job") + " must run alone after repeated worker crashes, so other slots stay idle.",
+			Do:    "This ends when those jobs finish or become dead letters. To list them:", Command: g.listJobs(),
+		}
+	case g.Jobs.OldestSeconds > stuckTime.Seconds() && !g.isActive():
+		return Assessment{
+			State: blocked, Why: "Jobs are waiting, but none is running, although the group has workers.",
+			Do: "Check that the node with the jobs can reach the workers. To list the jobs with their errors:", Command: g.listJobs(),
+		}
+	case g.isFallingBehind():
+		return Assessment{State: fallingBehind, Why: "All slots are busy, and the backlog has grown in the last minute.", Do: addCapacity}
+	}
+	return Assessment{}
+}
+
+func describeImpaired(state WorkState, workers []string) Assessment {
+	a := Assessment{
+		State: state, Impaired: len(workers), Why: subject(workers, "is", "are") + " " + words(string(state)) + ".",
+		Do: "To see the handlers and their last errors:", Command: command("parley info %s", workers[0]),
+	}
+	if state == notResponding {
+		a.Do, a.Command = "To see which step fails:", command("parley trace --dry-run %s", workers[0])
+	}
+	return a
+}
+
+func (g *Group) normalState() WorkState {
+	switch {
+	case g.isEmpty():
+		return noWorkers
+	case g.Jobs.Waiting > 0 && g.Busy > 0 && g.isSaturated():
+		return busy
+	case g.isActive():
+		return flowing
+	case g.Jobs.Waiting > 0 && g.Jobs.OldestSeconds == 0:
+		return backingOff
+	case g.Jobs.Waiting > 0:
+		return waiting
+	case len(g.workersIn(unknownState)) == g.Size:
+		return unknownState
+	}
+	return idle
+}
+
+func (g *Group) isActive() bool { return g.Jobs.Running > 0 || g.Busy > 0 || g.Rate > 0 }
+
+func (g *Group) isEmpty() bool { return g.Size == 0 && !g.outboxHasWorker }
+
+// isSaturated reports whether no worker that has reported could take more. A free slot does not count while senders are
+// queued, because the report may have caught it between two jobs.
+func (g *Group) isSaturated() bool {
+	hasCapacity := func(w Worker) bool { return w.Load != nil && w.Load.Free > 0 && w.Load.Senders == 0 }
+	return g.Reported > 0 && !g.Unlimited && !slices.ContainsFunc(g.Workers, hasCapacity)
+}
+
+// isFallingBehind reports whether jobs arrive faster than they are handled. One large batch does not qualify, because the
+// backlog then shrinks.
+func (g *Group) isFallingBehind() bool {
+	minuteAgo := len(g.History) - 1 - int(time.Minute/status.Step)
+	hasGrown := minuteAgo >= 0 && g.History[minuteAgo] > 0 && g.Jobs.Waiting > g.History[minuteAgo]
+	return hasGrown && g.Jobs.OldestSeconds > fallingBehindWait.Seconds() && g.isSaturated()
+}
+
+// fallingBehindWait keeps the short queue of a group that is just fully used from being a problem.
+const fallingBehindWait = 30 * time.Second
+
+func (g *Group) workersIn(state WorkState) (all []string) {
+	for _, w := range g.Workers {
+		if w.State == state {
+			all = append(all, w.Name)
+		}
+	}
+	return all
+}
+
+func (g *Group) listJobs() string {
+	return command("parley outbox ls --agent %s --node %s", cmp.Or(g.StoredAt...), g.Name)
+}
+
+// adviceForEmptyGroup tells how to give a group its first worker.
+func adviceForEmptyGroup(group string) (do, line string) {
+	name := strings.TrimPrefix(group, "@")
+	if isTagGroup(group) {
+		return "Start a node with that tag, or give the tag to a running agent:", command("parley tags set %s", name)
+	}
+	return "Start a worker, and the jobs resume automatically. On the worker's machine:", command("parley listen --group %s --exec COMMAND", name)
+}
+
+func isTagGroup(group string) bool { return strings.Contains(group, "=") }
+
+func clampInt(n uint64) int { return int(min(n, math.MaxInt32)) }

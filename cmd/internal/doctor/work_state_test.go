@@ -1,0 +1,278 @@
+package doctor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/backlog"
+	"github.com/parley-mesh/parley/internal/failing"
+	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// startFarm starts node1 with an outbox, and node2 and node3 as workers of @pool with two slots each. A job takes a second.
+func startFarm(s *site, options ...option) {
+	work := func(_ int, c *parley.Config) {
+		c.Handler = parley.Limit(2, parley.HandlerFunc(func(ctx context.Context, m parley.Message) ([]byte, error) {
+			if m.Topic == "endless" {
+				<-ctx.Done()
+			}
+			time.Sleep(time.Second)
+			return nil, nil
+		}))
+	}
+	s.up(3, slices.Concat([]option{stores(s, 1), work}, options)...)
+	s.check(s.nodes[2].Enter("pool"))
+	s.check(s.nodes[3].Enter("pool"))
+	time.Sleep(2 * time.Second)
+}
+
+// produce stores jobs on node1 at a fixed rate. It returns while the last ones are running.
+func produce(s *site, group string, perSecond int, d time.Duration) {
+	for range d / time.Second {
+		time.Sleep(time.Second / 2)
+		storeJobs(s, 1, group, perSecond, outbox.Options{})
+		time.Sleep(time.Second / 2)
+	}
+}
+
+// flood sends node1's calls to a group at three times the farm's capacity. It returns while the last ones are waiting.
+func flood(s *site, group string) {
+	const perSecond = 12
+	for range 20*perSecond + 4 {
+		go func() {
+			ctx, cancel := context.WithTimeout(s.Context(), 3*time.Second)
+			defer cancel()
+			_ = s.nodes[1].Mail.Send(ctx, group, "job", nil)
+		}()
+		time.Sleep(time.Second / perSecond)
+	}
+}
+
+// describeGroup returns the state of g, the states of its workers, and its advice. "!" marks a problem.
+func describeGroup(g Group) string {
+	flag := map[bool]string{true: "!"}
+	text := fmt.Sprint(g.Name, " ", g.State, flag[g.Problem])
+	for _, w := range g.Workers {
+		text += fmt.Sprint(" ", w.Name, "=", w.State, flag[w.Problem])
+	}
+	return strings.TrimSpace(Plain(fmt.Sprintf("%s | %d busy, %d free | %s %s", text, g.Busy, g.Free, g.Why, g.Command)))
+}
+
+func TestGroupStates(t *testing.T) {
+	frozen := status.Handler{Groups: []string{"@pool"}, Topics: []string{"*"}, Slots: 2, Ready: 2, Trouble: failing.Frozen}
+	for name, c := range map[string]struct {
+		plant func(*site)
+		want  string
+	}{
+		"idle": {func(s *site) { startFarm(s) }, `@pool idle node2=idle node3=idle \| 0 busy, 4 free \|`},
+		"flowing": {func(s *site) {
+			startFarm(s)
+			produce(s, "@pool", 1, time.Minute)
+		}, `@pool flowing node2=(flowing|idle) node3=(flowing|idle) \| 1 busy, 3 free \|`},
+		"a large batch is no problem": {func(s *site) {
+			startFarm(s)
+			storeJobs(s, 1, "@pool", 600, outbox.Options{})
+			time.Sleep(100*time.Second + time.Second/2)
+		}, `@pool busy node2=busy node3=busy \| 4 busy, 0 free \|`},
+		"falling behind": {func(s *site) {
+			startFarm(s)
+			produce(s, "@pool", 8, 100*time.Second)
+		}, `@pool falling_behind! node2=overloaded! node3=overloaded! \| 4 busy, 0 free \| All slots are busy.*`},
+		"overloaded": {func(s *site) {
+			startFarm(s)
+			flood(s, "@pool")
+		}, `@pool overloaded! node2=overloaded! node3=overloaded! \| 4 busy, 0 free \| \d+ calls waited too long.*`},
+		"no workers": {func(s *site) {
+			s.up(2, stores(s, 1))
+			storeJobs(s, 1, "@pool", 3, outbox.Options{})
+		}, `@pool no_workers! \| 0 busy, 0 free \| .* parley listen --group pool --exec COMMAND`},
+		"no workers for a delayed job": {func(s *site) {
+			s.up(2, stores(s, 1))
+			storeJobs(s, 1, "@pool", 1, outbox.Options{At: time.Now().Add(time.Hour)})
+		}, `@pool no_workers \| 0 busy, 0 free \|`},
+		"no node has the tag": {func(s *site) {
+			s.up(2, stores(s, 1))
+			storeJobs(s, 1, "@role=web", 1, outbox.Options{})
+		}, `@role=web no_workers! .* parley tags set role=web`},
+		"tag group before its first job": {func(s *site) {
+			s.up(2, stores(s, 1), on(2, func(c *parley.Config) { c.Cluster.Tags = map[string]string{"role": "web"} }))
+			storeJobs(s, 1, "@role=web", 1, outbox.Options{At: time.Now().Add(time.Hour)})
+		}, `@role=web idle node2=idle \| 0 busy, 0 free \|`},
+		"no handler for the topic": {func(s *site) {
+			startFarm(s, func(_ int, c *parley.Config) { c.Handler = unicast.NewMux() })
+			storeJobs(s, 1, "@pool", 1, outbox.Options{})
+			time.Sleep(5 * time.Second)
+		}, `@pool blocked! node2=idle node3=idle .* parley outbox ls --agent node1 --node @pool`},
+		"a job is backing off": {func(s *site) {
+			startFarm(s, handles(func() error { return errors.New("bad input") }))
+			storeJobs(s, 1, "@pool", 1, outbox.Options{})
+			time.Sleep(time.Minute)
+		}, `@pool waiting_to_retry node2=idle node3=idle .*`},
+		"one worker is stuck": {func(s *site) {
+			startFarm(s)
+			s.reportHandler(3, frozen)
+		}, `@pool stuck! node3=stuck! node2=idle \| 0 busy, 2 free \| node3 is stuck. parley info node3`},
+		"another group's handler is stuck": {func(s *site) {
+			startFarm(s)
+			s.nodes[3].Status.SetHandlers(func() []status.Handler {
+				return []status.Handler{{Groups: []string{"@other"}, Trouble: failing.Frozen}, {Groups: []string{"@pool"}}}
+			})
+		}, `@pool idle node2=idle node3=idle \| 0 busy, 4 free \|`},
+		"failing": {func(s *site) {
+			startFarm(s, on(2, func(c *parley.Config) { handles(func() error { return errors.New("no database") })(2, c) }))
+			s.check(s.nodes[3].Cluster.Exit("pool"))
+			produce(s, "@pool", 1, 10*time.Second)
+		}, `@pool failing! node2=failing! .* parley info node2`},
+		"one worker does not respond": {func(s *site) {
+			startFarm(s)
+			s.mute(3)
+		}, `@pool not_responding! node3=not_responding! node2=idle \| 0 busy, 2 free \| .* parley trace --dry-run node3`},
+		"workers of an earlier release": {func(s *site) {
+			startFarm(s)
+			s.alter(2, func(*status.Report) {})
+			s.alter(3, func(*status.Report) {})
+		}, `@pool unknown node2=unknown node3=unknown \| 0 busy, 0 free \|`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(s *site) {
+				c.plant(s)
+				groups := s.examine(1, Query{Work: true}).Work.Groups
+				if len(groups) != 1 {
+					s.Fatalf("the groups are %+v", groups)
+				}
+				if got := describeGroup(groups[0]); !regexp.MustCompile("^" + c.want + "$").MatchString(got) {
+					s.Errorf("got  %s\nwant %s", got, c.want)
+				}
+			})
+		})
+	}
+}
+
+func TestIsolatingWorkerIsMarked(t *testing.T) {
+	g := Group{Name: "@pool", StoredAt: []string{"node1"}, Jobs: backlog.Jobs{Running: 1, Isolated: 1}, isolatedAt: []string{"b"}, Size: 2}
+	g.Workers = []Worker{{Name: "a", Load: &backlog.Load{Slots: 4, Free: 4}}, {Name: "b", Load: &backlog.Load{Slots: 4, Busy: 1, Free: 3}}}
+	g.assess(nil)
+	if got, want := describeGroup(g), "@pool isolating_a_job! b=isolating_a_job! a=idle |"; !strings.HasPrefix(got, want) {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestOldJobsAtIdleWorkersAreAProblem(t *testing.T) {
+	for seconds, want := range map[float64]WorkState{1: waiting, 61: blocked} {
+		g := Group{Name: "@pool", Jobs: backlog.Jobs{Waiting: 1, OldestSeconds: seconds}, Size: 1, Reported: 1}
+		g.Workers = []Worker{{Name: "a", Load: &backlog.Load{Slots: 4, Free: 4}}}
+		if g.assess(nil); g.State != want || g.Problem != (want == blocked) {
+			t.Errorf("after %v s: %s", seconds, describeGroup(g))
+		}
+	}
+}
+
+func TestGroupFigures(t *testing.T) {
+	simulate(t, func(s *site) {
+		startFarm(s, stores(s, 2))
+		produce(s, "@pool", 3, 90*time.Second)
+		if g := s.examine(3, Query{Work: true}).Work.Groups[0]; g.Rate < 2.8 || g.Rate > 3.2 || g.Size != 2 || g.Reported != 2 {
+			s.Errorf("at three jobs a second: %+v", g)
+		}
+
+		// The history is recorded while nobody looks, and is summed over the outboxes.
+		storeJobs(s, 1, "@video", 5, outbox.Options{})
+		time.Sleep(2 * status.Step)
+		storeJobs(s, 2, "@video", 2, outbox.Options{})
+		time.Sleep(2 * status.Step)
+		g := s.examine(3, Query{Work: true}).Work.Groups[0]
+		if !slices.Equal(g.History, []uint64{5, 5, 7, 7}) || !slices.Equal(g.StoredAt, []string{"node1", "node2"}) {
+			s.Errorf("%s has the history %v, on %v", g.Name, g.History, g.StoredAt)
+		}
+
+		_, err := s.nodes[1].Outbox.Put(s.Context(), "@pool", "endless", nil, outbox.Options{})
+		s.check(err)
+		time.Sleep(20 * time.Minute)
+		groups := s.examine(3, Query{Work: true}).Work.Groups
+		if len(groups[0].History) != status.Steps {
+			s.Errorf("after 20 minutes, the history has %d values", len(groups[0].History))
+		}
+		pool := groups[1]
+		if quiet := pool.Workers[0].Load.QuietSeconds + pool.Workers[1].Load.QuietSeconds; pool.Rate != 0 || quiet < 1180 || quiet > 1220 {
+			s.Errorf("with one endless job, the rate is %v, and nothing has finished for %v s", pool.Rate, quiet)
+		}
+	})
+}
+
+func TestStoredMessagesForNodes(t *testing.T) {
+	simulate(t, func(s *site) {
+		s.up(3, stores(s, 1), stores(s, 2))
+		storeJobs(s, 1, "archive", 2, outbox.Options{})
+		storeJobs(s, 2, "archive", 3, outbox.Options{})
+		storeJobs(s, 2, "gone", 1, outbox.Options{TTL: time.Second})
+		storeJobs(s, 2, "@gone", 1, outbox.Options{TTL: time.Second})
+		time.Sleep(time.Minute)
+		w := s.examine(3, Query{Work: true}).Work
+		if len(w.Queues) != 1 || w.NodeDeadLetters != 1 {
+			s.Fatalf("got %+v", w)
+		}
+		if q := w.Queues[0]; q.Messages != 5 || !q.Stuck || q.Why != "the receiver is offline" || !slices.Equal(q.StoredAt, []string{"node1", "node2"}) {
+			s.Errorf("got %+v", q)
+		}
+	})
+}
+
+func TestEmptyGroupIsOneFinding(t *testing.T) {
+	simulate(t, func(s *site) {
+		startFarm(s, stores(s, 2))
+		storeJobs(s, 1, "@pol", 2, outbox.Options{})
+		storeJobs(s, 2, "@pol", 1, outbox.Options{})
+		time.Sleep(stuckTime + time.Second)
+		want := "WARN outbox_stuck @pol has no workers | node1 and node2 keep 3 jobs for the group on disk, but no live node is in it. " +
+			"A group with a similar name is @pool. | "
+		if got := rows(s.examine(3, Query{})); !strings.HasPrefix(got, want) || strings.Count(got, "\n") != 1 {
+			s.Errorf("got  %swant %s", got, want)
+		}
+
+		s.check(s.nodes[3].Enter("pol"))
+		time.Sleep(10 * time.Second)
+		if got := rows(s.examine(3, Query{})); got != "" {
+			s.Errorf("after following the advice: %s", got)
+		}
+	})
+}
+
+func TestBusyQueuesDoNotHideAnEmptyGroup(t *testing.T) {
+	simulate(t, func(s *site) {
+		s.up(2, stores(s, 1), on(2, func(c *parley.Config) {
+			c.Handler = parley.HandlerFunc(func(ctx context.Context, _ parley.Message) ([]byte, error) {
+				<-ctx.Done()
+				return nil, nil
+			})
+		}))
+		for i := range 20 {
+			s.check(s.nodes[2].Enter(fmt.Sprint("busy", i)))
+			storeJobs(s, 1, fmt.Sprint("@busy", i), 2, outbox.Options{})
+		}
+		storeJobs(s, 1, "@video", 1, outbox.Options{})
+		time.Sleep(stuckTime + time.Second)
+		if got := rows(s.examine(1, Query{})); !strings.Contains(got, "@video has no workers") {
+			s.Errorf("got %q", got)
+		}
+	})
+}
+
+func TestUnavailableSharedOutboxIsNotShownAsEmpty(t *testing.T) {
+	for leader, want := range map[string]bool{"node1": false, "": true} {
+		simulate(t, func(s *site) {
+			replicated(replicas(leader, 0, "current", "current", "missing"), oldList, oldList)(s)
+			if got := s.examine(1, Query{Work: true}).Work.OutboxDown; got != want {
+				s.Errorf("with the leader %q, OutboxDown is %v", leader, got)
+			}
+		})
+	}
+}
