@@ -111,9 +111,12 @@ function describeUnlisted() {
 const tagText = ([key, value]) => `${key}=${/[\s,="]/.test(value) ? JSON.stringify(value) : value}`;
 const tagsOf = m => clean(Object.entries(m.tags ?? {}).map(tagText).join(' '));
 
+// These findings can name the sender, so their codes would blame the wrong node.
+const stateOfFinding = {overload: 'calls not delivered', outbox_stuck: 'holds waiting messages'};
+
 function nodeRow(m) {
   const kind = kindOf(m), version = clean(m.version ?? '–');
-  const state = kind === m.result ? words(m.finding) :
+  const state = kind === m.result ? stateOfFinding[m.finding] ?? words(m.finding) :
     isLeaf(m) ? ['leaf at ', homesOf(m)] : `${m.away ? 'away' : m.status} ${ago(m.since)}`;
   return html('tr', {},
     html('td', {}, mark(kind), ' ', name(m.name)),

@@ -59,7 +59,7 @@ function summarize(groups, queues, unlisted) {
 
 const groupColumns = {
   Group: 'title', State: 'state', Workers: 'figure', Slots: 'slots', Rate: 'figure',
-  Backlog: 'figure', '15 min': 'chart', Oldest: 'figure', 'Dead letters': 'figure',
+  Backlog: 'figure', 'Last 15 min': 'chart', Oldest: 'figure', 'Dead letters': 'figure',
 };
 
 function groupRows(g) {
@@ -73,7 +73,7 @@ function groupRows(g) {
       figure(g.size),
       groupSlots(g),
       g.reported ? [g.reported < g.size && g.rate > 0 && '≥ ', rate(g.rate)] : faint('–'),
-      jobCount(jobs.waiting),
+      [jobCount(jobs.waiting), jobs.delayed > 0 && html('div', {class: 'dim'}, `${number(jobs.delayed)} delayed`)],
       backlogChart([...g.history ?? [], jobs.waiting], g.problem),
       jobs.waiting ? age(jobs.oldest_seconds) : faint('–'),
       jobs.dead ? html('span', {class: 'WARN'}, mark('WARN'), ' ', number(jobs.dead)) : jobCount(0),
@@ -83,7 +83,7 @@ function groupRows(g) {
 
 const faint = text => html('span', {class: 'faint'}, text);
 const figure = n => n ? number(n) : faint('0');
-const rate = perSecond => !perSecond ? faint('0/s') : perSecond < 1 ? `${number(perSecond * 60)}/min` : `${number(perSecond)}/s`;
+const rate = perSecond => !perSecond ? faint('0/s') : perSecond < .1 ? `${number(perSecond * 60)}/min` : `${number(perSecond)}/s`;
 
 const markOfState = {flowing: 'well', busy: 'well', unknown: 'lost'};
 
