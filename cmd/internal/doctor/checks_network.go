@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -109,7 +110,7 @@ func (e *evidence) sharedTag(group []*node) string {
 	for key, value := range sorted(group[0].Tags) {
 		tagged := slices.DeleteFunc(slices.Clone(e.nodes), func(n *node) bool { return n.Tags[key] != value || n.Status == cluster.Left })
 		if len(group) > 1 && slices.Equal(tagged, group) {
-			return " These are all nodes with the tag " + name(key+"="+value) + "."
+			return " These are all nodes with the tag " + name(display.Tag(key, value)) + "."
 		}
 	}
 	return ""

@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// WorkState is the condition of a group or of one of its workers. docs/operations/monitoring.md lists the states.
+// WorkState is the condition of a group or of one of its workers. docs/reference/groups.md lists the states.
 type WorkState string
 
 const (

@@ -107,8 +107,8 @@ function describeUnlisted() {
   return counts.length > 0 && dim(`Leaves not shown: ${counts.join(', ')}. `, html('code', {}, 'parley members'), ' lists all nodes.');
 }
 
-// A value is quoted if it could be read as several tags.
-const tagText = ([key, value]) => `${key}=${/[\s,="]/.test(value) ? JSON.stringify(value) : value}`;
+// A value is quoted if it could be read as several tags, as "parley members" does.
+const tagText = ([key, value]) => `${key}=${/[\s,;"]/.test(value) ? JSON.stringify(value) : value}`;
 const tagsOf = m => clean(Object.entries(m.tags ?? {}).map(tagText).join(' '));
 
 // These findings can name the sender, so their codes would blame the wrong node.
