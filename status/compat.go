@@ -3,7 +3,6 @@ package status
 import (
 	"slices"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
@@ -14,7 +13,7 @@ const noPeer = "-"
 
 // reasonOfOlderNode returns w.Why. An earlier release describes a group without workers as an offline receiver.
 func reasonOfOlderNode(w Waiting) string {
-	if codec.IsGroup(w.Node) && w.Why == wiretext.ReceiverOffline {
+	if isGroup(w.Node) && w.Why == wiretext.ReceiverOffline {
 		return wiretext.NoWorkers
 	}
 	return w.Why

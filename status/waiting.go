@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/outbox"
 )
@@ -32,7 +32,7 @@ func describeQueue(q outbox.Receiver) Waiting {
 	w := Waiting{Node: q.Node, Messages: q.Messages, Oldest: q.Oldest, Why: "being delivered"}
 	w.Stuck = !q.Present || q.Problem != "" && q.Running == 0
 	switch {
-	case !q.Present && codec.IsGroup(q.Node):
+	case !q.Present && isGroup(q.Node):
 		w.Why = wiretext.NoWorkers
 	case !q.Present:
 		w.Why = wiretext.ReceiverOffline
@@ -40,7 +40,7 @@ func describeQueue(q outbox.Receiver) Waiting {
 		w.Why, w.Stuck = "its handler has deferred the first message", q.Messages > 1
 	case q.Unheard:
 		w.Why = "the topic has no listener"
-	case w.Stuck && codec.IsGroup(q.Node):
+	case w.Stuck && isGroup(q.Node):
 		w.Why = "no member accepts its messages"
 	case w.Stuck:
 		w.Why = "the last attempt failed"
@@ -49,3 +49,5 @@ func describeQueue(q outbox.Receiver) Waiting {
 	}
 	return w
 }
+
+func isGroup(receiver string) bool { return strings.HasPrefix(receiver, "@") }
