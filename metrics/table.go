@@ -71,7 +71,7 @@ const (
 
 // mailRows export unicast.Stats as parley_*.
 var mailRows = []statstable.Row{
-	{"sent_total", sentKinds + "{outcome:OK,NotDelivered,Unknown,HandlerFailed}", "Completed calls."},
+	{"sent_total", sentKinds + "{outcome:OK,NotDelivered,Unknown,HandlerFailed}", "Completed calls. The kind ping includes Parley's internal calls."},
 	{excused, sentKinds + "Sent", "The sum of the outcomes."},
 	{"sent_bytes_total", sentKinds + "BytesSent", "Size of the bodies sent."},
 	{"retries_total", sentKinds + "Retried", "Attempts after the first."},
@@ -79,7 +79,7 @@ var mailRows = []statstable.Row{
 	{excused, "{PlainRequest,PlainPush}.{Sent,OK,NotDelivered,Unknown,HandlerFailed,BytesSent,Retried,Resent}", "Nodes send no plain messages."},
 	{"arrived_total", receivedKinds + "Received", "Messages that arrived, including those still being handled."},
 	{"received_total", receivedKinds + "{result:Handled,HandlerErrors=handler_error,HandlerPanics=handler_panic,Timeouts=timeout,RepliesTooLarge=reply_too_large," +
-		"NoListener,Busy,WrongNode,Closing,Unproven,Forbidden,Duplicates=duplicate,KeyReused,Expired,Overtaken,Forgotten}", "Messages received, by result."},
+		"NoListener,Busy,WrongNode,Closing,Unproven,Forbidden,Duplicates=duplicate,KeyReused,Expired,Overtaken,Forgotten}", "Messages received, by result. The kind ping includes Parley's internal calls."},
 	{"pushes_missing_total", "Push.Missing", "Pushes that their senders accepted for this node and that never arrived."},
 	{excused, "{Send,Request,Ping,PlainRequest,PlainPush}.Missing", "Only the pushes of nodes are numbered."},
 	{"received_bytes_total", receivedKinds + "BytesReceived", "Size of the bodies received."},

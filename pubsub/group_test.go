@@ -34,7 +34,7 @@ func TestResize(t *testing.T) {
 		}
 		time.Sleep(20 * time.Second)
 		w.equal("skipped, handled", fmt.Sprint(skips.Load(), len(got.all())), "1 0")
-		if sent := front.Mail.Stats().Request.Sent; sent > 60 {
+		if sent := allCalls(front.Mail); sent > 60 {
 			t.Errorf("%d requests while no member was free", sent)
 		}
 		starting.Resize(3)
@@ -146,7 +146,7 @@ func TestGroupTopicsWithAnIDShareABacklog(t *testing.T) {
 		}
 		w.must(front.Topics.Flush(w.within(14 * time.Second)))
 		// At first each member is believed free, and rejects what it cannot take.
-		if sent := front.Mail.Stats().Request.Sent; begun != jobs || sent > jobs+300 || overtaken > 20 {
+		if sent := allCalls(front.Mail); begun != jobs || sent > jobs+300 || overtaken > 20 {
 			w.Errorf("%d jobs took %d requests, and one was overtaken by %d", begun, sent, overtaken)
 		}
 	})

@@ -31,10 +31,10 @@ func TestThousandSubscribersOnTenNodesTakeTenMessages(t *testing.T) {
 		}
 		w.publish(publisher, "other", "")
 		settle()
-		before := publisher.Mail.Stats().Request.Sent
+		before := allCalls(publisher.Mail)
 		w.equal("nodes", w.publish(publisher, "orders.new", "").Nodes, 10)
 		settle()
-		w.equal("calls", publisher.Mail.Stats().Request.Sent-before, 10)
+		w.equal("calls", allCalls(publisher.Mail)-before, 10)
 		w.equal("handled", len(got.all()), 1000)
 	})
 }
@@ -316,4 +316,10 @@ func TestDrainHandlesWhatTheNodeHasJustPublished(t *testing.T) {
 		w.must(n.Topics.Drain(w.within(time.Minute)))
 		w.equal("handled", len(got.all()), messages)
 	})
+}
+
+// allCalls counts the calls that carry messages, and the internal ones.
+func allCalls(mail *unicast.Messenger) uint64 {
+	s := mail.Stats()
+	return s.Request.Sent + s.Ping.Sent
 }

@@ -65,13 +65,13 @@ func TestResultsComeInBatches(t *testing.T) {
 		w.equal("round trips for one", int(time.Since(began)/roundTrip), 1)
 
 		began = time.Now()
-		before := a.Mail.Stats().Request.Sent
+		before := allCalls(a.Mail)
 		var wg sync.WaitGroup
 		for range 500 {
 			wg.Go(func() { w.reaches(a.Topics, 1) })
 		}
 		wg.Wait()
-		if calls := a.Mail.Stats().Request.Sent - before; calls > 30 || time.Since(began) > 4*roundTrip {
+		if calls := allCalls(a.Mail) - before; calls > 30 || time.Since(began) > 4*roundTrip {
 			w.Errorf("500 messages took %d calls and %v", calls, time.Since(began))
 		}
 	})

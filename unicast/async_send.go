@@ -310,7 +310,7 @@ func (c *Call) complete(reply []byte, member string, failure *Error, b *flush.Ba
 		c.queue.Release()
 	}
 	m.timings.calls[c.env.Kind].Stop(c.span)
-	reply, err := m.counters.addCall(c.env.Kind, to, c.env.Body, reply, failure)
+	reply, err := m.counters.addCallOf(&c.env, to, reply, failure)
 	c.startedCall = startedCall{}
 	then.Complete(reply, member, err, b)
 	m.calls.Leave() // Shutdown waits for this

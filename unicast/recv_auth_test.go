@@ -176,8 +176,8 @@ func TestClaimedName(t *testing.T) {
 		t.Fatal(err)
 	}
 	testwait.For(t, "the push is refused", func() bool { return there.Stats().Push.Unproven == 1 })
-	if s := there.Stats(); s.Request.Unproven != 6 || handled.Load() != 0 {
-		t.Errorf("%+v, %d handled", s.Request, handled.Load())
+	if s := there.Stats(); s.Request.Unproven != 3 || s.Ping.Unproven != 3 || handled.Load() != 0 {
+		t.Errorf("%+v, %+v, %d handled", s.Request, s.Ping, handled.Load())
 	}
 	for _, p := range there.Stats().Peers {
 		if p.PushesDropped.Unproven > 0 && p.Node != "mallory" {

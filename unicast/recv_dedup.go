@@ -31,21 +31,21 @@ type execution struct {
 
 // handleOnce handles a Send or Request. A copy of an earlier message gets that message's answer.
 func (m *Messenger) handleOnce(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (codec.Status, string, []byte) {
-	e, c := m.newExecution(), &m.counters.kinds[env.Kind]
+	e := m.newExecution()
 	progress, waiters, a := m.seen.Begin(&e.run, env)
 	switch progress {
 	case once.IsNew:
 		a.Status, a.Text, a.Body = m.perform(e, env, in)
 	case once.IsForgotten:
 		// An earlier copy may have been handled, or the caller has cancelled. The handler must not run.
-		c.forgotten.Add(1)
+		m.counters.of(env).forgotten.Add(1)
 		return codec.StatusForgotten, "", nil
 	case once.IsRunning:
 		// The sender has retried, as after a broken connection, while the first copy is at the handler.
 		a = m.awaitAnswer(ctx, env, waiters)
 		fallthrough
 	case once.IsAnswered:
-		c.duplicates.Add(1)
+		m.counters.of(env).duplicates.Add(1)
 	}
 	if m.wasCutOff(a.Status) {
 		return noReply, "", nil

@@ -332,7 +332,7 @@ func (p *Pipeline) finish(call *pipelined, reply []byte, failure *Error) ([]byte
 	if call.gate != nil {
 		call.gate.Leave()
 	}
-	// Frames of streams have counters of their own.
+	// Frames of streams have separate counters. All other pipelines carry batches of the user's messages.
 	switch {
 	case p.class != peer.Streams:
 		return p.m.counters.addCall(codec.KindRequest, p.node, call.env.Body, reply, failure)

@@ -79,7 +79,7 @@ func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now
 		env.Extras.Resent, env.Extras.Age = r.mayBeHandled, 0
 		if r.mayBeHandled {
 			// The age tells the receiver whether it would still remember the first copy.
-			m.counters.kinds[env.Kind].resent.Add(1)
+			m.counters.of(env).resent.Add(1)
 			env.Extras.Age = now.Sub(r.first)
 		}
 	}
@@ -147,7 +147,7 @@ func (m *Messenger) awaitRetry(c *callState, env *codec.Envelope, f retryClass, 
 	if !mayRetry {
 		return r.finalError(c.ctx, failure)
 	}
-	m.counters.kinds[env.Kind].retried.Add(1)
+	m.counters.of(env).retried.Add(1)
 	if err := m.pauseBeforeRetry(c, env.To, f, until); err != nil {
 		if err == ErrClosed {
 			failure.Err = fmt.Errorf("%w: %w", err, failure.Err)

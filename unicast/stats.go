@@ -15,7 +15,10 @@ import (
 // Stats holds a Messenger's counters since Listen, and its current state. Sizes are body bytes unless stated
 // otherwise.
 type Stats struct {
-	Push, Send, Request, Ping KindStats // includes reserved topics, and status queries as pings; excludes cancellations
+	// Push, Send and Request count the user's messages. They include the calls that carry reliable broadcasts, stored
+	// messages and published messages. Ping counts pings and Parley's internal calls, such as status queries and
+	// polls. Cancellations are not counted.
+	Push, Send, Request, Ping KindStats
 
 	Streams StreamStats // stream frames are not counted as requests
 

@@ -51,20 +51,47 @@ type timings struct {
 	calls, handlers [codec.KindPing + 1]meter.Histogram
 }
 
-// of is where a message that arrived counts.
+// of returns the counters for env, on its sender or its receiver. The calls that Parley makes for its own purposes
+// count as pings, which the traffic charts and alerts exclude.
 func (c *counters) of(env *codec.Envelope) *kindCounters {
 	if env.From == "" {
 		return &c.plain[env.Kind]
 	}
-	if protocol.IsCountedAsPing(env.Topic) {
+	if protocol.IsReserved(env.Topic) && !carriesUserMessages(env.Topic, env.Body) {
 		return &c.kinds[codec.KindPing]
 	}
 	return &c.kinds[env.Kind]
 }
 
+// carriesUserMessages reports whether a call on a reserved topic transports messages of the user. A new topic does not
+// until it is listed here. Streams and best-effort broadcasts are not listed, because they have separate counters.
+func carriesUserMessages(topic string, body []byte) bool {
+	switch topic {
+	case protocol.TopicBroadcast, protocol.TopicOutbox, protocol.TopicOutboxJob:
+		return true
+	case protocol.TopicSharedOutbox:
+		return protocol.IsSharedPut(body)
+	case protocol.TopicPubsub:
+		if len(body) >= codec.TopicCallSize {
+			op := codec.TopicOp(body[1]) // see codec.TopicCall
+			return op == codec.TopicBatch || op == codec.TopicChainedBatch || op == codec.TopicJob
+		}
+	}
+	return false
+}
+
+// addCallOf is addCall for a call that may have a reserved topic or headers. node is the node or group that the caller
+// addressed.
+func (c *counters) addCallOf(env *codec.Envelope, node string, reply []byte, failure *Error) ([]byte, error) {
+	return c.of(env).addCall(env.Kind, node, env.Body, reply, failure)
+}
+
 // addCall counts a call, and completes its error.
 func (c *counters) addCall(kind codec.Kind, node string, body, reply []byte, failure *Error) ([]byte, error) {
-	k := &c.kinds[kind]
+	return c.kinds[kind].addCall(kind, node, body, reply, failure)
+}
+
+func (k *kindCounters) addCall(kind codec.Kind, node string, body, reply []byte, failure *Error) ([]byte, error) {
 	if failure == nil || failure.Outcome != NotDelivered {
 		k.bytesSent.Add(uint64(len(body)))
 	}

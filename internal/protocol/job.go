@@ -31,3 +31,10 @@ func HasJobOptions(number uint64) bool {
 	}
 	return number >= FirstJobNumber
 }
+
+// IsSharedPut reports whether a request on [TopicSharedOutbox] stores a job. Every release writes the operation as the
+// first field of the JSON head, which follows a version byte and a 4-byte length.
+func IsSharedPut(frame []byte) bool {
+	const offset, head = 1 + 4, `{"op":"put"`
+	return len(frame) >= offset+len(head) && string(frame[offset:offset+len(head)]) == head
+}

@@ -32,12 +32,6 @@ const GossipDirectBroadcasts = 1
 // IsReserved reports whether topic is reserved for Parley's own protocols.
 func IsReserved(topic string) bool { return strings.HasPrefix(topic, "$") }
 
-// IsCountedAsPing reports whether the calls on a topic are kept out of the statistics of users' messages. Monitoring a
-// node must not show as traffic, and a batch of broadcasts that will be retried must not raise an alert.
-func IsCountedAsPing(topic string) bool {
-	return topic == TopicStatus || topic == TopicQuery || topic == TopicBroadcastBatch
-}
-
 // Pings and sends that control the connection between two Messengers.
 const (
 	TopicHello  = "$hello"  // asks for the peer's protocol level

@@ -54,7 +54,7 @@ func TestANodeWithoutTheTopicsQueryIsAskedOnce(t *testing.T) {
 	for range 5 {
 		_, _ = a.Nearby(t.Context(), api.Miss{Kind: api.KindPublish, Topic: "orders"})
 	}
-	if got := service.Mail.Stats().Request.NoListener; got != 1 {
+	if got := service.Mail.Stats().Ping.NoListener; got != 1 {
 		t.Errorf("the service counts %d requests without a listener, want 1", got)
 	}
 }

@@ -147,7 +147,7 @@ func TestOldServersThatJoinLateWaitForARecovery(t *testing.T) {
 	})
 }
 
-// Failed polls count as failed requests, which would keep the alerts for those firing.
+// A server rarely polls the nodes that are no longer servers.
 func TestFormerServersCauseFewFailedRequests(t *testing.T) {
 	withJobs(t, func(t *testing.T, l *lab) {
 		l.kill("a", "b", "c")
@@ -158,9 +158,9 @@ func TestFormerServersCauseFewFailedRequests(t *testing.T) {
 		l.Start(parley.Config{Name: "a", Logger: silent}) // no longer a server
 		time.Sleep(time.Minute)
 
-		before := l.Node("c").Mail.Stats().Request.NotDelivered
+		before := l.Node("c").Mail.Stats().Ping.NotDelivered
 		time.Sleep(10 * time.Second)
-		if failed := l.Node("c").Mail.Stats().Request.NotDelivered - before; failed > 1 {
+		if failed := l.Node("c").Mail.Stats().Ping.NotDelivered - before; failed > 1 {
 			t.Errorf("%d requests of a healthy server failed", failed)
 		}
 

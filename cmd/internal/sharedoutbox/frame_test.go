@@ -5,12 +5,23 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 const goldenPut = "\x01\x00\x00\x00\x66" +
 	`{"op":"put","message":{"to":"@g","topic":"t","ttl_ns":1000},"put":{"session":7,"number":2,"floor":1}}` + "\n\x00\x00body"
+
+// The message counters recognize a put without decoding it.
+func TestOnlyAPutCountsAsAMessage(t *testing.T) {
+	for _, op := range []string{opPing, opPut, opJob, opShow, opRemove, opRetry, opCounts, opList} {
+		frame, err := encodeFrame(&request{Op: op, ID: "put", PlainKey: "put"}, payload{})
+		if got := protocol.IsSharedPut(frame); err != nil || got != (op == opPut) {
+			t.Errorf("IsSharedPut(%q) = %v; error %v", frame, got, err)
+		}
+	}
+}
 
 func TestFrameFormat(t *testing.T) {
 	req := &request{Op: opPut, Message: Message{To: "@g", Topic: "t", TTL: time.Microsecond}, Put: wiring.PutRequest{Session: 7, Number: 2, Floor: 1}}

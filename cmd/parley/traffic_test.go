@@ -1,0 +1,59 @@
+//go:build integration && unix
+
+package main
+
+import (
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+)
+
+// metric returns the sum of the series that match pattern.
+func (n *node) metric(pattern string) (sum float64) {
+	n.t.Helper()
+	for _, m := range regexp.MustCompile(`(?m)^`+pattern+`\S* (\S+)$`).FindAllStringSubmatch(n.monitored("GET /metrics", 200, ""), -1) {
+		value, _ := strconv.ParseFloat(m[1], 64)
+		sum += value
+	}
+	return sum
+}
+
+func TestIdleClusterCountsNoMessages(t *testing.T) {
+	testwait.Heavy(t)
+	const servers = "s1,s2,s3"
+	c := &outboxCluster{host: newHost(t), agents: map[string]*node{}}
+	c.env = append(c.env, "PARLEY_AGENT=web", "PARLEY_MONITOR=:0", "PARLEY_MAP=flags")
+	c.startAgents(servers, "web", "s1", "s2", "s3")
+	c.awaitRedundancy(servers)
+	c.listen("s1", "--group", "g", "--exec", "cat")
+	c.start("", "subscribe", "--agent", "s2", "news").says("s2")
+	c.kill("s3")
+	c.must("map", "set", "flags", "uploads", "20")
+	for _, args := range [][]string{{"doctor"}, {"groups"}, {"groups", "@g"}, {"subscriptions"}, {"outbox"}, {"outbox", "ls"}, {"trace", "--dry-run", "s1"}} {
+		if r := c.do(args...); r.code != 0 && r.code != 6 {
+			t.Errorf("%q: %+v", args, r)
+		}
+	}
+	eventually(t, "polls of the dead replica have failed", func() bool {
+		c.agents["web"].monitored("GET /status.json", 200, "")
+		return c.agents["s1"].metric(`parley_sent_total{kind="\w+",outcome="not_delivered"`) >= 5
+	})
+
+	counted := regexp.MustCompile(`(?m)^parley_(sent|received|arrived|retries|resent|send_seconds|handler_seconds)\w*{kind="(send|request|push)".* [1-9].*$`)
+	for name, n := range c.agents {
+		if series := counted.FindAllString(n.monitored("GET /metrics", 200, ""), -1); series != nil {
+			t.Errorf("%s counts messages:\n%s", name, strings.Join(series, "\n"))
+		}
+		if page := n.monitored("GET /status.json", 200, `"flows":`); strings.Contains(page, `"flows":[{`) {
+			t.Errorf("the live page of %s shows traffic", name)
+		}
+	}
+
+	c.storesJob("@g", "job")
+	if c.agents["web"].metric(`parley_sent_total{kind="request",outcome="ok"`) == 0 {
+		t.Error("a job for the shared outbox was not counted")
+	}
+}
