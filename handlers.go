@@ -3,6 +3,7 @@ package parley
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 
 	"github.com/parley-mesh/parley/broadcast"
@@ -17,9 +18,18 @@ func broadcastsTo(h unicast.Handler) broadcast.HandlerFunc {
 		_, err := h.Handle(ctx, unicast.Message{
 			ID: m.ID, Kind: codec.KindBroadcast, From: m.From, Proven: m.Proven, Topic: m.Topic, Body: m.Body, Headers: m.Headers,
 		})
+		if unicast.IsRejection(err) && errors.Is(err, unicast.ErrNoListener) {
+			return noListenerError{err}
+		}
 		return err
 	}
 }
+
+// noListenerError marks unicast.ErrNoListener for package broadcast, which cannot import unicast.
+type noListenerError struct{ error }
+
+func (e noListenerError) Unwrap() error             { return e.error }
+func (e noListenerError) ReplyStatus() codec.Status { return codec.StatusNoHandler }
 
 // inboxTo passes messages from outboxes to h. A message that h has no route or
 // no capacity for stays at its sender, and the attempt does not count.

@@ -2,6 +2,8 @@ package parley_test
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -58,5 +60,34 @@ func TestOnlyMessagesOfTheUserAreCounted(t *testing.T) {
 		counts("a stored message", 1)
 		check(a.Outbox.Put(ctx, "@g", "t", nil, outbox.Options{}))
 		counts("a job", 1)
+	})
+}
+
+func TestMissingListenerIsAFaultOnlyForASingleReceiver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, f := t.Context(), startFleet(t, "web1")
+		db := f.Start(parley.Config{Name: "db", Handler: parley.NewMux()})
+		f.Converge()
+		expect := func(what string, err error, wantFaults int) {
+			t.Helper()
+			if !errors.Is(err, parley.ErrNoListener) {
+				t.Errorf("%s: got %v, want ErrNoListener", what, err)
+			}
+			for _, n := range []*parley.Node{f.asker, db} {
+				failed := slices.DeleteFunc(n.Status.Flows(), func(flow report.Flow) bool { return flow.Outcome == "ok" })
+				if len(failed) != wantFaults {
+					t.Errorf("after %s, %s has the failed flows %v", what, n.Cluster.Name(), failed)
+				}
+			}
+			if r, err := db.Status.Report(ctx, report.Query{}); err != nil || len(r.Unheard) != wantFaults {
+				t.Errorf("after %s, the report is %+v, %v", what, r, err)
+			}
+		}
+		expect("a query of all nodes", f.ask(t, parley.AllNodes, parley.QueryOptions{})["db"], 0)
+		expect("a query of one node", f.ask(t, "db", parley.QueryOptions{})["db"], 0)
+		receipt, _ := f.asker.Broadcast.Reliable(ctx, "name", []byte("{}"))
+		expect("a reliable broadcast", receipt.Failed["db"], 0)
+		_, err := f.asker.Mail.Request(ctx, "db", "name", nil)
+		expect("a request", err, 1)
 	})
 }

@@ -99,6 +99,15 @@ type refusal struct {
 func (r *refusal) Error() string             { return r.text }
 func (r *refusal) ReplyStatus() codec.Status { return r.status }
 
+// isNoListener reports whether a Handler has rejected a message because its topic has no listener.
+func isNoListener(err error) bool {
+	rejection, ok := errors.AsType[interface {
+		error
+		ReplyStatus() codec.Status
+	}](err)
+	return ok && rejection.ReplyStatus() == codec.StatusNoHandler
+}
+
 var (
 	errNoHandler   = errors.New("no handler")
 	errUnconfirmed = errors.New("the node has no Messenger, so it cannot acknowledge (start it with parley.Start or unicast.Listen)")

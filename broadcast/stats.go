@@ -28,7 +28,7 @@ type Stats struct {
 	Expired            uint64 // rejected: the sender stopped waiting before the handler started
 
 	// Receiving, both kinds.
-	Handled       uint64 // handler calls
+	Handled       uint64 // handler calls, except for reliable messages whose topic has no listener
 	HandlerErrors uint64 // calls that returned an error or panicked
 	HandlerPanics uint64 // calls that panicked
 	Dropped       uint64 // dropped without a response: queue full, closing, no handler, or superseded after the sender restarted

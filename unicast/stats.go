@@ -17,7 +17,8 @@ import (
 type Stats struct {
 	// Push, Send and Request count the user's messages. They include the calls that carry reliable broadcasts, stored
 	// messages and published messages. Ping counts pings and Parley's internal calls, such as status queries and
-	// polls. Cancellations are not counted.
+	// polls. It also counts the result of a query or reliable broadcast at a node that has no listener for it.
+	// Cancellations are not counted.
 	Push, Send, Request, Ping KindStats
 
 	Streams StreamStats // stream frames are not counted as requests

@@ -80,10 +80,21 @@ func carriesUserMessages(topic string, body []byte) bool {
 	return false
 }
 
+// isFanOut reports whether env is one of the many calls of a query or a reliable broadcast. Some of the receivers may
+// have no listener. The caller gets each node's result, so such a call is a probe rather than a fault: its result counts
+// as that of a ping, and does not appear in status reports.
+func isFanOut(env *codec.Envelope) bool {
+	return env.Topic == protocol.TopicBroadcast || queryIDOf(env) != ""
+}
+
 // addCallOf is addCall for a call that may have a reserved topic or headers. node is the node or group that the caller
 // addressed.
 func (c *counters) addCallOf(env *codec.Envelope, node string, reply []byte, failure *Error) ([]byte, error) {
-	return c.of(env).addCall(env.Kind, node, env.Body, reply, failure)
+	k := c.of(env)
+	if failure != nil && failure.Outcome == NotDelivered && isFanOut(env) && errors.Is(failure.Err, ErrNoListener) {
+		k = &c.kinds[codec.KindPing]
+	}
+	return k.addCall(env.Kind, node, env.Body, reply, failure)
 }
 
 // addCall counts a call, and completes its error.
@@ -112,10 +123,15 @@ func (c *counters) addArrival(env *codec.Envelope) {
 
 // countResult counts the result of a message.
 func (m *Messenger) countResult(env *codec.Envelope, s codec.Status) codec.Status {
-	m.counters.of(env).became[s].Add(1)
+	k := m.counters.of(env)
 	if s == codec.StatusNoHandler {
-		m.noteNoListener(env)
+		if isFanOut(env) {
+			k = &m.counters.kinds[codec.KindPing]
+		} else {
+			m.noteNoListener(env)
+		}
 	}
+	k.became[s].Add(1)
 	return s
 }
 

@@ -57,3 +57,27 @@ func TestIdleClusterCountsNoMessages(t *testing.T) {
 		t.Error("a job for the shared outbox was not counted")
 	}
 }
+
+func TestQueryToNodesWithoutTheHandlerIsNoFault(t *testing.T) {
+	h := newHost(t)
+	h.env = append(h.env, "PARLEY_AGENT=node1", "PARLEY_MONITOR=:0", "PARLEY_PRINT=")
+	one, two := h.pair()
+	h.listen("node1", "--topic", "restart", "--exec", "cat")
+	for _, args := range [][]string{{"request", "--all", "--to", "*", "--topic", "restart", "x"}, {"broadcast", "--reliable", "--topic", "restart", "x"}} {
+		if r := h.do(args...); r.code == 0 || !strings.Contains(r.out+r.err, "listener") {
+			t.Errorf("%q does not report the missing listener: %+v", args, r)
+		}
+	}
+	h.must("doctor")
+	const faults = `parley_(?:(?:sent|received)_total{kind="(?:send|request)",\w+="(?:not_delivered|no_listener)"|broadcast_handler_errors_total)`
+	for _, n := range []*node{one, two} {
+		if got := n.metric(faults); got != 0 || strings.Contains(n.Err(), "no listener") {
+			t.Errorf("a node counts %v faults, and logs:\n%s", got, n.Err())
+		}
+	}
+
+	h.fails(7, nil, "request", "--topic", "restart", "node2", "x")
+	if r := h.do("doctor"); !strings.Contains(r.out, "The topic restart has no listener on node2") || one.metric(faults) != 1 || two.metric(faults) != 1 {
+		t.Errorf("a plain request is not reported or not counted: %+v", r)
+	}
+}
