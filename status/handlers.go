@@ -17,6 +17,10 @@ type Handler struct {
 	Subscribes bool     `json:"subscribes,omitempty"`
 	Worker     bool     `json:"worker,omitempty"` // the handler is a long-lived process
 
+	// EventHandler is set for an agent's command for membership events. It is the position of that command in the
+	// configuration file, counting from 1. An agent lists such a handler only while it is Failing.
+	EventHandler int `json:"event_handler,omitempty"`
+
 	// Trouble is derived by the Reporter from the fields below. An agent also reports "frozen" for a listener
 	// whose process is suspended or blocked, and "full" for a listener whose queue is blocking its senders.
 	Trouble Trouble `json:"trouble,omitempty"`
@@ -76,8 +80,8 @@ func (h *Handler) trouble() Trouble {
 	mostlyFailed := h.FailedInARow >= h.NotNowInARow
 	fails := mostlyFailed && (lasts || h.FailedInARow >= failStreak) && quiet < h.failureMemory()
 	switch {
-	case h.Trouble == failing.Frozen:
-		return failing.Frozen
+	case h.Trouble == failing.Frozen, h.EventHandler > 0: // only the agent can judge these
+		return h.Trouble
 	case h.Down || h.CrashesInARow >= crashStreak:
 		return Crashing
 	case fails && h.FewJobs:

@@ -212,12 +212,13 @@ groups:
           summary: "a handler of {{ $labels.instance }} cannot start or keeps crashing"
           runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlercrashing
 
+      # An event handler that keeps failing or hangs counts as "failing".
       - alert: ParleyHandlerStuck
         expr: max by (job, instance) (parley_handlers_troubled{trouble=~"failing|not_now"}) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "a handler of {{ $labels.instance }} fails or defers every message"
+          summary: "a handler of {{ $labels.instance }} keeps failing or deferring its messages or events"
           runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlerstuck
 
       - alert: ParleyHandlerFrozen

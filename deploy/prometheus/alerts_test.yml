@@ -255,6 +255,21 @@ tests:
               summary: a listener of bad is suspended, or all of its slots are stuck
               runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlerfrozen
 
+  # An event handler keeps failing on one node. On the other, each failure succeeds on retry.
+  - interval: 1m
+    input_series:
+      - {series: 'parley_handlers_troubled{trouble="failing",job="parley",instance="bad"}', values: 1x30}
+      - {series: 'parley_handlers_troubled{trouble="failing",job="parley",instance="good"}', values: 0x30}
+      - {series: 'parley_event_handler_failures_total{job="parley",instance="good"}', values: 0+1x30}
+    alert_rule_test:
+      - alertname: ParleyHandlerStuck
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: a handler of bad keeps failing or deferring its messages or events
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlerstuck
+
   - interval: 1m
     input_series:
       - {series: 'parley_handlers_troubled{trouble="not_now",job="parley",instance="bad"}', values: 1x30}
@@ -265,7 +280,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
-              summary: a handler of bad fails or defers every message
+              summary: a handler of bad keeps failing or deferring its messages or events
               runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlerstuck
 
   - interval: 1m

@@ -6,18 +6,21 @@ import (
 	"iter"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/eventhandler"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/status"
 )
 
 // eventHandlerSet runs the [[event-handler]] tables of an agent.
 type eventHandlerSet struct {
-	agent *Agent
-	tasks sync.WaitGroup
+	agent    *Agent
+	tasks    sync.WaitGroup
+	failures atomic.Uint64 // failed runs, including those of handlers that a reload has removed
 
 	mu       sync.Mutex
 	current  []*eventHandler // in the order of the file; replaced, never changed
@@ -98,7 +101,8 @@ func (s *eventHandlerSet) start(spec eventhandler.Spec, predecessors []*eventHan
 	}
 	ctx, retire := context.WithCancelCause(context.Background())
 	h := &eventHandler{spec: spec, retire: retire, done: make(chan struct{})}
-	h.Handler = eventhandler.New(eventhandler.Config{Failed: func(err error, pause time.Duration) {
+	h.Handler = eventhandler.New(eventhandler.Config{Timeout: spec.Timeout, Failed: func(err error, pause time.Duration) {
+		s.failures.Add(1)
 		log.Error("event handler failed", "err", err.Error(), "retry", pause.Round(time.Millisecond))
 	}})
 	s.tasks.Go(func() {
@@ -121,6 +125,17 @@ func (s *eventHandlerSet) list() []*eventHandler {
 func (s *eventHandlerSet) describe() (all []api.EventHandler) {
 	for _, h := range s.list() {
 		all = append(all, api.EventHandler{Command: h.spec.Line, EventHandlerState: h.State()})
+	}
+	return all
+}
+
+// failing describes the failing event handlers for status reports. It omits the errors, because a shell's error
+// quotes the command line, and no topic limits who may read them.
+func (s *eventHandlerSet) failing() (all []status.Handler) {
+	for i, h := range s.describe() {
+		if !h.FailingSince.IsZero() {
+			all = append(all, status.Handler{EventHandler: i + 1, Trouble: status.Failing, FailedInARow: h.FailedInARow, FailingSince: h.FailingSince})
+		}
 	}
 	return all
 }

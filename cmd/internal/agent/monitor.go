@@ -69,6 +69,9 @@ func (a *Agent) collectors() []prometheus.Collector {
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "parley_handler_restarts", Help: "Times that the processes of the current handlers failed or could not start.",
 		}, a.countRestarts),
+		prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: "parley_event_handler_failures_total", Help: "Runs of the agent's event handlers that failed or timed out.",
+		}, func() float64 { return float64(a.eventHandlers.failures.Load()) }),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "parley_reload_refused", Help: "1 if the last reload failed, else 0."}, func() float64 {
 			if last := a.lastReload(); last != nil && last.Error != "" {
 				return 1

@@ -15,7 +15,7 @@ func (a *Agent) feedReports() {
 		for _, h := range a.handlerStates() {
 			all = append(all, reportedHandler(h))
 		}
-		return all
+		return append(all, a.eventHandlers.failing()...)
 	})
 	a.parts.Status.SetMaps(a.reportedMaps)
 	a.parts.Status.SetReload(func() status.Reload {

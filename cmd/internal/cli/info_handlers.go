@@ -46,10 +46,17 @@ func eventHandlerCell(h api.EventHandler) cell {
 	if !h.RunningSince.IsZero() {
 		text += ", running for " + age(h.RunningSince)
 	}
+	colour := plain
 	if h.FailedInARow > 0 {
-		return cell{sprintf("%s; %s in a row, last error: %s", text, counted(h.FailedInARow, "failure"), h.Error), red}
+		colour = yellow
 	}
-	return cell{text, plain}
+	if !h.FailingSince.IsZero() { // doctor reports it
+		text, colour = text+"; no success for "+age(h.FailingSince), red
+	}
+	if h.FailedInARow > 0 {
+		text += sprintf("; %s in a row, last error: %s", counted(h.FailedInARow, "failure"), h.Error)
+	}
+	return cell{text, colour}
 }
 
 // checkHandlersUp returns a fault if a configured handler has never been in service.

@@ -85,6 +85,10 @@ func nodeRows(n nodeInfo) (rows [][]cell) {
 		rows = append(rows, leafRows(nil, r.Guests)...)
 	}
 	for _, h := range n.Handlers {
+		if h.EventHandler > 0 {
+			add("event-handler", red, `#%d: no success for %s; run "parley info" on that node to see why`, h.EventHandler, ago(h.FailingSince))
+			continue
+		}
 		rows = append(rows, []cell{{labelUnlessSubscriber("handler", h.Subscribes), faint}, reportedHandlerCell(h)})
 	}
 	if n.MoreHandlers > 0 {

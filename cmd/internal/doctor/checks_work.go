@@ -60,6 +60,8 @@ func (e *evidence) troubledHandlers(trouble status.Trouble) (all []*troubled) {
 func handlerName(h status.Handler) string {
 	noun := "handler"
 	switch {
+	case h.EventHandler > 0:
+		noun = fmt.Sprint("event handler #", h.EventHandler)
 	case h.Worker:
 		noun = "worker"
 	case h.Subscribes:
@@ -140,6 +142,10 @@ func (n *node) crashesOn(topic string) bool {
 
 func failingHandlers(e *evidence) (found []Finding) {
 	for _, t := range e.troubledHandlers(status.Failing) {
+		if t.EventHandler > 0 {
+			found = append(found, t.eventHandlerFinding())
+			continue
+		}
 		t.Result, t.Title = Fail, t.subject()+" fails every message"
 		t.Why = display.Count(t.messages, "attempt") + " in a row did not succeed." + quote("The last error", t.LastFailure)
 		if quiet := e.now.Sub(t.lastFailure); quiet > 10*time.Second && !t.lastFailure.IsZero() {
@@ -149,6 +155,20 @@ func failingHandlers(e *evidence) (found []Finding) {
 		found = append(found, t.Finding)
 	}
 	return found
+}
+
+func (t *troubled) eventHandlerFinding() Finding {
+	t.Result, t.Title = Fail, t.subject()+" keeps failing"
+	t.Why = display.Count(t.messages, "run") + " in a row failed or timed out."
+	t.Do = "Fix the command or the service behind it. The agent retries it automatically."
+	if t.messages == 0 {
+		t.Title, t.Why = t.subject()+" is stuck", "Its current run has not finished."
+		t.Do = "Set a `timeout` in its table and reload the agent, which stops the run and starts another."
+	}
+	t.Why += " The files or services that it updates may be out of date."
+	t.Do += " To see the command and its last error, run this on " + name(t.first) + ":"
+	t.Command = command("parley info --agent %s", t.first)
+	return t.Finding
 }
 
 func deferringHandlers(e *evidence) (found []Finding) {

@@ -29,6 +29,9 @@ const (
 	// drainTime is how long a run may continue during a graceful shutdown. Together with shell.KillAfter, it fits
 	// into the time that an agent takes to exit with the default --grace.
 	drainTime = 2 * time.Second
+
+	// recoveryTime is how long retries get to succeed before the Handler is reported as failing.
+	recoveryTime = 10 * time.Second
 )
 
 // Spec describes the command of an event handler.
@@ -51,8 +54,9 @@ type RunFunc func(ctx context.Context, input []byte) error
 
 // Config has the settings of a Handler.
 type Config struct {
-	Limit  int                                  // the number of successful runs after which Serve returns; 0: no limit
-	Failed func(err error, pause time.Duration) // reports a failed run, which is retried after pause; required
+	Limit   int                                  // the number of successful runs after which Serve returns; 0: no limit
+	Timeout time.Duration                        // that the RunFunc applies to one run; 0: none
+	Failed  func(err error, pause time.Duration) // reports a failed run, which is retried after pause; required
 }
 
 // Handler keeps the events that a command has not yet handled, also from one call of Serve to the next.
@@ -60,8 +64,9 @@ type Handler struct {
 	cfg   Config
 	queue queue
 
-	mu    sync.Mutex
-	state api.EventHandlerState
+	mu          sync.Mutex
+	state       api.EventHandlerState
+	tryingSince time.Time // the start of the first run after the last success; zero if there was none
 }
 
 // New returns a Handler without events.
@@ -71,9 +76,22 @@ func New(cfg Config) *Handler { return &Handler{cfg: cfg} }
 func (h *Handler) State() api.EventHandlerState {
 	h.mu.Lock()
 	state := h.state
+	if h.isFailingLocked() {
+		state.FailingSince = h.tryingSince
+	}
 	h.mu.Unlock()
 	state.Dropped = h.queue.droppedEvents()
 	return state
+}
+
+// isFailingLocked reports whether the command keeps failing or hangs. Until a retry has failed too, the command may
+// merely be slow, so it gets the time of a whole run.
+func (h *Handler) isFailingLocked() bool {
+	allowed := max(h.cfg.Timeout, DefaultTimeout)
+	if h.state.FailedInARow > 1 {
+		allowed = 0
+	}
+	return !h.tryingSince.IsZero() && time.Since(h.tryingSince)-recoveryTime >= allowed
 }
 
 // Done reports whether Config.Limit has been reached.
@@ -123,14 +141,21 @@ func (h *Handler) runBatches(ctx context.Context, run RunFunc) {
 		if !ok {
 			return
 		}
-		h.update(func(s *api.EventHandlerState) { s.RunningSince = time.Now() })
+		h.update(func(s *api.EventHandlerState) {
+			s.RunningSince = time.Now()
+			if s.FailedInARow == 0 {
+				h.tryingSince = s.RunningSince
+			}
+		})
 		err := runWithDrain(ctx, run, b.input)
 		h.update(func(s *api.EventHandlerState) { s.RunningSince = time.Time{} })
 		switch {
 		case err == nil:
 			h.queue.remove(b)
 			backoff.Reset()
-			h.update(func(s *api.EventHandlerState) { *s = api.EventHandlerState{Runs: s.Runs + 1} })
+			h.update(func(s *api.EventHandlerState) {
+				*s, h.tryingSince = api.EventHandlerState{Runs: s.Runs + 1}, time.Time{}
+			})
 		case ctx.Err() == nil:
 			h.update(func(s *api.EventHandlerState) { s.FailedInARow, s.Error = s.FailedInARow+1, err.Error() })
 			pause := backoff.Next()

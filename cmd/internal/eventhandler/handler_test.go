@@ -329,6 +329,45 @@ func TestWhichEventsCauseARun(t *testing.T) {
 	}
 }
 
+func TestFailingState(t *testing.T) {
+	broken := errors.New("no disk")
+	for name, c := range map[string]struct {
+		timeout, duration time.Duration
+		err               error
+		after             time.Duration
+	}{
+		"quick failures":           {DefaultTimeout, 0, broken, recoveryTime},
+		"short timeouts":           {time.Minute, time.Minute, broken, 2 * time.Minute},
+		"default timeout":          {DefaultTimeout, DefaultTimeout, broken, DefaultTimeout + recoveryTime},
+		"long timeout":             {time.Hour, time.Hour, broken, time.Hour + recoveryTime},
+		"a hang without a timeout": {0, time.Hour, nil, DefaultTimeout + recoveryTime},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, f *fixture) {
+				f.cfg.Timeout = c.timeout
+				a, _ := f.start()
+				time.Sleep(2 * time.Hour) // idle time does not count
+				f.behave(c.duration, c.err)
+				a.emit("joined", "b", nil)
+				started := time.Now().Add(quietPeriod)
+				f.runsWithin(c.after)
+				if s := f.State(); !s.FailingSince.IsZero() {
+					t.Errorf("it is failing too early: %+v", s)
+				}
+				f.runsWithin(time.Second)
+				if s := f.State(); !s.FailingSince.Equal(started) {
+					t.Errorf("got %+v, want it to be failing since %v", s, started)
+				}
+				f.behave(0, nil)
+				f.runsWithin(2 * time.Hour)
+				if s := f.State(); s != (api.EventHandlerState{Runs: 2}) {
+					t.Errorf("after a success the state is %+v", s)
+				}
+			})
+		})
+	}
+}
+
 func TestFailedRunIsRetriedWithItsEvents(t *testing.T) {
 	simulate(t, func(t *testing.T, f *fixture) {
 		a, _ := f.start()

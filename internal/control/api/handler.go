@@ -110,4 +110,8 @@ type EventHandlerState struct {
 	// A successful run resets these.
 	FailedInARow int    `json:"failed_in_a_row,omitempty"`
 	Error        string `json:"error,omitempty"` // of the latest run
+
+	// FailingSince is when the first of the runs without a success started. It is zero until they have lasted long
+	// enough to be a finding.
+	FailingSince time.Time `json:"failing_since,omitzero"`
 }
