@@ -24,7 +24,8 @@ func doctorCommand() *command.Command {
 		Description: `Collects a status report from every node, and has the nodes check each other's ports. Each
 row shows a result (FAIL, WARN, PASS or SKIP) and a stable code. FAIL and WARN rows are
 findings: they include evidence and a command to try, and make the exit code 6. A NOTE row is
-only informational. With NODE, only findings that involve that node count.
+only informational. On a terminal, PASS and SKIP rows are replaced by a count. With NODE, only
+findings that involve that node count.
 
 --gather writes all reports and the agent's counters to a file. The file contains names,
 addresses and topics, but no keys, tokens, tag values, message bodies, or handler and reload
@@ -93,7 +94,8 @@ func (o *doctorOptions) Run(ctx context.Context, c *command.Invocation) error {
 
 var resultColours = map[doctor.Result]string{doctor.Fail: red, doctor.Warn: yellow, doctor.Note: plain, doctor.Pass: green, doctor.Skip: faint}
 
-// printDiagnosis puts the findings last, where a terminal keeps them in sight.
+// printDiagnosis prints the notes and then the findings. A terminal gets a count of the other checks after them, and a
+// pipe or file gets a row for each before them.
 func (o *doctorOptions) printDiagnosis(c *command.Invocation, view doctor.View) error {
 	if o.json {
 		for _, f := range slices.Concat(view.Findings, view.Notes, view.Passed) {
@@ -107,11 +109,15 @@ func (o *doctorOptions) printDiagnosis(c *command.Invocation, view doctor.View) 
 	const indent = 27 // of the third column
 	width := max(40, min(cmp.Or(terminal.Columns(c.Stdout), 100), 120)-indent)
 	var rows [][]cell
-	for _, f := range view.Passed {
-		rows = append(rows, findingRow(f, faint))
+	brief := terminal.IsTerminal(c.Stdout)
+	if !brief {
+		for _, f := range view.Passed {
+			rows = append(rows, findingRow(f, faint))
+		}
+		rows = append(rows, nil)
 	}
 	for _, f := range slices.Concat(view.Notes, view.Findings) {
-		rows = append(rows, nil, findingRow(f, bold))
+		rows = append(rows, findingRow(f, bold))
 		if !f.Since.IsZero() {
 			f.Why += " First seen " + age(f.Since) + " ago."
 		}
@@ -121,9 +127,28 @@ func (o *doctorOptions) printDiagnosis(c *command.Invocation, view doctor.View) 
 		if f.Command != "" {
 			rows = append(rows, []cell{2: {"$ " + f.Command, plain}})
 		}
+		rows = append(rows, nil)
 	}
-	printTable(c, append(rows, nil))
+	printTable(c, rows)
+	if brief {
+		printTable(c, [][]cell{{{countChecks(view.Passed), plain}}})
+	}
 	return nil
+}
+
+// countChecks summarizes the checks that have no finding or note.
+func countChecks(checks []doctor.Finding) string {
+	skipped := 0
+	for _, f := range checks {
+		if f.Result == doctor.Skip {
+			skipped++
+		}
+	}
+	text := counted(len(checks)-skipped, "check") + " passed"
+	if skipped > 0 {
+		text += sprintf("; %d did not apply", skipped)
+	}
+	return text + "."
 }
 
 func findingRow(f doctor.Finding, colour string) []cell {
