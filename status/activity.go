@@ -123,7 +123,7 @@ func handlersOf(group string, all []Handler) []Handler {
 	var entered, others []Handler
 	for _, h := range all {
 		switch {
-		case h.Subscribes:
+		case h.Subscribes, h.EventHandler > 0:
 		case slices.Contains(h.Groups, group):
 			entered = append(entered, h)
 		default:

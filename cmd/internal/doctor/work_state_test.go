@@ -127,6 +127,13 @@ func TestGroupStates(t *testing.T) {
 				return []status.Handler{{Groups: []string{"@other"}, Trouble: failing.Frozen}, {Groups: []string{"@pool"}}}
 			})
 		}, `@pool idle node2=idle node3=idle \| 0 busy, 4 free \|`},
+		"an event handler is failing": {func(s *site) {
+			startFarm(s, handles(func() error { return errors.New("bad input") }))
+			s.check(s.nodes[3].Cluster.Exit("pool"))
+			_ = s.nodes[1].Mail.Send(s.Context(), "@pool", "job", nil)
+			s.reportHandler(2, status.Handler{EventHandler: 1, Trouble: status.Failing})
+			time.Sleep(2 * time.Second)
+		}, `@pool idle node2=idle .*`},
 		"failing": {func(s *site) {
 			startFarm(s, on(2, func(c *parley.Config) { handles(func() error { return errors.New("no database") })(2, c) }))
 			s.check(s.nodes[3].Cluster.Exit("pool"))
