@@ -4,12 +4,13 @@
 #   docker compose up --build -d
 #   docker compose exec node1 parley members
 #   docker compose exec node1 parley send node3 "hello"
+#   docker compose exec node1 parley request --topic shout node3 "hello"
 #   docker compose logs node3
 #   docker compose run --rm authority ca list
 #
 # The nodes need only the port 7946 of each other, and publish none.
 #
-# To add a node, copy the service node3 and its two volumes. Add the name to the command and the
+# To add a node, copy the service node2 and its two volumes. Add the name to the command and the
 # volumes of "authority", and its directory to the Dockerfile. Then run "down" and "up --build".
 
 x-program: &program
@@ -29,10 +30,11 @@ x-node: &node
   # Keep the limit. An agent whose name another node has taken exits with 10, and Docker cannot
   # exempt one exit code: with unlimited restarts the two would evict each other for ever.
   restart: on-failure:5
-  # A node says goodbye on SIGTERM and lets what it accepted drain.
-  stop_grace_period: 15s
+  # 5 s above --grace, which is 40 s for an agent with handlers. An idle agent exits sooner.
+  stop_grace_period: 45s
   tmpfs:
-    - /run:uid=65532,gid=65532,size=1m
+    - /run:uid=65532,gid=65532,size=1m # the control socket
+    - /tmp:mode=1777,size=64m # the temporary files of handlers
   environment:
     PARLEY_IDENTITY: /identity
     PARLEY_DATA_DIR: /data # the outbox, the inbox, maps and the remembered members
@@ -63,10 +65,12 @@ services:
     hostname: node2
     volumes: ["node2:/identity", "node2-data:/data"]
 
+  # This node also runs the handlers in deploy/compose/node3/agent.toml.
   node3:
     <<: *node
     hostname: node3
-    volumes: ["node3:/identity", "node3-data:/data"]
+    command: ["agent", "--retry-join", "file:/identity/invitation", "--retry-join", "node1,node2,node3", "--config", "/config/agent.toml"]
+    volumes: ["node3:/identity", "node3-data:/data", "./deploy/compose/node3:/config:ro"]
 
 networks:
   mesh: {}

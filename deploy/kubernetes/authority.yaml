@@ -37,7 +37,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       initContainers:
-        - name: authority # run "parley ca" here; the image has no "sleep", so the container idles by watching an unused topic
+        - name: authority # run "parley ca" here; the container idles by watching an unused topic, because "sleep" as PID 1 would ignore SIGTERM
           image: parley
           imagePullPolicy: IfNotPresent
           restartPolicy: Always # a sidecar (Kubernetes 1.29), so that it keeps running even if "setup" fails
@@ -119,9 +119,12 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: run, mountPath: /run}
+            - {name: tmp, mountPath: /tmp}
       volumes:
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
+        - name: tmp # the temporary files of handlers
+          emptyDir: {}
   volumeClaimTemplates:
     - metadata:
         name: data

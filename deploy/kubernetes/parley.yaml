@@ -86,11 +86,14 @@ spec:
             - {name: invitations, mountPath: /invitation, subPathExpr: $(POD_NAME)}
             - {name: data, mountPath: /data}
             - {name: run, mountPath: /run}
+            - {name: tmp, mountPath: /tmp}
       volumes:
         - name: invitations
           secret: {secretName: parley-invitations, defaultMode: 0440}
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
+        - name: tmp # the temporary files of handlers
+          emptyDir: {}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -67,6 +67,7 @@ spec:
             - {name: invitation, mountPath: /invitation, subPath: invitation}
             - {name: data, mountPath: /data}
             - {name: run, mountPath: /run}
+            - {name: tmp, mountPath: /tmp}
       volumes:
         - name: invitation
           secret: {secretName: parley-workers, defaultMode: 0440}
@@ -74,3 +75,5 @@ spec:
           emptyDir: {}
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
+        - name: tmp # the temporary files of handlers
+          emptyDir: {}
