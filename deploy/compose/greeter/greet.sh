@@ -1,0 +1,3 @@
+#!/bin/sh
+# The application: it reads a message from standard input, and writes the reply to standard output.
+echo "hello $(cat)"
