@@ -1,6 +1,6 @@
 //go:build integration
 
-// Package compose_test proves the Dockerfile and docker-compose.yml on a real engine.
+// Package compose_test tests the Dockerfile, docker-compose.yml and the container guide on a Docker engine.
 package compose_test
 
 import (
@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// TestCompose runs run.sh, which says what it checks.
+// TestCompose runs run.sh, which logs each check.
 func TestCompose(t *testing.T) {
 	testwait.External(t, "builds an image and takes minutes")
 	bash, err := exec.LookPath("bash")

@@ -1,203 +1,74 @@
 #!/usr/bin/env bash
-# Proves the Dockerfile and docker-compose.yml on a real engine: builds the image, brings
-# the three nodes up, and does to them what an operator would and what a network might.
-# It cleans up after itself, and prints "SKIP: reason" and exits 0 where there is no engine.
+# Tests the Dockerfile, docker-compose.yml and the container guide on a Docker engine. It removes
+# what it creates. If it cannot run, it prints "SKIP: reason" and exits 0.
 #
-#   test/manual/compose/run.sh
+#   test/manual/compose/run.sh [SUITE...]
 #
-# No registry is asked: where the base image that the Dockerfile names is missing, it is
-# made from this machine's Go toolchain, and removed at the end.
+# The suites are scripts in this directory. They share one cluster, which quickstart always starts.
+# No image is pulled: a missing base image is replaced by a stand-in for the duration of the test.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cd "$here/../../.."
+[ $# -gt 0 ] || set -- handlers cluster greeter sidecar
 
 skip() { echo "SKIP: $*"; exit 0; }
 command -v docker >/dev/null || skip "no docker client here"
 docker info >/dev/null 2>&1 || skip "no Docker engine answers"
-if docker compose version >/dev/null 2>&1; then
-  compose=(docker compose)
-elif command -v docker-compose >/dev/null; then
-  compose=(docker-compose)
-else
-  skip "neither docker compose nor docker-compose here"
+docker compose version >/dev/null 2>&1 || command -v docker-compose >/dev/null || skip "neither docker compose nor docker-compose here"
+
+missing=()
+while read -r image; do
+  docker image inspect "$image" >/dev/null 2>&1 || missing+=("$image")
+done < <(awk '$1 == "FROM" && $2 != "scratch" {print $2}' Dockerfile deploy/compose/*/Dockerfile | sort -u)
+if [[ ${missing[*]} == *busybox:* ]] && { ! command -v busybox >/dev/null || ldd "$(command -v busybox)" >/dev/null 2>&1; }; then
+  skip "pull the Dockerfile's busybox image, or install the package busybox-static"
 fi
 
-label=parley-compose-test
-base=$(awk '$1 == "FROM" {print $2; exit}' Dockerfile)
-compose+=(--project-name "$label-$$")
-made=
-log=$(mktemp)
+# The suites work in a copy of the repository, in which the image "parley" has the project's name.
+# They can then edit files and build that image without replacing a developer's.
+export COMPOSE_PROJECT_NAME=parley-compose-test-$$
+unset COMPOSE_FILE
+clone=$(mktemp -d)
+git ls-files -z --cached --others --exclude-standard | tar --null --ignore-failed-read -T - -cf - | tar -C "$clone" -xpf -
+cd "$clone"
+chmod -R a+rX deploy/compose
+sed -i -E "s/(image: |--from=)parley\b/\1$COMPOSE_PROJECT_NAME/" deploy/compose/*.yml deploy/compose/*/Dockerfile
+# shellcheck source=test/manual/compose/lib.sh
+. "$here/lib.sh"
 
+stand_ins=()
 finish() {
-  code=$?
+  local code=$? id project=label=com.docker.compose.project=$COMPOSE_PROJECT_NAME
   trap - EXIT
-  if [ "$code" -ne 0 ]; then
-    echo "FAILED, exit $code. What the containers said:"
-    "${compose[@]}" ps -a 2>&1 | tail -n 20 || true
-    "${compose[@]}" logs --no-color --tail=60 2>&1 || true
+  set +e
+  for id in $(docker ps --all --quiet --filter "$project"); do
+    if [ "$code" -ne 0 ]; then
+      docker inspect --format '--- {{.Name}}: {{.State.Status}}, exit code {{.State.ExitCode}}' "$id"
+      docker logs --tail 40 "$id" 2>&1
+    fi
+    quietly docker rm --force "$id"
+  done
+  COMPOSE_FILE=docker-compose.yml:deploy/compose/greeter.yml:deploy/compose/sidecar.yml quietly compose down --rmi all --volumes
+  if [ ${#stand_ins[@]} -gt 0 ]; then
+    # A failed build leaves its container.
+    docker ps --all --quiet --filter "label=$COMPOSE_PROJECT_NAME" | xargs --no-run-if-empty docker rm >/dev/null
+    quietly docker image prune --force --filter "label=$COMPOSE_PROJECT_NAME"
+    quietly docker rmi "${stand_ins[@]}"
   fi
-  "${compose[@]}" down --rmi all --volumes --remove-orphans --timeout 2 >"$log" 2>&1 || cat "$log"
-  if [ -n "$made" ]; then
-    # A build that failed leaves its container.
-    docker ps --all --quiet --filter "label=$label" | xargs --no-run-if-empty docker rm >/dev/null 2>&1 || true
-    docker rmi "$base" >/dev/null 2>&1 || true
-    docker image prune --force --filter "label=$label" >/dev/null 2>&1 || true
-  fi
-  rm -f "$log"
+  rm -rf "$clone"
   exit "$code"
 }
 trap finish EXIT
 trap 'exit 130' INT TERM
 
-checks=0
-ok() { checks=$((checks + 1)); echo "ok $checks - $*  ($SECONDS s)"; }
-fail() { echo "not ok - $*"; exit 1; }
-
-# quietly COMMAND... shows what it says only when it fails.
-quietly() { "$@" >"$log" 2>&1 || { cat "$log"; return 1; }; }
-
-# eventually WHAT COMMAND... waits up to 90 s until the command succeeds.
-eventually() {
-  local what=$1 until=$((SECONDS + 90))
-  shift
-  until "$@" >"$log" 2>&1; do
-    [ "$SECONDS" -lt "$until" ] || { cat "$log"; fail "$what: not in 90 s"; }
-    sleep 0.5
-  done
-  ok "$what"
-}
-
-# parley SERVICE ARGS... runs a verb in the container of that service.
-parley() {
-  local service=$1
-  shift
-  "${compose[@]}" exec -T "$service" parley "$@"
-}
-# sees SERVICE NODE STATUS: the member list of that service's node says so.
-sees() { parley "$1" members --json | grep "\"name\":\"$2\"" | grep "\"status\":\"$3\""; }
-# counts SERVICE N: it sees just N nodes alive.
-counts() { [ "$(parley "$1" members --json | grep -c '"status":"alive"')" -eq "$2" ]; }
-container() { "${compose[@]}" ps -q "$1" | head -n 1; }
-inspect() { docker inspect --format "$2" "$(container "$1")"; }
-healthy() { [ "$(inspect "$1" '{{.State.Health.Status}}')" = healthy ]; }
-heard() { "${compose[@]}" logs --no-color "$1" | grep "$2"; }
-
-[ "$("$here/base-image.sh" "$base" "$label")" = "kept $base" ] || made=1
-echo "base image: $base, $([ -n "$made" ] && echo "made of the Go toolchain here" || echo "there already")  ($SECONDS s)"
-
-quietly "${compose[@]}" up --build --detach
-ok "up --build"
-for node in node1 node2 node3; do
-  eventually "$node is healthy" healthy "$node"
+for image in "${missing[@]}"; do
+  "$here/${image%%:*}-image.sh" "$image" "$COMPOSE_PROJECT_NAME"
+  stand_ins+=("$image")
+  echo "created a stand-in for $image  ($SECONDS s)"
 done
-for node in node1 node2 node3; do
-  eventually "$node sees three nodes" counts "$node" 3
+
+for suite in quickstart "$@"; do
+  echo "# $suite"
+  "$here/$suite.sh" </dev/null | tee -a results
 done
-addresses=$(parley node1 members --json | grep -o '"addr":"[^"]*"' | sort -u | wc -l)
-[ "$addresses" -eq 3 ] || fail "three nodes have $addresses addresses"
-ok "each node has an address of its own"
-
-parley node1 send node3 "hello" || fail "send exits $?"
-ok "exec node1 parley send node3 hello"
-eventually "node3 prints what it was sent" heard node3 hello
-code=0
-parley node1 send nobody "hello" 2>"$log" || code=$?
-[ "$code" -eq 3 ] || { cat "$log"; fail "send to an unknown node exits $code, want 3"; }
-ok "a name that nobody has is refused with exit code 3"
-
-size=$(docker image inspect --format '{{.Size}}' "$(inspect node1 '{{.Image}}')")
-[ "$size" -lt 40000000 ] || fail "the image has $size bytes"
-ok "the image has $((size / 1000000)) MB"
-[ "$(inspect node1 '{{.HostConfig.ReadonlyRootfs}}')" = true ] || fail "the root file system can be written"
-ok "the root file system is read-only"
-pid=$(inspect node1 '{{.State.Pid}}')
-if [ -r "/proc/$pid/status" ]; then
-  awk '/^Uid:/ && ($2 == 0 || $3 == 0) {bad = 1} /^CapEff:/ && $2 !~ /^0+$/ {bad = 1}
-       /^NoNewPrivs:/ && $2 != 1 {bad = 1} END {exit bad}' "/proc/$pid/status" ||
-    { cat "/proc/$pid/status"; fail "the agent is root or could become it"; }
-  ok "the agent is not root, has no capability and can get none"
-else
-  echo "SKIP: no /proc of the containers here: the agent's user and capabilities are not checked"
-fi
-
-# Identities: a node has its own and no other, and who has none gets nothing.
-"${compose[@]}" run --rm -T --no-deps node1 ca show /identity >"$log" 2>&1 || { cat "$log"; fail "ca show exits $?"; }
-if ! grep -q '^node1 ' "$log" || grep -q '^node2 ' "$log"; then
-  cat "$log"
-  fail "node1 has another identity than its own"
-fi
-ok "node1 has the identity of node1 alone"
-code=0
-"${compose[@]}" run --rm -T --no-deps node1 ca show /identity/ca >"$log" 2>&1 || code=$?
-[ "$code" -ne 0 ] || { cat "$log"; fail "a node can read the authority"; }
-ok "a node does not see the authority"
-"${compose[@]}" run --rm -T --no-deps node1 members --join node2 >"$log" 2>&1 || { cat "$log"; fail "members --join exits $?"; }
-ok "a verb joins with an identity, for one call"
-code=0
-"${compose[@]}" run --rm -T --no-deps -e PARLEY_IDENTITY= node1 members --join node2 --insecure >"$log" 2>&1 || code=$?
-[ "$code" -eq 8 ] || { cat "$log"; fail "without an identity it exits $code, want 8"; }
-ok "without one it is refused with exit code 8"
-
-if "${compose[@]}" logs --no-color | grep -F 'parley1+'; then
-  fail "a log has an invitation"
-fi
-ok "no log has an invitation"
-quietly "${compose[@]}" run --rm -T authority ca list
-[ "$(grep -c 'alive, issuer' "$log")" -eq 3 ] || { cat "$log"; fail "the authority does not list three issuers"; }
-ok "the authority lists three issuers"
-quietly "${compose[@]}" run --rm -T authority ca revoke
-ok "the gossip key is replaced"
-quietly "${compose[@]}" up --detach
-parley node1 send node2 "hello after another up" || fail "send exits $?"
-ok "another up does no harm"
-
-quietly "${compose[@]}" stop node2
-[ "$(docker inspect --format '{{.State.ExitCode}}' "$("${compose[@]}" ps -aq node2)")" -eq 0 ] || fail "a stopped agent exits other than 0"
-ok "a stopped agent exits with 0"
-eventually "node1 sees node2 left" sees node1 node2 left
-eventually "node3 sees node2 left" sees node3 node2 left
-parley node1 send --outbox node2 "stored while away" >"$log" || fail "send --outbox exits $?"
-quietly "${compose[@]}" up --detach --no-deps --force-recreate node1
-quietly "${compose[@]}" start node2
-eventually "node2 is healthy again" healthy node2
-timeout 90 "${compose[@]}" exec -T node2 parley listen --count 1 </dev/null >"$log" || fail "listen exits $?"
-grep -q "stored while away" "$log" || { cat "$log"; fail "node2 has not received the stored message"; }
-ok "a stored message survives a new container of its sender"
-eventually "node2 started again is alive for node1" sees node1 node2 alive
-
-quietly "${compose[@]}" kill -s SIGKILL node3
-eventually "node1 sees node3, killed, failed" sees node1 node3 failed
-code=0
-parley node1 send node3 "hello" 2>"$log" || code=$?
-[ "$code" -eq 4 ] || { cat "$log"; fail "send to a failed node exits $code, want 4"; }
-ok "sending to it is refused with exit code 4"
-quietly "${compose[@]}" start node3
-eventually "node3 started again is alive for node1" sees node1 node3 alive
-eventually "node3 sees node1" sees node3 node1 alive
-parley node1 send node3 "hello again" || fail "send exits $?"
-ok "and is sent to"
-
-# A partition: node1 loses every packet from the two others, and finds them again.
-if [ "$(id -u)" -eq 0 ] && command -v nsenter >/dev/null && command -v iptables >/dev/null &&
-  quietly nsenter -t "$(inspect node1 '{{.State.Pid}}')" -n iptables -A INPUT ! -i lo -j DROP; then
-  eventually "node1, cut off, sees node2 failed" sees node1 node2 failed
-  eventually "node2 sees node1 failed" sees node2 node1 failed
-  quietly nsenter -t "$(inspect node1 '{{.State.Pid}}')" -n iptables -D INPUT ! -i lo -j DROP
-  for pair in "node1 node2" "node1 node3" "node2 node1" "node3 node1"; do
-    eventually "the cut healed: ${pair% *} sees ${pair#* }" sees "${pair% *}" "${pair#* }" alive
-  done
-  parley node2 send node1 "hello after the cut" || fail "send exits $?"
-  ok "and messages flow"
-else
-  echo "SKIP: the partition needs root, nsenter and iptables"
-fi
-
-# The same three again, with the authority that is there.
-quietly "${compose[@]}" down --timeout 10
-quietly "${compose[@]}" up --detach
-eventually "down and up: three nodes" counts node1 3
-parley node1 send node2 "hello" || fail "send exits $?"
-ok "and they believe each other"
-
-quietly "${compose[@]}" down --timeout 10
-echo "compose: $checks checks passed in $SECONDS s"
+echo "compose: $(grep -c '^ok' results) checks passed in $SECONDS s"

@@ -1,21 +1,20 @@
 #!/usr/bin/env bash
-# Gives the engine the base image that the Dockerfile names, made from this machine's
-# Go toolchain, for machines that can reach no image registry. The image holds the
-# toolchain and, as a module proxy in a directory, the modules of go.mod; it has no
-# shell and needs none. An image of that name that is there already is kept.
+# Creates a stand-in for the golang image from the local Go toolchain, for machines that cannot
+# reach an image registry. It contains the toolchain and, as a module proxy in a directory, the
+# modules of go.mod. It has no shell and needs none.
 #
-#   base-image.sh IMAGE LABEL    prints "made IMAGE" or "kept IMAGE"
+#   golang-image.sh IMAGE LABEL
 #
-# What is built from a made image inherits LABEL, which finds it when it is to go.
+# Images that are built from it inherit LABEL, which identifies them for removal.
 set -euo pipefail
 
-image=${1:?usage: base-image.sh IMAGE LABEL}
-label=${2:?usage: base-image.sh IMAGE LABEL}
+image=${1:?usage: golang-image.sh IMAGE LABEL}
+label=${2:?usage: golang-image.sh IMAGE LABEL}
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
 if docker image inspect "$image" >/dev/null 2>&1; then
-  echo "kept $image"
-  exit 0
+  echo "$image exists already" >&2
+  exit 1
 fi
 
 root=$(mktemp -d)
@@ -42,4 +41,3 @@ tar -C "$root" -cf - . | docker import \
   --change 'WORKDIR /go' \
   --change "LABEL $label=1" \
   - "$image" >/dev/null
-echo "made $image"
