@@ -47,6 +47,7 @@ func (o *Outbox) groupCounts() (groups []counts.Group) {
 		if q != nil && q.pool != nil {
 			g.Isolated = uint64(len(q.pool.isolation.suspects))
 			g.IsolatedAt = slices.Clone(q.pool.isolation.members)
+			g.Rejected = q.pool.isPutOffLocked()
 		}
 		groups = append(groups, g)
 	}

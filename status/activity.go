@@ -2,38 +2,13 @@ package status
 
 import (
 	"maps"
-	"math"
 	"slices"
-	"sync"
-	"time"
+	"strings"
 
 	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/unicast"
 )
-
-// rateSteps is the number of samples that backlog.Load.Rate covers.
-const rateSteps = int(time.Minute / Step)
-
-// activityLog records the backlog and the progress of each group once per Step.
-type activityLog struct {
-	mu       sync.Mutex
-	history  map[string][]uint64 // see backlog.Activity.History
-	progress map[string]*progress
-}
-
-// progress is the recent work of this node for one group.
-type progress struct {
-	samples  []handledAt // oldest first
-	finished uint64      // handled and failed messages at the latest sample
-	activeAt time.Time   // the latest sample at which the node was idle or had finished a message
-}
-
-type handledAt struct {
-	time    time.Time
-	handled uint64
-}
 
 // recordActivity takes a sample. It reads only memory, so a hung disk cannot block it.
 func (r *Reporter) recordActivity() {
@@ -41,117 +16,83 @@ func (r *Reporter) recordActivity() {
 	for _, box := range r.outboxes.all() {
 		groups = append(groups, friend.Of(box.Outbox).GroupCounts()...)
 	}
-	r.activity.record(backlog.Merge(groups), r.parts.Mail.GroupStats())
+	r.activity.record(backlog.Merge(groups), r.groupLoads())
 }
 
-func (l *activityLog) record(groups []backlog.Group, stats map[string]unicast.GroupStats) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.recordBacklogLocked(groups)
-	l.recordProgressLocked(stats)
-}
-
-func (l *activityLog) recordBacklogLocked(groups []backlog.Group) {
-	if l.history == nil {
-		l.history = make(map[string][]uint64)
-	}
-	for group, history := range l.history {
-		l.history[group] = appendBounded(history, 0, Steps)
-	}
-	busiest, _ := backlog.Busiest(groups)
-	for _, g := range busiest {
-		if history := l.history[g.Name]; history != nil {
-			history[len(history)-1] = g.Waiting
-		} else if g.Waiting > 0 && len(l.history) < backlog.MaxGroups {
-			l.history[g.Name] = []uint64{g.Waiting}
+// groupLoads returns the current counters of each group that the node is in.
+func (r *Reporter) groupLoads() map[string]backlog.Load {
+	loads := make(map[string]backlog.Load)
+	for group, s := range r.parts.Mail.GroupStats() {
+		loads[group] = backlog.Load{
+			Slots: s.Slots, Busy: s.Running, Running: friend.Of(r.parts.Mail).RunningFor(group), Senders: s.Waiting,
+			Handled: s.Handled, Failed: s.Failed,
 		}
 	}
-	maps.DeleteFunc(l.history, func(_ string, history []uint64) bool { return slices.Max(history) == 0 })
+	return loads
 }
 
-func (l *activityLog) recordProgressLocked(stats map[string]unicast.GroupStats) {
-	maps.DeleteFunc(l.progress, func(group string, _ *progress) bool {
-		_, isWorker := stats[group]
-		return !isWorker
-	})
-	now := time.Now()
-	for group, s := range stats {
-		p := l.progressLocked(group, s)
-		if finished := s.Handled + s.Failed; finished != p.finished || s.Running == 0 {
-			p.finished, p.activeAt = finished, now
+// reportActivity returns the activity for a report. handlers must be sorted with the most severe Trouble first.
+func (r *Reporter) reportActivity(handlers []Handler) *backlog.Activity {
+	r.mu.Lock()
+	scope := r.scope
+	r.mu.Unlock()
+	loads := r.groupLoads()
+	for _, h := range handlers {
+		if h.Trouble != Crashing || h.Subscribes {
+			continue
 		}
-		p.samples = appendBounded(p.samples, handledAt{now, s.Handled}, rateSteps+1)
-	}
-}
-
-// progressLocked returns the progress of a group, which starts with the given statistics if it is new.
-func (l *activityLog) progressLocked(group string, s unicast.GroupStats) *progress {
-	if l.progress == nil {
-		l.progress = make(map[string]*progress)
-	}
-	if l.progress[group] == nil {
-		now := time.Now()
-		l.progress[group] = &progress{samples: []handledAt{{now, s.Handled}}, finished: s.Handled + s.Failed, activeAt: now}
-	}
-	return l.progress[group]
-}
-
-// report returns the current activity. handlers must be sorted with the most severe Trouble first.
-func (l *activityLog) report(stats map[string]unicast.GroupStats, handlers []Handler) *backlog.Activity {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	a := &backlog.Activity{Loads: make(map[string]backlog.Load), History: make(map[string][]uint64)}
-	for group, history := range l.history {
-		a.History[group] = slices.Clone(history)
-	}
-	for _, group := range first(backlog.MaxGroups, slices.Sorted(maps.Keys(stats))) {
-		s := stats[group]
-		load, p := loadOf(s, handlersOf(group, handlers)), l.progressLocked(group, s)
-		seconds := max(time.Since(p.samples[0].time).Seconds(), 1)
-		load.Rate = math.Round(100*float64(gain(p.samples[0].handled, s.Handled))/seconds) / 100
-		if s.Running > 0 && s.Handled+s.Failed == p.finished {
-			load.QuietSeconds = math.Floor(time.Since(p.activeAt).Seconds())
+		for _, group := range h.Groups {
+			if _, isListed := loads[group]; !isListed {
+				loads[group] = backlog.Load{} // a handler that cannot run leaves its groups, but is still their worker
+			}
 		}
+	}
+	a := &backlog.Activity{Loads: make(map[string]backlog.Load), History: r.activity.backlogHistory()}
+	for _, group := range first(backlog.MaxGroups, slices.Sorted(maps.Keys(loads))) {
+		load := loads[group]
+		load.Unlimited = load.Slots == 0 && !scope.isAgent
+		load.Rate, load.QuietSeconds = r.activity.pace(group, load)
+		applyHandlers(&load, scope.handlersOf(group, handlers))
 		a.Loads[group] = load
 	}
 	return a
 }
 
-// handlersOf returns the handlers that receive the messages of a group. If no handler has entered the group, the node
-// is in it by a tag or by its own configuration, and all of its handlers do.
-func handlersOf(group string, all []Handler) []Handler {
-	var entered, others []Handler
-	for _, h := range all {
-		switch {
-		case h.Subscribes, h.EventHandler > 0:
-		case slices.Contains(h.Groups, group):
-			entered = append(entered, h)
-		default:
-			others = append(others, h)
-		}
-	}
-	if len(entered) > 0 {
-		return entered
-	}
-	return others
+// handlerScope decides which handlers serve a group; see reporterAPI.SetAgentGroups.
+type handlerScope struct {
+	isAgent     bool
+	agentGroups []string
 }
 
-func loadOf(s unicast.GroupStats, handlers []Handler) backlog.Load {
-	load := backlog.Load{Slots: s.Slots, Busy: s.Running, Senders: s.Waiting, Handled: s.Handled, Failed: s.Failed}
+// handlersOf returns the handlers that serve a group. It omits those that were started for other groups.
+func (s handlerScope) handlersOf(group string, all []Handler) (serving []Handler) {
+	isOfNode := !s.isAgent || strings.Contains(group, "=") || slices.Contains(s.agentGroups, group)
+	for _, h := range all {
+		takesMessages := !h.Subscribes && h.EventHandler == 0
+		if takesMessages && (slices.Contains(h.Groups, group) || isOfNode && len(h.Groups) == 0) {
+			serving = append(serving, h)
+		}
+	}
+	return serving
+}
+
+// applyHandlers sets the fields of load that depend on the health of the group's handlers.
+func applyHandlers(load *backlog.Load, handlers []Handler) {
 	outOfService := 0
 	for _, h := range handlers {
 		inService := h.Ready
 		if h.Trouble == failing.Frozen {
 			inService = 0
 		}
-		outOfService += max(h.Slots-max(inService, h.Running), 0)
-		failsOtherWork := (h.Trouble == Failing || h.Trouble == Retrying) && s.Failed == 0
+		if !h.Down { // otherwise its slots are not among load.Slots
+			outOfService += max(h.Slots-max(inService, h.Running), 0)
+		}
+		failsOtherWork := (h.Trouble == Failing || h.Trouble == Retrying) && load.Failed == 0
 		if load.Trouble == "" && !failsOtherWork {
 			load.Trouble = string(h.Trouble)
 		}
 	}
-	load.Free = max(s.Slots-s.Running-outOfService, 0)
-	return load
+	load.Free = max(load.Slots-load.Busy-outOfService, 0)
 }
 
 // shortenActivity drops the older half of each history, or half of the loads if no history is left. It reports false

@@ -12,16 +12,18 @@ type Activity struct {
 
 // Load describes one node's work for a group.
 type Load struct {
-	Slots   int `json:"slots,omitempty"`   // the concurrency limit, which other groups may share; 0 means unlimited
-	Busy    int `json:"busy,omitempty"`    // handlers that are running
-	Free    int `json:"free,omitempty"`    // slots that could start a job now
-	Senders int `json:"senders,omitempty"` // senders that are waiting for a slot
+	Slots     int  `json:"slots,omitempty"`     // the concurrency limit, which other groups may share
+	Unlimited bool `json:"unlimited,omitempty"` // the node is a Go program whose handler has no limit
+	Busy      int  `json:"busy,omitempty"`      // slots in use, also by other groups
+	Running   int  `json:"running,omitempty"`   // messages of this group that are being handled
+	Free      int  `json:"free,omitempty"`      // slots that could start a job now
+	Senders   int  `json:"senders,omitempty"`   // senders that are waiting for a slot
 
 	Handled uint64  `json:"handled,omitempty"`
 	Failed  uint64  `json:"failed,omitempty"`
 	Rate    float64 `json:"rate,omitempty"` // messages handled per second, over about a minute
 
-	// QuietSeconds is how long the node has been busy without finishing a message of the group.
+	// QuietSeconds is how long the node has been running messages of the group without finishing one.
 	QuietSeconds float64 `json:"quiet_seconds,omitempty"`
 
 	// Trouble is the most severe status.Trouble among the handlers that serve the group.

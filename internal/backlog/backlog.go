@@ -49,6 +49,7 @@ type Group struct {
 	Name string `json:"group"` // with its "@"
 	Jobs
 	IsolatedAt []string  `json:"isolated_at,omitempty"` // the workers that are running an isolated job, or are reserved for one
+	Rejected   bool      `json:"rejected,omitempty"`    // no worker accepts the jobs of some topic
 	LastUsed   time.Time `json:"-"`                     // when its queue last had a job; zero if that was before the node started
 }
 
@@ -59,6 +60,7 @@ func Merge(groups []Group) (merged []Group) {
 		if last := len(merged) - 1; last >= 0 && merged[last].Name == g.Name {
 			merged[last].Add(g.Jobs)
 			merged[last].IsolatedAt = append(merged[last].IsolatedAt, g.IsolatedAt...)
+			merged[last].Rejected = merged[last].Rejected || g.Rejected
 		} else {
 			g.IsolatedAt = slices.Clone(g.IsolatedAt)
 			merged = append(merged, g)

@@ -5,12 +5,14 @@ import (
 
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/failing"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/status"
 )
 
 // feedReports adds to the node's status reports what only the agent knows.
 func (a *Agent) feedReports() {
 	a.parts.Status.SetListening(a.listensTo)
+	friend.Of(a.parts.Status).SetAgentGroups(a.cfg.Groups)
 	a.parts.Status.SetHandlers(func() (all []status.Handler) {
 		for _, h := range a.handlerStates() {
 			all = append(all, reportedHandler(h))
