@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/suggest"
+	"github.com/parley-mesh/parley/status"
 )
 
 // stuckTime is how long an outbox may wait before that is a finding.
@@ -51,6 +52,13 @@ func stuckOutboxes(e *evidence) (found []Finding) {
 func (e *evidence) describeEmptyGroup(f Finding, group string, jobs uint64) Finding {
 	f.Result, f.Peers, f.Title = Warn, []string{group}, name(group)+" has no workers"
 	f.Why = subject(f.Nodes, "keeps", "keep") + " " + display.Count(clampInt(jobs), "job") + " for the group on disk, but no live node is in it."
+	for n := range e.reporters {
+		if status.Trouble(n.activity().Loads[group].Trouble) == status.Crashing {
+			f.Why += " Its handler on " + name(n.Name) + " cannot run."
+			f.Do, f.Command = "Fix that handler, and the jobs resume automatically. To see its last error:", command("parley info %s", n.Name)
+			return f
+		}
+	}
 	if near := suggest.Words(group, slices.Sorted(maps.Keys(e.groups))); len(near) > 0 {
 		f.Why += " A group with a similar name is " + name(near[0]) + "."
 	}

@@ -65,9 +65,6 @@ const earlierRelease = "earlier release"
 
 func (n *node) alive() bool { return n.Status == cluster.Alive }
 
-// isPending reports whether the answer of n is still to come.
-func (n *node) isPending() bool { return n.alive() && n.Report == nil && n.err == nil && !n.skipped }
-
 func (n *node) version() string {
 	switch {
 	case n.Report != nil:

@@ -10,7 +10,6 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/middlebox"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/status"
@@ -56,7 +55,7 @@ func (x *Examiner) renew(ctx context.Context, q Query) (waits []chan struct{}) {
 			continue
 		}
 		// One node may have the whole cluster's jobs, so it does not wait for its turn.
-		hasPriority := m.Name == x.node.Name() || e.Report != nil && friend.Of(e.Report).Backlog().HasShared
+		hasPriority := m.Name == x.node.Name() || e.hasSharedJobs()
 		if q.Live && (e.done != nil || len(waits) >= liveBatch && !hasPriority) {
 			continue
 		}

@@ -123,7 +123,7 @@ func (e *evidence) view(q Query) View {
 			}
 		case n.skipped:
 			skipped++
-		case n.isPending():
+		case n.alive() && n.err == nil:
 			v.Pending++
 		}
 	}

@@ -23,8 +23,9 @@ type Work struct {
 	// NodeDeadLetters counts the dead letters that were addressed to single nodes.
 	NodeDeadLetters uint64 `json:"node_dead_letters,omitempty"`
 
-	// OutboxDown means that no node is serving the shared outbox, so its jobs are missing from all counts.
-	OutboxDown bool `json:"outbox_down,omitempty"`
+	// SharedUncounted means that no report covers the shared outbox, so its jobs are missing from all counts. The outbox
+	// may be down, or just unreachable from the examining node.
+	SharedUncounted bool `json:"shared_uncounted,omitempty"`
 }
 
 // Group is the state of one group.
@@ -47,9 +48,10 @@ type Group struct {
 	Unlimited bool    `json:"unlimited,omitempty"` // some worker has no limit, which Free and Slots cannot express
 	Rate      float64 `json:"rate"`
 
+	running         int // messages of this group at the workers that have reported
 	isolatedAt      []string
-	obstacle        string // why an outbox cannot deliver to the group's workers, if one reports that
-	outboxHasWorker bool   // an outbox knows a worker, which the examining node may not
+	isRejected      bool // see backlog.Group.Rejected
+	outboxHasWorker bool // an outbox knows a worker, which the examining node may not
 }
 
 // Worker is a node in a group.
@@ -84,12 +86,16 @@ const (
 
 // work describes every group that has workers, jobs or shed calls. stored is the backlog of the cluster.
 func (e *evidence) work(stored backlog.Summary) (w Work) {
+	w.SharedUncounted = hasSharedOutbox(e) && !slices.ContainsFunc(e.nodes, (*node).hasSharedJobs)
 	overloads := e.overloadedReceivers()
 	groups := e.groupsByName(stored, overloads)
 	workers := e.workersByGroup(groups)
 	for _, g := range sorted(groups) {
 		g.addWorkers(workers[g.Name])
 		g.assess(overloads)
+		if w.SharedUncounted && !g.Problem && !g.isRunning() {
+			g.State = unknownState // it looks idle, but may have a backlog
+		}
 		w.Groups = append(w.Groups, *g)
 	}
 	slices.SortStableFunc(w.Groups, func(a, b Group) int { return trueFirst(a.Problem, b.Problem) })
@@ -102,7 +108,6 @@ func (e *evidence) work(stored backlog.Summary) (w Work) {
 	}
 	w.Queues, w.UnlistedQueues = truncate(e.queues(), listedQueues)
 	w.NodeDeadLetters = e.nodeDeadLetters()
-	w.OutboxDown = hasSharedOutbox(e) && len(e.servingNodes()) == 0 && !slices.ContainsFunc(e.nodes, (*node).isPending)
 	return w
 }
 
@@ -120,7 +125,7 @@ func (e *evidence) groupsByName(stored backlog.Summary, overloads map[string]ove
 	}
 	for _, jobs := range stored.Groups {
 		g := named(jobs.Name)
-		g.Jobs, g.isolatedAt = jobs.Jobs, jobs.IsolatedAt
+		g.Jobs, g.isolatedAt, g.isRejected = jobs.Jobs, jobs.IsolatedAt, jobs.Rejected
 	}
 	for to, r := range overloads {
 		if codec.IsGroup(to) && r.Calls >= minShedCalls {
@@ -136,13 +141,8 @@ func (e *evidence) groupsByName(stored backlog.Summary, overloads map[string]ove
 			g.StoredAt = append(g.StoredAt, n.Name)
 		}
 		for _, w := range n.Waiting {
-			g := groups[w.Node]
-			if g == nil || hasNoWorkers(w.Why) {
-				continue
-			}
-			g.outboxHasWorker = true
-			if w.Stuck {
-				g.obstacle = w.Why
+			if g := groups[w.Node]; g != nil && !hasNoWorkers(w.Why) {
+				g.outboxHasWorker = true
 			}
 		}
 	}
@@ -198,11 +198,17 @@ func (g *Group) addWorkers(nodes []*node) {
 		g.Workers = append(g.Workers, Worker{Name: n.Name, Load: &load})
 		g.Reported++
 		g.Busy += load.Busy
+		g.running += load.Running
 		g.Free += load.Free
 		g.Slots += load.Slots
 		g.Rate += load.Rate
-		g.Unlimited = g.Unlimited || load.Slots == 0
+		g.Unlimited = g.Unlimited || load.Unlimited
 	}
+}
+
+// hasSharedJobs reports whether the report covers the shared outbox.
+func (r result) hasSharedJobs() bool {
+	return r.Report != nil && friend.Of(r.Report).Backlog().HasShared
 }
 
 // activity returns the zero value if n has not reported any.

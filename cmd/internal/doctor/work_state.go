@@ -25,6 +25,7 @@ const (
 	crashing      WorkState = "crashing"
 	failingWork   WorkState = "failing"
 	deferring     WorkState = "deferring"
+	failingJob    WorkState = "failing_a_job"
 
 	// Further problems.
 	noWorkers     WorkState = "no_workers"
@@ -44,10 +45,11 @@ const (
 )
 
 // impairments lists the states of a worker that cannot do its work, the most severe first.
-var impairments = []WorkState{notResponding, stuck, crashing, failingWork, deferring}
+var impairments = []WorkState{notResponding, stuck, crashing, failingWork, deferring, failingJob}
 
 var stateOfTrouble = map[status.Trouble]WorkState{
 	failing.Frozen: stuck, status.Crashing: crashing, status.Failing: failingWork, status.NotNow: deferring,
+	status.Retrying: failingJob,
 }
 
 // Assessment tells whether a group's work is flowing. For a problem, it has the cause and the remedy, as a Finding does.
@@ -96,7 +98,7 @@ func stateOfWorker(load backlog.Load, isInDemand bool) WorkState {
 		return overloaded
 	case isFull:
 		return busy
-	case load.Busy > 0 || load.Rate > 0:
+	case load.Running > 0 || load.Rate > 0:
 		return flowing
 	case status.Trouble(load.Trouble) == status.Starting:
 		return starting
@@ -127,28 +129,19 @@ func (g *Group) findProblem() Assessment {
 	case g.isEmpty() && g.Jobs.Waiting > 0:
 		do, command := adviceForEmptyGroup(g.Name)
 		return Assessment{State: noWorkers, Why: "No live node is in this group, so its jobs stay on disk.", Do: do, Command: command}
-	case g.obstacle != "":
-		return Assessment{
-			State: blocked, Why: "The jobs cannot be delivered: " + text(g.obstacle) + ".",
-			Do: "Check that a worker handles their topic. To list them with their errors:", Command: g.listJobs(),
-		}
+	case g.isRejected && g.Jobs.OldestSeconds > rejectedWait.Seconds():
+		return g.withJobList(blocked, "No worker accepts the jobs of some topic.", "Check that a worker handles that topic.")
 	case g.Shed > 0:
 		return Assessment{
 			State: overloaded, Why: fmt.Sprintf("%d calls waited too long for a slot, and were not delivered.", g.Shed), Do: addCapacity,
 		}
 	case g.Jobs.Isolated > 0:
-		return Assessment{
-			State: isolating,
-			Why:   display.Count(clampInt(g.Jobs.Isolated), "job") + " must run alone after repeated worker crashes, so other slots stay idle.",
-			Do:    "This ends when those jobs finish or become dead letters. To list them:", Command: g.listJobs(),
-		}
-	case g.Jobs.OldestSeconds > stuckTime.Seconds() && !g.isActive():
-		return Assessment{
-			State: blocked, Why: "Jobs are waiting, but none is running, although the group has workers.",
-			Do: "Check that the node with the jobs can reach the workers. To list the jobs with their errors:", Command: g.listJobs(),
-		}
+		why := display.Count(clampInt(g.Jobs.Isolated), "job") + " must run alone after repeated worker crashes, so a worker leaves its free slots unused."
+		return g.withJobList(isolating, why, "This ends when those jobs finish or become dead letters.")
+	case g.Jobs.OldestSeconds > stuckTime.Seconds() && !g.isActive() && !g.isSaturated() && len(g.workersIn(starting)) == 0:
+		return g.withJobList(blocked, "Jobs are waiting, but none is running.", "Check that the workers have a listener, and that they are reachable.")
 	case g.isFallingBehind():
-		return Assessment{State: fallingBehind, Why: "All slots are busy, and the backlog has grown in the last minute.", Do: addCapacity}
+		return Assessment{State: fallingBehind, Why: "Jobs are waiting for slots, and the backlog has grown in the last minute.", Do: addCapacity}
 	}
 	return Assessment{}
 }
@@ -168,10 +161,12 @@ func (g *Group) normalState() WorkState {
 	switch {
 	case g.isEmpty():
 		return noWorkers
-	case g.Jobs.Waiting > 0 && g.Busy > 0 && g.isSaturated():
+	case g.Jobs.Waiting > 0 && g.isSaturated():
 		return busy
 	case g.isActive():
 		return flowing
+	case len(g.workersIn(starting)) > 0:
+		return starting
 	case g.Jobs.Waiting > 0 && g.Jobs.OldestSeconds == 0:
 		return backingOff
 	case g.Jobs.Waiting > 0:
@@ -182,15 +177,17 @@ func (g *Group) normalState() WorkState {
 	return idle
 }
 
-func (g *Group) isActive() bool { return g.Jobs.Running > 0 || g.Busy > 0 || g.Rate > 0 }
+func (g *Group) isRunning() bool { return g.Jobs.Running > 0 || g.running > 0 }
+
+func (g *Group) isActive() bool { return g.isRunning() || g.Rate > 0 }
 
 func (g *Group) isEmpty() bool { return g.Size == 0 && !g.outboxHasWorker }
 
-// isSaturated reports whether no worker that has reported could take more. A free slot does not count while senders are
+// isSaturated reports whether the workers that have reported are too busy to take more. A free slot does not count while senders are
 // queued, because the report may have caught it between two jobs.
 func (g *Group) isSaturated() bool {
 	hasCapacity := func(w Worker) bool { return w.Load != nil && w.Load.Free > 0 && w.Load.Senders == 0 }
-	return g.Reported > 0 && !g.Unlimited && !slices.ContainsFunc(g.Workers, hasCapacity)
+	return g.Busy > 0 && !g.Unlimited && !slices.ContainsFunc(g.Workers, hasCapacity)
 }
 
 // isFallingBehind reports whether jobs arrive faster than they are handled. One large batch does not qualify, because the
@@ -201,8 +198,11 @@ func (g *Group) isFallingBehind() bool {
 	return hasGrown && g.Jobs.OldestSeconds > fallingBehindWait.Seconds() && g.isSaturated()
 }
 
-// fallingBehindWait keeps the short queue of a group that is just fully used from being a problem.
-const fallingBehindWait = 30 * time.Second
+// The oldest job must have waited this long, so that one rejection or a short queue is not a problem.
+const (
+	rejectedWait      = 5 * time.Second
+	fallingBehindWait = 30 * time.Second
+)
 
 func (g *Group) workersIn(state WorkState) (all []string) {
 	for _, w := range g.Workers {
@@ -213,15 +213,20 @@ func (g *Group) workersIn(state WorkState) (all []string) {
 	return all
 }
 
-func (g *Group) listJobs() string {
-	return command("parley outbox ls --agent %s --node %s", cmp.Or(g.StoredAt...), g.Name)
+// withJobList returns an Assessment whose command lists the group's jobs.
+func (g *Group) withJobList(state WorkState, why, do string) Assessment {
+	host := cmp.Or(g.StoredAt...)
+	return Assessment{
+		State: state, Why: why, Do: do + " To list the jobs with their errors, run this on " + name(host) + ":",
+		Command: command("parley outbox ls --agent %s --node %s", host, g.Name),
+	}
 }
 
 // adviceForEmptyGroup tells how to give a group its first worker.
 func adviceForEmptyGroup(group string) (do, line string) {
 	name := strings.TrimPrefix(group, "@")
 	if isTagGroup(group) {
-		return "Start a node with that tag, or give the tag to a running agent:", command("parley tags set %s", name)
+		return "Start a node with that tag, or set it on a running agent, which replaces any other value of the tag:", command("parley tags set %s", name)
 	}
 	return "Start a worker, and the jobs resume automatically. On the worker's machine:", command("parley listen --group %s --exec COMMAND", name)
 }

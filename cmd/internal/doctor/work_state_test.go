@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/failing"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
@@ -86,7 +87,7 @@ func TestGroupStates(t *testing.T) {
 		"falling behind": {func(s *site) {
 			startFarm(s)
 			produce(s, "@pool", 8, 100*time.Second)
-		}, `@pool falling_behind! node2=overloaded! node3=overloaded! \| 4 busy, 0 free \| All slots are busy.*`},
+		}, `@pool falling_behind! node2=overloaded! node3=overloaded! \| 4 busy, 0 free \| Jobs are waiting for slots.*`},
 		"overloaded": {func(s *site) {
 			startFarm(s)
 			flood(s, "@pool")
@@ -110,13 +111,55 @@ func TestGroupStates(t *testing.T) {
 		"no handler for the topic": {func(s *site) {
 			startFarm(s, func(_ int, c *parley.Config) { c.Handler = unicast.NewMux() })
 			storeJobs(s, 1, "@pool", 1, outbox.Options{})
-			time.Sleep(5 * time.Second)
+			time.Sleep(10 * time.Second)
 		}, `@pool blocked! node2=idle node3=idle .* parley outbox ls --agent node1 --node @pool`},
+		"no handler for one of two topics": {func(s *site) {
+			startFarm(s, func(_ int, c *parley.Config) {
+				mux := unicast.NewMux()
+				mux.Route("job", c.Handler)
+				c.Handler = mux
+			})
+			_, err := s.nodes[1].Outbox.Put(s.Context(), "@pool", "typo", nil, outbox.Options{})
+			s.check(err)
+			produce(s, "@pool", 1, time.Minute)
+		}, `@pool blocked! .* No worker accepts the jobs of some topic.*`},
+		"just entered": {func(s *site) {
+			startFarm(s)
+			storeJobs(s, 1, "@pool", 4, outbox.Options{})
+			time.Sleep(3 * time.Second)
+		}, `@pool flowing node2=flowing node3=flowing \| 0 busy, 4 free \|`},
+		"the only handler cannot run": {func(s *site) {
+			s.up(2, stores(s, 1))
+			s.reportHandler(2, status.Handler{Groups: []string{"@pool"}, Slots: 1, Down: true})
+			storeJobs(s, 1, "@pool", 1, outbox.Options{})
+			time.Sleep(2 * stuckTime)
+			if got := rows(s.examine(1, Query{})); !strings.Contains(got, "Its handler on node2 cannot run") {
+				s.Errorf("the findings are %s", got)
+			}
+		}, `@pool crashing! node2=crashing! .* parley info node2`},
+		"an agent's ungrouped handler is stuck": {func(s *site) {
+			startFarm(s)
+			for i, groups := range map[int][]string{2: {"@pool"}, 3: nil} {
+				friend.Of(s.nodes[i].Status).SetAgentGroups(groups)
+				s.reportHandler(i, status.Handler{Trouble: failing.Frozen})
+			}
+		}, `@pool stuck! node2=stuck! node3=idle .*`},
+		"an agent without a listener adds no capacity": {func(s *site) {
+			startFarm(s, on(3, func(c *parley.Config) { c.Handler = unicast.NewMux() }))
+			friend.Of(s.nodes[3].Status).SetAgentGroups([]string{"@pool"})
+			storeJobs(s, 1, "@pool", 100, outbox.Options{})
+			time.Sleep(3*time.Second + time.Second/2)
+		}, `@pool busy node2=busy node3=idle \| 2 busy, 0 free \|`},
 		"a job is backing off": {func(s *site) {
 			startFarm(s, handles(func() error { return errors.New("bad input") }))
 			storeJobs(s, 1, "@pool", 1, outbox.Options{})
-			time.Sleep(time.Minute)
+			time.Sleep(time.Second / 4)
 		}, `@pool waiting_to_retry node2=idle node3=idle .*`},
+		"a job keeps failing": {func(s *site) {
+			startFarm(s, handles(func() error { return errors.New("bad input") }))
+			storeJobs(s, 1, "@pool", 1, outbox.Options{})
+			time.Sleep(2 * time.Minute)
+		}, `@pool failing_a_job! .*`},
 		"one worker is stuck": {func(s *site) {
 			startFarm(s)
 			s.reportHandler(3, frozen)
@@ -173,12 +216,21 @@ func TestIsolatingWorkerIsMarked(t *testing.T) {
 	}
 }
 
-func TestOldJobsAtIdleWorkersAreAProblem(t *testing.T) {
-	for seconds, want := range map[float64]WorkState{1: waiting, 61: blocked} {
-		g := Group{Name: "@pool", Jobs: backlog.Jobs{Waiting: 1, OldestSeconds: seconds}, Size: 1, Reported: 1}
-		g.Workers = []Worker{{Name: "a", Load: &backlog.Load{Slots: 4, Free: 4}}}
-		if g.assess(nil); g.State != want || g.Problem != (want == blocked) {
-			t.Errorf("after %v s: %s", seconds, describeGroup(g))
+func TestWaitingJobsWhileNothingRuns(t *testing.T) {
+	for _, c := range []struct {
+		seconds float64
+		load    backlog.Load
+		want    string
+	}{
+		{1, backlog.Load{Slots: 4, Free: 4}, "@pool waiting a=idle"},
+		{61, backlog.Load{Slots: 4, Free: 4}, "@pool blocked! a=idle"},
+		{61, backlog.Load{Slots: 4, Trouble: string(status.Starting)}, "@pool starting a=starting"},
+		{61, backlog.Load{Slots: 4, Busy: 4}, "@pool busy a=busy"}, // with the work of another group
+	} {
+		g := Group{Name: "@pool", Jobs: backlog.Jobs{Waiting: 1, OldestSeconds: c.seconds}, Size: 1, Reported: 1, Busy: c.load.Busy}
+		g.Workers = []Worker{{Name: "a", Load: &c.load}}
+		if g.assess(nil); !strings.HasPrefix(describeGroup(g), c.want+" |") {
+			t.Errorf("got %s, want %s", describeGroup(g), c.want)
 		}
 	}
 }
@@ -273,13 +325,16 @@ func TestBusyQueuesDoNotHideAnEmptyGroup(t *testing.T) {
 	})
 }
 
-func TestUnavailableSharedOutboxIsNotShownAsEmpty(t *testing.T) {
-	for leader, want := range map[string]bool{"node1": false, "": true} {
-		simulate(t, func(s *site) {
-			replicated(replicas(leader, 0, "current", "current", "missing"), oldList, oldList)(s)
-			if got := s.examine(1, Query{Work: true}).Work.OutboxDown; got != want {
-				s.Errorf("with the leader %q, OutboxDown is %v", leader, got)
-			}
-		})
-	}
+func TestUncountedSharedOutboxIsNotShownAsEmpty(t *testing.T) {
+	simulate(t, func(s *site) {
+		startFarm(s, func(_ int, c *parley.Config) { c.Inbox.OutboxAt = "node1" })
+		friend.Of(s.nodes[1].Status).SetSharedOutbox(s.nodes[1].Outbox)
+		if w := s.examine(2, Query{Work: true}).Work; w.SharedUncounted || w.Groups[0].State != idle {
+			s.Errorf("with the host: %+v", w)
+		}
+		s.mute(1)
+		if w := s.examine(2, Query{Work: true}).Work; !w.SharedUncounted || w.Groups[0].State != unknownState {
+			s.Errorf("without a report from the host: %+v", w)
+		}
+	})
 }

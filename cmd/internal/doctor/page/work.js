@@ -63,9 +63,9 @@ const groupColumns = {
 };
 
 function groupRows(g) {
-  const isOpen = expanded.has(g.group), jobs = g.jobs;
+  const isOpen = expanded.has(g.group), jobs = g.jobs, isUncounted = view.work.shared_uncounted;
   const onclick = () => { toggle(g.group); drawWork(view); };
-  const jobCount = n => view.work.outbox_down && !n ? faint('?') : figure(n);
+  const jobCount = n => isUncounted && !n ? faint('?') : figure(n);
   return html('tbody', {},
     row(groupColumns, [
       html('button', {'data-key': 'group ' + g.group, 'aria-expanded': isOpen, onclick}, name(g.group)),
@@ -74,8 +74,8 @@ function groupRows(g) {
       groupSlots(g),
       g.reported ? [g.reported < g.size && g.rate > 0 && '≥ ', rate(g.rate)] : faint('–'),
       [jobCount(jobs.waiting), jobs.delayed > 0 && html('div', {class: 'dim'}, `${number(jobs.delayed)} delayed`)],
-      backlogChart([...g.history ?? [], jobs.waiting], g.problem),
-      jobs.waiting ? age(jobs.oldest_seconds) : faint('–'),
+      isUncounted && !jobs.waiting ? faint('?') : backlogChart([...g.history ?? [], jobs.waiting], g.problem),
+      jobs.oldest_seconds ? age(jobs.oldest_seconds) : faint('–'),
       jobs.dead ? html('span', {class: 'WARN'}, mark('WARN'), ' ', number(jobs.dead)) : jobCount(0),
     ]),
     isOpen && html('tr', {class: 'detail', role: 'row'}, html('td', {colspan: Object.keys(groupColumns).length, role: 'cell'}, groupDetail(g))));
@@ -95,16 +95,17 @@ function state({state, problem}, prefix = '') {
 function groupSlots(g) {
   if (!g.reported) return faint('–');
   const partial = g.reported < g.size && html('span', {class: 'faint'}, ` on ${number(g.reported)} of ${number(g.size)}`);
-  return slots(g.unlimited ? {busy: g.busy} : g, partial);
+  return slots(g, partial);
 }
 
-// slots shows busy slots, free slots and the rest, which are out of service. Without a limit there is nothing to fill.
-function slots({slots = 0, busy = 0, free = 0}, note) {
-  if (!slots) return [`${number(busy)} busy, no limit`, note];
+// slots shows busy slots, free slots and the rest, which are out of service.
+function slots({slots = 0, busy = 0, free = 0, unlimited}, note) {
+  if (unlimited) return [`${number(busy)} busy, no limit`, note];
+  if (!slots) return [faint('none'), note];
   const down = Math.max(slots - busy - free, 0), total = busy + free + down;
   const part = (className, x, width) => svg('rect', {class: className, x, width, height: 1, fill: 'currentColor'});
   return [
-    `${number(busy)} busy, ${number(free)} free`, down > 0 && `, ${number(down)} down`, note,
+    `${number(busy)} busy, ${number(free)} free`, down > 0 && `, ${number(down)} not ready`, note,
     svg('svg', {class: 'meter', viewBox: `0 0 ${total} 1`, preserveAspectRatio: 'none', 'aria-hidden': true},
       part('well', 0, busy), part('FAIL', busy + free, down)),
   ];
@@ -172,8 +173,8 @@ function drawQueues(queues) {
 function drawCaveats() {
   const uncounted = view.backlog?.uncounted;
   put('uncounted',
-    view.work?.outbox_down && html('p', {class: 'FAIL broken'}, mark('FAIL'),
-      ' The shared outbox is unavailable. Its jobs are not counted here, and none of them can start.'),
+    view.work?.shared_uncounted && !view.pending && html('p', {class: 'WARN broken'}, mark('WARN'),
+      ' The shared outbox is down or unreachable from this node, so its jobs are not counted.'),
     uncounted && dim(`The counts may omit what is stored on ${clean(uncounted)}.`));
 }
 
