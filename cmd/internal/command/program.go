@@ -192,11 +192,13 @@ func (c *Invocation) checkArgs() error {
 		return nil
 	}
 	extra := c.Args[command.MaxArgs]
+	if strings.Contains(wanted, "BODY") {
+		hint += " (put a body of several words in quotes)"
+	}
 	switch _, isSwitch := ParseSwitch(extra); {
 	case len(c.Args) == command.MaxArgs+1 && slices.Contains(c.Args, "json") && command.HasFlag("json"):
-		extra, hint = "json", "did you mean --json? ("+hint+")" // as after "send -o", which takes no value
-	case strings.Contains(wanted, "BODY"):
-		hint += " (put a body of several words in quotes)"
+		extra, hint = "json", hint+"; or did you mean --json?" // as after "send -o", which takes no value
+	case strings.Contains(wanted, "BODY"): // any word may be part of the body
 	case isSwitch && len(extra) > 1:
 		hint = "write a boolean flag as --FLAG or --FLAG=false"
 	case strings.Contains(extra, ":") && flagsByName(command)["join"] != nil && cluster.CheckSeed(extra) == nil:
