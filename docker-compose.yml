@@ -4,7 +4,6 @@
 #   docker compose up --build -d
 #   docker compose exec node1 parley members
 #   docker compose exec node1 parley send node3 "hello"
-#   docker compose exec node1 parley request --topic shout node3 "hello"
 #   docker compose logs node3
 #   docker compose run --rm authority ca list
 #
@@ -65,12 +64,12 @@ services:
     hostname: node2
     volumes: ["node2:/identity", "node2-data:/data"]
 
-  # This node also runs the handlers in deploy/compose/node3/agent.toml.
+  # With --print, this node acknowledges and logs the messages for which it has no listener.
   node3:
     <<: *node
     hostname: node3
-    command: ["agent", "--retry-join", "file:/identity/invitation", "--retry-join", "node1,node2,node3", "--config", "/config/agent.toml"]
-    volumes: ["node3:/identity", "node3-data:/data", "./deploy/compose/node3:/config:ro"]
+    command: ["agent", "--retry-join", "file:/identity/invitation", "--retry-join", "node1,node2,node3", "--print", "on"]
+    volumes: ["node3:/identity", "node3-data:/data"]
 
 networks:
   mesh: {}

@@ -3,17 +3,21 @@
 # shellcheck source=test/manual/compose/lib.sh
 . "$(dirname "$0")/lib.sh"
 
-cat >>deploy/compose/node3/agent.toml <<'TOML'
-
+inside node3 sh -c 'cat >/data/agent.toml' <<'TOML'
 [[handler]]
 topic = "script"
 exec = "sh -e"
 TOML
-quietly parley node3 reload
-ok "reload applies a changed agent.toml"
+cat >handlers.yml <<'YAML'
+services:
+  node3:
+    environment: {PARLEY_CONFIG: /data/agent.toml}
+YAML
+COMPOSE_FILE=docker-compose.yml:handlers.yml quietly compose up --detach node3
 
 # on_node3 SCRIPT runs a script in a handler, and prints the reply.
 on_node3() { parley node1 request --timeout 1m --topic script node3 "$1"; }
+eventually "node3 runs the handler in its configuration file" prints hello on_node3 'echo hello'
 
 # shellcheck disable=SC2016 # the handler's shell expands these
 {
@@ -21,7 +25,7 @@ on_node3() { parley node1 request --timeout 1m --topic script node3 "$1"; }
   ok "a handler finds the basic tools"
   quietly prints kept on_node3 'for dir in /tmp /data; do f=$(mktemp -p $dir); echo kept >$f; cat $f; rm $f; done'
   ok "a handler can write to /tmp and /data"
-  quietly prints 65532 on_node3 'for dir in / /bin /etc /config; do if touch $dir/file; then exit 1; fi; done; id -u'
+  quietly prints 65532 on_node3 'for dir in / /bin /etc; do if touch $dir/file; then exit 1; fi; done; id -u'
   ok "a handler runs as user 65532 on a read-only file system"
 }
 
@@ -42,4 +46,7 @@ quietly prints finished cat reply
 quietly prints 0 inspect node3 '{{.State.ExitCode}}' || fail "the agent was killed"
 ok "stop lets the handler finish, and the agent exits with 0"
 quietly compose start node3
-eventually "the handler replies after a restart" prints HELLO parley node1 request --topic shout node3 hello
+eventually "the handler replies after a restart" prints hello on_node3 'echo hello'
+
+quietly compose up --detach node3 # restores its configuration
+eventually "node3 is healthy again" healthy node3

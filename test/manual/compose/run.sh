@@ -31,7 +31,7 @@ unset COMPOSE_FILE
 clone=$(mktemp -d)
 git ls-files -z --cached --others --exclude-standard | tar --null --ignore-failed-read -T - -cf - | tar -C "$clone" -xpf -
 cd "$clone"
-chmod -R a+rX deploy/compose
+chmod -R go-rwx deploy # as in a clone with a strict umask
 sed -i -E "s/(image: |--from=)parley\b/\1$COMPOSE_PROJECT_NAME/" deploy/compose/*.yml deploy/compose/*/Dockerfile
 # shellcheck source=test/manual/compose/lib.sh
 . "$here/lib.sh"

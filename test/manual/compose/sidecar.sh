@@ -3,6 +3,7 @@
 # shellcheck source=test/manual/compose/page.sh
 . "$(dirname "$0")/page.sh"
 
+follow "Add your application"
 follow "Run the agent in a separate container"
 
 process() { inspect shop '{{.Id}} {{.State.StartedAt}} {{.State.Running}}'; }
@@ -10,7 +11,7 @@ process() { inspect shop '{{.Id}} {{.State.StartedAt}} {{.State.Running}}'; }
 # works_after WHAT checks that the application listens and sends, and is still the same process.
 works_after() {
   eventually "the application listens after $1" prints "ordered tea" parley node1 request --topic order shop tea
-  eventually "the application sends after $1" prints HELLO parley shop request --topic shout node3 hello
+  eventually "the application sends after $1" parley shop send node3 hello
   [ "$(process)" = "$original" ] || fail "the application has exited after $1"
 }
 original=$(process)
@@ -29,11 +30,11 @@ quietly inside shop test -S /run/parley/shop.sock || fail "the killed agent has 
 if parley shop send node3 hello >"$log" 2>&1; then
   fail "send succeeds without an agent"
 fi
-parley shop request --wait --timeout 90s --topic shout node3 waited >reply &
-request=$!
+parley shop send --wait --timeout 90s node3 waited >reply 2>&1 &
+send=$!
 quietly docker start "$(container shop-agent)"
-wait "$request" || fail "request --wait exits $? while the agent starts"
-quietly prints WAITED cat reply
+wait "$send" || fail "send --wait exits $? while the agent starts"
+grep -q "handled by node3" reply || fail "send --wait prints $(cat reply)"
 ok "a command with --wait outlasts the outage"
 works_after "the agent was killed"
 
