@@ -18,7 +18,8 @@ type Handler struct {
 	Worker     bool     `json:"worker,omitempty"` // the handler is a long-lived process
 
 	// EventHandler is set for an agent's command for membership events. It is the position of that command in the
-	// configuration file, counting from 1. An agent lists such a handler only while it is Failing.
+	// configuration file, counting from 1. An agent lists such a handler only while it is Failing, and sets
+	// Running only for a run that hangs.
 	EventHandler int `json:"event_handler,omitempty"`
 
 	// Trouble is derived by the Reporter from the fields below. An agent also reports "frozen" for a listener

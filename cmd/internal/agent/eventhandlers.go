@@ -132,10 +132,16 @@ func (s *eventHandlerSet) describe() (all []api.EventHandler) {
 // failing describes the failing event handlers for status reports. It omits the errors, because a shell's error
 // quotes the command line, and no topic limits who may read them.
 func (s *eventHandlerSet) failing() (all []status.Handler) {
-	for i, h := range s.describe() {
-		if !h.FailingSince.IsZero() {
-			all = append(all, status.Handler{EventHandler: i + 1, Trouble: status.Failing, FailedInARow: h.FailedInARow, FailingSince: h.FailingSince})
+	for i, h := range s.list() {
+		state := h.State()
+		if state.FailingSince.IsZero() {
+			continue
 		}
+		reported := status.Handler{EventHandler: i + 1, Trouble: status.Failing, FailedInARow: state.FailedInARow, FailingSince: state.FailingSince}
+		if h.spec.Timeout == 0 && !state.RunningSince.IsZero() && time.Since(state.RunningSince) >= eventhandler.DefaultTimeout {
+			reported.Running = 1 // no timeout will stop this run, so there will be no retry
+		}
+		all = append(all, reported)
 	}
 	return all
 }

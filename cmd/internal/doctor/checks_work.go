@@ -34,6 +34,9 @@ func (e *evidence) troubledHandlers(trouble status.Trouble) (all []*troubled) {
 				continue
 			}
 			scope := handlerName(h)
+			if h.EventHandler > 0 { // equal numbers on different nodes need not be the same command
+				scope += " on " + n.Name
+			}
 			if byScope[scope] == nil {
 				byScope[scope] = &troubled{Handler: h, first: n.Name}
 			}
@@ -161,7 +164,7 @@ func (t *troubled) eventHandlerFinding() Finding {
 	t.Result, t.Title = Fail, t.subject()+" keeps failing"
 	t.Why = display.Count(t.messages, "run") + " in a row failed or timed out."
 	t.Do = "Fix the command or the service behind it. The agent retries it automatically."
-	if t.messages == 0 {
+	if t.messages == 0 || t.running > 0 {
 		t.Title, t.Why = t.subject()+" is stuck", "Its current run has not finished."
 		t.Do = "Set a `timeout` in its table and reload the agent, which stops the run and starts another."
 	}

@@ -147,8 +147,12 @@ func TestFailingEventHandlers(t *testing.T) {
 		s.up(3)
 		s.reportHandler(2, status.Handler{EventHandler: 1, Trouble: status.Failing, FailedInARow: 2})
 		s.reportHandler(3, status.Handler{EventHandler: 2, Trouble: status.Failing})
+		s.reportHandler(1, status.Handler{EventHandler: 1, Trouble: status.Failing, FailedInARow: 2, Running: 1})
 		got := rows(s.examine(1, Query{}))
-		for _, want := range []string{"event handler #1 on node2 keeps failing", "event handler #2 on node3 is stuck", "parley info --agent node3"} {
+		for _, want := range []string{
+			"event handler #1 on node1 is stuck", "event handler #1 on node2 keeps failing", "event handler #2 on node3 is stuck",
+			"parley info --agent node3",
+		} {
 			if !strings.Contains(got, want) {
 				s.Errorf("no %q in:\n%s", want, got)
 			}
