@@ -77,7 +77,7 @@ var mailRows = []statstable.Row{
 	{"retries_total", sentKinds + "Retried", "Attempts after the first."},
 	{"resent_total", sentKinds + "Resent", "Retries of messages that may have arrived before."},
 	{excused, "{PlainRequest,PlainPush}.{Sent,OK,NotDelivered,Unknown,HandlerFailed,BytesSent,Retried,Resent}", "Nodes send no plain messages."},
-	{"arrived_total", receivedKinds + "Received", "Messages that arrived, including those still being handled."},
+	{"arrived_total", receivedKinds + "Received", "Messages that arrived, including those still being handled. Compare it with the results only as a sum over all kinds."},
 	{"received_total", receivedKinds + "{result:Handled,HandlerErrors=handler_error,HandlerPanics=handler_panic,Timeouts=timeout,RepliesTooLarge=reply_too_large," +
 		"NoListener,Busy,WrongNode,Closing,Unproven,Forbidden,Duplicates=duplicate,KeyReused,Expired,Overtaken,Forgotten}", "Messages received, by result. The kind ping includes Parley's internal calls."},
 	{"pushes_missing_total", "Push.Missing", "Pushes that their senders accepted for this node and that never arrived."},

@@ -78,7 +78,8 @@ type KindStats struct {
 	Retried       uint64 // attempts after the first; dials are in Stats.Dials
 	Resent        uint64 // retries of messages that may have arrived before
 
-	// Incoming messages. The fields after Received count the results.
+	// Incoming messages. The fields after Received count the results. A query or reliable broadcast without a listener
+	// has its result in Stats.Ping, so the results add up to Received only over all kinds.
 	Received        uint64
 	BytesReceived   uint64
 	Handled         uint64 // the handler returned nil, or a ping was answered
