@@ -51,7 +51,7 @@ func stuckOutboxes(e *evidence) (found []Finding) {
 // describeEmptyGroup completes f, which lists the nodes that store the jobs.
 func (e *evidence) describeEmptyGroup(f Finding, group string, jobs uint64) Finding {
 	f.Result, f.Peers, f.Title = Warn, []string{group}, name(group)+" has no workers"
-	f.Why = subject(f.Nodes, "keeps", "keep") + " " + display.Count(clampInt(jobs), "job") + " for the group on disk, but no live node is in it."
+	f.Why = "No live node is in the group. " + subject(f.Nodes, "keeps", "keep") + " " + display.Count(clampInt(jobs), "job") + " for it on disk."
 	for n := range e.reporters {
 		if status.Trouble(n.activity().Loads[group].Trouble) == status.Crashing {
 			f.Why += " Its handler on " + name(n.Name) + " cannot run."

@@ -109,6 +109,7 @@ func TestWorkInChromium(t *testing.T) {
 
 	open("overloaded", "@pool is overloaded")
 	b.Shows("#groups tbody", "4 busy, 0 free")
+	b.Shows("#groups tbody", "calls failed")
 	b.Shows("#groups .workers", "overloaded")
 	b.Shows("#groups .advice", "Add workers")
 

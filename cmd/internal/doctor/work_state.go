@@ -228,7 +228,8 @@ func adviceForEmptyGroup(group string) (do, line string) {
 	if isTagGroup(group) {
 		return "Start a node with that tag, or set it on a running agent, which replaces any other value of the tag:", command("parley tags set %s", name)
 	}
-	return "Start a worker, and the jobs resume automatically. On the worker's machine:", command("parley listen --group %s --exec COMMAND", name)
+	do = "Start a worker, and the jobs resume automatically. For example, on any node, with your job's program as COMMAND:"
+	return do, command("parley listen --group %s --exec COMMAND", name)
 }
 
 func isTagGroup(group string) bool { return strings.Contains(group, "=") }

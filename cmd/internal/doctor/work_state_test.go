@@ -291,7 +291,7 @@ func TestEmptyGroupIsOneFinding(t *testing.T) {
 		storeJobs(s, 1, "@pol", 2, outbox.Options{})
 		storeJobs(s, 2, "@pol", 1, outbox.Options{})
 		time.Sleep(stuckTime + time.Second)
-		want := "WARN outbox_stuck @pol has no workers | node1 and node2 keep 3 jobs for the group on disk, but no live node is in it. " +
+		want := "WARN outbox_stuck @pol has no workers | No live node is in the group. node1 and node2 keep 3 jobs for it on disk. " +
 			"A group with a similar name is @pool. | "
 		if got := rows(s.examine(3, Query{})); !strings.HasPrefix(got, want) || strings.Count(got, "\n") != 1 {
 			s.Errorf("got  %swant %s", got, want)

@@ -58,8 +58,8 @@ function summarize(groups, queues, unlisted) {
 }
 
 const groupColumns = {
-  Group: 'title', State: 'state', Workers: 'figure', Slots: 'slots', Rate: 'figure',
-  Backlog: 'figure', 'Last 15 min': 'chart', Oldest: 'figure', 'Dead letters': 'figure',
+  Group: 'title', State: 'state', Workers: 'figure', Slots: 'slots', Throughput: 'figure',
+  Backlog: 'figure', 'Backlog, 15 min': 'chart', Oldest: 'figure', 'Dead letters': 'figure',
 };
 
 function groupRows(g) {
@@ -69,11 +69,11 @@ function groupRows(g) {
   return html('tbody', {},
     row(groupColumns, [
       html('button', {'data-key': 'group ' + g.group, 'aria-expanded': isOpen, onclick}, name(g.group)),
-      state(g, g.impaired < g.size ? `${number(g.impaired)} of ${number(g.size)} ` : ''),
+      [state(g, g.impaired < g.size ? `${number(g.impaired)} of ${number(g.size)} ` : ''), describeTrend(g)],
       figure(g.size),
       groupSlots(g),
       g.reported ? [g.reported < g.size && g.rate > 0 && '≥ ', rate(g.rate)] : faint('–'),
-      [jobCount(jobs.waiting), jobs.delayed > 0 && html('div', {class: 'dim'}, `${number(jobs.delayed)} delayed`)],
+      [jobCount(jobs.waiting), jobs.delayed > 0 && dim(`${number(jobs.delayed)} delayed`)],
       isUncounted && !jobs.waiting ? faint('?') : backlogChart([...g.history ?? [], jobs.waiting], g.problem),
       jobs.oldest_seconds ? age(jobs.oldest_seconds) : faint('–'),
       jobs.dead ? html('span', {class: 'WARN'}, mark('WARN'), ' ', number(jobs.dead)) : jobCount(0),
@@ -90,6 +90,12 @@ const markOfState = {flowing: 'well', busy: 'well', unknown: 'lost'};
 function state({state, problem}, prefix = '') {
   const kind = problem ? 'WARN' : markOfState[state] ?? 'left';
   return html('span', {class: problem ? 'WARN broken' : ''}, mark(kind), ' ', prefix + words(state));
+}
+
+// describeTrend adds what the columns do not show: failed calls, and whether a backlog is already shrinking.
+function describeTrend({state, shed, history = [], jobs}) {
+  if (shed) return dim(`${count(shed, 'call')} failed`);
+  return state === 'busy' && jobs.waiting < history.at(-2) && dim('backlog is shrinking');
 }
 
 function groupSlots(g) {
@@ -125,7 +131,7 @@ function backlogChart(history, isProblem) {
     ]);
 }
 
-const workerColumns = {Worker: 'title', State: 'state', Slots: 'slots', Rate: 'figure', Handled: 'figure', Failed: 'figure'};
+const workerColumns = {Worker: 'title', State: 'state', Slots: 'slots', Throughput: 'figure', Handled: 'figure', Failed: 'figure'};
 
 function groupDetail(g) {
   const workers = g.workers ?? [], unlisted = g.size - workers.length;
@@ -142,7 +148,7 @@ function groupDetail(g) {
 function describeJobs({jobs, stored_at: storedAt}) {
   const counts = ['waiting', 'running', 'delayed', 'isolated'].filter(kind => jobs[kind]).map(kind => `${number(jobs[kind])} ${kind}`);
   if (jobs.dead) counts.push(count(jobs.dead, 'dead letter'));
-  return storedAt && dim('Jobs stored on ', nameList(storedAt), `: ${counts.join(', ')}.`);
+  return storedAt && dim(`Stored jobs: ${counts.join(', ')}. Reported by `, nameList(storedAt), '.');
 }
 
 function workerRow(w) {
