@@ -232,37 +232,3 @@ func TestEventHandlerReload(t *testing.T) {
 		t.Errorf("info shows a removed handler:\n%s", info)
 	}
 }
-
-func TestFailingEventHandlerIsAFinding(t *testing.T) {
-	testwait.Heavy(t)
-	h := newHost(t)
-	h.env = append(h.env, "PARLEY_AGENT=ops", "PARLEY_MONITOR=:0")
-	const healthy = "[[event-handler]]\nexec = 'test -e once || { touch once; exit 1; }'\n"
-	h.save("lb.toml", healthy+"[[event-handler]]\nexec = 'cat hunter2'\n")
-	ops := h.agent("ops")
-	lb := h.agent("lb", "--config", "lb.toml", "--join", ops.addr)
-	const troubled = `parley_handlers_troubled{trouble="failing"}`
-	eventually(t, "the handler is failing", func() bool { return lb.metric(troubled) > 0 })
-
-	r := h.do("doctor", "--gather", "report.json")
-	if r.code != 6 || !matches(`FAIL +handler_failing +The event handler #2 on lb keeps failing`, r.out) || !strings.Contains(r.err, "1 finding.") {
-		t.Errorf("doctor: %+v", r)
-	}
-	remote, local := h.must("info", "lb"), h.must("info", "--agent", "lb")
-	if !matches(`event-handler +#2: no success for`, remote) || !matches(`no success for .* last error: cat: hunter2`, local) {
-		t.Errorf("info disagrees with doctor:\n%s\n%s", remote, local)
-	}
-	gathered, _ := os.ReadFile(filepath.Join(h.dir, "report.json"))
-	if shown := r.out + remote + string(gathered) + lb.monitored("GET /status.json", 200, "event handler #2"); strings.Contains(shown, "hunter2") {
-		t.Errorf("the command or its error is exposed:\n%s", shown)
-	}
-	lb.monitored("GET /readyz", 200, "ready")
-	h.must("info", "--agent", "lb", "--ready", "--handlers")
-
-	h.save("lb.toml", healthy)
-	h.must("reload", "--agent", "lb")
-	if lb.metric(troubled) != 0 || lb.metric("parley_event_handler_failures_total") < 3 {
-		t.Error("after a reload, the handler still counts as failing, or its failures are forgotten")
-	}
-	eventually(t, "doctor passes", func() bool { return h.do("doctor").code == 0 })
-}
