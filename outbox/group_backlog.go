@@ -26,10 +26,11 @@ type topicState struct {
 	unrecorded int    // of the tasks, whose results the disk does not take
 	problem    string // why this node could not send a message
 
-	putOffAt   time.Time   // when all members last rejected a message
-	rejections int         // in a row
-	resting    *time.Timer // not nil: it backs off as a whole
-	pause      await.Backoff
+	putOffAt      time.Time   // when all members last rejected a message
+	rejections    int         // in a row
+	rejectedSince time.Time   // the first of those rejections
+	resting       *time.Timer // not nil: it backs off as a whole
+	pause         await.Backoff
 }
 
 type topicKey struct {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	counts "github.com/parley-mesh/parley/internal/backlog"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )
 
@@ -47,11 +48,31 @@ func (o *Outbox) groupCounts() (groups []counts.Group) {
 		if q != nil && q.pool != nil {
 			g.Isolated = uint64(len(q.pool.isolation.suspects))
 			g.IsolatedAt = slices.Clone(q.pool.isolation.members)
-			g.Rejected = q.pool.isPutOffLocked()
+			g.Rejected = q.pool.hasRejectedTopicLocked()
 		}
 		groups = append(groups, g)
 	}
 	return groups
+}
+
+// rejectionTime is how long the members must reject a topic before that is reported.
+const rejectionTime = 5 * time.Second
+
+// hasRejectedTopicLocked reports whether the members have recently accepted no job of some topic. Unlike isPutOffLocked,
+// it ignores a single deferred job among others that run. o.mu is held.
+func (p *pool) hasRejectedTopicLocked() bool {
+	rejected := make(map[string]bool)
+	for _, ts := range p.topics {
+		if ts.retries > 0 && time.Since(ts.putOffAt) < delivery.AttemptTimeout && time.Since(ts.rejectedSince) >= rejectionTime {
+			rejected[ts.topic] = true
+		}
+	}
+	for _, t := range p.bound {
+		if len(rejected) > 0 && t.isRunningLocked() && time.Since(t.since) >= putOffTime {
+			delete(rejected, t.topicState.topic)
+		}
+	}
+	return len(rejected) > 0
 }
 
 // waitingSince returns the earliest time since which a job in a group's queue has been ready for a worker, or the zero

@@ -70,6 +70,9 @@ func (p *pool) postponeLocked(t *task) {
 		// When many in a row are put off, the cause is the topic's. A few retries are then enough to see it end.
 		r.topicState.rejections++
 		r.topicState.putOffAt = time.Now()
+		if r.topicState.rejections == 1 {
+			r.topicState.rejectedSince = r.topicState.putOffAt
+		}
 		if r.topicState.rejections > probes {
 			p.restLocked(r.topicState)
 		}

@@ -64,12 +64,12 @@ type handlerScope struct {
 	agentGroups []string
 }
 
-// handlersOf returns the handlers that serve a group. It omits those that were started for other groups.
+// handlersOf returns the handlers that serve a group.
 func (s handlerScope) handlersOf(group string, all []Handler) (serving []Handler) {
 	isOfNode := !s.isAgent || strings.Contains(group, "=") || slices.Contains(s.agentGroups, group)
 	for _, h := range all {
 		takesMessages := !h.Subscribes && h.EventHandler == 0
-		if takesMessages && (slices.Contains(h.Groups, group) || isOfNode && len(h.Groups) == 0) {
+		if takesMessages && (isOfNode || slices.Contains(h.Groups, group)) {
 			serving = append(serving, h)
 		}
 	}
