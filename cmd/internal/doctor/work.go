@@ -48,10 +48,10 @@ type Group struct {
 	Unlimited bool    `json:"unlimited,omitempty"` // some worker has no limit, which Free and Slots cannot express
 	Rate      float64 `json:"rate"`
 
-	running         int // messages of this group at the workers that have reported
-	isolatedAt      []string
-	isRejected      bool // see backlog.Group.Rejected
-	outboxHasWorker bool // an outbox knows a worker, which the examining node may not
+	runningAtWorkers int // messages of this group at the workers that have reported
+	isolatedAt       []string
+	isRejected       bool // see backlog.Group.Rejected
+	outboxHasWorker  bool // an outbox knows a worker, which the examining node may not
 }
 
 // Worker is a node in a group.
@@ -198,7 +198,7 @@ func (g *Group) addWorkers(nodes []*node) {
 		g.Workers = append(g.Workers, Worker{Name: n.Name, Load: &load})
 		g.Reported++
 		g.Busy += load.Busy
-		g.running += load.Running
+		g.runningAtWorkers += load.Running
 		g.Free += load.Free
 		g.Slots += load.Slots
 		g.Rate += load.Rate

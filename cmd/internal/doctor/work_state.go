@@ -19,7 +19,7 @@ import (
 type WorkState string
 
 const (
-	// The states of a worker that cannot do its work, and of a group that has such a worker.
+	// The states of a worker whose messages do not succeed, and of a group that has such a worker.
 	notResponding WorkState = "not_responding"
 	stuck         WorkState = "stuck"
 	crashing      WorkState = "crashing"
@@ -44,7 +44,7 @@ const (
 	unknownState WorkState = "unknown"
 )
 
-// impairments lists the states of a worker that cannot do its work, the most severe first.
+// impairments lists the states of a worker whose messages do not succeed, the most severe first.
 var impairments = []WorkState{notResponding, stuck, crashing, failingWork, deferring, failingJob}
 
 var stateOfTrouble = map[status.Trouble]WorkState{
@@ -121,16 +121,17 @@ func stateWithoutLoad(n *node, group string) WorkState {
 func (g *Group) findProblem() Assessment {
 	for _, state := range impairments {
 		if impaired := g.workersIn(state); len(impaired) > 0 {
-			return describeImpaired(state, impaired)
+			return g.describeImpaired(state, impaired)
 		}
 	}
-	addCapacity := "Add workers, or raise their `--parallel` or `Limit`."
+	loading := g.workersIn(starting)
+	const addCapacity = "Add workers, or raise their `--parallel` or `Limit`."
 	switch {
 	case g.isEmpty() && g.Jobs.Waiting > 0:
 		do, command := adviceForEmptyGroup(g.Name)
 		return Assessment{State: noWorkers, Why: "No live node is in this group, so its jobs stay on disk.", Do: do, Command: command}
-	case g.isRejected && g.Jobs.OldestSeconds > rejectedWait.Seconds():
-		return g.withJobList(blocked, "No worker accepts the jobs of some topic.", "Check that a worker handles that topic.")
+	case g.isRejected:
+		return g.withJobList(blocked, "The workers reject or defer all jobs of some topic.", "Check that a worker can handle that topic.")
 	case g.Shed > 0:
 		return Assessment{
 			State: overloaded, Why: fmt.Sprintf("%d calls waited too long for a slot, and were not delivered.", g.Shed), Do: addCapacity,
@@ -138,7 +139,12 @@ func (g *Group) findProblem() Assessment {
 	case g.Jobs.Isolated > 0:
 		why := display.Count(clampInt(g.Jobs.Isolated), "job") + " must run alone after repeated worker crashes, so a worker leaves its free slots unused."
 		return g.withJobList(isolating, why, "This ends when those jobs finish or become dead letters.")
-	case g.Jobs.OldestSeconds > stuckTime.Seconds() && !g.isActive() && !g.isSaturated() && len(g.workersIn(starting)) == 0:
+	case g.isStalled() && len(loading) > 0:
+		return Assessment{
+			State: starting, Why: "Jobs are waiting for " + names(loading) + ", whose worker process has not read its input yet.",
+			Do: "If this persists, check that the program reads its standard input. To see its slots:", Command: command("parley info %s", loading[0]),
+		}
+	case g.isStalled():
 		return g.withJobList(blocked, "Jobs are waiting, but none is running.", "Check that the workers have a listener, and that they are reachable.")
 	case g.isFallingBehind():
 		return Assessment{State: fallingBehind, Why: "Jobs are waiting for slots, and the backlog has grown in the last minute.", Do: addCapacity}
@@ -146,14 +152,17 @@ func (g *Group) findProblem() Assessment {
 	return Assessment{}
 }
 
-func describeImpaired(state WorkState, workers []string) Assessment {
-	a := Assessment{
-		State: state, Impaired: len(workers), Why: subject(workers, "is", "are") + " " + words(string(state)) + ".",
-		Do: "To see the handlers and their last errors:", Command: command("parley info %s", workers[0]),
-	}
-	if state == notResponding {
+func (g *Group) describeImpaired(state WorkState, workers []string) Assessment {
+	a := Assessment{State: state, Why: subject(workers, "is", "are") + " " + words(string(state)) + "."}
+	switch {
+	case state == notResponding:
 		a.Do, a.Command = "To see which step fails:", command("parley trace --dry-run %s", workers[0])
+	case state == failingJob && len(g.StoredAt) > 0:
+		a = g.withJobList(state, a.Why, "Either the job or the handler may be at fault. Fix the cause, or remove the job with `parley outbox rm`.")
+	default:
+		a.Do, a.Command = "To see the handlers and their last errors:", command("parley info %s", workers[0])
 	}
+	a.Impaired = len(workers)
 	return a
 }
 
@@ -177,9 +186,14 @@ func (g *Group) normalState() WorkState {
 	return idle
 }
 
-func (g *Group) isRunning() bool { return g.Jobs.Running > 0 || g.running > 0 }
+func (g *Group) isRunning() bool { return g.Jobs.Running > 0 || g.runningAtWorkers > 0 }
 
 func (g *Group) isActive() bool { return g.isRunning() || g.Rate > 0 }
+
+// isStalled reports whether old jobs are waiting although nothing runs, and other groups are not using the slots.
+func (g *Group) isStalled() bool {
+	return g.Jobs.OldestSeconds > stuckTime.Seconds() && !g.isActive() && !g.isSaturated()
+}
 
 func (g *Group) isEmpty() bool { return g.Size == 0 && !g.outboxHasWorker }
 
@@ -190,19 +204,13 @@ func (g *Group) isSaturated() bool {
 	return g.Busy > 0 && !g.Unlimited && !slices.ContainsFunc(g.Workers, hasCapacity)
 }
 
-// isFallingBehind reports whether jobs arrive faster than they are handled. One large batch does not qualify, because the
-// backlog then shrinks.
+// isFallingBehind reports whether the backlog has grown while jobs from a minute ago are still waiting. Batches do not
+// qualify if each drains before the next arrives.
 func (g *Group) isFallingBehind() bool {
 	minuteAgo := len(g.History) - 1 - int(time.Minute/status.Step)
-	hasGrown := minuteAgo >= 0 && g.History[minuteAgo] > 0 && g.Jobs.Waiting > g.History[minuteAgo]
-	return hasGrown && g.Jobs.OldestSeconds > fallingBehindWait.Seconds() && g.isSaturated()
+	const sampleAge = time.Minute + status.Step // at most
+	return minuteAgo >= 0 && g.Jobs.Waiting > g.History[minuteAgo] && g.Jobs.OldestSeconds > sampleAge.Seconds() && g.isSaturated()
 }
-
-// The oldest job must have waited this long, so that one rejection or a short queue is not a problem.
-const (
-	rejectedWait      = 5 * time.Second
-	fallingBehindWait = 30 * time.Second
-)
 
 func (g *Group) workersIn(state WorkState) (all []string) {
 	for _, w := range g.Workers {

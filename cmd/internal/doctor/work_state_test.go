@@ -86,7 +86,7 @@ func TestGroupStates(t *testing.T) {
 		}, `@pool busy node2=busy node3=busy \| 4 busy, 0 free \|`},
 		"falling behind": {func(s *site) {
 			startFarm(s)
-			produce(s, "@pool", 8, 100*time.Second)
+			produce(s, "@pool", 8, 3*time.Minute)
 		}, `@pool falling_behind! node2=overloaded! node3=overloaded! \| 4 busy, 0 free \| Jobs are waiting for slots.*`},
 		"overloaded": {func(s *site) {
 			startFarm(s)
@@ -122,7 +122,27 @@ func TestGroupStates(t *testing.T) {
 			_, err := s.nodes[1].Outbox.Put(s.Context(), "@pool", "typo", nil, outbox.Options{})
 			s.check(err)
 			produce(s, "@pool", 1, time.Minute)
-		}, `@pool blocked! .* No worker accepts the jobs of some topic.*`},
+		}, `@pool blocked! .* reject or defer all jobs of some topic.*`},
+		"one job is deferred while long ones run": {func(s *site) {
+			startFarm(s, func(_ int, c *parley.Config) {
+				c.Handler = parley.HandlerFunc(func(ctx context.Context, m parley.Message) ([]byte, error) {
+					if len(m.Body) > 0 {
+						return nil, outbox.ErrNotNow
+					}
+					<-ctx.Done()
+					return nil, nil
+				})
+			})
+			storeJobs(s, 1, "@pool", 2, outbox.Options{})
+			_, err := s.nodes[1].Outbox.Put(s.Context(), "@pool", "job", []byte("later"), outbox.Options{})
+			s.check(err)
+			time.Sleep(8 * time.Second)
+		}, `@pool flowing .*`},
+		"a listener of another group also serves the agent's groups": {func(s *site) {
+			startFarm(s)
+			friend.Of(s.nodes[3].Status).SetAgentGroups([]string{"@pool"})
+			s.reportHandler(3, status.Handler{Groups: []string{"@other"}, Trouble: failing.Frozen})
+		}, `@pool stuck! node3=stuck! node2=idle .*`},
 		"just entered": {func(s *site) {
 			startFarm(s)
 			storeJobs(s, 1, "@pool", 4, outbox.Options{})
@@ -159,13 +179,14 @@ func TestGroupStates(t *testing.T) {
 			startFarm(s, handles(func() error { return errors.New("bad input") }))
 			storeJobs(s, 1, "@pool", 1, outbox.Options{})
 			time.Sleep(2 * time.Minute)
-		}, `@pool failing_a_job! .*`},
+		}, `@pool failing_a_job! .* parley outbox ls --agent node1 --node @pool`},
 		"one worker is stuck": {func(s *site) {
 			startFarm(s)
 			s.reportHandler(3, frozen)
 		}, `@pool stuck! node3=stuck! node2=idle \| 0 busy, 2 free \| node3 is stuck. parley info node3`},
 		"another group's handler is stuck": {func(s *site) {
 			startFarm(s)
+			friend.Of(s.nodes[3].Status).SetAgentGroups(nil)
 			s.nodes[3].Status.SetHandlers(func() []status.Handler {
 				return []status.Handler{{Groups: []string{"@other"}, Trouble: failing.Frozen}, {Groups: []string{"@pool"}}}
 			})
@@ -207,6 +228,21 @@ func TestGroupStates(t *testing.T) {
 	}
 }
 
+func TestBatchesThatDrainAreNoProblem(t *testing.T) {
+	simulate(t, func(s *site) {
+		startFarm(s)
+		for range 2 {
+			storeJobs(s, 1, "@pool", 360, outbox.Options{}) // work for 90 seconds
+			for range 20 {
+				time.Sleep(5 * time.Second)
+				if g := s.examine(1, Query{Work: true}).Work.Groups[0]; g.Problem {
+					s.Fatalf("%s, with the history %v", describeGroup(g), g.History)
+				}
+			}
+		}
+	})
+}
+
 func TestIsolatingWorkerIsMarked(t *testing.T) {
 	g := Group{Name: "@pool", StoredAt: []string{"node1"}, Jobs: backlog.Jobs{Running: 1, Isolated: 1}, isolatedAt: []string{"b"}, Size: 2}
 	g.Workers = []Worker{{Name: "a", Load: &backlog.Load{Slots: 4, Free: 4}}, {Name: "b", Load: &backlog.Load{Slots: 4, Busy: 1, Free: 3}}}
@@ -224,7 +260,8 @@ func TestWaitingJobsWhileNothingRuns(t *testing.T) {
 	}{
 		{1, backlog.Load{Slots: 4, Free: 4}, "@pool waiting a=idle"},
 		{61, backlog.Load{Slots: 4, Free: 4}, "@pool blocked! a=idle"},
-		{61, backlog.Load{Slots: 4, Trouble: string(status.Starting)}, "@pool starting a=starting"},
+		{1, backlog.Load{Slots: 4, Trouble: string(status.Starting)}, "@pool starting a=starting"},
+		{61, backlog.Load{Slots: 4, Trouble: string(status.Starting)}, "@pool starting! a=starting"},
 		{61, backlog.Load{Slots: 4, Busy: 4}, "@pool busy a=busy"}, // with the work of another group
 	} {
 		g := Group{Name: "@pool", Jobs: backlog.Jobs{Waiting: 1, OldestSeconds: c.seconds}, Size: 1, Reported: 1, Busy: c.load.Busy}

@@ -107,7 +107,7 @@ function groupSlots(g) {
 // slots shows busy slots, free slots and the rest, which are out of service.
 function slots({slots = 0, busy = 0, free = 0, unlimited}, note) {
   if (unlimited) return [`${number(busy)} busy, no limit`, note];
-  if (!slots) return [faint('none'), note];
+  if (!slots) return [faint('–'), note];
   const down = Math.max(slots - busy - free, 0), total = busy + free + down;
   const part = (className, x, width) => svg('rect', {class: className, x, width, height: 1, fill: 'currentColor'});
   return [
