@@ -170,11 +170,6 @@ func TestGroupStates(t *testing.T) {
 			storeJobs(s, 1, "@pool", 100, outbox.Options{})
 			time.Sleep(3*time.Second + time.Second/2)
 		}, `@pool busy node2=busy node3=idle \| 2 busy, 0 free \|`},
-		"a job is backing off": {func(s *site) {
-			startFarm(s, handles(func() error { return errors.New("bad input") }))
-			storeJobs(s, 1, "@pool", 1, outbox.Options{})
-			time.Sleep(time.Second / 4)
-		}, `@pool waiting_to_retry node2=idle node3=idle .*`},
 		"a job keeps failing": {func(s *site) {
 			startFarm(s, handles(func() error { return errors.New("bad input") }))
 			storeJobs(s, 1, "@pool", 1, outbox.Options{})
@@ -258,6 +253,7 @@ func TestWaitingJobsWhileNothingRuns(t *testing.T) {
 		load    backlog.Load
 		want    string
 	}{
+		{0, backlog.Load{Slots: 4, Free: 4}, "@pool waiting_to_retry a=idle"},
 		{1, backlog.Load{Slots: 4, Free: 4}, "@pool waiting a=idle"},
 		{61, backlog.Load{Slots: 4, Free: 4}, "@pool blocked! a=idle"},
 		{1, backlog.Load{Slots: 4, Trouble: string(status.Starting)}, "@pool starting a=starting"},
