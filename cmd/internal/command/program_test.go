@@ -210,7 +210,7 @@ func TestNumberOfArguments(t *testing.T) {
 	for line, want := range map[string]string{
 		"send":          "missing argument; usage: parley send NODE [BODY]",
 		"send a b c":    "several words in quotes",
-		"send json a b": `unexpected argument "json"; did you mean --json?`,
+		"send json a b": "in quotes); or did you mean --json?",
 		"listen orders": "did you mean --topic orders?",
 		"listen true":   "--FLAG=false",
 	} {
