@@ -92,7 +92,7 @@ func TestSendersWaitForDisabledInbox(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("an open file cannot be changed")
 	}
-	for _, how := range []string{"at the start", "replaced", "truncated"} {
+	for _, how := range []string{"at the start", "replaced", "truncated", "under the handler"} {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
 			w, dir := newNetwork(), t.TempDir()
@@ -104,7 +104,15 @@ func TestSendersWaitForDisabledInbox(t *testing.T) {
 			}
 			cfg := InboxConfig{Logger: silent}
 			cfg.wired().MayDisableStore = true
-			b, err := OpenInbox(dir, receiver, receiver, HandlerFunc(journal), cfg)
+			handler := func(ctx context.Context, tx *Tx, m Message) error {
+				if how == "under the handler" {
+					if err := os.Truncate(path, 0); err != nil {
+						t.Error(err)
+					}
+				}
+				return journal(ctx, tx, m)
+			}
+			b, err := OpenInbox(dir, receiver, receiver, HandlerFunc(handler), cfg)
 			if err != nil {
 				t.Fatal(err)
 			}

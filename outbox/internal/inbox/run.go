@@ -217,6 +217,8 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 		return result
 	case cause == nil && errors.Is(err, wiring.ErrInterrupted):
 		return resultInterrupted
+	case b.isOwnStoreFault(err): // the message is not at fault, so it must not use up an attempt
+		return notStored(err)
 	case cause == errExpired: // its sender dead-letters it
 		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: errExpired.Error()}
 	case errors.Is(err, ErrNotNow):
@@ -249,6 +251,15 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 			slog.String("err", p.text), slog.String("stack", p.stack))
 	}
 	return result
+}
+
+// isOwnStoreFault reports whether a handler has failed because the file of this inbox became unusable while it ran.
+func (b *Inbox) isOwnStoreFault(err error) bool {
+	if !errors.As(err, new(*store.DisabledError)) {
+		return false
+	}
+	disabled, _, _ := b.store.Condition() // the error could also be that of an outbox that the handler uses
+	return disabled != ""
 }
 
 // jobID identifies the job of a group over all its attempts. It is empty for a message that names this node.
