@@ -17,7 +17,8 @@ export function drawReplicas(status) {
 function verdict({leader, failure_tolerance: tolerance, servers}) {
   if (!leader) return html('p', {class: 'FAIL broken'}, mark('FAIL'), ' No leader. Jobs cannot be stored or started.');
   if (tolerance <= 0) {
-    return html('p', {class: 'WARN broken'}, mark('WARN'), ' No redundancy. ', name(leader), ' is the leader, and one more failure may stop the outbox.');
+    return html('p', {class: 'WARN broken'}, mark('WARN'), ' No redundancy. ',
+      name(leader), ' is the leader, and one more failure may stop the outbox.');
   }
   const isReduced = servers.some(server => server.state !== 'current');
   return html('p', {class: isReduced ? 'WARN broken' : ''}, isReduced && [mark('WARN'), ' Reduced redundancy. '],
@@ -29,7 +30,8 @@ function serverRow(server, leader) {
   const kind = !isRunning ? 'failed' : server.state === 'current' && !server.problem ? 'well' : 'WARN';
   return row(columns, [
     name(server.name),
-    html('span', {class: kind === 'well' ? '' : kind + ' broken'}, mark(kind), ' ', words(server.state), server.problem && [': ', sentence(server.problem)]),
+    html('span', {class: kind === 'well' ? '' : kind + ' broken'}, mark(kind), ' ', words(server.state),
+      server.problem && [': ', sentence(server.problem)]),
     server.name === leader ? 'leader' : isRunning && leader ? 'follower' : '–',
     isRunning ? `${number(server.lag)} ${server.lag === 1 ? 'entry' : 'entries'}` : '–',
     isRunning && server.sync_ns ? millis(server.sync_ns / 1e6) : '–',
