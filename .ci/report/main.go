@@ -2,11 +2,13 @@
 // It prints a line for each package, the output of failed tests, and the reason for each skipped test.
 // Unlike go test, it fails if no test ran.
 //
-// With -passed, it also records the tests that passed, for the audit command.
+// With -passed, it also records the tests that passed, for the audit command. With -failed, it records a line for each
+// failure, which .ci/run repeats at the end of its long output.
 package main
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -32,11 +34,13 @@ type testID struct {
 type progress struct {
 	output                        []string
 	subtestPassed, subtestSkipped bool
+	hasFailedChild                bool // a subtest, or a test of this package, has been recorded as failed
 }
 
 type reporter struct {
 	out     io.Writer // receives the summary
 	passed  io.Writer // receives "PACKAGE TEST" for each top-level test that passed
+	failed  io.Writer // receives a line for each failure, with its likely reason
 	verbose bool
 
 	running map[testID]*progress
@@ -47,23 +51,32 @@ type reporter struct {
 // location matches the file name and line number that precede a test's log message.
 var location = regexp.MustCompile(`^\s*\S+\.go:\d+: `)
 
+// crash matches the first line of a report from the runtime or the race detector.
+var crash = regexp.MustCompile(`^(panic: |fatal error: |SIG[A-Z]+: |WARNING: DATA RACE|ThreadSanitizer)`)
+
 func main() {
 	passed := flag.String("passed", os.DevNull, "append the tests that passed to this `file`")
+	failed := flag.String("failed", os.DevNull, "append a line for each failure to this `file`")
 	verbose := flag.Bool("v", false, "also print the output of tests that passed")
 	flag.Parse()
-	if err := run(*passed, *verbose); err != nil {
+	if err := run(*passed, *failed, *verbose); err != nil {
 		fmt.Fprintln(os.Stderr, "report:", err)
 		os.Exit(1)
 	}
 }
 
-func run(passedFile string, verbose bool) error {
-	passed, err := os.OpenFile(passedFile, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+func run(passedFile, failedFile string, verbose bool) error {
+	const appending = os.O_WRONLY | os.O_CREATE | os.O_APPEND
+	passed, err := os.OpenFile(passedFile, appending, 0o644)
 	if err != nil {
 		return err
 	}
-	r := reporter{out: os.Stdout, passed: passed, verbose: verbose}
-	return errors.Join(r.read(os.Stdin), passed.Close())
+	failed, err := os.OpenFile(failedFile, appending, 0o644)
+	if err != nil {
+		return errors.Join(err, passed.Close())
+	}
+	r := reporter{out: os.Stdout, passed: passed, failed: failed, verbose: verbose}
+	return errors.Join(r.read(os.Stdin), passed.Close(), failed.Close())
 }
 
 func (r *reporter) read(events io.Reader) error {
@@ -125,6 +138,9 @@ func (r *reporter) finishTest(id testID, action string) {
 	case action == "fail" || r.verbose:
 		r.print(test.output)
 	}
+	if action == "fail" {
+		r.recordFailure(id)
+	}
 
 	// go test reports a pass even if all subtests were skipped.
 	if action == "pass" && test.subtestSkipped && !test.subtestPassed {
@@ -155,12 +171,37 @@ func (r *reporter) finishPackage(id testID, action string) {
 		for other, test := range r.running {
 			if other.pkg == id.pkg && other != id {
 				r.print(test.output)
+				if slices.ContainsFunc(test.output, crash.MatchString) {
+					r.recordFailure(other)
+				}
 			}
 		}
 		r.print(output)
+		r.recordFailure(id)
 	case action == "pass" && len(output) > 0:
 		r.print(output[len(output)-1:])
 	}
+}
+
+// recordFailure records a failed test or package, unless one of its parts has already been recorded.
+func (r *reporter) recordFailure(id testID) {
+	if test := r.progressOf(id); !test.hasFailedChild {
+		fmt.Fprintf(r.failed, "FAIL: %s: %.300s\n", strings.TrimSpace(id.pkg+" "+id.name), failureReason(test.output))
+	}
+	r.progressOf(testID{pkg: id.pkg}).hasFailedChild = true
+	for i, c := range id.name {
+		if c == '/' {
+			r.progressOf(testID{id.pkg, id.name[:i]}).hasFailedChild = true
+		}
+	}
+}
+
+// failureReason returns the line of a failed test's output that is most likely to explain the failure.
+func failureReason(output []string) string {
+	if i := slices.IndexFunc(output, crash.MatchString); i >= 0 {
+		return strings.TrimSpace(output[i])
+	}
+	return cmp.Or(strings.TrimSpace(lastMessage(output)), "see the output of its step")
 }
 
 func (r *reporter) print(lines []string) {
@@ -169,10 +210,15 @@ func (r *reporter) print(lines []string) {
 
 // skipReason returns the last message that a skipped test logged.
 func skipReason(output []string) string {
+	return cmp.Or(strings.TrimSpace(location.ReplaceAllString(lastMessage(output), "")), "no reason given")
+}
+
+// lastMessage returns the first line of the last message that a test logged, with its location, or "".
+func lastMessage(output []string) string {
 	for _, line := range slices.Backward(output) {
 		if location.MatchString(line) {
-			return strings.TrimSpace(location.ReplaceAllString(line, ""))
+			return line
 		}
 	}
-	return "no reason given"
+	return ""
 }

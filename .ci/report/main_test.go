@@ -3,19 +3,25 @@ package main
 import (
 	"bytes"
 	"encoding/json"
+	"io"
 	"strings"
 	"testing"
 )
 
-func summarize(t *testing.T, events []event) (summary, passed string, err error) {
-	var input, out, record bytes.Buffer
+func encode(t *testing.T, events []event) io.Reader {
+	var input bytes.Buffer
 	for _, e := range events {
 		if err := json.NewEncoder(&input).Encode(e); err != nil {
 			t.Fatal(err)
 		}
 	}
-	r := reporter{out: &out, passed: &record}
-	err = r.read(&input)
+	return &input
+}
+
+func summarize(t *testing.T, events []event) (summary, passed string, err error) {
+	var out, record bytes.Buffer
+	r := reporter{out: &out, passed: &record, failed: io.Discard}
+	err = r.read(encode(t, events))
 	return out.String(), record.String(), err
 }
 
@@ -53,6 +59,32 @@ func TestSummaryExplainsFailuresAndSkips(t *testing.T) {
 	})
 	if want := "got 1\npanic\nFAIL p\nSKIP: p TestSkipped: needs root\n"; summary != want || err != nil {
 		t.Errorf("printed %q with error %v, want %q", summary, err, want)
+	}
+}
+
+func TestEachFailureIsRecordedOnce(t *testing.T) {
+	var failed strings.Builder
+	r := reporter{out: io.Discard, passed: io.Discard, failed: &failed}
+	err := r.read(encode(t, []event{
+		{"output", "p", "", "noise\n"},
+		{"output", "p", "TestTable", "    a_test.go:3: noise\n"},
+		{"output", "p", "TestTable/a", "    a_test.go:5: noise\n"},
+		{"output", "p", "TestTable/a", "    a_test.go:7: got 1\n"},
+		{"fail", "p", "TestTable/a", ""},
+		{"fail", "p", "TestTable", ""},
+		{"pass", "p", "TestPassed", ""},
+		{"fail", "p", "", ""},
+		{"output", "q", "TestUnfinished", "    b_test.go:5: noise\n"},
+		{"output", "q", "TestCrashed", "fatal error: all goroutines are asleep\n"},
+		{"fail", "q", "", ""},
+		{"output", "unbuilt", "", "FAIL unbuilt [build failed]\n"},
+		{"fail", "unbuilt", "", ""},
+	}))
+	want := "FAIL: p TestTable/a: a_test.go:7: got 1\n" +
+		"FAIL: q TestCrashed: fatal error: all goroutines are asleep\n" +
+		"FAIL: unbuilt: see the output of its step\n"
+	if failed.String() != want || err != nil {
+		t.Errorf("recorded %q with error %v, want %q", &failed, err, want)
 	}
 }
 
