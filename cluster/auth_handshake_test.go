@@ -63,8 +63,10 @@ func revoke(t testing.TB, s *Security, name string) {
 	}
 }
 
-func TestCertifiedNodes(t *testing.T) {
-	t.Parallel()
+// On the real clock, a busy machine can time out the handshake of a probe, which then counts as a mute stranger.
+func TestCertifiedNodes(t *testing.T) { simulated(t, testCertifiedNodes) }
+
+func testCertifiedNodes(t *testing.T) {
 	authority := newAuthority(t, testCluster(t))
 	a := start(t, "", withSecurity(certify(t, authority, "node1", identity.Leaf{})))
 	b := start(t, "", withSecurity(certify(t, authority, "node2", identity.Leaf{Key: identity.P256})))
