@@ -191,11 +191,22 @@ func (n *Node) similarTargets(group string) []string {
 func (n *Node) Groups() map[string][]string {
 	groups := make(map[string][]string)
 	for _, r := range n.records() {
-		for service := range r.ServiceNames {
-			name, ok := strings.CutPrefix(service, GroupService)
-			if ok && r.Alive() && codec.ValidName(name) == nil && n.mayEnter(r, name) {
-				groups["@"+name] = append(groups["@"+name], r.Name)
-			}
+		for _, group := range n.enteredGroups(r) {
+			groups[group] = append(groups[group], r.Name)
+		}
+	}
+	return groups
+}
+
+func (a nodeAPI) OwnGroups() []string { return a.n.enteredGroups(a.n.record(a.n.key)) }
+
+// enteredGroups returns the groups, as "@NAME", that r has entered and that the policy allows it in. A node that is not
+// alive is in no group.
+func (n *Node) enteredGroups(r *roster.Record) (groups []string) {
+	for service := range r.ServiceNames {
+		name, ok := strings.CutPrefix(service, GroupService)
+		if ok && r.Alive() && codec.ValidName(name) == nil && n.mayEnter(r, name) {
+			groups = append(groups, "@"+name)
 		}
 	}
 	return groups

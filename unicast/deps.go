@@ -19,6 +19,7 @@ type deps struct {
 	instances  wiring.InstanceWatcher // nil: only the current instance of a name is known
 
 	groups      wiring.GroupDirectory // nil: groups are not supported
+	ownGroups   wiring.OwnGroupLister // nil: the groups of all nodes are searched
 	groupPolicy wiring.GroupPolicy    // nil: see Messenger.mayEnter
 	overdue     wiring.OverdueLister
 }
@@ -32,6 +33,7 @@ func resolveDeps(dir Directory) deps {
 	d.lineages = underlay.LineagesOf(d.router)
 	d.instances, _ = friend.As[wiring.InstanceWatcher](dir)
 	d.groups, _ = dir.(wiring.GroupDirectory)
+	d.ownGroups, _ = friend.AsExact[wiring.OwnGroupLister](dir)
 	d.groupPolicy, _ = dir.(wiring.GroupPolicy)
 	d.overdue = wiring.OverdueListerOf(d.groups)
 	return d

@@ -112,7 +112,12 @@ func (m *Messenger) GroupStats() map[string]GroupStats {
 	if g.dir == nil {
 		return all
 	}
-	names := slices.Collect(maps.Keys(g.dir.Groups()))
+	var names []string
+	if own := m.deps.ownGroups; own != nil {
+		names = own.OwnGroups()
+	} else {
+		names = slices.Collect(maps.Keys(g.dir.Groups()))
+	}
 	for group := range g.counters.Range {
 		names = append(names, group.(string))
 	}

@@ -155,6 +155,12 @@ type GossipDigester interface {
 	SetGossipDigest(digest func() uint64)
 }
 
+// OwnGroupLister is the internal API with which a *cluster.Node lists its groups without reading other nodes' services.
+type OwnGroupLister interface {
+	// OwnGroups returns the keys of GroupDirectory.Groups that list this node.
+	OwnGroups() []string
+}
+
 // KeyWatcher is the internal API of a *cluster.Keyring.
 type KeyWatcher interface {
 	// KeysChanged returns a channel that is closed when the keys change, or when none of them decrypts a packet.

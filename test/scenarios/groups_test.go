@@ -553,3 +553,27 @@ func TestGroupFailsOverFromARelayedMember(t *testing.T) {
 		}
 	})
 }
+
+// Every node samples its GroupStats periodically, so their cost must not grow with the cluster.
+func TestGroupStatsReadOnlyTheNodesOwnGroups(t *testing.T) {
+	withWorkers(t, []unicast.Handler{returning(nil), returning(nil)}, func(t *testing.T, p *workerPool) {
+		w1, w2 := p.workers[0], p.workers[1]
+		const groups = 200
+		for i := range groups {
+			must(t, w2.Enter(fmt.Sprint("other", i)))
+		}
+		must(t, w1.Cluster.WaitForNode(p.within(time.Hour), "w2", fmt.Sprint(cluster.GroupService, "other", groups-1)))
+
+		var stats map[string]unicast.GroupStats
+		if allocs := testing.AllocsPerRun(100, func() { stats = w1.Mail.GroupStats() }); allocs >= groups {
+			t.Errorf("GroupStats makes %v allocations", allocs)
+		}
+		if got := slices.Collect(maps.Keys(stats)); !slices.Equal(got, []string{"@workers"}) {
+			t.Errorf("w1 reports %v", got)
+		}
+		must(t, w2.Cluster.Exit("workers"))
+		if got := len(w2.Mail.GroupStats()); got != groups {
+			t.Errorf("w2 reports %d groups, want %d", got, groups)
+		}
+	})
+}
