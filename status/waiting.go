@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
 )
 
@@ -20,18 +21,23 @@ func (r *Reporter) waiting() (all []Waiting) {
 		queues = append(queues, box.Receivers()...)
 	}
 	slices.SortStableFunc(queues, func(a, b outbox.Receiver) int { return cmp.Compare(b.Messages, a.Messages) })
+	isCutOff := wiring.LeafTrackerOf(r.parts.Cluster).IsCutOff()
 	for i, q := range queues {
-		if w := describeQueue(q); i < maxWaiting || w.Stuck {
+		if w := describeQueue(q, isCutOff); i < maxWaiting || w.Stuck {
 			all = append(all, w)
 		}
 	}
 	return first(maxList, all)
 }
 
-func describeQueue(q outbox.Receiver) Waiting {
+// describeQueue explains why a queue's messages are waiting. isCutOff means that this node is a leaf without a home, which
+// cannot tell whether the receiver exists.
+func describeQueue(q outbox.Receiver, isCutOff bool) Waiting {
 	w := Waiting{Node: q.Node, Messages: q.Messages, Oldest: q.Oldest, Why: "being delivered"}
 	w.Stuck = !q.Present || q.Problem != "" && q.Running == 0
 	switch {
+	case !q.Present && isCutOff:
+		w.Why = wiretext.SenderCutOff
 	case !q.Present && isGroup(q.Node):
 		w.Why = wiretext.NoWorkers
 	case !q.Present:

@@ -42,16 +42,21 @@ func stuckOutboxes(e *evidence) (found []Finding) {
 			})
 		}
 	}
+	if len(emptyGroups) == 0 {
+		return found
+	}
+	failed := e.failedWorkers()
 	for group, f := range sorted(emptyGroups) {
-		found = append(found, e.describeEmptyGroup(f, group, jobs[group]))
+		found = append(found, e.describeEmptyGroup(f, e.absenceOf(group, failed), jobs[group]))
 	}
 	return found
 }
 
 // describeEmptyGroup completes f, which lists the nodes that store the jobs.
-func (e *evidence) describeEmptyGroup(f Finding, group string, jobs uint64) Finding {
-	f.Result, f.Peers, f.Title = Warn, []string{group}, name(group)+" has no workers"
-	f.Why = "No live node is in the group. " + subject(f.Nodes, "keeps", "keep") + " " + display.Count(clampInt(jobs), "job") + " for it on disk."
+func (e *evidence) describeEmptyGroup(f Finding, absence workerAbsence, jobs uint64) Finding {
+	group := absence.group
+	f.Result, f.Peers, f.Title = Warn, []string{group}, absence.title()
+	f.Why = absence.cause() + " " + subject(f.Nodes, "keeps", "keep") + " " + display.Count(clampInt(jobs), "job") + " for it on disk."
 	for n := range e.reporters {
 		if status.Trouble(n.activity().Loads[group].Trouble) == status.Crashing {
 			f.Why += " Its handler on " + name(n.Name) + " cannot run."
@@ -59,9 +64,9 @@ func (e *evidence) describeEmptyGroup(f Finding, group string, jobs uint64) Find
 			return f
 		}
 	}
-	if near := suggest.Words(group, slices.Sorted(maps.Keys(e.groups))); len(near) > 0 {
+	if near := suggest.Words(group, slices.Sorted(maps.Keys(e.groups))); len(near) > 0 && len(absence.failed) == 0 {
 		f.Why += " A group with a similar name is " + name(near[0]) + "."
 	}
-	f.Do, f.Command = adviceForEmptyGroup(group)
+	f.Do, f.Command = absence.advice()
 	return f
 }

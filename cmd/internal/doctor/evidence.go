@@ -22,11 +22,12 @@ type evidence struct {
 	events []status.Event
 
 	// Of the examining node.
-	selfIsLeaf  bool
-	whyHomeless error
-	invited     invitations
-	groups      map[string][]string // the live nodes of each group that has been entered, as far as gossip tells
-	forgotten   map[string]bool     // members that others miss, and that the operator has removed here
+	selfIsLeaf   bool
+	selfIsCutOff bool // it is a leaf without a home, so it cannot look up other nodes
+	whyHomeless  error
+	invited      invitations
+	groups       map[string][]string // the live nodes of each group that has been entered, as far as gossip tells
+	forgotten    map[string]bool     // members that others miss, and that the operator has removed here
 
 	// Set by index.
 	byName map[string]*node

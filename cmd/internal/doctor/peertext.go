@@ -72,5 +72,8 @@ func isRevokedSeed(joinError string) bool {
 // hasNoWorkers reports whether an outbox's reason for waiting is that the group is empty.
 func hasNoWorkers(why string) bool { return why == wiretext.NoWorkers }
 
+// isSenderCutOff reports whether an outbox's reason for waiting is that its node is a leaf without a home.
+func isSenderCutOff(why string) bool { return why == wiretext.SenderCutOff }
+
 // isBehindProxy reports whether a node's reason for being a leaf is its proxy.
 func isBehindProxy(reason string) bool { return reason == wiretext.LeafBehindProxy }

@@ -52,6 +52,7 @@ type Group struct {
 	isolatedAt       []string
 	isRejected       bool // see backlog.Group.Rejected
 	outboxHasWorker  bool // an outbox knows a worker, which the examining node may not
+	absence          workerAbsence
 }
 
 // Worker is a node in a group.
@@ -89,9 +90,10 @@ func (e *evidence) work(stored backlog.Summary) (w Work) {
 	w.SharedUncounted = hasSharedOutbox(e) && !slices.ContainsFunc(e.nodes, (*node).hasSharedJobs)
 	overloads := e.overloadedReceivers()
 	groups := e.groupsByName(stored, overloads)
-	workers := e.workersByGroup(groups)
+	workers, failed := e.workersByGroup(groups), e.failedWorkers()
 	for _, g := range sorted(groups) {
 		g.addWorkers(workers[g.Name])
+		g.absence = e.absenceOf(g.Name, failed)
 		g.assess(overloads)
 		if w.SharedUncounted && !g.Problem && !g.isRunning() {
 			g.State = unknownState // it looks idle, but may have a backlog
@@ -141,7 +143,7 @@ func (e *evidence) groupsByName(stored backlog.Summary, overloads map[string]ove
 			g.StoredAt = append(g.StoredAt, n.Name)
 		}
 		for _, w := range n.Waiting {
-			if g := groups[w.Node]; g != nil && !hasNoWorkers(w.Why) {
+			if g := groups[w.Node]; g != nil && !hasNoWorkers(w.Why) && !isSenderCutOff(w.Why) {
 				g.outboxHasWorker = true
 			}
 		}

@@ -29,6 +29,7 @@ const (
 
 	// Further problems.
 	noWorkers     WorkState = "no_workers"
+	unreachable   WorkState = "workers_unreachable"
 	blocked       WorkState = "blocked"
 	overloaded    WorkState = "overloaded"
 	fallingBehind WorkState = "falling_behind"
@@ -81,11 +82,11 @@ func (g *Group) assess(overloads map[string]overloadedReceiver) {
 			trueFirst(a.Problem, b.Problem),
 			trueFirst(a.Load != nil, b.Load != nil))
 	})
-	if g.Assessment = g.findProblem(); g.State != "" {
-		g.Problem = true
-		return
+	g.Assessment = g.findProblem()
+	g.Problem = g.State != ""
+	if !g.Problem {
+		g.State = g.normalState()
 	}
-	g.State = g.normalState()
 }
 
 func stateOfWorker(load backlog.Load, isInDemand bool) WorkState {
@@ -128,8 +129,8 @@ func (g *Group) findProblem() Assessment {
 	const addCapacity = "Add workers, or raise their `--parallel` or `Limit`."
 	switch {
 	case g.isEmpty() && g.Jobs.Waiting > 0:
-		do, command := adviceForEmptyGroup(g.Name)
-		return Assessment{State: noWorkers, Why: "No live node is in this group, so its jobs stay on disk.", Do: do, Command: command}
+		do, command := g.absence.advice()
+		return Assessment{State: g.absence.state(), Why: g.absence.cause() + " The jobs stay on disk.", Do: do, Command: command}
 	case g.isRejected:
 		return g.withJobList(blocked, "The workers reject or defer all jobs of some topic.", "Check that a worker can handle that topic.")
 	case g.Shed > 0:
@@ -169,7 +170,7 @@ func (g *Group) describeImpaired(state WorkState, workers []string) Assessment {
 func (g *Group) normalState() WorkState {
 	switch {
 	case g.isEmpty():
-		return noWorkers
+		return g.absence.state()
 	case g.Jobs.Waiting > 0 && g.isSaturated():
 		return busy
 	case g.isActive():
@@ -228,16 +229,6 @@ func (g *Group) withJobList(state WorkState, why, do string) Assessment {
 		State: state, Why: why, Do: do + " To list the jobs with their errors, run this on " + name(host) + ":",
 		Command: command("parley outbox ls --agent %s --node %s", host, g.Name),
 	}
-}
-
-// adviceForEmptyGroup tells how to give a group its first worker.
-func adviceForEmptyGroup(group string) (do, line string) {
-	name := strings.TrimPrefix(group, "@")
-	if isTagGroup(group) {
-		return "Start a node with that tag, or set it on a running agent, which replaces any other value of the tag:", command("parley tags set %s", name)
-	}
-	do = "Start a worker, and the jobs resume automatically. For example, on any node, with your job's program as COMMAND:"
-	return do, command("parley listen --group %s --exec COMMAND", name)
 }
 
 func isTagGroup(group string) bool { return strings.Contains(group, "=") }

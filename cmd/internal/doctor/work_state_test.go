@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/friend"
@@ -34,6 +35,15 @@ func startFarm(s *site, options ...option) {
 	s.check(s.nodes[2].Enter("pool"))
 	s.check(s.nodes[3].Enter("pool"))
 	time.Sleep(2 * time.Second)
+}
+
+// startSplitFarm starts a farm, and cuts node1 off from the workers once it knows them.
+func startSplitFarm(s *site) {
+	startFarm(s)
+	for _, worker := range []string{"node2", "node3"} {
+		s.check(s.nodes[1].Cluster.WaitForNode(s.Context(), worker, cluster.GroupService+"pool"))
+	}
+	s.cut(2)
 }
 
 // produce stores jobs on node1 at a fixed rate. It returns while the last ones are running.
@@ -96,6 +106,23 @@ func TestGroupStates(t *testing.T) {
 			s.up(2, stores(s, 1))
 			storeJobs(s, 1, "@pool", 3, outbox.Options{})
 		}, `@pool no_workers! \| 0 busy, 0 free \| .* parley listen --group pool --exec COMMAND`},
+		"the workers are behind a partition": {func(s *site) {
+			startSplitFarm(s)
+			storeJobs(s, 1, "@pool", 1, outbox.Options{})
+		}, `@pool workers_unreachable! .* node2 and node3 are down or cut off from node1\..* parley listen --group pool --exec COMMAND`},
+		"the only node with the tag has failed": {func(s *site) {
+			s.up(3, stores(s, 1), on(3, func(c *parley.Config) { c.Cluster.Tags = map[string]string{"role": "web"} }))
+			s.kill(3)
+			time.Sleep(time.Minute)
+			storeJobs(s, 1, "@role=web", 1, outbox.Options{})
+		}, `@role=web workers_unreachable! .* node3 is down or cut off from node1\..* parley tags set role=web`},
+		"the workers have left": {func(s *site) {
+			startFarm(s)
+			s.check(s.nodes[2].Shutdown(s.Context()))
+			s.check(s.nodes[3].Shutdown(s.Context()))
+			time.Sleep(time.Minute)
+			storeJobs(s, 1, "@pool", 1, outbox.Options{})
+		}, `@pool no_workers! .* No live node is in the group\..*`},
 		"no workers for a delayed job": {func(s *site) {
 			s.up(2, stores(s, 1))
 			storeJobs(s, 1, "@pool", 1, outbox.Options{At: time.Now().Add(time.Hour)})
@@ -334,6 +361,49 @@ func TestEmptyGroupIsOneFinding(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		if got := rows(s.examine(3, Query{})); got != "" {
 			s.Errorf("after following the advice: %s", got)
+		}
+	})
+}
+
+func TestPartitionIsNotAnEmptyGroup(t *testing.T) {
+	simulate(t, func(s *site) {
+		startSplitFarm(s)
+		storeJobs(s, 1, "@pool", 1, outbox.Options{})
+		time.Sleep(stuckTime + time.Second)
+		want := "@pool has no reachable workers | The group has no live worker: node2 and node3 are down or cut off from node1."
+		if got := rows(s.examine(1, Query{})); !strings.Contains(got, want) {
+			s.Errorf("got  %swant %s", got, want)
+		}
+	})
+}
+
+func TestLeafWithoutAHomeClaimsNothingAboutReceivers(t *testing.T) {
+	simulate(t, func(s *site) {
+		s.up(2, s.secured)
+		s.hide(3)
+		s.start(3, s.secured, stores(s, 3))
+		time.Sleep(10 * time.Second)
+		s.cut(3)
+		s.check(s.nodes[2].Enter("pool"))
+		storeJobs(s, 3, "@pool", 1, outbox.Options{})
+		storeJobs(s, 3, "@nightly", 1, outbox.Options{At: time.Now().Add(time.Hour)})
+		storeJobs(s, 3, "node1", 1, outbox.Options{})
+		time.Sleep(stuckTime + time.Second)
+
+		v := s.examine(3, Query{Work: true})
+		if len(v.Work.Groups) != 2 || len(v.Work.Queues) != 1 {
+			s.Fatalf("got %+v", v.Work)
+		}
+		for i, want := range []string{"@pool unknown! | 0 busy, 0 free | node3 is a leaf without a home", "@nightly unknown |"} {
+			if got := describeGroup(v.Work.Groups[i]); !strings.HasPrefix(got, want) {
+				s.Errorf("got  %s\nwant %s", got, want)
+			}
+		}
+		if why := v.Work.Queues[0].Why; !isSenderCutOff(why) {
+			s.Errorf("the messages for node1 wait because %q", why)
+		}
+		if got := rows(v); strings.Contains(got, "no workers") || !strings.Contains(got, "cannot deliver to @pool | The reason: the sender has no home") {
+			s.Errorf("the findings are %s", got)
 		}
 	})
 }

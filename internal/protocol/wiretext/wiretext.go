@@ -98,5 +98,6 @@ const (
 	PublishedPolicy  = "the published policy"
 	NoWorkers        = "the group has no workers"
 	ReceiverOffline  = "the receiver is offline"
+	SenderCutOff     = "the sender has no home, so it cannot look up the receiver"
 	MoveAside        = `"mv %s %s"` // a format: the damaged file, then its new name
 )

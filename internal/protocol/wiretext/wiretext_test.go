@@ -60,6 +60,7 @@ func TestTextsAreUnchanged(t *testing.T) {
 		{ProxyProtocol, "a load balancer sends the PROXY protocol, which nodes do not read; turn that off for the gossip port", "doctor.interference"},
 		{LeafBehindProxy, "it dials through a proxy", "doctor.isBehindProxy"},
 		{NoWorkers, "the group has no workers", "doctor.hasNoWorkers"},
+		{SenderCutOff, "the sender has no home, so it cannot look up the receiver", "doctor.isSenderCutOff"},
 		{ReceiverOffline, "the receiver is offline", "status.reasonOfOlderNode"},
 		{CharterFile, "file with the charter", "doctor.isAboutCharterFile"},
 		{StillLeaving, "the agent is still leaving; it should exit within ", "api.Fault.parseText"},

@@ -141,7 +141,7 @@ function groupDetail(g) {
     describeJobs(g),
     workers.length > 0 && table('workers', workerColumns, html('tbody', {}, workers.map(workerRow))),
     unlisted > 0 && dim(`${count(unlisted, 'more worker')} not shown. `, html('code', {}, 'parley groups'), ' lists all of them.'),
-    !g.size && !g.problem && dim('No live node is in this group.'),
+    !g.size && !g.problem && dim('This node knows no live worker of the group.'),
   ];
 }
 
