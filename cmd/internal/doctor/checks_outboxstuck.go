@@ -42,19 +42,15 @@ func stuckOutboxes(e *evidence) (found []Finding) {
 			})
 		}
 	}
-	if len(emptyGroups) == 0 {
-		return found
-	}
-	failed := e.failedWorkers()
 	for group, f := range sorted(emptyGroups) {
-		found = append(found, e.describeEmptyGroup(f, e.absenceOf(group, failed), jobs[group]))
+		found = append(found, e.describeEmptyGroup(f, group, jobs[group]))
 	}
 	return found
 }
 
 // describeEmptyGroup completes f, which lists the nodes that store the jobs.
-func (e *evidence) describeEmptyGroup(f Finding, absence workerAbsence, jobs uint64) Finding {
-	group := absence.group
+func (e *evidence) describeEmptyGroup(f Finding, group string, jobs uint64) Finding {
+	absence := e.absenceOf(group)
 	f.Result, f.Peers, f.Title = Warn, []string{group}, absence.title()
 	f.Why = absence.cause() + " " + subject(f.Nodes, "keeps", "keep") + " " + display.Count(clampInt(jobs), "job") + " for it on disk."
 	for n := range e.reporters {
@@ -64,7 +60,7 @@ func (e *evidence) describeEmptyGroup(f Finding, absence workerAbsence, jobs uin
 			return f
 		}
 	}
-	if near := suggest.Words(group, slices.Sorted(maps.Keys(e.groups))); len(near) > 0 && len(absence.failed) == 0 {
+	if near := suggest.Words(group, slices.Sorted(maps.Keys(e.groups))); len(near) > 0 && len(absence.failedWorkers) == 0 {
 		f.Why += " A group with a similar name is " + name(near[0]) + "."
 	}
 	f.Do, f.Command = absence.advice()

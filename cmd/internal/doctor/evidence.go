@@ -27,7 +27,8 @@ type evidence struct {
 	whyHomeless  error
 	invited      invitations
 	groups       map[string][]string // the live nodes of each group that has been entered, as far as gossip tells
-	forgotten    map[string]bool     // members that others miss, and that the operator has removed here
+	failed       lostNodes
+	forgotten    map[string]bool // members that others miss, and that the operator has removed here
 
 	// Set by index.
 	byName map[string]*node

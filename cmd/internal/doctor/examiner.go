@@ -155,6 +155,7 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 	e := &evidence{now: time.Now(), self: x.node.Name(), focus: q.Node, events: x.node.Status.Events()}
 	members, trips := x.node.Cluster.Members(), x.node.Cluster.RoundTrips()
 	e.selfIsLeaf, e.groups = x.node.Cluster.Reach().Leaf, x.node.Cluster.Groups()
+	e.failed = findLostNodes(members)
 	e.selfIsCutOff = wiring.LeafTrackerOf(x.node.Cluster).IsCutOff()
 	router := x.node.Cluster.Router()
 	e.whyHomeless = underlay.InspectorOf(router).WhyHomeless()

@@ -90,10 +90,10 @@ func (e *evidence) work(stored backlog.Summary) (w Work) {
 	w.SharedUncounted = hasSharedOutbox(e) && !slices.ContainsFunc(e.nodes, (*node).hasSharedJobs)
 	overloads := e.overloadedReceivers()
 	groups := e.groupsByName(stored, overloads)
-	workers, failed := e.workersByGroup(groups), e.failedWorkers()
+	workers := e.workersByGroup(groups)
 	for _, g := range sorted(groups) {
 		g.addWorkers(workers[g.Name])
-		g.absence = e.absenceOf(g.Name, failed)
+		g.absence = e.absenceOf(g.Name)
 		g.assess(overloads)
 		if w.SharedUncounted && !g.Problem && !g.isRunning() {
 			g.State = unknownState // it looks idle, but may have a backlog

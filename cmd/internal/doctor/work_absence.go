@@ -6,63 +6,80 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 )
 
+// lostNodes lists the nodes that the examining node considers failed. They may just be behind a partition.
+type lostNodes struct {
+	members []string            // excludes leaves, which are often away
+	workers map[string][]string // by the groups that they were last known to be in
+}
+
+func findLostNodes(all []cluster.Member) lostNodes {
+	failed := lostNodes{workers: make(map[string][]string)}
+	for _, m := range all {
+		if m.Status != cluster.Failed {
+			continue
+		}
+		if !m.Leaf {
+			failed.members = append(failed.members, m.Name)
+		}
+		for service := range m.Services {
+			if group, ok := strings.CutPrefix(service, cluster.GroupService); ok {
+				failed.workers["@"+group] = append(failed.workers["@"+group], m.Name)
+			}
+		}
+		for key, value := range m.Tags {
+			group := "@" + key + "=" + value
+			failed.workers[group] = append(failed.workers[group], m.Name)
+		}
+	}
+	return failed
+}
+
 // workerAbsence explains why the examining node knows no live worker of a group. The group may be empty, its workers
 // may be down or behind a partition, or the examining node may be unable to look them up.
 type workerAbsence struct {
-	group    string
-	examiner string
-	isCutOff bool     // the examining node is a leaf without a home
-	failed   []string // the workers that the examining node lists as failed
+	group         string
+	examiner      string
+	isCutOff      bool // the examining node is a leaf without a home
+	failedWorkers []string
+	failedMembers []string // may have entered the group behind a partition
 }
 
-// absenceOf takes the result of failedWorkers.
-func (e *evidence) absenceOf(group string, failed map[string][]string) workerAbsence {
-	return workerAbsence{group: group, examiner: e.self, isCutOff: e.selfIsCutOff, failed: failed[group]}
-}
-
-// failedWorkers returns, for each group, the nodes that were in it when they failed.
-func (e *evidence) failedWorkers() map[string][]string {
-	workers := make(map[string][]string)
-	for _, n := range e.nodes {
-		if n.Status != cluster.Failed {
-			continue
-		}
-		for service := range n.Services {
-			if group, ok := strings.CutPrefix(service, cluster.GroupService); ok {
-				workers["@"+group] = append(workers["@"+group], n.Name)
-			}
-		}
-		for key, value := range n.Tags {
-			group := "@" + key + "=" + value
-			workers[group] = append(workers[group], n.Name)
-		}
+func (e *evidence) absenceOf(group string) workerAbsence {
+	return workerAbsence{
+		group: group, examiner: e.self, isCutOff: e.selfIsCutOff,
+		failedWorkers: e.failed.workers[group], failedMembers: e.failed.members,
 	}
-	return workers
 }
 
 func (a workerAbsence) state() WorkState {
 	switch {
 	case a.isCutOff:
 		return unknownState
-	case len(a.failed) > 0:
+	case len(a.failedWorkers) > 0:
 		return unreachable
 	}
 	return noWorkers
 }
 
+// isCertain reports whether the examining node has a complete view, in which the group is empty.
+func (a workerAbsence) isCertain() bool { return a.state() == noWorkers && len(a.failedMembers) == 0 }
+
 func (a workerAbsence) title() string {
-	if a.state() == noWorkers {
+	if a.isCertain() {
 		return name(a.group) + " has no workers"
 	}
 	return name(a.group) + " has no reachable workers"
 }
 
 func (a workerAbsence) cause() string {
-	switch a.state() {
-	case unknownState:
-		return name(a.examiner) + " is a leaf without a home, so it cannot look up the group's workers."
-	case unreachable:
-		return "The group has no live worker: " + subject(a.failed, "is", "are") + " down or cut off from " + name(a.examiner) + "."
+	self := name(a.examiner)
+	switch {
+	case a.isCutOff:
+		return self + " is a leaf without a home, so it cannot look up the group's workers."
+	case len(a.failedWorkers) > 0:
+		return "The group has no reachable worker: " + subject(a.failedWorkers, "is", "are") + " down or cut off from " + self + "."
+	case len(a.failedMembers) > 0:
+		return "No node that " + self + " can reach is in the group, but " + subject(a.failedMembers, "is", "are") + " down or cut off."
 	}
 	return "No live node is in the group."
 }
@@ -73,12 +90,16 @@ func (a workerAbsence) advice() (do, line string) {
 		return do, command("parley info --agent %s", a.examiner)
 	}
 	do = "Start a worker, and the jobs resume automatically."
-	if len(a.failed) > 0 {
-		do = "Restart or reconnect " + names(a.failed) + ", or start another worker. The jobs then resume automatically."
+	if len(a.failedWorkers) > 0 {
+		do = "The jobs resume automatically when a worker returns or you start another."
+	}
+	where := "any node"
+	if !a.isCertain() {
+		where = "a node that " + name(a.examiner) + " can reach"
 	}
 	group := strings.TrimPrefix(a.group, "@")
 	if isTagGroup(group) {
-		return do + " To set the tag on a running agent, which replaces any other value of the tag:", command("parley tags set %s", group)
+		return do + " To set the tag, which replaces any other value of it, run this on " + where + ":", command("parley tags set %s", group)
 	}
-	return do + " For example, on any node, with your job's program as COMMAND:", command("parley listen --group %s --exec COMMAND", group)
+	return do + " To start one, run this on " + where + ", with your job's program as COMMAND:", command("parley listen --group %s --exec COMMAND", group)
 }

@@ -132,7 +132,7 @@ func (g *Group) findProblem() Assessment {
 		do, command := g.absence.advice()
 		return Assessment{State: g.absence.state(), Why: g.absence.cause() + " The jobs stay on disk.", Do: do, Command: command}
 	case g.isRejected:
-		return g.withJobList(blocked, "The workers reject or defer all jobs of some topic.", "Check that a worker can handle that topic.")
+		return g.withJobList(blocked, "The workers keep rejecting or deferring the waiting jobs of some topic.", "Check that a worker can handle that topic.")
 	case g.Shed > 0:
 		return Assessment{
 			State: overloaded, Why: fmt.Sprintf("%d calls waited too long for a slot, and were not delivered.", g.Shed), Do: addCapacity,

@@ -149,7 +149,7 @@ func TestGroupStates(t *testing.T) {
 			_, err := s.nodes[1].Outbox.Put(s.Context(), "@pool", "typo", nil, outbox.Options{})
 			s.check(err)
 			produce(s, "@pool", 1, time.Minute)
-		}, `@pool blocked! .* reject or defer all jobs of some topic.*`},
+		}, `@pool blocked! .* rejecting or deferring the waiting jobs of some topic.*`},
 		"one job is deferred while long ones run": {func(s *site) {
 			startFarm(s, func(_ int, c *parley.Config) {
 				c.Handler = parley.HandlerFunc(func(ctx context.Context, m parley.Message) ([]byte, error) {
@@ -366,15 +366,36 @@ func TestEmptyGroupIsOneFinding(t *testing.T) {
 }
 
 func TestPartitionIsNotAnEmptyGroup(t *testing.T) {
-	simulate(t, func(s *site) {
-		startSplitFarm(s)
-		storeJobs(s, 1, "@pool", 1, outbox.Options{})
-		time.Sleep(stuckTime + time.Second)
-		want := "@pool has no reachable workers | The group has no live worker: node2 and node3 are down or cut off from node1."
-		if got := rows(s.examine(1, Query{})); !strings.Contains(got, want) {
-			s.Errorf("got  %swant %s", got, want)
-		}
-	})
+	const knownWorkers = "The group has no reachable worker: node2 and node3 are down or cut off from node1."
+	for name, c := range map[string]struct {
+		split        func(*site)
+		group, cause string
+	}{
+		"known workers": {startSplitFarm, "@pool", knownWorkers},
+		"tagged workers": {func(s *site) {
+			s.up(3, stores(s, 1), func(i int, c *parley.Config) { c.Cluster.Tags = map[string]string{"web": fmt.Sprint(i > 1)} })
+			s.cut(2)
+		}, "@web=true", knownWorkers},
+		"a worker has entered since": {func(s *site) {
+			s.up(3, stores(s, 1))
+			s.cut(2)
+			s.check(s.nodes[2].Enter("pool"))
+		}, "@pool", "No node that node1 can reach is in the group, but node2 and node3 are down or cut off."},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(s *site) {
+				c.split(s)
+				storeJobs(s, 1, c.group, 1, outbox.Options{})
+				time.Sleep(stuckTime + time.Second)
+				want := c.group + " has no reachable workers | " + c.cause
+				for _, q := range []Query{{}, {Gather: true}} {
+					if got := rows(s.examine(1, q)); !strings.Contains(got, want) || !strings.Contains(got, "on a node that node1 can reach") {
+						s.Errorf("for %+v, got\n%swant %s", q, got, want)
+					}
+				}
+			})
+		})
+	}
 }
 
 func TestLeafWithoutAHomeClaimsNothingAboutReceivers(t *testing.T) {
