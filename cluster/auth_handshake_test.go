@@ -86,7 +86,6 @@ func testCertifiedNodes(t *testing.T) {
 }
 
 func TestSecurityAndConfigAgree(t *testing.T) {
-	t.Parallel()
 	s := certify(t, newAuthority(t, "shop"), "node1", identity.Leaf{})
 	for _, c := range []struct {
 		field, text string
@@ -196,7 +195,6 @@ func TestWhyTheyDoNotTalk(t *testing.T) {
 
 // A rejected peer writes its whole state before it reads the reason.
 func TestRejectedWithALargeState(t *testing.T) {
-	t.Parallel()
 	n := start(t, "", withSecurity(certify(t, newAuthority(t, testCluster(t)), "a", identity.Leaf{})))
 	c, err := net.Dial("tcp", n.Addr())
 	if err != nil {

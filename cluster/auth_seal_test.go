@@ -117,7 +117,6 @@ func BenchmarkSeal(b *testing.B) {
 }
 
 func TestSealDuringKeyChange(t *testing.T) {
-	t.Parallel()
 	k := ring(t, testKey)
 	must(t, k.change(func(*keyState) error { // as slow as a disk
 		done := make(chan error, 1)

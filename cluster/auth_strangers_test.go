@@ -46,7 +46,6 @@ func forgedAlive(t testing.TB, n *Node, name string) []byte {
 
 // One packet is enough to claim anything where there is no key, and does nothing where there is one.
 func TestForgedPackets(t *testing.T) {
-	t.Parallel()
 	open, keyed := start(t, "node1"), start(t, "node1", withKey(testKey))
 	send := func(n *Node, b []byte) {
 		conn, err := net.Dial("udp", n.Addr())

@@ -18,7 +18,6 @@ import (
 )
 
 func TestBadConfig(t *testing.T) {
-	t.Parallel()
 	tags := make(map[string]string)
 	for i := range 10 {
 		tags[fmt.Sprintf("tag%d", i)] = strings.Repeat("x", 100)
@@ -89,7 +88,6 @@ func TestPortInUse(t *testing.T) {
 }
 
 func TestBindAndAdvertise(t *testing.T) {
-	t.Parallel()
 	for _, c := range []struct {
 		name            string
 		bind, advertise string
@@ -128,7 +126,6 @@ func TestBindAndAdvertise(t *testing.T) {
 
 // A node without a key logs a warning if it listens beyond loopback.
 func TestOpenGossipIsLoud(t *testing.T) {
-	t.Parallel()
 	for _, c := range []struct {
 		bind string
 		key  []byte
@@ -148,7 +145,6 @@ func TestOpenGossipIsLoud(t *testing.T) {
 
 // TestWildcard: what a node that listens everywhere tells others must work for them.
 func TestWildcard(t *testing.T) {
-	t.Parallel()
 	for _, bind := range []string{"0.0.0.0:0", "[::]:0"} {
 		t.Run(bind, func(t *testing.T) {
 			t.Parallel()
@@ -184,7 +180,6 @@ func TestWildcard(t *testing.T) {
 }
 
 func TestIPv6(t *testing.T) {
-	t.Parallel()
 	a, err := tryStart(t, "node1", withBind("[::1]:0"))
 	if err != nil {
 		t.Skipf("no IPv6 loopback: %v", err)
@@ -198,7 +193,6 @@ func TestIPv6(t *testing.T) {
 }
 
 func TestEpochFile(t *testing.T) {
-	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "made", "for", "it")
 	path := filepath.Join(dir, epochFile)
 	log := &recorder{}
@@ -254,7 +248,6 @@ func TestEpochFile(t *testing.T) {
 
 // TestEpochGrows holds what an operator sees of it.
 func TestEpochGrows(t *testing.T) {
-	t.Parallel()
 	dir := t.TempDir()
 	data := withConfig(func(c *Config) { c.DataDir = dir })
 	a := start(t, "node1", withEpoch(5000), data)

@@ -531,7 +531,6 @@ func TestMemberlistSuspectsNoNodeAfterLocalError(t *testing.T) {
 
 // logAdapter recognises lines by their text.
 func TestMemberlistLogTexts(t *testing.T) {
-	t.Parallel()
 	dir, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "github.com/hashicorp/memberlist").Output()
 	if err != nil {
 		t.Skip("needs the go command: ", err)

@@ -22,7 +22,6 @@ func labeled(n *Node, b []byte) []byte { return wire.Labeled(n.settings.Cluster,
 
 // Announced sizes are checked for authenticated peers too.
 func TestAnnouncedSizes(t *testing.T) {
-	t.Parallel()
 	state := func(nodes byte) []byte { // so many times 2^24
 		return slices.Concat([]byte{wire.KindPushPull, 0x83, 0xa5}, []byte("Nodes"), []byte{0xce, nodes, 0, 0, 0, 0xac},
 			[]byte("UserStateLen"), []byte{0}, []byte{0xa4}, []byte("Join"), []byte{0xc2})
@@ -66,7 +65,6 @@ func TestAnnouncedSizes(t *testing.T) {
 
 // Forks of memberlist index the versions of an entry unchecked, so they never see too few.
 func TestShortVersionsAreRefused(t *testing.T) {
-	t.Parallel()
 	n := start(t, "node1")
 	good := wire.Message(0, "Name", "a", "Vsn", "\x01\x05\x02\x00\x00\x00")[1:]
 	for i, bad := range [][]byte{
@@ -193,7 +191,6 @@ func TestEmptyStreamIsNotForeign(t *testing.T) {
 }
 
 func TestTransportLimitsStreams(t *testing.T) {
-	t.Parallel()
 	n := start(t, "a")
 	n.transport.Streams.Acquire(t.Context(), nil, mlnet.MaxStreams)
 	conn, err := net.Dial("tcp", n.Addr())

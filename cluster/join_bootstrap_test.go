@@ -95,7 +95,6 @@ func TestHidden(t *testing.T) {
 
 // The seed merges after it has replied. Real sockets are fast enough to show that.
 func TestSeedListsNodeAfterJoin(t *testing.T) {
-	t.Parallel()
 	for range 30 {
 		a, b := start(t, "a"), start(t, "b", func(c *Config) { c.Profile = WAN })
 		join(t, b, a)

@@ -53,7 +53,6 @@ func deadAddr(t testing.TB) string {
 }
 
 func TestJoinErrors(t *testing.T) {
-	t.Parallel()
 	n := start(t, "node1", func(c *Config) { c.hooks.lookup = lookupNothing })
 	wild := start(t, "node1", withBind("0.0.0.0:0"), func(c *Config) { c.Advertise = "127.0.0.1" })
 	_, wildPort, _ := net.SplitHostPort(wild.Addr())

@@ -110,7 +110,6 @@ func (w *stalledWriter) Write(p []byte) (int, error) {
 }
 
 func TestLogRunsUnderNoLock(t *testing.T) {
-	t.Parallel()
 	w := newStalledWriter("Config.Endpoints")
 	defer close(w.resume)
 	a, b := start(t, "a", func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(w, nil)) }), start(t, "b")

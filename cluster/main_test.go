@@ -20,6 +20,8 @@ func TestMain(m *testing.M) {
 		runChild()
 		return
 	}
+	// Parallel simulations can starve another test for seconds, which exceeds a node's timeouts on the real clock.
+	// Short tests on the real clock therefore do not call t.Parallel, so that they run before the simulations.
 	testwait.Overlap(16)
 	code := m.Run()
 	if code == 0 {

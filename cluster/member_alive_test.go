@@ -31,7 +31,6 @@ func (*impostor) LocalState(bool) []byte            { return []byte("something e
 func (*impostor) MergeRemoteState(_ []byte, _ bool) {}
 
 func TestImpostors(t *testing.T) {
-	t.Parallel()
 	meta := func(md codec.Metadata) []byte {
 		b, err := md.Append(nil)
 		if err != nil {
@@ -86,7 +85,6 @@ func TestImpostors(t *testing.T) {
 }
 
 func TestAliveMessages(t *testing.T) {
-	t.Parallel()
 	n := start(t, "node1")
 	d := callbacks(n)
 	for _, c := range []struct {

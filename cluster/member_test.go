@@ -237,7 +237,6 @@ func TestObserver(t *testing.T) {
 }
 
 func TestTwoClustersInOneProcess(t *testing.T) {
-	t.Parallel()
 	a, b := startCluster(t, "node1", "node2"), startCluster(t, "node1", "node2")
 	if a[0].Instance() == b[0].Instance() || len(a[0].Members()) != 2 || len(b[0].Members()) != 2 {
 		t.Error("the clusters mixed")

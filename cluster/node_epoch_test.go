@@ -7,7 +7,6 @@ import (
 )
 
 func TestHugeEpochFileIsSetAside(t *testing.T) {
-	t.Parallel()
 	dir, log := t.TempDir(), &recorder{}
 	if err := os.WriteFile(filepath.Join(dir, epochFile), make([]byte, maxEpochFile+1), 0o600); err != nil {
 		t.Fatal(err)
