@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/display"
 )
 
 // lostNodes lists the nodes that the examining node considers failed. They may just be behind a partition.
@@ -13,25 +14,25 @@ type lostNodes struct {
 }
 
 func findLostNodes(all []cluster.Member) lostNodes {
-	failed := lostNodes{workers: make(map[string][]string)}
+	lost := lostNodes{workers: make(map[string][]string)}
 	for _, m := range all {
 		if m.Status != cluster.Failed {
 			continue
 		}
 		if !m.Leaf {
-			failed.members = append(failed.members, m.Name)
+			lost.members = append(lost.members, m.Name)
 		}
 		for service := range m.Services {
 			if group, ok := strings.CutPrefix(service, cluster.GroupService); ok {
-				failed.workers["@"+group] = append(failed.workers["@"+group], m.Name)
+				lost.workers["@"+group] = append(lost.workers["@"+group], m.Name)
 			}
 		}
 		for key, value := range m.Tags {
 			group := "@" + key + "=" + value
-			failed.workers[group] = append(failed.workers[group], m.Name)
+			lost.workers[group] = append(lost.workers[group], m.Name)
 		}
 	}
-	return failed
+	return lost
 }
 
 // workerAbsence explains why the examining node knows no live worker of a group. The group may be empty, its workers
@@ -79,7 +80,8 @@ func (a workerAbsence) cause() string {
 	case len(a.failedWorkers) > 0:
 		return "The group has no reachable worker: " + subject(a.failedWorkers, "is", "are") + " down or cut off from " + self + "."
 	case len(a.failedMembers) > 0:
-		return "No node that " + self + " can reach is in the group, but " + subject(a.failedMembers, "is", "are") + " down or cut off."
+		return "No node that " + self + " can reach is in the group, but " + subject(a.failedMembers, "is", "are") +
+			" down or cut off, and may have entered it."
 	}
 	return "No live node is in the group."
 }
@@ -89,17 +91,24 @@ func (a workerAbsence) advice() (do, line string) {
 		do = "Restore its connection to the cluster, and the jobs go to any worker that exists. To see the last attempt at each seed:"
 		return do, command("parley info --agent %s", a.examiner)
 	}
-	do = "Start a worker, and the jobs resume automatically."
+	do = "The jobs resume automatically once the group has a worker."
 	if len(a.failedWorkers) > 0 {
 		do = "The jobs resume automatically when a worker returns or you start another."
 	}
-	where := "any node"
-	if !a.isCertain() {
-		where = "a node that " + name(a.examiner) + " can reach"
-	}
+	reachable := "a node that " + name(a.examiner) + " can reach"
 	group := strings.TrimPrefix(a.group, "@")
 	if isTagGroup(group) {
-		return do + " To set the tag, which replaces any other value of it, run this on " + where + ":", command("parley tags set %s", group)
+		where := "a node that has a listener for the jobs' topics"
+		if !a.isCertain() {
+			where = reachable + " and that has a listener for the jobs' topics"
+		}
+		do += " A node is in this group if it has the tag. To set the tag, replacing its current value, run this on " + where + ":"
+		return do, "parley tags set " + display.Argument(group, "KEY=VALUE")
 	}
-	return do + " To start one, run this on " + where + ", with your job's program as COMMAND:", command("parley listen --group %s --exec COMMAND", group)
+	where := "any node"
+	if !a.isCertain() {
+		where = reachable
+	}
+	do += " To start a worker, run this on " + where + ", with your job's program as COMMAND:"
+	return do, command("parley listen --group %s --exec COMMAND", group)
 }

@@ -131,6 +131,10 @@ func TestGroupStates(t *testing.T) {
 			s.up(2, stores(s, 1))
 			storeJobs(s, 1, "@role=web", 1, outbox.Options{})
 		}, `@role=web no_workers! .* parley tags set role=web`},
+		"no node has a tag that needs quotes": {func(s *site) {
+			s.up(2, stores(s, 1))
+			storeJobs(s, 1, "@city=New York", 1, outbox.Options{})
+		}, `@city=New York no_workers! .* parley tags set KEY=VALUE`},
 		"tag group before its first job": {func(s *site) {
 			s.up(2, stores(s, 1), on(2, func(c *parley.Config) { c.Cluster.Tags = map[string]string{"role": "web"} }))
 			storeJobs(s, 1, "@role=web", 1, outbox.Options{At: time.Now().Add(time.Hour)})
@@ -367,20 +371,21 @@ func TestEmptyGroupIsOneFinding(t *testing.T) {
 
 func TestPartitionIsNotAnEmptyGroup(t *testing.T) {
 	const knownWorkers = "The group has no reachable worker: node2 and node3 are down or cut off from node1."
+	const startWorker = "To start a worker, run this on a node that node1 can reach"
 	for name, c := range map[string]struct {
-		split        func(*site)
-		group, cause string
+		split                func(*site)
+		group, cause, advice string
 	}{
-		"known workers": {startSplitFarm, "@pool", knownWorkers},
+		"known workers": {startSplitFarm, "@pool", knownWorkers, startWorker},
 		"tagged workers": {func(s *site) {
 			s.up(3, stores(s, 1), func(i int, c *parley.Config) { c.Cluster.Tags = map[string]string{"web": fmt.Sprint(i > 1)} })
 			s.cut(2)
-		}, "@web=true", knownWorkers},
+		}, "@web=true", knownWorkers, "run this on a node that node1 can reach and that has a listener for the jobs' topics"},
 		"a worker has entered since": {func(s *site) {
 			s.up(3, stores(s, 1))
 			s.cut(2)
 			s.check(s.nodes[2].Enter("pool"))
-		}, "@pool", "No node that node1 can reach is in the group, but node2 and node3 are down or cut off."},
+		}, "@pool", "No node that node1 can reach is in the group, but node2 and node3 are down or cut off, and may have entered it.", startWorker},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(s *site) {
@@ -389,8 +394,8 @@ func TestPartitionIsNotAnEmptyGroup(t *testing.T) {
 				time.Sleep(stuckTime + time.Second)
 				want := c.group + " has no reachable workers | " + c.cause
 				for _, q := range []Query{{}, {Gather: true}} {
-					if got := rows(s.examine(1, q)); !strings.Contains(got, want) || !strings.Contains(got, "on a node that node1 can reach") {
-						s.Errorf("for %+v, got\n%swant %s", q, got, want)
+					if got := rows(s.examine(1, q)); !strings.Contains(got, want) || !strings.Contains(got, c.advice) {
+						s.Errorf("for %+v, got\n%swant %s\nand %s", q, got, want, c.advice)
 					}
 				}
 			})
