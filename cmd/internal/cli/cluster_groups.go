@@ -117,7 +117,7 @@ func (o *groupsOptions) print(c *command.Invocation, members []api.GroupMember, 
 
 // noGroupsText explains an empty list. s may be a subscription in a group.
 func noGroupsText(s api.Subscription) string {
-	text := `no live node is in a group; create one with "parley listen --group NAME --exec COMMAND"`
+	text := `no reachable node is in a group; start a worker with "parley listen --group NAME --exec COMMAND"`
 	if s.Group != "" {
 		text += sprintf("\n"+`%s is a subscription group, which receives only messages published on its topics; see "parley subscriptions"`, display.Word(s.Group))
 	}
