@@ -28,8 +28,8 @@ only informational. On a terminal, PASS and SKIP rows are replaced by a count. W
 findings that involve that node count.
 
 --gather writes all reports and the agent's counters to a file. The file contains names,
-addresses and topics, but no keys, tokens, tag values, message bodies, or handler and reload
-errors.`,
+addresses and topics, but no keys, tokens, message bodies, or handler and reload errors. Tag
+values appear only in the names of groups that are in use, such as @role=web.`,
 		Examples: `
 $ parley doctor
 $ parley doctor node2 --json --gather report.json`,

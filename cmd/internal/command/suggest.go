@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/suggest"
 )
 
-// This file chooses the suggestions for unknown commands, flags and keys. None of them is ever dangerous.
+// This file chooses the spelling suggestions for unknown commands, flags and keys. None of them is ever dangerous.
 
 // commandHint returns the end of the error for an unknown word where one of commands or folded was expected.
 func commandHint(word string, commands []*Command, folded map[string]*Command, otherwise string) string {
