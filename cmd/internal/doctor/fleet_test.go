@@ -104,7 +104,7 @@ func fleetOfWorkers(t *testing.T) *evidence {
 				e.groups[group], reports[name] = append(e.groups[group], name), shared
 			}
 		}
-		time.Sleep(status.Steps * status.Step)
+		time.Sleep(status.Steps*status.Step + time.Second) // until after the sample that completes the history
 		reports[e.self] = report(1)
 		jobs := friend.Of(reports[e.self]).Backlog().Groups
 		for i := range jobs {
