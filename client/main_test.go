@@ -10,21 +10,21 @@ import (
 	"sync"
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley/client"
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-func TestMain(m *testing.M) {
-	code := harness.Main(m, func() error {
-		stopExampleAgent()
-		return goleak.Find()
-	})
+func TestMain(m *testing.M) { os.Exit(harness.Main(withExampleAgent{m})) }
+
+// withExampleAgent stops the examples' agent after the tests, and before the check for leaked goroutines.
+type withExampleAgent struct{ *testing.M }
+
+func (m withExampleAgent) Run() int {
+	code := m.M.Run()
 	stopExampleAgent()
-	os.Exit(code)
+	return code
 }
 
 func check(err error) {

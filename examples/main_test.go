@@ -14,12 +14,10 @@ import (
 	"sync"
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-func TestMain(m *testing.M) { os.Exit(harness.Main(m, func() error { return goleak.Find() })) }
+func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
 // example runs one of the programs on a machine of its own.
 type example struct {

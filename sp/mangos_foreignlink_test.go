@@ -190,7 +190,7 @@ func TestForeignErrors(t *testing.T) {
 	})
 }
 
-// Closing in the middle of everything leaves nothing (see goleak) and catches nobody.
+// Closing in the middle of everything leaves nothing (see testwait.Main) and catches nobody.
 func TestForeignCloseUnderLoad(t *testing.T) {
 	t.Parallel()
 	onForeign(t, func(t *testing.T, url string) {

@@ -14,8 +14,6 @@ import (
 	"syscall"
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/cli"
 	"github.com/parley-mesh/parley/internal/control/api"
@@ -41,7 +39,7 @@ func TestMain(m *testing.M) {
 	}
 	harness.Role("runner", runVerbs)
 	testwait.Overlap(16)
-	goleak.VerifyTestMain(m)
+	os.Exit(testwait.Main(m))
 }
 
 // host is a machine of its own as far as the control sockets go.

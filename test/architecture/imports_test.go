@@ -36,6 +36,7 @@ var importers = map[string][]string{
 	"go.opentelemetry.io/otel":              {"examples/embed"},
 	"golang.org/x/term":                     {"cmd"},
 	"golang.org/x/sys/windows":              {"cmd"},
+	"go.uber.org/goleak":                    {"internal/testutil/testwait"},
 	"golang.org/x/sys/unix":                 {"cmd", "outbox", "internal/control/socket"},
 }
 
@@ -68,7 +69,7 @@ var layers = map[string][]string{
 //   - an external test (package x_test) uses a layer as its users do, and may import every layer;
 //   - test/ may import the dependencies of testImporters, to test interoperability and to measure them.
 var (
-	testOnly      = []string{"go.uber.org/goleak", "pgregory.net/rapid", "golang.org/x/net/nettest", module + "/internal/testutil/fuzzing", module + "/internal/testutil/testwait"}
+	testOnly      = []string{"pgregory.net/rapid", "golang.org/x/net/nettest", module + "/internal/testutil/fuzzing", module + "/internal/testutil/testwait"}
 	testImporters = map[string][]string{
 		"go.nanomsg.org/mangos/v3":            {"test"},
 		"github.com/miekg/dns":                {"test"},
@@ -259,8 +260,9 @@ func TestImportRules(t *testing.T) {
 		{"cluster/config.go", "cluster", "github.com/BurntSushi/toml", false},
 		{"sp/ws.go", "sp", "github.com/coder/websocket", false},
 		{"codec/x.go", "codec", "github.com/google/uuid", false},
-		{"cluster/main_test.go", "cluster", "go.uber.org/goleak", true},
-		{"cluster/main.go", "cluster", "go.uber.org/goleak", false},
+		{"cluster/main_test.go", "cluster", "pgregory.net/rapid", true},
+		{"cluster/main.go", "cluster", "pgregory.net/rapid", false},
+		{"cluster/main_test.go", "cluster", "go.uber.org/goleak", false},
 		{"unicast/stream_flow_test.go", "unicast", "pgregory.net/rapid", true},
 		{"unicast/stream_in.go", "unicast", "pgregory.net/rapid", false},
 		{"codec/x.go", "codec", module + "/cluster", false},

@@ -14,8 +14,6 @@ import (
 	"os"
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -23,5 +21,5 @@ func TestMain(m *testing.M) {
 	harness.Role("target", runTarget)
 	harness.Role("asker", runAsker)
 	harness.Role("node", runNode)
-	os.Exit(harness.Main(m, func() error { return goleak.Find() }))
+	os.Exit(harness.Main(m))
 }

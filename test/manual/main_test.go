@@ -7,8 +7,6 @@ import (
 	"os"
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -18,5 +16,5 @@ const (
 )
 
 func TestMain(m *testing.M) {
-	os.Exit(harness.Main(m, func() error { return goleak.Find() }))
+	os.Exit(harness.Main(m))
 }

@@ -36,8 +36,6 @@ import (
 	"strings"
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
@@ -110,7 +108,7 @@ func (r release) file(t *testing.T, name string) []byte {
 	return readFile(t, "testdata", r.commit, name)
 }
 
-func TestMain(m *testing.M) { os.Exit(harness.Main(m, func() error { return goleak.Find() })) }
+func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
 func check(t *testing.T, err error) {
 	t.Helper()

@@ -1,12 +1,10 @@
 package cli
 
 import (
+	"os"
 	"testing"
 
-	"go.uber.org/goleak"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func TestMain(m *testing.M) {
-	// A probe of memberlist that is under way outlives its node, by at most a few probe intervals.
-	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).probeNode"))
-}
+func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }

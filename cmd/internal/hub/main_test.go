@@ -1,9 +1,10 @@
 package hub
 
 import (
+	"os"
 	"testing"
 
-	"go.uber.org/goleak"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }

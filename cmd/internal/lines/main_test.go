@@ -1,14 +1,13 @@
 package lines
 
 import (
+	"os"
 	"testing"
-
-	"go.uber.org/goleak"
 
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestMain(m *testing.M) {
 	testwait.Overlap(8)
-	goleak.VerifyTestMain(m)
+	os.Exit(testwait.Main(m))
 }

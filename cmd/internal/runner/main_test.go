@@ -3,6 +3,7 @@ package runner
 import (
 	"context"
 	"iter"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -10,15 +11,14 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }
 
 // testAgent is a hub as the Source of a runner, with the log of that runner.
 type testAgent struct {

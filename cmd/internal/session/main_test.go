@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/coder/websocket"
-	"go.uber.org/goleak"
 
 	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/cli"
@@ -27,7 +26,7 @@ import (
 
 func TestMain(m *testing.M) {
 	testwait.Overlap(8)
-	goleak.VerifyTestMain(m)
+	os.Exit(testwait.Main(m))
 }
 
 // agent is a real agent in this process.

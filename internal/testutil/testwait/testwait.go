@@ -6,8 +6,6 @@
 package testwait
 
 import (
-	"fmt"
-	"os"
 	"testing"
 	"time"
 )
@@ -36,21 +34,4 @@ func Receive[T any](t testing.TB, what string, ch <-chan T) (v T) {
 		t.Fatalf("waited %v in vain: %s", Limit, what)
 	}
 	return v
-}
-
-// Main runs the tests, waits until leaks finds no goroutine, and returns the exit code for TestMain.
-func Main(m *testing.M, leaks func() error) int {
-	if code := m.Run(); code != 0 {
-		return code
-	}
-	for end := time.Now().Add(Limit); ; time.Sleep(100 * time.Millisecond) {
-		err := leaks()
-		if err == nil {
-			return 0
-		}
-		if time.Now().After(end) {
-			fmt.Fprintln(os.Stderr, "goroutines are left over:", err)
-			return 1
-		}
-	}
 }

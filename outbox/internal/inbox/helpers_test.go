@@ -7,17 +7,17 @@ import (
 	"fmt"
 	"iter"
 	"log/slog"
+	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }
 
 // fakeNode is a node and its mailbox. It delivers nothing, because the tests call the Inbox directly.
 type fakeNode struct{ forbidsAll bool }

@@ -1,16 +1,15 @@
 package stream
 
 import (
+	"os"
 	"testing"
-
-	"go.uber.org/goleak"
 
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestMain(m *testing.M) {
 	testwait.Overlap(12)
-	goleak.VerifyTestMain(m)
+	os.Exit(testwait.Main(m))
 }
 
 // Rounds scales the number of rounds of a stress test: a fifth of n, n in the long form, or n

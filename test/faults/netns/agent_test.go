@@ -9,8 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
@@ -19,7 +17,7 @@ func TestMain(m *testing.M) {
 	harness.Role("dns", serveHeadless)
 	harness.Role("fetch", fetchLines)
 	harness.Role("middlebox", middlebox.serve)
-	os.Exit(harness.Main(m, func() error { return goleak.Find() }))
+	os.Exit(harness.Main(m))
 }
 
 // host is a network namespace that agents run on.

@@ -8,8 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
@@ -23,5 +21,5 @@ func TestMain(m *testing.M) {
 	harness.Role("provider", provide)
 	harness.Role("pool", servePool)
 	testwait.Overlap(4) // each scenario keeps several processes busy
-	os.Exit(harness.Main(m, func() error { return goleak.Find() }))
+	os.Exit(harness.Main(m))
 }

@@ -8,14 +8,12 @@ import (
 	"os"
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 func TestMain(m *testing.M) {
-	os.Exit(harness.Main(m, func() error { return goleak.Find() }))
+	os.Exit(harness.Main(m))
 }
 
 func within(t *testing.T) context.Context {

@@ -4,11 +4,10 @@ package matrix_test
 
 import (
 	"flag"
+	"os"
 	"os/exec"
 	"slices"
 	"testing"
-
-	"go.uber.org/goleak"
 
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -18,7 +17,7 @@ var update = flag.Bool("update", false, "write the table in "+document)
 func TestMain(m *testing.M) {
 	testwait.Overlap(conversations)
 	// mangos' websocket listener keeps for ever what shakes hands while it is closed.
-	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("go.nanomsg.org/mangos/v3/transport/ws.(*listener).handler"))
+	os.Exit(testwait.Main(m, "go.nanomsg.org/mangos/v3/transport/ws.(*listener).handler"))
 }
 
 // TestMatrix tries every cell in the long form. The short form tries each role against each

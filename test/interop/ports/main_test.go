@@ -16,13 +16,11 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-func TestMain(m *testing.M) { os.Exit(harness.Main(m, func() error { return goleak.Find() })) }
+func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
 // site is a cluster with identities. Its first agent is called home.
 type site struct {

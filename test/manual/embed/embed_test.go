@@ -16,15 +16,13 @@ import (
 	"syscall"
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestMain(m *testing.M) { os.Exit(harness.Main(m, func() error { return goleak.Find() })) }
+func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
 // run returns the output of a command that must succeed.
 func run(t *testing.T, env []string, name string, args ...string) string {

@@ -6,11 +6,9 @@ import (
 	"os"
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 func TestMain(m *testing.M) {
-	os.Exit(harness.Main(m, func() error { return goleak.Find() }))
+	os.Exit(harness.Main(m))
 }

@@ -5,21 +5,21 @@ package paths
 import (
 	"fmt"
 	"io"
+	"os"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/test/tools/internet"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }
 
 type (
 	world = internet.World

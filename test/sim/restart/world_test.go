@@ -16,8 +16,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/friend"
@@ -26,7 +24,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }
 
 type world struct {
 	t         *testing.T

@@ -15,18 +15,17 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }
 
 type world struct {
 	*parleytest.Cluster

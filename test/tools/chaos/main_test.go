@@ -3,9 +3,8 @@
 package chaos_test
 
 import (
+	"os"
 	"testing"
-
-	"go.uber.org/goleak"
 
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/chaos"
@@ -13,7 +12,7 @@ import (
 
 func TestMain(m *testing.M) {
 	testwait.Overlap(4)
-	goleak.VerifyTestMain(m)
+	os.Exit(testwait.Main(m))
 }
 
 // patience bounds what must happen; nothing is asserted about how fast it does.

@@ -19,11 +19,10 @@ import (
 const module = "github.com/parley-mesh/parley"
 
 // Main runs the tests of a package and returns the exit code for TestMain. Parallel
-// tests overlap. After a successful run Main waits until leaks finds no goroutine;
-// those of memberlist outlive its shutdown by about two seconds.
+// tests overlap. Like [testwait.Main], it checks for leaked goroutines.
 //
-//	func TestMain(m *testing.M) { os.Exit(harness.Main(m, func() error { return goleak.Find() })) }
-func Main(m *testing.M, leaks func() error) int {
+//	func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
+func Main(m testwait.Tests) int {
 	Role("keep", keepProgram)
 	testwait.Overlap(16)
 	var err error
@@ -32,7 +31,7 @@ func Main(m *testing.M, leaks func() error) int {
 		return 1
 	}
 	defer func() { _ = os.RemoveAll(built.dir) }()
-	return testwait.Main(m, leaks)
+	return testwait.Main(m)
 }
 
 var built struct {

@@ -5,11 +5,9 @@ package harness
 import (
 	"os"
 	"testing"
-
-	"go.uber.org/goleak"
 )
 
 func TestMain(m *testing.M) {
 	Role("echo", echo)
-	os.Exit(Main(m, func() error { return goleak.Find() }))
+	os.Exit(Main(m))
 }

@@ -7,13 +7,12 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"go.uber.org/goleak"
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
@@ -30,7 +29,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }
 
 // commandTime is the default timeout of a "parley ca" command.
 const commandTime = 30 * time.Second
