@@ -51,8 +51,15 @@ type reporter struct {
 // location matches the file name and line number that precede a test's log message.
 var location = regexp.MustCompile(`^\s*\S+\.go:\d+: `)
 
-// crash matches the first line of a report from the runtime or the race detector.
-var crash = regexp.MustCompile(`^(panic: |fatal error: |SIG[A-Z]+: |WARNING: DATA RACE|ThreadSanitizer)`)
+// crash matches the first line of a report from the runtime or the race detector,
+// and the line in which go test reports a killed binary.
+var crash = regexp.MustCompile(`^(signal: |panic: |fatal error: |SIG[A-Z]+: |WARNING: DATA RACE|ThreadSanitizer)`)
+
+// leak matches the first line of a report from testwait.Main.
+var leak = regexp.MustCompile(`^goroutine leak: `)
+
+// verdict matches empty lines and the result lines that go test prints for a test or package.
+var verdict = regexp.MustCompile(`^(PASS|FAIL(\s.*)?|--- FAIL: .*|)$`)
 
 func main() {
 	passed := flag.String("passed", os.DevNull, "append the tests that passed to this `file`")
@@ -201,7 +208,21 @@ func failureReason(output []string) string {
 	if i := slices.IndexFunc(output, crash.MatchString); i >= 0 {
 		return strings.TrimSpace(output[i])
 	}
-	return cmp.Or(strings.TrimSpace(lastMessage(output)), "see the output of its step")
+	if i := slices.IndexFunc(output, leak.MatchString); i >= 0 {
+		// The next line identifies the first goroutine.
+		return strings.Join(strings.Fields(strings.Join(output[i:min(i+2, len(output))], " ")), " ")
+	}
+	return cmp.Or(strings.TrimSpace(lastMessage(output)), lastOutput(output), "see the output of its step")
+}
+
+// lastOutput returns the last line that is not a verdict of go test, or "".
+func lastOutput(output []string) string {
+	for _, line := range slices.Backward(output) {
+		if line = strings.TrimSpace(line); !verdict.MatchString(line) {
+			return line
+		}
+	}
+	return ""
 }
 
 func (r *reporter) print(lines []string) {

@@ -77,14 +77,42 @@ func TestEachFailureIsRecordedOnce(t *testing.T) {
 		{"output", "q", "TestUnfinished", "    b_test.go:5: noise\n"},
 		{"output", "q", "TestCrashed", "fatal error: all goroutines are asleep\n"},
 		{"fail", "q", "", ""},
+		{"output", "r", "TestKilled", "signal: killed\n"},
+		{"fail", "r", "", ""},
 		{"output", "unbuilt", "", "FAIL unbuilt [build failed]\n"},
 		{"fail", "unbuilt", "", ""},
 	}))
 	want := "FAIL: p TestTable/a: a_test.go:7: got 1\n" +
 		"FAIL: q TestCrashed: fatal error: all goroutines are asleep\n" +
+		"FAIL: r TestKilled: signal: killed\n" +
 		"FAIL: unbuilt: see the output of its step\n"
 	if failed.String() != want || err != nil {
 		t.Errorf("recorded %q with error %v, want %q", &failed, err, want)
+	}
+}
+
+func TestPackageFailureNamesItsCause(t *testing.T) {
+	for _, c := range []struct{ output, want string }{
+		{
+			"PASS\ngoroutine leak: found unexpected goroutines:\n[Goroutine 7, with p.probe on top of the stack:\np.probe()\n]\nFAIL\tp\t1s\n",
+			"goroutine leak: found unexpected goroutines: [Goroutine 7, with p.probe on top of the stack:",
+		},
+		{"PASS\nsignal: killed\nFAIL\tp\t1s\n", "signal: killed"},
+		{"noise\nsetup failed\n\nFAIL\tp\t1s\n", "setup failed"},
+		{"FAIL\nFAIL\tp\t1s\n", "see the output of its step"},
+	} {
+		var events []event
+		for line := range strings.Lines(c.output) {
+			events = append(events, event{"output", "p", "", line})
+		}
+		events = append(events, event{"pass", "p", "TestPassed", ""}, event{"fail", "p", "", ""})
+
+		var failed strings.Builder
+		r := reporter{out: io.Discard, passed: io.Discard, failed: &failed}
+		err := r.read(encode(t, events))
+		if want := "FAIL: p: " + c.want + "\n"; failed.String() != want || err != nil {
+			t.Errorf("recorded %q with error %v, want %q", &failed, err, want)
+		}
 	}
 }
 
