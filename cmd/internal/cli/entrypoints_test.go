@@ -108,6 +108,11 @@ type report struct {
 	body    string // the ID of a job, or its result
 }
 
+// subscribersUnknown reports whether a publish failed because nodes had not reported their subscribers in time.
+func (r report) subscribersUnknown() bool {
+	return strings.Contains(r.message, "may have missed subscribers") || strings.Contains(r.message, "its subscribers are unknown")
+}
+
 // entryPoint is one way into the program.
 type entryPoint struct {
 	name       string
@@ -249,6 +254,13 @@ func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
 	// On a starved machine a short timeout can end before the step that the case is about.
 	for c.timeout > 0 && !matches(got) && timeout < testwait.Limit/2 {
 		timeout *= 4
+		d.Body = append(d.Body, '+')
+		got = e.deliver(m.ctx, d, timeout)
+	}
+	// Starved nodes can also take longer than pubsub.Config.InterestWait to report their subscribers.
+	for start := time.Now(); got.subscribersUnknown() && time.Since(start) < testwait.Limit; {
+		t.Logf("retrying after: %s", got.message)
+		time.Sleep(100 * time.Millisecond) // only an agent's first publish waits for a silent node
 		d.Body = append(d.Body, '+')
 		got = e.deliver(m.ctx, d, timeout)
 	}
