@@ -69,6 +69,7 @@ type process struct {
 	name        string
 	cmd         *exec.Cmd
 	out, errOut harness.Buffer
+	screen      *os.File // the master side of the process's terminal, or nil
 	done        <-chan struct{}
 	code        int // set by wait
 }
@@ -109,7 +110,7 @@ func (p *process) run() {
 	if p.cmd.Stdin == nil {
 		p.cmd.Stdin = strings.NewReader("")
 	}
-	p.Process = harness.Launch(p.t, p.cmd)
+	p.Process = harness.LaunchWithScreen(p.t, p.cmd, p.screen)
 	p.done = p.Done()
 }
 

@@ -26,7 +26,7 @@ func TestQueryWithoutATargetLeavesTimeToCancel(t *testing.T) {
 	eventually(t, "Ctrl-C cancels the query", func() bool { // a busy machine may need more than three seconds to send it
 		p, _ = h.inTerminal("request", "--all", "--timeout", "1m", "webservers")
 		awaitStderr(t, p, warning)
-		p.signal(syscall.SIGINT)
+		_ = p.cmd.Process.Signal(syscall.SIGINT) // it may have exited already
 		eventually(t, "the query ends", func() bool { return strings.Contains(p.Err(), "parley: ") || strings.Contains(p.Err(), "replied in") })
 		return strings.Contains(p.Err(), "no node has received it")
 	})

@@ -5,12 +5,10 @@ package main
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"os/signal"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 
@@ -28,13 +26,19 @@ func (h *host) inShell(attr *syscall.SysProcAttr, stdin *os.File, script string,
 			h.t.Skipf("needs a namespace of its own, as root has: %v", err)
 		}
 	}
+	p := h.shellProcess(attr, stdin, script, args...)
+	p.run()
+	return p
+}
+
+// shellProcess returns the process of inShell without starting it.
+func (h *host) shellProcess(attr *syscall.SysProcAttr, stdin *os.File, script string, args ...string) *process {
 	p := &process{t: h.t, name: strings.Join(args, " ")}
 	p.cmd = exec.Command("sh", append([]string{"-c", script, "sh", os.Args[0]}, args...)...)
 	p.cmd.Env, p.cmd.Dir, p.cmd.SysProcAttr = h.env, h.dir, attr
 	if stdin != nil {
 		p.cmd.Stdin = stdin
 	}
-	p.run()
 	return p
 }
 
@@ -50,8 +54,7 @@ func (h *host) inTerminal(args ...string) (p *process, hangUp func()) {
 		h.t.Skipf("needs a terminal: %v", err)
 	}
 	screen := os.NewFile(uintptr(fd), "terminal")
-	var reading sync.WaitGroup
-	hangUp = func() { screen.Close(); reading.Wait() }
+	hangUp = func() { screen.Close() }
 	h.t.Cleanup(hangUp)
 	n, err := unix.IoctlGetUint32(fd, unix.TIOCGPTN)
 	if err = errors.Join(err, unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0)); err != nil {
@@ -62,8 +65,9 @@ func (h *host) inTerminal(args ...string) (p *process, hangUp func()) {
 		h.t.Fatal(err)
 	}
 	defer tty.Close()
-	p = h.inShell(&syscall.SysProcAttr{Setsid: true, Setctty: true}, tty, `exec "$@" >&0 2>&0`, args...)
-	reading.Go(func() { _, _ = io.Copy(&p.errOut, screen) })
+	p = h.shellProcess(&syscall.SysProcAttr{Setsid: true, Setctty: true}, tty, `exec "$@" >&0 2>&0`, args...)
+	p.screen = screen
+	p.run()
 	return p, hangUp
 }
 

@@ -36,6 +36,14 @@ type Process struct {
 // [Process.Out] and [Process.Err].
 func Launch(t testing.TB, cmd *exec.Cmd) *Process {
 	t.Helper()
+	return LaunchWithScreen(t, cmd, nil)
+}
+
+// LaunchWithScreen is like [Launch] for a command that writes to a pseudo-terminal. If screen, the terminal's
+// master side, is not nil, its output goes to [Process.Err]. After the process exits, [Process.Done] waits for the
+// end of that output, for a quarter of [testwait.Limit] at most. The caller must close its copy of the slave side.
+func LaunchWithScreen(t testing.TB, cmd *exec.Cmd, screen *os.File) *Process {
+	t.Helper()
 	p := &Process{t: t, cmd: cmd, out: capture(&cmd.Stdout), errs: capture(&cmd.Stderr), done: make(chan struct{})}
 	if cmd.Stdin == nil {
 		var err error
@@ -48,11 +56,13 @@ func Launch(t testing.TB, cmd *exec.Cmd) *Process {
 	if err := cmd.Start(); err != nil {
 		t.Fatalf("%s: %v", p, err)
 	}
+	finishScreen := copyScreen(screen, p.errs)
 	go func() { // ends with the process
 		defer close(p.done)
 		_ = cmd.Wait()
 		finishOut(cmd.WaitDelay)
 		finishErr(cmd.WaitDelay)
+		finishScreen(cmd.WaitDelay)
 	}()
 	t.Cleanup(func() {
 		p.Kill()
@@ -61,6 +71,22 @@ func Launch(t testing.TB, cmd *exec.Cmd) *Process {
 		}
 	})
 	return p
+}
+
+// copyScreen copies a terminal's output to b. After the process has ended, call finish to wait up to delay for the rest.
+func copyScreen(screen *os.File, b *Buffer) (finish func(delay time.Duration)) {
+	if screen == nil {
+		return func(time.Duration) {}
+	}
+	copied := make(chan struct{})
+	go func() {
+		defer close(copied)
+		_, _ = io.Copy(b, screen) // Linux reports the end of the output as EIO
+	}()
+	return func(delay time.Duration) {
+		_ = screen.SetReadDeadline(time.Now().Add(delay))
+		<-copied
+	}
 }
 
 // capture returns the Buffer behind a stream. It stays empty if the stream leads elsewhere.

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 // echo copies standard input to standard output, then fails with the given text.
@@ -34,6 +35,25 @@ func TestProcess(t *testing.T) {
 		}
 	}()
 	p.Await("three")
+}
+
+func TestProcessEndsAfterItsScreenHasBeenRead(t *testing.T) {
+	screen, terminal, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer screen.Close()
+	p := LaunchWithScreen(t, Self(t, nil, "echo", "done"), screen)
+	p.EndOfInput()
+	p.Await("echo: done")
+	time.AfterFunc(100*time.Millisecond, func() { // the delay stands in for a slow reader
+		_, _ = io.WriteString(terminal, "last words")
+		_ = terminal.Close()
+	})
+	p.End(1)
+	if !strings.HasSuffix(p.Err(), "last words") {
+		t.Errorf("the output of the ended process is %q, want the screen's last words too", p.Err())
+	}
 }
 
 func TestNothingOutlivesTheTest(t *testing.T) {
