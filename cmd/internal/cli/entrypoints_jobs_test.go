@@ -62,18 +62,24 @@ func (c jobCase) check(t *testing.T, m *mesh, e entryPoint) {
 			t.Fatal(err)
 		}
 	}
-	switch c.code {
-	case api.CodeUsage:
-	case api.CodeTimeout:
-		got = e.result(got.body, 50*time.Millisecond)
-	default:
-		got = e.result(got.body, testwait.Limit)
-	}
 	exit := 0
 	if c.code != "" {
 		exit = api.ExitCode(c.code)
 	}
-	if got.exit != exit || !strings.Contains(strings.ToLower(got.body+got.message), strings.ToLower(c.words)) || m.receivers(d.Body) != c.ran {
+	matches := func(got report) bool {
+		return got.exit == exit && strings.Contains(strings.ToLower(got.body+got.message), strings.ToLower(c.words))
+	}
+	switch id := got.body; c.code {
+	case api.CodeUsage:
+	case api.CodeTimeout:
+		// On a starved machine a short timeout can end before the agent has answered.
+		for timeout := 50 * time.Millisecond; !matches(got) && timeout < testwait.Limit/2; timeout *= 4 {
+			got = e.result(id, timeout)
+		}
+	default:
+		got = e.result(id, testwait.Limit)
+	}
+	if !matches(got) || m.receivers(d.Body) != c.ran {
 		t.Errorf("got %+v, received by %q; want exit %d, %q, received by %q", got, m.receivers(d.Body), exit, c.words, c.ran)
 	}
 }

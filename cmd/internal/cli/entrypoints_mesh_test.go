@@ -59,6 +59,8 @@ func startMesh(t *testing.T) *mesh {
 			agent.Close()
 		}
 	})
+	// Another test process may reuse the port of a node that has gone. A shared cluster name would merge the clusters.
+	t.Setenv("PARLEY_CLUSTER", filepath.Base(m.dir))
 	m.info = m.startAgent("a", "--http", "127.0.0.1:0", "--data-dir", filepath.Join(m.dir, "data"))
 	token, err := os.ReadFile(m.info.HTTP.TokenFile)
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -172,9 +173,10 @@ func TestClientsAgreeWithEntryPoints(t *testing.T) {
 
 func checkCases(t *testing.T, m *mesh, entries []entryPoint) {
 	// The calls mostly wait, so more of them run at once than t.Parallel would allow.
+	// Too many would starve the agents, which share this process.
 	var calls sync.WaitGroup
 	defer calls.Wait()
-	slots := make(chan struct{}, 32)
+	slots := make(chan struct{}, min(8*runtime.GOMAXPROCS(0), 32))
 	run := func(name string, e entryPoint, check func(*testing.T, *mesh, entryPoint)) {
 		slots <- struct{}{}
 		calls.Go(func() {
