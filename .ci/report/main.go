@@ -210,7 +210,8 @@ func failureReason(output []string) string {
 	}
 	if i := slices.IndexFunc(output, leak.MatchString); i >= 0 {
 		// The next line identifies the first goroutine.
-		return strings.Join(strings.Fields(strings.Join(output[i:min(i+2, len(output))], " ")), " ")
+		lines := strings.Join(output[i:min(i+2, len(output))], "")
+		return strings.ReplaceAll(strings.TrimSpace(lines), "\n", " ")
 	}
 	return cmp.Or(strings.TrimSpace(lastMessage(output)), lastOutput(output), "see the output of its step")
 }
@@ -218,8 +219,9 @@ func failureReason(output []string) string {
 // lastOutput returns the last line that is not a verdict of go test, or "".
 func lastOutput(output []string) string {
 	for _, line := range slices.Backward(output) {
-		if line = strings.TrimSpace(line); !verdict.MatchString(line) {
-			return line
+		text := strings.TrimSpace(line)
+		if !verdict.MatchString(text) {
+			return text
 		}
 	}
 	return ""
