@@ -75,6 +75,9 @@ func (c jobCase) check(t *testing.T, m *mesh, e entryPoint) {
 		// On a starved machine a short timeout can end before the agent has answered.
 		for timeout := 50 * time.Millisecond; !matches(got) && timeout < testwait.Limit/2; timeout *= 4 {
 			got = e.result(id, timeout)
+			if got.exit != api.ExitCode(api.CodeTimeout) && got.exit != api.ExitCode(api.CodeUnreachable) {
+				break // starvation does not explain this result
+			}
 		}
 	default:
 		got = e.result(id, testwait.Limit)

@@ -262,7 +262,7 @@ func (c deliveryCase) check(t *testing.T, m *mesh, e entryPoint) {
 	// Starved nodes can also take longer than pubsub.Config.InterestWait to report their subscribers.
 	for start := time.Now(); got.subscribersUnknown() && time.Since(start) < testwait.Limit; {
 		t.Logf("retrying after: %s", got.message)
-		time.Sleep(100 * time.Millisecond) // only an agent's first publish waits for a silent node
+		time.Sleep(100 * time.Millisecond) // a repeated publish fails immediately while a node is silent
 		d.Body = append(d.Body, '+')
 		got = e.deliver(m.ctx, d, timeout)
 	}
