@@ -3,7 +3,7 @@ package parley
 import (
 	"sync"
 
-	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/status"
 )
 

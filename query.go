@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/fanout"
+	"github.com/parley-mesh/parley/internal/messaging/fanout"
+	"github.com/parley-mesh/parley/internal/messaging/queries"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/internal/queries"
 	"github.com/parley-mesh/parley/unicast"
 )
 

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/queries"
+	"github.com/parley-mesh/parley/internal/messaging/queries"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )

@@ -1,9 +1,9 @@
 package broadcast
 
 import (
-	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/limit/budget"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 

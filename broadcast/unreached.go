@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/fanout"
+	"github.com/parley-mesh/parley/internal/messaging/fanout"
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 

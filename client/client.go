@@ -13,8 +13,8 @@ import (
 
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/socket"
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/ratelog"
+	"github.com/parley-mesh/parley/internal/limit/ratelog"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 const (

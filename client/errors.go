@@ -11,7 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/fanout"
+	"github.com/parley-mesh/parley/internal/messaging/fanout"
 )
 
 // Outcomes of a message that has failed. The error of a call that sends a message matches exactly one of them, unless

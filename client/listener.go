@@ -13,8 +13,8 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/internal/limit/timeout"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // declineTime is how long a listener that is stopping waits for a response that the agent normally sends immediately.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/queries"
+	"github.com/parley-mesh/parley/internal/messaging/queries"
 )
 
 // AllNodes makes [Client.RequestAll] address the whole cluster. An empty group is an error, so that an unset variable

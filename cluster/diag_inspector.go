@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/dialrace"
 	"github.com/parley-mesh/parley/internal/net/middlebox"
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 var _ underlay.Inspector = (*dialer)(nil)

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 func TestRelayLeadsOnlyToSharedPortsOfLiveMembers(t *testing.T) {

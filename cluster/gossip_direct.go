@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/auth/gate"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/internal/underlay"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 

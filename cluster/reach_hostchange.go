@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/oswatch"
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // A node follows its host or its advertised name to another address, and stays the same instance: calls in flight are

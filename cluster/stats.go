@@ -6,7 +6,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
 )
 
 // Stats holds a node's current gauges, and its counters since Start.

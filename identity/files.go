@@ -11,7 +11,7 @@ import (
 	"runtime"
 
 	"github.com/parley-mesh/parley/internal/auth/fileerr"
-	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // Names of the files in an identity directory; the package comment describes them.

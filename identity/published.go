@@ -18,7 +18,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // A published list is a revocation list signed by a CA, so nodes can accept it from any source. It is a PEM

@@ -3,8 +3,8 @@ package metrics
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/parley-mesh/parley/internal/meter"
-	"github.com/parley-mesh/parley/internal/statstable"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
+	"github.com/parley-mesh/parley/internal/monitor/statstable"
 )
 
 type sink = chan<- prometheus.Metric

@@ -5,7 +5,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
 var serverStates = []replication.State{replication.Current, replication.Lagging, replication.Joining, replication.Stopped, replication.Missing}

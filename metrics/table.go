@@ -1,6 +1,6 @@
 package metrics
 
-import "github.com/parley-mesh/parley/internal/statstable"
+import "github.com/parley-mesh/parley/internal/monitor/statstable"
 
 // These tables have a row for every field of every Stats; statstable.Row explains the notation.
 // The series of one metric are disjoint, so their sum has a meaning.

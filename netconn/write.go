@@ -5,7 +5,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 var errWroteEnd = errors.New("CloseWrite has been called")

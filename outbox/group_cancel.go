@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/internal/limit/timeout"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 	"github.com/parley-mesh/parley/unicast"

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	counts "github.com/parley-mesh/parley/internal/backlog"
+	counts "github.com/parley-mesh/parley/internal/monitor/backlog"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/outbox/internal/inbox"
 )
 

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/parley-mesh/parley/internal/memkv"
+	"github.com/parley-mesh/parley/internal/storage/memkv"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
 var errMalformed = errors.New("malformed pub/sub message")

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/messaging/pattern"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 

@@ -10,8 +10,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/census"
-	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/messaging/pattern"
+	"github.com/parley-mesh/parley/internal/monitor/census"
 	"github.com/parley-mesh/parley/unicast"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
 // Until its first fetch from a peer, a publisher cannot tell which messages that peer wants. Publish waits only

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/limit/budget"
 	"github.com/parley-mesh/parley/internal/net/window"
 	"github.com/parley-mesh/parley/unicast"
 )

@@ -3,7 +3,7 @@ package pubsub
 import (
 	"sync/atomic"
 
-	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
 )
 
 // Stats holds a node's counters since Open, and its current state.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/access"
-	"github.com/parley-mesh/parley/internal/jsonlimit"
+	"github.com/parley-mesh/parley/internal/limit/jsonlimit"
 )
 
 // What a node can be asked to do.

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/backlog"
-	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/backlog"
+	"github.com/parley-mesh/parley/internal/monitor/failing"
 )
 
 // recordActivity takes a sample. It reads only memory, so a hung disk cannot block it.

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/backlog"
+	"github.com/parley-mesh/parley/internal/monitor/backlog"
 )
 
 // rateSteps is the number of samples that backlog.Load.Rate covers.

@@ -3,8 +3,8 @@ package status
 import (
 	"slices"
 
-	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/backlog"
 )
 
 // backlog returns the job counts of all groups that the outboxes know, including empty ones.

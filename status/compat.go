@@ -3,7 +3,7 @@ package status
 import (
 	"slices"
 
-	"github.com/parley-mesh/parley/internal/backlog"
+	"github.com/parley-mesh/parley/internal/monitor/backlog"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/failing"
+	"github.com/parley-mesh/parley/internal/monitor/failing"
 )
 
 // Handler describes a handler on the reporting node. The command line is never included, because it may

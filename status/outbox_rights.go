@@ -6,8 +6,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/pattern"
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/messaging/pattern"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
 // This file finds the jobs that a worker's policy accepts from one server of a replicated outbox, but would reject

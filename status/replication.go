@@ -1,6 +1,6 @@
 package status
 
-import "github.com/parley-mesh/parley/internal/replication"
+import "github.com/parley-mesh/parley/internal/monitor/replication"
 
 func (r *Reporter) replication() *replication.Status {
 	r.mu.Lock()

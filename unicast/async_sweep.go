@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 

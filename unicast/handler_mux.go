@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/codec"
-	grammar "github.com/parley-mesh/parley/internal/pattern"
+	grammar "github.com/parley-mesh/parley/internal/messaging/pattern"
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 

@@ -10,8 +10,8 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/lru"
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/limit/lru"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )

@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/failing"
-	"github.com/parley-mesh/parley/internal/lru"
-	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/internal/limit/lru"
+	"github.com/parley-mesh/parley/internal/monitor/failing"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )

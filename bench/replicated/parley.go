@@ -12,7 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/bench/internal/rig"
 	"github.com/parley-mesh/parley/client"
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
 const (

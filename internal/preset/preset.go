@@ -5,7 +5,7 @@ package preset
 import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/internal/limit/timeout"
 )
 
 const (

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/budget"
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/limit/budget"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // The public interfaces between components, such as unicast.Directory and broadcast.Sender, cannot gain methods. The

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/memkv"
+	"github.com/parley-mesh/parley/internal/storage/memkv"
 )
 
 // Journal makes the commits of a replicated outbox durable. It serves one Outbox, for one term of leadership.

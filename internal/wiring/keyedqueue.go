@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
 // Memory that is charged beside the bytes of the messages.

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
 func TestFullLaneHoldsUpOnlyItself(t *testing.T) {

@@ -3,7 +3,7 @@ package wiring
 import (
 	"time"
 
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // CallOptions stand for the options TTL, Key and Idempotent of package unicast. The zero value has none.

@@ -22,7 +22,7 @@ var importers = map[string][]string{
 	"github.com/hashicorp/memberlist":       {"cluster"},
 	"github.com/hashicorp/raft":             {"cmd/internal/raftstore", "cmd/internal/replica"},
 	"github.com/hashicorp/go-hclog":         {"cmd/internal/replica"},
-	"github.com/google/btree":               {"cluster", "internal/memkv"},
+	"github.com/google/btree":               {"cluster", "internal/storage/memkv"},
 	"go.nanomsg.org/mangos/v3":              {"sp"},
 	"github.com/hashicorp/go-msgpack":       {"codec"},
 	"github.com/urfave/cli/v2":              {"cmd/internal/command"},
@@ -98,12 +98,12 @@ func (f goFile) within(dirs []string) bool {
 
 // layerOf returns the first element of a path. internal/preset configures a whole node, so it
 // counts as a part of the program. The packages in internal/auth use the lowest layers, and those in
-// internal/control, which define the control socket, use codec, as does internal/queries.
+// internal/control, which define the control socket, use codec, as does internal/messaging/queries.
 func layerOf(path string) string {
 	if strings.HasPrefix(path, "internal/preset/") {
 		return "cmd"
 	}
-	if path == "internal/queries" || strings.HasPrefix(path, "internal/queries/") {
+	if path == "internal/messaging/queries" || strings.HasPrefix(path, "internal/messaging/queries/") {
 		return "queries"
 	}
 	if strings.HasPrefix(path, "internal/control/") {
@@ -269,7 +269,7 @@ func TestImportRules(t *testing.T) {
 		{"sp/x.go", "sp", module + "/codec", true},
 		{"sp/x.go", "sp", module, false},
 		{"cmd/x.go", "main", module, true},
-		{"sp/x.go", "sp", module + "/internal/underlay", true},
+		{"sp/x.go", "sp", module + "/internal/net/underlay", true},
 		{"internal/x/x.go", "x", module + "/codec", false},
 		{"internal/preset/x.go", "preset", module, true},
 		{"sp/x.go", "sp", module + "/internal/preset", false},

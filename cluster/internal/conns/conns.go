@@ -9,7 +9,7 @@ import (
 	"sync"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // Way names the nodes that a connection depends on. Either may be empty.

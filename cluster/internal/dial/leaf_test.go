@@ -8,8 +8,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
-	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 func TestLeafCallsAMemberBackOrUsesItsHome(t *testing.T) {

@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
-	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // farHome is a Cluster in which only the seal "good" is valid.

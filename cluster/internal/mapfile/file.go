@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // Source is a map that numbers its changes by rounds. What it has restored is of round 0.

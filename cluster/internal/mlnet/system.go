@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // system is the operating system's network.

@@ -20,9 +20,9 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/lru"
+	"github.com/parley-mesh/parley/internal/limit/lru"
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // Config configures a Transport.

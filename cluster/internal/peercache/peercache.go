@@ -16,7 +16,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // File has a line "cluster NAME", and a line "member NAME ADDRESS" for each. Lines "also NAME ADDRESS" may follow

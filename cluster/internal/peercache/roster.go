@@ -13,7 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // RosterFile holds a member's whole member list as JSON. It is separate from [File] because earlier releases limit the

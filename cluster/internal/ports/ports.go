@@ -5,7 +5,7 @@ import (
 	"net"
 	"sync"
 
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // Table holds the shared ports. The zero value is ready for concurrent use.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
 // inbox has the changes that wait for a state's Merge. Connections serve all states, so they never wait for it.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
 const (

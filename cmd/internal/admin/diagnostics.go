@@ -4,9 +4,9 @@ import (
 	"context"
 
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
-	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/monitor/backlog"
 	"github.com/parley-mesh/parley/status"
 )
 

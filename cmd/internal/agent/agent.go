@@ -21,9 +21,9 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/sharedoutbox"
 	"github.com/parley-mesh/parley/cmd/internal/tunnel"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
+	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/unicast"
 )
 

@@ -10,10 +10,10 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/messaging/queries"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/internal/queries"
+	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/unicast"
 )
 

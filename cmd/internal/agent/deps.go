@@ -3,7 +3,7 @@ package agent
 import (
 	"github.com/parley-mesh/parley/cmd/internal/server"
 	"github.com/parley-mesh/parley/cmd/internal/session"
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // backend is an Agent with the additional dependencies of its control socket and gateway.

@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // leases are the services that other processes offer through the agent. A lease ends with

@@ -8,8 +8,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/net/proxy"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // describeLeaf returns nil for a member.

@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/statstable"
+	"github.com/parley-mesh/parley/internal/monitor/statstable"
 	"github.com/parley-mesh/parley/metrics"
 	"github.com/parley-mesh/parley/status"
 )

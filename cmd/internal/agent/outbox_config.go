@@ -7,7 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/replica"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
 // SharedOutboxDir returns the directory of the shared outbox within the data directory of a host or server.

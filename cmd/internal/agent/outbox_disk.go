@@ -5,8 +5,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/sharedoutbox"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
 )

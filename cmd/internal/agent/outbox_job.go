@@ -6,9 +6,9 @@ import (
 	"fmt"
 
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/outbox"
 )
 

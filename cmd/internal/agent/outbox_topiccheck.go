@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/hub"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/lru"
+	"github.com/parley-mesh/parley/internal/limit/lru"
 )
 
 // A topic check asks the members of a group whether any of them listens to a topic. Its only purpose is a warning, so

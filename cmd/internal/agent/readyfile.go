@@ -5,7 +5,7 @@ import (
 	"os"
 	"sync"
 
-	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // maxReadyFile bounds what is read of a ready file.

@@ -4,8 +4,8 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/failing"
 	"github.com/parley-mesh/parley/status"
 )
 

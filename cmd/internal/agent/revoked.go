@@ -6,8 +6,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // A node learns of its revocation only from a peer's rejection, which it cannot verify. The agent therefore keeps

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // supervisor reports an agent's state to systemd, as sd_notify(3) describes. Without

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/unicast"
 )
 

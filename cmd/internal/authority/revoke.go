@@ -7,8 +7,8 @@ import (
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/suggest"
+	"github.com/parley-mesh/parley/internal/text/display"
+	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
 // Revoke revokes the given names, patterns and serial:SERIAL subjects, rotates the gossip key, and publishes the

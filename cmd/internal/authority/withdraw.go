@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/suggest"
+	"github.com/parley-mesh/parley/internal/text/display"
+	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
 // invitationPrefix begins a subject that selects one invitation by its ID.

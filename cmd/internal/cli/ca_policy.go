@@ -6,7 +6,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/authority"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/auth/charter"
-	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 func caPolicyCommand() *command.Command {

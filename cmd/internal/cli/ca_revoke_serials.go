@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/issued"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/suggest"
+	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
 // revocationLines returns the lines of the file "revoked" for the arguments of "ca revoke". With a complete record a

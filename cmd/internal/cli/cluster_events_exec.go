@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/cmd/internal/shell"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // runCommand runs --exec for the events of each instance of the local agent, until a signal or the end of --count.

@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/backlog"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/monitor/backlog"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // groupLine is a line of "parley groups --json": a member, or a group that has jobs but no members.

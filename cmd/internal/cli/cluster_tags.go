@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/terminal"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/suggest"
+	"github.com/parley-mesh/parley/internal/text/display"
+	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
 func tagsCommand() *command.Command {

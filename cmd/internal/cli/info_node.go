@@ -14,9 +14,9 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/failing"
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/monitor/failing"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
+	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/status"
 )
 

@@ -1,7 +1,7 @@
 package cli
 
 import (
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
 // outboxAtText describes where an agent with --outbox-at stores group jobs.

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/cmd/internal/runner"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/humantime"
+	"github.com/parley-mesh/parley/internal/text/humantime"
 	"github.com/parley-mesh/parley/pubsub"
 )
 

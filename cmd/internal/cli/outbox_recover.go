@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/raftstore"
 	"github.com/parley-mesh/parley/cmd/internal/replica"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/filelock"
+	"github.com/parley-mesh/parley/internal/storage/filelock"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 func outboxRecoverCommand() *command.Command {

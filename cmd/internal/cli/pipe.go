@@ -5,7 +5,7 @@ import (
 	"io"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 func pipeCommand() *command.Command {

@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/messaging/pattern"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // This file has the advice for a user who takes a subscriber for a listener, or a subscription group for a @GROUP.

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/command"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/queries"
+	"github.com/parley-mesh/parley/internal/messaging/queries"
 )
 
 // This file has "parley request --all".

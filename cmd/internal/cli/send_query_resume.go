@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/queries"
+	"github.com/parley-mesh/parley/internal/messaging/queries"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // resumeHint tells the user how to continue a query that has stopped.

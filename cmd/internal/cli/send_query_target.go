@@ -14,9 +14,9 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/queries"
-	"github.com/parley-mesh/parley/internal/suggest"
+	"github.com/parley-mesh/parley/internal/messaging/queries"
+	"github.com/parley-mesh/parley/internal/text/display"
+	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
 // This file determines which nodes "parley request --all" addresses. Besides --to, it supports the forms of version 0.5,

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/cmd/internal/terminal"
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // Console is the standard streams and the environment of one run of the program.

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/terminal"
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // HelpCommand returns the command "help".

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/suggest"
+	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
 // This file chooses the spelling suggestions for unknown commands, flags and keys. None of them is ever dangerous.

@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/charter"
-	"github.com/parley-mesh/parley/internal/humantime"
 	"github.com/parley-mesh/parley/internal/net/discover"
+	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
 // set checks values and stores them in the flag's field. Without values the default stays.

@@ -5,9 +5,9 @@ import (
 	"errors"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/backlog"
-	"github.com/parley-mesh/parley/internal/fanout"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/messaging/fanout"
+	"github.com/parley-mesh/parley/internal/monitor/backlog"
 	"github.com/parley-mesh/parley/status"
 )
 

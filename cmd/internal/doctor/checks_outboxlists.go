@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
 // outboxUsers returns the reporting nodes by their value of --outbox-at.

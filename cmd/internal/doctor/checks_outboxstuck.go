@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/suggest"
+	"github.com/parley-mesh/parley/internal/text/display"
+	"github.com/parley-mesh/parley/internal/text/suggest"
 	"github.com/parley-mesh/parley/status"
 )
 

@@ -2,7 +2,7 @@ package doctor
 
 import (
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/rekey"
 )
 

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // describeServers returns a sentence about servers that are not current.

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
 // outboxAt returns the host or the sorted servers of the shared outbox that n uses, or "". n must have a report.

@@ -8,9 +8,9 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/failing"
-	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/messaging/pattern"
+	"github.com/parley-mesh/parley/internal/monitor/failing"
+	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/status"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
 // replication returns n's view of the replicated outbox. It is nil unless n has reported as a server. n may be nil.

@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/backlog"
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/monitor/backlog"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
+	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/status"
 )
 

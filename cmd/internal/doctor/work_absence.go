@@ -4,7 +4,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // lostNodes lists the nodes that the examining node considers failed. They may just be behind a partition.

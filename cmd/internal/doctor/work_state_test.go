@@ -12,9 +12,9 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/backlog"
-	"github.com/parley-mesh/parley/internal/failing"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/backlog"
+	"github.com/parley-mesh/parley/internal/monitor/failing"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // maxQueued limits the queued events, in bytes. A queue also holds at most one snapshot, which is as large as the

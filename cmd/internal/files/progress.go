@@ -8,7 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // Progress is the state of a transfer to one node.

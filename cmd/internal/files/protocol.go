@@ -15,7 +15,7 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/parley-mesh/parley/internal/jsonlimit"
+	"github.com/parley-mesh/parley/internal/limit/jsonlimit"
 )
 
 // Topic is the topic of the streams that carry files.

@@ -17,7 +17,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 	"github.com/parley-mesh/parley/unicast"
 )
 

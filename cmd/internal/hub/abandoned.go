@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/limit/timeout"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/internal/timeout"
 	"github.com/parley-mesh/parley/unicast"
 )
 

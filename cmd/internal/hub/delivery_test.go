@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/net/flush"
 )
 
 // offerSink takes each message that it is offered, and notes its topic.

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/messaging/pattern"
 )
 
 // roster finds the listeners of a message, at a cost that does not grow with the number of other listeners.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/internal/limit/timeout"
 	"github.com/parley-mesh/parley/outbox"
 )
 

@@ -3,8 +3,8 @@ package hub
 import (
 	"container/list"
 
-	"github.com/parley-mesh/parley/internal/budget"
-	"github.com/parley-mesh/parley/internal/overload"
+	"github.com/parley-mesh/parley/internal/limit/budget"
+	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
 // placeBytes is the memory of one place in a queue.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/internal/limit/timeout"
 )
 
 // This file brings stored jobs back to a client that has lost its connection and still works on them. The client

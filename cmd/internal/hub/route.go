@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/overload"
-	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/internal/limit/overload"
+	"github.com/parley-mesh/parley/internal/limit/timeout"
 )
 
 // acceptLocked begins the way of a new message.

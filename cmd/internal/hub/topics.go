@@ -6,9 +6,9 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
-	"github.com/parley-mesh/parley/internal/suggest"
+	"github.com/parley-mesh/parley/internal/text/display"
+	"github.com/parley-mesh/parley/internal/text/suggest"
 	"github.com/parley-mesh/parley/unicast"
 )
 

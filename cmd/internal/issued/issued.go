@@ -18,7 +18,7 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // File is the name of the record in the authority's directory.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/humantime"
+	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
 const optionOwned = "owned"

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
 func TestStalledClientsStayWithinTheBudget(t *testing.T) {

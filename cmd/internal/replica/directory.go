@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 
 	"github.com/parley-mesh/parley/cmd/internal/raftstore"
-	"github.com/parley-mesh/parley/internal/filelock"
-	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/storage/filelock"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // The names in the directory of a shared outbox.

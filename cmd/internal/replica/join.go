@@ -12,7 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/raftstore"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/memkv"
+	"github.com/parley-mesh/parley/internal/storage/memkv"
 )
 
 // createOrJoin gives a server without a replica its first files.

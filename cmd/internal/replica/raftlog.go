@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/parley-mesh/parley/internal/ratelog"
+	"github.com/parley-mesh/parley/internal/limit/ratelog"
 )
 
 // raftLog passes Raft's messages to the agent's log. Errors are rate-limited, because they repeat for as long as a server

@@ -12,7 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/parley-mesh/parley/internal/ratelog"
+	"github.com/parley-mesh/parley/internal/limit/ratelog"
 )
 
 func TestRaftErrorsAreRateLimited(t *testing.T) {

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // leaderDiscoveryTime is how long after its start a server assumes that there is a leader that it has not found yet.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/filelock"
+	"github.com/parley-mesh/parley/internal/storage/filelock"
 	"github.com/parley-mesh/parley/parleytest"
 )
 

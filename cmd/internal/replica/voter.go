@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/parley-mesh/parley/cmd/internal/raftstore"
-	"github.com/parley-mesh/parley/internal/memkv"
-	"github.com/parley-mesh/parley/internal/ratelog"
+	"github.com/parley-mesh/parley/internal/limit/ratelog"
+	"github.com/parley-mesh/parley/internal/storage/memkv"
 )
 
 // voterID returns the ID of a Raft server, which is also its address.

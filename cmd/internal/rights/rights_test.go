@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/messaging/pattern"
 )
 
 func TestMisspeltScopes(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // ErrDrain, as the cause of the context of Serve, lets the commands finish the messages that the agent has accepted.

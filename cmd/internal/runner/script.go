@@ -9,7 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/shell"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // Script is a command that its caller starts directly, instead of for a message. It is stopped and logged like the

@@ -13,9 +13,9 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/rights"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/net/oswatch"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
-	"github.com/parley-mesh/parley/internal/ratelog"
 )
 
 // Server serves an Agent on its control socket.

@@ -10,7 +10,7 @@ import (
 	"net/http"
 
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/jsonlimit"
+	"github.com/parley-mesh/parley/internal/limit/jsonlimit"
 )
 
 // withJSON makes a handler of a method whose argument is the request's JSON body.

@@ -9,7 +9,7 @@ import (
 	"strconv"
 
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/jsonlimit"
+	"github.com/parley-mesh/parley/internal/limit/jsonlimit"
 )
 
 func (c *apiCall) listen(ctx context.Context) (any, error) {

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/net/openfiles"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
-	"github.com/parley-mesh/parley/internal/ratelog"
 )
 
 const (

@@ -12,7 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
-	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/net/flush"
 )
 
 // returnTime is how long stored jobs wait for a remote client. The socket of a local one ends only with its process.

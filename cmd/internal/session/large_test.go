@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/session"
-	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
+	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
 // large is a body of which the rooms of nodeMemory hold three to six.

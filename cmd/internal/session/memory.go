@@ -3,7 +3,7 @@ package session
 import (
 	"sync/atomic"
 
-	"github.com/parley-mesh/parley/internal/budget"
+	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
 // assuredBytes is what each buffer of a session may hold whatever the other sessions do.

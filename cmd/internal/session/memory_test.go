@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/session"
-	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
+	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
 const nodeMemory = 8 << 20

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/parley-mesh/parley/internal/budget"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
+	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
 // smallReply is the size up to which a reply is never parked, since the fault for its loss would be no smaller.

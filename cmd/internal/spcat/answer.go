@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/parley-mesh/parley/cmd/internal/shell"
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/sp"
 )
 

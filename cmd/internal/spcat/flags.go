@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/internal/humantime"
+	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
 // Headings of the flags of "parley sp".

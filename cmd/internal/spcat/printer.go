@@ -5,7 +5,7 @@ import (
 	"io"
 	"sync"
 
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // Printer prints each message with one write, so a reader sees it at once.

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // maxPEMFile limits a file of certificates. A system's bundle of authorities has about 250 KiB.

@@ -11,8 +11,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/filelock"
-	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/storage/filelock"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // Identity is the name of a node's identity in its data directory.

@@ -8,7 +8,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/parley-mesh/parley/internal/lru"
+	"github.com/parley-mesh/parley/internal/limit/lru"
 )
 
 // State is what one process knows. It is never changed; Merge returns another.

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"sync"
 
-	"github.com/parley-mesh/parley/internal/lru"
+	"github.com/parley-mesh/parley/internal/limit/lru"
 )
 
 // maxSuccessors bounds each of the two generations of successors.

@@ -23,8 +23,8 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/gate"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
-	"github.com/parley-mesh/parley/internal/ratelog"
 )
 
 // Contact is a node to greet.

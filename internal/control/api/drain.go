@@ -3,7 +3,7 @@ package api
 import (
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // OutboxContents is what an agent's outboxes hold, and would be lost with its disk. It is the response at PathLeave, where an

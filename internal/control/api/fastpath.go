@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/flush"
+	"github.com/parley-mesh/parley/internal/net/flush"
 )
 
 // Attempt is a send or request that the agent's mailbox has already been given.

@@ -3,7 +3,7 @@ package api
 import (
 	"time"
 
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
 // Info describes an agent.

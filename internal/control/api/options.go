@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/humantime"
+	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
 // SendOptions specifies where and how to send a message. Each entry point fills it in from flags, query parameters or

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/humantime"
+	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
 // JobOptions are the options that make a stored message a job with an ID of its own.

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/pattern"
+	"github.com/parley-mesh/parley/internal/messaging/pattern"
 )
 
 // MaxPatterns bounds the patterns of one listener or subscription.

@@ -5,8 +5,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/display"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // Published is a pubsub.Receipt.

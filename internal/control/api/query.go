@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/fanout"
+	"github.com/parley-mesh/parley/internal/messaging/fanout"
+	"github.com/parley-mesh/parley/internal/messaging/queries"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/internal/queries"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // MaxParallel is the largest number of concurrent requests of one query.

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // Receipt is the result of a broadcast.

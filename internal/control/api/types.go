@@ -3,7 +3,7 @@ package api
 import (
 	"time"
 
-	"github.com/parley-mesh/parley/internal/display"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // Identity describes a node's certificate and gossip keys.

@@ -14,9 +14,9 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/humantime"
-	"github.com/parley-mesh/parley/internal/jsonlimit"
-	"github.com/parley-mesh/parley/internal/suggest"
+	"github.com/parley-mesh/parley/internal/limit/jsonlimit"
+	"github.com/parley-mesh/parley/internal/text/humantime"
+	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
 // noSize is the size of a frame without a raw body.

@@ -7,7 +7,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // A connection is passed to another process as its descriptor, attached to eight bytes: underlay.Spliced.Beyond in

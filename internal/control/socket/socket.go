@@ -13,8 +13,8 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/parley-mesh/parley/internal/filelock"
-	"github.com/parley-mesh/parley/internal/fsutil"
+	"github.com/parley-mesh/parley/internal/storage/filelock"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // Socket is an agent's control socket, with its lock and the gateway's token file beside it.

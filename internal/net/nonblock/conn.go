@@ -8,7 +8,7 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // Conn makes the reads and writes of a socket with this package's calls. One goroutine at a time may read, and one write.

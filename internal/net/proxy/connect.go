@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
-	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 const (

@@ -13,8 +13,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
-	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 // passwordPause is how long dials fail by themselves after the proxy has rejected the password. Otherwise a leaf

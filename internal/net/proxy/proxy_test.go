@@ -16,9 +16,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/net/sockerr"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
-	"github.com/parley-mesh/parley/internal/underlay"
 )
 
 const (

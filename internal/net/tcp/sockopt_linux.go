@@ -9,7 +9,7 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // Socket options that package syscall lacks.

@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // socketOptions keeps the operating system's defaults.

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // Keep-alive notices a vanished host on an idle connection only. With unacknowledged data Linux

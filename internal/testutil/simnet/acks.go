@@ -3,7 +3,7 @@ package simnet
 import (
 	"time"
 
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // acks is what a stream has learnt about its bytes. Acknowledgements need no timers: they count when somebody asks.

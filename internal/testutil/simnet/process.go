@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // Process is a process on a host. Its sockets are its own, and end with it.

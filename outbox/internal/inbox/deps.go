@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/auth/access"
-	"github.com/parley-mesh/parley/internal/failing"
+	"github.com/parley-mesh/parley/internal/monitor/failing"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )

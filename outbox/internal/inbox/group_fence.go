@@ -3,7 +3,7 @@ package inbox
 import (
 	"sync"
 
-	"github.com/parley-mesh/parley/internal/lru"
+	"github.com/parley-mesh/parley/internal/limit/lru"
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/ratelog"
+	"github.com/parley-mesh/parley/internal/limit/ratelog"
 )
 
 func TestOnlyTheExcessOfUnstoredResultsIsDropped(t *testing.T) {

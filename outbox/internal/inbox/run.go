@@ -13,8 +13,8 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/failing"
-	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/internal/limit/timeout"
+	"github.com/parley-mesh/parley/internal/monitor/failing"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"

@@ -3,7 +3,7 @@ package inbox
 import (
 	"sync"
 
-	"github.com/parley-mesh/parley/internal/meter"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
 )
 
 // Stats is a snapshot of an Inbox. It is converted to outbox.InboxStats, which documents the fields.

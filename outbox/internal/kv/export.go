@@ -3,7 +3,7 @@ package kv
 import (
 	"go.etcd.io/bbolt"
 
-	"github.com/parley-mesh/parley/internal/memkv"
+	"github.com/parley-mesh/parley/internal/storage/memkv"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 

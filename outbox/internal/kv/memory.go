@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"github.com/parley-mesh/parley/internal/memkv"
+	"github.com/parley-mesh/parley/internal/storage/memkv"
 )
 
 // In memory, all buckets share one flat map. Raft logs and snapshots store its keys, so this layout is permanent:

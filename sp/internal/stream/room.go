@@ -1,6 +1,6 @@
 package stream
 
-import "github.com/parley-mesh/parley/internal/budget"
+import "github.com/parley-mesh/parley/internal/limit/budget"
 
 // roomStep is the unit in which a Writer's queue takes memory from a budget. The first step is free, so a
 // connection with little traffic never touches the budget.

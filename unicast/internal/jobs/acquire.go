@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/overload"
-	"github.com/parley-mesh/parley/internal/timeout"
+	"github.com/parley-mesh/parley/internal/limit/overload"
+	"github.com/parley-mesh/parley/internal/limit/timeout"
 )
 
 // localQueue holds the calls that wait for Slots at the member itself, such as those that address it by name. One ticket

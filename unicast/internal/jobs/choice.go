@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/limit/overload"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
-	"github.com/parley-mesh/parley/internal/overload"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 

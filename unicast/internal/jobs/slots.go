@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/overload"
+	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/overload"
+	"github.com/parley-mesh/parley/internal/limit/overload"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )

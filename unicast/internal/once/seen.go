@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/lru"
+	"github.com/parley-mesh/parley/internal/limit/lru"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 

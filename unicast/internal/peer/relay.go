@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/underlay"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // This file looks after the links that a third node splices. The dialer has chosen that node.

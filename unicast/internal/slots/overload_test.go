@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/overload"
+	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
 func requestWithin(p *Pool, need Need, timeout time.Duration, count int) (waiters []*Waiter) {

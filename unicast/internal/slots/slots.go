@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/overload"
+	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
 // Config is what a receiver admits on one connection.

@@ -4,7 +4,7 @@ import (
 	"container/list"
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/overload"
+	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
 // idleTopics is how many topics without calls may be kept, so that a lone call allocates nothing.

@@ -1,6 +1,6 @@
 package display
 
-import "github.com/parley-mesh/parley/internal/underlay"
+import "github.com/parley-mesh/parley/internal/net/underlay"
 
 // Way is how a node's latest connection to another was made. It is zero before the first.
 type Way struct {

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/display"
-	"github.com/parley-mesh/parley/internal/replication"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // MaxGroups limits the groups in one node's report, and in its metrics.
