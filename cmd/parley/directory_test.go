@@ -12,8 +12,8 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/admin"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
+	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/sp"

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/shell"
+	"github.com/parley-mesh/parley/cmd/internal/handler/shell"
 )
 
 // mustNotReveal fails if text has a part of the invitation's secret, which is in its characters 30 to 50.

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/files"
+	"github.com/parley-mesh/parley/cmd/internal/transfer/files"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 

@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/admin"
+	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/cmd/internal/cli"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/admin"
+	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/testutil/freeport"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"

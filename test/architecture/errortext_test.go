@@ -205,7 +205,8 @@ func TestAgentKeepsSuggestionsInTheirField(t *testing.T) {
 	}.enforce(t)
 }
 
-var answersCallers = regexp.MustCompile(`^(cmd/internal/(agent|hub|mapset|server|session|sharedoutbox)|internal/control/api|unicast)/`)
+var answersCallers = regexp.MustCompile(
+	`^(cmd/internal/agent/([^/]*$|(hub|mapset|server|session)/)|(cmd/internal/replicated/sharedoutbox|internal/control/api|unicast)/)`)
 
 // inFunctions returns a finder of the functions that have a node for which matches is true.
 func inFunctions(matches func(ast.Node) bool) func([]source) []finding {

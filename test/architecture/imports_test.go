@@ -20,13 +20,13 @@ const module = "github.com/parley-mesh/parley"
 // that is not listed is forbidden.
 var importers = map[string][]string{
 	"github.com/hashicorp/memberlist":       {"cluster"},
-	"github.com/hashicorp/raft":             {"cmd/internal/raftstore", "cmd/internal/replica"},
-	"github.com/hashicorp/go-hclog":         {"cmd/internal/replica"},
+	"github.com/hashicorp/raft":             {"cmd/internal/replicated/raftstore", "cmd/internal/replicated/replica"},
+	"github.com/hashicorp/go-hclog":         {"cmd/internal/replicated/replica"},
 	"github.com/google/btree":               {"cluster", "internal/storage/memkv"},
 	"go.nanomsg.org/mangos/v3":              {"sp"},
 	"github.com/hashicorp/go-msgpack":       {"codec"},
-	"github.com/urfave/cli/v2":              {"cmd/internal/command"},
-	"github.com/BurntSushi/toml":            {"cmd/internal/command"},
+	"github.com/urfave/cli/v2":              {"cmd/internal/cli/command"},
+	"github.com/BurntSushi/toml":            {"cmd/internal/cli/command"},
 	"github.com/KimMachineGun/automemlimit": {"cmd/internal/cli"},
 	"github.com/coder/websocket":            {"cmd"},
 	"go.etcd.io/bbolt":                      {"outbox"},
@@ -41,7 +41,7 @@ var importers = map[string][]string{
 }
 
 // flagUsers are the only packages that know about flags.
-var flagUsers = []string{"cmd/internal/cli", "cmd/internal/command", "cmd/internal/spcat"}
+var flagUsers = []string{"cmd/internal/cli", "cmd/internal/cli/command", "cmd/internal/cli/spcat"}
 
 // layers lists the layers that each layer of the library may import. The others (the
 // program, the examples, the tests) may import every layer.
@@ -122,7 +122,7 @@ func violations(f goFile) (bad []string) {
 		if f.testFile && slices.Contains(testOnly, imp) {
 			continue
 		}
-		if imp == module+"/cmd/internal/command" && !f.within(flagUsers) {
+		if imp == module+"/cmd/internal/cli/command" && !slices.Contains(flagUsers, path.Dir(f.path)) {
 			bad = append(bad, f.path+" imports "+imp+"; only "+strings.Join(flagUsers, ", ")+" may know about flags")
 			continue
 		}
@@ -252,10 +252,10 @@ func TestImportRules(t *testing.T) {
 		{"test/tools/harness/x.go", "harness", "go.nanomsg.org/mangos/v3", false},
 		{"codec/msgpack.go", "codec", "github.com/hashicorp/go-msgpack/v2/codec", true},
 		{"cluster/meta.go", "cluster", "github.com/hashicorp/go-msgpack/v2/codec", false},
-		{"cmd/internal/command/parser.go", "command", "github.com/urfave/cli/v2", true},
+		{"cmd/internal/cli/command/parser.go", "command", "github.com/urfave/cli/v2", true},
 		{"cmd/internal/cli/send.go", "cli", "github.com/urfave/cli/v2", false},
-		{"cmd/internal/spcat/sp.go", "spcat", module + "/cmd/internal/command", true},
-		{"cmd/internal/agent/agent.go", "agent", module + "/cmd/internal/command", false},
+		{"cmd/internal/cli/spcat/sp.go", "spcat", module + "/cmd/internal/cli/command", true},
+		{"cmd/internal/agent/agent.go", "agent", module + "/cmd/internal/cli/command", false},
 		{"examples/pingpong/main.go", "main", "github.com/urfave/cli/v2", false},
 		{"cluster/config.go", "cluster", "github.com/BurntSushi/toml", false},
 		{"sp/ws.go", "sp", "github.com/coder/websocket", false},

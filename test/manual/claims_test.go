@@ -66,10 +66,10 @@ var deliveryClaims = map[string][4]string{
 		"outbox.TestPutRefuses outbox.TestReceiversDoNotWaitForEachOther",
 	},
 	"a listener shuts down gracefully": {
-		"test/faults/processes.TestReceiverStopsUnderABacklog cmd/internal/runner.TestModelOfHubAndRunners cmd/internal/hub.TestDrainGetsWhatHadArrived cmd/internal/runner.TestEndOfGraceCountsThePushes",
-		"cmd/internal/hub.TestDrainGetsWhatHadArrived",
+		"test/faults/processes.TestReceiverStopsUnderABacklog cmd/internal/handler/runner.TestModelOfHubAndRunners cmd/internal/agent/hub.TestDrainGetsWhatHadArrived cmd/internal/handler/runner.TestEndOfGraceCountsThePushes",
+		"cmd/internal/agent/hub.TestDrainGetsWhatHadArrived",
 		noPromise,
-		"cmd/internal/runner.TestModelOfHubAndRunners",
+		"cmd/internal/handler/runner.TestModelOfHubAndRunners",
 	},
 	"a home or relay stops": {
 		"test/sim/leaves.TestPushesSurviveARollingRestart test/faults/processes.TestHomesRestartUnderABacklog",
@@ -78,16 +78,16 @@ var deliveryClaims = map[string][4]string{
 		noPromise,
 	},
 	"a listener is frozen": {
-		"cmd/internal/hub.TestFrozenListenerLeavesItsTopicToAnother cmd/internal/hub.TestFullQueueHoldsUpOnlyItsSender",
-		"cmd/internal/hub.TestFrozenListenerIsNoFreeMember cmd/internal/session.TestSilentClientIsFrozenUntilItsNextByte",
+		"cmd/internal/agent/hub.TestFrozenListenerLeavesItsTopicToAnother cmd/internal/agent/hub.TestFullQueueHoldsUpOnlyItsSender",
+		"cmd/internal/agent/hub.TestFrozenListenerIsNoFreeMember cmd/internal/agent/session.TestSilentClientIsFrozenUntilItsNextByte",
 		noPromise,
-		"cmd/internal/hub.TestTimeoutOfAClient",
+		"cmd/internal/agent/hub.TestTimeoutOfAClient",
 	},
 	"a job hangs or crashes its worker": {
 		noPromise,
 		noPromise,
 		noPromise,
-		"cmd/internal/hub.TestHungJobTakesOneSlot cmd/internal/hub.TestIsolationReservesOneProcess outbox.TestOnlyTheJobThatCrashesItsNodeIsCharged",
+		"cmd/internal/agent/hub.TestHungJobTakesOneSlot cmd/internal/agent/hub.TestIsolationReservesOneProcess outbox.TestOnlyTheJobThatCrashesItsNodeIsCharged",
 	},
 	"the handler fails": {
 		"unicast.TestPushesDroppedAreCounted",
@@ -139,8 +139,8 @@ var securityClaims = map[string][]string{
 	},
 	"One port": {"test/attack.TestOnlySharedPortsAreOpen"},
 	"A restored or rebuilt node": {
-		"cmd/internal/authority/sim.TestOnlyServerIsRebuiltFromAnOldBackupOfTheCA",
-		"cmd/internal/authority/sim.TestInvitationThatWorksAgainAfterARestoreIsContested",
+		"cmd/internal/ca/authority/sim.TestOnlyServerIsRebuiltFromAnOldBackupOfTheCA",
+		"cmd/internal/ca/authority/sim.TestInvitationThatWorksAgainAfterARestoreIsContested",
 	},
 	"Go code that hides the node": {
 		"test/scenarios.TestDecoratedMailboxKeepsThePolicy", "test/scenarios.TestDecoratedBroadcasterKeepsThePolicy",
@@ -213,7 +213,7 @@ var securityClaims = map[string][]string{
 	"Nodes that were offline": {
 		"test/sim/trust.TestNodeWhoseOnlySeedIsStolen",
 		"test/sim/trust.TestLeafWhoseOnlyHomeIsStolen",
-		"cmd/internal/authority/sim.TestOutdatedServerLearnsFromALeaf",
+		"cmd/internal/ca/authority/sim.TestOutdatedServerLearnsFromALeaf",
 		"test/sim/state.TestWakingNodeHoldsEveryWay",
 		"internal/auth/trust.TestWhenAnInquiryEnds",
 		"test/sim/trust.TestNetworkComesLongAfterWaking",
@@ -232,7 +232,7 @@ var securityClaims = map[string][]string{
 	"A withdrawn invitation": {
 		"internal/auth/charter.TestWithdrawal",
 		"internal/auth/charter.TestStolenIssuerHonoursAWithdrawnPatternUntilItIsRevoked",
-		"cmd/internal/authority/sim.TestWithdrawnPatternKeepsItsNodes",
+		"cmd/internal/ca/authority/sim.TestWithdrawnPatternKeepsItsNodes",
 	},
 	"A stolen issuer": {
 		"internal/auth/charter.TestStolenIssuerAdmitsNobody",
@@ -247,7 +247,7 @@ var securityClaims = map[string][]string{
 		"internal/auth/charter.TestInvitationOlderThanTheIssuersIsNotClosed",
 		"internal/auth/charter.TestSmallCharterListsAllKeys",
 		"internal/auth/charter.TestDecisionsThatNeedAllKeys",
-		"cmd/internal/authority.TestSyncAddsTheKeysOfAMassEnrollment",
+		"cmd/internal/ca/authority.TestSyncAddsTheKeysOfAMassEnrollment",
 	},
 	"A dishonest agent": {
 		"internal/auth/charter.TestHiddenUseOfAnInvitationShutsOutItsNode",
@@ -274,26 +274,26 @@ var securityClaims = map[string][]string{
 		"sp.TestExpiredPeersEnd", "unicast.TestRenewedInTime", "sp.TestPushesWhileReplaced",
 	},
 	"On the same machine": {
-		"internal/control/socket.TestSocketModes", "cmd/internal/server.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",
+		"internal/control/socket.TestSocketModes", "cmd/internal/agent/server.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",
 	},
 	"In the socket's Unix group": {
-		"cmd/internal/server.TestGroupAgainstEveryRoute", "internal/control/socket.TestGroupCountsOnlyWhileTheModeHolds",
+		"cmd/internal/agent/server.TestGroupAgainstEveryRoute", "internal/control/socket.TestGroupCountsOnlyWhileTheModeHolds",
 		"cmd/parley.TestProgramUnderItsOwnUser",
 	},
 	"With a scoped token or ticket": {
-		"cmd/internal/server.TestScopesAgainstEveryRoute", "cmd/internal/session.TestScopesAgainstEveryFrame",
-		"cmd/internal/server.TestNewTokensEndWhatLostARight", "cmd/parley.TestReloadAppliesTokens",
-		"cmd/internal/session.TestScopesReachOnlyJobsOfTheirTopics",
+		"cmd/internal/agent/server.TestScopesAgainstEveryRoute", "cmd/internal/agent/session.TestScopesAgainstEveryFrame",
+		"cmd/internal/agent/server.TestNewTokensEndWhatLostARight", "cmd/parley.TestReloadAppliesTokens",
+		"cmd/internal/agent/session.TestScopesReachOnlyJobsOfTheirTopics",
 	},
 	"At the monitor": {"cmd/parley.TestMonitor"},
 	"In discovery": {
 		"internal/net/discover.TestMulticastStaysInItsNetwork", "cluster.TestSeedCommand", "cmd/parley.TestSeedsFromACommand",
 	},
 	"At the HTTP gateway": {
-		"cmd/internal/server.TestToken", "cmd/internal/server.TestSecurityOrder", "cmd/internal/server.TestHost",
-		"cmd/internal/server.TestOrigin", "cmd/internal/server.TestPaths", "cmd/internal/server.TestTickets",
-		"cmd/internal/server.TestConnectionsAreBounded", "cmd/internal/server.TestStreamsAreBounded", "cmd/internal/server.TestBodiesAreBounded",
-		"cmd/internal/server.TestSlowRequests",
+		"cmd/internal/agent/server.TestToken", "cmd/internal/agent/server.TestSecurityOrder", "cmd/internal/agent/server.TestHost",
+		"cmd/internal/agent/server.TestOrigin", "cmd/internal/agent/server.TestPaths", "cmd/internal/agent/server.TestTickets",
+		"cmd/internal/agent/server.TestConnectionsAreBounded", "cmd/internal/agent/server.TestStreamsAreBounded", "cmd/internal/agent/server.TestBodiesAreBounded",
+		"cmd/internal/agent/server.TestSlowRequests",
 	},
 	"What a home sees": {"test/attack.TestHomeReadsNothing", "cluster.TestHomeChangesNoRecord"},
 	"Call-back requests": {
@@ -336,8 +336,8 @@ var securityClaims = map[string][]string{
 		"unicast.TestPolicy", "cmd/parley.TestFilesOutOfReach",
 	},
 	"Shared outbox": {
-		"outbox.TestWorkerAuthorizesHostAndOrigin", "cmd/internal/sharedoutbox.TestHostAppliesThePolicyToEveryCall",
-		"cmd/internal/replica.TestOnlyServersReachRaft", "status.TestWorkerTrustsThePeersOfItsListedServers",
+		"outbox.TestWorkerAuthorizesHostAndOrigin", "cmd/internal/replicated/sharedoutbox.TestHostAppliesThePolicyToEveryCall",
+		"cmd/internal/replicated/replica.TestOnlyServersReachRaft", "status.TestWorkerTrustsThePeersOfItsListedServers",
 	},
 	"Disks": {
 		"cmd/parley.TestDataDirectories",

@@ -6,7 +6,7 @@
 //
 //	verbs.txt          each verb or alias, a colon, its flags (hidden ones too) and the variables of its help
 //	openapi.json       the description that its gateway served
-//	socket.txt         the routes of its control socket; a test of cmd/internal/server reads them
+//	socket.txt         the routes of its control socket; a test of cmd/internal/agent/server reads them
 //	frames.txt         frames of clients, with every field; a test of internal/control/frame reads them (since 0.3)
 //	metrics.txt        the series of its metrics; see [metricNames] (since 0.3)
 //	data.tar.gz        the authority, identities and data directories that it wrote

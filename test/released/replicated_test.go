@@ -131,7 +131,7 @@ func newOutboxCluster(t *testing.T, r release, sample, webProgram string, server
 // clearBirthTimes makes the unpacked Raft logs usable in place. A server rejects a log whose file was not created at the
 // recorded time, unless that is 0, as on a file system without creation times. Only the times and the checksums change.
 func (c *outboxCluster) clearBirthTimes() {
-	const headerSize, prefixSize, kindMeta = 17, 8, 'm' // format 1 of cmd/internal/raftstore
+	const headerSize, prefixSize, kindMeta = 17, 8, 'm' // format 1 of cmd/internal/replicated/raftstore
 	birthTime, table := regexp.MustCompile(`"birth_time":(\d+)`), crc32.MakeTable(crc32.Castagnoli)
 	for _, server := range c.servers {
 		path := filepath.Join(c.dir, server, "shared-outbox", "replica", "log")

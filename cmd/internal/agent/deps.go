@@ -1,8 +1,8 @@
 package agent
 
 import (
-	"github.com/parley-mesh/parley/cmd/internal/server"
-	"github.com/parley-mesh/parley/cmd/internal/session"
+	"github.com/parley-mesh/parley/cmd/internal/agent/server"
+	"github.com/parley-mesh/parley/cmd/internal/agent/session"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 

@@ -12,7 +12,7 @@ import (
 	"sync"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/cmd/internal/agent/hub"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"

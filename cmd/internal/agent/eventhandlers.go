@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/eventhandler"
-	"github.com/parley-mesh/parley/cmd/internal/runner"
-	"github.com/parley-mesh/parley/cmd/internal/shell"
+	"github.com/parley-mesh/parley/cmd/internal/handler/eventhandler"
+	"github.com/parley-mesh/parley/cmd/internal/handler/runner"
+	"github.com/parley-mesh/parley/cmd/internal/handler/shell"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/status"
 )

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/eventhandler"
+	"github.com/parley-mesh/parley/cmd/internal/handler/eventhandler"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 

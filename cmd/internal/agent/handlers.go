@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/hub"
-	"github.com/parley-mesh/parley/cmd/internal/runner"
+	"github.com/parley-mesh/parley/cmd/internal/agent/hub"
+	"github.com/parley-mesh/parley/cmd/internal/handler/runner"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
 )

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"slices"
 
-	"github.com/parley-mesh/parley/cmd/internal/mapset"
+	"github.com/parley-mesh/parley/cmd/internal/agent/mapset"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/status"
 )

@@ -9,7 +9,7 @@ import (
 	runtimemetrics "runtime/metrics"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/server"
+	"github.com/parley-mesh/parley/cmd/internal/agent/server"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"

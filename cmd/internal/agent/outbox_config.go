@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/parley-mesh/parley/cmd/internal/replica"
+	"github.com/parley-mesh/parley/cmd/internal/replicated/replica"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 )

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/sharedoutbox"
+	"github.com/parley-mesh/parley/cmd/internal/replicated/sharedoutbox"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/outbox"

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/hub"
-	"github.com/parley-mesh/parley/cmd/internal/sharedoutbox"
+	"github.com/parley-mesh/parley/cmd/internal/agent/hub"
+	"github.com/parley-mesh/parley/cmd/internal/replicated/sharedoutbox"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/friend"

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/replica"
-	"github.com/parley-mesh/parley/cmd/internal/sharedoutbox"
+	"github.com/parley-mesh/parley/cmd/internal/replicated/replica"
+	"github.com/parley-mesh/parley/cmd/internal/replicated/sharedoutbox"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/friend"

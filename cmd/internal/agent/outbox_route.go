@@ -8,7 +8,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/parley-mesh/parley/cmd/internal/sharedoutbox"
+	"github.com/parley-mesh/parley/cmd/internal/replicated/sharedoutbox"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/protocol"

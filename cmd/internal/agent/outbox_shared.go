@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/cmd/internal/replica"
-	"github.com/parley-mesh/parley/cmd/internal/sharedoutbox"
+	"github.com/parley-mesh/parley/cmd/internal/replicated/replica"
+	"github.com/parley-mesh/parley/cmd/internal/replicated/sharedoutbox"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/control/api"

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/hub"
+	"github.com/parley-mesh/parley/cmd/internal/agent/hub"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/pubsub"
 )

@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/hub"
-	"github.com/parley-mesh/parley/cmd/internal/runner"
+	"github.com/parley-mesh/parley/cmd/internal/agent/hub"
+	"github.com/parley-mesh/parley/cmd/internal/handler/runner"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )

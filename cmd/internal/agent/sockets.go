@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/parley-mesh/parley/cmd/internal/server"
+	"github.com/parley-mesh/parley/cmd/internal/agent/server"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
 )

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/mapset"
+	"github.com/parley-mesh/parley/cmd/internal/agent/mapset"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/control/api"
 )

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/tunnel"
+	"github.com/parley-mesh/parley/cmd/internal/transfer/tunnel"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/agent"
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/shell"
-	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/terminal"
+	"github.com/parley-mesh/parley/cmd/internal/handler/shell"
 	"github.com/parley-mesh/parley/internal/preset"
 )
 

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/eventhandler"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/cmd/internal/handler/eventhandler"
 )
 
 // eventHandlerKeys are the keys of an [[event-handler]].

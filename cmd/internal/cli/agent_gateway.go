@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/agent"
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/server"
+	"github.com/parley-mesh/parley/cmd/internal/agent/server"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/agent"
-	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 )
 

@@ -9,7 +9,7 @@ import (
 	"unicode"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 )
 
 // bareLeaf turns a --leaf without a value into --leaf=on.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/tunnel"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/cmd/internal/transfer/tunnel"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 )

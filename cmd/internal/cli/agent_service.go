@@ -3,8 +3,8 @@ package cli
 import (
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/statedir"
+	"github.com/parley-mesh/parley/cmd/internal/ca/statedir"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/text/display"
 )

@@ -8,9 +8,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/shell"
-	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/terminal"
+	"github.com/parley-mesh/parley/cmd/internal/handler/shell"
 )
 
 // signals of an agent. The first interrupt ends ctx, the second the process.

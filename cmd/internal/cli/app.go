@@ -6,9 +6,9 @@ import (
 	"os"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/shell"
-	"github.com/parley-mesh/parley/cmd/internal/spcat"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/spcat"
+	"github.com/parley-mesh/parley/cmd/internal/handler/shell"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 

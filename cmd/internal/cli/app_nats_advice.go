@@ -5,7 +5,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 )
 
 // This file has what to type in place of the commands of Serf, Consul, NATS, mosquitto and scp.

@@ -9,9 +9,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/issued"
-	"github.com/parley-mesh/parley/cmd/internal/statedir"
+	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
+	"github.com/parley-mesh/parley/cmd/internal/ca/statedir"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 )

@@ -4,8 +4,8 @@ import (
 	"context"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/authority"
-	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/ca/authority"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 )
 
 func caAdoptCommand() *command.Command {

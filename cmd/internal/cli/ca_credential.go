@@ -12,9 +12,9 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
-	"github.com/parley-mesh/parley/cmd/internal/authority"
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/issued"
+	"github.com/parley-mesh/parley/cmd/internal/ca/authority"
+	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/control/api"

@@ -8,7 +8,7 @@ import (
 	"iter"
 	"path/filepath"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )

@@ -5,8 +5,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/authority"
-	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/ca/authority"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 

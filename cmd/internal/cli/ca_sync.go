@@ -3,8 +3,8 @@ package cli
 import (
 	"context"
 
-	"github.com/parley-mesh/parley/cmd/internal/authority"
-	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/ca/authority"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/cmd/internal/admin"
+	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/eventhandler"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/cmd/internal/handler/eventhandler"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 

@@ -7,11 +7,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/admin"
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/eventhandler"
-	"github.com/parley-mesh/parley/cmd/internal/runner"
-	"github.com/parley-mesh/parley/cmd/internal/shell"
+	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/cmd/internal/handler/eventhandler"
+	"github.com/parley-mesh/parley/cmd/internal/handler/runner"
+	"github.com/parley-mesh/parley/cmd/internal/handler/shell"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/text/display"
 )

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 )
 
 // withContexts saves the contexts prod and here in a new configuration directory,

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/files"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/cmd/internal/transfer/files"
 )
 
 func cpCommand() *command.Command {

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/files"
+	"github.com/parley-mesh/parley/cmd/internal/transfer/files"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 

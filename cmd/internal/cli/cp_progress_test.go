@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/files"
+	"github.com/parley-mesh/parley/cmd/internal/transfer/files"
 )
 
 func TestProgressLine(t *testing.T) {

@@ -9,10 +9,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/admin"
-	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/terminal"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
-	"github.com/parley-mesh/parley/cmd/internal/terminal"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/text/display"
 )

@@ -1,7 +1,7 @@
 package cli
 
 import (
-	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/internal/net/proxy"
 )
 

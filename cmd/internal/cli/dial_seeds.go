@@ -5,7 +5,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/parley-mesh/parley/cmd/internal/shell"
+	"github.com/parley-mesh/parley/cmd/internal/handler/shell"
 	"github.com/parley-mesh/parley/internal/auth/redact"
 	"github.com/parley-mesh/parley/internal/net/discover"
 )

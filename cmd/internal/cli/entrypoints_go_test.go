@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/client"
-	"github.com/parley-mesh/parley/cmd/internal/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/agent/apitest"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )

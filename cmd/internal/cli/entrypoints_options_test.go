@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/agent/apitest"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/interop/clients"

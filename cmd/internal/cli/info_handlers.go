@@ -3,7 +3,7 @@ package cli
 import (
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/runner"
+	"github.com/parley-mesh/parley/cmd/internal/handler/runner"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/expiry"
+	"github.com/parley-mesh/parley/cmd/internal/ca/expiry"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/status"
 )

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/agent"
-	"github.com/parley-mesh/parley/cmd/internal/authority"
-	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/ca/authority"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/text/display"

@@ -9,10 +9,10 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent"
-	"github.com/parley-mesh/parley/cmd/internal/authority"
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/issued"
-	"github.com/parley-mesh/parley/cmd/internal/statedir"
+	"github.com/parley-mesh/parley/cmd/internal/ca/authority"
+	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
+	"github.com/parley-mesh/parley/cmd/internal/ca/statedir"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/identity"
 )
 

@@ -8,7 +8,7 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 )
 
 func keygenCommand() *command.Command {

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/agent"
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/raftstore"
-	"github.com/parley-mesh/parley/cmd/internal/replica"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/cmd/internal/replicated/raftstore"
+	"github.com/parley-mesh/parley/cmd/internal/replicated/replica"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/storage/filelock"
 	"github.com/parley-mesh/parley/internal/text/display"

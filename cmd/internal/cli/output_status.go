@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/cmd/internal/cli/terminal"
 )
 
 // statusLine is the last line of a terminal, which a command redraws to show its progress. It uses no escape codes, and

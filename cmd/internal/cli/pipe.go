@@ -4,7 +4,7 @@ import (
 	"context"
 	"io"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 

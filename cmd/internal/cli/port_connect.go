@@ -8,9 +8,9 @@ import (
 	"io"
 	"syscall"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/terminal"
-	"github.com/parley-mesh/parley/cmd/internal/tunnel"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/terminal"
+	"github.com/parley-mesh/parley/cmd/internal/transfer/tunnel"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/text/display"
 )

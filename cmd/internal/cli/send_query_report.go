@@ -12,8 +12,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/terminal"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/text/display"

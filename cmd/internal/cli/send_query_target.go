@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/admin"
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/terminal"
+	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/terminal"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"

@@ -4,8 +4,8 @@ import (
 	"context"
 	"strings"
 
-	"github.com/parley-mesh/parley/cmd/internal/command"
-	"github.com/parley-mesh/parley/cmd/internal/spcat"
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/cmd/internal/cli/spcat"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/sp"
 )

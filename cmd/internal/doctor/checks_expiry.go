@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/cmd/internal/expiry"
+	"github.com/parley-mesh/parley/cmd/internal/ca/expiry"
 )
 
 func resultOf(stage expiry.Stage) Result {

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/cmd/internal/expiry"
-	"github.com/parley-mesh/parley/cmd/internal/issued"
+	"github.com/parley-mesh/parley/cmd/internal/ca/expiry"
+	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/unicast"
 )

@@ -1,0 +1,411 @@
+package admin_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"iter"
+	"log/slog"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
+	"github.com/parley-mesh/parley/cmd/internal/agent/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/agent/server"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+)
+
+// registry is an Agent that keeps offers as a node does.
+type registry struct {
+	apitest.Scripted
+	mu      sync.Mutex
+	offers  map[string]api.Offer
+	others  map[string]api.Provider // on other nodes
+	overdue []string
+	news    chan struct{} // closed when something changes
+	ends    chan struct{} // closed when the agent ends
+}
+
+func newRegistry() *registry {
+	return &registry{offers: map[string]api.Offer{}, others: map[string]api.Provider{}, news: make(chan struct{}), ends: make(chan struct{})}
+}
+
+func (r *registry) change(do func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	do()
+	close(r.news)
+	r.news = make(chan struct{})
+}
+
+func (r *registry) Info(context.Context) (api.Info, error) {
+	return api.Info{Name: "self", BindHost: "127.0.0.9"}, nil
+}
+
+func (r *registry) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, error] {
+	return func(yield func(api.Provider, error) bool) {
+		taken := false
+		r.change(func() {
+			old, ok := r.offers[o.Service]
+			if taken = ok && old.Session != o.Session; !taken {
+				r.offers[o.Service] = o
+			}
+		})
+		if taken {
+			yield(api.Provider{}, api.NewFault(api.CodeTaken, "", "somebody has it", nil))
+			return
+		}
+		defer r.change(func() {
+			if r.offers[o.Service] == o {
+				delete(r.offers, o.Service)
+			}
+		})
+		if !yield(api.Provider{}, nil) {
+			return
+		}
+		select {
+		case <-ctx.Done():
+		case <-r.ends:
+			yield(api.Provider{}, api.NewFault(api.CodeUnreachable, "", "stopping", nil))
+		}
+	}
+}
+
+func (r *registry) Providers(ctx context.Context, service string) iter.Seq2[api.Providers, error] {
+	return func(yield func(api.Providers, error) bool) {
+		for {
+			r.mu.Lock()
+			set, overdue, news := maps.Clone(r.others), r.overdue, r.news
+			if o, ok := r.offers[service]; ok {
+				set["self"] = api.Provider{URL: "tcp://127.0.0.9" + o.Endpoint, Instance: "ff"}
+			}
+			r.mu.Unlock()
+			select {
+			case <-r.ends: // set may already lack the offers that end with the agent
+			default:
+				if !yield(api.Providers{Providers: set, Overdue: overdue}, nil) {
+					return
+				}
+			}
+			select {
+			case <-news:
+			case <-ctx.Done():
+				return
+			case <-r.ends:
+				yield(api.Providers{}, api.NewFault(api.CodeUnreachable, "", "stopping", nil))
+				return
+			}
+		}
+	}
+}
+
+func (r *registry) offered(service string) string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.offers[service].Endpoint
+}
+
+// start puts r behind the socket at path until stop is called.
+func (r *registry) start(t *testing.T, path string) (stop func()) {
+	t.Helper()
+	s, err := socket.Listen(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	srv := server.Serve(s, r, slog.New(slog.NewTextHandler(io.Discard, nil)))
+	return sync.OnceFunc(func() {
+		close(r.ends)
+		if err := srv.Close(); err != nil {
+			t.Errorf("close: %v", err)
+		}
+	})
+}
+
+// notes are what a Directory has said.
+type notes struct {
+	mu   sync.Mutex
+	said []string
+}
+
+func (n *notes) say(s string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.said = append(n.said, s)
+}
+
+func (n *notes) has(part string) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.ContainsFunc(n.said, func(s string) bool { return strings.Contains(s, part) })
+}
+
+func openDirectory(t *testing.T, path string) (*admin.Directory, *notes) {
+	t.Helper()
+	n := &notes{}
+	c := admin.New(path)
+	c.Grace = testwait.Limit
+	t.Cleanup(c.Close)
+	d, err := admin.OpenDirectory(t.Context(), c, n.say)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = d.Close() })
+	return d, n
+}
+
+func TestDirectoryKnowsOverdueNodes(t *testing.T) {
+	t.Parallel()
+	r := newRegistry()
+	r.overdue = []string{"node2"}
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
+	defer r.start(t, path)()
+	d, _ := openDirectory(t, path)
+	for range d.Providers(t.Context(), "load/respondent") {
+		if got := d.Overdue("load/respondent"); len(got) != 1 || got["node2"] == nil {
+			t.Errorf("with the first set: %v", got)
+		}
+		r.change(func() { r.overdue = nil })
+		testwait.For(t, "node2 is no longer overdue", func() bool { return len(d.Overdue("load/respondent")) == 0 })
+		break
+	}
+}
+
+func TestDirectoryOffers(t *testing.T) {
+	t.Parallel()
+	r := newRegistry()
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
+	defer r.start(t, path)()
+	d, _ := openDirectory(t, path)
+	if d.BindHost() != "127.0.0.9" || d.Name() != "self" {
+		t.Errorf("%q is to listen on %q", d.Name(), d.BindHost())
+	}
+	if err := d.Advertise("prices/pub", ":1"); err != nil {
+		t.Fatal(err)
+	}
+	if got := r.offered("prices/pub"); got != ":1" {
+		t.Errorf("the agent offers %q", got)
+	}
+	if err := d.Advertise("prices/pub", ":2"); err != nil { // the same once more replaces it
+		t.Fatal(err)
+	}
+	if got := r.offered("prices/pub"); got != ":2" {
+		t.Errorf("the agent offers %q", got)
+	}
+
+	other, _ := openDirectory(t, path)
+	var f *api.Fault
+	if err := other.Advertise("prices/pub", ":3"); !errors.As(err, &f) || f.Code != api.CodeTaken || f.Exit != 8 {
+		t.Errorf("a second process: %v", err)
+	}
+	if err := other.Withdraw("prices/pub"); err != nil || r.offered("prices/pub") != ":2" {
+		t.Errorf("withdrawing what is not one's own: %v, %q", err, r.offered("prices/pub"))
+	}
+	if err := d.Withdraw("prices/pub"); err != nil {
+		t.Error(err)
+	}
+	testwait.For(t, "it is withdrawn", func() bool { return r.offered("prices/pub") == "" })
+	if err := other.Advertise("prices/pub", ":3"); err != nil {
+		t.Errorf("after it was withdrawn: %v", err)
+	}
+	if err := other.Close(); err != nil {
+		t.Error(err)
+	}
+	testwait.For(t, "Close withdraws", func() bool { return r.offered("prices/pub") == "" })
+	if err := other.Advertise("prices/pub", ":3"); !errors.As(err, &f) || f.Code != api.CodeCanceled {
+		t.Errorf("after Close: %v", err)
+	}
+}
+
+// Many goroutines advertise and withdraw; in the end nothing is left.
+func TestDirectoryOffersAtOnce(t *testing.T) {
+	t.Parallel()
+	r := newRegistry()
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
+	defer r.start(t, path)()
+	d, _ := openDirectory(t, path)
+	var wg sync.WaitGroup
+	for range 4 {
+		wg.Go(func() {
+			for range 5 {
+				_ = d.Advertise("x/rep", ":1") // may be withdrawn by another
+				_ = d.Withdraw("x/rep")
+			}
+		})
+	}
+	wg.Wait()
+	testwait.For(t, "all is withdrawn", func() bool { return r.offered("x/rep") == "" })
+}
+
+// sets reads what a sequence of providers says.
+type sets struct {
+	mu   sync.Mutex
+	last map[string]codec.Endpoint
+	n    int
+	done chan struct{}
+}
+
+func read(ctx context.Context, d *admin.Directory, service string) *sets {
+	s := &sets{done: make(chan struct{})}
+	go func() { // ends with ctx or d
+		defer close(s.done)
+		for set := range d.Providers(ctx, service) {
+			s.mu.Lock()
+			s.last, s.n = set, s.n+1
+			s.mu.Unlock()
+		}
+	}()
+	return s
+}
+
+func (s *sets) names() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return strings.Join(slices.Sorted(maps.Keys(s.last)), " ")
+}
+
+func TestDirectoryFollows(t *testing.T) {
+	t.Parallel()
+	r := newRegistry()
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
+	defer r.start(t, path)()
+	d, _ := openDirectory(t, path)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	s := read(ctx, d, "prices/pub")
+	testwait.For(t, "the first set, which is empty", func() bool { s.mu.Lock(); defer s.mu.Unlock(); return s.n == 1 })
+	r.change(func() { r.others["n2"] = api.Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"} })
+	testwait.For(t, "n2 comes", func() bool { return s.names() == "n2" })
+	if e := s.last["n2"]; e.URL != "tcp://10.0.0.2:5" || e.Instance != 0x2a {
+		t.Errorf("n2 is at %+v", e)
+	}
+	if err := d.Advertise("prices/pub", ":1"); err != nil {
+		t.Fatal(err)
+	}
+	testwait.For(t, "this node comes", func() bool { return s.names() == "n2 self" })
+	r.change(func() { delete(r.others, "n2") })
+	testwait.For(t, "n2 goes", func() bool { return s.names() == "self" })
+	cancel()
+	<-s.done
+
+	s = read(t.Context(), d, "prices/pub")
+	testwait.For(t, "a second reader sees it", func() bool { return s.names() == "self" })
+	_ = d.Close()
+	<-s.done
+}
+
+func TestDirectoryLooksUp(t *testing.T) {
+	t.Parallel()
+	r := newRegistry()
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
+	stop := r.start(t, path)
+	defer stop()
+	d, _ := openDirectory(t, path)
+	if e, err := d.Lookup("n2", "x/rep"); err != nil || e != (codec.Endpoint{URL: "tcp://127.0.0.1:1", Instance: 7}) {
+		t.Errorf("got %+v, %v", e, err)
+	}
+	for code, dead := range map[api.Code]bool{api.CodeNodeFailed: true, api.CodeNodeLeft: false, api.CodeNoService: false, api.CodeUnknownNode: false} {
+		r.Err = api.NewFault(code, "", "gone", nil)
+		_, err := d.Lookup("n2", "x/rep")
+		if f, ok := errors.AsType[*api.Fault](err); !ok || f.Code != code || f.NodeFailed() != dead {
+			t.Errorf("%s: %v", code, err)
+		}
+	}
+	stop()
+	if _, err := d.Lookup("n2", "x/rep"); err == nil || err.(*api.Fault).NodeFailed() {
+		t.Errorf("without an agent: %v", err)
+	}
+}
+
+func TestDirectoryOutlivesTheAgent(t *testing.T) {
+	t.Parallel()
+	r := newRegistry()
+	r.others["n2"] = api.Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"}
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
+	stop := r.start(t, path)
+	defer stop()
+	d, said := openDirectory(t, path)
+	d.SetRejoinTime(time.Hour)
+	if err := d.Advertise("prices/pub", ":1"); err != nil {
+		t.Fatal(err)
+	}
+	s := read(t.Context(), d, "prices/pub")
+	testwait.For(t, "both", func() bool { return s.names() == "n2 self" })
+
+	stop()
+	testwait.For(t, "it is said", func() bool { return said.has("retrying") })
+	if s.names() != "n2 self" {
+		t.Errorf("without the agent the set is %q", s.names())
+	}
+	r = newRegistry()
+	r.others["n3"] = api.Provider{URL: "tcp://10.0.0.3:5", Instance: "3a"}
+	stop = r.start(t, path)
+	defer stop()
+	testwait.For(t, "it is offered again", func() bool { return r.offered("prices/pub") == ":1" })
+	testwait.For(t, "it is said", func() bool { return said.has("reconnected to the agent") })
+	// n2 may only be unknown to the new agent yet.
+	testwait.For(t, "n3 comes", func() bool { return s.names() == "n2 n3 self" })
+	_ = d.Close()
+	<-s.done
+}
+
+// What an agent that came back still does not know after some time is gone.
+func TestDirectorySettles(t *testing.T) {
+	t.Parallel()
+	r := newRegistry()
+	r.others["n2"] = api.Provider{URL: "tcp://10.0.0.2:5", Instance: "2a"}
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
+	stop := r.start(t, path)
+	defer stop()
+	d, _ := openDirectory(t, path)
+	d.SetRejoinTime(time.Millisecond)
+	s := read(t.Context(), d, "prices/pub")
+	testwait.For(t, "n2 is there", func() bool { return s.names() == "n2" })
+	stop()
+	r = newRegistry()
+	stop = r.start(t, path)
+	defer stop()
+	testwait.For(t, "n2 is gone", func() bool { return s.names() == "" })
+	_ = d.Close()
+	<-s.done
+}
+
+// Another process may be quicker when the agent is back.
+func TestDirectoryLosesItsPlace(t *testing.T) {
+	t.Parallel()
+	r := newRegistry()
+	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
+	stop := r.start(t, path)
+	defer stop()
+	d, said := openDirectory(t, path)
+	if err := d.Advertise("prices/pub", ":1"); err != nil {
+		t.Fatal(err)
+	}
+	stop()
+	r = newRegistry()
+	r.offers["prices/pub"] = api.Offer{Session: "another", Service: "prices/pub", Endpoint: ":9"}
+	stop = r.start(t, path)
+	defer stop()
+	testwait.For(t, "it is said", func() bool { return said.has("somebody has it; retrying") })
+	r.change(func() { delete(r.offers, "prices/pub") })
+	testwait.For(t, "it is offered again", func() bool { return r.offered("prices/pub") == ":1" })
+	_ = d.Close()
+}
+
+func TestDirectoryWithoutAgent(t *testing.T) {
+	t.Parallel()
+	c := admin.New(filepath.Join(sockettest.ShortDir(t), "a.sock"))
+	_, err := admin.OpenDirectory(t.Context(), c, nil)
+	var f *api.Fault
+	if !errors.As(err, &f) || f.Code != api.CodeUnreachable {
+		t.Errorf("got %v", err)
+	}
+}

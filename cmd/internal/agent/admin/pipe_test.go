@@ -1,0 +1,72 @@
+package admin_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/agent/apitest"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+)
+
+func TestPipe(t *testing.T) {
+	a := &apitest.Scripted{}
+	c := serve(t, a)
+	to := api.SendOptions{Node: "n2", Topic: "x y", Wait: true}
+	body := strings.Repeat("0123456789abcdef", 64<<10)
+	var out bytes.Buffer
+	node := ""
+	err := c.Pipe(t.Context(), to, time.Minute, io.NopCloser(strings.NewReader(body)), &out, func(n string) { node = n })
+	if err != nil || node != "n2" || out.String() != "to n2 on x y: "+body || a.Asked != fmt.Sprintf("pipe %+v 1m0s", to) {
+		t.Errorf("%v, joined with %s, %d bytes came back, asked %s", err, node, out.Len(), a.Asked)
+	}
+
+	// Before it is there, and after it.
+	a.Err = api.NewFault(api.CodeNoListener, "", "nobody there \u00fc", nil)
+	for _, node := range []string{"nobody", "n2"} {
+		err := c.Pipe(t.Context(), api.SendOptions{Node: node}, time.Minute, io.NopCloser(strings.NewReader("")), io.Discard, func(string) {})
+		if f, ok := err.(*api.Fault); !ok || f.Code != api.CodeNoListener || f.Message != "nobody there \u00fc" || f.Exit != 7 {
+			t.Errorf("to %s: %v", node, err)
+		}
+	}
+	a.Err = nil
+
+	// A caller that gives up does not wait for the end of its input.
+	ctx, cancel := context.WithCancel(t.Context())
+	in, feed := io.Pipe()
+	defer feed.Close()
+	err = c.Pipe(ctx, to, time.Minute, in, io.Discard, func(string) { cancel() })
+	if f, ok := err.(*api.Fault); !ok || f.Code != api.CodeCanceled {
+		t.Errorf("after it was given up: %v", err)
+	}
+}
+
+// hasty ends a pipe that is still being written to.
+type hasty struct{ apitest.Scripted }
+
+func (a *hasty) Pipe(_ context.Context, _ api.SendOptions, _ time.Duration, in io.ReadCloser, _ io.Writer, begun func(string)) error {
+	begun("n2")
+	_, _ = io.CopyN(io.Discard, in, 1<<20)
+	_ = in.Close()
+	return api.NewFault(api.CodeHandlerFailed, "", "no space left", nil)
+}
+
+// What the agent says of a pipe's end arrives, although the caller has more to write.
+func TestPipeEndsWhileItIsWritten(t *testing.T) {
+	c := serve(t, &hasty{})
+	for range testwait.Size(40, 200) {
+		err := c.Pipe(t.Context(), api.SendOptions{Node: "n2"}, time.Minute, io.NopCloser(endless{}), io.Discard, func(string) {})
+		if f, ok := err.(*api.Fault); !ok || f.Code != api.CodeHandlerFailed {
+			t.Fatal(err)
+		}
+	}
+}
+
+type endless struct{}
+
+func (endless) Read(b []byte) (int, error) { return len(b), nil }

@@ -1,0 +1,96 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
+	"github.com/parley-mesh/parley/cmd/internal/agent/mapset"
+	"github.com/parley-mesh/parley/cmd/internal/agent/session"
+	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/cmd/internal/transfer/tunnel"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/monitor/backlog"
+	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/status"
+)
+
+// Backend is an Agent as the control socket and the gateway serve it.
+//
+// An agent answers calls from its start, but until it has joined it knows no other node. Its member
+// list then proves nothing: neither that a node does not exist, nor that a message has no receivers.
+type Backend interface {
+	api.Agent
+
+	// Self returns the node's name, and its instance in hexadecimal.
+	Self() (name, instance string)
+	// SharedOutbox returns a string that is equal on agents that use the same shared outbox, or "" without one.
+	SharedOutbox() string
+	// LinkIsFull reports whether bytes for node wait for a link that carries them.
+	LinkIsFull(node string) bool
+	// Charter serves one step of a CA command.
+	Charter(ctx context.Context, call admin.CharterCall) (admin.CharterAnswer, error)
+	// Examine asks the nodes for their reports and diagnoses them.
+	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
+	// Backlog counts the jobs that all nodes store for one group, or for each if group is empty.
+	Backlog(ctx context.Context, group string) (backlog.Summary, error)
+	// RoundTrip returns what the probes between two nodes have measured.
+	RoundTrip(ctx context.Context, between api.Pair) (status.Link, error)
+	// Subscriptions lists the subscriptions of all nodes, or those that match topic.
+	Subscriptions(ctx context.Context, topic string) ([]api.Subscription, error)
+	// Nearby looks for the receivers that a message without one may have been meant for.
+	Nearby(ctx context.Context, miss api.Miss) (api.Nearby, error)
+	// Job returns the state of a stored message. A wait fails as soon as the agent begins to stop.
+	Job(ctx context.Context, call api.JobCall) (api.Job, error)
+	// OutboxCounts counts the stored messages of each receiver without reading them, sorted by name.
+	OutboxCounts(ctx context.Context) ([]api.OutboxCount, error)
+	// OutboxContents returns what the agent's outboxes hold. It also works after Leave.
+	OutboxContents() api.OutboxContents
+	// Drain refuses new jobs, delivers the stored ones within timeout, and then leaves.
+	Drain(ctx context.Context, timeout time.Duration) iter.Seq2[api.DrainProgress, error]
+
+	// IdentityFeed yields the state that other processes need to use the agent's identity, and then each change.
+	IdentityFeed(ctx context.Context) iter.Seq2[api.IdentityFeed, error]
+
+	// Ports returns the agent's forwarded ports, or nil if it cannot forward any.
+	Ports() *tunnel.Set
+	// Router returns the node's router. If it is nil, other processes make their connections without the agent.
+	Router() underlay.Router
+	// Substituter is told about each of the router's connections that is passed to another process.
+	underlay.Substituter
+
+	// FastPath, SessionMemory and Maps return what the sessions of all servers share. Each may be nil; see session.Config.
+	FastPath() session.FastPath
+	SessionMemory() *session.Memory
+	Maps() *mapset.Set
+
+	// AwaitJoin waits until the agent has tried its seeds. If ctx ends first, or the agent stops,
+	// the fault says so.
+	AwaitJoin(ctx context.Context) error
+	// CheckJoined returns a fault if the agent has not seen its cluster yet: it is still joining,
+	// or it is alone because none of its seeds has answered.
+	CheckJoined() error
+}
+
+// awaitJoin holds back a call that needs the member list, for most of the time of ctx. If the agent
+// is still joining then, only a call to one named receiver goes on, which may be the agent's own node.
+func (b *base) awaitJoin(ctx context.Context, toOne bool) error {
+	ctx, cancel := await.Share(ctx, 0.75)
+	defer cancel()
+	if err := b.agent.AwaitJoin(ctx); err != nil && !toOne {
+		return err
+	}
+	return nil
+}
+
+// deniesReceiver reports whether err says that a node or group does not exist, or that a node from before a restart
+// has failed. An agent cannot know that before it has joined.
+func deniesReceiver(err error) bool {
+	f, ok := errors.AsType[*api.Fault](err)
+	return ok && (f.Code == api.CodeUnknownNode || f.Code == api.CodeEmptyGroup || errors.Is(err, cluster.ErrFailed) || errors.Is(err, wiring.ErrPartialView))
+}

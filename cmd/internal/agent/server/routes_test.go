@@ -1,0 +1,121 @@
+package server
+
+import (
+	"context"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/parley-mesh/parley/cmd/internal/agent/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/agent/rights"
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+func publicRoutes() []route {
+	return slices.DeleteFunc(slices.Clone(routes), func(rt route) bool { return rt.public == "" })
+}
+
+var fillPath = strings.NewReplacer("{node}", "n", "{session}", "s", "{seq}", "1").Replace
+
+// A holder of the token can send and receive, but not administer the agent.
+func TestPublicRoutes(t *testing.T) {
+	want := []string{
+		"POST /v1/nodes/{node}/send", "POST /v1/nodes/{node}/request", "POST /v1/nodes/{node}/push", "POST /v1/nodes/{node}/outbox",
+		"POST /v1/broadcast", "POST /v1/topics/{topic}", "GET /v1/members", "GET /v1/events",
+		"GET /v1/jobs/{job}/result", "POST /v1/jobs/{job}/retry", "DELETE /v1/jobs/{job}", "GET /v1/jobs/{job}",
+		"GET /v1/messages", "GET /v1/topics/{topic}", "POST /v1/request-all", "GET /v1/ws", "POST /v1/tickets", "GET /v1/openapi.json",
+	}
+	r := newRig(t, nil)
+	local := &Server{base: &base{}}
+	var public []string
+	for _, rt := range routes {
+		if rt.local != "" && !slices.Contains(want, rt.method+" "+rt.local) {
+			if got := r.do(rt.method, fillPath(rt.local), ""); got.status != 404 {
+				t.Errorf("%s %s at the gateway: %d", rt.method, rt.local, got.status)
+			}
+		}
+		if rt.public == "" {
+			continue
+		}
+		public = append(public, rt.method+" "+rt.public)
+		if got := r.do(rt.method, fillPath(rt.public), "", "Authorization"); got.status != 401 {
+			t.Errorf("%s without the token: %d", rt.public, got.status)
+		}
+		if rt.public != rt.local {
+			w := httptest.NewRecorder()
+			if local.ServeHTTP(w, httptest.NewRequest(rt.method, fillPath(rt.public), nil)); w.Code != 400 {
+				t.Errorf("%s at the socket: %d", rt.public, w.Code)
+			}
+		}
+	}
+	if !slices.Equal(public, want) {
+		t.Errorf("the public routes are %q, want %q", public, want)
+	}
+	// An absolute URL can have an empty path, as the table has for "not public".
+	if got := r.say("GET http://localhost HTTP/1.1\r\n" + auth + "\r\n"); got.status != 404 {
+		t.Errorf("an empty path: %d", got.status)
+	}
+}
+
+// Command lines of other versions send these requests.
+func TestLocalRoutesAreStable(t *testing.T) {
+	for method, paths := range map[string]string{
+		"GET":    "info members events listen providers lookup outbox outbox/n/1",
+		"POST":   "join leave tags keys send request push ping broadcast listen/s/1 offer outbox outbox/n/1",
+		"DELETE": "outbox/n/1",
+	} {
+		for path := range strings.FieldsSeq(paths) {
+			if w := askSocket(t, method, "/v1/"+path+"?timeout=24h"); w.Code != 200 {
+				t.Errorf("%s %s: %d %s", method, path, w.Code, w.Body)
+			}
+		}
+	}
+}
+
+func askSocket(t *testing.T, method, target string) *httptest.ResponseRecorder {
+	gone, cancel := context.WithCancel(context.WithValue(t.Context(), callerKey{}, localCaller{rights: rights.Owner}))
+	cancel() // streams end at once
+	w, srv := httptest.NewRecorder(), &Server{base: &base{agent: &apitest.Scripted{}}}
+	srv.ServeHTTP(w, httptest.NewRequestWithContext(gone, method, target, strings.NewReader("null")))
+	return w
+}
+
+// A call of a newer command must not succeed with another meaning.
+func TestSocketRejectsUnknownOptions(t *testing.T) {
+	for _, rt := range routes {
+		if rt.local == "" {
+			continue
+		}
+		w := askSocket(t, rt.method, fillPath(rt.local)+"?priority=1")
+		if w.Code != 400 || !strings.Contains(w.Body.String(), "priority") || rt.isMessage() != strings.Contains(w.Body.String(), api.NotDelivered) {
+			t.Errorf("%s %s: %d %s", rt.method, rt.local, w.Code, w.Body)
+		}
+	}
+	if w := askSocket(t, "POST", "/v1/send?node=n&topic=t&keep=true"); w.Code != 400 {
+		t.Errorf("an option of another kind of message: %d %s", w.Code, w.Body)
+	}
+}
+
+// The commands of the releases have sent these parameters.
+func TestSocketTakesTheOptionsOfReleases(t *testing.T) {
+	const listener = "?topic=t&group=@g&answer=true&watch=false&paused=false&slots=1&limit=0"
+	for _, request := range []string{
+		"POST send?node=@g&topic=t&wait=false&ttl=1h&owner=o&idempotent=true&header=a=b&force=true",
+		"POST push?node=n&topic=t&wait=true",
+		"POST ping?node=@g&topic=&wait=false&owner=o",
+		"POST outbox?node=n&topic=t&wait=true&ttl=1h&force=true&idempotent=true&once=false",
+		"POST broadcast?node=&topic=t&reliable=false&alive=true",
+		"POST broadcast/group?to=@g&topic=t&reliable=true",
+		"POST publish?node=&topic=t&wait=true&acked=false&keep=false&require=true",
+		"GET listen" + listener, "GET watch" + listener, "GET enter" + listener,
+		"POST listen/s/1?error=true&declined=true&not_started=true&returned=true&not_now=true&never=true",
+		"GET providers?service=s", "GET lookup?node=n&service=s", "POST offer?session=s&service=s&endpoint=e&shared=true",
+		"GET outbox?node=&dead=false",
+	} {
+		method, target, _ := strings.Cut(request, " ")
+		if w := askSocket(t, method, "/v1/"+target); w.Code != 200 {
+			t.Errorf("%s: %d %s", request, w.Code, w.Body)
+		}
+	}
+}

@@ -1,0 +1,236 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"io"
+	"maps"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/agent/rights"
+	"github.com/parley-mesh/parley/internal/control/api"
+)
+
+// tickets each authenticate one stream. Browsers cannot add a header to an EventSource or a
+// WebSocket, and the token must stay out of URLs, which are logged.
+//
+// An EventSource reconnects to the same URL, so a used ticket must be able to resume its stream, yet be
+// worthless to a reader of the logs. Its event ids therefore begin with a second secret, the pass, which
+// the browser returns in the header Last-Event-ID.
+//
+// Tickets are looked up by their hash, so the timing of a lookup reveals nothing about valid tickets.
+type tickets struct {
+	max  int // of each: unused tickets, and used ones without a connection
+	life time.Duration
+
+	mu     sync.Mutex
+	unused map[secret]unusedTicket
+	used   map[secret]*usedTicket
+}
+
+// passLife is how long after its last connection a ticket can resume its stream.
+const passLife = time.Hour
+
+// maxScopeBytes bounds the scopes of one ticket.
+const maxScopeBytes = 4 << 10
+
+type unusedTicket struct {
+	grant
+	until time.Time
+}
+
+func (u unusedTicket) isValid(now time.Time) bool { return now.Before(u.until) && u.term.Err() == nil }
+
+// usedTicket is the stream that a ticket has opened.
+type usedTicket struct {
+	grant
+	url     string
+	pass    string
+	hashed  secret     // the pass
+	current *ticketUse // nil between connections
+	idle    time.Time  // when the last connection ended
+}
+
+// ticketUse is one connection that a ticket has authenticated.
+type ticketUse struct {
+	grant
+	ticket secret
+	pass   string
+	cancel context.CancelFunc
+}
+
+func newTickets(most int, life time.Duration) *tickets {
+	return &tickets{max: most, life: life, unused: make(map[secret]unusedTicket), used: make(map[secret]*usedTicket)}
+}
+
+// issue creates a ticket. ok is false when too many are unused.
+func (t *tickets) issue(g grant, now time.Time) (ticket string, until time.Time, ok bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.unused) >= t.max {
+		maps.DeleteFunc(t.unused, func(_ secret, u unusedTicket) bool { return !u.isValid(now) })
+	}
+	if len(t.unused) >= t.max {
+		return "", time.Time{}, false
+	}
+	ticket, until = rand.Text(), now.Add(t.life)
+	t.unused[newSecret(ticket)] = unusedTicket{g, until}
+	return ticket, until, true
+}
+
+// redeem admits the first connection of a ticket, or a later one to the same url that has its pass.
+// A later one ends the earlier, by the cancel that came with it. release must follow, unless the result is nil.
+func (t *tickets) redeem(ticket, url, pass string, now time.Time, cancel context.CancelFunc) *ticketUse {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := newSecret(ticket)
+	issued, unused := t.unused[s]
+	delete(t.unused, s)
+	stream := t.used[s]
+	switch {
+	case unused && issued.isValid(now):
+		stream = &usedTicket{grant: issued.grant, url: url, pass: rand.Text()}
+		stream.hashed = newSecret(stream.pass)
+		t.used[s] = stream
+	case stream == nil || stream.url != url || !stream.hashed.is(pass) || stream.term.Err() != nil:
+		return nil
+	case stream.current != nil:
+		stream.current.cancel()
+	case now.Sub(stream.idle) >= passLife:
+		return nil
+	}
+	stream.current = &ticketUse{stream.grant, s, stream.pass, cancel}
+	return stream.current
+}
+
+// release records the end of a connection. Its ticket is forgotten unless the client may have the pass.
+func (t *tickets) release(use *ticketUse, resumable bool, now time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	stream := t.used[use.ticket]
+	if stream == nil || stream.current != use {
+		return
+	}
+	if !resumable {
+		delete(t.used, use.ticket)
+		return
+	}
+	stream.current, stream.idle = nil, now
+	if len(t.used) <= t.max {
+		return
+	}
+	idle, oldest := 0, use.ticket
+	for s, other := range t.used {
+		if other.current != nil {
+			continue
+		}
+		idle++
+		if other.idle.Before(t.used[oldest].idle) {
+			oldest = s
+		}
+	}
+	if idle > t.max {
+		delete(t.used, oldest)
+	}
+}
+
+// revoke forgets the ticket of a pass that has appeared in a URL.
+func (t *tickets) revoke(pass string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	hashed := newSecret(pass)
+	maps.DeleteFunc(t.used, func(_ secret, stream *usedTicket) bool { return stream.hashed == hashed })
+}
+
+// cutPass splits an event id into the pass, which is empty for a client with the token, and the position in the stream.
+func cutPass(eventID string) (pass, position string) {
+	if pass, position, found := strings.Cut(eventID, "."); found {
+		return pass, position
+	}
+	return "", eventID
+}
+
+// ticket issues a ticket, which ends with the term of the caller's token.
+func (c *apiCall) ticket(context.Context) (any, error) {
+	granted, err := c.ticketRights()
+	if err != nil {
+		return nil, err
+	}
+	ticket, expires, ok := c.gateway.tickets.issue(grant{granted, c.term}, time.Now())
+	if !ok {
+		return nil, reject(api.CodeBusy, "%d tickets are unused; request a ticket only to open a stream", c.limits.tickets)
+	}
+	c.status = http.StatusCreated
+	return map[string]any{"ticket": ticket, "expires": expires.UTC()}, nil
+}
+
+// ticketRights returns the rights of the scopes in the query, or without any those of the caller.
+func (c *apiCall) ticketRights() (none rights.Rights, err error) {
+	// A body has no meaning here. To ignore one with scopes would grant more than was asked for.
+	body, _ := io.ReadAll(io.LimitReader(c.r.Body, maxScopeBytes))
+	if bytes.Contains(body, []byte(paramScope)) {
+		return none, usage("put scopes in the query, not the body, as in /v1/tickets?scope=subscribe+orders.*")
+	}
+	lines := c.params[paramScope]
+	if len(lines) == 0 {
+		return c.rights, nil
+	}
+	if size := len(strings.Join(lines, "")); size > maxScopeBytes {
+		return none, usage("the scopes are %d bytes, and the limit for a ticket is %d; use patterns", size, maxScopeBytes)
+	}
+	scopes := make([]rights.Scope, len(lines))
+	for i, line := range lines {
+		if scopes[i], err = rights.ParseScope(line); err != nil {
+			return none, usage("%.100q: %v", line, err)
+		}
+	}
+	asked := rights.Scoped(scopes...)
+	return asked, c.rights.CheckCovers(asked)
+}
+
+// redeemTicket authenticates c by the ticket in its URL.
+func (c *apiCall) redeemTicket() bool {
+	pass, _ := cutPass(c.r.Header.Get(headerLastEventID))
+	ctx, cancel := context.WithCancel(c.r.Context())
+	c.ticketUse = c.gateway.tickets.redeem(c.r.URL.Query().Get(paramTicket), c.r.URL.RequestURI(), pass, time.Now(), cancel)
+	if c.ticketUse == nil {
+		cancel()
+		return false
+	}
+	c.r, c.grant = c.r.WithContext(ctx), c.ticketUse.grant
+	c.resumable = pass == c.ticketUse.pass
+	return true
+}
+
+func (c *apiCall) releaseTicket() {
+	if c.ticketUse != nil {
+		c.gateway.tickets.release(c.ticketUse, c.resumable, time.Now())
+		c.ticketUse.cancel()
+	}
+}
+
+// lastPosition returns where the client left its stream, or "". A page that opens a new EventSource
+// cannot set the header, and names the event in the query. Its reconnects then have both.
+func (c *apiCall) lastPosition() string {
+	pass, position := cutPass(c.params.Get(paramLastEventID))
+	if pass != "" {
+		c.gateway.tickets.revoke(pass)
+	}
+	if id := c.r.Header.Get(headerLastEventID); id != "" {
+		_, position = cutPass(id)
+	}
+	return position
+}
+
+// eventPrefix returns what the event ids of a stream begin with.
+func (c *apiCall) eventPrefix(stream string) string {
+	if c.ticketUse == nil {
+		return stream
+	}
+	c.resumable = true
+	return c.ticketUse.pass + "." + stream
+}

@@ -1,0 +1,123 @@
+package server
+
+import (
+	"crypto/sha256"
+	"crypto/subtle"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/agent/rights"
+)
+
+// Lengths of a token, in characters.
+const (
+	minToken = 16
+	maxToken = 1024
+)
+
+// Tokens are the tokens of a gateway, each with its rights.
+type Tokens map[secret]rights.Rights
+
+// ParseTokens reads a token file. It is a policy with tokens in place of senders: each line has a token and one of its
+// scopes. A token that stands alone has all rights of a program. So no line that is deleted widens a token.
+//
+// It ignores what editors, secrets and env files put around a token: a byte order mark, white space and quotes.
+// Lines may end with LF, CRLF or CR.
+//
+// The warnings list the lines whose token has all rights and does not look random. Neither they nor the error contain a token.
+func ParseTokens(text string) (_ Tokens, warnings []string, _ error) {
+	scopes := make(map[secret][]rights.Scope)
+	number := 0
+	for line := range strings.Lines(toLF.Replace(strings.TrimPrefix(text, "\uFEFF"))) {
+		number++
+		unscoped, err := addTokenLine(scopes, line)
+		if err != nil {
+			return nil, nil, fmt.Errorf("line %d: %w", number, err)
+		}
+		if unscoped != "" && !looksRandom(unscoped) && len(warnings) < maxTokenWarnings {
+			warnings = append(warnings, fmt.Sprintf(guessableToken, number))
+		}
+	}
+	if len(scopes) == 0 {
+		return nil, nil, errors.New("no token found; " + adviseKeygen)
+	}
+	tokens := make(Tokens)
+	for s, own := range scopes {
+		tokens[s] = rights.Program
+		if own != nil {
+			tokens[s] = rights.Scoped(own...)
+		}
+	}
+	return tokens, warnings, nil
+}
+
+var toLF = strings.NewReplacer("\r\n", "\n", "\r", "\n")
+
+const (
+	adviseKeygen   = `create a valid one with "parley keygen"`
+	guessableToken = "line %d is a full-access token that does not look random; " +
+		`if the line is a heading, start it with #, and otherwise replace the token with one from "parley keygen"`
+
+	maxTokenWarnings = 16
+)
+
+// addTokenLine adds a line to scopes, in which a token that stands alone has nil. It returns such a token, and otherwise "".
+func addTokenLine(scopes map[secret][]rights.Scope, line string) (unscoped string, _ error) {
+	words := strings.Fields(line)
+	if comment := slices.IndexFunc(words, func(word string) bool { return word[0] == '#' }); comment >= 0 {
+		words = words[:comment]
+	}
+	if len(words) == 0 {
+		return "", nil
+	}
+	token := strings.Trim(words[0], `"'`)
+	if err := checkToken(token); err != nil {
+		return "", fmt.Errorf("%w; each line must begin with a token, so %s", err, adviseKeygen)
+	}
+	s, isAlone := newSecret(token), len(words) == 1
+	if earlier, isKnown := scopes[s]; isKnown && (isAlone || earlier == nil) {
+		return "", errors.New("the token appears on several lines, and a line without a scope would give it full access; remove that line")
+	}
+	if isAlone {
+		scopes[s] = nil
+		return token, nil
+	}
+	scope, err := rights.ParseScope(strings.Join(words[1:], " "))
+	if err != nil {
+		return "", err
+	}
+	scopes[s] = append(scopes[s], scope)
+	return "", nil
+}
+
+// checkToken validates a token. The error never contains it.
+func checkToken(token string) error {
+	if n := len(token); n < minToken || n > maxToken {
+		return fmt.Errorf("the token has %d characters and must have between %d and %d", n, minToken, maxToken)
+	}
+	if strings.ContainsFunc(token, func(r rune) bool { return !inToken(r) }) {
+		return errors.New("the token contains characters other than letters, digits and -._~+/=")
+	}
+	return nil
+}
+
+// inToken reports whether r may be in a bearer token (RFC 6750).
+func inToken(r rune) bool {
+	return 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("-._~+/=", r)
+}
+
+// secret is a token that can be compared and not printed.
+type secret [sha256.Size]byte
+
+func newSecret(token string) secret { return sha256.Sum256([]byte(token)) }
+
+// is compares in constant time.
+func (s secret) is(token string) bool {
+	other := newSecret(token)
+	return subtle.ConstantTimeCompare(s[:], other[:]) == 1
+}
+
+func (secret) String() string   { return "(secret)" }
+func (secret) GoString() string { return "(secret)" }

@@ -1,0 +1,236 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"sync/atomic"
+	"time"
+
+	"github.com/coder/websocket"
+	"github.com/parley-mesh/parley/cmd/internal/agent/session"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/frame"
+)
+
+// websocketPiece is the most that one read or write moves, in bytes. Each is a sign of life.
+const websocketPiece = 32 << 10
+
+var errWebsocketForm = errors.New("the client sent an unsupported WebSocket message")
+
+// websocketConn is a session.Conn. The client's first message says whether all are binary, and carry a
+// stream of bytes, or text, with one frame each.
+type websocketConn struct {
+	ws     *websocket.Conn
+	limits limits
+	cutOff func()          // counts a client that does not read or answer
+	ctx    context.Context // of keepAlive
+	cancel context.CancelFunc
+
+	isBinary atomic.Bool
+	waiting  atomic.Bool // the session waits for the client's bytes, so it would see the answer to a ping
+	writing  atomic.Bool
+	moved    atomic.Bool // the client has sent bytes, or taken some that had to wait, since keepAlive last looked
+
+	// Only the reading goroutine uses these.
+	idle    func()
+	gate    frame.Gate
+	form    websocket.MessageType // 0 before the first message
+	message io.Reader             // nil between messages
+	stream  *frame.Reader
+
+	line io.WriteCloser // the text message that Write has begun, or nil
+}
+
+func newWebsocketConn(ws *websocket.Conn, lim limits, cutOff func()) *websocketConn {
+	ws.SetReadLimit(-1) // a binary message is not held in memory, and readText has a limit
+	ctx, cancel := context.WithCancel(context.Background())
+	return &websocketConn{ws: ws, limits: lim, cutOff: cutOff, ctx: ctx, cancel: cancel}
+}
+
+func (c *websocketConn) Frames(idle func(), gate frame.Gate) session.Source {
+	c.idle, c.gate, c.stream = idle, gate, frame.NewGatedReader(c, gate)
+	return c
+}
+
+func (c *websocketConn) CarriesRaw() bool { return c.isBinary.Load() }
+
+func (c *websocketConn) AllowSilence() { c.cancel() }
+
+func (c *websocketConn) ReadClient(f *frame.FromClient) error {
+	if c.form != websocket.MessageBinary {
+		c.idle()
+		if err := c.nextMessage(); err != nil {
+			return err
+		}
+	}
+	if c.form == websocket.MessageBinary {
+		return c.stream.ReadClient(f)
+	}
+	text, err := c.readText()
+	if err != nil {
+		return err
+	}
+	return frame.ParseText(text, f)
+}
+
+func (c *websocketConn) Trim() { c.stream.Trim() }
+
+func (c *websocketConn) nextMessage() error {
+	c.waiting.Store(true)
+	form, message, err := c.ws.Reader(context.Background()) // Close ends it
+	c.waiting.Store(false)
+	if err != nil {
+		return err
+	}
+	if c.form != 0 && form != c.form {
+		_ = c.ws.Close(websocket.StatusUnsupportedData, "all messages must be text, or all binary")
+		return errWebsocketForm
+	}
+	c.form, c.message = form, message
+	c.isBinary.Store(form == websocket.MessageBinary)
+	return nil
+}
+
+// readPiece reads from the present message, and sets c.message to nil at its end.
+func (c *websocketConn) readPiece(b []byte) (int, error) {
+	c.waiting.Store(true)
+	n, err := c.message.Read(b[:min(len(b), websocketPiece)])
+	c.waiting.Store(false)
+	c.moved.Store(true)
+	if err == io.EOF {
+		c.message, err = nil, nil
+	}
+	return n, err
+}
+
+func (c *websocketConn) readText() (text []byte, err error) {
+	for c.message != nil {
+		allowed, err := c.gate(len(text), frame.LineNeeds(len(text)+1))
+		if err != nil {
+			return nil, err
+		}
+		if len(text) == cap(text) {
+			size := min(max(2*len(text), 512), max(allowed, frame.SmallFrame))
+			text = append(make([]byte, 0, size), text...)
+		}
+		n, err := c.readPiece(text[len(text):cap(text)])
+		if err != nil {
+			return nil, err
+		}
+		text = text[:len(text)+n]
+		if len(text) > frame.MaxLine {
+			_ = c.ws.Close(websocket.StatusMessageTooBig, "the frame exceeds the size limit")
+			return nil, errWebsocketForm
+		}
+	}
+	return text, nil
+}
+
+// Read reads the stream of the binary messages.
+func (c *websocketConn) Read(b []byte) (n int, err error) {
+	c.idle()
+	for n == 0 && err == nil {
+		if c.message == nil {
+			err = c.nextMessage()
+		} else {
+			n, err = c.readPiece(b)
+		}
+	}
+	return n, err
+}
+
+func (c *websocketConn) TryWrite([]byte) int { return 0 }
+
+// Write writes one piece from the start of b. It has no time limit; see keepAlive.
+func (c *websocketConn) Write(b []byte) (n int, err error) {
+	piece := b[:min(len(b), websocketPiece)]
+	if c.isBinary.Load() {
+		err = c.watch(func() error { return c.ws.Write(context.Background(), websocket.MessageBinary, piece) })
+	} else {
+		text, rest, isLast := bytes.Cut(piece, []byte{'\n'})
+		piece = piece[:len(piece)-len(rest)]
+		err = c.watch(func() error { return c.writeText(text, isLast) })
+	}
+	if err != nil { // a client gets no part of a message
+		return 0, err
+	}
+	return len(piece), nil
+}
+
+// writeText writes a piece of a line. Each line is one message.
+func (c *websocketConn) writeText(text []byte, isLast bool) (err error) {
+	if c.line == nil && isLast {
+		return c.ws.Write(context.Background(), websocket.MessageText, text)
+	}
+	if c.line == nil {
+		c.line, err = c.ws.Writer(context.Background(), websocket.MessageText)
+		if err != nil {
+			return err
+		}
+	}
+	if _, err := c.line.Write(text); err != nil || !isLast {
+		return err
+	}
+	err = c.line.Close()
+	c.line = nil
+	return err
+}
+
+// watch writes one piece. A write that had to wait shows that the client reads.
+func (c *websocketConn) watch(write func() error) error {
+	const waited = 100 * time.Millisecond
+	begun := time.Now()
+	c.writing.Store(true)
+	err := write()
+	c.writing.Store(false)
+	if time.Since(begun) > waited {
+		c.moved.Store(true)
+	}
+	return err
+}
+
+// keepAlive closes the websocket of a client that shows no sign of life. On a thin link a ping or a write may wait
+// long behind buffered bytes, so whatever the client sends or takes counts as a sign. It runs until Close
+// or AllowSilence.
+func (c *websocketConn) keepAlive() {
+	for await.Sleep(c.ctx, c.limits.alive) {
+		if c.moved.Swap(false) || c.answersPing() {
+			continue
+		}
+		isAtFault := c.waiting.Load() || c.writing.Load() // or else the session is busy, and has not looked
+		if isAtFault && !c.moved.Load() && c.ctx.Err() == nil {
+			c.giveUp()
+		}
+	}
+}
+
+func (c *websocketConn) giveUp() {
+	c.cutOff()
+	_ = c.Close()
+}
+
+// answersPing gives the client its whole time, also if the ping could not be written.
+func (c *websocketConn) answersPing() bool {
+	ctx, cancel := context.WithTimeout(c.ctx, c.limits.write)
+	defer cancel()
+	if c.ws.Ping(ctx) == nil {
+		return true
+	}
+	<-ctx.Done()
+	return false
+}
+
+func (c *websocketConn) End(stopping bool) {
+	if stopping {
+		_ = c.ws.Close(websocket.StatusGoingAway, "the agent is shutting down")
+	} else {
+		_ = c.ws.Close(websocket.StatusInvalidFramePayloadData, "a frame is malformed")
+	}
+}
+
+func (c *websocketConn) Close() error {
+	c.cancel()
+	return c.ws.CloseNow() // after a close handshake this does nothing
+}

@@ -1,0 +1,326 @@
+package session_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+)
+
+func TestListenersOfOneSession(t *testing.T) {
+	a, b := startPair(t)
+	caller, service := a.connect(), b.connect()
+	serve(caller, service, "b", 1)
+	service.say(`{"type":"listen","ref":"watcher","watch":true,"limit":1}`)
+	service.hear(frame.TypeAttached)
+	caller.call(1, api.KindRequest, "b", "t", nil)
+	messages := []frame.FromAgent{service.hear(frame.TypeMessage), service.hear(frame.TypeMessage)}
+	service.say(`{"type":"drain","ref":1}`)
+	service.sync() // neither ends before its answer
+	for _, m := range messages {
+		service.answer(m, []byte(m.Ref.String()))
+		if got := service.hear(frame.TypeEnd); got.Ref != m.Ref {
+			t.Errorf("%s has ended, and not %s", got.Ref, m.Ref)
+		}
+	}
+	if got := caller.hear(frame.TypeResult); string(got.Reply) != "1" {
+		t.Errorf("the reply is %q", got.Reply)
+	}
+}
+
+// A copy counts as handled when the program says so, not when it is written.
+func TestCopiesAreAnswered(t *testing.T) {
+	t.Parallel()
+	p := startAgent(t, "a").connect()
+	p.say(`{"type":"listen","ref":1,"topics":["t"]}`)
+	p.hear(frame.TypeAttached)
+	p.call(2, api.KindSend, "a", "t", nil)
+	m := p.hear(frame.TypeMessage)
+	p.sync()
+	p.answer(m, nil)
+	p.hear(frame.TypeResult)
+}
+
+func TestMembershipEndsWithItsListener(t *testing.T) {
+	a, b := startPair(t)
+	caller, control := a.connect(), admin.New(a.info.Socket)
+	defer control.Close()
+	for _, end := range []func(*peer){
+		func(p *peer) { p.say(`{"type":"drain","ref":1}`) },
+		func(p *peer) { p.say(`{"type":"cancel","ref":1}`) },
+		func(p *peer) { p.conn.Close() },
+	} {
+		service := b.connect()
+		serve(caller, service, "@g", 1)
+		end(service)
+		testwait.For(t, "the group is empty", func() bool {
+			members, err := control.Groups(t.Context(), "@g")
+			return len(members) == 0 && (err == nil || strings.Contains(err.Error(), "no members"))
+		})
+	}
+}
+
+func TestWrongAttachments(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t, "a")
+	p := a.connectWebsocket()
+	p.say(`{"type":"listen","ref":1}`)
+	p.hear(frame.TypeAttached)
+	for line, words := range map[string]string{
+		`{"type":"listen"}`:                                    "requires a ref",
+		`{"type":"listen","ref":1}`:                            "belongs to another",
+		`{"type":"listen","ref":2,"groups":["g"]}`:             "entering g failed",
+		`{"type":"listen","ref":2,"watch":true,"answer":true}`: "only watches",
+		`{"type":"listen","ref":2,"paused":true}`:              "Unix socket",
+		`{"type":"subscribe","ref":2}`:                         "requires a topic",
+		`{"type":"subscribe","ref":2,"topic":"a.>"}`:           "cannot subscribe",
+		`{"type":"subscribe","ref":2,"topic":"a","slots":2}`:   "requires a group",
+		`{"type":"answer","seq":1}`:                            "requires the ref",
+		`{"type":"answer","ref":1,"seq":1,"never":true}`:       "require an error",
+	} {
+		p.say(line)
+		if got := p.hearFault(api.CodeUsage, ""); !strings.Contains(got.Error.Message, words) {
+			t.Errorf("%s: %s", line, got.Error.Message)
+		}
+	}
+}
+
+func publishNumbers(p *peer, from, to int) {
+	var frames []byte
+	for i := from; i < to; i++ {
+		f := frame.Message(frame.Ref{}, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: "n"}, Body: fmt.Append(nil, i)}, 0)
+		frames = f.Append(frames)
+	}
+	p.write(frames)
+}
+
+// A stream stops while its client answers nothing, and then goes on in order.
+func TestStreamWaitsForAnswers(t *testing.T) {
+	a, b := startPair(t)
+	publisher, subscriber := a.connect(), b.connect()
+	subscriber.say(`{"type":"subscribe","ref":1,"topic":"n"}`)
+	subscriber.hear(frame.TypeAttached)
+	const window, count = 8192 + 255, 20_000
+	publishNumbers(publisher, 0, count)
+	publisher.conn.Close() // without a flush
+	var marks []frame.FromAgent
+	for i := range count {
+		if i == window {
+			subscriber.sync()
+		}
+		for ; i >= window && len(marks) > 0; marks = marks[1:] {
+			subscriber.answer(marks[0], nil)
+		}
+		m := subscriber.hear(frame.TypeMessage)
+		if string(m.Message.Body) != fmt.Sprint(i) {
+			t.Fatalf("message %d is %+v", i, m)
+		}
+		if m.Seq != 0 {
+			marks = append(marks, m)
+		}
+	}
+}
+
+func TestStreamOfLargeMessagesWaitsSooner(t *testing.T) {
+	t.Parallel()
+	p := startAgent(t, "a").connect()
+	p.say(`{"type":"subscribe","ref":1,"topic":"n"}`)
+	p.hear(frame.TypeAttached)
+	large := frame.Message(frame.Ref{}, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: "n"}, Body: make([]byte, api.MaxMessage)}, 0)
+	p.write(slices.Repeat(large.Append(nil), 3))
+	first, _ := p.hear(frame.TypeMessage), p.hear(frame.TypeMessage)
+	p.sync()
+	p.answer(first, nil)
+	p.hear(frame.TypeMessage)
+}
+
+func TestAckedPublishWaitsForTheProgram(t *testing.T) {
+	a, b := startPair(t)
+	publisher, subscriber := a.connect(), b.connect()
+	for i, group := range []string{"", "@g"} {
+		subscriber.say(`{"type":"subscribe","ref":1,"topic":"n%d","group":%q}`, i, group)
+		subscriber.hear(frame.TypeAttached)
+		publisher.awaitInterest()
+		publisher.say(`{"type":"publish","ref":1,"topic":"n%d","acked":true,"timeout":%q}`, i, testwait.Limit)
+		m := subscriber.hear(frame.TypeMessage)
+		publisher.sync()
+		subscriber.say(`{"type":"answer","ref":1,"seq":%d,"error":"no tea"}`, m.Seq)
+		if got := publisher.hearFault(api.CodePartial, ""); !strings.Contains(fmt.Sprint(got.Error.Published.Failed), api.HandlerFailed) {
+			t.Errorf("%+v", got.Error.Published)
+		}
+		subscriber.say(`{"type":"drain","ref":1}`)
+		subscriber.hear(frame.TypeEnd)
+	}
+}
+
+func TestSkippedMessageIsNotHandled(t *testing.T) {
+	t.Parallel()
+	p := startAgent(t, "a").connect()
+	p.say(`{"type":"subscribe","ref":1,"topic":"n"}`)
+	p.hear(frame.TypeAttached)
+	p.say(`{"type":"publish","ref":2,"topic":"n","acked":true,"require":true,"timeout":%q}`, testwait.Limit)
+	p.say(`{"type":"answer","ref":1,"seq":%d,"skipped":true}`, p.hear(frame.TypeMessage).Seq)
+	p.hearFault(api.CodeNoListener, api.NotDelivered)
+}
+
+func TestStreamEndsAtItsLimit(t *testing.T) {
+	t.Parallel()
+	p := startAgent(t, "a").connect()
+	p.say(`{"type":"subscribe","ref":1,"topic":"n","limit":3}`)
+	p.hear(frame.TypeAttached)
+	publishNumbers(p, 0, 5)
+	for range 3 {
+		p.hear(frame.TypeMessage)
+	}
+	if got := p.hear(frame.TypeEnd); got.Error != nil {
+		t.Errorf("%+v", got.Error)
+	}
+}
+
+// The messages of a stream count as handled while they wait for its client, so the agent must not end without a word.
+func TestStoppingAgentWaitsForTheReaderOfAStream(t *testing.T) {
+	const messages = 2
+	// As base64 they are more than a socket holds.
+	body := bytes.Repeat([]byte{0xff}, api.MaxMessage)
+	for _, reads := range []bool{true, false} {
+		t.Run(fmt.Sprint("reads=", reads), func(t *testing.T) {
+			t.Parallel()
+			grace := 300 * time.Millisecond
+			if reads {
+				grace = testwait.Limit
+			}
+			a := startAgent(t, "a", "--grace", grace.String())
+			publisher, subscriber := a.connect(), a.connectWith(`{"type":"hello"}`)
+			subscriber.say(`{"type":"subscribe","ref":1,"topic":"t"}`)
+			subscriber.hear(frame.TypeAttached)
+			for i := range uint64(messages) {
+				publisher.call(i, api.KindPublish, "", "t", body)
+				publisher.hear(frame.TypeResult)
+			}
+			// A later message shows that these have reached their subscription.
+			publisher.say(`{"type":"subscribe","ref":"later","topic":"later"}`)
+			publisher.hear(frame.TypeAttached)
+			publisher.say(`{"type":"publish","topic":"later"}`)
+			publisher.hear(frame.TypeMessage)
+			control := admin.New(a.info.Socket)
+			defer control.Close()
+			left := make(chan error, 1)
+			go func() { left <- control.Leave(t.Context()) }()
+			if reads {
+				for range messages {
+					subscriber.hear(frame.TypeMessage)
+				}
+				subscriber.hear(frame.TypeEnd)
+			}
+			if err := <-left; (err == nil) != reads {
+				t.Errorf("the agent has left with %v", err)
+			}
+		})
+	}
+}
+
+func TestStoppingAgentSaysThatPushesWereNotRead(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t, "a") // the count must fit into a quarter of the grace, so a short one fails on a busy machine
+	p := a.connect()
+	p.say(`{"type":"listen","ref":1}`)
+	p.hear(frame.TypeAttached)
+	p.say(`{"type":"push","node":"a"}`)
+	p.hear(frame.TypeMessage)
+	control := admin.New(a.info.Socket)
+	defer control.Close()
+	if err := control.Leave(t.Context()); err == nil || !strings.Contains(err.Error(), "1 received push") {
+		t.Errorf("the agent has left with %v", err)
+	}
+}
+
+func TestStopDeliversWhatTheLastHandlerHasSent(t *testing.T) {
+	t.Parallel()
+	for kind, row := range map[string]struct{ attach, send string }{
+		"push":    {`{"type":"listen","ref":1,"topics":["next"]}`, `{"type":"push","node":"a","topic":"next"}`},
+		"publish": {`{"type":"subscribe","ref":1,"topics":["next"]}`, `{"type":"publish","topic":"next"}`},
+	} {
+		t.Run(kind, func(t *testing.T) {
+			const count = 20
+			a, b := startPair(t)
+			caller, service, receiver := a.connect(), b.connect(), a.connect()
+			serve(caller, service, "b", 1)
+			receiver.say("%s", row.attach)
+			receiver.hear(frame.TypeAttached)
+			caller.call(1, api.KindSend, "b", "t", nil)
+			last := service.hear(frame.TypeMessage)
+
+			beginStop(b, caller)
+			service.say(`%s{"type":"answer","ref":1,"seq":%d}`, strings.Repeat(row.send+"\n", count), last.Seq)
+			for range count {
+				receiver.hear(frame.TypeMessage)
+			}
+		})
+	}
+}
+
+func TestStopWaitsForTheHandlersOfAStream(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t, "a", "--grace", testwait.Limit.String())
+	service, unmarked := a.connectWith(`{"type":"hello","marks":true}`), a.connect()
+	service.say(`{"type":"subscribe","ref":1,"topic":"t"}`)
+	service.hear(frame.TypeAttached)
+	service.say(`{"type":"subscribe","ref":2,"topic":"silent"}`)
+	service.hear(frame.TypeAttached)
+	unmarked.say(`{"type":"subscribe","ref":1,"topic":"next"}`)
+	unmarked.hear(frame.TypeAttached)
+	service.say(`{"type":"publish","topic":"t"}`)
+	service.hear(frame.TypeMessage)
+
+	go a.stop()
+	mark := service.hear(frame.TypeMark)
+	service.say(`{"type":"publish","topic":"next"}`+"\n"+`{"type":"answer","ref":1,"seq":%d}`, mark.Seq)
+	unmarked.hear(frame.TypeMessage)
+	unmarked.hear(frame.TypeEnd)
+	service.hear(frame.TypeEnd)
+	service.hear(frame.TypeEnd)
+}
+
+func TestStopCountsWhatAFrozenSubscriberDoesNotGet(t *testing.T) {
+	t.Parallel()
+	const messages, streams = 200, 2
+	a := startAgent(t, "a", "--grace", "1s")
+	publisher, frozen := a.connect(), a.connect()
+	for ref := range streams {
+		frozen.say(`{"type":"subscribe","ref":%d,"topic":"t"}`, ref)
+		frozen.hear(frame.TypeAttached)
+	}
+	for i := range uint64(messages) {
+		publisher.call(i, api.KindPublish, "", "t", make([]byte, 20_000))
+		publisher.hear(frame.TypeResult)
+	}
+	control := admin.New(a.info.Socket)
+	defer control.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
+	defer cancel()
+	report := fmt.Sprint(control.Leave(ctx))
+
+	lost, got := 0, 0
+	for _, match := range regexp.MustCompile(`(\d+) (published messages not handled|that were in transit)`).FindAllStringSubmatch(report, -1) {
+		n, _ := strconv.Atoi(match[1])
+		lost += n
+	}
+	for f, err := frozen.read(); err == nil; f, err = frozen.read() {
+		if f.Type == frame.TypeMessage {
+			got++
+		}
+	}
+	if got+lost != messages*streams {
+		t.Errorf("%d of %d have arrived: %s", got, messages*streams, report)
+	}
+}

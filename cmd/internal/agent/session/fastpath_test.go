@@ -1,0 +1,263 @@
+package session_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/agent/apitest"
+	"github.com/parley-mesh/parley/cmd/internal/agent/session"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
+	"github.com/parley-mesh/parley/internal/net/flush"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// A timeout of more than an hour keeps a call off the sender's fast path.
+const fastTimeout, generalTimeout = "1h", "2h"
+
+// optionStories returns all that a caller hears of requests with options.
+func optionStories(a, b *agent, timeout string) (heard []string) {
+	caller, service := a.connect(), b.connect()
+	serve(caller, service, "b", 1)
+	ask := func(p *peer, topic, fields, body string) {
+		p.say(`{"type":"request","ref":1,"node":"b","topic":%q,"timeout":%q,%s,"size":%d}`+"\n%s", topic, timeout, fields, len(body), body)
+	}
+	note := func(f frame.FromAgent) { heard = append(heard, string(f.Append(f.Reply))) }
+
+	// A message with a key outlives a cancel, while its place in the window is used again.
+	ask(caller, "t", `"key":"1"`, "x")
+	held := service.hear(frame.TypeMessage)
+	caller.say(`{"type":"cancel","ref":1}`)
+	note(caller.hearFault(api.CodeCanceled, api.Unknown))
+	ask(caller, "t", `"key":"1"`, "other")
+	note(caller.hearFault(api.CodeKeyReused, api.NotDelivered))
+	ask(caller, "t", `"key":"1"`, "x")
+	service.answer(held, []byte("one"))
+	note(caller.hear(frame.TypeResult))
+
+	// It also outlives its connection. Meanwhile another message expires behind it.
+	gone := a.connect()
+	ask(gone, "t", `"key":"2"`, "x")
+	held = service.hear(frame.TypeMessage)
+	gone.conn.Close()
+	ask(caller, "t", `"ttl":"100ms"`, "x")
+	note(caller.hearFault(api.CodeTimeout, api.NotDelivered))
+	service.answer(held, []byte("two"))
+	ask(caller, "t", `"key":"2"`, "x")
+	note(caller.hear(frame.TypeResult))
+
+	// The rejection of the second message shows that the first has been rejected too, and waits.
+	ask(caller, "later", `"wait":true,"key":"3","headers":{"a":"b"}`, "x")
+	ask(caller, "later", `"idempotent":true`, "overwrites")
+	note(caller.hearFault(api.CodeNoListener, api.NotDelivered))
+	service.say(`{"type":"listen","ref":2,"topics":["later"],"answer":true}`)
+	service.hear(frame.TypeAttached)
+	late := service.hear(frame.TypeMessage)
+	service.answer(late, fmt.Append(late.Message.Body, late.Message.Headers))
+	note(caller.hear(frame.TypeResult))
+
+	ask(caller, "never", `"wait":true`, "x")
+	caller.say(`{"type":"cancel","ref":1}`)
+	heard = append(heard, string(caller.hear(frame.TypeFault).Error.Code)) // its outcome depends on the moment
+
+	ask(caller, "t", `"owner":"o"`, "x")
+	note(caller.hearFault(api.CodeUsage, api.NotDelivered))
+	ask(caller, "t", `"node":"@g","key":"4"`, "x")
+	note(caller.hearFault(api.CodeUsage, api.NotDelivered))
+	return heard
+}
+
+func TestOptionsEndAlikeOnBothWays(t *testing.T) {
+	t.Parallel()
+	play := func(timeout string) []string {
+		a := startAgent(t, "a")
+		return optionStories(a, startAgent(t, "b", "--join", a.info.Addr), timeout)
+	}
+	if fast, general := play(fastTimeout), play(generalTimeout); !slices.Equal(fast, general) {
+		t.Errorf("fast:\n%s\ngeneral:\n%s", fast, general)
+	}
+}
+
+// Each call gets one answer, and that is its own, whenever it is cancelled.
+func TestCancelRacesWithAnAttempt(t *testing.T) {
+	a, b := startPair(t)
+	caller, service := a.connect(), b.connect()
+	serve(caller, service, "b", 4)
+	random := testwait.Rand(t.Name())
+	for i := range uint64(100) {
+		caller.say(`{"type":"request","ref":%d,"node":"b","topic":"t","timeout":"1h","key":"%[1]d","body":"%[1]d"}`, i)
+		m := service.hear(frame.TypeMessage)
+		service.answer(m, m.Message.Body)
+		for range random.IntN(3) {
+			service.sync()
+		}
+		caller.say(`{"type":"cancel","ref":%d}`, i)
+		got := caller.hear(frame.TypeResult, frame.TypeFault)
+		isCanceled := got.Error != nil && got.Error.Code == api.CodeCanceled
+		if got.Ref != frame.NumberRef(i) || !isCanceled && string(got.Reply) != fmt.Sprint(i) {
+			t.Fatalf("call %d: %+v", i, got)
+		}
+	}
+	caller.sync()
+}
+
+// Quiet messages keep their order and their own headers while they change between the ways.
+func TestQuietMessagesOnBothWays(t *testing.T) {
+	a, b := startPair(t)
+	caller, service := a.connect(), b.connect()
+	serve(caller, service, "b", 4)
+	service.say(`{"type":"subscribe","ref":2,"topic":"t"}`)
+	service.hear(frame.TypeAttached)
+	for head, option := range map[string]string{`"push","node":"b"`: `"wait":true`, `"publish"`: `"require":true`} {
+		var frames []byte
+		var want []string
+		for i := range 50 {
+			frames = fmt.Appendf(frames, `{"type":%[1]s,"topic":"t","headers":{"n":"%[2]d"},"size":1}`+"\na\n"+
+				`{"type":%[1]s,"topic":"t","size":1}`+"\nb\n"+
+				`{"type":%[1]s,"topic":"t","headers":{"n":"%[2]d"},%[3]s,"timeout":"1h","size":1}`+"\nc\n", head, i, option)
+			want = append(want, fmt.Sprint("a", i), "b", fmt.Sprint("c", i))
+		}
+		caller.write(frames)
+		for _, want := range want {
+			m := service.hear(frame.TypeMessage)
+			if got := string(m.Message.Body) + m.Message.Headers.Get("n"); got != want {
+				t.Fatalf("%s: got %s, want %s", head, got, want)
+			}
+			if m.Seq != 0 {
+				service.answer(m, nil)
+			}
+		}
+	}
+}
+
+// fakeFastPath takes all messages, and leaves the completion of calls to the test.
+type fakeFastPath struct {
+	session.FastPath
+	calls chan unicast.Completion
+	quiet chan context.Context
+}
+
+func (d fakeFastPath) StartCall(_ context.Context, _ *unicast.Call, _ *api.Delivery, _ time.Duration, then unicast.Completion, _ *flush.Batch) bool {
+	d.calls <- then
+	return true
+}
+
+func (d fakeFastPath) PublishQuiet(ctx context.Context, _ string, _ codec.Headers, _ []byte) (bool, error) {
+	d.quiet <- ctx
+	return true, nil
+}
+
+func (d fakeFastPath) PushQuiet(ctx context.Context, _, _ string, _ codec.Headers, _ []byte) (bool, error) {
+	d.quiet <- ctx
+	return true, nil
+}
+
+// serveFastPath is serveFake with a fakeFastPath.
+func serveFastPath(t *testing.T, deliver deliverFunc) (p *peer, d fakeFastPath, end func() string) {
+	d = fakeFastPath{calls: make(chan unicast.Completion), quiet: make(chan context.Context)}
+	p, end = serveFakeWith(t, hello, deliver, func(c *session.Config) { c.FastPath = d })
+	return p, d, end
+}
+
+func TestHeadersAndOptionsTakeTheFastPath(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, fast, _ := serveFastPath(t, func(_ context.Context, d api.Delivery) (api.Result, error) {
+			t.Errorf("%+v has taken the slow path", d)
+			return api.Result{}, nil
+		})
+		p.say(`{"type":"request","ref":1,"node":"b","headers":{"a":"b"},"wait":true,"ttl":"1s","key":"k","idempotent":true}`)
+		(<-fast.calls).Complete(nil, "", nil, nil)
+		p.hear(frame.TypeResult)
+		p.say(`{"type":"publish","topic":"t","headers":{"a":"b"}}`)
+		<-fast.quiet
+		p.say(`{"type":"push","node":"b","headers":{"a":"b"}}`)
+		<-fast.quiet
+	})
+}
+
+func TestPushesShareOnlyAnEqualLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, fast, _ := serveFastPath(t, nil)
+		const push = `{"type":"push","node":"b","timeout":%q}` + "\n"
+		p.say(push+push+push+push, "2s", "2s", "1s", "3s")
+		if first, second := <-fast.quiet, <-fast.quiet; first != second {
+			t.Error("each push has its own context")
+		}
+		for _, want := range []time.Duration{time.Second, 3 * time.Second} {
+			if deadline, _ := (<-fast.quiet).Deadline(); time.Until(deadline) != want {
+				t.Errorf("a push has %v, want %v", time.Until(deadline), want)
+			}
+		}
+	})
+}
+
+// The server, which has a budget for them, takes over the keyed messages of a client that has gone.
+func TestSessionEndsBeforeItsKeyedAttempt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var isTakenOver atomic.Bool
+		p, fast, end := serveFastPath(t, func(ctx context.Context, d api.Delivery) (api.Result, error) {
+			isTakenOver.Store(d.First != nil)
+			return api.Result{}, ctx.Err()
+		})
+		p.say(`{"type":"send","ref":1,"node":"b","key":"k"}`)
+		attempt := <-fast.calls
+		end()
+		if !isTakenOver.Load() {
+			t.Error("Deliver has not got the attempt")
+		}
+		attempt.Complete(nil, "", nil, nil)
+	})
+}
+
+// An answer can free the slot before the hub has learnt of the cancel.
+func TestCancelledListenerGetsNoFurtherPush(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := new(fakeHub)
+		p, _ := serveFakeWith(t, hello, nil, func(c *session.Config) { c.Agent = h })
+		h.onCancel = func(sink api.Sink) {
+			if sink.Offer(1, &api.Message{Kind: api.KindPush}, nil) {
+				t.Error("it has taken a push, which is lost with it")
+			}
+		}
+		p.say(`{"type":"listen","ref":1,"answer":true}`)
+		p.hear(frame.TypeAttached)
+		p.say(`{"type":"cancel","ref":1}`)
+		p.hear(frame.TypeEnd)
+	})
+}
+
+// acceptingFastPath completes every call successfully, so it hides no missing check.
+type acceptingFastPath struct{ session.FastPath }
+
+func (acceptingFastPath) StartCall(_ context.Context, _ *unicast.Call, _ *api.Delivery, _ time.Duration, then unicast.Completion, _ *flush.Batch) bool {
+	go then.Complete(nil, "", nil, nil)
+	return true
+}
+
+func TestFastPathValidatesOptions(t *testing.T) {
+	for _, c := range apitest.OptionCases(t) {
+		t.Run(c.Kind+" with "+c.Name, func(t *testing.T) {
+			slowPath := func(_ context.Context, d api.Delivery) (api.Result, error) {
+				err := d.CheckOptions(d.Kind)
+				if err == nil && (d.Kind == api.KindSend || d.Kind == api.KindRequest) {
+					t.Error("a valid call took the slow path")
+				}
+				return api.Result{Receipt: api.Receipt{Members: 1, Handled: []string{"b"}}}, err
+			}
+			p, _ := serveFakeWith(t, hello, slowPath, func(cfg *session.Config) { cfg.FastPath = acceptingFastPath{} })
+			p.say("%s", c.Frame(nil))
+			if c.WantAt("frame") != apitest.Rejected {
+				p.hear(frame.TypeResult)
+			} else if f := p.hear(frame.TypeFault); f.Error.Code != api.CodeUsage {
+				t.Errorf("got %+v, want a usage error", f.Error)
+			}
+		})
+	}
+}

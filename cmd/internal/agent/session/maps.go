@@ -1,0 +1,185 @@
+package session
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/agent/mapset"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
+)
+
+// mapLane is the kind of the lanes that keep the order of the frames for one map.
+const mapLane = "map"
+
+// mapUse is a frame about one map that has passed its checks.
+type mapUse struct {
+	*mapset.Map
+	kind, name  string
+	key, prefix string
+	value       []byte
+	isDefault   bool
+	isAgain     bool
+	mustSync    bool
+	timeout     time.Duration
+}
+
+func (s *session) mayReadMap(name string) bool { return s.Rights.CheckReadMap(name) == nil }
+
+// describeMaps answers with the maps that the client may read.
+func (s *session) describeMaps(f *frame.FromClient) error {
+	visible := slices.DeleteFunc(s.Maps.Describe(), func(m api.MapInfo) bool { return !s.mayReadMap(m.Name) })
+	s.send(frame.FromAgent{Type: frame.TypeResult, Ref: f.Ref, Maps: visible})
+	return nil
+}
+
+func (s *session) checkMapUse(f *frame.FromClient) (*mapUse, error) {
+	u := &mapUse{
+		kind: f.Type, name: f.Map.Name, prefix: f.Map.Prefix, value: bytes.Clone(f.Body),
+		isDefault: f.Map.Default, isAgain: f.Map.Again, mustSync: f.Wait, timeout: cmp.Or(f.Timeout, s.Timeout),
+	}
+	if f.Map.Key != nil {
+		u.key = *f.Map.Key
+	} else if f.Type != frame.TypeMapList && f.Type != frame.TypeMapWatch {
+		return nil, usage("a frame of type %s requires a key", f.Type)
+	}
+	if size := max(len(u.key), len(u.prefix)); size > api.MaxMapKey {
+		return nil, api.NewFault(api.CodeTooLarge, "", fmt.Sprintf("a key or prefix of %d bytes is too long; the limit is %d", size, api.MaxMapKey), nil)
+	}
+	var err error
+	u.Map, err = s.Maps.Find(u.name)
+	if err != nil {
+		return nil, err
+	}
+	switch f.Type {
+	case frame.TypeMapSet, frame.TypeMapHold:
+		err = u.CheckPolicy("set", u.key)
+	case frame.TypeMapDelete:
+		err = u.CheckPolicy("delete", u.key)
+	}
+	return u, err
+}
+
+// awaitMap calls then once: in the map's lane when the map can be used, or with the reason why it cannot.
+// size is what the frame holds meanwhile, beyond what the window of calls has counted.
+func (s *session) awaitMap(ctx context.Context, u *mapUse, size int, then func(api.MapState, error)) {
+	waiting, cancel := context.WithTimeout(ctx, u.timeout)
+	late := func() error {
+		return api.Explain(api.CodeTimeout, "", "timed out behind earlier frames of this connection for the map "+u.name,
+			api.Advise("try again, with a longer %s", api.OptionTimeout), nil)
+	}
+	claim := context.AfterFunc(waiting, func() {
+		u.value = nil // the lane holds the rest until its turn
+		then(api.MapState{}, cmp.Or(context.Cause(ctx), late()))
+	})
+	s.lanes.addJob(laneOf(mapLane, u.name), size, func(*lane) {
+		defer cancel()
+		if claim() {
+			state, err := u.await(waiting)
+			then(state, cmp.Or(context.Cause(ctx), err))
+		}
+	})
+}
+
+func (u *mapUse) await(ctx context.Context) (api.MapState, error) {
+	if u.mustSync {
+		return u.AwaitSync(ctx)
+	}
+	return u.AwaitStart(ctx, u.timeout)
+}
+
+// callMap begins a get, set or delete.
+func (s *session) callMap(f *frame.FromClient) error {
+	u, err := s.checkMapUse(f)
+	if err != nil {
+		return err
+	}
+	c, err := s.openCall(f.Ref, f.Type, len(u.value))
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancelCause(s.ctx)
+	c.cancel = func() {
+		cancel(api.NewFault(api.CodeCanceled, "", "the call was canceled, and the map is unchanged", nil))
+	}
+	s.awaitMap(ctx, u, len(u.key), func(state api.MapState, err error) {
+		defer cancel(nil)
+		result := frame.FromAgent{Type: frame.TypeResult, Ref: c.ref, Sync: state.Sync, Warning: state.Warning}
+		if err == nil && u.kind == frame.TypeMapGet {
+			c.finishGet(u, result)
+			return
+		}
+		if err == nil {
+			err = u.write()
+		}
+		if err != nil {
+			result = frame.FromAgent{Type: frame.TypeFault, Error: s.fault(err, false)}
+		}
+		c.finish(result)
+	})
+	return nil
+}
+
+func (u *mapUse) write() error {
+	switch {
+	case u.kind == frame.TypeMapDelete:
+		return u.Delete(u.key)
+	case u.isDefault:
+		return u.SetDefault(u.key, u.value)
+	}
+	return u.Set(u.key, u.value)
+}
+
+// finishGet ends the call with the key's value. It keeps no value while it waits for the client to read.
+func (c *clientCall) finishGet(u *mapUse, result frame.FromAgent) {
+	s := c.session
+	defer s.work.done()
+	s.calls.remove(c)
+	for s.awaitValueRoom(s.ctx) == nil {
+		value := u.Get(u.key)
+		if tooLarge := s.checkValue(u.key, value); tooLarge != nil {
+			s.send(frame.FromAgent{Type: frame.TypeFault, Ref: result.Ref, Error: tooLarge})
+			return
+		}
+		result.Found = value != nil
+		if s.offerValue(s.ctx, &result, value) {
+			return
+		}
+	}
+}
+
+// checkValue returns the fault for a value that no frame can carry, or nil.
+func (s *session) checkValue(key string, value []byte) *api.Fault {
+	if len(value) <= api.MaxMessage {
+		return nil
+	}
+	why := fmt.Sprintf("the value of %.80q is %d bytes, and an agent returns at most %d; split it across several keys", key, len(value), api.MaxMessage)
+	return s.fault(api.NewFault(api.CodeTooLarge, "", why, nil), false)
+}
+
+// awaitValueRoom waits until offerValue is worth a try. It fails if ctx or the session has ended.
+func (s *session) awaitValueRoom(ctx context.Context) error {
+	if err := s.out.lockWhenRoom(ctx, messageBacklog); err != nil {
+		return err
+	}
+	s.out.unlock()
+	return ctx.Err()
+}
+
+// offerValue queues f with a value or nil, unless the client has too much to read.
+func (s *session) offerValue(ctx context.Context, f *frame.FromAgent, value []byte) bool {
+	if !s.out.lockIfRoom(messageBacklog) {
+		return false
+	}
+	if s.needsPlace(value) {
+		s.out.unlock()
+		return s.offerLargeValue(ctx, f, value)
+	}
+	s.out.buf = f.AppendValue(s.out.buf, value, s.raw)
+	s.out.unlockAndFlushSoon()
+	return true
+}

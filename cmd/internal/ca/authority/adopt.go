@@ -1,0 +1,159 @@
+package authority
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
+	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
+	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/text/display"
+)
+
+// Adopt commits a charter for a running cluster that is run by files. If that has issuers, it admits the certificates
+// of the members, of the caller and of the record, which then renew themselves. It can be repeated.
+func (ed *Editor) Adopt(ctx context.Context, issuers []string) (Outcome, error) {
+	if err := ed.askAll(ctx); err != nil {
+		return Outcome{}, err
+	}
+	if err := ed.takeOldRevocations(); err != nil {
+		return Outcome{}, err
+	}
+	for _, further := range ed.furtherAuthorities() {
+		ed.draft.Trust(further)
+	}
+	var adopted []string
+	if len(issuers)+len(ed.draft.State().Issuers()) > 0 {
+		adopted = ed.adoptCertificates()
+	}
+	if err := ed.setIssuers(issuers, true); err != nil {
+		return Outcome{}, err
+	}
+	if err := ed.adoptPolicy(ctx); err != nil {
+		return Outcome{}, err
+	}
+	isFirst := !ed.draft.State().Exists()
+	outcome, err := ed.commit(ctx)
+	if err == nil {
+		ed.sayAdopted(adopted, isFirst)
+	}
+	return outcome, err
+}
+
+// askAll fails unless each live member has answered, and can take a charter. The desk learns what they know.
+func (ed *Editor) askAll(ctx context.Context) error {
+	ctx, cancel := await.Share(ctx, 0.5)
+	defer cancel()
+	if err := ed.ask(ctx, admin.CharterCall{Step: admin.StepPublish}); err != nil {
+		return fmt.Errorf("nothing was changed, because the cluster must be reachable for this command: %w", err)
+	}
+	if err := ed.compare(ed.cluster.Bundle); err != nil {
+		return err
+	}
+	var earlier, silent []string
+	for _, m := range ed.members() {
+		switch {
+		case m.Earlier:
+			earlier = append(earlier, m.Name)
+		case m.Error != "":
+			silent = append(silent, fmt.Sprintf("%s (%s)", m.Name, m.Error))
+		}
+	}
+	switch {
+	case len(earlier) > 0:
+		return api.NewFault(api.CodeRefused, "", "nothing was changed, because nodes that run an older release would be locked out; first upgrade "+display.Some(earlier), nil)
+	case len(silent) > 0:
+		return api.NewFault(api.CodeNoReply, "", fmt.Sprintf("nothing was changed, because some members did not respond: %s; try again, or stop or revoke them", display.Some(silent)), nil)
+	}
+	return nil
+}
+
+// byFiles returns those of the certificates that are valid and do not renew themselves, the first of each name.
+func (ed *Editor) byFiles(certs []issued.Certificate) (found []issued.Certificate) {
+	known := ed.draft.State()
+	seen := make(map[string]bool)
+	for _, cert := range certs {
+		renews := charter.IsNodeCert(cert.X509) || known.Adopted(cert.Name, cert.X509) != nil
+		if !seen[cert.Name] && !renews && !known.Revokes(cert.Name, cert.Serial) && time.Now().Before(cert.X509.NotAfter) {
+			found = append(found, cert)
+		}
+		seen[cert.Name] = true
+	}
+	return found
+}
+
+// adoptCertificates prefers the certificate that a node uses to the latest one of the record.
+func (ed *Editor) adoptCertificates() (adopted []string) {
+	for _, cert := range ed.byFiles(slices.Concat(ed.certificates(), ed.recorded())) {
+		switch err := ed.draft.Adopt(cert.X509); {
+		case err == nil:
+			adopted = append(adopted, cert.Name)
+		case errors.Is(err, charter.ErrRevoked):
+		case errors.Is(err, charter.ErrAdmitted):
+			ed.say(`warning: the certificate %s of %s was not adopted, because that name has another certificate; if it is in use, run "parley ca revoke %[2]s" and "parley ca invite %[2]s"`, cert.Serial, cert.Name)
+		default:
+			ed.say("warning: %s was not adopted: %v; if another CA signed it, append that CA's certificate to %s and repeat the command", cert.Name, err, ed.file(identity.FileAuthority))
+		}
+	}
+	slices.Sort(adopted)
+	return adopted
+}
+
+func (ed *Editor) sayAdopted(adopted []string, isFirst bool) {
+	switch {
+	case len(adopted) > 0:
+		ed.say(`adopted, and renewed automatically from now on: %s; they stay valid until they are revoked, so review "parley ca list"`, display.Some(adopted))
+	case len(ed.draft.State().Issuers()) == 0:
+		ed.say("without an --issuer, the charter contains only the policy, the revocations and the gossip key; certificates are renewed as before")
+		return
+	}
+	if !ed.record.Complete {
+		ed.say("%s has an incomplete log of its certificates; to adopt an offline node, repeat the command when it is back. To adopt a person's certificate, repeat it with their --context", ed.dir)
+	}
+	if isFirst {
+		ed.say("programs built with older releases can no longer join")
+	}
+}
+
+// adoptPolicy publishes the authority's file "policy" if that changes nothing at any live member.
+func (ed *Editor) adoptPolicy(ctx context.Context) error {
+	path := ed.file(identity.FilePolicy)
+	text, err := ed.readFile(identity.FilePolicy)
+	if err != nil || len(ed.Policy()) > 0 {
+		return err
+	}
+	var want string
+	if len(text) > 0 {
+		want = charter.PolicyDigest(text).Short()
+	}
+	switch differing := ed.withOtherPolicy(ctx, want); {
+	case len(differing) > 0:
+		ed.say(`warning: no policy was published, because %s could not be confirmed as the policy of %s; each node keeps its own, and invited nodes have none until you run "parley ca policy FILE"`,
+			path, display.Some(differing))
+	case len(text) > 0:
+		ed.say("published %s, the policy of all live members; it now also applies to offline nodes", path)
+		return ed.keepPolicy(path, text)
+	}
+	return nil
+}
+
+// withOtherPolicy returns the live members that do not report that digest of their own policy.
+func (ed *Editor) withOtherPolicy(ctx context.Context, digest string) (names []string) {
+	ctx, cancel := await.Share(ctx, 0.5)
+	defer cancel()
+	view, _ := ed.publishers[0].Examine(ctx, doctor.Query{Gather: true}) // then none has reported
+	for _, m := range ed.members() {
+		r := view.Reports[m.Name].Report
+		if m.Status == stateAlive && (r == nil || r.Trust == nil || r.Trust.LocalPolicy != digest) {
+			names = append(names, m.Name)
+		}
+	}
+	return names
+}

@@ -1,0 +1,254 @@
+package authority
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
+	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
+	"github.com/parley-mesh/parley/cmd/internal/doctor"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/text/display"
+)
+
+// Link leads to a node: a local agent, or the command's own.
+type Link interface {
+	Charter(context.Context, admin.CharterCall) (admin.CharterAnswer, error)
+	Examine(context.Context, doctor.Query) (doctor.View, error)
+}
+
+// publisher is a node that has proved who it is. A charter has the gossip key, so no other gets one.
+type publisher struct {
+	Link
+	issued.Certificate
+}
+
+// Connect compares the CA's charter with the cluster's, through those of the links that belong to the cluster, and
+// stores what it learns. It publishes nothing. If no link belongs to the cluster or answers, the editor is offline.
+//
+// Errors: the CA has been replaced, or the charter cannot be signed.
+func (ed *Editor) Connect(ctx context.Context, links ...Link) error {
+	ctx, cancel := await.Share(ctx, 0.5) // the rest is for the publication
+	defer cancel()
+	var failure error
+	for _, link := range links {
+		attempt, cancel := await.Share(ctx, 0.5)
+		p, err := ed.identify(attempt, link)
+		cancel()
+		if err == nil {
+			ed.publishers = append(ed.publishers, p)
+		}
+		failure = cmp.Or(failure, err)
+	}
+	if len(ed.publishers) > 0 {
+		failure = ed.dropPublishers(ed.isRevoked)
+	}
+	if failure == nil {
+		failure = ed.ask(ctx, admin.CharterCall{Step: admin.StepRead})
+	}
+	if failure == nil {
+		failure = ed.checkInformants()
+	}
+	if ed.draft.State().Retires(ed.signer.Certificate()) {
+		return ed.replaced()
+	}
+	if failure != nil {
+		ed.GoOffline(failure)
+		return nil
+	}
+	if why := ed.cluster.Incomplete; why != "" {
+		ed.say("warning: %s may not know all leaves: %s", ed.cluster.Self.Name, display.Line(why))
+	}
+	ed.oldLists, ed.outboxAt = ed.cluster.Revoked, ed.cluster.OutboxAt
+	if err := ed.compare(ed.cluster.Bundle); err != nil {
+		return err
+	}
+	if err := ed.dropPublishers(ed.isShutOut); err != nil {
+		ed.GoOffline(err)
+	}
+	return nil
+}
+
+// OutboxAt returns the --outbox-at of the cluster. It is empty without a shared outbox, or if Connect reached no node.
+func (ed *Editor) OutboxAt() string { return ed.outboxAt }
+
+// checkInformants fails if the command's own node has reached only nodes that the CA has revoked. That node may not
+// know of the revocation, and a revoked node lists all others as failed.
+func (ed *Editor) checkInformants() error {
+	var revoked []string
+	for _, m := range ed.members() {
+		cert, err := issued.Parse(m.Certificate)
+		switch {
+		case m.Status != stateAlive:
+		case err == nil && ed.draft.State().Revokes(cert.Name, cert.Serial):
+			revoked = append(revoked, m.Name)
+		case m.Confirmed, m.Earlier:
+			return nil
+		}
+	}
+	if len(revoked) == 0 || ed.cluster.Self.Status != "" {
+		return nil
+	}
+	return api.NewFault(api.CodeRefused, "", fmt.Sprintf(
+		"the command reached only %s, which the CA has revoked; pass --join the address of another server", display.Some(revoked)), identity.ErrRevoked)
+}
+
+// InUseAt reports whether a node says that its cluster has a charter.
+func InUseAt(ctx context.Context, link Link) bool {
+	answer, err := link.Charter(ctx, admin.CharterCall{Step: admin.StepIdentify})
+	return err == nil && len(answer.Bundle) > 0
+}
+
+// GoOffline says why the editor reaches no node.
+func (ed *Editor) GoOffline(why error) {
+	ed.publishers, ed.offline = nil, why
+	ed.cluster, ed.inForce, ed.pending = admin.CharterAnswer{}, nil, nil
+}
+
+// Offline returns why the editor reaches no node, or nil.
+func (ed *Editor) Offline() error { return ed.offline }
+
+func (ed *Editor) learn(bundle []byte) {
+	if err := ed.draft.Learn(bundle); err != nil {
+		ed.say("warning: some of the cluster's state was not merged: %s", display.Line(err.Error()))
+	}
+}
+
+func (ed *Editor) identify(ctx context.Context, link Link) (publisher, error) {
+	call := admin.CharterCall{Step: admin.StepIdentify, Nonce: rand.Text()}
+	answer, err := link.Charter(ctx, call)
+	if err != nil {
+		return publisher{}, err
+	}
+	_ = ed.draft.Learn(answer.Bundle) // the check below fails if something that it needs was rejected
+	cert, err := issued.Parse(answer.Self.Certificate)
+	if err == nil {
+		err = cmp.Or(checkProof(cert.X509, call.Challenge(), answer.Proof), ed.checkOrigin(cert))
+	}
+	// The invitation that has taken the node's name may be a pending one, which the comparison discards.
+	if err != nil && err != charter.ErrSuperseded {
+		return publisher{}, api.NewFault(api.CodeRefused, "", fmt.Sprintf(
+			"%.80q is not a node of the CA in %s (%v); select another node with --agent or --context, or another CA with --ca", answer.Self.Name, ed.dir, err), err)
+	}
+	return publisher{link, cert}, nil
+}
+
+func checkProof(cert *x509.Certificate, challenge, proof []byte) error {
+	algorithm := x509.PureEd25519
+	if cert.PublicKeyAlgorithm == x509.ECDSA {
+		algorithm = x509.ECDSAWithSHA256
+	}
+	if cert.CheckSignature(algorithm, challenge, proof) != nil {
+		return errors.New("it does not have the private key for its certificate")
+	}
+	return nil
+}
+
+// checkOrigin returns nil if a certificate is one of this cluster. One that renews itself may have expired, since the
+// command may be about to appoint the issuer that it waits for.
+func (ed *Editor) checkOrigin(cert issued.Certificate) error {
+	known := ed.draft.State()
+	if pass, err := charter.NodeCertOf(cert.X509); err == nil {
+		_, err = known.Check(pass)
+		return err
+	}
+	if known.Adopted(cert.Name, cert.X509) != nil {
+		return nil
+	}
+	trusted, _ := known.Authorities(append(ed.furtherAuthorities(), ed.signer.Certificate()))
+	switch {
+	case !slices.ContainsFunc(trusted, func(a *x509.Certificate) bool { return cert.X509.CheckSignatureFrom(a) == nil }):
+		return fmt.Errorf("its certificate is not signed by any CA in %s", ed.file(identity.FileAuthority))
+	case time.Now().After(cert.X509.NotAfter):
+		return identity.ErrExpired
+	}
+	return nil
+}
+
+// furtherAuthorities returns the certificates of ca.crt beside the authority's own.
+func (ed *Editor) furtherAuthorities() (further []*x509.Certificate) {
+	text, _ := ed.readFile(identity.FileAuthority) // the signer has come from it
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && !cert.Equal(ed.signer.Certificate()) {
+			further = append(further, cert)
+		}
+	}
+	return further
+}
+
+func (ed *Editor) isRevoked(p publisher) bool { return ed.draft.State().Revokes(p.Name, p.Serial) }
+
+func (ed *Editor) isShutOut(p publisher) bool {
+	return ed.isRevoked(p) || ed.checkOrigin(p.Certificate) != nil
+}
+
+// dropPublishers keeps the gossip key from the nodes that the charter rejects. It fails if that leaves none.
+func (ed *Editor) dropPublishers(rejected func(publisher) bool) error {
+	if len(ed.publishers) == 0 {
+		return nil
+	}
+	first := ed.publishers[0].Name
+	ed.publishers = slices.DeleteFunc(ed.publishers, rejected)
+	if len(ed.publishers) > 0 {
+		return nil
+	}
+	return api.NewFault(api.CodeRefused, "", fmt.Sprintf(
+		`cannot publish through %s, because the change revokes that node and it must not get the new gossip key; `+
+			`select another node with --join HOST, --agent or --context`, first), trust.ErrRevokesPublisher)
+}
+
+// ask takes a step through the first publisher, and keeps the answer.
+func (ed *Editor) ask(ctx context.Context, call admin.CharterCall) error {
+	if ed.offline != nil {
+		return ed.offline
+	}
+	answer, err := ed.publishers[0].Charter(ctx, call)
+	if err == nil {
+		ed.cluster = answer
+	}
+	return err
+}
+
+// members returns those of the latest answer.
+func (ed *Editor) members() []trust.Report {
+	if ed.cluster.Self.Status == "" {
+		return ed.cluster.Nodes
+	}
+	return append([]trust.Report{ed.cluster.Self}, ed.cluster.Nodes...)
+}
+
+// certificates returns the valid ones of the members, and that of the command's own node unless it is temporary.
+func (ed *Editor) certificates() (all []issued.Certificate) {
+	reports := slices.Clone(ed.cluster.Nodes)
+	if self := ed.cluster.Self; self.Status != "" || !strings.HasPrefix(self.Name, issued.CredentialPrefix) {
+		reports = append(reports, self)
+	}
+	for _, r := range reports {
+		if cert, err := issued.Parse(r.Certificate); err == nil {
+			all = append(all, cert)
+		}
+	}
+	return all
+}
+
+func (ed *Editor) confirmedIssuers() (count int) {
+	members := ed.members()
+	for _, name := range ed.draft.State().Issuers() {
+		if slices.ContainsFunc(members, func(r trust.Report) bool { return r.Name == name && r.Confirmed }) {
+			count++
+		}
+	}
+	return count
+}

@@ -1,0 +1,81 @@
+package authority
+
+import (
+	"errors"
+
+	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/text/display"
+)
+
+// "parley init" has both the CA and the identity of a node, so it needs no link: the node's charter is the replica
+// that the editor compares and updates.
+
+// ErrOtherCluster means that a node does not belong to the CA.
+var ErrOtherCluster = errors.New("the node belongs to another CA")
+
+// SyncBeside is Sync for the process that has the identity of a node. It updates only the CA and that node.
+//
+// Errors: ErrOtherCluster, charter.ErrReplaced, or that the CA has revoked the node.
+func (ed *Editor) SyncBeside(id *identity.Identity) error {
+	if err := ed.compareBeside(id); err != nil {
+		return err
+	}
+	if ed.draft.State().Forked() {
+		if _, err := ed.sign(); err != nil {
+			return err
+		}
+		_ = ed.save() // the node stores it too
+	}
+	if _, err := friend.Of(id).Charter.Merge(ed.draft.State().Beyond(nil)); err != nil {
+		return err
+	}
+	if changes := ed.Pending(); len(changes) > 0 {
+		ed.say("%s received the pending changes from %s: %s", id.Name(), ed.dir, display.Some(changes))
+	}
+	return nil
+}
+
+// InviteBeside is Invite for the process that has the identity of a node, which then has the charter.
+func (ed *Editor) InviteBeside(id *identity.Identity, r Request) ([]charter.Invitation, error) {
+	if err := ed.compareBeside(id); err != nil {
+		return nil, usage("no invitation was created with the CA in %s: %v; use --ca to select another CA", ed.dir, err)
+	}
+	invitations, err := ed.invite(r)
+	if err != nil {
+		return nil, err
+	}
+	signed, err := ed.sign()
+	if err != nil {
+		return nil, err
+	}
+	if err := ed.store(signed); err != nil {
+		return nil, err
+	}
+	_, err = friend.Of(id).Charter.Merge(ed.draft.State().Beyond(nil))
+	return invitations, err
+}
+
+// compareBeside fails unless the node may have the gossip key.
+func (ed *Editor) compareBeside(id *identity.Identity) error {
+	bundle := friend.Of(id).Charter.State().Beyond(nil).Encode()
+	switch err := ed.draft.Learn(bundle); {
+	case errors.Is(err, charter.ErrNotSigned):
+		return ErrOtherCluster
+	case errors.Is(err, charter.ErrReplaced):
+		return ed.replaced()
+	}
+	if err := ed.compare(bundle); err != nil {
+		return err
+	}
+	own, err := issued.Parse(id.Certificate().Raw)
+	if err != nil {
+		return err
+	}
+	if ed.draft.State().Revokes(own.Name, own.Serial) {
+		return usage("the CA in %s has revoked this identity of %s; to rebuild the node, stop it, delete %s and repeat this command", ed.dir, own.Name, id.Dir())
+	}
+	return ed.checkOrigin(own)
+}

@@ -1,0 +1,150 @@
+package authority
+
+import (
+	"context"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"slices"
+
+	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
+	"github.com/parley-mesh/parley/internal/text/display"
+)
+
+// A handover is written to the new directory, then to the old one, and only then published. After a crash, Replace is
+// repeated if the old authority is still in office, and otherwise FinishReplacing follows in the new directory.
+
+// Replace hands over to a new authority. open makes that, or opens the one of an earlier attempt.
+func (ed *Editor) Replace(ctx context.Context, open func(cluster string, cfg identity.AuthorityConfig) (*Editor, error)) (Outcome, error) {
+	if err := ed.askAll(ctx); err != nil {
+		return Outcome{}, err
+	}
+	if err := ed.begin(); err != nil {
+		return Outcome{}, err
+	}
+	if needy := ed.dependents(ed.certificates()); len(needy) > 0 {
+		return Outcome{}, usage("nothing was changed, because that would lock out %s, whose certificates depend on the old CA; "+
+			`adopt them with "parley ca adopt --issuer NAME", or revoke them. If they come from your own PKI, append its certificate to %s`,
+			display.Some(needy), ed.file(identity.FileAuthority))
+	}
+	var cfg identity.AuthorityConfig
+	if ed.signer.Certificate().PublicKeyAlgorithm == x509.ECDSA {
+		cfg.Key = identity.P256
+	}
+	next, err := open(ed.signer.Cluster(), cfg)
+	if err != nil {
+		return Outcome{}, err
+	}
+	defer next.Close()
+	signed, err := ed.handOver(next)
+	if err != nil {
+		return Outcome{}, err
+	}
+	ed.sayReplaced(next.dir)
+	ed.dir = next.dir
+	return ed.publish(ctx, signed), nil
+}
+
+// dependents returns the names of the certificates that end with this authority, or with one that ca.crt lacks.
+func (ed *Editor) dependents(certs []issued.Certificate) (names []string) {
+	kept := ed.furtherAuthorities()
+	for _, cert := range ed.byFiles(certs) {
+		if !slices.ContainsFunc(kept, func(a *x509.Certificate) bool { return cert.X509.CheckSignatureFrom(a) == nil }) {
+			names = append(names, cert.Name)
+		}
+	}
+	return names
+}
+
+// handOver signs the first edition of next, and stores it in both directories.
+func (ed *Editor) handOver(next *Editor) (signed []byte, err error) {
+	if !next.isUnused() && !next.succeeds(ed.signer) {
+		return nil, usage("nothing was changed: %s contains a CA that is in use; specify a new directory", next.dir)
+	}
+	if err := ed.draft.HandOver(friend.Of(next.signer).Signer()); err != nil {
+		return nil, usage("nothing was changed: %v; specify a new directory", err)
+	}
+	ed.learn(next.draft.State().Beyond(nil).Encode())
+	ed.draft.KeepTrustOnly(ed.furtherAuthorities())
+	if signed, err = ed.sign(); err != nil {
+		return nil, err
+	}
+	if err := ed.dropPublishers(ed.isShutOut); err != nil {
+		return nil, err
+	}
+	if err := next.store(signed); err != nil {
+		return nil, err
+	}
+	if err := ed.carryRecords(next); err != nil {
+		return nil, api.NewFault(api.CodeStorage, "", fmt.Sprintf("nothing was published, because the records could not be copied: %v; repeat the command", err), err)
+	}
+	if err := ed.store(ed.draft.State().Beyond(nil).Public().Encode()); err != nil { // the new gossip key is not for this directory
+		ed.say("warning: cannot write to %s; it will learn only from the cluster that it has been replaced", ed.dir)
+	}
+	return signed, nil
+}
+
+func (ed *Editor) succeeds(old *identity.Authority) bool {
+	return ed.draft.State().Retires(old.Certificate())
+}
+
+// carryRecords copies what "parley ca issue" and later invitations need. The charter has the revocations.
+func (ed *Editor) carryRecords(next *Editor) error {
+	var authorities []byte
+	for _, cert := range slices.Insert(ed.furtherAuthorities(), 0, next.signer.Certificate()) {
+		authorities = append(authorities, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw})...)
+	}
+	if err := fsutil.WriteFileForOwner(next.file(identity.FileAuthority), 0o644, authorities); err != nil {
+		return err
+	}
+	for _, name := range []string{fileSeeds, identity.FilePolicy} {
+		text, err := ed.readFile(name)
+		if len(text) > 0 {
+			err = fsutil.WriteFileForOwner(next.file(name), 0o644, text)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for _, name := range ed.record.Names() {
+		for _, cert := range ed.record.Of(name) {
+			if next.record.Has(cert.Serial) {
+				continue
+			}
+			if err := issued.Add(next.dir, cert.X509); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (ed *Editor) sayReplaced(dir string) {
+	ed.say("%s is the new CA: back it up, and from now on pass --ca %s or set PARLEY_CA_CA. %s and its copies are no longer valid", dir, display.Word(dir), ed.dir)
+	if away := ed.dependents(slices.Concat(ed.certificates(), ed.recorded())); len(away) > 0 {
+		ed.say(`warning: not adopted, and now rejected: %s; readmit each with "parley ca invite NAME"`, display.Some(away))
+	}
+	if !ed.record.Complete {
+		ed.say(`any certificate from the old CA that "parley ca list" does not show is now rejected`)
+	}
+	trusted, _ := ed.draft.State().Authorities(nil)
+	for _, further := range trusted {
+		if !further.Equal(ed.draft.Authority()) {
+			ed.say("the charter still trusts the additional CA %.80q", further.Subject)
+		}
+	}
+	ed.say(`if the old CA was stolen, check "parley ca list" and "parley ca policy"; if they show a change that you did not make, create a new cluster`)
+}
+
+// FinishReplacing publishes the charter again, if this authority has taken over from old.
+func (ed *Editor) FinishReplacing(ctx context.Context, old *identity.Authority) (Outcome, error) {
+	if !ed.succeeds(old) {
+		return Outcome{}, usage("the CA has already been replaced, but not by the one in %s; specify the current CA with --ca", ed.dir)
+	}
+	ed.say("%s is already the new CA", ed.dir)
+	return ed.commit(ctx)
+}

@@ -1,0 +1,243 @@
+//go:build integration
+
+package sim
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/ca/authority"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
+)
+
+// revokedLeaf adds a leaf, and revokes it while it is off, so that it never learns of that.
+func (w *world) revokedLeaf(through *machine) *machine {
+	thief := w.add(through, "stolen", false, true)
+	thief.off()
+	must(w.t, w.revoke(through, thief))
+	return thief
+}
+
+func TestOutdatedServerLearnsFromALeaf(t *testing.T) {
+	for name, diskOf := range map[string]func(early, present backup) backup{
+		"restored":        func(early, _ backup) backup { return early },
+		"trust file lost": func(_, present backup) backup { return present.without(fileTrust) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				server := w.found("server")
+				thief := w.add(server, "stolen", false, true)
+				thief.off()
+				early := server.disk()
+				w.add(server, "laptop", false, true)
+				must(w.t, w.revoke(server, thief))
+
+				server.replaceDisk(diskOf(early, server.disk()))
+				must(w.t, thief.on())
+				w.expectRecovery()
+			})
+		})
+	}
+}
+
+func TestServerThatWasOffLearnsFromALeaf(t *testing.T) {
+	simulate(t, func(w *world) {
+		first := w.found("first")
+		second := w.add(first, "second", true, false)
+		second.off()
+		laptop := w.add(first, "laptop", false, true)
+		thief := w.revokedLeaf(first)
+		first.off()
+		laptop.off()
+
+		must(w.t, second.on())
+		laptop.cfg.Seeds = []string{second.ip.String()}
+		must(w.t, laptop.on())
+		w.await("the laptop sends", func() error { return laptop.send(second) })
+		if !second.charter().Revokes(thief.name, thief.serial) {
+			w.t.Error("the server lacks the revocation")
+		}
+	})
+}
+
+func TestOnlyServerIsRebuiltFromAnOldBackupOfTheCA(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		ca := backUp(w.t, w.ca)
+		w.add(server, "laptop", false, true)
+		w.add(server, "member", false, false)
+		thief := w.revokedLeaf(server)
+
+		ca.restore(w.t, w.ca)
+		rebuilt := w.rebuild(server)
+		must(w.t, thief.on())
+		w.expectRecovery()
+		w.sync(rebuilt)
+		w.expectExactList(rebuilt)
+	})
+}
+
+// The last node to join is in no edition, so only the register of the restored server knew of it.
+func TestRestoreDoesNotCloseTheInvitationOfAnAbsentNode(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		invitation := w.mustInvite(server, "laptop")
+		early := server.disk()
+		laptop, err := w.enroll("laptop", w.newAddress(), true, invitation)
+		must(w.t, err)
+		laptop.off()
+		server.off()
+		time.Sleep(3 * 24 * time.Hour)
+
+		server.replaceDisk(early)
+		must(w.t, server.on())
+		w.add(server, "other", false, true)
+		must(w.t, laptop.on())
+		w.expectRecovery()
+	})
+}
+
+func TestInvitationThatWorksAgainAfterARestoreIsContested(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		invitation := w.mustInvite(server, "laptop")
+		early := server.disk()
+		laptop, err := w.enroll("laptop", w.newAddress(), true, invitation)
+		must(w.t, err)
+		laptop.off()
+		server.replaceDisk(early)
+		_, err = w.enroll("laptop", w.newAddress(), true, invitation)
+		must(w.t, err)
+
+		must(w.t, laptop.on())
+		if row := w.list(server)[0]; row.State != "contested" {
+			w.t.Errorf("the list has %+v", row)
+		}
+	})
+}
+
+func TestEnrollingAgainKeepsTheLastCopyOfARevocation(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		disk, ca := server.disk(), backUp(w.t, w.ca)
+		laptop := w.add(server, "laptop", false, true)
+		thief := w.revokedLeaf(server)
+		laptop.off()
+		server.replaceDisk(disk)
+		ca.restore(w.t, w.ca)
+
+		laptop.cfg.Invitation = w.mustInvite(server, "laptop")
+		former := laptop.serial
+		must(w.t, laptop.on())
+		if laptop.serial == former {
+			w.t.Fatal("the laptop has not used the new invitation")
+		}
+		must(w.t, thief.on())
+		w.expectRecovery()
+	})
+}
+
+// The CA and the server are both restored, so neither knows the node whose name is invited again.
+func TestPublishedInvitationEvictsNoReturningNode(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		disk, ca := server.disk(), backUp(w.t, w.ca)
+		laptop := w.add(server, "laptop", false, true)
+		laptop.off()
+		server.replaceDisk(disk)
+		ca.restore(w.t, w.ca)
+		unused := w.mustInvite(server, "laptop")
+
+		must(w.t, laptop.on())
+		w.expectRecovery()
+		_, err := w.enroll("laptop", w.newAddress(), true, unused)
+		if err == nil || !strings.Contains(err.Error(), "parley ca revoke laptop") {
+			w.t.Errorf("a second machine: %v", err)
+		}
+	})
+}
+
+// An expired certificate of an invited node is renewed at its next join, so it is no free slot.
+func TestInvitationDoesNotReplaceAnExpiredIdentityInVain(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		laptop := w.add(server, "laptop", false, true)
+		worker, err := w.enroll("worker-1", w.newAddress(), true, w.mustInvite(server, "worker-*"))
+		must(w.t, err)
+		worker.cfg.Invitation = w.mustInvite(server, "worker-*") // it expires unused
+		for _, m := range w.machines {
+			m.off()
+		}
+		time.Sleep(40 * 24 * time.Hour)
+		must(w.t, server.on())
+		must(w.t, worker.on())
+
+		otherCA, err := identity.NewAuthority(w.signer.Cluster(), identity.AuthorityConfig{})
+		must(w.t, err)
+		foreign, err := charter.NewEditor(friend.Of(otherCA).Signer()).Invite(charter.Terms{Name: "laptop"})
+		must(w.t, err)
+		laptop.cfg.Invitation = foreign.Reveal()
+		if err := laptop.on(); err == nil || !strings.Contains(err.Error(), "--data-dir") {
+			w.t.Errorf("with the invitation of another CA: %v", err)
+		}
+		laptop.cfg.Invitation = ""
+		must(w.t, laptop.on())
+		w.expectRecovery()
+	})
+}
+
+// "parley init" publishes the CA's pending changes before it has a member list.
+func TestInvitationByNameEvictsNoRunningNodeOfAPattern(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		_, err := w.enroll("worker-1", w.newAddress(), true, w.mustInvite(server, "worker-*"))
+		must(w.t, err)
+		offline, _ := w.invite(nil, "worker-1", false)
+		must(w.t, w.command(nil, func(_ context.Context, o *authority.Editor) error {
+			return o.SyncBeside(server.node.Cluster.Identity())
+		}))
+		if _, err := w.enroll("worker-1", w.newAddress(), true, offline); err == nil || !strings.Contains(err.Error(), "has that name already") {
+			w.t.Errorf("a second machine: %v", err)
+		}
+		w.expectRecovery()
+		w.expectExactList(server)
+	})
+}
+
+// The home's entries arrive before the edition that the leaf needs to verify them.
+func TestLeafListsANodeThatItHeardOfBeforeItsInvitation(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		laptop := w.add(server, "laptop", false, true)
+
+		// The laptop needs a round trip to request the edition, while the entry is already on its way.
+		invitation, _ := w.invite(nil, "member", false)
+		defer w.net.Add(simnet.Fault{Latency: 300 * time.Millisecond, Hits: func(a, b netip.Addr) bool { return a == laptop.ip || b == laptop.ip }})()
+		edition := w.unionOf(backUp(w.t, w.ca)).Beyond(nil)
+		_, err := friend.Of(server.node.Cluster.Identity()).Charter.Merge(edition)
+		must(w.t, err)
+		member, err := w.enroll("member", w.newAddress(), false, invitation)
+		must(w.t, err)
+		w.await("the entry is rejected", func() error {
+			if !strings.Contains(w.log.String(), "rejected a home's report") {
+				return errors.New("the laptop has not rejected it")
+			}
+			return nil
+		})
+		w.await("the entry is sent again", func() error {
+			if !laptop.lists(member) {
+				return errors.New("the laptop does not list the member")
+			}
+			return nil
+		})
+		w.sync(server)
+		w.expectRecovery()
+	})
+}

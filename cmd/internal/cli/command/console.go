@@ -1,0 +1,135 @@
+package command
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/cmd/internal/cli/terminal"
+	"github.com/parley-mesh/parley/internal/text/display"
+)
+
+// Console is the standard streams and the environment of one run of the program.
+// Data goes to Stdout, everything else to Stderr.
+type Console struct {
+	Stdin          io.Reader
+	Stdout, Stderr io.Writer
+	ErrorLog       io.Writer // if set, it receives the program's final error instead of Stderr
+	LookupEnv      func(name string) (string, bool)
+
+	json      bool // the call has --json
+	wroteJSON atomic.Bool
+
+	buffer   *bufio.Writer // of Stdout, after BufferOutput
+	terminal bool          // Stdout is one; set with buffer
+}
+
+// BufferOutput makes the Print methods keep their output until Flush, or until much is waiting.
+// They must then not be called concurrently.
+func (c *Console) BufferOutput() {
+	c.buffer, c.terminal = bufio.NewWriterSize(c.Stdout, 64<<10), terminal.IsTerminal(c.Stdout)
+}
+
+// Flush writes the buffered output.
+func (c *Console) Flush() error {
+	if c.buffer == nil {
+		return nil
+	}
+	return c.buffer.Flush()
+}
+
+func (c *Console) output() io.Writer {
+	if c.buffer != nil {
+		return c.buffer
+	}
+	return c.Stdout
+}
+
+func (c *Console) printsToTerminal() bool {
+	if c.buffer != nil {
+		return c.terminal
+	}
+	return terminal.IsTerminal(c.Stdout)
+}
+
+// Getenv returns the value of a variable, or "".
+func (c *Console) Getenv(name string) string {
+	value, _ := c.LookupEnv(name)
+	return value
+}
+
+// Say writes a note for people to standard error, escaped except for newlines and tabs.
+func (c *Console) Say(format string, args ...any) {
+	_, _ = c.Stderr.Write(display.AppendText(nil, fmt.Appendf(nil, format+"\n", args...)))
+}
+
+// SayError writes the program's final error, escaped as by Say.
+func (c *Console) SayError(text string) {
+	if c.ErrorLog == nil {
+		c.Say("parley: %s", text)
+		return
+	}
+	_, _ = c.ErrorLog.Write(display.AppendText(nil, []byte(text+"\n")))
+}
+
+// Print writes s to standard output as it is.
+func (c *Console) Print(s string) error {
+	_, err := io.WriteString(c.output(), s)
+	return err
+}
+
+// PrintJSON writes v to standard output as one line of JSON.
+func (c *Console) PrintJSON(v any) error {
+	var b bytes.Buffer
+	enc := json.NewEncoder(&b)
+	enc.SetEscapeHTML(false)
+	if err := enc.Encode(v); err != nil {
+		return err
+	}
+	return c.PrintEncoded(display.JSON(b.Bytes()))
+}
+
+// PrintEncoded writes a line of JSON that has only printable characters.
+func (c *Console) PrintEncoded(line []byte) error {
+	c.wroteJSON.Store(true)
+	_, err := c.output().Write(line)
+	return err
+}
+
+// PrintBody writes a message's body to standard output. A file or pipe gets the
+// exact bytes. A terminal gets them escaped, and ending in a newline.
+func (c *Console) PrintBody(body []byte) error {
+	if c.printsToTerminal() && len(body) > 0 {
+		body = bytes.ReplaceAll(body, []byte("\r\n"), []byte("\n"))
+		body = append(display.AppendText(nil, bytes.TrimSuffix(body, []byte("\n"))), '\n')
+	}
+	_, err := c.output().Write(body)
+	return err
+}
+
+// PrintBodyLine is PrintBody for body and a newline.
+func (c *Console) PrintBodyLine(body []byte) error {
+	if c.buffer == nil || c.terminal {
+		return c.PrintBody(append(body[:len(body):len(body)], '\n'))
+	}
+	_, _ = c.buffer.Write(body) // the next write fails too
+	return c.buffer.WriteByte('\n')
+}
+
+// AwaitsJSON reports whether the call has --json and has printed no record yet.
+func (c *Console) AwaitsJSON() bool { return c.json && !c.wroteJSON.Load() }
+
+// HasInput reports whether something is piped or redirected into standard input. That
+// is not so for a terminal, another device such as /dev/null, or a closed file.
+func (c *Console) HasInput() bool {
+	file, ok := c.Stdin.(*os.File)
+	if !ok {
+		return true
+	}
+	info, err := file.Stat()
+	return err == nil && info.Mode()&os.ModeCharDevice == 0
+}

@@ -1,0 +1,64 @@
+// Package spcat implements the commands for plain SP (nanomsg and NNG) sockets on top of package sp: "parley sp",
+// which is compatible with nngcat and nanocat, and "survey", "expose" and "bridge".
+//
+// In "parley sp", the selected role opens the socket (roles.go). A loop then sends the [Input] and prints the
+// messages that an [Intake] receives (loops.go). An address can be a service name in the cluster, which is resolved
+// through the [Host] that package cli provides.
+package spcat
+
+import (
+	"context"
+	"strings"
+
+	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/sp"
+)
+
+// Host is what the commands need from the rest of the program.
+type Host interface {
+	// Version returns the line that "parley version" prints.
+	Version() string
+
+	// WithNode runs do with the service directory of the local agent or, with --join, of
+	// a temporary node. What do advertises is offered until do returns.
+	WithNode(ctx context.Context, c *command.Invocation, cluster Cluster, do func(context.Context, sp.Node) error) error
+
+	// Offers returns the names that live members offer in role, or in any role if that is
+	// empty. It is for completion, and returns nothing if it fails.
+	Offers(ctx context.Context, c *command.Invocation, cluster Cluster, role string) []Offer
+
+	// ExposePort runs "expose" for a program that does not speak SP.
+	ExposePort(ctx context.Context, c *command.Invocation, agent command.AgentOptions, groups []string) error
+
+	// Body returns a message's body: the argument at index at, the file, or standard input.
+	Body(c *command.Invocation, at int, file string) ([]byte, error)
+}
+
+// Cluster holds the flags that lead to a cluster.
+type Cluster struct {
+	command.AgentOptions
+	command.JoinOptions
+}
+
+// Flags declares the flags of the local agent and those of --join.
+func (o *Cluster) Flags(f *command.Flags) {
+	o.AgentOptions.Flags(f)
+	o.JoinOptions.Flags(f)
+}
+
+// Offer is a name that a node offers.
+type Offer struct{ Node, Name string }
+
+// completeNames returns a Completer for an address that is a name in the cluster.
+func completeNames(host Host, cluster *Cluster) command.Completer {
+	return func(ctx context.Context, c *command.Invocation) (names []string) {
+		for _, offer := range host.Offers(ctx, c, *cluster, "") {
+			name := offer.Name
+			if strings.HasPrefix(c.Word, "parley:") {
+				name = "parley://" + offer.Node + "/" + name
+			}
+			names = append(names, name)
+		}
+		return names
+	}
+}

@@ -1,0 +1,68 @@
+package runner
+
+import (
+	"bytes"
+	"sync"
+
+	"github.com/parley-mesh/parley/cmd/internal/handler/shell"
+)
+
+// maxLogLine is the length at which a line of a command's log is split, in bytes.
+const maxLogLine = 1024
+
+// lineWriter calls emit with each line that is not blank. It splits a line at limit bytes.
+type lineWriter struct {
+	limit int
+	emit  func([]byte)
+	line  []byte
+}
+
+func newLogWriter(log func(line string)) *lineWriter {
+	return &lineWriter{limit: maxLogLine, emit: func(line []byte) { log(string(line)) }}
+}
+
+func (w *lineWriter) Write(p []byte) (int, error) {
+	for rest := p; len(rest) > 0; {
+		piece := rest[:min(len(rest), w.limit-len(w.line))]
+		end := bytes.IndexByte(piece, '\n')
+		if end >= 0 {
+			piece = piece[:end+1]
+		}
+		w.line = append(w.line, piece...)
+		rest = rest[len(piece):]
+		if end >= 0 || len(w.line) == w.limit {
+			w.flush()
+		}
+	}
+	return len(p), nil
+}
+
+// flush emits a last line that has no line end.
+func (w *lineWriter) flush() {
+	line := bytes.TrimRight(bytes.TrimPrefix(w.line, []byte("\ufeff")), " \t\r\n")
+	if len(line) > 0 {
+		w.emit(line)
+	}
+	w.line = w.line[:0]
+}
+
+// lastWords keeps the end of a worker's standard error.
+type lastWords struct {
+	mu   sync.Mutex
+	tail shell.Tail
+}
+
+func (l *lastWords) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.tail.Write(p)
+}
+
+// take returns the text and forgets it.
+func (l *lastWords) take() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	text := l.tail.String()
+	l.tail = shell.Tail{}
+	return text
+}

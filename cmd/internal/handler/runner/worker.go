@@ -1,0 +1,224 @@
+package runner
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/handler/shell"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/text/display"
+)
+
+const (
+	maxAnswerLine = 6*api.MaxMessage + 64<<10 // JSON may spell one byte as six
+	workerExit    = 2 * time.Second           // for a worker to end after its input has, before SIGTERM
+)
+
+// worker is the executor with one long-lived process. That reads one message at a time as a line
+// of JSON, and writes one line in answer.
+type worker struct {
+	patience  time.Duration
+	log       func(line string)
+	warn      func(text string)
+	input     *input
+	lastWords lastWords
+
+	life context.Context // ends when the process is to end, or has
+	kill context.CancelCauseFunc
+
+	awaited    atomic.Pointer[string] // id of the unanswered message
+	answers    chan answer            // holds the answer to that message
+	muted      atomic.Bool            // its output is not logged
+	cancelled  atomic.Bool            // it was stopped to cancel its message, which is not its failure
+	retiring   chan struct{}
+	retireOnce sync.Once
+
+	mu       sync.Mutex // held by run
+	ready    bool
+	used     bool   // it has read a message
+	answered bool   // it has answered one
+	fatalJob string // the storedID of the message that it has read and not answered
+
+	ended chan struct{}
+	exit  error // why it ended by itself; set before ended is closed
+}
+
+// errExited is the end of a worker with exit code 0.
+var errExited = errors.New("the worker exited (exit status 0)")
+
+// startWorker starts the process. With probe, the worker is ready when it reads; otherwise at once.
+func startWorker(c Command, env []string, probe bool, log, warn func(string)) (*worker, error) {
+	in, err := newInput(probe)
+	if err != nil {
+		return nil, err
+	}
+	w := &worker{
+		patience: c.Patience, warn: warn, input: in,
+		answers: make(chan answer, 1), retiring: make(chan struct{}), ended: make(chan struct{}),
+	}
+	w.log = func(line string) {
+		if !w.muted.Load() {
+			log(line)
+		}
+	}
+	w.life, w.kill = context.WithCancelCause(context.Background())
+	go w.runProcess(c.Line, env) // ended by close
+	return w, nil
+}
+
+func (w *worker) runProcess(line string, env []string) {
+	defer close(w.ended)
+	stdout := &lineWriter{limit: maxAnswerLine, emit: w.readLine}
+	stderr := newLogWriter(w.log)
+	err := shell.Command{
+		Line: line, Env: env, Stdin: w.input.readEnd, Stdout: stdout, Stderr: io.MultiWriter(stderr, &w.lastWords),
+		EndChildren: true, // they must not pile up over restarts
+	}.Run(w.life)
+	stdout.flush()
+	stderr.flush()
+
+	switch {
+	case w.life.Err() != nil:
+		err = context.Cause(w.life)
+	case errors.As(err, new(*shell.StartError)):
+	case err == nil:
+		err = errExited
+	default:
+		err = fmt.Errorf("the worker exited (%w)", err)
+	}
+	if words := w.lastWords.take(); words != "" && w.life.Err() == nil {
+		err = fmt.Errorf("%w: %s", err, words)
+	}
+	w.exit = err
+	w.kill(err)
+}
+
+// readLine accepts a line of the worker's standard output. An answer that is not the awaited one
+// ends the worker, since its message would never get another.
+func (w *worker) readLine(line []byte) {
+	id := ""
+	if awaited := w.awaited.Load(); awaited != nil {
+		id = *awaited
+	}
+	a, err := parseAnswer(line, id)
+	switch {
+	case err == nil:
+		w.awaited.Store(nil)
+		w.answers <- a
+	case errors.Is(err, errNoAnswer):
+		w.log(string(line[:min(len(line), maxLogLine)]))
+	default:
+		w.kill(fmt.Errorf(`the worker's line %.80q is not a reply: %v; write {"id":ID,"body":TEXT} or {"id":ID,"error":TEXT}, and log to standard error`, line, err))
+	}
+}
+
+func (w *worker) awaitReady(ctx context.Context) bool {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(w.life, cancel)()
+	ready := w.input.awaitRead(ctx)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.ready = ready
+	return ready
+}
+
+func (w *worker) stopped() <-chan struct{} { return w.life.Done() }
+
+func (w *worker) retire() { w.retireOnce.Do(func() { close(w.retiring) }) }
+
+// run passes m to the worker and waits for the answer.
+func (w *worker) run(ctx context.Context, m job) ([]byte, error) {
+	line, err := json.Marshal(m.JSON())
+	if err != nil {
+		return nil, err
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.life.Err() != nil {
+		return nil, errUnseen
+	}
+	w.lastWords.take() // those about other messages are not for this sender
+	w.awaited.Store(&m.ID)
+	written := w.input.write(append(line, '\n'))
+	a, answered := w.awaitAnswer(ctx, m.sender)
+	if !answered && w.input.leftUnread(written) && ctx.Err() == nil {
+		return nil, errUnseen
+	}
+	w.used = true
+	if !answered {
+		w.fatalJob = m.storedID()
+		return nil, unreportedError{w.exit}
+	}
+	w.answered = true
+	switch {
+	case m.WantsResult && a.badReply != nil:
+		return nil, noResultError{a.badReply}
+	case !m.WantsResult && m.Kind != api.KindRequest:
+		return nil, a.err
+	}
+	return a.reply, errors.Join(a.err, a.badReply)
+}
+
+// awaitAnswer waits for the answer or for the end of the process, which it brings about when ctx ends.
+// A worker outlives a sender that has given up, since its start may have been expensive.
+func (w *worker) awaitAnswer(ctx, sender context.Context) (a answer, answered bool) {
+	const flush = "does it flush its output after each line?"
+	defer context.AfterFunc(ctx, func() {
+		w.cancelled.Store(w.life.Err() == nil && errors.Is(ctx.Err(), context.Canceled))
+		w.kill(fmt.Errorf("the worker was stopped: %v", context.Cause(ctx)))
+	})()
+	abandoned := sender.Done()
+	var overdue <-chan time.Time
+	var retiring <-chan struct{}
+	for {
+		select {
+		case a := <-w.answers:
+			return a, true
+		case <-w.ended:
+			if len(w.answers) == 0 {
+				return answer{}, false
+			}
+		case <-abandoned:
+			abandoned, overdue = nil, time.After(w.patience)
+		case <-overdue:
+			if w.answered {
+				w.kill(fmt.Errorf("the worker had not replied %s after the sender gave up; %s", display.Duration(w.patience), flush))
+			} else if w.life.Err() == nil {
+				// Behind "docker run -i" or ssh, its input is read while it is still starting.
+				w.warn("the worker has not replied to its first message, whose sender gave up; unless it is still starting, " + flush)
+				retiring = w.retiring
+			}
+		case <-retiring:
+			retiring = nil
+			w.kill(errors.New("the worker was replaced before it replied to any message"))
+		}
+	}
+}
+
+// close ends the worker by the end of its input. One that is starting or does not end soon gets SIGTERM.
+func (w *worker) close() ending {
+	stoppedItself := w.life.Err() != nil
+	w.mu.Lock() // a stopped worker's message has its result soon
+	defer w.mu.Unlock()
+	if !w.ready {
+		w.kill(nil)
+	} else if !w.used && !stoppedItself {
+		w.muted.Store(w.input.probed) // it may take the probe for a last line, and complain
+	}
+	w.input.closeWriteEnd()
+	patience := time.AfterFunc(workerExit, func() { w.kill(nil) })
+	defer patience.Stop()
+	<-w.ended
+	w.input.close()
+	if !stoppedItself || w.cancelled.Load() || w.answered && errors.Is(w.exit, errExited) {
+		return ending{used: w.used}
+	}
+	return ending{used: w.used, job: w.fatalJob, err: w.exit}
+}

@@ -1,0 +1,115 @@
+package replica
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/parley-mesh/parley/cmd/internal/replicated/raftstore"
+	"github.com/parley-mesh/parley/internal/storage/filelock"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
+)
+
+// The names in the directory of a shared outbox.
+const (
+	replicaDir   = "replica"       // the files of package raftstore
+	stagingDir   = "replica.new"   // its replacement, while that is being written
+	readyDir     = "replica.ready" // the same, once it is complete
+	discardedDir = "discarded"     // the last copy that this server stopped using
+	hostFile     = "outbox.db"     // the outbox of a single host
+	lockFile     = "lock"
+	recoverFile  = "recover" // in replicaDir; see Recover
+)
+
+// HasReplica reports whether the directory of a shared outbox has the files of a server.
+func HasReplica(dir string) bool {
+	return directory(dir).has(replicaDir) || directory(dir).has(readyDir)
+}
+
+// HasHostFile reports whether the directory of a shared outbox has the file of a single host.
+func HasHostFile(dir string) bool { return directory(dir).has(hostFile) }
+
+type directory string
+
+func (d directory) path(names ...string) string {
+	return filepath.Join(string(d), filepath.Join(names...))
+}
+
+func (d directory) has(names ...string) bool {
+	_, err := os.Stat(d.path(names...))
+	return err == nil
+}
+
+// lock creates and locks the directory, and completes a replacement that a crash has interrupted.
+func (d directory) lock() (*filelock.Lock, error) {
+	if err := fsutil.MkdirAll(string(d), 0o700); err != nil {
+		return nil, err
+	}
+	lock, err := filelock.Acquire(d.path(lockFile))
+	if err != nil {
+		return nil, fmt.Errorf("cannot lock %s: %w", d, err)
+	}
+	if err := d.finishReplacement(); err != nil {
+		lock.Release()
+		return nil, err
+	}
+	return lock, nil
+}
+
+// replace atomically replaces the replica, or the single host's file, with the files that write creates.
+func (d directory) replace(write func(dir string) error) error {
+	staging := d.path(stagingDir)
+	if err := os.RemoveAll(staging); err != nil {
+		return err
+	}
+	if err := write(staging); err != nil {
+		return errors.Join(err, os.RemoveAll(staging))
+	}
+	if err := d.rename(stagingDir, readyDir); err != nil {
+		return err
+	}
+	return d.finishReplacement()
+}
+
+func (d directory) finishReplacement() error {
+	if !d.has(readyDir) {
+		return nil
+	}
+	if err := d.discard(); err != nil {
+		return err
+	}
+	return d.rename(readyDir, replicaDir)
+}
+
+// discard moves the current files to discardedDir. A replica without data is deleted, so it displaces nothing there.
+func (d directory) discard() error {
+	// Moving the files back must not request a recovery.
+	if err := os.RemoveAll(d.path(replicaDir, recoverFile)); err != nil {
+		return err
+	}
+	if raftstore.HasSnapshot(d.path(replicaDir)) {
+		if err := os.RemoveAll(d.path(discardedDir)); err != nil {
+			return err
+		}
+		if err := d.rename(replicaDir, discardedDir); err != nil {
+			return err
+		}
+	}
+	if d.has(hostFile) {
+		if err := fsutil.MkdirAll(d.path(discardedDir), 0o700); err != nil {
+			return err
+		}
+		if err := d.rename(hostFile, filepath.Join(discardedDir, hostFile)); err != nil {
+			return err
+		}
+	}
+	return os.RemoveAll(d.path(replicaDir))
+}
+
+func (d directory) rename(from, to string) error {
+	if err := os.Rename(d.path(from), d.path(to)); err != nil {
+		return err
+	}
+	return fsutil.SyncDir(string(d))
+}

@@ -1,0 +1,142 @@
+package replica
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cmd/internal/replicated/raftstore"
+	"github.com/parley-mesh/parley/internal/await"
+)
+
+// This file decides when the log is compacted, and how large the outbox may grow on the available disks.
+
+const (
+	// minLogLimit is the size at which the log of a small outbox is compacted. For a large outbox, the limit is a quarter
+	// of the snapshot, so that the cost of snapshots stays proportional to the traffic.
+	minLogLimit = 16 << 20
+
+	// A compaction whose purpose is to return disk space must free at least minGain. Unless space is short, it also waits
+	// for shrinkInterval after the previous one.
+	minGain        = 1 << 20
+	shrinkInterval = 10 * time.Second
+
+	// unlimited is the free space of a disk that does not report any.
+	unlimited = math.MaxInt64 >> 8
+)
+
+// usage is the disk usage of a voter, in bytes.
+type usage struct {
+	raftstore.Stats
+	contents int64 // the size of the next snapshot
+	free     int64
+}
+
+// usage never waits for the disk.
+func (v *voter) usage() usage {
+	stats := v.store.Stats()
+	return usage{stats, v.machine.size.Load(), v.budget.Load() - stats.LogBytes - stats.SnapshotBytes}
+}
+
+// measureBudget must not overlap one of this voter's own snapshots, whose temporary file would count as lost space.
+func (v *voter) measureBudget() {
+	stats := v.store.Stats()
+	free, isKnown := v.cfg.freeSpace(v.cfg.Dir)
+	if !isKnown {
+		free = unlimited
+	}
+	v.budget.Store(free + stats.LogBytes + stats.SnapshotBytes)
+}
+
+// reserve returns the space that new jobs leave for the log, so that stored jobs can finish.
+func reserve(contents int64) int64 { return 3<<20 + contents/8 }
+
+// compactionNeeds returns the free space for a new snapshot, and for the new log that is written once the old snapshot is gone.
+func (u usage) compactionNeeds() int64 {
+	return u.contents + max(min(u.contents, raftstore.MaxTrailingBytes)-u.SnapshotBytes, 0)
+}
+
+// headroom returns the free space that is not reserved. It always allows for the longest trailing log, which a burst of
+// jobs can fill before the next report.
+func (u usage) headroom() int64 {
+	return u.free - u.contents - max(raftstore.MaxTrailingBytes-u.SnapshotBytes, 0) - reserve(u.contents)
+}
+
+// capacity returns the size to which the contents can grow. Every added byte is needed in the log, in the next snapshot,
+// and to an eighth in the reserve. Storing jobs therefore leaves the result unchanged, and an older report stays accurate.
+func (u usage) capacity() int64 { return max(u.contents+u.headroom()*8/17, 1) }
+
+// shouldCompact reports whether a compaction fits on the disk, and is worth its cost.
+func (u usage) shouldCompact(logLimit int64, mayShrink bool) bool {
+	gain := u.SnapshotBytes + u.Uncompacted - u.contents
+	isShort := gain > max(minGain, u.contents/16, u.headroom())
+	isOversized := mayShrink && gain > max(minGain, u.contents)
+	return u.free > u.compactionNeeds()+minGain/2 && (u.Uncompacted > logLimit || isShort || isOversized)
+}
+
+// maintainFiles compacts the log, and replaces a damaged snapshot with the contents in memory.
+func (v *voter) maintainFiles() {
+	compacted := time.Now()
+	for await.Sleep(v.running, pollInterval) {
+		v.store.CheckFiles()
+		v.measureBudget()
+		u, keepsLog := v.usage(), v.keepsLog.Load()
+		limit := cmp.Or(v.cfg.logLimit, max(minLogLimit, u.SnapshotBytes/4))
+		if keepsLog {
+			limit *= 4
+		}
+		if u.NeedsSnapshot {
+			v.cfg.Logger.Error("the outbox's snapshot is damaged or missing; writing a new one", "dir", v.cfg.Dir)
+		}
+		mayShrink := !keepsLog && time.Since(compacted) > shrinkInterval
+		isDue := u.shouldCompact(limit, mayShrink) && v.raft.AppliedIndex() > v.store.Snapshot().Index
+		if !isDue && !u.NeedsSnapshot {
+			continue
+		}
+		if err := v.raft.Snapshot().Error(); err != nil {
+			await.Sleep(v.running, time.Second) // Raft has logged the reason, and a disk error stops the voter
+		}
+		compacted = time.Now()
+	}
+}
+
+// capacity returns the size of the contents that a majority of the voters can store. The others fall behind once their
+// disks are full.
+func (v *view) capacity() int64 {
+	voters := votersOf(v.self.Members)
+	var capacities []int64
+	for _, id := range voters {
+		if r := v.reports[nodeOf(id)]; r != nil && r.Voter == id && r.Members != nil {
+			capacities = append(capacities, cmp.Or(r.Capacity, unlimited))
+		}
+	}
+	if len(capacities) == 0 {
+		return unlimited
+	}
+	slices.Sort(capacities)
+	return capacities[max(len(capacities)-(len(voters)/2+1), 0)]
+}
+
+// Space implements wiring.Journal. Results may use a part of the reserve.
+func (j *journal) Space(growth int64) (forJobs, forResults int64) {
+	j.growth.Store(growth)
+	size := j.latest.contents.Size()
+	forJobs = j.capacity.Load() - size - growth
+	return forJobs, forJobs + reserve(size)/4
+}
+
+// problem reports a disk that is about to refuse jobs. growth is set aside for the stored jobs.
+func (u usage) problem(growth int64) problem {
+	// There must be space for the growth and one MiB of new jobs. Each byte needs 17/8 on disk; see capacity.
+	margin := (growth + 1<<20) * 17 / 8
+	if u.headroom() >= margin {
+		return problem{}
+	}
+	return problem{
+		Text: fmt.Sprintf("its disk has too little space for more jobs: it has %d MiB free, and needs %d MiB so that it can still compact its log",
+			max(u.free, 0)>>20, (u.free-u.headroom()+margin)>>20+1),
+		Remedy: "free some disk space or enlarge the volume, or let the workers finish the stored jobs; if results use the space, shorten --keep-results",
+	}
+}

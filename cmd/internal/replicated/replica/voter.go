@@ -1,0 +1,136 @@
+package replica
+
+import (
+	"context"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/parley-mesh/parley/cmd/internal/replicated/raftstore"
+	"github.com/parley-mesh/parley/internal/limit/ratelog"
+	"github.com/parley-mesh/parley/internal/storage/memkv"
+)
+
+// voterID returns the ID of a Raft server, which is also its address.
+func voterID(id raftstore.Identity) raft.ServerID { return raft.ServerID(id.Node + "/" + id.Disk) }
+
+func nodeOf(id raft.ServerID) string {
+	node, _, _ := strings.Cut(string(id), "/")
+	return node
+}
+
+// voter is one run of a Raft server. After any failure, it is closed and another is started from the files.
+type voter struct {
+	cfg       *Config
+	id        raft.ServerID
+	store     *raftstore.Store
+	machine   *stateMachine
+	raft      *raft.Raft
+	transport *transport
+	started   time.Time
+
+	running context.Context
+	fail    context.CancelCauseFunc
+	tasks   sync.WaitGroup
+
+	leadership   *leadership // belongs to the goroutine of Server.run
+	stableTerm   uint64      // likewise; the last term that had a leader
+	lastAdequate time.Time   // likewise; see shouldYield
+	catchUpIndex uint64      // likewise; see hasCaughtUp
+	isServing    atomic.Bool
+	keepsLog     atomic.Bool // a follower is catching up, and would have to start again after a compaction
+
+	budget   atomic.Int64 // the free disk space plus the size of the files
+	capacity atomic.Int64 // of a majority; see view.capacity
+	growth   atomic.Int64 // the space that the leader sets aside for the stored jobs
+}
+
+func startVoter(cfg *Config, store *raftstore.Store, quiet *ratelog.Log) (*voter, error) {
+	v := &voter{cfg: cfg, id: voterID(store.Stats().Identity), store: store, started: time.Now(), lastAdequate: time.Now()}
+	v.running, v.fail = context.WithCancelCause(store.Healthy())
+	v.machine = &stateMachine{state: state{contents: memkv.New()}, store: store, running: v.running, fail: v.fail}
+
+	rc := raft.DefaultConfig()
+	rc.LocalID = v.id
+	rc.Logger = (&raftLog{debug: cfg.Logger, errors: quiet, running: v.running}).logger()
+	rc.HeartbeatTimeout, rc.ElectionTimeout, rc.LeaderLeaseTimeout = cfg.Timeout, cfg.Timeout, cfg.Timeout
+	rc.CommitTimeout = pollInterval / 2
+	rc.MaxAppendEntries = 512
+	rc.SnapshotThreshold, rc.TrailingLogs = math.MaxUint64, math.MaxUint64 // these count entries; see maintainFiles
+	rc.ShutdownOnRemove = false
+	rc.NoLegacyTelemetry = true
+
+	transport, err := newTransport(v.running, store.Healthy(), cfg.Network, v.id, rc.Logger)
+	if err == nil {
+		v.transport = transport
+		v.raft, err = raft.NewRaft(rc, v.machine, guardedLog{store, v}, store, store, transport)
+		if err != nil {
+			_ = transport.Close()
+		}
+	}
+	if err != nil {
+		v.fail(err)
+		return nil, context.Cause(v.running)
+	}
+	transport.voter.Store(v)
+	v.measureBudget()
+	v.stableTerm = v.raft.CurrentTerm()
+	v.tasks.Go(v.maintainFiles)
+	return v, nil
+}
+
+// close stops Raft and closes the store, which interrupts a snapshot in progress.
+func (v *voter) close() {
+	v.fail(context.Canceled)
+	shutdown := v.raft.Shutdown()
+	v.stopLeading(0)
+	v.store.Close()
+	_ = shutdown.Error() // it cannot fail, and closes the transport
+	v.tasks.Wait()
+}
+
+// members returns Raft's latest configuration, which may not be committed yet.
+func (v *voter) members() []raft.Server { return v.raft.GetConfiguration().Configuration().Servers }
+
+// replicatesTo reports whether this server is the leader of term, with id among its followers.
+func (v *voter) replicatesTo(id raft.ServerID, term uint64) bool {
+	return v.leaderTerm() == term && slices.ContainsFunc(v.members(), func(m raft.Server) bool { return m.ID == id })
+}
+
+// adaptElectionTimeout gives an election more time after each failed one. A vote takes six disk syncs, so with slow disks
+// a short timeout would never elect a leader.
+func (v *voter) adaptElectionTimeout(self *report) {
+	if self.Leader != "" || self.Term < v.stableTerm {
+		v.stableTerm = self.Term
+	}
+	const maxFactor = 5
+	settings := v.raft.ReloadableConfig()
+	settings.ElectionTimeout = v.cfg.Timeout * time.Duration(min(max(self.Term-v.stableTerm, 1), maxFactor))
+	_ = v.raft.ReloadConfig(settings) // these values are valid
+}
+
+// guardedLog notices when the leader overwrites committed entries, which takes an undetected restore of another server.
+// Raft assumes that this never happens, and would leave this server with contents that no other has.
+type guardedLog struct {
+	*raftstore.Store
+	voter *voter
+}
+
+func (l guardedLog) DeleteRange(first, last uint64) error {
+	isInSnapshot := first <= l.Snapshot().Index
+	if !isInSnapshot && first > l.voter.machine.applied.Load() {
+		return l.Store.DeleteRange(first, last)
+	}
+	l.voter.cfg.Logger.Error("acknowledged changes to the outbox are lost, probably because another server was restored from a backup",
+		"entries", last-first+1)
+	if isInSnapshot {
+		l.MarkRestored()
+	}
+	l.voter.fail(raftstore.ErrReopen)
+	return raftstore.ErrReopen
+}
