@@ -16,13 +16,14 @@ SOAK = 10m
 KILLS = 500
 LINKS = 200
 EXECS = 100000000
+SAMPLE = 40
 IDLE = 1m
 CLUSTERS = parley/sim/100,memberlist/sim/100,parley/sim/400,memberlist/sim/400,parley/sim/1000,parley/real/400,memberlist/real/400,parley/real/800
 
 # These runs also check the promised times on the real clock.
 TIMED = PARLEY_TEST_LONG=1 PARLEY_TEST_TIMED=1 go test -tags integration -count=1 -v -p 1 -parallel 1 -timeout 8h
 
-.PHONY: help build release check test ci nightly long stress mixed sim scale fuzz timed chaos faults resets soak kills links
+.PHONY: help build release check test ci nightly long stress mixed sim scale fuzz mutate timed chaos faults resets soak kills links
 
 help:
 	@echo 'make build    build bin/parley'
@@ -38,6 +39,7 @@ help:
 	@echo 'make mixed    the fault scenarios with nodes of each release among them'
 	@echo 'make sim      SEEDS=$(SEEDS) clusters of NODES=$(NODES), for ROUNDS=$(ROUNDS) times 100 simulated seconds; a failure replays exactly'
 	@echo 'make fuzz     the fuzzing engine on all targets in turn, EXECS=$(EXECS) executions in all'
+	@echo 'make mutate   mutation testing of the package in PKG=DIRECTORY, on SAMPLE=$(SAMPLE) random operators'
 	@echo
 	@echo 'These also check real time, so they need an idle machine:'
 	@echo 'make timed    all tests and their long forms, one at a time'
@@ -88,6 +90,9 @@ scale:
 # An input that fails stays in testdata/fuzz of its package.
 fuzz:
 	go run ./.ci/fuzz -execs $(EXECS)
+
+mutate:
+	@SAMPLE='$(SAMPLE)' .ci/mutate $(PKG)
 
 timed:
 	$(TIMED) ./...
