@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -19,6 +18,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/testutil/property"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
@@ -27,19 +27,10 @@ import (
 // late, fails, expires or crashes, the effects are the messages that were put, in their order, each once.
 // Those with a time to live may be missing, and then they were dead-lettered; if that says that they were not
 // handled, it is true. Each job that wants a result has that of the run which took effect.
-// PARLEY_TEST_DURATION=10m does it for so long.
+// PARLEY_TEST_COUNT sets the number of runs.
 func TestMachine(t *testing.T) {
 	testwait.Heavy(t)
-	if flag.Lookup("rapid.checks").Value.String() == "100" { // the default
-		flag.Set("rapid.checks", "25")
-		defer flag.Set("rapid.checks", "100")
-	}
-	for end := time.Now().Add(testwait.Duration(0)); ; {
-		rapid.Check(t, func(rt *rapid.T) { runMachine(t, rt) })
-		if t.Failed() || time.Now().After(end) {
-			return
-		}
-	}
+	property.Check(t, 25, func(rt *rapid.T) { runMachine(t, rt) })
 }
 
 type machine struct {

@@ -3,7 +3,6 @@ package unicast_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"strconv"
 	"sync"
 	"testing"
@@ -11,26 +10,16 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/internal/testutil/property"
 	"github.com/parley-mesh/parley/test/tools/chaos"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // TestLinks does to the links between two nodes, in any order, what can happen to
 // them, and knows what must hold nevertheless. The long form: as many runs as
-// PARLEY_TEST_COUNT says. A run that failed can be repeated with -rapid.seed or
-// -rapid.failfile, as it says.
+// PARLEY_TEST_COUNT says.
 func TestLinks(t *testing.T) {
-	checks := strconv.Itoa(testwait.Count(4))
-	for name, value := range map[string]string{"rapid.checks": checks, "rapid.steps": "25", "rapid.shrinktime": "20s"} {
-		f := flag.Lookup(name)
-		before := f.Value.String()
-		if err := f.Value.Set(value); err != nil {
-			t.Fatal(err)
-		}
-		defer f.Value.Set(before)
-	}
-	rapid.Check(t, func(rt *rapid.T) {
+	property.Check(t, 4, func(rt *rapid.T) {
 		l := newLinks(rt)
 		defer l.close()
 		rt.Repeat(map[string]func(*rapid.T){

@@ -37,6 +37,7 @@ var importers = map[string][]string{
 	"golang.org/x/term":                     {"cmd"},
 	"golang.org/x/sys/windows":              {"cmd"},
 	"go.uber.org/goleak":                    {"internal/testutil/testwait"},
+	"pgregory.net/rapid":                    {"internal/testutil/property"},
 	"golang.org/x/sys/unix":                 {"cmd", "outbox", "internal/control/socket"},
 }
 
@@ -69,7 +70,10 @@ var layers = map[string][]string{
 //   - an external test (package x_test) uses a layer as its users do, and may import every layer;
 //   - test/ may import the dependencies of testImporters, to test interoperability and to measure them.
 var (
-	testOnly      = []string{"pgregory.net/rapid", "golang.org/x/net/nettest", module + "/internal/testutil/fuzzing", module + "/internal/testutil/testwait"}
+	testOnly = []string{
+		"pgregory.net/rapid", "golang.org/x/net/nettest",
+		module + "/internal/testutil/fuzzing", module + "/internal/testutil/property", module + "/internal/testutil/testwait",
+	}
 	testImporters = map[string][]string{
 		"go.nanomsg.org/mangos/v3":            {"test"},
 		"github.com/miekg/dns":                {"test"},

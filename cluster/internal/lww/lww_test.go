@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mapfile"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/property"
 )
 
 // clock is the true time, which a test moves.
@@ -80,7 +81,7 @@ func TestMergeIsCommutativeForAnyWrites(t *testing.T) {
 		w.Key = []byte(rapid.StringMatching("[xy]?").Draw(t, "key"))
 		return changeOf(formatPlain, w)
 	})
-	rapid.Check(t, func(t *rapid.T) {
+	property.Check(t, 100, func(t *rapid.T) {
 		all := rapid.SliceOf(changes).Draw(t, "changes")
 		a, b := NewPlain(newClock().config(0)), NewPlain(newClock().config(0))
 		merge(a, all...)

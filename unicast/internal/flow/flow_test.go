@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testutil/property"
 )
 
 // frameOf is what a chunk is on its way.
@@ -289,7 +290,7 @@ func (m *flows) finish(t *rapid.T, whole bool) {
 // its order and without a gap; nobody keeps more than the window, and in the end, when
 // the network lets them, all has been taken and the sender knows it.
 func TestFlows(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	property.Check(t, 100, func(t *rapid.T) {
 		frame := rapid.IntRange(1, 60).Draw(t, "frame")
 		peerWindow := rapid.IntRange(4*frame, 400).Draw(t, "peer's window")
 		m := newFlows(rapid.IntRange(1, 400).Draw(t, "window"), peerWindow, frame)
@@ -325,7 +326,7 @@ func TestFlows(t *testing.T) {
 // A receiver that stops lets its sender come to an end, and the sender knows that not
 // all was taken, if it was not.
 func TestFlowsStop(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	property.Check(t, 100, func(t *rapid.T) {
 		m := newFlows(400, 100, 20)
 		for range rapid.IntRange(0, 10).Draw(t, "messages") {
 			m.write(t, rapid.IntRange(0, 50).Draw(t, "size"))

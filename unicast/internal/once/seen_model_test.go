@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testutil/property"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
@@ -154,7 +155,7 @@ func (x *seenMachine) crowd(t *rapid.T) {
 // TestSeenModel: whatever comes in whatever order, no message is handled twice, and an
 // answer is that of the message.
 func TestSeenModel(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	property.Check(t, 100, func(t *rapid.T) {
 		x := &seenMachine{s: Seen{limit: testSenders}}
 		x.s.Start(time.Now())
 		x.next = [3]uint64{1, 1 << 40, 1<<63 - 100*seenWindow}
