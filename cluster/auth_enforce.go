@@ -37,7 +37,7 @@ func (v *verifier) watchIdentity() {
 		v.applyIdentity()
 		select {
 		case <-reloaded: // reloaded by another caller
-		case <-time.After(n.timing.ticker.Until(interval)):
+		case <-time.After(n.ticker.Until(interval)):
 			if _, err := n.identity.Reload(); err != nil {
 				n.quiet.Warn("cannot reload the identity; keeping the current one", "identity", n.identity.Dir(), "err", err)
 			}

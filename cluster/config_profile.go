@@ -120,3 +120,21 @@ func (s *settings) fitMTU(bufferSize int) int {
 	}
 	return min(bufferSize, s.MTU-headersIPv6-checksumSize)
 }
+
+// The following values are fixed when a node starts. Those that depend on the cluster's size or the load are in timing.
+
+func (s *settings) gossipInterval() time.Duration { return s.untuned.GossipInterval }
+func (s *settings) probeInterval() time.Duration  { return s.untuned.ProbeInterval }
+func (s *settings) streamTimeout() time.Duration  { return s.untuned.TCPTimeout }
+
+// shortestSuspicion returns the time in which a suspected member of a small cluster must refute the suspicion.
+// Members of larger clusters get more.
+func (s *settings) shortestSuspicion() time.Duration {
+	return time.Duration(s.untuned.SuspicionMult) * s.probeInterval()
+}
+
+// beat returns the heartbeat interval of control connections. A connection closes after 2.5 silent intervals.
+func (s *settings) beat() time.Duration { return 2 * s.probeInterval() }
+
+// packetSize returns the maximum number of bytes that memberlist puts into a packet.
+func (s *settings) packetSize() int { return s.untuned.UDPBufferSize }

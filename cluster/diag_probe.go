@@ -114,7 +114,7 @@ func (n *Node) ProbeMTU(ctx context.Context, name string) (mtu int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	full := n.timing.packetSize() + checksumSize + n.packetOverhead(r)
+	full := n.settings.packetSize() + checksumSize + n.packetOverhead(r)
 	sizes := []int{full}
 	for round := range 1 + mtuRounds {
 		largest := n.largestAnswered(ctx, r, sizes)

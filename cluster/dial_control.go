@@ -25,7 +25,7 @@ func (d *dialer) openControl(ctx context.Context, via mlnet.DialFunc, addr netip
 		}
 		return nil, nil, mlnet.Cause(n.verifier.explainHandshake(err))
 	}
-	return control.New(stream, stream.End, n.timing.beat(), stream.RoundTrip), stream, nil
+	return control.New(stream, stream.End, n.settings.beat(), stream.RoundTrip), stream, nil
 }
 
 // greet sends the first frame to the node at addr, and returns the body of the expected answer.

@@ -217,7 +217,7 @@ func isSettledAck(payload []byte) bool {
 
 // repairDelay is the time that gossip gets before a difference counts.
 func (j *joiner) repairDelay() time.Duration {
-	return j.node.timing.scaled(digestIntervals * j.node.timing.gossipInterval())
+	return j.node.timing.scaled(digestIntervals * j.node.settings.gossipInterval())
 }
 
 // repairDue records a comparison of member lists and reports whether to exchange states now. That is so after

@@ -63,7 +63,7 @@ func (ro *rounds) add(peer *memberlist.Node) {
 func (ro *rounds) retire(key string, hasLeft bool) {
 	until := time.Now()
 	if !hasLeft {
-		until = until.Add(ro.node.timing.untuned.GossipToTheDeadTime)
+		until = until.Add(ro.node.settings.untuned.GossipToTheDeadTime)
 	}
 	ro.mu.Lock()
 	defer ro.mu.Unlock()
@@ -101,15 +101,15 @@ func (ro *rounds) pick(count int) (alive, dead []memberlist.Address) {
 // run lasts as long as the transport, since a goodbye is gossip too.
 func (ro *rounds) run() {
 	const lastEmpty = 2 // the first round may come between wake and the news
-	t := ro.node.timing
-	ctx := ro.node.transport.Context()
+	n := ro.node
+	ctx := n.transport.Context()
 	for {
 		select {
 		case <-ro.news:
 		case <-ctx.Done():
 			return
 		}
-		for empty := 0; empty < lastEmpty && await.Sleep(ctx, t.ticker.Until(t.gossipInterval())); {
+		for empty := 0; empty < lastEmpty && await.Sleep(ctx, n.ticker.Until(n.settings.gossipInterval())); {
 			empty++
 			if ro.send() {
 				empty = 0

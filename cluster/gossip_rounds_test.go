@@ -14,7 +14,7 @@ func TestDrawsEmptyTheQueueOfMemberlist(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := newWall().start(t, "alone", 0)
 		time.Sleep(time.Minute)
-		for range n.timing.untuned.RetransmitMult {
+		for range n.settings.untuned.RetransmitMult {
 			if news := n.transport.DrawNews(n.ml); len(news) != 1 || news[0][0] != wire.KindAlive {
 				t.Fatalf("drew %x, want the node's own alive message", news)
 			}
@@ -46,7 +46,7 @@ func TestGossipGoesToTheDeadForAWhile(t *testing.T) {
 		}
 		ro.add(&memberlist.Node{Name: "back"})
 		want("back", "dead")
-		time.Sleep(n.timing.untuned.GossipToTheDeadTime)
+		time.Sleep(n.settings.untuned.GossipToTheDeadTime)
 		want("back")
 	})
 }

@@ -20,17 +20,15 @@ import (
 // A profile describes only the network.
 type timing struct {
 	node       *Node
-	config     *memberlist.Config  // the one that memberlist reads; only tuneLocked changes it then
-	untuned    memberlist.Config   // config as the profile has it; read-only
-	overloaded atomic.Bool         // see watchLoad
-	ticker     await.AlignedTicker // that of memberlist's probes, for all periodic work; set by Start
+	config     *memberlist.Config // the one that memberlist reads; only tuneLocked changes it then
+	overloaded atomic.Bool        // see watchLoad
 
 	mu    sync.Mutex
 	trips map[string]tripSamples // by instance; guarded by mu
 }
 
 func newTiming(n *Node, config *memberlist.Config) *timing {
-	return &timing{node: n, config: config, untuned: *config, trips: make(map[string]tripSamples)}
+	return &timing{node: n, config: config, trips: make(map[string]tripSamples)}
 }
 
 const (
@@ -48,16 +46,6 @@ func (t *timing) forMemberlist() *memberlist.Config {
 	return t.config
 }
 
-// These intervals are the profile's, whatever the size and the load.
-func (t *timing) gossipInterval() time.Duration { return t.untuned.GossipInterval }
-func (t *timing) probeInterval() time.Duration  { return t.untuned.ProbeInterval }
-func (t *timing) streamTimeout() time.Duration  { return t.untuned.TCPTimeout }
-
-// shortestSuspicion returns the time that a suspected member of a small cluster has to object. Others have more.
-func (t *timing) shortestSuspicion() time.Duration {
-	return time.Duration(t.untuned.SuspicionMult) * t.probeInterval()
-}
-
 // exchangeInterval returns the time between routine state exchanges. memberlist adds the profile's interval for each
 // doubling of smallCluster.
 func (t *timing) exchangeInterval() time.Duration {
@@ -71,9 +59,6 @@ func (t *timing) fanout() int {
 	defer t.node.mu.RUnlock()
 	return t.config.GossipNodes
 }
-
-// packetSize returns the bytes that memberlist puts into a packet at most.
-func (t *timing) packetSize() int { return t.untuned.UDPBufferSize }
 
 // isOverloaded reports whether this process is short of CPU; see watchLoad.
 func (t *timing) isOverloaded() bool { return t.overloaded.Load() }
@@ -90,7 +75,7 @@ func (t *timing) scaled(d time.Duration) time.Duration {
 // patience returns how long a probe waits for a process that exists and does not answer. On a LAN that is nothing
 // up to 10 members, 4 s at 100 and 8 s at 1,000: the more members, the more a false suspicion costs.
 func (t *timing) patience() time.Duration {
-	return time.Duration(float64(4*t.probeInterval()) * max(0, math.Log10(float64(t.node.view.gossiping()))-1))
+	return time.Duration(float64(4*t.node.settings.probeInterval()) * max(0, math.Log10(float64(t.node.view.gossiping()))-1))
 }
 
 // watchLoad measures how late this process runs, until the node stops. An overloaded node of a larger cluster doubts
@@ -101,19 +86,19 @@ func (t *timing) watchLoad() {
 	p := n.settings.profile
 	var recent time.Duration
 	for {
-		period := t.probeInterval()
+		period := n.settings.probeInterval()
 		if n.view.gossiping() <= smallCluster { // only sleeps matter
-			period = t.beat()
+			period = n.settings.beat()
 		}
-		due := t.ticker.After(time.Now(), period)
+		due := n.ticker.After(time.Now(), period)
 		if !await.Sleep(n.ctx, time.Until(due)) {
 			return
 		}
 		runtime.Gosched()                                     // a timer skips the run queue
 		lag := max(time.Since(due), time.Since(due.Round(0))) // the monotonic clock stops while a machine sleeps
 		recent = max(min(lag, p.asleep), recent/2)
-		overloaded := n.view.gossiping() > smallCluster && recent > t.untuned.ProbeTimeout/8
-		n.transport.Late.Store(overloaded && recent > t.untuned.ProbeTimeout)
+		overloaded := n.view.gossiping() > smallCluster && recent > n.settings.untuned.ProbeTimeout/8
+		n.transport.Late.Store(overloaded && recent > n.settings.untuned.ProbeTimeout)
 		was := t.overloaded.Swap(overloaded)
 		if overloaded && !was {
 			n.quiet.Warn("this process is starved of CPU; gossip and failure detection are slowed down", "lag", lag.Round(time.Millisecond))
@@ -133,9 +118,10 @@ func (t *timing) watchLoad() {
 // A suspicion lasts SuspicionMult × log10(members) probe intervals once SuspicionMult-2 members have confirmed it,
 // and SuspicionMaxTimeoutMult times as long without them.
 func (t *timing) tuneLocked() {
-	suspicion := t.untuned.SuspicionMult
-	unconfirmed := t.untuned.SuspicionMaxTimeoutMult
-	fanout := t.untuned.GossipNodes
+	untuned := &t.node.settings.untuned
+	suspicion := untuned.SuspicionMult
+	unconfirmed := untuned.SuspicionMaxTimeoutMult
+	fanout := untuned.GossipNodes
 	switch {
 	case t.overloaded.Load():
 		// SuspicionMult stays the profile's: each further confirmation would be gossip that adds to the load.
@@ -169,9 +155,6 @@ func (t *timing) hasProbersLocked(count int) bool {
 	}
 	return false
 }
-
-// beat is the time between the beats of this node's control connections. Two and a half without a byte end one.
-func (t *timing) beat() time.Duration { return 2 * t.untuned.ProbeInterval }
 
 // tripSamples are the round trips to one instance, the latest last.
 type tripSamples struct {
@@ -232,7 +215,7 @@ func (t *timing) answerTime(r *roster.Record) time.Duration {
 
 // controlPace returns the pace of a new control connection to a home.
 func (t *timing) controlPace() control.Pace {
-	pace := control.Pace{Rhythm: t.ticker}
+	pace := control.Pace{Rhythm: t.node.ticker}
 	if t.node.savesPower() {
 		pace.Rest = restBeat
 	}

@@ -55,7 +55,7 @@ func TestDepartedDoNotDelayDetection(t *testing.T) {
 func TestSuspicionFollowsClusterSize(t *testing.T) {
 	p, _ := profiles(LAN)
 	for nodes, want := range map[int][3]int{2: {4, 1, 3}, 3: {4, 1, 3}, 4: {4, 3, 3}, 32: {4, 3, 3}, 100: {3, 2, 3}, 999: {3, 2, 4}} {
-		n := &Node{table: roster.NewTable("", DefaultMaxMembers)}
+		n := &Node{settings: &settings{untuned: p.memberlist}, table: roster.NewTable("", DefaultMaxMembers)}
 		n.timing = newTiming(n, new(p.memberlist))
 		for i := range nodes {
 			r := testRecord(fmt.Sprint("node", i), 1, 1, Alive)

@@ -272,7 +272,7 @@ func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
 		departed = j.departedNodes()
 	}
 	view.Departed = uint32(len(departed))
-	defer time.AfterFunc(n.timing.streamTimeout()*time.Duration(1+len(departed)/largeCluster), conn.Close).Stop()
+	defer time.AfterFunc(n.settings.streamTimeout()*time.Duration(1+len(departed)/largeCluster), conn.Close).Stop()
 	err := conn.Write(wire.FrameView, view.Append(nil))
 	for i := 0; i < len(departed) && err == nil; i++ {
 		err = conn.Write(wire.FrameDeparted, departed[i].Append(nil))

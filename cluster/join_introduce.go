@@ -54,7 +54,7 @@ func (n *Node) introduce(ctx context.Context) {
 	if receipts == nil {
 		return
 	}
-	interval := n.timing.gossipInterval()
+	interval := n.settings.gossipInterval()
 	timeout, pause := interval/4, await.Backoff{Min: time.Millisecond, Max: interval}
 	fetched := time.Now()
 	digests := make(map[uint64]bool) // an ack may match any list that this node has had since it began
@@ -84,7 +84,7 @@ func (n *Node) introduce(ctx context.Context) {
 			if isRetry {
 				n.publisher.sendCertificate(r) // the first copy, sent when r was listed, may have been lost
 			}
-			receipts.Send(r.Key, r.Addr, nil, alive, n.timing.packetSize())
+			receipts.Send(r.Key, r.Addr, nil, alive, n.settings.packetSize())
 		}
 		n.awaitAcks(ctx, receipts, members, timeout)
 		timeout = min(2*timeout, interval)

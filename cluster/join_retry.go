@@ -89,7 +89,7 @@ func (j *joiner) rejoin() {
 		switch {
 		case n.homes.isResting():
 			// A resting leaf tries its seeds when it wakes for its homes.
-			wake = n.timing.ticker.After(time.Now(), restBeat)
+			wake = n.ticker.After(time.Now(), restBeat)
 		case round.Busy:
 			wake = next
 		default:
@@ -128,7 +128,7 @@ func (j *joiner) needsSeed(c census) bool { return c.peers == 0 || j.seeds.Waiti
 
 func (j *joiner) retryBudget(c census) redial.Cluster {
 	n := j.node
-	budget := redial.Cluster{Nodes: c.peers + 1, Interval: routineProbes * n.timing.probeInterval()}
+	budget := redial.Cluster{Nodes: c.peers + 1, Interval: routineProbes * n.settings.probeInterval()}
 	if n.isLeaf() {
 		budget.Nodes = max(1, n.view.living())
 	}

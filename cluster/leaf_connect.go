@@ -103,7 +103,7 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, isSpare
 	defer cancel()
 	a := &homeAttempt{trial: t, isSpare: isSpare, isFormer: slices.Contains(n.record(n.key).HomeList.Homes, r.Name)}
 	_, err := h.connect(dialing, n.dialer.directPath(r), n.dialer.Addr(r), func() {
-		mlnet.Prolong(dialing, n.timing.streamTimeout())
+		mlnet.Prolong(dialing, n.settings.streamTimeout())
 		if !h.beginGreeting(a) {
 			cancel()
 		}

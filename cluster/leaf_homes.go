@@ -235,9 +235,9 @@ func (h *homes) untilNextTrial() time.Duration {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	if slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.conn.IsLate() }) {
-		return n.timing.beat() // nothing tells of its echo
+		return n.settings.beat() // nothing tells of its echo
 	}
-	pause := n.timing.ticker.Until(reloadInterval) // the policy may allow other homes by then
+	pause := n.ticker.Until(reloadInterval) // the policy may allow other homes by then
 	if wait := time.Until(h.redialAt); wait > 0 {
 		pause = min(pause, wait)
 	}

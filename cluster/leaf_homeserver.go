@@ -144,7 +144,7 @@ func (hs *homeServer) anyComesFrom(match func(source, own netip.Addr) bool) bool
 // serveControl takes an inbound control connection, and returns when it has ended.
 func (hs *homeServer) serveControl(stream *mlnet.ControlStream, release func()) {
 	n := hs.node
-	conn := control.New(stream, stream.End, n.timing.streamTimeout()/2, 0)
+	conn := control.New(stream, stream.End, n.settings.streamTimeout()/2, 0)
 	kind, body, err := conn.Read()
 	switch {
 	case err != nil:

@@ -20,15 +20,15 @@ const (
 
 // rest waits for the next restBeat if this leaf is resting, and reports whether it was.
 func (h *homes) rest(ctx context.Context) bool {
-	return h.restFor(ctx, h.node.timing.ticker.Until(restBeat))
+	return h.restFor(ctx, h.node.ticker.Until(restBeat))
 }
 
 // restUnless is a rest that also ends when isOver, which is asked at each beat. watchLoad wakes the process then anyway.
 func (h *homes) restUnless(ctx context.Context, isOver func() bool) {
-	t := h.node.timing
-	end := t.ticker.After(time.Now(), restBeat)
+	n := h.node
+	end := n.ticker.After(time.Now(), restBeat)
 	for time.Now().Before(end) && ctx.Err() == nil && !isOver() {
-		if !h.restFor(ctx, min(time.Until(end), t.ticker.Until(t.beat()))) {
+		if !h.restFor(ctx, min(time.Until(end), n.ticker.Until(n.settings.beat()))) {
 			return
 		}
 	}

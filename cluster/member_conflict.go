@@ -201,6 +201,6 @@ func (c *conflicts) retireEarlierInstances(ctx context.Context) {
 		for _, r := range earlier {
 			c.node.declareLeft(r.Key)
 		}
-		await.Sleep(ctx, spreadIntervals*c.node.timing.gossipInterval())
+		await.Sleep(ctx, spreadIntervals*c.node.settings.gossipInterval())
 	}
 }

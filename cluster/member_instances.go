@@ -51,7 +51,7 @@ func (n *Node) awaitTable(ctx context.Context, check func() (until time.Time)) {
 		}
 		select {
 		case <-changed:
-		case <-time.After(min(remaining, n.timing.gossipInterval()/4)): // a replaced instance leaves without a change
+		case <-time.After(min(remaining, n.settings.gossipInterval()/4)): // a replaced instance leaves without a change
 		case <-ctx.Done():
 			return
 		}

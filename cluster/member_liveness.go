@@ -135,7 +135,7 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 		if running && rand.Int64N(n.view.gossiping()+1) < exchangesPerCheck {
 			n.joiner.requestExchange(n.dialer.Addr(r)) // the exchange makes the instance refute the verdict
 		}
-		pause = pace.Jitter(max(2*n.timing.probeInterval(), time.Duration(n.view.gossiping())*checkPause))
+		pause = pace.Jitter(max(2*n.settings.probeInterval(), time.Duration(n.view.gossiping())*checkPause))
 	}
 }
 
@@ -147,7 +147,7 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 // The bytes alone prove nothing, since a slow reader finds them in the kernel long after their sender has died.
 func (l *liveness) check(ctx context.Context, r *roster.Record) bool {
 	n := l.node
-	suspected := time.Now().Add(-n.timing.shortestSuspicion())
+	suspected := time.Now().Add(-n.settings.shortestSuspicion())
 	if l.isRunning(ctx, r, l.timeout()) {
 		return true
 	}
@@ -159,10 +159,10 @@ func (l *liveness) check(ctx context.Context, r *roster.Record) bool {
 	isHeard := hasGossiped() || n.dialer.hasHeard(member, time.Since(suspected))
 	for probes := 0; isHeard && probes < patientProbes && ctx.Err() == nil; probes++ {
 		n.count(&n.stats.Asked)
-		if n.transport.Ping(ctx, n.dialer.anyPath(member), member.Addr, member.Name, member.Key, n.timing.streamTimeout()) == nil {
+		if n.transport.Ping(ctx, n.dialer.anyPath(member), member.Addr, member.Name, member.Key, n.settings.streamTimeout()) == nil {
 			return true
 		}
-		suspected = time.Now().Add(-n.timing.shortestSuspicion())
+		suspected = time.Now().Add(-n.settings.shortestSuspicion())
 		isHeard = hasGossiped()
 	}
 	return false

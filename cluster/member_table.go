@@ -264,7 +264,7 @@ func (n *Node) noteGoodbyeLocked(key string) {
 // declareLeftAfter calls declareLeft after some gossip intervals.
 func (n *Node) declareLeftAfter(key string, intervals time.Duration) {
 	n.spawn(func() {
-		if await.Sleep(n.ctx, intervals*n.timing.gossipInterval()) {
+		if await.Sleep(n.ctx, intervals*n.settings.gossipInterval()) {
 			n.declareLeft(key)
 		}
 	})

@@ -93,7 +93,7 @@ func (n *Node) surrender(cause error) {
 	go func() { // Close and Leave wait for it by n.done
 		// Members that hear of the winner first see a conflict, not a node that left.
 		const headStart = 3 // gossip intervals
-		await.Sleep(n.goodbye, headStart*n.timing.gossipInterval())
+		await.Sleep(n.goodbye, headStart*n.settings.gossipInterval())
 		n.sayGoodbye(n.goodbye)
 		n.tearDown()
 	}()
@@ -200,7 +200,7 @@ func (n *Node) tellLeavingPeers(msg []byte) {
 }
 
 // spreadTime returns the duration of spreadIntervals.
-func (n *Node) spreadTime() time.Duration { return spreadIntervals * n.timing.gossipInterval() }
+func (n *Node) spreadTime() time.Duration { return spreadIntervals * n.settings.gossipInterval() }
 
 // deliverGoodbye retransmits the goodbye until no peer needs this node any more, and reports whether that happened
 // within the spread time and ctx.
@@ -208,14 +208,14 @@ func (n *Node) deliverGoodbye(ctx context.Context, msg []byte) bool {
 	ctx, cancel := context.WithTimeout(ctx, n.spreadTime())
 	defer cancel()
 	receipts, news := n.transport.NewReceipts(n.key), n.drawOwnRecord()
-	interval := n.timing.gossipInterval()
+	interval := n.settings.gossipInterval()
 	timeout, pause := interval, await.Backoff{Min: time.Millisecond, Max: interval / 4}
 	if len(n.liveMembers()) <= smallCluster {
 		timeout /= 4 // retransmissions are cheap
 	}
 	for pending := n.unconfirmed(receipts); ; {
 		for _, r := range pending {
-			receipts.Send(r.Key, r.Addr, msg, news, n.timing.packetSize())
+			receipts.Send(r.Key, r.Addr, msg, news, n.settings.packetSize())
 		}
 		n.awaitAcks(ctx, receipts, pending, timeout)
 		timeout = min(2*timeout, interval)

@@ -64,7 +64,7 @@ func TestEndings(t *testing.T) {
 			if err := n.Leave(testContext(t)); err != nil {
 				t.Error(err)
 			}
-			if took, wait := time.Since(began), 5*n.timing.gossipInterval(); took >= wait {
+			if took, wait := time.Since(began), 5*n.settings.gossipInterval(); took >= wait {
 				t.Errorf("Leave took %v with nobody to tell", took)
 			}
 		})

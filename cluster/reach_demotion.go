@@ -166,7 +166,7 @@ func (re *reachability) awaitPoll(news <-chan struct{}, checked time.Time) bool 
 			case <-n.ctx.Done():
 			}
 		}
-		return await.Sleep(n.ctx, n.timing.ticker.Until(proberPoll*time.Duration(1+members/smallCluster)))
+		return await.Sleep(n.ctx, n.ticker.Until(proberPoll*time.Duration(1+members/smallCluster)))
 	}
 	// No other member is alive, so there is no prober.
 	for {

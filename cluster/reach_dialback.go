@@ -129,7 +129,7 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 	arrived, done := n.dialer.expect(check.Token)
 	defer done()
 	mlnet.Prolong(ctx, check.Patience+n.settings.profile.dial)
-	conn.SetBeat(check.Patience + n.timing.beat()) // no beats flow, so this is the time for the answer
+	conn.SetBeat(check.Patience + n.settings.beat()) // no beats flow, so this is the time for the answer
 	body, err := n.dialer.greet(ctx, conn, member, wire.FrameCheck, check.Append(nil), wire.FrameChecked)
 	if err != nil {
 		return nil, err

@@ -264,7 +264,7 @@ func (h *hostNetwork) polls() func() bool {
 		if h.isWatched() && time.Since(latest) > settleTime {
 			select {
 			case <-changed:
-			case <-time.After(n.timing.ticker.Until(watchedPoll)):
+			case <-time.After(n.ticker.Until(watchedPoll)):
 				return true
 			case <-n.ctx.Done():
 			}
@@ -278,6 +278,6 @@ func (h *hostNetwork) polls() func() bool {
 		if n.savesPower() && !h.isWatched() {
 			period = savingPoll
 		}
-		return await.Sleep(n.ctx, n.timing.ticker.Until(period))
+		return await.Sleep(n.ctx, n.ticker.Until(period))
 	}
 }

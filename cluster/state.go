@@ -225,7 +225,7 @@ const maxDigestInterval = time.Second
 
 func newSharing(n *Node) *sharing {
 	s := &sharing{node: n, untried: len(n.settings.seeds) > 0}
-	s.Sharer = share.New(s, wire.Instance{Name: n.name, ID: n.instance}, min(n.timing.probeInterval(), maxDigestInterval), n.quiet)
+	s.Sharer = share.New(s, wire.Instance{Name: n.name, ID: n.instance}, min(n.settings.probeInterval(), maxDigestInterval), n.quiet)
 	return s
 }
 
@@ -299,7 +299,7 @@ func (s *sharing) drainShare(ctx context.Context) float64 {
 	if left <= 0 { // any share of no deadline, or of no time, is the same
 		return least
 	}
-	spare := left - s.node.goodbyeTime() - s.node.timing.gossipInterval()
+	spare := left - s.node.goodbyeTime() - s.node.settings.gossipInterval()
 	spare -= min(spare/4, s.node.goodbyeTime()) // a frozen peer delays the goodbye as well
 	return max(float64(spare)/float64(left), least)
 }
@@ -309,7 +309,7 @@ func (s *sharing) Rest(least time.Duration) time.Duration {
 	if !s.node.savesPower() {
 		return least
 	}
-	return time.Until(s.node.timing.ticker.After(time.Now().Add(2*least), restBeat))
+	return time.Until(s.node.ticker.After(time.Now().Add(2*least), restBeat))
 }
 
 func (s *sharing) Changed() <-chan struct{} { return s.node.view.nextChange() }
