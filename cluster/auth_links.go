@@ -100,7 +100,7 @@ func (cl *charterLinks) homeDroppedLocked(hc *homeConn) {
 }
 
 // followsHomesLocked reports whether this node gets the charter from the homes that support that. Node.mu is held.
-func (n *Node) followsHomesLocked() bool { return n.publisher.saysLeafLocked() || n.settings.Observer }
+func (n *Node) followsHomesLocked() bool { return n.selfLocked().Leaf || n.settings.Observer }
 
 // charterSharers returns the live nodes with which this node replicates the charter as a shared state, which includes
 // the whole register: the members and the issuers. It returns none if this node follows its homes instead,
@@ -115,12 +115,12 @@ func (n *Node) charterSharers() []*roster.Record {
 	issuers := friend.Of(n.identity).Charter.State().Issuers()
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	if n.publisher.saysLeafLocked() && len(n.presence.conns) == 0 && !slices.Contains(issuers, n.name) {
+	if n.selfLocked().Leaf && len(n.presence.conns) == 0 && !slices.Contains(issuers, n.name) {
 		// The uplink may have failed after only some leaves of the site received a revocation.
 		return slices.DeleteFunc(slices.Collect(n.table.Listed()), func(r *roster.Record) bool { return !r.Leaf || !r.Alive() })
 	}
 	hasOldHome := slices.ContainsFunc(n.presence.conns, func(hc *homeConn) bool { return hc.level < wire.LevelFleet })
-	hasHomes := n.publisher.saysLeafLocked() || n.settings.Observer && len(n.presence.conns) > 0
+	hasHomes := n.selfLocked().Leaf || n.settings.Observer && len(n.presence.conns) > 0
 	if hasHomes && !hasOldHome && !slices.Contains(issuers, n.name) {
 		return nil
 	}

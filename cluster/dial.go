@@ -173,7 +173,7 @@ func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
 	switch {
 	case previous == nil:
 		// A new instance has no connections yet.
-	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.publisher.saysLeafLocked()): // members go by a leaf's HomeList
+	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.selfLocked().Leaf): // members go by a leaf's HomeList
 		d.closeConns(func(way conns.Way) bool {
 			return way.Peer == r.Name && way.LeavesSite() && (!r.Leaf || way.Home == "") || way.Home == r.Name
 		})

@@ -95,7 +95,7 @@ func (d *dialer) sendByHome(to *roster.Record, msg []byte) error {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	conns := d.controlConnsToLocked(to)
-	if len(conns) == 0 && n.publisher.saysLeafLocked() {
+	if len(conns) == 0 && n.selfLocked().Leaf {
 		return dial.ErrNoHome
 	}
 	if len(conns) == 0 {

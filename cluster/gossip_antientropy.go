@@ -80,7 +80,7 @@ func (j *joiner) localState() []byte {
 	s := wire.State{From: wire.Instance{Name: n.name, ID: n.instance}, Signed: n.identity != nil, Consumer: n.inbox.state()}
 	var left []*roster.Record
 	n.mu.RLock()
-	records := []*roster.Record{n.table.Get(n.key)}
+	records := []*roster.Record{n.selfLocked()}
 	for r := range n.table.Gossipers() { // homes report the leaves, and earlier releases would reject their records
 		if r.Status == roster.Left {
 			left = append(left, r)
@@ -174,7 +174,7 @@ func (j *joiner) ackPayload() []byte {
 	}
 	b := binary.BigEndian.AppendUint64([]byte{ackChanging}, n.table.Digest)
 	if n.identity != nil {
-		b = append(b, n.table.Get(n.key).Raw...)
+		b = append(b, n.selfLocked().Raw...)
 	}
 	return b
 }

@@ -262,7 +262,7 @@ func (h *homes) connect(ctx context.Context, via mlnet.DialFunc, addr netip.Addr
 	defer n.inbox.sendState(hc.conn) // last, and without the lock
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.publisher.saysLeafLocked() || !n.spawn(func() { h.runConn(hc) }) {
+	if !n.selfLocked().Leaf || !n.spawn(func() { h.runConn(hc) }) {
 		hc.conn.Close()
 		return nil, errors.New("this node is no longer a leaf")
 	}
@@ -278,7 +278,7 @@ func (h *homes) connect(ctx context.Context, via mlnet.DialFunc, addr netip.Addr
 	h.sendRecordToLocked(hc)
 	if !h.updateHomeListLocked(keepLostHomes) {
 		// The leaf has returned to a home that its list still names. The home needs the list on each connection.
-		hc.conn.Send(wire.FrameHomeList, n.table.Get(n.key).HomeList.Append(nil))
+		hc.conn.Send(wire.FrameHomeList, n.selfLocked().HomeList.Append(nil))
 	}
 	hc.conn.Send(wire.FrameFollow, n.presence.followLocked(hc).Append(nil))
 	return hc, nil
@@ -391,7 +391,7 @@ const (
 // moved, and reports whether it has. Node.mu is held.
 func (h *homes) updateHomeListLocked(withLost bool) bool {
 	n := h.node
-	own := *n.table.Get(n.key)
+	own := *n.selfLocked()
 	var names []string
 	for _, hc := range h.conns {
 		names = append(names, hc.name)

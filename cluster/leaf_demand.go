@@ -59,7 +59,7 @@ func newDemand(n *Node) *demand {
 // isActiveLocked reports whether this node tracks only some leaves. Node.mu is held.
 func (d *demand) isActiveLocked() bool {
 	n := d.node
-	return n.settings.LeavesOnDemand && n.identity != nil && (n.settings.Observer || n.publisher.saysLeafLocked())
+	return n.settings.LeavesOnDemand && n.identity != nil && (n.settings.Observer || n.selfLocked().Leaf)
 }
 
 // selectorOf returns the selector for the arguments of Node.FetchServices. It reports false for the services of

@@ -39,9 +39,9 @@ func (d *demand) gapLocked(target string, isAnswered bool) *LookupError {
 	case isHomeless || n.homes.isFormerLeafLocked():
 		// An earlier answer does not help, because it omits the nodes that have joined since.
 		return &LookupError{Node: target, NoHome: true, Refusal: n.refusalIfAloneLocked(), Err: unansweredError{noHome: true}}
-	case isAnswered && n.settings.Observer && !n.publisher.saysLeafLocked():
+	case isAnswered && n.settings.Observer && !n.selfLocked().Leaf:
 		return n.observerGapLocked(target)
-	case isAnswered && (!n.publisher.saysLeafLocked() || n.presence.hasListLocked()):
+	case isAnswered && (!n.selfLocked().Leaf || n.presence.hasListLocked()):
 		return nil
 	}
 	return &LookupError{Node: target, Err: unansweredError{}}
@@ -96,7 +96,7 @@ func (d *demand) isAwaitedLocked(s wire.Selector) bool {
 // observer that watches the homes needs all of them. Node.mu and d.mu are held.
 func (d *demand) isAnsweredLocked(w *want) bool {
 	n := d.node
-	isLeaf := n.publisher.saysLeafLocked()
+	isLeaf := n.selfLocked().Leaf
 	answered, awaited := false, false
 	for _, hc := range n.presence.conns {
 		latest, selects := d.answers[hc]

@@ -117,7 +117,7 @@ func (h *homes) wasLastAliveLocked(key string) bool { return h.lastWord[key] }
 // noteListedLocked follows the whole list of a home. Node.mu is held.
 func (h *homes) noteListedLocked() {
 	h.lastWord = nil
-	if h.node.publisher.saysLeafLocked() && !h.admitted {
+	if h.node.selfLocked().Leaf && !h.admitted {
 		h.admitted = true
 		h.node.reachability.noteAdmittedLocked()
 	}
@@ -327,7 +327,7 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	}
 
 	othersFirst := h.outage.isOthersRound()
-	former := n.table.Get(n.key).HomeList.Homes
+	former := n.selfLocked().HomeList.Homes
 	slices.SortStableFunc(candidates, func(a, b *roster.Record) int {
 		return compareBool(slices.Contains(former, a.Name) == othersFirst, slices.Contains(former, b.Name) == othersFirst)
 	})
@@ -454,7 +454,7 @@ func (h *homes) isOnlineLocked() bool {
 
 // isHomelessLocked reports whether this node is a leaf that hears of no other node. Node.mu is held.
 func (h *homes) isHomelessLocked() bool {
-	return h.node.publisher.saysLeafLocked() && len(h.conns) == 0
+	return h.node.selfLocked().Leaf && len(h.conns) == 0
 }
 
 // isFormerLeafLocked reports whether this node was a leaf before its restart, and has reached no member since. With

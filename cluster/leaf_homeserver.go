@@ -277,7 +277,7 @@ func (hs *homeServer) admitClient(c *client, shortage error) *wire.Refusal {
 	all := hs.clientsLike(r)
 	earlier := all[r.Key]
 	switch {
-	case n.stopping() || n.publisher.saysLeafLocked():
+	case n.stopping() || n.selfLocked().Leaf:
 		// This node has begun to stop, or has become a leaf, since checkOwnRole.
 		return forNow("the node is leaving")
 	case n.table.HasLeft(r.Key):
@@ -382,7 +382,7 @@ func (hs *homeServer) becomeHome() error {
 	n := hs.node
 	n.mu.Lock()
 	hs.lastLeft = time.Now() // keeps retireAsHome away
-	was := n.publisher.saysHomeLocked()
+	was := n.selfLocked().Home
 	n.mu.Unlock()
 	if was {
 		return nil
@@ -398,7 +398,7 @@ func (hs *homeServer) becomeHome() error {
 func (hs *homeServer) retireAsHome() {
 	n := hs.node
 	_ = n.publisher.update("cease to be a home", func() error { // after an error it stays one
-		if !n.publisher.saysHomeLocked() || len(hs.leaves) > 0 || time.Since(hs.lastLeft) < homeLinger {
+		if !n.selfLocked().Home || len(hs.leaves) > 0 || time.Since(hs.lastLeft) < homeLinger {
 			return nil
 		}
 		if n.table.Leaves == 0 && n.table.HasDepartedLeaves() {

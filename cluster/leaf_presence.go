@@ -147,7 +147,7 @@ func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 	switch {
 	case r == nil:
 		return
-	case entry.Down != 0 && n.settings.Observer && !n.publisher.saysLeafLocked() && known == nil:
+	case entry.Down != 0 && n.settings.Observer && !n.selfLocked().Leaf && known == nil:
 		// It was down before this observer heard of it, so neither gossip nor a home's list of its leaves has it.
 		if !r.Leaving {
 			r = r.With(roster.Failed)
@@ -157,7 +157,7 @@ func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 		}
 	case !pr.isVouchedForLocked(r):
 		return // the instance is a member, which memberlist judges
-	case n.publisher.saysLeafLocked():
+	case n.selfLocked().Leaf:
 		n.conflicts.noteOwnNameLocked(r)
 		pr.takeEntryAsLeafLocked(hc, r, entry)
 	default:
@@ -406,7 +406,7 @@ func (pr *presence) controlConnsToLocked(key string) []*control.Conn {
 	var prompt, late []*control.Conn
 	for _, hc := range pr.conns {
 		switch {
-		case !pr.node.publisher.saysLeafLocked() && !hc.vouches[key]:
+		case !pr.node.selfLocked().Leaf && !hc.vouches[key]:
 			// A home passes a member's messages only to its own leaves.
 		case hc.conn.IsLate():
 			late = append(late, hc.conn)
@@ -458,7 +458,7 @@ func (pr *presence) homesOf(leaf *roster.Record) (homes []dial.Home) {
 	defer n.mu.RUnlock()
 	n.homes.checkLocked()
 	for _, hc := range pr.conns {
-		if n.publisher.saysLeafLocked() || hc.vouches[leaf.Key] {
+		if n.selfLocked().Leaf || hc.vouches[leaf.Key] {
 			homes = append(homes, dial.Home{Name: hc.name, RoundTrip: hc.conn.RoundTrip(), Late: hc.conn.IsLate()})
 		}
 	}
@@ -475,7 +475,7 @@ func (pr *presence) timeAt(member string) time.Time {
 			return hc.now()
 		}
 	}
-	if n.publisher.saysLeafLocked() && len(pr.conns) > 0 {
+	if n.selfLocked().Leaf && len(pr.conns) > 0 {
 		return pr.conns[0].now()
 	}
 	return time.Now()
@@ -491,7 +491,7 @@ func (pr *presence) handleMsg(body []byte) {
 // isVouchedForLocked reports whether homes tell this node if r is alive, and not memberlist and liveness checks.
 // Node.mu is held.
 func (pr *presence) isVouchedForLocked(r *roster.Record) bool {
-	return (r.Leaf || pr.node.publisher.saysLeafLocked()) && r.Key != pr.node.key
+	return (r.Leaf || pr.node.selfLocked().Leaf) && r.Key != pr.node.key
 }
 
 // A leaf normally counts as alive while a home reports it. Direct traffic counts too, as do answers from a leaf on the
@@ -513,7 +513,7 @@ const (
 func (pr *presence) failUnheardLocked(key string) {
 	n := pr.node
 	r := n.table.Get(key)
-	cutOff := n.publisher.saysLeafLocked() && !n.homes.isOnlineLocked()
+	cutOff := n.selfLocked().Leaf && !n.homes.isOnlineLocked()
 	switch {
 	case !r.Alive() || !pr.isVouchedForLocked(r) || pr.listening[key] != nil:
 		// It is gone already, memberlist judges it by now, or listenFor does.

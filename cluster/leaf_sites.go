@@ -69,7 +69,7 @@ func siteID(p place, networks []netip.Prefix) (id uint64, behindNAT bool) {
 // homeConnectedLocked tells the homes this leaf's site. Node.mu is held.
 func (s *sites) homeConnectedLocked(hc *homeConn) {
 	n := s.node
-	if !n.publisher.saysLeafLocked() || n.settings.Observer || n.settings.NoLeafDirect {
+	if !n.selfLocked().Leaf || n.settings.Observer || n.settings.NoLeafDirect {
 		return
 	}
 	receivers := []*homeConn{hc}
@@ -94,7 +94,7 @@ func (s *sites) homeFrame(hc *homeConn, kind byte, body []byte) error {
 		site, err := wire.ParseSite(body)
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		if err == nil && !n.publisher.saysLeafLocked() && n.table.Current(site.Leaf) != nil {
+		if err == nil && !n.selfLocked().Leaf && n.table.Current(site.Leaf) != nil {
 			s.moveLocked(site)
 		}
 		return err

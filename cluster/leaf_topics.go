@@ -99,7 +99,7 @@ func (d *topicDirectory) recordLocked(i wiring.TopicInstance) *roster.Record {
 
 // isClientLocked reports whether this node searches through its homes. Node.mu is held.
 func (d *topicDirectory) isClientLocked() bool {
-	return d.node.settings.Observer || d.node.publisher.saysLeafLocked()
+	return d.node.settings.Observer || d.node.selfLocked().Leaf
 }
 
 var _ wiring.TopicSource[Member] = nodeAPI{}
@@ -207,7 +207,7 @@ func (d *topicDirectory) View() wiring.TopicView {
 // updateViewLocked follows each change of the connections, the homes or the opaque instances. Node.mu is held.
 func (d *topicDirectory) updateViewLocked() {
 	n := d.node
-	view := wiring.TopicView{Era: d.view.Era, IsLeaf: n.publisher.saysLeafLocked()}
+	view := wiring.TopicView{Era: d.view.Era, IsLeaf: n.selfLocked().Leaf}
 	status := d.live.status()
 	hasNewHome, hasOldHome := false, false
 	for hc, link := range d.links {
@@ -225,7 +225,7 @@ func (d *topicDirectory) updateViewLocked() {
 	case !view.IsLeaf && n.isAloneLocked() && n.homes.isFormerLeafLocked():
 		view.HasHomes, view.IsCutOff = true, true
 	case !view.IsLeaf:
-		view.HasHomes = n.presence.watchesAnyLocked() || n.publisher.saysHomeLocked()
+		view.HasHomes = n.presence.watchesAnyLocked() || n.selfLocked().Home
 		isOnline = view.HasHomes
 	case len(d.links) > 0:
 		view.HasHomes = hasNewHome

@@ -37,7 +37,7 @@ func (c *topicClient) isMember() bool { return !c.record.Leaf && !c.record.Obser
 // noteRoleLocked records when this node became a home. Node.mu is held.
 func (d *topicDirectory) noteRoleLocked() {
 	switch {
-	case !d.node.publisher.saysHomeLocked():
+	case !d.node.selfLocked().Home:
 		d.homeSince = time.Time{}
 	case d.homeSince.IsZero():
 		d.homeSince = time.Now()

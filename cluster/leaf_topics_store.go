@@ -225,7 +225,7 @@ func (d *topicDirectory) notePeerRecordLocked(previous, r *roster.Record) {
 // hasOnlyOldHomesLocked reports whether r is a leaf for which no home of this release may speak. If one does after all,
 // its next declaration corrects that. Node.mu is held.
 func (d *topicDirectory) hasOnlyOldHomesLocked(r *roster.Record) bool {
-	if !r.Leaf || d.node.publisher.saysLeafLocked() || d.clients[topicInstanceOf(r)] != nil {
+	if !r.Leaf || d.node.selfLocked().Leaf || d.clients[topicInstanceOf(r)] != nil {
 		return false
 	}
 	old := 0

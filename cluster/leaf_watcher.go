@@ -25,7 +25,7 @@ type homeWatch struct {
 func (pr *presence) updateWatchLocked(r *roster.Record) {
 	n := pr.node
 	w := pr.watches[r.Key]
-	wanted := r.Alive() && r.Home && r.Signed() && r.Key != n.key && !n.publisher.saysLeafLocked()
+	wanted := r.Alive() && r.Home && r.Signed() && r.Key != n.key && !n.selfLocked().Leaf
 	switch {
 	case wanted && w == nil:
 		ctx, stop := context.WithCancel(n.ctx)

@@ -170,7 +170,7 @@ func (c *conflicts) otherInstances() []*roster.Record {
 	others := slices.DeleteFunc(n.table.Instances(n.name), func(r *roster.Record) bool {
 		return !r.Alive() || r.Key == n.key || n.settings.Observer
 	})
-	if r := c.highest; r != nil && r.Outranks(n.table.Get(n.key)) {
+	if r := c.highest; r != nil && r.Outranks(n.selfLocked()) {
 		others = append(others, r)
 	}
 	return others
@@ -186,7 +186,7 @@ func (c *conflicts) outranked() bool {
 func (c *conflicts) noteOwnNameLocked(r *roster.Record) bool {
 	n := c.node
 	ownName := r.Name == n.name && !r.Observer && !n.settings.Observer
-	if ownName && r.Outranks(cmp.Or(c.highest, n.table.Get(n.key))) {
+	if ownName && r.Outranks(cmp.Or(c.highest, n.selfLocked())) {
 		c.highest = r
 		c.seen.Notify()
 	}

@@ -42,12 +42,6 @@ func newPublisher(n *Node) *publisher {
 	return &publisher{node: n, metadata: n.settings.metadata, publishing: make(chan struct{}, 1)}
 }
 
-// saysLeafLocked reports whether the record is that of a leaf. Node.mu is held; Node.isLeaf needs no lock.
-func (p *publisher) saysLeafLocked() bool { return p.metadata.Leaf }
-
-// saysHomeLocked reports whether the record is that of a home. Node.mu is held.
-func (p *publisher) saysHomeLocked() bool { return p.metadata.Home }
-
 // signedWithLocked returns the certificate that the record is signed with, or nil. Node.mu is held.
 func (p *publisher) signedWithLocked() []byte { return p.signer }
 
@@ -142,7 +136,7 @@ func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metada
 		p.metadata.Also = also
 		return nil
 	}
-	previous := cmp.Or(n.table.Get(n.key), new(roster.Record))
+	previous := cmp.Or(n.selfLocked(), new(roster.Record))
 	raw, err := p.sign(encoded, md.Revision != 0, previous.Stamp)
 	if err != nil {
 		return err

@@ -178,7 +178,7 @@ func (n *Node) storeLocked(r *roster.Record) {
 	if !r.Leaf {
 		n.agreement.noteChange()
 	}
-	if n.publisher.saysLeafLocked() && !r.Leaf {
+	if n.selfLocked().Leaf && !r.Leaf {
 		n.homes.wake() // a home may have left, or a member have come that can be one
 	}
 	if r.Observer && !r.Alive() && r.Key != n.key {
@@ -290,18 +290,21 @@ func (n *Node) expire() {
 	n.dialer.ExpireLocked(n.table)
 }
 
+// selfLocked returns this node's own record, which exists from the time that Start has opened the ports. n.mu is held.
+func (n *Node) selfLocked() *roster.Record { return n.table.Get(n.key) }
+
 // findLocked returns the listed record of a name, or nil. This node's name stands for this node until it stops. n.mu is
 // held.
 func (n *Node) findLocked(name string) *roster.Record {
 	if name == n.name && !n.settings.Observer {
-		return n.table.Get(n.key)
+		return n.selfLocked()
 	}
 	if r := n.table.Current(name); r != nil && !r.Forgotten {
 		return r
 	}
 	if name == n.name {
 		// An observer finds itself only if no member has its name.
-		return n.table.Get(n.key)
+		return n.selfLocked()
 	}
 	return nil
 }

@@ -303,7 +303,7 @@ func (re *reachability) noteAdmittedLocked() {
 // Node.mu is held.
 func (re *reachability) setLeafLocked(leaf bool) error {
 	n := re.node
-	if n.publisher.saysLeafLocked() == leaf {
+	if n.selfLocked().Leaf == leaf {
 		return nil
 	}
 	if err := re.signLocked(re.own, leaf); err != nil {

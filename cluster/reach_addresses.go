@@ -80,7 +80,7 @@ func (re *reachability) setMappingLocked(m mapping) error {
 	own := re.own
 	before := own.mapped
 	own.mapped = m
-	if err := re.signLocked(own, n.publisher.saysLeafLocked()); err != nil || re.own.mapped.ip == before.ip {
+	if err := re.signLocked(own, n.selfLocked().Leaf); err != nil || re.own.mapped.ip == before.ip {
 		// The same address, perhaps with other probers, is no news for the peers.
 		return err
 	}
@@ -90,7 +90,7 @@ func (re *reachability) setMappingLocked(m mapping) error {
 		return nil
 	}
 	n.log.Info("other networks reach this node at a mapped address", "addr", re.withPort(m.ip).String())
-	if !slices.Contains(n.table.Get(n.key).Addrs(), re.withPort(m.ip)) {
+	if !slices.Contains(n.selfLocked().Addrs(), re.withPort(m.ip)) {
 		n.log.Warn("the mapped address does not fit in this node's gossip record; shorten the node's tags, or advertise that address")
 	}
 	if before.scope == m.scope && !re.isOfHost(m.ip) { // the router has another address
@@ -131,7 +131,7 @@ func (re *reachability) updateOtherFamily() {
 	_ = n.publisher.update("sign an address", func() error { // the next poll tries again
 		own := re.own
 		own.other = other
-		return re.signLocked(own, n.publisher.saysLeafLocked())
+		return re.signLocked(own, n.selfLocked().Leaf)
 	})
 }
 

@@ -108,7 +108,7 @@ func (re *reachability) moveTo(ip netip.Addr) bool {
 	from := n.address()
 	err := n.publisher.update("move", func() error {
 		lost := re.own
-		if err := re.signLocked(addresses{local: ip}, n.publisher.saysLeafLocked()); err != nil {
+		if err := re.signLocked(addresses{local: ip}, n.selfLocked().Leaf); err != nil {
 			return err
 		}
 		n.dialer.closeConns(func(way conns.Way) bool {

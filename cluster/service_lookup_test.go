@@ -329,8 +329,10 @@ func TestDroppedUpdateIsRepeated(t *testing.T) {
 }
 
 func TestUnknownNameIsCheap(t *testing.T) {
-	n := &Node{settings: &settings{}, table: roster.NewTable("", DefaultMaxMembers)}
-	n.demand, n.homes, n.publisher = newDemand(n), newHomes(n), new(publisher)
+	self := testRecord("self", 1, 1, Alive)
+	n := &Node{settings: &settings{}, key: self.Key, table: roster.NewTable(self.Key, DefaultMaxMembers)}
+	n.demand, n.homes = newDemand(n), newHomes(n)
+	n.table.Put(self)
 	for i := range 1000 {
 		n.table.Put(testRecord(fmt.Sprint("worker-", i), 1, 1, Alive))
 	}
@@ -375,7 +377,7 @@ func TestSuggestionsAreRateLimitedOnlyInALargeCluster(t *testing.T) {
 		}
 		n.mu.Lock()
 		for i := range cheapSuggestions {
-			r := *n.table.Get(n.key)
+			r := *n.selfLocked()
 			r.Name, r.Leaf = fmt.Sprint("device-", i), true
 			r.Key = roster.Key(r.Name, r.Instance)
 			n.table.Put(&r)

@@ -34,7 +34,7 @@ func (s *sharing) needHolders(state string, patience time.Duration) (known bool)
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	switch {
-	case n.publisher.saysLeafLocked() && !n.presence.hasListLocked():
+	case n.selfLocked().Leaf && !n.presence.hasListLocked():
 		return true // without a home, all members seem to be down
 	case hasWriter:
 		return !n.demand.isAwaitedLocked(holders)

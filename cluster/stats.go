@@ -199,7 +199,7 @@ func (n *Node) Stats() Stats {
 	}
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	s.MetadataBytes = len(n.table.Get(n.key).Raw)
+	s.MetadataBytes = len(n.selfLocked().Raw)
 	s.Observers = n.table.Observers
 	s.Leaves.Alive = n.table.Leaves
 	s.Leaves.Homes = n.homes.countLocked()
