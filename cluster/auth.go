@@ -205,7 +205,7 @@ func (n *Node) PublishRevocations(ctx context.Context, signed []byte) (map[strin
 	if err != nil {
 		return nil, fmt.Errorf("cluster: %s: %w", op, err)
 	}
-	if errors.Is(n.verifier.certificateError(n.record(n.key)), identity.ErrRevoked) {
+	if errors.Is(certificateError(n.identity, n.record(n.key)), identity.ErrRevoked) {
 		n.sharing.Flush(ctx)
 		return nil, fmt.Errorf("cluster: %s: %s sent the list, but cannot check which nodes have it because %w itself; "+
 			"publish it again through another node or identity", op, n.name, identity.ErrRevoked)

@@ -97,9 +97,9 @@ func (v *verifier) applyIdentity() {
 }
 
 // certificateError returns why the certificate of a signed record is no longer valid, or nil.
-func (v *verifier) certificateError(r *roster.Record) (err error) {
+func certificateError(id *identity.Identity, r *roster.Record) (err error) {
 	if r.Signed() {
-		_, err = v.node.identity.Sealer(r.Seal)
+		_, err = id.Sealer(r.Seal)
 	}
 	return err
 }
@@ -139,7 +139,7 @@ func (v *verifier) checkCertificates() {
 	n.view.noteChange() // the policy may have changed
 	v.checkGuards()
 	for _, r := range n.collect(n.table.All) {
-		err := v.certificateError(r)
+		err := certificateError(v.node.identity, r)
 		switch {
 		case r.Key == n.key && err != nil:
 			n.quiet.Warn("this node's certificate is not valid, so peers reject it", "err", err)
@@ -211,9 +211,9 @@ func (v *verifier) checkGuards() {
 }
 
 // mayBeHome may verify a certificate, so Node.mu is not held.
-func (v *verifier) mayBeHome(r *roster.Record) bool {
-	p, err := v.node.identity.Sealer(r.Seal)
-	return err == nil && v.node.identity.MayBeHome(p)
+func mayBeHome(id *identity.Identity, r *roster.Record) bool {
+	p, err := id.Sealer(r.Seal)
+	return err == nil && id.MayBeHome(p)
 }
 
 // checkHome returns the node at the end of a control connection, if its certificate is valid and may be that of a home.
@@ -241,7 +241,7 @@ func (v *verifier) audience(key string, addr netip.AddrPort) mlnet.Audience {
 	switch r := v.node.record(key); {
 	case r == nil:
 		return mlnet.Unknown
-	case r.CertificateErr != nil, v.certificateError(r) != nil: // the first is quicker, but set only for those that were alive
+	case r.CertificateErr != nil, certificateError(v.node.identity, r) != nil: // the first is quicker, but set only for those that were alive
 		return mlnet.Rejected
 	case r.Leaf, v.node.dialer.PacketAddr(r) != addr: // the address of a leaf may be that of another node
 		return mlnet.Unknown
@@ -260,7 +260,7 @@ func (v *verifier) unlistRevoked() {
 		if r.Status != roster.Failed || isRevoked(r) && !due {
 			continue
 		}
-		err := v.certificateError(r)
+		err := certificateError(v.node.identity, r)
 		if !errors.Is(err, identity.ErrRevoked) {
 			continue
 		}

@@ -116,7 +116,7 @@ func TestSecurityAndConfigAgree(t *testing.T) {
 func TestClocksThatDiffer(t *testing.T) {
 	early := &identity.PeerError{Name: "node2", Err: fmt.Errorf("%w: it begins tomorrow", identity.ErrNotYetValid)}
 	for _, err := range []error{
-		newVerifier(new(Node)).explainHandshake(&mlnet.HandshakeError{Err: early}),
+		explainHandshake(nil, &mlnet.HandshakeError{Err: early}),
 		explainRejection(nil, mlnet.TextRejected+mlnet.ReasonOf(early)),
 	} {
 		if !errors.Is(err, identity.ErrNotYetValid) || !strings.Contains(err.Error(), "begins tomorrow") || !strings.Contains(err.Error(), "synchronize the clocks") {

@@ -186,7 +186,7 @@ func (v *verifier) noteProven(peer net.Addr, cert *x509.Certificate) {
 // happened while its leaf was away.
 func (v *verifier) whyInvalid(r *roster.Record) error {
 	if r.CertificateErr == nil && r.Leaf && r.Status == roster.Failed {
-		return v.certificateError(r)
+		return certificateError(v.node.identity, r)
 	}
 	return r.CertificateErr
 }

@@ -142,7 +142,7 @@ func (v *revocations) confirmAll(ctx context.Context, signed []byte) map[string]
 	var wg sync.WaitGroup
 	slots := make(chan struct{}, confirmParallel)
 	for _, r := range n.records() {
-		if r.Key == n.key || r.Status == roster.Left || n.verifier.certificateError(r) != nil {
+		if r.Key == n.key || r.Status == roster.Left || certificateError(n.identity, r) != nil {
 			continue
 		}
 		slots <- struct{}{} // each is given back soon after ctx has ended

@@ -77,7 +77,7 @@ func (d *dialer) proveOn(ctx context.Context, conn net.Conn, r *roster.Record, r
 	case mlnet.HungUp(err):
 		return errors.New("the peer closed the connection")
 	}
-	return mlnet.Cause(d.node.verifier.explainHandshake(err))
+	return mlnet.Cause(explainHandshake(d.node.identity, err))
 }
 
 // findRelay returns a relay through which r proves its name, or "".
@@ -162,7 +162,7 @@ func (d *dialer) ManualCertificate(name string) (cert *x509.Certificate, expired
 		return nil, false
 	}
 	holder := friend.Of(n.identity).Charter
-	if err := n.verifier.certificateError(r); err != nil {
+	if err := certificateError(n.identity, r); err != nil {
 		// An expired certificate is not available, so only a cluster without a charter knows that it is a manual one.
 		return nil, errors.Is(err, identity.ErrExpired) && !holder.State().Exists()
 	}

@@ -265,7 +265,7 @@ func (h dialHost) Record(key string) *roster.Record   { return h.n.record(key) }
 func (h dialHost) Current(name string) *roster.Record { return h.n.current(name) }
 func (h dialHost) Gossipers() []*roster.Record        { return h.n.gossipers() }
 func (h dialHost) AgeOf(t time.Time) time.Duration    { return h.n.homes.ageOf(t) }
-func (h dialHost) MayBeHome(r *roster.Record) bool    { return h.n.verifier.mayBeHome(r) }
+func (h dialHost) MayBeHome(r *roster.Record) bool    { return mayBeHome(h.n.identity, r) }
 
 func (h dialHost) Homes(leaf *roster.Record) []dial.Home { return h.n.presence.homesOf(leaf) }
 
@@ -300,7 +300,7 @@ func (h dialHost) CheckCopy(request wire.ConnectRequest, to *roster.Record) erro
 	}
 	// The target may have renewed its certificate too, so its latest record counts.
 	if now := n.record(to.Key); now != nil {
-		if err := n.verifier.certificateError(now); err != nil && !isUnknownCertificate(err) {
+		if err := certificateError(n.identity, now); err != nil && !isUnknownCertificate(err) {
 			return err
 		}
 	}
@@ -313,7 +313,7 @@ func (h dialHost) CheckCopy(request wire.ConnectRequest, to *roster.Record) erro
 // isRenewed reports whether err is only the expiry of a certificate whose owner has a valid one now.
 func (h dialHost) isRenewed(name string, err error) bool {
 	r := h.n.current(name)
-	return errors.Is(err, identity.ErrExpired) && r != nil && h.n.verifier.certificateError(r) == nil
+	return errors.Is(err, identity.ErrExpired) && r != nil && certificateError(h.n.identity, r) == nil
 }
 
 func (h dialHost) Guard(end func(), check func() error) (release func()) {

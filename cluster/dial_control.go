@@ -23,7 +23,7 @@ func (d *dialer) openControl(ctx context.Context, via mlnet.DialFunc, addr netip
 		if cause := endedIn(ctx, err); cause != nil {
 			return nil, nil, cause
 		}
-		return nil, nil, mlnet.Cause(n.verifier.explainHandshake(err))
+		return nil, nil, mlnet.Cause(explainHandshake(n.identity, err))
 	}
 	return control.New(stream, stream.End, n.settings.beat(), stream.RoundTrip), stream, nil
 }

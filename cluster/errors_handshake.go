@@ -132,7 +132,7 @@ func remedy(id *identity.Identity, err error) string {
 }
 
 // explainHandshake puts a *mlnet.HandshakeError into an operator's words. Other errors pass unchanged.
-func (v *verifier) explainHandshake(err error) error {
+func explainHandshake(id *identity.Identity, err error) error {
 	handshake, ok := err.(*mlnet.HandshakeError)
 	if !ok {
 		return err
@@ -142,13 +142,13 @@ func (v *verifier) explainHandshake(err error) error {
 	header, _ := errors.AsType[tls.RecordHeaderError](err)
 	switch {
 	case rejected:
-		return &CertificateError{Reason: "responded, but " + peer.Error(), Remedy: remedy(v.node.identity, err), Err: err}
-	case header.RecordHeader[0] == wire.KindError && v.node.identity != nil:
-		return &CertificateError{Reason: "responded, but does not encrypt its gossip, and this node does", Remedy: "create a certificate for it with " + newIdentity(v.node.identity)}
+		return &CertificateError{Reason: "responded, but " + peer.Error(), Remedy: remedy(id, err), Err: err}
+	case header.RecordHeader[0] == wire.KindError && id != nil:
+		return &CertificateError{Reason: "responded, but does not encrypt its gossip, and this node does", Remedy: "create a certificate for it with " + newIdentity(id)}
 	case header.RecordHeader[0] == wire.KindError:
 		return fmt.Errorf("responded, but %w: it has no key", ErrKeyMismatch)
-	case middlebox.IsAlert(err, mlnet.AlertOtherKind) && v.node.identity != nil:
-		return &CertificateError{Reason: "responded, but has only a gossip key and no certificate", Remedy: "create a certificate for it with " + newIdentity(v.node.identity)}
+	case middlebox.IsAlert(err, mlnet.AlertOtherKind) && id != nil:
+		return &CertificateError{Reason: "responded, but has only a gossip key and no certificate", Remedy: "create a certificate for it with " + newIdentity(id)}
 	case middlebox.IsAlert(err, mlnet.AlertOtherKind):
 		return &CertificateError{Reason: "responded, but requires a certificate, and this node has only a gossip key", Remedy: firstIdentity}
 	case middlebox.IsAlert(err, middlebox.AlertNoProtocol), errors.Is(err, mlnet.ErrForeignKey):

@@ -50,7 +50,7 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	if cause := endedIn(ctx, ticket.DialErr); cause != nil {
 		return cause
 	}
-	err = explainExchange(n.identity, n.verifier.explainHandshake(ticket.DialErr), err)
+	err = explainExchange(n.identity, explainHandshake(n.identity, ticket.DialErr), err)
 	if rejected, ok := errors.AsType[*CertificateError](err); ok && ticket.DialErr == nil && certificate != nil {
 		n.verifier.noteRefusal(addr, certificate, rejected) // with a DialErr it is this node that rejects the peer
 	}

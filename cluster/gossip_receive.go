@@ -303,5 +303,5 @@ func (n *Node) sendStream(ctx context.Context, r *roster.Record, msg []byte) err
 	defer end()
 	addr := n.dialer.Addr(r)
 	to := &memberlist.Node{Name: ticket.Name, Addr: addr.Addr().AsSlice(), Port: addr.Port()}
-	return n.verifier.explainHandshake(n.ml.SendReliable(to, msg))
+	return explainHandshake(n.identity, n.ml.SendReliable(to, msg))
 }

@@ -42,7 +42,7 @@ func (h *homes) handleFrame(hc *homeConn, kind byte, body []byte) error {
 // so the leaf never has fewer homes than before.
 func (h *homes) rehome(from *homeConn, member string) {
 	n := h.node
-	candidates := h.candidates()
+	candidates := h.node.homeCandidates()
 	i := slices.IndexFunc(candidates, func(r *roster.Record) bool { return r.Name == member && r.Alive() })
 	if i < 0 {
 		return

@@ -134,7 +134,7 @@ func (b *balancer) nextRetry() <-chan time.Time {
 // moveSome runs one round, and reports whether some member was worth moving leaves to.
 func (b *balancer) moveSome() (unbalanced bool) {
 	n := b.node
-	pool := slices.DeleteFunc(n.homes.candidates(), func(r *roster.Record) bool { return !r.Alive() })
+	pool := slices.DeleteFunc(n.homeCandidates(), func(r *roster.Record) bool { return !r.Alive() })
 	pool = pool[:min(len(pool), homePool)]
 	n.mu.RLock()
 	defer n.mu.RUnlock()

@@ -154,23 +154,6 @@ func (h *homes) wanted() int {
 	return wantedHomes
 }
 
-// candidates returns the members that may be homes, in the order of this node's preference: the live ones of the
-// pool, the other live ones, and the failed ones.
-func (h *homes) candidates() []*roster.Record {
-	n := h.node
-	candidates := slices.DeleteFunc(n.gossipers(), func(r *roster.Record) bool {
-		return r.Key == n.key || r.Status == roster.Left || !wire.HasOnePort(r.Instance) || !n.verifier.mayBeHome(r)
-	})
-	sortByHash(candidates, "")
-	slices.SortStableFunc(candidates, func(a, b *roster.Record) int { return cmp.Compare(a.Status, b.Status) }) // alive, failed
-	alive := slices.IndexFunc(candidates, func(r *roster.Record) bool { return !r.Alive() })
-	if alive < 0 {
-		alive = len(candidates)
-	}
-	sortByHash(candidates[:min(alive, homePool)], n.name)
-	return candidates
-}
-
 // sortByHash puts records into an order that depends only on their names and on salt.
 func sortByHash(records []*roster.Record, salt string) {
 	hashes := make(map[*roster.Record]uint64, len(records))
@@ -213,7 +196,7 @@ func (h *homes) seek() {
 		}
 		if now := n.view.version(); now != generation || policy != n.identity.Changed() || time.Since(listed) > reloadInterval {
 			policy = n.identity.Changed()
-			candidates = h.candidates()
+			candidates = h.node.homeCandidates()
 			listed = time.Now()
 			generation = now
 		}
@@ -523,3 +506,19 @@ func (o *outage) isFormersTurn() bool { return time.Now().Before(o.formersTurn) 
 
 // isOthersRound reports whether other members are dialed before the former homes, as in every third round.
 func (o *outage) isOthersRound() bool { return o.round%3 == 2 }
+
+// homeCandidates returns the members that may be homes, in the order of this node's preference: the live ones of the
+// pool, the other live ones, and the failed ones.
+func (n *Node) homeCandidates() []*roster.Record {
+	candidates := slices.DeleteFunc(n.gossipers(), func(r *roster.Record) bool {
+		return r.Key == n.key || r.Status == roster.Left || !wire.HasOnePort(r.Instance) || !mayBeHome(n.identity, r)
+	})
+	sortByHash(candidates, "")
+	slices.SortStableFunc(candidates, func(a, b *roster.Record) int { return cmp.Compare(a.Status, b.Status) }) // alive, failed
+	alive := slices.IndexFunc(candidates, func(r *roster.Record) bool { return !r.Alive() })
+	if alive < 0 {
+		alive = len(candidates)
+	}
+	sortByHash(candidates[:min(alive, homePool)], n.name)
+	return candidates
+}

@@ -246,7 +246,7 @@ func (hs *homeServer) checkOwnRole() error {
 		return errors.New("the node is an observer")
 	case n.settings.MaxLeaves < 0:
 		return errors.New("the node is configured not to accept leaves")
-	case !n.verifier.mayBeHome(own):
+	case !mayBeHome(n.identity, own):
 		return errors.New(`the node's policy has no "home" line for it`)
 	}
 	return nil
@@ -367,7 +367,7 @@ func (hs *homeServer) refuse(conn *control.Conn, cause byte, reason string) erro
 	n := hs.node
 	refusal := wire.Refusal{Cause: cause, Text: n.name + ": " + reason}
 	if n.identity != nil {
-		others := slices.DeleteFunc(n.homes.candidates(), func(r *roster.Record) bool { return !r.Alive() })
+		others := slices.DeleteFunc(n.homeCandidates(), func(r *roster.Record) bool { return !r.Alive() })
 		pool := others[:min(len(others), 2*homePool)]
 		rand.Shuffle(len(pool), func(i, j int) { pool[i], pool[j] = pool[j], pool[i] })
 		for _, r := range pool[:min(len(pool), wire.MaxOthers)] {

@@ -82,7 +82,7 @@ func (h *homes) awaitTurnAt(ctx context.Context, seed netip.AddrPort) (release f
 }
 
 func (h *homes) candidatesAt(addr netip.AddrPort) []*roster.Record {
-	return slices.DeleteFunc(h.candidates(), func(r *roster.Record) bool { return !slices.Contains(h.node.dialer.Candidates(r), addr) })
+	return slices.DeleteFunc(h.node.homeCandidates(), func(r *roster.Record) bool { return !slices.Contains(h.node.dialer.Candidates(r), addr) })
 }
 
 // awaitKnownSeed is the join at a seed that is listed. keep dials it, when its turn has come.
@@ -155,7 +155,7 @@ func (h *homes) awaitList(ctx context.Context, hc *homeConn) error {
 // the seed would be a home of all leaves.
 func (h *homes) spreadFromSeed(hc *homeConn) {
 	n := h.node
-	candidates := slices.DeleteFunc(h.candidates(), func(r *roster.Record) bool { return !r.Alive() })
+	candidates := slices.DeleteFunc(h.node.homeCandidates(), func(r *roster.Record) bool { return !r.Alive() })
 	rank := slices.IndexFunc(candidates, func(r *roster.Record) bool { return r.Name == hc.name })
 	n.mu.Lock()
 	defer n.mu.Unlock()

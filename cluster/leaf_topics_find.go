@@ -94,7 +94,7 @@ func (d *topicDirectory) takeBarrierLocked(hc *homeConn, barrier wire.Barrier) e
 func (d *topicDirectory) homesLocked() (homes []*roster.Record) {
 	n := d.node
 	for r := range n.table.Gossipers() {
-		if r.Alive() && r.Home && r.Key != n.key && n.verifier.mayBeHome(r) {
+		if r.Alive() && r.Home && r.Key != n.key && mayBeHome(n.identity, r) {
 			homes = append(homes, r)
 		}
 	}

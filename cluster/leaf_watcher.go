@@ -64,7 +64,7 @@ func (pr *presence) watchHome(ctx context.Context, key string, w *homeWatch) {
 func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWatch) error {
 	n := pr.node
 	home := n.record(key)
-	if home == nil || !n.verifier.mayBeHome(home) {
+	if home == nil || !mayBeHome(n.identity, home) {
 		await.Sleep(ctx, reloadInterval) // the policy may change
 		return ErrRefused
 	}
@@ -148,7 +148,7 @@ func (pr *presence) missesLeavesLocked(name string) bool {
 	}
 	// Without referrals, any home that does not respond may be the only one of some leaf.
 	for key := range pr.watches {
-		if home := n.table.Get(key); home != nil && !responds(home.Name) && n.verifier.mayBeHome(home) {
+		if home := n.table.Get(key); home != nil && !responds(home.Name) && mayBeHome(n.identity, home) {
 			return true
 		}
 	}

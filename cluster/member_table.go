@@ -70,7 +70,7 @@ var instanceRate = pace.Rate{Every: 500 * time.Millisecond, Burst: 64}
 // this node's own name are left to member_conflict.go. n.mu is held.
 func (n *Node) isStaleLocked(r *roster.Record) bool {
 	current := n.table.Current(r.Name)
-	return r.Signed() && !r.Observer && r.Name != n.name && current != nil && current.Epoch > r.Epoch && n.verifier.certificateError(current) == nil
+	return r.Signed() && !r.Observer && r.Name != n.name && current != nil && current.Epoch > r.Epoch && certificateError(n.identity, current) == nil
 }
 
 // tellRejected sends an instance the reason why admit rejected it, where that helps.
@@ -148,7 +148,7 @@ func (n *Node) applyLocked(r *roster.Record) {
 	}
 	if r.Leaving {
 		n.noteGoodbyeLocked(r.Key)
-	} else if err := n.verifier.certificateError(r); err != nil { // revoked or expired since it was parsed
+	} else if err := certificateError(n.identity, r); err != nil { // revoked or expired since it was parsed
 		r = n.verifier.withInvalidCertificate(r, err)
 	}
 	n.storeLocked(r)

@@ -231,7 +231,7 @@ func (h *hostNetwork) describe() []string {
 	if !n.isLeaf() || !h.isWatched() {
 		return nil
 	}
-	candidates := n.homes.candidates()
+	candidates := n.homeCandidates()
 	var peers []netip.AddrPort
 	for _, r := range candidates[:min(len(candidates), homePool)] {
 		peers = append(peers, n.dialer.Addr(r))

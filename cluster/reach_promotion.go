@@ -66,7 +66,7 @@ func (re *reachability) noteSought(from netip.Addr) { trySend(re.sought, from) }
 func (re *reachability) isStranded() bool {
 	n := re.node
 	hasSeed := slices.ContainsFunc(n.Seeds(), func(s SeedStatus) bool { return !errors.Is(s.Err, ErrSelf) })
-	return !hasSeed && len(n.homes.candidates()) == 0
+	return !hasSeed && len(n.homeCandidates()) == 0
 }
 
 // mayStandIn reports whether the dial of a node at from is reason enough to replace homes that have failed: this leaf
