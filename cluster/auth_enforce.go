@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/netip"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/control"
@@ -232,22 +231,6 @@ func (v *verifier) checkHome(stream *mlnet.ControlStream) (*identity.Peer, error
 
 // revokedRetention is how long a revoked member is listed as failed.
 const revokedRetention = 30 * time.Second
-
-// audience tells the transport what the instance key may read at addr. The sender of a probe chooses both.
-func (v *verifier) audience(key string, addr netip.AddrPort) mlnet.Audience {
-	if v.node.identity == nil {
-		return mlnet.Trusted
-	}
-	switch r := v.node.record(key); {
-	case r == nil:
-		return mlnet.Unknown
-	case r.CertificateErr != nil, certificateError(v.node.identity, r) != nil: // the first is quicker, but set only for those that were alive
-		return mlnet.Rejected
-	case r.Leaf, v.node.dialer.PacketAddr(r) != addr: // the address of a leaf may be that of another node
-		return mlnet.Unknown
-	}
-	return mlnet.Trusted
-}
 
 // unlistRevoked forgets the revoked members in time. It also marks those that had failed before their revocation.
 func (v *verifier) unlistRevoked() {

@@ -153,7 +153,7 @@ func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join fun
 	err := join(greeting == nil || n.settings.hasCharter())
 	if err == nil && greeting == trust.ErrEarlierRelease && !n.gate.IsOpen() {
 		// The seed knows no greetings, so its revocation lists are fetched as a shared state.
-		n.revocations.askAt(ctx, addr)
+		j.fetchRevocationsAt(ctx, addr)
 	}
 	if errors.As(err, new(*CertificateError)) {
 		return j.explainByGreeting(err, greeting)

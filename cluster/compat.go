@@ -32,11 +32,12 @@ func (l *liveness) handleCheck(payload []byte) {
 	}
 }
 
-// askAt fetches the lists of the member at addr, for one whose release knows no greetings.
-func (v *revocations) askAt(ctx context.Context, addr netip.AddrPort) {
-	for _, r := range v.node.live() {
-		if slices.Contains(v.node.dialer.Candidates(r), addr) && wire.HasOnePort(r.Instance) {
-			_, _, _ = v.shared.Ask(ctx, v.node.sharing.peerOf(r, revocationsState)) // digests lead to another attempt
+// fetchRevocationsAt fetches the revocation lists of the member at addr, whose release does not support greetings.
+func (j *joiner) fetchRevocationsAt(ctx context.Context, addr netip.AddrPort) {
+	n := j.node
+	for _, r := range n.live() {
+		if slices.Contains(n.dialer.Candidates(r), addr) && wire.HasOnePort(r.Instance) {
+			_, _, _ = n.revocations.shared.Ask(ctx, n.sharing.peerOf(r, revocationsState)) // digests lead to another attempt
 		}
 	}
 }

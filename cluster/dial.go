@@ -324,3 +324,19 @@ func (h dialHost) Guard(end func(), check func() error) (release func()) {
 type ender struct{ end func() }
 
 func (e *ender) Close() { e.end() }
+
+// audience tells the transport what the instance key may read at addr. The sender of a probe chooses both.
+func (d *dialer) audience(key string, addr netip.AddrPort) mlnet.Audience {
+	if d.node.identity == nil {
+		return mlnet.Trusted
+	}
+	switch r := d.node.record(key); {
+	case r == nil:
+		return mlnet.Unknown
+	case r.CertificateErr != nil, certificateError(d.node.identity, r) != nil: // the first is quicker, but set only for those that were alive
+		return mlnet.Rejected
+	case r.Leaf, d.PacketAddr(r) != addr: // the address of a leaf may be that of another node
+		return mlnet.Unknown
+	}
+	return mlnet.Trusted
+}

@@ -183,7 +183,7 @@ func (j *joiner) ackPayload() []byte {
 func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload []byte) {
 	n := j.node
 	n.timing.noteRoundTrip(other.Name, took)
-	n.agreement.noteAck(payload)
+	j.compareAck(payload)
 	isChanging := len(payload) >= digestSize && payload[0] == ackChanging && (len(payload) > digestSize) == (n.identity != nil)
 	if !isSettledAck(payload) && !isChanging {
 		return // not a Parley node, or an unknown form
@@ -208,7 +208,22 @@ func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload [
 // handleLateAck takes an ack that memberlist has ceased to wait for.
 func (j *joiner) handleLateAck(key string, took time.Duration, payload []byte) {
 	j.node.timing.noteLateAck(key, took)
-	j.node.agreement.noteAck(payload)
+	j.compareAck(payload)
+}
+
+// compareAck records whether a peer's ack equals the one that this node would send.
+func (j *joiner) compareAck(payload []byte) {
+	if isSettledAck(payload) && bytes.Equal(payload[:settledSize], j.ackPayload()) {
+		j.node.agreement.note(allAgree)
+	} else {
+		j.node.agreement.note(inDoubt)
+	}
+}
+
+// needsExchange is called once for each routine exchange that is due. While a peer rejects this node's certificate,
+// exchanges continue, because only a handshake shows that the rejection is over.
+func (j *joiner) needsExchange() bool {
+	return j.node.agreement.needsExchange() || j.node.verifier.refusal().Node != ""
 }
 
 func isSettledAck(payload []byte) bool {
@@ -278,7 +293,6 @@ const settleExchanges = 3
 //   - An ack is missing, as where UDP is blocked, so nothing is known.
 //   - The list of this node or of a peer has just changed. No digest covers suspicions, refutations and goodbyes.
 //   - A peer is of an earlier release, whose ack does not cover the recent messages.
-//   - A peer has rejected this node's certificate. Only a handshake shows the end of that.
 type agreement struct {
 	node *Node
 
@@ -311,15 +325,6 @@ func (a *agreement) isSettled() bool {
 	return time.Since(a.changed) > settleExchanges*t.exchangeInterval()
 }
 
-// noteAck compares a peer's ack with the one that this node would send.
-func (a *agreement) noteAck(payload []byte) {
-	if isSettledAck(payload) && bytes.Equal(payload[:settledSize], a.node.joiner.ackPayload()) {
-		a.note(allAgree)
-	} else {
-		a.note(inDoubt)
-	}
-}
-
 // noteDoubt follows a probe without an ack.
 func (a *agreement) noteDoubt() { a.note(inDoubt) }
 
@@ -329,11 +334,11 @@ func (a *agreement) note(e evidence) {
 	a.evidence = max(a.evidence, e)
 }
 
-// needsExchange is called once for each routine exchange that is due.
+// needsExchange reports whether anything was in doubt since the previous call.
 func (a *agreement) needsExchange() bool {
 	a.mu.Lock()
 	shown := a.evidence
 	a.evidence = noAcks
 	a.mu.Unlock()
-	return shown != allAgree || !a.isSettled() || a.node.verifier.refusal().Node != ""
+	return shown != allAgree || !a.isSettled()
 }

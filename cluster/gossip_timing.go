@@ -12,7 +12,6 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/parley-mesh/parley/cluster/internal/control"
-	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
@@ -81,7 +80,9 @@ func (t *timing) patience() time.Duration {
 // watchLoad measures how late this process runs, until the node stops. An overloaded node of a larger cluster doubts
 // itself first: it gossips less, and gives suspicions and liveness checks more time. If it is too late to see
 // an ack in time, it also skips most probes.
-func (t *timing) watchLoad() {
+//
+// It calls onResume after the process was paused.
+func (t *timing) watchLoad(onResume func()) {
 	n := t.node
 	p := n.settings.profile
 	var recent time.Duration
@@ -105,7 +106,7 @@ func (t *timing) watchLoad() {
 		}
 		if lag > p.asleep {
 			// The host may be in another network now. A sleep shorter than asleep plus one period can go unnoticed.
-			n.homes.noteNetworkChange()
+			onResume()
 			n.count(&n.stats.Sleeps)
 			n.log.Warn("this process was paused, or the clock jumped", "for", lag.Round(time.Millisecond))
 		}
@@ -195,22 +196,6 @@ func (t *timing) forgetExpiredLocked() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	maps.DeleteFunc(t.trips, func(key string, _ tripSamples) bool { return t.node.table.Get(key) == nil })
-}
-
-// answerTime returns how long an instance may take to answer a packet. r may be nil.
-func (t *timing) answerTime(r *roster.Record) time.Duration {
-	n := t.node
-	answer := n.settings.profile.answer
-	var roundTrip time.Duration
-	if n.isLeaf() {
-		roundTrip = n.homes.roundTrip()
-	} else if r != nil && r.Key != n.key {
-		roundTrip, _ = n.transport.RoundTrip(r.Key)
-	}
-	if r != nil && r.Leaf { // only its homes know how far it is
-		return 2*answer + 2*roundTrip
-	}
-	return max(answer, 2*roundTrip)
 }
 
 // controlPace returns the pace of a new control connection to a home.

@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"maps"
 	"math/rand/v2"
+	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -521,4 +522,13 @@ func (n *Node) homeCandidates() []*roster.Record {
 	}
 	sortByHash(candidates[:min(alive, homePool)], n.name)
 	return candidates
+}
+
+// poolAddrs returns the addresses of the members that this node prefers as homes.
+func (h *homes) poolAddrs() (addrs []netip.AddrPort) {
+	candidates := h.node.homeCandidates()
+	for _, r := range candidates[:min(len(candidates), homePool)] {
+		addrs = append(addrs, h.node.dialer.Addr(r))
+	}
+	return addrs
 }

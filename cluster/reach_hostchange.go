@@ -199,11 +199,14 @@ type hostNetwork struct {
 	watch   *oswatch.Watch
 	changed await.Notifier
 	known   []string // the latest result of describe; only run uses it
+
+	peers    func() []netip.AddrPort // the addresses whose routes matter to a leaf
+	onChange func()
 }
 
 // startHostNetwork watches only if needed, and only the system's network.
-func startHostNetwork(n *Node, needed bool) *hostNetwork {
-	h := &hostNetwork{node: n, watch: new(oswatch.Watch)}
+func startHostNetwork(n *Node, needed bool, peers func() []netip.AddrPort, onChange func()) *hostNetwork {
+	h := &hostNetwork{node: n, watch: new(oswatch.Watch), peers: peers, onChange: onChange}
 	if needed && n.settings.wired().Network == nil {
 		h.watch = oswatch.Network()
 		n.spawn(h.run)
@@ -227,16 +230,10 @@ func (h *hostNetwork) run() {
 // describe returns what a leaf depends on in its host's network. It returns nil if every report counts: for a member,
 // which sends nothing because of one, and at the end of the watch.
 func (h *hostNetwork) describe() []string {
-	n := h.node
-	if !n.isLeaf() || !h.isWatched() {
+	if !h.node.isLeaf() || !h.isWatched() {
 		return nil
 	}
-	candidates := n.homeCandidates()
-	var peers []netip.AddrPort
-	for _, r := range candidates[:min(len(candidates), homePool)] {
-		peers = append(peers, n.dialer.Addr(r))
-	}
-	return seeds.DescribeNetwork(peers)
+	return seeds.DescribeNetwork(h.peers())
 }
 
 // noteReport passes a report of the system on, unless the description has stayed the same. The system also reports
@@ -247,7 +244,7 @@ func (h *hostNetwork) noteReport(description []string) {
 	}
 	h.known = description
 	h.changed.Notify()
-	h.node.homes.noteNetworkChange()
+	h.onChange()
 }
 
 // isWatched reports whether the system tells of changes. If not, they have to be polled for.

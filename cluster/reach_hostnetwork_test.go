@@ -3,7 +3,8 @@ package cluster
 import "testing"
 
 func TestHostNetworkPassesOnOnlyChanges(t *testing.T) {
-	h := &hostNetwork{node: new(Node)}
+	var isReported bool
+	h := &hostNetwork{onChange: func() { isReported = true }}
 	for i, step := range []struct {
 		description []string
 		isChange    bool
@@ -14,10 +15,10 @@ func TestHostNetworkPassesOnOnlyChanges(t *testing.T) {
 		{nil, true},
 		{nil, true},
 	} {
-		h.node.homes = newHomes(h.node)
+		isReported = false
 		h.noteReport(step.description)
-		if endsRest := !h.node.homes.eagerUntil.IsZero(); endsRest != step.isChange {
-			t.Errorf("step %d ends a rest: %v", i, endsRest)
+		if isReported != step.isChange {
+			t.Errorf("step %d reported a change: got %v, want %v", i, isReported, step.isChange)
 		}
 	}
 }

@@ -24,7 +24,7 @@ type catalog struct {
 
 func newCatalog(n *Node) *catalog {
 	c := &catalog{node: n, watchers: make(map[*providerWatcher]struct{})}
-	c.fetcher = &servicesync.Fetcher{Send: c.sendQuery, Store: c.storeAnswer, Spawn: n.spawn, Timeout: n.timing.answerTime}
+	c.fetcher = &servicesync.Fetcher{Send: c.sendQuery, Store: c.storeAnswer, Spawn: n.spawn, Timeout: c.answerTime}
 	return c
 }
 
@@ -118,6 +118,22 @@ func (c *catalog) startStreamAnswer(to *roster.Record, q codec.ServiceQuery) boo
 	})
 }
 
+// answerTime returns how long an instance may take to answer a packet. r may be nil.
+func (c *catalog) answerTime(r *roster.Record) time.Duration {
+	n := c.node
+	answer := n.settings.profile.answer
+	var roundTrip time.Duration
+	if n.isLeaf() {
+		roundTrip = n.homes.roundTrip()
+	} else if r != nil && r.Key != n.key {
+		roundTrip, _ = n.transport.RoundTrip(r.Key)
+	}
+	if r != nil && r.Leaf { // only its homes know how far it is
+		return 2*answer + 2*roundTrip
+	}
+	return max(answer, 2*roundTrip)
+}
+
 // sendAnswer answers q. It reports false, and sends nothing, if the answer needs a stream and may not use one.
 func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream bool) bool {
 	n := c.node
@@ -135,7 +151,7 @@ func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream boo
 	case err != nil:
 		// The answer could not be encoded or signed, which is counted below.
 	case stream: // half of the peer's timeout is for the connection, half for the largest set
-		half := 2 * n.timing.answerTime(to)
+		half := 2 * c.answerTime(to)
 		ctx, cancel := context.WithTimeout(n.ctx, half+half*time.Duration(len(msg))/codec.MaxServiceSet)
 		defer cancel()
 		err = n.sendStream(ctx, to, msg)

@@ -14,33 +14,36 @@ import (
 )
 
 // partUses lists, for each part of a cluster.Node, the other parts whose fields or methods its own methods use.
-// The list should only shrink. Node itself connects the parts, and may use all of them.
+// Node itself connects the parts, and may use all of them.
 var partUses = map[string]string{
-	"agreement":      "joiner timing verifier",
+	"agreement":      "timing",
 	"audience":       "homeServer",
-	"catalog":        "gossip publisher timing verifier",
+	"catalog":        "gossip homes publisher verifier",
 	"conflicts":      "liveness publisher view",
 	"demand":         "dialer homes presence view",
 	"dialer":         "demand homeServer homes presence reachability verifier",
 	"gossip":         "",
 	"homeServer":     "audience inbox presence publisher reachability sharing verifier",
 	"homes":          "dialer hostNetwork inbox joiner presence publisher reachability view",
-	"hostNetwork":    "dialer homes",
+	"hostNetwork":    "",
 	"inbox":          "",
 	"joiner":         "agreement conflicts dialer homes inbox presence publisher reachability revocations sharing timing topicDirectory verifier view",
 	"liveness":       "dialer joiner presence publisher timing verifier view",
 	"presence":       "conflicts demand dialer homeServer homes inbox timing verifier",
 	"publisher":      "homes timing view",
 	"reachability":   "dialer homeServer homes hostNetwork joiner liveness presence publisher timing view",
-	"revocations":    "dialer sharing verifier",
+	"revocations":    "sharing verifier",
 	"rounds":         "gossip timing",
 	"sharing":        "demand dialer homeServer presence publisher view",
 	"sites":          "demand homeServer presence",
-	"timing":         "homes view",
+	"timing":         "view",
 	"topicDirectory": "catalog homeServer homes presence view",
-	"verifier":       "dialer homeServer homes joiner liveness presence publisher revocations sharing view",
+	"verifier":       "homeServer homes joiner liveness presence publisher revocations sharing view",
 	"view":           "",
 }
+
+// maxPartUses is the number of dependencies in partUses. It may only be lowered, so a new one must replace another.
+const maxPartUses = 104
 
 // adapters are the types whose methods count as those of a part.
 var adapters = map[string]string{"dialHost": "dialer"}
@@ -57,6 +60,9 @@ func TestPartsOfCluster(t *testing.T) {
 				t.Errorf("%v: %s uses %s, which is a new dependency; it may use only: %s", at, part, other, listed)
 			}
 		}
+	}
+	if count := len(strings.Fields(strings.Join(slices.Collect(maps.Values(partUses)), " "))); count > maxPartUses {
+		t.Errorf("partUses lists %d dependencies, want at most %d; remove one before you add another", count, maxPartUses)
 	}
 	for part, listed := range partUses {
 		if found[part] == nil {
