@@ -183,3 +183,6 @@ func (pr *presence) awaitWatches(ctx context.Context) {
 		}
 	}
 }
+
+// watchesAnyLocked reports whether this member or observer knows of a live home. Node.mu is held.
+func (pr *presence) watchesAnyLocked() bool { return len(pr.watches) > 0 }

@@ -1,0 +1,83 @@
+// Package topicdir matches publishers with subscribers in a cluster with leaves, so that neither has to contact every
+// node. Package pubsub uses it through wiring.TopicDirectory.
+//
+// Every node declares its topics and patterns on the control connections that it has dialed (directory.go). A home
+// forwards the declarations of its leaves and observers to the members, so every member stores them all (store.go). A
+// member searches its own copy (find.go), and a home also searches for its leaves and observers (home.go).
+//
+// A Directory changes together with the node's table of instances, and shares that table's lock. The caller holds the
+// lock during every method whose name ends in Locked, including those of the interfaces below.
+package topicdir
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// Config describes the node that a Directory runs on.
+type Config struct {
+	Self    wiring.TopicInstance
+	Context context.Context // is cancelled when the node stops
+	Mu      *sync.RWMutex   // guards Table and the Directory
+	Table   *roster.Table   // has the node's own record before the Directory is first used
+	Host    Host
+}
+
+// Host reports the state of the node that is not in its table.
+type Host interface {
+	// MayBeHome reports whether the cluster's policy allows an instance to be a home.
+	MayBeHome(*roster.Record) bool
+
+	// MayOffer reports whether an instance offers a service, or may do so in a list that has not been fetched.
+	MayOffer(r *roster.Record, service string) bool
+
+	// VouchesForLocked reports whether the leaf with the given key has chosen this node as a home.
+	VouchesForLocked(key string) bool
+
+	// WatchesAnyLocked reports whether this member or observer knows of a live home.
+	WatchesAnyLocked() bool
+
+	// WatchedHomeLocked returns the connection on which this member or observer watches a home, or nil.
+	WatchedHomeLocked(key string) Home
+
+	// IsIsolatedFormerLeafLocked reports whether this node was a leaf before it restarted, and has reached no member since.
+	IsIsolatedFormerLeafLocked() bool
+
+	// ViewChangedLocked announces a change of the result of [Directory.ViewLocked].
+	ViewChangedLocked()
+}
+
+// Home is a control connection that this node has dialed. Its values are used as map keys.
+type Home interface {
+	Name() string
+	Level() byte // see wire.LevelCurrent
+	RoundTrip() time.Duration
+
+	// Send queues a frame without blocking. If the queue is full, it closes the connection.
+	Send(kind byte, body []byte)
+
+	// Check starts a test of whether the home still responds.
+	Check()
+
+	// HasListedLocked reports whether the home has sent its whole member list.
+	HasListedLocked() bool
+
+	// VouchesForLocked reports whether the home serves the leaf with the given key.
+	VouchesForLocked(key string) bool
+}
+
+// Client is a control connection that this node has accepted as a home. Its values are compared with ==.
+type Client interface {
+	Record() *roster.Record // as of the time when it connected
+	Level() byte            // see wire.LevelCurrent
+
+	// Wake requests a call of [Directory.AppendForClient] when the connection can be written.
+	Wake()
+
+	// IsCaughtUpLocked reports whether the client has been sent all changes of the member list.
+	IsCaughtUpLocked() bool
+}
