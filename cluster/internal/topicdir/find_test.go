@@ -1,0 +1,315 @@
+package topicdir
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+const patience = time.Second
+
+func sorted(names []string) []string { return slices.Sorted(slices.Values(names)) }
+
+// TestMemberWaitsForEveryLiveHome checks that a search ends as soon as all homes have passed its barrier, and otherwise
+// at its deadline, with the names of the others.
+func TestMemberWaitsForEveryLiveHome(t *testing.T) {
+	states := []string{"responsive", "silent", "unconnected", "old and listed", "old and unlisted", "failed", "no home"}
+	checkProperty(t, 100, func(t *rapid.T, net *network) {
+		n := net.add("self", member)
+		n.store(newRecord("impostor", home))
+		var responsive []*link
+		var lacking []string
+		for i, state := range rapid.SliceOfN(rapid.SampledFrom(states), 0, 4).Draw(t, "homes") {
+			r := newRecord(fmt.Sprint("home", i), home)
+			switch state {
+			case "responsive":
+				responsive = append(responsive, net.dial(n, r, wire.LevelFleet))
+			case "silent":
+				net.dial(n, r, wire.LevelFleet).isListed = true
+			case "old and listed", "old and unlisted":
+				net.dial(n, r, wire.LevelBase).isListed = state == "old and listed"
+			case "failed":
+				r = r.With(roster.Failed)
+			case "no home":
+				r = newRecord(r.Name, member)
+			}
+			n.store(r)
+			if state == "silent" || state == "unconnected" || state == "old and unlisted" {
+				lacking = append(lacking, r.Name)
+			}
+		}
+
+		var searches []*search
+		var limits []time.Duration
+		for _, asked := range rapid.SliceOfN(rapid.SampledFrom([]time.Duration{patience, 3 * patience, time.Hour}), 1, 3).Draw(t, "patience") {
+			searches = append(searches, n.find(wiring.TopicQuery{Patience: asked}))
+			limits = append(limits, min(asked, maxPatience))
+		}
+		// The first search has its own barrier, and the others share the second.
+		for round := range min(2, len(searches)) {
+			if len(responsive) > 0 && searches[round].isDone() {
+				t.Fatalf("search %d ended before its barrier was returned", round)
+			}
+			for _, l := range responsive {
+				barriers := parseAll(t, l.up, wire.FrameBarrier, wire.ParseBarrier)
+				if len(barriers) != round+1 {
+					t.Fatalf("a home got %d barriers, want %d", len(barriers), round+1)
+				}
+				l.toClient(wire.FrameBarrier, (barriers[round] + 100).Append(nil)) // a home cannot pass future barriers
+			}
+		}
+		time.Sleep(maxPatience)
+		settle()
+		for i, s := range searches {
+			want := limits[i]
+			if len(lacking) == 0 {
+				want = 0
+			}
+			if !s.isDone() || s.took.Round(patience/10) != want || !slices.Equal(sorted(s.result.Lacking), lacking) {
+				t.Fatalf("search %d got %+v, want it to lack %v after %v", i, *s, lacking, want)
+			}
+		}
+		for _, l := range net.links {
+			if l.level == wire.LevelBase && len(l.up) > 0 {
+				t.Fatalf("an old home got %d frames, want none", len(l.up))
+			}
+		}
+	})
+}
+
+// TestClientTakesTheAnswerThatLacksLeast plays the homes of a leaf or an observer.
+func TestClientTakesTheAnswerThatLacksLeast(t *testing.T) {
+	names := []string{"home0", "home1", "home2"}
+	subset := rapid.SliceOfDistinct(rapid.SampledFrom(names), rapid.ID)
+	checkProperty(t, 200, func(t *rapid.T, net *network) {
+		kind := rapid.SampledFrom([]role{leaf, observer}).Draw(t, "role")
+		n := net.add("self", kind)
+		for i, name := range names {
+			n.store(newRecord(name, home))
+			net.dial(n, newRecord(name, home), wire.LevelFleet).roundTrip = time.Duration(i) * 50 * time.Millisecond
+		}
+		s := n.find(wiring.TopicQuery{Patterns: []string{"orders"}, Patience: patience})
+
+		best := wiring.TopicResult{Lacking: names, IsCutOff: true}
+		for _, l := range net.links {
+			finds := parseAll(t, l.up, wire.FrameFind, wire.ParseFind)
+			if len(finds) != 1 || l.up[0].kind != wire.FrameDeclare || l.checks != 1 {
+				t.Fatalf("a home got the frames %v and %d checks, want a declaration, one search and one check", l.up, l.checks)
+			}
+			answer := wire.Found{Number: finds[0].Number, Heard: subset.Draw(t, "heard"), IsLast: rapid.Bool().Draw(t, "is whole")}
+			missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(answer.Heard, name) })
+			answer.Lacking = missing[:rapid.IntRange(0, len(missing)).Draw(t, "known to be lacking")]
+			l.toClient(wire.FrameFound, answer.Append(nil))
+			if answer.IsLast && (best.IsCutOff || len(missing) < len(best.Lacking)) {
+				best = wiring.TopicResult{Lacking: missing}
+			}
+			if s.isDone() != (len(best.Lacking) == 0) {
+				t.Fatalf("the search is done: got %v, but the best answer lacks %v", s.isDone(), best.Lacking)
+			}
+		}
+		limit := patience + answerTime + 400*time.Millisecond
+		time.Sleep(limit)
+		settle()
+		if !s.isDone() || len(s.result.Lacking) != len(best.Lacking) || s.result.IsCutOff != best.IsCutOff || len(best.Lacking) > 0 && s.took != limit {
+			t.Fatalf("got %+v, want %+v within %v", *s, best, limit)
+		}
+	})
+}
+
+func TestSearchWithoutAnswerNamesWhatItLacks(t *testing.T) {
+	tests := map[string]struct {
+		role    role
+		prepare func(*network, *node)
+		lacking []string
+	}{
+		"a member without homes": {member, func(*network, *node) {}, nil},
+		"a new leaf":             {leaf, func(*network, *node) {}, []string{wiring.UnknownHomes}},
+		"a leaf that has lost its homes": {leaf, func(_ *network, n *node) {
+			n.store(n.record().WithHomeList(wire.HomeList{Homes: []string{"lost"}}))
+		}, []string{"lost"}},
+		"a former leaf": {member, func(_ *network, n *node) {
+			n.isIsolated = true
+			n.store(n.record())
+		}, []string{wiring.UnknownHomes}},
+		"an observer of an unconnected home": {observer, func(_ *network, n *node) { n.store(newRecord("home", home)) }, []string{"home"}},
+		"an observer of an old home": {observer, func(net *network, n *node) {
+			n.store(newRecord("old", home))
+			net.dial(n, newRecord("old", home), wire.LevelBase)
+		}, nil},
+	}
+	for name, tt := range tests {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, net *network) {
+				n := net.add("self", tt.role)
+				tt.prepare(net, n)
+				if got := n.Find(t.Context(), wiring.TopicQuery{Patience: patience}); !slices.Equal(got.Lacking, tt.lacking) {
+					t.Errorf("the result lacks %v, want %v", got.Lacking, tt.lacking)
+				}
+			})
+		})
+	}
+}
+
+func TestCancelledSearchOfAMemberIsIncomplete(t *testing.T) {
+	simulate(t, func(t *testing.T, net *network) {
+		n := net.add("self", member)
+		n.store(newRecord("home", home))
+		ctx, cancel := context.WithTimeout(t.Context(), patience/2)
+		defer cancel()
+		if got := n.Find(ctx, wiring.TopicQuery{Patience: patience}); !got.IsCutOff || len(got.Lacking) == 0 {
+			t.Errorf("got %+v, want an incomplete result", got)
+		}
+	})
+}
+
+// TestHomeWaitsForMembersThatCanDeclare checks which members delay a leaf's search, and for how long.
+func TestHomeWaitsForMembersThatCanDeclare(t *testing.T) {
+	states := []string{"declared", "undeclared", "failed", "too old to declare", "connected with an old level"}
+	ages := rapid.SampledFrom([]time.Duration{0, declareTime / 2, declareTime})
+	checkProperty(t, 100, func(t *rapid.T, net *network) {
+		h, asker := net.add("home", home), net.add("leaf", leaf)
+		net.introduce()
+		net.connect(asker, h)
+		time.Sleep(ages.Draw(t, "age of the home"))
+		var lacking []string
+		var hasOld bool
+		for i, state := range rapid.SliceOfN(rapid.SampledFrom(states), 1, 3).Draw(t, "members") {
+			r := newRecord(fmt.Sprint("member", i), member)
+			switch state {
+			case "declared":
+				net.accept(h, r, wire.LevelFleet).toHome(wire.FrameDeclare, wire.Declaration{Node: instanceOf(r), Version: 1}.Append(nil))
+			case "undeclared":
+				lacking = append(lacking, r.Name)
+			case "failed":
+				r = r.With(roster.Failed)
+			case "too old to declare":
+				r, hasOld = recordOf(codec.Metadata{Name: r.Name, Instance: 1}), true
+			case "connected with an old level":
+				net.accept(h, r, wire.LevelBase)
+				hasOld = true
+			}
+			h.store(r)
+		}
+		age := ages.Draw(t, "age of the members")
+		time.Sleep(age)
+		if age >= declareTime && len(lacking) > 0 {
+			lacking, hasOld = nil, true
+		}
+
+		own := h.find(wiring.TopicQuery{Patience: patience})
+		s := asker.find(wiring.TopicQuery{Patience: patience})
+		net.drain()
+		if !own.isComplete() || s.isDone() != (len(lacking) == 0) {
+			t.Fatalf("got %+v for the home and %+v for the leaf; want only the leaf to wait, for %v", *own, *s, lacking)
+		}
+		time.Sleep(patience)
+		net.drain()
+		time.Sleep(answerTime) // the leaf waits for a better answer
+		settle()
+		if !s.isDone() || s.result.IsCutOff || !slices.Equal(sorted(s.result.Lacking), lacking) {
+			t.Fatalf("got %+v, want an answer that lacks %v", *s, lacking)
+		}
+		if view := asker.currentView(); view.HasOldMembers != hasOld || view.HasOldNodes != hasOld {
+			t.Fatalf("the leaf's view is %+v, want old members: %v", view, hasOld)
+		}
+	})
+}
+
+func TestDeclarationOfAMemberEndsTheWait(t *testing.T) {
+	simulate(t, func(t *testing.T, net *network) {
+		h, asker, late := net.add("home", home), net.add("leaf", leaf), net.add("member", member)
+		net.introduce()
+		late.DeclareTopics([]string{"orders"}, 0)
+		net.connect(asker, h)
+		s := asker.find(wiring.TopicQuery{Patterns: []string{"orders"}, Patience: patience})
+		net.drain()
+		net.connect(late, h)
+		net.drain()
+		if !s.isComplete() || !slices.Equal(s.result.Publishers, []wiring.TopicInstance{late.self}) {
+			t.Errorf("got %+v, want a complete result with the member", *s)
+		}
+	})
+}
+
+// TestRestartedHomeWaitsForFormerSubscribers checks that only publishers wait, and only for a leaf that had subscribed.
+func TestRestartedHomeWaitsForFormerSubscribers(t *testing.T) {
+	queries := []wiring.TopicQuery{{}, {Patterns: []string{"orders"}}, {Undeclared: true}}
+	events := []string{"nothing", "is listed", "declares", "connects with an old level", "fails", "stays away"}
+	checkProperty(t, 300, func(t *rapid.T, net *network) {
+		h := net.add("home", home)
+		kind := rapid.SampledFrom([]role{leaf, leaf, member}).Draw(t, "role")
+		r, hadSubscribed := newRecord("former", kind), rapid.IntRange(0, 3).Draw(t, "had subscribed") < 3
+		if hadSubscribed {
+			r = offeringTopics(r)
+		}
+		saved := wire.Declaration{Node: instanceOf(r), Revision: 1, Patterns: map[string]uint64{"orders": 1}}
+		h.locked(func() { h.RestoreSubscriptionsLocked(saved.Append(nil)) })
+		presumed := r.With(roster.Failed)
+		presumed.Presumed = true
+		h.store(presumed)
+
+		event := rapid.SampledFrom(events).Draw(t, "event")
+		switch event {
+		case "is listed":
+			h.store(r)
+		case "declares":
+			h.store(r)
+			net.accept(h, r, wire.LevelFleet).toHome(wire.FrameDeclare, wire.Declaration{Node: saved.Node, Version: 1}.Append(nil))
+		case "connects with an old level":
+			h.store(r)
+			net.accept(h, r, wire.LevelBase)
+		case "fails":
+			h.store(r.With(roster.Failed))
+		case "stays away":
+			time.Sleep(reconnectTime)
+		}
+		number := rapid.IntRange(0, len(queries)-1).Draw(t, "query")
+		query := queries[number]
+		query.Patience = patience
+		waits := number == 0 && kind == leaf && hadSubscribed && (event == "nothing" || event == "is listed")
+		if got := h.Find(t.Context(), query); slices.Contains(got.Lacking, "home") != waits {
+			t.Fatalf("the result lacks %v; want the home to be named: %v", got.Lacking, waits)
+		}
+	})
+}
+
+func TestClientLimitsWhatAHomeCanMakeItStore(t *testing.T) {
+	simulate(t, func(t *testing.T, net *network) {
+		n := net.add("self", leaf)
+		l := net.dial(n, newRecord("home", home), wire.LevelFleet)
+		n.find(wiring.TopicQuery{Patience: patience})
+		number := parseAll(t, l.up, wire.FrameFind, wire.ParseFind)[0].Number
+		for _, kind := range []byte{wire.FrameSubscribers, wire.FrameFound} {
+			var stored int
+			var err error
+			for err == nil && stored <= maxTopicMatches {
+				var subscribers wire.Subscribers
+				found := wire.Found{Number: number}
+				for id := range uint64(wire.MaxTopicBatch) {
+					i := wiring.TopicInstance{Name: "n", ID: uint64(stored) + id + 1}
+					subscribers, found.Publishers = append(subscribers, wire.Subscriber{TopicInstance: i}), append(found.Publishers, i)
+				}
+				body := found.Append(nil)
+				if kind == wire.FrameSubscribers {
+					body = subscribers.Append(nil)
+				}
+				if err = n.HomeFrame(homeEnd{l}, kind, body); err == nil {
+					stored += wire.MaxTopicBatch
+				}
+			}
+			if !errors.Is(err, errTooManyMatches) || stored != maxTopicMatches {
+				t.Errorf("frames of kind %d: got %v after %d matches, want an error after %d", kind, err, stored, maxTopicMatches)
+			}
+		}
+	})
+}
