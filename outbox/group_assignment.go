@@ -24,9 +24,8 @@ type assignment struct {
 	instance uint64 // of that member
 	attempt  uint64
 	failures uint32
-	doubtful bool   // an earlier attempt did not report its outcome, and may have been handled
-	lost     bool   // implies doubtful: the member itself did not report that attempt
-	oldDoubt bool   // it may have been handled before Retry revived it; unlike doubtful, this does not affect delivery
+	doubt    doubt
+	oldDoubt bool   // it may have been handled before Retry revived it; unlike doubt, this does not affect delivery
 	text     string // why the last attempt ended
 
 	crashes crashState
@@ -40,7 +39,19 @@ type assignment struct {
 	retryAt instant
 }
 
-func (a assignment) maybeHandled() bool { return a.doubtful || a.oldDoubt }
+func (a assignment) maybeHandled() bool { return a.doubt != noDoubt || a.oldDoubt }
+
+// doubt is how uncertain the outcomes of a message's earlier attempts are.
+type doubt uint8
+
+const (
+	noDoubt  doubt = iota
+	doubtful       // an attempt may have been handled, although its handler did not report success
+	lost           // in addition, the member itself did not report on that attempt
+)
+
+// raise increases d to level. A later attempt cannot remove the doubt about an earlier one.
+func (d *doubt) raise(level doubt) { *d = max(*d, level) }
 
 // The flags of an assignment. Releases up to 0.4 read any flag as flagLost, and 0.5 ignores the last two.
 const (
@@ -63,7 +74,7 @@ func (a *assignment) encode(id ID) []byte {
 	b := binary.BigEndian.AppendUint64(make([]byte, store.HeaderSize), a.instance)
 	b = binary.BigEndian.AppendUint64(b, a.attempt)
 	b = binary.BigEndian.AppendUint32(b, a.failures)
-	flags := store.BitIf(a.lost, flagLost) | store.BitIf(a.doubtful, flagDoubtful) | store.BitIf(a.oldDoubt, flagOldDoubt)
+	flags := doubtFlags[a.doubt] | store.BitIf(a.oldDoubt, flagOldDoubt)
 	flags |= crashFlags[a.crashes] | store.BitIf(a.retryAt != 0, flagRetryAt) | store.BitIf(a.freeStarts > 0, flagFreeStarts)
 	b = append(b, flags, byte(len(a.member)))
 	b = append(b, a.member...)
@@ -75,6 +86,18 @@ func (a *assignment) encode(id ID) []byte {
 		b = strconv.AppendUint(append(b, freeStartsLabel...), uint64(a.freeStarts), 10)
 	}
 	return store.AddChecksum("assignment "+id.String(), b)
+}
+
+var doubtFlags = [...]byte{doubtful: flagDoubtful, lost: flagDoubtful | flagLost}
+
+func doubtOf(flags byte) doubt {
+	switch {
+	case flags&flagLost != 0:
+		return lost
+	case flags&flagDoubtful != 0:
+		return doubtful
+	}
+	return noDoubt
 }
 
 var crashFlags = [...]byte{crashedOnce: flagCrashedOnce, isolated: flagIsolated, isolatedToEnd: flagIsolated | flagIsolatedToEnd}
@@ -97,7 +120,7 @@ func cutFreeStarts(b []byte) (text []byte, freeStarts uint32) {
 	return b[:i], uint32(n)
 }
 
-// readAssignment returns the zero assignment for a message that has none, and a doubtful one
+// readAssignment returns the zero assignment for a message that has none, and a lost one
 // in place of a damaged one.
 func readAssignment(tx kv.Tx, id ID) assignment {
 	value := tx.Bucket(bucketAssignments).Get(idKey(id))
@@ -106,7 +129,7 @@ func readAssignment(tx kv.Tx, id ID) assignment {
 	}
 	b, err := verifyChecksum("the record of its member", "assignment "+id.String(), value, assignmentSize)
 	if err != nil {
-		return assignment{doubtful: true, lost: true, text: err.Error()}
+		return assignment{doubt: lost, text: err.Error()}
 	}
 	return decodeAssignment(b)
 }
@@ -116,7 +139,7 @@ func decodeAssignment(b []byte) assignment {
 	flags, end := b[20], min(assignmentSize+int(b[21]), len(b))
 	a := assignment{
 		instance: binary.BigEndian.Uint64(b), attempt: binary.BigEndian.Uint64(b[8:]), failures: binary.BigEndian.Uint32(b[16:]),
-		doubtful: flags&(flagLost|flagDoubtful) != 0, lost: flags&flagLost != 0, oldDoubt: flags&flagOldDoubt != 0,
+		doubt: doubtOf(flags), oldDoubt: flags&flagOldDoubt != 0,
 		crashes: crashStateOf(flags), member: string(b[assignmentSize:end]),
 	}
 	text := b[end:]
@@ -162,7 +185,7 @@ func (c *change) deliverable(id ID, a assignment) *record {
 	case err != nil:
 		c.damagedRecord(s, err)
 		return nil
-	case r.once && (a.doubtful || a.failures > 0):
+	case r.once && (a.doubt != noDoubt || a.failures > 0):
 	case r.attempts == 1 && a.failures > 0:
 	case int64(a.failures) >= r.attemptLimit(c.o.cfg.groupAttempts):
 		text = fmt.Sprintf("%d attempts failed, the last at %s", a.failures, a.text)
@@ -184,12 +207,12 @@ func (c *change) deliverable(id ID, a assignment) *record {
 func (o *Outbox) isCrashSensitive(r *record, a assignment) bool {
 	isLastAttempt := int64(a.failures)+1 >= r.attemptLimit(o.cfg.groupAttempts)
 	mayMissFailOver := r.expires > 0 && r.expires.sub(o.clock.now())/2 <= o.cfg.FailOver
-	return r.once || a.doubtful || a.crashes != noCrash || isLastAttempt || mayMissFailOver
+	return r.once || a.doubt != noDoubt || a.crashes != noCrash || isLastAttempt || mayMissFailOver
 }
 
 // giveUp makes a message a dead letter. Its reason is Unknown if an attempt was lost.
 func (c *change) giveUp(s stored, a assignment, reason Reason, text string) {
-	if a.lost {
+	if a.doubt == lost {
 		reason, text = Unknown, text+"; it may have been handled"
 	}
 	c.writeAssignment(s.ID, a) // with its last failure
@@ -222,7 +245,9 @@ func (c *change) endAttempt(id ID, at *attempt, result codec.OutboxResult) (agai
 		c.count(&c.o.stats.Failures, 1)
 		a.failures++
 		// A handler that failed may have done part of the work, which matters if the job must not run twice.
-		a.doubtful = a.doubtful || delivery.IsUnreported(result.Text) || at.once && !at.rejected
+		if delivery.IsUnreported(result.Text) || at.once && !at.rejected {
+			a.doubt.raise(doubtful)
+		}
 		a.crashes = noCrash
 	case codec.AttemptNotBegun:
 		if result.Pause > 0 { // only a worker that has survived the job requests a delay
@@ -235,11 +260,14 @@ func (c *change) endAttempt(id ID, at *attempt, result codec.OutboxResult) (agai
 		} else {
 			a.noteCrash(at)
 		}
-		a.doubtful = true
-		a.lost = a.lost || !delivery.IsUnreported(result.Text) // otherwise the member has reported the crash of a listener
+		if delivery.IsUnreported(result.Text) { // the member has reported the crash of a listener
+			a.doubt.raise(doubtful)
+		} else {
+			a.doubt.raise(lost)
+		}
 	}
 	a.member = ""
-	if !at.unavailable || !a.doubtful { // a crash or timeout explains more than a busy member does
+	if !at.unavailable || a.doubt == noDoubt { // a crash or timeout explains more than a busy member does
 		a.text = at.member + ": " + c.fitErrorText(result.Text)
 	}
 	if result.State == codec.AttemptFailed && result.Note == codec.NoteNever {

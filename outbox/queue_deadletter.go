@@ -73,7 +73,10 @@ func decodeDeadLetter(id ID, value []byte) (deadLetter, error) {
 // makeDeadLetter makes a dead letter of a waiting message.
 func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 	a := readAssignment(c.tx, s.ID)
-	kept := assignment{doubtful: a.maybeHandled(), crashes: a.crashes}
+	kept := assignment{crashes: a.crashes}
+	if a.maybeHandled() {
+		kept.doubt = doubtful
+	}
 	if s.jobID() != s.ID {
 		kept.failures = c.failuresOf(s.ID)
 	}
@@ -81,7 +84,7 @@ func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 	o, id := c.o, ID{s.Node, cmp.Or(s.Seq, 1<<62)}
 	c.countDead(id.Node, 1)
 	if _, covered := tombstoneOf(c.tx, s.ID); covered {
-		if kept.doubtful && reason != Damaged {
+		if kept.maybeHandled() && reason != Damaged {
 			reason = Unknown // on a full disk, only the reason can record the doubt
 		}
 		c.cover(id, reason, text)
