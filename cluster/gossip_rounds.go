@@ -44,7 +44,7 @@ func newRounds(n *Node) *rounds {
 }
 
 // wake says that there may be news, now or in a moment. Any lock may be held.
-func (ro *rounds) wake() { trySend(ro.news, struct{}{}) }
+func (ro *rounds) wake() { await.Signal(ro.news) }
 
 // add makes a target of a peer that memberlist holds alive.
 func (ro *rounds) add(peer *memberlist.Node) {

@@ -158,7 +158,7 @@ func (j *joiner) restTime(round redial.Round) time.Duration {
 	return rest
 }
 
-func (j *joiner) wakeRejoin() { trySend(j.rejoinNow, struct{}{}) }
+func (j *joiner) wakeRejoin() { await.Signal(j.rejoinNow) }
 
 // requestExchange has rejoin exchange states with addr, unless a request is pending.
 func (j *joiner) requestExchange(addr netip.AddrPort) { trySend(j.exchangeNow, addr) }

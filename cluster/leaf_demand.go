@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
@@ -152,7 +153,7 @@ func (d *demand) askLocked(add ...wire.Selector) *want {
 		d.unanswered[w] = struct{}{}
 		d.node.homes.checkLocked()
 	}
-	trySend(d.wake, struct{}{})
+	await.Signal(d.wake)
 	return w
 }
 
@@ -189,7 +190,7 @@ func (d *demand) holdLocked(s wire.Selector) (release func()) {
 		defer d.mu.Unlock()
 		w.holds--
 		w.used = time.Now()
-		trySend(d.wake, struct{}{})
+		await.Signal(d.wake)
 	}
 }
 
@@ -247,7 +248,7 @@ func (d *demand) homeDroppedLocked(hc *homeConn) {
 	if !wasSelective {
 		d.pruneLocked() // or the leaves that only an older home has sent would seem to fail
 	}
-	trySend(d.wake, struct{}{})
+	await.Signal(d.wake)
 }
 
 var _ wiring.LeafTracker = nodeAPI{}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -137,7 +138,7 @@ func (d *demand) settleLocked() (isWaiting bool) {
 func (d *demand) noteListedLocked() {
 	d.settleLocked()
 	d.node.view.noteChange() // for the readers that wait only for the list
-	trySend(d.wake, struct{}{})
+	await.Signal(d.wake)
 }
 
 func (d *demand) homeFrame(hc *homeConn, kind byte, body []byte) error {
@@ -154,7 +155,7 @@ func (d *demand) homeFrame(hc *homeConn, kind byte, body []byte) error {
 		d.counts = wiring.NodeCounts{Alive: int(answer.Alive), Left: int(answer.Left), Failed: int(answer.Failed)}
 	}
 	d.mu.Unlock()
-	trySend(d.wake, struct{}{})
+	await.Signal(d.wake)
 	return nil
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -354,7 +355,7 @@ func TestHomeIsNoOpenRelay(t *testing.T) {
 					return
 				}
 				if n > len(msg) {
-					trySend(large, struct{}{})
+					await.Signal(large)
 				}
 			}
 		})

@@ -80,7 +80,7 @@ func newHomes(n *Node) *homes {
 }
 
 // wake has keep look at the homes again.
-func (h *homes) wake() { trySend(h.wakeKeep, struct{}{}) }
+func (h *homes) wake() { await.Signal(h.wakeKeep) }
 
 // roundTrip returns the round trip to the latest home.
 func (h *homes) roundTrip() time.Duration { return time.Duration(h.latestTrip.Load()) }

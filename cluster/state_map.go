@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"sync"
 
 	"github.com/parley-mesh/parley/cluster/internal/lww"
 	"github.com/parley-mesh/parley/internal/await"
@@ -31,7 +30,7 @@ import (
 // not decode as a V, it is logged, [Map.Get] reports it as absent, and iterators and watches skip it.
 type Map[V any] struct {
 	open    *openMap
-	writing keyLocks
+	writing await.KeyedSemaphore[string]
 
 	mapFriend
 }
@@ -98,7 +97,7 @@ func (m *Map[V]) Prefix(prefix string) iter.Seq2[string, V] {
 //   - [*codec.LimitError] if the key is longer than 1,024 bytes, or the map would exceed [MaxState].
 //   - An error from [json.Marshal], [ErrMayNotWrite], [ErrClosed].
 func (m *Map[V]) Set(key string, value V) error {
-	defer m.writing.lock(key)()
+	defer m.lockKey(key)()
 	return m.writeLocked(key, value, m.open.replica.Set)
 }
 
@@ -113,7 +112,7 @@ func (m *Map[V]) SetDefault(key string, value V) error {
 	if !ok {
 		return m.open.shared.explain("set a default in", errors.New("a map with owned keys or a maximum age does not support defaults; use a map without options"))
 	}
-	defer m.writing.lock(key)()
+	defer m.lockKey(key)()
 	return m.writeLocked(key, value, plain.SetDefault)
 }
 
@@ -124,7 +123,7 @@ func (m *Map[V]) SetDefault(key string, value V) error {
 // On error, the map is unchanged. Update returns the error from change, the errors of [Map.Set], or an error
 // from [json.Unmarshal] if the current value does not decode as a V.
 func (m *Map[V]) Update(key string, change func(old V, ok bool) (V, error)) error {
-	defer m.writing.lock(key)()
+	defer m.lockKey(key)()
 	var old V
 	text, ok := m.open.replica.Get(key)
 	if ok {
@@ -156,7 +155,7 @@ func (m *Map[V]) writeLocked(key string, value V, set func(key string, text []by
 // With [MapOptions.Owned], it deletes only the value that this instance set. If only other nodes have set the
 // key, it returns an error that identifies the owner.
 func (m *Map[V]) Delete(key string) error {
-	defer m.writing.lock(key)()
+	defer m.lockKey(key)()
 	return m.open.write("delete a key of", func() ([]byte, error) { return m.open.replica.Delete(key) })
 }
 
@@ -219,41 +218,8 @@ func (m *Map[V]) WatchPrefix(ctx context.Context, prefix string) iter.Seq[Change
 	}
 }
 
-// keyLocks has a lock for each key. A holder may wait for anything, also in simulated time.
-type keyLocks struct {
-	mu    sync.Mutex
-	locks map[string]*keyLock // only those in use
-}
-
-type keyLock struct {
-	await.Mutex
-	users int // the holder and those that wait; keyLocks.mu guards it
-}
-
-func (k *keyLocks) lock(key string) (unlock func()) {
-	l := k.use(key, 1)
-	l.Lock()
-	return func() {
-		l.Unlock()
-		k.use(key, -1)
-	}
-}
-
-// use adds to the users of a key's lock, and returns the lock.
-func (k *keyLocks) use(key string, users int) *keyLock {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.locks == nil {
-		k.locks = make(map[string]*keyLock)
-	}
-	l := k.locks[key]
-	if l == nil {
-		l = new(keyLock)
-		k.locks[key] = l
-	}
-	l.users += users
-	if l.users == 0 {
-		delete(k.locks, key)
-	}
-	return l
+// lockKey serializes the local writes to a key. The holder may block, also in simulated time.
+func (m *Map[V]) lockKey(key string) (unlock func()) {
+	release, _ := m.writing.Acquire(context.Background(), key, 1) // only a context or a failed holder can cause an error
+	return func() { release(nil) }
 }
