@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // Input is a sequence of bodies to send.
@@ -61,7 +63,7 @@ func (r *repeated) Next(ctx context.Context) ([]byte, error) {
 	if r.count > 0 && r.returned == r.count {
 		return nil, io.EOF
 	}
-	if r.returned > 0 && r.interval > 0 && !sleep(ctx, r.interval-time.Since(r.last)) {
+	if r.returned > 0 && r.interval > 0 && !await.Sleep(ctx, r.interval-time.Since(r.last)) {
 		return nil, context.Cause(ctx)
 	}
 	if ctx.Err() != nil {
@@ -150,7 +152,7 @@ func (l *lines) Next(ctx context.Context) ([]byte, error) {
 		return nil, io.EOF
 	}
 	l.waiting = true
-	if l.returned > 0 && !sleep(ctx, l.interval-time.Since(l.last)) {
+	if l.returned > 0 && !await.Sleep(ctx, l.interval-time.Since(l.last)) {
 		return nil, context.Cause(ctx)
 	}
 	select {

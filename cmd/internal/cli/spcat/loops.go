@@ -5,6 +5,8 @@ import (
 	"errors"
 	"io"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // Times are the timeouts of the loops; 0 means none.
@@ -97,7 +99,7 @@ func Talk(ctx context.Context, in Input, send Sender, receive Receiver, intake *
 		s, err = Send(talking, in, send, t)
 		if err != nil {
 			cancel(err)
-		} else if linger > 0 && sleep(talking, linger) {
+		} else if linger > 0 && await.Sleep(talking, linger) {
 			cancel(errDone)
 		}
 	}()

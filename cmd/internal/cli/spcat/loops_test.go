@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // wire is a socket whose other side is the test.
@@ -31,7 +33,7 @@ func newWire(bodies ...string) *wire {
 }
 
 func (w *wire) send(ctx context.Context, body []byte) error {
-	if w.slow > 0 && !sleep(ctx, w.slow) {
+	if w.slow > 0 && !await.Sleep(ctx, w.slow) {
 		return context.Cause(ctx)
 	}
 	w.mu.Lock()

@@ -52,18 +52,3 @@ func withOptionalTimeout(ctx context.Context, d time.Duration) (context.Context,
 	}
 	return context.WithTimeout(ctx, d)
 }
-
-// sleep reports whether d passed before ctx ended.
-func sleep(ctx context.Context, d time.Duration) bool {
-	if d <= 0 {
-		return ctx.Err() == nil
-	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/sp"
@@ -100,7 +101,7 @@ func (s *socketRun) awaitPeers(ctx context.Context) error {
 			}
 		}
 	}
-	if s.delay > 0 && !sleep(ctx, s.delay) {
+	if s.delay > 0 && !await.Sleep(ctx, s.delay) {
 		return context.Cause(ctx)
 	}
 	return nil

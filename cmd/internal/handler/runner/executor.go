@@ -88,12 +88,3 @@ func timeoutError(c Command, configured bool) error {
 	}
 	return fmt.Errorf("it exceeded its timeout of %v, which is set by %s on the receiver", c.Timeout, setting)
 }
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
-}

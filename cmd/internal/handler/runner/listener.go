@@ -102,7 +102,7 @@ func (l *listener) warn(format string, args ...any) { l.cfg.Warn(fmt.Sprintf(for
 
 func (l *listener) handleEvent(ctx context.Context, ev api.ListenerEvent) error {
 	switch {
-	case ev.Type == api.ListenerAttached && !isClosed(l.attached):
+	case ev.Type == api.ListenerAttached && !await.IsClosed(l.attached):
 		l.begin(ctx, ev)
 	case ev.Type == api.ListenerLagged:
 		l.noteLagged(ev.Lost)

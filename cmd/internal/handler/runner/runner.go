@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -78,7 +79,7 @@ func (r *Runner) Serve(ctx context.Context, source Source) error {
 	defer r.listenerID.Store(nil)
 	l := newListener(r, source)
 	err := l.serve(ctx, opts)
-	if err != nil && !isClosed(l.attached) {
+	if err != nil && !await.IsClosed(l.attached) {
 		r.rejected.Store(&err)
 	}
 	return err

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/handler/shell"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // The pause before a restart doubles from firstPause to longestPause. A command that stays in
@@ -133,7 +134,7 @@ func (p *pool) serveOnce(ctx context.Context, u *unit, mode startMode) outcome {
 func outlasts(ctx context.Context, e executor, d time.Duration) bool {
 	select {
 	case <-time.After(d):
-		return !isClosed(e.stopped())
+		return !await.IsClosed(e.stopped())
 	case <-e.stopped():
 	case <-ctx.Done():
 	}

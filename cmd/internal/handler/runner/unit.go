@@ -1,6 +1,10 @@
 package runner
 
-import "context"
+import (
+	"context"
+
+	"github.com/parley-mesh/parley/internal/await"
+)
 
 // unit is the part of a pool that is restarted together: one worker, or all slots of a command
 // that starts a process for each message. The pool's mutex guards it.
@@ -86,5 +90,5 @@ func (u *unit) capacity() int {
 
 // ready reports whether the unit takes messages, if it has room. An executor stops a moment before its unit learns of it.
 func (u *unit) ready() bool {
-	return (u.state == proving || u.state == serving) && !isClosed(u.executor.stopped())
+	return (u.state == proving || u.state == serving) && !await.IsClosed(u.executor.stopped())
 }
