@@ -79,7 +79,7 @@ func (x *publisher) isSelectiveLocked(p *peer) bool {
 // is the revision that it had before. It confirms the first revision of p, and in a large fleet every one. The
 // subscriber's Known would otherwise need a second connection to every publisher.
 func (x *publisher) acknowledgesLocked(p *peer, previous uint64) bool {
-	return x.isSelectiveLocked(p) && (previous == 0 || x.deps.fleet.RedialWindow() > 0)
+	return x.isSelectiveLocked(p) && (previous == 0 || wiring.IsLeafOfLargeFleet(x.deps.fleet))
 }
 
 // declareLocked returns the version that covers topic, and declares the topic if none does.

@@ -41,6 +41,9 @@ type FleetSizer interface {
 	CheckUplink() bool
 }
 
+// IsLeafOfLargeFleet reports whether a node shares its homes with so many leaves that they must spread their connections.
+func IsLeafOfLargeFleet(node FleetSizer) bool { return node.RedialWindow() > 0 }
+
 // ErrPartialView is in the error of a lookup that could not ask the cluster. The nodes that were found are valid, but
 // others may exist. Such an error never matches the errors for an unknown node or an empty group.
 var ErrPartialView = errors.New("other nodes may exist, but could not be looked up")

@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -224,7 +225,7 @@ func (m *monitor) pingOnNewConnection(ctx context.Context, silent *Link) pingRes
 	defer cancel()
 	d := m.handshake(ctx, handshake{kind: Calls, node: node, ep: ep, options: taken.again()})
 	isOverloaded := errors.Is(d.err, tcp.ErrOverloaded)
-	if isOverloaded && m.fleet.RedialWindow() > 0 {
+	if isOverloaded && wiring.IsLeafOfLargeFleet(m.fleet) {
 		return pingOverloaded
 	}
 	if err := d.err; err != nil {
