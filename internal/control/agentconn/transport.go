@@ -131,6 +131,8 @@ func (c *Client) newRequest(ctx context.Context, method, path string, q url.Valu
 	req.Header.Set(api.HeaderOutput, "1")
 	if c.language != "" {
 		req.Header.Set(api.HeaderLanguage, c.language)
+	} else { // people read and type the IDs that commands print
+		req.Header.Set(api.HeaderShortID, "1")
 	}
 	return req, nil
 }

@@ -99,10 +99,11 @@ const (
 
 // Names of HTTP headers.
 const (
-	HeaderNode   = "Parley-Node"   // the peer of a stream, or the chosen member of a group
-	HeaderRemote = "Parley-Remote" // the address at the other end of a dialed connection
-	HeaderOutput = "Parley-Output" // in a request: the caller can read a FaultWithOutput
-	HeaderFault  = "Parley-Fault"  // in the trailer: a Fault, as JSON in quotes
+	HeaderNode    = "Parley-Node"     // the peer of a stream, or the chosen member of a group
+	HeaderRemote  = "Parley-Remote"   // the address at the other end of a dialed connection
+	HeaderOutput  = "Parley-Output"   // in a request: the caller can read a FaultWithOutput
+	HeaderShortID = "Parley-Short-Id" // in a request: the caller accepts a job ID such as depot/1, which is not unique
+	HeaderFault   = "Parley-Fault"    // in the trailer: a Fault, as JSON in quotes
 )
 
 // TypeRaw is the content type of a message's body.

@@ -42,14 +42,8 @@ func (c *apiCall) message(kind string) api.Delivery {
 	if !d.IsGossip() {
 		d.Headers = withTraceContext(d.Headers, c.r)
 	}
-	d.Put.UniqueID = !c.isFromCommand()
+	d.Put.UniqueID = c.gateway != nil || c.r.Header.Get(api.HeaderShortID) == ""
 	return d
-}
-
-// isFromCommand reports whether the caller is the parley command. Only it and the Go client send api.HeaderOutput,
-// and the Go client also specifies its language.
-func (c *apiCall) isFromCommand() bool {
-	return c.gateway == nil && c.r.Header.Get(api.HeaderOutput) != "" && c.r.Header.Get(api.HeaderLanguage) == ""
 }
 
 // deliverBody sends the request's body as a message of the route's kind.
