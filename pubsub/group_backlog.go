@@ -114,7 +114,7 @@ type groupBacklog struct {
 
 	jobs   int            // those that wait, and those at members
 	memory budget.Account // of these jobs, unless Publish waits for them
-	line   waitQueue      // see backpressure.go
+	line   waitQueue      // see publish_backpressure.go
 }
 
 // placeLocked makes j wait for the members that may get it now, or drops it.

@@ -23,7 +23,8 @@ const (
 )
 
 // interest is the set of patterns that this node subscribes to, and all that makes publishers learn of it:
-// the offer of Service (offer.go), the notification of publishers (notify.go), the rendezvous nodes (rendezvous.go), and
+// the offer of Service (interest_service.go), the notification of publishers (interest_notify.go),
+// the rendezvous nodes (interest_rendezvous.go), and
 // the topic directory (directory_subscriber.go).
 type interest struct {
 	*Topics

@@ -29,13 +29,13 @@ type run struct {
 	since  uint64  // see feed
 	result *result // if Acked
 
-	// See memory.go.
+	// See pubsub_buffers.go.
 	buffer  *pooledBuffer // nil: the bodies are left to the garbage collector
 	memory  *budget.Shared
 	holders atomic.Int32 // the subscriptions that have not finished it
 }
 
-// isStampOnly reports whether r only says when its topic was last kept or released; see kept.go.
+// isStampOnly reports whether r only says when its topic was last kept or released; see publish_retained.go.
 func (r *run) isStampOnly() bool { return r.Kind == codec.TopicReplay && r.Stamp != 0 && r.isEmpty() }
 
 // isEmpty reports whether r is a single message without a body.

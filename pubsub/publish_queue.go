@@ -24,7 +24,7 @@ type sendQueue struct {
 	maxCall   int // the smaller limit of both nodes
 	batchSize int // that suits the link; 0 until the sender knows
 
-	// See backpressure.go.
+	// See publish_backpressure.go.
 	line          waitQueue
 	moved         time.Time // when bytes last moved, or the queue began to fill
 	failingUntil  time.Time // several attempts in a row have failed lately
