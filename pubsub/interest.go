@@ -24,8 +24,7 @@ const (
 
 // interest is the set of patterns that this node subscribes to, and all that makes publishers learn of it:
 // the offer of Service (interest_service.go), the notification of publishers (interest_notify.go),
-// the rendezvous nodes (interest_rendezvous.go), and
-// the topic directory (directory_subscriber.go).
+// the rendezvous nodes (interest_rendezvous.go), and the topic directory (directory_subscriber.go).
 type interest struct {
 	*Topics
 

@@ -313,3 +313,32 @@ func TestClientLimitsWhatAHomeCanMakeItStore(t *testing.T) {
 		}
 	})
 }
+
+// TestSearchReturnsOnlyNodesThatCanBeContacted checks each state of a publishing leaf.
+func TestSearchReturnsOnlyNodesThatCanBeContacted(t *testing.T) {
+	for _, level := range []byte{wire.LevelBase, wire.LevelFleet} {
+		for _, state := range []string{"alive", "failed", "forgotten", "unlisted", "unlisted but connected"} {
+			simulate(t, func(t *testing.T, net *network) {
+				h, r := net.add("home", home), newRecord("leaf", leaf)
+				l := net.accept(h, r, level)
+				l.toHome(wire.FrameDeclare, wire.Declaration{Node: instanceOf(r), Version: 1, Topics: []string{"orders"}}.Append(nil))
+				if state != "unlisted but connected" {
+					net.drop(l)
+				}
+				switch state {
+				case "alive":
+					h.store(r)
+				case "failed", "forgotten":
+					failed := r.With(roster.Failed)
+					failed.Forgotten = state == "forgotten"
+					h.store(failed)
+				}
+				want := state == "alive" || level == wire.LevelFleet && (state == "failed" || state == "unlisted but connected")
+				got := h.Find(t.Context(), wiring.TopicQuery{Patterns: []string{"orders"}, Undeclared: true})
+				if isFound := len(got.Publishers) > 0; isFound != want {
+					t.Errorf("a leaf of level %d that is %s was found: got %v, want %v", level, state, isFound, want)
+				}
+			})
+		}
+	}
+}
