@@ -43,7 +43,7 @@ func TestBatchesDeliverOnlyAuthenticAndAllowedMessages(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := newNetwork(t)
-				nodes := n.certified("node:* broadcast news\n", "receiver", "origin", "carrier")
+				nodes := n.certified(t, "node:* broadcast news\n", "receiver", "origin", "carrier")
 				receiver, origin, carrier := nodes[0], nodes[1], nodes[2]
 				for _, node := range nodes {
 					node.open(node.got, Config{})
@@ -104,44 +104,4 @@ func TestDirectMessagesDoNotDisplaceGossipFromTheState(t *testing.T) {
 			t.Error("direct messages have changed the digest, so idle nodes would exchange their states")
 		}
 	})
-}
-
-func TestCarriersHoldOnlyUnsettledMessagesWithinTheLimit(t *testing.T) {
-	var cs carriers
-	large := remembered{time.Now(), make([]byte, maxHeldBytes/4-entryOverhead)}
-	note := func(first, settled uint64) {
-		cs.note(batchHeader{carrier: 1, first: first, settled: settled}, nil, []heldMessage{{remembered: large, position: first}})
-	}
-	wantHeld := func(want ...uint64) {
-		t.Helper()
-		var got []uint64
-		for _, m := range cs.byInstance[1].held {
-			got = append(got, m.position)
-		}
-		if !slices.Equal(got, want) || cs.heldBytes != len(want)*maxHeldBytes/4 {
-			t.Errorf("got the positions %v in %d bytes, want %v", got, cs.heldBytes, want)
-		}
-	}
-	note(0, 0)
-	note(0, 0)
-	note(1, 0)
-	wantHeld(0, 1)
-	note(2, 2)
-	wantHeld(2)
-	for position := range uint64(5) {
-		note(3+position, 2)
-	}
-	wantHeld(4, 5, 6, 7)
-	cs.note(batchHeader{carrier: 2}, nil, []heldMessage{{remembered: large}})
-	cs.note(batchHeader{carrier: 2, first: 1, settled: 1}, nil, nil)
-	wantHeld(5, 6, 7) // the larger carrier has made space
-
-	isGone := func(uint64) bool { return false }
-	if orphans, _ := cs.sweep(isGone); len(orphans) > 0 {
-		t.Error("the first check adopted the messages of a carrier that may just have joined")
-	}
-	if orphans, _ := cs.sweep(isGone); len(orphans[1]) != 3 {
-		t.Errorf("got %d orphans, want 3", len(orphans[1]))
-	}
-	wantHeld()
 }

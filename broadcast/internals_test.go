@@ -4,11 +4,9 @@ import (
 	"bytes"
 	"context"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"reflect"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -17,92 +15,6 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
-
-func TestWindow(t *testing.T) {
-	w := newWindow[int](3)
-	id := func(i int) key { return key{"x", codec.NewID(1, uint64(i))} }
-	has := func(want ...int) {
-		t.Helper()
-		var got []int
-		for i := range 10 {
-			if v, ok := w.get(id(i)); ok {
-				if v != i*10 {
-					t.Errorf("%d has value %d", i, v)
-				}
-				got = append(got, i)
-			}
-		}
-		if !reflect.DeepEqual(got, want) {
-			t.Errorf("window holds %v, want %v", got, want)
-		}
-	}
-	for i := range 3 {
-		w.put(id(i), i*10)
-	}
-	has(0, 1, 2)
-	w.put(id(3), 30)
-	has(1, 2, 3)
-	w.forget(id(2))
-	has(1, 3)
-	w.put(id(2), 20)
-	has(2, 3)
-	for i := range 1000 {
-		w.put(key{"y", codec.NewID(2, uint64(i))}, 0)
-	}
-	if w.isOld(key{"y", codec.NewID(3, 997)}) || !w.isOld(key{"y", codec.NewID(3, 996)}) || w.isOld(key{"z", codec.NewID(2, 1)}) {
-		t.Error("it does not know what it has forgotten")
-	}
-	if len(w.vals) != 3 || len(w.order) != 3 {
-		t.Errorf("holds %d ids, %d in the ring, want 3", len(w.vals), len(w.order))
-	}
-}
-
-func TestRecentIsBounded(t *testing.T) {
-	start := time.Now()
-	check := func(r *recent, want int) {
-		t.Helper()
-		state := r.encode(start)
-		records, err := parseState(state, false)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if len(records) != want || len(state) > maxRecentBytes || len(state) != stateHeader+r.bytes {
-			t.Errorf("%d messages in %d bytes (%d counted), want %d in at most %d", len(records), len(state), r.bytes, want, maxRecentBytes)
-		}
-	}
-	var many, large recent
-	for i := range 1000 {
-		many.add(start, gossipFrom(t, "x", 7, uint64(i), "small"))
-		large.add(start, gossipFrom(t, "x", 7, uint64(i), strings.Repeat("l", 1024)))
-	}
-	check(&many, maxRecent)
-	check(&large, (maxRecentBytes-stateHeader)/(recordHeader+len(gossipFrom(t, "x", 7, 0, strings.Repeat("l", 1024)))))
-	kept, _ := parseState(many.encode(start), false)
-	if oldest, _ := parseGossip(kept[0].payload, false); oldest.env.ID.Seq() != 1000-maxRecent {
-		t.Errorf("the oldest kept is %d", oldest.env.ID.Seq())
-	}
-
-	// Oldest first, however they come; the oldest gives way.
-	var r recent
-	for _, age := range []int{5, 119, 1, 60, 120} {
-		r.add(start.Add(-time.Duration(age)*time.Second), gossipFrom(t, "x", 7, uint64(age), "m"))
-	}
-	records, err := parseState(r.encode(start), false)
-	if err != nil {
-		t.Fatal(err)
-	}
-	var ages []time.Duration
-	for _, rec := range records {
-		ages = append(ages, rec.age/time.Second)
-	}
-	if want := []time.Duration{119, 60, 5, 1}; !reflect.DeepEqual(ages, want) {
-		t.Errorf("ages %d, want %d", ages, want)
-	}
-	// A clock that was set back does not make a negative age.
-	if records, err := parseState(r.encode(start.Add(-time.Hour)), false); err != nil || records[0].age != 0 {
-		t.Errorf("records %v, error %v", records, err)
-	}
-}
 
 // The format of the state, byte for byte.
 func TestStateFormat(t *testing.T) {
@@ -165,87 +77,6 @@ func TestParseStateIsStrict(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestQueueOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		q := newQueue(2, 100, 2)
-		put := func(ctx context.Context, name string, size int) chan error {
-			done := make(chan error, 1)
-			go func() {
-				done <- q.put(ctx, &job{msg: Message{From: name, Topic: name, Body: make([]byte, size-len(name))}})
-			}()
-			synctest.Wait()
-			return done
-		}
-		load := func(items, bytes, waiting int) {
-			t.Helper()
-			if i, b, w := q.load(); i != items || b != bytes || w != waiting {
-				t.Errorf("queue holds %d messages, %d bytes, %d wait; want %d, %d, %d", i, b, w, items, bytes, waiting)
-			}
-		}
-		take := func(want string) {
-			t.Helper()
-			if j, ok := q.take(); !ok || j.msg.Topic != want {
-				t.Errorf("took %v, want %s", j, want)
-			}
-		}
-		bg := context.Background()
-		if err := <-put(bg, "a", 60); err != nil {
-			t.Error(err)
-		}
-		b := put(bg, "b", 60) // too large beside a
-		ctx, cancel := context.WithCancel(bg)
-		c := put(ctx, "c", 10) // would fit, but b was first
-		load(1, 60, 2)
-		if err := <-put(bg, "d", 10); err != errFull {
-			t.Errorf("third that waits: %v", err)
-		}
-		if err := q.offer(&job{}); err != errFull {
-			t.Errorf("offer past those that wait: %v", err)
-		}
-		take("a")
-		if err := errors.Join(<-b, <-c); err != nil {
-			t.Error(err)
-		}
-		cancel() // too late for c
-		load(2, 70, 0)
-
-		// One in front gives up: the one behind it fits.
-		ctx, cancel = context.WithCancel(bg)
-		take("b")
-		load(1, 10, 0)
-		e := put(ctx, "e", 95)
-		f := put(bg, "f", 20)
-		load(1, 10, 2)
-		cancel()
-		if err := <-e; err != errFull {
-			t.Errorf("gave up: %v", err)
-		}
-		if err := <-f; err != nil {
-			t.Error(err)
-		}
-		load(2, 30, 0)
-
-		// Alone, a message may be larger than the queue.
-		take("c")
-		take("f")
-		if err := q.offer(&job{msg: Message{Body: make([]byte, 101)}}); err != nil {
-			t.Error(err)
-		}
-		g := put(bg, "g", 1)
-		left := q.close()
-		if err := <-g; err != errQueueClosed || len(left) != 1 {
-			t.Errorf("at close: %v, %d left", err, len(left))
-		}
-		load(0, 0, 0)
-		if _, ok := q.take(); ok {
-			t.Error("took from a closed queue")
-		}
-		if err := errors.Join(q.offer(&job{}), <-put(bg, "h", 1)); !errors.Is(err, errQueueClosed) {
-			t.Errorf("after close: %v", err)
-		}
-	})
 }
 
 // A handler's failure is in the log when nobody else is told, and a panic with

@@ -10,7 +10,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
-	"testing"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
@@ -21,7 +20,7 @@ import (
 // lost and arrives out of order; links can be cut. Exchanges of state (push/pull)
 // happen when the test asks for one.
 type network struct {
-	t      *testing.T
+	t      testingT
 	copies int                    // of one Gossip call, to members at random; 0: to all
 	loss   float64                // share of the copies that are lost
 	cut    func(a, b string) bool // nil: nothing is cut
@@ -32,7 +31,14 @@ type network struct {
 	order []string
 }
 
-func newNetwork(t *testing.T) *network {
+// testingT is what *testing.T and *rapid.T have in common.
+type testingT interface {
+	Helper()
+	Fatal(args ...any)
+	Cleanup(func())
+}
+
+func newNetwork(t testingT) *network {
 	return &network{t: t, rand: rand.New(rand.NewPCG(1, 2)), nodes: make(map[string]*fakeNode)}
 }
 

@@ -20,25 +20,25 @@ import (
 )
 
 // certified adds members with certificates, with no Broadcaster yet. policy is of the first.
-func (n *network) certified(policy string, names ...string) (nodes []*fakeNode) {
-	n.t.Helper()
+func (n *network) certified(t *testing.T, policy string, names ...string) (nodes []*fakeNode) {
+	t.Helper()
 	a, err := identity.NewAuthority("town", identity.AuthorityConfig{})
 	if err != nil {
-		n.t.Fatal(err)
+		t.Fatal(err)
 	}
 	for i, name := range names {
-		dir := filepath.Join(n.t.TempDir(), name)
+		dir := filepath.Join(t.TempDir(), name)
 		if _, err := a.Issue(dir, name, identity.Leaf{}); err != nil {
-			n.t.Fatal(err)
+			t.Fatal(err)
 		}
 		if i == 0 && policy != "" {
 			if err := os.WriteFile(filepath.Join(dir, identity.FilePolicy), []byte(policy), 0o600); err != nil {
-				n.t.Fatal(err)
+				t.Fatal(err)
 			}
 		}
 		f := n.member(name)
 		if f.id, err = identity.Load(dir); err != nil {
-			n.t.Fatal(err)
+			t.Fatal(err)
 		}
 		nodes = append(nodes, f)
 	}
@@ -59,7 +59,7 @@ func TestProvenNames(t *testing.T) { synctest.Test(t, provenNames) }
 
 func provenNames(t *testing.T) {
 	n := newNetwork(t)
-	nodes := n.certified("", "node1", "node2", "node3")
+	nodes := n.certified(t, "", "node1", "node2", "node3")
 	nodes[2].mailbox = false
 	for _, f := range nodes {
 		f.open(f.got, Config{})
@@ -91,7 +91,7 @@ func TestForgedGossip(t *testing.T) { synctest.Test(t, forgedGossip) }
 
 func forgedGossip(t *testing.T) {
 	n := newNetwork(t)
-	nodes := n.certified("", "node1", "node2", "node3")
+	nodes := n.certified(t, "", "node1", "node2", "node3")
 	honest, mallory, victim := nodes[0], nodes[1], nodes[2]
 	honest.open(honest.got, Config{})
 	victim.open(victim.got, Config{})
@@ -172,7 +172,7 @@ func TestKeptGossip(t *testing.T) { synctest.Test(t, keptGossip) }
 
 func keptGossip(t *testing.T) {
 	n := newNetwork(t)
-	nodes := n.certified("", "node1", "node2")
+	nodes := n.certified(t, "", "node1", "node2")
 	sender, victim := nodes[0], nodes[1]
 	sender.open(sender.got, Config{})
 	var log bytes.Buffer
@@ -215,7 +215,7 @@ func TestKeptReliable(t *testing.T) { synctest.Test(t, keptReliable) }
 
 func keptReliable(t *testing.T) {
 	n := newNetwork(t)
-	nodes := n.certified("", "node1", "node2", "node3")
+	nodes := n.certified(t, "", "node1", "node2", "node3")
 	sender, mallory, victim := nodes[0], nodes[1], nodes[2]
 	for _, f := range nodes {
 		f.mailbox = false
@@ -241,7 +241,7 @@ func TestBroadcastPolicy(t *testing.T) { synctest.Test(t, broadcastPolicy) }
 
 func broadcastPolicy(t *testing.T) {
 	n := newNetwork(t)
-	nodes := n.certified("node:node2 broadcast news\n", "node1", "node2")
+	nodes := n.certified(t, "node:node2 broadcast news\n", "node1", "node2")
 	for _, f := range nodes {
 		f.open(f.got, Config{})
 	}
@@ -269,7 +269,7 @@ func broadcastPolicy(t *testing.T) {
 func TestSenderIsToldThatItsClockIsBehind(t *testing.T) {
 	for behind, lines := range map[time.Duration]int{10 * time.Minute: 1, 0: 0} { // 0: the message is a replay
 		synctest.Test(t, func(t *testing.T) {
-			nodes := newNetwork(t).certified("", "node1", "node2")
+			nodes := newNetwork(t).certified(t, "", "node1", "node2")
 			sender, receiver := nodes[0], nodes[1]
 			var log bytes.Buffer
 			sender.open(nil, Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})

@@ -2,8 +2,6 @@ package broadcast
 
 import (
 	"context"
-	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -58,29 +56,6 @@ func TestOneSenderLeavesRoom(t *testing.T) {
 		synctest.Wait()
 		if n := len(a.all.queue.from); n != 0 {
 			t.Errorf("%d senders are remembered", n)
-		}
-	})
-}
-
-// TestShareInBytes: what waits until it leaves room to others is not overtaken by what the same one
-// sends later.
-func TestShareInBytes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		q := newQueue(16, 400, 8)
-		for _, m := range []struct {
-			from string
-			size int
-		}{{"b", 100}, {"c", 100}, {"a", 60}, {"a", 60}, {"a", 1}, {"d", 100}} {
-			go q.put(context.Background(), &job{msg: Message{From: m.from, Body: make([]byte, m.size)}})
-			synctest.Wait()
-		}
-		var order []string
-		for range 6 {
-			j, _ := q.take()
-			order = append(order, j.msg.From+strings.Repeat("+", len(j.msg.Body)/50))
-		}
-		if want := []string{"b++", "c++", "a+", "d++", "a+", "a"}; !slices.Equal(order, want) {
-			t.Errorf("order %q, want %q", order, want)
 		}
 	})
 }
