@@ -1,0 +1,309 @@
+package broadcast
+
+import (
+	"errors"
+	"maps"
+	"math"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/parley-mesh/parley/internal/testutil/property"
+)
+
+const ms = time.Millisecond
+
+var anyLink = rapid.SampledFrom([]link{
+	{}, {delay: 30 * ms}, {delay: 300 * ms}, {bytesPerSecond: 20_000, blocksDatagrams: true},
+	{losesDatagrams: true}, {losesAcks: true}, {losesDatagrams: true, rejectsCalls: true}, {isSilent: true},
+})
+
+// timesHandled counts how often a node has handled each message.
+func timesHandled(d *directNode) map[key]int {
+	synctest.Wait()
+	times := make(map[key]int)
+	for _, m := range d.got.msgs {
+		times[m.key()]++
+	}
+	return times
+}
+
+// sendUnderFaults broadcasts from random nodes while links and members fail. It returns the number of messages.
+func sendUnderFaults(t *rapid.T, nodes []*directNode) (sent int) {
+	anyNode := rapid.Map(rapid.IntRange(0, len(nodes)-1), func(i int) *directNode { return nodes[i] })
+	for _, d := range nodes {
+		budget := rapid.SampledFrom([]int{0, 3, 1000}).Draw(t, "gossipBudget")
+		d.change(func(s *directState) { s.gossipBudget = budget })
+	}
+	for range 6 {
+		anyNode.Draw(t, "receiver").setLink(anyLink.Draw(t, "link"))
+		anyNode.Draw(t, "suspect").setFailed(rapid.Bool().Draw(t, "isFailed"))
+		count := rapid.IntRange(1, 10).Draw(t, "count")
+		anyNode.Draw(t, "sender").send(count, rapid.SampledFrom([]int{0, 1000}).Draw(t, "size"))
+		sent += count
+		time.Sleep(rapid.SampledFrom([]time.Duration{0, 100 * ms, 2 * time.Second}).Draw(t, "pause"))
+	}
+	return sent
+}
+
+func TestEveryMemberHandlesEachDirectMessageOnceAfterFaults(t *testing.T) {
+	property.Check(t, 40, func(t *rapid.T) {
+		rapid.SyncTest(t, func(t *rapid.T) {
+			_, nodes := startDirect(t, rapid.IntRange(2, 4).Draw(t, "nodes"))
+			sent := sendUnderFaults(t, nodes)
+			for _, d := range nodes {
+				d.setLink(link{})
+				d.setFailed(false)
+			}
+			time.Sleep(10 * time.Second)
+			for _, d := range nodes {
+				stats := d.all.Stats()
+				want := sent - int(stats.GossipSent)
+				if distinct := len(timesHandled(d)); distinct != want || d.handled() != want {
+					t.Fatalf("%s handled %d messages, %d of them distinct; want %d", d.name, d.handled(), distinct, want)
+				}
+				if dropped := d.snapshot().dropped; dropped > 0 || stats.Malformed > 0 {
+					t.Fatalf("%s counted %d dropped and %d malformed messages, want none", d.name, dropped, stats.Malformed)
+				}
+				if o := d.all.outgoing; o.log.entries != nil || o.isTending || len(o.acks.byToken) > 0 {
+					t.Fatalf("%s still has %d log entries and %d pending datagrams, want an idle sender", d.name, len(o.log.entries), len(o.acks.byToken))
+				}
+			}
+		})
+	})
+}
+
+func TestSurvivorsAgreeOnTheMessagesOfACrashedSender(t *testing.T) {
+	property.Check(t, 40, func(t *rapid.T) {
+		rapid.SyncTest(t, func(t *rapid.T) {
+			_, nodes := startDirect(t, 4)
+			sender, survivors := nodes[0], nodes[1:]
+			for range 3 {
+				for _, d := range survivors {
+					d.setLink(anyLink.Draw(t, "link"))
+				}
+				sender.send(rapid.IntRange(1, 4).Draw(t, "count"), 10)
+				time.Sleep(rapid.SampledFrom([]time.Duration{0, 2 * time.Second}).Draw(t, "pause"))
+			}
+			sender.setDown()
+			sender.setFailed(true)
+			for _, d := range survivors {
+				d.setLink(link{})
+			}
+			time.Sleep(5 * time.Second)
+
+			want := make(map[key]int)
+			for _, d := range survivors {
+				for k := range timesHandled(d) {
+					want[k] = 1
+				}
+			}
+			for _, d := range survivors {
+				if got := timesHandled(d); !maps.Equal(got, want) {
+					t.Fatalf("%s handled %v, want %v", d.name, got, want)
+				}
+			}
+		})
+	})
+}
+
+func TestOnlyUnsettledMessagesOfADepartedSenderAreAdopted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, nodes := startDirect(t, 3)
+		sender, adopter, behind := nodes[0], nodes[1], nodes[2]
+		sender.send(3, 0)
+		behind.setLink(link{isSilent: true})
+		sender.send(2, 0)
+		time.Sleep(10 * time.Second)
+		if got := len(n.takeSent(adopter)); got != 5 || adopter.all.outgoing.log.bytes > 0 {
+			t.Fatalf("got %d batches and %d adopted bytes while the sender is alive, want 5 and 0", got, adopter.all.outgoing.log.bytes)
+		}
+
+		// The third message is still held by the silent member, but the adopter knows that everyone has it.
+		sender.setDown()
+		sender.setFailed(true)
+		behind.setLink(link{})
+		time.Sleep(adoptionInterval / 2)
+		if got := behind.handled(); got != 3 {
+			t.Errorf("got %d messages before the second check of the carrier, want 3", got)
+		}
+		time.Sleep(5 * adoptionInterval / 2)
+		if got, duplicates := behind.handled(), behind.all.Stats().GossipDuplicates; got != 5 || duplicates != 0 {
+			t.Errorf("got %d messages and %d duplicates, want 5 and 0", got, duplicates)
+		}
+	})
+}
+
+func TestNewMemberGetsOnlyLaterMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, nodes := startDirect(t, 2)
+		nodes[1].setLink(link{isSilent: true}) // keeps the messages in the log
+		nodes[0].send(2, 0)
+		late := n.wrap(n.member("late")).start()
+		nodes[0].send(1, 0)
+		if got := late.handled(); got != 1 {
+			t.Errorf("got %d messages, want 1", got)
+		}
+	})
+}
+
+func TestRemovedMemberIsNotRetried(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, nodes := startDirect(t, 2)
+		sender, removed := nodes[0], nodes[1]
+		removed.setLink(link{isSilent: true})
+		sender.send(1, 0)
+		removed.change(func(s *directState) { s.isRemoved = true })
+		time.Sleep(2 * time.Second)
+		n.takeSent(removed)
+		time.Sleep(5 * time.Second)
+		sender.all.Close()
+		if sent, dropped := len(n.takeSent(removed)), sender.snapshot().dropped; sent != 0 || dropped != 0 {
+			t.Errorf("got %d more batches and %d dropped messages, want none", sent, dropped)
+		}
+	})
+}
+
+func TestMessagesThatAMemberMissedAreCountedWhenItReturns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, nodes := startDirect(t, 2)
+		sender, absent := nodes[0], nodes[1]
+		sender.send(1, 0)
+		absent.setFailed(true)
+		for _, count := range []int{2, 3, 4} {
+			sender.send(count, 0)
+			time.Sleep(50 * time.Second)
+		}
+		time.Sleep(30 * time.Second) // only the last four are under two minutes old
+		if got := sender.snapshot().dropped; got != 0 {
+			t.Errorf("got %d dropped messages while the member is failed, want 0", got)
+		}
+		absent.setFailed(false)
+		time.Sleep(time.Second)
+		if handled, dropped := absent.handled(), sender.snapshot().dropped; handled != 1+4 || dropped != 2+3 {
+			t.Errorf("got %d handled and %d dropped messages, want 5 and 5", handled, dropped)
+		}
+	})
+}
+
+func TestMessagesForASilentMemberAreGossipedOnceWithinTheBudget(t *testing.T) {
+	property.Check(t, 20, func(t *rapid.T) {
+		rapid.SyncTest(t, func(t *rapid.T) {
+			_, nodes := startDirect(t, 2)
+			sender, silent := nodes[0], nodes[1]
+			roundTrip := rapid.SampledFrom([]time.Duration{0, 100 * ms}).Draw(t, "roundTrip")
+			count := rapid.SampledFrom([]int{1, 2, 5, 9, 260}).Draw(t, "count")
+			budget := rapid.IntRange(0, 6).Draw(t, "budget")
+			silent.setLink(link{isSilent: true, knownRoundTrip: roundTrip})
+			sender.change(func(s *directState) { s.gossipBudget = budget })
+			sender.send(count, 0)
+			var want [][]byte
+			for _, e := range sender.all.outgoing.log.entries[max(0, count-256):] {
+				want = append(want, e.payload)
+			}
+			checkAfter := func(pause time.Duration, want [][]byte) {
+				time.Sleep(pause)
+				synctest.Wait()
+				if got := sender.snapshot().gossipedAgain; !slices.EqualFunc(got, want, slices.Equal) {
+					t.Fatalf("gossiped %x, want %x", got, want)
+				}
+			}
+			checkAfter(400*ms+2*roundTrip, nil)
+			checkAfter(100*ms, want[:min(budget, len(want))])
+			sender.change(func(s *directState) { s.gossipBudget = 1000 })
+			checkAfter(300*ms, want)
+			if got, want := sender.all.digest(), silent.all.digest(); got != want {
+				t.Fatalf("the sender's digest is %x, want the receiver's %x", got, want)
+			}
+		})
+	})
+}
+
+func TestMessagesForAFailedMemberAreNotGossiped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, nodes := startDirect(t, 3)
+		nodes[0].change(func(s *directState) { s.gossipBudget = 1 })
+		nodes[1].setFailed(true)
+		nodes[0].send(1, 0)
+		time.Sleep(5 * time.Second)
+		if got := len(nodes[0].snapshot().gossipedAgain); got != 0 {
+			t.Errorf("got %d gossiped messages, want 0", got)
+		}
+	})
+}
+
+func TestSenderRefusesMessagesOnlyIfEveryMemberIsFarBehind(t *testing.T) {
+	for name, c := range map[string]struct {
+		backlog int
+		age     time.Duration
+		other   directState // of a second member
+		want    error
+	}{
+		"long and old backlog":       {257, 5*time.Second + 1, directState{link: link{isSilent: true}}, errLinkBusy},
+		"short backlog":              {256, 5*time.Second + 1, directState{link: link{isSilent: true}}, nil},
+		"recent backlog":             {257, 5 * time.Second, directState{link: link{isSilent: true}}, nil},
+		"another member keeps up":    {257, 5*time.Second + 1, directState{}, nil},
+		"the other member is failed": {257, 5*time.Second + 1, directState{isFailed: true}, errLinkBusy},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				_, nodes := startDirect(t, 3)
+				nodes[1].setLink(link{isSilent: true})
+				nodes[2].change(func(s *directState) { *s = c.other })
+				nodes[0].send(c.backlog, 0)
+				time.Sleep(c.age)
+				if err := nodes[0].all.BestEffort("t", nil); !errors.Is(err, c.want) {
+					t.Errorf("got %v, want %v", err, c.want)
+				}
+			})
+		})
+	}
+}
+
+func TestSenderRefusesMessagesBeyondHalfALogAndReportsTheRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, nodes := startDirect(t, 2)
+		sender, member := nodes[0], nodes[1]
+		member.setLink(link{delay: 40 * ms})
+		sender.send(1, 0)
+		time.Sleep(time.Second)
+		member.setLink(link{isSilent: true})
+		for range 4 {
+			if err := sender.all.outgoing.admit(payloadCharged(1 << 20)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		sender.send(1, 0)
+		err := sender.all.BestEffort("t", nil)
+		if rate := sender.snapshot().refusedAtRate; !errors.Is(err, errLinkBusy) || math.Abs(rate-25) > 0.01 {
+			t.Errorf("got %v at %v messages per second, want %v at 25", err, rate, errLinkBusy)
+		}
+	})
+}
+
+func TestMessageOverTheRateLimitGoesNowhere(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, nodes := startDirect(t, 2)
+		nodes[0].change(func(s *directState) { s.admitErr = errLinkBusy })
+		err := nodes[0].all.BestEffort("t", nil)
+		copies := len(n.takeSent(nodes[1])) + nodes[0].snapshot().toLeaves + nodes[0].all.Stats().RecentMessages
+		if !errors.Is(err, errLinkBusy) || copies > 0 {
+			t.Errorf("got %v and %d copies, want %v and none", err, copies, errLinkBusy)
+		}
+	})
+}
+
+func TestPositionsGrowWhenABroadcasterIsReplaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, nodes := startDirect(t, 1)
+		first := nodes[0].all.outgoing.log.first
+		nodes[0].all.Close()
+		time.Sleep(time.Second)
+		if got := nodes[0].start().all.outgoing.log.first - first; got < 10_000 || got > 20_000 {
+			t.Errorf("the first position grew by %d in a second, want slightly more than the rate limit of 10,000", got)
+		}
+	})
+}
