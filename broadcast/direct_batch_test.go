@@ -61,7 +61,7 @@ func TestBatchesRoundTripWithinTheirLimit(t *testing.T) {
 		return string(b)
 	}
 	now := time.Now()
-	for range 200 {
+	for range testwait.Size(40, 200) {
 		var entries []logEntry
 		certificate := text(random.IntN(300))
 		for range 1 + random.IntN(50) {
@@ -81,6 +81,41 @@ func TestBatchesRoundTripWithinTheirLimit(t *testing.T) {
 			}
 			first += count
 			base = entries[first-1].seal
+		}
+	}
+}
+
+func TestBatchOfExactlyTheLimitIsAccepted(t *testing.T) {
+	now := time.Now()
+	entry := newLogEntry(make([]byte, maxBatchedMessage), false, now)
+	entries := slices.Repeat([]logEntry{entry}, (256<<10)/maxBatchedMessage-1)
+	short, _ := encodeBatch(batchHeader{carrier: 1}, nil, entries, maxBatch, now)
+	const fields = 5 // the age and the lengths of the last message
+	entries = append(entries, newLogEntry(make([]byte, 256<<10-len(short)-fields), false, now))
+	batch, count := encodeBatch(batchHeader{carrier: 1}, nil, entries, maxBatch, now)
+	if _, payloads, err := readBatch(batch, nil); err != nil || len(batch) != 256<<10 || len(payloads) != count {
+		t.Errorf("got %d messages in %d bytes and %v, want %d in 256 KiB", len(payloads), len(batch), err, count)
+	}
+	if _, err := openBatch(append(batch, 0)); !errors.As(err, new(*codec.LimitError)) {
+		t.Errorf("with one more byte: got %v, want a LimitError", err)
+	}
+}
+
+func TestTruncatedOrInvalidBatchIsRejected(t *testing.T) {
+	now := time.Now()
+	entries := []logEntry{sealedEntry("cert", "one", now)}
+	good, _ := encodeBatch(batchHeader{carrier: 1, first: 300}, nil, entries, minBatch, now)
+	withoutCarrier, _ := encodeBatch(batchHeader{}, nil, entries, minBatch, now)
+	invalid := [][]byte{withoutCarrier, append([]byte{ackMagic}, good[1:]...)}
+	for size := range len(good) {
+		invalid = append(invalid, good[:size])
+	}
+	for _, batch := range invalid {
+		if _, _, err := readBatch(batch, nil); !errors.Is(err, errBadBatch) {
+			t.Errorf("%x: got %v, want %v", batch, err, errBadBatch)
+		}
+		if token, ok := parseAck(batch); ok {
+			t.Errorf("%x: got an acknowledgment of %d, want none", batch, token)
 		}
 	}
 }

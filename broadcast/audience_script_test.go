@@ -1,0 +1,211 @@
+package broadcast
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// behavior is how a scripted member appears in the member list, and how it responds to a broadcast.
+type behavior string
+
+const (
+	handles        behavior = "handles"
+	fails          behavior = "fails"
+	lacksMailbox   behavior = "lacks a mailbox"
+	withdrew       behavior = "has just withdrawn its mailbox"
+	leaves         behavior = "leaves"
+	leavesHandling behavior = "leaves, and may have handled the message"
+	isDown         behavior = "is down"
+	justLeft       behavior = "has left between two lookups"
+	unfetched      behavior = "has services that are not fetched"
+	wasDownBefore  behavior = "went down before this node joined"
+)
+
+func (b behavior) isLive() bool {
+	return b != isDown && b != justLeft && b != unfetched && b != wasDownBefore
+}
+
+func (b behavior) hasMailbox() bool { return b.isLive() && b != lacksMailbox && b != withdrew }
+
+type scriptedMember struct {
+	behavior behavior
+	inGroup  bool
+	isLeaf   bool
+}
+
+// script describes a cluster as the node "self" sees it.
+type script struct {
+	members     map[string]scriptedMember
+	group       string // the audience; empty for all members
+	selfInGroup bool
+	isObserver  bool
+	isPartial   bool  // lookups report wiring.ErrPartialView
+	downErr     error // with which the members answer a query for the nodes that are down
+}
+
+var (
+	errEmptyGroup = errors.New("the group has no live member")
+	errDeclined   = errors.New("declined")
+	errRefused    = errors.New("refused")
+)
+
+var anyScript = rapid.Custom(func(t *rapid.T) script {
+	s := script{
+		members:    make(map[string]scriptedMember),
+		group:      rapid.SampledFrom([]string{"", "@web"}).Draw(t, "group"),
+		isObserver: rapid.Bool().Draw(t, "isObserver"),
+		isPartial:  rapid.Bool().Draw(t, "isPartial"),
+		downErr:    rapid.SampledFrom([]error{nil, errDeclined, errRefused}).Draw(t, "downErr"),
+	}
+	s.selfInGroup = !s.isObserver && rapid.Bool().Draw(t, "selfInGroup")
+	behaviors := []behavior{handles, fails, lacksMailbox, withdrew, leaves, leavesHandling, isDown, justLeft, unfetched, wasDownBefore}
+	for i := range rapid.IntRange(0, 7).Draw(t, "members") {
+		s.members[fmt.Sprint("m", i)] = scriptedMember{
+			behavior: rapid.Permutation(behaviors).Draw(t, "behavior")[0],
+			inGroup:  rapid.Bool().Draw(t, "inGroup"),
+			isLeaf:   rapid.IntRange(0, 3).Draw(t, "isLeaf") == 3,
+		}
+	}
+	return s
+})
+
+// names returns the sorted members of group, or of the cluster, that match.
+func (s script) names(group string, matches func(behavior) bool) (names []string) {
+	for _, name := range slices.Sorted(maps.Keys(s.members)) {
+		if m := s.members[name]; (group == "" || m.inGroup) && matches(m.behavior) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+func oneOf(behaviors ...behavior) func(behavior) bool {
+	return func(b behavior) bool { return slices.Contains(behaviors, b) }
+}
+
+// scriptedNode is a Gossip and a Sender whose peers follow a script.
+type scriptedNode struct {
+	*fakeNode
+	friend.Field[scriptedAPI]
+	script
+
+	callsMu sync.Mutex
+	sentTo  []string
+	asked   []string // for the nodes that are down
+}
+
+func startScripted(t testingT, s script) *scriptedNode {
+	n := &scriptedNode{fakeNode: newNetwork(t).member("self"), script: s}
+	*friend.Own(&n.Field) = scriptedAPI{LeafTracker: wiring.LeafTrackerOf(nil), script: s}
+	var err error
+	if n.all, err = Open(n, n, n.got, Config{Logger: slog.New(slog.DiscardHandler)}); err != nil {
+		t.Fatal(err)
+	}
+	return n
+}
+
+func (n *scriptedNode) record(calls *[]string, node string) {
+	n.callsMu.Lock()
+	defer n.callsMu.Unlock()
+	*calls = append(*calls, node)
+}
+
+func (n *scriptedNode) IsObserver() bool        { return n.isObserver }
+func (n *scriptedNode) IsLeaf(name string) bool { return n.members[name].isLeaf }
+
+func (n *scriptedNode) Reserve(string, func(context.Context, string, []byte) ([]byte, error)) error {
+	return nil
+}
+
+func (n *scriptedNode) Recipients(string) map[string]bool {
+	recipients := make(map[string]bool)
+	for _, name := range n.names("", behavior.isLive) {
+		recipients[name] = n.members[name].behavior.hasMailbox()
+	}
+	return recipients
+}
+
+func (n *scriptedNode) Expected(group string, _ time.Duration) map[string]error {
+	errs := map[behavior]error{isDown: errDown, unfetched: await.ErrNotFetched}
+	expected := make(map[string]error)
+	for _, name := range n.names(group, func(b behavior) bool { return b != wasDownBefore }) {
+		expected[name] = errs[n.members[name].behavior]
+	}
+	return expected
+}
+
+func (n *scriptedNode) GroupMembers(group string) ([]string, error) {
+	names := n.names(group, behavior.isLive)
+	if n.selfInGroup {
+		names = append(names, n.name)
+	}
+	switch {
+	case n.isPartial:
+		return names, wiring.ErrPartialView
+	case len(names) == 0:
+		return nil, errEmptyGroup
+	}
+	return names, nil
+}
+
+func (n *scriptedNode) SendReserved(_ context.Context, node, _ string, _ []byte) error {
+	n.record(&n.sentTo, node)
+	if node == n.name || n.members[node].behavior == handles {
+		return nil
+	}
+	return errRefused
+}
+
+func (n *scriptedNode) SendReliable(_ context.Context, node string, _ []byte) error {
+	n.record(&n.sentTo, node)
+	return nil
+}
+
+// RequestReserved lists the nodes that are down. The list is outdated, so it also has the live nodes, and an invalid name.
+func (n *scriptedNode) RequestReserved(ctx context.Context, node, _ string, group []byte) ([]byte, error) {
+	n.record(&n.asked, node)
+	if !await.Sleep(ctx, 9*time.Second) {
+		return nil, ctx.Err()
+	}
+	names := n.names(string(group), func(b behavior) bool { return b != justLeft && b != unfetched })
+	return []byte("in valid\n" + strings.Join(names, "\n")), n.downErr
+}
+
+// scriptedAPI is the internal API of a scriptedNode.
+type scriptedAPI struct {
+	wiring.LeafTracker
+	script script
+}
+
+var _ wiring.RecipientChecker = scriptedAPI{}
+
+func (a scriptedAPI) AwaitTracked(context.Context, string) error {
+	if a.script.isPartial {
+		return wiring.ErrPartialView
+	}
+	return nil
+}
+
+func (a scriptedAPI) Mailbox(_ context.Context, node string, _ time.Duration) (uint64, bool) {
+	return 1, a.script.members[node].behavior == withdrew
+}
+
+func (a scriptedAPI) IsLeaving(_ context.Context, node string, _ uint64, _ error) (leaving, mayBeHandled bool) {
+	b := a.script.members[node].behavior
+	return b == withdrew || b == leaves || b == leavesHandling, b == leavesHandling
+}
+
+func (a scriptedAPI) IsDeclined(err error) bool { return errors.Is(err, errDeclined) }

@@ -1,0 +1,185 @@
+package broadcast
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testutil/property"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// delivery is a message whose handler takes a second.
+type delivery struct {
+	topic   string
+	timeout time.Duration // of a reliable message; 0 for a best-effort one
+	result  error         // of the handler
+}
+
+var errUnheard = &refusal{codec.StatusNoHandler, "the topic has no listener"}
+
+var anyDelivery = rapid.Custom(func(t *rapid.T) delivery {
+	return delivery{
+		topic:   rapid.SampledFrom([]string{"a", "b"}).Draw(t, "topic"),
+		timeout: rapid.SampledFrom([]time.Duration{0, 500 * ms, 1500 * ms, time.Hour}).Draw(t, "timeout"),
+		result:  rapid.SampledFrom([]error{nil, errRefused, errUnheard}).Draw(t, "result"),
+	}
+})
+
+const neverStarted time.Duration = -1
+
+// startTimes returns when the handler of each message starts, if they all arrive at time 0.
+func startTimes(deliveries []delivery, byTopic bool) (starts []time.Duration, want Stats) {
+	busyUntil := make(map[string]time.Duration)
+	for _, d := range deliveries {
+		lane, isReliable := "", d.timeout > 0
+		if byTopic {
+			lane = d.topic
+		}
+		if isReliable && busyUntil[lane] > d.timeout {
+			starts = append(starts, neverStarted)
+			want.Expired++
+			continue
+		}
+		starts = append(starts, busyUntil[lane])
+		busyUntil[lane] += time.Second
+		if isReliable && d.result == errUnheard {
+			continue
+		}
+		want.Handled++
+		if d.result != nil {
+			want.HandlerErrors++
+		}
+	}
+	return starts, want
+}
+
+func TestHandlerRunsInOrderAndOnlyWhileTheSenderWaits(outer *testing.T) {
+	property.Check(outer, 200, func(t *rapid.T) {
+		deliveries, byTopic := rapid.SliceOfN(anyDelivery, 1, 6).Draw(t, "deliveries"), rapid.Bool().Draw(t, "byTopic")
+		rapid.SyncTest(t, func(t *rapid.T) {
+			begin := time.Now()
+			starts := slices.Repeat([]time.Duration{neverStarted}, len(deliveries))
+			var cfg Config
+			cfg.wired().ByTopic = byTopic
+			a := newNetwork(t).add("a", HandlerFunc(func(_ context.Context, m Message) error {
+				i, _ := strconv.Atoi(string(m.Body))
+				starts[i] = time.Since(begin)
+				time.Sleep(time.Second)
+				return deliveries[i].result
+			}), cfg)
+
+			replies := make([]error, len(deliveries))
+			var senders sync.WaitGroup
+			for i, d := range deliveries {
+				env := codec.Envelope{Kind: codec.KindGossip, ID: codec.NewID(7, uint64(i+1)), From: "x", Topic: d.topic, Body: fmt.Append(nil, i)}
+				if d.timeout == 0 {
+					a.all.receive(encode(outer, env))
+					continue
+				}
+				env.Kind = codec.KindBroadcast
+				senders.Go(func() {
+					ctx, cancel := context.WithTimeout(context.Background(), d.timeout)
+					defer cancel()
+					_, replies[i] = a.all.accept(ctx, "x", encode(outer, env))
+				})
+				synctest.Wait()
+			}
+			flushErr, flushed := a.all.Flush(context.Background()), time.Since(begin)
+			senders.Wait()
+
+			wantStarts, want := startTimes(deliveries, byTopic)
+			if !slices.Equal(starts, wantStarts) {
+				t.Fatalf("the handlers started at %v, want %v", starts, wantStarts)
+			}
+			if want := slices.Max(wantStarts) + time.Second; flushErr != nil || flushed != want {
+				t.Fatalf("Flush returned %v after %v, want nil after %v", flushErr, flushed, want)
+			}
+			got := a.all.Stats()
+			if got.Handled != want.Handled || got.HandlerErrors != want.HandlerErrors || got.Expired != want.Expired || got.Dropped+got.Busy > 0 {
+				t.Fatalf("got %+v, want %+v", got, want)
+			}
+			for i, d := range deliveries {
+				checkReply(t, d, starts[i], replies[i])
+			}
+		})
+	})
+}
+
+// checkReply checks that a sender is told the handler's result, and "not started" only if that is true.
+func checkReply(t *rapid.T, d delivery, start time.Duration, got error) {
+	allowed := []error{context.DeadlineExceeded}
+	switch {
+	case d.timeout == 0:
+		return
+	case start == neverStarted:
+		allowed = append(allowed, errNotBegun)
+	case start+time.Second < d.timeout:
+		allowed = []error{d.result}
+	}
+	if !slices.Contains(allowed, got) {
+		t.Fatalf("the reply to %+v is %v, want one of %v", d, got, allowed)
+	}
+}
+
+// rejectingTaker is a Handler that queues messages itself, and rejects them all.
+type rejectingTaker struct {
+	Handler
+	err error
+}
+
+func (r *rejectingTaker) TakeBroadcast(_ context.Context, _ Message, done wiring.HandoffDone) {
+	done(r.err)
+}
+
+func TestMessageThatWasRejectedAfterTheQueueMayBeSentAgain(t *testing.T) {
+	for rejection, want := range map[error]Stats{errBusy: {Busy: 1}, errNotBegun: {Expired: 1}, errClosing: {}} {
+		synctest.Test(t, func(t *testing.T) {
+			taker := &rejectingTaker{err: rejection}
+			a := newNetwork(t).add("a", taker, Config{})
+			a.all.receive(gossipFrom(t, "x", 7, 1, ""))
+			_, first := a.all.accept(t.Context(), "x", broadcastFrom(t, "x", 7, 2, ""))
+			taker.err = nil
+			_, second := a.all.accept(t.Context(), "x", broadcastFrom(t, "x", 7, 2, ""))
+			if first != rejection || second != nil {
+				t.Errorf("got %v and then %v, want %v and then nil", first, second, rejection)
+			}
+			if got := a.all.Stats(); got.Busy != want.Busy || got.Expired != want.Expired || got.Dropped != 1 || got.Handled != 1 {
+				t.Errorf("got %+v, want %d busy, %d expired, 1 dropped and 1 handled", got, want.Busy, want.Expired)
+			}
+		})
+	}
+}
+
+func TestSlowTopicQueuesAsMuchAsTheHandlersQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := Config{Logger: slog.New(slog.DiscardHandler)}
+		cfg.wired().ByTopic = true
+		release := make(chan struct{})
+		a := newNetwork(t).add("a", HandlerFunc(func(context.Context, Message) error { <-release; return nil }), cfg)
+		replies := make(chan error, 12)
+		body := strings.Repeat("x", 1e6)
+		for seq := range uint64(cap(replies)) {
+			go func() {
+				_, err := a.all.accept(t.Context(), "x", broadcastFrom(t, "x", 7, seq+1, body))
+				replies <- err
+			}()
+			synctest.Wait()
+		}
+		if busy := len(replies); busy < 3 || busy > 4 || !errors.Is(<-replies, errBusy) {
+			t.Errorf("%d of 12 messages of 1 MB were rejected, want those beyond 8 MiB to be busy", busy)
+		}
+		close(release)
+	})
+}
