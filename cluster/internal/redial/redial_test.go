@@ -1,7 +1,9 @@
 package redial
 
 import (
+	"math"
 	"net/netip"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -35,10 +37,10 @@ func play(targets map[netip.AddrPort]Target, nodes int, span time.Duration, outc
 	return dials, total
 }
 
-func TestClusterWideRateIsBounded(t *testing.T) {
+func TestRoutineRateOfTheClusterIsConstant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, nodes := range []int{10, 100, 1000} {
-			for _, count := range []int{1, 500} {
+			for _, count := range []int{1, 30} {
 				const minutes = 100
 				_, total := play(departed(count, false), nodes, minutes*time.Minute, Unreachable)
 				if rate := total * nodes / minutes; rate < 40 || rate > 80 {
@@ -52,7 +54,7 @@ func TestClusterWideRateIsBounded(t *testing.T) {
 func TestSeedsAndRestartsDoNotWaitBehindOldDepartures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, failed := range []bool{false, true} {
-			targets := departed(500, failed)
+			targets := departed(200, failed)
 			seed, restarting := addr(1), addr(2)
 			targets[seed] = Target{Addr: seed, Seed: true, Failed: failed, Since: time.Now().Add(-2 * time.Hour)}
 			targets[restarting] = Target{Addr: restarting, Since: time.Now()}
@@ -63,28 +65,156 @@ func TestSeedsAndRestartsDoNotWaitBehindOldDepartures(t *testing.T) {
 	})
 }
 
-func TestAddressesThatAnswerAreDialedLessOften(t *testing.T) {
+// change applies a change to each target.
+func change(targets map[netip.AddrPort]Target, apply func(*Target)) map[netip.AddrPort]Target {
+	for addr, target := range targets {
+		apply(&target)
+		targets[addr] = target
+	}
+	return targets
+}
+
+func makeUrgent(t *Target) { t.Urgent = true }
+func makeRecent(t *Target) { t.Since = time.Now() }
+
+func TestDialsPerRoundGrowNeitherWithTheClusterNorWithTheTargets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for outcome, most := range map[Outcome]int{Rejected: 12, Joined: 16} {
-			if _, total := play(departed(1, false), 3, time.Hour, outcome); total == 0 || total > most {
-				t.Errorf("outcome %d: %d dials in an hour, want 1 to %d", outcome, total, most)
+		for _, c := range []struct {
+			name    string
+			targets map[netip.AddrPort]Target
+			nodes   int
+			mean    float64 // dials of the whole cluster in a round
+			most    int     // dials of one node in a round
+		}{
+			{"urgent", change(departed(10, false), makeUrgent), 20, 8 * 20, 8},
+			{"recent", change(departed(1, false), makeRecent), 10, 5, 1},
+			{"recent", change(departed(10, false), makeRecent), 1, 8, 8},
+			{"recent", change(departed(10, false), makeRecent), 5, 3 * 5, 3},
+			{"failed", departed(10, true), 1, 3, 3},
+			{"failed", departed(10, true), 6, 3 * 3, 3},
+		} {
+			var s Set
+			s.Update(c.targets)
+			const rounds = 3000 // the tolerance is over six standard deviations
+			total, most := 0, 0
+			for range rounds {
+				dials := len(s.Next(Cluster{Nodes: c.nodes, Interval: time.Minute}).Dial)
+				total, most = total+dials, max(most, dials)
 			}
-		}
-		if _, total := play(departed(1, true), 3, time.Hour, Rejected); total < 60 || total > 100 {
-			t.Errorf("%d dials in an hour at the address of a failed member, want one every 40 s", total)
+			if mean := float64(total*c.nodes) / rounds; math.Abs(mean-c.mean) > c.mean/8 || most != c.most {
+				t.Errorf("%s, %d nodes: got %.1f dials, up to %d per node; want %v and %d", c.name, c.nodes, mean, most, c.mean, c.most)
+			}
 		}
 	})
 }
 
-func TestNewDepartureResetsAnAddress(t *testing.T) {
+func TestNodesOfALargeClusterHaveASmallerBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var s Set
-		s.Update(departed(1, false))
-		s.Record(addr(1), Joined, nil)
-		time.Sleep(time.Second)
-		s.Update(map[netip.AddrPort]Target{addr(1): {Addr: addr(1), Since: time.Now()}})
-		if round := s.Next(Cluster{Nodes: 2, Interval: time.Minute}); len(round.Dial) != 1 || !round.Restarting {
-			t.Errorf("got %+v", round)
+		s.Update(change(departed(300, false), makeRecent))
+		for nodes, want := range map[int]int{99: 3, 100: 2, 200: 1, 300: 1} {
+			most := 0
+			for range 10 {
+				most = max(most, len(s.Next(Cluster{Nodes: nodes, Interval: time.Minute}).Dial))
+			}
+			if most != want {
+				t.Errorf("%d nodes: got up to %d dials in a round, want %d", nodes, most, want)
+			}
+		}
+	})
+}
+
+// numbersOf returns the numbers that addr was called with.
+func numbersOf(targets []Target) (numbers []int) {
+	for _, target := range targets {
+		numbers = append(numbers, int(target.Addr.Addr().As4()[3]))
+	}
+	return numbers
+}
+
+func TestTwoSeedsGoFirstAndTheOtherTargetsTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		targets := make(map[netip.AddrPort]Target)
+		for i := 1; i <= 6; i++ { // the first went missing last
+			targets[addr(i)] = Target{Addr: addr(i), Seed: i > 3, Since: time.Now().Add(-time.Duration(i) * time.Second)}
+		}
+		var s Set
+		s.Update(targets)
+		for _, want := range [][]int{{4, 5, 1}, {6, 4, 2}, {5, 6, 3}} {
+			dials := s.Next(Cluster{Nodes: 2, Interval: time.Minute}).Dial
+			if got := numbersOf(dials); !slices.Equal(got, want) {
+				t.Fatalf("got %v, want %v", got, want)
+			}
+			for _, target := range dials {
+				time.Sleep(time.Millisecond)
+				s.Record(target.Addr, Unreachable, nil)
+			}
+		}
+	})
+}
+
+// routineDials waits for count routine turns, and returns their dials.
+func routineDials(s *Set, nodes, count int) (dials []Target) {
+	for range count + 1 { // the first round only chooses the phase
+		round := s.Next(Cluster{Nodes: nodes, Interval: 10 * time.Second})
+		dials = append(dials, round.Dial...)
+		time.Sleep(round.Rest)
+	}
+	return dials
+}
+
+func TestSeedsGetEveryOtherRoutineTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for _, nodes := range []int{10, 11} {
+			var s Set
+			s.Update(change(departed(20, false), func(t *Target) {
+				t.Seed = t.Addr == addr(20)
+				t.Since = t.Since.Add(-time.Duration(t.Addr.Addr().As4()[3]))
+			}))
+			got := numbersOf(routineDials(&s, nodes, 40))
+			var others []int
+			for turn, number := range got {
+				if isSeed := number == 20; isSeed != (turn%2 == 0) || len(got) != 40 {
+					t.Fatalf("%d nodes: got %v, want 40 dials that alternate between 20 and the others", nodes, got)
+				}
+				if number != 20 {
+					others = append(others, number)
+				}
+			}
+			// No result was recorded, so the same target remains first in line.
+			if isShuffled := slices.Max(others) > 1; isShuffled != (nodes > 10) {
+				t.Errorf("%d nodes: got %v, want a random order only above 10 nodes", nodes, others)
+			}
+		}
+	})
+}
+
+func TestAddressThatKeepsAnsweringReachesTheLongestBackoff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for _, c := range []struct {
+			target  Target
+			outcome Outcome
+			want    time.Duration
+		}{
+			{Target{}, Rejected, 10 * time.Minute},
+			{Target{}, Joined, 10 * time.Minute},
+			{Target{Seed: true}, Joined, 10 * time.Minute},
+			{Target{Seed: true}, Rejected, 40 * time.Second},
+			{Target{Failed: true}, Rejected, 40 * time.Second},
+		} {
+			c.target.Addr, c.target.Since = addr(1), time.Now().Add(-time.Hour)
+			var s Set
+			s.Update(map[netip.AddrPort]Target{addr(1): c.target})
+			for range 100 {
+				s.Record(addr(1), c.outcome, nil)
+			}
+			start := time.Now()
+			for len(s.Next(Cluster{Nodes: 2, Interval: 10 * time.Second}).Dial) == 0 && time.Since(start) < time.Hour {
+				time.Sleep(time.Second)
+			}
+			if got := time.Since(start); got < c.want || got > c.want+10*time.Second {
+				t.Errorf("%+v with outcome %d: dialed again after %v, want at the first turn after %v", c.target, c.outcome, got, c.want)
+			}
 		}
 	})
 }
