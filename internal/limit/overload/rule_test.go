@@ -2,8 +2,7 @@ package overload
 
 import (
 	"context"
-	"errors"
-	"fmt"
+	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -33,18 +32,16 @@ func observe(r *Rule, times ...time.Duration) {
 	}
 }
 
-// cutoff returns how long a call with a timeout of 1 s can wait. If it is contested, a later call arrives every 10 ms.
-func cutoff(r *Rule, topic string, margin time.Duration, isContested bool) time.Duration {
+// cutoff returns how long a call with a timeout of 1 s can wait. A later call arrives every 10 ms.
+func cutoff(r *Rule) time.Duration {
 	begun, expired := time.Now(), make(chan struct{})
-	defer r.Enqueue(topic, begun, Deadline{begun.Add(time.Second), margin}, func(*Wait) { close(expired) }).Cancel()
+	defer r.Enqueue("", begun, Deadline{At: begun.Add(time.Second)}, func(*Wait) { close(expired) }).Cancel()
 	for time.Since(begun) < time.Second {
 		select {
 		case <-expired:
 			return time.Since(begun).Round(10 * ms)
 		case <-time.After(10 * ms):
-			if isContested {
-				enqueue(r, time.Hour)
-			}
+			enqueue(r, time.Hour)
 		}
 	}
 	return time.Second
@@ -86,35 +83,12 @@ func TestCutoff(t *testing.T) {
 				r := new(Rule)
 				observe(r, 160*ms)
 				c.prepare(r)
-				if got := cutoff(r, "", 0, true); got != c.want {
+				if got := cutoff(r); got != c.want {
 					t.Errorf("the cutoff is at %v, want %v", got, c.want)
 				}
 			})
 		})
 	}
-}
-
-func TestReceiverLeavesTimeForTheRejection(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		if got := cutoff(new(Rule), "", Remote(time.Now().Add(time.Second), 100*ms).Margin, false); got != 880*ms {
-			t.Errorf("the cutoff is at %v", got)
-		}
-	})
-}
-
-func TestLossAppliesToCallsThatAreAlreadyWaiting(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := new(Rule)
-		observe(r, 160*ms)
-		late, timely, stored := enqueue(r, time.Second), enqueue(r, 2*time.Second), r.Enqueue("", time.Now(), Deadline{}, nil)
-		lose(r, 1, 900*ms)
-		if now := time.Now(); late.Start(now) || !timely.Start(now) || !stored.Start(now.Add(time.Hour)) {
-			t.Error("want all but the first call to start")
-		}
-		if err := late.Leave(ErrShed); !errors.Is(err, context.DeadlineExceeded) || r.waiting != 0 {
-			t.Errorf("%d calls wait: %v", r.waiting, err)
-		}
-	})
 }
 
 func TestOnlyACallersDeadlineCounts(t *testing.T) {
@@ -129,47 +103,49 @@ func TestOnlyACallersDeadlineCounts(t *testing.T) {
 	}
 }
 
-func TestEpisodesAreBoundedAndExpire(t *testing.T) {
+func TestMarginCoversTheRoundTripAndSomeJitter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var r Recent
-		for i := range 100 {
-			r.Add("@api", fmt.Sprint(i))
-			r.Add("@api", "frequent")
-		}
-		if all := r.Episodes(); len(all) != maxEpisodes || all[maxEpisodes-1].Calls != 100 {
-			t.Error(all)
-		}
-		time.Sleep(episodeGap)
-		if all := r.Episodes(); len(all) > 0 {
-			t.Error(all)
+		for timeout, jitter := range map[time.Duration]time.Duration{ms: 2 * ms, 640 * ms: 10 * ms, time.Hour: 50 * ms} {
+			want := Deadline{At: time.Now().Add(timeout), Margin: 100*ms + jitter}
+			if got := Remote(want.At, 100*ms); got != want {
+				t.Errorf("timeout %v: got %v, want %v", timeout, got, want)
+			}
 		}
 	})
 }
 
-func TestSlowCallsDoNotShortenOtherWaits(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := new(Rule)
-		r.Observe("fast", time.Now(), 10*ms)
-		observe(r, 100*ms, 700*ms)
-		lose(r, 1, time.Second)
-		if got := cutoff(r, "", 0, false); got != time.Second {
-			t.Errorf("a call that nothing could replace waits for %v", got)
-		}
-		if got := cutoff(r, "fast", 0, true); got != 990*ms {
-			t.Errorf("a call on a fast topic waits for %v", got)
-		}
-	})
-}
-
-func TestReceiverChecksRemainingTimeOnlyAfterALateStart(t *testing.T) {
-	r, now := new(Rule), time.Now()
-	observe(r, 100*ms)
-	r.ObserveTimeout("", time.Second, now)
-	if r.IsTooLate("", 50*ms, now) {
-		t.Error("a call that hung counts as a late start")
+func TestCallWithoutADeadlineIsNeverShed(t *testing.T) {
+	r := new(Rule)
+	w, later := r.Enqueue("", time.Now(), Deadline{}, nil), time.Now().Add(time.Hour)
+	w.ShedElsewhere(later)
+	share, timedOut := w.Finish(later)
+	if !w.Start(later) || w.IsWaiting() || share != 0 || timedOut || w.Leave(context.DeadlineExceeded) != context.DeadlineExceeded {
+		t.Errorf("got the wait %+v, want one that starts at any time and records nothing", w)
 	}
-	r.ObserveTimeout("", 50*ms, now)
-	if !r.IsTooLate("", 50*ms, now) || r.IsTooLate("", 120*ms, now) || r.IsTooLate("", 50*ms, now.Add(time.Minute)) {
-		t.Error("want to shed only calls with too little time, and only for a while")
+}
+
+func TestOnlyFastCallsAreSampled(t *testing.T) {
+	const calls = 16_000 // the tolerance is over six standard deviations
+	for took, want := range map[time.Duration]int{ms: calls, ms - 1: calls / 16} {
+		r, got := new(Rule), 0
+		observe(r, took)
+		for range calls {
+			if r.WantsSample() {
+				got++
+			}
+		}
+		if got < want-200 || got > want+200 {
+			t.Errorf("%d of %d calls of %v are measured, want about %d", got, calls, took, want)
+		}
+	}
+}
+
+func TestTopicsWithTheirOwnEstimateAreBounded(t *testing.T) {
+	r := new(Rule)
+	for i := range 3 * maxTopics {
+		r.Observe(strconv.Itoa(i), time.Now(), ms)
+		if got, want := len(r.service.byTopic), i%maxTopics+1; got != want {
+			t.Fatalf("after %d topics: got %d estimates, want %d", i+1, got, want)
+		}
 	}
 }
