@@ -27,5 +27,8 @@ func TestAddrs(t *testing.T) {
 		if got := r.AddrFor(netip.MustParseAddr("203.0.113.1")).String(); got != c.fromOutside {
 			t.Errorf("%s and %s from outside: %s, want %s", c.addr, c.also, got, c.fromOutside)
 		}
+		if got := r.AddrFor(netip.MustParseAddr("10.9.9.9")); got != r.Addr {
+			t.Errorf("%s and %s from a private address: %s, want %s", c.addr, c.also, got, r.Addr)
+		}
 	}
 }

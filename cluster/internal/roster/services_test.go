@@ -1,6 +1,7 @@
 package roster
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -49,4 +50,20 @@ func TestChangeCopiesLittle(t *testing.T) {
 		set, _ = set.With(1, codec.Service{Name: fmt.Sprint("s", i), Endpoint: ":1"})
 	}
 	fuzzing.AllocsWithin(t, 8<<10, func() { _, _ = set.With(2, codec.Service{Name: "s500", Endpoint: ":2"}) })
+}
+
+func TestSetMayReachItsLimitsButNotExceedThem(t *testing.T) {
+	service := codec.Service{Name: "last", Endpoint: ":1"}
+	var many []codec.Service
+	for i := range codec.MaxServices {
+		many = append(many, codec.Service{Name: fmt.Sprint("s", i), Endpoint: ":1"})
+	}
+	spare := codec.MaxServiceSet - codec.ServiceSize(service.Name, service.Endpoint)
+	for excess := range 2 {
+		for what, set := range map[string]Services{"services": servicesOf(1, many[1-excess:]...), "bytes": {Bytes: spare + excess}} {
+			if _, err := set.With(2, service); errors.As(err, new(*codec.LimitError)) != (excess > 0) {
+				t.Errorf("%d %s over the limit: got %v, want a LimitError only beyond it", excess, what, err)
+			}
+		}
+	}
 }
