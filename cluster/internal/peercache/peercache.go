@@ -70,6 +70,7 @@ type Listed struct {
 // Memory is safe for concurrent use.
 type Memory struct {
 	self, cluster string
+	rosterLimit   int // in bytes
 
 	mu      sync.Mutex
 	members []Member // never changed
@@ -78,7 +79,7 @@ type Memory struct {
 
 // Load reads the file of dir, unless that is empty. Members are only hints, so a file that cannot be read is like none.
 func Load(self, cluster, dir string) *Memory {
-	m := &Memory{self: self, cluster: cluster}
+	m := &Memory{self: self, cluster: cluster, rosterLimit: maxRosterBytes}
 	if dir != "" {
 		text, _ := fsutil.ReadRegular(filepath.Join(dir, File), maxFileBytes)
 		m.members = parse(string(text), cluster)

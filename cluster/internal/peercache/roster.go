@@ -65,7 +65,7 @@ func (m *Memory) LoadRoster(dir string) Roster {
 	if _, err := os.Stat(filepath.Join(dir, File)); dir == "" || err != nil {
 		return Roster{}
 	}
-	text, _ := fsutil.ReadRegular(filepath.Join(dir, RosterFile), maxRosterBytes)
+	text, _ := fsutil.ReadRegular(filepath.Join(dir, RosterFile), m.rosterLimit)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.roster = text
@@ -91,7 +91,7 @@ func parseRoster(text []byte, cluster string) (r Roster) {
 func (m *Memory) SaveRoster(dir string, self netip.AddrPort, peers []Peer) (isCut bool, _ error) {
 	slices.SortFunc(peers, func(a, b Peer) int { return strings.Compare(a.Name, b.Name) })
 	text, err := json.Marshal(Roster{Cluster: m.cluster, Self: self, Peers: peers})
-	isCut = len(text) > maxRosterBytes
+	isCut = len(text) > m.rosterLimit
 	if isCut {
 		for i := range peers {
 			peers[i].Subscriptions = nil
@@ -101,8 +101,8 @@ func (m *Memory) SaveRoster(dir string, self netip.AddrPort, peers []Peer) (isCu
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch {
-	case len(text) > maxRosterBytes:
-		return false, fmt.Errorf("the list of %d nodes exceeds %d MiB", len(peers), maxRosterBytes>>20)
+	case len(text) > m.rosterLimit:
+		return false, fmt.Errorf("the list of %d nodes exceeds %d MiB", len(peers), m.rosterLimit>>20)
 	case err != nil, bytes.Equal(text, m.roster), len(peers) == 0 && m.roster == nil:
 		return isCut, err
 	}
