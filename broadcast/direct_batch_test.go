@@ -134,7 +134,7 @@ func TestBatchNeedsTheSealThatItRefersTo(t *testing.T) {
 func TestEveryAcceptedMessageFitsTheSmallestBatch(t *testing.T) {
 	now := time.Now()
 	header := batchHeader{carrier: 1, first: 1 << 62}
-	for size := maxBatchedMessage - 10; size <= minBatch; size++ {
+	for size := minBatch - 100; size <= minBatch; size++ {
 		entries := []logEntry{sealedEntry(string(make([]byte, 300)), string(make([]byte, size-300)), now.Add(-maxRecentAge))}
 		batch, _ := encodeBatch(header, nil, entries, maxBatch, now)
 		if _, _, err := readBatch(batch, nil); err == nil && len(batch) > minBatch {
