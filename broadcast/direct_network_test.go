@@ -132,6 +132,13 @@ func (d *directNode) snapshot() directState {
 	return d.directState
 }
 
+func (d *directNode) outgoingLog() outgoingLog {
+	o := d.all.outgoing
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.log
+}
+
 // send broadcasts count messages of the given size, and lets each get as far as it can without time passing.
 func (d *directNode) send(count, size int) {
 	d.net.t.Helper()

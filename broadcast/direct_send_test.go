@@ -118,8 +118,8 @@ func TestOnlyUnsettledMessagesOfADepartedSenderAreAdopted(t *testing.T) {
 		behind.setLink(link{isSilent: true})
 		sender.send(2, 0)
 		time.Sleep(10 * time.Second)
-		if got := len(n.takeSent(adopter)); got != 5 || adopter.all.outgoing.log.bytes > 0 {
-			t.Fatalf("got %d batches and %d adopted bytes while the sender is alive, want 5 and 0", got, adopter.all.outgoing.log.bytes)
+		if got := len(n.takeSent(adopter)); got != 5 || adopter.outgoingLog().bytes > 0 {
+			t.Fatalf("got %d batches and %d adopted bytes while the sender is alive, want 5 and 0", got, adopter.outgoingLog().bytes)
 		}
 
 		// The third message is still held by the silent member, but the adopter knows that everyone has it.
@@ -201,7 +201,7 @@ func TestMessagesForASilentMemberAreGossipedOnceWithinTheBudget(t *testing.T) {
 			sender.change(func(s *directState) { s.gossipBudget = budget })
 			sender.send(count, 0)
 			var want [][]byte
-			for _, e := range sender.all.outgoing.log.entries[max(0, count-256):] {
+			for _, e := range sender.outgoingLog().entries[max(0, count-256):] {
 				want = append(want, e.payload)
 			}
 			checkAfter := func(pause time.Duration, want [][]byte) {
@@ -299,10 +299,10 @@ func TestMessageOverTheRateLimitGoesNowhere(t *testing.T) {
 func TestPositionsGrowWhenABroadcasterIsReplaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, nodes := startDirect(t, 1)
-		first := nodes[0].all.outgoing.log.first
+		first := nodes[0].outgoingLog().first
 		nodes[0].all.Close()
 		time.Sleep(time.Second)
-		if got := nodes[0].start().all.outgoing.log.first - first; got < 10_000 || got > 20_000 {
+		if got := nodes[0].start().outgoingLog().first - first; got < 10_000 || got > 20_000 {
 			t.Errorf("the first position grew by %d in a second, want slightly more than the rate limit of 10,000", got)
 		}
 	})
