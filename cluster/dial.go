@@ -185,9 +185,9 @@ func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
 }
 
 // drain precedes a goodbye. It passes on the pushes that this node holds, in the time that the goodbye can spare.
-func (d *dialer) drain(ctx context.Context) {
+func (d *dialer) drain(ctx context.Context, reserve time.Duration) {
 	n := d.node
-	ctx, cancel := await.Reserve(ctx, n.goodbyeTime()+n.settings.gossipInterval(), 1)
+	ctx, cancel := await.Reserve(ctx, reserve, 1)
 	defer cancel()
 	if unfinished := d.Drain(ctx); unfinished > 0 {
 		n.log.Warn(underlay.UndrainedWarning, "connections", unfinished)

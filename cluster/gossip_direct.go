@@ -181,8 +181,8 @@ func (a nodeAPI) SetDirectConsumer(direct wiring.DirectConsumer) {
 }
 
 // drainBroadcasts lets the gossip consumer and the home finish their broadcasts, in the time that the goodbye can spare.
-func (n *Node) drainBroadcasts(ctx context.Context) {
-	ctx, cancel := await.Reserve(ctx, n.goodbyeTime()+n.settings.gossipInterval(), 0.5)
+func (n *Node) drainBroadcasts(ctx context.Context, reserve time.Duration) {
+	ctx, cancel := await.Reserve(ctx, reserve, 0.5)
 	defer cancel()
 	if c := n.inbox.consumer.Load(); c != nil && c.direct.Load() != nil {
 		c.direct.Load().Drain(ctx)

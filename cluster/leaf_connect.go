@@ -444,7 +444,7 @@ func (h *homes) sendRecordToLocked(hc *homeConn) {
 }
 
 // sayGoodbye waits until a home has hung up, which it does when it has the goodbye.
-func (h *homes) sayGoodbye(ctx context.Context) bool {
+func (h *homes) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 	n := h.node
 	h.sendRecord()
 	n.mu.RLock()
@@ -456,7 +456,7 @@ func (h *homes) sayGoodbye(ctx context.Context) bool {
 	}
 	select {
 	case <-changed:
-	case <-time.After(n.goodbyeTime()):
+	case <-time.After(limit):
 	case <-ctx.Done():
 		return false
 	}

@@ -39,14 +39,16 @@ import (
 //
 // It is safe to call Leave more than once, or after Close.
 func (n *Node) Leave(ctx context.Context) error {
-	n.drainBroadcasts(ctx)
-	n.dialer.drain(ctx)
-	unconfirmed := n.sharing.drain(ctx)
-	return cmp.Or(unconfirmed, n.depart(ctx))
+	goodbyeTime := n.goodbyeTime(ctx)
+	reserve := goodbyeTime + n.settings.gossipInterval()
+	n.drainBroadcasts(ctx, reserve)
+	n.dialer.drain(ctx, reserve)
+	unconfirmed := n.sharing.drain(ctx, goodbyeTime)
+	return cmp.Or(unconfirmed, n.depart(ctx, goodbyeTime))
 }
 
 // depart says goodbye and closes the node.
-func (n *Node) depart(ctx context.Context) error {
+func (n *Node) depart(ctx context.Context, goodbyeTime time.Duration) error {
 	if !n.stop(ErrClosed) {
 		// The node is stopping already, and whoever began that tears it down.
 		select {
@@ -63,7 +65,7 @@ func (n *Node) depart(ctx context.Context) error {
 	}
 	defer context.AfterFunc(ctx, n.cutGoodbye)()
 	n.conflicts.retireEarlierInstances(n.goodbye)
-	if !n.sayGoodbye(n.goodbye) && ctx.Err() != nil {
+	if !n.sayGoodbye(n.goodbye, goodbyeTime) && ctx.Err() != nil {
 		return fmt.Errorf("cluster: leave: %w", context.Cause(ctx))
 	}
 	return nil
@@ -94,7 +96,7 @@ func (n *Node) surrender(cause error) {
 		// Members that hear of the winner first see a conflict, not a node that left.
 		const headStart = 3 // gossip intervals
 		await.Sleep(n.goodbye, headStart*n.settings.gossipInterval())
-		n.sayGoodbye(n.goodbye)
+		n.sayGoodbye(n.goodbye, n.goodbyeTime(n.goodbye))
 		n.tearDown()
 	}()
 }
@@ -125,15 +127,20 @@ func (n *Node) tearDown() {
 	close(n.done)
 }
 
-// goodbyeTime returns how long sayGoodbye takes at most. A leaf waits for the answer of a home, which may be far.
-func (n *Node) goodbyeTime() time.Duration {
-	limit := n.spreadTime()
+// goodbyeTime returns the time limit for sayGoodbye. A leaf waits for the answer of a home, which may be far. One stall
+// can inflate the measured round trip to seconds, so that wait gets at most half of the time in ctx. The rest is needed
+// to hand over data.
+func (n *Node) goodbyeTime(ctx context.Context) time.Duration {
+	var answerTime time.Duration
 	n.mu.RLock()
-	defer n.mu.RUnlock()
 	for _, hc := range n.homes.conns {
-		limit = max(limit, 2*hc.conn.RoundTrip())
+		answerTime = max(answerTime, 2*hc.conn.RoundTrip())
 	}
-	return limit
+	n.mu.RUnlock()
+	if deadline, ok := ctx.Deadline(); ok {
+		answerTime = min(answerTime, time.Until(deadline)/2)
+	}
+	return max(n.spreadTime(), answerTime)
 }
 
 // memberlist reports a leave like a crash, so a node announces its goodbye itself. It sends each member a packet, and
@@ -146,15 +153,15 @@ const spreadIntervals = 5
 // hastyGoodbyes is how many members get a packet even when there is no time left. They tell the others.
 const hastyGoodbyes = 64
 
-// sayGoodbye announces that this node leaves. It reports false if ctx cut that short.
-func (n *Node) sayGoodbye(ctx context.Context) bool {
+// sayGoodbye announces that this node leaves. limit is a result of goodbyeTime. It reports false if ctx cut that short.
+func (n *Node) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 	n.mu.Lock()
 	if err := n.publisher.setLocked(func(md *codec.Metadata) { md.Leaving = true }); err != nil {
 		n.log.Error("cannot sign the leave announcement; other members will list this node as failed", "err", err)
 	}
 	n.mu.Unlock()
 	if n.isLeaf() {
-		return n.homes.sayGoodbye(ctx)
+		return n.homes.sayGoodbye(ctx, limit)
 	}
 	msg := wire.Goodbye(n.name, n.instance)
 	if n.identity != nil {

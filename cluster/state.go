@@ -274,11 +274,11 @@ func (s *sharing) setUntried(untried bool) {
 }
 
 // drain precedes a goodbye. It hands the states over, and waits for the changes on their way.
-func (s *sharing) drain(ctx context.Context) error {
+func (s *sharing) drain(ctx context.Context, goodbyeTime time.Duration) error {
 	if s.node.stopping() {
 		return nil
 	}
-	ctx, cancel := await.Share(ctx, s.drainShare(ctx))
+	ctx, cancel := await.Share(ctx, s.drainShare(ctx, goodbyeTime))
 	defer cancel()
 	flushing, cancel := await.Share(ctx, 0.5) // nothing is lost without it
 	defer cancel()
@@ -292,15 +292,15 @@ func (s *sharing) drain(ctx context.Context) error {
 }
 
 // drainShare returns drain's share of ctx's time: what the goodbye can spare, and at least a tenth.
-func (s *sharing) drainShare(ctx context.Context) float64 {
+func (s *sharing) drainShare(ctx context.Context, goodbyeTime time.Duration) float64 {
 	const least = 0.1
 	end, _ := ctx.Deadline()
 	left := time.Until(end)
 	if left <= 0 { // any share of no deadline, or of no time, is the same
 		return least
 	}
-	spare := left - s.node.goodbyeTime() - s.node.settings.gossipInterval()
-	spare -= min(spare/4, s.node.goodbyeTime()) // a frozen peer delays the goodbye as well
+	spare := left - goodbyeTime - s.node.settings.gossipInterval()
+	spare -= min(spare/4, goodbyeTime) // a frozen peer delays the goodbye as well
 	return max(float64(spare)/float64(left), least)
 }
 

@@ -250,6 +250,24 @@ func TestLeafLeavesAndRestarts(t *testing.T) {
 	})
 }
 
+// A slow link raises the measured round trip, which must not make the goodbye use up the whole deadline.
+func TestCutOffLeafLeavesInTimeAfterASlowPeriod(t *testing.T) {
+	for _, timeout := range []time.Duration{1500 * time.Millisecond, 3 * time.Second} {
+		simulate(t, func(t *testing.T, w *world) {
+			leaf := w.site().a
+			ip := leaf.process.Addr()
+			w.net.Add(simnet.Fault{Hits: func(from, _ netip.Addr) bool { return from == ip }, Latency: 1800 * time.Millisecond})
+			time.Sleep(time.Minute)
+			w.cut(leaf)
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			if err := leaf.Cluster.Leave(ctx); err != nil || ctx.Err() != nil {
+				t.Errorf("Leave with a timeout of %v returned %v, want nil before the deadline", timeout, err)
+			}
+		})
+	}
+}
+
 func TestOlderLeafOfOneNameStops(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		s := w.site()
