@@ -2,139 +2,175 @@ package once
 
 import (
 	"bytes"
-	"fmt"
-	"math/rand/v2"
+	"sort"
 	"strings"
 	"sync/atomic"
 	"testing"
 
+	"pgregory.net/rapid"
+
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/testutil/property"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// TestAnswersAreTheLatest compares answers with a list: what is remembered is what was
-// added, and it is the latest of its kind.
-func TestAnswersAreTheLatest(t *testing.T) {
-	for seed := range uint64(3) {
-		rnd := rand.New(rand.NewPCG(seed, 0))
+func sameAnswer(a, b Answer) bool {
+	return a.Status == b.Status && a.Text == b.Text && bytes.Equal(a.Body, b.Body) && (a.Body == nil) == (b.Body == nil)
+}
+
+// answerBurst describes consecutive answers of one size.
+type answerBurst struct {
+	first      uint64 // sequence number
+	count      int
+	text, body int // bytes; a body of -1 is nil
+	isLent     bool
+}
+
+func (b answerBurst) size() int { return b.text + max(b.body, 0) }
+
+func (b answerBurst) isLarge() bool { return b.size() > smallAnswer }
+
+// answer returns answer i of the burst, which differs from its neighbors.
+func (b answerBurst) answer(i int) Answer {
+	seq := b.first + uint64(i)
+	a := Answer{Status: codec.Status(seq % 3), Text: strings.Repeat(string(rune('a'+seq%26)), b.text)}
+	if b.body >= 0 {
+		a.Body = bytes.Repeat([]byte{byte(seq)}, b.body)
+	}
+	return a
+}
+
+// countKept returns how many answers of the burst are kept, and checks that they are the latest and are unchanged.
+func (b answerBurst) countKept(t *rapid.T, r *answers) int {
+	oldest := sort.Search(b.count, func(i int) bool {
+		_, isKept := r.get(b.first + uint64(i))
+		return isKept
+	})
+	for i := b.count - 1; i >= oldest; i -= 1 + b.count/8 {
+		if got, isKept := r.get(b.first + uint64(i)); !isKept || !sameAnswer(got, b.answer(i)) {
+			t.Fatalf("answer %d of %+v: got %.40v (kept: %v), want %.40v", i, b, got.Text, isKept, b.answer(i).Text)
+		}
+	}
+	return b.count - oldest
+}
+
+// memoryOf measures a log without relying on its counters.
+func memoryOf(l *answerLog) (total int) {
+	for _, b := range l.blocks {
+		total += blockBytes + cap(b.records) + cap(b.body)
+	}
+	return total
+}
+
+func TestAnswersAreTheLatestThatFitTheLimits(t *testing.T) {
+	property.Check(t, testwait.Size(100, 1000), func(t *rapid.T) {
+		ofOthers := rapid.SampledFrom([]int64{0, keptInAll + 1, hardLimit + 1}).Draw(t, "bytes of other senders")
+		limits := map[bool]int{false: smallKept, true: largeKept} // by isLarge
+		if ofOthers > hardLimit {
+			limits = map[bool]int{false: keptAboveHardLimit, true: keptAboveHardLimit}
+		} else if ofOthers > keptInAll {
+			limits = map[bool]int{false: keptAtLeast, true: keptAtLeast}
+		}
+		r := &answers{inAll: new(atomic.Int64)}
+		r.inAll.Store(ofOthers)
+
+		var bursts []answerBurst
+		for n := range rapid.IntRange(1, 5).Draw(t, "bursts") {
+			b := answerBurst{
+				first:  uint64(n) << 32,
+				text:   rapid.SampledFrom([]int{0, 1, 100}).Draw(t, "text"),
+				body:   rapid.SampledFrom([]int{-1, 0, smallAnswer, smallAnswer + 1, 30, 1000, 3000, 20_000, 100_000}).Draw(t, "body"),
+				isLent: rapid.Bool().Draw(t, "lent"),
+			}
+			b.count = min(rapid.SampledFrom([]int{1, 3, 40, 1200}).Draw(t, "count"), (1<<20)/(b.size()+1))
+			limit, cost := limits[b.isLarge()], blockBytes+recordHeader+b.size()
+			before := keptOfEach(t, r, bursts)
+			for i := range b.count {
+				a := b.answer(i)
+				a.Body = a.Body[:len(a.Body):len(a.Body)]
+				r.add(b.first+uint64(i), &a, b.isLent)
+				if b.isLent {
+					clear(a.Body)
+				}
+			}
+
+			// Blocks are evicted whole and may be half empty, so only a part of the limit is certain to be used.
+			atLeast := min(b.count, max(1, (limit-2*blockSize)/2/cost))
+			if got := b.countKept(t, r); cost <= limit && got < atLeast || cost > limit && got > 0 {
+				t.Fatalf("%+v with a limit of %d bytes: got %d answers, want at least %d, or none if they are too large", b, limit, got, atLeast)
+			}
+			for i, got := range keptOfEach(t, r, bursts) {
+				mayEvict := bursts[i].isLarge() == b.isLarge() && cost <= limit
+				if !mayEvict && got != before[i] {
+					t.Fatalf("after %+v: got %d answers of %+v, want %d", b, got, bursts[i], before[i])
+				}
+			}
+			small, large := memoryOf(&r.small), memoryOf(&r.large)
+			if small > limits[false] || large > limits[true] || r.inAll.Load() != ofOthers+int64(small+large) {
+				t.Fatalf("got %d and %d bytes, counted as %d, want at most %v", small, large, r.inAll.Load()-ofOthers, limits)
+			}
+			bursts = append(bursts, b)
+		}
+
+		r.forget()
+		r.add(1, &Answer{}, false)
+		r.forget()
+		if _, isKept := r.get(1); isKept {
+			t.Fatal("got an answer of an evicted sender, want none")
+		}
+	})
+}
+
+func keptOfEach(t *rapid.T, r *answers, bursts []answerBurst) (counts []int) {
+	for _, b := range bursts {
+		counts = append(counts, b.countKept(t, r))
+	}
+	return counts
+}
+
+func TestLargeAnswersAreLimitedInNumberAndBytes(t *testing.T) {
+	for size, limit := range map[int]int{smallAnswer + 1: largeAnswers, 64 << 10: largeKept / (64 << 10)} {
 		var inAll atomic.Int64
-		r := answers{inAll: &inAll}
-		added := make(map[bool][]Answer) // large or not; the text begins with the number
-		for seq := range uint64(5000) {
-			a := Answer{Status: codec.Status(rnd.IntN(3)), Text: fmt.Sprint(seq, " ", strings.Repeat("t", rnd.IntN(50)))}
-			if rnd.IntN(3) > 0 {
-				a.Body = bytes.Repeat([]byte{byte(seq)}, rnd.IntN(200))
-			}
-			large := rnd.IntN(50) == 0
-			if large {
-				a.Body = bytes.Repeat([]byte{byte(seq)}, smallAnswer+rnd.IntN(64<<10))
-			}
-			lent := rnd.IntN(2) == 0
-			given := a
-			given.Body = bytes.Clone(a.Body)
-			r.add(seq, &given, lent)
-			if lent {
-				clear(given.Body) // it is its owner's again
-			}
-			large = len(a.Text)+len(a.Body) > smallAnswer
-			added[large] = append(added[large], a)
-			if r.small.bytes > smallKept || r.large.bytes > largeKept || r.large.count > largeAnswers {
-				t.Fatalf("%d and %d bytes in %d large answers are kept", r.small.bytes, r.large.bytes, r.large.count)
-			}
+		r, a := answers{inAll: &inAll}, Answer{Body: make([]byte, size)}
+		for seq := range 3 * limit {
+			r.add(uint64(seq), &a, false)
 		}
-		for large, list := range added {
-			kept := 0
-			for i := 0; i < len(list); i += 7 {
-				want := list[i]
-				var seq uint64
-				fmt.Sscan(want.Text, &seq)
-				got, ok := r.get(seq)
-				if !ok && kept > 0 {
-					t.Fatalf("seed %d: %d is forgotten, and older ones (large: %v) are not", seed, seq, large)
-				}
-				if !ok {
-					continue
-				}
-				kept++
-				if got.Status != want.Status || got.Text != want.Text || !bytes.Equal(got.Body, want.Body) ||
-					(got.Body == nil) != (want.Body == nil) {
-					t.Fatalf("seed %d: %d (%d of %d, large: %v) is %+v, want %+v", seed, seq, i, len(list), large, got, want)
-				}
-			}
-			if kept < min(50, len(list))/7 {
-				t.Errorf("seed %d: %d of %d answers (large: %v) are kept", seed, 7*kept, len(list), large)
-			}
-		}
-		if off := inAll.Load() - int64(r.small.bytes+r.large.bytes); off != 0 {
-			t.Errorf("the sum is off by %d bytes", off)
+		got := 3*limit - sort.Search(3*limit, func(seq int) bool {
+			_, isKept := r.get(uint64(seq))
+			return isKept
+		})
+		if got < limit*9/10 || got > limit*11/10 {
+			t.Errorf("got %d answers of %d bytes, want about %d", got, size, limit)
 		}
 		if r.forget(); inAll.Load() != 0 {
-			t.Errorf("%d bytes are left of nothing", inAll.Load())
-		}
-		if r.add(1, &Answer{}, false); r.small.blocks != nil {
-			t.Error("a sender that is forgotten is remembered")
+			t.Errorf("got %d bytes after the eviction of the sender, want 0", inAll.Load())
 		}
 	}
 }
 
-// TestAnswersAreBoundedInAll: of many senders each has less, and none has nothing.
-func TestAnswersAreBoundedInAll(t *testing.T) {
-	var inAll atomic.Int64
-	senders := make([]answers, 100)
-	body := make([]byte, 16<<10)
-	for i := range senders {
-		r := &senders[i]
-		r.inAll = &inAll
-		for seq := range uint64(1000) {
-			r.add(seq, &Answer{Body: body}, false)
-			r.add(1000+seq, &Answer{Text: "small"}, false)
-		}
-		for _, seq := range []uint64{999, 1999} {
-			if _, ok := r.get(seq); !ok {
-				t.Fatalf("sender %d: the latest answer is forgotten", i)
-			}
+func TestBusySenderReusesItsBlocks(t *testing.T) {
+	r, a := answers{inAll: new(atomic.Int64)}, Answer{Body: make([]byte, 100)}
+	replaceAll := func() {
+		for seq := range uint64(smallKept / len(a.Body)) {
+			r.add(seq, &a, true)
 		}
 	}
-	if most := int64(keptInAll + largeKept + len(senders)*2*keptAtLeast); inAll.Load() > most {
-		t.Errorf("%d bytes are kept, over %d", inAll.Load(), most)
-	}
-	r := answers{inAll: new(atomic.Int64)}
-	r.add(1, &Answer{Body: make([]byte, largeKept)}, false)
-	if _, ok := r.get(1); ok || r.large.bytes > 0 {
-		t.Error("an answer over the bound is kept")
+	replaceAll()
+	// Only the slice of the blocks is allocated again.
+	if got, limit := testing.AllocsPerRun(5, replaceAll), 3.0; got > limit {
+		t.Errorf("got %v allocations, want at most %v", got, limit)
 	}
 }
 
-func TestAnswersOfACrowdAreBounded(t *testing.T) {
-	var inAll atomic.Int64
-	senders := make([]answers, 10_000)
-	body := make([]byte, 16<<10)
-	for i := range senders {
-		r := &senders[i]
-		r.inAll = &inAll
-		for seq := range uint64(4) {
-			r.add(seq, &Answer{Body: body}, false)
-		}
-		for seq := range uint64(200) {
-			r.add(4+seq, &Answer{Text: "small"}, false)
-			if _, ok := r.get(4 + seq); !ok {
-				t.Fatalf("sender %d: the latest answer is forgotten", i)
-			}
-		}
+func TestAnswersThatAreNotCopiedCostNoBlock(t *testing.T) {
+	r, a := answers{inAll: new(atomic.Int64)}, Answer{Body: make([]byte, blockSize)}
+	r.add(1, &Answer{Body: make([]byte, 1000)}, false)
+	before := r.inAll.Load()
+	r.add(2, &a, false)
+	if got, _ := r.get(2); &got.Body[0] != &a.Body[0] {
+		t.Error("got a copy of a large body that was not lent, want the body itself")
 	}
-	if most := int64(hardLimit + largeKept + len(senders)*2*keptAboveHardLimit); inAll.Load() > most {
-		t.Errorf("%d bytes are kept, over %d", inAll.Load(), most)
-	}
-}
-
-// TestTooLargeAnAnswer: one that is not kept does not have the others forgotten.
-func TestTooLargeAnAnswer(t *testing.T) {
-	a := answers{inAll: new(atomic.Int64)}
-	a.add(1, &Answer{Status: codec.StatusOK, Body: make([]byte, 2*smallAnswer)}, false)
-	a.add(2, &Answer{Status: codec.StatusOK, Body: make([]byte, largeKept)}, false)
-	if _, known := a.get(2); known {
-		t.Error("the large one is kept")
-	}
-	if _, known := a.get(1); !known {
-		t.Error("the other one is forgotten")
+	if got, want := r.inAll.Load()-before, int64(blockBytes+recordHeader+len(a.Body)); got != want {
+		t.Errorf("got %d more bytes, want %d", got, want)
 	}
 }

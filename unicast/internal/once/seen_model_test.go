@@ -3,6 +3,7 @@ package once
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -10,162 +11,258 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/property"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
-// modelled is what a test knows of one message, for certain.
-type modelled struct {
-	id        codec.ID
-	kind      codec.Kind
-	sent      time.Time // when its first copy left
-	e         *Run
-	finished  bool
-	answer    Answer
-	cancelled bool // before it came
-	crowds    int  // that had been there when it came
+// modelSenders is the limit of senders in the model. It is small, so that evictions are cheap.
+const modelSenders = 16
+
+// callStream is one space of sequence numbers of one sender instance.
+type callStream struct {
+	from     string
+	instance uint64
+	next     uint64
+
+	top   uint64 // the highest number that the receiver has seen in this epoch
+	epoch int    // increases when the receiver loses the window, by an eviction or a restart
 }
 
-// seenMachine sends messages of some senders to a seen, in every order that copies can
-// arrive in, and slides its windows and crowds out its senders.
+// call is the model of one message.
+type call struct {
+	*callStream
+	id   codec.ID
+	kind codec.Kind
+	sent time.Time
+
+	usedIn    int  // the epoch in which a copy or a cancellation last arrived; 0 if none has
+	handledIn int  // the epoch in which the handler last started; 0 if it never has
+	run       *Run // while the handler runs
+	isTallied bool
+	waiters   *Waiters
+	answer    Answer
+}
+
+func (c *call) isRunning() bool { return c.run != nil && c.handledIn == c.epoch }
+
+func (c *call) noteArrival() { c.usedIn, c.top = c.epoch, max(c.top, c.id.Seq()) }
+
+// seenMachine delivers copies of calls in any order, while windows slide, senders are evicted and the receiver restarts.
 type seenMachine struct {
-	s         Seen
-	next      [3]uint64 // number of each sender
-	messages  []*modelled
-	crowds    int
+	seen      *Seen
+	streams   []*callStream
+	calls     []*call
+	tally     Tally
+	lastLoss  time.Time // of the latest eviction or restart
 	strangers uint64
 }
 
-func (x *seenMachine) any(t *rapid.T) *modelled {
-	if len(x.messages) == 0 {
+func newSeenMachine() *seenMachine {
+	m := &seenMachine{seen: &Seen{limit: modelSenders}, streams: []*callStream{
+		{from: "a", instance: 1, epoch: 1},
+		{from: "a", instance: 1, epoch: 1, next: BulkSeq(0, 0)},
+		{from: "a", instance: 1, epoch: 1, next: BulkSeq(7, 0)},
+		{from: "a", instance: 65, epoch: 1},
+		{from: "b", instance: 1, epoch: 1, next: 1 << 62},
+	}}
+	m.seen.Start(time.Now())
+	return m
+}
+
+func newRun() *Run {
+	return &Run{Context: &wait.Lazy{Parent: context.Background(), Until: time.Now().Add(24 * time.Hour)}}
+}
+
+func isClosed(done <-chan struct{}) bool {
+	select {
+	case <-done:
+		return true
+	default:
+		return false
+	}
+}
+
+func (m *seenMachine) drawCall(t *rapid.T) *call {
+	if len(m.calls) == 0 {
 		t.Skip("nothing was sent")
 	}
-	// The latest are more interesting.
-	return x.messages[max(0, len(x.messages)-1-rapid.IntRange(0, 30).Draw(t, "back"))]
+	return m.calls[len(m.calls)-1-rapid.IntRange(0, len(m.calls)-1).Draw(t, "calls back")]
 }
 
-// send makes a message. It may never arrive.
-func (x *seenMachine) send(t *rapid.T) {
-	sender := rapid.IntRange(0, len(x.next)-1).Draw(t, "sender")
-	x.next[sender] += rapid.SampledFrom([]uint64{1, 1, 1, 2, 63, 64, 100, seenWindow / 2, seenWindow, 3 * seenWindow}).Draw(t, "step")
-	x.messages = append(x.messages, &modelled{
-		id:   codec.NewID(uint64(sender), x.next[sender]),
-		kind: rapid.SampledFrom([]codec.Kind{codec.KindSend, codec.KindRequest}).Draw(t, "kind"),
-		sent: time.Now(),
-	})
+// send creates a call, whose first copy may arrive immediately.
+func (m *seenMachine) send(t *rapid.T) {
+	s := m.streams[rapid.IntRange(0, len(m.streams)-1).Draw(t, "stream")]
+	s.next += max(1, rapid.SampledFrom(distances).Draw(t, "distance"))
+	kind := rapid.SampledFrom([]codec.Kind{codec.KindSend, codec.KindRequest}).Draw(t, "kind")
+	c := &call{callStream: s, id: codec.NewID(s.instance, s.next), kind: kind, sent: time.Now()}
+	m.calls = append(m.calls, c)
+	if rapid.IntRange(0, 3).Draw(t, "delay") < 3 {
+		m.deliver(t, c, codec.Extras{})
+	}
 }
 
-// arrive has a copy of a message arrive: one that says that it is not the first, or not.
-func (x *seenMachine) arrive(t *rapid.T) {
-	m := x.any(t)
-	env := codec.Envelope{Kind: m.kind, ID: m.id, From: "x"}
-	if m.e != nil || rapid.Bool().Draw(t, "resent") {
-		env.Extras.Resent = rapid.Bool().Draw(t, "says so")
-		if env.Extras.Resent {
-			env.Extras.Age = time.Since(m.sent).Truncate(time.Millisecond) + time.Millisecond
+// deliverCopy delivers a delayed original, or a retry whose stated age lacks its time in transit.
+func (m *seenMachine) deliverCopy(t *rapid.T) {
+	c := m.drawCall(t)
+	var extras codec.Extras
+	if rapid.IntRange(0, 3).Draw(t, "copy") < 3 {
+		transit := rapid.SampledFrom([]time.Duration{0, MaxTransit - time.Millisecond}).Draw(t, "transit")
+		extras = codec.Extras{Resent: true, Age: max(0, time.Since(c.sent)-transit) + time.Millisecond}
+	}
+	m.deliver(t, c, extras)
+}
+
+func (m *seenMachine) deliver(t *rapid.T, c *call, extras codec.Extras) {
+	const size = 10
+	env, run := &codec.Envelope{Kind: c.kind, ID: c.id, From: c.from, Extras: extras}, newRun()
+	var got Progress
+	var waiters *Waiters
+	var answer Answer
+	isTallied := !extras.Resent && rapid.Bool().Draw(t, "fast path") && m.seen.BeginNew(run, env, c.id.Seq(), size)
+	if !isTallied {
+		got, waiters, answer = m.seen.Begin(run, env)
+	}
+	want, mayBeForgotten := m.expect(c, extras)
+	if got != want && (got != IsForgotten || !mayBeForgotten) {
+		t.Fatalf("%+v with %+v: got progress %d, want %d", c, extras, got, want)
+	}
+	c.noteArrival()
+	switch got {
+	case IsNew:
+		c.handledIn, c.run, c.isTallied, c.waiters = c.epoch, run, isTallied, nil
+	case IsRunning:
+		if c.waiters != nil && waiters != c.waiters {
+			t.Fatalf("%v: got other waiters than the previous copy, want the same", c.id)
+		}
+		c.waiters = waiters
+	case IsAnswered:
+		if !sameAnswer(answer, c.answer) {
+			t.Fatalf("%v: got the answer %+v, want %+v", c.id, answer, c.answer)
 		}
 	}
-	top := x.s.of(keyOf("x", m.id)).top // whose window is there now
-	e := &Run{Context: &wait.Lazy{Parent: context.Background(), Until: time.Now().Add(time.Hour)}}
-	progress, waiters, a := IsNew, (*Waiters)(nil), Answer{}
-	if env.Extras.Resent || !rapid.Bool().Draw(t, "fast way") || !x.s.BeginNew(e, &env, m.id.Seq(), 0) {
-		progress, waiters, a = x.s.Begin(e, &env)
+	if isTallied {
+		m.tally[c.kind].Received++
+		m.tally[c.kind].Bytes += size
+		m.tally[c.kind].Running++
 	}
+}
+
+// expect returns the progress of a copy, and whether the limits of the receiver also permit IsForgotten.
+func (m *seenMachine) expect(c *call, extras codec.Extras) (want Progress, mayBeForgotten bool) {
+	mayBeLate := c.top >= c.id.Seq()+seenWindow
 	switch {
-	case progress == IsNew && m.e != nil && m.crowds != x.crowds && !env.Extras.Resent:
-		// A first copy that was lost on the way until its sender was forgotten: the bound of
-		// what a receiver knows.
-	case progress == IsNew && (m.e != nil || m.cancelled && m.crowds == x.crowds):
-		t.Fatalf("%v is new, and it came before: %+v", m.id, m)
-	case progress == IsRunning && (m.e.waiters != waiters || m.finished):
-		t.Fatalf("%v is running, which it is not: %+v", m.id, m)
-	case progress == IsAnswered && (!m.finished || a.Status != m.answer.Status || a.Text != m.answer.Text || !bytes.Equal(a.Body, m.answer.Body)):
-		t.Fatalf("%v is answered with %+v, and it came to %+v", m.id, a, m)
-	case progress == IsForgotten && m.e == nil && !m.cancelled && m.id.Seq() > top && !env.Extras.Resent:
-		t.Fatalf("%v is forgotten, and it never came", m.id)
-	case progress == IsForgotten && m.e != nil && x.crowds == m.crowds && m.finished && m.answer.Status == codec.StatusOK &&
-		m.answer.Body == nil && top-m.id.Seq() < seenWindow:
-		t.Fatalf("%v is forgotten, and it was answered just now", m.id)
-	case progress == IsForgotten && m.e != nil && x.crowds == m.crowds && !m.finished:
-		t.Fatalf("%v is forgotten, and it is being handled", m.id)
+	case c.isRunning():
+		return IsRunning, false
+	case c.handledIn == c.epoch:
+		takesOneBit := c.answer.Status == codec.StatusOK && c.answer.Body == nil
+		return IsAnswered, takesOneBit && mayBeLate
+	case c.usedIn == c.epoch, c.top >= c.id.Seq()+ringSize:
+		return IsForgotten, false
+	case c.handledIn != 0 && extras.Resent:
+		// The window is lost, so only the age prevents a second run. An original that is delayed for so long has no
+		// age, and is the one limit of the guarantee.
+		return IsForgotten, false
 	}
-	if progress == IsNew {
-		m.e, m.finished, m.crowds = e, false, x.crowds
+	return IsNew, mayBeLate || extras.Resent && extras.Age+MaxTransit > time.Since(m.lastLoss)
+}
+
+func (m *seenMachine) finish(t *rapid.T) {
+	c := m.drawCall(t)
+	if c.run == nil {
+		t.Skip("the handler is not running")
+	}
+	body := rapid.SampledFrom([][]byte{nil, {}, []byte(c.id.String())}).Draw(t, "body")
+	c.answer = Answer{Status: codec.StatusOK, Body: body}
+	if rapid.IntRange(0, 3).Draw(t, "result") == 3 {
+		c.answer = Answer{Status: codec.StatusHandlerError, Text: c.id.String()}
+	}
+	given, isLent := c.answer, rapid.Bool().Draw(t, "lent")
+	given.Body = bytes.Clone(given.Body)
+	m.seen.Finish(c.run, given, isLent)
+	if isLent {
+		clear(given.Body)
+	}
+	if c.waiters != nil && (!isClosed(c.waiters.Done) || !sameAnswer(c.waiters.Answer, c.answer)) {
+		t.Fatalf("%v: the waiters got %+v (done: %v), want %+v", c.id, c.waiters.Answer, isClosed(c.waiters.Done), c.answer)
+	}
+	if c.isTallied {
+		m.tally[c.kind].Running--
+		if c.answer.Status == codec.StatusOK {
+			m.tally[c.kind].Handled++
+		}
+	}
+	c.run = nil
+}
+
+func (m *seenMachine) cancel(t *rapid.T) {
+	c := m.drawCall(t)
+	if got, want := m.seen.Cancel(c.from, c.id), c.isRunning(); got != want {
+		t.Fatalf("%v: got running = %v, want %v", c.id, got, want)
+	}
+	if c.isRunning() && c.run.Context.Err() == nil {
+		t.Fatalf("%v: got a live context, want a canceled one", c.id)
+	}
+	c.noteArrival()
+}
+
+func (m *seenMachine) sleep(t *rapid.T) {
+	time.Sleep(rapid.SampledFrom([]time.Duration{time.Second, MaxTransit, time.Minute}).Draw(t, "duration"))
+}
+
+// disturb makes the receiver lose windows.
+func (m *seenMachine) disturb(t *rapid.T) {
+	switch rapid.SampledFrom([]string{"nothing", "nothing", "strangers", "strangers", "reopen", "restart"}).Draw(t, "disturbance") {
+	case "strangers":
+		for range rapid.SampledFrom([]int{modelSenders, 4 * modelSenders}).Draw(t, "strangers") {
+			time.Sleep(time.Millisecond) // the order of evictions depends on the time
+			m.strangers++
+			m.seen.First(fmt.Sprint("stranger", m.strangers), codec.NewID(m.strangers, 1))
+		}
+		m.lastLoss = time.Now()
+	case "reopen":
+		m.restart(true)
+	case "restart":
+		time.Sleep(MaxTransit + time.Second)
+		m.restart(false)
 	}
 }
 
-// finish has a handler return.
-func (x *seenMachine) finish(t *rapid.T) {
-	m := x.any(t)
-	if m.e == nil || m.finished {
-		t.Skip("not at the handler")
+func (m *seenMachine) restart(isSameInstance bool) {
+	m.seen, m.tally = &Seen{limit: modelSenders, Reopened: isSameInstance}, Tally{}
+	m.seen.Start(time.Now())
+	for _, c := range m.calls {
+		c.run = nil
 	}
-	a := Answer{Status: rapid.SampledFrom([]codec.Status{codec.StatusOK, codec.StatusOK, codec.StatusHandlerError, codec.StatusBusy}).Draw(t, "status")}
-	if a.Status != codec.StatusOK {
-		a.Text = rapid.StringN(0, 50, 300).Draw(t, "text")
-	} else if m.kind == codec.KindRequest {
-		a.Body = rapid.SliceOfN(rapid.Byte(), 0, 400).Draw(t, "body")
-	}
-	m.answer = Answer{a.Status, a.Text, bytes.Clone(a.Body)}
-	waits := m.e.waiters
-	lent := rapid.Bool().Draw(t, "lent")
-	x.s.Finish(m.e, a, lent)
-	if lent {
-		clear(a.Body)
-	}
-	m.finished = true
-	if waits == nil {
-		return // no copy arrived meanwhile
-	}
-	select {
-	case <-waits.Done:
-	default:
-		t.Fatalf("%v is finished, and who waits for it does not know", m.id)
-	}
-	if got := waits.Answer; got.Status != m.answer.Status || got.Text != m.answer.Text || !bytes.Equal(got.Body, m.answer.Body) {
-		t.Fatalf("%v is answered with %+v, and it came to %+v", m.id, got, m.answer)
+	m.lastLoss = time.Now()
+}
+
+func (m *seenMachine) noteEvictions() {
+	for _, s := range m.streams {
+		if m.seen.senders[keyOf(s.from, codec.NewID(s.instance, s.next))] == nil && s.top != 0 {
+			s.top, s.epoch, m.lastLoss = 0, s.epoch+1, time.Now()
+		}
 	}
 }
 
-// cancel has a caller give up.
-func (x *seenMachine) cancel(t *rapid.T) {
-	m := x.any(t)
-	running := x.s.Cancel("x", m.id)
-	if atWork := m.e != nil && !m.finished; running && !atWork || !running && atWork && m.crowds == x.crowds {
-		t.Fatalf("%v was at the handler: %v, want %v", m.id, running, atWork)
+func (m *seenMachine) afterAction(t *rapid.T) {
+	m.noteEvictions()
+	time.Sleep(time.Millisecond)
+	if got := len(m.seen.senders); got > modelSenders {
+		t.Fatalf("got %d windows, want at most %d", got, modelSenders)
 	}
-	if m.e == nil {
-		m.cancelled, m.crowds = true, x.crowds
-	} else if running && m.e.Context.Err() == nil {
-		t.Fatalf("%v was cancelled, and its handler does not know", m.id)
+	if got := m.seen.Tally(); got != m.tally {
+		t.Fatalf("got the tally %+v, want %+v", got, m.tally)
 	}
 }
 
-// crowd has so many others heard of that the senders are forgotten.
-func (x *seenMachine) crowd(t *rapid.T) {
-	if rapid.IntRange(0, 9).Draw(t, "rarely") > 0 {
-		t.Skip("not now")
-	}
-	for range 2 * testSenders {
-		x.strangers++
-		x.s.First("x", codec.NewID(1000+x.strangers, 1))
-	}
-	x.crowds++
-}
-
-// TestSeenModel: whatever comes in whatever order, no message is handled twice, and an
-// answer is that of the message.
-func TestSeenModel(t *testing.T) {
-	property.Check(t, 100, func(t *rapid.T) {
-		x := &seenMachine{s: Seen{limit: testSenders}}
-		x.s.Start(time.Now())
-		x.next = [3]uint64{1, 1 << 40, 1<<63 - 100*seenWindow}
-		t.Repeat(map[string]func(*rapid.T){
-			"send": x.send, "arrive": x.arrive, "arrive again": x.arrive, "finish": x.finish, "cancel": x.cancel, "crowd": x.crowd,
-			"": func(t *rapid.T) {
-				if n := len(x.s.senders); n > testSenders {
-					t.Fatalf("%d senders are remembered", n)
-				}
-			},
+func TestCallIsHandledAtMostOnceAndAnsweredAlike(t *testing.T) {
+	property.Check(t, testwait.Size(400, 4000), func(t *rapid.T) {
+		rapid.SyncTest(t, func(t *rapid.T) {
+			m := newSeenMachine()
+			t.Repeat(map[string]func(*rapid.T){
+				"send": m.send, "copy": m.deliverCopy, "another copy": m.deliverCopy, "finish": m.finish,
+				"cancel": m.cancel, "sleep": m.sleep, "disturb": m.disturb, "": m.afterAction,
+			})
 		})
 	})
 }

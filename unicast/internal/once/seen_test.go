@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"math/rand/v2"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -48,69 +47,6 @@ func TestSeenRemembersAFleet(t *testing.T) {
 			}
 		}
 	})
-}
-
-func TestSeenRefusesDuplicates(t *testing.T) {
-	s := Seen{limit: testSenders}
-	for seq := range uint64(10 * seenWindow) {
-		if !s.First("x", codec.NewID(1, seq)) {
-			t.Fatalf("message %d was taken for a duplicate", seq)
-		}
-	}
-	for back := range uint64(seenWindow) {
-		if s.First("x", codec.NewID(1, 10*seenWindow-1-back)) {
-			t.Fatalf("the message %d back was forgotten", back)
-		}
-	}
-	if !s.First("x", codec.NewID(2, 10*seenWindow-1)) {
-		t.Error("another sender's message was taken for a duplicate")
-	}
-	for seq := range uint64(seenLate) {
-		if !s.First("x", codec.NewID(1, seq)) {
-			t.Fatalf("message %d, which was forgotten, was taken for a duplicate", seq)
-		}
-	}
-	for seq := range uint64(seenLate) {
-		if s.First("x", codec.NewID(1, seq)) {
-			t.Fatalf("message %d, which came again twice, was forgotten", seq)
-		}
-	}
-}
-
-// TestWindowIsASet compares windows with sets: whatever order numbers come in, one
-// that was not seen is never refused, and one that was seen is never accepted
-// while it is in the window.
-func TestWindowIsASet(t *testing.T) {
-	for seed := range uint64(50) {
-		rnd := rand.New(rand.NewPCG(seed, 0))
-		w := window{shard: new(shard)}
-		seen := make(map[uint64]bool)
-		base := []uint64{0, 1, 63, 1 << 40, math.MaxUint64 - 3*seenWindow}[rnd.IntN(5)]
-		var top uint64
-		for range 5000 {
-			seq := base + rnd.Uint64N(100)
-			switch base += rnd.Uint64N(40); rnd.IntN(50) {
-			case 0:
-				seq -= min(seq, rnd.Uint64N(2*seenWindow))
-			case 1:
-				seq += min(math.MaxUint64-seq, rnd.Uint64N(seenWindow))
-			case 2:
-				seq += min(math.MaxUint64-seq, rnd.Uint64N(1<<rnd.IntN(40)))
-			}
-			first, late := w.first(seq)
-			switch {
-			case late && (seq >= top || top-seq < seenWindow):
-				t.Fatalf("%d is late after %d", seq, top)
-			case late:
-			case first == seen[seq]:
-				t.Fatalf("seed %d: %d after %d: first %v", seed, seq, top, first)
-			}
-			if !late {
-				seen[seq] = true
-				top = max(top, seq)
-			}
-		}
-	}
 }
 
 // TestSeenIsConcurrent: of many that bring the same messages, one is the first.
@@ -197,6 +133,33 @@ func TestBusyNodesAreRemembered(t *testing.T) {
 			e := codec.Envelope{From: "busy", ID: codec.NewID(1, i), Extras: codec.Extras{Resent: true, Age: time.Second}}
 			if progress, _, _ := s.Begin(new(Run), &e); progress != IsNew {
 				t.Fatalf("call %d is %d", i, progress)
+			}
+		}
+	})
+}
+
+func TestBulkLanesHaveSeparateSequenceNumbers(t *testing.T) {
+	for _, test := range []struct {
+		lane    uint8
+		n, want uint64
+	}{{0, 1, 0x8000000000000001}, {5, 2, 0xd000000000000002}, {0, math.MaxUint64, 0x8fffffffffffffff}} {
+		if got := BulkSeq(test.lane, test.n); got != test.want {
+			t.Errorf("BulkSeq(%d, %d) = %#x, want %#x", test.lane, test.n, got, test.want)
+		}
+	}
+}
+
+func TestFirstContactIsThatOfTheLatestInstance(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s Seen
+		for _, instance := range []uint64{1, 2} {
+			want := Contact{instance, time.Now()}
+			for _, seq := range []uint64{1, 2, PushSeq} {
+				s.First("x", codec.NewID(instance, seq))
+				time.Sleep(time.Second)
+			}
+			if got, ok := s.FirstContact("x"); !ok || got != want {
+				t.Errorf("got %v, %v, want %v", got, ok, want)
 			}
 		}
 	})
