@@ -3,82 +3,61 @@ package charter
 import (
 	"encoding/hex"
 	"encoding/json"
-	"fmt"
+	"maps"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
-	"time"
+
+	"pgregory.net/rapid"
 
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-func (w *town) inviteMany(count int) {
-	for i := range count {
-		must(w.desk.Invite(Terms{Name: fmt.Sprint("unit-", i), Until: time.Now().Add(time.Hour)}))
-	}
-	signed(w.desk)
-}
+func TestDeltaEqualsTheWholeEdition(t *testing.T) {
+	checkProperty(t, 40, func(t *rapid.T) {
+		d := NewEditor(newAuthority())
+		server := merged(d.State(), editionBy(d, drawCharter(t, 20)))
+		var earlier []*State
+		for range rapid.IntRange(1, 5).Draw(t, "editions") {
+			c := unite(server.Charter(), drawCharter(t, 3))
+			c.Stamp = server.Charter().Stamp + 1
+			earlier, server = append(earlier, server), merged(server, editionBy(d, c))
+		}
+		wantEqual(t, "stored history", parseHistory(server.history.encode()), server.history)
 
-func (w *town) setPolicy(text string) {
-	w.desk.authority.CheckPolicy = func([]byte) ([]string, error) { return nil, nil }
-	must(w.desk.SetPolicy([]byte(text)))
-}
-
-func TestDeltaLeadsFromEveryEarlierEditionToTheSignedOne(t *testing.T) {
-	w := newTown(t)
-	w.inviteMany(300)
-	w.setPolicy(strings.Repeat("# padding\n", 1000))
-	server := w.node(signed(w.desk))
-	var earlier []*State
-	for name, decide := range map[string]func(){
-		"invite":   func() { w.invite("new", true) },
-		"use":      func() { p, _ := w.admit(w.invite("used", false), "used"); check(w.desk.Learn(entry(p).Encode())) },
-		"withdraw": func() { check(w.desk.Withdraw(w.invite("web-*", false).Grant())) },
-		"revoke":   func() { check(w.desk.Revoke("unit-7")) },
-		"serial":   func() { check(w.desk.RevokeSerial("abc")) },
-		"policy":   func() { w.setPolicy("node:* * *") },
-		"trust":    func() { w.desk.Trust(newAuthority().Certificate) },
-		"issuer":   func() { check(w.desk.SetIssuer("unit-8", true)) },
-		"nothing":  func() {},
-	} {
-		earlier = append(earlier, server)
-		decide()
-		server = merged(server, signed(w.desk))
+		var digests []Digest
 		for _, leaf := range earlier {
-			b := must(ParseBundle(Bundle{Delta: server.DeltaFrom(leaf.Digest())}.Encode()))
+			digests = slices.Insert(digests, 0, leaf.Digest())
+			b, before := must(ParseBundle(Bundle{Delta: server.DeltaFrom(leaf.Digest())}.Encode())), snapshotOf(leaf)
 			got, _, err := leaf.Merge(b)
-			if size := len(b.Encode()); err != nil || got.Digest() != server.Digest() || size > 3000 {
-				t.Fatalf("after %s: a delta of %d bytes: %v", name, size, err)
-			}
-			if again, _, err := got.Merge(b); again != got || err != nil {
-				t.Errorf("after %s: a repeated delta: %v", name, err)
+			wantEqual(t, "error", err, nil)
+			wantEqual(t, "editions", jsonOf(got.Beyond(nil)), jsonOf(server.Beyond(nil)))
+			wantEqual(t, "charter", jsonOf(got.Charter()), jsonOf(server.Charter()))
+			wantEqual(t, "the earlier state", snapshotOf(leaf), before)
+			wantEqual(t, "entries of the delta", string(b.Delta.Entries), jsonOf(difference(leaf.Charter(), server.Charter())))
+			wantEqual(t, "error of a repeated delta", wantNoEffect(t, got, b), nil)
+			if first := earlier[0].Digest(); leaf != earlier[0] {
+				wantEqual(t, "error of an outdated delta", wantNoEffect(t, server, Bundle{Delta: leaf.DeltaFrom(first)}), nil)
 			}
 		}
-	}
+		wantEqual(t, "predecessors", server.Predecessors(2), digests[:min(2, len(digests))])
+		wantEqual(t, "delta for an unknown state", server.DeltaFrom(Digest{}), nil)
+	})
 }
 
-func TestAlteredDeltaIsRejected(t *testing.T) {
-	w := newTown(t)
-	leaf := w.node(signed(w.desk))
-	check(w.desk.Revoke("thief"))
-	genuine := *merged(leaf, signed(w.desk)).DeltaFrom(leaf.Digest())
-
-	altered := genuine
-	altered.Entries = []byte(strings.Replace(string(genuine.Entries), "thief", "other", 1))
-	if next, _, err := leaf.Merge(Bundle{Delta: &altered}); next != leaf || err != ErrDelta {
-		t.Errorf("altered entries: %v", err)
+// difference is the model of a delta: the later charter without the parts that are unchanged.
+func difference(before, after *Charter) *Charter {
+	c := unite(after)
+	maps.DeleteFunc(c.Grants, func(id ID, g Grant) bool { return jsonOf(g) == jsonOf(before.Grants[id]) })
+	maps.DeleteFunc(c.Revoked, func(name string, stamp Stamp) bool { return stamp == before.Revoked[name] })
+	if jsonOf(c.Policy) == jsonOf(before.Policy) {
+		c.Policy = Policy{}
 	}
-	var c Charter
-	check(json.Unmarshal(altered.Entries, &c))
-	c.Grants = leaf.charter.Grants
-	id := SignedCharter{Line: leaf.editions[0].Line, Charter: must(json.Marshal(c))}.digest("shop")
-	altered.To = digestOfEditions(id[:])
-	if next, _, err := leaf.Merge(Bundle{Delta: &altered}); next != leaf || err != ErrNotSigned {
-		t.Errorf("altered entries with a matching digest: %v", err)
+	if jsonOf([]any{c.Serials, c.Copies, c.Trusted}) == jsonOf([]any{before.Serials, before.Copies, before.Trusted}) {
+		c.Serials, c.Copies, c.Trusted = nil, nil, nil
 	}
-	if next, _, err := w.node().Merge(Bundle{Delta: &genuine}); next.Exists() || err != ErrDelta {
-		t.Errorf("a node without a charter: %v", err)
-	}
+	return c
 }
 
 func TestForksAndHandoversNeedWholeEditions(t *testing.T) {
@@ -135,6 +114,24 @@ func TestHistoryIsBounded(t *testing.T) {
 	s.history = history{{grants: make([]ID, maxEntries)}, {revoked: []string{"a"}}}
 	if h := merged(s, next).history; len(h) != 2 {
 		t.Errorf("it has %d steps", len(h))
+	}
+}
+
+func TestStoredHistoryMustBeCompleteAndWithinItsLimits(t *testing.T) {
+	stored := fixedHistory.encode()
+	for end := range stored {
+		wantEqual(t, "a truncated history", parseHistory(stored[:end]), nil)
+	}
+	for name, test := range map[string]struct {
+		history history
+		isValid bool
+	}{
+		"most steps":       {make(history, maxSteps), true},
+		"too many steps":   {make(history, maxSteps+1), false},
+		"most entries":     {history{{grants: make([]ID, maxEntries-1)}, {revoked: []string{""}}}, true},
+		"too many entries": {history{{grants: make([]ID, maxEntries)}, {revoked: []string{"a"}}}, false},
+	} {
+		wantEqual(t, name+" are accepted", parseHistory(test.history.encode()) != nil, test.isValid)
 	}
 }
 

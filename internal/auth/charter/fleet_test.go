@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // inviteFleet signs one edition with a named invitation for each device, and returns the devices' applications.
@@ -50,6 +52,7 @@ func (w *town) fleetEdition(devices int, tags map[string]string) ([]byte, error)
 }
 
 func TestLargestFleetFitsTheLimits(t *testing.T) {
+	testwait.Heavy(t)
 	w := newTown(t)
 	tags := map[string]string{"role": "sensor", "site": "warehouse-12"}
 	b := must(ParseBundle(must(w.fleetEdition(MaxGrants-1, tags))))

@@ -79,7 +79,9 @@ func (m *model) deliver() {
 		return
 	}
 	n := m.rnd.IntN(len(m.nodes))
-	m.nodes[n] = merged(m.nodes[n], b)
+	before := m.nodes[n]
+	m.nodes[n] = merged(before, b)
+	m.expectRulingForEachRejection(before, m.nodes[n])
 	for _, p := range m.genuine {
 		revoked := m.nodes[n].Revokes(p.Name, p.Serial())
 		if _, known := m.nodes[n].GrantOf(p.Serial()); known {
@@ -89,6 +91,32 @@ func (m *model) deliver() {
 			m.rejected[n][p] = revoked
 		}
 	}
+}
+
+// expectRulingForEachRejection checks that a node learns when it must check its open connections again.
+func (m *model) expectRulingForEachRejection(before, after *State) {
+	if before == after || after.Rulings() > before.Rulings() {
+		return
+	}
+	for _, p := range m.genuine {
+		if was, is := before.standing(p), after.standing(p); was == nil && is != nil && !before.IsUnregistered(p) {
+			m.t.Errorf("%s: got %v, want a new ruling with it", p.Name, is)
+		}
+	}
+}
+
+// expectEssentialsSuffice checks that a leaf, which lacks most of the register, judges certificates as a member does.
+func (m *model) expectEssentialsSuffice() {
+	member := m.nodes[0]
+	leaf := m.node(member.Essentials(nil))
+	wantEqual(m.t, "the leaf's digest of the essentials", leaf.EssentialsDigest(), member.EssentialsDigest())
+	for _, p := range m.genuine {
+		_, got := leaf.Check(p)
+		if _, want := member.Check(p); (got == nil) != (want == nil) {
+			m.t.Errorf("%s: got %v at a leaf, want %v", p.Name, got, want)
+		}
+	}
+	wantEqual(m.t, "entries for a member that is up to date", len(member.Essentials(member.Summary()).Passes), 0)
 }
 
 func (m *model) expectNoForgery() {
@@ -122,7 +150,7 @@ func (m *model) expectAgreement() (admitted, revoked int) {
 	s := m.nodes[0]
 	for _, other := range m.nodes {
 		if !bytes.Equal(s.Summary(), other.Summary()) || other.GossipKey() == nil || !bytes.Equal(s.GossipKey(), other.GossipKey()) {
-			m.t.Error("the nodes differ")
+			m.t.Errorf("got nodes with different summaries or gossip keys, want equal ones")
 		}
 	}
 	holders := make(map[string]Key)
@@ -162,6 +190,7 @@ func TestAnyOrderLosesNoRevocationAndAdmitsNoStranger(t *testing.T) {
 			m.expectNoForgery()
 			m.heal()
 			m.expectNoForgery()
+			m.expectEssentialsSuffice()
 			in, out := m.expectAgreement()
 			admitted, revoked, forks = admitted+in, revoked+out, forks+len(m.nodes[0].editions)-1
 		})

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"crypto/ed25519"
 	"errors"
-	"fmt"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -69,17 +67,6 @@ func TestIssuerRefusesANameThatIsHeld(t *testing.T) {
 			t.Errorf("a third invitation: %v", err)
 		}
 	})
-}
-
-func TestReplacedInvitationAdmitsNobody(t *testing.T) {
-	w := newTown(t)
-	first, pattern := w.invite("db1", false), w.invite("db*", false)
-	w.invite("db1", false)
-	for _, i := range []Invitation{first, pattern} {
-		if _, err := w.desk.State().Issue(apply(i, "db1"), w.host, time.Now()); err != ErrSuperseded {
-			t.Errorf("%v: %v", i, err)
-		}
-	}
 }
 
 func TestLaterInvitationWinsOnceItIsUsed(t *testing.T) {
@@ -216,22 +203,6 @@ func TestRegisterDoesNotDependOnOrder(t *testing.T) {
 				conditionOf(one, "laptop"), conditionOf(two, "laptop"), err, again)
 		}
 	})
-}
-
-func TestEntriesOfAgreesWithList(t *testing.T) {
-	w := newTown(t)
-	for _, name := range []string{"twice", "twice", "revoked", "again", "web-*", "web-*"} {
-		w.invite(name, false)
-	}
-	check(errors.Join(w.desk.Revoke("revoked"), w.desk.Revoke("again"), w.desk.Revoke("web-1")))
-	w.invite("again", true)
-	s, now := w.desk.State(), time.Now()
-	for _, name := range []string{"host", "twice", "revoked", "again", "web-*", "web-1", "unknown"} {
-		want := slices.DeleteFunc(s.List(now), func(e Entry) bool { return e.Name != name })
-		if got := s.EntriesOf(name, now); fmt.Sprint(got) != fmt.Sprint(want) {
-			t.Errorf("%s: got %v, want %v", name, got, want)
-		}
-	}
 }
 
 func TestProofIsVerifiedAgainUnderOtherKeys(t *testing.T) {

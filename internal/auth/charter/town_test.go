@@ -4,14 +4,21 @@ import (
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/x509"
+	"fmt"
 	"math/big"
 	"testing"
+	"testing/cryptotest"
 	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/parley-mesh/parley/internal/testutil/property"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // town is a cluster without a network. Its first node, "host", is an issuer.
 type town struct {
-	t         testing.TB
+	t         failer
 	authority Authority
 	desk      *Editor
 	host      ed25519.PrivateKey
@@ -32,12 +39,12 @@ func newKey() ed25519.PrivateKey { return ed25519.NewKeyFromSeed(randomBytes(ed2
 
 func newAuthority() Authority {
 	key := newKey()
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), IsCA: true, BasicConstraintsValid: true}
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), IsCA: true, BasicConstraintsValid: true, NotAfter: time.Now().AddDate(10, 0, 0)}
 	der := must(x509.CreateCertificate(rand.Reader, template, template, key.Public(), key))
 	return Authority{Cluster: "shop", Certificate: must(x509.ParseCertificate(der)), Key: key}
 }
 
-func newTown(t testing.TB) *town {
+func newTown(t failer) *town {
 	w := &town{t: t, authority: newAuthority(), host: newKey()}
 	w.desk = NewEditor(w.authority)
 	must(w.desk.Admit("host", KeyOf(w.host.Public()), nil))
@@ -92,5 +99,36 @@ func (w *town) expect(s *State, p *NodeCert, want error) {
 	w.t.Helper()
 	if _, err := s.Check(p); err != want {
 		w.t.Errorf("%s: got %v, want %v", p.Name, err, want)
+	}
+}
+
+// checkProperty runs prop in simulated time, and with keys and IDs that depend only on the seed.
+func checkProperty(t *testing.T, cases int, prop func(*rapid.T)) {
+	t.Helper()
+	property.Check(t, testwait.Size(cases, 10*cases), func(rt *rapid.T) {
+		cryptotest.SetGlobalRandom(t, rapid.Uint64().Draw(rt, "seed of the keys"))
+		rapid.SyncTest(rt, prop)
+	})
+}
+
+func drawFrom[T any](t *rapid.T, label string, values ...T) T {
+	if len(values) == 0 {
+		t.Skip("there is no " + label)
+	}
+	return values[rapid.IntRange(0, len(values)-1).Draw(t, label)]
+}
+
+// failer is the part that testing.T and rapid.T have in common.
+type failer interface {
+	Helper()
+	Errorf(format string, args ...any)
+	Fatalf(format string, args ...any)
+}
+
+// wantEqual compares values by their text, so that nil equals an empty slice or map.
+func wantEqual[T any](t failer, what string, got, want T) {
+	t.Helper()
+	if got, want := fmt.Sprintf("%+v", got), fmt.Sprintf("%+v", want); got != want {
+		t.Fatalf("%s:\n got %s\nwant %s", what, got, want)
 	}
 }
