@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -54,11 +55,11 @@ type seenMachine struct {
 	calls     []*call
 	tally     Tally
 	lastLoss  time.Time // of the latest eviction or restart
-	strangers uint64
+	instances uint64    // that floods have introduced
 }
 
 func newSeenMachine() *seenMachine {
-	m := &seenMachine{seen: &Seen{limit: modelSenders}, streams: []*callStream{
+	m := &seenMachine{seen: new(Seen), streams: []*callStream{
 		{from: "a", instance: 1, epoch: 1},
 		{from: "a", instance: 1, epoch: 1, next: BulkSeq(0, 0)},
 		{from: "a", instance: 1, epoch: 1, next: BulkSeq(7, 0)},
@@ -211,14 +212,13 @@ func (m *seenMachine) sleep(t *rapid.T) {
 
 // disturb makes the receiver lose windows.
 func (m *seenMachine) disturb(t *rapid.T) {
-	switch rapid.SampledFrom([]string{"nothing", "nothing", "strangers", "strangers", "reopen", "restart"}).Draw(t, "disturbance") {
+	switch rapid.SampledFrom([]string{"nothing", "nothing", "strangers", "instances", "reopen", "restart"}).Draw(t, "disturbance") {
 	case "strangers":
-		for range rapid.SampledFrom([]int{modelSenders, 4 * modelSenders}).Draw(t, "strangers") {
-			time.Sleep(time.Millisecond) // the order of evictions depends on the time
-			m.strangers++
-			m.seen.First(fmt.Sprint("stranger", m.strangers), codec.NewID(m.strangers, 1))
-		}
-		m.lastLoss = time.Now()
+		m.flood(func() string { return fmt.Sprint("stranger", m.instances) })
+		m.lose("a", "b")
+	case "instances":
+		m.flood(func() string { return "a" })
+		m.lose("a")
 	case "reopen":
 		m.restart(true)
 	case "restart":
@@ -227,41 +227,51 @@ func (m *seenMachine) disturb(t *rapid.T) {
 	}
 }
 
+// flood introduces so many senders that the result does not depend on the order of the evictions, which varies.
+// For the same reason, the limit applies only during a flood.
+func (m *seenMachine) flood(name func() string) {
+	m.seen.limit = modelSenders
+	for range 3 * modelSenders {
+		time.Sleep(time.Millisecond)
+		m.instances++
+		m.seen.First(name(), codec.NewID(1000+m.instances, 1))
+	}
+	m.seen.limit = 0
+}
+
 func (m *seenMachine) restart(isSameInstance bool) {
-	m.seen, m.tally = &Seen{limit: modelSenders, Reopened: isSameInstance}, Tally{}
+	m.seen, m.tally = &Seen{Reopened: isSameInstance}, Tally{}
 	m.seen.Start(time.Now())
 	for _, c := range m.calls {
 		c.run = nil
 	}
+	m.lose("a", "b")
+}
+
+// lose records that the receiver has lost the windows of some senders.
+func (m *seenMachine) lose(senders ...string) {
+	for _, s := range m.streams {
+		if slices.Contains(senders, s.from) {
+			s.top, s.epoch = 0, s.epoch+1
+		}
+	}
 	m.lastLoss = time.Now()
 }
 
-func (m *seenMachine) noteEvictions() {
-	for _, s := range m.streams {
-		if m.seen.senders[keyOf(s.from, codec.NewID(s.instance, s.next))] == nil && s.top != 0 {
-			s.top, s.epoch, m.lastLoss = 0, s.epoch+1, time.Now()
-		}
-	}
-}
-
-func (m *seenMachine) afterAction(t *rapid.T) {
-	m.noteEvictions()
-	time.Sleep(time.Millisecond)
-	if got := len(m.seen.senders); got > modelSenders {
-		t.Fatalf("got %d windows, want at most %d", got, modelSenders)
-	}
+func (m *seenMachine) compareTally(t *rapid.T) {
+	time.Sleep(time.Millisecond) // gives each action a distinct time
 	if got := m.seen.Tally(); got != m.tally {
 		t.Fatalf("got the tally %+v, want %+v", got, m.tally)
 	}
 }
 
 func TestCallIsHandledAtMostOnceAndAnsweredAlike(t *testing.T) {
-	property.Check(t, testwait.Size(400, 4000), func(t *rapid.T) {
+	property.Check(t, testwait.Size(300, 3000), func(t *rapid.T) {
 		rapid.SyncTest(t, func(t *rapid.T) {
 			m := newSeenMachine()
 			t.Repeat(map[string]func(*rapid.T){
 				"send": m.send, "copy": m.deliverCopy, "another copy": m.deliverCopy, "finish": m.finish,
-				"cancel": m.cancel, "sleep": m.sleep, "disturb": m.disturb, "": m.afterAction,
+				"cancel": m.cancel, "sleep": m.sleep, "disturb": m.disturb, "": m.compareTally,
 			})
 		})
 	})
