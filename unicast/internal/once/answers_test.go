@@ -62,15 +62,21 @@ func memoryOf(l *answerLog) (total int) {
 	return total
 }
 
+// memoryPressures lists the limits of one sender, in bytes, by what all other senders use.
+var memoryPressures = []struct {
+	ofOthers     int64
+	small, large int
+}{
+	{50 << 20, 256 << 10, 8 << 20},
+	{64<<20 + 1, 64 << 10, 64 << 10},
+	{190 << 20, 64 << 10, 64 << 10},
+	{192<<20 + 1, 2 << 10, 2 << 10},
+}
+
 func TestAnswersAreTheLatestThatFitTheLimits(t *testing.T) {
-	property.Check(t, testwait.Size(100, 1000), func(t *rapid.T) {
-		ofOthers := rapid.SampledFrom([]int64{0, keptInAll + 1, hardLimit + 1}).Draw(t, "bytes of other senders")
-		limits := map[bool]int{false: smallKept, true: largeKept} // by isLarge
-		if ofOthers > hardLimit {
-			limits = map[bool]int{false: keptAboveHardLimit, true: keptAboveHardLimit}
-		} else if ofOthers > keptInAll {
-			limits = map[bool]int{false: keptAtLeast, true: keptAtLeast}
-		}
+	property.Check(t, testwait.Size(150, 1500), func(t *rapid.T) {
+		pressure := rapid.SampledFrom(memoryPressures).Draw(t, "pressure")
+		ofOthers, limits := pressure.ofOthers, map[bool]int{false: pressure.small, true: pressure.large} // by isLarge
 		r := &answers{inAll: new(atomic.Int64)}
 		r.inAll.Store(ofOthers)
 
@@ -79,7 +85,7 @@ func TestAnswersAreTheLatestThatFitTheLimits(t *testing.T) {
 			b := answerBurst{
 				first:  uint64(n) << 32,
 				text:   rapid.SampledFrom([]int{0, 1, 100}).Draw(t, "text"),
-				body:   rapid.SampledFrom([]int{-1, 0, smallAnswer, smallAnswer + 1, 30, 1000, 3000, 20_000, 100_000}).Draw(t, "body"),
+				body:   rapid.SampledFrom([]int{-1, 0, smallAnswer, smallAnswer + 1, 30, 2<<10 - blockBytes - recordHeader, 3000, 20_000, 100_000}).Draw(t, "body"),
 				isLent: rapid.Bool().Draw(t, "lent"),
 			}
 			b.count = min(rapid.SampledFrom([]int{1, 3, 40, 1200}).Draw(t, "count"), (1<<20)/(b.size()+1))

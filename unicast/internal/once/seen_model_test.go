@@ -36,12 +36,13 @@ type call struct {
 	kind codec.Kind
 	sent time.Time
 
-	usedIn    int  // the epoch in which a copy or a cancellation last arrived; 0 if none has
-	handledIn int  // the epoch in which the handler last started; 0 if it never has
-	run       *Run // while the handler runs
-	isTallied bool
-	waiters   *Waiters
-	answer    Answer
+	usedIn     int  // the epoch in which a copy or a cancellation last arrived; 0 if none has
+	handledIn  int  // the epoch in which the handler last started; 0 if it never has
+	run        *Run // while the handler runs
+	isTallied  bool
+	waiters    *Waiters
+	answer     Answer
+	isInWindow bool // the answer may be stored as a bit of the window
 }
 
 func (c *call) isRunning() bool { return c.run != nil && c.handledIn == c.epoch }
@@ -132,8 +133,8 @@ func (m *seenMachine) deliver(t *rapid.T, c *call, extras codec.Extras) {
 	case IsNew:
 		c.handledIn, c.run, c.isTallied, c.waiters = c.epoch, run, isTallied, nil
 	case IsRunning:
-		if c.waiters != nil && waiters != c.waiters {
-			t.Fatalf("%v: got other waiters than the previous copy, want the same", c.id)
+		if waiters == nil || c.waiters != nil && waiters != c.waiters {
+			t.Fatalf("%v: got the waiters %p, want the same for all copies", c.id, waiters)
 		}
 		c.waiters = waiters
 	case IsAnswered:
@@ -155,8 +156,7 @@ func (m *seenMachine) expect(c *call, extras codec.Extras) (want Progress, mayBe
 	case c.isRunning():
 		return IsRunning, false
 	case c.handledIn == c.epoch:
-		takesOneBit := c.answer.Status == codec.StatusOK && c.answer.Body == nil
-		return IsAnswered, takesOneBit && mayBeLate
+		return IsAnswered, c.isInWindow && mayBeLate
 	case c.usedIn == c.epoch, c.top >= c.id.Seq()+ringSize:
 		return IsForgotten, false
 	case c.handledIn != 0 && extras.Resent:
@@ -168,10 +168,11 @@ func (m *seenMachine) expect(c *call, extras codec.Extras) (want Progress, mayBe
 }
 
 func (m *seenMachine) finish(t *rapid.T) {
-	c := m.drawCall(t)
-	if c.run == nil {
-		t.Skip("the handler is not running")
+	running := slices.DeleteFunc(slices.Clone(m.calls), func(c *call) bool { return c.run == nil })
+	if len(running) == 0 {
+		t.Skip("no handler is running")
 	}
+	c := running[rapid.IntRange(0, len(running)-1).Draw(t, "handler")]
 	body := rapid.SampledFrom([][]byte{nil, {}, []byte(c.id.String())}).Draw(t, "body")
 	c.answer = Answer{Status: codec.StatusOK, Body: body}
 	if rapid.IntRange(0, 3).Draw(t, "result") == 3 {
@@ -193,6 +194,7 @@ func (m *seenMachine) finish(t *rapid.T) {
 		}
 	}
 	c.run = nil
+	c.isInWindow = c.answer.Status == codec.StatusOK && c.answer.Body == nil && c.top < c.id.Seq()+ringSize
 }
 
 func (m *seenMachine) cancel(t *rapid.T) {
@@ -266,13 +268,20 @@ func (m *seenMachine) compareTally(t *rapid.T) {
 }
 
 func TestCallIsHandledAtMostOnceAndAnsweredAlike(t *testing.T) {
-	property.Check(t, testwait.Size(300, 3000), func(t *rapid.T) {
+	property.Check(t, testwait.Size(400, 4000), func(t *rapid.T) {
 		rapid.SyncTest(t, func(t *rapid.T) {
 			m := newSeenMachine()
-			t.Repeat(map[string]func(*rapid.T){
-				"send": m.send, "copy": m.deliverCopy, "another copy": m.deliverCopy, "finish": m.finish,
-				"cancel": m.cancel, "sleep": m.sleep, "disturb": m.disturb, "": m.compareTally,
-			})
+			actions := map[string]func(*rapid.T){
+				"send": m.send, "copy": m.deliverCopy, "another copy": m.deliverCopy, "finish": m.finish, "": m.compareTally,
+			}
+			// Cases with one stream and no disturbance reach the states in which calls of one window interact.
+			if rapid.Bool().Draw(t, "one stream") {
+				m.streams = m.streams[:1]
+			}
+			if rapid.Bool().Draw(t, "disturbances") {
+				actions["cancel"], actions["sleep"], actions["disturb"] = m.cancel, m.sleep, m.disturb
+			}
+			t.Repeat(actions)
 		})
 	})
 }

@@ -78,9 +78,9 @@ func TestSeenIsBounded(t *testing.T) {
 		s.First("x", codec.NewID(instance, 1))
 		s.First("x", codec.NewID(0, instance)) // one that is always there
 		s.First(fmt.Sprint(instance), codec.NewID(instance, 1))
-	}
-	if n := len(s.senders); n > testSenders {
-		t.Errorf("%d senders are remembered", n)
+		if got := len(s.senders); got > testSenders {
+			t.Fatalf("got %d senders, want at most %d", got, testSenders)
+		}
 	}
 	if n := len(s.gone); n > 2*testSenders {
 		t.Errorf("of %d names it is remembered that something was forgotten", n)
@@ -136,6 +136,42 @@ func TestBusyNodesAreRemembered(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestEverySuccessInTheWindowIsRememberedWithoutAnAnswerRecord(t *testing.T) {
+	var s Seen
+	for _, want := range []Progress{IsNew, IsAnswered} {
+		for seq := range uint64(seenWindow) {
+			var run Run
+			got, _, _ := s.Begin(&run, &codec.Envelope{From: "x", ID: codec.NewID(1, 5*ringSize+seq)})
+			if got != want {
+				t.Fatalf("call %d: got progress %d, want %d", seq, got, want)
+			}
+			if got == IsNew {
+				s.Finish(&run, Answer{Status: codec.StatusOK}, false)
+			}
+		}
+	}
+	if got := s.bytes.Load(); got != 0 {
+		t.Errorf("got %d bytes of answers, want 0", got)
+	}
+}
+
+func TestRetryIsNewOnlyIfItsOriginalWouldBeRemembered(t *testing.T) {
+	const uptime = time.Minute
+	for isReopened, maxAge := range map[bool]time.Duration{false: uptime + time.Millisecond, true: uptime - MaxTransit} {
+		synctest.Test(t, func(t *testing.T) {
+			s := Seen{Reopened: isReopened}
+			s.Start(time.Now())
+			time.Sleep(uptime)
+			for age, want := range map[time.Duration]Progress{maxAge: IsNew, maxAge + time.Millisecond: IsForgotten} {
+				retry := &codec.Envelope{From: "x", ID: codec.NewID(uint64(age), 1), Extras: codec.Extras{Resent: true, Age: age}}
+				if got, _, _ := s.Begin(new(Run), retry); got != want {
+					t.Errorf("age %v, reopened = %v: got progress %d, want %d", age, isReopened, got, want)
+				}
+			}
+		})
+	}
 }
 
 func TestBulkLanesHaveSeparateSequenceNumbers(t *testing.T) {
