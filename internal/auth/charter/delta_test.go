@@ -83,26 +83,6 @@ func TestForksAndHandoversNeedWholeEditions(t *testing.T) {
 	}
 }
 
-type idleOwner struct{ Owner }
-
-func (idleOwner) Follow() {}
-
-func TestHistorySurvivesARestart(t *testing.T) {
-	w, dir := newTown(t), t.TempDir()
-	self := Self{Cluster: "shop", Name: "host", Key: w.host, Anchors: w.desk.State().Anchors()}
-	store := NewStore(idleOwner{}, dir, self)
-	must(store.Merge(signed(w.desk)))
-	leaf := store.State()
-	for _, name := range []string{"a", "b"} {
-		check(w.desk.Revoke(name))
-		must(store.Merge(signed(w.desk)))
-		store = NewStore(idleOwner{}, dir, self)
-	}
-	if merged(leaf, Bundle{Delta: store.State().DeltaFrom(leaf.Digest())}).Digest() != store.State().Digest() {
-		t.Error("the restarted node has no delta")
-	}
-}
-
 func TestHistoryIsBounded(t *testing.T) {
 	w := newTown(t)
 	s := w.node(signed(w.desk))

@@ -12,6 +12,10 @@ import (
 	"pgregory.net/rapid"
 )
 
+type idleOwner struct{ Owner }
+
+func (idleOwner) Follow() {}
+
 // durableFacts describes what a restart must preserve. Renewals of other nodes may be lost.
 func durableFacts(h *Store) string {
 	s := h.State()
