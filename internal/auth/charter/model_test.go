@@ -99,8 +99,13 @@ func (m *model) expectRulingForEachRejection(before, after *State) {
 		return
 	}
 	for _, p := range m.genuine {
-		if was, is := before.standing(p), after.standing(p); was == nil && is != nil && !before.IsUnregistered(p) {
-			m.t.Errorf("%s: got %v, want a new ruling with it", p.Name, is)
+		// Package trust registers the certificate of a peer when it connects.
+		rejection := after.standing(p)
+		if rejection == nil || before.standing(p) != nil || before.IsUnregistered(p) {
+			continue
+		}
+		if _, err := before.Check(p); err == nil {
+			m.t.Errorf("%s: got %v, want a new ruling with it", p.Name, rejection)
 		}
 	}
 }
@@ -137,6 +142,15 @@ func (m *model) heal() {
 			m.nodes[n] = merged(m.nodes[n], Bundle{Secrets: b.Secrets})
 		}
 	}
+	// A register drops an entry whose issuer no longer counts, for example after a dismissal. If a later edition makes
+	// the certificate valid again, the entry returns only when its node connects, as in package trust.
+	var shown Bundle
+	for _, p := range m.genuine {
+		if m.nodes[0].IsUnregistered(p) {
+			shown.Passes = append(shown.Passes, p.Bytes())
+		}
+	}
+	m.nodes[0] = merged(m.nodes[0], shown)
 	for range 2 {
 		for n := range m.nodes {
 			for _, other := range m.nodes {

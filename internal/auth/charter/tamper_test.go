@@ -43,6 +43,7 @@ func TestEditionThatTheCADidNotSignHasNoEffect(t *testing.T) {
 		root := NewEditor(newAuthority())
 		s := merged(root.State(), editionBy(root, drawCharter(t, 5)))
 		d, c := successorOf(root), drawCharter(t, 5)
+		c.Stamp = s.Charter().Stamp + 1 // a node ignores an edition that it already has
 		e := must(d.signCharter(c))
 		impostor := NewEditor(newAuthority())
 		switch drawFrom(t, "forgery", "charter", "signature", "key", "CA", "cluster", "handover", "successor", "loop", "no line") {
