@@ -72,6 +72,7 @@ var layers = map[string][]string{
 var (
 	testOnly = []string{
 		"pgregory.net/rapid", "golang.org/x/net/nettest",
+		module + "/internal/testutil/powerloss",
 		module + "/internal/testutil/fuzzing", module + "/internal/testutil/property", module + "/internal/testutil/testwait",
 	}
 	testImporters = map[string][]string{

@@ -14,9 +14,10 @@ import (
 
 // MkdirAll is os.MkdirAll that also syncs the parent of each new directory. It ignores sync
 // errors, since a parent may be writable but not readable.
-func MkdirAll(dir string, perm os.FileMode) error { return mkdirAll(dir, perm, SyncDir) }
+func MkdirAll(dir string, perm os.FileMode) error { return MkdirAllOn(OS{}, dir, perm) }
 
-func mkdirAll(dir string, perm os.FileMode, sync func(string) error) error {
+// MkdirAllOn is [MkdirAll] on the given disk.
+func MkdirAllOn(disk Disk, dir string, perm os.FileMode) error {
 	var parents []string // of those that are not there
 	for d := filepath.Clean(dir); d != filepath.Dir(d); d = filepath.Dir(d) {
 		if _, err := os.Stat(d); !errors.Is(err, fs.ErrNotExist) {
@@ -24,11 +25,11 @@ func mkdirAll(dir string, perm os.FileMode, sync func(string) error) error {
 		}
 		parents = append(parents, filepath.Dir(d))
 	}
-	if err := os.MkdirAll(dir, perm); err != nil {
+	if err := disk.MkdirAll(dir, perm); err != nil {
 		return err
 	}
 	for _, parent := range parents {
-		_ = sync(parent)
+		_ = disk.SyncDir(parent)
 	}
 	return nil
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // giveToOwnerOf gives a file that root has made to the owner of a directory.
-func giveToOwnerOf(dir string, f *os.File) {
+func giveToOwnerOf(dir string, f File) {
 	info, err := os.Stat(dir)
 	if err != nil || os.Geteuid() != 0 {
 		return

@@ -1,0 +1,73 @@
+package powerloss
+
+import (
+	"os"
+	"slices"
+	"strings"
+)
+
+// TB is the part of *testing.T and *rapid.T that a Checker needs.
+type TB interface {
+	Helper()
+	Fatalf(format string, args ...any)
+}
+
+// Checker cuts the power of a [Disk] after each of its operations.
+type Checker struct {
+	// Tolerate, if set, may accept a state that was not expected.
+	Tolerate func(state string, crash Crash) bool
+
+	t        TB
+	disk     *Disk
+	restart  func(root string) string
+	expected []string
+	states   map[string]string // the results of restart, by image
+}
+
+// Check returns a Checker for disk, which starts with the first call of [Checker.Expect].
+//
+// restart opens the files that a power loss has left in root, and describes their contents or the error. It may change
+// the files. Check creates root next to the root of the disk.
+func Check(t TB, disk *Disk, restart func(root string) (state string)) *Checker {
+	return &Checker{t: t, disk: disk, restart: restart, states: make(map[string]string)}
+}
+
+// Expect requires that a power loss leaves one of the given states, now and after every later operation. Before a change,
+// call it with the old and the new state. Once the change is acknowledged, call it with only the new state.
+func (c *Checker) Expect(states ...string) {
+	c.t.Helper()
+	if err := replay(c.disk.changes).compareWith(c.disk.root); err != nil {
+		c.t.Fatalf("a change has bypassed the Disk: %v", err)
+	}
+	c.expected, c.disk.checker = states, c
+	c.check("the last call")
+}
+
+// Images returns the number of different images that have been checked.
+func (c *Checker) Images() int { return len(c.states) }
+
+func (c *Checker) check(after string) {
+	c.t.Helper()
+	for crash := range crashes(c.disk.changes) {
+		state := c.stateOf(replay(crash.survivors))
+		if slices.Contains(c.expected, state) || c.Tolerate != nil && c.Tolerate(state, crash) {
+			continue
+		}
+		c.disk.checker = nil // deferred calls may still use the disk
+		c.t.Fatalf("a power loss after %s %v\n got: %s\nwant: %s", after, crash, state, strings.Join(c.expected, "\n  or: "))
+	}
+}
+
+func (c *Checker) stateOf(m image) string {
+	key := m.key()
+	if state, ok := c.states[key]; ok {
+		return state
+	}
+	root := c.disk.root + ".crashed"
+	defer os.RemoveAll(root)
+	if err := m.writeTo(root); err != nil {
+		c.t.Fatalf("cannot create an image: %v", err)
+	}
+	c.states[key] = strings.ReplaceAll(c.restart(root), root, "")
+	return c.states[key]
+}

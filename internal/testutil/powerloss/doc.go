@@ -1,0 +1,15 @@
+// Package powerloss tests that files survive a power loss.
+//
+// The code under test makes its changes through a [Disk]. After every change, the Disk builds images of what a power loss
+// could leave behind, lets the test recover from each image, and compares the result with what the test expects.
+//
+// # Crash model
+//
+//   - A write or truncation is durable once its file is synced. If that sync fails, a later one does not make up for it.
+//   - The creation, removal or renaming of a file is atomic, and durable once its directory is synced.
+//   - Every other change may be lost, regardless of its order. A write may also be torn, so that only its first or its
+//     last bytes reach the disk.
+//
+// The images do not cover every combination. They keep the unsynced changes up to some point, or all but one, or only
+// one, and tear at most one write.
+package powerloss
