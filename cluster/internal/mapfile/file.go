@@ -43,6 +43,7 @@ type Source interface {
 
 // File is the file of one map. It holds no descriptor between saves. Its methods are safe for concurrent use.
 type File struct {
+	disk   fsutil.Disk
 	path   string
 	source Source
 	warn   func(msg string, args ...any)
@@ -69,7 +70,7 @@ func Path(dataDir, name, extension string) string {
 //
 // A damaged file restores nothing, since the damage may hide deletions. The first save sets it aside.
 func Load(path string, source Source, warn func(msg string, args ...any)) (*File, error) {
-	f := &File{path: path, source: source, warn: warn}
+	f := &File{disk: fsutil.OS{}, path: path, source: source, warn: warn}
 	switch err := f.load(); {
 	case errors.Is(err, errDamaged):
 		f.damage = err

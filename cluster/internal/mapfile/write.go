@@ -30,7 +30,7 @@ type warning struct {
 func (f *File) saveLocked() (warnings []warning, err error) {
 	if f.damage != nil {
 		aside := fmt.Sprintf("%s.damaged-%d", f.path, time.Now().UnixMilli())
-		if err := os.Rename(f.path, aside); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := f.disk.Rename(f.path, aside); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, fmt.Errorf("%w, and cannot be moved aside: %w", f.damage, err)
 		}
 		warnings = append(warnings, warning{"moved a shared map's damaged file aside; the map now contains only what other nodes have", aside, f.damage})
@@ -68,13 +68,13 @@ func (f *File) isIntactLocked() bool {
 }
 
 func (f *File) appendLocked() error {
-	file, err := os.OpenFile(f.path, os.O_WRONLY|os.O_APPEND, 0)
+	file, err := f.disk.OpenFile(f.path, os.O_WRONLY|os.O_APPEND, 0)
 	if err != nil {
 		return err
 	}
 	added, err := writeFrames(file, f.source.Chunks(f.saved+1))
 	if err := cmp.Or(err, file.Sync(), file.Close()); err != nil {
-		_ = os.Truncate(f.path, f.size) // if that fails too, the next save rewrites the file
+		_ = f.disk.Truncate(f.path, f.size) // if that fails too, the next save rewrites the file
 		return err
 	}
 	f.size += added
@@ -84,25 +84,25 @@ func (f *File) appendLocked() error {
 // rewriteLocked replaces the file. The new one has a fixed name meanwhile, so that crashes leave at most one behind.
 func (f *File) rewriteLocked() error {
 	dir, temporary := filepath.Dir(f.path), f.path+".new"
-	if err := fsutil.MkdirAll(dir, 0o700); err != nil {
+	if err := fsutil.MkdirAllOn(f.disk, dir, 0o700); err != nil {
 		return err
 	}
-	_ = os.Remove(temporary)
+	_ = f.disk.Remove(temporary)
 	size, err := f.writeWhole(temporary)
 	if err == nil {
-		err = os.Rename(temporary, f.path)
+		err = f.disk.Rename(temporary, f.path)
 	}
 	if err != nil {
-		_ = os.Remove(temporary)
+		_ = f.disk.Remove(temporary)
 		return err
 	}
-	_ = fsutil.SyncDir(dir) // not every system can
+	_ = f.disk.SyncDir(dir) // not every system can
 	f.size = size
 	return nil
 }
 
 func (f *File) writeWhole(path string) (size int64, err error) {
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	file, err := f.disk.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return 0, err
 	}

@@ -5,10 +5,12 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // Sync makes a file's data and size durable.
-func Sync(file *os.File) error {
+func Sync(file fsutil.File) error {
 	for {
 		if err := unix.Fdatasync(int(file.Fd())); !errors.Is(err, unix.EINTR) {
 			return os.NewSyscallError("sync "+file.Name(), err)
@@ -17,7 +19,7 @@ func Sync(file *os.File) error {
 }
 
 // birthTime returns when a file was created, or 0 if the file system does not record that. No copy can preserve it.
-func birthTime(file *os.File) int64 {
+func birthTime(file fsutil.File) int64 {
 	var stat unix.Statx_t
 	if unix.Statx(int(file.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_BTIME, &stat) != nil || stat.Mask&unix.STATX_BTIME == 0 {
 		return 0

@@ -6,10 +6,11 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"os"
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 const (
@@ -39,7 +40,7 @@ type logMeta struct {
 
 // logFile appends records to a log.
 type logFile struct {
-	*os.File
+	fsutil.File
 	sum       checksum
 	pending   []byte // records that have not been written
 	end       int64

@@ -4,8 +4,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-
-	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // logTail locates the end of a log that has been read.
@@ -19,7 +17,7 @@ type logTail struct {
 // reopenLog continues the existing log, for a disk that has no space for a copy. It writes the records after the synced
 // offset again, because they may be only in the cache. Writing the same bytes cannot damage them.
 func (s *Store) reopenLog(tail logTail) error {
-	file, err := os.OpenFile(filepath.Join(s.dir, logName), os.O_RDWR, 0)
+	file, err := s.disk.OpenFile(filepath.Join(s.dir, logName), os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
@@ -33,7 +31,7 @@ func (s *Store) reopenLog(tail logTail) error {
 		err = s.file.flush(s.sync)
 	}
 	if err == nil {
-		err = fsutil.SyncDir(s.dir)
+		err = s.disk.SyncDir(s.dir)
 	}
 	if err != nil {
 		_ = file.Close()

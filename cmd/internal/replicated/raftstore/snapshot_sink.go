@@ -4,10 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"os"
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // syncBytes of a snapshot are synced at a time, because one large sync would also delay the log.
@@ -28,14 +29,14 @@ func (s *Store) CreateAt(meta raft.SnapshotMeta, changed time.Time) (raft.Snapsh
 	if err != nil {
 		return nil, err
 	}
-	file, err := os.CreateTemp(s.dir, snapshotName+"*"+tempSuffix)
+	file, err := s.disk.CreateTemp(s.dir, snapshotName+"*"+tempSuffix)
 	if err != nil {
 		s.fail(err)
 		return nil, err
 	}
 	sink := &snapshotSink{store: s, file: file}
 	if _, err := sink.Write(headerRecord(header)); err != nil {
-		discard(file)
+		s.discard(file)
 		return nil, err
 	}
 	return sink, nil
@@ -44,7 +45,7 @@ func (s *Store) CreateAt(meta raft.SnapshotMeta, changed time.Time) (raft.Snapsh
 // snapshotSink writes a snapshot. A disk error makes the Store fail, because its log could no longer be bounded.
 type snapshotSink struct {
 	store    *Store
-	file     *os.File
+	file     fsutil.File
 	unsynced int
 }
 
@@ -63,14 +64,14 @@ func (w *snapshotSink) Write(b []byte) (int, error) {
 }
 
 func (w *snapshotSink) Cancel() error {
-	discard(w.file)
+	w.store.discard(w.file)
 	return nil
 }
 
 // Close verifies the new snapshot, replaces the previous one, and compacts the log.
 func (w *snapshotSink) Close() error {
-	defer discard(w.file)
 	s := w.store
+	defer s.discard(w.file)
 	if err := s.sync(w.file); err != nil {
 		s.fail(err)
 		return err

@@ -29,7 +29,7 @@ var ErrReopen = errors.New("the server's state in memory no longer matches its l
 var ErrRestored = damaged("its files were copied or restored from a backup")
 
 // SyncFunc makes a file's data durable. It is [Sync], except in tests.
-type SyncFunc func(*os.File) error
+type SyncFunc func(fsutil.File) error
 
 // Store implements raft.LogStore, raft.StableStore and raft.SnapshotStore. It compacts the log itself, so
 // raft.Config.TrailingLogs must be unlimited.
@@ -37,6 +37,7 @@ type SyncFunc func(*os.File) error
 // The first write error is permanent. Raft panics if it cannot store a term, so Set hides that error from it. To keep the
 // server from acting on a lost vote, its transport must send nothing once [Store.Healthy] is done.
 type Store struct {
+	disk    fsutil.Disk
 	dir     string
 	sync    SyncFunc
 	healthy context.Context
@@ -55,14 +56,20 @@ type Store struct {
 
 // Create creates the files of a new voter in dir.
 func Create(dir string, id Identity, sync SyncFunc) (*Store, error) {
-	if err := fsutil.MkdirAll(dir, 0o700); err != nil {
+	return create(fsutil.OS{}, dir, id, sync)
+}
+
+func create(disk fsutil.Disk, dir string, id Identity, sync SyncFunc) (*Store, error) {
+	if err := fsutil.MkdirAllOn(disk, dir, 0o700); err != nil {
 		return nil, err
 	}
-	return newStore(dir, Contents{meta: logMeta{Identity: id, Votes: map[string][]byte{}}}, sync)
+	return newStore(disk, dir, Contents{meta: logMeta{Identity: id, Votes: map[string][]byte{}}}, sync)
 }
 
 // Open opens the files of an existing voter. It has the errors of [Read].
-func Open(dir string, sync SyncFunc) (*Store, error) {
+func Open(dir string, sync SyncFunc) (*Store, error) { return open(fsutil.OS{}, dir, sync) }
+
+func open(disk fsutil.Disk, dir string, sync SyncFunc) (*Store, error) {
 	contents, err := Read(dir)
 	if err != nil {
 		return nil, err
@@ -72,14 +79,14 @@ func Open(dir string, sync SyncFunc) (*Store, error) {
 	}
 	unfinished, _ := fs.Glob(os.DirFS(dir), "*"+tempSuffix)
 	for _, name := range unfinished {
-		_ = os.Remove(filepath.Join(dir, name))
+		_ = disk.Remove(filepath.Join(dir, name))
 	}
-	return newStore(dir, *contents, sync)
+	return newStore(disk, dir, *contents, sync)
 }
 
 // newStore rewrites the log, because after a failed sync the cache may contain records that are not on disk.
-func newStore(dir string, contents Contents, sync SyncFunc) (*Store, error) {
-	s := &Store{dir: dir, sync: sync, contents: contents}
+func newStore(disk fsutil.Disk, dir string, contents Contents, sync SyncFunc) (*Store, error) {
+	s := &Store{disk: disk, dir: dir, sync: sync, contents: contents}
 	s.healthy, s.fail = context.WithCancelCause(context.Background())
 	original, _ := os.Stat(filepath.Join(dir, logName))
 	err := s.rewriteLog(contents.entries, contents.snapshot)
@@ -169,11 +176,11 @@ func (s *Store) write(fn func() error) error {
 
 // rewriteLog atomically replaces the log with one that has only the given entries.
 func (s *Store) rewriteLog(kept entries, snapshot SnapshotInfo) error {
-	temp, err := os.CreateTemp(s.dir, logName+"*"+tempSuffix)
+	temp, err := s.disk.CreateTemp(s.dir, logName+"*"+tempSuffix)
 	if err != nil {
 		return err
 	}
-	defer discard(temp)
+	defer s.discard(temp)
 	meta := s.contents.meta
 	meta.BirthTime = birthTime(temp)
 	file := &logFile{File: temp, pending: slices.Grow(logHeader(0), int(kept.cost())+2*growthStep)}
@@ -190,7 +197,7 @@ func (s *Store) rewriteLog(kept entries, snapshot SnapshotInfo) error {
 	if err := s.rename(temp, logName); err != nil {
 		return err
 	}
-	if file.File, err = os.OpenFile(filepath.Join(s.dir, logName), os.O_WRONLY, 0); err != nil {
+	if file.File, err = s.disk.OpenFile(filepath.Join(s.dir, logName), os.O_WRONLY, 0); err != nil {
 		return err
 	}
 	s.file = file
@@ -202,18 +209,18 @@ func (s *Store) rewriteLog(kept entries, snapshot SnapshotInfo) error {
 }
 
 // rename closes a synced temporary file, and durably gives it its final name.
-func (s *Store) rename(temp *os.File, name string) error {
+func (s *Store) rename(temp fsutil.File, name string) error {
 	if err := temp.Close(); err != nil {
 		return err
 	}
-	if err := os.Rename(temp.Name(), filepath.Join(s.dir, name)); err != nil {
+	if err := s.disk.Rename(temp.Name(), filepath.Join(s.dir, name)); err != nil {
 		return err
 	}
-	return fsutil.SyncDir(s.dir)
+	return s.disk.SyncDir(s.dir)
 }
 
 // discard removes a temporary file, unless it has been renamed.
-func discard(temp *os.File) {
+func (s *Store) discard(temp fsutil.File) {
 	_ = temp.Close()
-	_ = os.Remove(temp.Name())
+	_ = s.disk.Remove(temp.Name())
 }

@@ -13,11 +13,12 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 	"github.com/parley-mesh/parley/internal/storage/memkv"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-func noSync(*os.File) error { return nil }
+func noSync(fsutil.File) error { return nil }
 
 func must(t testing.TB, err error) {
 	t.Helper()
@@ -116,7 +117,7 @@ func TestPowerLossDuringAWriteIsNotDamage(t *testing.T) {
 	s := filled(t)
 	synced := int(s.file.end)
 	var unsynced []byte
-	s.sync = func(*os.File) error {
+	s.sync = func(fsutil.File) error {
 		unsynced = contentOf(t, s, logName)
 		return nil
 	}
@@ -192,7 +193,7 @@ func TestDamagedSnapshotIsNotInstalled(t *testing.T) {
 
 func TestWriteErrorIsPermanent(t *testing.T) {
 	s := filled(t)
-	s.sync = func(*os.File) error { return syscall.EIO }
+	s.sync = func(fsutil.File) error { return syscall.EIO }
 	must(t, s.SetUint64([]byte("term"), 8))
 	s.sync = noSync
 	if !errors.Is(context.Cause(s.Healthy()), syscall.EIO) || !errors.Is(s.StoreLog(&raft.Log{Index: 7}), syscall.EIO) {
@@ -221,14 +222,14 @@ func FuzzFiles(f *testing.F) {
 }
 
 func TestReopenWithoutSpaceForACopy(t *testing.T) {
-	noCopy := func(file *os.File) error {
+	noCopy := func(file fsutil.File) error {
 		if filepath.Ext(file.Name()) == tempSuffix {
 			return syscall.ENOSPC
 		}
 		return nil
 	}
 	s := filled(t)
-	s.sync = func(*os.File) error { return syscall.ENOSPC }
+	s.sync = func(fsutil.File) error { return syscall.ENOSPC }
 	_ = s.StoreLogs([]*raft.Log{{Index: 7, Term: 1}, {Index: 8, Term: 1, Data: []byte("torn")}, {Index: 9, Term: 1}})
 	torn := bytes.Replace(contentOf(t, s, logName), []byte("torn"), []byte("t\x00\x00\x00"), 1)
 	s.Close()
@@ -247,7 +248,7 @@ func TestReopenWithoutSpaceForACopy(t *testing.T) {
 
 	// This snapshot replaces the whole log, but the disk is full before the new log is written.
 	syncs := 0
-	s.sync = func(*os.File) error {
+	s.sync = func(fsutil.File) error {
 		if syncs++; syncs > 1 {
 			return syscall.ENOSPC
 		}

@@ -2,8 +2,9 @@ package raftstore
 
 import (
 	"math"
-	"os"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 const (
@@ -36,7 +37,7 @@ func (m *syncMeter) averageIfFinished() time.Duration {
 }
 
 // measuredSync syncs the log. It runs within Store.write.
-func (s *Store) measuredSync(file *os.File) error {
+func (s *Store) measuredSync(file fsutil.File) error {
 	s.mu.Lock()
 	s.syncs.started = time.Now()
 	s.mu.Unlock()

@@ -24,16 +24,21 @@ const (
 
 // HasReplica reports whether the directory of a shared outbox has the files of a server.
 func HasReplica(dir string) bool {
-	return directory(dir).has(replicaDir) || directory(dir).has(readyDir)
+	return newDirectory(dir).has(replicaDir) || newDirectory(dir).has(readyDir)
 }
 
 // HasHostFile reports whether the directory of a shared outbox has the file of a single host.
-func HasHostFile(dir string) bool { return directory(dir).has(hostFile) }
+func HasHostFile(dir string) bool { return newDirectory(dir).has(hostFile) }
 
-type directory string
+type directory struct {
+	disk fsutil.Disk
+	root string
+}
+
+func newDirectory(root string) directory { return directory{fsutil.OS{}, root} }
 
 func (d directory) path(names ...string) string {
-	return filepath.Join(string(d), filepath.Join(names...))
+	return filepath.Join(d.root, filepath.Join(names...))
 }
 
 func (d directory) has(names ...string) bool {
@@ -43,12 +48,12 @@ func (d directory) has(names ...string) bool {
 
 // lock creates and locks the directory, and completes a replacement that a crash has interrupted.
 func (d directory) lock() (*filelock.Lock, error) {
-	if err := fsutil.MkdirAll(string(d), 0o700); err != nil {
+	if err := fsutil.MkdirAllOn(d.disk, d.root, 0o700); err != nil {
 		return nil, err
 	}
 	lock, err := filelock.Acquire(d.path(lockFile))
 	if err != nil {
-		return nil, fmt.Errorf("cannot lock %s: %w", d, err)
+		return nil, fmt.Errorf("cannot lock %s: %w", d.root, err)
 	}
 	if err := d.finishReplacement(); err != nil {
 		lock.Release()
@@ -60,11 +65,11 @@ func (d directory) lock() (*filelock.Lock, error) {
 // replace atomically replaces the replica, or the single host's file, with the files that write creates.
 func (d directory) replace(write func(dir string) error) error {
 	staging := d.path(stagingDir)
-	if err := os.RemoveAll(staging); err != nil {
+	if err := d.disk.RemoveAll(staging); err != nil {
 		return err
 	}
 	if err := write(staging); err != nil {
-		return errors.Join(err, os.RemoveAll(staging))
+		return errors.Join(err, d.disk.RemoveAll(staging))
 	}
 	if err := d.rename(stagingDir, readyDir); err != nil {
 		return err
@@ -85,11 +90,11 @@ func (d directory) finishReplacement() error {
 // discard moves the current files to discardedDir. A replica without data is deleted, so it displaces nothing there.
 func (d directory) discard() error {
 	// Moving the files back must not request a recovery.
-	if err := os.RemoveAll(d.path(replicaDir, recoverFile)); err != nil {
+	if err := d.disk.RemoveAll(d.path(replicaDir, recoverFile)); err != nil {
 		return err
 	}
 	if raftstore.HasSnapshot(d.path(replicaDir)) {
-		if err := os.RemoveAll(d.path(discardedDir)); err != nil {
+		if err := d.disk.RemoveAll(d.path(discardedDir)); err != nil {
 			return err
 		}
 		if err := d.rename(replicaDir, discardedDir); err != nil {
@@ -97,19 +102,19 @@ func (d directory) discard() error {
 		}
 	}
 	if d.has(hostFile) {
-		if err := fsutil.MkdirAll(d.path(discardedDir), 0o700); err != nil {
+		if err := fsutil.MkdirAllOn(d.disk, d.path(discardedDir), 0o700); err != nil {
 			return err
 		}
 		if err := d.rename(hostFile, filepath.Join(discardedDir, hostFile)); err != nil {
 			return err
 		}
 	}
-	return os.RemoveAll(d.path(replicaDir))
+	return d.disk.RemoveAll(d.path(replicaDir))
 }
 
 func (d directory) rename(from, to string) error {
-	if err := os.Rename(d.path(from), d.path(to)); err != nil {
+	if err := d.disk.Rename(d.path(from), d.path(to)); err != nil {
 		return err
 	}
-	return fsutil.SyncDir(string(d))
+	return d.disk.SyncDir(d.root)
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 	"github.com/parley-mesh/parley/internal/storage/memkv"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
@@ -93,7 +94,7 @@ func (l *lab) clientOn(node *parley.Node) *sharedoutbox.Client {
 	return client
 }
 
-func (l *lab) path(names ...string) string { return directory(l.root).path(names...) }
+func (l *lab) path(names ...string) string { return newDirectory(l.root).path(names...) }
 
 func (l *lab) start(names ...string) {
 	for _, name := range names {
@@ -132,7 +133,7 @@ func diskUsage(dir string) (bytes int64) {
 	return bytes
 }
 
-func (s *labServer) syncFile(file *os.File) error {
+func (s *labServer) syncFile(file fsutil.File) error {
 	time.Sleep(time.Millisecond + time.Duration(s.syncDelay.Load()))
 	for s.isStalled.Load() {
 		time.Sleep(100 * time.Millisecond)

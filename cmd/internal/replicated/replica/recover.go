@@ -32,7 +32,7 @@ type Copy struct {
 //
 // The error wraps filelock.ErrLocked if an agent is using dir.
 func Recover(dir string, confirm bool) (*Copy, error) {
-	d := directory(dir)
+	d := newDirectory(dir)
 	lock, err := d.lock()
 	if errors.Is(err, syscall.EROFS) && !confirm {
 		return readCopy(d.path(replicaDir))

@@ -135,7 +135,7 @@ func TestRefusedRecoveryCanBeForced(t *testing.T) {
 		l.wantAllJobs()
 		l.start("c")
 		l.awaitHealthy()
-		if directory(l.path("c")).has(discardedDir, recoverFile) {
+		if newDirectory(l.path("c")).has(discardedDir, recoverFile) {
 			t.Error("the discarded files still request a recovery")
 		}
 

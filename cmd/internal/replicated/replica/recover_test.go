@@ -66,7 +66,7 @@ func TestRecoveryOnNewNodesFencesTheOldOnes(t *testing.T) {
 		l.list = "a,b,c"
 		l.start("a", "b", "c")
 		l.wantUnavailable("second outbox")
-		if !directory(l.path("a")).has(discardedDir, "snapshot") {
+		if !newDirectory(l.path("a")).has(discardedDir, "snapshot") {
 			t.Error("the old files were not kept")
 		}
 		l.web = current
@@ -167,6 +167,6 @@ func TestFormerServersCauseFewFailedRequests(t *testing.T) {
 		l.Stop("a")
 		l.list = "a,f,g" // it polls none of the new servers
 		l.start("a")
-		l.eventually("a is fenced", func() bool { return directory(l.path("a")).has(discardedDir) })
+		l.eventually("a is fenced", func() bool { return newDirectory(l.path("a")).has(discardedDir) })
 	})
 }

@@ -100,7 +100,7 @@ func Start(cfg Config) (*Server, error) {
 	if cfg.sync == nil {
 		cfg.sync, cfg.freeSpace = raftstore.Sync, fsutil.FreeSpace
 	}
-	s := &Server{cfg: cfg, name: cfg.Cluster.Name(), dir: directory(cfg.Dir), peers: make(map[string]*peer)}
+	s := &Server{cfg: cfg, name: cfg.Cluster.Name(), dir: newDirectory(cfg.Dir), peers: make(map[string]*peer)}
 	s.quiet, s.started = ratelog.NewLimited(cfg.Logger, 1, time.Minute), time.Now()
 	if err := cfg.Mail.Reserve(protocol.TopicReplica, s.answerPoll); err != nil {
 		return nil, err
