@@ -30,9 +30,6 @@ func (s *Store) reopenLog(tail logTail) error {
 	if err == nil {
 		err = s.file.flush(s.sync)
 	}
-	if err == nil {
-		err = s.disk.SyncDir(s.dir)
-	}
 	if err != nil {
 		_ = file.Close()
 	}

@@ -81,6 +81,10 @@ func open(disk fsutil.Disk, dir string, sync SyncFunc) (*Store, error) {
 	for _, name := range unfinished {
 		_ = disk.Remove(filepath.Join(dir, name))
 	}
+	// The last run may have stopped between a rename and its sync. The log must not rely on a file that can still vanish.
+	if err := disk.SyncDir(dir); err != nil {
+		return nil, err
+	}
 	return newStore(disk, dir, *contents, sync)
 }
 
