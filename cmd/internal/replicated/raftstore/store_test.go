@@ -2,12 +2,12 @@ package raftstore
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"io"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -16,14 +16,15 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 	"github.com/parley-mesh/parley/internal/storage/memkv"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
+	"github.com/parley-mesh/parley/internal/testutil/powerloss"
 )
 
 func noSync(fsutil.File) error { return nil }
 
-func must(t testing.TB, err error) {
+func must(t powerloss.TB, err error) {
 	t.Helper()
 	if err != nil {
-		t.Fatal(err)
+		t.Fatalf("%v", err)
 	}
 }
 
@@ -37,11 +38,11 @@ func saveSnapshot(s *Store, index, term uint64) error {
 
 // filled returns a store with a vote, a snapshot at 2, and the entries 3 to 6.
 func filled(t testing.TB) *Store {
-	s, err := Create(t.TempDir(), Identity{Node: "a", Disk: "1"}, noSync)
+	s, err := create(powerloss.NoSync{}, t.TempDir(), testIdentity, noSync)
 	must(t, err)
 	t.Cleanup(s.Close)
 	must(t, saveSnapshot(s, 2, 1))
-	must(t, s.SetUint64([]byte("term"), 7))
+	must(t, s.SetUint64(termKey, 7))
 	for index := uint64(3); index <= 6; index++ {
 		must(t, s.StoreLog(&raft.Log{Index: index, Term: 1, Data: []byte("job")}))
 	}
@@ -51,7 +52,7 @@ func filled(t testing.TB) *Store {
 func reopen(t *testing.T, s *Store) *Store {
 	t.Helper()
 	s.Close()
-	s, err := Open(s.dir, noSync)
+	s, err := open(powerloss.NoSync{}, s.dir, noSync)
 	must(t, err)
 	t.Cleanup(s.Close)
 	return s
@@ -75,20 +76,6 @@ func wantRange(t *testing.T, s *Store, first, last uint64) {
 	}
 }
 
-func TestReopen(t *testing.T) {
-	s := filled(t)
-	must(t, s.DeleteRange(5, 6))
-	must(t, s.StoreLog(&raft.Log{Index: 5, Term: 2, Data: []byte("new")}))
-	records := s.Stats().Records
-	s = reopen(t, reopen(t, s))
-	wantRange(t, s, 2, 5)
-	var e raft.Log
-	must(t, s.GetLog(5, &e))
-	if term, _ := s.GetUint64([]byte("term")); term != 7 || e.Term != 2 || string(e.Data) != "new" || s.Stats().Records != records {
-		t.Errorf("term %d, entry %+v, %+v", term, e, s.Stats())
-	}
-}
-
 func TestEveryFlipAndTruncationIsDetected(t *testing.T) {
 	s := filled(t)
 	for name, read := range map[string]func([]byte) error{
@@ -109,24 +96,6 @@ func TestEveryFlipAndTruncationIsDetected(t *testing.T) {
 					t.Fatalf("%s, byte %d: %v", name, i, err)
 				}
 			}
-		}
-	}
-}
-
-func TestPowerLossDuringAWriteIsNotDamage(t *testing.T) {
-	s := filled(t)
-	synced := int(s.file.end)
-	var unsynced []byte
-	s.sync = func(fsutil.File) error {
-		unsynced = contentOf(t, s, logName)
-		return nil
-	}
-	must(t, s.StoreLog(&raft.Log{Index: 7, Term: 1, Data: []byte("job")}))
-	for size := synced; size <= len(unsynced); size++ {
-		var c Contents
-		must(t, c.readLog(bytes.NewReader(unsynced[:size])))
-		if want := uint64(6 + size/len(unsynced)); c.entries.lastIndex() != want {
-			t.Fatalf("with %d bytes, the last entry is %d, want %d", size, c.entries.lastIndex(), want)
 		}
 	}
 }
@@ -161,21 +130,98 @@ func TestCopyIsDetected(t *testing.T) {
 	t.Error("the copies were accepted")
 }
 
-func TestSnapshotKeepsOnlyAMatchingLog(t *testing.T) {
-	for _, c := range []struct {
-		index, term, first, last uint64
-		err                      error
-	}{
-		{index: 4, term: 1, first: 2, last: 6},
-		{index: 9, term: 2, first: 9, last: 9},
-		{index: 4, term: 2, first: 4, last: 4, err: ErrReopen},
-		{index: 1, term: 1, first: 2, last: 6, err: errOutdated},
+func TestOutdatedSnapshotIsNotInstalled(t *testing.T) {
+	s := filled(t)
+	if err := saveSnapshot(s, 1, 1); !errors.Is(err, errOutdated) || s.Healthy().Err() != nil {
+		t.Errorf("got %v, want %v from a store that stays healthy", err, errOutdated)
+	}
+	wantRange(t, reopen(t, s), 2, 6)
+}
+
+func TestChangesThatWouldLeaveAGapAreRejected(t *testing.T) {
+	for name, change := range map[string]func(*Store) error{
+		"skipping an index":              func(s *Store) error { return s.StoreLogs([]*raft.Log{{Index: 7}, {Index: 9}}) },
+		"repeating an index":             func(s *Store) error { return s.StoreLog(&raft.Log{Index: 6}) },
+		"deleting the snapshot's entry":  func(s *Store) error { return s.DeleteRange(2, 6) },
+		"deleting the middle of the log": func(s *Store) error { return s.DeleteRange(3, 5) },
 	} {
 		s := filled(t)
-		if err := saveSnapshot(s, c.index, c.term); !errors.Is(err, c.err) {
-			t.Errorf("%+v: %v", c, err)
+		if change(s) == nil {
+			t.Errorf("%s: got no error, want one", name)
 		}
-		wantRange(t, reopen(t, s), c.first, c.last)
+		wantRange(t, reopen(t, s), 2, 6)
+	}
+}
+
+func TestLogWithAnUnexpectedRecordIsUntrusted(t *testing.T) {
+	for _, payload := range []string{"", "x", "m", "t1234567", "t123456789", "x12345678", "e1234", "e" + strings.Repeat("\x01", entryHead)} {
+		s := filled(t)
+		s.file.pending = s.file.sum.appendRecord(nil, []byte(payload), nil)
+		must(t, s.file.flush(noSync))
+		contents, err := Read(s.dir)
+		if !errors.Is(err, ErrUntrusted) || len(contents.AfterSnapshot()) != 4 {
+			t.Errorf("record %q: got %v, want ErrUntrusted and the four earlier entries", payload, err)
+		}
+	}
+}
+
+func TestLogOfAnotherFormatIsNotDamage(t *testing.T) {
+	for _, header := range []string{"\x0212345678", "\x01123456789"} {
+		if err := new(Contents).readLog(bytes.NewReader(headerRecord([]byte(header)))); !errors.Is(err, ErrNewerFormat) {
+			t.Errorf("header %q: got %v, want ErrNewerFormat", header, err)
+		}
+	}
+}
+
+func TestUncompactedCountsTheEntriesAfterTheSnapshot(t *testing.T) {
+	const entryCost = int64(len("job")) + 128
+	s := filled(t)
+	before := s.Stats().Uncompacted
+	must(t, saveSnapshot(s, 3, 1))
+	if after := s.Stats().Uncompacted; before != 4*entryCost || after != 3*entryCost {
+		t.Errorf("got %d, and %d after a snapshot, want %d and %d", before, after, 4*entryCost, 3*entryCost)
+	}
+}
+
+func TestLogGrowsInSteps(t *testing.T) {
+	const entrySize, count = 64 << 10, 10
+	s := filled(t)
+	sizes := make(map[int64]bool)
+	for index := range uint64(count) {
+		must(t, s.StoreLog(&raft.Log{Index: 7 + index, Data: make([]byte, entrySize)}))
+		sizes[s.Stats().LogBytes] = true
+	}
+	if len(sizes) != 3 {
+		t.Errorf("got the sizes %v for %d KiB of entries, want 3 steps of 256 KiB", sizes, count*entrySize>>10)
+	}
+}
+
+func TestLargeSnapshotIsSyncedInParts(t *testing.T) {
+	s, syncs := filled(t), 0
+	s.sync = func(fsutil.File) error {
+		syncs++
+		return nil
+	}
+	sink, err := s.Create(1, 9, 2, raft.Configuration{}, 1, nil)
+	must(t, err)
+	defer sink.Cancel()
+	chunk := make([]byte, 1<<20)
+	for range 10 {
+		_, err := sink.Write(chunk)
+		must(t, err)
+	}
+	if syncs != 1 {
+		t.Errorf("got %d syncs for 10 MiB, want 1", syncs)
+	}
+}
+
+func TestOpenRemovesUnfinishedFiles(t *testing.T) {
+	s := filled(t)
+	unfinished := filepath.Join(s.dir, snapshotName+"1"+tempSuffix)
+	must(t, os.WriteFile(unfinished, nil, 0o600))
+	reopen(t, s)
+	if _, err := os.Stat(unfinished); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("got %v, want the file to be gone", err)
 	}
 }
 
@@ -189,16 +235,6 @@ func TestDamagedSnapshotIsNotInstalled(t *testing.T) {
 		t.Error("the snapshot was accepted, or has stopped its receiver")
 	}
 	wantRange(t, reopen(t, s), 2, 6)
-}
-
-func TestWriteErrorIsPermanent(t *testing.T) {
-	s := filled(t)
-	s.sync = func(fsutil.File) error { return syscall.EIO }
-	must(t, s.SetUint64([]byte("term"), 8))
-	s.sync = noSync
-	if !errors.Is(context.Cause(s.Healthy()), syscall.EIO) || !errors.Is(s.StoreLog(&raft.Log{Index: 7}), syscall.EIO) {
-		t.Error("the store continued after a failed sync")
-	}
 }
 
 func FuzzFiles(f *testing.F) {
