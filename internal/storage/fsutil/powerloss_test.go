@@ -50,7 +50,7 @@ func TestFailedWriteKeepsOnlyTheOldFile(t *testing.T) {
 			disk, path := powerloss.NewDisk(root), filepath.Join(root, "file")
 			must(t, fsutil.WriteFileOn(disk, path, []byte("old")))
 			powerloss.Check(t, disk, func(root string) string { return readFile(filepath.Join(root, "file")) }).Expect("old")
-			disk.Fail = failEvery(failing)
+			disk.Fail = powerloss.FullDuring(failing)
 			if err := fsutil.WriteFileOn(disk, path, []byte("new")); !errors.Is(err, syscall.ENOSPC) || !fsutil.IsFull(err) {
 				t.Errorf("got %v, want the error of a full disk", err)
 			}
@@ -64,7 +64,7 @@ func TestFailedWriteKeepsOnlyTheOldFile(t *testing.T) {
 func TestDirectoryThatCannotBeSyncedIsNoError(t *testing.T) {
 	root := t.TempDir()
 	disk, path := powerloss.NewDisk(root), filepath.Join(root, "dir", "file")
-	disk.Fail = failEvery(powerloss.SyncDir)
+	disk.Fail = powerloss.FullDuring(powerloss.SyncDir)
 	must(t, fsutil.MkdirAllOn(disk, filepath.Dir(path), 0o700))
 	must(t, fsutil.WriteFileOn(disk, path, nil))
 }
@@ -74,14 +74,5 @@ func TestMkdirAllFailsBelowAFile(t *testing.T) {
 	must(t, fsutil.WriteFile(path, 0o600, nil))
 	if err := fsutil.MkdirAll(filepath.Join(path, "dir"), 0o700); err == nil {
 		t.Error("got no error, want one")
-	}
-}
-
-func failEvery(failing powerloss.Op) func(powerloss.Op, string) error {
-	return func(op powerloss.Op, _ string) error {
-		if op == failing {
-			return syscall.ENOSPC
-		}
-		return nil
 	}
 }

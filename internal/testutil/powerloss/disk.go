@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
@@ -41,6 +42,16 @@ var _ fsutil.Disk = (*Disk)(nil)
 
 // NewDisk returns a Disk for the files below root, which must be an empty directory.
 func NewDisk(root string) *Disk { return &Disk{root: root, tree: make(tree)} }
+
+// FullDuring returns a value for [Disk.Fail] with which every operation of one kind finds the disk full.
+func FullDuring(failing Op) func(Op, string) error {
+	return func(op Op, _ string) error {
+		if op == failing {
+			return syscall.ENOSPC
+		}
+		return nil
+	}
+}
 
 func (d *Disk) injectedError(op Op, path string) error {
 	if d.Fail == nil {
