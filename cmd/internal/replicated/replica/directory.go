@@ -3,6 +3,7 @@ package replica
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 
@@ -89,8 +90,7 @@ func (d directory) finishReplacement() error {
 
 // discard moves the current files to discardedDir. A replica without data is deleted, so it displaces nothing there.
 func (d directory) discard() error {
-	// Moving the files back must not request a recovery.
-	if err := d.disk.RemoveAll(d.path(replicaDir, recoverFile)); err != nil {
+	if err := d.removeRecoveryRequest(); err != nil {
 		return err
 	}
 	if raftstore.HasSnapshot(d.path(replicaDir)) {
@@ -110,6 +110,18 @@ func (d directory) discard() error {
 		}
 	}
 	return d.disk.RemoveAll(d.path(replicaDir))
+}
+
+// removeRecoveryRequest makes sure that moving the discarded files back does not start a recovery.
+func (d directory) removeRecoveryRequest() error {
+	err := d.disk.Remove(d.path(replicaDir, recoverFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return d.disk.SyncDir(d.path(replicaDir))
 }
 
 func (d directory) rename(from, to string) error {
