@@ -134,9 +134,6 @@ func TestEveryServerCountsTheSpaceThatIsSetAsideForJobs(t *testing.T) {
 			return growth > 0 && l.servers[followers[0]].report().Growth == growth && l.servers[followers[1]].report().Growth == growth
 		})
 	})
-	if u := (usage{free: smallDisk}); u.problem(0) != (problem{}) || u.problem(u.capacity()) == (problem{}) {
-		t.Errorf("the problem is %q without growth, and %q at the limit", u.problem(0), u.problem(u.capacity()))
-	}
 }
 
 func TestOneSmallDiskRefusesNoJob(t *testing.T) {

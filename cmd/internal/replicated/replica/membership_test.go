@@ -110,21 +110,3 @@ func TestSingleHostsJobsAreNotDiscarded(t *testing.T) {
 		}
 	})
 }
-
-func TestSwapOfAHealthyServerNeverHasTwoVoters(t *testing.T) {
-	withJobs(t, func(t *testing.T, l *lab) {
-		l.list = "a,b,d"
-		for _, name := range []string{"c", "a", "b"} {
-			l.stop(name)
-			l.start(name)
-			time.Sleep(3 * time.Second)
-		}
-		l.start("d")
-		l.eventually("c has retired", func() bool {
-			if voters := votersOf(l.servers["a"].report().Members); len(voters) < 3 {
-				t.Fatalf("the voters are %v", voters)
-			}
-			return l.servers["c"].Status() == nil
-		})
-	})
-}

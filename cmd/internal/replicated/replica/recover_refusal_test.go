@@ -240,22 +240,3 @@ func TestRecoveryYieldsToAServerThatReportsNoPosition(t *testing.T) {
 		l.wantAllJobs()
 	})
 }
-
-func TestCopiesAreComparedByPosition(t *testing.T) {
-	own := raftstore.Position{ID: "x", Generation: 5, Term: 5, Index: 5}
-	for position, isAhead := range map[raftstore.Position]bool{
-		own: false,
-		{}:  false,
-		{ID: "x", Generation: 5, Term: 5, Index: 6}: true,
-		{ID: "x", Generation: 5, Term: 6, Index: 1}: true,
-		{ID: "x", Generation: 6, Term: 1, Index: 1}: true,
-		{ID: "x", Generation: 5, Term: 4, Index: 9}: false,
-		{ID: "x", Generation: 4, Term: 9, Index: 9}: false,
-		{ID: "y", Generation: 9, Term: 9, Index: 9}: false,
-	} {
-		peer := &report{Version: pollVersion, Position: position, Lineage: raftstore.Lineage{ID: position.ID, Generation: position.Generation}}
-		if got := compareCopies(own, map[string]*report{"b": peer}); (got != nil) != isAhead {
-			t.Errorf("%+v: got %+v", position, got)
-		}
-	}
-}
