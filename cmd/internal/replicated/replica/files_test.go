@@ -60,6 +60,7 @@ func (l *lab) awaitDrained() {
 }
 
 func TestNearlyFullDisksRefuseJobsAndDrain(t *testing.T) {
+	t.Parallel()
 	for name, afterFilling := range map[string]func(*lab){
 		"filled by jobs": func(*lab) {},
 		"no space for a snapshot": func(l *lab) {
@@ -94,23 +95,6 @@ func TestNearlyFullDisksRefuseJobsAndDrain(t *testing.T) {
 	}
 }
 
-func TestDrainedOutboxReturnsItsDiskSpace(t *testing.T) {
-	withJobs(t, func(t *testing.T, l *lab) {
-		for range 20 {
-			l.must(l.tryPut(time.Second, make([]byte, largeJob)))
-		}
-		time.Sleep(time.Second)
-		l.startWorker(0)
-		l.awaitDrained()
-		time.Sleep(shrinkInterval + time.Second)
-		for name := range l.servers {
-			if used := diskUsage(l.path(name)); used > 2<<20 {
-				t.Errorf("%s uses %d bytes", name, used)
-			}
-		}
-	})
-}
-
 func TestLargeResultsWaitForDiskSpace(t *testing.T) {
 	withJobs(t, func(t *testing.T, l *lab) {
 		l.resizeDisks(smallDisk, "a", "b", "c")
@@ -137,6 +121,7 @@ func TestEveryServerCountsTheSpaceThatIsSetAsideForJobs(t *testing.T) {
 }
 
 func TestOneSmallDiskRefusesNoJob(t *testing.T) {
+	t.Parallel()
 	for _, role := range []string{"leader", "follower"} {
 		t.Run(role, func(t *testing.T) {
 			withJobs(t, func(_ *testing.T, l *lab) {

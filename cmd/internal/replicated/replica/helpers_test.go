@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -46,10 +48,33 @@ type lab struct {
 type labServer struct {
 	*Server
 	client    *sharedoutbox.Client
+	log       logBuffer
 	isFull    atomic.Bool
 	isStalled atomic.Bool
 	diskSize  atomic.Int64 // 0 is unlimited
 	syncDelay atomic.Int64 // a time.Duration
+
+	failedSyncs atomic.Int64 // because of isFull
+}
+
+type logBuffer struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (b *logBuffer) Write(line []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.Write(line)
+}
+
+func (b *logBuffer) wantCount(t *testing.T, text string, want int) {
+	t.Helper()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if got := strings.Count(b.text.String(), text); got != want {
+		t.Errorf("got %q %d times, want %d times, in the log:\n%s", text, got, want, &b.text)
+	}
 }
 
 func inLab(t *testing.T, test func(*testing.T, *lab)) {
@@ -105,7 +130,7 @@ func (l *lab) start(names ...string) {
 		s.Server, err = Start(Config{
 			Dir: l.path(name), Servers: replication.Servers(l.list), Timeout: 600 * time.Millisecond,
 			Cluster: node.Cluster, Mail: node.Mail, Network: node.Net,
-			Logger:     slog.New(slog.NewTextHandler(l.t.Output(), nil)).With("node", name),
+			Logger:     slog.New(slog.NewTextHandler(io.MultiWriter(l.t.Output(), &s.log), nil)).With("node", name),
 			OpenEngine: func(j wiring.Journal) (func(), error) { return l.openEngine(node, host, j) },
 			Import:     func() (*memkv.Map, error) { return memkv.New(), nil },
 			sync:       s.syncFile,
@@ -139,6 +164,7 @@ func (s *labServer) syncFile(file fsutil.File) error {
 		time.Sleep(100 * time.Millisecond)
 	}
 	if s.isFull.Load() {
+		s.failedSyncs.Add(1)
 		return syscall.ENOSPC
 	}
 	if size := s.diskSize.Load(); size > 0 && diskUsage(filepath.Dir(filepath.Dir(file.Name()))) > size {
@@ -287,8 +313,8 @@ func (l *lab) wantAllJobs() {
 // wantUnavailable checks that a store is certainly not delivered once the servers have had time to elect a leader.
 func (l *lab) wantUnavailable(text string) {
 	l.t.Helper()
-	time.Sleep(20 * time.Second)
-	err := l.tryPut(5*time.Second, nil)
+	time.Sleep(12 * time.Second)
+	err := l.tryPut(3*time.Second, nil)
 	fault, ok := errors.AsType[*api.Fault](err)
 	if !ok || fault.Code != api.CodeUnavailable || fault.Outcome != api.NotDelivered || !strings.Contains(fault.Message, text) {
 		l.t.Fatalf("got %v, want NOT DELIVERED with %q", err, text)

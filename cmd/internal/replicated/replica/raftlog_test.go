@@ -4,12 +4,14 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"os"
 	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
@@ -35,4 +37,30 @@ func TestRaftErrorsAreRateLimited(t *testing.T) {
 			t.Errorf("got:\n%s", got)
 		}
 	})
+}
+
+func TestRaftMessagesAreLoggedByImportance(t *testing.T) {
+	for _, c := range []struct {
+		level hclog.Level
+		err   error
+		want  string
+	}{
+		{hclog.Debug, nil, ""},
+		{hclog.Info, nil, "DEBUG"},
+		{hclog.Warn, nil, "DEBUG"},
+		{hclog.Error, nil, "ERROR"},
+		{hclog.Error, raft.ErrLogNotFound, "DEBUG"},
+		{hclog.Error, &net.OpError{Op: "read", Err: syscall.ECONNRESET}, "DEBUG"},
+		{hclog.Error, &net.OpError{Op: "read", Err: os.ErrDeadlineExceeded}, "ERROR"},
+		{hclog.Error, &net.OpError{Op: "write", Err: syscall.ECONNRESET}, "ERROR"},
+		{hclog.Error, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, "ERROR"},
+	} {
+		var out strings.Builder
+		log := slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug}))
+		(&raftLog{debug: log, errors: ratelog.NewLimited(log, 1, time.Minute), running: t.Context()}).logger().Log(c.level, "text", "error", c.err)
+		_, rest, _ := strings.Cut(out.String(), "level=")
+		if got, _, _ := strings.Cut(rest, " "); got != c.want {
+			t.Errorf("%v with %v: got the level %q, want %q", c.level, c.err, got, c.want)
+		}
+	}
 }

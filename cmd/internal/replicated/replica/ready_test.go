@@ -1,7 +1,9 @@
 package replica
 
 import (
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/parley-mesh/parley/parleytest"
@@ -12,6 +14,41 @@ func (l *lab) awaitReady(names ...string) {
 	for _, name := range names {
 		l.eventually(name+" is ready", func() bool { return l.servers[name].CheckReady() == nil })
 	}
+}
+
+func TestReadinessWaitsOnlyWhileALeaderCanBeExpected(t *testing.T) {
+	const joining, stopped, catchingUp, ready = "still joining", "has stopped", "not caught up", ""
+	noLeader, noMajority := []string{"no leader"}, []string{"no leader", "b is down", "c is down"}
+	synctest.Test(t, func(t *testing.T) {
+		withData := localState{store: storeWithSnapshot(t, t.TempDir(), "a")}
+		for _, c := range []struct {
+			local       localState
+			isStopped   bool
+			uptime      time.Duration
+			hasCaughtUp bool
+			deviations  []string
+			want        string
+		}{
+			{local: withData, uptime: 5*time.Second - 1, deviations: noMajority, want: catchingUp},
+			{local: withData, uptime: 5 * time.Second, deviations: noMajority, want: ready},
+			{local: withData, uptime: time.Hour, deviations: []string{"no leader", "c is down"}, want: catchingUp},
+			{local: withData, uptime: time.Hour, hasCaughtUp: true, deviations: noLeader, want: ready},
+			{local: withData, uptime: time.Hour, hasCaughtUp: true, deviations: []string{"b serves"}, want: ready},
+			{uptime: time.Hour, deviations: noLeader, want: joining},
+			{uptime: time.Hour, deviations: []string{"no leader", "c is down"}, want: ready},
+			{uptime: time.Hour, hasCaughtUp: true, deviations: noLeader, want: ready},
+			{uptime: time.Hour, hasCaughtUp: true, deviations: []string{"b serves"}, want: joining},
+			{isStopped: true, deviations: noMajority, want: stopped},
+			{local: localState{isRetired: true}, want: ready},
+		} {
+			s := serverSeeing(viewWith(c.deviations...))
+			s.local, s.problem.IsStopped, s.started = c.local, c.isStopped, time.Now().Add(-c.uptime)
+			s.hasCaughtUp.Store(c.hasCaughtUp)
+			if err := s.CheckReady(); (err == nil) != (c.want == ready) || err != nil && !strings.Contains(err.Error(), c.want) {
+				t.Errorf("%+v: got %v, want %q", c, err, c.want)
+			}
+		}
+	})
 }
 
 func TestRestartedServerIsReadyOnceItHasCaughtUp(t *testing.T) {

@@ -55,12 +55,16 @@ func TestAbandonedRecoveryLosesNothing(t *testing.T) {
 }
 
 func TestRecoveryWaitsForServersToOpenTheirFiles(t *testing.T) {
-	withJobs(t, func(_ *testing.T, l *lab) {
+	withJobs(t, func(t *testing.T, l *lab) {
 		l.abandonRecovery()
 		l.kill("a", "b")
 		l.start("a")
 		l.servers["a"].isStalled.Store(true)
 		l.start("c")
+		time.Sleep(29 * time.Second)
+		if p := l.servers["c"].report().Problem; p != (problem{}) {
+			t.Errorf("got the problem %q within 30 s, want none yet", p.Text)
+		}
 		l.wantProblem("c", "waiting for a")
 		l.servers["a"].isStalled.Store(false)
 		l.start("b")
@@ -186,6 +190,7 @@ func TestRefusedDrillDoesNotBlockARealRecovery(t *testing.T) {
 }
 
 func TestRecoveryYieldsToALaterCopy(t *testing.T) {
+	t.Parallel()
 	for name, startSurvivor := range map[string]func(*lab){
 		"intact": func(l *lab) { l.start("a") },
 		"full disk": func(l *lab) {

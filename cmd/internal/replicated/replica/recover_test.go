@@ -7,8 +7,10 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cmd/internal/replicated/raftstore"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/storage/filelock"
+	"github.com/parley-mesh/parley/internal/storage/memkv"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -37,11 +39,13 @@ func TestRecoveryFromTheSurvivor(t *testing.T) {
 }
 
 func TestRecoveredServerDoesNotServeAlone(t *testing.T) {
-	withJobs(t, func(_ *testing.T, l *lab) {
+	withJobs(t, func(t *testing.T, l *lab) {
 		l.kill("a", "b", "c")
 		l.recover("c")
 		l.start("c")
 		l.wantUnavailable("missing: a, b")
+		time.Sleep(20 * time.Second)
+		l.servers["c"].log.wantCount(t, "has a problem", 0) // it waits for no particular server
 		l.start("b")
 		l.servers["b"].isFull.Store(true)
 		l.wantUnavailable("b: its disk is full")
@@ -83,6 +87,23 @@ func TestRecoveryYieldsToARunningMajority(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		l.awaitHealthy()
 		l.wantAllJobs()
+	})
+}
+
+func TestRecoveredGenerationIsLaterEvenIfTheClockIsBehind(t *testing.T) {
+	inLab(t, func(t *testing.T, l *lab) {
+		future := raftstore.Lineage{ID: "outbox", Generation: time.Now().Add(time.Hour).UnixNano()}
+		earlierRun := &Server{name: "a", dir: newDirectory(l.path("a")), cfg: Config{sync: noSync}}
+		l.must(earlierRun.create(future, &state{contents: memkv.New()}))
+		if _, err := Recover(l.path("a"), false); err != nil || earlierRun.dir.has(replicaDir, recoverFile) {
+			t.Errorf("without confirmation, got %v or a request for a recovery, want neither", err)
+		}
+		l.recover("a")
+		l.start("a", "b", "c")
+		l.put(1)
+		if got := l.servers["a"].Generation(); got != future.Generation+1 {
+			t.Errorf("got the generation %d, want %d", got, future.Generation+1)
+		}
 	})
 }
 

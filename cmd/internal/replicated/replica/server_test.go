@@ -25,6 +25,7 @@ func TestGracefulRestartsNeedNoElectionTimeout(t *testing.T) {
 			if pause := time.Since(started); pause >= l.servers[leader].cfg.Timeout {
 				t.Errorf("the pause was %v", pause)
 			}
+			l.servers[leader].log.wantCount(t, "disk is slow", 0)
 			l.stop(leader)
 			l.start(leader)
 		}
@@ -58,6 +59,7 @@ func TestFollowerIsUsableRightAfterALongAbsence(t *testing.T) {
 
 // Two servers have some jobs. One loses them while the other is away, and must not form a majority with the third.
 func TestServerThatLostJobsCannotVote(t *testing.T) {
+	t.Parallel()
 	for name, lose := range map[string]func(l *lab, server string, oldLog []byte){
 		"wiped":            func(l *lab, s string, _ []byte) { l.wipe(s) },
 		"damaged log":      func(l *lab, s string, _ []byte) { l.edit(s, "log", flipBit) },

@@ -23,6 +23,7 @@ import (
 // TestSimulation injects seeded faults under load, and checks the history. PARLEY_TEST_COUNT is the number of faults.
 func TestSimulation(t *testing.T) {
 	testwait.Heavy(t)
+	t.Parallel()
 	for _, list := range []string{"a,b,c", "a,b,c,d,e"} {
 		t.Run(list, func(t *testing.T) {
 			inLab(t, func(t *testing.T, l *lab) {

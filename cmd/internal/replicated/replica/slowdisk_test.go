@@ -25,6 +25,7 @@ func (l *lab) keepStoring(period, timeout time.Duration) (failed int) {
 }
 
 func TestSlowLeaderHandsOver(t *testing.T) {
+	t.Parallel()
 	for _, delay := range []time.Duration{700 * time.Millisecond, 3 * time.Second, 9 * time.Second, time.Minute} {
 		t.Run(delay.String(), func(t *testing.T) {
 			withJobs(t, func(t *testing.T, l *lab) {
@@ -37,6 +38,9 @@ func TestSlowLeaderHandsOver(t *testing.T) {
 				}
 				if failed := l.keepStoring(5*time.Second, 100*time.Millisecond); failed > 0 {
 					t.Errorf("%d stores failed after the handover", failed)
+				}
+				if delay < 9*time.Second { // a slower leader loses an election first
+					l.servers[slow].log.wantCount(t, "handing over the leadership", 1)
 				}
 				l.wantAllJobs()
 			})
@@ -69,13 +73,14 @@ func TestIdleServerKeepsMeasuringItsDisk(t *testing.T) {
 }
 
 func TestLeaderStaysWithoutAFastMajority(t *testing.T) {
+	t.Parallel()
 	for name, slow := range map[string]int{"all slow": 3, "two slow": 2} {
 		t.Run(name, func(t *testing.T) {
 			withJobs(t, func(t *testing.T, l *lab) {
 				leader, followers := l.awaitHealthy()
 				term := l.servers[leader].Status().Term
 				l.slowDown(700*time.Millisecond, append([]string{leader}, followers...)[:slow]...)
-				failed := l.keepStoring(time.Minute, 15*time.Second)
+				failed := l.keepStoring(3*slowPatience, 15*time.Second)
 				if now := l.servers[leader].Status(); failed > 0 || now.Leader != leader || now.Term != term {
 					t.Errorf("%d stores failed; %s led in term %d, and now reports %+v", failed, leader, term, now)
 				}
@@ -105,7 +110,10 @@ func TestBottleneck(t *testing.T) {
 	}{
 		{3000 * ms, ms, 400 * ms, true},
 		{3000 * ms, unknown, unknown, true},
-		{400 * ms, ms, ms, false},
+		{500 * ms, ms, ms, false},
+		{3000 * ms, 500 * ms, 500 * ms, true},
+		{600 * ms, 300 * ms, 300 * ms, true},
+		{600 * ms, 301 * ms, 300 * ms, false},
 		{510 * ms, 490 * ms, 490 * ms, false},
 		{3000 * ms, 600 * ms, ms, false},
 	} {
@@ -116,7 +124,15 @@ func TestBottleneck(t *testing.T) {
 		v.self = v.reports["a"]
 		v.self.Members = []raft.Server{{ID: "a"}, {ID: "b"}, {ID: "c"}}
 		if got := v.isBottleneck(500 * ms); got != c.want {
-			t.Errorf("%+v: got %v", c, got)
+			t.Errorf("with the sync times %v, %v and %v: got %v, want %v", c.a, c.b, c.c, got, c.want)
 		}
+	}
+}
+
+func TestSlowDiskIsReportedAtFourFifthsOfTheElectionTimeout(t *testing.T) {
+	limit := (&Config{Timeout: time.Second}).maxSyncTime()
+	const want = "its disk is slow: a sync takes 1.23s, and should take less than 800ms"
+	if got := slowDiskProblem(1234*time.Millisecond, limit).Text; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

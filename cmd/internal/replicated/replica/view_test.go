@@ -53,8 +53,27 @@ var deviations = map[string]func(v *view, b *report){
 	"b is recovered":       func(_ *view, b *report) { b.Lineage.Generation++ },
 	"b leads earlier":      func(_ *view, b *report) { b.Leader, b.Term = b.Voter, 1 },
 	"b leads later":        func(_ *view, b *report) { b.Leader, b.Term = b.Voter, 3 },
+	"b serves":             func(_ *view, b *report) { b.Leader, b.Term, b.IsServing = b.Voter, 3, true },
 	"c is down":            func(v *view, _ *report) { delete(v.reports, "c") },
 	"c is empty":           func(v *view, _ *report) { v.reports["c"].IsEmpty = true },
+}
+
+func viewWith(names ...string) *view {
+	v := healthyView()
+	for _, name := range names {
+		deviations[name](v, v.reports["b"])
+	}
+	return v
+}
+
+// serverSeeing returns the server a, which has the peers' reports of v, but is not running and has no files.
+func serverSeeing(v *view) *Server {
+	s := &Server{name: "a", cfg: Config{Servers: v.self.Servers}, peers: make(map[string]*peer)}
+	s.local = localState{isEmpty: v.self.IsEmpty, canImport: v.self.CanImport}
+	for _, name := range v.self.Servers[1:] {
+		s.peers[name] = &peer{wasPolled: true, report: v.reports[name], lag: v.lag[name]}
+	}
+	return s
 }
 
 // viewCase is healthyView with some deviations, and the decision that it must lead to.
@@ -70,11 +89,7 @@ func when[T comparable](want T, deviations ...string) viewCase[T] {
 func checkDecisions[T comparable](t *testing.T, decide func(*view) T, cases ...viewCase[T]) {
 	t.Helper()
 	for _, c := range cases {
-		v := healthyView()
-		for _, name := range c.when {
-			deviations[name](v, v.reports["b"])
-		}
-		if got := decide(v); got != c.want {
+		if got := decide(viewWith(c.when...)); got != c.want {
 			t.Errorf("with %q: got %v, want %v", c.when, got, c.want)
 		}
 	}
@@ -97,6 +112,27 @@ func TestLeaderIsTheLatestOfThisOutbox(t *testing.T) {
 		when("a", "b leads later", "b has another outbox"),
 		when("b", "b leads later", "b has another outbox", "a is empty"),
 	)
+}
+
+func TestViewIsCompleteOnceEveryPeerHasBeenPolled(t *testing.T) {
+	for name, c := range map[string]struct {
+		b                        *peer
+		isComplete, isRecovering bool
+	}{
+		"unknown":    {nil, false, false},
+		"not polled": {&peer{}, false, false},
+		"down":       {&peer{wasPolled: true}, true, false},
+		"recovering": {&peer{wasPolled: true, report: &report{IsRecovering: true}}, true, true},
+	} {
+		s := serverSeeing(healthyView())
+		s.peers["b"] = c.b
+		if c.b == nil {
+			delete(s.peers, "b")
+		}
+		if v := s.view(); v.isComplete != c.isComplete || v.isRecovering != c.isRecovering {
+			t.Errorf("b is %s: got complete %v and recovering %v, want %v and %v", name, v.isComplete, v.isRecovering, c.isComplete, c.isRecovering)
+		}
+	}
 }
 
 func TestOutboxesConflictOnlyIfBothHaveData(t *testing.T) {
