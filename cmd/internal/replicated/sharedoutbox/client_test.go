@@ -2,11 +2,15 @@ package sharedoutbox
 
 import (
 	"context"
+	"errors"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -24,63 +28,146 @@ func TestStoreIsRepeatedAsTheSameRequest(t *testing.T) {
 	})
 }
 
-func TestFloorStaysAtTheOldestOpenStore(t *testing.T) {
-	s := putSession{floor: 1, open: map[uint64]bool{}}
-	slow := s.begin()
-	s.finish(s.begin())
-	third := s.begin()
-	s.finish(slow)
-	if fourth := s.begin(); third.Floor != slow.Number || fourth.Floor != third.Number {
-		t.Errorf("got %+v and %+v", third, fourth)
-	}
-}
-
-func TestOutcomeCoversAllAttempts(t *testing.T) {
-	full := api.NewFault(api.CodeBusy, api.NotDelivered, "it is full (NOT DELIVERED)", nil)
+func TestFaultExplainsWhyTheHostIsUnavailable(t *testing.T) {
 	revoked := &cluster.LookupError{Err: cluster.ErrFailed, Refusal: cluster.Refusal{Node: "host", Reason: "has revoked it"}}
-	for name, c := range map[string]struct {
-		attempts      []error
-		putErr        error
-		code          api.Code
-		outcome, text string
-	}{
-		"down":               {[]error{errDown}, nil, api.CodeUnavailable, api.NotDelivered, "at host is unavailable"},
-		"misspelled":         {[]error{&unicast.Error{Err: cluster.ErrUnknownNode}}, nil, api.CodeUnavailable, api.NotDelivered, "compare --outbox-at"},
-		"revoked":            {[]error{&unicast.Error{Err: revoked}}, nil, api.CodeUnavailable, api.NotDelivered, "host has revoked it"},
-		"not hosting":        {[]error{&unicast.Error{Err: unicast.ErrNoListener}}, nil, api.CodeUnavailable, api.NotDelivered, "--outbox-at host"},
-		"shutting down":      {[]error{nil}, api.Stopping(api.NotDelivered, nil), api.CodeUnavailable, api.NotDelivered, "at host"},
-		"rejected":           {[]error{nil}, full, api.CodeBusy, api.NotDelivered, "at host: it is full"},
-		"lost then down":     {[]error{errReplyLost, errDown}, nil, api.CodeUnavailable, api.Unknown, "may or may not"},
-		"lost then rejected": {[]error{errReplyLost, nil}, full, api.CodeBusy, api.Unknown, "may or may not"},
+	for cause, want := range map[error]string{
+		errDown.Err:              "at host is unavailable: connection refused",
+		cluster.ErrUnknownNode:   "compare --outbox-at",
+		cluster.ErrLeft:          "has left the cluster",
+		cluster.ErrFailed:        "is down or unreachable",
+		revoked:                  "host has revoked it",
+		unicast.ErrNoListener:    "--outbox-at host",
+		wiring.ErrPartialView:    "cannot reach any home",
+		context.DeadlineExceeded: "did not respond in time",
 	} {
-		t.Run(name, func(t *testing.T) {
-			withFixture(t, func(ctx context.Context, t *testing.T, f *fixture) {
-				f.fail(c.attempts...)
-				f.putErr = c.putErr
-				wantFault(t, f.put(ctx, "mail"), c.code, c.outcome, c.text)
-			})
+		withFixture(t, func(_ context.Context, t *testing.T, f *fixture) {
+			f.fail(&unicast.Error{Outcome: unicast.NotDelivered, Err: cause})
+			wantFault(t, errOf(putWithin(f.client, time.Second)), api.CodeUnavailable, api.NotDelivered, want)
 		})
 	}
 }
 
-func TestRetryIsNotRepeatedAfterALostReply(t *testing.T) {
-	withFixture(t, func(ctx context.Context, t *testing.T, f *fixture) {
-		f.fail(errDown, errReplyLost, errReplyLost, nil)
-		wantFault(t, errOf(f.client.Retry(ctx, "mail")), api.CodeUnavailable, api.Unknown, "retried")
-		wantFault(t, errOf(f.client.Job(ctx, api.JobCall{ID: "mail", Action: api.JobRetry})), api.CodeUnavailable, api.Unknown, "retried")
-		if f.changes != 2 {
-			t.Errorf("two calls retried the job %d times", f.changes)
+func TestAttemptThatTheDeadlineCutsShortDoesNotHideTheCause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		servers := &scriptedServers{roles: map[string]string{"a": "unknown"}}
+		c := servers.client(t, "a")
+		time.AfterFunc(time.Second, func() { servers.set(map[string]string{"a": "frozen"}) })
+		wantFault(t, errOf(putWithin(c, 2*time.Second)), api.CodeUnavailable, api.Unknown, "knows no node")
+		wantFault(t, errOf(putWithin(c, 2*time.Second)), api.CodeUnavailable, api.Unknown, "did not respond in time")
+	})
+}
+
+func TestInterruptedCallIsReportedAsCanceled(t *testing.T) {
+	for _, list := range []string{"a", "a,b,c"} {
+		for _, call := range clientCalls {
+			synctest.Test(t, func(t *testing.T) {
+				c := new(scriptedServers).client(t, list)
+				_, outcome := call.expect(nil)
+				ctx, cancel := context.WithCancel(t.Context())
+				time.AfterFunc(time.Second, cancel)
+				wantFault(t, call.run(ctx, c), api.CodeCanceled, outcome, "interrupted")
+				ctx, cancel = context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				wantFault(t, call.run(ctx, c), api.CodeUnavailable, outcome, "connection refused")
+			})
+		}
+	}
+}
+
+func TestRetriesBackOffToHalfASecond(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		servers := new(scriptedServers)
+		_, _ = putWithin(servers.client(t, "a"), 10*time.Second)
+		if servers.requests < 24 || servers.requests > 33 {
+			t.Errorf("got %d attempts in 10 s, want 24 to 33", servers.requests)
 		}
 	})
 }
 
-func TestListingReportsAnAbsentHostWithoutADeadline(t *testing.T) {
-	withFixture(t, func(_ context.Context, t *testing.T, f *fixture) {
-		f.fail(errDown)
-		start := time.Now()
-		wantFault(t, errOf(f.client.List(t.Context(), ListQuery{})), api.CodeUnavailable, "", "cannot list")
-		if time.Since(start) > 3*time.Second {
-			t.Errorf("it took %v", time.Since(start))
+func TestPutIsValidatedBeforeItIsQueued(t *testing.T) {
+	withFixture(t, func(ctx context.Context, t *testing.T, f *fixture) {
+		queued := 0
+		extra := wiring.PutOptions{OnQueued: func() { queued++ }}
+		wantFault(t, errOf(f.client.Put(ctx, Message{To: "@g", Key: "\xff"}, nil, extra)), api.CodeUsage, api.NotDelivered, "not stored")
+		if _, err := f.client.Put(ctx, Message{To: "@g"}, nil, extra); err != nil || queued != 1 || len(f.puts) != 1 {
+			t.Errorf("got %v, %d queued and %d stored jobs, want one of each", err, queued, len(f.puts))
+		}
+	})
+}
+
+func TestListingWithoutADeadlineReportsAnAbsentHost(t *testing.T) {
+	for _, c := range []struct {
+		list      string
+		roundTrip time.Duration
+		cursor    Cursor
+		want      time.Duration
+	}{
+		{list: "a", want: 3 * time.Second},
+		{list: "a", roundTrip: time.Second, want: 5 * time.Second},
+		{list: "a,b,c", want: 8 * time.Second},
+		{list: "a", cursor: Cursor{Seq: 1}, want: time.Minute},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			client, start := (&scriptedServers{roundTrip: c.roundTrip}).client(t, c.list), time.Now()
+			wantFault(t, errOf(client.List(t.Context(), ListQuery{Cursor: c.cursor})), api.CodeUnavailable, "", "cannot list")
+			if got := time.Since(start); got != c.want {
+				t.Errorf("%+v: got the error after %v", c, got)
+			}
+		})
+	}
+}
+
+func TestWaitReturnsTheLatestStateUnlessTheHostHasStoppedResponding(t *testing.T) {
+	for name, c := range map[string]struct {
+		failures  []error
+		timeout   time.Duration
+		wantState string
+	}{
+		"never reached":     {[]error{errDown}, time.Second, ""},
+		"briefly down":      {[]error{nil, errDown}, 3 * time.Second, api.StateWaiting},
+		"down for too long": {[]error{nil, errDown}, 4 * time.Second, ""},
+		"permanent failure": {[]error{nil, errors.New("malformed")}, time.Second, ""},
+	} {
+		withFixture(t, func(ctx context.Context, t *testing.T, f *fixture) {
+			f.fail(c.failures...)
+			ctx, cancel := context.WithTimeout(ctx, c.timeout)
+			defer cancel()
+			job, err := f.client.Job(ctx, api.JobCall{ID: "mail", Wait: true})
+			if job.State != c.wantState || (err == nil) != (c.wantState != "") {
+				t.Errorf("%s: got the state %q and %v, want %q, or else an error", name, job.State, err, c.wantState)
+			}
+		})
+	}
+}
+
+func TestEveryWaiterIsNotifiedAndThenForgotten(t *testing.T) {
+	withFixture(t, func(ctx context.Context, t *testing.T, f *fixture) {
+		var waiters sync.WaitGroup
+		for _, timeout := range []time.Duration{time.Second, time.Hour, time.Hour} {
+			waiters.Go(func() {
+				ctx, cancel := context.WithTimeout(ctx, timeout)
+				defer cancel()
+				_, _ = f.client.Job(ctx, api.JobCall{ID: "mail", Wait: true})
+			})
+		}
+		time.Sleep(20 * time.Second)
+		close(f.finished)
+		finished := time.Now()
+		waiters.Wait()
+		if late, left := time.Since(finished), len(f.client.waiters.byJob); late > 0 || left > 0 {
+			t.Errorf("got a delay of %v and %d remaining jobs, want none", late, left)
+		}
+	})
+}
+
+func TestWaitPollsWithBackoff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		servers := &scriptedServers{roles: map[string]string{"a": "single"}}
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		defer cancel()
+		_, _ = servers.client(t, "a").Job(ctx, api.JobCall{ID: "mail", Wait: true})
+		if servers.requests < 10 || servers.requests > 12 {
+			t.Errorf("got %d polls in 30 s, want 10 to 12", servers.requests)
 		}
 	})
 }

@@ -44,3 +44,18 @@ func FuzzParseFrame(f *testing.F) {
 		})
 	})
 }
+
+func TestTruncatedOrOversizedRequestIsRejected(t *testing.T) {
+	for size := range len(goldenPut) - len("body") {
+		if _, err := parseRequest([]byte(goldenPut[:size])); err == nil {
+			t.Errorf("got no error for the first %d bytes, want one", size)
+		}
+	}
+	const emptyHead = len(`{"op":""}` + "\n")
+	for size, wantError := range map[int]bool{8 << 10: false, 8<<10 + 1: true} {
+		frame, _ := encodeFrame(&request{Op: strings.Repeat("x", size-emptyHead)}, payload{})
+		if _, err := parseRequest(frame); (err != nil) != wantError {
+			t.Errorf("a head of %d bytes: got %v, want an error: %v", size, err, wantError)
+		}
+	}
+}

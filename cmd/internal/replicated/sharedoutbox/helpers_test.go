@@ -27,7 +27,7 @@ type fixture struct {
 
 	mu       sync.Mutex
 	failures []error // of the next attempts; the last one repeats
-	putErr   error
+	storeErr error   // of Put and Job
 	puts     []wiring.PutOptions
 	changes  int
 }
@@ -93,7 +93,7 @@ func (f *fixture) AllowsSome(context.Context, string) bool { return f.rules == n
 
 func (f *fixture) Put(_ context.Context, m Message, _ []byte, extra wiring.PutOptions) (string, error) {
 	f.puts = append(f.puts, extra)
-	return m.Topic, f.putErr
+	return m.Topic, f.storeErr
 }
 
 func (f *fixture) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
@@ -112,7 +112,7 @@ func (f *fixture) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
 		job.State, job.HasResult, job.Result = api.StateDone, true, []byte("result")
 	default:
 	}
-	return job, nil
+	return job, f.storeErr
 }
 
 func (f *fixture) Show(context.Context, string) (api.OutboxEntry, error) {

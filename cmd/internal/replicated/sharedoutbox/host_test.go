@@ -46,3 +46,24 @@ func TestHostAppliesThePolicyToEveryCall(t *testing.T) {
 		wantFault(t, errOf(c.Counts(ctx)), api.CodeRefused, "", "any topic")
 	})
 }
+
+func TestCallerWithAllRightsSeesEverything(t *testing.T) {
+	withFixture(t, func(ctx context.Context, t *testing.T, f *fixture) {
+		page, _ := f.client.List(ctx, ListQuery{})
+		counts, _ := f.client.Counts(ctx)
+		entry, _ := f.client.Show(ctx, "mail")
+		for _, want := range []string{"did you mean deploy?", "deploy failed", "body"} {
+			if got := fmt.Sprint(page, counts, string(entry.Content)); !strings.Contains(got, want) {
+				t.Errorf("got %s, want %q in it", got, want)
+			}
+		}
+	})
+}
+
+func TestHostRefusesWhatItDoesNotUnderstand(t *testing.T) {
+	withFixture(t, func(ctx context.Context, t *testing.T, f *fixture) {
+		for _, req := range []request{{Op: "future"}, {Op: opJob, Action: "future"}, {Op: opShow, ID: strings.Repeat("x", maxRequestHead)}} {
+			wantFault(t, errOf(f.client.call(ctx, &req)), api.CodeRefused, "", "not understood")
+		}
+	})
+}
