@@ -82,6 +82,10 @@ var replacements = map[string]struct{ before, after layout }{
 		layout{host: "old"},
 		layout{snapshot: "new", log: "new", discardedHost: "old"},
 	},
+	"a single host's file and a replica without data": {
+		layout{host: "old", log: "old"},
+		layout{snapshot: "new", log: "new", discardedHost: "old"},
+	},
 	"a replica that is being recovered": {
 		layout{snapshot: "old", log: "old", marker: "old", discardedSnapshot: "older", discardedLog: "older"},
 		layout{snapshot: "new", log: "new", discardedSnapshot: "old", discardedLog: "old"},
@@ -137,4 +141,16 @@ func TestReplacementReportsEveryFailedChange(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestFirstFilesInANewDirectorySurvivePowerLoss(t *testing.T) {
+	root := t.TempDir()
+	disk := powerloss.NewDisk(root)
+	d := directory{disk, filepath.Join(root, "shared-outbox")}
+	lock, err := d.lock()
+	must(t, err)
+	defer lock.Release()
+	must(t, replaceWithNewFiles(d))
+	checker := powerloss.Check(t, disk, func(root string) string { return layoutAfterRestart(filepath.Join(root, "shared-outbox")) })
+	checker.Expect(layout{snapshot: "new", log: "new"}.String())
 }

@@ -1,14 +1,17 @@
 package replica
 
 import (
+	"context"
 	"fmt"
 	"os"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 func (l *lab) addHostFile(server string) {
@@ -38,6 +41,22 @@ func TestOnlyOneSingleHostCanBecomeTheReplicatedOutbox(t *testing.T) {
 		l.addHostFile("c")
 		l.start("c")
 		l.wantProblem("c", "has both a replica and the outbox.db")
+	})
+}
+
+func TestBlockedCreationAsksTheOtherMembersEveryTwoSeconds(t *testing.T) {
+	inLab(t, func(t *testing.T, l *lab) {
+		var polls atomic.Int64
+		l.must(l.Node("web").Mail.Reserve(protocol.TopicReplica, func(context.Context, string, []byte) ([]byte, error) {
+			polls.Add(1)
+			return []byte(`{"servers":["web"]}`), nil
+		}))
+		l.start("a", "b", "c")
+		l.wantProblem("a", "web is a server")
+		time.Sleep(5 * time.Second)
+		if got := polls.Load(); got != 3 {
+			t.Errorf("got %d polls within 5 s, want 3", got)
+		}
 	})
 }
 

@@ -45,11 +45,17 @@ func TestTransport(t *testing.T) {
 			return from.RequestVote(id, raft.ServerAddress(id), new(raft.RequestVoteRequest), new(raft.RequestVoteResponse))
 		}
 
-		large := &raft.Log{Data: make([]byte, maxBatchBytes/2)}
+		large := &raft.Log{Data: make([]byte, 512<<10)}
 		batch := &raft.AppendEntriesRequest{Entries: []*raft.Log{large, large, large}}
 		l.must(from.AppendEntries("b/1", "b/1", batch, new(raft.AppendEntriesResponse)))
 		if len(batch.Entries) != 2 {
 			t.Errorf("the batch had %d entries", len(batch.Entries))
+		}
+
+		batch.Entries = []*raft.Log{{Data: make([]byte, maxBatchBytes+1)}, large}
+		l.must(from.AppendEntries("b/1", "b/1", batch, new(raft.AppendEntriesResponse)))
+		if len(batch.Entries) != 1 {
+			t.Errorf("got %d entries in a batch that starts with an oversized one, want 1", len(batch.Entries))
 		}
 
 		stop()

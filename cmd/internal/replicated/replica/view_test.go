@@ -214,6 +214,14 @@ func TestVoterHasCaughtUpOnceItHasWhatTheLeaderFirstReported(t *testing.T) {
 	}
 }
 
+func TestIdleTimeIsTheShortestThatAServerOfThisOutboxKnows(t *testing.T) {
+	shortestIdle := func(v *view) time.Duration {
+		v.self.Idle, v.reports["b"].Idle = time.Hour, time.Second
+		return v.shortestIdle()
+	}
+	checkDecisions(t, shortestIdle, when(time.Second), when(time.Hour, "b has another outbox"), when(time.Hour, "b is recovered"))
+}
+
 func TestSuccessorIsTheMostAdvancedVoterWithAFastDisk(t *testing.T) {
 	const limit = time.Second
 	for _, c := range []struct {

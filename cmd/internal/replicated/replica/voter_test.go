@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 	"github.com/parley-mesh/parley/internal/storage/memkv"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 func noSync(fsutil.File) error { return nil }
@@ -69,6 +70,17 @@ func TestLogGrowsFourTimesAsLongWhileAFollowerNeedsIt(t *testing.T) {
 	})
 }
 
+func TestLeaderKeepsItsLogWhileAMemberLags(t *testing.T) {
+	withVoter(t, 0, func(t *testing.T, v *voter) {
+		keepsLog := func(view *view) bool {
+			view.self.Term = 0 // the leader makes no other decision from a view of another term
+			(&Server{cfg: *v.cfg}).manageLeadership(v, view)
+			return v.keepsLog.Load()
+		}
+		checkDecisions(t, keepsLog, when(false), when(true, "b lags"))
+	})
+}
+
 func TestFilesShrinkEveryTenSecondsUnlessAFollowerNeedsTheLog(t *testing.T) {
 	withVoter(t, 0, func(t *testing.T, v *voter) {
 		for step, c := range []struct {
@@ -104,6 +116,36 @@ func TestElectionTimeoutGrowsWithEachFailedElection(t *testing.T) {
 			if got := v.raft.ReloadableConfig().ElectionTimeout; got != c.want*time.Second {
 				t.Errorf("in term %d with the leader %q: got %v, want %v", c.term, c.leader, got, c.want*time.Second)
 			}
+		}
+	})
+}
+
+func TestEngineThatCannotOpenStopsTheVoterUnlessItsTermIsOver(t *testing.T) {
+	errEngine := errors.New("the engine has failed")
+	withVoter(t, 0, func(t *testing.T, v *voter) {
+		v.cfg.OpenEngine = func(wiring.Journal) (func(), error) {
+			time.Sleep(time.Second)
+			return nil, errEngine
+		}
+		for _, step := range []struct {
+			grace time.Duration
+			want  error
+		}{{time.Second / 2, nil}, {2 * time.Second, errEngine}} {
+			v.startLeading(v.leaderTerm(), 0)
+			v.stopLeading(step.grace)
+			if got := context.Cause(v.running); !errors.Is(got, step.want) {
+				t.Errorf("in a term of %v, got the failure %v, want %v", step.grace, got, step.want)
+			}
+		}
+	})
+}
+
+func TestHandoverWaitsForAnotherLeaderUntilTheTimeout(t *testing.T) {
+	withVoter(t, 0, func(t *testing.T, v *voter) {
+		started := time.Now()
+		v.handOver("absent/1")
+		if got := time.Since(started); got != v.cfg.Timeout {
+			t.Errorf("got a wait of %v, want %v", got, v.cfg.Timeout)
 		}
 	})
 }
