@@ -21,7 +21,7 @@ type Disk interface {
 
 // File is an open file of a [Disk]. *os.File implements it.
 type File interface {
-	io.WriteCloser
+	io.ReadWriteCloser
 	io.WriterAt
 	io.ReaderAt
 	Name() string

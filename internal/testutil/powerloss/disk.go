@@ -118,7 +118,7 @@ func (d *Disk) OpenFile(path string, flag int, mode fs.FileMode) (fsutil.File, e
 	} else if flag&os.O_TRUNC != 0 {
 		d.record(&change{op: Truncate, path: path, inode: d.inodeOf(path)})
 	}
-	return &file{File: real, disk: d, inode: d.inodeOf(path)}, nil
+	return &file{realFile: real, disk: d, inode: d.inodeOf(path)}, nil
 }
 
 // CreateTemp implements fsutil.Disk.
@@ -131,7 +131,7 @@ func (d *Disk) CreateTemp(dir, pattern string) (fsutil.File, error) {
 		return nil, err
 	}
 	d.record(d.creation(real.Name(), false))
-	return &file{File: real, disk: d, inode: d.inodeOf(real.Name())}, nil
+	return &file{realFile: real, disk: d, inode: d.inodeOf(real.Name())}, nil
 }
 
 // MkdirAll implements fsutil.Disk.

@@ -4,14 +4,21 @@ import (
 	"bytes"
 	"cmp"
 	"io"
-	"os"
+
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 const sectorSize = 512
 
+// realFile hides the methods of *os.File that would write without being recorded, such as ReadFrom.
+type realFile interface {
+	fsutil.File
+	io.Seeker
+}
+
 // file is an open file of a Disk.
 type file struct {
-	*os.File
+	realFile
 	disk  *Disk
 	inode *inode
 }
@@ -21,7 +28,7 @@ func (*file) Fd() uintptr { return ^uintptr(0) }
 
 func (f *file) Write(b []byte) (int, error) {
 	b, injected := f.writable(b)
-	n, err := f.File.Write(b)
+	n, err := f.realFile.Write(b)
 	if err != nil {
 		return n, err
 	}
@@ -32,7 +39,7 @@ func (f *file) Write(b []byte) (int, error) {
 
 func (f *file) WriteAt(b []byte, offset int64) (int, error) {
 	b, injected := f.writable(b)
-	n, err := f.File.WriteAt(b, offset)
+	n, err := f.realFile.WriteAt(b, offset)
 	if err != nil {
 		return n, err
 	}
@@ -58,7 +65,7 @@ func (f *file) writeOf(b []byte, offset int64) *change {
 
 func (f *file) Truncate(size int64) error {
 	c := &change{op: Truncate, path: f.Name(), inode: f.inode, offset: int(size)}
-	return f.disk.do(c, func() error { return f.File.Truncate(size) })
+	return f.disk.do(c, func() error { return f.realFile.Truncate(size) })
 }
 
 func (f *file) Sync() error {

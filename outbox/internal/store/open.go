@@ -30,7 +30,10 @@ const lockWait = time.Second
 // Open opens the file called name in dir, and creates both if need be.
 // Errors, which wrap gets: ErrInUse, a *DamagedError, or the system's.
 func Open(dir, name string, sync bool, wrap Wrap) (*Store, error) {
-	s := &Store{path: filepath.Join(dir, name), sync: sync, wrap: wrap, commit: (*bbolt.Tx).Commit, recheckPauses: recheckPauses}
+	s := &Store{
+		disk: fsutil.OS{}, path: filepath.Join(dir, name), sync: sync, wrap: wrap,
+		commit: (*bbolt.Tx).Commit, recheckPauses: recheckPauses,
+	}
 	if err := fsutil.MkdirAll(dir, 0o700); err != nil {
 		return nil, s.error(err)
 	}

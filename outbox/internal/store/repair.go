@@ -30,20 +30,20 @@ func (s *Store) reopen(stale *bbolt.DB) error {
 		return s.error(err)
 	}
 	// Where an open file can be replaced, that comes first: no other process can then lock the old one.
-	if s.copied && os.Rename(s.path+newSuffix, s.path) == nil {
+	if s.copied && s.disk.Rename(s.path+newSuffix, s.path) == nil {
 		s.copied = false
 		s.unwatchLocked()
 	}
 	_ = s.closeDBLocked()
 	if s.copied {
-		if err := os.Rename(s.path+newSuffix, s.path); err != nil {
+		if err := s.disk.Rename(s.path+newSuffix, s.path); err != nil {
 			return s.error(err)
 		}
 		s.copied = false
 		s.unwatchLocked()
 	}
 	if s.sync {
-		if err := fsutil.SyncDir(filepath.Dir(s.path)); err != nil {
+		if err := s.disk.SyncDir(filepath.Dir(s.path)); err != nil {
 			return s.error(err)
 		}
 	}
@@ -76,7 +76,7 @@ func (s *Store) MakeDurable() error {
 	if err != nil {
 		return s.error(err)
 	}
-	if err := copyTo(s.path+newSuffix, s.unsynced); err != nil {
+	if err := copyTo(s.disk, s.path+newSuffix, s.unsynced); err != nil {
 		return s.error(fmt.Errorf("a sync failed, and writes need a new copy of the file: %w", err))
 	}
 	_ = Guarded(s.unsynced.Rollback)
@@ -94,15 +94,15 @@ func (s *Store) switchToCopy() error {
 }
 
 // copyTo writes a transaction or a file to a new file and syncs it.
-func copyTo(path string, from io.WriterTo) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+func copyTo(disk fsutil.Disk, path string, from io.WriterTo) error {
+	f, err := disk.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
 	_, err = from.WriteTo(f)
 	err = errors.Join(err, f.Sync(), f.Close())
 	if err != nil {
-		_ = os.Remove(path)
+		_ = disk.Remove(path)
 	}
 	return err
 }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // Rescue is called when a salvage has copied all reachable pages to tx. The function that it returns gets the keys
@@ -59,7 +61,7 @@ func keep(path, kept string) error {
 		return err
 	}
 	defer from.Close()
-	return copyTo(kept, from)
+	return copyTo(fsutil.OS{}, kept, from)
 }
 
 // copyReadable copies what it can read of the file at path to a new one, and returns how

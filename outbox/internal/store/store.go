@@ -22,6 +22,7 @@ import (
 // Store is a bbolt file whose damage and I/O failures become errors, never a crash. Reads may
 // run concurrently; Update, MakeDurable, Shrink, Recheck, RecheckDue and Close belong to one writer.
 type Store struct {
+	disk      fsutil.Disk // replaces the file; bbolt writes to it directly
 	path      string
 	sync      bool
 	wrap      Wrap

@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"regexp"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 // Limits of partial files.
@@ -68,12 +70,12 @@ func (r *Receiver) claim(ctx context.Context, cancel context.CancelCauseFunc, pa
 
 // discard closes a partial file after err. It removes one that is corrupt, could not be written,
 // or is smaller than minPartSize.
-func (r *Receiver) discard(w *os.File, part string, err error) {
+func (r *Receiver) discard(w fsutil.File, part string, err error) {
 	info, statErr := w.Stat() // the offset may be short of the size
 	_ = w.Close()
 	writeFailed := errors.As(err, new(*os.PathError))
 	if writeFailed || statErr == nil && info.Size() < minPartSize || errors.Is(err, errChecksum) {
-		_ = os.Remove(part)
+		_ = r.disk.Remove(part)
 	}
 	if writeFailed {
 		r.sweepNow(fullDiskRetention) // the disk may be full: make room for the next attempt
@@ -127,5 +129,5 @@ func (r *Receiver) removeOld(part string, age time.Duration) (size int64, remove
 	if err != nil || r.busy[part] != nil || !info.Mode().IsRegular() || time.Since(info.ModTime()) < age {
 		return 0, false
 	}
-	return info.Size(), os.Remove(part) == nil
+	return info.Size(), r.disk.Remove(part) == nil
 }

@@ -25,8 +25,9 @@ import (
 // and renames that once the checksum matches. The partial file survives a broken stream or a crash,
 // so the sender can resume.
 type Receiver struct {
-	dir string
-	log *slog.Logger
+	disk fsutil.Disk
+	dir  string
+	log  *slog.Logger
 
 	mu       sync.Mutex
 	busy     map[string]*writer // by the path of the partial file
@@ -56,7 +57,7 @@ func NewReceiver(dir string, log *slog.Logger) (*Receiver, error) {
 	if err != nil {
 		return nil, fmt.Errorf("the --files directory %s: %w", dir, err)
 	}
-	r := &Receiver{dir: dir, log: log, busy: make(map[string]*writer)}
+	r := &Receiver{disk: fsutil.OS{}, dir: dir, log: log, busy: make(map[string]*writer)}
 	r.sweepNow(partRetention)
 	return r, nil
 }
@@ -92,7 +93,7 @@ func (r *Receiver) serve(ctx context.Context, cancel context.CancelCauseFunc, pe
 	if err == nil && sum == "" {
 		sum, err = r.receive(ctx, in, out, file, part)
 		if err == nil {
-			err = os.Rename(part, path)
+			err = r.disk.Rename(part, path)
 		}
 	}
 	if err != nil {
@@ -102,7 +103,7 @@ func (r *Receiver) serve(ctx context.Context, cancel context.CancelCauseFunc, pe
 		r.log.Warn("file not received", "peer", peer, "file", file.Name, "err", err)
 		return withoutPaths(err)
 	}
-	_ = fsutil.SyncDir(r.dir) // makes the rename durable, on the systems that can
+	_ = r.disk.SyncDir(r.dir) // makes the rename durable, on the systems that can
 	r.remember(part, path)
 	r.log.Info("file received", "peer", peer, "file", file.Name, "bytes", file.Size, "sha256", sum)
 	return WriteLine(out, Done{Path: path, SHA256: sum, TimeKept: file.KeepTime && hasTime(path, file.Modified)})
@@ -195,7 +196,7 @@ func readChecksum(in io.Reader, sum hash.Hash) error {
 // receive completes and syncs the partial file, and returns its checksum.
 func (r *Receiver) receive(ctx context.Context, in io.Reader, out io.Writer, file Header, part string) (checksum string, err error) {
 	_ = os.Chmod(part, 0o600) // an attempt that ended just before its rename may have left it read-only
-	w, err := os.OpenFile(part, os.O_RDWR|os.O_CREATE, 0o600)
+	w, err := r.disk.OpenFile(part, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return "", err
 	}
@@ -241,7 +242,7 @@ func (r *Receiver) receive(ctx context.Context, in io.Reader, out io.Writer, fil
 }
 
 // resume hashes the existing bytes into sum, and leaves w at its end.
-func resume(ctx context.Context, w *os.File, sum io.Writer, size int64) (offset int64, err error) {
+func resume(ctx context.Context, w fsutil.File, sum io.Writer, size int64) (offset int64, err error) {
 	info, err := w.Stat()
 	if err != nil {
 		return 0, err
