@@ -268,6 +268,31 @@ func TestCutOffLeafLeavesInTimeAfterASlowPeriod(t *testing.T) {
 	}
 }
 
+func TestLeafHandsOverItsLastWriteAfterASlowPeriod(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		s := w.site()
+		atHome, err := cluster.ShareMap[int](s.home.Cluster, "flags")
+		must(t, err)
+		atLeaf, err := cluster.ShareMap[int](s.a.Cluster, "flags")
+		must(t, err)
+		ip := s.a.process.Addr()
+		isFromLeaf := func(from, _ netip.Addr) bool { return from == ip }
+		w.net.Add(simnet.Fault{Hits: isFromLeaf, Latency: 120 * time.Millisecond})
+		speedUp := w.net.Add(simnet.Fault{Hits: isFromLeaf, Latency: 1700 * time.Millisecond})
+		time.Sleep(time.Minute)
+		speedUp()
+		time.Sleep(2 * time.Second)
+
+		must(t, atLeaf.Set("key", 1))
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		must(t, s.a.Cluster.Leave(ctx))
+		if _, ok := atHome.Get("key"); !ok {
+			t.Error("the home lacks the leaf's last write")
+		}
+	})
+}
+
 func TestOlderLeafOfOneNameStops(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		s := w.site()
