@@ -24,7 +24,7 @@ func (s *stored) describe() string {
 	return text.String()
 }
 
-func TestSavedChangesSurvivePowerLoss(t *testing.T) {
+func TestPowerLossKeepsSavedChangesUnlessItLeavesAHole(t *testing.T) {
 	root := t.TempDir()
 	disk := powerloss.NewDisk(root)
 	checker := powerloss.Check(t, disk, func(root string) string { return load(t, Path(root, "m", "plain")).describe() })
