@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// model is the rule of the package comment. It keeps the waiting calls in a list, and has no timers and no locks.
+// model repeats the formulas of Rule, but keeps the waiting calls in a list and has no timers and no locks. So it checks
+// the bookkeeping, and not whether the formulas are good. machine.start has the guarantees that any tuning must keep.
 type model struct {
 	service map[string]*serviceTime // by topic; "" has all calls
 	waiting []*call
