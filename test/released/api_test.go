@@ -40,11 +40,38 @@ func TestExportedAPI(t *testing.T) {
 	eachRelease(t, func(t *testing.T, r release) {
 		report := tool(t, root, "go", "run", apidiff, "-m", "-incompatible", export(t, r.source(t)), current)
 		for line := range strings.Lines(string(report)) {
-			if !private.MatchString(line) {
+			if !private.MatchString(line) && !isMoveOfInternalPackage(line) {
 				t.Error(strings.TrimSpace(line))
 			}
 		}
 	})
+}
+
+var (
+	changedType    = regexp.MustCompile(`: changed from (.+) to (.+)`)
+	internalParent = regexp.MustCompile(`/internal/(\w+/)+`)
+)
+
+// isMoveOfInternalPackage reports whether a line of apidiff's report shows only that an internal package has moved to
+// another directory. No program can import such a package, so none depends on its path.
+func isMoveOfInternalPackage(line string) bool {
+	change := changedType.FindStringSubmatch(internalParent.ReplaceAllString(line, "/internal/"))
+	return change != nil && change[1] == change[2]
+}
+
+func TestOnlyMovesOfInternalPackagesAreIgnored(t *testing.T) {
+	for change, want := range map[string]bool{
+		"changed from func() m/internal/a.T to func() m/internal/group/a.T":  true,
+		"changed from func() m/internal/a.T to func() m/internal/group/a.U":  false,
+		"changed from func() m/internal/a.T to func() m/internal/group/b.T":  false,
+		"changed from func() m/internal/a.T to func() *m/internal/group/a.T": false,
+		"changed from func() m/a.T to func() m/group/a.T":                    false,
+		"removed": false,
+	} {
+		if got := isMoveOfInternalPackage("- ./sp.F: " + change + "\n"); got != want {
+			t.Errorf("%s: got %v, want %v", change, got, want)
+		}
+	}
 }
 
 // An exported name stays for ever once it is released. The list shows each new one in a diff.
