@@ -40,6 +40,13 @@ var edits = []edit{
 	{"runtime/select.go", "cheaprandn(", "randn("},
 	{"runtime/time.go", "cheaprand()", "uint32(simrand())"},
 
+	// A select visits its channels in the order of their addresses, and starts their timers in that order. Addresses
+	// depend on how many threads the runtime happens to start, so number the channels instead.
+	insertAfter("runtime/chan.go", "// timer feeding this chan", "serial uintptr"),
+	insertBefore("runtime/chan.go", "type hchan struct {", "var lastChanSerial atomic.Uintptr"),
+	insertAfter("runtime/chan.go", "lockInit(&c.lock, lockRankHchan)", "c.serial = lastChanSerial.Add(1)"),
+	{"runtime/select.go", "return uintptr(unsafe.Pointer(c))", "return c.serial"},
+
 	// The caches of type assertions grow at random, which would change the addresses of later allocations.
 	{"runtime/iface.go", "cheaprand()", "rand32()"},
 
@@ -49,6 +56,10 @@ var edits = []edit{
 	{"runtime/alg.go", "cpu.X86.HasAES &&", "false &&"},
 	insertAfter("runtime/hash64.go", "uintptr {\n\ta := r8(p)", "if spanOf(a) != nil { a = 0 }"),
 	{"internal/runtime/maps/table.go", "maxTableCapacity = 1024", "maxTableCapacity = 8192"},
+
+	// Hash longer keys word by word, because they may contain pointers, as a netip.Addr does.
+	insertAfter("runtime/hash64.go", "func memhashFallback(p unsafe.Pointer, seed, s uintptr) uintptr {",
+		"for ; s > 8; p, s = add(p, 8), s-8 { seed = memhash64Fallback(p, seed) }\nif s == 8 { return memhash64Fallback(p, seed) }"),
 
 	// Disable the starvation mode of mutexes and preemption, both of which depend on the real clock.
 	// Preemption stays on in the process that starts the seeds, which would otherwise deadlock in system calls.

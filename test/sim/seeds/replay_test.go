@@ -50,8 +50,8 @@ func explainReplay(t *testing.T, seed uint64, rounds int) {
 }
 
 // simulateInChild runs one seed in a new process, and returns its outcome and its debug log.
-// The first run and every replay start that process with the same arguments and environment.
-func simulateInChild(t *testing.T, seed uint64, rounds int) (out outcome, log string) {
+// The first run and every replay start that process with the same arguments and environment, plus extraEnv.
+func simulateInChild(t *testing.T, seed uint64, rounds int, extraEnv ...string) (out outcome, log string) {
 	const outcomeFile = "outcome.json"
 	program, err := os.Executable()
 	if err != nil {
@@ -62,6 +62,7 @@ func simulateInChild(t *testing.T, seed uint64, rounds int) (out outcome, log st
 	// Every child picks the same names for temporary files, so each needs a separate directory.
 	cmd.Dir = t.TempDir()
 	cmd.Env = []string{"GOMAXPROCS=1", "GOGC=off", "GOMEMLIMIT=" + memoryLimit, "TZ=UTC", "TMPDIR=.", outcomeVariable + "=" + outcomeFile}
+	cmd.Env = append(cmd.Env, extraEnv...)
 	output, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Fatalf("the process of seed %d failed: %v\n%s", seed, err, output)
@@ -107,9 +108,9 @@ func TestReplayIsExact(t *testing.T) {
 		seed := testwait.Seed() + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			first := transcript(t, seed)
-			for range replays {
-				compareLines(t, first, transcript(t, seed))
+			first := transcript(t, seed, 0)
+			for i := range replays {
+				compareLines(t, first, transcript(t, seed, (i+1)*45_000))
 			}
 			t.Logf("%d runs produced the same %d lines", 1+replays, len(first))
 		})
@@ -117,8 +118,9 @@ func TestReplayIsExact(t *testing.T) {
 }
 
 // transcript runs a seed, and returns the lines of its log followed by those of its outcome.
-func transcript(t *testing.T, seed uint64) []string {
-	out, log := simulateInChild(t, seed, *seedRounds)
+// The process first allocates padding bytes, which shifts its addresses as an additional thread would.
+func transcript(t *testing.T, seed uint64, padding int) []string {
+	out, log := simulateInChild(t, seed, *seedRounds, "PADDING="+strings.Repeat("x", padding))
 	if !strings.Contains(log, "level=DEBUG") {
 		t.Fatalf("there is no debug log to compare:\n%s", log)
 	}
