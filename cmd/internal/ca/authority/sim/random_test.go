@@ -3,6 +3,7 @@
 package sim
 
 import (
+	"encoding/json"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
@@ -156,6 +157,19 @@ func (g *game) survives(replaced *machine, disk backup) bool {
 	return g.hasEverything(g.unionOf(disks...))
 }
 
+// needsIntroduction reports whether m is a rebuilt server that some node does not know yet. Its trust file then has the
+// only copy of its introduction.
+func (g *game) needsIntroduction(m *machine) bool {
+	var stored charter.Stored
+	if json.Unmarshal(m.disk()[fileTrust], &stored) != nil || stored.Introduction == nil {
+		return false
+	}
+	return slices.ContainsFunc(g.valid(), func(other *machine) bool {
+		_, isKnown := g.unionOf(other.disk()).GrantOf(m.serial)
+		return !isKnown
+	})
+}
+
 func (g *game) inviteNode() bool {
 	through := g.any(isRunningServer)
 	if through == nil {
@@ -268,7 +282,7 @@ func (g *game) rebuildFromOldCA() bool {
 func (g *game) wipeTrust() bool {
 	m := g.any(anyMachine)
 	disk := m.disk().without(fileTrust)
-	if !g.survives(m, disk) {
+	if !g.survives(m, disk) || g.needsIntroduction(m) {
 		return false
 	}
 	g.note("%s loses its trust file", m.name)

@@ -84,6 +84,28 @@ func TestOnlyServerIsRebuiltFromAnOldBackupOfTheCA(t *testing.T) {
 	})
 }
 
+// The trust file has the only copy of the introduction, with which newer nodes come to accept the rebuilt server.
+func TestRebuiltServerThatLosesItsTrustFileCanBeRebuiltAgain(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		ca := backUp(w.t, w.ca)
+		laptop := w.add(server, "laptop", false, true)
+		laptop.off()
+		ca.restore(w.t, w.ca)
+		rebuilt := w.rebuild(server)
+		rebuilt.replaceDisk(rebuilt.disk().without(fileTrust))
+		w.sync(rebuilt)
+		must(w.t, laptop.on())
+		time.Sleep(time.Minute)
+		if laptop.lists(rebuilt) {
+			w.t.Fatal("the laptop accepts the server without an introduction")
+		}
+
+		w.rebuild(rebuilt)
+		w.expectRecovery()
+	})
+}
+
 // The last node to join is in no edition, so only the register of the restored server knew of it.
 func TestRestoreDoesNotCloseTheInvitationOfAnAbsentNode(t *testing.T) {
 	simulate(t, func(w *world) {
