@@ -2,13 +2,19 @@
 
 package seeds
 
-import "time"
+import (
+	"slices"
+	"time"
 
-// P6 counts from the end of one cut. These two events have times of their own, which docs/reference/delivery.md states.
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// P6 counts from the end of one cut. These events have times of their own, which docs/reference/delivery.md states.
 // The history takes them for cuts, so that it does not charge their time to a cut that has just ended.
 const (
 	homeSilence  = 6 * time.Second // until a leaf gives up a silent home
 	listExchange = 5 * time.Second // between two exchanges of the member list
+	formersTurn  = 2 * time.Second // during which a leaf accepts only its former homes
 )
 
 // recordSilentHome follows a member's loss of power. It may have been copying between any two leaves.
@@ -33,6 +39,27 @@ func (w *world) recordMissedMoves(wasCut func(from, to int) bool) {
 				w.recordMissedMove(sender, member)
 			}
 		}
+	}
+}
+
+// recordLostHomes is called just before a cut ends. A leaf without a home first waits for its former homes, in vain if
+// they have all moved or stopped.
+func (w *world) recordLostHomes() {
+	for _, leaf := range w.live() {
+		if !wiring.LeafTrackerOf(leaf.Cluster).IsCutOff() {
+			continue
+		}
+		self, _ := leaf.Cluster.Member(leaf.name)
+		canReturnTo := func(home *node) bool { return slices.Contains(self.Homes, home.name) && leaf.listsAddressOf(home) }
+		if slices.ContainsFunc(w.live(), canReturnTo) {
+			continue
+		}
+		w.note("%s has lost its former homes", leaf.name)
+		healed := w.recordCut(func(from, to int) bool { return from == leaf.slot || to == leaf.slot })
+		w.later.Go(func() {
+			time.Sleep(formersTurn)
+			healed()
+		})
 	}
 }
 

@@ -206,6 +206,7 @@ func (w *world) fault(f simnet.Fault, hits func(from, to int) bool) (end func())
 		}
 		if f.Cut {
 			w.recordMissedMoves(hits)
+			w.recordLostHomes()
 			healed()
 			return
 		}
