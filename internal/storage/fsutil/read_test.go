@@ -32,6 +32,14 @@ func TestLimit(t *testing.T) {
 	}
 }
 
+func TestLimitIsStatedInTheLargestExactUnit(t *testing.T) {
+	for bytes, want := range map[int]string{2 * MiB: "2 MiB", MiB + KiB: "1025 KiB", KiB + 1: "1025 bytes", 100: "100 bytes"} {
+		if got := size(bytes); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
 func TestDevicesAndPipes(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("no /dev")
