@@ -105,6 +105,8 @@ func newStage(h *host, verb, script string) *stage {
 		start("node1")
 	case matches(`^ca( (invite|list|revoke|policy|issuer|replace|sync|withdraw))?$`, verb):
 		s.founded("host1", "host2")
+	case verb == "outbox recover":
+		s.leaveReplica("store1.data")
 	case verb == "agent" && remote:
 		s.addresses["10.0.0.5:7946"] = start("seed").addr
 	case matches(`^(|agent|init|demo|keygen|version|completion|man|help|ca .*|context .*)$`, verb):
@@ -141,6 +143,18 @@ func newStage(h *host, verb, script string) *stage {
 		}
 	}
 	return s
+}
+
+// leaveReplica runs a replicated outbox briefly, and leaves the data of one server in dir.
+func (s *stage) leaveReplica(dir string) {
+	const list = "a,b,c"
+	c := &outboxCluster{host: s.host, agents: make(map[string]*node)}
+	c.startAgents(list, "a", "b", "c")
+	c.awaitRedundancy(list)
+	c.kill("a", "b", "c")
+	if err := os.Rename(filepath.Join(s.dir, "a"), filepath.Join(s.dir, dir)); err != nil {
+		s.t.Fatal(err)
+	}
 }
 
 // installProgram puts the test binary on the host's PATH as parley.
