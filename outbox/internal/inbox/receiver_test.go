@@ -1,0 +1,345 @@
+package inbox
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"iter"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/failing"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/unicast"
+)
+
+// fullNode is a node and a mailbox with every optional interface that an Inbox uses.
+type fullNode struct {
+	name       string
+	instance   uint64
+	maxMessage int
+	roundTrip  time.Duration
+	slots      *unicast.Slots
+	denied     []string // "KIND TOPIC", or "*" for everything
+
+	routes   map[string]func(context.Context, string, []byte) ([]byte, error)
+	lingerer unicast.Lingerer
+	limiter  unicast.Limiter
+	streaks  failing.Table
+	log      textLog
+}
+
+// newNode returns a node with a unique name, because fences are shared by name within the process.
+func newNode() *fullNode {
+	return &fullNode{
+		name: strings.ToLower(rand.Text()), instance: 1,
+		routes: make(map[string]func(context.Context, string, []byte) ([]byte, error)),
+	}
+}
+
+func (n *fullNode) Name() string                             { return n.name }
+func (n *fullNode) Instance() uint64                         { return n.instance }
+func (n *fullNode) MaxReserved() int                         { return n.maxMessage }
+func (n *fullNode) RoundTrip(string) time.Duration           { return n.roundTrip }
+func (n *fullNode) Linger(l unicast.Lingerer)                { n.lingerer = l }
+func (n *fullNode) Slots(_, _ string) *unicast.Slots         { return n.slots }
+func (n *fullNode) ReserveSlots(_ string, l unicast.Limiter) { n.limiter = l }
+func (n *fullNode) Failing() *failing.Table                  { return &n.streaks }
+func (n *fullNode) NoteHandled(string, error)                {}
+
+func (n *fullNode) NoteForbidden(from, kind, topic string) {
+	n.log.Write([]byte("forbidden: " + from + " " + kind + " " + topic + "\n"))
+}
+
+func (n *fullNode) AllowsSome(context.Context, string) bool { return !slices.Contains(n.denied, "*") }
+
+func (n *fullNode) Allows(ctx context.Context, kind, topic string) bool {
+	return n.AllowsSome(ctx, kind) && !slices.Contains(n.denied, kind+" "+topic)
+}
+
+func (n *fullNode) Reserve(topic string, fn func(context.Context, string, []byte) ([]byte, error)) error {
+	if fn != nil && n.routes[topic] != nil {
+		return errors.New("the topic is already reserved")
+	}
+	n.routes[topic] = fn
+	return nil
+}
+
+type textLog struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (l *textLog) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(p)
+}
+
+func (l *textLog) contains(text string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return strings.Contains(l.text.String(), text)
+}
+
+// pauseError is an ErrNotNow that requests a delay.
+type pauseError time.Duration
+
+func (pauseError) Error() string { return "later" }
+func (pauseError) Unwrap() error { return ErrNotNow }
+
+// config fills in the settings that package outbox would supply.
+func (n *fullNode) config(cfg Config) Config {
+	cfg.HandleTimeout, cfg.GroupTimeout = cmp.Or(cfg.HandleTimeout, time.Hour), cmp.Or(cfg.GroupTimeout, time.Hour)
+	cfg.MaxWaiting = cmp.Or(cfg.MaxWaiting, 16<<20)
+	cfg.Logger, cfg.WrapError, cfg.NoSync = slog.New(slog.NewTextHandler(&n.log, nil)), unwrapped, true
+	cfg.PauseOf = func(err error) time.Duration {
+		pause, _ := errors.AsType[pauseError](err)
+		return time.Duration(pause)
+	}
+	return cfg
+}
+
+// receiver is an Inbox that a test calls through the routes of its mailbox.
+type receiver struct {
+	*Inbox
+	t    *testing.T
+	node *fullNode
+}
+
+func (n *fullNode) open(t *testing.T, dir string, h Handler, cfg Config) receiver {
+	t.Helper()
+	b, err := Open(dir, n, n, h, n.config(cfg))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { b.Close() })
+	return receiver{b, t, n}
+}
+
+func newReceiver(t *testing.T, h Handler, cfg Config) receiver {
+	t.Helper()
+	return newNode().open(t, "", h, cfg)
+}
+
+// runSimulated is t.Run in simulated time.
+func runSimulated(t *testing.T, name string, test func(*testing.T)) {
+	t.Helper()
+	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
+}
+
+// answer is the outcome of a request.
+type answer[T any] struct {
+	value T
+	err   error
+	took  time.Duration
+}
+
+// status returns the status with which the request was rejected, or the zero status.
+func (a answer[T]) status() (status codec.Status) {
+	if r, ok := errors.AsType[*refusal](a.err); ok {
+		return r.ReplyStatus()
+	}
+	return status
+}
+
+func request[T any](ctx context.Context, r receiver, topic, from string, body []byte, parse func([]byte) (T, error)) (a answer[T]) {
+	started := time.Now()
+	reply, err := r.node.routes[topic](ctx, from, body)
+	if a.err, a.took = err, time.Since(started); err == nil {
+		a.value, a.err = parse(reply)
+	}
+	return a
+}
+
+func (r receiver) encode(v interface{ Append([]byte) ([]byte, error) }) []byte {
+	body, err := v.Append(nil)
+	if err != nil {
+		r.t.Error(err)
+	}
+	return body
+}
+
+var testStream = codec.OutboxStream{1}
+
+func batchAt(first uint64, items ...codec.OutboxItem) codec.OutboxBatch {
+	return codec.OutboxBatch{Stream: testStream, Acked: first - 1, First: first, Items: items}
+}
+
+func streamedAt(first uint64, items ...codec.OutboxItem) codec.OutboxBatch {
+	return codec.OutboxBatch{Stream: testStream, First: first, Items: items, Streamed: true}
+}
+
+// withResult returns a message whose sender accepts a result of up to limit bytes.
+func withResult(body string, limit uint32) codec.OutboxItem {
+	item := message(body)
+	item.Attempt, item.MaxOutput = 1, limit
+	return item
+}
+
+func skipped(n uint64) codec.OutboxItem { return codec.OutboxItem{Skip: n, Reason: codec.SkipGone} }
+
+func (r receiver) send(from string, batch codec.OutboxBatch) answer[codec.OutboxReply] {
+	return request(r.t.Context(), r, protocol.TopicOutbox, from, r.encode(&batch), codec.ParseOutboxReply)
+}
+
+func wantReply(t *testing.T, got answer[codec.OutboxReply], verdict codec.OutboxVerdict, last uint64) {
+	t.Helper()
+	if got.err != nil || got.value.Verdict != verdict || got.value.Last != last {
+		t.Errorf("got %+v and %v, want the verdict %d after item %d", got.value, got.err, verdict, last)
+	}
+}
+
+// newJob returns the first attempt of the job with that number.
+func newJob(number byte, body string) *codec.OutboxJob {
+	return &codec.OutboxJob{ID: [16]byte{number}, Seq: uint64(number), Attempt: uint64(number), Instance: 1, Item: new(message(body))}
+}
+
+func (r receiver) dispatch(ctx context.Context, job *codec.OutboxJob) answer[codec.OutboxResult] {
+	return request(ctx, r, protocol.TopicOutboxJob, "front", r.encode(job), codec.ParseOutboxResult)
+}
+
+func (r receiver) query(job *codec.OutboxJob) answer[codec.OutboxResult] {
+	query := &codec.OutboxJob{ID: job.ID, Attempt: job.Attempt, Instance: job.Instance}
+	return request(r.t.Context(), r, protocol.TopicOutboxResult, "front", r.encode(query), codec.ParseOutboxResult)
+}
+
+func wantState(t *testing.T, got answer[codec.OutboxResult], want codec.AttemptState) {
+	t.Helper()
+	if got.err != nil || got.value.State != want {
+		t.Errorf("got %+v and %v, want the state %d", got.value, got.err, want)
+	}
+}
+
+func wantRejection[T any](t *testing.T, got answer[T], want codec.Status) {
+	t.Helper()
+	if got.status() != want {
+		t.Errorf("got %+v and %v, want the status %v", got.value, got.err, want)
+	}
+}
+
+func wantEqual[T comparable](t *testing.T, what string, got, want T) {
+	t.Helper()
+	if got != want {
+		t.Errorf("%s: got %+v, want %+v", what, got, want)
+	}
+}
+
+// start runs fn in a goroutine until the bubble is idle. The returned function waits for its result.
+func start[T any](fn func() T) (wait func() T) {
+	done := make(chan T, 1)
+	go func() { done <- fn() }()
+	synctest.Wait()
+	return func() T { return <-done }
+}
+
+func (r receiver) startSend(from string, batch codec.OutboxBatch) func() answer[codec.OutboxReply] {
+	return start(func() answer[codec.OutboxReply] { return r.send(from, batch) })
+}
+
+func (r receiver) startJob(ctx context.Context, job *codec.OutboxJob) func() answer[codec.OutboxResult] {
+	return start(func() answer[codec.OutboxResult] { return r.dispatch(ctx, job) })
+}
+
+// slowJournal is journal after a delay, which is the body if that is a duration. The body "fail" makes it fail.
+func slowJournal(ctx context.Context, tx *Tx, m Message) error {
+	if string(m.Body) == "fail" {
+		return errors.New("the handler has failed")
+	}
+	if delay, err := time.ParseDuration(string(m.Body)); err == nil {
+		select {
+		case <-time.After(delay):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return journal(ctx, tx, m)
+}
+
+// beforeCommit calls disk before each commit, and fails the commit with its error.
+func (r receiver) beforeCommit(disk func(*bbolt.Tx) error) {
+	r.Store().SetCommit(func(tx *bbolt.Tx) error {
+		if err := disk(tx); err != nil {
+			return err
+		}
+		return tx.Commit()
+	})
+}
+
+func (r receiver) breakDisk()  { r.beforeCommit(func(*bbolt.Tx) error { return syscall.EIO }) }
+func (r receiver) repairDisk() { r.Store().SetCommit((*bbolt.Tx).Commit) }
+
+// overwrite replaces a value in one of the Inbox's own buckets.
+func (r receiver) overwrite(bucket, key string, value []byte) {
+	r.t.Helper()
+	err := r.Update(r.t.Context(), func(tx *Tx) error {
+		tx.top().put(bucket, key, value)
+		return nil
+	})
+	if err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// loneDirectory is the unicast.Directory of a node that knows only itself.
+type loneDirectory struct{ endpoints sync.Map }
+
+func (*loneDirectory) Name() string          { return "node1" }
+func (*loneDirectory) Instance() uint64      { return 1 }
+func (*loneDirectory) BindHost() string      { return "127.0.0.1" }
+func (*loneDirectory) Withdraw(string) error { return nil }
+
+func (d *loneDirectory) Advertise(service, endpoint string) error {
+	d.endpoints.Store(service, "tcp://127.0.0.1"+endpoint[strings.LastIndex(endpoint, ":"):])
+	return nil
+}
+
+func (d *loneDirectory) Lookup(_, service string) (codec.Endpoint, error) {
+	if url, found := d.endpoints.Load(service); found {
+		return codec.Endpoint{URL: url.(string), Instance: 1}, nil
+	}
+	return codec.Endpoint{}, errors.New("no such service")
+}
+
+func (*loneDirectory) Providers(ctx context.Context, _ string) iter.Seq[map[string]codec.Endpoint] {
+	return func(func(map[string]codec.Endpoint) bool) { <-ctx.Done() }
+}
+
+// groupContext returns the context of a job for @workers. Only a Messenger can create such a context, so one sends
+// a job to itself on a simulated network.
+func groupContext(t *testing.T) (job context.Context) {
+	t.Helper()
+	host := simnet.New(1).Start(netip.MustParseAddr("127.0.0.1"))
+	defer host.Kill()
+	cfg := unicast.Config{Logger: slog.New(slog.DiscardHandler)}
+	friend.Of(&cfg).Network = host
+	m, err := unicast.Listen(new(loneDirectory), new(unicast.Mux), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	err = m.Reserve(protocol.TopicOutboxJob, func(ctx context.Context, _ string, _ []byte) ([]byte, error) {
+		job = context.WithoutCancel(ctx)
+		return nil, nil
+	})
+	if err == nil {
+		_, _, err = m.Dispatch(t.Context(), unicast.Job{Group: "@workers", Topic: "topic", Reserved: protocol.TopicOutboxJob, Members: []string{"node1"}})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return job
+}
