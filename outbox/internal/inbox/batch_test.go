@@ -31,7 +31,7 @@ func TestHandlerSeesTheFieldsOfAMessage(t *testing.T) {
 		r.send("front", batchAt(1, item))
 		r.dispatch(groupContext(t), newJob(7, "job"))
 		want := []Message{
-			{ID: "front/01000000000000000000000000000000/1", From: "front", Seq: 1, Topic: "topic", Key: "key", Put: item.Put, Body: item.Body, Attempt: 3, WantsResult: true},
+			{ID: "front/ff000000000000000000000000000000/1", From: "front", Seq: 1, Topic: "topic", Key: "key", Put: item.Put, Body: item.Body, Attempt: 3, WantsResult: true},
 			{ID: "front/07000000000000000000000000000000/7", From: "front", Seq: 7, Topic: "topic", Put: item.Put, Body: []byte("job"), Group: "@workers", JobNumber: 7},
 		}
 		if !reflect.DeepEqual(got, want) {

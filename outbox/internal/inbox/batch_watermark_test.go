@@ -3,6 +3,7 @@ package inbox
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -138,4 +139,19 @@ func TestQuietStreamsGiveWay(t *testing.T) {
 			t.Errorf("the stream of node%d is known: %v", i, known)
 		}
 	}
+}
+
+func TestStreamIsEvictedOnlyAfterAnHourAndAtMostOnceAMinute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newReceiver(t, journal, Config{maxStreams: 1})
+		batch := batchAt(1, message(""))
+		r.send("old", batch)
+		for _, sleep := range []time.Duration{time.Hour, time.Minute - 1} {
+			time.Sleep(sleep)
+			wantRejection(t, r.send("new", batch), codec.StatusBusy)
+		}
+		time.Sleep(time.Nanosecond)
+		wantReply(t, r.send("new", batch), codec.OutboxTaken, 1)
+		wantEqual(t, "streams", r.Stats().Streams, 1)
+	})
 }

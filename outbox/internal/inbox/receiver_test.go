@@ -173,7 +173,8 @@ func (r receiver) encode(v interface{ Append([]byte) ([]byte, error) }) []byte {
 	return body
 }
 
-var testStream = codec.OutboxStream{1}
+// testStream differs from the IDs of newJob, because streams and jobs share the keys of runs.
+var testStream = codec.OutboxStream{0xff}
 
 func batchAt(first uint64, items ...codec.OutboxItem) codec.OutboxBatch {
 	return codec.OutboxBatch{Stream: testStream, Acked: first - 1, First: first, Items: items}
