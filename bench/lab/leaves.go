@@ -171,6 +171,7 @@ func (b *bed) measureIdle() result {
 // silentLeaf measures the time until all other nodes list a leaf as failed.
 func silentLeaf(b *bed) result {
 	b.startLeaves()
+	b.awaitAnswer(other, near) // a leaf lists only the leaves that it uses
 	b.victim = hostNames[near]
 	b.hosts[near].silent.Store(true)
 	began := time.Now()
