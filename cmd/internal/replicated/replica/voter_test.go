@@ -51,6 +51,7 @@ func commitValue(t *testing.T, v *voter, size int) (isCompacted bool) {
 	changes.Put([]byte("key"), make([]byte, size))
 	must(t, v.raft.Apply(encodeEntry(v.leaderTerm(), changes), 0).Error())
 	time.Sleep(time.Second)
+	synctest.Wait()
 	return v.store.Stats().Uncompacted == 0
 }
 
@@ -94,6 +95,7 @@ func TestFilesShrinkEveryTenSecondsUnlessAFollowerNeedsTheLog(t *testing.T) {
 		} {
 			v.keepsLog.Store(true)
 			time.Sleep(c.wait)
+			synctest.Wait() // a poll that is due at this instant must not see the change before the commit
 			v.keepsLog.Store(c.keepsLog)
 			if got := commitValue(t, v, c.size); got != c.want {
 				t.Errorf("step %d: got a compaction %v, want %v", step, got, c.want)
