@@ -94,9 +94,10 @@ type Dialer struct {
 	copies       copies
 	pushes       underlay.PushSplices // those copies that carry pushes
 
-	mu    sync.Mutex         // taken after all locks of the node
-	paths map[string]*path   // by the instance's key
-	met   map[string][]metAt // by name, the latest first
+	mu      sync.Mutex         // taken after all locks of the node
+	paths   map[string]*path   // by the instance's key
+	movedAt time.Time          // when this node last changed its address
+	met     map[string][]metAt // by name, the latest first
 
 	windows map[netip.AddrPort]*window // of the addresses that are being dialed; guarded by mu
 }

@@ -162,6 +162,7 @@ func (d *Dialer) ForgetAll() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	clear(d.paths)
+	d.movedAt = time.Now()
 }
 
 // ExpireLocked forgets the instances and names that table no longer has. The node's lock is held.

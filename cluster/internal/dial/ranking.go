@@ -139,10 +139,13 @@ func (d *Dialer) relaysFor(r *roster.Record) []*roster.Record {
 	return append(relays[:best], relays[best+rand.IntN(len(relays)-best)])
 }
 
-// isEnclosed reports whether r has a private address, at which it has never answered a probe of this node.
+// isEnclosed reports whether r has a private address, at which it has not answered a probe of this node since
+// this node last moved.
 func (d *Dialer) isEnclosed(r *roster.Record) bool {
-	probed, _ := d.Transport.RoundTrip(r.Key)
-	return probed == 0 && !seeds.IsPublic(r.Addr.Addr())
+	probed, sent := d.Transport.RoundTrip(r.Key)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return (probed == 0 || sent.Before(d.movedAt)) && !seeds.IsPublic(r.Addr.Addr())
 }
 
 // looksLikeGateway reports whether relay has an address in the private network of r, and another one.
