@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/netip"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/dialrace"
 	"github.com/parley-mesh/parley/internal/net/proxy"
 )
 
@@ -167,16 +169,26 @@ func (re *reachability) isUnchecked() bool {
 // checkAtMember has some member dial back, and applies the result. It is no error if none can be asked.
 func (re *reachability) checkAtMember(ctx context.Context) error {
 	probers := re.probers()
-	for _, w := range probers[:min(len(probers), demotionChecks)] {
-		if !re.isUnchecked() {
-			// A concurrent check has settled it.
-			break
-		}
-		if report, err := re.ask(ctx, w.Record); err == nil {
-			return re.applyFirstReport(ctx, report)
-		}
+	if len(probers) == 0 {
+		return nil
 	}
-	return nil
+	// If the first prober does not answer, this node may have left its site. The farthest ones are then the best choice.
+	slices.SortStableFunc(probers[1:], func(a, b prober) int { return cmp.Compare(b.scope, a.scope) })
+	var attempts []dialrace.Attempt[*proberReport]
+	for _, p := range probers[:min(len(probers), demotionChecks)] {
+		ask := func(ctx context.Context) (*proberReport, error) {
+			if !re.isUnchecked() {
+				return nil, errOverruled // a concurrent check has settled it
+			}
+			return re.ask(ctx, p.Record)
+		}
+		attempts = append(attempts, dialrace.Attempt[*proberReport]{Run: ask, Patience: nextProberDelay})
+	}
+	report, winner, _ := dialrace.First(ctx, attempts)
+	if winner < 0 {
+		return nil
+	}
+	return re.applyFirstReport(ctx, report)
 }
 
 // finishFirstCheck goes on with the check that a join has left open, while some member can make it. It does not wait.

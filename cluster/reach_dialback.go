@@ -35,6 +35,9 @@ const (
 	maxDialBack     = 20 * time.Second
 )
 
+// nextProberDelay is how long a first check waits for a prober's report before it also asks the next prober.
+const nextProberDelay = 2 * quickDialBack
+
 // dialBackRate limits the dials to one host, which a node could have named to trouble it.
 var dialBackRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 64}
 
@@ -336,6 +339,9 @@ type proberReport struct {
 	scope  scope          // of the prober
 	mapped mapping        // another address at which it has reached this node
 }
+
+// Close implements io.Closer for dialrace. A report holds no resources.
+func (*proberReport) Close() error { return nil }
 
 func (report *proberReport) reached() bool { return report.Cause == nil || report.mapped.ip.IsValid() }
 

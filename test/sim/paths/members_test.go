@@ -128,3 +128,20 @@ func TestBastionIsFoundAmongManyMembers(t *testing.T) {
 		}
 	})
 }
+
+// Most of the members that the laptop could ask for a dial-back are at the site that it has left.
+func TestMemberThatLeavesItsSiteSoonBecomesALeaf(t *testing.T) {
+	internet.Simulate(t, func(_ *testing.T, w *world) {
+		office, _ := vpc(w, 8)
+		office.Forward(cluster.DefaultPort, netip.MustParseAddrPort("10.0.0.1:7946"))
+		laptop := w.Start("laptop", internet.At(office, "10.0.0.77/24"))
+		w.Seeds = []string{office.Public().String()}
+		server := w.Start("server", w.Server())
+		w.Settle()
+		w.Must(laptop.Reaches(server))
+
+		laptop.Host.MoveTo(w.Site(simnet.NATDrops), internet.Prefixes("10.0.0.78/24")...)
+		w.Within(8*time.Second, "the laptop has a home", func() bool { return len(laptop.Cluster.Reach().Homes) > 0 })
+		w.WantAllReached()
+	})
+}
