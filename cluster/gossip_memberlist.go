@@ -63,16 +63,16 @@ func (d *delegate) NotifyJoin(peer *memberlist.Node) {
 // NotifyUpdate applies the admitted record of an instance whose metadata has changed, or, for NotifyJoin, that joined.
 func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
 	n := d.n
-	r := d.admitted
 	if peer.Name == n.key {
 		n.publisher.notePublished(peer.Meta) // the table has the record already
 		return
 	}
+	r := new(*d.admitted) // it may be the table's record, which others read without a lock
+	r.Broadcasts = transportOf(peer)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.table.InMemberlist[r.Key] = r.Stamp
 	n.liveness.stopLocked(r)
-	r.Broadcasts = transportOf(peer)
 	n.applyLocked(r)
 	n.noteTransportLocked(r.Key, r.Broadcasts)
 	n.timing.tuneLocked()

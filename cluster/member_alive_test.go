@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -220,6 +221,33 @@ func TestProtocolOfKnownMember(t *testing.T) {
 		claim.PMin, claim.PCur = 3, 3
 		if err := callbacks(a).NotifyAlive(claim); err == nil || a.Stats().Rejected.Protocol != 1 {
 			t.Errorf("a wrong protocol is believed: %v, %+v", err, a.Stats().Rejected)
+		}
+	})
+}
+
+func TestRepeatedAliveMessageReplacesTheRecordInsteadOfChangingIt(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		ns := startCluster(t, "a", "b")
+		a, b := ns[0], ns[1]
+		known := a.record(b.key)
+		before := known.Broadcasts
+		alive := &memberlist.Node{
+			Name: b.key, Addr: known.Addr.Addr().AsSlice(), Port: known.Addr.Port(), Meta: known.Raw,
+			PMin: 1, PMax: 5, PCur: memberlistProtocol,
+		}
+		if transportOf(alive) == before {
+			alive.DMax = protocol.GossipDirectBroadcasts
+		}
+		d := callbacks(a)
+		if err := d.NotifyAlive(alive); err != nil {
+			t.Fatal(err)
+		}
+		d.NotifyUpdate(alive)
+		if known.Broadcasts != before {
+			t.Error("a record that readers may hold has changed")
+		}
+		if got := a.record(b.key).Broadcasts; got != transportOf(alive) {
+			t.Errorf("got the transport %v, want %v", got, transportOf(alive))
 		}
 	})
 }
