@@ -96,7 +96,7 @@ type Dialer struct {
 
 	mu      sync.Mutex         // taken after all locks of the node
 	paths   map[string]*path   // by the instance's key
-	movedAt time.Time          // when this node last changed its address
+	movedAt time.Time          // when the address of this node or its router last changed
 	met     map[string][]metAt // by name, the latest first
 
 	windows map[netip.AddrPort]*window // of the addresses that are being dialed; guarded by mu

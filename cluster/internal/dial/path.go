@@ -75,8 +75,18 @@ func (d *Dialer) update(r *roster.Record, change func(*path)) {
 
 // roundTrip returns that of the direct way to r, or 0.
 func (d *Dialer) roundTrip(r *roster.Record) time.Duration {
-	probed, _ := d.Transport.RoundTrip(r.Key)
-	return cmp.Or(probed, d.known(r).trip)
+	return cmp.Or(d.probedTrip(r), d.known(r).trip)
+}
+
+// probedTrip returns the round trip of the latest probe that r has answered since this node last moved, or 0.
+func (d *Dialer) probedTrip(r *roster.Record) time.Duration {
+	trip, sent := d.Transport.RoundTrip(r.Key)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if sent.Before(d.movedAt) {
+		return 0
+	}
+	return trip
 }
 
 func (d *Dialer) noteWay(r *roster.Record, way underlay.Way) {

@@ -142,10 +142,7 @@ func (d *Dialer) relaysFor(r *roster.Record) []*roster.Record {
 // isEnclosed reports whether r has a private address, at which it has not answered a probe of this node since
 // this node last moved.
 func (d *Dialer) isEnclosed(r *roster.Record) bool {
-	probed, sent := d.Transport.RoundTrip(r.Key)
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return (probed == 0 || sent.Before(d.movedAt)) && !seeds.IsPublic(r.Addr.Addr())
+	return d.probedTrip(r) == 0 && !seeds.IsPublic(r.Addr.Addr())
 }
 
 // looksLikeGateway reports whether relay has an address in the private network of r, and another one.
