@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net/netip"
@@ -172,8 +171,11 @@ func (re *reachability) checkAtMember(ctx context.Context) error {
 	if len(probers) == 0 {
 		return nil
 	}
-	// If the first prober does not answer, this node may have left its site. The farthest ones are then the best choice.
-	slices.SortStableFunc(probers[1:], func(a, b prober) int { return cmp.Compare(b.scope, a.scope) })
+	if rest := probers[1:]; len(rest) > 0 {
+		// If the first prober is silent, this node may have left its site. So the second is one of the farthest.
+		i := slices.Index(rest, farthest(rest)[0])
+		rest[0], rest[i] = rest[i], rest[0]
+	}
 	var attempts []dialrace.Attempt[*proberReport]
 	for _, p := range probers[:min(len(probers), demotionChecks)] {
 		ask := func(ctx context.Context) (*proberReport, error) {
@@ -182,7 +184,7 @@ func (re *reachability) checkAtMember(ctx context.Context) error {
 			}
 			return re.ask(ctx, p.Record)
 		}
-		attempts = append(attempts, dialrace.Attempt[*proberReport]{Run: ask, Patience: nextProberDelay})
+		attempts = append(attempts, dialrace.Attempt[*proberReport]{Run: ask, Patience: 2 * re.dialBackPatience()})
 	}
 	report, winner, _ := dialrace.First(ctx, attempts)
 	if winner < 0 {
@@ -251,7 +253,7 @@ func (re *reachability) mappingOfLocked(report *proberReport) mapping {
 	return m
 }
 
-// errOverruled ends a change to a leaf that a dial back or a move has overtaken.
+// errOverruled ends a check, or a change to a leaf, that a dial back or a move has overtaken.
 var errOverruled = errors.New("the check is out of date")
 
 // becomeLeaf makes this node a leaf of the prober that could not dial it. It returns a [*DialBackError] if the node

@@ -35,9 +35,6 @@ const (
 	maxDialBack     = 20 * time.Second
 )
 
-// nextProberDelay is how long a first check waits for a prober's report before it also asks the next prober.
-const nextProberDelay = 2 * quickDialBack
-
 // dialBackRate limits the dials to one host, which a node could have named to trouble it.
 var dialBackRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 64}
 
@@ -375,13 +372,18 @@ func (re *reachability) examine(ctx context.Context, addr netip.AddrPort) (*prob
 	}
 }
 
+// dialBackPatience returns the time that a prober gets to reach this node.
+func (re *reachability) dialBackPatience() time.Duration {
+	if re.whyNoLeaf() != nil {
+		return patientDialBack
+	}
+	return quickDialBack
+}
+
 func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPort, own addresses) (*proberReport, error) {
 	report := &proberReport{at: addr, scope: re.scopeOf(addr.Addr(), own.local)}
 	local := re.withPort(own.local)
-	patience := quickDialBack
-	if re.whyNoLeaf() != nil {
-		patience = patientDialBack
-	}
+	patience := re.dialBackPatience()
 	var err error
 	if own.mapped.ip.IsValid() && own.mapped.scope == report.scope {
 		// The prober can judge the mapped address, so that is tried first.
