@@ -106,6 +106,32 @@ func TestRebuiltServerThatLosesItsTrustFileCanBeRebuiltAgain(t *testing.T) {
 	})
 }
 
+// After a restore, only an absent laptop knows that the issuer is revoked. The certificate that this issuer signs
+// meanwhile looks valid to its owner, and the other nodes will not send their charter to the owner of such a certificate.
+func TestNodeThatARevokedIssuerEnrolledGetsAnotherCertificate(t *testing.T) {
+	simulate(t, func(w *world) {
+		first := w.found("first")
+		server, issuer := w.add(first, "server", false, false), w.add(first, "issuer", true, false)
+		laptop := w.add(first, "laptop", false, true)
+		ca, firstDisk, serverDisk := backUp(w.t, w.ca), first.disk(), server.disk()
+		must(w.t, w.revoke(first, issuer))
+		laptop.off()
+		first.off()
+		ca.restore(w.t, w.ca)
+		first.replaceDisk(firstDisk)
+		server.replaceDisk(serverDisk)
+		time.Sleep(time.Minute)
+		node := w.add(server, "node", false, false)
+
+		heal := w.net.Add(simnet.Fault{Cut: true, Hits: func(a, b netip.Addr) bool { return (a == node.ip) != (b == node.ip) }})
+		must(w.t, laptop.on())
+		must(w.t, first.on())
+		time.Sleep(time.Minute)
+		heal()
+		w.expectRecovery()
+	})
+}
+
 // The last node to join is in no edition, so only the register of the restored server knew of it.
 func TestRestoreDoesNotCloseTheInvitationOfAnAbsentNode(t *testing.T) {
 	simulate(t, func(w *world) {
