@@ -148,7 +148,7 @@ func (e *RenewalError) Error() string {
 // valid certificate, or in a command, which may end soon.
 func (k *Manager) catchUpAt(ctx context.Context, to Contact, note func(progress)) (outcome, error) {
 	o, err := k.greet(ctx, to, hello{}, note)
-	if o.name != "" && o.Refusal != nil && o.Refusal.Reason == charter.ErrUnknownIssuer.Error() {
+	if o.name != "" && o.Refusal.isUnknownIssuer() {
 		// The issuer of this node's pass may have been revoked. The member then treats this node as an applicant,
 		// and sends the charter that says so only together with a new pass.
 		o, err = k.greet(ctx, to, hello{Renew: &renewal{Clock: time.Now().Unix()}}, note)
