@@ -51,8 +51,9 @@ func (m *machine) agents(title, by string) *system {
 	offering := m.agent(cluster, far, offer)
 	calling := m.agent(cluster, near, listen)
 	if by == byCommands {
-		m.Start(cluster.Command("expose", "--agent", far, "load", m.server))
-		m.Start(cluster.Command("connect", "--agent", near, far, "load", "--listen", addr))
+		m.Start(cluster.Command("expose", "--agent", far, "load", m.server)).AwaitOutput("offering")
+		addr, _ = rig.FreeAddr() // a socket of the agents may have taken the first one
+		m.Start(cluster.Command("connect", "--agent", near, far, "load", "--listen", addr)).AwaitOutput("listening")
 	}
 	return ready(title, addr, calling, offering)
 }
