@@ -98,6 +98,7 @@ func TestLongestHandlerErrorFitsInAFault(t *testing.T) {
 func FuzzFaultText(f *testing.F) {
 	fuzzing.Add(f, "send failed (UNKNOWN): a (did you mean b?); c", "send failed (UNKNOWN): a (did you mean b?)", "c", "did you mean b?")
 	fuzzing.Add(f, "gone (UNKNOWN)"+wiretext.RestartAdvice, "", "", "")
+	fuzzing.Add(f, wiretext.RestartAdvice, "", "", "")
 	fuzzing.Add(f, wiretext.StillLeaving+"3s", "", "", "")
 	f.Fuzz(func(t *testing.T, message, reason, advice, suggestion string) {
 		_ = decodeFault(t, encodeFault(t, &Fault{Outcome: Unknown, Message: message, Reason: reason, Advice: advice, Suggestion: suggestion})).Why()

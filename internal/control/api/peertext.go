@@ -37,7 +37,7 @@ func (f *Fault) parseStatement() {
 	if f.Advice == "" && f.Suggestion == "" {
 		if advice, ok := strings.CutPrefix(f.Message, f.Reason+"; "); ok && f.Reason != "" {
 			f.Advice = advice
-		} else if strings.HasSuffix(f.Message, wiretext.RestartAdvice) {
+		} else if cause, ok := strings.CutSuffix(f.Message, wiretext.RestartAdvice); ok && cause != "" {
 			f.Advice = restartAdvice.String()
 		} else {
 			return
