@@ -68,6 +68,14 @@ type attempt struct {
 	done    chan struct{}
 }
 
+// advance records progress. A peer that has been identified stays so while it is dialed again, because the catch-up
+// must keep waiting for a member.
+func (a *attempt) advance(p progress) {
+	if a.connected == nil || p.connected != nil {
+		a.progress = p
+	}
+}
+
 // change runs f under the lock, and has the catch-up look again.
 func (q *catchUps) change(f func()) {
 	q.mu.Lock()
@@ -128,7 +136,7 @@ func (q *catchUps) ask(addr netip.AddrPort) (a *attempt) {
 		}
 		a, isNew = q.addLocked(addr), true
 	})
-	note := func(p progress) { q.change(func() { a.progress = p }) }
+	note := func(p progress) { q.change(func() { a.advance(p) }) }
 	greet := func() {
 		o, err := k.catchUpAt(k.ctx, Contact{Addr: addr}, note)
 		q.finish(a, o, err)

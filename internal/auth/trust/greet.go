@@ -117,12 +117,7 @@ func (k *Manager) greet(ctx context.Context, to Contact, h hello, note func(prog
 	h.isRepeated = true
 	if o.leaderDone != nil {
 		k.awaitLeader(ctx, o.leaderDone)
-		// The peer is a member, which the catch-up must keep waiting for while it is dialed again.
-		o, err = k.greetOnce(ctx, to, h, func(p progress) {
-			if p.connected != nil {
-				note(p)
-			}
-		})
+		o, err = k.greetOnce(ctx, to, h, note)
 	}
 	if o.deltaFailed {
 		h.avoidsDeltas = true
