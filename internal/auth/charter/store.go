@@ -71,6 +71,15 @@ func (h *Store) Seeds() []string {
 	return slices.Clone(h.seeds)
 }
 
+// RestoreSeeds uses the seeds of the identity's own invitation if the stored ones have been lost.
+func (h *Store) RestoreSeeds(i Invitation) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.seeds) == 0 {
+		h.seeds = slices.Clone(i.Seeds)
+	}
+}
+
 // Introduction returns what the identity may show to a stranger. Only a rebuilt node has one; see [Editor.Introduce].
 func (h *Store) Introduction() (b Bundle) {
 	h.mu.Lock()

@@ -8,6 +8,9 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -15,6 +18,7 @@ import (
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // oneSeed is a Network in which every seed leads to the same node.
@@ -88,6 +92,24 @@ func TestInvitationAdmitsOneMachine(t *testing.T) {
 		e.seed.downUntil = time.Now().Add(time.Hour)
 		if restarted := must(e.open(t, dir, "")); !restarted.Certificate().Equal(id.Certificate()) {
 			t.Error("a restart replaced the certificate")
+		}
+	})
+}
+
+func TestInvitationRestoresOnlyLostSeeds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e, dir := newEnrollment(t, "web"), t.TempDir()
+		must(e.open(t, dir, ""))
+		stored := e.invitation.Seeds
+		e.invitation.Seeds = []string{"other:7946"}
+		if got := friend.Of(must(e.open(t, dir, ""))).Charter.Seeds(); !slices.Equal(got, stored) {
+			t.Errorf("with the trust file, the seeds are %v, want %v", got, stored)
+		}
+
+		time.Sleep(2 * time.Hour) // the invitation expires
+		check(os.Remove(filepath.Join(dir, charter.FileTrust)))
+		if got := friend.Of(must(e.open(t, dir, ""))).Charter.Seeds(); !slices.Equal(got, e.invitation.Seeds) {
+			t.Errorf("without the trust file, the seeds are %v, want %v", got, e.invitation.Seeds)
 		}
 	})
 }

@@ -39,15 +39,24 @@ const attemptTime = 5 * time.Second
 
 // Open loads an identity. If the directory has none, it uses the invitation, and waits for a seed until ctx ends.
 func Open(ctx context.Context, s Source) (*identity.Identity, error) {
-	if s.Invitation != "" {
-		i, err := charter.ParseInvitation(s.Invitation)
-		if err == nil {
-			err = s.accept(ctx, i)
-		}
-		if err != nil {
-			return nil, err
-		}
+	if s.Invitation == "" {
+		return s.load(ctx)
 	}
+	i, err := charter.ParseInvitation(s.Invitation)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.accept(ctx, i); err != nil {
+		return nil, err
+	}
+	id, err := s.load(ctx)
+	if err == nil && comesFrom(id.Certificate(), i) {
+		friend.Of(id).Charter.RestoreSeeds(i)
+	}
+	return id, err
+}
+
+func (s Source) load(ctx context.Context) (*identity.Identity, error) {
 	id, expired, err := LoadUnchecked(s.Dir)
 	if err != nil {
 		return nil, fileerr.Loading(err)
@@ -113,10 +122,16 @@ func (s Source) accept(ctx context.Context, i charter.Invitation) error {
 	if err != nil {
 		return nil // loading it names the fault
 	}
-	if pass, err := charter.NodeCertOf(present); err == nil && pass.Grant == i.Grant() {
+	if comesFrom(present, i) {
 		return nil
 	}
 	return s.replace(ctx, i, present)
+}
+
+// comesFrom reports whether a certificate was issued for an invitation.
+func comesFrom(cert *x509.Certificate, i charter.Invitation) bool {
+	pass, err := charter.NodeCertOf(cert)
+	return err == nil && pass.Grant == i.Grant()
 }
 
 // replace uses a later invitation for the same name, as after a revocation. If that fails, the present identity stays:

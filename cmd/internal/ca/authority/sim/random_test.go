@@ -3,7 +3,6 @@
 package sim
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
@@ -375,21 +374,6 @@ func (g *game) sleep() bool {
 	return true
 }
 
-// restoreLostSeed runs "parley join" on one node if all nodes have lost the seed's address with their trust files.
-func (g *game) restoreLostSeed() {
-	others := g.where(g.isNotSeed)
-	hasSeeds := func(m *machine) bool { return len(m.node.Cluster.Seeds()) > 0 }
-	if len(others) == 0 || slices.ContainsFunc(others, hasSeeds) {
-		return
-	}
-	g.note("no node has a seed; %s joins %v", others[0].name, g.seed)
-	ctx, cancel := context.WithTimeout(g.t.Context(), commandTime)
-	defer cancel()
-	if _, err := others[0].node.Cluster.Join(ctx, g.seed.String()); err != nil {
-		g.note("  that has failed: %v", err)
-	}
-}
-
 // healAndCheck ends all faults. If the nodes have all decisions, they must recover without the CA.
 func (g *game) healAndCheck() {
 	g.note("heal")
@@ -404,7 +388,6 @@ func (g *game) healAndCheck() {
 	for _, m := range g.valid() {
 		must(g.t, m.on())
 	}
-	g.restoreLostSeed()
 	if !needsCA {
 		g.expectRecovery()
 	}

@@ -106,6 +106,19 @@ func TestRebuiltServerThatLosesItsTrustFileCanBeRebuiltAgain(t *testing.T) {
 	})
 }
 
+// The laptop also remembers no members, so only its invitation has the server's address.
+func TestNodeThatLostItsTrustFileFindsTheRebuiltServer(t *testing.T) {
+	simulate(t, func(w *world) {
+		server := w.found("server")
+		laptop := w.add(server, "laptop", false, true)
+		laptop.off()
+		laptop.replaceDisk(laptop.disk().without(fileTrust).without("members").without("roster"))
+		w.rebuild(server)
+		must(w.t, laptop.on())
+		w.expectRecovery()
+	})
+}
+
 // After a restore, only an absent laptop knows that the issuer is revoked. The certificate that this issuer signs
 // meanwhile looks valid to its owner, and the other nodes will not send their charter to the owner of such a certificate.
 func TestNodeThatARevokedIssuerEnrolledGetsAnotherCertificate(t *testing.T) {
