@@ -78,7 +78,7 @@ func (re *reachability) guessAgain(present netip.Addr, firstGuess string) netip.
 	n.mu.RLock()
 	isStopgap := present != n.transport.Advertise.Addr() || firstGuess != seeds.DefaultRoute && re.standing != dialable
 	n.mu.RUnlock()
-	if isStopgap && guess == seeds.DefaultRoute || !slices.Contains(seeds.LocalAddrs(), present) {
+	if isStopgap && guess == seeds.DefaultRoute || !seeds.IsLocal(n.transport.Network, present) {
 		// The default route has come up, or the host has lost the present address.
 		return ip
 	}

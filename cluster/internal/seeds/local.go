@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/parley-mesh/parley/internal/net/underlay"
@@ -42,7 +43,7 @@ func AdvertiseAddr(network underlay.Network, bind netip.Addr) (ip netip.Addr, gu
 			return local, DefaultRoute
 		}
 	}
-	if best := firstAddress(LocalAddrs()); best.IsValid() {
+	if best := firstAddress(localAddrs()); best.IsValid() {
 		return best, "the first address of an interface that is up"
 	}
 	return netip.AddrFrom4([4]byte{127, 0, 0, 1}), "only a loopback address was found"
@@ -65,8 +66,16 @@ func firstAddress(addrs []netip.Addr) (best netip.Addr) {
 	return best
 }
 
-// LocalAddrs returns the addresses of the interfaces that are up, without zones.
-func LocalAddrs() (ips []netip.Addr) {
+// IsLocal reports whether ip is an address of the network's host.
+func IsLocal(network underlay.Network, ip netip.Addr) bool {
+	if underlay.HostOf(network) != nil {
+		return slices.ContainsFunc(underlay.NetworksOf(network), func(p netip.Prefix) bool { return p.Addr() == ip })
+	}
+	return slices.Contains(localAddrs(), ip)
+}
+
+// localAddrs returns the addresses of the system's interfaces that are up, without zones.
+func localAddrs() (ips []netip.Addr) {
 	interfaces, _ := net.Interfaces() // none after an error
 	for _, i := range interfaces {
 		addrs, _ := i.Addrs()
