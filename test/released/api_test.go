@@ -3,6 +3,7 @@
 package released
 
 import (
+	"crypto/sha256"
 	"flag"
 	"fmt"
 	"go/importer"
@@ -13,6 +14,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -29,22 +31,38 @@ const (
 func TestExportedAPI(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	export := func(t *testing.T, source string) string {
-		file := filepath.Join(t.TempDir(), "api")
-		tool(t, source, "go", "run", apidiff, "-m", "-w", file, module)
-		return file
-	}
-	current := export(t, root)
+	current := filepath.Join(t.TempDir(), "api")
+	exportAPI(t, root, current)
 	// The packages in test and examples serve this repository only.
 	private := regexp.MustCompile(`^- (\.|package ` + module + `)/(test|examples)[/:]`)
 	eachRelease(t, func(t *testing.T, r release) {
-		report := tool(t, root, "go", "run", apidiff, "-m", "-incompatible", export(t, r.source(t)), current)
+		report := tool(t, root, "go", "run", apidiff, "-m", "-incompatible", r.api(t), current)
 		for line := range strings.Lines(string(report)) {
 			if !private.MatchString(line) && !isMoveOfInternalPackage(line) {
 				t.Error(strings.TrimSpace(line))
 			}
 		}
 	})
+}
+
+// exportAPI writes the API of the module in source to a file, in apidiff's format.
+func exportAPI(t *testing.T, source, file string) {
+	tool(t, source, "go", "run", apidiff, "-m", "-w", file, module)
+}
+
+// api returns the file with the API of the release. It is cached next to the source, for each version of the tools.
+func (r release) api(t *testing.T) string {
+	source := r.source(t)
+	file := fmt.Sprintf("%s.%.8x.api", source, sha256.Sum256([]byte(apidiff+runtime.Version())))
+	if _, err := os.Stat(file); err == nil {
+		return file
+	}
+	partial, err := os.MkdirTemp(filepath.Dir(file), "partial")
+	check(t, err)
+	defer os.RemoveAll(partial)
+	exportAPI(t, source, filepath.Join(partial, "api"))
+	check(t, os.Rename(filepath.Join(partial, "api"), file))
+	return file
 }
 
 var (
