@@ -32,6 +32,17 @@ func (h *host) heal(t *testing.T) {
 	h.iptables(t, "-F", "OUTPUT")
 }
 
+// stallAfter lets the host receive about size more bytes of TCP, and drops the rest until resume is called.
+func (h *host) stallAfter(t *testing.T, size int) (resume func()) {
+	t.Helper()
+	if _, err := exec.LookPath("nft"); err != nil {
+		t.Skipf("no nft here: %v", err)
+	}
+	h.shell(t, fmt.Sprintf(`nft 'add table inet stall; add chain inet stall in { type filter hook input priority -10; }
+		add rule inet stall in meta l4proto tcp quota over %d bytes drop'`, size))
+	return func() { h.shell(t, "nft delete table inet stall") }
+}
+
 func (h *host) iptables(t *testing.T, args ...string) {
 	t.Helper()
 	if _, err := exec.LookPath("iptables"); err != nil {

@@ -47,6 +47,7 @@ func copyThroughSleep(t *testing.T, senderSleeps, leaves bool) {
 	receiver := hosts[2].start(t, "receiver", flags...)
 	sender.sees(t, "alive", receiver)
 
+	resume := hosts[2].stallAfter(t, 2*before)                                              // or the copy could end before a starved test looks
 	cp := sender.Parley("cp", "--json", "--timeout", "5s", noiseFile(t, size), "receiver:") // the default, which the harness replaces
 	testwait.For(t, "a quarter has arrived", func() bool { return partialSize(incoming) >= before })
 	sleeper, processes := receiver, []*harness.Process{receiver.Process}
@@ -57,6 +58,7 @@ func copyThroughSleep(t *testing.T, senderSleeps, leaves bool) {
 		p.Signal(syscall.SIGSTOP)
 	}
 	sleeper.Unplug(true)
+	resume()
 	wake := time.After(time.Minute)
 	server.sees(t, "failed", sleeper)
 	<-wake
