@@ -116,10 +116,25 @@ func body(size int) []byte {
 func (t talk) hold(ctx context.Context, where *addresses, tls *credentials) error {
 	for try := 0; ; try++ {
 		err := t.try(ctx, where, tls)
-		if err == nil || try == 3 || !strings.Contains(strings.ToLower(err.Error()), "in use") {
+		if err == nil || try == 3 {
+			return err
+		}
+		if !errors.Is(err, errRedialed) && !strings.Contains(strings.ToLower(err.Error()), "in use") {
 			return err
 		}
 	}
+}
+
+// errRedialed marks a message that may have gone into an abandoned connection. nng gives up a WebSocket handshake
+// after 2 s, even if the listener has completed its part, and then dials again.
+var errRedialed = errors.New("nngcat has dialed again")
+
+// wasRedialed reports whether nngcat has replaced its first WebSocket connection to our end.
+func (t talk) wasRedialed(ours, theirs end) bool {
+	role, isRole := ours.(*roleEnd)
+	cat, isCat := theirs.(*catEnd)
+	isWebSocket := t.scheme == "ws" || t.scheme == "wss"
+	return isWebSocket && isCat && cat.command[0] == "nngcat" && isRole && role.Stats().Accepted > 1
 }
 
 func (t talk) try(ctx context.Context, where *addresses, tls *credentials) (err error) {
@@ -190,6 +205,9 @@ func (t talk) try(ctx context.Context, where *addresses, tls *credentials) (err 
 		return err
 	}
 	if err := expect(ctx, other, t.message, "the message"); err != nil {
+		if ctx.Err() != nil && t.wasRedialed(ours, theirs) {
+			return fmt.Errorf("%w; %w", err, errRedialed)
+		}
 		return err
 	}
 	if t.row.asks {
