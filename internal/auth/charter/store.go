@@ -73,11 +73,12 @@ func (h *Store) Seeds() []string {
 
 // RestoreSeeds uses the seeds of the identity's own invitation if the stored ones have been lost.
 func (h *Store) RestoreSeeds(i Invitation) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if len(h.seeds) == 0 {
-		h.seeds = slices.Clone(i.Seeds)
-	}
+	h.change(func() {
+		if len(h.seeds) == 0 && len(i.Seeds) > 0 {
+			h.seeds = slices.Clone(i.Seeds)
+			h.files.stored = milestone{} // the file lacks them, so a write is due
+		}
+	})
 }
 
 // Introduction returns what the identity may show to a stranger. Only a rebuilt node has one; see [Editor.Introduce].

@@ -224,6 +224,16 @@ func TestStoreKeepsItsSeedsAndIntroduction(t *testing.T) {
 	}
 }
 
+func TestRestoredSeedsSurviveARestart(t *testing.T) {
+	w, dir := newTown(t), t.TempDir()
+	h := w.openStore(dir)
+	must(h.Merge(signed(w.desk)))
+	for _, seed := range []string{"first:7946", "second:7946"} {
+		h.RestoreSeeds(Invitation{Seeds: []string{seed}})
+		wantEqual(t, "seeds after a restart", w.openStore(dir).Seeds(), []string{"first:7946"})
+	}
+}
+
 func TestStoreFallsBackToTheDataDirectory(t *testing.T) {
 	w, data := newTown(t), t.TempDir()
 	unwritable := filepath.Join(t.TempDir(), "missing")
