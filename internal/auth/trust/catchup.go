@@ -14,7 +14,8 @@ import (
 )
 
 // A node that starts, wakes or was alone may have missed a revocation. Its gate is shut until it has asked its seeds,
-// the members that it knows, and some that those name. That is a catch-up; tally.go says when one has heard enough.
+// the members that it knows, and some that those name. That is a catch-up; catchup_status.go says when
+// one has heard enough.
 
 const (
 	// askedOfEach bounds the remembered members that a catch-up asks, and the listed ones.
@@ -68,9 +69,9 @@ type attempt struct {
 	done    chan struct{}
 }
 
-// advance records progress. A peer that has been identified stays so while it is dialed again, because the catch-up
+// record stores progress. A peer that has been identified stays so while it is dialed again, because the catch-up
 // must keep waiting for a member.
-func (a *attempt) advance(p progress) {
+func (a *attempt) record(p progress) {
 	if a.connected == nil || p.connected != nil {
 		a.progress = p
 	}
@@ -136,7 +137,7 @@ func (q *catchUps) ask(addr netip.AddrPort) (a *attempt) {
 		}
 		a, isNew = q.addLocked(addr), true
 	})
-	note := func(p progress) { q.change(func() { a.advance(p) }) }
+	note := func(p progress) { q.change(func() { a.record(p) }) }
 	greet := func() {
 		o, err := k.catchUpAt(k.ctx, Contact{Addr: addr}, note)
 		q.finish(a, o, err)
