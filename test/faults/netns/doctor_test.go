@@ -156,7 +156,11 @@ func TestDoctorOnBlackHole(t *testing.T) {
 
 func TestDoctorOnLongLink(t *testing.T) {
 	t.Parallel()
-	for _, roundTrip := range []time.Duration{600 * time.Millisecond, 1500 * time.Millisecond} {
+	// A busy machine adds to the link's delay, so the patterns allow up to 300 ms more.
+	for roundTrip, reported := range map[time.Duration]string{
+		600 * time.Millisecond:  `([6-8][05]|90)0ms`,
+		1500 * time.Millisecond: `1\.[5-8]s`,
+	} {
 		t.Run(roundTrip.String(), func(t *testing.T) {
 			t.Parallel()
 			hosts := newNetwork(t, 3)
@@ -169,24 +173,14 @@ func TestDoctorOnLongLink(t *testing.T) {
 			for _, a := range agents {
 				a.sees(t, "alive", agents...)
 			}
-			want := `NOTE long_link \[node3\] node3 is on a high-latency link to node1 and node2: a round trip takes `
-			wantRoundTrip(t, diagnoses(t, agents[2].Agent, want)[0], roundTrip)
+			want := `NOTE long_link \[node3\] node3 is on a high-latency link to node1 and node2: a round trip takes ` + reported
+			diagnoses(t, agents[2].Agent, want)
 			found := diagnoses(t, agents[0].Agent, want)
-			wantRoundTrip(t, found[0], roundTrip)
 
 			m := hosts[2].visitor(t)
 			m.Env = append(m.Env, strings.TrimPrefix(found[0].Command, "export "))
 			m.Parley("send", "--join", hosts[0].IP, "--identity", "alice", "node2", "from-afar").End(0)
 		})
-	}
-}
-
-// wantRoundTrip checks the time at the end of a finding's title. A busy machine adds to the link's delay.
-func wantRoundTrip(t *testing.T, f finding, delay time.Duration) {
-	t.Helper()
-	got, err := time.ParseDuration(f.Title[strings.LastIndex(f.Title, " ")+1:])
-	if err != nil || got < delay || got >= 2*delay {
-		t.Errorf("%q: want a round trip of at least %v, and less than twice that", f.Title, delay)
 	}
 }
 

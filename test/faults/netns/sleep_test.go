@@ -47,7 +47,8 @@ func copyThroughSleep(t *testing.T, senderSleeps, leaves bool) {
 	receiver := hosts[2].start(t, "receiver", flags...)
 	sender.sees(t, "alive", receiver)
 
-	resume := hosts[2].stallAfter(t, 2*before)                                              // or the copy could end before a starved test looks
+	// Without the stall, the copy could end before a starved test has looked at it.
+	resume := hosts[2].stallAfter(t, 2*before)
 	cp := sender.Parley("cp", "--json", "--timeout", "5s", noiseFile(t, size), "receiver:") // the default, which the harness replaces
 	testwait.For(t, "a quarter has arrived", func() bool { return partialSize(incoming) >= before })
 	sleeper, processes := receiver, []*harness.Process{receiver.Process}
