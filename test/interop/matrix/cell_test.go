@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"strings"
 	"time"
 
@@ -114,12 +115,20 @@ func body(size int) []byte {
 
 // hold has the conversation, with new ends.
 func (t talk) hold(ctx context.Context, where *addresses, tls *credentials) error {
+	err := t.tryOnFreePort(ctx, where, tls)
+	if errors.Is(err, errRedialed) {
+		// Our end could also have closed the connection, so the repetition is logged and happens only once.
+		log.Printf("repeating %s: %v", t, err)
+		return t.tryOnFreePort(ctx, where, tls)
+	}
+	return err
+}
+
+// tryOnFreePort repeats the conversation if another process has taken its port.
+func (t talk) tryOnFreePort(ctx context.Context, where *addresses, tls *credentials) error {
 	for try := 0; ; try++ {
 		err := t.try(ctx, where, tls)
-		if err == nil || try == 3 {
-			return err
-		}
-		if !errors.Is(err, errRedialed) && !strings.Contains(strings.ToLower(err.Error()), "in use") {
+		if err == nil || try == 3 || !strings.Contains(strings.ToLower(err.Error()), "in use") {
 			return err
 		}
 	}
