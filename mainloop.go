@@ -58,23 +58,23 @@ func (m *mainLoops) releaseCaller() bool {
 }
 
 // awaitHandOver waits for the main loops for half of the time of ctx, or half of grace if ctx has no deadline.
-// The node accepts new work meanwhile, so the other half must remain for that. awaitEnd waits on for them
+// The node accepts new work meanwhile, so the other half must remain for that. awaitReturn waits on for them
 // while the node drains.
-func (m *mainLoops) awaitHandOver(ctx context.Context, grace time.Duration) (awaitEnd func(context.Context) error) {
+func (m *mainLoops) awaitHandOver(ctx context.Context, grace time.Duration) (awaitReturn func(context.Context) error) {
 	m.mu.Lock()
 	loops := slices.Collect(maps.Values(m.running))
 	m.mu.Unlock()
 
-	began := time.Now()
-	awaitEnd = func(ctx context.Context) error {
-		ctx, cancel := withDefaultDeadline(ctx, grace-time.Since(began))
+	start := time.Now()
+	awaitReturn = func(ctx context.Context) error {
+		ctx, cancel := withDefaultDeadline(ctx, grace-time.Since(start))
 		defer cancel()
 		for len(loops) > 0 {
 			select {
 			case <-loops[0].released:
 				loops = loops[1:]
 			case <-ctx.Done():
-				return mainLoopError{waited: time.Since(began)}
+				return mainLoopError{waited: time.Since(start)}
 			}
 		}
 		return nil
@@ -83,8 +83,8 @@ func (m *mainLoops) awaitHandOver(ctx context.Context, grace time.Duration) (awa
 	defer cancel()
 	half, cancelHalf := await.Share(ctx, 0.5)
 	defer cancelHalf()
-	_ = awaitEnd(half)
-	return awaitEnd
+	_ = awaitReturn(half)
+	return awaitReturn
 }
 
 // mainLoopError says that a main loop has outlasted its time.

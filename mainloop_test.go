@@ -78,7 +78,7 @@ func TestRunsFunctionMayCallShutdown(t *testing.T) {
 				b := c.Start(parley.Config{Name: "b", Grace: time.Hour})
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
-				began := time.Now()
+				start := time.Now()
 				err := b.Run(ctx, func(ctx context.Context) error {
 					if err := shutdown(ctx, b, cancel); err != nil {
 						return err
@@ -86,8 +86,8 @@ func TestRunsFunctionMayCallShutdown(t *testing.T) {
 					time.Sleep(time.Second)
 					return afterwards
 				})
-				if err == nil || err.Error() != afterwards.Error() || time.Since(began) > time.Minute || status(a, "b") != cluster.Left {
-					t.Errorf("after %v: %v, and b is %s", time.Since(began), err, status(a, "b"))
+				if err == nil || err.Error() != afterwards.Error() || time.Since(start) > time.Minute || status(a, "b") != cluster.Left {
+					t.Errorf("after %v: %v, and b is %s", time.Since(start), err, status(a, "b"))
 				}
 			})
 		})

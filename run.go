@@ -45,7 +45,7 @@ func (n *Node) Run(ctx context.Context, ready func(context.Context) error) error
 	})
 	select {
 	case <-serving.Done():
-	case <-n.shutdown.begun:
+	case <-n.shutdown.started:
 	case <-n.Cluster.Done():
 	}
 	stop()

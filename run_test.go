@@ -78,9 +78,9 @@ func TestRunKeepsItsGraceTime(t *testing.T) {
 			<-stuck
 			return nil, nil
 		})}))
-		began := time.Now()
+		start := time.Now()
 		err := b.Run(ctx, func(context.Context) error { return a.Mail.Send(t.Context(), "b", "t", nil) })
-		if took := time.Since(began); took > 8500*time.Millisecond || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "1 handler") {
+		if took := time.Since(start); took > 8500*time.Millisecond || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "1 handler") {
 			t.Errorf("after %v: %v", took, err)
 		}
 		if got := status(a, "b"); got != cluster.Left {
