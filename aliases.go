@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// This file has the names of other packages that ordinary services need. Each is the same type or value as its
+// This file re-exports the names from other packages that most services need. Each is the same type or value as its
 // original, which has the full documentation.
 
 // Mux routes messages and streams to handlers by topic. A pattern is an exact topic ("orders.create"), or has

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// broadcastsTo passes broadcasts to h.
+// broadcastsTo adapts h to handle broadcasts.
 func broadcastsTo(h unicast.Handler) broadcast.HandlerFunc {
 	return func(ctx context.Context, m broadcast.Message) error {
 		_, err := h.Handle(ctx, unicast.Message{
@@ -31,9 +31,9 @@ type noListenerError struct{ error }
 func (e noListenerError) Unwrap() error             { return e.error }
 func (e noListenerError) ReplyStatus() codec.Status { return codec.StatusNoHandler }
 
-// inboxTo passes messages from outboxes to h. A message that h has no route or
-// no capacity for stays at its sender, and the attempt does not count.
-// One that wants a result is a request.
+// inboxTo adapts h to handle messages from outboxes. If h has no route or no capacity for a message, the message
+// stays at its sender and the attempt is not counted. A message whose sender wants a result is presented as a
+// request.
 func inboxTo(h unicast.Handler, proven bool) outbox.HandlerFunc {
 	return func(ctx context.Context, tx *outbox.Tx, m outbox.Message) error {
 		id := sha256.Sum256([]byte(m.ID))
@@ -54,7 +54,7 @@ func inboxTo(h unicast.Handler, proven bool) outbox.HandlerFunc {
 	}
 }
 
-// stored is what a handler's context has of a message from an outbox.
+// stored is the context value that gives a handler access to the details of a message from an outbox.
 type stored struct {
 	tx      *outbox.Tx
 	attempt int

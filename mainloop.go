@@ -13,18 +13,19 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// mainLoops are the running functions that were given to [Node.Run]. A shutdown waits for them first.
+// mainLoops tracks the running functions that were passed to [Node.Run]. A shutdown waits for them before it rejects
+// new work.
 type mainLoops struct {
 	mu      sync.Mutex
-	running map[string]*mainLoop // by goroutine
+	running map[string]*mainLoop // keyed by goroutine ID
 }
 
 type mainLoop struct {
-	released chan struct{} // closed when a shutdown need not wait any longer
+	released chan struct{} // closed when a shutdown no longer needs to wait for the loop
 	release  func()
 }
 
-// run calls f as a main loop.
+// run calls f, and tracks it as a main loop until it returns.
 func (m *mainLoops) run(f func()) {
 	id := goroutineID()
 	loop := &mainLoop{released: make(chan struct{})}
@@ -45,7 +46,8 @@ func (m *mainLoops) run(f func()) {
 	f()
 }
 
-// releaseCaller reports whether its caller is a main loop. No shutdown waits for that one from then on.
+// releaseCaller reports whether the calling goroutine is a main loop. If so, shutdowns stop waiting for that loop,
+// which would otherwise deadlock.
 func (m *mainLoops) releaseCaller() bool {
 	id := goroutineID()
 	m.mu.Lock()
@@ -57,9 +59,9 @@ func (m *mainLoops) releaseCaller() bool {
 	return loop != nil
 }
 
-// awaitHandOver waits for the main loops for half of the time of ctx, or half of grace if ctx has no deadline.
-// The node accepts new work meanwhile, so the other half must remain for that. awaitReturn waits on for them
-// while the node drains.
+// awaitHandOver waits for the main loops to return, for up to half of the time left in ctx, or half of grace if ctx
+// has no deadline. The node still accepts work during that time, so the other half is reserved for finishing it. The
+// returned function continues the wait while the node drains.
 func (m *mainLoops) awaitHandOver(ctx context.Context, grace time.Duration) (awaitReturn func(context.Context) error) {
 	m.mu.Lock()
 	loops := slices.Collect(maps.Values(m.running))
@@ -87,7 +89,7 @@ func (m *mainLoops) awaitHandOver(ctx context.Context, grace time.Duration) (awa
 	return awaitReturn
 }
 
-// mainLoopError says that a main loop has outlasted its time.
+// mainLoopError reports that a main loop did not return within the shutdown timeout.
 type mainLoopError struct{ waited time.Duration }
 
 func (e mainLoopError) Error() string {
@@ -95,7 +97,7 @@ func (e mainLoopError) Error() string {
 		"make it return sooner, or increase the shutdown timeout", e.waited.Round(time.Millisecond))
 }
 
-// withDefaultDeadline gives ctx the timeout unless it has a deadline.
+// withDefaultDeadline applies timeout to ctx unless ctx already has a deadline.
 func withDefaultDeadline(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return context.WithCancel(ctx)
@@ -103,8 +105,8 @@ func withDefaultDeadline(ctx context.Context, timeout time.Duration) (context.Co
 	return context.WithTimeout(ctx, timeout)
 }
 
-// goroutineID identifies the calling goroutine. A value in the context cannot tell who calls Shutdown:
-// a main loop may pass context.Background(), and may lend its own context to goroutines that it does not wait for.
+// goroutineID identifies the calling goroutine. A context value could not identify the caller of Shutdown: a main
+// loop may pass context.Background(), or share its own context with goroutines that it does not wait for.
 func goroutineID() string {
 	var buf [64]byte
 	head := string(buf[:runtime.Stack(buf[:], false)]) // "goroutine 7 [running]:"

@@ -15,7 +15,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// AllNodes makes [AskAll] address the whole cluster. An empty group is an error, so that an unset variable never does.
+// AllNodes makes [AskAll] address the whole cluster. An empty target is an error, so that an unset variable cannot
+// address every node by accident.
 const AllNodes = queries.AllNodes
 
 // ErrSkipped is the cause of the error that [AskAll] yields for a node that it did not send to, because
@@ -129,7 +130,7 @@ func (n *Node) planQuery(ctx context.Context, target string, opts QueryOptions) 
 	return plan, err
 }
 
-// queryWatcher follows the handlers of the query with the given ID.
+// queryWatcher returns a Watcher that tracks the remote handlers of the query with the given ID.
 func (n *Node) queryWatcher(id string, timeout time.Duration) *fanout.Watcher {
 	return &fanout.Watcher{
 		MayBeRunning: func(err error) bool {

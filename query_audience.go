@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// audience returns the nodes that a query is for. With onlyAlive, it omits those that are known to be down.
+// audience returns the nodes that a query addresses. With onlyAlive, it omits nodes that are known to be down.
 func (n *Node) audience(ctx context.Context, to queries.Target, onlyAlive bool) (a queries.Audience, err error) {
 	if to.Names != nil {
 		a, err = n.namedAudience(ctx, to.Names)
@@ -63,7 +63,7 @@ func (n *Node) namedAudience(ctx context.Context, names []string) (queries.Audie
 	for _, name := range names {
 		_, err := await.Fetched(ctx, n.Cluster, name, func() (cluster.Endpoint, error) { return n.Cluster.Lookup(name, unicast.ServiceRep) })
 		switch {
-		case err == nil, errors.Is(err, cluster.ErrNoService): // the request reports a node that accepts no messages
+		case err == nil, errors.Is(err, cluster.ErrNoService): // the request itself will report that the node accepts no messages
 			a.Nodes = append(a.Nodes, name)
 		case errors.Is(err, cluster.ErrUnknownNode), errors.Is(err, cluster.ErrClosed):
 			return queries.Audience{}, err

@@ -31,7 +31,7 @@ func (n *Node) Run(ctx context.Context, ready func(context.Context) error) error
 	if !n.cfg.IgnoreSignals {
 		var release context.CancelFunc
 		ctx, release = signal.NotifyContext(ctx, syscall.SIGTERM, os.Interrupt)
-		defer release() // only at the end: timeout(1) and others signal twice
+		defer release() // not earlier, because timeout(1) and other tools signal twice
 	}
 	serving, stop := context.WithCancel(ctx)
 	defer stop()
@@ -68,7 +68,6 @@ func (n *Node) Run(ctx context.Context, ready func(context.Context) error) error
 	return errors.Join(err, unfinished)
 }
 
-// receiveResult waits for the result of a main loop.
 func receiveResult(served <-chan error, limit time.Duration) error {
 	select {
 	case err := <-served:
@@ -78,7 +77,7 @@ func receiveResult(served <-chan error, limit time.Duration) error {
 	}
 }
 
-// serve joins and calls ready. It is no error when either is interrupted by the end of ctx.
+// serve joins the cluster and calls ready. It returns nil if either was interrupted because ctx is done.
 func (n *Node) serve(ctx context.Context, ready func(context.Context) error) error {
 	err := n.Join(ctx)
 	if err == nil && ready != nil {
