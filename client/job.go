@@ -119,7 +119,7 @@ func (c *Client) waitJob(ctx context.Context, id string, withResult bool) (job a
 				job = latest
 			}
 			switch {
-			case job.HasEnded():
+			case job.HasFinished():
 				return nil
 			case hasCode(err, api.CodeUnavailable): // the agent cannot reach the host of its shared outbox
 				if !backoff.Sleep(ctx) {

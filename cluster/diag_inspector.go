@@ -30,17 +30,17 @@ const (
 	relayCheckGap = 250 * time.Millisecond // the head start of each relay
 )
 
-// CheckWay implements underlay.Inspector.
-func (d *dialer) CheckWay(ctx context.Context, node string, patience time.Duration) underlay.WayCheck {
+// CheckRoute implements underlay.Inspector.
+func (d *dialer) CheckRoute(ctx context.Context, node string, patience time.Duration) underlay.RouteCheck {
 	r := d.node.current(node)
 	if r == nil {
-		return underlay.WayCheck{DialErr: &LookupError{Node: node, Err: ErrUnknownNode}}
+		return underlay.RouteCheck{DialErr: &LookupError{Node: node, Err: ErrUnknownNode}}
 	}
 	dialing, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	begun := time.Now()
 	conn, err := d.Probe(dialing, r)
-	check := underlay.WayCheck{Addr: d.Addr(r), Took: max(time.Since(begun), time.Microsecond), DialErr: err}
+	check := underlay.RouteCheck{Addr: d.Addr(r), Took: max(time.Since(begun), time.Microsecond), DialErr: err}
 	check.Unsigned = !slices.Contains(r.Addrs(), check.Addr)
 	if err == nil {
 		check.ProofErr = d.proveOn(ctx, conn, r, check.Took)
@@ -99,7 +99,7 @@ func (d *dialer) findRelay(ctx context.Context, r *roster.Record, patience time.
 			}
 			return conn, d.proveOn(ctx, conn, r, time.Since(begun))
 		}
-		attempts = append(attempts, dialrace.Attempt[net.Conn]{Run: run, Patience: relayCheckGap})
+		attempts = append(attempts, dialrace.Attempt[net.Conn]{Run: run, FallbackDelay: relayCheckGap})
 	}
 	if _, winner, _ := dialrace.First(ctx, attempts); winner >= 0 {
 		return relays[winner]
@@ -107,8 +107,8 @@ func (d *dialer) findRelay(ctx context.Context, r *roster.Record, patience time.
 	return ""
 }
 
-// WhyHomeless implements underlay.Inspector.
-func (d *dialer) WhyHomeless() error {
+// HomeError implements underlay.Inspector.
+func (d *dialer) HomeError() error {
 	n := d.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()

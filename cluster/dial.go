@@ -27,7 +27,7 @@ type dialer struct {
 	*dial.Dialer
 	node     *Node
 	ports    ports.Table
-	hearings sync.Map // of *underlay.Hearing
+	hearings sync.Map // of *underlay.ActivitySource
 }
 
 var (
@@ -65,8 +65,8 @@ func (d *dialer) DialWith(ctx context.Context, node, service, address string, o 
 		return d.Dialer.Dial(ctx, dial.Request{To: r, Port: to.Port(), Mailbox: isMailbox, DialOptions: o})
 	}
 	// The rest is a dial of this node to itself.
-	if o.Begun != nil {
-		o.Begun()
+	if o.Started != nil {
+		o.Started()
 	}
 	if to.Port() == underlay.PortConnections { // no socket is bound to it
 		return d.dialOwnGossipPort(ctx, wire.Port{Instance: r.Instance, Number: to.Port(), Confirm: true})
@@ -147,7 +147,7 @@ func (d *dialer) dialWithPreamble(ctx context.Context, addr netip.AddrPort, prea
 func (d *dialer) Substitute(conn, standIn net.Conn) { d.Conns.Substitute(conn, standIn) }
 
 // closeConns closes the chosen connections of mailboxes and sockets, whose users then dial again. Node.mu may be held.
-func (d *dialer) closeConns(chosen func(conns.Way) bool) {
+func (d *dialer) closeConns(chosen func(conns.Route) bool) {
 	if taken := d.Conns.Take(chosen); len(taken) > 0 {
 		d.node.spawn(func() { // Close waits for reads and writes under way
 			for _, conn := range taken {
@@ -168,19 +168,19 @@ func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
 	d.NoteRecord(previous, r)
 	if previous != nil && !slices.Equal(previous.Addrs(), r.Addrs()) {
 		// Connections within the site end only if the peer has lost their very address.
-		d.closeConns(func(way conns.Way) bool { return way.Peer == r.Name && !way.LeavesSite() && !r.HasIP(way.Remote) })
+		d.closeConns(func(way conns.Route) bool { return way.Peer == r.Name && !way.LeavesSite() && !r.HasIP(way.Remote) })
 	}
 	switch {
 	case previous == nil:
 		// A new instance has no connections yet.
 	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.selfLocked().Leaf): // members go by a leaf's HomeList
-		d.closeConns(func(way conns.Way) bool {
+		d.closeConns(func(way conns.Route) bool {
 			return way.Peer == r.Name && way.LeavesSite() && (!r.Leaf || way.Home == "") || way.Home == r.Name
 		})
 		n.presence.hangUpOnLocked(r.Name)
 	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomelessLocked():
 		// A leaf without a home skips this, since it lists all others as failed.
-		d.closeConns(func(way conns.Way) bool { return way.Peer == r.Name && !way.Watched })
+		d.closeConns(func(way conns.Route) bool { return way.Peer == r.Name && !way.Watched })
 	}
 }
 
@@ -241,8 +241,8 @@ func (d *dialer) MayOffer(node, name string) bool {
 	return err == nil && n.identity.MayOffer(peer, name)
 }
 
-// AddHearing implements underlay.Paths.
-func (d *dialer) AddHearing(heard underlay.Hearing) (remove func()) {
+// AddActivitySource implements underlay.Paths.
+func (d *dialer) AddActivitySource(heard underlay.ActivitySource) (remove func()) {
 	d.hearings.Store(&heard, nil)
 	return func() { d.hearings.Delete(&heard) }
 }
@@ -250,7 +250,7 @@ func (d *dialer) AddHearing(heard underlay.Hearing) (remove func()) {
 // hasHeard reports whether bytes of r have arrived within that time. Node.mu is not held.
 func (d *dialer) hasHeard(r *roster.Record, within time.Duration) bool {
 	for heard := range d.hearings.Range {
-		if time.Since((*heard.(*underlay.Hearing))(r.Name, r.Instance)) < within {
+		if time.Since((*heard.(*underlay.ActivitySource))(r.Name, r.Instance)) < within {
 			return true
 		}
 	}
@@ -271,7 +271,7 @@ func (h dialHost) Homes(leaf *roster.Record) []dial.Home { return h.n.presence.h
 
 func (h dialHost) Port(number uint16) func(context.Context, net.Conn) { return h.n.dialer.port(number) }
 
-func (h dialHost) CloseConns(chosen func(conns.Way) bool) { h.n.dialer.closeConns(chosen) }
+func (h dialHost) CloseConns(chosen func(conns.Route) bool) { h.n.dialer.closeConns(chosen) }
 
 func (h dialHost) SendToLeaf(leaf *roster.Record, msg []byte) bool {
 	h.n.mu.RLock()

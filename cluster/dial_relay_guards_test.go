@@ -40,13 +40,13 @@ func TestRelayLeadsOnlyToSharedPortsOfLiveMembers(t *testing.T) {
 		want("its copy", ask(s.home1, good), dial.ErrRefused)
 		want("the seal of another", ask(s.home1, s.sealedBy(s.a, request(s.server, 7001))), dial.ErrRefused)
 		want("another port", ask(s.home1, request(s.server, 22)), underlay.ErrDirect)
-		want("the address of a leaf", ask(s.home1, request(s.a, 0)), underlay.ErrNoWay)
-		want("a leaf as the relay", ask(s.join("c", forcedLeaf), request(s.server, 7001)), underlay.ErrNoWay)
+		want("the address of a leaf", ask(s.home1, request(s.a, 0)), underlay.ErrNoRoute)
+		want("a leaf as the relay", ask(s.join("c", forcedLeaf), request(s.server, 7001)), underlay.ErrNoRoute)
 		if len(unshared()) > 0 {
 			t.Error("the other port was dialed")
 		}
 		s.setFile(identity.FileRevoked, "node:server", s.home1)
-		want("a revoked member", ask(s.home1, request(s.server, 7001)), underlay.ErrNoWay)
+		want("a revoked member", ask(s.home1, request(s.server, 7001)), underlay.ErrNoRoute)
 	})
 }
 

@@ -49,7 +49,7 @@ func (d *dialer) ownAddr(port uint16) netip.AddrPort {
 func (d *dialer) port(number uint16) func(context.Context, net.Conn) {
 	switch listener, foreign := d.ports.Find(number); {
 	case listener != nil:
-		return func(ctx context.Context, conn net.Conn) { listener.Give(conn, ctx.Done()) }
+		return func(ctx context.Context, conn net.Conn) { listener.Deliver(conn, ctx.Done()) }
 	case foreign || d.isMailboxPort(number):
 		return func(ctx context.Context, conn net.Conn) { d.forward(ctx, conn, number) }
 	}

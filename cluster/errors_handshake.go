@@ -40,7 +40,7 @@ func explainExchange(id *identity.Identity, dialErr, err error) error {
 	if reason, found := strings.CutPrefix(text, "remote error: "); found {
 		return explainRejection(id, reason)
 	}
-	if strings.HasSuffix(text, "EOF") || sockerr.SaysBroken(text) {
+	if strings.HasSuffix(text, "EOF") || sockerr.MentionsBrokenConn(text) {
 		return ErrHungUp
 	}
 	return fmt.Errorf("responded, but not as a Parley node: %s", text)

@@ -284,7 +284,7 @@ func (n *Node) sendAnyWay(r *roster.Record, msg []byte) error {
 	isLost := err != nil
 	if !r.Leaf && !n.isLeaf() {
 		// The loss of a UDP packet causes no error, so it is inferred from the probes and from the latest dial.
-		isLost = n.transport.LosesPackets(r.Key) || n.dialer.Way(r.Name).Kind == underlay.WayRelayed
+		isLost = n.transport.LosesPackets(r.Key) || n.dialer.Route(r.Name).Kind == underlay.RouteRelayed
 	}
 	if !isLost || !n.limiter.Allow(fmt.Sprint("stand-in ", msg[1], r.Key), standInRate) || !n.limiter.Allow("stand-ins", allStandInsRate) {
 		return err

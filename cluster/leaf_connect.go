@@ -352,7 +352,7 @@ func (h *homes) runConn(hc *homeConn) {
 	}
 	if errors.Is(err, control.ErrSilent) { // else its splices end by themselves, or go on
 		n.dialer.NoteSilent(hc.name)
-		n.dialer.closeConns(func(way conns.Way) bool { return way.Home == hc.name })
+		n.dialer.closeConns(func(way conns.Route) bool { return way.Home == hc.name })
 	}
 	if len(h.conns) == 0 {
 		if !hc.listed {

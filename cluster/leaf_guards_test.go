@@ -552,7 +552,7 @@ func TestSplicesOfOneNameAreLimited(t *testing.T) {
 		for range dial.MaxCopiesOfName {
 			must(t, splice(s.b))
 		}
-		if err := splice(s.b); !errors.Is(err, underlay.ErrCrowded) {
+		if err := splice(s.b); !errors.Is(err, underlay.ErrRelayFull) {
 			t.Errorf("one more: %v", err)
 		}
 		must(t, splice(c))

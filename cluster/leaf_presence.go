@@ -343,7 +343,7 @@ func (pr *presence) applyHomeListLocked(key string, list wire.HomeList) {
 	}
 	if list.Moves != known.HomeList.Moves && known.HomeList.Number != 0 && !known.Observer {
 		// The leaf or its router has another address, so the connections to the old one are dead.
-		n.dialer.closeConns(func(way conns.Way) bool { return way.Peer == known.Name && way.LeavesSite() })
+		n.dialer.closeConns(func(way conns.Route) bool { return way.Peer == known.Name && way.LeavesSite() })
 	}
 }
 

@@ -83,7 +83,7 @@ func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWat
 	if err != nil {
 		if connected && ctx.Err() == nil {
 			// TCP has connected and the hello has failed, so the address may lead elsewhere.
-			n.dialer.Doubt(home.Name, "")
+			n.dialer.Suspect(home.Name, "")
 		}
 		return err
 	}

@@ -140,7 +140,7 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 	}
 	if n.identity == nil {
 		// Only the answer names the member. With certificates the handshake has told the dialer.
-		n.dialer.Met(checked.Member, member)
+		n.dialer.NoteReached(checked.Member, member)
 	} else if peer, err := n.identity.Peer(stream.TLS); err != nil || peer.Name != checked.Member { // it would count as several probers
 		return nil, cmp.Or(err, fmt.Errorf("responded as %s with the certificate of another node", checked.Member))
 	}

@@ -111,7 +111,7 @@ func (re *reachability) moveTo(ip netip.Addr) bool {
 		if err := re.signLocked(addresses{local: ip}, n.selfLocked().Leaf); err != nil {
 			return err
 		}
-		n.dialer.closeConns(func(way conns.Way) bool {
+		n.dialer.closeConns(func(way conns.Route) bool {
 			return !way.LeavesSite() && (way.Local == lost.local || way.Local == lost.other)
 		})
 		re.proven = scopeHost
@@ -190,7 +190,7 @@ func (re *reachability) noteMoveLocked() {
 	re.moves++
 	re.node.dialer.ForgetAll()
 	re.moved.Notify()
-	re.node.dialer.closeConns(conns.Way.LeavesSite)
+	re.node.dialer.closeConns(conns.Route.LeavesSite)
 }
 
 // hostNetwork tells a node's parts that the links, addresses or routes of its host have changed.

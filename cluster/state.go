@@ -390,14 +390,14 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 	if err != nil {
 		if connected {
 			// TCP has connected and the handshake has failed, so another node may have that address.
-			n.dialer.Doubt(r.Name, "")
+			n.dialer.Suspect(r.Name, "")
 		}
 		return share.Conn{}, cmp.Or(ended(ctx), mlnet.Cause(explainHandshake(n.identity, err)))
 	}
 	conn := s.connOf(control.New(stream, stream.End, share.Beat, stream.RoundTrip), stream)
 	if n.identity != nil && conn.Peer != r.Name {
 		stream.End()
-		n.dialer.Doubt(r.Name, "")
+		n.dialer.Suspect(r.Name, "")
 		return share.Conn{}, fmt.Errorf("%s responded at the peer's address", conn.Peer)
 	}
 	conn.Peer = r.Name

@@ -79,7 +79,7 @@ func checkSecret(path string) error {
 	case info.IsDir() || info.Mode()&fs.ModeDevice != 0: // chmod would do harm
 		return fmt.Errorf("%s is a directory or a device; specify the file that contains the key", path)
 	}
-	return fileerr.WithCure(fmt.Errorf("%s is readable or writable by all users (mode %#o); run: chmod 600 %s", path, info.Mode().Perm(), path))
+	return fileerr.WithRemedy(fmt.Errorf("%s is readable or writable by all users (mode %#o); run: chmod 600 %s", path, info.Mode().Perm(), path))
 }
 
 // readSecret is read for what only its owner may see.

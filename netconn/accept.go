@@ -98,7 +98,7 @@ func (n *Network) noteFailedHandshake(ctx context.Context, socket net.Conn, err 
 }
 
 func hungUp(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, errCut) || sockerr.Reset(err) || sockerr.SaysBroken(err.Error())
+	return errors.Is(err, io.EOF) || errors.Is(err, errCut) || sockerr.Reset(err) || sockerr.MentionsBrokenConn(err.Error())
 }
 
 // admit decides on a request. If it returns a listener, that has promised c a place in its backlog.

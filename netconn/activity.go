@@ -42,7 +42,7 @@ func (c *Conn) lastMoved() time.Time {
 	return m.moved
 }
 
-// lastHeard is an underlay.Hearing.
+// lastHeard is an underlay.ActivitySource.
 func (n *Network) lastHeard(node string, instance uint64) (last time.Time) {
 	for _, c := range n.allConns() {
 		if c.remote.Node != node || c.life.instance != instance || c.activity.broken.Load() {

@@ -162,7 +162,7 @@ func (n *Network) connectOnce(ctx context.Context, node, listener string, r rout
 	if !isOtherNode && !hasStalled {
 		return nil, false, err
 	}
-	n.paths.Doubt(node, c.via)
+	n.paths.Suspect(node, c.via)
 	return nil, isOtherNode || len(n.paths.Relays(node)) > 0, err
 }
 

@@ -30,13 +30,13 @@ func (n *Network) reach(ctx context.Context, member cluster.Member, r route) (_ 
 	var directErr, thirdsErr error
 	begun = time.Now()
 	options := underlay.DialOptions{
-		Begun: sync.OnceFunc(func() {
+		Started: sync.OnceFunc(func() {
 			keep()
 			begun = time.Now()
 			timeout = time.AfterFunc(n.cfg.DialTimeout, func() { cancel(n.noAnswer()) })
 		}),
-		DirectFailed: func(err error) { directErr = err },
-		ThirdsFailed: func(err error) { thirdsErr = err },
+		DirectFailed:         func(err error) { directErr = err },
+		IntermediariesFailed: func(err error) { thirdsErr = err },
 	}
 	socket, err := underlay.DialConnections(ctx, n.paths, member.Name, addr.Addr(), options)
 	if timeout != nil {
@@ -66,7 +66,7 @@ func interrupted(ctx context.Context, directErr, thirdsErr error) error {
 		err = fmt.Errorf("%w; through other nodes: %w", cause(directErr), err)
 	}
 	switch {
-	case errors.Is(thirdsErr, underlay.ErrCrowded):
+	case errors.Is(thirdsErr, underlay.ErrRelayFull):
 		err = fmt.Errorf("%w; %w", err, thirdsErr)
 	case thirdsErr != nil:
 		err = fmt.Errorf("%w; %v", err, thirdsErr) // a relay's claim is only text

@@ -70,7 +70,7 @@ func TestIdleConnectionsGiveWayAtARelay(t *testing.T) {
 		var dials sync.WaitGroup
 		for range 40 {
 			dials.Go(func() {
-				if _, err := a.Dial(t.Context(), "b", "echo"); !errors.Is(err, underlay.ErrCrowded) {
+				if _, err := a.Dial(t.Context(), "b", "echo"); !errors.Is(err, underlay.ErrRelayFull) {
 					t.Errorf("a dial beyond the limit: %v", err)
 				}
 			})

@@ -103,8 +103,8 @@ func (r *Reporter) checkLink(m cluster.Member, fromLeaf bool, known cluster.Roun
 	ctx, cancel := context.WithTimeout(r.ctx, patience)
 	defer cancel()
 	var wg sync.WaitGroup
-	var way underlay.WayCheck
-	wg.Go(func() { way = underlay.InspectorOf(node.Router()).CheckWay(r.ctx, m.Name, patience) })
+	var way underlay.RouteCheck
+	wg.Go(func() { way = underlay.InspectorOf(node.Router()).CheckRoute(r.ctx, m.Name, patience) })
 	if alive && !m.OnePort {
 		wg.Go(func() { l.Rep = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServiceRep)) })
 		wg.Go(func() { l.Pull = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServicePull)) })
@@ -123,7 +123,7 @@ func (r *Reporter) checkLink(m cluster.Member, fromLeaf bool, known cluster.Roun
 	return l
 }
 
-func (l *Link) setWay(way underlay.WayCheck) {
+func (l *Link) setWay(way underlay.RouteCheck) {
 	l.Gossip, l.Via = portOf(way.DialErr), way.Via
 	if way.Addr.IsValid() && way.Addr.String() != l.Addr {
 		l.At = way.Addr.String()

@@ -51,7 +51,7 @@ func (m *Messenger) linkFor(c *callState, env *codec.Envelope) (*peer.Link, *Err
 }
 
 // connect returns an open link to node. Its Release must follow.
-func (m *Messenger) connect(ctx context.Context, kind peer.Kind, node string, patience peer.Patience) (*peer.Link, *Error) {
+func (m *Messenger) connect(ctx context.Context, kind peer.Kind, node string, patience peer.WaitPolicy) (*peer.Link, *Error) {
 	l, failure := m.pool.Connect(ctx, kind, node, patience)
 	if failure != nil {
 		return nil, notDelivered(failure.URL, failure.Err)

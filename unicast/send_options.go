@@ -205,7 +205,7 @@ func (c *callState) step(name, detail string, failure *Error) {
 
 // traceWay reports the connection that the call has got.
 func (c *callState) traceWay(l *peer.Link) {
-	way := l.Way
+	way := l.Route
 	if way.Via != "" {
 		c.step("relay", way.Via, nil)
 		return

@@ -128,7 +128,7 @@ func (p *Pipeline) HasRoom() bool {
 	if p.isOwn() {
 		return len(p.flying) == 0 // nothing else would keep the order
 	}
-	return len(p.flying) < maxPipelined && p.window.HasRoom()
+	return len(p.flying) < maxPipelined && p.window.HasCapacity()
 }
 
 // Window returns the size of the flow control window: the number of bytes that should be in flight on the

@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// Way names the nodes that a connection depends on. Either may be empty.
-type Way struct {
+// Route names the nodes that a connection depends on. Either may be empty.
+type Route struct {
 	Peer string // at the far end
 	Home string // that splices it
 
@@ -25,7 +25,7 @@ type Way struct {
 }
 
 // LeavesSite reports whether the connection may depend on the address of a router.
-func (w Way) LeavesSite() bool { return !w.Local.IsValid() }
+func (w Route) LeavesSite() bool { return !w.Local.IsValid() }
 
 // Open holds connections until their users have closed them. When an address changes, nothing tells the kernel, and
 // the users would wait for their own timeouts. The zero value is ready for concurrent use.
@@ -33,7 +33,7 @@ func (w Way) LeavesSite() bool { return !w.Local.IsValid() }
 // The connections are not wrapped, so that package sp keeps its direct access to the socket.
 type Open struct {
 	mu      sync.Mutex
-	ways    map[net.Conn]Way
+	ways    map[net.Conn]Route
 	pruneAt int
 }
 
@@ -46,16 +46,16 @@ func socketOf(conn net.Conn) net.Conn {
 }
 
 // Add remembers conn.
-func (o *Open) Add(conn net.Conn, way Way) {
+func (o *Open) Add(conn net.Conn, way Route) {
 	conn = socketOf(conn)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.ways == nil {
-		o.ways = make(map[net.Conn]Way)
+		o.ways = make(map[net.Conn]Route)
 	}
 	if len(o.ways) >= o.pruneAt {
 		// Users close their connections without a word, so the map is swept whenever it has doubled.
-		maps.DeleteFunc(o.ways, func(conn net.Conn, _ Way) bool { return underlay.IsClosed(conn) })
+		maps.DeleteFunc(o.ways, func(conn net.Conn, _ Route) bool { return underlay.IsClosed(conn) })
 		o.pruneAt = 2*len(o.ways) + 16
 	}
 	o.ways[conn] = way
@@ -73,7 +73,7 @@ func (o *Open) Substitute(conn, standIn net.Conn) {
 }
 
 // Take forgets and returns the connections whose way is chosen.
-func (o *Open) Take(chosen func(Way) bool) (taken []net.Conn) {
+func (o *Open) Take(chosen func(Route) bool) (taken []net.Conn) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for conn, way := range o.ways {

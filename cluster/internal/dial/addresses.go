@@ -26,8 +26,8 @@ type metAt struct {
 	time time.Time
 }
 
-// Met notes that a dial of addr has reached the named node.
-func (d *Dialer) Met(name string, addr netip.AddrPort) {
+// NoteReached notes that a dial of addr has reached the named node.
+func (d *Dialer) NoteReached(name string, addr netip.AddrPort) {
 	r := d.Cluster.Current(name)
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -67,11 +67,11 @@ func parseAnswer(r io.Reader, keys mlnet.Ring) (a answer, _ error) {
 	case wire.NotShared:
 		return a, underlay.ErrDirect
 	case wire.NoWay:
-		return a, underlay.ErrNoWay
+		return a, underlay.ErrNoRoute
 	case wire.HomeBusy:
 		return a, ErrRefused
 	case wire.Crowded:
-		return a, underlay.ErrCrowded
+		return a, underlay.ErrRelayFull
 	case wire.RelayOff:
 		return a, errCopyOff
 	case tcp.OverloadKind:

@@ -39,7 +39,7 @@ func (d *Dialer) dialByCallBack(ctx context.Context, q Request) (found, error) {
 	}
 	from := AddrOf(conn.RemoteAddr())
 	conn, err = d.AwaitAccepted(ctx, conn)
-	return found{conn, underlay.WayCallBack, from}, err
+	return found{conn, underlay.RouteCallBack, from}, err
 }
 
 // awaitCallBack sends a connect request through all homes of a leaf, and returns the leaf's connection.

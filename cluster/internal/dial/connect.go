@@ -86,7 +86,7 @@ func (d *Dialer) connect(ctx context.Context, q Request, addr netip.AddrPort, di
 			endTurn()
 		}
 	}
-	c, winner, errs := dialrace.First(ctx, []dialrace.Attempt[timedConn]{{Run: patient, Patience: redialGap}, {Run: fresh}})
+	c, winner, errs := dialrace.First(ctx, []dialrace.Attempt[timedConn]{{Run: patient, FallbackDelay: redialGap}, {Run: fresh}})
 	if winner < 0 {
 		return nil, 0, errs[0]
 	}

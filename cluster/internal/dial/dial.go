@@ -56,7 +56,7 @@ type Cluster interface {
 	Guard(end func(), check func() error) (release func())
 
 	// CloseConns closes those of Dialer.Conns that are chosen. It does not wait.
-	CloseConns(chosen func(conns.Way) bool)
+	CloseConns(chosen func(conns.Route) bool)
 
 	// Port returns what serves and closes the connections for a port of this node, or nil if it is not shared.
 	Port(number uint16) func(context.Context, net.Conn)
@@ -169,15 +169,15 @@ const (
 // found is a connection, and the way that it has taken.
 type found struct {
 	net.Conn // an *underlay.Spliced if a third node or a proxy copies it
-	kind     underlay.WayKind
+	kind     underlay.RouteKind
 	addr     netip.AddrPort
 }
 
-func (f found) way() underlay.Way {
+func (f found) way() underlay.Route {
 	if s, ok := f.Conn.(*underlay.Spliced); ok && s.Via != "" {
-		return underlay.Way{Kind: underlay.WayRelayed, Via: s.Via}
+		return underlay.Route{Kind: underlay.RouteRelayed, Via: s.Via}
 	}
-	return underlay.Way{Kind: f.kind, Addr: f.addr}
+	return underlay.Route{Kind: f.kind, Addr: f.addr}
 }
 
 // Dial connects to a port of another instance by the best way. underlay.ErrDirect means that it is not shared.
@@ -189,8 +189,8 @@ func (d *Dialer) Dial(ctx context.Context, q Request) (net.Conn, error) {
 	if err := d.awaitTurn(ctx, q, q.line); err != nil {
 		return nil, err
 	}
-	if q.Begun != nil {
-		q.Begun()
+	if q.Started != nil {
+		q.Started()
 	}
 	dial := d.dialMember
 	if q.To.Leaf {
@@ -219,7 +219,7 @@ func (d *Dialer) Probe(ctx context.Context, r *roster.Record) (net.Conn, error) 
 }
 
 func (d *Dialer) track(conn net.Conn, peer, via string, port uint16) {
-	way := conns.Way{Peer: peer, Home: via, Watched: port == underlay.PortConnections}
+	way := conns.Route{Peer: peer, Home: via, Watched: port == underlay.PortConnections}
 	if remote := AddrOf(conn.RemoteAddr()); via == "" && !isSpliced(conn) && d.isAtOwnSite(peer, remote) {
 		way.Local = AddrOf(conn.LocalAddr()).Addr()
 		way.Remote = remote.Addr()

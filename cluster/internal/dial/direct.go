@@ -67,13 +67,13 @@ func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 		}
 		return d.dialAt(ctx, q, winner)
 	}
-	return first(ctx, attempt{Run: atBest, Patience: searchGap + 3*d.roundTrip(r)}, attempt{Run: atOther})
+	return first(ctx, attempt{Run: atBest, FallbackDelay: searchGap + 3*d.roundTrip(r)}, attempt{Run: atOther})
 }
 
 // dialAt connects at one candidate of q.To.
 func (d *Dialer) dialAt(ctx context.Context, q Request, addr netip.AddrPort) (f found, err error) {
 	r := q.To
-	f = found{kind: underlay.WayDirect, addr: addr}
+	f = found{kind: underlay.RouteDirect, addr: addr}
 	isSigned := slices.Contains(r.Addrs(), addr)
 	if !isSigned || r.Leaf { // another node may answer there
 		f.Conn, err = d.ask(ctx, q, addr, !isSigned && q.use != forCopy && !d.relayOff.Load())
@@ -136,7 +136,7 @@ func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayCop
 	a, err := d.readAnswer(ctx, conn)
 	if a.via != "" && d.Cluster.Current(a.via) != nil {
 		// Whatever the answer, it shows which node is at addr.
-		d.Met(a.via, addr)
+		d.NoteReached(a.via, addr)
 	}
 	if err != nil {
 		return nil, err
@@ -158,9 +158,9 @@ func beyond(begun time.Time, firstLeg time.Duration) time.Duration {
 func spliced(conn net.Conn, via string, beyond time.Duration) *underlay.Spliced {
 	if s, ok := conn.(*underlay.Spliced); ok {
 		conn = s.Conn
-		beyond += s.Beyond
+		beyond += s.OnwardRoundTrip
 	}
-	return &underlay.Spliced{Conn: conn, Via: via, Beyond: beyond}
+	return &underlay.Spliced{Conn: conn, Via: via, OnwardRoundTrip: beyond}
 }
 
 func isSpliced(conn net.Conn) bool {

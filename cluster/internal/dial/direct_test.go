@@ -15,13 +15,13 @@ func TestReachableMemberIsDialedDirectly(t *testing.T) {
 	withCluster(t, func(c *testCluster) {
 		a, b := c.member("a"), c.member("b")
 		c.member("relay")
-		a.wantPath(b, underlay.WayDirect, "")
+		a.wantPath(b, underlay.RouteDirect, "")
 		if _, err := a.dial(b, echoPort+1, underlay.DialOptions{}); err != underlay.ErrDirect {
 			c.Errorf("a port that is not shared: got %v, want %v", err, underlay.ErrDirect)
 		}
 
 		time.AfterFunc(100*time.Millisecond, c.partition(a, b)) // one lost SYN is no reason to use the relay
-		a.wantPath(b, underlay.WayDirect, "")
+		a.wantPath(b, underlay.RouteDirect, "")
 	})
 }
 
@@ -31,7 +31,7 @@ func TestDialForAnEarlierInstanceIsRejected(t *testing.T) {
 		earlier.dialer.Transport.Shutdown()
 		later := c.start(codec.Metadata{Name: "b"}, earlier.host, earlier.record.Addr.Addr())
 		a.wantFailure(earlier, underlay.DialOptions{}, errHungUp)
-		a.wantPath(later, underlay.WayDirect, "")
+		a.wantPath(later, underlay.RouteDirect, "")
 	})
 }
 
@@ -40,7 +40,7 @@ func TestDialNoticesARepairedLinkQuickly(t *testing.T) {
 		const outage = 15500 * time.Millisecond
 		a, b := c.member("a"), c.member("b")
 		time.AfterFunc(outage, c.partition(a, b))
-		if took := a.wantPath(b, underlay.WayDirect, ""); took > outage+time.Second {
+		if took := a.wantPath(b, underlay.RouteDirect, ""); took > outage+time.Second {
 			c.Errorf("connected %v after the repair", took-outage)
 		}
 	})
@@ -52,7 +52,7 @@ func TestSearchSkipsAnAddressAtWhichAnotherNodeResponds(t *testing.T) {
 		md := codec.Metadata{Name: "b", Also: []netip.Addr{actual}}
 		b := c.start(md, c.network.AddHost(netip.PrefixFrom(actual, 32)), other.record.Addr.Addr())
 		for range 2 {
-			a.wantPath(b, underlay.WayDirect, "")
+			a.wantPath(b, underlay.RouteDirect, "")
 			sleep(time.Minute)
 		}
 		if addr, searches := a.dialer.PacketAddr(b.record), a.dialer.Counts.Searches.Load(); addr.Addr() != actual || searches != 1 {
@@ -66,10 +66,10 @@ func TestDialFailsOverToAnotherAddress(t *testing.T) {
 		a, main, spare := c.member("a"), c.publicAddr(), c.publicAddr()
 		host := c.network.AddHost(netip.PrefixFrom(main, 32), netip.PrefixFrom(spare, 32))
 		b := c.start(codec.Metadata{Name: "b", Also: []netip.Addr{spare}}, host, main)
-		a.wantPath(b, underlay.WayDirect, "")
+		a.wantPath(b, underlay.RouteDirect, "")
 		host.MoveTo(nil, netip.PrefixFrom(spare, 32))
 		sleep(time.Minute)
-		if took := a.wantPath(b, underlay.WayDirect, ""); took > time.Second {
+		if took := a.wantPath(b, underlay.RouteDirect, ""); took > time.Second {
 			c.Errorf("the failover took %v", took)
 		}
 	})
@@ -80,8 +80,8 @@ func TestForwardedPortCarriesConnectionsButNoPackets(t *testing.T) {
 		a, site, private := c.member("a"), c.site(simnet.NATDrops), netip.MustParsePrefix("10.0.0.2/24")
 		b := c.start(codec.Metadata{Name: "b"}, site.AddHost(private), private.Addr())
 		site.Forward(8000, b.record.Addr)
-		a.dialer.Met("b", netip.AddrPortFrom(site.Public(), 8000))
-		a.wantPath(b, underlay.WayDirect, "")
+		a.dialer.NoteReached("b", netip.AddrPortFrom(site.Public(), 8000))
+		a.wantPath(b, underlay.RouteDirect, "")
 		sleep(time.Minute)
 		if addr := a.dialer.PacketAddr(b.record); addr != b.record.Addr {
 			c.Errorf("packets go to %v, which is not in the node's record", addr)
@@ -92,11 +92,11 @@ func TestForwardedPortCarriesConnectionsButNoPackets(t *testing.T) {
 func TestPathIsForgottenWhenTheNodeMoves(t *testing.T) {
 	withCluster(t, func(c *testCluster) {
 		a, b := c.member("a"), c.member("b")
-		a.wantPath(b, underlay.WayDirect, "")
+		a.wantPath(b, underlay.RouteDirect, "")
 		moved := *b.record
 		moved.Addr = netip.AddrPortFrom(c.publicAddr(), gossipPort)
 		a.dialer.NoteRecord(b.record, &moved)
-		if path := a.dialer.Way("b"); path.Kind != underlay.WayUnknown {
+		if path := a.dialer.Route("b"); path.Kind != underlay.RouteUnknown {
 			c.Errorf("the path is still %+v", path)
 		}
 	})
@@ -117,7 +117,7 @@ func TestOverloadedMemberIsNotSearchedForAgain(t *testing.T) {
 				conn.Close()
 			}
 		}()
-		a.dialer.Doubt("b", "")
+		a.dialer.Suspect("b", "")
 		a.wantFailure(b, underlay.DialOptions{DirectOnly: true}, tcp.ErrOverloaded)
 		if a.dialer.known(b.record).doubted {
 			c.Error("the next dial would search again")

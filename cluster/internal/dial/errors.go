@@ -39,7 +39,7 @@ type viaError struct {
 func (e *viaError) Error() string { return fmt.Sprintf("via %s: %v", e.via, mlnet.Cause(e.err)) }
 
 func (e *viaError) Is(target error) bool {
-	return (target == underlay.ErrCrowded || target == underlay.ErrNoWay || target == errCopyOff) && errors.Is(e.err, target)
+	return (target == underlay.ErrRelayFull || target == underlay.ErrNoRoute || target == errCopyOff) && errors.Is(e.err, target)
 }
 
 // failedVia wraps an error that is not the last word of the node that was dialed.
@@ -62,7 +62,7 @@ func summarize(errs []error) error {
 	}
 	other := errs[1]
 	for _, err := range errs[2:] {
-		if errors.Is(err, underlay.ErrCrowded) {
+		if errors.Is(err, underlay.ErrRelayFull) {
 			// Callers test for this one, so it must not be left out.
 			other = err
 		}

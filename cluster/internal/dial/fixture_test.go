@@ -160,7 +160,7 @@ func (n *testNode) dial(to *testNode, port uint16, options underlay.DialOptions)
 
 // wantPath dials a node, and checks that this node responds and which path the connection takes.
 // It returns the duration of the dial.
-func (n *testNode) wantPath(to *testNode, kind underlay.WayKind, via string) time.Duration {
+func (n *testNode) wantPath(to *testNode, kind underlay.RouteKind, via string) time.Duration {
 	c, start := n.cluster, time.Now()
 	c.Helper()
 	conn, err := n.dial(to, echoPort, underlay.DialOptions{})
@@ -173,7 +173,7 @@ func (n *testNode) wantPath(to *testNode, kind underlay.WayKind, via string) tim
 	if got, err := bufio.NewReader(conn).ReadString('\n'); got != to.record.Name+" echo\n" {
 		c.Fatalf("the response from %s is %q, %v", to.record.Name, got, err)
 	}
-	if path := n.dialer.Way(to.record.Name); path.Kind != kind || path.Via != via {
+	if path := n.dialer.Route(to.record.Name); path.Kind != kind || path.Via != via {
 		c.Fatalf("the path is %+v, want %s via %q", path, kind, via)
 	}
 	return took
@@ -200,11 +200,11 @@ func (n *testNode) Port(number uint16) func(context.Context, net.Conn) {
 	}
 }
 
-func (n *testNode) Self() *roster.Record            { return n.record }
-func (n *testNode) Now(string) time.Time            { return time.Now() }
-func (n *testNode) AgeOf(t time.Time) time.Duration { return time.Since(t).Abs() }
-func (n *testNode) MayBeHome(*roster.Record) bool   { return true }
-func (n *testNode) CloseConns(func(conns.Way) bool) {}
+func (n *testNode) Self() *roster.Record              { return n.record }
+func (n *testNode) Now(string) time.Time              { return time.Now() }
+func (n *testNode) AgeOf(t time.Time) time.Duration   { return time.Since(t).Abs() }
+func (n *testNode) MayBeHome(*roster.Record) bool     { return true }
+func (n *testNode) CloseConns(func(conns.Route) bool) {}
 
 func (n *testNode) Gossipers() (records []*roster.Record) {
 	for _, node := range n.cluster.nodes.Range {

@@ -70,7 +70,7 @@ func (d *Dialer) dialForMeeting(ctx context.Context, toHome Request, peer *roste
 	for _, addr := range d.Candidates(toHome.To) {
 		if addr.Addr().Is4() && seeds.IsPublic(addr.Addr()) { // a private one would need a proof
 			run := func(ctx context.Context) (found, error) { return d.dialAt(ctx, toHome, addr) }
-			attempts = append(attempts, attempt{Run: run, Patience: searchGap + d.roundTrip(toHome.To)})
+			attempts = append(attempts, attempt{Run: run, FallbackDelay: searchGap + d.roundTrip(toHome.To)})
 		}
 	}
 	asUsual := func(ctx context.Context) (found, error) { return usual(ctx, toHome) }
@@ -119,7 +119,7 @@ func (d *Dialer) punch(ctx context.Context, m meeting, peer netip.AddrPort, limi
 func (d *Dialer) attend(ctx context.Context, q Request, m meeting, limit time.Duration, copied *underlay.Spliced) (found, error) {
 	d.noteIntroduction(m, q.To)
 	if d.known(q.To).start == afterTheLeaf {
-		m.lag = min(copied.Beyond+lagMargin, limit/3)
+		m.lag = min(copied.OnwardRoundTrip+lagMargin, limit/3)
 	}
 	if m.isOfOneSite() { // few routers turn such a dial around
 		d.Search(q.To)
@@ -130,7 +130,7 @@ func (d *Dialer) attend(ctx context.Context, q Request, m meeting, limit time.Du
 		if q.use != forProbe {
 			d.update(q.To, func(p *path) { p.meeting = meetingWorked })
 		}
-		return found{direct, underlay.WayPunched, m.Leaf}, nil
+		return found{direct, underlay.RoutePunched, m.Leaf}, nil
 	}
 	if ctx.Err() != nil {
 		// The user has given up, or another way has won. That says nothing about the routers.

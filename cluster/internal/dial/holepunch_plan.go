@@ -105,13 +105,13 @@ func (d *Dialer) planMeeting(leaf *roster.Record) meetingPlan {
 
 // retryMeeting ends with a ping, since routers may pass only small packets.
 func (d *Dialer) retryMeeting(leaf *roster.Record) {
-	var taken underlay.WayKind
+	var taken underlay.RouteKind
 	err := d.ping(d.Transport.Context(), leaf, requestTime, func(ctx context.Context) (found, error) {
 		f, err := d.askHomes(ctx, Request{To: leaf, use: forProbe}, retriedMeeting)
 		taken = f.kind
 		return f, err
 	})
-	if err != nil || taken != underlay.WayPunched {
+	if err != nil || taken != underlay.RoutePunched {
 		return
 	}
 	d.update(leaf, func(p *path) {

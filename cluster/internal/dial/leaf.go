@@ -24,12 +24,12 @@ func (d *Dialer) dialLeaf(ctx context.Context, q Request) (f found, err error) {
 	case !d.isCalledBack():
 		// This node is a leaf or an observer, so the leaf cannot dial it.
 		f, err = first(ctx, d.atOwnSite(q), attempt{Run: atHomes})
-	case q.DirectOnly && d.isAvoided(q.To, q.To.Name) && d.known(q.To).way.Kind == underlay.WayRelayed:
+	case q.DirectOnly && d.isAvoided(q.To, q.To.Name) && d.known(q.To).way.Kind == underlay.RouteRelayed:
 		err = errStalled // a success would promise that the next dial is direct too
 	case !q.DirectOnly && d.isAvoided(q.To, q.To.Name) && len(d.homesFor(q.To)) > 0:
 		// The latest call-back has failed its user, so the homes go first for a while.
 		byCallBack := func(ctx context.Context) (found, error) { return d.dialByCallBack(ctx, q) }
-		f, err = first(ctx, attempt{Run: atHomes, Patience: headStart}, attempt{Run: byCallBack})
+		f, err = first(ctx, attempt{Run: atHomes, FallbackDelay: headStart}, attempt{Run: byCallBack})
 	default:
 		// The usual way of a member.
 		f, err = d.preferDirect(ctx, q, d.dialByCallBack, d.dialAtHomes)
@@ -59,10 +59,10 @@ func (d *Dialer) atOwnSite(q Request) attempt {
 	switch p := d.known(q.To); {
 	case p.winner.IsValid() && !p.doubted:
 		// The leaf has proved to be a neighbour.
-		a.Patience = headStart
-	case p.way.Kind == underlay.WayUnknown:
+		a.FallbackDelay = headStart
+	case p.way.Kind == underlay.RouteUnknown:
 		// The first dial. Later ones try the homes at once, unless the leaf turns out to be a neighbour.
-		a.Patience = shortHeadStart
+		a.FallbackDelay = shortHeadStart
 	}
 	a.Run = func(ctx context.Context) (found, error) {
 		f, err := d.dialDirect(ctx, q)
@@ -134,7 +134,7 @@ func (d *Dialer) askHomes(ctx context.Context, q Request, plan meetingPlan) (fou
 			}
 			return d.dialAtHome(ctx, q, home.Name, plan)
 		}
-		attempts = append(attempts, attempt{Run: run, Patience: headStart + 4*home.RoundTrip + plan.punchTime(4*home.RoundTrip)})
+		attempts = append(attempts, attempt{Run: run, FallbackDelay: headStart + 4*home.RoundTrip + plan.punchTime(4*home.RoundTrip)})
 	}
 	return first(ctx, attempts...)
 }
@@ -148,7 +148,7 @@ func (d *Dialer) dialAtHome(ctx context.Context, q Request, name string, plan me
 		return found{}, failedVia(name, errors.New("it is not a member that accepts inbound connections"))
 	}
 	f, err := d.makingRoom(ctx, q, home, func() (found, error) { return d.askHome(ctx, q, home, plan) })
-	if err == underlay.ErrNoWay {
+	if err == underlay.ErrNoRoute {
 		err = errLeafGone
 	}
 	return f, failedVia(name, err)

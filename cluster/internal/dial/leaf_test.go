@@ -18,7 +18,7 @@ func TestLeafCallsAMemberBackOrUsesItsHome(t *testing.T) {
 		member, leaf := c.member("member"), c.leaf("leaf", c.site(simnet.NATDrops))
 		const dials = maxCallBacks + 1 // the limit applies only to concurrent callbacks
 		for range dials {
-			member.wantPath(leaf, underlay.WayCallBack, "")
+			member.wantPath(leaf, underlay.RouteCallBack, "")
 		}
 		if got := leaf.dialer.Counts.CallBacks.Load(); got != dials {
 			c.Errorf("%d callbacks for %d dials", got, dials)
@@ -27,12 +27,12 @@ func TestLeafCallsAMemberBackOrUsesItsHome(t *testing.T) {
 			c.Errorf("got %v, want %v", err, errLeafUnshared)
 		}
 
-		member.dialer.Doubt("leaf", "")
-		member.wantPath(leaf, underlay.WayRelayed, "home")
+		member.dialer.Suspect("leaf", "")
+		member.wantPath(leaf, underlay.RouteRelayed, "home")
 		sleep(avoidTime)
-		member.wantPath(leaf, underlay.WayCallBack, "")
+		member.wantPath(leaf, underlay.RouteCallBack, "")
 		c.partition(member, leaf)
-		member.wantPath(leaf, underlay.WayRelayed, "home")
+		member.wantPath(leaf, underlay.RouteRelayed, "home")
 	})
 }
 
@@ -64,7 +64,7 @@ func TestLeavesWithoutAHomeReachOnlyTheirOwnSite(t *testing.T) {
 	withCluster(t, func(c *testCluster) {
 		site := c.site(simnet.NATDrops)
 		a, near, far := c.leaf("a", site), c.leaf("near", site), c.leaf("far", c.site(simnet.NATDrops))
-		a.wantPath(near, underlay.WayDirect, "")
+		a.wantPath(near, underlay.RouteDirect, "")
 		a.wantFailure(far, underlay.DialOptions{}, ErrNoHome)
 		if !a.dialer.IsNeighbour(c.Context(), near.record) || a.dialer.IsNeighbour(c.Context(), far.record) {
 			c.Error("IsNeighbour must report exactly the leaf at the same site")
@@ -76,7 +76,7 @@ func TestHolePunchingWorksThroughAHomeThatDoesNotRelay(t *testing.T) {
 	withCluster(t, func(c *testCluster) {
 		c.home().dialer.SetRelay(false)
 		a := c.leaf("a", c.site(simnet.NATDrops))
-		a.wantPath(c.leaf("b", c.site(simnet.NATDrops)), underlay.WayPunched, "")
+		a.wantPath(c.leaf("b", c.site(simnet.NATDrops)), underlay.RoutePunched, "")
 		a.wantFailure(c.leaf("symmetric", c.site(simnet.NATRandom)), underlay.DialOptions{}, errCopyOff)
 	})
 }
@@ -86,15 +86,15 @@ func TestFailedHolePunchingIsRetriedInTheBackground(t *testing.T) {
 		c.home()
 		a, b := c.leaf("a", c.site(simnet.NATDrops)), c.leaf("b", c.site(simnet.NATDrops))
 		repair := c.partition(a, b)
-		a.wantPath(b, underlay.WayRelayed, "home")
-		if took := a.wantPath(b, underlay.WayRelayed, "home"); took >= quickPunch {
+		a.wantPath(b, underlay.RouteRelayed, "home")
+		if took := a.wantPath(b, underlay.RouteRelayed, "home"); took >= quickPunch {
 			c.Errorf("the second dial waited %v", took)
 		}
 		repair()
 		sleep(time.Minute)
-		a.wantPath(b, underlay.WayRelayed, "home")
+		a.wantPath(b, underlay.RouteRelayed, "home")
 		sleep(5 * time.Second)
-		a.wantPath(b, underlay.WayPunched, "")
+		a.wantPath(b, underlay.RoutePunched, "")
 	})
 }
 
@@ -103,11 +103,11 @@ func TestMoveOfALeafEndsTheHolePunchingBackoff(t *testing.T) {
 		c.home()
 		a, b := c.leaf("a", c.site(simnet.NATDrops)), c.leaf("b", c.site(simnet.NATDrops))
 		repair := c.partition(a, b)
-		a.wantPath(b, underlay.WayRelayed, "home")
+		a.wantPath(b, underlay.RouteRelayed, "home")
 		repair()
 		b.dialer.AnnounceMove()
 		synctest.Wait()
-		a.wantPath(b, underlay.WayPunched, "")
+		a.wantPath(b, underlay.RoutePunched, "")
 	})
 }
 
@@ -143,9 +143,9 @@ func TestDualStackLeafFallsBackToIPv4ForHolePunching(t *testing.T) {
 		onlyIPv4 := c.leaf("ipv4", c.site(simnet.NATDrops))
 
 		for range 2 { // the second dial starts a retry in the background
-			dualStack.wantPath(onlyIPv4, underlay.WayRelayed, "home")
+			dualStack.wantPath(onlyIPv4, underlay.RouteRelayed, "home")
 			sleep(time.Minute)
 		}
-		dualStack.wantPath(onlyIPv4, underlay.WayPunched, "")
+		dualStack.wantPath(onlyIPv4, underlay.RoutePunched, "")
 	})
 }

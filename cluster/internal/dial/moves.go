@@ -43,5 +43,5 @@ func (d *Dialer) handleMoveNotice(request wire.ConnectRequest) {
 		p.meetings = retries{}
 		p.searches = retries{}
 	})
-	d.Cluster.CloseConns(func(way conns.Way) bool { return way.Peer == r.Name && way.Home == "" && way.LeavesSite() })
+	d.Cluster.CloseConns(func(way conns.Route) bool { return way.Peer == r.Name && way.Home == "" && way.LeavesSite() })
 }

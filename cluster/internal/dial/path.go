@@ -22,7 +22,7 @@ type path struct {
 	searches retries
 	trip     time.Duration // of TCP's latest handshake with the instance
 
-	way      underlay.Way         // of the latest dial
+	way      underlay.Route       // of the latest dial
 	avoided  map[string]time.Time // third nodes that have not helped, or a leaf for its call-backs, and until when
 	relaysAt time.Time            // no relay is asked before
 
@@ -89,43 +89,43 @@ func (d *Dialer) probedTrip(r *roster.Record) time.Duration {
 	return trip
 }
 
-func (d *Dialer) noteWay(r *roster.Record, way underlay.Way) {
+func (d *Dialer) noteWay(r *roster.Record, way underlay.Route) {
 	switch way.Kind {
-	case underlay.WayDirect:
+	case underlay.RouteDirect:
 		d.Counts.Direct.Add(1)
-	case underlay.WayCallBack:
+	case underlay.RouteCallBack:
 		d.Counts.CalledBack.Add(1)
-	case underlay.WayPunched:
+	case underlay.RoutePunched:
 		d.Counts.Punched.Add(1)
-	case underlay.WayRelayed:
+	case underlay.RouteRelayed:
 		d.Counts.Relayed.Add(1)
 	}
 	d.update(r, func(p *path) { p.way = way })
 }
 
-// Way implements underlay.Paths. Before the first dial it tells where gossip has reached the node.
-func (d *Dialer) Way(node string) underlay.Way {
+// Route implements underlay.Paths. Before the first dial it tells where gossip has reached the node.
+func (d *Dialer) Route(node string) underlay.Route {
 	r := d.Cluster.Current(node)
 	if !r.Alive() || r.Key == d.Transport.Name {
-		return underlay.Way{}
+		return underlay.Route{}
 	}
 	probed := d.roundTrip(r) > 0 && !r.Leaf
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p := d.pathOfLocked(r)
-	if p.way.Kind != underlay.WayUnknown {
+	if p.way.Kind != underlay.RouteUnknown {
 		return p.way
 	}
 	addr, standing := d.chooseLocked(r)
 	if standing == unknown || standing == presumed && !probed {
 		// Nothing has reached the node at any address yet.
-		return underlay.Way{}
+		return underlay.Route{}
 	}
-	return underlay.Way{Kind: underlay.WayDirect, Addr: addr}
+	return underlay.Route{Kind: underlay.RouteDirect, Addr: addr}
 }
 
-// Doubt implements underlay.Paths.
-func (d *Dialer) Doubt(node, via string) {
+// Suspect implements underlay.Paths.
+func (d *Dialer) Suspect(node, via string) {
 	r := d.Cluster.Current(node)
 	switch {
 	case r == nil || !wire.HasOnePort(r.Instance):
@@ -138,7 +138,7 @@ func (d *Dialer) Doubt(node, via string) {
 	case r.Leaf:
 		d.update(r, func(p *path) {
 			p.doubted = p.winner.IsValid()
-			if p.way.Kind == underlay.WayPunched { // the next meeting would succeed too, so only a retry's ping counts
+			if p.way.Kind == underlay.RoutePunched { // the next meeting would succeed too, so only a retry's ping counts
 				p.meeting = meetingFailed
 			}
 		})

@@ -116,14 +116,14 @@ func (d *Dialer) relaysFor(r *roster.Record) []*roster.Record {
 	enclosed := d.isEnclosed(r)
 	sortByRank(relays, func(relay *roster.Record) rank {
 		trip := d.roundTrip(relay)
-		switch way := d.Way(relay.Name); {
+		switch way := d.Route(relay.Name); {
 		case d.isAvoided(r, relay.Name):
 			return rank{unpromising, trip}
 		case relay.Name == latest:
 			return rank{helped, trip}
 		case enclosed && d.looksLikeGateway(relay, r):
 			return rank{gateway, trip}
-		case way.Kind == underlay.WayDirect:
+		case way.Kind == underlay.RouteDirect:
 			return rank{reached, trip}
 		}
 		return rank{prospect: untested}

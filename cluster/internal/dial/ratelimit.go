@@ -33,9 +33,9 @@ func (d *Dialer) lineOf(q Request) string {
 	case q.To.Leaf && d.isCalledBack():
 		// The leaf gets a request to call back.
 		return q.To.Name
-	case way.Kind == underlay.WayRelayed:
+	case way.Kind == underlay.RouteRelayed:
 		return thirdNodes
-	case way.Kind == underlay.WayDirect || !q.To.Leaf:
+	case way.Kind == underlay.RouteDirect || !q.To.Leaf:
 		// A direct dial needs no connect request.
 		return ""
 	}

@@ -47,11 +47,11 @@ func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, copied dia
 		}
 	}
 	if q.DirectOnly || d.relayOff.Load() {
-		tell(ctx, q.ThirdsFailed, errUntried)
+		tell(ctx, q.IntermediariesFailed, errUntried)
 		return direct(ctx, q)
 	}
 	patience := headStart
-	if p := d.known(q.To); p.way.Kind == underlay.WayRelayed || p.doubted {
+	if p := d.known(q.To); p.way.Kind == underlay.RouteRelayed || p.doubted {
 		// The direct way has failed before.
 		patience = shortHeadStart
 	}
@@ -62,10 +62,10 @@ func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, copied dia
 	}
 	byThirds := func(ctx context.Context) (found, error) {
 		f, err := copied(ctx, q)
-		tell(ctx, q.ThirdsFailed, err)
+		tell(ctx, q.IntermediariesFailed, err)
 		return f, err
 	}
-	return first(ctx, attempt{Run: directly, Patience: patience + 3*d.roundTrip(q.To)}, attempt{Run: byThirds})
+	return first(ctx, attempt{Run: directly, FallbackDelay: patience + 3*d.roundTrip(q.To)}, attempt{Run: byThirds})
 }
 
 func (d *Dialer) dialThroughRelays(ctx context.Context, q Request) (found, error) {
@@ -79,7 +79,7 @@ func (d *Dialer) dialThroughRelays(ctx context.Context, q Request) (found, error
 	var attempts []attempt
 	for _, relay := range d.relaysFor(q.To) {
 		run := func(ctx context.Context) (found, error) { return d.dialThroughRelay(ctx, q, relay.Name) }
-		attempts = append(attempts, attempt{Run: run, Patience: relayGap + 2*d.roundTrip(relay)})
+		attempts = append(attempts, attempt{Run: run, FallbackDelay: relayGap + 2*d.roundTrip(relay)})
 	}
 	f, err := first(ctx, attempts...)
 	if len(attempts) > 0 && isLetDown(ctx, err) {
@@ -90,7 +90,7 @@ func (d *Dialer) dialThroughRelays(ctx context.Context, q Request) (found, error
 
 // isLetDown reports whether err speaks against a third node.
 func isLetDown(ctx context.Context, err error) bool {
-	return err != nil && err != underlay.ErrDirect && ctx.Err() == nil && !errors.Is(err, underlay.ErrCrowded)
+	return err != nil && err != underlay.ErrDirect && ctx.Err() == nil && !errors.Is(err, underlay.ErrRelayFull)
 }
 
 func (d *Dialer) dialThroughRelay(ctx context.Context, q Request, name string) (found, error) {
@@ -104,12 +104,12 @@ func (d *Dialer) dialThroughRelay(ctx context.Context, q Request, name string) (
 	defer cancel()
 	f, err := d.makingRoom(asking, q, relay, func() (found, error) {
 		conn, err := d.ask(asking, q, addr, true)
-		return found{conn, underlay.WayDirect, addr}, err
+		return found{conn, underlay.RouteDirect, addr}, err
 	})
 	if isLetDown(ctx, err) {
 		d.avoid(q.To, name)
 	}
-	if err == underlay.ErrNoWay && d.Transport.Leaf.Load() {
+	if err == underlay.ErrNoRoute && d.Transport.Leaf.Load() {
 		// The fault is at the member, so the other leaves are probably dialing it too.
 		d.throttle(d.Addr(q.To))
 	}

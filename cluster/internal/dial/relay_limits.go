@@ -39,7 +39,7 @@ func (c *copies) take(name string, limit int) (_ *copyShare, release func(), _ e
 	defer c.mu.Unlock()
 	share := cmp.Or(c.byName[name], new(copyShare))
 	if c.all >= MaxCopies || share.count >= limit {
-		return nil, nil, fmt.Errorf("%w: %d, and %d for all nodes", underlay.ErrCrowded, share.count, c.all)
+		return nil, nil, fmt.Errorf("%w: %d, and %d for all nodes", underlay.ErrRelayFull, share.count, c.all)
 	}
 	c.byName[name] = share
 	c.all++
@@ -74,7 +74,7 @@ func (d *Dialer) AddIdle(closeIdle func(via string)) (remove func()) {
 func (d *Dialer) makingRoom(ctx context.Context, q Request, via *roster.Record, dial func() (found, error)) (found, error) {
 	f, err := dial()
 	for _, pause := range roomPauses {
-		if err != underlay.ErrCrowded {
+		if err != underlay.ErrRelayFull {
 			break
 		}
 		for closeIdle := range d.idlers.Range {

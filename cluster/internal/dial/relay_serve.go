@@ -56,14 +56,14 @@ func (d *Dialer) refuseCopy(conn net.Conn, request wire.ConnectRequest, err erro
 		// The target's own answer, which is passed on.
 		say(conn, wire.NotShared)
 		return
-	case err == underlay.ErrNoWay:
+	case err == underlay.ErrNoRoute:
 		kind = wire.NoWay
 	case request.Wishes&wire.WishDetails == 0:
 		// The caller is of an earlier release, and knows only the general refusal.
 		d.rejectRequest(request, err)
 	case err == errCopyOff:
 		kind = wire.RelayOff
-	case errors.Is(err, underlay.ErrCrowded):
+	case errors.Is(err, underlay.ErrRelayFull):
 		kind = wire.Crowded
 		d.rejectRequest(request, err)
 	default:
@@ -100,17 +100,17 @@ func (d *Dialer) copyFor(ctx context.Context, end func(), caller net.Conn, reque
 	join := underlay.Splice
 	if isPushes {
 		if d.pushes.IsDraining() { // the caller tries another node
-			return underlay.ErrNoWay
+			return underlay.ErrNoRoute
 		}
 		join = d.pushes.Splice
 	}
-	d.Conns.Add(caller, conns.Way{Peer: request.From})
+	d.Conns.Add(caller, conns.Route{Peer: request.From})
 	next, answer, err := d.dialOnward(ctx, caller, request, to)
 	if err != nil {
 		return err
 	}
 	context.AfterFunc(ctx, func() { _ = next.Close() })
-	d.Conns.Add(next, conns.Way{Peer: to.Name})
+	d.Conns.Add(next, conns.Route{Peer: to.Name})
 	switch {
 	case answer == wire.Meets && request.Wishes&wire.WishMeeting != 0:
 		// Both leaves want a meeting. This connection is their way if the direct dials fail.
@@ -160,10 +160,10 @@ func (d *Dialer) admitCopy(request wire.ConnectRequest) (*roster.Record, error) 
 	switch {
 	case to == nil || to.Name == self.Name:
 		// The instance is unknown here, or is an earlier one of this node.
-		return nil, underlay.ErrNoWay
+		return nil, underlay.ErrNoRoute
 	case isForMember(request) && (!mayRelay(to) || !mayRelay(self)), !isForMember(request) && !to.Leaf:
 		// A relay copies only to a live member, and a home only to a leaf.
-		return nil, underlay.ErrNoWay
+		return nil, underlay.ErrNoRoute
 	}
 	return to, d.Cluster.CheckCopy(request, to)
 }
@@ -175,7 +175,7 @@ func (d *Dialer) dialOnward(ctx context.Context, caller net.Conn, request wire.C
 		defer cancel()
 		conn, err := d.awaitCallBack(ctx, to, request)
 		if err != nil {
-			return nil, 0, underlay.ErrNoWay
+			return nil, 0, underlay.ErrNoRoute
 		}
 		return conn, awaitKind(ctx, conn), nil
 	}
@@ -184,7 +184,7 @@ func (d *Dialer) dialOnward(ctx context.Context, caller net.Conn, request wire.C
 	defer onHangUp(caller, cancel)() // a slow member should accept only connections that will be used
 	f, err := d.dialDirect(ctx, Request{To: to, Port: request.Port.Number, use: forCopy})
 	if err != nil && err != underlay.ErrDirect {
-		err = underlay.ErrNoWay
+		err = underlay.ErrNoRoute
 	}
 	return f.Conn, wire.Accepted, err
 }

@@ -21,15 +21,15 @@ func TestRelayIsUsedOnlyDuringAPartition(t *testing.T) {
 		c.member("relay")
 		c.partition(c.member("useless"), b)
 		repair := c.partition(a, b)
-		a.wantPath(b, underlay.WayRelayed, "relay")
-		if took := a.wantPath(b, underlay.WayRelayed, "relay"); took >= relayGap {
+		a.wantPath(b, underlay.RouteRelayed, "relay")
+		if took := a.wantPath(b, underlay.RouteRelayed, "relay"); took >= relayGap {
 			c.Errorf("the second dial took %v, although the working relay was known", took)
 		}
 		if _, err := a.dial(b, echoPort, underlay.DialOptions{DirectOnly: true}); err == nil {
 			c.Error("a dial with DirectOnly succeeded")
 		}
 		repair()
-		a.wantPath(b, underlay.WayDirect, "")
+		a.wantPath(b, underlay.RouteDirect, "")
 	})
 }
 
@@ -53,7 +53,7 @@ func TestFailedRelayIsTheLastChoiceForAWhile(t *testing.T) {
 		c.member("other")
 		_, err := a.dial(b, echoPort, viaRelay)
 		c.check(err)
-		a.dialer.Doubt("b", "relay")
+		a.dialer.Suspect("b", "relay")
 		during := a.dialer.Relays("b")
 		sleep(avoidTime)
 		if after := a.dialer.Relays("b"); during[0] != "other" || after[0] != "relay" {
@@ -66,7 +66,7 @@ func TestRelayReportsWhyItRefuses(t *testing.T) {
 	withCluster(t, func(c *testCluster) {
 		a, b, relay := c.member("a"), c.member("b"), c.member("relay")
 		c.partition(relay, b)
-		a.wantFailure(b, viaRelay, underlay.ErrNoWay)
+		a.wantFailure(b, viaRelay, underlay.ErrNoRoute)
 		relay.forbidsRelaying.Store(true)
 		a.wantFailure(b, viaRelay, ErrRefused)
 		relay.dialer.SetRelay(false)
@@ -105,7 +105,7 @@ func TestRelayLimitsEachCallerAndFreesClosedConnections(t *testing.T) {
 		for range MaxCopiesOfName {
 			connect(a, b)
 		}
-		a.wantFailure(b, viaRelay, underlay.ErrCrowded)
+		a.wantFailure(b, viaRelay, underlay.ErrRelayFull)
 		connect(b, a)
 		a.dialer.AddIdle(func(string) { open[0].Close() })
 		connect(a, b)

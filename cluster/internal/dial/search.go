@@ -151,7 +151,7 @@ func (d *Dialer) raceCandidates(r *roster.Record, candidates []netip.AddrPort) (
 	var attempts []dialrace.Attempt[proof]
 	for _, addr := range candidates {
 		run := func(ctx context.Context) (proof, error) { return proof{}, d.proveAt(ctx, r, addr) }
-		attempts = append(attempts, dialrace.Attempt[proof]{Run: run, Patience: searchGap})
+		attempts = append(attempts, dialrace.Attempt[proof]{Run: run, FallbackDelay: searchGap})
 	}
 	_, winner, errs := dialrace.First(d.Transport.Context(), attempts)
 	if winner >= 0 {

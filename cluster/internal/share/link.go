@@ -89,7 +89,7 @@ func (p *spreader) deliverLocked(b *batch, h hop) {
 
 // fillWindowLocked sends frames while the window has room.
 func (l *link) fillWindowLocked() {
-	for l.channel != nil && len(l.turns) > 0 && l.window.HasRoom() {
+	for l.channel != nil && len(l.turns) > 0 && l.window.HasCapacity() {
 		n := l.turns[0]
 		l.turns = l.turns[1:]
 		size, completed := l.sendNextLocked(n)

@@ -88,7 +88,7 @@ func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, 
 // awaitReceiver is await for a message. It returns the time of the first attempt.
 func (n *Node) awaitReceiver(ctx context.Context, op string, d *api.Delivery, service string) (time.Time, error) {
 	if d.First != nil {
-		return d.First.Begun(), nil
+		return d.First.Started(), nil
 	}
 	err := n.await(ctx, op, d.SendOptions, service)
 	return time.Now(), err

@@ -33,7 +33,7 @@ func (n *Node) knownMembers() []api.Member {
 	for i, m := range all {
 		members[i] = n.member(m)
 		members[i].Away = away[m.Name] && m.Status == cluster.Failed
-		members[i].Way = display.WayTo(n.Cluster.Router(), m.Name)
+		members[i].Route = display.RouteTo(n.Cluster.Router(), m.Name)
 		if members[i].Self && n.tracker().IsCutOff() {
 			members[i].Leaf, members[i].Homes = true, nil // this marks the list as partial
 		}

@@ -28,7 +28,7 @@ func (d diskOutbox) Job(ctx context.Context, call api.JobCall) (api.Job, error) 
 	case call.Action == api.JobRetry:
 		what = "retrying"
 		job, err = d.retryJob(ctx, job.ID)
-	case call.Wait && !(api.Job{State: string(job.State)}).HasEnded():
+	case call.Wait && !(api.Job{State: string(job.State)}).HasFinished():
 		what = "waiting for"
 		job, err = d.awaitJob(ctx, job.ID)
 	}
@@ -70,7 +70,7 @@ func (d diskOutbox) retryJob(ctx context.Context, id outbox.ID) (outbox.Job, err
 		return outbox.Job{}, err
 	}
 	job, err := d.box.Job(id)
-	if err != nil || !(api.Job{State: string(job.State)}).HasEnded() { // another caller's retry was first
+	if err != nil || !(api.Job{State: string(job.State)}).HasFinished() { // another caller's retry was first
 		return job, err
 	}
 	reason := fmt.Sprintf("cannot retry the job %s: its state is %s, and its body has been deleted", display.Word(id.String()), job.State)

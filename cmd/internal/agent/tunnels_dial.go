@@ -68,7 +68,7 @@ func explainDial(ctx context.Context, own sender, to api.PortTarget, err error) 
 		return c.because(api.CodeRefused, ofNode("its policy does not allow this node to dial that port"), own.advisePolicy("dial", target))
 	case errors.Is(err, netconn.ErrBusy):
 		return c.because(api.CodeBusy, err.Error(), api.Advise("see %s for its connection count", api.Command("info NODE")))
-	case errors.Is(err, underlay.ErrCrowded):
+	case errors.Is(err, underlay.ErrRelayFull):
 		return c.because(api.CodeBusy, err.Error(), api.Advise("close some connections, or give the two nodes a direct route"))
 	case sockerr.NoFiles(err):
 		return c.because(api.CodeBusy, err.Error(), api.Advise("on this node, "+sockerr.RaiseFiles))

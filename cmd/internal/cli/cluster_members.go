@@ -182,7 +182,7 @@ func (o *membersOptions) rows(members []api.Member) [][]cell {
 		if m.Leaf {
 			addr = leafWord(m.Homes)
 		}
-		colour, way := statusColour(m.Status), m.Way.Word(addr)
+		colour, way := statusColour(m.Status), m.Route.Word(addr)
 		if m.Away {
 			colour, way = faint, "away"
 		}

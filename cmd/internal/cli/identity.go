@@ -96,7 +96,7 @@ func identityFault(dir string, err error) error {
 	switch {
 	case errors.Is(err, fs.ErrPermission):
 		next = sprintf("run the agent as the user that owns the files, or change their owner: chown -R USER: %s", dir)
-	case fileerr.HasCure(err):
+	case fileerr.HasRemedy(err):
 		return refused(err, "the identity in %s cannot be used: %v", dir, err)
 	case file != identity.FileRevoked && file != identity.FilePolicy && renewsItself(dir):
 		next = adviseInvited(dir, err)

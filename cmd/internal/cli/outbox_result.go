@@ -61,7 +61,7 @@ func (o *outboxResultOptions) Run(ctx context.Context, c *command.Invocation) er
 		}
 		defer a.Close()
 		job, err := askForJob(ctx, a, c.Arg(0), false)
-		if err == nil && !job.HasEnded() && !o.noWait {
+		if err == nil && !job.HasFinished() && !o.noWait {
 			job, err = awaitJob(ctx, c, a, job.ID)
 		}
 		if err != nil {
@@ -102,7 +102,7 @@ func awaitJob(ctx context.Context, c *command.Invocation, a *admin.Client, id st
 			return isAway, err
 		}
 		connected()
-		return !job.HasEnded(), nil
+		return !job.HasFinished(), nil
 	})
 	return job, err
 }

@@ -80,7 +80,7 @@ func (o *membersOptions) watchMembers(ctx context.Context, c *command.Invocation
 		var changed []api.Member // also those that have just ceased to match
 		for _, m := range all {
 			old, was := before[m.Name]
-			old.Way = m.Way // a connection of this node is no change of the member
+			old.Route = m.Route // a connection of this node is no change of the member
 			if keep(m) {
 				shown[m.Name] = m
 			}

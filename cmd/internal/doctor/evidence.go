@@ -47,7 +47,7 @@ type node struct {
 	result
 	self bool
 	away bool // a leaf that is absent for no other known cause; set by awayLeaves
-	way  display.Way
+	way  display.Route
 	trip cluster.RoundTrip
 	seen []link // the links that lead to it
 

@@ -158,13 +158,13 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 	e.failed = findLostNodes(members)
 	e.selfIsCutOff = wiring.LeafTrackerOf(x.node.Cluster).IsCutOff()
 	router := x.node.Cluster.Router()
-	e.whyHomeless = underlay.InspectorOf(router).WhyHomeless()
+	e.whyHomeless = underlay.InspectorOf(router).HomeError()
 	if id := x.node.Cluster.Identity(); id != nil {
 		e.invited = invitationsOf(friend.Of(id).Charter.State(), e.now)
 	}
 	x.mu.Lock()
 	for _, m := range members {
-		n := &node{Member: m, way: display.WayTo(router, m.Name), trip: trips[m.Name], self: m.Instance == x.node.Cluster.Instance()}
+		n := &node{Member: m, way: display.RouteTo(router, m.Name), trip: trips[m.Name], self: m.Instance == x.node.Cluster.Instance()}
 		if known := x.entries[m.Name]; known != nil && known.instance == m.Instance && n.alive() && (q.Live || !known.ended.Before(begun)) {
 			n.result = known.result
 		}

@@ -222,7 +222,7 @@ func (x *Examiner) stalls(leaf string) bool {
 	if m, _ := x.node.Cluster.Member(leaf); m.Status != cluster.Alive || leaf == x.node.Name() {
 		return false
 	}
-	check := underlay.InspectorOf(x.node.Cluster.Router()).CheckWay(x.ctx, leaf, callBackTime)
+	check := underlay.InspectorOf(x.node.Cluster.Router()).CheckRoute(x.ctx, leaf, callBackTime)
 	return errors.As(check.ProofErr, new(*middlebox.StallError))
 }
 

@@ -32,7 +32,7 @@ func wantWellEverywhere(t *testing.T, w *internet.World) string {
 	}
 	var ways []string
 	for _, m := range v.Members {
-		ways = append(ways, m.Way.Word(m.Addr))
+		ways = append(ways, m.Route.Word(m.Addr))
 	}
 	return strings.Join(ways, " ")
 }

@@ -65,7 +65,7 @@ type Member struct {
 	Leaf    bool              `json:"leaf,omitempty"`
 	Homes   []string          `json:"homes,omitempty"` // of a leaf
 	Away    bool              `json:"away,omitempty"`  // a leaf whose Status is failed, which is no fault
-	Way     display.Way       `json:"way,omitzero"`
+	Route   display.Route     `json:"way,omitzero"`
 	Finding string            `json:"finding,omitempty"` // the code of the worst finding that the node is the subject of
 	Result  Result            `json:"result,omitempty"`  // of that finding
 
@@ -215,7 +215,7 @@ func (v View) DescribeUnlisted() string {
 func (e *evidence) member(n *node) Member {
 	m := Member{
 		Name: n.Name, Addr: n.Addr, Status: n.Status, Since: n.Since, Tags: n.Tags, Self: n.self, Via: n.via, Version: n.version(),
-		Leaf: n.Leaf, Homes: n.homes(), Away: n.away, Way: n.way,
+		Leaf: n.Leaf, Homes: n.homes(), Away: n.away, Route: n.way,
 		RTT: float64(n.trip.Last.Microseconds()) / 1000, Median: float64(n.trip.Median.Microseconds()) / 1000,
 	}
 	if n.Report == nil {

@@ -24,11 +24,11 @@ type withCure struct{ error }
 
 func (e withCure) Unwrap() error { return e.error }
 
-// WithCure marks an error whose text says what to do.
-func WithCure(err error) error { return withCure{err} }
+// WithRemedy marks an error whose text says what to do.
+func WithRemedy(err error) error { return withCure{err} }
 
-// HasCure reports whether WithCure has marked err.
-func HasCure(err error) bool {
+// HasRemedy reports whether WithRemedy has marked err.
+func HasRemedy(err error) bool {
 	_, ok := errors.AsType[withCure](err)
 	return ok
 }

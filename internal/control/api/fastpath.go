@@ -9,8 +9,8 @@ import (
 
 // Attempt is a send or request that the agent's mailbox has already been given.
 type Attempt interface {
-	// Begun returns when that was.
-	Begun() time.Time
+	// Started returns when that was.
+	Started() time.Time
 	// Await is called once. It returns the reply, the member and the mailbox's error, as if the call had been made with ctx.
 	Await(ctx context.Context) (Result, error)
 }

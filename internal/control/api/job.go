@@ -53,8 +53,8 @@ type Job struct {
 	PlainWhy   string `json:"-"` // Why without the receiver's suggestion, if it has one
 }
 
-// HasEnded reports whether the state changes only by a further call.
-func (j Job) HasEnded() bool {
+// HasFinished reports whether the state changes only by a further call.
+func (j Job) HasFinished() bool {
 	return j.State == StateDone || j.State == StateFailed || j.State == StateCancelled
 }
 

@@ -75,7 +75,7 @@ type Member struct {
 	Leaf     bool              `json:"leaf,omitempty"`  // it cannot be dialed at Addr, and is reached through its homes
 	Homes    []string          `json:"homes,omitempty"` // of a leaf; if the Self entry is a leaf without any, the list is partial
 	Away     bool              `json:"away,omitempty"`  // a leaf whose Status is failed, and whose certificate is in order
-	Way      display.Way       `json:"way,omitzero"`    // of the latest connection that the answering node has dialed to it
+	Route    display.Route     `json:"way,omitzero"`    // of the latest connection that the answering node has dialed to it
 }
 
 // Pong is the answer to a ping.

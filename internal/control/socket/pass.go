@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// A connection is passed to another process as its descriptor, attached to eight bytes: underlay.Spliced.Beyond in
+// A connection is passed to another process as its descriptor, attached to eight bytes: underlay.Spliced.OnwardRoundTrip in
 // nanoseconds, or notSpliced. The agent is then out of its way, and may even restart.
 //
 // The receiver answers each descriptor with one byte, its receipt. The sender keeps its own copy open until then,
@@ -58,7 +58,7 @@ func Take(control *net.UnixConn) (net.Conn, error) {
 	}
 	_, _ = control.Write([]byte{0}) // the receipt; conn outlives a sender that has gone
 	if beyond := time.Duration(binary.BigEndian.Uint64(message[:])); beyond != notSpliced {
-		return &underlay.Spliced{Conn: conn, Beyond: beyond}, nil
+		return &underlay.Spliced{Conn: conn, OnwardRoundTrip: beyond}, nil
 	}
 	return conn, nil
 }
@@ -67,7 +67,7 @@ func Take(control *net.UnixConn) (net.Conn, error) {
 func unwrap(conn net.Conn) (tcp *net.TCPConn, beyond time.Duration) {
 	beyond = notSpliced
 	if s, ok := conn.(*underlay.Spliced); ok {
-		conn, beyond = s.Conn, s.Beyond
+		conn, beyond = s.Conn, s.OnwardRoundTrip
 	}
 	tcp, _ = conn.(*net.TCPConn)
 	return tcp, beyond

@@ -10,8 +10,8 @@ import (
 
 // Attempt is one way to get a connection.
 type Attempt[C io.Closer] struct {
-	Run      func(context.Context) (C, error) // returns soon after its context has ended
-	Patience time.Duration                    // after which the next attempt begins beside it
+	Run           func(context.Context) (C, error) // returns soon after its context has ended
+	FallbackDelay time.Duration                    // after which the next attempt begins beside it
 }
 
 // First begins the attempts in order: each when an earlier one has failed, or the last has used up its patience.
@@ -36,7 +36,7 @@ func First[C io.Closer](ctx context.Context, attempts []Attempt[C]) (conn C, win
 				conn, err := attempts[next].Run(ctx)
 				results <- result{next, conn, err}
 			}()
-			impatient = time.After(attempts[next].Patience)
+			impatient = time.After(attempts[next].FallbackDelay)
 		}
 		if running == 0 {
 			return conn, winner, errs

@@ -81,7 +81,7 @@ func (p *Proxy) connect(ctx context.Context, target string) (*underlay.Spliced, 
 		err = &Error{Proxy: p.address, Target: target, Status: status}
 	default:
 		// The answer has taken one round trip to the proxy, and one from there on.
-		return &underlay.Spliced{Conn: conn, Beyond: max(time.Since(begun)-2*toProxy, 0)}, nil
+		return &underlay.Spliced{Conn: conn, OnwardRoundTrip: max(time.Since(begun)-2*toProxy, 0)}, nil
 	}
 	_ = conn.Close()
 	return nil, err

@@ -33,9 +33,9 @@ func NoFiles(err error) bool { return is(err, syscall.EMFILE) || is(err, syscall
 // RaiseFiles is the advice for that.
 const RaiseFiles = "raise the limit with ulimit -n or LimitNOFILE"
 
-// SaysBroken reports whether text contains the error of a connection that the peer has ended. It
+// MentionsBrokenConn reports whether text contains the error of a connection that the peer has ended. It
 // is for libraries that keep only the text of an error.
-func SaysBroken(text string) bool {
+func MentionsBrokenConn(text string) bool {
 	return slices.ContainsFunc(slices.Concat(forms(syscall.ECONNRESET), forms(syscall.EPIPE)), func(e syscall.Errno) bool {
 		return strings.Contains(text, e.Error())
 	})

@@ -38,7 +38,7 @@ func TestErrorsOfRealSockets(t *testing.T) {
 		t.Fatal(err)
 	}
 	server.Close()
-	if _, err := client.Read(make([]byte, 1)); !Reset(err) || !SaysBroken(err.Error()) {
+	if _, err := client.Read(make([]byte, 1)); !Reset(err) || !MentionsBrokenConn(err.Error()) {
 		t.Errorf("after a reset: %v", err)
 	}
 

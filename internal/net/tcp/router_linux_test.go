@@ -17,7 +17,7 @@ type otherPort struct{ net.Listener }
 
 func (o otherPort) Dial(ctx context.Context, _, _, _ string) (net.Conn, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", o.Addr().String())
-	return &underlay.Spliced{Conn: conn, Beyond: time.Second}, err
+	return &underlay.Spliced{Conn: conn, OnwardRoundTrip: time.Second}, err
 }
 
 func (o otherPort) Share(ln net.Listener) net.Listener {

@@ -72,8 +72,8 @@ func Progress(conn net.Conn) (_ underlay.Progress, known bool) {
 	switch c := conn.(type) {
 	case *underlay.Spliced:
 		p, known := Progress(c.Conn)
-		p.RoundTrip += c.Beyond
-		p.MinRoundTrip += c.Beyond
+		p.RoundTrip += c.OnwardRoundTrip
+		p.MinRoundTrip += c.OnwardRoundTrip
 		p.Spliced = true
 		return p, known
 	case underlay.ProgressConn:

@@ -9,12 +9,12 @@ import (
 
 // Inspector is what the Router of a cluster tells diagnostic tools.
 type Inspector interface {
-	// CheckWay dials node as a message does, and has it prove its name and instance. Each connection has
+	// CheckRoute dials node as a message does, and has it prove its name and instance. Each connection has
 	// patience to be made, and a few seconds more for the proof.
-	CheckWay(ctx context.Context, node string, patience time.Duration) WayCheck
+	CheckRoute(ctx context.Context, node string, patience time.Duration) RouteCheck
 
-	// WhyHomeless returns why the latest attempt of a leaf without a home has failed, or nil.
-	WhyHomeless() error
+	// HomeError returns why the latest attempt of a leaf without a home has failed, or nil.
+	HomeError() error
 
 	// Away returns the names of the leaves that are listed as failed while their certificates are in order.
 	Away() map[string]bool
@@ -27,8 +27,8 @@ type Inspector interface {
 	ManualCertificate(name string) (cert *x509.Certificate, expired bool)
 }
 
-// WayCheck is the result of Inspector.CheckWay. All but Via describes the way without a relay.
-type WayCheck struct {
+// RouteCheck is the result of Inspector.CheckRoute. All but Via describes the way without a relay.
+type RouteCheck struct {
 	Addr     netip.AddrPort // at which a member was dialed
 	Unsigned bool           // Addr is not in its record, like a tunnel's or a load balancer's, and gets no packets
 	Took     time.Duration  // to connect

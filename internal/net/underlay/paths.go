@@ -15,12 +15,12 @@ type Paths interface {
 	// DialWith is Dial with options. An error wraps that of the direct way; what third nodes say is only text.
 	DialWith(ctx context.Context, node, service, address string, o DialOptions) (net.Conn, error)
 
-	// Doubt reports that a connection to node was made, and has then failed its handshake or fallen silent.
+	// Suspect reports that a connection to node was made, and has then failed its handshake or fallen silent.
 	// via is its Spliced.Via, or "". Further dials prefer other ways until that one has proved itself.
-	Doubt(node, via string)
+	Suspect(node, via string)
 
-	// Way returns the way of the latest connection that this node has dialed to node. It reads memory.
-	Way(node string) Way
+	// Route returns the way of the latest connection that this node has dialed to node. It reads memory.
+	Route(node string) Route
 
 	// OuterAddr returns the address of this node that most other networks reach: a mapped one, if it has signed one.
 	OuterAddr() netip.AddrPort
@@ -45,46 +45,46 @@ type Paths interface {
 	// The dial then asks again.
 	AddIdle(closeIdle func(via string)) (remove func())
 
-	// AddHearing adds a source of signs of life, until remove is called.
-	AddHearing(heard Hearing) (remove func())
+	// AddActivitySource adds a source of signs of life, until remove is called.
+	AddActivitySource(heard ActivitySource) (remove func())
 }
 
-// Hearing returns when bytes last came from an instance on a connection that is still open, or zero.
+// ActivitySource returns when bytes last came from an instance on a connection that is still open, or zero.
 // It is called without locks of the cluster, and only for instances that are about to be listed as failed.
-type Hearing func(node string, instance uint64) time.Time
+type ActivitySource func(node string, instance uint64) time.Time
 
 // DialOptions are those of one dial. Its functions may be nil, may run concurrently, and are not called after the dial has returned.
 type DialOptions struct {
 	DirectOnly bool   // fail rather than ask a third node to copy. A load balancer may still lead to one
 	Via        string // ask only this member to copy
 
-	Begun        func()          // the dial has waited for its turn among those that others limit, and begins
-	DirectFailed func(err error) // the direct way has failed, and third nodes may still be tried
-	ThirdsFailed func(err error) // no third node is left, and the direct way may go on; err is nil if none was asked
+	Started              func()          // the dial has waited for its turn among those that others limit, and begins
+	DirectFailed         func(err error) // the direct way has failed, and third nodes may still be tried
+	IntermediariesFailed func(err error) // no third node is left, and the direct way may go on; err is nil if none was asked
 }
 
-// ErrCrowded is in the error of a dial that a third node has refused, since it copies as many connections for this
+// ErrRelayFull is in the error of a dial that a third node has refused, since it copies as many connections for this
 // node as it may. None of them was idle.
-var ErrCrowded = errors.New("it has reached its limit of relayed connections for this node")
+var ErrRelayFull = errors.New("it has reached its limit of relayed connections for this node")
 
-// ErrNoWay is in the error of a dial for which a third node has answered that it cannot connect to the destination.
-var ErrNoWay = errors.New("no route to the destination")
+// ErrNoRoute is in the error of a dial for which a third node has answered that it cannot connect to the destination.
+var ErrNoRoute = errors.New("no route to the destination")
 
-// WayKind says how a connection was made.
-type WayKind string
+// RouteKind says how a connection was made.
+type RouteKind string
 
 const (
-	WayUnknown  WayKind = ""          // none was dialed yet
-	WayDirect   WayKind = "direct"    // to an address of the node
-	WayCallBack WayKind = "call-back" // the node is a leaf, and has dialed this one
-	WayPunched  WayKind = "punched"   // two leaves have dialed each other through their routers
-	WayRelayed  WayKind = "relayed"   // a home or another member copies the bytes
+	RouteUnknown  RouteKind = ""          // none was dialed yet
+	RouteDirect   RouteKind = "direct"    // to an address of the node
+	RouteCallBack RouteKind = "call-back" // the node is a leaf, and has dialed this one
+	RoutePunched  RouteKind = "punched"   // two leaves have dialed each other through their routers
+	RouteRelayed  RouteKind = "relayed"   // a home or another member copies the bytes
 )
 
-// Way is how a node is reached.
-type Way struct {
-	Kind WayKind
-	Addr netip.AddrPort // of the node, as this one sees it; zero with WayRelayed
+// Route is how a node is reached.
+type Route struct {
+	Kind RouteKind
+	Addr netip.AddrPort // of the node, as this one sees it; zero with RouteRelayed
 	Via  string         // the member that copies
 }
 

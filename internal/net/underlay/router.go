@@ -37,9 +37,9 @@ var ErrDirect = errors.New("the service is not shared through the gossip port")
 // Spliced is a connection that ends at a third node or a proxy, which copies its bytes.
 type Spliced struct {
 	net.Conn
-	Beyond time.Duration // the round trip from there on, which the kernel does not see
-	Via    string        // the name of that node; "" for a proxy
-	Home   bool          // it is a home, which connects to a leaf
+	OnwardRoundTrip time.Duration // the round trip from there on, which the kernel does not see
+	Via             string        // the name of that node; "" for a proxy
+	Home            bool          // it is a home, which connects to a leaf
 }
 
 // CloseWrite ends the sending direction.

@@ -41,8 +41,8 @@ func (l *Shared) acceptOwn() {
 	}
 }
 
-// Give waits until conn is accepted. It closes conn if l or stop is closed first.
-func (l *Shared) Give(conn net.Conn, stop <-chan struct{}) { l.pass(accepted{conn: conn}, stop) }
+// Deliver waits until conn is accepted. It closes conn if l or stop is closed first.
+func (l *Shared) Deliver(conn net.Conn, stop <-chan struct{}) { l.pass(accepted{conn: conn}, stop) }
 
 func (l *Shared) pass(a accepted, stop <-chan struct{}) bool {
 	select {

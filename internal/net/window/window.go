@@ -57,9 +57,9 @@ func (w *Window) BatchSize() int { return min(max(w.Size()/4, MinBatch), MaxBatc
 // InFlight returns the unanswered bytes.
 func (w *Window) InFlight() int { return w.flying }
 
-// HasRoom reports whether another message may be sent. Two messages of any size may always be in flight,
+// HasCapacity reports whether another message may be sent. Two messages of any size may always be in flight,
 // so that the link has work while one is being answered.
-func (w *Window) HasRoom() bool { return w.messages < 2 || w.flying < w.Size() }
+func (w *Window) HasCapacity() bool { return w.messages < 2 || w.flying < w.Size() }
 
 // SetRoundTrip gives the Window the transport's smoothed round trip. That includes queues which other
 // traffic has filled; without it a sender would give way to such traffic until it starves.

@@ -23,7 +23,7 @@ type flight struct {
 func (l *link) run(w *Window, d time.Duration) float64 {
 	begun, carried := time.Now(), 0
 	for time.Since(begun) < d {
-		for w.HasRoom() {
+		for w.HasCapacity() {
 			size := w.BatchSize()
 			start := time.Now().Add(max(time.Until(l.freeAt), 0))
 			l.freeAt = start.Add(time.Duration(float64(size) / l.rate * float64(time.Second)))

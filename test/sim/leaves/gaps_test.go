@@ -72,7 +72,7 @@ func TestHomeGoesSilent(t *testing.T) {
 			s := w.site()
 			time.Sleep(delay)
 			cutHomeInUse := func() {
-				way := underlay.PathsOf(s.a.Cluster.Router()).Way("b")
+				way := underlay.PathsOf(s.a.Cluster.Router()).Route("b")
 				w.cut(w.named(way.Via))
 			}
 			wantGaps(t, s.pairs(), cutHomeInUse, noGap, noGap, 6*time.Second)

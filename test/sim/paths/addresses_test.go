@@ -20,7 +20,7 @@ func TestDialDoesNotInheritTheFailureOfAnEarlierSearch(t *testing.T) {
 		w.Start("c", w.Server(), relayOff)
 		w.Settle()
 		heal := w.Net.Add(simnet.Fault{HitsHosts: func(from, to *simnet.Host) bool { return from == a.Host && to == b.Host }, Cut: true})
-		underlay.PathsOf(wiring.RouterOf(a.Cluster)).Doubt("b", "")
+		underlay.PathsOf(wiring.RouterOf(a.Cluster)).Suspect("b", "")
 		ctx, cancel := context.WithTimeout(t.Context(), 1500*time.Millisecond)
 		defer cancel()
 		if a.Cluster.ProbeTCP(ctx, "b", unicast.ServiceRep) == nil {

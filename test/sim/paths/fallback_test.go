@@ -124,7 +124,7 @@ func TestLeavesMeetThoughOnlyOneHasIPv6(t *testing.T) {
 				leaves := w.Nodes[1:]
 				from, to := leaves[caller], leaves[1-caller]
 				w.Must(from.Reaches(to))
-				w.Within(20*time.Second, "a direct connection", func() bool { return from.WayTo(to).Kind == underlay.WayPunched })
+				w.Within(20*time.Second, "a direct connection", func() bool { return from.WayTo(to).Kind == underlay.RoutePunched })
 			})
 		})
 	}
@@ -175,12 +175,12 @@ func TestDoubtedCallBackIsTakenAgainOnce(t *testing.T) {
 		caller := w.Start("caller", w.Server())
 		leaf := w.Start("leaf", internet.At(w.Site(simnet.NATDrops), "192.168.1.10/24"))
 		w.Settle()
-		underlay.PathsOf(wiring.RouterOf(caller.Cluster)).Doubt("leaf", "")
+		underlay.PathsOf(wiring.RouterOf(caller.Cluster)).Suspect("leaf", "")
 		for range 20 {
 			w.Must(caller.Reaches(leaf))
 			time.Sleep(500 * time.Millisecond)
 		}
-		wantWay(t, caller, leaf, underlay.WayCallBack)
+		wantWay(t, caller, leaf, underlay.RouteCallBack)
 		if ways := caller.Cluster.Stats().Ways; ways.Relayed > 1 {
 			t.Errorf("the mailbox has gone back and forth: %+v", ways)
 		}

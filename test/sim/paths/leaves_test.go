@@ -72,7 +72,7 @@ func transfer(w *world, from, to *node, size int) (dialed time.Duration) {
 	return dialed
 }
 
-func wantWay(t *testing.T, from, to *node, kind underlay.WayKind) {
+func wantWay(t *testing.T, from, to *node, kind underlay.RouteKind) {
 	t.Helper()
 	if way := from.WayTo(to); way.Kind != kind {
 		t.Errorf("%s reaches %s by %+v, want %s", from.Name(), to.Name(), way, kind)
@@ -126,7 +126,7 @@ func TestRoutersThatCannotBePassedCostHalfASecondOnce(t *testing.T) {
 				t.Fatalf("a later dial has taken %v, and one without a meeting %v", took, usual)
 			}
 		}
-		wantWay(t, a, b, underlay.WayRelayed)
+		wantWay(t, a, b, underlay.RouteRelayed)
 		if ways := a.Cluster.Stats().Ways; ways.PunchesFailed < 2 || ways.PunchesFailed > 8 || ways.Searches > 10 {
 			t.Errorf("within ten minutes: %+v", ways)
 		}
@@ -140,7 +140,7 @@ func TestFarLeavesFindTheDirectWayLater(t *testing.T) {
 		b.Site.SetUplink(simnet.Fault{Latency: 300 * time.Millisecond})
 		w.Within(time.Minute, "a direct connection", func() bool {
 			transfer(w, a, b, 1)
-			return a.WayTo(b).Kind == underlay.WayPunched
+			return a.WayTo(b).Kind == underlay.RoutePunched
 		})
 	})
 }
@@ -173,7 +173,7 @@ func TestNeighboursSpareTheUplink(t *testing.T) {
 				if crossed := a.Site.Traffic().Sent - before; crossed > size/100 {
 					t.Errorf("%d bytes have crossed the uplink", crossed)
 				}
-				wantWay(t, a, b, underlay.WayDirect)
+				wantWay(t, a, b, underlay.RouteDirect)
 			})
 		})
 	}
@@ -251,7 +251,7 @@ func TestOneSettingKeepsLeavesApart(t *testing.T) {
 				a, b := start(w)
 				for _, pair := range [][2]*node{{a, b}, {b, a}} {
 					transfer(w, pair[0], pair[1], 1)
-					wantWay(t, pair[0], pair[1], underlay.WayRelayed)
+					wantWay(t, pair[0], pair[1], underlay.RouteRelayed)
 					if ways := pair[0].Cluster.Stats().Ways; ways.Punched+ways.PunchesFailed > 0 {
 						t.Errorf("%s was told an address: %+v", pair[0].Name(), ways)
 					}

@@ -81,7 +81,7 @@ func TestBytesFromBeforeASuspicionDelayNoFailure(t *testing.T) {
 func TestBytesAloneKeepNoMemberListed(t *testing.T) {
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		a, b, _ := relayedPair(w)
-		underlay.PathsOf(wiring.RouterOf(b.Cluster)).AddHearing(func(string, uint64) time.Time { return time.Now() })
+		underlay.PathsOf(wiring.RouterOf(b.Cluster)).AddActivitySource(func(string, uint64) time.Time { return time.Now() })
 		a.Host.Power(false)
 		w.Within(25*time.Second, "the failure of a", func() bool { return !b.Lists(a) })
 	})

@@ -107,7 +107,7 @@ func TestLeavesMeetSoonBehindABetterRouter(t *testing.T) {
 		}
 		b.Host.MoveTo(w.Site(simnet.NATDrops), internet.Prefixes("192.168.1.11/24")...)
 		w.Within(15*time.Second, "a direct connection", func() bool {
-			return a.Reaches(b) == nil && a.WayTo(b).Kind == underlay.WayPunched
+			return a.Reaches(b) == nil && a.WayTo(b).Kind == underlay.RoutePunched
 		})
 	})
 }

@@ -105,7 +105,7 @@ func (a *attempt) run() {
 // Unless a relay has failed to reach the peer too, the answer may just be slow.
 func (a *attempt) isFutile() bool {
 	a.mu.Lock()
-	isSilent := a.stage == directOnly && errors.Is(a.thirdsErr, underlay.ErrNoWay)
+	isSilent := a.stage == directOnly && errors.Is(a.thirdsErr, underlay.ErrNoRoute)
 	a.mu.Unlock()
 	return isSilent && a.link.schedule().isOverloaded
 }
@@ -121,9 +121,9 @@ func (a *attempt) connect(ctx context.Context) dialed {
 	early := !n.cautious
 	p.mu.Unlock()
 	options := underlay.DialOptions{
-		DirectOnly:   p.NoRelays && !toLeaf,
-		DirectFailed: a.onDirectFailed,
-		ThirdsFailed: a.onThirdsFailed,
+		DirectOnly:           p.NoRelays && !toLeaf,
+		DirectFailed:         a.onDirectFailed,
+		IntermediariesFailed: a.onThirdsFailed,
 	}
 	if p.Paths == nil || options.DirectOnly {
 		// No third node will be asked, so the users need not wait for one.
@@ -214,7 +214,7 @@ func (a *attempt) judgeStall() bool {
 // users wait for one more attempt.
 func (a *attempt) judgeFailure(err error) {
 	a.mu.Lock()
-	way := a.path.Way
+	way := a.path.Route
 	err = withThirds(err, a.thirdsErr)
 	a.mu.Unlock()
 	l := a.link
@@ -230,8 +230,8 @@ func (a *attempt) judgeFailure(err error) {
 	case errors.Is(err, tcp.ErrOverloaded) && l.believesOverload():
 		// The path works, and a relay would only add to the peer's load.
 		final = a.hasRetried.Swap(true)
-	case way.Kind != underlay.WayUnknown && (isOtherNode || !errors.Is(err, sp.ErrIdentity)): // no other path makes a certificate valid
-		p.Paths.Doubt(node, way.Via)
+	case way.Kind != underlay.RouteUnknown && (isOtherNode || !errors.Is(err, sp.ErrIdentity)): // no other path makes a certificate valid
+		p.Paths.Suspect(node, way.Via)
 		hasChoice := isOtherNode || len(p.Paths.Relays(node)) > 0
 		final = !hasChoice || a.hasRetried.Swap(true)
 	}

@@ -161,7 +161,7 @@ func (l *Link) abandonIfUnwantedLocked() {
 }
 
 // awaitOpen waits for the dial. errMoved means that l was retired, and the caller looks again.
-func (l *Link) awaitOpen(ctx context.Context, patience Patience, failed <-chan struct{}) error {
+func (l *Link) awaitOpen(ctx context.Context, patience WaitPolicy, failed <-chan struct{}) error {
 	for {
 		woken := false
 		select {

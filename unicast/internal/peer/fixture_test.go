@@ -121,7 +121,7 @@ func (f *fixture) connect(kind Kind, node string) *Link {
 	return l
 }
 
-func (f *fixture) connectErr(node string, patience Patience, timeout time.Duration) error {
+func (f *fixture) connectErr(node string, patience WaitPolicy, timeout time.Duration) error {
 	l, failure := f.pool.Connect(f.within(timeout), Calls, node, patience)
 	if failure != nil {
 		return failure.Err
@@ -334,10 +334,10 @@ func (r *fakeRouter) DialWith(ctx context.Context, _, _, address string, o under
 		return nil, errNoDirectPath
 	case relayed:
 		host = r.relay
-	case o.ThirdsFailed != nil && r.hasNoWay.Load():
-		o.ThirdsFailed(underlay.ErrNoWay)
-	case o.ThirdsFailed != nil:
-		o.ThirdsFailed(nil)
+	case o.IntermediariesFailed != nil && r.hasNoWay.Load():
+		o.IntermediariesFailed(underlay.ErrNoRoute)
+	case o.IntermediariesFailed != nil:
+		o.IntermediariesFailed(nil)
 	}
 	conn, err := host.DialContext(ctx, address)
 	if err != nil {
@@ -350,9 +350,9 @@ func (r *fakeRouter) DialWith(ctx context.Context, _, _, address string, o under
 	return conn, nil
 }
 
-func (r *fakeRouter) Doubt(_, via string)     { r.doubts.add(via) }
-func (r *fakeRouter) Way(string) underlay.Way { return underlay.Way{} }
-func (r *fakeRouter) Relays(string) []string  { return nil }
+func (r *fakeRouter) Suspect(_, via string)       { r.doubts.add(via) }
+func (r *fakeRouter) Route(string) underlay.Route { return underlay.Route{} }
+func (r *fakeRouter) Relays(string) []string      { return nil }
 
 // breakConnections closes all sockets of the Pool without its knowledge.
 func (r *fakeRouter) breakConnections() {

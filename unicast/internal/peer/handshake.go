@@ -17,13 +17,13 @@ import (
 
 // path is the way that the dialer has chosen for one connection.
 type path struct {
-	Way underlay.Way // zero without a dialer; its Via is a relay or a home
-	Via string       // the relay that splices the connection, or ""
+	Route underlay.Route // zero without a dialer; its Via is a relay or a home
+	Via   string         // the relay that splices the connection, or ""
 }
 
 // again returns the options for a further connection on the same path.
 func (p path) again() underlay.DialOptions {
-	return underlay.DialOptions{Via: p.Way.Via, DirectOnly: p.Way.Via == ""}
+	return underlay.DialOptions{Via: p.Route.Via, DirectOnly: p.Route.Via == ""}
 }
 
 // steering is the Router of one dial. It passes options to the dialer, and notes the path.
@@ -36,8 +36,8 @@ type steering struct {
 // Dial implements underlay.Router.
 func (s *steering) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
 	conn, err := s.DialWith(ctx, node, service, address, s.options)
-	if err == underlay.ErrDirect && s.options.ThirdsFailed != nil { // package sp now dials the address alone
-		s.options.ThirdsFailed(nil)
+	if err == underlay.ErrDirect && s.options.IntermediariesFailed != nil { // package sp now dials the address alone
+		s.options.IntermediariesFailed(nil)
 	}
 	if err != nil {
 		return nil, err
@@ -50,21 +50,21 @@ func (s *steering) Dial(ctx context.Context, node, service, address string) (net
 func (s *steering) pathOf(conn net.Conn, node string) path {
 	spliced, _ := conn.(*underlay.Spliced)
 	if spliced != nil && spliced.Via != "" {
-		p := path{Way: underlay.Way{Kind: underlay.WayRelayed, Via: spliced.Via}}
+		p := path{Route: underlay.Route{Kind: underlay.RouteRelayed, Via: spliced.Via}}
 		// The home of a leaf is its usual way, and is not reported as a relay.
 		if !spliced.Home {
 			p.Via = spliced.Via
 		}
 		return p
 	}
-	way := s.Way(node)
-	if way.Kind == underlay.WayRelayed || way.Kind == underlay.WayUnknown { // another dial has ended meanwhile
-		way = underlay.Way{Kind: underlay.WayDirect}
+	way := s.Route(node)
+	if way.Kind == underlay.RouteRelayed || way.Kind == underlay.RouteUnknown { // another dial has ended meanwhile
+		way = underlay.Route{Kind: underlay.RouteDirect}
 	}
 	if spliced == nil { // else the socket ends at a proxy
 		way.Addr, _ = netip.ParseAddrPort(conn.RemoteAddr().String())
 	}
-	return path{Way: way}
+	return path{Route: way}
 }
 
 // handshake describes one connection that is to be made.

@@ -156,7 +156,7 @@ func (l *Link) admitUsers() {
 	l.open.Store(true)
 	close(l.opened)
 	p.startMonitorLocked(n)
-	if l.Way.Via != "" {
+	if l.Route.Via != "" {
 		p.tasks.Start(l.awaitDirectPath)
 	}
 	if l.Via == "" {
@@ -302,7 +302,7 @@ func (l *Link) replace(grace time.Duration) {
 // isReserve reports whether a stream will need l again, and could not replace it while a leaf's homes are away.
 func (l *Link) isReserve() bool {
 	p, node := l.pool, l.peer.name
-	return l.kind == Calls && l.Way.Via == "" && p.leaves.IsLeaf(node) && p.HasStreams(node)
+	return l.kind == Calls && l.Route.Via == "" && p.leaves.IsLeaf(node) && p.HasStreams(node)
 }
 
 func (l *Link) retireIfIdle() {

@@ -270,9 +270,9 @@ func (m *monitor) declareUnresponsive() {
 func (m *monitor) doubtPaths() {
 	doubted := make(map[string]bool)
 	for _, l := range m.openLinks(m.peer.name) {
-		if l.Way.Kind != underlay.WayUnknown && !doubted[l.Way.Via] {
-			doubted[l.Way.Via] = true
-			m.Paths.Doubt(m.peer.name, l.Way.Via)
+		if l.Route.Kind != underlay.RouteUnknown && !doubted[l.Route.Via] {
+			doubted[l.Route.Via] = true
+			m.Paths.Suspect(m.peer.name, l.Route.Via)
 		}
 	}
 }

@@ -110,17 +110,17 @@ func (p *Pool) Warn(msg string, args ...any) {
 	}
 }
 
-// Patience says how long Connect waits for a node that the Directory lists.
-type Patience uint8
+// WaitPolicy says how long Connect waits for a node that the Directory lists.
+type WaitPolicy uint8
 
 const (
-	UntilOpen Patience = iota // through failed dials, unless authentication fails
-	NextDial                  // until the next dial has failed
-	FirstDial                 // for Calls: as NextDial, but not at all if a dial has already failed
+	UntilOpen WaitPolicy = iota // through failed dials, unless authentication fails
+	NextDial                    // until the next dial has failed
+	FirstDial                   // for Calls: as NextDial, but not at all if a dial has already failed
 )
 
 // Connect returns an open link to node, which it dials if necessary. Release must follow.
-func (p *Pool) Connect(ctx context.Context, kind Kind, node string, patience Patience) (*Link, *Failure) {
+func (p *Pool) Connect(ctx context.Context, kind Kind, node string, patience WaitPolicy) (*Link, *Failure) {
 	if l := p.Enter(kind, node); l != nil {
 		return l, nil
 	}

@@ -72,7 +72,7 @@ func (a *attempt) suggestsOverload(err error) bool {
 	a.mu.Lock()
 	all, isConnected := errors.Join(err, a.directErr, a.thirdsErr), a.stage == connected
 	a.mu.Unlock()
-	isReported := errors.Is(all, tcp.ErrOverloaded) || errors.Is(all, underlay.ErrNoWay) || errors.Is(all, underlay.ErrCrowded)
+	isReported := errors.Is(all, tcp.ErrOverloaded) || errors.Is(all, underlay.ErrNoRoute) || errors.Is(all, underlay.ErrRelayFull)
 	return isReported || isConnected || a.link.longestPause() > redialMax && a.link.pool.fleet.CheckUplink()
 }
 

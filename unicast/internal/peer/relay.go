@@ -40,13 +40,13 @@ func (l *Link) awaitDirectPath() {
 		uses = 0
 		found, err := l.probeDirectPath()
 		switch {
-		case found.Way.Via != "": // a load balancer
+		case found.Route.Via != "": // a load balancer
 			await.Sleep(l.ctx, balancedPause)
 		case err == nil:
 			l.leaveThirdNode()
 			return
-		case found.Way.Kind != underlay.WayUnknown && l.ctx.Err() == nil: // it connects, and carries no handshake
-			p.Paths.Doubt(l.peer.name, "")
+		case found.Route.Kind != underlay.RouteUnknown && l.ctx.Err() == nil: // it connects, and carries no handshake
+			p.Paths.Suspect(l.peer.name, "")
 		}
 	}
 }
@@ -96,8 +96,8 @@ func (l *Link) watchRelay() {
 		_, err = p.probe(ctx, handshake{kind: Calls, node: n.name, ep: ep, options: l.again()})
 		cancel()
 		// A relay that has no room for the probe may still carry the link.
-		if err != nil && l.ctx.Err() == nil && !errors.Is(err, underlay.ErrCrowded) {
-			p.Paths.Doubt(n.name, l.Via)
+		if err != nil && l.ctx.Err() == nil && !errors.Is(err, underlay.ErrRelayFull) {
+			p.Paths.Suspect(n.name, l.Via)
 			l.replace(p.Heartbeat)
 		}
 	}
@@ -108,7 +108,7 @@ func (p *Pool) CloseIdle(via string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for l := range p.linksLocked {
-		if !l.isRetired && l.idle() && l.Way.Via == via && l.users.ShutIfEmpty() {
+		if !l.isRetired && l.idle() && l.Route.Via == via && l.users.ShutIfEmpty() {
 			p.Counters.Evictions.Add(1)
 			l.retireLocked(nil)
 		}

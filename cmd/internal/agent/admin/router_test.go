@@ -44,7 +44,7 @@ func (r *routing) Dial(_ context.Context, node, _, _ string) (net.Conn, error) {
 	case err != nil:
 		return nil, err
 	case node == "spliced":
-		return &underlay.Spliced{Conn: conn, Beyond: time.Second}, nil
+		return &underlay.Spliced{Conn: conn, OnwardRoundTrip: time.Second}, nil
 	case node == "wrapped":
 		return struct{ *net.TCPConn }{conn.(*net.TCPConn)}, nil
 	}
@@ -134,7 +134,7 @@ func TestDialedConnectionsOutliveTheAgent(t *testing.T) {
 	if _, ok := plain.(*net.TCPConn); !ok {
 		t.Errorf("the connection is a %T", plain)
 	}
-	if s, ok := spliced.(*underlay.Spliced); !ok || s.Beyond != time.Second {
+	if s, ok := spliced.(*underlay.Spliced); !ok || s.OnwardRoundTrip != time.Second {
 		t.Errorf("the connection through a home is %#v", spliced)
 	}
 	exchange(t, plain, r.peer)

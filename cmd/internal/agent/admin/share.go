@@ -71,7 +71,7 @@ func (l *sharedListener) acceptPassed(answered func()) {
 			if err != nil {
 				return !errors.Is(err, socket.ErrNoDescriptor), nil
 			}
-			l.Give(conn, nil)
+			l.Deliver(conn, nil)
 		}
 	})
 }

@@ -98,7 +98,7 @@ func (s *puppet) Members(ctx context.Context) ([]api.Member, error) {
 			Services: map[string]string{"unicast-rep": "tcp://127.0.0.1:1"}, Instance: "1f", Epoch: 7, Since: since, Self: true, Stale: true},
 		{Name: "node2", Addr: "127.0.0.1:7947", Status: "failed", Tags: map[string]string{}, Services: map[string]string{}, Instance: "2", Since: since,
 			Leaf: true, Homes: []string{"node1"},
-			Away: true, Way: display.Way{Kind: "relayed", Addr: "10.0.0.2:7946", Via: "node1"}},
+			Away: true, Route: display.Route{Kind: "relayed", Addr: "10.0.0.2:7946", Via: "node1"}},
 	}, s.note(ctx, "members")
 }
 

@@ -129,8 +129,8 @@ func (a *attempt) handOverLocked() {
 	go a.call.run(ctx, cancel, d) // ends with ctx
 }
 
-// Begun implements api.Attempt.
-func (a *attempt) Begun() time.Time { return a.begun }
+// Started implements api.Attempt.
+func (a *attempt) Started() time.Time { return a.begun }
 
 // Await implements api.Attempt.
 func (a *attempt) Await(ctx context.Context) (api.Result, error) {

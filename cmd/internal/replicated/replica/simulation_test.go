@@ -182,7 +182,7 @@ func (s *simulation) read(body string, timeout time.Duration) (isFinal bool) {
 		s.violationLocked("%s has failed: %+v", body, job)
 	}
 	h.result = string(job.Result)
-	return job.HasEnded()
+	return job.HasFinished()
 }
 
 func (s *simulation) checkStarts() {

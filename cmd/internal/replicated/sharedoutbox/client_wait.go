@@ -30,7 +30,7 @@ func (c *Client) awaitJob(ctx context.Context, id string) (api.Job, error) {
 		changed, asked := waiters.changed.Next(), time.Now()
 		job, err := c.job(ctx, &request{Op: opJob, ID: id, Notify: true})
 		switch {
-		case err == nil && job.HasEnded():
+		case err == nil && job.HasFinished():
 			return job, nil
 		case c.running.Err() != nil:
 			return api.Job{}, api.Stopping("", err)

@@ -140,7 +140,7 @@ func (h *Host) job(ctx context.Context, from string, req *request, job api.Job) 
 	if err != nil {
 		return r, err
 	}
-	if req.Notify && !job.HasEnded() {
+	if req.Notify && !job.HasFinished() {
 		h.notifier.watch(from, req.ID)
 	}
 	job.Why = h.redact(ctx, job.Why, job.PlainWhy)
