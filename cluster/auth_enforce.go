@@ -60,7 +60,7 @@ func (v *verifier) watchIdentity() {
 
 // identityVersion is what changes about an identity with a charter.
 type identityVersion struct {
-	pass    *charter.NodeCert
+	cert    *charter.NodeCert
 	charter charter.Digest
 	rulings uint64
 }
@@ -75,7 +75,7 @@ func (v identityVersion) changeSince(before identityVersion) string {
 	switch {
 	case v.charter != before.charter:
 		return "applied a new charter version"
-	case v.pass != before.pass:
+	case v.cert != before.cert:
 		return "renewed this node's certificate"
 	case v.rulings != before.rulings:
 		return "rechecked the members' certificates after an invitation was used"
