@@ -47,11 +47,11 @@ func LoadSecurity(dir string) (*Security, error) {
 	return securityOf(id)
 }
 
-// securityOf adds the gossip keys: the charter's, or else those of the file.
+// securityOf pairs id with its gossip keys, which come from the charter or else from the identity's key file.
 func securityOf(id *identity.Identity) (*Security, error) {
 	key := friend.Of(id).Charter.State().GossipKey()
 	if key == nil && charter.IsNodeCert(id.Certificate()) {
-		key = make([]byte, 32) // until the first greeting
+		key = make([]byte, 32) // a random placeholder until the first greeting delivers the real key
 		_, _ = rand.Read(key)  // never fails
 	}
 	if key != nil {
@@ -74,7 +74,7 @@ func (n *Node) ReloadIdentity() error {
 	}
 	_, err := n.identity.Reload()
 	n.revocations.restore()
-	n.verifier.checkCertificates() // also if another caller has just reloaded the files
+	n.verifier.checkCertificates() // needed even if another caller has just reloaded the files
 	return err
 }
 
@@ -245,7 +245,7 @@ func OpenSecurity(ctx context.Context, dir, invitation string, cfg Config) (*Sec
 	return securityOf(id)
 }
 
-// seedNetwork is the trust.Network of a node that has not started.
+// seedNetwork implements trust.Network for enrollment, which happens before the node starts.
 type seedNetwork struct {
 	cfg *Config
 	outbound

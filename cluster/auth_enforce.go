@@ -18,12 +18,12 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 )
 
-// This file applies a change of the identity, or an expiry, to the member list and to the open connections.
+// This file enforces identity changes and certificate expiry on the member list and on open connections.
 
-// reloadInterval is how often the identity's files are read, and the clock is compared with the certificates.
+// reloadInterval is how often the node reloads its identity files and checks for expired certificates.
 const reloadInterval = 10 * time.Second
 
-// watchIdentity reloads the identity, signs this node's record with a renewed certificate, and checks the members.
+// watchIdentity periodically reloads the identity and applies any change, until the node stops.
 func (v *verifier) watchIdentity() {
 	n := v.node
 	interval := reloadInterval
@@ -46,7 +46,7 @@ func (v *verifier) watchIdentity() {
 		}
 		if n.identity.Changed() != reloaded {
 			n.joiner.wakeRejoin() // a failed member may have been revoked
-			n.homes.wake()        // and the policy may allow other homes
+			n.homes.wake()        // the policy may allow different homes
 			n.homes.beEager()
 			cert := n.identity.Certificate()
 			n.log.Info(versionOf(n.identity).changeSince(before), "identity", n.identity.Dir(), "serial", cert.SerialNumber.Text(16),
@@ -58,7 +58,7 @@ func (v *verifier) watchIdentity() {
 	}
 }
 
-// identityVersion is what changes about an identity with a charter.
+// identityVersion is a snapshot of an identity with a charter. Comparing two snapshots shows what a reload changed.
 type identityVersion struct {
 	cert    *charter.NodeCert
 	charter charter.Digest
@@ -83,7 +83,8 @@ func (v identityVersion) changeSince(before identityVersion) string {
 	return "reloaded the identity"
 }
 
-// applyIdentity makes the node's record and its member list agree with the identity.
+// applyIdentity signs the node's record again if its certificate was renewed, and rechecks the other nodes against
+// the current identity.
 func (v *verifier) applyIdentity() {
 	n := v.node
 	err := n.publisher.update("renew", n.publisher.signAnewLocked)
@@ -103,18 +104,19 @@ func certificateError(id *identity.Identity, r *roster.Record) (err error) {
 	return err
 }
 
-// fullCheck describes a check of all records and connections.
+// fullCheck records the conditions under which all records and connections were last checked.
 type fullCheck struct {
-	identity <-chan struct{} // Identity.Changed when it began
+	identity <-chan struct{} // the value of Identity.Changed at the start of the check
 	period   uint64
 	at       time.Time
 }
 
-// maxCheckGap is the longest time between two full checks, which also keep the members' certificates in the cache.
+// maxCheckGap is the longest time between two full checks. Regular checks keep the members' certificates cached.
 const maxCheckGap = 10 * time.Minute
 
-// isCheckDueLocked reports whether the identity or the clock may have changed a verdict since the last full check. Records and
-// connections that have arrived since were checked then. v.checking is held.
+// isCheckDueLocked reports whether a full check is needed, and if so records its start. One is needed after
+// maxCheckGap, or if the identity or the clock may have changed a certificate's validity. New records and connections
+// do not count, because they are checked on arrival. v.checking is held.
 func (v *verifier) isCheckDueLocked() bool {
 	id := v.node.identity
 	last, now := v.lastCheck, fullCheck{id.Changed(), friend.Of(id).Period(), time.Now()}
@@ -125,8 +127,8 @@ func (v *verifier) isCheckDueLocked() bool {
 	return true
 }
 
-// checkCertificates fails the members whose certificates have expired or were revoked, and reverses that if they are
-// valid again.
+// checkCertificates marks members with expired or revoked certificates as failed, and rechecks the liveness of
+// members whose certificates are valid again. It also closes connections that are no longer authorized.
 func (v *verifier) checkCertificates() {
 	n := v.node
 	n.sharing.Review() // the revocation lists or the register may have changed
@@ -143,7 +145,7 @@ func (v *verifier) checkCertificates() {
 		case r.Key == n.key && err != nil:
 			n.quiet.Warn("this node's certificate is not valid, so peers reject it", "err", err)
 		case r.Key == n.key || (err == nil) == (r.CertificateErr == nil):
-			// The record agrees with the certificate already.
+			// The record already reflects the certificate's validity.
 		default:
 			n.mu.Lock()
 			now := n.table.Get(r.Key)
@@ -155,7 +157,7 @@ func (v *verifier) checkCertificates() {
 				n.storeLocked(now.With(roster.Failed))
 				n.liveness.startLocked(now) // valid again, and perhaps still running
 				if n.presence.hasVoucherLocked(now.Key) {
-					// The home's word has stood all the time, so the home will not repeat it.
+					// A home still reports the node as alive and will not repeat that report, so apply it again.
 					n.presence.vouchLocked(n.table.Get(now.Key))
 				}
 			}
@@ -164,20 +166,21 @@ func (v *verifier) checkCertificates() {
 	}
 }
 
-// withInvalidCertificate logs that the certificate of r is no longer valid, and returns its record as failed.
+// withInvalidCertificate logs that r's certificate is no longer valid, and returns a copy of r that is marked as
+// failed.
 func (v *verifier) withInvalidCertificate(r *roster.Record, err error) *roster.Record {
 	const msg = "a member's certificate is no longer valid"
-	v.node.quiet.Line(msg+r.Name, slog.LevelWarn, msg, "peer", r.Name, "err", err) // one line each, if many were revoked
+	v.node.quiet.Line(msg+r.Name, slog.LevelWarn, msg, "peer", r.Name, "err", err) // rate-limited per member, so that each revocation is logged
 	failed := r.With(roster.Failed)
 	failed.CertificateErr = fmt.Errorf("%w: %w", ErrUnproven, err)
 	return failed
 }
 
-// closer is a control connection or a splice.
+// closer is a control connection or a relayed connection.
 type closer interface{ Close() }
 
-// guard closes conn when check fails: after a revocation, an expiry or a change of the policy. It does so until
-// release is called. Node.mu is not held.
+// guard closes conn as soon as check fails. The check runs immediately, and again after each revocation, expiry or
+// policy change, until release is called. Node.mu is not held.
 func (v *verifier) guard(conn closer, check func() error) (release func()) {
 	v.guards.Store(conn, check)
 	if check() != nil { // the identity has changed since the caller's own check
@@ -186,12 +189,12 @@ func (v *verifier) guard(conn closer, check func() error) (release func()) {
 	return func() { v.guards.Delete(conn) }
 }
 
-// guardControl is guard for as long as the stream of a control connection lasts.
+// guardControl guards a control connection until its stream closes.
 func (v *verifier) guardControl(conn *control.Conn, stream *mlnet.ControlStream, check func() error) {
 	context.AfterFunc(stream.Context, v.guard(conn, check))
 }
 
-// checkGuard runs the check of one connection, and fails if the connection has none.
+// checkGuard runs the check that guard registered for conn. It returns net.ErrClosed if there is none.
 func (v *verifier) checkGuard(conn closer) error {
 	check, guarded := v.guards.Load(conn)
 	if !guarded {
@@ -200,7 +203,7 @@ func (v *verifier) checkGuard(conn closer) error {
 	return check.(func() error)()
 }
 
-// checkGuards follows a reload of the identity.
+// checkGuards closes every guarded connection whose check fails.
 func (v *verifier) checkGuards() {
 	for conn, check := range v.guards.Range {
 		if check.(func() error)() != nil {
@@ -209,13 +212,14 @@ func (v *verifier) checkGuards() {
 	}
 }
 
-// mayBeHome may verify a certificate, so Node.mu is not held.
+// mayBeHome reports whether the policy allows r to be a home. It may verify a certificate, so Node.mu is not held.
 func mayBeHome(id *identity.Identity, r *roster.Record) bool {
 	p, err := id.Sealer(r.Seal)
 	return err == nil && id.MayBeHome(p)
 }
 
-// checkHome returns the node at the end of a control connection, if its certificate is valid and may be that of a home.
+// checkHome returns the peer of a control connection. It fails unless the peer's certificate is valid and the policy
+// allows the peer to be a home.
 func (v *verifier) checkHome(stream *mlnet.ControlStream) (*identity.Peer, error) {
 	n := v.node
 	home, err := n.identity.Peer(stream.TLS)
@@ -226,13 +230,11 @@ func (v *verifier) checkHome(stream *mlnet.ControlStream) (*identity.Peer, error
 	return home, err
 }
 
-// Handshakes keep a node with an invalid certificate out of all streams. The code below keeps it out of the packets, which
-// have no handshake, and takes a revoked one off the member list.
-
 // revokedRetention is how long a revoked member is listed as failed.
 const revokedRetention = 30 * time.Second
 
-// unlistRevoked forgets the revoked members in time. It also marks those that had failed before their revocation.
+// unlistRevoked removes revoked members from the member list after revokedRetention. It also marks members as revoked
+// if they had already failed before their revocation.
 func (v *verifier) unlistRevoked() {
 	n := v.node
 	if n.identity == nil {

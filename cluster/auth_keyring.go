@@ -20,7 +20,6 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// maxKeys is how many keys a Keyring can have.
 const maxKeys = 8
 
 var (
@@ -37,8 +36,8 @@ var (
 // To rotate keys without downtime, Add the new key on all nodes, then Use it on all nodes, and then Remove the
 // old key. The methods are safe for concurrent use, including while a Node is running.
 type Keyring struct {
-	changing sync.Mutex               // held during a change, which may wait for the disk
-	path     string                   // empty: the ring is kept in memory only
+	changing sync.Mutex               // serializes changes, which may block on disk writes
+	path     string                   // the key file; empty if the keys are only in memory
 	state    atomic.Pointer[keyState] // read for every packet
 
 	keyringFriend
@@ -49,7 +48,7 @@ type Keyring struct {
 	unstored atomic.Pointer[identity.Warning]
 }
 
-// keyState is replaced, never changed.
+// keyState is an immutable snapshot of a Keyring.
 type keyState struct {
 	keys  mlnet.Ring
 	since time.Time
@@ -59,7 +58,7 @@ func (s *keyState) index(id string) int {
 	return slices.IndexFunc(s.keys, func(key *mlnet.Key) bool { return key.ID == id })
 }
 
-// add appends a key, unless s has it.
+// add appends a key unless it is already present.
 func (s *keyState) add(secret []byte) error {
 	key, err := mlnet.NewKey(secret)
 	switch {
@@ -102,7 +101,7 @@ func LoadKeyring(path string) (*Keyring, error) {
 
 const sinceFormat = "2006-01-02T15:04:05.000Z"
 
-// sinceMark begins the comment that says since when the first key is in use.
+// sinceMark starts the key file comment that records when the primary key came into use.
 const sinceMark = "# in use since "
 
 func parseKeyring(text string) (*Keyring, error) {
@@ -242,19 +241,19 @@ func (k *Keyring) change(f func(*keyState) error) error {
 // KeyID identifies a key without revealing it: 8 hexadecimal digits of its hash.
 func KeyID(key []byte) string { return mlnet.KeyID(key) }
 
-// An identity may be mounted read-only, and must not stop a rotation. So a node whose key file cannot be written keeps
-// its keys in the data directory, or else in memory.
+// The identity directory may be mounted read-only, which must not block a key rotation. A node that cannot write its
+// key file therefore stores the keys in its data directory, or else keeps them only in memory.
 
-// keyFallback is what a running node lends its Keyring.
+// keyFallback is the alternative storage that a running node provides to its Keyring.
 type keyFallback struct {
-	path string // in the data directory; empty without one
+	path string // the copy in the data directory; empty if the node has no such directory
 	log  *slog.Logger
 }
 
-// originMark begins the comment in that copy which has the ID of the first key in the ring's own file.
+// originMark starts the comment in the fallback copy that records the primary key ID of the original key file.
 const originMark = "# in place of "
 
-// useFallback gives the ring a fallback, and takes the keys that are stored there if they are the later ones.
+// useFallback enables fallback storage in dataDir, and loads the keys stored there if they are newer.
 func (k *Keyring) useFallback(dataDir string, log *slog.Logger) {
 	k.changing.Lock()
 	defer k.changing.Unlock()
@@ -278,7 +277,7 @@ func isSameFile(a, b string) bool {
 	return os.SameFile(first, second)
 }
 
-// readFallbackLocked ignores the copy if the ring's own file has a later key, or a new one that was made by hand.
+// readFallbackLocked loads the fallback copy, unless the original key file has a newer key or was replaced manually.
 // k.changing is held.
 func (k *Keyring) readFallbackLocked() error {
 	text, err := identity.ReadSecret(k.fallback.path)
@@ -296,7 +295,7 @@ func (k *Keyring) readFallbackLocked() error {
 	return nil
 }
 
-// storeLocked writes a state to the ring's file, or else to its fallback. k.changing is held.
+// storeLocked writes s to the key file, or to the fallback copy if that fails. k.changing is held.
 func (k *Keyring) storeLocked(s *keyState) error {
 	text := encodeKeyring(s.keys, s.since)
 	err := fsutil.WriteFile(k.path, 0o600, text)
@@ -318,7 +317,8 @@ func (k *Keyring) storeLocked(s *keyState) error {
 	return nil
 }
 
-// noteStoredLocked begins or ends the warning that the keys are on no disk. k.changing is held.
+// noteStoredLocked sets the warning that the keys could not be stored, or clears it if err is nil. k.changing is
+// held.
 func (k *Keyring) noteStoredLocked(err error) {
 	if err == nil {
 		k.unstored.Store(nil)
@@ -333,7 +333,6 @@ func (k *Keyring) noteStoredLocked(err error) {
 	}
 }
 
-// warnings returns the warning of noteStoredLocked, if it still holds.
 func (k *Keyring) warnings() []identity.Warning {
 	warning := k.unstored.Load()
 	if warning == nil {
@@ -342,7 +341,7 @@ func (k *Keyring) warnings() []identity.Warning {
 	k.changing.Lock()
 	defer k.changing.Unlock()
 	if k.path == "" {
-		// The keys come from the charter by now, and need no file.
+		// The node has switched to the charter's keys, which need no file.
 		return nil
 	}
 	return []identity.Warning{*warning}

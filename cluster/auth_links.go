@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 )
 
-// charterLinks is the controlProtocol with which leaves and observers follow the charter. It connects each control
-// connection to a link of package trust. Node.mu guards the maps.
+// charterLinks is the controlProtocol that delivers charter updates from homes to leaves and observers. It attaches a
+// link from package trust to each control connection. Node.mu guards the maps.
 type charterLinks struct {
 	idleProtocol
 	node    *Node
@@ -26,7 +26,7 @@ func newCharterLinks(n *Node) *charterLinks {
 func charterSender(conn *control.Conn) func([]byte) {
 	return func(message []byte) {
 		if !conn.Send(wire.FrameCharter, message) {
-			conn.Close() // the next connection begins with both positions
+			conn.Close() // both sides resynchronize on the next connection
 		}
 	}
 }
@@ -71,7 +71,7 @@ func (cl *charterLinks) homeConnectedLocked(hc *homeConn) {
 	if !n.followsHomesLocked() {
 		return
 	}
-	n.view.noteChange() // for charterSharers
+	n.view.noteChange() // the result of charterSharers may have changed
 	if hc.level >= wire.LevelFleet {
 		cl.homes[hc] = n.trust.AddHome(trust.Contact{Name: hc.name, Addr: hc.addr}, charterSender(hc.conn))
 	}
@@ -95,19 +95,20 @@ func (cl *charterLinks) homeDroppedLocked(hc *homeConn) {
 	if link := cl.homes[hc]; link != nil {
 		link.Close()
 		delete(cl.homes, hc)
-		cl.node.view.noteChange() // for charterSharers
+		cl.node.view.noteChange() // the result of charterSharers may have changed
 	}
 }
 
-// followsHomesLocked reports whether this node gets the charter from the homes that support that. Node.mu is held.
+// followsHomesLocked reports whether this node receives charter updates from its homes, where they support it.
+// Node.mu is held.
 func (n *Node) followsHomesLocked() bool { return n.selfLocked().Leaf || n.settings.Observer }
 
-// charterSharers returns the live nodes with which this node replicates the charter as a shared state, which includes
-// the whole register: the members and the issuers. It returns none if this node follows its homes instead,
-// and the leaves that still answer if it has lost them.
+// charterSharers returns the live nodes with which this node replicates the charter and the whole register as a
+// shared state. These are normally the members and the issuers. A node that receives the charter from its homes gets
+// an empty list, and a leaf that has lost its homes gets the other live leaves.
 //
-// A leaf of release 0.4, or one with a home of that release, still compares its digest with the members, and is greeted
-// when a change is published.
+// A leaf that runs release 0.4, or has a home that does, still compares its digest with the members. The publisher of
+// a change greets such a leaf directly.
 func (n *Node) charterSharers() []*roster.Record {
 	if n.identity == nil {
 		return nil

@@ -39,14 +39,14 @@ type Rejection struct {
 
 const maxRejections = 32
 
-// listedRejection is a Rejection with the state of the identity under which it happened.
+// listedRejection is a Rejection together with the means to detect that this node's identity has changed since.
 type listedRejection struct {
 	Rejection
 	identityChanged <-chan struct{} // nil without an identity
 }
 
-// isOutdated reports whether this node has since got another certificate, authority or revocation list. A peer that
-// still fails is listed again at its next attempt.
+// isOutdated reports whether this node's certificate, CA or revocation list has changed since the rejection. A peer
+// that still fails is listed again on its next attempt.
 func (r listedRejection) isOutdated() bool {
 	select {
 	case <-r.identityChanged:
@@ -109,7 +109,7 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 	if err == mlnet.ErrForeignPacket {
 		n.Keys().notifyWatchers()
 	}
-	if err == mlnet.ErrNoMember || mlnet.HungUp(err) { // as a port scanner or a health check does
+	if err == mlnet.ErrNoMember || mlnet.HungUp(err) { // typical of port scanners and health checks
 		n.quiet.Debug("dropped a "+what+" at the gossip port", "peer", peer.String(), "err", err)
 		return
 	}
@@ -123,7 +123,7 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 	n.quiet.Warn("rejected a "+what+" at the gossip port", "from", peer.String(), "err", err)
 }
 
-// listRejection adds a failure of authentication to Rejections.
+// listRejection records an authentication failure for Node.Rejections.
 func (v *verifier) listRejection(from net.Addr, r Rejection) {
 	r.Addr = sourceOf(from)
 	r.Last = time.Now()
@@ -144,33 +144,34 @@ func (v *verifier) listRejection(from net.Addr, r Rejection) {
 	v.rejections = append(v.rejections, listedRejection{r, changed})
 }
 
-// sourceOf returns the Addr of a Rejection.
+// sourceOf formats a peer's address for Rejection.Addr.
 func sourceOf(peer net.Addr) string {
 	if tcp, ok := peer.(*net.TCPAddr); ok {
-		return tcp.IP.String() // the source port of a stream says nothing
+		return tcp.IP.String() // a stream's source port is ephemeral
 	}
 	return peer.String()
 }
 
-// noteDistrust lists a dialed peer whose certificate is not valid by this node's clock. That peer learns neither who
-// has rejected it nor why, and the clock may be at fault.
+// noteDistrust records a rejection if a dialed peer's certificate is expired or not yet valid. The peer does not
+// learn who rejected it or why, and the local clock may be at fault, so only this node can report the problem.
 func (v *verifier) noteDistrust(peer net.Addr, err *identity.PeerError) {
 	if errors.Is(err, identity.ErrExpired) || errors.Is(err, identity.ErrNotYetValid) {
 		v.listRejection(peer, Rejection{Name: err.Name, Cause: CauseCertificate, Reason: err.Err.Error()})
 	}
 }
 
-// refusalRepeats is the time within which a peer that still rejects this node has said so again.
+// refusalRepeats is how long a refusal stays current. A peer that still rejects this node repeats its refusal within
+// this time.
 const refusalRepeats = time.Minute
 
-// noteProven withdraws what a successful handshake with a peer has disproved.
+// noteProven is called after a successful handshake, and marks the peer's earlier rejections as ended.
 func (v *verifier) noteProven(peer net.Addr, cert *x509.Certificate) {
 	_, proven, err := identity.PeerOf(cert)
 	if err != nil {
 		return
 	}
 	if r := v.lastRefusal.Load(); r != nil && time.Since(r.Time) > refusalRepeats && v.node.isLeaf() {
-		v.lastRefusal.CompareAndSwap(r, nil) // a leaf that rejects its home never hears that it is accepted
+		v.lastRefusal.CompareAndSwap(r, nil) // a leaf that rejects its home never learns that the home accepts it
 	}
 	source := sourceOf(peer)
 	v.mu.Lock()
@@ -182,8 +183,8 @@ func (v *verifier) noteProven(peer net.Addr, cert *x509.Certificate) {
 	}
 }
 
-// whyInvalid returns why the certificate of r is no longer valid, or nil. A record does not show what has
-// happened while its leaf was away.
+// whyInvalid returns why r's certificate is no longer valid, or nil. It rechecks a failed leaf, because the record
+// does not reflect an expiry or revocation that happened while the leaf was down.
 func (v *verifier) whyInvalid(r *roster.Record) error {
 	if r.CertificateErr == nil && r.Leaf && r.Status == roster.Failed {
 		return certificateError(v.node.identity, r)
@@ -191,7 +192,6 @@ func (v *verifier) whyInvalid(r *roster.Record) error {
 	return r.CertificateErr
 }
 
-// latestRejections returns a copy of what listRejection has listed.
 func (v *verifier) latestRejections() (all []Rejection) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -211,7 +211,7 @@ type Refusal struct {
 	Remedy string    // suggested fix, such as issuing a new certificate
 }
 
-// certificateRefusal is a Refusal with the certificate that it concerns.
+// certificateRefusal is a Refusal together with the certificate that was rejected.
 type certificateRefusal struct {
 	Refusal
 	certificate []byte

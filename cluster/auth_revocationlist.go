@@ -24,19 +24,19 @@ import (
 // This file distributes the revocation lists for manually issued certificates. Package trust distributes the charter's
 // revocations, and auth_enforce.go applies both.
 
-// revocations is the part of a node with an identity that shares the published revocation lists. It is a State.
-// Package identity verifies and orders the lists, so any node may pass them on.
+// revocations replicates the published revocation lists as a shared State. Only nodes with an identity use it.
+// Package identity verifies and orders the lists, so any node can safely forward them.
 type revocations struct {
 	node   *Node
 	shared *share.Shared
 
 	storing  sync.Mutex
-	unstored atomic.Pointer[identity.Warning] // why the lists in force are on no disk
+	unstored atomic.Pointer[identity.Warning] // set if the current lists could not be stored
 }
 
 const revocationsState = wire.ReservedState + "revoked"
 
-// start loads the lists of the data directory and shares them. The node accepts no peer yet.
+// start loads the lists from the data directory and starts sharing them. It runs before the node accepts any peer.
 func (v *revocations) start() {
 	n := v.node
 	if dir := n.settings.DataDir; dir != "" {
@@ -49,12 +49,13 @@ func (v *revocations) start() {
 			n.log.Warn("cannot use a stored revocation list; fetching the current list from the cluster", "file", path, "err", err)
 		}
 	}
-	v.shared, _ = n.sharing.Add(revocationsState, v, share.Traits{}) // it is the first state, and within the limit
+	v.shared, _ = n.sharing.Add(revocationsState, v, share.Traits{}) // cannot fail: the name is unused and the size is within the limit
 }
 
 func (v *revocations) Snapshot() []byte { return v.node.identity.Published() }
 
-// Merge returns when new lists are stored, and no member that they reject is listed as alive.
+// Merge applies signed lists. When it returns, new lists have been stored, and no member that they revoke is listed
+// as alive.
 func (v *revocations) Merge(signed []byte) error {
 	changed, err := v.node.identity.AcceptPublished(signed)
 	if changed {
@@ -66,8 +67,8 @@ func (v *revocations) Merge(signed []byte) error {
 	return err
 }
 
-// store writes the lists to the identity's directory, or else to the data directory, unless one of them has the lists.
-// It reports whether it has written them, and why it could not use what the identity's directory had.
+// store writes the lists to the identity directory, or to the data directory if that fails. It writes nothing if the
+// stored files are already current. unusable is the error, if any, from loading the file in the identity directory.
 func (v *revocations) store() (written bool, unusable error) {
 	v.storing.Lock()
 	defer v.storing.Unlock()
@@ -78,9 +79,9 @@ func (v *revocations) store() (written bool, unusable error) {
 	}
 	var stored []byte
 	for i, path := range paths {
-		signed, _ := fsutil.ReadRegular(path, identity.MaxPublished) // as if there were none
+		signed, _ := fsutil.ReadRegular(path, identity.MaxPublished) // an unreadable file counts as empty
 		stored = slices.Concat(stored, signed, []byte("\n"))
-		if i == 0 && !bytes.Equal(signed, v.Snapshot()) { // it may be a later one, which has just been copied
+		if i == 0 && !bytes.Equal(signed, v.Snapshot()) { // a newer list may just have been copied there
 			_, unusable = n.identity.AcceptPublished(signed)
 		}
 	}
@@ -107,7 +108,8 @@ func (v *revocations) store() (written bool, unusable error) {
 	return false, unusable
 }
 
-// restore follows a reload. A file that was deleted or put back would take effect at the next start.
+// restore is called after a reload, and rewrites the stored lists if their file was deleted or rolled back. The next
+// start would otherwise use outdated lists.
 func (v *revocations) restore() {
 	const text = identity.FilePublished + " did not contain the current revocation list, and was rewritten"
 	switch written, unusable := v.store(); {
@@ -118,7 +120,6 @@ func (v *revocations) restore() {
 	}
 }
 
-// warnings returns the warning of store, if it still holds.
 func (v *revocations) warnings() []identity.Warning {
 	if w := v.unstored.Load(); w != nil {
 		return []identity.Warning{*w}
@@ -132,7 +133,7 @@ var (
 	errKeepsItsList = errors.New("the node rejects the list; check that the CA is in its " + identity.FileAuthority + "?")
 )
 
-// confirmParallel bounds the members that are asked at once.
+// confirmParallel is the maximum number of members that confirmAll queries concurrently.
 const confirmParallel = 64
 
 func (v *revocations) confirmAll(ctx context.Context, signed []byte) map[string]error {
@@ -145,7 +146,7 @@ func (v *revocations) confirmAll(ctx context.Context, signed []byte) map[string]
 		if r.Key == n.key || r.Status == roster.Left || certificateError(n.identity, r) != nil {
 			continue
 		}
-		slots <- struct{}{} // each is given back soon after ctx has ended
+		slots <- struct{}{} // needs no select, because slots are released soon after ctx is done
 		wg.Go(func() {
 			defer func() { <-slots }()
 			err := v.confirm(ctx, r, signed)
@@ -158,7 +159,7 @@ func (v *revocations) confirmAll(ctx context.Context, signed []byte) map[string]
 	return results
 }
 
-// confirm asks a member until it has the list.
+// confirm polls a member until it has the list or the dial timeout expires.
 func (v *revocations) confirm(ctx context.Context, r *roster.Record, signed []byte) error {
 	switch {
 	case !wire.HasOnePort(r.Instance):

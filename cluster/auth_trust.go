@@ -23,7 +23,7 @@ import (
 
 // This file connects a node with an identity to package trust.
 
-// trustHost is a Node as a trust.Node.
+// trustHost adapts a Node to the trust.Node interface.
 type trustHost struct {
 	n      *Node
 	shared *share.Shared
@@ -32,7 +32,7 @@ type trustHost struct {
 func (t *trustHost) Dial(ctx context.Context, to trust.Contact) (net.Conn, error) {
 	switch r := t.n.current(to.Name); {
 	case r != nil && (r.Leaf || r.Alive() && r.Key != t.n.key && slices.Contains(t.n.dialer.Candidates(r), to.Addr)):
-		// A listed node, to which the dialer knows the best way.
+		// The node is in the member list, so the dialer can choose the best route.
 		return t.n.dialer.dialGossip(ctx, r)
 	case t.n.isSelf(to.Addr):
 		return nil, ErrSelf
@@ -73,7 +73,8 @@ func (t *trustHost) memberOf(r *roster.Record) trust.Member {
 	return trust.Member{Contact: contact, Key: r.Key, Homes: r.HomeList.Homes, Status: string(r.Status), Alive: r.Alive(), Seal: r.Seal}
 }
 
-// Remembered adds the missing seeds and the failed members, which are all that a node without a data directory has.
+// Remembered returns the saved members, plus the missing seeds and failed members. A node without a data directory
+// has only the last two.
 func (t *trustHost) Remembered() (contacts []trust.Contact) {
 	for _, m := range t.n.joiner.memory.Members() {
 		contacts = append(contacts, trust.Contact{Name: m.Name, Addr: m.Addr})
@@ -89,7 +90,7 @@ func (t *trustHost) Remembered() (contacts []trust.Contact) {
 func (t *trustHost) Apply() { t.n.verifier.applyIdentity() }
 
 func (t *trustHost) MergeLists(signed []byte) {
-	_ = t.n.revocations.Merge(signed) // the sender may be a stranger. A member's list comes again as a shared state
+	_ = t.n.revocations.Merge(signed) // the sender may be unauthenticated; a member's list also arrives as a shared state
 }
 
 func (t *trustHost) RedialWindow() time.Duration { return nodeAPI{t.n}.RedialWindow() }
@@ -111,15 +112,15 @@ func (t *trustHost) SetGossipKeys(primary trust.GossipKey, others [][]byte) {
 		return
 	}
 	ring.changing.Lock()
-	ring.path = "" // gossip.key is only where the node has begun
+	ring.path = "" // gossip.key only supplied the initial key, so stop updating it
 	ring.changing.Unlock()
-	_ = ring.Replace(primary.Since, secrets...) // their number and sizes are checked
+	_ = ring.Replace(primary.Since, secrets...) // the number and sizes of the keys are already validated
 }
 
 func (t *trustHost) LastHeard() time.Time {
 	t.n.mu.RLock()
 	defer t.n.mu.RUnlock()
-	if len(t.n.homes.conns) > 0 { // a silent home is given up
+	if len(t.n.homes.conns) > 0 { // connections to unresponsive homes are closed
 		return time.Now()
 	}
 	return time.Unix(t.n.transport.Heard.Load(), 0)
@@ -129,10 +130,10 @@ func (t *trustHost) ForeignPackets() uint64   { return t.n.counts().Strangers.Fo
 func (t *trustHost) KeyNews() <-chan struct{} { return friend.Of(t.n.Keys()).KeysChanged() }
 func (t *trustHost) Go(f func()) bool         { return t.n.spawn(f) }
 
-// The code below has the steps of a join at which a node with an identity learns who is revoked.
+// The code below contains the join steps in which a node with an identity learns about revocations.
 
-// greetAndJoin greets the node at addr, and then calls join. Most failures of the greeting are left for that to explain.
-// The argument of join is true if the node is known to be of a release that dials back.
+// greetAndJoin greets the node at addr, and then calls join. Most greeting errors are not returned, because join
+// reports the problem better. dialsBack is true if the peer's release is known to support dial-back.
 func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join func(dialsBack bool) error) error {
 	n := j.node
 	if n.trust == nil {
@@ -152,7 +153,7 @@ func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join fun
 	mlnet.Restart(ctx)
 	err := join(greeting == nil || n.settings.hasCharter())
 	if err == nil && greeting == trust.ErrEarlierRelease && !n.gate.IsOpen() {
-		// The seed knows no greetings, so its revocation lists are fetched as a shared state.
+		// The seed's release does not support greetings, so fetch its revocation lists as a shared state.
 		j.fetchRevocationsAt(ctx, addr)
 	}
 	if errors.As(err, new(*CertificateError)) {
@@ -161,26 +162,26 @@ func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join fun
 	return err
 }
 
-// explainByGreeting corrects the error of a join that has failed over a certificate.
+// explainByGreeting uses the greeting's result to refine a certificate error from a join.
 func (j *joiner) explainByGreeting(err, greeting error) error {
 	n := j.node
 	refusal, refused := greeting.(*trust.Refusal)
 	if refused && (errors.Is(err, charter.ErrUnknownGrant) || errors.Is(err, charter.ErrUnknownIssuer)) {
-		// This node cannot check the peer only because that has not given it the charter.
+		// This node cannot verify the peer only because the peer refused to send the charter, so report that refusal.
 		theirs := explainRejection(n.identity, mlnet.TextRejected+refusal.Reason)
 		if e, ok := theirs.(*CertificateError); ok && e.Err == identity.ErrStranger {
-			e.Err = err // neither knows the other, which isOtherCA has to see
+			e.Err = err // neither node recognizes the other, and isOtherCA needs the original error
 		}
 		err = theirs
 	}
 	if n.settings.hasCharter() && (greeting == nil || errors.Is(greeting, identity.ErrRevoked)) {
-		return errors.New(err.Error()) // not permanent: a renewal, a clock that is set or another seed will end it
+		return errors.New(err.Error()) // drop the permanent error type: a renewal, a clock correction or another seed can fix this
 	}
 	return err
 }
 
-// catchUpAround runs the attempts of a join. A node that was alone asks for revocations meanwhile, and waits for the
-// answers unless ctx interrupts that.
+// catchUpAround runs the attempts of a join. If the node was alone, it also requests missed revocations and waits for
+// the responses. interrupted reports whether that wait was cancelled.
 func (j *joiner) catchUpAround(ctx context.Context, attempts func() []error) (errs []error, interrupted bool) {
 	if j.node.trust == nil || !j.node.view.isAlone() {
 		return attempts(), false
@@ -191,8 +192,9 @@ func (j *joiner) catchUpAround(ctx context.Context, attempts func() []error) (er
 	return errs, slices.Contains(errs, nil) && j.awaitCatchUp(ctx) != nil
 }
 
-// awaitCatchUp ends the join of a node that was alone. It then joins the members that have answered and are not
-// listed: the seed may have turned out to be revoked, or have started apart from the others.
+// awaitCatchUp completes the join of a node that was alone, by waiting until it has caught up on revocations. It then
+// joins any members that responded but are not listed, because the seed may have been revoked or may have started
+// separately from them.
 func (j *joiner) awaitCatchUp(ctx context.Context) error {
 	n := j.node
 	ctx, cancel := context.WithCancel(ctx)
@@ -204,7 +206,7 @@ func (j *joiner) awaitCatchUp(ctx context.Context) error {
 	c := j.census()
 	alive, others := c.alive, c.peers
 	if others > 0 && (n.settings.Observer || n.isLeaf()) {
-		// Only a member could unite two parts of a cluster.
+		// Only a member can merge two partitions of a cluster.
 		return nil
 	}
 	remembered := j.memory.Members()
@@ -214,7 +216,7 @@ func (j *joiner) awaitCatchUp(ctx context.Context) error {
 	return n.gate.Await(ctx)
 }
 
-// startTrust precedes the first peer.
+// startTrust starts the trust manager. It must run before the node accepts any peer.
 func (n *Node) startTrust() {
 	t := &trustHost{n: n}
 	n.trust = trust.New(n.ctx, trust.Config{
@@ -222,10 +224,10 @@ func (n *Node) startTrust() {
 		Ping:     wire.Labeled(n.settings.Cluster, wire.Message(wire.KindPing, "Node", "")),
 		Patience: n.settings.profile.retryDial, Grace: n.settings.profile.joinGrace / 2,
 	})
-	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Manager: n.trust}, share.Traits{}) // nil beyond the limit; greetings still carry it
+	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Manager: n.trust}, share.Traits{}) // nil if the charter exceeds the size limit, in which case greetings still distribute it
 	n.protocols = append(n.protocols, newCharterLinks(n))
 	if !n.settings.Hidden && len(t.Remembered()) > 0 {
-		// A restart. A remembered member may have been revoked while this node was down.
+		// The node has restarted, and a saved member may have been revoked while it was down.
 		n.trust.MarkStale()
 	}
 	n.trust.Start()

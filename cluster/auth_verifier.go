@@ -25,16 +25,16 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// With certificates, a node accepts only what a peer has signed about itself. A holder of the gossip key can replay
-// signed messages, so each has a growing number or a token that the receiver chose.
+// With certificates, a node accepts only information that a peer has signed about itself. Anyone with the gossip key
+// can replay signed messages, so each one contains an increasing number or a token chosen by the receiver.
 
 // verifier authenticates the records, signatures and requests of peers against the node's identity, and checks them
 // again when the identity changes (auth_enforce.go). It also records authentication failures for diagnostics (auth_rejections.go).
 type verifier struct {
 	node         *Node
 	requestsSent atomic.Uint64
-	requestsSeen map[string]uint64 // the latest number, by kind and instance; guarded by Node.mu
-	guards       sync.Map          // func() error by closer; see guard
+	requestsSeen map[string]uint64 // highest request number by kind and instance; guarded by Node.mu
+	guards       sync.Map          // maps each closer to its check; see guard
 	lastRefusal  atomic.Pointer[certificateRefusal]
 
 	checking  await.Mutex // held by checkCertificates; guards lastCheck
@@ -42,15 +42,16 @@ type verifier struct {
 
 	mu         sync.Mutex                             // guards this block
 	missing    map[identity.Fingerprint]time.Time     // see noteMissing
-	rejections []listedRejection                      // the latest last
-	refusals   map[netip.AddrPort]*certificateRefusal // the latest of each member
+	rejections []listedRejection                      // oldest first
+	refusals   map[netip.AddrPort]*certificateRefusal // most recent refusal from each member
 }
 
 func newVerifier(n *Node) *verifier {
 	return &verifier{node: n, requestsSeen: make(map[string]uint64)}
 }
 
-// The purposes of seals. Their values are part of the wire format.
+// A seal is a signature together with the signer's certificate. These constants identify what a seal signs, and are
+// part of the wire format.
 const (
 	purposeRecord   = "node record"
 	purposeServices = "services"
@@ -64,8 +65,8 @@ var (
 	errSigned   = errors.New("the record is signed, but this node has no certificate to verify it; start this node with a certificate")
 )
 
-// parseRecord decodes and verifies what an instance says about itself, and counts a rejection. A signed record
-// includes its address; an unsigned one gets addr.
+// parseRecord decodes and verifies an instance's record, and counts any rejection. A signed record includes its
+// address, and an unsigned record uses addr.
 func (v *verifier) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Record, err error) {
 	n := v.node
 	rejected := &n.stats.Rejected
@@ -100,7 +101,7 @@ func (v *verifier) parseRecord(raw []byte, addr netip.AddrPort) (_ *roster.Recor
 	return roster.New(envelope.Addr, bytes.Clone(raw), md, &n.settings.hosts), nil
 }
 
-// verifySeal returns nil if the named node has sealed the message, or if the cluster has no certificates.
+// verifySeal verifies that the named node signed the message. It always succeeds in a cluster without certificates.
 func (v *verifier) verifySeal(name string, seal []byte, purpose string, message ...[]byte) error {
 	n := v.node
 	if n.identity == nil {
@@ -123,8 +124,8 @@ func (v *verifier) verifySeal(name string, seal []byte, purpose string, message 
 // replyRate limits the replies of one kind to one peer.
 var replyRate = pace.Rate{Every: 40 * time.Millisecond, Burst: 1}
 
-// signRequest returns the payload of a signed request. A holder of the gossip key could otherwise use up this node's
-// replyRate.
+// signRequest returns the payload of a signed request. Without the signature, anyone with the gossip key could forge
+// requests and exhaust this node's replyRate at the peer.
 func (v *verifier) signRequest(kind byte, body []byte) (_ []byte, err error) {
 	q := wire.Request{Kind: kind, Number: v.requestsSent.Add(1), Body: body}
 	q.Seal, err = v.node.publisher.newSeal(purposeRequest, q.Signed()...)
@@ -139,7 +140,7 @@ func (v *verifier) parseRequest(kind byte, payload []byte) wire.Request {
 	return wire.ParseRequest(kind, payload)
 }
 
-// acceptRequest reports whether q is authentic, is no replay, and is within replyRate.
+// acceptRequest reports whether q is authentic, is not a replay, and is within replyRate.
 func (v *verifier) acceptRequest(q wire.Request, from *roster.Record) bool {
 	n := v.node
 	if v.verifySeal(from.Name, q.Seal, purposeRequest, q.Signed()...) != nil {
@@ -150,7 +151,7 @@ func (v *verifier) acceptRequest(q wire.Request, from *roster.Record) bool {
 	key := fmt.Sprintf("%02x%s", q.Kind, from.Key)
 	if n.identity != nil {
 		if q.Number <= v.requestsSeen[key] {
-			// A replay, or a request that a later one has overtaken.
+			// The request was replayed or arrived out of order.
 			return false
 		}
 		if len(v.requestsSeen) > 4*n.table.Live+1024 {
@@ -161,8 +162,8 @@ func (v *verifier) acceptRequest(q wire.Request, from *roster.Record) bool {
 	if current := n.table.Current(from.Name); current != nil && current.Key == from.Key {
 		return n.limiter.Allow(key, replyRate)
 	}
-	// The other instances of a name share one limit, or many of them could aim the replies at a third party.
-	// The burst is for observers that share a certificate.
+	// All other instances of a name share one limit. Otherwise, many instances could be used to flood a third party
+	// with replies. The burst allows for observers that share a certificate.
 	return n.limiter.Allow(key[:2]+from.Name, pace.Rate{Every: replyRate.Every, Burst: 8})
 }
 
@@ -178,7 +179,8 @@ func (v *verifier) parseHomeList(leaf *roster.Record, b []byte) (wire.HomeList, 
 	return list, v.verifySeal(leaf.Name, list.Seal, purposeHomeList, []byte(leaf.Key), list.Signed())
 }
 
-// parseAlive returns the record in an alive message, if it agrees with memberlist's unsigned fields around it.
+// parseAlive returns the record in an alive message, after checking that it matches the message's unsigned memberlist
+// fields.
 func (v *verifier) parseAlive(peer *memberlist.Node) (*roster.Record, error) {
 	n := v.node
 	addr := peerAddr(peer)
@@ -207,27 +209,27 @@ func peerAddr(peer *memberlist.Node) netip.AddrPort {
 	return netip.AddrPortFrom(ip.Unmap(), peer.Port)
 }
 
-// A node's signed record normally includes its certificate. Certificates of many PKIs are too large for the 512
-// bytes of metadata. Such a node signs with short seals, which name the certificate by its fingerprint.
-// Peers get the certificate in three ways:
+// A node's signed record normally includes its certificate, but many PKIs issue certificates that do not fit in the
+// 512 bytes of metadata. A node with such a certificate signs with short seals, which contain only its fingerprint.
+// Peers obtain the certificate in three ways:
 //
 //   - from every TLS handshake with the node;
 //   - from a packet that the node sends to each new member, and to all members after a renewal;
-//   - from the peer of a state exchange that named an unknown certificate. This completes a join, and
-//     makes up for a lost packet when the member lists are repaired (gossip_antientropy.go).
+//   - by requesting it from the peer whose state exchange referred to it. This completes a join, and recovers from a
+//     lost packet during anti-entropy (gossip_antientropy.go).
 //
-// The address in a record that cannot be verified yet is never dialled.
+// A node never dials the address in a record that it cannot verify yet.
 
 // largeSeal is the size of a full seal, in bytes, above which a node may switch to short seals.
 // Versions without short seals reject such a node, so tags alone never cause the switch.
 const largeSeal = 320
 
-// noteMissing records when a record named an unknown certificate.
+// noteMissing records the time at which a seal referred to an unknown certificate.
 func (v *verifier) noteMissing(f identity.Fingerprint) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.missing == nil || len(v.missing) >= mlnet.MaxFingerprints {
-		// Peers can name any number of certificates. One that is still needed will be named again.
+		// Bound the map, because peers control its size. A certificate that is still needed will be added again.
 		v.missing = make(map[identity.Fingerprint]time.Time)
 	}
 	v.missing[f] = time.Now()
@@ -237,7 +239,7 @@ func isUnknownCertificate(err error) bool {
 	return errors.As(err, new(*identity.UnknownCertificateError))
 }
 
-// newSeal signs a message with the form of seal that this node's record has.
+// newSeal signs a message with a short or a full seal, whichever this node's record uses.
 func (p *publisher) newSeal(purpose string, message ...[]byte) ([]byte, error) {
 	if p.shortSeals.Load() {
 		return p.node.identity.ShortSeal(purpose, message...)
@@ -269,24 +271,23 @@ func (p *publisher) spreadCertificate() {
 
 // sendCertificate sends the certificate to r, if the node uses short seals.
 func (p *publisher) sendCertificate(r *roster.Record) {
-	if packet := p.certificatePacket.Load(); packet != nil && !r.Leaf { // a home sends it with the record
+	if packet := p.certificatePacket.Load(); packet != nil && !r.Leaf { // a leaf gets the certificate from its home, along with the record
 		_ = p.node.sendPacket(r, packet.msg)
 	}
 }
 
-// handleCertificate handles a wire.MsgCertificate.
 func (v *verifier) handleCertificate(seal []byte) {
 	n := v.node
 	if n.identity == nil {
 		n.count(&n.stats.Rejected.Unsigned)
-	} else if _, err := n.identity.Sealer(seal); err != nil { // which remembers a valid one
+	} else if _, err := n.identity.Sealer(seal); err != nil { // Sealer caches a valid certificate
 		n.count(&n.stats.Rejected.Proof)
 		n.quiet.Warn("rejected a certificate", "err", err)
 	}
 }
 
-// fetchCertificates requests the certificates that records have named since began from the node at addr. It reports
-// whether any of them is known afterwards.
+// fetchCertificates asks the node at addr for the certificates that were found missing after began. It reports
+// whether any of them is known afterward.
 func (v *verifier) fetchCertificates(ctx context.Context, addr netip.AddrPort, began time.Time) bool {
 	n := v.node
 	v.mu.Lock()
@@ -298,7 +299,7 @@ func (v *verifier) fetchCertificates(ctx context.Context, addr netip.AddrPort, b
 	}
 	v.mu.Unlock()
 	known := func(f identity.Fingerprint) bool { return n.identity.Remembered(f) != nil }
-	// A handshake or a packet may have brought some of them meanwhile.
+	// Some may have arrived in a handshake or packet in the meantime.
 	if unknown := slices.DeleteFunc(slices.Clone(wanted), known); len(unknown) > 0 {
 		if err := n.transport.FetchCertificates(ctx, addr, unknown); err != nil && ctx.Err() == nil {
 			n.quiet.Warn("cannot fetch the certificates of members", "addr", addr.String(), "err", err)

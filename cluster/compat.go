@@ -23,7 +23,7 @@ func (l *liveness) handleCheck(payload []byte) {
 	target := binary.BigEndian.Uint64(q.Body[8:])
 	own := n.record(n.key).Raw
 	if target != n.instance {
-		return // for an earlier instance at this address
+		return // addressed to an earlier instance at this address
 	}
 	if from := n.mergeRecord(q.Body[16:]); from != nil && n.verifier.acceptRequest(q, from) {
 		if seal, err := n.publisher.newSeal(purposeAlive, token, own); err == nil {
@@ -37,7 +37,7 @@ func (j *joiner) fetchRevocationsAt(ctx context.Context, addr netip.AddrPort) {
 	n := j.node
 	for _, r := range n.live() {
 		if slices.Contains(n.dialer.Candidates(r), addr) && wire.HasOnePort(r.Instance) {
-			_, _, _ = n.revocations.shared.Ask(ctx, n.sharing.peerOf(r, revocationsState)) // digests lead to another attempt
+			_, _, _ = n.revocations.shared.Ask(ctx, n.sharing.peerOf(r, revocationsState)) // on failure, the digest mismatch triggers a retry
 		}
 	}
 }
