@@ -50,9 +50,9 @@ type intake struct {
 	msg    Message
 }
 
-// makeWay lets the connection be read on for a Starter's messages, if env may wait for another process before or
+// detachIfMayBlock lets the connection be read on for a Starter's messages, if env may wait for another process before or
 // without its Handle: for the answer to a first copy, or at the handlers of outboxes, broadcasts and topics' groups.
-func makeWay(env *codec.Envelope, in *sp.Inbound) {
+func detachIfMayBlock(env *codec.Envelope, in *sp.Inbound) {
 	class := peer.ClassOf(env.Topic, isJob(env))
 	if env.Extras.Resent || env.Extras.Key != "" || class == peer.Outbox || class == peer.Broadcast || class == peer.Jobs && protocol.IsReserved(env.Topic) {
 		in.Detach()
@@ -143,7 +143,7 @@ func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) 
 	if isJob(env) {
 		ok = p.takeSlot(env)
 	} else if ok = conn.tryTurn(m.cfg.concurrentCalls()); ok {
-		p.turn = conn
+		p.permitConn = conn
 	}
 	if ok && p.beginNew(env) {
 		return true
@@ -204,8 +204,8 @@ type Pending struct {
 	span     meter.Span
 	answered atomic.Bool // a Start that panics may have passed p on
 
-	turn  *inboundConn // of a message that names this node
-	keyed *once.Keyed  // nil: it has no key
+	permitConn *inboundConn // of a message that names this node
+	keyed      *once.Keyed  // nil: it has no key
 
 	// Of a job.
 	job       runningJob
@@ -249,7 +249,7 @@ func (p *Pending) start(msg *Message, b *flush.Batch) {
 	m.watchSenders()
 	p.span = m.timings.handlers[msg.Kind].Start(p.id.Seq())
 	returned := false
-	defer p.survive(&returned)
+	defer p.recoverPanic(&returned)
 	if !p.route.starter.Start(p, msg, b) {
 		// The message needs a wait. Its memory belongs to the connection, which reads on.
 		own := *msg
@@ -261,14 +261,14 @@ func (p *Pending) start(msg *Message, b *flush.Batch) {
 
 func (p *Pending) handle(msg Message) {
 	returned := false
-	defer p.survive(&returned)
+	defer p.recoverPanic(&returned)
 	reply, err := handleWithin(&p.ctx, p.route.handler, timeout.None, msg)
 	returned = true
 	p.Finish(reply, err, nil)
 }
 
-// survive answers for a handler that has not returned. It must be deferred.
-func (p *Pending) survive(returned *bool) {
+// recoverPanic answers for a handler that has not returned. It must be deferred.
+func (p *Pending) recoverPanic(returned *bool) {
 	if *returned {
 		return
 	}
@@ -311,7 +311,7 @@ func (p *Pending) answer(a once.Answer, b *flush.Batch) {
 // release frees the turn or the slot. took is as for jobs.Slots.Finish.
 func (p *Pending) release(took time.Duration) {
 	if p.count == nil {
-		p.turn.endTurn()
+		p.permitConn.endTurn()
 		return
 	}
 	p.count.running.Add(-1)

@@ -112,7 +112,7 @@ func (m *Messenger) startCall(ctx context.Context, c *Call, kind codec.Kind, nod
 
 	u.mu.Lock()
 	var conn *sp.RequestConn
-	accepted := u.isServingLocked() && c.findWayLocked()
+	accepted := u.isServingLocked() && c.routeLocked()
 	if accepted {
 		c.span = m.timings.calls[kind].Start(u.addLocked(c, now))
 		// A job that waits for a member goes on when its queue wakes it.
@@ -151,15 +151,15 @@ func mayStartWith(o wiring.CallOptions, node string) bool {
 	return o.TTL == 0 || time.Millisecond <= o.TTL && o.TTL <= maxStartTimeout
 }
 
-// findWayLocked enters the link to the node of c, or the queue of its group. False means that nothing was done.
-func (c *Call) findWayLocked() bool {
+// routeLocked enters the link to the node of c, or the queue of its group. False means that nothing was done.
+func (c *Call) routeLocked() bool {
 	m, env := c.m, &c.env
 	if !codec.IsGroup(env.To) {
 		return c.enterLinkLocked()
 	}
 	c.group, c.queue = env.To, m.groups.sender.Queue(jobs.Key{Group: env.To, Topic: env.Topic, Kind: env.Kind, Large: len(env.Body) > jobs.LargeJob})
 	c.job.Size, c.job.Grace, c.job.Deadline = len(env.Body), m.cfg.RestartWait, m.started.Add(c.deadline)
-	waits, ok := c.queue.Submit(&c.job, (*listener)(c))
+	waits, ok := c.queue.Submit(&c.job, (*callListener)(c))
 	if !ok {
 		c.queue.Release()
 	} else if waits {
@@ -192,7 +192,7 @@ func (c *Call) advanceLocked(now time.Duration) *sp.RequestConn {
 		c.handOverLocked(nil)
 		return nil
 	}
-	if c.stage != awaitsSlot && !c.link.RequestSlot(&c.waiter, c.class(), c.env.Topic, len(c.env.Body), c.m.started.Add(c.deadline), (*listener)(c)) {
+	if c.stage != awaitsSlot && !c.link.RequestSlot(&c.waiter, c.class(), c.env.Topic, len(c.env.Body), c.m.started.Add(c.deadline), (*callListener)(c)) {
 		c.stage = awaitsSlot
 		return nil
 	}
@@ -249,7 +249,7 @@ func (c *Call) sendLocked(now time.Duration) bool {
 	if l.Spliced {
 		l.EnterRelay(len(env.Body)) // for the time of other calls; this one has a deadline
 	}
-	if l.Via != "" || e.Append(env) != nil || !l.Conn.Begin(&c.request, e.Head, env.Body, (*listener)(c)) {
+	if l.Via != "" || e.Append(env) != nil || !l.Conn.Begin(&c.request, e.Head, env.Body, (*callListener)(c)) {
 		c.leaveCarrier()
 		return false
 	}
@@ -267,14 +267,14 @@ func (c *Call) leaveCarrier() {
 	c.carrier = nil
 }
 
-// listener is a Call as its queue, its line and its connection see it.
-type listener Call
+// callListener is a Call as its queue, its line and its connection see it.
+type callListener Call
 
-func (l *listener) Ready()  { l.m.asyncCalls.wake((*Call)(l)) }
-func (l *listener) Failed() { l.Ready() }
+func (l *callListener) Ready()  { l.m.asyncCalls.wake((*Call)(l)) }
+func (l *callListener) Failed() { l.Ready() }
 
 // Replied completes the call after plain success, and hands it over otherwise.
-func (l *listener) Replied(frame []byte, b *flush.Batch) {
+func (l *callListener) Replied(frame []byte, b *flush.Batch) {
 	c, m := (*Call)(l), l.m
 	reply, err := codec.ParseReply(frame, m.cfg.MaxMessage)
 	m.asyncCalls.mu.Lock()
@@ -340,15 +340,15 @@ func (c *Call) causeLocked(now time.Duration) error {
 	case c.ctx.Err() != nil:
 		return await.Cause(c.ctx)
 	case c.hasExpired(now):
-		return errExpiredInLine
+		return errExpiredInQueue
 	case now >= c.deadline:
 		return context.DeadlineExceeded
 	}
 	return nil
 }
 
-// errExpiredInLine is await.Cause for the context of callState.waiting.
-var errExpiredInLine = fmt.Errorf("%w: %w", context.DeadlineExceeded, ErrExpired)
+// errExpiredInQueue is await.Cause for the context of callState.waiting.
+var errExpiredInQueue = fmt.Errorf("%w: %w", context.DeadlineExceeded, ErrExpired)
 
 // mayExpire reports whether the TTL limits the present wait. It does not limit the wait for a reply.
 func (c *Call) mayExpire() bool {
@@ -388,7 +388,7 @@ func (c *Call) handOverLocked(frame []byte) {
 	}
 	c.stage, c.stop = handedOver, stop
 	u.handedOver++
-	u.general.Go(func() {
+	u.slowCalls.Go(func() {
 		reply, member, failure := c.resume(ctx, frame)
 		stop()
 		u.mu.Lock()
@@ -401,26 +401,26 @@ func (c *Call) handOverLocked(frame []byte) {
 // resume is the rest of Send or Request, from where c has got to.
 func (c *Call) resume(ctx context.Context, frame []byte) (reply []byte, member string, failure *Error) {
 	m, env := c.m, c.env
-	general := m.newCallState(ctx)
-	defer m.releaseCallState(general)
-	general.options, general.used = c.generalOptions(), true
+	state := m.newCallState(ctx)
+	defer m.releaseCallState(state)
+	state.options, state.used = c.slowPathOptions(), true
 	c.waiter.Release()
 	if c.queue == nil {
 		// The call names a node, and no group.
-		reply, failure, class := c.attempt(general, &env, frame)
+		reply, failure, class := c.attempt(state, &env, frame)
 		if failure != nil {
-			reply, failure = m.retryAfter(general, &env, class, failure)
+			reply, failure = m.retryAfter(state, &env, class, failure)
 		}
 		return reply, "", failure
 	}
-	general.options.node = &member
-	reply, failure = c.resumeJob(general, &env, frame)
-	reply, failure = m.groups.report(general, c.group, &env, reply, failure)
+	state.options.node = &member
+	reply, failure = c.resumeJob(state, &env, frame)
+	reply, failure = m.groups.report(state, c.group, &env, reply, failure)
 	return reply, member, failure
 }
 
-// generalOptions returns the options that Send or Request would have had.
-func (c *Call) generalOptions() callOptions {
+// slowPathOptions returns the options that Send or Request would have had.
+func (c *Call) slowPathOptions() callOptions {
 	return callOptions{
 		restartWait: c.m.cfg.RestartWait,
 		idempotent:  c.options.Idempotent,
@@ -432,7 +432,7 @@ func (c *Call) generalOptions() callOptions {
 }
 
 // attempt returns the result of the message that c has queued, or else sends it. It releases the links.
-func (c *Call) attempt(general *callState, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
+func (c *Call) attempt(state *callState, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
 	m, l := c.m, c.carrier
 	defer c.link.Release()
 	if cause := c.waiter.Err(); errors.Is(cause, overload.ErrShed) {
@@ -442,35 +442,35 @@ func (c *Call) attempt(general *callState, env *codec.Envelope, frame []byte) ([
 	}
 	if l == nil {
 		// The message was never queued.
-		return m.exchangeOn(general, c.link, env)
+		return m.exchangeOn(state, c.link, env)
 	}
 	defer c.leaveCarrier()
-	general.retry = retry{addressed: true, instance: l.Endpoint.Instance, first: m.started.Add(c.sent)}
+	state.retry = retry{addressed: true, instance: l.Endpoint.Instance, first: m.started.Add(c.sent)}
 	if frame == nil {
 		// The connection has broken, or the wait for the reply was interrupted.
-		return m.notAnswered(general.ctx, l, general.retry.first, peer.Cause(c.request.Err()))
+		return m.notAnswered(state.ctx, l, state.retry.first, peer.Cause(c.request.Err()))
 	}
-	return m.decodeReply(general, l, env, frame)
+	return m.decodeReply(state, l, env, frame)
 }
 
 // resumeJob is the rest of dispatch.
-func (c *Call) resumeJob(general *callState, env *codec.Envelope, frame []byte) ([]byte, *Error) {
+func (c *Call) resumeJob(state *callState, env *codec.Envelope, frame []byte) ([]byte, *Error) {
 	g, spec := &c.m.groups, &Job{Group: c.group}
 	if err := c.queue.Refusal(&c.job); err != nil {
 		return nil, g.waitFailure(c.group, env.Topic, err)
 	}
-	loss := general.options.narrowToMember()
+	loss := state.options.narrowToMember()
 	first := memberCall{afterLoss: loss}
 	if c.link == nil {
 		// The job has its member, but no link to it.
-		g.attempt(general, env, spec, &c.job.Attempt, &first)
+		g.attempt(state, env, spec, &c.job.Attempt, &first)
 	} else {
 		var class retryClass
-		first.Route, general.note = c.route, replyNote{}
-		first.body, first.failure, class = c.attempt(general, env, frame)
-		first.learn(general.note, class)
-		g.followUp(general, env, &first, class)
+		first.Route, state.note = c.route, replyNote{}
+		first.body, first.failure, class = c.attempt(state, env, frame)
+		first.learn(state.note, class)
+		g.followUp(state, env, &first, class)
 		first.blame(env.To)
 	}
-	return g.tryMembers(general, env, spec, c.queue, &c.job, loss, &first)
+	return g.tryMembers(state, env, spec, c.queue, &c.job, loss, &first)
 }

@@ -26,14 +26,14 @@ type asyncCalls struct {
 	due     time.Duration // of the alarm, after Messenger.started; 0: it is not set
 
 	handedOver uint64         // calls, ever; under mu
-	general    sync.WaitGroup // their goroutines
+	slowCalls  sync.WaitGroup // their goroutines
 
 	readyMu sync.Mutex // comes after all other locks
 	ready   []*Call    // whose wait has ended
-	news    chan struct{}
+	wakeup  chan struct{}
 }
 
-func (u *asyncCalls) init(m *Messenger) { u.m, u.news = m, make(chan struct{}, 1) }
+func (u *asyncCalls) init(m *Messenger) { u.m, u.wakeup = m, make(chan struct{}, 1) }
 
 // isServingLocked reports whether run will see to a further call. u.mu is held.
 func (u *asyncCalls) isServingLocked() bool {
@@ -68,7 +68,7 @@ func (u *asyncCalls) removeLocked(c *Call) {
 	c.stage = idle
 	if u.first == nil && u.m.ctx.Err() != nil {
 		// After Close, run waits only for the last call.
-		u.ring()
+		u.signal()
 	}
 }
 
@@ -88,20 +88,20 @@ func (u *asyncCalls) wake(c *Call) {
 	u.readyMu.Unlock()
 	// Otherwise run has been woken for an earlier call, and takes this one too.
 	if first {
-		u.ring()
+		u.signal()
 	}
 }
 
-func (u *asyncCalls) ring() {
+func (u *asyncCalls) signal() {
 	select {
-	case u.news <- struct{}{}:
+	case u.wakeup <- struct{}{}:
 	default:
 	}
 }
 
 // run ends when the Messenger is closed and all calls are complete.
 func (u *asyncCalls) run() {
-	defer u.general.Wait()
+	defer u.slowCalls.Wait()
 	u.mu.Lock()
 	alarm, closed := u.alarm, u.m.ctx.Done()
 	u.mu.Unlock()
@@ -110,7 +110,7 @@ func (u *asyncCalls) run() {
 	var b flush.Batch
 	for closed != nil || !u.isEmpty() {
 		select {
-		case <-u.news:
+		case <-u.wakeup:
 			spare = u.advanceReady(spare, &b)
 			b.Flush()
 		case <-alarm.C:

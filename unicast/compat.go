@@ -85,13 +85,13 @@ func (m *Messenger) refuseSplice() (_ codec.Status, text string, body []byte) {
 	return codec.StatusHandlerError, "the relay does not support senders of an older release (upgrade this node)", nil
 }
 
-// tunnelTime is how long a tunnel may take to bring its request.
-const tunnelTime = 10 * time.Second
+// tunnelTimeout is how long a tunnel may take to bring its request.
+const tunnelTimeout = 10 * time.Second
 
 // refuseTunnel answers the request to relay that a tunnel begins with, and closes it.
 func (m *Messenger) refuseTunnel(t *sp.Tunnel) {
 	started := m.tasks.Start(func() {
-		ctx, cancel := context.WithTimeout(m.ctx, tunnelTime)
+		ctx, cancel := context.WithTimeout(m.ctx, tunnelTimeout)
 		defer cancel()
 		defer t.Close()
 		defer context.AfterFunc(ctx, func() { t.Close() })()

@@ -211,7 +211,7 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 	default:
 		m.noteRelay(conn, in)
 		if m.hasStarter.Load() {
-			makeWay(&env, in)
+			detachIfMayBlock(&env, in)
 		}
 		// Only the user's calls take turns. Jobs are bounded by their slots, and pings and Parley's own calls pass.
 		if env.Kind != codec.KindPing && peer.ClassOf(env.Topic, isJob(&env)) == peer.User {
