@@ -34,24 +34,27 @@ type Starter interface {
 	Start(p *Pending, m *Message, b *flush.Batch) bool
 }
 
-// startRoute is what a connection's messages of one kind and topic have in common; see knownRoute.
+// A startRoute caches the handler lookup and the authorization for one combination of message kind, sender and topic
+// on a connection. It is the asynchronous counterpart of knownRoute.
 type startRoute struct {
 	rules   rules
-	env     codec.Envelope // only kind, sender and topic
+	env     codec.Envelope // only Kind, From and Topic are set
 	handler Handler
-	starter Starter // nil: the messages take the slow path
+	starter Starter // nil if the messages must take the slow path
 }
 
-// intake is the state of an inbound connection for a Starter. Only the goroutine that reads the connection uses it.
+// intake holds an inbound connection's state for passing messages to a Starter. Only the goroutine that reads the
+// connection uses it.
 type intake struct {
 	routes [maxCallRoutes]*startRoute
-	added  int // routes, ever
+	added  int // total number of routes added
 	env    codec.Envelope
 	msg    Message
 }
 
-// detachIfMayBlock lets the connection be read on for a Starter's messages, if env may wait for another process before or
-// without its Handle: for the answer to a first copy, or at the handlers of outboxes, broadcasts and topics' groups.
+// detachIfMayBlock lets another goroutine take over reading the connection if handling env may block on another
+// process, so that later messages for a Starter are not delayed. A duplicate may wait for the original's result, and
+// the handlers for outboxes, broadcasts and subscription groups may block as well.
 func detachIfMayBlock(env *codec.Envelope, in *sp.Inbound) {
 	class := peer.ClassOf(env.Topic, isJob(env))
 	if env.Extras.Resent || env.Extras.Key != "" || class == peer.Outbox || class == peer.Broadcast || class == peer.Jobs && protocol.IsReserved(env.Topic) {
@@ -64,11 +67,12 @@ func isStarter(h Handler) bool {
 	return ok
 }
 
-// onIntake gives a message to its Starter, if it passes all checks and needs no waiting. It runs on the goroutine
-// that reads the connection. After false nothing has been counted or recorded, and onRequest gets the message.
+// onIntake passes a message to its Starter if the message passes all checks and can be admitted without waiting. It
+// runs on the goroutine that reads the connection. If it returns false, nothing has been counted or recorded, and the
+// message goes to onRequest.
 func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
 	if !m.hasStarter.Load() {
-		// A node without a Starter does not pay for parsing its calls twice.
+		// Without a Starter, avoid parsing each call twice.
 		return false
 	}
 	conn := inboundConnOf(in)
@@ -82,7 +86,7 @@ func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
 	}
 	r := m.startRouteFor(conn.intake, env, in)
 	if r.starter == nil {
-		// The topic has a plain Handler or none, or the sender may not use it.
+		// The topic has no Starter, or the sender is not authorized to use it.
 		return false
 	}
 	p := &Pending{m: m, route: r, id: env.ID}
@@ -96,20 +100,21 @@ func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
 	return true
 }
 
-// isStartable reports whether env is the first copy of a user's call to this instance, whose sender waits for the handler.
+// isStartable reports whether env may be passed to a Starter. It must be the first attempt of an application call to
+// this instance, and its sender must be waiting for the handler's result.
 func (m *Messenger) isStartable(env *codec.Envelope) bool {
 	switch x := &env.Extras; {
 	case env.Kind != codec.KindSend && env.Kind != codec.KindRequest, x.Resent, x.Accept:
 		return false
-	case x.Key != "" && isJob(env): // a repeat must not take a slot
+	case x.Key != "" && isJob(env): // a duplicate must not take a slot
 		return false
-	case queryIDOf(env) != "": // only the slow path records it
+	case queryIDOf(env) != "": // only the slow path records queries
 		return false
 	}
 	return !protocol.IsReserved(env.Topic) && m.isReceiver(env) && !m.cfg.exceedsLimit(env.Timeout)
 }
 
-// startRouteFor returns the route of env. A new one replaces the oldest.
+// startRouteFor returns the cached route for env. On a miss, it creates a route and evicts the oldest.
 func (m *Messenger) startRouteFor(t *intake, env *codec.Envelope, in *sp.Inbound) *startRoute {
 	rules := m.rules()
 	for _, r := range t.routes {
@@ -127,7 +132,8 @@ func (m *Messenger) startRouteFor(t *intake, env *codec.Envelope, in *sp.Inbound
 	return r
 }
 
-// admit takes all that the slow path takes for a handler, or nothing.
+// admit acquires the same resources that the slow path acquires before it runs a handler. If any is unavailable,
+// admit releases the others and returns false.
 func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) (ok bool) {
 	m := p.m
 	p.later, ok = in.Later()
@@ -149,7 +155,7 @@ func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) 
 		return true
 	}
 	if ok {
-		// The number or the key was seen before. The slow path answers repeats.
+		// The sequence number or the idempotency key is a duplicate, which the slow path must answer.
 		p.release(0)
 	}
 	m.handlers.Leave()
@@ -157,7 +163,8 @@ func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) 
 	return false
 }
 
-// beginNew records the number and the key of env if both are new, and otherwise neither.
+// beginNew records the sequence number and the idempotency key of env, and reports whether both were new. If either
+// is a duplicate, it records neither.
 func (p *Pending) beginNew(env *codec.Envelope) bool {
 	beginNumber := func() bool { return p.m.seen.BeginNew(&p.ctx.run, env, env.ID.Seq(), len(env.Body)) }
 	if env.Extras.Key == "" {
@@ -174,7 +181,7 @@ func (p *Pending) beginNew(env *codec.Envelope) bool {
 func (p *Pending) takeSlot(env *codec.Envelope) bool {
 	g, j := &p.m.groups, &env.Extras.Job
 	count := g.countersOf(j)
-	count.active.Add(1) // before the membership is checked, or DrainGroup could miss the job
+	count.active.Add(1) // must precede the membership check, or DrainGroup could miss the job
 	if g.serves(j, env.Topic) {
 		slots := g.slotsFor(j, env.Topic)
 		if slots == nil || !isTooLate(slots, env) && slots.AdmitNow(jobs.TicketID{From: env.From, Number: j.Ticket}, j.RTT) {
@@ -202,16 +209,16 @@ type Pending struct {
 	ctx      execution
 	later    sp.Later
 	span     meter.Span
-	answered atomic.Bool // a Start that panics may have passed p on
+	answered atomic.Bool // prevents a second answer if Start panics after handing p off
 
-	permitConn *inboundConn // of a message that names this node
-	keyed      *once.Keyed  // nil: it has no key
+	permitConn *inboundConn // the connection whose concurrency permit p holds; nil for a job
+	keyed      *once.Keyed  // nil without an idempotency key
 
-	// Of a job.
+	// These fields are set only for a job (a message to a group).
 	job       runningJob
 	count     *groupCounters
 	hadTicket bool
-	begun     time.Duration // after Messenger.started
+	begun     time.Duration // relative to Messenger.started
 }
 
 // Finish answers the message. The arguments reply and err have the same meaning as the results of
@@ -221,13 +228,13 @@ type Pending struct {
 // calls the Handler or retains reply.
 func (p *Pending) Finish(reply []byte, err error, b *flush.Batch) {
 	if p.answered.Swap(true) {
-		// Start has panicked after it passed p on, and survive has answered.
+		// Start panicked after handing p off, and recoverPanic has already answered.
 		return
 	}
 	env := &p.route.env
 	p.m.timings.handlers[env.Kind].Stop(p.span)
 	if len(reply) == 0 {
-		reply = nil // its record takes only a bit
+		reply = nil // a nil reply is recorded in a single bit
 	}
 	status, text, body := p.m.answerFor(&p.ctx, env, nil, reply, err)
 	p.answer(once.Answer{Status: status, Text: text, Body: body}, b)
@@ -243,7 +250,7 @@ func (p *Pending) Err() error {
 	return context.Cause(&p.ctx)
 }
 
-// start gives an admitted message to the Starter, or else to its Handle.
+// start passes an admitted message to the Starter. If Start declines the message, Handle runs in a new goroutine.
 func (p *Pending) start(msg *Message, b *flush.Batch) {
 	m := p.m
 	m.watchSenders()
@@ -251,10 +258,10 @@ func (p *Pending) start(msg *Message, b *flush.Batch) {
 	returned := false
 	defer p.recoverPanic(&returned)
 	if !p.route.starter.Start(p, msg, b) {
-		// The message needs a wait. Its memory belongs to the connection, which reads on.
+		// Copy the message, because the connection reuses its memory for the next read.
 		own := *msg
 		own.Body = copied(msg.Body)
-		go p.handle(own) // the connection waits for it, by p.later
+		go p.handle(own) // p.later makes the connection wait for this goroutine
 	}
 	returned = true
 }
@@ -267,7 +274,7 @@ func (p *Pending) handle(msg Message) {
 	p.Finish(reply, err, nil)
 }
 
-// recoverPanic answers for a handler that has not returned. It must be deferred.
+// recoverPanic answers the message with a panic status if the handler did not return normally. It must be deferred.
 func (p *Pending) recoverPanic(returned *bool) {
 	if *returned {
 		return
@@ -278,7 +285,7 @@ func (p *Pending) recoverPanic(returned *bool) {
 	}
 }
 
-// answer counts and records a, frees what admit took, and queues the reply.
+// answer records the result a, releases the resources that admit acquired, and queues the reply.
 func (p *Pending) answer(a once.Answer, b *flush.Batch) {
 	m := p.m
 	r := codec.Reply{ID: p.id, Status: a.Status, Text: a.Text, Body: a.Body}
@@ -290,7 +297,7 @@ func (p *Pending) answer(a once.Answer, b *flush.Batch) {
 		p.release(0)
 	} else {
 		p.job.slots.Observe(p.route.env.Topic, m.started.Add(p.begun), p.ctx.Until, p.hadTicket)
-		// The answer to a job reports the room that is left.
+		// The reply to a job reports this member's remaining capacity.
 		p.release(p.count.note(a.Status, time.Since(m.started)-p.begun))
 		r.Room = uint16(1 + p.job.slots.Room(p.job.roundTrip))
 	}
@@ -304,11 +311,12 @@ func (p *Pending) answer(a once.Answer, b *flush.Batch) {
 		return
 	}
 	var memory [replyHead]byte
-	head, _ := r.AppendHead(memory[:0]) // answerFor keeps it within the bounds of the format
+	head, _ := r.AppendHead(memory[:0]) // cannot fail, because answerFor enforces the format's limits
 	p.later.Reply(head, a.Body, b)
 }
 
-// release frees the turn or the slot. took is as for jobs.Slots.Finish.
+// release frees the connection's concurrency permit or, for a job, its slot. took is the job's duration, or 0 to
+// leave it out of the slot statistics.
 func (p *Pending) release(took time.Duration) {
 	if p.count == nil {
 		p.permitConn.endTurn()

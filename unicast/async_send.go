@@ -35,49 +35,49 @@ type Completion interface {
 // Deprecated:
 // Internal to Parley. Use [Messenger.Request].
 type Call struct {
-	// A late Cancel reads these two.
+	// m and stage are outside startedCall because Cancel may read them after the call has completed.
 	m     *Messenger
 	stage stage
 
 	startedCall
 }
 
-// startedCall is the state of a Call. asyncCalls.mu guards it until its reply has come or a goroutine has taken over.
+// startedCall is the part of a Call that is reset on completion. asyncCalls.mu guards it until the reply arrives or
+// the slow path takes over.
 type startedCall struct {
 	ctx      context.Context
-	env      codec.Envelope // To is the member, once a job has one
-	deadline time.Duration  // after Messenger.started
-	expires  time.Duration  // the end of options.TTL, likewise
+	env      codec.Envelope // for a job, To is replaced by the chosen member
+	deadline time.Duration  // relative to Messenger.started
+	expires  time.Duration  // when options.TTL expires, relative to Messenger.started
 	options  wiring.CallOptions
 	then     Completion
 	span     meter.Span
 
 	canceled   bool
-	stop       context.CancelFunc // of the slow path
-	prev, next *Call              // in asyncCalls
+	stop       context.CancelFunc // cancels the slow path
+	prev, next *Call              // links in the list of asyncCalls
 
-	link    *peer.Link // for calls; nil: not yet entered
-	carrier *peer.Link // link, or the bulk connection beside it; nil: the message was not queued
+	link    *peer.Link // the link to the peer; nil until acquired
+	carrier *peer.Link // link or its bulk link, whichever carries the message; nil until the message is queued
 	waiter  slots.Waiter
 	request sp.Begun
-	sent    time.Duration // after Messenger.started
+	sent    time.Duration // relative to Messenger.started
 
-	// Of a job.
+	// These fields are set only for a job (a message to a group).
 	group string
 	queue *jobs.Queue
 	job   jobs.Job
 	route jobs.Route
 }
 
-// stage is how far a Call has got.
 type stage uint8
 
 const (
-	idle         stage = iota // it is not started, or complete
-	awaitsMember              // in its group's queue
-	awaitsSlot                // in line for one of Config.InFlight
+	idle         stage = iota // not started, or completed
+	awaitsMember              // waiting in its group's queue
+	awaitsSlot                // waiting for a slot; see Config.InFlight
 	awaitsReply
-	handedOver // to the slow path
+	handedOver // running on the slow path
 )
 
 // Start is an internal call and does not start the Messenger, which is already running when [Listen] returns.
@@ -115,7 +115,7 @@ func (m *Messenger) startCall(ctx context.Context, c *Call, kind codec.Kind, nod
 	accepted := u.isServingLocked() && c.routeLocked()
 	if accepted {
 		c.span = m.timings.calls[kind].Start(u.addLocked(c, now))
-		// A job that waits for a member goes on when its queue wakes it.
+		// A job that is waiting for a member advances later, when its queue wakes it.
 		if c.stage == idle {
 			conn = c.advanceLocked(now)
 		}
@@ -134,7 +134,8 @@ func (m *Messenger) startCall(ctx context.Context, c *Call, kind codec.Kind, nod
 // maxStartTimeout keeps a deadline from overflowing.
 const maxStartTimeout = 100 * 365 * 24 * time.Hour
 
-// mayStart reports whether a message needs neither an interceptor, a wait for the gate, nor an error.
+// mayStart reports whether a message is valid and can be sent without running an interceptor or waiting for the trust
+// gate.
 func (m *Messenger) mayStart(kind codec.Kind, topic string, body []byte) bool {
 	if m.cfg.wired().Interceptor != nil || !m.cfg.trustGate.IsOpen() {
 		return false
@@ -142,8 +143,8 @@ func (m *Messenger) mayStart(kind codec.Kind, topic string, body []byte) bool {
 	return (kind == codec.KindSend || kind == codec.KindRequest) && len(body) <= m.cfg.MaxMessage && userTopic(topic) == nil
 }
 
-// mayStartWith reports whether the options of a call to node need no error. A TTL below the millisecond that an
-// envelope can state may be over before the message is queued.
+// mayStartWith reports whether Start supports the options o for a call to node. It rejects a TTL below one
+// millisecond, the resolution of an envelope, because the TTL could expire before the message is queued.
 func mayStartWith(o wiring.CallOptions, node string) bool {
 	if o.Key != "" && (codec.IsGroup(node) || codec.ValidKey(o.Key) != nil) {
 		return false
@@ -151,7 +152,8 @@ func mayStartWith(o wiring.CallOptions, node string) bool {
 	return o.TTL == 0 || time.Millisecond <= o.TTL && o.TTL <= maxStartTimeout
 }
 
-// routeLocked enters the link to the node of c, or the queue of its group. False means that nothing was done.
+// routeLocked acquires the link to the destination node or, for a group, submits c to the group's queue. If it
+// returns false, it had no effect.
 func (c *Call) routeLocked() bool {
 	m, env := c.m, &c.env
 	if !codec.IsGroup(env.To) {
@@ -168,7 +170,8 @@ func (c *Call) routeLocked() bool {
 	return ok
 }
 
-// enterLinkLocked enters the link to env.To, if that is open, direct and not stalled, and the peer is known to read the message.
+// enterLinkLocked acquires the link to env.To. It fails unless the link is open, direct and not stalled, and, for a
+// message with headers, the peer is known to support them.
 func (c *Call) enterLinkLocked() bool {
 	if c.m.groups.isSelf(c.env.To) {
 		return false
@@ -185,7 +188,8 @@ func (c *Call) enterLinkLocked() bool {
 	return true
 }
 
-// advanceLocked takes a call that is new, or whose wait has ended, to its next wait. It returns the connection to flush, or nil.
+// advanceLocked moves a new or newly woken call to its next stage. It returns the connection that the caller must
+// flush, or nil.
 func (c *Call) advanceLocked(now time.Duration) *sp.RequestConn {
 	if c.stage == awaitsReply || c.link == nil && !c.addressMemberLocked(now) {
 		// The request has failed or was abandoned, or the job has no member with an open link.
@@ -197,7 +201,7 @@ func (c *Call) advanceLocked(now time.Duration) *sp.RequestConn {
 		return nil
 	}
 	if !c.waiter.IsHeld() || c.causeLocked(now) != nil || c.link.IsRetired() || !c.sendLocked(now) {
-		// The wait was interrupted, the link was retired, or the message needs a dial or a wait.
+		// The wait was interrupted, the link was retired, or sending would require dialing or blocking.
 		c.handOverLocked(nil)
 		return nil
 	}
@@ -205,11 +209,11 @@ func (c *Call) advanceLocked(now time.Duration) *sp.RequestConn {
 	return c.carrier.Conn
 }
 
-// addressMemberLocked addresses a job to the member that its queue has chosen, and enters the link.
+// addressMemberLocked addresses a job to the member that its queue has chosen, and acquires the link to that member.
 func (c *Call) addressMemberLocked(now time.Duration) bool {
 	a := &c.job.Attempt
 	if c.job.Err() != nil || a.Legacy || c.hasExpired(now) {
-		// The slow path reports the error, or makes the plain envelope for an earlier release.
+		// The slow path reports the error, or builds an envelope without a job for a member of an older release.
 		return false
 	}
 	c.env.To, c.route = a.Member(), a.Route
@@ -230,7 +234,8 @@ func (c *Call) class() peer.Class {
 	return peer.User
 }
 
-// sendLocked queues the message of a call that has its slot, if that needs no dial and no waiting.
+// sendLocked queues the message of a call that holds a slot. It returns false if that would require dialing or
+// blocking.
 func (c *Call) sendLocked(now time.Duration) bool {
 	l, env, e := c.link, &c.env, &c.m.asyncCalls.encoder
 	if class, ok := l.BulkFor(&c.waiter.Slot, c.class(), env.Topic, len(env.Body)); ok {
@@ -247,7 +252,7 @@ func (c *Call) sendLocked(now time.Duration) bool {
 	}
 	c.carrier, c.sent, e.Head = l, now, e.Head[:0]
 	if l.Spliced {
-		l.EnterRelay(len(env.Body)) // for the time of other calls; this one has a deadline
+		l.EnterRelay(len(env.Body)) // extends the timeouts of other calls; this call has a fixed deadline
 	}
 	if l.Via != "" || e.Append(env) != nil || !l.Conn.Begin(&c.request, e.Head, env.Body, (*callListener)(c)) {
 		c.leaveCarrier()
@@ -256,7 +261,7 @@ func (c *Call) sendLocked(now time.Duration) bool {
 	return true
 }
 
-// leaveCarrier undoes what send took.
+// leaveCarrier releases the relay accounting and the bulk link that sendLocked acquired.
 func (c *Call) leaveCarrier() {
 	if c.carrier.Spliced {
 		c.carrier.LeaveRelay(len(c.env.Body))
@@ -267,20 +272,20 @@ func (c *Call) leaveCarrier() {
 	c.carrier = nil
 }
 
-// callListener is a Call as its queue, its line and its connection see it.
+// callListener adapts a Call to receive callbacks from the group queue, the slot queue and the connection.
 type callListener Call
 
 func (l *callListener) Ready()  { l.m.asyncCalls.wake((*Call)(l)) }
 func (l *callListener) Failed() { l.Ready() }
 
-// Replied completes the call after plain success, and hands it over otherwise.
+// Replied completes the call if the reply reports success. Any other reply is left to the slow path.
 func (l *callListener) Replied(frame []byte, b *flush.Batch) {
 	c, m := (*Call)(l), l.m
 	reply, err := codec.ParseReply(frame, m.cfg.MaxMessage)
 	m.asyncCalls.mu.Lock()
 	c.carrier.NoteReply(c.env.Topic, len(frame))
 	if err != nil || reply.Status != codec.StatusOK || reply.ID != c.env.ID {
-		// The frame belongs to the connection. Its copy is never nil, which would mean no reply.
+		// Copy the frame, which belongs to the connection. The copy must not be nil, which would mean no reply.
 		c.handOverLocked(append([]byte{}, frame...))
 		m.asyncCalls.mu.Unlock()
 		return
@@ -302,7 +307,7 @@ func (l *callListener) Replied(frame []byte, b *flush.Batch) {
 	c.complete(reply.Body, member, nil, b)
 }
 
-// complete counts the result of a call that has left asyncCalls, and passes it on.
+// complete updates the counters and invokes the Completion. The call must already be removed from asyncCalls.
 func (c *Call) complete(reply []byte, member string, failure *Error, b *flush.Batch) {
 	m, then, to := c.m, c.then, c.env.To
 	if c.queue != nil {
@@ -313,7 +318,7 @@ func (c *Call) complete(reply []byte, member string, failure *Error, b *flush.Ba
 	reply, err := m.counters.addCallOf(&c.env, to, reply, failure)
 	c.startedCall = startedCall{}
 	then.Complete(reply, member, err, b)
-	m.calls.Leave() // Shutdown waits for this
+	m.calls.Leave() // last, so that Shutdown waits for the Completion
 }
 
 // Cancel cancels the call, like canceling the context of Send or Request. It never calls Complete
@@ -332,7 +337,7 @@ func (c *Call) Cancel() {
 	}
 }
 
-// causeLocked returns why the present wait of Send or Request would have ended by now, or nil.
+// causeLocked returns the reason to stop waiting (cancellation, TTL expiry or the deadline), or nil if there is none.
 func (c *Call) causeLocked(now time.Duration) error {
 	switch {
 	case c.canceled:
@@ -347,17 +352,18 @@ func (c *Call) causeLocked(now time.Duration) error {
 	return nil
 }
 
-// errExpiredInQueue is await.Cause for the context of callState.waiting.
+// errExpiredInQueue reports that the TTL expired before the message was sent. It matches the error that the slow path
+// gets from the context of callState.waiting.
 var errExpiredInQueue = fmt.Errorf("%w: %w", context.DeadlineExceeded, ErrExpired)
 
-// mayExpire reports whether the TTL limits the present wait. It does not limit the wait for a reply.
+// mayExpire reports whether the TTL applies to the current stage. The TTL does not limit the wait for a reply.
 func (c *Call) mayExpire() bool {
 	return c.options.TTL > 0 && c.expires < c.deadline && c.stage != awaitsReply
 }
 
 func (c *Call) hasExpired(now time.Duration) bool { return c.mayExpire() && now >= c.expires }
 
-// due returns when the present wait ends at the latest, after Messenger.started.
+// due returns the deadline of the current stage, relative to Messenger.started.
 func (c *Call) due() time.Duration {
 	if c.mayExpire() {
 		return c.expires
@@ -365,7 +371,7 @@ func (c *Call) due() time.Duration {
 	return c.deadline
 }
 
-// interruptLocked ends the present wait, unless it has just ended. Its listener is told in either case.
+// interruptLocked aborts the current wait, unless it has just finished. The callListener is notified in either case.
 func (c *Call) interruptLocked(cause error) {
 	switch c.stage {
 	case awaitsMember:
@@ -379,7 +385,8 @@ func (c *Call) interruptLocked(cause error) {
 	}
 }
 
-// handOverLocked continues c on the slow path, in a goroutine. frame is its reply, or nil. asyncCalls.mu is held.
+// handOverLocked continues c on the slow path, in a new goroutine. frame is the reply, or nil if none has arrived.
+// asyncCalls.mu is held.
 func (c *Call) handOverLocked(frame []byte) {
 	m, u := c.m, &c.m.asyncCalls
 	ctx, stop := context.WithDeadline(c.ctx, m.started.Add(c.deadline))
@@ -398,7 +405,7 @@ func (c *Call) handOverLocked(frame []byte) {
 	})
 }
 
-// resume is the rest of Send or Request, from where c has got to.
+// resume finishes c on the slow path of Send or Request, starting from the stage that c has reached.
 func (c *Call) resume(ctx context.Context, frame []byte) (reply []byte, member string, failure *Error) {
 	m, env := c.m, c.env
 	state := m.newCallState(ctx)
@@ -406,7 +413,7 @@ func (c *Call) resume(ctx context.Context, frame []byte) (reply []byte, member s
 	state.options, state.used = c.slowPathOptions(), true
 	c.waiter.Release()
 	if c.queue == nil {
-		// The call names a node, and no group.
+		// The call is addressed to a single node.
 		reply, failure, class := c.attempt(state, &env, frame)
 		if failure != nil {
 			reply, failure = m.retryAfter(state, &env, class, failure)
@@ -419,7 +426,7 @@ func (c *Call) resume(ctx context.Context, frame []byte) (reply []byte, member s
 	return reply, member, failure
 }
 
-// slowPathOptions returns the options that Send or Request would have had.
+// slowPathOptions converts the options of c to the form that Send and Request use.
 func (c *Call) slowPathOptions() callOptions {
 	return callOptions{
 		restartWait: c.m.cfg.RestartWait,
@@ -431,7 +438,8 @@ func (c *Call) slowPathOptions() callOptions {
 	}
 }
 
-// attempt returns the result of the message that c has queued, or else sends it. It releases the links.
+// attempt completes the first attempt of c: it returns the result if the message was already queued, and otherwise
+// sends the message. It releases the links of c.
 func (c *Call) attempt(state *callState, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
 	m, l := c.m, c.carrier
 	defer c.link.Release()
@@ -453,7 +461,7 @@ func (c *Call) attempt(state *callState, env *codec.Envelope, frame []byte) ([]b
 	return m.decodeReply(state, l, env, frame)
 }
 
-// resumeJob is the rest of dispatch.
+// resumeJob finishes a call to a group on the slow path, as dispatch would.
 func (c *Call) resumeJob(state *callState, env *codec.Envelope, frame []byte) ([]byte, *Error) {
 	g, spec := &c.m.groups, &Job{Group: c.group}
 	if err := c.queue.Refusal(&c.job); err != nil {
@@ -462,7 +470,7 @@ func (c *Call) resumeJob(state *callState, env *codec.Envelope, frame []byte) ([
 	loss := state.options.narrowToMember()
 	first := memberCall{afterLoss: loss}
 	if c.link == nil {
-		// The job has its member, but no link to it.
+		// A member has been chosen, but there is no link to it yet.
 		g.attempt(state, env, spec, &c.job.Attempt, &first)
 	} else {
 		var class retryClass

@@ -8,43 +8,43 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// sweepPeriod is how often the contexts and links of asynchronous calls are looked at.
+// sweepPeriod is the interval at which the contexts and links of asynchronous calls are checked.
 const sweepPeriod = 25 * time.Millisecond
 
-// asyncCalls tracks the calls of [Messenger.Start], with which the agent avoids a goroutine per call. One goroutine,
-// run, does for all of them what a caller of Send does for its own call: it resumes after a wait, and checks the
-// deadline and the context. The callers own the calls' memory, and limit their number.
+// asyncCalls tracks the calls made with [Messenger.Start], which the agent uses to avoid a goroutine per call. A
+// single goroutine, run, advances each call when its wait finishes, and enforces deadlines and cancellation. The
+// callers own the memory of the calls, and must limit their number.
 type asyncCalls struct {
 	m *Messenger
 
-	// mu guards the calls too. It comes before the locks of queues, lines and connections.
+	// mu also guards the calls. It is acquired before the locks of group queues, slot queues and connections.
 	mu      sync.Mutex
-	first   *Call // of a list
+	first   *Call // head of the list of active calls
 	count   uint64
 	encoder peer.Encoder
-	alarm   *time.Timer   // nil: run has not been started
-	due     time.Duration // of the alarm, after Messenger.started; 0: it is not set
+	alarm   *time.Timer   // nil until run is started
+	due     time.Duration // when alarm fires, relative to Messenger.started; 0 if it is not set
 
-	handedOver uint64         // calls, ever; under mu
-	slowCalls  sync.WaitGroup // their goroutines
+	handedOver uint64         // total number of calls moved to the slow path; guarded by mu
+	slowCalls  sync.WaitGroup // goroutines of calls on the slow path
 
-	readyMu sync.Mutex // comes after all other locks
-	ready   []*Call    // whose wait has ended
+	readyMu sync.Mutex // acquired after all other locks
+	ready   []*Call    // calls whose wait has finished
 	wakeup  chan struct{}
 }
 
 func (u *asyncCalls) init(m *Messenger) { u.m, u.wakeup = m, make(chan struct{}, 1) }
 
-// isServingLocked reports whether run will see to a further call. u.mu is held.
+// isServingLocked starts the run goroutine if necessary, and reports whether it can accept another call. u.mu is
+// held.
 func (u *asyncCalls) isServingLocked() bool {
 	if u.alarm == nil && u.m.tasks.Start(u.run) {
-		// The first started call starts the goroutine.
 		u.alarm = time.NewTimer(sweepPeriod)
 	}
 	return u.alarm != nil && u.m.ctx.Err() == nil
 }
 
-// addLocked lists c, and returns how many calls there have been. u.mu is held.
+// addLocked adds c to the list, and returns the total number of calls added so far. u.mu is held.
 func (u *asyncCalls) addLocked(c *Call, now time.Duration) uint64 {
 	c.next, u.first = u.first, c
 	if c.next != nil {
@@ -55,7 +55,7 @@ func (u *asyncCalls) addLocked(c *Call, now time.Duration) uint64 {
 	return u.count
 }
 
-// removeLocked takes c off the list. From then on only the caller uses it. u.mu is held.
+// removeLocked removes c from the list, which gives the caller exclusive access to c. u.mu is held.
 func (u *asyncCalls) removeLocked(c *Call) {
 	if c.prev == nil {
 		u.first = c.next
@@ -67,12 +67,12 @@ func (u *asyncCalls) removeLocked(c *Call) {
 	}
 	c.stage = idle
 	if u.first == nil && u.m.ctx.Err() != nil {
-		// After Close, run waits only for the last call.
+		// After Close, run exits once the last call is removed.
 		u.signal()
 	}
 }
 
-// sweepByLocked sets the alarm for a deadline or the next period, unless it is set for sooner. u.mu is held.
+// sweepByLocked schedules a sweep no later than deadline, and at most sweepPeriod from now. u.mu is held.
 func (u *asyncCalls) sweepByLocked(deadline, now time.Duration) {
 	if due := min(deadline, now+sweepPeriod); u.due == 0 || due < u.due {
 		u.due = due
@@ -80,13 +80,13 @@ func (u *asyncCalls) sweepByLocked(deadline, now time.Duration) {
 	}
 }
 
-// wake has run advance c, whose wait has ended.
+// wake queues c to be advanced by the run goroutine.
 func (u *asyncCalls) wake(c *Call) {
 	u.readyMu.Lock()
 	u.ready = append(u.ready, c)
 	first := len(u.ready) == 1
 	u.readyMu.Unlock()
-	// Otherwise run has been woken for an earlier call, and takes this one too.
+	// If the list was not empty, run has already been signaled.
 	if first {
 		u.signal()
 	}
@@ -99,7 +99,7 @@ func (u *asyncCalls) signal() {
 	}
 }
 
-// run ends when the Messenger is closed and all calls are complete.
+// run advances and sweeps calls until the Messenger is closed and all calls have completed.
 func (u *asyncCalls) run() {
 	defer u.slowCalls.Wait()
 	u.mu.Lock()
@@ -116,7 +116,7 @@ func (u *asyncCalls) run() {
 		case <-alarm.C:
 			u.sweep()
 		case <-closed:
-			// The loop goes on until the calls that Close interrupts are complete.
+			// Keep running until the calls that Close interrupts have completed.
 			closed = nil
 			u.sweep()
 		}
@@ -129,7 +129,8 @@ func (u *asyncCalls) isEmpty() bool {
 	return u.first == nil
 }
 
-// advanceReady advances the calls whose wait has ended. spare is memory for the next ones, and so is the result.
+// advanceReady advances the calls in u.ready. It replaces that slice with spare, and returns the old slice, emptied,
+// for reuse.
 func (u *asyncCalls) advanceReady(spare []*Call, b *flush.Batch) []*Call {
 	u.readyMu.Lock()
 	ready := u.ready
@@ -148,7 +149,8 @@ func (u *asyncCalls) advanceReady(spare []*Call, b *flush.Batch) []*Call {
 	return ready[:0]
 }
 
-// sweep interrupts the calls whose wait would have ended in Send. A closed connection fails its requests itself.
+// sweep interrupts the calls that are canceled, have expired or can no longer make progress. It does not check for
+// closed connections, because a connection fails its requests when it closes.
 func (u *asyncCalls) sweep() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -157,11 +159,11 @@ func (u *asyncCalls) sweep() {
 	for c := u.first; c != nil; c = c.next {
 		switch cause := c.causeLocked(now); {
 		case c.stage == handedOver:
-			// The call has a goroutine and a context of its own.
+			// The slow path enforces cancellation and the deadline.
 		case cause != nil:
 			c.interruptLocked(cause)
 		case c.stage == awaitsMember && closed, c.stage == awaitsSlot && c.link.IsRetired():
-			// No member or slot will come. The slow path reports the close, or retries on a new link.
+			// No member or slot can become available. The slow path reports ErrClosed or retries on a new link.
 			c.interruptLocked(nil)
 		default:
 			next = min(next, c.due())

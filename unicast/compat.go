@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// This file contains what only earlier releases use: exported methods that Parley no longer calls, and the refusal of
-// their relay protocol.
+// This file contains code that exists only for compatibility with older releases: exported methods that Parley does
+// not call, and the rejection of the old relay protocol.
 
 // Dispatch sends j to one member of its group and returns the reply, with the same load balancing and failover
 // as [Messenger.Request]. It also returns the name of the member, as described at [ReportNode].
@@ -79,16 +79,16 @@ func (m *Messenger) DialThrough(ctx context.Context, relay, node string, instanc
 	return underlay.DialConnections(ctx, m.pool.Paths, node, mailbox.Addr(), underlay.DialOptions{Via: relay})
 }
 
-// refuseSplice is the answer to an earlier release's request to relay. That node then asks another.
+// refuseSplice rejects a relay request from a node of an older release, which then tries another relay.
 func (m *Messenger) refuseSplice() (_ codec.Status, text string, body []byte) {
 	m.counters.relayRefused.Add(1)
 	return codec.StatusHandlerError, "the relay does not support senders of an older release (upgrade this node)", nil
 }
 
-// tunnelTimeout is how long a tunnel may take to bring its request.
+// tunnelTimeout limits how long the peer may take to send its request on a new tunnel.
 const tunnelTimeout = 10 * time.Second
 
-// refuseTunnel answers the request to relay that a tunnel begins with, and closes it.
+// refuseTunnel reads the relay request at the start of a tunnel, rejects it, and closes the tunnel.
 func (m *Messenger) refuseTunnel(t *sp.Tunnel) {
 	started := m.tasks.Start(func() {
 		ctx, cancel := context.WithTimeout(m.ctx, tunnelTimeout)
@@ -99,7 +99,7 @@ func (m *Messenger) refuseTunnel(t *sp.Tunnel) {
 		if binary.Read(t, binary.BigEndian, &size) != nil {
 			return
 		}
-		request, _ := io.ReadAll(io.LimitReader(t, int64(size))) // whatever it is, the answer is the same
+		request, _ := io.ReadAll(io.LimitReader(t, int64(size))) // the reply is the same even if the read fails
 		var reply codec.Reply
 		reply.ID, _ = codec.EnvelopeID(request)
 		reply.Status, reply.Text, _ = m.refuseSplice()

@@ -17,7 +17,7 @@ func (a messengerAPI) Mailbox(ctx context.Context, node string, withdrawnWithin 
 	ep, err := m.dir.Lookup(node, ServiceRep)
 	var listed time.Time
 	if err != nil && m.deps.instances != nil {
-		// A node with a large certificate has its mailbox outside the gossip metadata, so it is listed without one at first.
+		// If a node has a large certificate, its endpoints do not fit in the gossip metadata and arrive later.
 		listed = m.deps.instances.AwaitServices(ctx, node)
 		ep, err = m.dir.Lookup(node, ServiceRep)
 	}
@@ -38,7 +38,7 @@ func (a messengerAPI) IsLeaving(ctx context.Context, node string, instance uint6
 	if errors.Is(err, ErrClosing) || m.hasWithdrawn(node, instance) {
 		return true, mayBeHandled
 	}
-	// These failures look the same after a crash, and can arrive before the goodbye.
+	// These errors do not distinguish a crash from a graceful leave, and can arrive before the leave announcement.
 	isUnclear := errors.Is(err, peer.ErrReplaced) || errors.Is(err, ErrWrongNode) || isCall && failure.Op == "ping"
 	hasLeft := m.deps.instances != nil && m.deps.instances.HasLeft(ctx, node, instance, isUnclear)
 	return hasLeft || m.hasWithdrawn(node, instance), mayBeHandled
@@ -48,7 +48,7 @@ func (messengerAPI) IsDeclined(err error) bool {
 	return errors.Is(err, ErrNoListener) || errors.As(err, new(*RemoteError)) && !errors.Is(err, context.DeadlineExceeded)
 }
 
-// hasWithdrawn reports whether the Directory lists the instance as left, or without the mailbox that it had.
+// hasWithdrawn reports whether the given instance of node has left the cluster or withdrawn its ServiceRep endpoint.
 func (m *Messenger) hasWithdrawn(node string, instance uint64) bool {
 	_, err := m.dir.Lookup(node, ServiceRep)
 	if instance == 0 || instanceOf(err) != instance || peer.NodeFailed(err) || errors.Is(err, await.ErrNotFetched) {

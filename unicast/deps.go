@@ -12,15 +12,15 @@ import (
 //
 // The optional interfaces of handlers are not resolved here, because a Mux selects a handler for each topic at run time.
 type deps struct {
-	router     underlay.Router // nil: peers are dialed at their advertised ports
-	generation *atomic.Uint64  // nil: lookups are not cached
+	router     underlay.Router // if nil, peers are dialed at their advertised ports
+	generation *atomic.Uint64  // if nil, lookups are not cached
 	lineages   underlay.Lineages
 	fetcher    wiring.ServiceFetcher
-	instances  wiring.InstanceWatcher // nil: only the current instance of a name is known
+	instances  wiring.InstanceWatcher // if nil, only the current instance of each node is known
 
-	groups      wiring.GroupDirectory // nil: groups are not supported
-	ownGroups   wiring.OwnGroupLister // nil: the groups of all nodes are searched
-	groupPolicy wiring.GroupPolicy    // nil: see Messenger.mayEnter
+	groups      wiring.GroupDirectory // if nil, groups are not supported
+	ownGroups   wiring.OwnGroupLister // if nil, the groups of all nodes are searched
+	groupPolicy wiring.GroupPolicy    // may be nil; see Messenger.mayEnter
 	overdue     wiring.OverdueLister
 }
 
@@ -39,7 +39,7 @@ func resolveDeps(dir Directory) deps {
 	return d
 }
 
-// The optional interfaces of this package's own handlers.
+// Check that this package's handlers implement their optional interfaces.
 var (
 	_ Limiter       = (*limited)(nil)
 	_ wrapper       = (*limited)(nil)

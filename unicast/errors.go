@@ -149,14 +149,14 @@ func IsRejection(err error) bool {
 	return !isPassedOn(err) && (errors.Is(err, ErrNoListener) || errors.Is(err, ErrBusy))
 }
 
-// isPassedOn reports whether a handler's error is a [Failure], or the error of a call or stream
-// of its own. Sentinels inside such an error say nothing about the handler's message.
+// isPassedOn reports whether a handler's error is a [Failure], or comes from a call or stream that the handler itself
+// started. Sentinel errors inside such an error do not describe the message that was being handled.
 func isPassedOn(err error) bool {
 	return errors.As(err, new(*Error)) || errors.As(err, new(*StreamError)) || errors.As(err, new(*Failure))
 }
 
-// reason is the text of a cause, without what the error around it says already,
-// when the cause can tell.
+// reason returns the text of err. It prefers the short form of a wiring.Reasoner, which omits details that the
+// enclosing error already includes.
 func reason(err error) string {
 	if short, ok := err.(wiring.Reasoner); ok {
 		return short.Reason()
@@ -192,13 +192,13 @@ func (f *Failure) Is(target error) bool {
 	return ok && f != nil && other != nil && f.Code != "" && f.Code == other.Code
 }
 
-// A Failure travels as a trailer of the error's text:
+// A Failure is encoded as a trailer of the error text:
 //
 //	not_found: no order 7 [failure code=not_found detail=eyJpZCI6N30]
 //
-// Replies, stream resets, relays and remembered answers all carry that text, in every release.
-// The code is query-escaped; text= and detail= are unpadded base64url. text= is left out when
-// the message before the trailer is "code: text". The limits keep all of it within codec.MaxText.
+// This encoding works with every release, because replies, stream resets, relays and recorded results all carry the
+// error text. The code is query-escaped; text= and detail= are unpadded base64url. text= is omitted when the message
+// before the trailer is "code: text". The limits below keep the total within codec.MaxText.
 const (
 	failureMark      = wiretext.FailureMark
 	maxFailureCode   = 64
@@ -208,9 +208,9 @@ const (
 
 var failureTrailer = regexp.MustCompile(`^([^ ]*)( text=([\w-]*))?(?: detail=([\w-]+))?\]$`)
 
-// errorText returns the text that reports a handler's error to its caller.
+// errorText encodes a handler's error as the text of a reply.
 func errorText(err error) string {
-	// Errors quote their input, which must not pass for a trailer.
+	// An error may quote its input, so escape anything that looks like a trailer.
 	message := strings.ReplaceAll(fmt.Sprint(err), failureMark, " (failure code=")
 	f, _ := errors.AsType[*Failure](err)
 	if f == nil {
@@ -224,7 +224,7 @@ func errorText(err error) string {
 		detail = " detail=" + base64.RawURLEncoding.EncodeToString(f.Detail)
 	}
 	trailer := note + failureMark + url.QueryEscape(code)
-	// The text travels separately only if the receiver cannot cut it out of the message.
+	// Encode the text separately only if the receiver cannot extract it from the message.
 	if message+note != code+": "+text {
 		trailer += " text=" + base64.RawURLEncoding.EncodeToString([]byte(text))
 	}
@@ -251,7 +251,7 @@ func parseErrorText(s string) (message string, f *Failure) {
 	return message, &Failure{printable(code, maxFailureCode), printable(string(text), maxFailureText), copied(detail)}
 }
 
-// handlerError returns the error for the text that a failed handler's node sent.
+// handlerError converts the error text of a reply to a RemoteError.
 func handlerError(node, topic, text string) *RemoteError {
 	message, f := parseErrorText(text)
 	e := &RemoteError{Node: node, Topic: topic, Text: message}
@@ -280,13 +280,13 @@ func EncodeHandlerError(err error) (codec.Status, string) {
 // Internal to Parley. Return a [*Failure] from the handler, and retrieve it on the sender with errors.As.
 func DecodeHandlerError(node, topic string, status codec.Status, text string) (Outcome, error) {
 	if status != codec.StatusHandlerError && status != codec.StatusTimeout {
-		status = codec.StatusForgotten // the handler has seen the message, so no status may say NOT DELIVERED
+		status = codec.StatusForgotten // the handler received the message, so the outcome must not be NotDelivered
 	}
 	_, e := outcome(&codec.Envelope{To: node, Topic: topic}, &codec.Reply{Status: status, Text: text})
 	return e.Outcome, e.Err
 }
 
-// printable replaces what package codec does not let travel as text, and cuts s at limit bytes.
+// printable replaces the control characters that package codec forbids in text, and truncates s to limit bytes.
 func printable(s string, limit int) string {
 	s = strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) && r != '\t' && r != '\n' {
