@@ -131,7 +131,7 @@ func (v *verifier) isCheckDueLocked() bool {
 // members whose certificates are valid again. It also closes connections that are no longer authorized.
 func (v *verifier) checkCertificates() {
 	n := v.node
-	n.sharing.Review() // the revocation lists or the register may have changed
+	n.sharing.Invalidate() // the revocation lists or the register may have changed
 	v.checking.Lock()
 	defer v.checking.Unlock()
 	if !v.isCheckDueLocked() {
@@ -225,7 +225,7 @@ func (v *verifier) checkHome(stream *mlnet.ControlStream) (*identity.Peer, error
 	home, err := n.identity.Peer(stream.TLS)
 	if err == nil && !n.identity.MayBeHome(home) {
 		text := fmt.Sprintf("the policy of %s does not let %s be a home", n.name, home.Name)
-		err = &refusedError{wire.Refusal{Cause: wire.RefusedForGood, Text: text}}
+		err = &refusedError{wire.Refusal{Cause: wire.RefusedPermanently, Text: text}}
 	}
 	return home, err
 }

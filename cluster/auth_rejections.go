@@ -77,7 +77,7 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 		what, counter = "packet", &n.stats.PacketsRefused
 	case err == mlnet.ErrHandshakes:
 		what, counter = "surplus stream", &s.SurplusStreams
-	case err == mlnet.ErrMute, mlnet.HungUp(err):
+	case err == mlnet.ErrSilentPeer, mlnet.IsPeerClosed(err):
 		what, counter = "mute stream", &s.MuteStreams
 	case !inHandshake:
 		what, counter = "stream", &n.stats.StreamsRefused
@@ -109,7 +109,7 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 	if err == mlnet.ErrForeignPacket {
 		n.Keys().notifyWatchers()
 	}
-	if err == mlnet.ErrNoMember || mlnet.HungUp(err) { // typical of port scanners and health checks
+	if err == mlnet.ErrNoMember || mlnet.IsPeerClosed(err) { // typical of port scanners and health checks
 		n.quiet.Debug("dropped a "+what+" at the gossip port", "peer", peer.String(), "err", err)
 		return
 	}

@@ -123,7 +123,7 @@ func (t *trustHost) LastHeard() time.Time {
 	if len(t.n.homes.conns) > 0 { // connections to unresponsive homes are closed
 		return time.Now()
 	}
-	return time.Unix(t.n.transport.Heard.Load(), 0)
+	return time.Unix(t.n.transport.LastReceived.Load(), 0)
 }
 
 func (t *trustHost) ForeignPackets() uint64   { return t.n.counts().Strangers.ForeignPackets }
@@ -139,7 +139,7 @@ func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join fun
 	if n.trust == nil {
 		return join(false)
 	}
-	prolong := func() { mlnet.Prolong(ctx, n.settings.profile.retryDial) }
+	prolong := func() { mlnet.ExtendDeadline(ctx, n.settings.profile.retryDial) }
 	greeting := n.trust.Greet(ctx, addr, prolong)
 	if cause := endedIn(ctx, greeting); cause != nil {
 		return cause

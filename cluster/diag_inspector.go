@@ -74,7 +74,7 @@ func (d *dialer) proveOn(ctx context.Context, conn net.Conn, r *roster.Record, r
 	case proving.Err() != nil:
 		// TCP has connected and then nothing came, as behind some firewalls and proxies.
 		return &middlebox.StallError{Err: context.DeadlineExceeded}
-	case mlnet.HungUp(err):
+	case mlnet.IsPeerClosed(err):
 		return errors.New("the peer closed the connection")
 	}
 	return mlnet.Cause(explainHandshake(d.node.identity, err))

@@ -53,7 +53,7 @@ func (d *dialer) greet(ctx context.Context, conn *control.Conn, addr netip.AddrP
 			n.verifier.noteRefusal(addr, certificate, why)
 		}
 		return nil, err
-	case mlnet.HungUp(err):
+	case mlnet.IsPeerClosed(err):
 		return nil, ErrHungUp
 	case err != nil:
 		return nil, fmt.Errorf("responded, but not as a Parley node: %w", err)
@@ -81,7 +81,7 @@ func (e *refusedError) Is(target error) bool {
 }
 
 // isLasting reports whether the refusal lasts until a configuration changes.
-func (e *refusedError) isLasting() bool { return e.Cause != wire.RefusedForNow }
+func (e *refusedError) isLasting() bool { return e.Cause != wire.RefusedTemporarily }
 
 // isRefusal reports whether err itself is a refusal, and does not only wrap one.
 func isRefusal(err error) bool {

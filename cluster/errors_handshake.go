@@ -153,7 +153,7 @@ func explainHandshake(id *identity.Identity, err error) error {
 		return &CertificateError{Reason: "responded, but requires a certificate, and this node has only a gossip key", Remedy: firstIdentity}
 	case middlebox.IsAlert(err, middlebox.AlertNoProtocol), errors.Is(err, mlnet.ErrForeignKey):
 		return fmt.Errorf("responded, but %w: it uses a different key", ErrKeyMismatch)
-	case mlnet.HungUp(err):
+	case mlnet.IsPeerClosed(err):
 		return ErrHungUp
 	}
 	return fmt.Errorf("responded, but not as a Parley node: %w", err)

@@ -114,7 +114,7 @@ func (c *lineCounter) Write(line []byte) (int, error) {
 func TestMemberlistLogsTheTransportErrorLast(t *testing.T) {
 	var lines lineCounter
 	withRig(t, func(r *rig) {
-		for _, dialErr := range []error{mlnet.ErrAgreed, io.EOF} {
+		for _, dialErr := range []error{mlnet.ErrInSync, io.EOF} {
 			r.onDial(func(memberlist.Address, time.Duration) (net.Conn, error) { return nil, dialErr })
 			r.receive(aliveMessage("a", 1, ""))
 			time.Sleep(30 * time.Second)

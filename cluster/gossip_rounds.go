@@ -153,7 +153,7 @@ func (ro *rounds) write(packet []byte, to memberlist.Address) {
 func (ro *rounds) nextPacket() []byte {
 	n := ro.node
 	ro.drawing.Store(true)
-	messages := n.transport.DrawNews(n.ml)
+	messages := n.transport.TakeBroadcasts(n.ml)
 	ro.drawing.Store(false)
 	room := n.gossip.packet
 	for _, m := range messages {

@@ -15,7 +15,7 @@ func TestDrawsEmptyTheQueueOfMemberlist(t *testing.T) {
 		n := newWall().start(t, "alone", 0)
 		time.Sleep(time.Minute)
 		for range n.settings.untuned.RetransmitMult {
-			if news := n.transport.DrawNews(n.ml); len(news) != 1 || news[0][0] != wire.KindAlive {
+			if news := n.transport.TakeBroadcasts(n.ml); len(news) != 1 || news[0][0] != wire.KindAlive {
 				t.Fatalf("drew %x, want the node's own alive message", news)
 			}
 		}

@@ -199,10 +199,10 @@ func (t *timing) forgetExpiredLocked() {
 }
 
 // controlPace returns the pace of a new control connection to a home.
-func (t *timing) controlPace() control.Pace {
-	pace := control.Pace{Rhythm: t.node.ticker}
+func (t *timing) controlPace() control.Schedule {
+	pace := control.Schedule{Ticker: t.node.ticker}
 	if t.node.savesPower() {
-		pace.Rest = restBeat
+		pace.IdleInterval = restBeat
 	}
 	return pace
 }

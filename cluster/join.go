@@ -190,7 +190,7 @@ type joiner struct {
 	// These fields are safe for concurrent use.
 	seeds             seeds.Book
 	targets           redial.Set
-	memory            *peercache.Memory
+	memory            *peercache.Cache
 	revocationSources atomic.Pointer[[]netip.AddrPort] // for trustHost.Remembered
 	firstJoin         atomic.Pointer[time.Time]        // when the node first tried a seed
 	seedJoins         atomic.Int32                     // see beginSeedJoin
@@ -400,7 +400,7 @@ func (j *joiner) trySeed(ctx context.Context, s seed, slots chan struct{}, join 
 	if err != nil {
 		return err
 	}
-	ctx, stop := mlnet.WithinTrips(ctx, limit, exchangeTrips)
+	ctx, stop := mlnet.WithRoundTripTimeout(ctx, limit, exchangeTrips)
 	defer stop()
 	var listed atomic.Pointer[map[netip.AddrPort]bool]
 	errs := j.staggered(ctx, len(addrs), grace, func(ctx context.Context, i int) error {
@@ -468,7 +468,7 @@ func (j *joiner) tryWithOthers(ctx context.Context, addr netip.AddrPort, try fun
 		if seeds.CheckHost(other.Addr()) != nil || other == j.node.address() || ctx.Err() != nil {
 			continue
 		}
-		mlnet.Prolong(ctx, attemptTime)
+		mlnet.ExtendDeadline(ctx, attemptTime)
 		err = try(other)
 		if err == nil || permanent(err) {
 			break

@@ -186,7 +186,7 @@ func (j *joiner) noticeMove() {
 // oldestPeerLocked returns the other live member that has run longest, or nil. Node.mu is held.
 func (j *joiner) oldestPeerLocked() (oldest *roster.Record) {
 	for r := range j.node.table.Gossipers() {
-		if r.Alive() && r.Key != j.node.key && (oldest == nil || oldest.Outranks(r)) {
+		if r.Alive() && r.Key != j.node.key && (oldest == nil || oldest.Supersedes(r)) {
 			oldest = r
 		}
 	}
@@ -224,7 +224,7 @@ func (j *joiner) query(ctx context.Context, addr netip.AddrPort, wantDeparted bo
 	}
 	result := &queryResult{member: checked.Member}
 	view, err := readFrame(conn, wire.FrameView, wire.ParseView)
-	if mlnet.HungUp(err) && ended(ctx) == nil {
+	if mlnet.IsPeerClosed(err) && ended(ctx) == nil {
 		return result, nil
 	}
 	result.view = view
@@ -232,7 +232,7 @@ func (j *joiner) query(ctx context.Context, addr netip.AddrPort, wantDeparted bo
 		var d wire.Departed
 		d, err = readFrame(conn, wire.FrameDeparted, wire.ParseDeparted)
 		result.departed = append(result.departed, d)
-		mlnet.Prolong(ctx, n.settings.profile.answer)
+		mlnet.ExtendDeadline(ctx, n.settings.profile.answer)
 	}
 	return result, err
 }

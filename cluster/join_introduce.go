@@ -127,7 +127,7 @@ func (n *Node) searchQueue() []byte {
 	for count := -1; count < len(seen) && len(seen) <= 2*largeCluster; {
 		count = len(seen)
 		n.rounds.drawing.Store(true) // keeps best-effort broadcasts out of the draw
-		for _, m := range n.transport.DrawNews(n.ml) {
+		for _, m := range n.transport.TakeBroadcasts(n.ml) {
 			if n.isOwnAlive(m) {
 				return m
 			}

@@ -246,7 +246,7 @@ func (j *joiner) inBackground(ctx context.Context, count int, join func(context.
 	limit := n.timing.scaled(n.settings.profile.retryDial)
 	return j.staggered(ctx, count, limit, func(ctx context.Context, i int) error {
 		n.count(&n.stats.RejoinAttempts)
-		ctx, cancel := mlnet.WithinTrips(ctx, limit, exchangeTrips)
+		ctx, cancel := mlnet.WithRoundTripTimeout(ctx, limit, exchangeTrips)
 		defer cancel()
 		err := join(ctx, i)
 		if err == nil {

@@ -99,11 +99,11 @@ type homeAttempt struct {
 // tryHome makes one attempt to connect to r, and records its result in t. isSpare says that another home answers.
 func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, isSpare bool) {
 	n := h.node
-	dialing, cancel := mlnet.WithinTrips(ctx, attemptTime, exchangeTrips)
+	dialing, cancel := mlnet.WithRoundTripTimeout(ctx, attemptTime, exchangeTrips)
 	defer cancel()
 	a := &homeAttempt{trial: t, isSpare: isSpare, isFormer: slices.Contains(n.record(n.key).HomeList.Homes, r.Name)}
 	_, err := h.connect(dialing, n.dialer.directPath(r), n.dialer.Addr(r), func() {
-		mlnet.Prolong(dialing, n.settings.streamTimeout())
+		mlnet.ExtendDeadline(dialing, n.settings.streamTimeout())
 		if !h.beginGreeting(a) {
 			cancel()
 		}

@@ -30,7 +30,7 @@ func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip
 	}
 	stop := context.AfterFunc(ctx, conn.Close)
 	beats := n.timing.controlPace()
-	hello := wire.Hello{Beat: max(n.settings.beat(), beats.Rest), Record: n.record(n.key).Raw, Level: wire.LevelCurrent}
+	hello := wire.Hello{HeartbeatInterval: max(n.settings.beat(), beats.IdleInterval), Record: n.record(n.key).Raw, Level: wire.LevelCurrent}
 	var welcome wire.Welcome
 	var home *identity.Peer
 	body, err := n.dialer.greet(ctx, conn, addr, wire.FrameHello, hello.Append(nil), wire.FrameWelcome)
@@ -48,7 +48,7 @@ func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip
 		conn.Close()
 		return nil, welcome, err
 	}
-	conn.SetPace(beats)
+	conn.SetSchedule(beats)
 	n.verifier.guardControl(conn, stream, func() error {
 		_, err := n.verifier.checkHome(stream)
 		return err

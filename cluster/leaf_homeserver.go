@@ -158,7 +158,7 @@ func (hs *homeServer) serveControl(stream *mlnet.ControlStream, release func()) 
 	default:
 		err = errors.New("the first frame is neither a dial-back check nor a hello from a node with a certificate")
 	}
-	if err != nil && !mlnet.HungUp(err) && !errors.Is(err, control.ErrSilent) && !n.stopping() {
+	if err != nil && !mlnet.IsPeerClosed(err) && !errors.Is(err, control.ErrSilent) && !n.stopping() {
 		n.count(&n.stats.StreamsRefused)
 		n.quiet.Warn("closed a control connection from a leaf or a watching member", "from", stream.RemoteAddr().String(), "err", err)
 	}
@@ -189,14 +189,14 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 		// The leaf is refused below. If no member is left, this node may become one for it.
 		n.reachability.noteSought(dial.AddrOf(conn.RemoteAddr()).Addr())
 	}
-	c := &client{conn: conn, record: r, beat: min(max(hello.Beat, minBeat), maxBeat), level: hello.Level}
+	c := &client{conn: conn, record: r, beat: min(max(hello.HeartbeatInterval, minBeat), maxBeat), level: hello.Level}
 	if refusal := hs.admitClient(c, stream.CheckOpenFiles()); refusal != nil {
 		return hs.refuseHello(conn, r, refusal)
 	}
 	defer hs.dropClient(c)
 	release()
 	n.verifier.guardControl(conn, stream, func() error { return cmp.Or(checkPeer(), hs.checkOwnRole()) })
-	conn.SetBeat(c.beat)
+	conn.SetHeartbeatInterval(c.beat)
 	welcome := wire.Welcome{SeenAs: dial.AddrOf(conn.RemoteAddr()), Time: time.Now(), KeyID: n.Keys().IDs()[0], Level: wire.LevelCurrent}
 	if err := conn.Write(wire.FrameWelcome, welcome.Append(nil)); err != nil {
 		return err
@@ -256,9 +256,9 @@ func (hs *homeServer) checkOwnRole() error {
 // process is short of file descriptors.
 func (hs *homeServer) admitClient(c *client, shortage error) *wire.Refusal {
 	n := hs.node
-	forNow := func(text string) *wire.Refusal { return &wire.Refusal{Cause: wire.RefusedForNow, Text: text} }
+	forNow := func(text string) *wire.Refusal { return &wire.Refusal{Cause: wire.RefusedTemporarily, Text: text} }
 	if err := hs.checkOwnRole(); err != nil {
-		return &wire.Refusal{Cause: wire.RefusedForGood, Text: err.Error()}
+		return &wire.Refusal{Cause: wire.RefusedPermanently, Text: err.Error()}
 	}
 	r := c.record
 	if r.Leaf && !n.limiter.Allow("hello "+r.Name, instanceRate) { // each is news for all members
@@ -342,7 +342,7 @@ func (hs *homeServer) checkReleases(leaf *roster.Record) *wire.Refusal {
 }
 
 // staleRefusal rejects a leaf that seems to be an earlier instance of its name.
-var staleRefusal = &wire.Refusal{Cause: wire.RefusedForNow, Text: errStale.Error()}
+var staleRefusal = &wire.Refusal{Cause: wire.RefusedTemporarily, Text: errStale.Error()}
 
 // refuseHello tells a leaf why it is not admitted. A stale one may have a clock that went back, and then raises its epoch.
 func (hs *homeServer) refuseHello(conn *control.Conn, r *roster.Record, refusal *wire.Refusal) error {
@@ -356,7 +356,7 @@ func (hs *homeServer) refuseHello(conn *control.Conn, r *roster.Record, refusal 
 		n.quiet.Warn("rejected a leaf because a member runs an older release; upgrade that member", "peer", r.Name, "member", refusal.Text)
 		return conn.Write(wire.FrameRefusal, refusal.Append(nil))
 	}
-	if refusal.Cause == wire.RefusedForNow && !n.stopping() {
+	if refusal.Cause == wire.RefusedTemporarily && !n.stopping() {
 		n.quiet.Warn("rejected a leaf or a watching member", "peer", r.Name, "reason", refusal.Text)
 	}
 	return hs.refuse(conn, refusal.Cause, refusal.Text)

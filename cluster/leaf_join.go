@@ -40,7 +40,7 @@ func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	defer h.endJoinAtSeed()
 	var hc *homeConn
 	err = n.joiner.tryWithOthers(ctx, seed, func(addr netip.AddrPort) (err error) {
-		mlnet.Prolong(ctx, attemptTime)
+		mlnet.ExtendDeadline(ctx, attemptTime)
 		hc, err = h.connect(ctx, nil, addr, func() {})
 		return err
 	})
@@ -71,7 +71,7 @@ func (h *homes) awaitTurnAt(ctx context.Context, seed netip.AddrPort) (release f
 				close(done)
 			}, nil
 		}
-		mlnet.Prolong(ctx, 2*attemptGap) // the other attempt has a limit of its own
+		mlnet.ExtendDeadline(ctx, 2*attemptGap) // the other attempt has a limit of its own
 		select {
 		case <-other.(chan struct{}):
 		case <-time.After(attemptGap):
@@ -140,7 +140,7 @@ func (h *homes) awaitList(ctx context.Context, hc *homeConn) error {
 			// The home has hung up before the end of its list.
 			return ErrHungUp
 		case hc != nil: // its connection ends if nothing arrives
-			mlnet.Prolong(ctx, 2*attemptGap)
+			mlnet.ExtendDeadline(ctx, 2*attemptGap)
 		}
 		select {
 		case <-changed:

@@ -68,12 +68,12 @@ func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWat
 		await.Sleep(ctx, reloadInterval) // the policy may change
 		return ErrRefused
 	}
-	dialing, cancel := mlnet.WithinTrips(ctx, n.timing.scaled(attemptTime), exchangeTrips)
+	dialing, cancel := mlnet.WithRoundTripTimeout(ctx, n.timing.scaled(attemptTime), exchangeTrips)
 	defer cancel()
 	connected := false
 	hc, _, err := pr.sayHello(dialing, n.dialer.anyPath(home), n.dialer.Addr(home), func() {
 		connected = true
-		mlnet.Prolong(dialing, n.settings.streamTimeout())
+		mlnet.ExtendDeadline(dialing, n.settings.streamTimeout())
 	})
 	if err == nil && hc.name != home.Name {
 		// Another home answers at that address.

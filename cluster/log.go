@@ -109,7 +109,7 @@ func (a *logAdapter) Write(p []byte) (int, error) {
 	if a.onSuspicion != nil && strings.HasPrefix(text, "Suspect ") {
 		a.onSuspicion()
 	}
-	if strings.HasSuffix(text, mlnet.ErrAgreed.Error()) {
+	if strings.HasSuffix(text, mlnet.ErrInSync.Error()) {
 		// memberlist logs each exchange that the transport leaves out as a failure.
 		return len(p), nil
 	}

@@ -69,7 +69,7 @@ func (c *conflicts) resolveAll(ctx context.Context) error {
 			continue
 		}
 		timeout := n.settings.profile.retryDial
-		if other.Outranks(n.record(n.key)) {
+		if other.Supersedes(n.record(n.key)) {
 			timeout = n.settings.profile.dial // if it is only slow, it would lose its name
 		}
 		running := other.Alive() && (other.Leaf || !n.isSelf(other.Addr)) && n.liveness.isRunning(ctx, other, timeout)
@@ -115,7 +115,7 @@ func (c *conflicts) advice() string {
 // resolve acts on the result of a check. It returns why this node has to stop, or nil.
 func (c *conflicts) resolve(other *roster.Record, running bool) error {
 	n := c.node
-	outranked := other.Outranks(n.record(n.key))
+	outranked := other.Supersedes(n.record(n.key))
 	addr := other.Addr.String()
 	n.mu.Lock()
 	if running {
@@ -170,7 +170,7 @@ func (c *conflicts) otherInstances() []*roster.Record {
 	others := slices.DeleteFunc(n.table.Instances(n.name), func(r *roster.Record) bool {
 		return !r.Alive() || r.Key == n.key || n.settings.Observer
 	})
-	if r := c.highest; r != nil && r.Outranks(n.selfLocked()) {
+	if r := c.highest; r != nil && r.Supersedes(n.selfLocked()) {
 		others = append(others, r)
 	}
 	return others
@@ -178,7 +178,7 @@ func (c *conflicts) otherInstances() []*roster.Record {
 
 // outranked reports whether one of them ranks above this node.
 func (c *conflicts) outranked() bool {
-	return slices.ContainsFunc(c.otherInstances(), func(r *roster.Record) bool { return r.Outranks(c.node.record(c.node.key)) })
+	return slices.ContainsFunc(c.otherInstances(), func(r *roster.Record) bool { return r.Supersedes(c.node.record(c.node.key)) })
 }
 
 // noteOwnNameLocked reports whether a signed record is of another instance of this node's name, and remembers the highest.
@@ -186,7 +186,7 @@ func (c *conflicts) outranked() bool {
 func (c *conflicts) noteOwnNameLocked(r *roster.Record) bool {
 	n := c.node
 	ownName := r.Name == n.name && !r.Observer && !n.settings.Observer
-	if ownName && r.Outranks(cmp.Or(c.highest, n.selfLocked())) {
+	if ownName && r.Supersedes(cmp.Or(c.highest, n.selfLocked())) {
 		c.highest = r
 		c.seen.Notify()
 	}

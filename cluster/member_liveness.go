@@ -75,7 +75,7 @@ func (l *liveness) startLocked(r *roster.Record) bool {
 	switch {
 	case !busy:
 		// No other instance of the name is being checked under this key.
-	case !r.Outranks(other.Record):
+	case !r.Supersedes(other.Record):
 		// This instance is being checked already, or a newer one is.
 		return other.Key == r.Key
 	default:

@@ -364,7 +364,7 @@ func (n *Node) current(name string) *roster.Record {
 // isReplacedLocked reports whether a newer instance of the name is alive. n.mu is held.
 func (n *Node) isReplacedLocked(r *roster.Record) bool {
 	current := n.table.Current(r.Name)
-	return current.Alive() && current.Key != r.Key && current.Outranks(r)
+	return current.Alive() && current.Key != r.Key && current.Supersedes(r)
 }
 
 // isAloneLocked reports whether this node lists no other member as alive. n.mu is held.

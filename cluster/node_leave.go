@@ -239,7 +239,7 @@ func (n *Node) deliverGoodbye(ctx context.Context, msg []byte) bool {
 // drawOwnRecord returns memberlist's message with this node's latest record, or nil if other news is ahead of it. A
 // member that gets the message gossips it, also to new members that this node does not know yet.
 func (n *Node) drawOwnRecord() []byte {
-	for _, m := range n.transport.DrawNews(n.ml) {
+	for _, m := range n.transport.TakeBroadcasts(n.ml) {
 		if n.isOwnAlive(m) {
 			return m
 		}

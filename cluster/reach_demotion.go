@@ -236,7 +236,7 @@ func (re *reachability) askProbers(probers []prober) (*failure, error) {
 		switch re.askForDetour(n.ctx, report.at) {
 		case wire.Connected: // as behind a load balancer or a bastion
 			return nil, nil
-		case wire.NoDetour:
+		case wire.NoIndirectRoute:
 			f.noDetour = true
 			return f, nil
 		}

@@ -106,7 +106,7 @@ func (re *reachability) askWhereSeen(ctx context.Context, member netip.AddrPort)
 
 // checkDialBack has the node at member dial own.
 func (re *reachability) checkDialBack(ctx context.Context, member, own netip.AddrPort, patience time.Duration) (*checkResult, error) {
-	return re.sendCheck(ctx, member, wire.Check{Addr: own, Patience: patience})
+	return re.sendCheck(ctx, member, wire.Check{Addr: own, Timeout: patience})
 }
 
 // sendCheck adds a token and the round trips to check, and has the node at member execute it.
@@ -120,7 +120,7 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 	defer context.AfterFunc(ctx, conn.Close)()
 	v := &checkResult{DialBackError: DialBackError{Addr: check.Addr}}
 	check.Token = wire.NewToken()
-	check.Patience += 3 * conn.RoundTrip()
+	check.Timeout += 3 * conn.RoundTrip()
 	if check.Addr.Addr().IsLoopback() && !member.Addr().IsLoopback() {
 		// The member would dial its own host. The check then only asks where this node is seen.
 		check.Addr = netip.AddrPort{}
@@ -128,8 +128,8 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 	}
 	arrived, done := n.dialer.expect(check.Token)
 	defer done()
-	mlnet.Prolong(ctx, check.Patience+n.settings.profile.dial)
-	conn.SetBeat(check.Patience + n.settings.beat()) // no beats flow, so this is the time for the answer
+	mlnet.ExtendDeadline(ctx, check.Timeout+n.settings.profile.dial)
+	conn.SetHeartbeatInterval(check.Timeout + n.settings.beat()) // no beats flow, so this is the time for the answer
 	body, err := n.dialer.greet(ctx, conn, member, wire.FrameCheck, check.Append(nil), wire.FrameChecked)
 	if err != nil {
 		return nil, err
@@ -155,7 +155,7 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 		v.Cause = errPortRefused
 	case checked.Outcome != wire.Connected:
 		v.Cause = mlnet.ErrNoAnswer
-	case !awaitArrival(ctx, arrived, check.Patience):
+	case !awaitArrival(ctx, arrived, check.Timeout):
 		// The member has connected to something, but the token has not arrived here.
 		v.Cause = errOtherAnswer
 	}
@@ -164,7 +164,7 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 
 // awaitArrival reports whether a dial back arrives within d, and closes it.
 func awaitArrival(ctx context.Context, arrived <-chan net.Conn, d time.Duration) bool {
-	mlnet.Prolong(ctx, 2*d)
+	mlnet.ExtendDeadline(ctx, 2*d)
 	select {
 	case conn := <-arrived:
 		_ = conn.Close()
@@ -178,10 +178,10 @@ func awaitArrival(ctx context.Context, arrived <-chan net.Conn, d time.Duration)
 // checkOverControl reports whether a home can dial this leaf at own.
 func (re *reachability) checkOverControl(home *control.Conn, own netip.AddrPort) bool {
 	n := re.node
-	check := wire.Check{Addr: own, Token: wire.NewToken(), Patience: quickDialBack + 3*home.RoundTrip()}
+	check := wire.Check{Addr: own, Token: wire.NewToken(), Timeout: quickDialBack + 3*home.RoundTrip()}
 	arrived, done := n.dialer.expect(check.Token)
 	defer done()
-	return home.Send(wire.FrameCheck, check.Append(nil)) && awaitArrival(n.ctx, arrived, check.Patience+2*home.RoundTrip())
+	return home.Send(wire.FrameCheck, check.Append(nil)) && awaitArrival(n.ctx, arrived, check.Timeout+2*home.RoundTrip())
 }
 
 // serveCheck answers a stream that begins with a FrameCheck.
@@ -195,7 +195,7 @@ func (re *reachability) serveCheck(conn *control.Conn, stream *mlnet.ControlStre
 	if n.isLeaf() {
 		// The asker has this leaf as its seed. The refusal names members to try instead.
 		re.noteSought(from.Addr())
-		return n.homeServer.refuse(conn, wire.RefusedForGood, "the node is a leaf")
+		return n.homeServer.refuse(conn, wire.RefusedPermanently, "the node is a leaf")
 	}
 	if n.identity != nil && (check.Key != "" || check.Addr.IsValid() && check.Addr.Addr() != from.Addr()) {
 		// The dial goes to another host than the asker's, so a series of them could be a port scan.
@@ -204,7 +204,7 @@ func (re *reachability) serveCheck(conn *control.Conn, stream *mlnet.ControlStre
 			return err
 		}
 		if !n.limiter.Allow("check "+peer.Name, checkRate) {
-			return n.homeServer.refuse(conn, wire.RefusedForNow, "too many dial-back requests from this name")
+			return n.homeServer.refuse(conn, wire.RefusedTemporarily, "too many dial-back requests from this name")
 		}
 	}
 	var outcome byte
@@ -215,7 +215,7 @@ func (re *reachability) serveCheck(conn *control.Conn, stream *mlnet.ControlStre
 		outcome, allowed = re.dialBack(check, from.Addr())
 	}
 	if !allowed {
-		return n.homeServer.refuse(conn, wire.RefusedForNow, "too many dial-back requests for this host")
+		return n.homeServer.refuse(conn, wire.RefusedTemporarily, "too many dial-back requests for this host")
 	}
 	if err := conn.Write(wire.FrameChecked, wire.Checked{Member: n.name, SeenAs: from, Outcome: outcome}.Append(nil)); err != nil {
 		return err
@@ -236,11 +236,11 @@ func (re *reachability) findDetour(check wire.Check) (outcome byte, allowed bool
 	if !n.limiter.Allow("detour "+r.Name, checkRate) {
 		return 0, false
 	}
-	ctx, cancel := context.WithTimeout(n.ctx, min(check.Patience, maxDialBack))
+	ctx, cancel := context.WithTimeout(n.ctx, min(check.Timeout, maxDialBack))
 	defer cancel()
 	for n.transport.Ping(ctx, n.dialer.anyPath(r), r.Addr, r.Name, r.Key, maxDialBack) != nil {
 		if !await.Sleep(ctx, time.Second) { // the dialer may have been between two attempts
-			return wire.NoDetour, true
+			return wire.NoIndirectRoute, true
 		}
 	}
 	return wire.Connected, true
@@ -257,7 +257,7 @@ func (re *reachability) dialBack(check wire.Check, from netip.Addr) (outcome byt
 	if !n.limiter.Allow("dial back "+host.String(), dialBackRate) {
 		return 0, false
 	}
-	ctx, cancel := context.WithTimeout(n.ctx, min(check.Patience, maxDialBack))
+	ctx, cancel := context.WithTimeout(n.ctx, min(check.Timeout, maxDialBack))
 	defer cancel()
 	proof := check.Token.Proof()
 	conn, err := n.dialer.dialWithPreamble(ctx, check.Addr, wire.Preamble(wire.PreambleToken, proof[:]))
@@ -435,10 +435,10 @@ func (re *reachability) checkBesideSearch(ctx context.Context, addr, local netip
 // detourTime is how long a prober looks for a way through other members.
 const detourTime = 4 * time.Second
 
-// askForDetour returns wire.Connected if a prober reaches this node by any way of its dialer, and wire.NoDetour if it
+// askForDetour returns wire.Connected if a prober reaches this node by any way of its dialer, and wire.NoIndirectRoute if it
 // finds none. One of an earlier release says neither.
 func (re *reachability) askForDetour(ctx context.Context, addr netip.AddrPort) (outcome byte) {
-	v, err := re.sendCheck(ctx, addr, wire.Check{Key: re.node.key, Patience: detourTime})
+	v, err := re.sendCheck(ctx, addr, wire.Check{Key: re.node.key, Timeout: detourTime})
 	if err != nil {
 		return wire.NoAnswer
 	}

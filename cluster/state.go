@@ -131,7 +131,7 @@ func (n *Node) openMap(name string, options MapOptions) (*openMap, error) {
 		return nil, fmt.Errorf("cluster: share %s: %w", name, err)
 	}
 	traits := share.Traits{
-		Kind: kind, Transient: options.Owned, Outlasts: true,
+		Kind: kind, Transient: options.Owned, ReadableAfterClose: true,
 		Identify: m.replica.Identify, Slices: m.replica.Slices, Size: m.replica.Size,
 	}
 	if m.file != nil {
@@ -360,7 +360,7 @@ func (s *sharing) HasLeft(peer share.Peer) bool {
 
 // peerOf may verify a certificate, so n.mu is not held.
 func (s *sharing) peerOf(r *roster.Record, state string) share.Peer {
-	peer := share.Peer{Name: r.Name, Instance: r.Instance, Epoch: r.Epoch, Leaf: r.Leaf, Rests: s.node.homeServer.leafSavesPower(r), Writes: true}
+	peer := share.Peer{Name: r.Name, Instance: r.Instance, Epoch: r.Epoch, Leaf: r.Leaf, SavesPower: s.node.homeServer.leafSavesPower(r), Writes: true}
 	if id := s.node.identity; id != nil && !share.IsReserved(state) {
 		certified, err := id.Sealer(r.Seal)
 		peer.Writes = err == nil && id.Allows(certified, writeKind, state)
@@ -383,7 +383,7 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 	if !r.Alive() {
 		return share.Conn{}, errors.New("the peer is no longer a live member")
 	}
-	ctx, stop := mlnet.WithinTrips(ctx, n.settings.profile.dial, exchangeTrips)
+	ctx, stop := mlnet.WithRoundTripTimeout(ctx, n.settings.profile.dial, exchangeTrips)
 	defer stop()
 	connected := false
 	stream, err := n.transport.OpenControl(ctx, n.dialer.anyPath(r), n.dialer.Addr(r), func() { connected = true })
@@ -394,7 +394,7 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 		}
 		return share.Conn{}, cmp.Or(ended(ctx), mlnet.Cause(explainHandshake(n.identity, err)))
 	}
-	conn := s.connOf(control.New(stream, stream.End, share.Beat, stream.RoundTrip), stream)
+	conn := s.connOf(control.New(stream, stream.End, share.HeartbeatInterval, stream.RoundTrip), stream)
 	if n.identity != nil && conn.Peer != r.Name {
 		stream.End()
 		n.dialer.Suspect(r.Name, "")
@@ -415,9 +415,9 @@ func (s *sharing) Explain(err error) error {
 // serve serves a control connection that has begun with FrameShare. release frees its slot among the gossip streams.
 func (s *sharing) serve(conn *control.Conn, stream *mlnet.ControlStream, release func()) {
 	release()
-	conn.SetBeat(share.Beat)
+	conn.SetHeartbeatInterval(share.HeartbeatInterval)
 	c := s.connOf(conn, stream)
-	if err := s.Serve(c); err != nil && !mlnet.HungUp(err) && !errors.Is(err, control.ErrSilent) && !s.node.stopping() {
+	if err := s.Serve(c); err != nil && !mlnet.IsPeerClosed(err) && !errors.Is(err, control.ErrSilent) && !s.node.stopping() {
 		s.node.quiet.Warn("closed a shared state connection", "peer", c.Peer, "err", err)
 	}
 }
@@ -431,7 +431,7 @@ func (s *sharing) connOf(conn *control.Conn, stream *mlnet.ControlStream) share.
 	if peer, err := id.Peer(stream.TLS); err == nil {
 		c.Peer = peer.Name
 	}
-	c.Pass = s.node.gate.Permit(func() error {
+	c.Permit = s.node.gate.Permit(func() error {
 		_, err := id.Peer(stream.TLS)
 		return err
 	})

@@ -86,12 +86,12 @@ func (m *openMap) makeReplica(options MapOptions) (kind string, err error) {
 		self := lww.Owner{Instance: m.node.instance, Opening: mapOpenings.Add(1)}
 		owners := &mapOwners{node: m.node, state: m.name}
 		owned := lww.NewOwned(config, self, owners.find)
-		m.replica, m.expire = owned, owned.Tend
+		m.replica, m.expire = owned, owned.Maintain
 		m.warnOfOtherFiles("")
 		return wiretext.MapOwned, nil
 	case options.MaxAge > 0:
 		aged := lww.NewAged(config, options.MaxAge)
-		m.replica, m.expire = aged, aged.Tend
+		m.replica, m.expire = aged, aged.Maintain
 		return wiretext.MapAged, m.load(aged, agedExtension)
 	}
 	config.MaxMerged = share.MaxMerged - 1 // a snapshot has a byte more
@@ -158,11 +158,11 @@ func (m *openMap) tend(ctx context.Context, sh *share.Shared, tend func() lww.Ne
 		if needs.Change != nil {
 			_ = sh.Write(func() ([]byte, error) { return needs.Change, nil }) // it fails only if the node can own nothing
 		}
-		if !needs.Lacking || needs.Forgotten {
+		if !needs.Fetch || needs.Forgotten {
 			fetches.Reset()
 			nextFetch = time.Time{}
 		}
-		if needs.Lacking && !time.Now().Before(nextFetch) {
+		if needs.Fetch && !time.Now().Before(nextFetch) {
 			sh.Recheck()
 			nextFetch = time.Now().Add(fetches.Next())
 		}
@@ -184,7 +184,7 @@ func (m *openMap) write(verb string, apply func() ([]byte, error)) error {
 		return m.shared.explain(verb, errObserverOwns)
 	}
 	err := m.shared.state.Write(apply)
-	if errors.Is(err, lww.ErrResigned) {
+	if errors.Is(err, lww.ErrReleased) {
 		err = stateClosedError{}
 	}
 	return m.shared.explain(verb, err)
@@ -193,7 +193,7 @@ func (m *openMap) write(verb string, apply func() ([]byte, error)) error {
 func (m *openMap) close() error {
 	if owned, ok := m.replica.(*lww.Owned); ok {
 		// Gossip tells the others too, but later, and not if the map is shared again at once.
-		_ = m.shared.state.Write(func() ([]byte, error) { return owned.Resign(), nil })
+		_ = m.shared.state.Write(func() ([]byte, error) { return owned.Release(), nil })
 	}
 	again := m.shared.closed.Load()
 	if err := m.shared.Close(); err != nil || again || m.file == nil {

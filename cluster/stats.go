@@ -190,7 +190,7 @@ func (n *Node) Stats() Stats {
 	s.Strangers.Pending = n.transport.Handshakes.Used()
 	s.Refusal = n.verifier.refusal()
 	n.dialer.addCounts(&s)
-	s.Shared = SharedStats(n.sharing.Figures())
+	s.Shared = SharedStats(n.sharing.Stats())
 	s.Missing = len(n.Missing())
 	for _, seed := range n.Seeds() {
 		if seed.Dead {

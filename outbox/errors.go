@@ -51,7 +51,7 @@ var (
 	ErrReadOnly = inbox.ErrReadOnly
 
 	// ErrTxOver means that a Tx was used after its function returned.
-	ErrTxOver = inbox.ErrTxOver
+	ErrTxOver = inbox.ErrTxDone
 
 	// ErrClosed means that the Outbox or Inbox is closed. It also matches net.ErrClosed.
 	ErrClosed = store.ErrClosed

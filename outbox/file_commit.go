@@ -235,7 +235,7 @@ func (o *Outbox) commits() {
 				tidyAt = time.Now().Add(pauses.Next())
 			}
 		}
-		if !delay.IsOver() && o.allOpsCanWait() {
+		if !delay.HasElapsed() && o.allOpsCanWait() {
 			delay.Await(o.wake)
 			continue
 		}

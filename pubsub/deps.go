@@ -42,12 +42,14 @@ func resolveDeps(dir Directory) deps {
 // noDirectory is the topic directory of a node that has to use its member list.
 type noDirectory struct{}
 
-func (noDirectory) DeclarePatterns(uint64, map[string]uint64)     {}
-func (noDirectory) DeclareTopics([]string, time.Duration)         {}
-func (noDirectory) TakeNews() (wiring.TopicNews, <-chan struct{}) { return wiring.TopicNews{}, nil }
-func (noDirectory) View() wiring.TopicView                        { return wiring.TopicView{IsFlat: true} }
-func (noDirectory) Recipients(string) map[string]bool             { return nil }
-func (noDirectory) Covers(wiring.TopicInstance) bool              { return false }
+func (noDirectory) DeclarePatterns(uint64, map[string]uint64) {}
+func (noDirectory) DeclareTopics([]string, time.Duration)     {}
+func (noDirectory) TakeUpdates() (wiring.TopicUpdates, <-chan struct{}) {
+	return wiring.TopicUpdates{}, nil
+}
+func (noDirectory) View() wiring.TopicView            { return wiring.TopicView{IsFlat: true} }
+func (noDirectory) Recipients(string) map[string]bool { return nil }
+func (noDirectory) Covers(wiring.TopicInstance) bool  { return false }
 
 func (noDirectory) Find(context.Context, wiring.TopicQuery) wiring.TopicResult {
 	return wiring.TopicResult{}

@@ -318,7 +318,7 @@ func (x *publisher) searchOnce(patience time.Duration) bool {
 	if !isDue {
 		return true
 	}
-	result := x.deps.directory.Find(x.ctx, wiring.TopicQuery{Patience: patience})
+	result := x.deps.directory.Find(x.ctx, wiring.TopicQuery{Timeout: patience})
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.reconcileLocked() // which adds the subscribers, and wakes Publish
@@ -337,8 +337,8 @@ func (x *publisher) searchOnce(patience time.Duration) bool {
 			}
 		}
 	}
-	d.lacking, d.isCutOff = result.Lacking, result.IsCutOff
-	if len(result.Lacking) > 0 {
+	d.lacking, d.isCutOff = result.Missing, result.IsCutOff
+	if len(result.Missing) > 0 {
 		return false
 	}
 	d.confirmed = version

@@ -94,7 +94,7 @@ func (x *interest) searchOnceLocked(ctx context.Context, patience time.Duration)
 		x.deps.directory.DeclarePatterns(revision, patterns)
 	}
 	summarizePatterns(changed)
-	result := x.deps.directory.Find(ctx, wiring.TopicQuery{Patterns: slices.Collect(maps.Keys(changed)), Patience: patience})
+	result := x.deps.directory.Find(ctx, wiring.TopicQuery{Patterns: slices.Collect(maps.Keys(changed)), Timeout: patience})
 	isFlat := x.deps.directory.View().IsFlat
 	x.mu.Lock()
 
@@ -118,8 +118,8 @@ func (x *interest) searchOnceLocked(ctx context.Context, patience time.Duration)
 			}
 		}
 	}
-	s.lacking = result.Lacking
-	if len(result.Lacking) > 0 {
+	s.lacking = result.Missing
+	if len(result.Missing) > 0 {
 		for p, revision := range changed {
 			s.changed[p] = max(s.changed[p], revision)
 		}
@@ -194,13 +194,13 @@ func (x *interest) watchUndeclaredLeaves(ctx context.Context) (missing []string)
 	if !x.deps.directory.View().HasOldNodes {
 		return nil
 	}
-	result := x.deps.directory.Find(ctx, wiring.TopicQuery{Undeclared: true, Patience: newPatience().Max})
+	result := x.deps.directory.Find(ctx, wiring.TopicQuery{Undeclared: true, Timeout: newPatience().Max})
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, p := range result.Publishers {
 		_, _ = x.watchLocked(instance{p.Name, p.ID}, allChanges) // a refusal is logged
 	}
-	return result.Lacking
+	return result.Missing
 }
 
 // findAllPublishers answers for the directory to a subscriber that cannot use it, because publishing leaves do not
@@ -216,5 +216,5 @@ func (x *interest) findAllPublishers(ctx context.Context, subscriber instance) (
 			return wiring.TopicResult{}, notListed(subscriber)
 		}
 	}
-	return x.deps.directory.Find(ctx, wiring.TopicQuery{Patterns: []string{"*"}, Patience: 2 * newPatience().Min}), nil
+	return x.deps.directory.Find(ctx, wiring.TopicQuery{Patterns: []string{"*"}, Timeout: 2 * newPatience().Min}), nil
 }

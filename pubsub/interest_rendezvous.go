@@ -283,7 +283,7 @@ func (x *interest) serveIntroduce(ctx context.Context, from instance, isDeclared
 	for _, p := range declared.Publishers {
 		answer.Publishers.Named = append(answer.Publishers.Named, codec.TopicInstance(p))
 	}
-	answer.Publishers.Unsteady = answer.Publishers.Unsteady || len(declared.Lacking) > 0
+	answer.Publishers.Unsteady = answer.Publishers.Unsteady || len(declared.Missing) > 0
 	return answer.Append(nil, x.mail.MaxReserved()), nil
 }
 

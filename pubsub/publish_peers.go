@@ -185,8 +185,8 @@ func (x *publisher) watchMembers() {
 func (x *publisher) reconcileLocked() {
 	x.members = x.node.GroupsChanged()
 	hasNewView := x.followViewLocked()
-	var news wiring.TopicNews
-	news, x.declared.matched = x.deps.directory.TakeNews()
+	var news wiring.TopicUpdates
+	news, x.declared.matched = x.deps.directory.TakeUpdates()
 	if !x.node.IsObserver() {
 		x.peerLocked(x.self())
 	}

@@ -66,7 +66,7 @@ func (p *PushConn) send(ctx context.Context, parts ...[]byte) error {
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, stream.ErrShut):
+	case errors.Is(err, stream.ErrClosing):
 		return notSent(ErrClosed)
 	case ctx.Err() == nil && !p.c.ended():
 		return notSent(p.c.pipe.fail(err))
@@ -160,7 +160,7 @@ func (p *PushConn) Renew() time.Time { return p.c.pipe.peer.renew }
 // may still be handled.
 func (p *PushConn) Shutdown(ctx context.Context) error {
 	defer p.c.close()
-	p.c.pipe.out.Shut()
+	p.c.pipe.out.StopAccepting()
 	if err := p.Drain(ctx); err != nil {
 		return err
 	}
@@ -168,7 +168,7 @@ func (p *PushConn) Shutdown(ctx context.Context) error {
 	var err error
 	select {
 	case <-p.c.done:
-		if err = p.c.pipe.endedBy(); errors.Is(err, wire.ErrHungUp) {
+		if err = p.c.pipe.endedBy(); errors.Is(err, wire.ErrPeerClosed) {
 			return nil
 		}
 	case <-ctx.Done():

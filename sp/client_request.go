@@ -35,11 +35,11 @@ type RequestConn struct {
 	lastID   uint32
 	calls    []*pendingCall // outstanding, each at its id modulo len(calls), a power of two
 	inFlight int
-	turns    queue.Line[struct{}] // callers beyond Config.InFlight
-	reading  bool                 // a goroutine holds the read token
-	watched  contextWatch         // of the caller that reads, or did last
-	expiry   *time.Timer          // runs at due; nil: not yet made
-	due      int64                // the earliest deadline, or earlier; in nanoseconds after began
+	turns    queue.Queue[struct{}] // callers beyond Config.InFlight
+	reading  bool                  // a goroutine holds the read token
+	watched  contextWatch          // of the caller that reads, or did last
+	expiry   *time.Timer           // runs at due; nil: not yet made
+	due      int64                 // the earliest deadline, or earlier; in nanoseconds after began
 	began    time.Time
 	sampler  sampler
 
@@ -282,9 +282,9 @@ func (r *RequestConn) registerLocked(c *pendingCall) {
 func (r *RequestConn) write(ctx context.Context, c *pendingCall, x *Exchange, alone bool) (lent bool, err error) {
 	var id [wire.WordSize]byte
 	binary.BigEndian.PutUint32(id[:], c.id)
-	u := stream.Together
+	u := stream.Coalesced
 	if alone {
-		u = stream.AtOnce
+		u = stream.Immediate
 	}
 	if c.announces {
 		defer r.announcing.Done()

@@ -151,7 +151,7 @@ func TestPendingPlacesAreShared(t *testing.T) {
 	}
 	// All hang up.
 	for _, conn := range entered {
-		l.endHandshake(conn, wire.ErrHungUp)
+		l.endHandshake(conn, wire.ErrPeerClosed)
 	}
 	if _, pending := l.slots.Count(); pending != 0 {
 		t.Errorf("%d pending left", pending)

@@ -117,7 +117,7 @@ func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport stri
 	}
 	tunnel, err := wire.ReadHeaderOrTunnel(conn, set.info, !dialed && set.overlay.OnTunnel != nil)
 	if err != nil {
-		if dialed && (err == wire.ErrHungUp || errors.Is(err, stream.ErrTruncated)) {
+		if dialed && (err == wire.ErrPeerClosed || errors.Is(err, stream.ErrTruncated)) {
 			err = errDialRejected
 		} else if !dialed && errors.Is(err, ErrHandshake) {
 			_ = wire.WriteHeader(conn, set.info) // so that the peer can name the mismatch
@@ -134,7 +134,7 @@ func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport stri
 }
 
 // errDialRejected is a dial to a listener that does not take the connection.
-var errDialRejected = fmt.Errorf("%w during the handshake: the peer rejects this connection or is closing; see its log", wire.ErrHungUp)
+var errDialRejected = fmt.Errorf("%w during the handshake: the peer rejects this connection or is closing; see its log", wire.ErrPeerClosed)
 
 // explain returns the error of a dial, naming the limit that ended it, if any.
 func explain(ctx context.Context, err, timeout error) error {

@@ -87,7 +87,7 @@ func TestPipeFrames(t *testing.T) {
 		}
 		m.Free()
 	}
-	if _, err := in.Recv(); !errors.Is(err, wire.ErrHungUp) {
+	if _, err := in.Recv(); !errors.Is(err, wire.ErrPeerClosed) {
 		t.Errorf("at the end: %v", err)
 	}
 }
@@ -107,7 +107,7 @@ func TestPipeCutInMessage(t *testing.T) {
 	whole := conntest.Frame(conntest.Pattern(300))
 	for n := 1; n < len(whole); n++ {
 		p, _ := memPipe(bytes.NewReader(whole[:n]), 1000)
-		if _, err := p.Recv(); !errors.Is(err, wire.ErrCut) {
+		if _, err := p.Recv(); !errors.Is(err, wire.ErrTruncated) {
 			t.Fatalf("after %d bytes: %v", n, err)
 		}
 	}
@@ -120,7 +120,7 @@ func TestPipeClaimAllocatesLittle(t *testing.T) {
 	runtime.ReadMemStats(&before)
 	for range claims {
 		p, _ := memPipe(bytes.NewReader(binary.BigEndian.AppendUint64(nil, limit)), limit)
-		if _, err := p.Recv(); !errors.Is(err, wire.ErrCut) {
+		if _, err := p.Recv(); !errors.Is(err, wire.ErrTruncated) {
 			t.Fatal(err)
 		}
 	}

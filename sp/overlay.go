@@ -38,7 +38,7 @@ func (p *PushConn) Offered() (messages, bytes uint64) { return p.c.pipe.out.Offe
 //
 // Deprecated:
 // Internal to Parley. Use [PushConn.Shutdown].
-func (p *PushConn) Shut() { p.c.pipe.out.Shut() }
+func (p *PushConn) Shut() { p.c.pipe.out.StopAccepting() }
 
 // Session returns a variable in which a handler can keep per-connection state. It returns nil if the message
 // did not arrive on a connection.
@@ -263,7 +263,7 @@ func (l *link) readAnnouncement(header []byte) {
 
 // notify sends a notice about the request with the given header. It waits for room as a reply does.
 func (l *link) notify(kind byte, header []byte) {
-	l.reply(stream.Together, append([]byte{kind}, header[:wire.WordSize]...), nil, nil)
+	l.reply(stream.Coalesced, append([]byte{kind}, header[:wire.WordSize]...), nil, nil)
 }
 
 // takeNotice acts on a frame that is not a reply.

@@ -195,9 +195,9 @@ func (p *Peer) sendTo(ctx context.Context, to Source, parts [][]byte) error {
 		switch {
 		case ctx.Err() != nil:
 			err = await.Cause(ctx)
-		case errors.Is(err, stream.ErrShut) && p.isDraining():
+		case errors.Is(err, stream.ErrClosing) && p.isDraining():
 			err = ErrClosed
-		case errors.Is(err, stream.ErrShut):
+		case errors.Is(err, stream.ErrClosing):
 			err = l.from.retireCause()
 		}
 		return notSent(err)

@@ -125,7 +125,7 @@ func (l *link) handleInline(g *reading, handle handler, header, body []byte, own
 		if reply != nil {
 			reply = append(reply, tail...)
 			l.charge(len(reply))
-			l.reply(stream.Together, header, reply, nil)
+			l.reply(stream.Coalesced, header, reply, nil)
 		}
 		l.releaseRequest(len(body) + len(reply))
 		l.handlers.Done()
@@ -191,7 +191,7 @@ func (l *link) handleAsync(handle handler, frame []byte, header int, own bool) {
 		if reply != nil {
 			l.charge(len(reply))
 			charged += len(reply)
-			l.reply(stream.Together, frame[:header], reply, nil)
+			l.reply(stream.Coalesced, frame[:header], reply, nil)
 		}
 		if !g.taken {
 			buffer.Release()

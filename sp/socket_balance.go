@@ -42,15 +42,15 @@ type rotation struct {
 
 	mu       sync.Mutex
 	members  []*member
-	next     int                 // where the search for one begins
-	turns    queue.Line[waiting] // in ticket order
-	tickets  uint64              // handed out
-	isClosed bool                // callers are rejected
-	held     int                 // ended connections that have not yet requeued their messages; callers wait
-	holds    uint64              // such connections, ever
-	requeued [][]byte            // see requeue
-	total    int                 // a Requester's load, including that of removed members
-	quiet    await.Notifier      // notified when held, requeued or a load becomes 0
+	next     int                  // where the search for one begins
+	turns    queue.Queue[waiting] // in ticket order
+	tickets  uint64               // handed out
+	isClosed bool                 // callers are rejected
+	held     int                  // ended connections that have not yet requeued their messages; callers wait
+	holds    uint64               // such connections, ever
+	requeued [][]byte             // see requeue
+	total    int                  // a Requester's load, including that of removed members
+	quiet    await.Notifier       // notified when held, requeued or a load becomes 0
 	closing  await.Notifier
 }
 

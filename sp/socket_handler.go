@@ -393,7 +393,7 @@ func (r Later) awaitRoom(reply []byte) {
 	r.cost += len(reply)
 	go func() {
 		defer r.Drop()
-		r.link.reply(stream.Together, r.header[:], reply, nil)
+		r.link.reply(stream.Coalesced, r.header[:], reply, nil)
 	}()
 }
 

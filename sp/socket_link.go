@@ -199,7 +199,7 @@ func (l *link) closeGracefully() {
 // finishWriting writes the queued messages and half-closes. It returns false if ctx or the
 // connection ends first.
 func (l *link) finishWriting(ctx context.Context) bool {
-	l.out.Shut() // else a waiting sender could queue a message that is never written
+	l.out.StopAccepting() // else a waiting sender could queue a message that is never written
 	if l.out.Drain(ctx) != nil {
 		return false
 	}

@@ -172,7 +172,7 @@ func TestInboxPressesBack(t *testing.T) {
 	for range 4 {
 		in.put(a, body())
 	}
-	a.cancel(wire.ErrHungUp)
+	a.cancel(wire.ErrPeerClosed)
 	in.put(a, body())
 	in.put(a, body())
 	in.put(a, body()) // over the total

@@ -299,7 +299,7 @@ func (p *Pending) answer(a once.Answer, b *flush.Batch) {
 		p.job.slots.Observe(p.route.env.Topic, m.started.Add(p.begun), p.ctx.Until, p.hadTicket)
 		// The reply to a job reports this member's remaining capacity.
 		p.release(p.count.note(a.Status, time.Since(m.started)-p.begun))
-		r.Room = uint16(1 + p.job.slots.Room(p.job.roundTrip))
+		r.Room = uint16(1 + p.job.slots.Capacity(p.job.roundTrip))
 	}
 	if p.keyed != nil {
 		m.keys.Finish(p.keyed, once.Answer{Status: a.Status, Text: a.Text, Body: copied(a.Body)})

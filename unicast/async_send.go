@@ -299,7 +299,7 @@ func (l *callListener) Replied(frame []byte, b *flush.Batch) {
 	member := ""
 	if c.queue != nil {
 		member = c.env.To
-		c.queue.Finish(&c.job.Attempt, &jobs.Result{Route: c.route, Verdict: jobs.Answered, Room: int(reply.Room) - 1})
+		c.queue.Finish(&c.job.Attempt, &jobs.Result{Route: c.route, Verdict: jobs.Answered, Capacity: int(reply.Room) - 1})
 	}
 	if c.env.Kind != codec.KindRequest {
 		reply.Body = nil

@@ -73,7 +73,7 @@ type Feed struct {
 func (m *Messenger) Feed(cfg FeedConfig) *Feed {
 	spec := Job{Group: cfg.Group, Topic: cfg.Topic, Reserved: cfg.Reserved, Members: cfg.Members}
 	key := spec.key()
-	key.Class, key.Stored, key.NotAhead = cfg.Class, cfg.Stored, cfg.NotAhead
+	key.Class, key.Stored, key.NoPrefetch = cfg.Class, cfg.Stored, cfg.NotAhead
 	q := m.groups.sender.Queue(key)
 	if key.Unlisted {
 		q.SetMembers(cfg.Members, 0)
@@ -151,10 +151,10 @@ func (c *Claim) Send(ctx context.Context, topic string, body []byte, handlerTime
 	c.bind()
 	if cfg.Stored && !cfg.NotAhead && c.Protocol(ctx) >= protocol.LevelJobPrefetch {
 		// Such jobs go ahead of free slots and pass each other, so the member needs their order.
-		c.place = c.attempt.Place()
+		c.place = c.attempt.Position()
 	}
 	if handlerTime > 0 {
-		handlerTime += jobs.Patience(cmp.Or(c.attempt.RTT, m.RoundTrip(c.Member())))
+		handlerTime += jobs.PrefetchTimeout(cmp.Or(c.attempt.RTT, m.RoundTrip(c.Member())))
 	}
 	c.spec = Job{Group: cfg.Group, Topic: topic, Members: cfg.Members, Timeout: handlerTime}
 	claimed := option(func(o *callOptions) { o.job, o.claim = &c.spec, c })

@@ -89,7 +89,7 @@ func (g *groups) room(env *codec.Envelope) uint16 {
 		// 0 means that no room is reported, so a reported room is one higher.
 		return 0
 	}
-	return uint16(1 + g.slotsFor(j, env.Topic).Room(j.RTT))
+	return uint16(1 + g.slotsFor(j, env.Topic).Capacity(j.RTT))
 }
 
 // handle runs the handler for a group's message if a slot is free, and rejects the message otherwise.
@@ -157,7 +157,7 @@ func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, 
 	if !a.Quick {
 		detach(in)
 	}
-	if a.Turn == nil {
+	if a.Granted == nil {
 		// The job has a free slot, and need not wait for its turn.
 		return codec.StatusOK, ""
 	}
@@ -178,13 +178,13 @@ func (g *groups) awaitTurn(e *execution, slots *jobs.Slots, a jobs.Admission, en
 	defer check.Stop()
 	for {
 		select {
-		case <-a.Turn:
+		case <-a.Granted:
 		case <-check.C:
 		case <-g.servingFor(env.From, env.Topic).Done():
 		}
 		s, text := g.mayStillBegin(e, env, arrived)
 		select {
-		case <-a.Turn:
+		case <-a.Granted:
 			if s != codec.StatusOK {
 				// The slot has come too late, and goes to the next job.
 				slots.Finish(0)
@@ -218,9 +218,9 @@ func waitLimit(env *codec.Envelope, a jobs.Admission, left time.Duration) time.D
 	}
 	if env.Extras.Job.Place > 0 {
 		// A stored job costs its sender commits to take back, so it waits longer.
-		return min(limit, max(jobs.Patience(rtt), jobs.StoredPatience))
+		return min(limit, max(jobs.PrefetchTimeout(rtt), jobs.MinStoredPrefetchTimeout))
 	}
-	return min(limit, jobs.Patience(rtt))
+	return min(limit, jobs.PrefetchTimeout(rtt))
 }
 
 // mayStillBegin returns StatusOK, or why a job that has waited must not begin.

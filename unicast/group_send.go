@@ -81,7 +81,7 @@ func (r *memberCall) verdict(before jobs.Route) jobs.Verdict {
 
 // result returns what the job's queue learns from the attempt a.
 func (r *memberCall) result(a *jobs.Attempt) jobs.Result {
-	result := jobs.Result{Route: r.Route, Verdict: r.verdict(a.Route), Room: r.room}
+	result := jobs.Result{Route: r.Route, Verdict: r.verdict(a.Route), Capacity: r.room}
 	if r.failure != nil {
 		result.Err = r.failure.Err
 		result.SlotUnused = r.failure.Outcome == NotDelivered && !errors.Is(r.failure, errShedByPeer)

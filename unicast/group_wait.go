@@ -38,7 +38,7 @@ func (g groupHost) FetchMembers(ctx context.Context, group string) {
 // Probe has no clock of its own: a dial gives up, and a silent connection is closed.
 func (g groupHost) Probe(member string) jobs.Result {
 	m := g.m
-	ctx, cancel := context.WithTimeout(m.ctx, jobs.LineTime)
+	ctx, cancel := context.WithTimeout(m.ctx, jobs.TicketLifetime)
 	defer cancel()
 	c := m.newCallState(ctx)
 	defer m.releaseCallState(c)
@@ -51,7 +51,7 @@ func (g groupHost) Probe(member string) jobs.Result {
 
 func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line codec.Line, terms jobs.Terms) (codec.LineAnswer, jobs.Result) {
 	env := codec.Envelope{Kind: codec.KindRequest, From: g.m.name, To: member, Topic: protocol.TopicLine, Extras: codec.Extras{Job: job}}
-	r := memberCall{Route: route, notAhead: terms.NotAhead}
+	r := memberCall{Route: route, notAhead: terms.NoPrefetch}
 	if g.isSelf(member) {
 		// This node stands in its own line, in turn with the other senders.
 		var reply codec.Reply
@@ -81,7 +81,7 @@ func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line
 // sendLine sends env with line as its body.
 func (g *groups) sendLine(env *codec.Envelope, line codec.Line, terms jobs.Terms, r *memberCall) {
 	m := g.m
-	ctx, cancel := context.WithTimeout(m.ctx, jobs.LineTime)
+	ctx, cancel := context.WithTimeout(m.ctx, jobs.TicketLifetime)
 	defer cancel()
 	c := m.newCallState(ctx)
 	defer m.releaseCallState(c)

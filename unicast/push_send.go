@@ -39,7 +39,7 @@ func (m *Messenger) interceptPush(ctx context.Context, node, topic string, body 
 }
 
 func (m *Messenger) queuePush(ctx context.Context, node, topic string, body []byte) error {
-	if len(body) <= m.cfg.MaxMessage && !m.calls.IsShut() && ctx.Err() == nil && codec.HeadersFrom(ctx).IsZero() && m.pool.TryPush(node, topic, body) {
+	if len(body) <= m.cfg.MaxMessage && !m.calls.IsClosed() && ctx.Err() == nil && codec.HeadersFrom(ctx).IsZero() && m.pool.TryPush(node, topic, body) {
 		// The fast path: an earlier push has prepared the connection and the topic.
 		return nil
 	}

@@ -57,8 +57,8 @@ func (m *Messenger) shutdown(ctx context.Context, plan wiring.ShutdownPlan) erro
 		m.lingering.otherParts.Store(&plan)
 	}
 	m.pool.BeginShutdown()
-	m.calls.Shut()
-	m.handlers.Shut()
+	m.calls.Close()
+	m.handlers.Close()
 	m.groups.stopServing()
 
 	// Pushes depend on no other step, so nothing that is stuck takes their time.
@@ -89,13 +89,13 @@ func (m *Messenger) shutdown(ctx context.Context, plan wiring.ShutdownPlan) erro
 	m.handedOff.wait(ctx)
 
 	// Only the work that handlers have made remains.
-	m.loopback.pushing.Shut()
+	m.loopback.pushing.Close()
 	if n := m.loopback.pushing.Wait(ctx); n > 0 {
 		// ctx has ended before this node's pushes to itself were handled.
 		left.pushes, left.bytes = m.loopback.pushes.queued()
 		left.handlers += min(max(n-left.pushes, 0), 1) // one at a time
 	}
-	m.lateHandlers.Shut()
+	m.lateHandlers.Close()
 	left.handlers += m.lateHandlers.Wait(ctx)
 	m.handedOff.prolonged.Wait(ctx) // also after those handlers; what is cut off counts as a call
 	left.received = pulled.Messages + m.handedOff.pushes.Wait(ctx)
@@ -104,9 +104,9 @@ func (m *Messenger) shutdown(ctx context.Context, plan wiring.ShutdownPlan) erro
 	left.handlers = max(left.handlers-left.accepted, 0)
 	left.accepted += m.handedOff.accepted.Wait(ctx)
 	left.streams += m.streams.drain(ctx, true)
-	m.holds.Shut()
+	m.holds.Close()
 	left.calls += m.holds.Wait(ctx)
-	m.lateCalls.Shut()
+	m.lateCalls.Close()
 	left.calls += m.lateCalls.Wait(ctx)
 	m.pool.Drain(ctx)
 	m.pool.Close()
@@ -149,7 +149,7 @@ func (m *Messenger) handlerRuns() bool {
 // Internal to Parley. Finish your calls before calling [Messenger.Shutdown], for example in the function
 // passed to parley.Node.Run.
 func (m *Messenger) Hold() (release func(), ok bool) {
-	if m.calls.IsShut() && !m.handlerRuns() || !m.holds.Enter() {
+	if m.calls.IsClosed() && !m.handlerRuns() || !m.holds.Enter() {
 		return nil, false
 	}
 	return func() { m.holds.Leave() }, true
@@ -179,7 +179,7 @@ func (m *Messenger) isIdle() bool {
 
 // prolong is wiring.Prolong.
 func (m *Messenger) prolong() (end func()) {
-	if !m.calls.IsShut() || !m.handlerRuns() {
+	if !m.calls.IsClosed() || !m.handlerRuns() {
 		// No Shutdown has begun, or it admits no calls any more.
 		return nil
 	}
@@ -251,13 +251,13 @@ const slowClose = 5 * time.Second
 // for handlers that do not heed their context. It ends with done.
 func (m *Messenger) startClose() {
 	m.closing.Do(func() {
-		m.calls.Shut()
-		m.handlers.Shut()
-		m.holds.Shut()
-		m.lateCalls.Shut()
-		m.lateHandlers.Shut()
-		m.lingering.calls.Shut()
-		m.loopback.pushing.Shut()
+		m.calls.Close()
+		m.handlers.Close()
+		m.holds.Close()
+		m.lateCalls.Close()
+		m.lateHandlers.Close()
+		m.lingering.calls.Close()
+		m.loopback.pushing.Close()
 		m.cancel(ErrClosed)
 		m.tasks.Close()
 		go func() {
@@ -339,7 +339,7 @@ func (x *lingering) drain(ctx context.Context, closed <-chan struct{}) (cutOff i
 		}
 		x.otherParts.Store(nil)
 	}
-	x.calls.Shut()
+	x.calls.Close()
 	x.calls.Wait(ctx)
 	return cutOff
 }

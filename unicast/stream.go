@@ -148,7 +148,7 @@ func (s *Stream) await(ctx context.Context, op string, notifier *await.Notifier,
 		var granted <-chan struct{}
 		if reads {
 			s.readers++
-			if s.claim != nil && !s.in.Room {
+			if s.claim != nil && !s.in.Reserved {
 				// A large message waits for its memory, and no further data may come before it has that.
 				granted = s.claim.Granted
 			}
@@ -201,7 +201,7 @@ func (s *Stream) read(ctx context.Context, whole bool, from func() (bool, error)
 		if s.failure() != nil || s.in.Stopped {
 			return false, cmp.Or(s.failure(), ErrStreamClosed)
 		}
-		s.in.Room = s.claim.IsGranted()
+		s.in.Reserved = s.claim.IsGranted()
 		ok, err := from()
 		if err != nil && err != io.EOF {
 			return false, s.damagedLocked(err)
@@ -214,12 +214,12 @@ func (s *Stream) read(ctx context.Context, whole bool, from func() (bool, error)
 
 // claimRoomLocked claims or releases the memory for the message being received. The caller holds mu.
 func (s *Stream) claimRoomLocked(whole bool) {
-	lacks := s.in.Lacks()
+	lacks := s.in.ExtraNeeded()
 	switch {
 	case whole && s.claim == nil && lacks > 0:
 		// The message is too large to wait in the window until all of it has arrived.
 		s.claim = s.set.room.Claim(lacks)
-	case s.claim != nil && lacks == 0 && !s.in.Room:
+	case s.claim != nil && lacks == 0 && !s.in.Reserved:
 		// The message was read or dropped, or has fitted the window after all.
 		s.set.room.ReleaseClaim(s.claim)
 		s.claim = nil
@@ -238,7 +238,7 @@ func (s *Stream) CloseWrite(ctx context.Context) error {
 		switch {
 		case s.out.Consumed():
 			return true, nil
-		case s.out.Over():
+		case s.out.Finished():
 			// The peer stopped reading before the end.
 			return false, cmp.Or(s.failure(), errNotRead)
 		}

@@ -50,7 +50,7 @@ func (s *Stream) advanceLocked() {
 		case s.wake <- struct{}{}:
 		default:
 		}
-	case !s.handling && s.update == nil && len(s.out.Flying) == 0 && s.out.Over() && s.in.Over():
+	case !s.handling && s.update == nil && len(s.out.InFlight) == 0 && s.out.Finished() && s.in.Finished():
 		// The handler has returned, both directions have ended, and all frames are acknowledged.
 		s.endLocked(errStreamOver)
 	}
@@ -147,9 +147,9 @@ func (p *pump) next(c carrier) []byte {
 func (p *pump) addFrameLocked(c carrier) bool {
 	s := p.s
 	s.out.Batch = c.BatchSize()
-	s.out.MaxFlying = flow.MaxFlyingBefore3
+	s.out.MaxInFlight = flow.MaxInFlightBefore3
 	if c.Protocol() >= protocol.LevelLinks {
-		s.out.MaxFlying = flow.MaxFlying
+		s.out.MaxInFlight = flow.MaxInFlight
 	}
 	var frame sentFrame
 	switch {
@@ -297,7 +297,7 @@ func (s *Stream) applyAckLocked(ack codec.StreamAck) bool {
 	case ack.Reset != codec.StreamResetNone:
 		s.endLocked(resetError(s.node, s.topic, ack.Reset, ack.Text))
 	default:
-		if err := s.out.Learn(ack.Credit); err != nil {
+		if err := s.out.ApplyCredit(ack.Credit); err != nil {
 			s.damagedLocked(err)
 		}
 	}

@@ -91,7 +91,7 @@ func (x *streams) add(s *Stream, own bool) error {
 	defer x.mu.Unlock()
 	peer := cmp.Or(x.peers[s.node], new(streamPeer))
 	window, fits := x.firstWindowLocked()
-	s.late = m.handlers.IsShut()
+	s.late = m.handlers.IsClosed()
 	switch {
 	case s.late && !own:
 		return ErrClosed

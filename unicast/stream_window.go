@@ -20,7 +20,7 @@ const (
 	minStreamWindow = 16 << 10 // bytes
 
 	// maxStreamWindow bounds growth. It is twice what can be in flight, since credit is a round trip late.
-	maxStreamWindow = 2 * flow.MaxFlying * flow.MaxFrame
+	maxStreamWindow = 2 * flow.MaxInFlight * flow.MaxFrame
 
 	// fastestLink, in bytes a second, bounds growth on loopback and local networks. There the carrier's window is
 	// large because of the processors' queues, and larger buffers would only leave their caches.
@@ -73,8 +73,8 @@ func (s *Stream) setFirstWindows(window int) {
 	m := s.set.m
 	// The peer's frames have a quarter of its first credit at most, and must not exceed MaxMessage.
 	s.windows = streamWindows{first: window, firstIn: min(window, 4*m.cfg.MaxMessage), extra: m.Budget().Account(0)}
-	s.out = flow.Out{Window: window, Frame: 1, MaxFlying: flow.MaxFlyingBefore3}
-	s.in = flow.In{Window: s.windows.firstIn, MaxMessage: m.cfg.MaxMessage, MaxEarly: flow.MaxFlying}
+	s.out = flow.Out{Window: window, Frame: 1, MaxInFlight: flow.MaxInFlightBefore3}
+	s.in = flow.In{Window: s.windows.firstIn, MaxMessage: m.cfg.MaxMessage, MaxEarly: flow.MaxInFlight}
 	s.in.TakeWindowUpdate() // the open frame or its acknowledgement carries it
 }
 
@@ -110,7 +110,7 @@ func (s *Stream) fitWindowsLocked(c carrier) uint8 {
 
 // hasEbbedLocked reports whether the sending direction should return to its first windows. The caller holds mu.
 func (s *Stream) hasEbbedLocked() bool {
-	return s.windows.asked && len(s.out.Flying) == 0 && time.Since(s.windows.busyAt) >= ebbTime
+	return s.windows.asked && len(s.out.InFlight) == 0 && time.Since(s.windows.busyAt) >= ebbTime
 }
 
 // releaseWindowsLocked returns the sending direction to its first windows if it has ebbed, before a frame without data

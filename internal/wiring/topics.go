@@ -39,12 +39,12 @@ type TopicDirectory interface {
 	// passes the time for which it relies on a result of Find. The directory takes ownership of the slice.
 	DeclareTopics(topics []string, lease time.Duration)
 
-	// Find returns the publishers that match q. If the result is complete, TakeNews has also received all subscribers
+	// Find returns the publishers that match q. If the result is complete, TakeUpdates has also received all subscribers
 	// of this node's topics. Find gives up shortly after q.Patience.
 	Find(ctx context.Context, q TopicQuery) TopicResult
 
-	// TakeNews returns what has happened since its previous call. The channel is closed when there are more subscribers.
-	TakeNews() (TopicNews, <-chan struct{})
+	// TakeUpdates returns what has happened since its previous call. The channel is closed when there are more subscribers.
+	TakeUpdates() (TopicUpdates, <-chan struct{})
 
 	// View describes this node's relation to the directory. A change closes the channel of Node.GroupsChanged.
 	View() TopicView
@@ -67,7 +67,7 @@ type TopicQuery struct {
 	Patterns   []string // selects the nodes whose topics may match; within the limits of a declaration
 	Undeclared bool     // also selects the leaves that cannot declare their topics
 
-	Patience time.Duration // how long a home waits for the other homes
+	Timeout time.Duration // how long a home waits for the other homes
 }
 
 // TopicResult is the answer to a TopicQuery.
@@ -75,15 +75,15 @@ type TopicResult struct {
 	Publishers []TopicInstance // without observers
 	Lease      time.Duration   // the longest lease of a matching observer
 
-	Lacking  []string // the homes and members whose declarations may be missing; empty if the result is complete
+	Missing  []string // the homes and members whose declarations may be missing; empty if the result is complete
 	IsCutOff bool     // no home has answered
 }
 
-// UnknownHomes takes the place of names in TopicResult.Lacking if the node does not know which homes are missing.
+// UnknownHomes takes the place of names in TopicResult.Missing if the node does not know which homes are missing.
 const UnknownHomes = "the homes"
 
-// TopicNews lists what a publisher has to act on.
-type TopicNews struct {
+// TopicUpdates lists what a publisher has to act on.
+type TopicUpdates struct {
 	// Subscribers maps the nodes whose patterns may match this node's topics to the revision that the publisher needs.
 	// The revision is 0 for a node that cannot declare its patterns.
 	Subscribers map[TopicInstance]uint64

@@ -7,17 +7,17 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Pace says when the end that beats does so.
-type Pace struct {
-	Rhythm await.AlignedTicker
+// Schedule says when the end that beats does so.
+type Schedule struct {
+	Ticker await.AlignedTicker
 
-	// Rest, if not 0, is the time between beats for as long as each gets its echo. The peer must have been told it.
+	// IdleInterval, if not 0, is the time between beats for as long as each gets its echo. The peer must have been told it.
 	// An echo has no more time than without it.
-	Rest time.Duration
+	IdleInterval time.Duration
 }
 
-// SetPace precedes Run.
-func (c *Conn) SetPace(pace Pace) {
+// SetSchedule precedes Run.
+func (c *Conn) SetSchedule(pace Schedule) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.pace = pace
@@ -40,7 +40,7 @@ func (c *Conn) echoTimeLocked() time.Duration { return c.beat/4 + 3*c.roundTrip 
 func (c *Conn) intervalLocked() time.Duration {
 	if c.asked.IsZero() {
 		// The last beat has had its echo, so this end may rest.
-		return max(c.beat, c.pace.Rest)
+		return max(c.beat, c.pace.IdleInterval)
 	}
 	return c.beat
 }
@@ -72,7 +72,7 @@ func (c *Conn) sendBeats(late func(), ended <-chan struct{}) {
 // awaitBeat waits until the beat after the one at sent is due. It returns false if the connection ends first.
 func (c *Conn) awaitBeat(sent time.Time, ended <-chan struct{}) bool {
 	c.mu.Lock()
-	beat, interval, rhythm := c.beat, c.intervalLocked(), c.pace.Rhythm
+	beat, interval, rhythm := c.beat, c.intervalLocked(), c.pace.Ticker
 	c.mu.Unlock()
 	for {
 		select {
@@ -94,11 +94,11 @@ func (c *Conn) sendBeat() <-chan time.Time {
 	// While an echo is missing, the time counts from the first beat without one.
 	if c.asked.IsZero() {
 		c.asked = time.Now()
-		if c.pace.Rest > 0 { // the reader has begun to wait with the limit of a rest
+		if c.pace.IdleInterval > 0 { // the reader has begun to wait with the limit of a rest
 			c.limitSilenceLocked()
 		}
 	}
-	c.queue = AppendFrame(c.queue, wire.FrameBeat, wire.Beat(c.roundTrip))
+	c.queue = AppendFrame(c.queue, wire.FrameHeartbeat, wire.Heartbeat(c.roundTrip))
 	c.Wake()
 	c.echoWait = time.NewTimer(min(c.echoTimeLocked(), c.beat))
 	return c.echoWait.C

@@ -50,7 +50,7 @@ type Conn struct {
 
 	mu        sync.Mutex
 	beat      time.Duration
-	pace      Pace
+	pace      Schedule
 	silence   time.Duration // the limit of the present read
 	roundTrip time.Duration
 	asked     time.Time   // when the beat was sent that has no echo yet
@@ -64,7 +64,7 @@ type Conn struct {
 func New(conn net.Conn, close func(), beat, roundTrip time.Duration) *Conn {
 	c := &Conn{conn: conn, close: close, wake: make(chan struct{}, 1), beat: beat, roundTrip: min(roundTrip, maxRoundTrip)}
 	c.checks = make(chan struct{}, 1)
-	c.pace.Rhythm = await.NewAlignedTicker()
+	c.pace.Ticker = await.NewAlignedTicker()
 	c.in = bufio.NewReaderSize(patientReader{c}, 512)
 	return c
 }
@@ -87,8 +87,8 @@ func (r patientReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// SetBeat sets the time between the peer's beats.
-func (c *Conn) SetBeat(beat time.Duration) {
+// SetHeartbeatInterval sets the time between the peer's beats.
+func (c *Conn) SetHeartbeatInterval(beat time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.beat = beat
@@ -195,8 +195,8 @@ func (c *Conn) Run(h Handler) error {
 		switch {
 		case err != nil:
 			// The connection has ended.
-		case kind == wire.FrameBeat:
-			c.noteBeat(wire.ParseBeat(body))
+		case kind == wire.FrameHeartbeat:
+			c.noteBeat(wire.ParseHeartbeat(body))
 		case kind == wire.FrameEcho:
 			c.noteEcho()
 		default:

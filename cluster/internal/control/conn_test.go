@@ -89,7 +89,7 @@ func (r replay) Read(b []byte) (int, error)    { return r.Reader.Read(b) }
 func (replay) SetReadDeadline(time.Time) error { return nil }
 
 func FuzzRead(f *testing.F) {
-	fuzzing.Add(f, AppendFrame(nil, wire.FrameBeat, wire.Beat(time.Second)))
+	fuzzing.Add(f, AppendFrame(nil, wire.FrameHeartbeat, wire.Heartbeat(time.Second)))
 	fuzzing.Add(f, []byte{0, 0xff, 0xff, 0xff, wire.FrameState})
 	fuzzing.Add(f, wire.Message(wire.KindError, "Error", "no"))
 	f.Fuzz(func(t *testing.T, b []byte) {

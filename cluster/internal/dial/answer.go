@@ -66,11 +66,11 @@ func parseAnswer(r io.Reader, keys mlnet.Ring) (a answer, _ error) {
 		return a, err
 	case wire.NotShared:
 		return a, underlay.ErrDirect
-	case wire.NoWay:
+	case wire.NoRoute:
 		return a, underlay.ErrNoRoute
 	case wire.HomeBusy:
 		return a, ErrRefused
-	case wire.Crowded:
+	case wire.RelayFull:
 		return a, underlay.ErrRelayFull
 	case wire.RelayOff:
 		return a, errCopyOff

@@ -112,7 +112,7 @@ func (d *Dialer) callBack(request wire.ConnectRequest, meet *roster.Record) {
 		// The caller cannot be dialed, so the two meet at that home.
 		home = request.Meet
 	}
-	if home != "" && request.Wishes&wire.WishMeeting != 0 && serve != nil && d.mayMeet() {
+	if home != "" && request.Flags&wire.FlagHolePunch != 0 && serve != nil && d.mayMeet() {
 		q.use = forMeeting
 	}
 	conn, err := d.dialWithToken(ctx, q, request)
@@ -125,7 +125,7 @@ func (d *Dialer) callBack(request wire.ConnectRequest, meet *roster.Record) {
 	}
 	d.Counts.CallBacks.Add(1)
 	s, isCopied := conn.(*underlay.Spliced)
-	if isCopied && request.Wishes&wire.WishDetails != 0 {
+	if isCopied && request.Flags&wire.FlagDetails != 0 {
 		// The caller must know that TCP's acknowledgements come from a node in between.
 		d.sayThrough(conn, s.Via)
 	}

@@ -120,7 +120,7 @@ func (c *testCluster) start(md codec.Metadata, host *simnet.Host, advertise neti
 		Name: n.record.Key, Label: "test", Advertise: n.record.Addr, Network: host.Start(), Log: log,
 		Security:      mlnet.Security{Identity: id, Keys: func() mlnet.Ring { return mlnet.Ring{key} }},
 		StreamTimeout: 10 * time.Second,
-		Patience:      func() time.Duration { return 0 },
+		ProbeGrace:    func() time.Duration { return 0 },
 		OnReject:      func(net.Addr, error) {},
 		OnPreamble:    n.dialer.HandlePreamble,
 	})

@@ -170,7 +170,7 @@ func (d *Dialer) askHome(ctx context.Context, q Request, home *roster.Record, pl
 	firstLeg := d.known(home).trip
 	begun := time.Now().Add(-firstLeg)
 	if plan != noMeeting && !isSpliced(via.Conn) { // else the home would see another's address
-		request.Wishes |= wire.WishMeeting
+		request.Flags |= wire.FlagHolePunch
 	}
 	if err := write(via.Conn, wire.Preamble(wire.PreambleSplice, d.Transport.Keys().Encrypt(request.Append(nil)))); err != nil {
 		return found{}, err
@@ -181,7 +181,7 @@ func (d *Dialer) askHome(ctx context.Context, q Request, home *roster.Record, pl
 	}
 	copied := spliced(via.Conn, home.Name, beyond(begun, firstLeg))
 	copied.Home = true
-	if a.introduction != nil && request.Wishes&wire.WishMeeting != 0 {
+	if a.introduction != nil && request.Flags&wire.FlagHolePunch != 0 {
 		m := meeting{request: request, via: via.Conn, Introduction: *a.introduction}
 		return d.attend(ctx, q, m, plan.punchTime(time.Since(begun)), copied)
 	}

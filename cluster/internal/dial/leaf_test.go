@@ -118,7 +118,7 @@ func TestHomeWithRelayingOffDoesNotRelayAfterAnIntroduction(t *testing.T) {
 		caller, leaf := c.leaf("a", c.site(simnet.NATDrops)).dialer, c.leaf("b", c.site(simnet.NATDrops))
 		request, err := caller.NewConnectRequest(leaf.record, echoPort, "home")
 		c.check(err)
-		request.Wishes |= wire.WishMeeting
+		request.Flags |= wire.FlagHolePunch
 		conn, err := caller.Transport.DialForPreamble(c.Context(), home.record.Addr, true)
 		c.check(err)
 		defer conn.Close()

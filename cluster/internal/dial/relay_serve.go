@@ -40,7 +40,7 @@ func (d *Dialer) serveCopy(ctx context.Context, conn net.Conn, encrypted []byte)
 	}
 	if isForMember(request) || !d.LeafDirect || !AddrOf(conn.RemoteAddr()).Addr().IsGlobalUnicast() {
 		// Only leaves meet, and only if this home may tell an address that the other could dial.
-		request.Wishes &^= wire.WishMeeting
+		request.Flags &^= wire.FlagHolePunch
 	}
 	if err := d.copyFor(ctx, cancel, conn, request); err != nil {
 		d.refuseCopy(conn, request, err)
@@ -57,14 +57,14 @@ func (d *Dialer) refuseCopy(conn net.Conn, request wire.ConnectRequest, err erro
 		say(conn, wire.NotShared)
 		return
 	case err == underlay.ErrNoRoute:
-		kind = wire.NoWay
-	case request.Wishes&wire.WishDetails == 0:
+		kind = wire.NoRoute
+	case request.Flags&wire.FlagDetails == 0:
 		// The caller is of an earlier release, and knows only the general refusal.
 		d.rejectRequest(request, err)
 	case err == errCopyOff:
 		kind = wire.RelayOff
 	case errors.Is(err, underlay.ErrRelayFull):
-		kind = wire.Crowded
+		kind = wire.RelayFull
 		d.rejectRequest(request, err)
 	default:
 		d.rejectRequest(request, err)
@@ -79,7 +79,7 @@ func (d *Dialer) refuseCopy(conn net.Conn, request wire.ConnectRequest, err erro
 func (d *Dialer) copyFor(ctx context.Context, end func(), caller net.Conn, request wire.ConnectRequest) error {
 	copies := !d.relayOff.Load()
 	// A home that does not copy still introduces leaves to each other.
-	if !copies && request.Wishes&wire.WishMeeting == 0 {
+	if !copies && request.Flags&wire.FlagHolePunch == 0 {
 		return errCopyOff
 	}
 	to, err := d.admitCopy(request)
@@ -112,7 +112,7 @@ func (d *Dialer) copyFor(ctx context.Context, end func(), caller net.Conn, reque
 	context.AfterFunc(ctx, func() { _ = next.Close() })
 	d.Conns.Add(next, conns.Route{Peer: to.Name})
 	switch {
-	case answer == wire.Meets && request.Wishes&wire.WishMeeting != 0:
+	case answer == wire.Meets && request.Flags&wire.FlagHolePunch != 0:
 		// Both leaves want a meeting. This connection is their way if the direct dials fail.
 		d.introduce(request, caller, next, copies)
 		if awaitKind(ctx, caller) != wire.Accepted || !copies {

@@ -32,7 +32,7 @@ func (d *Dialer) NewConnectRequest(to *roster.Record, port uint16, meet string) 
 	request = wire.ConnectRequest{
 		Leaf: to.Name, Port: wire.Port{Instance: to.Instance, Number: port, Confirm: true},
 		From: d.Cluster.Self().Name, Meet: meet, Token: wire.NewToken(), Time: d.Cluster.Now(meet),
-		Wishes: wire.WishDetails,
+		Flags: wire.FlagDetails,
 	}
 	if id := d.Transport.Identity; id != nil {
 		request.Seal, err = id.Seal(PurposeConnect, request.Signed()) // in full: the receiver may not know an observer

@@ -38,7 +38,7 @@ func NewAged(config Config, maxAge time.Duration) *Aged {
 	m.generations = newGenerations()
 	m.refresh = m.expireIfStale
 	m.clock.set(config, config.stamp())
-	m.Tend()
+	m.Maintain()
 	return m
 }
 
@@ -80,12 +80,12 @@ func (m *Aged) raiseHorizonLocked(horizon uint64) {
 	m.horizon = horizon
 }
 
-// Tend tells watchers of expired keys, and frees their memory.
-func (m *Aged) Tend() Needs {
+// Maintain tells watchers of expired keys, and frees their memory.
+func (m *Aged) Maintain() Needs {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := m.expireLocked()
-	needs := Needs{Forgotten: m.dropLocked() || m.rewound, Lacking: m.rewound || m.isClockInDoubtLocked(now)}
+	needs := Needs{Forgotten: m.dropLocked() || m.rewound, Fetch: m.rewound || m.isClockInDoubtLocked(now)}
 	m.rewound = false
 	next := min(m.due, m.generations.nextDrop(), m.horizon+m.age)
 	needs.Next = min(duration(excess(next, m.horizon)), tendInterval)
@@ -137,7 +137,7 @@ func (m *Aged) write(e entry) (change []byte, err error) {
 		return nil, errEndOfTime
 	}
 	e.Stamp = max(written+m.age, old.Stamp)
-	e.Life = e.Stamp - written
+	e.TTL = e.Stamp - written
 	if err := m.checkRoomLocked(old, e, m.config.MaxWritten); err != nil {
 		return nil, err
 	}
@@ -204,7 +204,7 @@ func (m *Aged) Merge(b []byte) error {
 		if isTooFarAhead(e, now) {
 			return futureError{string(e.Key), writtenAt(e) - now}
 		}
-		if e.Stamp <= now && e.Stamp-e.Life/2 > sent { // expired here, and young for its sender
+		if e.Stamp <= now && e.Stamp-e.TTL/2 > sent { // expired here, and young for its sender
 			late = e
 		}
 		if m.generations.hasDropped(e) {
@@ -222,7 +222,7 @@ func (m *Aged) Merge(b []byte) error {
 	future.report(m.config)
 	if late.Stamp != 0 {
 		m.config.Warn("a write to a shared map expired before it arrived; synchronize the nodes' clocks, or raise the maximum age",
-			"key", string(late.Key), "age", duration(now-writtenAt(late)).Round(time.Millisecond), "max_age", duration(late.Life))
+			"key", string(late.Key), "age", duration(now-writtenAt(late)).Round(time.Millisecond), "max_age", duration(late.TTL))
 	}
 	return err
 }

@@ -82,7 +82,7 @@ func TestClockThatWasFarAheadRecovers(t *testing.T) {
 
 		a.skew = 0
 		restart(a)
-		for i := 0; i < 5 && a.Replica.(*Aged).Tend().Lacking; i++ {
+		for i := 0; i < 5 && a.Replica.(*Aged).Maintain().Fetch; i++ {
 			repair(a, b)
 		}
 		w.wantWarning("this node's clock was ahead")
@@ -128,7 +128,7 @@ func TestSteadyExpiryNeedsNoRepair(t *testing.T) {
 		t.Errorf("the summaries differ in %d of %d seconds; warnings: %q", differing, seconds, w.warnings)
 	}
 	w.pass(worldAge + worldAge/8)
-	if m := a.Replica.(*Aged); !m.Tend().Forgotten || m.Summary() != nil || m.held != 0 || m.Size() != 0 {
+	if m := a.Replica.(*Aged); !m.Maintain().Forgotten || m.Summary() != nil || m.held != 0 || m.Size() != 0 {
 		t.Errorf("%d bytes are left", m.held)
 	}
 }

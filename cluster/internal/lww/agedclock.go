@@ -69,7 +69,7 @@ func (m *Aged) rewindLocked(now, step uint64) {
 	m.dropLocked()
 	for e := range old.table.All() {
 		if isTooFarAhead(e, now) {
-			e.Stamp = max(excess(writtenAt(e), step), defaultStamp+1) + e.Life
+			e.Stamp = max(excess(writtenAt(e), step), defaultStamp+1) + e.TTL
 		}
 		if !m.generations.hasDropped(e) {
 			m.putLocked(entry{}, e, now)
@@ -81,7 +81,7 @@ func (m *Aged) rewindLocked(now, step uint64) {
 
 // isTooFarAhead reports whether replicas reject e for the time of its write. Without a limit, a clock that is a year
 // ahead would fill them all for a year.
-func isTooFarAhead(e entry, now uint64) bool { return writtenAt(e) > now+max(e.Life, micros(farAhead)) }
+func isTooFarAhead(e entry, now uint64) bool { return writtenAt(e) > now+max(e.TTL, micros(farAhead)) }
 
 // futureError rejects an entry that is too far ahead.
 type futureError struct {

@@ -43,18 +43,18 @@ func entrySize(e entry) int {
 	if e.Stamp == 0 {
 		return 0
 	}
-	lifeSize := (bits.Len64(e.Life) + 6) / 7
+	lifeSize := (bits.Len64(e.TTL) + 6) / 7
 	return entryHead + lifeSize + len(e.Key) + len(e.Value)
 }
 
 func appendEntry(b []byte, e entry) []byte { return append(appendUpToValue(b, e), e.Value...) }
 
 func appendUpToValue(b []byte, e entry) []byte {
-	if e.Life == 0 {
+	if e.TTL == 0 {
 		b = binary.BigEndian.AppendUint16(b, uint16(len(e.Key)))
 	} else {
 		b = binary.BigEndian.AppendUint16(b, uint16(len(e.Key))+hasLife)
-		b = binary.AppendUvarint(b, e.Life)
+		b = binary.AppendUvarint(b, e.TTL)
 	}
 	b = append(b, e.Key...)
 	b = binary.BigEndian.AppendUint64(b, e.Stamp)
@@ -84,8 +84,8 @@ func cutEntry(b []byte) (e entry, rest []byte, ok bool) {
 	keySize, b := int(binary.BigEndian.Uint16(b)), b[2:]
 	if keySize >= hasLife {
 		keySize -= hasLife
-		e.Life, b = cutUvarint(b)
-		if e.Life == 0 || e.Life > maxLife {
+		e.TTL, b = cutUvarint(b)
+		if e.TTL == 0 || e.TTL > maxLife {
 			return e, nil, false
 		}
 	}
@@ -97,7 +97,7 @@ func cutEntry(b []byte) (e entry, rest []byte, ok bool) {
 	length := uint64(binary.BigEndian.Uint32(b[8:]))
 	e.Deleted, b = length == 0, b[12:]
 	valueSize := max(length, 1) - 1
-	if e.Stamp <= e.Life || e.Stamp > maxStamp || valueSize > uint64(len(b)) {
+	if e.Stamp <= e.TTL || e.Stamp > maxStamp || valueSize > uint64(len(b)) {
 		return e, nil, false
 	}
 	e.Value = b[:valueSize]
@@ -113,9 +113,9 @@ func cutUvarint(b []byte) (number uint64, rest []byte) {
 	return number, b[size:]
 }
 
-func isAged(e entry) bool { return e.Life != 0 }
+func isAged(e entry) bool { return e.TTL != 0 }
 
-func isAgeless(e entry) bool { return e.Life == 0 }
+func isAgeless(e entry) bool { return e.TTL == 0 }
 
 // checkEntries fails unless list is well-formed entries that are all allowed.
 func checkEntries(list []byte, isAllowed func(entry) bool) error {

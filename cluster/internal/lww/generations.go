@@ -40,7 +40,7 @@ const (
 
 // generationOf divides an entry's life into 8 to 16 generations, and returns the one in which it ends.
 func generationOf(e entry) generation {
-	length := max(uint64(1)<<bits.Len64(e.Life/16), minGeneration)
+	length := max(uint64(1)<<bits.Len64(e.TTL/16), minGeneration)
 	return generation(roundDown(e.Stamp, length) + length/2)
 }
 

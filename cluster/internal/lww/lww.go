@@ -71,7 +71,7 @@ type Replica interface {
 // Needs is what a replica that forgets asks of the caller of its Tend.
 type Needs struct {
 	Forgotten bool          // the summary has changed
-	Lacking   bool          // fetch from a peer
+	Fetch     bool          // fetch from a peer
 	Change    []byte        // spread this, unless it is nil
 	Next      time.Duration // call Tend again after this time
 }
@@ -111,14 +111,14 @@ func stampAfter(last, now uint64) (uint64, error) {
 }
 
 // writtenAt returns the time of a write. Only in an Aged does that differ from its stamp.
-func writtenAt(e entry) uint64 { return e.Stamp - e.Life }
+func writtenAt(e entry) uint64 { return e.Stamp - e.TTL }
 
 // beats reports whether e wins over another write of the same key. The zero entry loses to all.
 func beats(e, other entry) bool {
 	switch {
 	case e.Stamp != other.Stamp:
 		return e.Stamp > other.Stamp
-	case e.Life != other.Life:
+	case e.TTL != other.TTL:
 		return writtenAt(e) > writtenAt(other)
 	case e.Deleted != other.Deleted:
 		return e.Deleted

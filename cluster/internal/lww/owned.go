@@ -42,8 +42,8 @@ func NewOwned(config Config, self Owner, roster Roster) *Owned {
 	return m
 }
 
-// ErrResigned is the error of a write after Resign.
-var ErrResigned = errors.New("the owner has released its keys")
+// ErrReleased is the error of a write after Resign.
+var ErrReleased = errors.New("the owner has released its keys")
 
 // Set implements Replica.
 func (m *Owned) Set(key string, value []byte) ([]byte, error) {
@@ -66,7 +66,7 @@ func (m *Owned) write(e entry) (change []byte, err error) {
 	last := own.stamp
 	switch {
 	case m.resigned:
-		return nil, ErrResigned
+		return nil, ErrReleased
 	case e.Deleted && old.Stamp == 0:
 		return nil, m.refuseDeletionLocked(rival)
 	case e.Deleted: // it need not beat the others
@@ -142,8 +142,8 @@ func (m *Owned) removeLocked(isDead func(*section, entry) bool) {
 	}
 }
 
-// Resign deletes all keys of this owner, and ends its writing. It returns the change, or nil if there is none.
-func (m *Owned) Resign() []byte {
+// Release deletes all keys of this owner, and ends its writing. It returns the change, or nil if there is none.
+func (m *Owned) Release() []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.resigned = true

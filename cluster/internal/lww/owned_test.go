@@ -20,8 +20,8 @@ func TestChangesWaitForTheirOwner(t *testing.T) {
 		merge(reader, must(set(writer, "a", "1")), must(set(writer, "b", strings.Repeat("x", size))))
 		wantValues(t, reader, "")
 		*listed = true
-		needs := reader.Tend()
-		if fits := size == 1; !needs.Forgotten || needs.Lacking == fits || (reader.Len() == 2) != fits || reader.waiting != 0 {
+		needs := reader.Maintain()
+		if fits := size == 1; !needs.Forgotten || needs.Fetch == fits || (reader.Len() == 2) != fits || reader.waiting != 0 {
 			t.Errorf("a value of %d bytes: %d keys, and %+v", size, reader.Len(), needs)
 		}
 	}
@@ -33,9 +33,9 @@ func TestOwnerThatReturnsIsFetched(t *testing.T) {
 	stale := writer.Snapshot()
 	merge(reader, change, must(writer.Delete("deleted")))
 	*listed = false
-	reader.Tend()
+	reader.Maintain()
 	*listed = true
-	if !reader.Tend().Lacking {
+	if !reader.Maintain().Fetch {
 		t.Error("it asks for no fetch")
 	}
 	merge(reader, change, stale)
@@ -54,12 +54,12 @@ func TestTombstonesAfterALostChangeAreBounded(t *testing.T) {
 	merge(reader, sets...)
 	wantValues(t, reader, "")
 	s := reader.sections[1]
-	if s.buried > maxBuried || !reader.Tend().Lacking {
-		t.Errorf("it has %d bytes of tombstones, and needs %+v", s.buried, reader.Tend())
+	if s.buried > maxBuried || !reader.Maintain().Fetch {
+		t.Errorf("it has %d bytes of tombstones, and needs %+v", s.buried, reader.Maintain())
 	}
 	repair(reader, writer)
 	wantValues(t, reader, "lost:1")
-	if s.tombstones != nil || s.buried != 0 || reader.Tend().Lacking {
+	if s.tombstones != nil || s.buried != 0 || reader.Maintain().Fetch {
 		t.Errorf("%d tombstones are left", len(s.tombstones))
 	}
 }
@@ -70,13 +70,13 @@ func TestDeadOwnersLeaveNothing(t *testing.T) {
 		*listed = i%2 == 0
 		merge(reader, must(set(kinds["owned"](c.config(0), 10+i), fmt.Sprint(i), "v")))
 	}
-	reader.Tend()
+	reader.Maintain()
 	if reader.Size() != 0 || reader.Summary() != nil {
 		t.Errorf("%d bytes are left", reader.Size())
 	}
 	for _, most := range []int{1 + 2*maxUnlisted, 1} {
 		c.pass(absentTime)
-		reader.Tend()
+		reader.Maintain()
 		if len(reader.sections) > most || reader.waiting != 0 {
 			t.Errorf("%d sections and %d waiting bytes are left", len(reader.sections), reader.waiting)
 		}
@@ -100,7 +100,7 @@ func TestKeyThatAnUnlistedOwnerDeletesStaysDeleted(t *testing.T) {
 	merge(reader, must(set(writer, "kept", "1")), must(set(writer, "deleted", "1")))
 	stale := writer.Snapshot()
 	*listed = false
-	reader.Tend()
+	reader.Maintain()
 	merge(reader, must(writer.Delete("deleted")))
 	*listed = true
 	merge(reader, stale)
@@ -115,7 +115,7 @@ func TestOverwrittenValueDoesNotReturnWithItsOwner(t *testing.T) {
 	old := must(set(writer, "k", "1"))
 	merge(reader, old, must(set(writer, "k", "2")))
 	*listed = false
-	reader.Tend()
+	reader.Maintain()
 	*listed = true
 	merge(reader, old)
 	wantValues(t, reader, "")

@@ -75,7 +75,7 @@ func (m *Owned) holdBackLocked(s *section, p part) {
 // becomeLocked gives a section a standing, and returns the parts that have waited.
 func (m *Owned) becomeLocked(s *section, next standing) (waited []part) {
 	if s.standing == absent && next == present { // it may have written meanwhile
-		m.needs.Lacking = true
+		m.needs.Fetch = true
 	}
 	m.needs.Forgotten = true
 	s.standing, s.since = next, m.config.Uptime()
@@ -100,8 +100,8 @@ func (m *Owned) becomeAbsentLocked(sections ...*section) {
 	}
 }
 
-// Tend follows the list of members. It must also be called when that list changes.
-func (m *Owned) Tend() Needs {
+// Maintain follows the list of members. It must also be called when that list changes.
+func (m *Owned) Maintain() Needs {
 	if err := m.mergeParts(slices.Values(m.review())); err != nil {
 		m.config.Warn("cannot merge the keys of a new member into a shared map", "err", err)
 	}
@@ -114,7 +114,7 @@ func (m *Owned) Tend() Needs {
 	now := m.config.Uptime()
 	for _, s := range m.sections {
 		if s.standing == present && !s.isComplete() && now >= s.fetchAt {
-			needs.Lacking = true
+			needs.Fetch = true
 		}
 	}
 	return needs

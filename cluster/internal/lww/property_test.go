@@ -139,8 +139,8 @@ func (w *world) send(change []byte) {
 }
 
 func (w *world) tend(n *node) {
-	if m, ok := n.Replica.(interface{ Tend() Needs }); ok {
-		w.send(m.Tend().Change)
+	if m, ok := n.Replica.(interface{ Maintain() Needs }); ok {
+		w.send(m.Maintain().Change)
 	}
 }
 
@@ -212,7 +212,7 @@ func (w *world) restart(n *node) {
 		n.save()
 		n.skew = w.anySkew()
 	case w.IntN(2) == 0:
-		w.send(owned.Resign())
+		w.send(owned.Release())
 		n.owner.Opening++
 		n.seen = nil
 	default:

@@ -117,8 +117,8 @@ func (t *Transport) admit(ctx context.Context, release func(), raw net.Conn) {
 	switch peer := raw.RemoteAddr(); {
 	case t.ctx.Err() != nil:
 		// Shutdown has ended the handshake, which is no fault of the peer.
-	case late && (err == nil || HungUp(err) || errors.Is(err, ctx.Err())): // a rejected peer keeps its reason
-		t.OnReject(peer, ErrMute)
+	case late && (err == nil || IsPeerClosed(err) || errors.Is(err, ctx.Err())): // a rejected peer keeps its reason
+		t.OnReject(peer, ErrSilentPeer)
 	case err != nil:
 		t.OnReject(peer, &HandshakeError{err})
 	case o.preamble != nil:

@@ -49,8 +49,8 @@ type ticketConn struct{ *stream }
 
 func (ticketConn) Close() error { return nil }
 
-// ErrAgreed is why a routine state exchange is left out that would bring nothing.
-var ErrAgreed = errors.New("skipped because the digests match")
+// ErrInSync is why a routine state exchange is left out that would bring nothing.
+var ErrInSync = errors.New("skipped because the digests match")
 
 // DialTimeout is DialAddressTimeout without a node name.
 func (t *Transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
@@ -79,7 +79,7 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 		return probeConn{s}, err
 	}
 	if !hasTicket && t.NeedsExchange != nil && !t.NeedsExchange() {
-		return nil, ErrAgreed
+		return nil, ErrInSync
 	}
 	if !hasTicket && !t.distances.allowExchange(a.Name) {
 		return nil, ErrLinkFull
@@ -124,12 +124,12 @@ func (t *Transport) connect(ctx context.Context, via DialFunc, addr string, time
 
 // noteMet follows a handshake that has succeeded.
 func (t *Transport) noteMet(via DialFunc, conn net.Conn, addr netip.AddrPort) {
-	if t.OnMet == nil || t.Identity == nil || via != nil {
+	if t.OnReached == nil || t.Identity == nil || via != nil {
 		// Nobody is to be told, no certificate names the peer, or the connection may not have gone to addr.
 		return
 	}
 	if peer, err := t.Identity.Peer(new(conn.(*tls.Conn).ConnectionState())); err == nil {
-		t.OnMet(peer.Name, addr)
+		t.OnReached(peer.Name, addr)
 	}
 }
 

@@ -239,8 +239,8 @@ func ReasonOf(err error) string {
 	return err.Error()
 }
 
-// HungUp reports whether the peer closed the connection without giving a reason.
-func HungUp(err error) bool {
+// IsPeerClosed reports whether the peer closed the connection without giving a reason.
+func IsPeerClosed(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return ok && (op.Op == "read" || op.Op == "write") || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// timeLimit is a deadline that can be extended. WithinTrips stores one in its context, and cancels that when it passes.
+// timeLimit is a deadline that can be extended. WithRoundTripTimeout stores one in its context, and cancels that when it passes.
 type timeLimit struct {
 	trips int
 	least time.Duration
@@ -25,9 +25,9 @@ type limitKey struct{}
 // ErrNoAnswer is in the cause of such a context when its time is up.
 var ErrNoAnswer = errors.New("no response")
 
-// WithinTrips returns a context that ends after limit, or after so many round trips of a stream that it has
+// WithRoundTripTimeout returns a context that ends after limit, or after so many round trips of a stream that it has
 // dialed, whichever is later. Its cause says so.
-func WithinTrips(ctx context.Context, limit time.Duration, trips int) (context.Context, context.CancelFunc) {
+func WithRoundTripTimeout(ctx context.Context, limit time.Duration, trips int) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	l := &timeLimit{trips: trips, least: limit, begun: time.Now(), limit: limit}
 	l.timer = time.AfterFunc(limit, func() {
@@ -41,8 +41,8 @@ func WithinTrips(ctx context.Context, limit time.Duration, trips int) (context.C
 	}
 }
 
-// Prolong lets a context of WithinTrips last for at least d from now on. It is for work that progresses.
-func Prolong(ctx context.Context, d time.Duration) {
+// ExtendDeadline lets a context of WithRoundTripTimeout last for at least d from now on. It is for work that progresses.
+func ExtendDeadline(ctx context.Context, d time.Duration) {
 	if l, ok := ctx.Value(limitKey{}).(*timeLimit); ok {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -50,7 +50,7 @@ func Prolong(ctx context.Context, d time.Duration) {
 	}
 }
 
-// Restart gives a context of WithinTrips its whole time again, after a step that does not count.
+// Restart gives a context of WithRoundTripTimeout its whole time again, after a step that does not count.
 func Restart(ctx context.Context) {
 	if l, ok := ctx.Value(limitKey{}).(*timeLimit); ok {
 		l.mu.Lock()
@@ -61,7 +61,7 @@ func Restart(ctx context.Context) {
 	}
 }
 
-// RoundTripOf returns the round trip of the latest stream that a context of WithinTrips has dialed, or 0.
+// RoundTripOf returns the round trip of the latest stream that a context of WithRoundTripTimeout has dialed, or 0.
 func RoundTripOf(ctx context.Context) time.Duration {
 	l, ok := ctx.Value(limitKey{}).(*timeLimit)
 	if !ok {

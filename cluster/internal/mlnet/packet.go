@@ -52,7 +52,7 @@ func (t *Transport) readPackets() {
 			t.OnReject(net.UDPAddrFromAddrPort(from), err)
 			continue
 		}
-		t.Heard.Store(time.Now().Unix())
+		t.LastReceived.Store(time.Now().Unix())
 		t.senders.Put(from, time.Now(), maxSenders)
 		if p := t.distances.noteReceived(packet, from); p != nil && t.OnLateAck != nil && time.Since(p.sent) > t.AckTimeout {
 			t.OnLateAck(p.key, time.Since(p.sent), wire.AckPayload(packet))
@@ -94,7 +94,7 @@ func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
 // WriteToAddress encrypts and sends a packet.
 func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Time, error) {
 	if a.Addr == (drawAddr{}).String() {
-		// The ping of DrawNews.
+		// The ping of TakeBroadcasts.
 		return time.Now(), drawn(packet)
 	}
 	if t.Leaf.Load() {

@@ -23,7 +23,7 @@ func (t *Transport) DialForPreamble(ctx context.Context, addr netip.AddrPort, re
 	switch {
 	case err == errKnowsNoCover:
 		t.uncovered.add(addr)
-	case HungUp(err): // a node whose slots for handshakes are taken still admits a bare preamble
+	case IsPeerClosed(err): // a node whose slots for handshakes are taken still admits a bare preamble
 	default:
 		return nil, err
 	}

@@ -37,7 +37,7 @@ const probeTrips = 4
 // long that takes, and the node answers on it without memberlist's locks. So its time limit decides who is suspected:
 //   - A refused connection fails at once: the process is gone.
 //   - A host that does not answer has timeout, or two round trips if the instance key is known to be far.
-//   - An accepted connection has Config.Patience more: the process exists, and may be short of CPU.
+//   - An accepted connection has Config.ProbeGrace more: the process exists, and may be short of CPU.
 //     On a far link it gets probeTrips round trips instead of timeout.
 func (t *Transport) openProbe(ctx context.Context, via DialFunc, addr, key string, timeout time.Duration) (*stream, error) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -50,7 +50,7 @@ func (t *Transport) openProbe(ctx context.Context, via DialFunc, addr, key strin
 		timeout := max(timeout, t.ProbeTimeout, 2*known)
 		sleepAwake(ctx, timeout)
 		if took := time.Duration(connectTime.Load()); took > 0 {
-			sleepAwake(ctx, t.Patience()+max(probeTrips*max(took, known)-timeout, 0))
+			sleepAwake(ctx, t.ProbeGrace()+max(probeTrips*max(took, known)-timeout, 0))
 		}
 	}()
 	raw, err := t.dial(ctx, via, addr)

@@ -47,7 +47,7 @@ const (
 // Reasons for closing an inbound connection.
 var (
 	ErrHandshakes = errors.New("too many concurrent handshakes")
-	ErrMute       = errors.New("the peer did not complete the handshake in time")
+	ErrSilentPeer = errors.New("the peer did not complete the handshake in time")
 	errStreams    = errors.New("too many streams")
 	errMemory     = errors.New("the open streams announce too many bytes in total")
 	errLonger     = errors.New("the stream is longer than announced")
@@ -110,7 +110,7 @@ func isFromOwnHost(conn net.Conn) bool {
 func (t *Transport) dispatch(s *stream, release func()) (taken bool) {
 	if trust.IsGreeting(s.Conn) {
 		reserve := func(size int) bool { return s.reserve(size) == nil }
-		if err := t.OnGreeting(s.ctx, s.Conn.(*tls.Conn), reserve); err != nil && !HungUp(err) {
+		if err := t.OnGreeting(s.ctx, s.Conn.(*tls.Conn), reserve); err != nil && !IsPeerClosed(err) {
 			t.Log.Debug("a greeting failed", "peer", s.RemoteAddr().String(), "err", err)
 		}
 		return false

@@ -43,14 +43,14 @@ type Config struct {
 	// Audience returns what memberlist's node of that name may read at addr. If nil, all are Trusted.
 	Audience func(key string, addr netip.AddrPort) Audience
 
-	// Patience returns the extra time for a probe whose connection was accepted.
-	Patience func() time.Duration
+	// ProbeGrace returns the extra time for a probe whose connection was accepted.
+	ProbeGrace func() time.Duration
 
 	// OnLateAck, if not nil, is told of each ack that took longer than AckTimeout.
 	OnLateAck func(key string, took time.Duration, payload []byte)
 
-	// OnNews, if not nil, is told of each packet that brings or takes gossip about a member.
-	OnNews func()
+	// OnMemberGossip, if not nil, is told of each packet that brings or takes gossip about a member.
+	OnMemberGossip func()
 
 	// OnMissedAck, if not nil, is told of each probe that has to be repeated over a stream.
 	OnMissedAck func()
@@ -78,8 +78,8 @@ type Config struct {
 	// Route, if not nil, returns how to dial a stream that memberlist opens to that node.
 	Route func(key, addr string) DialFunc
 
-	// OnMet, if not nil, is told whose certificate the dial of an address has found.
-	OnMet func(name string, addr netip.AddrPort)
+	// OnReached, if not nil, is told whose certificate the dial of an address has found.
+	OnReached func(name string, addr netip.AddrPort)
 
 	Network underlay.Network // nil: the system's
 }
@@ -93,8 +93,8 @@ type Transport struct {
 	Leaf    atomic.Bool // while set, memberlist neither sends nor receives by itself
 	Late    atomic.Bool // while set, most probes are skipped
 
-	Admitted atomic.Uint64 // inbound streams of other hosts that have passed the handshake
-	Heard    atomic.Int64  // when the latest valid packet came, in Unix seconds
+	Admitted     atomic.Uint64 // inbound streams of other hosts that have passed the handshake
+	LastReceived atomic.Int64  // when the latest valid packet came, in Unix seconds
 
 	Handshakes Slots // inbound, not yet authenticated
 	Streams    Slots // inbound, authenticated

@@ -11,7 +11,7 @@ import (
 type Entry struct {
 	Key, Value []byte
 	Stamp      uint64 // 0 only in the zero Entry, which stands for none
-	Life       uint64 // if not 0, Stamp is the end of the entry, this long after its write
+	TTL        uint64 // if not 0, Stamp is the end of the entry, this long after its write
 	Deleted    bool
 
 	// These are local to one node, and take a byte each while they are small.
@@ -33,7 +33,7 @@ func appendRecord(b []byte, e Entry) []byte {
 	numbers = binary.AppendUvarint(numbers, flagged)
 	numbers = binary.AppendUvarint(numbers, e.Ahead)
 	numbers = binary.AppendUvarint(numbers, e.Round)
-	numbers = binary.AppendUvarint(numbers, e.Life)
+	numbers = binary.AppendUvarint(numbers, e.TTL)
 	numbers = binary.LittleEndian.AppendUint64(numbers, e.Stamp)
 
 	b = binary.AppendUvarint(b, uint64(len(e.Key)))
@@ -67,7 +67,7 @@ func cutRecord(b []byte) (e Entry, rest []byte) {
 	e.Owner, e.Deleted = flagged>>1, flagged&1 == 1
 	e.Ahead, fields = cutNumber(fields)
 	e.Round, fields = cutNumber(fields)
-	e.Life, fields = cutNumber(fields)
+	e.TTL, fields = cutNumber(fields)
 	e.Stamp, e.Value = binary.LittleEndian.Uint64(fields), fields[8:]
 	return e, b[end:]
 }

@@ -15,7 +15,7 @@ func compare(a, b Entry) int {
 }
 
 func equal(a, b Entry) bool {
-	return compare(a, b) == 0 && bytes.Equal(a.Value, b.Value) && a.Stamp == b.Stamp && a.Life == b.Life &&
+	return compare(a, b) == 0 && bytes.Equal(a.Value, b.Value) && a.Stamp == b.Stamp && a.TTL == b.TTL &&
 		a.Deleted == b.Deleted && a.Ahead == b.Ahead && a.Round == b.Round
 }
 
@@ -42,7 +42,7 @@ func TestTableIsLikeASortedSlice(t *testing.T) {
 	for round := range uint64(200) {
 		for range 50 {
 			e := Entry{Key: anyKey(4), Owner: rnd.Uint64N(2) * 300, Stamp: round + 1 + rnd.Uint64N(50), Deleted: rnd.IntN(2) == 0, Ahead: rnd.Uint64(), Round: round}
-			e.Life = rnd.Uint64N(1000)
+			e.TTL = rnd.Uint64N(1000)
 			e.Value = bytes.Repeat([]byte{byte(round)}, rnd.IntN(1<<rnd.IntN(13)))
 			i, found := slices.BinarySearchFunc(model, e, compare)
 			if got := table.Get(e.Key, e.Owner); found != (got.Stamp != 0) || found && !equal(got, model[i]) {

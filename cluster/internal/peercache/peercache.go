@@ -67,8 +67,8 @@ type Listed struct {
 	Alive bool
 }
 
-// Memory is safe for concurrent use.
-type Memory struct {
+// Cache is safe for concurrent use.
+type Cache struct {
 	self, cluster string
 	rosterLimit   int // in bytes
 
@@ -78,8 +78,8 @@ type Memory struct {
 }
 
 // Load reads the file of dir, unless that is empty. Members are only hints, so a file that cannot be read is like none.
-func Load(self, cluster, dir string) *Memory {
-	m := &Memory{self: self, cluster: cluster, rosterLimit: maxRosterBytes}
+func Load(self, cluster, dir string) *Cache {
+	m := &Cache{self: self, cluster: cluster, rosterLimit: maxRosterBytes}
 	if dir != "" {
 		text, _ := fsutil.ReadRegular(filepath.Join(dir, File), maxFileBytes)
 		m.members = parse(string(text), cluster)
@@ -110,7 +110,7 @@ func parse(text, cluster string) (members []Member) {
 }
 
 // Members returns a slice that must not be modified.
-func (m *Memory) Members() []Member {
+func (m *Cache) Members() []Member {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.members
@@ -118,7 +118,7 @@ func (m *Memory) Members() []Member {
 
 // Update chooses among the other members, and writes a new choice to dir. The earlier choice counts until two members
 // are alive: a node that is cut off, or that reaches only a thief, must not forget the others.
-func (m *Memory) Update(dir string, listed []Listed) error {
+func (m *Cache) Update(dir string, listed []Listed) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	chosen := m.chooseLocked(listed)
@@ -130,7 +130,7 @@ func (m *Memory) Update(dir string, listed []Listed) error {
 }
 
 // Forget removes the members whose names match, and writes the change to dir.
-func (m *Memory) Forget(dir string, matches func(name string) bool) error {
+func (m *Cache) Forget(dir string, matches func(name string) bool) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	kept := slices.DeleteFunc(slices.Clone(m.members), func(member Member) bool { return matches(member.Name) })
@@ -142,7 +142,7 @@ func (m *Memory) Forget(dir string, matches func(name string) bool) error {
 }
 
 // writeLocked writes File. m.mu is held.
-func (m *Memory) writeLocked(dir string) error {
+func (m *Cache) writeLocked(dir string) error {
 	text := fmt.Appendf(nil, "# Parley joins these if no seed answers. Delete this file to move the node to another cluster.\ncluster %s\n", m.cluster)
 	for _, member := range m.members {
 		text = fmt.Appendf(text, "member %s %v\n", member.Name, member.Addr)
@@ -153,7 +153,7 @@ func (m *Memory) writeLocked(dir string) error {
 	return fsutil.WriteFileForOwner(filepath.Join(dir, File), 0o644, text)
 }
 
-func (m *Memory) chooseLocked(listed []Listed) (chosen []Member) {
+func (m *Cache) chooseLocked(listed []Listed) (chosen []Member) {
 	order := make(map[string]string, len(listed)) // each node has its own, so that no member is asked by all
 	alive := 0
 	for _, l := range listed {

@@ -61,7 +61,7 @@ type Roster struct {
 }
 
 // LoadRoster returns the roster of dir. A roster is only a hint, so a missing or damaged one is empty.
-func (m *Memory) LoadRoster(dir string) Roster {
+func (m *Cache) LoadRoster(dir string) Roster {
 	if _, err := os.Stat(filepath.Join(dir, File)); dir == "" || err != nil {
 		return Roster{}
 	}
@@ -88,7 +88,7 @@ func parseRoster(text []byte, cluster string) (r Roster) {
 
 // SaveRoster writes the roster to dir if it has changed. It creates no file for a node without peers. If the roster is
 // too large to be read again, SaveRoster leaves out the subscriptions, and reports that it was cut.
-func (m *Memory) SaveRoster(dir string, self netip.AddrPort, peers []Peer) (isCut bool, _ error) {
+func (m *Cache) SaveRoster(dir string, self netip.AddrPort, peers []Peer) (isCut bool, _ error) {
 	slices.SortFunc(peers, func(a, b Peer) int { return strings.Compare(a.Name, b.Name) })
 	text, err := json.Marshal(Roster{Cluster: m.cluster, Self: self, Peers: peers})
 	isCut = len(text) > m.rosterLimit

@@ -76,7 +76,7 @@ func TestStoredRosterIsAlwaysReadableAndEveryLossIsReported(outer *testing.T) {
 		saves := rapid.SliceOfN(anyPeers, 1, 3).Draw(t, "saves")
 		limit := size(rapid.SampledFrom([][]Peer{saves[0], withoutSubscriptions(saves[0])}).Draw(t, "largest"))
 		limit -= rapid.IntRange(0, 1).Draw(t, "excess")
-		load := func() *Memory {
+		load := func() *Cache {
 			m := Load("self", "shop", dir)
 			m.rosterLimit = limit
 			return m

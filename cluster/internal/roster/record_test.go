@@ -103,7 +103,7 @@ func TestInstancesRankByEpochAndThenByNumber(t *testing.T) {
 	ascending := []*Record{testRecord("a", 2, 1, Alive), testRecord("a", 3, 1, Alive), testRecord("a", 1, 2, Alive)}
 	for i, a := range ascending {
 		for j, b := range ascending {
-			if got := a.Outranks(b); got != (i > j) {
+			if got := a.Supersedes(b); got != (i > j) {
 				t.Errorf("%s outranks %s: got %v, want %v", a.Key, b.Key, got, i > j)
 			}
 		}

@@ -212,7 +212,7 @@ func (t *Table) sum(r *Record, sign int) {
 func (t *Table) rank(name string) {
 	records := t.names[name]
 	slices.SortFunc(records, func(a, b *Record) int {
-		if a.Alive() && !b.Alive() || a.Alive() == b.Alive() && a.Outranks(b) {
+		if a.Alive() && !b.Alive() || a.Alive() == b.Alive() && a.Supersedes(b) {
 			return -1
 		}
 		return 1
@@ -220,7 +220,7 @@ func (t *Table) rank(name string) {
 	last := records[0]
 	for _, r := range slices.Clone(records[1:]) {
 		// The latest goodbye waits behind an older instance that may have crashed unnoticed.
-		if r.Alive() || r.Key == t.own || r.Status == Left && r.Outranks(records[0]) && last.Alive() {
+		if r.Alive() || r.Key == t.own || r.Status == Left && r.Supersedes(records[0]) && last.Alive() {
 			last = r
 		} else {
 			t.Remove(r.Key)

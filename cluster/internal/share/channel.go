@@ -11,9 +11,9 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// Beat is the time between the beats of both ends. Two and a half without a byte end a connection, and nothing else
+// HeartbeatInterval is the time between the beats of both ends. Two and a half without a byte end a connection, and nothing else
 // does, however long a transfer takes.
-const Beat = 4 * time.Second
+const HeartbeatInterval = 4 * time.Second
 
 const (
 	pieceSize = 32 << 10
@@ -67,7 +67,7 @@ func (c *channel) appendMore(ctx context.Context, b []byte) []byte {
 		if !held || len(more) > 0 {
 			return more
 		}
-		if c.Pass.Await(ctx) != nil {
+		if c.Permit.Await(ctx) != nil {
 			c.Control.Close()
 			return nil
 		}
@@ -80,7 +80,7 @@ func (c *channel) appendPieces(b []byte) (_ []byte, held bool) {
 	defer c.mu.Unlock()
 	for len(c.out) > 0 && len(b) < pieceSize {
 		frame := &c.out[0]
-		if !IsReserved(frame.state) && !c.Pass.IsValid() {
+		if !IsReserved(frame.state) && !c.Permit.IsValid() {
 			// This node may have missed the peer's revocation.
 			return b, true
 		}
@@ -136,7 +136,7 @@ func (c *channel) learnRelease(ctx context.Context) error {
 		c.Control.Close()
 		return c.explain(ctx, err)
 	}
-	c.isEarlier = kind == wire.FrameBeat
+	c.isEarlier = kind == wire.FrameHeartbeat
 	if c.isEarlier {
 		// An earlier release begins with a beat, which Run will not see and so cannot answer.
 		c.Control.Send(wire.FrameEcho, nil)

@@ -32,7 +32,7 @@ func (closedState) Merge([]byte) error        { return nil }
 // closedCopy returns a stand-in for a state that is about to close. The caller is one of sh.callers.
 func (sh *Shared) closedCopy(m measurement) *Shared {
 	closed := sh.sharer.newShared(sh.name, closedState(sh.state.Snapshot), sh.traits)
-	if sh.traits.Outlasts {
+	if sh.traits.ReadableAfterClose {
 		closed.differ = sh.differ
 	} else {
 		// The user's state must not be called after Close, so the stand-in keeps a copy.

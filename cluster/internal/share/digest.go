@@ -97,9 +97,9 @@ func (s *Sharer) compareRegularly() {
 	}
 }
 
-// Review says that a reserved state may have changed without a write or merge. That outdates its cached digest,
+// Invalidate says that a reserved state may have changed without a write or merge. That outdates its cached digest,
 // by which the next round would still take it for quiet.
-func (s *Sharer) Review() {
+func (s *Sharer) Invalidate() {
 	for _, sh := range s.all() {
 		if IsReserved(sh.name) {
 			sh.noteChange(0)
@@ -156,7 +156,7 @@ func (s *Sharer) showAll(withQuiet bool) (found bool) {
 			continue
 		}
 		found = true
-		if to.Rests {
+		if to.SavesPower {
 			// So do all other writers. They show their digests to a member that writes, which finds the same
 			// differences. A reader has to ask, and does so seldom.
 			if withQuiet && !s.cluster.Self(first.name).Writes {

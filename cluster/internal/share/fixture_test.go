@@ -240,7 +240,7 @@ var errRevoked = errors.New("the peer is revoked")
 
 func connWith(peer *testNode, conn net.Conn) Conn {
 	return Conn{
-		Control: control.New(conn, func() { conn.Close() }, Beat, 0),
+		Control: control.New(conn, func() { conn.Close() }, HeartbeatInterval, 0),
 		Peer:    peer.id.Name,
 		Writes: func(string) (bool, error) {
 			if peer.revoked.Load() {

@@ -38,7 +38,7 @@ func TestBusyStateFetchesOnlyAfterALoss(t *testing.T) {
 			sleep(100 * time.Millisecond)
 		}
 		_, repaired := b.state.words.Load("lost")
-		if repairs := b.sharer.Figures().Repairs; !repaired || repairs != 1 {
+		if repairs := b.sharer.Stats().Repairs; !repaired || repairs != 1 {
 			c.Errorf("repaired = %v after %d fetches, want one", repaired, repairs)
 		}
 	})

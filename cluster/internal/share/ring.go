@@ -95,7 +95,7 @@ func (r ring) writers() []Peer {
 		switch p := r[i]; {
 		case !p.Writes:
 			// A reader.
-		case p.Rests:
+		case p.SavesPower:
 			resting = append(resting, p)
 		case p.Leaf:
 			leaves = append(leaves, p)

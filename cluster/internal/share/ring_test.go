@@ -72,7 +72,7 @@ func TestTreeEndsAndDoublesNothingWhenViewsDiffer(t *testing.T) {
 }
 
 func TestRestingWriterIsDrawnLast(t *testing.T) {
-	r := ring{{Name: "resting", Writes: true, Leaf: true, Rests: true}, {Name: "awake", Writes: true, Leaf: true}}
+	r := ring{{Name: "resting", Writes: true, Leaf: true, SavesPower: true}, {Name: "awake", Writes: true, Leaf: true}}
 	for range 50 {
 		if p, _ := r.anyWriter(); p.Name != "awake" {
 			t.Fatalf("drew %q", p.Name)

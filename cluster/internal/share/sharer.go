@@ -52,12 +52,12 @@ var (
 
 // Peer is another live instance, as one state sees it.
 type Peer struct {
-	Name     string
-	Instance uint64
-	Epoch    uint64
-	Leaf     bool
-	Rests    bool // it is known to be a leaf that saves power
-	Writes   bool // this node's policy lets it write the state
+	Name       string
+	Instance   uint64
+	Epoch      uint64
+	Leaf       bool
+	SavesPower bool // it is known to be a leaf that saves power
+	Writes     bool // this node's policy lets it write the state
 }
 
 func (p Peer) address() wire.Instance { return wire.Instance{Name: p.Name, ID: p.Instance} }
@@ -70,8 +70,8 @@ type Conn struct {
 	// Writes reports whether the peer may write a state. It fails once the peer's certificate is invalid.
 	Writes func(state string) (bool, error)
 
-	// Pass holds up the states that are not reserved. It may be nil.
-	Pass *gate.Permit
+	// Permit holds up the states that are not reserved. It may be nil.
+	Permit *gate.Permit
 }
 
 var errNoWriteLine = errors.New(`the policy has no "write" line for the sender`)
@@ -79,7 +79,7 @@ var errNoWriteLine = errors.New(`the policy has no "write" line for the sender`)
 // checkWriter returns nil once a state may be taken from the peer.
 func (c Conn) checkWriter(ctx context.Context, state string) error {
 	if !IsReserved(state) {
-		if err := c.Pass.Await(ctx); err != nil {
+		if err := c.Permit.Await(ctx); err != nil {
 			return err
 		}
 	}
@@ -126,8 +126,8 @@ type Cluster interface {
 	SendPacket(to wire.Instance, msg []byte)
 }
 
-// Figures has the fields of cluster.SharedStats.
-type Figures struct {
+// Stats has the fields of cluster.SharedStats.
+type Stats struct {
 	States      int
 	QueuedBytes int
 	Links       int
@@ -169,7 +169,7 @@ type Sharer struct {
 	overdrawing *assembly // see keep
 	answers     budget.Account
 	draining    chan struct{} // closed by Drain
-	stats       Figures
+	stats       Stats
 }
 
 // New returns a Sharer without states, which has no goroutines yet.
@@ -202,8 +202,8 @@ func (s *Sharer) Names() (names []string) {
 // must verify what it gets.
 func IsReserved(state string) bool { return strings.HasPrefix(state, wire.ReservedState) }
 
-// Figures returns the present figures.
-func (s *Sharer) Figures() Figures {
+// Stats returns the present figures.
+func (s *Sharer) Stats() Stats {
 	s.mu.Lock()
 	stats := s.stats
 	stats.States = len(s.states)

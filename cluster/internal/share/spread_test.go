@@ -19,12 +19,12 @@ func TestChangeReachesEachNodeOnceAndLeavesNothingBehind(t *testing.T) {
 		nodes[0].send("a")
 		sleep(time.Second)
 		c.wantState("a", nodes...)
-		if links := nodes[0].sharer.Figures().Links; links != fanout {
+		if links := nodes[0].sharer.Stats().Links; links != fanout {
 			c.Errorf("the origin has %d links, want %d", links, fanout)
 		}
 		sleep(idleTime)
 		for _, n := range nodes {
-			if f := n.sharer.Figures(); f.Sent+f.Received != 1 || f.Links != 0 || f.QueuedBytes != 0 || f.Dropped != 0 {
+			if f := n.sharer.Stats(); f.Sent+f.Received != 1 || f.Links != 0 || f.QueuedBytes != 0 || f.Dropped != 0 {
 				c.Errorf("%s: %+v", n.id.Name, f)
 			}
 		}
@@ -51,7 +51,7 @@ func TestLeafUploadsAChangeOnce(t *testing.T) {
 		leaf.send("a")
 		sleep(time.Second)
 		c.wantState("a", nodes...)
-		if f := leaf.sharer.Figures(); f.Links != 1 || f.Received != 0 {
+		if f := leaf.sharer.Stats(); f.Links != 1 || f.Received != 0 {
 			c.Errorf("got %+v, want one link and no echo of the change", f)
 		}
 	})
@@ -91,7 +91,7 @@ func TestQueuedValueIsReplacedByANewerOne(t *testing.T) {
 		}
 		sleep(time.Second)
 		c.wantState("a3 b1 b2", b)
-		if queued := a.sharer.Figures().QueuedBytes; queued != 0 {
+		if queued := a.sharer.Stats().QueuedBytes; queued != 0 {
 			c.Errorf("%d bytes are still accounted for", queued)
 		}
 	})
@@ -118,7 +118,7 @@ func TestOverloadDropsChangesWhichAreFetchedLater(t *testing.T) {
 				a.send(longWord(i, batchSize))
 				sleep(10 * time.Millisecond)
 			}
-			if from, to := a.sharer.Figures(), b.sharer.Figures(); from.QueuedBytes > limit || from.Dropped+to.Dropped == 0 {
+			if from, to := a.sharer.Stats(), b.sharer.Stats(); from.QueuedBytes > limit || from.Dropped+to.Dropped == 0 {
 				c.Errorf("%s: sender %+v, receiver %+v", name, from, to)
 			}
 			end()
@@ -139,7 +139,7 @@ func TestRejectedWritesAreNotSent(t *testing.T) {
 		c.wantErr("reader", a.shared.Send([]byte("a")), ErrMayNotWrite)
 		a.shared.Close()
 		c.wantErr("closed state", a.shared.Send([]byte("a")), ErrClosed)
-		if sent := a.sharer.Figures().Sent; sent != 0 {
+		if sent := a.sharer.Stats().Sent; sent != 0 {
 			c.Errorf("%d changes were sent", sent)
 		}
 	})

@@ -13,8 +13,8 @@ type Traits struct {
 	// Transient says that every part of the state has an owner, and ends with it. So nothing is handed over.
 	Transient bool
 
-	// Outlasts says that the state may still be read after Close, so that its hand-over needs no copy.
-	Outlasts bool
+	// ReadableAfterClose says that the state may still be read after Close, so that its hand-over needs no copy.
+	ReadableAfterClose bool
 
 	// Identify returns what a change writes. Among the changes of one origin and key, that of the highest rank makes
 	// the others needless. It takes no lock, and reports false for all but a well-formed change of one key.

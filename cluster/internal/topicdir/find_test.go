@@ -52,7 +52,7 @@ func TestMemberWaitsForEveryLiveHome(t *testing.T) {
 		var searches []*search
 		var limits []time.Duration
 		for _, asked := range rapid.SliceOfN(rapid.SampledFrom([]time.Duration{patience, 3 * patience, time.Hour}), 1, 3).Draw(t, "patience") {
-			searches = append(searches, n.find(wiring.TopicQuery{Patience: asked}))
+			searches = append(searches, n.find(wiring.TopicQuery{Timeout: asked}))
 			limits = append(limits, min(asked, maxPatience))
 		}
 		// The first search has its own barrier, and the others share the second.
@@ -75,7 +75,7 @@ func TestMemberWaitsForEveryLiveHome(t *testing.T) {
 			if len(lacking) == 0 {
 				want = 0
 			}
-			if !s.isDone() || s.took.Round(patience/10) != want || !slices.Equal(sorted(s.result.Lacking), lacking) {
+			if !s.isDone() || s.took.Round(patience/10) != want || !slices.Equal(sorted(s.result.Missing), lacking) {
 				t.Fatalf("search %d got %+v, want it to lack %v after %v", i, *s, lacking, want)
 			}
 		}
@@ -98,29 +98,29 @@ func TestClientTakesTheAnswerThatLacksLeast(t *testing.T) {
 			n.store(newRecord(name, home))
 			net.dial(n, newRecord(name, home), wire.LevelFleet).roundTrip = time.Duration(i) * 50 * time.Millisecond
 		}
-		s := n.find(wiring.TopicQuery{Patterns: []string{"orders"}, Patience: patience})
+		s := n.find(wiring.TopicQuery{Patterns: []string{"orders"}, Timeout: patience})
 
-		best := wiring.TopicResult{Lacking: names, IsCutOff: true}
+		best := wiring.TopicResult{Missing: names, IsCutOff: true}
 		for _, l := range net.links {
 			finds := parseAll(t, l.up, wire.FrameFind, wire.ParseFind)
 			if len(finds) != 1 || l.up[0].kind != wire.FrameDeclare || l.checks != 1 {
 				t.Fatalf("a home got the frames %v and %d checks, want a declaration, one search and one check", l.up, l.checks)
 			}
-			answer := wire.Found{Number: finds[0].Number, Heard: subset.Draw(t, "heard"), IsLast: rapid.Bool().Draw(t, "is whole")}
-			missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(answer.Heard, name) })
-			answer.Lacking = missing[:rapid.IntRange(0, len(missing)).Draw(t, "known to be lacking")]
-			l.toClient(wire.FrameFound, answer.Append(nil))
-			if answer.IsLast && (best.IsCutOff || len(missing) < len(best.Lacking)) {
-				best = wiring.TopicResult{Lacking: missing}
+			answer := wire.FindResult{Number: finds[0].Number, Included: subset.Draw(t, "heard"), IsLast: rapid.Bool().Draw(t, "is whole")}
+			missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(answer.Included, name) })
+			answer.Missing = missing[:rapid.IntRange(0, len(missing)).Draw(t, "known to be lacking")]
+			l.toClient(wire.FrameFindResult, answer.Append(nil))
+			if answer.IsLast && (best.IsCutOff || len(missing) < len(best.Missing)) {
+				best = wiring.TopicResult{Missing: missing}
 			}
-			if s.isDone() != (len(best.Lacking) == 0) {
-				t.Fatalf("the search is done: got %v, but the best answer lacks %v", s.isDone(), best.Lacking)
+			if s.isDone() != (len(best.Missing) == 0) {
+				t.Fatalf("the search is done: got %v, but the best answer lacks %v", s.isDone(), best.Missing)
 			}
 		}
 		limit := patience + answerTime + 400*time.Millisecond
 		time.Sleep(limit)
 		settle()
-		if !s.isDone() || len(s.result.Lacking) != len(best.Lacking) || s.result.IsCutOff != best.IsCutOff || len(best.Lacking) > 0 && s.took != limit {
+		if !s.isDone() || len(s.result.Missing) != len(best.Missing) || s.result.IsCutOff != best.IsCutOff || len(best.Missing) > 0 && s.took != limit {
 			t.Fatalf("got %+v, want %+v within %v", *s, best, limit)
 		}
 	})
@@ -152,8 +152,8 @@ func TestSearchWithoutAnswerNamesWhatItLacks(t *testing.T) {
 			simulate(t, func(t *testing.T, net *network) {
 				n := net.add("self", tt.role)
 				tt.prepare(net, n)
-				if got := n.Find(t.Context(), wiring.TopicQuery{Patience: patience}); !slices.Equal(got.Lacking, tt.lacking) {
-					t.Errorf("the result lacks %v, want %v", got.Lacking, tt.lacking)
+				if got := n.Find(t.Context(), wiring.TopicQuery{Timeout: patience}); !slices.Equal(got.Missing, tt.lacking) {
+					t.Errorf("the result lacks %v, want %v", got.Missing, tt.lacking)
 				}
 			})
 		})
@@ -166,7 +166,7 @@ func TestCancelledSearchOfAMemberIsIncomplete(t *testing.T) {
 		n.store(newRecord("home", home))
 		ctx, cancel := context.WithTimeout(t.Context(), patience/2)
 		defer cancel()
-		if got := n.Find(ctx, wiring.TopicQuery{Patience: patience}); !got.IsCutOff || len(got.Lacking) == 0 {
+		if got := n.Find(ctx, wiring.TopicQuery{Timeout: patience}); !got.IsCutOff || len(got.Missing) == 0 {
 			t.Errorf("got %+v, want an incomplete result", got)
 		}
 	})
@@ -206,8 +206,8 @@ func TestHomeWaitsForMembersThatCanDeclare(t *testing.T) {
 			lacking, hasOld = nil, true
 		}
 
-		own := h.find(wiring.TopicQuery{Patience: patience})
-		s := asker.find(wiring.TopicQuery{Patience: patience})
+		own := h.find(wiring.TopicQuery{Timeout: patience})
+		s := asker.find(wiring.TopicQuery{Timeout: patience})
 		net.drain()
 		if !own.isComplete() || s.isDone() != (len(lacking) == 0) {
 			t.Fatalf("got %+v for the home and %+v for the leaf; want only the leaf to wait, for %v", *own, *s, lacking)
@@ -216,7 +216,7 @@ func TestHomeWaitsForMembersThatCanDeclare(t *testing.T) {
 		net.drain()
 		time.Sleep(answerTime) // the leaf waits for a better answer
 		settle()
-		if !s.isDone() || s.result.IsCutOff || !slices.Equal(sorted(s.result.Lacking), lacking) {
+		if !s.isDone() || s.result.IsCutOff || !slices.Equal(sorted(s.result.Missing), lacking) {
 			t.Fatalf("got %+v, want an answer that lacks %v", *s, lacking)
 		}
 		if view := asker.currentView(); view.HasOldMembers != hasOld || view.HasOldNodes != hasOld {
@@ -231,7 +231,7 @@ func TestDeclarationOfAMemberEndsTheWait(t *testing.T) {
 		net.introduce()
 		late.DeclareTopics([]string{"orders"}, 0)
 		net.connect(asker, h)
-		s := asker.find(wiring.TopicQuery{Patterns: []string{"orders"}, Patience: patience})
+		s := asker.find(wiring.TopicQuery{Patterns: []string{"orders"}, Timeout: patience})
 		net.drain()
 		net.connect(late, h)
 		net.drain()
@@ -275,10 +275,10 @@ func TestRestartedHomeWaitsForFormerSubscribers(t *testing.T) {
 		}
 		number := rapid.IntRange(0, len(queries)-1).Draw(t, "query")
 		query := queries[number]
-		query.Patience = patience
+		query.Timeout = patience
 		waits := number == 0 && kind == leaf && hadSubscribed && (event == "nothing" || event == "is listed")
-		if got := h.Find(t.Context(), query); slices.Contains(got.Lacking, "home") != waits {
-			t.Fatalf("the result lacks %v; want the home to be named: %v", got.Lacking, waits)
+		if got := h.Find(t.Context(), query); slices.Contains(got.Missing, "home") != waits {
+			t.Fatalf("the result lacks %v; want the home to be named: %v", got.Missing, waits)
 		}
 	})
 }
@@ -287,14 +287,14 @@ func TestClientLimitsWhatAHomeCanMakeItStore(t *testing.T) {
 	simulate(t, func(t *testing.T, net *network) {
 		n := net.add("self", leaf)
 		l := net.dial(n, newRecord("home", home), wire.LevelFleet)
-		n.find(wiring.TopicQuery{Patience: patience})
+		n.find(wiring.TopicQuery{Timeout: patience})
 		number := parseAll(t, l.up, wire.FrameFind, wire.ParseFind)[0].Number
-		for _, kind := range []byte{wire.FrameSubscribers, wire.FrameFound} {
+		for _, kind := range []byte{wire.FrameSubscribers, wire.FrameFindResult} {
 			var stored int
 			var err error
 			for err == nil && stored <= maxTopicMatches {
 				var subscribers wire.Subscribers
-				found := wire.Found{Number: number}
+				found := wire.FindResult{Number: number}
 				for id := range uint64(wire.MaxTopicBatch) {
 					i := wiring.TopicInstance{Name: "n", ID: uint64(stored) + id + 1}
 					subscribers, found.Publishers = append(subscribers, wire.Subscriber{TopicInstance: i}), append(found.Publishers, i)

@@ -33,7 +33,7 @@ func TestAnswerFollowsAllSubscribersAtAnySize(t *testing.T) {
 			addLeaves(net, h, count, "orders")
 			asker.DeclareTopics([]string{"orders"}, 0)
 			l := net.connect(asker, h)
-			s := asker.find(wiring.TopicQuery{Patterns: []string{"orders"}, Patience: patience})
+			s := asker.find(wiring.TopicQuery{Patterns: []string{"orders"}, Timeout: patience})
 			for l.deliverUp() {
 			}
 			for !s.isDone() && (l.write() > 0 || l.deliverDown()) {
@@ -54,7 +54,7 @@ func TestBarrierFollowsTheMemberListAndAllDeclarations(t *testing.T) {
 		net.introduce()
 		addLeaves(net, h, leaves, topic)
 		l := net.connect(m, h)
-		s := m.find(wiring.TopicQuery{Patterns: []string{topic}, Patience: patience})
+		s := m.find(wiring.TopicQuery{Patterns: []string{topic}, Timeout: patience})
 		l.isBehind = true
 		net.drain()
 		if s.isDone() {
@@ -67,7 +67,7 @@ func TestBarrierFollowsTheMemberListAndAllDeclarations(t *testing.T) {
 		}
 		net.drain()
 		if !s.isComplete() || len(s.result.Publishers) != leaves {
-			t.Errorf("got %d publishers, and the result lacks %v; want all %d", len(s.result.Publishers), s.result.Lacking, leaves)
+			t.Errorf("got %d publishers, and the result lacks %v; want all %d", len(s.result.Publishers), s.result.Missing, leaves)
 		}
 	})
 }
@@ -81,7 +81,7 @@ func TestHomeLimitsTheSearchesOfAClientThatDoesNotRead(t *testing.T) {
 			}
 			l.down = nil
 			net.drain()
-			if answers := parseAll(t, l.down, wire.FrameFound, wire.ParseFound); len(answers) != maxClientSearches {
+			if answers := parseAll(t, l.down, wire.FrameFindResult, wire.ParseFindResult); len(answers) != maxClientSearches {
 				t.Errorf("round %d got %d answers, want %d", round, len(answers), maxClientSearches)
 			}
 		}
@@ -138,7 +138,7 @@ func TestOldLeafIsKnownEverywhere(t *testing.T) {
 			if view := asker.currentView(); view.HasOldNodes {
 				t.Errorf("the view before a search is %+v, want no old nodes yet", view)
 			}
-			s := asker.find(wiring.TopicQuery{Undeclared: true, Patience: patience})
+			s := asker.find(wiring.TopicQuery{Undeclared: true, Timeout: patience})
 			net.drain()
 			if view := asker.currentView(); !s.isComplete() || !view.HasOldNodes || view.HasOldMembers || !slices.Equal(namesOf(s.result.Publishers), []string{"old"}) {
 				t.Errorf("got the view %+v and the result %+v, want the old leaf in both", view, s.result)

@@ -99,7 +99,7 @@ type node struct {
 	vouched     map[string]bool  // by the leaf's key
 	isIsolated  bool
 	viewChanges int
-	subscribers map[wiring.TopicInstance]uint64 // all that TakeNews has reported
+	subscribers map[wiring.TopicInstance]uint64 // all that TakeUpdates has reported
 }
 
 // add starts a node whose table has only its own record.
@@ -173,9 +173,9 @@ func (n *node) store(r *roster.Record) {
 	})
 }
 
-// knownSubscribers returns all the subscribers that TakeNews has reported so far, with their highest revisions.
+// knownSubscribers returns all the subscribers that TakeUpdates has reported so far, with their highest revisions.
 func (n *node) knownSubscribers() map[wiring.TopicInstance]uint64 {
-	news, _ := n.TakeNews()
+	news, _ := n.TakeUpdates()
 	for i, revision := range news.Subscribers {
 		n.subscribers[i] = max(n.subscribers[i], revision)
 	}
@@ -197,7 +197,7 @@ func (s *search) isDone() bool {
 	return s.finished == nil
 }
 
-func (s *search) isComplete() bool { return s.isDone() && len(s.result.Lacking) == 0 }
+func (s *search) isComplete() bool { return s.isDone() && len(s.result.Missing) == 0 }
 
 func (n *node) find(q wiring.TopicQuery) *search {
 	finished, start := make(chan search, 1), time.Now()

@@ -82,7 +82,7 @@ func TestMemberKeepsTheLatestDeclarationOfEachListedLeaf(t *testing.T) {
 				n.store(p.record)
 			}
 
-			news, _ := n.TakeNews()
+			news, _ := n.TakeUpdates()
 			if _, isTold := news.Subscribers[i]; isTold != mustTell {
 				t.Fatalf("the publisher was told of the leaf: got %v, want %v", isTold, mustTell)
 			}

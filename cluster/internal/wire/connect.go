@@ -42,14 +42,14 @@ type ConnectRequest struct {
 	Time  time.Time
 	Seal  []byte // over Signed
 
-	// Wishes are not sealed, since a home clears those that it does not grant. One of an earlier release clears all.
-	Wishes byte
+	// Flags are not sealed, since a home clears those that it does not grant. One of an earlier release clears all.
+	Flags byte
 }
 
-// The bits of ConnectRequest.Wishes.
+// The bits of ConnectRequest.Flags.
 const (
-	WishDetails = 1 << iota // the caller knows the answers from Through on
-	WishMeeting             // see Introduction
+	FlagDetails   = 1 << iota // the caller knows the answers from Through on
+	FlagHolePunch             // see Introduction
 )
 
 // Signed returns the bytes in front of the seal.
@@ -62,8 +62,8 @@ func (c ConnectRequest) Signed() []byte {
 // Append appends the encoding of c.
 func (c ConnectRequest) Append(b []byte) []byte {
 	b = append(append(b, c.Signed()...), Sized(c.Seal)...)
-	if c.Wishes != 0 {
-		b = append(b, c.Wishes)
+	if c.Flags != 0 {
+		b = append(b, c.Flags)
 	}
 	return b
 }
@@ -76,7 +76,7 @@ func ParseConnectRequest(b []byte) (ConnectRequest, error) {
 		Token: r.token(), Time: time.UnixMilli(int64(r.number(8))), Seal: r.sized(2),
 	}
 	if len(r.b) > 0 {
-		request.Wishes = r.b[0]
+		request.Flags = r.b[0]
 	}
 	return result(r, request)
 }

@@ -21,21 +21,21 @@ import (
 // A stream that begins with FrameCheck instead gets FrameChecked, and ends. Readers ignore unknown kinds, and bytes
 // behind the fields they know. A "short" field has its length in front, in 1 byte.
 const (
-	FrameBeat     = 1  // the dialer's round trip in milliseconds (2)
-	FrameEcho     = 2  // empty; answers a beat
-	FrameCheck    = 3  // a Check
-	FrameChecked  = 4  // a Checked
-	FrameHello    = 5  // a Hello
-	FrameWelcome  = 6  // a Welcome
-	FrameRefusal  = 7  // a Refusal
-	FrameHomeList = 8  // a HomeList
-	FrameFollow   = 9  // a Follow
-	FrameEntry    = 10 // an Entry
-	FrameListed   = 11 // the buckets whose records the client had right, a bit each (8)
-	FrameRecord   = 12 // the leaf's new record
-	FrameMsg      = 13 // the short key of the receiver, then a user message
-	FrameState    = 14 // the state of the gossip consumer
-	FrameKey      = 15 // the ID of the gossip key that the home uses now
+	FrameHeartbeat = 1  // the dialer's round trip in milliseconds (2)
+	FrameEcho      = 2  // empty; answers a beat
+	FrameCheck     = 3  // a Check
+	FrameChecked   = 4  // a Checked
+	FrameHello     = 5  // a Hello
+	FrameWelcome   = 6  // a Welcome
+	FrameRefusal   = 7  // a Refusal
+	FrameHomeList  = 8  // a HomeList
+	FrameFollow    = 9  // a Follow
+	FrameEntry     = 10 // an Entry
+	FrameListed    = 11 // the buckets whose records the client had right, a bit each (8)
+	FrameRecord    = 12 // the leaf's new record
+	FrameMsg       = 13 // the short key of the receiver, then a user message
+	FrameState     = 14 // the state of the gossip consumer
+	FrameKey       = 15 // the ID of the gossip key that the home uses now
 )
 
 // The levels of a control connection. Each end announces its own in the Hello or the Welcome, and sends a frame only
@@ -114,18 +114,18 @@ func appendMillis(b []byte, d time.Duration) []byte {
 
 func (r *reader) millis() time.Duration { return time.Duration(r.number(2)) * time.Millisecond }
 
-// Beat returns the body of a FrameBeat.
-func Beat(roundTrip time.Duration) []byte { return appendMillis(nil, roundTrip) }
+// Heartbeat returns the body of a FrameHeartbeat.
+func Heartbeat(roundTrip time.Duration) []byte { return appendMillis(nil, roundTrip) }
 
-// ParseBeat returns the round trip in a FrameBeat, or 0.
-func ParseBeat(b []byte) time.Duration { return (&reader{b: b}).millis() }
+// ParseHeartbeat returns the round trip in a FrameHeartbeat, or 0.
+func ParseHeartbeat(b []byte) time.Duration { return (&reader{b: b}).millis() }
 
 // Check asks a member to dial an address and write a PreambleToken: address, token, patience in milliseconds (2).
 // Without an address, a short key may follow.
 type Check struct {
-	Addr     netip.AddrPort // none: only Checked.SeenAs is wanted
-	Token    Token
-	Patience time.Duration // for the connection
+	Addr    netip.AddrPort // none: only Checked.SeenAs is wanted
+	Token   Token
+	Timeout time.Duration // for the connection
 
 	// Key names an instance to reach by any way, in place of Addr. An earlier release answers NoAnswer.
 	Key string
@@ -133,7 +133,7 @@ type Check struct {
 
 // Append appends the encoding of c.
 func (c Check) Append(b []byte) []byte {
-	b = appendMillis(append(appendAddr(b, c.Addr), c.Token[:]...), c.Patience)
+	b = appendMillis(append(appendAddr(b, c.Addr), c.Token[:]...), c.Timeout)
 	if c.Key != "" {
 		b = appendShort(b, c.Key)
 	}
@@ -143,7 +143,7 @@ func (c Check) Append(b []byte) []byte {
 // ParseCheck decodes a Check.
 func ParseCheck(b []byte) (Check, error) {
 	r := &reader{b: b}
-	c := Check{Addr: r.addr(), Token: r.token(), Patience: r.millis()}
+	c := Check{Addr: r.addr(), Token: r.token(), Timeout: r.millis()}
 	if !c.Addr.IsValid() && len(r.b) > 0 {
 		c.Key = string(r.sized(1))
 	}
@@ -159,10 +159,10 @@ type Checked struct {
 
 // The outcomes of a Check.
 const (
-	Connected   = 1
-	NoAnswer    = 2
-	PortRefused = 3
-	NoDetour    = 4 // no way leads to Check.Key
+	Connected       = 1
+	NoAnswer        = 2
+	PortRefused     = 3
+	NoIndirectRoute = 4 // no way leads to Check.Key
 )
 
 // Append appends the encoding of c.
@@ -179,14 +179,14 @@ func ParseChecked(b []byte) (Checked, error) {
 // Hello begins a control connection: the time between beats in milliseconds (2), the dialer's sized record, and its
 // level (1), which LevelBase omits.
 type Hello struct {
-	Beat   time.Duration
-	Record []byte // that of a leaf asks for a home, any other for the home's leaves
-	Level  byte
+	HeartbeatInterval time.Duration
+	Record            []byte // that of a leaf asks for a home, any other for the home's leaves
+	Level             byte
 }
 
 // Append appends the encoding of h.
 func (h Hello) Append(b []byte) []byte {
-	return appendLevel(append(appendMillis(b, h.Beat), Sized(h.Record)...), h.Level)
+	return appendLevel(append(appendMillis(b, h.HeartbeatInterval), Sized(h.Record)...), h.Level)
 }
 
 func appendLevel(b []byte, level byte) []byte {
@@ -206,7 +206,7 @@ func (r *reader) level() byte {
 // ParseHello decodes a Hello. The result aliases b.
 func ParseHello(b []byte) (Hello, error) {
 	r := &reader{b: b}
-	return result(r, Hello{Beat: r.millis(), Record: r.sized(2), Level: r.level()})
+	return result(r, Hello{HeartbeatInterval: r.millis(), Record: r.sized(2), Level: r.level()})
 }
 
 // Welcome accepts a Hello: an address, the time in Unix milliseconds (8), the short ID of the gossip key in use, and
@@ -239,9 +239,9 @@ type Refusal struct {
 
 // The causes of a Refusal.
 const (
-	RefusedForNow     = 1 // a limit is reached, or the node is leaving
-	RefusedForGood    = 2 // by this node's configuration or policy
-	RefusedForRelease = 3 // a member does not know leaves
+	RefusedTemporarily = 1 // a limit is reached, or the node is leaving
+	RefusedPermanently = 2 // by this node's configuration or policy
+	RefusedForRelease  = 3 // a member does not know leaves
 )
 
 // MaxOthers limits Refusal.Others.

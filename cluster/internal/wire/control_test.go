@@ -43,7 +43,7 @@ func formats() map[string]format {
 			"0161" + "01" + "000003e8" + addrHex + "000172" + "000163"},
 		"hello":   {Hello{2 * time.Second, []byte("r"), LevelBase}, parser(ParseHello), "07d0" + "000172"},
 		"welcome": {Welcome{addr, at, "k", LevelBase}, parser(ParseWelcome), addrHex + atHex + "016b"},
-		"refusal": {Refusal{RefusedForNow, "t", []netip.AddrPort{addr}}, parser(ParseRefusal), "01" + "000174" + "01" + addrHex},
+		"refusal": {Refusal{RefusedTemporarily, "t", []netip.AddrPort{addr}}, parser(ParseRefusal), "01" + "000174" + "01" + addrHex},
 		"stay":    {HomeList{1, 2, []string{"a", "b"}, []byte("s")}, parser(ParseHomeList), "0000000000000001" + "00000002" + "0201610162" + "000173"},
 		"follow":  {&Follow{Sums: [Buckets]Sum{{1, 2}, 63: {3, 4}}, Failed: []uint64{5, 6}}, parser(ParseFollow), ""},
 		"entry": {Entry{"k", true, []string{"a"}, []byte("r"), []byte("c"), []byte("s"), 0, 0}, parser(ParseEntry),

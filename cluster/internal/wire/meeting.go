@@ -2,7 +2,7 @@ package wire
 
 import "net/netip"
 
-// A meeting begins as a splice whose ConnectRequest has WishMeeting:
+// A meeting begins as a splice whose ConnectRequest has FlagHolePunch:
 //
 //	leaf to home      Meets, in place of Accepted
 //	home to both      Meets, and a sized Introduction that is encrypted with the gossip key

@@ -53,14 +53,14 @@ const PortSize = 11
 const (
 	Accepted  = 1
 	NotShared = 2
-	NoWay     = 3 // the third node does not reach the instance
+	NoRoute   = 3 // the third node does not reach the instance
 	HomeBusy  = 4 // the third node refuses
 
-	// Only after WishDetails.
-	Through  = 5 // a sized and encrypted short name of the node that copies, empty for a proxy; then another answer
-	Meets    = 6 // see Introduction
-	Crowded  = 7 // the third node copies as many connections as it may
-	RelayOff = 8 // the third node copies for nobody
+	// Only after FlagDetails.
+	Through   = 5 // a sized and encrypted short name of the node that copies, empty for a proxy; then another answer
+	Meets     = 6 // see Introduction
+	RelayFull = 7 // the third node copies as many connections as it may
+	RelayOff  = 8 // the third node copies for nobody
 )
 
 // Append appends the encoding of p.

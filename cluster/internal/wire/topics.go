@@ -16,7 +16,7 @@ import (
 //	client                         home
 //	FrameDeclare, on each change   FrameTopicStatus, when it matters
 //	                               FrameSubscribers, whenever there are new matches
-//	FrameFind                      FrameFound …, behind the FrameSubscribers that are due
+//	FrameFind                      FrameFindResult …, behind the FrameSubscribers that are due
 //
 //	watching member                home
 //	                               FrameDeclare, for each of its leaves and observers
@@ -25,7 +25,7 @@ const (
 	FrameDeclare     = 40 // a Declaration
 	FrameSubscribers = 41 // Subscribers
 	FrameFind        = 42 // a Find
-	FrameFound       = 43 // a Found
+	FrameFindResult  = 43 // a Found
 	FrameBarrier     = 44 // a Barrier
 	FrameTopicStatus = 45 // a TopicStatus
 )
@@ -114,7 +114,7 @@ type Find struct {
 
 // Append appends the encoding of f.
 func (f Find) Append(b []byte) []byte {
-	b = appendMillis(binary.BigEndian.AppendUint64(b, f.Number), f.Patience)
+	b = appendMillis(binary.BigEndian.AppendUint64(b, f.Number), f.Timeout)
 	return appendTexts(appendBool(b, f.Undeclared), f.Patterns)
 }
 
@@ -122,41 +122,41 @@ func (f Find) Append(b []byte) []byte {
 func ParseFind(b []byte) (Find, error) {
 	r := &reader{b: b}
 	f := Find{Number: r.number(8)}
-	f.Patience = r.millis()
+	f.Timeout = r.millis()
 	f.Undeclared = r.number(1) == 1
 	f.Patterns = r.topicPatterns(wiring.MaxDeclaredPatterns)
 	return result(r, f)
 }
 
-// Found is one part of the answer to a Find: number (8), 1 if it is the last, lease in milliseconds (2), a list of
+// FindResult is one part of the answer to a Find: number (8), 1 if it is the last, lease in milliseconds (2), a list of
 // instances, and two lists of short names.
-type Found struct {
+type FindResult struct {
 	Number     uint64
 	IsLast     bool
 	Lease      time.Duration // the longest of the matching observers
 	Publishers []wiring.TopicInstance
-	Heard      []string // the homes whose declarations the answer includes
-	Lacking    []string // the homes and members whose declarations may be missing
+	Included   []string // the homes whose declarations the answer includes
+	Missing    []string // the homes and members whose declarations may be missing
 }
 
 // Append appends the encoding of f.
-func (f Found) Append(b []byte) []byte {
+func (f FindResult) Append(b []byte) []byte {
 	b = appendMillis(appendBool(binary.BigEndian.AppendUint64(b, f.Number), f.IsLast), f.Lease)
 	b = appendCount(b, len(f.Publishers))
 	for _, i := range f.Publishers {
 		b = appendTopicInstance(b, i)
 	}
-	return appendTexts(appendTexts(b, f.Heard), f.Lacking)
+	return appendTexts(appendTexts(b, f.Included), f.Missing)
 }
 
-// ParseFound decodes a Found.
-func ParseFound(b []byte) (Found, error) {
+// ParseFindResult decodes a Found.
+func ParseFindResult(b []byte) (FindResult, error) {
 	r := &reader{b: b}
-	f := Found{Number: r.number(8), IsLast: r.number(1) == 1, Lease: r.millis()}
+	f := FindResult{Number: r.number(8), IsLast: r.number(1) == 1, Lease: r.millis()}
 	for range r.listLength(MaxTopicBatch) {
 		f.Publishers = append(f.Publishers, r.topicInstance())
 	}
-	for _, names := range []*[]string{&f.Heard, &f.Lacking} {
+	for _, names := range []*[]string{&f.Included, &f.Missing} {
 		for range r.listLength(MaxTopicBatch) {
 			*names = append(*names, r.name())
 		}

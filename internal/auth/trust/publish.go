@@ -73,7 +73,7 @@ func (k *Manager) fleet(ctx context.Context) ([]Member, error) {
 var ErrRevokesPublisher = errors.New("the charter revokes the node that would publish it; use another agent or identity")
 
 // Publish puts the result of charter.Editor.Sign in force, and brings it to each live node. Without a charter it only
-// asks them. A node that does not answer takes three times Config.Patience, within ctx.
+// asks them. A node that does not answer takes three times Config.ProbeGrace, within ctx.
 //
 // Errors: ErrRevokesPublisher, charter.ErrNotSigned, charter.ErrReplaced, or that the charter is damaged.
 func (k *Manager) Publish(ctx context.Context, signed []byte) (Survey, error) {

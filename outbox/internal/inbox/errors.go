@@ -12,7 +12,7 @@ var (
 	ErrNever    = errors.New("the message can never be handled")
 	ErrRemoved  = errors.New("the sender canceled the message")
 	ErrReadOnly = errors.New("a View is read-only")
-	ErrTxOver   = errors.New("the transaction has finished")
+	ErrTxDone   = errors.New("the transaction has finished")
 )
 
 // refusal is an error that the mailbox answers with its status.

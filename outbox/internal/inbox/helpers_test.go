@@ -37,7 +37,7 @@ func (n *fakeNode) open(t *testing.T, dir string, h Handler, cfg Config) *Inbox 
 	cfg.MaxWaiting = cmp.Or(cfg.MaxWaiting, 16<<20)
 	cfg.Logger = slog.New(slog.DiscardHandler)
 	cfg.WrapError = unwrapped
-	cfg.PauseOf = func(error) time.Duration { return 0 }
+	cfg.DelayOf = func(error) time.Duration { return 0 }
 	b, err := Open(dir, n, n, h, cfg)
 	if err != nil {
 		t.Fatal(err)

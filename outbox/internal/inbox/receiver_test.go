@@ -106,7 +106,7 @@ func (n *fullNode) config(cfg Config) Config {
 	cfg.HandleTimeout, cfg.GroupTimeout = cmp.Or(cfg.HandleTimeout, time.Hour), cmp.Or(cfg.GroupTimeout, time.Hour)
 	cfg.MaxWaiting = cmp.Or(cfg.MaxWaiting, 16<<20)
 	cfg.Logger, cfg.WrapError, cfg.NoSync = slog.New(slog.NewTextHandler(&n.log, nil)), unwrapped, true
-	cfg.PauseOf = func(err error) time.Duration {
+	cfg.DelayOf = func(err error) time.Duration {
 		pause, _ := errors.AsType[pauseError](err)
 		return time.Duration(pause)
 	}

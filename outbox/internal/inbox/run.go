@@ -224,7 +224,7 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 	case errors.Is(err, ErrNotNow):
 		b.count(&b.stats.NotNow, 1)
 		result.State = codec.AttemptNotBegun
-		if pause := b.cfg.PauseOf(err); pause > 0 {
+		if pause := b.cfg.DelayOf(err); pause > 0 {
 			result.Pause = pause
 		} else if errors.As(err, new(clearedError)) {
 			result.Pause = clearedPause

@@ -116,7 +116,7 @@ func (tx *Tx) writes(bucket string, key []byte) (*layer, error) {
 	const maxKey = 32 << 10
 	switch {
 	case tx.over:
-		return nil, ErrTxOver
+		return nil, ErrTxDone
 	case tx.readOnly:
 		return nil, ErrReadOnly
 	case bucket == "" || bucket[0] == 0:

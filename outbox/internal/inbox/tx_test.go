@@ -74,7 +74,7 @@ func TestTxIsUnusableAfterItsFunctionReturns(t *testing.T) {
 	<-callWithTx(&unused.Tx, func(*Tx) error { return nil })
 	for _, tx := range append(leaked, &unused.Tx) {
 		tx.SetResult(key)
-		wantEqual(t, "Put", tx.Put("b", key, nil), ErrTxOver)
+		wantEqual(t, "Put", tx.Put("b", key, nil), ErrTxDone)
 		if tx.Get("b", key) != nil || slices.Collect(keysOf(tx.Range("b", nil))) != nil || tx.result != nil {
 			t.Error("a finished transaction still works")
 		}

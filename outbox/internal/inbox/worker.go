@@ -132,7 +132,7 @@ func (b *Inbox) work() {
 			}
 		case slices.ContainsFunc(ops, func(j *op) bool { return !j.canWait }):
 			b.commitSome(ops)
-		case !delay.IsOver():
+		case !delay.HasElapsed():
 			b.putBack(ops)
 			delay.Await(b.wake)
 		default:

@@ -24,7 +24,7 @@ func (d *CommitDelay) Committed(begun time.Time) {
 	d.until = now.Add(min(commitDelayFactor*now.Sub(begun), d.Max))
 }
 
-func (d *CommitDelay) IsOver() bool { return !time.Now().Before(d.until) }
+func (d *CommitDelay) HasElapsed() bool { return !time.Now().Before(d.until) }
 
 // Await waits until the next such commit is due, or for wake.
 func (d *CommitDelay) Await(wake <-chan struct{}) {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Line is a list of waiting goroutines, guarded by its owner's mutex. The zero value is empty.
-type Line[T any] []*Waiter[T]
+// Queue is a list of waiting goroutines, guarded by its owner's mutex. The zero value is empty.
+type Queue[T any] []*Waiter[T]
 
 // Waiter is one position in a Line.
 type Waiter[T any] struct {
@@ -19,7 +19,7 @@ type Waiter[T any] struct {
 }
 
 // Join adds a waiter behind all those of the same or a lower rank.
-func (l *Line[T]) Join(rank uint64, value T) *Waiter[T] {
+func (l *Queue[T]) Join(rank uint64, value T) *Waiter[T] {
 	w, at := &Waiter[T]{value, rank, make(chan struct{})}, len(*l)
 	for at > 0 && (*l)[at-1].rank > rank {
 		at--
@@ -30,7 +30,7 @@ func (l *Line[T]) Join(rank uint64, value T) *Waiter[T] {
 
 // Await unlocks mu until w is granted, a non-zero deadline passes or a stop channel is closed.
 // It reports whether w was granted. If not, w has left, and the waiters behind it may be grantable.
-func (l *Line[T]) Await(w *Waiter[T], mu *sync.Mutex, deadline time.Time, stop1, stop2 <-chan struct{}) bool {
+func (l *Queue[T]) Await(w *Waiter[T], mu *sync.Mutex, deadline time.Time, stop1, stop2 <-chan struct{}) bool {
 	mu.Unlock()
 	select {
 	case <-w.granted:
@@ -47,7 +47,7 @@ func (l *Line[T]) Await(w *Waiter[T], mu *sync.Mutex, deadline time.Time, stop1,
 }
 
 // Grant wakes and removes the first waiter.
-func (l *Line[T]) Grant() {
+func (l *Queue[T]) Grant() {
 	close((*l)[0].granted)
 	*l = slices.Delete(*l, 0, 1)
 }

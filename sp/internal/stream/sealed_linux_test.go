@@ -41,7 +41,7 @@ func TestKeyUpdate(t *testing.T) {
 			t.Fatalf("%q, %v", m, err)
 		}
 		// The answer comes before what is sent under the new keys.
-		if _, err := w.Send(t.Context(), time.Time{}, AtOnce, nil, []byte("hello")); err != nil {
+		if _, err := w.Send(t.Context(), time.Time{}, Immediate, nil, []byte("hello")); err != nil {
 			t.Fatal(err)
 		}
 		got := make([]byte, wire.LengthSize+5)
@@ -171,7 +171,7 @@ func TestStallIsOver(t *testing.T) {
 	ended := make(chan error, 1)
 	go func() {
 		for begun := time.Now(); time.Since(begun) < 2*stall; {
-			if _, err := w.Send(t.Context(), time.Time{}, Together, nil, make([]byte, 1<<10)); err != nil {
+			if _, err := w.Send(t.Context(), time.Time{}, Coalesced, nil, make([]byte, 1<<10)); err != nil {
 				ended <- err
 				return
 			}

@@ -19,9 +19,9 @@ func (w *Writer) wakeLocked() {
 		w.reserved += w.claims[0].Value
 		w.claims.Grant()
 	}
-	if w.rejectedSize > 0 && w.OnRoom != nil && w.fitsLocked(w.rejectedSize) {
+	if w.rejectedSize > 0 && w.OnCapacity != nil && w.fitsLocked(w.rejectedSize) {
 		w.rejectedSize = 0
-		w.OnRoom()
+		w.OnCapacity()
 	}
 }
 
@@ -54,7 +54,7 @@ func (w *Writer) Reclaim(at uint64, patience time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.written < at && patience > 0 {
-		w.beginIfIdleLocked(AtOnce)
+		w.beginIfIdleLocked(Immediate)
 		w.awaitWrittenLocked(at, time.Now().Add(patience), nil)
 	}
 	for w.written < at && w.inCall {
@@ -129,7 +129,7 @@ func (w *Writer) SendOverLimit(message []byte) {
 	}
 	w.addLocked(wire.LengthSize+len(message), message, nil, true)
 	if !w.busy {
-		w.beginLocked(AtOnce)
+		w.beginLocked(Immediate)
 	}
 }
 

@@ -21,11 +21,11 @@ import (
 type Urgency int
 
 const (
-	// AtOnce: the caller writes it. For a lone request.
-	AtOnce Urgency = iota
-	// Together: the caller lets other goroutines run first, which may add theirs, and
+	// Immediate: the caller writes it. For a lone request.
+	Immediate Urgency = iota
+	// Coalesced: the caller lets other goroutines run first, which may add theirs, and
 	// writes it all. For the first of several requests.
-	Together
+	Coalesced
 	// Streaming: a goroutine writes it, while the caller adds more; but at once after a
 	// pause. For a stream.
 	Streaming
@@ -65,7 +65,7 @@ type Writer struct {
 	goFlush   func()
 	OnWritten func(n int) // called without mu after n bytes were written
 
-	// Collecting defers AtOnce and Together messages. The goroutine that sets it must Flush.
+	// Collecting defers Immediate and Together messages. The goroutine that sets it must Flush.
 	Collecting atomic.Bool
 
 	mu           sync.Mutex
@@ -84,15 +84,15 @@ type Writer struct {
 	popped       int64 // segments, ever
 	callErr      error // of a system call
 	err          error
-	isShut       bool               // nothing more is accepted
-	claims       queue.Line[int]    // for room
-	reserved     int                // bytes of room granted and not yet used
-	rejectedSize int                // bytes for which there was no room; 0: there was
-	OnRoom       func()             // nil, or called under mu when a rejected offer would fit
-	waits        queue.Line[uint64] // for written, in order
-	idleSince    time.Duration      // when the queue of a writer that streams was last empty
-	noPauseUntil time.Time          // see gather; only the goroutine that writes uses it
-	streams      bool               // a Streaming message was sent
+	isShut       bool                // nothing more is accepted
+	claims       queue.Queue[int]    // for room
+	reserved     int                 // bytes of room granted and not yet used
+	rejectedSize int                 // bytes for which there was no room; 0: there was
+	OnCapacity   func()              // nil, or called under mu when a rejected offer would fit
+	waits        queue.Queue[uint64] // for written, in order
+	idleSince    time.Duration       // when the queue of a writer that streams was last empty
+	noPauseUntil time.Time           // see gather; only the goroutine that writes uses it
+	streams      bool                // a Streaming message was sent
 	stallWatch
 	room
 	vector [nonblock.MaxVector][]byte
@@ -136,17 +136,17 @@ func (w *Writer) Lend(ctx context.Context, deadline time.Time, u Urgency, head [
 		}
 	}
 	if w.err != nil || w.isShut {
-		err := cmp.Or(w.err, ErrShut)
+		err := cmp.Or(w.err, ErrClosing)
 		w.wakeLocked() // room that was granted to it
 		w.mu.Unlock()
 		return 0, false, err
 	}
 	lent = w.addLocked(size, head, parts, false)
 	at = w.accepted
-	if lent && u > Together {
-		u = AtOnce // the caller waits for it
+	if lent && u > Coalesced {
+		u = Immediate // the caller waits for it
 	}
-	if !w.busy && (u > Together || !w.Collecting.Load()) {
+	if !w.busy && (u > Coalesced || !w.Collecting.Load()) {
 		w.beginLocked(u)
 	}
 	w.mu.Unlock()
@@ -167,7 +167,7 @@ func (w *Writer) OfferAt(u Urgency, head []byte, parts ...[]byte) (at uint64, er
 	defer w.mu.Unlock()
 	switch {
 	case w.err != nil || w.isShut:
-		return 0, cmp.Or(w.err, ErrShut)
+		return 0, cmp.Or(w.err, ErrClosing)
 	case len(w.claims) > 0 || !w.fitsLocked(size):
 		if w.rejectedSize == 0 || size < w.rejectedSize {
 			w.rejectedSize = size
@@ -201,7 +201,7 @@ func (w *Writer) OfferCopy(id, head, body []byte) (ok bool, err error) {
 	defer w.mu.Unlock()
 	switch {
 	case w.err != nil || w.isShut:
-		return false, cmp.Or(w.err, ErrShut)
+		return false, cmp.Or(w.err, ErrClosing)
 	case len(w.claims) > 0 || !w.fitsLocked(size):
 		return false, nil
 	case len(body) > InPlace:
@@ -244,7 +244,7 @@ func (w *Writer) beginLocked(u Urgency) {
 	w.busy = true
 	// Each record of TLS costs, so it is worth a wait to have more messages in it.
 	// A Flush has its batch complete, and another goroutine would only delay it.
-	several := w.sealer != nil && (u == Together || u != AtOnce && w.frames > 1)
+	several := w.sealer != nil && (u == Coalesced || u != Immediate && w.frames > 1)
 	if w.raw == nil || u == Background || several {
 		w.spawnLocked()
 		return
@@ -257,7 +257,7 @@ func (w *Writer) beginLocked(u Urgency) {
 			return
 		}
 		defer func() { lastLone.Store(int64(w.idleSince)) }()
-	case Together:
+	case Coalesced:
 		w.mu.Unlock()
 		runtime.Gosched()
 		w.mu.Lock()
@@ -292,7 +292,7 @@ func (w *Writer) hasMoreLocked() bool {
 // Flush writes the deferred messages.
 func (w *Writer) Flush() {
 	w.mu.Lock()
-	w.beginIfIdleLocked(AtOnce)
+	w.beginIfIdleLocked(Immediate)
 	w.mu.Unlock()
 }
 
@@ -346,11 +346,11 @@ func (w *Writer) Close(err error) {
 // Wait waits for the goroutine of a closed Writer.
 func (w *Writer) Wait() { w.wg.Wait() }
 
-// ErrShut is the error of Send after Shut.
-var ErrShut = errors.New("the connection is closing")
+// ErrClosing is the error of Send after Shut.
+var ErrClosing = errors.New("the connection is closing")
 
-// Shut rejects further messages. Queued ones are still written.
-func (w *Writer) Shut() {
+// StopAccepting rejects further messages. Queued ones are still written.
+func (w *Writer) StopAccepting() {
 	w.mu.Lock()
 	w.isShut = true
 	w.mu.Unlock()

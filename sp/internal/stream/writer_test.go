@@ -353,7 +353,7 @@ func TestWriterLoneMessage(t *testing.T) {
 			if way.tiny && size > testwait.Size(InPlace-wire.LengthSize, ChunkSize) {
 				continue
 			}
-			for _, u := range []Urgency{AtOnce, Together, Streaming, Deferred} {
+			for _, u := range []Urgency{Immediate, Coalesced, Streaming, Deferred} {
 				for _, collecting := range []bool{false, true} {
 					for _, soon := range []bool{false, true} {
 						if !soon { // as after a pause
@@ -376,7 +376,7 @@ func TestWriterLoneMessage(t *testing.T) {
 						clear(parts[0])
 						clear(parts[1])
 						lent := raw != nil && size-size/3 > InPlace
-						if (u == Deferred || u <= Together && collecting) && !lent {
+						if (u == Deferred || u <= Coalesced && collecting) && !lent {
 							if n, _ := w.Pending(); n != 1 {
 								t.Fatalf("%d bytes, urgency %d: it did not wait for the flush", size, u)
 							}
@@ -546,13 +546,13 @@ func TestWriterShutTellsAllWhoWait(t *testing.T) {
 		var shut atomic.Int32
 		for range 3 {
 			go func() {
-				if _, err := w.Send(t.Context(), time.Time{}, Streaming, nil, make([]byte, 92)); errors.Is(err, ErrShut) {
+				if _, err := w.Send(t.Context(), time.Time{}, Streaming, nil, make([]byte, 92)); errors.Is(err, ErrClosing) {
 					shut.Add(1)
 				}
 			}()
 		}
 		synctest.Wait()
-		w.Shut()
+		w.StopAccepting()
 		_, _ = io.CopyN(io.Discard, there, 100)
 		synctest.Wait()
 		if n := shut.Load(); n != 3 {

@@ -26,8 +26,8 @@ func (tlsFailure) Is(target error) bool { return target == ErrHandshake || targe
 
 // The two ways in which a peer closes a connection.
 var (
-	ErrHungUp = errors.New("closed by the peer")
-	ErrCut    = errors.New("closed by the peer in the middle of a message")
+	ErrPeerClosed = errors.New("closed by the peer")
+	ErrTruncated  = errors.New("closed by the peer in the middle of a message")
 )
 
 // Oversized returns an ErrOversized with both sizes.
@@ -39,9 +39,9 @@ func Oversized(size uint64, limit int) error {
 func NetError(err error) error {
 	switch {
 	case errors.Is(err, io.ErrUnexpectedEOF):
-		return ErrCut
+		return ErrTruncated
 	case errors.Is(err, io.EOF):
-		return ErrHungUp
+		return ErrPeerClosed
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Err != nil {
 		return op.Err

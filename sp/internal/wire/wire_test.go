@@ -37,8 +37,8 @@ func TestHandshakeRefuses(t *testing.T) {
 		"HTTP":             {"GET / HTTP/1.1\r\n", ErrHandshake},
 		"TLS":              {"\x16\x03\x01\x02\x00\x01\x00\x01", errSpeaksTLS},
 		"a TLS alert":      {"\x15\x03\x03\x00\x02\x02\x46", errSpeaksTLS},
-		"hung up":          {"", ErrHungUp},
-		"cut":              {"\x00SP\x00", ErrCut},
+		"hung up":          {"", ErrPeerClosed},
+		"cut":              {"\x00SP\x00", ErrTruncated},
 	} {
 		if err := ReadHeader(strings.NewReader(c.in), Req); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", name, err, c.want)

@@ -11,12 +11,12 @@ const (
 	// MaxFrame is the most data in a frame, in bytes.
 	MaxFrame = 64 << 10
 
-	// MaxFlying is how many frames may be in flight, counted from the oldest that is not acknowledged.
+	// MaxInFlight is how many frames may be in flight, counted from the oldest that is not acknowledged.
 	// Frames can overtake each other at the receiver, which keeps that many.
-	MaxFlying = 128
+	MaxInFlight = 128
 
-	// MaxFlyingBefore3 is MaxFlying of the protocol levels before 3.
-	MaxFlyingBefore3 = 32
+	// MaxInFlightBefore3 is MaxInFlight of the protocol levels before 3.
+	MaxInFlightBefore3 = 32
 
 	// smallFlying is how many frames in flight hold back one that is not full, so that it gathers further
 	// messages. Nagle's algorithm (RFC 896) has 1; with 2 the peer has work while an acknowledgement travels.

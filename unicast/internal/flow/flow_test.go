@@ -49,7 +49,7 @@ const (
 )
 
 func newFlows(window, peerWindow, frame int) *flows {
-	m := &flows{out: Out{Window: window, Frame: frame, MaxFlying: flowFlying}, in: In{Window: peerWindow, MaxMessage: flowMessage, MaxEarly: flowFlying}}
+	m := &flows{out: Out{Window: window, Frame: frame, MaxInFlight: flowFlying}, in: In{Window: peerWindow, MaxMessage: flowMessage, MaxEarly: flowFlying}}
 	m.out.Credit = m.in.TakeWindowUpdate()
 	return m
 }
@@ -125,7 +125,7 @@ func (m *flows) answer(t *rapid.T, i int, lost bool) {
 	if lost {
 		return
 	}
-	if err := m.out.Learn(a.credit); err != nil {
+	if err := m.out.ApplyCredit(a.credit); err != nil {
 		t.Fatal(err)
 	}
 	if a.state != codec.StreamTaken {
@@ -146,7 +146,7 @@ func (m *flows) tell(t *rapid.T) {
 		m.credits = append(m.credits, m.in.TakeWindowUpdate())
 	}
 	if len(m.credits) > 0 {
-		if err := m.out.Learn(m.credits[0]); err != nil {
+		if err := m.out.ApplyCredit(m.credits[0]); err != nil {
 			t.Fatal(err)
 		}
 		m.credits = m.credits[1:]
@@ -229,8 +229,8 @@ func (m *flows) check(t *rapid.T) {
 	for _, c := range m.out.Chunks {
 		kept += c.Size()
 	}
-	if kept != m.out.Kept || len(m.asked) != len(m.out.Flying) {
-		t.Fatalf("%d bytes are kept in %d frames, and it counts %d in %d", kept, len(m.asked), m.out.Kept, len(m.out.Flying))
+	if kept != m.out.Kept || len(m.asked) != len(m.out.InFlight) {
+		t.Fatalf("%d bytes are kept in %d frames, and it counts %d in %d", kept, len(m.asked), m.out.Kept, len(m.out.InFlight))
 	}
 	if most := max(m.out.Window, flowMessage+lengthSize); kept > most {
 		t.Fatalf("the sender keeps %d bytes of %d", kept, most)
@@ -238,7 +238,7 @@ func (m *flows) check(t *rapid.T) {
 	if n := m.in.Waiting(); n > m.in.Extent() || len(m.in.early) > flowFlying {
 		t.Fatalf("the receiver keeps %d bytes of %d, %d frames early", n, m.in.Window, len(m.in.early))
 	}
-	if len(m.in.Part) > 0 && !m.in.Room {
+	if len(m.in.Part) > 0 && !m.in.Reserved {
 		t.Fatalf("it takes %d bytes without room for them", len(m.in.Part))
 	}
 	if c := m.out.Credit; c.Consumed > m.in.consumed || c.Bytes > m.taken || c.Messages > m.in.messages {
@@ -271,7 +271,7 @@ func (m *flows) finish(t *rapid.T, whole bool) {
 		}
 		if whole && !m.inTheMid {
 			m.recv(t)
-			m.in.Room = m.in.Room || m.in.Lacks() > 0
+			m.in.Reserved = m.in.Reserved || m.in.ExtraNeeded() > 0
 		} else {
 			m.read(t, 64)
 		}
@@ -281,7 +281,7 @@ func (m *flows) finish(t *rapid.T, whole bool) {
 	if _, err := m.in.Recv(); err != io.EOF {
 		t.Fatalf("after all was taken: %v", err)
 	}
-	if m.out.Credit.Bytes != m.taken || m.out.Credit.Messages != m.in.messages || !m.out.Over() || !m.in.Over() {
+	if m.out.Credit.Bytes != m.taken || m.out.Credit.Messages != m.in.messages || !m.out.Finished() || !m.in.Finished() {
 		t.Fatalf("at the end the sender knows %+v; %d messages, %d bytes were taken", m.out.Credit, m.in.messages, m.taken)
 	}
 }
@@ -309,7 +309,7 @@ func TestFlows(t *testing.T) {
 			"answer":      func(t *rapid.T) { m.answer(t, index.Draw(t, "i"), truth.Draw(t, "lost")) },
 			"tell":        func(t *rapid.T) { m.tell(t) },
 			"recv":        func(t *rapid.T) { m.recv(t) },
-			"room":        func(*rapid.T) { m.in.Room = m.in.Room || m.in.Lacks() > 0 },
+			"room":        func(*rapid.T) { m.in.Reserved = m.in.Reserved || m.in.ExtraNeeded() > 0 },
 			"read":        func(t *rapid.T) { m.read(t, rapid.IntRange(1, 100).Draw(t, "size")) },
 			"end": func(t *rapid.T) {
 				if rapid.IntRange(0, 20).Draw(t, "now") == 0 {
@@ -340,7 +340,7 @@ func TestFlowsStop(t *testing.T) {
 		m.in.Stop()
 		m.out.End()
 		written := m.out.written
-		for round := 0; !m.out.Over(); round++ {
+		for round := 0; !m.out.Finished(); round++ {
 			if round > 1000 {
 				t.Fatalf("it never ends: %+v", m.out)
 			}
@@ -353,7 +353,7 @@ func TestFlowsStop(t *testing.T) {
 		if m.out.Consumed() != (m.in.consumed == written) {
 			t.Errorf("of %d were taken %d, and the sender says %v", written, m.in.consumed, m.out.Consumed())
 		}
-		if !m.in.Over() || m.in.Waiting() != 0 {
+		if !m.in.Finished() || m.in.Waiting() != 0 {
 			t.Errorf("the receiver is not at its end: %+v", m.in)
 		}
 	})

@@ -36,7 +36,7 @@ type In struct {
 	inBody   bool   // length is complete
 	left     int    // bytes of the body that are still to be read
 	Part     []byte // the beginning of the body, which Recv has moved out of the window
-	Room     bool   // the stream has memory for the whole body beside the window
+	Reserved bool   // the stream has memory for the whole body beside the window
 	bytes    uint64 // of all bodies that were read
 	messages uint64 // that were read
 
@@ -180,7 +180,7 @@ func (in *In) Recv() ([]byte, error) {
 	switch {
 	case in.endKnown && in.consumed+uint64(in.left) > in.end:
 		return nil, errCutShort
-	case in.incomplete() && !in.Room:
+	case in.incomplete() && !in.Reserved:
 		// The message stays in the window until all of it has arrived, or until it has memory of its own.
 		return nil, nil
 	}
@@ -217,11 +217,11 @@ func (in *In) readBody(p []byte) (n int) {
 // incomplete reports whether the current message has not wholly arrived.
 func (in *In) incomplete() bool { return in.inBody && in.left > int(in.next-in.consumed) }
 
-// Lacks returns how many bytes the current message needs beside the window. A message of up to a
+// ExtraNeeded returns how many bytes the current message needs beside the window. A message of up to a
 // quarter of the window needs none: the peer always has credit for half of it, and a frame has another
 // quarter at most.
-func (in *In) Lacks() int {
-	if in.Stopped || in.Room || !in.incomplete() || in.left <= in.Window/4 {
+func (in *In) ExtraNeeded() int {
+	if in.Stopped || in.Reserved || !in.incomplete() || in.left <= in.Window/4 {
 		return 0
 	}
 	return in.left
@@ -293,7 +293,7 @@ func (in *In) done() {
 	in.messages++
 	in.length, in.shift = 0, 0
 	in.inBody, in.left = false, 0
-	in.Part, in.Room = nil, false
+	in.Part, in.Reserved = nil, false
 }
 
 // drop takes n bytes off the first piece.
@@ -308,15 +308,15 @@ func (in *In) drop(n int) {
 
 // Stop ends the reading, and drops the unread data.
 func (in *In) Stop() {
-	in.Stopped, in.Room = true, false
+	in.Stopped, in.Reserved = true, false
 	in.pieces, in.early, in.Part = nil, nil, nil
 }
 
 // AllRead reports whether the direction was read to its end.
 func (in *In) AllRead() bool { return in.endKnown && in.consumed == in.end }
 
-// Over reports whether no wanted data is still to come.
-func (in *In) Over() bool { return in.AllRead() || in.Stopped && in.endKnown }
+// Finished reports whether no wanted data is still to come.
+func (in *In) Finished() bool { return in.AllRead() || in.Stopped && in.endKnown }
 
 // BetweenMessages reports whether the direction is open, and all that has arrived was read as whole messages.
 func (in *In) BetweenMessages() bool {

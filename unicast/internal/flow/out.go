@@ -41,14 +41,14 @@ func newBuffer(size int) []byte {
 
 // Out is the sending direction of a stream: the data that is not yet acknowledged, and the peer's credit.
 type Out struct {
-	Window    int // bounds Kept
-	Frame     int // the most data in a frame; at most a quarter of the peer's first window
-	Batch     int // if it is below Frame, the data in a frame that suits the link at present
-	MaxFlying int // frames that the peer keeps; see the constant
+	Window      int // bounds Kept
+	Frame       int // the most data in a frame; at most a quarter of the peer's first window
+	Batch       int // if it is below Frame, the data in a frame that suits the link at present
+	MaxInFlight int // frames that the peer keeps; see the constant
 
-	Chunks []*Chunk // written and in no frame yet; the last one may grow
-	Flying []*Chunk // frames that are not acknowledged, oldest first
-	Kept   int      // bytes of data in both
+	Chunks   []*Chunk // written and in no frame yet; the last one may grow
+	InFlight []*Chunk // frames that are not acknowledged, oldest first
+	Kept     int      // bytes of data in both
 
 	written    uint64 // offset after the last byte written
 	writtenSum uint32 // of the data before it
@@ -119,7 +119,7 @@ func (o *Out) Due() bool {
 	case o.finCut:
 		// The last frame of the direction has been made.
 		return false
-	case len(o.Flying) > 0 && o.frames-o.Flying[0].number >= uint64(o.MaxFlying):
+	case len(o.InFlight) > 0 && o.frames-o.InFlight[0].number >= uint64(o.MaxInFlight):
 		// The peer could not keep one more frame that overtakes the oldest.
 		return false
 	case o.Credit.Stopped || len(o.Chunks) == 0:
@@ -132,7 +132,7 @@ func (o *Out) Due() bool {
 	}
 	// A frame that can still grow waits for an acknowledgement, unless few are in flight.
 	canGrow := size < o.fullSize() && len(o.Chunks) == 1 && !o.Fin
-	return !canGrow || len(o.Flying) < smallFlying
+	return !canGrow || len(o.InFlight) < smallFlying
 }
 
 // Next cuts the next frame, or returns nil if none is due.
@@ -151,7 +151,7 @@ func (o *Out) Next() *Chunk {
 	o.cut, o.cutSum = c.Offset+uint64(c.Size()), c.Sum
 	c.number = o.frames
 	o.frames++
-	o.Flying = append(o.Flying, c)
+	o.InFlight = append(o.InFlight, c)
 	return c
 }
 
@@ -186,8 +186,8 @@ func (o *Out) drop() {
 
 // Arrived records that the peer has acknowledged a frame, whose memory is then reused.
 func (o *Out) Arrived(c *Chunk) {
-	i := slices.Index(o.Flying, c)
-	o.Flying = slices.Delete(o.Flying, i, i+1)
+	i := slices.Index(o.InFlight, c)
+	o.InFlight = slices.Delete(o.InFlight, i, i+1)
 	o.Kept -= c.Size()
 	o.finAcked = o.finAcked || c.Fin
 	if cap(c.Buf) == len(fullBuffer{}) {
@@ -195,8 +195,8 @@ func (o *Out) Arrived(c *Chunk) {
 	}
 }
 
-// Learn applies a window update. Updates may be reordered, so values only grow.
-func (o *Out) Learn(c codec.StreamCredit) error {
+// ApplyCredit applies a window update. Updates may be reordered, so values only grow.
+func (o *Out) ApplyCredit(c codec.StreamCredit) error {
 	if c.Consumed > o.cut {
 		return errFalseCredit
 	}
@@ -228,7 +228,7 @@ func (o *Out) CaughtUp() bool { return o.Credit.Consumed == o.written && !o.drop
 // Consumed reports whether the peer has read all data, and has received the end.
 func (o *Out) Consumed() bool { return o.finAcked && o.CaughtUp() }
 
-// Over reports whether the direction needs no further frame or credit.
-func (o *Out) Over() bool {
-	return o.Consumed() || o.finAcked && o.Credit.Stopped && len(o.Flying) == 0
+// Finished reports whether the direction needs no further frame or credit.
+func (o *Out) Finished() bool {
+	return o.Consumed() || o.finAcked && o.Credit.Stopped && len(o.InFlight) == 0
 }

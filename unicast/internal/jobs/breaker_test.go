@@ -23,7 +23,7 @@ func TestHungMemberGetsOneTrialAfterEachPause(t *testing.T) {
 		var gaps []int
 		for range 7000 {
 			a := g.assign(q)
-			took, result := 25*time.Millisecond, &Result{Verdict: Answered, Room: 100}
+			took, result := 25*time.Millisecond, &Result{Verdict: Answered, Capacity: 100}
 			if a.Member() == "hung" {
 				took, result.Verdict = 200*time.Millisecond, TimedOut
 				gaps, last = append(gaps, int(time.Since(last).Seconds())), time.Now()

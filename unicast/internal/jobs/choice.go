@@ -60,7 +60,7 @@ type Result struct {
 	Route
 	Verdict    Verdict
 	Err        error // the cause, for Full, Rejected and Unreachable
-	Room       int   // as the member reported it; -1: not reported
+	Capacity   int   // as the member reported it; -1: not reported
 	SlotUnused bool  // a slot that was reserved for the attempt may still be
 
 	// Recording is how long the owner took to record a job that may go ahead, or 0. The slot was idle for
@@ -192,14 +192,14 @@ func (q *Queue) learnLocked(a *Attempt, r *Result, now time.Time) {
 	w.Route = r.Route
 	w.recording = movingMean(w.recording, min(r.Recording, maxLead))
 	if r.Verdict != Shed { // such a job may not have left this node
-		w.room, w.heard = max(r.Room, 0), now
+		w.room, w.heard = max(r.Capacity, 0), now
 	}
 	switch r.Verdict {
 	case Answered, Failed:
 		w.trouble = nil
 		w.restUntil = time.Time{}
 		w.rests.Reset()
-		if r.Room < 0 {
+		if r.Capacity < 0 {
 			w.room = 1 // the answer has freed one slot at least
 		}
 		q.learnReplyLocked(w, now.Sub(a.begun), now)
@@ -215,7 +215,7 @@ func (q *Queue) learnLocked(a *Attempt, r *Result, now time.Time) {
 	case Full:
 		// Its line will tell when it is free. That is no help if it rejects jobs although it reports room or has
 		// reserved a slot: its handler is what rejects them.
-		if r.Room == 0 && a.ticket.number == 0 && w.restUntil.IsZero() {
+		if r.Capacity == 0 && a.ticket.number == 0 && w.restUntil.IsZero() {
 			w.trouble = peer.ErrBusy
 		} else {
 			w.backOff(r, now)

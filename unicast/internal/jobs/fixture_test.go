@@ -161,8 +161,8 @@ func (g *fakeGroup) deliver(a *Attempt, label string, takes time.Duration) *Resu
 		r.Verdict, r.Err = Full, peer.ErrBusy
 		return &r
 	}
-	if admission.Turn != nil {
-		<-admission.Turn
+	if admission.Granted != nil {
+		<-admission.Granted
 	}
 	g.mu.Lock()
 	g.begun = append(g.begun, label)
@@ -170,7 +170,7 @@ func (g *fakeGroup) deliver(a *Attempt, label string, takes time.Duration) *Resu
 	time.Sleep(takes)
 	m.Finish(takes)
 	m.handled.Add(1)
-	r.Room = m.Room(memberRTT)
+	r.Capacity = m.Capacity(memberRTT)
 	if m.failing.Load() {
 		r.Verdict = Failed
 	}

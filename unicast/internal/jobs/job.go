@@ -69,8 +69,8 @@ func (a *Attempt) Member() string { return a.to.Name }
 // Ticket returns the number under which the member has reserved a slot, or 0.
 func (a *Attempt) Ticket() uint32 { return a.ticket.number }
 
-// Place returns which of its ticket's jobs this is, from 1, or 0 if it has no ticket.
-func (a *Attempt) Place() uint8 {
+// Position returns which of its ticket's jobs this is, from 1, or 0 if it has no ticket.
+func (a *Attempt) Position() uint8 {
 	if a.ticket.number == 0 {
 		return 0
 	}
@@ -190,7 +190,7 @@ func (q *Queue) awaitOwnerLocked(key string, wait WaitFunc) error {
 	ctx, stop := wait()
 	defer stop()
 	for len(q.members) > 0 {
-		doubt := OwnerInDoubt(q.ownerOfLocked(key).Name, q.overdue, key)
+		doubt := SuspectOwnerError(q.ownerOfLocked(key).Name, q.overdue, key)
 		switch {
 		case doubt == nil:
 			return nil

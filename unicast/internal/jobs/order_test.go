@@ -23,10 +23,10 @@ func arrive(s *Slots, id TicketID, place uint8) (hasSlot func() bool) {
 	return func() bool {
 		synctest.Wait()
 		select {
-		case <-a.Turn:
+		case <-a.Granted:
 			return true
 		default:
-			return admitted && a.Turn == nil
+			return admitted && a.Granted == nil
 		}
 	}
 }

@@ -18,8 +18,8 @@ func Owner[M interface{ name() string }](members []M, key string) int {
 	return owner
 }
 
-// OwnerInDoubt returns the error of an overdue node that would own key if it were a member, or nil.
-func OwnerInDoubt(owner string, overdue map[string]error, key string) error {
+// SuspectOwnerError returns the error of an overdue node that would own key if it were a member, or nil.
+func SuspectOwnerError(owner string, overdue map[string]error, key string) error {
 	hash := hashText(key)
 	highest := weigh(hash, owner)
 	for name, err := range overdue {

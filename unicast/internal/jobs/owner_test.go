@@ -40,7 +40,7 @@ func TestOverdueNodeMakesOnlyItsOwnKeysUncertain(t *testing.T) {
 			want = errDown
 		}
 		_, err := ranking.Owner(key)
-		if doubt := OwnerInDoubt("a", overdue, key); !errors.Is(err, want) || !errors.Is(doubt, want) {
+		if doubt := SuspectOwnerError("a", overdue, key); !errors.Is(err, want) || !errors.Is(doubt, want) {
 			t.Errorf("key %s: got %v and %v, want %v", key, err, doubt, want)
 		}
 		if owners := ranking.AppendOwners(nil, key, 1); (len(owners) == 0) != (want != nil) {

@@ -353,7 +353,7 @@ func (q *Queue) insertLocked(j *Job, now time.Time) {
 	j.wait = j.ruleIn(q).Enqueue("", j.arrived, overload.Deadline{At: j.Deadline}, func(wait *overload.Wait) { q.shed(j, wait) })
 	if q.alarm == nil {
 		// The goroutine runs only while jobs wait.
-		q.alarm = time.NewTimer(LineTime)
+		q.alarm = time.NewTimer(TicketLifetime)
 		q.s.cfg.Go(q.watch)
 	}
 }

@@ -63,8 +63,8 @@ func TestSurplusReservationIsReleased(t *testing.T) {
 		a.Resize(1)
 		b.Resize(1)
 		sleep(5 * memberRTT)
-		if a.Room(0) != 1 || b.Room(0) != 1 {
-			g.Errorf("the members have %d and %d free slots, want one each", a.Room(0), b.Room(0))
+		if a.Capacity(0) != 1 || b.Capacity(0) != 1 {
+			g.Errorf("the members have %d and %d free slots, want one each", a.Capacity(0), b.Capacity(0))
 		}
 	})
 }
@@ -249,7 +249,7 @@ func TestRejectedJobWaitsForAReservation(t *testing.T) {
 		earlier := g.assign(q)
 		go g.run(Job{}, "", 0)
 		sleep(time.Second)
-		q.Finish(earlier, &Result{Verdict: Answered, Room: 10}) // another sender has taken this room since
+		q.Finish(earlier, &Result{Verdict: Answered, Capacity: 10}) // another sender has taken this room since
 		sleep(time.Second)
 		m.Resize(1)
 		sleep(time.Second)

@@ -14,7 +14,7 @@ type ranked struct {
 	overdue error
 }
 
-// NewRanking returns the Ranking of members. overdue is as for [OwnerInDoubt].
+// NewRanking returns the Ranking of members. overdue is as for [SuspectOwnerError].
 func NewRanking(members []Member, overdue map[string]error) Ranking {
 	var r Ranking
 	for _, m := range members {
@@ -58,7 +58,7 @@ func (r Ranking) AppendOwners(owners []string, key string, n int) []string {
 	return owners
 }
 
-// Owner returns the member with the highest weight for key, or the error of [OwnerInDoubt]. r has members.
+// Owner returns the member with the highest weight for key, or the error of [SuspectOwnerError]. r has members.
 func (r Ranking) Owner(key string) (string, error) {
 	hash := hashText(key)
 	owner, weight := highest(r.members, hash)

@@ -29,8 +29,8 @@ type Host interface {
 
 // Terms describe how a ticket is sent.
 type Terms struct {
-	NotAhead bool // it states no round trip, so the member reserves no slot that is still taken
-	Small    bool // its jobs do not use the bulk connection, so it need not wait for that to drain
+	NoPrefetch bool // it states no round trip, so the member reserves no slot that is still taken
+	Small      bool // its jobs do not use the bulk connection, so it need not wait for that to drain
 }
 
 // Membership is the members of a group at one moment.
@@ -85,14 +85,14 @@ func NewSender(cfg Config) *Sender {
 
 // Key is what jobs have in common that every member treats alike.
 type Key struct {
-	Group    string
-	Topic    string // the user's
-	Reserved string // the reserved topic that the jobs go to; empty for a user's messages
-	Kind     codec.Kind
-	Unlisted bool // the members are named by the jobs, not by the Directory
-	Stored   bool // the owner records each attempt, so tickets ask further ahead
-	NotAhead bool // tickets ask only for slots that are free
-	Large    bool // the jobs exceed LargeJob; they have a separate queue so that small jobs need not wait for their transfer
+	Group      string
+	Topic      string // the user's
+	Reserved   string // the reserved topic that the jobs go to; empty for a user's messages
+	Kind       codec.Kind
+	Unlisted   bool // the members are named by the jobs, not by the Directory
+	Stored     bool // the owner records each attempt, so tickets ask further ahead
+	NoPrefetch bool // tickets ask only for slots that are free
+	Large      bool // the jobs exceed LargeJob; they have a separate queue so that small jobs need not wait for their transfer
 
 	// Class, if set, stands for several topics that use the same slots at each member. Topic is any one of them.
 	Class string
@@ -100,7 +100,7 @@ type Key struct {
 
 // hasTermsOf reports whether the tickets of both keys ask equally far ahead, for jobs of the same size class.
 func (k *Key) hasTermsOf(other *Key) bool {
-	return k.Stored == other.Stored && k.NotAhead == other.NotAhead && k.Large == other.Large
+	return k.Stored == other.Stored && k.NoPrefetch == other.NoPrefetch && k.Large == other.Large
 }
 
 // Queue returns the queue for key. Its Release must follow.

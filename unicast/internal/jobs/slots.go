@@ -72,8 +72,8 @@ func (s *Slots) quickerThanLocked(d time.Duration) bool {
 	return s.mean > 0 && s.mean < d && (s.running < s.size || time.Since(s.lastBegun) < d)
 }
 
-// Room returns how many jobs without a ticket would be admitted now. A nil s has no limit.
-func (s *Slots) Room(rtt time.Duration) int {
+// Capacity returns how many jobs without a ticket would be admitted now. A nil s has no limit.
+func (s *Slots) Capacity(rtt time.Duration) int {
 	if s == nil {
 		return anyRoom
 	}
@@ -87,8 +87,8 @@ func (s *Slots) Room(rtt time.Duration) int {
 
 // Admission is a job's right to a slot.
 type Admission struct {
-	// Turn is closed when the job has its slot. It is nil if the job has one already.
-	Turn chan struct{}
+	// Granted is closed when the job has its slot. It is nil if the job has one already.
+	Granted chan struct{}
 
 	Quick bool // the handler is known to take microseconds
 	Late  bool // the job's reserved slot has gone to others, because the job took too long to arrive
@@ -133,8 +133,8 @@ func (s *Slots) admitLocked(id TicketID, place uint8, rtt time.Duration) (a Admi
 		s.lastBegun = time.Now()
 		return a, true
 	}
-	a.Turn = make(chan struct{})
-	w.turn = a.Turn
+	a.Granted = make(chan struct{})
+	w.turn = a.Granted
 	s.lineUpLocked(w)
 	return a, true
 }
@@ -143,7 +143,7 @@ func (s *Slots) admitLocked(id TicketID, place uint8, rtt time.Duration) (a Admi
 func (s *Slots) GiveUp(a Admission) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i := slices.IndexFunc(s.ahead, func(w waiter) bool { return w.turn == a.Turn })
+	i := slices.IndexFunc(s.ahead, func(w waiter) bool { return w.turn == a.Granted })
 	if i < 0 {
 		return false
 	}
@@ -199,7 +199,7 @@ func (s *Slots) offerLocked(t *Ticket) int {
 	n := s.admitsLocked(horizon(t.RTT))
 	if t.RTT == 0 {
 		n = min(n, s.size-s.takenLocked())
-	} else if n == 0 && s.contended && s.quickerThanLocked(Patience(t.RTT)) {
+	} else if n == 0 && s.contended && s.quickerThanLocked(PrefetchTimeout(t.RTT)) {
 		// Jobs that are a little too long for a credit are called one for each slot, or the slot would be idle for a
 		// round trip after each. That needs a line that has lasted, since otherwise another member is probably free.
 		n = s.size - (s.takenLocked() - s.size)

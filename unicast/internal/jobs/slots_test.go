@@ -63,7 +63,7 @@ func TestUnusedReservationPassesToTheNextSender(t *testing.T) {
 		if !isGranted(last) || !s.AdmitNow(last.TicketID, memberRTT) {
 			t.Fatal("the reservation of a slow sender did not expire")
 		}
-		if a, ok := s.Admit(slow.TicketID, 0, memberRTT); !ok || !a.Late || a.Turn == nil {
+		if a, ok := s.Admit(slow.TicketID, 0, memberRTT); !ok || !a.Late || a.Granted == nil {
 			t.Errorf("the late job got %+v, %v; want the next turn", a, ok)
 		}
 	})
@@ -76,16 +76,16 @@ func TestOnlyShortJobsAreAdmittedAheadOfAFreeSlot(t *testing.T) {
 			s.Admit(TicketID{}, 0, memberRTT)
 			s.Finish(takes)
 			s.Admit(TicketID{}, 0, memberRTT)
-			room := s.Room(memberRTT)
+			room := s.Capacity(memberRTT)
 			a, ok := s.Admit(TicketID{}, 0, memberRTT)
 			if ok != want {
 				t.Errorf("jobs of %v: admitted = %v", takes, ok)
 			}
-			if ok && (!s.GiveUp(a) || s.Room(memberRTT) != room) {
+			if ok && (!s.GiveUp(a) || s.Capacity(memberRTT) != room) {
 				t.Error("GiveUp did not restore the capacity")
 			}
 			sleep(time.Second)
-			if s.Room(memberRTT) != 0 {
+			if s.Capacity(memberRTT) != 0 {
 				t.Errorf("jobs of %v are admitted behind a stalled handler", takes)
 			}
 		}

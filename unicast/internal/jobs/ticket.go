@@ -148,7 +148,7 @@ func (s *Slots) countLocked(h *hold, n int) {
 }
 
 // lapse lets others use the slots of a hold, so that a thin link or a vanished sender leaves none idle.
-// The hold is remembered for LineTime: a large job that arrives late must not have to cross its link again.
+// The hold is remembered for TicketLifetime: a large job that arrives late must not have to cross its link again.
 func (s *Slots) lapse(id TicketID, h *hold) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -156,12 +156,12 @@ func (s *Slots) lapse(id TicketID, h *hold) {
 	case s.holds[id] != h:
 		// The hold was used up, released or replaced while the timer fired.
 	case h.stage == lapsed || len(s.holds) > maxRoom:
-		// The jobs have not come within LineTime either, or too many holds are remembered.
+		// The jobs have not come within TicketLifetime either, or too many holds are remembered.
 		s.unreserveLocked(id, h.slots)
 	default:
 		s.countLocked(h, -h.slots)
 		h.stage = lapsed
-		h.timer.Reset(LineTime)
+		h.timer.Reset(TicketLifetime)
 	}
 	s.advanceLocked()
 }

@@ -20,11 +20,11 @@ func horizon(rtt time.Duration) time.Duration {
 	return min(10*rtt, 3*rtt+21*time.Millisecond)
 }
 
-// Patience returns how long a job that was admitted ahead of a free slot waits at the member.
-func Patience(rtt time.Duration) time.Duration { return 4 * horizon(rtt) }
+// PrefetchTimeout returns how long a job that was admitted ahead of a free slot waits at the member.
+func PrefetchTimeout(rtt time.Duration) time.Duration { return 4 * horizon(rtt) }
 
-// StoredPatience is the least Patience of a stored job. Its return costs two commits, and its place in the order.
-const StoredPatience = 250 * time.Millisecond
+// MinStoredPrefetchTimeout is the least Patience of a stored job. Its return costs two commits, and its place in the order.
+const MinStoredPrefetchTimeout = 250 * time.Millisecond
 
 // reorderTime returns how long a slot stays free for a job that a later one has passed.
 func reorderTime(rtt time.Duration) time.Duration { return BoundRTT(rtt) + 20*time.Millisecond }
@@ -48,5 +48,5 @@ func holdTime(rtt time.Duration) time.Duration { return time.Second + 2*BoundRTT
 // minHold is the least time that a reservation allows for scheduling delays.
 const minHold = 10 * time.Millisecond
 
-// LineTime is how long a ticket is valid. Then the sender asks anew, and the member forgets a job that never came.
-const LineTime = time.Hour
+// TicketLifetime is how long a ticket is valid. Then the sender asks anew, and the member forgets a job that never came.
+const TicketLifetime = time.Hour

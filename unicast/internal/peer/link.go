@@ -110,7 +110,7 @@ func isDone(conn connection) bool {
 func (l *Link) isOpen() bool { return l.open.Load() }
 
 // IsRetired reports whether l admits no new users.
-func (l *Link) IsRetired() bool { return l.users.IsShut() }
+func (l *Link) IsRetired() bool { return l.users.IsClosed() }
 
 // Err returns why l was cut off, or nil.
 func (l *Link) Err() error { return context.Cause(l.ctx) }
@@ -181,7 +181,7 @@ func (l *Link) serve(conn connection) error {
 	if at := conn.Renew(); !at.IsZero() {
 		renew = time.After(time.Until(at))
 	}
-	for checks, epoch := 0, uint64(0); !l.users.IsShut(); {
+	for checks, epoch := 0, uint64(0); !l.users.IsClosed(); {
 		select {
 		case <-conn.Done():
 			l.Retire(sp.ErrConnectionLost)
@@ -281,7 +281,7 @@ func (l *Link) retireLocked(cause error) {
 			// The peer may have rejected the connection after a call was sent early.
 			l.peer.cautious = true
 		}
-		l.users.Shut()
+		l.users.Close()
 		close(l.retired)
 	}
 }
@@ -308,7 +308,7 @@ func (l *Link) isReserve() bool {
 func (l *Link) retireIfIdle() {
 	l.pool.mu.Lock()
 	defer l.pool.mu.Unlock()
-	if !l.isRetired && l.idle() && l.users.ShutIfEmpty() {
+	if !l.isRetired && l.idle() && l.users.CloseIfEmpty() {
 		l.pool.Counters.IdleClosed.Add(1)
 		l.retireLocked(nil)
 	}

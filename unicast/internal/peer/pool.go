@@ -179,7 +179,7 @@ func (p *Pool) startLinkLocked(n *peer, kind Kind, ep codec.Endpoint) error {
 	var after []*Link
 	if p.used >= p.MaxConnections {
 		victim := p.leastRecentlyUsedLocked()
-		for victim != nil && !victim.isRetired && !victim.users.ShutIfEmpty() { // a call was quicker
+		for victim != nil && !victim.isRetired && !victim.users.CloseIfEmpty() { // a call was quicker
 			victim = p.leastRecentlyUsedLocked()
 		}
 		if victim == nil {

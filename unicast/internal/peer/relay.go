@@ -89,7 +89,7 @@ func (l *Link) watchRelay() {
 		monitored := calls != nil && calls.isOpen() && calls.Via == l.Via
 		p.mu.RUnlock()
 		ep, err := p.Directory.Lookup(n.name, ServiceCalls)
-		if monitored || err != nil || l.users.IsShut() {
+		if monitored || err != nil || l.users.IsClosed() {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(l.ctx, p.TimeFor(n.name, 3*dialTrips, DialTimeout))
@@ -108,7 +108,7 @@ func (p *Pool) CloseIdle(via string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for l := range p.linksLocked {
-		if !l.isRetired && l.idle() && l.Route.Via == via && l.users.ShutIfEmpty() {
+		if !l.isRetired && l.idle() && l.Route.Via == via && l.users.CloseIfEmpty() {
 			p.Counters.Evictions.Add(1)
 			l.retireLocked(nil)
 		}

@@ -66,7 +66,7 @@ func (l *Link) TakeSlot(ctx context.Context, class Class, topic string, size int
 	switch {
 	case err != nil:
 		return slot, l.NoSlot(class, err)
-	case !slot.IsHeld() || l.users.IsShut():
+	case !slot.IsHeld() || l.users.IsClosed():
 		// The link was retired during the wait. The call retries on the next one.
 		slot.Release()
 		return slot, sp.ErrConnectionLost

@@ -60,7 +60,7 @@ func (p *Pool) cached(kind Kind, node, topic string) *Target {
 			return nil
 		}
 	}
-	if t.generation.Load() != p.generation.Load() || t.Link.users.IsShut() {
+	if t.generation.Load() != p.generation.Load() || t.Link.users.IsClosed() {
 		// The cluster has changed since t was validated, or the link is retired.
 		return nil
 	}

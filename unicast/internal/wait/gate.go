@@ -41,15 +41,15 @@ func (g *Gate) Leave() (last bool) {
 	return s&^gateShut == 0
 }
 
-// Shut makes Enter fail from now on.
-func (g *Gate) Shut() {
+// Close makes Enter fail from now on.
+func (g *Gate) Close() {
 	if g.state.Or(gateShut) == 0 {
 		g.Empty()
 	}
 }
 
-// ShutIfEmpty shuts the gate if nothing is inside, and reports whether it did.
-func (g *Gate) ShutIfEmpty() bool {
+// CloseIfEmpty shuts the gate if nothing is inside, and reports whether it did.
+func (g *Gate) CloseIfEmpty() bool {
 	if !g.state.CompareAndSwap(0, gateShut) {
 		return false
 	}
@@ -57,8 +57,8 @@ func (g *Gate) ShutIfEmpty() bool {
 	return true
 }
 
-// IsShut reports whether the gate is shut.
-func (g *Gate) IsShut() bool { return g.state.Load()&gateShut != 0 }
+// IsClosed reports whether the gate is shut.
+func (g *Gate) IsClosed() bool { return g.state.Load()&gateShut != 0 }
 
 // Count returns how many are inside.
 func (g *Gate) Count() int { return int(g.state.Load() &^ gateShut) }
