@@ -242,7 +242,7 @@ func (l *Listener) finish(t *task, a api.Answer) (isOverdue bool) {
 	t.hasReturned = true
 	if conn := t.conn; conn != nil && len(a.Reply) > largeReply {
 		l.mu.Unlock()
-		defer conn.stream.AwaitRoom(conn.ctx)()
+		defer conn.stream.AwaitCapacity(conn.ctx)()
 		l.mu.Lock()
 		if t.conn == conn && conn.ctx.Err() != nil { // all waiting replies wake up now, and none must be copied
 			t.conn = nil

@@ -134,7 +134,7 @@ type watch[V any] struct {
 // connect yields the changes of one connection.
 func (w *watch[V]) connect(ctx context.Context, started func(), yield func(Change[V]) bool) error {
 	remote := w.m.remote(defaultTimeout)
-	remote.Found = func(state api.MapState) {
+	remote.OnState = func(state api.MapState) {
 		started()
 		w.m.noteState(state)
 	}
@@ -201,7 +201,7 @@ func checkKey(key string) error {
 }
 
 func (m *Map[V]) remote(timeout time.Duration) agentconn.Map {
-	return agentconn.Map{Agent: m.client.agent, Link: m.client.link, Name: m.name, Timeout: timeout, Found: m.noteState}
+	return agentconn.Map{Agent: m.client.agent, Link: m.client.link, Name: m.name, Timeout: timeout, OnState: m.noteState}
 }
 
 // noteState logs a warning when the agent's copy starts to be unreliable.

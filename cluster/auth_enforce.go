@@ -67,7 +67,7 @@ type identityVersion struct {
 
 func versionOf(id *identity.Identity) identityVersion {
 	holder := friend.Of(id).Charter
-	return identityVersion{holder.NodeCert(), holder.State().Digest(), holder.State().Rulings()}
+	return identityVersion{holder.NodeCert(), holder.State().Digest(), holder.State().Restrictions()}
 }
 
 // changeSince describes a change of the identity for the log.

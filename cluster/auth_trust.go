@@ -152,7 +152,7 @@ func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join fun
 	}
 	mlnet.Restart(ctx)
 	err := join(greeting == nil || n.settings.hasCharter())
-	if err == nil && greeting == trust.ErrEarlierRelease && !n.gate.IsOpen() {
+	if err == nil && greeting == trust.ErrLegacyPeer && !n.gate.IsOpen() {
 		// The seed's release does not support greetings, so fetch its revocation lists as a shared state.
 		j.fetchRevocationsAt(ctx, addr)
 	}
@@ -221,8 +221,8 @@ func (n *Node) startTrust() {
 	t := &trustHost{n: n}
 	n.trust = trust.New(n.ctx, trust.Config{
 		Node: t, Identity: n.identity, Gate: n.gate, Observer: n.settings.Observer, Log: n.quiet,
-		Ping:     wire.Labeled(n.settings.Cluster, wire.Message(wire.KindPing, "Node", "")),
-		Patience: n.settings.profile.retryDial, Grace: n.settings.profile.joinGrace / 2,
+		Ping:    wire.Labeled(n.settings.Cluster, wire.Message(wire.KindPing, "Node", "")),
+		Timeout: n.settings.profile.retryDial, Grace: n.settings.profile.joinGrace / 2,
 	})
 	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Manager: n.trust}, share.Traits{}) // nil if the charter exceeds the size limit, in which case greetings still distribute it
 	n.protocols = append(n.protocols, newCharterLinks(n))

@@ -78,7 +78,7 @@ var identityErrors = map[error]error{
 	identity.ErrNotYetValid:   identity.ErrNotYetValid,
 	identity.ErrRevoked:       identity.ErrRevoked,
 	identity.ErrNotANode:      identity.ErrNotANode,
-	charter.ErrAuthorityEnded: charter.ErrAuthorityEnded,
+	charter.ErrCAExpired:      charter.ErrCAExpired,
 	charter.ErrUnknownGrant:   identity.ErrStranger,
 	charter.ErrUnknownIssuer:  identity.ErrStranger,
 	charter.ErrForged:         identity.ErrStranger,
@@ -119,7 +119,7 @@ func remedy(id *identity.Identity, err error) string {
 		return `if both nodes have the same CA, one has an outdated charter, so run "parley ca sync --join ADDRESS" for each`
 	case hasCharter(id):
 		return "if the rejected node belongs to this cluster, give it a new identity with " + invite
-	case errors.Is(err, charter.ErrAuthorityEnded):
+	case errors.Is(err, charter.ErrCAExpired):
 		return `check the clocks of both nodes, then replace the CA: create a new one with "parley ca init --dir DIRECTORY"`
 	case errors.Is(err, identity.ErrStranger):
 		return "issue both certificates from the same CA with " + issue

@@ -154,7 +154,7 @@ func (a nodeAPI) SendPacket(to wiring.DirectPeer, payload []byte) error {
 	case !r.Alive():
 		return &LookupError{Node: to.Name, Err: ErrFailed}
 	case !n.gate.IsOpen():
-		return gate.ErrShut
+		return gate.ErrPaused
 	case n.transport.LosesPackets(r.Key):
 		return errors.New("the member does not answer datagrams")
 	}

@@ -5,7 +5,7 @@ import "testing"
 func TestGossipThatIsHeldAtTheEndCountsAsDropped(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := newPKI(t).start(t, "a", withBind("10.0.0.1:7946"))
-		n.gate.Shut()
+		n.gate.Pause()
 		hold := func() { n.whenOpen(1, func() { t.Error("a step has passed the shut gate") }) }
 		hold()
 		hold()

@@ -106,7 +106,7 @@ func (n *Node) stop(cause error) bool {
 	n.mu.Lock() // no publisher.update follows
 	defer n.mu.Unlock()
 	first := !n.stopping()
-	n.gate.End() // first, so that a greeting that is cut short does not open it
+	n.gate.Stop() // first, so that a greeting that is cut short does not open it
 	n.cancel(cause)
 	n.tasks.Close()
 	return first

@@ -29,7 +29,7 @@ func (s *state) explainInvalid(leaf *x509.Certificate, now time.Time, err error)
 	if end.IsZero() || !now.After(end) {
 		return err
 	}
-	return fmt.Errorf("%w on %s, and the local time is %s", charter.ErrAuthorityEnded, end.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+	return fmt.Errorf("%w on %s, and the local time is %s", charter.ErrCAExpired, end.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 }
 
 func (o owner) AuthorityEnd() time.Time {

@@ -5,7 +5,7 @@ import "github.com/parley-mesh/parley/internal/monitor/statstable"
 // These tables have a row for every field of every Stats; statstable.Row explains the notation.
 // The series of one metric are disjoint, so their sum has a meaning.
 
-const excused = statstable.Excused
+const excused = statstable.Omitted
 
 // clusterRows export cluster.Stats as parley_*.
 var clusterRows = []statstable.Row{

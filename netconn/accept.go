@@ -50,7 +50,7 @@ func (n *Network) startHandshake(socket net.Conn) bool {
 		n.serveHandshake(socket)
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		n.handshakes.Give(owner, 1)
+		n.handshakes.Release(owner, 1)
 	})
 }
 

@@ -248,7 +248,7 @@ func (o *Outbox) commits() {
 			if canWait {
 				delay.Committed(begun)
 			}
-			if waited && o.pending == 0 && pauses.Pause() > 2*tidyPauses.Min { // what failed may succeed now
+			if waited && o.pending == 0 && pauses.Delay() > 2*tidyPauses.Min { // what failed may succeed now
 				tidyAt, pauses = time.Time{}, tidyPauses
 			}
 		case closed:

@@ -147,7 +147,7 @@ func (p *pool) progressedLocked(topic string) {
 		if ts == nil {
 			continue
 		}
-		if ts.pause.Pause() == ts.pause.Max { // an outage has ended
+		if ts.pause.Delay() == ts.pause.Max { // an outage has ended
 			p.resumeLocked(ts)
 		}
 		ts.problem = ""

@@ -127,6 +127,6 @@ func (m *batchMemory) take(bytes int) bool {
 }
 
 func (m *batchMemory) give(bytes int) {
-	m.account.Give(bytes)
+	m.account.Release(bytes)
 	m.freed.Notify()
 }

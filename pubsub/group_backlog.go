@@ -271,7 +271,7 @@ func (x *publisher) leaveBacklogLocked(j *groupJob) {
 		b.offer()
 	}
 	if !b.key.awaited {
-		b.memory.Give(j.cost())
+		b.memory.Release(j.cost())
 	}
 	j.backlog = nil
 	b.jobs--

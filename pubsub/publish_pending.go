@@ -113,7 +113,7 @@ func (h *heldMessages) noteReported(topic, group string, count int) {
 func (h *heldMessages) take() []*heldMessage {
 	messages := h.messages
 	h.messages = nil
-	h.memory.Give(h.memory.Held())
+	h.memory.Release(h.memory.Held())
 	return messages
 }
 

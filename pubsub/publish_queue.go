@@ -209,7 +209,7 @@ func (q *sendQueue) move(b *batch, size int) *pooledBuffer {
 	old := b.pooledBuffer
 	b.pooledBuffer = getBuffer(size)
 	b.buf = append(b.buf, old.buf...)
-	q.memory.Give(cap(old.buf))
+	q.memory.Release(cap(old.buf))
 	q.memory.Force(cap(b.buf))
 	return old
 }
@@ -235,7 +235,7 @@ func (q *sendQueue) merge(limit int) {
 		b.hasAcks = b.hasAcks || next.hasAcks
 		b.kept = append(b.kept, next.kept...)
 		b.arrivals = append(b.arrivals, next.arrivals...)
-		q.memory.Give(cap(next.buf))
+		q.memory.Release(cap(next.buf))
 		next.release()
 	}
 	q.batches = slices.Delete(q.batches, q.sent+1, q.sent+1+n)
@@ -302,7 +302,7 @@ func (x *publisher) dropQueueLocked(p *peer, why error) {
 			k.owe(p)
 		}
 		count += b.messages
-		p.memory.Give(cap(b.buf))
+		p.memory.Release(cap(b.buf))
 	}
 	p.batches = slices.Delete(p.batches, p.sent, len(p.batches))
 	p.unsentBytes = 0

@@ -275,7 +275,7 @@ func (s *sender) removeAnsweredLocked(n int) {
 		return
 	}
 	for _, b := range p.batches[:n] {
-		p.memory.Give(cap(b.buf))
+		p.memory.Release(cap(b.buf))
 		s.stats.Sent += uint64(b.messages)
 		b.finish(nil)
 		b.release()

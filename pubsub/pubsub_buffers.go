@@ -116,7 +116,7 @@ func (r *run) suitsPool(subs []*Subscription) bool {
 // finish ends one subscription's use of r, and records its result.
 func (r *run) finish(err error) {
 	if r.holders.Add(-1) == 0 {
-		r.memory.Give(r.cost())
+		r.memory.Release(r.cost())
 		if r.buffer != nil {
 			r.buffer.release()
 		}

@@ -167,7 +167,7 @@ func (q *resultQueue) add(r codec.TopicResult) {
 // forgetBelowLocked removes the results below a number. q.mu is held.
 func (q *resultQueue) forgetBelowLocked(number uint64) {
 	for q.first < number && len(q.ready) > 0 {
-		q.memory.Give(resultCost(q.ready[0]))
+		q.memory.Release(resultCost(q.ready[0]))
 		q.ready[0] = codec.TopicResult{}
 		q.ready = q.ready[1:]
 		q.first++

@@ -74,7 +74,7 @@ func (l *listener) acceptLoop() {
 			return
 		}
 		l.set.stats.acceptErrors.Add(1)
-		l.set.log.Error("sp: cannot accept connections", "addr", l.url, "err", wire.NetError(err), "retry_in", retry.Pause())
+		l.set.log.Error("sp: cannot accept connections", "addr", l.url, "err", wire.NetError(err), "retry_in", retry.Delay())
 		if !retry.Sleep(l.ctx) {
 			return
 		}

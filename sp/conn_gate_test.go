@@ -41,7 +41,7 @@ func TestShutGateHoldsAWarmConnection(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			g.Shut()
+			g.Pause()
 			brief, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 			defer cancel()
 			_, err = conn.Request(brief, make([]byte, c.size))

@@ -201,12 +201,12 @@ func (f *followedName) keepConnected(ctx context.Context, node string, at codec.
 			f.failures.Store(node, fmt.Errorf("%s at %s: %w", node, at.URL, err))
 		} else if err != nil && ctx.Err() == nil {
 			f.root.log.Warn("sp: cannot connect to a provider; retrying",
-				"name", f.root.url, "node", node, "addr", at.URL, "err", err, "retry_within", retry.Pause())
+				"name", f.root.url, "node", node, "addr", at.URL, "err", err, "retry_within", retry.Delay())
 		}
 		if first {
 			f.countUntried(-1)
 		}
-		if lasted > retry.Pause() {
+		if lasted > retry.Delay() {
 			retry.Reset()
 		}
 	}

@@ -82,7 +82,7 @@ func (d *dialing) run() {
 			}
 		} else if d.ctx.Err() == nil {
 			d.s.stats.dialFailures.Add(1)
-			d.s.log.Warn("sp: cannot connect; retrying", "addr", d.url, "node", d.node, "err", err, "retry_within", retry.Pause())
+			d.s.log.Warn("sp: cannot connect; retrying", "addr", d.url, "node", d.node, "err", err, "retry_within", retry.Delay())
 		}
 		if d.setUnconnected(err); d.ctx.Err() != nil {
 			return

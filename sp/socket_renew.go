@@ -67,7 +67,7 @@ func (d *dialing) dialSuccessor(l *link) *link {
 			return next
 		}
 		d.s.stats.dialFailures.Add(1)
-		d.s.log.Warn("sp: cannot renew a connection, the old one stays in use", "addr", d.url, "node", d.node, "err", err, "retry_within", retry.Pause())
+		d.s.log.Warn("sp: cannot renew a connection, the old one stays in use", "addr", d.url, "node", d.node, "err", err, "retry_within", retry.Delay())
 	}
 }
 

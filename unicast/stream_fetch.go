@@ -38,7 +38,7 @@ func (s *Stream) fetchFrames(required bool) {
 	number := uint64(1)
 	var ack []byte // to the frame that the last fetch has brought
 	pause := streamBackoff
-	for s.ctx.Err() == nil || ack != nil && pause.Pause() < pause.Max {
+	for s.ctx.Err() == nil || ack != nil && pause.Delay() < pause.Max {
 		if pipeline == nil {
 			pipeline = s.dial(ctx).pipeline
 		}

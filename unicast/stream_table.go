@@ -132,7 +132,7 @@ func (x *streams) removeLocked(s *Stream) {
 	delete(x.live, s.streamKey)
 	x.giveBackLocked(&s.windows, s.windows.extra.Held())
 	x.granted -= 2 * s.windows.first
-	x.owners.Give(s.owner, 1)
+	x.owners.Release(s.owner, 1)
 	x.ended.Put(s.streamKey, new(s.finalAckLocked()), maxEnded)
 	close(s.removed)
 }

@@ -183,7 +183,7 @@ func (s *Stream) returnMemoryLocked() {
 
 // giveBackLocked returns some of a stream's extra memory. x.mu and the stream's lock are held.
 func (x *streams) giveBackLocked(w *streamWindows, bytes int) {
-	w.extra.Give(bytes)
+	w.extra.Release(bytes)
 	x.granted -= bytes
 	x.grown -= bytes
 }

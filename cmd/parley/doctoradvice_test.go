@@ -463,7 +463,7 @@ func TestAdviceForAMissingGossipKeyOfTheCharter(t *testing.T) {
 	if _, err := desk.Sign(); err != nil {
 		t.Fatal(err)
 	}
-	h.identityFile("node1", "charter.signed", string(desk.State().Beyond(nil).Public().Encode()))
+	h.identityFile("node1", "charter.signed", string(desk.State().MissingFrom(nil).Public().Encode()))
 	h.must("reload")
 	f := h.finds("node1", "charter", "does not have the charter's gossip key")
 	h.runAdvice(f)

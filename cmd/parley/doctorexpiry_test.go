@@ -28,7 +28,7 @@ func (h *host) desk() *charter.Editor {
 	h.t.Helper()
 	desk := charter.NewEditor(friend.Of(h.authority(ownAuthority)).Signer())
 	stored, err := os.ReadFile(filepath.Join(h.dir, ownAuthority, charter.FileSigned))
-	if err := errors.Join(err, desk.Learn(stored)); err != nil {
+	if err := errors.Join(err, desk.Merge(stored)); err != nil {
 		h.t.Fatal(err)
 	}
 	return desk

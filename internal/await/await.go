@@ -56,12 +56,12 @@ func (n *Notifier) Await(mu *sync.Mutex, stop1, stop2 <-chan struct{}, ok func()
 // Backoff spaces retries. The pause doubles from Min to Max, and jitter shortens it by up to a quarter.
 type Backoff struct{ Min, Max, pause time.Duration }
 
-// Pause returns the longest time that Next can return.
-func (b *Backoff) Pause() time.Duration { return min(max(b.Min, b.pause), b.Max) }
+// Delay returns the longest time that Next can return.
+func (b *Backoff) Delay() time.Duration { return min(max(b.Min, b.pause), b.Max) }
 
 // Next returns the next pause.
 func (b *Backoff) Next() time.Duration {
-	d := b.Pause()
+	d := b.Delay()
 	b.pause = d + min(d, b.Max-d)
 	return d - rand.N(d/4+1)
 }
@@ -69,7 +69,7 @@ func (b *Backoff) Next() time.Duration {
 // After returns the pause that follows so many earlier ones, and leaves b as it is.
 func (b Backoff) After(earlier int) time.Duration {
 	b.pause = 0
-	for ; earlier > 0 && b.Pause() < b.Max; earlier-- {
+	for ; earlier > 0 && b.Delay() < b.Max; earlier-- {
 		b.Next()
 	}
 	return b.Next()

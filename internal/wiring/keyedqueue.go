@@ -86,7 +86,7 @@ func (x *KeyedQueue[K]) run(t task, takeOver func()) {
 	returned := false
 	defer func() {
 		x.mu.Lock()
-		x.memory.Give(t.bytes)
+		x.memory.Release(t.bytes)
 		x.mu.Unlock()
 		if !returned {
 			takeOver()
@@ -103,7 +103,7 @@ func (x *KeyedQueue[K]) next(key K, l *lane) (t task, ok bool) {
 	defer x.room.Notify()
 	if len(l.waiting) == 0 {
 		delete(x.lanes, key)
-		x.memory.Give(laneBytes)
+		x.memory.Release(laneBytes)
 		return t, false
 	}
 	t = l.waiting[0]

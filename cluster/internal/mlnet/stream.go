@@ -71,7 +71,7 @@ func (s *Slots) Acquire(ctx context.Context, peer net.Addr, n int) bool {
 	context.AfterFunc(ctx, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.shares.Give(owner, n)
+		s.shares.Release(owner, n)
 	})
 	return true
 }

@@ -77,7 +77,7 @@ func (p *spreader) releaseLocked(b *batch) {
 	for _, c := range b.changes {
 		p.letGoLocked(c)
 	}
-	p.memory.Give(batchCost)
+	p.memory.Release(batchCost)
 	p.open[b.serial]--
 	if p.open[b.serial] == 0 {
 		delete(p.open, b.serial)
@@ -109,8 +109,8 @@ func (p *spreader) holdLocked(c *change) {
 
 func (p *spreader) letGoLocked(c *change) {
 	c.holders--
-	p.memory.Give(placeCost)
+	p.memory.Release(placeCost)
 	if c.holders == 0 {
-		p.memory.Give(len(c.bytes) + len(c.key))
+		p.memory.Release(len(c.bytes) + len(c.key))
 	}
 }

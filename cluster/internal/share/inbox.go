@@ -67,11 +67,11 @@ func (sh *Shared) mergeArrivals() {
 		in.mu.Lock()
 		in.waiting[0] = arrival{}
 		in.waiting = in.waiting[1:]
-		in.memory.Give(a.cost)
+		in.memory.Release(a.cost)
 		in.changed.Notify()
 	}
 	in.waiting, in.isClosed = nil, true
-	in.memory.Give(in.memory.Held())
+	in.memory.Release(in.memory.Held())
 }
 
 // mergeBatch reports whether the state has taken all changes. One that it rejects counts too: a fetch would not help.

@@ -29,7 +29,7 @@ func (s *Sharer) UseBudget(b *budget.Budget) {
 
 func moveAccount(from *budget.Account, to budget.Account) {
 	to.Force(from.Held())
-	from.Give(from.Held())
+	from.Release(from.Held())
 	*from = to
 }
 
@@ -49,7 +49,7 @@ func (c *channel) releaseAnswer() {
 	s := c.sharer
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.answers.Give(c.answerSize)
+	s.answers.Release(c.answerSize)
 }
 
 // assembly is a frame or a batch that has arrived in part.
@@ -98,7 +98,7 @@ func (s *Sharer) complete(a *assembly, last []byte) []byte {
 func (s *Sharer) discard(a *assembly) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.pieces.Give(a.size)
+	s.pieces.Release(a.size)
 	if s.overdrawing == a {
 		s.overdrawing = nil
 	}

@@ -36,7 +36,7 @@ func (cfg Config) defaultPort() int {
 	if err != nil {
 		return cluster.DefaultPort
 	}
-	cfg.Say("this node reuses port %d; use --bind to choose another", port)
+	cfg.Notice("this node reuses port %d; use --bind to choose another", port)
 	return int(port)
 }
 

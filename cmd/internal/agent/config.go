@@ -62,7 +62,7 @@ type Config struct {
 	// RereadTokens reads the gateway's token file again. It is nil if there is none.
 	RereadTokens func() (_ server.Tokens, warnings []string, _ error)
 
-	Say     func(format string, args ...any) // writes a note for people; required
+	Notice  func(format string, args ...any) // writes a note for people; required
 	Started func(api.Info)                   // optional; called when the node runs, before its handlers do
 	Joined  func(api.Info)                   // optional; called when the seeds were tried, before the agent is ready
 }

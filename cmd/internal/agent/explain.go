@@ -111,7 +111,7 @@ func (c failedCall) explainOther() *api.Fault {
 	switch err := c.err; {
 	case errors.Is(err, context.Canceled):
 		return c.because(api.CodeCanceled, "interrupted", api.Advise("retry if it is still needed"))
-	case errors.Is(err, cluster.ErrClosed), errors.Is(err, unicast.ErrClosed), errors.Is(err, broadcast.ErrClosed), errors.Is(err, gate.ErrEnded):
+	case errors.Is(err, cluster.ErrClosed), errors.Is(err, unicast.ErrClosed), errors.Is(err, broadcast.ErrClosed), errors.Is(err, gate.ErrStopped):
 		return c.because(api.CodeUnreachable, "this agent is shutting down", api.Advise("restart it with %s", api.Command("agent")))
 	case errors.As(err, new(*unicast.Error)):
 		return c.because(api.CodeNoReply, reason(err), adviseUnreachable())

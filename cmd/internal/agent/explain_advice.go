@@ -55,7 +55,7 @@ func (s sender) adviseOffer(reserved *wiring.ReservedListenerError) api.Advice {
 // adviseUnproven is for a member whose certificate is no longer valid.
 func (s sender) adviseUnproven(node string, err error) api.Advice {
 	switch {
-	case errors.Is(err, charter.ErrAuthorityEnded):
+	case errors.Is(err, charter.ErrCAExpired):
 		return api.Advise("run %s to see how to replace the CA", api.Command("doctor"))
 	case !s.hasCharter:
 		return api.Advise("unless it was revoked on purpose, issue a new certificate with %s", api.Command("ca issue "+display.Word(node)))

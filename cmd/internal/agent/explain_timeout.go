@@ -14,8 +14,8 @@ import (
 func (c failedCall) explainTimeout(ctx context.Context) *api.Fault {
 	op, err := c.op, c.err
 	switch {
-	case errors.Is(err, gate.ErrShut) && !errors.Is(ctx.Err(), context.Canceled):
-		return c.because(api.CodeTimeout, gate.ErrShut.Error(), api.Advise("try again, or increase %s", api.OptionTimeout))
+	case errors.Is(err, gate.ErrPaused) && !errors.Is(ctx.Err(), context.Canceled):
+		return c.because(api.CodeTimeout, gate.ErrPaused.Error(), api.Advise("try again, or increase %s", api.OptionTimeout))
 	case errors.Is(err, unicast.ErrInTransit):
 		return c.because(api.CodeTimeout, "the message was still in transit at the timeout", api.Advise("the link is slow or down, so increase %s, or use %s", api.OptionTimeout, api.Command("cp")))
 	case errors.As(err, new(*unicast.RemoteError)):

@@ -35,8 +35,8 @@ func startAgentWith(t *testing.T, cfg Config) *Agent {
 	cfg.Socket, cfg.Print = filepath.Join(dir, "s"), hub.PrintOff
 	cfg.Cluster.Name, cfg.Cluster.Cluster = "agent", cmp.Or(cfg.Cluster.Cluster, filepath.Base(dir))
 	cfg.Cluster.Bind, cfg.Cluster.Logger = "127.0.0.1:0", slog.New(slog.DiscardHandler)
-	if cfg.Say == nil {
-		cfg.Say = t.Logf
+	if cfg.Notice == nil {
+		cfg.Notice = t.Logf
 	}
 	a, err := Start(cfg)
 	if err != nil {

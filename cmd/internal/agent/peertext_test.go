@@ -12,8 +12,8 @@ func TestPeerTexts(t *testing.T) {
 	if !peerCouldNotStart(errors.New(hub.NotStartedText + "why")) {
 		t.Errorf("the hub says %q", hub.NotStartedText)
 	}
-	if !peerHadNoFreeListener(hub.ErrNotBegun) {
-		t.Errorf("the hub says %q", hub.ErrNotBegun)
+	if !peerHadNoFreeListener(hub.ErrNotStarted) {
+		t.Errorf("the hub says %q", hub.ErrNotStarted)
 	}
 	if text := (&hub.NoListenerError{Topic: "t"}).Error(); !peerNamesTopic(text) {
 		t.Errorf("the hub says %q", text)

@@ -144,7 +144,7 @@ func TestStopAfterGraceIsNoFailure(t *testing.T) {
 	said := make(chan string, 10)
 	a := startAgentWith(t, Config{
 		Handlers: []runner.Spec{handlerOf("t", ": >"+begun+"; sleep 3600", false)}, Grace: 2 * time.Second,
-		Say: func(format string, args ...any) { said <- fmt.Sprintf(format, args...) },
+		Notice: func(format string, args ...any) { said <- fmt.Sprintf(format, args...) },
 	})
 	var sender sync.WaitGroup
 	defer sender.Wait()

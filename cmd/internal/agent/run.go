@@ -44,7 +44,7 @@ func (a *Agent) Run(ctx context.Context, reloads <-chan os.Signal) error {
 	case a.err != nil:
 		return api.NewFault(api.CodeInternal, "", fmt.Sprintf("the agent %s did not shut down cleanly: %v", a.Cluster.Name(), describeStop(a.err)), a.err)
 	}
-	a.cfg.Say("left")
+	a.cfg.Notice("left")
 	return nil
 }
 
@@ -80,7 +80,7 @@ func (a *Agent) runUntilStop(ctx context.Context, reloads <-chan os.Signal) erro
 			return nil
 		case <-ctx.Done():
 			a.readyFile.remove()
-			a.cfg.Say("leaving")
+			a.cfg.Notice("leaving")
 			return nil
 		}
 	}
@@ -185,7 +185,7 @@ func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 	if !ok {
 		return err
 	}
-	a.cfg.Say("stopped %s that had not finished within --grace (%s); stored jobs will run again. Increase --grace to let jobs finish",
+	a.cfg.Notice("stopped %s that had not finished within --grace (%s); stored jobs will run again. Increase --grace to let jobs finish",
 		display.Count(cut.Handlers, "job"), display.Duration(grace))
 	if cut.Lost {
 		return err

@@ -32,7 +32,7 @@ func Start(cfg Config) (*Agent, error) {
 	short.Cluster.Name, _, _ = strings.Cut(cfg.Cluster.Name, ".")
 	if errors.Is(err, outbox.ErrOtherNode) && cfg.HostNamed && short.Cluster.Name != cfg.Cluster.Name {
 		if renamed, shortErr := open(short); shortErr == nil {
-			cfg.Say("this node is named %s, not %s, because its data directory belongs to that name", short.Cluster.Name, cfg.Cluster.Name)
+			cfg.Notice("this node is named %s, not %s, because its data directory belongs to that name", short.Cluster.Name, cfg.Cluster.Name)
 			a, err = renamed, nil
 		}
 	}
@@ -73,7 +73,7 @@ func open(cfg Config) (*Agent, error) {
 		if isSeedsPort {
 			why = "belongs to the seed"
 		}
-		cfg.Say("port %d %s, so this node uses another one; use --bind to choose a port", port, why)
+		cfg.Notice("port %d %s, so this node uses another one; use --bind to choose a port", port, why)
 		cfg.Cluster.Bind = cfg.defaultBind(0)
 		if a, err = newAgent(cfg, ports); err == nil {
 			a.keepPort()

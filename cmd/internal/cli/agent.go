@@ -191,7 +191,7 @@ func (o *agentOptions) run(ctx context.Context, c *command.Invocation) (err erro
 	}
 	warnOfTagFlag(c)
 	if hint := o.hintWithoutIdentity(); hint != "" {
-		c.Say("warning: this agent has no identity, so it cannot join a secured cluster; %s", hint)
+		c.Notice("warning: this agent has no identity, so it cannot join a secured cluster; %s", hint)
 		defer func() {
 			if err != nil { // the error's own advice would create a second cluster
 				err = fmt.Errorf("%w; however, %s", err, hint)
@@ -252,8 +252,8 @@ func checkAgent(ctx context.Context, c *command.Invocation, cfg agent.Config) er
 	handlers := len(cfg.Handlers) + len(cfg.EventHandlers)
 	warn(c, cfg.Warnings())
 	if cfg.Cluster.Security != nil && handlers > 0 {
-		c.Say("handlers run as the agent's user, so they can read its private key and change its policy")
+		c.Notice("handlers run as the agent's user, so they can read its private key and change its policy")
 	}
-	c.Say("%s is valid: node %s with %s", cmp.Or(c.ConfigPath, "the configuration"), cfg.Cluster.Name, counted(handlers, "handler"))
+	c.Notice("%s is valid: node %s with %s", cmp.Or(c.ConfigPath, "the configuration"), cfg.Cluster.Name, counted(handlers, "handler"))
 	return nil
 }

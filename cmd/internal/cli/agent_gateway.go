@@ -94,7 +94,7 @@ func (o *httpOptions) readTokens(c *command.Invocation, cfg *agent.Config) (err 
 		cfg.HTTP.Tokens, warnings, err = parseTokens(agent.EnvToken, inline)
 	}
 	for _, w := range warnings {
-		c.Say("warning: %s", w)
+		c.Notice("warning: %s", w)
 	}
 	return err
 }
@@ -117,7 +117,7 @@ func readTokenFile(c *command.Invocation, file string) (_ server.Tokens, warning
 		return nil, nil, usage("cannot read the HTTP token: %v; --http-token-file must be a readable file that contains only tokens and their scopes", err)
 	}
 	if openToAll(file) {
-		c.Say(`all users of this machine can read the HTTP token in %s; run "chmod 600 %s"`, file, file)
+		c.Notice(`all users of this machine can read the HTTP token in %s; run "chmod 600 %s"`, file, file)
 	}
 	return parseTokens(file, string(b))
 }

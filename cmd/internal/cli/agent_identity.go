@@ -55,7 +55,7 @@ func (o *agentOptions) takeInvitation(c *command.Invocation) (err error) {
 	}
 	for _, key := range []string{"join", "retry-join"} {
 		if s := c.Settings()[key]; s.From == command.FromFile && slices.ContainsFunc(s.Values, charter.HasInvitation) && openToAll(c.ConfigPath) {
-			c.Say(`warning: all users can read the invitation in %s; move it to a file that only the agent's user can read, and set %s = "file:PATH"`, c.ConfigPath, key)
+			c.Notice(`warning: all users can read the invitation in %s; move it to a file that only the agent's user can read, and set %s = "file:PATH"`, c.ConfigPath, key)
 		}
 	}
 	warnOfOpenInvitations(c, values)
@@ -263,9 +263,9 @@ func (o *agentOptions) finishSetup(ctx context.Context, c *command.Invocation, c
 	if flags := o.flagsToRepeat(); !o.setsUpService() {
 		start += flags
 	} else if flags != "" {
-		c.Say("the identity does not store these settings, so add them to the service's agent.toml:%s", flags)
+		c.Notice("the identity does not store these settings, so add them to the service's agent.toml:%s", flags)
 	}
-	c.Say("%s is the identity of %s; start the node:\n  %s", o.Identity, cfg.Cluster.Name, start)
+	c.Notice("%s is the identity of %s; start the node:\n  %s", o.Identity, cfg.Cluster.Name, start)
 	return nil
 }
 

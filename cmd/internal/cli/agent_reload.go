@@ -61,18 +61,18 @@ func (o *reloadOptions) Run(ctx context.Context, c *command.Invocation) error {
 			result.Warnings = nil
 			return c.PrintJSON(result)
 		}
-		c.Say("reloaded: %s added, %d replaced, %d removed, %d unchanged", counted(result.Added, "handler"), result.Replaced, result.Removed, result.Unchanged)
+		c.Notice("reloaded: %s added, %d replaced, %d removed, %d unchanged", counted(result.Added, "handler"), result.Replaced, result.Removed, result.Unchanged)
 		if id := result.Identity; id != nil && id.Trust != nil {
-			c.Say("in effect: certificate %s until %s; policy %s", id.Serial, id.Until.Format(time.DateOnly), policiesText((*status.Trust)(id.Trust)))
+			c.Notice("in effect: certificate %s until %s; policy %s", id.Serial, id.Until.Format(time.DateOnly), policiesText((*status.Trust)(id.Trust)))
 		}
 		if result.Tokens != nil {
 			sayTokenChange(c, *result.Tokens)
 		}
 		if m := result.Maps; m != nil {
-			c.Say("maps: added %s; removed %s", cmp.Or(strings.Join(m.Added, ", "), "none"), cmp.Or(strings.Join(m.Removed, ", "), "none"))
+			c.Notice("maps: added %s; removed %s", cmp.Or(strings.Join(m.Added, ", "), "none"), cmp.Or(strings.Join(m.Removed, ", "), "none"))
 		}
 		if len(result.NeedRestart) > 0 {
-			c.Say("these keys have changed and apply only after a restart: %s", strings.Join(result.NeedRestart, ", "))
+			c.Notice("these keys have changed and apply only after a restart: %s", strings.Join(result.NeedRestart, ", "))
 		}
 		return nil
 	})
@@ -87,7 +87,7 @@ func (o *reloadOptions) reload(ctx context.Context, c *command.Invocation, a *ad
 		defer cancel()
 		defer time.AfterFunc(o.timeout, cancel).Stop()
 	}
-	note := time.AfterFunc(3*time.Second, func() { c.Say(`waiting for new workers to start; see "parley info" for progress`) })
+	note := time.AfterFunc(3*time.Second, func() { c.Notice(`waiting for new workers to start; see "parley info" for progress`) })
 	defer note.Stop()
 	result, err := a.Reload(waiting, api.ReloadOptions{Workers: o.workers})
 	if err != nil && waiting.Err() != nil {
@@ -99,9 +99,9 @@ func (o *reloadOptions) reload(ctx context.Context, c *command.Invocation, a *ad
 func sayTokenChange(c *command.Invocation, t api.TokenChange) {
 	wasRead := t != api.TokenChange{Warning: t.Warning}
 	if wasRead {
-		c.Say("tokens: %d added, %d removed, %d narrowed, %d widened, %d unchanged", t.Added, t.Removed, t.Narrowed, t.Widened, t.Unchanged)
+		c.Notice("tokens: %d added, %d removed, %d narrowed, %d widened, %d unchanged", t.Added, t.Removed, t.Narrowed, t.Widened, t.Unchanged)
 	}
 	if t.Warning != "" {
-		c.Say("warning: %s", t.Warning)
+		c.Notice("warning: %s", t.Warning)
 	}
 }

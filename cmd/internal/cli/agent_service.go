@@ -39,7 +39,7 @@ func (o *initOptions) warnOfOtherCA(c *command.Invocation) {
 	}
 	for _, user := range statedir.Users() {
 		if hasFile(user.Authority(), identity.FileAuthority) {
-			c.Say("warning: this creates a new cluster, separate from the one whose CA is in %s", user.Authority())
+			c.Notice("warning: this creates a new cluster, separate from the one whose CA is in %s", user.Authority())
 		}
 	}
 }

@@ -59,7 +59,7 @@ func catchSignals(ctx context.Context, c *command.Invocation, hangupEnds bool, s
 					command.SkipEchoes(s, ends, quit)
 				case s == reloadSignal: // both the shell and the kernel send it when a terminal closes
 				default:
-					c.Say("exiting immediately")
+					c.Notice("exiting immediately")
 					exitAtOnce(s)
 				}
 			case <-quit:

@@ -38,7 +38,7 @@ func reportJSON(c *command.Console, err error, exit int) {
 		return
 	}
 	f := faultOf(err)
-	out := api.Fault{Code: f.Code, Exit: exit, Message: command.Conceal(err.Error()), Outcome: f.Outcome, Denied: f.Denied, ExitCode: f.ExitCode, Output: f.Output}
+	out := api.Fault{Code: f.Code, Exit: exit, Message: command.Redact(err.Error()), Outcome: f.Outcome, Denied: f.Denied, ExitCode: f.ExitCode, Output: f.Output}
 	_ = c.PrintJSON(map[string]api.FaultWithOutput{"error": out.WithOutput()}) // standard error has it too
 	_ = c.Flush()
 }
@@ -64,7 +64,7 @@ func report(c *command.Console, err error) int {
 		return 0
 	}
 	if !errors.As(err, new(silentError)) {
-		c.SayError(command.Conceal(display.Line(err.Error())))
+		c.PrintError(command.Redact(display.Line(err.Error())))
 	}
 	var sig *command.SignalError
 	if errors.As(err, &sig) {

@@ -155,7 +155,7 @@ func TestFailureAsJSON(t *testing.T) {
 func TestOutputEscapesEverything(t *testing.T) {
 	p := &command.Invocation{Console: testConsole(nil)}
 	printTable(p, [][]cell{{{"\x1b[2J", bold}, {"a\nb", plain}, {"c", plain}}, {{"d", bold}, {"", plain}, {"e", plain}}})
-	p.Say("from %s", "\x1b[2J")
+	p.Notice("from %s", "\x1b[2J")
 	want := `\x1b[2J  a\nb  c
 d              e
 from \x1b[2J

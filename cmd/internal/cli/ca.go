@@ -150,8 +150,8 @@ func (o *caInitOptions) Run(_ context.Context, c *command.Invocation) error {
 	if err != nil {
 		return err
 	}
-	c.Say("%s is the CA of cluster %s; keep it on a machine that runs no node", o.dir, made.Cluster())
-	c.Say("Issue an identity for each node:\n  parley ca issue%s NAME...", caFlag(o.dir))
+	c.Notice("%s is the CA of cluster %s; keep it on a machine that runs no node", o.dir, made.Cluster())
+	c.Notice("Issue an identity for each node:\n  parley ca issue%s NAME...", caFlag(o.dir))
 	return nil
 }
 

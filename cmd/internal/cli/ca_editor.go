@@ -71,7 +71,7 @@ func openEditor(ctx context.Context, c *command.Invocation, dir, cluster string)
 	if err != nil {
 		return nil, err
 	}
-	return authority.Open(ctx, dir, signer, c.Say)
+	return authority.Open(ctx, dir, signer, c.Notice)
 }
 
 // newEditor makes an authority in dir, unless an earlier attempt has.
@@ -121,7 +121,7 @@ func (o *editorOptions) confirm(c *command.Invocation, r authority.Outcome, what
 	if r.Unpublished != nil {
 		return r.Unpublished
 	}
-	lacking := r.Lacking()
+	lacking := r.Unconfirmed()
 	if o.json {
 		if err := printEach(c, r.Nodes); err != nil {
 			return err
@@ -129,12 +129,12 @@ func (o *editorOptions) confirm(c *command.Invocation, r authority.Outcome, what
 	} else if len(lacking) > 0 {
 		printTable(c, unconfirmedRows(r.Nodes))
 	}
-	c.Say("%s at %d of %s%s", what, len(r.Nodes)-len(lacking), counted(len(r.Nodes), "node"), also)
+	c.Notice("%s at %d of %s%s", what, len(r.Nodes)-len(lacking), counted(len(r.Nodes), "node"), also)
 	if len(r.Away) > 0 {
-		c.Say("offline, and will catch up before sending: %s", display.Some(r.Away))
+		c.Notice("offline, and will catch up before sending: %s", display.Some(r.Away))
 	}
 	if len(r.Departed) > 0 {
-		c.Say("not counted, because they joined with a pattern and have failed (any that are still running get the change when they reconnect): %s", display.Some(r.Departed))
+		c.Notice("not counted, because they joined with a pattern and have failed (any that are still running get the change when they reconnect): %s", display.Some(r.Departed))
 	}
 	if err := cmp.Or(r.Unenforced, r.Incomplete); err != nil {
 		return err

@@ -37,7 +37,7 @@ func copyClusterFiles(c *command.Invocation, ca, dir string) error {
 			b = withRevoked(own, b)
 		default:
 			if f.name == identity.FilePolicy && !bytes.Equal(own, b) {
-				c.Say("kept %s, which differs from %s; to replace it, run: cp %[2]s %[1]s", to, from)
+				c.Notice("kept %s, which differs from %s; to replace it, run: cp %[2]s %[1]s", to, from)
 			}
 			continue
 		}

@@ -79,7 +79,7 @@ func (o *caInviteOptions) Run(ctx context.Context, c *command.Invocation) error 
 		}
 		isBulk := len(invitations) > maxInvitationNotes
 		if isBulk && !o.json {
-			c.Say(`the %d invitations follow in the order of the arguments and expire in %s; pass each to "parley agent --join"`, len(invitations), roughly(o.lasts))
+			c.Notice(`the %d invitations follow in the order of the arguments and expire in %s; pass each to "parley agent --join"`, len(invitations), roughly(o.lasts))
 		}
 		for _, i := range invitations {
 			if err := o.print(c, invited{i.Name, i.Reveal(), terms.Until, i.Seeds}, isBulk); err != nil {
@@ -87,7 +87,7 @@ func (o *caInviteOptions) Run(ctx context.Context, c *command.Invocation) error 
 			}
 		}
 		if servers := editor.OutboxAt(); servers != "" {
-			c.Say("the cluster has a shared outbox, so start each new agent with --outbox-at %s", display.Word(servers))
+			c.Notice("the cluster has a shared outbox, so start each new agent with --outbox-at %s", display.Word(servers))
 		}
 		return outcome.Unpublished
 	})
@@ -107,6 +107,6 @@ func (o *caInviteOptions) print(c *command.Invocation, i invited, isBulk bool) e
 	if charter.IsPattern(i.Name) {
 		uses = "any number of nodes"
 	}
-	c.Say(`the invitation for %s admits %s and expires in %s; pass it to "parley agent --join" or "parley context add NAME --join"`, i.Name, uses, roughly(o.lasts))
+	c.Notice(`the invitation for %s admits %s and expires in %s; pass it to "parley agent --join" or "parley context add NAME --join"`, i.Name, uses, roughly(o.lasts))
 	return c.Print(i.Invitation + "\n")
 }

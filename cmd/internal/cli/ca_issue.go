@@ -75,7 +75,7 @@ func (o *caIssueOptions) Run(_ context.Context, c *command.Invocation) error {
 	if o.init {
 		switch _, err := makeAuthority(o.ca, o.cluster, identity.AuthorityConfig{Key: kind}); {
 		case err == nil:
-			c.Say("created a new CA in %s; keep it on a machine that runs no node", o.ca)
+			c.Notice("created a new CA in %s; keep it on a machine that runs no node", o.ca)
 		case !errors.Is(err, fs.ErrExist):
 			return err
 		}
@@ -155,9 +155,9 @@ func (r *issuing) issue(name string, leaf identity.Leaf) error {
 		return err
 	}
 	until := cert.NotAfter.Format(time.DateOnly)
-	r.call.Say("%s is the identity of %s until %s: parley agent --identity %s", dir, name, until, dir)
+	r.call.Notice("%s is the identity of %s until %s: parley agent --identity %s", dir, name, until, dir)
 	if r.endsWithAuthority(cert) {
-		r.call.Say("warning: the CA expires on %s, and no certificate is valid beyond that date; replace the CA before then", until)
+		r.call.Notice("warning: the CA expires on %s, and no certificate is valid beyond that date; replace the CA before then", until)
 	}
 	return nil
 }
@@ -165,7 +165,7 @@ func (r *issuing) issue(name string, leaf identity.Leaf) error {
 // warnUnrecorded reports a failure to write the record. An authority on a read-only medium still issues.
 func (r *issuing) warnUnrecorded(name string, err error) {
 	if err != nil {
-		r.call.Say("warning: the CA cannot log the certificate of %s: %v; if it is stolen, revoke node:%[1]s and never reuse the name", name, err)
+		r.call.Notice("warning: the CA cannot log the certificate of %s: %v; if it is stolen, revoke node:%[1]s and never reuse the name", name, err)
 	}
 }
 
@@ -200,7 +200,7 @@ func (r *issuing) last(name string) (last issued.Certificate, found bool) {
 			return cert, true
 		}
 	case !found && len(cert.Tags) > 0 && !r.tagsFrom.Given():
-		r.call.Say("warning: %s had the tags %s from another CA; to keep them, repeat the command with --tag", name, tagText(cert.Tags))
+		r.call.Notice("warning: %s had the tags %s from another CA; to keep them, repeat the command with --tag", name, tagText(cert.Tags))
 	}
 	return last, found
 }
@@ -211,9 +211,9 @@ func (r *issuing) renewal(last issued.Certificate, leaf identity.Leaf) identity.
 	case len(last.Tags) == 0:
 	case !r.tagsFrom.Given():
 		leaf.Tags = last.Tags
-		r.call.Say("%s keeps its tags: %s", last.Name, had)
+		r.call.Notice("%s keeps its tags: %s", last.Name, had)
 	case had != gets:
-		r.call.Say("--tag replaces the tags of %s, which were %s", last.Name, had)
+		r.call.Notice("--tag replaces the tags of %s, which were %s", last.Name, had)
 	}
 	if !r.daysFrom.Given() {
 		lasted := max(day, last.X509.NotAfter.Sub(last.X509.NotBefore).Round(day))
@@ -235,7 +235,7 @@ func checkIdentity(c *command.Invocation, dir string) error {
 		return err
 	}
 	for _, w := range id.Warnings() {
-		c.Say("warning: %s: %s", dir, w)
+		c.Notice("warning: %s: %s", dir, w)
 	}
 	return nil
 }
@@ -258,7 +258,7 @@ func (r *issuing) readCharter() error {
 	}
 	desk := charter.NewEditor(friend.Of(r.authority).Signer())
 	if err == nil {
-		err = desk.Learn(signed)
+		err = desk.Merge(signed)
 	}
 	switch {
 	case errors.Is(err, charter.ErrReplaced):
@@ -279,7 +279,7 @@ func (r *issuing) checkCharter(name string) error {
 	}
 	for _, e := range r.charter.List(time.Now()) {
 		if e.Name == name && (e.Condition == charter.Admitted || e.Condition == charter.Invited) {
-			r.call.Say("warning: %s is %s. That identity stays valid and is renewed automatically, unlike the new one; "+
+			r.call.Notice("warning: %s is %s. That identity stays valid and is renewed automatically, unlike the new one; "+
 				"to replace it, run \"parley ca revoke%s %[1]s\" and \"parley ca invite%[3]s %[1]s\"", name, e.Condition, caFlag(r.ca))
 		}
 	}
@@ -299,5 +299,5 @@ func (r *issuing) writeClusterFiles(dir string) error {
 			return err
 		}
 	}
-	return identity.Replace(filepath.Join(dir, charter.FileSigned), 0o600, r.charter.Beyond(nil).Encode())
+	return identity.Replace(filepath.Join(dir, charter.FileSigned), 0o600, r.charter.MissingFrom(nil).Encode())
 }

@@ -50,10 +50,10 @@ func (o *editorOptions) checkRead(c *command.Invocation, editor *authority.Edito
 		return err
 	}
 	if err != nil {
-		c.Say("this list comes only from the directory %s and may differ from the cluster, because no local agent of this cluster could be queried; use --join HOST or --context to query the cluster", o.ca)
+		c.Notice("this list comes only from the directory %s and may differ from the cluster, because no local agent of this cluster could be queried; use --join HOST or --context to query the cluster", o.ca)
 	}
 	if pending := editor.Pending(); len(pending) > 0 {
-		c.Say(`warning: not in effect, because the cluster has not received it: %s; publish it with "%s"`, display.Some(pending), o.syncCommand(c))
+		c.Notice(`warning: not in effect, because the cluster has not received it: %s; publish it with "%s"`, display.Some(pending), o.syncCommand(c))
 	}
 	return nil
 }

@@ -56,7 +56,7 @@ func (o *caPolicyOptions) print(c *command.Invocation, editor *authority.Editor)
 		return c.PrintJSON(printedPolicy{string(editor.Policy()), editor.PolicyIsPending()})
 	}
 	if len(editor.Policy()) == 0 {
-		c.Say(`no policy is published; publish one with "parley ca policy FILE"`)
+		c.Notice(`no policy is published; publish one with "parley ca policy FILE"`)
 	}
 	return c.PrintBody(editor.Policy())
 }

@@ -82,7 +82,7 @@ func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Invocatio
 	}
 	var err error
 	if o.record, err = issued.Read(o.ca); err != nil {
-		c.Say("warning: %v", err) // that must not stop a revocation
+		c.Notice("warning: %v", err) // that must not stop a revocation
 		o.record = new(issued.Record)
 	}
 	lines, err := revocationLines(c, o.ca, o.record)
@@ -104,7 +104,7 @@ func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Invocatio
 		return o.revokeByCharter(ctx, c)
 	}
 	if err != nil && len(c.Args) > 0 && o.way() != command.FromFlag { // scripts that copy the file go on
-		c.Say("warning: %s", display.Line(err.Error()))
+		c.Notice("warning: %s", display.Line(err.Error()))
 		o.sayHowToCopy(c)
 		return nil
 	}
@@ -138,7 +138,7 @@ func (o *caRevokeOptions) lostEntries(c *command.Invocation) []string {
 	}
 	lines := signer.Revoked(o.lastSigned())
 	if len(lines) > 0 {
-		c.Say("%s is missing or empty; restoring %s from %s", path, display.Some(lines), o.file(identity.FilePublished))
+		c.Notice("%s is missing or empty; restoring %s from %s", path, display.Some(lines), o.file(identity.FilePublished))
 	}
 	return lines
 }
@@ -151,7 +151,7 @@ func (o *caRevokeOptions) sayLifted(c *command.Invocation, signer *identity.Auth
 		return found
 	})
 	if len(lifted) > 0 {
-		c.Say("the list accepts %s again, which is no longer in %s", display.Some(lifted), o.file(identity.FileRevoked))
+		c.Notice("the list accepts %s again, which is no longer in %s", display.Some(lifted), o.file(identity.FileRevoked))
 	}
 }
 
@@ -176,7 +176,7 @@ func (o *caRevokeOptions) sign(signer *identity.Authority, more []string, ofClus
 
 // signForCopying signs the list if the authority's key is here, and says how the list gets to the nodes.
 func (o *caRevokeOptions) signForCopying(c *command.Invocation) {
-	c.Say("no node has the list yet; to publish it, repeat the command with --agent NAME, or with --join HOST:PORT --identity DIRECTORY")
+	c.Notice("no node has the list yet; to publish it, repeat the command with --agent NAME, or with --join HOST:PORT --identity DIRECTORY")
 	o.sayHowToCopy(c)
 	signer, err := identity.OpenAuthority(o.ca, o.Cluster)
 	if err != nil {
@@ -188,14 +188,14 @@ func (o *caRevokeOptions) signForCopying(c *command.Invocation) {
 		err = identity.Replace(o.file(identity.FilePublished), 0o644, signed)
 	}
 	if err != nil {
-		c.Say("warning: %s", display.Line(err.Error()))
+		c.Notice("warning: %s", display.Line(err.Error()))
 		return
 	}
-	c.Say("or copy %s to one node in the same way, and that node distributes it", o.file(identity.FilePublished))
+	c.Notice("or copy %s to one node in the same way, and that node distributes it", o.file(identity.FilePublished))
 }
 
 func (o *caRevokeOptions) sayHowToCopy(c *command.Invocation) {
-	c.Say("or copy %s to every node's identity directory under a temporary name, then rename it to %s; agents reload it within ten seconds",
+	c.Notice("or copy %s to every node's identity directory under a temporary name, then rename it to %s; agents reload it within ten seconds",
 		o.file(identity.FileRevoked), identity.FileRevoked)
 }
 
@@ -236,12 +236,12 @@ func (o *caRevokeOptions) publish(ctx context.Context, c *command.Invocation) er
 		}
 		published = true
 		if err := identity.Replace(o.file(identity.FilePublished), 0o644, signed); err != nil {
-			c.Say("warning: the next run will not be able to detect deleted lines: %v", err)
+			c.Notice("warning: the next run will not be able to detect deleted lines: %v", err)
 		}
 		return o.report(c, report, signer.Revoked(signed))
 	})
 	if err != nil && !published && err != errAdopted {
-		c.Say("%s contains the entries, but no node has confirmed them; repeat the command", o.file(identity.FileRevoked))
+		c.Notice("%s contains the entries, but no node has confirmed them; repeat the command", o.file(identity.FileRevoked))
 	}
 	return err
 }
@@ -256,7 +256,7 @@ func (o *caRevokeOptions) publishedElsewhere(c *command.Invocation, signer *iden
 	}
 	lines := slices.DeleteFunc(signer.Revoked(ofCluster), func(line string) bool { return known[line] })
 	if len(lines) > 0 {
-		c.Say("the cluster's list also contains %s, now added to %s", display.Some(lines), o.file(identity.FileRevoked))
+		c.Notice("the cluster's list also contains %s, now added to %s", display.Some(lines), o.file(identity.FileRevoked))
 	}
 	return lines
 }
@@ -289,20 +289,20 @@ func (o *caRevokeOptions) report(c *command.Invocation, r api.PublicationReport,
 	if len(lacking) > 0 && !o.json {
 		printTable(c, rows)
 	}
-	c.Say("the list has %s, and is in effect at %d of %s", display.Count(countRevocations(o.record, entries), "revocation"),
+	c.Notice("the list has %s, and is in effect at %d of %s", display.Count(countRevocations(o.record, entries), "revocation"),
 		len(nodes)-len(lacking), display.Count(len(nodes), "node"))
 	members := membersIn(r)
 	for _, subject := range c.Args {
 		name := strings.TrimPrefix(subject, "node:")
 		if !strings.HasPrefix(name, "serial:") && !slices.Contains(members, name) && len(o.record.Of(name)) == 0 {
-			c.Say("the cluster lists no member %s%s", name, suggest.Hint(name, members, "if that is a typo, delete its line in "+o.file(identity.FileRevoked)))
+			c.Notice("the cluster lists no member %s%s", name, suggest.Hint(name, members, "if that is a typo, delete its line in "+o.file(identity.FileRevoked)))
 		}
 	}
 	if len(lacking) > 0 {
 		return api.NewFault(api.CodePartial, "", sprintf("not confirmed by %s; \"parley doctor\" shows when all lists agree", display.Some(lacking)), nil)
 	}
 	if len(c.Args) > 0 {
-		c.Say("a revoked node still has the gossip key; rotate it with: parley keys rotate")
+		c.Notice("a revoked node still has the gossip key; rotate it with: parley keys rotate")
 	}
 	return nil
 }

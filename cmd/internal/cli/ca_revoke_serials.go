@@ -31,7 +31,7 @@ func revocationLines(c *command.Invocation, ca string, record *issued.Record) (l
 		switch {
 		case kind == "serial":
 			if record.Complete && !record.Has(strings.TrimLeft(strings.ToLower(value), "0")) {
-				c.Say("warning: %s has issued no certificate with the serial %s; \"parley ca show %s\" lists them", ca, value, filepath.Join(ca, issued.File))
+				c.Notice("warning: %s has issued no certificate with the serial %s; \"parley ca show %s\" lists them", ca, value, filepath.Join(ca, issued.File))
 			}
 		case len(record.Of(value)) > 0:
 			for _, serial := range serialLines(record, value) {
@@ -42,7 +42,7 @@ func revocationLines(c *command.Invocation, ca string, record *issued.Record) (l
 			return nil, usage("nothing was revoked: %s has issued no certificate for %s%s", ca, value,
 				suggest.Hint(value, record.Names(), "if it was issued elsewhere, use "+line))
 		default:
-			c.Say("%s has an incomplete log of its certificates, with no entry for %s%s", ca, value,
+			c.Notice("%s has an incomplete log of its certificates, with no entry for %s%s", ca, value,
 				suggest.Hint(value, record.Names(), "the name is revoked exactly as spelled"))
 		}
 	}

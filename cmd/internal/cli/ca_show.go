@@ -79,7 +79,7 @@ func (o *caShowOptions) Run(_ context.Context, c *command.Invocation) error {
 // lifeLeft returns the time left until an expiry, and its colour.
 func lifeLeft(from, until time.Time) (text, colour string) {
 	switch expiry.Of(from, until, time.Now()) {
-	case expiry.Ended:
+	case expiry.Expired:
 		return "expired", red
 	case expiry.Imminent:
 		colour = red
@@ -113,7 +113,7 @@ func certificatesAt(c *command.Invocation, path string) ([]certificate, error) {
 	if cert := renewedIn(path); cert != nil {
 		all[0] = describe(filepath.Join(path, charter.FileTrust), cert)
 	} else if all[0].Renews {
-		c.Say(`%s is not rewritten on renewal; "parley info" shows the certificate in use`, all[0].File)
+		c.Notice(`%s is not rewritten on renewal; "parley info" shows the certificate in use`, all[0].File)
 	}
 	return all, nil
 }

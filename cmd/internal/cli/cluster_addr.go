@@ -121,12 +121,12 @@ func (o *addrOptions) printEndpoints(c *command.Invocation, member api.Member) e
 		rows = append(rows, []cell{{e.Name, plain}, {e.URL, plain}})
 	}
 	if member.Stale {
-		c.Say("%s has not sent its services yet, so this list may be outdated", member.Name)
+		c.Notice("%s has not sent its services yet, so this list may be outdated", member.Name)
 	}
 	switch {
 	case len(rows) == 0 && member.Stale:
 	case len(rows) == 0:
-		c.Say("%s offers nothing to plain SP programs (--plain is off, the default with an identity or a key); use --all to see its other endpoints", member.Name)
+		c.Notice("%s offers nothing to plain SP programs (--plain is off, the default with an identity or a key); use --all to see its other endpoints", member.Name)
 	case !o.json:
 		printTable(c, rows)
 	}

@@ -84,7 +84,7 @@ func (o *eventsOptions) Run(ctx context.Context, c *command.Invocation) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		n, events := 0, a.Events(ctx)
-		c.Say("watching the cluster; press Ctrl-C to stop")
+		c.Notice("watching the cluster; press Ctrl-C to stop")
 		for e, err := range events {
 			if err != nil {
 				return err

@@ -32,7 +32,7 @@ func (o *eventsOptions) runCommand(ctx context.Context, c *command.Invocation) e
 		ctx, stop := drainOnSIGTERM(ctx)
 		defer stop()
 		h := eventhandler.New(eventhandler.Config{Limit: o.count, Failed: func(err error, pause time.Duration) {
-			c.Say("the command failed: %s; retrying in %s", display.Line(err.Error()), short(pause))
+			c.Notice("the command failed: %s; retrying in %s", display.Line(err.Error()), short(pause))
 		}})
 		f := &follower{AgentOptions: o.AgentOptions, call: c}
 		return f.stayAttached(ctx, h.Done, func(ctx context.Context, agent *admin.Client) error {
@@ -40,7 +40,7 @@ func (o *eventsOptions) runCommand(ctx context.Context, c *command.Invocation) e
 			script := runner.Script{
 				Line: o.exec, Timeout: o.runTimeout,
 				Env:    []string{"PARLEY_SOCKET=" + path, "PARLEY_AGENT=", "PARLEY_CONTEXT="},
-				Stdout: c.Stdout, Log: func(line string) { c.Say("%s", line) },
+				Stdout: c.Stdout, Log: func(line string) { c.Notice("%s", line) },
 			}
 			return h.Serve(ctx, eventSource{agent, f}, script.Run)
 		})
@@ -61,13 +61,13 @@ func (s eventSource) AwaitJoin(ctx context.Context) error {
 		f.name = info.Name
 		if !explained && time.Now().After(explainAt) {
 			explained = true
-			f.call.Say("waiting until %s is ready: %s", info.Name, display.Line(cmp.Or(info.NotReadyReason, "it is joining or shutting down")))
+			f.call.Notice("waiting until %s is ready: %s", info.Name, display.Line(cmp.Or(info.NotReadyReason, "it is joining or shutting down")))
 		}
 	})
 	if err != nil {
 		return err
 	}
 	f.name, f.attached = info.Name, true
-	f.call.Say("watching the cluster at %s; press Ctrl-C to stop", info.Name)
+	f.call.Notice("watching the cluster at %s; press Ctrl-C to stop", info.Name)
 	return nil
 }

@@ -76,7 +76,7 @@ func (o *groupsOptions) Run(ctx context.Context, c *command.Invocation) error {
 			return err
 		}
 		if err == nil && len(members) == 0 && !o.json {
-			c.Say("%s", noGroupsText(nearby(ctx, m, api.Miss{}).Subscriber))
+			c.Notice("%s", noGroupsText(nearby(ctx, m, api.Miss{}).Subscriber))
 		}
 		return explainMiss(ctx, m, api.Miss{Node: group}, err)
 	})
@@ -85,9 +85,9 @@ func (o *groupsOptions) Run(ctx context.Context, c *command.Invocation) error {
 // print writes the members and the stored jobs. storedErr is why the jobs could not be counted.
 func (o *groupsOptions) print(c *command.Invocation, members []api.GroupMember, stored backlog.Summary, storedErr error) error {
 	if storedErr != nil {
-		c.Say("warning: stored jobs are not shown: %s", display.Line(storedErr.Error()))
+		c.Notice("warning: stored jobs are not shown: %s", display.Line(storedErr.Error()))
 	} else if stored.Uncounted != "" {
-		c.Say("warning: the job counts may omit these nodes: %s", display.Line(stored.Uncounted))
+		c.Notice("warning: the job counts may omit these nodes: %s", display.Line(stored.Uncounted))
 	}
 	if o.json && storedErr != nil {
 		return printEach(c, members) // zeros would look like an empty queue
@@ -109,7 +109,7 @@ func (o *groupsOptions) print(c *command.Invocation, members []api.GroupMember, 
 	printTable(c, backlogRows(members, stored.Groups))
 	for _, g := range stored.Groups {
 		if g.Isolated > 0 {
-			c.Say("%s", isolationNote(g))
+			c.Notice("%s", isolationNote(g))
 		}
 	}
 	return nil
@@ -180,6 +180,6 @@ func oneNode(ctx context.Context, c *command.Invocation, m admin.Cluster, target
 		return "", err
 	}
 	member := cmp.Or(pong.Member, target)
-	c.Say("%s responds for %s", member, target)
+	c.Notice("%s responds for %s", member, target)
 	return member, nil
 }

@@ -52,7 +52,7 @@ func (o *joinOptions) Run(ctx context.Context, c *command.Invocation) error {
 				Alive    int `json:"alive"`
 			}{n, alive})
 		}
-		c.Say("joined: %s answered, %s alive", counted(n, "address"), counted(alive, "node"))
+		c.Notice("joined: %s answered, %s alive", counted(n, "address"), counted(alive, "node"))
 		return nil
 	})
 }

@@ -77,7 +77,7 @@ func (o *leaveOptions) leaveWithinGrace(ctx context.Context, c *command.Invocati
 	}
 	err := within(o.timeout, leave)
 	if longest, ok := api.TimeToLeave(err); ok {
-		c.Say("the agent is still finishing its work; waiting up to %s", longest)
+		c.Notice("the agent is still finishing its work; waiting up to %s", longest)
 		err = within(longest, leave)
 		if err != nil && faultOf(err).Code == api.CodeUnreachable {
 			err = nil // it exited between the two calls
@@ -92,11 +92,11 @@ func (o *leaveOptions) leaveWithinGrace(ctx context.Context, c *command.Invocati
 // finishLeave reports what an agent has left on disk, and waits until the next agent can use its socket.
 func finishLeave(ctx context.Context, c *command.Invocation, a *admin.Client, remains api.OutboxContents) error {
 	if warning := remains.Warning(); warning != "" {
-		c.Say("%s", display.Line(warning))
+		c.Notice("%s", display.Line(warning))
 	}
 	if err := a.WaitGone(ctx); err != nil {
 		return err
 	}
-	c.Say("left")
+	c.Notice("left")
 	return nil
 }

@@ -64,10 +64,10 @@ func followDrain(ctx context.Context, c *command.Invocation, a *admin.Client, ti
 		switch {
 		case p == shown:
 		case p.Phase == api.DrainLeaving:
-			c.Say("the outbox is drained")
+			c.Notice("the outbox is drained")
 			shown = p
 		case time.Since(shownAt) >= drainLineTime:
-			c.Say("draining: %s", p.Counts())
+			c.Notice("draining: %s", p.Counts())
 			shown, shownAt = p, time.Now()
 		}
 	}

@@ -86,7 +86,7 @@ func (o *membersOptions) Run(ctx context.Context, c *command.Invocation) error {
 	warnOfTagFlag(c)
 	for _, tag := range o.tags {
 		if key, _, _ := strings.Cut(tag, "="); strings.Contains(key, ",") {
-			c.Say("warning: %s is read as one tag key, which no node can have; repeat --tag for each tag", quote(key))
+			c.Notice("warning: %s is read as one tag key, which no node can have; repeat --tag for each tag", quote(key))
 		}
 	}
 	switch {
@@ -103,7 +103,7 @@ func (o *membersOptions) Run(ctx context.Context, c *command.Invocation) error {
 			return err
 		}
 		if warning := partialViewWarning(ctx, m, all); warning != "" {
-			c.Say("warning: %s", warning)
+			c.Notice("warning: %s", warning)
 		}
 		return o.print(c, slices.DeleteFunc(all, func(m api.Member) bool { return !keep(m) }))
 	})
@@ -136,7 +136,7 @@ func (o *membersOptions) forgetMembers(ctx context.Context, c *command.Invocatio
 			// The agent may remember the name from before a restart, even if it has no list to show yet.
 			_, err := a.Forget(ctx, []string{o.name})
 			if err == nil {
-				c.Say("forgot 1 node")
+				c.Notice("forgot 1 node")
 				return nil
 			}
 			if fault, ok := errors.AsType[*api.Fault](err); !ok || fault.Code != api.CodeUnknownNode {
@@ -148,7 +148,7 @@ func (o *membersOptions) forgetMembers(ctx context.Context, c *command.Invocatio
 		}
 		members = slices.DeleteFunc(members, func(m api.Member) bool { return m.Status == "alive" || !match(m) })
 		if len(members) == 0 {
-			c.Say("nothing to forget: no matching node has left or failed")
+			c.Notice("nothing to forget: no matching node has left or failed")
 			return nil
 		}
 		names := make([]string, len(members))
@@ -158,7 +158,7 @@ func (o *membersOptions) forgetMembers(ctx context.Context, c *command.Invocatio
 		if _, err := a.Forget(ctx, names); err != nil {
 			return err
 		}
-		c.Say("forgot %s", counted(len(names), "node"))
+		c.Notice("forgot %s", counted(len(names), "node"))
 		return o.print(c, members)
 	})
 }

@@ -54,10 +54,10 @@ func (o *subscriptionsOptions) Run(ctx context.Context, c *command.Invocation) e
 		case len(all) > 0:
 			printTable(c, subscriptionRows(all))
 		case topic == "":
-			c.Say(`no node has a subscription; create one with "parley subscribe PATTERN"`)
+			c.Notice(`no node has a subscription; create one with "parley subscribe PATTERN"`)
 		default:
 			p := api.Published{Topic: topic, Listener: nearby(ctx, m, api.Miss{Kind: api.KindPublish, Topic: topic}).Listener}
-			c.Say("no subscription matches %s%s", quote(topic), cmp.Or(p.Hint(), `; "parley subscriptions" lists all`))
+			c.Notice("no subscription matches %s%s", quote(topic), cmp.Or(p.Hint(), `; "parley subscriptions" lists all`))
 		}
 		return nil
 	})

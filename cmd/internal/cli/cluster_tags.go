@@ -110,7 +110,7 @@ func warnOfTagFlag(c *command.Invocation) {
 
 func warn(c *command.Invocation, warnings []string) {
 	for _, w := range warnings {
-		c.Say("warning: %s", w)
+		c.Notice("warning: %s", w)
 	}
 }
 

@@ -106,9 +106,9 @@ func (o *contextAddOptions) Run(ctx context.Context, c *command.Invocation) erro
 		return usage("the context %s was not saved: %v", name, err)
 	}
 	if c.Settings()["proxy"].From == command.FromFlag || c.Settings()["leaf-direct"].From == command.FromFlag {
-		c.Say("a context does not store --proxy or --leaf-direct; set PARLEY_PROXY or PARLEY_LEAF_DIRECT when this host needs them")
+		c.Notice("a context does not store --proxy or --leaf-direct; set PARLEY_PROXY or PARLEY_LEAF_DIRECT when this host needs them")
 	}
-	c.Say("saved %s; try it:\n  parley members --context %s", path, name)
+	c.Notice("saved %s; try it:\n  parley members --context %s", path, name)
 	return nil
 }
 
@@ -136,7 +136,7 @@ func (o *contextListOptions) Run(_ context.Context, c *command.Invocation) error
 		return err
 	}
 	if len(all) == 0 {
-		c.Say(`there are no contexts; save one with "parley context add NAME --join HOST:PORT"`)
+		c.Notice(`there are no contexts; save one with "parley context add NAME --join HOST:PORT"`)
 		return nil
 	}
 	rows := [][]cell{{{"NAME", faint}, {"THROUGH", faint}, {"CREDENTIALS", faint}}}
@@ -210,7 +210,7 @@ func (*contextRemoveOptions) Run(_ context.Context, c *command.Invocation) error
 	if err != nil {
 		return err
 	}
-	c.Say("removed %s", path)
+	c.Notice("removed %s", path)
 	return nil
 }
 
@@ -257,11 +257,11 @@ func (o *contextAddOptions) open(ctx context.Context, c *command.Invocation, cre
 	way := clusterOptions{JoinOptions: command.JoinOptions{Join: o.saved.Join, GossipOptions: credentials}}
 	joined, err := way.dial(ctx, c)
 	if err != nil {
-		c.Say("warning: %s", display.Line(err.Error()))
+		c.Notice("warning: %s", display.Line(err.Error()))
 		return nil
 	}
 	leaveQuietly(ctx, joined)
-	c.Say("you are %s in cluster %s", m.name, m.cluster)
+	c.Notice("you are %s in cluster %s", m.name, m.cluster)
 	return nil
 }
 

@@ -44,7 +44,7 @@ func (r *copying) copyAll(ctx context.Context, senders []*files.Sender) error {
 		if !r.several {
 			return err
 		}
-		r.call.Say("%s: %s", display.Word(s.Path), display.Line(err.Error()))
+		r.call.Notice("%s: %s", display.Word(s.Path), display.Line(err.Error()))
 		missing = append(missing, display.Word(s.Path))
 		first = cmp.Or(first, err)
 		if ctx.Err() != nil || !concernsOneFile(err) {
@@ -55,7 +55,7 @@ func (r *copying) copyAll(ctx context.Context, senders []*files.Sender) error {
 		return r.timeFault()
 	}
 	if err := r.timeFault(); err != nil {
-		r.call.Say("%s", display.Line(err.Error()))
+		r.call.Notice("%s", display.Line(err.Error()))
 	}
 	code := api.CodePartial
 	if !r.arrived {
@@ -116,9 +116,9 @@ func (r *copying) showProgress(s *files.Sender) (line *progressLine) {
 		s.Progress = line.update
 	}
 	s.Retrying = func(reason string, left time.Duration) {
-		line.without(func() { c.Say("%s; retrying for up to %v", display.Line(reason), left.Round(time.Second)) })
+		line.without(func() { c.Notice("%s; retrying for up to %v", display.Line(reason), left.Round(time.Second)) })
 	}
-	s.Waiting = func(reason string) { line.without(func() { c.Say("%s; still waiting", display.Line(reason)) }) }
+	s.Waiting = func(reason string) { line.without(func() { c.Notice("%s; still waiting", display.Line(reason)) }) }
 	return line
 }
 
@@ -137,7 +137,7 @@ func (r *copying) copyToNode(ctx context.Context, s *files.Sender, line *progres
 			SHA256: result.SHA256, TimeKept: timeKept, Resumed: result.Resumed, Millis: millis(took),
 		})
 	}
-	r.call.Say("%s is at %s: %s, verified, in %s", s.Header.Name, r.node, amount(s.Header.Size), short(took))
+	r.call.Notice("%s is at %s: %s, verified, in %s", s.Header.Name, r.node, amount(s.Header.Size), short(took))
 	return nil
 }
 
@@ -170,7 +170,7 @@ func (r *copying) copyToGroup(ctx context.Context, s *files.Sender, line *progre
 		return api.Explain(api.CodePartial, "", sprintf("cp failed for %d of %s", missed, members), advice, nil)
 	}
 	if !r.json {
-		r.call.Say("%s is at %s: %s, verified, in %s", s.Header.Name, members, amount(s.Header.Size), short(time.Since(start)))
+		r.call.Notice("%s is at %s: %s, verified, in %s", s.Header.Name, members, amount(s.Header.Size), short(time.Since(start)))
 	}
 	return nil
 }

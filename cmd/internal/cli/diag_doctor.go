@@ -79,7 +79,7 @@ func (o *doctorOptions) Run(ctx context.Context, c *command.Invocation) error {
 			if err := report.write(path); err != nil {
 				return usage("--gather: %v; specify a writable file", err)
 			}
-			c.Say("wrote %s", path)
+			c.Notice("wrote %s", path)
 		}
 		switch {
 		case len(view.Findings) > 0:
@@ -87,7 +87,7 @@ func (o *doctorOptions) Run(ctx context.Context, c *command.Invocation) error {
 		case view.Pending > 0:
 			return api.NewFault(api.CodeTimeout, "", counted(view.Pending, "node")+" did not report in time; increase --timeout", nil)
 		}
-		c.Say("%s. %s", doctor.Plain(view.Verdict), view.Summary)
+		c.Notice("%s. %s", doctor.Plain(view.Verdict), view.Summary)
 		return nil
 	})
 }

@@ -96,7 +96,7 @@ func (o *pingOptions) showProbes(ctx context.Context, c *command.Invocation, to 
 // pingAll pings until --count or an interrupt, and prints the statistics.
 func (o *pingOptions) pingAll(ctx context.Context, c *command.Invocation, m admin.Cluster, to api.SendOptions) error {
 	if !o.json {
-		c.Say("PING %s", to.Node)
+		c.Notice("PING %s", to.Node)
 	}
 	var stats pings
 	start := time.Now()
@@ -118,7 +118,7 @@ func (o *pingOptions) pingAll(ctx context.Context, c *command.Invocation, m admi
 		}
 	}
 	if !o.json {
-		c.Say("\n--- %s ping statistics ---\n%s, time %s", to.Node, stats.String(), short(time.Since(start)))
+		c.Notice("\n--- %s ping statistics ---\n%s, time %s", to.Node, stats.String(), short(time.Since(start)))
 	}
 	if stats.received == 0 {
 		return stats.last
@@ -150,7 +150,7 @@ func (o *pingOptions) pingOnce(ctx context.Context, c *command.Invocation, m adm
 	case o.json:
 		return c.PrintJSON(out)
 	case err != nil:
-		c.Say("%s: seq=%d %s", to.Node, seq, display.Line(err.Error()))
+		c.Notice("%s: seq=%d %s", to.Node, seq, display.Line(err.Error()))
 	default:
 		way := ""
 		if answer.Via != "" {

@@ -153,7 +153,7 @@ func (o *clusterOptions) directory(ctx context.Context, c *command.Invocation, d
 		return err
 	}
 	defer a.Close()
-	dir, err := admin.OpenDirectory(first, a, func(s string) { c.Say("%s", display.Line(s)) })
+	dir, err := admin.OpenDirectory(first, a, func(s string) { c.Notice("%s", display.Line(s)) })
 	if err != nil {
 		return err
 	}

@@ -17,9 +17,9 @@ func checkProxy(c *command.Invocation, o command.GossipOptions) error {
 	switch from := c.Settings()["proxy"].From; {
 	case !address.HasPassword():
 	case from == command.FromFlag:
-		c.Say("other users can see the --proxy password in the process list; prefer PARLEY_PROXY")
+		c.Notice("other users can see the --proxy password in the process list; prefer PARLEY_PROXY")
 	case from == command.FromFile && openToAll(c.ConfigPath):
-		c.Say("other users can read the proxy's password in %s; run: chmod o-r %[1]s", c.ConfigPath)
+		c.Notice("other users can read the proxy's password in %s; run: chmod o-r %[1]s", c.ConfigPath)
 	}
 	return nil
 }

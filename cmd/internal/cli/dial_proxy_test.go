@@ -41,7 +41,7 @@ func TestMisplacedProxyIsQuotedWithoutItsPassword(t *testing.T) {
 		}
 	}
 	const harmless = "send:@workers, node2:logo@2x.png, direct@10.0.0.1:7946, http://localhost:8080/v1/send/@workers"
-	if got := command.Conceal(harmless); got != harmless {
+	if got := command.Redact(harmless); got != harmless {
 		t.Errorf("a text without a password becomes %q", got)
 	}
 }

@@ -100,7 +100,7 @@ func identityFault(dir string, err error) error {
 		return refused(err, "the identity in %s cannot be used: %v", dir, err)
 	case file != identity.FileRevoked && file != identity.FilePolicy && renewsItself(dir):
 		next = adviseInvited(dir, err)
-	case errors.Is(err, charter.ErrAuthorityEnded), errors.Is(err, identity.ErrExpired) && authoritiesHaveEnded(dir):
+	case errors.Is(err, charter.ErrCAExpired), errors.Is(err, identity.ErrExpired) && authoritiesHaveEnded(dir):
 		next = `its CA has expired, so correct the clock, or create a new CA with "parley ca init --dir DIRECTORY" and reissue all identities`
 	case errors.Is(err, identity.ErrStranger):
 		next = sprintf(`ca.crt must contain the certificate that signed node.crt, even if that is an intermediate ("parley ca issue %s" writes both)`, nodeOf(dir))
@@ -189,7 +189,7 @@ func gossipKey(c *command.Invocation, o command.GossipOptions) ([]byte, error) {
 	case strings.TrimSpace(o.Key) == "":
 		return nil, nil
 	case o.KeyFrom == command.FromFlag:
-		c.Say("other users can see --key in the process list; prefer --key-file or PARLEY_KEY")
+		c.Notice("other users can see --key in the process list; prefer --key-file or PARLEY_KEY")
 	case o.KeyFrom == command.FromFile && !c.ConfigIsPipe(): // a pipe stores nothing
 		if _, err := identity.ReadSecret(c.ConfigPath); err != nil {
 			return nil, usage("the configuration file contains a gossip key: %v", err)
@@ -238,7 +238,7 @@ func decodeKey(what, encoded string) ([]byte, error) {
 func warnOfOpenInvitations(c *command.Invocation, values []string) {
 	for _, path := range command.InvitationFiles(values) {
 		if openToAll(path) {
-			c.Say(`warning: all users of this machine can read the invitation in %s; run "chmod o-r %[1]s"`, path)
+			c.Notice(`warning: all users of this machine can read the invitation in %s; run "chmod o-r %[1]s"`, path)
 		}
 	}
 }

@@ -90,7 +90,7 @@ func (o *infoOptions) checkReady(ctx context.Context, c *command.Invocation) err
 		if o.json {
 			return c.PrintJSON(info)
 		}
-		c.Say("%s is ready", info.Name)
+		c.Notice("%s is ready", info.Name)
 		return nil
 	})
 	if fault, ok := errors.AsType[*api.Fault](err); ok {

@@ -32,7 +32,7 @@ func trustRows(t *status.Trust) (rows [][]cell) {
 	case t.Renews:
 		add("renewal", plain, "automatic")
 	case !t.AuthorityEnd.IsZero():
-		isNear := expiry.OfAuthority(t.AuthorityEnd, time.Now()) != expiry.Far
+		isNear := expiry.OfCA(t.AuthorityEnd, time.Now()) != expiry.Far
 		add("renewal", colourIf(isNear, red), "manual; the CA expires on "+t.AuthorityEnd.Format(time.DateOnly))
 	}
 	if t.Charter != "" {

@@ -115,16 +115,16 @@ func (o *initOptions) syncAtStart(ctx context.Context, c *command.Invocation, id
 	}
 	ctx, cancel := context.WithTimeout(ctx, startSyncTime)
 	defer cancel()
-	editor, err := authority.Open(ctx, dir, signer, c.Say)
+	editor, err := authority.Open(ctx, dir, signer, c.Notice)
 	if err == nil {
 		defer editor.Close()
-		err = editor.SyncBeside(id)
+		err = editor.SyncWithNode(id)
 	}
 	switch {
 	case errors.Is(err, authority.ErrOtherCluster):
 		o.warnOfForeignIdentity(c, dir)
 	case err != nil && !errors.Is(err, charter.ErrReplaced):
-		c.Say("warning: %s starts without the CA's latest changes: %s", id.Name(), display.Line(err.Error()))
+		c.Notice("warning: %s starts without the CA's latest changes: %s", id.Name(), display.Line(err.Error()))
 	}
 }
 
@@ -132,7 +132,7 @@ func (o *initOptions) syncAtStart(ctx context.Context, c *command.Invocation, id
 // A plain restart is silent, because a machine may also hold the CA of an unrelated cluster.
 func (o *initOptions) warnOfForeignIdentity(c *command.Invocation, dir string) {
 	if o.setup || len(o.join) > 0 {
-		c.Say("warning: the identity of %s was kept, but belongs to a different cluster than the CA in %s; "+
+		c.Notice("warning: the identity of %s was kept, but belongs to a different cluster than the CA in %s; "+
 			"to rebuild the node in that CA's cluster, stop its agent, delete %s, and repeat this command", o.name, dir, o.Identity)
 	}
 }

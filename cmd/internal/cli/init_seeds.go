@@ -41,7 +41,7 @@ func (o *initOptions) checkSeedsAreNew(ctx context.Context, c *command.Invocatio
 	case ctx.Err() != nil:
 		return err
 	case err != nil && !hasCA: // never advise deleting a CA that this command did not create
-		c.Say("warning: no --join seed responded and %s, so this creates a new cluster. To rebuild %s in an existing cluster instead, delete %s and %s, %s",
+		c.Notice("warning: no --join seed responded and %s, so this creates a new cluster. To rebuild %s in an existing cluster instead, delete %s and %s, %s",
 			problem, o.name, o.Identity, dir, advice)
 	}
 	return nil

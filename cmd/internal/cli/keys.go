@@ -112,13 +112,13 @@ func (o *keysOptions) report(c *command.Invocation, r api.KeyReport) error {
 		printTable(c, rows)
 	}
 	if r.ID != "" {
-		c.Say("the new key is %s", r.ID)
+		c.Notice("the new key is %s", r.ID)
 	}
 	if len(away) > 0 && o.action != api.KeysList {
-		c.Say("not alive: %s; unless revoked, these nodes fetch the current keys when they return", strings.Join(away, ", "))
+		c.Notice("not alive: %s; unless revoked, these nodes fetch the current keys when they return", strings.Join(away, ", "))
 	}
 	for _, w := range r.Warnings {
-		c.Say("%s", w)
+		c.Notice("%s", w)
 	}
 	if len(failed) > 0 {
 		return api.NewFault(api.CodePartial, "", sprintf(`keys %s: not completed on %s; repeat the command when "parley ping" reaches them`,

@@ -44,7 +44,7 @@ func (o *keygenOptions) Run(_ context.Context, c *command.Invocation) error {
 	if err != nil {
 		return usage("cannot write the key: %v", err)
 	}
-	c.Say("wrote %s", o.out)
+	c.Notice("wrote %s", o.out)
 	return nil
 }
 

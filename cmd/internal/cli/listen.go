@@ -125,6 +125,6 @@ func (o *listenOptions) Run(ctx context.Context, c *command.Invocation) error {
 		return usage("--watch cannot be combined with --exec, --worker or --group, because a watcher does not handle messages")
 	}
 	return o.follow(ctx, c, spec, func(agent string) {
-		c.Say("listening at %s to %s", agent, spec.Scope)
+		c.Notice("listening at %s to %s", agent, spec.Scope)
 	})
 }

@@ -67,7 +67,7 @@ func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec 
 		c.BufferOutput()
 		flush = c.Flush
 	}
-	spec.Limit, spec.Patience = o.count, o.grace
+	spec.Limit, spec.Grace = o.count, o.grace
 	return command.Interruptible(ctx, func(ctx context.Context) error {
 		if spec.Worker {
 			if err := shell.Check(ctx, spec.Line); err != nil {
@@ -85,10 +85,10 @@ func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec 
 				f.name, f.attached = agent, true
 				announce(agent)
 			},
-			Output: func(line string) { c.Say("%s", line) },
-			Warn:   func(text string) { c.Say("%s", text) },
+			Output: func(line string) { c.Notice("%s", line) },
+			Warn:   func(text string) { c.Notice("%s", text) },
 			Failed: func(err error, pause time.Duration) {
-				c.Say("%s; restarting it in %s", display.Line(err.Error()), short(pause))
+				c.Notice("%s; restarting it in %s", display.Line(err.Error()), short(pause))
 			},
 		})
 		defer r.Close()
@@ -184,9 +184,9 @@ func (f *follower) stayAttached(ctx context.Context, done func() bool, serve ser
 			return false, nil
 		case f.attached:
 			connected()
-			f.call.Say("the agent %s has stopped; waiting for it to start again", f.name)
+			f.call.Notice("the agent %s has stopped; waiting for it to start again", f.name)
 		case first:
-			f.call.Say("waiting for the agent to start")
+			f.call.Notice("waiting for the agent to start")
 		}
 		first = false
 		return true, nil

@@ -85,7 +85,7 @@ func (o *subscribeOptions) Run(ctx context.Context, c *command.Invocation) error
 		if slices.ContainsFunc(spec.Topics, func(p string) bool { return strings.HasSuffix(p, "*") }) { // in NATS it is one token
 			note = " (the final * matches dots too)"
 		}
-		c.Say("subscribed at %s to %s%s", agent, spec.Scope, note)
+		c.Notice("subscribed at %s to %s%s", agent, spec.Scope, note)
 	})
 }
 

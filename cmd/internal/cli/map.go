@@ -145,15 +145,15 @@ func (o *mapOptions) withAgentsMap(ctx context.Context, c *command.Invocation, d
 		}
 		defer a.Close()
 		found := func(state api.MapState) { o.noteState(c, state) }
-		return do(ctx, agentconn.Map{Agent: a.Client, Name: c.Arg(0), Timeout: o.timeout, Wait: o.wait, Found: found, Idle: c.Flush})
+		return do(ctx, agentconn.Map{Agent: a.Client, Name: c.Arg(0), Timeout: o.timeout, Wait: o.wait, OnState: found, Idle: c.Flush})
 	})
 }
 
 func (o *mapOptions) noteState(c *command.Invocation, state api.MapState) {
 	o.state = state
 	if state.Warning != "" {
-		c.Say("warning: %s", display.Line(state.Warning))
+		c.Notice("warning: %s", display.Line(state.Warning))
 	} else if state.Sync == api.SyncAlone {
-		c.Say("the agent has found no other copy of the map %s to synchronize with", c.Arg(0))
+		c.Notice("the agent has found no other copy of the map %s to synchronize with", c.Arg(0))
 	}
 }

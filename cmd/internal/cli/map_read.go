@@ -126,7 +126,7 @@ func (o *mapListOptions) listMaps(ctx context.Context, c *command.Invocation) er
 	case o.json:
 		return printEach(c, maps)
 	case len(maps) == 0:
-		c.Say(`the agent has no maps; start it with --map NAME, or add "map" to its configuration file and run "parley reload"`)
+		c.Notice(`the agent has no maps; start it with --map NAME, or add "map" to its configuration file and run "parley reload"`)
 		return nil
 	}
 	rows := [][]cell{{{"MAP", bold}, {"KEYS", bold}, {"SYNC", bold}}}
@@ -136,7 +136,7 @@ func (o *mapListOptions) listMaps(ctx context.Context, c *command.Invocation) er
 	printTable(c, rows)
 	for _, m := range maps {
 		if m.Warning != "" {
-			c.Say("%s", display.Line(m.Warning))
+			c.Notice("%s", display.Line(m.Warning))
 		}
 	}
 	return nil
@@ -204,7 +204,7 @@ func (o *mapOptions) printEntry(c *command.Invocation, kind string, e api.MapEnt
 	case o.json:
 		return c.PrintJSON(mapRecord{Type: kind, Key: &e.Key, Value: value, Error: e.Error})
 	case e.Error != nil:
-		c.Say("warning: %s", display.Line(e.Error.Message))
+		c.Notice("warning: %s", display.Line(e.Error.Message))
 		return nil
 	}
 	line := kind + " " + display.Word(e.Key) + " " + display.Line(string(display.JSON(value)))

@@ -124,10 +124,10 @@ func (o *outboxShowOptions) Run(ctx context.Context, c *command.Invocation) erro
 			return c.PrintJSON(shown)
 		}
 		if e.RunningSince != nil {
-			c.Say("%s is running: %s", e.ID, runningText(&e))
+			c.Notice("%s is running: %s", e.ID, runningText(&e))
 		}
 		if e.State == api.StateDelayed {
-			c.Say("%s is delayed: it %s", e.ID, display.Line(delayedText(&e)))
+			c.Notice("%s is delayed: it %s", e.ID, display.Line(delayedText(&e)))
 		}
 		return c.PrintBody(e.Content)
 	})

@@ -127,7 +127,7 @@ func (b *messageBatch) printNext() error {
 	if b.json {
 		return b.call.PrintJSON(m.record)
 	}
-	b.call.Say("%s", m.text)
+	b.call.Notice("%s", m.text)
 	return nil
 }
 
@@ -138,7 +138,7 @@ func (b *messageBatch) noteFailure(m *messageCall) {
 	case b.failure == nil:
 		b.failure = m.err
 	case !b.stopped || !hitsAllCalls:
-		b.call.Say("%s", display.Line(m.err.Error()))
+		b.call.Notice("%s", display.Line(m.err.Error()))
 	}
 	if hitsAllCalls || m.timedOut || code == api.CodeTimeout {
 		b.stopped = true
@@ -151,7 +151,7 @@ func (b *messageBatch) summary(ctx context.Context, total int) error {
 		return nil
 	}
 	if skipped := total - b.started; skipped > 0 {
-		b.call.Say("stopped before the last %s", counted(skipped, "ID"))
+		b.call.Notice("stopped before the last %s", counted(skipped, "ID"))
 	}
 	failure := cmp.Or(b.failure, ctx.Err())
 	if b.succeeded == 0 {

@@ -46,7 +46,7 @@ func (o *outboxOptions) Run(ctx context.Context, c *command.Invocation) error {
 		return o.outboxListOptions.Run(ctx, c)
 	}
 	printTable(c, rows)
-	c.Say(`%d messages; list them with "parley outbox ls", or filter with --node or --dead`, total)
+	c.Notice(`%d messages; list them with "parley outbox ls", or filter with --node or --dead`, total)
 	return nil
 }
 
@@ -133,7 +133,7 @@ func (o *outboxListOptions) print(c *command.Invocation, entries iter.Seq2[api.O
 		}
 	}
 	if n == 0 && !o.json {
-		c.Say("%s", o.emptyText())
+		c.Notice("%s", o.emptyText())
 	}
 	return nil
 }

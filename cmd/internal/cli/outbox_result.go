@@ -88,14 +88,14 @@ func awaitJob(ctx context.Context, c *command.Invocation, a *admin.Client, id st
 		job, err = askForJob(ctx, a, id, true)
 		if err != nil && faultOf(err).Code == api.CodeUnavailable {
 			if !wasAway {
-				c.Say("the shared outbox is unavailable; waiting for it")
+				c.Notice("the shared outbox is unavailable; waiting for it")
 			}
 			wasAway = true
 			return true, err
 		}
 		isAway := err != nil && faultOf(err).Code == api.CodeUnreachable
 		if isAway && !wasAway {
-			c.Say("the agent has stopped or does not respond; waiting for it")
+			c.Notice("the agent has stopped or does not respond; waiting for it")
 		}
 		wasAway = isAway
 		if err != nil {

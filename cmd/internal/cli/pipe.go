@@ -56,8 +56,8 @@ func (o *pipeOptions) Run(ctx context.Context, c *command.Invocation) error {
 	defer a.Close()
 	return command.Interruptible(ctx, func(ctx context.Context) error {
 		if to.Node == "" {
-			c.Say("waiting for a pipe on topic %s", display.Line(to.Topic))
+			c.Notice("waiting for a pipe on topic %s", display.Line(to.Topic))
 		}
-		return a.Pipe(ctx, to, o.timeout, io.NopCloser(c.Stdin), c.Stdout, func(node string) { c.Say("joined with %s", node) })
+		return a.Pipe(ctx, to, o.timeout, io.NopCloser(c.Stdin), c.Stdout, func(node string) { c.Notice("joined with %s", node) })
 	})
 }

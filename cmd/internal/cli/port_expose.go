@@ -25,8 +25,8 @@ func (spHost) ExposePort(ctx context.Context, c *command.Invocation, agent comma
 	return command.Interruptible(ctx, func(ctx context.Context) error {
 		return a.Expose(ctx, admin.Exposure{
 			Name: spec.Name, Groups: spec.Groups, Address: spec.Address,
-			Offered: func() { c.Say("offering %s, which is at %s", spec.Name, spec.Address) },
-			Lost:    func(err error) { c.Say("waiting for the agent: %s", display.Line(err.Error())) },
+			Offered: func() { c.Notice("offering %s, which is at %s", spec.Name, spec.Address) },
+			Lost:    func(err error) { c.Notice("waiting for the agent: %s", display.Line(err.Error())) },
 			Refused: func(err error) { notes.say(sprintf("could not connect a caller to %s: %v", spec.Address, err)) },
 		})
 	})
@@ -46,6 +46,6 @@ func (n *repeatedNotes) say(note string) {
 	defer n.mu.Unlock()
 	if note != n.last || time.Since(n.said) >= time.Second {
 		n.last, n.said = note, time.Now()
-		n.console.Say("%s", display.Line(note))
+		n.console.Notice("%s", display.Line(note))
 	}
 }

@@ -118,7 +118,7 @@ func (o *sendOptions) Run(ctx context.Context, c *command.Invocation) error {
 		if o.json {
 			return c.PrintJSON(sentOf(d, r, took))
 		}
-		c.Say("handled by %s in %s", node, short(took))
+		c.Notice("handled by %s in %s", node, short(took))
 		return nil
 	})
 }

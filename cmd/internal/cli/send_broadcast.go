@@ -82,7 +82,7 @@ func (o *broadcastOptions) Run(ctx context.Context, c *command.Invocation) error
 		case o.json:
 			return c.PrintJSON(r.Receipt)
 		}
-		c.Say("queued for %s (not acknowledged)", counted(r.Receipt.Members, "other node"))
+		c.Notice("queued for %s (not acknowledged)", counted(r.Receipt.Members, "other node"))
 		return nil
 	})
 }
@@ -152,7 +152,7 @@ func (o *broadcastOptions) report(c *command.Invocation, d api.Delivery, result 
 		if len(r.Handled) < r.Members { // some cannot acknowledge
 			verb = "sent to"
 		}
-		c.Say("%s %s in %s", verb, who, short(took))
+		c.Notice("%s %s in %s", verb, who, short(took))
 	}
 	return nil
 }

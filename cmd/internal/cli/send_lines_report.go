@@ -101,7 +101,7 @@ func (r *linesReport) printReply(l lines.Result, reply []byte) error {
 	if bytes.Contains(reply, []byte("\n")) {
 		reply = bytes.ReplaceAll(reply, []byte("\n"), []byte(`\n`))
 		if !r.escaped {
-			r.call.Say(`the reply to line %d has several lines, which are joined with \n; use --json for the exact bytes`, l.Line)
+			r.call.Notice(`the reply to line %d has several lines, which are joined with \n; use --json for the exact bytes`, l.Line)
 		}
 		r.escaped = true
 	}
@@ -135,7 +135,7 @@ func (r *linesReport) noteSuccess(l lines.Result) {
 			r.sayAdvice(true)
 		}
 	case r.message.Kind == api.KindPublish && p.Nodes+p.Groups+len(p.Lacking) == 0 && !r.message.Keep:
-		r.call.Say("line %d went to no subscriber%s", l.Line, p.Hint())
+		r.call.Notice("line %d went to no subscriber%s", l.Line, p.Hint())
 		if p.HasNoSubscribers() {
 			r.sayAdvice(true)
 		}
@@ -151,9 +151,9 @@ func (r *linesReport) sayAdvice(accepted bool) {
 	switch advice := r.advise(accepted); {
 	case advice == "":
 	case accepted && r.message.Kind == api.KindOutbox:
-		r.call.Say(`%s. List the stored lines with "parley outbox ls", and remove one with "parley outbox rm ID"`, advice)
+		r.call.Notice(`%s. List the stored lines with "parley outbox ls", and remove one with "parley outbox rm ID"`, advice)
 	default:
-		r.call.Say("%s", advice)
+		r.call.Notice("%s", advice)
 	}
 }
 
@@ -181,7 +181,7 @@ func (r *linesReport) sayFailure() {
 	if r.failed.First == r.failed.Last {
 		noun = "line"
 	}
-	r.call.Say("%s %s: %s", noun, r.failed, r.note)
+	r.call.Notice("%s %s: %s", noun, r.failed, r.note)
 	if code, _ := lines.Classify(r.failure); isMiss(code) {
 		r.sayAdvice(false)
 	}
@@ -220,7 +220,7 @@ func (r *linesReport) summary(s lines.Summary) error {
 	}
 	if s.Succeeded == s.Lines && s.Stop == nil {
 		if !r.json && d.Kind != api.KindRequest {
-			r.call.Say("%s: %s %s, %s", what, total, outcome, counted(int(s.Bytes), "byte"))
+			r.call.Notice("%s: %s %s, %s", what, total, outcome, counted(int(s.Bytes), "byte"))
 		}
 		return nil
 	}

@@ -71,7 +71,7 @@ func (o *sendOptions) store(ctx context.Context, c *command.Invocation, d api.De
 			return nil
 		}
 		if advice := adviseAbout(ctx, a, d, true); advice != "" {
-			c.Say(`%s. To remove this message, run "parley outbox rm %s"`, advice, s.ID)
+			c.Notice(`%s. To remove this message, run "parley outbox rm %s"`, advice, s.ID)
 		}
 		return nil
 	})
@@ -90,17 +90,17 @@ func startOf(ctx context.Context, a *admin.Client, d api.Delivery, id string) ti
 // sayStart prints when a delayed job starts, or else pastWarning if it is not empty.
 func sayStart(c *command.Invocation, pastWarning string, start time.Time) {
 	if time.Until(start) > 0 {
-		c.Say("the job %s", delayedText(&api.OutboxEntry{At: start}))
+		c.Notice("the job %s", delayedText(&api.OutboxEntry{At: start}))
 	} else if pastWarning != "" {
-		c.Say("warning: %s", pastWarning)
+		c.Notice("warning: %s", pastWarning)
 	}
 }
 
 // sayStored names the ID of a message for node, and says why it may wait. what begins the sentence.
 func sayStored(c *command.Invocation, what, node string, s api.Stored) {
-	c.Say("%s as %s%s", what, s.ID, display.Line(receiverText(node, s)))
+	c.Notice("%s as %s%s", what, s.ID, display.Line(receiverText(node, s)))
 	if s.Warning != "" && !s.MissesGroup(node) { // receiverText has suggested that group
-		c.Say("%s", s.Warning)
+		c.Notice("%s", s.Warning)
 	}
 }
 

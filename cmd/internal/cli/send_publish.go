@@ -139,7 +139,7 @@ func (o *publishOptions) report(c *command.Invocation, d api.Delivery, r api.Res
 		} else if d.Keep {
 			to += ", and kept"
 		}
-		c.Say("published to %s%s", to, p.Hint())
+		c.Notice("published to %s%s", to, p.Hint())
 	}
 	return fault
 }

@@ -74,7 +74,7 @@ func (o *pushOptions) Run(ctx context.Context, c *command.Invocation) error {
 			}
 		}
 		if !o.json {
-			c.Say("pushed %s, %s, to %s; not acknowledged", counted(len(messages), "message"), counted(bytes, "byte"), to.Node)
+			c.Notice("pushed %s, %s, to %s; not acknowledged", counted(len(messages), "message"), counted(bytes, "byte"), to.Node)
 		}
 		return nil
 	})

@@ -81,7 +81,7 @@ func (o *requestOptions) requestAll(ctx context.Context, c *command.Invocation) 
 				return err
 			}
 			if _, marked := queries.NewID(q.Headers); marked == q.Headers {
-				c.Say("the headers leave no room for that of a query, so a timeout or Ctrl-C stops the commands; use fewer or shorter headers")
+				c.Notice("the headers leave no room for that of a query, so a timeout or Ctrl-C stops the commands; use fewer or shorter headers")
 			}
 			resume := resumeHint{call: c, order: audience.Nodes, bodyArgs: c.Args[target.bodyAt:], readsInput: o.readsInput(c, target) && len(q.Body) > 0}
 			report := newQueryReport(c, q, audience, o.json, resume)
@@ -146,7 +146,7 @@ func (o *requestOptions) readsInput(c *command.Invocation, target queryTarget) b
 func readOptionalBody(c *command.Invocation) ([]byte, error) {
 	const patience = 3 * time.Second
 	note := time.AfterFunc(patience, func() {
-		c.Say("reading the body from standard input; to send none, redirect it from %s", os.DevNull)
+		c.Notice("reading the body from standard input; to send none, redirect it from %s", os.DevNull)
 	})
 	defer note.Stop()
 	return readBody("standard input", c.Stdin)

@@ -48,7 +48,7 @@ func newQueryReport(c *command.Invocation, q api.Query, a api.Audience, asJSON b
 		resume: resume, start: time.Now(), running: make(map[string]bool), mayBeRunning: make(map[string]bool),
 	}
 	if len(a.Ignored) > 0 && (r.isRollout || q.Alive) {
-		c.Say("not asking %s that had failed or left: %s", counted(len(a.Ignored), "node"), display.Line(display.Some(a.Ignored)))
+		c.Notice("not asking %s that had failed or left: %s", counted(len(a.Ignored), "node"), display.Line(display.Some(a.Ignored)))
 	}
 	r.summarizes = terminal.IsTerminal(c.Stderr) && !asJSON
 	if r.summarizes && !isPipe(c.Stdout) { // the reader of a pipe may write to the terminal, in the middle of the progress line
@@ -93,7 +93,7 @@ func (r *queryReport) noteWatch(node, state string) {
 		defer r.showProgressLocked()
 	}
 	if state == protocol.QueryRunning {
-		r.call.Say("%s keeps its slot until it has finished", display.Word(node))
+		r.call.Notice("%s keeps its slot until it has finished", display.Word(node))
 		return
 	}
 	delete(r.running, node)
@@ -105,7 +105,7 @@ func (r *queryReport) noteWatch(node, state string) {
 		r.late++
 	}
 	r.advice = "; to get every reply, use a longer --timeout"
-	r.call.Say("%s has finished and %s, too late for its reply", display.Word(node), state)
+	r.call.Notice("%s has finished and %s, too late for its reply", display.Word(node), state)
 }
 
 func (r *queryReport) showProgressLocked() {
@@ -214,7 +214,7 @@ func (r *queryReport) finish() error {
 	}
 	if r.replied == r.total && !r.isPartial {
 		if r.summarizes {
-			r.call.Say("%s replied in %s", counted(r.total, "node"), short(time.Since(r.start)))
+			r.call.Notice("%s replied in %s", counted(r.total, "node"), short(time.Since(r.start)))
 		}
 		return nil
 	}
@@ -235,7 +235,7 @@ func (r *queryReport) finish() error {
 		counts = append(counts, "and other nodes may exist")
 	}
 	if len(r.mayBeRunning) > 0 {
-		r.call.Say("the command may still be running on: %s", display.Line(strings.Join(slices.Sorted(maps.Keys(r.mayBeRunning)), ", ")))
+		r.call.Notice("the command may still be running on: %s", display.Line(strings.Join(slices.Sorted(maps.Keys(r.mayBeRunning)), ", ")))
 	}
 	if (r.isRollout || r.skipped > 0) && len(r.remaining) > 0 && !r.isPartial {
 		r.resume.say(r.remaining, len(r.mayBeRunning) > 0)

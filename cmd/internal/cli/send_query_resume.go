@@ -21,7 +21,7 @@ type resumeHint struct {
 // say prints the command that repeats the query for the given nodes only.
 func (h resumeHint) say(nodes []string, mayBeRunning bool) {
 	if len(nodes) > queries.MaxNames {
-		h.call.Say("to resume, pass the nodes that failed or were skipped to --to, at most %d at a time", queries.MaxNames)
+		h.call.Notice("to resume, pass the nodes that failed or were skipped to --to, at most %d at a time", queries.MaxNames)
 		return
 	}
 	intro := "to resume"
@@ -31,7 +31,7 @@ func (h resumeHint) say(nodes []string, mayBeRunning bool) {
 	if h.readsInput {
 		intro += " with the same standard input"
 	}
-	h.call.Say("%s, run:\n  %s", intro, h.commandLine(nodes))
+	h.call.Notice("%s, run:\n  %s", intro, h.commandLine(nodes))
 }
 
 func (h resumeHint) commandLine(nodes []string) string {
@@ -85,7 +85,7 @@ func flagWords(name, value string, isSwitch bool) string {
 	case strings.HasPrefix(value, "/dev/fd/"): // the shell's process substitution
 		return "--" + name + " FILE"
 	}
-	return "--" + name + " " + printableWord(command.Conceal(value), strings.ToUpper(name))
+	return "--" + name + " " + printableWord(command.Redact(value), strings.ToUpper(name))
 }
 
 // printableWord quotes text for a shell. It returns the placeholder if the text would not survive being printed.

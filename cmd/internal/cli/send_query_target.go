@@ -72,7 +72,7 @@ func positionalTarget(c *command.Invocation) (queryTarget, error) {
 		return queryTarget{}, usage("--all needs a group such as --to @role=web, names such as --to web1,web2, or --to '*' for all nodes: %v", err)
 	}
 	if codec.ValidGroup(c.Arg(1)) == nil {
-		c.Say("sending %s as the body to all of %s; a query has only one target", quote(c.Args[1]), display.Word(first))
+		c.Notice("sending %s as the body to all of %s; a query has only one target", quote(c.Args[1]), display.Word(first))
 	}
 	return queryTarget{nodes: first, bodyAt: 1}, nil
 }
@@ -103,11 +103,11 @@ func announceAllNodes(ctx context.Context, c *command.Invocation, m admin.Cluste
 			return err
 		}
 	}
-	c.Say("no --to was given, so this request goes to all nodes (%d), with %s", nodeCount(all), describeBody(q.Body))
+	c.Notice("no --to was given, so this request goes to all nodes (%d), with %s", nodeCount(all), describeBody(q.Body))
 	if !isBodyArgument || !terminal.IsTerminal(c.Stderr) {
 		return nil
 	}
-	c.Say("press Ctrl-C within %s to cancel; --to '*' skips this wait", short(cancelTime))
+	c.Notice("press Ctrl-C within %s to cancel; --to '*' skips this wait", short(cancelTime))
 	if !await.Sleep(ctx, cancelTime) {
 		return api.NewFault(api.CodeCanceled, api.NotDelivered, "the request was canceled, and no node has received it", ctx.Err())
 	}

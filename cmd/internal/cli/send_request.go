@@ -94,7 +94,7 @@ func (o *requestOptions) Run(ctx context.Context, c *command.Invocation) error {
 		if err != nil {
 			// Not to standard output, which scripts expect to hold nothing but a reply.
 			if output := faultOf(err).Output; len(output) > 0 && !o.json {
-				c.Say("%s", bytes.TrimRight(bytes.ReplaceAll(output, []byte("\r\n"), []byte("\n")), "\n"))
+				c.Notice("%s", bytes.TrimRight(bytes.ReplaceAll(output, []byte("\r\n"), []byte("\n")), "\n"))
 			}
 			return err
 		}
@@ -103,7 +103,7 @@ func (o *requestOptions) Run(ctx context.Context, c *command.Invocation) error {
 			return c.PrintJSON(sentOf(d, r, time.Since(start)))
 		}
 		if to.Group() != "" {
-			c.Say("handled by %s", cmp.Or(r.Member, to.Node))
+			c.Notice("handled by %s", cmp.Or(r.Member, to.Node))
 		}
 		return c.PrintBody(r.Reply)
 	})

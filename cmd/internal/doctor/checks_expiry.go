@@ -26,13 +26,13 @@ func (e *evidence) ends(until time.Time) string {
 func endingAuthorities(e *evidence) (found []Finding) {
 	byEnd := make(map[int64][]string)
 	for n := range e.reporters {
-		if end := n.trust().AuthorityEnd; expiry.OfAuthority(end, e.now) != expiry.Far {
+		if end := n.trust().AuthorityEnd; expiry.OfCA(end, e.now) != expiry.Far {
 			byEnd[end.Unix()] = append(byEnd[end.Unix()], n.Name)
 		}
 	}
 	for seconds, nodes := range sorted(byEnd) {
 		end := time.Unix(seconds, 0)
-		stage := expiry.OfAuthority(end, e.now)
+		stage := expiry.OfCA(end, e.now)
 		f := Finding{
 			Result: resultOf(stage), Nodes: nodes, Title: "The CA of " + names(nodes) + " " + e.ends(end),
 			Why:     "From " + date(end) + " on, all its certificates are rejected. Renewing them does not help.",
@@ -41,14 +41,14 @@ func endingAuthorities(e *evidence) (found []Finding) {
 		}
 		switch {
 		case !e.usesInvitations():
-		case stage == expiry.Ended:
+		case stage == expiry.Expired:
 			f.Do = "If the clock is correct, replace the identity of each of these nodes, and restart its agent with the invitation as --join:"
 			f.Command = command("parley ca revoke %[1]s && parley ca invite %[1]s", nodes[0])
 		default:
 			f.Do, f.Command = "If the clock is correct, adopt these certificates. They are then renewed automatically, and outlast the CA's own certificate:", "parley ca adopt"
 		}
 		found = append(found, f)
-		if stage == expiry.Ended {
+		if stage == expiry.Expired {
 			for _, n := range e.nodes {
 				e.explained[n.Name] = e.explained[n.Name] || n.Report == nil || n.trust().AuthorityEnd.Equal(end)
 			}

@@ -53,7 +53,7 @@ func (n *node) isTimely() bool {
 	if n.Expires.IsZero() {
 		return true
 	}
-	return !n.Begun.Before(n.ValidFrom) && !n.Begun.After(n.Expires) && expiry.OfAuthority(n.trust().AuthorityEnd, n.Begun) != expiry.Ended
+	return !n.Begun.Before(n.ValidFrom) && !n.Begun.After(n.Expires) && expiry.OfCA(n.trust().AuthorityEnd, n.Begun) != expiry.Expired
 }
 
 // untimelyNodes names the nodes whose clocks make both their own certificates and those of others invalid. It removes

@@ -20,10 +20,10 @@ var (
 	ErrUnknownGrant  = errors.New(wiretext.UnknownInvitation)
 	ErrUnknownIssuer = errors.New(wiretext.UnknownIssuer)
 	ErrForged        = errors.New(wiretext.Forged)
-	ErrSpent         = errors.New(wiretext.InvitationUsed)
+	ErrUsed          = errors.New(wiretext.InvitationUsed)
 	ErrContested     = errors.New("its invitation has been used twice, so both machines are rejected")
 	ErrSuperseded    = errors.New(wiretext.InvitationSuperseded)
-	ErrEnded         = errors.New("its invitation has expired")
+	ErrExpired       = errors.New("its invitation has expired")
 	ErrWithdrawn     = errors.New("its invitation has been withdrawn")
 	ErrNoIssuer      = errors.New("it is not an issuer")
 )
@@ -71,11 +71,11 @@ func (s *State) admits(p *NodeCert, from provenance) error {
 	case from == fromAnybody && !Key(g.Invitation).verifies(p.admitted(), p.admission):
 		return ErrForged
 	case len(g.Keys) > 0:
-		return ErrSpent
+		return ErrUsed
 	case g.Closed && g.isWithdrawn():
 		return ErrWithdrawn
 	case g.Closed:
-		return ErrEnded
+		return ErrExpired
 	}
 	return nil
 }
@@ -91,7 +91,7 @@ func (s *State) standing(p *NodeCert) error {
 	case len(keys) > 1:
 		return ErrContested
 	case len(keys) == 1 && !keys[0].Equal(p.Key):
-		return ErrSpent
+		return ErrUsed
 	}
 	return nil
 }
@@ -147,7 +147,7 @@ func (s *State) Adopted(name string, cert *x509.Certificate) *NodeCert {
 type Role int
 
 const (
-	Stranger  Role = iota
+	Unknown   Role = iota
 	Applicant      // it has an invitation, and no issuer is known to have admitted it
 	Member
 )
@@ -155,11 +155,11 @@ const (
 // Recognize returns the role of the holder of a pass, or Stranger and the reason. A stranger costs one signature check.
 func (s *State) Recognize(p *NodeCert) (Role, error) {
 	err := s.admits(p, fromAnybody)
-	if err == nil || err == ErrSpent { // that an invitation is revoked says more than that it was used
+	if err == nil || err == ErrUsed { // that an invitation is revoked says more than that it was used
 		err = cmp.Or(s.standing(p), err)
 	}
 	if err != nil {
-		return Stranger, err
+		return Unknown, err
 	}
 	if len(s.keysOf(p.Grant)) == 1 {
 		return Member, nil
@@ -168,7 +168,7 @@ func (s *State) Recognize(p *NodeCert) (Role, error) {
 		return Member, nil
 	}
 	if err := s.checkNameIsFree(p.Name, p.Grant); err != nil {
-		return Stranger, err
+		return Unknown, err
 	}
 	return Applicant, nil
 }
@@ -189,7 +189,7 @@ func (s *State) Issue(shown *NodeCert, issuer crypto.Signer, now time.Time) (*No
 		return nil, ErrWithdrawn
 	}
 	if role == Applicant && now.Unix() > g.Until {
-		return nil, fmt.Errorf("%w, at %s", ErrEnded, time.Unix(g.Until, 0).UTC().Format(time.RFC3339))
+		return nil, fmt.Errorf("%w, at %s", ErrExpired, time.Unix(g.Until, 0).UTC().Format(time.RFC3339))
 	}
 	p := *shown
 	p.Tags = g.Tags

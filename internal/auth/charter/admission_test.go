@@ -68,7 +68,7 @@ func TestFormerIssuer(t *testing.T) {
 		spent, unused := w.invite("alice", false), w.invite("bob", false)
 		alice, _ := w.admit(spent, "alice")
 		time.Sleep(2 * closeAfter)
-		check(w.desk.Learn(entry(alice).Encode()))
+		check(w.desk.Merge(entry(alice).Encode()))
 		check(w.desk.Revoke("host"))
 		w.desk.CloseUnused(time.Time{})
 		later := w.invite("carol", false)
@@ -78,7 +78,7 @@ func TestFormerIssuer(t *testing.T) {
 		if time.Until(until) > Lifetime+time.Second || !s.RenewAt(alice).IsZero() {
 			t.Errorf("its passes last until %v, and are renewed at %v", until, s.RenewAt(alice))
 		}
-		for want, i := range map[error]Invitation{ErrSpent: spent, ErrEnded: unused, ErrUnknownIssuer: later} {
+		for want, i := range map[error]Invitation{ErrUsed: spent, ErrExpired: unused, ErrUnknownIssuer: later} {
 			w.expect(s, forge(*i.Apply(i.Name, KeyOf(newKey().Public())), w.host, func(p *NodeCert) { p.Tags = alice.Tags }), want)
 		}
 	})
@@ -99,7 +99,7 @@ func TestForksNeedBothSecrets(t *testing.T) {
 	if s := w.node(one.Public(), Bundle{Secrets: two.Secrets}); !s.LacksGossipKey() || len(s.secrets) > 0 {
 		t.Error("a secret was kept without its edition")
 	}
-	check(other.Learn(one.Public().Encode()))
+	check(other.Merge(one.Public().Encode()))
 	if s := w.node(one, two, signed(other)); s.Forked() || s.GossipKey() == nil || bytes.Equal(s.GossipKey(), w.node(two).GossipKey()) {
 		t.Error("the edition that unites them has no key of its own")
 	}
@@ -117,7 +117,7 @@ func TestFirstHandoverStays(t *testing.T) {
 			t.Errorf("got %v", err)
 		}
 	}
-	if err := racer.Learn(s.Beyond(nil).Encode()); !errors.Is(err, ErrReplaced) {
+	if err := racer.Merge(s.MissingFrom(nil).Encode()); !errors.Is(err, ErrReplaced) {
 		t.Errorf("a copy of the old authority is told %v", err)
 	}
 }
@@ -136,9 +136,9 @@ func TestRenewalIsASmallChange(t *testing.T) {
 		s = merged(s, entry(p))
 	}
 	next := merged(s, entry(must(s.Issue(p, w.host, time.Now().Add(Lifetime/10)))))
-	diff := next.Beyond(s.Summary())
-	if len(diff.Editions) > 0 || len(diff.Passes) > nodes/8 || next.Rulings() != s.Rulings() || len(next.Essentials(nil).Passes) > 0 {
-		t.Errorf("it takes %d editions and %d passes, or empties the caches", len(diff.Editions), len(diff.Passes))
+	diff := next.MissingFrom(s.Summary())
+	if len(diff.Editions) > 0 || len(diff.NodeCerts) > nodes/8 || next.Restrictions() != s.Restrictions() || len(next.Essentials(nil).NodeCerts) > 0 {
+		t.Errorf("it takes %d editions and %d passes, or empties the caches", len(diff.Editions), len(diff.NodeCerts))
 	}
 	if next == s || !bytes.Equal(merged(s, diff).Summary(), next.Summary()) {
 		t.Error("the difference lacks the renewal")

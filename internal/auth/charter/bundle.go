@@ -14,15 +14,15 @@ const MaxBundle = 32 << 20
 
 // Bundle is some or all of a State, on its way or in a file. It may come from anybody.
 type Bundle struct {
-	Editions []SignedCharter `json:"editions,omitempty"`
-	Delta    *Delta          `json:"delta,omitempty"` // instead of Editions
-	Passes   [][]byte        `json:"passes,omitempty"`
-	Secrets  [][]byte        `json:"secrets,omitempty"` // the gossip keys that the editions name
+	Editions  []SignedCharter `json:"editions,omitempty"`
+	Delta     *Delta          `json:"delta,omitempty"` // instead of Editions
+	NodeCerts [][]byte        `json:"passes,omitempty"`
+	Secrets   [][]byte        `json:"secrets,omitempty"` // the gossip keys that the editions name
 }
 
 // IsZero reports whether the bundle has nothing.
 func (b Bundle) IsZero() bool {
-	return len(b.Editions)+len(b.Passes)+len(b.Secrets) == 0 && b.Delta == nil
+	return len(b.Editions)+len(b.NodeCerts)+len(b.Secrets) == 0 && b.Delta == nil
 }
 
 // Public returns the bundle without its secrets.
@@ -72,7 +72,7 @@ func Decode(text []byte, into any) error {
 // Pinned returns the authority that has made an invitation, if the bundle names it.
 func (b Bundle) Pinned(i Invitation) *x509.Certificate {
 	for _, e := range b.Editions {
-		for _, h := range e.Line {
+		for _, h := range e.Handovers {
 			if authority, err := x509.ParseCertificate(h.Authority); err == nil && i.Pins(authority) {
 				return authority
 			}

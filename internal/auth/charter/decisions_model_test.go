@@ -109,11 +109,11 @@ func (l *ledger) obstacles(g *ledgerGrant, name string) (reasons []error) {
 	for reason, applies := range map[error]bool{
 		ErrForged:     !Matches(g.Name, name),
 		ErrRevoked:    g.isRevoked() || g.revokedNames[name],
-		ErrSpent:      g.isUsed(),
+		ErrUsed:       g.isUsed(),
 		ErrContested:  g.isContested(),
 		ErrSuperseded: isOutranked || owner != nil && owner != g,
 		ErrWithdrawn:  g.isWithdrawn(),
-		ErrEnded:      g.isClosed && !g.isWithdrawn() || time.Now().After(g.until),
+		ErrExpired:    g.isClosed && !g.isWithdrawn() || time.Now().After(g.until),
 	} {
 		if applies {
 			reasons = append(reasons, reason)
@@ -135,7 +135,7 @@ func (g *ledgerGrant) entry() Entry {
 	case g.isWithdrawn():
 		e.Condition = Withdrawn
 	case g.isClosed || time.Now().After(g.until):
-		e.Condition = Ended
+		e.Condition = Expired
 	}
 	return e
 }

@@ -66,7 +66,7 @@ func (m *decisionMachine) join(t *rapid.T) {
 		}
 		wantEqual(t, name+" joins", err, nil)
 		wantEqual(t, "unregistered before the issuer reports it", m.published.IsUnregistered(p), !IsPattern(g.Name))
-		check(m.desk.Learn(entry(p).Encode()))
+		check(m.desk.Merge(entry(p).Encode()))
 		m.needsNewKey = !IsPattern(g.Name) && m.latest(name, (*ledgerGrant).isUsed) != nil
 		g.nodes = append(g.nodes, &ledgerNode{grant: g, key: key, cert: p, issued: time.Now(), proof: ProofOf(p)})
 	}
@@ -83,7 +83,7 @@ func (m *decisionMachine) renew(t *rapid.T) {
 		n.issued = time.Now()
 	}
 	n.cert, n.proof = p, ProofOf(p)
-	check(m.desk.Learn(entry(p).Encode()))
+	check(m.desk.Merge(entry(p).Encode()))
 	if age := m.published.RenewAt(p).Sub(n.issued); age < Lifetime/20 || age > Lifetime/10 {
 		t.Fatalf("got the next renewal after %v, want between %v and %v", age, Lifetime/20, Lifetime/10)
 	}

@@ -79,7 +79,7 @@ func (s *State) rebuild(d *Delta) ([]SignedCharter, error) {
 		c.Serials, c.Copies, c.Trusted = changed.Serials, changed.Copies, changed.Trusted
 	}
 	text, err := json.Marshal(&c)
-	e := SignedCharter{Line: s.editions[0].Line, Charter: text, Signature: d.Signature}
+	e := SignedCharter{Handovers: s.editions[0].Handovers, Charter: text, Signature: d.Signature}
 	if id := e.digest(s.cluster); err != nil || digestOfEditions(id[:]) != d.To {
 		return nil, ErrDelta
 	}

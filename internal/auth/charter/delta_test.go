@@ -32,7 +32,7 @@ func TestDeltaEqualsTheWholeEdition(t *testing.T) {
 			b, before := must(ParseBundle(Bundle{Delta: server.DeltaFrom(leaf.Digest())}.Encode())), snapshotOf(leaf)
 			got, _, err := leaf.Merge(b)
 			wantEqual(t, "error", err, nil)
-			wantEqual(t, "editions", jsonOf(got.Beyond(nil)), jsonOf(server.Beyond(nil)))
+			wantEqual(t, "editions", jsonOf(got.MissingFrom(nil)), jsonOf(server.MissingFrom(nil)))
 			wantEqual(t, "charter", jsonOf(got.Charter()), jsonOf(server.Charter()))
 			wantEqual(t, "the earlier state", snapshotOf(leaf), before)
 			wantEqual(t, "entries of the delta", string(b.Delta.Entries), jsonOf(difference(leaf.Charter(), server.Charter())))
@@ -70,7 +70,7 @@ func TestForksAndHandoversNeedWholeEditions(t *testing.T) {
 	if !forked.Forked() || forked.DeltaFrom(first.Digest()) != nil {
 		t.Fatal("a forked state offers a delta")
 	}
-	check(w.desk.Learn(forked.Beyond(nil).Encode()))
+	check(w.desk.Merge(forked.MissingFrom(nil).Encode()))
 	united := merged(forked, signed(w.desk))
 	for _, leaf := range []*State{first, forked} {
 		if merged(leaf, Bundle{Delta: united.DeltaFrom(leaf.Digest())}).Digest() != united.Digest() {

@@ -73,11 +73,11 @@ func (d *Editor) Authority() *x509.Certificate { return d.authority.Certificate 
 // State returns what the desk has learnt and signed. Decisions show there after Sign.
 func (d *Editor) State() *State { return d.state }
 
-// Learn takes an encoded Bundle: from the authority's file, from the cluster, or a node's file. It comes before
+// Merge takes an encoded Bundle: from the authority's file, from the cluster, or a node's file. It comes before
 // the decisions.
 //
 // Errors: ErrReplaced if this authority has handed over, ErrNotSigned, or that the bundle is damaged.
-func (d *Editor) Learn(encoded []byte) error {
+func (d *Editor) Merge(encoded []byte) error {
 	b, err := ParseBundle(encoded)
 	if err != nil {
 		return err
@@ -89,16 +89,16 @@ func (d *Editor) Learn(encoded []byte) error {
 		return ErrReplaced
 	}
 	for _, e := range d.state.editions {
-		if len(e.Line) >= len(d.line) {
-			d.line = e.Line
+		if len(e.Handovers) >= len(d.line) {
+			d.line = e.Handovers
 		}
 	}
 	return err
 }
 
 func (d *Editor) isOfPredecessor(e SignedCharter) bool {
-	last := len(e.Line) - 1
-	return last >= 0 && last < len(d.line)-1 && bytes.Equal(e.Line[last].Authority, d.line[last].Authority)
+	last := len(e.Handovers) - 1
+	return last >= 0 && last < len(d.line)-1 && bytes.Equal(e.Handovers[last].Authority, d.line[last].Authority)
 }
 
 func (d *Editor) nextStamp() Stamp {
@@ -144,7 +144,7 @@ func (d *Editor) Sign() ([]byte, error) {
 		return nil, err
 	}
 	d.newKey, d.allKeys = false, false
-	return d.state.Beyond(nil).Encode(), nil
+	return d.state.MissingFrom(nil).Encode(), nil
 }
 
 func (d *Editor) signCharter(c *Charter) (SignedCharter, error) {
@@ -152,7 +152,7 @@ func (d *Editor) signCharter(c *Charter) (SignedCharter, error) {
 	if err != nil {
 		return SignedCharter{}, err
 	}
-	e := SignedCharter{Line: d.line, Charter: text}
+	e := SignedCharter{Handovers: d.line, Charter: text}
 	digest := e.digest(d.authority.Cluster)
 	e.Signature, err = sign(d.authority.Key, digest[:])
 	return e, err

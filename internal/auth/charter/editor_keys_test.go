@@ -15,8 +15,8 @@ func enrolledFleet(t *testing.T) (*town, Invitation, *NodeCert) {
 	last := w.invite("last", false)
 	pass, _ := w.admit(last, "last")
 	register := w.issueAll(applications)
-	register.Passes = append(register.Passes, pass.Bytes())
-	check(w.desk.Learn(register.Encode()))
+	register.NodeCerts = append(register.NodeCerts, pass.Bytes())
+	check(w.desk.Merge(register.Encode()))
 	return w, last, pass
 }
 
@@ -45,13 +45,13 @@ func TestInvitationWithAnUnlistedKeyStaysUsed(t *testing.T) {
 		w, invitation, pass := enrolledFleet(t)
 		stored := must(w.desk.Sign())
 		second := invitation.Apply("last", KeyOf(newKey().Public()))
-		if _, err := w.node(must(ParseBundle(stored))).Issue(second, w.host, time.Now()); err != ErrSpent {
+		if _, err := w.node(must(ParseBundle(stored))).Issue(second, w.host, time.Now()); err != ErrUsed {
 			t.Errorf("an issuer that has only the CA's file answers a second use with %v", err)
 		}
 
 		time.Sleep(2 * closeAfter)
 		later := NewEditor(w.authority)
-		check(later.Learn(stored))
+		check(later.Merge(stored))
 		if _, err := later.Invite(Terms{Name: "last"}); err != ErrAdmitted {
 			t.Errorf("a second invitation: %v", err)
 		}
@@ -77,12 +77,12 @@ func TestDecisionsThatNeedAllKeys(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w, invitation, pass := enrolledFleet(t)
-			second := must(w.node(Bundle{Editions: w.desk.State().Beyond(nil).Editions}).
+			second := must(w.node(Bundle{Editions: w.desk.State().MissingFrom(nil).Editions}).
 				Issue(invitation.Apply("last", KeyOf(newKey().Public())), w.host, time.Now()))
 			check(decide(w.desk))
 			leaf := w.node(Bundle{Editions: signed(w.desk).Editions})
 			w.expect(leaf, pass, nil)
-			w.expect(leaf, second, ErrSpent)
+			w.expect(leaf, second, ErrUsed)
 		})
 	}
 }
@@ -93,7 +93,7 @@ func TestEssentialKeysDoNotWait(t *testing.T) {
 	twice := w.invite("twice", false)
 	one, _ := w.admit(twice, "twice")
 	two, _ := w.admit(twice, "twice")
-	check(w.desk.Learn(Bundle{Passes: [][]byte{issuer.Bytes(), one.Bytes(), two.Bytes()}}.Encode()))
+	check(w.desk.Merge(Bundle{NodeCerts: [][]byte{issuer.Bytes(), one.Bytes(), two.Bytes()}}.Encode()))
 	gossipKey := w.desk.State().GossipKey()
 
 	leaf := w.node(Bundle{Editions: signed(w.desk).Editions})
@@ -108,7 +108,7 @@ func TestEssentialKeysDoNotWait(t *testing.T) {
 
 func TestSmallCharterListsAllKeys(t *testing.T) {
 	w := newTown(t)
-	check(w.desk.Learn(w.issueAll(w.inviteFleet(smallCharter - 1)).Encode()))
+	check(w.desk.Merge(w.issueAll(w.inviteFleet(smallCharter - 1)).Encode()))
 	must(w.desk.Sign())
 	if unlisted := len(w.desk.unlisted()); unlisted > 0 {
 		t.Errorf("%d keys are not listed", unlisted)

@@ -104,7 +104,7 @@ func TestInvalidDecisionLeavesTheDraftAlone(t *testing.T) {
 		"handover to itself":     d.HandOver(current),
 		"handover back":          d.HandOver(retired),
 		"handover elsewhere":     d.HandOver(otherCluster),
-		"damaged bundle":         d.Learn([]byte("{")),
+		"damaged bundle":         d.Merge([]byte("{")),
 	} {
 		if err == nil {
 			t.Errorf("%s: got nil, want an error", name)
@@ -123,10 +123,10 @@ func TestSuccessorContinuesFromItsFile(t *testing.T) {
 	w.desk.KeepTrustOnly([]*x509.Certificate{kept})
 
 	d := NewEditor(successor)
-	check(d.Learn(must(w.desk.Sign())))
-	wantEqual(t, "learning from a node that has missed the handover", d.Learn(outdated), nil)
-	wantEqual(t, "learning from another cluster", d.Learn(must(newTown(t).desk.Sign())), ErrNotSigned)
-	wantEqual(t, "learning an edition without a CA", d.Learn([]byte(`{"editions":[{}]}`)), ErrNotSigned)
+	check(d.Merge(must(w.desk.Sign())))
+	wantEqual(t, "learning from a node that has missed the handover", d.Merge(outdated), nil)
+	wantEqual(t, "learning from another cluster", d.Merge(must(newTown(t).desk.Sign())), ErrNotSigned)
+	wantEqual(t, "learning an edition without a CA", d.Merge([]byte(`{"editions":[{}]}`)), ErrNotSigned)
 	check(d.Revoke("thief"))
 	b := signed(d)
 	s := w.node(b)

@@ -29,7 +29,7 @@ func (w *town) inviteFleet(devices int) (applications []*NodeCert) {
 // issueAll returns the register's entries for the applications.
 func (w *town) issueAll(applications []*NodeCert) (register Bundle) {
 	for _, a := range applications {
-		register.Passes = append(register.Passes, must(w.desk.State().Issue(a, w.host, time.Now())).Bytes())
+		register.NodeCerts = append(register.NodeCerts, must(w.desk.State().Issue(a, w.host, time.Now())).Bytes())
 	}
 	return register
 }
@@ -61,7 +61,7 @@ func TestLargestFleetFitsTheLimits(t *testing.T) {
 	const issuers = 3
 	signature := make([]byte, ed25519.SignatureSize)
 	pass := NodeCert{Name: "device-00000", Tags: tagList(tags), Key: KeyOf(w.host.Public()), admission: signature, signature: signature}
-	b.Passes = slices.Repeat([][]byte{pass.Bytes()}, issuers*MaxGrants)
+	b.NodeCerts = slices.Repeat([][]byte{pass.Bytes()}, issuers*MaxGrants)
 	if _, err := ParseBundle(b.Encode()); err != nil {
 		t.Errorf("the charter with its register: %v", err)
 	}
@@ -111,8 +111,8 @@ func BenchmarkNamedEnrollment(b *testing.B) {
 			b.Run(fmt.Sprintf("devices=%d/callers=%d", devices, callers), func(b *testing.B) {
 				w := newTown(b)
 				applications := w.inviteFleet(devices)
-				known := w.desk.State().Beyond(nil)
-				known.Passes = w.issueAll(applications[measured:]).Passes
+				known := w.desk.State().MissingFrom(nil)
+				known.NodeCerts = w.issueAll(applications[measured:]).NodeCerts
 				for b.Loop() {
 					b.StopTimer()
 					store := w.openStore(b.TempDir())

@@ -105,7 +105,7 @@ func FuzzPass(f *testing.F) {
 func FuzzBundle(f *testing.F) {
 	other, w := newTown(f), newTown(f)
 	p, _ := other.admit(other.invite("alice", true), "alice")
-	b := merged(other.desk.State(), entry(p)).Beyond(nil)
+	b := merged(other.desk.State(), entry(p)).MissingFrom(nil)
 	fuzzing.Add(f, b.Encode())
 	fuzzing.Add(f, b.Editions[0].Charter)
 	s := w.desk.State()
@@ -113,11 +113,11 @@ func FuzzBundle(f *testing.F) {
 		if b, err := ParseBundle(text); err == nil && merged(s, b) != s {
 			t.Error("a stranger's bundle has changed the state")
 		}
-		e := SignedCharter{Line: w.desk.line, Charter: text}
+		e := SignedCharter{Handovers: w.desk.line, Charter: text}
 		digest := e.digest("shop")
 		e.Signature = must(sign(w.authority.Key, digest[:]))
 		next := merged(s, Bundle{Editions: []SignedCharter{e}}, entry(p))
-		if len(next.List(time.Now())) == 0 || merged(next, next.Beyond(text)) != next {
+		if len(next.List(time.Now())) == 0 || merged(next, next.MissingFrom(text)) != next {
 			t.Error("the state has lost its first node, or is news to itself")
 		}
 	})

@@ -44,7 +44,7 @@ func (h history) since(base Digest) []step {
 // historyAfter returns the history of next, which has more editions than s. A handover to another CA starts a new
 // history, because a Delta can neither name a CA nor remove an entry.
 func (s *State) historyAfter(next *State) history {
-	hasOtherLine := func(e *edition) bool { return !reflect.DeepEqual(e.Line, next.editions[0].Line) }
+	hasOtherLine := func(e *edition) bool { return !reflect.DeepEqual(e.Handovers, next.editions[0].Handovers) }
 	if !s.Exists() || slices.ContainsFunc(slices.Concat(s.editions, next.editions), hasOtherLine) {
 		return nil
 	}

@@ -11,7 +11,7 @@ type Condition string
 
 const (
 	Invited   Condition = "invited"   // the invitation is open
-	Ended     Condition = "ended"     // it has expired: unused, or for further nodes of its pattern
+	Expired   Condition = "ended"     // it has expired: unused, or for further nodes of its pattern
 	Withdrawn Condition = "withdrawn" // it admits no new node; the nodes that a pattern has admitted stay
 	Admitted  Condition = "admitted"  // a node has the name
 	Contested Condition = "contested" // two machines have used the invitation, and both are shut out
@@ -90,7 +90,7 @@ func (s *State) entryOf(id ID, now time.Time) Entry {
 		case g.isWithdrawn():
 			e.Condition = Withdrawn
 		case g.Closed, now.After(e.Until):
-			e.Condition = Ended
+			e.Condition = Expired
 		default:
 			e.Condition = Invited
 		}

@@ -101,7 +101,9 @@ func factsOf(charters ...*Charter) facts {
 func jsonOf(value any) string { return string(must(json.Marshal(value))) }
 
 // snapshotOf returns all contents of a state as text, to show that nothing has modified them in place.
-func snapshotOf(s *State) string { return jsonOf([]any{s.charter, s.Beyond(nil), s.history.encode()}) }
+func snapshotOf(s *State) string {
+	return jsonOf([]any{s.charter, s.MissingFrom(nil), s.history.encode()})
+}
 
 func editionBy(d *Editor, c *Charter) Bundle {
 	return Bundle{Editions: []SignedCharter{must(d.signCharter(c))}}
@@ -148,8 +150,8 @@ func TestNodesKeepTheSameEditionsInAnyOrder(t *testing.T) {
 		for _, b := range bundles {
 			before := snapshotOf(one)
 			next, news, err := one.Merge(b)
-			if isNew := next.Digest() != one.Digest(); err != nil || news.IsZero() == isNew || (next.Rulings() > one.Rulings()) != isNew {
-				t.Fatalf("got %d new editions, rulings %d after %d and %v, want news = %v", len(news.Editions), next.Rulings(), one.Rulings(), err, isNew)
+			if isNew := next.Digest() != one.Digest(); err != nil || news.IsZero() == isNew || (next.Restrictions() > one.Restrictions()) != isNew {
+				t.Fatalf("got %d new editions, rulings %d after %d and %v, want news = %v", len(news.Editions), next.Restrictions(), one.Restrictions(), err, isNew)
 			}
 			wantEqual(t, "the earlier state", snapshotOf(one), before)
 			one = next
@@ -159,14 +161,14 @@ func TestNodesKeepTheSameEditionsInAnyOrder(t *testing.T) {
 		wantEqual(t, "forked", one.Forked(), len(current) > 1)
 		wantEqual(t, "same charter in another order", one.Summary().SameCharter(other.Summary()), true)
 		wantEqual(t, "repetitions leave the state alone", merged(one, bundles...) == one, true)
-		wantEqual(t, "nothing is left to send", one.Beyond(other.Summary()).IsZero(), true)
+		wantEqual(t, "nothing is left to send", one.MissingFrom(other.Summary()).IsZero(), true)
 
 		first := merged(d.State(), bundles[0]).Summary()
 		var shared Summary
 		if one.editions.has(bundles[0].Editions[0].digest("shop")) {
 			shared = first.editions()
 		}
-		wantEqual(t, "summary for a stranger", one.SummaryForStranger(first), slices.Concat(make(Summary, sumsSize), shared))
+		wantEqual(t, "summary for a stranger", one.SummaryForUnknown(first), slices.Concat(make(Summary, sumsSize), shared))
 	})
 }
 

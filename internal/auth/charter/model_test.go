@@ -71,11 +71,11 @@ func (m *model) issue() {
 func (m *model) deliver() {
 	b := anyOf(m.rnd, m.documents[max(0, len(m.documents)-1-m.rnd.IntN(30)):])
 	if m.rnd.IntN(3) == 0 {
-		b = anyOf(m.rnd, m.nodes).Beyond(nil).Public()
+		b = anyOf(m.rnd, m.nodes).MissingFrom(nil).Public()
 		b.Editions = b.Editions[m.rnd.IntN(len(b.Editions)):]
 	}
 	if m.rnd.IntN(4) == 0 {
-		_ = anyOf(m.rnd, m.desks).Learn(b.Encode())
+		_ = anyOf(m.rnd, m.desks).Merge(b.Encode())
 		return
 	}
 	n := m.rnd.IntN(len(m.nodes))
@@ -95,7 +95,7 @@ func (m *model) deliver() {
 
 // expectRulingForEachRejection checks that a node learns when it must check its open connections again.
 func (m *model) expectRulingForEachRejection(before, after *State) {
-	if before == after || after.Rulings() > before.Rulings() {
+	if before == after || after.Restrictions() > before.Restrictions() {
 		return
 	}
 	for _, p := range m.genuine {
@@ -121,7 +121,7 @@ func (m *model) expectEssentialsSuffice() {
 			m.t.Errorf("%s: got %v at a leaf, want %v", p.Name, got, want)
 		}
 	}
-	wantEqual(m.t, "entries for a member that is up to date", len(member.Essentials(member.Summary()).Passes), 0)
+	wantEqual(m.t, "entries for a member that is up to date", len(member.Essentials(member.Summary()).NodeCerts), 0)
 }
 
 func (m *model) expectNoForgery() {
@@ -136,7 +136,7 @@ func (m *model) expectNoForgery() {
 func (m *model) heal() {
 	for n := range m.nodes {
 		for _, i := range m.rnd.Perm(len(m.desks)) {
-			m.nodes[n] = merged(m.nodes[n], m.desks[i].State().Beyond(nil))
+			m.nodes[n] = merged(m.nodes[n], m.desks[i].State().MissingFrom(nil))
 		}
 		for _, b := range m.documents {
 			m.nodes[n] = merged(m.nodes[n], Bundle{Secrets: b.Secrets})
@@ -147,14 +147,14 @@ func (m *model) heal() {
 	var shown Bundle
 	for _, p := range m.genuine {
 		if m.nodes[0].IsUnregistered(p) {
-			shown.Passes = append(shown.Passes, p.Bytes())
+			shown.NodeCerts = append(shown.NodeCerts, p.Bytes())
 		}
 	}
 	m.nodes[0] = merged(m.nodes[0], shown)
 	for range 2 {
 		for n := range m.nodes {
 			for _, other := range m.nodes {
-				m.nodes[n] = merged(m.nodes[n], other.Beyond(m.nodes[n].Summary()))
+				m.nodes[n] = merged(m.nodes[n], other.MissingFrom(m.nodes[n].Summary()))
 			}
 		}
 	}

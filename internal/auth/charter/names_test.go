@@ -36,7 +36,7 @@ func TestUnusedInvitationEvictsNobody(t *testing.T) {
 				_, later := inviteAt(outdated, "db1")
 
 				// The register may or may not have heard of the holder.
-				s := w.node(w.desk.State().Beyond(nil), later)
+				s := w.node(w.desk.State().MissingFrom(nil), later)
 				for _, s := range []*State{s, merged(s, entry(holder))} {
 					w.expect(s, holder, nil)
 					if _, err := s.Issue(holder, w.host, time.Now()); err != nil {
@@ -55,14 +55,14 @@ func TestIssuerRefusesANameThatIsHeld(t *testing.T) {
 		holder, _ := w.admit(w.invite("db1", false), "db1")
 		time.Sleep(time.Minute)
 		second, later := inviteAt(outdated, "db1")
-		s := w.node(w.desk.State().Beyond(nil), later, entry(holder))
+		s := w.node(w.desk.State().MissingFrom(nil), later, entry(holder))
 		if _, err := s.Issue(apply(second, "db1"), w.host, time.Now()); err != ErrAdmitted {
 			t.Errorf("the second invitation: %v", err)
 		}
 		if got := conditionOf(s, "db1"); got != Admitted {
 			t.Errorf("db1 is listed as %s", got)
 		}
-		check(outdated.Learn(s.Beyond(nil).Encode()))
+		check(outdated.Merge(s.MissingFrom(nil).Encode()))
 		if _, err := outdated.Invite(Terms{Name: "db1"}); err != ErrAdmitted {
 			t.Errorf("a third invitation: %v", err)
 		}
@@ -80,10 +80,10 @@ func TestLaterInvitationWinsOnceItIsUsed(t *testing.T) {
 				second, fork := inviteAt(outdated, "db1")
 				later := must(outdated.State().Issue(apply(second, "db1"), w.host, time.Now()))
 
-				before := w.node(w.desk.State().Beyond(nil), fork, entry(earlier))
+				before := w.node(w.desk.State().MissingFrom(nil), fork, entry(earlier))
 				w.expect(before, later, nil)
 				after := merged(before, entry(later))
-				if after.Rulings() == before.Rulings() {
+				if after.Restrictions() == before.Restrictions() {
 					t.Error("the connections of the earlier node are not checked again")
 				}
 				// A command fetches only the essentials.
@@ -101,7 +101,7 @@ func TestSupersededNodeLosesTheGossipKey(t *testing.T) {
 	earlier, _ := w.admit(w.invite("db1", false), "db1") // the CA does not hear of that in time
 	later, _ := w.admit(w.invite("db1", false), "db1")
 	before := w.desk.State().GossipKey()
-	check(w.desk.Learn(Bundle{Passes: [][]byte{earlier.Bytes(), later.Bytes()}}.Encode()))
+	check(w.desk.Merge(Bundle{NodeCerts: [][]byte{earlier.Bytes(), later.Bytes()}}.Encode()))
 	signed(w.desk)
 	if bytes.Equal(before, w.desk.State().GossipKey()) {
 		t.Error("the key stays")
@@ -113,7 +113,7 @@ func TestWithdrawal(t *testing.T) {
 	pattern, other, single, used := w.invite("w-*", false), w.invite("w-*", false), w.invite("bob", false), w.invite("alice", false)
 	worker, _ := w.admit(pattern, "w-1")
 	alice, _ := w.admit(used, "alice")
-	check(w.desk.Learn(entry(alice).Encode()))
+	check(w.desk.Merge(entry(alice).Encode()))
 	before := signed(w.desk)
 	check(errors.Join(w.desk.Withdraw(pattern.Grant()), w.desk.Withdraw(single.Grant())))
 	if err := w.desk.Withdraw(used.Grant()); err != ErrAdmitted {
@@ -190,12 +190,12 @@ func TestRegisterDoesNotDependOnOrder(t *testing.T) {
 		second := must(outdated.State().Issue(apply(i, "b"), w.host, time.Now()))
 		time.Sleep(time.Minute)
 		laptop := w.invite("laptop", false)
-		base := w.node(w.desk.State().Beyond(nil), fork, entry(first))
+		base := w.node(w.desk.State().MissingFrom(nil), fork, entry(first))
 		admitted := must(base.Issue(apply(laptop, "laptop"), firstKey, time.Now()))
 		w.expect(base, admitted, nil)
 
 		one, two := merged(base, entry(admitted), entry(second)), merged(base, entry(second), entry(admitted))
-		one, two = merged(one, two.Beyond(nil)), merged(two, one.Beyond(nil))
+		one, two = merged(one, two.MissingFrom(nil)), merged(two, one.MissingFrom(nil))
 		if !bytes.Equal(one.Summary(), two.Summary()) {
 			_, err := one.Check(admitted)
 			_, again := two.Issue(apply(laptop, "laptop"), w.host, time.Now())

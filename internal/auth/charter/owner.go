@@ -8,8 +8,8 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// ErrAuthorityEnded is why package identity rejects a certificate that has outlasted its authority.
-var ErrAuthorityEnded = errors.New(wiretext.CAExpired)
+// ErrCAExpired is why package identity rejects a certificate that has outlasted its authority.
+var ErrCAExpired = errors.New(wiretext.CAExpired)
 
 // Owner is the identity of a Store.
 type Owner interface {

@@ -83,7 +83,7 @@ func (d *Editor) changesBeyond(own *Charter, cluster *State) (changes []Change) 
 	if len(both.Trusted) > len(theirs.Trusted) {
 		changes = append(changes, Change{Kind: ChangeTrust})
 	}
-	hasHandover := func(e *edition) bool { return len(e.Line) >= len(d.line) }
+	hasHandover := func(e *edition) bool { return len(e.Handovers) >= len(d.line) }
 	if len(d.line) > 1 && !slices.ContainsFunc(cluster.editions, hasHandover) {
 		changes = append(changes, Change{Kind: ChangeAuthority})
 	}
@@ -160,19 +160,19 @@ func (c *Charter) dropInvitation(grant ID, cluster *State) {
 
 // restartFrom replaces the desk's editions with the cluster's, and signs the draft if it has further decisions.
 func (d *Editor) restartFrom(cluster *State, draft *Charter) error {
-	own := d.state.Beyond(nil)
+	own := d.state.MissingFrom(nil)
 	own.Editions = nil
 	d.state, d.draft = NewState(d.state.cluster, d.state.anchors), unite()
 	// What these calls reject depends on the discarded editions, or was reported when the desk first learnt it.
-	_ = d.Learn(cluster.Beyond(nil).Encode())
-	_ = d.Learn(own.Encode())
+	_ = d.Merge(cluster.MissingFrom(nil).Encode())
+	_ = d.Merge(own.Encode())
 	if len(d.changesBeyond(draft, cluster)) == 0 {
 		return nil
 	}
 	d.draft, d.newKey = draft, true
 	_, err := d.Sign()
 	if err == nil {
-		_ = d.Learn(own.Encode()) // the register's entries for the unpublished grants
+		_ = d.Merge(own.Encode()) // the register's entries for the unpublished grants
 	}
 	return err
 }

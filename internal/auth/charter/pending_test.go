@@ -44,7 +44,7 @@ func TestOnlyUnusedInvitationsForNamesInUseAreDropped(t *testing.T) {
 			i := w.invite("db", situation == "held by an issuer")
 			for range map[string]int{"held": 1, "held by an issuer": 1, "contested": 2}[situation] {
 				p, _ := w.admit(i, "db")
-				register.Passes = append(register.Passes, p.Bytes())
+				register.NodeCerts = append(register.NodeCerts, p.Bytes())
 			}
 		}
 		if rapid.Bool().Draw(t, "the copy knows the earlier invitation") {
@@ -62,15 +62,15 @@ func TestOnlyUnusedInvitationsForNamesInUseAreDropped(t *testing.T) {
 		}
 		invitation, _ := inviteAt(offline, "db")
 		if isUsed {
-			check(offline.Learn(entry(must(offline.State().Issue(apply(invitation, "db"), w.host, time.Now()))).Encode()))
+			check(offline.Merge(entry(must(offline.State().Issue(apply(invitation, "db"), w.host, time.Now()))).Encode()))
 		}
 		hasOtherNode := rapid.Bool().Draw(t, "another node is invited and joins")
 		if hasOtherNode {
 			other, _ := inviteAt(offline, "web")
-			check(offline.Learn(entry(must(offline.State().Issue(apply(other, "web"), w.host, time.Now()))).Encode()))
+			check(offline.Merge(entry(must(offline.State().Issue(apply(other, "web"), w.host, time.Now()))).Encode()))
 			want = append(want, Change{ChangeInvitation, "web", other.Grant()})
 		}
-		check(offline.Learn(cluster.Beyond(nil).Encode()))
+		check(offline.Merge(cluster.MissingFrom(nil).Encode()))
 
 		isHeld := slices.Contains([]string{"held", "held by an issuer"}, situation) && !isRevoked || members != nil
 		wantNames := []string{"db"}

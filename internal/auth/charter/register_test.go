@@ -79,9 +79,9 @@ func TestOneBundleRegistersAChainOfIssuers(t *testing.T) {
 			p := must(s.Issue(invitations[n].Apply(name, KeyOf(key.Public())), issuer, time.Now().Add(delay)))
 			s, issuer, passes = merged(s, entry(p)), key, append(passes, p.Bytes())
 		}
-		got, news, err := w.desk.State().Merge(Bundle{Passes: rapid.Permutation(passes).Draw(t, "order")})
+		got, news, err := w.desk.State().Merge(Bundle{NodeCerts: rapid.Permutation(passes).Draw(t, "order")})
 		wantEqual(t, "error", err, nil)
 		wantEqual(t, "issuers", got.Issuers(), []string{"a", "b", "c", "host"})
-		wantEqual(t, "new entries", len(news.Passes), 3)
+		wantEqual(t, "new entries", len(news.NodeCerts), 3)
 	})
 }

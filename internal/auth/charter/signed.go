@@ -25,7 +25,7 @@ var (
 // SignedCharter is one signed edition of the charter. It includes the chain of CA handovers that leads to its signer,
 // so a node that trusts any CA in the chain can verify it, and no node learns of a new CA without that CA's charter.
 type SignedCharter struct {
-	Line      []Handover `json:"line"`
+	Handovers []Handover `json:"line"`
 	Charter   []byte     `json:"charter"` // in JSON
 	Signature []byte     `json:"signature"`
 }
@@ -44,7 +44,7 @@ func (h Handover) signed(cluster string) []byte {
 // digest is what the authority signs, and identifies the edition.
 func (e SignedCharter) digest(cluster string) Digest {
 	parts := [][]byte{[]byte(cluster), e.Charter}
-	for _, h := range e.Line {
+	for _, h := range e.Handovers {
 		parts = append(parts, h.Authority, h.Signature)
 	}
 	return digestOf("edition", parts...)
@@ -59,7 +59,7 @@ type edition struct {
 }
 
 func (e SignedCharter) open(cluster string, anchors []*x509.Certificate) (*edition, error) {
-	if len(e.Line) > maxLine {
+	if len(e.Handovers) > maxLine {
 		return nil, fmt.Errorf("the charter has had more than %d CAs", maxLine)
 	}
 	if len(e.Charter) > maxEdition {
@@ -67,7 +67,7 @@ func (e SignedCharter) open(cluster string, anchors []*x509.Certificate) (*editi
 	}
 	opened := &edition{SignedCharter: e, id: e.digest(cluster)}
 	anchored := false
-	for i, h := range e.Line {
+	for i, h := range e.Handovers {
 		authority, err := x509.ParseCertificate(h.Authority)
 		if err != nil || indexOfKey(opened.line, authority) >= 0 {
 			return nil, ErrNotSigned

@@ -46,8 +46,8 @@ func (s *State) Charter() *Charter { return s.charter }
 // Forked reports whether copies of the authority have decided apart. The next edition ends that.
 func (s *State) Forked() bool { return len(s.editions) > 1 }
 
-// Rulings returns a number that grows whenever a certificate that was accepted may no longer be.
-func (s *State) Rulings() uint64 { return s.rulings }
+// Restrictions returns a number that grows whenever a certificate that was accepted may no longer be.
+func (s *State) Restrictions() uint64 { return s.rulings }
 
 // Digest identifies the editions.
 func (s *State) Digest() Digest { return s.Summary().Digest() }
@@ -68,9 +68,9 @@ func (s *State) Summary() (summary Summary) {
 	return summary
 }
 
-// SummaryForStranger returns a summary that lists only those editions that the other summary lists too. It tells a
+// SummaryForUnknown returns a summary that lists only those editions that the other summary lists too. It tells a
 // caller that is not authenticated which of its editions are missing here, and nothing else.
-func (s *State) SummaryForStranger(other Summary) Summary {
+func (s *State) SummaryForUnknown(other Summary) Summary {
 	summary := make(Summary, sumsSize)
 	for _, e := range s.editions {
 		if other.hasEdition(e.id) {
@@ -80,8 +80,8 @@ func (s *State) SummaryForStranger(other Summary) Summary {
 	return summary
 }
 
-// Beyond returns what a state with that summary may lack, and the secrets. With nil it returns everything.
-func (s *State) Beyond(other Summary) Bundle {
+// MissingFrom returns what a state with that summary may lack, and the secrets. With nil it returns everything.
+func (s *State) MissingFrom(other Summary) Bundle {
 	return s.beyond(other, s.register.beyond(other))
 }
 
@@ -92,7 +92,7 @@ func (s *State) beyond(other Summary, passes []*NodeCert) (b Bundle) {
 		}
 	}
 	for _, p := range passes {
-		b.Passes = append(b.Passes, p.Bytes())
+		b.NodeCerts = append(b.NodeCerts, p.Bytes())
 	}
 	b.Secrets = slices.SortedFunc(maps.Values(s.secrets), bytes.Compare)
 	return b
@@ -125,9 +125,9 @@ func (s *State) merge(b Bundle, from provenance) (next *State, news Bundle, err 
 		}
 		next.register = register{}
 	}
-	offered, malformed := next.candidatesOf(b.Passes, from)
+	offered, malformed := next.candidatesOf(b.NodeCerts, from)
 	var forged error
-	news.Passes, forged = next.addPasses(append(candidates, offered...))
+	news.NodeCerts, forged = next.addPasses(append(candidates, offered...))
 	if news.IsZero() {
 		next = s
 	}

@@ -117,7 +117,7 @@ func (h *Store) mergeLocked(b Bundle, from provenance) (Bundle, error) {
 	next, news, err := before.merge(b, from)
 	h.state.Store(next)
 	if next.register.size > before.register.size {
-		h.files.recent.add(news.Passes)
+		h.files.recent.add(news.NodeCerts)
 	}
 	return news, err
 }
@@ -126,7 +126,7 @@ func (h *Store) mergeLocked(b Bundle, from provenance) (Bundle, error) {
 func (h *Store) Issue(shown *NodeCert) (p *NodeCert, news Bundle, err error) {
 	h.change(func() {
 		if p, err = h.State().Issue(shown, h.self.Key, time.Now()); err == nil {
-			news, err = h.mergeLocked(Bundle{Passes: [][]byte{p.Bytes()}}, fromAnybody)
+			news, err = h.mergeLocked(Bundle{NodeCerts: [][]byte{p.Bytes()}}, fromAnybody)
 		}
 	})
 	return p, news, err
@@ -160,7 +160,7 @@ func (h *Store) Reload(self Self) {
 		if !slices.EqualFunc(old.anchors, self.Anchors, (*x509.Certificate).Equal) {
 			fresh := NewState(self.Cluster, self.Anchors)
 			fresh.rulings = old.rulings + 1
-			fresh, _, _ = fresh.merge(old.Beyond(nil), fromOwnFile) // a charter ends with the trust in its authorities
+			fresh, _, _ = fresh.merge(old.MissingFrom(nil), fromOwnFile) // a charter ends with the trust in its authorities
 			h.state.Store(fresh)
 			clear(h.files.seen)
 		}
@@ -174,7 +174,7 @@ func (h *Store) Export() []byte {
 	if !h.State().Exists() {
 		return nil
 	}
-	return Stored{Bundle: h.State().Beyond(nil).Public(), Pass: h.passBytes()}.Encode()
+	return Stored{Bundle: h.State().MissingFrom(nil).Public(), NodeCert: h.passBytes()}.Encode()
 }
 
 // Import takes the result of Export. From then on the holder leaves the storing to the exporter.

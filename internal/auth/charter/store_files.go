@@ -25,7 +25,7 @@ const (
 // Stored is the contents of FileTrust.
 type Stored struct {
 	Bundle
-	Pass         []byte         `json:"pass,omitempty"`         // the identity's own
+	NodeCert     []byte         `json:"pass,omitempty"`         // the identity's own
 	Seeds        []string       `json:"seeds,omitempty"`        // of its invitation
 	Introduction *SignedCharter `json:"introduction,omitempty"` // see Editor.Introduce
 	History      []byte         `json:"history,omitempty"`      // for deltas; release 0.4 drops it
@@ -47,7 +47,7 @@ func ReadStored(dir string) (Stored, error) {
 	if err != nil || Decode(text, &f) != nil {
 		return Stored{}, err
 	}
-	f.Passes = append(f.Passes, readRecent(filepath.Join(dir, FileTrust))...)
+	f.NodeCerts = append(f.NodeCerts, readRecent(filepath.Join(dir, FileTrust))...)
 	return f, nil
 }
 
@@ -95,8 +95,8 @@ func (h *Store) UseDataDir(dir string) {
 	})
 }
 
-// TakeCarried returns, once, the news that a copy of FileSigned has brought. No other node may have it yet.
-func (h *Store) TakeCarried() (news Bundle) {
+// TakeCopied returns, once, the news that a copy of FileSigned has brought. No other node may have it yet.
+func (h *Store) TakeCopied() (news Bundle) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	news, h.files.carried = h.files.carried, Bundle{}
@@ -180,7 +180,7 @@ func (h *Store) takeLocked(text []byte, from provenance) (complete bool, err err
 		h.introduction = f.Introduction
 	}
 	s, own := h.State(), h.NodeCert()
-	p, _ := ParseNodeCert(h.self.Cluster, f.Pass) // nil if there is none
+	p, _ := ParseNodeCert(h.self.Cluster, f.NodeCert) // nil if there is none
 	if p != nil && h.isOwn(p) && (own == nil || s.RenewAt(p).After(s.RenewAt(own))) {
 		own = p
 		h.own.Store(p)
@@ -192,7 +192,7 @@ func (h *Store) takeLocked(text []byte, from provenance) (complete bool, err err
 		withHistory.history = stored
 		h.state.Store(&withHistory)
 	}
-	return hasOwn && hasEditions && len(f.Secrets) == len(s.secrets) && len(f.Passes) >= s.register.size, err
+	return hasOwn && hasEditions && len(f.Secrets) == len(s.secrets) && len(f.NodeCerts) >= s.register.size, err
 }
 
 func (h *Store) writeIfDueLocked() {
@@ -204,7 +204,7 @@ func (h *Store) writeIfDueLocked() {
 		return
 	}
 	s := h.State()
-	text := Stored{Bundle: s.Beyond(nil), Pass: h.passBytes(), Seeds: h.seeds, Introduction: h.introduction, History: s.history.encode()}.Encode()
+	text := Stored{Bundle: s.MissingFrom(nil), NodeCert: h.passBytes(), Seeds: h.seeds, Introduction: h.introduction, History: s.history.encode()}.Encode()
 	for _, path := range h.files.paths {
 		h.files.unstored = fsutil.WriteFileForOwner(path, 0o600, text)
 		if h.files.unstored == nil {

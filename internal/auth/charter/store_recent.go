@@ -45,14 +45,14 @@ func (r *recentPasses) hasSettled() bool {
 func readRecent(path string) [][]byte {
 	text, _ := fsutil.ReadRegular(path+recentSuffix, 2*maxRecent*maxPass)
 	b, _ := ParseBundle(text)
-	return b.Passes
+	return b.NodeCerts
 }
 
 // readRecentLocked merges the passes alongside the FileTrust at path. If another process has dropped some of this
 // one's, a write becomes due.
 func (h *Store) readRecentLocked(path string) {
 	passes := readRecent(path)
-	_, _ = h.mergeLocked(Bundle{Passes: passes}, fromOwnFile) // peers have the entries that are damaged
+	_, _ = h.mergeLocked(Bundle{NodeCerts: passes}, fromOwnFile) // peers have the entries that are damaged
 	if h.files.recent.base != path {
 		return
 	}
@@ -75,7 +75,7 @@ func (h *Store) writeRecentLocked() bool {
 		return false
 	}
 	path := recent.base + recentSuffix
-	if fsutil.WriteFileForOwner(path, 0o600, Bundle{Passes: recent.passes}.Encode()) != nil {
+	if fsutil.WriteFileForOwner(path, 0o600, Bundle{NodeCerts: recent.passes}.Encode()) != nil {
 		return false
 	}
 	h.files.stored, h.files.unstored = present, nil

@@ -14,7 +14,7 @@ func issuerOfFleet(t *testing.T, devices int) (w *town, store *Store, path strin
 	w, dir := newTown(t), t.TempDir()
 	applications = w.inviteFleet(devices)
 	store = w.openStore(dir)
-	must(store.Merge(w.desk.State().Beyond(nil)))
+	must(store.Merge(w.desk.State().MissingFrom(nil)))
 	return w, store, filepath.Join(dir, FileTrust), applications
 }
 
@@ -104,11 +104,11 @@ func TestProcessesShareTheRecentPasses(t *testing.T) {
 
 func TestEnrollmentLeavesTheEarlierStateAlone(t *testing.T) {
 	w := newTown(t)
-	passes := w.issueAll(w.inviteFleet(smallCharter)).Passes
+	passes := w.issueAll(w.inviteFleet(smallCharter)).NodeCerts
 	half := len(passes) / 2
-	before := merged(w.desk.State(), Bundle{Passes: passes[:half]})
-	after := merged(before, Bundle{Passes: passes[half:]})
-	if got := len(before.Beyond(nil).Passes); got != half {
+	before := merged(w.desk.State(), Bundle{NodeCerts: passes[:half]})
+	after := merged(before, Bundle{NodeCerts: passes[half:]})
+	if got := len(before.MissingFrom(nil).NodeCerts); got != half {
 		t.Errorf("the earlier state has %d passes, want %d", got, half)
 	}
 	if before.essentials != after.essentials {

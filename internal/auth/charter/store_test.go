@@ -44,7 +44,7 @@ func TestRestartLosesNothingThatAnyProcessHasStored(t *testing.T) {
 		dir := must(os.MkdirTemp(root, ""))
 		path := filepath.Join(dir, FileTrust)
 		processes := []*Store{w.openStore(dir), w.openStore(dir)}
-		must(processes[0].Merge(w.desk.State().Beyond(nil)))
+		must(processes[0].Merge(w.desk.State().MissingFrom(nil)))
 		want := w.openStore(dir) // the model gets every change, and uses no files
 		check(want.Import(processes[0].Export()))
 		want.files.paths = nil
@@ -64,13 +64,13 @@ func TestRestartLosesNothingThatAnyProcessHasStored(t *testing.T) {
 			case "enroll":
 				name := fmt.Sprint("node", step)
 				application := apply(w.invite(name, false), name)
-				merge(w.desk.State().Beyond(nil))
+				merge(w.desk.State().MissingFrom(nil))
 				must(want.Merge(entry(enroll(h, application))))
 			case "revoke":
 				check(w.desk.Revoke("thief"))
 				merge(signed(w.desk).Public())
 			case "secret":
-				merge(w.desk.State().Beyond(nil))
+				merge(w.desk.State().MissingFrom(nil))
 			case "renew":
 				p := enroll(h, own)
 				merge(entry(p))
@@ -104,8 +104,8 @@ func TestOutdatedFileIsMergedAndRewritten(t *testing.T) {
 		application := apply(w.invite("alice", false), "alice")
 		var backups [][]byte
 		for _, change := range []func(){
-			func() { must(h.Merge(w.desk.State().Beyond(nil).Public())) },
-			func() { must(h.Merge(w.desk.State().Beyond(nil))) },
+			func() { must(h.Merge(w.desk.State().MissingFrom(nil).Public())) },
+			func() { must(h.Merge(w.desk.State().MissingFrom(nil))) },
 			func() { enroll(h, application) },
 			func() { enroll(h, own) },
 			func() { check(h.Use(enroll(h, own))) },
@@ -158,7 +158,7 @@ func TestStoreUsesOnlyAValidCertificateOfItsOwn(t *testing.T) {
 	w, own := newStoreTown(t)
 	h := w.openStore(t.TempDir())
 	pattern := w.invite("*", false)
-	must(h.Merge(w.desk.State().Beyond(nil)))
+	must(h.Merge(w.desk.State().MissingFrom(nil)))
 	valid := enroll(h, own)
 	for name, p := range map[string]*NodeCert{
 		"another name": enroll(h, pattern.Apply("other", own.Key)),
@@ -169,7 +169,7 @@ func TestStoreUsesOnlyAValidCertificateOfItsOwn(t *testing.T) {
 			t.Errorf("%s: got %v, want an error and no certificate", name, err)
 		}
 		other := w.openStore(t.TempDir())
-		check(other.Import(Stored{Bundle: h.State().Beyond(nil), Pass: p.Bytes()}.Encode()))
+		check(other.Import(Stored{Bundle: h.State().MissingFrom(nil), NodeCert: p.Bytes()}.Encode()))
 		wantEqual(t, name+" is taken from a file", other.NodeCert() != nil, name == "forged") // the node's own file is trusted
 	}
 	check(h.Use(valid))
@@ -185,11 +185,11 @@ func TestCharterIsDroppedWithTheTrustInItsCA(t *testing.T) {
 	must(h.Merge(signed(w.desk)))
 	self, another := h.self, newAuthority().Certificate
 	for _, anchors := range [][]*x509.Certificate{{another, w.authority.Certificate}, {another}, {w.authority.Certificate}} {
-		rulings := h.State().Rulings()
+		rulings := h.State().Restrictions()
 		self.Anchors = anchors
 		h.Reload(self)
 		wantEqual(t, "has a charter", h.State().Exists(), anchors[len(anchors)-1] != another)
-		wantEqual(t, "has a new ruling", h.State().Rulings() > rulings, true)
+		wantEqual(t, "has a new ruling", h.State().Restrictions() > rulings, true)
 	}
 }
 
@@ -198,12 +198,12 @@ func TestCopiedCharterIsVerifiedAndReportedOnce(t *testing.T) {
 	h := w.openStore(dir)
 	genuine, _ := w.admit(w.invite("alice", false), "alice")
 	forged := Stored{Bundle: signed(w.desk), Seeds: []string{"thief:7946"}}
-	forged.Passes = entry(forge(*genuine, newKey(), func(p *NodeCert) { p.issuer = genuine.issuer })).Passes
+	forged.NodeCerts = entry(forge(*genuine, newKey(), func(p *NodeCert) { p.issuer = genuine.issuer })).NodeCerts
 	check(os.WriteFile(filepath.Join(dir, FileSigned), forged.Encode(), 0o600))
 	h.Reload(h.self)
 
-	wantEqual(t, "news", jsonOf(h.TakeCarried()), jsonOf(w.desk.State().Beyond(nil)))
-	wantEqual(t, "news the second time", h.TakeCarried().IsZero(), true)
+	wantEqual(t, "news", jsonOf(h.TakeCopied()), jsonOf(w.desk.State().MissingFrom(nil)))
+	wantEqual(t, "news the second time", h.TakeCopied().IsZero(), true)
 	wantEqual(t, "seeds", h.Seeds(), nil)
 	unusable, _ := h.Problems()
 	wantEqual(t, "unusable files", len(unusable), 1)

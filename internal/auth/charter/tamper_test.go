@@ -118,7 +118,7 @@ func TestAlteredCertificateGrantsNothing(t *testing.T) {
 		}
 		for range 8 {
 			altered := flipBit(t, genuine.Bytes())
-			mergeErr := wantNoEffect(t, s, Bundle{Passes: [][]byte{altered}})
+			mergeErr := wantNoEffect(t, s, Bundle{NodeCerts: [][]byte{altered}})
 			p, err := ParseNodeCert("shop", altered)
 			if err != nil {
 				wantEqual(t, "error for a malformed entry", mergeErr, errMalformed)
@@ -141,9 +141,9 @@ func TestForgedEntryStopsTheWorkForItsSender(t *testing.T) {
 	s := merged(w.desk.State(), entry(known))
 
 	b := signed(w.desk)
-	b.Passes = [][]byte{genuine.Bytes(), forged.Bytes()}
+	b.NodeCerts = [][]byte{genuine.Bytes(), forged.Bytes()}
 	next, news, err := s.Merge(b)
-	if err == nil || len(news.Passes) > 0 || next.IsUnregistered(known) || !next.IsUnregistered(genuine) {
-		t.Errorf("got %d new entries, %d in all and %v, want only the known entry and an error", len(news.Passes), next.register.size, err)
+	if err == nil || len(news.NodeCerts) > 0 || next.IsUnregistered(known) || !next.IsUnregistered(genuine) {
+		t.Errorf("got %d new entries, %d in all and %v, want only the known entry and an error", len(news.NodeCerts), next.register.size, err)
 	}
 }

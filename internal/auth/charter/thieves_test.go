@@ -13,7 +13,7 @@ func TestShutOutMachineLosesTheGossipKey(t *testing.T) {
 		"its name is contested": func(w *town, i Invitation) {
 			one, _ := w.admit(i, i.Name)
 			two, _ := w.admit(i, i.Name)
-			check(w.desk.Learn(Bundle{Passes: [][]byte{one.Bytes(), two.Bytes()}}.Encode()))
+			check(w.desk.Merge(Bundle{NodeCerts: [][]byte{one.Bytes(), two.Bytes()}}.Encode()))
 			signed(w.desk)
 		},
 		"its invitation is replaced": func(w *town, i Invitation) { w.invite(i.Name, false) },
@@ -38,21 +38,21 @@ func TestFloodOfPassesCostsLittle(t *testing.T) {
 	i := w.invite("alice", false)
 	alice, _ := w.admit(i, "alice")
 	second, _ := w.admit(i, "alice")
-	check(w.desk.Learn(entry(alice).Encode()))
+	check(w.desk.Merge(entry(alice).Encode()))
 	check(w.desk.Revoke("host"))
 	s := w.node(signed(w.desk))
 
 	var renewals Bundle
 	for later := range uint32(flood) {
-		renewals.Passes = append(renewals.Passes, forge(*alice, w.host, func(p *NodeCert) { p.until += later }).Bytes())
+		renewals.NodeCerts = append(renewals.NodeCerts, forge(*alice, w.host, func(p *NodeCert) { p.until += later }).Bytes())
 	}
-	if _, news, _ := s.Merge(renewals); len(news.Passes) != 1 {
-		t.Errorf("%d renewals of one node are checked, and passed on to the cluster", len(news.Passes))
+	if _, news, _ := s.Merge(renewals); len(news.NodeCerts) != 1 {
+		t.Errorf("%d renewals of one node are checked, and passed on to the cluster", len(news.NodeCerts))
 	}
 
 	// A spent invitation signs any number of keys. A bad signature shows whether they are checked.
 	spent := forge(*second, w.host, func(p *NodeCert) { p.admission = alice.admission })
-	if next, _, err := s.Merge(Bundle{Passes: slices.Repeat([][]byte{spent.Bytes()}, flood)}); next != s || err != nil {
+	if next, _, err := s.Merge(Bundle{NodeCerts: slices.Repeat([][]byte{spent.Bytes()}, flood)}); next != s || err != nil {
 		t.Errorf("passes that cannot count are checked: %v", err)
 	}
 }
@@ -63,14 +63,14 @@ func TestHiddenUseOfAnInvitationShutsOutItsNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTown(t)
 		listed, _ := w.admit(w.invite("listed", false), "listed")
-		check(w.desk.Learn(entry(listed).Encode()))
+		check(w.desk.Merge(entry(listed).Encode()))
 		hidden, _ := w.admit(w.invite("hidden", false), "hidden")
 		s := w.node(signed(w.desk), entry(hidden))
 		time.Sleep(2 * closeAfter)
 		w.desk.CloseUnused(time.Time{})
 		s = merged(s, signed(w.desk))
 		w.expect(s, listed, nil)
-		w.expect(s, hidden, ErrEnded)
+		w.expect(s, hidden, ErrExpired)
 	})
 }
 
@@ -86,7 +86,7 @@ func TestAuthorityWhoseClockIsAhead(t *testing.T) {
 	if err != nil || (time.Until(until)-2*Lifetime).Abs() > time.Hour {
 		t.Errorf("the pass lasts until %v: %v", until, err)
 	}
-	check(apart.Learn(s.Beyond(nil).Encode()))
+	check(apart.Merge(s.MissingFrom(nil).Encode()))
 	check(apart.Revoke("alice"))
 	w.expect(merged(s, signed(apart)), alice, ErrRevoked)
 }
@@ -95,7 +95,7 @@ func TestSuccessorInheritsAThiefsDecisions(t *testing.T) {
 	w := newTown(t)
 	thief, backDoor := w.copy(), newAuthority().Certificate
 	thief.Trust(backDoor)
-	check(w.desk.Learn(must(thief.Sign())))
+	check(w.desk.Merge(must(thief.Sign())))
 	check(w.desk.HandOver(newAuthority()))
 	if trusted, _ := w.node(signed(w.desk)).Authorities(nil); !slices.ContainsFunc(trusted, backDoor.Equal) {
 		t.Error("the thief's authority is gone; say so in SECURITY.md")

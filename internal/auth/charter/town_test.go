@@ -58,7 +58,7 @@ func signed(d *Editor) Bundle { return must(ParseBundle(must(d.Sign()))) }
 // copy returns another desk that knows what the town's does.
 func (w *town) copy() *Editor {
 	d := NewEditor(w.authority)
-	check(d.Learn(w.desk.State().Beyond(nil).Encode()))
+	check(d.Merge(w.desk.State().MissingFrom(nil).Encode()))
 	return d
 }
 
@@ -85,7 +85,7 @@ func merged(s *State, bundles ...Bundle) *State {
 	return s
 }
 
-func entry(p *NodeCert) Bundle { return Bundle{Passes: [][]byte{p.Bytes()}} }
+func entry(p *NodeCert) Bundle { return Bundle{NodeCerts: [][]byte{p.Bytes()}} }
 
 // forge signs whatever it is given, as the thief of an issuer would.
 func forge(p NodeCert, issuer ed25519.PrivateKey, change func(*NodeCert)) *NodeCert {

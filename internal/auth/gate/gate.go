@@ -16,8 +16,8 @@ import (
 
 // Why traffic has not passed.
 var (
-	ErrShut  = errors.New("this node has just joined or resumed, and is still fetching revocations from other members")
-	ErrEnded = errors.New("this node stopped before it could fetch revocations from other members")
+	ErrPaused  = errors.New("this node has just joined or resumed, and is still fetching revocations from other members")
+	ErrStopped = errors.New("this node stopped before it could fetch revocations from other members")
 )
 
 // Gate is shut from the moment that a node may be out of date until it has asked other members. A nil Gate, as
@@ -57,13 +57,13 @@ func (g *Gate) Opening() (retry <-chan struct{}, err error) {
 	case opening == nil:
 		return nil, nil
 	case g.ended.Load():
-		return nil, ErrEnded
+		return nil, ErrStopped
 	default:
 		return *opening, nil
 	}
 }
 
-// Await returns nil when the gate is open. An error is ErrEnded, or wraps ErrShut and the cause of ctx.
+// Await returns nil when the gate is open. An error is ErrEnded, or wraps ErrPaused and the cause of ctx.
 func (g *Gate) Await(ctx context.Context) error { return awaitPassage(ctx, g.Opening) }
 
 func awaitPassage(ctx context.Context, try func() (retry <-chan struct{}, err error)) error {
@@ -75,13 +75,13 @@ func awaitPassage(ctx context.Context, try func() (retry <-chan struct{}, err er
 		select {
 		case <-retry:
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", ErrShut, context.Cause(ctx))
+			return fmt.Errorf("%w: %w", ErrPaused, context.Cause(ctx))
 		}
 	}
 }
 
-// Shut holds up traffic, and voids the answers that members have given so far.
-func (g *Gate) Shut() {
+// Pause holds up traffic, and voids the answers that members have given so far.
+func (g *Gate) Pause() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.shutLocked()
@@ -99,8 +99,8 @@ func (g *Gate) shutLocked() {
 	}
 }
 
-// Shuts has a value after Shut. It is for the one goroutine that opens the gate.
-func (g *Gate) Shuts() <-chan struct{} { return g.shuts }
+// Paused has a value after Shut. It is for the one goroutine that opens the gate.
+func (g *Gate) Paused() <-chan struct{} { return g.shuts }
 
 // Mark is taken before members are asked, for Open.
 func (g *Gate) Mark() Mark {
@@ -120,8 +120,8 @@ func (g *Gate) Open(mark Mark) {
 	}
 }
 
-// End leaves the gate as it is for good, since nobody would open it any more. Those who wait get ErrEnded.
-func (g *Gate) End() {
+// Stop leaves the gate as it is for good, since nobody would open it any more. Those who wait get ErrEnded.
+func (g *Gate) Stop() {
 	if g == nil {
 		return
 	}

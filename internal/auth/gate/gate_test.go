@@ -41,8 +41,8 @@ func TestSleepShutsTheGate(t *testing.T) {
 					pass := g.Permit(func() error { return nil })
 					jump.Store(&c.jump)
 					time.Sleep(delay)
-					if pass.IsValid() == c.shut || g.IsOpen() == c.shut || (len(g.Shuts()) == 1) != c.shut {
-						t.Fatalf("valid: %v, open: %v, signals: %d", pass.IsValid(), g.IsOpen(), len(g.Shuts()))
+					if pass.IsValid() == c.shut || g.IsOpen() == c.shut || (len(g.Paused()) == 1) != c.shut {
+						t.Fatalf("valid: %v, open: %v, signals: %d", pass.IsValid(), g.IsOpen(), len(g.Paused()))
 					}
 					g.Open(g.Mark())
 					time.Sleep(time.Minute)
@@ -58,7 +58,7 @@ func TestSleepShutsTheGate(t *testing.T) {
 func TestSleepVoidsEarlierAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, jump := watched(t)
-		g.Shut()
+		g.Pause()
 		mark := g.Mark()
 		jump.Store(&reading{wall: time.Hour})
 		g.Open(mark)
@@ -71,7 +71,7 @@ func TestSleepVoidsEarlierAnswers(t *testing.T) {
 func TestIdleConnectionIsCheckedAnew(t *testing.T) {
 	g, revoked := New(), errors.New("revoked")
 	pass := g.Permit(func() error { return revoked })
-	g.Shut()
+	g.Pause()
 	g.Open(g.Mark())
 	if err := pass.Await(t.Context()); err != revoked || pass.IsValid() {
 		t.Errorf("got %v", err)
@@ -81,14 +81,14 @@ func TestIdleConnectionIsCheckedAnew(t *testing.T) {
 func TestWaitsEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := New()
-		g.Shut()
+		g.Pause()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := g.Await(ctx); !errors.Is(err, ErrShut) || !errors.Is(err, context.DeadlineExceeded) {
+		if err := g.Await(ctx); !errors.Is(err, ErrPaused) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("with a deadline: %v", err)
 		}
-		time.AfterFunc(time.Second, g.End)
-		if err := g.Await(t.Context()); err != ErrEnded {
+		time.AfterFunc(time.Second, g.Stop)
+		if err := g.Await(t.Context()); err != ErrStopped {
 			t.Errorf("at the end: %v", err)
 		}
 	})

@@ -42,5 +42,5 @@ func (p *Permit) Renew() (retry <-chan struct{}, err error) {
 	return nil, nil
 }
 
-// Await returns nil when the Permit is valid. An error is that of Renew, or wraps ErrShut and the cause of ctx.
+// Await returns nil when the Permit is valid. An error is that of Renew, or wraps ErrPaused and the cause of ctx.
 func (p *Permit) Await(ctx context.Context) error { return awaitPassage(ctx, p.Renew) }

@@ -100,7 +100,7 @@ func (q *catchUps) presentLocked() *catchUp {
 // beginLocked shuts the gate, unless a catch-up is under way. q.mu is held.
 func (q *catchUps) beginLocked() {
 	if q.presentLocked() == nil {
-		q.manager.cfg.Gate.Shut()
+		q.manager.cfg.Gate.Pause()
 		if in := q.presentLocked(); in != nil && time.Since(q.visit.at).Abs() < briefGreeting {
 			in.visitor = q.visit.name
 		}
@@ -161,7 +161,7 @@ func (q *catchUps) run() {
 			members = recognitions{}
 		}
 		select {
-		case <-k.cfg.Gate.Shuts():
+		case <-k.cfg.Gate.Paused():
 		case <-changed:
 		case <-again:
 		case <-k.ctx.Done():
@@ -179,7 +179,7 @@ func (q *catchUps) advance(members *recognitions) bool {
 		q.mu.Unlock()
 		return false
 	}
-	t := catchUpStatus{now: time.Now(), patience: k.cfg.Patience, grace: k.cfg.Grace}
+	t := catchUpStatus{now: time.Now(), patience: k.cfg.Timeout, grace: k.cfg.Grace}
 	for _, a := range in.attempts {
 		t.attempts = append(t.attempts, *a)
 	}
@@ -189,7 +189,7 @@ func (q *catchUps) advance(members *recognitions) bool {
 	t.remembered, t.listed = k.node.Remembered(), k.dialable(askedOfEach)
 	t.listed = slices.DeleteFunc(t.listed, func(c Contact) bool { return c.Name == in.visitor })
 	t.count()
-	if len(t.answers) == 0 && time.Since(k.node.LastHeard()) > 5*k.cfg.Patience {
+	if len(t.answers) == 0 && time.Since(k.node.LastHeard()) > 5*k.cfg.Timeout {
 		in.offline = t.now
 	}
 	switch {
@@ -201,7 +201,7 @@ func (q *catchUps) advance(members *recognitions) bool {
 			return true
 		}
 	case time.Since(in.offline) < maxCatchUp/2:
-		k.cfg.Gate.Shut()
+		k.cfg.Gate.Pause()
 		return true
 	}
 	k.apply()
@@ -254,7 +254,7 @@ func (k *Manager) BeginJoin() (end func()) {
 
 // Greet precedes a join at addr. prolong is called now and then while the node there is answering.
 //
-// Errors: *DialError, *RenewalError, *Refusal, ErrEarlierRelease, the cause of ctx, and those of TLS.
+// Errors: *DialError, *RenewalError, *Refusal, ErrLegacyPeer, the cause of ctx, and those of TLS.
 func (k *Manager) Greet(ctx context.Context, addr netip.AddrPort, prolong func()) error {
 	q := &k.catchUps
 	a := q.ask(addr)

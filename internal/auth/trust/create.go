@@ -6,9 +6,9 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// Found makes the identity of a cluster's first node in dir. That node is an issuer, and signs its own first pass.
+// Create makes the identity of a cluster's first node in dir. That node is an issuer, and signs its own first pass.
 // Found signs the desk's decisions too, and returns the result of charter.Editor.Sign.
-func Found(desk *charter.Editor, dir, name string, tags map[string]string) (signed []byte, err error) {
+func Create(desk *charter.Editor, dir, name string, tags map[string]string) (signed []byte, err error) {
 	made, signed, err := admitIssuer(desk, dir, name, tags)
 	if err != nil {
 		return nil, err
@@ -42,7 +42,7 @@ func learnStored(desk *charter.Editor, dir string) error {
 	if err != nil {
 		return err
 	}
-	if err := desk.Learn(stored.Bundle.Encode()); err == charter.ErrReplaced {
+	if err := desk.Merge(stored.Bundle.Encode()); err == charter.ErrReplaced {
 		return err
 	}
 	return nil // any other error is about the charter of another cluster

@@ -31,11 +31,11 @@ type newIdentity struct {
 
 // write ends with node.crt. After a crash before that, the admission is repeated with the pending key.
 func (n newIdentity) write(dir string) error {
-	known, _, err := n.known.Merge(charter.Bundle{Passes: [][]byte{n.pass.Bytes()}})
+	known, _, err := n.known.Merge(charter.Bundle{NodeCerts: [][]byte{n.pass.Bytes()}})
 	if err != nil {
 		return err
 	}
-	stored := charter.Stored{Bundle: known.Beyond(nil), Pass: n.pass.Bytes(), Seeds: n.seeds, Introduction: n.introduction}
+	stored := charter.Stored{Bundle: known.MissingFrom(nil), NodeCert: n.pass.Bytes(), Seeds: n.seeds, Introduction: n.introduction}
 	for _, f := range []struct {
 		name string
 		mode fs.FileMode

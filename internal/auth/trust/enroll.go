@@ -90,7 +90,7 @@ func enroll(ctx context.Context, network Network, dir, name string, i charter.In
 		// The check of the pass fails if something that it needs was rejected.
 		made.known, _, _ = charter.NewState(i.Cluster, []*x509.Certificate{made.authority}).Merge(former.Bundle)
 		made.known, _, _ = made.known.Merge(a.Update.Bundle)
-		made.pass, err = checkIssued(made.known, request, a.Pass, clock)
+		made.pass, err = checkIssued(made.known, request, a.NodeCert, clock)
 		return err
 	})
 	if rejected, ok := err.(*RejectedError); ok {
@@ -165,7 +165,7 @@ func askSeed(ctx context.Context, network Network, addr netip.AddrPort, own *tls
 		return a, ErrNoAnswer
 	case isOverload(err):
 		return a, busyError{err}
-	case err == nil && a.Pass == nil:
+	case err == nil && a.NodeCert == nil:
 		return a, cmp.Or(a.Refusal, &Refusal{Reason: "nothing"})
 	}
 	return a, err

@@ -204,7 +204,7 @@ func TestOnlyOverloadCountsAsBusy(t *testing.T) {
 		{[]error{down, busy}, true},
 		{[]error{refusalOf(busy), down}, true},
 		{[]error{busy, unknown}, false},
-		{[]error{busy, refusalOf(charter.ErrEnded)}, false},
+		{[]error{busy, refusalOf(charter.ErrExpired)}, false},
 	} {
 		if err := seedsError([]string{"a", "b"}, c.errs); errors.Is(err, ErrSeedsBusy) != c.want {
 			t.Errorf("busy is not %v for: %v", c.want, err)

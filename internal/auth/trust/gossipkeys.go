@@ -144,14 +144,14 @@ func (k *Manager) keepFollowing() {
 	for {
 		changed := k.store.Changed()
 		news := k.node.KeyNews()
-		if carried := k.store.TakeCarried(); !carried.IsZero() {
+		if carried := k.store.TakeCopied(); !carried.IsZero() {
 			k.spread(nil, carried)
 			k.greetHomesSoon()
 		}
 		k.ring.follow()
 		var next <-chan time.Time
 		if k.ring.isChanging() {
-			next = time.After(k.cfg.Patience)
+			next = time.After(k.cfg.Timeout)
 		}
 		if !k.awaitKeys(changed, news, next) {
 			return
@@ -168,7 +168,7 @@ func (k *Manager) awaitKeys(changed, news <-chan struct{}, next <-chan time.Time
 		}
 		select {
 		case <-news:
-			next = time.After(k.cfg.Patience / 2)
+			next = time.After(k.cfg.Timeout / 2)
 		case <-changed:
 			return true
 		case <-next:
@@ -182,8 +182,8 @@ func (k *Manager) awaitKeys(changed, news <-chan struct{}, next <-chan time.Time
 // keepUp greets a member while the node lacks the charter's key, and when packets come that it cannot read: each
 // revocation replaces the key, so the node may have missed one.
 func (k *Manager) keepUp() {
-	fetches := await.Backoff{Min: k.cfg.Grace / 4, Max: 5 * k.cfg.Patience}
-	doubts := await.Backoff{Min: k.cfg.Patience, Max: 30 * k.cfg.Patience} // a revoked node may send for ever
+	fetches := await.Backoff{Min: k.cfg.Grace / 4, Max: 5 * k.cfg.Timeout}
+	doubts := await.Backoff{Min: k.cfg.Timeout, Max: 30 * k.cfg.Timeout} // a revoked node may send for ever
 	var foreign uint64
 	var rested time.Time
 	withLeaves := true
@@ -196,7 +196,7 @@ func (k *Manager) keepUp() {
 	for {
 		changed := k.store.Changed()
 		news := k.node.KeyNews()
-		next := time.After(k.cfg.Patience)
+		next := time.After(k.cfg.Timeout)
 		switch known := k.store.State(); {
 		case !known.Exists():
 			next = nil
@@ -231,6 +231,6 @@ func (k *Manager) greetAnyMember(withLeaves bool) {
 		members = k.node.Nodes()
 	}
 	if i := slices.IndexFunc(members, isAlive); i >= 0 {
-		_, _ = k.greetBriefly(ctx, members[i].Contact, hello{}, 2*k.cfg.Patience) // the caller tries another one later
+		_, _ = k.greetBriefly(ctx, members[i].Contact, hello{}, 2*k.cfg.Timeout) // the caller tries another one later
 	}
 }

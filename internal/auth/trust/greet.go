@@ -17,8 +17,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/middlebox"
 )
 
-// ErrEarlierRelease means that a node knows no greetings.
-var ErrEarlierRelease = errors.New("it runs an older release; upgrade it")
+// ErrLegacyPeer means that a node knows no greetings.
+var ErrLegacyPeer = errors.New("it runs an older release; upgrade it")
 
 // DialError means that no connection was made.
 type DialError struct{ Err error }
@@ -65,7 +65,7 @@ func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*greet
 
 func (c *greetingClient) ask(message any) (a answer, err error) {
 	if !IsGreeting(c.conn) {
-		return a, ErrEarlierRelease
+		return a, ErrLegacyPeer
 	}
 	if err = c.send(message); err == nil {
 		err = c.receive(&a, charter.MaxBundle)
@@ -160,10 +160,10 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 	if err == nil && o.Withheld && h.Follower {
 		return outcome{leaderDone: leaderDone}, nil
 	}
-	if err == ErrEarlierRelease {
-		c.takeLeave(k.cfg.Ping, k.cfg.Patience)
+	if err == ErrLegacyPeer {
+		c.takeLeave(k.cfg.Ping, k.cfg.Timeout)
 	}
-	if err == nil || err == ErrEarlierRelease {
+	if err == nil || err == ErrLegacyPeer {
 		o.peer = c.peer
 	}
 	if err != nil {
@@ -204,7 +204,7 @@ func (k *Manager) bringUpToDate(c *greetingClient, known *charter.State, h hello
 	theirs.Deltas = theirs.Deltas && !h.avoidsDeltas
 	u := k.updateFor(known, theirs, false)
 	u.Published = h.publishes
-	isUrgent := len(u.Editions)+len(u.Secrets)+len(u.Lists) > 0 || u.Delta != nil || (o.Refusal != nil || h.offersRegister) && len(u.Passes) > 0
+	isUrgent := len(u.Editions)+len(u.Secrets)+len(u.Lists) > 0 || u.Delta != nil || (o.Refusal != nil || h.offersRegister) && len(u.NodeCerts) > 0
 	if !isUrgent {
 		return nil
 	}
@@ -244,7 +244,7 @@ func (k *Manager) knowledge() knowledge {
 // updateFor returns what a member lacks.
 func (k *Manager) updateFor(known *charter.State, theirs knowledge, wholeRegister bool) (u update) {
 	if wholeRegister {
-		u.Bundle = known.Beyond(theirs.Charter)
+		u.Bundle = known.MissingFrom(theirs.Charter)
 	} else {
 		u.Bundle = known.Essentials(theirs.Charter)
 	}

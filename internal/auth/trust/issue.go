@@ -123,13 +123,13 @@ func (k *Manager) issuersFor(name string) (issuers []Contact) {
 func (k *Manager) askFor(ctx context.Context, from Contact, request *charter.NodeCert, r renewal) (*charter.NodeCert, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, briefGreeting, errSlow)
 	defer cancel()
-	o, err := k.greetBriefly(ctx, from, hello{Renew: &r}, 2*k.cfg.Patience)
-	if o.Pass == nil && err != nil {
+	o, err := k.greetBriefly(ctx, from, hello{Renew: &r}, 2*k.cfg.Timeout)
+	if o.NodeCert == nil && err != nil {
 		return nil, err
 	}
-	pass, err := checkIssued(k.store.State(), request, o.Pass, r.Clock)
+	pass, err := checkIssued(k.store.State(), request, o.NodeCert, r.Clock)
 	if err == nil {
-		_, err = k.store.Merge(charter.Bundle{Passes: [][]byte{o.Pass}}) // its issuer spreads it
+		_, err = k.store.Merge(charter.Bundle{NodeCerts: [][]byte{o.NodeCert}}) // its issuer spreads it
 	}
 	return pass, err
 }

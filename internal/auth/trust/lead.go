@@ -39,7 +39,7 @@ func (l *lead) take() (leaderDone <-chan struct{}, release func()) {
 func (k *Manager) awaitLeader(ctx context.Context, done <-chan struct{}) {
 	select {
 	case <-done:
-	case <-time.After(k.cfg.Patience):
+	case <-time.After(k.cfg.Timeout):
 	case <-ctx.Done():
 	}
 }

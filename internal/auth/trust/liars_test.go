@@ -39,7 +39,7 @@ type running struct {
 
 func run(s *stub) *running {
 	r := &running{stub: s}
-	s.node, s.cfg.Patience, s.cfg.Grace = r, 2*time.Second, time.Second/2
+	s.node, s.cfg.Timeout, s.cfg.Grace = r, 2*time.Second, time.Second/2
 	return r
 }
 
@@ -134,7 +134,7 @@ func TestIssuerHidesNoNodeFromTheAuthority(t *testing.T) {
 
 	thief.override = func(_ *x509.Certificate, h hello) answer { return answer{Knows: &h.Knows} }
 	command.peers = all[:2]
-	check(desk.Learn(command.Read(t.Context()).Bundle))
+	check(desk.Merge(command.Read(t.Context()).Bundle))
 	must(desk.Sign())
 	if len(desk.State().Charter().Grants[i.Grant()].Keys) != 1 {
 		t.Error("the authority takes the invitation for unused, and will close it")

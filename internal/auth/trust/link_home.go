@@ -109,7 +109,7 @@ func linkUpdate(known *charter.State, theirs position) []byte {
 	b := known.Essentials(nil)
 	b.Editions = nil
 	if theirs.essentials == known.EssentialsDigest() {
-		b.Passes = nil
+		b.NodeCerts = nil
 	}
 	if theirs.digest != known.Digest() {
 		b.Delta = known.DeltaFrom(theirs.digest)

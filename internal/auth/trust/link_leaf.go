@@ -92,7 +92,7 @@ func (l *HomeLink) Receive(message []byte) error {
 // greetSoonLocked is for a difference that only a greeting can settle. Repeated greetings keep their backoff, whatever
 // the home says. homeLinks.mu is held.
 func (l *HomeLink) greetSoonLocked() {
-	if l.greetings.Pause() == l.greetings.Min {
+	if l.greetings.Delay() == l.greetings.Min {
 		l.greetAt = time.Now().Add(rand.N(l.manager.cfg.Grace + 1))
 	}
 }
@@ -164,7 +164,7 @@ func (k *Manager) advanceLinks(own position) (due time.Time) {
 	var toGreet []*HomeLink
 	queueTime := k.queueTime()
 	k.homes.mu.Lock()
-	due = k.requestLocked(own, k.cfg.Patience+queueTime)
+	due = k.requestLocked(own, k.cfg.Timeout+queueTime)
 	for _, l := range k.homes.links {
 		if l.told != own {
 			l.told = own
@@ -178,7 +178,7 @@ func (k *Manager) advanceLinks(own position) (due time.Time) {
 			l.greetings.Reset()
 			continue
 		case l.greetAt.IsZero():
-			pause := l.greetings.Pause() + queueTime
+			pause := l.greetings.Delay() + queueTime
 			l.greetAt = time.Now().Add(pause + rand.N(pause+1))
 		case !time.Now().Before(l.greetAt):
 			l.greetings.Next()
@@ -222,7 +222,7 @@ func (k *Manager) requestLocked(own position, timeout time.Duration) (due time.T
 
 func (l *HomeLink) greet() {
 	k := l.manager
-	_, _ = k.greetBriefly(k.ctx, l.home, hello{offersRegister: true}, 2*k.cfg.Patience) // repeated while the positions differ
+	_, _ = k.greetBriefly(k.ctx, l.home, hello{offersRegister: true}, 2*k.cfg.Timeout) // repeated while the positions differ
 	k.homes.change(func() { l.isGreeting = false })
 }
 

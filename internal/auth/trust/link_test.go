@@ -101,8 +101,8 @@ func TestLeafAsksOneHomeAndThenTheOther(t *testing.T) {
 			t.Errorf("the leaf has received %d updates", updates)
 		}
 		pipes[0].mute.Store(true)
-		revoke("b", leaf.cfg.Patience)
-		revoke("c", leaf.cfg.Patience)
+		revoke("b", leaf.cfg.Timeout)
+		revoke("c", leaf.cfg.Timeout)
 	})
 }
 
@@ -119,7 +119,7 @@ func TestLeafOfALargeFleetWaitsLongerForABusyHome(t *testing.T) {
 		time.Sleep(time.Second)
 		publish(ca, other)
 
-		time.Sleep(leaf.cfg.Patience + maxQueueTime - 2*time.Second)
+		time.Sleep(leaf.cfg.Timeout + maxQueueTime - 2*time.Second)
 		if toOther.updates.Load() != 0 {
 			t.Error("the leaf has asked both homes")
 		}

@@ -114,8 +114,8 @@ type Config struct {
 	// Ping is written to a node of an earlier release, which would take an empty stream for one of another cluster.
 	Ping []byte
 
-	Patience time.Duration // for a node that does not answer
-	Grace    time.Duration // for the other nodes, once two have answered
+	Timeout time.Duration // for a node that does not answer
+	Grace   time.Duration // for the other nodes, once two have answered
 }
 
 // Manager runs the trust protocol for one node: it renews the certificate, issues certificates if the node is an
@@ -241,7 +241,7 @@ func (s Shared) Snapshot() []byte { return s.Diff(nil) }
 func (s Shared) Summary() []byte  { return s.store.State().Summary() }
 
 func (s Shared) Diff(summary []byte) []byte {
-	return s.store.State().Beyond(summary).Public().Encode()
+	return s.store.State().MissingFrom(summary).Public().Encode()
 }
 
 func (s Shared) Merge(change []byte) error {

@@ -148,14 +148,14 @@ func issuers(t testing.TB, names ...string) (*charter.Editor, []*stub) {
 // founded returns a further issuer. Only it has the edition that admits it.
 func founded(t testing.TB, desk *charter.Editor, name string) *stub {
 	dir := t.TempDir()
-	must(Found(desk, dir, name, nil))
+	must(Create(desk, dir, name, nil))
 	return loaded(t, dir)
 }
 
 func loaded(t testing.TB, dir string) *stub {
 	s := new(stub)
 	s.Manager = New(t.Context(), Config{
-		Node: s, Identity: must(identity.Load(dir)), Gate: gate.New(), Log: ratelog.New(slog.New(slog.DiscardHandler)), Patience: time.Minute,
+		Node: s, Identity: must(identity.Load(dir)), Gate: gate.New(), Log: ratelog.New(slog.New(slog.DiscardHandler)), Timeout: time.Minute,
 	})
 	return s
 }
@@ -205,9 +205,9 @@ func TestBadIssuerIsPassedOver(t *testing.T) {
 		return must(first.store.State().Issue(node.store.NodeCert(), key, time.Now().Add(shift))).Bytes()
 	}
 	for name, a := range map[string]answer{
-		"its clock is behind": {Pass: issuedAt(-charter.Lifetime)},
-		"its clock is ahead":  {Pass: issuedAt(charter.Lifetime)},
-		"it gives its own":    {Pass: first.store.NodeCert().Bytes()},
+		"its clock is behind": {NodeCert: issuedAt(-charter.Lifetime)},
+		"its clock is ahead":  {NodeCert: issuedAt(charter.Lifetime)},
+		"it gives its own":    {NodeCert: first.store.NodeCert().Bytes()},
 		"it lies":             {Refusal: &Refusal{Reason: "it is revoked", Final: true}},
 	} {
 		first.override = func(*x509.Certificate, hello) answer { return a }
@@ -221,7 +221,7 @@ func TestBadIssuerIsPassedOver(t *testing.T) {
 	}
 
 	own := node.id.Certificate()
-	check(node.take(update{Bundle: charter.Bundle{Passes: [][]byte{issuedAt(time.Hour)}}}))
+	check(node.take(update{Bundle: charter.Bundle{NodeCerts: [][]byte{issuedAt(time.Hour)}}}))
 	if !node.id.Certificate().Equal(own) {
 		t.Error("the node uses a pass that it has not asked for")
 	}

@@ -44,7 +44,7 @@ func (b *offerBudget) take(from net.Addr, size int) bool {
 func (b *offerBudget) give(from net.Addr, size int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.bytes.Give(fairlimit.Owner(from), size)
+	b.bytes.Release(fairlimit.Owner(from), size)
 }
 
 // receiveOffer follows an answer of [Manager.refuse] that asks for an update. It reports whether the caller is a
@@ -89,12 +89,12 @@ func (k *Manager) receiveOffer(conn *tls.Conn) (isMember bool) {
 // would be spread to all members.
 func (k *Manager) takeOffer(b charter.Bundle) (hasEdition bool) {
 	known, news, _ := k.store.State().Merge(charter.Bundle{Editions: b.Editions, Secrets: b.Secrets})
-	firstUses := slices.DeleteFunc(b.Passes, func(raw []byte) bool {
+	firstUses := slices.DeleteFunc(b.NodeCerts, func(raw []byte) bool {
 		pass, err := charter.ParseNodeCert(k.id.Cluster(), raw)
 		return err != nil || !known.IsUnregistered(pass)
 	})
-	_, registered, _ := known.Merge(charter.Bundle{Passes: firstUses})
-	news.Passes = registered.Passes
+	_, registered, _ := known.Merge(charter.Bundle{NodeCerts: firstUses})
+	news.NodeCerts = registered.NodeCerts
 	if !news.IsZero() {
 		_ = k.take(update{Bundle: news}) // it is genuine
 	}

@@ -68,8 +68,8 @@ func (s Source) load(ctx context.Context) (*identity.Identity, error) {
 	return id, nil
 }
 
-// LoadFed loads the identity of an agent for a command beside it, with the result of the agent's charter.Store.Export.
-func LoadFed(dir string, exported []byte) (*identity.Identity, error) {
+// LoadExported loads the identity of an agent for a command beside it, with the result of the agent's charter.Store.Export.
+func LoadExported(dir string, exported []byte) (*identity.Identity, error) {
 	id, expired, err := LoadUnchecked(dir)
 	if err == nil {
 		err = friend.Of(id).Charter.Import(exported)
@@ -104,7 +104,7 @@ func (s Source) renewAdopted(ctx context.Context, id *identity.Identity) error {
 		if request == nil {
 			return errNotAdopted
 		}
-		pass, err := checkIssued(holder.State(), request, a.Pass, clock)
+		pass, err := checkIssued(holder.State(), request, a.NodeCert, clock)
 		if err != nil {
 			return err
 		}

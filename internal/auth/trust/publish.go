@@ -13,7 +13,7 @@ import (
 
 // Survey is what a node can tell an authority. It has no secret.
 type Survey struct {
-	Bundle []byte   `json:"bundle,omitempty"` // for charter.Editor.Learn
+	Bundle []byte   `json:"bundle,omitempty"` // for charter.Editor.Merge
 	Self   Report   `json:"self"`             // the node that has asked; without a Status for a command's
 	Nodes  []Report `json:"nodes"`            // the other members, by name
 
@@ -28,7 +28,7 @@ type Report struct {
 	Addr        string `json:"addr,omitempty"`        // empty for a leaf
 	Certificate []byte `json:"certificate,omitempty"` // nil if that has expired or is revoked
 	Confirmed   bool   `json:"confirmed,omitempty"`   // it was asked, and has the charter and its gossip key
-	Earlier     bool   `json:"earlier,omitempty"`     // it is of a release without charters
+	Legacy      bool   `json:"earlier,omitempty"`     // it is of a release without charters
 	Error       string `json:"error,omitempty"`       // why it was asked and has not confirmed
 
 	// Started is when the node's process started. It is zero if the node was not greeted, or is of release 0.4 or
@@ -56,7 +56,7 @@ func (k *Manager) Read(ctx context.Context) Survey {
 		}
 	}
 	asked = append(asked, others[:min(len(others), witnesses)]...)
-	q := k.newInquiry(k.cfg.Patience)
+	q := k.newInquiry(k.cfg.Timeout)
 	inParallel(len(asked), func(i int) { q.confirm(ctx, asked[i], q.hello) })
 	return q.survey(nodes, missing)
 }
@@ -98,14 +98,14 @@ func (k *Manager) Publish(ctx context.Context, signed []byte) (Survey, error) {
 		k.spread(before, news)
 		return Survey{}, err
 	}
-	k.spread(before, charter.Bundle{Passes: news.Passes})
+	k.spread(before, charter.Bundle{NodeCerts: news.NodeCerts})
 	return k.confirmAll(ctx, sync.OnceFunc(func() { k.spread(before, charter.Bundle{Editions: news.Editions}) })), nil
 }
 
 // confirmAll brings the charter to each live node, and collects the confirmations. It calls spread if a member fails
 // or is slow, because other members may still reach that member.
 func (k *Manager) confirmAll(ctx context.Context, spread func()) Survey {
-	q := k.newInquiry(3 * k.cfg.Patience)
+	q := k.newInquiry(3 * k.cfg.Timeout)
 	q.hello.publishes = true
 	digest := k.store.State().Digest()
 	members := slices.DeleteFunc(k.node.Members(), func(m Member) bool { return !m.Alive })
@@ -129,7 +129,7 @@ func (k *Manager) confirmAll(ctx context.Context, spread func()) Survey {
 	})
 	select {
 	case <-greeted:
-	case <-time.After(k.cfg.Patience):
+	case <-time.After(k.cfg.Timeout):
 		spread()
 	}
 

@@ -98,7 +98,7 @@ func TestHomesConfirmTenThousandLeavesInBulk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca, all := issuers(t, "s1", "s2", "s3")
 		publisher := &dialCounter{stub: all[0]}
-		publisher.node, publisher.peers, publisher.cfg.Patience = publisher, all[1:], 2*time.Second
+		publisher.node, publisher.peers, publisher.cfg.Timeout = publisher, all[1:], 2*time.Second
 		publisher.spread = nil
 		former := positionOf(ca.State())
 		check(ca.Revoke("other"))

@@ -29,7 +29,7 @@ func (e *RejectedError) Error() string {
 func (e *RejectedError) advice() string {
 	reason := e.Refusal.Reason
 	switch {
-	case reason == charter.ErrSpent.Error(), reason == charter.ErrAdmitted.Error():
+	case reason == charter.ErrUsed.Error(), reason == charter.ErrAdmitted.Error():
 		return fmt.Sprintf(`to give the name to this machine, run "parley ca revoke %s", then "parley ca invite %[1]s"`, e.Node)
 	case reason == charter.ErrSuperseded.Error() && charter.IsPattern(e.Invitation):
 		return fmt.Sprintf("%s has a separate invitation, so use that invitation or give this node another matching name with --name", e.Node)

@@ -48,7 +48,7 @@ func (k *Manager) due() (at time.Time, renews bool) {
 }
 
 // settleTime is how long news takes to reach all nodes, generously.
-func (k *Manager) settleTime() time.Duration { return 3 * k.cfg.Patience }
+func (k *Manager) settleTime() time.Duration { return 3 * k.cfg.Timeout }
 
 func (k *Manager) isDue() bool {
 	at, renews := k.due()
@@ -60,7 +60,7 @@ func (k *Manager) Invalid() error { return k.id.Remember(k.id.Certificate().Raw)
 
 // keepRenewed renews when that is due, until the node stops.
 func (k *Manager) keepRenewed() {
-	pauses := await.Backoff{Min: k.cfg.Grace, Max: 15 * k.cfg.Patience}
+	pauses := await.Backoff{Min: k.cfg.Grace, Max: 15 * k.cfg.Timeout}
 	for {
 		changed := k.id.Changed()
 		var next <-chan time.Time
@@ -160,7 +160,7 @@ func (k *Manager) catchUpAt(ctx context.Context, to Contact, note func(progress)
 			return o, &RenewalError{err}
 		}
 	case k.cfg.Observer:
-		briefly, cancel := context.WithTimeout(ctx, k.cfg.Patience/2)
+		briefly, cancel := context.WithTimeout(ctx, k.cfg.Timeout/2)
 		defer cancel()
 		_ = k.renew(briefly, to) // the next command tries again
 	}

@@ -62,7 +62,7 @@ func TestExpiredCertificateLoadsOnlyIfItRenewsAutomatically(t *testing.T) {
 		time.Sleep(2 * charter.Lifetime)
 		for dir, renews := range map[string]bool{manual: false, all[0].id.Dir(): true} {
 			_, openErr := Open(t.Context(), Source{Dir: dir})
-			_, loadErr := LoadFed(dir, nil)
+			_, loadErr := LoadExported(dir, nil)
 			if (openErr == nil) != renews || (loadErr == nil) != renews {
 				t.Errorf("renews = %v: the agent gets %v, and a command %v", renews, openErr, loadErr)
 			}

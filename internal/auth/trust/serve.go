@@ -14,7 +14,7 @@ import (
 
 // finalReasons are those that a retry with the same invitation does not change.
 var finalReasons = []error{
-	charter.ErrSpent, charter.ErrContested, charter.ErrSuperseded, charter.ErrAdmitted,
+	charter.ErrUsed, charter.ErrContested, charter.ErrSuperseded, charter.ErrAdmitted,
 	charter.ErrWithdrawn, charter.ErrForged, charter.ErrRevoked,
 }
 
@@ -31,7 +31,7 @@ func refusalOf(err error) *Refusal {
 			return &Refusal{Reason: final.Error(), Final: true}
 		}
 	}
-	final := errors.Is(err, charter.ErrEnded) || errors.Is(err, identity.ErrRevoked)
+	final := errors.Is(err, charter.ErrExpired) || errors.Is(err, identity.ErrRevoked)
 	return &Refusal{Reason: err.Error(), Final: final, Busy: errors.Is(err, ErrSeedsBusy)}
 }
 
@@ -71,7 +71,7 @@ func (k *Manager) answer(ctx context.Context, caller *x509.Certificate, h hello)
 		pass, err := k.serveRenewal(ctx, caller, *h.Renew)
 		a.Refusal = refusalOf(err)
 		if err == nil {
-			a.Pass = pass.Bytes()
+			a.NodeCert = pass.Bytes()
 		}
 	}
 
@@ -90,7 +90,7 @@ func (k *Manager) answer(ctx context.Context, caller *x509.Certificate, h hello)
 	if err != nil {
 		return answer{Refusal: refusalOf(err)}
 	}
-	if role == charter.Applicant && a.Pass == nil {
+	if role == charter.Applicant && a.NodeCert == nil {
 		refusal := k.refuse(caller, h, charter.ErrUnknownIssuer)
 		refusal.Refusal = cmp.Or(a.Refusal, refusal.Refusal)
 		return refusal

@@ -48,7 +48,7 @@ func (k *Manager) recognize(caller *x509.Certificate) (charter.Role, error) {
 // use, and would otherwise let a second machine take the name unnoticed.
 func (k *Manager) register(cert *x509.Certificate) {
 	if pass, err := charter.NodeCertOf(cert); err == nil && k.store.State().IsUnregistered(pass) {
-		k.takeOffer(charter.Bundle{Passes: [][]byte{pass.Bytes()}})
+		k.takeOffer(charter.Bundle{NodeCerts: [][]byte{pass.Bytes()}})
 	}
 }
 
@@ -58,7 +58,7 @@ func (k *Manager) refuse(caller *x509.Certificate, h hello, why error) answer {
 	if len(h.Knows.Charter) == 0 || isRevocation(why) { // no later edition lifts a revocation
 		return a
 	}
-	a.Knows = &knowledge{Charter: k.store.State().SummaryForStranger(h.Knows.Charter), Lists: h.Knows.Lists}
+	a.Knows = &knowledge{Charter: k.store.State().SummaryForUnknown(h.Knows.Charter), Lists: h.Knows.Lists}
 	a.Update.Bundle = k.store.Introduction()
 	return a
 }

@@ -106,7 +106,7 @@ func TestStrangerLearnsAndChangesNothing(t *testing.T) {
 		c, done := call(t, own, server)
 		var first, receipt answer
 		check(errors.Join(c.send(claimsACharter), c.receive(&first, smallMessage)))
-		check(errors.Join(c.send(update{Bundle: foreign[0].store.State().Beyond(nil)}), c.receive(&receipt, smallMessage)))
+		check(errors.Join(c.send(update{Bundle: foreign[0].store.State().MissingFrom(nil)}), c.receive(&receipt, smallMessage)))
 		<-done
 
 		wantFirst := answer{Refusal: first.Refusal, Knows: &knowledge{Charter: make(charter.Summary, len(first.Knows.Charter))}}
@@ -161,7 +161,7 @@ func TestRevokedIssuerCannotMakeTheClusterGossip(t *testing.T) {
 	renewal := must(thief.store.State().Issue(server.store.NodeCert(), key, time.Now()))
 
 	server.spread = nil
-	server.takeOffer(charter.Bundle{Passes: [][]byte{renewal.Bytes()}})
+	server.takeOffer(charter.Bundle{NodeCerts: [][]byte{renewal.Bytes()}})
 	if len(server.spread) > 0 {
 		t.Error("its renewal of another node's certificate goes to all members")
 	}
@@ -194,7 +194,7 @@ func TestCharterIsNotSentToAStrangerThatAsksForIt(t *testing.T) {
 func TestRebuiltServerAndLaterNodeAcceptEachOther(t *testing.T) {
 	signer := friend.Of(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))).Signer()
 	desk, restored := charter.NewEditor(signer), charter.NewEditor(signer)
-	check(restored.Learn(must(Found(desk, t.TempDir(), "server", nil))))
+	check(restored.Merge(must(Create(desk, t.TempDir(), "server", nil))))
 	check(desk.Revoke("thief"))
 	laptop := founded(t, desk, "laptop")
 

@@ -50,7 +50,7 @@ func (q *inquiry) confirm(ctx context.Context, m Contact, h hello) (o outcome, c
 		var isFinal bool
 		o, c.err = k.greetBriefly(ctx, m, h, q.patience)
 		switch {
-		case c.err == ErrEarlierRelease, c.err == ErrNoAnswer:
+		case c.err == ErrLegacyPeer, c.err == ErrNoAnswer:
 			isFinal = true
 		case c.err != nil:
 		case o.name != m.Name:
@@ -90,7 +90,7 @@ func (q *inquiry) followHome(ctx context.Context, home string, report *leafRepor
 		if report == nil || report.Lagging == "" || wait <= 0 || ctx.Err() != nil {
 			return
 		}
-		report = ask(min(wait, q.manager.cfg.Patience))
+		report = ask(min(wait, q.manager.cfg.Timeout))
 	}
 }
 
@@ -196,14 +196,14 @@ func (q *inquiry) survey(nodes []Member, missing error) Survey {
 			r.Certificate = cert.Raw
 		}
 		if c, asked := q.resultFor(m); asked && m.Alive {
-			r.Started, r.Confirmed, r.Earlier = c.started, c.err == nil, c.err == ErrEarlierRelease
+			r.Started, r.Confirmed, r.Legacy = c.started, c.err == nil, c.err == ErrLegacyPeer
 			if c.err != nil {
 				r.Error = c.err.Error()
 			}
 		}
 	}
 	known := k.store.State()
-	s.Bundle = known.Beyond(nil).Public().Encode()
+	s.Bundle = known.MissingFrom(nil).Public().Encode()
 	s.Self = Report{Name: k.id.Name(), Certificate: k.id.Certificate().Raw, Confirmed: !known.LacksGossipKey()}
 	s.Self.Started = time.Now().Add(-time.Since(k.started)) // the wall clock may have been set since
 	if !k.cfg.Observer {

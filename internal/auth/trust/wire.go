@@ -85,13 +85,13 @@ type update struct {
 }
 
 type answer struct {
-	Refusal *Refusal         `json:"refusal,omitempty"` // of the caller, of its renewal, or of its update
-	Knows   *knowledge       `json:"knows,omitempty"`   // nil if no update is wanted
-	Update  update           `json:"update"`
-	Pass    []byte           `json:"pass,omitempty"`
-	Members []netip.AddrPort `json:"members,omitempty"`
-	Gossip  GossipKey        `json:"gossip,omitzero"`  // which the node sends with
-	Leaves  *leafReport      `json:"leaves,omitempty"` // nil from release 0.4
+	Refusal  *Refusal         `json:"refusal,omitempty"` // of the caller, of its renewal, or of its update
+	Knows    *knowledge       `json:"knows,omitempty"`   // nil if no update is wanted
+	Update   update           `json:"update"`
+	NodeCert []byte           `json:"pass,omitempty"`
+	Members  []netip.AddrPort `json:"members,omitempty"`
+	Gossip   GossipKey        `json:"gossip,omitzero"`  // which the node sends with
+	Leaves   *leafReport      `json:"leaves,omitempty"` // nil from release 0.4
 
 	// Withheld means that the answer is only this, because of hello.Follower.
 	Withheld bool `json:"withheld,omitempty"`

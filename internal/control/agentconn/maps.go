@@ -20,8 +20,8 @@ type Map struct {
 	Timeout time.Duration // for each answer of the agent, except for the changes of a watch
 	Wait    bool          // fail unless the agent's copy catches up
 
-	Found func(api.MapState) // gets the state of the copy that a call uses; required
-	Idle  func() error       // is called before each wait for the agent; may be nil
+	OnState func(api.MapState) // gets the state of the copy that a call uses; required
+	Idle    func() error       // is called before each wait for the agent; may be nil
 }
 
 // Maps describes the maps that the agent holds.
@@ -152,7 +152,7 @@ func (m Map) check(f *frame.FromAgent) error {
 		return FaultIn(f)
 	}
 	if f.Sync != "" {
-		m.Found(api.MapState{Sync: f.Sync, Warning: f.Warning})
+		m.OnState(api.MapState{Sync: f.Sync, Warning: f.Warning})
 	}
 	return nil
 }

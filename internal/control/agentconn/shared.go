@@ -30,7 +30,7 @@ type SharedSession struct {
 	conn   *session
 
 	window, waits *window
-	answerTurn    chan struct{} // a lock; see Stream.AwaitRoom
+	answerTurn    chan struct{} // a lock; see Stream.AwaitCapacity
 
 	ended chan struct{} // closed after the last frame has been dispatched
 

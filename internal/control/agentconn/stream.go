@@ -48,10 +48,10 @@ func (s *Stream) Send(f *frame.FromClient) {
 	s.session.conn.send(f)
 }
 
-// AwaitRoom waits until a large answer can be sent without building up a backlog, or until ctx is done. No window covers
+// AwaitCapacity waits until a large answer can be sent without building up a backlog, or until ctx is done. No window covers
 // answers, so the replies of many handlers would otherwise be copied all at once, and delay every later frame. Callers
 // take turns, and each must call done after it has sent its answer.
-func (s *Stream) AwaitRoom(ctx context.Context) (done func()) {
+func (s *Stream) AwaitCapacity(ctx context.Context) (done func()) {
 	select {
 	case s.session.answerTurn <- struct{}{}:
 		s.session.conn.awaitRoom(ctx, api.MaxMessage)

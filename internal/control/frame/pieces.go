@@ -48,11 +48,11 @@ func newPieces(head, body []byte, raw bool, closing string) Pieces {
 	return Pieces{append(head, `,"body_base64":"`...), body, `"` + closing, asBase64}
 }
 
-// HasBegun reports whether the first piece was taken.
-func (p *Pieces) HasBegun() bool { return p.head == nil }
+// HasStarted reports whether the first piece was taken.
+func (p *Pieces) HasStarted() bool { return p.head == nil }
 
-// HasEnded reports whether the last piece was taken.
-func (p *Pieces) HasEnded() bool { return p.tail == "" }
+// HasFinished reports whether the last piece was taken.
+func (p *Pieces) HasFinished() bool { return p.tail == "" }
 
 // AppendNext appends the next piece.
 func (p *Pieces) AppendNext(b []byte) []byte {

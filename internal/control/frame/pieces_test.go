@@ -10,7 +10,7 @@ import (
 
 func TestPiecesMakeTheWholeFrame(t *testing.T) {
 	join := func(p Pieces) (b []byte) {
-		for !p.HasEnded() {
+		for !p.HasFinished() {
 			b = p.AppendNext(b)
 		}
 		return b

@@ -131,12 +131,12 @@ func checkDir(dir string, owners ...string) error {
 	return nil
 }
 
-// Found is the name and the socket of a running agent.
-type Found struct{ Name, Path string }
+// Agent is the name and the socket of a running agent.
+type Agent struct{ Name, Path string }
 
 // Agents lists the running agents that Choose can select, those in Dir first. A name is listed
 // once. If Dir is unsafe or unreadable that is an error; other such directories are skipped.
-func Agents() (found []Found, err error) {
+func Agents() (found []Agent, err error) {
 	for i, dir := range searchDirs() {
 		owners := trustedUsers()
 		if dir == serviceDir() {
@@ -152,8 +152,8 @@ func Agents() (found []Found, err error) {
 		}
 		for _, e := range entries {
 			name, ok := strings.CutSuffix(e.Name(), suffix)
-			if ok && !slices.ContainsFunc(found, func(f Found) bool { return f.Name == name }) && Live(PathIn(dir, name)) {
-				found = append(found, Found{Name: name, Path: PathIn(dir, name)})
+			if ok && !slices.ContainsFunc(found, func(f Agent) bool { return f.Name == name }) && Live(PathIn(dir, name)) {
+				found = append(found, Agent{Name: name, Path: PathIn(dir, name)})
 			}
 		}
 	}

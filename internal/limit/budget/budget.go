@@ -89,8 +89,8 @@ func (a *Account) Force(bytes int) {
 	}
 }
 
-// Give returns bytes that were taken.
-func (a *Account) Give(bytes int) {
+// Release returns bytes that were taken.
+func (a *Account) Release(bytes int) {
 	a.held -= bytes
 	if a.held == 0 || a.reserved-a.held > 2*step {
 		a.reserve(a.held)

@@ -52,14 +52,14 @@ func TestBudgetIsKeptAndReturned(t *testing.T) {
 		if size := rnd.IntN(largest); rnd.IntN(3) > 0 {
 			a.Take(size)
 		} else {
-			a.Give(min(size, a.Held()))
+			a.Release(min(size, a.Held()))
 		}
 		if most := b.Limit() + len(accounts)*(largest+step); b.Used() > most {
 			t.Fatalf("%d bytes are used, want at most %d", b.Used(), most)
 		}
 	}
 	for i := range accounts {
-		accounts[i].Give(accounts[i].Held())
+		accounts[i].Release(accounts[i].Held())
 	}
 	if b.Used() != 0 {
 		t.Errorf("%d bytes are used by empty accounts", b.Used())

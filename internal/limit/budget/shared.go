@@ -26,9 +26,9 @@ func (s *Shared) Force(bytes int) {
 	s.account.Force(bytes)
 }
 
-// Give returns bytes that were taken.
-func (s *Shared) Give(bytes int) {
+// Release returns bytes that were taken.
+func (s *Shared) Release(bytes int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.account.Give(bytes)
+	s.account.Release(bytes)
 }

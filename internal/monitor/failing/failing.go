@@ -15,8 +15,8 @@ const (
 	maxTopics = 16
 	maxText   = 1 << 10 // runes of an error
 
-	// Memory is the time after its last message for which a Streak counts.
-	Memory = 5 * time.Minute
+	// Retention is the time after its last message for which a Streak counts.
+	Retention = 5 * time.Minute
 )
 
 // Streak is the messages of one topic that were not handled, since the last one that was.
@@ -80,7 +80,7 @@ func (t *Table) FailedJob(topic, id, text string, notNow bool) {
 	defer t.mu.Unlock()
 	now := time.Now()
 	s := t.load()[topic]
-	if s == nil || now.Sub(s.Last) > Memory {
+	if s == nil || now.Sub(s.Last) > Retention {
 		s = t.addLocked(strings.Clone(topic), now)
 	}
 	s.Last, s.Error = now, fmt.Sprintf("%.*s", maxText, text)
@@ -109,7 +109,7 @@ func (t *Table) Streaks() (recent []Streak) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, s := range t.load() {
-		if time.Since(s.Last) <= Memory {
+		if time.Since(s.Last) <= Retention {
 			recent = append(recent, *s)
 		}
 	}

@@ -23,7 +23,7 @@ func TestStreaksAreBoundedAndEnd(t *testing.T) {
 		if all := table.Streaks(); all[0].Topic == "always" {
 			t.Errorf("after a success: %+v", all[0])
 		}
-		time.Sleep(Memory + time.Second)
+		time.Sleep(Retention + time.Second)
 		if all := table.Streaks(); all != nil {
 			t.Errorf("much later: %+v", all)
 		}

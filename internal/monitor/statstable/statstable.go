@@ -22,8 +22,8 @@ import (
 // Durations are exported in seconds, and times in seconds since 1970. The zero time is 0.
 type Row [3]string
 
-// Excused is the name in a Row whose fields are not exported. Its text gives the reason.
-const Excused = ""
+// Omitted is the name in a Row whose fields are not exported. Its text gives the reason.
+const Omitted = ""
 
 // Table exports values of the struct T.
 type Table[T any] struct {
@@ -49,7 +49,7 @@ func New[T any](prefix string, rows []Row, labels ...string) *Table[T] {
 		name, fields, help := row[0], row[1], row[2]
 		all, own := expand(fields)
 		var desc *prometheus.Desc
-		if name != Excused {
+		if name != Omitted {
 			desc = prometheus.NewDesc(prefix+name, help, append(own, labels...), nil)
 			t.descs = append(t.descs, desc)
 		}
@@ -59,7 +59,7 @@ func New[T any](prefix string, rows []Row, labels ...string) *Table[T] {
 				s.kind = prometheus.CounterValue
 			}
 			t.covered = append(t.covered, strings.Join(s.path, "."))
-			if name != Excused {
+			if name != Omitted {
 				t.series = append(t.series, s)
 			}
 		}

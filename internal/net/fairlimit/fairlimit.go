@@ -38,8 +38,8 @@ func (p *Limiter) Take(owner netip.Prefix, n int) {
 	p.by[owner] += n
 }
 
-// Give releases n slots.
-func (p *Limiter) Give(owner netip.Prefix, n int) {
+// Release releases n slots.
+func (p *Limiter) Release(owner netip.Prefix, n int) {
 	p.taken -= n
 	if p.by[owner] -= n; p.by[owner] == 0 {
 		delete(p.by, owner)

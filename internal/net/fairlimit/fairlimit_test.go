@@ -28,7 +28,7 @@ func TestPlaces(t *testing.T) {
 	if !p.Full() || take(owner("2001:db8::1")) != 0 {
 		t.Errorf("%d are taken", p.Taken())
 	}
-	p.Give(crowd, 32)
+	p.Release(crowd, 32)
 	if p.Taken() != 32 || p.Owners() != 8 || p.Full() {
 		t.Errorf("%d are taken by %d", p.Taken(), p.Owners())
 	}

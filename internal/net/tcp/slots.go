@@ -75,7 +75,7 @@ func (s *Slots) beginHandshakeLocked(from net.Addr) error {
 func (s *Slots) EndHandshake(from net.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.handshakes.Give(fairlimit.Owner(from), 1)
+	s.handshakes.Release(fairlimit.Owner(from), 1)
 }
 
 // Take takes a connection's slot. The name of an anonymous peer is "".
@@ -97,7 +97,7 @@ func (s *Slots) Take(from net.Addr, name string) error {
 func (s *Slots) Release(from net.Addr, name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.connections.Give(fairlimit.Owner(from), 1)
+	s.connections.Release(fairlimit.Owner(from), 1)
 	if s.perPeer[name]--; s.perPeer[name] == 0 {
 		delete(s.perPeer, name)
 	}

@@ -44,7 +44,7 @@ func (w *Writer) shrinkLocked() {
 		spare = min(spare, w.allowed-queued-2*roomStep)
 	}
 	if spare > 0 {
-		w.account.Give(spare)
+		w.account.Release(spare)
 		w.allowed -= spare
 	}
 }

@@ -92,7 +92,7 @@ func (w *world) invite(machines ...*machine) {
 			m.invitation = invitation.Reveal()
 		}
 	}
-	_, err := trust.Found(desk, first.identity, first.cfg.Name, nil)
+	_, err := trust.Create(desk, first.identity, first.cfg.Name, nil)
 	must(w.t, err)
 }
 

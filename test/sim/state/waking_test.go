@@ -150,7 +150,7 @@ func (w *world) wake(laptop *talker, server *parley.Node, list string) {
 	must(w.t, err)
 	must(w.t, server.Cluster.ReloadIdentity())
 	w.SetLink(laptop.Name(), server.Name(), parleytest.Link{RoundTrip: 300 * time.Millisecond})
-	access.GateOf(laptop.Cluster.Identity()).Shut()
+	access.GateOf(laptop.Cluster.Identity()).Pause()
 }
 
 func TestWakingNodeHoldsEveryWay(t *testing.T) {
@@ -192,11 +192,11 @@ func TestHeldCallsKeepTheirLimits(t *testing.T) {
 		_, opening := laptop.Mail.Stream(w.timeout(brief), "peer", "news")
 		for _, err := range []error{laptop.Mail.Send(w.timeout(brief), "peer", "news", nil), opening} {
 			failure, _ := errors.AsType[*unicast.Error](err)
-			if !errors.Is(err, gate.ErrShut) || !errors.Is(err, context.DeadlineExceeded) || failure.Outcome != unicast.NotDelivered {
+			if !errors.Is(err, gate.ErrPaused) || !errors.Is(err, context.DeadlineExceeded) || failure.Outcome != unicast.NotDelivered {
 				t.Errorf("a call: %v", err)
 			}
 		}
-		if _, err := laptop.Dial(w.timeout(brief), "peer", "news"); !errors.Is(err, gate.ErrShut) {
+		if _, err := laptop.Dial(w.timeout(brief), "peer", "news"); !errors.Is(err, gate.ErrPaused) {
 			t.Errorf("a dial: %v", err)
 		}
 		must(t, out.conn.SetWriteDeadline(time.Now().Add(brief)))

@@ -21,7 +21,7 @@ func TestNetworkComesLongAfterWaking(t *testing.T) {
 		w.settle(all...)
 		laptop := all[1]
 		heal := w.cut(laptop)
-		access.GateOf(laptop.Cluster.Identity()).Shut() // as after a sleep
+		access.GateOf(laptop.Cluster.Identity()).Pause() // as after a sleep
 		time.Sleep(65 * time.Second)
 
 		var thieves []*machine

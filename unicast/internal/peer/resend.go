@@ -166,7 +166,7 @@ func (b *resendBuffer) confirm(number uint64) bool {
 func (b *resendBuffer) confirmLocked(number uint64) bool {
 	count := min(max(number, b.first)-b.first, uint64(len(b.frames)))
 	for _, frame := range b.frames[:count] {
-		b.memory.Give(len(frame) + copyOverhead)
+		b.memory.Release(len(frame) + copyOverhead)
 	}
 	clear(b.frames[:count])
 	b.frames = b.frames[count:]
@@ -192,7 +192,7 @@ func (b *resendBuffer) take() (frames [][]byte, first uint64, ok bool) {
 	defer b.mu.Unlock()
 	b.changed.Await(&b.mu, nil, nil, func() bool { return !b.sending }) // the end of the connection has woken that push
 	frames, b.frames = b.frames, nil
-	b.memory.Give(b.memory.Held())
+	b.memory.Release(b.memory.Held())
 	return frames, b.first, !b.off
 }
 

@@ -43,7 +43,7 @@ func (d *Directory) loadIdentity(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	d.identity, err = trust.LoadFed(dir, feed.Charter)
+	d.identity, err = trust.LoadExported(dir, feed.Charter)
 	if err != nil {
 		return api.NewFault(api.CodeRefused, "", "the identity of "+d.name+" cannot be read: "+err.Error()+"; run this command as the agent's user", err)
 	}
@@ -67,7 +67,7 @@ func (d *Directory) keepIdentity() {
 	friend.Of(d.identity).Gate.Store(g)
 	d.running.Go(func() { g.Watch(d.ctx, await.NewAlignedTicker()) })
 	d.running.Go(func() {
-		defer g.End()
+		defer g.Stop()
 		_ = agentconn.Reconnect(d.ctx, func(connected func()) (bool, error) { // offers and followers report an outage
 			d.followFeed(g, connected)
 			return true, nil
@@ -91,7 +91,7 @@ func (d *Directory) followFeed(g *gate.Gate, connected func()) {
 	go func() {
 		defer close(watched)
 		select {
-		case <-g.Shuts():
+		case <-g.Paused():
 			cancel()
 		case <-ctx.Done():
 		}

@@ -101,7 +101,7 @@ func TestDirectoryGetsRevocationsFromItsAgent(t *testing.T) {
 	testwait.For(t, "a change arrives", func() bool { return identity.HasPublished(id.Published(), lists[1]) })
 
 	g := access.GateOf(id)
-	g.Shut()
+	g.Pause()
 	again := <-agent.calls
 	if g.IsOpen() {
 		t.Error("after a sleep the gate opens without an answer")
@@ -117,7 +117,7 @@ func TestDirectoryWorksWithoutAFeed(t *testing.T) {
 	t.Parallel()
 	agent, _ := newCertified(t)
 	g := access.GateOf(directoryOf(t, agent).Identity())
-	g.Shut()
+	g.Pause()
 	testwait.For(t, "the gate opens", g.IsOpen)
 }
 
@@ -133,7 +133,7 @@ func TestDirectoryGetsTheCharterFromItsAgent(t *testing.T) {
 		if _, err := desk.Sign(); err != nil {
 			t.Fatal(err)
 		}
-		return api.IdentityFeed{Charter: desk.State().Beyond(nil).Public().Encode()}
+		return api.IdentityFeed{Charter: desk.State().MissingFrom(nil).Public().Encode()}
 	}
 
 	first := revoking("a")

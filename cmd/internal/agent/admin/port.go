@@ -23,7 +23,7 @@ func (c *Client) Connector(to api.PortTarget) tunnel.Connect {
 			return err
 		}
 		err = tunnel.Lend(ctx, control, local())
-		if errors.Is(err, tunnel.ErrHungUp) {
+		if errors.Is(err, tunnel.ErrControlClosed) {
 			return api.NewFault(api.CodeUnreachable, "", "the agent at "+c.Path()+" has exited, or has dropped the connection to "+to.Node+"; see its log for details", err)
 		}
 		return err

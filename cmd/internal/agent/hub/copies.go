@@ -125,9 +125,9 @@ func (h *Hub) addCopyLocked(l *listener, m *message, decides bool) {
 func (h *Hub) finishCopyLocked(d *delivery, err error) {
 	m := d.msg
 	m.copies--
-	h.copyMemory.Give(messageBytes)
+	h.copyMemory.Release(messageBytes)
 	if m.copies == 0 {
-		h.copyMemory.Give(len(m.Body))
+		h.copyMemory.Release(len(m.Body))
 	}
 	if !d.decides || m.stage != atPrinters {
 		return

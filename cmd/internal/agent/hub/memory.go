@@ -33,7 +33,7 @@ func (m *message) charge() {
 
 func (m *message) refund() {
 	if m.payer != nil {
-		m.payer.Give(m.charged)
+		m.payer.Release(m.charged)
 		m.payer = nil
 	}
 }

@@ -101,8 +101,8 @@ var (
 	errUnseen = errors.New("the listener returned the message unhandled")
 )
 
-// ErrNotBegun rejects a message whose time ended before a listener was free.
-var ErrNotBegun = fmt.Errorf("%w: "+wiretext.NoFreeListener, unicast.ErrBusy)
+// ErrNotStarted rejects a message whose time ended before a listener was free.
+var ErrNotStarted = fmt.Errorf("%w: "+wiretext.NoFreeListener, unicast.ErrBusy)
 
 // errCancelled rejects a message that still had time: its sender has cancelled it or is listed as failed, or the node closes.
 var errCancelled = fmt.Errorf("%w: the message was canceled before a listener received it", unicast.ErrBusy)
@@ -115,9 +115,9 @@ func (m *message) notBegun(cause error) error {
 	case m.Kind == api.KindOutbox:
 		return cause
 	case errors.Is(cause, overload.ErrShed):
-		return fmt.Errorf("%w (limit: %s): %w", ErrNotBegun, display.Count(m.awaitedSlots(), "slot"), cause)
+		return fmt.Errorf("%w (limit: %s): %w", ErrNotStarted, display.Count(m.awaitedSlots(), "slot"), cause)
 	case errors.Is(cause, context.DeadlineExceeded), errors.Is(cause, unicast.ErrExpired):
-		return fmt.Errorf("%w: %w", ErrNotBegun, cause)
+		return fmt.Errorf("%w: %w", ErrNotStarted, cause)
 	}
 	return fmt.Errorf("%w: %w", errCancelled, cause)
 }

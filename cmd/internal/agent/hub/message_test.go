@@ -8,14 +8,14 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// The sender reports ErrNotBegun as a timeout, so no other cause may match it.
+// The sender reports ErrNotStarted as a timeout, so no other cause may match it.
 func TestOnlyATimeoutIsBlamedOnTheListeners(t *testing.T) {
 	for cause, isTimeout := range map[error]bool{
 		context.DeadlineExceeded: true, unicast.ErrExpired: true,
 		context.Canceled: false, unicast.ErrClosed: false,
 	} {
 		err := new(message).notBegun(cause)
-		if errors.Is(err, ErrNotBegun) != isTimeout || !unicast.IsRejection(err) || !errors.Is(err, cause) {
+		if errors.Is(err, ErrNotStarted) != isTimeout || !unicast.IsRejection(err) || !errors.Is(err, cause) {
 			t.Errorf("%v becomes %v", cause, err)
 		}
 	}

@@ -41,7 +41,7 @@ func TestOverloadedListenerShedsOnlyCalls(t *testing.T) {
 			defer cancel()
 			if _, err := w.Handle(ctx, mail(codec.KindRequest, "t", fmt.Sprintf("%04d", i))); err == nil {
 				succeeded.Add(1)
-			} else if errors.Is(err, ErrNotBegun) && ctx.Err() == nil && strings.Contains(err.Error(), "limit: 1 slot") {
+			} else if errors.Is(err, ErrNotStarted) && ctx.Err() == nil && strings.Contains(err.Error(), "limit: 1 slot") {
 				shed.Add(1)
 			}
 		}

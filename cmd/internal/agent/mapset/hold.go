@@ -54,11 +54,11 @@ func (m *Map) Hold(key string, value []byte) (release func(), err error) {
 	}
 	h := &hold{value: value}
 	if err := m.addHold(key, h); err != nil {
-		memory.Give(size)
+		memory.Release(size)
 		return nil, err
 	}
 	return func() {
-		defer memory.Give(size)
+		defer memory.Release(size)
 		if err := m.release(key, h); err != nil && !errors.Is(err, cluster.ErrClosed) {
 			m.set.log.Warn("a released key keeps its old value until the agent can write to the map", "map", m.spec.Name, "key", key, "err", err)
 		}

@@ -32,7 +32,7 @@ func (m *Map) AwaitClient(ctx context.Context, wait func(context.Context) error)
 	if !m.set.stallMemory.Take(size) {
 		return fault(api.CodeBusy, "this client has fallen behind on the map %s, and the agent's memory limit for slow clients has been reached; start again, and read faster", m.spec.Name)
 	}
-	defer m.set.stallMemory.Give(size)
+	defer m.set.stallMemory.Release(size)
 	return wait(ctx)
 }
 

@@ -63,7 +63,7 @@ func (l *connLimiter) give(c *conn) {
 		return
 	}
 	delete(l.conns, c)
-	l.places.Give(c.from, 1)
+	l.places.Release(c.from, 1)
 }
 
 func (l *connLimiter) count() int {

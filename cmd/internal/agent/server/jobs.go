@@ -55,7 +55,7 @@ func (c *apiCall) jobResult(ctx context.Context) (any, error) {
 		if err := memory.Take(len(job.Result)); err != nil {
 			return nil, err
 		}
-		defer memory.Give(len(job.Result))
+		defer memory.Release(len(job.Result))
 	} else if len(job.Result) > smallBody && !c.unread.has(len(job.Result)) {
 		return nil, c.respondInTurn(job.ID)
 	}
@@ -109,7 +109,7 @@ func (c *apiCall) enterWait() (leave func(), err error) {
 	if err := waits.Take(1); err != nil {
 		return nil, err
 	}
-	return func() { waits.Give(1) }, nil
+	return func() { waits.Release(1) }, nil
 }
 
 // waitBudget bounds the waits for jobs at one server.
@@ -122,4 +122,4 @@ func (w waitBudget) Take(n int) error {
 	return nil
 }
 
-func (w waitBudget) Give(n int) { w.b.waits.give(n) }
+func (w waitBudget) Release(n int) { w.b.waits.give(n) }

@@ -136,7 +136,7 @@ func (b *chargedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func (b *chargedBody) release() { bodyBudget{b.g}.Give(b.read) }
+func (b *chargedBody) release() { bodyBudget{b.g}.Release(b.read) }
 
 var errBodiesFull = errors.New("the gateway has too many messages in progress; try again in a moment")
 
@@ -150,7 +150,7 @@ func (b bodyBudget) Take(size int) error {
 	return nil
 }
 
-func (b bodyBudget) Give(size int) { b.g.bodies.give(size + bodyCost) }
+func (b bodyBudget) Release(size int) { b.g.bodies.give(size + bodyCost) }
 
 // enterStream reserves a slot for an event stream or a websocket.
 func (g *HTTPServer) enterStream() (leave func(), err error) {

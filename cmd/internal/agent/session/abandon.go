@@ -18,7 +18,7 @@ func (o *output) abandon() map[frame.Ref]int {
 	o.mu.Lock()
 	large := slices.Clone(o.large)
 	var frames []byte
-	if len(large) == 0 || !large[0].pieces.HasBegun() { // or else a piece is being written
+	if len(large) == 0 || !large[0].pieces.HasStarted() { // or else a piece is being written
 		frames = slices.Clone(o.taken)
 	}
 	taken := uint64(len(frames))

@@ -110,7 +110,7 @@ func (o *output) takeLargeLocked() (b []byte) {
 func (o *output) advanceLargeLocked() {
 	f := o.large[0]
 	f.place.holder.noteMove()
-	if len(o.rest) == 0 && f.pieces.HasEnded() {
+	if len(o.rest) == 0 && f.pieces.HasFinished() {
 		f.isWritten = true
 		o.popLargeLocked()
 	}

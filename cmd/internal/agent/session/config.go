@@ -93,7 +93,7 @@ type FastPath interface {
 // Budget bounds what sessions hold together.
 type Budget interface {
 	Take(size int) error
-	Give(size int)
+	Release(size int)
 }
 
 // Conn is a connection to a client.

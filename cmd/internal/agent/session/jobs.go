@@ -85,12 +85,12 @@ func (s *session) openWait(ref frame.Ref, cancel context.CancelFunc) (release fu
 		return nil, err
 	}
 	if err := s.work.begin(); err != nil {
-		s.Waits.Give(1)
+		s.Waits.Release(1)
 		return nil, err
 	}
 	j.waits[ref] = cancel
 	return func() {
-		s.Waits.Give(1)
+		s.Waits.Release(1)
 		j.mu.Lock()
 		defer j.mu.Unlock()
 		delete(j.waits, ref)

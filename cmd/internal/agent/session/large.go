@@ -205,7 +205,7 @@ func (p *place) leaveLocked() {
 	p.places--
 	if p.places == 0 {
 		delete(r.byHash, p.hash)
-		r.memory.Give(p.size)
+		r.memory.Release(p.size)
 		r.growing = slices.DeleteFunc(r.growing, (*growth).tryLocked)
 		notify(r.freed)
 	}

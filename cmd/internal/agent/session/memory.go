@@ -56,6 +56,6 @@ func (s *share) set(size int) {
 	case change > 0:
 		s.account.Force(change)
 	case change < 0:
-		s.account.Give(-change)
+		s.account.Release(-change)
 	}
 }

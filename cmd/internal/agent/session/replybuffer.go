@@ -95,7 +95,7 @@ func (o *output) dropParked() {
 
 // unparkLocked moves parked replies into the buffer: one at least, so that other frames cannot starve them.
 func (o *output) unparkLocked() {
-	if len(o.large) > 0 && o.large[0].pieces.HasBegun() {
+	if len(o.large) > 0 && o.large[0].pieces.HasStarted() {
 		return // the buffer would grow with each piece
 	}
 	for moved := 0; len(o.parked) > 0 && moved < assuredBytes && !o.hasLargeReplyLocked(); {
@@ -153,7 +153,7 @@ func (p *replyBuffer) take(o *output, size int) (stalest *output) {
 func (p *replyBuffer) give(o *output, size int, isLast bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.memory.Give(size)
+	p.memory.Release(size)
 	if isLast {
 		delete(p.lastRead, o)
 	}

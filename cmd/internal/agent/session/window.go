@@ -73,7 +73,7 @@ func windowFull(format string, args ...any) *api.Fault {
 // remove frees the place of c, which must not be used afterwards.
 func (w *calls) remove(c *clientCall) (isLast bool) {
 	if c.Bodies != nil {
-		c.Bodies.Give(c.size)
+		c.Bodies.Release(c.size)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()

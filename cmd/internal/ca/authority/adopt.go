@@ -60,7 +60,7 @@ func (ed *Editor) askAll(ctx context.Context) error {
 	var earlier, silent []string
 	for _, m := range ed.members() {
 		switch {
-		case m.Earlier:
+		case m.Legacy:
 			earlier = append(earlier, m.Name)
 		case m.Error != "":
 			silent = append(silent, fmt.Sprintf("%s (%s)", m.Name, m.Error))

@@ -94,7 +94,7 @@ func (ed *Editor) checkInformants() error {
 		case m.Status != stateAlive:
 		case err == nil && ed.draft.State().Revokes(cert.Name, cert.Serial):
 			revoked = append(revoked, m.Name)
-		case m.Confirmed, m.Earlier:
+		case m.Confirmed, m.Legacy:
 			return nil
 		}
 	}
@@ -121,7 +121,7 @@ func (ed *Editor) GoOffline(why error) {
 func (ed *Editor) Offline() error { return ed.offline }
 
 func (ed *Editor) learn(bundle []byte) {
-	if err := ed.draft.Learn(bundle); err != nil {
+	if err := ed.draft.Merge(bundle); err != nil {
 		ed.say("warning: some of the cluster's state was not merged: %s", display.Line(err.Error()))
 	}
 }
@@ -132,7 +132,7 @@ func (ed *Editor) identify(ctx context.Context, link Link) (publisher, error) {
 	if err != nil {
 		return publisher{}, err
 	}
-	_ = ed.draft.Learn(answer.Bundle) // the check below fails if something that it needs was rejected
+	_ = ed.draft.Merge(answer.Bundle) // the check below fails if something that it needs was rejected
 	cert, err := issued.Parse(answer.Self.Certificate)
 	if err == nil {
 		err = cmp.Or(checkProof(cert.X509, call.Challenge(), answer.Proof), ed.checkOrigin(cert))

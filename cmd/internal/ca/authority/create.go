@@ -10,8 +10,8 @@ func (ed *Editor) isUnused() bool {
 	return !HasCharter(ed.dir) && ed.record.Complete && len(ed.record.Names()) == 0
 }
 
-// Found signs the first charter, and makes the identity of the first node in dir. Later invitations get the seeds.
-func (ed *Editor) Found(dir, name string, seeds []string) error {
+// Create signs the first charter, and makes the identity of the first node in dir. Later invitations get the seeds.
+func (ed *Editor) Create(dir, name string, seeds []string) error {
 	const otherwise = "to create another cluster, set --cluster and --ca"
 	switch {
 	case HasCharter(ed.dir):
@@ -26,7 +26,7 @@ func (ed *Editor) Found(dir, name string, seeds []string) error {
 	if err != nil {
 		return err
 	}
-	signed, err := trust.Found(ed.draft, dir, name, nil)
+	signed, err := trust.Create(ed.draft, dir, name, nil)
 	if err != nil {
 		return usage("%v", err)
 	}

@@ -93,7 +93,7 @@ func (ed *Editor) read() (err error) {
 	signed, err := fsutil.ReadRegular(path, charter.MaxBundle)
 	if err == nil {
 		ed.stored = signed
-		err = ed.draft.Learn(signed)
+		err = ed.draft.Merge(signed)
 	}
 	switch {
 	case err == nil, errors.Is(err, fs.ErrNotExist):

@@ -48,7 +48,7 @@ func founded(t *testing.T) (*Editor, *identity.Identity) {
 	}
 	o := must(Open(t.Context(), dir, must(identity.NewAuthority("shop", identity.AuthorityConfig{})), t.Logf))
 	t.Cleanup(o.Close)
-	if err := o.Found(node, "host1", nil); err != nil {
+	if err := o.Create(node, "host1", nil); err != nil {
 		t.Fatal(err)
 	}
 	return o, must(identity.Load(node))

@@ -29,7 +29,7 @@ func (ed *Editor) repeatedEntry(name string) (charter.Entry, bool) {
 	entries := ed.entriesOf(name)
 	for i, e := range slices.Backward(entries) {
 		isLatest := i == len(entries)-1
-		if e.Condition == charter.Invited || isLatest && (e.Condition == charter.Ended || e.Condition == charter.Contested) {
+		if e.Condition == charter.Invited || isLatest && (e.Condition == charter.Expired || e.Condition == charter.Contested) {
 			return e, true
 		}
 	}

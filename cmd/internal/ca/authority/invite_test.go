@@ -64,7 +64,7 @@ func TestFailedNodesOfAPatternAreNotCounted(t *testing.T) {
 	}
 	c.online(dir, func(o *Editor) {
 		outcome := must(o.Revoke(t.Context(), nil))
-		if !slices.Equal(outcome.Lacking(), []string{"db1"}) || !slices.Equal(outcome.Departed, []string{"w-1"}) {
+		if !slices.Equal(outcome.Unconfirmed(), []string{"db1"}) || !slices.Equal(outcome.Departed, []string{"w-1"}) {
 			t.Errorf("got %+v", outcome)
 		}
 	})

@@ -36,7 +36,7 @@ func (r Row) holdsName() bool {
 }
 
 func (r Row) isUnused() bool {
-	return r.State == string(charter.Invited) || r.State == string(charter.Ended)
+	return r.State == string(charter.Invited) || r.State == string(charter.Expired)
 }
 
 // Describe returns the state for people.
@@ -61,7 +61,7 @@ func (r Row) Describe() string {
 		text += "; renews when it returns"
 	case r.State == string(charter.Contested):
 		text += "; two machines used its invitation, so invite it again"
-	case r.State == string(charter.Ended):
+	case r.State == string(charter.Expired):
 		text += "; the invitation has expired"
 	}
 	return text
@@ -157,7 +157,7 @@ func (l *listing) addEntry(e charter.Entry) {
 	switch e.Condition {
 	case charter.Admitted:
 		row.State = l.presence(e.Name)
-	case charter.Invited, charter.Ended, charter.Withdrawn:
+	case charter.Invited, charter.Expired, charter.Withdrawn:
 		row.InvitationID = shortID(e.Grant)
 	}
 	l.add(row)

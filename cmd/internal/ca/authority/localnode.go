@@ -16,10 +16,10 @@ import (
 // ErrOtherCluster means that a node does not belong to the CA.
 var ErrOtherCluster = errors.New("the node belongs to another CA")
 
-// SyncBeside is Sync for the process that has the identity of a node. It updates only the CA and that node.
+// SyncWithNode is Sync for the process that has the identity of a node. It updates only the CA and that node.
 //
 // Errors: ErrOtherCluster, charter.ErrReplaced, or that the CA has revoked the node.
-func (ed *Editor) SyncBeside(id *identity.Identity) error {
+func (ed *Editor) SyncWithNode(id *identity.Identity) error {
 	if err := ed.compareBeside(id); err != nil {
 		return err
 	}
@@ -29,7 +29,7 @@ func (ed *Editor) SyncBeside(id *identity.Identity) error {
 		}
 		_ = ed.save() // the node stores it too
 	}
-	if _, err := friend.Of(id).Charter.Merge(ed.draft.State().Beyond(nil)); err != nil {
+	if _, err := friend.Of(id).Charter.Merge(ed.draft.State().MissingFrom(nil)); err != nil {
 		return err
 	}
 	if changes := ed.Pending(); len(changes) > 0 {
@@ -38,8 +38,8 @@ func (ed *Editor) SyncBeside(id *identity.Identity) error {
 	return nil
 }
 
-// InviteBeside is Invite for the process that has the identity of a node, which then has the charter.
-func (ed *Editor) InviteBeside(id *identity.Identity, r Request) ([]charter.Invitation, error) {
+// InviteWithNode is Invite for the process that has the identity of a node, which then has the charter.
+func (ed *Editor) InviteWithNode(id *identity.Identity, r Request) ([]charter.Invitation, error) {
 	if err := ed.compareBeside(id); err != nil {
 		return nil, usage("no invitation was created with the CA in %s: %v; use --ca to select another CA", ed.dir, err)
 	}
@@ -54,14 +54,14 @@ func (ed *Editor) InviteBeside(id *identity.Identity, r Request) ([]charter.Invi
 	if err := ed.store(signed); err != nil {
 		return nil, err
 	}
-	_, err = friend.Of(id).Charter.Merge(ed.draft.State().Beyond(nil))
+	_, err = friend.Of(id).Charter.Merge(ed.draft.State().MissingFrom(nil))
 	return invitations, err
 }
 
 // compareBeside fails unless the node may have the gossip key.
 func (ed *Editor) compareBeside(id *identity.Identity) error {
-	bundle := friend.Of(id).Charter.State().Beyond(nil).Encode()
-	switch err := ed.draft.Learn(bundle); {
+	bundle := friend.Of(id).Charter.State().MissingFrom(nil).Encode()
+	switch err := ed.draft.Merge(bundle); {
 	case errors.Is(err, charter.ErrNotSigned):
 		return ErrOtherCluster
 	case errors.Is(err, charter.ErrReplaced):

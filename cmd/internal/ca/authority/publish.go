@@ -34,8 +34,8 @@ type Outcome struct {
 	Incomplete  error          // why Nodes may lack leaves
 }
 
-// Lacking returns the members that have not confirmed.
-func (r Outcome) Lacking() (names []string) {
+// Unconfirmed returns the members that have not confirmed.
+func (r Outcome) Unconfirmed() (names []string) {
 	for _, n := range r.Nodes {
 		if n.Error != "" {
 			names = append(names, n.Node)
@@ -79,7 +79,7 @@ func (ed *Editor) outcomeOf(failure error) (r Outcome) {
 			r.Away = append(r.Away, e.Name)
 		}
 	}
-	if len(r.Lacking()) == len(r.Nodes) {
+	if len(r.Unconfirmed()) == len(r.Nodes) {
 		r.Unpublished = ed.unpublished(api.NewFault(api.CodeNoReply, "", "no member has confirmed it", nil))
 		return r
 	}

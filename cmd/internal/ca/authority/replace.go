@@ -68,7 +68,7 @@ func (ed *Editor) handOver(next *Editor) (signed []byte, err error) {
 	if err := ed.draft.HandOver(friend.Of(next.signer).Signer()); err != nil {
 		return nil, usage("nothing was changed: %v; specify a new directory", err)
 	}
-	ed.learn(next.draft.State().Beyond(nil).Encode())
+	ed.learn(next.draft.State().MissingFrom(nil).Encode())
 	ed.draft.KeepTrustOnly(ed.furtherAuthorities())
 	if signed, err = ed.sign(); err != nil {
 		return nil, err
@@ -82,7 +82,7 @@ func (ed *Editor) handOver(next *Editor) (signed []byte, err error) {
 	if err := ed.carryRecords(next); err != nil {
 		return nil, api.NewFault(api.CodeStorage, "", fmt.Sprintf("nothing was published, because the records could not be copied: %v; repeat the command", err), err)
 	}
-	if err := ed.store(ed.draft.State().Beyond(nil).Public().Encode()); err != nil { // the new gossip key is not for this directory
+	if err := ed.store(ed.draft.State().MissingFrom(nil).Public().Encode()); err != nil { // the new gossip key is not for this directory
 		ed.say("warning: cannot write to %s; it will learn only from the cluster that it has been replaced", ed.dir)
 	}
 	return signed, nil

@@ -46,7 +46,7 @@ func (ed *Editor) certifiedNames() (names []string) {
 
 // save stores all that the desk has learnt and signed, unless the directory has it already.
 func (ed *Editor) save() error {
-	known := ed.draft.State().Beyond(nil).Encode()
+	known := ed.draft.State().MissingFrom(nil).Encode()
 	if !ed.draft.State().Exists() || bytes.Equal(known, ed.stored) {
 		return nil
 	}
@@ -109,7 +109,7 @@ func (ed *Editor) syncDecisions(ctx context.Context) (Outcome, error) {
 	if ed.save() != nil {
 		ed.say("warning: cannot write to %s, so only the cluster is updated", ed.dir)
 	}
-	err := ed.ask(ctx, admin.CharterCall{Step: admin.StepPublish, Signed: ed.draft.State().Beyond(nil).Encode()})
+	err := ed.ask(ctx, admin.CharterCall{Step: admin.StepPublish, Signed: ed.draft.State().MissingFrom(nil).Encode()})
 	if err == nil && ed.gossipKeyIsLost() {
 		ed.say("neither the CA nor a live member has the gossip key, so it is replaced")
 		ed.learn(ed.cluster.Bundle)

@@ -41,7 +41,7 @@ func (c *fakeCluster) state() *charter.State { return friend.Of(c.own).Charter.S
 func (c *fakeCluster) Charter(ctx context.Context, call admin.CharterCall) (admin.CharterAnswer, error) {
 	answer := must(c.fakeAgent.Charter(ctx, call))
 	_, err := friend.Of(c.own).Charter.Merge(must(charter.ParseBundle(call.Signed)))
-	answer.Bundle = c.state().Beyond(nil).Public().Encode()
+	answer.Bundle = c.state().MissingFrom(nil).Public().Encode()
 	answer.Self.Confirmed = !c.state().LacksGossipKey()
 	answer.Self.Addr, answer.Self.Started = "192.0.2.1:7946", time.Now().Add(-time.Hour)
 	answer.Nodes = c.nodes
@@ -195,7 +195,7 @@ func TestSyncSignsOnlyIfNeeded(t *testing.T) {
 
 	c.offline(second, func(o *Editor) {
 		c.revoke("node:c")(o)
-		must(friend.Of(c.own).Charter.Merge(o.draft.State().Beyond(nil).Public()))
+		must(friend.Of(c.own).Charter.Merge(o.draft.State().MissingFrom(nil).Public()))
 	})
 	c.online(dir, c.sync)
 	if c.state().LacksGossipKey() {

@@ -15,7 +15,7 @@ const (
 	Due            // 30 days are left, or a third of the lifetime if that is less
 	Near           // 7 days, or a quarter; the Prometheus alert has the same rule
 	Imminent       // a day, or a tenth
-	Ended
+	Expired
 )
 
 const day = 24 * time.Hour
@@ -24,7 +24,7 @@ const day = 24 * time.Hour
 func Of(from, until, now time.Time) Stage {
 	switch left, lifetime := until.Sub(now), until.Sub(from); {
 	case left < 0:
-		return Ended
+		return Expired
 	case left <= min(day, lifetime/10):
 		return Imminent
 	case left <= min(7*day, lifetime/4):
@@ -35,9 +35,9 @@ func Of(from, until, now time.Time) Stage {
 	return Far
 }
 
-// OfAuthority returns the stage of an authority, whose replacement takes time however short it has lived. until is
+// OfCA returns the stage of an authority, whose replacement takes time however short it has lived. until is
 // zero if nothing depends on one.
-func OfAuthority(until, now time.Time) Stage {
+func OfCA(until, now time.Time) Stage {
 	if until.IsZero() {
 		return Far
 	}

@@ -12,8 +12,8 @@ var (
 	passwordBeforeAddress = regexp.MustCompile(`(\w:)[^\s/]\S*(@[\w.:\[\]-]+:\d)`)
 )
 
-// Conceal returns the text of an error without the invitations in it, and without the passwords of addresses.
-func Conceal(text string) string {
+// Redact returns the text of an error without the invitations in it, and without the passwords of addresses.
+func Redact(text string) string {
 	text = redact.Invitations(text)
 	text = passwordInURL.ReplaceAllString(text, "${1}PASSWORD${2}")
 	return passwordBeforeAddress.ReplaceAllString(text, "${1}PASSWORD${2}")

@@ -62,15 +62,15 @@ func (c *Console) Getenv(name string) string {
 	return value
 }
 
-// Say writes a note for people to standard error, escaped except for newlines and tabs.
-func (c *Console) Say(format string, args ...any) {
+// Notice writes a note for people to standard error, escaped except for newlines and tabs.
+func (c *Console) Notice(format string, args ...any) {
 	_, _ = c.Stderr.Write(display.AppendText(nil, fmt.Appendf(nil, format+"\n", args...)))
 }
 
-// SayError writes the program's final error, escaped as by Say.
-func (c *Console) SayError(text string) {
+// PrintError writes the program's final error, escaped as by Say.
+func (c *Console) PrintError(text string) {
 	if c.ErrorLog == nil {
-		c.Say("parley: %s", text)
+		c.Notice("parley: %s", text)
 		return
 	}
 	_, _ = c.ErrorLog.Write(display.AppendText(nil, []byte(text+"\n")))

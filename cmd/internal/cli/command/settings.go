@@ -135,7 +135,7 @@ func (c *Invocation) warnOfServiceLinks(ignored []string) {
 		if slices.Contains(c.settings["log-format"].Values, "json") {
 			slog.New(slog.NewJSONHandler(c.Stderr, nil)).Warn("variable ignored: "+why, "variable", variable)
 		} else {
-			c.Say("ignoring %s: %s", variable, why)
+			c.Notice("ignoring %s: %s", variable, why)
 		}
 	}
 }

@@ -34,7 +34,7 @@ func (s *socketRun) answering(kind string) (func(context.Context, sp.Inbound) []
 		reply, err := shell.Output(ctx, line, m.Body, s.cfg.MaxMessage,
 			"PARLEY_KIND="+kind, "PARLEY_REMOTE="+m.From, "PARLEY_FROM="+m.Peer)
 		if err != nil {
-			s.Say("no reply sent to the %s from %s: %s", kind, m.From, display.Line(err.Error()))
+			s.Notice("no reply sent to the %s from %s: %s", kind, m.From, display.Line(err.Error()))
 			return nil
 		}
 		return reply

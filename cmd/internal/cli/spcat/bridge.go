@@ -139,10 +139,10 @@ func endBridge(c *command.Invocation, b *sp.Bridge) {
 	end, cancel := context.WithTimeout(context.Background(), bridgeTime)
 	defer cancel()
 	if err := b.Shutdown(end); err != nil {
-		c.Say("messages in flight may be lost: %s", display.Line(err.Error()))
+		c.Notice("messages in flight may be lost: %s", display.Line(err.Error()))
 	}
 	st, bk := b.Front.Stats(), b.Back.Stats()
-	c.Say("bridge: %s from the front, %s from the back, %d dropped",
+	c.Notice("bridge: %s from the front, %s from the back, %d dropped",
 		display.Count(int(st.MessagesIn), "message"), display.Count(int(bk.MessagesIn), "message"), st.Dropped+bk.Dropped)
 }
 

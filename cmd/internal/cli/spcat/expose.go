@@ -220,13 +220,13 @@ func (x *exposed) probe(ctx context.Context) error {
 	case err == nil:
 		if err := x.offer(); err != nil {
 			if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeUnreachable {
-				x.Say("%s", display.Line(err.Error()))
+				x.Notice("%s", display.Line(err.Error()))
 				return nil
 			}
 			return err
 		}
 		x.offered, x.failures = true, 0
-		x.Say("offering %s, which is at %s", x.service, x.localURL)
+		x.Notice("offering %s, which is at %s", x.service, x.localURL)
 	default:
 		x.failures++
 		if x.offered && x.failures == maxFailures {
@@ -234,11 +234,11 @@ func (x *exposed) probe(ctx context.Context) error {
 			if err := x.withdraw(); err != nil {
 				return err
 			}
-			x.Say("withdrew %s until it is back: %s", x.service, display.Line(err.Error()))
+			x.Notice("withdrew %s until it is back: %s", x.service, display.Line(err.Error()))
 		} else if !x.offered && x.failures == 1 {
-			x.Say("waiting for the program: %s", display.Line(err.Error()))
+			x.Notice("waiting for the program: %s", display.Line(err.Error()))
 		} else if x.offered || x.verbose {
-			x.Say("probe failed: %s", display.Line(err.Error()))
+			x.Notice("probe failed: %s", display.Line(err.Error()))
 		}
 	}
 	return nil

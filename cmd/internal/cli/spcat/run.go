@@ -97,7 +97,7 @@ func (s *socketRun) awaitPeers(ctx context.Context) error {
 	if s.opts.cluster.Verbose {
 		for _, p := range s.sock.Peers() {
 			if p.Connected {
-				s.Say("connected to %s", peerName(p))
+				s.Notice("connected to %s", peerName(p))
 			}
 		}
 	}
@@ -290,7 +290,7 @@ func (s *socketRun) noteMissing(missing []sp.Missing) {
 		if m.Node != "" {
 			respondent = m.Node + " at " + m.URL
 		}
-		s.Say("no answer from %s: %s", display.Line(respondent), display.Line(reasonOf(m.Err)))
+		s.Notice("no answer from %s: %s", display.Line(respondent), display.Line(reasonOf(m.Err)))
 	}
 }
 

@@ -216,7 +216,7 @@ func (s *socketRun) input(ctx context.Context) Input {
 // note writes to standard error, unless --silent is set.
 func (s *socketRun) note(format string, args ...any) {
 	if !s.opts.silent {
-		s.Say(format, args...)
+		s.Notice(format, args...)
 	}
 }
 

@@ -126,7 +126,7 @@ func (o *surveyOptions) print(c *command.Invocation, name string, sv *sp.Survey)
 	missing := sv.Missing()
 	for _, m := range missing {
 		if !o.json {
-			c.Say("%s is missing: %s", m.Node, o.whyMissing(m))
+			c.Notice("%s is missing: %s", m.Node, o.whyMissing(m))
 			continue
 		}
 		if err := c.PrintJSON(surveyLine{Node: m.Node, URL: m.URL, Error: m.Err.Error()}); err != nil {

@@ -56,14 +56,14 @@ type Command struct {
 	Worker   bool          // a process handles many messages, as lines of JSON; otherwise one
 	Parallel int           // messages at a time
 	Timeout  time.Duration // for one message, from the moment that the command gets it; 0: none
-	Patience time.Duration // for a worker's answer after the sender has given up
+	Grace    time.Duration // for a worker's answer after the sender has given up
 }
 
 // Defaults and limits of a Command.
 const (
-	DefaultTimeout  = time.Hour
-	DefaultPatience = 8 * time.Second
-	MaxParallel     = 256
+	DefaultTimeout = time.Hour
+	DefaultGrace   = 8 * time.Second
+	MaxParallel    = 256
 )
 
 // Exit codes with which a command tells an outbox what to do next, as in sysexits.h.

@@ -53,7 +53,7 @@ func (s *Sender) SendToGroup(ctx context.Context, group string) (GroupResult, er
 // Failure describes the error with which the transfer has ended.
 func (r Result) Failure(err error) api.Failure {
 	f := api.Failure{Outcome: api.NotDelivered, Error: err.Error()}
-	if r.Begun {
+	if r.Started {
 		f.Outcome = api.Unknown
 	}
 	if fault, ok := errors.AsType[*api.Fault](err); ok {

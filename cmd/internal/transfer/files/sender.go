@@ -58,7 +58,7 @@ func NewHeader(name string, info fs.FileInfo) Header {
 // Result describes the transfer to one node.
 type Result struct {
 	Done         // set if the transfer succeeded
-	Begun   bool // the receiver has accepted a stream, so it may have the file even after an error
+	Started bool // the receiver has accepted a stream, so it may have the file even after an error
 	Resumed int  // attempts after the first
 }
 
@@ -98,7 +98,7 @@ func (s *Sender) send(ctx context.Context, node string, nodes int) (Result, erro
 			pause.Reset()
 		}
 		f, ok := errors.AsType[*api.Fault](err)
-		if !ok || !retryable(f.Code) || !t.Begun || ctx.Err() != nil || stuck > s.Retry {
+		if !ok || !retryable(f.Code) || !t.Started || ctx.Err() != nil || stuck > s.Retry {
 			return t.Result, err
 		}
 		if s.Retrying != nil && (f.Code != reported || time.Since(reportedAt) >= retryNotice) {
@@ -158,7 +158,7 @@ func (t *transfer) attempt(ctx context.Context) error {
 		}
 	})
 	begun := func(string) {
-		t.Begun = true
+		t.Started = true
 		t.tracker.opened()
 		helpers.Go(func() {
 			idleErr = t.supervise(ctx)

@@ -25,8 +25,8 @@ const (
 	maxFrame  = math.MaxUint16
 )
 
-// ErrHungUp means that the command or the agent at the other end of the control socket has gone without a word.
-var ErrHungUp = errors.New("the control socket was closed")
+// ErrControlClosed means that the command or the agent at the other end of the control socket has gone without a word.
+var ErrControlClosed = errors.New("the control socket was closed")
 
 // framedEnd is a control connection that carries frames.
 type framedEnd struct {
@@ -53,7 +53,7 @@ func (f *framedEnd) Read(b []byte) (int, error) {
 	n, err := f.in.Read(b[:min(len(b), f.left)])
 	f.left -= n
 	if err != nil {
-		return n, ErrHungUp
+		return n, ErrControlClosed
 	}
 	return n, nil
 }
@@ -62,7 +62,7 @@ func (f *framedEnd) Read(b []byte) (int, error) {
 func (f *framedEnd) readHead() error {
 	var head [frameHead]byte
 	if _, err := io.ReadFull(f.in, head[:]); err != nil {
-		return ErrHungUp
+		return ErrControlClosed
 	}
 	size := int(binary.BigEndian.Uint16(head[1:]))
 	switch head[0] {
@@ -97,7 +97,7 @@ func (f *framedEnd) writeFrame(kind byte, content []byte) error {
 	frame := net.Buffers{binary.BigEndian.AppendUint16([]byte{kind}, uint16(len(content))), content}
 	if _, err := frame.WriteTo(f.control); err != nil {
 		f.isTorn = true
-		return ErrHungUp
+		return ErrControlClosed
 	}
 	return nil
 }
@@ -108,7 +108,7 @@ func (f *framedEnd) poller() func([]byte) (int, error) { return nil }
 
 func (f *framedEnd) wire() net.Conn { return f.control }
 
-func (f *framedEnd) lost(error) error { return ErrHungUp }
+func (f *framedEnd) lost(error) error { return ErrControlClosed }
 
 func (f *framedEnd) interrupt() { _ = f.control.SetDeadline(past) }
 
@@ -121,7 +121,7 @@ func (f *framedEnd) finish(_ context.Context, failure error) {
 		text, _ := json.Marshal(fault) // it cannot fail
 		_ = f.writeFrame(frameFault, text[:min(len(text), maxFrame)])
 	}
-	if f.hasEnded && failure == ErrHungUp { // no Read has looked for the reason
+	if f.hasEnded && failure == ErrControlClosed { // no Read has looked for the reason
 		_ = f.readHead()
 	}
 	_ = f.control.Close()

@@ -262,7 +262,7 @@ func TestInvitationByNameEvictsNoRunningNodeOfAPattern(t *testing.T) {
 		must(w.t, err)
 		offline, _ := w.invite(nil, "worker-1", false)
 		must(w.t, w.command(nil, func(_ context.Context, o *authority.Editor) error {
-			return o.SyncBeside(server.node.Cluster.Identity())
+			return o.SyncWithNode(server.node.Cluster.Identity())
 		}))
 		if _, err := w.enroll("worker-1", w.newAddress(), true, offline); err == nil || !strings.Contains(err.Error(), "has that name already") {
 			w.t.Errorf("a second machine: %v", err)
@@ -281,7 +281,7 @@ func TestLeafListsANodeThatItHeardOfBeforeItsInvitation(t *testing.T) {
 		// The laptop needs a round trip to request the edition, while the entry is already on its way.
 		invitation, _ := w.invite(nil, "member", false)
 		defer w.net.Add(simnet.Fault{Latency: 300 * time.Millisecond, Hits: func(a, b netip.Addr) bool { return a == laptop.ip || b == laptop.ip }})()
-		edition := w.unionOf(backUp(w.t, w.ca)).Beyond(nil)
+		edition := w.unionOf(backUp(w.t, w.ca)).MissingFrom(nil)
 		_, err := friend.Of(server.node.Cluster.Identity()).Charter.Merge(edition)
 		must(w.t, err)
 		member, err := w.enroll("member", w.newAddress(), false, invitation)

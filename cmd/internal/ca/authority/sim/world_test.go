@@ -190,7 +190,7 @@ func (w *world) command(through *machine, work func(context.Context, *authority.
 func (w *world) found(name string) *machine {
 	m := w.newMachine(name, w.newAddress())
 	must(w.t, w.command(nil, func(_ context.Context, o *authority.Editor) error {
-		return o.Found(m.cfg.Identity, name, []string{m.ip.String()})
+		return o.Create(m.cfg.Identity, name, []string{m.ip.String()})
 	}))
 	must(w.t, m.on())
 	return m
