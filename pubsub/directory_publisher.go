@@ -23,7 +23,7 @@ import (
 const spareTopics = 32
 
 // topicIdleTime is how long a topic must have been unused to be withdrawn in favor of a new one. It is much longer than
-// lookEvery, after which a topic in use needs a new route.
+// reconcileInterval, after which a topic in use needs a new route.
 const topicIdleTime = 10 * time.Minute
 
 // declaredTopics is a publisher's side of the topic directory. publisher.mu guards it.
@@ -51,8 +51,8 @@ type declaredTopics struct {
 
 func (d *declaredTopics) isUnconfirmed() bool { return d.confirmed < d.version }
 
-// newPatience returns how long the homes wait for each other in successive attempts of a search.
-func newPatience() await.Backoff {
+// newSearchTimeouts returns how long the homes wait for each other in successive attempts of a search.
+func newSearchTimeouts() await.Backoff {
 	return await.Backoff{Min: 500 * time.Millisecond, Max: 8 * time.Second}
 }
 
@@ -175,7 +175,7 @@ func (x *publisher) refreshPeersLocked(topics []string) {
 		case !x.isSelectiveLocked(p):
 			// The peer reports every change.
 		case x.declared.isCutOff && p.presence == alive:
-			x.doubtLocked(p)
+			x.markMaybeStaleLocked(p)
 			x.expireLocked(p)
 		case p.mayMatch(topics):
 			x.expireLocked(p)
@@ -193,8 +193,8 @@ func (p *peer) mayMatch(topics []string) bool {
 	return false
 }
 
-// followViewLocked applies the directory's current view, and reports whether it has changed.
-func (x *publisher) followViewLocked() (hasChanged bool) {
+// updateViewLocked applies the directory's current view, and reports whether it has changed.
+func (x *publisher) updateViewLocked() (hasChanged bool) {
 	d := &x.declared
 	before, usedRendezvous := d.view, x.usesRendezvousLocked()
 	d.view = x.deps.directory.View()
@@ -232,7 +232,7 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 	p.want = max(p.want, revision)
 	if x.declared.isUnconfirmed() {
 		// The subscription may be older than the topic, so its Known has not waited for this node.
-		x.doubtLocked(p)
+		x.markMaybeStaleLocked(p)
 		x.lackLocked(p)
 	} else if p.have == 0 && x.isSelectiveLocked(p) {
 		x.deferFetchLocked(p)
@@ -244,7 +244,7 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 // publishers of a large fleet at the same moment. The subscriber gets about 300 connections per second, after an
 // initial second's worth.
 func (x *publisher) deferFetchLocked(p *peer) {
-	if p.isDoubted || len(p.held.messages) > 0 {
+	if p.maybeStale || len(p.held.messages) > 0 {
 		return // a Publish has found p through one home, and the other home is only repeating the news
 	}
 	if spread := 3*x.deps.fleet.RedialWindow() - time.Second; spread > 0 && p.deferredUntil.IsZero() {
@@ -263,15 +263,15 @@ func (x *publisher) hastenFetchLocked(p *peer) {
 	}
 }
 
-// doubtLocked notes that p may subscribe to a topic of this node although the fetched interest does not show it.
-func (x *publisher) doubtLocked(p *peer) {
-	p.isDoubted = true
+// markMaybeStaleLocked notes that p may subscribe to a topic of this node although the fetched interest does not show it.
+func (x *publisher) markMaybeStaleLocked(p *peer) {
+	p.maybeStale = true
 	x.inheritHeldLocked(p)
 }
 
-// directoryPauseLocked returns how much longer a Publish that began then waits for the directory's answer. The time runs
+// directoryWaitLocked returns how much longer a Publish that began then waits for the directory's answer. The time runs
 // only once, so silent homes do not delay each message.
-func (x *publisher) directoryPauseLocked(began time.Time) time.Duration {
+func (x *publisher) directoryWaitLocked(began time.Time) time.Duration {
 	const roundTrips = 3 // the search, the barrier, and one to spare
 	d := &x.declared
 	return x.cfg.InterestWait + roundTrips*d.view.RoundTrip - max(time.Since(d.since), time.Since(began))
@@ -299,8 +299,8 @@ func (x *publisher) searchSubscribers() {
 		case <-x.ctx.Done():
 			return
 		}
-		patience, retry := newPatience(), newBackoff()
-		for !x.searchOnce(patience.Next()) {
+		timeouts, retry := newSearchTimeouts(), newBackoff()
+		for !x.searchOnce(timeouts.Next()) {
 			if !retry.Sleep(x.ctx) {
 				return
 			}
@@ -309,7 +309,7 @@ func (x *publisher) searchSubscribers() {
 }
 
 // searchOnce reports whether the directory's answer was complete.
-func (x *publisher) searchOnce(patience time.Duration) bool {
+func (x *publisher) searchOnce(timeout time.Duration) bool {
 	d := &x.declared
 	x.mu.Lock()
 	version, era, leaseEnd := d.version, d.view.Era, time.Now().Add(d.lease)
@@ -318,7 +318,7 @@ func (x *publisher) searchOnce(patience time.Duration) bool {
 	if !isDue {
 		return true
 	}
-	result := x.deps.directory.Find(x.ctx, wiring.TopicQuery{Timeout: patience})
+	result := x.deps.directory.Find(x.ctx, wiring.TopicQuery{Timeout: timeout})
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.reconcileLocked() // which adds the subscribers, and wakes Publish

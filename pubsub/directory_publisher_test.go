@@ -13,7 +13,7 @@ func (largeFleet) CheckUplink() bool           { return true }
 func TestFetchIsDeferredOnlyWhileNoMessageWaitsForIt(t *testing.T) {
 	x := &publisher{Topics: &Topics{deps: deps{fleet: largeFleet{}}}}
 	var idle, searched, holding peer
-	searched.isDoubted = true
+	searched.maybeStale = true
 	holding.held.messages = []*heldMessage{{}}
 	for name, p := range map[string]*peer{"idle": &idle, "found by a Publish": &searched, "with a held message": &holding} {
 		x.deferFetchLocked(p)

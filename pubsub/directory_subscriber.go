@@ -54,7 +54,7 @@ func summarizePatterns(patterns map[string]uint64) {
 // searchPublishers runs until every request has had a complete answer.
 func (x *interest) searchPublishers() {
 	s := &x.search
-	patience, retry := newPatience(), newBackoff()
+	timeouts, retry := newSearchTimeouts(), newBackoff()
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for isRetry := false; s.finished < s.requested && x.ctx.Err() == nil; {
@@ -63,12 +63,12 @@ func (x *interest) searchPublishers() {
 			// A silent home must not keep a further change from the other homes.
 			s.interrupt = cancel
 		}
-		isRetry = !x.searchOnceLocked(ctx, patience.Next())
+		isRetry = !x.searchOnceLocked(ctx, timeouts.Next())
 		x.mu.Unlock()
 		if isRetry {
 			retry.Sleep(ctx)
 		} else {
-			patience.Reset()
+			timeouts.Reset()
 			retry.Reset()
 		}
 		x.mu.Lock()
@@ -79,7 +79,7 @@ func (x *interest) searchPublishers() {
 }
 
 // searchOnceLocked reports whether the directory's answer was complete. It releases x.mu during the search.
-func (x *interest) searchOnceLocked(ctx context.Context, patience time.Duration) bool {
+func (x *interest) searchOnceLocked(ctx context.Context, timeout time.Duration) bool {
 	s := &x.search
 	request, revision, changed := s.requested, x.revision, s.changed
 	s.changed = make(map[string]uint64)
@@ -94,7 +94,7 @@ func (x *interest) searchOnceLocked(ctx context.Context, patience time.Duration)
 		x.deps.directory.DeclarePatterns(revision, patterns)
 	}
 	summarizePatterns(changed)
-	result := x.deps.directory.Find(ctx, wiring.TopicQuery{Patterns: slices.Collect(maps.Keys(changed)), Timeout: patience})
+	result := x.deps.directory.Find(ctx, wiring.TopicQuery{Patterns: slices.Collect(maps.Keys(changed)), Timeout: timeout})
 	isFlat := x.deps.directory.View().IsFlat
 	x.mu.Lock()
 
@@ -172,8 +172,8 @@ func (x *interest) requestFor(s *Subscription) uint64 {
 	return x.search.requested
 }
 
-// unsearched returns the homes and members that keep a request from being finished.
-func (x *interest) unsearched(request uint64) (names []string, news <-chan struct{}) {
+// pendingSearch returns the homes and members that keep a request from being finished.
+func (x *interest) pendingSearch(request uint64) (names []string, news <-chan struct{}) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.search.finished >= request {
@@ -194,7 +194,7 @@ func (x *interest) watchUndeclaredLeaves(ctx context.Context) (missing []string)
 	if !x.deps.directory.View().HasOldNodes {
 		return nil
 	}
-	result := x.deps.directory.Find(ctx, wiring.TopicQuery{Undeclared: true, Timeout: newPatience().Max})
+	result := x.deps.directory.Find(ctx, wiring.TopicQuery{Undeclared: true, Timeout: newSearchTimeouts().Max})
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, p := range result.Publishers {
@@ -216,5 +216,5 @@ func (x *interest) findAllPublishers(ctx context.Context, subscriber instance) (
 			return wiring.TopicResult{}, notListed(subscriber)
 		}
 	}
-	return x.deps.directory.Find(ctx, wiring.TopicQuery{Patterns: []string{"*"}, Timeout: 2 * newPatience().Min}), nil
+	return x.deps.directory.Find(ctx, wiring.TopicQuery{Patterns: []string{"*"}, Timeout: 2 * newSearchTimeouts().Min}), nil
 }

@@ -11,12 +11,12 @@ import (
 )
 
 const (
-	// lastMessagesTime is kept from the subscriptions of a stopping node, so that the last results and
+	// drainReserve is kept from the subscriptions of a stopping node, so that the last results and
 	// the last published messages leave although a handler is stuck.
-	lastMessagesTime = 250 * time.Millisecond
+	drainReserve = 250 * time.Millisecond
 
-	// returnTime is how long a drain outlasts its context for the handlers that it has cancelled.
-	returnTime = 10 * time.Millisecond
+	// cancelGrace is how long a drain outlasts its context for the handlers that it has cancelled.
+	cancelGrace = 10 * time.Millisecond
 )
 
 // Drain prepares for a graceful shutdown of the node. Call it before shutting down the Messenger. It drains
@@ -31,35 +31,35 @@ func (t *Topics) Drain(ctx context.Context) error {
 
 func (t *Topics) drain(ctx context.Context, othersAreIdle func() bool) error {
 	defer t.interest.stopNotifying()
-	t.pub.beginStop()
+	t.pub.beginShutdown()
 	err := t.sub.drain(ctx, othersAreIdle)
 	t.pub.draining.Store(true)
-	return errors.Join(err, t.Flush(ctx), t.pub.lostInStop())
+	return errors.Join(err, t.Flush(ctx), t.pub.lostInShutdown())
 }
 
 // drain ends all subscriptions, and lets their publishers learn the results. Its error is a *DrainError.
 func (x *subscriber) drain(ctx context.Context, othersAreIdle func() bool) error {
 	all := x.shut()
 	x.interest.hide()
-	handling, cancel := await.Reserve(ctx, lastMessagesTime, 0.05)
+	handling, cancel := await.Reserve(ctx, drainReserve, 0.05)
 	defer cancel()
 
-	own := settling{subscriber: x, subs: all, othersAreIdle: othersAreIdle, consumed: make(map[*Subscription]uint64)}
+	own := localDrain{subscriber: x, subs: all, othersAreIdle: othersAreIdle, consumed: make(map[*Subscription]uint64)}
 	own.leaveSharedGroups()
 	own.settle(handling)
 	x.pub.closeToSelf(all)
 	x.pub.flushToSelf(ctx)
 	own.awaitQueued(handling)
 	x.withdrawAll(handling, all)
-	awaitEnd(handling, all...)
+	awaitClosed(handling, all...)
 	x.finish()
 
-	patience := returnTime
+	grace := cancelGrace
 	if end, ok := ctx.Deadline(); ok && ctx.Err() == nil {
 		// Cancelled handlers get half of the reserved time to return. The other half is for their results.
-		patience = max(patience, min(time.Until(end), lastMessagesTime)/2)
+		grace = max(grace, min(time.Until(end), drainReserve)/2)
 	}
-	err := cutOff(context.Cause(handling), patience, all...)
+	err := abortSubscriptions(context.Cause(handling), grace, all...)
 	x.awaitResultsTaken(ctx)
 	return err
 }
@@ -67,7 +67,7 @@ func (x *subscriber) drain(ctx context.Context, othersAreIdle func() bool) error
 // withdrawAll withdraws the subscriptions of a stopping node. A member of a group stays, until ctx ends, while
 // this node has messages for the group that no other node can take.
 func (x *subscriber) withdrawAll(ctx context.Context, subs []*Subscription) {
-	pauses := await.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
+	backoff := await.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
 	for {
 		var needed []*Subscription
 		for _, s := range subs {
@@ -81,7 +81,7 @@ func (x *subscriber) withdrawAll(ctx context.Context, subs []*Subscription) {
 			return
 		}
 		subs = needed
-		pauses.Sleep(ctx)
+		backoff.Sleep(ctx)
 	}
 }
 
@@ -90,14 +90,14 @@ func (x *subscriber) withdrawAll(ctx context.Context, subs []*Subscription) {
 // [*DrainError]. It must not be called from a handler.
 func (s *Subscription) Drain(ctx context.Context) error {
 	s.Unsubscribe()
-	if awaitEnd(ctx, s) {
+	if awaitClosed(ctx, s) {
 		return nil
 	}
-	return cutOff(context.Cause(ctx), returnTime, s)
+	return abortSubscriptions(context.Cause(ctx), cancelGrace, s)
 }
 
-// awaitEnd reports whether the subscriptions have ended before ctx.
-func awaitEnd(ctx context.Context, subs ...*Subscription) bool {
+// awaitClosed reports whether the subscriptions have ended before ctx.
+func awaitClosed(ctx context.Context, subs ...*Subscription) bool {
 	for _, s := range subs {
 		select {
 		case <-s.done:
@@ -108,20 +108,20 @@ func awaitEnd(ctx context.Context, subs ...*Subscription) bool {
 	return true
 }
 
-// cutOff closes withdrawn subscriptions, and waits for their handlers for up to patience. It returns a *DrainError
+// abortSubscriptions closes withdrawn subscriptions, and waits for their handlers for up to patience. It returns a *DrainError
 // unless all had finished their work.
-func cutOff(cause error, patience time.Duration, subs ...*Subscription) error {
+func abortSubscriptions(cause error, grace time.Duration, subs ...*Subscription) error {
 	handlers := make([]int, len(subs))
 	for i, s := range subs {
-		handlers[i] = s.cutOff()
+		handlers[i] = s.abort()
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
-	awaitEnd(ctx, subs...)
+	awaitClosed(ctx, subs...)
 
 	e := &DrainError{Err: cmp.Or(cause, ErrClosed)} // without a cause, a subscription's own Drain has cut it off
 	for i, s := range subs {
-		messages, isBound := s.countUnhandled()
+		messages, isUpperBound := s.countUnhandled()
 		if handlers[i]+messages == 0 {
 			// This subscription had finished its work.
 			continue
@@ -130,7 +130,7 @@ func cutOff(cause error, patience time.Duration, subs ...*Subscription) error {
 		e.Handlers += handlers[i]
 		e.subscriptions++
 		e.messages += messages
-		e.isBound = e.isBound || isBound
+		e.isUpperBound = e.isUpperBound || isUpperBound
 	}
 	if e.subscriptions == 0 {
 		return nil
@@ -138,60 +138,60 @@ func cutOff(cause error, patience time.Duration, subs ...*Subscription) error {
 	return e
 }
 
-// cutOff closes s, and returns how many handlers were running.
-func (s *Subscription) cutOff() (handlers int) {
+// abort closes s, and returns how many handlers were running.
+func (s *Subscription) abort() (handlers int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.ctx.Err() != nil { // it has ended, or its user has closed it
 		return 0
 	}
-	s.rest.isCutOff = true
-	s.rest.dropped += s.running
+	s.unhandled.isAborted = true
+	s.unhandled.dropped += s.running
 	s.cancel()
-	return s.running + min(s.rest.current, 1)
+	return s.running + min(s.unhandled.current, 1)
 }
 
-// rest counts the messages that have left a subscription's queue and are not handled. Subscription.mu guards it.
-type rest struct {
-	isCutOff bool // by a drain; what Close drops is not reported
-	dropped  int  // since the subscription was closed
-	current  int  // of the run at the handler
+// unhandledCount counts the messages that have left a subscription's queue and are not handled. Subscription.mu guards it.
+type unhandledCount struct {
+	isAborted bool // by a drain; what Close drops is not reported
+	dropped   int  // since the subscription was closed
+	current   int  // of the run at the handler
 
-	// isBound says that current may include handled messages. To count each would slow every subscription down,
+	// isUpperBound says that current may include handled messages. To count each would slow every subscription down,
 	// so that begins with the first message after Unsubscribe or Topics.Drain.
-	isBound bool
+	isUpperBound bool
 }
 
 // advance records how many messages of the last run were dropped, and that next follows. next may be nil.
-func (x *rest) advance(dropped int, next *run) {
+func (x *unhandledCount) advance(dropped int, next *run) {
 	x.dropped += dropped
 	x.current = 0
 	if next != nil {
 		x.current = next.lost()
 	}
-	x.isBound = x.current > 1
+	x.isUpperBound = x.current > 1
 }
 
 // noteProgress records that the handler begins the first of so many remaining messages of its run.
 func (s *Subscription) noteProgress(remaining int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.rest.current, s.rest.isBound = remaining, false
+	s.unhandled.current, s.unhandled.isUpperBound = remaining, false
 }
 
 // countUnhandled returns how many messages a drain has cost s, or an upper bound.
-func (s *Subscription) countUnhandled() (messages int, isBound bool) {
+func (s *Subscription) countUnhandled() (messages int, isUpperBound bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.rest.isCutOff {
+	if !s.unhandled.isAborted {
 		// It has ended by itself, or its user has closed it.
 		return 0, false
 	}
-	messages = s.rest.dropped + s.rest.current + s.untold
+	messages = s.unhandled.dropped + s.unhandled.current + s.unreported
 	for _, r := range s.queue {
 		messages += r.lost()
 	}
-	return messages, s.rest.isBound
+	return messages, s.unhandled.isUpperBound
 }
 
 // DrainError reports that a Drain timed out or was canceled before the handlers finished. Its message includes
@@ -202,7 +202,7 @@ type DrainError struct {
 	Err      error  // the context's cause
 
 	subscriptions, messages int
-	isBound                 bool // see rest
+	isUpperBound            bool // see rest
 }
 
 func (e *DrainError) Error() string {
@@ -215,7 +215,7 @@ func (e *DrainError) Error() string {
 	case e.messages == 0:
 		// A handler was running at the cut-off, and has completed its message since.
 		left = "its handler has not finished"
-	case e.isBound:
+	case e.isUpperBound:
 		left = "up to " + left
 	}
 	return fmt.Sprintf("pubsub: drain %s: %s: %v", which, left, e.Err)

@@ -15,8 +15,8 @@ import (
 // messages from those of a publisher that never pauses.
 const maxRounds = 16
 
-// settling follows the subscriptions of a stopping node until no handler can publish for them.
-type settling struct {
+// localDrain follows the subscriptions of a stopping node until no handler can publish for them.
+type localDrain struct {
 	*subscriber
 	subs          []*Subscription
 	othersAreIdle func() bool              // the node's handlers outside of this package
@@ -24,7 +24,7 @@ type settling struct {
 }
 
 // settle returns when the node has come to rest, shows no sign of doing so, or ctx ends.
-func (x *settling) settle(ctx context.Context) {
+func (x *localDrain) settle(ctx context.Context) {
 	if x.round(ctx) {
 		return
 	}
@@ -39,7 +39,7 @@ func (x *settling) settle(ctx context.Context) {
 }
 
 // round waits for the work that the node has now, and reports whether that has made no further work.
-func (x *settling) round(ctx context.Context) (isAtRest bool) {
+func (x *localDrain) round(ctx context.Context) (isIdle bool) {
 	x.poll(ctx, x.othersAreIdle)
 	published := x.pub.countPublished()
 	x.pub.flushToSelf(ctx)
@@ -48,7 +48,7 @@ func (x *settling) round(ctx context.Context) (isAtRest bool) {
 }
 
 // awaitQueued waits until the subscriptions have handled what they have now.
-func (x *settling) awaitQueued(ctx context.Context) {
+func (x *localDrain) awaitQueued(ctx context.Context) {
 	queued := make([]uint64, len(x.subs))
 	for i, s := range x.subs {
 		queued[i] = s.countPushed()
@@ -65,17 +65,17 @@ func (x *settling) awaitQueued(ctx context.Context) {
 }
 
 // poll waits for a condition, which costs a running node nothing. It returns early if no subscription is left.
-func (x *settling) poll(ctx context.Context, isMet func() bool) {
+func (x *localDrain) poll(ctx context.Context, isMet func() bool) {
 	isOpen := func(s *Subscription) bool { return s.ctx.Err() == nil }
-	pauses := await.Backoff{Min: time.Millisecond, Max: 20 * time.Millisecond}
+	backoff := await.Backoff{Min: time.Millisecond, Max: 20 * time.Millisecond}
 	for ctx.Err() == nil && slices.ContainsFunc(x.subs, isOpen) && !isMet() {
 		x.leaveSharedGroups()
-		pauses.Sleep(ctx)
+		backoff.Sleep(ctx)
 	}
 }
 
 // leaveSharedGroups withdraws the members of groups whose messages another node can take.
-func (x *settling) leaveSharedGroups() {
+func (x *localDrain) leaveSharedGroups() {
 	for _, s := range x.subs {
 		if s.group != "" && !s.withdrawn.Load() && x.pub.hasOtherMember(s.selector) && !x.pub.hasJobsForSelf(s.group) {
 			x.withdraw(s)
@@ -93,7 +93,7 @@ func (s *Subscription) countPushed() uint64 {
 func (s *Subscription) hasFinished(runs uint64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	unfinished := len(s.queue) + min(s.rest.current, 1)
+	unfinished := len(s.queue) + min(s.unhandled.current, 1)
 	return s.running == 0 && s.pushed-uint64(unfinished) >= runs
 }
 

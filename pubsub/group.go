@@ -24,8 +24,8 @@ type groupQueue struct {
 	expiry   *time.Timer // drops the jobs that have had no member for Config.GroupWait; nil: not set
 	expiryAt time.Time
 
-	untold      int    // dropped, and not yet reported to a member
-	untoldTopic string // of the latest drop, unless a notice has been queued for it
+	unreported      int    // dropped, and not yet reported to a member
+	unreportedTopic string // of the latest drop, unless a notice has been queued for it
 }
 
 // groupJob is a group's copy of a message.
@@ -44,8 +44,8 @@ type groupJob struct {
 	member  string
 	failure *unicast.Error // also the latest rejection of a job that still waits
 
-	excluded []string  // members that would reject it again
-	away     time.Time // since when it has found no subscriber; zero: it has one
+	excluded   []string  // members that would reject it again
+	orphanedAt time.Time // since when it has found no subscriber; zero: it has one
 
 	backlog *groupBacklog // that holds its memory
 	waiting *list.Element // in that backlog; nil: it is at a member
@@ -70,14 +70,14 @@ func (x *publisher) groupQueueLocked(group string) *groupQueue {
 	return x.groups[group]
 }
 
-// miss counts a dropped message.
-func (q *groupQueue) miss(topic string) {
-	q.untold++
-	q.untoldTopic = topic
+// recordDrop counts a dropped message.
+func (q *groupQueue) recordDrop(topic string) {
+	q.unreported++
+	q.unreportedTopic = topic
 }
 
-// holds reports whether a job up to that number is unfinished.
-func (q *groupQueue) holds(number uint64) bool {
+// hasUnfinished reports whether a job up to that number is unfinished.
+func (q *groupQueue) hasUnfinished(number uint64) bool {
 	oldest := q.unfinished.Front()
 	return oldest != nil && oldest.Value.(*groupJob).number <= number
 }
@@ -90,7 +90,7 @@ func (x *publisher) queueJobLocked(g *groupRoute, j *groupJob, isFull bool) erro
 		err = ErrLagged
 	}
 	if err != nil {
-		q.miss(j.topic)
+		q.recordDrop(j.topic)
 		x.droppedLocked(q.name, 1, err)
 		x.queueNoticeLocked(q)
 		return err
@@ -162,8 +162,8 @@ func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 		return
 	}
 	q := j.queue
-	missed := min(q.untold, codec.MaxTopicCount)
-	q.untold -= missed
+	missed := min(q.unreported, codec.MaxTopicCount)
+	q.unreported -= missed
 	x.mu.Unlock()
 	reply, failure := x.sendJob(claim, j, missed)
 	x.mu.Lock()
@@ -174,7 +174,7 @@ func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 	}
 	handled := failure == nil || failure.Outcome == unicast.Handled
 	if !handled || j.notice && failure != nil { // a release without notices fails one; the next message reports them
-		q.untold += missed
+		q.unreported += missed
 	}
 	switch {
 	case len(reply) > 0: // the member was told of the gap, and has skipped the message
@@ -240,17 +240,17 @@ func (x *publisher) rejectedLocked(j *groupJob, claim *unicast.Claim) {
 		j.excluded = append(j.excluded, claim.Member())
 	default:
 		// The member is busy or out of reach. It still subscribes, so Config.GroupWait does not run.
-		j.away = time.Time{}
+		j.orphanedAt = time.Time{}
 	}
 	x.placeLocked(j)
 }
 
 // isOverdueLocked notes that j has found no subscriber, and reports whether that has lasted for Config.GroupWait.
 func (x *publisher) isOverdueLocked(j *groupJob) bool {
-	if j.away.IsZero() {
-		j.away = time.Now()
+	if j.orphanedAt.IsZero() {
+		j.orphanedAt = time.Now()
 	}
-	return time.Since(j.away) >= x.cfg.GroupWait
+	return time.Since(j.orphanedAt) >= x.cfg.GroupWait
 }
 
 // abandonLocked drops a job that no member has.
@@ -263,7 +263,7 @@ func (x *publisher) abandonLocked(j *groupJob, why error) {
 // dropJobLocked ends a job that has failed. Unless Publish reports that, it counts as missed.
 func (x *publisher) dropJobLocked(j *groupJob) {
 	if j.done == nil && !j.notice {
-		j.queue.miss(j.topic)
+		j.queue.recordDrop(j.topic)
 		x.noteGivenUpLocked(j.queue.name, 1)
 		x.droppedLocked(j.queue.name, 1, j.failure)
 	}
@@ -286,15 +286,15 @@ func (x *publisher) finishJobLocked(j *groupJob) {
 
 // queueNoticeLocked tells a member of the dropped messages, if no other message is there to do that.
 func (x *publisher) queueNoticeLocked(q *groupQueue) {
-	if q.untold == 0 || q.untoldTopic == "" || q.unfinished.Len() > 0 || x.closed {
+	if q.unreported == 0 || q.unreportedTopic == "" || q.unfinished.Len() > 0 || x.closed {
 		return
 	}
-	h := codec.TopicHead{Kind: codec.TopicGap, Topic: q.untoldTopic}
+	h := codec.TopicHead{Kind: codec.TopicGap, Topic: q.unreportedTopic}
 	if x.routeLocked(h.Topic).group(q.name) == nil {
 		// No member can be told now. updateGroupsLocked tries again when the routes change.
 		return
 	}
-	q.untoldTopic = ""
+	q.unreportedTopic = ""
 	j := &groupJob{topic: h.Topic, call: h.Append(make([]byte, codec.TopicCallSize), 1), notice: true}
 	x.registerLocked(q, j)
 	x.placeLocked(j)
@@ -303,12 +303,12 @@ func (x *publisher) queueNoticeLocked(q *groupQueue) {
 // updateGroupsLocked follows a change of the routes, and forgets idle groups.
 func (x *publisher) updateGroupsLocked() {
 	for name, q := range x.groups {
-		if q.unfinished.Len() > 0 && x.needsSortingLocked(q) {
-			x.sortJobsLocked(q)
+		if q.unfinished.Len() > 0 && x.needsReassignLocked(q) {
+			x.reassignJobsLocked(q)
 		}
 		x.queueNoticeLocked(q)
 		// An empty queue stays while it has drops to report, unless there are too many queues.
-		if q.unfinished.Len() == 0 && (q.untold == 0 || len(x.groups) > MaxPatterns) {
+		if q.unfinished.Len() == 0 && (q.unreported == 0 || len(x.groups) > MaxPatterns) {
 			delete(x.groups, name)
 		}
 	}
@@ -319,7 +319,7 @@ func (x *publisher) closeGroups() {
 	x.pulls.Close()
 	x.mu.Lock()
 	for _, q := range x.groups {
-		x.sortJobsLocked(q)
+		x.reassignJobsLocked(q)
 	}
 	x.mu.Unlock()
 	x.pulls.Wait()

@@ -18,9 +18,9 @@ const largeJob = 64 << 10
 
 // groupRoute is where the messages of one topic go within a group.
 type groupRoute struct {
-	name     string
-	members  []*peer
-	smallest int // of the members' limits for a body
+	name         string
+	members      []*peer
+	minBodyLimit int // of the members' limits for a body
 
 	// class is a digest of the members and their matching patterns. Topics of one class use the same
 	// slots at each member, so "orders.17" and "orders.18" wait in one backlog.
@@ -42,8 +42,8 @@ func (p *peer) maxBody() int { return p.maxCall - mailboxOverhead }
 
 // add adds a member's matching pattern. The patterns of one member come in a row.
 func (g *groupRoute) add(p *peer, pattern string) {
-	if len(g.members) == 0 || p.maxBody() < g.smallest {
-		g.smallest = p.maxBody()
+	if len(g.members) == 0 || p.maxBody() < g.minBodyLimit {
+		g.minBodyLimit = p.maxBody()
 	}
 	g.members = appendOnce(g.members, p)
 	g.class += digestOf(p, pattern)
@@ -69,9 +69,9 @@ type backlogKey struct {
 // isLarge reports whether the job for a message with size bytes of body is over largeJob.
 func isLarge(h *codec.TopicHead, size int) bool { return codec.TopicCallSize+h.Size()+size > largeJob }
 
-// takers returns the members that may get a body of size bytes, and the class of its backlog.
-func (g *groupRoute) takers(size int, excluded []string) (class uint64, members []*peer) {
-	if size <= g.smallest && excluded == nil {
+// eligibleMembers returns the members that may get a body of size bytes, and the class of its backlog.
+func (g *groupRoute) eligibleMembers(size int, excluded []string) (class uint64, members []*peer) {
+	if size <= g.minBodyLimit && excluded == nil {
 		return g.class, g.members
 	}
 	class = g.class
@@ -88,7 +88,7 @@ func (g *groupRoute) takers(size int, excluded []string) (class uint64, members 
 // backlogFor returns the backlog of j and the members that may get it, or why none may.
 func (g *groupRoute) backlogFor(j *groupJob) (key backlogKey, members []*peer, err error) {
 	key = backlogKey{large: j.large, awaited: j.done != nil}
-	key.class, members = g.takers(j.size, j.excluded)
+	key.class, members = g.eligibleMembers(j.size, j.excluded)
 	if members != nil {
 		return key, members, nil
 	}
@@ -112,9 +112,9 @@ type groupBacklog struct {
 	feed    *unicast.Feed // nil: they have no subscriber
 	offered int           // jobs that feed was told of and has not pulled
 
-	jobs   int            // those that wait, and those at members
-	memory budget.Account // of these jobs, unless Publish waits for them
-	line   waitQueue      // see publish_backpressure.go
+	jobs    int            // those that wait, and those at members
+	memory  budget.Account // of these jobs, unless Publish waits for them
+	waiters waitQueue      // see publish_backpressure.go
 }
 
 // placeLocked makes j wait for the members that may get it now, or drops it.
@@ -134,7 +134,7 @@ func (x *publisher) placeLocked(j *groupJob) {
 	}
 	if j.backlog != nil && j.backlog.feed == nil {
 		// The job has waited without a subscriber, and now has one again.
-		j.away = time.Time{}
+		j.orphanedAt = time.Time{}
 	}
 	switch key, members, err := g.backlogFor(j); {
 	case err == nil:
@@ -155,7 +155,7 @@ func (x *publisher) awaitSubscriberLocked(j *groupJob) {
 		return
 	}
 	x.enqueueLocked(j, backlogKey{}, nil)
-	q, at := j.queue, j.away.Add(x.cfg.GroupWait)
+	q, at := j.queue, j.orphanedAt.Add(x.cfg.GroupWait)
 	if q.expiry != nil && !at.Before(q.expiryAt) {
 		// The timer is set for an earlier job, and sorts this one too.
 		return
@@ -165,7 +165,7 @@ func (x *publisher) awaitSubscriberLocked(j *groupJob) {
 	q.expiry = time.AfterFunc(time.Until(at), func() {
 		x.mu.Lock()
 		defer x.mu.Unlock()
-		x.sortJobsLocked(q)
+		x.reassignJobsLocked(q)
 	})
 }
 
@@ -287,9 +287,9 @@ func (x *publisher) leaveBacklogLocked(j *groupJob) {
 	}
 }
 
-// needsSortingLocked reports whether a change of the routes may concern the jobs of q. Most changes concern other
+// needsReassignLocked reports whether a change of the routes may concern the jobs of q. Most changes concern other
 // subscriptions, and sorting a long backlog for each would hold up Publish.
-func (x *publisher) needsSortingLocked(q *groupQueue) bool {
+func (x *publisher) needsReassignLocked(q *groupQueue) bool {
 	before := q.interest
 	q.interest = 1 // so it differs from the 0 of jobs that were never sorted
 	for _, p := range x.peers {
@@ -319,8 +319,8 @@ func (x *publisher) needsSortingLocked(q *groupQueue) bool {
 	return false
 }
 
-// sortJobsLocked moves each waiting job of q to its present backlog, and drops those that have none.
-func (x *publisher) sortJobsLocked(q *groupQueue) {
+// reassignJobsLocked moves each waiting job of q to its present backlog, and drops those that have none.
+func (x *publisher) reassignJobsLocked(q *groupQueue) {
 	q.stopExpiry()
 	for e := q.unfinished.Front(); e != nil; {
 		j := e.Value.(*groupJob)
@@ -345,6 +345,6 @@ func (q *groupQueue) backlogOf(g *groupRoute, h *codec.TopicHead, size int) *gro
 	if q == nil {
 		return nil
 	}
-	class, _ := g.takers(size, nil)
+	class, _ := g.eligibleMembers(size, nil)
 	return q.backlogs[backlogKey{class: class, large: isLarge(h, size)}]
 }

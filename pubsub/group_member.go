@@ -44,8 +44,8 @@ func (x *subscriber) occupy(from, group, topic string) (*Subscription, error) {
 		return nil, unicast.ErrNoListener
 	}
 	for range e.subs {
-		e.turn = (e.turn + 1) % len(e.subs)
-		s := e.subs[e.turn]
+		e.next = (e.next + 1) % len(e.subs)
+		s := e.subs[e.next]
 		s.mu.Lock()
 		free := s.running < s.parallel
 		if free {

@@ -37,7 +37,7 @@ type interest struct {
 	introducing  semaphore // guards introduction
 	introduction introduction
 
-	leafTurn      semaphore // see awaitTurn
+	leafPacer     semaphore // see paceLeaf
 	firstContacts semaphore // see awaitFirstContact
 
 	mu        sync.Mutex
@@ -79,7 +79,7 @@ func (x *interest) init(t *Topics) {
 	x.notifying, x.stopNotifying = context.WithCancel(t.ctx)
 	x.offering = make(semaphore, 1)
 	x.introducing = make(semaphore, 1)
-	x.leafTurn = make(semaphore, 1)
+	x.leafPacer = make(semaphore, 1)
 	x.firstContacts = make(semaphore, maxFirstContacts)
 	x.revision = 1
 	x.selectors = make(map[selector]uint64)

@@ -33,11 +33,11 @@ func (t *Topics) Census(ctx context.Context, topic string, nodes ...string) []ce
 	}
 	results := make([][]census.Entry, len(nodes))
 	var asking sync.WaitGroup
-	turns := make(chan struct{}, maxCensusCalls)
+	slots := make(chan struct{}, maxCensusCalls)
 	for i, node := range nodes {
-		turns <- struct{}{}
+		slots <- struct{}{}
 		asking.Go(func() {
-			defer func() { <-turns }()
+			defer func() { <-slots }()
 			results[i] = t.censusOf(ctx, node, topic)
 		})
 	}

@@ -35,7 +35,7 @@ type peerInterest struct {
 
 	// What the topic directory has said.
 	isDeclared bool // it has declared its patterns
-	isDoubted  bool // it may subscribe to more of this node's topics than selectors shows
+	maybeStale bool // it may subscribe to more of this node's topics than selectors shows
 
 	// Of an observer.
 	renewing     bool      // the next lease is due, and its fetch has not begun yet
@@ -248,7 +248,7 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 		// The peer failed or left during the call. If it returns, it is fetched anew.
 		err = errPeerGone
 	}
-	if err == nil && p.isDoubted && p.want > in.Revision && in.Revision != 0 {
+	if err == nil && p.maybeStale && p.want > in.Revision && in.Revision != 0 {
 		// The directory has named a later revision during the call, and the held messages have to wait for it.
 		p.expired = true
 		return nil
@@ -268,7 +268,7 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 	awaitsOwnChange := p.instance == x.self() && p.want > p.have
 	// If the copy became outdated during the call, Publish waits for the next fetch too.
 	if !p.expired && !awaitsOwnChange {
-		p.isDoubted = false
+		p.maybeStale = false
 		delete(x.lacking, p)
 	}
 	x.routesChangedLocked()

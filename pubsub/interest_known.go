@@ -47,7 +47,7 @@ func (s *Subscription) Known(ctx context.Context) error {
 	poll := await.Backoff{Min: 15 * time.Millisecond, Max: 120 * time.Millisecond}
 	request := x.requestFor(s)
 	for s.ctx.Err() == nil {
-		missing, news := x.unsearched(request)
+		missing, news := x.pendingSearch(request)
 		if missing == nil && x.needsIntroduction() {
 			missing = x.introduce(ctx)
 		}

@@ -40,18 +40,18 @@ func (x *interest) requireLocked(w *watcher, revision uint64) {
 	}
 }
 
-// awaitTurn spaces the notifications of many leaves by gapPerLeaf. A leaf that confirms while it waits uses no turn.
-func (x *interest) awaitTurn(w *watcher) {
-	if !x.needsTurn(w) || !x.leafTurn.acquire(x.notifying) {
+// paceLeaf spaces the notifications of many leaves by gapPerLeaf. A leaf that confirms while it waits uses no turn.
+func (x *interest) paceLeaf(w *watcher) {
+	if !x.needsPacing(w) || !x.leafPacer.acquire(x.notifying) {
 		return
 	}
-	defer x.leafTurn.release()
-	if x.needsTurn(w) {
+	defer x.leafPacer.release()
+	if x.needsPacing(w) {
 		await.Sleep(x.notifying, gapPerLeaf)
 	}
 }
 
-func (x *interest) needsTurn(w *watcher) bool {
+func (x *interest) needsPacing(w *watcher) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return len(x.unconfirmed) > promptLeaves && x.isDueLeafLocked(w)
@@ -126,7 +126,7 @@ func (x *interest) notify(w *watcher) {
 	retry := newBackoff()
 	for {
 		release := x.awaitFirstContact(w)
-		x.awaitTurn(w)
+		x.paceLeaf(w)
 		x.mu.Lock()
 		revision := x.revision
 		presence := x.locate(&w.contact)

@@ -79,7 +79,7 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 			if beganSearch.IsZero() {
 				beganSearch = time.Now()
 			}
-			if pause := x.directoryPauseLocked(beganSearch); pause > 0 {
+			if pause := x.directoryWaitLocked(beganSearch); pause > 0 {
 				x.awaitLocked(ctx, pause)
 				continue
 			}
@@ -120,11 +120,11 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 		for _, g := range to.groups {
 			switch b := x.groups[g.name].backlogOf(g, h, size); {
 			case b == nil || isAcked: // Acked messages have a backlog of their own, without a limit
-			case x.backlogHasRoomLocked(b, b.line.bytesBefore(w, x.cfg.QueueBytes-b.memory.Held())):
+			case x.backlogHasRoomLocked(b, b.waiters.bytesBefore(w, x.cfg.QueueBytes-b.memory.Held())):
 				// The backlog has room for this message, and for those that wait before it.
 			case x.linksAreFullLocked(to.route):
 				// The network is the limit, so waiting slows the publisher to its pace.
-				w = x.standInLocked(&b.line, w, h.Size()+size)
+				w = x.standInLocked(&b.waiters, w, h.Size()+size)
 				pause = measureEvery // a group's jobs end in any order, and announce no room
 			case !x.backlogHasRoomLocked(b, 0):
 				// The members are the limit, or waiting would hold up another receiver.

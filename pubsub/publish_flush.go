@@ -52,7 +52,7 @@ func (x *publisher) holdsLocked(last uint64) bool {
 		}
 	}
 	for _, q := range x.groups {
-		if q.holds(last) {
+		if q.hasUnfinished(last) {
 			return true
 		}
 	}
@@ -77,7 +77,7 @@ func (x *publisher) queuedLocked(last uint64) tally {
 		}
 	}
 	for name, q := range x.groups {
-		if q.holds(last) {
+		if q.hasUnfinished(last) {
 			queued[name] = q.countMessages(last)
 		}
 	}
@@ -170,9 +170,9 @@ func (x *publisher) hasJobsForSelf(group string) bool {
 	return false
 }
 
-// beginStop starts to count the messages that are given up. A running publisher tells their subscribers later,
+// beginShutdown starts to count the messages that are given up. A running publisher tells their subscribers later,
 // and a stopping one cannot.
-func (x *publisher) beginStop() {
+func (x *publisher) beginShutdown() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.givenUp = make(tally)
@@ -190,8 +190,8 @@ func (x *publisher) hasFailed(p *peer) bool {
 	return ok && m.Instance == p.id && m.Status == cluster.Failed
 }
 
-// lostInStop returns an error if messages were given up since beginStop.
-func (x *publisher) lostInStop() error {
+// lostInShutdown returns an error if messages were given up since beginShutdown.
+func (x *publisher) lostInShutdown() error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if len(x.givenUp) == 0 {

@@ -19,11 +19,11 @@ const (
 	// Up to this many members, a publisher fetches from all. It then needs no gossip to hear of a subscription.
 	smallCluster = 16
 
-	// lookEvery is the longest time between two looks at the members. An unlisted peer expires without news.
-	lookEvery = gossipTime / 2
+	// reconcileInterval is the longest time between two looks at the members. An unlisted peer expires without news.
+	reconcileInterval = gossipTime / 2
 
 	// sleepTime is the pause between two looks that shows that the process or its machine has slept.
-	sleepTime = 3 * lookEvery
+	sleepTime = 3 * reconcileInterval
 )
 
 // publisher is the sending half of a node. Its lock is never held across a call to a peer.
@@ -128,7 +128,7 @@ func (x *publisher) awaitLocked(ctx context.Context, d time.Duration) {
 func (x *publisher) followMembersLocked() {
 	if x.members == nil {
 		// This is the first Publish. Until now the node has followed no member.
-		x.followViewLocked()
+		x.updateViewLocked()
 		if x.usesRendezvousLocked() {
 			x.addFailedSubscribersLocked()
 		}
@@ -172,7 +172,7 @@ func (x *publisher) watchMembers() {
 		select {
 		case <-news:
 		case <-matched:
-		case <-time.After(ticker.Until(lookEvery)):
+		case <-time.After(ticker.Until(reconcileInterval)):
 		case <-x.ctx.Done():
 		case <-x.node.Done():
 			return
@@ -184,7 +184,7 @@ func (x *publisher) watchMembers() {
 // If only leaves have changed, its cost does not depend on the number of peers.
 func (x *publisher) reconcileLocked() {
 	x.members = x.node.GroupsChanged()
-	hasNewView := x.followViewLocked()
+	hasNewView := x.updateViewLocked()
 	var news wiring.TopicUpdates
 	news, x.declared.matched = x.deps.directory.TakeUpdates()
 	if !x.node.IsObserver() {
@@ -195,7 +195,7 @@ func (x *publisher) reconcileLocked() {
 	slept := !x.looked.IsZero() && now.Sub(x.looked) > sleepTime
 	x.looked = now
 
-	if slept || hasNewView || news.Members || x.declared.view.IsFlat || time.Since(x.lookedAtAll) >= lookEvery/2 {
+	if slept || hasNewView || news.Members || x.declared.view.IsFlat || time.Since(x.lookedAtAll) >= reconcileInterval/2 {
 		x.reconcileAllLocked(slept)
 	} else {
 		for name := range news.Leaves {

@@ -164,7 +164,7 @@ func (x *publisher) holdLocked(to *plan, h *codec.TopicHead, body []byte, kept *
 	}
 	for p := range x.lacking {
 		// For any other peer, the route follows its last known interest.
-		if (p.have == 0 && !p.noTopics || p.isDoubted) && !m.wasRoutedTo(p) {
+		if (p.have == 0 && !p.noTopics || p.maybeStale) && !m.wasRoutedTo(p) {
 			x.inheritHeldLocked(p)
 			copyBodyFor(&p.held)
 			x.holdForLocked(p, m)
@@ -262,7 +262,7 @@ func (x *publisher) releaseToGroupLocked(g *groupRoute, m *heldMessage) {
 	m.groups = append(slices.Clip(m.groups), g.name)
 	if m.head.Ack != 0 {
 		// Its Publish has failed, and may have been repeated.
-		x.groupQueueLocked(g.name).miss(m.head.Topic)
+		x.groupQueueLocked(g.name).recordDrop(m.head.Topic)
 		x.stats.Dropped++
 		return
 	}
@@ -285,8 +285,8 @@ func (x *publisher) reportMissedLocked(p *peer, topic string, m *missedMessages)
 			continue
 		}
 		q := x.groupQueueLocked(g.name)
-		q.untold += count
-		q.untoldTopic = topic
+		q.unreported += count
+		q.unreportedTopic = topic
 		for _, other := range x.peers { // another member may be silent too, and the group is told once
 			other.held.noteReported(topic, g.name, count)
 		}

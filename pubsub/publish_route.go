@@ -71,7 +71,7 @@ func (x *publisher) routeLocked(topic string) *route {
 }
 
 // hasUnknownPatterns reports whether p has shown a sign of subscriptions that this node has not fetched.
-func (p *peer) hasUnknownPatterns() bool { return p.have == 0 && p.offers || p.isDoubted }
+func (p *peer) hasUnknownPatterns() bool { return p.have == 0 && p.offers || p.maybeStale }
 
 // candidatesLocked returns the peers that the route of topic may include.
 func (x *publisher) candidatesLocked(topic string) map[*peer]struct{} {

@@ -105,15 +105,15 @@ type Subscription struct {
 	missed atomic.Uint64
 	values latestValues // only its own goroutine uses them
 
-	mu        sync.Mutex
-	queue     []*run
-	pushed    uint64 // runs, ever
-	bytes     int
-	untold    int // dropped from the head of the queue
-	running   int // a group's messages
-	rest      rest
-	withdrawn atomic.Bool // written with mu held
-	isEnding  atomic.Bool // it is withdrawn, or its node stops
+	mu         sync.Mutex
+	queue      []*run
+	pushed     uint64 // runs, ever
+	bytes      int
+	unreported int // dropped from the head of the queue
+	running    int // a group's messages
+	unhandled  unhandledCount
+	withdrawn  atomic.Bool // written with mu held
+	isEnding   atomic.Bool // it is withdrawn, or its node stops
 }
 
 // Subscribe calls h for each message whose topic matches pattern. It returns immediately. The subscription
@@ -220,7 +220,7 @@ func (s *Subscription) push(r *run) {
 func (s *Subscription) shrinkLocked(bytes int) {
 	for len(s.queue) > 0 && s.bytes > bytes {
 		old := s.popLocked()
-		s.untold += old.lost()
+		s.unreported += old.lost()
 		old.finish(errLaggedHere)
 	}
 }
@@ -250,10 +250,10 @@ func (s *Subscription) work() {
 	for {
 		s.mu.Lock()
 		r = s.popLocked()
-		missed := s.untold
+		missed := s.unreported
 		over := s.withdrawn.Load() && s.running == 0
-		s.untold = 0
-		s.rest.advance(dropped, r)
+		s.unreported = 0
+		s.unhandled.advance(dropped, r)
 		s.mu.Unlock()
 
 		dropped = 0
@@ -303,13 +303,13 @@ func (s *Subscription) take(r *run, missed int) (dropped int, err error) {
 		}
 		return s.lagged(missed), ErrSkip
 	}
-	untold := s.lagged(missed)
+	unreported := s.lagged(missed)
 	dropped, err = s.handle(s.ctx, r)
-	return untold + dropped, err
+	return unreported + dropped, err
 }
 
 // lagged reports missed messages. It returns their number instead if the subscription is closed.
-func (s *Subscription) lagged(missed int) (untold int) {
+func (s *Subscription) lagged(missed int) (unreported int) {
 	if missed == 0 || s.ctx.Err() != nil {
 		return missed
 	}

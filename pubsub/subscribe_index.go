@@ -42,7 +42,7 @@ type entry struct {
 	since    map[*Subscription]uint64 // the revision of the interest at which each was added
 	slots    *unicast.Slots           // of a group
 	capacity int
-	turn     int
+	next     int
 }
 
 func (x *subscriber) init(t *Topics) {
