@@ -39,7 +39,7 @@ func resolveDeps(dir Directory) deps {
 	return d
 }
 
-// noDirectory is the topic directory of a node that has to use its member list.
+// noDirectory is a stub topic directory for a node that must find its peers in the member list.
 type noDirectory struct{}
 
 func (noDirectory) DeclarePatterns(uint64, map[string]uint64) {}

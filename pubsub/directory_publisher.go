@@ -13,50 +13,53 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// In a cluster with leaves, a publisher declares each new topic to the topic directory, which names the nodes that may
-// subscribe to it. Publish waits briefly for that answer. After that it holds the topic's messages for the subscribers
-// that the directory names later.
+// In a cluster with leaves, a publisher declares each new topic to the topic directory, which returns the nodes that
+// may subscribe to it. Publish waits briefly for that response. If the response is late, the publisher buffers the
+// topic's messages for any subscribers that the directory reports later.
 
-// spareTopics is how many topics a publisher declares exactly, in addition to two for each peer. Further ones are merged
-// into prefixes. Unique topics such as "orders.12345" therefore soon cost no round trip, whereas topics that each lead to
-// another subscriber stay exact.
+// spareTopics is how many topics a publisher declares individually, in addition to two per peer. Further topics are
+// merged into prefixes. Single-use topics such as "orders.12345" therefore soon stop costing a round trip, whereas
+// topics that each have a different subscriber are not merged.
 const spareTopics = 32
 
-// topicIdleTime is how long a topic must have been unused to be withdrawn in favor of a new one. It is much longer than
-// reconcileInterval, after which a topic in use needs a new route.
+// topicIdleTime is how long a topic must be unused before it can be withdrawn in favor of a new one. Use is only
+// recorded when a route is computed, so this must be much longer than reconcileInterval, the lifetime of a cached
+// route.
 const topicIdleTime = 10 * time.Minute
 
-// declaredTopics is a publisher's side of the topic directory. publisher.mu guards it.
+// declaredTopics tracks the topics that a publisher has declared to the topic directory. publisher.mu guards it.
 type declaredTopics struct {
 	view    wiring.TopicView
-	matched <-chan struct{} // closed when the directory has further subscribers
+	matched <-chan struct{} // closed when the directory has more subscribers to report
 	wake    chan struct{}   // buffered: wakes searchSubscribers
 
 	topics    map[string]uint64    // the version that added each topic or prefix
-	used      map[string]time.Time // when each of them last got a route
+	used      map[string]time.Time // when a route was last computed for each topic or prefix
 	prefixes  []string             // the keys of topics that end in a star
 	version   uint64
-	confirmed uint64 // the directory has named all subscribers of the topics up to this version
+	confirmed uint64 // the directory has reported all subscribers of the topics up to this version
 
-	// These fields describe the wait for an answer.
+	// These fields describe the wait for the directory's response.
 	since    time.Time
 	lacking  []string
 	isCutOff bool
 	held     heldMessages
 
-	// An observer cannot be notified, so it relies on an answer for a limited time, which Known waits out.
+	// An observer cannot be notified, so it caches the directory's response for a limited time (a lease).
+	// Subscription.Known waits for that lease to expire.
 	lease             time.Duration
 	renewAt, leaseEnd time.Time
 }
 
 func (d *declaredTopics) isUnconfirmed() bool { return d.confirmed < d.version }
 
-// newSearchTimeouts returns how long the homes wait for each other in successive attempts of a search.
+// newSearchTimeouts returns the timeouts for successive attempts of a directory search. Each limits how long a home
+// waits for the other homes.
 func newSearchTimeouts() await.Backoff {
 	return await.Backoff{Min: 500 * time.Millisecond, Max: 8 * time.Second}
 }
 
-// lackingNames returns the names for a receipt or an error while the directory's answer is missing.
+// lackingNames returns the nodes to list in a receipt or an error while the directory's response is missing.
 func lackingNames(reported []string) []string {
 	if len(reported) == 0 {
 		return []string{wiring.UnknownHomes} // no attempt has finished
@@ -75,14 +78,16 @@ func (x *publisher) isSelectiveLocked(p *peer) bool {
 	return p.isDeclared && !x.usesRendezvousLocked() && !x.node.IsObserver()
 }
 
-// acknowledgesLocked reports whether this node confirms a fetched revision without waiting for a notification. previous
-// is the revision that it had before. It confirms the first revision of p, and in a large fleet every one. The
-// subscriber's Known would otherwise need a second connection to every publisher.
+// acknowledgesLocked reports whether this node should acknowledge a fetched revision without waiting for a
+// notification. previous is the revision that it had before the fetch. It acknowledges the first revision of p, and
+// in a large fleet every revision. The subscriber's Known would otherwise need a second connection to every
+// publisher.
 func (x *publisher) acknowledgesLocked(p *peer, previous uint64) bool {
 	return x.isSelectiveLocked(p) && (previous == 0 || wiring.IsLeafOfLargeFleet(x.deps.fleet))
 }
 
-// declareLocked returns the version that covers topic, and declares the topic if none does.
+// declareLocked declares topic unless an earlier declaration covers it, and returns the version of the covering
+// declaration.
 func (x *publisher) declareLocked(topic string) (version uint64) {
 	d := &x.declared
 	if version, isDeclared := d.topics[topic]; isDeclared {
@@ -129,8 +134,8 @@ func (x *publisher) declareLocked(topic string) (version uint64) {
 	return d.version
 }
 
-// withdrawIdleTopicsLocked keeps topics that accumulate over days from being merged. It leaves the topics whose
-// messages may still be due to a new subscriber.
+// withdrawIdleTopicsLocked withdraws unused topics, so that topics that accumulate over days do not force a merge
+// into prefixes. It keeps any topic whose messages may still have to be sent to a new subscriber.
 func (x *publisher) withdrawIdleTopicsLocked() {
 	d := &x.declared
 	if d.isUnconfirmed() || len(x.groups) > 0 {
@@ -155,7 +160,8 @@ func (x *publisher) sendTopicsLocked() {
 	x.deps.directory.DeclareTopics(slices.Collect(maps.Keys(d.topics)), d.lease)
 }
 
-// beginWaitLocked precedes a change that leaves some topics unconfirmed.
+// beginWaitLocked starts the wait for the directory's response. It must be called before a change that leaves topics
+// unconfirmed.
 func (x *publisher) beginWaitLocked() {
 	d := &x.declared
 	if !d.isUnconfirmed() {
@@ -164,8 +170,9 @@ func (x *publisher) beginWaitLocked() {
 	await.Signal(d.wake)
 }
 
-// refreshPeersLocked follows new topics. A peer has not reported its changes that matched none of the earlier topics.
-// The directory reveals the subscriptions that were added, but not those that were removed.
+// refreshPeersLocked refetches the interest of the peers that may match newly declared topics. Those peers have only
+// reported the changes that matched the earlier topics, and the directory reports added subscriptions but not removed
+// ones.
 func (x *publisher) refreshPeersLocked(topics []string) {
 	if x.usesRendezvousLocked() {
 		return
@@ -193,7 +200,7 @@ func (p *peer) mayMatch(topics []string) bool {
 	return false
 }
 
-// updateViewLocked applies the directory's current view, and reports whether it has changed.
+// updateViewLocked applies the directory's current view, and reports whether the view has changed.
 func (x *publisher) updateViewLocked() (hasChanged bool) {
 	d := &x.declared
 	before, usedRendezvous := d.view, x.usesRendezvousLocked()
@@ -208,7 +215,7 @@ func (x *publisher) updateViewLocked() (hasChanged bool) {
 	case !x.usesRendezvousLocked():
 		x.relied = nil
 	case !usedRendezvous:
-		// The peers have to report all changes again.
+		// Register with every peer again, this time for all changes.
 		x.started = false
 		for _, p := range x.peers {
 			x.expireLocked(p)
@@ -217,7 +224,8 @@ func (x *publisher) updateViewLocked() (hasChanged bool) {
 	return d.view != before
 }
 
-// noteSubscriberLocked adds a node that the directory has named, and fetches the revision that matches this node's topics.
+// noteSubscriberLocked adds a subscriber that the directory has reported, and fetches its interest if this node does
+// not have the given revision yet.
 func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 	p := x.peerLocked(i)
 	if p == nil {
@@ -240,49 +248,52 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 	x.startFetchingLocked(p)
 }
 
-// deferFetchLocked delays the first fetch from a new subscriber by a random time, because the homes report it to all
-// publishers of a large fleet at the same moment. The subscriber gets about 300 connections per second, after an
-// initial second's worth.
+// deferFetchLocked delays the first fetch from a new subscriber by a random time, because the homes report the
+// subscriber to all publishers of a large fleet simultaneously. The delay limits the subscriber to about 300
+// connections per second, after an initial burst of one second's worth.
 func (x *publisher) deferFetchLocked(p *peer) {
 	if p.maybeStale || len(p.held.messages) > 0 {
-		return // a Publish has found p through one home, and the other home is only repeating the news
+		return // a Publish already found p through one home, and this is the other home's duplicate report
 	}
 	if spread := 3*x.deps.fleet.RedialWindow() - time.Second; spread > 0 && p.deferredUntil.IsZero() {
 		p.deferredUntil = time.Now().Add(rand.N(spread))
 	}
 }
 
-// hastenFetchLocked ends that delay, because a Publish or the subscriber is waiting for the fetch.
+// hastenFetchLocked cancels the delay set by deferFetchLocked, because a Publish or the subscriber is waiting for the
+// fetch.
 func (x *publisher) hastenFetchLocked(p *peer) {
 	if now := time.Now(); now.Before(p.deferredUntil) {
 		p.deferredUntil = now
 		if _, isLacking := x.lacking[p]; isLacking {
-			x.lacking[p] = now // Publish waits as long as for any other fetch
+			x.lacking[p] = now // restart the timeout, so that Publish waits as long as for any other fetch
 		}
 		x.progress.Notify()
 	}
 }
 
-// markMaybeStaleLocked notes that p may subscribe to a topic of this node although the fetched interest does not show it.
+// markMaybeStaleLocked records that p may subscribe to one of this node's topics even though its fetched interest
+// does not match.
 func (x *publisher) markMaybeStaleLocked(p *peer) {
 	p.maybeStale = true
 	x.inheritHeldLocked(p)
 }
 
-// directoryWaitLocked returns how much longer a Publish that began then waits for the directory's answer. The time runs
-// only once, so silent homes do not delay each message.
+// directoryWaitLocked returns how much longer a Publish that started at began should wait for the directory's
+// response. The timeout does not restart for each message, so unresponsive homes do not delay every Publish.
 func (x *publisher) directoryWaitLocked(began time.Time) time.Duration {
 	const roundTrips = 3 // the search, the barrier, and one to spare
 	d := &x.declared
 	return x.cfg.InterestWait + roundTrips*d.view.RoundTrip - max(time.Since(d.since), time.Since(began))
 }
 
-// renewSearchLocked repeats an observer's search half way through its lease, so that a steady publisher never waits.
+// renewSearchLocked repeats an observer's search halfway through its lease, so that an observer that publishes
+// regularly never waits.
 func (x *publisher) renewSearchLocked() {
 	d := &x.declared
 	switch now := time.Now(); {
 	case !d.view.HasHomes || d.confirmed == 0 || now.Before(d.renewAt):
-		// There is no answer to renew, or its lease is in the first half.
+		// There is no lease to renew, or less than half of it has elapsed.
 	case now.Before(d.leaseEnd):
 		await.Signal(d.wake)
 	default:
@@ -291,7 +302,7 @@ func (x *publisher) renewSearchLocked() {
 	}
 }
 
-// searchSubscribers asks the directory whenever topics are unconfirmed, until the Topics is closed.
+// searchSubscribers queries the directory whenever there are unconfirmed topics. It runs until the Topics is closed.
 func (x *publisher) searchSubscribers() {
 	for {
 		select {
@@ -308,7 +319,8 @@ func (x *publisher) searchSubscribers() {
 	}
 }
 
-// searchOnce reports whether the directory's answer was complete.
+// searchOnce queries the directory if a search is due. It returns false if the response was incomplete or outdated,
+// and the search must be retried.
 func (x *publisher) searchOnce(timeout time.Duration) bool {
 	d := &x.declared
 	x.mu.Lock()
@@ -321,7 +333,7 @@ func (x *publisher) searchOnce(timeout time.Duration) bool {
 	result := x.deps.directory.Find(x.ctx, wiring.TopicQuery{Timeout: timeout})
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.reconcileLocked() // which adds the subscribers, and wakes Publish
+	x.reconcileLocked() // adds the subscribers and wakes Publish
 	if era != d.view.Era {
 		return false
 	}
@@ -345,15 +357,15 @@ func (x *publisher) searchOnce(timeout time.Duration) bool {
 	d.since = time.Now()
 	d.renewAt, d.leaseEnd = leaseEnd.Add(-d.lease/2), leaseEnd
 	if !d.isUnconfirmed() {
-		// Every subscriber has inherited the held messages.
+		// The held messages have been copied to every subscriber.
 		d.held.take()
 		d.held.missed = nil
 	}
 	return true
 }
 
-// neighbors returns the leaves that offer service and still answer, once this leaf has lost all members. No home can
-// match them with this node then, and there are few of them.
+// neighbors returns the reachable leaves that offer service, but only if this leaf has lost contact with all members.
+// In that case no home can match those leaves with this node, and there are few of them.
 func (t *Topics) neighbors(service string) (all []instance) {
 	if len(t.deps.directory.Recipients(service)) > 0 {
 		return nil

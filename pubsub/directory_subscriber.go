@@ -14,19 +14,19 @@ import (
 // In a cluster with leaves, a subscriber declares its patterns to the topic directory, and asks it for the publishers
 // that match each change. Publishing leaves are notified only of those changes.
 
-// publisherSearch is a subscriber's side of the topic directory. interest.mu guards it.
+// publisherSearch tracks a subscriber's queries to the topic directory. interest.mu guards it.
 type publisherSearch struct {
-	isRunning bool               // searchPublishers runs
-	interrupt context.CancelFunc // cancels an attempt that follows a failed one; may be nil
-	declared  uint64             // the revision that the directory has
+	isRunning bool               // searchPublishers is running
+	interrupt context.CancelFunc // cancels the current retry; may be nil
+	declared  uint64             // the latest revision declared to the directory
 
 	changed             map[string]uint64 // the patterns to search for, with the revision that their publishers need
-	requested, finished uint64            // count the requests, and those whose answers were complete
+	requested, finished uint64            // sequence numbers of the latest request, and of the latest one with a complete response
 	lacking             []string
 }
 
-// requestSearchLocked declares the current patterns, and has the publishers of some patterns fetch a revision. x.mu is
-// held.
+// requestSearchLocked schedules a search, which declares the current patterns and asks the publishers that match
+// selectors to fetch revision. x.mu is held.
 func (x *interest) requestSearchLocked(revision uint64, selectors ...selector) {
 	s := &x.search
 	if s.changed == nil {
@@ -51,7 +51,7 @@ func summarizePatterns(patterns map[string]uint64) {
 	pattern.Summarize(patterns, wiring.MaxDeclaredPatterns, wiring.MaxDeclaredBytes)
 }
 
-// searchPublishers runs until every request has had a complete answer.
+// searchPublishers queries the directory until every request has received a complete response.
 func (x *interest) searchPublishers() {
 	s := &x.search
 	timeouts, retry := newSearchTimeouts(), newBackoff()
@@ -60,7 +60,7 @@ func (x *interest) searchPublishers() {
 	for isRetry := false; s.finished < s.requested && x.ctx.Err() == nil; {
 		ctx, cancel := context.WithCancel(x.ctx)
 		if isRetry {
-			// A silent home must not keep a further change from the other homes.
+			// A retry that waits for an unresponsive home must not delay sending a newer change to the other homes.
 			s.interrupt = cancel
 		}
 		isRetry = !x.searchOnceLocked(ctx, timeouts.Next())
@@ -78,7 +78,8 @@ func (x *interest) searchPublishers() {
 	s.isRunning = false
 }
 
-// searchOnceLocked reports whether the directory's answer was complete. It releases x.mu during the search.
+// searchOnceLocked queries the directory and reports whether the response was complete. It releases x.mu during the
+// query.
 func (x *interest) searchOnceLocked(ctx context.Context, timeout time.Duration) bool {
 	s := &x.search
 	request, revision, changed := s.requested, x.revision, s.changed
@@ -104,7 +105,7 @@ func (x *interest) searchOnceLocked(ctx context.Context, timeout time.Duration) 
 	}
 	x.notifyMatchesLocked(result, needed)
 	if isFlat || result.IsCutOff && ctx.Err() == nil {
-		// No home can tell which publishers match, but those at the same site can still be notified directly.
+		// No home can report which publishers match, but publishers at the same site can still be notified directly.
 		for _, w := range x.selective {
 			if w.needed < needed && (isFlat || x.presenceOf(w.instance) == alive) {
 				x.requireLocked(w, needed)
@@ -114,7 +115,7 @@ func (x *interest) searchOnceLocked(ctx context.Context, timeout time.Duration) 
 	if result.IsCutOff && ctx.Err() == nil {
 		for _, i := range x.neighbors(unicast.ServiceRep) {
 			if x.watcherLocked(i) == nil {
-				_, _ = x.watchLocked(i, allChanges) // a refusal is logged
+				_, _ = x.watchLocked(i, allChanges) // watchLocked logs a rejection
 			}
 		}
 	}
@@ -142,13 +143,13 @@ func (x *interest) visiblePatternsLocked() map[string]uint64 {
 	return patterns
 }
 
-// notifyMatchesLocked has the publishers that the directory has named fetch a revision. x.mu is held.
+// notifyMatchesLocked asks the publishers in result to fetch revision. x.mu is held.
 func (x *interest) notifyMatchesLocked(result wiring.TopicResult, revision uint64) {
 	for _, p := range result.Publishers {
 		i := instance{p.Name, p.ID}
 		w := x.watcherLocked(i)
 		if w == nil {
-			w, _ = x.watchLocked(i, matchingChanges) // a refusal is logged
+			w, _ = x.watchLocked(i, matchingChanges) // watchLocked logs a rejection
 		}
 		if w != nil {
 			x.requireLocked(w, revision)
@@ -159,7 +160,7 @@ func (x *interest) notifyMatchesLocked(result wiring.TopicResult, revision uint6
 	}
 }
 
-// requestFor returns the request that has to be finished before s is known.
+// requestFor returns the number of the search request that must finish before s.Known can return.
 func (x *interest) requestFor(s *Subscription) uint64 {
 	era := x.deps.directory.View().Era
 	x.mu.Lock()
@@ -172,7 +173,8 @@ func (x *interest) requestFor(s *Subscription) uint64 {
 	return x.search.requested
 }
 
-// pendingSearch returns the homes and members that keep a request from being finished.
+// pendingSearch returns the homes and members that a search request is still waiting for, and a channel that signals
+// progress. It returns nil if the request has finished.
 func (x *interest) pendingSearch(request uint64) (names []string, news <-chan struct{}) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -188,8 +190,8 @@ func (x *interest) needsIntroduction() bool {
 	return !view.IsLeaf || !view.HasHomes || view.HasOldNodes
 }
 
-// watchUndeclaredLeaves registers the leaves that cannot declare their topics, as if all were publishers. It returns the
-// homes and members that must still answer.
+// watchUndeclaredLeaves registers every leaf that cannot declare its topics as a publisher. It returns the homes and
+// members that have not responded.
 func (x *interest) watchUndeclaredLeaves(ctx context.Context) (missing []string) {
 	if !x.deps.directory.View().HasOldNodes {
 		return nil
@@ -198,19 +200,20 @@ func (x *interest) watchUndeclaredLeaves(ctx context.Context) (missing []string)
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, p := range result.Publishers {
-		_, _ = x.watchLocked(instance{p.Name, p.ID}, allChanges) // a refusal is logged
+		_, _ = x.watchLocked(instance{p.Name, p.ID}, allChanges) // watchLocked logs a rejection
 	}
 	return result.Missing
 }
 
-// findAllPublishers answers for the directory to a subscriber that cannot use it, because publishing leaves do not
-// register with the rendezvous nodes.
+// findAllPublishers queries the directory on behalf of a subscriber that cannot use it. The subscriber would
+// otherwise miss publishing leaves, which do not register with the rendezvous nodes.
 func (x *interest) findAllPublishers(ctx context.Context, subscriber instance) (wiring.TopicResult, error) {
 	view := x.deps.directory.View()
 	if !view.HasHomes || view.IsLeaf {
 		return wiring.TopicResult{}, nil
 	}
-	// Later publishers learn of a subscribing leaf from its offer, so that has to be in the directory first.
+	// Later publishers discover a subscribing leaf through its advertisement of Service, so the directory must have
+	// that advertisement first.
 	if m, ok := x.node.Member(subscriber.name); !ok || m.Leaf {
 		if offer, err := x.node.Lookup(subscriber.name, Service); err != nil || offer.Instance != subscriber.id {
 			return wiring.TopicResult{}, notListed(subscriber)

@@ -11,11 +11,11 @@ import (
 )
 
 const (
-	// drainReserve is kept from the subscriptions of a stopping node, so that the last results and
-	// the last published messages leave although a handler is stuck.
+	// drainReserve is the part of a drain's timeout that handlers cannot use. It allows the final results and
+	// published messages to be sent even if a handler is stuck.
 	drainReserve = 250 * time.Millisecond
 
-	// cancelGrace is how long a drain outlasts its context for the handlers that it has cancelled.
+	// cancelGrace is how long a drain waits for cancelled handlers to return after its context is done.
 	cancelGrace = 10 * time.Millisecond
 )
 
@@ -37,7 +37,8 @@ func (t *Topics) drain(ctx context.Context, othersAreIdle func() bool) error {
 	return errors.Join(err, t.Flush(ctx), t.pub.lostInShutdown())
 }
 
-// drain ends all subscriptions, and lets their publishers learn the results. Its error is a *DrainError.
+// drain closes all subscriptions gracefully, and waits for their publishers to collect the results. A non-nil error
+// is a *DrainError.
 func (x *subscriber) drain(ctx context.Context, othersAreIdle func() bool) error {
 	all := x.shut()
 	x.interest.hide()
@@ -56,7 +57,7 @@ func (x *subscriber) drain(ctx context.Context, othersAreIdle func() bool) error
 
 	grace := cancelGrace
 	if end, ok := ctx.Deadline(); ok && ctx.Err() == nil {
-		// Cancelled handlers get half of the reserved time to return. The other half is for their results.
+		// Cancelled handlers get half of the reserved time to return. The other half is for delivering their results.
 		grace = max(grace, min(time.Until(end), drainReserve)/2)
 	}
 	err := abortSubscriptions(context.Cause(handling), grace, all...)
@@ -64,8 +65,8 @@ func (x *subscriber) drain(ctx context.Context, othersAreIdle func() bool) error
 	return err
 }
 
-// withdrawAll withdraws the subscriptions of a stopping node. A member of a group stays, until ctx ends, while
-// this node has messages for the group that no other node can take.
+// withdrawAll withdraws subs during shutdown. A group subscription is kept, until ctx is done, while this node has
+// messages for the group that no other node can handle.
 func (x *subscriber) withdrawAll(ctx context.Context, subs []*Subscription) {
 	backoff := await.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
 	for {
@@ -96,7 +97,7 @@ func (s *Subscription) Drain(ctx context.Context) error {
 	return abortSubscriptions(context.Cause(ctx), cancelGrace, s)
 }
 
-// awaitClosed reports whether the subscriptions have ended before ctx.
+// awaitClosed waits for subs to close. It returns false if ctx is done first.
 func awaitClosed(ctx context.Context, subs ...*Subscription) bool {
 	for _, s := range subs {
 		select {
@@ -108,8 +109,8 @@ func awaitClosed(ctx context.Context, subs ...*Subscription) bool {
 	return true
 }
 
-// abortSubscriptions closes withdrawn subscriptions, and waits for their handlers for up to patience. It returns a *DrainError
-// unless all had finished their work.
+// abortSubscriptions closes withdrawn subscriptions, and waits up to grace for their handlers to return. It returns a
+// *DrainError if any subscription had unfinished work.
 func abortSubscriptions(cause error, grace time.Duration, subs ...*Subscription) error {
 	handlers := make([]int, len(subs))
 	for i, s := range subs {
@@ -119,11 +120,10 @@ func abortSubscriptions(cause error, grace time.Duration, subs ...*Subscription)
 	defer cancel()
 	awaitClosed(ctx, subs...)
 
-	e := &DrainError{Err: cmp.Or(cause, ErrClosed)} // without a cause, a subscription's own Drain has cut it off
+	e := &DrainError{Err: cmp.Or(cause, ErrClosed)} // cause is nil if Subscription.Drain aborted the subscription
 	for i, s := range subs {
 		messages, isUpperBound := s.countUnhandled()
 		if handlers[i]+messages == 0 {
-			// This subscription had finished its work.
 			continue
 		}
 		e.Pattern = cmp.Or(e.Pattern, s.pattern)
@@ -138,11 +138,11 @@ func abortSubscriptions(cause error, grace time.Duration, subs ...*Subscription)
 	return e
 }
 
-// abort closes s, and returns how many handlers were running.
+// abort closes s, and returns the number of handlers that were running.
 func (s *Subscription) abort() (handlers int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.ctx.Err() != nil { // it has ended, or its user has closed it
+	if s.ctx.Err() != nil { // already finished, or closed by the user
 		return 0
 	}
 	s.unhandled.isAborted = true
@@ -151,18 +151,20 @@ func (s *Subscription) abort() (handlers int) {
 	return s.running + min(s.unhandled.current, 1)
 }
 
-// unhandledCount counts the messages that have left a subscription's queue and are not handled. Subscription.mu guards it.
+// unhandledCount counts the messages that have left a subscription's queue but have not been handled. Subscription.mu
+// guards it.
 type unhandledCount struct {
-	isAborted bool // by a drain; what Close drops is not reported
-	dropped   int  // since the subscription was closed
-	current   int  // of the run at the handler
+	isAborted bool // a drain aborted the subscription; messages dropped by Close are not reported
+	dropped   int  // messages dropped since the subscription was closed
+	current   int  // messages of the run that is being handled
 
-	// isUpperBound says that current may include handled messages. To count each would slow every subscription down,
-	// so that begins with the first message after Unsubscribe or Topics.Drain.
+	// isUpperBound is set if current may include handled messages. Counting each message would slow down every
+	// subscription, so exact counting starts with the first message after Unsubscribe or Topics.Drain.
 	isUpperBound bool
 }
 
-// advance records how many messages of the last run were dropped, and that next follows. next may be nil.
+// advance records how many messages of the previous run were dropped, and starts counting the run next, which may be
+// nil.
 func (x *unhandledCount) advance(dropped int, next *run) {
 	x.dropped += dropped
 	x.current = 0
@@ -172,19 +174,20 @@ func (x *unhandledCount) advance(dropped int, next *run) {
 	x.isUpperBound = x.current > 1
 }
 
-// noteProgress records that the handler begins the first of so many remaining messages of its run.
+// noteProgress records how many messages of the current run remain, including the one whose handler is starting.
 func (s *Subscription) noteProgress(remaining int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.unhandled.current, s.unhandled.isUpperBound = remaining, false
 }
 
-// countUnhandled returns how many messages a drain has cost s, or an upper bound.
+// countUnhandled returns how many messages s lost because a drain aborted it, and whether that number is only an
+// upper bound.
 func (s *Subscription) countUnhandled() (messages int, isUpperBound bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.unhandled.isAborted {
-		// It has ended by itself, or its user has closed it.
+		// The subscription finished normally, or the user closed it.
 		return 0, false
 	}
 	messages = s.unhandled.dropped + s.unhandled.current + s.unreported
@@ -202,7 +205,7 @@ type DrainError struct {
 	Err      error  // the context's cause
 
 	subscriptions, messages int
-	isUpperBound            bool // see rest
+	isUpperBound            bool // messages may be an overestimate
 }
 
 func (e *DrainError) Error() string {
@@ -213,7 +216,7 @@ func (e *DrainError) Error() string {
 	left := fmt.Sprintf("%d published messages not handled", e.messages)
 	switch {
 	case e.messages == 0:
-		// A handler was running at the cut-off, and has completed its message since.
+		// A handler was running when the drain timed out, but has finished since.
 		left = "its handler has not finished"
 	case e.isUpperBound:
 		left = "up to " + left

@@ -9,26 +9,28 @@ import (
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
 )
 
-// This file has the first part of a drain, in which the subscriptions get only what their own node publishes.
+// This file implements the first phase of a drain, in which subscriptions receive only messages that their own node
+// publishes.
 
-// maxRounds bounds a chain of handlers that publish for each other during a stop. Nothing tells their
-// messages from those of a publisher that never pauses.
+// maxRounds limits the length of a chain of handlers that publish to each other during shutdown. Such a chain cannot
+// be distinguished from a publisher that never stops.
 const maxRounds = 16
 
-// localDrain follows the subscriptions of a stopping node until no handler can publish for them.
+// A localDrain waits during shutdown until no handler on this node can publish to the node's subscriptions any more.
 type localDrain struct {
 	*subscriber
 	subs          []*Subscription
-	othersAreIdle func() bool              // the node's handlers outside of this package
-	consumed      map[*Subscription]uint64 // the runs for which awaitConsumer was called
+	othersAreIdle func() bool              // checks the node's handlers outside this package
+	consumed      map[*Subscription]uint64 // each subscription's run count at its last awaitConsumer call
 }
 
-// settle returns when the node has come to rest, shows no sign of doing so, or ctx ends.
+// settle waits until the node is idle. It gives up after maxRounds, or when ctx is done.
 func (x *localDrain) settle(ctx context.Context) {
 	if x.round(ctx) {
 		return
 	}
-	// The work from before the stop is done. If publishing never ends, the queues need the other half.
+	// The work from before the shutdown is done. Reserve half of the remaining time for the queues, in case
+	// publishing never stops.
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()
 	for range maxRounds - 1 {
@@ -38,7 +40,7 @@ func (x *localDrain) settle(ctx context.Context) {
 	}
 }
 
-// round waits for the work that the node has now, and reports whether that has made no further work.
+// round waits for the node's current work, and reports whether that work finished without creating more.
 func (x *localDrain) round(ctx context.Context) (isIdle bool) {
 	x.poll(ctx, x.othersAreIdle)
 	published := x.pub.countPublished()
@@ -47,7 +49,7 @@ func (x *localDrain) round(ctx context.Context) (isIdle bool) {
 	return x.othersAreIdle() && x.pub.countPublished() == published
 }
 
-// awaitQueued waits until the subscriptions have handled what they have now.
+// awaitQueued waits until the subscriptions have handled the messages that are currently queued.
 func (x *localDrain) awaitQueued(ctx context.Context) {
 	queued := make([]uint64, len(x.subs))
 	for i, s := range x.subs {
@@ -64,7 +66,8 @@ func (x *localDrain) awaitQueued(ctx context.Context) {
 	}
 }
 
-// poll waits for a condition, which costs a running node nothing. It returns early if no subscription is left.
+// poll waits until isMet returns true or all subscriptions are closed. Unlike signaling, polling adds no overhead to
+// normal operation.
 func (x *localDrain) poll(ctx context.Context, isMet func() bool) {
 	isOpen := func(s *Subscription) bool { return s.ctx.Err() == nil }
 	backoff := await.Backoff{Min: time.Millisecond, Max: 20 * time.Millisecond}
@@ -74,7 +77,7 @@ func (x *localDrain) poll(ctx context.Context, isMet func() bool) {
 	}
 }
 
-// leaveSharedGroups withdraws the members of groups whose messages another node can take.
+// leaveSharedGroups withdraws each group subscription whose messages another node can handle.
 func (x *localDrain) leaveSharedGroups() {
 	for _, s := range x.subs {
 		if s.group != "" && !s.withdrawn.Load() && x.pub.hasOtherMember(s.selector) && !x.pub.hasJobsForSelf(s.group) {
@@ -89,7 +92,8 @@ func (s *Subscription) countPushed() uint64 {
 	return s.pushed
 }
 
-// hasFinished reports whether so many runs are handled or dropped, and no message of a group is at a handler.
+// hasFinished reports whether at least the given number of runs have been handled or dropped, and no group handler is
+// running.
 func (s *Subscription) hasFinished(runs uint64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -103,7 +107,7 @@ func (x *publisher) countPublished() uint64 {
 	return x.stats.Published
 }
 
-// hasOtherMember reports whether another live node is known to have s.
+// hasOtherMember reports whether another live node is known to subscribe to s.
 func (x *publisher) hasOtherMember(s selector) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -115,7 +119,7 @@ func (x *publisher) hasOtherMember(s selector) bool {
 	return false
 }
 
-// closeToSelf makes further messages fail for subs, which the stop is about to end.
+// closeToSelf makes further local publishes to subs fail, because the shutdown is about to close those subscriptions.
 func (x *publisher) closeToSelf(subs []*Subscription) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -123,7 +127,7 @@ func (x *publisher) closeToSelf(subs []*Subscription) {
 		x.ended = new(pattern.Index[selector])
 	}
 	for _, s := range subs {
-		if s.withdrawn.Load() { // by its user, or in favour of another member
+		if s.withdrawn.Load() { // withdrawn by the user, or in favor of another group member
 			continue
 		}
 		for _, sel := range s.selectors() {
@@ -133,7 +137,7 @@ func (x *publisher) closeToSelf(subs []*Subscription) {
 	x.routesChangedLocked()
 }
 
-// excludeEndedLocked moves the receivers that the stop has ended into r.ended.
+// excludeEndedLocked moves the local receivers that the shutdown has closed into r.ended.
 func (x *publisher) excludeEndedLocked(r *route) {
 	r.peers = slices.DeleteFunc(r.peers, func(p *peer) bool { return p.instance == x.self() })
 	for s := range x.ended.Matching(r.topic) {

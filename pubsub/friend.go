@@ -12,7 +12,7 @@ type friendOptions = friend.Field[wiring.Options]
 
 func (c *Config) wired() *wiring.Options { return friend.Own(&c.friendOptions) }
 
-// topicsAPI is what Parley's other packages may do with a Topics.
+// topicsAPI holds the Topics methods that only Parley's other packages can call.
 type topicsAPI struct{ t *Topics }
 
 type topicsFriend = friend.Field[topicsAPI]
@@ -22,19 +22,21 @@ func (a topicsAPI) Drain(ctx context.Context, othersAreIdle func() bool) error {
 	return a.t.drain(ctx, othersAreIdle)
 }
 
-// DroppedForLive is Stats.Dropped without the copies for subscribers that a receipt has listed as down.
+// DroppedForLive returns Stats.Dropped, excluding the copies for subscribers that a receipt listed as down.
 func (a topicsAPI) DroppedForLive() uint64 {
 	a.t.pub.mu.Lock()
 	defer a.t.pub.mu.Unlock()
 	return a.t.pub.stats.Dropped
 }
 
-// AwaitConsumer is for a handler that only forwards messages. A stopping node calls f to wait for their consumer.
+// AwaitConsumer is an option for handlers that only forward messages. During shutdown, the node calls f to wait for
+// the consumer of those messages.
 func (topicsAPI) AwaitConsumer(f func(context.Context)) SubscribeOption {
 	return func(s *Subscription) { s.awaitConsumer = f }
 }
 
-// AlsoMatch adds patterns to a subscription without a group. A message that matches several arrives once.
+// AlsoMatch adds patterns to a subscription that has no group. A message that matches several patterns is delivered
+// once.
 func (topicsAPI) AlsoMatch(patterns []string) SubscribeOption {
 	return func(s *Subscription) { s.further = patterns }
 }

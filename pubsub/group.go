@@ -13,19 +13,20 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// groupQueue is a publisher's messages for one group. Each waits in the backlog of the members that may get it,
-// so a topic whose members are busy delays no other. x.mu guards it.
+// A groupQueue holds a publisher's messages (jobs) for one group. Jobs are divided into backlogs according to the
+// members that can receive them, so a topic whose members are busy does not delay other topics. publisher.mu guards
+// it.
 type groupQueue struct {
 	name       string
-	unfinished list.List // of *groupJob, by number; they wait or are at a member
+	unfinished list.List // waiting and in-flight *groupJob values, ordered by number
 	backlogs   map[backlogKey]*groupBacklog
-	interest   uint64 // digest of the group's subscriptions when the jobs were sorted into backlogs
+	interest   uint64 // digest of the group's subscriptions when the jobs were last assigned to backlogs
 
-	expiry   *time.Timer // drops the jobs that have had no member for Config.GroupWait; nil: not set
+	expiry   *time.Timer // drops jobs that have had no subscriber for Config.GroupWait; nil if not set
 	expiryAt time.Time
 
-	unreported      int    // dropped, and not yet reported to a member
-	unreportedTopic string // of the latest drop, unless a notice has been queued for it
+	unreported      int    // dropped messages that no member has been notified of
+	unreportedTopic string // topic of the latest drop; empty once a notice has been queued for it
 }
 
 // groupJob is a group's copy of a message.
@@ -34,25 +35,25 @@ type groupJob struct {
 	number uint64
 	topic  string
 	call   []byte
-	size   int  // of the body
+	size   int  // body size
 	large  bool // see isLarge
-	notice bool // it has no message, and only reports the dropped ones
+	notice bool // the job carries no message, only the count of dropped messages
 
-	// Set for a job that Publish waits for.
+	// ctx and done are set only if Publish waits for the job.
 	ctx     context.Context
 	done    chan struct{} // closed when member and failure are final
 	member  string
-	failure *unicast.Error // also the latest rejection of a job that still waits
+	failure *unicast.Error // the final error, or the latest rejection while the job is still waiting
 
-	excluded   []string  // members that would reject it again
-	orphanedAt time.Time // since when it has found no subscriber; zero: it has one
+	excluded   []string  // members that have rejected the job permanently
+	orphanedAt time.Time // when the job lost its last subscriber; zero if it has one
 
-	backlog *groupBacklog // that holds its memory
-	waiting *list.Element // in that backlog; nil: it is at a member
-	entry   *list.Element // in queue.unfinished
+	backlog *groupBacklog // the backlog that is charged for the job's memory
+	waiting *list.Element // position in backlog.waiting; nil while in flight
+	entry   *list.Element // position in queue.unfinished
 }
 
-// jobOverhead is the memory of a groupJob beside its call.
+// jobOverhead is the approximate size of a groupJob in bytes, excluding its call.
 const jobOverhead = 256
 
 func (j *groupJob) cost() int { return jobOverhead + len(j.call) }
@@ -70,19 +71,18 @@ func (x *publisher) groupQueueLocked(group string) *groupQueue {
 	return x.groups[group]
 }
 
-// recordDrop counts a dropped message.
 func (q *groupQueue) recordDrop(topic string) {
 	q.unreported++
 	q.unreportedTopic = topic
 }
 
-// hasUnfinished reports whether a job up to that number is unfinished.
+// hasUnfinished reports whether any job up to and including number is unfinished.
 func (q *groupQueue) hasUnfinished(number uint64) bool {
 	oldest := q.unfinished.Front()
 	return oldest != nil && oldest.Value.(*groupJob).number <= number
 }
 
-// queueJobLocked queues j for a group, or drops it and returns why.
+// queueJobLocked queues j for a group, or drops it and returns the reason.
 func (x *publisher) queueJobLocked(g *groupRoute, j *groupJob, isFull bool) error {
 	q := x.groupQueueLocked(g.name)
 	key, members, err := g.backlogFor(j)
@@ -103,13 +103,14 @@ func (x *publisher) queueJobLocked(g *groupRoute, j *groupJob, isFull bool) erro
 // registerLocked makes j the newest unfinished job of q.
 func (x *publisher) registerLocked(q *groupQueue, j *groupJob) {
 	if q.unfinished.Len() == 0 {
-		q.interest = 0 // changes were not followed while it was empty
+		q.interest = 0 // subscription changes are not tracked while the queue is empty
 	}
 	j.queue, j.number = q, x.nextNumberLocked()
 	j.entry = q.unfinished.PushBack(j)
 }
 
-// awaitJob returns the outcome of j at a group, for a Publish that waits. Its await locks x.mu.
+// awaitJob returns an outcome whose await function queues j for group and waits for the result. That function locks
+// x.mu.
 func (x *publisher) awaitJob(group string, j *groupJob) outcome {
 	return outcome{group, func(ctx context.Context) (string, error) {
 		ctx, cancel := context.WithCancel(ctx)
@@ -125,7 +126,7 @@ func (x *publisher) awaitJob(group string, j *groupJob) outcome {
 		case <-j.done:
 		case <-ctx.Done():
 			x.withdrawJob(j)
-			<-j.done // a job that is at a member ends with ctx
+			<-j.done // an in-flight job is cancelled by ctx
 		}
 		if j.failure != nil {
 			return "", j.failure
@@ -134,13 +135,13 @@ func (x *publisher) awaitJob(group string, j *groupJob) outcome {
 	}}
 }
 
-// withdrawJob fails a job that still waits when its context has ended.
+// withdrawJob fails j if it is still waiting. It is called after the job's context is done.
 func (x *publisher) withdrawJob(j *groupJob) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	switch {
 	case j.waiting == nil:
-		// The job has finished, or it is at a member and its call ends with the same context.
+		// The job has finished, or it is in flight and the same context cancels its call.
 	case x.ctx.Err() != nil:
 		x.abandonLocked(j, ErrClosed)
 	default:
@@ -148,10 +149,10 @@ func (x *publisher) withdrawJob(j *groupJob) {
 	}
 }
 
-// pull sends the oldest job of b to a member that is free.
+// pull sends the oldest job of b to the member whose slot has been claimed.
 func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 	if !x.pulls.Enter() {
-		// Close has begun, and drops the waiting jobs.
+		// Close is in progress and will drop the waiting jobs.
 		return
 	}
 	defer x.pulls.Leave()
@@ -173,11 +174,11 @@ func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 		failure.Op = "publish"
 	}
 	handled := failure == nil || failure.Outcome == unicast.Handled
-	if !handled || j.notice && failure != nil { // a release without notices fails one; the next message reports them
+	if !handled || j.notice && failure != nil { // older releases reject notices, so the next message reports the drops
 		q.unreported += missed
 	}
 	switch {
-	case len(reply) > 0: // the member was told of the gap, and has skipped the message
+	case len(reply) > 0: // the member received the drop count, but skipped the message
 		j.failure = &unicast.Error{Op: "publish", Node: j.member, Group: q.name, Outcome: unicast.NotDelivered, Err: unicast.ErrBusy}
 		x.placeLocked(j)
 	case handled:
@@ -186,35 +187,38 @@ func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 		}
 		x.finishJobLocked(j)
 	case failure.Outcome == unicast.Unknown:
-		// The member may have handled the job, so no other member may get it.
+		// The member may have handled the job, so it must not be sent to another member.
 		x.dropJobLocked(j)
 	default:
 		x.rejectedLocked(j, claim)
 	}
 }
 
-// sendJob sends j, and tells the member that missed messages were dropped before it. x.mu is not held.
+// sendJob sends j together with missed, the number of messages that were dropped before it. x.mu is not held.
 func (x *publisher) sendJob(claim *unicast.Claim, j *groupJob, missed int) ([]byte, *unicast.Error) {
 	ctx, limit := j.ctx, time.Duration(0)
 	if ctx == nil {
-		// No Publish waits for this job, so it has no deadline of its own.
+		// No Publish waits for this job, so the job has no context.
 		ctx, limit = x.ctx, x.memberTimeout()
 	}
 	call := codec.TopicCall{Op: codec.TopicJob, From: x.node.Instance(), Number: uint64(missed)}
 	if missed > 0 && claim.Protocol(ctx) >= protocol.LevelLinks {
-		// A plain rejection would not say whether the member was told, and the gap would be reported twice.
+		// A plain rejection would not show whether the member received the drop count, which could then be reported
+		// twice.
 		call.To = codec.TopicJobReportsSkip
 	}
 	if limit > 0 && j.large && claim.Protocol(ctx) >= protocol.LevelLinks {
-		// A large job that arrives late waits at the member for any length of time, which a deadline would count.
+		// A large job that arrives late can wait at the member indefinitely. A deadline would include that wait, so
+		// send a handler timeout instead.
 		call.Timeout, limit = x.cfg.GroupTimeout, 0
 	}
 	call.Append(j.call[:0])
 	return claim.Send(ctx, j.topic, j.call, limit)
 }
 
-// memberTimeout returns the deadline that this publisher sets for a member's handler, or 0. It is a little
-// later than Config.GroupTimeout, so that a member with the same setting names that in its error.
+// memberTimeout returns the timeout that this publisher sets for a member's handler, or 0 for none. It is slightly
+// longer than Config.GroupTimeout, so that a member with the same setting times out first and cites the setting in
+// its error.
 func (x *publisher) memberTimeout() time.Duration {
 	if x.cfg.GroupTimeout <= 0 {
 		return 0
@@ -222,30 +226,31 @@ func (x *publisher) memberTimeout() time.Duration {
 	return x.cfg.GroupTimeout + x.cfg.GroupTimeout/100
 }
 
-// rejectedLocked decides what becomes of a job that was not delivered.
+// rejectedLocked requeues or drops a job that was not delivered.
 func (x *publisher) rejectedLocked(j *groupJob, claim *unicast.Claim) {
 	switch {
 	case errors.Is(j.failure, unicast.ErrClosed), errors.As(j.failure, new(*codec.LimitError)):
-		// The mailbox is closed, or the job is too large for it. No other member would do better.
+		// The Messenger is closed, or the job exceeds its size limit. Trying another member would not help.
 		x.dropJobLocked(j)
 		return
 	case errors.Is(j.failure, unicast.ErrNoListener) && j.done == nil:
-		// The subscription has ended, and the news is on its way. The member may subscribe again before it arrives.
+		// The member has unsubscribed, and this node has not been notified yet. The member may resubscribe before the
+		// notification arrives.
 		if x.isOverdueLocked(j) {
 			x.dropJobLocked(j)
 			return
 		}
 	case claim.Final():
-		// This member would reject the job again, as when its policy forbids the topic.
+		// This member would reject the job again, for example because its policy forbids the topic.
 		j.excluded = append(j.excluded, claim.Member())
 	default:
-		// The member is busy or out of reach. It still subscribes, so Config.GroupWait does not run.
+		// The member is busy or unreachable. It still subscribes, so Config.GroupWait does not apply.
 		j.orphanedAt = time.Time{}
 	}
 	x.placeLocked(j)
 }
 
-// isOverdueLocked notes that j has found no subscriber, and reports whether that has lasted for Config.GroupWait.
+// isOverdueLocked records that j has no subscriber, and reports whether it has had none for Config.GroupWait.
 func (x *publisher) isOverdueLocked(j *groupJob) bool {
 	if j.orphanedAt.IsZero() {
 		j.orphanedAt = time.Now()
@@ -253,14 +258,14 @@ func (x *publisher) isOverdueLocked(j *groupJob) bool {
 	return time.Since(j.orphanedAt) >= x.cfg.GroupWait
 }
 
-// abandonLocked drops a job that no member has.
+// abandonLocked drops a job that is not in flight, and records why as its error.
 func (x *publisher) abandonLocked(j *groupJob, why error) {
 	group := j.queue.name
 	j.failure = &unicast.Error{Op: "publish", Node: group, Group: group, Outcome: unicast.NotDelivered, Err: why}
 	x.dropJobLocked(j)
 }
 
-// dropJobLocked ends a job that has failed. Unless Publish reports that, it counts as missed.
+// dropJobLocked finishes a failed job. The message counts as missed unless a waiting Publish reports the failure.
 func (x *publisher) dropJobLocked(j *groupJob) {
 	if j.done == nil && !j.notice {
 		j.queue.recordDrop(j.topic)
@@ -279,19 +284,19 @@ func (x *publisher) finishJobLocked(j *groupJob) {
 		close(j.done)
 	}
 	x.queueNoticeLocked(q)
-	if wasOldest { // Flush waits for nothing else
+	if wasOldest { // Flush only depends on the oldest job
 		x.progress.Notify()
 	}
 }
 
-// queueNoticeLocked tells a member of the dropped messages, if no other message is there to do that.
+// queueNoticeLocked queues a job that only reports the dropped messages, if q has no other job to carry that count.
 func (x *publisher) queueNoticeLocked(q *groupQueue) {
 	if q.unreported == 0 || q.unreportedTopic == "" || q.unfinished.Len() > 0 || x.closed {
 		return
 	}
 	h := codec.TopicHead{Kind: codec.TopicGap, Topic: q.unreportedTopic}
 	if x.routeLocked(h.Topic).group(q.name) == nil {
-		// No member can be told now. updateGroupsLocked tries again when the routes change.
+		// The topic has no member to notify. updateGroupsLocked retries when the routes change.
 		return
 	}
 	q.unreportedTopic = ""
@@ -300,7 +305,7 @@ func (x *publisher) queueNoticeLocked(q *groupQueue) {
 	x.placeLocked(j)
 }
 
-// updateGroupsLocked follows a change of the routes, and forgets idle groups.
+// updateGroupsLocked reassigns waiting jobs after the routes have changed, and deletes idle group queues.
 func (x *publisher) updateGroupsLocked() {
 	for name, q := range x.groups {
 		if q.unfinished.Len() > 0 && x.needsReassignLocked(q) {
@@ -314,7 +319,7 @@ func (x *publisher) updateGroupsLocked() {
 	}
 }
 
-// closeGroups drops the waiting jobs, and waits for those at members. x.ctx has ended.
+// closeGroups drops the waiting jobs and waits for the jobs in flight. x.ctx must already be cancelled.
 func (x *publisher) closeGroups() {
 	x.pulls.Close()
 	x.mu.Lock()

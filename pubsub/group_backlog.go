@@ -13,14 +13,14 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// largeJob is the size in bytes above which a job is only sent for a reserved slot.
+// largeJob is the size in bytes above which a job is sent only after the member has reserved a slot for it.
 const largeJob = 64 << 10
 
-// groupRoute is where the messages of one topic go within a group.
+// A groupRoute lists the members of a group that subscribe to one topic.
 type groupRoute struct {
 	name         string
 	members      []*peer
-	minBodyLimit int // of the members' limits for a body
+	minBodyLimit int // the smallest body size limit among the members
 
 	// class is a digest of the members and their matching patterns. Topics of one class use the same
 	// slots at each member, so "orders.17" and "orders.18" wait in one backlog.
@@ -29,7 +29,7 @@ type groupRoute struct {
 
 var classSeed = maphash.MakeSeed()
 
-// digestOf returns the share that one subscription has in a digest. Shares are added, so their order does not matter.
+// digestOf hashes one subscription. A digest is the sum of such hashes, so their order does not matter.
 func digestOf(p *peer, pattern string) uint64 {
 	type subscription struct {
 		node, pattern string
@@ -40,7 +40,7 @@ func digestOf(p *peer, pattern string) uint64 {
 
 func (p *peer) maxBody() int { return p.maxCall - mailboxOverhead }
 
-// add adds a member's matching pattern. The patterns of one member come in a row.
+// add records a member's matching pattern. All patterns of one member must be added consecutively.
 func (g *groupRoute) add(p *peer, pattern string) {
 	if len(g.members) == 0 || p.maxBody() < g.minBodyLimit {
 		g.minBodyLimit = p.maxBody()
@@ -49,7 +49,7 @@ func (g *groupRoute) add(p *peer, pattern string) {
 	g.class += digestOf(p, pattern)
 }
 
-// group returns the route within a group, or nil if that has no live member for the topic.
+// group returns the route for the named group, or nil if the group has no live member for the topic.
 func (r *route) group(name string) *groupRoute {
 	for _, g := range r.groups {
 		if g.name == name {
@@ -59,17 +59,18 @@ func (r *route) group(name string) *groupRoute {
 	return nil
 }
 
-// backlogKey is what the jobs of one backlog have in common. The zero value is for jobs without a subscriber.
+// A backlogKey identifies a backlog within a group. The zero value is the backlog of jobs that have no subscriber.
 type backlogKey struct {
-	class   uint64 // see groupRoute; it also covers the members that are left out
-	large   bool   // such jobs are sent in another way
-	awaited bool   // Publish waits for them, so they take turns with a backlog and do not wait behind it
+	class   uint64 // groupRoute.class, adjusted for the members that cannot receive the job
+	large   bool   // see largeJob
+	awaited bool   // Publish waits for these jobs, so they alternate with other jobs instead of queuing behind them
 }
 
-// isLarge reports whether the job for a message with size bytes of body is over largeJob.
+// isLarge reports whether a job with a body of size bytes exceeds largeJob.
 func isLarge(h *codec.TopicHead, size int) bool { return codec.TopicCallSize+h.Size()+size > largeJob }
 
-// eligibleMembers returns the members that may get a body of size bytes, and the class of its backlog.
+// eligibleMembers returns the members that can receive a body of size bytes, and the class of the corresponding
+// backlog.
 func (g *groupRoute) eligibleMembers(size int, excluded []string) (class uint64, members []*peer) {
 	if size <= g.minBodyLimit && excluded == nil {
 		return g.class, g.members
@@ -85,7 +86,8 @@ func (g *groupRoute) eligibleMembers(size int, excluded []string) (class uint64,
 	return class, members
 }
 
-// backlogFor returns the backlog of j and the members that may get it, or why none may.
+// backlogFor returns the key of j's backlog and the members that can receive j. It returns an error if there are
+// none.
 func (g *groupRoute) backlogFor(j *groupJob) (key backlogKey, members []*peer, err error) {
 	key = backlogKey{large: j.large, awaited: j.done != nil}
 	key.class, members = g.eligibleMembers(j.size, j.excluded)
@@ -97,34 +99,35 @@ func (g *groupRoute) backlogFor(j *groupJob) (key backlogKey, members []*peer, e
 		limit = max(limit, p.maxBody())
 	}
 	if j.size > limit || j.failure == nil {
-		// The body is too large for each member that has not rejected it.
+		// The body is too large for every member that has not already rejected it.
 		return key, nil, &codec.LimitError{What: "body", Size: j.size, Limit: limit}
 	}
 	return key, nil, j.failure
 }
 
-// groupBacklog is the jobs that wait for the same slots of the same members. The mailbox pulls them.
+// A groupBacklog holds the jobs that wait for the same slots on the same members. The Messenger pulls a job whenever
+// a slot is free.
 type groupBacklog struct {
 	key     backlogKey
-	members []string      // that may get them
-	waiting list.List     // of *groupJob, by number
-	bytes   int           // of their calls
-	feed    *unicast.Feed // nil: they have no subscriber
-	offered int           // jobs that feed was told of and has not pulled
+	members []string      // members that can receive the jobs
+	waiting list.List     // *groupJob values, ordered by number
+	bytes   int           // total size of the waiting jobs' calls
+	feed    *unicast.Feed // nil if the jobs have no subscriber
+	offered int           // jobs offered to feed and not yet pulled
 
-	jobs    int            // those that wait, and those at members
-	memory  budget.Account // of these jobs, unless Publish waits for them
-	waiters waitQueue      // see publish_backpressure.go
+	jobs    int            // waiting and in-flight jobs
+	memory  budget.Account // not charged for jobs that Publish waits for
+	waiters waitQueue      // blocked Publish calls; see publish_backpressure.go
 }
 
-// placeLocked makes j wait for the members that may get it now, or drops it.
+// placeLocked queues j in the backlog for its currently eligible members, or drops j if it cannot be delivered.
 func (x *publisher) placeLocked(j *groupJob) {
 	if x.closed {
 		x.abandonLocked(j, ErrClosed)
 		return
 	}
 	if j.done != nil && j.ctx.Err() != nil && j.failure != nil {
-		x.dropJobLocked(j) // nobody would withdraw it any more
+		x.dropJobLocked(j) // withdrawJob may already have run, and would not run again
 		return
 	}
 	g := x.routeLocked(j.topic).group(j.queue.name)
@@ -140,24 +143,24 @@ func (x *publisher) placeLocked(j *groupJob) {
 	case err == nil:
 		x.enqueueLocked(j, key, members)
 	case err == error(j.failure):
-		// Each member that could take the job has rejected it. The last rejection is its result.
+		// Every eligible member has rejected the job, so the last rejection is its result.
 		x.dropJobLocked(j)
 	default:
 		x.abandonLocked(j, err)
 	}
 }
 
-// awaitSubscriberLocked keeps a job for Config.GroupWait after the last member for its topic has gone.
+// awaitSubscriberLocked keeps a job for Config.GroupWait after the last member for its topic has left.
 func (x *publisher) awaitSubscriberLocked(j *groupJob) {
 	if j.done != nil || j.notice || x.isOverdueLocked(j) {
-		// A waiting Publish learns it at once, and a notice is not worth the wait.
+		// A waiting Publish fails immediately, and a notice is not worth keeping.
 		x.abandonLocked(j, ErrNoSubscribers)
 		return
 	}
 	x.enqueueLocked(j, backlogKey{}, nil)
 	q, at := j.queue, j.orphanedAt.Add(x.cfg.GroupWait)
 	if q.expiry != nil && !at.Before(q.expiryAt) {
-		// The timer is set for an earlier job, and sorts this one too.
+		// The timer is set for an earlier job, and will recheck this job too.
 		return
 	}
 	q.stopExpiry()
@@ -176,10 +179,10 @@ func (q *groupQueue) stopExpiry() {
 	}
 }
 
-// enqueueLocked makes j wait in the backlog with that key.
+// enqueueLocked adds j to the backlog with the given key.
 func (x *publisher) enqueueLocked(j *groupJob, key backlogKey, members []*peer) {
 	if j.backlog == nil || j.backlog.key != key {
-		// The job is new, or the members that may get it have changed.
+		// The job is new, or its eligible members have changed.
 		x.leaveBacklogLocked(j)
 		j.backlog = x.backlogLocked(j, key, members)
 		j.backlog.jobs++
@@ -188,13 +191,13 @@ func (x *publisher) enqueueLocked(j *groupJob, key backlogKey, members []*peer) 
 		}
 	}
 	if j.waiting != nil {
-		// The job was sorted again, and keeps its position.
+		// The job is already waiting in this backlog, and keeps its position.
 		return
 	}
 	b := j.backlog
 	if last := b.waiting.Back(); last == nil || last.Value.(*groupJob).number < j.number {
 		j.waiting = b.waiting.PushBack(j)
-	} else { // it comes back, and so is among the oldest
+	} else { // a requeued job is among the oldest, so search from the front
 		later := b.waiting.Front()
 		for later.Value.(*groupJob).number < j.number {
 			later = later.Next()
@@ -205,7 +208,7 @@ func (x *publisher) enqueueLocked(j *groupJob, key backlogKey, members []*peer) 
 	b.offer()
 }
 
-// backlogLocked returns the backlog with that key, which it adds for j if need be.
+// backlogLocked returns the backlog with the given key, creating it for j if necessary.
 func (x *publisher) backlogLocked(j *groupJob, key backlogKey, members []*peer) *groupBacklog {
 	q := j.queue
 	if b := q.backlogs[key]; b != nil {
@@ -230,21 +233,22 @@ func (x *publisher) backlogLocked(j *groupJob, key backlogKey, members []*peer) 
 	return b
 }
 
-// offer tells the feed how many jobs wait.
+// offer updates the feed with the number of waiting jobs.
 func (b *groupBacklog) offer() {
 	if n := b.waiting.Len(); b.feed != nil && n != b.offered {
 		b.offered += b.feed.Offer(n-b.offered, b.bytes/max(n, 1))
 	}
 }
 
-// takeOldestLocked returns the job for a slot that the feed of b has found, or nil if its jobs have gone elsewhere.
+// takeOldestLocked removes and returns the oldest job of b after the feed has found a free slot. It returns nil if
+// all jobs have since been moved or dropped.
 func (x *publisher) takeOldestLocked(b *groupBacklog) *groupJob {
 	b.offered--
 	defer b.offer()
 	for b.waiting.Len() > 0 {
 		j := b.waiting.Front().Value.(*groupJob)
 		if x.node.Identity() != nil {
-			x.placeLocked(j) // a new policy may treat its topic differently from the others of its class
+			x.placeLocked(j) // a new policy may treat this topic differently from the other topics of its class
 		}
 		if j.backlog == b {
 			b.remove(j)
@@ -260,7 +264,7 @@ func (b *groupBacklog) remove(j *groupJob) {
 	b.bytes -= len(j.call)
 }
 
-// leaveBacklogLocked takes j out of its backlog, if it has one, and ends a backlog that is empty then.
+// leaveBacklogLocked removes j from its backlog, if any, and deletes the backlog if it becomes empty.
 func (x *publisher) leaveBacklogLocked(j *groupJob) {
 	b := j.backlog
 	if b == nil {
@@ -287,11 +291,11 @@ func (x *publisher) leaveBacklogLocked(j *groupJob) {
 	}
 }
 
-// needsReassignLocked reports whether a change of the routes may concern the jobs of q. Most changes concern other
-// subscriptions, and sorting a long backlog for each would hold up Publish.
+// needsReassignLocked reports whether a route change may affect the jobs of q. Most changes affect other
+// subscriptions, and reassigning a long backlog for each of them would block Publish.
 func (x *publisher) needsReassignLocked(q *groupQueue) bool {
 	before := q.interest
-	q.interest = 1 // so it differs from the 0 of jobs that were never sorted
+	q.interest = 1 // 0 is reserved for a queue whose jobs were never reassigned
 	for _, p := range x.peers {
 		for s := range p.selectors {
 			if s.group == q.name && p.presence == alive {
@@ -304,7 +308,7 @@ func (x *publisher) needsReassignLocked(q *groupQueue) bool {
 	}
 	for key, b := range q.backlogs { // the policy may have changed
 		if b.waiting.Len() == 0 {
-			// All its jobs are at members, and are placed anew if they come back.
+			// All jobs of this backlog are in flight. They are placed again if they are rejected.
 			continue
 		}
 		j := b.waiting.Front().Value.(*groupJob)
@@ -319,7 +323,8 @@ func (x *publisher) needsReassignLocked(q *groupQueue) bool {
 	return false
 }
 
-// reassignJobsLocked moves each waiting job of q to its present backlog, and drops those that have none.
+// reassignJobsLocked moves each waiting job of q to the backlog that matches the current routes, and drops the jobs
+// that cannot be delivered.
 func (x *publisher) reassignJobsLocked(q *groupQueue) {
 	q.stopExpiry()
 	for e := q.unfinished.Front(); e != nil; {
@@ -331,7 +336,7 @@ func (x *publisher) reassignJobsLocked(q *groupQueue) {
 	}
 }
 
-// fullest returns the bytes in the fullest backlog of q.
+// fullest returns the size in bytes of the largest backlog of q.
 func (q *groupQueue) fullest() (bytes int) {
 	for _, b := range q.backlogs {
 		bytes = max(bytes, b.memory.Held())
@@ -339,8 +344,8 @@ func (q *groupQueue) fullest() (bytes int) {
 	return bytes
 }
 
-// backlogOf returns the backlog on g for a message with size bytes of body that is not awaited, or nil if there
-// is none. q may be nil.
+// backlogOf returns the backlog for an unawaited message on route g with a body of size bytes, or nil if there is
+// none. q may be nil.
 func (q *groupQueue) backlogOf(g *groupRoute, h *codec.TopicHead, size int) *groupBacklog {
 	if q == nil {
 		return nil

@@ -34,13 +34,14 @@ func (x *subscriber) Slots(group, topic string) *unicast.Slots {
 	return nil
 }
 
-// occupy returns a free member of group, and counts one more message as running there.
+// occupy picks a subscription of group that has a free slot, in round-robin order, and increments its count of
+// running handlers.
 func (x *subscriber) occupy(from, group, topic string) (*Subscription, error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	e := x.groupEntryLocked(group, topic)
 	if e == nil || x.ended && from != x.node.Name() {
-		// The publisher has not heard yet that the subscription has ended, or that this node is stopping.
+		// The publisher has not yet learned that the subscription is closed or that this node is shutting down.
 		return nil, unicast.ErrNoListener
 	}
 	for range e.subs {
@@ -59,7 +60,8 @@ func (x *subscriber) occupy(from, group, topic string) (*Subscription, error) {
 	return nil, unicast.ErrBusy
 }
 
-// limitHandler returns the context of a handler that begins now. asked is the limit of the job's publisher, or 0.
+// limitHandler returns a context with the timeout for a group handler. asked is the publisher's timeout, or 0 if it
+// set none.
 func (x *subscriber) limitHandler(ctx context.Context, asked time.Duration) *timeout.Context {
 	own := cmp.Or(x.cfg.GroupTimeout, timeout.Default)
 	if asked > 0 && (own < 0 || asked < own) {
@@ -68,7 +70,7 @@ func (x *subscriber) limitHandler(ctx context.Context, asked time.Duration) *tim
 	return timeout.Start(ctx, "pubsub.Config.GroupTimeout", own)
 }
 
-// serveJob runs a handler of the group in the slot that the mailbox holds for the job.
+// serveJob runs a group handler for a job. The Messenger has already acquired a slot for it.
 func (x *subscriber) serveJob(ctx context.Context, from string, c *peerCall) ([]byte, error) {
 	r := c.runs[0]
 	r.from = from
@@ -96,19 +98,19 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *peerCall) ([]
 	}
 	s.lagged(int(c.Number))
 	if r.Kind == codec.TopicGap {
-		// The job is a notice, which only brings the count of dropped messages.
+		// The job is a notice, which carries only the count of dropped messages.
 		return nil, nil
 	}
 	_, err = s.handle(limited, r)
 	skipped := errors.Is(err, ErrSkip) || errors.Is(err, ErrUnseen)
-	switch { // another member gets a skipped message
+	switch { // a skipped message is sent to another member
 	case skipped && c.To == codec.TopicJobReportsSkip:
-		// A reply, unlike a rejection, tells the publisher that its count of dropped messages has arrived.
+		// Unlike a rejection, a reply confirms to the publisher that its count of dropped messages has arrived.
 		return []byte{codec.TopicJobSkipped}, nil
 	case err == errUnsubscribed || errors.Is(err, ErrSkip):
 		return nil, unicast.ErrBusy
 	case skipped:
-		// The handler has returned ErrUnseen, and its text may say why.
+		// The handler returned ErrUnseen. Include the error's text, which may give the reason.
 		return nil, fmt.Errorf("%w: %v", unicast.ErrBusy, err)
 	}
 	x.count.received.Add(1)

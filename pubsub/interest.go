@@ -13,25 +13,27 @@ import (
 )
 
 const (
-	// An observer cannot be notified, so it uses fetched interest for a limited time, which Known waits out.
-	// One that is far away asks for more than the least.
+	// An observer cannot be notified, so it caches fetched interest for a limited time (a lease), and Known waits for
+	// the lease to expire. An observer on a high-latency link requests more than minLease.
 	minLease = time.Second
 	maxLease = 10 * time.Second
 
-	// maxRemovals is how many ended selectors are remembered. A publisher that is further behind gets all selectors.
+	// maxRemovals is how many removed selectors are remembered. A publisher that is further behind fetches all
+	// selectors.
 	maxRemovals = 1024
 )
 
-// interest is the set of patterns that this node subscribes to, and all that makes publishers learn of it:
-// the offer of Service (interest_service.go), the notification of publishers (interest_notify.go),
-// the rendezvous nodes (interest_rendezvous.go), and the topic directory (directory_subscriber.go).
+// interest holds the patterns that this node subscribes to, and propagates them to publishers in four ways: it
+// advertises Service (interest_service.go), notifies known publishers (interest_notify.go), calls the rendezvous
+// nodes (interest_rendezvous.go), and declares the patterns to the topic directory (directory_subscriber.go).
 type interest struct {
 	*Topics
 
-	notifying     context.Context // ends with Drain, or a silent publisher would hold up the mailbox
+	notifying     context.Context // cancelled by Drain, so that an unresponsive publisher cannot block the Messenger's shutdown
 	stopNotifying context.CancelFunc
 
-	// These two are held across timers and calls, in this order and before all locks.
+	// offering and introducing are held across timers and RPCs. They are acquired in this order, and before any
+	// mutex.
 	offering     semaphore // guards offered
 	offered      bool
 	introducing  semaphore // guards introduction
@@ -43,32 +45,32 @@ type interest struct {
 	mu        sync.Mutex
 	revision  uint64
 	selectors map[selector]uint64 // the revision of the latest subscription to each
-	bytes     int                 // of the selectors on the wire
+	bytes     int                 // encoded size of selectors
 	removals  []removal           // oldest first
 	horizon   uint64              // all removals after this revision are remembered
 	isHidden  bool                // other nodes see no selectors
 
-	watchers    map[instance]*watcher // the publishers that are notified of all changes
-	selective   map[instance]*watcher // those that are notified of the changes that match their topics
-	watcherIDs  instancesByName       // of both
-	unconfirmed map[*watcher]struct{} // those that are being notified
+	watchers    map[instance]*watcher // publishers that are notified of all changes
+	selective   map[instance]*watcher // publishers that are notified only of changes that match their topics
+	watcherIDs  instancesByName       // indexes watchers and selective
+	unconfirmed map[*watcher]struct{} // watchers that are currently being notified
 	search      publisherSearch
 	lapsed      map[string]contact // see retireLocked
 	newcomers   map[instance]*contact
 	newcomerIDs instancesByName
 	swept       time.Time
-	leasedUntil time.Time      // by this node itself
-	leases      []lease        // of this node and of its rendezvous nodes
-	progress    await.Notifier // of a watcher
+	leasedUntil time.Time      // expiry of the longest lease that this node has granted
+	leases      []lease        // leases granted by this node or reported by other nodes
+	progress    await.Notifier // signaled when a watcher or a search makes progress
 }
 
-// removal is the end of the last subscription to a selector.
+// A removal records the revision in which the last subscription to a selector was removed.
 type removal struct {
 	selector
 	revision uint64
 }
 
-// lease is the time until which an observer may use a revision.
+// A lease allows an observer to use a revision until a given time.
 type lease struct {
 	revision uint64
 	until    time.Time
@@ -91,7 +93,7 @@ func (x *interest) init(t *Topics) {
 	x.newcomerIDs = make(instancesByName)
 }
 
-// maxBytes is the quota for the selectors, which must fit into one reply.
+// maxBytes returns the size quota for the selectors, which must fit into one reply.
 func (x *interest) maxBytes() int { return min(maxInterestBytes, x.mail.MaxReserved()/2) }
 
 func (x *interest) size() (selectors, bytes int) {
@@ -100,7 +102,7 @@ func (x *interest) size() (selectors, bytes int) {
 	return len(x.selectors), x.bytes
 }
 
-// checkQuota returns an error if s cannot be added.
+// checkQuota returns an error if adding selectors would exceed a quota.
 func (x *interest) checkQuota(selectors ...selector) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -111,7 +113,7 @@ func (x *interest) checkQuota(selectors ...selector) error {
 			bytes += s.size()
 		}
 	}
-	// A further subscription to known selectors takes no quota.
+	// Another subscription to existing selectors uses no quota.
 	if added == 0 || len(x.selectors)+added <= MaxPatterns && x.bytes+bytes <= x.maxBytes() {
 		return nil
 	}
@@ -119,8 +121,8 @@ func (x *interest) checkQuota(selectors ...selector) error {
 		ErrQuota, x.node.Name(), len(x.selectors), MaxPatterns, x.bytes, x.maxBytes())
 }
 
-// add records a subscription and returns its revision. A further subscription to a known selector makes
-// a revision too, since publishers may keep messages for it.
+// add records a subscription and returns its revision. Another subscription to an existing selector also creates a
+// revision, because publishers may have retained messages to send to it.
 func (x *interest) add(s selector) uint64 {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -132,7 +134,7 @@ func (x *interest) add(s selector) uint64 {
 	return x.revision
 }
 
-// remove records the end of the last subscription to s.
+// remove deletes s after its last subscription has been withdrawn.
 func (x *interest) remove(s selector) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -159,7 +161,8 @@ func (x *interest) hide() {
 	}
 }
 
-// beginRevisionLocked tells the publishers of a change to some selectors, which they fetch once x.mu is released.
+// beginRevisionLocked increments the revision and notifies the publishers, which can fetch the changed selectors once
+// x.mu is released.
 func (x *interest) beginRevisionLocked(changed ...selector) {
 	x.revision++
 	x.pub.announce(x.self(), x.revision)
@@ -182,13 +185,14 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 		in.Extended = true
 		in.Since, in.Selectors = x.changesSinceLocked(c.Number &^ fetchesSelectively)
 	} else {
-		// A first fetch, a census, or any fetch of an earlier release. Its Number is no revision, but says what it wants.
+		// This is a first fetch, a census, or a fetch by an older release. Number is not a revision here; it selects
+		// the format of the reply.
 		in.Extended = c.Number == codec.TopicFetchExtended
 		in.Selectors = x.addedSinceLocked(0)
 		c.Newcomers = c.Number != codec.TopicFetchPlain
 	}
 	if x.isHidden && from != x.self() {
-		// This node is stopping. Only its own handlers may still publish for its subscriptions.
+		// This node is shutting down. Only its own handlers may still publish to its subscriptions.
 		in.Since, in.Selectors = 0, nil
 	}
 	x.sweepLocked()
@@ -208,7 +212,7 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 	}
 	w.noteFetchLocked()
 	if wanted == matchingChanges && in.Since > w.confirmed {
-		// The publisher asks for the changes after a revision, so it has that revision.
+		// A request for the changes after a revision confirms that the publisher has that revision.
 		w.confirmed = in.Since
 		x.progress.Notify()
 	}
@@ -219,7 +223,7 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 // the changes are no longer known, or would exceed the quotas of a reply. x.mu is held.
 func (x *interest) changesSinceLocked(revision uint64) (since uint64, changes []codec.TopicSelector) {
 	if revision == 0 || revision < x.horizon || revision > x.revision {
-		// The publisher has no copy, one from before the oldest remembered removal, or one that this node never issued.
+		// The publisher has no copy, or its revision predates the oldest remembered removal or was never issued.
 		return 0, x.addedSinceLocked(0)
 	}
 	for _, r := range x.removals {
@@ -238,7 +242,7 @@ func (x *interest) changesSinceLocked(revision uint64) (since uint64, changes []
 	return revision, changes
 }
 
-// addedSinceLocked returns the selectors that got a subscription after a revision. x.mu is held.
+// addedSinceLocked returns the selectors that gained a subscription after revision. x.mu is held.
 func (x *interest) addedSinceLocked(revision uint64) (added []codec.TopicSelector) {
 	for s, latest := range x.selectors {
 		if latest > revision {
@@ -248,7 +252,7 @@ func (x *interest) addedSinceLocked(revision uint64) (added []codec.TopicSelecto
 	return added
 }
 
-// addLeaseLocked notes that an observer may use revision for d, and returns the end of that. x.mu is held.
+// addLeaseLocked records that an observer may use revision for d, and returns the expiry time. x.mu is held.
 func (x *interest) addLeaseLocked(revision uint64, d time.Duration) time.Time {
 	now := time.Now()
 	until := now.Add(d)

@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// maxCensusCalls is how many members Census asks at a time.
+// maxCensusCalls is how many members Census queries concurrently.
 const maxCensusCalls = 128
 
 // Census queries the given nodes for their subscriptions, or all members if none are given. A topic restricts
@@ -27,7 +27,8 @@ const maxCensusCalls = 128
 // subscriptions" lists the cluster's subscriptions.
 func (t *Topics) Census(ctx context.Context, topic string, nodes ...string) []census.Entry {
 	if len(nodes) == 0 {
-		// A leaf that tracks other leaves on demand needs all of them. Without a home, it lists those that it has.
+		// A leaf that tracks other leaves on demand must fetch all of them first. Without a home, it uses the leaves
+		// that it already knows.
 		_ = t.deps.fetcher.FetchServices(ctx, "", "")
 		nodes = t.possibleSubscribers()
 	}
@@ -49,17 +50,17 @@ func (t *Topics) Census(ctx context.Context, topic string, nodes ...string) []ce
 	return all
 }
 
-// possibleSubscribers returns the members that offer Service, also failed ones, and then all other live members:
-// gossip may not have brought the offer of a new subscriber yet.
+// possibleSubscribers returns the members that advertise Service, including failed ones, followed by all other live
+// members, because a new subscriber's advertisement may not have arrived yet.
 func (t *Topics) possibleSubscribers() (nodes []string) {
 	others := make(map[string]bool)
 	for _, m := range t.node.Members() {
 		_, offers := m.Services[Service]
 		switch {
 		case m.Status == cluster.Left:
-			// Its subscriptions ended with its goodbye.
+			// A member that has left has no subscriptions.
 		case offers, m.Stale && m.Status == cluster.Failed:
-			// A member that failed while this node's copy of its services was outdated may have offered it.
+			// A member that failed while this node's copy of its metadata was stale may also have advertised Service.
 			nodes = append(nodes, m.Name)
 		case m.Status == cluster.Alive:
 			others[m.Name] = true
@@ -81,8 +82,8 @@ func (t *Topics) censusOf(ctx context.Context, node, topic string) (entries []ce
 	return entries
 }
 
-// selectorsOf returns the interest of a node. It asks as an observer does, which every release with topics
-// answers and which does not register this node as a publisher.
+// selectorsOf returns the interest of a node. It uses the observer's request, which every release with pub/sub
+// supports and which does not register this node as a publisher.
 func (t *Topics) selectorsOf(ctx context.Context, node string) ([]codec.TopicSelector, error) {
 	if node == t.node.Name() && !t.node.IsObserver() {
 		t.interest.mu.Lock()
@@ -91,14 +92,14 @@ func (t *Topics) selectorsOf(ctx context.Context, node string) ([]codec.TopicSel
 	}
 	mailbox, err := t.node.Lookup(node, unicast.ServiceRep)
 	if errors.Is(err, cluster.ErrNoService) {
-		return nil, nil // it cannot subscribe
+		return nil, nil // a node without a Messenger cannot subscribe
 	}
 	if err != nil {
 		return nil, err
 	}
 	reply, err := t.call(ctx, instance{node, mailbox.Instance}, codec.TopicCall{Op: codec.TopicLease})
 	if errors.Is(err, unicast.ErrNoListener) {
-		return nil, nil // it has no topics
+		return nil, nil // the node does not run pub/sub
 	}
 	if err != nil {
 		return nil, err
@@ -107,7 +108,8 @@ func (t *Topics) selectorsOf(ctx context.Context, node string) ([]codec.TopicSel
 	return in.Selectors, err
 }
 
-// excludes reports whether this node's policy keeps a subscriber out of its group, or from topic. Either may be empty.
+// excludes reports whether this node's policy bars node from group or from subscribing to topic. An empty group or
+// topic is not checked.
 func (t *Topics) excludes(node, group, topic string) bool {
 	if t.node.Identity() == nil || node == t.node.Name() {
 		return false
