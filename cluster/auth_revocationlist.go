@@ -175,7 +175,7 @@ func (v *revocations) confirm(ctx context.Context, r *roster.Record, signed []by
 		}
 		if err == nil {
 			err = errKeepsItsList
-		} else if cause := ended(ctx); cause != nil {
+		} else if cause := contextErr(ctx); cause != nil {
 			err = fmt.Errorf("%w in time: %w", mlnet.ErrNoAnswer, cause)
 		}
 		if time.Since(begun) >= v.node.settings.profile.dial || !pauses.Sleep(ctx) {

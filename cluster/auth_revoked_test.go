@@ -133,7 +133,7 @@ func TestConnectionsAreCheckedOnlyWhenTheirVerdictCanChange(t *testing.T) {
 		brief := w.security(t, "brief", identity.Leaf{Lifetime: 2 * time.Minute}).Identity.Certificate()
 		var checks atomic.Int64
 		var closed atomic.Bool
-		defer n.verifier.guard(&ender{func() { closed.Store(true) }}, func() error {
+		defer n.verifier.guard(&funcCloser{func() { closed.Store(true) }}, func() error {
 			checks.Add(1)
 			return n.identity.Remember(brief.Raw)
 		})()

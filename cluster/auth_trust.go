@@ -141,7 +141,7 @@ func (j *joiner) greetAndJoin(ctx context.Context, addr netip.AddrPort, join fun
 	}
 	prolong := func() { mlnet.ExtendDeadline(ctx, n.settings.profile.retryDial) }
 	greeting := n.trust.Greet(ctx, addr, prolong)
-	if cause := endedIn(ctx, greeting); cause != nil {
+	if cause := contextErrAfter(ctx, greeting); cause != nil {
 		return cause
 	}
 	switch err := greeting.(type) {

@@ -21,16 +21,16 @@ type profile struct {
 
 	publishGap time.Duration // between two publications of the metadata, after the first few
 
-	answer time.Duration // timeout of a service query, and of a liveness check without certificates
+	queryTimeout time.Duration // timeout of a service query, and of a liveness check without certificates
 
 	dial      time.Duration // timeout of one exchange with a seed
 	retryDial time.Duration // of one in the background, and of a liveness check with certificates
 	joinGrace time.Duration // how long Join waits for the other seeds once one has admitted the node
 
-	rejoinMin time.Duration // first and last pause between two rounds of rejoin
-	rejoinMax time.Duration
-	recheck   time.Duration // how often seeds that are no members are resolved again
-	asleep    time.Duration // a timer that is late by this much means that the process was stopped
+	rejoinMin        time.Duration // first and last pause between two rounds of rejoin
+	rejoinMax        time.Duration
+	recheck          time.Duration // how often seeds that are no members are resolved again
+	suspendThreshold time.Duration // a timer that is late by this much means that the process was stopped
 }
 
 // profiles returns the timings of a Profile. They differ from memberlist's defaults as follows:
@@ -48,30 +48,30 @@ func profiles(name Profile) (p profile, ok bool) {
 		c.PushPullInterval = 5 * time.Second
 		c.SuspicionMaxTimeoutMult = 3
 		p = profile{
-			publishGap: time.Second,
-			answer:     time.Second,
-			dial:       5 * time.Second,
-			retryDial:  2 * time.Second,
-			joinGrace:  time.Second,
-			rejoinMin:  500 * time.Millisecond,
-			rejoinMax:  8 * time.Second, // with its jitter a heal takes 10 s at most
-			recheck:    time.Minute,
-			asleep:     5 * time.Second,
+			publishGap:       time.Second,
+			queryTimeout:     time.Second,
+			dial:             5 * time.Second,
+			retryDial:        2 * time.Second,
+			joinGrace:        time.Second,
+			rejoinMin:        500 * time.Millisecond,
+			rejoinMax:        8 * time.Second, // with its jitter a heal takes 10 s at most
+			recheck:          time.Minute,
+			suspendThreshold: 5 * time.Second,
 		}
 	case WAN:
 		c = memberlist.DefaultWANConfig()
 		c.PushPullInterval = 30 * time.Second
 		c.SuspicionMaxTimeoutMult = 3
 		p = profile{
-			publishGap: 2 * time.Second,
-			answer:     3 * time.Second,
-			dial:       15 * time.Second,
-			retryDial:  8 * time.Second,
-			joinGrace:  3 * time.Second,
-			rejoinMin:  time.Second,
-			rejoinMax:  20 * time.Second,
-			recheck:    2 * time.Minute,
-			asleep:     20 * time.Second,
+			publishGap:       2 * time.Second,
+			queryTimeout:     3 * time.Second,
+			dial:             15 * time.Second,
+			retryDial:        8 * time.Second,
+			joinGrace:        3 * time.Second,
+			rejoinMin:        time.Second,
+			rejoinMax:        20 * time.Second,
+			recheck:          2 * time.Minute,
+			suspendThreshold: 20 * time.Second,
 		}
 	case Local:
 		// Not memberlist's own "local": that one halves the retransmissions,
@@ -84,15 +84,15 @@ func profiles(name Profile) (p profile, ok bool) {
 		c.GossipToTheDeadTime = 15 * time.Second
 		c.AwarenessMaxMultiplier = 4 // a probe, and memberlist's end with it, takes at most 2 s
 		p = profile{
-			publishGap: 200 * time.Millisecond,
-			answer:     500 * time.Millisecond,
-			dial:       5 * time.Second,
-			retryDial:  time.Second,
-			joinGrace:  500 * time.Millisecond,
-			rejoinMin:  200 * time.Millisecond,
-			rejoinMax:  2 * time.Second,
-			recheck:    5 * time.Second,
-			asleep:     3 * time.Second,
+			publishGap:       200 * time.Millisecond,
+			queryTimeout:     500 * time.Millisecond,
+			dial:             5 * time.Second,
+			retryDial:        time.Second,
+			joinGrace:        500 * time.Millisecond,
+			rejoinMin:        200 * time.Millisecond,
+			rejoinMax:        2 * time.Second,
+			recheck:          5 * time.Second,
+			suspendThreshold: 3 * time.Second,
 		}
 	default:
 		return p, false
@@ -133,8 +133,8 @@ func (s *settings) shortestSuspicion() time.Duration {
 	return time.Duration(s.untuned.SuspicionMult) * s.probeInterval()
 }
 
-// beat returns the heartbeat interval of control connections. A connection closes after 2.5 silent intervals.
-func (s *settings) beat() time.Duration { return 2 * s.probeInterval() }
+// heartbeatInterval returns the heartbeat interval of control connections. A connection closes after 2.5 silent intervals.
+func (s *settings) heartbeatInterval() time.Duration { return 2 * s.probeInterval() }
 
 // packetSize returns the maximum number of bytes that memberlist puts into a packet.
 func (s *settings) packetSize() int { return s.untuned.UDPBufferSize }

@@ -23,39 +23,39 @@ import (
 var _ underlay.Inspector = (*dialer)(nil)
 
 const (
-	// A node has proofTime and proofTrips round trips to prove its name on a connection.
-	proofTime  = 2500 * time.Millisecond
-	proofTrips = 4
+	// A node has authTimeout and authRoundTrips round trips to prove its name on a connection.
+	authTimeout    = 2500 * time.Millisecond
+	authRoundTrips = 4
 
 	relayCheckGap = 250 * time.Millisecond // the head start of each relay
 )
 
 // CheckRoute implements underlay.Inspector.
-func (d *dialer) CheckRoute(ctx context.Context, node string, patience time.Duration) underlay.RouteCheck {
+func (d *dialer) CheckRoute(ctx context.Context, node string, timeout time.Duration) underlay.RouteCheck {
 	r := d.node.current(node)
 	if r == nil {
 		return underlay.RouteCheck{DialErr: &LookupError{Node: node, Err: ErrUnknownNode}}
 	}
-	dialing, cancel := context.WithTimeout(ctx, patience)
+	dialing, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	begun := time.Now()
 	conn, err := d.Probe(dialing, r)
 	check := underlay.RouteCheck{Addr: d.Addr(r), Took: max(time.Since(begun), time.Microsecond), DialErr: err}
 	check.Unsigned = !slices.Contains(r.Addrs(), check.Addr)
 	if err == nil {
-		check.ProofErr = d.proveOn(ctx, conn, r, check.Took)
+		check.ProofErr = d.authenticateOn(ctx, conn, r, check.Took)
 	}
 	if (err != nil || check.ProofErr != nil) && r.Alive() && !r.Leaf {
 		// Users' connections would now try a relay. For a leaf, Probe has tried the homes already.
-		check.Via = d.findRelay(ctx, r, patience)
+		check.Via = d.findRelay(ctx, r, timeout)
 	}
 	return check
 }
 
-// proveOn returns nil if r proves its name and instance on conn, which it closes.
-func (d *dialer) proveOn(ctx context.Context, conn net.Conn, r *roster.Record, roundTrip time.Duration) error {
+// authenticateOn returns nil if r proves its name and instance on conn, which it closes.
+func (d *dialer) authenticateOn(ctx context.Context, conn net.Conn, r *roster.Record, roundTrip time.Duration) error {
 	defer conn.Close()
-	limit := proofTime + proofTrips*max(roundTrip, d.node.homes.roundTrip()) // a tunnel accepts at once
+	limit := authTimeout + authRoundTrips*max(roundTrip, d.node.homes.roundTrip()) // a tunnel accepts at once
 	proving, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	via := func(context.Context) (net.Conn, error) { return conn, nil }
@@ -81,7 +81,7 @@ func (d *dialer) proveOn(ctx context.Context, conn net.Conn, r *roster.Record, r
 }
 
 // findRelay returns a relay through which r proves its name, or "".
-func (d *dialer) findRelay(ctx context.Context, r *roster.Record, patience time.Duration) string {
+func (d *dialer) findRelay(ctx context.Context, r *roster.Record, timeout time.Duration) string {
 	relays := d.Relays(r.Name)
 	var attempts []dialrace.Attempt[net.Conn]
 	for _, relay := range relays {
@@ -90,14 +90,14 @@ func (d *dialer) findRelay(ctx context.Context, r *roster.Record, patience time.
 			if member := d.node.current(relay); member != nil && !d.node.isLeaf() {
 				roundTrip, _ = d.Transport.RoundTrip(member.Key)
 			}
-			ctx, cancel := context.WithTimeout(ctx, patience+2*proofTrips*roundTrip)
+			ctx, cancel := context.WithTimeout(ctx, timeout+2*authRoundTrips*roundTrip)
 			defer cancel()
 			begun := time.Now()
 			conn, err := d.Dialer.Dial(ctx, dial.Request{To: r, DialOptions: underlay.DialOptions{Via: relay}})
 			if err != nil {
 				return nil, err
 			}
-			return conn, d.proveOn(ctx, conn, r, time.Since(begun))
+			return conn, d.authenticateOn(ctx, conn, r, time.Since(begun))
 		}
 		attempts = append(attempts, dialrace.Attempt[net.Conn]{Run: run, FallbackDelay: relayCheckGap})
 	}

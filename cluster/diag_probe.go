@@ -35,8 +35,8 @@ func (n *Node) RoundTrips() map[string]RoundTrip {
 	return all
 }
 
-// probePause is the pause between two packets of ProbeUDP.
-const probePause = 50 * time.Millisecond
+// udpProbeInterval is the pause between two packets of ProbeUDP.
+const udpProbeInterval = 50 * time.Millisecond
 
 // ProbeUDP probes a live member until it responds, and adds the result to [Node.RoundTrips].
 //
@@ -69,7 +69,7 @@ func (n *Node) ProbeUDP(ctx context.Context, name string) error {
 			}
 		case <-ctx.Done():
 		}
-		if !await.Sleep(ctx, probePause) {
+		if !await.Sleep(ctx, udpProbeInterval) {
 			return fmt.Errorf("cluster: probe %s at UDP %v: %w", name, n.dialer.PacketAddr(r), context.Cause(ctx))
 		}
 	}
@@ -97,8 +97,8 @@ const (
 	// mtuRounds is how often a full probe must be lost while a smaller one is answered. Random loss rarely does that.
 	mtuRounds = 6
 
-	// mtuPatience is the time for an answer, beyond one and a half round trips.
-	mtuPatience = 100 * time.Millisecond
+	// mtuProbeSlack is the time for an answer, beyond one and a half round trips.
+	mtuProbeSlack = 100 * time.Millisecond
 )
 
 // ProbeMTU checks whether this node's largest gossip packets reach a live member. If they are lost but smaller
@@ -155,7 +155,7 @@ func (n *Node) largestAnswered(ctx context.Context, r *roster.Record, descending
 		acks[i] = n.transport.SendPadded(r.Key, n.dialer.PacketAddr(r), size-n.packetOverhead(r))
 	}
 	roundTrip, _ := n.transport.RoundTrip(r.Key)
-	ctx, cancel := context.WithTimeout(ctx, roundTrip*3/2+mtuPatience)
+	ctx, cancel := context.WithTimeout(ctx, roundTrip*3/2+mtuProbeSlack)
 	defer cancel()
 	select {
 	case <-acks[0]:

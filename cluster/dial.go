@@ -25,9 +25,9 @@ import (
 // punching and a relay to package dial. Each of its fields is safe for concurrent use.
 type dialer struct {
 	*dial.Dialer
-	node     *Node
-	ports    ports.Table
-	hearings sync.Map // of *underlay.ActivitySource
+	node            *Node
+	ports           ports.Table
+	activitySources sync.Map // of *underlay.ActivitySource
 }
 
 var (
@@ -92,8 +92,8 @@ func (d *dialer) directPath(r *roster.Record) mlnet.DialFunc {
 	return func(ctx context.Context) (net.Conn, error) { return d.Probe(ctx, r) }
 }
 
-// named returns the instance that memberlist means by a key and an address, or nil.
-func (d *dialer) named(key, addr string) *roster.Record {
+// recordFor returns the instance that memberlist means by a key and an address, or nil.
+func (d *dialer) recordFor(key, addr string) *roster.Record {
 	r := d.node.record(key)
 	if r == nil || r.Leaf || r.Key == d.node.key || addr != r.FirstAddr.String() && addr != r.Addr.String() {
 		return nil
@@ -103,7 +103,7 @@ func (d *dialer) named(key, addr string) *roster.Record {
 
 // locate translates memberlist's address of an instance, for a packet.
 func (d *dialer) locate(key, addr string) string {
-	if r := d.named(key, addr); r != nil {
+	if r := d.recordFor(key, addr); r != nil {
 		return d.PacketAddr(r).String()
 	}
 	return addr
@@ -111,7 +111,7 @@ func (d *dialer) locate(key, addr string) string {
 
 // route is locate for a stream.
 func (d *dialer) route(key, addr string) mlnet.DialFunc {
-	if r := d.named(key, addr); r != nil {
+	if r := d.recordFor(key, addr); r != nil {
 		return d.directPath(r)
 	}
 	return nil
@@ -168,19 +168,21 @@ func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
 	d.NoteRecord(previous, r)
 	if previous != nil && !slices.Equal(previous.Addrs(), r.Addrs()) {
 		// Connections within the site end only if the peer has lost their very address.
-		d.closeConns(func(way conns.Route) bool { return way.Peer == r.Name && !way.LeavesSite() && !r.HasIP(way.Remote) })
+		d.closeConns(func(route conns.Route) bool {
+			return route.Peer == r.Name && !route.LeavesSite() && !r.HasIP(route.Remote)
+		})
 	}
 	switch {
 	case previous == nil:
 		// A new instance has no connections yet.
 	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.selfLocked().Leaf): // members go by a leaf's HomeList
-		d.closeConns(func(way conns.Route) bool {
-			return way.Peer == r.Name && way.LeavesSite() && (!r.Leaf || way.Home == "") || way.Home == r.Name
+		d.closeConns(func(route conns.Route) bool {
+			return route.Peer == r.Name && route.LeavesSite() && (!r.Leaf || route.Home == "") || route.Home == r.Name
 		})
 		n.presence.hangUpOnLocked(r.Name)
 	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomelessLocked():
 		// A leaf without a home skips this, since it lists all others as failed.
-		d.closeConns(func(way conns.Route) bool { return way.Peer == r.Name && !way.Watched })
+		d.closeConns(func(route conns.Route) bool { return route.Peer == r.Name && !route.Watched })
 	}
 }
 
@@ -243,13 +245,13 @@ func (d *dialer) MayOffer(node, name string) bool {
 
 // AddActivitySource implements underlay.Paths.
 func (d *dialer) AddActivitySource(heard underlay.ActivitySource) (remove func()) {
-	d.hearings.Store(&heard, nil)
-	return func() { d.hearings.Delete(&heard) }
+	d.activitySources.Store(&heard, nil)
+	return func() { d.activitySources.Delete(&heard) }
 }
 
 // hasHeard reports whether bytes of r have arrived within that time. Node.mu is not held.
 func (d *dialer) hasHeard(r *roster.Record, within time.Duration) bool {
-	for heard := range d.hearings.Range {
+	for heard := range d.activitySources.Range {
 		if time.Since((*heard.(*underlay.ActivitySource))(r.Name, r.Instance)) < within {
 			return true
 		}
@@ -317,13 +319,13 @@ func (h dialHost) isRenewed(name string, err error) bool {
 }
 
 func (h dialHost) Guard(end func(), check func() error) (release func()) {
-	return h.n.verifier.guard(&ender{end}, check)
+	return h.n.verifier.guard(&funcCloser{end}, check)
 }
 
-// ender adapts a function to the closer that verifier.guard takes. It is a struct because a func cannot be a map key.
-type ender struct{ end func() }
+// funcCloser adapts a function to the closer that verifier.guard takes. It is a struct because a func cannot be a map key.
+type funcCloser struct{ end func() }
 
-func (e *ender) Close() { e.end() }
+func (e *funcCloser) Close() { e.end() }
 
 // audience tells the transport what the instance key may read at addr. The sender of a probe chooses both.
 func (d *dialer) audience(key string, addr netip.AddrPort) mlnet.Audience {

@@ -20,12 +20,12 @@ func (d *dialer) openControl(ctx context.Context, via mlnet.DialFunc, addr netip
 	n := d.node
 	stream, err := n.transport.OpenControl(ctx, via, addr, connected)
 	if err != nil {
-		if cause := endedIn(ctx, err); cause != nil {
+		if cause := contextErrAfter(ctx, err); cause != nil {
 			return nil, nil, cause
 		}
 		return nil, nil, mlnet.Cause(explainHandshake(n.identity, err))
 	}
-	return control.New(stream, stream.End, n.settings.beat(), stream.RoundTrip), stream, nil
+	return control.New(stream, stream.End, n.settings.heartbeatInterval(), stream.RoundTrip), stream, nil
 }
 
 // greet sends the first frame to the node at addr, and returns the body of the expected answer.
@@ -43,9 +43,9 @@ func (d *dialer) greet(ctx context.Context, conn *control.Conn, addr netip.AddrP
 	case err == nil && kind == expected:
 		n.verifier.noteAccepted()
 		return body, nil
-	case ended(ctx) != nil:
+	case contextErr(ctx) != nil:
 		// The end of ctx has closed the connection, so err says nothing about the peer.
-		return nil, ended(ctx)
+		return nil, contextErr(ctx)
 	case isRejected:
 		// The peer rejects this node's handshake, and has sent its reason.
 		err = explainRejection(n.identity, wire.ErrorText([]byte(rejected.Text)))
@@ -80,8 +80,8 @@ func (e *refusedError) Is(target error) bool {
 	return target == ErrNeedsUpgrade && e.Cause == wire.RefusedForRelease
 }
 
-// isLasting reports whether the refusal lasts until a configuration changes.
-func (e *refusedError) isLasting() bool { return e.Cause != wire.RefusedTemporarily }
+// isPermanent reports whether the refusal lasts until a configuration changes.
+func (e *refusedError) isPermanent() bool { return e.Cause != wire.RefusedTemporarily }
 
 // isRefusal reports whether err itself is a refusal, and does not only wrap one.
 func isRefusal(err error) bool {

@@ -64,8 +64,8 @@ func (d *dialer) isMailboxPort(port uint16) bool {
 	return own.Endpoint(underlay.ServiceCalls).HostPort() == at || own.Endpoint(underlay.ServicePushes).HostPort() == at
 }
 
-// forwardTime bounds the dial of a port on this host.
-const forwardTime = 10 * time.Second
+// forwardDialTimeout bounds the dial of a port on this host.
+const forwardDialTimeout = 10 * time.Second
 
 // forward copies between conn and a port that another process serves, until either ends. It closes conn.
 func (d *dialer) forward(ctx context.Context, conn net.Conn, port uint16) {
@@ -77,7 +77,7 @@ func (d *dialer) forward(ctx context.Context, conn net.Conn, port uint16) {
 		n.quiet.Warn("rejected a connection for another process: too many connections are forwarded through the gossip port", "limit", mlnet.MaxForwards)
 		return
 	}
-	dialing, stop := context.WithTimeout(ctx, forwardTime)
+	dialing, stop := context.WithTimeout(ctx, forwardDialTimeout)
 	defer stop()
 	local, err := d.dialOwnPort(dialing, port)
 	if err != nil {

@@ -16,9 +16,9 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
-// endedIn is ended after a step that has returned err. It keeps the news that a handshake has stalled.
-func endedIn(ctx context.Context, err error) error {
-	cause := ended(ctx)
+// contextErrAfter is ended after a step that has returned err. It keeps the news that a handshake has stalled.
+func contextErrAfter(ctx context.Context, err error) error {
+	cause := contextErr(ctx)
 	if cause != nil && errors.As(err, new(*middlebox.StallError)) {
 		return &middlebox.StallError{Err: cause}
 	}
@@ -97,8 +97,8 @@ func hasCharter(id *identity.Identity) bool {
 	return id != nil && (friend.Of(id).Charter.State().Exists() || charter.IsNodeCert(id.Certificate()))
 }
 
-// newIdentity returns the command that gives a node an identity in the cluster of id.
-func newIdentity(id *identity.Identity) string {
+// identityCommand returns the command that gives a node an identity in the cluster of id.
+func identityCommand(id *identity.Identity) string {
 	if hasCharter(id) {
 		return invite
 	}
@@ -144,11 +144,11 @@ func explainHandshake(id *identity.Identity, err error) error {
 	case rejected:
 		return &CertificateError{Reason: "responded, but " + peer.Error(), Remedy: remedy(id, err), Err: err}
 	case header.RecordHeader[0] == wire.KindError && id != nil:
-		return &CertificateError{Reason: "responded, but does not encrypt its gossip, and this node does", Remedy: "create a certificate for it with " + newIdentity(id)}
+		return &CertificateError{Reason: "responded, but does not encrypt its gossip, and this node does", Remedy: "create a certificate for it with " + identityCommand(id)}
 	case header.RecordHeader[0] == wire.KindError:
 		return fmt.Errorf("responded, but %w: it has no key", ErrKeyMismatch)
 	case middlebox.IsAlert(err, mlnet.AlertOtherKind) && id != nil:
-		return &CertificateError{Reason: "responded, but has only a gossip key and no certificate", Remedy: "create a certificate for it with " + newIdentity(id)}
+		return &CertificateError{Reason: "responded, but has only a gossip key and no certificate", Remedy: "create a certificate for it with " + identityCommand(id)}
 	case middlebox.IsAlert(err, mlnet.AlertOtherKind):
 		return &CertificateError{Reason: "responded, but requires a certificate, and this node has only a gossip key", Remedy: firstIdentity}
 	case middlebox.IsAlert(err, middlebox.AlertNoProtocol), errors.Is(err, mlnet.ErrForeignKey):

@@ -47,7 +47,7 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 		}
 		return nil
 	}
-	if cause := endedIn(ctx, ticket.DialErr); cause != nil {
+	if cause := contextErrAfter(ctx, ticket.DialErr); cause != nil {
 		return cause
 	}
 	err = explainExchange(n.identity, explainHandshake(n.identity, ticket.DialErr), err)
@@ -57,9 +57,9 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	return err
 }
 
-// ended returns the cause of ctx, also when its deadline has just passed and
+// contextErr returns the cause of ctx, also when its deadline has just passed and
 // the network has noticed first.
-func ended(ctx context.Context) error {
+func contextErr(ctx context.Context) error {
 	if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) {
 		<-ctx.Done()
 	}
@@ -155,11 +155,11 @@ const (
 
 // comparison is what a node remembers of its peers' digests.
 type comparison struct {
-	mu     sync.Mutex
-	agreed time.Time // of the latest match
-	misses int
-	next   time.Time // no repair before
-	pause  time.Duration
+	mu      sync.Mutex
+	agreed  time.Time // of the latest match
+	misses  int
+	next    time.Time // no repair before
+	backoff time.Duration
 }
 
 // ackPayload returns what this node adds to the ack of a probe.
@@ -241,7 +241,7 @@ func (j *joiner) repairDelay() time.Duration {
 //
 // The time counts from the last match because tags and observers may never stop changing. A mismatch can be
 // permanent, as when one node rejects a member that others accept.
-func (c *comparison) repairDue(same bool, now time.Time, delay, most time.Duration) bool {
+func (c *comparison) repairDue(same bool, now time.Time, delay, maxBackoff time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if same {
@@ -254,13 +254,13 @@ func (c *comparison) repairDue(same bool, now time.Time, delay, most time.Durati
 		// Gossip may still be on its way, or the last repair was too recent.
 		return false
 	}
-	if now.Sub(c.next) > most { // nothing to repair for so long: the last one helped
-		c.pause = 0
+	if now.Sub(c.next) > maxBackoff { // nothing to repair for so long: the last one helped
+		c.backoff = 0
 	}
 	c.misses = 0
 	first := 2 * delay
-	c.pause = min(max(2*c.pause, first), max(most, first))
-	c.next = now.Add(pace.Jitter(c.pause))
+	c.backoff = min(max(2*c.backoff, first), max(maxBackoff, first))
+	c.next = now.Add(pace.Jitter(c.backoff))
 	return true
 }
 
@@ -280,7 +280,7 @@ func (j *joiner) repair(addr netip.AddrPort) {
 func (c *comparison) noteHelped(next time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.pause = 0
+	c.backoff = 0
 	c.next = next
 }
 
@@ -325,8 +325,8 @@ func (a *agreement) isSettled() bool {
 	return time.Since(a.changed) > settleExchanges*t.exchangeInterval()
 }
 
-// noteDoubt follows a probe without an ack.
-func (a *agreement) noteDoubt() { a.note(inDoubt) }
+// noteMissedAck follows a probe without an ack.
+func (a *agreement) noteMissedAck() { a.note(inDoubt) }
 
 func (a *agreement) note(e evidence) {
 	a.mu.Lock()

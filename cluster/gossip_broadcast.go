@@ -177,7 +177,7 @@ func (n *Node) SendReliable(ctx context.Context, node string, payload []byte) (e
 		if n.stopping() {
 			return n.closedError(op)
 		}
-		return fmt.Errorf("cluster: %s at %v: %w", op, r.Addr, cmp.Or(ended(ctx), err))
+		return fmt.Errorf("cluster: %s at %v: %w", op, r.Addr, cmp.Or(contextErr(ctx), err))
 	}
 	n.count(&n.stats.ReliableSent)
 	return nil

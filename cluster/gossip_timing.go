@@ -89,7 +89,7 @@ func (t *timing) watchLoad(onResume func()) {
 	for {
 		period := n.settings.probeInterval()
 		if n.view.gossiping() <= smallCluster { // only sleeps matter
-			period = n.settings.beat()
+			period = n.settings.heartbeatInterval()
 		}
 		due := n.ticker.After(time.Now(), period)
 		if !await.Sleep(n.ctx, time.Until(due)) {
@@ -97,14 +97,14 @@ func (t *timing) watchLoad(onResume func()) {
 		}
 		runtime.Gosched()                                     // a timer skips the run queue
 		lag := max(time.Since(due), time.Since(due.Round(0))) // the monotonic clock stops while a machine sleeps
-		recent = max(min(lag, p.asleep), recent/2)
+		recent = max(min(lag, p.suspendThreshold), recent/2)
 		overloaded := n.view.gossiping() > smallCluster && recent > n.settings.untuned.ProbeTimeout/8
 		n.transport.Late.Store(overloaded && recent > n.settings.untuned.ProbeTimeout)
 		was := t.overloaded.Swap(overloaded)
 		if overloaded && !was {
 			n.quiet.Warn("this process is starved of CPU; gossip and failure detection are slowed down", "lag", lag.Round(time.Millisecond))
 		}
-		if lag > p.asleep {
+		if lag > p.suspendThreshold {
 			// The host may be in another network now. A sleep shorter than asleep plus one period can go unnoticed.
 			onResume()
 			n.count(&n.stats.Sleeps)

@@ -224,7 +224,7 @@ func (j *joiner) query(ctx context.Context, addr netip.AddrPort, wantDeparted bo
 	}
 	result := &queryResult{member: checked.Member}
 	view, err := readFrame(conn, wire.FrameView, wire.ParseView)
-	if mlnet.IsPeerClosed(err) && ended(ctx) == nil {
+	if mlnet.IsPeerClosed(err) && contextErr(ctx) == nil {
 		return result, nil
 	}
 	result.view = view
@@ -232,7 +232,7 @@ func (j *joiner) query(ctx context.Context, addr netip.AddrPort, wantDeparted bo
 		var d wire.Departed
 		d, err = readFrame(conn, wire.FrameDeparted, wire.ParseDeparted)
 		result.departed = append(result.departed, d)
-		mlnet.ExtendDeadline(ctx, n.settings.profile.answer)
+		mlnet.ExtendDeadline(ctx, n.settings.profile.queryTimeout)
 	}
 	return result, err
 }

@@ -117,7 +117,7 @@ func TestLeavesOfALargeHomeSpreadTheirRedials(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		lost := s.servers[2]
 		lost.homeServer.balancer.leaves.Store(int64(window / redialTimePerLeaf))
-		time.Sleep(2 * lost.settings.beat()) // the window follows an echo
+		time.Sleep(2 * lost.settings.heartbeatInterval()) // the window follows an echo
 		orphans := lost.Reach().Guests
 		must(t, lost.Close())
 		waiting := func() int {

@@ -30,7 +30,7 @@ func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip
 	}
 	stop := context.AfterFunc(ctx, conn.Close)
 	beats := n.timing.controlPace()
-	hello := wire.Hello{HeartbeatInterval: max(n.settings.beat(), beats.IdleInterval), Record: n.record(n.key).Raw, Level: wire.LevelCurrent}
+	hello := wire.Hello{HeartbeatInterval: max(n.settings.heartbeatInterval(), beats.IdleInterval), Record: n.record(n.key).Raw, Level: wire.LevelCurrent}
 	var welcome wire.Welcome
 	var home *identity.Peer
 	body, err := n.dialer.greet(ctx, conn, addr, wire.FrameHello, hello.Append(nil), wire.FrameWelcome)

@@ -105,13 +105,13 @@ func (b *balancer) run() {
 	for {
 		select {
 		case <-b.changed:
-			await.Sleep(n.ctx, settleBeats*n.settings.beat())
+			await.Sleep(n.ctx, settleBeats*n.settings.heartbeatInterval())
 		case <-retry:
 		case <-n.ctx.Done():
 			return
 		}
 		for !n.stopping() && b.moveSome() {
-			await.Sleep(n.ctx, n.settings.beat())
+			await.Sleep(n.ctx, n.settings.heartbeatInterval())
 		}
 		retry = b.nextRetry()
 	}

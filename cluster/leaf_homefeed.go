@@ -192,7 +192,7 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 		return
 	}
 	n.spawn(func() {
-		await.Sleep(n.ctx, holdBeats*n.settings.beat())
+		await.Sleep(n.ctx, holdBeats*n.settings.heartbeatInterval())
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		c.releaseLocked()

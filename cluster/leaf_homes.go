@@ -219,7 +219,7 @@ func (h *homes) untilNextTrial() time.Duration {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	if slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.conn.IsLate() }) {
-		return n.settings.beat() // nothing tells of its echo
+		return n.settings.heartbeatInterval() // nothing tells of its echo
 	}
 	pause := n.ticker.Until(reloadInterval) // the policy may allow other homes by then
 	if wait := time.Until(h.redialAt); wait > 0 {

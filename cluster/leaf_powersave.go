@@ -28,7 +28,7 @@ func (h *homes) restUnless(ctx context.Context, isOver func() bool) {
 	n := h.node
 	end := n.ticker.After(time.Now(), restBeat)
 	for time.Now().Before(end) && ctx.Err() == nil && !isOver() {
-		if !h.restFor(ctx, min(time.Until(end), n.ticker.Until(n.settings.beat()))) {
+		if !h.restFor(ctx, min(time.Until(end), n.ticker.Until(n.settings.heartbeatInterval()))) {
 			return
 		}
 	}

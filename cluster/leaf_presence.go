@@ -51,7 +51,7 @@ func (pr *presence) nextChange() <-chan struct{} { return pr.changed.Next() }
 func (pr *presence) noteChange() { pr.changed.Notify() }
 
 // grace is how long an instance stays alive without a home's word. A leaf finds another home in that time.
-func (pr *presence) grace() time.Duration { return 3 * pr.node.settings.beat() / 2 }
+func (pr *presence) grace() time.Duration { return 3 * pr.node.settings.heartbeatInterval() / 2 }
 
 // followLocked returns the FrameFollow of a leaf. Node.mu is held.
 func (pr *presence) followLocked(hc *homeConn) *wire.Follow {
@@ -540,7 +540,7 @@ func (pr *presence) stopListeningLocked(key string) {
 func (pr *presence) listenFor(ctx context.Context, r *roster.Record, cutOff bool) {
 	n := pr.node
 	isNeighbour := func() bool { return r.Leaf && n.isLeaf() && n.dialer.IsNeighbour(ctx, r) }
-	isHeard := func() bool { return n.dialer.hasHeard(r, silentBeats*n.settings.beat()) }
+	isHeard := func() bool { return n.dialer.hasHeard(r, silentBeats*n.settings.heartbeatInterval()) }
 	alive := n.dialer.hasHeard(r, pr.grace()) || cutOff && isNeighbour()
 	for {
 		heardLately := n.dialer.hasHeard(r, returnTime)
@@ -581,5 +581,5 @@ func (pr *presence) applySigns(ctx context.Context, key string, alive, heardLate
 			pr.stopListeningLocked(key)
 		}
 	}
-	return pace.Jitter(max(n.settings.beat(), time.Duration(len(pr.listening))*neighbourPause))
+	return pace.Jitter(max(n.settings.heartbeatInterval(), time.Duration(len(pr.listening))*neighbourPause))
 }

@@ -41,7 +41,7 @@ func (pr *presence) updateWatchLocked(r *roster.Record) {
 // watchHome keeps a control connection to the instance key until ctx ends.
 func (pr *presence) watchHome(ctx context.Context, key string, w *homeWatch) {
 	n := pr.node
-	pauses := await.Backoff{Min: 100 * time.Millisecond, Max: n.settings.beat()}
+	pauses := await.Backoff{Min: 100 * time.Millisecond, Max: n.settings.heartbeatInterval()}
 	for {
 		begun := time.Now()
 		err := pr.connectAsWatcher(ctx, key, w)
@@ -50,7 +50,7 @@ func (pr *presence) watchHome(ctx context.Context, key string, w *homeWatch) {
 		pr.changed.Notify()
 		n.mu.Unlock()
 		n.log.Debug("stopped watching a home", "peer", key, "err", err)
-		if time.Since(begun) > 4*n.settings.beat() {
+		if time.Since(begun) > 4*n.settings.heartbeatInterval() {
 			// The connection has worked for a while, so this is a new failure.
 			pauses.Reset()
 		}

@@ -177,7 +177,7 @@ func (l *liveness) timeout() time.Duration {
 	case n.identity != nil:
 		return p.retryDial // against a forged verdict, the check is the only evidence
 	default:
-		return p.answer
+		return p.queryTimeout
 	}
 }
 
@@ -186,7 +186,7 @@ func (l *liveness) timeout() time.Duration {
 // An instance chooses the address it announces, which could be a third party's. So unlisted instances have a rate limit.
 func (l *liveness) isRunning(ctx context.Context, r *roster.Record, timeout time.Duration) bool {
 	n := l.node
-	rate := pace.Rate{Every: n.settings.profile.answer / 4, Burst: 8}
+	rate := pace.Rate{Every: n.settings.profile.queryTimeout / 4, Burst: 8}
 	deadline := time.Now().Add(timeout)
 	for {
 		if n.record(r.Key).Alive() || n.limiter.Allow("check "+r.Name, rate) {

@@ -291,7 +291,7 @@ func (re *reachability) becomeLeaf(ctx context.Context, f *failure, as standing)
 		return why
 	}
 	err = n.homes.joinAtSeed(ctx, f.at)
-	if refused, ok := errors.AsType[*refusedError](err); ok && refused.isLasting() {
+	if refused, ok := errors.AsType[*refusedError](err); ok && refused.isPermanent() {
 		why.NoLeaf = refused
 		return why
 	}

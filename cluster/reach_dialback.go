@@ -129,7 +129,7 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 	arrived, done := n.dialer.expect(check.Token)
 	defer done()
 	mlnet.ExtendDeadline(ctx, check.Timeout+n.settings.profile.dial)
-	conn.SetHeartbeatInterval(check.Timeout + n.settings.beat()) // no beats flow, so this is the time for the answer
+	conn.SetHeartbeatInterval(check.Timeout + n.settings.heartbeatInterval()) // no beats flow, so this is the time for the answer
 	body, err := n.dialer.greet(ctx, conn, member, wire.FrameCheck, check.Append(nil), wire.FrameChecked)
 	if err != nil {
 		return nil, err

@@ -121,7 +121,7 @@ func (c *catalog) startStreamAnswer(to *roster.Record, q codec.ServiceQuery) boo
 // answerTime returns how long an instance may take to answer a packet. r may be nil.
 func (c *catalog) answerTime(r *roster.Record) time.Duration {
 	n := c.node
-	answer := n.settings.profile.answer
+	answer := n.settings.profile.queryTimeout
 	var roundTrip time.Duration
 	if n.isLeaf() {
 		roundTrip = n.homes.roundTrip()

@@ -191,7 +191,7 @@ func TestSilentOwner(t *testing.T) {
 		f.expect(t, time.Second, "owner:20018")
 		tapQueries(n)
 		advertise(t, owner, "another-name/pub", ":2")
-		time.Sleep(n.settings.profile.answer)
+		time.Sleep(n.settings.profile.queryTimeout)
 
 		if !n.Recipients("another-name/pub")["owner"] {
 			t.Error("the owner is no recipient")
@@ -207,7 +207,7 @@ func TestSilentOwner(t *testing.T) {
 		if err := n.FetchServices(ctx, "", ""); !errors.Is(err, ErrNotFetched) || !errors.Is(err, context.Canceled) {
 			t.Errorf("without time: %v", err)
 		}
-		follow(t, n, further).expect(t, 2*n.settings.profile.answer, "node:1")
+		follow(t, n, further).expect(t, 2*n.settings.profile.queryTimeout, "node:1")
 
 		began := time.Now()
 		if err := n.FetchServices(testContext(t), "", ""); !errors.Is(err, ErrNotFetched) || !strings.Contains(err.Error(), "owner") || time.Since(began) > 0 {
@@ -232,7 +232,7 @@ func TestOverdueEnds(t *testing.T) {
 			t.Errorf("a fetch that has just begun is overdue: %v", got)
 		}
 		f := follow(t, n, further)
-		before := f.expect(t, 3*n.settings.profile.answer, "")
+		before := f.expect(t, 3*n.settings.profile.queryTimeout, "")
 		for _, service := range []string{further, "@workers", ""} {
 			if got := n.Overdue(service); !errors.Is(got["owner"], ErrNotFetched) {
 				t.Errorf("%q: %v", service, got)

@@ -392,7 +392,7 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 			// TCP has connected and the handshake has failed, so another node may have that address.
 			n.dialer.Suspect(r.Name, "")
 		}
-		return share.Conn{}, cmp.Or(ended(ctx), mlnet.Cause(explainHandshake(n.identity, err)))
+		return share.Conn{}, cmp.Or(contextErr(ctx), mlnet.Cause(explainHandshake(n.identity, err)))
 	}
 	conn := s.connOf(control.New(stream, stream.End, share.HeartbeatInterval, stream.RoundTrip), stream)
 	if n.identity != nil && conn.Peer != r.Name {
