@@ -15,32 +15,32 @@ const (
 	Local Profile = "local" // loopback and tests; about 3 s
 )
 
-// profile is what a Profile means.
+// profile holds the timings that a Profile selects.
 type profile struct {
 	memberlist memberlist.Config
 
-	publishGap time.Duration // between two publications of the metadata, after the first few
+	publishGap time.Duration // minimum interval between metadata updates, after an initial burst
 
 	queryTimeout time.Duration // timeout of a service query, and of a liveness check without certificates
 
 	dial      time.Duration // timeout of one exchange with a seed
-	retryDial time.Duration // of one in the background, and of a liveness check with certificates
+	retryDial time.Duration // timeout of a background exchange, and of a liveness check with certificates
 	joinGrace time.Duration // how long Join waits for the other seeds once one has admitted the node
 
-	rejoinMin        time.Duration // first and last pause between two rounds of rejoin
+	rejoinMin        time.Duration // bounds of the backoff between rejoin attempts
 	rejoinMax        time.Duration
-	recheck          time.Duration // how often seeds that are no members are resolved again
-	suspendThreshold time.Duration // a timer that is late by this much means that the process was stopped
+	recheck          time.Duration // how often seeds that are not members are resolved again
+	suspendThreshold time.Duration // a timer that fires this late indicates that the process was suspended
 }
 
 // profiles returns the timings of a Profile. They differ from memberlist's defaults as follows:
 //   - No compression. Metadata is small and binary, and LZW takes most of the CPU of a large join.
 //   - A deeper handoff queue. The default of 1,024 overflows when hundreds of nodes join at once.
 //   - SuspicionMaxTimeoutMult 3. The default doubles the time to detect several failures in a small cluster.
-//   - Frequent state exchanges, which deliver the refutations and broadcasts that gossip missed. gossip_antientropy.go
-//     leaves out the needless ones.
+//   - Frequent state exchanges, which deliver the refutations and broadcasts that gossip missed.
+//     gossip_antientropy.go skips the unnecessary ones.
 //
-// gossip_timing.go adapts them to the size of the cluster.
+// gossip_timing.go adapts the timings to the size of the cluster.
 func profiles(name Profile) (p profile, ok bool) {
 	c := memberlist.DefaultLANConfig()
 	switch name {
@@ -54,7 +54,7 @@ func profiles(name Profile) (p profile, ok bool) {
 			retryDial:        2 * time.Second,
 			joinGrace:        time.Second,
 			rejoinMin:        500 * time.Millisecond,
-			rejoinMax:        8 * time.Second, // with its jitter a heal takes 10 s at most
+			rejoinMax:        8 * time.Second, // with jitter, a partition heals within 10 s
 			recheck:          time.Minute,
 			suspendThreshold: 5 * time.Second,
 		}
@@ -74,15 +74,15 @@ func profiles(name Profile) (p profile, ok bool) {
 			suspendThreshold: 20 * time.Second,
 		}
 	case Local:
-		// Not memberlist's own "local": that one halves the retransmissions,
-		// which loses broadcasts, and its TCPTimeout of 1 s fails on a busy machine.
+		// memberlist's DefaultLocalConfig is unsuitable. It halves the retransmissions, which loses broadcasts, and
+		// its TCPTimeout of 1 s is too short for a busy machine.
 		c.PushPullInterval = 5 * time.Second
 		c.SuspicionMaxTimeoutMult = 2
 		c.ProbeInterval = 500 * time.Millisecond
 		c.ProbeTimeout = 300 * time.Millisecond
 		c.GossipInterval = 100 * time.Millisecond
 		c.GossipToTheDeadTime = 15 * time.Second
-		c.AwarenessMaxMultiplier = 4 // a probe, and memberlist's end with it, takes at most 2 s
+		c.AwarenessMaxMultiplier = 4 // limits a probe, and so memberlist's shutdown, to 2 s
 		p = profile{
 			publishGap:       200 * time.Millisecond,
 			queryTimeout:     500 * time.Millisecond,
@@ -106,10 +106,10 @@ func profiles(name Profile) (p profile, ok bool) {
 // MinMTU is the smallest valid Config.MTU. A packet of this size can hold any member's record.
 const MinMTU = 1000
 
-// What a gossip packet has beyond memberlist's UDPBufferSize, in bytes.
+// These constants are the bytes that a gossip packet needs in addition to memberlist's UDPBufferSize.
 const (
 	checksumSize = 5
-	headersIPv4  = 20 + 8 // with UDP's
+	headersIPv4  = 20 + 8 // IP and UDP headers
 	headersIPv6  = 40 + 8
 )
 
@@ -121,7 +121,8 @@ func (s *settings) fitMTU(bufferSize int) int {
 	return min(bufferSize, s.MTU-headersIPv6-checksumSize)
 }
 
-// The following values are fixed when a node starts. Those that depend on the cluster's size or the load are in timing.
+// The following values are fixed when a node starts. The timing type has the values that depend on cluster size or
+// load.
 
 func (s *settings) gossipInterval() time.Duration { return s.untuned.GossipInterval }
 func (s *settings) probeInterval() time.Duration  { return s.untuned.ProbeInterval }
@@ -133,7 +134,8 @@ func (s *settings) shortestSuspicion() time.Duration {
 	return time.Duration(s.untuned.SuspicionMult) * s.probeInterval()
 }
 
-// heartbeatInterval returns the heartbeat interval of control connections. A connection closes after 2.5 silent intervals.
+// heartbeatInterval returns the heartbeat interval of control connections. A connection closes after 2.5 silent
+// intervals.
 func (s *settings) heartbeatInterval() time.Duration { return 2 * s.probeInterval() }
 
 // packetSize returns the maximum number of bytes that memberlist puts into a packet.

@@ -23,11 +23,11 @@ import (
 var _ underlay.Inspector = (*dialer)(nil)
 
 const (
-	// A node has authTimeout and authRoundTrips round trips to prove its name on a connection.
+	// A peer must authenticate on a connection within authTimeout plus authRoundTrips round trips.
 	authTimeout    = 2500 * time.Millisecond
 	authRoundTrips = 4
 
-	relayCheckGap = 250 * time.Millisecond // the head start of each relay
+	relayCheckGap = 250 * time.Millisecond // delay before the next relay is tried
 )
 
 // CheckRoute implements underlay.Inspector.
@@ -46,16 +46,16 @@ func (d *dialer) CheckRoute(ctx context.Context, node string, timeout time.Durat
 		check.ProofErr = d.authenticateOn(ctx, conn, r, check.Took)
 	}
 	if (err != nil || check.ProofErr != nil) && r.Alive() && !r.Leaf {
-		// Users' connections would now try a relay. For a leaf, Probe has tried the homes already.
+		// An application's connection would fall back to a relay here. For a leaf, Probe has already tried the homes.
 		check.Via = d.findRelay(ctx, r, timeout)
 	}
 	return check
 }
 
-// authenticateOn returns nil if r proves its name and instance on conn, which it closes.
+// authenticateOn verifies that the peer on conn is the instance r, and closes conn.
 func (d *dialer) authenticateOn(ctx context.Context, conn net.Conn, r *roster.Record, roundTrip time.Duration) error {
 	defer conn.Close()
-	limit := authTimeout + authRoundTrips*max(roundTrip, d.node.homes.roundTrip()) // a tunnel accepts at once
+	limit := authTimeout + authRoundTrips*max(roundTrip, d.node.homes.roundTrip()) // a tunnel accepts immediately, so roundTrip may be too low
 	proving, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	via := func(context.Context) (net.Conn, error) { return conn, nil }
@@ -72,7 +72,7 @@ func (d *dialer) authenticateOn(ctx context.Context, conn net.Conn, r *roster.Re
 		}
 		return err
 	case proving.Err() != nil:
-		// TCP has connected and then nothing came, as behind some firewalls and proxies.
+		// The TCP connection was established but no data arrived, which some firewalls and proxies cause.
 		return &middlebox.StallError{Err: context.DeadlineExceeded}
 	case mlnet.IsPeerClosed(err):
 		return errors.New("the peer closed the connection")
@@ -80,7 +80,7 @@ func (d *dialer) authenticateOn(ctx context.Context, conn net.Conn, r *roster.Re
 	return mlnet.Cause(explainHandshake(d.node.identity, err))
 }
 
-// findRelay returns a relay through which r proves its name, or "".
+// findRelay returns a relay through which r can be reached and authenticated, or "".
 func (d *dialer) findRelay(ctx context.Context, r *roster.Record, timeout time.Duration) string {
 	relays := d.Relays(r.Name)
 	var attempts []dialrace.Attempt[net.Conn]
@@ -163,7 +163,8 @@ func (d *dialer) ManualCertificate(name string) (cert *x509.Certificate, expired
 	}
 	holder := friend.Of(n.identity).Charter
 	if err := certificateError(n.identity, r); err != nil {
-		// An expired certificate is not available, so only a cluster without a charter knows that it is a manual one.
+		// An expired certificate cannot be inspected, so it is known to be manually issued only if the cluster has no
+		// charter.
 		return nil, errors.Is(err, identity.ErrExpired) && !holder.State().Exists()
 	}
 	cert = holder.SealedBy(r.Seal)

@@ -35,7 +35,7 @@ func (n *Node) RoundTrips() map[string]RoundTrip {
 	return all
 }
 
-// udpProbeInterval is the pause between two packets of ProbeUDP.
+// udpProbeInterval is the delay between ProbeUDP's packets.
 const udpProbeInterval = 50 * time.Millisecond
 
 // ProbeUDP probes a live member until it responds, and adds the result to [Node.RoundTrips].
@@ -52,10 +52,10 @@ func (n *Node) ProbeUDP(ctx context.Context, name string) error {
 			return fmt.Errorf("cluster: probe %s: a leaf does not send or receive UDP packets", name)
 		}
 		if _, sent := n.transport.RoundTrip(r.Key); !sent.Before(begun) {
-			return nil // an earlier round's ack has come late
+			return nil // a late ack for an earlier attempt has arrived
 		}
 		result := make(chan error, 1)
-		go func() { // memberlist takes no context; its probe timeout ends this
+		go func() { // memberlist's Ping takes no context, but returns after the probe timeout
 			took, err := n.ml.Ping(r.Key, net.UDPAddrFromAddrPort(r.Addr))
 			if err == nil {
 				n.timing.noteRoundTrip(r.Key, took)
@@ -89,15 +89,16 @@ func (n *Node) ProbeTCP(ctx context.Context, name, service string) error {
 	return err
 }
 
-// usualMTUs are the sizes that ProbeMTU tries below that of a full packet. The largest come first,
-// so that a full queue, which drops the end of a burst, does not look like a small MTU.
+// usualMTUs lists the sizes that ProbeMTU tries after a full-size packet is lost. They are sent largest first, so
+// that a full queue, which drops the tail of a burst, is not mistaken for a small MTU.
 var usualMTUs = []int{1420, 1400, 1380, 1360, 1320, 1280, 1200, MinMTU}
 
 const (
-	// mtuRounds is how often a full probe must be lost while a smaller one is answered. Random loss rarely does that.
+	// mtuRounds is how many times a full-size probe must be lost while a smaller one is answered, to rule out random
+	// loss.
 	mtuRounds = 6
 
-	// mtuProbeSlack is the time for an answer, beyond one and a half round trips.
+	// mtuProbeSlack is how long a probe waits for an ack, in addition to 1.5 round trips.
 	mtuProbeSlack = 100 * time.Millisecond
 )
 
@@ -126,7 +127,7 @@ func (n *Node) ProbeMTU(ctx context.Context, name string) (mtu int, err error) {
 		case largest == full:
 			return 0, nil
 		case round == 0:
-			// The full probe is lost. From now on smaller ones go with it.
+			// The full-size probe was lost, so add smaller ones to the remaining rounds.
 			sizes = append(sizes, slices.DeleteFunc(slices.Clone(usualMTUs), func(size int) bool { return size >= full })...)
 		case largest == 0:
 			return 0, nil // the member is slow, or the loss does not depend on the size
@@ -148,7 +149,8 @@ func (n *Node) packetOverhead(r *roster.Record) int {
 	return overhead
 }
 
-// largestAnswered sends a probe for each size of an IP packet, and returns the first size that is answered in time, or 0.
+// largestAnswered sends one probe of each IP packet size, and returns the largest size that is acknowledged in time,
+// or 0.
 func (n *Node) largestAnswered(ctx context.Context, r *roster.Record, descending []int) int {
 	acks := make([]<-chan struct{}, len(descending))
 	for i, size := range descending {

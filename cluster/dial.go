@@ -27,7 +27,7 @@ type dialer struct {
 	*dial.Dialer
 	node            *Node
 	ports           ports.Table
-	activitySources sync.Map // of *underlay.ActivitySource
+	activitySources sync.Map // set of *underlay.ActivitySource
 }
 
 var (
@@ -54,27 +54,27 @@ func (d *dialer) DialWith(ctx context.Context, node, service, address string, o 
 	n.mu.RUnlock()
 	to, _ := netip.ParseAddrPort(address)
 	if r == nil || !wire.HasOnePort(r.Instance) || to.Addr() != r.Addr.Addr() || to.Port() == dial.Gossip {
-		// The node is unknown or of a release without one port, or the service is not at its own address.
+		// The node is unknown, its release cannot share the gossip port, or the service runs at a different address.
 		return nil, underlay.ErrDirect
 	}
 	if at := r.Endpoint(service); at.URL != "" && at.HostPort() != address {
-		return nil, underlay.ErrDirect // a Directory around this node has its own idea
+		return nil, underlay.ErrDirect // a Directory that wraps this node has overridden the address
 	}
 	if r.Key != n.key {
 		isMailbox := service == underlay.ServiceCalls || service == underlay.ServicePushes
 		return d.Dialer.Dial(ctx, dial.Request{To: r, Port: to.Port(), Mailbox: isMailbox, DialOptions: o})
 	}
-	// The rest is a dial of this node to itself.
+	// The node is dialing itself.
 	if o.Started != nil {
 		o.Started()
 	}
-	if to.Port() == underlay.PortConnections { // no socket is bound to it
+	if to.Port() == underlay.PortConnections { // a virtual port without a socket
 		return d.dialOwnGossipPort(ctx, wire.Port{Instance: r.Instance, Number: to.Port(), Confirm: true})
 	}
 	return d.dialOwnPort(ctx, to.Port())
 }
 
-// dialGossip connects to the gossip port of r by the best way.
+// dialGossip connects to r's gossip port over the best route.
 func (d *dialer) dialGossip(ctx context.Context, r *roster.Record) (net.Conn, error) {
 	if r.Key == d.node.key {
 		return d.dialOwnPort(ctx, d.Transport.Bound.Port())
@@ -87,12 +87,12 @@ func (d *dialer) anyPath(r *roster.Record) mlnet.DialFunc {
 	return func(ctx context.Context) (net.Conn, error) { return d.dialGossip(ctx, r) }
 }
 
-// directPath is anyPath for the streams that a relay must not carry.
+// directPath is like anyPath, but never uses a relay.
 func (d *dialer) directPath(r *roster.Record) mlnet.DialFunc {
 	return func(ctx context.Context) (net.Conn, error) { return d.Probe(ctx, r) }
 }
 
-// recordFor returns the instance that memberlist means by a key and an address, or nil.
+// recordFor returns the record of the remote member that memberlist identifies by key and addr, or nil.
 func (d *dialer) recordFor(key, addr string) *roster.Record {
 	r := d.node.record(key)
 	if r == nil || r.Leaf || r.Key == d.node.key || addr != r.FirstAddr.String() && addr != r.Addr.String() {
@@ -101,7 +101,7 @@ func (d *dialer) recordFor(key, addr string) *roster.Record {
 	return r
 }
 
-// locate translates memberlist's address of an instance, for a packet.
+// locate translates memberlist's address for an instance into the address to which packets are sent.
 func (d *dialer) locate(key, addr string) string {
 	if r := d.recordFor(key, addr); r != nil {
 		return d.PacketAddr(r).String()
@@ -109,7 +109,8 @@ func (d *dialer) locate(key, addr string) string {
 	return addr
 }
 
-// route is locate for a stream.
+// route returns the function that dials memberlist's streams to an instance, or nil if the instance is not a known
+// member.
 func (d *dialer) route(key, addr string) mlnet.DialFunc {
 	if r := d.recordFor(key, addr); r != nil {
 		return d.directPath(r)
@@ -125,12 +126,13 @@ func (d *dialer) OuterAddr() netip.AddrPort {
 	return d.node.address()
 }
 
-// expect returns the connection that will bring the proof of token, unless done is called first.
+// expect registers token, and returns a channel that delivers the inbound connection that presents it. done cancels
+// the registration.
 func (d *dialer) expect(token wire.Token) (arrived <-chan net.Conn, done func()) {
 	return d.Expected.Expect(token)
 }
 
-// dialWithPreamble connects to a gossip address, and waits for no answer.
+// dialWithPreamble connects to a gossip address and sends preamble, without waiting for a response.
 func (d *dialer) dialWithPreamble(ctx context.Context, addr netip.AddrPort, preamble []byte) (net.Conn, error) {
 	conn, err := d.Transport.DialForPreamble(ctx, addr, false)
 	if err != nil {
@@ -146,10 +148,11 @@ func (d *dialer) dialWithPreamble(ctx context.Context, addr netip.AddrPort, prea
 // Substitute implements underlay.Substituter.
 func (d *dialer) Substitute(conn, standIn net.Conn) { d.Conns.Substitute(conn, standIn) }
 
-// closeConns closes the chosen connections of mailboxes and sockets, whose users then dial again. Node.mu may be held.
+// closeConns closes the mailbox and socket connections whose route matches chosen, so that their users redial.
+// Node.mu may be held.
 func (d *dialer) closeConns(chosen func(conns.Route) bool) {
 	if taken := d.Conns.Take(chosen); len(taken) > 0 {
-		d.node.spawn(func() { // Close waits for reads and writes under way
+		d.node.spawn(func() { // Close blocks on reads and writes in progress
 			for _, conn := range taken {
 				_ = conn.Close()
 			}
@@ -157,17 +160,17 @@ func (d *dialer) closeConns(chosen func(conns.Route) bool) {
 	}
 }
 
-// noteRecordLocked closes the connections to an instance that has moved, and those of a leaf that has failed.
-// previous is the instance's record before r, or nil. Node.mu is held.
+// noteRecordLocked closes the connections to an instance that has changed its address, or to a leaf that has failed.
+// previous is the record that r replaces, or nil. Node.mu is held.
 func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
 	n := d.node
 	if r.Key == n.key || r.Observer || n.isReplacedLocked(r) {
-		// Connections are tracked by the name of a peer, and this instance stands for none.
+		// Connections are tracked by peer name, and this instance does not own a peer's name.
 		return
 	}
 	d.NoteRecord(previous, r)
 	if previous != nil && !slices.Equal(previous.Addrs(), r.Addrs()) {
-		// Connections within the site end only if the peer has lost their very address.
+		// Close a connection within the site only if the peer no longer has the address that it uses.
 		d.closeConns(func(route conns.Route) bool {
 			return route.Peer == r.Name && !route.LeavesSite() && !r.HasIP(route.Remote)
 		})
@@ -175,18 +178,19 @@ func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
 	switch {
 	case previous == nil:
 		// A new instance has no connections yet.
-	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.selfLocked().Leaf): // members go by a leaf's HomeList
+	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.selfLocked().Leaf): // members track a leaf's moves through its HomeList instead
 		d.closeConns(func(route conns.Route) bool {
 			return route.Peer == r.Name && route.LeavesSite() && (!r.Leaf || route.Home == "") || route.Home == r.Name
 		})
 		n.presence.hangUpOnLocked(r.Name)
 	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomelessLocked():
-		// A leaf without a home skips this, since it lists all others as failed.
+		// A leaf without a home skips this case, because it lists all other leaves as failed.
 		d.closeConns(func(route conns.Route) bool { return route.Peer == r.Name && !route.Watched })
 	}
 }
 
-// drain precedes a goodbye. It passes on the pushes that this node holds, in the time that the goodbye can spare.
+// drain forwards the pushed messages that this node still holds, before the node leaves. It keeps reserve of ctx's
+// time for the goodbye.
 func (d *dialer) drain(ctx context.Context, reserve time.Duration) {
 	n := d.node
 	ctx, cancel := await.Reserve(ctx, reserve, 1)
@@ -201,7 +205,7 @@ func (d *dialer) Lineage(name string, instance uint64) underlay.Lineage {
 	n := d.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	n.demand.needNameLocked(name) // to know about a restart of the sender, and to reach it without a home
+	n.demand.needNameLocked(name) // track the sender, to detect its restarts and to reach it without a home
 	lineage := underlay.Lineage{Former: n.table.Former(name)}
 	if r := n.table.Current(name); r != nil {
 		lineage.Current = r.Instance
@@ -210,7 +214,6 @@ func (d *dialer) Lineage(name string, instance uint64) underlay.Lineage {
 	return lineage
 }
 
-// addCounts adds the dialer's counts to s.
 func (d *dialer) addCounts(s *Stats) {
 	c := &d.Counts
 	s.Ways = WayStats{
@@ -249,7 +252,7 @@ func (d *dialer) AddActivitySource(heard underlay.ActivitySource) (remove func()
 	return func() { d.activitySources.Delete(&heard) }
 }
 
-// hasHeard reports whether bytes of r have arrived within that time. Node.mu is not held.
+// hasHeard reports whether any data from r has arrived within the given duration. Node.mu is not held.
 func (d *dialer) hasHeard(r *roster.Record, within time.Duration) bool {
 	for heard := range d.activitySources.Range {
 		if time.Since((*heard.(*underlay.ActivitySource))(r.Name, r.Instance)) < within {
@@ -259,7 +262,7 @@ func (d *dialer) hasHeard(r *roster.Record, within time.Duration) bool {
 	return false
 }
 
-// dialHost is a Node as a dial.Cluster.
+// dialHost adapts a Node to the dial.Cluster interface.
 type dialHost struct{ n *Node }
 
 func (h dialHost) Self() *roster.Record               { return h.n.record(h.n.key) }
@@ -296,11 +299,11 @@ func (h dialHost) CheckCopy(request wire.ConnectRequest, to *roster.Record) erro
 	if n.identity == nil {
 		return nil
 	}
-	// A copied connection may outlast the certificate that its connect request was sealed with.
+	// A relayed connection may outlive the certificate that signed its connect request.
 	if _, err := n.identity.Sealer(request.Seal); err != nil && !h.isRenewed(request.From, err) {
 		return err
 	}
-	// The target may have renewed its certificate too, so its latest record counts.
+	// The target may also have renewed its certificate, so check its latest record.
 	if now := n.record(to.Key); now != nil {
 		if err := certificateError(n.identity, now); err != nil && !isUnknownCertificate(err) {
 			return err
@@ -312,7 +315,7 @@ func (h dialHost) CheckCopy(request wire.ConnectRequest, to *roster.Record) erro
 	return nil
 }
 
-// isRenewed reports whether err is only the expiry of a certificate whose owner has a valid one now.
+// isRenewed reports whether err is a certificate expiry, and the named node has since obtained a valid certificate.
 func (h dialHost) isRenewed(name string, err error) bool {
 	r := h.n.current(name)
 	return errors.Is(err, identity.ErrExpired) && r != nil && certificateError(h.n.identity, r) == nil
@@ -322,12 +325,14 @@ func (h dialHost) Guard(end func(), check func() error) (release func()) {
 	return h.n.verifier.guard(&funcCloser{end}, check)
 }
 
-// funcCloser adapts a function to the closer that verifier.guard takes. It is a struct because a func cannot be a map key.
+// funcCloser adapts a function to the closer that verifier.guard takes. It is a struct because a func cannot be a map
+// key.
 type funcCloser struct{ end func() }
 
 func (e *funcCloser) Close() { e.end() }
 
-// audience tells the transport what the instance key may read at addr. The sender of a probe chooses both.
+// audience reports how far the transport may trust the instance key at addr with the contents of a packet. Both
+// values come from the sender of a probe, and may be forged.
 func (d *dialer) audience(key string, addr netip.AddrPort) mlnet.Audience {
 	if d.node.identity == nil {
 		return mlnet.Trusted
@@ -335,9 +340,9 @@ func (d *dialer) audience(key string, addr netip.AddrPort) mlnet.Audience {
 	switch r := d.node.record(key); {
 	case r == nil:
 		return mlnet.Unknown
-	case r.CertificateErr != nil, certificateError(d.node.identity, r) != nil: // the first is quicker, but set only for those that were alive
+	case r.CertificateErr != nil, certificateError(d.node.identity, r) != nil: // CertificateErr is cheaper, but is set only on members that were alive
 		return mlnet.Rejected
-	case r.Leaf, d.PacketAddr(r) != addr: // the address of a leaf may be that of another node
+	case r.Leaf, d.PacketAddr(r) != addr: // a leaf's address may belong to another node
 		return mlnet.Unknown
 	}
 	return mlnet.Trusted

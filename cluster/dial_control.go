@@ -13,9 +13,9 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// This file has what all control connections share: their beginning, and the user messages that they carry.
+// This file contains the code common to all control connections: opening them, and sending user messages over them.
 
-// openControl connects to the node at addr, and returns the connection and the stream beneath it.
+// openControl opens a control connection to the node at addr, and also returns the underlying stream.
 func (d *dialer) openControl(ctx context.Context, via mlnet.DialFunc, addr netip.AddrPort, connected func()) (*control.Conn, *mlnet.ControlStream, error) {
 	n := d.node
 	stream, err := n.transport.OpenControl(ctx, via, addr, connected)
@@ -28,13 +28,14 @@ func (d *dialer) openControl(ctx context.Context, via mlnet.DialFunc, addr netip
 	return control.New(stream, stream.End, n.settings.heartbeatInterval(), stream.RoundTrip), stream, nil
 }
 
-// greet sends the first frame to the node at addr, and returns the body of the expected answer.
+// greet sends the first frame of a control connection, and returns the body of the response, which must be of the
+// expected kind.
 func (d *dialer) greet(ctx context.Context, conn *control.Conn, addr netip.AddrPort, kind byte, body []byte, expected byte) ([]byte, error) {
 	n := d.node
 	certificate := n.certificate()
-	_ = conn.Write(kind, body) // the read has the reason for a failure
+	_ = conn.Write(kind, body) // on failure, the read below returns the reason
 	kind, body, err := conn.Read()
-	if err == nil && kind == wire.FrameRecord { // precedes the refusal of an instance that seems stale
+	if err == nil && kind == wire.FrameRecord { // sent before a refusal if this instance appears to be stale
 		n.mergeRecord(body)
 		kind, body, err = conn.Read()
 	}
@@ -44,7 +45,7 @@ func (d *dialer) greet(ctx context.Context, conn *control.Conn, addr netip.AddrP
 		n.verifier.noteAccepted()
 		return body, nil
 	case contextErr(ctx) != nil:
-		// The end of ctx has closed the connection, so err says nothing about the peer.
+		// The connection was closed because ctx is done, so err is not the peer's fault.
 		return nil, contextErr(ctx)
 	case isRejected:
 		// The peer rejects this node's handshake, and has sent its reason.
@@ -80,16 +81,16 @@ func (e *refusedError) Is(target error) bool {
 	return target == ErrNeedsUpgrade && e.Cause == wire.RefusedForRelease
 }
 
-// isPermanent reports whether the refusal lasts until a configuration changes.
+// isPermanent reports whether the refusal will persist until some configuration changes.
 func (e *refusedError) isPermanent() bool { return e.Cause != wire.RefusedTemporarily }
 
-// isRefusal reports whether err itself is a refusal, and does not only wrap one.
+// isRefusal reports whether err is a *refusedError. It does not unwrap err.
 func isRefusal(err error) bool {
 	_, is := err.(*refusedError)
 	return is
 }
 
-// sendByHome sends a user message to or from a leaf. It may get lost, as a packet may.
+// sendByHome sends a user message to or from a leaf, through a home. Like a UDP packet, the message may be lost.
 func (d *dialer) sendByHome(to *roster.Record, msg []byte) error {
 	n := d.node
 	n.mu.RLock()
@@ -101,7 +102,7 @@ func (d *dialer) sendByHome(to *roster.Record, msg []byte) error {
 	if len(conns) == 0 {
 		return fmt.Errorf("no home of the leaf %s is connected", to.Name)
 	}
-	if msg[1] != wire.MsgDigests { // these are routine, and nothing waits for them
+	if msg[1] != wire.MsgDigests { // digests are routine, so they do not justify checking the homes
 		n.homes.checkLocked()
 	}
 	conns[0].Send(wire.FrameMsg, wire.Addressed(to.Key, msg))

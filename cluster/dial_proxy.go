@@ -11,14 +11,14 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// outbound is how a node, or an enrolment, resolves seeds and dials: directly, or through Config.Proxy.
+// outbound holds the resolver and network that a node or an enrollment uses, either directly or through Config.Proxy.
 type outbound struct {
 	network    underlay.Network
 	lookupSeed seeds.Lookup
 	proxied    bool
 }
 
-// newOutbound fails for a Config.Proxy that cannot be used.
+// newOutbound returns an error if Config.Proxy is invalid or conflicts with Config.Leaf.
 func newOutbound(c *Config) (outbound, error) {
 	direct := outbound{network: c.wired().Network, lookupSeed: c.hooks.lookup}
 	if direct.network == nil {
@@ -41,7 +41,7 @@ func newOutbound(c *Config) (outbound, error) {
 	return outbound{network: p.Network(), lookupSeed: p.Lookup, proxied: true}, nil
 }
 
-// applyProxy sets the outbound of s, and makes a leaf of a node with a proxy.
+// applyProxy sets s.outbound, and forces leaf mode if a proxy is configured.
 func (s *settings) applyProxy() (err error) {
 	s.outbound, err = newOutbound(&s.Config)
 	if err != nil || !s.proxied {
@@ -50,7 +50,7 @@ func (s *settings) applyProxy() (err error) {
 	if s.identity == nil {
 		return fmt.Errorf("makes this node a leaf, but %w; %s", ErrLeafNeedsIdentity, adviceIdentity)
 	}
-	s.Proxy = "" // it may have a password
+	s.Proxy = "" // may contain a password
 	s.Leaf = LeafAlways
 	return nil
 }

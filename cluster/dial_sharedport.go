@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// Connections to services pass through the gossip port. A dial names the instance and the advertised port in a
-// preamble. This file has the ports of this node, and dial.go the dials to others.
+// Connections to services are multiplexed over the gossip port. The caller sends a preamble with the target instance
+// and the service's advertised port. This file serves the local node's ports, and dial.go dials those of other nodes.
 
 // shareForeign shares a port that another process serves.
 func (d *dialer) shareForeign(port uint16) (stop func()) { return d.ports.ShareForeign(port) }
@@ -26,7 +26,8 @@ func (d *dialer) dialOwnPort(ctx context.Context, port uint16) (net.Conn, error)
 	return d.node.transport.Network.DialContext(ctx, d.ownAddr(port).String())
 }
 
-// dialOwnGossipPort connects to a shared port of this node as another node would. port.Confirm is set.
+// dialOwnGossipPort connects to one of this node's shared ports through its own gossip port. port.Confirm must be
+// set.
 func (d *dialer) dialOwnGossipPort(ctx context.Context, port wire.Port) (net.Conn, error) {
 	gossip := d.ownAddr(d.node.transport.Bound.Port())
 	conn, err := d.dialWithPreamble(ctx, gossip, wire.Preamble(wire.PreamblePort, port.Append(nil)))
@@ -36,16 +37,17 @@ func (d *dialer) dialOwnGossipPort(ctx context.Context, port wire.Port) (net.Con
 	return d.AwaitAccepted(ctx, conn)
 }
 
-// ownAddr returns where this node reaches a port of its host. The advertised address may lead there only from outside.
+// ownAddr returns the address at which this node can reach a local port. The advertised address may work only from
+// other hosts.
 func (d *dialer) ownAddr(port uint16) netip.AddrPort {
 	host := d.node.transport.Bound.Addr()
 	if host.IsUnspecified() {
-		host = netip.AddrFrom4([4]byte{127, 0, 0, 1}) // a wildcard of IPv6 takes IPv4 too
+		host = netip.AddrFrom4([4]byte{127, 0, 0, 1}) // an IPv6 wildcard also accepts IPv4
 	}
 	return netip.AddrPortFrom(host, port)
 }
 
-// port returns what serves the connections for a shared port of this node, or nil.
+// port returns the connection handler for one of this node's shared ports, or nil.
 func (d *dialer) port(number uint16) func(context.Context, net.Conn) {
 	switch listener, foreign := d.ports.Find(number); {
 	case listener != nil:
@@ -56,18 +58,18 @@ func (d *dialer) port(number uint16) func(context.Context, net.Conn) {
 	return nil
 }
 
-// isMailboxPort reports whether the mailbox is advertised at a port of this host. A mailbox whose Directory hides
-// Node.Router has not shared it, and peers come through the gossip port all the same.
+// isMailboxPort reports whether this node advertises its mailbox at port. If the mailbox's Directory hides
+// Node.Router, the port was never shared, but peers still connect through the gossip port.
 func (d *dialer) isMailboxPort(port uint16) bool {
 	own := d.node.record(d.node.key)
 	at := netip.AddrPortFrom(own.Addr.Addr(), port).String()
 	return own.Endpoint(underlay.ServiceCalls).HostPort() == at || own.Endpoint(underlay.ServicePushes).HostPort() == at
 }
 
-// forwardDialTimeout bounds the dial of a port on this host.
+// forwardDialTimeout is the timeout for dialing a local port.
 const forwardDialTimeout = 10 * time.Second
 
-// forward copies between conn and a port that another process serves, until either ends. It closes conn.
+// forward proxies conn to a local port that another process serves, until either side closes. It closes conn.
 func (d *dialer) forward(ctx context.Context, conn net.Conn, port uint16) {
 	n := d.node
 	ctx, cancel := context.WithCancel(ctx)

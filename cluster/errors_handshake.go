@@ -16,7 +16,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
-// contextErrAfter is ended after a step that has returned err. It keeps the news that a handshake has stalled.
+// contextErrAfter is like contextErr, for use after an operation that returned err. If err reports a stalled
+// handshake, so does the result.
 func contextErrAfter(ctx context.Context, err error) error {
 	cause := contextErr(ctx)
 	if cause != nil && errors.As(err, new(*middlebox.StallError)) {
@@ -25,7 +26,7 @@ func contextErrAfter(ctx context.Context, err error) error {
 	return cause
 }
 
-// explainExchange says in an operator's words why an exchange failed.
+// explainExchange converts the failure of a state exchange into an error that an operator can act on.
 func explainExchange(id *identity.Identity, dialErr, err error) error {
 	if dialErr != nil {
 		return mlnet.Cause(dialErr)
@@ -69,7 +70,7 @@ func explainRejection(id *identity.Identity, text string) error {
 	return fmt.Errorf("responded, but rejected the connection: %.200q", text)
 }
 
-// identityErrors are the reasons that a peer may send, each with the error that it stands for.
+// identityErrors maps each rejection reason that a peer may send to the error that this node reports for it.
 var identityErrors = map[error]error{
 	identity.ErrNoCertificate: identity.ErrNoCertificate,
 	identity.ErrStranger:      identity.ErrStranger,
@@ -88,16 +89,17 @@ const (
 	issue  = `"parley ca issue NAME"`
 	invite = `"parley ca invite NAME"`
 
-	// firstIdentity is the remedy for a node without one, which cannot know how the cluster is run.
+	// firstIdentity is the remedy for a node without an identity, which cannot know whether the cluster uses
+	// invitations.
 	firstIdentity = "create one with " + invite + " or " + issue
 )
 
-// hasCharter reports whether the cluster of id has a charter, even if the node has lost its copy.
+// hasCharter reports whether id's cluster uses a charter, even if the node has lost its copy.
 func hasCharter(id *identity.Identity) bool {
 	return id != nil && (friend.Of(id).Charter.State().Exists() || charter.IsNodeCert(id.Certificate()))
 }
 
-// identityCommand returns the command that gives a node an identity in the cluster of id.
+// identityCommand returns the command that creates an identity for a node in id's cluster.
 func identityCommand(id *identity.Identity) string {
 	if hasCharter(id) {
 		return invite
@@ -105,7 +107,7 @@ func identityCommand(id *identity.Identity) string {
 	return issue
 }
 
-// remedy says what to do about a rejected certificate. id is that of this node, and may be nil.
+// remedy returns advice for fixing a rejected certificate. id is this node's identity, and may be nil.
 func remedy(id *identity.Identity, err error) string {
 	switch {
 	case errors.Is(err, identity.ErrOtherCluster):
@@ -131,7 +133,8 @@ func remedy(id *identity.Identity, err error) string {
 	return "issue a new certificate with " + issue
 }
 
-// explainHandshake puts a *mlnet.HandshakeError into an operator's words. Other errors pass unchanged.
+// explainHandshake converts a *mlnet.HandshakeError into an error that an operator can act on. It returns other
+// errors unchanged.
 func explainHandshake(id *identity.Identity, err error) error {
 	handshake, ok := err.(*mlnet.HandshakeError)
 	if !ok {

@@ -17,11 +17,12 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// exchangeTrips bounds the round trips of exchange: up to three streams of three each, and some to spare.
+// exchangeTrips is an upper bound on the round trips in exchange: three for each of up to three streams, plus a
+// margin.
 const exchangeTrips = 12
 
-// exchange swaps states with the node at addr, which memberlist calls both a join and a push/pull.
-// After a nil error this node has the peer's list, and the peer lists this node unless it is very slow.
+// exchange performs a full state exchange (a memberlist join or push/pull) with the node at addr. On success, this
+// node has the peer's member list, and the peer lists this node unless the peer is very slow.
 func (j *joiner) exchange(ctx context.Context, addr netip.AddrPort) error {
 	began := time.Now()
 	err := j.pushPull(ctx, addr)
@@ -52,13 +53,13 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	}
 	err = explainExchange(n.identity, explainHandshake(n.identity, ticket.DialErr), err)
 	if rejected, ok := errors.AsType[*CertificateError](err); ok && ticket.DialErr == nil && certificate != nil {
-		n.verifier.noteRefusal(addr, certificate, rejected) // with a DialErr it is this node that rejects the peer
+		n.verifier.noteRefusal(addr, certificate, rejected) // a DialErr would mean that this node rejected the peer
 	}
 	return err
 }
 
-// contextErr returns the cause of ctx, also when its deadline has just passed and
-// the network has noticed first.
+// contextErr returns context.Cause(ctx). If the deadline has passed, it first waits for ctx to be done, because a
+// network call can time out slightly earlier than the context.
 func contextErr(ctx context.Context) error {
 	if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) {
 		<-ctx.Done()
@@ -74,7 +75,7 @@ func contextErr(ctx context.Context) error {
 // Internal to Parley. Use package broadcast, or [Node.Share] for state.
 const MaxGossipState = 192 << 10
 
-// localState returns this node's part of a state exchange.
+// localState returns the data that this node adds to a state exchange.
 func (j *joiner) localState() []byte {
 	n := j.node
 	s := wire.State{From: wire.Instance{Name: n.name, ID: n.instance}, Signed: n.identity != nil, Consumer: n.inbox.state()}
@@ -92,7 +93,7 @@ func (j *joiner) localState() []byte {
 	slices.SortFunc(left, func(a, b *roster.Record) int { return b.Since.Compare(a.Since) })
 	records = append(records, left...)
 	if s.Signed {
-		// A goodbye counts only as the signed record of the node that has left.
+		// With certificates, a goodbye is accepted only as a signed record from the departed node.
 		for _, r := range records[:min(len(records), wire.MaxRecords)] {
 			s.Records = append(s.Records, r.Raw)
 		}
@@ -104,7 +105,7 @@ func (j *joiner) localState() []byte {
 	return s.Append(nil)
 }
 
-// mergeState applies a peer's part of a state exchange.
+// mergeState applies the data that a peer added to a state exchange.
 func (j *joiner) mergeState(b []byte) {
 	n := j.node
 	s, err := wire.ParseState(b)
@@ -141,24 +142,24 @@ func (j *joiner) mergeState(b []byte) {
 // each ack of a probe carries a digest of the live members. A node whose digest keeps differing exchanges states
 // with a peer.
 //
-// An ack has a byte for its form, and the digest in 8 bytes. What follows depends on the form.
+// An ack's payload starts with a type byte and the 8-byte digest. The rest depends on the type.
 const (
-	ackChanging = 1 // with certificates, the node's record. Earlier releases send only this form, and ignore others
-	ackSettled  = 2 // the digest of the consumer's state, in 8 bytes; see agreement
+	ackChanging = 1 // followed by the node's record if it has a certificate; earlier releases support only this type
+	ackSettled  = 2 // followed by the 8-byte digest of the consumer's state; see agreement
 
 	digestSize  = 1 + 8
 	settledSize = digestSize + 8
 
-	digestIntervals = 10 // gossip intervals without an agreement before a difference counts
-	digestMisses    = 2  // differences in a row
+	digestIntervals = 10 // gossip intervals since the last match before a mismatch triggers a repair
+	digestMisses    = 2  // consecutive mismatches that trigger a repair
 )
 
-// comparison is what a node remembers of its peers' digests.
+// comparison tracks member list digest mismatches, and decides when to repair them.
 type comparison struct {
 	mu      sync.Mutex
-	agreed  time.Time // of the latest match
+	agreed  time.Time // time of the latest match
 	misses  int
-	next    time.Time // no repair before
+	next    time.Time // earliest time of the next repair
 	backoff time.Duration
 }
 
@@ -205,7 +206,7 @@ func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload [
 	}
 }
 
-// handleLateAck takes an ack that memberlist has ceased to wait for.
+// handleLateAck handles an ack that arrived after memberlist's timeout.
 func (j *joiner) handleLateAck(key string, took time.Duration, payload []byte) {
 	j.node.timing.noteLateAck(key, took)
 	j.compareAck(payload)
@@ -220,8 +221,9 @@ func (j *joiner) compareAck(payload []byte) {
 	}
 }
 
-// needsExchange is called once for each routine exchange that is due. While a peer rejects this node's certificate,
-// exchanges continue, because only a handshake shows that the rejection is over.
+// needsExchange reports whether a periodic state exchange that is due should run, and must be called once for each.
+// Exchanges continue while a peer rejects this node's certificate, because only a handshake shows that the rejection
+// has ended.
 func (j *joiner) needsExchange() bool {
 	return j.node.agreement.needsExchange() || j.node.verifier.refusal().Node != ""
 }
@@ -230,17 +232,17 @@ func isSettledAck(payload []byte) bool {
 	return len(payload) >= settledSize && payload[0] == ackSettled
 }
 
-// repairDelay is the time that gossip gets before a difference counts.
+// repairDelay returns how long gossip may take to converge before a mismatch triggers a repair.
 func (j *joiner) repairDelay() time.Duration {
 	return j.node.timing.scaled(digestIntervals * j.node.settings.gossipInterval())
 }
 
-// repairDue records a comparison of member lists and reports whether to exchange states now. That is so after
-// two mismatches in a row, and no sooner than delay after the last match. While repairs do not help, the pause
-// between them doubles up to most.
+// repairDue records the result of a digest comparison, and reports whether to exchange states now. That requires two
+// consecutive mismatches, and that delay has passed since the last match. While repairs have no effect, the backoff
+// between them doubles up to maxBackoff.
 //
-// The time counts from the last match because tags and observers may never stop changing. A mismatch can be
-// permanent, as when one node rejects a member that others accept.
+// The delay is measured from the last match, because tags and observers may change continuously. A mismatch can also
+// be permanent, for example if one node rejects a member that the others accept.
 func (c *comparison) repairDue(same bool, now time.Time, delay, maxBackoff time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -251,10 +253,10 @@ func (c *comparison) repairDue(same bool, now time.Time, delay, maxBackoff time.
 	}
 	c.misses++
 	if now.Sub(c.agreed) < delay || c.misses < digestMisses || now.Before(c.next) {
-		// Gossip may still be on its way, or the last repair was too recent.
+		// Gossip may still be converging, or the last repair was too recent.
 		return false
 	}
-	if now.Sub(c.next) > maxBackoff { // nothing to repair for so long: the last one helped
+	if now.Sub(c.next) > maxBackoff { // no repair was needed for a long time, so the last one worked
 		c.backoff = 0
 	}
 	c.misses = 0
@@ -264,7 +266,7 @@ func (c *comparison) repairDue(same bool, now time.Time, delay, maxBackoff time.
 	return true
 }
 
-// repair exchanges states with a member whose list differs, or that has to refute a verdict.
+// repair exchanges states with a member whose list differs, or that needs to refute a report of its failure.
 func (j *joiner) repair(addr netip.AddrPort) {
 	n := j.node
 	n.count(&n.stats.Repairs)
@@ -276,7 +278,7 @@ func (j *joiner) repair(addr netip.AddrPort) {
 	}
 }
 
-// noteHelped follows a repair that has changed the member list. The pause does not grow, and ends at next.
+// noteHelped resets the backoff after a repair that changed the member list, and allows another repair at next.
 func (c *comparison) noteHelped(next time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -284,24 +286,26 @@ func (c *comparison) noteHelped(next time.Time) {
 	c.next = next
 }
 
-// settleExchanges is for how many intervals of state exchanges the member list counts as changing after its last news.
+// settleExchanges is the number of state exchange intervals without a change after which the member list counts as
+// settled.
 const settleExchanges = 3
 
-// agreement decides whether memberlist's routine state exchanges take place. Each costs a TLS handshake, so they are
-// left out while the acks of probes show that they would bring nothing. They go on in these cases:
-//   - A digest differs: that of the member list, or that of the consumer's recent messages.
-//   - An ack is missing, as where UDP is blocked, so nothing is known.
-//   - The list of this node or of a peer has just changed. No digest covers suspicions, refutations and goodbyes.
-//   - A peer is of an earlier release, whose ack does not cover the recent messages.
+// agreement decides whether memberlist's periodic state exchanges run. Each exchange costs a TLS handshake, so they
+// are skipped while probe acks show that the nodes are in sync. They run in these cases:
+//   - The digest of the member list, or of the consumer's recent messages, differs.
+//   - An ack is missing, for example because UDP is blocked.
+//   - This node's or a peer's member list changed recently. The digests do not cover suspicions, refutations and
+//     goodbyes.
+//   - A peer runs an earlier release, whose acks have no digest of recent messages.
 type agreement struct {
 	node *Node
 
 	mu       sync.Mutex
 	changed  time.Time // when the member list last changed, or differed from a peer's
-	evidence evidence  // since the last routine exchange was due
+	evidence evidence  // collected since the last periodic exchange was due
 }
 
-// evidence is what some probes have shown together.
+// evidence summarizes the probe results of one interval. A higher value overrides a lower one.
 type evidence uint8
 
 const (
@@ -310,14 +314,14 @@ const (
 	inDoubt
 )
 
-// noteChange follows news about a member. Any lock may be held.
+// noteChange records that the member list changed. Any lock may be held.
 func (a *agreement) noteChange() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.changed = time.Now()
 }
 
-// isSettled reports whether the member list has been at rest for a while.
+// isSettled reports whether the member list has been unchanged for settleExchanges intervals.
 func (a *agreement) isSettled() bool {
 	t := a.node.timing
 	a.mu.Lock()
@@ -325,7 +329,6 @@ func (a *agreement) isSettled() bool {
 	return time.Since(a.changed) > settleExchanges*t.exchangeInterval()
 }
 
-// noteMissedAck follows a probe without an ack.
 func (a *agreement) noteMissedAck() { a.note(inDoubt) }
 
 func (a *agreement) note(e evidence) {
@@ -334,7 +337,7 @@ func (a *agreement) note(e evidence) {
 	a.evidence = max(a.evidence, e)
 }
 
-// needsExchange reports whether anything was in doubt since the previous call.
+// needsExchange reports whether this node may be out of sync with its peers, and resets the evidence.
 func (a *agreement) needsExchange() bool {
 	a.mu.Lock()
 	shown := a.evidence
