@@ -298,7 +298,7 @@ func (p *Pending) answer(a once.Answer, b *flush.Batch) {
 	} else {
 		p.job.slots.Observe(p.route.env.Topic, m.started.Add(p.begun), p.ctx.Until, p.hadTicket)
 		// The reply to a job reports this member's remaining capacity.
-		p.release(p.count.note(a.Status, time.Since(m.started)-p.begun))
+		p.release(p.count.record(a.Status, time.Since(m.started)-p.begun))
 		r.Room = uint16(1 + p.job.slots.Capacity(p.job.roundTrip))
 	}
 	if p.keyed != nil {

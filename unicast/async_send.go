@@ -468,17 +468,17 @@ func (c *Call) resumeJob(state *callState, env *codec.Envelope, frame []byte) ([
 		return nil, g.waitFailure(c.group, env.Topic, err)
 	}
 	loss := state.options.narrowToMember()
-	first := memberCall{afterLoss: loss}
+	first := memberCall{resend: loss}
 	if c.link == nil {
 		// A member has been chosen, but there is no link to it yet.
 		g.attempt(state, env, spec, &c.job.Attempt, &first)
 	} else {
 		var class retryClass
-		first.Route, state.note = c.route, replyNote{}
+		first.Route, state.note = c.route, replyInfo{}
 		first.body, first.failure, class = c.attempt(state, env, frame)
-		first.learn(state.note, class)
+		first.update(state.note, class)
 		g.followUp(state, env, &first, class)
-		first.blame(env.To)
+		first.setFailedNode(env.To)
 	}
 	return g.tryMembers(state, env, spec, c.queue, &c.job, loss, &first)
 }

@@ -79,7 +79,7 @@ func (m *Messenger) Watch(ctx context.Context, group string) iter.Seq[Group] {
 				return
 			}
 			// Most changes of the cluster concern other groups.
-			if (first || !present.isLike(last)) && !yield(present) {
+			if (first || !present.sameMembers(last)) && !yield(present) {
 				return
 			}
 			last = present
@@ -250,10 +250,10 @@ func (g *groups) init(m *Messenger) {
 	g.dir = m.deps.groups
 	g.cache.enabled = g.dir != nil && m.deps.generation != nil
 	// Tickets are open calls. They leave most of Config.InFlight and Config.MaxConnections to messages.
-	g.tickets.each = m.cfg.InFlight / 4
+	g.tickets.perSender = m.cfg.InFlight / 4
 	g.sender = jobs.NewSender(jobs.Config{
 		Host: groupHost{g}, Done: m.ctx.Done(), Go: m.tasks.Start, Warn: m.pool.Warn,
-		Tickets: g.tickets.each, TicketPeers: m.cfg.MaxConnections / 2,
+		Tickets: g.tickets.perSender, TicketPeers: m.cfg.MaxConnections / 2,
 	})
 	g.serving, g.stopServing = context.WithCancel(m.ctx)
 	g.background = NewSlots(m.cfg.InFlight)

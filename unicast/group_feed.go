@@ -110,7 +110,7 @@ type Claim struct {
 	feed     *Feed
 	attempt  jobs.Attempt
 	bound    bool  // attempt is final
-	place    uint8 // see codec.Job
+	position uint8 // see codec.Job
 	spec     Job
 	finished bool
 	final    bool
@@ -151,7 +151,7 @@ func (c *Claim) Send(ctx context.Context, topic string, body []byte, handlerTime
 	c.bind()
 	if cfg.Stored && !cfg.NotAhead && c.Protocol(ctx) >= protocol.LevelJobPrefetch {
 		// Such jobs go ahead of free slots and pass each other, so the member needs their order.
-		c.place = c.attempt.Position()
+		c.position = c.attempt.Position()
 	}
 	if handlerTime > 0 {
 		handlerTime += jobs.PrefetchTimeout(cmp.Or(c.attempt.RTT, m.RoundTrip(c.Member())))
@@ -172,12 +172,12 @@ func (c *Claim) send(call *callState, env *codec.Envelope) ([]byte, *Error) {
 	if call.limit != nil { // Send's context has no deadline
 		call.limit.Until = call.limit.Until.Add(noDeadline)
 	}
-	r := memberCall{place: c.place}
+	r := memberCall{position: c.position}
 	if c.feed.cfg.Stored {
-		r.afterLoss = askNever
+		r.resend = resendNever
 	}
 	var recording time.Duration
-	if c.place > 0 {
+	if c.position > 0 {
 		recording = c.attempt.Age()
 	}
 	c.feed.m.groups.attempt(call, env, &c.spec, &c.attempt, &r)

@@ -82,8 +82,8 @@ func (g *groups) servingFor(from, topic string) context.Context {
 
 func notAMember(group string) string { return "it is not a member of " + group }
 
-// room returns codec.Reply.Room for the answer to env.
-func (g *groups) room(env *codec.Envelope) uint16 {
+// remainingCapacity returns codec.Reply.Room for the answer to env.
+func (g *groups) remainingCapacity(env *codec.Envelope) uint16 {
 	j := &env.Extras.Job
 	if j.Group == "" || env.Topic == protocol.TopicLine {
 		// 0 means that no room is reported, so a reported room is one higher.
@@ -161,12 +161,12 @@ func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, 
 		// The job has a free slot, and need not wait for its turn.
 		return codec.StatusOK, ""
 	}
-	return g.awaitTurn(e, slots, a, env)
+	return g.awaitSlot(e, slots, a, env)
 }
 
-// awaitTurn waits for the slot of a job that was admitted ahead. A job that cannot begin is rejected as soon as
+// awaitSlot waits for the slot of a job that was admitted ahead. A job that cannot begin is rejected as soon as
 // that is known, so that its sender gives it to another member or reports it as not delivered.
-func (g *groups) awaitTurn(e *execution, slots *jobs.Slots, a jobs.Admission, env *codec.Envelope) (codec.Status, string) {
+func (g *groups) awaitSlot(e *execution, slots *jobs.Slots, a jobs.Admission, env *codec.Envelope) (codec.Status, string) {
 	arrived := time.Now()
 	left := e.Until.Sub(arrived)
 	if isSheddable(env) {
@@ -244,7 +244,7 @@ func (g *groups) slotsReplaced(slots *jobs.Slots, env *codec.Envelope) bool {
 func (g *groups) run(ctx context.Context, slot *heldSlot, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	s = codec.StatusHandlerPanic // if the handler ends its goroutine
 	slot.count.running.Add(1)
-	defer func() { slot.end(slot.count.note(handlerStatus(env, s, body), time.Since(slot.begun))) }()
+	defer func() { slot.release(slot.count.record(handlerStatus(env, s, body), time.Since(slot.begun))) }()
 	return g.m.handle(ctx, env, in)
 }
 

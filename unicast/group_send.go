@@ -25,25 +25,25 @@ var (
 	errStalled     = fmt.Errorf("no reply to a ping within %v", connectWait)
 )
 
-// afterLoss says what happens to a job whose connection breaks after it was written.
-type afterLoss uint8
+// resendPolicy says what happens to a job whose connection breaks after it was written.
+type resendPolicy uint8
 
 const (
-	askUntilAnswered afterLoss = iota // the same instance gets copies until it answers or has ended
-	askOnce                           // it gets one copy, since the job may go on to another member
-	askNever                          // the outcome is Unknown at once
+	resendUntilAnswered resendPolicy = iota // the same instance gets copies until it answers or has ended
+	resendOnce                              // it gets one copy, since the job may go on to another member
+	resendNever                             // the outcome is Unknown at once
 )
 
 // memberCall is one attempt at one member, and what came of it.
 type memberCall struct {
 	jobs.Route
-	afterLoss afterLoss
-	notAhead  bool  // it is a ticket that states no round trip
-	place     uint8 // see codec.Job
+	resend     resendPolicy
+	noPrefetch bool  // it is a ticket that states no round trip
+	position   uint8 // see codec.Job
 
 	body        []byte
 	failure     *Error
-	room        int  // -1: not reported
+	capacity    int  // -1: not reported
 	unreachable bool // the failure is not the answer of the member's handler or limits
 	unsent      bool // the failure is the caller's, and the member was not involved
 }
@@ -81,7 +81,7 @@ func (r *memberCall) verdict(before jobs.Route) jobs.Verdict {
 
 // result returns what the job's queue learns from the attempt a.
 func (r *memberCall) result(a *jobs.Attempt) jobs.Result {
-	result := jobs.Result{Route: r.Route, Verdict: r.verdict(a.Route), Capacity: r.room}
+	result := jobs.Result{Route: r.Route, Verdict: r.verdict(a.Route), Capacity: r.capacity}
 	if r.failure != nil {
 		result.Err = r.failure.Err
 		result.SlotUnused = r.failure.Outcome == NotDelivered && !errors.Is(r.failure, errShedByPeer)
@@ -89,8 +89,8 @@ func (r *memberCall) result(a *jobs.Attempt) jobs.Result {
 	return result
 }
 
-// replyNote is what readReply keeps of a reply for the sender of a job.
-type replyNote struct {
+// replyInfo is what readReply keeps of a reply for the sender of a job.
+type replyInfo struct {
 	room           uint16
 	unknownVersion bool // the peer could not even read the id
 }
@@ -158,20 +158,20 @@ func (g *groups) dispatch(c *callState, env *codec.Envelope) ([]byte, *Error) {
 
 // narrowToMember makes o the options of an attempt, which concerns one instance of one member. Only tryMembers
 // goes on to another, as the result tells it.
-func (o *callOptions) narrowToMember() afterLoss {
-	loss := askUntilAnswered
+func (o *callOptions) narrowToMember() resendPolicy {
+	loss := resendUntilAnswered
 	if o.idempotent {
-		loss = askOnce
+		loss = resendOnce
 	}
 	o.idempotent, o.restartWait = false, 0
 	return loss
 }
 
 // tryMembers is the loop of dispatch. made, if not nil, is what came of j.Attempt.
-func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *jobs.Queue, j *jobs.Job, loss afterLoss, made *memberCall) ([]byte, *Error) {
+func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *jobs.Queue, j *jobs.Job, loss resendPolicy, made *memberCall) ([]byte, *Error) {
 	var unknown []*Error
 	for a := &j.Attempt; ; made = nil {
-		r := memberCall{afterLoss: loss}
+		r := memberCall{resend: loss}
 		if made != nil {
 			// The first attempt was begun by Messenger.Start.
 			r = *made
@@ -198,7 +198,7 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 			return nil, afterUnknown(unknown, failure)
 		case failure.Outcome == Unknown:
 			// Only an Idempotent job goes on, and only if its member has vanished.
-			if loss != askOnce || !r.unreachable || c.ctx.Err() != nil {
+			if loss != resendOnce || !r.unreachable || c.ctx.Err() != nil {
 				return nil, failure
 			}
 			unknown = append(unknown, failure)
@@ -220,22 +220,22 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 
 // attempt sends env to the member of a, and fills r.
 func (g *groups) attempt(c *callState, env *codec.Envelope, spec *Job, a *jobs.Attempt, r *memberCall) {
-	r.Route, r.room = a.Route, -1
+	r.Route, r.capacity = a.Route, -1
 	env.To, env.Extras = a.Member(), c.options.extras
 	// An earlier release gets the job as if it named that node.
 	if !a.Legacy {
-		env.Extras.Job = codec.Job{Group: spec.Group, Topic: spec.Topic, RTT: a.RTT + a.Lead, Ticket: a.Ticket(), Place: r.place, Unlisted: len(spec.Members) > 0}
+		env.Extras.Job = codec.Job{Group: spec.Group, Topic: spec.Topic, RTT: a.RTT + a.Lead, Ticket: a.Ticket(), Place: r.position, Unlisted: len(spec.Members) > 0}
 	}
 	if err := g.prepare(c, env, spec); err != nil {
 		r.failure, r.unsent = notDelivered("", err), true
 	} else {
 		g.send(c, env, r)
 	}
-	r.blame(env.To)
+	r.setFailedNode(env.To)
 }
 
-// blame names member in the failure, if there is one.
-func (r *memberCall) blame(member string) {
+// setFailedNode names member in the failure, if there is one.
+func (r *memberCall) setFailedNode(member string) {
 	if r.failure != nil {
 		r.failure.Node = member
 	}
@@ -292,7 +292,7 @@ func (g *groups) send(c *callState, env *codec.Envelope, r *memberCall) {
 	switch {
 	case g.isSelf(env.To):
 		r.body, r.failure = m.loopback.exchange(c, m, *env)
-		r.room = int(g.room(env)) - 1
+		r.capacity = int(g.remainingCapacity(env)) - 1
 		return
 	case r.Legacy && env.Kind == codec.KindPush:
 		// An earlier release accepts pushes only at its endpoint for them.
@@ -305,8 +305,8 @@ func (g *groups) send(c *callState, env *codec.Envelope, r *memberCall) {
 
 // followUp asks again for a job whose first exchange was lost, and tells the member of a cancelled one.
 func (g *groups) followUp(c *callState, env *codec.Envelope, r *memberCall, class retryClass) {
-	if class == lost && env.Kind != codec.KindPing && r.afterLoss != askNever {
-		g.askAgain(c, env, r)
+	if class == lost && env.Kind != codec.KindPing && r.resend != resendNever {
+		g.resend(c, env, r)
 	}
 	if r.failure != nil && r.failure.Outcome == Unknown && errors.Is(c.ctx.Err(), context.Canceled) {
 		// The caller has given up, and the handler may still run.
@@ -314,14 +314,14 @@ func (g *groups) followUp(c *callState, env *codec.Envelope, r *memberCall, clas
 	}
 }
 
-// askAgain sends copies of a job whose connection has broken. Only the same instance knows what became of it.
-func (g *groups) askAgain(c *callState, env *codec.Envelope, r *memberCall) {
+// resend sends copies of a job whose connection has broken. Only the same instance knows what became of it.
+func (g *groups) resend(c *callState, env *codec.Envelope, r *memberCall) {
 	r.failure = g.m.awaitRetry(c, env, lost, r.failure)
 	if r.failure != nil {
 		// No retry is possible, as when the call's time is over.
 		return
 	}
-	if r.afterLoss == askUntilAnswered {
+	if r.resend == resendUntilAnswered {
 		r.body, r.failure = g.m.exchange(c, env)
 		r.unreachable = r.failure != nil && r.failure.Outcome == Unknown
 		return
@@ -353,23 +353,23 @@ func (g *groups) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope, r *
 	if isJob(env) {
 		env.Extras.Job.RTT = r.statedRTT()
 	}
-	c.note = replyNote{}
+	c.note = replyInfo{}
 	r.body, r.failure, class = g.m.exchangeOn(c, l, env)
-	r.learn(c.note, class)
+	r.update(c.note, class)
 	return class
 }
 
 // statedRTT returns the round trip by which the member is to admit jobs ahead.
 func (r *memberCall) statedRTT() time.Duration {
-	if r.notAhead {
+	if r.noPrefetch {
 		return 0
 	}
 	return jobs.BoundRTT(r.RTT + r.Lead)
 }
 
-// learn completes r after an exchange.
-func (r *memberCall) learn(note replyNote, class retryClass) {
-	r.room = int(note.room) - 1
+// update completes r after an exchange.
+func (r *memberCall) update(note replyInfo, class retryClass) {
+	r.capacity = int(note.room) - 1
 	r.unreachable = class != final
 	r.Legacy = r.Legacy || note.unknownVersion
 	r.unsent = r.failure != nil && r.failure.Outcome == NotDelivered && errors.Is(r.failure, sp.ErrTooLarge)

@@ -103,16 +103,16 @@ type heldSlot struct {
 	slots          *jobs.Slots // nil: there is no limit
 	count          *groupCounters
 	arrived, begun time.Time
-	ended          atomic.Bool
+	released       atomic.Bool
 }
 
 func (h *heldSlot) Waited() time.Duration { return h.begun.Sub(h.arrived) }
 
-func (h *heldSlot) Free() { h.end(max(time.Since(h.begun), time.Microsecond)) }
+func (h *heldSlot) Free() { h.release(max(time.Since(h.begun), time.Microsecond)) }
 
-// end frees the slot, unless that is done. took is as for jobs.Slots.Finish.
-func (h *heldSlot) end(took time.Duration) {
-	if h.ended.Swap(true) {
+// release frees the slot, unless that is done. took is as for jobs.Slots.Finish.
+func (h *heldSlot) release(took time.Duration) {
+	if h.released.Swap(true) {
 		return
 	}
 	h.count.running.Add(-1)

@@ -106,7 +106,7 @@ func (g Group) Err() error {
 	return g.err
 }
 
-// isLike reports whether g and other have the same members and owners.
-func (g Group) isLike(other Group) bool {
+// sameMembers reports whether g and other have the same members and owners.
+func (g Group) sameMembers(other Group) bool {
 	return slices.Equal(g.members, other.members) && slices.Equal(g.overdue, other.overdue) && (g.Err() == nil) == (other.Err() == nil)
 }

@@ -27,8 +27,8 @@ type groupCounters struct {
 	handled, failed, rejected atomic.Uint64
 }
 
-// note counts the result of a handler, and returns the time that its slots learn.
-func (c *groupCounters) note(s codec.Status, took time.Duration) time.Duration {
+// record counts the result of a handler, and returns the time that its slots learn.
+func (c *groupCounters) record(s codec.Status, took time.Duration) time.Duration {
 	switch s {
 	case codec.StatusOK:
 		c.handled.Add(1)
@@ -74,7 +74,7 @@ func (g *groups) countersOf(j *codec.Job) *groupCounters {
 
 // addLimits adds the figures of the outermost limits behind h that are not counted yet.
 func (st *GroupStats) addLimits(h Handler, group string, counted map[*Slots]bool) {
-	addLine := func(s *Slots) (size int) {
+	addSlots := func(s *Slots) (size int) {
 		if counted[s] {
 			// Several routes share these slots.
 			return 0
@@ -86,13 +86,13 @@ func (st *GroupStats) addLimits(h Handler, group string, counted map[*Slots]bool
 	}
 	switch x := h.(type) {
 	case *limited:
-		st.Slots += addLine(x.slots)
+		st.Slots += addSlots(x.slots)
 	case wiring.GroupLoader[*Slots]:
 		slots, running, lines := x.GroupLoad(group)
 		st.Slots += slots
 		st.Running = max(st.Running, running)
 		for _, s := range lines {
-			addLine(s)
+			addSlots(s)
 		}
 	case *Mux:
 		for _, pattern := range x.handlers.patterns() {

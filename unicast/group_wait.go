@@ -51,7 +51,7 @@ func (g groupHost) Probe(member string) jobs.Result {
 
 func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line codec.Line, terms jobs.Terms) (codec.LineAnswer, jobs.Result) {
 	env := codec.Envelope{Kind: codec.KindRequest, From: g.m.name, To: member, Topic: protocol.TopicLine, Extras: codec.Extras{Job: job}}
-	r := memberCall{Route: route, notAhead: terms.NoPrefetch}
+	r := memberCall{Route: route, noPrefetch: terms.NoPrefetch}
 	if g.isSelf(member) {
 		// This node stands in its own line, in turn with the other senders.
 		var reply codec.Reply
@@ -188,7 +188,7 @@ func (g *groups) mayReserve(in *sp.Inbound, line *codec.Line, topic string) bool
 
 // ticketCount bounds the tickets that each sender has at this member.
 type ticketCount struct {
-	each int
+	perSender int
 
 	mu       sync.Mutex
 	bySender map[string]int
@@ -198,7 +198,7 @@ type ticketCount struct {
 func (c *ticketCount) add(sender string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.bySender[sender] >= c.each {
+	if c.bySender[sender] >= c.perSender {
 		return false
 	}
 	if c.bySender == nil {

@@ -108,16 +108,16 @@ type borrowed struct{ Handler }
 
 func (b borrowed) Unwrap() Handler { return b.Handler }
 
-// takeFrom is the size of bodies that came in a buffer of their own, which is then
+// minTakenBody is the size of bodies that came in a buffer of their own, which is then
 // taken, with the envelope before them. Smaller ones are copied.
-const takeFrom = 16 << 10
+const minTakenBody = 16 << 10
 
-// taken returns body in memory that the handler may keep. Without a frame in in, it is there already.
-func taken(in *sp.Inbound, body []byte) []byte {
+// ownedBody returns body in memory that the handler may keep. Without a frame in in, it is there already.
+func ownedBody(in *sp.Inbound, body []byte) []byte {
 	if in == nil || in.Body == nil {
 		return body
 	}
-	if len(body) < takeFrom {
+	if len(body) < minTakenBody {
 		return copied(body)
 	}
 	frame := in.Take()
@@ -135,7 +135,7 @@ const (
 func (conn *inboundConn) own(in *sp.Inbound, body []byte) []byte {
 	n := len(body)
 	if n == 0 || n > smallBody {
-		return taken(in, body)
+		return ownedBody(in, body)
 	}
 	if len(conn.block) < n {
 		conn.block = make([]byte, bodyBlock)

@@ -93,7 +93,7 @@ func TestWhoBorrows(t *testing.T) {
 // TestBodiesAreTheHandlers: what a handler keeps stays what it was, whatever
 // arrives afterwards; and what is lent to it is right while it has it.
 func TestBodiesAreTheHandlers(t *testing.T) {
-	sizes := []int{1, 100, takeFrom - 1, takeFrom, 20 << 10, 100 << 10, 1 << 20}
+	sizes := []int{1, 100, minTakenBody - 1, minTakenBody, 20 << 10, 100 << 10, 1 << 20}
 	fill := func(i, size int) []byte { return bytes.Repeat([]byte(fmt.Sprint(i%10)), size)[:size] }
 	for _, borrow := range []bool{false, true} {
 		kept := make(chan []byte, 1000)

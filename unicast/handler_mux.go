@@ -36,16 +36,16 @@ var routeChanges atomic.Uint64
 type routes[H any] struct {
 	middleware atomic.Pointer[layer[H]]
 
-	mu      sync.RWMutex
-	exact   map[string]H
-	starred map[string]H
+	mu        sync.RWMutex
+	exact     map[string]H
+	wildcards map[string]H
 }
 
 // NewMux returns a Mux with no routes.
 func NewMux() *Mux {
 	return &Mux{
-		handlers: routes[Handler]{exact: make(map[string]Handler), starred: make(map[string]Handler)},
-		streams:  routes[StreamHandler]{exact: make(map[string]StreamHandler), starred: make(map[string]StreamHandler)},
+		handlers: routes[Handler]{exact: make(map[string]Handler), wildcards: make(map[string]Handler)},
+		streams:  routes[StreamHandler]{exact: make(map[string]StreamHandler), wildcards: make(map[string]StreamHandler)},
 	}
 }
 
@@ -122,7 +122,7 @@ func (r *routes[H]) noRoute(topic string) error {
 func (r *routes[H]) patterns() []string {
 	r.mu.RLock()
 	all := slices.Collect(maps.Keys(r.exact))
-	all = slices.AppendSeq(all, maps.Keys(r.starred))
+	all = slices.AppendSeq(all, maps.Keys(r.wildcards))
 	r.mu.RUnlock()
 	slices.Sort(all)
 	return all
@@ -165,7 +165,7 @@ func (r *routes[H]) find(topic string) H {
 	}
 	var best H
 	chosen := ""
-	for pattern, h := range r.starred {
+	for pattern, h := range r.wildcards {
 		if grammar.Match(pattern, topic) && (chosen == "" || grammar.Compare(pattern, chosen) < 0) {
 			best, chosen = h, pattern
 		}
@@ -175,7 +175,7 @@ func (r *routes[H]) find(topic string) H {
 
 func (r *routes[H]) tableLocked(pattern string) map[string]H {
 	if strings.Contains(pattern, "*") {
-		return r.starred
+		return r.wildcards
 	}
 	return r.exact
 }

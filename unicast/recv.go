@@ -71,7 +71,7 @@ func (m *Messenger) serve(ctx *callContext, conn *inboundConn, r *knownRoute, in
 	msg := r.msg
 	msg.ID, msg.Body = *id, body
 	if !r.borrows {
-		msg.Body = taken(in, body) // out of the connection's buffer
+		msg.Body = ownedBody(in, body) // out of the connection's buffer
 	}
 	timing := &m.timings.handlers[r.env.Kind]
 	m.watchSenders() // cancels ctx if the sender dies
@@ -232,7 +232,7 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 			m.addCallRoute(conn, &env, in, rules)
 		}
 	}
-	r.Room = m.groups.room(&env)
+	r.Room = m.groups.remainingCapacity(&env)
 	return encode(in, &r)
 }
 

@@ -56,7 +56,7 @@ func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.In
 	var msg Message
 	msg.fill(env, in)
 	if !borrows {
-		msg.Body = taken(in, env.Body)
+		msg.Body = ownedBody(in, env.Body)
 	} else if e, ok := ctx.(*execution); ok {
 		// The reply may alias the connection's buffer, and must be copied before it is kept for retries.
 		e.lent = in != nil

@@ -48,7 +48,7 @@ type backlogItem struct {
 // newBacklogItem returns env with a body of its own, so that it outlasts the call that brought it.
 func newBacklogItem(env *codec.Envelope, in *sp.Inbound, gate *wait.Gate) backlogItem {
 	item := backlogItem{env: *env, gate: gate, arrived: time.Now()}
-	item.env.Body = taken(in, env.Body)
+	item.env.Body = ownedBody(in, env.Body)
 	if in != nil {
 		item.in = &sp.Inbound{Remote: in.Remote, Peer: in.Peer}
 	}
@@ -252,7 +252,7 @@ func (x *handedOff) offer(ctx context.Context, env *codec.Envelope, in *sp.Inbou
 	}
 	var msg Message
 	msg.fill(env, in)
-	msg.Body = taken(in, env.Body)
+	msg.Body = ownedBody(in, env.Body)
 	x.give(ctx, t, msg)
 	return true
 }

@@ -132,5 +132,5 @@ func (m *Messenger) routeReserved(ctx context.Context, env *codec.Envelope, in *
 	if r.borrows {
 		return r.fn(ctx, env.From, env.Body)
 	}
-	return r.fn(ctx, env.From, taken(in, env.Body))
+	return r.fn(ctx, env.From, ownedBody(in, env.Body))
 }

@@ -182,7 +182,7 @@ func (m *Messenger) decodeReply(c *callState, l *peer.Link, env *codec.Envelope,
 
 // readReply interprets the reply to env, which came from url.
 func (m *Messenger) readReply(c *callState, env *codec.Envelope, reply *codec.Reply, url string) ([]byte, *Error, retryClass) {
-	c.note = replyNote{reply.Room, reply.Status == codec.StatusMalformed && reply.ID == codec.ID{}}
+	c.note = replyInfo{reply.Room, reply.Status == codec.StatusMalformed && reply.ID == codec.ID{}}
 	f := final
 	switch reply.Status {
 	case codec.StatusWrongNode:

@@ -102,9 +102,9 @@ func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Sta
 		return acknowledge(final)
 	}
 	// A large frame came in a buffer of its own, which the Stream can keep.
-	owned := in == nil || len(f.Data) >= takeFrom
+	owned := in == nil || len(f.Data) >= minTakenBody
 	if owned {
-		f.Data = taken(in, f.Data)
+		f.Data = ownedBody(in, f.Data)
 	}
 	return acknowledge(new(s.receive(&f, owned)))
 }
