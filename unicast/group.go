@@ -64,7 +64,7 @@ func (m *Messenger) Watch(ctx context.Context, group string) iter.Seq[Group] {
 	group = withAt(group)
 	return func(yield func(Group) bool) {
 		if g.dir == nil || codec.ValidGroup(group) != nil {
-			// The Group has an error that no change can end.
+			// The error is permanent, so there is nothing to watch.
 			yield(g.snapshot(group))
 			return
 		}
@@ -78,7 +78,7 @@ func (m *Messenger) Watch(ctx context.Context, group string) iter.Seq[Group] {
 			if ctx.Err() != nil || m.ctx.Err() != nil || errors.Is(err, net.ErrClosed) {
 				return
 			}
-			// Most changes of the cluster concern other groups.
+			// Skip cluster changes that do not affect this group.
 			if (first || !present.sameMembers(last)) && !yield(present) {
 				return
 			}
@@ -224,19 +224,21 @@ func (j *Job) key() jobs.Key {
 	return jobs.Key{Group: j.Group, Topic: j.Topic, Reserved: j.Reserved, Kind: codec.KindRequest, Unlisted: len(j.Members) > 0}
 }
 
-// groups sends and receives the messages for groups. Package jobs has the protocol and makes its decisions.
+// groups sends and receives jobs, which are messages addressed to a group. It performs the I/O, while package jobs
+// selects members and manages their slots. The comment of that package explains the protocol, including tickets (a
+// sender's requests to reserve slots on a member).
 type groups struct {
 	m      *Messenger
-	dir    wiring.GroupDirectory // nil: the Directory has no groups
+	dir    wiring.GroupDirectory // nil if the Directory does not support groups
 	sender *jobs.Sender
 	cache  groupCache
 
-	serving     context.Context // ends when Shutdown begins
+	serving     context.Context // canceled when Shutdown starts
 	stopServing context.CancelFunc
 	tickets     ticketCount
 	background  *Slots   // bounds pushes and Accepted messages for handlers without a limit
-	limiters    sync.Map // Limiter by reserved topic
-	counters    sync.Map // *groupCounters by group
+	limiters    sync.Map // maps reserved topics to Limiters
+	counters    sync.Map // maps group names to *groupCounters
 }
 
 var (
@@ -249,7 +251,8 @@ func (g *groups) init(m *Messenger) {
 	g.m = m
 	g.dir = m.deps.groups
 	g.cache.enabled = g.dir != nil && m.deps.generation != nil
-	// Tickets are open calls. They leave most of Config.InFlight and Config.MaxConnections to messages.
+	// Each ticket is an outstanding call, so limit tickets to leave most of Config.InFlight and Config.MaxConnections
+	// for messages.
 	g.tickets.perSender = m.cfg.InFlight / 4
 	g.sender = jobs.NewSender(jobs.Config{
 		Host: groupHost{g}, Done: m.ctx.Done(), Go: m.tasks.Start, Warn: m.pool.Warn,
@@ -260,8 +263,8 @@ func (g *groups) init(m *Messenger) {
 	m.reserved.Store(protocol.TopicGroupStats, reservation{fn: g.serveStats})
 }
 
-// list returns the members of group that have a mailbox, in random order, or why there is none.
-// names, if there are any, replace those of the Directory. With await.ErrNotFetched there may be more members.
+// list returns the members of group that advertise ServiceRep, in random order, or an error if there are none. If
+// names is not empty, it replaces the Directory's member list. A result with await.ErrNotFetched may be incomplete.
 func (g *groups) list(group string, names []string) (members []jobs.Member, err error) {
 	if err := codec.ValidGroup(group); err != nil {
 		return nil, err
@@ -274,12 +277,12 @@ func (g *groups) list(group string, names []string) (members []jobs.Member, err 
 	}
 	incomplete := err
 	if errors.Is(err, wiring.ErrPartialView) {
-		incomplete = nil // no fetch can add members, and a call needs only one
+		incomplete = nil // fetching cannot add members, and a call needs only one
 	}
 	for _, name := range names {
 		var ep codec.Endpoint
 		ep, err = g.m.dir.Lookup(name, ServiceRep)
-		// A member without a mailbox is left out. Its error is reported only if no member remains.
+		// Skip members without an endpoint. The error is reported only if no member remains.
 		if err == nil {
 			members = append(members, jobs.Member{Name: name, Instance: ep.Instance})
 		}
@@ -291,7 +294,8 @@ func (g *groups) list(group string, names []string) (members []jobs.Member, err 
 	return members, incomplete
 }
 
-// awaitList is list after the Directory has fetched what it lacks. It prefers an incomplete list to none.
+// awaitList is like list, but waits for the Directory to fetch missing membership data. It returns an incomplete list
+// without an error.
 func (g *groups) awaitList(ctx context.Context, group string) ([]jobs.Member, error) {
 	members, err := await.Fetched(ctx, g.m.deps.fetcher, group, func() ([]jobs.Member, error) { return g.list(group, nil) })
 	if len(members) == 0 {
@@ -300,19 +304,19 @@ func (g *groups) awaitList(ctx context.Context, group string) ([]jobs.Member, er
 	return members, nil
 }
 
-// withAt returns a group's name with its '@'.
+// withAt adds the prefix '@' to group if it is missing.
 func withAt(group string) string { return "@" + strings.TrimPrefix(group, "@") }
 
-// snapshot returns the present Group.
+// snapshot returns the current Group, from the cache if possible.
 func (g *groups) snapshot(group string) Group {
 	if !g.cache.enabled {
 		return g.takeSnapshot(group)
 	}
-	changed := g.dir.GroupsChanged() // before the list, or a change in between would be missed
+	changed := g.dir.GroupsChanged() // must precede the listing, or a concurrent change would be missed
 	s, found := g.cache.get(changed, group)
 	if !found {
 		s = g.takeSnapshot(group)
-		if s.err == nil { // a fetch becomes overdue without a change, and there is no end of empty groups
+		if s.err == nil { // Errors are not cached: a fetch can become overdue without a change, and empty groups are unbounded.
 			g.cache.put(changed, s)
 		}
 	}
@@ -321,22 +325,22 @@ func (g *groups) snapshot(group string) Group {
 
 func (g *groups) takeSnapshot(group string) Group {
 	group = withAt(group)
-	// Before the list, or a node that answers in between would be in neither.
+	// Collect overdue nodes before listing, or a node that responds in between would be missing from both sets.
 	overdue := make(map[string]error)
 	maps.Copy(overdue, g.m.deps.overdue.Overdue(group))
 	members, err := g.list(group, nil)
-	// And after it, for a node that the list has just gone on without.
+	// Collect them again to include nodes that became overdue during the listing.
 	maps.Copy(overdue, g.m.deps.overdue.Overdue(group))
 	return newGroup(group, members, overdue, err)
 }
 
-// groupCache has the Groups that were taken since the last change of the cluster.
+// groupCache holds the snapshots taken since the last cluster change.
 type groupCache struct {
-	enabled bool // the Directory's GroupsChanged also covers its Lookup
+	enabled bool // set if GroupsChanged also signals changes in the results of Lookup
 
 	mu      sync.RWMutex
-	changed <-chan struct{}  // the Directory returns another channel after each change
-	groups  map[string]Group // by name without '@'
+	changed <-chan struct{}  // identifies the cluster state; the Directory returns a new channel after each change
+	groups  map[string]Group // keyed by name without the '@'
 }
 
 func (c *groupCache) get(changed <-chan struct{}, group string) (Group, bool) {

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
-// noDeadline is the time of a claimed job whose context has no deadline. The envelope must state one.
+// noDeadline is the timeout of a claimed job whose context has no deadline. An envelope must always carry a timeout.
 const noDeadline = 40 * 24 * time.Hour
 
 // FeedConfig configures a [Feed].
@@ -109,8 +109,8 @@ func (f *Feed) pull(a jobs.Attempt) {
 type Claim struct {
 	feed     *Feed
 	attempt  jobs.Attempt
-	bound    bool  // attempt is final
-	position uint8 // see codec.Job
+	bound    bool  // attempt has been passed to jobs.Feed.Bind
+	position uint8 // see codec.Job.Place
 	spec     Job
 	finished bool
 	final    bool
@@ -150,7 +150,8 @@ func (c *Claim) Send(ctx context.Context, topic string, body []byte, handlerTime
 	m, cfg := c.feed.m, &c.feed.cfg
 	c.bind()
 	if cfg.Stored && !cfg.NotAhead && c.Protocol(ctx) >= protocol.LevelJobPrefetch {
-		// Such jobs go ahead of free slots and pass each other, so the member needs their order.
+		// Prefetched jobs can overtake each other in transit, so the member needs their positions to restore the
+		// order.
 		c.position = c.attempt.Position()
 	}
 	if handlerTime > 0 {
@@ -167,7 +168,7 @@ func (c *Claim) Send(ctx context.Context, topic string, body []byte, handlerTime
 // again.
 func (c *Claim) Final() bool { return c.final }
 
-// send is the part of Send that follows the checks of every call.
+// send implements Send after callAnyTopic has validated the call.
 func (c *Claim) send(call *callState, env *codec.Envelope) ([]byte, *Error) {
 	if call.limit != nil { // Send's context has no deadline
 		call.limit.Until = call.limit.Until.Add(noDeadline)
@@ -184,7 +185,8 @@ func (c *Claim) send(call *callState, env *codec.Envelope) ([]byte, *Error) {
 	result := r.result(&c.attempt)
 	result.Recording = recording
 	c.finish(&result)
-	// A member that has just turned out to run an earlier release may take the job in a plain envelope.
+	// The failure is not final if it only revealed that the member runs an older release, because that member may
+	// accept the job as an ordinary message.
 	if r.failure != nil && r.failure.Outcome == NotDelivered && r.Legacy == c.attempt.Legacy {
 		c.final = isFinal(r.failure, env.To)
 	}

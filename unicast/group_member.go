@@ -12,16 +12,16 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
-// recheckSlots is how often a waiting ticket or job checks that the Limiter still has the same Slots for it.
+// recheckSlots is the interval at which a waiting ticket or job checks whether the Limiter has replaced its Slots.
 const recheckSlots = 250 * time.Millisecond
 
 func isJob(env *codec.Envelope) bool { return env.Extras.Job.Group != "" }
 
-// runningJob is what the context of a handler knows about its group.
+// runningJob is the context value that describes a job to its handler.
 type runningJob struct {
 	group     string
-	roundTrip time.Duration // as its sender has measured it
-	slots     *jobs.Slots   // of which it holds one
+	roundTrip time.Duration // measured by the sender
+	slots     *jobs.Slots   // the job holds one of these slots
 }
 
 type jobKey struct{}
@@ -55,7 +55,7 @@ func GroupOf(ctx context.Context) string { return jobOf(ctx).group }
 // Internal to Parley. Use [Messenger.Ping].
 func RoundTripOf(ctx context.Context) time.Duration { return jobOf(ctx).roundTrip }
 
-// slotsFor returns the slots of a job whose envelope has that topic, or nil for no limit.
+// slotsFor returns the slots that limit job j, or nil if there is no limit. topic is the topic of its envelope.
 func (g *groups) slotsFor(j *codec.Job, topic string) *jobs.Slots {
 	if !protocol.IsReserved(topic) {
 		return g.m.Slots(j.Group, topic).unwrap()
@@ -66,13 +66,15 @@ func (g *groups) slotsFor(j *codec.Job, topic string) *jobs.Slots {
 	return g.m.Slots(j.Group, j.Topic).unwrap()
 }
 
-// serves reports whether this node is a member for a job whose envelope has that topic.
+// serves reports whether this node currently accepts job j as a member of its group. topic is the topic of its
+// envelope.
 func (g *groups) serves(j *codec.Job, topic string) bool {
 	return j.Unlisted && protocol.IsReserved(topic) || g.dir != nil && g.dir.InGroup(j.Group)
 }
 
-// servingFor returns the context during which a sender's jobs, whose envelopes have that topic, may wait for slots.
-// What this node has published ends with it, so package pubsub decides how long a stop serves those.
+// servingFor returns a context that is canceled when jobs from the given sender on topic must stop waiting for slots.
+// Normally that is when Shutdown starts. Messages that this node published itself may wait until the Messenger
+// closes, because they would otherwise be lost; package pubsub decides how long to drain them.
 func (g *groups) servingFor(from, topic string) context.Context {
 	if from == g.m.name && topic == protocol.TopicPubsub {
 		return g.m.ctx
@@ -82,11 +84,11 @@ func (g *groups) servingFor(from, topic string) context.Context {
 
 func notAMember(group string) string { return "it is not a member of " + group }
 
-// remainingCapacity returns codec.Reply.Room for the answer to env.
+// remainingCapacity returns the value of codec.Reply.Room for the reply to env.
 func (g *groups) remainingCapacity(env *codec.Envelope) uint16 {
 	j := &env.Extras.Job
 	if j.Group == "" || env.Topic == protocol.TopicLine {
-		// 0 means that no room is reported, so a reported room is one higher.
+		// 0 means "not reported", which is why the capacity below is offset by one.
 		return 0
 	}
 	return uint16(1 + g.slotsFor(j, env.Topic).Capacity(j.RTT))
@@ -96,7 +98,7 @@ func (g *groups) remainingCapacity(env *codec.Envelope) uint16 {
 func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	m, j := g.m, &env.Extras.Job
 	count := g.countersOf(j)
-	count.active.Add(1) // before the membership is checked, or DrainGroup could miss the job
+	count.active.Add(1) // must precede the membership check, or DrainGroup could miss the job
 	defer count.active.Add(-1)
 	if !g.serves(j, env.Topic) {
 		// The sender's member list is out of date. It tries another member.
@@ -105,13 +107,13 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 	job := &runningJob{j.Group, jobs.BoundRTT(j.RTT), g.slotsFor(j, env.Topic)}
 	background := env.Kind == codec.KindPush || env.Extras.Accept
 	if background {
-		// The sender gets its answer before the handler's result, so a missing listener must be found now.
+		// The reply is sent before the handler runs, so check now that the topic has a handler.
 		h, s, text := m.checkTopic(env, in)
 		if s != codec.StatusOK {
 			return m.countResult(env, s), text, nil
 		}
 		if _, queues := h.(*Inbox); queues {
-			// An Inbox answers at once, and needs no goroutine.
+			// An Inbox never blocks, so it needs no goroutine.
 			background = false
 		} else if job.slots == nil {
 			// No caller waits for these handlers, so nothing else would bound their number.
@@ -141,7 +143,7 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 	return g.run(e, slot, env, in)
 }
 
-// takeSlot takes one of slots for a job, or returns why the job is rejected.
+// takeSlot acquires a slot for a job, or returns the status and text with which to reject the job.
 func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
 	j := &env.Extras.Job
 	if isTooLate(slots, env) {
@@ -158,14 +160,14 @@ func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, 
 		detach(in)
 	}
 	if a.Granted == nil {
-		// The job has a free slot, and need not wait for its turn.
+		// A slot was free, so the job need not wait.
 		return codec.StatusOK, ""
 	}
 	return g.awaitSlot(e, slots, a, env)
 }
 
-// awaitSlot waits for the slot of a job that was admitted ahead. A job that cannot begin is rejected as soon as
-// that is known, so that its sender gives it to another member or reports it as not delivered.
+// awaitSlot waits for the slot of a prefetched job, which was admitted before a slot was free. It rejects the job as
+// soon as the job cannot start, so that the sender can try another member or report NotDelivered.
 func (g *groups) awaitSlot(e *execution, slots *jobs.Slots, a jobs.Admission, env *codec.Envelope) (codec.Status, string) {
 	arrived := time.Now()
 	left := e.Until.Sub(arrived)
@@ -186,7 +188,7 @@ func (g *groups) awaitSlot(e *execution, slots *jobs.Slots, a jobs.Admission, en
 		select {
 		case <-a.Granted:
 			if s != codec.StatusOK {
-				// The slot has come too late, and goes to the next job.
+				// The job was granted a slot but may no longer start, so release the slot.
 				slots.Finish(0)
 			} else if env.Extras.TTL > 0 {
 				env.Extras.TTL = max(env.Extras.TTL-time.Since(arrived), 1)
@@ -195,10 +197,10 @@ func (g *groups) awaitSlot(e *execution, slots *jobs.Slots, a jobs.Admission, en
 		default:
 		}
 		if s == codec.StatusOK && (time.Until(until) <= 0 || g.slotsReplaced(slots, env)) {
-			// Another member may begin the job sooner.
+			// Return the job to its sender, because another member may start it sooner.
 			s = codec.StatusBusy
 		}
-		// If the job has just got its slot, GiveUp fails, and the next round takes the slot.
+		// GiveUp fails if the job has just been granted a slot. The next iteration handles that case.
 		if s != codec.StatusOK && slots.GiveUp(a) {
 			return s, text
 		}
@@ -206,24 +208,25 @@ func (g *groups) awaitSlot(e *execution, slots *jobs.Slots, a jobs.Admission, en
 	}
 }
 
-// waitLimit returns how long a job waits for its turn. left is the time that its caller allows for that.
+// waitLimit returns how long a prefetched job may wait for its slot. left is the time available before the caller's
+// deadline.
 func waitLimit(env *codec.Envelope, a jobs.Admission, left time.Duration) time.Duration {
 	rtt := jobs.BoundRTT(env.Extras.Job.RTT)
-	limit := left - 2*rtt // then the rejection still reaches the caller, who would otherwise not know the outcome
+	limit := left - 2*rtt // leave time for a rejection to reach the caller, or the outcome would be Unknown
 	if env.Extras.TTL > 0 {
 		limit = min(limit, env.Extras.TTL)
 	}
 	if a.Late && len(env.Body) > jobs.LargeJob {
-		return limit // it would be just as late the next time
+		return limit // sending a large job again would make it just as late
 	}
 	if env.Extras.Job.Place > 0 {
-		// A stored job costs its sender commits to take back, so it waits longer.
+		// Returning a stored job costs its sender extra disk commits, so such a job waits longer.
 		return min(limit, max(jobs.PrefetchTimeout(rtt), jobs.MinStoredPrefetchTimeout))
 	}
 	return min(limit, jobs.PrefetchTimeout(rtt))
 }
 
-// mayStillBegin returns StatusOK, or why a job that has waited must not begin.
+// mayStillBegin returns StatusOK if a waiting job may still start, and otherwise the reason to reject it.
 func (g *groups) mayStillBegin(e *execution, env *codec.Envelope, arrived time.Time) (codec.Status, string) {
 	switch j := &env.Extras.Job; {
 	case g.servingFor(env.From, env.Topic).Err() != nil:
@@ -242,16 +245,16 @@ func (g *groups) slotsReplaced(slots *jobs.Slots, env *codec.Envelope) bool {
 
 // run calls the handler, counts the result and frees the slot.
 func (g *groups) run(ctx context.Context, slot *heldSlot, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
-	s = codec.StatusHandlerPanic // if the handler ends its goroutine
+	s = codec.StatusHandlerPanic // reported if the handler calls runtime.Goexit
 	slot.count.running.Add(1)
 	defer func() { slot.release(slot.count.record(handlerStatus(env, s, body), time.Since(slot.begun))) }()
 	return g.m.handle(ctx, env, in)
 }
 
-// runInBackground is run for a message whose sender does not wait for the handler.
+// runInBackground calls run in a new goroutine, for a message whose sender does not wait for the handler.
 func (g *groups) runInBackground(job *runningJob, slot *heldSlot, item backlogItem) codec.Status {
 	m, count := g.m, slot.count
-	// Without a gate, Shutdown has begun since the job was admitted.
+	// The gate is nil if Shutdown started after the job was admitted.
 	if item.gate != nil {
 		count.active.Add(1)
 		leave := func() {
@@ -271,7 +274,8 @@ func (g *groups) runInBackground(job *runningJob, slot *heldSlot, item backlogIt
 	return m.countResult(&item.env, codec.StatusClosing)
 }
 
-// detach lets the connection be read on while the present request takes its time.
+// detach lets another goroutine take over reading the connection, because the current request may block. in may be
+// nil.
 func detach(in *sp.Inbound) {
 	if in != nil {
 		in.Detach()

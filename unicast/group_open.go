@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
-// pingMember pings one member. Without awaitDial it waits only briefly for a connection.
+// pingMember pings the member env.To. Unless awaitDial is set, it waits at most connectWait for a connection.
 func (g *groups) pingMember(c *callState, env *codec.Envelope, awaitDial bool) (r memberCall) {
 	if !awaitDial || g.isSelf(env.To) {
 		g.send(c, env, &r)
@@ -24,8 +24,8 @@ func (g *groups) pingMember(c *callState, env *codec.Envelope, awaitDial bool) (
 	return r
 }
 
-// ping pings members in random order until one answers, and leaves it in env.To.
-// A second round waits for slow connections and uses relays.
+// ping pings the members of a group in random order until one responds, and sets env.To to that member. If none
+// responds, a second round waits for slow connections and uses relays.
 func (g *groups) ping(c *callState, env *codec.Envelope) (failure *Error) {
 	members, err := g.awaitList(c.ctx, env.To)
 	if err != nil {
@@ -48,8 +48,8 @@ func (g *groups) ping(c *callState, env *codec.Envelope) (failure *Error) {
 	return failure
 }
 
-// openStream opens a stream at the member with which this node has the fewest.
-// It tries the next member after NotDelivered, and all again while some may still accept.
+// openStream opens a stream to the member with which this node has the fewest streams. After NotDelivered, it tries
+// the next member. It repeats the whole list with backoff as long as some member is unreachable or busy.
 func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream, failure *Error) {
 	m := g.m
 	defer func() {
@@ -68,10 +68,11 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 		m.streams.sortByStreams(members)
 		hopeless := true
 		for _, w := range members {
-			// Opening retries a lost frame and is then Unknown, so a ping finds out dead members first.
+			// Ping first to skip dead members. Opening a stream to one would have the outcome Unknown, which prevents
+			// failover.
 			r := g.pingMember(c, &codec.Envelope{Kind: codec.KindPing, From: m.name, To: w.Name}, awaitDial)
 			if r.failure != nil {
-				// Whatever became of the ping, no stream was opened.
+				// Regardless of the ping's outcome, no stream was opened.
 				failure = notDelivered(r.failure.URL, r.failure.Err)
 			} else {
 				s, failure = m.streams.open(c.ctx, w.Name, topic, 0)
@@ -82,7 +83,7 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 			}
 			failure.Node = w.Name
 			if failure.Outcome != NotDelivered || ctx.Err() != nil || errors.Is(failure, ErrClosed) {
-				// The member may have started its handler, or this node cannot go on.
+				// The member may have started its handler, the caller gave up, or the Messenger is closed.
 				return nil, failure
 			}
 			hopeless = hopeless && !r.unreachable && !errors.Is(failure, ErrBusy)
@@ -98,7 +99,7 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 	}
 }
 
-// sortByStreams puts the members first with which this node has the fewest streams.
+// sortByStreams sorts members by this node's number of open streams with each, fewest first.
 func (x *streams) sortByStreams(members []jobs.Member) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

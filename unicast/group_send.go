@@ -14,9 +14,10 @@ import (
 )
 
 const (
-	connectWait = 200 * time.Millisecond // for a connection, before the job goes to another member
+	connectWait = 200 * time.Millisecond // how long a job waits for a connection before it tries another member
 
-	// maxUnknown is how many members may vanish with one Idempotent job. The job may be what kills them.
+	// maxUnknown limits how many members may disappear while handling the same Idempotent job, because the job itself
+	// may be crashing them.
 	maxUnknown = 2
 )
 
@@ -25,30 +26,31 @@ var (
 	errStalled     = fmt.Errorf("no reply to a ping within %v", connectWait)
 )
 
-// resendPolicy says what happens to a job whose connection breaks after it was written.
+// A resendPolicy determines what happens to a job whose connection breaks after the job was written.
 type resendPolicy uint8
 
 const (
-	resendUntilAnswered resendPolicy = iota // the same instance gets copies until it answers or has ended
-	resendOnce                              // it gets one copy, since the job may go on to another member
-	resendNever                             // the outcome is Unknown at once
+	resendUntilAnswered resendPolicy = iota // resend to the same instance until it replies or is gone
+	resendOnce                              // resend once, because the job may then fail over to another member
+	resendNever                             // report the outcome Unknown immediately
 )
 
-// memberCall is one attempt at one member, and what came of it.
+// memberCall holds the parameters and the result of one attempt to call a group member.
 type memberCall struct {
 	jobs.Route
 	resend     resendPolicy
-	noPrefetch bool  // it is a ticket that states no round trip
-	position   uint8 // see codec.Job
+	noPrefetch bool  // the call is a ticket that disables prefetching by omitting the round-trip time
+	position   uint8 // see codec.Job.Place
 
 	body        []byte
 	failure     *Error
-	capacity    int  // -1: not reported
-	unreachable bool // the failure is not the answer of the member's handler or limits
-	unsent      bool // the failure is the caller's, and the member was not involved
+	capacity    int  // the member's remaining capacity; -1 if not reported
+	unreachable bool // the failure is not a reply from the member's handler or limits
+	unsent      bool // the failure was local, and nothing reached the member
 }
 
-// verdict returns what the attempt says about its member. before is the route that it began with.
+// verdict classifies the attempt for member selection and the circuit breaker. before is the route at the start of
+// the attempt.
 func (r *memberCall) verdict(before jobs.Route) jobs.Verdict {
 	switch failure := r.failure; {
 	case r.unsent:
@@ -56,18 +58,18 @@ func (r *memberCall) verdict(before jobs.Route) jobs.Verdict {
 	case failure == nil:
 		return jobs.Answered
 	case failure.Outcome == Handled && errors.As(failure, new(*Failure)):
-		return jobs.Answered // such as "not found"
+		return jobs.Answered // an application error, such as "not found", comes from a healthy member
 	case failure.Outcome == Handled, errors.Is(failure, ErrNoResult):
 		return jobs.Failed
 	case r.Legacy != before.Legacy, errors.Is(failure, ErrKeyReused):
-		// The message was at fault: its format is too new for this member, or its key was used.
+		// The member is not at fault: the message's format is too new for it, or the idempotency key was reused.
 		return jobs.Blameless
 	case wasShed(failure):
 		return jobs.Shed
 	case r.unreachable:
 		return jobs.Unreachable
 	case failure.Err == ErrBusy:
-		// A bare ErrBusy comes from the member's slots. One with a text has another reason.
+		// A bare ErrBusy means that the member has no free slot. A wrapped one has another cause.
 		return jobs.Full
 	case failure.Outcome == NotDelivered:
 		return jobs.Rejected
@@ -79,7 +81,7 @@ func (r *memberCall) verdict(before jobs.Route) jobs.Verdict {
 	return jobs.Blameless
 }
 
-// result returns what the job's queue learns from the attempt a.
+// result returns the result of attempt a in the form that the job's queue needs.
 func (r *memberCall) result(a *jobs.Attempt) jobs.Result {
 	result := jobs.Result{Route: r.Route, Verdict: r.verdict(a.Route), Capacity: r.capacity}
 	if r.failure != nil {
@@ -89,10 +91,10 @@ func (r *memberCall) result(a *jobs.Attempt) jobs.Result {
 	return result
 }
 
-// replyInfo is what readReply keeps of a reply for the sender of a job.
+// replyInfo holds the details of a reply that the sender of a job needs in addition to the result.
 type replyInfo struct {
 	room           uint16
-	unknownVersion bool // the peer could not even read the id
+	unknownVersion bool // the peer does not support the envelope's version, and could not even read its ID
 }
 
 func (g *groups) isSelf(node string) bool { return node == g.m.name && g.m.handler != nil }
@@ -113,7 +115,8 @@ func (g *groups) call(c *callState, env codec.Envelope) (reply []byte, failure *
 	return g.report(c, group, &env, reply, failure)
 }
 
-// report completes the results of a call to group, whose last member is env.To.
+// report finishes a call to group: it adds the group to the error, and sets the results of ReportNode and ReportVia.
+// env.To is the last member tried.
 func (g *groups) report(c *callState, group string, env *codec.Envelope, reply []byte, failure *Error) ([]byte, *Error) {
 	if failure != nil {
 		failure.Group = group
@@ -130,7 +133,8 @@ func (g *groups) report(c *callState, group string, env *codec.Envelope, reply [
 	return reply, nil
 }
 
-// dispatch tries members until one has handled env, or may have. It leaves the last one in env.To.
+// dispatch sends env to one member after another until one has handled it or may have handled it. On return, env.To
+// is the last member tried.
 func (g *groups) dispatch(c *callState, env *codec.Envelope) ([]byte, *Error) {
 	o := &c.options
 	if o.extras.Key != "" && !o.owned {
@@ -139,7 +143,7 @@ func (g *groups) dispatch(c *callState, env *codec.Envelope) ([]byte, *Error) {
 	key := jobs.Key{Group: env.To, Topic: env.Topic, Kind: env.Kind, Large: len(env.Body) > jobs.LargeJob}
 	spec := o.job
 	if spec == nil {
-		// This is a user's message, and no job of Dispatch.
+		// This is an application message, not a Job from Dispatch.
 		spec = &Job{Group: env.To}
 	} else {
 		key = spec.key()
@@ -156,8 +160,8 @@ func (g *groups) dispatch(c *callState, env *codec.Envelope) ([]byte, *Error) {
 	return g.tryMembers(c, env, spec, q, &j, o.narrowToMember(), nil)
 }
 
-// narrowToMember makes o the options of an attempt, which concerns one instance of one member. Only tryMembers
-// goes on to another, as the result tells it.
+// narrowToMember restricts o so that an attempt targets a single instance of a single member, which leaves failover
+// to tryMembers. It returns the resend policy that the original options imply.
 func (o *callOptions) narrowToMember() resendPolicy {
 	loss := resendUntilAnswered
 	if o.idempotent {
@@ -167,13 +171,14 @@ func (o *callOptions) narrowToMember() resendPolicy {
 	return loss
 }
 
-// tryMembers is the loop of dispatch. made, if not nil, is what came of j.Attempt.
+// tryMembers is the failover loop of dispatch. If made is not nil, it is the result of j.Attempt, which has already
+// been sent.
 func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *jobs.Queue, j *jobs.Job, loss resendPolicy, made *memberCall) ([]byte, *Error) {
 	var unknown []*Error
 	for a := &j.Attempt; ; made = nil {
 		r := memberCall{resend: loss}
 		if made != nil {
-			// The first attempt was begun by Messenger.Start.
+			// Messenger.Start made the first attempt.
 			r = *made
 		} else if err := q.Next(j, c.waiting); err != nil {
 			return nil, afterUnknown(unknown, g.waitFailure(spec.Group, env.Topic, err))
@@ -181,7 +186,7 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 			g.attempt(c, env, spec, a, &r)
 		}
 		result := r.result(a)
-		result.SlotUnused = result.SlotUnused || c.options.extras.Key != "" // a repeated key is answered without a slot
+		result.SlotUnused = result.SlotUnused || c.options.extras.Key != "" // a duplicate key is answered without using a slot
 		q.Finish(a, &result)
 
 		failure := r.failure
@@ -191,13 +196,13 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 		case failure.Outcome == Handled:
 			return nil, failure
 		case errors.Is(failure, ErrKeyReused), r.unsent:
-			// The fault is the caller's, and no other member would do better.
+			// The error is the caller's, so every member would fail in the same way.
 			return nil, afterUnknown(unknown, failure)
 		case failure.Outcome == NotDelivered && wasShed(failure):
-			// The job has used up its time for waiting, and would start too late at another member.
+			// The job has waited too long, and would also start too late on another member.
 			return nil, afterUnknown(unknown, failure)
 		case failure.Outcome == Unknown:
-			// Only an Idempotent job goes on, and only if its member has vanished.
+			// Fail over only if the job is Idempotent and its member is unreachable.
 			if loss != resendOnce || !r.unreachable || c.ctx.Err() != nil {
 				return nil, failure
 			}
@@ -207,9 +212,10 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 				return nil, failure
 			}
 		case r.Legacy != a.Legacy:
-			j.Discount() // the member could not read it, and gets it again in a plain envelope
+			j.Discount() // the member runs an older release, so resend the job as an ordinary message
 		case isFinal(failure, env.To):
-			// The member lacks a listener, forbids or cannot read the job, or fails to authenticate. Another may take it.
+			// The member has no handler, forbids or cannot parse the job, or failed to authenticate. Another member
+			// may accept the job.
 			j.Exclude(env.To, failure)
 		}
 		if spec.Rejected != nil && failure.Outcome == NotDelivered {
@@ -218,11 +224,11 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 	}
 }
 
-// attempt sends env to the member of a, and fills r.
+// attempt sends env to the member chosen in a, and stores the result in r.
 func (g *groups) attempt(c *callState, env *codec.Envelope, spec *Job, a *jobs.Attempt, r *memberCall) {
 	r.Route, r.capacity = a.Route, -1
 	env.To, env.Extras = a.Member(), c.options.extras
-	// An earlier release gets the job as if it named that node.
+	// A member of an older release receives the job as an ordinary message addressed to it.
 	if !a.Legacy {
 		env.Extras.Job = codec.Job{Group: spec.Group, Topic: spec.Topic, RTT: a.RTT + a.Lead, Ticket: a.Ticket(), Place: r.position, Unlisted: len(spec.Members) > 0}
 	}
@@ -234,16 +240,16 @@ func (g *groups) attempt(c *callState, env *codec.Envelope, spec *Job, a *jobs.A
 	r.setFailedNode(env.To)
 }
 
-// setFailedNode names member in the failure, if there is one.
+// setFailedNode records member as the node of r.failure, if the attempt failed.
 func (r *memberCall) setFailedNode(member string) {
 	if r.failure != nil {
 		r.failure.Node = member
 	}
 }
 
-// waitFailure returns the failure of a job for which its queue has no member.
+// waitFailure converts the error from waiting for a member to an *Error.
 func (g *groups) waitFailure(group, topic string, err error) *Error {
-	if rejection, ok := err.(*Error); ok { // of the last member that was excluded
+	if rejection, ok := err.(*Error); ok { // the rejection from the last member that was excluded
 		return rejection
 	}
 	g.m.noteIfShed(group, topic, err)
@@ -256,7 +262,8 @@ func isFinal(failure *Error, member string) bool {
 		errors.Is(failure, ErrNotUnderstood) || isDistrust(failure, member)
 }
 
-// afterUnknown returns the failure of a call whose last attempt was not delivered.
+// afterUnknown returns the error for a call whose last attempt was not delivered. If an earlier attempt had the
+// outcome Unknown, that outcome takes precedence.
 func afterUnknown(earlier []*Error, last *Error) *Error {
 	if len(earlier) == 0 {
 		return last
@@ -266,7 +273,8 @@ func afterUnknown(earlier []*Error, last *Error) *Error {
 	return first
 }
 
-// prepare completes env for its member. An error ends the call.
+// prepare checks that the call may still be sent, and builds the body if spec has a Prepare function. Any error is
+// final.
 func (g *groups) prepare(c *callState, env *codec.Envelope, spec *Job) (err error) {
 	switch {
 	case g.m.ctx.Err() != nil:
@@ -295,7 +303,7 @@ func (g *groups) send(c *callState, env *codec.Envelope, r *memberCall) {
 		r.capacity = int(g.remainingCapacity(env)) - 1
 		return
 	case r.Legacy && env.Kind == codec.KindPush:
-		// An earlier release accepts pushes only at its endpoint for them.
+		// Older releases accept pushes only on their PULL endpoint.
 		r.failure = m.push(c, env)
 		r.unreachable = r.failure != nil
 		return
@@ -303,22 +311,24 @@ func (g *groups) send(c *callState, env *codec.Envelope, r *memberCall) {
 	g.followUp(c, env, r, g.sendOnce(c, env, r))
 }
 
-// followUp asks again for a job whose first exchange was lost, and tells the member of a cancelled one.
+// followUp resends a job whose connection broke, if r.resend allows it. If the caller canceled the job, followUp
+// notifies the member.
 func (g *groups) followUp(c *callState, env *codec.Envelope, r *memberCall, class retryClass) {
 	if class == lost && env.Kind != codec.KindPing && r.resend != resendNever {
 		g.resend(c, env, r)
 	}
 	if r.failure != nil && r.failure.Outcome == Unknown && errors.Is(c.ctx.Err(), context.Canceled) {
-		// The caller has given up, and the handler may still run.
+		// The caller has canceled, but the handler may still be running.
 		g.m.pool.Cancel(env.To, env.ID)
 	}
 }
 
-// resend sends copies of a job whose connection has broken. Only the same instance knows what became of it.
+// resend sends a job again after its connection broke. It targets the same instance, because only that instance knows
+// the outcome.
 func (g *groups) resend(c *callState, env *codec.Envelope, r *memberCall) {
 	r.failure = g.m.awaitRetry(c, env, lost, r.failure)
 	if r.failure != nil {
-		// No retry is possible, as when the call's time is over.
+		// No retry is possible, for example because the deadline has passed.
 		return
 	}
 	if r.resend == resendUntilAnswered {
@@ -333,7 +343,7 @@ func (g *groups) resend(c *callState, env *codec.Envelope, r *memberCall) {
 	}
 }
 
-// sendOnce is one exchange with a member. A job waits only briefly for a connection.
+// sendOnce makes one request to a member, waiting at most connectWait for a connection.
 func (g *groups) sendOnce(c *callState, env *codec.Envelope, r *memberCall) retryClass {
 	l, failure := g.connect(c.ctx, env.To)
 	if failure != nil {
@@ -345,7 +355,7 @@ func (g *groups) sendOnce(c *callState, env *codec.Envelope, r *memberCall) retr
 	return g.exchangeOn(c, l, env, r)
 }
 
-// exchangeOn is sendOnce over l.
+// exchangeOn is like sendOnce, but uses the link l.
 func (g *groups) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope, r *memberCall) (class retryClass) {
 	if r.RTT == 0 {
 		r.RTT = roundTripOf(l)
@@ -359,7 +369,7 @@ func (g *groups) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope, r *
 	return class
 }
 
-// statedRTT returns the round trip by which the member is to admit jobs ahead.
+// statedRTT returns the round-trip time to report to the member, which uses it to decide how many jobs to prefetch.
 func (r *memberCall) statedRTT() time.Duration {
 	if r.noPrefetch {
 		return 0
@@ -367,7 +377,7 @@ func (r *memberCall) statedRTT() time.Duration {
 	return jobs.BoundRTT(r.RTT + r.Lead)
 }
 
-// update completes r after an exchange.
+// update records the details of a finished exchange in r.
 func (r *memberCall) update(note replyInfo, class retryClass) {
 	r.capacity = int(note.room) - 1
 	r.unreachable = class != final
@@ -375,15 +385,16 @@ func (r *memberCall) update(note replyInfo, class retryClass) {
 	r.unsent = r.failure != nil && r.failure.Outcome == NotDelivered && errors.Is(r.failure, sp.ErrTooLarge)
 }
 
-// roundTripOf returns the round trip by which a member admits jobs ahead and holds slots. It is the shortest that
-// was measured, since delayed acknowledgements would make a near member seem far. Only full buffers count on top.
+// roundTripOf returns the round-trip time that a member uses for prefetching jobs and holding reserved slots. It is
+// normally the minimum measured, because delayed ACKs would make a nearby member seem distant. Any delay beyond that
+// of a delayed ACK comes from full buffers, and is included.
 func roundTripOf(l *peer.Link) time.Duration {
-	const ackDelay = 200 * time.Millisecond // at most
+	const ackDelay = 200 * time.Millisecond // upper bound for a delayed TCP ACK
 	progress := l.Progress()
 	return jobs.BoundRTT(max(progress.MinRoundTrip, progress.RoundTrip-ackDelay))
 }
 
-// connect returns a connection to node within connectWait. Release must follow.
+// connect returns a link to node, waiting at most connectWait. The caller must release the link.
 func (g *groups) connect(ctx context.Context, node string) (*peer.Link, *Error) {
 	if l := g.m.pool.Enter(peer.Calls, node); l != nil {
 		if l.IsStalled() && !l.Responds(ctx, connectWait) {
@@ -396,7 +407,7 @@ func (g *groups) connect(ctx context.Context, node string) (*peer.Link, *Error) 
 	defer cancel()
 	l, failure := g.m.connect(brief, peer.Calls, node, peer.FirstDial)
 	if failure != nil && brief.Err() != nil {
-		// The job's own deadline need not have passed, so the error must not match that of a context.
+		// Replace the context's error, because the job's own deadline may not have passed.
 		failure.Err = errSlowConnect
 	}
 	return l, failure

@@ -84,7 +84,7 @@ func (s *Slots) acquire(ctx context.Context, topic string) (release func(), err 
 	return release, nil
 }
 
-// limitError is the error of a message that got none of slots because of cause.
+// limitError returns the ErrBusy error for a message that could not acquire a slot because of cause.
 func limitError(slots *jobs.Slots, cause error) error {
 	size, _ := slots.Load()
 	return fmt.Errorf("%w: the handler is at its limit of %s: %w", ErrBusy, display.Count(size, "slot"), cause)
@@ -98,9 +98,9 @@ func (s *Slots) unwrap() *jobs.Slots {
 	return &s.state
 }
 
-// heldSlot is the slot of a job whose handler runs. It implements wiring.JobSlot.
+// heldSlot is the slot held by a job while its handler runs. It implements wiring.JobSlot.
 type heldSlot struct {
-	slots          *jobs.Slots // nil: there is no limit
+	slots          *jobs.Slots // nil if there is no limit
 	count          *groupCounters
 	arrived, begun time.Time
 	released       atomic.Bool
@@ -110,7 +110,8 @@ func (h *heldSlot) Waited() time.Duration { return h.begun.Sub(h.arrived) }
 
 func (h *heldSlot) Free() { h.release(max(time.Since(h.begun), time.Microsecond)) }
 
-// release frees the slot, unless that is done. took is as for jobs.Slots.Finish.
+// release frees the slot. Only the first call has an effect. took is the job's duration, or 0 to leave it out of the
+// slot statistics.
 func (h *heldSlot) release(took time.Duration) {
 	if h.released.Swap(true) {
 		return

@@ -18,7 +18,7 @@ import (
 type Group struct {
 	name    string
 	members []jobs.Member // sorted by name
-	overdue []string      // sorted; nodes that may be members
+	overdue []string      // sorted; nodes whose membership could not be fetched in time
 	ranking jobs.Ranking
 	err     error
 }
@@ -106,7 +106,7 @@ func (g Group) Err() error {
 	return g.err
 }
 
-// sameMembers reports whether g and other have the same members and owners.
+// sameMembers reports whether g and other have the same members, and therefore the same owner for each key.
 func (g Group) sameMembers(other Group) bool {
 	return slices.Equal(g.members, other.members) && slices.Equal(g.overdue, other.overdue) && (g.Err() == nil) == (other.Err() == nil)
 }

@@ -27,7 +27,7 @@ type groupCounters struct {
 	handled, failed, rejected atomic.Uint64
 }
 
-// record counts the result of a handler, and returns the time that its slots learn.
+// record counts the result of a handler. It returns the duration to add to the slot statistics, or 0 for none.
 func (c *groupCounters) record(s codec.Status, took time.Duration) time.Duration {
 	switch s {
 	case codec.StatusOK:
@@ -38,7 +38,7 @@ func (c *groupCounters) record(s codec.Status, took time.Duration) time.Duration
 	default:
 		c.failed.Add(1)
 	}
-	return 0 // a quick failure says nothing about the next job
+	return 0 // the duration of a failure does not predict that of the next job
 }
 
 // handlerStatus returns the status under which a reply is counted. An inbox reports some unsuccessful attempts, such as
@@ -64,7 +64,7 @@ func (g *groups) countersOf(j *codec.Job) *groupCounters {
 	case ok && !j.Unlisted:
 		// This node is in the group, or has been.
 	case j.Unlisted || g.dir == nil || !g.dir.InGroup(j.Group):
-		// The job is counted nowhere.
+		// Return throwaway counters, so that the job is not counted.
 		return new(groupCounters)
 	default:
 		c, _ = g.counters.LoadOrStore(j.Group, new(groupCounters))
@@ -72,7 +72,7 @@ func (g *groups) countersOf(j *codec.Job) *groupCounters {
 	return c.(*groupCounters)
 }
 
-// addLimits adds the figures of the outermost limits behind h that are not counted yet.
+// addLimits adds the slots and waiting senders of the outermost limits within h, skipping the Slots in counted.
 func (st *GroupStats) addLimits(h Handler, group string, counted map[*Slots]bool) {
 	addSlots := func(s *Slots) (size int) {
 		if counted[s] {

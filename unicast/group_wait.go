@@ -13,7 +13,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// queuedJobBytes is how much may be on its way to a member when it is asked for more slots.
+// queuedJobBytes is the most job data that may still be queued for a member when the sender requests more slots from
+// it.
 const queuedJobBytes = 256 << 10
 
 // groupHost implements jobs.Host.
@@ -21,10 +22,10 @@ type groupHost struct{ *groups }
 
 func (g groupHost) Members(group string, names []string) (listed jobs.Membership) {
 	if g.dir != nil {
-		listed.Changed = g.dir.GroupsChanged() // before the list, or a change in between would be missed
+		listed.Changed = g.dir.GroupsChanged() // must precede the listing, or a concurrent change would be missed
 	}
 	listed.Members, listed.Err = g.list(group, names)
-	// Members that the jobs name themselves leave no doubt about other nodes.
+	// Overdue nodes are irrelevant if the job has an explicit member list.
 	if len(names) == 0 {
 		listed.Overdue = g.m.deps.overdue.Overdue(group)
 	}
@@ -32,10 +33,10 @@ func (g groupHost) Members(group string, names []string) (listed jobs.Membership
 }
 
 func (g groupHost) FetchMembers(ctx context.Context, group string) {
-	_, _ = g.awaitList(ctx, group) // Members returns the result
+	_, _ = g.awaitList(ctx, group) // the caller gets the result from Members
 }
 
-// Probe has no clock of its own: a dial gives up, and a silent connection is closed.
+// Probe pings member. It needs no short timeout, because dials time out and silent connections are closed.
 func (g groupHost) Probe(member string) jobs.Result {
 	m := g.m
 	ctx, cancel := context.WithTimeout(m.ctx, jobs.TicketLifetime)
@@ -43,7 +44,7 @@ func (g groupHost) Probe(member string) jobs.Result {
 	c := m.newCallState(ctx)
 	defer m.releaseCallState(c)
 	_, failure := m.exchange(c, &codec.Envelope{Kind: codec.KindPing, From: m.name, To: member})
-	if failure == nil || isFinal(failure, member) { // a job will get the same answer, and report it
+	if failure == nil || isFinal(failure, member) { // a job will get the same error, and report it
 		return jobs.Result{Verdict: jobs.Answered}
 	}
 	return jobs.Result{Verdict: jobs.Unreachable, Err: failure.Err}
@@ -53,7 +54,7 @@ func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line
 	env := codec.Envelope{Kind: codec.KindRequest, From: g.m.name, To: member, Topic: protocol.TopicLine, Extras: codec.Extras{Job: job}}
 	r := memberCall{Route: route, noPrefetch: terms.NoPrefetch}
 	if g.isSelf(member) {
-		// This node stands in its own line, in turn with the other senders.
+		// This node joins its own waiting list like any other sender.
 		var reply codec.Reply
 		env.Extras.Job.RTT = r.statedRTT()
 		env.Body = line.Append(nil)
@@ -66,10 +67,10 @@ func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line
 	result := jobs.Result{Route: r.Route, Verdict: jobs.Answered}
 	switch {
 	case r.failure == nil:
-		answer, _ := codec.ParseLineAnswer(r.body) // an unreadable one has no slots, and a release has none
+		answer, _ := codec.ParseLineAnswer(r.body) // a malformed reply, like the reply to a release, grants no slots
 		return answer, result
 	case r.unreachable:
-		result.Verdict = jobs.Unreachable // its slots are freed with the connection
+		result.Verdict = jobs.Unreachable // the member frees the reserved slots when the connection closes
 	default:
 		result.Verdict = jobs.Rejected
 		result.SlotUnused = r.failure.Outcome == Unknown
@@ -78,7 +79,7 @@ func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line
 	return codec.LineAnswer{}, result
 }
 
-// sendLine sends env with line as its body.
+// sendLine sends a request to reserve or release slots. It uses line as the body of env.
 func (g *groups) sendLine(env *codec.Envelope, line codec.Line, terms jobs.Terms, r *memberCall) {
 	m := g.m
 	ctx, cancel := context.WithTimeout(m.ctx, jobs.TicketLifetime)
@@ -92,22 +93,24 @@ func (g *groups) sendLine(env *codec.Envelope, line codec.Line, terms jobs.Terms
 	}
 	defer l.Release()
 	if !line.Release && !terms.Small {
-		// A job that is queued on a thin link can go to no other member, so the earlier ones leave first.
+		// Jobs that are queued on a slow link cannot move to another member, so let the earlier jobs drain before
+		// reserving more slots.
 		l.AwaitBulk(ctx, peer.Jobs, queuedJobBytes)
 	}
 	if !line.Release {
-		r.RTT = 0 // each ticket measures it anew
+		r.RTT = 0 // measure it again for each ticket
 	}
 	if line.MayShare {
-		// An earlier release does not know shared tickets.
-		level, _ := l.Protocol(ctx) // after an error the request fails too
+		// Older releases do not support shared tickets.
+		level, _ := l.Protocol(ctx) // after an error, the request below fails too
 		line.MayShare = level >= protocol.LevelLinks
 	}
 	env.Body = line.Append(nil)
 	g.exchangeOn(c, l, env, r)
 }
 
-// serveLine answers a request to protocol.TopicLine. ctx ends with the sender's connection.
+// serveLine handles a request to reserve or release slots (protocol.TopicLine). ctx is canceled when the sender's
+// connection closes.
 func (g *groups) serveLine(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (codec.Status, string, []byte) {
 	m, j := g.m, &env.Extras.Job
 	if !m.isReceiver(env) {
@@ -125,7 +128,7 @@ func (g *groups) serveLine(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 	slots, serving := g.slotsFor(j, topic), g.servingFor(env.From, topic)
 	switch {
 	case line.Release:
-		// A node that is stopping, or has left the group, still frees its slots.
+		// Release the slots even if this node is shutting down or has left the group.
 		if slots != nil {
 			slots.Release(id, int(line.Slots))
 		}
@@ -135,7 +138,8 @@ func (g *groups) serveLine(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 	case !g.serves(j, topic):
 		return codec.StatusBusy, notAMember(j.Group), nil
 	case slots == nil || !g.mayReserve(in, &line, j.Topic):
-		// Nothing is reserved. Without a limit the jobs need nothing, and forbidden ones get the reason themselves.
+		// Grant the request without reserving anything. Jobs without a limit need no slots, and forbidden jobs will
+		// each be rejected with the reason.
 		return codec.StatusOK, "", codec.LineAnswer{Slots: line.Slots}.Append(nil)
 	case !g.tickets.add(env.From):
 		return codec.StatusBusy, "this sender is waiting on too many topics", nil
@@ -146,7 +150,8 @@ func (g *groups) serveLine(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 	answer := codec.LineAnswer{Shared: slots.Enqueue(t)}
 	if answer.Shared == 0 {
 		if len(t.Granted()) == 0 {
-			// The ticket must wait, and the jobs that would free a slot may be behind it on the connection.
+			// The ticket must wait, so keep reading the connection: the jobs that would free a slot may be queued
+			// behind it.
 			detach(in)
 		}
 		answer.Slots = uint8(g.awaitGrant(ctx, slots, t, j, topic))
@@ -154,7 +159,8 @@ func (g *groups) serveLine(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 	return codec.StatusOK, "", answer.Append(nil)
 }
 
-// awaitGrant returns the number of slots that t gets. With none, its sender asks again or turns to another member.
+// awaitGrant waits until t is granted slots, and returns their number. If it returns 0, the sender asks again or
+// tries another member.
 func (g *groups) awaitGrant(ctx context.Context, slots *jobs.Slots, t *jobs.Ticket, j *codec.Job, topic string) int {
 	recheck := time.NewTicker(recheckSlots)
 	defer recheck.Stop()
@@ -169,15 +175,15 @@ func (g *groups) awaitGrant(ctx context.Context, slots *jobs.Slots, t *jobs.Tick
 				continue
 			}
 		case <-ctx.Done():
-			// The sender's connection has ended.
+			// The sender's connection has closed.
 		case <-serving.Done():
-			// This node is stopping.
+			// This node is shutting down.
 		}
 		return slots.Withdraw(t)
 	}
 }
 
-// mayReserve reports whether the policy could allow the jobs that a sender wants slots for.
+// mayReserve reports whether the policy could allow the jobs for which a sender requests slots.
 func (g *groups) mayReserve(in *sp.Inbound, line *codec.Line, topic string) bool {
 	kinds := []string{line.Kind.String()}
 	if line.Reserved != "" {
@@ -186,7 +192,7 @@ func (g *groups) mayReserve(in *sp.Inbound, line *codec.Line, topic string) bool
 	return in == nil || slices.ContainsFunc(kinds, func(kind string) bool { return g.m.allows(in.Peer, kind, topic) })
 }
 
-// ticketCount bounds the tickets that each sender has at this member.
+// ticketCount limits the number of tickets that each sender has waiting on this member.
 type ticketCount struct {
 	perSender int
 
@@ -194,7 +200,8 @@ type ticketCount struct {
 	bySender map[string]int
 }
 
-// add reports whether sender may have one more ticket. Then remove must follow.
+// add counts a new ticket for sender, and reports whether it is within the limit. If so, the caller must call remove
+// later.
 func (c *ticketCount) add(sender string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

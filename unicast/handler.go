@@ -108,11 +108,11 @@ type borrowed struct{ Handler }
 
 func (b borrowed) Unwrap() Handler { return b.Handler }
 
-// minTakenBody is the size of bodies that came in a buffer of their own, which is then
-// taken, with the envelope before them. Smaller ones are copied.
+// minTakenBody is the smallest body for which the handler takes ownership of the receive buffer, which also holds the
+// envelope. Smaller bodies are copied.
 const minTakenBody = 16 << 10
 
-// ownedBody returns body in memory that the handler may keep. Without a frame in in, it is there already.
+// ownedBody returns body in memory that the handler may retain. If in has no frame, body is already safe to retain.
 func ownedBody(in *sp.Inbound, body []byte) []byte {
 	if in == nil || in.Body == nil {
 		return body
@@ -124,14 +124,14 @@ func ownedBody(in *sp.Inbound, body []byte) []byte {
 	return frame[len(frame)-len(body) : len(frame) : len(frame)]
 }
 
-// Small bodies of short frames share blocks of memory, since an allocation would cost as much as all the
-// rest. A handler that keeps such a body keeps its block.
+// Bodies of up to smallBody bytes are copied into shared blocks of bodyBlock bytes, because a separate allocation
+// would cost as much as the rest of receiving. A handler that retains such a body keeps the whole block alive.
 const (
 	smallBody = 256
 	bodyBlock = 4 << 10
 )
 
-// own returns body as the handler's own.
+// own is like ownedBody, but copies small bodies into the connection's shared block.
 func (conn *inboundConn) own(in *sp.Inbound, body []byte) []byte {
 	n := len(body)
 	if n == 0 || n > smallBody {

@@ -29,10 +29,10 @@ type Mux struct {
 	streams  routes[StreamHandler]
 }
 
-// routeChanges grows when any Mux changes, which invalidates every knownRoute.
+// routeChanges is incremented whenever any Mux changes, which invalidates every knownRoute.
 var routeChanges atomic.Uint64
 
-// routes are the handlers of one kind by topic.
+// routes maps topic patterns to handlers of type H.
 type routes[H any] struct {
 	middleware atomic.Pointer[layer[H]]
 
@@ -156,7 +156,7 @@ func (r *routes[H]) remove(pattern string) bool {
 	return found
 }
 
-// find returns the zero H when there is none.
+// find returns the handler that best matches topic, or the zero H if none matches.
 func (r *routes[H]) find(topic string) H {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -180,7 +180,7 @@ func (r *routes[H]) tableLocked(pattern string) map[string]H {
 	return r.exact
 }
 
-// userTopic checks a topic that a user gave.
+// userTopic validates an application's topic, which must not be reserved.
 func userTopic(topic string) error {
 	if protocol.IsReserved(topic) {
 		return ErrReservedTopic
@@ -218,7 +218,7 @@ func (x *Mux) UseStream(middleware ...func(next StreamHandler) StreamHandler) {
 	}
 }
 
-// layer is one middleware in a list that only grows.
+// A layer is one middleware in an append-only linked list.
 type layer[H any] struct {
 	handler H
 	next    atomic.Pointer[layer[H]]
@@ -231,5 +231,5 @@ func (l *layer[H]) appendTo(list *atomic.Pointer[layer[H]]) {
 	routeChanges.Add(1)
 }
 
-// wrapper is a Handler around another one: see Handler.
+// A wrapper is a Handler that wraps another; see [Handler].
 type wrapper interface{ Unwrap() Handler }
