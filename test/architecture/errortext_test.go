@@ -32,7 +32,7 @@ func TestNoDecisionDependsOnErrorText(t *testing.T) {
 			"agent.describeStop":          oneLine,
 			"cluster.explainExchange":     memberlist,
 			"cluster.logAdapter.Write":    memberlist,
-			"sockerr.SaysBroken":          memberlist,
+			"sockerr.MentionsBrokenConn":  memberlist,
 			"fsutil.IsFull":               "bbolt keeps only the text of some errors",
 			"middlebox.IsAlert":           tls,
 			"replica.voter.maintainFiles": "the Error method of a Raft future returns an error, not a text",
