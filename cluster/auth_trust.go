@@ -95,7 +95,7 @@ func (t *trustHost) MergeLists(signed []byte) {
 
 func (t *trustHost) RedialWindow() time.Duration { return nodeAPI{t.n}.RedialWindow() }
 
-func (t *trustHost) Spread(change []byte) {
+func (t *trustHost) Broadcast(change []byte) {
 	if t.shared != nil {
 		_ = t.shared.Write(func() ([]byte, error) { return change, nil }) // fails only if the node is stopping
 	}
@@ -126,9 +126,9 @@ func (t *trustHost) LastHeard() time.Time {
 	return time.Unix(t.n.transport.LastReceived.Load(), 0)
 }
 
-func (t *trustHost) ForeignPackets() uint64   { return t.n.counts().Strangers.ForeignPackets }
-func (t *trustHost) KeyNews() <-chan struct{} { return friend.Of(t.n.Keys()).KeysChanged() }
-func (t *trustHost) Go(f func()) bool         { return t.n.spawn(f) }
+func (t *trustHost) ForeignPackets() uint64       { return t.n.counts().Strangers.ForeignPackets }
+func (t *trustHost) KeysChanged() <-chan struct{} { return friend.Of(t.n.Keys()).KeysChanged() }
+func (t *trustHost) Go(f func()) bool             { return t.n.spawn(f) }
 
 // The code below contains the join steps in which a node with an identity learns about revocations.
 

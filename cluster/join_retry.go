@@ -142,8 +142,8 @@ func (j *joiner) retryBudget(c census) redial.Cluster {
 func (j *joiner) restTime(round redial.Round) time.Duration {
 	n := j.node
 	rest := j.seeds.UntilDue(j.seedSchedule(false))
-	if round.Rest > 0 {
-		rest = min(rest, round.Rest)
+	if round.IdleDelay > 0 {
+		rest = min(rest, round.IdleDelay)
 	}
 	n.mu.RLock()
 	defer n.mu.RUnlock()

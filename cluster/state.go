@@ -304,8 +304,8 @@ func (s *sharing) drainShare(ctx context.Context, goodbyeTime time.Duration) flo
 	return max(float64(spare)/float64(left), least)
 }
 
-// Rest halves the digests of a leaf that saves power, and puts them beside its beats, when its radio is on anyway.
-func (s *sharing) Rest(least time.Duration) time.Duration {
+// IdleDelay halves the digests of a leaf that saves power, and puts them beside its beats, when its radio is on anyway.
+func (s *sharing) IdleDelay(least time.Duration) time.Duration {
 	if !s.node.savesPower() {
 		return least
 	}

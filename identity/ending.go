@@ -32,7 +32,7 @@ func (s *state) explainInvalid(leaf *x509.Certificate, now time.Time, err error)
 	return fmt.Errorf("%w on %s, and the local time is %s", charter.ErrCAExpired, end.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 }
 
-func (o owner) AuthorityEnd() time.Time {
+func (o owner) CAExpiry() time.Time {
 	s := o.id.current.Load()
 	if charter.IsNodeCert(s.leaf) || s.charter.State().Adopted(s.self.Name, s.leaf) != nil {
 		return time.Time{}

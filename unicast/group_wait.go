@@ -50,7 +50,7 @@ func (g groupHost) Probe(member string) jobs.Result {
 	return jobs.Result{Verdict: jobs.Unreachable, Err: failure.Err}
 }
 
-func (g groupHost) CallLine(member string, route jobs.Route, job codec.Job, line codec.Line, terms jobs.Terms) (codec.LineAnswer, jobs.Result) {
+func (g groupHost) CallQueue(member string, route jobs.Route, job codec.Job, line codec.Line, terms jobs.Terms) (codec.LineAnswer, jobs.Result) {
 	env := codec.Envelope{Kind: codec.KindRequest, From: g.m.name, To: member, Topic: protocol.TopicLine, Extras: codec.Extras{Job: job}}
 	r := memberCall{Route: route, noPrefetch: terms.NoPrefetch}
 	if g.isSelf(member) {

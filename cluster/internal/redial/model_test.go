@@ -247,8 +247,8 @@ func (m *machine) checkRoutineTurn(t *rapid.T, round Round, dials []Target) {
 		t.Fatalf("the routine dials are %+v, want at most one that is not backing off", dials)
 	}
 	if len(waiting) == 0 {
-		if round.Rest != 0 {
-			t.Fatalf("Rest is %v without routine targets, want 0", round.Rest)
+		if round.IdleDelay != 0 {
+			t.Fatalf("Rest is %v without routine targets, want 0", round.IdleDelay)
 		}
 		return
 	}
@@ -257,19 +257,19 @@ func (m *machine) checkRoutineTurn(t *rapid.T, round Round, dials []Target) {
 	isFailedSeed := func(h *history) bool { return h.priority(interval) == failed } // it may be among the frequent dials
 	switch {
 	case early > 0:
-		if round.Rest != early || len(dials) > 0 {
-			t.Fatalf("%v before the turn: got %+v and Rest %v, want no dial and the same time", early, dials, round.Rest)
+		if round.IdleDelay != early || len(dials) > 0 {
+			t.Fatalf("%v before the turn: got %+v and Rest %v, want no dial and the same time", early, dials, round.IdleDelay)
 		}
 	case early >= -interval:
-		if round.Rest != interval || len(dials) == 0 && len(ready) > 0 && !slices.ContainsFunc(ready, isFailedSeed) {
-			t.Fatalf("at the turn: got %+v and Rest %v, want one of %d targets and %v", dials, round.Rest, len(ready), interval)
+		if round.IdleDelay != interval || len(dials) == 0 && len(ready) > 0 && !slices.ContainsFunc(ready, isFailedSeed) {
+			t.Fatalf("at the turn: got %+v and Rest %v, want one of %d targets and %v", dials, round.IdleDelay, len(ready), interval)
 		}
 	default: // a new random phase
-		if round.Rest <= 0 || round.Rest > interval || len(dials) > 0 {
-			t.Fatalf("after an idle time: got %+v and Rest %v, want no dial and up to %v", dials, round.Rest, interval)
+		if round.IdleDelay <= 0 || round.IdleDelay > interval || len(dials) > 0 {
+			t.Fatalf("after an idle time: got %+v and Rest %v, want no dial and up to %v", dials, round.IdleDelay, interval)
 		}
 	}
-	m.nextRoutine = time.Now().Add(round.Rest)
+	m.nextRoutine = time.Now().Add(round.IdleDelay)
 }
 
 func TestRoundsFollowThePriorityTable(t *testing.T) {

@@ -115,7 +115,7 @@ type Round struct {
 
 	Restarting bool          // some member may be restarting, so rounds should be frequent
 	Busy       bool          // some target is dialed in every round
-	Rest       time.Duration // unless Busy, the time until the next routine dial; 0 if there is no target
+	IdleDelay  time.Duration // unless Busy, the time until the next routine dial; 0 if there is no target
 }
 
 // Next returns the targets to dial now. The caller reports the outcomes to [Set.Record].
@@ -163,7 +163,7 @@ func (s *Set) Next(c Cluster) (round Round) {
 	chosen := slices.Concat(first(seedsFirst(urgent), urgentDials), first(shared, budget))
 	if len(routine) > 0 {
 		var turn *entry
-		turn, round.Rest = s.routineTurnLocked(routine, c)
+		turn, round.IdleDelay = s.routineTurnLocked(routine, c)
 		if turn != nil && !slices.Contains(chosen, turn) {
 			chosen = append(chosen, turn)
 		}

@@ -158,7 +158,7 @@ func routineDials(s *Set, nodes, count int) (dials []Target) {
 	for range count + 1 { // the first round only chooses the phase
 		round := s.Next(Cluster{Nodes: nodes, Interval: 10 * time.Second})
 		dials = append(dials, round.Dial...)
-		time.Sleep(round.Rest)
+		time.Sleep(round.IdleDelay)
 	}
 	return dials
 }

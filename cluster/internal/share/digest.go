@@ -68,14 +68,14 @@ func (s *Sharer) compareRegularly() {
 		louder = s.louder.Next()
 		withQuiet := shown < eagerRounds || !time.Now().Before(quietDue)
 		if withQuiet {
-			quietDue = time.Now().Add(s.cluster.Rest(quietRounds * s.pause()))
+			quietDue = time.Now().Add(s.cluster.IdleDelay(quietRounds * s.pause()))
 		}
 		if s.showAll(withQuiet) {
 			shown++
 		}
 		pause := s.pause()
 		if shown >= eagerRounds {
-			pause = s.cluster.Rest(pause)
+			pause = s.cluster.IdleDelay(pause)
 		}
 		switch {
 		case slices.ContainsFunc(s.all(), (*Shared).needsRounds):

@@ -169,12 +169,12 @@ func (n *testNode) Self(string) Peer {
 	return Peer{Name: n.id.Name, Instance: n.id.ID, Leaf: n.leaf.Load(), Writes: !n.reader.Load()}
 }
 
-func (n *testNode) Changed() <-chan struct{}               { return n.cluster.changed.Next() }
-func (n *testNode) NoteNotShared(string, Peer)             {}
-func (n *testNode) HasLeft(Peer) bool                      { return false }
-func (n *testNode) IsJoining(string) bool                  { return n.joining.Load() }
-func (n *testNode) Rest(least time.Duration) time.Duration { return least }
-func (n *testNode) Explain(err error) error                { return err }
+func (n *testNode) Changed() <-chan struct{}                    { return n.cluster.changed.Next() }
+func (n *testNode) NoteNotShared(string, Peer)                  {}
+func (n *testNode) HasLeft(Peer) bool                           { return false }
+func (n *testNode) IsJoining(string) bool                       { return n.joining.Load() }
+func (n *testNode) IdleDelay(least time.Duration) time.Duration { return least }
+func (n *testNode) Explain(err error) error                     { return err }
 
 func (n *testNode) Peers(state string) (peers []Peer) {
 	for _, other := range n.cluster.nodes.Range {

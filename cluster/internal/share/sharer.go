@@ -113,8 +113,8 @@ type Cluster interface {
 	// IsJoining reports whether the node has yet to learn which nodes share a state.
 	IsJoining(state string) bool
 
-	// Rest lengthens a pause if this node saves power.
-	Rest(least time.Duration) time.Duration
+	// IdleDelay lengthens a pause if this node saves power.
+	IdleDelay(least time.Duration) time.Duration
 
 	// Dial connects to a peer. It has a time limit of its own.
 	Dial(ctx context.Context, to Peer) (Conn, error)

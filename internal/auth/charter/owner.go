@@ -13,8 +13,8 @@ var ErrCAExpired = errors.New(wiretext.CAExpired)
 
 // Owner is the identity of a Store.
 type Owner interface {
-	// Follow puts the holder's state and pass in force, if they are not yet.
-	Follow()
+	// Apply puts the holder's state and pass in force, if they are not yet.
+	Apply()
 
 	// Recognize is State.Recognize for a certificate of either kind, with the identity's own revocation lists. The
 	// pass is what the holder can renew with, or nil. An error is an *identity.PeerError.
@@ -23,8 +23,8 @@ type Owner interface {
 	// SealedBy returns the valid certificate of a seal, or nil.
 	SealedBy(seal []byte) *x509.Certificate
 
-	// AuthorityEnd returns the end of the authority on which the certificate in use depends, or the zero time.
-	AuthorityEnd() time.Time
+	// CAExpiry returns the end of the authority on which the certificate in use depends, or the zero time.
+	CAExpiry() time.Time
 
 	// LocalPolicy returns the digest of the file "policy", if that applies.
 	LocalPolicy() (digest Digest, applies bool)

@@ -100,7 +100,7 @@ func (h *Store) change(f func()) {
 	changed := state != h.State() || own != h.NodeCert()
 	h.writeIfDueLocked()
 	h.mu.Unlock()
-	h.Follow()
+	h.Apply()
 	if changed {
 		h.changed.Notify()
 	}

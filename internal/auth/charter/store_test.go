@@ -14,7 +14,7 @@ import (
 
 type idleOwner struct{ Owner }
 
-func (idleOwner) Follow() {}
+func (idleOwner) Apply() {}
 
 // durableFacts describes what a restart must preserve. Renewals of other nodes may be lost.
 func durableFacts(h *Store) string {

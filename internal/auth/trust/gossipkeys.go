@@ -143,7 +143,7 @@ func mostUsed(own GossipKey, answers []attempt) GossipKey {
 func (k *Manager) keepFollowing() {
 	for {
 		changed := k.store.Changed()
-		news := k.node.KeyNews()
+		news := k.node.KeysChanged()
 		if carried := k.store.TakeCopied(); !carried.IsZero() {
 			k.spread(nil, carried)
 			k.greetHomesSoon()
@@ -195,7 +195,7 @@ func (k *Manager) keepUp() {
 	}
 	for {
 		changed := k.store.Changed()
-		news := k.node.KeyNews()
+		news := k.node.KeysChanged()
 		next := time.After(k.cfg.Timeout)
 		switch known := k.store.State(); {
 		case !known.Exists():

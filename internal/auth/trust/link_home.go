@@ -96,7 +96,7 @@ func (l *LeafLink) tellLocked(own position) {
 func (l *LeafLink) sendUpdate(theirs position) error {
 	// The state is read first and the leaf is checked last, so no key is newer than the check.
 	known := l.manager.store.State()
-	l.manager.store.Follow()
+	l.manager.store.Apply()
 	if err := l.leaf.Check(); err != nil {
 		return err
 	}

@@ -80,8 +80,8 @@ type Node interface {
 	// MergeLists takes published revocation lists.
 	MergeLists(signed []byte)
 
-	// Spread sends a change of Shared to all members and issuers.
-	Spread(change []byte)
+	// Broadcast sends a change of Shared to all members and issuers.
+	Broadcast(change []byte)
 
 	// GossipKey returns the key that the node sends with. SetGossipKeys replaces it, and those that it also accepts.
 	GossipKey() GossipKey
@@ -90,8 +90,8 @@ type Node interface {
 	// ForeignPackets counts the packets that no gossip key has opened.
 	ForeignPackets() uint64
 
-	// KeyNews returns a channel that is closed at the next such packet, or change of the gossip keys.
-	KeyNews() <-chan struct{}
+	// KeysChanged returns a channel that is closed at the next such packet, or change of the gossip keys.
+	KeysChanged() <-chan struct{}
 
 	// LastHeard returns when a member last showed that this node has a network.
 	LastHeard() time.Time
@@ -194,7 +194,7 @@ func (k *Manager) spread(before *charter.State, news charter.Bundle) {
 		}
 	}
 	if change := news.Public().Encode(); change != nil {
-		k.node.Spread(change)
+		k.node.Broadcast(change)
 	}
 }
 

@@ -122,7 +122,7 @@ func (s *stub) MergeLists([]byte)     {}
 
 func (s *stub) RedialWindow() time.Duration { return s.redialWindow }
 
-func (s *stub) Spread(change []byte) {
+func (s *stub) Broadcast(change []byte) {
 	s.spreading.Lock()
 	defer s.spreading.Unlock()
 	s.spread = append(s.spread, change)
@@ -130,7 +130,7 @@ func (s *stub) Spread(change []byte) {
 
 func (s *stub) SetGossipKeys(key GossipKey, _ [][]byte) { s.key = key }
 func (s *stub) ForeignPackets() uint64                  { return 0 }
-func (s *stub) KeyNews() <-chan struct{}                { return nil }
+func (s *stub) KeysChanged() <-chan struct{}            { return nil }
 func (s *stub) LastHeard() time.Time                    { return time.Now() }
 func (s *stub) Go(func()) bool                          { return false }
 

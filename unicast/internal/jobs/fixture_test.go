@@ -127,7 +127,7 @@ func (g *fakeGroup) Probe(member string) Result {
 	return Result{Route: Route{RTT: memberRTT}, Verdict: Answered}
 }
 
-func (g *fakeGroup) CallLine(member string, _ Route, job codec.Job, request codec.Line, _ Terms) (codec.LineAnswer, Result) {
+func (g *fakeGroup) CallQueue(member string, _ Route, job codec.Job, request codec.Line, _ Terms) (codec.LineAnswer, Result) {
 	slots, id, r := g.member(member).slotsFor(job.Topic), TicketID{"sender", job.Ticket}, g.Probe(member)
 	if r.Verdict != Answered {
 		return codec.LineAnswer{}, r

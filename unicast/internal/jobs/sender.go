@@ -20,8 +20,8 @@ type Host interface {
 	// FetchMembers waits until the Directory has fetched what Members lacks.
 	FetchMembers(ctx context.Context, group string)
 
-	// CallLine sends one request to a member's line and waits for the answer.
-	CallLine(member string, route Route, job codec.Job, line codec.Line, terms Terms) (codec.LineAnswer, Result)
+	// CallQueue sends one request to a member's line and waits for the answer.
+	CallQueue(member string, route Route, job codec.Job, line codec.Line, terms Terms) (codec.LineAnswer, Result)
 
 	// Probe pings a member. The Verdict is Answered if a job can reach it.
 	Probe(member string) Result

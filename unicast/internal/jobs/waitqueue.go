@@ -118,7 +118,7 @@ func (s *Sender) callLine(member string, route Route, t ticket, request codec.Li
 	request.Kind, request.Reserved = t.key.Kind, t.key.Reserved
 	route.Lead = t.lead
 	job := codec.Job{Group: t.key.Group, Topic: t.key.Topic, RTT: route.RTT, Ticket: t.number, Unlisted: t.key.Unlisted}
-	return s.cfg.Host.CallLine(member, route, job, request, Terms{NoPrefetch: t.key.NoPrefetch, Small: t.small})
+	return s.cfg.Host.CallQueue(member, route, job, request, Terms{NoPrefetch: t.key.NoPrefetch, Small: t.small})
 }
 
 // isSmallLocked reports whether the next job of each queue is a small call. A Feed only estimates its sizes.
