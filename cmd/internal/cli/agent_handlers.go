@@ -44,7 +44,7 @@ func (o *handlerOptions) limitsNoCommand() bool {
 func (o *handlerOptions) spec() (s runner.Spec, err error) {
 	s.Topics = o.topics
 	s.Command = runner.Command{
-		Line: cmp.Or(o.exec, o.worker), Worker: o.worker != "", Parallel: 4, Timeout: o.timeout, Grace: runner.DefaultGrace,
+		Line: cmp.Or(o.exec, o.worker), Worker: o.worker != "", Parallel: 4, Timeout: o.timeout, AnswerTimeout: runner.DefaultAnswerTimeout,
 	}
 	if o.parallelFrom.Given() {
 		s.Parallel = o.parallel

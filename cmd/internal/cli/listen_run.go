@@ -67,7 +67,7 @@ func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec 
 		c.BufferOutput()
 		flush = c.Flush
 	}
-	spec.Limit, spec.Grace = o.count, o.grace
+	spec.Limit, spec.AnswerTimeout = o.count, o.grace
 	return command.Interruptible(ctx, func(ctx context.Context) error {
 		if spec.Worker {
 			if err := shell.Check(ctx, spec.Line); err != nil {

@@ -52,18 +52,18 @@ func (s Scope) InGroups() string {
 
 // Command handles messages.
 type Command struct {
-	Line     string        // for the shell; empty: messages are only printed
-	Worker   bool          // a process handles many messages, as lines of JSON; otherwise one
-	Parallel int           // messages at a time
-	Timeout  time.Duration // for one message, from the moment that the command gets it; 0: none
-	Grace    time.Duration // for a worker's answer after the sender has given up
+	Line          string        // for the shell; empty: messages are only printed
+	Worker        bool          // a process handles many messages, as lines of JSON; otherwise one
+	Parallel      int           // messages at a time
+	Timeout       time.Duration // for one message, from the moment that the command gets it; 0: none
+	AnswerTimeout time.Duration // for a worker's answer after the sender has given up
 }
 
 // Defaults and limits of a Command.
 const (
-	DefaultTimeout = time.Hour
-	DefaultGrace   = 8 * time.Second
-	MaxParallel    = 256
+	DefaultTimeout       = time.Hour
+	DefaultAnswerTimeout = 8 * time.Second
+	MaxParallel          = 256
 )
 
 // Exit codes with which a command tells an outbox what to do next, as in sysexits.h.

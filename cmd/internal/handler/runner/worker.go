@@ -59,7 +59,7 @@ func startWorker(c Command, env []string, probe bool, log, warn func(string)) (*
 		return nil, err
 	}
 	w := &worker{
-		patience: c.Grace, warn: warn, input: in,
+		patience: c.AnswerTimeout, warn: warn, input: in,
 		answers: make(chan answer, 1), retiring: make(chan struct{}), ended: make(chan struct{}),
 	}
 	w.log = func(line string) {

@@ -18,7 +18,7 @@ import (
 
 func quietWorker(t *testing.T, line string, patience time.Duration) *worker {
 	t.Helper()
-	w, err := startWorker(Command{Line: line, Grace: patience}, nil, true, func(string) {}, func(string) {})
+	w, err := startWorker(Command{Line: line, AnswerTimeout: patience}, nil, true, func(string) {}, func(string) {})
 	if err != nil {
 		t.Fatal(err)
 	}
