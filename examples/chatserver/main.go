@@ -60,7 +60,7 @@ func serve(ctx context.Context, node *parley.Node, addr string) error {
 	}
 }
 
-// chat serves one person. Answers to "/who" come on the topic inbox.
+// chat serves one person. Answers to "/who" arrive on the topic that inbox specifies.
 func chat(ctx context.Context, node *parley.Node, conn net.Conn, inbox string) error {
 	in := bufio.NewScanner(conn)
 	if fmt.Fprintln(conn, "your name?"); !in.Scan() {
@@ -82,7 +82,7 @@ func chat(ctx context.Context, node *parley.Node, conn net.Conn, inbox string) e
 	for err = sub.Known(ctx); err == nil && in.Scan(); {
 		if in.Text() == "/who" {
 			_, err = node.Topics.Publish(ctx, "chat.who", []byte(inbox))
-		} else { // 50 kept topics are a ring of lines
+		} else { // 50 retained topics act as a ring buffer of recent lines
 			_, err = node.Topics.Publish(ctx, fmt.Sprint("chat.line.", lines.Add(1)%50), fmt.Appendf(nil, "%q: %q", name, in.Text()), parley.Keep)
 		}
 	}

@@ -25,15 +25,15 @@ const (
 	leaving
 )
 
-// counters is one member's shard. Only one member counts a key at a time, so of two copies the higher is the newer.
-// The newest copy is always at some member of the group.
+// counters holds this member's shard of the counters. Only one member counts a key at a time, so of two copies of a
+// count, the higher is the newer. The newest copy is always on some member of the group.
 type counters struct {
 	node *parley.Node
 
 	mu     sync.Mutex
 	phase  phase
 	counts map[string]int
-	views  []parley.Group // the last group whose counts were fetched, and each one since
+	views  []parley.Group // the latest group whose counts were fetched, and every later snapshot
 }
 
 // hit counts a key. While the key moves, ErrBusy makes the sender wait and choose the owner again.
@@ -67,7 +67,7 @@ func (c *counters) follow(ctx context.Context) {
 	interrupt()
 }
 
-// catchUp asks each member for the keys that this one owns in view, and then begins to count them.
+// catchUp asks each member for the counts of the keys that this member owns in view, and then starts counting them.
 func (c *counters) catchUp(ctx context.Context, view parley.Group) {
 	var parts []map[string]int
 	for _, member := range view.Members() {
@@ -118,8 +118,8 @@ func (c *counters) fetch(_ context.Context, m parley.Message, members []string) 
 	return part, nil
 }
 
-// leave stops counting and gives all counts to a member that stays. Only then does it exit the group,
-// which makes the next owners fetch them from there.
+// leave stops counting and hands all counts to a remaining member. Only then does it exit the group, which makes the
+// new owners fetch the counts from that member.
 func (c *counters) leave(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, handOverTime)
 	defer cancel()
@@ -136,7 +136,7 @@ func (c *counters) leave(ctx context.Context) error {
 	return c.node.Exit(ctx, group)
 }
 
-// inherit takes the counts of a member that leaves. ErrBusy sends them to another member.
+// inherit accepts the counts of a member that is leaving. Returning ErrBusy redirects them to another member.
 func (c *counters) inherit(_ context.Context, _ parley.Message, counts map[string]int) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -154,6 +154,6 @@ func (c *counters) mergeLocked(part map[string]int) {
 }
 
 func owns(g parley.Group, member, key string) bool {
-	owner, _ := g.Owner(key) // none in an empty group
+	owner, _ := g.Owner(key) // empty if the group has no members
 	return owner == member
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley"
 )
 
-// role is the work of a node. It prints to out, and returns when ctx is canceled.
+// A role is the main function of a node. It prints to out, and returns when ctx is canceled.
 type role func(ctx context.Context, node *parley.Node, out io.Writer) error
 
 var roles = map[string]role{"serve": serve, "watch": watch}
@@ -25,7 +25,7 @@ func main() {
 	}
 }
 
-// run works until SIGTERM.
+// run starts a node and runs work until SIGTERM.
 func run(cfg parley.Config, work role, out io.Writer) error {
 	node, err := parley.Start(cfg)
 	if err != nil {

@@ -54,6 +54,6 @@ func (s service) Watch(request *healthpb.HealthCheckRequest, stream healthpb.Hea
 
 // caller returns the node that made the call. The server must use only listeners from node.Listen.
 func caller(ctx context.Context) *netconn.Addr {
-	p, _ := peer.FromContext(ctx) // the context of a handler always has one
+	p, _ := peer.FromContext(ctx) // a handler's context always has a peer
 	return p.Addr.(*netconn.Addr)
 }

@@ -113,13 +113,13 @@ func produce(node *parley.Node) error {
 }
 
 func work(node *parley.Node) error {
-	var done atomic.Int64 // two producers' jobs are worked on at the same time
+	var done atomic.Int64 // jobs from different producers run concurrently
 	jobs, err := sp.NewPuller(func(ctx context.Context, in sp.Inbound) {
 		select {
 		case <-time.After(*effort):
 			fmt.Println("did", string(in.Body))
 			done.Add(1)
-		case <-ctx.Done(): // Close
+		case <-ctx.Done(): // the Puller was closed
 		}
 	}, sp.Config{})
 	if err != nil {

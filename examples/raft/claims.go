@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// claims is the state that raft replicates. It implements raft.FSM, and a copy of it raft.FSMSnapshot.
+// claims is the state that raft replicates. It implements raft.FSM, and a copy of it serves as the raft.FSMSnapshot.
 type claims struct {
 	latest int64 // the highest run that was claimed
 }

@@ -17,7 +17,7 @@ const statusListener = "raft-status"
 // status is what a node reports about its data directory.
 type status struct {
 	Server raft.Server
-	Empty  bool // it has neither voted nor stored an entry
+	Empty  bool // the node has neither voted nor stored an entry
 }
 
 // serveStatus sends this node's status to each connection, until the listener is closed.

@@ -1,4 +1,4 @@
-// Package readme gives tests the commands that the README of an example shows.
+// Package readme extracts the commands from an example's README, so that tests can run them.
 package readme
 
 import (

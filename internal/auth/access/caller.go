@@ -1,8 +1,11 @@
-// Package access passes the inputs of security decisions between Parley's packages.
+// Package access passes the inputs of security decisions between Parley's packages: the node's identity and the
+// authenticated sender of a message.
 //
 // Programs may wrap the interfaces that connect those packages, such as outbox.Mailbox or unicast.Directory, in a
-// decorator. A decorator hides every method that the interface does not list, but it passes contexts and errors on. So
-// no security decision may depend on an optional method alone.
+// decorator. A decorator hides every method that the interface does not list, so no security decision may depend on
+// an optional method alone. Decorators do pass contexts and errors through. This package therefore discovers the
+// identity with probes: calls with a reserved argument, which the real node answers through the context or the
+// returned error.
 package access
 
 import (
@@ -14,16 +17,16 @@ import (
 
 // Caller is the sender of a message to a reserved topic of a node that has an identity.
 type Caller struct {
-	Receiver *identity.Identity // its policy applies
-	Peer     string             // the authenticated name of the connection, as identity.Peer.String returns it
-	IsSelf   bool               // the node has sent the message to itself, which is always allowed
+	Receiver *identity.Identity // the receiving node, whose policy applies
+	Peer     string             // the sender's authenticated name, as returned by identity.Peer.String
+	IsSelf   bool               // the node sent the message to itself, which is always allowed
 
 	isDelegated bool // see OnBehalfOf
 }
 
 type callerKey struct{}
 
-// WithCaller returns the context for the function that serves a reserved topic.
+// WithCaller returns a context that carries c to the handler of a reserved topic.
 func WithCaller(ctx context.Context, c Caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
 }
@@ -48,11 +51,11 @@ func OnBehalfOf(ctx context.Context, origin string) context.Context {
 // Receiver applies a node's policy to the [Caller] in a context. The zero value is a node that is not known to have
 // an identity: it applies the caller's policy if there is a caller, and otherwise allows everything.
 type Receiver struct {
-	// Identity is the node's, if it is known. A context without a caller, as from a decorator that has replaced the
-	// context, then gets only what the policy allows to every node.
+	// Identity is the node's identity, if known. If it is set and the context has no caller, for example because a
+	// decorator replaced the context, only what the policy grants to every node is allowed.
 	Identity *identity.Identity
 
-	hasHiddenIdentity bool // the policy is unknown, so a context without a caller gets nothing
+	hasHiddenIdentity bool // the policy is unknown, so a context without a caller is denied everything
 }
 
 // LostCaller is the log message for a rejection for which [Receiver.HasLostCaller] is true.
@@ -64,7 +67,7 @@ func (r Receiver) HasLostCaller(ctx context.Context) bool {
 	return (r.Identity != nil || r.hasHiddenIdentity) && ctx.Value(callerKey{}) == nil
 }
 
-// IsSecured reports whether the node that received the message of ctx has an identity.
+// IsSecured reports whether the node that received the message associated with ctx has an identity.
 func (r Receiver) IsSecured(ctx context.Context) bool {
 	return r.Identity != nil || r.hasHiddenIdentity || ctx.Value(callerKey{}) != nil
 }
@@ -92,7 +95,7 @@ func (r Receiver) decide(ctx context.Context, allows func(*identity.Identity, *i
 	}
 	if c.isDelegated {
 		peer, err := identity.ParsePeer(c.Peer)
-		if err != nil { // stored before the cluster was secured
+		if err != nil { // the message was stored before the cluster was secured
 			peer = new(identity.Peer)
 		}
 		return allows(c.Receiver, peer)

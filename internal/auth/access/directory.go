@@ -9,23 +9,25 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-// Directory is the part of sp.Directory and unicast.Directory that is safe to probe, because it changes nothing.
-// The answer travels in the results of Lookup or, if a decorator filters lookups, in the context of Providers.
+// Directory is the subset of sp.Directory and unicast.Directory that is safe to probe because it has no side effects.
+// The node answers through the results of Lookup or, if a decorator filters lookups, through the context passed to
+// Providers.
 type Directory interface {
 	Lookup(node, service string) (codec.Endpoint, error)
 	Providers(ctx context.Context, service string) iter.Seq[map[string]codec.Endpoint]
 }
 
-// The services of a probe.
+// These service names select the type of probe.
 const (
 	askIdentity = "identity" // fails with a *probeAnswer
 	askSecured  = "secured"  // succeeds if the node has an identity, for a decorator that replaces errors
 )
 
-// securedMark is the instance in the answer to askSecured. Another Directory may return an endpoint for any name.
+// securedMark is the instance number in the answer to askSecured. It distinguishes that answer from one by a custom
+// Directory that returns an endpoint for any name.
 const securedMark = 0x5ec0_4ed0_5ec0_4ed0
 
-// AnswerLookup returns the result of a Lookup of [ProbeName] at a node with that identity, which may be nil.
+// AnswerLookup returns the result that a node with identity id, which may be nil, gives for a Lookup of [ProbeName].
 func AnswerLookup(service string, id *identity.Identity) (codec.Endpoint, error) {
 	if service == askSecured && id != nil {
 		return codec.Endpoint{URL: "tls+tcp://127.0.0.1:1", Instance: securedMark}, nil
@@ -33,7 +35,7 @@ func AnswerLookup(service string, id *identity.Identity) (codec.Endpoint, error)
 	return codec.Endpoint{}, &probeAnswer{id}
 }
 
-// ErrHidden means that a node has an identity, and that a decorator makes it unreachable.
+// ErrHidden means that the node has an identity, but a decorator prevents access to it.
 var ErrHidden = errors.New("the node requires TLS, but the Directory hides its identity; " +
 	"add the method Identity() *identity.Identity to the Directory, or wrap the errors of Lookup with %w")
 

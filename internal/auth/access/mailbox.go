@@ -8,7 +8,8 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 
-// Mailbox is outbox.Mailbox. A probe removes a route that nobody has, which is harmless to any implementation.
+// Mailbox matches outbox.Mailbox. A probe unregisters a topic that is never registered, which is harmless in any
+// implementation.
 type Mailbox interface {
 	Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error
 }
@@ -18,7 +19,8 @@ func IsProbeTopic(topic string) bool {
 	return topic == protocol.TopicProbeIdentity || topic == protocol.TopicProbeControl
 }
 
-// AnswerReserve returns the result of a probe at a node with that identity, which may be nil.
+// AnswerReserve returns the result that a node with identity id, which may be nil, gives for a Reserve of a probe
+// topic.
 func AnswerReserve(topic string, id *identity.Identity) error {
 	if topic == protocol.TopicProbeIdentity && id != nil {
 		return &probeAnswer{id}

@@ -8,7 +8,8 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-// ProbeName is not a valid name of a node or service, so a cluster node can tell a probe from any other call.
+// ProbeName is the name used in probes. It is not a valid node or service name, so a cluster node can distinguish a
+// probe from any other call.
 const ProbeName = "(probe)"
 
 // Roster is the part of broadcast.Gossip and rekey.Directory that can be probed without a context.
@@ -22,8 +23,8 @@ var errHiddenByContext = errors.New("the node has an identity, but a decorator h
 
 // IdentityOf returns the identity of the node behind roster, which may be a decorator, or nil if there is none.
 //
-// If roster has no method Identity, IdentityOf calls probe, which must invoke a method that reaches [Answer].
-// It fails if the node has an identity and a decorator has replaced the context of probe.
+// If roster has no Identity method, IdentityOf calls probe, which must invoke a method that reaches [Answer]. It
+// fails if the node has an identity and a decorator replaced the context passed to probe.
 func IdentityOf(roster Roster, probe func(context.Context)) (*identity.Identity, error) {
 	if id, ok := forwardedIdentity(roster); ok {
 		return id, nil
@@ -44,8 +45,8 @@ func (*probeAnswer) Error() string { return "this call only checks whether the n
 
 type probeKey struct{}
 
-// askByContext returns nil if probe has not reached [Answer].
-// The context of probe is already cancelled, so the call returns immediately if no node is behind it.
+// askByContext calls probe and returns the answer, or nil if the call did not reach [Answer]. The context is already
+// canceled, so the call returns immediately even if there is no cluster node to answer it.
 func askByContext(probe func(context.Context)) *probeAnswer {
 	var answer atomic.Pointer[probeAnswer]
 	ctx, cancel := context.WithCancel(context.WithValue(context.Background(), probeKey{}, &answer))
@@ -54,7 +55,7 @@ func askByContext(probe func(context.Context)) *probeAnswer {
 	return answer.Load()
 }
 
-// Answer reports whether ctx is that of a probe, and if so gives it the node's identity, which may be nil.
+// Answer reports whether ctx belongs to a probe. If so, it stores id, which may be nil, as the probe's answer.
 func Answer(ctx context.Context, id *identity.Identity) bool {
 	answer, isProbe := ctx.Value(probeKey{}).(*atomic.Pointer[probeAnswer])
 	if isProbe {
