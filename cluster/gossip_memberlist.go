@@ -99,7 +99,7 @@ func (d *delegate) NotifyMsg(msg []byte) { d.n.handleMsg(msg) }
 
 // GetBroadcasts fills a packet with user messages of Node.Gossip.
 func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
-	if !d.n.gate.IsOpen() || d.n.rounds.isDrawing() {
+	if !d.n.gate.IsOpen() || d.n.rounds.isDraining() {
 		// The messages wait for the gate, or for rounds.nextPacket to add them itself.
 		return nil
 	}

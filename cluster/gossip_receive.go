@@ -273,20 +273,20 @@ func (n *Node) sendPacket(r *roster.Record, msg []byte) error {
 
 // The streams that stand in for packets: of one kind of user message to one node, and all together.
 var (
-	standInRate     = pace.Rate{Every: 3 * time.Second, Burst: 3}
-	allStandInsRate = pace.Rate{Every: 50 * time.Millisecond, Burst: 32}
+	fallbackRate      = pace.Rate{Every: 3 * time.Second, Burst: 3}
+	totalFallbackRate = pace.Rate{Every: 50 * time.Millisecond, Burst: 32}
 )
 
-// sendAnyWay is sendPacket for the user messages that nothing else makes up for. Where packets do not get through, as
+// sendWithFallback is sendPacket for the user messages that nothing else makes up for. Where packets do not get through, as
 // behind a relay or between neighbours without a home, some of them take a stream. Node.mu is not held.
-func (n *Node) sendAnyWay(r *roster.Record, msg []byte) error {
+func (n *Node) sendWithFallback(r *roster.Record, msg []byte) error {
 	err := n.sendPacket(r, msg)
 	isLost := err != nil
 	if !r.Leaf && !n.isLeaf() {
 		// The loss of a UDP packet causes no error, so it is inferred from the probes and from the latest dial.
 		isLost = n.transport.LosesPackets(r.Key) || n.dialer.Route(r.Name).Kind == underlay.RouteRelayed
 	}
-	if !isLost || !n.limiter.Allow(fmt.Sprint("stand-in ", msg[1], r.Key), standInRate) || !n.limiter.Allow("stand-ins", allStandInsRate) {
+	if !isLost || !n.limiter.Allow(fmt.Sprint("stand-in ", msg[1], r.Key), fallbackRate) || !n.limiter.Allow("stand-ins", totalFallbackRate) {
 		return err
 	}
 	n.spawn(func() {

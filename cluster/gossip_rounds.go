@@ -24,9 +24,9 @@ import (
 //
 // News of any other cause would leave with the next probe, which wakes the rounds as well.
 type rounds struct {
-	node    *Node
-	news    chan struct{} // buffered: wakes run
-	drawing atomic.Bool   // see nextPacket
+	node     *Node
+	wakeup   chan struct{} // buffered: wakes run
+	draining atomic.Bool   // see nextPacket
 
 	mu      sync.Mutex
 	targets []*target // in no order
@@ -40,11 +40,11 @@ type target struct {
 }
 
 func newRounds(n *Node) *rounds {
-	return &rounds{node: n, news: make(chan struct{}, 1), byKey: make(map[string]*target)}
+	return &rounds{node: n, wakeup: make(chan struct{}, 1), byKey: make(map[string]*target)}
 }
 
 // wake says that there may be news, now or in a moment. Any lock may be held.
-func (ro *rounds) wake() { await.Signal(ro.news) }
+func (ro *rounds) wake() { await.Signal(ro.wakeup) }
 
 // add makes a target of a peer that memberlist holds alive.
 func (ro *rounds) add(peer *memberlist.Node) {
@@ -105,7 +105,7 @@ func (ro *rounds) run() {
 	ctx := n.transport.Context()
 	for {
 		select {
-		case <-ro.news:
+		case <-ro.wakeup:
 		case <-ctx.Done():
 			return
 		}
@@ -152,15 +152,15 @@ func (ro *rounds) write(packet []byte, to memberlist.Address) {
 // which has no room for the largest.
 func (ro *rounds) nextPacket() []byte {
 	n := ro.node
-	ro.drawing.Store(true)
+	ro.draining.Store(true)
 	messages := n.transport.TakeBroadcasts(n.ml)
-	ro.drawing.Store(false)
-	room := n.gossip.packet
+	ro.draining.Store(false)
+	space := n.gossip.packet
 	for _, m := range messages {
-		room -= lengthSize + len(m)
+		space -= lengthSize + len(m)
 	}
 	if n.gate.IsOpen() {
-		for _, msg := range n.gossip.next(messageHeader, room) {
+		for _, msg := range n.gossip.next(messageHeader, space) {
 			messages = append(messages, append([]byte{wire.KindUser}, msg...))
 		}
 	}
@@ -170,5 +170,5 @@ func (ro *rounds) nextPacket() []byte {
 	return wire.Packet(n.settings.Cluster, messages)
 }
 
-// isDrawing reports whether the packet that memberlist fills may be that of a draw.
-func (ro *rounds) isDrawing() bool { return ro.drawing.Load() }
+// isDraining reports whether the packet that memberlist fills may be that of a draw.
+func (ro *rounds) isDraining() bool { return ro.draining.Load() }

@@ -71,9 +71,9 @@ func (t *timing) scaled(d time.Duration) time.Duration {
 	return time.Duration(float64(d) * max(1, math.Sqrt(float64(t.node.view.gossiping())/largeCluster)))
 }
 
-// patience returns how long a probe waits for a process that exists and does not answer. On a LAN that is nothing
+// probeGrace returns how long a probe waits for a process that exists and does not answer. On a LAN that is nothing
 // up to 10 members, 4 s at 100 and 8 s at 1,000: the more members, the more a false suspicion costs.
-func (t *timing) patience() time.Duration {
+func (t *timing) probeGrace() time.Duration {
 	return time.Duration(float64(4*t.node.settings.probeInterval()) * max(0, math.Log10(float64(t.node.view.gossiping()))-1))
 }
 
@@ -198,8 +198,8 @@ func (t *timing) forgetExpiredLocked() {
 	maps.DeleteFunc(t.trips, func(key string, _ tripSamples) bool { return t.node.table.Get(key) == nil })
 }
 
-// controlPace returns the pace of a new control connection to a home.
-func (t *timing) controlPace() control.Schedule {
+// controlSchedule returns the pace of a new control connection to a home.
+func (t *timing) controlSchedule() control.Schedule {
 	pace := control.Schedule{Ticker: t.node.ticker}
 	if t.node.savesPower() {
 		pace.IdleInterval = restBeat

@@ -430,13 +430,13 @@ func (j *joiner) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	pause := await.Backoff{Min: j.node.settings.profile.rejoinMin / 4, Max: j.node.settings.profile.rejoinMax}
+	backoff := await.Backoff{Min: j.node.settings.profile.rejoinMin / 4, Max: j.node.settings.profile.rejoinMax}
 	for retry := 0; ; retry++ {
 		err := join(ctx, addr)
 		if err != nil && j.node.isSelf(addr) { // another seed has shown meanwhile that it is the mapped address
 			return ErrSelf
 		}
-		if !errors.Is(err, ErrHungUp) || retry == hangUpRetries || !pause.Sleep(ctx) {
+		if !errors.Is(err, ErrHungUp) || retry == hangUpRetries || !backoff.Sleep(ctx) {
 			return err
 		}
 	}

@@ -122,11 +122,11 @@ func (n *Node) findOwnAlive() []byte {
 // searchQueue looks for this node's alive message behind those of the members that it has just learned of. Each draw
 // counts as a transmission, so the search stops when messages begin to repeat.
 func (n *Node) searchQueue() []byte {
-	defer n.rounds.drawing.Store(false)
+	defer n.rounds.draining.Store(false)
 	seen := make(map[string]bool)
 	for count := -1; count < len(seen) && len(seen) <= 2*largeCluster; {
 		count = len(seen)
-		n.rounds.drawing.Store(true) // keeps best-effort broadcasts out of the draw
+		n.rounds.draining.Store(true) // keeps best-effort broadcasts out of the draw
 		for _, m := range n.transport.TakeBroadcasts(n.ml) {
 			if n.isOwnAlive(m) {
 				return m

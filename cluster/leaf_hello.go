@@ -29,7 +29,7 @@ func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip
 		return nil, wire.Welcome{}, errAlreadyHome
 	}
 	stop := context.AfterFunc(ctx, conn.Close)
-	beats := n.timing.controlPace()
+	beats := n.timing.controlSchedule()
 	hello := wire.Hello{HeartbeatInterval: max(n.settings.heartbeatInterval(), beats.IdleInterval), Record: n.record(n.key).Raw, Level: wire.LevelCurrent}
 	var welcome wire.Welcome
 	var home *identity.Peer

@@ -121,7 +121,7 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 	n := l.node
 	pause := rand.N(time.Duration(n.view.gossiping()+1) * firstCheckSpread)
 	if n.timing.isOverloaded() {
-		pause += n.timing.patience() // the refutation may be waiting in this node's queues
+		pause += n.timing.probeGrace() // the refutation may be waiting in this node's queues
 	}
 	for await.Sleep(ctx, pause) {
 		select {
@@ -173,7 +173,7 @@ func (l *liveness) timeout() time.Duration {
 	p := n.settings.profile
 	switch {
 	case n.timing.isOverloaded():
-		return p.retryDial + 4*n.timing.patience()
+		return p.retryDial + 4*n.timing.probeGrace()
 	case n.identity != nil:
 		return p.retryDial // against a forged verdict, the check is the only evidence
 	default:

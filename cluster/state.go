@@ -373,7 +373,7 @@ const writeKind = "write"
 
 func (s *sharing) SendPacket(to wire.Instance, msg []byte) {
 	if r := s.node.record(roster.Key(to.Name, to.ID)); r.Alive() && wire.HasOnePort(r.Instance) && !s.node.stopping() {
-		_ = s.node.sendAnyWay(r, msg) // an error is a lost packet
+		_ = s.node.sendWithFallback(r, msg) // an error is a lost packet
 	}
 }
 
