@@ -79,7 +79,6 @@ func (n *Node) Gossip(payload []byte, relay bool) error {
 	return nil
 }
 
-// checkGossip returns why a payload of that size cannot be gossiped, or nil.
 func (n *Node) checkGossip(size int) error {
 	switch limit := n.gossip.limit(); {
 	case n.stopping():
@@ -92,16 +91,16 @@ func (n *Node) checkGossip(size int) error {
 	return nil
 }
 
-// gossipOverControl sends a user message to the homes of a leaf, or to the leaves of a home.
+// gossipOverControl sends a user message over control connections: to this node's homes if it is a leaf, and to its
+// leaves if it is a home.
 func (n *Node) gossipOverControl(msg []byte, relay bool) {
-	// What a leaf relays has come from its homes.
+	// A message that a leaf relays came from its homes, so it is not sent back to them.
 	if !relay {
 		n.homes.gossip(msg)
 	}
 	n.forwardToLeaves(msg)
 }
 
-// forwardToLeaves sends a user message to the leaves of a home.
 func (n *Node) forwardToLeaves(msg []byte) {
 	if missed := n.homeServer.broadcast(msg); missed > 0 {
 		n.count(&n.stats.GossipDropped)
@@ -123,7 +122,7 @@ func (n *Node) MaxGossip() int { return n.gossip.limit() }
 // Internal to Parley. Use package broadcast, or [Node.Share] for state.
 const MaxReliable = 16<<20 + codec.EnvelopeOverhead
 
-// reliableTimeout bounds SendReliable for a context without a deadline.
+// reliableTimeout is the timeout of SendReliable if its context has no deadline.
 const reliableTimeout = 30 * time.Second
 
 // SendReliable is an internal transport and does not send application messages. To send a message to a node,
@@ -183,21 +182,23 @@ func (n *Node) SendReliable(ctx context.Context, node string, payload []byte) (e
 	return nil
 }
 
-// maxHeld bounds the bytes of the gossip that waits for the gate. Each step counts as heldCost more.
+// maxHeld limits the bytes of gossip that are buffered while the gate is closed. Each deferred step is charged an
+// additional heldCost.
 const (
 	maxHeld  = 4 << 20
 	heldCost = 256
 )
 
-// heldGossip has the steps that would give the consumer's data to a peer, or take a peer's, while the node may have
-// missed a revocation. Their callers serve the membership too, and cannot wait.
+// heldGossip defers sending and applying the consumer's data while the gate is closed, because the node may have
+// missed a revocation. The callers also handle membership traffic, so they cannot block.
 type heldGossip struct {
 	mu    sync.Mutex
 	steps []func()
 	bytes int
 }
 
-// whenOpen runs step now, or else when the gate opens. size is the bytes that it keeps. Node.mu is not held.
+// whenOpen runs step immediately if the gate is open, and otherwise defers it until the gate opens. size is the
+// number of bytes that step retains. Node.mu is not held.
 func (n *Node) whenOpen(size int, step func()) {
 	if n.gate.IsOpen() {
 		step()
@@ -220,7 +221,7 @@ func (n *Node) whenOpen(size int, step func()) {
 }
 
 func (n *Node) runHeld() {
-	_ = n.gate.Await(n.ctx) // if the node stops first, the steps are counted below
+	_ = n.gate.Await(n.ctx) // if the node stops first, the loop counts the steps as dropped
 	for _, step := range n.gossip.held.take() {
 		if n.gate.Await(n.ctx) == nil {
 			step()
@@ -238,38 +239,38 @@ func (h *heldGossip) take() []func() {
 	return steps
 }
 
-// What memberlist adds, in bytes. A message that does not fit a packet would stay in its queue for ever.
+// These constants are memberlist's framing overhead in bytes. A message that does not fit in a packet would stay
+// queued forever.
 const (
 	packetHeader  = 2
 	lengthSize    = 2
-	messageHeader = lengthSize + 1 // and the kind
+	messageHeader = lengthSize + 1 // length and message type
 )
 
 const (
-	// gossipQueue bounds the messages being transmitted, to 1.4 MiB at most.
+	// gossipQueue is the maximum number of queued messages, which take at most 1.4 MiB.
 	gossipQueue = 1024
 
-	// gossipBurst is how far a node may run ahead of the budget, but at least gossipBurstPackets.
+	// A node may send a burst of gossipBurst's worth of its rate limit, or gossipBurstPackets if that is more.
 	gossipBurst        = 4 * time.Second
 	gossipBurstPackets = 8
 )
 
-// gossip is the queue that memberlist takes user messages from, and the budget
-// that keeps it from growing: memberlist sends every message T times from every
-// node, so the cluster as a whole carries
+// gossip holds the queue of outgoing user messages, and the rate limit that keeps the queue from growing. Every node
+// transmits every message T times, so the whole cluster can carry at most
 //
 //	GossipNodes/GossipInterval × floor(packet/(size+3)) / T
 //
-// messages a second and not one more, however many nodes it has.
+// messages per second. Adding nodes does not add capacity.
 type gossip struct {
 	queue  memberlist.TransmitLimitedQueue
-	packet int // bytes of a packet that messages can use
+	packet int // bytes per packet available to messages
 	config *memberlist.Config
 	held   heldGossip
 	direct directState
 
 	mu     sync.Mutex
-	tokens float64 // packets
+	tokens float64 // token bucket level, in packets
 	last   time.Time
 }
 
@@ -280,17 +281,17 @@ func newGossip(c *memberlist.Config, members func() int64) *gossip {
 	return g
 }
 
-// limit is the largest payload, in bytes.
+// limit returns the maximum payload size in bytes.
 func (g *gossip) limit() int { return g.packet - messageHeader - wire.MsgHeader }
 
-// rate is the packets a second that the cluster has for new messages.
+// rate returns how many packets of new messages the cluster can carry per second.
 func (g *gossip) rate(members int) float64 {
 	targets := min(g.config.GossipNodes, max(1, members-1))
 	transmissions := g.config.RetransmitMult * int(math.Ceil(math.Log10(float64(members+1))))
 	return float64(targets) / g.config.GossipInterval.Seconds() / float64(transmissions)
 }
 
-// perPacket is how many messages with a payload of size bytes share a packet.
+// perPacket returns how many payloads of size bytes fit in one packet.
 func (g *gossip) perPacket(size int) int {
 	return max(1, g.packet/(size+wire.MsgHeader+messageHeader))
 }
@@ -303,8 +304,8 @@ func (g *gossip) refillLocked(rate float64, now time.Time) (size float64) {
 	return size
 }
 
-// hasSpareBudget reports whether more than half of the burst is left. Repairs of direct broadcasts use only that part,
-// so that the nodes that have to gossip are not refused because of them.
+// hasSpareBudget reports whether the token bucket is more than half full. Repairs of direct broadcasts use only the
+// upper half, so that they cannot starve nodes that depend on gossip.
 func (g *gossip) hasSpareBudget(now time.Time) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -312,8 +313,8 @@ func (g *gossip) hasSpareBudget(now time.Time) bool {
 	return g.tokens > size/2
 }
 
-// enqueue charges payload to the budget and, if transmit is set, queues it. A relay is never rejected: it takes what
-// is left of the budget, and in a full queue it replaces the message transmitted most often.
+// enqueue charges payload to the rate limit and, if transmit is set, queues it. A relayed message is never rejected:
+// it uses whatever tokens remain, and if the queue is full it evicts the most transmitted message.
 func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (dropped bool, busy *GossipBusyError) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -324,10 +325,10 @@ func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (d
 	g.refillLocked(rate, now)
 	missing := cost - g.tokens
 	if full {
-		// The budget does not matter then. The caller may retry after the time of one packet.
+		// A full queue rejects the message regardless of tokens. The caller may retry after one packet's time.
 		missing = 1
 	}
-	if missing > 1e-9 && !relay { // sixths do not add up to one exactly
+	if missing > 1e-9 && !relay { // tolerate floating-point rounding
 		wait := max(time.Millisecond, time.Duration(missing/rate*float64(time.Second)))
 		return false, &GossipBusyError{Size: len(payload), Rate: rate / cost, Members: members, RetryAfter: wait}
 	}
@@ -343,13 +344,12 @@ func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (d
 	return full, nil
 }
 
-// next returns the user messages for one packet of limit bytes, each of which costs overhead.
+// next returns the user messages for one packet of limit bytes, allowing overhead bytes per message.
 func (g *gossip) next(overhead, limit int) [][]byte { return g.queue.GetBroadcasts(overhead, limit) }
 
-// queued returns the number of messages being transmitted.
 func (g *gossip) queued() int { return g.queue.NumQueued() }
 
-// queuedMsg is a message on memberlist's queue.
+// queuedMsg implements memberlist.Broadcast.
 type queuedMsg []byte
 
 func (m queuedMsg) Invalidates(memberlist.Broadcast) bool { return false }

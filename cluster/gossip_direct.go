@@ -21,8 +21,8 @@ import (
 // This file implements wiring.DirectGossip, which lets package broadcast send to each member instead of gossiping.
 
 const (
-	// oldMemberGrace is how long a failed member of an earlier release keeps the cluster on gossip. If it returns within
-	// that time, a state exchange gives it the messages that it has missed.
+	// oldMemberGrace is how long broadcasts stay on gossip after a member of an earlier release has failed. If the
+	// member returns within that time, a state exchange delivers the messages that it missed.
 	oldMemberGrace = 2 * time.Minute
 
 	// A node sends at most maxDirectRate broadcasts per second, which an ordinary receiver can handle. With many
@@ -39,12 +39,12 @@ const (
 type directState struct {
 	mu      sync.Mutex
 	peers   *wiring.DirectPeers
-	version uint64    // of the view that peers was built from
-	built   time.Time // oldMemberGrace expires without a new version
+	version uint64    // the view version from which peers was built
+	built   time.Time // needed because oldMemberGrace can expire without a version change
 	budget  pace.Bucket
 }
 
-// transportOf returns how an instance receives broadcasts, given memberlist's entry for it.
+// transportOf returns the broadcast transport that a peer supports.
 func transportOf(peer *memberlist.Node) roster.BroadcastTransport {
 	if peer.DMax >= protocol.GossipDirectBroadcasts {
 		return roster.DirectOrGossip
@@ -52,7 +52,8 @@ func transportOf(peer *memberlist.Node) roster.BroadcastTransport {
 	return roster.GossipOnly
 }
 
-// noteTransportLocked completes a record that this node had already learned without memberlist. Node.mu is held.
+// noteTransportLocked sets the broadcast transport on a record that this node first learned from a source other than
+// memberlist. Node.mu is held.
 func (n *Node) noteTransportLocked(key string, transport roster.BroadcastTransport) {
 	if r := n.table.Get(key); r != nil && r.Broadcasts != transport {
 		updated := *r
@@ -119,7 +120,8 @@ func (a nodeAPI) AdmitDirect(size int) error {
 	return nil
 }
 
-// directRetry is the shortest RetryAfter of a direct broadcast, and the precision with which the error prints it.
+// directRetry is the minimum RetryAfter of a direct broadcast. It equals the precision with which the error prints
+// that value.
 const directRetry = 10 * time.Millisecond
 
 func (a nodeAPI) RefuseDirect(size int, rate float64) error {
@@ -180,7 +182,8 @@ func (a nodeAPI) SetDirectConsumer(direct wiring.DirectConsumer) {
 	}
 }
 
-// drainBroadcasts lets the gossip consumer and the home finish their broadcasts, in the time that the goodbye can spare.
+// drainBroadcasts waits for the gossip consumer and the home server to deliver their pending broadcasts. It leaves
+// part of ctx's time for the goodbye.
 func (n *Node) drainBroadcasts(ctx context.Context, reserve time.Duration) {
 	ctx, cancel := await.Reserve(ctx, reserve, 0.5)
 	defer cancel()

@@ -9,32 +9,34 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 )
 
-// delegate has all of memberlist's callbacks. An alive message goes from here to member_table.go, which emits the event.
-// Before that, mlnet's readPackets has decrypted the packet and dropped copies of gossip that this node has passed on.
-// memberlist's Node.Name is the key of an instance, "name~instance". gossip_memberlist_test.go tests each rule below.
+// delegate implements all of memberlist's callbacks. It passes alive messages to member_table.go, which emits the
+// events. By then, mlnet's readPackets has decrypted the packet and dropped duplicates of gossip that this node
+// already forwarded. memberlist's Node.Name is the instance key, "name~instance". gossip_memberlist_test.go tests
+// each rule below.
 //
-// Locks are taken in this order: memberlist's node lock, Node.mu, then any other lock of this package.
-// The exceptions come before all of these: the locks of conflicts.resolveAll, publisher.flush, joiner.remember and the
-// gossip consumer's callbacks.
+// The lock order is memberlist's node lock, then Node.mu, then any other lock in this package. The exceptions, which
+// are taken first, are the locks of conflicts.resolveAll, publisher.flush, joiner.remember and the gossip consumer's
+// callbacks.
 //
-//   - NotifyAlive, NotifyJoin, NotifyUpdate and NotifyLeave run under the node lock, so one at a time. Their only
-//     call into memberlist is sendPacket, which does not take that lock.
+//   - NotifyAlive, NotifyJoin, NotifyUpdate and NotifyLeave run under the node lock, and so never concurrently. Their
+//     only call into memberlist is sendPacket, which does not take that lock.
 //   - NotifyAlive sees every alive message, from gossip and from state exchanges. If it returns nil and the message
-//     is news, NotifyJoin or NotifyUpdate follows before the lock is released.
+//     has new information, NotifyJoin or NotifyUpdate is called before the lock is released.
 //   - The other callbacks run concurrently, without the node lock. None of them may wait for the network.
 //   - Nothing calls memberlist while Node.mu is held. Node.log never blocks, so it may be used under any lock.
-//   - Callbacks about peers begin with Transport.Start, after Node.ml is set.
+//   - Callbacks about peers do not occur until Transport.Start, which is called after Node.ml is set.
 type delegate struct {
 	n        *Node
-	admitted *roster.Record // from NotifyAlive to the NotifyJoin or NotifyUpdate of the same message
+	admitted *roster.Record // passed from NotifyAlive to the NotifyJoin or NotifyUpdate of the same message
 }
 
-// NotifyAlive parses and admits an alive message. After an error memberlist neither applies nor gossips it.
+// NotifyAlive parses and admits an alive message. If it returns an error, memberlist neither applies nor gossips the
+// message.
 func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 	n := d.n
 	defer n.rounds.wake()
 	if peer.Name == n.key {
-		return nil // memberlist itself refutes what peers say about this node
+		return nil // memberlist itself refutes wrong claims about this node
 	}
 	d.admitted, err = n.verifier.parseAlive(peer)
 	if err == nil {
@@ -47,11 +49,11 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 	return err
 }
 
-// memberlistProtocol is the protocol version of every node, whatever memberlist's default is. A member with
-// another version would make every state exchange of the cluster fail.
+// memberlistProtocol pins the protocol version of every node, regardless of memberlist's default. A member with a
+// different version would make every state exchange in the cluster fail.
 const memberlistProtocol = memberlist.ProtocolVersion2Compatible
 
-// NotifyJoin applies the admitted record of an instance that was unknown to memberlist, or dead.
+// NotifyJoin applies the admitted record of an instance that memberlist did not know or considered dead.
 func (d *delegate) NotifyJoin(peer *memberlist.Node) {
 	d.NotifyUpdate(peer)
 	if peer.Name != d.n.key {
@@ -60,14 +62,14 @@ func (d *delegate) NotifyJoin(peer *memberlist.Node) {
 	}
 }
 
-// NotifyUpdate applies the admitted record of an instance whose metadata has changed, or, for NotifyJoin, that joined.
+// NotifyUpdate applies the admitted record of an instance whose metadata has changed.
 func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
 	n := d.n
 	if peer.Name == n.key {
 		n.publisher.notePublished(peer.Meta) // the table has the record already
 		return
 	}
-	r := new(*d.admitted) // it may be the table's record, which others read without a lock
+	r := new(*d.admitted) // copy, because other goroutines read the table's records without a lock
 	r.Broadcasts = transportOf(peer)
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -78,8 +80,9 @@ func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
 	n.timing.tuneLocked()
 }
 
-// NotifyLeave is memberlist's verdict that an instance is gone, after a goodbye and after a crash alike. A goodbye
-// has already changed the record, or will correct it. So a live instance has failed, unless it passes liveness checks.
+// NotifyLeave is called when memberlist considers an instance gone, whether it left or crashed. A goodbye updates the
+// record separately, before or after this call. An instance that is still listed as alive is therefore marked as
+// failed unless it passes a liveness check.
 func (d *delegate) NotifyLeave(peer *memberlist.Node) {
 	n := d.n
 	n.mu.Lock()
@@ -94,26 +97,27 @@ func (d *delegate) NotifyLeave(peer *memberlist.Node) {
 // NodeMeta returns this node's record, for memberlist.Create and UpdateNode.
 func (d *delegate) NodeMeta(int) []byte { return d.n.record(d.n.key).Raw }
 
-// NotifyMsg takes a user message, from a packet or a stream.
+// NotifyMsg handles a user message from a packet or a stream.
 func (d *delegate) NotifyMsg(msg []byte) { d.n.handleMsg(msg) }
 
-// GetBroadcasts fills a packet with user messages of Node.Gossip.
+// GetBroadcasts fills a packet with the user messages that Node.Gossip has queued.
 func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
 	if !d.n.gate.IsOpen() || d.n.rounds.isDraining() {
-		// The messages wait for the gate, or for rounds.nextPacket to add them itself.
+		// Either the gate is closed, or rounds.nextPacket will add the messages itself.
 		return nil
 	}
 	return d.n.gossip.next(overhead, limit)
 }
 
-// LocalState and MergeRemoteState carry a wire.State. memberlist merges its own list of nodes first.
+// LocalState and MergeRemoteState exchange a wire.State. memberlist merges its own node list before it calls
+// MergeRemoteState.
 func (d *delegate) LocalState(bool) []byte { return d.n.joiner.localState() }
 func (d *delegate) MergeRemoteState(b []byte, _ bool) {
 	d.n.rounds.wake()
 	d.n.joiner.mergeState(b)
 }
 
-// AckPayload and NotifyPingComplete carry the digest of the member list in the acks of probes.
+// AckPayload and NotifyPingComplete exchange the member list digest in probe acks.
 func (d *delegate) AckPayload() []byte { return d.n.joiner.ackPayload() }
 func (d *delegate) NotifyPingComplete(peer *memberlist.Node, took time.Duration, payload []byte) {
 	d.n.joiner.handleAck(peer, took, payload)

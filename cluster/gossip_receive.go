@@ -22,7 +22,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// Limits of the consumer's queue. An empty queue accepts a payload of any size.
+// These constants limit the consumer's queue. An empty queue accepts a payload of any size.
 const (
 	inboxMessages = 4096
 	inboxBytes    = 4 << 20
@@ -33,10 +33,10 @@ const (
 type inbox struct {
 	node     *Node
 	consumer atomic.Pointer[consumer] // nil while none is attached
-	merged   atomic.Bool              // a peer's state was merged
+	merged   atomic.Bool              // set once any peer's state has been merged
 }
 
-// attach makes c the consumer, and calls receive for its payloads.
+// attach registers c as the consumer, and starts a goroutine that calls receive for each payload.
 func (in *inbox) attach(receive func(payload []byte), c *consumer) (detach func(), err error) {
 	n := in.node
 	ctx, stop := context.WithCancel(context.Background())
@@ -49,7 +49,7 @@ func (in *inbox) attach(receive func(payload []byte), c *consumer) (detach func(
 		c.state, c.merge = nil, nil
 		in.consumer.CompareAndSwap(c, nil)
 	}
-	n.mu.Lock() // against stop, so that tearDown finds the consumer
+	n.mu.Lock() // excludes a concurrent stop, so that tearDown finds the consumer
 	defer n.mu.Unlock()
 	if n.stopping() {
 		return nil, n.closedError("attach")
@@ -74,21 +74,20 @@ func (in *inbox) attach(receive func(payload []byte), c *consumer) (detach func(
 	return c.detach, nil
 }
 
-// detach detaches the consumer, if there is one.
 func (in *inbox) detach() {
 	if c := in.consumer.Load(); c != nil {
 		c.detach()
 	}
 }
 
-// consumer holds the callbacks of AttachGossip and the payloads that wait for them.
+// consumer holds the callbacks passed to AttachGossip, and the queue of received payloads.
 type consumer struct {
 	detach   func()
 	hasState bool
-	digest   atomic.Pointer[func() uint64]         // of the state; nil if the consumer gives none
+	digest   atomic.Pointer[func() uint64]         // returns the state's digest; nil if the consumer provides none
 	direct   atomic.Pointer[wiring.DirectConsumer] // nil unless the consumer sends directly
 
-	calling sync.RWMutex // held while merge runs, and for reading while state does
+	calling sync.RWMutex // write-locked while merge runs, and read-locked while state runs
 	state   func() []byte
 	merge   func([]byte, bool)
 
@@ -100,7 +99,7 @@ type consumer struct {
 
 type inboxMessage struct {
 	payload  []byte
-	isDirect bool // it was addressed to this node, not gossiped
+	isDirect bool // addressed to this node rather than gossiped
 }
 
 // deliver queues a copy of payload for the consumer.
@@ -123,7 +122,7 @@ func (in *inbox) deliver(payload []byte, isDirect bool) {
 	c.queued.Notify()
 }
 
-// next waits for the oldest message. It returns false once ctx is done.
+// next dequeues the oldest message, waiting if necessary. It returns false once ctx is done.
 func (c *consumer) next(ctx context.Context) (inboxMessage, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -168,7 +167,7 @@ func (in *inbox) setDigest(digest func() uint64) {
 	}
 }
 
-// digest returns that of the consumer's state, if it is known. It does not wait for a merge.
+// digest returns the digest of the consumer's state, if known. It does not block on a running merge.
 func (in *inbox) digest() (_ uint64, known bool) {
 	c := in.consumer.Load()
 	if c == nil || !c.hasState {
@@ -181,13 +180,14 @@ func (in *inbox) digest() (_ uint64, known bool) {
 	return 0, false
 }
 
-// sendState sends the consumer's part over a control connection, which has only one exchange. Node.mu is not held.
+// sendState sends the consumer's state over a control connection. Such a connection exchanges state only once, so the
+// send is deferred while the gate is closed. Node.mu is not held.
 func (in *inbox) sendState(conn *control.Conn) {
 	in.node.whenOpen(0, func() { conn.Send(wire.FrameState, in.state()) })
 }
 
-// mergeState passes a peer's part to the consumer. The first exchange is merged before any other. It only tells what
-// was said before this instance came, so it does not wait for the gate.
+// mergeState passes a peer's state to the consumer. The first state is merged before any other. It only lists the
+// messages that were sent before this instance joined, so it need not wait for the gate.
 func (in *inbox) mergeState(state []byte) {
 	state = bytes.Clone(state)
 	if !in.mergeFirst(state) && len(state) > 0 {
@@ -195,7 +195,7 @@ func (in *inbox) mergeState(state []byte) {
 	}
 }
 
-// mergeFirst merges a state if it is the first, and reports that.
+// mergeFirst reports whether state is the first one received, and merges it if so.
 func (in *inbox) mergeFirst(state []byte) bool {
 	c := cmp.Or(in.consumer.Load(), new(consumer))
 	c.calling.Lock()
@@ -262,7 +262,7 @@ func (n *Node) handleMsg(msg []byte) {
 	}
 }
 
-// sendPacket sends a user message in one packet, which may get lost. It does not wait.
+// sendPacket sends a user message in a single best-effort packet, without blocking.
 func (n *Node) sendPacket(r *roster.Record, msg []byte) error {
 	if r.Leaf || n.isLeaf() {
 		return n.dialer.sendByHome(r, msg)
@@ -271,14 +271,15 @@ func (n *Node) sendPacket(r *roster.Record, msg []byte) error {
 	return n.ml.SendBestEffort(to, msg)
 }
 
-// The streams that stand in for packets: of one kind of user message to one node, and all together.
+// These rates limit the streams that sendWithFallback opens: per message kind and peer, and in total.
 var (
 	fallbackRate      = pace.Rate{Every: 3 * time.Second, Burst: 3}
 	totalFallbackRate = pace.Rate{Every: 50 * time.Millisecond, Burst: 32}
 )
 
-// sendWithFallback is sendPacket for the user messages that nothing else makes up for. Where packets do not get through, as
-// behind a relay or between neighbours without a home, some of them take a stream. Node.mu is not held.
+// sendWithFallback is like sendPacket, for messages whose loss no other mechanism repairs. If packets cannot reach r,
+// for example behind a relay or between neighboring leaves without a home, it falls back to a rate-limited stream.
+// Node.mu is not held.
 func (n *Node) sendWithFallback(r *roster.Record, msg []byte) error {
 	err := n.sendPacket(r, msg)
 	isLost := err != nil
@@ -292,12 +293,12 @@ func (n *Node) sendWithFallback(r *roster.Record, msg []byte) error {
 	n.spawn(func() {
 		ctx, cancel := context.WithTimeout(n.ctx, n.settings.profile.dial)
 		defer cancel()
-		_ = n.sendStream(ctx, r, msg) // an error is a lost packet
+		_ = n.sendStream(ctx, r, msg) // best effort, like a packet
 	})
 	return nil
 }
 
-// sendStream writes a user message over a new connection, which ends with ctx.
+// sendStream sends a user message over a new connection, which is closed when ctx is done.
 func (n *Node) sendStream(ctx context.Context, r *roster.Record, msg []byte) error {
 	ticket, end := n.transport.NewTicket(ctx, n.dialer.anyPath(r))
 	defer end()

@@ -12,41 +12,42 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// rounds sends gossip much as memberlist would: in each interval a packet to each of a few random members. memberlist's own
-// ticker for that is turned off, since it runs five times a second also without news or members.
+// rounds runs the gossip rounds in place of memberlist: in each interval, it sends a packet to a few random members.
+// memberlist's own gossip ticker is disabled, because it fires five times per second even when there is nothing to
+// send.
 //
-// memberlist does not tell when it queues news, so each cause calls wake:
+// memberlist does not signal when it queues an update, so every event that can queue one calls wake:
 //
 //	an alive message, also this node's own   NotifyAlive
 //	a verdict, or this node's leaving        NotifyLeave
 //	a peer's suspicion, or its refutation    the packet or the state exchange that brings it
 //	this node's suspicion                    memberlist's log line
 //
-// News of any other cause would leave with the next probe, which wakes the rounds as well.
+// An update with any other cause is sent with the next probe, which also wakes the rounds.
 type rounds struct {
 	node     *Node
-	wakeup   chan struct{} // buffered: wakes run
-	draining atomic.Bool   // see nextPacket
+	wakeup   chan struct{} // buffered; wakes run
+	draining atomic.Bool   // set while nextPacket drains memberlist's queue
 
 	mu      sync.Mutex
-	targets []*target // in no order
+	targets []*target // unordered
 	byKey   map[string]*target
 }
 
-// target is an instance that gets gossip.
+// target is an instance to which gossip is sent.
 type target struct {
 	memberlist.Address
-	until time.Time // zero while memberlist holds it alive
+	until time.Time // when gossip to a dead instance stops; zero while memberlist considers it alive
 }
 
 func newRounds(n *Node) *rounds {
 	return &rounds{node: n, wakeup: make(chan struct{}, 1), byKey: make(map[string]*target)}
 }
 
-// wake says that there may be news, now or in a moment. Any lock may be held.
+// wake signals that an update may be queued, now or shortly. Any lock may be held.
 func (ro *rounds) wake() { await.Signal(ro.wakeup) }
 
-// add makes a target of a peer that memberlist holds alive.
+// add makes a live peer a gossip target.
 func (ro *rounds) add(peer *memberlist.Node) {
 	ro.mu.Lock()
 	defer ro.mu.Unlock()
@@ -59,7 +60,8 @@ func (ro *rounds) add(peer *memberlist.Node) {
 	*t = target{Address: peer.FullAddress()}
 }
 
-// retire follows memberlist's verdict. An instance that has not left gets gossip for a while, so that it can refute.
+// retire is called when memberlist declares an instance dead. Unless the instance has left, it keeps receiving gossip
+// for a while, so that it can refute the claim.
 func (ro *rounds) retire(key string, hasLeft bool) {
 	until := time.Now()
 	if !hasLeft {
@@ -72,8 +74,8 @@ func (ro *rounds) retire(key string, hasLeft bool) {
 	}
 }
 
-// pick returns up to count random targets that are alive, and up to as many dead ones that it meets on the way.
-// It forgets the expired ones that it meets.
+// pick returns up to count random live targets, and up to count dead targets that it encounters while sampling. It
+// removes any expired targets that it encounters.
 func (ro *rounds) pick(count int) (alive, dead []memberlist.Address) {
 	ro.mu.Lock()
 	defer ro.mu.Unlock()
@@ -98,9 +100,10 @@ func (ro *rounds) pick(count int) (alive, dead []memberlist.Address) {
 	return alive, dead
 }
 
-// run lasts as long as the transport, since a goodbye is gossip too.
+// run sends gossip rounds until the transport closes. It outlives the node's context, because the goodbye is gossiped
+// too.
 func (ro *rounds) run() {
-	const lastEmpty = 2 // the first round may come between wake and the news
+	const lastEmpty = 2 // the first round may run after wake but before the update is queued
 	n := ro.node
 	ctx := n.transport.Context()
 	for {
@@ -118,17 +121,17 @@ func (ro *rounds) run() {
 	}
 }
 
-// send makes one round, and reports whether there was work.
+// send runs one gossip round, and reports whether there was anything to send.
 //
-// News is drawn only a few times. So the dead get copies of the packets for the live: with draws of their own they
-// could use them all up, just when the survivors have to confirm each other's suspicions.
+// Each update can be taken from the queue only a few times, so dead targets get copies of the packets for live ones.
+// Otherwise, they could use up all transmissions just when the survivors need to confirm each other's suspicions.
 func (ro *rounds) send() (busy bool) {
 	n := ro.node
 	alive, dead := ro.pick(n.timing.fanout())
 	for i := range max(len(alive), len(dead)) {
 		packet := ro.nextPacket()
 		if packet == nil {
-			return busy || n.gossip.queued() > 0 // those wait for the gate
+			return busy || n.gossip.queued() > 0 // queued messages are waiting for the gate
 		}
 		busy = true
 		if i < len(alive) {
@@ -148,8 +151,9 @@ func (ro *rounds) write(packet []byte, to memberlist.Address) {
 	}
 }
 
-// nextPacket returns memberlist's news and then the consumer's, or nil. The consumer's are left out of the draw,
-// which has no room for the largest.
+// nextPacket returns a packet with memberlist's updates followed by the consumer's messages, or nil if there are
+// none. The consumer's messages are added separately, because the ping that drains memberlist's queue has no space
+// for the largest ones.
 func (ro *rounds) nextPacket() []byte {
 	n := ro.node
 	ro.draining.Store(true)
@@ -170,5 +174,5 @@ func (ro *rounds) nextPacket() []byte {
 	return wire.Packet(n.settings.Cluster, messages)
 }
 
-// isDraining reports whether the packet that memberlist fills may be that of a draw.
+// isDraining reports whether memberlist may be filling a packet on behalf of nextPacket.
 func (ro *rounds) isDraining() bool { return ro.draining.Load() }

@@ -15,11 +15,11 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// timing fits a node's intervals to the number of members, to its own load and to the round trips of its probes.
-// A profile describes only the network.
+// timing adapts a node's intervals to the cluster size, the node's own load and the round-trip times of its probes. A
+// profile accounts only for the type of network.
 type timing struct {
 	node       *Node
-	config     *memberlist.Config // the one that memberlist reads; only tuneLocked changes it then
+	config     *memberlist.Config // shared with memberlist; after startup, only tuneLocked modifies it
 	overloaded atomic.Bool        // see watchLoad
 
 	mu    sync.Mutex
@@ -31,28 +31,28 @@ func newTiming(n *Node, config *memberlist.Config) *timing {
 }
 
 const (
-	smallCluster = 32  // members up to which the profile's values hold
-	largeCluster = 100 // members from which intervals grow
+	smallCluster = 32  // the profile's values apply unchanged up to this many members
+	largeCluster = 100 // intervals grow above this many members
 )
 
-// forMemberlist returns the configuration to create memberlist with, which starts no ticker for an interval of 0.
+// forMemberlist returns the configuration for memberlist.Create. An interval of 0 disables the corresponding ticker.
 func (t *timing) forMemberlist() *memberlist.Config {
 	t.config.GossipInterval = 0             // see rounds
-	if t.node.settings.Leaf == LeafAlways { // its memberlist never has a peer
+	if t.node.settings.Leaf == LeafAlways { // a leaf's memberlist never has peers
 		t.config.ProbeInterval = 0
 		t.config.PushPullInterval = 0
 	}
 	return t.config
 }
 
-// exchangeInterval returns the time between routine state exchanges. memberlist adds the profile's interval for each
-// doubling of smallCluster.
+// exchangeInterval returns the time between periodic state exchanges. memberlist adds one PushPullInterval for each
+// doubling of the cluster size beyond smallCluster.
 func (t *timing) exchangeInterval() time.Duration {
 	doublings := max(0, math.Ceil(math.Log2(float64(t.node.view.gossiping())/smallCluster)))
 	return time.Duration(1+doublings) * t.node.settings.profile.memberlist.PushPullInterval
 }
 
-// fanout returns how many members get gossip in one round.
+// fanout returns the number of members that receive gossip in each round.
 func (t *timing) fanout() int {
 	t.node.mu.RLock()
 	defer t.node.mu.RUnlock()
@@ -62,8 +62,8 @@ func (t *timing) fanout() int {
 // isOverloaded reports whether this process is short of CPU; see watchLoad.
 func (t *timing) isOverloaded() bool { return t.overloaded.Load() }
 
-// scaled lengthens an interval for a large cluster: twice at 400 members, three times at 900. Overload
-// doubles it again.
+// scaled lengthens an interval for a large cluster, by a factor of 2 at 400 members and 3 at 900. Overload doubles
+// the result.
 func (t *timing) scaled(d time.Duration) time.Duration {
 	if t.overloaded.Load() {
 		d *= 2
@@ -71,15 +71,15 @@ func (t *timing) scaled(d time.Duration) time.Duration {
 	return time.Duration(float64(d) * max(1, math.Sqrt(float64(t.node.view.gossiping())/largeCluster)))
 }
 
-// probeGrace returns how long a probe waits for a process that exists and does not answer. On a LAN that is nothing
-// up to 10 members, 4 s at 100 and 8 s at 1,000: the more members, the more a false suspicion costs.
+// probeGrace returns the extra time that a probe allows a peer whose process exists but does not respond. False
+// suspicions cost more in larger clusters, so on a LAN it is zero up to 10 members, 4 s at 100 and 8 s at 1,000.
 func (t *timing) probeGrace() time.Duration {
 	return time.Duration(float64(4*t.node.settings.probeInterval()) * max(0, math.Log10(float64(t.node.view.gossiping()))-1))
 }
 
-// watchLoad measures how late this process runs, until the node stops. An overloaded node of a larger cluster doubts
-// itself first: it gossips less, and gives suspicions and liveness checks more time. If it is too late to see
-// an ack in time, it also skips most probes.
+// watchLoad measures this process's scheduling delay until the node stops. In a larger cluster, an overloaded node
+// assumes that timeouts are its own fault: it gossips less, and allows more time for suspicions and liveness checks.
+// If the delay exceeds the probe timeout, it also skips most probes.
 //
 // It calls onResume after the process was paused.
 func (t *timing) watchLoad(onResume func()) {
@@ -88,14 +88,14 @@ func (t *timing) watchLoad(onResume func()) {
 	var recent time.Duration
 	for {
 		period := n.settings.probeInterval()
-		if n.view.gossiping() <= smallCluster { // only sleeps matter
+		if n.view.gossiping() <= smallCluster { // a small cluster only needs to detect suspends
 			period = n.settings.heartbeatInterval()
 		}
 		due := n.ticker.After(time.Now(), period)
 		if !await.Sleep(n.ctx, time.Until(due)) {
 			return
 		}
-		runtime.Gosched()                                     // a timer skips the run queue
+		runtime.Gosched()                                     // include the run queue delay, which a timer wakeup bypasses
 		lag := max(time.Since(due), time.Since(due.Round(0))) // the monotonic clock stops while a machine sleeps
 		recent = max(min(lag, p.suspendThreshold), recent/2)
 		overloaded := n.view.gossiping() > smallCluster && recent > n.settings.untuned.ProbeTimeout/8
@@ -105,7 +105,8 @@ func (t *timing) watchLoad(onResume func()) {
 			n.quiet.Warn("this process is starved of CPU; gossip and failure detection are slowed down", "lag", lag.Round(time.Millisecond))
 		}
 		if lag > p.suspendThreshold {
-			// The host may be in another network now. A sleep shorter than asleep plus one period can go unnoticed.
+			// The host may have moved to another network. A suspend shorter than suspendThreshold plus one period can
+			// go undetected.
 			onResume()
 			n.count(&n.stats.Sleeps)
 			n.log.Warn("this process was paused, or the clock jumped", "for", lag.Round(time.Millisecond))
@@ -113,8 +114,8 @@ func (t *timing) watchLoad(onResume func()) {
 	}
 }
 
-// tuneLocked sets suspicion and fan-out. Node.mu is held, and so is memberlist's node lock: memberlist reads these settings
-// only under that lock.
+// tuneLocked adjusts the suspicion timeouts and the gossip fan-out. Node.mu is held, and so is memberlist's node
+// lock, under which memberlist reads these settings.
 //
 // A suspicion lasts SuspicionMult × log10(members) probe intervals once SuspicionMult-2 members have confirmed it,
 // and SuspicionMaxTimeoutMult times as long without them.
@@ -125,11 +126,11 @@ func (t *timing) tuneLocked() {
 	fanout := untuned.GossipNodes
 	switch {
 	case t.overloaded.Load():
-		// SuspicionMult stays the profile's: each further confirmation would be gossip that adds to the load.
+		// Leave SuspicionMult unchanged, because each additional confirmation would add gossip to the load.
 		unconfirmed = 2 * unconfirmed
 		fanout = 1
 	case t.node.table.Gossiping() > smallCluster:
-		// The probe has been patient, and each confirmation is news for all.
+		// The probe has already waited longer (see probeGrace), and every confirmation is gossiped to all members.
 		suspicion--
 		unconfirmed = 2
 		if t.node.table.Gossiping() > 2*largeCluster {
@@ -143,7 +144,8 @@ func (t *timing) tuneLocked() {
 	t.config.GossipNodes = fanout
 }
 
-// hasProbersLocked reports whether memberlist holds at least count other members alive, observers excluded. Node.mu is held.
+// hasProbersLocked reports whether memberlist considers at least count other members alive, excluding observers.
+// Node.mu is held.
 func (t *timing) hasProbersLocked(count int) bool {
 	n := t.node
 	for r := range n.table.Gossipers() {
@@ -157,7 +159,7 @@ func (t *timing) hasProbersLocked(count int) bool {
 	return false
 }
 
-// tripSamples are the round trips to one instance, the latest last.
+// tripSamples holds the recent round-trip times to one instance, oldest first.
 type tripSamples struct {
 	took []time.Duration
 	time time.Time
@@ -178,7 +180,7 @@ func (t *timing) noteLateAck(key string, took time.Duration) {
 	t.noteRoundTrip(key, took)
 }
 
-// roundTrip summarizes the answered probes of the instance key, if there are any.
+// roundTrip returns the round-trip statistics of the instance key, and whether it has any samples.
 func (t *timing) roundTrip(key string) (RoundTrip, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -191,14 +193,14 @@ func (t *timing) roundTrip(key string) (RoundTrip, bool) {
 	return RoundTrip{Last: s.took[count-1], Median: sorted[count/2], Samples: count, Time: s.time}, true
 }
 
-// forgetExpiredLocked drops the round trips to the instances that the table no longer has. Node.mu is held.
+// forgetExpiredLocked drops the samples of instances that are no longer in the table. Node.mu is held.
 func (t *timing) forgetExpiredLocked() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	maps.DeleteFunc(t.trips, func(key string, _ tripSamples) bool { return t.node.table.Get(key) == nil })
 }
 
-// controlSchedule returns the pace of a new control connection to a home.
+// controlSchedule returns the heartbeat schedule for a new control connection to a home.
 func (t *timing) controlSchedule() control.Schedule {
 	pace := control.Schedule{Ticker: t.node.ticker}
 	if t.node.savesPower() {

@@ -86,12 +86,12 @@ func (n *Node) JoinWait(ctx context.Context, seeds ...string) (err error) {
 		failed, ok := errors.AsType[*JoinError](err)
 		switch {
 		case !ok || permanent(err):
-			// A success, or a failure that waiting does not cure.
+			// The join succeeded, or failed in a way that retrying cannot fix.
 			return err
 		case failed.Cause != nil:
-			// ctx has ended, or there are no seeds.
+			// ctx is done, or there are no seeds.
 			if last != nil {
-				failed.Seeds = last.Seeds // an interrupted attempt says nothing about the seeds
+				failed.Seeds = last.Seeds // the last complete attempt has more useful errors
 			}
 			return failed
 		case errors.Is(err, ErrSelf) && len(n.Recipients("")) > 0:
@@ -129,13 +129,13 @@ func (n *Node) Bootstrap(ctx context.Context, seeds ...string) (joined int, err 
 	n.sharing.setUntried(false)
 	all := n.joiner.allSeeds()
 	if len(all) == 0 && (!n.view.isAlone() || len(n.joiner.fallbackSeeds(nil)) == 0) {
-		// There is nobody to ask, so this node creates the cluster or is in one already.
+		// There are no seeds to contact, so this node either creates the cluster or is already in one.
 		n.joiner.afterJoin()
 		return 0, nil
 	}
 	joined, err = n.joiner.join(ctx, all)
 	if failed, ok := errors.AsType[*JoinError](err); ok && failed.Cause == nil && !permanent(err) {
-		// No seed runs yet. rejoin keeps trying them.
+		// No seed is running yet. The rejoin loop keeps trying them.
 		return 0, nil
 	}
 	return joined, err
@@ -170,14 +170,14 @@ type SeedStatus struct {
 func (n *Node) Seeds() []SeedStatus { return n.joiner.seedStatus() }
 
 const (
-	// joinParallel bounds the concurrent state exchanges of one Join.
+	// joinParallel is the maximum number of concurrent state exchanges in one Join.
 	joinParallel = 64
 
-	// firstAddresses is how many seeds, or addresses of one seed, are dialled without delay.
+	// firstAddresses is how many seeds, or addresses of one seed, are dialed without delay.
 	firstAddresses = 3
 
-	// hangUpRetries is how often an address that hung up is dialled again within one Join.
-	// memberlist hangs up while it has 128 state exchanges under way, as in a mass start.
+	// hangUpRetries is how many times one Join redials an address that closed the connection. memberlist closes new
+	// connections while it has 128 state exchanges in progress, as in a mass start.
 	hangUpRetries = 2
 )
 
@@ -192,27 +192,27 @@ type joiner struct {
 	targets           redial.Set
 	memory            *peercache.Cache
 	revocationSources atomic.Pointer[[]netip.AddrPort] // for trustHost.Remembered
-	firstJoin         atomic.Pointer[time.Time]        // when the node first tried a seed
+	firstJoin         atomic.Pointer[time.Time]        // time of the first attempt to reach a seed
 	seedJoins         atomic.Int32                     // see beginSeedJoin
 	caughtUp          atomic.Bool                      // see catchUpAt
-	catchUpFailed     atomic.Bool                      // no member has answered catchUpOnDemand
-	responders        sync.Map                         // a CancelFunc for each name that the node answers mDNS queries for
-	rejoinNow         chan struct{}                    // buffered: wakes rejoin
-	exchangeNow       chan netip.AddrPort              // buffered: the peer for the next exchange of rejoin
+	catchUpFailed     atomic.Bool                      // set if no member responded to catchUpOnDemand
+	responders        sync.Map                         // maps each name that the node serves over mDNS to a CancelFunc
+	rejoinNow         chan struct{}                    // buffered; wakes rejoin
+	exchangeNow       chan netip.AddrPort              // buffered; asks rejoin to exchange states with a peer
 	introducing       chan struct{}                    // a lock, held during Node.introduce
 	selfExchanges     atomic.Uint64                    // state exchanges that reached this node itself
 	comparison        comparison
 
 	// Node.mu guards this block.
 	absent      absent
-	formerPeers []peercache.Peer // from before the restart, until noticeMove has used them
+	formerPeers []peercache.Peer // peers from before the restart, kept until noticeMove has used them
 
-	// Only the goroutine of rejoin uses this block.
+	// Only the rejoin goroutine uses this block.
 	checkedIdentity <-chan struct{} // see revokedAbsent
 	dialedIdentity  <-chan struct{} // see retry
 	queriedAt       time.Time       // see catchUpIfDue
 
-	saving sync.Mutex // held while the memory is written; comes before Node.mu
+	saving sync.Mutex // held while the peer cache is written; taken before Node.mu
 	saved  saved
 }
 
@@ -227,7 +227,7 @@ func newJoiner(n *Node) *joiner {
 	}
 	j.absent = loadAbsent(j.memory, n.settings)
 	j.formerPeers = slices.Collect(maps.Values(j.absent.peers))
-	_ = j.seeds.Add(n.settings.seeds) // Config.check has bounded them
+	_ = j.seeds.Add(n.settings.seeds) // Config.check has already limited their number
 	if n.identity != nil {
 		for _, text := range friend.Of(n.identity).Charter.Seeds() {
 			if s, err := seeds.Parse(text, DefaultPort); err == nil {
@@ -238,7 +238,7 @@ func newJoiner(n *Node) *joiner {
 	return j
 }
 
-// addSeeds has rejoin try the seeds from now on.
+// addSeeds adds seeds for the rejoin loop to try.
 func (j *joiner) addSeeds(seeds []seed) error {
 	if err := j.seeds.Add(seeds); err != nil {
 		return fmt.Errorf("cluster: join: %w", err)
@@ -250,7 +250,7 @@ func (j *joiner) addSeeds(seeds []seed) error {
 	return nil
 }
 
-// allSeeds returns the seeds of Node.Seeds.
+// allSeeds returns the seeds that Node.Seeds lists.
 func (j *joiner) allSeeds() (all []seed) {
 	for _, e := range j.seeds.Explicit() {
 		all = append(all, e.Seed)
@@ -258,7 +258,7 @@ func (j *joiner) allSeeds() (all []seed) {
 	return all
 }
 
-// prepare parses the seeds and ends Config.Hidden.
+// prepare parses the seeds, and makes a node with Config.Hidden visible.
 func (j *joiner) prepare(seeds []string) ([]seed, error) {
 	n := j.node
 	if n.stopping() {
@@ -271,11 +271,11 @@ func (j *joiner) prepare(seeds []string) ([]seed, error) {
 	if len(parsed)+len(n.settings.seeds) > 0 {
 		j.firstJoin.CompareAndSwap(nil, new(time.Now()))
 	}
-	n.publisher.flush() // peers see the node together with its services
+	n.publisher.flush() // so that peers see the node together with its services
 	if n.transport.Hidden.Swap(false) {
 		j.wakeRejoin()
 	}
-	j.node.view.noteChange() // for shared states, which wait for that
+	j.node.view.noteChange() // shared states wait for the node to become visible
 	return parsed, nil
 }
 
@@ -293,7 +293,8 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 	defer j.beginSeedJoin()()
 	errs, interrupted := j.catchUpAround(ctx, func() []error { return j.trySeeds(ctx, seeds, fallback) })
 	if slices.Contains(errs, nil) && n.conflicts.outranked() {
-		// The cluster knows a newer instance of this name. The caller must learn now if that one runs.
+		// The cluster knows a newer instance of this name. Check now whether it is running, so that the caller gets
+		// the error.
 		if err := n.conflicts.resolveAll(ctx); errors.Is(err, ErrNameTaken) {
 			return 0, err
 		}
@@ -305,7 +306,7 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 	for i, s := range seeds {
 		err := errs[i]
 		if err == nil && n.view.isAlone() {
-			err = ErrRefused // the seed answered and is not listed
+			err = ErrRefused // the seed responded, but is not in the member list
 		}
 		if err == nil {
 			j.seeds.Keep(s)
@@ -313,21 +314,21 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 			joined++
 			continue
 		}
-		// An interrupted attempt says nothing about the seed.
+		// An interrupted attempt is not the seed's fault.
 		if ctx.Err() == nil {
 			j.seeds.Failed(s, err)
 		}
 		failed = append(failed, &SeedError{Seed: s.Text, Err: err})
 	}
-	// The remembered members count as one seed together.
+	// The saved members together count as one seed.
 	for i, err := range errs[len(seeds):] {
 		switch {
 		case joined > 0:
-			// A seed or an earlier one of them has admitted this node.
+			// A seed or another saved member has already admitted this node.
 		case (err == nil || err == errNotNeeded) && !n.view.isAlone():
 			joined = 1
 		case err != nil && len(seeds) == 0:
-			// Where the caller has given seeds, only their errors are reported.
+			// Errors from saved members are reported only if the caller gave no seeds.
 			failed = append(failed, &SeedError{Seed: fallback[i].Text, Err: fallbackError(err)})
 		}
 	}
@@ -336,7 +337,8 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 	}
 	n.sharing.setUntried(false)
 	for i, s := range seeds {
-		// The node runs although these seeds are down. They may return with an empty disk, and no address of any member.
+		// Keep retrying the seeds that are down. They may come back with an empty disk, and so know no member's
+		// address.
 		if wasAlone && errs[i] != nil {
 			j.seeds.Keep(s)
 			j.seeds.Failed(s, errs[i])
@@ -350,18 +352,18 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 	return joined, nil
 }
 
-// afterJoin reconciles the remembered members with the result of an attempt to join.
+// afterJoin reconciles the saved members with the result of a join attempt.
 func (j *joiner) afterJoin() {
 	j.listExpectedAsFailed()
 	j.remember()
 }
 
-// errOutrun ends the attempts that still run when the grace after a success is over.
+// errOutrun cancels the attempts that are still running when the grace period after the first success expires.
 var errOutrun = errors.New("other seeds responded first")
 
-// staggered runs count attempts concurrently and returns their results. A few go first, and their number doubles
-// after each short delay. The rest follow the first success: the member list is then known, and not fetched again.
-// Attempts end with the node, and grace after the first success.
+// staggered runs count attempts concurrently and returns their results. It starts a few, and doubles their number
+// after each short delay. The first success starts all the rest, which are then cheap because the member list is
+// known. Attempts are cancelled when the node stops, or once grace has passed since the first success.
 func (j *joiner) staggered(ctx context.Context, count int, grace time.Duration, try func(context.Context, int) error) []error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -391,12 +393,13 @@ func (j *joiner) staggered(ctx context.Context, count int, grace time.Duration, 
 // joinFunc is joinAt or rejoinAt.
 type joinFunc func(context.Context, netip.AddrPort) error
 
-// trySeed exchanges states with the addresses of s and returns nil if one answered.
-// It skips the addresses that an earlier answer listed. The others are tried, so nodes that started apart meet.
+// trySeed exchanges states with the addresses of s, and returns nil if any of them responded. It skips addresses that
+// an earlier response listed as members. It tries all others, so that nodes that started separately merge into one
+// cluster.
 func (j *joiner) trySeed(ctx context.Context, s seed, slots chan struct{}, join joinFunc) error {
 	limit := j.node.settings.profile.dial
 	grace := j.node.settings.profile.joinGrace / 4
-	addrs, err := j.resolveSeed(ctx, s) // it has time limits of its own
+	addrs, err := j.resolveSeed(ctx, s) // applies its own timeouts
 	if err != nil {
 		return err
 	}
@@ -422,7 +425,7 @@ func (j *joiner) trySeed(ctx context.Context, s seed, slots chan struct{}, join 
 	return errs[0]
 }
 
-// tryAddress exchanges states with addr when one of the slots is free.
+// tryAddress waits for a free slot and then joins at addr, retrying if the peer closes the connection.
 func (j *joiner) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan struct{}, join joinFunc) error {
 	select {
 	case slots <- struct{}{}:
@@ -433,7 +436,7 @@ func (j *joiner) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan
 	backoff := await.Backoff{Min: j.node.settings.profile.rejoinMin / 4, Max: j.node.settings.profile.rejoinMax}
 	for retry := 0; ; retry++ {
 		err := join(ctx, addr)
-		if err != nil && j.node.isSelf(addr) { // another seed has shown meanwhile that it is the mapped address
+		if err != nil && j.node.isSelf(addr) { // another seed has since shown that addr is this node's NAT-mapped address
 			return ErrSelf
 		}
 		if !errors.Is(err, ErrHungUp) || retry == hangUpRetries || !backoff.Sleep(ctx) {
@@ -442,14 +445,16 @@ func (j *joiner) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan
 	}
 }
 
-// joinAt joins the cluster of the node at addr: as a leaf if this node is one or turns out to be one, else by a
-// state exchange. A leaf cannot be joined, and names members instead.
+// joinAt joins the cluster of the node at addr. It joins as a leaf if this node is a leaf or proves to be
+// unreachable, and by a state exchange otherwise. If the node at addr is itself a leaf, it refers this node to
+// members.
 func (j *joiner) joinAt(ctx context.Context, addr netip.AddrPort) error {
 	n := j.node
 	return j.tryWithOthers(ctx, addr, func(addr netip.AddrPort) error {
 		err := j.greetAndJoin(ctx, addr, func(dialsBack bool) error { return j.joinAtMember(ctx, addr, dialsBack) })
 		if err == ErrHungUp && n.identity != nil && !n.isLeaf() {
-			// A leaf hangs up on a state exchange, but answers a check with a refusal that names members.
+			// A leaf closes the connection on a state exchange, but responds to a check with a refusal that lists
+			// members.
 			if _, why := n.reachability.askWhereSeen(ctx, addr); isRefusal(why) {
 				return why
 			}
@@ -458,7 +463,8 @@ func (j *joiner) joinAt(ctx context.Context, addr netip.AddrPort) error {
 	})
 }
 
-// tryWithOthers calls try for addr, and after a refusal for the members that this names. Its error names no further ones.
+// tryWithOthers calls try for addr and, if that node refuses, for the members listed in its refusal. It follows only
+// one level of referrals.
 func (j *joiner) tryWithOthers(ctx context.Context, addr netip.AddrPort, try func(netip.AddrPort) error) error {
 	err := try(addr)
 	if !isRefusal(err) {
@@ -475,14 +481,14 @@ func (j *joiner) tryWithOthers(ctx context.Context, addr netip.AddrPort, try fun
 		}
 	}
 	if isRefusal(err) {
-		// A caller that is within tryWithOthers itself must not follow them.
+		// Remove the referrals, so that an enclosing call of tryWithOthers does not follow them.
 		err.(*refusedError).Others = nil
 	}
 	return err
 }
 
-// permanent reports whether a failure to join lasts until a configuration changes. ErrHungUp and
-// ErrRefused do not: a seed that is starting or leaving causes them.
+// permanent reports whether a join error will persist until some configuration changes. ErrHungUp and ErrRefused are
+// temporary, because a seed that is starting or leaving causes them.
 func permanent(err error) bool {
 	_, certificate := errors.AsType[*CertificateError](err)
 	return certificate || errors.Is(err, ErrNeedsUpgrade) || errors.Is(err, ErrKeyMismatch) || errors.Is(err, ErrUnreachableFrom)

@@ -11,9 +11,10 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 )
 
-// This file is the step of a join that decides between a member and a leaf.
+// This file contains the join step that decides whether the node becomes a member or a leaf.
 
-// joinAtMember joins at addr as a member or as a leaf. dialsBack is true if the node there is known to support checks.
+// joinAtMember joins at addr as a member or as a leaf. dialsBack is true if the peer is known to support dial-back
+// checks.
 func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort, dialsBack bool) error {
 	n := j.node
 	switch {
@@ -30,20 +31,21 @@ func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort, dialsBac
 	return j.joinChecked(ctx, addr, dialsBack)
 }
 
-// joinChecked has the seed dial back first.
+// joinChecked asks the seed to dial back, and then joins as a member or a leaf depending on the result.
 func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort, dialsBack bool) error {
 	n := j.node
 	report, err := n.reachability.examine(ctx, seed)
-	if errors.Is(err, ErrHungUp) && !dialsBack { // an earlier release hangs up on a check, but so does an overloaded seed
+	if errors.Is(err, ErrHungUp) && !dialsBack { // an earlier release closes the connection on a check, but so does an overloaded seed
 		return j.joinUnchecked(ctx, seed)
 	}
-	mlnet.Restart(ctx) // on a far link the checks take most of the round trips of a join
-	// A node is no prober for itself. The exchange tells whether the seed is this instance or another one.
+	mlnet.Restart(ctx) // on a high-latency link, the checks may have used most of the timeout
+	// A node cannot test its own reachability. If the seed has this node's name, the exchange shows whether it is the
+	// same instance.
 	if err == nil && (report.Member != n.name || n.settings.Observer) {
 		err = n.reachability.applyFirstReport(ctx, report)
 	}
 	if context.Cause(ctx) == errOutrun && !permanent(err) {
-		// The seed that has admitted this node may have made no check, as one on its own host.
+		// The seed that admitted this node may have skipped the check, for example because it runs on the same host.
 		n.reachability.finishFirstCheck()
 	}
 	if err != nil || n.isLeaf() {
@@ -52,7 +54,8 @@ func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort, dialsBack
 	return j.exchangeAndAwaitLeaves(ctx, seed)
 }
 
-// joinOnOwnHost needs no dial back, unless the seed is the near end of a tunnel.
+// joinOnOwnHost joins at a seed on the local host. That needs no dial-back, unless the address is the local end of a
+// tunnel.
 func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort, dialsBack bool) error {
 	n := j.node
 	isTunnel := func() bool {
@@ -61,7 +64,7 @@ func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort, dialsBa
 	}
 	mayBeLeaf := n.reachability.whyNoLeaf() == nil
 	if mayBeLeaf && !n.settings.Observer {
-		// It asks first, so that the cluster never lists a member at a loopback address.
+		// Check for a tunnel first, so that the cluster never lists a member at a loopback address.
 		if isTunnel() {
 			return j.joinChecked(ctx, seed, dialsBack)
 		}
@@ -85,14 +88,15 @@ func (j *joiner) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort
 		return err
 	}
 	if n.identity == nil && !j.isAnnounced(addr) {
-		_, _ = n.reachability.askWhereSeen(ctx, addr) // no certificate has told the dialer who answers there
+		_, _ = n.reachability.askWhereSeen(ctx, addr) // without certificates, this is how the dialer learns which node is at addr
 	}
 	j.catchUpAt(ctx, addr)
 	n.presence.awaitWatches(ctx)
 	return nil
 }
 
-// joinUnchecked joins at a seed that makes no check, and then asks a member that does, if there is one.
+// joinUnchecked joins at a seed that does not support dial-back, and then requests the check from a member that does,
+// if any.
 func (j *joiner) joinUnchecked(ctx context.Context, seed netip.AddrPort) error {
 	n := j.node
 	if n.reachability.advertisesLoopbackTo(seed) {
@@ -103,14 +107,14 @@ func (j *joiner) joinUnchecked(ctx context.Context, seed netip.AddrPort) error {
 		err = n.reachability.checkAtMember(ctx)
 	}
 	if !permanent(err) {
-		// The node is no longer alone, so further seeds admit it without a check, and their answer ends ctx.
+		// The node is no longer alone, so other seeds admit it without a check, and their success cancels ctx.
 		n.reachability.finishFirstCheck()
 	}
 	return err
 }
 
-// joinAsObserver spends no time on a dial back, since an observer is dialed only for the answers to its queries.
-// It asks beside the exchange where it is seen, and becomes a leaf behind NAT.
+// joinAsObserver skips the dial-back, because peers dial an observer only to answer its queries. In parallel with the
+// state exchange, it asks for its address as the seed sees it, and becomes a leaf if it is behind NAT.
 func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error {
 	n := j.node
 	if n.reachability.advertisesLoopbackTo(addr) {
@@ -121,7 +125,7 @@ func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error 
 		return j.exchangeAndAwaitLeaves(ctx, addr)
 	}
 	checked := make(chan *checkResult, 1)
-	go func() { // received below
+	go func() {
 		v, _ := n.reachability.askWhereSeen(ctx, addr)
 		checked <- v
 	}()
@@ -129,7 +133,7 @@ func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error 
 	if v := <-checked; err == nil && v != nil && v.SeenAs != n.address().Addr() {
 		v.Addr = n.address()
 		v.Cause = errNotTried
-		_ = n.reachability.applyFirstReport(ctx, &proberReport{checkResult: v, at: addr}) // it can send without a home, too
+		_ = n.reachability.applyFirstReport(ctx, &proberReport{checkResult: v, at: addr}) // an observer can send even without a home
 	}
 	return err
 }
