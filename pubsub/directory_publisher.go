@@ -233,7 +233,7 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 	}
 	p.isDeclared = revision != 0
 	x.noteOfferLocked(p, true)
-	x.noteNamedLocked(p)
+	x.noteReportedLocked(p)
 	if revision <= p.have {
 		return
 	}
@@ -241,7 +241,7 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 	if x.declared.isUnconfirmed() {
 		// The subscription may be older than the topic, so its Known has not waited for this node.
 		x.markMaybeStaleLocked(p)
-		x.lackLocked(p)
+		x.markLackingLocked(p)
 	} else if p.have == 0 && x.isSelectiveLocked(p) {
 		x.deferFetchLocked(p)
 	}

@@ -19,7 +19,7 @@ func (t *Topics) Crowd(name string) {
 	t.interest.mu.Lock()
 	defer t.interest.mu.Unlock()
 	for id := range uint64(4000) {
-		c := t.hearOf(instance{name, 2 + id})
+		c := t.newContact(instance{name, 2 + id})
 		t.interest.watchers[c.instance], t.interest.newcomers[c.instance] = &watcher{contact: c}, &c
 	}
 }

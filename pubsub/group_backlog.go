@@ -38,7 +38,7 @@ func digestOf(p *peer, pattern string) uint64 {
 	return maphash.Comparable(classSeed, subscription{p.name, pattern, p.maxBody()})
 }
 
-func (p *peer) maxBody() int { return p.maxCall - mailboxOverhead }
+func (p *peer) maxBody() int { return p.maxCall - callOverhead }
 
 // add records a member's matching pattern. All patterns of one member must be added consecutively.
 func (g *groupRoute) add(p *peer, pattern string) {

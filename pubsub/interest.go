@@ -197,7 +197,7 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 	}
 	x.sweepLocked()
 	if c.Newcomers {
-		in.Newcomers = x.testifyLocked(slices.Collect(maps.Values(x.newcomers)))
+		in.Newcomers = x.listContactsLocked(slices.Collect(maps.Values(x.newcomers)))
 	}
 
 	isObserver := c.Op == codec.TopicLease || c.Lease > 0

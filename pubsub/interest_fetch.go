@@ -28,10 +28,10 @@ type peerInterest struct {
 
 	deferredUntil time.Time // no fetch starts earlier; see deferFetchLocked
 
-	// Signs of subscriptions, for a peer that does not answer; see excuseLocked.
-	offers  bool // its metadata has Service; of a peer that is down, the last known
-	named   bool // a rendezvous node has named it, or it has notified this node
-	excused bool
+	// Signs of subscriptions, for a peer that does not answer; see exemptSilentPeersLocked.
+	offers   bool // its metadata has Service; of a peer that is down, the last known
+	reported bool // a rendezvous node has named it, or it has notified this node
+	exempt   bool
 
 	// What the topic directory has said.
 	isDeclared bool // it has declared its patterns
@@ -59,13 +59,13 @@ func (p *peer) subscribesTo(topic string, revision uint64) bool {
 // expireLocked has the interest of p fetched whatever its revision, and makes Publish wait for it.
 func (x *publisher) expireLocked(p *peer) {
 	p.expired = true
-	x.lackLocked(p)
+	x.markLackingLocked(p)
 	x.startFetchingLocked(p)
 }
 
-// lackLocked makes Publish wait for the interest of p.
-func (x *publisher) lackLocked(p *peer) {
-	if _, lacks := x.lacking[p]; !lacks && p.presence != down && !p.excused {
+// markLackingLocked makes Publish wait for the interest of p.
+func (x *publisher) markLackingLocked(p *peer) {
+	if _, lacks := x.lacking[p]; !lacks && p.presence != down && !p.exempt {
 		x.lacking[p] = time.Now()
 	}
 }
@@ -93,7 +93,7 @@ func (x *publisher) renewLeasesLocked() {
 			x.startFetchingLocked(p)
 		case renewalRuns:
 			// The lease has run out before the reply to its renewal came.
-			x.lackLocked(p)
+			x.markLackingLocked(p)
 		default:
 			// There has been no lease yet, or it ran out while nothing was published.
 			x.expireLocked(p)
@@ -101,9 +101,9 @@ func (x *publisher) renewLeasesLocked() {
 	}
 }
 
-// interestPauseLocked returns how much longer a Publish that began then waits for lacking interest.
+// interestWaitLocked returns how much longer a Publish that began then waits for lacking interest.
 // The time of a peer runs only once, so a silent one does not delay each message anew.
-func (x *publisher) interestPauseLocked(began time.Time) (pause time.Duration) {
+func (x *publisher) interestWaitLocked(began time.Time) (pause time.Duration) {
 	for p := range x.lacking {
 		x.hastenFetchLocked(p)
 	}
@@ -118,9 +118,9 @@ func (x *publisher) interestPauseLocked(began time.Time) (pause time.Duration) {
 	return pause
 }
 
-// excuseLocked stops counting silent peers as lacking if they cannot be hiding a subscriber. Otherwise one member
+// exemptSilentPeersLocked stops counting silent peers as lacking if they cannot be hiding a subscriber. Otherwise one member
 // that cannot be reached would make every receipt incomplete. The fetches go on.
-func (x *publisher) excuseLocked() {
+func (x *publisher) exemptSilentPeersLocked() {
 	// A subscriber has met two rendezvous nodes before Known returns. If one peer alone is silent, the other has named it.
 	isAlone := len(x.lacking) == 1 && len(x.peers) > 1
 	for p, since := range x.lacking {
@@ -129,8 +129,8 @@ func (x *publisher) excuseLocked() {
 			continue
 		}
 		// Later, gossip has brought the offer of any subscriber.
-		if isAlone && !p.named || time.Since(since) > gossipTime {
-			p.excused = true
+		if isAlone && !p.reported || time.Since(since) > gossipTime {
+			p.exempt = true
 			delete(x.lacking, p)
 		}
 	}
@@ -140,22 +140,22 @@ func (x *publisher) excuseLocked() {
 func (x *publisher) noteOfferLocked(p *peer, offers bool) {
 	p.offers = offers
 	if offers {
-		x.endExcuseLocked(p)
+		x.endExemptionLocked(p)
 	}
 }
 
-// noteNamedLocked records that p subscribes, ahead of gossip.
-func (x *publisher) noteNamedLocked(p *peer) {
-	if !p.named {
-		p.named = true
-		x.endExcuseLocked(p)
+// noteReportedLocked records that p subscribes, ahead of gossip.
+func (x *publisher) noteReportedLocked(p *peer) {
+	if !p.reported {
+		p.reported = true
+		x.endExemptionLocked(p)
 	}
 }
 
-func (x *publisher) endExcuseLocked(p *peer) {
-	if p.excused {
-		p.excused = false
-		x.lackLocked(p)
+func (x *publisher) endExemptionLocked(p *peer) {
+	if p.exempt {
+		p.exempt = false
+		x.markLackingLocked(p)
 	}
 }
 
@@ -173,12 +173,12 @@ func (x *publisher) announce(i instance, revision uint64) *peer {
 		return p
 	}
 	p.want = max(p.want, revision)
-	x.noteNamedLocked(p)
+	x.noteReportedLocked(p)
 	x.hastenFetchLocked(p)
 	// Another node's Known waits for the fetch, so Publish need not. A subscription of this node
 	// gets what the node publishes as soon as Subscribe has returned.
 	if i == x.self() {
-		x.lackLocked(p)
+		x.markLackingLocked(p)
 	}
 	x.startFetchingLocked(p)
 	return p
@@ -263,7 +263,7 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 		return err
 	}
 	p.leaseEnd, p.renewAt = leaseEnd, leaseEnd.Add(-lease/2)
-	p.excused = false
+	p.exempt = false
 	p.mustAck = p.have != had && x.acknowledgesLocked(p, had)
 	awaitsOwnChange := p.instance == x.self() && p.want > p.have
 	// If the copy became outdated during the call, Publish waits for the next fetch too.
@@ -330,7 +330,7 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 			continue // the directory names it if it matches
 		}
 		if newcomer := x.peerLocked(instance{i.Name, i.ID}); newcomer != nil {
-			x.noteNamedLocked(newcomer)
+			x.noteReportedLocked(newcomer)
 		}
 	}
 	if in.Newcomers.Cut && x.usesRendezvousLocked() {

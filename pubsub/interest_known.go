@@ -47,27 +47,27 @@ func (s *Subscription) Known(ctx context.Context) error {
 	poll := await.Backoff{Min: 15 * time.Millisecond, Max: 120 * time.Millisecond}
 	request := x.requestFor(s)
 	for s.ctx.Err() == nil {
-		missing, news := x.pendingSearch(request)
+		missing, progress := x.pendingSearch(request)
 		if missing == nil && x.needsIntroduction() {
 			missing = x.introduce(ctx)
 		}
 		if missing == nil {
 			// The publishers are known now, and each must confirm the revision.
-			missing, news = x.unconfirmedBy(s.revision)
+			missing, progress = x.unconfirmedBy(s.revision)
 		}
 		if missing == nil {
 			return nil
 		}
 		await.Sleep(ctx, time.Duration(len(missing)-1)*pollGapPerPublisher)
-		if !wait(ctx, news, poll.Next()) {
-			return fmt.Errorf("pubsub: the subscription to %q is not confirmed by %s: %w", s.pattern, nameSome(missing), context.Cause(ctx))
+		if !wait(ctx, progress, poll.Next()) {
+			return fmt.Errorf("pubsub: the subscription to %q is not confirmed by %s: %w", s.pattern, abbreviateNames(missing), context.Cause(ctx))
 		}
 	}
 	return fmt.Errorf("pubsub: the subscription to %q is %w", s.pattern, ErrClosed)
 }
 
 // unconfirmedBy returns the publishers that need revision and may lack it.
-func (x *interest) unconfirmedBy(revision uint64) (names []string, news <-chan struct{}) {
+func (x *interest) unconfirmedBy(revision uint64) (names []string, progress <-chan struct{}) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.reviveLapsedLocked()
@@ -102,7 +102,7 @@ func (x *interest) watchLocked(publisher instance, kind watchKind) (*watcher, er
 		if err := x.admit(len(x.watchers)+len(x.selective), x.watcherIDs, publisher); err != nil {
 			return nil, err
 		}
-		w = &watcher{contact: x.hearOf(publisher), fetched: make(chan struct{})}
+		w = &watcher{contact: x.newContact(publisher), fetched: make(chan struct{})}
 		x.watcherIDs.add(publisher)
 	}
 	switch {
@@ -135,7 +135,7 @@ func (x *interest) sweepLocked() {
 		}
 	}
 	for i, n := range x.newcomers {
-		if time.Since(n.heard) > newcomerTime || x.locate(n) == left {
+		if time.Since(n.seen) > newcomerTime || x.locate(n) == left {
 			delete(x.newcomers, i)
 			x.newcomerIDs.remove(i)
 		}
@@ -155,7 +155,7 @@ func (x *interest) retireLocked(w *watcher) {
 	delete(x.watchers, w.instance)
 	delete(x.selective, w.instance)
 	x.watcherIDs.remove(w.instance)
-	if isSelective || x.hasEnded(w.contact) {
+	if isSelective || x.hasExited(w.contact) {
 		return
 	}
 	if x.lapsed == nil {
@@ -163,15 +163,15 @@ func (x *interest) retireLocked(w *watcher) {
 		x.tasks.Start(x.awaitLapsed)
 	}
 	if len(x.lapsed) >= maxLapsed {
-		oldest := slices.MinFunc(slices.Collect(maps.Values(x.lapsed)), func(a, b contact) int { return a.heard.Compare(b.heard) })
+		oldest := slices.MinFunc(slices.Collect(maps.Values(x.lapsed)), func(a, b contact) int { return a.seen.Compare(b.seen) })
 		delete(x.lapsed, oldest.name)
 	}
-	w.heard = time.Now()
+	w.seen = time.Now()
 	x.lapsed[w.name] = w.contact
 }
 
-// hasEnded reports whether c has said goodbye, or has been replaced by another instance.
-func (x *interest) hasEnded(c contact) bool {
+// hasExited reports whether c has said goodbye, or has been replaced by another instance.
+func (x *interest) hasExited(c contact) bool {
 	m, ok := x.node.Member(c.name)
 	if m.Instance == c.id {
 		return ok && m.Status == cluster.Left
@@ -182,7 +182,7 @@ func (x *interest) hasEnded(c contact) bool {
 // awaitLapsed follows the members until no publisher is lapsed.
 func (x *interest) awaitLapsed() {
 	for await.Sleep(x.notifying, 10*minGap) {
-		news := x.node.GroupsChanged()
+		changed := x.node.GroupsChanged()
 		x.mu.Lock()
 		x.reviveLapsedLocked()
 		if len(x.lapsed) == 0 {
@@ -192,7 +192,7 @@ func (x *interest) awaitLapsed() {
 		}
 		x.mu.Unlock()
 		select {
-		case <-news:
+		case <-changed:
 		case <-x.notifying.Done():
 		}
 	}
@@ -206,7 +206,7 @@ func (x *interest) reviveLapsedLocked() {
 				x.requireLocked(w, x.revision) // also after the end of the last subscription
 			}
 			delete(x.lapsed, name)
-		} else if x.hasEnded(c) {
+		} else if x.hasExited(c) {
 			delete(x.lapsed, name)
 		}
 	}

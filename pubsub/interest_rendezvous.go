@@ -82,8 +82,8 @@ func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 			if i == self && by == byHash {
 				appeared = recent || justJoined
 			}
-			succeeds := live+departed >= rendezvousPerRank // a node that lists the departed has other rendezvous nodes
-			steady[i] = steady[i] || !appeared && !succeeds
+			isReplacement := live+departed >= rendezvousPerRank // a node that lists the departed has other rendezvous nodes
+			steady[i] = steady[i] || !appeared && !isReplacement
 			live++
 			if live == rendezvousPerRank {
 				break
@@ -101,8 +101,8 @@ func (t *Topics) recipients(service string) map[string]bool {
 	return t.deps.directory.Recipients(service)
 }
 
-// mailboxes returns the recipients that have a mailbox and offer service.
-func (t *Topics) mailboxes(service string) (all []instance) {
+// instancesWith returns the recipients that have a mailbox and offer service.
+func (t *Topics) instancesWith(service string) (all []instance) {
 	for name, offers := range t.recipients(service) {
 		if !offers {
 			continue
@@ -173,7 +173,7 @@ func (x *interest) introduce(ctx context.Context) (missing []string) {
 		missing = nil
 	case reliable+open < quorum:
 		// Publishers may have registered with other rendezvous nodes, so each member is asked itself.
-		missing = x.introduceTo(ctx, x.mailboxes(unicast.ServiceRep), func() bool { return false })
+		missing = x.introduceTo(ctx, x.instancesWith(unicast.ServiceRep), func() bool { return false })
 		missing = append(missing, x.watchUndeclaredLeaves(ctx)...)
 	}
 	if missing == nil {
@@ -231,7 +231,7 @@ func (x *interest) longestFirstCall(members []instance) (longest time.Duration) 
 }
 
 // learnPublishers introduces this node to a rendezvous node, and registers the publishers that it names.
-func (x *interest) learnPublishers(ctx context.Context, member instance) (sure bool, err error) {
+func (x *interest) learnPublishers(ctx context.Context, member instance) (isReliable bool, err error) {
 	x.count.notified.Add(1)
 	c := codec.TopicCall{Op: codec.TopicIntroduce}
 	if !x.deps.directory.View().IsFlat {
@@ -274,12 +274,12 @@ func (x *interest) serveIntroduce(ctx context.Context, from instance, isDeclared
 		}
 		x.newcomerIDs.add(from)
 	}
-	x.newcomers[from] = new(x.hearOf(from))
+	x.newcomers[from] = new(x.newContact(from))
 	var publishers []*contact
 	for _, w := range x.watchers {
 		publishers = append(publishers, &w.contact)
 	}
-	answer := codec.TopicPublishers{Leased: max(time.Until(x.leasedUntil), declared.Lease), Publishers: x.testifyLocked(publishers)}
+	answer := codec.TopicPublishers{Leased: max(time.Until(x.leasedUntil), declared.Lease), Publishers: x.listContactsLocked(publishers)}
 	for _, p := range declared.Publishers {
 		answer.Publishers.Named = append(answer.Publishers.Named, codec.TopicInstance(p))
 	}
@@ -287,11 +287,11 @@ func (x *interest) serveIntroduce(ctx context.Context, from instance, isDeclared
 	return answer.Append(nil, x.mail.MaxReserved()), nil
 }
 
-// testifyLocked names the contacts that may be alive. The latest come first: a node that gets a cut list calls
+// listContactsLocked names the contacts that may be alive. The latest come first: a node that gets a cut list calls
 // all members, and may not list those yet. x.mu is held.
-func (x *interest) testifyLocked(contacts []*contact) (t codec.TopicInstances) {
+func (x *interest) listContactsLocked(contacts []*contact) (t codec.TopicInstances) {
 	t.Unsteady = !x.rendezvousNodes()[x.self()]
-	slices.SortFunc(contacts, func(a, b *contact) int { return b.heard.Compare(a.heard) })
+	slices.SortFunc(contacts, func(a, b *contact) int { return b.seen.Compare(a.seen) })
 	for _, c := range contacts {
 		if x.locate(c).mayBeAlive() {
 			t.Named = append(t.Named, codec.TopicInstance{Name: c.name, ID: c.id})

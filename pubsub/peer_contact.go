@@ -71,11 +71,11 @@ func (t *Topics) presenceOf(i instance) presence {
 // contact is an instance that this node has heard of, perhaps ahead of gossip.
 type contact struct {
 	instance
-	heard  time.Time
+	seen   time.Time
 	listed bool // at some time
 }
 
-func (t *Topics) hearOf(i instance) contact {
+func (t *Topics) newContact(i instance) contact {
 	return contact{i, time.Now(), t.presenceOf(i).isListed()}
 }
 
@@ -89,7 +89,7 @@ func (t *Topics) locate(c *contact) presence {
 		c.listed = true
 		return p
 	}
-	if c.listed || time.Since(c.heard) > gossipTime {
+	if c.listed || time.Since(c.seen) > gossipTime {
 		return left
 	}
 	return unlisted
@@ -126,8 +126,8 @@ func notListed(i instance) error {
 	return fmt.Errorf("%w: this instance of %s is not listed as a member", unicast.ErrBusy, i.name)
 }
 
-// nameSome returns the first few names, for an error or a log line.
-func nameSome(names []string) string {
+// abbreviateNames returns the first few names, for an error or a log line.
+func abbreviateNames(names []string) string {
 	const most = 5
 	names = slices.Sorted(slices.Values(names))
 	if len(names) > most {

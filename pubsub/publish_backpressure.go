@@ -27,7 +27,7 @@ const (
 type waiter struct {
 	number uint64 // lines are sorted by it
 	size   int
-	lines  []*waitQueue
+	queues []*waitQueue
 }
 
 // waitQueue holds the publishers that are blocked because a peer's queue or a group's backlog is full.
@@ -72,7 +72,7 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 			x.progress.Notify() // the room that was left for it is free
 			return err
 		}
-		x.followMembersLocked()
+		x.syncMembersLocked()
 
 		to.isUnconfirmed = x.versionOfLocked(h.Topic) > x.declared.confirmed
 		if to.isUnconfirmed {
@@ -88,11 +88,11 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 			if began.IsZero() {
 				began = time.Now()
 			}
-			if pause := x.interestPauseLocked(began); pause > 0 {
+			if pause := x.interestWaitLocked(began); pause > 0 {
 				x.awaitLocked(ctx, pause)
 				continue
 			}
-			x.excuseLocked()
+			x.exemptSilentPeersLocked()
 		}
 
 		to.route, to.fullPeers, to.fullGroups = x.routeLocked(h.Topic), nil, nil
@@ -102,31 +102,31 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 		}
 		var pause time.Duration
 		for _, p := range to.peers {
-			if x.hasRoomLocked(p, x.bytesAheadLocked(p, w)) {
+			if x.hasSpaceLocked(p, x.bytesAheadLocked(p, w)) {
 				continue
 			}
-			patience := x.patienceLocked(p, to.route)
-			if patience <= 0 {
+			remaining := x.spaceWaitLocked(p, to.route)
+			if remaining <= 0 {
 				// The peer has stalled or lags too far. The message waits no longer, and takes any room that is left, even
 				// that of earlier waiters.
-				if !x.hasRoomLocked(p, 0) {
+				if !x.hasSpaceLocked(p, 0) {
 					to.fullPeers = append(to.fullPeers, p)
 				}
 				continue
 			}
-			w = x.standInLocked(&p.line, w, h.Size()+size)
-			pause = max(pause, patience)
+			w = x.addWaiterLocked(&p.blocked, w, h.Size()+size)
+			pause = max(pause, remaining)
 		}
 		for _, g := range to.groups {
 			switch b := x.groups[g.name].backlogOf(g, h, size); {
 			case b == nil || isAcked: // Acked messages have a backlog of their own, without a limit
-			case x.backlogHasRoomLocked(b, b.waiters.bytesBefore(w, x.cfg.QueueBytes-b.memory.Held())):
+			case x.backlogHasSpaceLocked(b, b.waiters.bytesBefore(w, x.cfg.QueueBytes-b.memory.Held())):
 				// The backlog has room for this message, and for those that wait before it.
 			case x.linksAreFullLocked(to.route):
 				// The network is the limit, so waiting slows the publisher to its pace.
-				w = x.standInLocked(&b.waiters, w, h.Size()+size)
+				w = x.addWaiterLocked(&b.waiters, w, h.Size()+size)
 				pause = measureEvery // a group's jobs end in any order, and announce no room
-			case !x.backlogHasRoomLocked(b, 0):
+			case !x.backlogHasSpaceLocked(b, 0):
 				// The members are the limit, or waiting would hold up another receiver.
 				to.fullGroups = append(to.fullGroups, g)
 			}
@@ -139,8 +139,8 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 	}
 }
 
-// hasRoomLocked reports whether the queue of p takes a message of any size, beside the bytes of earlier waiters.
-func (x *publisher) hasRoomLocked(p *peer, ahead int) bool {
+// hasSpaceLocked reports whether the queue of p takes a message of any size, beside the bytes of earlier waiters.
+func (x *publisher) hasSpaceLocked(p *peer, ahead int) bool {
 	return p.unsentBytes+ahead < x.cfg.QueueBytes && p.memory.Fits(ahead+spareBytes)
 }
 
@@ -149,13 +149,13 @@ func (x *publisher) hasRoomLocked(p *peer, ahead int) bool {
 func (x *publisher) bytesAheadLocked(p *peer, w *waiter) (bytes int) {
 	isIdle := p.unsentBytes == 0
 	if w == nil && !isIdle {
-		return p.line.bytes
+		return p.blocked.bytes
 	}
-	for _, other := range p.line.waiters {
+	for _, other := range p.blocked.waiters {
 		if w != nil && other.number >= w.number || p.unsentBytes+bytes >= x.cfg.QueueBytes {
 			break
 		}
-		if isIdle && len(other.lines) > 1 {
+		if isIdle && len(other.queues) > 1 {
 			continue // it may wait for another queue, and must not leave this one without work
 		}
 		bytes += other.size
@@ -163,13 +163,13 @@ func (x *publisher) bytesAheadLocked(p *peer, w *waiter) (bytes int) {
 	return bytes
 }
 
-// backlogHasRoomLocked is hasRoom for a backlog of a group.
-func (x *publisher) backlogHasRoomLocked(b *groupBacklog, ahead int) bool {
+// backlogHasSpaceLocked is hasRoom for a backlog of a group.
+func (x *publisher) backlogHasSpaceLocked(b *groupBacklog, ahead int) bool {
 	return b.memory.Held()+ahead < x.cfg.QueueBytes && b.memory.Fits(ahead+spareBytes)
 }
 
-// place returns where w stands in l, or would stand.
-func (l *waitQueue) place(w *waiter) (i int, found bool) {
+// search returns where w stands in l, or would stand.
+func (l *waitQueue) search(w *waiter) (i int, found bool) {
 	return slices.BinarySearchFunc(l.waiters, w.number, func(other *waiter, number uint64) int { return cmp.Compare(other.number, number) })
 }
 
@@ -179,7 +179,7 @@ func (l *waitQueue) bytesBefore(w *waiter, enough int) (bytes int) {
 	if w == nil {
 		return l.bytes
 	}
-	i, _ := l.place(w)
+	i, _ := l.search(w)
 	for _, other := range l.waiters[:i] {
 		if bytes >= enough {
 			break
@@ -189,15 +189,15 @@ func (l *waitQueue) bytesBefore(w *waiter, enough int) (bytes int) {
 	return bytes
 }
 
-// standInLocked puts w into l unless it stands there, and returns it. If w is nil, it makes one for size bytes.
-func (x *publisher) standInLocked(l *waitQueue, w *waiter, size int) *waiter {
+// addWaiterLocked puts w into l unless it stands there, and returns it. If w is nil, it makes one for size bytes.
+func (x *publisher) addWaiterLocked(l *waitQueue, w *waiter, size int) *waiter {
 	if w == nil {
 		w = &waiter{number: x.nextNumberLocked(), size: size}
 	}
-	if i, found := l.place(w); !found {
+	if i, found := l.search(w); !found {
 		l.waiters = slices.Insert(l.waiters, i, w)
 		l.bytes += w.size
-		w.lines = append(w.lines, l)
+		w.queues = append(w.queues, l)
 	}
 	return w
 }
@@ -207,15 +207,15 @@ func (w *waiter) leave() {
 	if w == nil {
 		return
 	}
-	for _, l := range w.lines {
-		i, _ := l.place(w)
+	for _, l := range w.queues {
+		i, _ := l.search(w)
 		l.waiters = slices.Delete(l.waiters, i, i+1)
 		l.bytes -= w.size
 	}
 }
 
-// patienceLocked returns how much longer a message on route waits for room at p, if nothing changes.
-func (x *publisher) patienceLocked(p *peer, route *route) time.Duration {
+// spaceWaitLocked returns how much longer a message on route waits for room at p, if nothing changes.
+func (x *publisher) spaceWaitLocked(p *peer, route *route) time.Duration {
 	roundTrip := x.roundTripToLocked(p)
 	stall := stallTime + 3*roundTrip
 
@@ -225,17 +225,17 @@ func (x *publisher) patienceLocked(p *peer, route *route) time.Duration {
 		p.progressRead = time.Now()
 		p.moved = later(p.moved, x.mail.LastProgressOf(p.name, protocol.TopicPubsub))
 	}
-	patience := stall - time.Since(p.moved)
-	if patience > 0 {
-		patience = min(patience, stall/4) // so that it asks the kernel in time
+	remaining := stall - time.Since(p.moved)
+	if remaining > 0 {
+		remaining = min(remaining, stall/4) // so that it asks the kernel in time
 	}
 
 	// Waiting sets the pace for all receivers of the message. That is right if the publisher's own link is
 	// the limit, and wrong if one subscriber's is.
 	if x.cfg.MaxLag > 0 && x.anotherKeepsUpLocked(p, route) {
-		patience = min(patience, x.cfg.MaxLag+4*roundTrip-p.lag())
+		remaining = min(remaining, x.cfg.MaxLag+4*roundTrip-p.lag())
 	}
-	return patience
+	return remaining
 }
 
 // roundTripToLocked returns the recent round trip to p, or 0.
@@ -252,7 +252,7 @@ func (x *publisher) roundTripToLocked(p *peer) time.Duration {
 func (x *publisher) anotherKeepsUpLocked(slow *peer, route *route) bool {
 	isRemote := func(p *peer) bool { return p != slow && p.instance != x.self() }
 	for _, p := range route.peers {
-		if isRemote(p) && p.lag() < x.cfg.MaxLag/2 && x.hasRoomLocked(p, 0) {
+		if isRemote(p) && p.lag() < x.cfg.MaxLag/2 && x.hasSpaceLocked(p, 0) {
 			return true
 		}
 	}

@@ -22,9 +22,9 @@ func (t *Topics) Flush(ctx context.Context) error {
 	last := x.number
 	x.flushes[&last] = true
 	defer delete(x.flushes, &last)
-	for x.holdsLocked(last) {
+	for x.delaysFlushLocked(last) {
 		if ctx.Err() != nil {
-			return fmt.Errorf("pubsub: flush: %v are still queued%s: %w", x.queuedLocked(last), x.describeUnderWayLocked(last), context.Cause(ctx))
+			return fmt.Errorf("pubsub: flush: %v are still queued%s: %w", x.queuedLocked(last), x.describeInFlightLocked(last), context.Cause(ctx))
 		}
 		x.awaitLocked(ctx, time.Minute)
 		if x.closed && len(x.queuedAtClose) > 0 {
@@ -44,8 +44,8 @@ func (x *publisher) extendFlushesLocked(from uint64) {
 	}
 }
 
-// holdsLocked reports whether Flush has to wait for something up to the number last.
-func (x *publisher) holdsLocked(last uint64) bool {
+// delaysFlushLocked reports whether Flush has to wait for something up to the number last.
+func (x *publisher) delaysFlushLocked(last uint64) bool {
 	for _, p := range x.peers {
 		if p.delaysFlush(last) {
 			return true
@@ -110,8 +110,8 @@ func (q *groupQueue) countMessages(last uint64) (n int) {
 	return n
 }
 
-// describeUnderWayLocked says how many of the queued messages have left and have no answer yet, if any.
-func (x *publisher) describeUnderWayLocked(last uint64) string {
+// describeInFlightLocked says how many of the queued messages have left and have no answer yet, if any.
+func (x *publisher) describeInFlightLocked(last uint64) string {
 	n := 0
 	for _, p := range x.peers {
 		for _, b := range p.batches[:p.sent] {
@@ -141,7 +141,7 @@ func (t tally) String() string {
 	for _, n := range t {
 		sum += n
 	}
-	return fmt.Sprintf("%d messages for %s", sum, nameSome(slices.Collect(maps.Keys(t))))
+	return fmt.Sprintf("%d messages for %s", sum, abbreviateNames(slices.Collect(maps.Keys(t))))
 }
 
 // flushToSelf waits until the messages published so far are in the queues of this node's subscriptions, or ctx ends.

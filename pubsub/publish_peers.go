@@ -33,22 +33,22 @@ type publisher struct {
 	draining atomic.Bool
 	pulls    await.TaskGroup // the jobs of groups that are at members
 
-	mu       sync.Mutex
-	closed   bool
-	members  <-chan struct{} // closed when members or policy change; nil before the first Publish
-	looked   time.Time       // at the members; by the wall clock, which also counts a machine's sleep
-	peers    map[instance]*peer
-	peerIDs  instancesByName
-	down     map[*peer]struct{}   // the peers with that presence
-	index    pattern.Index[*peer] // by the patterns of their fetched interest
-	lacking  map[*peer]time.Time  // since when Publish waits for the interest of each
-	routes   map[string]*route
-	latest   *route // of routes, or nil
-	groups   map[string]*groupQueue
-	kept     keptMessages
-	number   uint64         // of the latest batch, job, ack or waiter
-	progress await.Notifier // of a fetch or a queue
-	stats    Stats
+	mu        sync.Mutex
+	closed    bool
+	members   <-chan struct{} // closed when members or policy change; nil before the first Publish
+	lastCheck time.Time       // at the members; by the wall clock, which also counts a machine's sleep
+	peers     map[instance]*peer
+	peerIDs   instancesByName
+	down      map[*peer]struct{}   // the peers with that presence
+	index     pattern.Index[*peer] // by the patterns of their fetched interest
+	lacking   map[*peer]time.Time  // since when Publish waits for the interest of each
+	routes    map[string]*route
+	latest    *route // of routes, or nil
+	groups    map[string]*groupQueue
+	kept      keptMessages
+	number    uint64         // of the latest batch, job, ack or waiter
+	progress  await.Notifier // of a fetch or a queue
+	stats     Stats
 
 	droppedForDown uint64 // copies for the subscribers in Receipt.Down, which stats.Dropped omits
 
@@ -57,8 +57,8 @@ type publisher struct {
 	givenUp       tally                    // since Drain began; nil before
 	queuedAtClose tally
 
-	declared    declaredTopics
-	lookedAtAll time.Time // at every peer
+	declared      declaredTopics
+	lastFullCheck time.Time // at every peer
 
 	started bool    // rendezvous nodes have been chosen
 	digest  uint64  // of the live members, without leaves, when the rendezvous nodes were chosen
@@ -118,14 +118,14 @@ func (x *publisher) nextNumberLocked() uint64 {
 
 // awaitLocked releases x.mu until there is progress, for at most d.
 func (x *publisher) awaitLocked(ctx context.Context, d time.Duration) {
-	news := x.progress.Next()
+	progress := x.progress.Next()
 	x.mu.Unlock()
-	wait(ctx, news, d)
+	wait(ctx, progress, d)
 	x.mu.Lock()
 }
 
-// followMembersLocked brings the peers up to date if the members have changed.
-func (x *publisher) followMembersLocked() {
+// syncMembersLocked brings the peers up to date if the members have changed.
+func (x *publisher) syncMembersLocked() {
 	if x.members == nil {
 		// This is the first Publish. Until now the node has followed no member.
 		x.updateViewLocked()
@@ -163,14 +163,14 @@ func (x *publisher) addFailedSubscribersLocked() {
 // watchMembers follows the members and the topic directory between calls of Publish.
 func (x *publisher) watchMembers() {
 	ticker := x.deps.node.Ticker()
-	for looked := time.Now(); await.Sleep(x.ctx, minGap-time.Since(looked)); {
+	for lastCheck := time.Now(); await.Sleep(x.ctx, minGap-time.Since(lastCheck)); {
 		x.mu.Lock()
 		x.reconcileLocked()
-		news, matched := x.members, x.declared.matched
+		changed, matched := x.members, x.declared.matched
 		x.mu.Unlock()
-		looked = time.Now()
+		lastCheck = time.Now()
 		select {
-		case <-news:
+		case <-changed:
 		case <-matched:
 		case <-time.After(ticker.Until(reconcileInterval)):
 		case <-x.ctx.Done():
@@ -185,26 +185,26 @@ func (x *publisher) watchMembers() {
 func (x *publisher) reconcileLocked() {
 	x.members = x.node.GroupsChanged()
 	hasNewView := x.updateViewLocked()
-	var news wiring.TopicUpdates
-	news, x.declared.matched = x.deps.directory.TakeUpdates()
+	var updates wiring.TopicUpdates
+	updates, x.declared.matched = x.deps.directory.TakeUpdates()
 	if !x.node.IsObserver() {
 		x.peerLocked(x.self())
 	}
 	// Members may have forgotten this node while it slept, and then they have notified it of nothing.
 	now := time.Now().Round(0)
-	slept := !x.looked.IsZero() && now.Sub(x.looked) > sleepTime
-	x.looked = now
+	slept := !x.lastCheck.IsZero() && now.Sub(x.lastCheck) > sleepTime
+	x.lastCheck = now
 
-	if slept || hasNewView || news.Members || x.declared.view.IsFlat || time.Since(x.lookedAtAll) >= reconcileInterval/2 {
+	if slept || hasNewView || updates.Members || x.declared.view.IsFlat || time.Since(x.lastFullCheck) >= reconcileInterval/2 {
 		x.reconcileAllLocked(slept)
 	} else {
-		for name := range news.Leaves {
+		for name := range updates.Leaves {
 			for _, id := range slices.Clone(x.peerIDs[name]) {
-				x.locatePeerLocked(x.peers[instance{name, id}], false)
+				x.updatePresenceLocked(x.peers[instance{name, id}], false)
 			}
 		}
 	}
-	for i, revision := range news.Subscribers {
+	for i, revision := range updates.Subscribers {
 		x.noteSubscriberLocked(instance{i.Name, i.ID}, revision)
 	}
 	x.routesChangedLocked()
@@ -212,10 +212,10 @@ func (x *publisher) reconcileLocked() {
 
 // reconcileAllLocked checks every peer, and adds the members that should be peers.
 func (x *publisher) reconcileAllLocked(slept bool) {
-	x.lookedAtAll = time.Now()
+	x.lastFullCheck = time.Now()
 	before := len(x.peers)
 	for _, p := range x.peers {
-		x.locatePeerLocked(p, slept)
+		x.updatePresenceLocked(p, slept)
 	}
 	var offers map[string]bool
 	if x.usesRendezvousLocked() {
@@ -237,8 +237,8 @@ func (x *publisher) reconcileAllLocked(slept bool) {
 	}
 }
 
-// locatePeerLocked applies what the member list says of p.
-func (x *publisher) locatePeerLocked(p *peer, slept bool) {
+// updatePresenceLocked applies what the member list says of p.
+func (x *publisher) updatePresenceLocked(p *peer, slept bool) {
 	was := p.presence
 	p.presence = x.locate(&p.contact)
 	if p.presence != down {
@@ -294,7 +294,7 @@ func (x *publisher) findPeersLocked(live map[string]bool, departures bool) {
 
 // addPeersLocked adds the live members that offer service.
 func (x *publisher) addPeersLocked(service string) {
-	for _, i := range x.mailboxes(service) {
+	for _, i := range x.instancesWith(service) {
 		x.peerLocked(i)
 	}
 }
@@ -314,7 +314,7 @@ func (x *publisher) peerLocked(i instance) *peer {
 	if p := x.peers[i]; p != nil || x.closed {
 		return p
 	}
-	p := &peer{contact: x.hearOf(i)}
+	p := &peer{contact: x.newContact(i)}
 	p.presence = x.locate(&p.contact)
 	if p.presence == left || x.admit(len(x.peers), x.peerIDs, i) != nil {
 		return nil

@@ -147,7 +147,7 @@ func (x *publisher) dropUnconfirmedLocked() {
 }
 
 // maySubscribe reports whether a peer has shown a sign of subscriptions.
-func (p *peer) maySubscribe() bool { return p.offers || p.named || len(p.selectors) > 0 }
+func (p *peer) maySubscribe() bool { return p.offers || p.reported || len(p.selectors) > 0 }
 
 // holdLocked holds a message for the lacking peers whose patterns are unknown, and for the subscribers that the topic
 // directory has not named yet.

@@ -25,7 +25,7 @@ type sendQueue struct {
 	batchSize int // that suits the link; 0 until the sender knows
 
 	// See publish_backpressure.go.
-	line          waitQueue
+	blocked       waitQueue
 	moved         time.Time // when bytes last moved, or the queue began to fill
 	failingUntil  time.Time // several attempts in a row have failed lately
 	progressRead  time.Time

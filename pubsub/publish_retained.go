@@ -161,7 +161,7 @@ func (x *publisher) replayKeptLocked(p *peer, had uint64) {
 			if x.mayReceive(p, "", m.head.Topic) {
 				h := m.head
 				h.After = had
-				_, _ = x.queueLocked(p, &h, m.body, m, !x.hasRoomLocked(p, 0)) // a failure is a gap
+				_, _ = x.queueLocked(p, &h, m.body, m, !x.hasSpaceLocked(p, 0)) // a failure is a gap
 			}
 		case isWanted || had == 0 && x.getsAllStamps(p):
 			// A new subscription learns of a release, or a new peer learns which of its own kept messages are outdated.
@@ -193,7 +193,7 @@ func (x *publisher) queueStampLocked(p *peer, m *keptMessage, after uint64) {
 	switch {
 	case !x.mayReceive(p, "", m.head.Topic):
 		// Even a stamp would show the peer a topic that the policy keeps from it.
-	case x.hasRoomLocked(p, 0):
+	case x.hasSpaceLocked(p, 0):
 		x.appendStampLocked(p, m, after)
 	default:
 		m.owe(p)

@@ -61,7 +61,7 @@ func (x *publisher) routeLocked(topic string) *route {
 	}
 	r := x.newRouteLocked(topic)
 	if r.denied != nil {
-		x.log.Warn("subscribers excluded by the policy", "peers", nameSome(r.denied), "kind", "subscribe", "topic", topic)
+		x.log.Warn("subscribers excluded by the policy", "peers", abbreviateNames(r.denied), "kind", "subscribe", "topic", topic)
 	}
 	if len(x.routes) == maxRoutes {
 		clear(x.routes)
