@@ -15,38 +15,38 @@ import (
 
 // peerInterest is a publisher's copy of the interest of one peer.
 type peerInterest struct {
-	have, want    uint64 // revisions; have is 0 before the first fetch
+	have, want    uint64 // the fetched revision (0 before the first fetch) and the latest announced one
 	selectors     map[selector]uint64
 	index         pattern.Index[selector]
 	selectorBytes int
-	extended      bool // it reads the extended formats
-	noTopics      bool // it has not opened this package
+	extended      bool // the peer supports the extended wire formats
+	noTopics      bool // the peer does not run pub/sub
 
 	fetching bool
-	expired  bool // changes may have been missed, and the fetch for that has not begun yet
-	mustAck  bool // a further fetch has to tell the peer that this node has its revision; see acknowledgesLocked
+	expired  bool // changes may have been missed, and the refetch has not started yet
+	mustAck  bool // another fetch must acknowledge the revision; see acknowledgesLocked
 
-	deferredUntil time.Time // no fetch starts earlier; see deferFetchLocked
+	deferredUntil time.Time // earliest start of the next fetch; see deferFetchLocked
 
-	// Signs of subscriptions, for a peer that does not answer; see exemptSilentPeersLocked.
-	offers   bool // its metadata has Service; of a peer that is down, the last known
-	reported bool // a rendezvous node has named it, or it has notified this node
+	// These fields indicate whether an unresponsive peer may have subscriptions; see exemptSilentPeersLocked.
+	offers   bool // the peer's last known metadata advertises Service
+	reported bool // another node reported the peer as a subscriber, or the peer notified this node
 	exempt   bool
 
-	// What the topic directory has said.
-	isDeclared bool // it has declared its patterns
-	maybeStale bool // it may subscribe to more of this node's topics than selectors shows
+	// These fields come from the topic directory.
+	isDeclared bool // the peer has declared its patterns
+	maybeStale bool // the peer may subscribe to more of this node's topics than selectors shows
 
-	// Of an observer.
-	renewing     bool      // the next lease is due, and its fetch has not begun yet
-	renewAt      time.Time // half way through the lease
+	// These fields are used only if this node is an observer.
+	renewing     bool      // a renewal is due, and its fetch has not started yet
+	renewAt      time.Time // halfway through the lease
 	leaseEnd     time.Time
-	nextLeaseEnd time.Time // of the fetch that is running
+	nextLeaseEnd time.Time // expiry of the lease that is being fetched
 }
 
 func (p *peer) needsFetch() bool { return p.expired || p.renewing || p.mustAck || p.want > p.have }
 
-// subscribesTo reports whether p has a subscription outside of groups that matches topic and is newer than revision.
+// subscribesTo reports whether p has a non-group subscription that matches topic and is newer than revision.
 func (p *peer) subscribesTo(topic string, revision uint64) bool {
 	for s := range p.index.Matching(topic) {
 		if s.group == "" && p.selectors[s] > revision {
@@ -56,7 +56,7 @@ func (p *peer) subscribesTo(topic string, revision uint64) bool {
 	return false
 }
 
-// expireLocked has the interest of p fetched whatever its revision, and makes Publish wait for it.
+// expireLocked refetches the interest of p regardless of its revision, and makes Publish wait for the result.
 func (x *publisher) expireLocked(p *peer) {
 	p.expired = true
 	x.markLackingLocked(p)
@@ -71,14 +71,15 @@ func (x *publisher) markLackingLocked(p *peer) {
 }
 
 func (x *publisher) startFetchingLocked(p *peer) {
-	// A fetch that runs looks for further changes before it ends. A peer that comes alive gets one from reconcileLocked.
+	// A running fetch checks for further changes before it exits. reconcileLocked starts a fetch when a peer becomes
+	// alive.
 	if !p.fetching && p.presence == alive {
 		p.fetching = x.tasks.Start(func() { x.fetch(p) })
 	}
 }
 
-// renewLeasesLocked fetches the interest that an observer may not use much longer. It does so early enough that
-// a steady publisher never waits.
+// renewLeasesLocked refetches any interest whose lease is about to expire, so that an observer that publishes
+// regularly never waits.
 func (x *publisher) renewLeasesLocked() {
 	x.renewSearchLocked()
 	now := time.Now()
@@ -88,21 +89,21 @@ func (x *publisher) renewLeasesLocked() {
 		case now.Before(p.renewAt):
 			// The lease is in its first half.
 		case now.Before(p.leaseEnd):
-			// The lease is in its second half. Publish goes on using it during the renewal.
+			// The lease is in its second half. Publish keeps using it during the renewal.
 			p.renewing = !renewalRuns
 			x.startFetchingLocked(p)
 		case renewalRuns:
-			// The lease has run out before the reply to its renewal came.
+			// The lease expired before the renewal completed.
 			x.markLackingLocked(p)
 		default:
-			// There has been no lease yet, or it ran out while nothing was published.
+			// There is no lease yet, or it expired while nothing was being published.
 			x.expireLocked(p)
 		}
 	}
 }
 
-// interestWaitLocked returns how much longer a Publish that began then waits for lacking interest.
-// The time of a peer runs only once, so a silent one does not delay each message anew.
+// interestWaitLocked returns how much longer a Publish that started at began should wait for missing interest. A
+// peer's timeout does not restart for each message, so an unresponsive peer does not delay every Publish.
 func (x *publisher) interestWaitLocked(began time.Time) (pause time.Duration) {
 	for p := range x.lacking {
 		x.hastenFetchLocked(p)
@@ -110,7 +111,7 @@ func (x *publisher) interestWaitLocked(began time.Time) (pause time.Duration) {
 	for p, since := range x.lacking {
 		waited := max(time.Since(since), time.Since(began))
 		if waited < x.cfg.InterestWait {
-			// The round trip is looked up only when this time is over, since that takes system calls.
+			// Looking up the round-trip time takes system calls, so defer it until InterestWait has elapsed.
 			return x.cfg.InterestWait - waited
 		}
 		pause = max(pause, x.cfg.InterestWait+x.firstCallTime(p.name)-waited)
@@ -118,17 +119,18 @@ func (x *publisher) interestWaitLocked(began time.Time) (pause time.Duration) {
 	return pause
 }
 
-// exemptSilentPeersLocked stops counting silent peers as lacking if they cannot be hiding a subscriber. Otherwise one member
-// that cannot be reached would make every receipt incomplete. The fetches go on.
+// exemptSilentPeersLocked removes unresponsive peers from x.lacking if they cannot have, or be the only ones to know
+// of, a subscription. Otherwise one unreachable member would make every receipt incomplete. Their fetches continue.
 func (x *publisher) exemptSilentPeersLocked() {
-	// A subscriber has met two rendezvous nodes before Known returns. If one peer alone is silent, the other has named it.
+	// A subscriber contacts two rendezvous nodes before Known returns. If only one peer is unresponsive, the other
+	// rendezvous node has reported every subscriber.
 	isAlone := len(x.lacking) == 1 && len(x.peers) > 1
 	for p, since := range x.lacking {
 		if p.offers || len(p.selectors) > 0 || p.presence != alive || p.instance == x.self() {
 			// The peer is known to subscribe, its metadata has not arrived, or it is this node.
 			continue
 		}
-		// Later, gossip has brought the offer of any subscriber.
+		// After gossipTime, every subscriber's advertisement has arrived by gossip.
 		if isAlone && !p.reported || time.Since(since) > gossipTime {
 			p.exempt = true
 			delete(x.lacking, p)
@@ -136,7 +138,6 @@ func (x *publisher) exemptSilentPeersLocked() {
 	}
 }
 
-// noteOfferLocked records whether a live peer offers Service.
 func (x *publisher) noteOfferLocked(p *peer, offers bool) {
 	p.offers = offers
 	if offers {
@@ -144,7 +145,7 @@ func (x *publisher) noteOfferLocked(p *peer, offers bool) {
 	}
 }
 
-// noteReportedLocked records that p subscribes, ahead of gossip.
+// noteReportedLocked records that p is a subscriber, possibly before gossip shows it.
 func (x *publisher) noteReportedLocked(p *peer) {
 	if !p.reported {
 		p.reported = true
@@ -159,7 +160,8 @@ func (x *publisher) endExemptionLocked(p *peer) {
 	}
 }
 
-// announce notes that i has a revision. It returns nil if this node does not publish to i.
+// announce records that instance i has reached revision, and starts a fetch. It returns nil if this node does not
+// publish to i.
 func (x *publisher) announce(i instance, revision uint64) *peer {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -169,14 +171,14 @@ func (x *publisher) announce(i instance, revision uint64) *peer {
 	}
 	p := x.peerLocked(i)
 	if p == nil || revision <= p.have {
-		// The peer has left or found no room, or a fetch has overtaken this notification.
+		// The peer has left or was not admitted, or a fetch has overtaken this notification.
 		return p
 	}
 	p.want = max(p.want, revision)
 	x.noteReportedLocked(p)
 	x.hastenFetchLocked(p)
-	// Another node's Known waits for the fetch, so Publish need not. A subscription of this node
-	// gets what the node publishes as soon as Subscribe has returned.
+	// Publish need not wait for a remote change, because the subscriber's Known does. A local subscription, however,
+	// must receive everything that this node publishes after Subscribe returns.
 	if i == x.self() {
 		x.markLackingLocked(p)
 	}
@@ -184,19 +186,20 @@ func (x *publisher) announce(i instance, revision uint64) *peer {
 	return p
 }
 
-// serveNotify returns nil once messages follow that revision of a peer.
+// serveNotify handles a subscriber's change notification. It returns nil once this node routes messages according to
+// that revision.
 func (x *publisher) serveNotify(ctx context.Context, from instance, revision uint64) error {
 	p := x.announce(from, revision)
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.members == nil {
-		return nil // the first Publish fetches
+		return nil // the first Publish will fetch the interest
 	}
 	for p != nil && p.presence != left && ctx.Err() == nil && !x.draining.Load() {
 		if p.presence == alive && p.have >= revision {
 			return nil
 		}
-		x.awaitLocked(ctx, 100*time.Millisecond) // nothing announces draining
+		x.awaitLocked(ctx, 100*time.Millisecond) // poll, because setting draining does not signal progress
 	}
 	return unicast.ErrBusy
 }
@@ -233,9 +236,9 @@ func (x *publisher) fetch(p *peer) {
 func (x *publisher) fetchOnceLocked(p *peer) error {
 	c, lease := x.fetchCallLocked(p)
 	wasExpired, wanted, had := p.expired, p.want, p.have
-	// The reply will be newer than all notifications so far.
+	// The reply will cover all notifications received so far.
 	p.expired, p.renewing, p.want = false, false, 0
-	p.nextLeaseEnd = time.Now().Add(lease) // it begins later at the peer, so it ends later there
+	p.nextLeaseEnd = time.Now().Add(lease) // the lease starts later at the peer, so it also expires later there
 	x.stats.Fetches++
 
 	x.mu.Unlock()
@@ -245,11 +248,11 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 	leaseEnd := p.nextLeaseEnd
 	p.nextLeaseEnd = time.Time{}
 	if err == nil && p.presence != alive {
-		// The peer failed or left during the call. If it returns, it is fetched anew.
+		// The peer failed or left during the call. Its interest is refetched if it returns.
 		err = errPeerGone
 	}
 	if err == nil && p.maybeStale && p.want > in.Revision && in.Revision != 0 {
-		// The directory has named a later revision during the call, and the held messages have to wait for it.
+		// The directory reported a later revision during the call, and the held messages must wait for that revision.
 		p.expired = true
 		return nil
 	}
@@ -275,19 +278,21 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 	return nil
 }
 
-// fetchCallLocked returns the call for the next fetch from p, and for an observer how long its reply is valid.
+// fetchCallLocked returns the request for the next fetch from p and, if this node is an observer, the duration of the
+// lease.
 func (x *publisher) fetchCallLocked(p *peer) (c codec.TopicCall, lease time.Duration) {
 	c.Op = codec.TopicFetch
 	if x.node.IsObserver() {
 		c.Op = codec.TopicLease
 		lease = minLease
 	}
-	// Newcomers matter only if this node was not registered all the time; otherwise they notify it.
+	// Ask for new subscribers only if this node has not been continuously registered with p. Otherwise they notify it
+	// directly.
 	withNewcomers := p.expired || p.have == 0 || lease > 0
 	switch {
 	case p.extended || p.isDeclared:
 		if lease > 0 {
-			// A far observer needs a longer lease, or each would run out during its own renewal.
+			// An observer on a high-latency link needs a longer lease, or each lease would expire during its renewal.
 			lease = min(max(4*x.roundTripToLocked(p), minLease), maxLease)
 		}
 		c = codec.TopicCall{Op: codec.TopicFetchChanges, Number: p.have, Newcomers: withNewcomers && x.usesRendezvousLocked(), Lease: lease}
@@ -295,13 +300,13 @@ func (x *publisher) fetchCallLocked(p *peer) (c codec.TopicCall, lease time.Dura
 			c.Number |= fetchesSelectively
 		}
 	case withNewcomers:
-		// The peer may run an earlier release. Its reply shows whether it reads the extended formats.
+		// The peer may run an older release. Its reply shows whether it supports the extended formats.
 		c.Number = codec.TopicFetchExtended
 	}
 	return c, lease
 }
 
-// requestInterest returns the zero interest for a peer without topics.
+// requestInterest sends a fetch request. It returns an empty interest if the peer does not run pub/sub.
 func (x *publisher) requestInterest(p *peer, c codec.TopicCall) (codec.TopicInterest, error) {
 	reply, err := x.call(p.ctx, p.instance, c)
 	if errors.Is(err, unicast.ErrNoListener) {
@@ -313,35 +318,36 @@ func (x *publisher) requestInterest(p *peer, c codec.TopicCall) (codec.TopicInte
 	return parseInterest(reply)
 }
 
-// installLocked updates the interest of p, and sends it what its new subscriptions need.
+// installLocked updates the interest of p, and queues the held messages, gap reports and retained messages for its
+// new subscriptions.
 func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 	had := p.have
 	x.inheritHeldLocked(p)
 	if err := x.applyLocked(p, in); err != nil {
 		return err
 	}
-	if p.maxCall == 0 && !p.noTopics { // both hold for the life of an instance, and queued batches rely on that
+	if p.maxCall == 0 && !p.noTopics { // queued batches rely on these values never changing for an instance
 		p.extended = in.Extended
 		p.maxCall = min(in.MaxCall, x.maxCall)
 	}
 
 	for _, i := range in.Newcomers.Named {
 		if !x.usesRendezvousLocked() || x.deps.directory.Covers(wiring.TopicInstance(i)) {
-			continue // the directory names it if it matches
+			continue // the directory reports this subscriber if it matches
 		}
 		if newcomer := x.peerLocked(instance{i.Name, i.ID}); newcomer != nil {
 			x.noteReportedLocked(newcomer)
 		}
 	}
 	if in.Newcomers.Cut && x.usesRendezvousLocked() {
-		// The rendezvous node knows more new subscribers than its reply holds, so any member may be one.
+		// The rendezvous node's list of new subscribers was truncated, so any member may be a subscriber.
 		x.addPeersLocked(unicast.ServiceRep)
 	} else if in.Newcomers.Unsteady && had == 0 {
-		// The peer doubts that others take it for a rendezvous node, so subscribers may not have called it.
+		// Other nodes may not regard the peer as a rendezvous node yet, so subscribers may not have called it.
 		x.relied = slices.DeleteFunc(x.relied, func(w *peer) bool { return w == p })
 	}
 
-	// Only now is it known which of the earlier messages the peer wants.
+	// The interest determines which of the held messages the peer receives.
 	x.releaseHeldLocked(p)
 	if had == 0 {
 		x.queueGapsLocked(p)
@@ -369,11 +375,12 @@ func (x *publisher) unindexLocked(p *peer) {
 	}
 }
 
-// apply replaces or changes the selectors. After an error there are none, so the next fetch gets all.
+// apply applies a full or incremental update to the selectors. On error it clears them, so that the next fetch
+// requests the full set.
 func (p *peerInterest) apply(in codec.TopicInterest) error {
 	follows := in.Since == 0 || in.Since == p.have
 	if in.Since == 0 || !follows {
-		// The reply is a whole set, or has changes to a revision that this node lacks.
+		// The reply is either the full set, or a delta against a revision that this node does not have.
 		p.clearSelectors()
 	}
 	for _, change := range in.Selectors {

@@ -13,20 +13,21 @@ import (
 )
 
 const (
-	// These two keep the work that visits all publishers at a constant share of the time.
+	// The intervals between sweeps and between polls grow with the number of publishers, so that visiting all of them
+	// takes a constant fraction of the time.
 	sweepGapPerPublisher = 10 * time.Millisecond
 	pollGapPerPublisher  = 20 * time.Microsecond
 
 	maxLapsed = 1024
 )
 
-// watcher is a publisher that is notified of this node's changes.
+// A watcher is a publisher that is notified when this node's subscriptions change.
 type watcher struct {
 	contact
-	needed    uint64 // the revision that it has to fetch
-	confirmed uint64 // the revision that it is known to have
+	needed    uint64 // the revision that the publisher must fetch
+	confirmed uint64 // the revision that the publisher is known to have
 
-	fetched chan struct{} // closed by its first fetch
+	fetched chan struct{} // closed on the publisher's first fetch
 }
 
 // Known blocks until every publisher among the live members sends to this subscription. The guarantee extends
@@ -43,7 +44,7 @@ func (s *Subscription) Known(ctx context.Context) error {
 	defer cancel(nil)
 	defer context.AfterFunc(s.ctx, func() { cancel(ErrClosed) })()
 
-	// Nothing announces the end of a lease or the failure of a publisher, so it also looks by itself.
+	// Poll as well, because nothing signals that a lease has expired or a publisher has failed.
 	poll := await.Backoff{Min: 15 * time.Millisecond, Max: 120 * time.Millisecond}
 	request := x.requestFor(s)
 	for s.ctx.Err() == nil {
@@ -52,7 +53,7 @@ func (s *Subscription) Known(ctx context.Context) error {
 			missing = x.introduce(ctx)
 		}
 		if missing == nil {
-			// The publishers are known now, and each must confirm the revision.
+			// All publishers have been found. Each must confirm the revision.
 			missing, progress = x.unconfirmedBy(s.revision)
 		}
 		if missing == nil {
@@ -66,7 +67,8 @@ func (s *Subscription) Known(ctx context.Context) error {
 	return fmt.Errorf("pubsub: the subscription to %q is %w", s.pattern, ErrClosed)
 }
 
-// unconfirmedBy returns the publishers that need revision and may lack it.
+// unconfirmedBy returns the publishers that need revision and have not confirmed it, and a channel that signals
+// progress.
 func (x *interest) unconfirmedBy(revision uint64) (names []string, progress <-chan struct{}) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -87,7 +89,7 @@ type watchKind bool
 
 const (
 	allChanges      watchKind = false
-	matchingChanges watchKind = true // those for which the topic directory names the publisher
+	matchingChanges watchKind = true // only changes that the topic directory matches with the publisher's topics
 )
 
 // watcherLocked returns a registered publisher, or nil. x.mu is held.
@@ -95,7 +97,8 @@ func (x *interest) watcherLocked(publisher instance) *watcher {
 	return cmp.Or(x.watchers[publisher], x.selective[publisher])
 }
 
-// watchLocked registers a publisher if there is room, or changes what it is notified of. x.mu is held.
+// watchLocked registers a publisher, or changes the kind of an existing registration. It fails if the publisher is
+// not admitted. x.mu is held.
 func (x *interest) watchLocked(publisher instance, kind watchKind) (*watcher, error) {
 	w := x.watcherLocked(publisher)
 	if w == nil {
@@ -120,8 +123,8 @@ func (x *interest) watchLocked(publisher instance, kind watchKind) (*watcher, er
 	return w, nil
 }
 
-// sweepLocked retires the publishers that are gone, and forgets newcomers that are gone or that gossip has spread.
-// x.mu is held.
+// sweepLocked retires the publishers that have left, and deletes the new subscribers that have left or that gossip
+// has had time to announce. x.mu is held.
 func (x *interest) sweepLocked() {
 	if time.Since(x.swept) < time.Second+time.Duration(len(x.selective))*sweepGapPerPublisher {
 		return
@@ -142,16 +145,17 @@ func (x *interest) sweepLocked() {
 	}
 }
 
-// retireLocked stops notifying a publisher that counts as left. x.mu is held.
+// retireLocked stops notifying a publisher whose presence is left. x.mu is held.
 //
-// One that this node has only forgotten, or never listed, may still run, as a laptop does after a long sleep.
-// It has seen no fault and relies on being notified. So it becomes lapsed: it is watched again once it is listed.
+// A publisher that has merely dropped out of the member list, or never appeared in it, may still be running, like a
+// laptop after a long sleep. It has noticed no failure and still relies on notifications. It is therefore kept in
+// x.lapsed, and is registered again when it reappears.
 func (x *interest) retireLocked(w *watcher) {
 	if x.watcherLocked(w.instance) != w {
-		// The sweep and the notifying goroutine both retire, and the other one was first.
+		// Both the sweep and the notify goroutine retire watchers, and w is already retired.
 		return
 	}
-	isSelective := x.selective[w.instance] != nil // the directory tells it what it has missed
+	isSelective := x.selective[w.instance] != nil // the directory reports missed changes to a selective watcher
 	delete(x.watchers, w.instance)
 	delete(x.selective, w.instance)
 	x.watcherIDs.remove(w.instance)
@@ -170,7 +174,7 @@ func (x *interest) retireLocked(w *watcher) {
 	x.lapsed[w.name] = w.contact
 }
 
-// hasExited reports whether c has said goodbye, or has been replaced by another instance.
+// hasExited reports whether c has left gracefully or has been replaced by another instance.
 func (x *interest) hasExited(c contact) bool {
 	m, ok := x.node.Member(c.name)
 	if m.Instance == c.id {
@@ -179,7 +183,7 @@ func (x *interest) hasExited(c contact) bool {
 	return ok && c.listed
 }
 
-// awaitLapsed follows the members until no publisher is lapsed.
+// awaitLapsed watches for membership changes until x.lapsed is empty.
 func (x *interest) awaitLapsed() {
 	for await.Sleep(x.notifying, 10*minGap) {
 		changed := x.node.GroupsChanged()
@@ -198,12 +202,12 @@ func (x *interest) awaitLapsed() {
 	}
 }
 
-// reviveLapsedLocked watches the lapsed publishers that are listed as alive. x.mu is held.
+// reviveLapsedLocked re-registers the lapsed publishers that are listed as alive again. x.mu is held.
 func (x *interest) reviveLapsedLocked() {
 	for name, c := range x.lapsed {
 		if x.presenceOf(c.instance) == alive {
 			if w, err := x.watchLocked(c.instance, allChanges); err == nil {
-				x.requireLocked(w, x.revision) // also after the end of the last subscription
+				x.requireLocked(w, x.revision) // even if no subscriptions remain
 			}
 			delete(x.lapsed, name)
 		} else if x.hasExited(c) {

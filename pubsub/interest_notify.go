@@ -17,22 +17,23 @@ const (
 	minGap          = 10 * time.Millisecond
 	gapPerPublisher = 500 * time.Microsecond
 
-	// Publishing leaves learn of a subscription from their homes, and in a large fleet they confirm it unasked. While
-	// more than promptLeaves are due, they are notified only at the rate at which the homes let a node connect to leaves.
+	// Publishing leaves learn of a subscription from their homes, and in a large fleet they confirm it without being
+	// notified. While more than promptLeaves notifications are pending, leaves are notified only at the rate at which
+	// the homes let a node connect to leaves.
 	promptLeaves = 256
 	gapPerLeaf   = 20 * time.Millisecond
 
-	// These limit the first notifications of leaves; see awaitFirstContact.
+	// These constants limit the first notification of each leaf; see awaitFirstContact.
 	maxFirstContacts = 4
-	slowContact      = time.Second // a dropped SYN takes this long
+	slowContact      = time.Second // the retransmission delay of a dropped SYN
 	slowContactPause = 20 * time.Second
 
-	// confirmationTime is how long a leaf has after its first fetch to confirm it unasked. Older leaves do so only in a
-	// large fleet.
+	// confirmationTime is how long a leaf has after its first fetch to confirm the revision before it is notified.
+	// Leaves of older releases confirm without a notification only in a large fleet.
 	confirmationTime = 200 * time.Millisecond
 )
 
-// requireLocked notifies w until it has a revision. x.mu is held.
+// requireLocked starts notifying w until it confirms revision. x.mu is held.
 func (x *interest) requireLocked(w *watcher, revision uint64) {
 	w.needed = max(w.needed, revision)
 	if _, isNotifying := x.unconfirmed[w]; !isNotifying && w.confirmed < w.needed && x.tasks.Start(func() { x.notify(w) }) {
@@ -40,7 +41,8 @@ func (x *interest) requireLocked(w *watcher, revision uint64) {
 	}
 }
 
-// paceLeaf spaces the notifications of many leaves by gapPerLeaf. A leaf that confirms while it waits uses no turn.
+// paceLeaf spaces notifications by gapPerLeaf while many are pending. A leaf that confirms while it is queued adds no
+// delay.
 func (x *interest) paceLeaf(w *watcher) {
 	if !x.needsPacing(w) || !x.leafPacer.acquire(x.notifying) {
 		return
@@ -74,12 +76,13 @@ func (w *watcher) noteFetchLocked() {
 	}
 }
 
-// awaitFirstContact limits the concurrent notifications of leaves that have never confirmed a revision. Their homes tell
+// awaitFirstContact limits concurrent notifications to leaves that have never confirmed a revision. Their homes tell
 // them to connect to this node anyway, and a notification needs a second connection, which competes with the first if
-// this node accepts slowly. A leaf that fetches while it waits needs no slot, so unresponsive leaves cannot delay it.
+// this node is slow to accept. A leaf that fetches while waiting for a slot stops waiting, so unresponsive leaves
+// cannot delay it.
 //
-// The leaves of a large fleet defer their fetches as if all of them published on the topic. If only a few do, their
-// notifications are not limited, because they end that delay.
+// The leaves of a large fleet defer their fetches on the assumption that all of them publish on the topic. If only a
+// few do, their notifications are not limited, because a notification cancels that delay.
 func (x *interest) awaitFirstContact(w *watcher) (release func()) {
 	x.mu.Lock()
 	isFirst := w.confirmed == 0 && x.isDueLeafLocked(w)
@@ -102,8 +105,8 @@ func (x *interest) awaitFirstContact(w *watcher) (release func()) {
 	return func() {}
 }
 
-// startFirstContact returns the function that releases a slot that was just acquired. A slow notification suggests that
-// this node is short of capacity, so its slot stays unused for a while.
+// startFirstContact returns the function that releases a newly acquired slot. A slow notification suggests that this
+// node is overloaded, so in that case the release is delayed by slowContactPause.
 func (x *interest) startFirstContact(w *watcher) (release func()) {
 	begun := time.Now()
 	return func() {
@@ -116,12 +119,12 @@ func (x *interest) startFirstContact(w *watcher) (release func()) {
 	}
 }
 
-// gapLocked returns the pause between two notifications of one publisher. x.mu is held.
+// gapLocked returns the minimum interval between two notifications to one publisher. x.mu is held.
 func (x *interest) gapLocked() time.Duration {
 	return minGap + time.Duration(max(len(x.watchers), len(x.unconfirmed)))*gapPerPublisher
 }
 
-// notify runs until w has the revision that it needs or is retired.
+// notify notifies w repeatedly until w has confirmed the revision that it needs, or is retired.
 func (x *interest) notify(w *watcher) {
 	retry := newBackoff()
 	for {
@@ -157,11 +160,11 @@ func (x *interest) notify(w *watcher) {
 	}
 }
 
-// confirm tells w of a revision, and reports whether w has fetched it.
+// confirm notifies w of revision, and reports whether w has fetched it.
 func (x *interest) confirm(w *watcher, revision uint64) bool {
 	x.count.notified.Add(1)
 	_, err := x.call(x.notifying, w.instance, codec.TopicCall{Op: codec.TopicNotify, Number: revision})
-	if err != nil && !errors.Is(err, unicast.ErrNoListener) { // a node that has closed its topics publishes no more
+	if err != nil && !errors.Is(err, unicast.ErrNoListener) { // a node that has closed its Topics no longer publishes
 		return false
 	}
 	x.mu.Lock()

@@ -15,20 +15,21 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Gossip tells publishers which members subscribe, but a subscriber cannot know when all publishers have heard.
-// Rendezvous nodes close that gap. Publishers and new subscribers call the same few members, and the node that calls
-// second learns about the first. A node that cannot rely on the rendezvous nodes calls all members instead.
+// Gossip tells publishers which members subscribe, but a subscriber cannot know when the gossip has reached all of
+// them. Rendezvous nodes solve this problem. Publishers and new subscribers call the same few members, and the node
+// that calls second learns about the first. A node that cannot rely on the rendezvous nodes calls all members
+// instead.
 //
 // Leaves are never rendezvous nodes: they may sleep, and older releases, which must choose the same nodes, do not list
 // them. A leaf that uses the topic directory needs the rendezvous nodes only while the cluster has older nodes.
 
 const (
 	rendezvousPerRank = 3
-	quorum            = 2                      // steady rendezvous nodes with topics that must answer
-	stragglerTime     = 500 * time.Millisecond // for the other rendezvous nodes, after the quorum
-	steadyTime        = 30 * time.Second       // after which all nodes have seen a member come or go
-	newcomerTime      = 5 * time.Minute        // for which a rendezvous node names a new subscriber
-	maxIntroductions  = 64                     // at once
+	quorum            = 2                      // reliable responses required from steady rendezvous nodes
+	stragglerTime     = 500 * time.Millisecond // how long to wait for the remaining rendezvous nodes after a quorum
+	steadyTime        = 30 * time.Second       // time for all nodes to see a member join or leave
+	newcomerTime      = 5 * time.Minute        // how long a rendezvous node reports a new subscriber to publishers
+	maxIntroductions  = 64                     // limit on concurrent calls
 )
 
 const (
@@ -36,8 +37,9 @@ const (
 	byHash
 )
 
-// ranks are the orders whose first members are rendezvous nodes. The oldest members stay while a cluster grows.
-// The first by hash are unlikely to restart together, which the oldest do in a rolling upgrade.
+// ranks defines two orderings of the members. The first few members in each are the rendezvous nodes. The oldest
+// members do not change while a cluster grows, but restart together in a rolling upgrade. The first members by hash
+// are unlikely to restart together.
 var ranks = [...]func(*cluster.Member) uint64{
 	byAge:  func(m *cluster.Member) uint64 { return m.Epoch },
 	byHash: func(m *cluster.Member) uint64 { return hashOf(m.Name) },
@@ -45,11 +47,12 @@ var ranks = [...]func(*cluster.Member) uint64{
 
 func hashOf(name string) uint64 { return uint64(crc32.ChecksumIEEE([]byte(name))) * 0x9e3779b97f4a7c15 }
 
-// rendezvousNodes returns the live rendezvous nodes, and whether each is steady. One that has just appeared or has taken
-// another's place is not, since other nodes may not count it as a rendezvous node yet.
+// rendezvousNodes returns the live rendezvous nodes, and whether each is steady, which means that all nodes should
+// agree on its role. A node that has just joined or has just replaced another rendezvous node is not steady.
 //
-// A node cannot tell how new the members are that it found at its join, so each rendezvous node also judges itself.
-// A new member is steady only as one of the oldest. Otherwise all nodes of a new cluster would call each other.
+// A node cannot tell how long the members that it found on joining have been in the cluster, so each rendezvous node
+// also reports whether it considers itself steady. A new member is steady only if it is among the oldest. Without
+// that exception, all nodes of a new cluster would call each other.
 func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 	type ranked struct {
 		*cluster.Member
@@ -72,17 +75,17 @@ func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 			recent := time.Since(m.Since) < steadyTime
 			if m.Status != cluster.Alive {
 				if recent {
-					// Other nodes may still list it as alive, and count it as a rendezvous node.
+					// Other nodes may still list this member as alive, and count it as a rendezvous node.
 					departed++
 				}
 				continue
 			}
-			appeared := recent && m.Since.Sub(t.opened) > gossipTime // not with this node's own join
+			appeared := recent && m.Since.Sub(t.opened) > gossipTime // excludes the members that this node found on joining
 			i := instance{m.Name, m.Instance}
 			if i == self && by == byHash {
 				appeared = recent || justJoined
 			}
-			isReplacement := live+departed >= rendezvousPerRank // a node that lists the departed has other rendezvous nodes
+			isReplacement := live+departed >= rendezvousPerRank // nodes that still list the departed members do not choose this one
 			steady[i] = steady[i] || !appeared && !isReplacement
 			live++
 			if live == rendezvousPerRank {
@@ -93,7 +96,8 @@ func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 	return steady
 }
 
-// recipients returns the other live nodes that the topic directory does not cover, and whether each offers service.
+// recipients returns the other live nodes that the topic directory does not cover, and whether each advertises
+// service.
 func (t *Topics) recipients(service string) map[string]bool {
 	if t.deps.directory.View().IsFlat {
 		return t.node.Recipients(service)
@@ -101,7 +105,7 @@ func (t *Topics) recipients(service string) map[string]bool {
 	return t.deps.directory.Recipients(service)
 }
 
-// instancesWith returns the recipients that have a mailbox and offer service.
+// instancesWith returns the recipients that advertise service and run a Messenger.
 func (t *Topics) instancesWith(service string) (all []instance) {
 	for name, offers := range t.recipients(service) {
 		if !offers {
@@ -114,10 +118,11 @@ func (t *Topics) instancesWith(service string) (all []instance) {
 	return all
 }
 
-// introduction is a subscriber's search for the publishers. Its owner holds interest.introducing.
+// An introduction tracks a subscriber's calls to the rendezvous nodes to discover publishers. interest.introducing
+// guards it.
 type introduction struct {
 	complete bool
-	reliable map[instance]bool // the members that have answered; true if with topics and without doubts
+	reliable map[instance]bool // members that have responded; true if the member is steady and its list was complete
 }
 
 // tally counts the rendezvous nodes that have answered reliably, and those that have not answered yet.
@@ -133,10 +138,11 @@ func (in *introduction) tally(rendezvous []instance) (reliable, open int) {
 	return reliable, open
 }
 
-// introduce learns the publishers, once for each offer of Service. It returns members that must still answer.
+// introduce discovers the publishers, once each time Service is advertised. It returns the members that have yet to
+// respond.
 func (x *interest) introduce(ctx context.Context) (missing []string) {
 	if !x.introducing.acquire(ctx) {
-		// ctx has ended while another Known was calling the rendezvous nodes.
+		// ctx expired while another Known call was contacting the rendezvous nodes.
 		return []string{"the witnesses"}
 	}
 	defer x.introducing.release()
@@ -150,7 +156,7 @@ func (x *interest) introduce(ctx context.Context) (missing []string) {
 	var rendezvous, steady []instance
 	for i, isSteady := range x.rendezvousNodes() {
 		if x.presenceOf(i) != alive {
-			// It has no mailbox to call.
+			// The node has no Messenger to call.
 			continue
 		}
 		rendezvous = append(rendezvous, i)
@@ -169,21 +175,21 @@ func (x *interest) introduce(ctx context.Context) (missing []string) {
 	reliable, open := in.tally(steady)
 	switch {
 	case enough():
-		// A quorum has named the publishers, so silent rendezvous nodes do not matter.
+		// A quorum has reported the publishers, so the unresponsive rendezvous nodes do not matter.
 		missing = nil
 	case reliable+open < quorum:
-		// Publishers may have registered with other rendezvous nodes, so each member is asked itself.
+		// Publishers may have registered with other rendezvous nodes, so ask every member directly.
 		missing = x.introduceTo(ctx, x.instancesWith(unicast.ServiceRep), func() bool { return false })
 		missing = append(missing, x.watchUndeclaredLeaves(ctx)...)
 	}
 	if missing == nil {
-		*in = introduction{complete: len(in.reliable) > 1} // a lone node may join later
+		*in = introduction{complete: len(in.reliable) > 1} // a node that is alone may join a cluster later
 	}
 	return missing
 }
 
-// introduceTo calls the members that have not answered yet, and returns those that fail to.
-// Once there are enough answers, the others have stragglerTime beyond their round trips.
+// introduceTo calls the members that have not responded yet, and returns the names of any that fail. Once enough
+// returns true, the remaining calls time out after stragglerTime plus their round trips.
 func (x *interest) introduceTo(ctx context.Context, members []instance, enough func() bool) (missing []string) {
 	reliable := x.introduction.reliable
 	members = slices.DeleteFunc(members, func(i instance) bool {
@@ -205,7 +211,7 @@ func (x *interest) introduceTo(ctx context.Context, members []instance, enough f
 			sure, err := x.learnPublishers(ctx, m)
 			mu.Lock()
 			defer mu.Unlock()
-			// A member without topics has answered too, but does not count for the quorum.
+			// A member that does not run pub/sub counts as having responded, but not toward the quorum.
 			if err != nil && !errors.Is(err, unicast.ErrNoListener) {
 				missing = append(missing, m.name)
 				return
@@ -230,7 +236,8 @@ func (x *interest) longestFirstCall(members []instance) (longest time.Duration) 
 	return longest
 }
 
-// learnPublishers introduces this node to a rendezvous node, and registers the publishers that it names.
+// learnPublishers introduces this node to a rendezvous node and registers the publishers in the reply. It reports
+// whether the reply is complete and comes from a steady node.
 func (x *interest) learnPublishers(ctx context.Context, member instance) (isReliable bool, err error) {
 	x.count.notified.Add(1)
 	c := codec.TopicCall{Op: codec.TopicIntroduce}
@@ -248,15 +255,15 @@ func (x *interest) learnPublishers(ctx context.Context, member instance) (isReli
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, p := range answer.Publishers.Named {
-		_, _ = x.watchLocked(instance{p.Name, p.ID}, allChanges) // a refusal is logged, or concerns a false claim
+		_, _ = x.watchLocked(instance{p.Name, p.ID}, allChanges) // a rejection is either logged or caused by a bogus instance
 	}
 	if answer.Leased > 0 {
-		x.addLeaseLocked(0, min(answer.Leased, maxLease)) // an observer has none of this node's revisions
+		x.addLeaseLocked(0, min(answer.Leased, maxLease)) // the observer may have none of this node's revisions
 	}
 	return !answer.Publishers.Cut && !answer.Publishers.Unsteady, nil
 }
 
-// serveIntroduce notes a new subscriber for later publishers, and names the present ones.
+// serveIntroduce records a new subscriber for future publishers, and replies with the current publishers.
 func (x *interest) serveIntroduce(ctx context.Context, from instance, isDeclared bool) ([]byte, error) {
 	var declared wiring.TopicResult
 	if !isDeclared {
@@ -287,8 +294,8 @@ func (x *interest) serveIntroduce(ctx context.Context, from instance, isDeclared
 	return answer.Append(nil, x.mail.MaxReserved()), nil
 }
 
-// listContactsLocked names the contacts that may be alive. The latest come first: a node that gets a cut list calls
-// all members, and may not list those yet. x.mu is held.
+// listContactsLocked lists the contacts that may be alive, newest first. A node that receives a truncated list calls
+// all members, and its member list is most likely to lack the newest contacts. x.mu is held.
 func (x *interest) listContactsLocked(contacts []*contact) (t codec.TopicInstances) {
 	t.Unsteady = !x.rendezvousNodes()[x.self()]
 	slices.SortFunc(contacts, func(a, b *contact) int { return b.seen.Compare(a.seen) })

@@ -13,17 +13,18 @@ import (
 // minute afterward. Its endpoint is that of the Messenger.
 const Service = "parley-topics" // equals wiring.TopicsService
 
-// offerLinger keeps short-lived subscriptions from changing the node's metadata each time.
+// offerLinger is the longest time that Service stays advertised after the last subscription, so that short-lived
+// subscriptions do not each change the node's metadata.
 const offerLinger = time.Minute
 
-// whileOffered offers Service if need be, and calls add before the offer can be withdrawn.
+// whileOffered advertises Service if necessary, and calls add while the advertisement cannot be withdrawn.
 func (x *interest) whileOffered(add func() error) error {
 	if x.ctx.Err() != nil || !x.offering.acquire(x.ctx) {
 		return ErrClosed
 	}
 	defer x.offering.release()
 	if !x.offered {
-		// This is the first subscription, or the first since the offer was withdrawn.
+		// This is the first subscription, or the first since Service was withdrawn.
 		if err := x.advertise(); err != nil {
 			return fmt.Errorf("cannot announce the subscriptions of %s to the cluster: %w", x.node.Name(), err)
 		}
@@ -41,9 +42,9 @@ func (x *interest) advertise() error {
 	return x.node.Advertise(Service, port)
 }
 
-// keepOffer withdraws Service at Close, or once the interest has been empty from one look to the next.
+// keepOffer withdraws Service on Close, or once the interest has stayed empty between two consecutive checks.
 func (x *interest) keepOffer() {
-	var seen uint64 // the revision at the last look
+	var seen uint64 // the revision at the previous check
 	for over := false; !over; {
 		closed := !await.Sleep(x.ctx, offerLinger/2)
 		x.offering <- struct{}{}
@@ -58,10 +59,10 @@ func (x *interest) keepOffer() {
 	}
 }
 
-// withdrawOfferLocked needs x.offering. Later publishers will not hear of this node, so the next subscription
-// has to meet the rendezvous nodes again.
+// withdrawOfferLocked withdraws Service. Future publishers will not discover this node, so the next subscription must
+// contact the rendezvous nodes again. The caller holds x.offering.
 func (x *interest) withdrawOfferLocked() {
-	x.introducing <- struct{}{} // a Known that holds it ends with its subscription
+	x.introducing <- struct{}{} // a Known call that holds the semaphore returns when its subscription closes
 	x.introduction = introduction{}
 	x.introducing.release()
 	x.offered = false

@@ -11,7 +11,7 @@ import (
 
 var errMalformed = errors.New("malformed pub/sub message")
 
-// Two values of codec.TopicCall.Number belong to the topic directory.
+// These values of codec.TopicCall.Number are used with the topic directory.
 const (
 	// introducesDeclared marks the TopicIntroduce of a subscriber that finds publishing leaves through the directory.
 	// Earlier releases ignore it.
@@ -22,20 +22,22 @@ const (
 	fetchesSelectively = 1 << 63
 )
 
-// run is consecutive messages of one publisher. Subscriptions share it and decode it as they go.
+// A run is a sequence of consecutive messages from one publisher on one topic. Subscriptions share the run, and each
+// decodes the messages as it handles them.
 type run struct {
 	codec.TopicRun
 	from   string
 	since  uint64  // see feed
-	result *result // if Acked
+	result *result // set only for an Acked message
 
-	// See pubsub_buffers.go.
-	buffer  *pooledBuffer // nil: the bodies are left to the garbage collector
+	// These fields manage the memory of the bodies; see pubsub_buffers.go.
+	buffer  *pooledBuffer // nil if the bodies are not pooled
 	memory  *budget.Shared
-	holders atomic.Int32 // the subscriptions that have not finished it
+	holders atomic.Int32 // number of subscriptions that have not finished the run
 }
 
-// isStampOnly reports whether r only says when its topic was last kept or released; see publish_retained.go.
+// isStampOnly reports whether r carries no message, only the time at which its topic's retained message was last set
+// or cleared; see publish_retained.go.
 func (r *run) isStampOnly() bool { return r.Kind == codec.TopicReplay && r.Stamp != 0 && r.isEmpty() }
 
 // isEmpty reports whether r is a single message without a body.
@@ -51,13 +53,13 @@ func (r *run) lost() int {
 	return r.Count
 }
 
-// peerCall is a request of a peer, with its runs decoded.
+// A peerCall is a peer's request with its runs decoded.
 type peerCall struct {
 	codec.TopicCall
 	runs []*run
 }
 
-// parseCall checks a whole call. The bodies alias b.
+// parseCall decodes and validates a request. The message bodies alias b.
 func parseCall(b []byte) (c peerCall, err error) {
 	c.TopicCall, err = codec.ParseTopicCall(b)
 	if err != nil {
@@ -66,7 +68,7 @@ func parseCall(b []byte) (c peerCall, err error) {
 	for rest := c.Runs; len(rest) > 0; {
 		r := new(run)
 		r.TopicRun, rest, err = codec.CutTopicRun(rest)
-		// A gap may have no topic: it then counts the dropped messages of any.
+		// A gap without a topic counts the dropped messages of all topics.
 		if err == nil && r.Topic != "" {
 			err = CheckTopic(r.Topic)
 		}
@@ -89,12 +91,12 @@ func (c *peerCall) isValidJob() bool {
 	return r.Kind != codec.TopicReplay && r.Topic != "" && r.Count == 1
 }
 
-// selector is one entry of a node's interest.
+// A selector is one entry of a node's interest: a pattern and an optional group.
 type selector struct{ pattern, group string }
 
 func (s selector) size() int { return codec.TopicSelector{Pattern: s.pattern, Group: s.group}.Size() }
 
-// parseInterest checks the reply to a fetch.
+// parseInterest decodes and validates the reply to a fetch.
 func parseInterest(b []byte) (codec.TopicInterest, error) {
 	in, err := codec.ParseTopicInterest(b)
 	if err != nil {

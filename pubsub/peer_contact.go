@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// instance is one run of a node.
+// An instance identifies one incarnation of a node. Its id changes when the node restarts.
 type instance struct {
 	name string
 	id   uint64
@@ -20,31 +20,31 @@ type instance struct {
 
 func (t *Topics) self() instance { return instance{t.node.Name(), t.node.Instance()} }
 
-// firstCallTime returns how long the network alone may take for a call to node that has to connect first.
+// firstCallTime estimates the network time of a call to node, including connection setup.
 func (t *Topics) firstCallTime(node string) time.Duration {
 	const roundTrips = 5 // TCP, TLS, SP's header, the call, and one to spare
 
-	// With this guess, the TCP handshake of a node that is up to 2 s away ends in time to replace it.
+	// This default is long enough for the TCP handshake to measure a real round-trip time of up to 2 s.
 	const unknownRoundTrip = 200 * time.Millisecond
 	return roundTrips * cmp.Or(t.mail.RoundTrip(node), unknownRoundTrip)
 }
 
-// presence is what the member list says of an instance.
+// presence is the state of an instance according to the member list.
 type presence int
 
 const (
-	unlisted presence = iota // gossip may still bring it
+	unlisted presence = iota // not in the member list, but may still arrive by gossip
 	alive
-	down // it has failed or has no mailbox, and may return
+	down // failed or without a Messenger; may return
 	left
-	unfetched // this leaf has asked its homes for the record; only presenceOf returns it
+	unfetched // this leaf has requested the record from its homes; returned only by presenceOf
 )
 
 func (p presence) mayBeAlive() bool { return p == unlisted || p == alive }
 
 func (p presence) isListed() bool { return p != unlisted && p != unfetched }
 
-// gossipTime is how long gossip may take to bring an instance, or its offer of Service.
+// gossipTime is how long gossip may take to announce an instance or its advertisement of Service.
 const gossipTime = 10 * time.Second
 
 func (t *Topics) presenceOf(i instance) presence {
@@ -56,7 +56,7 @@ func (t *Topics) presenceOf(i instance) presence {
 	case !ok && errors.Is(err, cluster.ErrNotFetched):
 		return unfetched
 	case !ok || m.Instance != i.id:
-		// Gossip has not brought this instance yet, or another one has the name.
+		// Gossip has not announced this instance yet, or another instance has the same name.
 		return unlisted
 	case m.Status == cluster.Left:
 		return left
@@ -68,18 +68,19 @@ func (t *Topics) presenceOf(i instance) presence {
 	return down
 }
 
-// contact is an instance that this node has heard of, perhaps ahead of gossip.
+// A contact is an instance that this node has learned of, possibly before it appears in the member list.
 type contact struct {
 	instance
 	seen   time.Time
-	listed bool // at some time
+	listed bool // the instance has been in the member list at some point
 }
 
 func (t *Topics) newContact(i instance) contact {
 	return contact{i, time.Now(), t.presenceOf(i).isListed()}
 }
 
-// locate returns the presence of c. One that was replaced or forgotten, or never appeared, counts as left.
+// locate returns the presence of c. An instance that was replaced, was removed from the member list, or did not
+// appear in it within gossipTime counts as left.
 func (t *Topics) locate(c *contact) presence {
 	p := t.presenceOf(c.instance)
 	if p == unfetched {
@@ -107,8 +108,8 @@ func (ids instancesByName) remove(i instance) {
 	}
 }
 
-// admit returns an error unless a table of that size has room for i. Listed instances always fit. Other instance
-// numbers are only claims, of which a name gets a few.
+// admit returns an error if i may not be added to a table of the given size. Instances in the member list are always
+// admitted. Other instance IDs are unverified, so only a few are admitted per name.
 func (t *Topics) admit(size int, ids instancesByName, i instance) error {
 	const maxPerName = 4
 	switch {
@@ -126,7 +127,7 @@ func notListed(i instance) error {
 	return fmt.Errorf("%w: this instance of %s is not listed as a member", unicast.ErrBusy, i.name)
 }
 
-// abbreviateNames returns the first few names, for an error or a log line.
+// abbreviateNames formats the first few names for an error or a log message.
 func abbreviateNames(names []string) string {
 	const most = 5
 	names = slices.Sorted(slices.Values(names))

@@ -11,21 +11,22 @@ import (
 )
 
 const (
-	// stallTime is how long, beyond three round trips, no bytes may move to a peer before Publish stops waiting for it.
+	// stallTime is how long, in addition to three round trips, a peer's connection may make no progress before
+	// Publish stops waiting for it.
 	stallTime = time.Second
 
-	// measureEvery is how often the mailbox is asked about a peer, which takes system calls.
+	// measureEvery limits how often a peer's connection statistics are read, because that takes system calls.
 	measureEvery = 100 * time.Millisecond
 
-	// spareBytes must be free in the budget for a queue to have room. It is more than an account reserves
-	// ahead, which always fits.
+	// spareBytes is how much of the memory budget must be free for a queue to accept a message. It exceeds the amount
+	// that an account reserves in advance, because that amount would always fit.
 	spareBytes = 80 << 10
 )
 
-// waiter is a Publish that waits for room. It stands in line at each queue that has had no room for it.
-// Later messages leave room for it there, so small ones cannot keep a large one out.
+// A waiter is a Publish call that is blocked on full queues. It joins the waitQueue of each queue that had no space
+// for it. Later messages leave space for earlier waiters, so small messages cannot starve a large one.
 type waiter struct {
-	number uint64 // lines are sorted by it
+	number uint64 // determines the order in each waitQueue
 	size   int
 	queues []*waitQueue
 }
@@ -33,25 +34,27 @@ type waiter struct {
 // waitQueue holds the publishers that are blocked because a peer's queue or a group's backlog is full.
 type waitQueue struct {
 	waiters []*waiter
-	bytes   int // of their messages
+	bytes   int // total size of the waiters' messages
 }
 
-// plan is the route of one message, and the receivers whose copies are dropped.
+// A plan is the route of one message, together with the receivers whose copies are dropped because their queues are
+// full.
 //
-// Room is judged once, with the decision to wait no longer. All queues share the node's budget, so at a second
-// look the copy for one receiver could have taken the room that was awaited for the next.
+// Free space is checked only once, when Publish decides to stop waiting. All queues share the node's memory budget,
+// so a second check could find that one receiver's copy had used the space intended for the next.
 type plan struct {
 	*route
 	fullPeers  []*peer
 	fullGroups []*groupRoute
 
-	isUnconfirmed bool // the topic directory has not named all subscribers of the topic
+	isUnconfirmed bool // the topic directory has not reported all subscribers of the topic
 }
 
-// awaitPlanLocked fills the plan for a message with size bytes of body when there is nothing more to wait for:
-// neither interest, nor room. It releases x.mu while it waits. To return the plan would cost a tenth of a Publish.
+// awaitPlanLocked waits for missing interest and for queue space, and then fills in to for a message with a body of
+// size bytes. It releases x.mu while it waits. The plan is an output parameter because returning it would slow
+// Publish down by 10%.
 func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.TopicHead, size int, isAcked bool) error {
-	// A topic with a cached route has been checked before.
+	// A topic with a cached route has already been validated.
 	if x.knownRouteLocked(h.Topic) == nil {
 		if err := CheckTopic(h.Topic); err != nil {
 			return err
@@ -69,7 +72,7 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 		}
 		if err != nil {
 			w.leave()
-			x.progress.Notify() // the room that was left for it is free
+			x.progress.Notify() // later waiters can use the space that was reserved for w
 			return err
 		}
 		x.syncMembersLocked()
@@ -97,7 +100,7 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 
 		to.route, to.fullPeers, to.fullGroups = x.routeLocked(h.Topic), nil, nil
 		if x.declared.view.IsCutOff && len(to.peers)+len(to.groups)+len(to.downNames) == 0 {
-			// Nodes may have subscribed since the homes last answered, so the empty route proves nothing.
+			// Nodes may have subscribed since the homes last responded, so the empty route may be out of date.
 			to.isUnconfirmed = true
 		}
 		var pause time.Duration
@@ -107,8 +110,8 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 			}
 			remaining := x.spaceWaitLocked(p, to.route)
 			if remaining <= 0 {
-				// The peer has stalled or lags too far. The message waits no longer, and takes any room that is left, even
-				// that of earlier waiters.
+				// The peer has stalled or is too far behind. Stop waiting, and use any remaining space, even if it is
+				// reserved for earlier waiters.
 				if !x.hasSpaceLocked(p, 0) {
 					to.fullPeers = append(to.fullPeers, p)
 				}
@@ -119,15 +122,15 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 		}
 		for _, g := range to.groups {
 			switch b := x.groups[g.name].backlogOf(g, h, size); {
-			case b == nil || isAcked: // Acked messages have a backlog of their own, without a limit
+			case b == nil || isAcked: // Acked messages have a separate, unlimited backlog
 			case x.backlogHasSpaceLocked(b, b.waiters.bytesBefore(w, x.cfg.QueueBytes-b.memory.Held())):
-				// The backlog has room for this message, and for those that wait before it.
+				// The backlog has space for this message and for all earlier waiters.
 			case x.linksAreFullLocked(to.route):
-				// The network is the limit, so waiting slows the publisher to its pace.
+				// The network is the bottleneck, so apply backpressure to the publisher.
 				w = x.addWaiterLocked(&b.waiters, w, h.Size()+size)
-				pause = measureEvery // a group's jobs end in any order, and announce no room
+				pause = measureEvery // poll, because jobs finish in any order and do not all signal progress
 			case !x.backlogHasSpaceLocked(b, 0):
-				// The members are the limit, or waiting would hold up another receiver.
+				// The members are the bottleneck, or waiting would delay another receiver.
 				to.fullGroups = append(to.fullGroups, g)
 			}
 		}
@@ -139,13 +142,14 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 	}
 }
 
-// hasSpaceLocked reports whether the queue of p takes a message of any size, beside the bytes of earlier waiters.
+// hasSpaceLocked reports whether the queue of p can accept a message of any size after reserving ahead bytes for
+// earlier waiters.
 func (x *publisher) hasSpaceLocked(p *peer, ahead int) bool {
 	return p.unsentBytes+ahead < x.cfg.QueueBytes && p.memory.Fits(ahead+spareBytes)
 }
 
-// bytesAheadLocked returns the size of the messages that wait at p before w, or before a new one if w is nil.
-// It may stop counting at the size of a queue.
+// bytesAheadLocked returns the total size of the messages that wait for p ahead of w, or ahead of a new waiter if w
+// is nil. It may stop counting at Config.QueueBytes.
 func (x *publisher) bytesAheadLocked(p *peer, w *waiter) (bytes int) {
 	isIdle := p.unsentBytes == 0
 	if w == nil && !isIdle {
@@ -156,25 +160,24 @@ func (x *publisher) bytesAheadLocked(p *peer, w *waiter) (bytes int) {
 			break
 		}
 		if isIdle && len(other.queues) > 1 {
-			continue // it may wait for another queue, and must not leave this one without work
+			continue // this waiter may be blocked on another queue, and must not keep p idle
 		}
 		bytes += other.size
 	}
 	return bytes
 }
 
-// backlogHasSpaceLocked is hasRoom for a backlog of a group.
 func (x *publisher) backlogHasSpaceLocked(b *groupBacklog, ahead int) bool {
 	return b.memory.Held()+ahead < x.cfg.QueueBytes && b.memory.Fits(ahead+spareBytes)
 }
 
-// search returns where w stands in l, or would stand.
+// search returns the position of w in l, or the position at which it would be inserted.
 func (l *waitQueue) search(w *waiter) (i int, found bool) {
 	return slices.BinarySearchFunc(l.waiters, w.number, func(other *waiter, number uint64) int { return cmp.Compare(other.number, number) })
 }
 
-// bytesBefore returns the size of the messages that wait in l before w, or before a new one if w is nil.
-// It may stop counting at enough.
+// bytesBefore returns the total size of the messages in l ahead of w, or ahead of a new waiter if w is nil. It may
+// stop counting once the total reaches enough.
 func (l *waitQueue) bytesBefore(w *waiter, enough int) (bytes int) {
 	if w == nil {
 		return l.bytes
@@ -189,7 +192,8 @@ func (l *waitQueue) bytesBefore(w *waiter, enough int) (bytes int) {
 	return bytes
 }
 
-// addWaiterLocked puts w into l unless it stands there, and returns it. If w is nil, it makes one for size bytes.
+// addWaiterLocked adds w to l unless it is already there, and returns w. If w is nil, it creates a waiter for size
+// bytes.
 func (x *publisher) addWaiterLocked(l *waitQueue, w *waiter, size int) *waiter {
 	if w == nil {
 		w = &waiter{number: x.nextNumberLocked(), size: size}
@@ -202,7 +206,7 @@ func (x *publisher) addWaiterLocked(l *waitQueue, w *waiter, size int) *waiter {
 	return w
 }
 
-// leave takes w out of all lines. w may be nil.
+// leave removes w from all its wait queues. w may be nil.
 func (w *waiter) leave() {
 	if w == nil {
 		return
@@ -214,31 +218,32 @@ func (w *waiter) leave() {
 	}
 }
 
-// spaceWaitLocked returns how much longer a message on route waits for room at p, if nothing changes.
+// spaceWaitLocked returns how long a message on route should wait for space in the queue of p before checking again.
+// A result of zero or less means that it should stop waiting.
 func (x *publisher) spaceWaitLocked(p *peer, route *route) time.Duration {
 	roundTrip := x.roundTripToLocked(p)
 	stall := stallTime + 3*roundTrip
 
-	// On a thin link one batch can take many seconds, so moving bytes count as much as an answer.
-	// They do not while the batches keep failing: then they are other traffic.
+	// On a low-bandwidth link one batch can take many seconds, so transferred bytes count as progress, like a reply.
+	// They do not count while batches keep failing, because they then belong to other traffic.
 	if time.Since(p.moved) > stall/2 && time.Since(p.progressRead) >= measureEvery && time.Now().After(p.failingUntil) {
 		p.progressRead = time.Now()
 		p.moved = later(p.moved, x.mail.LastProgressOf(p.name, protocol.TopicPubsub))
 	}
 	remaining := stall - time.Since(p.moved)
 	if remaining > 0 {
-		remaining = min(remaining, stall/4) // so that it asks the kernel in time
+		remaining = min(remaining, stall/4) // wake up in time to read the kernel's statistics
 	}
 
-	// Waiting sets the pace for all receivers of the message. That is right if the publisher's own link is
-	// the limit, and wrong if one subscriber's is.
+	// Waiting slows down all receivers of the message. That is appropriate if the publisher's link is the bottleneck,
+	// but not if only one subscriber's link is.
 	if x.cfg.MaxLag > 0 && x.anotherKeepsUpLocked(p, route) {
 		remaining = min(remaining, x.cfg.MaxLag+4*roundTrip-p.lag())
 	}
 	return remaining
 }
 
-// roundTripToLocked returns the recent round trip to p, or 0.
+// roundTripToLocked returns a recent round-trip time to p, or 0 if it is unknown.
 func (x *publisher) roundTripToLocked(p *peer) time.Duration {
 	if p.roundTrip == 0 || time.Since(p.roundTripRead) >= measureEvery {
 		p.roundTripRead = time.Now()
@@ -247,8 +252,8 @@ func (x *publisher) roundTripToLocked(p *peer) time.Duration {
 	return p.roundTrip
 }
 
-// anotherKeepsUpLocked reports whether waiting for slow would hold up another node or a group of route.
-// This node's own subscriptions do not count, or a thin link would never slow its publisher.
+// anotherKeepsUpLocked reports whether waiting for slow would delay another node or group of route. Local
+// subscriptions do not count, or a low-bandwidth link would never apply backpressure.
 func (x *publisher) anotherKeepsUpLocked(slow *peer, route *route) bool {
 	isRemote := func(p *peer) bool { return p != slow && p.instance != x.self() }
 	for _, p := range route.peers {
@@ -265,9 +270,9 @@ func (x *publisher) anotherKeepsUpLocked(slow *peer, route *route) bool {
 	return false
 }
 
-// linksAreFullLocked reports whether the links to all remote receivers of route are full, so that a message waits for
-// a group's full backlog. A group whose members are slow drops at once, as a slow subscription does. So does one
-// whose wait would hold up a receiver with a free link.
+// linksAreFullLocked reports whether the links to all remote receivers of route are saturated. Only then does Publish
+// wait for a group's full backlog. If the group's members are slow, or waiting would delay a receiver with an idle
+// link, the group's copy is dropped immediately.
 func (x *publisher) linksAreFullLocked(route *route) bool {
 	receivers := slices.Clone(route.peers)
 	for _, g := range route.groups {
@@ -277,7 +282,8 @@ func (x *publisher) linksAreFullLocked(route *route) bool {
 	return len(receivers) > 0 && !slices.ContainsFunc(receivers, func(p *peer) bool { return !x.linkIsFullLocked(p) })
 }
 
-// linkIsFullLocked reports whether the link to p was full lately. TCP empties it now and then.
+// linkIsFullLocked reports whether the link to p was saturated recently. A single sample is not enough, because TCP
+// occasionally drains its buffer.
 func (x *publisher) linkIsFullLocked(p *peer) bool {
 	if time.Since(p.fullRead) >= measureEvery {
 		p.fullRead = time.Now()

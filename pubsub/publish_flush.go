@@ -35,7 +35,8 @@ func (t *Topics) Flush(ctx context.Context) error {
 	return nil
 }
 
-// extendFlushesLocked makes each Flush that waits for the number from wait for all that is queued now.
+// extendFlushesLocked makes every Flush that covers the number from also wait for everything that is currently
+// queued.
 func (x *publisher) extendFlushesLocked(from uint64) {
 	for last := range x.flushes {
 		if *last >= from {
@@ -44,7 +45,7 @@ func (x *publisher) extendFlushesLocked(from uint64) {
 	}
 }
 
-// delaysFlushLocked reports whether Flush has to wait for something up to the number last.
+// delaysFlushLocked reports whether a Flush must still wait for any message numbered up to last.
 func (x *publisher) delaysFlushLocked(last uint64) bool {
 	for _, p := range x.peers {
 		if p.delaysFlush(last) {
@@ -59,7 +60,8 @@ func (x *publisher) delaysFlushLocked(last uint64) bool {
 	return x.declared.delaysFlush(last)
 }
 
-// delaysFlush is false for a leaf without homes, just as Flush does not wait for failed nodes.
+// delaysFlush reports whether Flush must wait for messages that are held for the directory's response. It does not
+// wait on a leaf without homes, just as it does not wait for failed nodes.
 func (d *declaredTopics) delaysFlush(last uint64) bool {
 	return d.isUnconfirmed() && !d.isCutOff && d.held.holds(last)
 }
@@ -68,7 +70,7 @@ func (p *peer) delaysFlush(last uint64) bool {
 	return p.presence == alive && (p.holds(last) || p.maySubscribe() && p.held.holds(last))
 }
 
-// queuedLocked counts the messages for which holds is true.
+// queuedLocked counts, by receiver, the messages that a Flush up to last is waiting for.
 func (x *publisher) queuedLocked(last uint64) tally {
 	queued := make(tally)
 	for _, p := range x.peers {
@@ -110,7 +112,8 @@ func (q *groupQueue) countMessages(last uint64) (n int) {
 	return n
 }
 
-// describeInFlightLocked says how many of the queued messages have left and have no answer yet, if any.
+// describeInFlightLocked returns an error suffix with the number of unacknowledged messages in flight, or "" if there
+// are none.
 func (x *publisher) describeInFlightLocked(last uint64) string {
 	n := 0
 	for _, p := range x.peers {
@@ -144,7 +147,8 @@ func (t tally) String() string {
 	return fmt.Sprintf("%d messages for %s", sum, abbreviateNames(slices.Collect(maps.Keys(t))))
 }
 
-// flushToSelf waits until the messages published so far are in the queues of this node's subscriptions, or ctx ends.
+// flushToSelf waits until the messages published so far have reached the queues of local subscriptions, or ctx is
+// done.
 func (x *publisher) flushToSelf(ctx context.Context) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -154,7 +158,7 @@ func (x *publisher) flushToSelf(ctx context.Context) {
 	}
 }
 
-// hasJobsForSelf reports whether group has unfinished messages that only this node may get.
+// hasJobsForSelf reports whether group has unfinished messages that only this node can receive.
 func (x *publisher) hasJobsForSelf(group string) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -170,8 +174,8 @@ func (x *publisher) hasJobsForSelf(group string) bool {
 	return false
 }
 
-// beginShutdown starts to count the messages that are given up. A running publisher tells their subscribers later,
-// and a stopping one cannot.
+// beginShutdown starts counting dropped messages. A running publisher reports such messages to their subscribers
+// later, but one that is shutting down cannot.
 func (x *publisher) beginShutdown() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -184,13 +188,14 @@ func (x *publisher) noteGivenUpLocked(target string, messages int) {
 	}
 }
 
-// hasFailed tells a peer that may still have subscribers from one that has ended them in order.
+// hasFailed reports whether p is marked as failed. Unlike a peer that shut down gracefully, it may still have
+// subscribers.
 func (x *publisher) hasFailed(p *peer) bool {
 	m, ok := x.node.Member(p.name)
 	return ok && m.Instance == p.id && m.Status == cluster.Failed
 }
 
-// lostInShutdown returns an error if messages were given up since beginShutdown.
+// lostInShutdown returns an error if any messages were dropped since beginShutdown.
 func (x *publisher) lostInShutdown() error {
 	x.mu.Lock()
 	defer x.mu.Unlock()

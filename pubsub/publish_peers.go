@@ -16,60 +16,62 @@ import (
 )
 
 const (
-	// Up to this many members, a publisher fetches from all. It then needs no gossip to hear of a subscription.
+	// smallCluster is the cluster size up to which a publisher fetches from every member. It then does not depend on
+	// gossip to learn of a subscription.
 	smallCluster = 16
 
-	// reconcileInterval is the longest time between two looks at the members. An unlisted peer expires without news.
+	// reconcileInterval is the longest time between two checks of the member list. Polling is needed because an
+	// unlisted peer expires without any event.
 	reconcileInterval = gossipTime / 2
 
-	// sleepTime is the pause between two looks that shows that the process or its machine has slept.
+	// sleepTime is the gap between two checks above which the process or machine is assumed to have been suspended.
 	sleepTime = 3 * reconcileInterval
 )
 
-// publisher is the sending half of a node. Its lock is never held across a call to a peer.
+// publisher is the sending side of Topics. mu is never held across a call to a peer.
 type publisher struct {
 	*Topics
 	maxCall  int
 	draining atomic.Bool
-	pulls    await.TaskGroup // the jobs of groups that are at members
+	pulls    await.TaskGroup // tracks group jobs in flight
 
 	mu        sync.Mutex
 	closed    bool
 	members   <-chan struct{} // closed when members or policy change; nil before the first Publish
-	lastCheck time.Time       // at the members; by the wall clock, which also counts a machine's sleep
+	lastCheck time.Time       // last check of the member list, in wall-clock time so that a suspend is counted
 	peers     map[instance]*peer
 	peerIDs   instancesByName
-	down      map[*peer]struct{}   // the peers with that presence
-	index     pattern.Index[*peer] // by the patterns of their fetched interest
-	lacking   map[*peer]time.Time  // since when Publish waits for the interest of each
+	down      map[*peer]struct{}   // peers whose presence is down
+	index     pattern.Index[*peer] // peers by subscribed pattern
+	lacking   map[*peer]time.Time  // peers whose interest Publish waits for, and since when
 	routes    map[string]*route
-	latest    *route // of routes, or nil
+	latest    *route // the most recently used entry of routes, or nil
 	groups    map[string]*groupQueue
 	kept      keptMessages
-	number    uint64         // of the latest batch, job, ack or waiter
-	progress  await.Notifier // of a fetch or a queue
+	number    uint64         // last number assigned to a batch, job, ack or waiter
+	progress  await.Notifier // signaled when a fetch or a queue makes progress
 	stats     Stats
 
 	droppedForDown uint64 // copies for the subscribers in Receipt.Down, which stats.Dropped omits
 
-	flushes       map[*uint64]bool         // for each waiting Flush, the number up to which it waits
-	ended         *pattern.Index[selector] // nil before closeToSelf
-	givenUp       tally                    // since Drain began; nil before
+	flushes       map[*uint64]bool         // for each blocked Flush, the highest number that it waits for
+	ended         *pattern.Index[selector] // local selectors closed by shutdown; nil before closeToSelf
+	givenUp       tally                    // messages dropped since Drain started; nil before that
 	queuedAtClose tally
 
 	declared      declaredTopics
-	lastFullCheck time.Time // at every peer
+	lastFullCheck time.Time // last check of every peer
 
 	started bool    // rendezvous nodes have been chosen
-	digest  uint64  // of the live members, without leaves, when the rendezvous nodes were chosen
-	relied  []*peer // the steady rendezvous nodes of the first choice; nil if it fetched from all members
+	digest  uint64  // hash of the live non-leaf members when the rendezvous nodes were chosen
+	relied  []*peer // the steady rendezvous nodes that were chosen first; nil after falling back to all members
 }
 
-// peer is a member as its publisher sees it.
+// A peer holds a publisher's state for one node instance that may subscribe.
 type peer struct {
 	contact
 	presence presence
-	ctx      context.Context // ends when it is removed
+	ctx      context.Context // cancelled when the peer is removed
 	cancel   context.CancelFunc
 
 	peerInterest
@@ -77,7 +79,7 @@ type peer struct {
 	awaitedResults
 	held heldMessages
 
-	heldThrough uint64 // the number up to which it has inherited the messages that are held for the directory's answer
+	heldThrough uint64 // number of the last message copied from declaredTopics.held
 }
 
 func (x *publisher) init(t *Topics) {
@@ -116,7 +118,7 @@ func (x *publisher) nextNumberLocked() uint64 {
 	return x.number
 }
 
-// awaitLocked releases x.mu until there is progress, for at most d.
+// awaitLocked releases x.mu and waits up to d for x.progress to be signaled.
 func (x *publisher) awaitLocked(ctx context.Context, d time.Duration) {
 	progress := x.progress.Next()
 	x.mu.Unlock()
@@ -124,10 +126,10 @@ func (x *publisher) awaitLocked(ctx context.Context, d time.Duration) {
 	x.mu.Lock()
 }
 
-// syncMembersLocked brings the peers up to date if the members have changed.
+// syncMembersLocked updates the peers if the membership has changed.
 func (x *publisher) syncMembersLocked() {
 	if x.members == nil {
-		// This is the first Publish. Until now the node has followed no member.
+		// This is the first Publish, so start tracking the members.
 		x.updateViewLocked()
 		if x.usesRendezvousLocked() {
 			x.addFailedSubscribersLocked()
@@ -143,8 +145,8 @@ func (x *publisher) syncMembersLocked() {
 	}
 }
 
-// addFailedSubscribersLocked adds the members that offered Service when they failed, so that they learn what they miss.
-// The topic directory names the failed leaves.
+// addFailedSubscribersLocked adds the members that advertised Service when they failed, so that they can be told
+// later how many messages they missed. Failed leaves come from the topic directory instead.
 func (x *publisher) addFailedSubscribersLocked() {
 	members := x.deps.gossipers
 	if x.declared.view.IsFlat {
@@ -160,7 +162,7 @@ func (x *publisher) addFailedSubscribersLocked() {
 	}
 }
 
-// watchMembers follows the members and the topic directory between calls of Publish.
+// watchMembers applies changes to the membership and the topic directory in the background, between calls to Publish.
 func (x *publisher) watchMembers() {
 	ticker := x.deps.node.Ticker()
 	for lastCheck := time.Now(); await.Sleep(x.ctx, minGap-time.Since(lastCheck)); {
@@ -180,8 +182,8 @@ func (x *publisher) watchMembers() {
 	}
 }
 
-// reconcileLocked compares the peers with the member list, and adds the subscribers that the topic directory has named.
-// If only leaves have changed, its cost does not depend on the number of peers.
+// reconcileLocked updates the peers from the member list, and adds the subscribers that the topic directory has
+// reported. If only leaves have changed, its cost does not depend on the number of peers.
 func (x *publisher) reconcileLocked() {
 	x.members = x.node.GroupsChanged()
 	hasNewView := x.updateViewLocked()
@@ -190,7 +192,7 @@ func (x *publisher) reconcileLocked() {
 	if !x.node.IsObserver() {
 		x.peerLocked(x.self())
 	}
-	// Members may have forgotten this node while it slept, and then they have notified it of nothing.
+	// If this node was suspended, members may have forgotten it and stopped notifying it.
 	now := time.Now().Round(0)
 	slept := !x.lastCheck.IsZero() && now.Sub(x.lastCheck) > sleepTime
 	x.lastCheck = now
@@ -237,7 +239,7 @@ func (x *publisher) reconcileAllLocked(slept bool) {
 	}
 }
 
-// updatePresenceLocked applies what the member list says of p.
+// updatePresenceLocked updates the presence of p from the member list, and acts on any change.
 func (x *publisher) updatePresenceLocked(p *peer, slept bool) {
 	was := p.presence
 	p.presence = x.locate(&p.contact)
@@ -253,13 +255,14 @@ func (x *publisher) updatePresenceLocked(p *peer, slept bool) {
 		delete(x.lacking, p)
 		x.giveUpLocked(p)
 	case p.presence == alive && (was != alive || slept):
-		// The peer is newly listed or back, or this node has slept. Notifications may have been missed.
+		// The peer has just appeared or recovered, or this node was suspended. Notifications may have been missed.
 		x.expireLocked(p)
 		x.startSendingLocked(p)
 	}
 }
 
-// findPeersLocked adds the members that subscribe, and the rendezvous nodes. live has the other live members.
+// findPeersLocked adds the subscribing members and the rendezvous nodes as peers. The keys of live are the other live
+// members.
 func (x *publisher) findPeersLocked(live map[string]bool, departures bool) {
 	var digest uint64
 	hasLeaves := x.declared.view.HasHomes
@@ -270,13 +273,13 @@ func (x *publisher) findPeersLocked(live map[string]bool, departures bool) {
 			digest += hashOf(name)
 		}
 	}
-	if len(live) < smallCluster && !hasLeaves { // a leaf without subscriptions is left alone
+	if len(live) < smallCluster && !hasLeaves { // leaves without subscriptions must not be contacted
 		x.addPeersLocked(unicast.ServiceRep)
 		return
 	}
 	x.addPeersLocked(Service)
 	if x.started && !departures && digest == x.digest {
-		return // the rendezvous nodes are the same, and choosing them copies the member list
+		return // the rendezvous nodes are unchanged, and recomputing them would copy the member list
 	}
 	x.digest = digest
 	var steady []*peer
@@ -292,15 +295,15 @@ func (x *publisher) findPeersLocked(live map[string]bool, departures bool) {
 	}
 }
 
-// addPeersLocked adds the live members that offer service.
+// addPeersLocked adds the live members that advertise service.
 func (x *publisher) addPeersLocked(service string) {
 	for _, i := range x.instancesWith(service) {
 		x.peerLocked(i)
 	}
 }
 
-// relyOnLocked keeps the rendezvous nodes that have named their new subscribers, or may still do so. Without a quorum of
-// those it fetches from all members.
+// relyOnLocked keeps the rendezvous nodes that have reported their new subscribers, or may still do so. If fewer than
+// a quorum remain, it falls back to fetching from all members.
 func (x *publisher) relyOnLocked(rendezvous []*peer) {
 	x.relied = slices.DeleteFunc(rendezvous, func(p *peer) bool { return p.have == 0 && (p.presence != alive || p.noTopics) })
 	if len(x.relied) < quorum {
@@ -309,7 +312,7 @@ func (x *publisher) relyOnLocked(rendezvous []*peer) {
 	}
 }
 
-// peerLocked returns the peer i, which it adds if need be. It returns nil if i has left or there is no room.
+// peerLocked returns the peer for i, adding it if necessary. It returns nil if i has left or is not admitted.
 func (x *publisher) peerLocked(i instance) *peer {
 	if p := x.peers[i]; p != nil || x.closed {
 		return p
@@ -344,14 +347,14 @@ func (x *publisher) removeLocked(p *peer) {
 	delete(x.lacking, p)
 }
 
-// giveUpLocked ends the waiting for a peer that is down or has left.
+// giveUpLocked drops the queued messages and fails the pending results of a peer that is down or has left.
 func (x *publisher) giveUpLocked(p *peer) {
 	why := errPeerGone
 	if x.closed {
 		why = ErrClosed
 	}
 	if x.givenUp != nil && p.maySubscribe() && x.hasFailed(p) {
-		// This node is stopping, and will not be there to report the gaps when the peer returns.
+		// This node is shutting down, so it cannot report the gaps when the peer returns.
 		x.noteGivenUpLocked(p.name, p.countMessages(x.number))
 	}
 	x.dropHeldLocked(p)
