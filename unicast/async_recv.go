@@ -37,7 +37,7 @@ type Starter interface {
 // A startRoute caches the handler lookup and the authorization for one combination of message kind, sender and topic
 // on a connection. It is the asynchronous counterpart of knownRoute.
 type startRoute struct {
-	rules   rules
+	rules   rulesVersion
 	env     codec.Envelope // only Kind, From and Topic are set
 	handler Handler
 	starter Starter // nil if the messages must take the slow path
@@ -148,7 +148,7 @@ func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) 
 	friend.Own(&p.pendingFriend).Deadline = p.ctx.Until
 	if isJob(env) {
 		ok = p.takeSlot(env)
-	} else if ok = conn.tryTurn(m.cfg.concurrentCalls()); ok {
+	} else if ok = conn.tryAcquirePermit(m.cfg.concurrentCalls()); ok {
 		p.permitConn = conn
 	}
 	if ok && p.beginNew(env) {
@@ -306,7 +306,7 @@ func (p *Pending) answer(a once.Answer, b *flush.Batch) {
 	}
 	m.seen.Finish(&p.ctx.run, a, true)
 	m.handlers.Leave()
-	if m.wasCutOff(a.Status) {
+	if m.wasAbortedByClose(a.Status) {
 		p.later.Drop()
 		return
 	}
@@ -319,7 +319,7 @@ func (p *Pending) answer(a once.Answer, b *flush.Batch) {
 // leave it out of the slot statistics.
 func (p *Pending) release(took time.Duration) {
 	if p.count == nil {
-		p.permitConn.endTurn()
+		p.permitConn.releasePermit()
 		return
 	}
 	p.count.running.Add(-1)

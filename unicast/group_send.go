@@ -259,7 +259,7 @@ func (g *groups) waitFailure(group, topic string, err error) *Error {
 // isFinal reports whether a member would reject the same message again.
 func isFinal(failure *Error, member string) bool {
 	return errors.Is(failure, ErrNoListener) || errors.Is(failure, ErrForbidden) ||
-		errors.Is(failure, ErrNotUnderstood) || isDistrust(failure, member)
+		errors.Is(failure, ErrNotUnderstood) || isAuthFailure(failure, member)
 }
 
 // afterUnknown returns the error for a call whose last attempt was not delivered. If an earlier attempt had the

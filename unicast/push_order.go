@@ -16,10 +16,10 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
-// order keeps a sender's pushes in order across its connections and its restarts. An instance has one connection at a
+// pushOrder keeps a sender's pushes in order across its connections and its restarts. An instance has one connection at a
 // time, but an abandoned one may still bring pushes when the next has begun. Pushes that have arrived are handled
 // first. Later ones are dropped and counted: there may be gaps, but nothing goes backwards.
-type order struct {
+type pushOrder struct {
 	m *Messenger
 
 	mu       sync.Mutex
@@ -32,9 +32,9 @@ type order struct {
 const orderedSenders = maxIncoming
 
 // isCompleteLocked reports whether every instance that has pushed to this one has a lane.
-func (o *order) isCompleteLocked() bool { return !o.reopened && o.added <= orderedSenders }
+func (o *pushOrder) isCompleteLocked() bool { return !o.reopened && o.added <= orderedSenders }
 
-func (o *order) lane(key instanceKey) *lane {
+func (o *pushOrder) lane(key instanceKey) *lane {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	l, _ := o.lanes.Get(key, orderedSenders)
@@ -43,7 +43,7 @@ func (o *order) lane(key instanceKey) *lane {
 
 // follow makes next the latest lane of its instance, and returns the one before, or nil.
 // After false, that one is no older than next and stays the latest.
-func (o *order) follow(next *lane) (previous *lane, complete, ok bool) {
+func (o *pushOrder) follow(next *lane) (previous *lane, complete, ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	previous, _ = o.lanes.Get(next.instanceKey, orderedSenders)
@@ -60,7 +60,7 @@ func (o *order) follow(next *lane) (previous *lane, complete, ok bool) {
 }
 
 // confirmation answers a ping to series.Topic.
-func (o *order) confirmation(env *codec.Envelope) []byte {
+func (o *pushOrder) confirmation(env *codec.Envelope) []byte {
 	id, _ := series.ParseNumber(env.Body)
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -74,9 +74,9 @@ func (o *order) confirmation(env *codec.Envelope) []byte {
 	return nil
 }
 
-// beginTurn waits until the push env may be handled; conn.endPush must follow.
+// beginPush waits until the push env may be handled; conn.endPush must follow.
 // False means that it is a repeat or comes too late, and has been accounted for.
-func (o *order) beginTurn(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
+func (o *pushOrder) beginPush(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
 	if !conn.lane.carries(env) {
 		// This is the sender's first push on the connection.
 		conn.lane = o.admitLane(ctx, newLane(env, in, conn.start))
@@ -100,7 +100,7 @@ func (o *order) beginTurn(ctx context.Context, conn *inboundConn, env *codec.Env
 
 // admitLane returns the lane for the connection of next, once the lanes before it have ended.
 // It returns nil if the sender's next instance has pushed already.
-func (o *order) admitLane(ctx context.Context, next *lane) *lane {
+func (o *pushOrder) admitLane(ctx context.Context, next *lane) *lane {
 	m := o.m
 	lineage := o.awaitLineage(ctx, next.instanceKey)
 	if slices.Contains(lineage.Former, next.instance) && o.lane(instanceKey{next.name, lineage.Current}) != nil {
@@ -138,7 +138,7 @@ func (o *order) admitLane(ctx context.Context, next *lane) *lane {
 
 // awaitLineage returns the instances of a sender's name. A restarted sender can be quicker than the gossip about it,
 // so an unknown instance waits a moment while the listed one is still connected.
-func (o *order) awaitLineage(ctx context.Context, from instanceKey) underlay.Lineage {
+func (o *pushOrder) awaitLineage(ctx context.Context, from instanceKey) underlay.Lineage {
 	pauses := await.Backoff{Min: 10 * time.Millisecond, Max: overtakeWait / 10}
 	for begun := time.Now(); ; {
 		lineage := o.m.deps.lineages.Lineage(from.name, from.instance)
@@ -150,7 +150,7 @@ func (o *order) awaitLineage(ctx context.Context, from instanceKey) underlay.Lin
 }
 
 // reportOvertaken accounts for a push that came after later ones.
-func (o *order) reportOvertaken(env *codec.Envelope, why string) {
+func (o *pushOrder) reportOvertaken(env *codec.Envelope, why string) {
 	m := o.m
 	m.counters.addArrival(env)
 	m.counters.of(env).overtaken.Add(1)

@@ -38,7 +38,7 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 	}
 	// pushRoute has counted a short frame.
 	if r == nil {
-		conn.wholes++
+		conn.fullFrames++
 	}
 	if err == nil && (env.Kind != codec.KindPush || isJob(&env)) {
 		err = fmt.Errorf("a %v is not accepted at this endpoint", env.Kind)
@@ -46,14 +46,14 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 	if err != nil {
 		// The sender has numbered this push too, and it must not count as missing later.
 		m.countUnread(in.Remote, err)
-		conn.passPush()
+		conn.skipPush()
 		return
 	}
 
 	// The lane of an authenticated sender also has the pushes that the policy rejects, or they would count as missing.
 	isAuthentic := m.isAuthentic(&env, &in)
 	if isAuthentic {
-		if !m.order.beginTurn(ctx, conn, &env, &in) {
+		if !m.order.beginPush(ctx, conn, &env, &in) {
 			return
 		}
 		defer conn.endPush()
@@ -65,7 +65,7 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 	m.noteRelay(conn, &in)
 	if r != nil {
 		// Its position on the connection gives a short frame its id.
-		env.ID = codec.NewID(env.ID.Instance(), conn.base+conn.shorts)
+		env.ID = codec.NewID(env.ID.Instance(), conn.base+conn.shortFrames)
 	}
 	if r != nil && m.isReceiver(&env) && ctx.Err() == nil {
 		// The route is new or its rules have changed, and it has passed all checks. Further frames can take the fast path.
@@ -77,13 +77,13 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 }
 
 // pushFrames returns how many pushes the connection has brought, including those that were not understood.
-func (conn *inboundConn) pushFrames() uint64 { return conn.wholes + conn.shorts }
+func (conn *inboundConn) pushFrames() uint64 { return conn.fullFrames + conn.shortFrames }
 
 // endPush ends the turn of the connection's lane.
 func (conn *inboundConn) endPush() { conn.lane.end(conn.pushFrames()) }
 
-// passPush moves the connection's lane past a push that has no turn.
-func (conn *inboundConn) passPush() {
+// skipPush moves the connection's lane past a push that has no turn.
+func (conn *inboundConn) skipPush() {
 	if conn.lane != nil && conn.lane.begin() {
 		conn.endPush()
 	}
@@ -95,7 +95,7 @@ func (conn *inboundConn) pushRoute(frame []byte) *knownRoute {
 	if !ok || int(index) >= len(conn.pushes) || conn.pushes[index] == nil {
 		return nil
 	}
-	conn.shorts++
+	conn.shortFrames++
 	return conn.pushes[index]
 }
 
@@ -148,8 +148,8 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 		}
 	}()
 	head, timing := [2]byte(in.Body), &m.timings.handlers[codec.KindPush]
-	msg, id := r.msg, codec.NewID(r.env.ID.Instance(), conn.base+conn.shorts)
-	for ; ; conn.shorts++ {
+	msg, id := r.msg, codec.NewID(r.env.ID.Instance(), conn.base+conn.shortFrames)
+	for ; ; conn.shortFrames++ {
 		_, body, _ := codec.ParseShort(in.Body)
 		if len(body) > m.cfg.MaxMessage {
 			m.countUnread(in.Remote, m.cfg.checkSize(body))
@@ -160,8 +160,8 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 			body = conn.own(in, body)
 		}
 		msg.ID, msg.Body = id, body
-		binary.BigEndian.PutUint64(id[8:], conn.base+conn.shorts+1) // early: copying it right after this store would stall
-		span := timing.Start(conn.shorts)
+		binary.BigEndian.PutUint64(id[8:], conn.base+conn.shortFrames+1) // early: copying it right after this store would stall
+		span := timing.Start(conn.shortFrames)
 		_, err := r.handle(ctx, msg)
 		switch err {
 		case nil:

@@ -101,7 +101,7 @@ func (m *Messenger) finishCall(conn *inboundConn, r *knownRoute, in *sp.Inbound,
 		return codec.AppendOK(in.Scratch, *id, len(body))
 	}
 	m.countResult(&r.env, status)
-	if m.wasCutOff(status) {
+	if m.wasAbortedByClose(status) {
 		return nil
 	}
 	return encode(in, &codec.Reply{ID: *id, Status: status, Text: text, Body: body})
@@ -111,21 +111,21 @@ func (m *Messenger) finishCall(conn *inboundConn, r *knownRoute, in *sp.Inbound,
 // in force, they need no check of certificate, policy or receiver, and no search for their handler.
 type knownRoute struct {
 	template codec.Template // of calls
-	rules    rules          // zero: it was not checked
+	rules    rulesVersion   // zero: it was not checked
 	handle   HandlerFunc
 	borrows  bool           // see Borrow
 	msg      Message        // without id and body
 	env      codec.Envelope // of the first message, without its body
 }
 
-// rules identify the state of the Muxes, and that of the policy and the revocations.
-type rules struct {
+// rulesVersion identify the state of the Muxes, and that of the policy and the revocations.
+type rulesVersion struct {
 	muxes    uint64
 	identity <-chan struct{}
 }
 
-func (m *Messenger) rules() rules {
-	r := rules{muxes: 1 + routeChanges.Load()}
+func (m *Messenger) rules() rulesVersion {
+	r := rulesVersion{muxes: 1 + routeChanges.Load()}
 	if id := m.cfg.identity; id != nil {
 		r.identity = id.Changed()
 	}
@@ -137,7 +137,7 @@ const maxCallRoutes = 16
 
 // addCallRoute opens the fast path for calls like env. The slow path has checked its sender's
 // certificate, the policy and the receiver, and has handled it.
-func (m *Messenger) addCallRoute(conn *inboundConn, env *codec.Envelope, in *sp.Inbound, checked rules) {
+func (m *Messenger) addCallRoute(conn *inboundConn, env *codec.Envelope, in *sp.Inbound, checked rulesVersion) {
 	if env.Kind == codec.KindPing || protocol.IsReserved(env.Topic) || env.Extras != (codec.Extras{}) || !env.Headers.IsZero() || conn.relayed.Load() != nil {
 		// The fast path knows only a user's direct calls, without options or headers.
 		return
@@ -159,7 +159,7 @@ func (m *Messenger) addCallRoute(conn *inboundConn, env *codec.Envelope, in *sp.
 }
 
 // resolveRoute completes r, whose message has passed all checks since checked was read.
-func (m *Messenger) resolveRoute(r *knownRoute, in *sp.Inbound, checked rules) {
+func (m *Messenger) resolveRoute(r *knownRoute, in *sp.Inbound, checked rulesVersion) {
 	r.env.Body = nil
 	r.msg.fill(&r.env, in)
 	if r.msg.Via == "" { // the slow path counts relayed messages
@@ -215,12 +215,12 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 		}
 		// Only the user's calls take turns. Jobs are bounded by their slots, and pings and Parley's own calls pass.
 		if env.Kind != codec.KindPing && peer.ClassOf(env.Topic, isJob(&env)) == peer.User {
-			if conn.tryTurn(m.cfg.concurrentCalls()) {
-				defer conn.endTurn()
-			} else if release, err := m.awaitTurn(ctx, conn, &env, in); err == nil {
+			if conn.tryAcquirePermit(m.cfg.concurrentCalls()) {
+				defer conn.releasePermit()
+			} else if release, err := m.awaitPermit(ctx, conn, &env, in); err == nil {
 				defer release()
 			} else {
-				return m.rejectWithoutTurn(&env, in, err)
+				return m.rejectWithoutPermit(&env, in, err)
 			}
 		}
 		r.Status, r.Text, r.Body = m.receive(ctx, &env, in)
@@ -356,25 +356,25 @@ func (m *Messenger) onControl(conn *inboundConn, env *codec.Envelope, in *sp.Inb
 
 // inboundConn is the state of one inbound connection.
 type inboundConn struct {
-	relayed atomic.Pointer[net.Addr]    // a passedOn, if a relay splices the connection
+	relayed atomic.Pointer[net.Addr]    // a relayedAddr, if a relay splices the connection
 	sender  atomic.Pointer[instanceKey] // of its first authenticated call
 	rtt     atomic.Int64                // a time.Duration, measured at that call
 
-	turns     jobs.Slots // one for each of the user's calls at its handler; see recv_turns.go
-	sizeTurns sync.Once
+	permits     jobs.Slots // one for each of the user's calls at its handler; see recv_turns.go
+	sizePermits sync.Once
 
 	// Only the goroutine that reads the connection uses these. If another takes over from a slow
 	// handler, it runs no call inline until that handler has returned.
-	calls    []*knownRoute
-	run      once.Run      // of the call at its handler
-	contexts []callContext // for the next calls
-	pushes   []*knownRoute // by the index of their short frames
-	lane     *lane
-	start    series.Start
-	base     uint64 // see codec.Definition
-	shorts   uint64 // short frames so far
-	wholes   uint64 // other pushes so far
-	block    []byte // see own
+	calls       []*knownRoute
+	run         once.Run      // of the call at its handler
+	contexts    []callContext // for the next calls
+	pushes      []*knownRoute // by the index of their short frames
+	lane        *lane
+	start       series.Start
+	base        uint64 // see codec.Definition
+	shortFrames uint64 // short frames so far
+	fullFrames  uint64 // other pushes so far
+	block       []byte // see own
 
 	intake *intake // nil: not needed yet
 }

@@ -115,9 +115,9 @@ func (m *Messenger) withCaller(ctx context.Context, in *sp.Inbound) context.Cont
 	return access.WithCaller(ctx, caller)
 }
 
-// isDistrust reports whether node itself failed to authenticate, or rejected this node. No retry
+// isAuthFailure reports whether node itself failed to authenticate, or rejected this node. No retry
 // changes that. Any other ErrIdentity means that another node has its address.
-func isDistrust(err error, node string) bool {
+func isAuthFailure(err error, node string) bool {
 	if !errors.Is(err, ErrIdentity) {
 		return false
 	}

@@ -47,26 +47,26 @@ func (m *Messenger) handleOnce(ctx context.Context, env *codec.Envelope, in *sp.
 	case once.IsAnswered:
 		m.counters.of(env).duplicates.Add(1)
 	}
-	if m.wasCutOff(a.Status) {
+	if m.wasAbortedByClose(a.Status) {
 		return noReply, "", nil
 	}
 	return a.Status, a.Text, a.Body
 }
 
-// wasCutOff reports whether Close made a handler fail. That gets no reply, so that an Idempotent
+// wasAbortedByClose reports whether Close made a handler fail. That gets no reply, so that an Idempotent
 // call can go to the next instance.
-func (m *Messenger) wasCutOff(s codec.Status) bool {
+func (m *Messenger) wasAbortedByClose(s codec.Status) bool {
 	return (s == codec.StatusHandlerError || s == codec.StatusForgotten) && m.ctx.Err() != nil
 }
 
 // awaitAnswer waits for the answer to an earlier copy of env, within its time and its connection.
 func (m *Messenger) awaitAnswer(ctx context.Context, env *codec.Envelope, h *once.Waiters) once.Answer {
-	patience := time.NewTimer(m.cfg.handlingTime(env.Timeout))
-	defer patience.Stop()
+	timer := time.NewTimer(m.cfg.handlingTime(env.Timeout))
+	defer timer.Stop()
 	select {
 	case <-h.Done:
 		return h.Answer
-	case <-patience.C:
+	case <-timer.C:
 	case <-ctx.Done():
 	case <-m.ctx.Done():
 	}
@@ -75,8 +75,8 @@ func (m *Messenger) awaitAnswer(ctx context.Context, env *codec.Envelope, h *onc
 
 // perform handles the message of e, unless the Messenger is closing, and records the answer.
 func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
-	s, text = codec.StatusHandlerPanic, endedGoroutine // stays if the handler never returns
-	if in != nil {                                     // a message of this node itself has no copies
+	s, text = codec.StatusHandlerPanic, goexitText // stays if the handler never returns
+	if in != nil {                                 // a message of this node itself has no copies
 		defer func() { m.seen.Finish(&e.run, once.Answer{Status: s, Text: text, Body: body}, e.lent) }()
 	}
 	g := m.enterHandler(in)
@@ -110,7 +110,7 @@ func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inboun
 	content := once.ContentOf(env)
 	first, isFirst := m.keys.Begin(env.From, env.Extras.Key, content)
 	if isFirst {
-		s, text = codec.StatusHandlerPanic, endedGoroutine
+		s, text = codec.StatusHandlerPanic, goexitText
 		defer func() {
 			a := once.Answer{Status: s, Text: text, Body: body}
 			if e.lent {
@@ -136,8 +136,8 @@ func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inboun
 	}
 }
 
-// endedGoroutine is said of a handler that called runtime.Goexit.
-const endedGoroutine = "it exited its goroutine"
+// goexitText is said of a handler that called runtime.Goexit.
+const goexitText = "it exited its goroutine"
 
 func (m *Messenger) handleOrAccept(e *execution, env *codec.Envelope, in *sp.Inbound) (codec.Status, string, []byte) {
 	if isJob(env) {
@@ -220,10 +220,10 @@ func keyReusedText(first *once.Keyed, second once.Content) string {
 	if c.Kind == second.Kind && c.Accepted == second.Accepted && c.Topic == second.Topic {
 		what += " with a different body"
 	}
-	return fmt.Sprintf("%s%s (%d bytes), %s", keyReusedPrefix, what, c.Size, fateOf(first))
+	return fmt.Sprintf("%s%s (%d bytes), %s", keyReusedPrefix, what, c.Size, describeOutcome(first))
 }
 
-func fateOf(first *once.Keyed) string {
+func describeOutcome(first *once.Keyed) string {
 	select {
 	case <-first.Done:
 	default:

@@ -162,7 +162,7 @@ func (msg *Message) fill(env *codec.Envelope, in *sp.Inbound) {
 	msg.Proven = in == nil || in.Peer != ""
 	if in != nil {
 		msg.Remote = in.Remote
-		if from, ok := in.Remote.(passedOn); ok {
+		if from, ok := in.Remote.(relayedAddr); ok {
 			msg.Remote, msg.Via = from.Addr, from.via
 		}
 	}
@@ -174,7 +174,7 @@ func (msg *Message) fill(env *codec.Envelope, in *sp.Inbound) {
 // reportPanic logs what recover returned for a handler, and returns its text.
 func (m *Messenger) reportPanic(env *codec.Envelope, in *sp.Inbound, v any) string {
 	if v == nil { // runtime.Goexit
-		v = endedGoroutine
+		v = goexitText
 	}
 	text := fmt.Sprint(v)
 	m.noteResult(env.Topic, codec.StatusHandlerError, errors.New("panic: "+text))

@@ -56,7 +56,7 @@ func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]b
 	replies := make(chan codec.Reply, 1)
 	e := m.newExecution()
 	started := m.tasks.Start(func() {
-		reply := codec.Reply{Status: codec.StatusHandlerPanic, Text: endedGoroutine}
+		reply := codec.Reply{Status: codec.StatusHandlerPanic, Text: goexitText}
 		defer func() {
 			slot.Release()
 			replies <- reply

@@ -285,7 +285,7 @@ func classOf(failure *Error, node string) retryClass {
 		return absent
 	case errors.Is(failure, ErrIdentity):
 		// Unless the node itself has failed to authenticate, another one has its old address.
-		if isDistrust(failure, node) {
+		if isAuthFailure(failure, node) {
 			return final
 		}
 		return rejected

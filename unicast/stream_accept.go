@@ -181,7 +181,7 @@ func (s *Stream) handle(h StreamHandler) {
 	reset, text := codec.StreamResetPanic, "" // unless the handler returns
 	defer func() {
 		if reset == codec.StreamResetPanic {
-			text = fmt.Sprint(cmp.Or(recover(), any(endedGoroutine)))
+			text = fmt.Sprint(cmp.Or(recover(), any(goexitText)))
 			s.set.m.quiet.Error("stream handler panicked", slog.String("peer", s.node),
 				slog.String("topic", s.topic), slog.String("err", text), slog.String("stack", string(debug.Stack())))
 		}

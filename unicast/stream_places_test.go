@@ -90,7 +90,7 @@ func TestStreamsOfInventedNames(t *testing.T) {
 	for name, from := range map[string]func(int) net.Addr{
 		"another one":          always(at("192.0.2.2")),
 		"an IPv6 network":      func(i int) net.Addr { return at(fmt.Sprintf("2001:db8::%x", i+1)) },
-		"one relay or another": func(i int) net.Addr { return passedOn{at(fmt.Sprintf("198.51.100.%d", i+1)), "relay"} },
+		"one relay or another": func(i int) net.Addr { return relayedAddr{at(fmt.Sprintf("198.51.100.%d", i+1)), "relay"} },
 	} {
 		if n := open(from); n != most/16 {
 			t.Errorf("from %s: %d streams", name, n)

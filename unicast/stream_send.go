@@ -338,7 +338,7 @@ func (s *Stream) fatalError(err error) error {
 
 // rejectsFrames reports whether node would answer each further frame with the same failure.
 func rejectsFrames(failure *Error, node string) bool {
-	return failure.Outcome == Handled || isDistrust(failure, node) ||
+	return failure.Outcome == Handled || isAuthFailure(failure, node) ||
 		errors.Is(failure, ErrNoListener) || errors.Is(failure, ErrNotUnderstood) ||
 		errors.As(failure, new(*codec.LimitError)) ||
 		errors.As(failure, new(*codec.FormatError)) ||
