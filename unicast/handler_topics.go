@@ -24,8 +24,8 @@ type TopicChecker interface {
 	CheckTopic(topic string) error
 }
 
-// destination returns the handler that topic leads to, past muxes, middleware and wrappers.
-// Its error says that there is no listener.
+// destination returns the innermost handler for topic, looking through muxes, middleware and wrappers. It returns an
+// error if nothing handles the topic.
 func destination(h Handler, group, topic string) (Handler, error) {
 	for h != nil {
 		if checker, ok := h.(wiring.GroupTopicChecker); ok && group != "" {
@@ -52,7 +52,7 @@ func destination(h Handler, group, topic string) (Handler, error) {
 	return nil, noListener(topic)
 }
 
-// checkTopic returns the handler that env would reach, or the answer that rejects env.
+// checkTopic returns the handler that env would reach, or the status and text with which to reject env.
 func (m *Messenger) checkTopic(env *codec.Envelope, in *sp.Inbound) (h Handler, s codec.Status, text string) {
 	defer func() {
 		if v := recover(); v != nil {
@@ -74,7 +74,7 @@ func noListener(topic string) error {
 	return fmt.Errorf("%w on topic %q", ErrNoListener, topic)
 }
 
-// noRouteError is the ErrNoListener of a Mux.
+// noRouteError is the ErrNoListener that a Mux returns. It carries the information that topicHint needs.
 type noRouteError struct {
 	error
 	topic    string
@@ -83,11 +83,11 @@ type noRouteError struct {
 
 func (e *noRouteError) Unwrap() error { return e.error }
 
-// maxNearTopics is how many patterns a rejection suggests.
+// maxNearTopics is the maximum number of patterns that topicHint suggests.
 const maxNearTopics = 3
 
-// topicHint returns what to append to err for a caller that missed the routes of a Mux.
-// It names only patterns that the policy lets that caller use.
+// topicHint returns a "did you mean" suffix for the text of err, if err comes from a Mux that has no route for the
+// topic. It suggests only patterns that the policy allows the caller to use.
 func (m *Messenger) topicHint(err error, kind string, in *sp.Inbound) string {
 	miss, ok := errors.AsType[*noRouteError](err)
 	if !ok {
@@ -118,7 +118,7 @@ func (m *Messenger) topicHint(err error, kind string, in *sp.Inbound) string {
 	return hint + "?"
 }
 
-// isNear reports whether topic would match pattern but for a typo.
+// isNear reports whether topic matches pattern apart from a typo.
 func isNear(topic, pattern string) bool {
 	prefix, isPrefix := strings.CutSuffix(pattern, "*")
 	candidates := []string{topic}
@@ -128,7 +128,7 @@ func isNear(topic, pattern string) bool {
 	return suggest.Word(prefix, candidates) != ""
 }
 
-// cutForeignWildcard returns what precedes the first wildcard of NATS, MQTT or AMQP in pattern.
+// cutForeignWildcard returns the part of pattern before its first NATS, MQTT or AMQP wildcard.
 func cutForeignWildcard(pattern string) (prefix string, found bool) {
 	at := 0
 	for token := range strings.SplitSeq(strings.ReplaceAll(pattern, "/", "."), ".") {
@@ -140,7 +140,8 @@ func cutForeignWildcard(pattern string) (prefix string, found bool) {
 	return "", false
 }
 
-// warnOfForeignWildcards logs the routes that look like wildcards and are none.
+// warnOfForeignWildcards logs a warning for each route that uses another system's wildcard syntax, which a Mux
+// matches literally.
 func (m *Messenger) warnOfForeignWildcards(x *Mux) {
 	for _, pattern := range append(x.handlers.patterns(), x.streams.patterns()...) {
 		if prefix, found := cutForeignWildcard(pattern); found {

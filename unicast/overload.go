@@ -16,7 +16,8 @@ import (
 
 // This file connects the Messenger to package overload: it selects the calls that may be shed, and reports those that were.
 
-// isSheddable reports whether env is a user's call whose sender waits for the handler.
+// isSheddable reports whether env may be shed under overload. That applies to application calls whose sender waits
+// for the handler's result.
 func isSheddable(env *codec.Envelope) bool {
 	return (env.Kind == codec.KindSend || env.Kind == codec.KindRequest) && !env.Extras.Accept && !protocol.IsReserved(env.Topic)
 }
@@ -29,7 +30,8 @@ func (c *callState) shedDeadline(env *codec.Envelope) time.Time {
 	return c.deadline()
 }
 
-// isTooLate reports whether a group's member should shed a call that has waited on its sender.
+// isTooLate reports whether a group member should shed a job because the job has waited on its sender for too long to
+// finish in time.
 func isTooLate(slots *jobs.Slots, env *codec.Envelope) bool {
 	j := &env.Extras.Job
 	return j.Ticket != 0 && isSheddable(env) && slots.IsTooLate(env.Topic, env.Timeout-j.RTT)
@@ -38,7 +40,7 @@ func isTooLate(slots *jobs.Slots, env *codec.Envelope) bool {
 // callContext is the context of a received call. It provides the caller's deadline to the queues inside the Handler.
 type callContext struct {
 	wait.Lazy
-	roundTrip time.Duration // to the caller
+	roundTrip time.Duration // round-trip time to the caller
 	neverShed bool
 }
 
@@ -50,7 +52,7 @@ func (c *callContext) Value(key any) any {
 	return c.Lazy.Value(key)
 }
 
-// noteIfShed counts and logs a call to a node or group if err means that one of this node's queues has shed it.
+// noteIfShed counts and logs a call to a node or group if err shows that one of this node's queues shed it.
 func (m *Messenger) noteIfShed(to, topic string, err error) {
 	if !errors.Is(err, overload.ErrShed) {
 		return
@@ -60,7 +62,7 @@ func (m *Messenger) noteIfShed(to, topic string, err error) {
 	m.quiet.Warn("call shed because its receiver is overloaded", slog.String("to", to), slog.String("topic", topic), slog.Any("err", err))
 }
 
-// errShedByPeer is what the rejection of a call matches if its receiver has shed it.
+// errShedByPeer is the error for a call that its receiver shed.
 var errShedByPeer = fmt.Errorf("%w: %w", ErrBusy, context.DeadlineExceeded)
 
 // wasShed reports whether this node or the receiver has shed a call.

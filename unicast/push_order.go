@@ -16,22 +16,25 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
-// pushOrder keeps a sender's pushes in order across its connections and its restarts. An instance has one connection at a
-// time, but an abandoned one may still bring pushes when the next has begun. Pushes that have arrived are handled
-// first. Later ones are dropped and counted: there may be gaps, but nothing goes backwards.
+// pushOrder keeps each sender's pushes in order across reconnects and restarts.
+//
+// A sender uses one push connection at a time, but an abandoned connection may still deliver pushes after the next
+// one has opened. Each connection is therefore represented by a lane, and a new lane waits until its predecessor has
+// handled the pushes that have arrived. Pushes that arrive on the old lane after that are dropped and counted, so the
+// handler may see gaps but never reordering.
 type pushOrder struct {
 	m *Messenger
 
 	mu       sync.Mutex
-	lanes    lru.Map[instanceKey, *lane] // the latest of each instance
-	added    int                         // instances, ever
-	reopened bool                        // an earlier Messenger of this instance may have had pushes
+	lanes    lru.Map[instanceKey, *lane] // the newest lane of each sending instance
+	added    int                         // total number of instances added to lanes
+	reopened bool                        // an earlier Messenger of this instance may have received pushes
 }
 
-// orderedSenders is how many lanes are kept at least.
+// orderedSenders is the minimum number of lanes that the cache retains.
 const orderedSenders = maxIncoming
 
-// isCompleteLocked reports whether every instance that has pushed to this one has a lane.
+// isCompleteLocked reports whether o.lanes has an entry for every instance that has ever pushed to this instance.
 func (o *pushOrder) isCompleteLocked() bool { return !o.reopened && o.added <= orderedSenders }
 
 func (o *pushOrder) lane(key instanceKey) *lane {
@@ -41,14 +44,14 @@ func (o *pushOrder) lane(key instanceKey) *lane {
 	return l
 }
 
-// follow makes next the latest lane of its instance, and returns the one before, or nil.
-// After false, that one is no older than next and stays the latest.
+// follow makes next the newest lane of its sender, and returns the previous lane, or nil. complete is the result of
+// isCompleteLocked. If ok is false, nothing changed, because previous is the same connection or a newer one.
 func (o *pushOrder) follow(next *lane) (previous *lane, complete, ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	previous, _ = o.lanes.Get(next.instanceKey, orderedSenders)
 	if previous != nil && (previous.conn == next.conn || next.firstSeq < previous.firstSeq) {
-		// The connection has a lane already, or the first push of an older connection has come late.
+		// The connection already has a lane, or an older connection's first push arrived late.
 		return previous, false, false
 	}
 	complete = o.isCompleteLocked()
@@ -59,7 +62,8 @@ func (o *pushOrder) follow(next *lane) (previous *lane, complete, ok bool) {
 	return previous, complete, true
 }
 
-// confirmation answers a ping to series.Topic.
+// confirmation returns the reply to a ping on protocol.TopicPushed: the number of pushes in the sender's series that
+// need not be resent. It returns nil if that number is unknown.
 func (o *pushOrder) confirmation(env *codec.Envelope) []byte {
 	id, _ := series.ParseNumber(env.Body)
 	o.mu.Lock()
@@ -68,14 +72,14 @@ func (o *pushOrder) confirmation(env *codec.Envelope) []byte {
 	switch {
 	case l.isOf(id):
 		return series.AppendNumber(nil, l.passed())
-	case l != nil || o.isCompleteLocked(): // its first push is still on the way
+	case l != nil || o.isCompleteLocked(): // the first push of the series has not arrived yet
 		return series.AppendNumber(nil, 0)
 	}
 	return nil
 }
 
-// beginPush waits until the push env may be handled; conn.endPush must follow.
-// False means that it is a repeat or comes too late, and has been accounted for.
+// beginPush waits until the push env may be handled. If it returns true, the caller must call conn.endPush.
+// Otherwise, the push is a duplicate or arrived too late, and the caller must drop it without counting it.
 func (o *pushOrder) beginPush(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
 	if !conn.lane.carries(env) {
 		// This is the sender's first push on the connection.
@@ -85,12 +89,12 @@ func (o *pushOrder) beginPush(ctx context.Context, conn *inboundConn, env *codec
 	case conn.lane == nil:
 		o.reportOvertaken(env, "superseded by pushes sent after the sender restarted")
 	case !conn.lane.begin():
-		// The lane is closed. The push counts here only if the next lane neither repeats it nor counts it as missing.
+		// The lane is closed. Count the drop, unless the next lane resends the push or counts it as missing.
 		if !conn.lane.covered.Load() {
 			o.reportOvertaken(env, "superseded by pushes on a newer connection")
 		}
 	case conn.pushFrames() <= conn.lane.skip:
-		// The sender has repeated a push that the last connection had brought.
+		// The sender has resent a push that already arrived on the previous connection.
 		conn.endPush()
 	default:
 		return true
@@ -98,8 +102,8 @@ func (o *pushOrder) beginPush(ctx context.Context, conn *inboundConn, env *codec
 	return false
 }
 
-// admitLane returns the lane for the connection of next, once the lanes before it have ended.
-// It returns nil if the sender's next instance has pushed already.
+// admitLane returns the lane to use for the connection of next, after waiting for the sender's earlier lanes to
+// finish. It returns nil if the sender has restarted and its new instance has already pushed.
 func (o *pushOrder) admitLane(ctx context.Context, next *lane) *lane {
 	m := o.m
 	lineage := o.awaitLineage(ctx, next.instanceKey)
@@ -109,10 +113,10 @@ func (o *pushOrder) admitLane(ctx context.Context, next *lane) *lane {
 	previous, complete, ok := o.follow(next)
 	switch {
 	case !ok && previous.conn == next.conn:
-		// The connection returns to a sender that it has had before.
+		// The connection has carried pushes from this sender before.
 		return previous
 	case !ok:
-		// A newer connection has begun first, so all pushes of this one are late.
+		// A newer connection has already started, so every push on this one is too late.
 		next.closeFor(previous)
 		return next
 	}
@@ -121,7 +125,7 @@ func (o *pushOrder) admitLane(ctx context.Context, next *lane) *lane {
 		previous.handOver(ctx, next)
 	}
 	if lineage.Current == next.instance {
-		// After a restart, the pushes that have arrived from earlier instances go first.
+		// After a restart, first handle the pushes that have arrived from the sender's earlier instances.
 		for _, former := range lineage.Former {
 			if l := o.lane(instanceKey{next.name, former}); l != nil {
 				l.handOver(ctx, next)
@@ -136,8 +140,9 @@ func (o *pushOrder) admitLane(ctx context.Context, next *lane) *lane {
 	return next
 }
 
-// awaitLineage returns the instances of a sender's name. A restarted sender can be quicker than the gossip about it,
-// so an unknown instance waits a moment while the listed one is still connected.
+// awaitLineage returns the current and former instances of a sender. A restarted sender's pushes can arrive before
+// the gossip about its restart. If the instance is unknown and the listed one is still connected, awaitLineage
+// therefore waits up to overtakeWait for an update.
 func (o *pushOrder) awaitLineage(ctx context.Context, from instanceKey) underlay.Lineage {
 	pauses := await.Backoff{Min: 10 * time.Millisecond, Max: overtakeWait / 10}
 	for begun := time.Now(); ; {
@@ -149,7 +154,7 @@ func (o *pushOrder) awaitLineage(ctx context.Context, from instanceKey) underlay
 	}
 }
 
-// reportOvertaken accounts for a push that came after later ones.
+// reportOvertaken counts and logs a push that is dropped because it arrived after later pushes.
 func (o *pushOrder) reportOvertaken(env *codec.Envelope, why string) {
 	m := o.m
 	m.counters.addArrival(env)
@@ -158,42 +163,43 @@ func (o *pushOrder) reportOvertaken(env *codec.Envelope, why string) {
 	m.quiet.Warn("push dropped: "+why, slog.String("peer", env.From), slog.String("topic", env.Topic), slog.String("id", env.ID.String()))
 }
 
-// lane is a connection that brings a sender's pushes, and its place in their series; see package series.
+// A lane tracks one connection that carries a sender's pushes, and its position in the sender's series. A series is
+// the numbered sequence of pushes from one instance to another; see package series.
 type lane struct {
 	instanceKey
-	conn     <-chan struct{} // identifies it; closed when it has ended and its pushes are handled
+	conn     <-chan struct{} // identifies the connection; closed once it is disconnected and its pushes are handled
 	firstSeq uint64          // the sequence number of its first push
-	start    series.Start    // zero: it begins a series
+	start    series.Start    // zero if the connection starts a new series
 
 	state   atomic.Uint64 // see laneBusy
-	floor   atomic.Uint64 // how many pushes of the series came before it, or are missing; 0 until it is open
-	covered atomic.Bool   // what it brings after its close is repeated by its successor, or counted as missing there
+	floor   atomic.Uint64 // number of pushes in the series that precede this lane, including missing ones; 0 until open is called
+	covered atomic.Bool   // pushes that arrive after the lane is closed are resent on the next lane, or counted there as missing
 
 	// Only the goroutine that reads the connection uses these.
-	skip  uint64 // how many of its first pushes are repeats that an earlier lane has brought
-	ended uint64 // the pushes that state counts
+	skip  uint64 // number of initial pushes to skip because an earlier lane already delivered them
+	ended uint64 // number of pushes already counted in state
 }
 
-// The parts of lane.state. They share one word, so that a push costs two atomic operations, and a lane is never
-// closed between a check and its handler.
+// These are the parts of lane.state. Packing them into one word means that a push costs only two atomic operations,
+// and that a lane cannot be closed between the check and the start of a handler.
 const (
-	laneBusy   = 1       // it waits for its predecessors, or a push is being handled
-	lanePush   = 2       // the unit of the count of its finished pushes
-	laneClosed = 1 << 63 // it begins no further push
+	laneBusy   = 1       // the lane is waiting for its predecessors, or handling a push
+	lanePush   = 2       // the increment for each finished push
+	laneClosed = 1 << 63 // no further push may start
 )
 
-// overtakeWait is how long a new connection waits for a silent predecessor to end.
-// That ends at once unless its path is cut.
+// overtakeWait is how long a new connection waits for a silent predecessor to close. The predecessor normally closes
+// immediately, unless its network path is down.
 const overtakeWait = time.Second
 
-// newLane returns the lane of the connection that has brought env. It is busy until open.
+// newLane returns a lane for the connection on which env arrived. The lane is busy until open is called.
 func newLane(env *codec.Envelope, in *sp.Inbound, start series.Start) *lane {
 	l := &lane{instanceKey: instanceKey{env.From, env.ID.Instance()}, conn: in.Done, firstSeq: env.ID.Seq(), start: start}
 	l.state.Store(laneBusy)
 	return l
 }
 
-// carries reports whether l, which may be nil, is of the sender of env.
+// carries reports whether l belongs to the sender of env. l may be nil.
 func (l *lane) carries(env *codec.Envelope) bool {
 	return l != nil && l.instance == env.ID.Instance() && l.name == env.From
 }
@@ -205,27 +211,29 @@ func (l *lane) isOf(id uint64) bool {
 	return l != nil && (l.start.ID == id || !l.continuesSeries() && l.firstSeq > id)
 }
 
-// passed returns how many pushes of the series need not come again.
+// passed returns the number of pushes in the series that need not be resent.
 func (l *lane) passed() uint64 {
 	count := l.state.Load() &^ laneClosed / lanePush
 	if count == 0 {
-		// Before open, start.First is only the sender's claim, and the lane before may still bring earlier pushes.
+		// Until the lane is open, start.First is only the sender's claim, and the previous lane may still deliver
+		// earlier pushes.
 		return l.floor.Load()
 	}
 	return max(l.floor.Load(), l.start.First+count)
 }
 
-// open lets the pushes of l begin after those of previous, which is closed or nil. complete says that a nil means
-// that there was none. It returns how many pushes between the two have not arrived.
+// open allows l to start handling pushes, and returns the number of pushes lost between previous and l. previous must
+// be closed or nil. If complete is set, a nil previous means that the sender had no earlier lane, rather than that
+// the lane was forgotten.
 func (l *lane) open(previous *lane, complete bool) (missing uint64) {
 	var passed uint64
 	switch {
 	case !l.continuesSeries():
-		// A new series has no earlier pushes to miss or repeat.
+		// A new series has no earlier pushes that could be missing or duplicated.
 	case previous.isOf(l.start.ID):
-		// The usual reconnect: the series goes on where the last connection got to.
+		// This is an ordinary reconnect, which continues the series of the previous connection.
 		passed = previous.passed()
-	case previous == nil && !complete: // any repeat may have been handled
+	case previous == nil && !complete: // the history is unknown, so any resent push may already have been handled
 		passed = l.start.First + l.start.Repeats
 	}
 	floor := max(passed, l.start.First)
@@ -235,13 +243,13 @@ func (l *lane) open(previous *lane, complete bool) (missing uint64) {
 	return floor - passed
 }
 
-// begin starts the handling of pushes, unless l is closed. end must follow.
+// begin marks l as busy, and returns false if l is closed. If it returns true, the caller must call end.
 func (l *lane) begin() bool {
 	state := l.state.Load()
 	return state&laneClosed == 0 && l.state.CompareAndSwap(state, state|laneBusy)
 }
 
-// end finishes the handling. pushes is how many the connection has brought in all.
+// end clears the busy mark. pushes is the total number of pushes received on the connection.
 func (l *lane) end(pushes uint64) {
 	l.state.Add((pushes-l.ended)*lanePush - laneBusy)
 	l.ended = pushes
@@ -256,12 +264,12 @@ func (l *lane) hasEnded() bool {
 	}
 }
 
-// isContinuedBy reports whether next goes on with the series of l.
+// isContinuedBy reports whether next continues the series of l.
 func (l *lane) isContinuedBy(next *lane) bool {
 	return next.instance == l.instance && next.continuesSeries() && l.isOf(next.start.ID)
 }
 
-// closeFor lets l begin no further push, because next follows it.
+// closeFor closes l, so that it starts no further pushes. next is its successor.
 func (l *lane) closeFor(next *lane) {
 	if l.isContinuedBy(next) {
 		l.covered.Store(true)
@@ -269,14 +277,14 @@ func (l *lane) closeFor(next *lane) {
 	l.state.Or(laneClosed)
 }
 
-// handOver closes l for next, and waits for its last handler. Unless next repeats the pushes that l may still
-// bring, it first waits until the connection of l has ended or is silent.
+// handOver closes l in favor of next, and waits for its running handler. If l may still deliver pushes that next does
+// not resend, handOver first waits until the connection of l has closed or has been silent for overtakeWait.
 func (l *lane) handOver(ctx context.Context, next *lane) {
 	pauses := await.Backoff{Min: time.Millisecond, Max: overtakeWait / 4}
 	last, since := l.state.Load(), time.Now()
 	for ctx.Err() == nil {
 		if state := l.state.Load(); state != last || state&laneBusy != 0 {
-			// The old connection still delivers, so its time of silence begins anew.
+			// The old connection is still delivering, so restart the timeout.
 			last, since = state, time.Now()
 		}
 		isRepeated := l.isContinuedBy(next) && next.start.First <= l.passed()
@@ -284,7 +292,7 @@ func (l *lane) handOver(ctx context.Context, next *lane) {
 			l.closeFor(next)
 		}
 		if l.state.Load()&(laneClosed|laneBusy) == laneClosed || l.hasEnded() {
-			// No push of l is at the handler, and none will begin.
+			// No push from l is being handled, and none can start.
 			break
 		}
 		select {

@@ -15,7 +15,7 @@ import (
 
 // This file receives pushes. push_order.go keeps them in order.
 
-// onPush handles a message at the endpoint for pushes. Package sp calls it one at a time for each connection.
+// onPush handles a message on the PULL endpoint. Package sp calls it sequentially for each connection.
 func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 	conn := inboundConnOf(&in)
 	r, rules := conn.pushRoute(in.Body), m.rules()
@@ -32,11 +32,11 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 	var env codec.Envelope
 	err := m.readPush(conn, r, &env, &in)
 	if err == nil && m.isControl(&env) && env.Topic == protocol.TopicHello {
-		// A relayed connection begins by naming its relay. That is no push, and has no number.
+		// A relayed connection starts with a hello that names its relay. The hello does not count as a push.
 		conn.hello(&env, &in)
 		return
 	}
-	// pushRoute has counted a short frame.
+	// Short frames were already counted by pushRoute.
 	if r == nil {
 		conn.fullFrames++
 	}
@@ -44,13 +44,14 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 		err = fmt.Errorf("a %v is not accepted at this endpoint", env.Kind)
 	}
 	if err != nil {
-		// The sender has numbered this push too, and it must not count as missing later.
+		// The sender numbered this push too, so advance past it or it would later count as missing.
 		m.countUnread(in.Remote, err)
 		conn.skipPush()
 		return
 	}
 
-	// The lane of an authenticated sender also has the pushes that the policy rejects, or they would count as missing.
+	// If the sender is authenticated, advance its lane even for pushes that the policy rejects, or they would count
+	// as missing.
 	isAuthentic := m.isAuthentic(&env, &in)
 	if isAuthentic {
 		if !m.order.beginPush(ctx, conn, &env, &in) {
@@ -64,11 +65,12 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 	}
 	m.noteRelay(conn, &in)
 	if r != nil {
-		// Its position on the connection gives a short frame its id.
+		// The ID of a short frame is derived from its position on the connection.
 		env.ID = codec.NewID(env.ID.Instance(), conn.base+conn.shortFrames)
 	}
 	if r != nil && m.isReceiver(&env) && ctx.Err() == nil {
-		// The route is new or its rules have changed, and it has passed all checks. Further frames can take the fast path.
+		// The route is new or outdated, and the push has passed all checks. Update the route so that further frames
+		// take the fast path.
 		m.resolveRoute(r, &in, rules)
 		m.handleRun(ctx, conn, r, &in)
 	} else if status, text, _ := m.receive(ctx, &env, &in); status != codec.StatusOK && status != noReply {
@@ -76,13 +78,12 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 	}
 }
 
-// pushFrames returns how many pushes the connection has brought, including those that were not understood.
+// pushFrames returns the number of pushes received on the connection, including malformed ones.
 func (conn *inboundConn) pushFrames() uint64 { return conn.fullFrames + conn.shortFrames }
 
-// endPush ends the turn of the connection's lane.
 func (conn *inboundConn) endPush() { conn.lane.end(conn.pushFrames()) }
 
-// skipPush moves the connection's lane past a push that has no turn.
+// skipPush advances the connection's lane past a push that will not be handled.
 func (conn *inboundConn) skipPush() {
 	if conn.lane != nil && conn.lane.begin() {
 		conn.endPush()
@@ -99,8 +100,8 @@ func (conn *inboundConn) pushRoute(frame []byte) *knownRoute {
 	return conn.pushes[index]
 }
 
-// readPush decodes an envelope, a definition or a short frame of r. A short frame gets the id of its
-// definition, by which the sender's connections are ordered.
+// readPush decodes a full envelope, a definition or, if r is not nil, a short frame for r. A short frame gets the ID
+// of its definition, which is used to order the sender's connections.
 func (m *Messenger) readPush(conn *inboundConn, r *knownRoute, env *codec.Envelope, in *sp.Inbound) error {
 	if r != nil {
 		*env = r.env
@@ -115,7 +116,7 @@ func (m *Messenger) readPush(conn *inboundConn, r *knownRoute, env *codec.Envelo
 		return err
 	}
 	if protocol.IsReserved(env.Topic) || !env.Headers.IsZero() {
-		// Short frames would inherit them, and the fast path handles neither.
+		// Short frames would inherit the headers or the topic, and the fast path supports neither.
 		return errors.New("a definition has headers or a reserved topic")
 	}
 	for len(conn.pushes) <= int(d.Index) {
@@ -123,14 +124,14 @@ func (m *Messenger) readPush(conn *inboundConn, r *knownRoute, env *codec.Envelo
 	}
 	conn.base, conn.pushes[d.Index] = d.Base, &knownRoute{env: *env}
 	conn.pushes[d.Index].env.Body = nil
-	return m.cfg.checkSize(env.Body) // the index stays defined for smaller pushes
+	return m.cfg.checkSize(env.Body) // even if this push is too large, the definition remains valid
 }
 
-// maxPushRun is how many pushes share one update of the counters.
+// maxPushRun is the maximum number of pushes that handleRun handles between updates of the counters.
 const maxPushRun = 64
 
-// handleRun handles a short frame of r, and those of its topic that have arrived right behind it.
-// Short frames are numbered by their position and never resent, so they need no check for copies.
+// handleRun handles a short frame for r, and any frames for the same topic that are already buffered directly behind
+// it. Short frames are numbered by position and never resent, so they need no duplicate check.
 func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRoute, in *sp.Inbound) {
 	var received, size, handled uint64
 	returned := false
@@ -143,7 +144,7 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 		c.became[codec.StatusOK].Add(handled)
 		m.handling.Add(-1)
 		if !returned {
-			// The handler has panicked, or has ended its goroutine.
+			// The handler panicked or called runtime.Goexit.
 			m.reportUnhandledPush(&r.env, m.countResult(&r.env, codec.StatusHandlerPanic), m.reportPanic(&r.env, in, recover()))
 		}
 	}()
@@ -160,7 +161,7 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 			body = conn.own(in, body)
 		}
 		msg.ID, msg.Body = id, body
-		binary.BigEndian.PutUint64(id[8:], conn.base+conn.shortFrames+1) // early: copying it right after this store would stall
+		binary.BigEndian.PutUint64(id[8:], conn.base+conn.shortFrames+1) // prepare the next ID early, because copying it right after this store would stall the CPU
 		span := timing.Start(conn.shortFrames)
 		_, err := r.handle(ctx, msg)
 		switch err {
@@ -168,7 +169,7 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 			timing.Stop(span)
 			handled++
 			m.failing.Handled(r.env.Topic)
-		case errHandedOff: // give counts and times it
+		case errHandedOff: // handedOff.give records the result and the duration
 		default:
 			timing.Stop(span)
 			status := statusOf(ctx, &r.env, err)
@@ -176,7 +177,7 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 			m.reportUnhandledPush(&r.env, m.countResult(&r.env, status), errorText(err))
 		}
 		if received == maxPushRun || r.rules != m.rules() || !in.Next(head) {
-			// The counters are due, the routes or the policy have changed, or no further frame of this topic is there.
+			// The run is full, the routes or the policy have changed, or no further frame for this topic is buffered.
 			break
 		}
 	}

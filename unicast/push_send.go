@@ -40,21 +40,22 @@ func (m *Messenger) interceptPush(ctx context.Context, node, topic string, body 
 
 func (m *Messenger) queuePush(ctx context.Context, node, topic string, body []byte) error {
 	if len(body) <= m.cfg.MaxMessage && !m.calls.IsClosed() && ctx.Err() == nil && codec.HeadersFrom(ctx).IsZero() && m.pool.TryPush(node, topic, body) {
-		// The fast path: an earlier push has prepared the connection and the topic.
+		// Fast path: an earlier push has already set up the connection and the topic.
 		return nil
 	}
 	_, err := m.callUserTopic(ctx, codec.KindPush, node, topic, body, nil, nil)
 	return err
 }
 
-// pushAttempts bounds the attempts of a push whose connections break before it is queued.
+// pushAttempts limits the attempts for a push whose connection breaks before it is queued.
 const pushAttempts = 3
 
 // push queues env on the connection to its node.
 func (m *Messenger) push(c *callState, env *codec.Envelope) (failure *Error) {
 	for range pushAttempts {
 		if !env.Headers.IsZero() {
-			// A connection for pushes has no replies, so the one for calls asks whether the peer reads headers.
+			// A push connection has no replies, so use the connection for calls to find out whether the peer supports
+			// headers.
 			if _, f := m.pool.Protocol(c.ctx, env.To); f != nil {
 				return notDelivered(f.URL, f.Err)
 			}
@@ -76,10 +77,10 @@ func (m *Messenger) push(c *callState, env *codec.Envelope) (failure *Error) {
 func (m *Messenger) pushOn(c *callState, l *peer.Link, env *codec.Envelope) (*Error, retryClass) {
 	if !env.Headers.IsZero() {
 		switch l.KnownProtocol() {
-		case 0: // another instance was asked
+		case 0: // the level was obtained from a different instance
 			return notDelivered(l.Endpoint.URL, peer.ErrReplaced), notSent
 		case 1:
-			// The first release has no headers.
+			// Protocol level 1 does not support headers.
 			env = m.withoutHeaders(env)
 		}
 	}
@@ -91,10 +92,10 @@ func (m *Messenger) pushOn(c *callState, l *peer.Link, env *codec.Envelope) (*Er
 		}
 		return nil, final
 	case c.ctx.Err() != nil:
-		// The queue was full for the whole time of the call.
+		// The queue stayed full until the context was done.
 		err = peer.Busy(c.ctx, m.cfg.QueueBytes, "bytes of pushes queued")
 	case errors.Is(err, sp.ErrNotSent) && !errors.Is(err, sp.ErrTooLarge):
-		// The connection ended before the push was queued, so a new one can take it.
+		// The connection closed before the push was queued, so retry on a new one.
 		l.Retire(sp.ErrConnectionLost)
 		return notDelivered(l.Endpoint.URL, err), notSent
 	}

@@ -20,12 +20,14 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
-// This file receives calls. The fast path comes first: it serves senders and topics whose route is cached.
+// This file receives calls. The fast path, at the top, serves the senders and topics that have a cached route. The
+// slow path starts at receiveCall.
 
-// onRequest answers a message at the endpoint for calls; nil is no reply. Package sp calls it concurrently.
+// onRequest handles a message on the REP endpoint and returns the reply, or nil for none. Package sp calls it
+// concurrently.
 //
-// The fast path is for a call that matches a known route of its connection, on the goroutine that reads the
-// connection. All else takes the slow path.
+// A call takes the fast path if it matches a cached route and onRequest is running on the goroutine that reads the
+// connection. All other messages take the slow path.
 func (m *Messenger) onRequest(ctx context.Context, in sp.Inbound) []byte {
 	conn := inboundConnOf(&in)
 	if !in.IsInline() {
@@ -35,7 +37,7 @@ func (m *Messenger) onRequest(ctx context.Context, in sp.Inbound) []byte {
 	for _, r := range conn.calls {
 		seq, timeout, body, ok := r.template.Match(in.Body, m.cfg.MaxMessage)
 		if !ok || r.rules != m.rules() || m.cfg.exceedsLimit(timeout) {
-			// The call is of another route, the route is outdated, or the handler needs Config.HandleTimeout.
+			// The call does not match the route, the route is outdated, or the handler needs Config.HandleTimeout.
 			continue
 		}
 		id, deadline := codec.NewID(r.env.ID.Instance(), seq), in.ReadAt().Add(m.cfg.handlingTime(timeout))
@@ -46,18 +48,18 @@ func (m *Messenger) onRequest(ctx context.Context, in sp.Inbound) []byte {
 	return m.receiveCall(ctx, conn, &in)
 }
 
-// beginCall admits call number seq, and returns the context for its handler. It returns nil, and records nothing,
-// if the Messenger is closing or has seen that number.
+// beginCall admits the call with sequence number seq, and returns the context for its handler. It returns nil, and
+// records nothing, if the Messenger is shutting down or the number is a duplicate.
 func (m *Messenger) beginCall(conn *inboundConn, r *knownRoute, seq uint64, size int, deadline time.Time) *callContext {
 	if !m.handlers.Enter() {
 		return nil
 	}
 	if len(conn.contexts) == 0 {
-		conn.contexts = make([]callContext, 10) // none is reused, because a handler may keep its context
+		conn.contexts = make([]callContext, 10) // allocated in batches but never reused, because a handler may retain its context
 	}
 	ctx := &conn.contexts[0]
 	conn.run.Context, conn.contexts = &ctx.Lazy, conn.contexts[1:]
-	ctx.Parent, ctx.Until = m.ctx, deadline // not the connection's: a retry may collect the answer
+	ctx.Parent, ctx.Until = m.ctx, deadline // outlives the connection, because a retry may collect the result
 	ctx.roundTrip = conn.roundTrip()
 	if !m.seen.BeginNew(&conn.run, &r.env, seq, size) {
 		m.handlers.Leave()
@@ -71,7 +73,7 @@ func (m *Messenger) serve(ctx *callContext, conn *inboundConn, r *knownRoute, in
 	msg := r.msg
 	msg.ID, msg.Body = *id, body
 	if !r.borrows {
-		msg.Body = ownedBody(in, body) // out of the connection's buffer
+		msg.Body = ownedBody(in, body) // the connection reuses its buffer
 	}
 	timing := &m.timings.handlers[r.env.Kind]
 	m.watchSenders() // cancels ctx if the sender dies
@@ -79,7 +81,7 @@ func (m *Messenger) serve(ctx *callContext, conn *inboundConn, r *knownRoute, in
 	returned := false
 	defer func() {
 		if !returned {
-			// The handler has panicked, or has ended its goroutine.
+			// The handler panicked or called runtime.Goexit.
 			frame = m.finishCall(conn, r, in, id, codec.StatusHandlerPanic, m.reportPanic(&r.env, in, recover()), nil)
 		}
 	}()
@@ -91,13 +93,13 @@ func (m *Messenger) serve(ctx *callContext, conn *inboundConn, r *knownRoute, in
 	return m.finishCall(conn, r, in, id, status, text, reply)
 }
 
-// finishCall keeps the answer for copies of the call, and encodes it.
+// finishCall records the result for any retries of the call, and returns the encoded reply.
 func (m *Messenger) finishCall(conn *inboundConn, r *knownRoute, in *sp.Inbound, id *codec.ID, status codec.Status, text string, body []byte) []byte {
 	conn.run.Context.Stop()
 	m.seen.Finish(&conn.run, once.Answer{Status: status, Text: text, Body: body}, r.borrows)
 	m.handlers.Leave()
 	if status == codec.StatusOK {
-		in.Attach(body) // sp writes it behind the head
+		in.Attach(body) // sp writes body after the returned header
 		return codec.AppendOK(in.Scratch, *id, len(body))
 	}
 	m.countResult(&r.env, status)
@@ -107,18 +109,19 @@ func (m *Messenger) finishCall(conn *inboundConn, r *knownRoute, in *sp.Inbound,
 	return encode(in, &codec.Reply{ID: *id, Status: status, Text: text, Body: body})
 }
 
-// knownRoute is what a connection's messages of one kind and topic have in common. While its rules are
-// in force, they need no check of certificate, policy or receiver, and no search for their handler.
+// A knownRoute caches the checks and the handler lookup for one combination of message kind and topic on a
+// connection. While its rulesVersion is current, matching messages skip the certificate, policy and receiver checks.
 type knownRoute struct {
-	template codec.Template // of calls
-	rules    rulesVersion   // zero: it was not checked
+	template codec.Template // matches the envelopes of calls; unused for pushes
+	rules    rulesVersion   // the version at which the route was checked; zero if it was not
 	handle   HandlerFunc
 	borrows  bool           // see Borrow
-	msg      Message        // without id and body
-	env      codec.Envelope // of the first message, without its body
+	msg      Message        // template for each Message, without ID and Body
+	env      codec.Envelope // the first message, without its body
 }
 
-// rulesVersion identify the state of the Muxes, and that of the policy and the revocations.
+// A rulesVersion identifies the current state of all Muxes, the policy and the revocations. It changes when any of
+// them does.
 type rulesVersion struct {
 	muxes    uint64
 	identity <-chan struct{}
@@ -132,18 +135,18 @@ func (m *Messenger) rules() rulesVersion {
 	return r
 }
 
-// maxCallRoutes bounds the search in onRequest. Calls to further topics take the slow path.
+// maxCallRoutes limits the linear search in onRequest. Calls to further topics take the slow path.
 const maxCallRoutes = 16
 
-// addCallRoute opens the fast path for calls like env. The slow path has checked its sender's
-// certificate, the policy and the receiver, and has handled it.
+// addCallRoute caches a route so that further calls like env take the fast path. The caller must already have checked
+// the certificate, the policy and the receiver of env, after reading the version checked.
 func (m *Messenger) addCallRoute(conn *inboundConn, env *codec.Envelope, in *sp.Inbound, checked rulesVersion) {
 	if env.Kind == codec.KindPing || protocol.IsReserved(env.Topic) || env.Extras != (codec.Extras{}) || !env.Headers.IsZero() || conn.relayed.Load() != nil {
-		// The fast path knows only a user's direct calls, without options or headers.
+		// The fast path supports only direct application calls without options or headers.
 		return
 	}
 	if m.hasStarter.Load() {
-		if h, _ := find(m.handler, env.Topic); isStarter(h) { // it has a startRoute, and its Handle must not run inline
+		if h, _ := find(m.handler, env.Topic); isStarter(h) { // a Starter uses a startRoute, and its Handle must not run inline
 			return
 		}
 	}
@@ -152,17 +155,18 @@ func (m *Messenger) addCallRoute(conn *inboundConn, env *codec.Envelope, in *sp.
 	})
 	if len(conn.calls) < maxCallRoutes {
 		r := &knownRoute{env: *env}
-		r.template, _ = codec.NewTemplate(*env) // it has been decoded
+		r.template, _ = codec.NewTemplate(*env) // cannot fail, because env was decoded successfully
 		m.resolveRoute(r, in, checked)
 		conn.calls = append(conn.calls, r)
 	}
 }
 
-// resolveRoute completes r, whose message has passed all checks since checked was read.
+// resolveRoute looks up the handler for r and marks r as valid for the version checked. The message of r must have
+// passed all checks after that version was read.
 func (m *Messenger) resolveRoute(r *knownRoute, in *sp.Inbound, checked rulesVersion) {
 	r.env.Body = nil
 	r.msg.fill(&r.env, in)
-	if r.msg.Via == "" { // the slow path counts relayed messages
+	if r.msg.Via == "" { // relayed messages stay on the slow path, which counts them
 		r.rules = checked
 	}
 	h, borrows := find(m.handler, r.env.Topic)
@@ -180,14 +184,12 @@ func (m *Messenger) resolveRoute(r *knownRoute, in *sp.Inbound, checked rulesVer
 	}
 }
 
-// The slow path decodes and checks every other message. Calls continue in recv_dedup.go, and recv_dispatch.go runs the
-// handler.
-
-// receiveCall is the slow path for a message at the endpoint for calls. It returns the reply, or nil for none.
+// receiveCall is the slow path of onRequest. It decodes and fully checks a message, and returns the reply, or nil for
+// none. Calls continue in recv_dedup.go, and recv_dispatch.go runs the handler.
 func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.Inbound) []byte {
 	var env codec.Envelope
 	err := m.readEnvelope(&env, in)
-	// A push to a group is acknowledged, and so comes here too.
+	// Pushes to a group are acknowledged, so they also arrive on this endpoint.
 	if err == nil && env.Kind != codec.KindSend && env.Kind != codec.KindRequest && env.Kind != codec.KindPing && !isJob(&env) {
 		err = fmt.Errorf("a %v is not accepted at this endpoint", env.Kind)
 	}
@@ -205,7 +207,7 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 	}
 	switch {
 	case r.Status != codec.StatusOK:
-		// The sender is not authenticated, or the policy forbids the message. The reply says which.
+		// The sender is not authenticated, or the policy forbids the message.
 	case m.isControl(&env):
 		r.Status, r.Text, r.Body = m.onControl(conn, &env, in)
 	default:
@@ -213,7 +215,8 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 		if m.hasStarter.Load() {
 			detachIfMayBlock(&env, in)
 		}
-		// Only the user's calls take turns. Jobs are bounded by their slots, and pings and Parley's own calls pass.
+		// Only application calls need a concurrency permit. Jobs are limited by their slots, and pings and internal
+		// calls are exempt.
 		if env.Kind != codec.KindPing && peer.ClassOf(env.Topic, isJob(&env)) == peer.User {
 			if conn.tryAcquirePermit(m.cfg.concurrentCalls()) {
 				defer conn.releasePermit()
@@ -236,7 +239,7 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 	return encode(in, &r)
 }
 
-// readEnvelope decodes an envelope. Its size limits are those of a sender with the same Config.
+// readEnvelope decodes an envelope, and applies the size limits that a sender with the same Config would apply.
 func (m *Messenger) readEnvelope(env *codec.Envelope, in *sp.Inbound) error {
 	err := m.parser.Envelope(env, in.Body, m.cfg.maxReserved())
 	if err == nil && len(env.Body) > m.cfg.MaxMessage && !protocol.IsReserved(env.Topic) {
@@ -245,13 +248,13 @@ func (m *Messenger) readEnvelope(env *codec.Envelope, in *sp.Inbound) error {
 	return err
 }
 
-// noReply is the status of a message that is not to be answered.
+// noReply is a pseudo-status for a message that must not be answered.
 const noReply codec.Status = 255
 
 // receive handles or rejects an authenticated message, and returns the answer.
 func (m *Messenger) receive(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	if env.Topic == protocol.TopicStream {
-		// Frames have their own counters, and their offsets identify copies.
+		// Stream frames have separate counters, and are deduplicated by their offsets.
 		return m.streams.receive(env, in)
 	}
 	if isJob(env) && env.Topic == protocol.TopicLine {
@@ -262,7 +265,7 @@ func (m *Messenger) receive(ctx context.Context, env *codec.Envelope, in *sp.Inb
 		m.counters.addArrival(env)
 	}
 	if !m.isReceiver(env) {
-		// The sender's member list is out of date: this address was that of another node or instance.
+		// The sender's member list is out of date: this address used to belong to another node or instance.
 		m.quiet.Warn("message for another node rejected", slog.String("peer", env.From),
 			slog.String("to", env.To), slog.Uint64("to_instance", env.ToInstance))
 		text := "it is " + m.name
@@ -276,7 +279,7 @@ func (m *Messenger) receive(ctx context.Context, env *codec.Envelope, in *sp.Inb
 		m.onCancel(env)
 		return codec.StatusOK, "", nil
 	case env.Kind == codec.KindSend || env.Kind == codec.KindRequest || isJob(env):
-		// Their senders retry, so this may be a copy.
+		// Senders retry these messages, so they must be deduplicated.
 		return m.handleOnce(ctx, env, in)
 	case env.Kind == codec.KindPush && !m.seen.First(env.From, env.ID):
 		m.counters.kinds[env.Kind].duplicates.Add(1)
@@ -288,11 +291,11 @@ func (m *Messenger) receive(ctx context.Context, env *codec.Envelope, in *sp.Inb
 	return m.admit(ctx, env, in)
 }
 
-// admit handles a push, ping or plain message. A closing Messenger rejects all but pushes, whose
-// senders could not be told. in is nil for a message of this node itself.
+// admit handles a push, ping or plain message. During shutdown, it rejects everything but pushes, whose senders
+// cannot be notified. in is nil for a message from this node.
 func (m *Messenger) admit(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	if ctx.Err() != nil {
-		// The connection has ended, or a plain message has waited too long for a slot.
+		// The connection has closed, or a plain message has waited too long for a slot.
 		return m.countResult(env, codec.StatusBusy), "not started before the deadline", nil
 	}
 	if env.Kind == codec.KindPush {
@@ -317,8 +320,8 @@ func (m *Messenger) isReceiver(env *codec.Envelope) bool {
 	return env.To == m.name && (env.ToInstance == 0 || env.ToInstance == m.instance)
 }
 
-// encode returns the frame of r. Its body leaves from where it is, if the connection allows that.
-// Status and size are within the bounds of the format: see answerFor.
+// encode returns the frame for r. If the connection supports it, the body is attached without copying. Encoding
+// cannot fail, because answerFor enforces the format's limits.
 func encode(in *sp.Inbound, r *codec.Reply) (frame []byte) {
 	if in.Attach(r.Body) {
 		frame, _ = r.AppendHead(in.Scratch)
@@ -328,7 +331,7 @@ func encode(in *sp.Inbound, r *codec.Reply) (frame []byte) {
 	return frame
 }
 
-// isControl reports whether env is about connections, and no message.
+// isControl reports whether env is a control message about the connection itself.
 func (m *Messenger) isControl(env *codec.Envelope) bool {
 	if env.Kind != codec.KindPing || !m.isReceiver(env) {
 		return false
@@ -342,7 +345,7 @@ func (m *Messenger) isControl(env *codec.Envelope) bool {
 	return false
 }
 
-// onControl answers a hello, a question about pushes, or a request to relay.
+// onControl answers a hello, a request to confirm pushes, or an older release's relay request.
 func (m *Messenger) onControl(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) (_ codec.Status, text string, body []byte) {
 	switch env.Topic {
 	case protocol.TopicHello:
@@ -356,33 +359,33 @@ func (m *Messenger) onControl(conn *inboundConn, env *codec.Envelope, in *sp.Inb
 
 // inboundConn is the state of one inbound connection.
 type inboundConn struct {
-	relayed atomic.Pointer[net.Addr]    // a relayedAddr, if a relay splices the connection
-	sender  atomic.Pointer[instanceKey] // of its first authenticated call
-	rtt     atomic.Int64                // a time.Duration, measured at that call
+	relayed atomic.Pointer[net.Addr]    // a relayedAddr if the connection passes through a relay
+	sender  atomic.Pointer[instanceKey] // the sender of the first authenticated call
+	rtt     atomic.Int64                // round-trip time measured at that call, as a time.Duration
 
-	permits     jobs.Slots // one for each of the user's calls at its handler; see recv_turns.go
+	permits     jobs.Slots // concurrency permits for application handlers; see recv_permits.go
 	sizePermits sync.Once
 
-	// Only the goroutine that reads the connection uses these. If another takes over from a slow
+	// Only the goroutine that reads the connection uses these fields. If another goroutine takes over from a slow
 	// handler, it runs no call inline until that handler has returned.
 	calls       []*knownRoute
-	run         once.Run      // of the call at its handler
-	contexts    []callContext // for the next calls
-	pushes      []*knownRoute // by the index of their short frames
+	run         once.Run      // the call that is being handled inline
+	contexts    []callContext // preallocated contexts for the next calls
+	pushes      []*knownRoute // indexed by the index in short frames
 	lane        *lane
 	start       series.Start
 	base        uint64 // see codec.Definition
-	shortFrames uint64 // short frames so far
-	fullFrames  uint64 // other pushes so far
-	block       []byte // see own
+	shortFrames uint64 // number of short frames received
+	fullFrames  uint64 // number of other pushes received
+	block       []byte // memory for small bodies; see own
 
-	intake *intake // nil: not needed yet
+	intake *intake // allocated on first use
 }
 
 func inboundConnOf(in *sp.Inbound) *inboundConn {
 	v := in.Session()
 	if v == nil {
-		// The message has no connection to remember anything on.
+		// The message has no connection, so use throwaway state.
 		return new(inboundConn)
 	}
 	if conn, ok := v.Load().(*inboundConn); ok {
@@ -392,10 +395,11 @@ func inboundConnOf(in *sp.Inbound) *inboundConn {
 	return v.Load().(*inboundConn)
 }
 
-// noteSender records whose connection it is. env is authenticated.
+// noteSender records the sender and the round-trip time of the connection on its first call. env must be
+// authenticated.
 func (conn *inboundConn) noteSender(env *codec.Envelope, in *sp.Inbound) {
 	if conn.sender.Load() == nil {
-		first := *in // friend.Of would move every Inbound to the heap
+		first := *in // use a copy, or friend.Of would make every Inbound escape to the heap
 		conn.rtt.Store(int64(friend.Of(&first).RoundTrip(in)))
 		conn.sender.Store(&instanceKey{env.From, env.ID.Instance()})
 	}

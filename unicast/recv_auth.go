@@ -14,17 +14,17 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// verify checks env against the connection's certificate and the policy. All state that is kept by
-// sender relies on it. After a rejection From is the authenticated name, if there is one.
+// verify checks env against the connection's certificate and the policy. All per-sender state depends on this check.
+// If env claims a false sender, verify replaces env.From with the authenticated name.
 func (m *Messenger) verify(env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
 	id := m.cfg.identity
 	if id == nil {
-		// Without certificates a name is only a claim, and there is no policy.
+		// Without certificates, names cannot be verified and there is no policy.
 		return codec.StatusOK, ""
 	}
 	p, err := id.Known(in.Peer)
 	if err == nil && p.Name != env.From {
-		// The rejection is counted for the node that sent it, and not for the one that it names.
+		// Attribute the rejection to the real sender.
 		err = fmt.Errorf("the message is from %s, but claims to be from %s", p.Name, env.From)
 		env.From = p.Name
 	}
@@ -33,7 +33,8 @@ func (m *Messenger) verify(env *codec.Envelope, in *sp.Inbound) (codec.Status, s
 		m.quiet.Warn("message rejected: sender not authenticated", slog.String("peer", env.From), slog.Any("err", err))
 		return m.countResult(env, codec.StatusUnproven), err.Error()
 	}
-	// The package behind a reserved topic applies the policy itself, to the user's topic inside.
+	// For a reserved topic, the package that handles it applies the policy to the application topic inside the
+	// message.
 	if env.Kind == codec.KindPing || protocol.IsReserved(env.Topic) || id.Allows(p, env.Kind.String(), env.Topic) {
 		return codec.StatusOK, ""
 	}
@@ -44,7 +45,8 @@ func (m *Messenger) verify(env *codec.Envelope, in *sp.Inbound) (codec.Status, s
 	return m.countResult(env, codec.StatusForbidden), ""
 }
 
-// isAuthentic reports whether env has the name that the certificate of its connection has, if there are certificates.
+// isAuthentic reports whether env.From matches the certificate of the connection. It returns true if the node has no
+// certificates.
 func (m *Messenger) isAuthentic(env *codec.Envelope, in *sp.Inbound) bool {
 	if m.cfg.identity == nil {
 		return true
@@ -53,7 +55,7 @@ func (m *Messenger) isAuthentic(env *codec.Envelope, in *sp.Inbound) bool {
 	return err == nil && p.Name == env.From
 }
 
-// isProven reports whether verify would accept env, a user's call. It counts nothing.
+// isProven reports whether verify would accept the application call env. It has no side effects.
 func (m *Messenger) isProven(env *codec.Envelope, in *sp.Inbound) bool {
 	id := m.cfg.identity
 	if id == nil {
@@ -63,7 +65,8 @@ func (m *Messenger) isProven(env *codec.Envelope, in *sp.Inbound) bool {
 	return err == nil && p.Name == env.From && id.Allows(p, env.Kind.String(), env.Topic)
 }
 
-// allows reports whether the policy lets peer, named as a connection is, send such a thing. "" is this node itself.
+// allows reports whether the policy allows peer to send the given kind of message on topic. peer has the form of
+// sp.Inbound.Peer, and "" means this node.
 func (m *Messenger) allows(peer, kind, topic string) bool {
 	if m.cfg.identity == nil || peer == "" {
 		return true
@@ -91,7 +94,7 @@ func (m *Messenger) Allows(ctx context.Context, kind, topic string) bool {
 	if access.Answer(ctx, m.cfg.identity) {
 		return false
 	}
-	return access.Receiver{}.Allows(ctx, kind, topic) // a context without a caller is that of this node's own call
+	return access.Receiver{}.Allows(ctx, kind, topic) // a context without a caller belongs to a call from this node
 }
 
 // AllowsSome reports whether [Messenger.Allows] returns true for at least one topic.
@@ -115,14 +118,14 @@ func (m *Messenger) withCaller(ctx context.Context, in *sp.Inbound) context.Cont
 	return access.WithCaller(ctx, caller)
 }
 
-// isAuthFailure reports whether node itself failed to authenticate, or rejected this node. No retry
-// changes that. Any other ErrIdentity means that another node has its address.
+// isAuthFailure reports whether err means that node failed to authenticate or rejected this node's certificate, which
+// a retry cannot fix. Any other ErrIdentity means that a different node is at its address.
 func isAuthFailure(err error, node string) bool {
 	if !errors.Is(err, ErrIdentity) {
 		return false
 	}
 	if _, noTLS := errors.AsType[tls.RecordHeaderError](err); noTLS {
-		// Whatever has the address now does not speak TLS.
+		// Some other program, which does not speak TLS, is at the address.
 		return false
 	}
 	peer, refused := errors.AsType[*identity.PeerError](err)

@@ -19,17 +19,19 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// This file lets an incoming call reach its handler at most once, and cancels the handler when its caller is gone.
+// This file ensures that an incoming call reaches its handler at most once, and cancels the handler when its caller
+// is gone.
 
-// execution is a Send or Request at the handler, and the handler's context; see Handler.
+// An execution is a Send or Request that is being handled on the slow path. It serves as the handler's context; see
+// Handler.
 type execution struct {
 	callContext
 	run  once.Run
-	lent bool        // the handler borrowed the body, and may have replied with it
-	job  *runningJob // nil: the sender named this node
+	lent bool        // the handler borrowed the body, so its reply may alias the connection's buffer
+	job  *runningJob // nil unless the message was sent to a group
 }
 
-// handleOnce handles a Send or Request. A copy of an earlier message gets that message's answer.
+// handleOnce handles a Send or Request. A duplicate gets the result of the original message.
 func (m *Messenger) handleOnce(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (codec.Status, string, []byte) {
 	e := m.newExecution()
 	progress, waiters, a := m.seen.Begin(&e.run, env)
@@ -37,11 +39,11 @@ func (m *Messenger) handleOnce(ctx context.Context, env *codec.Envelope, in *sp.
 	case once.IsNew:
 		a.Status, a.Text, a.Body = m.perform(e, env, in)
 	case once.IsForgotten:
-		// An earlier copy may have been handled, or the caller has cancelled. The handler must not run.
+		// The original may have been handled, or the caller has canceled it, so the handler must not run.
 		m.counters.of(env).forgotten.Add(1)
 		return codec.StatusForgotten, "", nil
 	case once.IsRunning:
-		// The sender has retried, as after a broken connection, while the first copy is at the handler.
+		// The sender has retried, for example after a broken connection, while the original is still being handled.
 		a = m.awaitAnswer(ctx, env, waiters)
 		fallthrough
 	case once.IsAnswered:
@@ -53,13 +55,14 @@ func (m *Messenger) handleOnce(ctx context.Context, env *codec.Envelope, in *sp.
 	return a.Status, a.Text, a.Body
 }
 
-// wasAbortedByClose reports whether Close made a handler fail. That gets no reply, so that an Idempotent
-// call can go to the next instance.
+// wasAbortedByClose reports whether a handler failed because the Messenger was closed. Such a failure gets no reply,
+// so that an Idempotent call can be retried on the next instance.
 func (m *Messenger) wasAbortedByClose(s codec.Status) bool {
 	return (s == codec.StatusHandlerError || s == codec.StatusForgotten) && m.ctx.Err() != nil
 }
 
-// awaitAnswer waits for the answer to an earlier copy of env, within its time and its connection.
+// awaitAnswer waits for the result of the original message, of which env is a duplicate. It gives up when env times
+// out, or its connection or the Messenger closes.
 func (m *Messenger) awaitAnswer(ctx context.Context, env *codec.Envelope, h *once.Waiters) once.Answer {
 	timer := time.NewTimer(m.cfg.handlingTime(env.Timeout))
 	defer timer.Stop()
@@ -73,15 +76,15 @@ func (m *Messenger) awaitAnswer(ctx context.Context, env *codec.Envelope, h *onc
 	return once.Answer{Status: noReply}
 }
 
-// perform handles the message of e, unless the Messenger is closing, and records the answer.
+// perform handles env and records the result. During shutdown, it rejects the message instead.
 func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
-	s, text = codec.StatusHandlerPanic, goexitText // stays if the handler never returns
-	if in != nil {                                 // a message of this node itself has no copies
+	s, text = codec.StatusHandlerPanic, goexitText // recorded if the handler calls runtime.Goexit
+	if in != nil {                                 // messages from this node are never duplicated
 		defer func() { m.seen.Finish(&e.run, once.Answer{Status: s, Text: text, Body: body}, e.lent) }()
 	}
 	g := m.enterHandler(in)
 	if g == nil {
-		// Shutdown has begun, and serves only a few reserved topics.
+		// Shutdown has started, and only a few reserved topics are still served.
 		g = m.lingering.enter(env.Topic)
 	}
 	if g == nil {
@@ -98,14 +101,14 @@ func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (
 		e.roundTrip = inboundConnOf(in).roundTrip()
 	}
 	defer e.Stop()
-	if env.Extras.Key != "" && !protocol.IsReserved(env.Topic) { // no policy limits reserved topics, so they get no keys
+	if env.Extras.Key != "" && !protocol.IsReserved(env.Topic) { // keys are ignored on reserved topics, because the policy does not restrict who can send to them
 		return m.handleKeyed(e, env, in)
 	}
 	return m.handleOrAccept(e, env, in)
 }
 
-// handleKeyed handles the first message with a key, gives its answer to repeats, and rejects
-// other messages with that key.
+// handleKeyed handles a message with an idempotency key. The first message with the key runs the handler, and
+// duplicates get its result. A different message with the same key is rejected.
 func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	content := once.ContentOf(env)
 	first, isFirst := m.keys.Begin(env.From, env.Extras.Key, content)
@@ -122,21 +125,21 @@ func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inboun
 		return m.handleOrAccept(e, env, in)
 	}
 	if first.Content != content {
-		// The key was reused for another message, which must not get the first one's answer.
+		// The key was reused for a different message, which must not get the result of the first.
 		m.counters.of(env).keyReused.Add(1)
 		return codec.StatusMalformed, keyReusedText(first, content), nil
 	}
 	m.counters.of(env).duplicates.Add(1)
-	// This is a repeat, and the first message may still be at its handler.
+	// This is a duplicate. Wait for the original, which may still be running.
 	select {
 	case <-first.Done:
 		return first.Answer.Status, first.Answer.Text, first.Answer.Body
 	case <-e.Done():
-		return noReply, "", nil // the first may still succeed, and no status says so
+		return noReply, "", nil // the original may still succeed, and no status expresses that
 	}
 }
 
-// goexitText is said of a handler that called runtime.Goexit.
+// goexitText is the error text for a handler that called runtime.Goexit.
 const goexitText = "it exited its goroutine"
 
 func (m *Messenger) handleOrAccept(e *execution, env *codec.Envelope, in *sp.Inbound) (codec.Status, string, []byte) {
@@ -157,7 +160,7 @@ func (m *Messenger) newExecution() *execution {
 	return e
 }
 
-// onCancel ends the handlers of abandoned calls.
+// onCancel cancels the handlers of the calls listed in the cancellation message env.
 func (m *Messenger) onCancel(env *codec.Envelope) {
 	for b := env.Body; len(b) >= 8; b = b[8:] {
 		m.seen.Cancel(env.From, codec.NewID(env.ID.Instance(), binary.BigEndian.Uint64(b)))
@@ -173,8 +176,9 @@ func (m *Messenger) watchSenders() {
 	}
 }
 
-// cancelOrphans ends the handlers whose sender has failed or restarted, until the Messenger is closed.
-// It checks once a second while handlers run. The first check is at once, and confirms the sender before it can restart.
+// cancelOrphans cancels the handlers whose sender has failed or restarted, and runs until the Messenger is closed. It
+// checks once a second while handlers are running. The first check is immediate, so that it confirms the sender's
+// instance before the sender can restart.
 func (m *Messenger) cancelOrphans() {
 	for {
 		select {
@@ -187,7 +191,7 @@ func (m *Messenger) cancelOrphans() {
 			m.quiet.Info("canceling handlers whose sender is gone", slog.String("peer", from))
 		}
 		if busy {
-			// Handlers still run, so another check follows even if no new one begins.
+			// Handlers are still running, so check again even if no new one starts.
 			m.watchSenders()
 		}
 		await.Sleep(m.ctx, time.Second)
@@ -205,15 +209,16 @@ func (m *Messenger) listedInstance(node string) (instance uint64, failed bool) {
 
 var errKeyRunning = errors.New("another message with the same key is still being handled")
 
-// keyReusedPrefix begins the text that rejects a reused key. Its status is "malformed", which every
-// release reports as not delivered. The prefix is part of the wire format.
+// keyReusedPrefix starts the text of a reply that rejects a reused key, and is part of the wire format. The reply has
+// StatusMalformed, which every release reports as NotDelivered.
 const keyReusedPrefix = wiretext.KeyReused + ": "
 
 func isKeyReused(reply *codec.Reply) bool {
 	return reply.Status == codec.StatusMalformed && strings.HasPrefix(reply.Text, keyReusedPrefix)
 }
 
-// keyReusedText tells the sender of second how the first message differs, and what became of it.
+// keyReusedText returns the error text for a reused key. It describes the first message with that key, and its
+// outcome.
 func keyReusedText(first *once.Keyed, second once.Content) string {
 	c := first.Content
 	what := fmt.Sprintf("a %v on topic %q", c.Kind, c.Topic)

@@ -16,9 +16,9 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// This file finds and calls the handler of a message, and turns its results into an answer.
+// This file finds and calls the handler for a message, and converts its results to a reply.
 
-// handle runs the handler for env, survives its panic, and counts the result.
+// handle runs the handler for env, recovers from any panic, and counts the result.
 func (m *Messenger) handle(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	if in != nil {
 		m.noteHandler()
@@ -27,7 +27,7 @@ func (m *Messenger) handle(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 	returned := false
 	defer func() {
 		if !returned {
-			// The handler has panicked, or has ended its goroutine.
+			// The handler panicked or called runtime.Goexit.
 			s, text = codec.StatusHandlerPanic, m.reportPanic(env, in, recover())
 		}
 		m.countResult(env, s)
@@ -49,7 +49,8 @@ func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.In
 		return nil, noListener(env.Topic)
 	}
 	if isStarter(h) {
-		// From now on onIntake looks at each call. This one may wait for long, so the connection is read on.
+		// Enable onIntake for later calls. Handle may block for a long time, so let another goroutine read the
+		// connection.
 		m.hasStarter.Store(true)
 		detach(in)
 	}
@@ -58,7 +59,7 @@ func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.In
 	if !borrows {
 		msg.Body = ownedBody(in, env.Body)
 	} else if e, ok := ctx.(*execution); ok {
-		// The reply may alias the connection's buffer, and must be copied before it is kept for retries.
+		// The reply may alias the connection's buffer, so it must be copied before it is cached for retries.
 		e.lent = in != nil
 	}
 	t := &m.timings.handlers[env.Kind]
@@ -91,7 +92,7 @@ func find(h Handler, topic string) (found Handler, borrows bool) {
 	}
 }
 
-// callHandler calls h within Config.HandleTimeout and the message's TTL, if a caller waits for it.
+// callHandler calls h. If the sender waits for the result, it applies Config.HandleTimeout and the message's TTL.
 func (m *Messenger) callHandler(ctx context.Context, h Handler, env *codec.Envelope, msg Message) ([]byte, error) {
 	limit := timeout.None
 	if m.cfg.exceedsLimit(env.Timeout) {
@@ -103,10 +104,11 @@ func (m *Messenger) callHandler(ctx context.Context, h Handler, env *codec.Envel
 	return handleWithin(ctx, h, limit, msg)
 }
 
-// handleWithin calls h within limit, which may be timeout.None. Its wait for a slot ends when msg expires.
+// handleWithin calls h with the timeout limit, which may be timeout.None. If msg expires while it waits for a slot,
+// the wait fails.
 func handleWithin(ctx context.Context, h Handler, limit time.Duration, msg Message) ([]byte, error) {
 	if limit == timeout.None && msg.Expires.IsZero() {
-		// The caller's deadline, which ctx has, is the only limit.
+		// The only limit is the caller's deadline, which ctx already has.
 		return h.Handle(ctx, msg)
 	}
 	limited := timeout.Start(ctx, "unicast.Config.HandleTimeout", limit)
@@ -114,13 +116,13 @@ func handleWithin(ctx context.Context, h Handler, limit time.Duration, msg Messa
 	limited.LimitWait(msg.Expires, ErrExpired)
 	reply, err := h.Handle(limited, msg)
 	if cause, ok := context.Cause(limited).(*timeout.Error); ok && errors.Is(err, context.DeadlineExceeded) {
-		// The caller learns which limit has ended the handler.
+		// Report which timeout expired.
 		return nil, cause
 	}
 	return reply, limited.Explain(err)
 }
 
-// answerFor turns the results of a handler into those for the sender.
+// answerFor converts the results of a handler to the status, text and body of the reply.
 func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.Inbound, reply []byte, err error) (s codec.Status, text string, body []byte) {
 	switch limit := m.cfg.maxReply(env.Topic); {
 	case err != nil:
@@ -131,7 +133,7 @@ func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.I
 		if s == codec.StatusBusy && m.wasCancelledHere(ctx, env, err) {
 			s = codec.StatusClosing // senders of every release retry after this status
 		}
-		if s == codec.StatusNoHandler && env.Kind != codec.KindPush { // no sender would read it
+		if s == codec.StatusNoHandler && env.Kind != codec.KindPush { // a push has no reply to carry the hint
 			text += m.topicHint(err, env.Kind.String(), in)
 		}
 		if exit, ok := errors.AsType[*wiring.ExitError](err); ok && env.Kind == codec.KindRequest {
@@ -148,14 +150,14 @@ func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.I
 	return s, text, body
 }
 
-// wasCancelledHere reports whether a handler has rejected the call of another node only because its context was cancelled.
-// The caller may still wait, as when this node has wrongly listed it as failed, and a retry is safe.
+// wasCancelledHere reports whether a handler rejected another node's call only because its context was canceled. The
+// caller may still be waiting, for example if this node wrongly considers it failed, and can safely retry.
 func (m *Messenger) wasCancelledHere(ctx context.Context, env *codec.Envelope, err error) bool {
 	isCall := env.Kind != codec.KindPush && !env.Extras.Accept && env.From != "" && env.From != m.name
 	return isCall && ctx.Err() == context.Canceled && errors.Is(err, context.Cause(ctx))
 }
 
-// fill makes the zero Message that of env. in is nil for a message of this node itself.
+// fill sets the fields of msg, which must be zero, from env. in is nil for a message from this node.
 func (msg *Message) fill(env *codec.Envelope, in *sp.Inbound) {
 	msg.ID, msg.Kind, msg.From, msg.Plain = env.ID, env.Kind, env.From, env.From == ""
 	msg.Topic, msg.Group, msg.Headers, msg.Body = env.Topic, env.Extras.Job.Group, env.Headers, env.Body
@@ -171,7 +173,7 @@ func (msg *Message) fill(env *codec.Envelope, in *sp.Inbound) {
 	}
 }
 
-// reportPanic logs what recover returned for a handler, and returns its text.
+// reportPanic logs and counts a handler's panic, and returns its text. v is the result of recover.
 func (m *Messenger) reportPanic(env *codec.Envelope, in *sp.Inbound, v any) string {
 	if v == nil { // runtime.Goexit
 		v = goexitText
@@ -190,7 +192,7 @@ func remoteOf(in *sp.Inbound) string {
 	return fmt.Sprint(in.Remote)
 }
 
-// statusOf is the status for a handler's error.
+// statusOf returns the reply status for a handler's error.
 func statusOf(ctx context.Context, env *codec.Envelope, err error) codec.Status {
 	if chosen, ok := errors.AsType[replyStatus](err); ok && protocol.IsReserved(env.Topic) {
 		if s := chosen.ReplyStatus(); s > codec.StatusOK && s <= codec.StatusMalformed || s == codec.StatusForbidden {
@@ -204,11 +206,11 @@ func statusOf(ctx context.Context, env *codec.Envelope, err error) codec.Status 
 	case IsRejection(err):
 		return codec.StatusBusy
 	case errors.As(err, new(*Failure)):
-		// A Failure is the handler's answer, even if the error also wraps that of a context.
+		// A Failure takes precedence, even if the error also wraps a context error.
 	case errors.Is(err, context.DeadlineExceeded) && hasExpired(ctx), errors.As(err, new(*timeout.Error)):
 		return codec.StatusTimeout
 	case errors.Is(err, context.Canceled) && errors.Is(ctx.Err(), context.Canceled):
-		// The handler was cancelled, and may have done a part of its work. This status means UNKNOWN.
+		// The handler was canceled, and may have done part of its work. The sender reports this status as Unknown.
 		return codec.StatusForgotten
 	case errors.Is(err, ErrNoResult) && !isPassedOn(err):
 		return codec.StatusForgotten
@@ -216,7 +218,7 @@ func statusOf(ctx context.Context, env *codec.Envelope, err error) codec.Status 
 	return codec.StatusHandlerError
 }
 
-// replyStatus is an error of a ReservedFunc that chooses its status itself.
+// replyStatus is implemented by errors from a ReservedFunc that specify the status of the reply.
 type replyStatus interface {
 	error
 	ReplyStatus() codec.Status

@@ -22,18 +22,17 @@ const (
 	PlainOn               // unauthenticated plain endpoints, open to any program that can reach them
 )
 
-// plainBytes bounds what all connections to a plain endpoint have being handled, or
-// waiting for their turn.
+// plainBytes limits the total size of the messages that are waiting or being handled on one plain endpoint.
 const plainBytes = 32 << 20
 
-// plainWait is how long a plain request waits for a slot. A REQ socket that has no reply
-// asks again after this time, as mangos and NNG do by default.
+// plainWait is how long a plain request waits for a slot. It matches the default interval after which mangos and NNG
+// resend an unanswered request.
 const plainWait = time.Minute
 
 // plainEndpoints receives the messages of SP programs that are not nodes.
 type plainEndpoints struct {
 	m                *Messenger
-	requests, pushes chan struct{} // a token for each that is at the Handler
+	requests, pushes chan struct{} // semaphores that limit the concurrent handlers
 }
 
 func (p *plainEndpoints) init(m *Messenger) {
@@ -42,11 +41,11 @@ func (p *plainEndpoints) init(m *Messenger) {
 	p.pushes = make(chan struct{}, m.cfg.InFlight)
 }
 
-// listen opens the plain endpoints, which carry bodies only.
+// listen opens the plain endpoints, whose messages have no envelope.
 func (p *plainEndpoints) listen() error {
 	m := p.m
 	cfg := m.cfg.sp()
-	cfg.StallTimeout = 0 // strangers must keep the usual pace
+	cfg.StallTimeout = 0 // unauthenticated peers get the default minimum transfer rate
 	cfg.MaxMessage, cfg.InFlight, cfg.TotalBytes = m.cfg.MaxMessage, m.cfg.InFlight, plainBytes
 	cfg.Identity = nil // such programs have no certificates
 	rep, _ := sp.NewReplier(p.onRequest, cfg)
@@ -62,21 +61,20 @@ func (p *plainEndpoints) onRequest(ctx context.Context, in sp.Inbound) []byte {
 	defer waiting.Stop()
 	reply, ok := p.receive(ctx, waiting, codec.KindRequest, p.requests, &in)
 	if ok && reply == nil {
-		return []byte{} // for package sp, nil is no reply
+		return []byte{} // nil would make package sp send no reply
 	}
 	return reply
 }
 
-// onPush takes what arrives at the plain PULL endpoint.
 func (p *plainEndpoints) onPush(ctx context.Context, in sp.Inbound) {
 	p.receive(ctx, ctx, codec.KindPush, p.pushes, &in)
 }
 
-// receive handles a body without an envelope, which its empty From marks. It waits for a slot
-// until waiting ends, and meanwhile the connection is read only within its limits.
+// receive handles a plain message, for which it builds an envelope with an empty From. It waits for a slot until
+// waiting is done. During that time, the socket's limits apply backpressure to the connection.
 func (p *plainEndpoints) receive(ctx, waiting context.Context, kind codec.Kind, slots chan struct{}, in *sp.Inbound) ([]byte, bool) {
 	m := p.m
-	env := codec.Envelope{Kind: kind, ID: m.nextID(), To: m.name, Timeout: math.MaxInt64} // SP states no deadline
+	env := codec.Envelope{Kind: kind, ID: m.nextID(), To: m.name, Timeout: math.MaxInt64} // SP messages have no deadline
 	if len(in.Body) > 0 {
 		env.Body = in.Body
 	}
@@ -85,7 +83,7 @@ func (p *plainEndpoints) receive(ctx, waiting context.Context, kind codec.Kind, 
 	case slots <- struct{}{}:
 		defer func() { <-slots }()
 	case <-waiting.Done():
-		ctx = waiting // admit rejects it
+		ctx = waiting // makes admit reject the message
 	}
 	s, text, reply := m.admit(ctx, &env, in)
 	if s != codec.StatusOK {

@@ -11,14 +11,14 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// Bounds of a queryTable.
+// Limits of a queryTable.
 const (
 	maxQueryID         = 64   // bytes
-	maxFinishedQueries = 4096 // callers ask within a second of the end
+	maxFinishedQueries = 4096 // callers poll within a second after the handler returns
 )
 
-// queryTable records the handlers that queries have started, so that a caller that has stopped waiting for a reply can
-// find out when the work ends. See protocol.HeaderQuery. The zero value is empty.
+// queryTable records the state of the handlers that queries have started, so that a caller that has stopped waiting
+// for a reply can find out when the handler finishes. See protocol.HeaderQuery. The zero value is ready to use.
 type queryTable struct {
 	mu       sync.Mutex
 	running  map[queryKey]int // bounded by the number of running handlers
@@ -38,9 +38,10 @@ func queryIDOf(env *codec.Envelope) string {
 	return ""
 }
 
-// callQueryHandler is callHandler for the request of a query.
+// callQueryHandler wraps callHandler for a request that is part of a query, and records the handler's state in
+// m.queries.
 func (m *Messenger) callQueryHandler(ctx context.Context, h Handler, env *codec.Envelope, msg Message, id string) ([]byte, error) {
-	key, state := queryKey{env.From, id}, protocol.QueryFailed // remains if the handler panics
+	key, state := queryKey{env.From, id}, protocol.QueryFailed // recorded if the handler panics
 	m.queries.begin(key)
 	defer func() { m.queries.end(key, state) }()
 
@@ -84,7 +85,7 @@ func (t *queryTable) end(key queryKey, state string) {
 	t.finished.Put(key, state, maxFinishedQueries)
 }
 
-// answer answers a request on protocol.TopicQuery.
+// answer handles a request on protocol.TopicQuery, and returns the state of the query with the given id.
 func (t *queryTable) answer(_ context.Context, from string, id []byte) ([]byte, error) {
 	key := queryKey{from, string(id)}
 	t.mu.Lock()
