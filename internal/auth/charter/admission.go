@@ -30,16 +30,16 @@ var (
 
 // Check returns until when a pass is valid, or why it is not at any time.
 func (s *State) Check(p *NodeCert) (until time.Time, err error) {
-	by, err := s.attest(p, fromAnybody)
+	by, err := s.verify(p, fromUntrusted)
 	if err != nil {
 		return until, err
 	}
-	return s.endOf(p, by), s.standing(p)
+	return s.expiryOf(p, by), s.checkStanding(p)
 }
 
-// attest returns the grant of the issuer that has signed a pass, if the authority has admitted its name, key and tags.
+// verify returns the grant of the issuer that has signed a pass, if the authority has admitted its name, key and tags.
 // Revocations do not matter here, so that the register is the same in whichever order a node learns.
-func (s *State) attest(p *NodeCert, from provenance) (issuer ID, err error) {
+func (s *State) verify(p *NodeCert, from provenance) (issuer ID, err error) {
 	g, known := s.charter.Grants[p.Grant]
 	if !known {
 		return issuer, ErrUnknownGrant
@@ -48,18 +48,18 @@ func (s *State) attest(p *NodeCert, from provenance) (issuer ID, err error) {
 	if key == nil {
 		return issuer, ErrUnknownIssuer
 	}
-	if err := s.admits(p, from); err != nil {
+	if err := s.checkAdmission(p, from); err != nil {
 		return issuer, err
 	}
-	if !slices.Equal(p.Tags, g.Tags) || from == fromAnybody && !key.verifies(p.signed(), p.signature) {
+	if !slices.Equal(p.Tags, g.Tags) || from == fromUntrusted && !key.verifies(p.tbsCertificate(), p.signature) {
 		return issuer, ErrForged
 	}
 	return issuer, nil
 }
 
-// admits returns nil if the authority has given the name to the key, by itself or through an invitation.
+// checkAdmission returns nil if the authority has given the name to the key, by itself or through an invitation.
 // No issuer has a say in it.
-func (s *State) admits(p *NodeCert, from provenance) error {
+func (s *State) checkAdmission(p *NodeCert, from provenance) error {
 	g, known := s.charter.Grants[p.Grant]
 	switch {
 	case !known || p.Cluster != s.cluster:
@@ -68,7 +68,7 @@ func (s *State) admits(p *NodeCert, from provenance) error {
 		return ErrForged
 	case slices.ContainsFunc(g.Keys, p.Key.Equal):
 		return nil
-	case from == fromAnybody && !Key(g.Invitation).verifies(p.admitted(), p.admission):
+	case from == fromUntrusted && !Key(g.Invitation).verifies(p.admissionDigest(), p.admission):
 		return ErrForged
 	case len(g.Keys) > 0:
 		return ErrUsed
@@ -80,8 +80,8 @@ func (s *State) admits(p *NodeCert, from provenance) error {
 	return nil
 }
 
-// standing returns why a node that was admitted has lost its place, or nil.
-func (s *State) standing(p *NodeCert) error {
+// checkStanding returns why a node that was admitted has lost its place, or nil.
+func (s *State) checkStanding(p *NodeCert) error {
 	keys := s.keysOf(p.Grant)
 	switch {
 	case s.Revokes(p.Name, p.Serial()):
@@ -105,9 +105,9 @@ func (s *State) keysOf(grant ID) []Key {
 }
 
 // GrantOf returns the grant of the pass with that serial.
-func (s *State) GrantOf(serial string) (g Grant, isPass bool) {
-	g, isPass = s.charter.Grants[grantOfSerial(serial)]
-	return g, isPass
+func (s *State) GrantOf(serial string) (g Grant, isNodeCert bool) {
+	g, isNodeCert = s.charter.Grants[grantOfSerial(serial)]
+	return g, isNodeCert
 }
 
 // Revokes reports whether the charter rejects a certificate of either kind. It goes by the stamp of the grant, which no
@@ -116,8 +116,8 @@ func (s *State) Revokes(name, serial string) bool {
 	if s.revokesSerial(serial) {
 		return true
 	}
-	g, isPass := s.GrantOf(serial)
-	if !isPass {
+	g, isNodeCert := s.GrantOf(serial)
+	if !isNodeCert {
 		return s.charter.Revoked[name] != 0
 	}
 	return g.Stamp <= max(s.charter.Revoked[name], s.charter.Revoked[g.Name]) || s.revokesSerial(g.Serial)
@@ -154,9 +154,9 @@ const (
 
 // Recognize returns the role of the holder of a pass, or Stranger and the reason. A stranger costs one signature check.
 func (s *State) Recognize(p *NodeCert) (Role, error) {
-	err := s.admits(p, fromAnybody)
+	err := s.checkAdmission(p, fromUntrusted)
 	if err == nil || err == ErrUsed { // that an invitation is revoked says more than that it was used
-		err = cmp.Or(s.standing(p), err)
+		err = cmp.Or(s.checkStanding(p), err)
 	}
 	if err != nil {
 		return Unknown, err
@@ -164,7 +164,7 @@ func (s *State) Recognize(p *NodeCert) (Role, error) {
 	if len(s.keysOf(p.Grant)) == 1 {
 		return Member, nil
 	}
-	if _, err := s.attest(p, fromAnybody); err == nil {
+	if _, err := s.verify(p, fromUntrusted); err == nil {
 		return Member, nil
 	}
 	if err := s.checkNameIsFree(p.Name, p.Grant); err != nil {
@@ -175,36 +175,36 @@ func (s *State) Recognize(p *NodeCert) (Role, error) {
 
 // Issue signs a pass for the holder of an application or of an earlier pass. The caller registers it before it issues
 // the next one.
-func (s *State) Issue(shown *NodeCert, issuer crypto.Signer, now time.Time) (*NodeCert, error) {
+func (s *State) Issue(presented *NodeCert, issuer crypto.Signer, now time.Time) (*NodeCert, error) {
 	key := KeyOf(issuer.Public())
 	if !s.Issues(key) {
 		return nil, ErrNoIssuer
 	}
-	role, err := s.Recognize(shown)
+	role, err := s.Recognize(presented)
 	if err != nil {
 		return nil, err
 	}
-	g := s.charter.Grants[shown.Grant]
+	g := s.charter.Grants[presented.Grant]
 	if role == Applicant && g.isWithdrawn() {
 		return nil, ErrWithdrawn
 	}
 	if role == Applicant && now.Unix() > g.Until {
 		return nil, fmt.Errorf("%w, at %s", ErrExpired, time.Unix(g.Until, 0).UTC().Format(time.RFC3339))
 	}
-	p := *shown
+	p := *presented
 	p.Tags = g.Tags
-	if !Key(g.Invitation).verifies(p.admitted(), p.admission) {
+	if !Key(g.Invitation).verifies(p.admissionDigest(), p.admission) {
 		p.admission = nil // the charter has the key, so nobody has looked at these bytes
 	}
 	p.until = uint32(min(max(now.Add(s.charter.Lifetime).Unix(), 0), math.MaxUint32))
 	p.issuer = key.id()
 	p.byECDSA = !key.isEd25519()
-	for _, recent := range s.register.passesOf(p.Grant) {
+	for _, recent := range s.register.certsOf(p.Grant) {
 		// However often a member asks, the cluster hears of few renewals.
 		if age := p.Until().Sub(recent.Until()); compareSlots(recent, &p) == 0 && 0 <= age && age < s.charter.Lifetime/100 {
 			return recent, nil
 		}
 	}
-	p.signature, err = sign(issuer, p.signed())
+	p.signature, err = sign(issuer, p.tbsCertificate())
 	return &p, err
 }

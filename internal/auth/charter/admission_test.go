@@ -14,7 +14,7 @@ func TestStolenIssuerAdmitsNobody(t *testing.T) {
 	alice, aliceKey := w.admit(w.invite("alice", false), "alice")
 	worker, _ := w.admit(w.invite("w-*", false), "w-1")
 	unused, thief := w.invite("bob", false), KeyOf(newKey().Public())
-	s := w.desk.State()
+	s := w.editor.State()
 	for _, p := range []*NodeCert{alice, worker} {
 		w.expect(s, forge(*p, w.host, func(*NodeCert) {}), nil)
 		w.expect(s, forge(*p, aliceKey, func(*NodeCert) {}), ErrUnknownIssuer)
@@ -49,11 +49,11 @@ func TestRevocationGoesByNoClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // all within one millisecond
 		w := newTown(t)
 		stolen, _ := w.admit(w.invite("laptop", false), "laptop")
-		unaware := w.desk.State()
-		check(w.desk.Revoke("laptop"))
+		unaware := w.editor.State()
+		check(w.editor.Revoke("laptop"))
 		replacement, _ := w.admit(w.invite("laptop", false), "laptop")
 		renewed := must(unaware.Issue(stolen, w.host, time.Now().Add(Lifetime)))
-		s := w.desk.State()
+		s := w.editor.State()
 		w.expect(s, renewed, ErrRevoked)
 		w.expect(s, replacement, nil)
 		if !s.Revokes("laptop", renewed.Serial()) || s.Revokes("laptop", replacement.Serial()) || !s.Revokes("laptop", "4f2a") {
@@ -68,11 +68,11 @@ func TestFormerIssuer(t *testing.T) {
 		spent, unused := w.invite("alice", false), w.invite("bob", false)
 		alice, _ := w.admit(spent, "alice")
 		time.Sleep(2 * closeAfter)
-		check(w.desk.Merge(entry(alice).Encode()))
-		check(w.desk.Revoke("host"))
-		w.desk.CloseUnused(time.Time{})
+		check(w.editor.Merge(entry(alice).Encode()))
+		check(w.editor.Revoke("host"))
+		w.editor.CloseUnused(time.Time{})
 		later := w.invite("carol", false)
-		s := w.desk.State()
+		s := w.editor.State()
 
 		until := must(s.Check(forge(*alice, w.host, func(p *NodeCert) { p.until += 1e9 })))
 		if time.Until(until) > Lifetime+time.Second || !s.RenewAt(alice).IsZero() {
@@ -87,9 +87,9 @@ func TestFormerIssuer(t *testing.T) {
 func TestForksNeedBothSecrets(t *testing.T) {
 	w := newTown(t)
 	other := w.copy()
-	check(w.desk.Revoke("x"))
+	check(w.editor.Revoke("x"))
 	check(other.Revoke("y"))
-	one, two := signed(w.desk), signed(other)
+	one, two := signed(w.editor), signed(other)
 	key := w.node(one, two).GossipKey()
 	for _, revoked := range []*State{w.node(one), w.node(two), w.node(one, two.Public()), w.node(two, one.Public())} {
 		if bytes.Equal(revoked.GossipKey(), key) {
@@ -108,10 +108,10 @@ func TestForksNeedBothSecrets(t *testing.T) {
 func TestFirstHandoverStays(t *testing.T) {
 	w := newTown(t)
 	thief, racer := w.copy(), w.copy()
-	check(w.desk.HandOver(newAuthority()))
+	check(w.editor.HandOver(newAuthority()))
 	check(thief.HandOver(newAuthority()))
 	check(racer.Revoke("host"))
-	s := w.node(signed(w.desk))
+	s := w.node(signed(w.editor))
 	for _, d := range []*Editor{thief, racer} {
 		if next, _, err := s.Merge(signed(d)); next != s || err != ErrReplaced {
 			t.Errorf("got %v", err)
@@ -127,9 +127,9 @@ func TestRenewalIsASmallChange(t *testing.T) {
 	w := newTown(t)
 	var invitations []Invitation
 	for i := range nodes {
-		invitations = append(invitations, must(w.desk.Invite(Terms{Name: fmt.Sprint("node", i), Until: time.Now().Add(time.Hour)})))
+		invitations = append(invitations, must(w.editor.Invite(Terms{Name: fmt.Sprint("node", i), Until: time.Now().Add(time.Hour)})))
 	}
-	s := w.node(signed(w.desk))
+	s := w.node(signed(w.editor))
 	var p *NodeCert
 	for _, i := range invitations {
 		p, _ = w.admit(i, i.Name)

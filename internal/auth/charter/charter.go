@@ -183,14 +183,14 @@ func (g *Grant) validate() error {
 	return nil
 }
 
-// unite returns all decisions of the charters, in maps of its own. Their order does not matter.
-func unite(charters ...*Charter) *Charter {
+// mergeCharters returns all decisions of the charters, in maps of its own. Their order does not matter.
+func mergeCharters(charters ...*Charter) *Charter {
 	all := &Charter{Grants: make(map[ID]Grant), Revoked: make(map[string]Stamp)}
 	for _, c := range charters {
 		all.Stamp = max(all.Stamp, c.Stamp)
 		all.Lifetime = max(all.Lifetime, c.Lifetime)
 		for id, g := range c.Grants {
-			all.Grants[id] = g.with(all.Grants[id])
+			all.Grants[id] = g.merge(all.Grants[id])
 		}
 		for name, stamp := range c.Revoked {
 			all.Revoked[name] = max(all.Revoked[name], stamp)
@@ -208,8 +208,8 @@ func unite(charters ...*Charter) *Charter {
 	return all
 }
 
-// with adds what has happened to the grant in another edition.
-func (g Grant) with(other Grant) Grant {
+// merge adds what has happened to the grant in another edition.
+func (g Grant) merge(other Grant) Grant {
 	g.Closed = g.Closed || other.Closed
 	g.Keys = union(g.Keys, other.Keys, Key.compare)
 	g.Appointed = max(g.Appointed, other.Appointed)

@@ -28,7 +28,7 @@ type decisionMachine struct {
 func (m *decisionMachine) inviteName(t *rapid.T) {
 	name := drawFrom(t, "name", "a", "a*", "b")
 	terms := Terms{Name: name, Until: time.Now().Add(time.Hour), Issuer: !IsPattern(name) && rapid.Bool().Draw(t, "issuer")}
-	i, err := m.desk.Invite(terms)
+	i, err := m.editor.Invite(terms)
 	owner := m.owner(name)
 	if owner != nil && len(owner.nodes) == 1 {
 		wantEqual(t, "invitation for a name that a node holds", err, ErrAdmitted)
@@ -66,7 +66,7 @@ func (m *decisionMachine) join(t *rapid.T) {
 		}
 		wantEqual(t, name+" joins", err, nil)
 		wantEqual(t, "unregistered before the issuer reports it", m.published.IsUnregistered(p), !IsPattern(g.Name))
-		check(m.desk.Merge(entry(p).Encode()))
+		check(m.editor.Merge(entry(p).Encode()))
 		m.needsNewKey = !IsPattern(g.Name) && m.latest(name, (*ledgerGrant).isUsed) != nil
 		g.nodes = append(g.nodes, &ledgerNode{grant: g, key: key, cert: p, issued: time.Now(), proof: ProofOf(p)})
 	}
@@ -83,7 +83,7 @@ func (m *decisionMachine) renew(t *rapid.T) {
 		n.issued = time.Now()
 	}
 	n.cert, n.proof = p, ProofOf(p)
-	check(m.desk.Merge(entry(p).Encode()))
+	check(m.editor.Merge(entry(p).Encode()))
 	if age := m.published.RenewAt(p).Sub(n.issued); age < Lifetime/20 || age > Lifetime/10 {
 		t.Fatalf("got the next renewal after %v, want between %v and %v", age, Lifetime/20, Lifetime/10)
 	}
@@ -91,14 +91,14 @@ func (m *decisionMachine) renew(t *rapid.T) {
 
 func (m *decisionMachine) revokeName(t *rapid.T) {
 	name := drawFrom(t, "name", decidedNames...)
-	check(m.desk.Revoke(name))
+	check(m.editor.Revoke(name))
 	m.revoke(name)
 	m.revocations, m.needsNewKey = []Change{{Kind: ChangeRevocation, Name: name}}, true
 }
 
 func (m *decisionMachine) revokeSerial(t *rapid.T) {
 	n := drawFrom(t, "node", m.nodes()...)
-	check(m.desk.RevokeSerial("00" + strings.ToUpper(n.cert.Serial())))
+	check(m.editor.RevokeSerial("00" + strings.ToUpper(n.cert.Serial())))
 	if !n.isSerialRevoked {
 		m.serials = append(m.serials, "serial:"+n.cert.Serial())
 		m.revocations = []Change{{Kind: ChangeRevocation, Name: "serial:" + n.cert.Serial()}}
@@ -112,7 +112,7 @@ func (m *decisionMachine) revokeSerial(t *rapid.T) {
 
 func (m *decisionMachine) withdraw(t *rapid.T) {
 	g := m.drawGrant(t)
-	err := m.desk.Withdraw(g.id)
+	err := m.editor.Withdraw(g.id)
 	if g.isUsed() {
 		wantEqual(t, "withdrawal of a used invitation", err, ErrAdmitted)
 		return
@@ -135,7 +135,7 @@ func (m *decisionMachine) setIssuer(t *rapid.T) {
 	default:
 		m.dismiss(name)
 	}
-	wantEqual(t, "SetIssuer", m.desk.SetIssuer(name, issues), want)
+	wantEqual(t, "SetIssuer", m.editor.SetIssuer(name, issues), want)
 }
 
 // wait lets time pass, after which the CA may close the invitations that have expired.
@@ -145,7 +145,7 @@ func (m *decisionMachine) wait(t *rapid.T) {
 		return
 	}
 	since := m.drawGrant(t).made
-	m.desk.CloseUnused(since)
+	m.editor.CloseUnused(since)
 	for _, g := range m.grants {
 		if !IsPattern(g.Name) && !g.isUsed() && !g.made.Before(since) && time.Since(g.until) > closeAfter {
 			g.isClosed = true
@@ -155,14 +155,14 @@ func (m *decisionMachine) wait(t *rapid.T) {
 
 // publish signs the decisions, and compares the result with the ledger.
 func (m *decisionMachine) publish(t *rapid.T) {
-	must(m.desk.Sign())
-	s := m.desk.State()
+	must(m.editor.Sign())
+	s := m.editor.State()
 	wantEqual(t, "the gossip key has changed", !bytes.Equal(s.GossipKey(), m.published.GossipKey()), m.needsNewKey)
 	changes := append(m.changesSince(m.oldGrants), m.revocations...)
 	if len(changes) == 0 && m.needsNewKey {
 		changes = []Change{{Kind: ChangeGossipKey}}
 	}
-	if got, want := m.desk.Pending(m.published), slices.SortedFunc(slices.Values(changes), compareChanges); !slices.Equal(got, want) {
+	if got, want := m.editor.Pending(m.published), slices.SortedFunc(slices.Values(changes), compareChanges); !slices.Equal(got, want) {
 		t.Fatalf("got the pending changes %v, want %v", got, want)
 	}
 
@@ -242,7 +242,7 @@ func wantEntries(t *rapid.T, got, want []Entry) {
 func TestNodesHaveExactlyTheAccessThatTheCADecided(t *testing.T) {
 	checkProperty(t, 50, func(t *rapid.T) {
 		m := &decisionMachine{town: newTown(t), ledger: ledger{revokedNames: make(map[string]bool)}}
-		m.published = m.desk.State()
+		m.published = m.editor.State()
 		t.Repeat(map[string]func(*rapid.T){
 			"invite": m.inviteName, "invite again": m.inviteName, "join": m.join, "join again": m.join, "renew": m.renew,
 			"revoke": m.revokeName, "revoke a serial": m.revokeSerial, "withdraw": m.withdraw, "set an issuer": m.setIssuer,

@@ -20,7 +20,7 @@ func TestDeltaEqualsTheWholeEdition(t *testing.T) {
 		server := merged(d.State(), editionBy(d, drawCharter(t, 20)))
 		var earlier []*State
 		for range rapid.IntRange(1, 5).Draw(t, "editions") {
-			c := unite(server.Charter(), drawCharter(t, 3))
+			c := mergeCharters(server.Charter(), drawCharter(t, 3))
 			c.Stamp = server.Charter().Stamp + 1
 			earlier, server = append(earlier, server), merged(server, editionBy(d, c))
 		}
@@ -48,7 +48,7 @@ func TestDeltaEqualsTheWholeEdition(t *testing.T) {
 
 // difference is the model of a delta: the later charter without the parts that are unchanged.
 func difference(before, after *Charter) *Charter {
-	c := unite(after)
+	c := mergeCharters(after)
 	maps.DeleteFunc(c.Grants, func(id ID, g Grant) bool { return jsonOf(g) == jsonOf(before.Grants[id]) })
 	maps.DeleteFunc(c.Revoked, func(name string, stamp Stamp) bool { return stamp == before.Revoked[name] })
 	if jsonOf(c.Policy) == jsonOf(before.Policy) {
@@ -62,31 +62,31 @@ func difference(before, after *Charter) *Charter {
 
 func TestForksAndHandoversNeedWholeEditions(t *testing.T) {
 	w := newTown(t)
-	first := w.node(signed(w.desk))
+	first := w.node(signed(w.editor))
 	other := w.copy()
 	check(other.Revoke("a"))
-	check(w.desk.Revoke("b"))
-	forked := merged(first, signed(other), signed(w.desk))
+	check(w.editor.Revoke("b"))
+	forked := merged(first, signed(other), signed(w.editor))
 	if !forked.Forked() || forked.DeltaFrom(first.Digest()) != nil {
 		t.Fatal("a forked state offers a delta")
 	}
-	check(w.desk.Merge(forked.MissingFrom(nil).Encode()))
-	united := merged(forked, signed(w.desk))
+	check(w.editor.Merge(forked.MissingFrom(nil).Encode()))
+	united := merged(forked, signed(w.editor))
 	for _, leaf := range []*State{first, forked} {
 		if merged(leaf, Bundle{Delta: united.DeltaFrom(leaf.Digest())}).Digest() != united.Digest() {
 			t.Error("no delta leads to the edition that unites the fork")
 		}
 	}
-	check(w.desk.HandOver(newAuthority()))
-	if merged(united, signed(w.desk)).DeltaFrom(united.Digest()) != nil {
+	check(w.editor.HandOver(newAuthority()))
+	if merged(united, signed(w.editor)).DeltaFrom(united.Digest()) != nil {
 		t.Error("a delta crosses a handover")
 	}
 }
 
 func TestHistoryIsBounded(t *testing.T) {
 	w := newTown(t)
-	s := w.node(signed(w.desk))
-	next := signed(w.desk)
+	s := w.node(signed(w.editor))
+	next := signed(w.editor)
 	s.history = make(history, maxSteps)
 	if h := merged(s, next).history; len(h) != maxSteps || h[len(h)-1].base != s.Digest() {
 		t.Errorf("it has %d steps", len(h))
@@ -151,9 +151,9 @@ func FuzzHistory(f *testing.F) {
 
 func FuzzDelta(f *testing.F) {
 	w := newTown(f)
-	leaf := w.node(signed(w.desk))
+	leaf := w.node(signed(w.editor))
 	w.invite("new", false)
-	server := merged(leaf, signed(w.desk))
+	server := merged(leaf, signed(w.editor))
 	genuine := server.DeltaFrom(leaf.Digest())
 	fuzzing.Add(f, []byte(`{"stamp":1,"grants":{"0100000000000000":{"name":"n","keys":["Aw=="]}},"revoked":{"a":1},"serials":["f"]}`))
 	f.Fuzz(func(t *testing.T, entries []byte) {

@@ -26,7 +26,7 @@ type Authority struct {
 // use.
 type Editor struct {
 	authority Authority
-	line      []Handover // that leads to the authority
+	handovers []Handover // that leads to the authority
 	state     *State
 	draft     *Charter
 	newKey    bool // the next edition gets a new gossip key
@@ -61,9 +61,9 @@ func (d *Editor) insert(id ID, g Grant) {
 func NewEditor(a Authority) *Editor {
 	return &Editor{
 		authority: a,
-		line:      []Handover{{Authority: a.Certificate.Raw}},
+		handovers: []Handover{{Authority: a.Certificate.Raw}},
 		state:     NewState(a.Cluster, []*x509.Certificate{a.Certificate}),
-		draft:     unite(),
+		draft:     mergeCharters(),
 	}
 }
 
@@ -84,13 +84,13 @@ func (d *Editor) Merge(encoded []byte) error {
 	}
 	b.Editions = slices.DeleteFunc(b.Editions, d.isOfPredecessor) // a node may not have heard of the handover yet
 	d.state, _, err = d.state.Merge(b)
-	d.draft = unite(d.draft, d.state.charter)
+	d.draft = mergeCharters(d.draft, d.state.charter)
 	if d.state.Retires(d.authority.Certificate) {
 		return ErrReplaced
 	}
 	for _, e := range d.state.editions {
-		if len(e.Handovers) >= len(d.line) {
-			d.line = e.Handovers
+		if len(e.Handovers) >= len(d.handovers) {
+			d.handovers = e.Handovers
 		}
 	}
 	return err
@@ -98,7 +98,7 @@ func (d *Editor) Merge(encoded []byte) error {
 
 func (d *Editor) isOfPredecessor(e SignedCharter) bool {
 	last := len(e.Handovers) - 1
-	return last >= 0 && last < len(d.line)-1 && bytes.Equal(e.Handovers[last].Authority, d.line[last].Authority)
+	return last >= 0 && last < len(d.handovers)-1 && bytes.Equal(e.Handovers[last].Authority, d.handovers[last].Authority)
 }
 
 func (d *Editor) nextStamp() Stamp {
@@ -116,7 +116,7 @@ func (d *Editor) HandOver(next Authority) (err error) {
 	if h.Signature, err = sign(d.authority.Key, h.signed(next.Cluster)); err != nil {
 		return err
 	}
-	d.line = append(slices.Clone(d.line), h)
+	d.handovers = append(slices.Clone(d.handovers), h)
 	d.authority = next
 	d.newKey = true
 	d.allKeys = true // nodes get this edition whole anyway
@@ -152,7 +152,7 @@ func (d *Editor) signCharter(c *Charter) (SignedCharter, error) {
 	if err != nil {
 		return SignedCharter{}, err
 	}
-	e := SignedCharter{Handovers: d.line, Charter: text}
+	e := SignedCharter{Handovers: d.handovers, Charter: text}
 	digest := e.digest(d.authority.Cluster)
 	e.Signature, err = sign(d.authority.Key, digest[:])
 	return e, err

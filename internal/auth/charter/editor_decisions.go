@@ -36,7 +36,7 @@ func (d *Editor) Invite(t Terms) (Invitation, error) {
 	if err := validSeeds(t.Seeds); err != nil {
 		return Invitation{}, err
 	}
-	signer := &x509.Certificate{Raw: d.line[len(d.line)-1].Authority} // as nodes show it
+	signer := &x509.Certificate{Raw: d.handovers[len(d.handovers)-1].Authority} // as nodes show it
 	i := Invitation{
 		Cluster: d.authority.Cluster, Name: t.Name, Seeds: t.Seeds,
 		pin: pinOf(signer), secret: (*[secretSize]byte)(randomBytes(secretSize)),

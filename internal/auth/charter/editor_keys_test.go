@@ -13,28 +13,28 @@ func enrolledFleet(t *testing.T) (*town, Invitation, *NodeCert) {
 	w := newTown(t)
 	applications := w.inviteFleet(smallCharter)
 	last := w.invite("last", false)
-	pass, _ := w.admit(last, "last")
+	cert, _ := w.admit(last, "last")
 	register := w.issueAll(applications)
-	register.NodeCerts = append(register.NodeCerts, pass.Bytes())
-	check(w.desk.Merge(register.Encode()))
-	return w, last, pass
+	register.NodeCerts = append(register.NodeCerts, cert.Bytes())
+	check(w.editor.Merge(register.Encode()))
+	return w, last, cert
 }
 
 func TestChangeAfterAMassEnrollmentIsSmall(t *testing.T) {
 	for name, decide := range map[string]func(*town){
-		"revocation": func(w *town) { check(w.desk.Revoke("device-00007")) },
-		"invitation": func(w *town) { must(w.desk.Invite(Terms{Name: "new"})) },
+		"revocation": func(w *town) { check(w.editor.Revoke("device-00007")) },
+		"invitation": func(w *town) { must(w.editor.Invite(Terms{Name: "new"})) },
 	} {
 		w, _, _ := enrolledFleet(t)
-		before, backlog := w.desk.State(), w.desk.KeyBacklog()
+		before, backlog := w.editor.State(), w.editor.KeyBacklog()
 		decide(w)
-		must(w.desk.Sign())
-		update := w.desk.State().Essentials(nil)
-		update.Editions, update.Delta = nil, w.desk.State().DeltaFrom(before.Digest())
+		must(w.editor.Sign())
+		update := w.editor.State().Essentials(nil)
+		update.Editions, update.Delta = nil, w.editor.State().DeltaFrom(before.Digest())
 		if size := len(update.Encode()); size > 4000 {
 			t.Errorf("the %s costs a leaf %d bytes", name, size)
 		}
-		if w.desk.KeyBacklog() >= backlog {
+		if w.editor.KeyBacklog() >= backlog {
 			t.Errorf("the %s lists no key", name)
 		}
 	}
@@ -42,8 +42,8 @@ func TestChangeAfterAMassEnrollmentIsSmall(t *testing.T) {
 
 func TestInvitationWithAnUnlistedKeyStaysUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, invitation, pass := enrolledFleet(t)
-		stored := must(w.desk.Sign())
+		w, invitation, cert := enrolledFleet(t)
+		stored := must(w.editor.Sign())
 		second := invitation.Apply("last", KeyOf(newKey().Public()))
 		if _, err := w.node(must(ParseBundle(stored))).Issue(second, w.host, time.Now()); err != ErrUsed {
 			t.Errorf("an issuer that has only the CA's file answers a second use with %v", err)
@@ -56,7 +56,7 @@ func TestInvitationWithAnUnlistedKeyStaysUsed(t *testing.T) {
 			t.Errorf("a second invitation: %v", err)
 		}
 		later.CloseUnused(time.Time{})
-		w.expect(w.node(Bundle{Editions: signed(later).Editions}), pass, nil)
+		w.expect(w.node(Bundle{Editions: signed(later).Editions}), cert, nil)
 	})
 }
 
@@ -76,12 +76,12 @@ func TestDecisionsThatNeedAllKeys(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w, invitation, pass := enrolledFleet(t)
-			second := must(w.node(Bundle{Editions: w.desk.State().MissingFrom(nil).Editions}).
+			w, invitation, cert := enrolledFleet(t)
+			second := must(w.node(Bundle{Editions: w.editor.State().MissingFrom(nil).Editions}).
 				Issue(invitation.Apply("last", KeyOf(newKey().Public())), w.host, time.Now()))
-			check(decide(w.desk))
-			leaf := w.node(Bundle{Editions: signed(w.desk).Editions})
-			w.expect(leaf, pass, nil)
+			check(decide(w.editor))
+			leaf := w.node(Bundle{Editions: signed(w.editor).Editions})
+			w.expect(leaf, cert, nil)
 			w.expect(leaf, second, ErrUsed)
 		})
 	}
@@ -93,24 +93,24 @@ func TestEssentialKeysDoNotWait(t *testing.T) {
 	twice := w.invite("twice", false)
 	one, _ := w.admit(twice, "twice")
 	two, _ := w.admit(twice, "twice")
-	check(w.desk.Merge(Bundle{NodeCerts: [][]byte{issuer.Bytes(), one.Bytes(), two.Bytes()}}.Encode()))
-	gossipKey := w.desk.State().GossipKey()
+	check(w.editor.Merge(Bundle{NodeCerts: [][]byte{issuer.Bytes(), one.Bytes(), two.Bytes()}}.Encode()))
+	gossipKey := w.editor.State().GossipKey()
 
-	leaf := w.node(Bundle{Editions: signed(w.desk).Editions})
+	leaf := w.node(Bundle{Editions: signed(w.editor).Editions})
 	w.expect(leaf, one, ErrContested)
 	if !leaf.Issues(issuer.Key) {
 		t.Error("the edition lacks the key of the issuer")
 	}
-	if bytes.Equal(gossipKey, w.desk.State().GossipKey()) {
+	if bytes.Equal(gossipKey, w.editor.State().GossipKey()) {
 		t.Error("the machines with the contested name keep the gossip key")
 	}
 }
 
 func TestSmallCharterListsAllKeys(t *testing.T) {
 	w := newTown(t)
-	check(w.desk.Merge(w.issueAll(w.inviteFleet(smallCharter - 1)).Encode()))
-	must(w.desk.Sign())
-	if unlisted := len(w.desk.unlisted()); unlisted > 0 {
+	check(w.editor.Merge(w.issueAll(w.inviteFleet(smallCharter - 1)).Encode()))
+	must(w.editor.Sign())
+	if unlisted := len(w.editor.unlisted()); unlisted > 0 {
 		t.Errorf("%d keys are not listed", unlisted)
 	}
 }

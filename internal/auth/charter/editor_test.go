@@ -29,7 +29,7 @@ func TestOnlyAValidCertificateOfAFreeNameIsAdopted(t *testing.T) {
 		ca, uri := w.authority, "parley://shop/db"
 		if rapid.Bool().Draw(t, "a trusted foreign CA signs") {
 			ca = newAuthority()
-			w.desk.Trust(ca.Certificate)
+			w.editor.Trust(ca.Certificate)
 		}
 		flaw := drawFrom(t, "flaw", "", "", "unknown CA", "retired CA", "cluster", "no name", "name", "serial", "taken")
 		switch flaw {
@@ -37,23 +37,23 @@ func TestOnlyAValidCertificateOfAFreeNameIsAdopted(t *testing.T) {
 			ca = newAuthority()
 		case "retired CA":
 			ca = w.authority
-			w.desk.Trust(ca.Certificate)
-			check(w.desk.HandOver(newAuthority()))
-			signed(w.desk)
+			w.editor.Trust(ca.Certificate)
+			check(w.editor.HandOver(newAuthority()))
+			signed(w.editor)
 		case "cluster":
 			uri = "parley://other/db"
 		case "no name":
 			uri = "https://shop/db"
 		case "name":
-			check(w.desk.Revoke("db"))
+			check(w.editor.Revoke("db"))
 		case "serial":
-			check(w.desk.RevokeSerial("ab"))
+			check(w.editor.RevokeSerial("ab"))
 		case "taken":
 			w.invite("db", false)
 		}
 		cert := manualCert(ca, uri, 0xab)
-		err := w.desk.Adopt(cert)
-		s := w.node(signed(w.desk))
+		err := w.editor.Adopt(cert)
+		s := w.node(signed(w.editor))
 		application := s.Adopted("db", cert)
 		if (err == nil) != (flaw == "") || (application != nil) != (flaw == "") {
 			t.Fatalf("got %v and the application %v, want success only without a flaw", err, application)
@@ -66,8 +66,8 @@ func TestOnlyAValidCertificateOfAFreeNameIsAdopted(t *testing.T) {
 		w.expect(s, p, nil)
 		wantEqual(t, "tags", p.Tags, []string{"role=db"})
 
-		check(w.desk.RevokeSerial("ab"))
-		s = merged(s, signed(w.desk))
+		check(w.editor.RevokeSerial("ab"))
+		s = merged(s, signed(w.editor))
 		w.expect(s, p, ErrRevoked)
 		wantEqual(t, "condition", conditionOf(s, "db"), Revoked)
 	})
@@ -75,7 +75,7 @@ func TestOnlyAValidCertificateOfAFreeNameIsAdopted(t *testing.T) {
 
 func TestInvalidDecisionLeavesTheDraftAlone(t *testing.T) {
 	w := newTown(t)
-	d, retired := w.desk, w.authority
+	d, retired := w.editor, w.authority
 	current := newAuthority()
 	current.CheckPolicy = func(text []byte) ([]string, error) {
 		if string(text) == "bad" {
@@ -89,7 +89,7 @@ func TestInvalidDecisionLeavesTheDraftAlone(t *testing.T) {
 	otherCluster.Cluster = "other"
 	errorOf := func(_ any, err error) error { return err }
 
-	before := jsonOf([]any{d.draft, d.line})
+	before := jsonOf([]any{d.draft, d.handovers})
 	for name, err := range map[string]error{
 		"invalid name":           errorOf(d.Invite(Terms{Name: "a b"})),
 		"invalid tag":            errorOf(d.Invite(Terms{Name: "a", Tags: map[string]string{"role": "a b"}})),
@@ -110,22 +110,22 @@ func TestInvalidDecisionLeavesTheDraftAlone(t *testing.T) {
 			t.Errorf("%s: got nil, want an error", name)
 		}
 	}
-	wantEqual(t, "draft", jsonOf([]any{d.draft, d.line}), before)
+	wantEqual(t, "draft", jsonOf([]any{d.draft, d.handovers}), before)
 }
 
 func TestSuccessorContinuesFromItsFile(t *testing.T) {
 	w := newTown(t)
-	outdated := must(w.desk.Sign())
+	outdated := must(w.editor.Sign())
 	kept, dropped, successor := newAuthority().Certificate, newAuthority().Certificate, newAuthority()
-	w.desk.Trust(kept)
-	w.desk.Trust(dropped)
-	check(w.desk.HandOver(successor))
-	w.desk.KeepTrustOnly([]*x509.Certificate{kept})
+	w.editor.Trust(kept)
+	w.editor.Trust(dropped)
+	check(w.editor.HandOver(successor))
+	w.editor.KeepTrustOnly([]*x509.Certificate{kept})
 
 	d := NewEditor(successor)
-	check(d.Merge(must(w.desk.Sign())))
+	check(d.Merge(must(w.editor.Sign())))
 	wantEqual(t, "learning from a node that has missed the handover", d.Merge(outdated), nil)
-	wantEqual(t, "learning from another cluster", d.Merge(must(newTown(t).desk.Sign())), ErrNotSigned)
+	wantEqual(t, "learning from another cluster", d.Merge(must(newTown(t).editor.Sign())), ErrNotSigned)
 	wantEqual(t, "learning an edition without a CA", d.Merge([]byte(`{"editions":[{}]}`)), ErrNotSigned)
 	check(d.Revoke("thief"))
 	b := signed(d)

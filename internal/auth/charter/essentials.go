@@ -53,11 +53,11 @@ func (s *State) EssentialsDigest() ID { return s.essential().digest }
 
 // Essentials is Beyond with only the essential entries of the register.
 func (s *State) Essentials(other Summary) Bundle {
-	var passes []*NodeCert
+	var certs []*NodeCert
 	for _, grant := range s.essential().grants {
 		if s.register.differsAt(grant, other) {
-			passes = append(passes, s.register.passesOf(grant)...)
+			certs = append(certs, s.register.certsOf(grant)...)
 		}
 	}
-	return s.beyond(other, passes)
+	return s.beyond(other, certs)
 }

@@ -19,17 +19,17 @@ import (
 func (w *town) inviteFleet(devices int) (applications []*NodeCert) {
 	for n := range devices {
 		terms := Terms{Name: fmt.Sprintf("device-%05d", n), Until: time.Now().Add(time.Hour), Seeds: []string{"host:7946"}}
-		invitation := must(w.desk.Invite(terms))
+		invitation := must(w.editor.Invite(terms))
 		applications = append(applications, invitation.Apply(terms.Name, KeyOf(newKey().Public())))
 	}
-	must(w.desk.Sign())
+	must(w.editor.Sign())
 	return applications
 }
 
 // issueAll returns the register's entries for the applications.
 func (w *town) issueAll(applications []*NodeCert) (register Bundle) {
 	for _, a := range applications {
-		register.NodeCerts = append(register.NodeCerts, must(w.desk.State().Issue(a, w.host, time.Now())).Bytes())
+		register.NodeCerts = append(register.NodeCerts, must(w.editor.State().Issue(a, w.host, time.Now())).Bytes())
 	}
 	return register
 }
@@ -46,9 +46,9 @@ func (w *town) fleetEdition(devices int, tags map[string]string) ([]byte, error)
 			Name: fmt.Sprintf("device-%05d", n), Tags: tagList(tags), Until: time.Now().Unix(),
 			Invitation: randomBytes(ed25519.PublicKeySize), Keys: []Key{randomBytes(ed25519.PublicKeySize)},
 		}
-		check(w.desk.add(ID(randomBytes(len(ID{}))), g))
+		check(w.editor.add(ID(randomBytes(len(ID{}))), g))
 	}
-	return w.desk.Sign()
+	return w.editor.Sign()
 }
 
 func TestLargestFleetFitsTheLimits(t *testing.T) {
@@ -60,14 +60,14 @@ func TestLargestFleetFitsTheLimits(t *testing.T) {
 	// The register has one pass from each issuer that has renewed a node.
 	const issuers = 3
 	signature := make([]byte, ed25519.SignatureSize)
-	pass := NodeCert{Name: "device-00000", Tags: tagList(tags), Key: KeyOf(w.host.Public()), admission: signature, signature: signature}
-	b.NodeCerts = slices.Repeat([][]byte{pass.Bytes()}, issuers*MaxGrants)
+	cert := NodeCert{Name: "device-00000", Tags: tagList(tags), Key: KeyOf(w.host.Public()), admission: signature, signature: signature}
+	b.NodeCerts = slices.Repeat([][]byte{cert.Bytes()}, issuers*MaxGrants)
 	if _, err := ParseBundle(b.Encode()); err != nil {
 		t.Errorf("the charter with its register: %v", err)
 	}
 
-	must(w.desk.Invite(Terms{Name: "one-more"}))
-	if _, err := w.desk.Sign(); err == nil || !strings.Contains(err.Error(), "more than 20000 invitations") {
+	must(w.editor.Invite(Terms{Name: "one-more"}))
+	if _, err := w.editor.Sign(); err == nil || !strings.Contains(err.Error(), "more than 20000 invitations") {
 		t.Errorf("one more invitation: %v", err)
 	}
 }
@@ -111,7 +111,7 @@ func BenchmarkNamedEnrollment(b *testing.B) {
 			b.Run(fmt.Sprintf("devices=%d/callers=%d", devices, callers), func(b *testing.B) {
 				w := newTown(b)
 				applications := w.inviteFleet(devices)
-				known := w.desk.State().MissingFrom(nil)
+				known := w.editor.State().MissingFrom(nil)
 				known.NodeCerts = w.issueAll(applications[measured:]).NodeCerts
 				for b.Loop() {
 					b.StopTimer()

@@ -60,8 +60,8 @@ func TestInvitationAsPeopleSendIt(t *testing.T) {
 			t.Errorf("cut at %d: %v", end, err)
 		}
 	}
-	if shown := fmt.Sprintf("%v %+v %#v", i, &i, i); strings.Contains(shown, "0xab, 0xcd") || HasInvitation(shown) {
-		t.Errorf("fmt shows %s", shown)
+	if presented := fmt.Sprintf("%v %+v %#v", i, &i, i); strings.Contains(presented, "0xab, 0xcd") || HasInvitation(presented) {
+		t.Errorf("fmt shows %s", presented)
 	}
 	i.Seeds = []string{"exec:reboot"}
 	if _, err := ParseInvitation(i.Reveal()); err == nil {
@@ -105,15 +105,15 @@ func FuzzPass(f *testing.F) {
 func FuzzBundle(f *testing.F) {
 	other, w := newTown(f), newTown(f)
 	p, _ := other.admit(other.invite("alice", true), "alice")
-	b := merged(other.desk.State(), entry(p)).MissingFrom(nil)
+	b := merged(other.editor.State(), entry(p)).MissingFrom(nil)
 	fuzzing.Add(f, b.Encode())
 	fuzzing.Add(f, b.Editions[0].Charter)
-	s := w.desk.State()
+	s := w.editor.State()
 	f.Fuzz(func(t *testing.T, text []byte) {
 		if b, err := ParseBundle(text); err == nil && merged(s, b) != s {
 			t.Error("a stranger's bundle has changed the state")
 		}
-		e := SignedCharter{Handovers: w.desk.line, Charter: text}
+		e := SignedCharter{Handovers: w.editor.handovers, Charter: text}
 		digest := e.digest("shop")
 		e.Signature = must(sign(w.authority.Key, digest[:]))
 		next := merged(s, Bundle{Editions: []SignedCharter{e}}, entry(p))

@@ -44,8 +44,8 @@ func (h history) since(base Digest) []step {
 // historyAfter returns the history of next, which has more editions than s. A handover to another CA starts a new
 // history, because a Delta can neither name a CA nor remove an entry.
 func (s *State) historyAfter(next *State) history {
-	hasOtherLine := func(e *edition) bool { return !reflect.DeepEqual(e.Handovers, next.editions[0].Handovers) }
-	if !s.Exists() || slices.ContainsFunc(slices.Concat(s.editions, next.editions), hasOtherLine) {
+	hasOtherHandovers := func(e *edition) bool { return !reflect.DeepEqual(e.Handovers, next.editions[0].Handovers) }
+	if !s.Exists() || slices.ContainsFunc(slices.Concat(s.editions, next.editions), hasOtherHandovers) {
 		return nil
 	}
 	h := append(slices.Clip(s.history), stepBetween(s.Digest(), s.charter, next.charter))
@@ -115,14 +115,14 @@ func parseHistory(b []byte) (h history) {
 	if r.fixed(1)[0] != historyVersion {
 		return nil
 	}
-	room := uint32(maxEntries)
+	remaining := uint32(maxEntries)
 	count := func() int {
 		n := binary.BigEndian.Uint32(r.fixed(4))
-		if n > room || int(n) > len(r.rest) {
+		if n > remaining || int(n) > len(r.rest) {
 			r.rest, r.short = nil, true
 			return 0
 		}
-		room -= n
+		remaining -= n
 		return int(n)
 	}
 	for len(r.rest) > 0 && len(h) < maxSteps {

@@ -137,6 +137,6 @@ func pinOf(authority *x509.Certificate) [pinSize]byte {
 // Apply returns the pass that a node shows to be admitted. No issuer has signed it.
 func (i Invitation) Apply(name string, key Key) *NodeCert {
 	p := &NodeCert{Cluster: i.Cluster, Name: name, Key: key, Grant: i.Grant()}
-	p.admission = ed25519.Sign(i.key(), p.admitted())
+	p.admission = ed25519.Sign(i.key(), p.admissionDigest())
 	return p
 }

@@ -8,8 +8,8 @@ import (
 // An issuer signs with the key of its node. What it has signed stays valid for a lifetime after it has left office, so
 // that revoking it cuts nobody off. That gives a thief nothing new: a pass still needs an admission.
 
-// leftOffice returns when an issuer was dismissed, revoked or superseded, or 0 if it is in office.
-func (s *State) leftOffice(issuer ID) Stamp {
+// retiredAt returns when an issuer was dismissed, revoked or superseded, or 0 if it is in office.
+func (s *State) retiredAt(issuer ID) Stamp {
 	g := s.charter.Grants[issuer]
 	switch revoked := s.charter.Revoked[g.Name]; {
 	case g.Dismissed >= g.Appointed:
@@ -24,24 +24,24 @@ func (s *State) leftOffice(issuer ID) Stamp {
 // issuerOf returns the grant and the key that a pass names as its issuer's, or a nil key. A former issuer does not count
 // for the invitations that came after it.
 func (s *State) issuerOf(p *NodeCert) (issuer ID, key Key) {
-	for _, office := range s.offices {
-		left := s.leftOffice(office)
-		for _, k := range s.keysOf(office) {
+	for _, issuerGrant := range s.issuerGrants {
+		left := s.retiredAt(issuerGrant)
+		for _, k := range s.keysOf(issuerGrant) {
 			switch {
 			case k.id() != p.issuer:
 			case left == 0:
-				return office, k
+				return issuerGrant, k
 			case s.charter.Grants[p.Grant].Stamp < left:
-				issuer, key = office, k
+				issuer, key = issuerGrant, k
 			}
 		}
 	}
 	return issuer, key
 }
 
-// endOf returns when a pass of that issuer ends.
-func (s *State) endOf(p *NodeCert, issuer ID) time.Time {
-	left := s.leftOffice(issuer)
+// expiryOf returns when a pass of that issuer ends.
+func (s *State) expiryOf(p *NodeCert, issuer ID) time.Time {
+	left := s.retiredAt(issuer)
 	if last := left.Time().Add(s.charter.Lifetime); left != 0 && last.Before(p.Until()) {
 		return last
 	}
@@ -50,9 +50,9 @@ func (s *State) endOf(p *NodeCert, issuer ID) time.Time {
 
 // Issuers returns the names of the issuers that have joined and are in office, sorted.
 func (s *State) Issuers() (names []string) {
-	for _, office := range s.offices {
-		if s.keyInOffice(office) != nil {
-			names = append(names, s.charter.Grants[office].Name)
+	for _, issuerGrant := range s.issuerGrants {
+		if s.activeIssuerKey(issuerGrant) != nil {
+			names = append(names, s.charter.Grants[issuerGrant].Name)
 		}
 	}
 	slices.Sort(names)
@@ -61,11 +61,11 @@ func (s *State) Issuers() (names []string) {
 
 // Issues reports whether the key is that of one of Issuers.
 func (s *State) Issues(key Key) bool {
-	return key != nil && slices.ContainsFunc(s.offices, func(office ID) bool { return key.Equal(s.keyInOffice(office)) })
+	return key != nil && slices.ContainsFunc(s.issuerGrants, func(issuerGrant ID) bool { return key.Equal(s.activeIssuerKey(issuerGrant)) })
 }
 
-func (s *State) keyInOffice(office ID) Key {
-	if keys := s.keysOf(office); len(keys) == 1 && s.leftOffice(office) == 0 {
+func (s *State) activeIssuerKey(issuerGrant ID) Key {
+	if keys := s.keysOf(issuerGrant); len(keys) == 1 && s.retiredAt(issuerGrant) == 0 {
 		return keys[0]
 	}
 	return nil
@@ -75,7 +75,7 @@ func (s *State) keyInOffice(office ID) Key {
 // Nodes that have joined together are spread over half of that time. A pass that no issuer in office stands for is
 // due at once, which is the zero time.
 func (s *State) RenewAt(p *NodeCert) time.Time {
-	if issuer, key := s.issuerOf(p); key == nil || s.leftOffice(issuer) != 0 {
+	if issuer, key := s.issuerOf(p); key == nil || s.retiredAt(issuer) != 0 {
 		return time.Time{}
 	}
 	life := s.charter.Lifetime

@@ -96,9 +96,9 @@ func (s *State) entryOf(id ID, now time.Time) Entry {
 		}
 	case 1:
 		e.Condition = Admitted
-		for _, p := range s.register.passesOf(id) {
+		for _, p := range s.register.certsOf(id) {
 			issuer, _ := s.issuerOf(p)
-			if end := s.endOf(p, issuer); end.After(e.Until) {
+			if end := s.expiryOf(p, issuer); end.After(e.Until) {
 				e.Until = end
 			}
 		}

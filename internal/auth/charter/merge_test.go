@@ -21,7 +21,7 @@ func drawStamp(t *rapid.T) Stamp { return Stamp(rapid.IntRange(1, lastStamp).Dra
 // drawCharter returns a valid charter with up to the given number of decisions. It draws them from so few values that
 // two charters often conflict.
 func drawCharter(t *rapid.T, decisions int) *Charter {
-	c := unite()
+	c := mergeCharters()
 	c.Stamp, c.Lifetime = lastStamp+drawStamp(t), drawFrom(t, "lifetime", Lifetime, 2*Lifetime)
 	for range rapid.IntRange(0, decisions).Draw(t, "decisions") {
 		n := drawFrom[byte](t, "value", 1, 2, 3)
@@ -113,12 +113,12 @@ func TestUnitedChartersKeepEveryDecisionInAnyOrder(t *testing.T) {
 	checkProperty(t, 200, func(t *rapid.T) {
 		a, b, c := drawCharter(t, 12), drawCharter(t, 12), drawCharter(t, 12)
 		inputs := jsonOf([]*Charter{a, b, c})
-		all := unite(a, b, c)
+		all := mergeCharters(a, b, c)
 		wantEqual(t, "decisions", factsOf(all), factsOf(a, b, c))
 		want := jsonOf(all)
-		wantEqual(t, "in another order", jsonOf(unite(rapid.Permutation([]*Charter{a, b, c}).Draw(t, "order")...)), want)
-		wantEqual(t, "in another grouping", jsonOf(unite(a, unite(b, c))), want)
-		wantEqual(t, "with repetitions", jsonOf(unite(all, a, all)), want)
+		wantEqual(t, "in another order", jsonOf(mergeCharters(rapid.Permutation([]*Charter{a, b, c}).Draw(t, "order")...)), want)
+		wantEqual(t, "in another grouping", jsonOf(mergeCharters(a, mergeCharters(b, c))), want)
+		wantEqual(t, "with repetitions", jsonOf(mergeCharters(all, a, all)), want)
 		wantEqual(t, "the inputs", jsonOf([]*Charter{a, b, c}), inputs)
 	})
 }
@@ -127,12 +127,12 @@ func TestNodesKeepTheSameEditionsInAnyOrder(t *testing.T) {
 	checkProperty(t, 40, func(t *rapid.T) {
 		d := NewEditor(newAuthority())
 		charters := make(map[string]*Charter)
-		latest := unite()
+		latest := mergeCharters()
 		var bundles []Bundle
 		for range rapid.IntRange(1, 5).Draw(t, "editions") {
 			c := drawCharter(t, 3)
 			if rapid.Bool().Draw(t, "knows the previous edition") {
-				c = unite(c, latest)
+				c = mergeCharters(c, latest)
 			}
 			charters[jsonOf(c)], latest, bundles = c, c, append(bundles, editionBy(d, c))
 		}
@@ -175,7 +175,7 @@ func TestNodesKeepTheSameEditionsInAnyOrder(t *testing.T) {
 // successorOf returns an editor for a new CA to which the CA of d has handed over.
 func successorOf(d *Editor) *Editor {
 	next := NewEditor(d.authority)
-	next.line = d.line
+	next.handovers = d.handovers
 	check(next.HandOver(newAuthority()))
 	return next
 }
@@ -187,17 +187,17 @@ func TestNodeFollowsOnlyTheFirstChainOfHandovers(t *testing.T) {
 		for range 4 {
 			editors = append(editors, successorOf(drawFrom(t, "predecessor", editors...)))
 		}
-		s, line, inForce := root.State(), root.line, []*Charter(nil)
+		s, line, inForce := root.State(), root.handovers, []*Charter(nil)
 		for range 6 {
 			d, c := drawFrom(t, "signer", editors...), drawCharter(t, 3)
 			next, _, err := s.Merge(editionBy(d, c))
-			switch continues := len(d.line) >= len(line) && jsonOf(d.line[:len(line)]) == jsonOf(line); {
+			switch continues := len(d.handovers) >= len(line) && jsonOf(d.handovers[:len(line)]) == jsonOf(line); {
 			case !continues:
 				if next != s || err != nil && err != ErrReplaced {
 					t.Fatalf("got a changed state (%v) or %v, want the edition of a replaced CA to be ignored", next != s, err)
 				}
-			case len(d.line) > len(line):
-				line, inForce = d.line, []*Charter{c}
+			case len(d.handovers) > len(line):
+				line, inForce = d.handovers, []*Charter{c}
 			default:
 				inForce = append(inForce, c)
 			}
@@ -230,10 +230,10 @@ func TestForksAndHandoversAreLimited(t *testing.T) {
 	}
 
 	s := d.State()
-	for len(d.line) <= maxLine {
-		if d = successorOf(d); len(d.line) >= maxLine {
+	for len(d.handovers) <= maxLine {
+		if d = successorOf(d); len(d.handovers) >= maxLine {
 			_, _, err := s.Merge(editionBy(d, &Charter{Stamp: 1, Lifetime: Lifetime}))
-			wantEqual(t, fmt.Sprint("a line of ", len(d.line), " CAs is accepted"), err == nil, len(d.line) == maxLine)
+			wantEqual(t, fmt.Sprint("a line of ", len(d.handovers), " CAs is accepted"), err == nil, len(d.handovers) == maxLine)
 		}
 	}
 }

@@ -53,12 +53,12 @@ func (m *model) decide() {
 // issue admits or renews a node, and forges a pass with the same issuer's key.
 func (m *model) issue() {
 	i, key, n := anyOf(m.rnd, m.invitations), newKey(), m.rnd.IntN(len(m.nodes))
-	shown := i.Apply(strings.ReplaceAll(i.Name, "*", "1"), KeyOf(key.Public()))
+	presented := i.Apply(strings.ReplaceAll(i.Name, "*", "1"), KeyOf(key.Public()))
 	if len(m.genuine) > 0 && m.rnd.IntN(2) == 0 {
-		shown = anyOf(m.rnd, m.genuine)
+		presented = anyOf(m.rnd, m.genuine)
 	}
 	for _, issuer := range slices.Backward(m.keys) {
-		if p, err := m.nodes[n].Issue(shown, issuer, time.Now()); err == nil {
+		if p, err := m.nodes[n].Issue(presented, issuer, time.Now()); err == nil {
 			forged := forge(*p, issuer, func(p *NodeCert) { p.Key = KeyOf(newKey().Public()) })
 			m.keys, m.genuine, m.forged = append(m.keys, key), append(m.genuine, p), append(m.forged, forged)
 			m.nodes[n] = merged(m.nodes[n], entry(p))
@@ -100,8 +100,8 @@ func (m *model) expectRulingForEachRejection(before, after *State) {
 	}
 	for _, p := range m.genuine {
 		// Package trust registers the certificate of a peer when it connects.
-		rejection := after.standing(p)
-		if rejection == nil || before.standing(p) != nil || before.IsUnregistered(p) {
+		rejection := after.checkStanding(p)
+		if rejection == nil || before.checkStanding(p) != nil || before.IsUnregistered(p) {
 			continue
 		}
 		if _, err := before.Check(p); err == nil {
@@ -144,13 +144,13 @@ func (m *model) heal() {
 	}
 	// A register drops an entry whose issuer no longer counts, for example after a dismissal. If a later edition makes
 	// the certificate valid again, the entry returns only when its node connects, as in package trust.
-	var shown Bundle
+	var presented Bundle
 	for _, p := range m.genuine {
 		if m.nodes[0].IsUnregistered(p) {
-			shown.NodeCerts = append(shown.NodeCerts, p.Bytes())
+			presented.NodeCerts = append(presented.NodeCerts, p.Bytes())
 		}
 	}
-	m.nodes[0] = merged(m.nodes[0], shown)
+	m.nodes[0] = merged(m.nodes[0], presented)
 	for range 2 {
 		for n := range m.nodes {
 			for _, other := range m.nodes {
@@ -192,7 +192,7 @@ func TestAnyOrderLosesNoRevocationAndAdmitsNoStranger(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m := &model{town: newTown(t), rnd: testwait.Rand(fmt.Sprint("model", run)), ended: make(map[ID]bool)}
 			m.keys, m.invitations = []ed25519.PrivateKey{m.host}, []Invitation{m.invite("a", true)}
-			m.documents = []Bundle{signed(m.desk)}
+			m.documents = []Bundle{signed(m.editor)}
 			for range 3 {
 				m.desks, m.nodes = append(m.desks, m.copy()), append(m.nodes, m.node(m.documents...))
 				m.rejected = append(m.rejected, make(map[*NodeCert]bool))

@@ -36,7 +36,7 @@ func TestUnusedInvitationEvictsNobody(t *testing.T) {
 				_, later := inviteAt(outdated, "db1")
 
 				// The register may or may not have heard of the holder.
-				s := w.node(w.desk.State().MissingFrom(nil), later)
+				s := w.node(w.editor.State().MissingFrom(nil), later)
 				for _, s := range []*State{s, merged(s, entry(holder))} {
 					w.expect(s, holder, nil)
 					if _, err := s.Issue(holder, w.host, time.Now()); err != nil {
@@ -55,7 +55,7 @@ func TestIssuerRefusesANameThatIsHeld(t *testing.T) {
 		holder, _ := w.admit(w.invite("db1", false), "db1")
 		time.Sleep(time.Minute)
 		second, later := inviteAt(outdated, "db1")
-		s := w.node(w.desk.State().MissingFrom(nil), later, entry(holder))
+		s := w.node(w.editor.State().MissingFrom(nil), later, entry(holder))
 		if _, err := s.Issue(apply(second, "db1"), w.host, time.Now()); err != ErrAdmitted {
 			t.Errorf("the second invitation: %v", err)
 		}
@@ -80,7 +80,7 @@ func TestLaterInvitationWinsOnceItIsUsed(t *testing.T) {
 				second, fork := inviteAt(outdated, "db1")
 				later := must(outdated.State().Issue(apply(second, "db1"), w.host, time.Now()))
 
-				before := w.node(w.desk.State().MissingFrom(nil), fork, entry(earlier))
+				before := w.node(w.editor.State().MissingFrom(nil), fork, entry(earlier))
 				w.expect(before, later, nil)
 				after := merged(before, entry(later))
 				if after.Restrictions() == before.Restrictions() {
@@ -100,10 +100,10 @@ func TestSupersededNodeLosesTheGossipKey(t *testing.T) {
 	w := newTown(t)
 	earlier, _ := w.admit(w.invite("db1", false), "db1") // the CA does not hear of that in time
 	later, _ := w.admit(w.invite("db1", false), "db1")
-	before := w.desk.State().GossipKey()
-	check(w.desk.Merge(Bundle{NodeCerts: [][]byte{earlier.Bytes(), later.Bytes()}}.Encode()))
-	signed(w.desk)
-	if bytes.Equal(before, w.desk.State().GossipKey()) {
+	before := w.editor.State().GossipKey()
+	check(w.editor.Merge(Bundle{NodeCerts: [][]byte{earlier.Bytes(), later.Bytes()}}.Encode()))
+	signed(w.editor)
+	if bytes.Equal(before, w.editor.State().GossipKey()) {
 		t.Error("the key stays")
 	}
 }
@@ -113,20 +113,20 @@ func TestWithdrawal(t *testing.T) {
 	pattern, other, single, used := w.invite("w-*", false), w.invite("w-*", false), w.invite("bob", false), w.invite("alice", false)
 	worker, _ := w.admit(pattern, "w-1")
 	alice, _ := w.admit(used, "alice")
-	check(w.desk.Merge(entry(alice).Encode()))
-	before := signed(w.desk)
-	check(errors.Join(w.desk.Withdraw(pattern.Grant()), w.desk.Withdraw(single.Grant())))
-	if err := w.desk.Withdraw(used.Grant()); err != ErrAdmitted {
+	check(w.editor.Merge(entry(alice).Encode()))
+	before := signed(w.editor)
+	check(errors.Join(w.editor.Withdraw(pattern.Grant()), w.editor.Withdraw(single.Grant())))
+	if err := w.editor.Withdraw(used.Grant()); err != ErrAdmitted {
 		t.Errorf("withdrawing a used invitation: %v", err)
 	}
 
-	s := w.node(signed(w.desk), before)
+	s := w.node(signed(w.editor), before)
 	if s.Forked() || conditionOf(s, "bob") != Withdrawn {
 		t.Errorf("forked: %v; %+v", s.Forked(), s.List(time.Now()))
 	}
-	for shown, want := range map[*NodeCert]error{worker: nil, apply(other, "w-2"): nil, apply(pattern, "w-2"): ErrWithdrawn, apply(single, "bob"): ErrWithdrawn} {
-		if _, err := s.Issue(shown, w.host, time.Now()); err != want {
-			t.Errorf("%s: got %v, want %v", shown.Name, err, want)
+	for presented, want := range map[*NodeCert]error{worker: nil, apply(other, "w-2"): nil, apply(pattern, "w-2"): ErrWithdrawn, apply(single, "bob"): ErrWithdrawn} {
+		if _, err := s.Issue(presented, w.host, time.Now()); err != want {
+			t.Errorf("%s: got %v, want %v", presented.Name, err, want)
 		}
 	}
 	if g := s.Charter().Grants[pattern.Grant()]; g.Closed {
@@ -138,14 +138,14 @@ func TestWithdrawal(t *testing.T) {
 func TestStolenIssuerHonoursAWithdrawnPatternUntilItIsRevoked(t *testing.T) {
 	w := newTown(t)
 	pattern, single := w.invite("w-*", false), w.invite("bob", false)
-	check(errors.Join(w.desk.Withdraw(pattern.Grant()), w.desk.Withdraw(single.Grant())))
-	s := w.node(signed(w.desk))
+	check(errors.Join(w.editor.Withdraw(pattern.Grant()), w.editor.Withdraw(single.Grant())))
+	s := w.node(signed(w.editor))
 	withTags := func(p *NodeCert) { p.Tags = []string{"role=guest"} }
 	worker := forge(*apply(pattern, "w-1"), w.host, withTags)
 	w.expect(s, worker, nil)
 	w.expect(s, forge(*apply(single, "bob"), w.host, withTags), ErrWithdrawn)
-	check(w.desk.Revoke("w-*"))
-	w.expect(merged(s, signed(w.desk)), worker, ErrRevoked)
+	check(w.editor.Revoke("w-*"))
+	w.expect(merged(s, signed(w.editor)), worker, ErrRevoked)
 }
 
 func TestInvitationOlderThanTheIssuersIsNotClosed(t *testing.T) {
@@ -153,8 +153,8 @@ func TestInvitationOlderThanTheIssuersIsNotClosed(t *testing.T) {
 		w := newTown(t)
 		forgotten, _ := w.admit(w.invite("laptop", false), "laptop")
 		time.Sleep(2 * closeAfter)
-		w.desk.CloseUnused(time.Now()) // the issuer has just been restored
-		w.expect(w.node(signed(w.desk)), forgotten, nil)
+		w.editor.CloseUnused(time.Now()) // the issuer has just been restored
+		w.expect(w.node(signed(w.editor)), forgotten, nil)
 	})
 }
 
@@ -162,13 +162,13 @@ func TestIntroductionHasOnlyOneGrant(t *testing.T) {
 	w := newTown(t)
 	w.invite("private", false)
 	key := newKey()
-	request := must(w.desk.Admit("rebuilt", KeyOf(key.Public()), nil))
-	check(w.desk.SetIssuer("rebuilt", true))
-	whole := signed(w.desk)
-	introduction := Bundle{Editions: []SignedCharter{must(w.desk.Introduce(request.Grant))}}
+	request := must(w.editor.Admit("rebuilt", KeyOf(key.Public()), nil))
+	check(w.editor.SetIssuer("rebuilt", true))
+	whole := signed(w.editor)
+	introduction := Bundle{Editions: []SignedCharter{must(w.editor.Introduce(request.Grant))}}
 
 	s := w.node(introduction)
-	w.expect(s, must(w.desk.State().Issue(request, key, time.Now())), nil)
+	w.expect(s, must(w.editor.State().Issue(request, key, time.Now())), nil)
 	if entries := s.List(time.Now()); len(entries) != 1 {
 		t.Errorf("a stranger learns %+v", entries)
 	}
@@ -190,7 +190,7 @@ func TestRegisterDoesNotDependOnOrder(t *testing.T) {
 		second := must(outdated.State().Issue(apply(i, "b"), w.host, time.Now()))
 		time.Sleep(time.Minute)
 		laptop := w.invite("laptop", false)
-		base := w.node(w.desk.State().MissingFrom(nil), fork, entry(first))
+		base := w.node(w.editor.State().MissingFrom(nil), fork, entry(first))
 		admitted := must(base.Issue(apply(laptop, "laptop"), firstKey, time.Now()))
 		w.expect(base, admitted, nil)
 
@@ -208,12 +208,12 @@ func TestRegisterDoesNotDependOnOrder(t *testing.T) {
 func TestProofIsVerifiedAgainUnderOtherKeys(t *testing.T) {
 	w := newTown(t)
 	p, _ := w.admit(w.invite("web-*", false), "web-1")
-	s := w.desk.State()
+	s := w.editor.State()
 	proof, _, err := s.CheckProof(ProofOf(p))
 	check(err)
 
 	other := *s
-	other.charter = unite(s.charter)
+	other.charter = mergeCharters(s.charter)
 	g := other.charter.Grants[p.Grant]
 	g.Invitation = ed25519.PublicKey(KeyOf(newKey().Public()))
 	other.charter.Grants[p.Grant] = g

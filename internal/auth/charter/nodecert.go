@@ -30,7 +30,7 @@ type NodeCert struct {
 }
 
 const (
-	maxPass      = 3 << 10 // bytes of the short form
+	maxNodeCert  = 3 << 10 // bytes of the short form
 	p256Size     = 65
 	maxSignature = 72
 )
@@ -40,8 +40,8 @@ var errMalformed = errors.New("its certificate is malformed")
 // Until returns the end that the issuer has set.
 func (p *NodeCert) Until() time.Time { return time.Unix(int64(p.until), 0).UTC() }
 
-// admitted returns what the invitation signs.
-func (p *NodeCert) admitted() []byte {
+// admissionDigest returns what the invitation signs.
+func (p *NodeCert) admissionDigest() []byte {
 	digest := digestOf("admission", []byte(p.Cluster), []byte(p.Name), p.Key)
 	return digest[:]
 }
@@ -60,7 +60,7 @@ func (p *NodeCert) Bytes() []byte {
 
 // ParseNodeCert reads the short form. It verifies nothing.
 func ParseNodeCert(cluster string, b []byte) (*NodeCert, error) {
-	if len(b) > maxPass {
+	if len(b) > maxNodeCert {
 		return nil, errMalformed
 	}
 	r := fieldReader{rest: bytes.Clone(b)}

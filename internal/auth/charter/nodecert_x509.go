@@ -15,8 +15,8 @@ import (
 // Every node must turn a pass into the same bytes, in every release, and x509.CreateCertificate does not promise
 // that. So this file names the fields of RFC 5280 itself. A golden test pins the result.
 
-// passIssuer begins the issuer's common name, and the ID of its key follows.
-const passIssuer = "parley issuer "
+// issuerPrefix begins the issuer's common name, and the ID of its key follows.
+const issuerPrefix = "parley issuer "
 
 // admissionScheme is that of the second URI of a pass, which has its admission.
 const admissionScheme = "parley-admission"
@@ -58,11 +58,11 @@ type publicKeyInfo struct {
 
 // DER returns the pass as an X.509 certificate.
 func (p *NodeCert) DER() []byte {
-	return marshal(certificate{asn1.RawValue{FullBytes: p.signed()}, p.algorithm(), bits(p.signature)})
+	return marshal(certificate{asn1.RawValue{FullBytes: p.tbsCertificate()}, p.algorithm(), bits(p.signature)})
 }
 
-// signed returns what the issuer signs.
-func (p *NodeCert) signed() []byte {
+// tbsCertificate returns what the issuer signs.
+func (p *NodeCert) tbsCertificate() []byte {
 	const version3 = 2
 	names := []asn1.RawValue{
 		uri("parley://" + p.Cluster + "/" + p.Name),
@@ -72,7 +72,7 @@ func (p *NodeCert) signed() []byte {
 		Version:   version3,
 		Serial:    new(big.Int).SetBytes(p.serial()),
 		Algorithm: p.algorithm(),
-		Issuer:    pkix.RDNSequence{attribute(oidCommonName, passIssuer+p.issuer.String())},
+		Issuer:    pkix.RDNSequence{attribute(oidCommonName, issuerPrefix+p.issuer.String())},
 		Subject:   pkix.RDNSequence{attribute(oidCommonName, p.Name)},
 		Key:       publicKeyInfo{[]asn1.ObjectIdentifier{oidEd25519}, bits(p.Key)},
 		Extensions: []pkix.Extension{
@@ -134,7 +134,7 @@ func NodeCertOf(cert *x509.Certificate) (*NodeCert, error) {
 		signature: cert.Signature,
 	}
 	// What cannot be decoded shows in the comparison.
-	_ = p.issuer.UnmarshalText([]byte(strings.TrimPrefix(cert.Issuer.CommonName, passIssuer)))
+	_ = p.issuer.UnmarshalText([]byte(strings.TrimPrefix(cert.Issuer.CommonName, issuerPrefix)))
 	admission, _ := base64.RawURLEncoding.DecodeString(cert.URIs[1].Opaque)
 	p.admission = admission[copy(p.Grant[:], admission):]
 	if !p.isWellFormed() || !bytes.Equal(p.DER(), cert.Raw) {

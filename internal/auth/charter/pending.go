@@ -41,7 +41,7 @@ func (c Change) String() string {
 // the parts that neither this CA nor a predecessor has signed.
 func (d *Editor) Replica(encoded []byte) *State {
 	anchors := []*x509.Certificate{d.authority.Certificate}
-	for _, h := range d.line {
+	for _, h := range d.handovers {
 		predecessor, err := x509.ParseCertificate(h.Authority)
 		if err == nil {
 			anchors = append(anchors, predecessor)
@@ -53,16 +53,18 @@ func (d *Editor) Replica(encoded []byte) *State {
 }
 
 // Pending returns the signed decisions that the cluster's replica lacks, sorted.
-func (d *Editor) Pending(cluster *State) []Change { return d.changesBeyond(d.state.charter, cluster) }
+func (d *Editor) Pending(cluster *State) []Change {
+	return d.changesMissingFrom(d.state.charter, cluster)
+}
 
-func (d *Editor) changesBeyond(own *Charter, cluster *State) (changes []Change) {
+func (d *Editor) changesMissingFrom(own *Charter, cluster *State) (changes []Change) {
 	theirs := cluster.charter
 	for id, g := range own.Grants {
 		if g.Stamp <= own.Revoked[g.Name] {
 			continue
 		}
 		other, known := theirs.Grants[id]
-		for _, kind := range g.changesBeyond(other, known) {
+		for _, kind := range g.changesMissingFrom(other, known) {
 			changes = append(changes, Change{kind, g.Name, id})
 		}
 	}
@@ -76,15 +78,15 @@ func (d *Editor) changesBeyond(own *Charter, cluster *State) (changes []Change) 
 			changes = append(changes, Change{Kind: ChangeRevocation, Name: "serial:" + serial})
 		}
 	}
-	both := unite(own, theirs)
+	both := mergeCharters(own, theirs)
 	if both.Policy.Stamp != theirs.Policy.Stamp {
 		changes = append(changes, Change{Kind: ChangePolicy})
 	}
 	if len(both.Trusted) > len(theirs.Trusted) {
 		changes = append(changes, Change{Kind: ChangeTrust})
 	}
-	hasHandover := func(e *edition) bool { return len(e.Handovers) >= len(d.line) }
-	if len(d.line) > 1 && !slices.ContainsFunc(cluster.editions, hasHandover) {
+	hasHandover := func(e *edition) bool { return len(e.Handovers) >= len(d.handovers) }
+	if len(d.handovers) > 1 && !slices.ContainsFunc(cluster.editions, hasHandover) {
 		changes = append(changes, Change{Kind: ChangeAuthority})
 	}
 	if len(changes) == 0 && both.GossipKey != theirs.GossipKey { // otherwise the key is a side effect
@@ -96,8 +98,8 @@ func (d *Editor) changesBeyond(own *Charter, cluster *State) (changes []Change) 
 	return changes
 }
 
-// changesBeyond compares a grant with its copy in another replica. known is false if that has no copy.
-func (g Grant) changesBeyond(other Grant, known bool) (kinds []ChangeKind) {
+// changesMissingFrom compares a grant with its copy in another replica. known is false if that has no copy.
+func (g Grant) changesMissingFrom(other Grant, known bool) (kinds []ChangeKind) {
 	switch {
 	case !known && len(g.Invitation) > 0:
 		return []ChangeKind{ChangeInvitation}
@@ -123,7 +125,7 @@ func (g Grant) changesBeyond(other Grant, known bool) (kinds []ChangeKind) {
 // members are the names of the nodes that have a valid certificate, since the charter does not list those of a pattern.
 // The editions that the cluster lacks are discarded too, and their other decisions are signed again.
 func (d *Editor) DropConflicts(cluster *State, members []string) (names []string, err error) {
-	draft := unite(d.draft)
+	draft := mergeCharters(d.draft)
 	members = slices.Sorted(slices.Values(members))
 	for _, c := range d.Pending(cluster) {
 		isUnused := c.Kind == ChangeInvitation && !IsPattern(c.Name) && len(d.state.keysOf(c.Grant)) == 0
@@ -162,11 +164,11 @@ func (c *Charter) dropInvitation(grant ID, cluster *State) {
 func (d *Editor) restartFrom(cluster *State, draft *Charter) error {
 	own := d.state.MissingFrom(nil)
 	own.Editions = nil
-	d.state, d.draft = NewState(d.state.cluster, d.state.anchors), unite()
+	d.state, d.draft = NewState(d.state.cluster, d.state.anchors), mergeCharters()
 	// What these calls reject depends on the discarded editions, or was reported when the desk first learnt it.
 	_ = d.Merge(cluster.MissingFrom(nil).Encode())
 	_ = d.Merge(own.Encode())
-	if len(d.changesBeyond(draft, cluster)) == 0 {
+	if len(d.changesMissingFrom(draft, cluster)) == 0 {
 		return nil
 	}
 	d.draft, d.newKey = draft, true

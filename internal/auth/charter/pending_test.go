@@ -16,7 +16,7 @@ func TestDecisionAboutTheClusterIsPendingUntilItIsPublished(t *testing.T) {
 		"a new gossip key":          (*Editor).ReplaceGossipKey,
 		"the admission of bob":      func(d *Editor) { must(d.Admit("bob", KeyOf(newKey().Public()), nil)) },
 	} {
-		d := newTown(t).desk
+		d := newTown(t).editor
 		d.authority.CheckPolicy = func([]byte) ([]string, error) { return nil, nil }
 		before := must(d.Sign())
 		decide(d)
@@ -51,7 +51,7 @@ func TestOnlyUnusedInvitationsForNamesInUseAreDropped(t *testing.T) {
 			offline = w.copy()
 		}
 		replacesInvitation := len(offline.grantsNamed("db")) > 0
-		cluster := merged(w.desk.State(), register)
+		cluster := merged(w.editor.State(), register)
 
 		time.Sleep(time.Minute)
 		var want []Change

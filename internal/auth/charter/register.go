@@ -34,8 +34,8 @@ func (r register) clone() register {
 	return r
 }
 
-// passesOf returns the entries of a grant, which must not be modified.
-func (r *register) passesOf(grant ID) []*NodeCert { return r.parts[bucketOf(grant)][grant] }
+// certsOf returns the entries of a grant, which must not be modified.
+func (r *register) certsOf(grant ID) []*NodeCert { return r.parts[bucketOf(grant)][grant] }
 
 func bucketOf(grant ID) int { return int(grant[0]) % buckets }
 
@@ -50,7 +50,7 @@ func compareEnds(a, b *NodeCert) int {
 
 // keys returns those that have used an invitation.
 func (r *register) keys(grant ID) (keys []Key) {
-	for _, p := range r.passesOf(grant) {
+	for _, p := range r.certsOf(grant) {
 		keys = append(keys, p.Key)
 	}
 	return slices.CompactFunc(keys, Key.Equal)
@@ -58,7 +58,7 @@ func (r *register) keys(grant ID) (keys []Key) {
 
 // wants reports whether a pass is news.
 func (r *register) wants(p *NodeCert) bool {
-	known := r.passesOf(p.Grant)
+	known := r.certsOf(p.Grant)
 	if i, found := slices.BinarySearchFunc(known, p, compareSlots); found {
 		return compareEnds(p, known[i]) > 0
 	}
@@ -68,15 +68,15 @@ func (r *register) wants(p *NodeCert) bool {
 
 // put adds a pass that the register wants.
 func (r *register) put(p *NodeCert) {
-	passes := slices.Clone(r.passesOf(p.Grant))
-	if len(passes) == 0 {
+	certs := slices.Clone(r.certsOf(p.Grant))
+	if len(certs) == 0 {
 		r.size++
 	}
-	if i, found := slices.BinarySearchFunc(passes, p, compareSlots); found {
-		r.toggle(passes[i])
-		passes[i] = p
+	if i, found := slices.BinarySearchFunc(certs, p, compareSlots); found {
+		r.toggle(certs[i])
+		certs[i] = p
 	} else {
-		passes = slices.Insert(passes, i, p)
+		certs = slices.Insert(certs, i, p)
 	}
 	r.toggle(p)
 	bucket := bucketOf(p.Grant)
@@ -85,7 +85,7 @@ func (r *register) put(p *NodeCert) {
 		maps.Copy(part, r.parts[bucket])
 		r.parts[bucket], r.owned[bucket] = part, true
 	}
-	r.parts[bucket][p.Grant] = passes
+	r.parts[bucket][p.Grant] = certs
 }
 
 // toggle adds a pass to the sums, or takes it out.
@@ -96,7 +96,7 @@ func (r *register) toggle(p *NodeCert) {
 }
 
 // beyond returns the passes of the parts that differ from a summary, in a fixed order.
-func (r *register) beyond(other Summary) (passes []*NodeCert) {
+func (r *register) beyond(other Summary) (certs []*NodeCert) {
 	var grants []ID
 	for bucket, part := range r.parts {
 		if r.sums[bucket] != other.sum(bucket) {
@@ -105,9 +105,9 @@ func (r *register) beyond(other Summary) (passes []*NodeCert) {
 	}
 	slices.SortFunc(grants, ID.compare)
 	for _, grant := range grants {
-		passes = append(passes, r.passesOf(grant)...)
+		certs = append(certs, r.certsOf(grant)...)
 	}
-	return passes
+	return certs
 }
 
 // differsAt reports whether the part that contains a grant differs from a summary.

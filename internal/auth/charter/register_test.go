@@ -9,9 +9,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-func registerWith(r register, passes []*NodeCert) register {
+func registerWith(r register, certs []*NodeCert) register {
 	r = r.clone()
-	for _, p := range passes {
+	for _, p := range certs {
 		if r.wants(p) {
 			r.put(p)
 		}
@@ -29,7 +29,7 @@ func summaryOf(r register) (s Summary) {
 func TestRegisterHasTheLatestCertificateOfEachIssuerInAnyOrder(t *testing.T) {
 	type slot struct{ grant, key, issuer byte }
 	checkProperty(t, 100, func(t *rapid.T) {
-		var passes []*NodeCert
+		var certs []*NodeCert
 		latest, grants := make(map[slot]*NodeCert), make(map[byte]bool)
 		for range rapid.IntRange(0, 20).Draw(t, "certificates") {
 			s := slot{drawFrom[byte](t, "grant", 1, 1+buckets, 2), drawFrom[byte](t, "key", 1, 2), drawFrom[byte](t, "issuer", 1, 2)}
@@ -38,10 +38,10 @@ func TestRegisterHasTheLatestCertificateOfEachIssuerInAnyOrder(t *testing.T) {
 			if latest[s] == nil || version > latest[s].signature[0] {
 				latest[s] = p
 			}
-			passes, grants[s.grant] = append(passes, p), true
+			certs, grants[s.grant] = append(certs, p), true
 		}
-		split := rapid.IntRange(0, len(passes)).Draw(t, "split")
-		one, other := registerWith(register{}, passes[:split]), registerWith(register{}, passes[split:])
+		split := rapid.IntRange(0, len(certs)).Draw(t, "split")
+		one, other := registerWith(register{}, certs[:split]), registerWith(register{}, certs[split:])
 		before := one.beyond(nil)
 		both := registerWith(one, other.beyond(summaryOf(one)))
 
@@ -72,14 +72,14 @@ func TestOneBundleRegistersAChainOfIssuers(t *testing.T) {
 	checkProperty(t, 10, func(t *rapid.T) {
 		w := newTown(t)
 		invitations := []Invitation{w.invite("a", true), w.invite("b", true), w.invite("c", true), w.invite("web-*", false)}
-		s, issuer := w.desk.State(), w.host
-		var passes [][]byte
+		s, issuer := w.editor.State(), w.host
+		var certs [][]byte
 		for n, name := range []string{"a", "b", "c", "web-1"} {
 			key, delay := newKey(), time.Duration(rapid.IntRange(0, 9).Draw(t, "seconds"))*time.Second
 			p := must(s.Issue(invitations[n].Apply(name, KeyOf(key.Public())), issuer, time.Now().Add(delay)))
-			s, issuer, passes = merged(s, entry(p)), key, append(passes, p.Bytes())
+			s, issuer, certs = merged(s, entry(p)), key, append(certs, p.Bytes())
 		}
-		got, news, err := w.desk.State().Merge(Bundle{NodeCerts: rapid.Permutation(passes).Draw(t, "order")})
+		got, news, err := w.editor.State().Merge(Bundle{NodeCerts: rapid.Permutation(certs).Draw(t, "order")})
 		wantEqual(t, "error", err, nil)
 		wantEqual(t, "issuers", got.Issuers(), []string{"a", "b", "c", "host"})
 		wantEqual(t, "new entries", len(news.NodeCerts), 3)

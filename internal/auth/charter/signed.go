@@ -89,7 +89,7 @@ func (e SignedCharter) open(cluster string, anchors []*x509.Certificate) (*editi
 	if err != nil {
 		return nil, fmt.Errorf("the charter cannot be used: %w", err)
 	}
-	opened.charter = unite(&c)
+	opened.charter = mergeCharters(&c)
 	return opened, nil
 }
 
@@ -124,7 +124,7 @@ func (e *edition) replaces(other *edition) bool {
 			return false
 		}
 	}
-	return e.charter.Stamp > other.charter.Stamp && reflect.DeepEqual(e.charter, unite(e.charter, other.charter))
+	return e.charter.Stamp > other.charter.Stamp && reflect.DeepEqual(e.charter, mergeCharters(e.charter, other.charter))
 }
 
 // editions are those that no other replaces, sorted. There are several while copies of the authority have decided

@@ -16,12 +16,12 @@ type State struct {
 	cluster string
 	anchors []*x509.Certificate // of ca.crt
 
-	editions editions
-	charter  *Charter          // the editions, united
-	named    []ID              // see grantsByName
-	patterns []string          // those that are not revoked
-	offices  []ID              // the grants of present and former issuers, sorted
-	secrets  map[Digest][]byte // those that the editions name
+	editions     editions
+	charter      *Charter          // the editions, united
+	named        []ID              // see grantsByName
+	patterns     []string          // those that are not revoked
+	issuerGrants []ID              // the grants of present and former issuers, sorted
+	secrets      map[Digest][]byte // those that the editions name
 
 	register register
 	rulings  uint64
@@ -34,7 +34,7 @@ type State struct {
 
 // NewState returns a state without a charter, which accepts those of the anchors and their successors.
 func NewState(cluster string, anchors []*x509.Certificate) *State {
-	return &State{cluster: cluster, anchors: anchors, charter: unite(), essentials: new(essentials)}
+	return &State{cluster: cluster, anchors: anchors, charter: mergeCharters(), essentials: new(essentials)}
 }
 
 // Exists reports whether the cluster has a charter.
@@ -85,13 +85,13 @@ func (s *State) MissingFrom(other Summary) Bundle {
 	return s.beyond(other, s.register.beyond(other))
 }
 
-func (s *State) beyond(other Summary, passes []*NodeCert) (b Bundle) {
+func (s *State) beyond(other Summary, certs []*NodeCert) (b Bundle) {
 	for _, e := range s.editions {
 		if !other.hasEdition(e.id) {
 			b.Editions = append(b.Editions, e.SignedCharter)
 		}
 	}
-	for _, p := range passes {
+	for _, p := range certs {
 		b.NodeCerts = append(b.NodeCerts, p.Bytes())
 	}
 	b.Secrets = slices.SortedFunc(maps.Values(s.secrets), bytes.Compare)
@@ -102,13 +102,15 @@ func (s *State) beyond(other Summary, passes []*NodeCert) (b Bundle) {
 type provenance int
 
 const (
-	fromAnybody provenance = iota
-	fromOwnFile            // checking a thousand passes would cost each command a tenth of a second
+	fromUntrusted provenance = iota
+	fromOwnFile              // checking a thousand passes would cost each command a tenth of a second
 )
 
 // Merge returns the state with all that is genuine in b, and the part of b that was news. The error is about
 // something that was not taken; the rest applies all the same.
-func (s *State) Merge(b Bundle) (next *State, news Bundle, err error) { return s.merge(b, fromAnybody) }
+func (s *State) Merge(b Bundle) (next *State, news Bundle, err error) {
+	return s.merge(b, fromUntrusted)
+}
 
 func (s *State) merge(b Bundle, from provenance) (next *State, news Bundle, err error) {
 	next = new(*s)
@@ -160,7 +162,7 @@ func (s *State) addEditions(offered []SignedCharter) (news []SignedCharter, fail
 		for _, e := range s.editions {
 			charters = append(charters, e.charter)
 		}
-		s.setCharter(unite(charters...))
+		s.setCharter(mergeCharters(charters...))
 	}
 	return news, failure
 }
@@ -171,13 +173,13 @@ func (s *State) setCharter(c *Charter) {
 	s.deltas = new(lru.SyncMap[Digest, *Delta])
 	s.essentials = new(essentials)
 	s.named, s.patterns = grantsByName(c)
-	s.offices = nil
+	s.issuerGrants = nil
 	for id, g := range c.Grants {
 		if g.Appointed != 0 {
-			s.offices = append(s.offices, id)
+			s.issuerGrants = append(s.issuerGrants, id)
 		}
 	}
-	slices.SortFunc(s.offices, ID.compare)
+	slices.SortFunc(s.issuerGrants, ID.compare)
 }
 
 const gossipKeySize = 32
@@ -250,7 +252,7 @@ func (s *State) addPasses(candidates []candidate) (news [][]byte, forged error) 
 			if IsPattern(s.charter.Grants[c.Grant].Name) || !s.register.wants(c.NodeCert) || forged != nil && c.raw != nil {
 				continue
 			}
-			switch _, err := s.attest(c.NodeCert, c.from); err {
+			switch _, err := s.verify(c.NodeCert, c.from); err {
 			case ErrUnknownIssuer:
 				waiting = append(waiting, c)
 			case ErrForged:

@@ -108,7 +108,7 @@ func (h *Store) change(f func()) {
 
 // Merge is State.Merge.
 func (h *Store) Merge(b Bundle) (news Bundle, err error) {
-	h.change(func() { news, err = h.mergeLocked(b, fromAnybody) })
+	h.change(func() { news, err = h.mergeLocked(b, fromUntrusted) })
 	return news, err
 }
 
@@ -123,10 +123,10 @@ func (h *Store) mergeLocked(b Bundle, from provenance) (Bundle, error) {
 }
 
 // Issue is State.Issue with the identity's key. The pass is registered before anybody else can use the invitation.
-func (h *Store) Issue(shown *NodeCert) (p *NodeCert, news Bundle, err error) {
+func (h *Store) Issue(presented *NodeCert) (p *NodeCert, news Bundle, err error) {
 	h.change(func() {
-		if p, err = h.State().Issue(shown, h.self.Key, time.Now()); err == nil {
-			news, err = h.mergeLocked(Bundle{NodeCerts: [][]byte{p.Bytes()}}, fromAnybody)
+		if p, err = h.State().Issue(presented, h.self.Key, time.Now()); err == nil {
+			news, err = h.mergeLocked(Bundle{NodeCerts: [][]byte{p.Bytes()}}, fromUntrusted)
 		}
 	})
 	return p, news, err

@@ -126,7 +126,7 @@ func (h *Store) readFilesLocked() {
 		}
 	}
 	if h.files.hasChanged(h.files.signed) {
-		h.readLocked(h.files.signed, fromAnybody)
+		h.readLocked(h.files.signed, fromUntrusted)
 	}
 }
 
@@ -169,7 +169,7 @@ func (h *Store) takeLocked(text []byte, from provenance) (complete bool, err err
 		return false, err
 	}
 	news, err := h.mergeLocked(f.Bundle, from)
-	if from == fromAnybody {
+	if from == fromUntrusted {
 		h.files.carried = news
 		return false, err
 	}

@@ -24,26 +24,26 @@ const (
 
 // recentPasses are the entries of the register that a FileTrust lacks.
 type recentPasses struct {
-	base   string // the path of that file; empty if it lacks more than these passes
-	passes [][]byte
-	added  time.Time
+	base  string // the path of that file; empty if it lacks more than these passes
+	certs [][]byte
+	added time.Time
 }
 
-func (r *recentPasses) add(passes [][]byte) {
-	if r.base == "" || len(r.passes)+len(passes) > maxRecent {
+func (r *recentPasses) add(certs [][]byte) {
+	if r.base == "" || len(r.certs)+len(certs) > maxRecent {
 		*r = recentPasses{}
 		return
 	}
-	r.passes, r.added = append(r.passes, passes...), time.Now()
+	r.certs, r.added = append(r.certs, certs...), time.Now()
 }
 
 func (r *recentPasses) hasSettled() bool {
-	return len(r.passes) > 0 && time.Since(r.added) >= settleTime
+	return len(r.certs) > 0 && time.Since(r.added) >= settleTime
 }
 
 // readRecent returns the passes alongside the FileTrust at path. A missing or damaged file counts as empty.
 func readRecent(path string) [][]byte {
-	text, _ := fsutil.ReadRegular(path+recentSuffix, 2*maxRecent*maxPass)
+	text, _ := fsutil.ReadRegular(path+recentSuffix, 2*maxRecent*maxNodeCert)
 	b, _ := ParseBundle(text)
 	return b.NodeCerts
 }
@@ -51,15 +51,15 @@ func readRecent(path string) [][]byte {
 // readRecentLocked merges the passes alongside the FileTrust at path. If another process has dropped some of this
 // one's, a write becomes due.
 func (h *Store) readRecentLocked(path string) {
-	passes := readRecent(path)
-	_, _ = h.mergeLocked(Bundle{NodeCerts: passes}, fromOwnFile) // peers have the entries that are damaged
+	certs := readRecent(path)
+	_, _ = h.mergeLocked(Bundle{NodeCerts: certs}, fromOwnFile) // peers have the entries that are damaged
 	if h.files.recent.base != path {
 		return
 	}
-	isMissing := func(pass []byte) bool {
-		return !slices.ContainsFunc(passes, func(stored []byte) bool { return bytes.Equal(stored, pass) })
+	isMissing := func(cert []byte) bool {
+		return !slices.ContainsFunc(certs, func(stored []byte) bool { return bytes.Equal(stored, cert) })
 	}
-	if slices.ContainsFunc(h.files.recent.passes, isMissing) {
+	if slices.ContainsFunc(h.files.recent.certs, isMissing) {
 		h.files.stored = milestone{}
 	} else {
 		h.files.stored.registered = h.State().register.size
@@ -71,11 +71,11 @@ func (h *Store) writeRecentLocked() bool {
 	recent, present := &h.files.recent, h.milestoneLocked()
 	reached := h.files.stored
 	reached.registered = present.registered
-	if reached != present || len(recent.passes) == 0 || recent.hasSettled() || !h.State().charter.isLarge() {
+	if reached != present || len(recent.certs) == 0 || recent.hasSettled() || !h.State().charter.isLarge() {
 		return false
 	}
 	path := recent.base + recentSuffix
-	if fsutil.WriteFileForOwner(path, 0o600, Bundle{NodeCerts: recent.passes}.Encode()) != nil {
+	if fsutil.WriteFileForOwner(path, 0o600, Bundle{NodeCerts: recent.certs}.Encode()) != nil {
 		return false
 	}
 	h.files.stored, h.files.unstored = present, nil

@@ -14,13 +14,13 @@ func issuerOfFleet(t *testing.T, devices int) (w *town, store *Store, path strin
 	w, dir := newTown(t), t.TempDir()
 	applications = w.inviteFleet(devices)
 	store = w.openStore(dir)
-	must(store.Merge(w.desk.State().MissingFrom(nil)))
+	must(store.Merge(w.editor.State().MissingFrom(nil)))
 	return w, store, filepath.Join(dir, FileTrust), applications
 }
 
 func enroll(store *Store, application *NodeCert) *NodeCert {
-	pass, _, err := store.Issue(application)
-	return must(pass, err)
+	cert, _, err := store.Issue(application)
+	return must(cert, err)
 }
 
 // expectStored checks what a process would know that started now.
@@ -63,8 +63,8 @@ func TestEnrollmentsRarelyRewriteTheCharter(t *testing.T) {
 
 func TestRecentPassesKeepTheirFormat(t *testing.T) {
 	_, store, path, applications := issuerOfFleet(t, smallCharter)
-	pass := enroll(store, applications[0])
-	if text := must(os.ReadFile(path + recentSuffix)); !bytes.Equal(text, entry(pass).Encode()) {
+	cert := enroll(store, applications[0])
+	if text := must(os.ReadFile(path + recentSuffix)); !bytes.Equal(text, entry(cert).Encode()) {
 		t.Errorf("the file has %s", text)
 	}
 }
@@ -92,22 +92,22 @@ func TestProcessesShareTheRecentPasses(t *testing.T) {
 		enroll(store, applications[n])
 		w.expectStored(path, n+1)
 	}
-	check(w.desk.Revoke("device-00100"))
-	must(one.Merge(signed(w.desk)))
+	check(w.editor.Revoke("device-00100"))
+	must(one.Merge(signed(w.editor)))
 	w.expectStored(path, 4)
 	enroll(two, applications[4])
 	w.expectStored(path, 5)
-	if w.openStore(filepath.Dir(path)).State().Digest() != w.desk.State().Digest() {
+	if w.openStore(filepath.Dir(path)).State().Digest() != w.editor.State().Digest() {
 		t.Error("the revocation is not stored")
 	}
 }
 
 func TestEnrollmentLeavesTheEarlierStateAlone(t *testing.T) {
 	w := newTown(t)
-	passes := w.issueAll(w.inviteFleet(smallCharter)).NodeCerts
-	half := len(passes) / 2
-	before := merged(w.desk.State(), Bundle{NodeCerts: passes[:half]})
-	after := merged(before, Bundle{NodeCerts: passes[half:]})
+	certs := w.issueAll(w.inviteFleet(smallCharter)).NodeCerts
+	half := len(certs) / 2
+	before := merged(w.editor.State(), Bundle{NodeCerts: certs[:half]})
+	after := merged(before, Bundle{NodeCerts: certs[half:]})
 	if got := len(before.MissingFrom(nil).NodeCerts); got != half {
 		t.Errorf("the earlier state has %d passes, want %d", got, half)
 	}
@@ -116,7 +116,7 @@ func TestEnrollmentLeavesTheEarlierStateAlone(t *testing.T) {
 	}
 
 	issuer, _ := w.admit(w.invite("issuer", true), "issuer")
-	before = merged(after, signed(w.desk))
+	before = merged(after, signed(w.editor))
 	if before.EssentialsDigest() == merged(before, entry(issuer)).EssentialsDigest() {
 		t.Error("the entry of a new issuer is not essential")
 	}

@@ -34,7 +34,7 @@ func isSignaled(changed <-chan struct{}) bool {
 // newStoreTown returns a town, and the application with which its issuer gets its own certificate.
 func newStoreTown(t failer) (*town, *NodeCert) {
 	w := newTown(t)
-	return w, &NodeCert{Cluster: "shop", Name: "host", Key: KeyOf(w.host.Public()), Grant: w.desk.State().grantsNamed("host")[0]}
+	return w, &NodeCert{Cluster: "shop", Name: "host", Key: KeyOf(w.host.Public()), Grant: w.editor.State().grantsNamed("host")[0]}
 }
 
 func TestRestartLosesNothingThatAnyProcessHasStored(t *testing.T) {
@@ -44,7 +44,7 @@ func TestRestartLosesNothingThatAnyProcessHasStored(t *testing.T) {
 		dir := must(os.MkdirTemp(root, ""))
 		path := filepath.Join(dir, FileTrust)
 		processes := []*Store{w.openStore(dir), w.openStore(dir)}
-		must(processes[0].Merge(w.desk.State().MissingFrom(nil)))
+		must(processes[0].Merge(w.editor.State().MissingFrom(nil)))
 		want := w.openStore(dir) // the model gets every change, and uses no files
 		check(want.Import(processes[0].Export()))
 		want.files.paths = nil
@@ -64,13 +64,13 @@ func TestRestartLosesNothingThatAnyProcessHasStored(t *testing.T) {
 			case "enroll":
 				name := fmt.Sprint("node", step)
 				application := apply(w.invite(name, false), name)
-				merge(w.desk.State().MissingFrom(nil))
+				merge(w.editor.State().MissingFrom(nil))
 				must(want.Merge(entry(enroll(h, application))))
 			case "revoke":
-				check(w.desk.Revoke("thief"))
-				merge(signed(w.desk).Public())
+				check(w.editor.Revoke("thief"))
+				merge(signed(w.editor).Public())
 			case "secret":
-				merge(w.desk.State().MissingFrom(nil))
+				merge(w.editor.State().MissingFrom(nil))
 			case "renew":
 				p := enroll(h, own)
 				merge(entry(p))
@@ -104,8 +104,8 @@ func TestOutdatedFileIsMergedAndRewritten(t *testing.T) {
 		application := apply(w.invite("alice", false), "alice")
 		var backups [][]byte
 		for _, change := range []func(){
-			func() { must(h.Merge(w.desk.State().MissingFrom(nil).Public())) },
-			func() { must(h.Merge(w.desk.State().MissingFrom(nil))) },
+			func() { must(h.Merge(w.editor.State().MissingFrom(nil).Public())) },
+			func() { must(h.Merge(w.editor.State().MissingFrom(nil))) },
 			func() { enroll(h, application) },
 			func() { enroll(h, own) },
 			func() { check(h.Use(enroll(h, own))) },
@@ -113,7 +113,7 @@ func TestOutdatedFileIsMergedAndRewritten(t *testing.T) {
 				time.Sleep(Lifetime / 10)
 				check(h.Use(enroll(h, own)))
 			},
-			func() { must(h.Merge(signed(w.desk))) },
+			func() { must(h.Merge(signed(w.editor))) },
 		} {
 			change()
 			want, history := durableFacts(h), h.State().history
@@ -158,7 +158,7 @@ func TestStoreUsesOnlyAValidCertificateOfItsOwn(t *testing.T) {
 	w, own := newStoreTown(t)
 	h := w.openStore(t.TempDir())
 	pattern := w.invite("*", false)
-	must(h.Merge(w.desk.State().MissingFrom(nil)))
+	must(h.Merge(w.editor.State().MissingFrom(nil)))
 	valid := enroll(h, own)
 	for name, p := range map[string]*NodeCert{
 		"another name": enroll(h, pattern.Apply("other", own.Key)),
@@ -182,7 +182,7 @@ func TestStoreUsesOnlyAValidCertificateOfItsOwn(t *testing.T) {
 func TestCharterIsDroppedWithTheTrustInItsCA(t *testing.T) {
 	w := newTown(t)
 	h := w.openStore(t.TempDir())
-	must(h.Merge(signed(w.desk)))
+	must(h.Merge(signed(w.editor)))
 	self, another := h.self, newAuthority().Certificate
 	for _, anchors := range [][]*x509.Certificate{{another, w.authority.Certificate}, {another}, {w.authority.Certificate}} {
 		rulings := h.State().Restrictions()
@@ -197,12 +197,12 @@ func TestCopiedCharterIsVerifiedAndReportedOnce(t *testing.T) {
 	w, dir := newTown(t), t.TempDir()
 	h := w.openStore(dir)
 	genuine, _ := w.admit(w.invite("alice", false), "alice")
-	forged := Stored{Bundle: signed(w.desk), Seeds: []string{"thief:7946"}}
+	forged := Stored{Bundle: signed(w.editor), Seeds: []string{"thief:7946"}}
 	forged.NodeCerts = entry(forge(*genuine, newKey(), func(p *NodeCert) { p.issuer = genuine.issuer })).NodeCerts
 	check(os.WriteFile(filepath.Join(dir, FileSigned), forged.Encode(), 0o600))
 	h.Reload(h.self)
 
-	wantEqual(t, "news", jsonOf(h.TakeCopied()), jsonOf(w.desk.State().MissingFrom(nil)))
+	wantEqual(t, "news", jsonOf(h.TakeCopied()), jsonOf(w.editor.State().MissingFrom(nil)))
 	wantEqual(t, "news the second time", h.TakeCopied().IsZero(), true)
 	wantEqual(t, "seeds", h.Seeds(), nil)
 	unusable, _ := h.Problems()
@@ -211,13 +211,13 @@ func TestCopiedCharterIsVerifiedAndReportedOnce(t *testing.T) {
 
 func TestStoreKeepsItsSeedsAndIntroduction(t *testing.T) {
 	w, own := newStoreTown(t)
-	dir, introduction := t.TempDir(), must(w.desk.Introduce(own.Grant))
+	dir, introduction := t.TempDir(), must(w.editor.Introduce(own.Grant))
 	h := w.openStore(dir)
 	wantEqual(t, "introduction of an ordinary node", h.Introduction().IsZero(), true)
 	for _, stored := range []Stored{{Seeds: []string{"host:7946"}, Introduction: &introduction}, {Seeds: []string{"exec:reboot"}}, {}} {
 		check(os.WriteFile(filepath.Join(dir, FileTrust), stored.Encode(), 0o600))
 		h.Reload(h.self)
-		must(h.Merge(signed(w.desk)))
+		must(h.Merge(signed(w.editor)))
 		restarted := w.openStore(dir)
 		wantEqual(t, "seeds", restarted.Seeds(), []string{"host:7946"})
 		wantEqual(t, "introduction", restarted.Introduction().Editions, []SignedCharter{introduction})
@@ -227,7 +227,7 @@ func TestStoreKeepsItsSeedsAndIntroduction(t *testing.T) {
 func TestRestoredSeedsSurviveARestart(t *testing.T) {
 	w, dir := newTown(t), t.TempDir()
 	h := w.openStore(dir)
-	must(h.Merge(signed(w.desk)))
+	must(h.Merge(signed(w.editor)))
 	for _, seed := range []string{"first:7946", "second:7946"} {
 		h.RestoreSeeds(Invitation{Seeds: []string{seed}})
 		wantEqual(t, "seeds after a restart", w.openStore(dir).Seeds(), []string{"first:7946"})
@@ -238,7 +238,7 @@ func TestStoreFallsBackToTheDataDirectory(t *testing.T) {
 	w, data := newTown(t), t.TempDir()
 	unwritable := filepath.Join(t.TempDir(), "missing")
 	h := w.openStore(unwritable)
-	must(h.Merge(signed(w.desk)))
+	must(h.Merge(signed(w.editor)))
 	for _, dir := range []string{"", data, data} {
 		h.UseDataDir(dir)
 		_, unstored := h.Problems()
@@ -256,7 +256,7 @@ func TestImporterGetsNoSecretAndWritesNothing(t *testing.T) {
 	exporter, importer := w.openStore(t.TempDir()), w.openStore(dir)
 	wantEqual(t, "export without a charter", exporter.Export(), nil)
 	wantEqual(t, "import of nothing", importer.Import(nil), nil)
-	must(exporter.Merge(signed(w.desk)))
+	must(exporter.Merge(signed(w.editor)))
 	check(exporter.Use(enroll(exporter, own)))
 
 	check(importer.Import(exporter.Export()))

@@ -56,9 +56,9 @@ func (h *Store) Latest(cert *x509.Certificate) *x509.Certificate {
 // laterRegistered is for a process that sees no records of members.
 func (s *State) laterRegistered(name string, cert *x509.Certificate) *x509.Certificate {
 	owner, _ := s.ownerOf(name)
-	for _, p := range s.register.passesOf(owner) {
+	for _, p := range s.register.certsOf(owner) {
 		issuer, _ := s.issuerOf(p)
-		if !p.Until().After(cert.NotAfter) || !p.Key.Equal(KeyOf(cert.PublicKey)) || s.endOf(p, issuer).Before(p.Until()) {
+		if !p.Until().After(cert.NotAfter) || !p.Key.Equal(KeyOf(cert.PublicKey)) || s.expiryOf(p, issuer).Before(p.Until()) {
 			continue
 		}
 		if later, err := x509.ParseCertificate(p.DER()); err == nil {

@@ -13,11 +13,11 @@ func TestConnectionContinuesOnlyWithALaterCertificateOfTheSameNode(t *testing.T)
 	checkProperty(t, 60, func(t *rapid.T) {
 		w := newTown(t)
 		first, _ := w.admit(w.invite("alice", false), "alice")
-		shown := must(x509.ParseCertificate(first.DER()))
+		presented := must(x509.ParseCertificate(first.DER()))
 		h, want := w.openStore(dir), first.Until()
 		isIssuerDismissed := rapid.Bool().Draw(t, "the issuer is dismissed")
-		check(w.desk.SetIssuer("host", !isIssuerDismissed))
-		check(h.Import(signed(w.desk).Encode()))
+		check(w.editor.SetIssuer("host", !isIssuerDismissed))
+		check(h.Import(signed(w.editor).Encode()))
 
 		isRegistered := rapid.Bool().Draw(t, "learned from the register")
 		difference := drawFrom(t, "difference", "none", "none", "key", "name", "tags")
@@ -42,6 +42,6 @@ func TestConnectionContinuesOnlyWithALaterCertificateOfTheSameNode(t *testing.T)
 				want = p.Until()
 			}
 		}
-		wantEqual(t, "expiry", h.Latest(shown).NotAfter.Format(time.RFC3339), want.Format(time.RFC3339))
+		wantEqual(t, "expiry", h.Latest(presented).NotAfter.Format(time.RFC3339), want.Format(time.RFC3339))
 	})
 }

@@ -60,16 +60,16 @@ func TestEditionThatTheCADidNotSignHasNoEffect(t *testing.T) {
 			root.authority.Cluster = "other"
 			e = must(root.signCharter(c))
 		case "handover":
-			d.line[1].Signature = flipBit(t, d.line[1].Signature)
+			d.handovers[1].Signature = flipBit(t, d.handovers[1].Signature)
 			e = must(d.signCharter(c))
 		case "successor":
-			impostor.line = []Handover{d.line[0], {impostor.Authority().Raw, d.line[1].Signature}}
+			impostor.handovers = []Handover{d.handovers[0], {impostor.Authority().Raw, d.handovers[1].Signature}}
 			e = must(impostor.signCharter(c))
 		case "loop":
 			check(d.HandOver(root.authority))
 			e = must(d.signCharter(c))
 		case "no line":
-			root.line = nil
+			root.handovers = nil
 			e = must(root.signCharter(c))
 		}
 		wantEqual(t, "error", wantNoEffect(t, s, Bundle{Editions: []SignedCharter{e}}), ErrNotSigned)
@@ -82,7 +82,7 @@ func TestDeltaThatTheCADidNotSignHasNoEffect(t *testing.T) {
 		base := drawCharter(t, 8)
 		leaf := merged(d.State(), editionBy(d, base))
 		deltaTo := func(c *Charter) Delta { return *merged(leaf, editionBy(d, c)).DeltaFrom(leaf.Digest()) }
-		genuine, forged := unite(base, drawCharter(t, 5)), unite(base, drawCharter(t, 8))
+		genuine, forged := mergeCharters(base, drawCharter(t, 5)), mergeCharters(base, drawCharter(t, 8))
 		genuine.Stamp, forged.Stamp = base.Stamp+1, base.Stamp+2
 
 		delta, want := deltaTo(genuine), ErrDelta
@@ -108,10 +108,10 @@ func TestDeltaThatTheCADidNotSignHasNoEffect(t *testing.T) {
 func TestAlteredCertificateGrantsNothing(t *testing.T) {
 	checkProperty(t, 20, func(t *rapid.T) {
 		w, issuer, key := newTown(t), drawSigner(t), KeyOf(drawSigner(t).Public())
-		must(w.desk.Admit("issuer", KeyOf(issuer.Public()), nil))
-		check(w.desk.SetIssuer("issuer", true))
+		must(w.editor.Admit("issuer", KeyOf(issuer.Public()), nil))
+		check(w.editor.SetIssuer("issuer", true))
 		application := w.invite(drawFrom(t, "invitation", "web-1", "web-*"), false).Apply("web-1", key)
-		s := w.desk.State()
+		s := w.editor.State()
 		genuine := must(s.Issue(application, issuer, time.Now()))
 		if _, _, err := s.CheckProof(ProofOf(genuine)); err != nil {
 			t.Fatalf("the genuine certificate: got %v, want nil", err)
@@ -138,9 +138,9 @@ func TestForgedEntryStopsTheWorkForItsSender(t *testing.T) {
 	known, _ := w.admit(w.invite("known", false), "known")
 	genuine, _ := w.admit(w.invite("new", false), "new")
 	forged := forge(*genuine, newKey(), func(p *NodeCert) { p.issuer, p.until = genuine.issuer, p.until+1 })
-	s := merged(w.desk.State(), entry(known))
+	s := merged(w.editor.State(), entry(known))
 
-	b := signed(w.desk)
+	b := signed(w.editor)
 	b.NodeCerts = [][]byte{genuine.Bytes(), forged.Bytes()}
 	next, news, err := s.Merge(b)
 	if err == nil || len(news.NodeCerts) > 0 || next.IsUnregistered(known) || !next.IsUnregistered(genuine) {

@@ -13,20 +13,20 @@ func TestShutOutMachineLosesTheGossipKey(t *testing.T) {
 		"its name is contested": func(w *town, i Invitation) {
 			one, _ := w.admit(i, i.Name)
 			two, _ := w.admit(i, i.Name)
-			check(w.desk.Merge(Bundle{NodeCerts: [][]byte{one.Bytes(), two.Bytes()}}.Encode()))
-			signed(w.desk)
+			check(w.editor.Merge(Bundle{NodeCerts: [][]byte{one.Bytes(), two.Bytes()}}.Encode()))
+			signed(w.editor)
 		},
 		"its invitation is replaced": func(w *town, i Invitation) { w.invite(i.Name, false) },
 	} {
 		w := newTown(t)
 		i := w.invite("alice", false)
-		before := w.desk.State().GossipKey()
+		before := w.editor.State().GossipKey()
 		decide(w, i)
-		after := w.desk.State().GossipKey()
+		after := w.editor.State().GossipKey()
 		if bytes.Equal(before, after) {
 			t.Errorf("%s, and the key stays", name)
 		}
-		if w.invite("bob", false); !bytes.Equal(after, w.desk.State().GossipKey()) {
+		if w.invite("bob", false); !bytes.Equal(after, w.editor.State().GossipKey()) {
 			t.Errorf("%s, and each later change replaces the key", name)
 		}
 	}
@@ -38,9 +38,9 @@ func TestFloodOfPassesCostsLittle(t *testing.T) {
 	i := w.invite("alice", false)
 	alice, _ := w.admit(i, "alice")
 	second, _ := w.admit(i, "alice")
-	check(w.desk.Merge(entry(alice).Encode()))
-	check(w.desk.Revoke("host"))
-	s := w.node(signed(w.desk))
+	check(w.editor.Merge(entry(alice).Encode()))
+	check(w.editor.Revoke("host"))
+	s := w.node(signed(w.editor))
 
 	var renewals Bundle
 	for later := range uint32(flood) {
@@ -63,12 +63,12 @@ func TestHiddenUseOfAnInvitationShutsOutItsNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTown(t)
 		listed, _ := w.admit(w.invite("listed", false), "listed")
-		check(w.desk.Merge(entry(listed).Encode()))
+		check(w.editor.Merge(entry(listed).Encode()))
 		hidden, _ := w.admit(w.invite("hidden", false), "hidden")
-		s := w.node(signed(w.desk), entry(hidden))
+		s := w.node(signed(w.editor), entry(hidden))
 		time.Sleep(2 * closeAfter)
-		w.desk.CloseUnused(time.Time{})
-		s = merged(s, signed(w.desk))
+		w.editor.CloseUnused(time.Time{})
+		s = merged(s, signed(w.editor))
 		w.expect(s, listed, nil)
 		w.expect(s, hidden, ErrExpired)
 	})
@@ -77,11 +77,11 @@ func TestHiddenUseOfAnInvitationShutsOutItsNode(t *testing.T) {
 func TestAuthorityWhoseClockIsAhead(t *testing.T) {
 	w := newTown(t)
 	apart := w.copy()
-	w.desk.draft.Stamp = Stamp(time.Now().Add(Lifetime).UnixMilli())
+	w.editor.draft.Stamp = Stamp(time.Now().Add(Lifetime).UnixMilli())
 	alice, _ := w.admit(w.invite("alice", false), "alice")
-	check(w.desk.Revoke("host"))
+	check(w.editor.Revoke("host"))
 	check(apart.Revoke("alice"))
-	s := w.node(signed(w.desk), signed(apart))
+	s := w.node(signed(w.editor), signed(apart))
 	until, err := s.Check(forge(*alice, w.host, func(p *NodeCert) { p.until += 1e9 }))
 	if err != nil || (time.Until(until)-2*Lifetime).Abs() > time.Hour {
 		t.Errorf("the pass lasts until %v: %v", until, err)
@@ -95,9 +95,9 @@ func TestSuccessorInheritsAThiefsDecisions(t *testing.T) {
 	w := newTown(t)
 	thief, backDoor := w.copy(), newAuthority().Certificate
 	thief.Trust(backDoor)
-	check(w.desk.Merge(must(thief.Sign())))
-	check(w.desk.HandOver(newAuthority()))
-	if trusted, _ := w.node(signed(w.desk)).Authorities(nil); !slices.ContainsFunc(trusted, backDoor.Equal) {
+	check(w.editor.Merge(must(thief.Sign())))
+	check(w.editor.HandOver(newAuthority()))
+	if trusted, _ := w.node(signed(w.editor)).Authorities(nil); !slices.ContainsFunc(trusted, backDoor.Equal) {
 		t.Error("the thief's authority is gone; say so in SECURITY.md")
 	}
 }

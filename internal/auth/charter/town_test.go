@@ -20,7 +20,7 @@ import (
 type town struct {
 	t         failer
 	authority Authority
-	desk      *Editor
+	editor    *Editor
 	host      ed25519.PrivateKey
 }
 
@@ -46,10 +46,10 @@ func newAuthority() Authority {
 
 func newTown(t failer) *town {
 	w := &town{t: t, authority: newAuthority(), host: newKey()}
-	w.desk = NewEditor(w.authority)
-	must(w.desk.Admit("host", KeyOf(w.host.Public()), nil))
-	check(w.desk.SetIssuer("host", true))
-	must(w.desk.Sign())
+	w.editor = NewEditor(w.authority)
+	must(w.editor.Admit("host", KeyOf(w.host.Public()), nil))
+	check(w.editor.SetIssuer("host", true))
+	must(w.editor.Sign())
 	return w
 }
 
@@ -58,19 +58,19 @@ func signed(d *Editor) Bundle { return must(ParseBundle(must(d.Sign()))) }
 // copy returns another desk that knows what the town's does.
 func (w *town) copy() *Editor {
 	d := NewEditor(w.authority)
-	check(d.Merge(w.desk.State().MissingFrom(nil).Encode()))
+	check(d.Merge(w.editor.State().MissingFrom(nil).Encode()))
 	return d
 }
 
 func (w *town) invite(name string, issuer bool) Invitation {
 	terms := Terms{Name: name, Issuer: issuer, Tags: map[string]string{"role": "guest"}, Until: time.Now().Add(time.Hour), Seeds: []string{"host:7946"}}
-	defer signed(w.desk)
-	return must(w.desk.Invite(terms))
+	defer signed(w.editor)
+	return must(w.editor.Invite(terms))
 }
 
 func (w *town) admit(i Invitation, name string) (*NodeCert, ed25519.PrivateKey) {
 	key := newKey()
-	return must(w.desk.State().Issue(i.Apply(name, KeyOf(key.Public())), w.host, time.Now())), key
+	return must(w.editor.State().Issue(i.Apply(name, KeyOf(key.Public())), w.host, time.Now())), key
 }
 
 // node returns the state of a node that has got the bundles.
@@ -91,7 +91,7 @@ func entry(p *NodeCert) Bundle { return Bundle{NodeCerts: [][]byte{p.Bytes()}} }
 func forge(p NodeCert, issuer ed25519.PrivateKey, change func(*NodeCert)) *NodeCert {
 	p.issuer = KeyOf(issuer.Public()).id()
 	change(&p)
-	p.signature = ed25519.Sign(issuer, p.signed())
+	p.signature = ed25519.Sign(issuer, p.tbsCertificate())
 	return &p
 }
 

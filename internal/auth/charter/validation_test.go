@@ -48,7 +48,7 @@ func TestCharterIsValidUpToEachLimit(t *testing.T) {
 		},
 	} {
 		for excess := range 2 {
-			c, g := unite(&Charter{Stamp: stamp, Lifetime: Lifetime}), Grant{Name: "a"}
+			c, g := mergeCharters(&Charter{Stamp: stamp, Lifetime: Lifetime}), Grant{Name: "a"}
 			set(c, &g, excess)
 			c.Grants[ID{}] = g
 			if err := c.validate(); (err == nil) != (excess == 0) {
