@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// Why a pass is rejected, or not issued.
+// Reasons why a node certificate is rejected or not issued.
 var (
 	ErrRevoked       = errors.New(wiretext.Revoked)
 	ErrUnknownGrant  = errors.New(wiretext.UnknownInvitation)
@@ -28,7 +28,8 @@ var (
 	ErrNoIssuer      = errors.New("it is not an issuer")
 )
 
-// Check returns until when a pass is valid, or why it is not at any time.
+// Check verifies a node certificate and returns its expiry time. It does not read the clock, so the caller must
+// compare until with the current time.
 func (s *State) Check(p *NodeCert) (until time.Time, err error) {
 	by, err := s.verify(p, fromUntrusted)
 	if err != nil {
@@ -37,8 +38,8 @@ func (s *State) Check(p *NodeCert) (until time.Time, err error) {
 	return s.expiryOf(p, by), s.checkStanding(p)
 }
 
-// verify returns the grant of the issuer that has signed a pass, if the authority has admitted its name, key and tags.
-// Revocations do not matter here, so that the register is the same in whichever order a node learns.
+// verify checks that an issuer signed p and that the CA admitted its name, key and tags. It returns the issuer's
+// grant. It ignores revocations, so that the register does not depend on the order in which a node receives updates.
 func (s *State) verify(p *NodeCert, from provenance) (issuer ID, err error) {
 	g, known := s.charter.Grants[p.Grant]
 	if !known {
@@ -57,8 +58,8 @@ func (s *State) verify(p *NodeCert, from provenance) (issuer ID, err error) {
 	return issuer, nil
 }
 
-// checkAdmission returns nil if the authority has given the name to the key, by itself or through an invitation.
-// No issuer has a say in it.
+// checkAdmission returns nil if the CA has assigned p's name to p's key, either directly or through an invitation.
+// The issuer's signature plays no part in this check.
 func (s *State) checkAdmission(p *NodeCert, from provenance) error {
 	g, known := s.charter.Grants[p.Grant]
 	switch {
@@ -80,7 +81,7 @@ func (s *State) checkAdmission(p *NodeCert, from provenance) error {
 	return nil
 }
 
-// checkStanding returns why a node that was admitted has lost its place, or nil.
+// checkStanding returns an error if an admitted node has since been revoked or has lost its name.
 func (s *State) checkStanding(p *NodeCert) error {
 	keys := s.keysOf(p.Grant)
 	switch {
@@ -96,7 +97,8 @@ func (s *State) checkStanding(p *NodeCert) error {
 	return nil
 }
 
-// keysOf returns the keys that have used a grant for a single name. The authority's word goes before the register's.
+// keysOf returns the keys that have used a single-name grant. Keys listed in the charter take precedence over those
+// in the register.
 func (s *State) keysOf(grant ID) []Key {
 	if keys := s.charter.Grants[grant].Keys; len(keys) > 0 {
 		return keys
@@ -104,14 +106,15 @@ func (s *State) keysOf(grant ID) []Key {
 	return s.register.keys(grant)
 }
 
-// GrantOf returns the grant of the pass with that serial.
+// GrantOf returns the grant of the node certificate with the given serial number.
 func (s *State) GrantOf(serial string) (g Grant, isNodeCert bool) {
 	g, isNodeCert = s.charter.Grants[grantOfSerial(serial)]
 	return g, isNodeCert
 }
 
-// Revokes reports whether the charter rejects a certificate of either kind. It goes by the stamp of the grant, which no
-// renewal changes, and by no clock. A certificate of an authority has no stamp, so a revoked name rejects them all.
+// Revokes reports whether the charter revokes a certificate, which may be issuer-signed or CA-signed. The decision
+// depends on the grant's stamp, which renewals do not change, and never on a clock. A CA-signed certificate has no
+// grant and thus no stamp, so revoking a name rejects all such certificates for that name.
 func (s *State) Revokes(name, serial string) bool {
 	if s.revokesSerial(serial) {
 		return true
@@ -123,7 +126,7 @@ func (s *State) Revokes(name, serial string) bool {
 	return g.Stamp <= max(s.charter.Revoked[name], s.charter.Revoked[g.Name]) || s.revokesSerial(g.Serial)
 }
 
-// RevokesOnlyName reports whether the name of a pass is revoked while its pattern still admits other names.
+// RevokesOnlyName reports whether p's name is revoked although the pattern that admitted it still admits other names.
 func (s *State) RevokesOnlyName(p *NodeCert) bool {
 	g := s.charter.Grants[p.Grant]
 	return IsPattern(g.Name) && !s.charter.isRevoked(p.Grant) && !g.isWithdrawn() && g.Stamp <= s.charter.Revoked[p.Name]
@@ -134,7 +137,8 @@ func (s *State) revokesSerial(serial string) bool {
 	return found
 }
 
-// Adopted returns what a node applies with whose certificate the charter has adopted, or nil.
+// Adopted returns the unsigned NodeCert with which a node requests a renewal if the charter has adopted its
+// certificate. Otherwise it returns nil.
 func (s *State) Adopted(name string, cert *x509.Certificate) *NodeCert {
 	grant, named := s.ownerOf(name)
 	if !named || s.charter.Grants[grant].Certificate != sha256.Sum256(cert.Raw) {
@@ -143,19 +147,20 @@ func (s *State) Adopted(name string, cert *x509.Certificate) *NodeCert {
 	return &NodeCert{Cluster: s.cluster, Name: name, Key: KeyOf(cert.PublicKey), Grant: grant}
 }
 
-// Role is what the holder of a pass is to the cluster, whatever the pass's end.
+// Role is the status of a certificate's holder in the cluster, regardless of whether the certificate has expired.
 type Role int
 
 const (
 	Unknown   Role = iota
-	Applicant      // it has an invitation, and no issuer is known to have admitted it
+	Applicant      // has an invitation, but no issuer is known to have admitted it
 	Member
 )
 
-// Recognize returns the role of the holder of a pass, or Stranger and the reason. A stranger costs one signature check.
+// Recognize returns the role of p's holder, or Unknown and the reason. Rejecting an unknown peer costs one signature
+// check.
 func (s *State) Recognize(p *NodeCert) (Role, error) {
 	err := s.checkAdmission(p, fromUntrusted)
-	if err == nil || err == ErrUsed { // that an invitation is revoked says more than that it was used
+	if err == nil || err == ErrUsed { // "revoked" is a more useful error than "already used"
 		err = cmp.Or(s.checkStanding(p), err)
 	}
 	if err != nil {
@@ -173,8 +178,8 @@ func (s *State) Recognize(p *NodeCert) (Role, error) {
 	return Applicant, nil
 }
 
-// Issue signs a pass for the holder of an application or of an earlier pass. The caller registers it before it issues
-// the next one.
+// Issue signs a node certificate for the peer that presented an application or an earlier certificate. The caller
+// must add the result to the register before it issues the next one.
 func (s *State) Issue(presented *NodeCert, issuer crypto.Signer, now time.Time) (*NodeCert, error) {
 	key := KeyOf(issuer.Public())
 	if !s.Issues(key) {
@@ -194,13 +199,13 @@ func (s *State) Issue(presented *NodeCert, issuer crypto.Signer, now time.Time) 
 	p := *presented
 	p.Tags = g.Tags
 	if !Key(g.Invitation).verifies(p.admissionDigest(), p.admission) {
-		p.admission = nil // the charter has the key, so nobody has looked at these bytes
+		p.admission = nil // the charter lists the key, so these bytes were never verified
 	}
 	p.until = uint32(min(max(now.Add(s.charter.Lifetime).Unix(), 0), math.MaxUint32))
 	p.issuer = key.id()
 	p.byECDSA = !key.isEd25519()
 	for _, recent := range s.register.certsOf(p.Grant) {
-		// However often a member asks, the cluster hears of few renewals.
+		// Reuse a recent certificate, so that a member that asks often cannot flood the cluster with renewals.
 		if age := p.Until().Sub(recent.Until()); compareSlots(recent, &p) == 0 && 0 <= age && age < s.charter.Lifetime/100 {
 			return recent, nil
 		}

@@ -9,18 +9,18 @@ import (
 	"slices"
 )
 
-// MaxBundle limits an encoded Bundle, in bytes.
+// MaxBundle is the maximum size of an encoded Bundle, in bytes.
 const MaxBundle = 32 << 20
 
-// Bundle is some or all of a State, on its way or in a file. It may come from anybody.
+// Bundle is the serialized form of all or part of a State, for the network or a file. Its contents are untrusted
+// until they are merged.
 type Bundle struct {
 	Editions  []SignedCharter `json:"editions,omitempty"`
-	Delta     *Delta          `json:"delta,omitempty"` // instead of Editions
+	Delta     *Delta          `json:"delta,omitempty"` // sent instead of Editions
 	NodeCerts [][]byte        `json:"passes,omitempty"`
-	Secrets   [][]byte        `json:"secrets,omitempty"` // the gossip keys that the editions name
+	Secrets   [][]byte        `json:"secrets,omitempty"` // the gossip keys that the editions refer to
 }
 
-// IsZero reports whether the bundle has nothing.
 func (b Bundle) IsZero() bool {
 	return len(b.Editions)+len(b.NodeCerts)+len(b.Secrets) == 0 && b.Delta == nil
 }
@@ -31,16 +31,15 @@ func (b Bundle) Public() Bundle {
 	return b
 }
 
-// Encode returns JSON, or nil for an empty bundle.
+// Encode returns the bundle as JSON, or nil if it is empty.
 func (b Bundle) Encode() []byte {
 	if b.IsZero() {
 		return nil
 	}
-	text, _ := json.Marshal(b) // it has only bytes
+	text, _ := json.Marshal(b) // cannot fail: all fields are bytes
 	return text
 }
 
-// ParseBundle is the reverse of Encode.
 func ParseBundle(text []byte) (b Bundle, err error) {
 	if len(text) == 0 {
 		return b, nil
@@ -49,15 +48,17 @@ func ParseBundle(text []byte) (b Bundle, err error) {
 	return b, err
 }
 
-// The elements of all lists in a text are limited, because an empty one takes far more memory than bytes.
-// A genuine bundle has few values besides editions and passes, each of which is much longer than minValueSize.
+// These limits bound the number of JSON values in a bundle, because an empty list element takes far more memory than
+// input. A genuine bundle consists mostly of editions and certificates, each of which is much longer than
+// minValueSize.
 const (
 	maxValues    = 16 * MaxGrants
 	freeValues   = 256
 	minValueSize = 64
 )
 
-// Decode reads JSON that has a bundle in it, within the limits of one. No error quotes the text.
+// Decode parses JSON that contains a bundle, and enforces the size limits of a bundle. Errors never quote the input,
+// which may contain secrets.
 func Decode(text []byte, into any) error {
 	allowed := min(maxValues, freeValues+len(text)/minValueSize)
 	if len(text) > MaxBundle || bytes.Count(text, []byte(",")) > allowed {
@@ -69,7 +70,7 @@ func Decode(text []byte, into any) error {
 	return nil
 }
 
-// Pinned returns the authority that has made an invitation, if the bundle names it.
+// Pinned returns the certificate of the CA that created the invitation, or nil if the bundle does not contain it.
 func (b Bundle) Pinned(i Invitation) *x509.Certificate {
 	for _, e := range b.Editions {
 		for _, h := range e.Handovers {
@@ -81,8 +82,8 @@ func (b Bundle) Pinned(i Invitation) *x509.Certificate {
 	return nil
 }
 
-// Summary describes a State in under a kilobyte, without its secrets. It has the register's sums, then the ID of each
-// edition. It is empty where there is no charter.
+// Summary describes a State in under a kilobyte, without its secrets. It consists of the register's checksums,
+// followed by the ID of each edition. It is empty if there is no charter.
 type Summary []byte
 
 func (s Summary) editions() []byte { return s[min(len(s), sumsSize):] }
@@ -103,7 +104,7 @@ func (s Summary) sum(bucket int) ID {
 	return ID(s[bucket*len(ID{}):])
 }
 
-// SameCharter reports whether two states have the same editions.
+// SameCharter reports whether the two summaries list the same editions.
 func (s Summary) SameCharter(other Summary) bool { return bytes.Equal(s.editions(), other.editions()) }
 
 // Digest returns the State.Digest of the state that the summary describes.

@@ -31,7 +31,6 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Limits of a charter.
 const (
 	MaxGrants  = 20_000
 	MaxPolicy  = 1 << 20 // bytes
@@ -40,56 +39,58 @@ const (
 	maxTrusted = 16
 )
 
-// Lifetime is how long a pass lasts.
+// Lifetime is the default validity period of a node certificate.
 const Lifetime = 30 * 24 * time.Hour
 
-// Stamp orders the decisions of an authority. It is the time in milliseconds, or else one more than the last stamp.
+// Stamp is a timestamp that orders the CA's decisions. It is the Unix time in milliseconds, increased if necessary to
+// exceed the previous stamp.
 type Stamp int64
 
-// Time returns about when the decision was made.
+// Time returns the approximate time of the decision.
 func (s Stamp) Time() time.Time { return time.UnixMilli(int64(s)) }
 
-// Charter is what an authority has decided. Nothing in it is ever taken back, so any two can be united.
+// Charter records the CA's decisions. Decisions are only ever added, so any two charters can be merged into their
+// union.
 type Charter struct {
-	Stamp     Stamp            `json:"stamp"` // the latest
+	Stamp     Stamp            `json:"stamp"` // stamp of the latest decision
 	Lifetime  time.Duration    `json:"lifetime"`
 	Grants    map[ID]Grant     `json:"grants"`
-	Revoked   map[string]Stamp `json:"revoked"`           // by name or pattern: the grants up to that stamp have ended
-	Serials   []string         `json:"serials,omitempty"` // of revoked certificates, sorted
+	Revoked   map[string]Stamp `json:"revoked"`           // by name or pattern; grants up to and including the stamp are revoked
+	Serials   []string         `json:"serials,omitempty"` // serial numbers of revoked certificates, sorted
 	Policy    Policy           `json:"policy,omitzero"`
-	Copies    []Digest         `json:"copies,omitempty"`  // of the local policies that nodes ignore, sorted
-	Trusted   [][]byte         `json:"trusted,omitempty"` // the certificates of a foreign PKI's authorities, sorted
+	Copies    []Digest         `json:"copies,omitempty"`  // digests of the local policies that nodes ignore, sorted
+	Trusted   [][]byte         `json:"trusted,omitempty"` // CA certificates of an external PKI, sorted
 	GossipKey GossipKey        `json:"gossip_key"`
 }
 
-// Policy is the text of the published policy, if there is one.
+// Policy is the published access policy. It is zero if none has been published.
 type Policy struct {
 	Stamp Stamp  `json:"stamp"`
 	Text  []byte `json:"text"`
 }
 
-// GossipKey names the gossip key. The key itself travels apart from the charter.
+// GossipKey identifies the current gossip key by its digest. The secret itself is sent separately from the charter.
 type GossipKey struct {
 	Stamp  Stamp  `json:"stamp"`
 	Digest Digest `json:"digest"`
 }
 
-// Grant is the right to a name and its tags, or to all names of a pattern.
+// Grant is the right to use a name and its tags, or any name that matches a pattern.
 type Grant struct {
 	Name  string   `json:"name"`
 	Tags  []string `json:"tags,omitempty"` // KEY=VALUE, sorted
 	Stamp Stamp    `json:"stamp"`
 
-	// An invited node proves its right with the invitation.
+	// Invitation is the public key with which an invited node's admission is verified.
 	Invitation ed25519.PublicKey `json:"invitation,omitempty"`
-	Until      int64             `json:"until,omitempty"`  // of the first use, in Unix seconds
-	Closed     bool              `json:"closed,omitempty"` // it has ended unused
+	Until      int64             `json:"until,omitempty"`  // deadline for first use, in Unix seconds
+	Closed     bool              `json:"closed,omitempty"` // the invitation expired or was withdrawn before it was used
 
-	// An adopted node has had a certificate of the authority.
+	// Certificate and Serial identify the CA-signed certificate of an adopted node.
 	Certificate Digest `json:"certificate,omitzero"`
 	Serial      string `json:"serial,omitempty"`
 
-	// Keys has the node's key, once the authority knows it. With more than one, the name is contested.
+	// Keys holds the node's public key once the CA knows it. More than one key means that the name is contested.
 	Keys []Key `json:"keys,omitempty"`
 
 	// The node is an issuer if it was appointed after its last dismissal. Dismissed also records a withdrawal.
@@ -97,23 +98,24 @@ type Grant struct {
 	Dismissed Stamp `json:"dismissed,omitempty"`
 }
 
-// isOpenTo reports whether the authority has left the grant to that key, or to any.
+// isOpenTo reports whether key may use the grant: either the grant lists key, or it lists no key and is not closed.
 func (g Grant) isOpenTo(key Key) bool {
 	return slices.ContainsFunc(g.Keys, key.Equal) || len(g.Keys) == 0 && !g.Closed
 }
 
-// isWithdrawn reports whether [Editor.Withdraw] has ended the invitation.
+// isWithdrawn reports whether the invitation was withdrawn with [Editor.Withdraw].
 //
-// A withdrawal has no field of its own, because release 0.4 would drop an unknown field when it signs. That release
-// keeps Dismissed, and ignores it for a pattern. It would reject all nodes of a pattern that is Closed.
+// A withdrawal has no dedicated field, because release 0.4 drops unknown fields when it signs. That release preserves
+// Dismissed, and ignores it on a pattern. Closed cannot be used for a pattern, because release 0.4 would then reject
+// all of the pattern's nodes.
 func (g Grant) isWithdrawn() bool { return g.Dismissed != 0 && (g.Closed || IsPattern(g.Name)) }
 
-// IsPattern reports whether a name stands for many.
+// IsPattern reports whether name contains a wildcard.
 func IsPattern(name string) bool { return strings.Contains(name, "*") }
 
-// Matches reports whether a name or pattern of a grant covers the name of a node.
+// Matches reports whether a grant's name or pattern matches a node name.
 func Matches(pattern, name string) bool {
-	matches, _ := path.Match(pattern, name) // of its special characters, a valid pattern has only *
+	matches, _ := path.Match(pattern, name) // * is the only special character in a valid pattern
 	return matches
 }
 
@@ -164,7 +166,7 @@ func (c *Charter) validate() error {
 		}
 		stamps = append(stamps, g.Stamp, g.Appointed, g.Dismissed)
 	}
-	if slices.Max(stamps) > c.Stamp { // a later decision could not overrule it
+	if slices.Max(stamps) > c.Stamp { // such an entry would override later decisions
 		return errors.New("one of its entries is newer than the charter itself")
 	}
 	return nil
@@ -183,7 +185,8 @@ func (g *Grant) validate() error {
 	return nil
 }
 
-// mergeCharters returns all decisions of the charters, in maps of its own. Their order does not matter.
+// mergeCharters returns the union of the charters' decisions, in newly allocated maps. The order of the arguments
+// does not matter.
 func mergeCharters(charters ...*Charter) *Charter {
 	all := &Charter{Grants: make(map[ID]Grant), Revoked: make(map[string]Stamp)}
 	for _, c := range charters {
@@ -208,7 +211,7 @@ func mergeCharters(charters ...*Charter) *Charter {
 	return all
 }
 
-// merge adds what has happened to the grant in another edition.
+// merge combines g with the copy of the same grant from another edition.
 func (g Grant) merge(other Grant) Grant {
 	g.Closed = g.Closed || other.Closed
 	g.Keys = union(g.Keys, other.Keys, Key.compare)
@@ -217,7 +220,7 @@ func (g Grant) merge(other Grant) Grant {
 	return g
 }
 
-// union returns a new, sorted slice without duplicates, or nil.
+// union returns the sorted, deduplicated elements of a and b in a new slice, or nil if there are none.
 func union[T any](a, b []T, compare func(T, T) int) []T {
 	both := slices.SortedFunc(slices.Values(slices.Concat(a, b)), compare)
 	return slices.CompactFunc(both, func(x, y T) bool { return compare(x, y) == 0 })

@@ -8,16 +8,16 @@ import (
 	"slices"
 )
 
-// ErrDelta means that a Delta does not lead from the receiver's charter to a signed edition. The receiver needs the
-// whole edition instead.
+// ErrDelta means that applying a Delta to the receiver's charter does not produce a signed edition. The receiver
+// needs the whole edition instead.
 var ErrDelta = errors.New("the change does not apply to this node's charter")
 
-// Delta is an edition without the entries that the receiver already has. It needs no signature of its own: the
-// receiver rebuilds the edition's exact bytes, and verifies the CA's signature on those. Release 0.4 ignores a Delta.
+// Delta is an edition without the entries that the receiver already has. It is not signed separately: the receiver
+// reconstructs the edition's exact bytes, and verifies the CA's signature on them. Release 0.4 ignores a Delta.
 type Delta struct {
 	To        Digest `json:"to"`        // the State.Digest of a state that has only this edition
 	Entries   []byte `json:"entries"`   // a Charter in JSON, with the new values of the changed entries
-	Signature []byte `json:"signature"` // of the edition
+	Signature []byte `json:"signature"` // the CA's signature on the whole edition
 }
 
 // DeltaFrom returns the delta for a state with the given digest. It returns nil if that state is not a recent
@@ -27,12 +27,12 @@ func (s *State) DeltaFrom(base Digest) *Delta {
 	if len(steps) == 0 || len(s.editions) != 1 {
 		return nil
 	}
-	// After a change, all leaves ask for the same delta.
+	// Cache the result, because after a change all leaves ask for the same delta.
 	const cached = 4
 	if d, ok := s.deltas.Get(base, cached); ok {
 		return d
 	}
-	entries, _ := json.Marshal(s.charter.entriesChangedIn(steps)) // the charter was read from JSON
+	entries, _ := json.Marshal(s.charter.entriesChangedIn(steps)) // cannot fail: the charter was parsed from JSON
 	d := &Delta{To: s.Digest(), Entries: entries, Signature: s.editions[0].Signature}
 	s.deltas.Put(base, d, cached)
 	return d
@@ -57,8 +57,8 @@ func (c *Charter) entriesChangedIn(steps []step) *Charter {
 	return changed
 }
 
-// rebuild returns the edition that a delta describes, which the caller must still verify. It returns none if the state
-// has that edition or has replaced it.
+// rebuild reconstructs the edition that d describes. The caller must still verify its signature. The result is empty
+// if s already has that edition or a successor.
 func (s *State) rebuild(d *Delta) ([]SignedCharter, error) {
 	if d == nil || d.To == s.Digest() || s.Follows(d.To) {
 		return nil, nil
@@ -86,8 +86,8 @@ func (s *State) rebuild(d *Delta) ([]SignedCharter, error) {
 	return []SignedCharter{e}, nil
 }
 
-// hasPlausibleSize limits the memory for entries that are parsed before their signature can be checked. An empty value
-// takes far more memory than bytes, while a genuine one has at least minEntrySize bytes on average.
+// hasPlausibleSize bounds the memory used to parse entries before their signature can be checked. An empty JSON value
+// takes far more memory than input, whereas genuine values average at least minEntrySize bytes.
 func hasPlausibleSize(entries []byte) bool {
 	const minEntrySize = 12
 	values := bytes.Count(entries, []byte(","))
@@ -97,7 +97,7 @@ func hasPlausibleSize(entries []byte) bool {
 // Follows reports whether the state with the given digest is a recent predecessor of s.
 func (s *State) Follows(earlier Digest) bool { return len(s.history.since(earlier)) > 0 }
 
-// Predecessors returns the digests of up to count states that s has replaced most recently.
+// Predecessors returns the digests of up to count of the most recent predecessors of s, newest first.
 func (s *State) Predecessors(count int) (digests []Digest) {
 	for _, step := range slices.Backward(s.history[max(0, len(s.history)-count):]) {
 		digests = append(digests, step.base)

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// Authority is what signs a charter.
+// Authority holds the CA certificate and key with which a charter is signed.
 type Authority struct {
 	Cluster     string
 	Certificate *x509.Certificate
@@ -21,24 +21,24 @@ type Authority struct {
 	CheckPolicy func(text []byte) (warnings []string, err error)
 }
 
-// Editor changes the charter on behalf of the CA. The "parley ca" commands give it the editions that they know, record
-// decisions in a draft (editor_decisions.go), and sign the draft. It writes no file, and is not safe for concurrent
-// use.
+// Editor changes the charter on behalf of the CA. The "parley ca" commands merge all known editions into it, record
+// decisions in a draft (editor_decisions.go), and sign the draft. An Editor writes no files, and is not safe for
+// concurrent use.
 type Editor struct {
 	authority Authority
-	handovers []Handover // that leads to the authority
+	handovers []Handover // the chain of CAs that ends with authority
 	state     *State
 	draft     *Charter
 	newKey    bool // the next edition gets a new gossip key
 	allKeys   bool // the next edition lists the keys of all enrolled nodes
 
-	// See grantsNamed.
+	// byName indexes the grants of the draft that indexed points to; see grantsNamed.
 	byName  map[string][]ID
 	indexed *Charter
 }
 
-// grantsNamed returns the draft's grants for a name or a pattern, in no order. It builds its index once for each draft,
-// so that a command with thousands of names takes linear time.
+// grantsNamed returns the draft's grants for a name or pattern, in no particular order. It builds an index once per
+// draft, so that a command with thousands of names takes linear time.
 func (d *Editor) grantsNamed(name string) []ID {
 	if d.indexed != d.draft {
 		d.byName, d.indexed = make(map[string][]ID), d.draft
@@ -49,7 +49,6 @@ func (d *Editor) grantsNamed(name string) []ID {
 	return d.byName[name]
 }
 
-// insert puts a grant into the draft.
 func (d *Editor) insert(id ID, g Grant) {
 	if others := d.grantsNamed(g.Name); !slices.Contains(others, id) {
 		d.byName[g.Name] = append(others, id)
@@ -67,22 +66,21 @@ func NewEditor(a Authority) *Editor {
 	}
 }
 
-// Authority returns the certificate of the authority that signs.
 func (d *Editor) Authority() *x509.Certificate { return d.authority.Certificate }
 
-// State returns what the desk has learnt and signed. Decisions show there after Sign.
+// State returns the merged and signed editions. It includes the draft's decisions only after Sign.
 func (d *Editor) State() *State { return d.state }
 
-// Merge takes an encoded Bundle: from the authority's file, from the cluster, or a node's file. It comes before
-// the decisions.
+// Merge adds an encoded Bundle, from the CA's file, the cluster or a node's file, to the Editor's state. Call it
+// before making decisions.
 //
-// Errors: ErrReplaced if this authority has handed over, ErrNotSigned, or that the bundle is damaged.
+// It returns ErrReplaced if this CA has been replaced by another, ErrNotSigned, or an error for a damaged bundle.
 func (d *Editor) Merge(encoded []byte) error {
 	b, err := ParseBundle(encoded)
 	if err != nil {
 		return err
 	}
-	b.Editions = slices.DeleteFunc(b.Editions, d.isOfPredecessor) // a node may not have heard of the handover yet
+	b.Editions = slices.DeleteFunc(b.Editions, d.isOfPredecessor) // the source may not know about the handover yet
 	d.state, _, err = d.state.Merge(b)
 	d.draft = mergeCharters(d.draft, d.state.charter)
 	if d.state.Retires(d.authority.Certificate) {
@@ -106,8 +104,8 @@ func (d *Editor) nextStamp() Stamp {
 	return d.draft.Stamp
 }
 
-// HandOver makes next the authority, which signs from now on. Nodes then reject the editions and the certificates
-// of the present one, except the certificates that were adopted.
+// HandOver replaces the CA with next, which signs all further editions. Nodes then reject the old CA's editions and
+// certificates, except for adopted certificates.
 func (d *Editor) HandOver(next Authority) (err error) {
 	if next.Cluster != d.authority.Cluster || d.state.Retires(next.Certificate) || KeyOf(next.Key.Public()).Equal(KeyOf(d.authority.Key.Public())) {
 		return errors.New("the successor must be a new CA for the same cluster")
@@ -119,18 +117,18 @@ func (d *Editor) HandOver(next Authority) (err error) {
 	d.handovers = append(slices.Clone(d.handovers), h)
 	d.authority = next
 	d.newKey = true
-	d.allKeys = true // nodes get this edition whole anyway
+	d.allKeys = true // nodes receive this edition in full anyway
 	return nil
 }
 
-// Sign makes the next edition, which also lists keys of nodes that have enrolled (editor_keys.go). The result is an
-// encoded Bundle of all that the Editor knows. It is a secret, since it may have the gossip key.
+// Sign signs the draft as the next edition, after adding the keys of enrolled nodes (editor_keys.go). It returns the
+// Editor's whole state as an encoded Bundle. The result is secret, because it may contain the gossip key.
 func (d *Editor) Sign() ([]byte, error) {
 	d.listKeys()
 	d.draft.Lifetime = cmp.Or(d.draft.Lifetime, Lifetime)
 	stamp := d.nextStamp()
 	var b Bundle
-	if d.newKey || len(d.state.editions) != 1 { // of a fork's keys, each may be known to a node that the other revokes
+	if d.newKey || len(d.state.editions) != 1 { // after a fork, each branch's key may be known to a node that another branch revokes
 		secret := randomBytes(gossipKeySize)
 		d.draft.GossipKey = GossipKey{stamp, digestOfSecret(secret)}
 		b.Secrets = [][]byte{secret}

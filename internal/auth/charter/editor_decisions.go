@@ -14,29 +14,29 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// Why an Editor does not take a decision.
+// Reasons why an Editor rejects a decision.
 var (
 	ErrAdmitted    = errors.New(wiretext.NameAdmitted)
 	ErrUnknownName = errors.New("the charter has no node with that name")
 )
 
-// Terms are those of an invitation.
+// Terms are the parameters of an invitation.
 type Terms struct {
-	Name   string // or a pattern, whose invitation works many times
+	Name   string // a name, or a pattern for a reusable invitation
 	Tags   map[string]string
 	Until  time.Time
 	Issuer bool
 	Seeds  []string
 }
 
-// Invite adds an invitation. It takes the place of an unused or contested one for the same single name.
+// Invite adds an invitation. It replaces an unused or contested invitation for the same single name.
 //
-// Errors: ErrAdmitted, or that the terms are malformed.
+// It returns ErrAdmitted if a node already has the name, or an error if the terms are malformed.
 func (d *Editor) Invite(t Terms) (Invitation, error) {
 	if err := validSeeds(t.Seeds); err != nil {
 		return Invitation{}, err
 	}
-	signer := &x509.Certificate{Raw: d.handovers[len(d.handovers)-1].Authority} // as nodes show it
+	signer := &x509.Certificate{Raw: d.handovers[len(d.handovers)-1].Authority} // the CA certificate that nodes will present
 	i := Invitation{
 		Cluster: d.authority.Cluster, Name: t.Name, Seeds: t.Seeds,
 		pin: pinOf(signer), secret: (*[secretSize]byte)(randomBytes(secretSize)),
@@ -48,16 +48,17 @@ func (d *Editor) Invite(t Terms) (Invitation, error) {
 	return i, d.add(i.Grant(), g)
 }
 
-// Admit gives a name to a key without an invitation, as to the first node. It returns what the node applies with.
+// Admit assigns a name to a key without an invitation, as is needed for a cluster's first node. It returns the
+// unsigned NodeCert with which the node requests its certificate.
 func (d *Editor) Admit(name string, key Key, tags map[string]string) (*NodeCert, error) {
 	p := &NodeCert{Cluster: d.authority.Cluster, Name: name, Key: key, Grant: ID(randomBytes(len(ID{})))}
 	return p, d.add(p.Grant, Grant{Name: name, Tags: tagList(tags), Keys: []Key{key}})
 }
 
-// Adopt admits the name, key and tags of a valid certificate that this authority or one of Trust has signed. Its node
-// renews itself from then on.
+// Adopt admits the name, key and tags of a valid certificate that was signed by this CA or by one added with Trust.
+// The node then renews its certificate automatically.
 //
-// Errors: ErrAdmitted, ErrRevoked, or why the certificate is not valid.
+// It returns ErrAdmitted, ErrRevoked, or the reason why the certificate is invalid.
 func (d *Editor) Adopt(cert *x509.Certificate) error {
 	options := x509.VerifyOptions{Roots: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}
 	options.Roots.AddCert(d.authority.Certificate)
@@ -79,8 +80,8 @@ func (d *Editor) Adopt(cert *x509.Certificate) error {
 	case d.draft.Revoked[name] != 0 || slices.Contains(d.draft.Serials, serial):
 		return ErrRevoked
 	}
-	// The lowest stamp, since the certificate is older than any decision. So two copies of the authority that
-	// adopt it apart make the same grant, and none lifts a revocation that it does not know of.
+	// Use the lowest stamp, since the certificate predates all decisions. Two copies of the CA that adopt it
+	// independently then create the same grant, and neither can override a revocation that it does not know about.
 	g := Grant{Name: name, Tags: tagList(tags), Stamp: 1, Keys: []Key{key}, Certificate: sha256.Sum256(cert.Raw), Serial: serial}
 	if _, taken := d.grantOf(name); taken {
 		return ErrAdmitted
@@ -105,7 +106,7 @@ func (d *Editor) add(id ID, g Grant) error {
 	return nil
 }
 
-// grantOf returns the grant that represents a single name, unless it is revoked.
+// grantOf returns the current unrevoked grant for a single name.
 func (d *Editor) grantOf(name string) (grant ID, found bool) {
 	var grants []ID
 	for _, id := range d.grantsNamed(name) {
@@ -117,7 +118,7 @@ func (d *Editor) grantOf(name string) (grant ID, found bool) {
 	return d.draft.ownerAmong(grants, d.keysOf)
 }
 
-// keysOf is State.keysOf with the decisions that are not signed yet.
+// keysOf is like State.keysOf, but includes the draft's unsigned decisions.
 func (d *Editor) keysOf(grant ID) []Key {
 	if keys := d.draft.Grants[grant].Keys; len(keys) > 0 {
 		return keys
@@ -125,12 +126,13 @@ func (d *Editor) keysOf(grant ID) []Key {
 	return d.state.keysOf(grant)
 }
 
-// Withdraw ends an invitation, and keeps the nodes that it has admitted.
+// Withdraw cancels an invitation. Nodes that it has already admitted keep their identities.
 //
-// Issuers enforce the withdrawal of a pattern. That of a single name is enforced by all nodes, which also reject a
-// node whose use of the invitation the desk does not know about. So the desk must have the register of all issuers.
+// Only issuers enforce the withdrawal of a pattern. All nodes enforce the withdrawal of a single name, and will
+// reject a node that used the invitation without the Editor's knowledge. The Editor must therefore have merged the
+// registers of all issuers.
 //
-// Errors: ErrUnknownName, or ErrAdmitted if the invitation is for a single name and has been used.
+// It returns ErrUnknownName, or ErrAdmitted if the invitation is for a single name and has been used.
 func (d *Editor) Withdraw(grant ID) error {
 	g, known := d.draft.Grants[grant]
 	switch {
@@ -142,17 +144,19 @@ func (d *Editor) Withdraw(grant ID) error {
 		return nil
 	}
 	g.Closed = !IsPattern(g.Name)
-	d.newKey = d.newKey || g.Closed // a machine may be using the invitation just now
+	d.newKey = d.newKey || g.Closed // a machine may be using the invitation right now
 	g.Dismissed = d.nextStamp()
 	d.draft.Grants[grant] = g
 	return nil
 }
 
-// dismiss ends the offices of a name. The stamp then stays, however often the name is revoked later.
+// dismiss removes the issuer role from all grants of name. A grant that is already dismissed keeps its stamp, however
+// often the name is revoked later.
 func (d *Editor) dismiss(name string) {
 	for _, id := range d.grantsNamed(name) {
 		g := d.draft.Grants[id]
-		// Even a former issuer's key can sign a second pass for an invitation, until the charter lists the first key.
+		// Even a former issuer's key can sign a second certificate for an invitation, until the charter lists the
+		// first node's key.
 		d.allKeys = d.allKeys || g.Appointed != 0
 		if g.Appointed > g.Dismissed {
 			g.Dismissed = d.nextStamp()
@@ -161,9 +165,8 @@ func (d *Editor) dismiss(name string) {
 	}
 }
 
-// SetIssuer appoints or dismisses a node that was invited by name or adopted.
-//
-// Errors: ErrUnknownName.
+// SetIssuer appoints or dismisses as an issuer a node that was invited by name or adopted. It returns ErrUnknownName
+// if there is no such node.
 func (d *Editor) SetIssuer(name string, issues bool) error {
 	id, found := d.grantOf(name)
 	if !found {
@@ -179,8 +182,8 @@ func (d *Editor) SetIssuer(name string, issues bool) error {
 	return nil
 }
 
-// Revoke ends the invitations and identities of a name or a pattern, and replaces the gossip key. It takes any name,
-// since the charter does not know all nodes.
+// Revoke invalidates the invitations and identities of a name or pattern, and replaces the gossip key. It accepts any
+// valid name, because the charter does not list every node.
 func (d *Editor) Revoke(name string) error {
 	if err := validPattern(name); err != nil {
 		return err
@@ -191,8 +194,8 @@ func (d *Editor) Revoke(name string) error {
 	return nil
 }
 
-// RevokeSerial rejects one certificate with its renewals, and replaces the gossip key. If the certificate holds a
-// name of the charter, that is revoked.
+// RevokeSerial revokes one certificate and its renewals, and replaces the gossip key. If the certificate's grant is
+// the current one for a name, that name is revoked too.
 func (d *Editor) RevokeSerial(serial string) error {
 	digits := strings.TrimLeft(strings.ToLower(serial), "0")
 	if digits == "" || strings.Trim(digits, "0123456789abcdef") != "" {
@@ -214,7 +217,8 @@ func (d *Editor) RevokeSerial(serial string) error {
 // ReplaceGossipKey gives the next edition a new gossip key.
 func (d *Editor) ReplaceGossipKey() { d.newKey = true }
 
-// SetPolicy publishes a policy, and returns the warnings about it. A node's own policy applies beside it.
+// SetPolicy publishes a policy and returns any warnings about it. A node's local policy applies in addition to the
+// published one.
 func (d *Editor) SetPolicy(text []byte) (warnings []string, err error) {
 	text = bytes.TrimPrefix(text, []byte("\ufeff"))
 	if len(bytes.TrimSpace(text)) == 0 {
@@ -226,35 +230,38 @@ func (d *Editor) SetPolicy(text []byte) (warnings []string, err error) {
 	return warnings, err
 }
 
-// IgnoreCopies makes nodes ignore their own policy while it has these rules and one is published. The copies of the
-// authority's former file would otherwise block each widening.
+// IgnoreCopies makes nodes ignore their local policy if it has the same rules as policy and a policy has been
+// published. Otherwise, leftover copies of the CA's former policy file would block every rule that the published
+// policy adds.
 func (d *Editor) IgnoreCopies(policy []byte) {
 	d.draft.Copies = union(d.draft.Copies, []Digest{PolicyDigest(policy)}, Digest.compare)
 }
 
-// Trust makes all nodes accept the certificates of a foreign PKI, also those nodes that join by an invitation.
+// Trust makes all nodes, including those that joined by invitation, accept certificates signed by the CA of an
+// external PKI.
 func (d *Editor) Trust(authority *x509.Certificate) {
 	d.draft.Trusted = union(d.draft.Trusted, [][]byte{authority.Raw}, bytes.Compare)
 }
 
-// KeepTrustOnly ends the trust in all other further authorities. It follows HandOver, since only a new authority can
-// take a decision back.
+// KeepTrustOnly removes every CA that was added with Trust, except those in kept. Call it after HandOver, because
+// only a new CA can undo a decision.
 func (d *Editor) KeepTrustOnly(kept []*x509.Certificate) {
 	d.draft.Trusted = slices.DeleteFunc(d.draft.Trusted, func(der []byte) bool {
 		return !slices.ContainsFunc(kept, func(authority *x509.Certificate) bool { return bytes.Equal(authority.Raw, der) })
 	})
 }
 
-// SetLifetime sets that of passes, in the first edition.
+// SetLifetime sets the validity period of node certificates. Call it before signing the first edition.
 func (d *Editor) SetLifetime(lifetime time.Duration) { d.draft.Lifetime = lifetime }
 
-// closeAfter is how long the news of an invitation's use may take to reach the authority.
+// closeAfter is how long after its expiry an invitation can be closed. It allows time for the CA to learn that the
+// invitation was used.
 const closeAfter = 24 * time.Hour
 
-// CloseUnused closes the invitations that have expired unused, so that not even a stolen issuer can honour them.
+// CloseUnused closes the invitations that have expired unused, so that not even a compromised issuer can accept them.
 //
-// The desk must just have learnt the register of all issuers, and all of them must have been running since the given
-// time. Earlier invitations stay as they are: an issuer that has restarted may have been restored from a backup, and
+// The Editor must just have merged the registers of all issuers, and all issuers must have been running since the
+// given time. Older invitations are left open: an issuer that restarted may have been restored from a backup, and
 // closing an invitation whose use it has forgotten would evict a node.
 func (d *Editor) CloseUnused(issuersRunningSince time.Time) {
 	for id, g := range d.draft.Grants {

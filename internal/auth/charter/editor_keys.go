@@ -5,16 +5,17 @@ import (
 	"slices"
 )
 
-// The register makes a named invitation single-use as long as the issuers are honest. Once an edition lists the node's
-// key, not even a stolen issuer can use the invitation again. But every node receives each grant that changes, so after
-// a mass enrollment the keys would delay a revocation. An edition of a large charter therefore lists only a few of them.
-// The others stay in the register, which the CA stores together with the charter.
+// The register makes a named invitation single-use as long as the issuers are honest. Once an edition lists the
+// node's key, not even a compromised issuer can reuse the invitation. However, every node receives each changed
+// grant, so after a mass enrollment the keys would delay a revocation. Each edition of a large charter therefore adds
+// only a few keys. The others stay in the register, which the CA stores together with the charter.
 
 const (
-	// smallCharter is the number of grants up to which the cost of the charter needs no attention.
+	// smallCharter is the number of grants up to which every edition lists all keys.
 	smallCharter = 128
 
-	// keyBudget is roughly how many bytes of grants an edition of a large charter spends on keys that could wait.
+	// keyBudget is roughly how many bytes of changed grants an edition of a large charter spends on keys that are not
+	// urgent.
 	keyBudget = 1500
 )
 
@@ -32,7 +33,7 @@ func (d *Editor) KeyBacklog() int {
 	return len(d.unlisted())
 }
 
-// unlisted returns the used grants whose keys the draft lacks, the oldest first.
+// unlisted returns the used grants whose keys are missing from the draft, oldest first.
 func (d *Editor) unlisted() (grants []ID) {
 	for id, g := range d.draft.Grants {
 		if len(g.Keys) == 0 && len(d.state.keysOf(id)) > 0 {
@@ -45,22 +46,23 @@ func (d *Editor) unlisted() (grants []ID) {
 
 // listKeys copies keys from the register to the draft.
 func (d *Editor) listKeys() {
-	// The draft's decisions count, because a new invitation can make an entry essential.
+	// Evaluate against the draft, because a new invitation can make an entry essential.
 	next := *d.state
 	next.setCharter(d.draft)
 	budget := keyBudget
 	for _, id := range d.unlisted() {
 		g := d.draft.Grants[id]
 		g.Keys = d.state.keysOf(id)
-		// A machine that has lost its name, to a second user or to another grant, must lose the gossip key too.
+		// A machine that has lost its name, to a second user of the invitation or to another grant, must also lose
+		// the gossip key.
 		evicts := len(g.Keys) > 1 || d.state.sharesName(id)
-		// Leaves would otherwise need the essential entry itself.
+		// An essential entry cannot wait, because leaves need a copy of it until its key is listed.
 		canWait := d.draft.isLarge() && !d.allKeys && !evicts && !next.isEssential(id)
 		if canWait && budget <= 0 {
 			continue
 		}
 		if canWait {
-			text, _ := json.Marshal(g) // it has only bytes, strings and numbers
+			text, _ := json.Marshal(g) // cannot fail
 			budget -= len(text)
 		}
 		d.draft.Grants[id] = g

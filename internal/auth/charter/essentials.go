@@ -5,9 +5,9 @@ import (
 	"sync"
 )
 
-// Only issuers and members keep the whole register. Other nodes need just its essential entries, on which the check of
-// a pass depends: those of issuers, of contested names, and of names that another grant covers too. An entry stops
-// being essential once an edition lists the node's key.
+// Only issuers and members store the whole register. Other nodes need only its essential entries, which are those
+// that affect certificate checks: the entries of issuers, of contested names, and of names that another grant also
+// covers. An entry stops being essential once an edition lists the node's key.
 
 // essentials caches the essential entries of a State, because every greeting asks for them. Successive states share
 // the cache until the charter or an essential entry changes.
@@ -36,7 +36,7 @@ func (s *State) essential() *essentials {
 		slices.SortFunc(e.grants, ID.compare)
 		var parts [][]byte
 		for _, grant := range e.grants {
-			var holder Key // none for a contested name, since nodes may know different claimants
+			var holder Key // nil for a contested name, because nodes may know different claimants
 			if keys := s.keysOf(grant); len(keys) == 1 {
 				holder = keys[0]
 			}
@@ -48,10 +48,10 @@ func (s *State) essential() *essentials {
 	return e
 }
 
-// EssentialsDigest identifies who holds the grants of the essential entries. A renewal does not change it.
+// EssentialsDigest returns a hash of the essential grants and the keys that hold them. Renewals do not change it.
 func (s *State) EssentialsDigest() ID { return s.essential().digest }
 
-// Essentials is Beyond with only the essential entries of the register.
+// Essentials is like MissingFrom, but includes only the essential entries of the register.
 func (s *State) Essentials(other Summary) Bundle {
 	var certs []*NodeCert
 	for _, grant := range s.essential().grants {

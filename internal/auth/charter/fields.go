@@ -1,6 +1,7 @@
 package charter
 
-// Passes and invitations must be short. They consist of fields of up to 255 bytes, each after a byte with its length.
+// maxField is the maximum length of a field. To keep node certificates and invitations short, they are encoded as
+// fields with a one-byte length prefix.
 
 const maxField = 255
 
@@ -12,7 +13,7 @@ func appendFields[T ~string | ~[]byte](b []byte, fields ...T) []byte {
 	return b
 }
 
-// fieldReader returns zeros once it has run short.
+// fieldReader decodes length-prefixed fields. If the input is truncated, it sets short and returns zeros.
 type fieldReader struct {
 	rest  []byte
 	short bool

@@ -10,16 +10,15 @@ import (
 // Limits of a history. A node that is further behind gets the whole edition.
 const (
 	maxSteps   = 4096
-	maxEntries = 2 * MaxGrants // that all steps name together
+	maxEntries = 2 * MaxGrants // total number of grants and revoked names in all steps
 )
 
-// history lists which entries each recent change of the charter has touched, the oldest change first. It holds no
-// values, because a Delta takes those from the current charter. The slice is never modified.
+// history records which entries each recent change to the charter modified, oldest first. It stores no values,
+// because a Delta takes them from the current charter. The slice is never modified.
 type history []step
 
-// step is one change.
 type step struct {
-	base    Digest // of the state before the change
+	base    Digest // digest of the state before the change
 	parts   byte
 	grants  []ID
 	revoked []string
@@ -41,8 +40,8 @@ func (h history) since(base Digest) []step {
 	return nil
 }
 
-// historyAfter returns the history of next, which has more editions than s. A handover to another CA starts a new
-// history, because a Delta can neither name a CA nor remove an entry.
+// historyAfter returns the history of next, the result of merging new editions into s. A handover to another CA
+// starts a new history, because a Delta can neither change the CA nor remove an entry.
 func (s *State) historyAfter(next *State) history {
 	hasOtherHandovers := func(e *edition) bool { return !reflect.DeepEqual(e.Handovers, next.editions[0].Handovers) }
 	if !s.Exists() || slices.ContainsFunc(slices.Concat(s.editions, next.editions), hasOtherHandovers) {
@@ -76,20 +75,20 @@ func stepBetween(base Digest, before, after *Charter) step {
 	if after.Policy.Stamp != before.Policy.Stamp || !bytes.Equal(after.Policy.Text, before.Policy.Text) {
 		s.parts |= partPolicy
 	}
-	// The lists only grow.
+	// Comparing lengths is enough, because the lists only grow.
 	if len(after.Serials) != len(before.Serials) || len(after.Copies) != len(before.Copies) || len(after.Trusted) != len(before.Trusted) {
 		s.parts |= partLists
 	}
 	return s
 }
 
-// hasStateOf compares the fields that can change during the life of a grant.
+// hasStateOf reports whether the mutable fields of the two grants are equal.
 func (g Grant) hasStateOf(other Grant) bool {
 	return g.Closed == other.Closed && g.Appointed == other.Appointed && g.Dismissed == other.Dismissed && slices.EqualFunc(g.Keys, other.Keys, Key.Equal)
 }
 
-// historyVersion is the first byte of a stored history. Each step follows as its base (32 bytes), its parts (1), the
-// number of grants (4), their IDs (8 each), the number of revoked names (4), and those names as fields.
+// historyVersion is the first byte of a stored history. Each step follows, encoded as its base (32 bytes), parts (1),
+// number of grants (4), grant IDs (8 each), number of revoked names (4), and the names as length-prefixed fields.
 const historyVersion = 1
 
 func (h history) encode() []byte {
@@ -109,7 +108,8 @@ func (h history) encode() []byte {
 	return b
 }
 
-// parseHistory returns nil for a damaged history, or one of another version. Peers then get whole editions.
+// parseHistory decodes a stored history. It returns nil if the data is damaged or of another version, in which case
+// peers receive whole editions.
 func parseHistory(b []byte) (h history) {
 	r := fieldReader{rest: b}
 	if r.fixed(1)[0] != historyVersion {

@@ -15,33 +15,35 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// An invitation is written as the prefix and, in base64 for URLs: the pin, the secret, fields for the cluster, the
-// name and each seed, and a CRC-32 of all that. No host name has a plus sign, so none is mistaken for an invitation.
+// The text of an invitation is the prefix followed by the URL-safe base64 encoding of: the pin, the secret,
+// length-prefixed fields for the cluster, the name and each seed, and a CRC-32 of the preceding bytes. The plus sign
+// in the prefix ensures that no host name is mistaken for an invitation.
 const (
 	invitationPrefix = "parley1+"
 	pinSize          = 16
 	secretSize       = 16
 
-	// MaxSeeds limits the seeds of an invitation.
+	// MaxSeeds is the maximum number of seeds in an invitation.
 	MaxSeeds = 8
 
-	// MaxInvitation limits the text of an invitation, in bytes.
+	// MaxInvitation is the maximum length of an invitation's text, in bytes.
 	MaxInvitation = 8 << 10
 )
 
-// Invitation lets a machine join. Only Reveal shows its secret.
+// Invitation is the secret with which a machine joins a cluster. Only Reveal exposes the secret; printing an
+// Invitation does not.
 type Invitation struct {
 	Cluster string
-	Name    string // or a pattern
+	Name    string // a name or a pattern
 	Seeds   []string
 
-	pin    [pinSize]byte     // of the authority's key
-	secret *[secretSize]byte // a pointer, which no verb of fmt follows
+	pin    [pinSize]byte     // hash of the CA certificate
+	secret *[secretSize]byte // a pointer, so that no fmt verb prints the secret
 }
 
 func (i Invitation) String() string { return "the invitation for " + i.Name }
 
-// Reveal returns the text that ParseInvitation reads.
+// Reveal returns the invitation's secret text, which ParseInvitation accepts.
 func (i Invitation) Reveal() string {
 	b := slices.Concat(i.pin[:], i.secret[:])
 	b = appendFields(b, i.Cluster, i.Name)
@@ -55,16 +57,16 @@ func HasInvitation(text string) bool {
 	return strings.Contains(strings.ToLower(text), invitationPrefix)
 }
 
-// ErrDamaged means that the text of an invitation is not as it was made.
+// ErrDamaged means that the text of an invitation was truncated or altered.
 var ErrDamaged = errors.New("the invitation is truncated or altered, possibly by an email client; copy the whole invitation again")
 
-// ParseInvitation reads an invitation. It ignores what stands before it, and blanks, line breaks and quotation marks.
-// No error quotes the text.
+// ParseInvitation parses the text of an invitation. It ignores any text before the prefix, as well as white space and
+// quotation marks. Errors never quote the text.
 func ParseInvitation(text string) (Invitation, error) {
 	if len(text) > MaxInvitation {
 		return Invitation{}, fmt.Errorf("not an invitation: it is longer than %d bytes", MaxInvitation)
 	}
-	text = strings.Replace(text, "Parley1+", invitationPrefix, 1) // as a phone begins a message
+	text = strings.Replace(text, "Parley1+", invitationPrefix, 1) // phones capitalize the start of a message
 	_, encoded, found := strings.Cut(strings.Map(dropWrapping, text), invitationPrefix)
 	if !found {
 		return Invitation{}, errors.New(`not an invitation: the output of "parley ca invite" begins with "parley1" and a plus sign`)
@@ -87,7 +89,8 @@ func ParseInvitation(text string) (Invitation, error) {
 	return i, nil
 }
 
-// dropWrapping is for strings.Map. It drops what editors, shells and mail programs put around and into a long word.
+// dropWrapping is a strings.Map function that removes the characters that editors, shells and mail programs insert
+// around and into a long word.
 func dropWrapping(r rune) rune {
 	if unicode.In(r, unicode.White_Space, unicode.Quotation_Mark, unicode.Cf) || strings.ContainsRune("`<>\\=.,;", r) {
 		return -1
@@ -95,7 +98,8 @@ func dropWrapping(r rune) rune {
 	return r
 }
 
-// SeedsWith returns the invitation's seeds after those of more that it could have had, up to MaxSeeds.
+// SeedsWith returns the valid seeds in more, followed by the invitation's seeds, without duplicates and up to
+// MaxSeeds in total.
 func (i Invitation) SeedsWith(more []string) (seeds []string) {
 	for _, seed := range slices.Concat(more, i.Seeds) {
 		if !slices.Contains(seeds, seed) && validSeeds(append(seeds, seed)) == nil {
@@ -126,7 +130,7 @@ func (i Invitation) key() ed25519.PrivateKey {
 // Grant returns the ID of the invitation's grant.
 func (i Invitation) Grant() ID { return KeyOf(i.key().Public()).id() }
 
-// Pins reports whether the authority has made the invitation.
+// Pins reports whether the invitation was created by the given CA.
 func (i Invitation) Pins(authority *x509.Certificate) bool { return pinOf(authority) == i.pin }
 
 func pinOf(authority *x509.Certificate) [pinSize]byte {
@@ -134,7 +138,8 @@ func pinOf(authority *x509.Certificate) [pinSize]byte {
 	return [pinSize]byte(digest[:])
 }
 
-// Apply returns the pass that a node shows to be admitted. No issuer has signed it.
+// Apply returns an application: a NodeCert that contains the node's admission but no issuer's signature. The node
+// presents it to request a certificate.
 func (i Invitation) Apply(name string, key Key) *NodeCert {
 	p := &NodeCert{Cluster: i.Cluster, Name: name, Key: key, Grant: i.Grant()}
 	p.admission = ed25519.Sign(i.key(), p.admissionDigest())

@@ -5,10 +5,11 @@ import (
 	"time"
 )
 
-// An issuer signs with the key of its node. What it has signed stays valid for a lifetime after it has left office, so
-// that revoking it cuts nobody off. That gives a thief nothing new: a pass still needs an admission.
+// An issuer signs with its node key. Certificates that it signed remain valid for up to one Lifetime after it stops
+// being an issuer, so that revoking an issuer disconnects no other node. An attacker who has the key gains nothing
+// from this, because a certificate still needs an admission.
 
-// retiredAt returns when an issuer was dismissed, revoked or superseded, or 0 if it is in office.
+// retiredAt returns when an issuer was dismissed, revoked or superseded, or 0 if it is still active.
 func (s *State) retiredAt(issuer ID) Stamp {
 	g := s.charter.Grants[issuer]
 	switch revoked := s.charter.Revoked[g.Name]; {
@@ -17,12 +18,13 @@ func (s *State) retiredAt(issuer ID) Stamp {
 	case revoked >= g.Stamp:
 		return revoked
 	}
-	// Only the charter counts here. Otherwise the passes that the register accepts would depend on their order.
+	// Use only the charter here. Using the register would make its contents depend on the order in which certificates
+	// arrive.
 	return s.supersededAt(g.Name, issuer, func(id ID) []Key { return s.charter.Grants[id].Keys })
 }
 
-// issuerOf returns the grant and the key that a pass names as its issuer's, or a nil key. A former issuer does not count
-// for the invitations that came after it.
+// issuerOf returns the grant and key of the issuer that p refers to, or a nil key if there is none. A former issuer
+// is not accepted for invitations that were created after it retired.
 func (s *State) issuerOf(p *NodeCert) (issuer ID, key Key) {
 	for _, issuerGrant := range s.issuerGrants {
 		left := s.retiredAt(issuerGrant)
@@ -39,7 +41,8 @@ func (s *State) issuerOf(p *NodeCert) (issuer ID, key Key) {
 	return issuer, key
 }
 
-// expiryOf returns when a pass of that issuer ends.
+// expiryOf returns when p expires. That is earlier than p.Until if its issuer retired more than a lifetime before
+// then.
 func (s *State) expiryOf(p *NodeCert, issuer ID) time.Time {
 	left := s.retiredAt(issuer)
 	if last := left.Time().Add(s.charter.Lifetime); left != 0 && last.Before(p.Until()) {
@@ -48,7 +51,7 @@ func (s *State) expiryOf(p *NodeCert, issuer ID) time.Time {
 	return p.Until()
 }
 
-// Issuers returns the names of the issuers that have joined and are in office, sorted.
+// Issuers returns the sorted names of the active issuers that have joined.
 func (s *State) Issuers() (names []string) {
 	for _, issuerGrant := range s.issuerGrants {
 		if s.activeIssuerKey(issuerGrant) != nil {
@@ -59,7 +62,7 @@ func (s *State) Issuers() (names []string) {
 	return names
 }
 
-// Issues reports whether the key is that of one of Issuers.
+// Issues reports whether key belongs to an active issuer.
 func (s *State) Issues(key Key) bool {
 	return key != nil && slices.ContainsFunc(s.issuerGrants, func(issuerGrant ID) bool { return key.Equal(s.activeIssuerKey(issuerGrant)) })
 }
@@ -71,9 +74,9 @@ func (s *State) activeIssuerKey(issuerGrant ID) Key {
 	return nil
 }
 
-// RenewAt returns when a pass is due: after a tenth of its life, so that the issuers may be down for most of it.
-// Nodes that have joined together are spread over half of that time. A pass that no issuer in office stands for is
-// due at once, which is the zero time.
+// RenewAt returns when p should be renewed. That is after a tenth of its lifetime, so that the issuers can be down
+// for most of it. An offset derived from the key spreads nodes that joined together over half of that interval. If
+// p's issuer is not active, RenewAt returns the zero time, meaning immediately.
 func (s *State) RenewAt(p *NodeCert) time.Time {
 	if issuer, key := s.issuerOf(p); key == nil || s.retiredAt(issuer) != 0 {
 		return time.Time{}

@@ -13,10 +13,10 @@ import (
 	"errors"
 )
 
-// Key is a public key: the 32 bytes of Ed25519, or an uncompressed point of P-256.
+// Key is a public key: either 32 bytes of Ed25519, or an uncompressed P-256 point.
 type Key []byte
 
-// KeyOf returns nil for other kinds of key.
+// KeyOf converts an Ed25519 or P-256 public key. It returns nil for any other type.
 func KeyOf(public crypto.PublicKey) Key {
 	switch public := public.(type) {
 	case ed25519.PublicKey:
@@ -29,7 +29,6 @@ func KeyOf(public crypto.PublicKey) Key {
 	return nil
 }
 
-// Equal reports whether the keys are the same.
 func (k Key) Equal(other Key) bool { return bytes.Equal(k, other) }
 
 func (k Key) compare(other Key) int { return bytes.Compare(k, other) }
@@ -41,7 +40,7 @@ func (k Key) id() ID {
 	return ID(digest[:])
 }
 
-// verifies reports whether the key has made the signature, as sign does.
+// verifies reports whether signature is a valid signature of message by k, as produced by sign.
 func (k Key) verifies(message, signature []byte) bool {
 	if k.isEd25519() {
 		return ed25519.Verify(ed25519.PublicKey(k), message, signature)
@@ -60,7 +59,7 @@ func sign(key crypto.Signer, message []byte) ([]byte, error) {
 	return key.Sign(rand.Reader, hashed[:], crypto.SHA256)
 }
 
-// ID finds a grant or a key. It proves nothing.
+// ID identifies a grant or a key. It is only for lookup, and is too short to authenticate anything.
 type ID [8]byte
 
 func (id ID) String() string                   { return hex.EncodeToString(id[:]) }
@@ -75,7 +74,7 @@ func (d Digest) MarshalText() ([]byte, error)     { return hex.AppendEncode(nil,
 func (d *Digest) UnmarshalText(text []byte) error { return decodeHex(d[:], text) }
 func (d Digest) compare(other Digest) int         { return bytes.Compare(d[:], other[:]) }
 
-// Short returns enough digits for people and reports to tell digests apart.
+// Short returns an abbreviated hexadecimal form for messages and reports.
 func (d Digest) Short() string { return hex.EncodeToString(d[:6]) }
 
 func decodeHex(into, text []byte) error {
@@ -86,7 +85,8 @@ func decodeHex(into, text []byte) error {
 	return err
 }
 
-// digestOf hashes the parts with their lengths, so that no digest serves another purpose or another division.
+// digestOf hashes a purpose string and length-prefixed parts, so that digests cannot collide across purposes or
+// across different splits of the same bytes.
 func digestOf(purpose string, parts ...[]byte) Digest {
 	h := sha256.New()
 	h.Write([]byte("parley charter 1\n" + purpose + "\n"))
@@ -97,7 +97,8 @@ func digestOf(purpose string, parts ...[]byte) Digest {
 	return Digest(h.Sum(nil))
 }
 
-// PolicyDigest identifies the rules of a policy, whatever its comments, blanks and line ends.
+// PolicyDigest returns a hash of a policy's rules that ignores comments, white space, line endings and the order of
+// the rules.
 func PolicyDigest(text []byte) Digest {
 	var rules [][]byte
 	text = bytes.TrimPrefix(text, []byte("\ufeff"))

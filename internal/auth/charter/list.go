@@ -6,15 +6,15 @@ import (
 	"time"
 )
 
-// Condition is what has become of a grant.
+// Condition is the current status of a grant.
 type Condition string
 
 const (
 	Invited   Condition = "invited"   // the invitation is open
-	Expired   Condition = "ended"     // it has expired: unused, or for further nodes of its pattern
-	Withdrawn Condition = "withdrawn" // it admits no new node; the nodes that a pattern has admitted stay
+	Expired   Condition = "ended"     // the invitation expired unused, or its pattern admits no further nodes
+	Withdrawn Condition = "withdrawn" // admits no new nodes; those that a pattern has already admitted remain
 	Admitted  Condition = "admitted"  // a node has the name
-	Contested Condition = "contested" // two machines have used the invitation, and both are shut out
+	Contested Condition = "contested" // two machines have used the invitation, and both are rejected
 	Revoked   Condition = "revoked"
 )
 
@@ -25,11 +25,12 @@ type Entry struct {
 	Tags      []string
 	Condition Condition
 	Issuer    bool
-	Since     time.Time // of the invitation or the revocation
-	Until     time.Time // of the invitation, or of the latest pass; zero if there is none
+	Since     time.Time // time of the invitation or revocation
+	Until     time.Time // expiry of the invitation or of the latest certificate; zero if there is none
 }
 
-// List returns all that the charter names, sorted. The nodes of a pattern are not among them.
+// List returns the names, patterns and revoked serial numbers in the charter, sorted. It omits the individual nodes
+// that a pattern has admitted.
 func (s *State) List(now time.Time) (entries []Entry) {
 	live := make(map[string]bool)
 	for id, g := range s.charter.Grants {
@@ -51,7 +52,8 @@ func (s *State) List(now time.Time) (entries []Entry) {
 	return entries
 }
 
-// EntriesOf returns the entries of List for one name or pattern. For a name, its cost does not depend on the charter.
+// EntriesOf returns the entries of List for one name or pattern. For a single name, it uses an index instead of
+// scanning the charter.
 func (s *State) EntriesOf(name string, now time.Time) []Entry {
 	if IsPattern(name) {
 		return slices.DeleteFunc(s.List(now), func(e Entry) bool { return e.Name != name })

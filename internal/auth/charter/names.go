@@ -5,12 +5,13 @@ import (
 	"slices"
 )
 
-// A name can have several grants: an invitation was repeated, or copies of the CA have invited it independently.
-// This file decides between them. An invitation alone never takes a name from an admitted node, because the copy of
-// the CA that made it may not have known about that node. Only a later grant that has been used does.
+// A name can have several grants, because it was invited again or because copies of the CA invited it independently.
+// This file determines which grant owns the name. An unused invitation never takes a name from an admitted node,
+// because the copy of the CA that created it may not have known about that node. Only a later grant that has been
+// used does.
 
-// grantsByName returns the grants for single names, sorted by name and then the latest first, and the patterns that are
-// not revoked. Every leaf holds this index, and a map would take ten times the memory.
+// grantsByName returns the single-name grants, sorted by name and then newest first, and the unrevoked patterns. It
+// uses a sorted slice because every leaf holds this index, and a map would take ten times the memory.
 func grantsByName(c *Charter) (named []ID, patterns []string) {
 	for id, g := range c.Grants {
 		if !IsPattern(g.Name) {
@@ -50,7 +51,8 @@ func (c *Charter) isRevoked(grant ID) bool {
 	return g.Stamp <= c.Revoked[g.Name]
 }
 
-// latestUsed returns the first of the grants that has been used and is not revoked.
+// latestUsed returns the first of grants that has been used and is not revoked. The grants must be sorted newest
+// first.
 func (c *Charter) latestUsed(grants []ID, keysOf func(ID) []Key) (grant ID, found bool) {
 	for _, id := range grants {
 		if !c.isRevoked(id) && len(keysOf(id)) > 0 {
@@ -60,8 +62,8 @@ func (c *Charter) latestUsed(grants []ID, keysOf func(ID) []Key) (grant ID, foun
 	return grant, false
 }
 
-// ownerAmong returns the grant of the node that holds a name or, if there is none, the latest grant.
-// The grants are those of one name, the latest first.
+// ownerAmong returns the grant of the node that holds a name or, if no node does, the latest grant. The grants must
+// all be for that name, sorted newest first.
 func (c *Charter) ownerAmong(grants []ID, keysOf func(ID) []Key) (grant ID, found bool) {
 	if len(grants) == 0 {
 		return grant, false
@@ -72,26 +74,25 @@ func (c *Charter) ownerAmong(grants []ID, keysOf func(ID) []Key) (grant ID, foun
 	return grants[0], true
 }
 
-// ownerOf returns the grant that represents a single name. It may be revoked.
+// ownerOf returns the current grant for a single name, even if it is revoked.
 func (s *State) ownerOf(name string) (grant ID, found bool) {
 	return s.charter.ownerAmong(s.grantsNamed(name), s.keysOf)
 }
 
-// supersededAt returns the stamp of the grant that has taken a name from a node that was admitted, or 0.
-// A grant for the name itself takes precedence over any pattern.
-// keysOf says which grants have been used.
+// supersededAt returns the stamp of the grant that has taken name from an admitted node, or 0 if there is none. A
+// grant for the exact name takes precedence over any pattern. keysOf determines which grants have been used.
 func (s *State) supersededAt(name string, grant ID, keysOf func(ID) []Key) Stamp {
 	rival, used := s.charter.latestUsed(s.grantsNamed(name), keysOf)
 	if !used || rival == grant {
 		return 0
 	}
 	if !IsPattern(s.charter.Grants[grant].Name) && s.charter.latestFirst(grant, rival) < 0 {
-		return 0 // the register has yet to learn that the later grant was used
+		return 0 // grant is the later one, but the register does not record its use yet
 	}
 	return s.charter.Grants[rival].Stamp
 }
 
-// checkNameIsFree returns an error if a new node may not take a name by that grant.
+// checkNameIsFree returns an error if a new node may not claim name with the given grant.
 func (s *State) checkNameIsFree(name string, grant ID) error {
 	owner, found := s.ownerOf(name)
 	switch {
@@ -103,7 +104,8 @@ func (s *State) checkNameIsFree(name string, grant ID) error {
 	return ErrSuperseded
 }
 
-// hasRival reports whether another grant covers the name of a grant, whose use may therefore supersede a node.
+// hasRival reports whether another unrevoked grant or pattern covers the same name, in which case using this grant
+// may supersede a node.
 func (s *State) hasRival(grant ID) bool {
 	name := s.charter.Grants[grant].Name
 	isOther := func(id ID) bool { return id != grant && !s.charter.isRevoked(id) }
@@ -118,8 +120,8 @@ func (s *State) sharesName(grant ID) bool {
 	})
 }
 
-// Unused returns the invitations for a single name that nobody has used and that are not closed, the latest first.
-// Those that a later one has replaced are among them, since a stolen issuer could still honour them.
+// Unused returns the unused, open invitations for a single name, newest first. It includes invitations that a later
+// one has replaced, because a compromised issuer could still accept them.
 func (s *State) Unused(name string) []ID {
 	return slices.DeleteFunc(slices.Clone(s.grantsNamed(name)), func(id ID) bool {
 		return s.charter.isRevoked(id) || s.charter.Grants[id].Closed || len(s.keysOf(id)) > 0

@@ -22,31 +22,31 @@ type NodeCert struct {
 	Key     Key
 	Grant   ID
 
-	until     uint32 // in Unix seconds. It has no beginning, so a clock that is behind does no harm
-	admission []byte // the invitation's signature; empty if the charter has had the key from the start
-	issuer    ID     // of the key that has signed
-	byECDSA   bool   // the kind of that key
+	until     uint32 // expiry in Unix seconds; there is no start time, so a slow clock does no harm
+	admission []byte // signature by the invitation's key; empty if the charter listed the node's key from the start
+	issuer    ID     // ID of the issuer's key
+	byECDSA   bool   // the issuer's key is ECDSA rather than Ed25519
 	signature []byte
 }
 
 const (
-	maxNodeCert  = 3 << 10 // bytes of the short form
+	maxNodeCert  = 3 << 10 // size limit of the compact encoding, in bytes
 	p256Size     = 65
 	maxSignature = 72
 )
 
 var errMalformed = errors.New("its certificate is malformed")
 
-// Until returns the end that the issuer has set.
+// Until returns the expiry time that the issuer set.
 func (p *NodeCert) Until() time.Time { return time.Unix(int64(p.until), 0).UTC() }
 
-// admissionDigest returns what the invitation signs.
+// admissionDigest returns the message that the invitation's key signs.
 func (p *NodeCert) admissionDigest() []byte {
 	digest := digestOf("admission", []byte(p.Cluster), []byte(p.Name), p.Key)
 	return digest[:]
 }
 
-// Bytes returns the short form, which lacks the cluster.
+// Bytes returns the compact encoding, which omits the cluster name.
 func (p *NodeCert) Bytes() []byte {
 	b := []byte{0}
 	if p.byECDSA {
@@ -58,7 +58,7 @@ func (p *NodeCert) Bytes() []byte {
 	return appendFields(b, p.Tags...)
 }
 
-// ParseNodeCert reads the short form. It verifies nothing.
+// ParseNodeCert parses the compact encoding. It does not verify any signature.
 func ParseNodeCert(cluster string, b []byte) (*NodeCert, error) {
 	if len(b) > maxNodeCert {
 		return nil, errMalformed
@@ -87,8 +87,9 @@ func (p *NodeCert) isWellFormed() bool {
 		len(p.signature) <= maxSignature
 }
 
-// The serial of a pass is serialMark, its grant, and the start of its key's ID. It stays at a renewal, so revoking
-// it holds. An open connection knows only its peer's name and serial, and finds the grant by that.
+// The serial number of a node certificate consists of serialMark, the grant ID, and a prefix of the key ID. It does
+// not change on renewal, so revoking it also revokes renewals. An open connection knows only its peer's name and
+// serial number, and finds the grant through the latter.
 const (
 	serialMark = 0x50
 	serialSize = 13
@@ -99,13 +100,14 @@ func (p *NodeCert) serial() []byte {
 	return slices.Concat([]byte{serialMark}, p.Grant[:], key[:])[:serialSize]
 }
 
-// Serial returns the serial in hexadecimal digits.
+// Serial returns the serial number in hexadecimal.
 func (p *NodeCert) Serial() string { return hex.EncodeToString(p.serial()) }
 
-// grantOfSerial returns the zero ID for the serial of another kind of certificate.
+// grantOfSerial extracts the grant ID from a serial number. It returns the zero ID if the serial number is not that
+// of a NodeCert.
 func grantOfSerial(serial string) (grant ID) {
 	if digits, marked := strings.CutPrefix(serial, "50"); marked && len(serial) == 2*serialSize {
-		_ = grant.UnmarshalText([]byte(digits[:2*len(grant)])) // a serial has only such digits
+		_ = grant.UnmarshalText([]byte(digits[:2*len(grant)])) // cannot fail: serial numbers are hexadecimal
 	}
 	return grant
 }

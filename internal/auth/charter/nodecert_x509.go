@@ -12,13 +12,13 @@ import (
 	"time"
 )
 
-// Every node must turn a pass into the same bytes, in every release, and x509.CreateCertificate does not promise
-// that. So this file names the fields of RFC 5280 itself. A golden test pins the result.
+// Every node, in every release, must encode a NodeCert to exactly the same bytes, which x509.CreateCertificate does
+// not guarantee. This file therefore defines the RFC 5280 structures itself. A golden test pins the result.
 
-// issuerPrefix begins the issuer's common name, and the ID of its key follows.
+// issuerPrefix starts the issuer's common name, and is followed by the ID of the issuer's key.
 const issuerPrefix = "parley issuer "
 
-// admissionScheme is that of the second URI of a pass, which has its admission.
+// admissionScheme is the scheme of the certificate's second URI, which contains the admission.
 const admissionScheme = "parley-admission"
 
 var (
@@ -56,12 +56,12 @@ type publicKeyInfo struct {
 	Key       asn1.BitString
 }
 
-// DER returns the pass as an X.509 certificate.
+// DER returns p encoded as an X.509 certificate.
 func (p *NodeCert) DER() []byte {
 	return marshal(certificate{asn1.RawValue{FullBytes: p.tbsCertificate()}, p.algorithm(), bits(p.signature)})
 }
 
-// tbsCertificate returns what the issuer signs.
+// tbsCertificate returns the part of the X.509 certificate that the issuer signs.
 func (p *NodeCert) tbsCertificate() []byte {
 	const version3 = 2
 	names := []asn1.RawValue{
@@ -110,16 +110,17 @@ func uri(text string) asn1.RawValue {
 func bits(b []byte) asn1.BitString { return asn1.BitString{Bytes: b, BitLength: 8 * len(b)} }
 
 func marshal(value any) []byte {
-	der, _ := asn1.Marshal(value) // every value of the types above has an encoding
+	der, _ := asn1.Marshal(value) // cannot fail for the types above
 	return der
 }
 
-// IsNodeCert reports whether a certificate claims to be a pass, and not one that an authority has signed.
+// IsNodeCert reports whether cert claims to be a NodeCert, as opposed to a certificate signed directly by a CA.
 func IsNodeCert(cert *x509.Certificate) bool {
 	return len(cert.URIs) == 2 && cert.URIs[1].Scheme == admissionScheme
 }
 
-// NodeCertOf is the reverse of DER. It verifies nothing, but rejects a certificate that says more than its pass.
+// NodeCertOf is the inverse of DER. It does not verify any signature, but rejects a certificate that contains
+// anything that a NodeCert cannot represent.
 func NodeCertOf(cert *x509.Certificate) (*NodeCert, error) {
 	if !IsNodeCert(cert) {
 		return nil, errMalformed
@@ -133,7 +134,7 @@ func NodeCertOf(cert *x509.Certificate) (*NodeCert, error) {
 		byECDSA:   cert.SignatureAlgorithm == x509.ECDSAWithSHA256,
 		signature: cert.Signature,
 	}
-	// What cannot be decoded shows in the comparison.
+	// Decoding errors can be ignored, because the final comparison detects them.
 	_ = p.issuer.UnmarshalText([]byte(strings.TrimPrefix(cert.Issuer.CommonName, issuerPrefix)))
 	admission, _ := base64.RawURLEncoding.DecodeString(cert.URIs[1].Opaque)
 	p.admission = admission[copy(p.Grant[:], admission):]

@@ -8,24 +8,26 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// ErrCAExpired is why package identity rejects a certificate that has outlasted its authority.
+// ErrCAExpired is the error with which package identity rejects a certificate whose CA has expired.
 var ErrCAExpired = errors.New(wiretext.CAExpired)
 
-// Owner is the identity of a Store.
+// Owner is the identity that a Store belongs to. Package identity implements it.
 type Owner interface {
-	// Apply puts the holder's state and pass in force, if they are not yet.
+	// Apply makes the identity use the Store's current state and certificate, if it does not already.
 	Apply()
 
-	// Recognize is State.Recognize for a certificate of either kind, with the identity's own revocation lists. The
-	// pass is what the holder can renew with, or nil. An error is an *identity.PeerError.
+	// Recognize is like State.Recognize, but also accepts CA-signed certificates and applies the identity's
+	// revocation lists. The NodeCert, which may be nil, is the one that the peer can renew. Any error is an
+	// *identity.PeerError.
 	Recognize(*State, *x509.Certificate) (Role, *NodeCert, error)
 
-	// SealedBy returns the valid certificate of a seal, or nil.
+	// SealedBy returns the certificate in a seal if it is valid, and otherwise nil.
 	SealedBy(seal []byte) *x509.Certificate
 
-	// CAExpiry returns the end of the authority on which the certificate in use depends, or the zero time.
+	// CAExpiry returns the expiry of the CA that the current certificate depends on, or the zero time if there is
+	// none.
 	CAExpiry() time.Time
 
-	// LocalPolicy returns the digest of the file "policy", if that applies.
+	// LocalPolicy returns the digest of the identity's "policy" file, and whether that policy applies.
 	LocalPolicy() (digest Digest, applies bool)
 }

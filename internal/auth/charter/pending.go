@@ -37,8 +37,8 @@ func (c Change) String() string {
 	return string(c.Kind) + " " + c.Name
 }
 
-// Replica returns the state of a node that has only the encoded Bundle, for comparison with the desk's. It ignores
-// the parts that neither this CA nor a predecessor has signed.
+// Replica returns the state that a node would have with only the encoded Bundle, for comparison with the Editor's
+// state. It ignores anything that neither this CA nor a predecessor has signed.
 func (d *Editor) Replica(encoded []byte) *State {
 	anchors := []*x509.Certificate{d.authority.Certificate}
 	for _, h := range d.handovers {
@@ -47,7 +47,7 @@ func (d *Editor) Replica(encoded []byte) *State {
 			anchors = append(anchors, predecessor)
 		}
 	}
-	b, _ := ParseBundle(encoded) // Learn reports a damaged bundle
+	b, _ := ParseBundle(encoded) // Editor.Merge reports a damaged bundle
 	replica, _, _ := NewState(d.authority.Cluster, anchors).Merge(b)
 	return replica
 }
@@ -98,7 +98,8 @@ func (d *Editor) changesMissingFrom(own *Charter, cluster *State) (changes []Cha
 	return changes
 }
 
-// changesMissingFrom compares a grant with its copy in another replica. known is false if that has no copy.
+// changesMissingFrom returns the changes to g that other, its copy in another replica, lacks. known is false if that
+// replica has no copy.
 func (g Grant) changesMissingFrom(other Grant, known bool) (kinds []ChangeKind) {
 	switch {
 	case !known && len(g.Invitation) > 0:
@@ -118,12 +119,12 @@ func (g Grant) changesMissingFrom(other Grant, known bool) (kinds []ChangeKind) 
 	return kinds
 }
 
-// DropConflicts discards each unpublished, unused invitation whose name already belongs to a node, and returns the
-// names. Nodes of release 0.4 would evict that node. The desk must have learnt the cluster's replica, and must have
-// no unsigned decisions.
+// DropConflicts discards each unpublished, unused invitation whose name already belongs to a node, because nodes of
+// release 0.4 would evict that node. It returns the affected names. The Editor must have merged the cluster's
+// replica, and must have no unsigned decisions.
 //
-// members are the names of the nodes that have a valid certificate, since the charter does not list those of a pattern.
-// The editions that the cluster lacks are discarded too, and their other decisions are signed again.
+// members lists the nodes that have a valid certificate, since the charter does not list nodes admitted by a pattern.
+// DropConflicts also discards the editions that the cluster lacks, and signs their remaining decisions again.
 func (d *Editor) DropConflicts(cluster *State, members []string) (names []string, err error) {
 	draft := mergeCharters(d.draft)
 	members = slices.Sorted(slices.Values(members))
@@ -148,7 +149,8 @@ func (d *Editor) hasHolder(cluster *State, name string) bool {
 	return named && claims == 1 && cluster.charter.Grants[id].Stamp > d.state.charter.Revoked[name]
 }
 
-// dropInvitation also undoes the dismissal that an invitation implies for the earlier grants of its name.
+// dropInvitation removes a grant, and undoes the dismissal that the invitation implied for earlier grants of the same
+// name.
 func (c *Charter) dropInvitation(grant ID, cluster *State) {
 	dropped := c.Grants[grant]
 	delete(c.Grants, grant)
@@ -160,12 +162,13 @@ func (c *Charter) dropInvitation(grant ID, cluster *State) {
 	}
 }
 
-// restartFrom replaces the desk's editions with the cluster's, and signs the draft if it has further decisions.
+// restartFrom replaces the Editor's editions with the cluster's, and signs draft if it has decisions that the cluster
+// lacks.
 func (d *Editor) restartFrom(cluster *State, draft *Charter) error {
 	own := d.state.MissingFrom(nil)
 	own.Editions = nil
 	d.state, d.draft = NewState(d.state.cluster, d.state.anchors), mergeCharters()
-	// What these calls reject depends on the discarded editions, or was reported when the desk first learnt it.
+	// Ignore errors: they either result from discarding the editions, or were reported by the first Merge.
 	_ = d.Merge(cluster.MissingFrom(nil).Encode())
 	_ = d.Merge(own.Encode())
 	if len(d.changesMissingFrom(draft, cluster)) == 0 {
@@ -174,7 +177,7 @@ func (d *Editor) restartFrom(cluster *State, draft *Charter) error {
 	d.draft, d.newKey = draft, true
 	_, err := d.Sign()
 	if err == nil {
-		_ = d.Merge(own.Encode()) // the register's entries for the unpublished grants
+		_ = d.Merge(own.Encode()) // restores the register's entries for the unpublished grants
 	}
 	return err
 }

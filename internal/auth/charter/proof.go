@@ -5,21 +5,21 @@ import (
 	"time"
 )
 
-// Proof is a pass together with the keys whose signatures on it have been verified.
+// Proof caches the verification of a node certificate: it records the keys whose signatures on the certificate have
+// been verified.
 type Proof struct {
 	cert       *NodeCert
 	issuer     Key
 	invitation Key // nil if the charter listed the node's key instead
 }
 
-// ProofOf returns a Proof of which nothing is verified yet.
+// ProofOf returns an unverified Proof for p.
 func ProofOf(p *NodeCert) Proof { return Proof{cert: p} }
 
-// IsZero reports whether the proof has no pass.
 func (p Proof) IsZero() bool { return p.cert == nil }
 
-// CheckProof is Check for the pass of a proof. It skips the signatures if the state has the keys that verified them
-// before. After a success, it returns the proof for the next call.
+// CheckProof is like Check for the certificate in proof, but skips the signature checks if the state still has the
+// keys that verified them earlier. On success, it returns the Proof to pass to the next call.
 func (s *State) CheckProof(proof Proof) (next Proof, until time.Time, err error) {
 	p := proof.cert
 	g := s.charter.Grants[p.Grant]
