@@ -76,7 +76,7 @@ func (t *trustHost) memberOf(r *roster.Record) trust.Member {
 // Remembered returns the saved members, plus the missing seeds and failed members. A node without a data directory
 // has only the last two.
 func (t *trustHost) Remembered() (contacts []trust.Contact) {
-	for _, m := range t.n.joiner.memory.Members() {
+	for _, m := range t.n.joiner.peerCache.Members() {
 		contacts = append(contacts, trust.Contact{Name: m.Name, Addr: m.Addr})
 	}
 	if missing := t.n.joiner.revocationSources.Load(); missing != nil {
@@ -209,7 +209,7 @@ func (j *joiner) awaitCatchUp(ctx context.Context) error {
 		// Only a member can merge two partitions of a cluster.
 		return nil
 	}
-	remembered := j.memory.Members()
+	remembered := j.peerCache.Members()
 	j.attempt(ctx, slices.DeleteFunc(n.trust.Answered(), func(addr netip.AddrPort) bool {
 		return alive[addr] || others > 0 && !slices.ContainsFunc(remembered, func(m peercache.Member) bool { return slices.Contains(m.Addrs(), addr) })
 	})...)

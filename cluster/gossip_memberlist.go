@@ -15,7 +15,7 @@ import (
 // each rule below.
 //
 // The lock order is memberlist's node lock, then Node.mu, then any other lock in this package. The exceptions, which
-// are taken first, are the locks of conflicts.resolveAll, publisher.flush, joiner.remember and the gossip consumer's
+// are taken first, are the locks of conflicts.resolveAll, publisher.flush, joiner.savePeers and the gossip consumer's
 // callbacks.
 //
 //   - NotifyAlive, NotifyJoin, NotifyUpdate and NotifyLeave run under the node lock, and so never concurrently. Their

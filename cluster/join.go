@@ -190,7 +190,7 @@ type joiner struct {
 	// These fields are safe for concurrent use.
 	seeds             seeds.Book
 	targets           redial.Set
-	memory            *peercache.Cache
+	peerCache         *peercache.Cache
 	revocationSources atomic.Pointer[[]netip.AddrPort] // for trustHost.Remembered
 	firstJoin         atomic.Pointer[time.Time]        // time of the first attempt to reach a seed
 	seedJoins         atomic.Int32                     // see beginSeedJoin
@@ -213,19 +213,19 @@ type joiner struct {
 	queriedAt       time.Time       // see catchUpIfDue
 
 	saving sync.Mutex // held while the peer cache is written; taken before Node.mu
-	saved  saved
+	saved  savedVersions
 }
 
 func newJoiner(n *Node) *joiner {
 	j := &joiner{
 		node:        n,
-		memory:      peercache.Load(n.name, n.settings.Cluster, n.settings.memoryDir()),
+		peerCache:   peercache.Load(n.name, n.settings.Cluster, n.settings.peerCacheDir()),
 		rejoinNow:   make(chan struct{}, 1),
 		exchangeNow: make(chan netip.AddrPort, 1),
 		introducing: make(chan struct{}, 1),
 		comparison:  comparison{agreed: time.Now()},
 	}
-	j.absent = loadAbsent(j.memory, n.settings)
+	j.absent = loadAbsent(j.peerCache, n.settings)
 	j.formerPeers = slices.Collect(maps.Values(j.absent.peers))
 	_ = j.seeds.Add(n.settings.seeds) // Config.check has already limited their number
 	if n.identity != nil {
@@ -355,7 +355,7 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 // afterJoin reconciles the saved members with the result of a join attempt.
 func (j *joiner) afterJoin() {
 	j.listExpectedAsFailed()
-	j.remember()
+	j.savePeers()
 }
 
 // errOutrun cancels the attempts that are still running when the grace period after the first success expires.

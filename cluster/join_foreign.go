@@ -92,7 +92,7 @@ func (j *joiner) conflictsLocked(m wire.ViewMember) bool {
 // knowsLocked reports whether a node of that name is or was in this node's cluster. Node.mu is held.
 func (j *joiner) knowsLocked(name string) bool {
 	_, isAbsent := j.absent.peers[name]
-	return isAbsent || j.node.table.Current(name) != nil || slices.ContainsFunc(j.memory.Members(), func(m peercache.Member) bool { return m.Name == name })
+	return isAbsent || j.node.table.Current(name) != nil || slices.ContainsFunc(j.peerCache.Members(), func(m peercache.Member) bool { return m.Name == name })
 }
 
 // knowsAddressLocked reports whether a member that is gone had the address. A rebuilt server keeps its address, but not

@@ -55,7 +55,7 @@ func (n *Node) introduce(ctx context.Context) {
 		return
 	}
 	interval := n.settings.gossipInterval()
-	timeout, pause := interval/4, await.Backoff{Min: time.Millisecond, Max: interval}
+	timeout, backoff := interval/4, await.Backoff{Min: time.Millisecond, Max: interval}
 	fetched := time.Now()
 	digests := make(map[uint64]bool) // an ack may match any list that this node has had since it began
 	pending := func() []*roster.Record {
@@ -89,7 +89,7 @@ func (n *Node) introduce(ctx context.Context) {
 		n.awaitAcks(ctx, receipts, members, timeout)
 		timeout = min(2*timeout, interval)
 		for isGrowing := true; isGrowing; {
-			if len(pending()) == 0 || !pause.Sleep(ctx) {
+			if len(pending()) == 0 || !backoff.Sleep(ctx) {
 				return
 			}
 			// While other nodes keep joining, the lists cannot agree, and retransmissions would only slow a mass start.

@@ -42,8 +42,8 @@ const (
 func (j *joiner) rejoin() {
 	n := j.node
 	p := n.settings.profile
-	pauses := await.Backoff{Min: p.rejoinMin, Max: p.rejoinMax}
-	next := time.Now().Add(pauses.Next())
+	backoff := await.Backoff{Min: p.rejoinMin, Max: p.rejoinMax}
+	next := time.Now().Add(backoff.Next())
 	wake := next
 	changed := n.view.nextVersion()
 	for {
@@ -55,8 +55,8 @@ func (j *joiner) rejoin() {
 			continue
 		case <-j.rejoinNow:
 			// Something is newly missing or may work now, so the backoff restarts.
-			pauses = await.Backoff{Min: n.timing.scaled(p.rejoinMin), Max: p.rejoinMax}
-			if soon := time.Now().Add(pauses.Next()); soon.Before(next) || next.Before(time.Now()) {
+			backoff = await.Backoff{Min: n.timing.scaled(p.rejoinMin), Max: p.rejoinMax}
+			if soon := time.Now().Add(backoff.Next()); soon.Before(next) || next.Before(time.Now()) {
 				next = soon
 			}
 		case addr := <-j.exchangeNow:
@@ -65,7 +65,7 @@ func (j *joiner) rejoin() {
 			return
 		}
 		changed = n.view.nextVersion()
-		j.remember()
+		j.savePeers()
 		n.homes.seekSecondOpinion()
 		if n.transport.Hidden.Load() {
 			wake = time.Now().Add(p.recheck) // prepare signals rejoinNow
@@ -79,13 +79,13 @@ func (j *joiner) rejoin() {
 		n.expire()
 		round := j.retry(n.ctx)
 		if !round.Busy && n.view.gossiping() <= smallCluster { // a large census is costly, and a departure signals rejoinNow
-			pauses.Reset()
+			backoff.Reset()
 		}
-		pause := pauses.Next()
+		delay := backoff.Next()
 		if round.Restarting {
-			pause = min(pause, pace.Jitter(n.timing.scaled(p.rejoinMax/3)))
+			delay = min(delay, pace.Jitter(n.timing.scaled(p.rejoinMax/3)))
 		}
-		next = time.Now().Add(pause)
+		next = time.Now().Add(delay)
 		switch {
 		case n.homes.isResting():
 			// A resting leaf tries its seeds when it wakes for its homes.
@@ -93,7 +93,7 @@ func (j *joiner) rejoin() {
 		case round.Busy:
 			wake = next
 		default:
-			wake = time.Now().Add(j.restTime(round))
+			wake = time.Now().Add(j.idleTime(round))
 		}
 	}
 }
@@ -138,8 +138,8 @@ func (j *joiner) retryBudget(c census) redial.Cluster {
 	return budget
 }
 
-// restTime returns how long rejoin has nothing to do if the member list does not change.
-func (j *joiner) restTime(round redial.Round) time.Duration {
+// idleTime returns how long rejoin has nothing to do if the member list does not change.
+func (j *joiner) idleTime(round redial.Round) time.Duration {
 	n := j.node
 	rest := j.seeds.UntilDue(j.seedSchedule(false))
 	if round.IdleDelay > 0 {
@@ -332,13 +332,13 @@ func (j *joiner) updateTargets() {
 	departed, c := j.departedAddresses()
 	targets := make(map[netip.AddrPort]redial.Target)
 	for addr, t := range departed {
-		if j.isOwnTask(t, c) && !j.isOwnAddress(addr) {
+		if j.shouldDial(t, c) && !j.isOwnAddress(addr) {
 			targets[addr] = t
 		}
 	}
 	if c.peers == 0 {
 		// The stored contacts never expire, so a node finds its cluster after any time alone.
-		for _, m := range j.memory.Members() {
+		for _, m := range j.peerCache.Members() {
 			for _, addr := range slices.DeleteFunc(m.Addrs(), func(addr netip.AddrPort) bool { return c.alive[addr] }) {
 				t := departed[addr]
 				t.Addr, t.Name, t.Urgent = addr, cmp.Or(t.Name, m.Name), true
@@ -368,8 +368,8 @@ func (j *joiner) isOwnAddress(addr netip.AddrPort) bool {
 	return addr.Port() == j.node.transport.Bound.Port() && addr.Addr().IsLoopback() && j.node.isSelf(addr)
 }
 
-// isOwnTask reports whether this node dials a departed member, or relies on others to do so.
-func (j *joiner) isOwnTask(t redial.Target, c census) bool {
+// shouldDial reports whether this node dials a departed member, or relies on others to do so.
+func (j *joiner) shouldDial(t redial.Target, c census) bool {
 	n := j.node
 	switch {
 	case n.isLeaf():

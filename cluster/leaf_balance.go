@@ -49,8 +49,8 @@ func (h *homes) rehome(from *homeConn, member string) {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	t := h.trialOfLocked(candidates[i])
-	isBusy := h.isMoving || len(h.conns) > h.wanted() || t.isUnderWay()
+	t := h.dialStateOfLocked(candidates[i])
+	isBusy := h.isMoving || len(h.conns) > h.wanted() || t.inProgress()
 	if isBusy || h.isHomeLocked(member) || !n.limiter.Allow("rehome", rehomeRate) {
 		return
 	}

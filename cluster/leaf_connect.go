@@ -24,24 +24,24 @@ import (
 
 // This file connects a leaf to one home, with backoff between attempts, and serves that connection.
 
-// trial holds the attempts to connect to one member.
-type trial struct {
-	member   *roster.Record // as it was last
-	next     time.Time      // not before
-	failures int
-	begun    time.Time // of the latest attempt that has no TCP connection yet
-	greeting int       // attempts that have one
+// dialState holds the attempts to connect to one member.
+type dialState struct {
+	member     *roster.Record // as it was last
+	next       time.Time      // not before
+	failures   int
+	begun      time.Time // of the latest attempt that has no TCP connection yet
+	handshakes int       // attempts that have one
 
 	result attemptResult // of the latest attempt that has ended, and was not abandoned
 	err    error         // of that attempt
 }
 
-func (t *trial) isUnderWay() bool { return t.greeting > 0 || time.Since(t.begun) < attemptGap }
+func (t *dialState) inProgress() bool { return t.handshakes > 0 || time.Since(t.begun) < attemptGap }
 
-// trialOfLocked returns the attempts at a member.
+// dialStateOfLocked returns the attempts at a member.
 // Its earlier failures do not count once it has restarted, moved or come back. Node.mu is held.
-func (h *homes) trialOfLocked(r *roster.Record) *trial {
-	t := cmp.Or(h.tried[r.Name], &trial{member: r})
+func (h *homes) dialStateOfLocked(r *roster.Record) *dialState {
+	t := cmp.Or(h.tried[r.Name], &dialState{member: r})
 	if r.Key != t.member.Key || !slices.Equal(r.Addrs(), t.member.Addrs()) || r.Alive() && !t.member.Alive() {
 		t.next = time.Time{}
 		t.failures = 0
@@ -90,21 +90,21 @@ func resultOf(err error, connected bool) attemptResult {
 
 // homeAttempt is one dial of a trial. Several may be under way at one member; see attemptGap.
 type homeAttempt struct {
-	trial     *trial
+	state     *dialState
 	isFormer  bool // this leaf's HomeList names the member
 	isSpare   bool // another home answered when it began
-	connected bool // TCP has, and the attempt counts in trial.greeting
+	connected bool // TCP has, and the attempt counts in trial.handshakes
 }
 
 // tryHome makes one attempt to connect to r, and records its result in t. isSpare says that another home answers.
-func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, isSpare bool) {
+func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *dialState, isSpare bool) {
 	n := h.node
 	dialing, cancel := mlnet.WithRoundTripTimeout(ctx, attemptTime, exchangeTrips)
 	defer cancel()
-	a := &homeAttempt{trial: t, isSpare: isSpare, isFormer: slices.Contains(n.record(n.key).HomeList.Homes, r.Name)}
+	a := &homeAttempt{state: t, isSpare: isSpare, isFormer: slices.Contains(n.record(n.key).HomeList.Homes, r.Name)}
 	_, err := h.connect(dialing, n.dialer.directPath(r), n.dialer.Addr(r), func() {
 		mlnet.ExtendDeadline(dialing, n.settings.streamTimeout())
-		if !h.beginGreeting(a) {
+		if !h.beginHandshake(a) {
 			cancel()
 		}
 	})
@@ -115,23 +115,23 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *trial, isSpare
 	h.wake()
 }
 
-// beginGreeting follows TCP's handshake, and reports whether the attempt goes on.
-func (h *homes) beginGreeting(a *homeAttempt) bool {
+// beginHandshake follows TCP's handshake, and reports whether the attempt goes on.
+func (h *homes) beginHandshake(a *homeAttempt) bool {
 	h.node.mu.Lock()
 	defer h.node.mu.Unlock()
 	h.outage.noteConnected()
-	a.trial.begun = time.Time{}
+	a.state.begun = time.Time{}
 	if !a.isFormer && h.outage.isFormersTurn() {
 		// The attempt has only shown that the network is back.
 		return false
 	}
-	if a.trial.greeting > 0 {
+	if a.state.handshakes > 0 {
 		// Both ends keep only the newest connection. If concurrent ones finished in a different order at each end, both
 		// would be closed, and the leaf would lose this home.
 		return false
 	}
 	a.connected = true
-	a.trial.greeting++
+	a.state.handshakes++
 	return true
 }
 
@@ -140,9 +140,9 @@ func (h *homes) endAttempt(a *homeAttempt, err error) {
 	n := h.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	t := a.trial
+	t := a.state
 	if a.connected {
-		t.greeting--
+		t.handshakes--
 	}
 	result := resultOf(err, a.connected)
 	if result != attemptAbandoned {
@@ -172,30 +172,30 @@ func (h *homes) endAttempt(a *homeAttempt, err error) {
 }
 
 // backOffLocked counts a failure, and sets the time of the next attempt. Node.mu is held.
-func (h *homes) backOffLocked(t *trial, isSpare bool) {
-	pauses := await.Backoff{Min: attemptGap, Max: maxAttemptGap}
+func (h *homes) backOffLocked(t *dialState, isSpare bool) {
+	backoff := await.Backoff{Min: attemptGap, Max: maxAttemptGap}
 	if isSpare {
-		pauses.Max = maxSpareGap
+		backoff.Max = maxSpareGap
 	}
-	pause := pauses.After(t.failures)
+	delay := backoff.After(t.failures)
 	if left := time.Until(h.eagerUntil) - attemptGap; left > 0 && h.phaseLocked() == phaseEager && h.node.settings.SavePower {
 		// A pause that outlasts this phase would last for a whole rest.
-		pause = min(pause, left)
+		delay = min(delay, left)
 	}
-	t.next = time.Now().Add(pause)
+	t.next = time.Now().Add(delay)
 	t.failures++
 }
 
-// hastenTrialsLocked ends the pauses that refusals have earned, which may be longer than eagerTime. Node.mu is held.
-func (h *homes) hastenTrialsLocked() {
+// resetBackoffsLocked ends the pauses that refusals have earned, which may be longer than eagerTime. Node.mu is held.
+func (h *homes) resetBackoffsLocked() {
 	for _, t := range h.tried {
 		t.next = time.Now().Add(min(time.Until(t.next), attemptGap))
 		t.failures = 0
 	}
 }
 
-// forgetTrialsLocked makes every member worth an attempt again. Node.mu is held.
-func (h *homes) forgetTrialsLocked() { clear(h.tried) }
+// clearDialStatesLocked makes every member worth an attempt again. Node.mu is held.
+func (h *homes) clearDialStatesLocked() { clear(h.tried) }
 
 // latestFailureLocked returns the error of the latest attempt at some member, or nil. One that has connected says most.
 // Node.mu is held.
@@ -230,7 +230,7 @@ type homeConn struct {
 	referrals map[string][]string
 
 	// Only a leaf uses this block.
-	place        place
+	source       connSource
 	record       []byte          // this node's, as the home has it
 	unlisted     map[string]bool // see noteUnlistedLocked
 	temporary    bool            // see spreadFromSeed
@@ -238,11 +238,11 @@ type homeConn struct {
 	redialWindow time.Duration   // see wire.FrameRedialWindow
 }
 
-// place is where a leaf's connections come from: on its own host, and as a home sees them.
-type place struct{ local, seenAs netip.Addr }
+// connSource is where a leaf's connections come from: on its own host, and as a home sees them.
+type connSource struct{ local, seenAs netip.Addr }
 
 // isLike reports whether two places may be the same. seenAs is zero where a home cannot tell it.
-func (p place) isLike(other place) bool {
+func (p connSource) isLike(other connSource) bool {
 	return p.local == other.local && (p.seenAs == other.seenAs || !p.seenAs.IsValid() || !other.seenAs.IsValid())
 }
 
@@ -257,7 +257,7 @@ func (h *homes) connect(ctx context.Context, via mlnet.DialFunc, addr netip.Addr
 	if home := n.current(hc.name); home != nil && via != nil { // the dialer may have found another address
 		hc.addr = n.dialer.Addr(home)
 	}
-	hc.place = place{dial.AddrOf(hc.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}
+	hc.source = connSource{dial.AddrOf(hc.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}
 	h.latestTrip.Store(int64(hc.conn.RoundTrip()))
 	defer n.inbox.sendState(hc.conn) // last, and without the lock
 	n.mu.Lock()
@@ -266,7 +266,7 @@ func (h *homes) connect(ctx context.Context, via mlnet.DialFunc, addr netip.Addr
 		hc.conn.Close()
 		return nil, errors.New("this node is no longer a leaf")
 	}
-	h.notePlaceLocked(hc)
+	h.detectMoveLocked(hc)
 	// The new connection replaces an earlier one to that home. In a full list it replaces the oldest.
 	for _, old := range slices.Clone(h.conns) {
 		if old.name == hc.name || len(h.conns) >= wire.MaxHomes {
@@ -293,36 +293,36 @@ func (h *homes) noteKey(id string) {
 	}
 }
 
-// notePlaceLocked finds out whether a new connection shows that the leaf or its router has another address.
+// detectMoveLocked finds out whether a new connection shows that the leaf or its router has another address.
 // It then closes the connections from the old one. Node.mu is held.
 //
 // Homes may see a leaf at different addresses for good, so a new home says something only while no other answers.
-func (h *homes) notePlaceLocked(hc *homeConn) {
-	before, known := h.places[hc.name]
-	mayRemain := func(old place) bool { // the dialer may take either family to a home
-		return old.isLike(hc.place) || old.local.Is4() != hc.place.local.Is4() && h.node.reachability.isOfHost(old.local)
+func (h *homes) detectMoveLocked(hc *homeConn) {
+	before, known := h.sources[hc.name]
+	mayRemain := func(old connSource) bool { // the dialer may take either family to a home
+		return old.isLike(hc.source) || old.local.Is4() != hc.source.local.Is4() && h.node.reachability.isOfHost(old.local)
 	}
 	var moved bool
 	switch {
 	case known:
 		// This home has seen the leaf before, so the two places can be compared.
 		moved = !mayRemain(before)
-	case !h.isOnlineLocked() && len(h.places) > 0:
-		moved = !slices.ContainsFunc(slices.Collect(maps.Values(h.places)), mayRemain)
+	case !h.isOnlineLocked() && len(h.sources) > 0:
+		moved = !slices.ContainsFunc(slices.Collect(maps.Values(h.sources)), mayRemain)
 	}
-	if moved || len(h.places) > homePool {
-		clear(h.places)
+	if moved || len(h.sources) > homePool {
+		clear(h.sources)
 	}
-	h.places[hc.name] = hc.place
+	h.sources[hc.name] = hc.source
 	if !moved {
 		return
 	}
 	for _, old := range slices.Clone(h.conns) {
-		if !old.place.isLike(hc.place) {
+		if !old.source.isLike(hc.source) {
 			h.dropConnLocked(old)
 		}
 	}
-	h.node.log.Info("this leaf's address changed; reconnecting", "local", hc.place.local, "seen_as", hc.place.seenAs)
+	h.node.log.Info("this leaf's address changed; reconnecting", "local", hc.source.local, "seen_as", hc.source.seenAs)
 	h.node.dialer.AnnounceMove()
 	h.node.reachability.noteMoveLocked()
 }
@@ -352,13 +352,13 @@ func (h *homes) runConn(hc *homeConn) {
 	}
 	if errors.Is(err, control.ErrSilent) { // else its splices end by themselves, or go on
 		n.dialer.NoteSilent(hc.name)
-		n.dialer.closeConns(func(way conns.Route) bool { return way.Home == hc.name })
+		n.dialer.closeConns(func(route conns.Route) bool { return route.Home == hc.name })
 	}
 	if len(h.conns) == 0 {
 		if !hc.listed {
 			// Such a home does not make the leaf eager, or one that keeps hanging up would prevent every rest.
 			// But the long pauses were chosen while a home answered.
-			h.hastenTrialsLocked()
+			h.resetBackoffsLocked()
 		}
 		n.memberLog.Line("homes", slog.LevelWarn, "this leaf has lost its last home; retrying", "peer", hc.name, "err", err)
 	} else {
@@ -372,7 +372,7 @@ func (h *homes) dropConnLocked(hc *homeConn) {
 	h.conns = slices.DeleteFunc(h.conns, func(other *homeConn) bool { return other == hc })
 	if hc.listed {
 		// If no other home is left, the next one is told what this one held alive.
-		h.lastWord = hc.vouches
+		h.lastVouches = hc.vouches
 		h.beEagerLocked()
 	}
 	h.node.presence.dropConnLocked(hc)

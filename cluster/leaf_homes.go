@@ -52,15 +52,15 @@ type homes struct {
 	turns      sync.Map       // by the address of a seed; see awaitTurnAt
 	latestTrip atomic.Int64   // the round trip to the latest home
 
-	conns    []*homeConn
-	tried    map[string]*trial // by the member's name
-	places   map[string]place  // where each home has last seen this leaf
-	lastWord map[string]bool   // the instances that were alive when the last home was lost
-	signer   []byte            // the certificate that the HomeList is signed with
-	joining  int               // calls of joinAtSeed under way
-	wasAlone bool              // when the first of those calls began
-	redialAt time.Time         // no lost home is replaced before, while another answers; see leaf_balance.go
-	isMoving bool              // an attempt of rehome is under way
+	conns       []*homeConn
+	tried       map[string]*dialState // by the member's name
+	sources     map[string]connSource // where each home has last seen this leaf
+	lastVouches map[string]bool       // the instances that were alive when the last home was lost
+	signer      []byte                // the certificate that the HomeList is signed with
+	joining     int                   // calls of joinAtSeed under way
+	wasAlone    bool                  // when the first of those calls began
+	redialAt    time.Time             // no lost home is replaced before, while another answers; see leaf_balance.go
+	isMoving    bool                  // an attempt of rehome is under way
 
 	// See phase and outage.
 	admitted   bool      // a home has taken this node since it became a leaf
@@ -73,8 +73,8 @@ func newHomes(n *Node) *homes {
 	return &homes{
 		node:     n,
 		wakeKeep: make(chan struct{}, 1),
-		tried:    make(map[string]*trial),
-		places:   make(map[string]place),
+		tried:    make(map[string]*dialState),
+		sources:  make(map[string]connSource),
 		lostAt:   time.Now(),
 	}
 }
@@ -113,11 +113,11 @@ func (h *homes) isHomeLocked(name string) bool {
 }
 
 // wasLastAliveLocked reports whether an instance was alive when the last home was lost. Node.mu is held.
-func (h *homes) wasLastAliveLocked(key string) bool { return h.lastWord[key] }
+func (h *homes) wasLastAliveLocked(key string) bool { return h.lastVouches[key] }
 
 // noteListedLocked follows the whole list of a home. Node.mu is held.
 func (h *homes) noteListedLocked() {
-	h.lastWord = nil
+	h.lastVouches = nil
 	if h.node.selfLocked().Leaf && !h.admitted {
 		h.admitted = true
 		h.node.reachability.noteAdmittedLocked()
@@ -284,7 +284,7 @@ func (h *homes) missingLocked() (missing int, underWay bool) {
 		}
 	}
 	for _, t := range h.tried {
-		if t.isUnderWay() {
+		if t.inProgress() {
 			missing--
 			underWay = true
 		}
@@ -299,7 +299,7 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	online := h.isOnlineLocked()
-	maps.DeleteFunc(h.tried, func(name string, _ *trial) bool { return n.table.Current(name) == nil })
+	maps.DeleteFunc(h.tried, func(name string, _ *dialState) bool { return n.table.Current(name) == nil })
 	if online && time.Now().Before(h.redialAt) {
 		return false
 	}
@@ -317,8 +317,8 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	})
 	started := false
 	for _, r := range candidates {
-		t := h.trialOfLocked(r)
-		if missing <= 0 || h.isHomeLocked(r.Name) || t.isUnderWay() || time.Now().Before(t.next) {
+		t := h.dialStateOfLocked(r)
+		if missing <= 0 || h.isHomeLocked(r.Name) || t.inProgress() || time.Now().Before(t.next) {
 			continue
 		}
 		if !n.limiter.Allow("home attempt", attemptRate) {

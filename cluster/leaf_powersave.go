@@ -60,7 +60,7 @@ func (h *homes) beEagerLocked() {
 	h.restEnded.Notify()
 	if h.phaseLocked() == phaseEager {
 		// No home is left, so members and seeds are all worth an attempt now.
-		h.hastenTrialsLocked()
+		h.resetBackoffsLocked()
 		h.node.joiner.wakeRejoin()
 	}
 }

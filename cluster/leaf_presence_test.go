@@ -48,14 +48,14 @@ func TestEntryWithoutAnAgeDoesNotDateADeparture(t *testing.T) {
 // and the home could each close the connection that the other keeps.
 func TestConcurrentDialsOfAHomeSendOneHello(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
-		h, dials := s.a.homes, &trial{member: s.a.current("server")}
-		first, second := &homeAttempt{trial: dials}, &homeAttempt{trial: dials}
-		if !h.beginGreeting(first) || h.beginGreeting(second) {
+		h, dials := s.a.homes, &dialState{member: s.a.current("server")}
+		first, second := &homeAttempt{state: dials}, &homeAttempt{state: dials}
+		if !h.beginHandshake(first) || h.beginHandshake(second) {
 			t.Fatal("the first connection, and no other, should send a hello")
 		}
 		h.endAttempt(second, context.Canceled)
 		h.endAttempt(first, io.EOF)
-		if !h.beginGreeting(&homeAttempt{trial: dials}) {
+		if !h.beginHandshake(&homeAttempt{state: dials}) {
 			t.Error("a failed hello blocks the next one")
 		}
 	})

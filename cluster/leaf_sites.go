@@ -54,7 +54,7 @@ func newSites(n *Node) *sites {
 
 // siteID identifies the network of a place. The same private network exists at many sites, so the ID includes the
 // router's public address. It returns 0 for a connection that does not leave the host.
-func siteID(p place, networks []netip.Prefix) (id uint64, behindNAT bool) {
+func siteID(p connSource, networks []netip.Prefix) (id uint64, behindNAT bool) {
 	i := slices.IndexFunc(networks, func(network netip.Prefix) bool { return network.Addr() == p.local })
 	if i < 0 || p.local.IsLoopback() {
 		return 0, false
@@ -73,7 +73,7 @@ func (s *sites) homeConnectedLocked(hc *homeConn) {
 		return
 	}
 	receivers := []*homeConn{hc}
-	id, behindNAT := siteID(hc.place, underlay.NetworksOf(n.settings.network))
+	id, behindNAT := siteID(hc.source, underlay.NetworksOf(n.settings.network))
 	// A home inside the site does not see the router, so another one that does takes precedence.
 	if isOnly := len(n.presence.conns) == 1; id != s.own && (isOnly || behindNAT && !s.behindNAT) {
 		s.own, s.behindNAT = id, behindNAT

@@ -122,7 +122,7 @@ func (n *Node) tearDown() {
 	n.inbox.detach()
 	n.sharing.Close()
 	n.tasks.Wait()
-	n.joiner.remember()
+	n.joiner.savePeers()
 	n.logQueue.Close()
 	close(n.done)
 }

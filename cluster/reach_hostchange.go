@@ -118,7 +118,7 @@ func (re *reachability) moveTo(ip netip.Addr) bool {
 		n.joiner.stopResponders()
 		n.homeServer.dropAllLocked()
 		n.presence.hangUpLocked()
-		n.homes.forgetTrialsLocked()
+		n.homes.clearDialStatesLocked()
 		if re.standing.isLeaf() { // it notes the move when a home has confirmed it
 			n.dialer.ForgetAll()
 			re.moved.Notify()

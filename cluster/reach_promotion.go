@@ -112,7 +112,7 @@ func (re *reachability) findDialable() *proberReport {
 
 // isDialedBy reports whether a dial of a home arrives. It costs no handshake, which suits the many leaves that stay so.
 func (re *reachability) isDialedBy(hc *homeConn) bool {
-	if seen := hc.place.seenAs; re.mayMap() && re.isPlausible(hc.addr, seen) && re.checkOverControl(hc.conn, re.withPort(seen)) {
+	if seen := hc.source.seenAs; re.mayMap() && re.isPlausible(hc.addr, seen) && re.checkOverControl(hc.conn, re.withPort(seen)) {
 		return true
 	}
 	return !re.advertisesLoopbackTo(hc.addr) && re.checkOverControl(hc.conn, re.localAddr())
