@@ -18,10 +18,10 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// Without certificates, any node with the same cluster name and key accepts a join. This file keeps retries from
-// merging two such clusters after a node was moved from one to the other, or an address was reused.
+// Without certificates, any node with the same cluster name and key accepts a join. This file prevents retries from
+// merging two such clusters after a node has moved from one to the other, or an address has been reused.
 
-// foreignError means that the node at a remembered address does not belong to this node's cluster.
+// foreignError reports that the node at a saved address belongs to a different cluster.
 type foreignError struct {
 	name string
 	addr netip.AddrPort
@@ -31,12 +31,12 @@ func (e *foreignError) Error() string {
 	return fmt.Sprintf("the node at that address, %s, belongs to another cluster; to merge the two clusters, join %v explicitly", e.name, e.addr)
 }
 
-// rejoinAt is joinAt for an address that this node only remembers.
+// rejoinAt is like joinAt for a saved address, which may now belong to a different cluster.
 func (j *joiner) rejoinAt(ctx context.Context, addr netip.AddrPort) error {
 	return j.joinTarget(ctx, redial.Target{Addr: addr})
 }
 
-// joinTarget joins at a target unless another cluster answers there.
+// joinTarget joins at a target, unless the node there belongs to a different cluster.
 func (j *joiner) joinTarget(ctx context.Context, t redial.Target) error {
 	if j.node.identity != nil || t.Seed && t.Name == "" {
 		return j.joinAt(ctx, t.Addr)
@@ -44,7 +44,7 @@ func (j *joiner) joinTarget(ctx context.Context, t redial.Target) error {
 	result, err := j.query(ctx, t.Addr, false)
 	switch {
 	case errors.Is(err, ErrHungUp):
-		// The first releases hang up on a query.
+		// The earliest releases close the connection on a query.
 	case err != nil:
 		return err
 	case j.isForeign(t, result):
@@ -60,31 +60,31 @@ func (j *joiner) isForeign(t redial.Target, result *queryResult) bool {
 	ownSeeds, alive := j.seedAddresses(), j.census().alive
 	j.node.mu.RLock()
 	defer j.node.mu.RUnlock()
-	view := result.view // empty from an earlier release
+	view := result.view // empty if the peer runs an earlier release
 	isUnknown := func(m wire.ViewMember) bool { return !j.knowsLocked(m.Name) && !j.knowsAddressLocked(m.Addr) }
 	isKnownSeed := func(addr netip.AddrPort) bool {
 		isKnownMember := func(m wire.ViewMember) bool { return m.Addr == addr && j.knowsLocked(m.Name) }
 		return slices.Contains(ownSeeds, addr) || alive[addr] || j.knowsAddressLocked(addr) || slices.ContainsFunc(view.Members, isKnownMember)
 	}
 
-	// A former member that runs alone, or was only joined by others, has not moved.
+	// A former member has not moved to another cluster if it runs alone or has only been joined by others.
 	mayHaveMoved := !view.KnowsAsker && view.HasJoined
 	hasOtherSeeds := mayHaveMoved && !slices.ContainsFunc(view.Seeds, isKnownSeed)
 	if t.Seed {
-		return hasOtherSeeds && result.member == t.Name // the operator has chosen the address, so any new node there is joined
+		return hasOtherSeeds && result.member == t.Name // the operator configured this address, so a different node there is joined
 	}
 	return !j.knowsLocked(result.member) || hasOtherSeeds || mayHaveMoved && slices.ContainsFunc(view.Members, isUnknown) ||
 		slices.ContainsFunc(view.Members, j.conflictsLocked)
 }
 
-// conflictsLocked reports whether another instance with the name of m is alive in this cluster. A merge would stop one
-// of the two. Node.mu is held.
+// conflictsLocked reports whether a different instance with m's name is alive in this cluster. Merging the clusters
+// would stop one of the two. Node.mu is held.
 func (j *joiner) conflictsLocked(m wire.ViewMember) bool {
 	own := j.node.table.Current(m.Name)
 	if !own.Alive() || own.Instance == m.ID {
 		return false
 	}
-	// At the node's present or former address, m is an instance that has crashed unnoticed.
+	// If m has the node's current or former address, it is a previous instance whose crash has not been detected.
 	_, isVacated := j.absent.vacated[m.Addr]
 	return own.Addr != m.Addr && !isVacated
 }
@@ -95,8 +95,8 @@ func (j *joiner) knowsLocked(name string) bool {
 	return isAbsent || j.node.table.Current(name) != nil || slices.ContainsFunc(j.peerCache.Members(), func(m peercache.Member) bool { return m.Name == name })
 }
 
-// knowsAddressLocked reports whether a member that is gone had the address. A rebuilt server keeps its address, but not
-// always its name. Node.mu is held.
+// knowsAddressLocked reports whether a departed member used addr. A rebuilt server keeps its address, but not always
+// its name. Node.mu is held.
 func (j *joiner) knowsAddressLocked(addr netip.AddrPort) bool {
 	for _, p := range j.absent.peers {
 		if slices.Contains(p.Addrs, addr) {
@@ -111,7 +111,7 @@ func (j *joiner) knowsAddressLocked(addr netip.AddrPort) bool {
 	return false
 }
 
-// seedAddresses returns what the configured seeds last resolved to.
+// seedAddresses returns the most recently resolved addresses of the configured seeds.
 func (j *joiner) seedAddresses() (addrs []netip.AddrPort) {
 	for _, e := range j.seeds.Explicit() {
 		addrs = append(addrs, e.Addrs...)
@@ -124,15 +124,15 @@ func (j *joiner) hasJoinedSeed() bool {
 	return slices.ContainsFunc(j.seeds.Explicit(), func(e seeds.Entry) bool { return e.HasAnswered() })
 }
 
-// isJoining reports whether this node may be about to have joined a seed. Its former cluster must not take it for a node
-// that runs alone in that moment.
+// isJoining reports whether a join through a seed may be in progress. During that time, the node's former cluster
+// must not mistake it for a node that runs alone.
 func (j *joiner) isJoining() bool {
 	begun := j.firstJoin.Load()
 	return begun != nil && time.Since(*begun) < j.node.settings.profile.joinGrace || j.seedJoins.Load() > 0 && !j.node.view.isAlone()
 }
 
-// beginSeedJoin is called before a join that may lead this node into another cluster. The caller calls end when it has
-// updated the status of the seeds.
+// beginSeedJoin marks the start of a join that may move this node to a different cluster. The caller must call end
+// after updating the status of the seeds.
 func (j *joiner) beginSeedJoin() (end func()) {
 	j.seedJoins.Add(1)
 	return func() {
@@ -141,19 +141,19 @@ func (j *joiner) beginSeedJoin() (end func()) {
 	}
 }
 
-// mayBeMovingToLocked reports whether this node may just be moving to the cluster of the named node, which must then
-// not learn the former members. Node.mu is held.
+// mayBeMovingToLocked reports whether this node may be in the process of moving to the named node's cluster. That
+// cluster must not learn this node's former peers. Node.mu is held.
 func (j *joiner) mayBeMovingToLocked(name string) bool {
 	return j.node.identity == nil && j.seedJoins.Load() > 0 && len(j.formerPeers) > 0 && !hasPeer(j.formerPeers, name, netip.AddrPort{})
 }
 
-// hasPeer reports whether one of peers has the name or the address.
 func hasPeer(peers []peercache.Peer, name string, addr netip.AddrPort) bool {
 	return slices.ContainsFunc(peers, func(p peercache.Peer) bool { return p.Name == name || slices.Contains(p.Addrs, addr) })
 }
 
-// noticeMove forgets the peers from before the restart if a seed has led this node into a cluster whose oldest member
-// is not among them. It decides once, when the node has its first peer.
+// noticeMove detects that a seed has moved this node to a different cluster, and if so forgets the peers from before
+// the restart. A cluster counts as different if its oldest member is not one of those peers. The check runs once,
+// when the node has its first peer.
 func (j *joiner) noticeMove() {
 	n := j.node
 	if n.identity != nil || j.seedJoins.Load() > 0 {
@@ -183,7 +183,7 @@ func (j *joiner) noticeMove() {
 	}
 }
 
-// oldestPeerLocked returns the other live member that has run longest, or nil. Node.mu is held.
+// oldestPeerLocked returns the longest-running live member other than this node, or nil. Node.mu is held.
 func (j *joiner) oldestPeerLocked() (oldest *roster.Record) {
 	for r := range j.node.table.Gossipers() {
 		if r.Alive() && r.Key != j.node.key && (oldest == nil || oldest.Supersedes(r)) {
@@ -194,17 +194,16 @@ func (j *joiner) oldestPeerLocked() (oldest *roster.Record) {
 }
 
 // A query asks a member about its cluster without joining it. It has two uses:
-//   - Before a node rejoins at an address that it only remembers, it checks that its own cluster answers there.
+//   - Before a node rejoins at a saved address, it checks that the address still belongs to its own cluster.
 //   - After a node has joined, it learns which nodes are down (join_departed.go).
 
-// queryResult is a member's answer to a query.
+// queryResult is a member's response to a query.
 type queryResult struct {
 	member   string
-	view     wire.View // empty from an earlier release
+	view     wire.View // empty if the member runs an earlier release
 	departed []wire.Departed
 }
 
-// query asks the member at addr.
 func (j *joiner) query(ctx context.Context, addr netip.AddrPort, wantDeparted bool) (*queryResult, error) {
 	n := j.node
 	conn, _, err := n.dialer.openControl(ctx, nil, addr, func() {})
@@ -237,7 +236,7 @@ func (j *joiner) query(ctx context.Context, addr netip.AddrPort, wantDeparted bo
 	return result, err
 }
 
-// maxQueryFrame bounds the memory of an answer. A record and a certificate are much smaller.
+// maxQueryFrame limits the size of each frame in a response. A record plus a certificate is much smaller.
 const maxQueryFrame = 16 << 10
 
 func readFrame[T any](conn *control.Conn, kind byte, parse func([]byte) (T, error)) (value T, err error) {
@@ -251,7 +250,7 @@ func readFrame[T any](conn *control.Conn, kind byte, parse func([]byte) (T, erro
 	return parse(body)
 }
 
-// answerQuery writes the frames that follow FrameChecked.
+// answerQuery writes the rest of the response to a query, after FrameChecked.
 func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
 	n := j.node
 	isJoining := j.isJoining()
@@ -264,7 +263,7 @@ func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
 		}
 	}
 	n.mu.RLock()
-	view.KnowsAsker = j.knowsLocked(q.Asker) && !(isJoining && len(j.formerPeers) > 0) // noticeMove may yet forget it
+	view.KnowsAsker = j.knowsLocked(q.Asker) && !(isJoining && len(j.formerPeers) > 0) // noticeMove may be about to forget the asker
 	isMoving := j.mayBeMovingToLocked(q.Asker)
 	n.mu.RUnlock()
 	var departed []wire.Departed

@@ -21,8 +21,8 @@ import (
 // maxIntroductionTime limits how long an unresponsive member delays a join.
 const maxIntroductionTime = 900 * time.Millisecond
 
-// finishJoin introduces the node after a successful join. Running out of time is not an error, because gossip reaches
-// the remaining members.
+// finishJoin introduces the node to the members after a successful join. A timeout is not an error, because gossip
+// will reach the remaining members.
 func (n *Node) finishJoin(ctx context.Context, err *error) {
 	if *err != nil || n.settings.Observer || n.isLeaf() || len(n.membersToMeet()) == 0 {
 		return
@@ -41,7 +41,7 @@ func (n *Node) finishJoin(ctx context.Context, err *error) {
 	}
 }
 
-// membersToMeet returns the members that a join waits for, which is none in a large cluster.
+// membersToMeet returns the members that a join waits for. It returns none in a large cluster.
 func (n *Node) membersToMeet() []*roster.Record {
 	if n.view.gossiping() > largeCluster+1 {
 		return nil
@@ -57,7 +57,7 @@ func (n *Node) introduce(ctx context.Context) {
 	interval := n.settings.gossipInterval()
 	timeout, backoff := interval/4, await.Backoff{Min: time.Millisecond, Max: interval}
 	fetched := time.Now()
-	digests := make(map[uint64]bool) // an ack may match any list that this node has had since it began
+	digests := make(map[uint64]bool) // an ack may match any member list that this node has had during this call
 	pending := func() []*roster.Record {
 		n.mu.RLock()
 		digests[n.table.Digest] = true
@@ -98,7 +98,8 @@ func (n *Node) introduce(ctx context.Context) {
 	}
 }
 
-// receiptsUnlessStopping returns nil once the node is stopping, because new Receipts would take the goodbye's acks.
+// receiptsUnlessStopping returns new Receipts, or nil if the node is stopping, because they would then intercept the
+// goodbye's acks.
 func (n *Node) receiptsUnlessStopping() *mlnet.Receipts {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -119,14 +120,15 @@ func (n *Node) findOwnAlive() []byte {
 	return n.searchQueue()
 }
 
-// searchQueue looks for this node's alive message behind those of the members that it has just learned of. Each draw
-// counts as a transmission, so the search stops when messages begin to repeat.
+// searchQueue searches memberlist's queue for this node's alive message, which may be behind those of newly
+// discovered members. Each read of the queue counts as a transmission, so the search stops when messages start to
+// repeat.
 func (n *Node) searchQueue() []byte {
 	defer n.rounds.draining.Store(false)
 	seen := make(map[string]bool)
 	for count := -1; count < len(seen) && len(seen) <= 2*largeCluster; {
 		count = len(seen)
-		n.rounds.draining.Store(true) // keeps best-effort broadcasts out of the draw
+		n.rounds.draining.Store(true) // keeps best-effort broadcasts out of the result
 		for _, m := range n.transport.TakeBroadcasts(n.ml) {
 			if n.isOwnAlive(m) {
 				return m

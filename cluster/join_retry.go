@@ -22,21 +22,21 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
-// This file is the retry loop. memberlist never dials a node that it considers dead, so without the loop a restarted
-// seed or the two sides of a partition would stay apart. updateTargets collects the addresses, and package redial
-// schedules them.
+// This file contains the retry loop. memberlist never dials a node that it considers dead, so without the loop a
+// restarted seed would never rejoin and a partition would never heal. updateTargets collects the addresses, and
+// package redial schedules them.
 
 const (
-	// routineProbes is the time between a node's routine dials, in probe intervals. It keeps the cost of members that
-	// have left for good below a tenth of the idle traffic.
+	// routineProbes is the interval between routine redials, in probe intervals. It keeps the cost of members that
+	// never return below a tenth of the idle traffic.
 	routineProbes = 10
 
-	// savingInterval replaces that time on a leaf that saves power.
+	// savingInterval is the interval between routine redials on a leaf with Config.SavePower.
 	savingInterval = 10 * time.Minute
 )
 
-// rejoin runs rounds of retries until the node stops. While a round has work, the pause before the next one doubles
-// from rejoinMin to rejoinMax. Otherwise the loop sleeps until the member list changes or routine work is due.
+// rejoin runs retry rounds until the node stops. While there is work, it backs off exponentially from rejoinMin to
+// rejoinMax. Otherwise, it sleeps until the member list changes or routine work is due.
 //
 // The same goroutine serves requestExchange, stores the member list, and expires departed members.
 func (j *joiner) rejoin() {
@@ -54,7 +54,7 @@ func (j *joiner) rejoin() {
 			wake = time.Now().Add(min(time.Until(wake), p.rejoinMin)) // changes come in bursts
 			continue
 		case <-j.rejoinNow:
-			// Something is newly missing or may work now, so the backoff restarts.
+			// A member has gone missing or a retry may now succeed, so restart the backoff.
 			backoff = await.Backoff{Min: n.timing.scaled(p.rejoinMin), Max: p.rejoinMax}
 			if soon := time.Now().Add(backoff.Next()); soon.Before(next) || next.Before(time.Now()) {
 				next = soon
@@ -72,13 +72,13 @@ func (j *joiner) rejoin() {
 			continue
 		}
 		if time.Now().Before(next) {
-			// A change or a repair interrupted the pause, and the next round is not due yet.
+			// A change or a repair woke the loop before the next round was due.
 			wake = next
 			continue
 		}
 		n.expire()
 		round := j.retry(n.ctx)
-		if !round.Busy && n.view.gossiping() <= smallCluster { // a large census is costly, and a departure signals rejoinNow
+		if !round.Busy && n.view.gossiping() <= smallCluster { // a census of a large cluster is expensive, and departures signal rejoinNow anyway
 			backoff.Reset()
 		}
 		delay := backoff.Next()
@@ -88,7 +88,7 @@ func (j *joiner) rejoin() {
 		next = time.Now().Add(delay)
 		switch {
 		case n.homes.isResting():
-			// A resting leaf tries its seeds when it wakes for its homes.
+			// A leaf that is saving power tries its seeds only when it wakes up to contact its homes.
 			wake = n.ticker.After(time.Now(), restBeat)
 		case round.Busy:
 			wake = next
@@ -98,7 +98,6 @@ func (j *joiner) rejoin() {
 	}
 }
 
-// retry runs one round.
 func (j *joiner) retry(ctx context.Context) redial.Round {
 	n := j.node
 	defer n.sharing.beginRetry()()
@@ -107,7 +106,7 @@ func (j *joiner) retry(ctx context.Context) redial.Round {
 	needsSeed := j.needsSeed(c)
 	j.resolveDueSeeds(ctx, needsSeed)
 	j.updateTargets()
-	if n.identity != nil && j.dialedIdentity != n.identity.Changed() { // as after "parley ca sync"
+	if n.identity != nil && j.dialedIdentity != n.identity.Changed() { // for example, after "parley ca sync"
 		j.dialedIdentity = n.identity.Changed()
 		j.targets.RetryForeign()
 	}
@@ -138,7 +137,7 @@ func (j *joiner) retryBudget(c census) redial.Cluster {
 	return budget
 }
 
-// idleTime returns how long rejoin has nothing to do if the member list does not change.
+// idleTime returns how long rejoin can sleep if the member list does not change.
 func (j *joiner) idleTime(round redial.Round) time.Duration {
 	n := j.node
 	rest := j.seeds.UntilDue(j.seedSchedule(false))
@@ -160,7 +159,7 @@ func (j *joiner) idleTime(round redial.Round) time.Duration {
 
 func (j *joiner) wakeRejoin() { await.Signal(j.rejoinNow) }
 
-// requestExchange has rejoin exchange states with addr, unless a request is pending.
+// requestExchange asks the rejoin loop to exchange states with addr. It does nothing if a request is already pending.
 func (j *joiner) requestExchange(addr netip.AddrPort) { trySend(j.exchangeNow, addr) }
 
 // trySend sends v unless c is full.
@@ -178,13 +177,13 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 	if slices.ContainsFunc(targets, func(t redial.Target) bool { return t.Seed }) {
 		defer j.beginSeedJoin()()
 	}
-	defer j.updateTargets() // for the status of the seeds
+	defer j.updateTargets() // refreshes the status of the seeds
 	errs := j.inBackground(ctx, len(targets), func(ctx context.Context, i int) error { return j.joinTarget(ctx, targets[i]) })
 	alive := j.census().alive
 	for i, err := range errs {
 		t := targets[i]
 		if ctx.Err() != nil || errors.Is(err, errOutrun) {
-			continue // an interrupted attempt says nothing about the address
+			continue // an interrupted attempt is not the target's fault
 		}
 		outcome := outcomeOf(err)
 		if isOtherCA(err, t) && !slices.Contains(j.seedAddresses(), t.Addr) { // an operator may be fixing a configured seed
@@ -222,11 +221,12 @@ func outcomeOf(err error) redial.Outcome {
 	return redial.Unreachable
 }
 
-// isOtherCA reports whether a join has failed because nothing that this node trusts vouches for the peer's certificate.
-// If only one of the two nodes has an outdated charter, the greeting has updated it before.
+// isOtherCA reports whether a join failed because the peer's certificate is not from a CA or issuer that this node
+// trusts. An outdated charter on just one side cannot be the cause, because the greeting has already updated it.
 //
-// Two nodes of one CA look the same if both charters are outdated, as after a restore. A node that has no other way to
-// its cluster therefore keeps trying a peer with the expected name, which a third node may update at any time.
+// Two nodes of the same CA fail in the same way if both charters are outdated, for example after a restore. A node
+// with no other route to its cluster therefore keeps trying a peer that has the expected name, since a third node may
+// update that peer at any time.
 func isOtherCA(err error, t redial.Target) bool {
 	peer, ok := errors.AsType[*identity.PeerError](err)
 	if !ok || t.Urgent && peer.Name == t.Name {
@@ -240,7 +240,8 @@ func (j *joiner) attempt(ctx context.Context, addrs ...netip.AddrPort) []error {
 	return j.inBackground(ctx, len(addrs), func(ctx context.Context, i int) error { return j.joinAt(ctx, addrs[i]) })
 }
 
-// inBackground runs count joins with the time limit of a background attempt, counts them, and returns their results.
+// inBackground runs count join attempts with the background timeout, updates the rejoin statistics, and returns the
+// results.
 func (j *joiner) inBackground(ctx context.Context, count int, join func(context.Context, int) error) []error {
 	n := j.node
 	limit := n.timing.scaled(n.settings.profile.retryDial)
@@ -256,12 +257,12 @@ func (j *joiner) inBackground(ctx context.Context, count int, join func(context.
 	})
 }
 
-// The code below collects the addresses at which the node expects a member and has none: those of its seeds, of failed
-// members, and of the members that it only remembers. It also derives the status of the seeds from them.
+// The code below collects the targets, which are addresses at which the node expects a member but has none. They come
+// from seeds, failed members and saved members. It also derives the status of each seed from them.
 
 // census is a summary of the live members. Leaves do not count, because their addresses may be those of other nodes.
 type census struct {
-	alive map[netip.AddrPort]bool // all their addresses, including this node's
+	alive map[netip.AddrPort]bool // every address of a live member, including this node
 	peers int
 }
 
@@ -271,7 +272,7 @@ func (j *joiner) census() census {
 	return j.censusLocked()
 }
 
-// censusLocked is census while Node.mu is held.
+// censusLocked is like census. Node.mu is held.
 func (j *joiner) censusLocked() census {
 	n := j.node
 	c := census{alive: make(map[netip.AddrPort]bool)}
@@ -293,7 +294,7 @@ func (j *joiner) censusLocked() census {
 	return c
 }
 
-// departedAddresses returns the addresses of the members that failed, left or are only remembered, and the census.
+// departedAddresses returns a target for each address of a failed, left or saved member, together with a census.
 func (j *joiner) departedAddresses() (map[netip.AddrPort]redial.Target, census) {
 	n := j.node
 	n.mu.RLock()
@@ -303,7 +304,7 @@ func (j *joiner) departedAddresses() (map[netip.AddrPort]redial.Target, census) 
 	isAnyDisplaced := false // a live member has the address of a departed one
 	add := func(t redial.Target) {
 		isAnyDisplaced = isAnyDisplaced || c.alive[t.Addr]
-		// Of several members that have used an address, the latest counts.
+		// If several members have used an address, the most recent one wins.
 		if known, ok := targets[t.Addr]; !c.alive[t.Addr] && (!ok || t.Since.After(known.Since) || t.Name == known.Name) {
 			targets[t.Addr] = t
 		}
@@ -337,7 +338,7 @@ func (j *joiner) updateTargets() {
 		}
 	}
 	if c.peers == 0 {
-		// The stored contacts never expire, so a node finds its cluster after any time alone.
+		// Saved contacts never expire, so a node can find its cluster no matter how long it has been alone.
 		for _, m := range j.peerCache.Members() {
 			for _, addr := range slices.DeleteFunc(m.Addrs(), func(addr netip.AddrPort) bool { return c.alive[addr] }) {
 				t := departed[addr]
@@ -363,12 +364,12 @@ func (j *joiner) updateTargets() {
 	j.revocationSources.Store(new(chooseRevocationSources(entries, targets)))
 }
 
-// isOwnAddress is Node.isSelf without its system calls for the addresses that cannot be this node's.
+// isOwnAddress is a cheaper Node.isSelf that checks only loopback addresses with this node's port.
 func (j *joiner) isOwnAddress(addr netip.AddrPort) bool {
 	return addr.Port() == j.node.transport.Bound.Port() && addr.Addr().IsLoopback() && j.node.isSelf(addr)
 }
 
-// shouldDial reports whether this node dials a departed member, or relies on others to do so.
+// shouldDial reports whether this node redials a departed member itself, rather than relying on other nodes.
 func (j *joiner) shouldDial(t redial.Target, c census) bool {
 	n := j.node
 	switch {
@@ -380,8 +381,8 @@ func (j *joiner) shouldDial(t redial.Target, c census) bool {
 	return true
 }
 
-// updateSeedStatus records whether a seed works. In a large cluster few nodes dial a given address, so the departure of
-// its member counts as a failed attempt.
+// updateSeedStatus records whether a seed is reachable. In a large cluster, few nodes dial any given address, so the
+// departure of the member at that address counts as a failed attempt.
 func (j *joiner) updateSeedStatus(e seeds.Entry, c census, departed map[netip.AddrPort]redial.Target) {
 	var failure error
 	for _, addr := range e.Addrs {
@@ -425,14 +426,14 @@ func chooseRevocationSources(entries []seeds.Entry, targets map[netip.AddrPort]r
 	return slices.Concat(pick(missingSeeds, mostSeeds), pick(failed, mostFailed))
 }
 
-// pick returns up to most of addrs, chosen at random.
+// pick shuffles addrs in place and returns up to most of them.
 func pick(addrs []netip.AddrPort, most int) []netip.AddrPort {
 	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
 	return addrs[:min(most, len(addrs))]
 }
 
-// seedSchedule returns how often seeds are resolved. A seed that has just failed may return at another address, but in
-// a large cluster only some nodes hurry, because a lookup can be a call to a cloud's API.
+// seedSchedule returns how often seeds are resolved. A seed that has just failed may return at another address, so it
+// is resolved sooner. In a large cluster, only some nodes do that, because a lookup may call a cloud API.
 func (j *joiner) seedSchedule(needsSeed bool) seeds.Schedule {
 	s := seeds.Schedule{Always: needsSeed, Routine: j.node.settings.profile.recheck}
 	if rand.IntN(max(1, j.node.view.living())) < smallCluster {
@@ -459,8 +460,8 @@ func (j *joiner) resolveDueSeeds(ctx context.Context, needsSeed bool) {
 	wg.Wait()
 }
 
-// hasUnresolvedSeed reports whether some seed has no address at present. A name that resolves only to this node counts,
-// since other nodes may appear under it.
+// hasUnresolvedSeed reports whether any seed currently has no address. That includes a DNS name that resolves only to
+// this node, since other nodes may be added to it.
 func (j *joiner) hasUnresolvedSeed() bool {
 	return slices.ContainsFunc(j.seeds.Entries(), func(e seeds.Entry) bool {
 		return len(e.Addrs) == 0 && !(errors.Is(e.Err, ErrSelf) && addressOf(e.Seed).IsValid())

@@ -46,7 +46,7 @@ func (j *joiner) seedStatus() (status []SeedStatus) {
 	return status
 }
 
-// addressError returns an *AddressError for what package seeds found wrong with addr, or nil.
+// addressError wraps a parse error for addr in an *AddressError, redacting secrets. It returns nil if reason is nil.
 func addressError(addr string, reason error) error {
 	if reason == nil {
 		return nil
@@ -57,7 +57,7 @@ func addressError(addr string, reason error) error {
 	return &AddressError{Addr: redact.LongWords(addr), Reason: reason.Error()}
 }
 
-// parseSeeds drops duplicates. It rejects commands, unless c allows them.
+// parseSeeds parses seeds and drops duplicates. It rejects "exec:" seeds unless c.SeedCommand is set.
 func (c *Config) parseSeeds(texts []string) (parsed []seed, err error) {
 	if len(texts) > seeds.MaxSeeds {
 		return nil, fmt.Errorf("too many seeds: %d, the limit is %d", len(texts), seeds.MaxSeeds)
@@ -76,7 +76,7 @@ func (c *Config) parseSeeds(texts []string) (parsed []seed, err error) {
 	return parsed, nil
 }
 
-// resolveSeed returns the addresses of s, without those of this node and those that could not answer it.
+// resolveSeed returns the addresses of s, excluding this node's own and any that could not connect back to it.
 func (j *joiner) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, error) {
 	n := j.node
 	if s.Source.Kind == discover.MDNS && !n.settings.Observer && !n.isLeaf() {
@@ -130,7 +130,7 @@ func (j *joiner) answerMulticast(name string) error {
 	return <-opened
 }
 
-// stopResponders ends the answers to mDNS queries, which have an address that is no longer of use.
+// stopResponders stops the mDNS responders, because the address that they announce is outdated.
 func (j *joiner) stopResponders() {
 	for _, stop := range j.responders.Range {
 		stop.(context.CancelFunc)()

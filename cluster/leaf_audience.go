@@ -13,7 +13,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A client whose selector took longer than slowSelector is not read for a while, up to maxSelectorPause.
+// If evaluating a client's selector takes longer than slowSelector, the home stops reading from that client for up to
+// maxSelectorPause.
 const (
 	slowSelector     = time.Millisecond
 	maxSelectorPause = 50 * time.Millisecond
@@ -23,16 +24,18 @@ var everyLeaf = wire.Selector{Kind: wire.SelectAll}
 
 func leafNamed(name string) wire.Selector { return wire.Selector{Kind: wire.SelectName, Text: name} }
 
-// audience is a home's index of which client is told about which leaves. Every leaf is told about the members. A
-// client with Config.LeavesOnDemand chooses leaves with selectors (leaf_demand.go), and any other has everyLeaf.
+// audience is a home's index of which clients receive updates about which leaves. Every leaf receives updates about
+// the members. A client with Config.LeavesOnDemand chooses leaves with selectors (leaf_demand.go), and all other
+// clients get everyLeaf.
 //
-// A selector applies to a name: if one instance matches, the client is told about all. Node.mu guards the fields.
+// Selection is by name: if one instance matches, the client receives all instances of that name. Node.mu guards the
+// fields.
 type audience struct {
 	idleProtocol
 	node *Node
 
 	clients  map[wire.Selector]map[*client]struct{}
-	matching map[wire.Selector]map[string]struct{} // for the selectors that need a search: the names that may match
+	matching map[wire.Selector]map[string]struct{} // for each search selector, the names that may match it
 }
 
 func newAudience(n *Node) *audience {
@@ -74,7 +77,7 @@ func (a *audience) clientFrame(c *client, kind byte, body []byte) error {
 	return nil
 }
 
-// add gives c a selector, and sends it the leaves that it lacks.
+// add registers a selector for c, and queues the matching leaves that c does not have yet.
 func (a *audience) add(c *client, s wire.Selector) error {
 	a.node.mu.Lock()
 	defer a.node.mu.Unlock()
@@ -103,7 +106,7 @@ func (a *audience) admitLocked(c *client) {
 	}
 }
 
-// addLocked gives c a selector. Node.mu is held.
+// addLocked registers a selector for c. Node.mu is held.
 func (a *audience) addLocked(c *client, s wire.Selector) {
 	if c.selectors == nil {
 		c.selectors = make(map[wire.Selector]struct{})
@@ -112,7 +115,7 @@ func (a *audience) addLocked(c *client, s wire.Selector) {
 	c.selectors[s] = struct{}{}
 }
 
-// dropLocked takes a selector from c. Node.mu is held.
+// dropLocked removes one of c's selectors. Node.mu is held.
 func (a *audience) dropLocked(c *client, s wire.Selector) {
 	delete(c.selectors, s)
 	removeFrom(a.clients, s, c)
@@ -145,7 +148,7 @@ func (a *audience) matchesLocked(s wire.Selector) iter.Seq[*roster.Record] {
 		names := a.searchLocked(s)
 		for name := range names {
 			instances := a.node.table.Instances(name)
-			if !anyMatches(instances, s) { // it has changed or expired
+			if !anyMatches(instances, s) { // the name's records have changed or expired
 				delete(names, name)
 				continue
 			}
@@ -166,10 +169,10 @@ func anyIsMember(records []*roster.Record) bool {
 	return slices.ContainsFunc(records, func(r *roster.Record) bool { return !r.Leaf })
 }
 
-// feedMatchesLocked sends c what a selector adds to those that it has. Node.mu is held.
+// feedMatchesLocked queues for c the records that match s but none of c's existing selectors. Node.mu is held.
 func (a *audience) feedMatchesLocked(c *client, s wire.Selector) {
 	if c.pending == nil {
-		return // startFeed compares the whole selection
+		return // the feed has not started, and startFeed will cover all selectors
 	}
 	for r := range a.matchesLocked(s) {
 		if a.node.homeServer.feedsLocked(c, r) && !a.isSelectedLocked(c, r.Name) {
@@ -178,7 +181,7 @@ func (a *audience) feedMatchesLocked(c *client, s wire.Selector) {
 	}
 }
 
-// isSelectedLocked reports whether c is told about a name. Node.mu is held.
+// isSelectedLocked reports whether c receives updates about name. Node.mu is held.
 func (a *audience) isSelectedLocked(c *client, name string) bool {
 	_, wantsAll := c.selectors[everyLeaf]
 	_, wantsName := c.selectors[leafNamed(name)]
@@ -194,7 +197,7 @@ func (a *audience) isSelectedLocked(c *client, name string) bool {
 	return (c.record.Leaf || c.listsDown()) && anyIsMember(instances)
 }
 
-// selectionLocked returns the instances that c is told about. Node.mu is held.
+// selectionLocked returns the instances about which c receives updates. Node.mu is held.
 func (a *audience) selectionLocked(c *client) (selection []*roster.Record) {
 	table := a.node.table
 	seen := make(map[*roster.Record]bool)
@@ -240,7 +243,8 @@ func (a *audience) ofLocked(name string, records []*roster.Record) iter.Seq[*cli
 	}
 }
 
-// appendAnswerLocked confirms the latest Want of a client that has no entry pending. Node.mu is held.
+// appendAnswerLocked appends the acknowledgment of c's latest Want, if one is due. c must have no pending entries.
+// Node.mu is held.
 func (a *audience) appendAnswerLocked(b []byte, c *client) []byte {
 	if c.unanswered == 0 {
 		return b

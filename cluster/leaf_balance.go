@@ -12,13 +12,14 @@ import (
 
 // This file has the leaf's side of load balancing; see leaf_homebalancer.go.
 
-// maxRedialWindow bounds how long a home can make its leaves wait before they replace it.
+// maxRedialWindow limits how long a home can ask its leaves to wait before they replace it.
 const maxRedialWindow = 30 * time.Second
 
-// rehomeRate limits the moves of a leaf, since each costs a handshake and is reported to all members.
+// rehomeRate limits how often a leaf changes homes, since each change costs a handshake and is reported to all
+// members.
 var rehomeRate = pace.Rate{Every: time.Minute, Burst: 2}
 
-// handleFrame takes a frame from one of this leaf's homes.
+// handleFrame handles a frame from one of this leaf's homes.
 func (h *homes) handleFrame(hc *homeConn, kind byte, body []byte) error {
 	n := h.node
 	switch kind {
@@ -38,8 +39,8 @@ func (h *homes) handleFrame(hc *homeConn, kind byte, body []byte) error {
 	return n.presence.handleFrame(hc, kind, body)
 }
 
-// rehome makes one attempt to connect to member. If that succeeds, areLacking finds one home too many and closes from,
-// so the leaf never has fewer homes than before.
+// rehome makes one attempt to replace the home from with member. It only opens the new connection. areLacking then
+// sees a surplus home and closes from, so the leaf never has fewer homes than before.
 func (h *homes) rehome(from *homeConn, member string) {
 	n := h.node
 	candidates := h.node.homeCandidates()
@@ -65,15 +66,16 @@ func (h *homes) rehome(from *homeConn, member string) {
 	})
 }
 
-// delayRedial is delayRedialLocked for a home whose echo is overdue.
+// delayRedial calls delayRedialLocked for a home whose heartbeat reply is overdue.
 func (h *homes) delayRedial(late *homeConn) {
 	h.node.mu.Lock()
 	defer h.node.mu.Unlock()
 	h.delayRedialLocked(late)
 }
 
-// delayRedialLocked picks a random time for replacing a home, so that its leaves do not all dial the other members
-// together. The delay applies only while another home answers, and is not extended. Node.mu is held.
+// delayRedialLocked picks a random time at which to replace a lost home, so that its leaves do not all dial the other
+// members simultaneously. The delay applies only while another home is responsive, and is never extended. Node.mu is
+// held.
 func (h *homes) delayRedialLocked(lost *homeConn) {
 	if lost.redialWindow > 0 && time.Since(h.redialAt) > lost.redialWindow {
 		h.redialAt = time.Now().Add(rand.N(lost.redialWindow))

@@ -24,22 +24,22 @@ import (
 
 // This file connects a leaf to one home, with backoff between attempts, and serves that connection.
 
-// dialState holds the attempts to connect to one member.
+// dialState tracks a leaf's attempts to connect to one member.
 type dialState struct {
-	member     *roster.Record // as it was last
-	next       time.Time      // not before
+	member     *roster.Record // the member's most recently seen record
+	next       time.Time      // earliest time of the next attempt
 	failures   int
-	begun      time.Time // of the latest attempt that has no TCP connection yet
-	handshakes int       // attempts that have one
+	begun      time.Time // start of the latest attempt that has no TCP connection yet
+	handshakes int       // number of attempts that have a TCP connection and are in the handshake
 
-	result attemptResult // of the latest attempt that has ended, and was not abandoned
-	err    error         // of that attempt
+	result attemptResult // result of the latest finished attempt that was not abandoned
+	err    error         // error of that attempt
 }
 
 func (t *dialState) inProgress() bool { return t.handshakes > 0 || time.Since(t.begun) < attemptGap }
 
-// dialStateOfLocked returns the attempts at a member.
-// Its earlier failures do not count once it has restarted, moved or come back. Node.mu is held.
+// dialStateOfLocked returns the dial state for a member. It resets the backoff if the member has restarted, moved or
+// recovered. Node.mu is held.
 func (h *homes) dialStateOfLocked(r *roster.Record) *dialState {
 	t := cmp.Or(h.tried[r.Name], &dialState{member: r})
 	if r.Key != t.member.Key || !slices.Equal(r.Addrs(), t.member.Addrs()) || r.Alive() && !t.member.Alive() {
@@ -50,7 +50,8 @@ func (h *homes) dialStateOfLocked(r *roster.Record) *dialState {
 	return t
 }
 
-// unansweredAtLocked returns when the latest attempt at a member began, if that has had no answer. Node.mu is held.
+// unansweredAtLocked returns the start time of the latest attempt to dial r if it got no response, and the zero time
+// otherwise. Node.mu is held.
 func (h *homes) unansweredAtLocked(r *roster.Record) time.Time {
 	if t := h.tried[r.Name]; t != nil {
 		return t.begun
@@ -58,20 +59,19 @@ func (h *homes) unansweredAtLocked(r *roster.Record) time.Time {
 	return time.Time{}
 }
 
-// attemptResult is how an attempt has ended. It decides when that member is dialed again:
-//
-//	result               beside a home that answers  otherwise
-//	accepted, abandoned  after attemptGap            after attemptGap
-//	rejected, refused    backoff to maxSpareGap      backoff to maxAttemptGap
-//	unanswered           backoff to maxSpareGap      at its next turn, since this leaf's network may be at fault
+// attemptResult is the outcome of an attempt. It determines when the member is dialed again:
+//   - After an accepted or abandoned attempt, the delay is attemptGap.
+//   - After any failure while another home is responsive, the leaf backs off up to maxSpareGap.
+//   - Otherwise, a rejected or refused attempt backs off up to maxAttemptGap. An unanswered attempt does not back
+//     off, because the leaf's own network may be at fault.
 type attemptResult int
 
 const (
-	attemptAccepted   attemptResult = iota // the member is a home now
-	attemptAbandoned                       // this leaf has enough homes, waits for a former one, or stops
-	attemptRejected                        // TCP has connected, and the handshake or the hello has failed
-	attemptRefused                         // nothing listens at the port
-	attemptUnanswered                      // silence, or no route
+	attemptAccepted   attemptResult = iota // the member has become a home
+	attemptAbandoned                       // this leaf has enough homes, is waiting for a former home, or is stopping
+	attemptRejected                        // TCP connected, but the handshake or the hello failed
+	attemptRefused                         // nothing is listening on the port
+	attemptUnanswered                      // no response, or no route
 )
 
 func resultOf(err error, connected bool) attemptResult {
@@ -88,15 +88,16 @@ func resultOf(err error, connected bool) attemptResult {
 	return attemptUnanswered
 }
 
-// homeAttempt is one dial of a trial. Several may be under way at one member; see attemptGap.
+// homeAttempt is one attempt to connect to a member. Attempts to the same member may overlap; see attemptGap.
 type homeAttempt struct {
 	state     *dialState
-	isFormer  bool // this leaf's HomeList names the member
-	isSpare   bool // another home answered when it began
-	connected bool // TCP has, and the attempt counts in trial.handshakes
+	isFormer  bool // the member is in this leaf's HomeList
+	isSpare   bool // another home was responsive when the attempt started
+	connected bool // TCP connected, and the attempt is counted in dialState.handshakes
 }
 
-// tryHome makes one attempt to connect to r, and records its result in t. isSpare says that another home answers.
+// tryHome makes one attempt to connect to r, and records the result in t. isSpare is true if another home is
+// responsive.
 func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *dialState, isSpare bool) {
 	n := h.node
 	dialing, cancel := mlnet.WithRoundTripTimeout(ctx, attemptTime, exchangeTrips)
@@ -115,14 +116,14 @@ func (h *homes) tryHome(ctx context.Context, r *roster.Record, t *dialState, isS
 	h.wake()
 }
 
-// beginHandshake follows TCP's handshake, and reports whether the attempt goes on.
+// beginHandshake is called once TCP has connected, and reports whether the attempt should continue.
 func (h *homes) beginHandshake(a *homeAttempt) bool {
 	h.node.mu.Lock()
 	defer h.node.mu.Unlock()
 	h.outage.noteConnected()
 	a.state.begun = time.Time{}
 	if !a.isFormer && h.outage.isFormersTurn() {
-		// The attempt has only shown that the network is back.
+		// The network is back, but the former homes get the first chance to reconnect.
 		return false
 	}
 	if a.state.handshakes > 0 {
@@ -135,7 +136,7 @@ func (h *homes) beginHandshake(a *homeAttempt) bool {
 	return true
 }
 
-// endAttempt applies the table of attemptResult.
+// endAttempt records an attempt's result and schedules the next attempt, as described at attemptResult.
 func (h *homes) endAttempt(a *homeAttempt, err error) {
 	n := h.node
 	n.mu.Lock()
@@ -150,10 +151,10 @@ func (h *homes) endAttempt(a *homeAttempt, err error) {
 		t.err = err
 	}
 	online := h.isOnlineLocked()
-	isSpare := a.isSpare && online // else the failure may have been that of this leaf's network
+	isSpare := a.isSpare && online // if the leaf is offline, its own network may have caused the failure
 	switch result {
 	case attemptAccepted, attemptAbandoned:
-		t.next = time.Now().Add(attemptGap) // should the home hang up at once
+		t.next = time.Now().Add(attemptGap) // in case the home closes the connection immediately
 	case attemptRejected, attemptRefused:
 		t.begun = time.Time{}
 		h.backOffLocked(t, isSpare)
@@ -161,7 +162,7 @@ func (h *homes) endAttempt(a *homeAttempt, err error) {
 		if isSpare {
 			h.backOffLocked(t, isSpare)
 		} else if !online && !a.isFormer && errors.Is(err, mlnet.ErrNoAnswer) {
-			// Silent homes may just have crashed. A further silent member points to the network.
+			// Unresponsive homes may simply have crashed, but another unresponsive member suggests a network outage.
 			h.outage.noteSilence()
 		}
 	}
@@ -179,14 +180,14 @@ func (h *homes) backOffLocked(t *dialState, isSpare bool) {
 	}
 	delay := backoff.After(t.failures)
 	if left := time.Until(h.eagerUntil) - attemptGap; left > 0 && h.phaseLocked() == phaseEager && h.node.settings.SavePower {
-		// A pause that outlasts this phase would last for a whole rest.
+		// Retry within this phase, or the attempt would be postponed by a whole power-saving sleep.
 		delay = min(delay, left)
 	}
 	t.next = time.Now().Add(delay)
 	t.failures++
 }
 
-// resetBackoffsLocked ends the pauses that refusals have earned, which may be longer than eagerTime. Node.mu is held.
+// resetBackoffsLocked resets the backoff for all members, since it may be longer than eagerTime. Node.mu is held.
 func (h *homes) resetBackoffsLocked() {
 	for _, t := range h.tried {
 		t.next = time.Now().Add(min(time.Until(t.next), attemptGap))
@@ -194,11 +195,12 @@ func (h *homes) resetBackoffsLocked() {
 	}
 }
 
-// clearDialStatesLocked makes every member worth an attempt again. Node.mu is held.
+// clearDialStatesLocked discards all attempt history, so that every member can be dialed immediately. Node.mu is
+// held.
 func (h *homes) clearDialStatesLocked() { clear(h.tried) }
 
-// latestFailureLocked returns the error of the latest attempt at some member, or nil. One that has connected says most.
-// Node.mu is held.
+// latestFailureLocked returns the error from the latest attempt to some member, or nil. It prefers an attempt that
+// connected, whose error is more informative. Node.mu is held.
 func (h *homes) latestFailureLocked() (err error) {
 	for _, name := range slices.Sorted(maps.Keys(h.tried)) {
 		if t := h.tried[name]; t.err != nil && (err == nil || t.result == attemptRejected) {
@@ -208,45 +210,45 @@ func (h *homes) latestFailureLocked() (err error) {
 	return err
 }
 
-// homeConn is a control connection to a home, of a leaf or of a watching member.
-// Node.mu guards its fields, but for the first block.
+// homeConn is a control connection to a home, from a leaf or from a member that watches the home. Node.mu guards all
+// fields except those in the first block.
 type homeConn struct {
 	name  string
 	addr  netip.AddrPort
 	conn  *control.Conn
-	level byte             // the home's; see wire.LevelCurrent
-	now   func() time.Time // by the home's clock
+	level byte             // the home's protocol level; see wire.LevelCurrent
+	now   func() time.Time // returns the current time on the home's clock
 
-	vouches map[string]bool           // by key
-	claimed map[string]*roster.Record // what the leaf held to be alive at its FrameFollow, and has had no entry since
-	listed  bool                      // the whole list has arrived
+	vouches map[string]bool           // keys of the instances that the home reports as alive
+	claimed map[string]*roster.Record // instances that the leaf reported as alive in its FrameFollow, and for which no entry has arrived since
+	listed  bool                      // the home's full member list has arrived
 
-	// listAgain is set if an entry was rejected for an invitation or issuer that the charter lacks.
-	// It is closed once this node's identity has changed.
+	// listAgain is set if an entry was rejected because its invitation or issuer is not in this node's charter. The
+	// channel is closed when this node's identity changes.
 	listAgain <-chan struct{}
 
-	// referrals has the homes of the live leaves that this home does not serve, by key. Only an observer gets them,
-	// and the map is nil on a leaf.
+	// referrals maps the key of each live leaf that this home does not serve to that leaf's homes. Only observers
+	// receive referrals, and the map is nil on a leaf.
 	referrals map[string][]string
 
 	// Only a leaf uses this block.
 	source       connSource
-	record       []byte          // this node's, as the home has it
+	record       []byte          // this node's record, as last sent to the home
 	unlisted     map[string]bool // see noteUnlistedLocked
 	temporary    bool            // see spreadFromSeed
 	yields       bool            // the home has asked to be replaced; see leaf_balance.go
 	redialWindow time.Duration   // see wire.FrameRedialWindow
 }
 
-// connSource is where a leaf's connections come from: on its own host, and as a home sees them.
+// connSource is the source address of a leaf's connection, both locally and as a home sees it.
 type connSource struct{ local, seenAs netip.Addr }
 
-// isLike reports whether two places may be the same. seenAs is zero where a home cannot tell it.
+// isLike reports whether two sources may be the same. seenAs is zero if the home could not determine it.
 func (p connSource) isLike(other connSource) bool {
 	return p.local == other.local && (p.seenAs == other.seenAs || !p.seenAs.IsValid() || !other.seenAs.IsValid())
 }
 
-// connect makes the node at addr a home of this leaf. The connection outlasts ctx.
+// connect makes the node at addr a home of this leaf. The connection outlives ctx.
 func (h *homes) connect(ctx context.Context, via mlnet.DialFunc, addr netip.AddrPort, connected func()) (*homeConn, error) {
 	n := h.node
 	hc, welcome, err := n.presence.sayHello(ctx, via, addr, connected)
@@ -259,7 +261,7 @@ func (h *homes) connect(ctx context.Context, via mlnet.DialFunc, addr netip.Addr
 	}
 	hc.source = connSource{dial.AddrOf(hc.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}
 	h.latestTrip.Store(int64(hc.conn.RoundTrip()))
-	defer n.inbox.sendState(hc.conn) // last, and without the lock
+	defer n.inbox.sendState(hc.conn) // runs last, after Node.mu is released
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.selfLocked().Leaf || !n.spawn(func() { h.runConn(hc) }) {
@@ -267,7 +269,7 @@ func (h *homes) connect(ctx context.Context, via mlnet.DialFunc, addr netip.Addr
 		return nil, errors.New("this node is no longer a leaf")
 	}
 	h.detectMoveLocked(hc)
-	// The new connection replaces an earlier one to that home. In a full list it replaces the oldest.
+	// The new connection replaces any earlier one to the same home, or the oldest one if the list is full.
 	for _, old := range slices.Clone(h.conns) {
 		if old.name == hc.name || len(h.conns) >= wire.MaxHomes {
 			h.dropConnLocked(old)
@@ -277,14 +279,16 @@ func (h *homes) connect(ctx context.Context, via mlnet.DialFunc, addr netip.Addr
 	n.presence.addConnLocked(hc)
 	h.sendRecordToLocked(hc)
 	if !h.updateHomeListLocked(keepLostHomes) {
-		// The leaf has returned to a home that its list still names. The home needs the list on each connection.
+		// The leaf has reconnected to a home that is still in its HomeList. The home needs the list on every
+		// connection.
 		hc.conn.Send(wire.FrameHomeList, n.selfLocked().HomeList.Append(nil))
 	}
 	hc.conn.Send(wire.FrameFollow, n.presence.followLocked(hc).Append(nil))
 	return hc, nil
 }
 
-// noteKey counts a gossip key that this leaf lacks as a foreign packet. Package rekey watches that counter.
+// noteKey counts a foreign packet if the home uses a gossip key that this leaf lacks. Package rekey watches that
+// counter.
 func (h *homes) noteKey(id string) {
 	n := h.node
 	if !slices.Contains(n.Keys().IDs(), id) {
@@ -293,19 +297,20 @@ func (h *homes) noteKey(id string) {
 	}
 }
 
-// detectMoveLocked finds out whether a new connection shows that the leaf or its router has another address.
-// It then closes the connections from the old one. Node.mu is held.
+// detectMoveLocked checks whether a new connection shows that the address of the leaf or its router has changed. If
+// so, it closes the connections from the old address. Node.mu is held.
 //
-// Homes may see a leaf at different addresses for good, so a new home says something only while no other answers.
+// Different homes may always see a leaf at different addresses, so a new home's view is used only while no other home
+// is responsive.
 func (h *homes) detectMoveLocked(hc *homeConn) {
 	before, known := h.sources[hc.name]
-	mayRemain := func(old connSource) bool { // the dialer may take either family to a home
+	mayRemain := func(old connSource) bool { // the dialer may use either IP family for a home
 		return old.isLike(hc.source) || old.local.Is4() != hc.source.local.Is4() && h.node.reachability.isOfHost(old.local)
 	}
 	var moved bool
 	switch {
 	case known:
-		// This home has seen the leaf before, so the two places can be compared.
+		// This home has seen the leaf before, so the two sources are comparable.
 		moved = !mayRemain(before)
 	case !h.isOnlineLocked() && len(h.sources) > 0:
 		moved = !slices.ContainsFunc(slices.Collect(maps.Values(h.sources)), mayRemain)
@@ -327,7 +332,7 @@ func (h *homes) detectMoveLocked(hc *homeConn) {
 	h.node.reachability.noteMoveLocked()
 }
 
-// runConn serves a control connection until it ends.
+// runConn serves a control connection until it closes.
 func (h *homes) runConn(hc *homeConn) {
 	n := h.node
 	err := hc.conn.Run(control.Handler{
@@ -340,7 +345,7 @@ func (h *homes) runConn(hc *homeConn) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !slices.Contains(h.conns, hc) {
-		// This node has dropped the connection itself, as for a newer one.
+		// This node dropped the connection itself, for example in favor of a newer one.
 		return
 	}
 	if len(h.conns) <= h.wanted() {
@@ -350,14 +355,15 @@ func (h *homes) runConn(hc *homeConn) {
 	if n.stopping() {
 		return
 	}
-	if errors.Is(err, control.ErrSilent) { // else its splices end by themselves, or go on
+	if errors.Is(err, control.ErrSilent) { // otherwise, relayed connections either still work or fail on their own
 		n.dialer.NoteSilent(hc.name)
 		n.dialer.closeConns(func(route conns.Route) bool { return route.Home == hc.name })
 	}
 	if len(h.conns) == 0 {
 		if !hc.listed {
-			// Such a home does not make the leaf eager, or one that keeps hanging up would prevent every rest.
-			// But the long pauses were chosen while a home answered.
+			// A home that never sent its list does not start the eager phase, or one that keeps disconnecting would
+			// prevent all power saving. The backoffs are still reset, because they were chosen while a home was
+			// responsive.
 			h.resetBackoffsLocked()
 		}
 		n.memberLog.Line("homes", slog.LevelWarn, "this leaf has lost its last home; retrying", "peer", hc.name, "err", err)
@@ -371,24 +377,25 @@ func (h *homes) runConn(hc *homeConn) {
 func (h *homes) dropConnLocked(hc *homeConn) {
 	h.conns = slices.DeleteFunc(h.conns, func(other *homeConn) bool { return other == hc })
 	if hc.listed {
-		// If no other home is left, the next one is told what this one held alive.
+		// If no other home remains, the next home receives the instances that this one reported as alive.
 		h.lastVouches = hc.vouches
 		h.beEagerLocked()
 	}
 	h.node.presence.dropConnLocked(hc)
 	h.node.presence.noteChange()
-	h.checkLocked() // the cause may have hit the others too
+	h.checkLocked() // the same problem may affect the other homes
 	h.wake()
 }
 
-// Whether a HomeList goes on naming a lost home. It does while the leaf may return there, which then is no news to anybody.
+// These constants select whether a HomeList keeps a lost home. It does while the leaf may still reconnect there, so
+// that reconnecting needs no cluster-wide update.
 const (
 	keepLostHomes = true
 	dropLostHomes = false
 )
 
-// updateHomeListLocked signs and sends a new HomeList if the homes or the certificate have changed or the leaf has
-// moved, and reports whether it has. Node.mu is held.
+// updateHomeListLocked signs and sends a new HomeList if the leaf's homes, certificate or address have changed, and
+// reports whether it did. Node.mu is held.
 func (h *homes) updateHomeListLocked(withLost bool) bool {
 	n := h.node
 	own := *n.selfLocked()
@@ -432,18 +439,19 @@ func (h *homes) sendRecord() {
 	h.updateHomeListLocked(keepLostHomes)
 }
 
-// sendRecordToLocked does nothing if the home has the record. Node.mu is held.
+// sendRecordToLocked sends this leaf's record to a home, unless the home already has it. Node.mu is held.
 func (h *homes) sendRecordToLocked(hc *homeConn) {
 	if raw := h.node.table.Get(h.node.key).Raw; !bytes.Equal(raw, hc.record) {
 		hc.record = raw
 		hc.conn.Check()
 		if !hc.conn.Send(wire.FrameRecord, raw) {
-			hc.conn.Close() // the next connection begins with the record
+			hc.conn.Close() // the next connection will send the record
 		}
 	}
 }
 
-// sayGoodbye waits until a home has hung up, which it does when it has the goodbye.
+// sayGoodbye sends the leaf's final record, and waits up to limit for a home to acknowledge it by closing the
+// connection. It returns false if ctx interrupts the wait.
 func (h *homes) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 	n := h.node
 	h.sendRecord()
@@ -463,7 +471,7 @@ func (h *homes) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 	return true
 }
 
-// gossip hands a leaf's own payload of Gossip to its homes, whose consumers relay it.
+// gossip sends a payload that originated on this leaf to its homes, whose consumers relay it.
 func (h *homes) gossip(msg []byte) {
 	n := h.node
 	n.mu.RLock()

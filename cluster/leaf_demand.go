@@ -25,23 +25,23 @@ import (
 type demand struct {
 	idleProtocol
 	node *Node
-	wake chan struct{} // buffered: wakes tend
+	wake chan struct{} // buffered; wakes the expiry loop
 
 	mu         sync.Mutex // taken after Node.mu, so that a reader can register a selector
 	wants      map[wire.Selector]*want
 	unanswered map[*want]struct{}
-	number     uint64               // of the latest wire.Want
-	answers    map[*homeConn]uint64 // the connections that get the selectors, with the latest number that each has answered
-	counts     wiring.NodeCounts    // in the latest answer
+	number     uint64               // sequence number of the latest wire.Want
+	answers    map[*homeConn]uint64 // connections that receive the selectors, with the latest number that each has answered
+	counts     wiring.NodeCounts    // from the latest answer
 }
 
 // want is the state of one selector.
 type want struct {
-	number      uint64    // of the wire.Want that added it
-	firstAnswer time.Time // by any home
+	number      uint64    // sequence number of the wire.Want that added the selector
+	firstAnswer time.Time // time of the first answer from any home
 	used        time.Time
 	holds       int       // see demand.hold
-	probed      time.Time // when the readers were woken because it is about to expire; zero after a read
+	probed      time.Time // when readers were woken because the selector is about to expire; reset by a read
 }
 
 func newDemand(n *Node) *demand {
@@ -52,7 +52,8 @@ func newDemand(n *Node) *demand {
 		unanswered: make(map[*want]struct{}),
 		answers:    make(map[*homeConn]uint64),
 	}
-	// A leaf must notice another one with its name, and an observer may use the identity of a running leaf.
+	// Always track this node's own name: a leaf must detect a name conflict, and an observer may share the identity
+	// of a running leaf.
 	d.wants[leafNamed(n.name)] = &want{holds: 1}
 	return d
 }
@@ -63,8 +64,8 @@ func (d *demand) isActiveLocked() bool {
 	return n.settings.LeavesOnDemand && n.identity != nil && (n.settings.Observer || n.selfLocked().Leaf)
 }
 
-// selectorOf returns the selector for the arguments of Node.FetchServices. It reports false for the services of
-// mailboxes, which nearly every node offers: their watchers follow only the nodes that are tracked for other reasons.
+// selectorOf returns the selector for the arguments of Node.FetchServices. It returns false for the mailbox services,
+// which nearly every node offers. Watchers of those services see only the nodes that are tracked for other reasons.
 func selectorOf(target, service string) (wire.Selector, bool) {
 	switch {
 	case codec.IsGroup(target) && groupService(target) == "":
@@ -79,7 +80,7 @@ func selectorOf(target, service string) (wire.Selector, bool) {
 	return everyLeaf, true
 }
 
-// need is needLocked for the arguments of Node.FetchServices.
+// need is like needLocked, but takes the arguments of Node.FetchServices.
 func (d *demand) need(target, service string) (known bool) {
 	s, ok := selectorOf(target, service)
 	if !ok || !d.node.settings.LeavesOnDemand {
@@ -93,8 +94,8 @@ func (d *demand) need(target, service string) (known bool) {
 	return d.needLocked(s)
 }
 
-// needNameLocked is needLocked for a name. It also reports true for a live node, whose record is up to date for
-// whichever reason it is tracked. Node.mu is held.
+// needNameLocked is like needLocked for a node name. It also returns true for a live node, whose record is current no
+// matter why it is tracked. Node.mu is held.
 func (d *demand) needNameLocked(name string) (known bool) {
 	if !d.isActiveLocked() {
 		return true
@@ -106,8 +107,8 @@ func (d *demand) needNameLocked(name string) (known bool) {
 	return d.needLocked(leafNamed(name)) || r.Alive() || r != nil && len(d.node.presence.conns) == 0
 }
 
-// needLocked notes that a read depends on s, asks the homes for it if necessary, and reports whether the table has all
-// its leaves. Node.mu is held, at least for reading.
+// needLocked records that a read depends on s, requests s from the homes if necessary, and reports whether the table
+// has all leaves that match it. Node.mu is held, at least for reading.
 func (d *demand) needLocked(s wire.Selector) (known bool) {
 	if !d.isActiveLocked() {
 		return true
@@ -121,7 +122,8 @@ func (d *demand) needLocked(s wire.Selector) (known bool) {
 	return d.isKnownLocked(d.useLocked(s)) || all != nil && d.isKnownLocked(all)
 }
 
-// useLocked returns the want that stands for s, and marks it as used. Node.mu and d.mu are held.
+// useLocked returns the want that covers s, creating it if necessary, and marks it as used. Node.mu and d.mu are
+// held.
 func (d *demand) useLocked(s wire.Selector) *want {
 	if d.wants[s] == nil && !d.hasCapacityLocked(s) {
 		s = everyLeaf
@@ -157,7 +159,8 @@ func (d *demand) askLocked(add ...wire.Selector) *want {
 	return w
 }
 
-// sendLocked numbers a change of the selectors, and sends it to the homes. Node.mu and d.mu are held.
+// sendLocked assigns a sequence number to a selector change, and sends the change to the homes. Node.mu and d.mu are
+// held.
 func (d *demand) sendLocked(change wire.Want) (number uint64) {
 	d.number++
 	change.Number = d.number
@@ -169,14 +172,15 @@ func (d *demand) sendLocked(change wire.Want) (number uint64) {
 	return d.number
 }
 
-// hold tracks the leaves of s until release is called, once. It does not wait for them.
+// hold tracks the leaves that match s until release is called, which must happen exactly once. It does not wait for
+// the homes to answer.
 func (d *demand) hold(s wire.Selector) (release func()) {
 	d.node.mu.RLock()
 	defer d.node.mu.RUnlock()
 	return d.holdLocked(s)
 }
 
-// holdLocked is hold while Node.mu is held. A member registers the selector too, because it may become a leaf.
+// holdLocked is like hold. A member registers the selector too, because it may become a leaf. Node.mu is held.
 func (d *demand) holdLocked(s wire.Selector) (release func()) {
 	if !d.node.settings.LeavesOnDemand {
 		return func() {}
@@ -224,7 +228,7 @@ func (d *demand) awaitAll(ctx context.Context) error { return d.await(ctx, "", "
 // awaitName waits until the table has the named leaf, if it exists.
 func (d *demand) awaitName(ctx context.Context, name string) error { return d.await(ctx, name, "") }
 
-// homeConnectedLocked gives a new home all selectors. Node.mu is held.
+// homeConnectedLocked sends all selectors to a new home. Node.mu is held.
 func (d *demand) homeConnectedLocked(hc *homeConn) {
 	if !d.isActiveLocked() || hc.level < wire.LevelFleet {
 		return
@@ -246,7 +250,7 @@ func (d *demand) homeDroppedLocked(hc *homeConn) {
 	d.mu.Unlock()
 	d.node.homes.lostAt = time.Now()
 	if !wasSelective {
-		d.pruneLocked() // or the leaves that only an older home has sent would seem to fail
+		d.pruneLocked() // otherwise, leaves that only a home of an older release sent would appear to fail
 	}
 	await.Signal(d.wake)
 }
