@@ -16,9 +16,9 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
-// acceptedInAll is how many times Config.QueueBytes the messages of all senders may
+// totalBacklogFactor is how many times Config.QueueBytes the messages of all senders may
 // have that are accepted and not yet handled.
-const acceptedInAll = 4
+const totalBacklogFactor = 4
 
 // backlogs hold the messages whose callers do not wait for the handler: Accepted ones, or this node's
 // pushes to itself. While a sender has any, one goroutine passes them to the handler in order.
@@ -67,7 +67,7 @@ func (x *backlogs) addLocked(item backlogItem) error {
 	if x.m.ctx.Err() != nil {
 		return ErrClosed
 	}
-	allFull := x.bytes > 0 && (x.bytes+size-1)/acceptedInAll >= limit // a product could overflow
+	allFull := x.bytes > 0 && (x.bytes+size-1)/totalBacklogFactor >= limit // a product could overflow
 	senderFull := b != nil && b.bytes > 0 && b.bytes+size > limit
 	if allFull || senderFull {
 		return ErrBusy
@@ -196,8 +196,8 @@ func (x *backlogs) handle(item *backlogItem) {
 // The code below passes pushes and Accepted messages to a handler that queues them itself. Otherwise they wait for
 // the handler one at a time for each sender.
 
-// handedOff gives messages to takers, and counts those that they have.
-type handedOff struct {
+// handoffs gives messages to takers, and counts those that they have.
+type handoffs struct {
 	m                *Messenger
 	pushes, accepted wiring.HandoffCount
 	prolonged        wiring.HandoffCount             // handled ones whose handlers have messages on their way to the mailbox
@@ -206,17 +206,17 @@ type handedOff struct {
 
 type senderTopic struct{ from, topic string }
 
-func (x *handedOff) init(m *Messenger) {
+func (x *handoffs) init(m *Messenger) {
 	x.m = m
 	if m.cfg.wired().ByTopic {
 		x.byTopic = wiring.NewKeyedQueue[senderTopic](m.budget, m.cfg.QueueBytes)
 	}
 }
 
-func (x *handedOff) open() int { return x.pushes.Open() + x.accepted.Open() + x.prolonged.Open() }
+func (x *handoffs) open() int { return x.pushes.Open() + x.accepted.Open() + x.prolonged.Open() }
 
 // wait waits until all messages have their results or ctx ends.
-func (x *handedOff) wait(ctx context.Context) {
+func (x *handoffs) wait(ctx context.Context) {
 	x.pushes.Wait(ctx)
 	x.accepted.Wait(ctx)
 	x.prolonged.Wait(ctx)
@@ -226,7 +226,7 @@ func (x *handedOff) wait(ctx context.Context) {
 var errHandedOff = errors.New("the result follows")
 
 // takerFor returns the taker of the messages that h handles, or nil.
-func (x *handedOff) takerFor(h Handler) wiring.Taker[Message] {
+func (x *handoffs) takerFor(h Handler) wiring.Taker[Message] {
 	if t, ok := h.(wiring.Taker[Message]); ok {
 		return t
 	}
@@ -237,7 +237,7 @@ func (x *handedOff) takerFor(h Handler) wiring.Taker[Message] {
 }
 
 // offer gives a push or an Accepted message to its taker, and reports whether it has one.
-func (x *handedOff) offer(ctx context.Context, env *codec.Envelope, in *sp.Inbound) bool {
+func (x *handoffs) offer(ctx context.Context, env *codec.Envelope, in *sp.Inbound) bool {
 	if protocol.IsReserved(env.Topic) {
 		// Reserved topics do not go to the Handler.
 		return false
@@ -258,7 +258,7 @@ func (x *handedOff) offer(ctx context.Context, env *codec.Envelope, in *sp.Inbou
 }
 
 // give passes msg to t, and counts its result when that comes.
-func (x *handedOff) give(ctx context.Context, t wiring.Taker[Message], msg Message) {
+func (x *handoffs) give(ctx context.Context, t wiring.Taker[Message], msg Message) {
 	count := &x.pushes
 	if msg.Kind != codec.KindPush {
 		count = &x.accepted
@@ -274,7 +274,7 @@ func (x *handedOff) give(ctx context.Context, t wiring.Taker[Message], msg Messa
 	})
 }
 
-func (x *handedOff) countResult(env *codec.Envelope, err error) {
+func (x *handoffs) countResult(env *codec.Envelope, err error) {
 	m := x.m
 	s, text := codec.StatusOK, ""
 	panicked, isPanic := err.(panicError)

@@ -26,7 +26,7 @@ func (m *Messenger) attempt(c *callState, env *codec.Envelope) (reply []byte, fa
 	}
 	defer l.Release()
 	if c.options.trace != nil {
-		c.traceWay(l)
+		c.traceRoute(l)
 	}
 	return m.exchangeOn(c, l, env)
 }
@@ -36,13 +36,13 @@ func (m *Messenger) linkFor(c *callState, env *codec.Envelope) (*peer.Link, *Err
 	if l := m.pool.Enter(peer.Calls, env.To); l != nil {
 		return l, nil
 	}
-	patience := peer.UntilOpen
+	policy := peer.UntilOpen
 	if env.Kind == codec.KindPing { // it reports a failed dial, and does not wait for a better one
-		patience = peer.FirstDial
+		policy = peer.FirstDial
 	}
 	waiting, stop := c.waiting()
 	defer stop()
-	l, failure := m.connect(waiting, peer.Calls, env.To, patience)
+	l, failure := m.connect(waiting, peer.Calls, env.To, policy)
 	// Without a URL the Directory had no endpoint, and nothing was dialed.
 	if failure != nil && failure.URL != "" {
 		c.step("connect", failure.URL, failure)
@@ -51,8 +51,8 @@ func (m *Messenger) linkFor(c *callState, env *codec.Envelope) (*peer.Link, *Err
 }
 
 // connect returns an open link to node. Its Release must follow.
-func (m *Messenger) connect(ctx context.Context, kind peer.Kind, node string, patience peer.WaitPolicy) (*peer.Link, *Error) {
-	l, failure := m.pool.Connect(ctx, kind, node, patience)
+func (m *Messenger) connect(ctx context.Context, kind peer.Kind, node string, policy peer.WaitPolicy) (*peer.Link, *Error) {
+	l, failure := m.pool.Connect(ctx, kind, node, policy)
 	if failure != nil {
 		return nil, notDelivered(failure.URL, failure.Err)
 	}
@@ -107,18 +107,18 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 	if env.Kind != codec.KindRequest {
 		x.Reply = c.ack[:0]
 	}
-	var unseen time.Duration
+	var relayTime time.Duration
 	if l.Spliced {
 		// The third node acknowledges bytes before the peer has them, so their progress cannot be seen.
-		unseen = l.EnterRelay(len(env.Body))
+		relayTime = l.EnterRelay(len(env.Body))
 		defer l.LeaveRelay(len(env.Body))
 	}
 	if c.limit != nil {
 		// The caller has set no deadline. The connection keeps the time, and extends it while bytes move.
-		ctx, x.Deadline, x.Patience = c.limit.Parent, c.limit.Until.Add(unseen), m.cfg.Timeout+unseen
+		ctx, x.Deadline, x.Patience = c.limit.Parent, c.limit.Until.Add(relayTime), m.cfg.Timeout+relayTime
 	}
 	if err := l.Conn.Do(ctx, &x); err != nil {
-		if x.Extended || unseen > 0 {
+		if x.Extended || relayTime > 0 {
 			m.renewTimeout(c, err)
 		}
 		return m.notAnswered(c.ctx, l, begun, peer.Cause(err))

@@ -203,8 +203,8 @@ func (c *callState) step(name, detail string, failure *Error) {
 	}
 }
 
-// traceWay reports the connection that the call has got.
-func (c *callState) traceWay(l *peer.Link) {
+// traceRoute reports the connection that the call has got.
+func (c *callState) traceRoute(l *peer.Link) {
 	way := l.Route
 	if way.Via != "" {
 		c.step("relay", way.Via, nil)

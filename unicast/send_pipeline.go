@@ -41,12 +41,12 @@ type Pipeline struct {
 	instance uint64
 	protocol int
 
-	window  window.Window
-	flying  []*pipelined
-	link    *peer.Link // of the latest call; nil: none yet, or it goes to this node itself
-	fitted  time.Time  // when window learnt the link's round trip
-	encoder peer.Encoder
-	broken  *Error // why no further request is sent
+	window     window.Window
+	inFlight   []*pipelined
+	link       *peer.Link // of the latest call; nil: none yet, or it goes to this node itself
+	rttUpdated time.Time  // when window learnt the link's round trip
+	encoder    peer.Encoder
+	broken     *Error // why no further request is sent
 }
 
 // pipelined is a call of a Pipeline, from Send to Receive.
@@ -87,7 +87,7 @@ func (m *Messenger) Pipeline(ctx context.Context, node, topic string) (*Pipeline
 	if err := checkReserved(topic); err != nil {
 		return nil, p.named(notDelivered("", err))
 	}
-	if p.isOwn() {
+	if p.isLoopback() {
 		return p, nil
 	}
 	c := m.newCallState(ctx)
@@ -105,7 +105,7 @@ func (m *Messenger) Pipeline(ctx context.Context, node, topic string) (*Pipeline
 	return p, nil
 }
 
-func (p *Pipeline) isOwn() bool { return p.node == p.m.name && p.m.handler != nil }
+func (p *Pipeline) isLoopback() bool { return p.node == p.m.name && p.m.handler != nil }
 
 func (p *Pipeline) named(failure *Error) *Error {
 	named := *failure
@@ -120,15 +120,15 @@ func (p *Pipeline) Instance() uint64 { return p.instance }
 func (p *Pipeline) Protocol() int { return p.protocol }
 
 // InFlight returns the number of requests that have been sent and whose results Receive has not yet returned.
-func (p *Pipeline) InFlight() int { return len(p.flying) }
+func (p *Pipeline) InFlight() int { return len(p.inFlight) }
 
 // HasRoom reports whether the window has capacity for another request. Capacity is freed only by calling
 // Receive.
 func (p *Pipeline) HasRoom() bool {
-	if p.isOwn() {
-		return len(p.flying) == 0 // nothing else would keep the order
+	if p.isLoopback() {
+		return len(p.inFlight) == 0 // nothing else would keep the order
 	}
-	return len(p.flying) < maxPipelined && p.window.HasCapacity()
+	return len(p.inFlight) < maxPipelined && p.window.HasCapacity()
 }
 
 // Window returns the size of the flow control window: the number of bytes that should be in flight on the
@@ -138,7 +138,7 @@ func (p *Pipeline) Window() int { return p.window.Size() }
 // BatchSize returns the recommended request size for the link, in bytes. Larger requests are allowed, up to
 // [Messenger.MaxReserved].
 func (p *Pipeline) BatchSize() int {
-	if p.isOwn() || p.protocol < protocol.LevelLinks { // one at a time, so only a large one fills the link
+	if p.isLoopback() || p.protocol < protocol.LevelLinks { // one at a time, so only a large one fills the link
 		return window.MaxBatch
 	}
 	return p.window.BatchSize()
@@ -177,7 +177,7 @@ func (p *Pipeline) send(ctx context.Context, body []byte, write writeFunc) error
 		_, err := p.finish(call, nil, notDelivered(p.broken.URL, p.broken.Err))
 		return err
 	}
-	p.flying = append(p.flying, call)
+	p.inFlight = append(p.inFlight, call)
 	return nil
 }
 
@@ -192,8 +192,8 @@ func (p *Pipeline) start(ctx context.Context, call *pipelined, write writeFunc) 
 			return notDelivered("", ErrClosed)
 		}
 	}
-	if p.isOwn() {
-		return p.startOwn(call)
+	if p.isLoopback() {
+		return p.startLoopback(call)
 	}
 	l, failure := p.linkFor(ctx, size)
 	if failure != nil {
@@ -220,8 +220,8 @@ func (p *Pipeline) start(ctx context.Context, call *pipelined, write writeFunc) 
 	return nil
 }
 
-// startOwn runs a call to this node itself.
-func (p *Pipeline) startOwn(call *pipelined) *Error {
+// startLoopback runs a call to this node itself.
+func (p *Pipeline) startLoopback(call *pipelined) *Error {
 	m, done := p.m, make(chan struct{})
 	ctx, cancel := context.WithTimeout(context.Background(), unbounded)
 	started := m.tasks.Start(func() {
@@ -241,12 +241,12 @@ func (p *Pipeline) startOwn(call *pipelined) *Error {
 // linkFor returns the link for the next request. Its Release must follow.
 func (p *Pipeline) linkFor(ctx context.Context, size int) (*peer.Link, *Error) {
 	bulk := p.protocol >= protocol.LevelLinks && (size > window.MinBatch || p.window.InFlight()+size > sharedBytes)
-	if len(p.flying) > 0 && (!bulk || p.link.IsBulk() || !p.link.MayGetBulk(p.class)) && p.link.Join() {
+	if len(p.inFlight) > 0 && (!bulk || p.link.IsBulk() || !p.link.MayGetBulk(p.class)) && p.link.Join() {
 		// The requests in flight have a connection that suits this one too.
 		return p.link, nil
 	}
 	// Only one connection keeps the order, so the next begins when this one has nothing in flight.
-	for _, earlier := range p.flying {
+	for _, earlier := range p.inFlight {
 		select {
 		case <-earlier.done:
 		case <-ctx.Done():
@@ -277,24 +277,24 @@ func (p *Pipeline) linkFor(ctx context.Context, size int) (*peer.Link, *Error) {
 // Ready returns a channel that is closed when Receive can return without blocking. It returns nil if no
 // request is in flight.
 func (p *Pipeline) Ready() <-chan struct{} {
-	if len(p.flying) == 0 {
+	if len(p.inFlight) == 0 {
 		return nil
 	}
-	return p.flying[0].done
+	return p.inFlight[0].done
 }
 
 // Receive waits for the oldest request in flight to finish, and returns its result as
 // [Messenger.RequestReserved] would. If the error came in a reply from the peer, the Pipeline remains usable.
 func (p *Pipeline) Receive() ([]byte, error) {
-	<-p.flying[0].done
+	<-p.inFlight[0].done
 	return p.takeOldest()
 }
 
 // takeOldest ends the oldest call. It abandons one that is not done.
 func (p *Pipeline) takeOldest() ([]byte, error) {
-	call := p.flying[0]
-	p.flying[0] = nil
-	p.flying = p.flying[1:]
+	call := p.inFlight[0]
+	p.inFlight[0] = nil
+	p.inFlight = p.inFlight[1:]
 	if call.link == nil {
 		// The call went to this node itself.
 		call.cancel()
@@ -313,8 +313,8 @@ func (p *Pipeline) takeOldest() ([]byte, error) {
 		_, p.broken, _ = m.notAnswered(context.Background(), l, time.Now(), peer.Cause(err))
 		return p.finish(call, nil, p.named(p.broken))
 	}
-	if time.Since(p.fitted) > 100*time.Millisecond { // it takes a system call
-		p.fitted = time.Now()
+	if time.Since(p.rttUpdated) > 100*time.Millisecond { // it takes a system call
+		p.rttUpdated = time.Now()
 		p.window.SetRoundTrip(l.Progress().RoundTrip)
 	}
 	p.window.Answered(call.mark)
@@ -345,7 +345,7 @@ func (p *Pipeline) finish(call *pipelined, reply []byte, failure *Error) ([]byte
 // Close closes the Pipeline and abandons the requests in flight. Requests that were already queued are still
 // sent to the peer.
 func (p *Pipeline) Close() {
-	for len(p.flying) > 0 {
+	for len(p.inFlight) > 0 {
 		_, _ = p.takeOldest()
 	}
 	p.broken = notDelivered("", ErrClosed)

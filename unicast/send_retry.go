@@ -17,8 +17,8 @@ import (
 
 // This file decides whether and when a failed attempt is repeated, and under which id.
 
-// retryPauses spaces the attempts of a call. The first retry after a broken connection has no pause.
-var retryPauses = await.Backoff{Min: 20 * time.Millisecond, Max: time.Second}
+// retryBackoff spaces the attempts of a call. The first retry after a broken connection has no pause.
+var retryBackoff = await.Backoff{Min: 20 * time.Millisecond, Max: time.Second}
 
 // pingAttempts bounds the attempts of a ping whose connections break before it is written.
 const pingAttempts = 3
@@ -38,7 +38,7 @@ const (
 // retry is the state of a call between its attempts.
 type retry struct {
 	attempts            int
-	pauses              int // so far
+	backoffs            int // so far
 	hasRetried          bool
 	addressed           bool      // the message has an id
 	instance            uint64    // the receiver for which the id is valid
@@ -148,7 +148,7 @@ func (m *Messenger) awaitRetry(c *callState, env *codec.Envelope, f retryClass, 
 		return r.finalError(c.ctx, failure)
 	}
 	m.counters.of(env).retried.Add(1)
-	if err := m.pauseBeforeRetry(c, env.To, f, until); err != nil {
+	if err := m.delayRetry(c, env.To, f, until); err != nil {
 		if err == ErrClosed {
 			failure.Err = fmt.Errorf("%w: %w", err, failure.Err)
 		}
@@ -213,9 +213,9 @@ func (m *Messenger) noteHandler() {
 	}
 }
 
-// pauseBeforeRetry waits before the next attempt, or until the Directory's entry for node changes. An error ends
+// delayRetry waits before the next attempt, or until the Directory's entry for node changes. An error ends
 // the call.
-func (m *Messenger) pauseBeforeRetry(c *callState, node string, f retryClass, until time.Time) error {
+func (m *Messenger) delayRetry(c *callState, node string, f retryClass, until time.Time) error {
 	r := &c.retry
 	before, beforeErr := m.dir.Lookup(node, ServiceRep)
 	var delay time.Duration
@@ -230,8 +230,8 @@ func (m *Messenger) pauseBeforeRetry(c *callState, node string, f retryClass, un
 		r.hasRetried = true // the connection has just broken, and a new one may well work
 		return nil
 	default:
-		delay = retryPauses.After(r.pauses)
-		r.pauses++
+		delay = retryBackoff.After(r.backoffs)
+		r.backoffs++
 		r.hasRetried = true
 	}
 	if c.options.hasTTL {

@@ -292,7 +292,7 @@ func (m *Messenger) Usage() []meter.Limit {
 		meter.Count("handshakes", handshakes, maxHandshakes, ""),
 		meter.Count("calls_per_peer", min(u.MostCalls, m.cfg.concurrentCalls()), m.cfg.concurrentCalls(), "Config.Mail.InFlight"),
 		meter.Bytes("push_queue_bytes", u.MostBytes, m.cfg.QueueBytes, "Config.Mail.QueueBytes"),
-		meter.Bytes("accepted_bytes", int64(accepted), acceptedInAll*int64(m.cfg.QueueBytes), "Config.Mail.QueueBytes"),
+		meter.Bytes("accepted_bytes", int64(accepted), totalBacklogFactor*int64(m.cfg.QueueBytes), "Config.Mail.QueueBytes"),
 		meter.Count("plain_messages", max(len(m.plain.requests), len(m.plain.pushes)), m.cfg.InFlight, "Config.Mail.InFlight"),
 		meter.Count("streams", streams, m.cfg.MaxStreams, "Config.Mail.MaxStreams"),
 		meter.Bytes("stream_window_bytes", windows, m.cfg.StreamBytes-m.streams.room.Limit(), "Config.Mail.StreamBytes"),
