@@ -11,9 +11,11 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// This file limits how many of a connection's calls are at the user's handler; see Config.InFlight.
+// This file limits the number of concurrent application handlers for each connection; see Config.InFlight. A call
+// needs one of the connection's permits to run its handler.
 
-// tryAcquirePermit takes one of limit turns if that needs no waiting. If it returns true, releasePermit must follow.
+// tryAcquirePermit acquires one of limit permits without blocking. If it returns true, the caller must call
+// releasePermit.
 func (conn *inboundConn) tryAcquirePermit(limit int) bool {
 	conn.sizePermits.Do(func() { conn.permits.Resize(limit) })
 	return conn.permits.TryAcquire()
@@ -21,11 +23,11 @@ func (conn *inboundConn) tryAcquirePermit(limit int) bool {
 
 func (conn *inboundConn) releasePermit() { conn.permits.Finish(0) }
 
-// awaitPermit waits for a turn after tryAcquirePermit has failed, and deducts the wait from the timeout of env. Another goroutine
-// reads the connection meanwhile, so other classes of traffic pass the call.
+// awaitPermit waits for a permit after tryAcquirePermit has failed, and deducts the wait from the timeout of env.
+// Another goroutine takes over reading the connection, so that other classes of traffic are not blocked.
 func (m *Messenger) awaitPermit(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) (release func(), err error) {
 	in.Detach()
-	// An earlier copy of a resent call may have been handled, so that call must not be rejected as not delivered.
+	// Never shed a resent call: shedding reports NotDelivered, but the original may have been handled.
 	waiting := &callContext{roundTrip: conn.roundTrip(), neverShed: env.Extras.Resent || !isSheddable(env)}
 	waiting.Parent, waiting.Until = ctx, time.Now().Add(m.cfg.handlingTime(env.Timeout))
 	defer waiting.Stop()

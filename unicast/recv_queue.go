@@ -16,12 +16,11 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
-// totalBacklogFactor is how many times Config.QueueBytes the messages of all senders may
-// have that are accepted and not yet handled.
+// totalBacklogFactor limits the combined backlogs of all senders, as a multiple of Config.QueueBytes.
 const totalBacklogFactor = 4
 
-// backlogs hold the messages whose callers do not wait for the handler: Accepted ones, or this node's
-// pushes to itself. While a sender has any, one goroutine passes them to the handler in order.
+// backlogs queues the messages whose senders do not wait for the handler: Accepted messages, or this node's pushes to
+// itself. Each sender with queued messages has one goroutine, which passes them to the handler in order.
 type backlogs struct {
 	m *Messenger
 
@@ -31,7 +30,7 @@ type backlogs struct {
 	shrunk          await.Notifier
 }
 
-// backlog is that of one sender.
+// A backlog is the queue of one sender.
 type backlog struct {
 	waiting []backlogItem
 	bytes   int
@@ -40,12 +39,12 @@ type backlog struct {
 // backlogItem is a message whose caller does not wait for the handler.
 type backlogItem struct {
 	env     codec.Envelope
-	in      *sp.Inbound // without the body; nil: from this node itself
-	gate    *wait.Gate  // which it has entered, so that Shutdown waits for it
+	in      *sp.Inbound // without the body; nil for a message from this node
+	gate    *wait.Gate  // entered for this message, so that Shutdown waits for it
 	arrived time.Time
 }
 
-// newBacklogItem returns env with a body of its own, so that it outlasts the call that brought it.
+// newBacklogItem returns an item that owns the body of env, so that it can outlive the call that delivered it.
 func newBacklogItem(env *codec.Envelope, in *sp.Inbound, gate *wait.Gate) backlogItem {
 	item := backlogItem{env: *env, gate: gate, arrived: time.Now()}
 	item.env.Body = ownedBody(in, env.Body)
@@ -59,21 +58,20 @@ func (item *backlogItem) size() int {
 	return len(item.env.Body) + headerBytes(item.env.Headers) + codec.EnvelopeOverhead
 }
 
-// addLocked queues item, or fails with ErrClosed or ErrBusy. An empty backlog admits a message of any size.
-// The caller holds mu.
+// addLocked queues item, or fails with ErrClosed or ErrBusy. An empty backlog accepts a message of any size. The
+// caller holds mu.
 func (x *backlogs) addLocked(item backlogItem) error {
 	from, size, limit := item.env.From, item.size(), x.m.cfg.QueueBytes
 	b := x.senders[from]
 	if x.m.ctx.Err() != nil {
 		return ErrClosed
 	}
-	allFull := x.bytes > 0 && (x.bytes+size-1)/totalBacklogFactor >= limit // a product could overflow
+	allFull := x.bytes > 0 && (x.bytes+size-1)/totalBacklogFactor >= limit // divide, because multiplying could overflow
 	senderFull := b != nil && b.bytes > 0 && b.bytes+size > limit
 	if allFull || senderFull {
 		return ErrBusy
 	}
 	if b == nil {
-		// The sender has no goroutine at present.
 		b = new(backlog)
 		if !x.m.tasks.Start(func() { x.work(from) }) {
 			return ErrClosed
@@ -85,7 +83,8 @@ func (x *backlogs) addLocked(item backlogItem) error {
 	return nil
 }
 
-// next removes the oldest message of a sender. False ends its backlog.
+// next removes and returns the oldest message of a sender. If there is none, it deletes the backlog and returns
+// false.
 func (x *backlogs) next(from string) (item backlogItem, ok bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -101,17 +100,18 @@ func (x *backlogs) next(from string) (item backlogItem, ok bool) {
 	return item, true
 }
 
-// work empties the backlog of a sender. If a handler ends the goroutine, another one takes over.
+// work handles the backlog of a sender until it is empty. If a handler calls runtime.Goexit, a new goroutine takes
+// over.
 func (x *backlogs) work(from string) {
 	item, more := x.next(from)
 	defer func() {
 		if !more {
-			// The backlog is empty, and no handler has ended the goroutine.
+			// This is a normal return, not runtime.Goexit.
 			return
 		}
 		item.gate.Leave()
 		if !x.m.tasks.Start(func() { x.work(from) }) {
-			x.work(from) // after Close it runs no handler
+			x.work(from) // safe inline, because no handler runs after Close
 		}
 	}()
 	kind, lost, size := item.env.Kind, 0, 0
@@ -119,16 +119,15 @@ func (x *backlogs) work(from string) {
 		if x.m.ctx.Err() == nil {
 			x.handle(&item)
 		} else {
-			// Close has begun, so the rest is only counted.
+			// Close has started, so count the remaining messages as lost.
 			lost, size = lost+1, size+item.size()
 		}
 		item.gate.Leave()
 	}
 	switch m := x.m; {
 	case lost == 0:
-		// All messages have had their turn.
 	case kind == codec.KindPush:
-		// These are this node's pushes to itself, so it counts them as their sender.
+		// These are this node's pushes to itself, so count them in the sender's statistics.
 		m.counters.losses.lost(from, ErrClosed, lost, size)
 		m.log.Warn("queued pushes were lost", slog.String("peer", from), slog.Int("messages", lost), slog.Int("bytes", size), slog.Any("err", ErrClosed))
 	default:
@@ -143,7 +142,8 @@ func (x *backlogs) queued() (messages, bytes int) {
 	return x.messages, x.bytes
 }
 
-// accept queues an Accepted message. done is false if it belongs into an Inbox, which is a queue itself.
+// accept queues an Accepted message, or rejects it. It does neither, and returns done == false, if the handler is an
+// Inbox, which has its own queue.
 func (x *backlogs) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, done bool) {
 	m := x.m
 	h, s, text := m.checkTopic(env, in)
@@ -171,11 +171,11 @@ func (x *backlogs) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status, 
 	return m.countResult(env, s), text, true
 }
 
-// handle handles a message whose turn has come, unless it has expired.
+// handle runs the handler for a dequeued message, unless the message has expired.
 func (x *backlogs) handle(item *backlogItem) {
 	m := x.m
 	env := &item.env
-	if env.Kind == codec.KindPush { // of this node itself, so no connection has counted it
+	if env.Kind == codec.KindPush { // a push from this node has not been counted by a connection
 		m.counters.addArrival(env)
 	}
 	if env.Extras.TTL > 0 {
@@ -193,14 +193,13 @@ func (x *backlogs) handle(item *backlogItem) {
 	m.reportUnawaited(env, s, text)
 }
 
-// The code below passes pushes and Accepted messages to a handler that queues them itself. Otherwise they wait for
-// the handler one at a time for each sender.
-
-// handoffs gives messages to takers, and counts those that they have.
+// handoffs passes pushes and Accepted messages to takers, and counts those that are still outstanding. A taker
+// (wiring.Taker) is a handler that queues messages itself and reports each result later. Without a taker, each
+// sender's messages are handled one at a time.
 type handoffs struct {
 	m                *Messenger
 	pushes, accepted wiring.HandoffCount
-	prolonged        wiring.HandoffCount             // handled ones whose handlers have messages on their way to the mailbox
+	prolonged        wiring.HandoffCount             // handled messages whose handlers have sent further messages that have yet to reach the Messenger
 	byTopic          *wiring.KeyedQueue[senderTopic] // nil without parley.Config.OrderByTopic
 }
 
@@ -215,17 +214,17 @@ func (x *handoffs) init(m *Messenger) {
 
 func (x *handoffs) open() int { return x.pushes.Open() + x.accepted.Open() + x.prolonged.Open() }
 
-// wait waits until all messages have their results or ctx ends.
+// wait blocks until all messages have their results or ctx is done.
 func (x *handoffs) wait(ctx context.Context) {
 	x.pushes.Wait(ctx)
 	x.accepted.Wait(ctx)
 	x.prolonged.Wait(ctx)
 }
 
-// errHandedOff is what the handler of a knownRoute returns for a push that a taker has.
+// errHandedOff is returned by the handler of a knownRoute for a push that was passed to a taker.
 var errHandedOff = errors.New("the result follows")
 
-// takerFor returns the taker of the messages that h handles, or nil.
+// takerFor returns the taker for messages that are routed to h, or nil if there is none.
 func (x *handoffs) takerFor(h Handler) wiring.Taker[Message] {
 	if t, ok := h.(wiring.Taker[Message]); ok {
 		return t
@@ -236,7 +235,7 @@ func (x *handoffs) takerFor(h Handler) wiring.Taker[Message] {
 	return nil
 }
 
-// offer gives a push or an Accepted message to its taker, and reports whether it has one.
+// offer passes a push or an Accepted message to its taker, and reports whether there is one.
 func (x *handoffs) offer(ctx context.Context, env *codec.Envelope, in *sp.Inbound) bool {
 	if protocol.IsReserved(env.Topic) {
 		// Reserved topics do not go to the Handler.
@@ -257,7 +256,7 @@ func (x *handoffs) offer(ctx context.Context, env *codec.Envelope, in *sp.Inboun
 	return true
 }
 
-// give passes msg to t, and counts its result when that comes.
+// give passes msg to t, and counts the result when t reports it.
 func (x *handoffs) give(ctx context.Context, t wiring.Taker[Message], msg Message) {
 	count := &x.pushes
 	if msg.Kind != codec.KindPush {
@@ -280,9 +279,8 @@ func (x *handoffs) countResult(env *codec.Envelope, err error) {
 	panicked, isPanic := err.(panicError)
 	switch {
 	case err == nil:
-		// The message was handled.
 	case err == ErrExpired:
-		// Its TTL ended in the taker's queue. No status stands for that.
+		// The TTL expired in the taker's queue, for which there is no status.
 		m.counters.of(env).expired.Add(1)
 		m.quiet.Warn("accepted message was not handled in time", slog.String("peer", env.From), slog.String("topic", env.Topic))
 		return
@@ -295,13 +293,13 @@ func (x *handoffs) countResult(env *codec.Envelope, err error) {
 	m.reportUnawaited(env, m.countResult(env, s), text)
 }
 
-// topicOrder is the taker of a Go handler that has asked for order by topic.
+// topicOrder is the taker that implements parley.Config.OrderByTopic for a Go handler.
 type topicOrder struct {
 	m       *Messenger
 	handler Handler
 }
 
-// panicError is the result of a handler that has not returned. It has been logged.
+// panicError is the result of a handler that panicked or called runtime.Goexit. The panic has already been logged.
 type panicError string
 
 func (e panicError) Error() string { return string(e) }

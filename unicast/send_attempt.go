@@ -15,7 +15,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
-// This file has one attempt of a call: it connects, takes a slot, writes the message and interprets the reply.
+// This file implements one attempt of a call: it connects, acquires a slot, writes the message and interprets the
+// reply.
 
 // attempt tries once to send env to its node.
 func (m *Messenger) attempt(c *callState, env *codec.Envelope) (reply []byte, failure *Error, class retryClass) {
@@ -31,26 +32,26 @@ func (m *Messenger) attempt(c *callState, env *codec.Envelope) (reply []byte, fa
 	return m.exchangeOn(c, l, env)
 }
 
-// linkFor returns an open link to the node of env. Its Release must follow.
+// linkFor returns an open link to the receiver of env. The caller must release it.
 func (m *Messenger) linkFor(c *callState, env *codec.Envelope) (*peer.Link, *Error) {
 	if l := m.pool.Enter(peer.Calls, env.To); l != nil {
 		return l, nil
 	}
 	policy := peer.UntilOpen
-	if env.Kind == codec.KindPing { // it reports a failed dial, and does not wait for a better one
+	if env.Kind == codec.KindPing { // a ping reports a failed dial instead of waiting for the next one
 		policy = peer.FirstDial
 	}
 	waiting, stop := c.waiting()
 	defer stop()
 	l, failure := m.connect(waiting, peer.Calls, env.To, policy)
-	// Without a URL the Directory had no endpoint, and nothing was dialed.
+	// An empty URL means that the Directory had no endpoint, so nothing was dialed.
 	if failure != nil && failure.URL != "" {
 		c.step("connect", failure.URL, failure)
 	}
 	return l, failure
 }
 
-// connect returns an open link to node. Its Release must follow.
+// connect returns an open link to node. The caller must release it.
 func (m *Messenger) connect(ctx context.Context, kind peer.Kind, node string, policy peer.WaitPolicy) (*peer.Link, *Error) {
 	l, failure := m.pool.Connect(ctx, kind, node, policy)
 	if failure != nil {
@@ -59,10 +60,10 @@ func (m *Messenger) connect(ctx context.Context, kind peer.Kind, node string, po
 	return l, nil
 }
 
-// exchangeOn writes env to l, or to the bulk connection beside it, and waits for the reply.
+// exchangeOn writes env to l, or to the associated bulk link, and waits for the reply.
 func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) ([]byte, *Error, retryClass) {
 	url := l.Endpoint.URL
-	if env.Kind != codec.KindPing { // a ping reports on the node, however busy its handler is
+	if env.Kind != codec.KindPing { // pings need no slot, so that they succeed even if the peer's handler is busy
 		class := peer.ClassOf(env.Topic, isJob(env))
 		waiting, stop := c.waiting()
 		defer stop()
@@ -74,7 +75,7 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 				// The link was retired during the wait.
 				return nil, notDelivered(url, err), notSent
 			} else if err != nil {
-				// The call was shed, or its time or its TTL has run out.
+				// The call was shed, timed out or expired.
 				m.noteIfShed(env.To, env.Topic, err)
 				return nil, notDelivered(url, err), final
 			}
@@ -82,7 +83,7 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 		}
 		c.step("slot", "", nil)
 		if class, ok := l.BulkFor(&slot, class, env.Topic, len(env.Body)); ok {
-			// Without a bulk connection the call stays on the one for calls.
+			// If no bulk link is available, keep using l.
 			if bulk := l.Bulk(waiting, class); bulk != nil {
 				defer bulk.Release()
 				l = bulk
@@ -90,7 +91,7 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 		}
 	}
 	level := protocol.LevelLinks
-	// Only headers depend on the peer's release, so other calls need not ask for it.
+	// Only a call with headers needs to query the peer's protocol level.
 	if !env.Headers.IsZero() {
 		var err error
 		level, err = l.Protocol(c.ctx)
@@ -109,12 +110,14 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 	}
 	var relayTime time.Duration
 	if l.Spliced {
-		// The third node acknowledges bytes before the peer has them, so their progress cannot be seen.
+		// A relay acknowledges data before the peer has received it, which hides the transfer's progress. Allow extra
+		// time instead.
 		relayTime = l.EnterRelay(len(env.Body))
 		defer l.LeaveRelay(len(env.Body))
 	}
 	if c.limit != nil {
-		// The caller has set no deadline. The connection keeps the time, and extends it while bytes move.
+		// The caller set no deadline. Let the connection enforce the timeout, and extend it while data is being
+		// transferred.
 		ctx, x.Deadline, x.Patience = c.limit.Parent, c.limit.Until.Add(relayTime), m.cfg.Timeout+relayTime
 	}
 	if err := l.Conn.Do(ctx, &x); err != nil {
@@ -125,13 +128,13 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 	}
 	l.NoteReply(env.Topic, len(x.Reply))
 	if !c.used && env.Kind != codec.KindPing && !protocol.IsReserved(env.Topic) {
-		// The next call like this one can take the fast path.
+		// Cache the target, so that the next call to this node and topic takes the fast path.
 		l.Prepare(env)
 	}
 	return m.decodeReply(c, l, env, x.Reply)
 }
 
-// encodeHead gives env its id and remaining time, and encodes its head for a peer of that protocol level.
+// encodeHead sets the ID and timeout of env, and encodes its header for a peer with the given protocol level.
 func (m *Messenger) encodeHead(c *callState, l *peer.Link, env *codec.Envelope, level int, now time.Time) error {
 	if err := m.address(c, env, l, now); err != nil {
 		return err
@@ -143,7 +146,8 @@ func (m *Messenger) encodeHead(c *callState, l *peer.Link, env *codec.Envelope, 
 	return c.encoder.Append(env)
 }
 
-// withoutHeaders returns env for an older release. env keeps its headers for further attempts.
+// withoutHeaders returns a copy of env without headers, for a peer that does not support them. env keeps its headers
+// for later attempts.
 func (m *Messenger) withoutHeaders(env *codec.Envelope) *codec.Envelope {
 	if env.Headers.IsZero() {
 		return env
@@ -154,17 +158,17 @@ func (m *Messenger) withoutHeaders(env *codec.Envelope) *codec.Envelope {
 	return &bare
 }
 
-// decodeReply checks that frame, which came over l, answers env.
+// decodeReply parses a frame received on l, checks that it is the reply to env, and interprets it.
 func (m *Messenger) decodeReply(c *callState, l *peer.Link, env *codec.Envelope, frame []byte) ([]byte, *Error, retryClass) {
 	url := l.Endpoint.URL
 	reply, err := codec.ParseReply(frame, m.cfg.maxReply(env.Topic))
-	// A peer that could not read the envelope cannot repeat its id.
+	// A peer that could not parse the envelope replies with a zero ID.
 	if err == nil && reply.ID != env.ID && !(reply.Status == codec.StatusMalformed && reply.ID == codec.ID{}) {
 		err = peer.ErrWrongReply
 	}
 	if err != nil {
 		if _, tooLarge := errors.AsType[*codec.LimitError](err); !tooLarge {
-			l.Retire(sp.ErrConnectionLost) // its further replies cannot be trusted
+			l.Retire(sp.ErrConnectionLost) // later replies on this connection cannot be trusted
 		}
 		return nil, &Error{URL: url, Outcome: Unknown, Err: err}, final
 	}
@@ -180,29 +184,30 @@ func (m *Messenger) decodeReply(c *callState, l *peer.Link, env *codec.Envelope,
 	return m.readReply(c, env, &reply, url)
 }
 
-// readReply interprets the reply to env, which came from url.
+// readReply converts the reply to env into a result and a retry class, and updates the retry state. url identifies
+// the receiver in errors.
 func (m *Messenger) readReply(c *callState, env *codec.Envelope, reply *codec.Reply, url string) ([]byte, *Error, retryClass) {
 	c.note = replyInfo{reply.Room, reply.Status == codec.StatusMalformed && reply.ID == codec.ID{}}
 	f := final
 	switch reply.Status {
 	case codec.StatusWrongNode:
-		// Whoever answered knows nothing of earlier copies, so those may still have been handled.
+		// The node that replied knows nothing about earlier attempts, so they may still have been handled.
 		f = rejected
 	case codec.StatusClosing:
-		// The instance looks for an earlier copy before it rejects one, so it has handled none.
+		// The receiver checks for duplicates before it rejects a message, so it has not handled an earlier attempt.
 		c.retry.mayBeHandled = false
 		f = rejected
 	case codec.StatusForgotten:
-		if c.options.idempotent && reply.Text == "" { // with a text, a handler of this instance has just had it
-			c.retry.mayBeHandledEarlier, c.retry.mayBeHandled, c.retry.addressed = true, false, false // it goes as a new message
+		if c.options.idempotent && reply.Text == "" { // a non-empty text means that a handler ran on this instance
+			c.retry.mayBeHandledEarlier, c.retry.mayBeHandled, c.retry.addressed = true, false, false // resend it as a new message
 			f = notSent
 		}
-	case codec.StatusMalformed: // an old release cannot read a resent copy, but may have handled the first
+	case codec.StatusMalformed: // an older release cannot parse a resent message, but may have handled the original
 		if isKeyReused(reply) {
 			c.retry.mayBeHandled = false
 		}
-	case codec.StatusUnproven, codec.StatusForbidden: // rejected without a check for an earlier copy
-	default: // the instance answers all copies alike
+	case codec.StatusUnproven, codec.StatusForbidden: // rejected before the duplicate check
+	default: // the receiver gives the same answer to every attempt
 		c.retry.mayBeHandled = false
 	}
 	if env.Kind != codec.KindRequest {
@@ -215,36 +220,36 @@ func (m *Messenger) readReply(c *callState, env *codec.Envelope, reply *codec.Re
 	return body, failure, f
 }
 
-// notAnswered says what an error of RequestConn.Do means.
+// notAnswered converts an error from RequestConn.Do to a failure and a retry class.
 func (m *Messenger) notAnswered(ctx context.Context, l *peer.Link, begun time.Time, err error) ([]byte, *Error, retryClass) {
 	text := err
-	// A link that has finished without being cut off has context.Canceled.
+	// A link that was closed normally reports context.Canceled, which adds no information.
 	if cause := l.Err(); cause != nil && cause != context.Canceled && ctx.Err() == nil && !errors.Is(err, cause) {
-		text = fmt.Errorf("%w: %w", cause, err) // that is why the connection ended
+		text = fmt.Errorf("%w: %w", cause, err) // cause is why the connection closed
 	}
 	f := final
 	switch {
-	case errors.Is(err, sp.ErrConnectionLost): // first: whatever ended it, the message was out
-		l.Retire(nil) // it may not have been noticed yet
+	case errors.Is(err, sp.ErrConnectionLost): // must be checked first, because the message was sent whatever the cause
+		l.Retire(nil) // the pool may not have noticed the failure yet
 		f = lost
 	case errors.Is(err, sp.ErrTooLarge):
-		// No connection would take this message.
+		// A new connection would reject this message too.
 		return nil, notDelivered(l.Endpoint.URL, text), final
 	case errors.Is(err, sp.ErrNotSent):
-		// The connection has a timer of its own for the call's deadline, which may fire before that of ctx.
+		// The connection has a separate timer for the call's deadline, which may fire before ctx is done.
 		if ctx.Err() == nil && !errors.Is(err, context.DeadlineExceeded) {
 			l.Retire(sp.ErrConnectionLost)
 			f = notSent
 		}
 		return nil, notDelivered(l.Endpoint.URL, text), f
 	case errors.Is(ctx.Err(), context.DeadlineExceeded) && !l.Conn.LastRead().After(begun):
-		// Nothing has come from the peer for the whole time of the call.
+		// Nothing has arrived from the peer since the call started.
 		l.Suspect(time.Since(begun))
 	}
 	return nil, &Error{URL: l.Endpoint.URL, Outcome: Unknown, Err: text}, f
 }
 
-// outcome says what reply tells about the message env.
+// outcome converts the reply to env into the result of the call.
 func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {
 	if reply.Status == codec.StatusOK {
 		return reply.Body, nil
@@ -257,18 +262,19 @@ func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {
 	}
 	if refused := rejections[reply.Status]; refused != nil {
 		if strings.Contains(reply.Text, refused.Error()) {
-			// The peer's text has the sentinel's words already.
+			// The peer's text already includes that of the sentinel error.
 			return nil, notDelivered("", &refusal{reply.Text, refused})
 		}
 		return nil, notDelivered("", withText(refused, reply.Text))
 	}
 	remote := &RemoteError{Node: env.To, Topic: env.Topic, Text: reply.Text, Panic: reply.Status == codec.StatusHandlerPanic}
 	switch reply.Status {
-	case noReply: // only from this node itself
+	case noReply: // only possible for a call to this node
 		return nil, &Error{Outcome: Unknown, Err: errKeyRunning}
 	case codec.StatusForgotten:
 		if reply.Text != "" {
-			// A handler ran, and could not tell its result. Without a text, the record of the message is gone.
+			// A text means that the handler ran but does not know its result. No text means that the receiver has
+			// evicted its record of the message.
 			return nil, &Error{Outcome: Unknown, Err: &refusal{reply.Text, ErrNoResult}}
 		}
 		return nil, &Error{Outcome: Unknown, Err: ErrForgotten}
@@ -277,14 +283,14 @@ func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {
 		code, output := protocol.ParseExit(reply.Body)
 		remote.ExitCode, remote.Output = code, string(output)
 	case codec.StatusTimeout:
-		// Work that the handler began may still complete.
+		// Work that the handler started may still complete.
 		remote.cause = context.DeadlineExceeded
 		return nil, &Error{Outcome: Unknown, Err: remote}
 	}
 	return nil, &Error{Outcome: Handled, Err: remote}
 }
 
-// rejections are the causes for the statuses that mean NotDelivered.
+// rejections maps the statuses that mean NotDelivered to their sentinel errors.
 var rejections = map[codec.Status]error{
 	codec.StatusNoHandler: ErrNoListener,
 	codec.StatusBusy:      ErrBusy,
@@ -303,7 +309,7 @@ func withText(err error, text string) error {
 	return fmt.Errorf("%w: %s", err, text)
 }
 
-// refusal is a sentinel in the peer's words.
+// A refusal is an error that has the peer's text and matches a sentinel error.
 type refusal struct {
 	text string
 	err  error

@@ -14,9 +14,9 @@ import (
 // loopback delivers a Messenger's messages to its own Handler without the network. It behaves like a connection: bodies
 // are copied, the same limits apply, and each handler runs in a separate goroutine.
 type loopback struct {
-	slots   slots.Pool // of the sends and requests being handled
+	slots   slots.Pool // limits the sends and requests being handled
 	pushes  backlogs
-	pushing wait.Gate // those pushes, until they are handled
+	pushing wait.Gate // counts the pushes that are queued or being handled
 }
 
 // FarRoundTrip implements slots.Path.
@@ -28,7 +28,7 @@ func (*loopback) HasSpare() bool { return true }
 // HasExtra implements slots.Path.
 func (*loopback) HasExtra() bool { return true }
 
-// exchange is a Send, Request or Ping to this node.
+// exchange performs a Send, Request or Ping to this node.
 func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]byte, *Error) {
 	ctx := c.ctx
 	var slot slots.Slot
@@ -78,7 +78,7 @@ func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]b
 		c.options.markExpired(failure)
 		return copied(body), failure
 	case <-ctx.Done():
-		if ctx.Err() == context.Canceled { // the handler has the deadline itself
+		if ctx.Err() == context.Canceled { // the handler's context already has the deadline
 			e.Stop()
 		}
 		return nil, &Error{Outcome: Unknown, Err: await.Cause(ctx)}
@@ -98,7 +98,7 @@ func (o *loopback) push(ctx context.Context, m *Messenger, env *codec.Envelope) 
 	defer x.mu.Unlock()
 	err := x.addLocked(item)
 	if err == ErrBusy {
-		// Like a push to another node, it waits for room.
+		// Block until the queue has space, as a push to another node would.
 		x.shrunk.Await(&x.mu, ctx.Done(), m.ctx.Done(), func() bool { err = x.addLocked(item); return err != ErrBusy })
 	}
 	if err == nil {
@@ -111,5 +111,5 @@ func (o *loopback) push(ctx context.Context, m *Messenger, env *codec.Envelope) 
 	return notDelivered("", err)
 }
 
-// copied is a copy of a body, nil when it is empty, as from the network.
+// copied returns a copy of body. An empty body becomes nil, as it would over the network.
 func copied(body []byte) []byte { return append([]byte(nil), body...) }

@@ -15,24 +15,24 @@ import (
 // rejects messages that use them with [ErrNotUnderstood].
 type CallOption interface{ setIn(*callOptions) }
 
-// callOptions are those of one call.
+// callOptions holds the options of one call.
 type callOptions struct {
 	idempotent  bool
 	restartWait time.Duration
 	ttl         time.Duration
 	hasTTL      bool
-	via         *string   // of ReportVia, or nil
-	expires     time.Time // the end of ttl
+	via         *string   // set by ReportVia; may be nil
+	expires     time.Time // when ttl expires
 	extras      codec.Extras
-	node        *string // of ReportNode, or nil
-	owner       string  // the key of Owner
+	node        *string // set by ReportNode; may be nil
+	owner       string  // the key passed to Owner
 	owned       bool
 	job         *Job   // see Dispatch
 	claim       *Claim // see Claim.Send
 	trace       Trace
 }
 
-// option is a CallOption that has an argument.
+// option adapts a function to a CallOption.
 type option func(*callOptions)
 
 func (set option) setIn(o *callOptions) { set(o) }
@@ -95,10 +95,10 @@ func TTL(d time.Duration) CallOption {
 
 var errAcceptedRequest = errors.New("the Accepted option applies only to Send, because a Request waits for a reply")
 
-// begin checks the options of a call that begins now.
+// begin validates the options at the start of a call, and starts the TTL.
 func (o *callOptions) begin(kind codec.Kind, node string) error {
 	if codec.IsGroup(node) {
-		node = "" // until a member has the message
+		node = "" // no member has been chosen yet
 	} else if o.owned {
 		return errOwnerOfNode
 	}
@@ -124,7 +124,7 @@ func (o *callOptions) reportNode(node string) {
 	}
 }
 
-// expired reports whether the time to live is over. The message is told what is left.
+// expired reports whether the TTL has expired. It also sets the TTL of env to the remaining time.
 func (o *callOptions) expired(now time.Time, env *codec.Envelope) bool {
 	if !o.hasTTL {
 		return false
@@ -133,16 +133,16 @@ func (o *callOptions) expired(now time.Time, env *codec.Envelope) bool {
 	return env.Extras.TTL <= 0
 }
 
-// markExpired adds ErrExpired to the failure of a message that was rejected as busy after its time to live.
-// The receiver has no status for that.
+// markExpired adds ErrExpired to failure if the message was rejected as busy after its TTL expired. The receiver has
+// no separate status for expiry.
 func (o *callOptions) markExpired(failure *Error) {
 	if failure != nil && o.hasTTL && errors.Is(failure, ErrBusy) && failure.Outcome == NotDelivered && !time.Now().Before(o.expires) {
 		failure.Err = &refusal{failure.Err.Error(), errors.Join(failure.Err, ErrExpired)}
 	}
 }
 
-// waiting is the context for what a call waits for before its message is written: that of
-// the call, and until its time to live is over. stop must follow.
+// waiting returns the context for any wait before the message is written. It is the call's context, further limited
+// by the TTL. The caller must call stop.
 func (c *callState) waiting() (ctx context.Context, stop context.CancelFunc) {
 	if !c.options.hasTTL {
 		return c.ctx, func() {}
@@ -172,7 +172,7 @@ func WithHeaders(ctx context.Context, h codec.Headers) context.Context {
 	return codec.WithHeaders(ctx, h)
 }
 
-// headerBytes is what h counts in a queue.
+// headerBytes returns the size that h counts toward the limit of a queue.
 func headerBytes(h codec.Headers) int { return h.Size() - codec.Headers{}.Size() }
 
 // Trace is a [CallOption] for Send, Request and Ping. The function is called on the caller's goroutine after
@@ -191,11 +191,10 @@ type Trace func(step, detail string, err error)
 
 func (t Trace) setIn(o *callOptions) { o.trace = t }
 
-// step reports to the call's Trace, if it has one.
+// step reports a step to the call's Trace, if it has one.
 func (c *callState) step(name, detail string, failure *Error) {
 	switch trace := c.options.trace; {
 	case trace == nil:
-		// The call is not traced.
 	case failure == nil:
 		trace(name, detail, nil)
 	default:
@@ -203,7 +202,7 @@ func (c *callState) step(name, detail string, failure *Error) {
 	}
 }
 
-// traceRoute reports the connection that the call has got.
+// traceRoute reports the connection l and its route to the call's Trace.
 func (c *callState) traceRoute(l *peer.Link) {
 	way := l.Route
 	if way.Via != "" {

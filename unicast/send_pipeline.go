@@ -43,36 +43,36 @@ type Pipeline struct {
 
 	window     window.Window
 	inFlight   []*pipelined
-	link       *peer.Link // of the latest call; nil: none yet, or it goes to this node itself
-	rttUpdated time.Time  // when window learnt the link's round trip
+	link       *peer.Link // the link of the latest call; nil if there is none or the receiver is this node
+	rttUpdated time.Time  // when the round-trip time of window was last updated
 	encoder    peer.Encoder
-	broken     *Error // why no further request is sent
+	broken     *Error // if set, no further requests are sent
 }
 
-// pipelined is a call of a Pipeline, from Send to Receive.
+// pipelined holds the state of one request of a Pipeline, from Send until Receive.
 type pipelined struct {
 	env  codec.Envelope
 	mark window.Mark
-	gate *wait.Gate // of the Messenger; nil for a frame of a stream
+	gate *wait.Gate // the Messenger's gate that the call entered; nil for a stream frame
 	done <-chan struct{}
 
-	link    *peer.Link // nil: it goes to this node itself
+	link    *peer.Link // nil if the receiver is this node
 	pending *sp.Pending
 
-	// Of a call to this node itself.
+	// These fields are used only if the receiver is this node.
 	cancel  context.CancelFunc
 	reply   []byte
 	failure *Error
 }
 
 const (
-	// maxPipelined bounds the calls in flight of a Pipeline, since each may have a goroutine at the receiver.
+	// maxPipelined limits a Pipeline's requests in flight, because each may need a goroutine on the receiver.
 	maxPipelined = 128
 
-	// sharedBytes is how much a Pipeline may have in flight on the connection for calls.
+	// sharedBytes is the most data that a Pipeline may have in flight on the shared connection for calls.
 	sharedBytes = 32 << 10
 
-	// unbounded is the time that a receiver gives a pipelined call. The wire has room for 49 days.
+	// unbounded is the timeout sent with a pipelined request. The wire format allows up to 49 days.
 	unbounded = 40 * 24 * time.Hour
 )
 
@@ -126,7 +126,7 @@ func (p *Pipeline) InFlight() int { return len(p.inFlight) }
 // Receive.
 func (p *Pipeline) HasRoom() bool {
 	if p.isLoopback() {
-		return len(p.inFlight) == 0 // nothing else would keep the order
+		return len(p.inFlight) == 0 // only sending one at a time preserves the order
 	}
 	return len(p.inFlight) < maxPipelined && p.window.HasCapacity()
 }
@@ -138,7 +138,7 @@ func (p *Pipeline) Window() int { return p.window.Size() }
 // BatchSize returns the recommended request size for the link, in bytes. Larger requests are allowed, up to
 // [Messenger.MaxReserved].
 func (p *Pipeline) BatchSize() int {
-	if p.isLoopback() || p.protocol < protocol.LevelLinks { // one at a time, so only a large one fills the link
+	if p.isLoopback() || p.protocol < protocol.LevelLinks { // requests are sent one at a time, so only large ones can fill the link
 		return window.MaxBatch
 	}
 	return p.window.BatchSize()
@@ -162,7 +162,7 @@ func (p *Pipeline) SendAlone(ctx context.Context, body []byte) error {
 	return p.send(ctx, body, (*sp.RequestConn).Run)
 }
 
-// writeFunc hands a request to a connection.
+// A writeFunc passes a request to a connection.
 type writeFunc func(conn *sp.RequestConn, ctx context.Context, head, body []byte) (*sp.Pending, error)
 
 func (p *Pipeline) send(ctx context.Context, body []byte, write writeFunc) error {
@@ -173,7 +173,7 @@ func (p *Pipeline) send(ctx context.Context, body []byte, write writeFunc) error
 		p.broken = p.start(ctx, call, write)
 	}
 	if p.broken != nil {
-		// Whatever became of the request that broke the Pipeline, this one has not left.
+		// This request was not sent, regardless of the outcome of the one that broke the Pipeline.
 		_, err := p.finish(call, nil, notDelivered(p.broken.URL, p.broken.Err))
 		return err
 	}
@@ -186,7 +186,7 @@ func (p *Pipeline) start(ctx context.Context, call *pipelined, write writeFunc) 
 	if limit := m.cfg.maxReserved(); size > limit {
 		return notDelivered("", &codec.LimitError{What: "body", Size: size, Limit: limit})
 	}
-	if p.class != peer.Streams { // Shutdown drains streams by their own rules
+	if p.class != peer.Streams { // Shutdown drains streams separately
 		call.gate = m.enterCall()
 		if call.gate == nil {
 			return notDelivered("", ErrClosed)
@@ -200,7 +200,7 @@ func (p *Pipeline) start(ctx context.Context, call *pipelined, write writeFunc) 
 		return failure
 	}
 	call.link, p.link = l, l
-	if p.class == peer.Streams { // frames have their own numbers
+	if p.class == peer.Streams { // stream frames do not use the receiver's sequence numbers
 		call.env.ID = m.nextID()
 	} else {
 		call.env.ID = codec.NewID(m.instance, l.NextNumber())
@@ -220,7 +220,7 @@ func (p *Pipeline) start(ctx context.Context, call *pipelined, write writeFunc) 
 	return nil
 }
 
-// startLoopback runs a call to this node itself.
+// startLoopback starts a call whose receiver is this node.
 func (p *Pipeline) startLoopback(call *pipelined) *Error {
 	m, done := p.m, make(chan struct{})
 	ctx, cancel := context.WithTimeout(context.Background(), unbounded)
@@ -238,14 +238,14 @@ func (p *Pipeline) startLoopback(call *pipelined) *Error {
 	return nil
 }
 
-// linkFor returns the link for the next request. Its Release must follow.
+// linkFor returns the link for the next request. The caller must release it.
 func (p *Pipeline) linkFor(ctx context.Context, size int) (*peer.Link, *Error) {
 	bulk := p.protocol >= protocol.LevelLinks && (size > window.MinBatch || p.window.InFlight()+size > sharedBytes)
 	if len(p.inFlight) > 0 && (!bulk || p.link.IsBulk() || !p.link.MayGetBulk(p.class)) && p.link.Join() {
-		// The requests in flight have a connection that suits this one too.
+		// The link of the requests in flight is suitable for this request too.
 		return p.link, nil
 	}
-	// Only one connection keeps the order, so the next begins when this one has nothing in flight.
+	// Order is preserved only within a connection, so wait for the requests in flight before switching.
 	for _, earlier := range p.inFlight {
 		select {
 		case <-earlier.done:
@@ -290,13 +290,13 @@ func (p *Pipeline) Receive() ([]byte, error) {
 	return p.takeOldest()
 }
 
-// takeOldest ends the oldest call. It abandons one that is not done.
+// takeOldest removes the oldest request and returns its result. If the request has not finished, it is abandoned.
 func (p *Pipeline) takeOldest() ([]byte, error) {
 	call := p.inFlight[0]
 	p.inFlight[0] = nil
 	p.inFlight = p.inFlight[1:]
 	if call.link == nil {
-		// The call went to this node itself.
+		// The receiver is this node.
 		call.cancel()
 		<-call.done
 		p.window.Lost(call.mark)
@@ -313,7 +313,7 @@ func (p *Pipeline) takeOldest() ([]byte, error) {
 		_, p.broken, _ = m.notAnswered(context.Background(), l, time.Now(), peer.Cause(err))
 		return p.finish(call, nil, p.named(p.broken))
 	}
-	if time.Since(p.rttUpdated) > 100*time.Millisecond { // it takes a system call
+	if time.Since(p.rttUpdated) > 100*time.Millisecond { // rate-limited, because Progress makes a system call
 		p.rttUpdated = time.Now()
 		p.window.SetRoundTrip(l.Progress().RoundTrip)
 	}
@@ -324,7 +324,7 @@ func (p *Pipeline) takeOldest() ([]byte, error) {
 	return p.finish(call, reply, failure)
 }
 
-// finish releases what call holds, and counts it.
+// finish releases the resources of call, and updates the counters.
 func (p *Pipeline) finish(call *pipelined, reply []byte, failure *Error) ([]byte, error) {
 	if call.link != nil {
 		call.link.Release()
@@ -332,7 +332,7 @@ func (p *Pipeline) finish(call *pipelined, reply []byte, failure *Error) ([]byte
 	if call.gate != nil {
 		call.gate.Leave()
 	}
-	// Frames of streams have separate counters. All other pipelines carry batches of the user's messages.
+	// Stream frames have separate counters. Other pipelines carry batches of application messages.
 	switch {
 	case p.class != peer.Streams:
 		return p.m.counters.addCall(codec.KindRequest, p.node, call.env.Body, reply, failure)

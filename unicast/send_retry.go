@@ -15,45 +15,45 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// This file decides whether and when a failed attempt is repeated, and under which id.
+// This file decides whether and when to retry a failed attempt, and which message ID to use.
 
-// retryBackoff spaces the attempts of a call. The first retry after a broken connection has no pause.
+// retryBackoff is the backoff between the attempts of a call. The first retry after a broken connection is immediate.
 var retryBackoff = await.Backoff{Min: 20 * time.Millisecond, Max: time.Second}
 
-// pingAttempts bounds the attempts of a ping whose connections break before it is written.
+// pingAttempts limits the attempts for a ping whose connection breaks before it is written.
 const pingAttempts = 3
 
-// retryClass says how an attempt failed, and so whether a retry can help.
+// A retryClass describes how an attempt failed, which determines whether a retry can help.
 type retryClass uint8
 
 const (
 	final    retryClass = iota // no retry can help
-	notSent                    // the connection had ended before the message was wholly written
-	lost                       // the connection ended after that
+	notSent                    // the connection closed before the message was completely written
+	lost                       // the connection closed after the message was written
 	absent                     // the Directory has no endpoint for the node
 	noLink                     // no connection could be made
-	rejected                   // the node closes its mailbox, or another one, or another instance of it, answered
+	rejected                   // the node is shutting down, or a different node or instance replied
 )
 
-// retry is the state of a call between its attempts.
+// retry holds the state of a call between attempts.
 type retry struct {
 	attempts            int
-	backoffs            int // so far
+	backoffs            int // number of backoff delays so far
 	hasRetried          bool
-	addressed           bool      // the message has an id
-	instance            uint64    // the receiver for which the id is valid
-	first               time.Time // when it was first written there, or about to be
-	mayBeHandled        bool      // that instance may have handled it
-	mayBeHandledEarlier bool      // an earlier one may have
+	addressed           bool      // the message has been assigned an ID
+	instance            uint64    // the receiving instance for which the ID is valid
+	first               time.Time // when the ID was assigned, just before the first write
+	mayBeHandled        bool      // that instance may have handled the message
+	mayBeHandledEarlier bool      // an earlier instance may have handled the message
 	lostBecause         *Error    // the failure that left the outcome unknown
-	rejectedSince       time.Time // when that instance first rejected the call
+	rejectedSince       time.Time // when the current instance first rejected the call
 }
 
-// address gives env its id and remaining time for the next attempt. Once the instance may have handled
-// the message, the id stays, so that it recognizes copies. Until then each attempt takes a new number,
-// since an old one may have left the receiver's window.
+// address sets the ID and timeout of env for the next attempt. Once the receiving instance may have handled the
+// message, the ID stays the same so that the instance can detect duplicates. Until then, each attempt gets a new
+// sequence number, because the old one may have dropped out of the receiver's window.
 //
-// After an error env must not be sent: it has expired, or an earlier instance may have handled it.
+// If address returns an error, env must not be sent: it has expired, or an earlier instance may have handled it.
 func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now time.Time) error {
 	r, o, instance := &c.retry, &c.options, l.Endpoint.Instance
 	env.ToInstance, env.Timeout = instance, c.timeout(now)
@@ -61,9 +61,10 @@ func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now
 		return ErrExpired
 	}
 	if !r.addressed || r.instance != instance {
-		// This is the first attempt, or the first at a new instance, or an Idempotent message starts over.
+		// This is the first attempt, the first attempt to a new instance, or an Idempotent message that is resent as
+		// a new one.
 		if r.mayBeHandled && !o.idempotent {
-			// The new instance would not recognize a copy.
+			// The new instance could not detect the duplicate.
 			return peer.ErrReplaced
 		}
 		r.addressed, r.instance = true, instance
@@ -72,13 +73,13 @@ func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now
 			r.mayBeHandled, r.rejectedSince = false, time.Time{}
 		}
 	}
-	if !r.mayBeHandled && env.Topic != protocol.TopicStream { // frames have their own numbers
+	if !r.mayBeHandled && env.Topic != protocol.TopicStream { // stream frames do not use the receiver's sequence numbers
 		env.ID, r.first = codec.NewID(m.instance, l.NextNumber()), now
 	}
 	if r.attempts > 0 {
 		env.Extras.Resent, env.Extras.Age = r.mayBeHandled, 0
 		if r.mayBeHandled {
-			// The age tells the receiver whether it would still remember the first copy.
+			// The receiver uses the age to determine whether it would still have a record of the original.
 			m.counters.of(env).resent.Add(1)
 			env.Extras.Age = now.Sub(r.first)
 		}
@@ -86,7 +87,7 @@ func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now
 	return nil
 }
 
-// exchange sends env over the network, until it is answered or no retry can help.
+// exchange sends env to another node, and retries until it is answered or no retry can help.
 func (m *Messenger) exchange(c *callState, env *codec.Envelope) ([]byte, *Error) {
 	reply, failure, class := m.attempt(c, env)
 	if failure == nil {
@@ -95,12 +96,12 @@ func (m *Messenger) exchange(c *callState, env *codec.Envelope) ([]byte, *Error)
 	return m.retryAfter(c, env, class, failure)
 }
 
-// retryAfter makes further attempts after one has failed.
+// retryAfter runs the retry loop after a failed first attempt.
 func (m *Messenger) retryAfter(c *callState, env *codec.Envelope, class retryClass, failure *Error) (reply []byte, _ *Error) {
 	for failure != nil {
 		if last := m.awaitRetry(c, env, class, failure); last != nil {
 			if last.Outcome == Unknown && errors.Is(c.ctx.Err(), context.Canceled) {
-				// The caller has given up, and the handler may still run.
+				// The caller has canceled, but the handler may still be running.
 				m.pool.Cancel(env.To, env.ID)
 			}
 			return nil, last
@@ -111,7 +112,8 @@ func (m *Messenger) retryAfter(c *callState, env *codec.Envelope, class retryCla
 	return reply, nil
 }
 
-// awaitRetry waits until a failed call is due for its next attempt. Otherwise it returns the final error.
+// awaitRetry waits until the next attempt of a failed call is due, and returns nil. If the call must not be retried,
+// it returns the final error.
 func (m *Messenger) awaitRetry(c *callState, env *codec.Envelope, f retryClass, failure *Error) *Error {
 	r := &c.retry
 	r.attempts++
@@ -125,7 +127,7 @@ func (m *Messenger) awaitRetry(c *callState, env *codec.Envelope, f retryClass, 
 		}
 	}
 	if env.Kind == codec.KindPing {
-		// A ping reports the present state, so it is retried only if it never left.
+		// A ping reports the current state, so retry it only if it was never sent.
 		if f == notSent && r.attempts < pingAttempts && c.ctx.Err() == nil {
 			return nil
 		}
@@ -135,7 +137,7 @@ func (m *Messenger) awaitRetry(c *callState, env *codec.Envelope, f retryClass, 
 		failure.Err = fmt.Errorf("%w: %w", ErrClosed, failure.Err)
 	}
 	c.options.markExpired(failure)
-	// An oversized reply ends the connection, and would again.
+	// An oversized reply closes the connection, and would do so on every retry.
 	if f == final || c.ctx.Err() != nil || m.pool.IsClosing() || errors.Is(failure, sp.ErrOversized) || errors.Is(failure, ErrExpired) {
 		return r.finalError(c.ctx, failure)
 	}
@@ -157,7 +159,8 @@ func (m *Messenger) awaitRetry(c *callState, env *codec.Envelope, f retryClass, 
 	return nil
 }
 
-// retryUntil reports whether a call may be retried, and until when. Zero leaves that to its context.
+// retryUntil reports whether a call may be retried, and until when. A zero time means until the call's context is
+// done.
 func (m *Messenger) retryUntil(c *callState, env *codec.Envelope, f retryClass, failure *Error) (until time.Time, ok bool) {
 	r := &c.retry
 	switch f {
@@ -168,10 +171,10 @@ func (m *Messenger) retryUntil(c *callState, env *codec.Envelope, f retryClass, 
 		until = m.expectedUntil(env.To, failure.Err, c.options.restartWait)
 		return until, time.Now().Before(until)
 	case noLink:
-		// The node is listed, so a later dial may work, unless the cause is in this node.
+		// The node is in the Directory, so a later dial may succeed, unless the error is local.
 		return until, !peer.IsLocal(failure)
 	case rejected:
-		// The node is probably restarting, and its next instance gets Config.RestartWait to appear.
+		// The node is probably restarting, so wait up to Config.RestartWait for its next instance.
 		if r.rejectedSince.IsZero() {
 			r.rejectedSince = time.Now()
 		}
@@ -181,11 +184,11 @@ func (m *Messenger) retryUntil(c *callState, env *codec.Envelope, f retryClass, 
 	return until, true
 }
 
-// expectedUntil returns until when a call waits for a node that Lookup fails for with err.
-// That is a node that was there lately, or a new one that gossip is about to announce.
+// expectedUntil returns the time until which a call should wait for a node whose Lookup failed with err. Calls wait
+// for a node that was listed recently, and for a new node that gossip is about to announce.
 func (m *Messenger) expectedUntil(node string, err error, delay time.Duration) (until time.Time) {
 	if delay == 0 {
-		// The call waits for no node, as those of Parley's own packages.
+		// Waiting is disabled, as it is for calls on reserved topics.
 		return until
 	}
 	if since, gone := m.pool.GoneSince(node, err); gone {
@@ -196,7 +199,7 @@ func (m *Messenger) expectedUntil(node string, err error, delay time.Duration) (
 		// An instance that gossip has not announced yet has sent this node a message.
 		until = slices.MaxFunc([]time.Time{until, first.At.Add(delay)}, time.Time.Compare)
 	}
-	// A seed can learn of this node, and call it, before this node has merged the seed's members.
+	// A seed can learn of this node and call it before this node has merged the seed's member list.
 	if first := m.firstHandled.Load(); first != nil && listed == 0 && m.handlerRuns() {
 		until = slices.MaxFunc([]time.Time{until, first.Add(min(delay, joinWait))}, time.Time.Compare)
 	}
@@ -213,21 +216,21 @@ func (m *Messenger) noteHandler() {
 	}
 }
 
-// delayRetry waits before the next attempt, or until the Directory's entry for node changes. An error ends
-// the call.
+// delayRetry waits for the backoff before the next attempt, or until the Directory's entry for node changes. If it
+// returns an error, the call must fail.
 func (m *Messenger) delayRetry(c *callState, node string, f retryClass, until time.Time) error {
 	r := &c.retry
 	before, beforeErr := m.dir.Lookup(node, ServiceRep)
 	var delay time.Duration
 	switch {
 	case f == absent:
-		// Only a change of the Directory can help, so there is nothing to try before one.
+		// A retry cannot succeed until the Directory changes.
 		if beforeErr == nil {
-			return nil // it has come back meanwhile
+			return nil // the node has already returned
 		}
 		delay = time.Until(until)
 	case !r.hasRetried && (f == notSent || f == lost):
-		r.hasRetried = true // the connection has just broken, and a new one may well work
+		r.hasRetried = true // retry immediately, because a new connection is likely to work
 		return nil
 	default:
 		delay = retryBackoff.After(r.backoffs)
@@ -258,7 +261,7 @@ func (m *Messenger) delayRetry(c *callState, node string, f retryClass, until ti
 	}
 }
 
-// finalError gives the last failure the outcome of all attempts.
+// finalError adjusts the last failure so that it reflects the outcome of all attempts.
 func (r *retry) finalError(ctx context.Context, failure *Error) *Error {
 	if (r.mayBeHandled || r.mayBeHandledEarlier) && failure.Outcome == NotDelivered {
 		// The last attempt was not delivered, but an earlier one may have been.
@@ -281,10 +284,10 @@ func classOf(failure *Error, node string) retryClass {
 	switch {
 	case failure == nil:
 		return final
-	case failure.URL == "": // the Directory knows none
+	case failure.URL == "": // the Directory has no endpoint
 		return absent
 	case errors.Is(failure, ErrIdentity):
-		// Unless the node itself has failed to authenticate, another one has its old address.
+		// Either the node failed to authenticate, or a different node is at its old address.
 		if isAuthFailure(failure, node) {
 			return final
 		}
