@@ -38,5 +38,5 @@ func (topicsAPI) AwaitConsumer(f func(context.Context)) SubscribeOption {
 // AlsoMatch adds patterns to a subscription that has no group. A message that matches several patterns is delivered
 // once.
 func (topicsAPI) AlsoMatch(patterns []string) SubscribeOption {
-	return func(s *Subscription) { s.further = patterns }
+	return func(s *Subscription) { s.extraPatterns = patterns }
 }

@@ -226,11 +226,11 @@ func (x *publisher) spaceWaitLocked(p *peer, route *route) time.Duration {
 
 	// On a low-bandwidth link one batch can take many seconds, so transferred bytes count as progress, like a reply.
 	// They do not count while batches keep failing, because they then belong to other traffic.
-	if time.Since(p.moved) > stall/2 && time.Since(p.progressRead) >= measureEvery && time.Now().After(p.failingUntil) {
+	if time.Since(p.lastProgress) > stall/2 && time.Since(p.progressRead) >= measureEvery && time.Now().After(p.failingUntil) {
 		p.progressRead = time.Now()
-		p.moved = later(p.moved, x.mail.LastProgressOf(p.name, protocol.TopicPubsub))
+		p.lastProgress = later(p.lastProgress, x.mail.LastProgressOf(p.name, protocol.TopicPubsub))
 	}
-	remaining := stall - time.Since(p.moved)
+	remaining := stall - time.Since(p.lastProgress)
 	if remaining > 0 {
 		remaining = min(remaining, stall/4) // wake up in time to read the kernel's statistics
 	}

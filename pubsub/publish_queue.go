@@ -26,7 +26,7 @@ type sendQueue struct {
 
 	// See publish_backpressure.go.
 	blocked       waitQueue
-	moved         time.Time // when bytes last moved, or the queue began to fill
+	lastProgress  time.Time // when bytes last moved, or the queue began to fill
 	failingUntil  time.Time // several attempts in a row have failed lately
 	progressRead  time.Time
 	roundTrip     time.Duration
@@ -40,7 +40,7 @@ type sendQueue struct {
 type batch struct {
 	*pooledBuffer // the encoded call
 	number        uint64
-	begun         time.Time
+	created       time.Time
 	messages      int
 	hasGaps       bool
 	hasAcks       bool
@@ -64,7 +64,7 @@ func (q *sendQueue) lag() time.Duration {
 	if len(q.batches) == 0 {
 		return 0
 	}
-	return time.Since(q.batches[0].begun)
+	return time.Since(q.batches[0].created)
 }
 
 // holds reports whether a batch up to that number has something that subscribers wait for.
@@ -78,7 +78,7 @@ func (x *publisher) queueLocked(p *peer, h *codec.TopicHead, body []byte, kept *
 	err := checkSize(body, p.maxCall)
 	if err == nil && isFull {
 		err = ErrLagged
-		kept.owe(p)
+		kept.scheduleReplay(p)
 	}
 	if err != nil {
 		p.noteGap(h.Topic, 1)
@@ -159,17 +159,17 @@ func (x *publisher) tailLocked(p *peer, size int) *batch {
 	b := p.batches[len(p.batches)-1]
 	need := len(b.buf) + size
 	if len(p.batches) == p.sent || need > limit {
-		return x.newBatchLocked(p, max(size, roomFor(need, limit)-maxBatchHead)) // it is likely to grow as far as the last
+		return x.newBatchLocked(p, max(size, batchCapacity(need, limit)-maxBatchHead)) // it is likely to grow as far as the last
 	}
 	if need > cap(b.buf) {
-		p.move(b, roomFor(need, limit)).release()
+		p.move(b, batchCapacity(need, limit)).release()
 	}
 	return b
 }
 
-// roomFor returns the memory for a batch that has need bytes and may grow to limit. There are few such sizes,
+// batchCapacity returns the memory for a batch that has need bytes and may grow to limit. There are few such sizes,
 // so that batches are seldom copied, and find an idle buffer that is still in the processor's cache.
-func roomFor(need, limit int) int {
+func batchCapacity(need, limit int) int {
 	size := minPooled
 	for size < 2*need {
 		size *= 4
@@ -181,13 +181,13 @@ func roomFor(need, limit int) int {
 const maxBatchHead = codec.TopicCallSize + 8
 
 func (x *publisher) newBatchLocked(p *peer, size int) *batch {
-	b := &batch{pooledBuffer: getBuffer(maxBatchHead + size), number: x.nextNumberLocked(), begun: time.Now()}
+	b := &batch{pooledBuffer: getBuffer(maxBatchHead + size), number: x.nextNumberLocked(), created: time.Now()}
 	p.memory.Force(cap(b.buf))
 	p.extend(b, x.batchCallLocked(p, b, 0).Append(b.buf))
 	b.runsAt = len(b.buf)
 	if len(p.batches) == 0 {
 		// The time in which the queue was empty is no stall.
-		p.moved = b.begun
+		p.lastProgress = b.created
 	}
 	p.batches = append(p.batches, b)
 	x.startSendingLocked(p)
@@ -270,7 +270,7 @@ func (x *publisher) queueGapsLocked(p *peer) {
 		b.hasGaps = true
 		p.extend(b, h.Append(b.buf, count))
 	}
-	x.replayOwedLocked(p)
+	x.replayMissedLocked(p)
 }
 
 func (x *publisher) droppedLocked(target string, count int, why error) {
@@ -299,7 +299,7 @@ func (x *publisher) dropQueueLocked(p *peer, why error) {
 			p.noteGap(r.Topic, r.lost())
 		}
 		for _, k := range b.kept {
-			k.owe(p)
+			k.scheduleReplay(p)
 		}
 		count += b.messages
 		p.memory.Release(cap(b.buf))

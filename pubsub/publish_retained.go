@@ -25,9 +25,9 @@ type keptMessages struct {
 // keptMessage is the latest message with Keep on its topic. Without a body it is a release, which is
 // remembered so that the older message of another node does not come back.
 type keptMessage struct {
-	head codec.TopicHead // with its Stamp
-	body []byte
-	owed map[*peer]bool // the peers that have missed it, and get it after their gaps
+	head     codec.TopicHead // with its Stamp
+	body     []byte
+	missedBy map[*peer]bool // the peers that have missed it, and get it after their gaps
 }
 
 func (k *keptMessages) find(topic string) int {
@@ -79,19 +79,19 @@ func (k *keptMessages) replace(h codec.TopicHead, body []byte) (m *keptMessage, 
 // forget drops what is owed to a peer that has left.
 func (k *keptMessages) forget(p *peer) {
 	for _, m := range k.all {
-		delete(m.owed, p)
+		delete(m.missedBy, p)
 	}
 }
 
-// owe notes that p has missed m. m may be nil.
-func (m *keptMessage) owe(p *peer) {
+// scheduleReplay notes that p has missed m. m may be nil.
+func (m *keptMessage) scheduleReplay(p *peer) {
 	if m == nil {
 		return
 	}
-	if m.owed == nil {
-		m.owed = make(map[*peer]bool)
+	if m.missedBy == nil {
+		m.missedBy = make(map[*peer]bool)
 	}
-	m.owed[p] = true
+	m.missedBy[p] = true
 	p.noteGap(m.head.Topic, 0) // the queue pays its debts with its gaps
 }
 
@@ -113,7 +113,7 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 		return nil, err
 	}
 	for _, p := range route.down {
-		m.owe(p)
+		m.scheduleReplay(p)
 	}
 	if !isNew {
 		// The peers got a stamp when this node began to keep the topic, and have dropped their older messages.
@@ -127,7 +127,7 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 			// It does not subscribe, but may keep an older message of the topic.
 			x.queueStampLocked(p, m, 0)
 		default:
-			m.owe(p)
+			m.scheduleReplay(p)
 		}
 	}
 	return m, nil
@@ -139,8 +139,8 @@ func (x *publisher) getsAllStamps(p *peer) bool {
 	return !p.isDeclared || !x.deps.leaves.IsLeaf(p.name)
 }
 
-// outdate drops the kept message of a topic if another node has kept a later one.
-func (x *publisher) outdate(topic string, stamp uint64) {
+// supersede drops the kept message of a topic if another node has kept a later one.
+func (x *publisher) supersede(topic string, stamp uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if stamp <= math.MaxInt64 { // no clock shows more, and the next stamp must not overflow
@@ -170,13 +170,13 @@ func (x *publisher) replayKeptLocked(p *peer, had uint64) {
 	}
 }
 
-// replayOwedLocked sends p the kept messages that it has missed. They may exceed its queue, by MaxKeptBytes at most.
-func (x *publisher) replayOwedLocked(p *peer) {
+// replayMissedLocked sends p the kept messages that it has missed. They may exceed its queue, by MaxKeptBytes at most.
+func (x *publisher) replayMissedLocked(p *peer) {
 	for _, m := range x.kept.all {
-		if !m.owed[p] {
+		if !m.missedBy[p] {
 			continue
 		}
-		delete(m.owed, p)
+		delete(m.missedBy, p)
 		switch {
 		case !x.mayReceive(p, "", m.head.Topic):
 			// The policy keeps the peer from this topic, so nothing is owed.
@@ -196,7 +196,7 @@ func (x *publisher) queueStampLocked(p *peer, m *keptMessage, after uint64) {
 	case x.hasSpaceLocked(p, 0):
 		x.appendStampLocked(p, m, after)
 	default:
-		m.owe(p)
+		m.scheduleReplay(p)
 	}
 }
 
@@ -218,10 +218,10 @@ const maxValues = 16 * MaxKept
 type latestValues map[string]latestValue
 
 type latestValue struct {
-	from     string
-	since    uint64 // see feed
-	stamp    uint64
-	released bool
+	from        string
+	since       uint64 // see feed
+	stamp       uint64
+	isTombstone bool
 }
 
 // admit reports whether the handler gets r, which has a stamp.
@@ -244,7 +244,7 @@ func (v *latestValues) admit(r *run) bool {
 			break
 		}
 	}
-	(*v)[r.Topic] = latestValue{from: r.from, since: r.since, stamp: r.Stamp, released: r.isEmpty()}
+	(*v)[r.Topic] = latestValue{from: r.from, since: r.since, stamp: r.Stamp, isTombstone: r.isEmpty()}
 	// A replayed release is news only to a handler that has had a value.
-	return !r.isStampOnly() || known && !last.released
+	return !r.isStampOnly() || known && !last.isTombstone
 }

@@ -18,9 +18,9 @@ type sender struct {
 	peer *peer
 
 	pipe     *unicast.Pipeline
-	flying   int       // the first batches of the queue that are in flight on pipe
+	inFlight int       // the first batches of the queue that are in flight on pipe
 	lastSent time.Time // on pipe
-	repeats  int       // the first batches that were sent before, on a pipeline that failed
+	resends  int       // the first batches that were sent before, on a pipeline that failed
 
 	wasNearby bool // see isNearbyLocked
 }
@@ -104,7 +104,7 @@ func (s *sender) usePipeline() (answered bool, err error) {
 	}
 	defer s.pipe.Close()
 	s.mu.Lock()
-	s.flying, s.repeats = 0, p.sent
+	s.inFlight, s.resends = 0, p.sent
 	s.mu.Unlock()
 
 	for {
@@ -119,7 +119,7 @@ func (s *sender) usePipeline() (answered bool, err error) {
 			s.mu.Unlock()
 			return answered, err
 		}
-		b, pause, isAlive := s.nextLocked()
+		b, delay, isAlive := s.nextLocked()
 		s.mu.Unlock()
 
 		switch {
@@ -127,7 +127,7 @@ func (s *sender) usePipeline() (answered bool, err error) {
 			return answered, nil
 		case b.body == nil:
 			// The queue is empty, the window is full, or the last batch waits for more messages.
-			s.rest(pause)
+			s.idle(delay)
 		default:
 			if err := s.send(b); err != nil {
 				return answered, err
@@ -136,8 +136,8 @@ func (s *sender) usePipeline() (answered bool, err error) {
 	}
 }
 
-// rest waits for an answer or for news of the queue, and no longer than pause unless that is 0.
-func (s *sender) rest(pause time.Duration) {
+// idle waits for an answer or for news of the queue, and no longer than pause unless that is 0.
+func (s *sender) idle(pause time.Duration) {
 	var over <-chan time.Time
 	if pause > 0 {
 		timer := time.NewTimer(pause)
@@ -160,7 +160,7 @@ type outgoing struct {
 }
 
 // nextLocked returns the batch to send now. Without one, pause is when one may be due without further news. s.mu is held.
-func (s *sender) nextLocked() (_ outgoing, pause time.Duration, isAlive bool) {
+func (s *sender) nextLocked() (_ outgoing, delay time.Duration, isAlive bool) {
 	p := s.peer
 	if p.presence != alive || p.ctx.Err() != nil {
 		return outgoing{}, 0, false
@@ -170,16 +170,16 @@ func (s *sender) nextLocked() (_ outgoing, pause time.Duration, isAlive bool) {
 	if oneAtATime {
 		p.batchSize = window.MaxBatch
 	}
-	hasRoom := s.flying == 0 || !oneAtATime && s.pipe.HasRoom()
-	if hasRoom && s.flying == len(p.batches) {
+	hasRoom := s.inFlight == 0 || !oneAtATime && s.pipe.HasRoom()
+	if hasRoom && s.inFlight == len(p.batches) {
 		// All batches are in flight, so no later message is there to take the gaps along.
 		s.queueGapsLocked(p)
 	}
-	if !hasRoom || s.flying == len(p.batches) {
+	if !hasRoom || s.inFlight == len(p.batches) {
 		return outgoing{}, 0, true
 	}
-	if pause := s.fillPauseLocked(); pause > 0 {
-		return outgoing{}, pause, true
+	if delay := s.fillDelayLocked(); delay > 0 {
+		return outgoing{}, delay, true
 	}
 	b := s.launchLocked()
 	b.alone = oneAtATime
@@ -197,12 +197,12 @@ func (s *sender) isNearbyLocked() bool {
 	return s.wasNearby && roundTrip < 10*time.Millisecond
 }
 
-// fillPauseLocked returns how long the next batch may still wait for more messages. A batch that is not full leaves
+// fillDelayLocked returns how long the next batch may still wait for more messages. A batch that is not full leaves
 // at once on an idle pipeline, and otherwise a few times in a round trip.
-func (s *sender) fillPauseLocked() time.Duration {
+func (s *sender) fillDelayLocked() time.Duration {
 	p := s.peer
-	isLast := s.flying == len(p.batches)-1 && s.flying == p.sent
-	if s.flying == 0 || !isLast || len(p.batches[s.flying].buf) >= s.batchLimitLocked(p) {
+	isLast := s.inFlight == len(p.batches)-1 && s.inFlight == p.sent
+	if s.inFlight == 0 || !isLast || len(p.batches[s.inFlight].buf) >= s.batchLimitLocked(p) {
 		return 0
 	}
 	return max(s.roundTripToLocked(p)/16, time.Millisecond) - time.Since(s.lastSent)
@@ -211,8 +211,8 @@ func (s *sender) fillPauseLocked() time.Duration {
 // launchLocked counts the next batch as in flight, and returns it.
 func (s *sender) launchLocked() outgoing {
 	p := s.peer
-	b := p.batches[s.flying]
-	if s.flying < s.repeats {
+	b := p.batches[s.inFlight]
+	if s.inFlight < s.resends {
 		p.move(b, len(b.buf)) // the connection of the failed pipeline may still read the old memory
 	} else {
 		p.merge(s.batchLimitLocked(p))
@@ -222,11 +222,11 @@ func (s *sender) launchLocked() outgoing {
 	}
 	var previous uint64
 	// The first batch in flight needs no predecessor, since all earlier ones are answered.
-	if s.flying > 0 {
-		previous = p.batches[s.flying-1].number
+	if s.inFlight > 0 {
+		previous = p.batches[s.inFlight-1].number
 	}
 	s.batchCallLocked(p, b, previous).Append(b.buf[:0])
-	s.flying++
+	s.inFlight++
 	s.lastSent = time.Now()
 	return outgoing{body: b.buf, hasAcks: b.hasAcks}
 }
@@ -283,10 +283,10 @@ func (s *sender) removeAnsweredLocked(n int) {
 	clear(p.batches[:n])
 	p.batches = p.batches[n:]
 	p.sent -= n
-	s.flying -= n
-	s.repeats = max(s.repeats-n, 0)
+	s.inFlight -= n
+	s.resends = max(s.resends-n, 0)
 
-	p.moved = time.Now()
+	p.lastProgress = time.Now()
 	p.failingUntil = time.Time{}
 	s.progress.Notify()
 }

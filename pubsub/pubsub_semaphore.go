@@ -35,11 +35,11 @@ func (s semaphore) tryAcquire() bool {
 func (s semaphore) release() { <-s }
 
 // wait waits for news, which may be nil, for at most d. It reports whether ctx is still live.
-func wait(ctx context.Context, news <-chan struct{}, d time.Duration) bool {
+func wait(ctx context.Context, signal <-chan struct{}, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
-	case <-news:
+	case <-signal:
 	case <-timer.C:
 	case <-ctx.Done():
 	}

@@ -126,7 +126,7 @@ type resultQueue struct {
 	pending int // results that are not ready yet
 	ready   []codec.TopicResult
 	first   uint64 // the number of ready[0]
-	handed  uint64 // the results below this number have been in a reply
+	sent    uint64 // the results below this number have been in a reply
 	memory  budget.Account
 	closed  bool
 
@@ -199,7 +199,7 @@ func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed 
 
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if confirmed <= q.handed { // a higher number belongs to a feed that this node has forgotten
+	if confirmed <= q.sent { // a higher number belongs to a feed that this node has forgotten
 		q.forgetBelowLocked(confirmed)
 	}
 	if !q.replied.IsZero() {
@@ -230,19 +230,19 @@ func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed 
 // replyLocked returns as many ready results as fit limit bytes. q.mu is held.
 func (q *resultQueue) replyLocked(limit int) []byte {
 	all := codec.TopicResults{First: q.first}
-	room := limit - binary.MaxVarintLen64
+	space := limit - binary.MaxVarintLen64
 	for _, r := range q.ready[:min(len(q.ready), codec.MaxTopicResults)] {
-		if r.Size() > room && len(all.Results) > 0 {
+		if r.Size() > space && len(all.Results) > 0 {
 			// The next call gets the rest.
 			break
 		}
-		if r.Size() > room {
-			r.Text = r.Text[:min(len(r.Text), room/4)] // a tiny limit must not stop all results
+		if r.Size() > space {
+			r.Text = r.Text[:min(len(r.Text), space/4)] // a tiny limit must not stop all results
 		}
 		all.Results = append(all.Results, r)
-		room -= r.Size()
+		space -= r.Size()
 	}
-	q.handed = max(q.handed, q.first+uint64(len(all.Results)))
+	q.sent = max(q.sent, q.first+uint64(len(all.Results)))
 	q.active = time.Now()
 	if q.pending > 0 {
 		q.replied = q.active
@@ -271,10 +271,10 @@ func (x *subscriber) awaitResultsTaken(ctx context.Context) {
 func (q *resultQueue) awaitTaken(ctx context.Context, roundTrip time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	patience := 100*time.Millisecond + 2*max(roundTrip, q.turnaround)
-	ctx, cancel := context.WithDeadline(ctx, q.active.Add(patience))
+	timeout := 100*time.Millisecond + 2*max(roundTrip, q.turnaround)
+	ctx, cancel := context.WithDeadline(ctx, q.active.Add(timeout))
 	defer cancel()
-	q.changed.Await(&q.mu, ctx.Done(), nil, func() bool { return len(q.ready) == 0 || q.handed >= q.first+uint64(len(q.ready)) })
+	q.changed.Await(&q.mu, ctx.Done(), nil, func() bool { return len(q.ready) == 0 || q.sent >= q.first+uint64(len(q.ready)) })
 }
 
 // sweepResultsLocked forgets the results that nobody has asked for. x.mu is held.

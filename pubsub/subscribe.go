@@ -88,13 +88,13 @@ func OnLagged(f func(missed int)) SubscribeOption { return func(s *Subscription)
 type Subscription struct {
 	t *Topics
 	selector
-	further  []string // patterns beside that of selector
-	handler  Handler
-	onLagged func(int)
-	parallel int // written with subscriber.mu and mu held
-	borrows  bool
-	revision uint64 // of the interest, when its last pattern was added
-	era      uint64 // of the topic directory, at the latest search for its publishers; interest.mu guards it
+	extraPatterns []string // patterns beside that of selector
+	handler       Handler
+	onLagged      func(int)
+	parallel      int // written with subscriber.mu and mu held
+	borrows       bool
+	revision      uint64 // of the interest, when its last pattern was added
+	era           uint64 // of the topic directory, at the latest search for its publishers; interest.mu guards it
 
 	awaitConsumer func(context.Context) // see stopping.AwaitConsumer; may be nil
 
@@ -149,7 +149,7 @@ func (s *Subscription) check() error {
 	case s.t.node.IsObserver():
 		return fmt.Errorf("%w for an observer, because publishers do not see observers; subscribe on a member", ErrInvalid)
 	}
-	for _, p := range s.further {
+	for _, p := range s.extraPatterns {
 		if err := CheckPattern(p); err != nil {
 			return err
 		}
@@ -160,7 +160,7 @@ func (s *Subscription) check() error {
 // selectors returns a selector for each of its different patterns.
 func (s *Subscription) selectors() []selector {
 	all := []selector{s.selector}
-	for _, p := range s.further {
+	for _, p := range s.extraPatterns {
 		if next := (selector{pattern: p, group: s.group}); !slices.Contains(all, next) {
 			all = append(all, next)
 		}
@@ -260,7 +260,7 @@ func (s *Subscription) work() {
 		switch {
 		case r != nil:
 			var err error
-			dropped, err = s.take(r, missed)
+			dropped, err = s.process(r, missed)
 			r.finish(err)
 		case missed > 0:
 			// The queue was dropped whole, and no later message has come.
@@ -286,13 +286,13 @@ func (s *Subscription) end(current *run) {
 	}
 	s.mu.Unlock()
 	if unhandled, _ := s.countUnhandled(); unhandled > 0 && s.group == "" { // a group is told by the publisher
-		s.tellMissed(unhandled)
+		s.reportMissed(unhandled)
 	}
 }
 
-// take reports the messages that were dropped before r, and handles r. It returns how many messages
+// process reports the messages that were dropped before r, and handles r. It returns how many messages
 // it has neither handled nor reported, because the subscription is closed.
-func (s *Subscription) take(r *run, missed int) (dropped int, err error) {
+func (s *Subscription) process(r *run, missed int) (dropped int, err error) {
 	if r.Kind == codec.TopicGap {
 		return s.lagged(missed + r.Count), nil
 	}
@@ -313,11 +313,11 @@ func (s *Subscription) lagged(missed int) (unreported int) {
 	if missed == 0 || s.ctx.Err() != nil {
 		return missed
 	}
-	s.tellMissed(missed)
+	s.reportMissed(missed)
 	return 0
 }
 
-func (s *Subscription) tellMissed(missed int) {
+func (s *Subscription) reportMissed(missed int) {
 	s.missed.Add(uint64(missed))
 	s.t.count.missed.Add(uint64(missed))
 	s.t.log.Warn("a subscription missed messages", "pattern", s.pattern, "missed", missed)

@@ -73,7 +73,7 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 		}
 		x.countArrival(r, allowed, len(subs))
 		if allowed && r.Stamp != 0 {
-			x.pub.outdate(r.Topic, r.Stamp)
+			x.pub.supersede(r.Topic, r.Stamp)
 		}
 		if r.Ack != 0 {
 			r.result = x.newResultLocked(from, f, c.Op, r.Ack, !allowed, len(subs))
@@ -200,7 +200,7 @@ func (x *subscriber) appendMatchingLocked(subs []*Subscription, r *run) []*Subsc
 		}
 		for _, s := range e.subs {
 			isMeant := r.Through == 0 || r.After < e.since[s] && e.since[s] <= r.Through
-			hasIt := len(s.further) > 0 && slices.Contains(subs, s)
+			hasIt := len(s.extraPatterns) > 0 && slices.Contains(subs, s)
 			// A kept message names the revisions that it is for, so that no subscription gets it both live and replayed.
 			// And several patterns of one subscription may match.
 			if isMeant && !hasIt {
