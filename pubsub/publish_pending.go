@@ -11,55 +11,57 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
-// Until its first fetch from a peer, a publisher cannot tell which messages that peer wants. Publish waits only
-// briefly for the fetch. After that the publisher holds all messages for the peer, and sorts them when the interest arrives.
+// Until its first fetch from a peer, a publisher cannot tell which messages the peer wants. Publish waits only
+// briefly for the fetch. After that, the publisher holds all messages for the peer, and filters them when the
+// interest arrives.
 
 const (
-	// holdTime is how long messages are held for a peer that is listed as alive and does not answer. It does not apply
-	// if the topic directory has matched the peer's declared patterns, because then the messages wait like those in a queue.
+	// holdTime is how long messages are held for a peer that is listed as alive but does not respond. It does not
+	// apply if the topic directory has matched the peer's declared patterns; the messages then wait like queued ones.
 	holdTime = 30 * time.Second
 
-	// heldOverhead is the memory of a heldMessage beside its head and body.
+	// heldOverhead is the approximate size of a heldMessage in bytes, excluding its head and body.
 	heldOverhead = 256
 )
 
-// heldMessages is what was published while the interest of a peer was unknown. It holds up to Config.QueueBytes,
-// while the peer has not failed and holdTime allows. Beyond that it only counts.
+// heldMessages buffers the messages that were published while a peer's interest was unknown. It keeps up to
+// Config.QueueBytes for up to holdTime, or until the peer fails. Messages that it cannot keep are only counted.
 type heldMessages struct {
 	messages []*heldMessage // oldest first
-	since    time.Time      // of the oldest
+	since    time.Time      // when the oldest message was added
 	memory   budget.Account
-	missed   map[string]*missedMessages // by topic, or "" beyond maxGapTopics; they follow messages
+	missed   map[string]*missedMessages // by topic, or under "" beyond maxGapTopics; all are newer than the held messages
 }
 
-// heldMessage is shared by the peers that it is held for.
+// A heldMessage is shared by all peers that it is held for.
 type heldMessage struct {
 	number uint64
 	head   codec.TopicHead
 	body   []byte
 	kept   *keptMessage // nil without Keep
-	route  *route       // at the time of its Publish
-	groups []string     // that have got it, or have counted it as missed
+	route  *route       // the route when the message was published
+	groups []string     // groups that have received the message or counted it as missed
 
-	// isCounted is set once Stats.Dropped covers the message, or will if a known subscriber misses it. The subscribers
-	// that the topic directory has not named then add nothing, since they may be the same or may not exist.
+	// isCounted is set if Stats.Dropped already includes the message, or will include it if a known subscriber misses
+	// it. The message is then not counted again for subscribers that the topic directory has yet to report, since
+	// they may be the same nodes or may not exist.
 	isCounted bool
 }
 
 // missedMessages counts the messages of one topic that were not held.
 type missedMessages struct {
 	count    int
-	atGroups map[string]int // how many of them each group has got, or has counted as missed
+	atGroups map[string]int // how many of the messages each group has received or already counted as missed
 }
 
 func (m *heldMessage) cost() int { return heldOverhead + m.head.Size() + len(m.body) }
 
-// holds reports whether a message up to that number is held.
+// holds reports whether any message numbered up to number is held.
 func (h *heldMessages) holds(number uint64) bool {
 	return len(h.messages) > 0 && h.messages[0].number <= number
 }
 
-// after returns the messages with a higher number.
+// after returns the messages that are numbered above number.
 func (h *heldMessages) after(number uint64) []*heldMessage {
 	i, _ := slices.BinarySearchFunc(h.messages, number+1, func(m *heldMessage, number uint64) int { return cmp.Compare(m.number, number) })
 	return h.messages[i:]
@@ -69,8 +71,8 @@ func (h *heldMessages) isExpired() bool {
 	return len(h.messages) > 0 && time.Since(h.since) >= holdTime
 }
 
-// add reports whether it could hold m, and otherwise counts m as missed. Missed messages are reported after the held
-// ones, so none is held once one was missed.
+// add holds m and returns true, or counts m as missed and returns false. Missed messages are reported after the held
+// ones, so to preserve the order, nothing more is held after the first miss.
 func (h *heldMessages) add(m *heldMessage) bool {
 	if h.missed != nil || !h.memory.Take(m.cost()) {
 		h.miss(m.head.Topic, m.groups)
@@ -83,7 +85,7 @@ func (h *heldMessages) add(m *heldMessage) bool {
 	return true
 }
 
-// miss counts a message, which those groups have not missed.
+// miss counts a missed message. groups lists the groups that have already received or counted it.
 func (h *heldMessages) miss(topic string, groups []string) {
 	if h.missed == nil {
 		h.missed = make(map[string]*missedMessages)
@@ -102,7 +104,7 @@ func (h *heldMessages) miss(topic string, groups []string) {
 	}
 }
 
-// noteReported records that a group has been told of some missed messages.
+// noteReported records that count missed messages have been reported to group.
 func (h *heldMessages) noteReported(topic, group string, count int) {
 	if missed := h.missed[topic]; missed != nil {
 		missed.atGroups[group] = min(missed.atGroups[group]+count, missed.count)
@@ -125,7 +127,7 @@ func (x *publisher) holdForLocked(p *peer, m *heldMessage) {
 	}
 }
 
-// dropHeldLocked keeps only the counts of the messages that are held for p.
+// dropHeldLocked discards the messages that are held for p, and counts them as missed.
 func (x *publisher) dropHeldLocked(p *peer) {
 	for _, m := range p.held.take() {
 		p.held.miss(m.head.Topic, m.groups)
@@ -135,7 +137,8 @@ func (x *publisher) dropHeldLocked(p *peer) {
 	}
 }
 
-// dropUnconfirmedLocked keeps only the counts of the messages that are held for the topic directory's answer.
+// dropUnconfirmedLocked discards the messages that are held for the topic directory's response, and counts them as
+// missed.
 func (x *publisher) dropUnconfirmedLocked() {
 	held := &x.declared.held
 	for _, m := range held.take() {
@@ -146,24 +149,24 @@ func (x *publisher) dropUnconfirmedLocked() {
 	}
 }
 
-// maySubscribe reports whether a peer has shown a sign of subscriptions.
+// maySubscribe reports whether there is any indication that p has subscriptions.
 func (p *peer) maySubscribe() bool { return p.offers || p.reported || len(p.selectors) > 0 }
 
-// holdLocked holds a message for the lacking peers whose patterns are unknown, and for the subscribers that the topic
-// directory has not named yet.
+// holdLocked holds a message for the peers in x.lacking whose patterns are unknown, and for any subscribers that the
+// topic directory has not reported yet.
 func (x *publisher) holdLocked(to *plan, h *codec.TopicHead, body []byte, kept *keptMessage) {
 	m := &heldMessage{number: x.nextNumberLocked(), head: *h, kept: kept, route: to.route, groups: to.groupNames}
 	m.isCounted = len(to.down)+len(to.downGroups) > 0
 	isCopied := false
 	copyBodyFor := func(held *heldMessages) {
-		// An Acked message is only ever reported as missed, and needs no body.
+		// An Acked message is never delivered late, only reported as missed, so it needs no body.
 		if !isCopied && h.Ack == 0 && held.missed == nil {
 			m.body = bytes.Clone(body)
 			isCopied = true
 		}
 	}
 	for p := range x.lacking {
-		// For any other peer, the route follows its last known interest.
+		// Other peers are routed according to their last known interest.
 		if (p.have == 0 && !p.noTopics || p.maybeStale) && !m.wasRoutedTo(p) {
 			x.inheritHeldLocked(p)
 			copyBodyFor(&p.held)
@@ -182,7 +185,8 @@ func (m *heldMessage) wasRoutedTo(p *peer) bool {
 	return slices.Contains(m.route.peers, p) || slices.Contains(m.route.down, p)
 }
 
-// inheritHeldLocked holds for p what is held for the directory's answer, because p may be one of the missing subscribers.
+// inheritHeldLocked copies to p the messages that are held for the directory's response, because p may be one of the
+// subscribers that they are waiting for.
 func (x *publisher) inheritHeldLocked(p *peer) {
 	if p.instance == x.self() {
 		return
@@ -195,7 +199,7 @@ func (x *publisher) inheritHeldLocked(p *peer) {
 	p.heldThrough = x.number
 	for topic, missed := range x.declared.held.missed {
 		if topic == "" && p.have != 0 || p.subscribesTo(topic, 0) {
-			continue // it was routed those messages, or has had this count
+			continue // the messages were routed to p, or p has already inherited this count
 		}
 		if own := p.held.missed[topic]; own == nil || own.count < missed.count {
 			if p.held.missed == nil {
@@ -206,7 +210,7 @@ func (x *publisher) inheritHeldLocked(p *peer) {
 	}
 }
 
-// expireHeldLocked gives up the messages that have waited too long for the interest of p.
+// expireHeldLocked drops the messages that have waited longer than holdTime for the interest of p.
 func (x *publisher) expireHeldLocked(p *peer) {
 	if p.isDeclared || !p.held.isExpired() {
 		return
@@ -217,7 +221,8 @@ func (x *publisher) expireHeldLocked(p *peer) {
 	x.dropHeldLocked(p)
 }
 
-// releaseHeldLocked queues what p has turned out to subscribe to: the held messages, and then the counts of the missed ones.
+// releaseHeldLocked queues the held messages that match the newly fetched interest of p, followed by the counts of
+// missed messages.
 func (x *publisher) releaseHeldLocked(p *peer) {
 	messages, missed := p.held.take(), p.held.missed
 	p.held.missed = nil
@@ -231,7 +236,7 @@ func (x *publisher) releaseHeldLocked(p *peer) {
 			x.releaseToNodeLocked(p, m)
 		}
 		for _, g := range route.groups {
-			// A group gets one copy, which another of its members may have had already.
+			// A group gets only one copy, which may already have gone to another member.
 			if slices.Contains(g.members, p) && !slices.Contains(m.groups, g.name) {
 				x.releaseToGroupLocked(g, m)
 			}
@@ -241,38 +246,39 @@ func (x *publisher) releaseHeldLocked(p *peer) {
 		x.reportMissedLocked(p, topic, m)
 	}
 	x.queueGapsLocked(p)
-	x.updateGroupsLocked() // which queues their notices
-	if len(messages) > 0 { // their batches and jobs have new numbers
+	x.updateGroupsLocked() // queues the groups' drop notices
+	if len(messages) > 0 { // the released messages were queued under new numbers
 		x.extendFlushesLocked(messages[0].number)
 	}
 }
 
 func (x *publisher) releaseToNodeLocked(p *peer, m *heldMessage) {
 	switch {
-	case m.head.Ack != 0: // its Publish has failed, and may have been repeated
+	case m.head.Ack != 0: // Publish has already failed, and the caller may have retried
 		p.noteGap(m.head.Topic, 1)
 		x.stats.Dropped++
-	case m.kept != nil && len(m.kept.body) > 0 && !p.extended: // without stamps it would not recognize the replay as a copy
+	case m.kept != nil && len(m.kept.body) > 0 && !p.extended: // without stamps, the peer would not recognize the later replay as a duplicate
 	default:
-		_, _ = x.queueLocked(p, &m.head, m.body, m.kept, false) // a failure is a gap
+		_, _ = x.queueLocked(p, &m.head, m.body, m.kept, false) // a failure is recorded as a gap
 	}
 }
 
 func (x *publisher) releaseToGroupLocked(g *groupRoute, m *heldMessage) {
 	m.groups = append(slices.Clip(m.groups), g.name)
 	if m.head.Ack != 0 {
-		// Its Publish has failed, and may have been repeated.
+		// Publish has already failed, and the caller may have retried.
 		x.groupQueueLocked(g.name).recordDrop(m.head.Topic)
 		x.stats.Dropped++
 		return
 	}
-	_ = x.queueJobLocked(g, newJob(&m.head, m.body), false) // a failure is a gap
+	_ = x.queueJobLocked(g, newJob(&m.head, m.body), false) // a failure is recorded as a gap
 }
 
-// reportMissedLocked turns the count of a topic into gaps for p and for its groups.
+// reportMissedLocked converts the missed messages of a topic into gaps for p and for its groups.
 func (x *publisher) reportMissedLocked(p *peer, topic string, m *missedMessages) {
 	if topic == "" {
-		// These messages were of too many topics to count apart, so no pattern can be compared.
+		// These messages were counted together because there were too many topics, so they cannot be matched against
+		// patterns.
 		p.noteGap(topic, m.count)
 		return
 	}
@@ -287,7 +293,7 @@ func (x *publisher) reportMissedLocked(p *peer, topic string, m *missedMessages)
 		q := x.groupQueueLocked(g.name)
 		q.unreported += count
 		q.unreportedTopic = topic
-		for _, other := range x.peers { // another member may be silent too, and the group is told once
+		for _, other := range x.peers { // another member may hold the same count, and the group must be told only once
 			other.held.noteReported(topic, g.name, count)
 		}
 		x.declared.held.noteReported(topic, g.name, count)

@@ -13,28 +13,29 @@ import (
 
 const maxGapTopics = 1024
 
-// sendQueue is the messages for one peer, in batches. A batch stays until it is answered.
+// A sendQueue holds the outgoing messages for one peer, in batches. A batch stays queued until it is acknowledged.
+// Dropped messages are counted by topic, and each count is sent to the peer as a "gap".
 type sendQueue struct {
 	batches     []*batch       // oldest first
-	sent        int            // how many of them have been sent, and cannot grow
-	unsentBytes int            // of the others
-	memory      budget.Account // of all
-	gaps        map[string]int // by topic: dropped after all that is queued
+	sent        int            // number of leading batches that have been sent and can no longer grow
+	unsentBytes int            // size of the unsent batches
+	memory      budget.Account // charged for all batches
+	gaps        map[string]int // messages dropped after the last queued one, by topic
 
-	maxCall   int // the smaller limit of both nodes
-	batchSize int // that suits the link; 0 until the sender knows
+	maxCall   int // the smaller of the two nodes' call size limits
+	batchSize int // preferred batch size for the link; 0 until the sender sets it
 
-	// See publish_backpressure.go.
+	// These fields implement backpressure; see publish_backpressure.go.
 	blocked       waitQueue
-	lastProgress  time.Time // when bytes last moved, or the queue began to fill
-	failingUntil  time.Time // several attempts in a row have failed lately
+	lastProgress  time.Time // when data last made progress, or the queue became non-empty
+	failingUntil  time.Time // set after several consecutive attempts have failed
 	progressRead  time.Time
 	roundTrip     time.Duration
 	roundTripRead time.Time
-	full          time.Time // when its link was last seen full
+	full          time.Time // when the link was last seen saturated
 	fullRead      time.Time
 
-	wakeUp chan struct{} // buffered; nil until the sender runs
+	wakeUp chan struct{} // buffered; nil until the sender starts
 }
 
 type batch struct {
@@ -44,22 +45,22 @@ type batch struct {
 	messages      int
 	hasGaps       bool
 	hasAcks       bool
-	kept          []*keptMessage // whose copies or stamps it has
+	kept          []*keptMessage // retained messages whose copies or stamps are in the batch
 
-	runsAt  int             // where its runs begin
-	last    codec.TopicHead // of the last run
-	countAt int             // where the count of that run is
+	runsAt  int             // offset of the first run
+	last    codec.TopicHead // head of the last run
+	countAt int             // offset of the last run's message count
 
-	arrivals []*arrival // of this batch and those that it has absorbed, as far as they are awaited
+	arrivals []*arrival // waiters for this batch and for the batches merged into it
 }
 
-// arrival tells the callers that wait for a batch what became of it.
+// An arrival reports the outcome of a batch to the callers that wait for it.
 type arrival struct {
-	done chan struct{} // closed when the batch is answered or given up
+	done chan struct{} // closed when the batch is acknowledged or dropped
 	err  error
 }
 
-// lag returns how long the oldest unanswered message has been queued.
+// lag returns how long the oldest unacknowledged batch has been queued.
 func (q *sendQueue) lag() time.Duration {
 	if len(q.batches) == 0 {
 		return 0
@@ -67,13 +68,13 @@ func (q *sendQueue) lag() time.Duration {
 	return time.Since(q.batches[0].created)
 }
 
-// holds reports whether a batch up to that number has something that subscribers wait for.
+// holds reports whether any batch numbered up to number contains messages or gaps.
 func (q *sendQueue) holds(number uint64) bool {
 	return slices.ContainsFunc(q.batches, func(b *batch) bool { return b.number <= number && (b.messages > 0 || b.hasGaps) })
 }
 
-// queueLocked adds a message to the queue of p and returns its batch. With an error, the message is a gap.
-// kept is nil unless the message is kept.
+// queueLocked adds a message to the queue of p and returns its batch. On error, the message is recorded as a gap.
+// kept is nil unless the message is retained.
 func (x *publisher) queueLocked(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage, isFull bool) (*batch, error) {
 	err := checkSize(body, p.maxCall)
 	if err == nil && isFull {
@@ -86,7 +87,7 @@ func (x *publisher) queueLocked(p *peer, h *codec.TopicHead, body []byte, kept *
 		x.startSendingLocked(p)
 		return nil, err
 	}
-	// Subscribers learn of a gap before they get a later message.
+	// Subscribers must learn of a gap before they receive a later message.
 	x.queueGapsLocked(p)
 	if kept != nil {
 		h = kept.headFor(p, *h)
@@ -96,11 +97,11 @@ func (x *publisher) queueLocked(p *peer, h *codec.TopicHead, body []byte, kept *
 	return b, nil
 }
 
-// joinRunLocked is the quick way of queue, for most messages of a flood. It adds a message to the last run of p
-// if that has the same head and needs no more memory, and reports whether it did.
+// joinRunLocked is the fast path of queueLocked, which most messages of a burst take. It appends a message to the
+// last run of p if the heads are equal and the buffer has capacity, and reports whether it did so.
 func (x *publisher) joinRunLocked(p *peer, h *codec.TopicHead, body []byte) bool {
 	if len(p.batches) == p.sent || p.gaps != nil || checkSize(body, p.maxCall) != nil {
-		// No batch can grow, a gap must go first, or the message is too large for this peer.
+		// There is no unsent batch, a gap must be sent first, or the message is too large for this peer.
 		return false
 	}
 	b := p.batches[len(p.batches)-1]
@@ -117,7 +118,7 @@ func (x *publisher) joinRunLocked(p *peer, h *codec.TopicHead, body []byte) bool
 func (x *publisher) appendMessageLocked(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage) *batch {
 	b := x.tailLocked(p, h.Size()+len(body))
 	if b.last != *h || h.Stamp != 0 {
-		// The message begins a new run. A stamp belongs to one message, so it always does.
+		// Start a new run. A stamp applies to a single message, so a stamped message always starts one.
 		p.extend(b, h.Append(b.buf, 0))
 		b.last = *h
 		b.countAt = len(b.buf) - 4
@@ -139,7 +140,8 @@ func (q *sendQueue) addBody(b *batch, body []byte) {
 	q.extend(b, codec.AppendTopicBody(b.buf, body))
 }
 
-// extend gives an unsent batch the length of buf, which is its own memory.
+// extend replaces the buffer of an unsent batch with buf, a longer slice of the same array, and accounts for the
+// growth.
 func (q *sendQueue) extend(b *batch, buf []byte) {
 	q.unsentBytes += len(buf) - len(b.buf)
 	b.buf = buf
@@ -150,7 +152,7 @@ func (x *publisher) batchLimitLocked(p *peer) int {
 	return min(max(p.batchSize, window.MinBatch), p.maxCall, x.cfg.QueueBytes/4)
 }
 
-// tailLocked returns a batch at the end of the queue whose memory has room for size more bytes.
+// tailLocked returns an unsent batch at the end of the queue that has capacity for size more bytes.
 func (x *publisher) tailLocked(p *peer, size int) *batch {
 	limit := x.batchLimitLocked(p)
 	if len(p.batches) == 0 {
@@ -159,7 +161,7 @@ func (x *publisher) tailLocked(p *peer, size int) *batch {
 	b := p.batches[len(p.batches)-1]
 	need := len(b.buf) + size
 	if len(p.batches) == p.sent || need > limit {
-		return x.newBatchLocked(p, max(size, batchCapacity(need, limit)-maxBatchHead)) // it is likely to grow as far as the last
+		return x.newBatchLocked(p, max(size, batchCapacity(need, limit)-maxBatchHead)) // the new batch is likely to grow as large as the previous one
 	}
 	if need > cap(b.buf) {
 		p.move(b, batchCapacity(need, limit)).release()
@@ -167,8 +169,8 @@ func (x *publisher) tailLocked(p *peer, size int) *batch {
 	return b
 }
 
-// batchCapacity returns the memory for a batch that has need bytes and may grow to limit. There are few such sizes,
-// so that batches are seldom copied, and find an idle buffer that is still in the processor's cache.
+// batchCapacity returns the buffer size for a batch that needs need bytes and may grow to limit. It uses few distinct
+// sizes, so that batches are rarely copied and are likely to reuse a buffer that is still in the CPU cache.
 func batchCapacity(need, limit int) int {
 	size := minPooled
 	for size < 2*need {
@@ -186,7 +188,7 @@ func (x *publisher) newBatchLocked(p *peer, size int) *batch {
 	p.extend(b, x.batchCallLocked(p, b, 0).Append(b.buf))
 	b.runsAt = len(b.buf)
 	if len(p.batches) == 0 {
-		// The time in which the queue was empty is no stall.
+		// Time during which the queue was empty does not count as a stall.
 		p.lastProgress = b.created
 	}
 	p.batches = append(p.batches, b)
@@ -194,7 +196,7 @@ func (x *publisher) newBatchLocked(p *peer, size int) *batch {
 	return b
 }
 
-// batchCallLocked returns the head of b.
+// batchCallLocked returns the call header for b.
 func (x *publisher) batchCallLocked(p *peer, b *batch, previous uint64) codec.TopicCall {
 	c := codec.TopicCall{Op: codec.TopicBatch, From: x.node.Instance(), To: p.id, Number: b.number}
 	if p.extended {
@@ -204,7 +206,7 @@ func (x *publisher) batchCallLocked(p *peer, b *batch, previous uint64) codec.To
 	return c
 }
 
-// move copies b into new memory of at least size bytes, and returns the old one.
+// move copies b into a new buffer of at least size bytes, and returns the old buffer.
 func (q *sendQueue) move(b *batch, size int) *pooledBuffer {
 	old := b.pooledBuffer
 	b.pooledBuffer = getBuffer(size)
@@ -214,8 +216,8 @@ func (q *sendQueue) move(b *batch, size int) *pooledBuffer {
 	return old
 }
 
-// merge lets the first unsent batch absorb those behind it, up to limit bytes. A backlog is formed before the
-// link has shown its rate, and its small batches would not fill a fast one.
+// merge appends the following batches to the first unsent batch, up to limit bytes. Batches that were queued before
+// the link's bandwidth was measured are too small to saturate a fast link.
 func (q *sendQueue) merge(limit int) {
 	b, rest := q.batches[q.sent], q.batches[q.sent+1:]
 	size, n := len(b.buf), 0
@@ -246,22 +248,24 @@ func (q *sendQueue) noteGap(topic string, count int) {
 		q.gaps = make(map[string]int)
 	}
 	if q.gaps[topic] == 0 && len(q.gaps) >= maxGapTopics {
-		// Further topics share one count, which all subscriptions of the peer outside of groups are told.
+		// Further topics share one count, which is reported to all of the peer's non-group subscriptions.
 		topic = ""
 	}
 	q.gaps[topic] += min(count, codec.MaxTopicCount-q.gaps[topic])
 }
 
-// queueGapsLocked queues what p has to learn about dropped messages: their counts, and then the kept ones among them.
+// queueGapsLocked queues the counts of the messages dropped for p, followed by replays of the retained messages among
+// them.
 func (x *publisher) queueGapsLocked(p *peer) {
-	if p.gaps == nil || p.have == 0 { // without a fetch, its formats and its limit are unknown
+	if p.gaps == nil || p.have == 0 { // before the first fetch, the peer's formats and size limit are unknown
 		return
 	}
 	gaps := p.gaps
 	p.gaps = nil
 	for topic, count := range gaps {
 		if count == 0 || topic != "" && !x.mayReceive(p, "", topic) {
-			// The entry only stands for a kept message that is owed, or the policy keeps the peer from its topic.
+			// The entry is only a placeholder for a retained message to replay, or the policy denies the peer this
+			// topic.
 			continue
 		}
 		h := codec.TopicHead{Kind: codec.TopicGap, Topic: topic}
@@ -278,8 +282,8 @@ func (x *publisher) droppedLocked(target string, count int, why error) {
 	x.log.Warn("published messages dropped", "peer", target, "messages", count, "err", why)
 }
 
-// dropQueueLocked turns the batches of p into gaps. A peer that may return keeps those that were sent:
-// only repeating them tells whether they have arrived.
+// dropQueueLocked converts the batches of p into gaps. If the peer may return, the batches that were already sent are
+// kept, because only resending them can show whether they arrived.
 func (x *publisher) dropQueueLocked(p *peer, why error) {
 	for i, b := range p.batches {
 		outcome := unicast.NotDelivered
@@ -289,7 +293,7 @@ func (x *publisher) dropQueueLocked(p *peer, why error) {
 		b.finish(failure(p.name, outcome, why))
 	}
 	if p.presence == left {
-		// No answer will come, so the batches in flight are dropped too.
+		// No acknowledgment will arrive, so drop the batches in flight too.
 		p.sent = 0
 	}
 	count := 0
@@ -311,7 +315,7 @@ func (x *publisher) dropQueueLocked(p *peer, why error) {
 	}
 }
 
-// arrival returns what a caller waits for whose message was just added to b.
+// arrival returns the arrival on which callers can wait for b, creating it if necessary.
 func (b *batch) arrival() *arrival {
 	if len(b.arrivals) == 0 {
 		b.arrivals = append(b.arrivals, &arrival{done: make(chan struct{})})

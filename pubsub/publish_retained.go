@@ -10,24 +10,25 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Each kept message has a stamp: the time of its publication. Two things make the latest one win when several
-// nodes keep a topic. A node that begins to keep a topic sends the stamp to all its peers, which drop an older
-// message. And since not all nodes are peers, a subscription ignores what is older than the value that it has.
+// Each retained message has a stamp, which is its publication time. Two mechanisms make the latest message win when
+// several nodes retain the same topic. First, a node that starts retaining a topic sends the stamp to all its peers,
+// which discard any older message. Second, because not all nodes are peers, a subscription ignores messages that are
+// older than the last value it received.
 
-// keptMessages is what a publisher keeps.
+// keptMessages holds a publisher's retained messages.
 type keptMessages struct {
-	all   []*keptMessage // oldest first; with up to MaxKept releases
-	count int            // of those with a body
+	all   []*keptMessage // oldest first; includes up to MaxKept tombstones
+	count int            // number of messages, excluding tombstones
 	bytes int
-	stamp uint64 // the highest that this node has made or seen
+	stamp uint64 // the highest stamp that this node has issued or seen
 }
 
-// keptMessage is the latest message with Keep on its topic. Without a body it is a release, which is
-// remembered so that the older message of another node does not come back.
+// A keptMessage is the latest message published with Keep on its topic. If the body is empty, it is a tombstone,
+// which prevents another node's older message from reappearing.
 type keptMessage struct {
-	head     codec.TopicHead // with its Stamp
+	head     codec.TopicHead // includes the stamp
 	body     []byte
-	missedBy map[*peer]bool // the peers that have missed it, and get it after their gaps
+	missedBy map[*peer]bool // peers that missed the message, and get a replay after their gaps
 }
 
 func (k *keptMessages) find(topic string) int {
@@ -39,12 +40,12 @@ func (k *keptMessages) remove(i int) {
 		k.count--
 		k.bytes -= len(m.body)
 	}
-	k.all[i].body = nil // batches may still point to it
+	k.all[i].body = nil // free the body, since batches may still reference the message
 	k.all = slices.Delete(k.all, i, i+1)
 }
 
-// replace keeps a message in place of the one for its topic, if the quotas allow it.
-// isNew is false if it merely updates a message of this node.
+// replace retains a message instead of the previous one for its topic, if the quotas allow it. isNew is false if it
+// only replaces one non-empty message with another.
 func (k *keptMessages) replace(h codec.TopicHead, body []byte) (m *keptMessage, isNew bool, err error) {
 	i := k.find(h.Topic)
 	var old []byte
@@ -63,11 +64,11 @@ func (k *keptMessages) replace(h codec.TopicHead, body []byte) (m *keptMessage, 
 		k.count++
 		k.bytes += len(body)
 	} else if len(k.all)-k.count == MaxKept {
-		// One release too many is remembered, so the oldest goes.
+		// There are too many tombstones, so evict the oldest.
 		k.remove(slices.IndexFunc(k.all, func(m *keptMessage) bool { return len(m.body) == 0 }))
 	}
 
-	// A message is newer than all that this node has seen, even if its clock is behind or was set back.
+	// The stamp must exceed every stamp that this node has seen, even if its clock is behind or was set back.
 	k.stamp = max(k.stamp+1, uint64(max(time.Now().UnixNano(), 0)))
 	h.Kind = codec.TopicReplay
 	h.Stamp = k.stamp
@@ -76,14 +77,14 @@ func (k *keptMessages) replace(h codec.TopicHead, body []byte) (m *keptMessage, 
 	return m, len(old) == 0 || len(body) == 0, nil
 }
 
-// forget drops what is owed to a peer that has left.
+// forget cancels the pending replays to a peer that has left.
 func (k *keptMessages) forget(p *peer) {
 	for _, m := range k.all {
 		delete(m.missedBy, p)
 	}
 }
 
-// scheduleReplay notes that p has missed m. m may be nil.
+// scheduleReplay records that p has missed m and must receive it later. m may be nil.
 func (m *keptMessage) scheduleReplay(p *peer) {
 	if m == nil {
 		return
@@ -92,11 +93,11 @@ func (m *keptMessage) scheduleReplay(p *peer) {
 		m.missedBy = make(map[*peer]bool)
 	}
 	m.missedBy[p] = true
-	p.noteGap(m.head.Topic, 0) // the queue pays its debts with its gaps
+	p.noteGap(m.head.Topic, 0) // replays are sent together with the gaps, so create an empty gap
 }
 
-// headFor returns h as the head of the copy of m for p. Subscriptions that this node does not know yet
-// are left out: they get a replay.
+// headFor adapts h for the copy of m that is sent to p. The head excludes subscriptions that this node has not
+// fetched yet, because they receive a replay.
 func (m *keptMessage) headFor(p *peer, h codec.TopicHead) *codec.TopicHead {
 	h.Through = p.have
 	h.Stamp = 0
@@ -106,7 +107,7 @@ func (m *keptMessage) headFor(p *peer, h codec.TopicHead) *codec.TopicHead {
 	return &h
 }
 
-// keepLocked keeps a message that is about to be published on route.
+// keepLocked retains a message that is about to be published on route.
 func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*keptMessage, error) {
 	m, isNew, err := x.kept.replace(h, body)
 	if err != nil {
@@ -116,15 +117,16 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 		m.scheduleReplay(p)
 	}
 	if !isNew {
-		// The peers got a stamp when this node began to keep the topic, and have dropped their older messages.
+		// The peers received a stamp when this node started retaining the topic, and have discarded their older
+		// messages.
 		return m, nil
 	}
 	for _, p := range x.peers {
 		switch {
-		case p.have == 0 || p.subscribesTo(h.Topic, 0): // it gets the stamp after its first fetch, or with the message
+		case p.have == 0 || p.subscribesTo(h.Topic, 0): // the peer receives the stamp after its first fetch, or with the message
 		case !x.getsAllStamps(p):
 		case p.presence == alive:
-			// It does not subscribe, but may keep an older message of the topic.
+			// The peer does not subscribe, but may retain an older message on the topic.
 			x.queueStampLocked(p, m, 0)
 		default:
 			m.scheduleReplay(p)
@@ -133,17 +135,18 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 	return m, nil
 }
 
-// getsAllStamps reports whether p is told of retained topics that it does not subscribe to. A leaf that has declared its
-// patterns is not, or retaining one topic for each leaf would cost every leaf.
+// getsAllStamps reports whether p receives the stamps of retained topics that it does not subscribe to. A leaf that
+// has declared its patterns does not, because retaining one topic per leaf would otherwise send every stamp to every
+// leaf.
 func (x *publisher) getsAllStamps(p *peer) bool {
 	return !p.isDeclared || !x.deps.leaves.IsLeaf(p.name)
 }
 
-// supersede drops the kept message of a topic if another node has kept a later one.
+// supersede discards this node's retained message for topic if it is older than another node's stamp.
 func (x *publisher) supersede(topic string, stamp uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if stamp <= math.MaxInt64 { // no clock shows more, and the next stamp must not overflow
+	if stamp <= math.MaxInt64 { // no clock can produce a larger value, and the next stamp must not overflow
 		x.kept.stamp = max(x.kept.stamp, stamp)
 	}
 	if i := x.kept.find(topic); i >= 0 && x.kept.all[i].head.Stamp < stamp {
@@ -151,8 +154,8 @@ func (x *publisher) supersede(topic string, stamp uint64) {
 	}
 }
 
-// replayKeptLocked sends the kept messages to the subscriptions of p that are newer than the revision had.
-// After its first fetch, p also gets the stamps of the others.
+// replayKeptLocked sends the retained messages to the subscriptions of p that are newer than the revision had. After
+// the first fetch, p also receives the stamps of the other retained messages.
 func (x *publisher) replayKeptLocked(p *peer, had uint64) {
 	for _, m := range x.kept.all {
 		isWanted := p.subscribesTo(m.head.Topic, had)
@@ -161,16 +164,18 @@ func (x *publisher) replayKeptLocked(p *peer, had uint64) {
 			if x.mayReceive(p, "", m.head.Topic) {
 				h := m.head
 				h.After = had
-				_, _ = x.queueLocked(p, &h, m.body, m, !x.hasSpaceLocked(p, 0)) // a failure is a gap
+				_, _ = x.queueLocked(p, &h, m.body, m, !x.hasSpaceLocked(p, 0)) // a failure is recorded as a gap
 			}
 		case isWanted || had == 0 && x.getsAllStamps(p):
-			// A new subscription learns of a release, or a new peer learns which of its own kept messages are outdated.
+			// Send a tombstone to a new subscription, or tell a new peer which of its own retained messages are
+			// outdated.
 			x.queueStampLocked(p, m, had)
 		}
 	}
 }
 
-// replayMissedLocked sends p the kept messages that it has missed. They may exceed its queue, by MaxKeptBytes at most.
+// replayMissedLocked sends p the retained messages that it has missed. They may exceed its queue limit by at most
+// MaxKeptBytes.
 func (x *publisher) replayMissedLocked(p *peer) {
 	for _, m := range x.kept.all {
 		if !m.missedBy[p] {
@@ -179,7 +184,7 @@ func (x *publisher) replayMissedLocked(p *peer) {
 		delete(m.missedBy, p)
 		switch {
 		case !x.mayReceive(p, "", m.head.Topic):
-			// The policy keeps the peer from this topic, so nothing is owed.
+			// The policy denies the peer this topic, so skip the replay.
 		case len(m.body) == 0 || !p.subscribesTo(m.head.Topic, 0):
 			x.appendStampLocked(p, m, 0)
 		case checkSize(m.body, p.maxCall) == nil:
@@ -188,11 +193,12 @@ func (x *publisher) replayMissedLocked(p *peer) {
 	}
 }
 
-// queueStampLocked is appendStampLocked within the policy and the room of the queue.
+// queueStampLocked calls appendStampLocked if the policy allows it. If the queue is full, it schedules the stamp for
+// later.
 func (x *publisher) queueStampLocked(p *peer, m *keptMessage, after uint64) {
 	switch {
 	case !x.mayReceive(p, "", m.head.Topic):
-		// Even a stamp would show the peer a topic that the policy keeps from it.
+		// Even a stamp would reveal a topic that the policy denies the peer.
 	case x.hasSpaceLocked(p, 0):
 		x.appendStampLocked(p, m, after)
 	default:
@@ -200,10 +206,10 @@ func (x *publisher) queueStampLocked(p *peer, m *keptMessage, after uint64) {
 	}
 }
 
-// appendStampLocked sends p the stamp of m without a body. Matching subscriptions after that revision take it
-// for a release, so m must be one unless p has none.
+// appendStampLocked sends p the stamp of m without a body. Matching subscriptions that are newer than the revision
+// after treat it as a tombstone, so m must be a tombstone if p has any such subscription.
 func (x *publisher) appendStampLocked(p *peer, m *keptMessage, after uint64) {
-	// An earlier release cannot read stamps, and a peer that was never fetched gets them afterwards.
+	// Older releases cannot decode stamps. A peer that has not been fetched yet receives them after the fetch.
 	if p.extended && p.have != 0 {
 		h := m.head
 		h.After = after
@@ -211,10 +217,10 @@ func (x *publisher) appendStampLocked(p *peer, m *keptMessage, after uint64) {
 	}
 }
 
-// maxValues is how many topics a subscription remembers the stamp of. Beyond that it forgets any one.
+// maxValues is how many topics a subscription remembers stamps for. Beyond that, it evicts an arbitrary topic.
 const maxValues = 16 * MaxKept
 
-// latestValues is the latest kept message of each topic that a subscription has had.
+// latestValues records, by topic, the latest retained message that a subscription has received.
 type latestValues map[string]latestValue
 
 type latestValue struct {
@@ -224,18 +230,19 @@ type latestValue struct {
 	isTombstone bool
 }
 
-// admit reports whether the handler gets r, which has a stamp.
+// admit reports whether the stamped run r should be passed to the handler.
 func (v *latestValues) admit(r *run) bool {
 	if *v == nil {
 		*v = make(latestValues)
 	}
 	last, known := (*v)[r.Topic]
-	// What an instance kept has ended with it, so its successor wins even with a clock that is behind.
-	// The name alone does not tell: a thin link still brings the last batches of a process that was killed.
+	// Retained messages are lost with their instance, so a later instance of the same node wins even if its clock is
+	// behind. Comparing names is not enough, because a slow link can still deliver the last batches of a killed
+	// process.
 	isSuccessor := r.from == last.from && r.since > last.since
 	isOvertaken := r.Stamp < last.stamp && !isSuccessor
 	if isOvertaken || r.Stamp == last.stamp && r.Kind == codec.TopicReplay {
-		// The subscription has had a later value, or this is a replay of the one that it has.
+		// The subscription has received a later value, or this is a replay of its current value.
 		return false
 	}
 	if !known && len(*v) == maxValues {
@@ -245,6 +252,6 @@ func (v *latestValues) admit(r *run) bool {
 		}
 	}
 	(*v)[r.Topic] = latestValue{from: r.from, since: r.since, stamp: r.Stamp, isTombstone: r.isEmpty()}
-	// A replayed release is news only to a handler that has had a value.
+	// A replayed tombstone is delivered only if the handler has previously received a value.
 	return !r.isStampOnly() || known && !last.isTombstone
 }

@@ -7,19 +7,19 @@ import (
 
 const maxRoutes = 4096 // cached topics
 
-// route is where the messages of one topic go.
+// A route lists the receivers of one topic.
 type route struct {
 	topic             string
-	version           uint64 // of the declaration that covers the topic; see declaredTopics
+	version           uint64 // version of the declaration that covers the topic; see declaredTopics
 	peers, down       []*peer
 	groups            []*groupRoute
 	downNames, denied []string
-	downGroups        []string // all their members are down
-	groupNames        []string // of groups and downGroups
-	ended             []string // the groups whose last member the stop of this node has ended; "" is the node itself
+	downGroups        []string // groups whose members are all down
+	groupNames        []string // names of groups and downGroups
+	ended             []string // groups whose last member was closed by this node's shutdown; "" is the node itself
 }
 
-// routesChangedLocked follows a change of members, interest or policy.
+// routesChangedLocked invalidates the cached routes after the membership, an interest or the policy has changed.
 func (x *publisher) routesChangedLocked() {
 	if x.relied != nil {
 		x.relyOnLocked(x.relied)
@@ -30,7 +30,8 @@ func (x *publisher) routesChangedLocked() {
 	x.progress.Notify()
 }
 
-// mayReceive reports whether this node's policy lets p subscribe to topic, in group unless that is empty.
+// mayReceive reports whether this node's policy allows p to subscribe to topic and, if group is not empty, to enter
+// group.
 func (x *publisher) mayReceive(p *peer, group, topic string) bool {
 	if x.node.Identity() == nil || p.name == x.node.Name() {
 		return true
@@ -38,7 +39,8 @@ func (x *publisher) mayReceive(p *peer, group, topic string) bool {
 	return x.node.AllowsMember(p.name, "subscribe", topic) && (group == "" || x.node.MayEnter(p.name, group))
 }
 
-// knownRouteLocked returns the cached route of topic, or nil. Most messages have the topic of the one before.
+// knownRouteLocked returns the cached route for topic, or nil. It checks x.latest first, because most messages have
+// the same topic as the previous one.
 func (x *publisher) knownRouteLocked(topic string) *route {
 	if x.latest == nil || x.latest.topic != topic {
 		x.latest = x.routes[topic]
@@ -46,7 +48,8 @@ func (x *publisher) knownRouteLocked(topic string) *route {
 	return x.latest
 }
 
-// versionOfLocked is declareLocked for a topic that probably has a cached route.
+// versionOfLocked returns the version of the declaration that covers topic, preferably from the route cache. It
+// declares the topic if necessary.
 func (x *publisher) versionOfLocked(topic string) uint64 {
 	if r := x.knownRouteLocked(topic); r != nil {
 		return r.version
@@ -70,7 +73,7 @@ func (x *publisher) routeLocked(topic string) *route {
 	return r
 }
 
-// hasUnknownPatterns reports whether p has shown a sign of subscriptions that this node has not fetched.
+// hasUnknownPatterns reports whether p may have subscriptions that this node has not fetched.
 func (p *peer) hasUnknownPatterns() bool { return p.have == 0 && p.offers || p.maybeStale }
 
 // candidatesLocked returns the peers that the route of topic may include.
@@ -92,7 +95,7 @@ func (x *publisher) newRouteLocked(topic string) *route {
 	groups := make(map[string]*groupRoute)
 	for p := range x.candidatesLocked(topic) {
 		if p.presence == down && p.hasUnknownPatterns() {
-			// It subscribes to something. The gaps are compared with its patterns when it returns.
+			// The peer has unknown subscriptions. The gaps are matched against its patterns when it returns.
 			r.down = append(r.down, p)
 			r.downNames = append(r.downNames, p.name)
 		}

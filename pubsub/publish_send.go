@@ -9,18 +9,19 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// sender delivers the batches of one peer. It has several in flight, each of which names its predecessor.
-// Peers without the extended batch format cannot reorder batches, so they get one at a time.
+// A sender delivers the batches for one peer. It keeps several in flight, and each identifies its predecessor so that
+// the receiver can restore the order. Peers without the extended batch format cannot reorder batches, so they receive
+// one at a time.
 //
-// A batch is sent again only after its pipeline has failed. The receiver recognizes a copy by its number.
+// A batch is resent only after its pipeline has failed. The receiver detects duplicates by the batch number.
 type sender struct {
 	*publisher
 	peer *peer
 
 	pipe     *unicast.Pipeline
-	inFlight int       // the first batches of the queue that are in flight on pipe
-	lastSent time.Time // on pipe
-	resends  int       // the first batches that were sent before, on a pipeline that failed
+	inFlight int       // number of leading batches that are in flight on pipe
+	lastSent time.Time // time of the last send on pipe
+	resends  int       // number of leading batches that were already sent on a failed pipeline
 
 	wasNearby bool // see isNearbyLocked
 }
@@ -31,7 +32,7 @@ func (x *publisher) startSendingLocked(p *peer) {
 		return
 	}
 	if p.wakeUp == nil {
-		// A peer gets its goroutine with its first message. Many never get one.
+		// Start the goroutine lazily, because many peers never receive a message.
 		p.wakeUp = make(chan struct{}, 1)
 		x.tasks.Start((&sender{publisher: x, peer: p}).run)
 	}
@@ -57,11 +58,11 @@ func (s *sender) run() {
 			failures = 0
 		}
 		if err == nil {
-			// The peer is no longer listed as alive, which is no failure of the pipeline.
+			// The peer is no longer listed as alive. That does not count as a pipeline failure.
 			continue
 		}
 		failures++
-		if failures > 2 { // fewer are a broken connection, after which bytes move again
+		if failures > 2 { // one or two failures may be just a broken connection that is reestablished
 			s.mu.Lock()
 			p.failingUntil = time.Now().Add(2*retry.Max + 3*s.roundTripToLocked(p))
 			s.mu.Unlock()
@@ -72,13 +73,13 @@ func (s *sender) run() {
 	}
 }
 
-// awaitWork returns when the peer is alive and has a batch. It returns false if the peer is removed.
+// awaitWork blocks until the peer is alive and has a queued batch. It returns false if the peer is removed.
 func (s *sender) awaitWork() bool {
 	p := s.peer
 	for p.ctx.Err() == nil {
 		s.mu.Lock()
 		if p.presence == alive && len(p.batches) == 0 {
-			// Gaps usually leave with the next message, but none may follow.
+			// Gaps are usually sent with the next message, but there may not be one.
 			s.queueGapsLocked(p)
 		}
 		hasWork := p.presence == alive && len(p.batches) > 0
@@ -94,8 +95,8 @@ func (s *sender) awaitWork() bool {
 	return false
 }
 
-// usePipeline sends over one pipeline until that fails, or the peer is not alive.
-// It reports whether any batch was answered.
+// usePipeline sends over one pipeline until it fails or the peer is no longer alive. It reports whether any batch was
+// acknowledged.
 func (s *sender) usePipeline() (answered bool, err error) {
 	p := s.peer
 	s.pipe, err = s.mail.Pipeline(p.ctx, p.name, protocol.TopicPubsub)
@@ -108,11 +109,12 @@ func (s *sender) usePipeline() (answered bool, err error) {
 	s.mu.Unlock()
 
 	for {
-		// Answers come first: the pipeline measures the link by when they are taken.
+		// Receive first, because the pipeline measures the link by when acknowledgments are read.
 		answers, err := s.receive()
 		answered = answered || answers > 0
 
-		// Publish holds the lock nearly all the time during a flood, so each turn of it costs a wake-up.
+		// Lock only once per iteration. During a burst, Publish holds the lock almost continuously, so each
+		// acquisition costs a wake-up.
 		s.mu.Lock()
 		s.removeAnsweredLocked(answers)
 		if err != nil {
@@ -126,7 +128,7 @@ func (s *sender) usePipeline() (answered bool, err error) {
 		case !isAlive:
 			return answered, nil
 		case b.body == nil:
-			// The queue is empty, the window is full, or the last batch waits for more messages.
+			// The queue is empty, the window is full, or the last batch is waiting for more messages.
 			s.idle(delay)
 		default:
 			if err := s.send(b); err != nil {
@@ -136,7 +138,7 @@ func (s *sender) usePipeline() (answered bool, err error) {
 	}
 }
 
-// idle waits for an answer or for news of the queue, and no longer than pause unless that is 0.
+// idle waits for an acknowledgment or a change to the queue. A nonzero delay limits the wait.
 func (s *sender) idle(pause time.Duration) {
 	var over <-chan time.Time
 	if pause > 0 {
@@ -152,14 +154,15 @@ func (s *sender) idle(pause time.Duration) {
 	}
 }
 
-// outgoing is what sending a batch needs without the lock.
+// outgoing holds the data that is needed to send a batch without holding the lock.
 type outgoing struct {
 	body    []byte
 	hasAcks bool
-	alone   bool // no other follows before its answer
+	alone   bool // no other batch is sent until this one is acknowledged
 }
 
-// nextLocked returns the batch to send now. Without one, pause is when one may be due without further news. s.mu is held.
+// nextLocked returns the next batch to send. If none is ready, a nonzero delay says when to check again. s.mu is
+// held.
 func (s *sender) nextLocked() (_ outgoing, delay time.Duration, isAlive bool) {
 	p := s.peer
 	if p.presence != alive || p.ctx.Err() != nil {
@@ -172,7 +175,7 @@ func (s *sender) nextLocked() (_ outgoing, delay time.Duration, isAlive bool) {
 	}
 	hasRoom := s.inFlight == 0 || !oneAtATime && s.pipe.HasRoom()
 	if hasRoom && s.inFlight == len(p.batches) {
-		// All batches are in flight, so no later message is there to take the gaps along.
+		// All batches are in flight, so there is no later message to carry the gaps.
 		s.queueGapsLocked(p)
 	}
 	if !hasRoom || s.inFlight == len(p.batches) {
@@ -186,19 +189,19 @@ func (s *sender) nextLocked() (_ outgoing, delay time.Duration, isAlive bool) {
 	return b, 0, true
 }
 
-// isNearbyLocked reports whether the peer is so close that one batch at a time is best. On one machine, more in
-// flight took 40 % more processor time, all of it in the kernel.
+// isNearbyLocked reports whether the latency to the peer is so low that sending one batch at a time is best. On a
+// single machine, pipelining used 40% more CPU time, all of it in the kernel.
 func (s *sender) isNearbyLocked() bool {
 	roundTrip := s.roundTripToLocked(s.peer)
 	if roundTrip > 0 && roundTrip < 250*time.Microsecond {
 		s.wasNearby = true
 	}
-	// Under load a round trip also has the time for which the processes wait for a processor.
+	// Use a higher threshold here, because under load the round-trip time includes scheduling delays.
 	return s.wasNearby && roundTrip < 10*time.Millisecond
 }
 
-// fillDelayLocked returns how long the next batch may still wait for more messages. A batch that is not full leaves
-// at once on an idle pipeline, and otherwise a few times in a round trip.
+// fillDelayLocked returns how much longer the next batch should wait for more messages. A partial batch is sent
+// immediately if the pipeline is idle, and otherwise at most 16 times per round trip.
 func (s *sender) fillDelayLocked() time.Duration {
 	p := s.peer
 	isLast := s.inFlight == len(p.batches)-1 && s.inFlight == p.sent
@@ -208,12 +211,12 @@ func (s *sender) fillDelayLocked() time.Duration {
 	return max(s.roundTripToLocked(p)/16, time.Millisecond) - time.Since(s.lastSent)
 }
 
-// launchLocked counts the next batch as in flight, and returns it.
+// launchLocked marks the next batch as in flight and returns it.
 func (s *sender) launchLocked() outgoing {
 	p := s.peer
 	b := p.batches[s.inFlight]
 	if s.inFlight < s.resends {
-		p.move(b, len(b.buf)) // the connection of the failed pipeline may still read the old memory
+		p.move(b, len(b.buf)) // the failed pipeline's connection may still be reading the old buffer
 	} else {
 		p.merge(s.batchLimitLocked(p))
 		p.sent++
@@ -221,7 +224,7 @@ func (s *sender) launchLocked() outgoing {
 		s.progress.Notify()
 	}
 	var previous uint64
-	// The first batch in flight needs no predecessor, since all earlier ones are answered.
+	// The first batch in flight needs no predecessor, since all earlier batches are acknowledged.
 	if s.inFlight > 0 {
 		previous = p.batches[s.inFlight-1].number
 	}
@@ -232,7 +235,7 @@ func (s *sender) launchLocked() outgoing {
 }
 
 func (s *sender) send(b outgoing) error {
-	// SendAlone may wait for the answer, which would delay the call for the results.
+	// SendAlone may block until the acknowledgment, which would delay the request for the results.
 	if b.alone && !b.hasAcks {
 		return s.pipe.SendAlone(s.peer.ctx, b.body)
 	}
@@ -240,7 +243,7 @@ func (s *sender) send(b outgoing) error {
 		return err
 	}
 	if b.hasAcks {
-		// The call for the results follows the batch instead of its answer, which saves a round trip.
+		// Request the results without waiting for the acknowledgment, which saves a round trip.
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.startCollectingLocked(s.peer)
@@ -248,7 +251,7 @@ func (s *sender) send(b outgoing) error {
 	return nil
 }
 
-// receive takes the answers that have arrived, up to the first failure, and returns their number.
+// receive reads the acknowledgments that have arrived, up to the first failure, and returns their number.
 func (s *sender) receive() (answers int, err error) {
 	for {
 		select {
@@ -271,7 +274,7 @@ func (s *sender) receive() (answers int, err error) {
 // removeAnsweredLocked removes the n oldest batches from the queue. s.mu is held.
 func (s *sender) removeAnsweredLocked(n int) {
 	p := s.peer
-	if n == 0 || p.presence == left { // the queue of such a peer is gone
+	if n == 0 || p.presence == left { // the queue of a departed peer has already been dropped
 		return
 	}
 	for _, b := range p.batches[:n] {

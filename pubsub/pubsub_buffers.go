@@ -6,24 +6,25 @@ import (
 	"sync"
 )
 
-// pooledBuffer is reusable memory: for a batch, or for the bodies of a run. A subscription without Borrow copies
+// A pooledBuffer is a reusable buffer for a batch or for the bodies of a run. A subscription without Borrow copies
 // each body out of it.
 type pooledBuffer struct{ buf []byte }
 
 // minPooled is the size below which an allocation is as cheap as a pooled buffer.
 const minPooled = 512
 
-// bufferPools has the idle buffers by size class.
+// bufferPools holds the idle buffers by size class.
 var bufferPools [4 * 32]sync.Pool
 
-// bufferClass rounds n up by at most a quarter, since the unused part counts against the queues.
+// bufferClass returns the size class for n bytes. It rounds up by at most 25%, because unused capacity counts against
+// the queue limits.
 func bufferClass(n int) (class, size int) {
 	shift := bits.Len(uint(n-1)) - 3
 	quarters := (n-1)>>shift + 1 // 5 to 8
 	return 4*shift + quarters - 5, quarters << shift
 }
 
-// getBuffer returns an empty pooled buffer with room for n bytes.
+// getBuffer returns an empty pooled buffer with a capacity of at least n bytes.
 func getBuffer(n int) *pooledBuffer {
 	class, size := bufferClass(max(n, minPooled))
 	if b, ok := bufferPools[class].Get().(*pooledBuffer); ok {
@@ -39,10 +40,10 @@ func (b *pooledBuffer) release() {
 	bufferPools[class].Put(b)
 }
 
-// cost is the memory of a queued run.
+// cost returns the approximate memory use of a queued run.
 func (r *run) cost() int { return 128 + r.Size() + cap(r.Bodies) }
 
-// shareLocked queues r for subs, each of which calls finish. x.mu is held.
+// shareLocked queues r for subs, each of which must call r.finish. x.mu is held.
 func (x *subscriber) shareLocked(r *run, subs []*Subscription) {
 	if len(subs) == 0 {
 		return
@@ -51,7 +52,7 @@ func (x *subscriber) shareLocked(r *run, subs []*Subscription) {
 	r.memory = x.memory
 	r.holders.Store(int32(len(subs)))
 	for !x.memory.Take(r.cost()) {
-		if !x.shrinkFullestLocked() { // with all queues empty, only running handlers hold memory
+		if !x.shrinkFullestLocked() { // all queues are empty, so the memory is held by running handlers
 			x.memory.Force(r.cost())
 			break
 		}
@@ -61,8 +62,8 @@ func (x *subscriber) shareLocked(r *run, subs []*Subscription) {
 	}
 }
 
-// shrinkFullestLocked drops an eighth of the longest queue, so that the slowest subscription pays for the lack
-// of memory. It reports whether any queue had a run. x.mu is held.
+// shrinkFullestLocked drops an eighth of the largest queue, so that the slowest subscription is the one to lose
+// messages when memory runs out. It returns false if all queues are empty. x.mu is held.
 func (x *subscriber) shrinkFullestLocked() bool {
 	s, bytes := x.fullestLocked()
 	if s == nil {
@@ -88,7 +89,7 @@ func (x *subscriber) fullestLocked() (fullest *Subscription, bytes int) {
 	return fullest, bytes
 }
 
-// copyFor moves the bodies out of the connection's memory.
+// copyFor copies the bodies out of the connection's buffer.
 func (r *run) copyFor(subs []*Subscription) {
 	switch {
 	case len(r.Bodies) == 0:
@@ -101,8 +102,9 @@ func (r *run) copyFor(subs []*Subscription) {
 	}
 }
 
-// suitsPool reports whether a pooled buffer is cheaper than one copy that all of subs may keep. That includes a single
-// owner of several large bodies, which then allocates while the connection reads the next batch.
+// suitsPool reports whether a pooled buffer is cheaper than one copy that all of subs may retain. That is true if all
+// of them borrow. It is also true for several large bodies with a single non-borrowing subscription, which then makes
+// its copies while the connection reads the next batch.
 func (r *run) suitsPool(subs []*Subscription) bool {
 	owners := 0
 	for _, s := range subs {
@@ -113,7 +115,7 @@ func (r *run) suitsPool(subs []*Subscription) bool {
 	return owners == 0 && len(r.Bodies) >= minPooled || owners == 1 && r.Count > 1 && len(r.Bodies)/r.Count >= minPooled
 }
 
-// finish ends one subscription's use of r, and records its result.
+// finish releases one subscription's reference to r, and records that subscription's result.
 func (r *run) finish(err error) {
 	if r.holders.Add(-1) == 0 {
 		r.memory.Release(r.cost())

@@ -7,10 +7,9 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// semaphore has as many slots as its capacity.
 type semaphore chan struct{}
 
-// acquire takes a slot. It returns false if ctx ends while none is free.
+// acquire takes a slot. It returns false if none is free before ctx is done.
 func (s semaphore) acquire(ctx context.Context) bool {
 	if s.tryAcquire() {
 		return true
@@ -34,7 +33,7 @@ func (s semaphore) tryAcquire() bool {
 
 func (s semaphore) release() { <-s }
 
-// wait waits for news, which may be nil, for at most d. It reports whether ctx is still live.
+// wait blocks for up to d, or until signal fires or ctx is done. signal may be nil. It returns false if ctx is done.
 func wait(ctx context.Context, signal <-chan struct{}, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -46,8 +45,8 @@ func wait(ctx context.Context, signal <-chan struct{}, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// newBackoff returns the pauses between the attempts of a call to a peer.
+// newBackoff returns the backoff for retrying a call to a peer.
 func newBackoff() await.Backoff { return await.Backoff{Min: 15 * time.Millisecond, Max: time.Second} }
 
-// attemptsPerWarning is how many attempts in a row fail before that is logged.
+// attemptsPerWarning is how many consecutive attempts must fail before a warning is logged.
 const attemptsPerWarning = 8

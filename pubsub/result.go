@@ -16,47 +16,51 @@ import (
 )
 
 const (
-	maxResultBytes = 4 << 20         // of the ready results for one instance; beyond that the oldest are forgotten
-	resultWait     = 5 * time.Second // for which a call waits for results; its caller may have stopped listening
-	resultTime     = time.Minute     // after which a result may be forgotten
+	maxResultBytes = 4 << 20         // ready results per publisher instance; the oldest are evicted first
+	resultWait     = 5 * time.Second // limit on a long poll for results, whose caller may be gone
+	resultTime     = time.Minute     // how long an uncollected result is kept at least
 
-	// maxCollectable is how many results are kept for released publishers. A name gets a sixteenth.
+	// maxCollectable is how many results are kept for publishers of older releases. One node name may use a sixteenth
+	// of that.
 	maxCollectable = 1 << 16
 )
 
-// result is what this node's subscriptions make of an Acked message.
+// A result combines the outcomes of an Acked message across this node's subscriptions.
 type result struct {
 	ack uint64
 
-	// The publisher gets it from queue. A released one asks for it alone, and that call waits for done.
+	// The completed result is added to queue. A publisher of an older release instead requests each result
+	// separately, and that request waits for done.
 	queue *resultQueue
 	done  chan struct{}
 
 	mu        sync.Mutex
-	pending   int   // subscriptions
-	forbidden bool  // by the policy, so no subscription has it
-	touched   bool  // by a subscription that did not skip or defer it
-	deferred  bool  // by any subscription
-	unseen    bool  // by a subscription that should have handled it
-	err       error // the first
+	pending   int   // subscriptions that have not finished
+	forbidden bool  // the policy rejected the message
+	touched   bool  // a subscription handled or failed the message, instead of skipping or deferring it
+	deferred  bool  // a subscription deferred the message
+	unseen    bool  // a subscription should have handled the message, but never saw it
+	err       error // the first error
 }
 
-// errLaggedHere differs from ErrLagged, which a handler could return.
+// errLaggedHere marks a message that a local queue dropped. It is distinct from ErrLagged, which a handler could
+// return.
 var errLaggedHere = errors.New("lagged")
 
-// newResultLocked begins the result of a message that came by op and goes to that many subscriptions. x.mu is held.
+// newResultLocked creates the result for a message that arrived in a call of type op and matches the given number of
+// subscriptions. x.mu is held.
 func (x *subscriber) newResultLocked(from instance, f *feed, op codec.TopicOp, ack uint64, forbidden bool, subscriptions int) *result {
 	r := &result{ack: ack, forbidden: forbidden, pending: subscriptions}
 	if op == codec.TopicChainedBatch {
 		r.queue = &f.results
 		r.queue.expect()
 	} else {
-		// An earlier release asks for each result by a call of its own.
+		// An older release requests each result in a separate call.
 		r.done = make(chan struct{})
 		x.keepCollectableLocked(ackID{from, ack}, r)
 	}
 	if subscriptions == 0 {
-		// The policy has rejected the message, or no subscription is left for it.
+		// The policy rejected the message, or no subscription matches it any more.
 		r.complete()
 	}
 	return r
@@ -95,13 +99,13 @@ func (r *result) complete() {
 	r.queue.add(ready)
 }
 
-// outcome sums up a complete result.
+// outcome summarizes a completed result.
 func (r *result) outcome() codec.TopicOutcome {
 	switch {
 	case r.forbidden:
 		return codec.TopicForbidden
 	case r.unseen && !r.touched && !r.deferred:
-		// No handler has had the message, so the publisher may report NOT DELIVERED.
+		// No handler saw the message, so the publisher may report NOT DELIVERED.
 		return codec.TopicUnseen
 	case r.unseen && r.err == nil:
 		// One subscription has handled or stored the message, and another never saw it.
@@ -109,7 +113,7 @@ func (r *result) outcome() codec.TopicOutcome {
 	case !r.touched && r.deferred:
 		return codec.TopicDeferred
 	case !r.touched:
-		// There was no subscription, or each has skipped the message.
+		// There was no subscription, or all of them skipped the message.
 		return codec.TopicUnmatched
 	case r.err == errLaggedHere:
 		return codec.TopicLagged
@@ -119,24 +123,25 @@ func (r *result) outcome() codec.TopicOutcome {
 	return codec.TopicHandled
 }
 
-// resultQueue is the results for one publisher, from when they are ready until it confirms them.
-// They are numbered in that order. Its lock comes after all others.
+// A resultQueue holds the completed results for one publisher until the publisher confirms that it has received them.
+// Results are numbered in order of completion, and the publisher fetches them by long polling. mu is last in the lock
+// order.
 type resultQueue struct {
 	mu      sync.Mutex
 	pending int // results that are not ready yet
 	ready   []codec.TopicResult
 	first   uint64 // the number of ready[0]
-	sent    uint64 // the results below this number have been in a reply
+	sent    uint64 // results below this number have been sent in a reply
 	memory  budget.Account
 	closed  bool
 
-	calls   uint64    // counts them; only the latest waits
+	calls   uint64    // number of polls so far; only the latest one keeps waiting
 	active  time.Time // when the publisher last sent an Acked message or got a reply
 	changed await.Notifier
 
-	// A publisher with further results to wait for calls again as soon as it has a reply.
-	replied    time.Time     // zero unless such a call is due
-	turnaround time.Duration // how long the latest one took to come
+	// A publisher that expects more results polls again as soon as it receives a reply.
+	replied    time.Time     // time of the last reply if another poll is expected, otherwise zero
+	turnaround time.Duration // delay between the last such reply and the next poll
 }
 
 func resultCost(r codec.TopicResult) int { return 32 + len(r.Text) }
@@ -153,10 +158,10 @@ func (q *resultQueue) add(r codec.TopicResult) {
 	defer q.mu.Unlock()
 	q.pending--
 	if q.closed {
-		// The feed was forgotten while the handlers ran.
+		// The feed was evicted while the handlers were running.
 		return
 	}
-	// The callers of the oldest results are the most likely to have given up.
+	// Evict the oldest results, whose callers are the most likely to have given up.
 	for !q.memory.Take(resultCost(r)) {
 		q.forgetBelowLocked(q.first + 1)
 	}
@@ -174,7 +179,7 @@ func (q *resultQueue) forgetBelowLocked(number uint64) {
 	}
 }
 
-// expire forgets the results of a publisher that has stopped asking.
+// expire discards the results of a publisher that has stopped polling.
 func (q *resultQueue) expire() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -199,7 +204,7 @@ func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed 
 
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if confirmed <= q.sent { // a higher number belongs to a feed that this node has forgotten
+	if confirmed <= q.sent { // a higher number refers to a feed that this node has evicted
 		q.forgetBelowLocked(confirmed)
 	}
 	if !q.replied.IsZero() {
@@ -216,10 +221,10 @@ func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed 
 		defer cancel()
 		q.changed.Await(&q.mu, ctx.Done(), x.finishing.Done(), func() bool { return len(q.ready) > 0 || isReplaced() })
 		if x.finishing.Err() != nil {
-			// The mailbox is about to reject calls, so this one waits for all that is left.
+			// The Messenger is about to reject calls, so wait for all remaining results in this one.
 			q.changed.Await(&q.mu, ctx.Done(), nil, func() bool { return q.pending == 0 || isReplaced() })
 			if len(q.ready) == 0 {
-				// After an error the publisher pauses. After an empty reply it would call again at once.
+				// An error makes the publisher back off, whereas an empty reply would make it poll again immediately.
 				return nil, fmt.Errorf("%w: the node's subscriptions are closed", unicast.ErrBusy)
 			}
 		}
@@ -227,17 +232,17 @@ func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed 
 	return q.replyLocked(x.mail.MaxReserved()), nil
 }
 
-// replyLocked returns as many ready results as fit limit bytes. q.mu is held.
+// replyLocked encodes as many ready results as fit in limit bytes. q.mu is held.
 func (q *resultQueue) replyLocked(limit int) []byte {
 	all := codec.TopicResults{First: q.first}
 	space := limit - binary.MaxVarintLen64
 	for _, r := range q.ready[:min(len(q.ready), codec.MaxTopicResults)] {
 		if r.Size() > space && len(all.Results) > 0 {
-			// The next call gets the rest.
+			// The next poll gets the rest.
 			break
 		}
 		if r.Size() > space {
-			r.Text = r.Text[:min(len(r.Text), space/4)] // a tiny limit must not stop all results
+			r.Text = r.Text[:min(len(r.Text), space/4)] // truncate, so that a tiny limit does not block all results
 		}
 		all.Results = append(all.Results, r)
 		space -= r.Size()
@@ -251,7 +256,7 @@ func (q *resultQueue) replyLocked(limit int) []byte {
 	return all.Append(nil)
 }
 
-// awaitResultsTaken gives the publishers time to fetch the last results, before the mailbox rejects their calls.
+// awaitResultsTaken gives the publishers time to fetch the final results before the Messenger starts rejecting calls.
 func (x *subscriber) awaitResultsTaken(ctx context.Context) {
 	names := make(map[*resultQueue]string)
 	x.mu.Lock()
@@ -266,8 +271,8 @@ func (x *subscriber) awaitResultsTaken(ctx context.Context) {
 	}
 }
 
-// awaitTaken waits until all ready results have been in a reply. A publisher that wants them calls within
-// a round trip of its last activity, or is waiting already.
+// awaitTaken waits until all ready results have been sent in a reply. The wait is short, because an interested
+// publisher either is already polling or polls within a round trip of its last activity.
 func (q *resultQueue) awaitTaken(ctx context.Context, roundTrip time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -277,7 +282,7 @@ func (q *resultQueue) awaitTaken(ctx context.Context, roundTrip time.Duration) {
 	q.changed.Await(&q.mu, ctx.Done(), nil, func() bool { return len(q.ready) == 0 || q.sent >= q.first+uint64(len(q.ready)) })
 }
 
-// sweepResultsLocked forgets the results that nobody has asked for. x.mu is held.
+// sweepResultsLocked discards the results that have not been collected within resultTime. x.mu is held.
 func (x *subscriber) sweepResultsLocked() {
 	if time.Since(x.swept) < resultTime {
 		return
@@ -293,10 +298,11 @@ func (x *subscriber) sweepResultsLocked() {
 	}
 }
 
-// collectable is the results for the released publishers of one name, which ask for each by a call of its own.
+// collectable holds the results for one publishing node that runs an older release and requests each result
+// separately.
 type collectable struct {
 	results map[ackID]*result
-	order   []collectableID // oldest first; also has some that were collected
+	order   []collectableID // oldest first; may include results that were already collected
 }
 
 type ackID struct {
@@ -309,8 +315,8 @@ type collectableID struct {
 	arrived time.Time
 }
 
-// keepCollectableLocked keeps a result until it is asked for. It replaces the oldest if there is no room, since
-// results that nobody asks for must not keep out new ones. x.mu is held.
+// keepCollectableLocked stores a result until it is requested. At the limit it evicts the oldest, so that abandoned
+// results cannot crowd out new ones. x.mu is held.
 func (x *subscriber) keepCollectableLocked(id ackID, r *result) {
 	c := &x.sources[id.name].collectable
 	isFull := len(c.order) >= maxCollectable/16 || x.collectable >= maxCollectable
@@ -347,7 +353,8 @@ func (x *subscriber) takeCollectable(id ackID) *result {
 	return r
 }
 
-// serveCollect waits for the handlers of one Acked message. The empty reply means that it is forgotten.
+// serveCollect waits for the handlers of one Acked message and replies with the outcome. An empty reply means that
+// the result is no longer stored.
 func (x *subscriber) serveCollect(ctx context.Context, id ackID) ([]byte, error) {
 	r := x.takeCollectable(id)
 	if r == nil {
@@ -365,7 +372,7 @@ func (x *subscriber) serveCollect(ctx context.Context, id ackID) ([]byte, error)
 	return []byte{byte(outcome)}, nil
 }
 
-// statusError chooses the status of a reply.
+// A statusError is an error that sets the status of the reply.
 type statusError struct {
 	error
 	status codec.Status
@@ -374,8 +381,9 @@ type statusError struct {
 func (e statusError) ReplyStatus() codec.Status { return e.status }
 func (e statusError) Unwrap() error             { return e.error }
 
-// handlerError keeps a handler's error from passing for a rejection, after which a message is sent again.
-// An error that leaves the result open is returned as it is, and the mailbox reports it as UNKNOWN.
+// handlerError wraps a handler's error so that it is not mistaken for a rejection, which would cause the message to
+// be resent. An error that leaves the outcome undetermined is returned unchanged, and the Messenger reports it as
+// UNKNOWN.
 func handlerError(ctx context.Context, err error) error {
 	if err == nil {
 		return nil

@@ -9,37 +9,39 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// maxCollects is how many results are asked for at once from a peer without batched results, one call each.
-// They wait for handlers, so more of them would take the slots that fetches and notifications need.
+// maxCollects limits the concurrent result requests to a peer that does not batch results. Each request waits for
+// handlers, so more of them would use up the slots that fetches and notifications need.
 const maxCollects = 64
 
-// awaitedResults is the Acked messages at one peer whose callers still wait. While there are any, one call
-// waits at the peer, and returns all results that are ready. So a slow handler delays no other result.
+// awaitedResults tracks the Acked messages to one peer whose Publish calls are still waiting. While there are any,
+// one long poll is outstanding at the peer. It returns whichever results are ready, so a slow handler does not delay
+// other results.
 type awaitedResults struct {
 	awaited        map[uint64]*awaitedResult // by ack
-	confirmed      uint64                    // how many results of the peer have arrived
-	stopCollecting context.CancelFunc        // nil unless a goroutine collects
+	confirmed      uint64                    // number of results received from the peer
+	stopCollecting context.CancelFunc        // nil unless collect is running
 
-	collects semaphore // of a peer without batched results; nil until needed
+	collects semaphore // limits requests to a peer that does not batch results; nil until needed
 }
 
 type awaitedResult struct {
 	done   chan struct{}
 	result codec.TopicResult
-	err    error // why there is no result
+	err    error // set if no result will arrive
 }
 
-// outcomeAtLocked returns the outcome of the message h in b: that it has arrived or, with an ack, that it was handled.
+// outcomeAtLocked returns the pending outcome of the message with head h in batch b. The outcome waits for the
+// handlers if the message is Acked, and otherwise only for delivery.
 func (x *publisher) outcomeAtLocked(p *peer, b *batch, h *codec.TopicHead, isKept bool) outcome {
 	arrival, ack, topic := b.arrival(), h.Ack, h.Topic
 	var a *awaitedResult
 	switch {
 	case ack == 0:
-		// The node is stopping, so Publish waits for the arrival of a message that has no result.
+		// The node is shutting down, so Publish waits for delivery even though the message is not Acked.
 	case p.extended:
 		a = p.expect(ack)
 	case p.collects == nil:
-		// The first Acked message for an earlier release, which is asked for each result separately.
+		// This is the first Acked message to a peer of an older release, which needs one request per result.
 		p.collects = make(semaphore, maxCollects)
 	}
 	return outcome{p.name, func(ctx context.Context) (string, error) {
@@ -53,14 +55,14 @@ func (x *publisher) outcomeAtLocked(p *peer, b *batch, h *codec.TopicHead, isKep
 			return "", failure(p.name, unicast.Unknown, ctx.Err())
 		}
 		switch {
-		case isKept && errors.Is(arrival.err, errPeerGone): // it follows if the peer returns
+		case isKept && errors.Is(arrival.err, errPeerGone): // the retained message is replayed if the peer returns
 			return "", failure(p.name, unicast.Unknown, errPeerGone)
 		case arrival.err != nil:
 			return "", arrival.err
 		case ack == 0:
 			return p.name, nil
 		case a == nil:
-			// The peer runs an earlier release.
+			// The peer runs an older release.
 			return x.collectOne(ctx, p, ack)
 		}
 		return a.await(ctx, p.name, topic)
@@ -83,7 +85,7 @@ func (x *publisher) stopExpecting(p *peer, ack uint64) {
 	p.stopIfIdle()
 }
 
-// stopIfIdle ends the waiting call when nobody needs it, since the mailbox's Shutdown would wait for it.
+// stopIfIdle cancels the long poll when no results are awaited, because it would block the Messenger's Shutdown.
 func (r *awaitedResults) stopIfIdle() {
 	if len(r.awaited) == 0 && r.stopCollecting != nil {
 		r.stopCollecting()
@@ -91,7 +93,7 @@ func (r *awaitedResults) stopIfIdle() {
 	}
 }
 
-// failResults tells all callers that their results will not come.
+// failResults fails all awaited results with the error why.
 func (r *awaitedResults) failResults(why error) {
 	for _, a := range r.awaited {
 		a.err = why
@@ -119,7 +121,7 @@ func (a *awaitedResult) await(ctx context.Context, node, topic string) (handledB
 
 func (x *publisher) startCollectingLocked(p *peer) {
 	if p.stopCollecting != nil || len(p.awaited) == 0 {
-		// The call that waits at the peer also brings the new results, or all callers have given up.
+		// The outstanding poll will also return the new results, or all callers have given up.
 		return
 	}
 	ctx, cancel := context.WithCancel(p.ctx)
@@ -128,8 +130,8 @@ func (x *publisher) startCollectingLocked(p *peer) {
 	x.tasks.Start(func() { x.collect(ctx, p, confirmed) })
 }
 
-// collect asks p for results until ctx ends. Each call confirms the results of the one before, so a lost
-// reply loses none.
+// collect polls p for results until ctx is done. Each poll confirms the results of the previous one, so a lost reply
+// loses no results.
 func (x *publisher) collect(ctx context.Context, p *peer, confirmed uint64) {
 	retry := newBackoff()
 	for ctx.Err() == nil {
@@ -143,9 +145,9 @@ func (x *publisher) collect(ctx context.Context, p *peer, confirmed uint64) {
 
 		x.mu.Lock()
 		switch {
-		case ctx.Err() != nil: // another goroutine may collect by now, and gets these results again
+		case ctx.Err() != nil: // a newer collect goroutine may be running, and will receive these results again
 		case err != nil:
-			p.failResults(unicast.ErrForgotten) // the peer has closed its topics
+			p.failResults(unicast.ErrForgotten) // the peer has closed its Topics
 		default:
 			p.deliver(results)
 			confirmed = p.confirmed
@@ -155,7 +157,8 @@ func (x *publisher) collect(ctx context.Context, p *peer, confirmed uint64) {
 }
 
 func (x *publisher) requestResults(ctx context.Context, p *peer, confirmed uint64) (codec.TopicResults, error) {
-	// The peer answers within resultWait. The deadline only replaces the mailbox's, which may be shorter.
+	// The peer responds within resultWait. This deadline only overrides the Messenger's default, which may be
+	// shorter.
 	ctx, cancel := context.WithTimeout(ctx, time.Hour)
 	defer cancel()
 	reply, err := x.call(ctx, p.instance, codec.TopicCall{Op: codec.TopicAwaitResults, Number: confirmed})
@@ -165,7 +168,7 @@ func (x *publisher) requestResults(ctx context.Context, p *peer, confirmed uint6
 	return codec.ParseTopicResults(reply)
 }
 
-// deliver passes results to their callers, as far as those still wait.
+// deliver passes results to the callers that are still waiting for them.
 func (r *awaitedResults) deliver(results codec.TopicResults) {
 	r.confirmed = results.First + uint64(len(results.Results))
 	for _, result := range results.Results {
@@ -178,7 +181,7 @@ func (r *awaitedResults) deliver(results codec.TopicResults) {
 	r.stopIfIdle()
 }
 
-// collectOne asks a peer without batched results for the result of a delivered message.
+// collectOne requests the result of a delivered message from a peer that does not batch results.
 func (x *publisher) collectOne(ctx context.Context, p *peer, ack uint64) (handledBy string, err error) {
 	if !p.collects.acquire(ctx) {
 		return "", failure(p.name, unicast.Unknown, ctx.Err())
@@ -186,26 +189,26 @@ func (x *publisher) collectOne(ctx context.Context, p *peer, ack uint64) (handle
 	defer p.collects.release()
 	reply, err := x.call(ctx, p.instance, codec.TopicCall{Op: codec.TopicCollect, Number: ack})
 	if e, ok := errors.AsType[*unicast.Error](err); ok {
-		if errors.Is(e, context.DeadlineExceeded) { // the handler runs on
+		if errors.Is(e, context.DeadlineExceeded) { // the handler is still running
 			return "", failure(p.name, unicast.Unknown, context.DeadlineExceeded)
 		}
 		// Even if this call was not delivered, the message was.
 		return "", failure(p.name, max(e.Outcome, unicast.Unknown), e.Err)
 	}
 	if len(reply) != 1 {
-		// The peer has evicted the result, and says so by an empty reply.
+		// An empty reply means that the peer has evicted the result.
 		return "", failure(p.name, unicast.Unknown, unicast.ErrForgotten)
 	}
 	return interpret(p.name, codec.TopicOutcome(reply[0]))
 }
 
-// interpret returns what outcome.await returns for a result without a handler's error.
+// interpret converts a wire outcome other than TopicFailed into the return values of outcome.await.
 func interpret(node string, outcome codec.TopicOutcome) (handledBy string, err error) {
 	switch outcome {
 	case codec.TopicHandled:
 		return node, nil
 	case codec.TopicUnmatched:
-		// The subscriptions ended before the message arrived, or all of them skipped it.
+		// The subscriptions were closed before the message arrived, or all of them skipped it.
 		return "", nil
 	case codec.TopicDeferred:
 		return "", ErrDeferred
@@ -215,7 +218,7 @@ func interpret(node string, outcome codec.TopicOutcome) (handledBy string, err e
 		return "", failure(node, unicast.NotDelivered, ErrUnseen)
 	case codec.TopicPartlyUnseen:
 		return "", failure(node, unicast.Unknown, ErrUnseen)
-	case codec.TopicLagged: // other subscriptions there may have handled it
+	case codec.TopicLagged: // other subscriptions on that node may have handled the message
 		return "", failure(node, unicast.Unknown, ErrLagged)
 	}
 	return "", failure(node, unicast.Unknown, unicast.ErrForgotten)

@@ -76,8 +76,8 @@ func Parallel(n int) SubscribeOption { return func(s *Subscription) { s.parallel
 // of the cost of receiving.
 func Borrow() SubscribeOption { return func(s *Subscription) { s.borrows = true } }
 
-// OnLagged registers f to be called with the number of dropped messages, before the handler receives a later
-// message. f takes the handler's turn while it runs, and a panic in f is logged. In a group, one member is
+// OnLagged registers f to be called with the number of dropped messages, before the handler receives a later message.
+// f occupies one of the handler's slots while it runs, and a panic in f is logged. In a group, one member is
 // notified. Outside of groups, a drain that times out calls f once more with the number of unhandled messages.
 //
 // The number can be too high if a publisher dropped messages that predate the subscription, or dropped
@@ -88,32 +88,32 @@ func OnLagged(f func(missed int)) SubscribeOption { return func(s *Subscription)
 type Subscription struct {
 	t *Topics
 	selector
-	extraPatterns []string // patterns beside that of selector
+	extraPatterns []string // patterns in addition to selector.pattern
 	handler       Handler
 	onLagged      func(int)
 	parallel      int // written with subscriber.mu and mu held
 	borrows       bool
-	revision      uint64 // of the interest, when its last pattern was added
-	era           uint64 // of the topic directory, at the latest search for its publishers; interest.mu guards it
+	revision      uint64 // the interest revision that added the last pattern
+	era           uint64 // the topic directory's era at the latest search for publishers; guarded by interest.mu
 
-	awaitConsumer func(context.Context) // see stopping.AwaitConsumer; may be nil
+	awaitConsumer func(context.Context) // see topicsAPI.AwaitConsumer; may be nil
 
 	ctx    context.Context
 	cancel context.CancelFunc
 	done   chan struct{}
 	wakeUp chan struct{} // buffered
 	missed atomic.Uint64
-	values latestValues // only its own goroutine uses them
+	values latestValues // used only by the work goroutine
 
 	mu         sync.Mutex
 	queue      []*run
-	pushed     uint64 // runs, ever
+	pushed     uint64 // total number of runs ever queued
 	bytes      int
-	unreported int // dropped from the head of the queue
-	running    int // a group's messages
+	unreported int // messages dropped from the head of the queue and not yet reported
+	running    int // running group handlers
 	unhandled  unhandledCount
 	withdrawn  atomic.Bool // written with mu held
-	isEnding   atomic.Bool // it is withdrawn, or its node stops
+	isEnding   atomic.Bool // the subscription is withdrawn, or the node is shutting down
 }
 
 // Subscribe calls h for each message whose topic matches pattern. It returns immediately. The subscription
@@ -157,7 +157,7 @@ func (s *Subscription) check() error {
 	return errors.Join(CheckPattern(s.pattern), checkGroup(s.group))
 }
 
-// selectors returns a selector for each of its different patterns.
+// selectors returns one selector for each distinct pattern of s.
 func (s *Subscription) selectors() []selector {
 	all := []selector{s.selector}
 	for _, p := range s.extraPatterns {
@@ -205,7 +205,7 @@ func (s *Subscription) wake() {
 	}
 }
 
-// push queues r, and drops the oldest runs to make room for it.
+// push queues r, dropping the oldest runs if the queue is full.
 func (s *Subscription) push(r *run) {
 	s.mu.Lock()
 	s.shrinkLocked(s.t.cfg.QueueBytes - r.cost())
@@ -216,7 +216,7 @@ func (s *Subscription) push(r *run) {
 	s.wake()
 }
 
-// shrinkLocked drops the oldest runs until the queue has at most that many bytes. s.mu is held.
+// shrinkLocked drops the oldest runs until the queue's size is at most bytes. s.mu is held.
 func (s *Subscription) shrinkLocked(bytes int) {
 	for len(s.queue) > 0 && s.bytes > bytes {
 		old := s.popLocked()
@@ -225,7 +225,7 @@ func (s *Subscription) shrinkLocked(bytes int) {
 	}
 }
 
-// popLocked returns the oldest run, or nil. s.mu is held.
+// popLocked removes and returns the oldest run, or nil. s.mu is held.
 func (s *Subscription) popLocked() *run {
 	if len(s.queue) == 0 {
 		return nil
@@ -234,7 +234,7 @@ func (s *Subscription) popLocked() *run {
 	s.queue[0] = nil
 	s.bytes -= r.cost()
 	if len(s.queue) == 1 {
-		s.queue = s.queue[:0] // keeps the memory
+		s.queue = s.queue[:0] // reuse the backing array
 	} else {
 		s.queue = s.queue[1:]
 	}
@@ -246,7 +246,7 @@ func (s *Subscription) work() {
 	var r *run
 	defer close(s.done)
 	defer func() { s.end(r) }()
-	dropped := 0 // in the last turn, because the subscription is closed
+	dropped := 0 // messages that the previous iteration dropped because the subscription is closed
 	for {
 		s.mu.Lock()
 		r = s.popLocked()
@@ -263,7 +263,7 @@ func (s *Subscription) work() {
 			dropped, err = s.process(r, missed)
 			r.finish(err)
 		case missed > 0:
-			// The queue was dropped whole, and no later message has come.
+			// The entire queue was dropped, and no later message has arrived.
 			dropped = s.lagged(missed)
 		case over:
 			return
@@ -273,7 +273,8 @@ func (s *Subscription) work() {
 	}
 }
 
-// end closes the subscription. Runs are left only if a handler has ended the goroutine, during current.
+// end closes the subscription when its goroutine exits. There are unfinished runs only if a handler called
+// runtime.Goexit while handling current.
 func (s *Subscription) end(current *run) {
 	s.Close()
 	s.t.sub.forget(s)
@@ -285,19 +286,19 @@ func (s *Subscription) end(current *run) {
 		s.popLocked().finish(errUnsubscribed)
 	}
 	s.mu.Unlock()
-	if unhandled, _ := s.countUnhandled(); unhandled > 0 && s.group == "" { // a group is told by the publisher
+	if unhandled, _ := s.countUnhandled(); unhandled > 0 && s.group == "" { // for a group, the publisher reports the drops
 		s.reportMissed(unhandled)
 	}
 }
 
-// process reports the messages that were dropped before r, and handles r. It returns how many messages
-// it has neither handled nor reported, because the subscription is closed.
+// process reports the messages that were dropped before r, and then handles r. It returns the number of messages that
+// it neither handled nor reported because the subscription is closed.
 func (s *Subscription) process(r *run, missed int) (dropped int, err error) {
 	if r.Kind == codec.TopicGap {
 		return s.lagged(missed + r.Count), nil
 	}
 	if r.Stamp != 0 && !s.values.admit(r) {
-		// The kept message is outdated, a copy, or a bare stamp. Only one that was sent live counts as missed.
+		// The retained message is outdated, a duplicate, or only a stamp. It counts as missed unless it is a replay.
 		if r.Kind == codec.TopicLive {
 			missed++
 		}
@@ -308,7 +309,7 @@ func (s *Subscription) process(r *run, missed int) (dropped int, err error) {
 	return unreported + dropped, err
 }
 
-// lagged reports missed messages. It returns their number instead if the subscription is closed.
+// lagged reports missed messages to the subscriber. If the subscription is closed, it returns their number instead.
 func (s *Subscription) lagged(missed int) (unreported int) {
 	if missed == 0 || s.ctx.Err() != nil {
 		return missed
@@ -332,21 +333,21 @@ func (s *Subscription) reportMissed(missed int) {
 	s.onLagged(missed)
 }
 
-var errUnsubscribed = fmt.Errorf("%w", ErrUnseen) // of a closed subscription; no handler can return it
+var errUnsubscribed = fmt.Errorf("%w", ErrUnseen) // marks a closed subscription; distinct from any error that a handler can return
 
-// cursor is the messages of a run that the handler has not begun.
+// A cursor holds the messages of a run that have not been passed to the handler yet.
 type cursor struct {
 	bodies []byte
 	count  int
 }
 
-// handle passes the messages of r to the handler. It returns how many the close of the subscription has cut off,
-// and the error of the last one.
+// handle passes the messages of r to the handler. It returns the number of messages that were dropped because the
+// subscription closed, and the error from the last message.
 func (s *Subscription) handle(ctx context.Context, r *run) (dropped int, err error) {
 	rest := cursor{r.Bodies, r.Count}
 	for len(rest.bodies) > 0 && err != errUnsubscribed {
 		err = s.handleUntilError(ctx, r, &rest)
-		if err != nil && err != errUnsubscribed && s.ctx.Err() != nil { // it was closed while the handler ran
+		if err != nil && err != errUnsubscribed && s.ctx.Err() != nil { // the subscription was closed while the handler was running
 			dropped++
 		}
 		if limited, ok := ctx.(*timeout.Context); ok {
@@ -380,23 +381,23 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *curso
 			return errUnsubscribed
 		}
 		if s.isEnding.Load() && s.group == "" {
-			// A drain that runs out of time must know how many messages of this run are left.
+			// A drain that times out needs the exact number of messages left in this run.
 			s.noteProgress(rest.count)
 		}
 		m.Body, rest.bodies = codec.CutTopicBody(rest.bodies)
 		rest.count--
 		if r.buffer != nil && !s.borrows {
-			// The handler may keep the body, and the buffer goes back to its pool.
+			// The handler may retain the body, but the buffer will be reused.
 			m.Body = bytes.Clone(m.Body)
 		}
 		switch err := handler(ctx, m); {
 		case err == nil:
-			// On to the next message of the run.
 		case s.ctx.Err() != nil && errors.Is(err, context.Canceled):
-			// The handler was cut off, and may have done a part of its work.
+			// The handler was interrupted, and may have done part of its work.
 			return fmt.Errorf("%w: the subscription was closed while its handler ran", unicast.ErrNoResult)
 		case isFromReceipt(err):
-			// Only the text is kept, or the error would say that this handler has not seen its message.
+			// Keep only the text. The wrapped error would wrongly indicate that this handler has not seen its
+			// message.
 			return errors.New(err.Error())
 		default:
 			return err
@@ -405,8 +406,8 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *curso
 	return nil
 }
 
-// isFromReceipt reports whether a handler's error matches ErrUnseen or ErrDeferred because it is the failure
-// of the handler's own publish. The handler has then seen its message, and failed.
+// isFromReceipt reports whether a handler's error matches ErrUnseen or ErrDeferred only because the handler's own
+// Publish call failed that way. In that case the handler did see its message, and failed.
 func isFromReceipt(err error) bool {
 	failure, ok := errors.AsType[*unicast.Error](err)
 	return ok && (errors.Is(failure, ErrUnseen) || errors.Is(failure, ErrDeferred))
