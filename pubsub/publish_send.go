@@ -139,10 +139,10 @@ func (s *sender) usePipeline() (answered bool, err error) {
 }
 
 // idle waits for an acknowledgment or a change to the queue. A nonzero delay limits the wait.
-func (s *sender) idle(pause time.Duration) {
+func (s *sender) idle(delay time.Duration) {
 	var over <-chan time.Time
-	if pause > 0 {
-		timer := time.NewTimer(pause)
+	if delay > 0 {
+		timer := time.NewTimer(delay)
 		defer timer.Stop()
 		over = timer.C
 	}
