@@ -59,5 +59,5 @@ func (s *State) Essentials(other Summary) Bundle {
 			certs = append(certs, s.register.certsOf(grant)...)
 		}
 	}
-	return s.beyond(other, certs)
+	return s.bundleMissingFrom(other, certs)
 }

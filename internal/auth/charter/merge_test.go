@@ -149,9 +149,9 @@ func TestNodesKeepTheSameEditionsInAnyOrder(t *testing.T) {
 		one, other := d.State(), merged(d.State(), rapid.Permutation(bundles).Draw(t, "order")...)
 		for _, b := range bundles {
 			before := snapshotOf(one)
-			next, news, err := one.Merge(b)
-			if isNew := next.Digest() != one.Digest(); err != nil || news.IsZero() == isNew || (next.Restrictions() > one.Restrictions()) != isNew {
-				t.Fatalf("got %d new editions, rulings %d after %d and %v, want news = %v", len(news.Editions), next.Restrictions(), one.Restrictions(), err, isNew)
+			next, added, err := one.Merge(b)
+			if isNew := next.Digest() != one.Digest(); err != nil || added.IsZero() == isNew || (next.Restrictions() > one.Restrictions()) != isNew {
+				t.Fatalf("got %d new editions, rulings %d after %d and %v, want news = %v", len(added.Editions), next.Restrictions(), one.Restrictions(), err, isNew)
 			}
 			wantEqual(t, "the earlier state", snapshotOf(one), before)
 			one = next
@@ -230,10 +230,10 @@ func TestForksAndHandoversAreLimited(t *testing.T) {
 	}
 
 	s := d.State()
-	for len(d.handovers) <= maxLine {
-		if d = successorOf(d); len(d.handovers) >= maxLine {
+	for len(d.handovers) <= maxHandovers {
+		if d = successorOf(d); len(d.handovers) >= maxHandovers {
 			_, _, err := s.Merge(editionBy(d, &Charter{Stamp: 1, Lifetime: Lifetime}))
-			wantEqual(t, fmt.Sprint("a line of ", len(d.handovers), " CAs is accepted"), err == nil, len(d.handovers) == maxLine)
+			wantEqual(t, fmt.Sprint("a line of ", len(d.handovers), " CAs is accepted"), err == nil, len(d.handovers) == maxHandovers)
 		}
 	}
 }

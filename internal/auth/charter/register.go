@@ -43,8 +43,8 @@ func compareSlots(a, b *NodeCert) int {
 	return cmp.Or(a.Key.compare(b.Key), a.issuer.compare(b.issuer))
 }
 
-// compareEnds orders the passes of one slot.
-func compareEnds(a, b *NodeCert) int {
+// compareExpiry orders the passes of one slot.
+func compareExpiry(a, b *NodeCert) int {
 	return cmp.Or(cmp.Compare(a.until, b.until), bytes.Compare(a.signature, b.signature))
 }
 
@@ -60,7 +60,7 @@ func (r *register) keys(grant ID) (keys []Key) {
 func (r *register) wants(p *NodeCert) bool {
 	known := r.certsOf(p.Grant)
 	if i, found := slices.BinarySearchFunc(known, p, compareSlots); found {
-		return compareEnds(p, known[i]) > 0
+		return compareExpiry(p, known[i]) > 0
 	}
 	keys := r.keys(p.Grant)
 	return len(keys) < maxClaims || slices.ContainsFunc(keys, p.Key.Equal)
@@ -95,8 +95,8 @@ func (r *register) toggle(p *NodeCert) {
 	subtle.XORBytes(sum, sum, digest[:])
 }
 
-// beyond returns the passes of the parts that differ from a summary, in a fixed order.
-func (r *register) beyond(other Summary) (certs []*NodeCert) {
+// missingFrom returns the passes of the parts that differ from a summary, in a fixed order.
+func (r *register) missingFrom(other Summary) (certs []*NodeCert) {
 	var grants []ID
 	for bucket, part := range r.parts {
 		if r.sums[bucket] != other.sum(bucket) {

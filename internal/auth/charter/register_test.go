@@ -42,19 +42,19 @@ func TestRegisterHasTheLatestCertificateOfEachIssuerInAnyOrder(t *testing.T) {
 		}
 		split := rapid.IntRange(0, len(certs)).Draw(t, "split")
 		one, other := registerWith(register{}, certs[:split]), registerWith(register{}, certs[split:])
-		before := one.beyond(nil)
-		both := registerWith(one, other.beyond(summaryOf(one)))
+		before := one.missingFrom(nil)
+		both := registerWith(one, other.missingFrom(summaryOf(one)))
 
 		want := registerWith(register{}, slices.Collect(maps.Values(latest)))
 		wantEqual(t, "sums", both.sums, want.sums)
 		wantEqual(t, "grants", both.size, len(grants))
-		wantEqual(t, "entries", len(both.beyond(nil)), len(latest))
-		for _, p := range both.beyond(nil) {
+		wantEqual(t, "entries", len(both.missingFrom(nil)), len(latest))
+		for _, p := range both.missingFrom(nil) {
 			wantEqual(t, "signature of an entry", p.signature, latest[slot{p.Grant[0], p.Key[0], p.issuer[0]}].signature)
 			wantEqual(t, "wants an entry again", both.wants(p), false)
 		}
-		wantEqual(t, "entries beyond its own summary", len(both.beyond(summaryOf(both))), 0)
-		wantEqual(t, "the earlier register", one.beyond(nil), before)
+		wantEqual(t, "entries beyond its own summary", len(both.missingFrom(summaryOf(both))), 0)
+		wantEqual(t, "the earlier register", one.missingFrom(nil), before)
 	})
 }
 
@@ -79,9 +79,9 @@ func TestOneBundleRegistersAChainOfIssuers(t *testing.T) {
 			p := must(s.Issue(invitations[n].Apply(name, KeyOf(key.Public())), issuer, time.Now().Add(delay)))
 			s, issuer, certs = merged(s, entry(p)), key, append(certs, p.Bytes())
 		}
-		got, news, err := w.editor.State().Merge(Bundle{NodeCerts: rapid.Permutation(certs).Draw(t, "order")})
+		got, added, err := w.editor.State().Merge(Bundle{NodeCerts: rapid.Permutation(certs).Draw(t, "order")})
 		wantEqual(t, "error", err, nil)
 		wantEqual(t, "issuers", got.Issuers(), []string{"a", "b", "c", "host"})
-		wantEqual(t, "new entries", len(news.NodeCerts), 3)
+		wantEqual(t, "new entries", len(added.NodeCerts), 3)
 	})
 }

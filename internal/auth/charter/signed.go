@@ -11,9 +11,9 @@ import (
 
 // Limits of editions.
 const (
-	maxEdition = 12 << 20 // bytes of the charter
-	maxLine    = 64       // authorities that have followed each other
-	maxForks   = 64
+	maxEdition   = 12 << 20 // bytes of the charter
+	maxHandovers = 64       // authorities that have followed each other
+	maxForks     = 64
 )
 
 // Why an edition is rejected.
@@ -54,13 +54,13 @@ func (e SignedCharter) digest(cluster string) Digest {
 type edition struct {
 	SignedCharter
 	id      Digest
-	line    []*x509.Certificate
+	chain   []*x509.Certificate
 	charter *Charter
 }
 
 func (e SignedCharter) open(cluster string, anchors []*x509.Certificate) (*edition, error) {
-	if len(e.Handovers) > maxLine {
-		return nil, fmt.Errorf("the charter has had more than %d CAs", maxLine)
+	if len(e.Handovers) > maxHandovers {
+		return nil, fmt.Errorf("the charter has had more than %d CAs", maxHandovers)
 	}
 	if len(e.Charter) > maxEdition {
 		return nil, fmt.Errorf("the charter has %d bytes, and the limit is %d; use fewer tags, or one pattern invitation for many nodes", len(e.Charter), maxEdition)
@@ -69,14 +69,14 @@ func (e SignedCharter) open(cluster string, anchors []*x509.Certificate) (*editi
 	anchored := false
 	for i, h := range e.Handovers {
 		authority, err := x509.ParseCertificate(h.Authority)
-		if err != nil || indexOfKey(opened.line, authority) >= 0 {
+		if err != nil || indexOfKey(opened.chain, authority) >= 0 {
 			return nil, ErrNotSigned
 		}
 		if i > 0 && !KeyOf(opened.signer().PublicKey).verifies(h.signed(cluster), h.Signature) {
 			return nil, ErrNotSigned
 		}
 		anchored = anchored || indexOfKey(anchors, authority) >= 0
-		opened.line = append(opened.line, authority)
+		opened.chain = append(opened.chain, authority)
 	}
 	if !anchored || !KeyOf(opened.signer().PublicKey).verifies(opened.id[:], e.Signature) {
 		return nil, ErrNotSigned
@@ -100,17 +100,17 @@ func indexOfKey(authorities []*x509.Certificate, wanted *x509.Certificate) int {
 	})
 }
 
-func (e *edition) signer() *x509.Certificate { return e.line[len(e.line)-1] }
+func (e *edition) signer() *x509.Certificate { return e.chain[len(e.chain)-1] }
 
 // retires reports whether the authority has handed over, according to e.
 func (e *edition) retires(authority *x509.Certificate) bool {
-	return indexOfKey(e.line[:len(e.line)-1], authority) >= 0
+	return indexOfKey(e.chain[:len(e.chain)-1], authority) >= 0
 }
 
 // voids reports whether other rests on an authority that e has retired, and does not follow the same handover.
 func (e *edition) voids(other *edition) bool {
-	for i, authority := range other.line {
-		if e.retires(authority) && indexOfKey(other.line, e.line[indexOfKey(e.line, authority)+1]) != i+1 {
+	for i, authority := range other.chain {
+		if e.retires(authority) && indexOfKey(other.chain, e.chain[indexOfKey(e.chain, authority)+1]) != i+1 {
 			return true
 		}
 	}
@@ -119,8 +119,8 @@ func (e *edition) voids(other *edition) bool {
 
 // replaces reports whether e has all decisions and handovers of other.
 func (e *edition) replaces(other *edition) bool {
-	for _, authority := range other.line {
-		if indexOfKey(e.line, authority) < 0 || other.retires(authority) && !e.retires(authority) {
+	for _, authority := range other.chain {
+		if indexOfKey(e.chain, authority) < 0 || other.retires(authority) && !e.retires(authority) {
 			return false
 		}
 	}

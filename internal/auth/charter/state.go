@@ -23,9 +23,9 @@ type State struct {
 	issuerGrants []ID              // the grants of present and former issuers, sorted
 	secrets      map[Digest][]byte // those that the editions name
 
-	register register
-	rulings  uint64
-	history  history
+	register     register
+	restrictions uint64
+	history      history
 
 	// Caches. Each is replaced when the fields that it depends on change.
 	deltas     *lru.SyncMap[Digest, *Delta]
@@ -47,7 +47,7 @@ func (s *State) Charter() *Charter { return s.charter }
 func (s *State) Forked() bool { return len(s.editions) > 1 }
 
 // Restrictions returns a number that grows whenever a certificate that was accepted may no longer be.
-func (s *State) Restrictions() uint64 { return s.rulings }
+func (s *State) Restrictions() uint64 { return s.restrictions }
 
 // Digest identifies the editions.
 func (s *State) Digest() Digest { return s.Summary().Digest() }
@@ -82,10 +82,10 @@ func (s *State) SummaryForUnknown(other Summary) Summary {
 
 // MissingFrom returns what a state with that summary may lack, and the secrets. With nil it returns everything.
 func (s *State) MissingFrom(other Summary) Bundle {
-	return s.beyond(other, s.register.beyond(other))
+	return s.bundleMissingFrom(other, s.register.missingFrom(other))
 }
 
-func (s *State) beyond(other Summary, certs []*NodeCert) (b Bundle) {
+func (s *State) bundleMissingFrom(other Summary, certs []*NodeCert) (b Bundle) {
 	for _, e := range s.editions {
 		if !other.hasEdition(e.id) {
 			b.Editions = append(b.Editions, e.SignedCharter)
@@ -108,35 +108,35 @@ const (
 
 // Merge returns the state with all that is genuine in b, and the part of b that was news. The error is about
 // something that was not taken; the rest applies all the same.
-func (s *State) Merge(b Bundle) (next *State, news Bundle, err error) {
+func (s *State) Merge(b Bundle) (next *State, added Bundle, err error) {
 	return s.merge(b, fromUntrusted)
 }
 
-func (s *State) merge(b Bundle, from provenance) (next *State, news Bundle, err error) {
+func (s *State) merge(b Bundle, from provenance) (next *State, added Bundle, err error) {
 	next = new(*s)
-	rebuilt, misfit := s.rebuild(b.Delta)
-	news.Editions, err = next.addEditions(slices.Concat(b.Editions, rebuilt))
-	news.Secrets = next.addSecrets(b.Secrets)
+	rebuilt, deltaErr := s.rebuild(b.Delta)
+	added.Editions, err = next.addEditions(slices.Concat(b.Editions, rebuilt))
+	added.Secrets = next.addSecrets(b.Secrets)
 
 	var candidates []candidate
-	if len(news.Editions) > 0 {
+	if len(added.Editions) > 0 {
 		next.history = s.historyAfter(next)
 		// The editions may void passes.
-		for _, p := range s.register.beyond(nil) {
+		for _, p := range s.register.missingFrom(nil) {
 			candidates = append(candidates, candidate{NodeCert: p, from: fromOwnFile})
 		}
 		next.register = register{}
 	}
 	offered, malformed := next.candidatesOf(b.NodeCerts, from)
 	var forged error
-	news.NodeCerts, forged = next.addPasses(append(candidates, offered...))
-	if news.IsZero() {
+	added.NodeCerts, forged = next.addNodeCerts(append(candidates, offered...))
+	if added.IsZero() {
 		next = s
 	}
-	return next, news, cmp.Or(misfit, err, malformed, forged)
+	return next, added, cmp.Or(deltaErr, err, malformed, forged)
 }
 
-func (s *State) addEditions(offered []SignedCharter) (news []SignedCharter, failure error) {
+func (s *State) addEditions(offered []SignedCharter) (added []SignedCharter, failure error) {
 	if len(offered) > maxForks {
 		return nil, errors.New("it has too many charters")
 	}
@@ -149,12 +149,12 @@ func (s *State) addEditions(offered []SignedCharter) (news []SignedCharter, fail
 			s.editions, err = s.editions.with(e)
 		}
 		if err == nil && s.editions.has(e.id) {
-			news = append(news, raw)
+			added = append(added, raw)
 		}
 		failure = cmp.Or(failure, err)
 	}
 	switch {
-	case len(news) == 0:
+	case len(added) == 0:
 	case len(s.editions) == 1:
 		s.setCharter(s.editions[0].charter) // a copy would double the memory of a large charter
 	default:
@@ -164,12 +164,12 @@ func (s *State) addEditions(offered []SignedCharter) (news []SignedCharter, fail
 		}
 		s.setCharter(mergeCharters(charters...))
 	}
-	return news, failure
+	return added, failure
 }
 
 func (s *State) setCharter(c *Charter) {
 	s.charter = c
-	s.rulings++
+	s.restrictions++
 	s.deltas = new(lru.SyncMap[Digest, *Delta])
 	s.essentials = new(essentials)
 	s.named, s.patterns = grantsByName(c)
@@ -188,7 +188,7 @@ func digestOfSecret(secret []byte) Digest { return digestOf("gossip key", secret
 
 // addSecrets keeps only the secrets that the editions name. So whoever has a key also has the revocations that it
 // was made for.
-func (s *State) addSecrets(offered [][]byte) (news [][]byte) {
+func (s *State) addSecrets(offered [][]byte) (added [][]byte) {
 	offered = offered[:min(len(offered), maxForks)]
 	kept := make(map[Digest][]byte)
 	for _, e := range s.editions {
@@ -197,11 +197,11 @@ func (s *State) addSecrets(offered [][]byte) (news [][]byte) {
 			kept[digest] = secret
 		} else if i := slices.IndexFunc(offered, func(secret []byte) bool { return digestOfSecret(secret) == digest }); i >= 0 {
 			kept[digest] = offered[i]
-			news = append(news, offered[i])
+			added = append(added, offered[i])
 		}
 	}
 	s.secrets = kept
-	return news
+	return added
 }
 
 // GossipKey returns the key to use, or nil while a secret is missing. It depends on the secrets of all editions,
@@ -234,13 +234,13 @@ func (s *State) candidatesOf(offered [][]byte, from provenance) (candidates []ca
 			candidates = append(candidates, candidate{NodeCert: p, from: from, raw: raw})
 		}
 	}
-	slices.SortFunc(candidates, func(a, b candidate) int { return compareEnds(b.NodeCert, a.NodeCert) })
+	slices.SortFunc(candidates, func(a, b candidate) int { return compareExpiry(b.NodeCert, a.NodeCert) })
 	return candidates, malformed
 }
 
-// addPasses registers the genuine passes. One may prove the issuer of others, so it repeats while it makes progress.
+// addNodeCerts registers the genuine passes. One may prove the issuer of others, so it repeats while it makes progress.
 // Those that the charter does not know yet come again with the next comparison.
-func (s *State) addPasses(candidates []candidate) (news [][]byte, forged error) {
+func (s *State) addNodeCerts(candidates []candidate) (added [][]byte, forged error) {
 	if len(candidates) > 0 {
 		s.register = s.register.clone()
 	}
@@ -261,21 +261,21 @@ func (s *State) addPasses(candidates []candidate) (news [][]byte, forged error) 
 				progress = true
 				s.enter(c.NodeCert)
 				if c.raw != nil {
-					news = append(news, c.raw)
+					added = append(added, c.raw)
 				}
 			}
 		}
 		candidates = waiting
 	}
-	return news, forged
+	return added, forged
 }
 
 func (s *State) enter(p *NodeCert) {
 	switch keys := s.keysOf(p.Grant); {
 	case len(keys) == 1 && !keys[0].Equal(p.Key):
-		s.rulings++ // the name is contested from now on
+		s.restrictions++ // the name is contested from now on
 	case len(keys) == 0 && s.hasRival(p.Grant):
-		s.rulings++ // the node may have taken the name from another
+		s.restrictions++ // the node may have taken the name from another
 	}
 	s.register.put(p)
 	if s.isEssential(p.Grant) {
@@ -300,7 +300,7 @@ func (s *State) Anchors() []*x509.Certificate { return s.anchors }
 func (s *State) Authorities(anchors []*x509.Certificate) (trusted, retired []*x509.Certificate) {
 	all := slices.Clone(anchors)
 	for _, e := range s.editions {
-		all = append(all, e.line...)
+		all = append(all, e.chain...)
 	}
 	for _, der := range s.charter.Trusted {
 		if authority, err := x509.ParseCertificate(der); err == nil {

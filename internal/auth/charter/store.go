@@ -17,7 +17,7 @@ import (
 // and persisted (store_files.go). A Store is safe for concurrent use.
 type Store struct {
 	Owner
-	successors
+	renewals
 
 	state   atomic.Pointer[State]
 	own     atomic.Pointer[NodeCert]
@@ -41,7 +41,7 @@ type Self struct {
 // NewStore reads the files of an identity's directory.
 func NewStore(owner Owner, dir string, self Self) *Store {
 	h := &Store{Owner: owner, self: self}
-	h.files.begin(dir)
+	h.files.init(dir)
 	h.state.Store(NewState(self.Cluster, self.Anchors))
 	h.readFilesLocked()
 	return h
@@ -53,8 +53,8 @@ func (h *Store) State() *State { return h.state.Load() }
 // NodeCert returns the identity's latest pass, or nil.
 func (h *Store) NodeCert() *NodeCert { return h.own.Load() }
 
-// passBytes returns the short form of NodeCert, or nil.
-func (h *Store) passBytes() []byte {
+// nodeCertBytes returns the short form of NodeCert, or nil.
+func (h *Store) nodeCertBytes() []byte {
 	if own := h.NodeCert(); own != nil {
 		return own.Bytes()
 	}
@@ -76,7 +76,7 @@ func (h *Store) RestoreSeeds(i Invitation) {
 	h.change(func() {
 		if len(h.seeds) == 0 && len(i.Seeds) > 0 {
 			h.seeds = slices.Clone(i.Seeds)
-			h.files.stored = milestone{} // the file lacks them, so a write is due
+			h.files.stored = checkpoint{} // the file lacks them, so a write is due
 		}
 	})
 }
@@ -107,29 +107,29 @@ func (h *Store) change(f func()) {
 }
 
 // Merge is State.Merge.
-func (h *Store) Merge(b Bundle) (news Bundle, err error) {
-	h.change(func() { news, err = h.mergeLocked(b, fromUntrusted) })
-	return news, err
+func (h *Store) Merge(b Bundle) (added Bundle, err error) {
+	h.change(func() { added, err = h.mergeLocked(b, fromUntrusted) })
+	return added, err
 }
 
 func (h *Store) mergeLocked(b Bundle, from provenance) (Bundle, error) {
 	before := h.State()
-	next, news, err := before.merge(b, from)
+	next, added, err := before.merge(b, from)
 	h.state.Store(next)
 	if next.register.size > before.register.size {
-		h.files.recent.add(news.NodeCerts)
+		h.files.recent.add(added.NodeCerts)
 	}
-	return news, err
+	return added, err
 }
 
 // Issue is State.Issue with the identity's key. The pass is registered before anybody else can use the invitation.
-func (h *Store) Issue(presented *NodeCert) (p *NodeCert, news Bundle, err error) {
+func (h *Store) Issue(presented *NodeCert) (p *NodeCert, added Bundle, err error) {
 	h.change(func() {
 		if p, err = h.State().Issue(presented, h.self.Key, time.Now()); err == nil {
-			news, err = h.mergeLocked(Bundle{NodeCerts: [][]byte{p.Bytes()}}, fromUntrusted)
+			added, err = h.mergeLocked(Bundle{NodeCerts: [][]byte{p.Bytes()}}, fromUntrusted)
 		}
 	})
-	return p, news, err
+	return p, added, err
 }
 
 // Use makes a pass that the identity has asked for its certificate. No pass of the register gets there by itself, or
@@ -159,7 +159,7 @@ func (h *Store) Reload(self Self) {
 		}
 		if !slices.EqualFunc(old.anchors, self.Anchors, (*x509.Certificate).Equal) {
 			fresh := NewState(self.Cluster, self.Anchors)
-			fresh.rulings = old.rulings + 1
+			fresh.restrictions = old.restrictions + 1
 			fresh, _, _ = fresh.merge(old.MissingFrom(nil), fromOwnFile) // a charter ends with the trust in its authorities
 			h.state.Store(fresh)
 			clear(h.files.seen)
@@ -174,15 +174,15 @@ func (h *Store) Export() []byte {
 	if !h.State().Exists() {
 		return nil
 	}
-	return Stored{Bundle: h.State().MissingFrom(nil).Public(), NodeCert: h.passBytes()}.Encode()
+	return Stored{Bundle: h.State().MissingFrom(nil).Public(), NodeCert: h.nodeCertBytes()}.Encode()
 }
 
 // Import takes the result of Export. From then on the holder leaves the storing to the exporter.
 func (h *Store) Import(exported []byte) (err error) {
 	if len(exported) > 0 {
 		h.change(func() {
-			h.files.fed = true
-			_, err = h.takeLocked(exported, fromOwnFile)
+			h.files.imported = true
+			_, err = h.mergeFileLocked(exported, fromOwnFile)
 		})
 	}
 	return err

@@ -56,33 +56,33 @@ func ReadStored(dir string) (Stored, error) {
 type storeFiles struct {
 	signed   string
 	paths    []string // of FileTrust, the preferred one first
-	fed      bool     // see Import
+	imported bool     // see Import
 	seen     map[string]fs.FileInfo
 	unusable map[string]error
-	stored   milestone
+	stored   checkpoint
 	unstored error
-	carried  Bundle
-	recent   recentPasses
+	copied   Bundle
+	recent   recentCerts
 }
 
-// milestone is what is worth a write. The renewals of other nodes are not, and go along with the next one.
-type milestone struct {
-	rulings    uint64
-	secrets    int
-	registered int
-	own        *NodeCert
+// checkpoint is what is worth a write. The renewals of other nodes are not, and go along with the next one.
+type checkpoint struct {
+	restrictions uint64
+	secrets      int
+	registered   int
+	own          *NodeCert
 }
 
-func (s *storeFiles) begin(dir string) {
+func (s *storeFiles) init(dir string) {
 	s.signed = filepath.Join(dir, FileSigned)
 	s.paths = []string{filepath.Join(dir, FileTrust)}
 	s.seen = make(map[string]fs.FileInfo)
 	s.unusable = make(map[string]error)
 }
 
-func (h *Store) milestoneLocked() milestone {
+func (h *Store) checkpointLocked() checkpoint {
 	s := h.State()
-	return milestone{s.rulings, len(s.secrets), s.register.size, h.NodeCert()}
+	return checkpoint{s.restrictions, len(s.secrets), s.register.size, h.NodeCert()}
 }
 
 // UseDataDir reads the file of a data directory, and writes there while the identity's directory is read-only.
@@ -96,11 +96,11 @@ func (h *Store) UseDataDir(dir string) {
 }
 
 // TakeCopied returns, once, the news that a copy of FileSigned has brought. No other node may have it yet.
-func (h *Store) TakeCopied() (news Bundle) {
+func (h *Store) TakeCopied() (added Bundle) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	news, h.files.carried = h.files.carried, Bundle{}
-	return news
+	added, h.files.copied = h.files.copied, Bundle{}
+	return added
 }
 
 // Problems returns why files cannot be read, and why the state is on no disk.
@@ -116,7 +116,7 @@ func (h *Store) Problems() (unusable []error, unstored error) {
 func (h *Store) readFilesLocked() {
 	for _, path := range h.files.paths {
 		if h.files.hasChanged(path) {
-			h.files.stored = milestone{}
+			h.files.stored = checkpoint{}
 			if complete := h.readLocked(path, fromOwnFile); complete {
 				h.noteStoredLocked(path)
 			}
@@ -132,8 +132,8 @@ func (h *Store) readFilesLocked() {
 
 // noteStoredLocked records that the FileTrust at path has all that is worth a write.
 func (h *Store) noteStoredLocked(path string) {
-	h.files.stored, h.files.unstored = h.milestoneLocked(), nil
-	h.files.recent = recentPasses{base: path}
+	h.files.stored, h.files.unstored = h.checkpointLocked(), nil
+	h.files.recent = recentCerts{base: path}
 }
 
 // hasChanged reports whether a file has come, gone or changed since the last call.
@@ -155,7 +155,7 @@ func (h *Store) readLocked(path string, from provenance) (complete bool) {
 		delete(h.files.seen, path) // a new owner does not show as a change
 	}
 	if err == nil {
-		complete, err = h.takeLocked(text, from)
+		complete, err = h.mergeFileLocked(text, from)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		h.files.unusable[path] = err
@@ -163,14 +163,14 @@ func (h *Store) readLocked(path string, from provenance) (complete bool) {
 	return complete
 }
 
-func (h *Store) takeLocked(text []byte, from provenance) (complete bool, err error) {
+func (h *Store) mergeFileLocked(text []byte, from provenance) (complete bool, err error) {
 	var f Stored
 	if err := Decode(text, &f); err != nil {
 		return false, err
 	}
-	news, err := h.mergeLocked(f.Bundle, from)
+	added, err := h.mergeLocked(f.Bundle, from)
 	if from == fromUntrusted {
-		h.files.carried = news
+		h.files.copied = added
 		return false, err
 	}
 	if len(f.Seeds) > 0 && validSeeds(f.Seeds) == nil {
@@ -196,7 +196,7 @@ func (h *Store) takeLocked(text []byte, from provenance) (complete bool, err err
 }
 
 func (h *Store) writeIfDueLocked() {
-	if h.files.fed || !h.State().Exists() || h.files.stored == h.milestoneLocked() && !h.files.recent.hasSettled() {
+	if h.files.imported || !h.State().Exists() || h.files.stored == h.checkpointLocked() && !h.files.recent.hasSettled() {
 		return
 	}
 	h.readFilesLocked() // another process may know more
@@ -204,7 +204,7 @@ func (h *Store) writeIfDueLocked() {
 		return
 	}
 	s := h.State()
-	text := Stored{Bundle: s.MissingFrom(nil), NodeCert: h.passBytes(), Seeds: h.seeds, Introduction: h.introduction, History: s.history.encode()}.Encode()
+	text := Stored{Bundle: s.MissingFrom(nil), NodeCert: h.nodeCertBytes(), Seeds: h.seeds, Introduction: h.introduction, History: s.history.encode()}.Encode()
 	for _, path := range h.files.paths {
 		h.files.unstored = fsutil.WriteFileForOwner(path, 0o600, text)
 		if h.files.unstored == nil {

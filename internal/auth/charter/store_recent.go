@@ -22,22 +22,22 @@ const (
 	settleTime = time.Minute
 )
 
-// recentPasses are the entries of the register that a FileTrust lacks.
-type recentPasses struct {
+// recentCerts are the entries of the register that a FileTrust lacks.
+type recentCerts struct {
 	base  string // the path of that file; empty if it lacks more than these passes
 	certs [][]byte
 	added time.Time
 }
 
-func (r *recentPasses) add(certs [][]byte) {
+func (r *recentCerts) add(certs [][]byte) {
 	if r.base == "" || len(r.certs)+len(certs) > maxRecent {
-		*r = recentPasses{}
+		*r = recentCerts{}
 		return
 	}
 	r.certs, r.added = append(r.certs, certs...), time.Now()
 }
 
-func (r *recentPasses) hasSettled() bool {
+func (r *recentCerts) hasSettled() bool {
 	return len(r.certs) > 0 && time.Since(r.added) >= settleTime
 }
 
@@ -60,7 +60,7 @@ func (h *Store) readRecentLocked(path string) {
 		return !slices.ContainsFunc(certs, func(stored []byte) bool { return bytes.Equal(stored, cert) })
 	}
 	if slices.ContainsFunc(h.files.recent.certs, isMissing) {
-		h.files.stored = milestone{}
+		h.files.stored = checkpoint{}
 	} else {
 		h.files.stored.registered = h.State().register.size
 	}
@@ -68,17 +68,17 @@ func (h *Store) readRecentLocked(path string) {
 
 // writeRecentLocked reports whether it has stored the state without writing FileTrust.
 func (h *Store) writeRecentLocked() bool {
-	recent, present := &h.files.recent, h.milestoneLocked()
+	recent, current := &h.files.recent, h.checkpointLocked()
 	reached := h.files.stored
-	reached.registered = present.registered
-	if reached != present || len(recent.certs) == 0 || recent.hasSettled() || !h.State().charter.isLarge() {
+	reached.registered = current.registered
+	if reached != current || len(recent.certs) == 0 || recent.hasSettled() || !h.State().charter.isLarge() {
 		return false
 	}
 	path := recent.base + recentSuffix
 	if fsutil.WriteFileForOwner(path, 0o600, Bundle{NodeCerts: recent.certs}.Encode()) != nil {
 		return false
 	}
-	h.files.stored, h.files.unstored = present, nil
+	h.files.stored, h.files.unstored = current, nil
 	h.files.hasChanged(path)
 	return true
 }

@@ -19,7 +19,7 @@ func (idleOwner) Apply() {}
 // durableFacts describes what a restart must preserve. Renewals of other nodes may be lost.
 func durableFacts(h *Store) string {
 	s := h.State()
-	return fmt.Sprintf("charter %s, gossip key %.4x, %d nodes, certificate %x", s.Digest().Short(), s.GossipKey(), s.register.size, h.passBytes())
+	return fmt.Sprintf("charter %s, gossip key %.4x, %d nodes, certificate %x", s.Digest().Short(), s.GossipKey(), s.register.size, h.nodeCertBytes())
 }
 
 func isSignaled(changed <-chan struct{}) bool {
@@ -145,7 +145,7 @@ func TestEachKindOfFileChangeIsNoticed(t *testing.T) {
 		},
 	} {
 		var files storeFiles
-		files.begin(t.TempDir())
+		files.init(t.TempDir())
 		write(files.signed, "old", 1)
 		got := []bool{files.hasChanged(files.signed), files.hasChanged(files.signed)}
 		change(files.signed)
@@ -185,11 +185,11 @@ func TestCharterIsDroppedWithTheTrustInItsCA(t *testing.T) {
 	must(h.Merge(signed(w.editor)))
 	self, another := h.self, newAuthority().Certificate
 	for _, anchors := range [][]*x509.Certificate{{another, w.authority.Certificate}, {another}, {w.authority.Certificate}} {
-		rulings := h.State().Restrictions()
+		restrictions := h.State().Restrictions()
 		self.Anchors = anchors
 		h.Reload(self)
 		wantEqual(t, "has a charter", h.State().Exists(), anchors[len(anchors)-1] != another)
-		wantEqual(t, "has a new ruling", h.State().Restrictions() > rulings, true)
+		wantEqual(t, "has a new ruling", h.State().Restrictions() > restrictions, true)
 	}
 }
 
@@ -261,7 +261,7 @@ func TestImporterGetsNoSecretAndWritesNothing(t *testing.T) {
 
 	check(importer.Import(exporter.Export()))
 	wantEqual(t, "summary", importer.State().Summary(), exporter.State().Summary())
-	wantEqual(t, "certificate", importer.passBytes(), exporter.passBytes())
+	wantEqual(t, "certificate", importer.nodeCertBytes(), exporter.nodeCertBytes())
 	wantEqual(t, "lacks the gossip key", importer.State().LacksGossipKey(), true)
 	wantEqual(t, "files", must(os.ReadDir(dir)), nil)
 }

@@ -8,12 +8,12 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/lru"
 )
 
-// maxSuccessors bounds each of the two generations of successors.
-const maxSuccessors = 32768
+// maxRenewals bounds each of the two generations of successors.
+const maxRenewals = 32768
 
-// successors remembers the latest valid pass of each key. A renewal keeps the key, so a connection can go on when the
+// renewals remembers the latest valid pass of each key. A renewal keeps the key, so a connection can go on when the
 // certificate of its handshake ends.
-type successors struct {
+type renewals struct {
 	lock   sync.Mutex
 	latest lru.Map[string, *x509.Certificate]
 }
@@ -23,14 +23,14 @@ func holderOf(name string, cert *x509.Certificate) string {
 }
 
 // NoteValid takes a pass that has just passed its check.
-func (s *successors) NoteValid(name string, cert *x509.Certificate) {
+func (s *renewals) NoteValid(name string, cert *x509.Certificate) {
 	s.lock.Lock()
 	defer s.lock.Unlock()
 	holder := holderOf(name, cert)
-	s.latest.Put(holder, s.laterLocked(holder, cert), maxSuccessors)
+	s.latest.Put(holder, s.laterLocked(holder, cert), maxRenewals)
 }
 
-func (s *successors) laterLocked(holder string, cert *x509.Certificate) *x509.Certificate {
+func (s *renewals) laterLocked(holder string, cert *x509.Certificate) *x509.Certificate {
 	if known, ok := s.latest.Peek(holder); ok && known.NotAfter.After(cert.NotAfter) {
 		return known
 	}
@@ -43,9 +43,9 @@ func (h *Store) Latest(cert *x509.Certificate) *x509.Certificate {
 	if err != nil {
 		return cert
 	}
-	h.successors.lock.Lock()
+	h.renewals.lock.Lock()
 	latest := h.laterLocked(holderOf(name, cert), cert)
-	h.successors.lock.Unlock()
+	h.renewals.lock.Unlock()
 	latest = h.State().laterRegistered(name, latest)
 	if _, _, latestTags, _ := Describe(latest); !maps.Equal(tags, latestTags) {
 		return cert

@@ -30,9 +30,9 @@ func flipBit(t *rapid.T, b []byte) []byte {
 func wantNoEffect(t *rapid.T, s *State, b Bundle) error {
 	t.Helper()
 	before := snapshotOf(s)
-	next, news, err := s.Merge(b)
-	if next != s || !news.IsZero() {
-		t.Fatalf("got the news %s, want none", news.Encode())
+	next, added, err := s.Merge(b)
+	if next != s || !added.IsZero() {
+		t.Fatalf("got the news %s, want none", added.Encode())
 	}
 	wantEqual(t, "the state after a rejected bundle", snapshotOf(s), before)
 	return err
@@ -142,8 +142,8 @@ func TestForgedEntryStopsTheWorkForItsSender(t *testing.T) {
 
 	b := signed(w.editor)
 	b.NodeCerts = [][]byte{genuine.Bytes(), forged.Bytes()}
-	next, news, err := s.Merge(b)
-	if err == nil || len(news.NodeCerts) > 0 || next.IsUnregistered(known) || !next.IsUnregistered(genuine) {
-		t.Errorf("got %d new entries, %d in all and %v, want only the known entry and an error", len(news.NodeCerts), next.register.size, err)
+	next, added, err := s.Merge(b)
+	if err == nil || len(added.NodeCerts) > 0 || next.IsUnregistered(known) || !next.IsUnregistered(genuine) {
+		t.Errorf("got %d new entries, %d in all and %v, want only the known entry and an error", len(added.NodeCerts), next.register.size, err)
 	}
 }

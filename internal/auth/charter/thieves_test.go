@@ -46,8 +46,8 @@ func TestFloodOfPassesCostsLittle(t *testing.T) {
 	for later := range uint32(flood) {
 		renewals.NodeCerts = append(renewals.NodeCerts, forge(*alice, w.host, func(p *NodeCert) { p.until += later }).Bytes())
 	}
-	if _, news, _ := s.Merge(renewals); len(news.NodeCerts) != 1 {
-		t.Errorf("%d renewals of one node are checked, and passed on to the cluster", len(news.NodeCerts))
+	if _, added, _ := s.Merge(renewals); len(added.NodeCerts) != 1 {
+		t.Errorf("%d renewals of one node are checked, and passed on to the cluster", len(added.NodeCerts))
 	}
 
 	// A spent invitation signs any number of keys. A bad signature shows whether they are checked.

@@ -20,16 +20,16 @@ func File(err error) string {
 	return marked.name
 }
 
-type withCure struct{ error }
+type withRemedy struct{ error }
 
-func (e withCure) Unwrap() error { return e.error }
+func (e withRemedy) Unwrap() error { return e.error }
 
 // WithRemedy marks an error whose text says what to do.
-func WithRemedy(err error) error { return withCure{err} }
+func WithRemedy(err error) error { return withRemedy{err} }
 
 // HasRemedy reports whether WithRemedy has marked err.
 func HasRemedy(err error) bool {
-	_, ok := errors.AsType[withCure](err)
+	_, ok := errors.AsType[withRemedy](err)
 	return ok
 }
 

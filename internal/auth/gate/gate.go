@@ -23,20 +23,20 @@ var (
 // Gate is shut from the moment that a node may be out of date until it has asked other members. A nil Gate, as
 // that of a node without an identity, is always open. The methods are safe for concurrent use, and take no other lock.
 type Gate struct {
-	shuts chan struct{}
+	paused chan struct{}
 
 	mu      sync.Mutex                    // held to change this block
 	opening atomic.Pointer[chan struct{}] // closed when the gate opens or ends; nil while it is open
 	mark    atomic.Uint64
-	look    atomic.Pointer[look] // nil without Watch
-	ended   atomic.Bool
+	sample  atomic.Pointer[clockSample] // nil without Watch
+	stopped atomic.Bool
 }
 
 // Mark counts the calls of Shut.
 type Mark uint64
 
 // New returns an open gate.
-func New() *Gate { return &Gate{shuts: make(chan struct{}, 1)} }
+func New() *Gate { return &Gate{paused: make(chan struct{}, 1)} }
 
 // IsOpen reports whether traffic may pass now. It reads the clock.
 func (g *Gate) IsOpen() bool {
@@ -56,7 +56,7 @@ func (g *Gate) Opening() (retry <-chan struct{}, err error) {
 	switch opening := g.opening.Load(); {
 	case opening == nil:
 		return nil, nil
-	case g.ended.Load():
+	case g.stopped.Load():
 		return nil, ErrStopped
 	default:
 		return *opening, nil
@@ -64,9 +64,9 @@ func (g *Gate) Opening() (retry <-chan struct{}, err error) {
 }
 
 // Await returns nil when the gate is open. An error is ErrEnded, or wraps ErrPaused and the cause of ctx.
-func (g *Gate) Await(ctx context.Context) error { return awaitPassage(ctx, g.Opening) }
+func (g *Gate) Await(ctx context.Context) error { return awaitOpen(ctx, g.Opening) }
 
-func awaitPassage(ctx context.Context, try func() (retry <-chan struct{}, err error)) error {
+func awaitOpen(ctx context.Context, try func() (retry <-chan struct{}, err error)) error {
 	for {
 		retry, err := try()
 		if retry == nil {
@@ -84,23 +84,23 @@ func awaitPassage(ctx context.Context, try func() (retry <-chan struct{}, err er
 func (g *Gate) Pause() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.shutLocked()
+	g.pauseLocked()
 }
 
-func (g *Gate) shutLocked() {
-	if g.ended.Load() {
+func (g *Gate) pauseLocked() {
+	if g.stopped.Load() {
 		return
 	}
 	g.opening.CompareAndSwap(nil, new(make(chan struct{})))
 	g.mark.Add(1) // second, or a Permit could be renewed for this mark at once
 	select {
-	case g.shuts <- struct{}{}:
+	case g.paused <- struct{}{}:
 	default:
 	}
 }
 
 // Paused has a value after Shut. It is for the one goroutine that opens the gate.
-func (g *Gate) Paused() <-chan struct{} { return g.shuts }
+func (g *Gate) Paused() <-chan struct{} { return g.paused }
 
 // Mark is taken before members are asked, for Open.
 func (g *Gate) Mark() Mark {
@@ -112,7 +112,7 @@ func (g *Gate) Mark() Mark {
 func (g *Gate) Open(mark Mark) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if mark != Mark(g.mark.Load()) || g.ended.Load() {
+	if mark != Mark(g.mark.Load()) || g.stopped.Load() {
 		return
 	}
 	if opening := g.opening.Swap(nil); opening != nil {
@@ -127,7 +127,7 @@ func (g *Gate) Stop() {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.ended.Swap(true) {
+	if g.stopped.Swap(true) {
 		return
 	}
 	if opening := g.opening.Load(); opening != nil {

@@ -13,13 +13,13 @@ import (
 
 // watched returns a gate whose clocks the test can make jump once.
 func watched(t *testing.T) (*Gate, *atomic.Pointer[reading]) {
-	g, jump, begun := New(), new(atomic.Pointer[reading]), time.Now()
+	g, jump, start := New(), new(atomic.Pointer[reading]), time.Now()
 	jump.Store(new(reading))
 	go g.watch(t.Context(), await.NewAlignedTicker(), func() reading {
-		passed, ahead := time.Since(begun), jump.Load()
+		passed, ahead := time.Since(start), jump.Load()
 		return reading{passed + ahead.wall, passed + ahead.monotonic}
 	})
-	time.Sleep(time.Minute + lookEvery/2)
+	time.Sleep(time.Minute + sampleInterval/2)
 	return g, jump
 }
 
@@ -34,7 +34,7 @@ func TestSleepShutsTheGate(t *testing.T) {
 		"busy":           {reading{time.Second, time.Second}, false},
 		"clock set back": {reading{wall: -time.Hour}, false},
 	} {
-		for first, delay := range map[string]time.Duration{"sender": 0, "watcher": lookEvery} {
+		for first, delay := range map[string]time.Duration{"sender": 0, "watcher": sampleInterval} {
 			t.Run(name+"/"+first, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					g, jump := watched(t)

@@ -43,4 +43,4 @@ func (p *Permit) Renew() (retry <-chan struct{}, err error) {
 }
 
 // Await returns nil when the Permit is valid. An error is that of Renew, or wraps ErrPaused and the cause of ctx.
-func (p *Permit) Await(ctx context.Context) error { return awaitPassage(ctx, p.Renew) }
+func (p *Permit) Await(ctx context.Context) error { return awaitOpen(ctx, p.Renew) }

@@ -18,8 +18,8 @@ import (
 // one has heard enough.
 
 const (
-	// askedOfEach bounds the remembered members that a catch-up asks, and the listed ones.
-	askedOfEach = 8
+	// maxPerSource bounds the remembered members that a catch-up asks, and the listed ones.
+	maxPerSource = 8
 
 	// maxCatchUp ends the wait of a node that hears members, and gets no answer from them. Without a network the node
 	// begins anew, for as long as it lists members as alive.
@@ -52,7 +52,7 @@ func (q *catchUps) noteVisit(name string) {
 // catchUp asks other members for revocations that this node may have missed. The gate opens when it finishes.
 type catchUp struct {
 	mark     gate.Mark
-	began    time.Time
+	started  time.Time
 	offline  time.Time // when the node last seemed to have no network. Only advance uses it
 	attempts []*attempt
 	visitor  string // see visit; empty after a sleep
@@ -60,13 +60,13 @@ type catchUp struct {
 
 // attempt is one greeting, or a join whose seeds are still to come. catchUps.mu guards it until done is closed.
 type attempt struct {
-	addr  netip.AddrPort // zero for a join
-	began time.Time
+	addr    netip.AddrPort // zero for a join
+	started time.Time
 	progress
-	ended   time.Time
-	outcome outcome
-	err     error
-	done    chan struct{}
+	finished time.Time
+	outcome  outcome
+	err      error
+	done     chan struct{}
 }
 
 // record stores progress. A peer that has been identified stays so while it is dialed again, because the catch-up
@@ -86,22 +86,22 @@ func (q *catchUps) change(f func()) {
 	q.changed.Notify()
 }
 
-// presentLocked returns the catch-up for the latest shutting of the gate, or nil. q.mu is held.
-func (q *catchUps) presentLocked() *catchUp {
+// currentLocked returns the catch-up for the latest shutting of the gate, or nil. q.mu is held.
+func (q *catchUps) currentLocked() *catchUp {
 	gate := q.manager.cfg.Gate
 	if gate.IsOpen() {
 		q.current = nil
 	} else if mark := gate.Mark(); q.current == nil || q.current.mark != mark {
-		q.current = &catchUp{mark: mark, began: time.Now()}
+		q.current = &catchUp{mark: mark, started: time.Now()}
 	}
 	return q.current
 }
 
-// beginLocked shuts the gate, unless a catch-up is under way. q.mu is held.
-func (q *catchUps) beginLocked() {
-	if q.presentLocked() == nil {
+// startLocked shuts the gate, unless a catch-up is under way. q.mu is held.
+func (q *catchUps) startLocked() {
+	if q.currentLocked() == nil {
 		q.manager.cfg.Gate.Pause()
-		if in := q.presentLocked(); in != nil && time.Since(q.visit.at).Abs() < briefGreeting {
+		if in := q.currentLocked(); in != nil && time.Since(q.visit.at).Abs() < briefGreeting {
 			in.visitor = q.visit.name
 		}
 		q.visit = visit{}
@@ -110,15 +110,15 @@ func (q *catchUps) beginLocked() {
 
 // addLocked returns a new attempt, which counts for the catch-up if there is one. q.mu is held.
 func (q *catchUps) addLocked(addr netip.AddrPort) *attempt {
-	a := &attempt{addr: addr, began: time.Now(), done: make(chan struct{})}
-	if in := q.presentLocked(); in != nil {
+	a := &attempt{addr: addr, started: time.Now(), done: make(chan struct{})}
+	if in := q.currentLocked(); in != nil {
 		in.attempts = append(in.attempts, a)
 	}
 	return a
 }
 
 func (q *catchUps) finish(a *attempt, o outcome, err error) {
-	q.change(func() { a.ended, a.outcome, a.err = time.Now(), o, err })
+	q.change(func() { a.finished, a.outcome, a.err = time.Now(), o, err })
 	close(a.done)
 }
 
@@ -127,9 +127,9 @@ func (q *catchUps) finish(a *attempt, o outcome, err error) {
 func (q *catchUps) ask(addr netip.AddrPort) (a *attempt) {
 	k, isNew := q.manager, false
 	q.change(func() {
-		if in := q.presentLocked(); in != nil {
+		if in := q.currentLocked(); in != nil {
 			for _, known := range in.attempts {
-				if known.addr == addr && known.err == nil && time.Since(known.began) < k.cfg.Grace {
+				if known.addr == addr && known.err == nil && time.Since(known.started) < k.cfg.Grace {
 					a = known
 					return
 				}
@@ -151,14 +151,14 @@ func (q *catchUps) ask(addr netip.AddrPort) (a *attempt) {
 // run opens the gate after each catch-up, until the node stops.
 func (q *catchUps) run() {
 	k := q.manager
-	var members recognitions
+	var members memberCache
 	for {
 		changed := q.changed.Next()
 		var again <-chan time.Time
 		if q.advance(&members) {
 			again = time.After(k.cfg.Grace / 4)
 		} else {
-			members = recognitions{}
+			members = memberCache{}
 		}
 		select {
 		case <-k.cfg.Gate.Paused():
@@ -171,29 +171,29 @@ func (q *catchUps) run() {
 }
 
 // advance asks whom the catch-up has yet to ask, or ends it. It reports whether there was one.
-func (q *catchUps) advance(members *recognitions) bool {
+func (q *catchUps) advance(members *memberCache) bool {
 	k := q.manager
 	q.mu.Lock()
-	in, version := q.presentLocked(), q.version
+	in, version := q.currentLocked(), q.version
 	if in == nil {
 		q.mu.Unlock()
 		return false
 	}
-	t := catchUpStatus{now: time.Now(), patience: k.cfg.Timeout, grace: k.cfg.Grace}
+	t := catchUpStatus{now: time.Now(), timeout: k.cfg.Timeout, grace: k.cfg.Grace}
 	for _, a := range in.attempts {
 		t.attempts = append(t.attempts, *a)
 	}
 	q.mu.Unlock()
 
 	t.nameOf = members.of(k)
-	t.remembered, t.listed = k.node.Remembered(), k.dialable(askedOfEach)
+	t.remembered, t.listed = k.node.Remembered(), k.dialable(maxPerSource)
 	t.listed = slices.DeleteFunc(t.listed, func(c Contact) bool { return c.Name == in.visitor })
 	t.count()
 	if len(t.answers) == 0 && time.Since(k.node.LastHeard()) > 5*k.cfg.Timeout {
 		in.offline = t.now
 	}
 	switch {
-	case time.Since(in.began) < maxCatchUp:
+	case time.Since(in.started) < maxCatchUp:
 		for _, addr := range t.toAsk() {
 			q.ask(addr) // a change, so the catch-up goes on
 		}
@@ -205,7 +205,7 @@ func (q *catchUps) advance(members *recognitions) bool {
 		return true
 	}
 	k.apply()
-	k.ring.borrow(t.answers)
+	k.ring.adoptMajority(t.answers)
 
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -219,15 +219,15 @@ func (q *catchUps) advance(members *recognitions) bool {
 	return true
 }
 
-// recognitions remembers who is a member until the identity changes, since a catch-up asks that many times.
-type recognitions struct {
+// memberCache remembers who is a member until the identity changes, since a catch-up asks that many times.
+type memberCache struct {
 	until <-chan struct{}
 	names map[*x509.Certificate]string
 }
 
-func (r *recognitions) of(k *Manager) func(*x509.Certificate) string {
+func (r *memberCache) of(k *Manager) func(*x509.Certificate) string {
 	if present := k.id.Changed(); r.until != present {
-		*r = recognitions{present, make(map[*x509.Certificate]string)}
+		*r = memberCache{present, make(map[*x509.Certificate]string)}
 	}
 	return func(cert *x509.Certificate) string {
 		if cert != nil && r.names[cert] == "" {
@@ -239,14 +239,14 @@ func (r *recognitions) of(k *Manager) func(*x509.Certificate) string {
 
 // MarkStale begins a catch-up, or makes the one that is under way look at the member list again. It does not wait, and
 // does not call the node.
-func (k *Manager) MarkStale() { k.catchUps.change(k.catchUps.beginLocked) }
+func (k *Manager) MarkStale() { k.catchUps.change(k.catchUps.startLocked) }
 
 // BeginJoin is Doubt for a node that is about to Greet its seeds. The catch-up waits for end as it does for an answer.
 func (k *Manager) BeginJoin() (end func()) {
 	q := &k.catchUps
 	var a *attempt
 	q.change(func() {
-		q.beginLocked()
+		q.startLocked()
 		a = q.addLocked(netip.AddrPort{})
 	})
 	return func() { q.finish(a, outcome{}, nil) }
@@ -255,7 +255,7 @@ func (k *Manager) BeginJoin() (end func()) {
 // Greet precedes a join at addr. prolong is called now and then while the node there is answering.
 //
 // Errors: *DialError, *RenewalError, *Refusal, ErrLegacyPeer, the cause of ctx, and those of TLS.
-func (k *Manager) Greet(ctx context.Context, addr netip.AddrPort, prolong func()) error {
+func (k *Manager) Greet(ctx context.Context, addr netip.AddrPort, extend func()) error {
 	q := &k.catchUps
 	a := q.ask(addr)
 	for {
@@ -268,13 +268,13 @@ func (k *Manager) Greet(ctx context.Context, addr netip.AddrPort, prolong func()
 		q.mu.Lock()
 		reached := a.progress
 		q.mu.Unlock()
-		switch taken := time.Since(a.began); {
+		switch taken := time.Since(a.started); {
 		case ctx.Err() != nil && reached.isInHandshake():
 			return middlebox.Interrupted(ctx, taken-reached.trip)
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
 		case k.isAnswering(reached, taken):
-			prolong()
+			extend()
 		}
 	}
 }

@@ -9,18 +9,18 @@ import (
 
 // catchUpStatus is a snapshot of the members' answers during a catchUp. It decides whether the node may stop waiting.
 type catchUpStatus struct {
-	now             time.Time
-	patience, grace time.Duration
-	attempts        []attempt // in the order in which they began
-	remembered      []Contact
-	listed          []Contact                      // as alive
-	nameOf          func(*x509.Certificate) string // empty unless it is a member, by all that is known by now
+	now            time.Time
+	timeout, grace time.Duration
+	attempts       []attempt // in the order in which they began
+	remembered     []Contact
+	listed         []Contact                      // as alive
+	nameOf         func(*x509.Certificate) string // empty unless it is a member, by all that is known by now
 
 	answers []attempt // the first of each member, in the order in which they ended
 }
 
 func (t *catchUpStatus) count() {
-	byEnd := slices.SortedFunc(slices.Values(t.attempts), func(a, b attempt) int { return a.ended.Compare(b.ended) })
+	byEnd := slices.SortedFunc(slices.Values(t.attempts), func(a, b attempt) int { return a.finished.Compare(b.finished) })
 	counted := map[string]bool{"": true}
 	for _, a := range byEnd {
 		if name := t.nameOf(a.outcome.peer); !counted[name] {
@@ -41,35 +41,35 @@ func (t *catchUpStatus) toAsk() (addrs []netip.AddrPort) {
 			latest[a.addr] = a
 		}
 	}
-	hopeful := len(t.answers)
+	expected := len(t.answers)
 	for addr, a := range latest {
-		if t.needsRepeating(a) {
+		if t.needsRetry(a) {
 			addrs = append(addrs, addr)
 		}
-		if a.ended.IsZero() && t.now.Sub(a.began) < t.grace {
-			hopeful++
+		if a.finished.IsZero() && t.now.Sub(a.started) < t.grace {
+			expected++
 		}
 	}
 	add := func(addr netip.AddrPort) {
 		if _, asked := latest[addr]; !asked {
 			latest[addr] = attempt{}
 			addrs = append(addrs, addr)
-			hopeful++
+			expected++
 		}
 	}
-	for _, c := range t.remembered[:min(len(t.remembered), askedOfEach)] {
+	for _, c := range t.remembered[:min(len(t.remembered), maxPerSource)] {
 		add(c.Addr)
 	}
-	for _, addr := range t.further() {
-		if hopeful < enoughAnswers && len(latest) < 4*askedOfEach {
+	for _, addr := range t.candidates() {
+		if expected < enoughAnswers && len(latest) < 4*maxPerSource {
 			add(addr)
 		}
 	}
 	return addrs
 }
 
-// further returns the listed members, and then those that members have named.
-func (t *catchUpStatus) further() (addrs []netip.AddrPort) {
+// candidates returns the listed members, and then those that members have named.
+func (t *catchUpStatus) candidates() (addrs []netip.AddrPort) {
 	for _, c := range t.listed {
 		addrs = append(addrs, c.Addr)
 	}
@@ -83,21 +83,21 @@ func (t *catchUpStatus) further() (addrs []netip.AddrPort) {
 	return addrs
 }
 
-// needsRepeating reports whether an attempt may have failed only because this node had no network yet. Otherwise a
+// needsRetry reports whether an attempt may have failed only because this node had no network yet. Otherwise a
 // laptop would believe whichever node it reaches first.
-func (t *catchUpStatus) needsRepeating(a attempt) bool {
-	failed := !a.ended.IsZero()
+func (t *catchUpStatus) needsRetry(a attempt) bool {
+	failed := !a.finished.IsZero()
 	switch {
 	case a.outcome.peer != nil, a.connected != nil && !failed:
 		return false
 	case len(t.answers) > 0 && failed:
-		return a.began.Before(t.answers[0].began)
+		return a.started.Before(t.answers[0].started)
 	case len(t.answers) > 0:
-		return a.began.Before(t.answers[0].began.Add(-t.grace))
+		return a.started.Before(t.answers[0].started.Add(-t.grace))
 	case failed:
-		return len(t.listed) > 0 && t.now.Sub(a.began) >= t.grace
+		return len(t.listed) > 0 && t.now.Sub(a.started) >= t.grace
 	}
-	return len(t.listed) > 0 && t.now.Sub(a.began) >= a.handshakeTime(t.patience)
+	return len(t.listed) > 0 && t.now.Sub(a.started) >= a.handshakeTime(t.timeout)
 }
 
 // isEnough reports whether the gate may open. The first answer starts no clock, since it may be the thief's.
@@ -105,7 +105,7 @@ func (t *catchUpStatus) isEnough() bool {
 	switch {
 	case len(t.answers) == 0 && len(t.listed) > 0:
 		return false
-	case len(t.answers) >= 2 && t.now.Sub(t.answers[1].ended) >= t.grace:
+	case len(t.answers) >= 2 && t.now.Sub(t.answers[1].finished) >= t.grace:
 		return true
 	}
 	return !slices.ContainsFunc(t.attempts, t.isAwaited)
@@ -113,5 +113,5 @@ func (t *catchUpStatus) isEnough() bool {
 
 // isAwaited reports whether an attempt may still bring news. A member that is answering gets its time.
 func (t *catchUpStatus) isAwaited(a attempt) bool {
-	return a.ended.IsZero() && (t.now.Sub(a.began) < a.handshakeTime(t.patience) || t.nameOf(a.connected) != "")
+	return a.finished.IsZero() && (t.now.Sub(a.started) < a.handshakeTime(t.timeout) || t.nameOf(a.connected) != "")
 }

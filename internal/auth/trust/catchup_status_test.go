@@ -13,11 +13,11 @@ func TestWhenAnInquiryEnds(t *testing.T) {
 	addr := func(port uint16) netip.AddrPort { return netip.AddrPortFrom(netip.MustParseAddr("192.0.2.1"), port) }
 	cert := func(name string) *x509.Certificate { return &x509.Certificate{Raw: []byte(name)} }
 	answered := func(port uint16, name string, ms int64) attempt {
-		return attempt{addr: addr(port), began: at(ms), ended: at(ms + 1), outcome: outcome{peer: cert(name)}}
+		return attempt{addr: addr(port), started: at(ms), finished: at(ms + 1), outcome: outcome{peer: cert(name)}}
 	}
-	silent := attempt{addr: addr(9), began: at(0)}
+	silent := attempt{addr: addr(9), started: at(0)}
 	failed, far, slow := silent, silent, silent
-	failed.ended, far.trip, slow.connected = at(1), time.Second, cert("slow")
+	failed.finished, far.trip, slow.connected = at(1), time.Second, cert("slow")
 
 	for name, c := range map[string]struct {
 		now      int64
@@ -38,7 +38,7 @@ func TestWhenAnInquiryEnds(t *testing.T) {
 		"its network has come in between":  {now: 101, attempts: []attempt{failed, answered(1, "a", 100)}, asks: true},
 		"a member that the seed has named": {now: 1, attempts: []attempt{answered(1, "a", 0)}, listed: true, asks: true},
 	} {
-		in := catchUpStatus{now: at(c.now), patience: 2 * time.Second, grace: time.Second / 2, attempts: c.attempts}
+		in := catchUpStatus{now: at(c.now), timeout: 2 * time.Second, grace: time.Second / 2, attempts: c.attempts}
 		in.nameOf = func(cert *x509.Certificate) string {
 			if cert == nil {
 				return ""

@@ -76,21 +76,21 @@ func enroll(ctx context.Context, network Network, dir, name string, i charter.In
 	}
 	request := i.Apply(name, charter.KeyOf(key.Public()))
 	own := &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{request.DER()}, PrivateKey: key}}}
-	made := newIdentity{key: key, seeds: i.SeedsWith(moreSeeds)}
+	created := newIdentity{key: key, seeds: i.SeedsWith(moreSeeds)}
 	seeds, gap := slices.Concat(moreSeeds, i.Seeds), seedGap
 	if wereBusy {
 		rand.Shuffle(len(seeds), func(a, b int) { seeds[a], seeds[b] = seeds[b], seeds[a] })
 		gap = busySeedGap
 	}
 	err = askSeeds(ctx, network, seeds, gap, own, func(a answer, clock int64) (err error) {
-		made.authority = a.Update.Pinned(i)
-		if made.authority == nil {
+		created.authority = a.Update.Pinned(i)
+		if created.authority == nil {
 			return errors.New("it belongs to a cluster with a different CA")
 		}
 		// The check of the pass fails if something that it needs was rejected.
-		made.known, _, _ = charter.NewState(i.Cluster, []*x509.Certificate{made.authority}).Merge(former.Bundle)
-		made.known, _, _ = made.known.Merge(a.Update.Bundle)
-		made.pass, err = checkIssued(made.known, request, a.NodeCert, clock)
+		created.known, _, _ = charter.NewState(i.Cluster, []*x509.Certificate{created.authority}).Merge(former.Bundle)
+		created.known, _, _ = created.known.Merge(a.Update.Bundle)
+		created.pass, err = checkIssued(created.known, request, a.NodeCert, clock)
 		return err
 	})
 	if rejected, ok := err.(*RejectedError); ok {
@@ -99,7 +99,7 @@ func enroll(ctx context.Context, network Network, dir, name string, i charter.In
 	if err != nil {
 		return err
 	}
-	return made.write(dir)
+	return created.write(dir)
 }
 
 // A seed is asked so long after the one before it, and so many of its addresses are.

@@ -35,8 +35,8 @@ type acceptedKey struct {
 // maxAccepted leaves room for the primary key and the next one in a ring of eight.
 const maxAccepted = 6
 
-// follow takes the step that is due.
-func (r *ring) follow() {
+// update takes the step that is due.
+func (r *ring) update() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	k := r.manager
@@ -101,9 +101,9 @@ func (r *ring) accept(secret []byte) {
 	}
 }
 
-// borrow makes the key of the members that have answered this node's own, if it has no better source: in a
+// adoptMajority makes the key of the members that have answered this node's own, if it has no better source: in a
 // command whose file has missed a rotation, and while no member has the charter's key.
-func (r *ring) borrow(answers []attempt) {
+func (r *ring) adoptMajority(answers []attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	k := r.manager
@@ -139,21 +139,21 @@ func mostUsed(own GossipKey, answers []attempt) GossipKey {
 	return best
 }
 
-// keepFollowing follows the charter and its key until the node stops. It waits for no peer.
-func (k *Manager) keepFollowing() {
+// runKeyUpdates follows the charter and its key until the node stops. It waits for no peer.
+func (k *Manager) runKeyUpdates() {
 	for {
 		changed := k.store.Changed()
-		news := k.node.KeysChanged()
-		if carried := k.store.TakeCopied(); !carried.IsZero() {
-			k.spread(nil, carried)
+		updates := k.node.KeysChanged()
+		if copied := k.store.TakeCopied(); !copied.IsZero() {
+			k.spread(nil, copied)
 			k.greetHomesSoon()
 		}
-		k.ring.follow()
+		k.ring.update()
 		var next <-chan time.Time
 		if k.ring.isChanging() {
 			next = time.After(k.cfg.Timeout)
 		}
-		if !k.awaitKeys(changed, news, next) {
+		if !k.awaitKeys(changed, updates, next) {
 			return
 		}
 	}
@@ -161,13 +161,13 @@ func (k *Manager) keepFollowing() {
 
 // awaitKeys waits for changed or next, and returns false when the node stops. Without next, news ends the wait after a
 // pause, since any host can cause it.
-func (k *Manager) awaitKeys(changed, news <-chan struct{}, next <-chan time.Time) bool {
+func (k *Manager) awaitKeys(changed, updates <-chan struct{}, next <-chan time.Time) bool {
 	for {
 		if next != nil {
-			news = nil
+			updates = nil
 		}
 		select {
-		case <-news:
+		case <-updates:
 			next = time.After(k.cfg.Timeout / 2)
 		case <-changed:
 			return true
@@ -179,13 +179,13 @@ func (k *Manager) awaitKeys(changed, news <-chan struct{}, next <-chan time.Time
 	}
 }
 
-// keepUp greets a member while the node lacks the charter's key, and when packets come that it cannot read: each
+// runKeyRecovery greets a member while the node lacks the charter's key, and when packets come that it cannot read: each
 // revocation replaces the key, so the node may have missed one.
-func (k *Manager) keepUp() {
+func (k *Manager) runKeyRecovery() {
 	fetches := await.Backoff{Min: k.cfg.Grace / 4, Max: 5 * k.cfg.Timeout}
-	doubts := await.Backoff{Min: k.cfg.Timeout, Max: 30 * k.cfg.Timeout} // a revoked node may send for ever
+	foreignBackoff := await.Backoff{Min: k.cfg.Timeout, Max: 30 * k.cfg.Timeout} // a revoked node may send for ever
 	var foreign uint64
-	var rested time.Time
+	var notBefore time.Time
 	withLeaves := true
 	greet := func(changed <-chan struct{}) {
 		if !k.awaitHomes(changed) {
@@ -195,7 +195,7 @@ func (k *Manager) keepUp() {
 	}
 	for {
 		changed := k.store.Changed()
-		news := k.node.KeysChanged()
+		updates := k.node.KeysChanged()
 		next := time.After(k.cfg.Timeout)
 		switch known := k.store.State(); {
 		case !known.Exists():
@@ -204,17 +204,17 @@ func (k *Manager) keepUp() {
 			next = time.After(fetches.Next())
 			greet(changed)
 			changed = nil
-		case time.Now().Before(rested):
+		case time.Now().Before(notBefore):
 			fetches.Reset()
 		case k.node.ForeignPackets() != foreign:
-			foreign, rested = k.node.ForeignPackets(), time.Now().Add(doubts.Next())
+			foreign, notBefore = k.node.ForeignPackets(), time.Now().Add(foreignBackoff.Next())
 			greet(changed)
 		default:
 			fetches.Reset()
-			doubts.Reset()
+			foreignBackoff.Reset()
 			next = nil
 		}
-		if !k.awaitKeys(changed, news, next) {
+		if !k.awaitKeys(changed, updates, next) {
 			return
 		}
 	}

@@ -77,8 +77,8 @@ func (c *greetingClient) ask(message any) (a answer, err error) {
 }
 
 // takeLeave sends a request of another protocol, and waits for the start of its answer.
-func (c *greetingClient) takeLeave(request []byte, patience time.Duration) {
-	_ = c.conn.SetDeadline(time.Now().Add(patience))
+func (c *greetingClient) takeLeave(request []byte, timeout time.Duration) {
+	_ = c.conn.SetDeadline(time.Now().Add(timeout))
 	if _, err := c.conn.Write(request); err == nil {
 		_, _ = c.conn.Read(make([]byte, 1))
 	}
@@ -106,9 +106,9 @@ type progress struct {
 func (p progress) isInHandshake() bool { return p.dialed && p.connected == nil }
 
 // handshakeTime returns how long the dial and the handshake may take together.
-func (p progress) handshakeTime(patience time.Duration) time.Duration {
+func (p progress) handshakeTime(timeout time.Duration) time.Duration {
 	const trips = 5 // two are needed
-	return max(patience, trips*p.trip)
+	return max(timeout, trips*p.trip)
 }
 
 // greet swaps what this node and another lack.
@@ -270,15 +270,15 @@ func (k *Manager) updateFor(known *charter.State, theirs knowledge, wholeRegiste
 var ErrNoAnswer = errors.New("it does not respond")
 
 // greetBriefly is greet for a node that may be dead or frozen.
-func (k *Manager) greetBriefly(ctx context.Context, to Contact, h hello, patience time.Duration) (outcome, error) {
+func (k *Manager) greetBriefly(ctx context.Context, to Contact, h hello, timeout time.Duration) (outcome, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(k.ctx, func() { cancel(context.Cause(k.ctx)) })()
-	silence := time.AfterFunc(patience, func() { cancel(ErrNoAnswer) })
+	silence := time.AfterFunc(timeout, func() { cancel(ErrNoAnswer) })
 	defer silence.Stop()
 	return k.greet(ctx, to, h, func(p progress) {
 		if silence.Stop() && p.connected == nil {
-			silence.Reset(p.handshakeTime(patience) - p.trip)
+			silence.Reset(p.handshakeTime(timeout) - p.trip)
 		}
 	})
 }

@@ -177,11 +177,11 @@ func (k *Manager) issue(ctx context.Context, shown *x509.Certificate, clock int6
 			return nil, err
 		}
 	}
-	pass, news, err := k.store.Issue(request)
+	pass, updates, err := k.store.Issue(request)
 	if err != nil {
 		return nil, err
 	}
-	k.spread(nil, news)
+	k.spread(nil, updates)
 	if role == charter.Applicant {
 		const text = "enrolled a node with its invitation"
 		k.cfg.Log.Line(text+pass.Name, slog.LevelInfo, text, "peer", pass.Name, "serial", pass.Serial())

@@ -56,9 +56,9 @@ func (r *running) Dial(ctx context.Context, _ Contact) (net.Conn, error) {
 
 func TestSlowIssuerIsPassedOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		desk, all := issuers(t, "a", "b", "node")
-		check(desk.SetIssuer("node", false))
-		publish(desk, all...)
+		editor, all := issuers(t, "a", "b", "node")
+		check(editor.SetIssuer("node", false))
+		publish(editor, all...)
 		thief, honest, node := all[0], all[1], all[2]
 		node.peers = all[:2]
 		if node.issuersFor("node")[0].Name == "b" {
@@ -78,18 +78,18 @@ func TestSlowIssuerIsPassedOver(t *testing.T) {
 
 func TestSlowMemberDelaysNoGossipKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		desk, all := issuers(t, "node", "thief")
+		editor, all := issuers(t, "node", "thief")
 		node := run(all[0])
 		node.peers, all[1].trickles = all[1:], true
 		node.foreign.Add(1) // so it greets the thief
 		node.Start()
 		synctest.Wait()
-		check(desk.Revoke("thief"))
-		publish(desk, node.stub)
+		check(editor.Revoke("thief"))
+		publish(editor, node.stub)
 		time.Sleep(2 * node.settleTime())
 		node.ring.mu.Lock()
 		defer node.ring.mu.Unlock()
-		if !bytes.Equal(node.key.Secret, desk.State().GossipKey()) {
+		if !bytes.Equal(node.key.Secret, editor.State().GossipKey()) {
 			t.Error("the node still sends with the thief's key")
 		}
 	})
@@ -122,21 +122,21 @@ func TestSlowStrangerGetsBoundedTimeAndMemory(t *testing.T) {
 }
 
 func TestIssuerHidesNoNodeFromTheAuthority(t *testing.T) {
-	desk, all := issuers(t, "thief", "member", "command")
+	editor, all := issuers(t, "thief", "member", "command")
 	thief, member, command := all[0], all[1], all[2]
-	check(desk.SetIssuer("member", false))
-	check(desk.SetIssuer("command", false))
-	i := must(desk.Invite(charter.Terms{Name: "laptop", Until: time.Now().Add(time.Hour)}))
-	publish(desk, all...)
+	check(editor.SetIssuer("member", false))
+	check(editor.SetIssuer("command", false))
+	i := must(editor.Invite(charter.Terms{Name: "laptop", Until: time.Now().Add(time.Hour)}))
+	publish(editor, all...)
 	public, _, _ := ed25519.GenerateKey(nil)
-	_, news, err := thief.store.Issue(i.Apply("laptop", charter.KeyOf(public)))
-	check(errors.Join(err, member.take(update{Bundle: news})))
+	_, updates, err := thief.store.Issue(i.Apply("laptop", charter.KeyOf(public)))
+	check(errors.Join(err, member.take(update{Bundle: updates})))
 
 	thief.override = func(_ *x509.Certificate, h hello) answer { return answer{Knows: &h.Knows} }
 	command.peers = all[:2]
-	check(desk.Merge(command.Read(t.Context()).Bundle))
-	must(desk.Sign())
-	if len(desk.State().Charter().Grants[i.Grant()].Keys) != 1 {
+	check(editor.Merge(command.Read(t.Context()).Bundle))
+	must(editor.Sign())
+	if len(editor.State().Charter().Grants[i.Grant()].Keys) != 1 {
 		t.Error("the authority takes the invitation for unused, and will close it")
 	}
 }
@@ -162,7 +162,7 @@ func TestOneMemberImposesNoGossipKey(t *testing.T) {
 			answers = append(answers, attempt{outcome: outcome{answer: answer{Gossip: key(n)}}})
 		}
 		command.key = key(own)
-		if command.ring.borrow(answers); command.key.Secret[0] != c.want {
+		if command.ring.adoptMajority(answers); command.key.Secret[0] != c.want {
 			t.Errorf("of the keys %v it takes %d", c.answers, command.key.Secret[0])
 		}
 	}

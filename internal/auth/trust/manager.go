@@ -158,11 +158,11 @@ func New(ctx context.Context, cfg Config) *Manager {
 
 // Start begins the work in the background.
 func (k *Manager) Start() {
-	k.ring.follow()
+	k.ring.update()
 	k.node.Go(k.catchUps.run)
 	k.node.Go(k.keepRenewed)
-	k.node.Go(k.keepFollowing)
-	k.node.Go(k.keepUp)
+	k.node.Go(k.runKeyUpdates)
+	k.node.Go(k.runKeyRecovery)
 	k.node.Go(k.keepFollowingHomes)
 	k.node.Go(k.keepLeavesInformed)
 }
@@ -170,15 +170,15 @@ func (k *Manager) Start() {
 // take merges what a peer has sent, and passes the news on.
 func (k *Manager) take(u update) error {
 	before := k.store.State()
-	news, err := k.store.Merge(u.Bundle)
+	updates, err := k.store.Merge(u.Bundle)
 	if len(u.Lists) > 0 {
 		k.node.MergeLists(u.Lists)
 	}
 	k.apply()
 	if u.Published {
-		news.Editions = nil
+		updates.Editions = nil
 	}
-	k.spread(before, news)
+	k.spread(before, updates)
 	return err
 }
 
@@ -186,14 +186,14 @@ func (k *Manager) take(u update) error {
 // ignore a delta, and fetch the edition when they next compare digests. If before is nil, editions are sent whole.
 //
 // spread never sends a secret: a change may reach the node that it revokes.
-func (k *Manager) spread(before *charter.State, news charter.Bundle) {
-	if before != nil && len(news.Editions) > 0 {
-		news.Delta = k.store.State().DeltaFrom(before.Digest())
-		if news.Delta != nil {
-			news.Editions = nil
+func (k *Manager) spread(before *charter.State, updates charter.Bundle) {
+	if before != nil && len(updates.Editions) > 0 {
+		updates.Delta = k.store.State().DeltaFrom(before.Digest())
+		if updates.Delta != nil {
+			updates.Editions = nil
 		}
 	}
-	if change := news.Public().Encode(); change != nil {
+	if change := updates.Public().Encode(); change != nil {
 		k.node.Broadcast(change)
 	}
 }
@@ -206,7 +206,7 @@ func (k *Manager) apply() {
 		k.node.Apply()
 		k.applied = present
 	}
-	k.ring.follow()
+	k.ring.update()
 }
 
 // dialable returns up to most live members that are no leaves.

@@ -136,19 +136,19 @@ func (s *stub) Go(func()) bool                          { return false }
 
 // issuers returns nodes with the same charter.
 func issuers(t testing.TB, names ...string) (*charter.Editor, []*stub) {
-	desk := charter.NewEditor(friend.Of(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))).Signer())
+	editor := charter.NewEditor(friend.Of(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))).Signer())
 	var all []*stub
 	for _, name := range names {
-		all = append(all, founded(t, desk, name))
+		all = append(all, founded(t, editor, name))
 	}
-	publish(desk, all...)
-	return desk, all
+	publish(editor, all...)
+	return editor, all
 }
 
 // founded returns a further issuer. Only it has the edition that admits it.
-func founded(t testing.TB, desk *charter.Editor, name string) *stub {
+func founded(t testing.TB, editor *charter.Editor, name string) *stub {
 	dir := t.TempDir()
-	must(Create(desk, dir, name, nil))
+	must(Create(editor, dir, name, nil))
 	return loaded(t, dir)
 }
 
@@ -160,19 +160,19 @@ func loaded(t testing.TB, dir string) *stub {
 	return s
 }
 
-func publish(desk *charter.Editor, to ...*stub) {
-	b := must(charter.ParseBundle(must(desk.Sign())))
+func publish(editor *charter.Editor, to ...*stub) {
+	b := must(charter.ParseBundle(must(editor.Sign())))
 	for _, s := range to {
 		check(s.take(update{Bundle: b}))
 	}
 }
 
 func TestRevokedNodeNeverGetsTheNewKey(t *testing.T) {
-	desk, all := issuers(t, "honest", "thief")
+	editor, all := issuers(t, "honest", "thief")
 	honest, thief := all[0], all[1]
 	honest.onKey = func() { // in the middle of the thief's greeting
-		check(desk.Revoke("thief"))
-		publish(desk, honest)
+		check(editor.Revoke("thief"))
+		publish(editor, honest)
 	}
 	if a := honest.answer(t.Context(), thief.id.Certificate(), hello{}); a.Refusal == nil || !a.Update.IsZero() || a.Gossip.Secret != nil {
 		t.Errorf("the answer is %+v", a)
@@ -191,9 +191,9 @@ func TestRevokedNodeNeverGetsTheNewKey(t *testing.T) {
 }
 
 func TestBadIssuerIsPassedOver(t *testing.T) {
-	desk, all := issuers(t, "a", "b", "node")
-	check(desk.SetIssuer("node", false))
-	publish(desk, all...)
+	editor, all := issuers(t, "a", "b", "node")
+	check(editor.SetIssuer("node", false))
+	publish(editor, all...)
 	node := all[2]
 	node.peers = all[:2]
 	first := all[0]
@@ -245,13 +245,13 @@ func TestIssuerIsNoAuthority(t *testing.T) {
 }
 
 func TestRevocationOutlastsItsFile(t *testing.T) {
-	desk, all := issuers(t, "node", "thief")
+	editor, all := issuers(t, "node", "thief")
 	node, dataDir := all[0], t.TempDir()
 	path := filepath.Join(node.id.Dir(), charter.FileTrust)
 	before := must(os.ReadFile(path))
 	node.store.UseDataDir(dataDir)
-	check(desk.Revoke("thief"))
-	publish(desk, node)
+	check(editor.Revoke("thief"))
+	publish(editor, node)
 	for i, accident := range []func() error{
 		func() error { return os.WriteFile(path, before, 0o600) },
 		func() error { return os.WriteFile(path, before[:100], 0o600) },

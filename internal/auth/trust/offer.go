@@ -88,15 +88,15 @@ func (k *Manager) receiveOffer(conn *tls.Conn) (isMember bool) {
 // Of the register it takes only first uses of invitations. A revoked issuer can sign renewals without end, and each
 // would be spread to all members.
 func (k *Manager) takeOffer(b charter.Bundle) (hasEdition bool) {
-	known, news, _ := k.store.State().Merge(charter.Bundle{Editions: b.Editions, Secrets: b.Secrets})
+	known, updates, _ := k.store.State().Merge(charter.Bundle{Editions: b.Editions, Secrets: b.Secrets})
 	firstUses := slices.DeleteFunc(b.NodeCerts, func(raw []byte) bool {
 		pass, err := charter.ParseNodeCert(k.id.Cluster(), raw)
 		return err != nil || !known.IsUnregistered(pass)
 	})
 	_, registered, _ := known.Merge(charter.Bundle{NodeCerts: firstUses})
-	news.NodeCerts = registered.NodeCerts
-	if !news.IsZero() {
-		_ = k.take(update{Bundle: news}) // it is genuine
+	updates.NodeCerts = registered.NodeCerts
+	if !updates.IsZero() {
+		_ = k.take(update{Bundle: updates}) // it is genuine
 	}
-	return len(news.Editions) > 0
+	return len(updates.Editions) > 0
 }

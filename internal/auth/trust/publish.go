@@ -92,14 +92,14 @@ func (k *Manager) Publish(ctx context.Context, signed []byte) (Survey, error) {
 		return Survey{}, err
 	}
 	before := k.store.State()
-	news, err := k.store.Merge(b)
+	updates, err := k.store.Merge(b)
 	k.apply()
 	if err != nil {
-		k.spread(before, news)
+		k.spread(before, updates)
 		return Survey{}, err
 	}
-	k.spread(before, charter.Bundle{NodeCerts: news.NodeCerts})
-	return k.confirmAll(ctx, sync.OnceFunc(func() { k.spread(before, charter.Bundle{Editions: news.Editions}) })), nil
+	k.spread(before, charter.Bundle{NodeCerts: updates.NodeCerts})
+	return k.confirmAll(ctx, sync.OnceFunc(func() { k.spread(before, charter.Bundle{Editions: updates.Editions}) })), nil
 }
 
 // confirmAll brings the charter to each live node, and collects the confirmations. It calls spread if a member fails

@@ -30,10 +30,10 @@ func (s *stub) greets(t *testing.T, other *stub) error {
 }
 
 func TestUnknownCallerBringsANewerCharter(t *testing.T) {
-	desk, all := issuers(t, "server", "thief")
+	editor, all := issuers(t, "server", "thief")
 	server, thief := all[0], all[1]
-	check(desk.Revoke("thief"))
-	laptop := founded(t, desk, "laptop")
+	check(editor.Revoke("thief"))
+	laptop := founded(t, editor, "laptop")
 
 	if err := laptop.greets(t, server); err != nil {
 		t.Errorf("the first greeting: %v", err)
@@ -45,12 +45,12 @@ func TestUnknownCallerBringsANewerCharter(t *testing.T) {
 
 func TestUnknownCallerBringsTheLargestCharter(t *testing.T) {
 	testwait.Heavy(t)
-	desk, all := issuers(t, "server")
+	editor, all := issuers(t, "server")
 	for i := range testwait.Size(500, charter.MaxGrants-2) {
-		must(desk.Invite(charter.Terms{Name: fmt.Sprintf("worker-%d-*", i), Tags: map[string]string{"role": "worker"}}))
+		must(editor.Invite(charter.Terms{Name: fmt.Sprintf("worker-%d-*", i), Tags: map[string]string{"role": "worker"}}))
 	}
-	must(desk.SetPolicy([]byte("node:* * *\n#" + strings.Repeat("x", charter.MaxPolicy-20))))
-	if err := founded(t, desk, "laptop").greets(t, all[0]); err != nil {
+	must(editor.SetPolicy([]byte("node:* * *\n#" + strings.Repeat("x", charter.MaxPolicy-20))))
+	if err := founded(t, editor, "laptop").greets(t, all[0]); err != nil {
 		t.Error(err)
 	}
 }
@@ -82,10 +82,10 @@ func call(t *testing.T, own *tls.Config, to *stub) (channel, <-chan error) {
 
 // nonMembers returns a server, and the credentials of each kind of caller that may send it an offer.
 func nonMembers(t *testing.T) (server *stub, callers map[string]*tls.Config) {
-	desk, all := issuers(t, "server")
+	editor, all := issuers(t, "server")
 	_, strangers := issuers(t, "stranger")
-	expired := must(desk.Invite(charter.Terms{Name: "w-*"}))
-	publish(desk, all...)
+	expired := must(editor.Invite(charter.Terms{Name: "w-*"}))
+	publish(editor, all...)
 	key := must(newKey(t.TempDir()))
 	request := expired.Apply("w-1", charter.KeyOf(key.Public()))
 	return all[0], map[string]*tls.Config{
@@ -153,10 +153,10 @@ func TestOfferOfEmptyValuesIsRejected(t *testing.T) {
 }
 
 func TestRevokedIssuerCannotMakeTheClusterGossip(t *testing.T) {
-	desk, all := issuers(t, "server", "thief")
+	editor, all := issuers(t, "server", "thief")
 	server, thief := all[0], all[1]
-	check(desk.Revoke("thief"))
-	publish(desk, server)
+	check(editor.Revoke("thief"))
+	publish(editor, server)
 	key := must(thief.id.TLS().GetCertificate(nil)).PrivateKey.(crypto.Signer)
 	renewal := must(thief.store.State().Issue(server.store.NodeCert(), key, time.Now()))
 
@@ -168,9 +168,9 @@ func TestRevokedIssuerCannotMakeTheClusterGossip(t *testing.T) {
 }
 
 func TestRevokedCallerMaySendNoUpdate(t *testing.T) {
-	desk, all := issuers(t, "server", "thief")
-	check(desk.Revoke("thief"))
-	publish(desk, all[0])
+	editor, all := issuers(t, "server", "thief")
+	check(editor.Revoke("thief"))
+	publish(editor, all[0])
 	c, _ := call(t, all[1].id.TLS(), all[0])
 	var a answer
 	check(errors.Join(c.send(hello{Knows: all[1].knowledge()}), c.receive(&a, smallMessage)))
@@ -193,10 +193,10 @@ func TestCharterIsNotSentToAStrangerThatAsksForIt(t *testing.T) {
 
 func TestRebuiltServerAndLaterNodeAcceptEachOther(t *testing.T) {
 	signer := friend.Of(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))).Signer()
-	desk, restored := charter.NewEditor(signer), charter.NewEditor(signer)
-	check(restored.Merge(must(Create(desk, t.TempDir(), "server", nil))))
-	check(desk.Revoke("thief"))
-	laptop := founded(t, desk, "laptop")
+	editor, restored := charter.NewEditor(signer), charter.NewEditor(signer)
+	check(restored.Merge(must(Create(editor, t.TempDir(), "server", nil))))
+	check(editor.Revoke("thief"))
+	laptop := founded(t, editor, "laptop")
 
 	dir := t.TempDir()
 	check(restored.Revoke("server"))

@@ -17,9 +17,9 @@ import (
 // inquiry collects the confirmations for one Survey. Members confirm in a greeting. Leaves confirm to their homes,
 // which report them in bulk. A leaf is greeted only if no home reports it, as with release 0.4, or if its homes disagree.
 type inquiry struct {
-	manager  *Manager
-	patience time.Duration // for a node that does not respond
-	hello    hello
+	manager *Manager
+	timeout time.Duration // for a node that does not respond
+	hello   hello
 
 	mu      sync.Mutex
 	greeted map[string]confirmation    // by name
@@ -32,9 +32,9 @@ type confirmation struct {
 	err     error
 }
 
-func (k *Manager) newInquiry(patience time.Duration) *inquiry {
+func (k *Manager) newInquiry(timeout time.Duration) *inquiry {
 	return &inquiry{
-		manager: k, patience: patience, hello: hello{Register: true},
+		manager: k, timeout: timeout, hello: hello{Register: true},
 		greeted: make(map[string]confirmation), reports: make(map[string]map[string]bool),
 	}
 }
@@ -48,7 +48,7 @@ func (q *inquiry) confirm(ctx context.Context, m Contact, h hello) (o outcome, c
 	var c confirmation
 	for range attempts {
 		var isFinal bool
-		o, c.err = k.greetBriefly(ctx, m, h, q.patience)
+		o, c.err = k.greetBriefly(ctx, m, h, q.timeout)
 		switch {
 		case c.err == ErrLegacyPeer, c.err == ErrNoAnswer:
 			isFinal = true
@@ -83,7 +83,7 @@ func (q *inquiry) followHome(ctx context.Context, home string, report *leafRepor
 		if confirmed > mostConfirmed {
 			mostConfirmed, progressAt = confirmed, time.Now()
 		}
-		wait := q.patience - time.Since(progressAt)
+		wait := q.timeout - time.Since(progressAt)
 		if end, limited := waiting.Deadline(); limited {
 			wait = min(wait, time.Until(end))
 		}
@@ -122,7 +122,7 @@ func (q *inquiry) askMember(ctx context.Context, m Contact, h hello, digest char
 	q.noteReport(m.Name, o.Leaves)
 	return func() {
 		q.followHome(ctx, m.Name, o.Leaves, func(wait time.Duration) *leafReport {
-			o, err := q.manager.greetBriefly(ctx, m, hello{Leaves: &leafQuery{digest, wait}}, q.patience)
+			o, err := q.manager.greetBriefly(ctx, m, hello{Leaves: &leafQuery{digest, wait}}, q.timeout)
 			if err != nil || o.name != m.Name {
 				return nil
 			}
