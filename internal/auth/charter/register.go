@@ -9,32 +9,35 @@ import (
 )
 
 const (
-	// Two registers are compared in so many parts.
+	// buckets is the number of checksums by which two registers are compared.
 	buckets  = 64
 	sumsSize = buckets * len(ID{})
 
-	// maxClaims bounds the keys that are registered for one grant. Two are enough to contest it.
+	// maxClaims limits the keys that are registered for one grant. Two are enough to make it contested.
 	maxClaims = 4
 )
 
-// register has, for each node that was invited by name, the latest pass of each issuer. One pass for a node would not
-// do: an issuer that renews itself would erase the proof that another one has admitted it.
+// register holds, for each node that was invited by name, the latest certificate from each issuer. One certificate
+// per node would not be enough: an issuer that renewed its own certificate would erase the proof that another issuer
+// admitted it.
 //
-// The nodes of a pattern are not registered. So the register grows only with the charter, and needs no clock.
+// Nodes admitted by a pattern are not registered. The register therefore grows only with the charter, and entries
+// need not expire.
 type register struct {
-	parts [buckets]map[ID][]*NodeCert // by grant. The slices are sorted, and never changed
-	owned [buckets]bool               // the parts that are not shared with an earlier register
+	parts [buckets]map[ID][]*NodeCert // by grant; the slices are sorted and immutable
+	owned [buckets]bool               // which parts are not shared with an earlier register
 	sums  [buckets]ID
-	size  int // the number of grants
+	size  int // number of grants
 }
 
-// clone copies a part only when put changes it, so that an enrollment does not copy the entries of all nodes.
+// clone returns a copy-on-write copy: put copies only the part that it changes, so that an enrollment does not copy
+// the entries of all nodes.
 func (r register) clone() register {
 	r.owned = [buckets]bool{}
 	return r
 }
 
-// certsOf returns the entries of a grant, which must not be modified.
+// certsOf returns the certificates of a grant. The result must not be modified.
 func (r *register) certsOf(grant ID) []*NodeCert { return r.parts[bucketOf(grant)][grant] }
 
 func bucketOf(grant ID) int { return int(grant[0]) % buckets }
@@ -43,12 +46,12 @@ func compareSlots(a, b *NodeCert) int {
 	return cmp.Or(a.Key.compare(b.Key), a.issuer.compare(b.issuer))
 }
 
-// compareExpiry orders the passes of one slot.
+// compareExpiry orders certificates that have the same key and issuer.
 func compareExpiry(a, b *NodeCert) int {
 	return cmp.Or(cmp.Compare(a.until, b.until), bytes.Compare(a.signature, b.signature))
 }
 
-// keys returns those that have used an invitation.
+// keys returns the keys that have used a grant.
 func (r *register) keys(grant ID) (keys []Key) {
 	for _, p := range r.certsOf(grant) {
 		keys = append(keys, p.Key)
@@ -56,7 +59,8 @@ func (r *register) keys(grant ID) (keys []Key) {
 	return slices.CompactFunc(keys, Key.Equal)
 }
 
-// wants reports whether a pass is news.
+// wants reports whether p would add to the register: it is newer than the entry for its key and issuer, or it has no
+// such entry and is within maxClaims.
 func (r *register) wants(p *NodeCert) bool {
 	known := r.certsOf(p.Grant)
 	if i, found := slices.BinarySearchFunc(known, p, compareSlots); found {
@@ -66,7 +70,7 @@ func (r *register) wants(p *NodeCert) bool {
 	return len(keys) < maxClaims || slices.ContainsFunc(keys, p.Key.Equal)
 }
 
-// put adds a pass that the register wants.
+// put adds a certificate for which wants returned true.
 func (r *register) put(p *NodeCert) {
 	certs := slices.Clone(r.certsOf(p.Grant))
 	if len(certs) == 0 {
@@ -88,14 +92,14 @@ func (r *register) put(p *NodeCert) {
 	r.parts[bucket][p.Grant] = certs
 }
 
-// toggle adds a pass to the sums, or takes it out.
+// toggle XORs p's digest into its bucket's checksum, which either adds or removes it.
 func (r *register) toggle(p *NodeCert) {
 	sum := r.sums[bucketOf(p.Grant)][:]
 	digest := digestOf("pass", p.Bytes())
 	subtle.XORBytes(sum, sum, digest[:])
 }
 
-// missingFrom returns the passes of the parts that differ from a summary, in a fixed order.
+// missingFrom returns the certificates in all buckets whose checksums differ from other's, in a deterministic order.
 func (r *register) missingFrom(other Summary) (certs []*NodeCert) {
 	var grants []ID
 	for bucket, part := range r.parts {
@@ -110,7 +114,7 @@ func (r *register) missingFrom(other Summary) (certs []*NodeCert) {
 	return certs
 }
 
-// differsAt reports whether the part that contains a grant differs from a summary.
+// differsAt reports whether the checksum of grant's bucket differs from other's.
 func (r *register) differsAt(grant ID, other Summary) bool {
 	bucket := bucketOf(grant)
 	return r.sums[bucket] != other.sum(bucket)

@@ -9,14 +9,13 @@ import (
 	"slices"
 )
 
-// Limits of editions.
 const (
-	maxEdition   = 12 << 20 // bytes of the charter
-	maxHandovers = 64       // authorities that have followed each other
+	maxEdition   = 12 << 20 // size of the charter in bytes
+	maxHandovers = 64       // length of the chain of CAs
 	maxForks     = 64
 )
 
-// Why an edition is rejected.
+// Reasons why an edition is rejected.
 var (
 	ErrNotSigned = errors.New("the charter is not signed by any CA in ca.crt")
 	ErrReplaced  = errors.New("the CA that signed the charter has been replaced; use its successor")
@@ -26,11 +25,11 @@ var (
 // so a node that trusts any CA in the chain can verify it, and no node learns of a new CA without that CA's charter.
 type SignedCharter struct {
 	Handovers []Handover `json:"line"`
-	Charter   []byte     `json:"charter"` // in JSON
+	Charter   []byte     `json:"charter"` // JSON encoding of a Charter
 	Signature []byte     `json:"signature"`
 }
 
-// Handover names an authority. Each but the first is signed by the one before it.
+// Handover is one link in the chain of CAs. Each link but the first is signed by the preceding CA.
 type Handover struct {
 	Authority []byte `json:"authority"`
 	Signature []byte `json:"signature,omitempty"`
@@ -41,7 +40,7 @@ func (h Handover) signed(cluster string) []byte {
 	return digest[:]
 }
 
-// digest is what the authority signs, and identifies the edition.
+// digest returns the hash that the CA signs, which also identifies the edition.
 func (e SignedCharter) digest(cluster string) Digest {
 	parts := [][]byte{[]byte(cluster), e.Charter}
 	for _, h := range e.Handovers {
@@ -50,7 +49,7 @@ func (e SignedCharter) digest(cluster string) Digest {
 	return digestOf("edition", parts...)
 }
 
-// edition is an SignedCharter that was verified.
+// edition is a SignedCharter that has been parsed and verified.
 type edition struct {
 	SignedCharter
 	id      Digest
@@ -93,7 +92,7 @@ func (e SignedCharter) open(cluster string, anchors []*x509.Certificate) (*editi
 	return opened, nil
 }
 
-// indexOfKey finds an authority by its key, which may have several certificates.
+// indexOfKey finds a CA by its public key, because one key may have several certificates.
 func indexOfKey(authorities []*x509.Certificate, wanted *x509.Certificate) int {
 	return slices.IndexFunc(authorities, func(a *x509.Certificate) bool {
 		return slices.Equal(a.RawSubjectPublicKeyInfo, wanted.RawSubjectPublicKeyInfo)
@@ -102,12 +101,12 @@ func indexOfKey(authorities []*x509.Certificate, wanted *x509.Certificate) int {
 
 func (e *edition) signer() *x509.Certificate { return e.chain[len(e.chain)-1] }
 
-// retires reports whether the authority has handed over, according to e.
+// retires reports whether e records a handover from authority to another CA.
 func (e *edition) retires(authority *x509.Certificate) bool {
 	return indexOfKey(e.chain[:len(e.chain)-1], authority) >= 0
 }
 
-// voids reports whether other rests on an authority that e has retired, and does not follow the same handover.
+// voids reports whether other depends on a CA that e has retired, without continuing to the same successor.
 func (e *edition) voids(other *edition) bool {
 	for i, authority := range other.chain {
 		if e.retires(authority) && indexOfKey(other.chain, e.chain[indexOfKey(e.chain, authority)+1]) != i+1 {
@@ -117,7 +116,7 @@ func (e *edition) voids(other *edition) bool {
 	return false
 }
 
-// replaces reports whether e has all decisions and handovers of other.
+// replaces reports whether e is newer than other and contains all of its decisions and handovers.
 func (e *edition) replaces(other *edition) bool {
 	for _, authority := range other.chain {
 		if indexOfKey(e.chain, authority) < 0 || other.retires(authority) && !e.retires(authority) {
@@ -127,15 +126,15 @@ func (e *edition) replaces(other *edition) bool {
 	return e.charter.Stamp > other.charter.Stamp && reflect.DeepEqual(e.charter, mergeCharters(e.charter, other.charter))
 }
 
-// editions are those that no other replaces, sorted. There are several while copies of the authority have decided
-// apart. The slice is never changed.
+// editions is the sorted set of editions that no other edition replaces. It has more than one element if copies of
+// the CA have signed changes independently. The slice is never modified.
 type editions []*edition
 
 func (all editions) has(id Digest) bool {
 	return slices.ContainsFunc(all, func(e *edition) bool { return e.id == id })
 }
 
-// with adds an edition. Of two handovers by one authority, the one that came first stays.
+// with returns the set after adding e. If a CA has signed two conflicting handovers, the one that arrived first wins.
 func (all editions) with(e *edition) (editions, error) {
 	for _, known := range all {
 		switch {

@@ -11,17 +11,17 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/lru"
 )
 
-// State is what one process knows. It is never changed; Merge returns another.
+// State is one process's view of the charter and the register. It is immutable; Merge returns a new State.
 type State struct {
 	cluster string
-	anchors []*x509.Certificate // of ca.crt
+	anchors []*x509.Certificate // the CAs in ca.crt
 
 	editions     editions
-	charter      *Charter          // the editions, united
+	charter      *Charter          // union of the editions
 	named        []ID              // see grantsByName
-	patterns     []string          // those that are not revoked
-	issuerGrants []ID              // the grants of present and former issuers, sorted
-	secrets      map[Digest][]byte // those that the editions name
+	patterns     []string          // unrevoked patterns
+	issuerGrants []ID              // grants of current and former issuers, sorted
+	secrets      map[Digest][]byte // gossip secrets that the editions refer to
 
 	register     register
 	restrictions uint64
@@ -32,7 +32,7 @@ type State struct {
 	essentials *essentials
 }
 
-// NewState returns a state without a charter, which accepts those of the anchors and their successors.
+// NewState returns a State without a charter. It accepts charters signed by one of the anchors or their successors.
 func NewState(cluster string, anchors []*x509.Certificate) *State {
 	return &State{cluster: cluster, anchors: anchors, charter: mergeCharters(), essentials: new(essentials)}
 }
@@ -40,21 +40,21 @@ func NewState(cluster string, anchors []*x509.Certificate) *State {
 // Exists reports whether the cluster has a charter.
 func (s *State) Exists() bool { return len(s.editions) > 0 }
 
-// Charter returns the decisions in force, which must not be modified.
+// Charter returns the decisions that are in effect. The result must not be modified.
 func (s *State) Charter() *Charter { return s.charter }
 
-// Forked reports whether copies of the authority have decided apart. The next edition ends that.
+// Forked reports whether copies of the CA have signed diverging editions. The next edition merges them.
 func (s *State) Forked() bool { return len(s.editions) > 1 }
 
-// Restrictions returns a number that grows whenever a certificate that was accepted may no longer be.
+// Restrictions returns a counter that increases whenever a previously accepted certificate may have become invalid.
 func (s *State) Restrictions() uint64 { return s.restrictions }
 
-// Digest identifies the editions.
+// Digest returns a hash that identifies the set of editions.
 func (s *State) Digest() Digest { return s.Summary().Digest() }
 
 func digestOfEditions(ids []byte) Digest { return digestOf("editions", ids) }
 
-// Summary describes the state for Beyond.
+// Summary returns the description of s that a peer passes to MissingFrom.
 func (s *State) Summary() (summary Summary) {
 	if !s.Exists() {
 		return nil
@@ -68,8 +68,8 @@ func (s *State) Summary() (summary Summary) {
 	return summary
 }
 
-// SummaryForUnknown returns a summary that lists only those editions that the other summary lists too. It tells a
-// caller that is not authenticated which of its editions are missing here, and nothing else.
+// SummaryForUnknown returns a summary for an unauthenticated caller. It lists only editions that other also lists, so
+// the caller learns which of its own editions are missing here, and nothing else.
 func (s *State) SummaryForUnknown(other Summary) Summary {
 	summary := make(Summary, sumsSize)
 	for _, e := range s.editions {
@@ -80,7 +80,8 @@ func (s *State) SummaryForUnknown(other Summary) Summary {
 	return summary
 }
 
-// MissingFrom returns what a state with that summary may lack, and the secrets. With nil it returns everything.
+// MissingFrom returns everything that a state with the given summary may lack, including the secrets. If other is
+// nil, it returns the whole state.
 func (s *State) MissingFrom(other Summary) Bundle {
 	return s.bundleMissingFrom(other, s.register.missingFrom(other))
 }
@@ -98,16 +99,16 @@ func (s *State) bundleMissingFrom(other Summary, certs []*NodeCert) (b Bundle) {
 	return b
 }
 
-// provenance says whether the signatures of passes need a check.
+// provenance determines whether the signatures on node certificates must be verified.
 type provenance int
 
 const (
 	fromUntrusted provenance = iota
-	fromOwnFile              // checking a thousand passes would cost each command a tenth of a second
+	fromOwnFile              // not verified: checking a thousand certificates would add 0.1 s to each command
 )
 
-// Merge returns the state with all that is genuine in b, and the part of b that was news. The error is about
-// something that was not taken; the rest applies all the same.
+// Merge returns a state that includes everything valid in b, and the part of b that was new. An error describes
+// something that was rejected; the rest is still merged.
 func (s *State) Merge(b Bundle) (next *State, added Bundle, err error) {
 	return s.merge(b, fromUntrusted)
 }
@@ -121,7 +122,7 @@ func (s *State) merge(b Bundle, from provenance) (next *State, added Bundle, err
 	var candidates []candidate
 	if len(added.Editions) > 0 {
 		next.history = s.historyAfter(next)
-		// The editions may void passes.
+		// New editions may invalidate certificates, so rebuild the register.
 		for _, p := range s.register.missingFrom(nil) {
 			candidates = append(candidates, candidate{NodeCert: p, from: fromOwnFile})
 		}
@@ -186,8 +187,8 @@ const gossipKeySize = 32
 
 func digestOfSecret(secret []byte) Digest { return digestOf("gossip key", secret) }
 
-// addSecrets keeps only the secrets that the editions name. So whoever has a key also has the revocations that it
-// was made for.
+// addSecrets keeps only the secrets that the editions refer to. A node that has a gossip key therefore also has the
+// revocations that caused the key to be replaced.
 func (s *State) addSecrets(offered [][]byte) (added [][]byte) {
 	offered = offered[:min(len(offered), maxForks)]
 	kept := make(map[Digest][]byte)
@@ -204,8 +205,8 @@ func (s *State) addSecrets(offered [][]byte) (added [][]byte) {
 	return added
 }
 
-// GossipKey returns the key to use, or nil while a secret is missing. It depends on the secrets of all editions,
-// since a node that one of them revokes may have the secret of another.
+// GossipKey returns the key to use, or nil while a secret is missing. The key is derived from the secrets of all
+// editions, because a node that one edition revokes may know the secret of another.
 func (s *State) GossipKey() []byte {
 	if !s.Exists() || slices.ContainsFunc(s.editions, func(e *edition) bool { return s.secrets[e.charter.GossipKey.Digest] == nil }) {
 		return nil
@@ -214,18 +215,19 @@ func (s *State) GossipKey() []byte {
 	return key[:]
 }
 
-// LacksGossipKey reports whether a secret of the charter has not arrived.
+// LacksGossipKey reports whether there is a charter and one of its secrets has not arrived yet.
 func (s *State) LacksGossipKey() bool { return s.Exists() && s.GossipKey() == nil }
 
-// candidate is a pass on its way into the register.
+// candidate is a certificate that may be added to the register.
 type candidate struct {
 	*NodeCert
 	from provenance
-	raw  []byte // nil if the register has had it
+	raw  []byte // nil if the certificate was already registered
 }
 
-// candidatesOf returns the passes that may be news, the latest first. So each slot of the register costs one check
-// and is passed on once, however many passes a thief has signed for it.
+// candidatesOf parses the offered certificates, and returns those that may be new, latest expiry first. Each slot of
+// the register then costs one signature check and is forwarded once, however many certificates an attacker has signed
+// for it.
 func (s *State) candidatesOf(offered [][]byte, from provenance) (candidates []candidate, malformed error) {
 	for _, raw := range offered {
 		if p, err := ParseNodeCert(s.cluster, raw); err != nil {
@@ -238,8 +240,9 @@ func (s *State) candidatesOf(offered [][]byte, from provenance) (candidates []ca
 	return candidates, malformed
 }
 
-// addNodeCerts registers the genuine passes. One may prove the issuer of others, so it repeats while it makes progress.
-// Those that the charter does not know yet come again with the next comparison.
+// addNodeCerts registers the valid candidates. One certificate may establish the issuer of others, so it loops while
+// it makes progress. Certificates that the charter cannot verify yet are dropped; the next comparison with a peer
+// offers them again.
 func (s *State) addNodeCerts(candidates []candidate) (added [][]byte, forged error) {
 	if len(candidates) > 0 {
 		s.register = s.register.clone()
@@ -248,7 +251,7 @@ func (s *State) addNodeCerts(candidates []candidate) (added [][]byte, forged err
 		progress = false
 		var waiting []candidate
 		for _, c := range candidates {
-			// No honest node sends a forgery, so the first one ends the work for its sender.
+			// Honest nodes never send a forgery, so after the first one, ignore the sender's remaining certificates.
 			if IsPattern(s.charter.Grants[c.Grant].Name) || !s.register.wants(c.NodeCert) || forged != nil && c.raw != nil {
 				continue
 			}
@@ -273,9 +276,9 @@ func (s *State) addNodeCerts(candidates []candidate) (added [][]byte, forged err
 func (s *State) enter(p *NodeCert) {
 	switch keys := s.keysOf(p.Grant); {
 	case len(keys) == 1 && !keys[0].Equal(p.Key):
-		s.restrictions++ // the name is contested from now on
+		s.restrictions++ // the name is now contested
 	case len(keys) == 0 && s.hasRival(p.Grant):
-		s.restrictions++ // the node may have taken the name from another
+		s.restrictions++ // this node may have superseded another with the same name
 	}
 	s.register.put(p)
 	if s.isEssential(p.Grant) {
@@ -283,7 +286,7 @@ func (s *State) enter(p *NodeCert) {
 	}
 }
 
-// IsUnregistered reports whether a pass claims a use of a single invitation that the state does not know about.
+// IsUnregistered reports whether p claims to have used a single-name invitation, and s has no record of that use.
 func (s *State) IsUnregistered(p *NodeCert) bool {
 	g, known := s.charter.Grants[p.Grant]
 	if !known || IsPattern(g.Name) || len(g.Keys) > 0 || len(p.signature) == 0 {
@@ -292,11 +295,11 @@ func (s *State) IsUnregistered(p *NodeCert) bool {
 	return !slices.ContainsFunc(s.register.keys(p.Grant), p.Key.Equal)
 }
 
-// Anchors returns the authorities of NewState.
+// Anchors returns the CAs that were passed to NewState.
 func (s *State) Anchors() []*x509.Certificate { return s.anchors }
 
-// Authorities returns those whose own certificates are accepted, and those that have handed over: of the anchors,
-// and of the charter.
+// Authorities splits the given anchors and the charter's CAs into those whose certificates are accepted and those
+// that have been replaced.
 func (s *State) Authorities(anchors []*x509.Certificate) (trusted, retired []*x509.Certificate) {
 	all := slices.Clone(anchors)
 	for _, e := range s.editions {
@@ -319,7 +322,7 @@ func (s *State) Authorities(anchors []*x509.Certificate) (trusted, retired []*x5
 	return trusted, retired
 }
 
-// Retires reports whether an authority has handed over to another.
+// Retires reports whether authority has been replaced by another CA.
 func (s *State) Retires(authority *x509.Certificate) bool {
 	return slices.ContainsFunc(s.editions, func(e *edition) bool { return e.retires(authority) })
 }

@@ -23,14 +23,14 @@ type Store struct {
 	own     atomic.Pointer[NodeCert]
 	changed await.Notifier
 
-	mu           sync.Mutex // of those who change anything. Owner is not called under it
+	mu           sync.Mutex // serializes changes; never held while calling Owner
 	self         Self
 	seeds        []string
 	introduction *SignedCharter
 	files        storeFiles
 }
 
-// Self is what an identity's directory says.
+// Self is the node's own identity, as loaded from its directory.
 type Self struct {
 	Cluster string
 	Name    string
@@ -38,7 +38,7 @@ type Self struct {
 	Anchors []*x509.Certificate
 }
 
-// NewStore reads the files of an identity's directory.
+// NewStore returns a Store that is initialized from the files in an identity directory.
 func NewStore(owner Owner, dir string, self Self) *Store {
 	h := &Store{Owner: owner, self: self}
 	h.files.init(dir)
@@ -47,13 +47,11 @@ func NewStore(owner Owner, dir string, self Self) *Store {
 	return h
 }
 
-// State returns what is known now.
 func (h *Store) State() *State { return h.state.Load() }
 
-// NodeCert returns the identity's latest pass, or nil.
+// NodeCert returns the node's latest certificate, or nil.
 func (h *Store) NodeCert() *NodeCert { return h.own.Load() }
 
-// nodeCertBytes returns the short form of NodeCert, or nil.
 func (h *Store) nodeCertBytes() []byte {
 	if own := h.NodeCert(); own != nil {
 		return own.Bytes()
@@ -61,10 +59,10 @@ func (h *Store) nodeCertBytes() []byte {
 	return nil
 }
 
-// Changed returns a channel that is closed at the next change of the state or the pass.
+// Changed returns a channel that is closed when the state or the node's certificate next changes.
 func (h *Store) Changed() <-chan struct{} { return h.changed.Next() }
 
-// Seeds returns those of the invitation that the identity has come from.
+// Seeds returns the seeds of the invitation with which the node enrolled.
 func (h *Store) Seeds() []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -76,12 +74,13 @@ func (h *Store) RestoreSeeds(i Invitation) {
 	h.change(func() {
 		if len(h.seeds) == 0 && len(i.Seeds) > 0 {
 			h.seeds = slices.Clone(i.Seeds)
-			h.files.stored = checkpoint{} // the file lacks them, so a write is due
+			h.files.stored = checkpoint{} // force a write, because the file lacks the seeds
 		}
 	})
 }
 
-// Introduction returns what the identity may show to a stranger. Only a rebuilt node has one; see [Editor.Introduce].
+// Introduction returns the edition that the node may show to an unknown peer. Only a rebuilt node has one; see
+// [Editor.Introduce].
 func (h *Store) Introduction() (b Bundle) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -91,8 +90,8 @@ func (h *Store) Introduction() (b Bundle) {
 	return b
 }
 
-// change runs f under the lock, and then has the owner follow. It does so also if f finds no news: the caller that has
-// found it may not have got that far.
+// change runs f under the lock, persists the result, and then calls Owner.Apply. It calls Apply even if f changed
+// nothing, because a concurrent caller may have made the same change without having applied it yet.
 func (h *Store) change(f func()) {
 	h.mu.Lock()
 	state, own := h.State(), h.NodeCert()
@@ -106,7 +105,7 @@ func (h *Store) change(f func()) {
 	}
 }
 
-// Merge is State.Merge.
+// Merge merges b into the current state; see [State.Merge].
 func (h *Store) Merge(b Bundle) (added Bundle, err error) {
 	h.change(func() { added, err = h.mergeLocked(b, fromUntrusted) })
 	return added, err
@@ -122,7 +121,8 @@ func (h *Store) mergeLocked(b Bundle, from provenance) (Bundle, error) {
 	return added, err
 }
 
-// Issue is State.Issue with the identity's key. The pass is registered before anybody else can use the invitation.
+// Issue calls [State.Issue] with the node's key. It registers the certificate atomically, so that no other machine
+// can use the same invitation in between.
 func (h *Store) Issue(presented *NodeCert) (p *NodeCert, added Bundle, err error) {
 	h.change(func() {
 		if p, err = h.State().Issue(presented, h.self.Key, time.Now()); err == nil {
@@ -132,8 +132,8 @@ func (h *Store) Issue(presented *NodeCert) (p *NodeCert, added Bundle, err error
 	return p, added, err
 }
 
-// Use makes a pass that the identity has asked for its certificate. No pass of the register gets there by itself, or
-// any issuer could impose a bad one.
+// Use makes p, which this node requested, its certificate. Certificates in the register are never adopted
+// automatically, because any issuer could then impose a bad one.
 func (h *Store) Use(p *NodeCert) (err error) {
 	h.change(func() {
 		if !h.isOwn(p) {
@@ -149,7 +149,7 @@ func (h *Store) isOwn(p *NodeCert) bool {
 	return p.Name == h.self.Name && p.Key.Equal(KeyOf(h.self.Key.Public()))
 }
 
-// Reload follows a reload of the identity, and reads the files that have changed.
+// Reload updates the Store after the identity was reloaded, and reads any files that have changed.
 func (h *Store) Reload(self Self) {
 	h.change(func() {
 		old := h.State()
@@ -160,7 +160,7 @@ func (h *Store) Reload(self Self) {
 		if !slices.EqualFunc(old.anchors, self.Anchors, (*x509.Certificate).Equal) {
 			fresh := NewState(self.Cluster, self.Anchors)
 			fresh.restrictions = old.restrictions + 1
-			fresh, _, _ = fresh.merge(old.MissingFrom(nil), fromOwnFile) // a charter ends with the trust in its authorities
+			fresh, _, _ = fresh.merge(old.MissingFrom(nil), fromOwnFile) // drops editions whose CAs are no longer trusted
 			h.state.Store(fresh)
 			clear(h.files.seen)
 		}
@@ -168,8 +168,8 @@ func (h *Store) Reload(self Self) {
 	})
 }
 
-// Export returns the state and the pass for another process with the same identity, without secrets. It is nil where
-// there is no charter.
+// Export returns the state and the node's certificate, without secrets, for another process with the same identity.
+// It returns nil if there is no charter.
 func (h *Store) Export() []byte {
 	if !h.State().Exists() {
 		return nil
@@ -177,7 +177,7 @@ func (h *Store) Export() []byte {
 	return Stored{Bundle: h.State().MissingFrom(nil).Public(), NodeCert: h.nodeCertBytes()}.Encode()
 }
 
-// Import takes the result of Export. From then on the holder leaves the storing to the exporter.
+// Import merges the result of Export. From then on, the Store leaves writing the files to the exporting process.
 func (h *Store) Import(exported []byte) (err error) {
 	if len(exported) > 0 {
 		h.change(func() {

@@ -13,31 +13,34 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// Both files are secret, since they have the gossip key.
+// Both files are secret, because they contain the gossip key.
 const (
-	// FileSigned is the result of Editor.Sign, in the authority's directory. A node reads a copy of it in its identity's.
+	// FileSigned holds the result of Editor.Sign, in the CA's directory. A node also reads a copy that is placed in
+	// its identity directory.
 	FileSigned = "charter.signed"
 
-	// FileTrust is all that changes about an identity. It is in the identity's directory, or else in the data directory.
+	// FileTrust holds the mutable part of an identity. It is in the identity directory or, if that is read-only, in
+	// the data directory.
 	FileTrust = "trust"
 )
 
 // Stored is the contents of FileTrust.
 type Stored struct {
 	Bundle
-	NodeCert     []byte         `json:"pass,omitempty"`         // the identity's own
-	Seeds        []string       `json:"seeds,omitempty"`        // of its invitation
+	NodeCert     []byte         `json:"pass,omitempty"`         // the node's own certificate
+	Seeds        []string       `json:"seeds,omitempty"`        // from the node's invitation
 	Introduction *SignedCharter `json:"introduction,omitempty"` // see Editor.Introduce
 	History      []byte         `json:"history,omitempty"`      // for deltas; release 0.4 drops it
 }
 
-// Encode returns the text of the file, which can also be read as a Bundle.
+// Encode returns the contents of the file, which can also be parsed as a Bundle.
 func (f Stored) Encode() []byte {
-	text, _ := json.Marshal(f) // it has only bytes and strings
+	text, _ := json.Marshal(f) // cannot fail
 	return append(text, '\n')
 }
 
-// ReadStored returns the contents of FileTrust in dir, with the recent passes. A missing or damaged file counts as empty.
+// ReadStored returns the contents of FileTrust in dir, plus the recently registered certificates. A missing or
+// damaged file counts as empty.
 func ReadStored(dir string) (Stored, error) {
 	text, err := fsutil.ReadRegular(filepath.Join(dir, FileTrust), MaxBundle)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -55,7 +58,7 @@ func ReadStored(dir string) (Stored, error) {
 // contents before it writes.
 type storeFiles struct {
 	signed   string
-	paths    []string // of FileTrust, the preferred one first
+	paths    []string // candidate paths of FileTrust, in order of preference
 	imported bool     // see Import
 	seen     map[string]fs.FileInfo
 	unusable map[string]error
@@ -65,7 +68,8 @@ type storeFiles struct {
 	recent   recentCerts
 }
 
-// checkpoint is what is worth a write. The renewals of other nodes are not, and go along with the next one.
+// checkpoint summarizes the parts of the state that must be persisted: a write is due when it changes. Other nodes'
+// renewals do not change it, and are saved with the next write.
 type checkpoint struct {
 	restrictions uint64
 	secrets      int
@@ -85,7 +89,7 @@ func (h *Store) checkpointLocked() checkpoint {
 	return checkpoint{s.restrictions, len(s.secrets), s.register.size, h.NodeCert()}
 }
 
-// UseDataDir reads the file of a data directory, and writes there while the identity's directory is read-only.
+// UseDataDir also reads FileTrust from a data directory, and writes it there if the identity directory is read-only.
 func (h *Store) UseDataDir(dir string) {
 	h.change(func() {
 		if path := filepath.Join(dir, FileTrust); dir != "" && !slices.Contains(h.files.paths, path) {
@@ -95,7 +99,7 @@ func (h *Store) UseDataDir(dir string) {
 	})
 }
 
-// TakeCopied returns, once, the news that a copy of FileSigned has brought. No other node may have it yet.
+// TakeCopied returns and clears the updates that came from a copy of FileSigned. No other node may have them yet.
 func (h *Store) TakeCopied() (added Bundle) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -103,7 +107,8 @@ func (h *Store) TakeCopied() (added Bundle) {
 	return added
 }
 
-// Problems returns why files cannot be read, and why the state is on no disk.
+// Problems returns an error for each file that cannot be read, and the reason why the state could not be saved, if
+// any.
 func (h *Store) Problems() (unusable []error, unstored error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -130,13 +135,13 @@ func (h *Store) readFilesLocked() {
 	}
 }
 
-// noteStoredLocked records that the FileTrust at path has all that is worth a write.
+// noteStoredLocked records that the FileTrust at path is up to date.
 func (h *Store) noteStoredLocked(path string) {
 	h.files.stored, h.files.unstored = h.checkpointLocked(), nil
 	h.files.recent = recentCerts{base: path}
 }
 
-// hasChanged reports whether a file has come, gone or changed since the last call.
+// hasChanged reports whether a file was created, removed or modified since the last call.
 func (s *storeFiles) hasChanged(path string) bool {
 	before := s.seen[path]
 	now, _ := os.Stat(path) // nil after an error
@@ -147,12 +152,12 @@ func (s *storeFiles) hasChanged(path string) bool {
 	return !os.SameFile(before, now) || !before.ModTime().Equal(now.ModTime()) || before.Size() != now.Size()
 }
 
-// readLocked merges a file, and reports whether it has all that is worth a write.
+// readLocked merges a file, and reports whether the file is up to date with the resulting state.
 func (h *Store) readLocked(path string, from provenance) (complete bool) {
 	delete(h.files.unusable, path)
 	text, err := fsutil.ReadRegular(path, MaxBundle)
 	if errors.Is(err, fs.ErrPermission) {
-		delete(h.files.seen, path) // a new owner does not show as a change
+		delete(h.files.seen, path) // retry next time, because hasChanged does not detect a change of owner
 	}
 	if err == nil {
 		complete, err = h.mergeFileLocked(text, from)
@@ -199,7 +204,7 @@ func (h *Store) writeIfDueLocked() {
 	if h.files.imported || !h.State().Exists() || h.files.stored == h.checkpointLocked() && !h.files.recent.hasSettled() {
 		return
 	}
-	h.readFilesLocked() // another process may know more
+	h.readFilesLocked() // another process may have written newer state
 	if h.writeRecentLocked() {
 		return
 	}

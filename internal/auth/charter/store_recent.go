@@ -9,22 +9,24 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// Each use of a named invitation is stored before the node gets its pass. With a large charter, FileTrust has megabytes,
-// so the new entries of the register go to a small file alongside it, which contains a Bundle with only passes. They
-// move to FileTrust with its next write. Release 0.4 ignores the small file, and fetches those entries from its peers.
+// Each use of a named invitation is persisted before the node receives its certificate. With a large charter,
+// FileTrust is several megabytes, so new register entries are written to a small file alongside it, which contains a
+// Bundle of certificates. They move to FileTrust with its next write. Release 0.4 ignores the small file, and fetches
+// those entries from its peers.
 const (
 	recentSuffix = ".recent"
 
-	// maxRecent is how many passes the small file holds.
+	// maxRecent is the maximum number of certificates in the small file.
 	maxRecent = 256
 
-	// settleTime is how long after the last enrollment the passes move to FileTrust, so that this file is normally complete.
+	// settleTime is how long after the last enrollment the certificates move to FileTrust, so that FileTrust is
+	// normally complete.
 	settleTime = time.Minute
 )
 
-// recentCerts are the entries of the register that a FileTrust lacks.
+// recentCerts holds the register entries that are missing from a FileTrust.
 type recentCerts struct {
-	base  string // the path of that file; empty if it lacks more than these passes
+	base  string // path of that FileTrust; empty if it lacks more than certs
 	certs [][]byte
 	added time.Time
 }
@@ -41,18 +43,19 @@ func (r *recentCerts) hasSettled() bool {
 	return len(r.certs) > 0 && time.Since(r.added) >= settleTime
 }
 
-// readRecent returns the passes alongside the FileTrust at path. A missing or damaged file counts as empty.
+// readRecent returns the certificates in the small file of the FileTrust at path. A missing or damaged file counts as
+// empty.
 func readRecent(path string) [][]byte {
 	text, _ := fsutil.ReadRegular(path+recentSuffix, 2*maxRecent*maxNodeCert)
 	b, _ := ParseBundle(text)
 	return b.NodeCerts
 }
 
-// readRecentLocked merges the passes alongside the FileTrust at path. If another process has dropped some of this
-// one's, a write becomes due.
+// readRecentLocked merges the small file of the FileTrust at path. If another process has overwritten entries that
+// this process added, a write becomes due.
 func (h *Store) readRecentLocked(path string) {
 	certs := readRecent(path)
-	_, _ = h.mergeLocked(Bundle{NodeCerts: certs}, fromOwnFile) // peers have the entries that are damaged
+	_, _ = h.mergeLocked(Bundle{NodeCerts: certs}, fromOwnFile) // damaged entries can be fetched from peers
 	if h.files.recent.base != path {
 		return
 	}
@@ -66,7 +69,7 @@ func (h *Store) readRecentLocked(path string) {
 	}
 }
 
-// writeRecentLocked reports whether it has stored the state without writing FileTrust.
+// writeRecentLocked tries to persist the state by writing only the small file, and reports whether it did.
 func (h *Store) writeRecentLocked() bool {
 	recent, current := &h.files.recent, h.checkpointLocked()
 	reached := h.files.stored
@@ -83,11 +86,11 @@ func (h *Store) writeRecentLocked() bool {
 	return true
 }
 
-// removeRecent follows a write of the FileTrust at path.
+// removeRecent deletes the small file after the FileTrust at path has been written.
 func (s *storeFiles) removeRecent(path string) {
 	path += recentSuffix
-	if !s.hasChanged(path) { // otherwise another process has just added a pass
-		_ = os.Remove(path) // a file that stays only repeats entries
+	if !s.hasChanged(path) { // otherwise another process has just added a certificate
+		_ = os.Remove(path) // a leftover file only duplicates entries
 	}
 	delete(s.seen, path)
 }

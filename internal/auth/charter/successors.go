@@ -8,11 +8,11 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/lru"
 )
 
-// maxRenewals bounds each of the two generations of successors.
+// maxRenewals limits each of the two generations of the renewals cache.
 const maxRenewals = 32768
 
-// renewals remembers the latest valid pass of each key. A renewal keeps the key, so a connection can go on when the
-// certificate of its handshake ends.
+// renewals caches the latest valid certificate for each name and key. A renewal keeps the key, so a connection can
+// stay open after the certificate from its handshake expires.
 type renewals struct {
 	lock   sync.Mutex
 	latest lru.Map[string, *x509.Certificate]
@@ -22,7 +22,7 @@ func holderOf(name string, cert *x509.Certificate) string {
 	return name + " " + string(cert.RawSubjectPublicKeyInfo)
 }
 
-// NoteValid takes a pass that has just passed its check.
+// NoteValid records a certificate that has just been verified.
 func (s *renewals) NoteValid(name string, cert *x509.Certificate) {
 	s.lock.Lock()
 	defer s.lock.Unlock()
@@ -37,7 +37,8 @@ func (s *renewals) laterLocked(holder string, cert *x509.Certificate) *x509.Cert
 	return cert
 }
 
-// Latest returns the latest pass with the name, key and tags of cert that was valid when it was seen, or else cert.
+// Latest returns the latest verified certificate with the same name, key and tags as cert, or cert itself if there is
+// no later one.
 func (h *Store) Latest(cert *x509.Certificate) *x509.Certificate {
 	_, name, tags, err := Describe(cert)
 	if err != nil {
@@ -53,7 +54,8 @@ func (h *Store) Latest(cert *x509.Certificate) *x509.Certificate {
 	return latest
 }
 
-// laterRegistered is for a process that sees no records of members.
+// laterRegistered returns a later certificate for the same key from the register, or cert. It serves processes that
+// do not receive member records, and so never call NoteValid for a renewal.
 func (s *State) laterRegistered(name string, cert *x509.Certificate) *x509.Certificate {
 	owner, _ := s.ownerOf(name)
 	for _, p := range s.register.certsOf(owner) {

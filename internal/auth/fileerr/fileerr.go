@@ -1,5 +1,5 @@
-// Package fileerr marks the errors of loading an identity, so that the program can
-// choose its advice without reading their text. A mark does not change the text.
+// Package fileerr marks errors from loading an identity, so that the CLI can choose its advice without parsing their
+// text. Marking an error does not change its text.
 package fileerr
 
 import "errors"
@@ -11,10 +11,10 @@ type inFile struct {
 
 func (e inFile) Unwrap() error { return e.error }
 
-// In marks err as a fault of the file with that base name.
+// In marks err as caused by the file with the given base name.
 func In(name string, err error) error { return inFile{err, name} }
 
-// File returns the name that In has given err, or "".
+// File returns the file name with which In marked err, or "".
 func File(err error) string {
 	marked, _ := errors.AsType[inFile](err)
 	return marked.name
@@ -24,7 +24,7 @@ type withRemedy struct{ error }
 
 func (e withRemedy) Unwrap() error { return e.error }
 
-// WithRemedy marks an error whose text says what to do.
+// WithRemedy marks an error whose text already tells the user what to do.
 func WithRemedy(err error) error { return withRemedy{err} }
 
 // HasRemedy reports whether WithRemedy has marked err.

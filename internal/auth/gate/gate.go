@@ -1,8 +1,8 @@
 // Package gate pauses the traffic of a node that may have missed a revocation, for example after a restart or a
 // suspend.
 //
-// A trust.Manager reopens the [Gate] once it has asked other members. The connections of sp and netconn each hold a
-// [Permit], which makes them check their peer's certificate again before they resume.
+// A trust.Manager reopens the [Gate] once it has fetched revocations from other members. Each connection of sp and
+// netconn holds a [Permit], which makes it check its peer's certificate again before it resumes.
 package gate
 
 import (
@@ -14,31 +14,32 @@ import (
 	"sync/atomic"
 )
 
-// Why traffic has not passed.
+// Errors for traffic that the gate has blocked.
 var (
 	ErrPaused  = errors.New("this node has just joined or resumed, and is still fetching revocations from other members")
 	ErrStopped = errors.New("this node stopped before it could fetch revocations from other members")
 )
 
-// Gate is shut from the moment that a node may be out of date until it has asked other members. A nil Gate, as
-// that of a node without an identity, is always open. The methods are safe for concurrent use, and take no other lock.
+// A Gate blocks traffic from the moment that a node may have missed a revocation until the node has caught up with
+// other members. A nil Gate, which a node without an identity has, is always open. The methods are safe for
+// concurrent use, and take no lock other than the Gate's.
 type Gate struct {
 	paused chan struct{}
 
-	mu      sync.Mutex                    // held to change this block
-	opening atomic.Pointer[chan struct{}] // closed when the gate opens or ends; nil while it is open
+	mu      sync.Mutex                    // held to modify the fields below
+	opening atomic.Pointer[chan struct{}] // closed when the gate opens or stops; nil while it is open
 	mark    atomic.Uint64
-	sample  atomic.Pointer[clockSample] // nil without Watch
+	sample  atomic.Pointer[clockSample] // nil unless Watch is running
 	stopped atomic.Bool
 }
 
-// Mark counts the calls of Shut.
+// Mark counts the calls to Pause. It lets Open detect a pause that happened during a catch-up.
 type Mark uint64
 
 // New returns an open gate.
 func New() *Gate { return &Gate{paused: make(chan struct{}, 1)} }
 
-// IsOpen reports whether traffic may pass now. It reads the clock.
+// IsOpen reports whether traffic may pass. It reads the clock to detect a suspend.
 func (g *Gate) IsOpen() bool {
 	if g == nil {
 		return true
@@ -47,7 +48,8 @@ func (g *Gate) IsOpen() bool {
 	return g.opening.Load() == nil
 }
 
-// Opening returns nil if the gate is open, and else a channel after whose closing the caller asks again, or ErrEnded.
+// Opening returns a nil channel if the gate is open. Otherwise it returns a channel to wait on before calling again,
+// or ErrStopped.
 func (g *Gate) Opening() (retry <-chan struct{}, err error) {
 	if g == nil {
 		return nil, nil
@@ -63,7 +65,7 @@ func (g *Gate) Opening() (retry <-chan struct{}, err error) {
 	}
 }
 
-// Await returns nil when the gate is open. An error is ErrEnded, or wraps ErrPaused and the cause of ctx.
+// Await waits until the gate is open. Any error is ErrStopped, or wraps ErrPaused and the cause of ctx.
 func (g *Gate) Await(ctx context.Context) error { return awaitOpen(ctx, g.Opening) }
 
 func awaitOpen(ctx context.Context, try func() (retry <-chan struct{}, err error)) error {
@@ -80,7 +82,7 @@ func awaitOpen(ctx context.Context, try func() (retry <-chan struct{}, err error
 	}
 }
 
-// Pause holds up traffic, and voids the answers that members have given so far.
+// Pause blocks traffic, and invalidates the answers that members have given so far.
 func (g *Gate) Pause() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -92,23 +94,23 @@ func (g *Gate) pauseLocked() {
 		return
 	}
 	g.opening.CompareAndSwap(nil, new(make(chan struct{})))
-	g.mark.Add(1) // second, or a Permit could be renewed for this mark at once
+	g.mark.Add(1) // only after closing the gate, or a Permit could be renewed for the new mark
 	select {
 	case g.paused <- struct{}{}:
 	default:
 	}
 }
 
-// Paused has a value after Shut. It is for the one goroutine that opens the gate.
+// Paused returns a channel that receives a value after Pause. Only the goroutine that reopens the gate may read it.
 func (g *Gate) Paused() <-chan struct{} { return g.paused }
 
-// Mark is taken before members are asked, for Open.
+// Mark returns the value to pass to Open. Call it before asking other members.
 func (g *Gate) Mark() Mark {
 	g.noticeSleep()
 	return Mark(g.mark.Load())
 }
 
-// Open lets traffic pass, unless Shut was called after the mark was taken.
+// Open lets traffic pass, unless Pause was called after mark was taken.
 func (g *Gate) Open(mark Mark) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -120,7 +122,8 @@ func (g *Gate) Open(mark Mark) {
 	}
 }
 
-// Stop leaves the gate as it is for good, since nobody would open it any more. Those who wait get ErrEnded.
+// Stop freezes the gate in its current state when the node stops. Callers that are waiting for it to open get
+// ErrStopped.
 func (g *Gate) Stop() {
 	if g == nil {
 		return

@@ -5,15 +5,17 @@ import (
 	"sync/atomic"
 )
 
-// Permit is the right of one connection to carry data. It lapses whenever the gate is shut, and is renewed by a check of
-// the peer after the gate has opened. A nil Permit is always valid. The methods are safe for concurrent use.
+// A Permit allows one connection to carry data. It becomes invalid whenever the gate is paused, and is renewed by
+// checking the peer again after the gate has reopened. A nil Permit is always valid. The methods are safe for
+// concurrent use.
 type Permit struct {
 	gate    *Gate
 	check   func() error
-	checked atomic.Uint64 // the gate's mark before the last check that passed
+	checked atomic.Uint64 // the gate's mark before the last successful check
 }
 
-// Permit returns the Permit of a connection that has had its handshake. check returns why the peer is no longer trusted.
+// Permit returns a Permit for a connection that has completed its handshake. check returns an error if the peer is no
+// longer trusted.
 func (g *Gate) Permit(check func() error) *Permit {
 	if g == nil {
 		return nil
@@ -21,13 +23,13 @@ func (g *Gate) Permit(check func() error) *Permit {
 	return &Permit{gate: g, check: check}
 }
 
-// IsValid reports whether data may pass now. Otherwise the caller needs Renew.
+// IsValid reports whether data may pass. If not, the caller must call Renew.
 func (p *Permit) IsValid() bool {
 	return p == nil || p.gate.IsOpen() && p.checked.Load() == p.gate.mark.Load()
 }
 
-// Renew checks the peer if the Permit has lapsed. While the gate is shut it returns a channel instead, after whose
-// closing the caller tries again. An error is that of the check, or ErrEnded.
+// Renew checks the peer again if the Permit is invalid. While the gate is paused, it instead returns a channel to
+// wait on before retrying. Any error is from the check, or is ErrStopped.
 func (p *Permit) Renew() (retry <-chan struct{}, err error) {
 	for !p.IsValid() {
 		mark := p.gate.mark.Load()
@@ -42,5 +44,5 @@ func (p *Permit) Renew() (retry <-chan struct{}, err error) {
 	return nil, nil
 }
 
-// Await returns nil when the Permit is valid. An error is that of Renew, or wraps ErrPaused and the cause of ctx.
+// Await waits until the Permit is valid. Any error is from Renew, or wraps ErrPaused and the cause of ctx.
 func (p *Permit) Await(ctx context.Context) error { return awaitOpen(ctx, p.Renew) }

@@ -7,20 +7,19 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A process cannot see that it sleeps, only that a clock has jumped since it last looked. A suspend moves the wall
-// clock alone on most systems. SIGSTOP moves both clocks, and a paused machine may move either one first.
+// A process can detect that it was suspended only by noticing that a clock has jumped. On most systems, a suspend
+// advances only the wall clock. SIGSTOP advances both clocks, and a paused virtual machine may advance either one
+// first.
 //
-// Watch only notes that the process runs. Each use of the gate compares that note with the clocks, so it does not
-// matter which goroutine wakes first.
+// Watch only samples the clocks periodically. Every use of the gate compares the clocks with the latest sample,
+// because any goroutine may be the first to run after a suspend.
 const (
 	sampleInterval = 2 * time.Second
-	sleepGap       = 5 * time.Second // between two looks
+	sleepGap       = 5 * time.Second // a longer gap between samples counts as a suspend
 )
 
-// reading is what the two clocks say.
 type reading struct{ wall, monotonic time.Duration }
 
-// clockSample is the latest reading of a clock.
 type clockSample struct {
 	reading
 	clock func() reading
@@ -30,7 +29,7 @@ func (l *clockSample) isStale(now reading) bool {
 	return max(now.wall-l.wall, now.monotonic-l.monotonic) > sleepGap
 }
 
-// Watch makes the gate shut itself after each sleep of the process, until ctx ends.
+// Watch makes the gate pause automatically whenever the process resumes from a suspend, until ctx is done.
 func (g *Gate) Watch(ctx context.Context, ticker await.AlignedTicker) {
 	start := time.Now()
 	g.watch(ctx, ticker, func() reading {
@@ -53,7 +52,7 @@ func (g *Gate) setSample(l *clockSample) {
 	g.sample.Store(l)
 }
 
-// noticeSleep shuts the gate if the process has slept.
+// noticeSleep pauses the gate if the process was suspended since the last sample.
 func (g *Gate) noticeSleep() {
 	if last := g.sample.Load(); last != nil && last.isStale(last.clock()) {
 		g.resample()
@@ -69,7 +68,7 @@ func (g *Gate) resample() {
 	}
 	now := last.clock()
 	if last.isStale(now) {
-		g.pauseLocked() // first, so that whoever sees the new look finds the gate shut
+		g.pauseLocked() // before storing the sample, so that a goroutine that sees the new sample finds the gate paused
 	}
 	g.sample.Store(&clockSample{now, last.clock})
 }

@@ -1,4 +1,5 @@
-// Package policysyntax has the rules for a name or topic in a line of a policy. The scopes of the gateway share them.
+// Package policysyntax defines the syntax of names and topics in a policy. The scopes of gateway tokens use the same
+// syntax.
 package policysyntax
 
 import (
@@ -8,24 +9,24 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// Characters that have a meaning in other languages, and none in a policy.
+// These characters are special in other configuration languages, but not in a policy.
 const (
 	Separators       = ",;|"
 	Quotes           = "\"'`“”„‘’«»"
 	ForeignWildcards = ">+%?#"
 )
 
-// Spelling is the advice for a word with one of those.
+// Spelling is the advice for a word that contains one of those characters.
 const Spelling = "separate names by spaces, without quotes, and use * as the only wildcard"
 
-// AllowsTooMuch ends the warning about a line that evidently allows more than its author meant.
-// The doctor recognizes that warning in a node's report by these words.
+// AllowsTooMuch is the end of the warning about a line that allows more than its author probably intended. "parley
+// doctor" recognizes the warning in a node's report by this text.
 const AllowsTooMuch = wiretext.AllowsTooMuch
 
 // PublishedPolicy is how a warning refers to the charter's policy, as opposed to a node's own file.
 const PublishedPolicy = wiretext.PublishedPolicy
 
-// Match compares s with a pattern in which * stands for any number of bytes.
+// Match reports whether s matches a pattern in which * matches any sequence of bytes.
 func Match(pattern, s string) bool {
 	first, rest, star := strings.Cut(pattern, "*")
 	if !star {
@@ -49,7 +50,7 @@ func Match(pattern, s string) bool {
 	}
 }
 
-// IsOddTopic reports whether a word looks like a list, a quoted topic or a pattern of another broker.
+// IsOddTopic reports whether word looks like a list, a quoted topic or another broker's wildcard pattern.
 func IsOddTopic(word string) bool {
 	if strings.ContainsAny(word, Separators+Quotes) || strings.ContainsFunc(word, IsInvisible) {
 		return true

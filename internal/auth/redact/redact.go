@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// invitation also matches across the line breaks that quoting has escaped.
+// invitation matches an invitation, even if it contains escaped line breaks.
 var invitation = regexp.MustCompile(`(?i)parley1\+([\w=-]|\\+[rnt][ >]*)+`)
 
-// longWord is longer than a label of a host name can be.
+// longWord matches a word that is too long to be a label in a host name.
 var longWord = regexp.MustCompile(`[\w-]{64,}`)
 
 // Invitations returns text with a placeholder for each invitation.
@@ -34,7 +34,7 @@ func HasInvitation(text string) bool {
 // No valid address has such a word.
 func HasLongWord(text string) bool { return longWord.MatchString(text) }
 
-// LongWords returns text with a placeholder for each such word.
+// LongWords returns text with a placeholder for each word that HasLongWord detects.
 func LongWords(text string) string { return longWord.ReplaceAllString(text, "(possibly a secret)") }
 
 // Writer returns a writer for a log that applies [Invitations] to each write. Each write must be a whole record,

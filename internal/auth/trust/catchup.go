@@ -13,36 +13,36 @@ import (
 	"github.com/parley-mesh/parley/internal/net/middlebox"
 )
 
-// A node that starts, wakes or was alone may have missed a revocation. Its gate is shut until it has asked its seeds,
-// the members that it knows, and some that those name. That is a catch-up; catchup_status.go says when
-// one has heard enough.
+// A node that starts, resumes or was isolated may have missed a revocation. Its gate stays paused until it has
+// greeted its seeds, the members that it knows, and some members that they list. This process is a catch-up.
+// catchup_status.go decides when a catch-up has enough answers.
 
 const (
-	// maxPerSource bounds the remembered members that a catch-up asks, and the listed ones.
+	// maxPerSource limits how many remembered members a catch-up asks, and separately how many listed members.
 	maxPerSource = 8
 
-	// maxCatchUp ends the wait of a node that hears members, and gets no answer from them. Without a network the node
-	// begins anew, for as long as it lists members as alive.
+	// maxCatchUp limits how long a node waits if it receives gossip from members but none answers its greeting. A
+	// node without a network instead restarts the catch-up, for as long as it lists members as alive.
 	maxCatchUp = time.Minute
 )
 
-// catchUps runs one catchUp each time the gate closes.
+// catchUps runs one catchUp each time the gate is paused.
 type catchUps struct {
 	manager *Manager
 	changed await.Notifier
 
-	mu       sync.Mutex // the node may hold its own lock, so it is not called under this one
+	mu       sync.Mutex // never call the node while holding mu, because the node may call in with its own lock held
 	current  *catchUp   // nil while the gate is open
-	version  int        // counts the changes of current
+	version  int        // incremented by every change
 	answered []netip.AddrPort
-	visit    visit // the latest
+	visit    visit // the latest visit
 }
 
-// visit is a greeting by a member that knows of no other revocations than this node. If that member then joins as the
-// first peer, the node need not ask back.
+// visit records an incoming greeting from a member that knows the same revocations as this node. If that member then
+// joins as the first peer, this node need not greet it in return.
 type visit struct {
 	name string
-	at   time.Time // by the wall clock, which goes on in a sleep
+	at   time.Time // wall clock time, which keeps advancing during a suspend
 }
 
 func (q *catchUps) noteVisit(name string) {
@@ -53,12 +53,13 @@ func (q *catchUps) noteVisit(name string) {
 type catchUp struct {
 	mark     gate.Mark
 	started  time.Time
-	offline  time.Time // when the node last seemed to have no network. Only advance uses it
+	offline  time.Time // when the node last seemed to have no network; used only by advance
 	attempts []*attempt
-	visitor  string // see visit; empty after a sleep
+	visitor  string // see visit; empty after a suspend
 }
 
-// attempt is one greeting, or a join whose seeds are still to come. catchUps.mu guards it until done is closed.
+// attempt is one greeting, or a placeholder for a join that has not greeted its seeds yet. catchUps.mu guards it
+// until done is closed.
 type attempt struct {
 	addr    netip.AddrPort // zero for a join
 	started time.Time
@@ -69,15 +70,15 @@ type attempt struct {
 	done     chan struct{}
 }
 
-// record stores progress. A peer that has been identified stays so while it is dialed again, because the catch-up
-// must keep waiting for a member.
+// record stores the attempt's progress. It keeps an identified peer's certificate during a redial, because the
+// catch-up must keep waiting for a member.
 func (a *attempt) record(p progress) {
 	if a.connected == nil || p.connected != nil {
 		a.progress = p
 	}
 }
 
-// change runs f under the lock, and has the catch-up look again.
+// change runs f under the lock, and wakes the goroutine that evaluates the catch-up.
 func (q *catchUps) change(f func()) {
 	q.mu.Lock()
 	f()
@@ -86,7 +87,7 @@ func (q *catchUps) change(f func()) {
 	q.changed.Notify()
 }
 
-// currentLocked returns the catch-up for the latest shutting of the gate, or nil. q.mu is held.
+// currentLocked returns the catch-up for the latest pause of the gate, or nil if the gate is open. q.mu is held.
 func (q *catchUps) currentLocked() *catchUp {
 	gate := q.manager.cfg.Gate
 	if gate.IsOpen() {
@@ -97,7 +98,7 @@ func (q *catchUps) currentLocked() *catchUp {
 	return q.current
 }
 
-// startLocked shuts the gate, unless a catch-up is under way. q.mu is held.
+// startLocked pauses the gate, unless a catch-up is in progress. q.mu is held.
 func (q *catchUps) startLocked() {
 	if q.currentLocked() == nil {
 		q.manager.cfg.Gate.Pause()
@@ -108,7 +109,7 @@ func (q *catchUps) startLocked() {
 	}
 }
 
-// addLocked returns a new attempt, which counts for the catch-up if there is one. q.mu is held.
+// addLocked returns a new attempt, and adds it to the current catch-up if there is one. q.mu is held.
 func (q *catchUps) addLocked(addr netip.AddrPort) *attempt {
 	a := &attempt{addr: addr, started: time.Now(), done: make(chan struct{})}
 	if in := q.currentLocked(); in != nil {
@@ -122,8 +123,8 @@ func (q *catchUps) finish(a *attempt, o outcome, err error) {
 	close(a.done)
 }
 
-// ask greets a node on a goroutine of its own, unless the catch-up is doing so just now. The greeting outlasts the
-// catch-up, since a late answer is better than none.
+// ask greets a node in a new goroutine, unless the catch-up has just done so. The greeting may outlive the catch-up,
+// because a late answer is still useful.
 func (q *catchUps) ask(addr netip.AddrPort) (a *attempt) {
 	k, isNew := q.manager, false
 	q.change(func() {
@@ -170,7 +171,8 @@ func (q *catchUps) run() {
 	}
 }
 
-// advance asks whom the catch-up has yet to ask, or ends it. It reports whether there was one.
+// advance greets the nodes that the current catch-up still has to ask, or finishes it. It reports whether a catch-up
+// was in progress.
 func (q *catchUps) advance(members *memberCache) bool {
 	k := q.manager
 	q.mu.Lock()
@@ -195,7 +197,7 @@ func (q *catchUps) advance(members *memberCache) bool {
 	switch {
 	case time.Since(in.started) < maxCatchUp:
 		for _, addr := range t.toAsk() {
-			q.ask(addr) // a change, so the catch-up goes on
+			q.ask(addr) // increments version, so the gate stays paused
 		}
 		if !t.isEnough() {
 			return true
@@ -219,7 +221,8 @@ func (q *catchUps) advance(members *memberCache) bool {
 	return true
 }
 
-// memberCache remembers who is a member until the identity changes, since a catch-up asks that many times.
+// memberCache caches which certificates belong to members until the identity changes, because a catch-up checks each
+// certificate many times.
 type memberCache struct {
 	until <-chan struct{}
 	names map[*x509.Certificate]string
@@ -237,11 +240,12 @@ func (r *memberCache) of(k *Manager) func(*x509.Certificate) string {
 	}
 }
 
-// MarkStale begins a catch-up, or makes the one that is under way look at the member list again. It does not wait, and
-// does not call the node.
+// MarkStale starts a catch-up, or makes the current one read the member list again. It neither blocks nor calls the
+// node.
 func (k *Manager) MarkStale() { k.catchUps.change(k.catchUps.startLocked) }
 
-// BeginJoin is Doubt for a node that is about to Greet its seeds. The catch-up waits for end as it does for an answer.
+// BeginJoin is like MarkStale, for a node that is about to Greet its seeds. The catch-up waits for the call to end as
+// if it were an answer.
 func (k *Manager) BeginJoin() (end func()) {
 	q := &k.catchUps
 	var a *attempt
@@ -252,9 +256,10 @@ func (k *Manager) BeginJoin() (end func()) {
 	return func() { q.finish(a, outcome{}, nil) }
 }
 
-// Greet precedes a join at addr. prolong is called now and then while the node there is answering.
+// Greet exchanges charters with the node at addr before a join. It calls extend periodically while that node is still
+// responding.
 //
-// Errors: *DialError, *RenewalError, *Refusal, ErrLegacyPeer, the cause of ctx, and those of TLS.
+// It returns a *DialError, *RenewalError or *Refusal, ErrLegacyPeer, the cause of ctx, or a TLS error.
 func (k *Manager) Greet(ctx context.Context, addr netip.AddrPort, extend func()) error {
 	q := &k.catchUps
 	a := q.ask(addr)
@@ -279,8 +284,8 @@ func (k *Manager) Greet(ctx context.Context, addr netip.AddrPort, extend func())
 	}
 }
 
-// isAnswering reports whether a join still waits for its greeting. Only a known member may take long. The greeting of
-// another node goes on, and serves the next attempt.
+// isAnswering reports whether a join should keep waiting for its greeting. Only a known member may take long. A
+// greeting to any other node continues in the background, and benefits the next attempt.
 func (k *Manager) isAnswering(p progress, taken time.Duration) bool {
 	switch {
 	case p.connected == nil:
@@ -292,10 +297,10 @@ func (k *Manager) isAnswering(p progress, taken time.Duration) bool {
 	return err == nil
 }
 
-// Consult greets the node at addr, and does not wait.
+// Consult greets the node at addr in the background.
 func (k *Manager) Consult(addr netip.AddrPort) { k.catchUps.ask(addr) }
 
-// Answered returns where members have answered the latest catch-up.
+// Answered returns the addresses of the members that answered the latest catch-up.
 func (k *Manager) Answered() []netip.AddrPort {
 	q := &k.catchUps
 	q.mu.Lock()

@@ -11,12 +11,12 @@ import (
 type catchUpStatus struct {
 	now            time.Time
 	timeout, grace time.Duration
-	attempts       []attempt // in the order in which they began
+	attempts       []attempt // in order of their start
 	remembered     []Contact
-	listed         []Contact                      // as alive
-	nameOf         func(*x509.Certificate) string // empty unless it is a member, by all that is known by now
+	listed         []Contact                      // members that are listed as alive
+	nameOf         func(*x509.Certificate) string // returns "" unless the certificate is currently known to be a member's
 
-	answers []attempt // the first of each member, in the order in which they ended
+	answers []attempt // the first answer from each member, in order of completion
 }
 
 func (t *catchUpStatus) count() {
@@ -30,7 +30,8 @@ func (t *catchUpStatus) count() {
 	}
 }
 
-// enoughAnswers is the number of members, beyond seeds and remembered ones, after which no further one is asked.
+// enoughAnswers is the number of received or expected answers at which a catch-up stops asking more nodes. Seeds and
+// remembered members are always asked.
 const enoughAnswers = 3
 
 // toAsk returns the nodes to greet now.
@@ -68,7 +69,7 @@ func (t *catchUpStatus) toAsk() (addrs []netip.AddrPort) {
 	return addrs
 }
 
-// candidates returns the listed members, and then those that members have named.
+// candidates returns the addresses of the listed members, followed by those that the answers listed.
 func (t *catchUpStatus) candidates() (addrs []netip.AddrPort) {
 	for _, c := range t.listed {
 		addrs = append(addrs, c.Addr)
@@ -83,8 +84,8 @@ func (t *catchUpStatus) candidates() (addrs []netip.AddrPort) {
 	return addrs
 }
 
-// needsRetry reports whether an attempt may have failed only because this node had no network yet. Otherwise a
-// laptop would believe whichever node it reaches first.
+// needsRetry reports whether an attempt may have failed only because this node had no network yet. Without retries, a
+// laptop that resumes would trust whichever node it reached first.
 func (t *catchUpStatus) needsRetry(a attempt) bool {
 	failed := !a.finished.IsZero()
 	switch {
@@ -100,7 +101,8 @@ func (t *catchUpStatus) needsRetry(a attempt) bool {
 	return len(t.listed) > 0 && t.now.Sub(a.started) >= a.handshakeTime(t.timeout)
 }
 
-// isEnough reports whether the gate may open. The first answer starts no clock, since it may be the thief's.
+// isEnough reports whether the gate may open. The grace period starts only with the second answer, because the first
+// may come from a revoked node.
 func (t *catchUpStatus) isEnough() bool {
 	switch {
 	case len(t.answers) == 0 && len(t.listed) > 0:
@@ -111,7 +113,8 @@ func (t *catchUpStatus) isEnough() bool {
 	return !slices.ContainsFunc(t.attempts, t.isAwaited)
 }
 
-// isAwaited reports whether an attempt may still bring news. A member that is answering gets its time.
+// isAwaited reports whether an attempt may still produce an answer. Once the peer is identified as a member, the
+// attempt has no time limit here.
 func (t *catchUpStatus) isAwaited(a attempt) bool {
 	return a.finished.IsZero() && (t.now.Sub(a.started) < a.handshakeTime(t.timeout) || t.nameOf(a.connected) != "")
 }

@@ -6,8 +6,8 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// Create makes the identity of a cluster's first node in dir. That node is an issuer, and signs its own first pass.
-// Found signs the desk's decisions too, and returns the result of charter.Editor.Sign.
+// Create creates the identity of a cluster's first node in dir. That node is an issuer, and signs its own first
+// certificate. Create also signs the editor's pending decisions, and returns the result of charter.Editor.Sign.
 func Create(editor *charter.Editor, dir, name string, tags map[string]string) (signed []byte, err error) {
 	created, signed, err := admitIssuer(editor, dir, name, tags)
 	if err != nil {
@@ -16,9 +16,9 @@ func Create(editor *charter.Editor, dir, name string, tags map[string]string) (s
 	return signed, created.write(dir)
 }
 
-// Rebuild is [Found] for a cluster that exists, so it needs no running issuer. The name must be free or revoked.
-// The desk may be out of date: nodes that it does not know accept the new node, and send it their charter.
-// The node joins through the seeds, if there are any.
+// Rebuild is like [Create] for an existing cluster, and needs no running issuer. The name must be free or revoked.
+// The editor may be out of date: nodes that it does not know will accept the new node and send it their charter. The
+// node joins through seeds, if there are any.
 func Rebuild(editor *charter.Editor, dir, name string, tags map[string]string, seeds []string) (signed []byte, err error) {
 	if err := mergeStored(editor, dir); err != nil {
 		return nil, err
@@ -36,7 +36,7 @@ func Rebuild(editor *charter.Editor, dir, name string, tags map[string]string, s
 	return signed, created.write(dir)
 }
 
-// mergeStored keeps the charter of a former identity in dir, which may have the only copy of a revocation.
+// mergeStored merges the charter of a former identity in dir, which may hold the only copy of a revocation.
 func mergeStored(editor *charter.Editor, dir string) error {
 	stored, err := readStored(dir)
 	if err != nil {
@@ -45,7 +45,7 @@ func mergeStored(editor *charter.Editor, dir string) error {
 	if err := editor.Merge(stored.Bundle.Encode()); err == charter.ErrReplaced {
 		return err
 	}
-	return nil // any other error is about the charter of another cluster
+	return nil // any other error means that the charter belongs to another cluster
 }
 
 func admitIssuer(editor *charter.Editor, dir, name string, tags map[string]string) (created newIdentity, signed []byte, err error) {

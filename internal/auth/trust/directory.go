@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// newIdentity is what a node has after its admission.
+// newIdentity holds the contents of a newly admitted node's identity directory.
 type newIdentity struct {
 	key       crypto.Signer
 	authority *x509.Certificate
@@ -26,10 +26,11 @@ type newIdentity struct {
 	pass      *charter.NodeCert
 	seeds     []string
 
-	introduction *charter.SignedCharter // of a rebuilt node
+	introduction *charter.SignedCharter // set only for a rebuilt node
 }
 
-// write ends with node.crt. After a crash before that, the admission is repeated with the pending key.
+// write saves the identity in dir. It writes node.crt last, so that after a crash the enrollment is repeated with the
+// pending key.
 func (n newIdentity) write(dir string) error {
 	known, _, err := n.known.Merge(charter.Bundle{NodeCerts: [][]byte{n.pass.Bytes()}})
 	if err != nil {
@@ -50,13 +51,14 @@ func (n newIdentity) write(dir string) error {
 			return unwritable(dir, err)
 		}
 	}
-	_ = os.Remove(pendingPath(dir, n.pass.Grant)) // it is a copy of node.key
+	_ = os.Remove(pendingPath(dir, n.pass.Grant)) // node.key now holds the same key
 	return nil
 }
 
-// authoritiesWith returns the text of ca.crt. If dir has a file with that authority, its further authorities are kept.
+// authoritiesWith returns the contents for ca.crt. If the existing file in dir contains authority, it is kept, along
+// with any other CAs in it.
 func authoritiesWith(dir string, authority *x509.Certificate) []byte {
-	text, _ := fsutil.ReadRegular(filepath.Join(dir, identity.FileAuthority), fsutil.MiB) // a new identity has none
+	text, _ := fsutil.ReadRegular(filepath.Join(dir, identity.FileAuthority), fsutil.MiB) // a new identity has no such file
 	for block, rest := pem.Decode(bytes.TrimPrefix(text, []byte("\ufeff"))); block != nil; block, rest = pem.Decode(rest) {
 		if bytes.Equal(block.Bytes, authority.Raw) {
 			return text
@@ -65,13 +67,13 @@ func authoritiesWith(dir string, authority *x509.Certificate) []byte {
 	return encodeCertificate(authority.Raw)
 }
 
-// readStored returns what a former identity in dir has known.
+// readStored returns the stored charter of a former identity in dir.
 func readStored(dir string) (charter.Stored, error) {
 	stored, err := charter.ReadStored(dir)
 	if errors.Is(err, fs.ErrPermission) {
 		return stored, fmt.Errorf("the charter in %s cannot be read, and a new identity would erase it: %w; repeat the command as the owner of that directory", dir, err)
 	}
-	return stored, nil // what is no readable file has no charter
+	return stored, nil // treat any other unreadable file as empty
 }
 
 func unwritable(dir string, err error) error {
@@ -83,7 +85,7 @@ func encodeCertificate(der []byte) []byte {
 }
 
 func encodeKey(key crypto.Signer) []byte {
-	der, _ := x509.MarshalPKCS8PrivateKey(key) // it is one of Ed25519
+	der, _ := x509.MarshalPKCS8PrivateKey(key) // cannot fail for Ed25519
 	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
 }
 
@@ -96,12 +98,13 @@ func readPEM(path string) ([]byte, error) {
 	return nil, err
 }
 
-// pendingPath names the invitation, so that the next one never admits a key that was stolen with the disk.
+// pendingPath returns the path of the key for an enrollment in progress. The name includes the grant, so that a later
+// invitation never admits a key that was stolen with the disk.
 func pendingPath(dir string, grant charter.ID) string {
 	return filepath.Join(dir, identity.FileKey+"."+grant.String())
 }
 
-// pendingKey returns the key that applies with an invitation, and makes it if there is none.
+// pendingKey returns the key with which the node applies for a grant, and generates it on first use.
 func pendingKey(dir string, grant charter.ID) (crypto.Signer, error) {
 	path := pendingPath(dir, grant)
 	der, err := readPEM(path)
@@ -122,7 +125,7 @@ func pendingKey(dir string, grant charter.ID) (crypto.Signer, error) {
 	return key, nil
 }
 
-// newKey makes a key, and the directory for it.
+// newKey creates dir and generates a key.
 func newKey(dir string) (crypto.Signer, error) {
 	if err := fsutil.MkdirAll(dir, 0o700); err != nil {
 		return nil, unwritable(dir, err)

@@ -24,26 +24,26 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
-// Network leads a process without a node to its seeds.
+// Network resolves and dials seeds for a process that has no node yet.
 type Network interface {
 	Resolve(ctx context.Context, seed string) ([]netip.AddrPort, error)
 	Dial(context.Context, Contact) (net.Conn, error)
 }
 
-// ErrNoSeed means that no seed has given a certificate, for reasons that may pass.
+// ErrNoSeed means that no seed issued a certificate, for reasons that may be temporary.
 var ErrNoSeed = errors.New("no seed has admitted this node")
 
-// ErrSeedsBusy accompanies ErrNoSeed if a seed has accepted the connection but has not served it, as in a mass start, and
-// no seed has given another reason.
+// ErrSeedsBusy accompanies ErrNoSeed if a seed accepted the connection but did not serve it, as happens when many
+// nodes start together, and no seed gave another reason.
 var ErrSeedsBusy = errors.New("the seeds are busy")
 
-// busyError marks a failure that overload can cause. Its text is that of the failure.
+// busyError marks an error that may be caused by overload, without changing its text.
 type busyError struct{ error }
 
 func (e busyError) Unwrap() []error { return []error{e.error, ErrSeedsBusy} }
 
-// isOverload reports whether the failure of a greeting can come from an overloaded peer, which closes the connections
-// that exceed its limits and is slow on the others.
+// isOverload reports whether a greeting may have failed because the peer is overloaded. Such a peer closes the
+// connections that exceed its limits, and responds slowly on the others.
 func isOverload(err error) bool {
 	if refusal, ok := err.(*Refusal); ok {
 		return refusal.Busy
@@ -55,16 +55,16 @@ func isOverload(err error) bool {
 	return sockerr.Reset(err) || slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) })
 }
 
-// Enroll makes one attempt to turn an invitation into an identity directory. The private key is made there, and stays
-// there between attempts, so that a lost answer does not spend the invitation. The new identity keeps the charter of a
-// former one in dir, which may be newer than the seed's.
+// Enroll makes one attempt to turn an invitation into an identity directory. The private key is generated in dir and
+// kept there between attempts, so that a lost answer does not use up the invitation. The new identity keeps the
+// charter of any former identity in dir, which may be newer than the seed's.
 //
-// Errors: *RejectedError, ErrNoSeed, or that the directory cannot be written.
+// It returns a *RejectedError, ErrNoSeed, or an error if the directory cannot be written.
 func Enroll(ctx context.Context, network Network, dir, name string, i charter.Invitation, moreSeeds []string) error {
 	return enroll(ctx, network, dir, name, i, moreSeeds, false)
 }
 
-// enroll is Enroll. If the seeds were busy, it asks them in random order and further apart.
+// enroll implements Enroll. If wereBusy is set, it asks the seeds in random order and with longer delays.
 func enroll(ctx context.Context, network Network, dir, name string, i charter.Invitation, moreSeeds []string, wereBusy bool) error {
 	key, err := pendingKey(dir, i.Grant())
 	if err != nil {
@@ -87,7 +87,7 @@ func enroll(ctx context.Context, network Network, dir, name string, i charter.In
 		if created.authority == nil {
 			return errors.New("it belongs to a cluster with a different CA")
 		}
-		// The check of the pass fails if something that it needs was rejected.
+		// Merge errors can be ignored: checkIssued fails if anything that it needs was rejected.
 		created.known, _, _ = charter.NewState(i.Cluster, []*x509.Certificate{created.authority}).Merge(former.Bundle)
 		created.known, _, _ = created.known.Merge(a.Update.Bundle)
 		created.pass, err = checkIssued(created.known, request, a.NodeCert, clock)
@@ -102,14 +102,14 @@ func enroll(ctx context.Context, network Network, dir, name string, i charter.In
 	return created.write(dir)
 }
 
-// A seed is asked so long after the one before it, and so many of its addresses are.
+// Delays between requests to successive seeds or addresses, and the number of addresses tried per seed.
 const (
 	seedGap      = 300 * time.Millisecond
-	busySeedGap  = 5 * time.Second // a second request for the same node adds to the load
+	busySeedGap  = 5 * time.Second // longer, because each extra request adds to the overload
 	maxAddresses = 4
 )
 
-// askSeeds asks for a pass until accept takes an answer. It calls accept for one answer at a time.
+// askSeeds requests a certificate from the seeds until accept returns nil. Calls to accept are serialized.
 func askSeeds(ctx context.Context, network Network, seeds []string, gap time.Duration, own *tls.Config, accept func(a answer, clock int64) error) error {
 	if len(seeds) == 0 {
 		return fmt.Errorf("%w: no seeds were given", ErrNoSeed)
@@ -132,7 +132,7 @@ func askSeeds(ctx context.Context, network Network, seeds []string, gap time.Dur
 			if err == nil && !accepted {
 				err = accept(a, clock)
 			}
-			// A reason says more than a busy address, and that says more than a dead one.
+			// Keep the most informative error: a rejection, then a busy address, then an unreachable one.
 			_, refused := errs[i].(*Refusal)
 			if _, refuses := err.(*Refusal); !refused && (refuses || !errors.Is(errs[i], ErrSeedsBusy)) {
 				errs[i] = err

@@ -10,21 +10,22 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// GossipKey is a key, and since when the cluster uses it.
+// GossipKey is a gossip encryption key and the time since which the cluster has used it.
 type GossipKey struct {
 	Secret []byte    `json:"secret"`
 	Since  time.Time `json:"since"`
 }
 
-// ring makes the node's gossip keys follow the charter. A new key is accepted at once, and sent with once all nodes
-// can have it. The former one is accepted for a while longer. So no packet is lost, and no node must be asked.
+// ring keeps the node's gossip keyring in step with the charter. A new key is accepted immediately, but is used for
+// sending only once all nodes can have received it. The previous key remains accepted for a while. Rotation therefore
+// loses no packets and needs no coordination.
 type ring struct {
 	manager *Manager
 
 	mu       sync.Mutex
 	next     []byte // the charter's key
 	useAt    time.Time
-	accepted []acceptedKey // the latest last
+	accepted []acceptedKey // oldest first
 }
 
 type acceptedKey struct {
@@ -32,10 +33,10 @@ type acceptedKey struct {
 	until  time.Time
 }
 
-// maxAccepted leaves room for the primary key and the next one in a ring of eight.
+// maxAccepted leaves two of the keyring's eight slots for the primary key and the next one.
 const maxAccepted = 6
 
-// update takes the step that is due.
+// update performs whichever step of a key rotation is due.
 func (r *ring) update() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -45,9 +46,9 @@ func (r *ring) update() {
 		return
 	}
 	if key := known.GossipKey(); key != nil && !bytes.Equal(key, r.next) {
-		r.addLocked(r.next) // others may have begun to use it
+		r.addLocked(r.next) // other nodes may already be sending with it
 		r.next, r.useAt = key, time.Now()
-		if k.cfg.Gate.IsOpen() && !k.node.IsAlone() { // otherwise it is this node that is late
+		if k.cfg.Gate.IsOpen() && !k.node.IsAlone() { // otherwise this node is the late one, and must switch immediately
 			r.useAt = r.useAt.Add(k.settleTime())
 		}
 	}
@@ -60,7 +61,7 @@ func (r *ring) update() {
 	r.installLocked(primary)
 }
 
-// isChanging reports whether a later step will be due.
+// isChanging reports whether a key rotation is in progress.
 func (r *ring) isChanging() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -78,7 +79,7 @@ func (r *ring) addLocked(secret []byte) {
 
 func isKey(secret []byte) bool { return slices.Contains([]int{16, 24, 32}, len(secret)) }
 
-// installLocked hands the keys to the node. r.mu is held.
+// installLocked passes the keys to the node. r.mu is held.
 func (r *ring) installLocked(primary GossipKey) {
 	r.accepted = slices.DeleteFunc(r.accepted, func(a acceptedKey) bool { return time.Now().After(a.until) })
 	var others [][]byte
@@ -91,7 +92,7 @@ func (r *ring) installLocked(primary GossipKey) {
 	r.manager.node.SetGossipKeys(primary, others)
 }
 
-// accept takes the key that a member sends with, for a node that joins in the middle of a change.
+// accept temporarily accepts the key that a member sends with. A node needs this if it joins during a rotation.
 func (r *ring) accept(secret []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -101,8 +102,8 @@ func (r *ring) accept(secret []byte) {
 	}
 }
 
-// adoptMajority makes the key of the members that have answered this node's own, if it has no better source: in a
-// command whose file has missed a rotation, and while no member has the charter's key.
+// adoptMajority switches to the key that most answering members use, if this node has no better source. That is the
+// case for a command whose key file missed a rotation, and for a node that cannot obtain the charter's key.
 func (r *ring) adoptMajority(answers []attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -118,8 +119,8 @@ func (r *ring) adoptMajority(answers []attempt) {
 	}
 }
 
-// mostUsed returns the key that most members have answered with, since one of them may lie. In a tie it returns own if
-// that is among them, and otherwise the latest.
+// mostUsed returns the key that most members reported, because a single member may lie. In a tie, it prefers own, and
+// then the newest key.
 func mostUsed(own GossipKey, answers []attempt) GossipKey {
 	users := make(map[string]int)
 	var keys []GossipKey
@@ -139,7 +140,8 @@ func mostUsed(own GossipKey, answers []attempt) GossipKey {
 	return best
 }
 
-// runKeyUpdates follows the charter and its key until the node stops. It waits for no peer.
+// runKeyUpdates keeps the keyring in step with the charter, and forwards charters that were copied to this node,
+// until the node stops. It never waits for a peer.
 func (k *Manager) runKeyUpdates() {
 	for {
 		changed := k.store.Changed()
@@ -159,8 +161,8 @@ func (k *Manager) runKeyUpdates() {
 	}
 }
 
-// awaitKeys waits for changed or next, and returns false when the node stops. Without next, news ends the wait after a
-// pause, since any host can cause it.
+// awaitKeys waits for changed or next, and returns false when the node stops. If next is nil, updates also ends the
+// wait, but only after a delay, because any host can trigger it.
 func (k *Manager) awaitKeys(changed, updates <-chan struct{}, next <-chan time.Time) bool {
 	for {
 		if next != nil {
@@ -179,11 +181,11 @@ func (k *Manager) awaitKeys(changed, updates <-chan struct{}, next <-chan time.T
 	}
 }
 
-// runKeyRecovery greets a member while the node lacks the charter's key, and when packets come that it cannot read: each
-// revocation replaces the key, so the node may have missed one.
+// runKeyRecovery greets a member while the node lacks the charter's key, and when packets arrive that it cannot
+// decrypt. Every revocation replaces the key, so such packets suggest that the node has missed one.
 func (k *Manager) runKeyRecovery() {
 	fetches := await.Backoff{Min: k.cfg.Grace / 4, Max: 5 * k.cfg.Timeout}
-	foreignBackoff := await.Backoff{Min: k.cfg.Timeout, Max: 30 * k.cfg.Timeout} // a revoked node may send for ever
+	foreignBackoff := await.Backoff{Min: k.cfg.Timeout, Max: 30 * k.cfg.Timeout} // a revoked node may keep sending indefinitely
 	var foreign uint64
 	var notBefore time.Time
 	withLeaves := true
@@ -220,8 +222,8 @@ func (k *Manager) runKeyRecovery() {
 	}
 }
 
-// greetAnyMember chooses a live member at random. Every other call includes the leaves, since the authority's file may
-// have been carried to one.
+// greetAnyMember greets a random live member. The caller includes leaves on every other call, because the CA's file
+// may have been copied to a leaf.
 func (k *Manager) greetAnyMember(withLeaves bool) {
 	ctx, cancel := context.WithTimeout(k.ctx, briefGreeting)
 	defer cancel()
@@ -231,6 +233,6 @@ func (k *Manager) greetAnyMember(withLeaves bool) {
 		members = k.node.Nodes()
 	}
 	if i := slices.IndexFunc(members, isAlive); i >= 0 {
-		_, _ = k.greetBriefly(ctx, members[i].Contact, hello{}, 2*k.cfg.Timeout) // the caller tries another one later
+		_, _ = k.greetBriefly(ctx, members[i].Contact, hello{}, 2*k.cfg.Timeout) // the caller tries another member later
 	}
 }
