@@ -96,9 +96,9 @@ func (m *Messenger) Watch(ctx context.Context, group string) iter.Seq[Group] {
 // Call it after the node has left the group. Do not call it from one of those handlers.
 func (m *Messenger) DrainGroup(ctx context.Context, group string) error {
 	count := m.groups.countersOf(&codec.Job{Group: withAt(group)})
-	pause := await.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
+	backoff := await.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
 	for count.active.Load() > 0 {
-		if !pause.Sleep(ctx) {
+		if !backoff.Sleep(ctx) {
 			return fmt.Errorf("unicast: drain %s: %d handlers still running: %w", group, count.active.Load(), await.Cause(ctx))
 		}
 	}

@@ -60,7 +60,7 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 	c := m.newCallState(ctx)
 	defer m.releaseCallState(c)
 	c.used = true
-	for pause, awaitDial := streamBackoff, false; ; awaitDial = true {
+	for backoff, awaitDial := streamBackoff, false; ; awaitDial = true {
 		members, err := g.awaitList(c.ctx, group)
 		if err != nil {
 			return nil, notDelivered("", err)
@@ -92,7 +92,7 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 			// Each member has rejected the stream for a reason that a retry would not change.
 			return nil, failure
 		}
-		if !pause.Sleep(c.ctx) {
+		if !backoff.Sleep(c.ctx) {
 			failure.Err = wiring.Interrupted(failure.Err, await.Cause(c.ctx))
 			return nil, failure
 		}

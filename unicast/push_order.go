@@ -144,11 +144,11 @@ func (o *pushOrder) admitLane(ctx context.Context, next *lane) *lane {
 // the gossip about its restart. If the instance is unknown and the listed one is still connected, awaitLineage
 // therefore waits up to overtakeWait for an update.
 func (o *pushOrder) awaitLineage(ctx context.Context, from instanceKey) underlay.Lineage {
-	pauses := await.Backoff{Min: 10 * time.Millisecond, Max: overtakeWait / 10}
+	backoff := await.Backoff{Min: 10 * time.Millisecond, Max: overtakeWait / 10}
 	for begun := time.Now(); ; {
 		lineage := o.m.deps.lineages.Lineage(from.name, from.instance)
 		listed := o.lane(instanceKey{from.name, lineage.Current})
-		if !lineage.Unknown || listed == nil || listed.hasEnded() || time.Since(begun) >= overtakeWait || !pauses.Sleep(ctx) {
+		if !lineage.Unknown || listed == nil || listed.hasEnded() || time.Since(begun) >= overtakeWait || !backoff.Sleep(ctx) {
 			return lineage
 		}
 	}
@@ -280,7 +280,7 @@ func (l *lane) closeFor(next *lane) {
 // handOver closes l in favor of next, and waits for its running handler. If l may still deliver pushes that next does
 // not resend, handOver first waits until the connection of l has closed or has been silent for overtakeWait.
 func (l *lane) handOver(ctx context.Context, next *lane) {
-	pauses := await.Backoff{Min: time.Millisecond, Max: overtakeWait / 4}
+	backoff := await.Backoff{Min: time.Millisecond, Max: overtakeWait / 4}
 	last, since := l.state.Load(), time.Now()
 	for ctx.Err() == nil {
 		if state := l.state.Load(); state != last || state&laneBusy != 0 {
@@ -298,7 +298,7 @@ func (l *lane) handOver(ctx context.Context, next *lane) {
 		select {
 		case <-l.conn:
 		case <-ctx.Done():
-		case <-time.After(pauses.Next()):
+		case <-time.After(backoff.Next()):
 		}
 	}
 	l.closeFor(next)

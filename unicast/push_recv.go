@@ -45,7 +45,7 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 	}
 	if err != nil {
 		// The sender numbered this push too, so advance past it or it would later count as missing.
-		m.countUnread(in.Remote, err)
+		m.countMalformed(in.Remote, err)
 		conn.skipPush()
 		return
 	}
@@ -141,7 +141,7 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 		c := &m.counters.kinds[codec.KindPush]
 		c.received.Add(received)
 		c.bytesReceived.Add(size)
-		c.became[codec.StatusOK].Add(handled)
+		c.results[codec.StatusOK].Add(handled)
 		m.handling.Add(-1)
 		if !returned {
 			// The handler panicked or called runtime.Goexit.
@@ -153,7 +153,7 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 	for ; ; conn.shortFrames++ {
 		_, body, _ := codec.ParseShort(in.Body)
 		if len(body) > m.cfg.MaxMessage {
-			m.countUnread(in.Remote, m.cfg.checkSize(body))
+			m.countMalformed(in.Remote, m.cfg.checkSize(body))
 			break
 		}
 		received, size = received+1, size+uint64(len(body))

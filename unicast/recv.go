@@ -194,7 +194,7 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 		err = fmt.Errorf("a %v is not accepted at this endpoint", env.Kind)
 	}
 	if err != nil {
-		if m.countUnread(in.Remote, err) {
+		if m.countMalformed(in.Remote, err) {
 			return nil
 		}
 		id, _ := codec.EnvelopeID(in.Body)

@@ -204,13 +204,13 @@ func (c *callState) step(name, detail string, failure *Error) {
 
 // traceRoute reports the connection l and its route to the call's Trace.
 func (c *callState) traceRoute(l *peer.Link) {
-	way := l.Route
-	if way.Via != "" {
-		c.step("relay", way.Via, nil)
+	route := l.Route
+	if route.Via != "" {
+		c.step("relay", route.Via, nil)
 		return
 	}
 	c.step("connect", l.Endpoint.URL, nil)
-	if way.Addr.IsValid() {
-		c.step("way", fmt.Sprintf("%s, %s", way.Kind, way.Addr), nil)
+	if route.Addr.IsValid() {
+		c.step("way", fmt.Sprintf("%s, %s", route.Kind, route.Addr), nil)
 	}
 }

@@ -151,8 +151,8 @@ type proxy struct {
 	paused chan struct{} // closed at resume; nil: not paused
 }
 
-// pause holds back everything until resume, as a cut does.
-func (p *proxy) pause() {
+// backoff holds back everything until resume, as a cut does.
+func (p *proxy) backoff() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.paused = make(chan struct{})

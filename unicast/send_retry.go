@@ -243,7 +243,7 @@ func (m *Messenger) delayRetry(c *callState, node string, f retryClass, until ti
 	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	for {
-		news := m.pool.Changed()
+		changed := m.pool.Changed()
 		if at, err := m.dir.Lookup(node, ServiceRep); at != before || (err == nil) != (beforeErr == nil) || peer.NodeFailed(err) != peer.NodeFailed(beforeErr) {
 			// The node has moved, restarted, failed or returned.
 			return nil
@@ -251,7 +251,7 @@ func (m *Messenger) delayRetry(c *callState, node string, f retryClass, until ti
 		select {
 		case <-timer.C:
 			return nil
-		case <-news:
+		case <-changed:
 			// The change may concern another node.
 		case <-c.ctx.Done():
 			return c.ctx.Err()

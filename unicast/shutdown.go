@@ -328,9 +328,9 @@ func (x *lingering) isRunning() bool {
 }
 
 // drain drains the Lingerer, and waits for the node's other parts.
-func (x *lingering) drain(ctx context.Context, closed <-chan struct{}) (cutOff int) {
+func (x *lingering) drain(ctx context.Context, closed <-chan struct{}) (interrupted int) {
 	if l := x.lingerer.Load(); l != nil {
-		cutOff = (*l).Drain(ctx)
+		interrupted = (*l).Drain(ctx)
 	}
 	if plan := x.otherParts.Load(); plan != nil {
 		select {
@@ -341,7 +341,7 @@ func (x *lingering) drain(ctx context.Context, closed <-chan struct{}) (cutOff i
 	}
 	x.calls.Close()
 	x.calls.Wait(ctx)
-	return cutOff
+	return interrupted
 }
 
 // undrained counts the work that a Shutdown could not finish.

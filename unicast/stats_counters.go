@@ -43,7 +43,7 @@ type kindCounters struct {
 	duplicates, forgotten   atomic.Uint64
 	expired                 atomic.Uint64
 	overtaken, missing      atomic.Uint64
-	became                  [codec.StatusForbidden + 1]atomic.Uint64 // by codec.Status
+	results                 [codec.StatusForbidden + 1]atomic.Uint64 // by codec.Status
 }
 
 // timings are the durations of users' calls and handlers, by codec.Kind.
@@ -131,12 +131,12 @@ func (m *Messenger) countResult(env *codec.Envelope, s codec.Status) codec.Statu
 			m.noteNoListener(env)
 		}
 	}
-	k.became[s].Add(1)
+	k.results[s].Add(1)
 	return s
 }
 
-// countUnread counts a frame that readEnvelope rejected. A foreign one is no envelope, and gets no reply.
-func (m *Messenger) countUnread(from net.Addr, err error) (foreign bool) {
+// countMalformed counts a frame that readEnvelope rejected. A foreign one is no envelope, and gets no reply.
+func (m *Messenger) countMalformed(from net.Addr, err error) (foreign bool) {
 	if errors.Is(err, codec.ErrNotEnvelope) {
 		m.counters.foreign.Add(1)
 		m.quiet.Warn("foreign message rejected", slog.String("from", fmt.Sprint(from)), slog.Any("err", err))
@@ -149,7 +149,7 @@ func (m *Messenger) countUnread(from net.Addr, err error) (foreign bool) {
 
 // reportUnhandledPush counts and logs a push that failed or was rejected. Its sender is not told.
 func (m *Messenger) reportUnhandledPush(env *codec.Envelope, s codec.Status, text string) {
-	m.counters.losses.dropped(env.From, func(d *DroppedPushes) { d.became(s) })
+	m.counters.losses.dropped(env.From, func(d *DroppedPushes) { d.add(s) })
 	m.quiet.Warn("push was not handled", slog.String("peer", env.From),
 		slog.String("topic", env.Topic), slog.String("status", s.String()), slog.String("err", text))
 }
@@ -268,8 +268,8 @@ func (l *losses) dropped(node string, count func(*DroppedPushes)) {
 	count(ofPeer(&l.from, node))
 }
 
-// became counts a push whose end was s.
-func (d *DroppedPushes) became(s codec.Status) {
+// add counts a push whose end was s.
+func (d *DroppedPushes) add(s codec.Status) {
 	switch s {
 	case codec.StatusNoHandler:
 		d.NoListener++

@@ -51,11 +51,11 @@ type Stream struct {
 	// predecessor is the opener's earlier instance, while the Directory still lists that one; else 0.
 	predecessor atomic.Uint64
 
-	ctx     context.Context // ends with the Stream: its cause is the failure, or errStreamOver
-	cancel  context.CancelCauseFunc
-	turn    chan struct{} // held by the goroutine that sends
-	wake    chan struct{} // tells the pump that a frame is due
-	removed chan struct{} // closed when its place is free
+	ctx      context.Context // ends with the Stream: its cause is the failure, or errStreamOver
+	cancel   context.CancelCauseFunc
+	sendLock chan struct{} // held by the goroutine that sends
+	wake     chan struct{} // tells the pump that a frame is due
+	removed  chan struct{} // closed when its place is free
 
 	mu       sync.Mutex
 	out      flow.Out
@@ -78,10 +78,10 @@ type Stream struct {
 	awaitsAck     bool        // the carrier has frames in flight
 	carrierFailed bool        // since heard
 
-	heard    time.Time // when the peer last sent or answered
-	dataAt   time.Time // when data last moved, or the Stream was opened
-	dataWent direction
-	readers  int // goroutines that wait for data
+	lastHeard     time.Time // when the peer last sent or answered
+	dataAt        time.Time // when data last moved, or the Stream was opened
+	dataDirection direction
+	readers       int // goroutines that wait for data
 }
 
 // streamKey identifies one end of a stream. It has the peer's name, so that a node which has seen the
@@ -111,15 +111,15 @@ func (s *Stream) Send(ctx context.Context, msg []byte) error {
 		return s.failed("send", &codec.LimitError{What: "message", Size: len(msg), Limit: limit})
 	}
 	select {
-	case s.turn <- struct{}{}:
+	case s.sendLock <- struct{}{}:
 	default: // the select with ctx costs as much as a small message
 		select {
-		case s.turn <- struct{}{}:
+		case s.sendLock <- struct{}{}:
 		case <-ctx.Done():
 			return s.failed("send", await.Cause(ctx))
 		}
 	}
-	defer func() { <-s.turn }()
+	defer func() { <-s.sendLock }()
 	return s.await(ctx, "send", &s.progress, func() (bool, error) {
 		switch {
 		case s.ctx.Err() != nil || s.out.Fin:
@@ -206,14 +206,14 @@ func (s *Stream) read(ctx context.Context, whole bool, from func() (bool, error)
 		if err != nil && err != io.EOF {
 			return false, s.damagedLocked(err)
 		}
-		s.claimRoomLocked(whole)
+		s.claimMemoryLocked(whole)
 		s.advanceLocked()
 		return ok, err
 	})
 }
 
-// claimRoomLocked claims or releases the memory for the message being received. The caller holds mu.
-func (s *Stream) claimRoomLocked(whole bool) {
+// claimMemoryLocked claims or releases the memory for the message being received. The caller holds mu.
+func (s *Stream) claimMemoryLocked(whole bool) {
 	lacks := s.in.ExtraNeeded()
 	switch {
 	case whole && s.claim == nil && lacks > 0:
@@ -283,7 +283,7 @@ func (s *Stream) finishLocked() {
 // stopReadingLocked drops the unread data. The caller holds mu.
 func (s *Stream) stopReadingLocked() {
 	s.in.Stop()
-	s.claimRoomLocked(false)
+	s.claimMemoryLocked(false)
 	s.arrived.Notify()
 }
 

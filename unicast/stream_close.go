@@ -91,7 +91,7 @@ const (
 )
 
 // noteDataLocked records that data moves. The caller holds mu.
-func (s *Stream) noteDataLocked(d direction) { s.dataAt, s.dataWent = time.Now(), d }
+func (s *Stream) noteDataLocked(d direction) { s.dataAt, s.dataDirection = time.Now(), d }
 
 // drain gives the late Streams, or the others, nearly all of ctx's time to end. It ends the idle ones meanwhile.
 // Then it aborts the rest and returns their number.
@@ -141,7 +141,7 @@ func (s *Stream) endIfIdle() bool {
 	defer s.mu.Unlock()
 
 	// The opener asks and the handler answers. If the opener's data was the last, the answer may be in the making.
-	if s.opener && s.dataWent == outward || !s.opener && s.dataWent == inward {
+	if s.opener && s.dataDirection == outward || !s.opener && s.dataDirection == inward {
 		quietFor = max(quietFor, m.cfg.Timeout)
 	}
 	switch {
@@ -194,8 +194,8 @@ var (
 
 var errNotRead = fmt.Errorf("%w: the peer has stopped reading", ErrStreamClosed)
 
-// errNoRoom ends a Stream whose large message keeps memory from other streams for too long.
-var errNoRoom = fmt.Errorf("%w: a message did not arrive in time, and other streams are waiting for its memory", ErrBusy)
+// errSlowMessage ends a Stream whose large message keeps memory from other streams for too long.
+var errSlowMessage = fmt.Errorf("%w: a message did not arrive in time, and other streams are waiting for its memory", ErrBusy)
 
 // errStreamOver ends the context of a Stream that has come to its end.
 var errStreamOver = errors.New("the stream has finished")

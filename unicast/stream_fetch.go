@@ -37,14 +37,14 @@ func (s *Stream) fetchFrames(required bool) {
 
 	number := uint64(1)
 	var ack []byte // to the frame that the last fetch has brought
-	pause := streamBackoff
-	for s.ctx.Err() == nil || ack != nil && pause.Delay() < pause.Max {
+	backoff := streamBackoff
+	for s.ctx.Err() == nil || ack != nil && backoff.Delay() < backoff.Max {
 		if pipeline == nil {
 			pipeline = s.dial(ctx).pipeline
 		}
 		if pipeline == nil {
 			// The dial has failed. The stream's own timeout ends the retries.
-			pause.Sleep(ctx)
+			backoff.Sleep(ctx)
 			continue
 		}
 		if !required && pipeline.Protocol() < protocol.LevelLinks {
@@ -58,17 +58,17 @@ func (s *Stream) fetchFrames(required bool) {
 		if err != nil { // the same fetch is repeated, so that the peer repeats its frame
 			pipeline.Close()
 			pipeline = nil
-			pause.Sleep(ctx)
+			backoff.Sleep(ctx)
 			continue
 		}
 		number++
 		ack = nil
-		pause.Reset()
+		backoff.Reset()
 		if f, err := codec.ParseStreamFrame(reply); err == nil {
 			ack, _ = new(s.receive(&f, true)).Append(nil) // this node's own state is valid
 		} else {
 			// The peer had no frame within its wait.
-			pause.Sleep(ctx)
+			backoff.Sleep(ctx)
 		}
 	}
 }

@@ -20,7 +20,7 @@ var streamBackoff = await.Backoff{Min: 10 * time.Millisecond, Max: time.Second}
 type pump struct {
 	s       *Stream
 	route   route
-	pause   await.Backoff
+	backoff await.Backoff
 	frames  []sentFrame // not acknowledged, oldest first
 	carried int         // how many of them the present carrier has; the rest are to be sent again
 }
@@ -36,7 +36,7 @@ var errFrameRejected = errors.New("the peer has no buffer space for a frame")
 // startPumpLocked starts the pump of s, unless it runs. The caller holds mu.
 func (s *Stream) startPumpLocked() {
 	if !s.pumping {
-		p := &pump{s: s, route: route{s: s}, pause: streamBackoff}
+		p := &pump{s: s, route: route{s: s}, backoff: streamBackoff}
 		s.pumping = s.holdLocked(p.run)
 	}
 }
@@ -196,7 +196,7 @@ func (p *pump) receive(c carrier) error {
 	p.frames[0] = sentFrame{}
 	p.frames = p.frames[1:]
 	p.carried--
-	p.pause.Reset()
+	p.backoff.Reset()
 	s.windows.noteAnswer(time.Since(frame.at))
 	if frame.chunk == s.update {
 		s.update = nil
@@ -223,7 +223,7 @@ func (p *pump) recover(err error) {
 	s.congested = false
 	s.advanceLocked() // the frame for which the pump woke is still due
 	s.mu.Unlock()
-	p.pause.Sleep(s.ctx)
+	p.backoff.Sleep(s.ctx)
 }
 
 // sendReset tells the peer that this side has aborted the Stream, if it has. It tries for StreamTimeout.
@@ -239,14 +239,14 @@ func (p *pump) sendReset() {
 	frame := s.encode(nil, codec.StreamFrame{Reset: reset.Reset, Text: reset.Text})
 	ctx, cancel := context.WithTimeout(m.ctx, m.cfg.StreamTimeout)
 	defer cancel()
-	for pause := streamBackoff; ; {
+	for backoff := streamBackoff; ; {
 		p.route.dropCarrier() // on a new one the reset does not wait behind the data
 		err := p.route.open(ctx)
 		if err == nil {
 			s.set.framesSent.Add(1)
 			err = p.route.deliver(ctx, frame)
 		}
-		if err == nil || s.fatalError(err) != nil || !pause.Sleep(ctx) {
+		if err == nil || s.fatalError(err) != nil || !backoff.Sleep(ctx) {
 			return
 		}
 	}
@@ -289,7 +289,7 @@ func (s *Stream) receive(f *codec.StreamFrame, owned bool) codec.StreamAck {
 
 // applyAckLocked applies the peer's state, and reports whether the Stream goes on. The caller holds mu.
 func (s *Stream) applyAckLocked(ack codec.StreamAck) bool {
-	s.heard, s.carrierFailed = time.Now(), false
+	s.lastHeard, s.carrierFailed = time.Now(), false
 	switch {
 	case ack.State == codec.StreamUnknown:
 		// The peer has restarted, or has given the stream up.

@@ -106,7 +106,7 @@ func (x *streams) add(s *Stream, own bool) error {
 	}
 
 	s.set, s.peer, s.dataAt = x, peer, time.Now()
-	s.turn = make(chan struct{}, 1)
+	s.sendLock = make(chan struct{}, 1)
 	s.wake = make(chan struct{}, 1)
 	s.removed = make(chan struct{})
 	s.ctx, s.cancel = context.WithCancelCause(m.ctx)

@@ -58,13 +58,13 @@ func (s *Stream) check() {
 		return // an opening has its own limits
 	}
 	s.returnMemoryLocked()
-	switch quiet := time.Since(s.heard); {
+	switch quiet := time.Since(s.lastHeard); {
 	case restarted:
 		s.loseLocked()
 	case quiet > timeout && !s.framesMoveLocked(timeout):
 		s.endLocked(fmt.Errorf("%w for %v", ErrStreamTimeout, timeout))
 	case s.isClaimOverdueLocked(timeout):
-		s.abortLocked(errNoRoom, codec.StreamResetProgram, errNoRoom.Error())
+		s.abortLocked(errSlowMessage, codec.StreamResetProgram, errSlowMessage.Error())
 	case quiet > timeout/3 && !s.awaitsAck, s.hasEbbedLocked():
 		// A frame without data gets a sign of life from a quiet peer, or returns the credit of a flow that has ebbed.
 		s.checkDue = true
