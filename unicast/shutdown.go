@@ -53,7 +53,7 @@ func (m *Messenger) shutdown(ctx context.Context, plan wiring.ShutdownPlan) erro
 	before := m.counters.losses.sum()
 	unconfirmedBefore := m.pool.Counters.Unconfirmed.Load()
 	if plan.Drained != nil {
-		// The mailbox stops as a part of a node, whose other parts still need it.
+		// The Messenger is shutting down together with the node's other components, which still need it.
 		m.lingering.otherParts.Store(&plan)
 	}
 	m.pool.BeginShutdown()
@@ -61,7 +61,7 @@ func (m *Messenger) shutdown(ctx context.Context, plan wiring.ShutdownPlan) erro
 	m.handlers.Close()
 	m.groups.stopServing()
 
-	// Pushes depend on no other step, so nothing that is stuck takes their time.
+	// Drain pushes concurrently, so that a blocked step cannot use up their time.
 	var pulled wiring.Unhandled
 	var pulling sync.WaitGroup
 	pulling.Go(func() {
@@ -70,7 +70,7 @@ func (m *Messenger) shutdown(ctx context.Context, plan wiring.ShutdownPlan) erro
 		m.hasPulled.Store(true)
 	})
 
-	// Peers must find this node for these two.
+	// The Lingerer and the streams must drain before withdraw, because peers still need to reach this node.
 	var lingering sync.WaitGroup
 	lingering.Go(func() { left.stopped = m.lingering.drain(ctx, m.ctx.Done()) })
 	left.streams = m.streams.drain(ctx, false)
@@ -79,8 +79,8 @@ func (m *Messenger) shutdown(ctx context.Context, plan wiring.ShutdownPlan) erro
 
 	left.calls = m.calls.Wait(ctx)
 	left.handlers = m.handlers.Wait(ctx)
-	waiting, _ := m.accepted.queued() // they are inside the gates of the handlers
-	m.pool.RetireAll(peer.Calls)      // a peer that also shuts down waits for that
+	waiting, _ := m.accepted.queued() // left.handlers includes these queued messages
+	m.pool.RetireAll(peer.Calls)      // a peer that is also shutting down waits for these connections to close
 	if rep := m.listeners[ServiceRep]; rep != nil {
 		rep.LetGo(ctx)
 	}
@@ -88,16 +88,16 @@ func (m *Messenger) shutdown(ctx context.Context, plan wiring.ShutdownPlan) erro
 	pulling.Wait()
 	m.handedOff.wait(ctx)
 
-	// Only the work that handlers have made remains.
+	// From here on, only work that handlers have created remains.
 	m.loopback.pushing.Close()
 	if n := m.loopback.pushing.Wait(ctx); n > 0 {
-		// ctx has ended before this node's pushes to itself were handled.
+		// ctx was done before this node's pushes to itself were handled.
 		left.pushes, left.bytes = m.loopback.pushes.queued()
-		left.handlers += min(max(n-left.pushes, 0), 1) // one at a time
+		left.handlers += min(max(n-left.pushes, 0), 1) // at most one of their handlers is running
 	}
 	m.lateHandlers.Close()
 	left.handlers += m.lateHandlers.Wait(ctx)
-	m.handedOff.prolonged.Wait(ctx) // also after those handlers; what is cut off counts as a call
+	m.handedOff.prolonged.Wait(ctx) // wait again after the late handlers; unfinished work is counted with the calls
 	left.received = pulled.Messages + m.handedOff.pushes.Wait(ctx)
 	left.unread = pulled.Unread
 	left.accepted, _ = m.accepted.queued()
@@ -119,14 +119,14 @@ func (m *Messenger) shutdown(ctx context.Context, plan wiring.ShutdownPlan) erro
 	select {
 	case <-m.done:
 	case <-ctx.Done():
-		// A handler ignores its context, or the time was used up before. The closing goes on in the background.
+		// A handler is ignoring its context, or the deadline had already passed. Closing continues in the background.
 	}
 	return left.err(ctx)
 }
 
-// enterCall admits a call and returns the gate to leave, or nil.
-// During Shutdown it admits calls as long as a handler runs. Their contexts cannot tell
-// whether they are that handler's, since it may use any context.
+// enterCall admits an outgoing call and returns the gate that the caller must leave, or nil if the call is rejected.
+// During Shutdown, it admits all calls as long as any handler is running. It cannot admit only the handlers' calls,
+// because a handler may make them with any context.
 func (m *Messenger) enterCall() *wait.Gate {
 	switch {
 	case m.calls.Enter():
@@ -168,7 +168,8 @@ func (m *Messenger) Linger(l Lingerer) {
 	}
 }
 
-// isIdle is wiring.MailboxIsIdle. It looks at the places in the order in which a message passes them.
+// isIdle implements wiring.MailboxIsIdle. It checks the stages in the order in which a message passes through them,
+// so that it cannot miss a message in transit.
 func (m *Messenger) isIdle() bool {
 	if l := m.lingering.lingerer.Load(); l != nil && (*l).Running() {
 		return false
@@ -177,18 +178,19 @@ func (m *Messenger) isIdle() bool {
 		m.handlers.Count()+m.loopback.pushing.Count()+m.lateHandlers.Count()+m.handedOff.open() == 0
 }
 
-// prolong is wiring.Prolong.
+// prolong implements wiring.Prolong.
 func (m *Messenger) prolong() (end func()) {
 	if !m.calls.IsClosed() || !m.handlerRuns() {
-		// No Shutdown has begun, or it admits no calls any more.
+		// Shutdown has not started, or no longer admits calls.
 		return nil
 	}
 	m.handedOff.prolonged.Add()
 	return m.handedOff.prolonged.Remove
 }
 
-// enterHandler admits a message and returns the gate to leave, or nil. During Shutdown it
-// admits only messages of this node itself (in is nil), whose calls were admitted before.
+// enterHandler admits an incoming message and returns the gate that the caller must leave, or nil if the message is
+// rejected. During Shutdown, it admits only messages from this node (in is nil), because enterCall has already
+// admitted their calls.
 func (m *Messenger) enterHandler(in *sp.Inbound) *wait.Gate {
 	switch {
 	case m.handlers.Enter():
@@ -199,14 +201,15 @@ func (m *Messenger) enterHandler(in *sp.Inbound) *wait.Gate {
 	return nil
 }
 
-// shutdownRepliers ends the endpoints for calls within ctx, and returns how many calls have no reply.
+// shutdownRepliers gracefully closes the endpoints for calls, and returns the number of calls that were still
+// unanswered when ctx was done.
 func (m *Messenger) shutdownRepliers(ctx context.Context) int {
 	var unanswered atomic.Int64
 	m.eachListener([]string{ServiceRep, ServicePlainRep}, func(e *sp.Socket) {
 		cut, cancel := context.WithCancel(context.Background())
 		defer cancel()
 		defer context.AfterFunc(ctx, func() {
-			unanswered.Add(int64(e.Stats().Handling)) // before the endpoint drops them
+			unanswered.Add(int64(e.Stats().Handling)) // count them before cancel makes the socket drop them
 			cancel()
 		})()
 		_ = e.Shutdown(cut)
@@ -214,7 +217,8 @@ func (m *Messenger) shutdownRepliers(ctx context.Context) int {
 	return int(unanswered.Load())
 }
 
-// shutdownPullers ends the endpoints for pushes. It handles their backlog within ctx, and counts the rest.
+// shutdownPullers gracefully closes the endpoints for pushes. It handles their backlog until ctx is done, and then
+// spends up to countTime counting the rest.
 func (m *Messenger) shutdownPullers(ctx context.Context, countTime time.Duration) (all wiring.Unhandled) {
 	var mu sync.Mutex
 	m.eachListener([]string{ServicePull, ServicePlainPull}, func(e *sp.Socket) {
@@ -244,11 +248,11 @@ func (m *Messenger) Close() error {
 	return nil
 }
 
-// slowClose is the time after which Close logs why it has not returned.
+// slowClose is how long Close waits for handlers before it logs a warning.
 const slowClose = 5 * time.Second
 
-// startClose closes in a goroutine of its own, so that Shutdown need not wait
-// for handlers that do not heed their context. It ends with done.
+// startClose closes the Messenger in a separate goroutine, so that Shutdown need not wait for handlers that ignore
+// their context. m.done is closed when it has finished.
 func (m *Messenger) startClose() {
 	m.closing.Do(func() {
 		m.calls.Close()
@@ -301,11 +305,12 @@ type Lingerer interface {
 // node's other components while they drain.
 type lingering struct {
 	lingerer   atomic.Pointer[Lingerer]
-	otherParts atomic.Pointer[wiring.ShutdownPlan] // while they drain
-	calls      wait.Gate                           // to their topics
+	otherParts atomic.Pointer[wiring.ShutdownPlan] // set while the other components are draining
+	calls      wait.Gate                           // calls to the topics that are still served
 }
 
-// enter admits a call that a closing mailbox still serves, and returns the gate to leave, or nil.
+// enter admits a call during shutdown if its topic is still served. It returns the gate that the caller must leave,
+// or nil.
 func (x *lingering) enter(topic string) *wait.Gate {
 	if x.serves(topic) && x.calls.Enter() {
 		return &x.calls
@@ -321,20 +326,21 @@ func (x *lingering) serves(topic string) bool {
 	return l != nil && slices.Contains((*l).Topics(), topic)
 }
 
-// isRunning reports whether a handler of the Lingerer runs, or the node's other parts still drain.
+// isRunning reports whether a handler of the Lingerer is running, or the node's other components are still draining.
 func (x *lingering) isRunning() bool {
 	l := x.lingerer.Load()
 	return l != nil && (*l).Running() || x.otherParts.Load() != nil
 }
 
-// drain drains the Lingerer, and waits for the node's other parts.
+// drain drains the Lingerer and waits for the node's other components. It returns the number of handlers that the
+// Lingerer interrupted.
 func (x *lingering) drain(ctx context.Context, closed <-chan struct{}) (interrupted int) {
 	if l := x.lingerer.Load(); l != nil {
 		interrupted = (*l).Drain(ctx)
 	}
 	if plan := x.otherParts.Load(); plan != nil {
 		select {
-		case <-plan.Drained: // they end with ctx
+		case <-plan.Drained: // no ctx case is needed, because the components use the same ctx
 		case <-closed:
 		}
 		x.otherParts.Store(nil)
@@ -347,11 +353,11 @@ func (x *lingering) drain(ctx context.Context, closed <-chan struct{}) (interrup
 // undrained counts the work that a Shutdown could not finish.
 type undrained struct {
 	calls, handlers, received, replies int
-	accepted                           int // Accepted messages that were queued
+	accepted                           int // Accepted messages that were still queued
 	streams                            int
-	stopped                            int // handlers that the Lingerer has cut off
-	pushes, bytes                      int // not written
-	unconfirmed                        int // pushes that were left with a home or relay
+	stopped                            int // handlers that the Lingerer interrupted
+	pushes, bytes                      int // outgoing pushes that were not written
+	unconfirmed                        int // pushes sent through a home or relay and not confirmed by their receiver
 	unread                             int // connections that closed before their pushes were read
 }
 
@@ -382,10 +388,10 @@ func (l *undrained) err(ctx context.Context) error {
 		return nil
 	case ctx.Err() != nil:
 		cause = await.Cause(ctx)
-	case l.stopped > 0: // shortly before the deadline
+	case l.stopped > 0: // the Lingerer interrupts its handlers shortly before the deadline
 		cause = context.DeadlineExceeded
 	case l.pushes+l.unconfirmed+l.unread == 0:
-		cause = ErrClosed // Close was quicker
+		cause = ErrClosed // Close was called concurrently
 	}
 	return &ShutdownError{
 		Handlers: l.handlers + l.stopped, Lost: l.received+l.accepted+l.unread+l.pushes+l.unconfirmed > 0,

@@ -17,13 +17,13 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// This file records what becomes of messages: in counters, in the log, and for the status report. stats.go reads
-// the counters.
+// This file records the results of messages in counters, in the log and for the status report. stats.go reads the
+// counters.
 
-// counters is where Stats come from.
+// counters holds the values from which Stats is built.
 type counters struct {
-	kinds [codec.KindPing + 1]kindCounters    // by codec.Kind
-	plain [codec.KindRequest + 1]kindCounters // the same of plain messages
+	kinds [codec.KindPing + 1]kindCounters    // indexed by codec.Kind
+	plain [codec.KindRequest + 1]kindCounters // for plain messages, indexed by codec.Kind
 
 	notUnderstood, foreign     atomic.Uint64
 	canceled, headersDropped   atomic.Uint64
@@ -38,21 +38,21 @@ type kindCounters struct {
 	ok, bytesSent           atomic.Uint64
 	retried, resent         atomic.Uint64
 	keyReused               atomic.Uint64
-	failed                  [Handled + 1]atomic.Uint64 // by Outcome
+	failed                  [Handled + 1]atomic.Uint64 // indexed by Outcome
 	received, bytesReceived atomic.Uint64
 	duplicates, forgotten   atomic.Uint64
 	expired                 atomic.Uint64
 	overtaken, missing      atomic.Uint64
-	results                 [codec.StatusForbidden + 1]atomic.Uint64 // by codec.Status
+	results                 [codec.StatusForbidden + 1]atomic.Uint64 // received messages, indexed by codec.Status
 }
 
-// timings are the durations of users' calls and handlers, by codec.Kind.
+// timings holds the durations of application calls and handlers, indexed by codec.Kind.
 type timings struct {
 	calls, handlers [codec.KindPing + 1]meter.Histogram
 }
 
-// of returns the counters for env, on its sender or its receiver. The calls that Parley makes for its own purposes
-// count as pings, which the traffic charts and alerts exclude.
+// of returns the counters for env, on either its sender or its receiver. Parley's internal calls count as pings,
+// which the traffic charts and alerts exclude.
 func (c *counters) of(env *codec.Envelope) *kindCounters {
 	if env.From == "" {
 		return &c.plain[env.Kind]
@@ -63,8 +63,8 @@ func (c *counters) of(env *codec.Envelope) *kindCounters {
 	return &c.kinds[env.Kind]
 }
 
-// carriesUserMessages reports whether a call on a reserved topic transports messages of the user. A new topic does not
-// until it is listed here. Streams and best-effort broadcasts are not listed, because they have separate counters.
+// carriesUserMessages reports whether a call on a reserved topic carries application messages. Any new topic that
+// does must be added here. Streams and best-effort broadcasts are omitted, because they have separate counters.
 func carriesUserMessages(topic string, body []byte) bool {
 	switch topic {
 	case protocol.TopicBroadcast, protocol.TopicOutbox, protocol.TopicOutboxJob:
@@ -80,15 +80,15 @@ func carriesUserMessages(topic string, body []byte) bool {
 	return false
 }
 
-// isFanOut reports whether env is one of the many calls of a query or a reliable broadcast. Some of the receivers may
-// have no listener. The caller gets each node's result, so such a call is a probe rather than a fault: its result counts
-// as that of a ping, and does not appear in status reports.
+// isFanOut reports whether env is part of a query or a reliable broadcast. It is normal for some receivers of such
+// calls to have no listener, and the caller sees each node's result. A missing listener is therefore counted under
+// pings, and omitted from status reports.
 func isFanOut(env *codec.Envelope) bool {
 	return env.Topic == protocol.TopicBroadcast || queryIDOf(env) != ""
 }
 
-// addCallOf is addCall for a call that may have a reserved topic or headers. node is the node or group that the caller
-// addressed.
+// addCallOf is like addCall, for a call that may have a reserved topic or headers. node is the node or group that the
+// caller addressed.
 func (c *counters) addCallOf(env *codec.Envelope, node string, reply []byte, failure *Error) ([]byte, error) {
 	k := c.of(env)
 	if failure != nil && failure.Outcome == NotDelivered && isFanOut(env) && errors.Is(failure.Err, ErrNoListener) {
@@ -97,7 +97,7 @@ func (c *counters) addCallOf(env *codec.Envelope, node string, reply []byte, fai
 	return k.addCall(env.Kind, node, env.Body, reply, failure)
 }
 
-// addCall counts a call, and completes its error.
+// addCall counts an outgoing call and returns its result. It fills in the Op and Node of failure.
 func (c *counters) addCall(kind codec.Kind, node string, body, reply []byte, failure *Error) ([]byte, error) {
 	return c.kinds[kind].addCall(kind, node, body, reply, failure)
 }
@@ -121,7 +121,7 @@ func (c *counters) addArrival(env *codec.Envelope) {
 	k.bytesReceived.Add(uint64(len(env.Body)))
 }
 
-// countResult counts the result of a message.
+// countResult counts the result of a received message, and returns s.
 func (m *Messenger) countResult(env *codec.Envelope, s codec.Status) codec.Status {
 	k := m.counters.of(env)
 	if s == codec.StatusNoHandler {
@@ -135,7 +135,8 @@ func (m *Messenger) countResult(env *codec.Envelope, s codec.Status) codec.Statu
 	return s
 }
 
-// countMalformed counts a frame that readEnvelope rejected. A foreign one is no envelope, and gets no reply.
+// countMalformed counts and logs a frame that readEnvelope rejected. It reports whether the frame is not an envelope
+// at all, in which case it must not be answered.
 func (m *Messenger) countMalformed(from net.Addr, err error) (foreign bool) {
 	if errors.Is(err, codec.ErrNotEnvelope) {
 		m.counters.foreign.Add(1)
@@ -147,18 +148,17 @@ func (m *Messenger) countMalformed(from net.Addr, err error) (foreign bool) {
 	return false
 }
 
-// reportUnhandledPush counts and logs a push that failed or was rejected. Its sender is not told.
+// reportUnhandledPush counts and logs a push that failed or was rejected. The sender is not notified.
 func (m *Messenger) reportUnhandledPush(env *codec.Envelope, s codec.Status, text string) {
 	m.counters.losses.dropped(env.From, func(d *DroppedPushes) { d.add(s) })
 	m.quiet.Warn("push was not handled", slog.String("peer", env.From),
 		slog.String("topic", env.Topic), slog.String("status", s.String()), slog.String("err", text))
 }
 
-// reportUnawaited logs a result that no caller waits for, unless it is a success.
+// reportUnawaited logs the failure of a message whose sender does not wait for the result.
 func (m *Messenger) reportUnawaited(env *codec.Envelope, s codec.Status, text string) {
 	switch {
 	case s == codec.StatusOK:
-		// A success is only counted.
 	case env.Kind == codec.KindPush:
 		m.reportUnhandledPush(env, s, text)
 	default:
@@ -219,11 +219,12 @@ func (m *Messenger) NoteHandled(topic string, err error) {
 	}
 }
 
-// noteResult records the result of the Handler. A Failure is an answer, such as "not found".
+// noteResult records a handler's result in the table of failing handlers. A Failure, such as "not found", counts as a
+// success.
 func (m *Messenger) noteResult(topic string, s codec.Status, err error) {
 	switch {
 	case protocol.IsReserved(topic):
-		// Parley's own packages record their results under the user's topic.
+		// The package that handles the reserved topic records the result under the application's topic.
 	case s == codec.StatusOK || errors.As(err, new(*Failure)):
 		m.failing.Handled(topic)
 	case s == codec.StatusHandlerError, s == codec.StatusTimeout:
@@ -231,20 +232,19 @@ func (m *Messenger) noteResult(topic string, s codec.Status, err error) {
 	}
 }
 
-// lossyPeers is of how many nodes at least it is known what was lost for them, and of as
-// many what they sent in vain.
+// lossyPeers is the minimum number of peers for which losses keeps separate counts, in each direction.
 const lossyPeers = 512
 
-// losses counts the pushes that were lost or dropped without an error to their sender. Senders have a
-// map of their own, so that invented names cannot evict the counts of receivers.
+// losses counts the pushes that were lost or dropped without an error being returned to their sender. Senders and
+// receivers are in separate maps, so that forged sender names cannot evict the counts for receivers.
 type losses struct {
 	mu   sync.Mutex
-	all  LostPushes // for all receivers
+	all  LostPushes // total for all receivers
 	to   lru.Map[string, *LostPushes]
 	from lru.Map[string, *DroppedPushes]
 }
 
-// lost counts pushes that were accepted for node and will not get out, because of cause.
+// lost counts pushes that were queued for node but will never be written because of cause.
 func (l *losses) lost(node string, cause error, messages, bytes int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -261,14 +261,14 @@ func (l *losses) lost(node string, cause error, messages, bytes int) {
 	}
 }
 
-// dropped has count count a push that arrived from node.
+// dropped calls count, with l.mu held, to update the counters for dropped pushes from node.
 func (l *losses) dropped(node string, count func(*DroppedPushes)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	count(ofPeer(&l.from, node))
 }
 
-// add counts a push whose end was s.
+// add counts a push that was dropped with status s.
 func (d *DroppedPushes) add(s codec.Status) {
 	switch s {
 	case codec.StatusNoHandler:
@@ -286,7 +286,7 @@ func (d *DroppedPushes) add(s codec.Status) {
 	}
 }
 
-// ofPeer returns what is counted for node.
+// ofPeer returns the counters for node, creating them if necessary.
 func ofPeer[V any](peers *lru.Map[string, *V], node string) *V {
 	v, known := peers.Get(node, lossyPeers)
 	if !known {
@@ -296,14 +296,14 @@ func ofPeer[V any](peers *lru.Map[string, *V], node string) *V {
 	return v
 }
 
-// sum is what was lost on its way out so far.
+// sum returns the total of lost outgoing pushes.
 func (l *losses) sum() LostPushes {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.all
 }
 
-// addTo writes what is known of each node to peers.
+// addTo copies the counts for each node into peers.
 func (l *losses) addTo(peers map[string]PeerStats) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -40,56 +40,57 @@ import (
 type Stream struct {
 	streamKey
 	set      *streams
-	instance uint64 // of the node at the other end
+	instance uint64 // the peer's instance ID
 	topic    string
 	headers  codec.Headers
-	owner    netip.Prefix // the address of an unauthenticated opener, or trusted
-	late     bool         // it was opened during Shutdown
-	poll     *pollCarrier // nil at the opener
-	peer     *streamPeer  // nil once it no longer counts there; set.mu guards it
+	owner    netip.Prefix // the address of an unauthenticated opener; otherwise trusted
+	late     bool         // the stream was opened during Shutdown
+	poll     *pollCarrier // nil on the side that opened the stream
+	peer     *streamPeer  // nil once the stream no longer counts toward the peer's limit; guarded by set.mu
 
-	// predecessor is the opener's earlier instance, while the Directory still lists that one; else 0.
+	// predecessor is the opener's previous instance while the Directory still lists it, and 0 otherwise.
 	predecessor atomic.Uint64
 
-	ctx      context.Context // ends with the Stream: its cause is the failure, or errStreamOver
+	ctx      context.Context // canceled when the stream ends; the cause is its error, or errStreamOver
 	cancel   context.CancelCauseFunc
-	sendLock chan struct{} // held by the goroutine that sends
-	wake     chan struct{} // tells the pump that a frame is due
-	removed  chan struct{} // closed when its place is free
+	sendLock chan struct{} // a semaphore that serializes Send
+	wake     chan struct{} // signals the pump that there is a frame to send
+	removed  chan struct{} // closed when the stream is removed from set
 
 	mu       sync.Mutex
 	out      flow.Out
 	in       flow.In
 	windows  streamWindows
-	claim    *await.Claim    // to memory for the message being received; nil: it needs none
+	claim    *await.Claim    // extra memory for the message being received; nil if none is needed
 	progress await.Notifier  // notified when out changes
 	arrived  await.Notifier  // notified when in changes
-	reset    codec.StreamAck // why this side aborted it; zero: it did not
-	handling bool            // its handler runs
-	holders  int             // goroutines that keep its place, see holdLocked
-	caller   string          // of an accepted one: the name of its opener's latest connection
-	group    string          // that it was opened at, or ""
+	reset    codec.StreamAck // the reset sent by this side; zero if this side has not aborted the stream
+	handling bool            // the stream's handler is running
+	holders  int             // goroutines that keep the stream in set; see holdLocked
+	caller   string          // for an accepted stream, the sp.Inbound.Peer of the opener's latest connection
+	group    string          // the group through which the stream was opened, or ""
 
-	// The state of the pump.
-	pumping       bool        // it was started
+	// These fields hold the state of the pump, the goroutine that sends the stream's frames. It sends them over a
+	// carrier, which is usually a Pipeline.
+	pumping       bool        // the pump has been started
 	update        *flow.Chunk // the frame without data that is in flight, or nil
-	checkDue      bool        // any frame is due, for the sake of its acknowledgement
-	congested     bool        // the carrier has no room, so new data need not wake the pump
+	checkDue      bool        // a frame must be sent, even without data, to obtain an acknowledgment
+	congested     bool        // the carrier's window is full, so new data need not wake the pump
 	awaitsAck     bool        // the carrier has frames in flight
-	carrierFailed bool        // since heard
+	carrierFailed bool        // a carrier has failed since lastHeard
 
-	lastHeard     time.Time // when the peer last sent or answered
-	dataAt        time.Time // when data last moved, or the Stream was opened
+	lastHeard     time.Time // when the last frame or acknowledgment arrived
+	dataAt        time.Time // when data was last transferred, or else when the stream was opened
 	dataDirection direction
-	readers       int // goroutines that wait for data
+	readers       int // goroutines that are waiting for data
 }
 
-// streamKey identifies one end of a stream. It has the peer's name, so that a node which has seen the
-// id cannot take over the stream.
+// A streamKey identifies one end of a stream. It includes the peer's name, so that another node that has seen the ID
+// cannot hijack the stream.
 type streamKey struct {
-	node   string // at the other end
+	node   string // the peer
 	id     codec.ID
-	opener bool // this is the end that opened it
+	opener bool // this end opened the stream
 }
 
 // Node returns the peer's name.
@@ -112,7 +113,7 @@ func (s *Stream) Send(ctx context.Context, msg []byte) error {
 	}
 	select {
 	case s.sendLock <- struct{}{}:
-	default: // the select with ctx costs as much as a small message
+	default: // try without ctx first, because that select costs as much as sending a small message
 		select {
 		case s.sendLock <- struct{}{}:
 		case <-ctx.Done():
@@ -137,8 +138,8 @@ func (s *Stream) Send(ctx context.Context, msg []byte) error {
 	})
 }
 
-// await calls try under mu, whenever notifier fires, until try is done or fails. try must do one of
-// the two once the Stream has ended.
+// await calls try with s.mu held, and again whenever notifier fires, until try reports that it is done or returns an
+// error. try must do one or the other once the stream has ended.
 func (s *Stream) await(ctx context.Context, op string, notifier *await.Notifier, try func() (done bool, err error)) error {
 	reads := notifier == &s.arrived
 	s.mu.Lock()
@@ -149,7 +150,7 @@ func (s *Stream) await(ctx context.Context, op string, notifier *await.Notifier,
 		if reads {
 			s.readers++
 			if s.claim != nil && !s.in.Reserved {
-				// A large message waits for its memory, and no further data may come before it has that.
+				// A large message is waiting for memory, and no further data may arrive until the memory is granted.
 				granted = s.claim.Granted
 			}
 		}
@@ -195,7 +196,8 @@ func (s *Stream) Recv(ctx context.Context) (msg []byte, err error) {
 	return msg, err
 }
 
-// read waits until from, which runs under mu, has data or fails. whole says that from returns whole messages.
+// read calls from with s.mu held until from reports data or fails. whole specifies that from returns only complete
+// messages.
 func (s *Stream) read(ctx context.Context, whole bool, from func() (bool, error)) error {
 	return s.await(ctx, "receive", &s.arrived, func() (bool, error) {
 		if s.failure() != nil || s.in.Stopped {
@@ -212,15 +214,15 @@ func (s *Stream) read(ctx context.Context, whole bool, from func() (bool, error)
 	})
 }
 
-// claimMemoryLocked claims or releases the memory for the message being received. The caller holds mu.
+// claimMemoryLocked claims or releases extra memory for the message being received. The caller holds mu.
 func (s *Stream) claimMemoryLocked(whole bool) {
 	lacks := s.in.ExtraNeeded()
 	switch {
 	case whole && s.claim == nil && lacks > 0:
-		// The message is too large to wait in the window until all of it has arrived.
+		// The message is too large to be assembled within the window.
 		s.claim = s.set.room.Claim(lacks)
 	case s.claim != nil && lacks == 0 && !s.in.Reserved:
-		// The message was read or dropped, or has fitted the window after all.
+		// The message was read or dropped, or turned out to fit in the window.
 		s.set.room.ReleaseClaim(s.claim)
 		s.claim = nil
 	}
@@ -255,7 +257,7 @@ func (s *Stream) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.out.Fin || s.out.Credit.Stopped {
-		// All data that the peer still wants has been written, so nothing is cut short.
+		// Everything that the peer still wants has been sent, so there is no need to abort.
 		s.finishLocked()
 	} else {
 		s.abortLocked(ErrStreamClosed, codec.StreamResetProgram, "closed before the end of the stream")
@@ -271,7 +273,7 @@ func (s *Stream) Reset(reason string) {
 	s.abortLocked(ErrStreamClosed, codec.StreamResetProgram, reason)
 }
 
-// finishLocked ends both directions in good order. The caller holds mu.
+// finishLocked closes both directions gracefully. The caller holds mu.
 func (s *Stream) finishLocked() {
 	s.out.End()
 	if !s.in.AllRead() {
@@ -295,7 +297,7 @@ func (s *Stream) Acked() (messages, bytes uint64) {
 	return s.out.Credit.Messages, s.out.Credit.Bytes
 }
 
-// failure returns why the Stream has failed, or nil.
+// failure returns the error that the stream failed with, or nil.
 func (s *Stream) failure() error {
 	if s.ctx.Err() == nil || context.Cause(s.ctx) == errStreamOver {
 		return nil
@@ -303,7 +305,7 @@ func (s *Stream) failure() error {
 	return context.Cause(s.ctx)
 }
 
-// failed returns the error of a call that has failed with err.
+// failed wraps err in a *StreamError for the operation op.
 func (s *Stream) failed(op string, err error) error {
 	e := &StreamError{Op: op, Node: s.node, Topic: s.topic, Err: err}
 	e.Messages, e.Bytes = s.Acked()
@@ -324,7 +326,7 @@ type streamWriter struct {
 }
 
 func (w *streamWriter) Write(p []byte) (n int, err error) {
-	for piece := range slices.Chunk(p, w.s.out.Frame) { // constant once the Stream is open
+	for piece := range slices.Chunk(p, w.s.out.Frame) { // Frame does not change once the stream is open
 		if err := w.s.Send(w.ctx, piece); err != nil {
 			return n, err
 		}

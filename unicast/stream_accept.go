@@ -44,7 +44,7 @@ func findStream(h any, topic string) (StreamHandler, error) {
 		}
 		next, err := findStream(next, topic)
 		if err == nil && x.streams.middleware.Load() != nil {
-			// The stream must enter through the Mux, to pass its middleware.
+			// Return the Mux itself, so that its middleware runs.
 			next = x
 		}
 		return next, err
@@ -56,7 +56,8 @@ func findStream(h any, topic string) (StreamHandler, error) {
 	return nil, noListener(topic)
 }
 
-// receive answers a frame; in is nil for one of this node itself. Frames pass until the Messenger is closed.
+// receive handles a stream frame and returns the reply. in is nil for a frame from this node. Frames are accepted
+// during Shutdown, until the Messenger is closed.
 func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Status, text string, body []byte) {
 	m := x.m
 	x.framesReceived.Add(1)
@@ -83,7 +84,7 @@ func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Sta
 		if first != nil {
 			return acknowledge(first)
 		}
-		// A copy of the open frame is answered as any other frame.
+		// A duplicate open frame is answered like any other frame.
 	}
 
 	s, final := x.find(key)
@@ -98,10 +99,10 @@ func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Sta
 		x.count(func(n *StreamStats) { n.FramesUnknown++ })
 		return acknowledge(&codec.StreamAck{State: codec.StreamUnknown})
 	case s == nil:
-		// The stream has ended here, and the peer has not learnt how.
+		// The stream has ended on this side, so repeat its final acknowledgment.
 		return acknowledge(final)
 	}
-	// A large frame came in a buffer of its own, which the Stream can keep.
+	// A large frame arrives in a separate buffer, which the Stream can keep without copying.
 	owned := in == nil || len(f.Data) >= minTakenBody
 	if owned {
 		f.Data = ownedBody(in, f.Data)
@@ -110,7 +111,7 @@ func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Sta
 }
 
 func acknowledge(ack *codec.StreamAck) (codec.Status, string, []byte) {
-	body, _ := ack.Append(nil) // this node's own state is valid
+	body, _ := ack.Append(nil) // cannot fail for locally generated state
 	return codec.StatusOK, "", body
 }
 
@@ -122,11 +123,12 @@ func (x *streams) noteRejection(node, topic string, status codec.Status) {
 	}
 }
 
-// accept makes the Stream that an open frame asks for and starts its handler, unless a copy of the
-// frame has done so. An error comes with the status that rejects the frame.
+// accept creates the Stream for an open frame and starts its handler, unless the frame is a duplicate. On error, it
+// also returns the status with which to reject the frame.
 //
-// If it starts the handler, it returns the acknowledgement. A later one could be StreamUnknown, since the
-// Stream may fail at once, and the opener would report NOT DELIVERED.
+// If accept starts the handler, it returns the first acknowledgment. The caller must not build one later, because the
+// Stream may already have failed. The acknowledgment could then be StreamUnknown, which the opener would wrongly
+// report as NotDelivered.
 func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Headers, in *sp.Inbound) (*codec.StreamAck, codec.Status, error) {
 	h, err := findStream(x.m.handler, f.Text)
 	x.accepting.Lock()
@@ -150,9 +152,9 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 	if authenticated {
 		s.caller = in.Peer
 	} else if in != nil {
-		s.owner = fairlimit.Owner(in.Remote) // all relayed streams have one owner together
+		s.owner = fairlimit.Owner(in.Remote) // all relayed streams share one owner
 	}
-	// A node that has restarted can call before gossip announces it.
+	// A restarted node can open a stream before gossip announces its new instance.
 	if listed, _ := x.m.listedInstance(key.node); listed != s.instance {
 		s.predecessor.Store(listed)
 	}
@@ -167,7 +169,7 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 		return nil, codec.StatusBusy, err
 	}
 	if !s.beginLocked(codec.StreamAck{Credit: f.Credit}) || !s.holdLocked(func() { s.handle(h) }) {
-		return nil, codec.StatusOK, nil // the Stream's final acknowledgement says why
+		return nil, codec.StatusOK, nil // the Stream's final acknowledgment reports the reason
 	}
 	x.count(func(n *StreamStats) { n.Accepted++ })
 	return &codec.StreamAck{Credit: s.in.Credit()}, codec.StatusOK, nil
@@ -178,7 +180,7 @@ func (s *Stream) handle(h StreamHandler) {
 	s.set.m.noteHandler()
 	s.set.handling.Add(1)
 	defer s.set.handling.Add(-1)
-	reset, text := codec.StreamResetPanic, "" // unless the handler returns
+	reset, text := codec.StreamResetPanic, "" // used if the handler does not return
 	defer func() {
 		if reset == codec.StreamResetPanic {
 			text = fmt.Sprint(cmp.Or(recover(), any(goexitText)))
@@ -201,13 +203,14 @@ func (s *Stream) handle(h StreamHandler) {
 	}
 }
 
-// A Stream lasts only as long as this node would open or accept it again.
+// The checks below abort a stream if the policy or the certificates change so that it could no longer be opened.
 
-// checkCaller aborts an accepted Stream that its opener may no longer have. caller names the connection of a frame.
+// checkCaller aborts an accepted stream if its opener is no longer authorized. caller is the sp.Inbound.Peer of the
+// opener's connection.
 func (s *Stream) checkCaller(caller string) {
 	id := s.set.m.cfg.identity
 	if id == nil || s.opener || caller == "" {
-		// There is no policy, this node has opened the stream, or the frame names no caller to check.
+		// There is no policy, this node opened the stream, or there is no caller to check.
 		return
 	}
 	p, err := id.Known(caller)
@@ -215,14 +218,15 @@ func (s *Stream) checkCaller(caller string) {
 		err = ErrForbidden
 	}
 	s.mu.Lock()
-	s.caller = caller // a renewed certificate may have other tags
+	s.caller = caller // a renewed certificate may have different tags
 	s.mu.Unlock()
 	if err != nil {
 		s.forbid(err)
 	}
 }
 
-// checkPolicy covers the Streams on which no frame arrives, and those that were opened at a group.
+// checkPolicy rechecks the authorization of a stream without waiting for a frame to arrive. For a stream opened
+// through a group, it also checks that the peer may still be a member.
 func (s *Stream) checkPolicy() {
 	m := s.set.m
 	s.mu.Lock()
@@ -230,14 +234,15 @@ func (s *Stream) checkPolicy() {
 	s.mu.Unlock()
 	s.checkCaller(caller)
 	if group != "" && !m.mayEnter(s.node, group) {
-		if _, err := m.dir.Lookup(s.node, ServiceRep); err == nil { // nothing is known of one that is not listed
+		if _, err := m.dir.Lookup(s.node, ServiceRep); err == nil { // a node that is not listed cannot be checked
 			s.forbid(withText(ErrForbidden, s.node+" may not enter "+group))
 		}
 	}
 }
 
-// mayEnter reports whether the policy accepts node as a member of group. A decorator that has groups may still hide
-// MayEnter. The list of members applies the policy too, and is only stricter: it omits a node that has exited the group.
+// mayEnter reports whether the policy allows node to be a member of group. If a wrapper of the Directory hides the
+// MayEnter method, it falls back to the member list. That list also applies the policy, and is stricter only in that
+// it omits a node that has left the group.
 func (m *Messenger) mayEnter(node, group string) bool {
 	if m.deps.groupPolicy != nil {
 		return m.deps.groupPolicy.MayEnter(node, group)
@@ -248,7 +253,7 @@ func (m *Messenger) mayEnter(node, group string) bool {
 	if m.groups.dir == nil {
 		return false
 	}
-	members, _ := m.groups.dir.GroupMembers(group) // after an error, those that are known
+	members, _ := m.groups.dir.GroupMembers(group) // on error, this still returns the known members
 	return slices.Contains(members, node)
 }
 

@@ -12,13 +12,14 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// endLocked ends the Stream with cause, unless it has ended. A failure drops its data. The caller holds mu.
+// endLocked ends the Stream with cause, unless it has already ended. A failure discards all buffered data. The caller
+// holds mu.
 func (s *Stream) endLocked(cause error) {
 	if s.ctx.Err() != nil {
 		return
 	}
 	s.cancel(cause)
-	// After an orderly end, reads must still return io.EOF.
+	// After a graceful close, reads must still return io.EOF.
 	if cause != errStreamOver {
 		s.stopReadingLocked()
 		s.out.Chunks = nil
@@ -27,8 +28,8 @@ func (s *Stream) endLocked(cause error) {
 	s.releaseLocked()
 }
 
-// holdLocked runs f in a goroutine, until whose end the Stream keeps its place. It returns false if the Stream
-// or the Messenger has ended. The caller holds mu.
+// holdLocked runs f in a goroutine, and keeps the Stream in its table until f returns. It returns false if the Stream
+// has ended or the Messenger is closed. The caller holds mu.
 func (s *Stream) holdLocked(f func()) bool {
 	if s.ctx.Err() != nil {
 		return false
@@ -48,27 +49,29 @@ func (s *Stream) holdLocked(f func()) bool {
 	return started
 }
 
-// releaseLocked frees the place of an ended Stream that has no holder. The caller holds mu.
+// releaseLocked removes the Stream from its table if it has ended and no goroutine holds it. The caller holds mu.
 func (s *Stream) releaseLocked() {
 	if s.ctx.Err() != nil && s.holders == 0 {
 		s.set.removeLocked(s)
 	}
 }
 
-// abortLocked is end, and has the pump send the peer a reset. The caller holds mu.
+// abortLocked is like endLocked, but also makes the pump send a reset to the peer. The caller holds mu.
 func (s *Stream) abortLocked(cause error, reset codec.StreamReset, text string) {
 	if s.ctx.Err() != nil {
 		return
 	}
 	s.reset = codec.StreamAck{State: codec.StreamEnded, Reset: reset, Text: text}
-	// An opening that failed has no pump yet. While a stream is being accepted, the acknowledgement carries the reset.
+	// A stream that failed to open has no pump yet. An accepting side needs none, because its acknowledgment carries
+	// the reset.
 	if s.opener {
 		s.startPumpLocked()
 	}
 	s.endLocked(cause)
 }
 
-// damagedLocked aborts the Stream because the peer has violated the protocol. The caller holds mu.
+// damagedLocked aborts the Stream because of a protocol violation by the peer, and returns the resulting error. The
+// caller holds mu.
 func (s *Stream) damagedLocked(err error) error {
 	err = fmt.Errorf("%w: %w", ErrStreamDamaged, err)
 	s.abortLocked(err, codec.StreamResetProtocol, err.Error())
@@ -76,12 +79,11 @@ func (s *Stream) damagedLocked(err error) error {
 }
 
 const (
-	idleAfter = time.Second           // without data, and four round trips
-	idlePoll  = 50 * time.Millisecond // how often Shutdown looks for idle streams
-	abortTime = time.Second           // is kept for the resets, and for the handlers to return
+	idleAfter = time.Second           // time without data after which a stream is idle, plus four round trips
+	idlePoll  = 50 * time.Millisecond // how often Shutdown checks for idle streams
+	abortTime = time.Second           // time that Shutdown reserves for sending resets and for handlers to return
 )
 
-// direction is the way that data has gone.
 type direction uint8
 
 const (
@@ -90,11 +92,12 @@ const (
 	outward
 )
 
-// noteDataLocked records that data moves. The caller holds mu.
+// noteDataLocked records that data was just transferred in direction d. The caller holds mu.
 func (s *Stream) noteDataLocked(d direction) { s.dataAt, s.dataDirection = time.Now(), d }
 
-// drain gives the late Streams, or the others, nearly all of ctx's time to end. It ends the idle ones meanwhile.
-// Then it aborts the rest and returns their number.
+// drain waits for streams to finish until shortly before the deadline of ctx, aborting those that become idle. It
+// then aborts the rest and returns their number. late selects the streams opened during Shutdown instead of those
+// opened before it.
 func (x *streams) drain(ctx context.Context, late bool) (aborted int) {
 	open := slices.DeleteFunc(x.all(), func(s *Stream) bool { return s.late != late })
 	working, cancel := await.Reserve(ctx, abortTime, 0.25)
@@ -122,7 +125,7 @@ func (x *streams) drain(ctx context.Context, late bool) (aborted int) {
 	}
 	resets, cancel := context.WithTimeout(ctx, resetTime)
 	defer cancel()
-	// A stream is removed when its reset is delivered or given up, and its handler has returned.
+	// A stream is removed once its handler has returned and its reset has been delivered or abandoned.
 	for _, s := range open {
 		select {
 		case <-s.removed:
@@ -133,28 +136,30 @@ func (x *streams) drain(ctx context.Context, late bool) (aborted int) {
 	return aborted
 }
 
-// endIfIdle aborts a Stream on which no work is under way, as a pool of connections keeps them.
+// endIfIdle aborts the Stream if it is idle, such as one that is kept in a connection pool, and reports whether it
+// did.
 func (s *Stream) endIfIdle() bool {
 	m := s.set.m
 	quietFor := idleAfter + 4*m.RoundTrip(s.node)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	// The opener asks and the handler answers. If the opener's data was the last, the answer may be in the making.
+	// If the opener sent the most recent data, the handler may be preparing a response, so wait longer.
 	if s.opener && s.dataDirection == outward || !s.opener && s.dataDirection == inward {
 		quietFor = max(quietFor, m.cfg.Timeout)
 	}
 	switch {
 	case !s.pumping || s.ctx.Err() != nil || time.Since(s.dataAt) < quietFor:
-		// The stream is still opening, has ended, or was in use just now.
+		// The stream is still opening, has ended, or was used recently.
 		return false
 	case !s.opener && s.readers == 0:
-		return false // the handler is at work
+		return false // the handler is busy
 	case s.out.Fin || s.out.Kept > 0 || !s.in.BetweenMessages():
-		// A direction is closing, or has data on its way.
+		// One direction is closing, or has data in flight.
 		return false
 	case !s.out.CaughtUp():
-		// A reset would drop what the peer has not read. Its answer to a check says how far it is.
+		// A reset would discard data that the peer has not read. Request an acknowledgment to learn how much it has
+		// read.
 		s.checkDue = true
 		s.advanceLocked()
 		return false
@@ -194,13 +199,14 @@ var (
 
 var errNotRead = fmt.Errorf("%w: the peer has stopped reading", ErrStreamClosed)
 
-// errSlowMessage ends a Stream whose large message keeps memory from other streams for too long.
+// errSlowMessage aborts a Stream whose large message holds memory for too long while other streams are waiting for
+// it.
 var errSlowMessage = fmt.Errorf("%w: a message did not arrive in time, and other streams are waiting for its memory", ErrBusy)
 
-// errStreamOver ends the context of a Stream that has come to its end.
+// errStreamOver is the cancellation cause of a Stream that finished normally.
 var errStreamOver = errors.New("the stream has finished")
 
-// resetError returns the failure of a Stream that its peer has reset.
+// resetError converts a reset from the peer to the error of the Stream.
 func resetError(node, topic string, reset codec.StreamReset, text string) error {
 	switch reset {
 	case codec.StreamResetHandler:

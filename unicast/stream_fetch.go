@@ -12,18 +12,20 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// Each side of a stream sends its frames over a connection that it has dialed. Some openers cannot be dialed:
-// a node behind a NAT, or one that shuts down and has withdrawn its endpoints. They fetch the peer's frames instead,
-// one for each round trip. See codec.Version.
+// Each side of a stream normally sends its frames over a connection that it has dialed. Some openers cannot be
+// dialed, such as a node behind a NAT, or one that is shutting down and has withdrawn its endpoints. They poll for
+// the peer's frames instead, fetching one per round trip. See codec.Version for the format.
 //
-// An opener cannot tell whether it is behind a NAT, so it always begins to fetch. The peer ends that as soon as it
-// has a connection of its own. That also spares the peer's first frames the wait for its dial.
+// An opener cannot tell whether it is behind a NAT, so it always starts by fetching. The peer stops the fetching as
+// soon as it has its own connection to the opener. As a side benefit, the peer's first frames need not wait for its
+// dial.
 
-// fetchWait is how long a fetch waits at the peer for a frame.
+// fetchWait is how long the peer holds a fetch while it has no frame to send.
 const fetchWait = time.Second
 
-// fetchFrames runs at the opener, until the peer ends the fetching, or the Stream has ended and its last frame
-// is acknowledged. required says that the open frame has announced the fetches; only then does level 2 serve them.
+// fetchFrames polls the peer for frames. It runs on the opener until the peer stops the fetching, or the Stream has
+// ended and its last frame is acknowledged. required specifies that the open frame announced the fetches; a peer of
+// protocol level 2 serves them only in that case.
 func (s *Stream) fetchFrames(required bool) {
 	m := s.set.m
 	ctx, cancel := context.WithCancel(m.ctx)
@@ -36,14 +38,14 @@ func (s *Stream) fetchFrames(required bool) {
 	}()
 
 	number := uint64(1)
-	var ack []byte // to the frame that the last fetch has brought
+	var ack []byte // acknowledgment of the last fetched frame
 	backoff := streamBackoff
 	for s.ctx.Err() == nil || ack != nil && backoff.Delay() < backoff.Max {
 		if pipeline == nil {
 			pipeline = s.dial(ctx).pipeline
 		}
 		if pipeline == nil {
-			// The dial has failed. The stream's own timeout ends the retries.
+			// The dial failed. Retry until the stream times out.
 			backoff.Sleep(ctx)
 			continue
 		}
@@ -53,9 +55,9 @@ func (s *Stream) fetchFrames(required bool) {
 		fetch := s.encode(nil, codec.StreamFrame{Fetch: true, Offset: number, Data: ack})
 		reply, err := exchangeFrame(ctx, pipeline, fetch)
 		if s.fatalError(err) != nil {
-			return // the peer has ended the fetching, or the next liveness check finds the cause
+			return // the peer has stopped the fetching, or the next liveness check will report the error
 		}
-		if err != nil { // the same fetch is repeated, so that the peer repeats its frame
+		if err != nil { // repeat the same fetch number, so that the peer resends its frame
 			pipeline.Close()
 			pipeline = nil
 			backoff.Sleep(ctx)
@@ -65,27 +67,27 @@ func (s *Stream) fetchFrames(required bool) {
 		ack = nil
 		backoff.Reset()
 		if f, err := codec.ParseStreamFrame(reply); err == nil {
-			ack, _ = new(s.receive(&f, true)).Append(nil) // this node's own state is valid
+			ack, _ = new(s.receive(&f, true)).Append(nil) // cannot fail for locally generated state
 		} else {
-			// The peer had no frame within its wait.
+			// The peer had no frame to send.
 			backoff.Sleep(ctx)
 		}
 	}
 }
 
-// pollCarrier is the carrier whose frames the opener fetches. Each accepted stream has one.
+// A pollCarrier is a carrier that holds each frame until the opener fetches it. Every accepted stream has one.
 type pollCarrier struct {
-	oneAtATime      // the pump writes it, under mu
-	required   bool // the opener has said that it cannot be dialed
+	oneAtATime      // written by the pump with mu held
+	required   bool // the opener has announced that it cannot be dialed
 
 	mu      sync.Mutex
-	fetches uint64        // the number of the latest fetch
-	first   chan struct{} // closed at the first fetch
-	ended   bool          // the peer has a connection of its own
+	fetches uint64        // the sequence number of the latest fetch
+	first   chan struct{} // closed when the first fetch arrives
+	ended   bool          // fetching has stopped, because this node has its own connection to the opener
 	changed await.Notifier
 
-	frame     []byte // that is offered or fetched, and not acknowledged
-	fetchedBy uint64 // the fetch that has taken it, or 0
+	frame     []byte // the unacknowledged frame, which may or may not have been fetched
+	fetchedBy uint64 // the number of the fetch that returned frame, or 0
 	ack       []byte
 }
 
@@ -93,7 +95,8 @@ func newPollCarrier(required bool) *pollCarrier {
 	return &pollCarrier{required: required, first: make(chan struct{})}
 }
 
-// wanted returns a channel that is closed while the opener fetches. p may be nil.
+// wanted returns a channel that is closed once the opener has started fetching, or nil if fetching has stopped. p may
+// be nil.
 func (p *pollCarrier) wanted() <-chan struct{} {
 	if p == nil {
 		return nil
@@ -106,7 +109,8 @@ func (p *pollCarrier) wanted() <-chan struct{} {
 	return p.first
 }
 
-// inUse reports whether the opener fetches, and so may be alive although it refuses connections. p may be nil.
+// inUse reports whether the opener is fetching frames, in which case it may be alive even though it refuses
+// connections. p may be nil.
 func (p *pollCarrier) inUse() bool {
 	if p == nil {
 		return false
@@ -116,7 +120,7 @@ func (p *pollCarrier) inUse() bool {
 	return p.required || p.fetches > 0 && !p.ended
 }
 
-// end ends the fetching.
+// end stops the fetching.
 func (p *pollCarrier) end() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -124,7 +128,8 @@ func (p *pollCarrier) end() {
 	p.changed.Notify()
 }
 
-// endIfUnfetched is end, unless the opener has fetched the frame in flight.
+// endIfUnfetched stops the fetching unless the opener has already fetched the frame in flight. It reports whether it
+// did so.
 func (p *pollCarrier) endIfUnfetched() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -158,33 +163,34 @@ func (p *pollCarrier) Close() {
 	p.frame, p.answered = nil, nil
 }
 
-// noteFetch passes on the acknowledgement in a fetch. connected says that this node has a connection to the opener.
+// noteFetch records a fetch, and delivers the acknowledgment that it carries. connected specifies whether this node
+// has a connection to the opener.
 func (p *pollCarrier) noteFetch(f *codec.StreamFrame, connected bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
 	case f.Offset <= p.fetches:
-		return // repeated after its connection broke
+		return // a fetch that was repeated after its connection broke
 	case p.fetches > 0:
-		// From here on only the pump ends the fetching.
+		// After the first fetch, only the pump may stop the fetching.
 	case connected && !p.required:
-		// This node can send by itself, so the first fetch is the last.
+		// This node can send over its own connection, so no fetching is needed.
 		p.ended = true
 		return
 	default:
-		// The first fetch tells the pump that this carrier works.
+		// Signal the pump that this carrier is usable.
 		close(p.first)
 	}
 	p.fetches = f.Offset
 	if p.frame != nil && p.fetchedBy != 0 && p.fetchedBy+1 == f.Offset && f.Data != nil {
-		// The fetch after the one that took a frame brings its acknowledgement.
+		// Each fetch acknowledges the frame that the previous fetch returned.
 		p.frame, p.ack = nil, copied(f.Data)
 		close(p.answered)
 	}
 }
 
-// take returns the frame for a fetch. Without one it returns a channel that is closed when there may be one,
-// or nil if the fetching has ended.
+// take returns the frame to send in reply to a fetch. If there is none, it returns a channel that is closed when one
+// may be available. Both results are nil if fetching has stopped.
 func (p *pollCarrier) take(fetch uint64) (frame []byte, changed <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -192,7 +198,7 @@ func (p *pollCarrier) take(fetch uint64) (frame []byte, changed <-chan struct{})
 	case p.ended:
 		return nil, nil
 	case p.frame == nil || fetch != p.fetches:
-		// Nothing is to be sent, or a later fetch has replaced this one.
+		// There is nothing to send, or a later fetch has replaced this one.
 		return nil, p.changed.Next()
 	}
 	p.fetchedBy = fetch
@@ -202,7 +208,7 @@ func (p *pollCarrier) take(fetch uint64) (frame []byte, changed <-chan struct{})
 // serveFetch answers a fetch with the next frame. s may be nil.
 func (s *Stream) serveFetch(f *codec.StreamFrame, in *sp.Inbound) (codec.Status, string, []byte) {
 	if s == nil || s.poll == nil || in == nil {
-		// The stream is unknown or over, or has nothing to fetch. This status ends the fetching.
+		// The stream is unknown, has ended, or does not support fetching. This status makes the opener stop fetching.
 		return codec.StatusNoHandler, "", nil
 	}
 	m := s.set.m
@@ -220,10 +226,10 @@ func (s *Stream) serveFetch(f *codec.StreamFrame, in *sp.Inbound) (codec.Status,
 		case frame != nil:
 			return codec.StatusOK, "", frame
 		case changed == nil:
-			// This node has a connection of its own by now.
+			// This node has established its own connection to the opener.
 			return codec.StatusNoHandler, "", nil
 		case timeout == nil:
-			// The fetch must wait, and the opener's frames may be behind it on the connection.
+			// The fetch must wait, so keep reading the connection: the opener's frames may be queued behind it.
 			in.Detach()
 			timeout = time.After(min(fetchWait, m.cfg.StreamTimeout/20))
 		}
@@ -231,7 +237,7 @@ func (s *Stream) serveFetch(f *codec.StreamFrame, in *sp.Inbound) (codec.Status,
 		case <-changed:
 			continue
 		case <-timeout:
-			// The reply is empty, and the opener fetches again.
+			// Send an empty reply, after which the opener fetches again.
 		case <-s.removed:
 		case <-m.ctx.Done():
 		}
