@@ -147,7 +147,7 @@ func (j *joiner) idleTime(round redial.Round) time.Duration {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	if n.homes.countLocked() == 1 {
-		rest = min(rest, opinionsOfLoneHome.Every)
+		rest = min(rest, isolatedHomeCheckRate.Every)
 	}
 	for r := range n.table.Listed() {
 		if isRevoked(r) {

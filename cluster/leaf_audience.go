@@ -176,7 +176,7 @@ func (a *audience) feedMatchesLocked(c *client, s wire.Selector) {
 	}
 	for r := range a.matchesLocked(s) {
 		if a.node.homeServer.feedsLocked(c, r) && !a.isSelectedLocked(c, r.Name) {
-			c.pending[r.Key] = told{}
+			c.pending[r.Key] = knownState{}
 		}
 	}
 }

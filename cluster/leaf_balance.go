@@ -39,7 +39,7 @@ func (h *homes) handleFrame(hc *homeConn, kind byte, body []byte) error {
 	return n.presence.handleFrame(hc, kind, body)
 }
 
-// rehome makes one attempt to replace the home from with member. It only opens the new connection. areLacking then
+// rehome makes one attempt to replace the home from with member. It only opens the new connection. needsHomes then
 // sees a surplus home and closes from, so the leaf never has fewer homes than before.
 func (h *homes) rehome(from *homeConn, member string) {
 	n := h.node

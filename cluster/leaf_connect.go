@@ -122,7 +122,7 @@ func (h *homes) beginHandshake(a *homeAttempt) bool {
 	defer h.node.mu.Unlock()
 	h.outage.noteConnected()
 	a.state.begun = time.Time{}
-	if !a.isFormer && h.outage.isFormersTurn() {
+	if !a.isFormer && h.outage.prefersFormer() {
 		// The network is back, but the former homes get the first chance to reconnect.
 		return false
 	}

@@ -159,9 +159,9 @@ func (d *demand) homeFrame(hc *homeConn, kind byte, body []byte) error {
 	return nil
 }
 
-// isInStepLocked reports whether a home has answered every change of the selectors. Until then, its entries may assume
+// isInSyncLocked reports whether a home has answered every change of the selectors. Until then, its entries may assume
 // records that this node has dropped. Node.mu is held.
-func (d *demand) isInStepLocked(hc *homeConn) bool {
+func (d *demand) isInSyncLocked(hc *homeConn) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	latest, selects := d.answers[hc]

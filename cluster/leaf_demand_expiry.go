@@ -25,8 +25,8 @@ const (
 	answerPoll = 100 * time.Millisecond
 )
 
-// tend settles and expires selectors until the node stops.
-func (d *demand) tend() {
+// run settles and expires selectors until the node stops.
+func (d *demand) run() {
 	for d.node.settings.LeavesOnDemand {
 		var due <-chan time.Time
 		if pause, ok := d.review(); ok {
@@ -42,7 +42,7 @@ func (d *demand) tend() {
 }
 
 // review does the work that is due, and returns the time until there is more, if there is any.
-func (d *demand) review() (pause time.Duration, ok bool) {
+func (d *demand) review() (delay time.Duration, ok bool) {
 	n := d.node
 	n.mu.Lock()
 	defer n.mu.Unlock()

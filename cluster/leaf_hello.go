@@ -29,8 +29,8 @@ func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip
 		return nil, wire.Welcome{}, errAlreadyHome
 	}
 	stop := context.AfterFunc(ctx, conn.Close)
-	beats := n.timing.controlSchedule()
-	hello := wire.Hello{HeartbeatInterval: max(n.settings.heartbeatInterval(), beats.IdleInterval), Record: n.record(n.key).Raw, Level: wire.LevelCurrent}
+	schedule := n.timing.controlSchedule()
+	hello := wire.Hello{HeartbeatInterval: max(n.settings.heartbeatInterval(), schedule.IdleInterval), Record: n.record(n.key).Raw, Level: wire.LevelCurrent}
 	var welcome wire.Welcome
 	var home *identity.Peer
 	body, err := n.dialer.greet(ctx, conn, addr, wire.FrameHello, hello.Append(nil), wire.FrameWelcome)
@@ -48,7 +48,7 @@ func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip
 		conn.Close()
 		return nil, welcome, err
 	}
-	conn.SetSchedule(beats)
+	conn.SetSchedule(schedule)
 	n.verifier.guardControl(conn, stream, func() error {
 		_, err := n.verifier.checkHome(stream)
 		return err

@@ -18,8 +18,8 @@ import (
 // it backs off, because the target may be full, overloaded, unreachable for leaves, or configured to take none.
 
 const (
-	// settleBeats is how long a home waits after a change before it compares loads.
-	settleBeats = 5
+	// settleHeartbeats is how long a home waits after a change before it compares loads.
+	settleHeartbeats = 5
 
 	// maxMovesPerRound bounds the leaves that all homes together send to one member in a beat.
 	maxMovesPerRound = 256
@@ -34,8 +34,8 @@ const (
 	minRedialWindow   = 500 * time.Millisecond
 )
 
-// stalledTargetPauses spaces the attempts to move leaves to a member that does not gain any.
-var stalledTargetPauses = await.Backoff{Min: 5 * time.Second, Max: time.Hour}
+// stalledTargetBackoff spaces the attempts to move leaves to a member that does not gain any.
+var stalledTargetBackoff = await.Backoff{Min: 5 * time.Second, Max: time.Hour}
 
 // balancer moves leaves from this home to less loaded members.
 type balancer struct {
@@ -105,7 +105,7 @@ func (b *balancer) run() {
 	for {
 		select {
 		case <-b.changed:
-			await.Sleep(n.ctx, settleBeats*n.settings.heartbeatInterval())
+			await.Sleep(n.ctx, settleHeartbeats*n.settings.heartbeatInterval())
 		case <-retry:
 		case <-n.ctx.Done():
 			return
@@ -119,16 +119,16 @@ func (b *balancer) run() {
 
 // nextRetry returns a channel that fires when the backoff of some target expires, or nil.
 func (b *balancer) nextRetry() <-chan time.Time {
-	var pauses []time.Duration
+	var delays []time.Duration
 	for _, t := range b.targets {
 		if pause := time.Until(t.next); pause > 0 {
-			pauses = append(pauses, pause)
+			delays = append(delays, pause)
 		}
 	}
-	if len(pauses) == 0 {
+	if len(delays) == 0 {
 		return nil
 	}
-	return time.After(slices.Min(pauses))
+	return time.After(slices.Min(delays))
 }
 
 // moveSome runs one round, and reports whether some member was worth moving leaves to.
@@ -186,7 +186,7 @@ func (t *moveTarget) nextBatch(load int) int {
 		t.stalls = 0
 		return 2 * asked
 	}
-	t.next = time.Now().Add(stalledTargetPauses.After(t.stalls))
+	t.next = time.Now().Add(stalledTargetBackoff.After(t.stalls))
 	t.stalls++
 	return 1
 }

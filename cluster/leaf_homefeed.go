@@ -27,46 +27,46 @@ const (
 	feedBatch = 8 << 10
 
 	// When many leaves were cut off together, the first to return would be told of all others' failure, and then of
-	// their return. So news of more than crowd failed leaves waits for holdBeats after a leaf's return.
-	crowd     = 16
-	holdBeats = 8
+	// their return. So news of more than crowd failed leaves waits for holdHeartbeats after a leaf's return.
+	massFailureSize = 16
+	holdHeartbeats  = 8
 )
 
 // client is a leaf or a watcher at a home. Node.mu guards its fields, but for the first block.
 type client struct {
-	conn   *control.Conn
-	record *roster.Record // of its hello
-	beat   time.Duration  // of its hello
-	level  byte           // of its hello
-	merged bool           // its consumer's state was merged
+	conn              *control.Conn
+	record            *roster.Record // of its hello
+	heartbeatInterval time.Duration  // of its hello
+	level             byte           // of its hello
+	merged            bool           // its consumer's state was merged
 
 	broadcasts broadcastQueue // has its own lock
 
 	latest  *roster.Record // of a leaf, if it has sent another
 	vouched bool           // it is a leaf, and has named this node as a home
 
-	pending map[string]told // the changed instances; nil before its FrameFollow
-	held    map[string]told // see crowd
-	listed  []byte          // the FrameListed that is due when nothing is pending
+	pending map[string]knownState // the changed instances; nil before its FrameFollow
+	held    map[string]knownState // see crowd
+	listed  []byte                // the FrameListed that is due when nothing is pending
 
 	selectors   map[wire.Selector]struct{} // see audience; nil before its first FrameWant or its FrameFollow
 	isSelective bool                       // it has sent a Want
 	unanswered  uint64                     // the number of its latest Want, or 0 once that is answered
 }
 
-// told is what a leaf believes about an instance. The zero value means nothing.
-type told struct {
+// knownState is what a leaf believes about an instance. The zero value means nothing.
+type knownState struct {
 	stamp     uint64
 	alive     bool
 	forgotten bool
 	homes     string
 }
 
-func toldOf(r *roster.Record) told {
+func knownStateOf(r *roster.Record) knownState {
 	if r == nil {
-		return told{}
+		return knownState{}
 	}
-	return told{r.Stamp, r.Alive(), r.Forgotten, strings.Join(r.HomeList.Homes, " ")}
+	return knownState{r.Stamp, r.Alive(), r.Forgotten, strings.Join(r.HomeList.Homes, " ")}
 }
 
 // bucketOf keeps members and leaves apart. A bucket that differs is sent whole, and every returning leaf has missed the
@@ -118,7 +118,7 @@ func bucketSums(records []*roster.Record, key string) (sums [wire.Buckets]wire.S
 		if isFed(r, key) && r.Status != roster.Left {
 			sum := &sums[bucketOf(r)]
 			sum.Records ^= r.Digest()
-			sum.Homes += crc32.ChecksumIEEE([]byte(r.Key + toldOf(r).homes))
+			sum.Homes += crc32.ChecksumIEEE([]byte(r.Key + knownStateOf(r).homes))
 		}
 	}
 	return sums
@@ -134,13 +134,13 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 		return
 	}
 	defer c.conn.Wake()
-	c.pending = make(map[string]told)
+	c.pending = make(map[string]knownState)
 	n.audience.admitLocked(c)
 	selection := n.audience.selectionLocked(c)
 	if !c.record.Leaf {
 		// A watcher keeps no list between connections, so it gets the whole selection.
 		for _, r := range selection {
-			c.pending[r.Key] = told{}
+			c.pending[r.Key] = knownState{}
 		}
 		c.listed = wire.Listed(0)
 		return
@@ -157,11 +157,11 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 		}
 	}
 	c.listed = wire.Listed(equal)
-	absent := make(map[string]told)
+	absent := make(map[string]knownState)
 	isNew := follow.Sums == [wire.Buckets]wire.Sum{}
 	for _, r := range selection {
 		bucket := bucketOf(r)
-		believed := toldOf(r)
+		believed := knownStateOf(r)
 		believed.alive = !failed[r.Instance]
 		if sums[bucket].Homes != follow.Sums[bucket].Homes && r.Leaf {
 			// The sum does not tell which leaf of the bucket has other homes, so all of them count as changed.
@@ -172,11 +172,11 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 			// The client does not list it either.
 		case r.Forgotten, r.Status == roster.Left && isNew && c.listsDown():
 			// No sum shows whether the client has a goodbye.
-			c.pending[r.Key] = told{}
+			c.pending[r.Key] = knownState{}
 		case equal&(1<<bucket) == 0, r.Status == roster.Left && equal&(1<<twinOf(bucket)) == 0:
 			// The client's records differ somewhere in this bucket, so it gets all of them in full.
-			c.pending[r.Key] = told{}
-		case r.Status == roster.Left, believed == toldOf(r):
+			c.pending[r.Key] = knownState{}
+		case r.Status == roster.Left, believed == knownStateOf(r):
 			// The client has the record, and knows its status and homes.
 		case r.Leaf && believed.alive && !r.Alive():
 			// Another leaf has failed while the client was away, perhaps in the same outage; see crowd.
@@ -187,12 +187,12 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 		}
 	}
 	c.held = absent
-	if len(absent) <= crowd {
+	if len(absent) <= massFailureSize {
 		c.releaseLocked()
 		return
 	}
 	n.spawn(func() {
-		await.Sleep(n.ctx, holdBeats*n.settings.heartbeatInterval())
+		await.Sleep(n.ctx, holdHeartbeats*n.settings.heartbeatInterval())
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		c.releaseLocked()
@@ -208,14 +208,14 @@ func (c *client) releaseLocked() {
 	c.conn.Wake()
 }
 
-// tellLocked follows each change of the table. previous is the instance's record before r, and replaced the record that
+// notifyClientsLocked follows each change of the table. previous is the instance's record before r, and replaced the record that
 // the name stood for; either may be nil. Node.mu is held.
-func (hs *homeServer) tellLocked(previous, replaced, r *roster.Record) {
+func (hs *homeServer) notifyClientsLocked(previous, replaced, r *roster.Record) {
 	if len(hs.leaves)+len(hs.watchers) == 0 || r.Observer {
 		return
 	}
-	before := toldOf(previous)
-	if before == toldOf(r) && (previous == nil || previous.Presumed == r.Presumed) {
+	before := knownStateOf(previous)
+	if before == knownStateOf(r) && (previous == nil || previous.Presumed == r.Presumed) {
 		// Only something local has changed, such as the fetched services.
 		return
 	}
@@ -230,7 +230,7 @@ func (hs *homeServer) tellLocked(previous, replaced, r *roster.Record) {
 		if c.record.Leaf {
 			c.noteChangeLocked(before, r)
 		} else if hs.feedsLocked(c, r) && (!r.Alive() || hs.leaves[r.Key] == nil || !hs.node.audience.isSelectedLocked(c, r.Name)) {
-			c.noteChangeLocked(told{}, r) // tellWatchersLocked covers this home's live leaves that still match
+			c.noteChangeLocked(knownState{}, r) // tellWatchersLocked covers this home's live leaves that still match
 		}
 	}
 	if anyIsMember(records) {
@@ -241,7 +241,7 @@ func (hs *homeServer) tellLocked(previous, replaced, r *roster.Record) {
 }
 
 // noteChangeLocked notes that c has to be told of r, which it last knew as before. Node.mu is held.
-func (c *client) noteChangeLocked(before told, r *roster.Record) {
+func (c *client) noteChangeLocked(before knownState, r *roster.Record) {
 	believed, isHeld := c.held[r.Key]
 	_, noted := c.pending[r.Key]
 	switch {
@@ -260,12 +260,12 @@ func (c *client) noteChangeLocked(before told, r *roster.Record) {
 	c.conn.Wake()
 }
 
-// tellWatchersLocked follows a change of a leaf. Node.mu is held.
-func (hs *homeServer) tellWatchersLocked(key string) {
+// notifyWatchersLocked follows a change of a leaf. Node.mu is held.
+func (hs *homeServer) notifyWatchersLocked(key string) {
 	for _, c := range hs.watchers {
 		// A watcher that has not asked for the list yet gets the change with it.
 		if c.pending != nil && hs.node.audience.isSelectedLocked(c, roster.NameOf(key)) {
-			c.pending[key] = told{}
+			c.pending[key] = knownState{}
 			c.conn.Wake()
 		}
 	}
@@ -283,9 +283,9 @@ func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 			return b
 		}
 		delete(c.pending, key)
-		entry, isNews := hs.entryForWatcherLocked(key), true
+		entry, isChanged := hs.entryForWatcherLocked(key), true
 		if c.record.Leaf {
-			entry, isNews = hs.entryForLeafLocked(key, believed)
+			entry, isChanged = hs.entryForLeafLocked(key, believed)
 		}
 		if r := hs.node.table.Get(key); r != nil && !r.Alive() && c.listsDown() && c.accepts(r) {
 			hs.describeDown(&entry, r, c)
@@ -293,7 +293,7 @@ func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 			entry.Homes = r.HomeList.Homes // a referral
 		}
 		// A change may have been undone while it waited.
-		if isNews {
+		if isChanged {
 			b = control.AppendFrame(b, wire.FrameEntry, entry.Append(nil))
 		}
 	}
@@ -303,7 +303,7 @@ func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 		c.listed = nil
 	}
 	if len(b) > 0 {
-		c.pending = make(map[string]told) // a map keeps the room of the whole list
+		c.pending = make(map[string]knownState) // a map keeps the room of the whole list
 	}
 	return hs.node.audience.appendAnswerLocked(b, c)
 }
@@ -321,8 +321,8 @@ func (hs *homeServer) describeDown(entry *wire.Entry, r *roster.Record, c *clien
 
 // pendingLocked yields the pending entries of c, each of which the caller deletes. The whole list starts with the
 // members, because a leaf of an older version lists only the first 4,096 nodes. Node.mu is held.
-func (hs *homeServer) pendingLocked(c *client) iter.Seq2[string, told] {
-	return func(yield func(string, told) bool) {
+func (hs *homeServer) pendingLocked(c *client) iter.Seq2[string, knownState] {
+	return func(yield func(string, knownState) bool) {
 		if c.listed != nil {
 			for r := range hs.node.table.Gossipers() {
 				if believed, isPending := c.pending[r.Key]; isPending && !yield(r.Key, believed) {
@@ -335,7 +335,7 @@ func (hs *homeServer) pendingLocked(c *client) iter.Seq2[string, told] {
 }
 
 // entryForLeafLocked returns what a leaf lacks about an instance, if anything. Node.mu is held.
-func (hs *homeServer) entryForLeafLocked(key string, believed told) (_ wire.Entry, isNews bool) {
+func (hs *homeServer) entryForLeafLocked(key string, believed knownState) (_ wire.Entry, isChanged bool) {
 	r := hs.node.table.Get(key)
 	if r == nil { // a newer instance has replaced it
 		return wire.Entry{Key: key}, believed.alive
@@ -345,7 +345,7 @@ func (hs *homeServer) entryForLeafLocked(key string, believed told) (_ wire.Entr
 		entry.Record = r.Raw
 		entry.Certificate = hs.node.identity.CertificateOf(r.Seal)
 	}
-	return entry, believed != toldOf(r)
+	return entry, believed != knownStateOf(r)
 }
 
 // entryForWatcherLocked returns the whole state of a present or former leaf. Node.mu is held.

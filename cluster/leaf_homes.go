@@ -47,9 +47,9 @@ var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
 // (leaf_join.go). Node.mu guards all fields after the first block.
 type homes struct {
 	node       *Node
-	wakeKeep   chan struct{}  // buffered: wakes keep
+	wakeup     chan struct{}  // buffered: wakes keep
 	restEnded  await.Notifier // see leaf_powersave.go
-	turns      sync.Map       // by the address of a seed; see awaitTurnAt
+	seedLocks  sync.Map       // by the address of a seed; see lockSeed
 	latestTrip atomic.Int64   // the round trip to the latest home
 
 	conns       []*homeConn
@@ -71,16 +71,16 @@ type homes struct {
 
 func newHomes(n *Node) *homes {
 	return &homes{
-		node:     n,
-		wakeKeep: make(chan struct{}, 1),
-		tried:    make(map[string]*dialState),
-		sources:  make(map[string]connSource),
-		lostAt:   time.Now(),
+		node:    n,
+		wakeup:  make(chan struct{}, 1),
+		tried:   make(map[string]*dialState),
+		sources: make(map[string]connSource),
+		lostAt:  time.Now(),
 	}
 }
 
 // wake has keep look at the homes again.
-func (h *homes) wake() { await.Signal(h.wakeKeep) }
+func (h *homes) wake() { await.Signal(h.wakeup) }
 
 // roundTrip returns the round trip to the latest home.
 func (h *homes) roundTrip() time.Duration { return time.Duration(h.latestTrip.Load()) }
@@ -169,20 +169,20 @@ func hashOfName(name, salt string) uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// keep replaces the homes that are lost or late, until the node stops.
-func (h *homes) keep() {
+// maintain replaces the homes that are lost or late, until the node stops.
+func (h *homes) maintain() {
 	for {
-		h.seek()
+		h.findHomes()
 		select {
-		case <-h.wakeKeep:
+		case <-h.wakeup:
 		case <-h.node.ctx.Done():
 			return
 		}
 	}
 }
 
-// seek makes attempts for as long as homes are lacking.
-func (h *homes) seek() {
+// findHomes makes attempts for as long as homes are lacking.
+func (h *homes) findHomes() {
 	n := h.node
 	attempts, cancel := context.WithCancel(n.ctx)
 	defer cancel() // a late home may have answered after all
@@ -191,7 +191,7 @@ func (h *homes) seek() {
 	var generation uint64
 	var policy <-chan struct{} // stands for the identity by which they were listed
 	var woke time.Time         // from the latest rest
-	for h.areLacking() && !n.stopping() {
+	for h.needsHomes() && !n.stopping() {
 		if time.Since(woke) >= wakeTime && h.rest(n.ctx) {
 			woke = time.Now()
 		}
@@ -201,20 +201,20 @@ func (h *homes) seek() {
 			listed = time.Now()
 			generation = now
 		}
-		pause := attemptRate.Every
+		delay := attemptRate.Every
 		if urgent := h.startAttempts(attempts, slices.Clone(candidates)); !urgent {
-			pause = h.untilNextTrial()
+			delay = h.untilNextAttempt()
 		}
 		select {
-		case <-time.After(pause):
-		case <-h.wakeKeep:
+		case <-time.After(delay):
+		case <-h.wakeup:
 		case <-n.ctx.Done():
 		}
 	}
 }
 
-// untilNextTrial returns how long seek may wait while a home answers and no member is worth an attempt.
-func (h *homes) untilNextTrial() time.Duration {
+// untilNextAttempt returns how long seek may wait while a home answers and no member is worth an attempt.
+func (h *homes) untilNextAttempt() time.Duration {
 	n := h.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -233,9 +233,9 @@ func (h *homes) untilNextTrial() time.Duration {
 	return pause
 }
 
-// areLacking reports whether this node is a leaf with too few good homes, or a late one. With enough, it leaves the
+// needsHomes reports whether this node is a leaf with too few good homes, or a late one. With enough, it leaves the
 // others. A late one is left to answer or to fall silent, which decides whether the splices there are given up.
-func (h *homes) areLacking() bool {
+func (h *homes) needsHomes() bool {
 	n := h.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -276,7 +276,7 @@ func (h *homes) isGoodLocked(hc *homeConn) bool {
 }
 
 // missingLocked returns how many further attempts the leaf should make now. Node.mu is held.
-func (h *homes) missingLocked() (missing int, underWay bool) {
+func (h *homes) missingLocked() (missing int, inProgress bool) {
 	missing = h.wanted()
 	for _, hc := range h.conns {
 		if h.isGoodLocked(hc) {
@@ -286,10 +286,10 @@ func (h *homes) missingLocked() (missing int, underWay bool) {
 	for _, t := range h.tried {
 		if t.inProgress() {
 			missing--
-			underWay = true
+			inProgress = true
 		}
 	}
-	return missing, underWay
+	return missing, inProgress
 }
 
 // startAttempts dials as many candidates as homes are missing. It is not urgent to call it again if a home answers
@@ -303,7 +303,7 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	if online && time.Now().Before(h.redialAt) {
 		return false
 	}
-	missing, underWay := h.missingLocked()
+	missing, inProgress := h.missingLocked()
 	if online {
 		h.outage.round = 0
 	} else { // silence earns no pause then, so the members take turns
@@ -337,7 +337,7 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	if started {
 		h.outage.round++
 	}
-	if started || underWay || !online {
+	if started || inProgress || !online {
 		return true
 	}
 	if missing > 0 { // no better member takes this leaf
@@ -364,8 +364,8 @@ func compareBool(a, b bool) int {
 // How often a leaf with one home greets another member: while the home lists none as alive, as a revoked one soon
 // does, and otherwise, since it may lie.
 var (
-	opinionsOfLoneHome = pace.Rate{Every: 10 * time.Second, Burst: 1}
-	opinionsOfAnyHome  = pace.Rate{Every: 5 * time.Minute, Burst: 1}
+	isolatedHomeCheckRate = pace.Rate{Every: 10 * time.Second, Burst: 1}
+	singleHomeCheckRate   = pace.Rate{Every: 5 * time.Minute, Burst: 1}
 )
 
 // seekSecondOpinion is for a leaf that hears everything through one home, which would not pass on its own revocation.
@@ -377,14 +377,14 @@ func (h *homes) seekSecondOpinion() {
 		home = h.conns[0].name
 	}
 	n.mu.RUnlock()
-	if home == "" || !n.limiter.Allow("lone home", opinionsOfLoneHome) {
+	if home == "" || !n.limiter.Allow("lone home", isolatedHomeCheckRate) {
 		return
 	}
 	others := slices.DeleteFunc(n.gossipers(), func(r *roster.Record) bool {
 		return r.Name == home || r.Status == roster.Left
 	})
 	isLone := !slices.ContainsFunc(others, (*roster.Record).Alive)
-	if len(others) > 0 && (isLone || n.limiter.Allow("any home", opinionsOfAnyHome)) {
+	if len(others) > 0 && (isLone || n.limiter.Allow("any home", singleHomeCheckRate)) {
 		n.trust.Consult(n.dialer.Addr(others[rand.IntN(len(others))]))
 	}
 }
@@ -413,7 +413,7 @@ const (
 	phaseOnline                  // a home answers; further ones are sought with growing pauses
 	phaseLate                    // connected, but no home answers; the leaf dials as if it had none
 	phaseEager                   // without a home, and dialing every second
-	phasePatient                 // the same, but it may rest in between; see leaf_powersave.go
+	phaseLazy                    // the same, but it may rest in between; see leaf_powersave.go
 )
 
 // phaseLocked derives the phase. It is not stored, since the clock alone makes some transitions. Node.mu is held.
@@ -426,7 +426,7 @@ func (h *homes) phaseLocked() phase {
 	case len(h.conns) > 0:
 		return phaseLate
 	case time.Now().After(h.eagerUntil):
-		return phasePatient
+		return phaseLazy
 	}
 	return phaseEager
 }
@@ -477,9 +477,9 @@ const (
 // outage decides between a leaf's former homes and other members. While no home answers, the leaf's own network is the
 // likely cause, and the leaf should return to the same homes. But both may have gone.
 type outage struct {
-	network     networkState
-	round       int       // of attempts, since a home last answered or the network came back
-	formersTurn time.Time // until when only former homes are taken
+	network           networkState
+	round             int       // of attempts, since a home last answered or the network came back
+	preferFormerUntil time.Time // until when only former homes are taken
 }
 
 func (o *outage) noteSilence() {
@@ -492,7 +492,7 @@ func (o *outage) noteConnected() {
 	if o.network == networkDown {
 		o.network = networkBack
 		o.round = 0
-		o.formersTurn = time.Now().Add(2 * attemptGap)
+		o.preferFormerUntil = time.Now().Add(2 * attemptGap)
 	}
 }
 
@@ -502,8 +502,8 @@ func (o *outage) noteOnline() {
 	}
 }
 
-// isFormersTurn reports whether the network has only just come back.
-func (o *outage) isFormersTurn() bool { return time.Now().Before(o.formersTurn) }
+// prefersFormer reports whether the network has only just come back.
+func (o *outage) prefersFormer() bool { return time.Now().Before(o.preferFormerUntil) }
 
 // isOthersRound reports whether other members are dialed before the former homes, as in every third round.
 func (o *outage) isOthersRound() bool { return o.round%3 == 2 }

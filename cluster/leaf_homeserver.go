@@ -29,8 +29,8 @@ const (
 	maxWatchesOfObserver = 512
 
 	// The beats that a dialer may announce. A longer one would keep a dead leaf listed.
-	minBeat = 100 * time.Millisecond
-	maxBeat = 30 * time.Second
+	minHeartbeatInterval = 100 * time.Millisecond
+	maxHeartbeatInterval = 30 * time.Second
 
 	// homeLinger is how long a node says that it is a home after its last leaf has gone.
 	homeLinger = 10 * time.Minute
@@ -111,10 +111,10 @@ func (hs *homeServer) connOfLocked(key string) *control.Conn {
 	return nil
 }
 
-// beatOfLocked returns the time between the beats of a leaf, or 0. Node.mu is held.
-func (hs *homeServer) beatOfLocked(key string) time.Duration {
+// heartbeatOfLocked returns the time between the beats of a leaf, or 0. Node.mu is held.
+func (hs *homeServer) heartbeatOfLocked(key string) time.Duration {
 	if leaf := hs.leaves[key]; leaf != nil {
-		return leaf.beat
+		return leaf.heartbeatInterval
 	}
 	return 0
 }
@@ -126,7 +126,7 @@ func (hs *homeServer) leafSavesPower(r *roster.Record) bool {
 	}
 	hs.node.mu.RLock()
 	defer hs.node.mu.RUnlock()
-	return hs.beatOfLocked(r.Key) >= restBeat
+	return hs.heartbeatOfLocked(r.Key) >= restBeat
 }
 
 // anyComesFrom reports whether match holds for a leaf, given the source of its connection and the address in its record.
@@ -189,14 +189,14 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 		// The leaf is refused below. If no member is left, this node may become one for it.
 		n.reachability.noteSought(dial.AddrOf(conn.RemoteAddr()).Addr())
 	}
-	c := &client{conn: conn, record: r, beat: min(max(hello.HeartbeatInterval, minBeat), maxBeat), level: hello.Level}
+	c := &client{conn: conn, record: r, heartbeatInterval: min(max(hello.HeartbeatInterval, minHeartbeatInterval), maxHeartbeatInterval), level: hello.Level}
 	if refusal := hs.admitClient(c, stream.CheckOpenFiles()); refusal != nil {
 		return hs.refuseHello(conn, r, refusal)
 	}
 	defer hs.dropClient(c)
 	release()
 	n.verifier.guardControl(conn, stream, func() error { return cmp.Or(checkPeer(), hs.checkOwnRole()) })
-	conn.SetHeartbeatInterval(c.beat)
+	conn.SetHeartbeatInterval(c.heartbeatInterval)
 	welcome := wire.Welcome{SeenAs: dial.AddrOf(conn.RemoteAddr()), Time: time.Now(), KeyID: n.Keys().IDs()[0], Level: wire.LevelCurrent}
 	if err := conn.Write(wire.FrameWelcome, welcome.Append(nil)); err != nil {
 		return err
@@ -432,7 +432,7 @@ func (hs *homeServer) removeClientLocked(c *client) {
 	if c.record.Leaf {
 		delete(hs.spares, key)
 		hs.lastLeft = time.Now()
-		hs.tellWatchersLocked(key)
+		hs.notifyWatchersLocked(key)
 		hs.node.presence.failUnlessVouchedLocked(key)
 	}
 }
@@ -466,9 +466,9 @@ func (hs *homeServer) handleFrame(c *client, kind byte, body []byte) error {
 	case !c.record.Leaf:
 		// The remaining kinds are for leaves. A watcher's are ignored.
 	case kind == wire.FrameRecord:
-		return hs.takeRecord(c, body)
+		return hs.handleRecord(c, body)
 	case kind == wire.FrameHomeList:
-		return hs.takeHomeList(c, body)
+		return hs.handleHomeList(c, body)
 	case kind == wire.FrameState && len(body) <= MaxGossipState && !c.merged:
 		// The leaf's half of the one exchange of the gossip consumers' states on this connection.
 		c.merged = true
@@ -484,8 +484,8 @@ func (hs *homeServer) handleFrame(c *client, kind byte, body []byte) error {
 	return nil
 }
 
-// takeRecord applies a leaf's new record.
-func (hs *homeServer) takeRecord(c *client, raw []byte) error {
+// handleRecord applies a leaf's new record.
+func (hs *homeServer) handleRecord(c *client, raw []byte) error {
 	n := hs.node
 	r, err := n.verifier.parseRecord(raw, netip.AddrPort{})
 	if isUnknownCertificate(err) { // it was renewed; the handshake of the next connection brings it
@@ -497,10 +497,10 @@ func (hs *homeServer) takeRecord(c *client, raw []byte) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	c.latest = r
-	// Before the leaf has named this node as a home, the record waits for takeHomeList.
+	// Before the leaf has named this node as a home, the record waits for handleHomeList.
 	if c.vouched {
 		n.presence.vouchLocked(r)
-		hs.tellWatchersLocked(r.Key)
+		hs.notifyWatchersLocked(r.Key)
 	}
 	if r.Leaving { // so the leaf learns that it was heard
 		return errHangUp
@@ -508,8 +508,8 @@ func (hs *homeServer) takeRecord(c *client, raw []byte) error {
 	return nil
 }
 
-// takeHomeList begins to vouch for a leaf that has named this node as a home.
-func (hs *homeServer) takeHomeList(c *client, body []byte) error {
+// handleHomeList begins to vouch for a leaf that has named this node as a home.
+func (hs *homeServer) handleHomeList(c *client, body []byte) error {
 	n := hs.node
 	list, err := n.verifier.parseHomeList(c.record, body)
 	if err != nil {
@@ -525,7 +525,7 @@ func (hs *homeServer) takeHomeList(c *client, body []byte) error {
 	n.presence.vouchLocked(r.WithHomeList(list))
 	n.presence.applyHomeListLocked(r.Key, list)
 	hs.noteHomesLocked(c, list.Homes)
-	hs.tellWatchersLocked(r.Key)
+	hs.notifyWatchersLocked(r.Key)
 	return nil
 }
 

@@ -18,7 +18,7 @@ import (
 // joinAtSeed is a leaf's state exchange. It returns when the leaf has the member list.
 func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	n := h.node
-	release, err := h.awaitTurnAt(ctx, seed)
+	release, err := h.lockSeed(ctx, seed)
 	if err != nil {
 		return err
 	}
@@ -59,15 +59,15 @@ func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	return err
 }
 
-// awaitTurnAt keeps a join and a round of rejoin from connecting to one seed together. A home takes a second connection
+// lockSeed keeps a join and a round of rejoin from connecting to one seed together. A home takes a second connection
 // of an instance in place of the first, so on a far link each would end the other's.
-func (h *homes) awaitTurnAt(ctx context.Context, seed netip.AddrPort) (release func(), err error) {
+func (h *homes) lockSeed(ctx context.Context, seed netip.AddrPort) (release func(), err error) {
 	done := make(chan struct{})
 	for {
-		other, isTaken := h.turns.LoadOrStore(seed, done)
+		other, isTaken := h.seedLocks.LoadOrStore(seed, done)
 		if !isTaken {
 			return func() {
-				h.turns.Delete(seed)
+				h.seedLocks.Delete(seed)
 				close(done)
 			}, nil
 		}

@@ -69,7 +69,7 @@ func (h *homes) beEagerLocked() {
 func (h *homes) isResting() bool {
 	n := h.node
 	n.mu.RLock()
-	mayRest := h.phaseLocked() == phasePatient
+	mayRest := h.phaseLocked() == phaseLazy
 	noRoute := len(h.tried) > 0
 	for _, t := range h.tried {
 		noRoute = noRoute && sockerr.NoRoute(t.err)
@@ -94,7 +94,7 @@ func (h *homes) noteNetworkChange() {
 // A leaf with Config.SavePower rests between its beats. Its hello tells each home for how long. Whenever it needs its
 // homes or has a reason to doubt them, it beats at once, and then judges them as fast as any leaf does.
 
-// restBeat is the time between the beats of such a leaf. It is within the maxBeat of every release, and within the
+// restBeat is the time between the beats of such a leaf. It is within the maxHeartbeatInterval of every release, and within the
 // 30 s after which strict routers and proxies forget a connection.
 const restBeat = 24 * time.Second
 

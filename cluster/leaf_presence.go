@@ -140,7 +140,7 @@ func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 	delete(hc.vouches, entry.Key)
 	hc.noteReferralLocked(entry)
 	r = cmp.Or(r, n.table.Get(entry.Key))
-	if r == nil && entry.Alive && n.demand.isInStepLocked(hc) && n.limiter.Allow("list again "+hc.name, listAgainRate) {
+	if r == nil && entry.Alive && n.demand.isInSyncLocked(hc) && n.limiter.Allow("list again "+hc.name, listAgainRate) {
 		hc.conn.Close() // this node has forgotten the record sooner than the home; the next connection compares the lists
 	}
 	known := n.table.Get(entry.Key)

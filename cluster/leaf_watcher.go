@@ -130,7 +130,7 @@ func (pr *presence) missesLeavesLocked(name string) bool {
 	responding := make(map[string]bool)
 	hasReferrals := false
 	for _, hc := range pr.conns {
-		if !hc.conn.IsLate() || hc.listed && n.demand.isInStepLocked(hc) {
+		if !hc.conn.IsLate() || hc.listed && n.demand.isInSyncLocked(hc) {
 			responding[hc.name] = true
 			hasReferrals = hasReferrals || hc.level >= wire.LevelDown
 		}

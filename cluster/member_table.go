@@ -171,7 +171,7 @@ func (n *Node) applyLocked(r *roster.Record) {
 func (n *Node) storeLocked(r *roster.Record) {
 	previous := n.table.Get(r.Key)
 	before, after := n.table.Put(r)
-	n.homeServer.tellLocked(previous, before, r)
+	n.homeServer.notifyClientsLocked(previous, before, r)
 	n.presence.updateWatchLocked(r)
 	n.protocols.recordStoredLocked(previous, r)
 	n.dialer.noteRecordLocked(previous, r)
