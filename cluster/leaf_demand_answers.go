@@ -12,13 +12,15 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// This file decides when the homes have answered a selector, after which "unknown node" and "empty group" are true.
+// This file decides when the homes have answered a selector. Only then can a lookup reliably report an unknown node
+// or an empty group.
 
-// stragglerTime is how long a leaf waits for its other home after the first answer, in addition to the round trips. A
-// home that has just started may not know all leaves yet, but one that is frozen must not delay every first contact.
+// stragglerTime is how long a leaf waits for its second home after the first has answered, in addition to the round
+// trips. The wait is needed because a home that has just started may not know all leaves yet. It is short, so that a
+// frozen home does not stall every first lookup.
 const stragglerTime = 500 * time.Millisecond
 
-// unansweredError is ErrNotFetched for a selector that no home has answered.
+// unansweredError wraps ErrNotFetched, and reports that no home has answered a selector.
 type unansweredError struct{ noHome bool }
 
 func (unansweredError) Error() string { return "no home has answered the lookup yet" }
@@ -29,8 +31,9 @@ func (e unansweredError) Is(target error) bool { return e.noHome && target == wi
 // AwaitsHome implements wiring.HomeLookup.
 func (unansweredError) AwaitsHome() {}
 
-// gapLocked returns nil if the table has every node of target, so that "none" would be a true result. Otherwise, a home
-// is about to answer, or the error has NoHome set. isAnswered is the result of need. Node.mu is held.
+// gapLocked returns nil if the table has every node that matches target, so that an empty result can be trusted.
+// Otherwise, it returns an error, with NoHome set if no answer is expected soon. isAnswered is the result of need.
+// Node.mu is held.
 func (d *demand) gapLocked(target string, isAnswered bool) *LookupError {
 	n := d.node
 	isHomeless := n.homes.isHomelessLocked()
@@ -48,8 +51,8 @@ func (d *demand) gapLocked(target string, isAnswered bool) *LookupError {
 	return &LookupError{Node: target, Err: unansweredError{}}
 }
 
-// observerGapLocked is demand.gapLocked for an observer that is not a leaf, once it has stopped waiting for answers.
-// n.mu is held.
+// observerGapLocked implements demand.gapLocked for an observer that is not a leaf and is no longer waiting for
+// answers. n.mu is held.
 func (n *Node) observerGapLocked(target string) *LookupError {
 	name := target
 	if target == "*" || codec.IsGroup(target) {
@@ -67,7 +70,7 @@ func (n *Node) observerGapLocked(target string) *LookupError {
 	return &LookupError{Node: target, NoHome: true, Refusal: n.refusalIfAloneLocked(), Err: fmt.Errorf("%w%.0w", why, unansweredError{noHome: true})}
 }
 
-// gap is gapLocked for the arguments of Node.FetchServices. It registers their selector.
+// gap is like gapLocked, but takes the arguments of Node.FetchServices and registers their selector.
 func (d *demand) gap(target, service string) *LookupError {
 	n := d.node
 	isAnswered := d.need(target, service)
@@ -85,7 +88,7 @@ func (d *demand) isKnownLocked(w *want) bool {
 	return !waits
 }
 
-// isAwaitedLocked reports whether s has been asked for, and is not answered yet. Node.mu is held.
+// isAwaitedLocked reports whether s has been requested but not yet answered. Node.mu is held.
 func (d *demand) isAwaitedLocked(s wire.Selector) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -93,8 +96,9 @@ func (d *demand) isAwaitedLocked(s wire.Selector) bool {
 	return w != nil && !d.isKnownLocked(w)
 }
 
-// isAnsweredLocked reports whether enough homes have answered w. Each home of a leaf lists the whole cluster, whereas an
-// observer that watches the homes needs all of them. Node.mu and d.mu are held.
+// isAnsweredLocked reports whether enough homes have answered w. One home can be enough for a leaf, because each
+// sends it the whole cluster. An observer that watches the homes needs answers from all of them. Node.mu and d.mu are
+// held.
 func (d *demand) isAnsweredLocked(w *want) bool {
 	n := d.node
 	isLeaf := n.selfLocked().Leaf
@@ -116,8 +120,8 @@ func (d *demand) isAnsweredLocked(w *want) bool {
 	return !awaited && (answered || !isLeaf && !n.presence.isConnectingLocked())
 }
 
-// settleLocked wakes the readers whose selectors are answered by now, and reports whether others still wait. Node.mu is
-// held.
+// settleLocked wakes the readers whose selectors have been answered, and reports whether any selectors are still
+// unanswered. Node.mu is held.
 func (d *demand) settleLocked() (isWaiting bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -134,7 +138,8 @@ func (d *demand) settleLocked() (isWaiting bool) {
 	return len(d.unanswered) > 0
 }
 
-// noteListedLocked follows the whole list of a home, which is the only answer that an older one gives. Node.mu is held.
+// noteListedLocked is called after a home has sent its full member list, which is the only answer from a home of an
+// older release. Node.mu is held.
 func (d *demand) noteListedLocked() {
 	d.settleLocked()
 	d.node.view.noteChange() // for the readers that wait only for the list
@@ -159,7 +164,7 @@ func (d *demand) homeFrame(hc *homeConn, kind byte, body []byte) error {
 	return nil
 }
 
-// isInSyncLocked reports whether a home has answered every change of the selectors. Until then, its entries may assume
+// isInSyncLocked reports whether a home has acknowledged every selector change. Until then, its entries may refer to
 // records that this node has dropped. Node.mu is held.
 func (d *demand) isInSyncLocked(hc *homeConn) bool {
 	d.mu.Lock()
@@ -168,8 +173,8 @@ func (d *demand) isInSyncLocked(hc *homeConn) bool {
 	return !selects || latest == d.number
 }
 
-// count asks the homes how many nodes they list. It reports false if this node lists them all, or has no home to ask.
-// If ctx is done first, the result is that of an earlier answer.
+// count asks the homes how many nodes they list. It returns false if this node tracks all nodes itself or has no
+// home. If ctx is done first, it returns the counts from an earlier answer.
 func (d *demand) count(ctx context.Context) (_ wiring.NodeCounts, ok bool) {
 	n := d.node
 	n.mu.RLock()

@@ -9,16 +9,16 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// This file drops the selectors that nothing reads any more, and the leaves that no selector matches.
+// This file expires unused selectors, and removes the leaves that no selector matches.
 
 const (
-	// How long a selector outlasts its last read. Tracking every leaf is expensive, so it ends as soon as the
-	// connections of a broadcast have closed.
+	// These constants are how long a selector is kept after its last read. Tracking every leaf is expensive, so that
+	// selector expires as soon as a broadcast's connections have closed.
 	wantLifetime    = 10 * time.Minute
 	wantAllLifetime = 2 * time.Minute
 
-	// probeTime is how long the readers have to repeat their reads before a selector is dropped. It covers the longest
-	// pause of a shared state on a leaf that saves power.
+	// probeTime is how long readers have to repeat their reads before a selector is dropped. It exceeds the longest
+	// interval between shared state rounds on a leaf that saves power.
 	probeTime = time.Minute
 
 	// answerPoll is how often unanswered selectors are checked, because no event marks a home as late.
@@ -41,14 +41,14 @@ func (d *demand) run() {
 	}
 }
 
-// review does the work that is due, and returns the time until there is more, if there is any.
+// review settles and expires selectors, and returns the delay until the next review. ok is false if none is needed.
 func (d *demand) review() (delay time.Duration, ok bool) {
 	n := d.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	isWaiting := d.settleLocked()
 	if n.homes.isHomelessLocked() {
-		// Nothing could be fetched again. The first answer of the next home ends the pause.
+		// Expire nothing, because it could not be fetched again. The next home's first answer wakes the loop.
 		return 0, false
 	}
 	next := d.expireLocked()
@@ -58,10 +58,10 @@ func (d *demand) review() (delay time.Duration, ok bool) {
 	return time.Until(next), !next.IsZero()
 }
 
-// expireLocked drops the idle selectors, and returns when the next one is due, or zero. Node.mu is held.
+// expireLocked drops the idle selectors, and returns when the next one expires, or the zero time. Node.mu is held.
 //
-// Readers that wait for changes do not repeat their reads by themselves. They are therefore woken first, and a
-// selector is dropped only if that has not caused a read.
+// Readers that wait for changes do not repeat their reads unprompted. They are therefore woken first, and a selector
+// is dropped only if no read follows.
 func (d *demand) expireLocked() (next time.Time) {
 	d.mu.Lock()
 	var idle []wire.Selector
@@ -91,12 +91,13 @@ func (d *demand) expireLocked() (next time.Time) {
 	d.mu.Unlock()
 	if len(idle) > 0 {
 		d.dropLocked(idle)
-		return time.Now() // the connected leaves have selectors of their own now
+		return time.Now() // dropLocked may have added selectors for connected leaves
 	}
 	return next
 }
 
-// dropLocked withdraws the selectors that are still idle once the connected leaves are accounted for. Node.mu is held.
+// dropLocked withdraws the given selectors, except any that an open connection to a leaf still needs. Node.mu is
+// held.
 func (d *demand) dropLocked(idle []wire.Selector) {
 	d.needConnectedLocked()
 	d.mu.Lock()
@@ -150,7 +151,7 @@ func (d *demand) pruneLocked() {
 	d.pruneNamesLocked(slices.Collect(maps.Keys(names))...)
 }
 
-// pruneNamesLocked removes those of the named leaves that no selector matches. Node.mu is held.
+// pruneNamesLocked removes each named leaf that no selector matches. Node.mu is held.
 func (d *demand) pruneNamesLocked(names ...string) {
 	if !d.isSelectiveLocked() {
 		return
@@ -182,7 +183,8 @@ func (d *demand) isSelectedLocked(name string) bool {
 	return false
 }
 
-// untrackLocked removes a leaf from the table. That is no event, because nothing has happened to the leaf. n.mu is held.
+// untrackLocked removes a leaf from the table. It emits no event, because the leaf itself has not changed. n.mu is
+// held.
 func (n *Node) untrackLocked(name string) {
 	for _, r := range n.table.Instances(name) {
 		n.table.Remove(r.Key)

@@ -13,10 +13,9 @@ import (
 
 // This file opens a control connection to a home, for a leaf or for a watching member.
 
-// errAlreadyHome means that the node at an address is a home of this leaf already.
 var errAlreadyHome = errors.New("the node at that address is already a home of this leaf")
 
-// sayHello connects to a home, as its leaf or to watch it.
+// sayHello opens a control connection to a home, either as its leaf or as a watcher.
 func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip.AddrPort, connected func()) (*homeConn, wire.Welcome, error) {
 	n := pr.node
 	conn, stream, err := n.dialer.openControl(ctx, via, addr, connected)
@@ -41,7 +40,7 @@ func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip
 		home, err = n.verifier.checkHome(stream)
 	}
 	if !stop() && err == nil {
-		// ctx has ended just after the welcome, and has closed the connection.
+		// ctx expired just after the welcome, which closed the connection.
 		err = context.Cause(ctx)
 	}
 	if err != nil {
@@ -53,10 +52,10 @@ func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip
 		_, err := n.verifier.checkHome(stream)
 		return err
 	})
-	if stream.Spliced { // the home sees whichever node or proxy has copied it
+	if stream.Spliced { // the home sees the address of a relay or proxy, not this node's
 		welcome.SeenAs = netip.AddrPort{}
 	}
 	welcomed := time.Now()
-	now := func() time.Time { return welcome.Time.Add(time.Since(welcomed)) } // setting this host's clock changes nothing
+	now := func() time.Time { return welcome.Time.Add(time.Since(welcomed)) } // monotonic, so changes to this host's clock have no effect
 	return &homeConn{name: home.Name, addr: addr, conn: conn, level: welcome.Level, now: now, vouches: make(map[string]bool)}, welcome, nil
 }

@@ -11,48 +11,50 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Leaves keep the homes that they have, so a member that has restarted would stay empty. A home with many more leaves than
-// another member therefore asks some of them to move there. leaf_balance.go has the leaf's side.
+// Leaves keep their current homes, so a restarted member would never get any leaves back. A home with many more
+// leaves than another member therefore asks some of them to move there. leaf_balance.go has the leaf's side.
 //
-// The home asks one leaf first, and doubles the number in each round after which the target has gained leaves. Otherwise
-// it backs off, because the target may be full, overloaded, unreachable for leaves, or configured to take none.
+// The home asks one leaf first, and doubles the number after each round in which the target gains leaves. If the
+// target gains none, the home backs off, because the target may be full, overloaded, unreachable for leaves, or
+// configured to accept none.
 
 const (
-	// settleHeartbeats is how long a home waits after a change before it compares loads.
+	// settleHeartbeats is how many heartbeat intervals a home waits after a change before it compares loads.
 	settleHeartbeats = 5
 
-	// maxMovesPerRound bounds the leaves that all homes together send to one member in a beat.
+	// maxMovesPerRound limits how many leaves all homes together send to one member per heartbeat interval.
 	maxMovesPerRound = 256
 
-	// A home stops moving leaves at an excess of minImbalance, plus its own leaves divided by imbalanceDivisor.
+	// A home stops moving leaves once its excess is at most minImbalance plus its leaf count divided by
+	// imbalanceDivisor.
 	minImbalance     = 4
 	imbalanceDivisor = 10
 
-	// redialTimePerLeaf makes the leaves of a lost home dial at about 500 per second in total. Up to minRedialWindow they
-	// do not wait at all.
+	// redialTimePerLeaf spreads the redials of a lost home's leaves to about 500 per second. If the resulting window
+	// is at most minRedialWindow, the leaves do not wait at all.
 	redialTimePerLeaf = 2 * time.Millisecond
 	minRedialWindow   = 500 * time.Millisecond
 )
 
-// stalledTargetBackoff spaces the attempts to move leaves to a member that does not gain any.
+// stalledTargetBackoff spaces out the attempts to move leaves to a member that does not gain any.
 var stalledTargetBackoff = await.Backoff{Min: 5 * time.Second, Max: time.Hour}
 
 // balancer moves leaves from this home to less loaded members.
 type balancer struct {
 	idleProtocol
 	node    *Node
-	changed chan struct{} // buffered: wakes run
-	leaves  atomic.Int64  // of this home
+	changed chan struct{} // buffered; wakes run
+	leaves  atomic.Int64  // number of this home's leaves
 	running bool          // guarded by Node.mu
 
-	targets map[string]*moveTarget // by key; only run uses it
+	targets map[string]*moveTarget // by instance key; used only by run
 }
 
-// moveTarget is the state of the moves to one member.
+// moveTarget tracks the attempts to move leaves to one member.
 type moveTarget struct {
-	isLight bool // it had far fewer leaves than this home, and has not caught up yet
-	asked   int  // leaves in the latest round; 0 if the target was not chosen
-	load    int  // its leaves before that round
+	isLight bool // the member had far fewer leaves than this home, and has not caught up yet
+	asked   int  // leaves asked to move in the latest round; 0 if the target was not chosen
+	load    int  // the member's leaf count before that round
 	stalls  int  // consecutive rounds without a gain
 	next    time.Time
 }
@@ -61,13 +63,13 @@ func newBalancer(n *Node) *balancer {
 	return &balancer{node: n, changed: make(chan struct{}, 1), targets: make(map[string]*moveTarget)}
 }
 
-// redialWindow returns the time for a FrameRedialWindow.
+// redialWindow returns the period over which this home's leaves should spread their redials if they lose it.
 func (b *balancer) redialWindow() time.Duration {
 	return min(time.Duration(b.leaves.Load())*redialTimePerLeaf, maxRedialWindow)
 }
 
-// isOutdatedWindow reports whether a leaf must be sent the current window. It tolerates a factor of two, so that the
-// arrivals and departures of other leaves cost a leaf nothing.
+// isOutdatedWindow reports whether a leaf must be sent the current window. It tolerates a factor of two, so that
+// other leaves joining and leaving rarely cause traffic.
 func isOutdatedWindow(announced, current time.Duration) bool {
 	return current > max(2*announced, minRedialWindow) || current < announced/2
 }
@@ -78,14 +80,14 @@ func (b *balancer) clientAdmittedLocked(*client) { b.noteChangeLocked() }
 // clientDroppedLocked implements controlProtocol. Node.mu is held.
 func (b *balancer) clientDroppedLocked(*client) { b.noteChangeLocked() }
 
-// recordStoredLocked notices each new member that could be a home. Node.mu is held.
+// recordStoredLocked triggers rebalancing when a member that could be a home appears. Node.mu is held.
 func (b *balancer) recordStoredLocked(previous, r *roster.Record) {
 	if !r.Leaf && !r.Observer && r.Alive() && (!previous.Alive() || previous.Leaf) {
 		b.noteChangeLocked()
 	}
 }
 
-// noteChangeLocked has the loads compared again soon. Node.mu is held.
+// noteChangeLocked schedules a comparison of the loads. Node.mu is held.
 func (b *balancer) noteChangeLocked() {
 	count := b.node.homeServer.countLocked()
 	b.leaves.Store(int64(count))
@@ -131,7 +133,7 @@ func (b *balancer) nextRetry() <-chan time.Time {
 	return time.After(slices.Min(delays))
 }
 
-// moveSome runs one round, and reports whether some member was worth moving leaves to.
+// moveSome runs one balancing round, and reports whether it asked any leaves to move.
 func (b *balancer) moveSome() (unbalanced bool) {
 	n := b.node
 	pool := slices.DeleteFunc(n.homeCandidates(), func(r *roster.Record) bool { return !r.Alive() })
@@ -155,7 +157,7 @@ func (b *balancer) moveSome() (unbalanced bool) {
 		if !isKnown || !t.isLight || time.Now().Before(t.next) {
 			continue
 		}
-		// The other homes send leaves there too.
+		// Move only this home's share, because the other homes also send leaves to the member.
 		batch = min(batch, max(1, min(maxMovesPerRound, excess/2)/len(pool)))
 		b.askLocked(member.Name, batch)
 		t.asked, t.load = batch, load
@@ -165,8 +167,8 @@ func (b *balancer) moveSome() (unbalanced bool) {
 	return unbalanced
 }
 
-// toleratedExcess returns how many more leaves than another member a home may have. The leaves' own choice is random, so
-// moves begin only at a difference that chance does not explain.
+// toleratedExcess returns how many more leaves than another member a home may have. Leaves choose their homes
+// randomly, so moves start only when the difference exceeds random variation.
 func toleratedExcess(own int, isMoving bool) int {
 	const deviations = 3
 	if isMoving {
@@ -175,7 +177,8 @@ func toleratedExcess(own int, isMoving bool) int {
 	return int(deviations*math.Sqrt(float64(own))) + own/imbalanceDivisor
 }
 
-// nextBatch judges the latest round by the target's current load, and returns how many leaves the next may move.
+// nextBatch evaluates the previous round from the target's current load, and returns how many leaves the next round
+// may move.
 func (t *moveTarget) nextBatch(load int) int {
 	asked := t.asked
 	t.asked = 0
@@ -191,7 +194,7 @@ func (t *moveTarget) nextBatch(load int) int {
 	return 1
 }
 
-// loadOfLocked returns the number of a member's leaves, unless its list is still to come. Node.mu is held.
+// loadOfLocked returns a member's leaf count. isKnown is false if its list has not arrived yet. Node.mu is held.
 func (b *balancer) loadOfLocked(member *roster.Record) (load int, isKnown bool) {
 	for _, hc := range b.node.presence.conns {
 		if hc.name == member.Name {
@@ -201,7 +204,7 @@ func (b *balancer) loadOfLocked(member *roster.Record) (load int, isKnown bool) 
 	return 0, !member.Home
 }
 
-// askLocked asks up to count leaves to move to a member. The order of the map makes the choice random. Node.mu is held.
+// askLocked asks up to count leaves to move to a member. Map iteration order randomizes the choice. Node.mu is held.
 func (b *balancer) askLocked(member string, count int) {
 	for key, c := range b.node.homeServer.leaves {
 		r := b.node.table.Get(key)

@@ -12,18 +12,19 @@ import (
 )
 
 const (
-	// maxLeafBacklog bounds the bytes of the broadcasts that wait for one leaf. All leaves share the messages themselves.
+	// maxLeafBacklog limits the bytes of broadcasts queued for one leaf. The queues of all leaves share the message
+	// buffers.
 	maxLeafBacklog = 4 << 20
 
-	// leafWindow bounds the bytes of broadcasts in the socket's send buffer, where other frames cannot pass them. It
-	// takes 1.3 s at 200 kbit/s.
+	// leafWindow limits the bytes of broadcasts in the socket's send buffer, where they delay other frames. A full
+	// window takes 1.3 s to send at 200 kbit/s.
 	leafWindow = 32 << 10
 
 	// A full window is checked twice per round trip, within these limits.
 	minWindowPoll = 2 * time.Millisecond
 	maxWindowPoll = 100 * time.Millisecond
 
-	// leafDrainTime is how long a leaving home waits for its leaves' queues.
+	// leafDrainTime is how long a leaving home waits for its leaves' queues to drain.
 	leafDrainTime = 2 * time.Second
 )
 
@@ -74,7 +75,7 @@ func (c *client) appendBroadcasts(b []byte, stream *mlnet.ControlStream) []byte 
 	return b
 }
 
-// wakeAfter is called with q.mu held.
+// wakeAfter schedules a wakeup of conn's writer. It is called with q.mu held.
 func (q *broadcastQueue) wakeAfter(delay time.Duration, conn *control.Conn) {
 	if q.poll == nil {
 		q.poll = time.AfterFunc(delay, conn.Wake)

@@ -14,47 +14,51 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A home feeds its leaves the member list, and the members that watch it its leaves, as far as each client has selected
-// them (leaf_audience.go). An observer that watches it also gets the nodes that are down, which gossip omits, and
-// referrals to the homes of the other leaves, from which it can tell whether an unreachable home hides any.
+// A home sends each client a feed of membership changes, filtered by the client's selectors (leaf_audience.go). A
+// leaf gets the member list, and a watching member gets the home's leaves. A watching observer also gets the nodes
+// that are down, which gossip omits, and referrals to the homes of other leaves, which show whether an unreachable
+// home hides any.
 //
-// No entry is queued. The home notes which instances have changed, and writes their present
-// state when the connection has room. So a slow client costs bounded memory, and a failure that is over by then costs
-// nothing.
+// Entries are not queued. The home records which instances have changed, and writes their current state when the
+// connection can accept more data. A slow client therefore costs bounded memory, and never sees a failure that has
+// ended by then.
 
 const (
-	// feedBatch is how many bytes of entries are written at once. Connect requests and echoes go between two batches.
+	// feedBatch is the number of bytes of entries per write. Connect requests and heartbeat replies are sent between
+	// batches.
 	feedBatch = 8 << 10
 
-	// When many leaves were cut off together, the first to return would be told of all others' failure, and then of
-	// their return. So news of more than crowd failed leaves waits for holdHeartbeats after a leaf's return.
+	// If many leaves lose connectivity together, the first to return would be told that all others had failed, and
+	// then that they had returned. If more than massFailureSize leaves have failed, the home therefore withholds
+	// those updates from a returning leaf for holdHeartbeats intervals.
 	massFailureSize = 16
 	holdHeartbeats  = 8
 )
 
-// client is a leaf or a watcher at a home. Node.mu guards its fields, but for the first block.
+// client is a home's state for one connected leaf or watcher. Node.mu guards all fields except those in the first
+// block.
 type client struct {
 	conn              *control.Conn
-	record            *roster.Record // of its hello
-	heartbeatInterval time.Duration  // of its hello
-	level             byte           // of its hello
-	merged            bool           // its consumer's state was merged
+	record            *roster.Record // from the client's hello
+	heartbeatInterval time.Duration  // from the client's hello
+	level             byte           // protocol level, from the client's hello
+	merged            bool           // the client's consumer state has been merged
 
 	broadcasts broadcastQueue // has its own lock
 
-	latest  *roster.Record // of a leaf, if it has sent another
-	vouched bool           // it is a leaf, and has named this node as a home
+	latest  *roster.Record // a newer record that the leaf has sent since its hello, or nil
+	vouched bool           // the client is a leaf that has listed this node as a home
 
-	pending map[string]knownState // the changed instances; nil before its FrameFollow
-	held    map[string]knownState // see crowd
-	listed  []byte                // the FrameListed that is due when nothing is pending
+	pending map[string]knownState // changed instances to send; nil before the client's FrameFollow
+	held    map[string]knownState // withheld changes; see massFailureSize
+	listed  []byte                // the FrameListed to send once nothing is pending
 
-	selectors   map[wire.Selector]struct{} // see audience; nil before its first FrameWant or its FrameFollow
-	isSelective bool                       // it has sent a Want
-	unanswered  uint64                     // the number of its latest Want, or 0 once that is answered
+	selectors   map[wire.Selector]struct{} // see audience; nil before the first FrameWant or FrameFollow
+	isSelective bool                       // the client has sent a Want
+	unanswered  uint64                     // sequence number of the latest Want, or 0 once it is answered
 }
 
-// knownState is what a leaf believes about an instance. The zero value means nothing.
+// knownState is what a client knows about an instance. The zero value means that it knows nothing.
 type knownState struct {
 	stamp     uint64
 	alive     bool
@@ -69,8 +73,8 @@ func knownStateOf(r *roster.Record) knownState {
 	return knownState{r.Stamp, r.Alive(), r.Forgotten, strings.Join(r.HomeList.Homes, " ")}
 }
 
-// bucketOf keeps members and leaves apart. A bucket that differs is sent whole, and every returning leaf has missed the
-// same changes of members.
+// bucketOf returns the digest bucket of r. Members and leaves use separate buckets, because a differing bucket is
+// sent in full, and every returning leaf has missed the same member changes.
 func bucketOf(r *roster.Record) int {
 	bucket := int(r.Instance % (wire.Buckets / 2))
 	if r.Leaf {
@@ -79,19 +83,18 @@ func bucketOf(r *roster.Record) int {
 	return bucket
 }
 
-// twinOf returns the bucket that an instance was in before it became a leaf or a member. A goodbye is in no sum, so only
-// that one differs if a client has missed both the change and the goodbye.
+// twinOf returns the bucket that an instance used before it switched between member and leaf. Goodbyes are not part
+// of any digest, so if a client missed both the switch and the goodbye, only the twin bucket differs.
 func twinOf(bucket int) int { return (bucket + wire.Buckets/2) % wire.Buckets }
 
-// isFed reports whether a record is part of the member list that a home and the leaf key compare.
+// isFed reports whether r is part of the member list that a home compares with the leaf identified by key.
 func isFed(r *roster.Record, key string) bool {
 	return !r.Observer && !r.Forgotten && r.Key != key
 }
 
-// accepts reports false for a failure that this home only presumes after its restart, because that could not be
-// withdrawn from a leaf. A leaf that tracks others on demand gets it anyway: it has no older record to fall back on,
-// and would report a leaf that is about to reconnect as unknown.
-// It also reports false for a forgotten record if c cannot be told to forget it.
+// accepts reports whether r may be sent to c. A forgotten record is sent only if c supports forgetting. A presumed
+// failure is normally not sent, because it could not be withdrawn later. The exception is a leaf's record for a
+// client that tracks leaves on demand, which would otherwise report a leaf that is about to reconnect as unknown.
 func (c *client) accepts(r *roster.Record) bool {
 	if r.Forgotten {
 		return c.listsDown() && !isRevoked(r) // each node applies a revocation itself
@@ -99,12 +102,13 @@ func (c *client) accepts(r *roster.Record) bool {
 	return !r.Presumed || r.Leaf && c.isSelective
 }
 
-// listsDown reports whether c takes the nodes that are down, and their ages, from this home. A member keeps its own list.
+// listsDown reports whether c relies on this home for the nodes that are down, and for their ages. A member keeps its
+// own list.
 func (c *client) listsDown() bool {
 	return c.level >= wire.LevelDown && (c.record.Leaf || c.record.Observer)
 }
 
-// feedsLocked reports whether this home would tell c about r. Node.mu is held.
+// feedsLocked reports whether r belongs in c's feed, ignoring selectors. Node.mu is held.
 func (hs *homeServer) feedsLocked(c *client, r *roster.Record) bool {
 	if c.record.Leaf {
 		return !r.Observer && r.Key != c.record.Key && c.accepts(r)
@@ -112,7 +116,8 @@ func (hs *homeServer) feedsLocked(c *client, r *roster.Record) bool {
 	return hs.leaves[r.Key] != nil || c.listsDown() && (!r.Alive() || r.Leaf && !r.Observer) && c.accepts(r)
 }
 
-// bucketSums returns the digests of that list. Goodbyes do not count, since nodes forget them at different times.
+// bucketSums returns the digest of each bucket of the records that isFed accepts. It omits goodbyes, because nodes
+// expire them at different times.
 func bucketSums(records []*roster.Record, key string) (sums [wire.Buckets]wire.Sum) {
 	for _, r := range records {
 		if isFed(r, key) && r.Status != roster.Left {
@@ -124,13 +129,13 @@ func bucketSums(records []*roster.Record, key string) (sums [wire.Buckets]wire.S
 	return sums
 }
 
-// startFeed finds out what a client lacks.
+// startFeed compares the client's digests with this node's, and marks the entries that the client lacks as pending.
 func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 	n := hs.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if c.pending != nil {
-		// The client has asked before, and its feed runs.
+		// The feed is already running.
 		return
 	}
 	defer c.conn.Wake()
@@ -164,14 +169,14 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 		believed := knownStateOf(r)
 		believed.alive = !failed[r.Instance]
 		if sums[bucket].Homes != follow.Sums[bucket].Homes && r.Leaf {
-			// The sum does not tell which leaf of the bucket has other homes, so all of them count as changed.
+			// The digest does not show which leaf in the bucket changed its homes, so treat all of them as changed.
 			believed.homes = "?"
 		}
 		switch {
 		case r.Forgotten && (isNew || r.Status == roster.Failed && equal&(1<<bucket) != 0):
 			// The client does not list it either.
 		case r.Forgotten, r.Status == roster.Left && isNew && c.listsDown():
-			// No sum shows whether the client has a goodbye.
+			// The digests do not show whether the client has this goodbye.
 			c.pending[r.Key] = knownState{}
 		case equal&(1<<bucket) == 0, r.Status == roster.Left && equal&(1<<twinOf(bucket)) == 0:
 			// The client's records differ somewhere in this bucket, so it gets all of them in full.
@@ -179,7 +184,7 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 		case r.Status == roster.Left, believed == knownStateOf(r):
 			// The client has the record, and knows its status and homes.
 		case r.Leaf && believed.alive && !r.Alive():
-			// Another leaf has failed while the client was away, perhaps in the same outage; see crowd.
+			// Another leaf failed while the client was offline, possibly in the same outage; see massFailureSize.
 			absent[r.Key] = believed
 		default:
 			// The client has the record, and lacks only the status or the homes.
@@ -199,7 +204,7 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 	})
 }
 
-// releaseLocked ends the wait of the held news. Node.mu is held.
+// releaseLocked makes the withheld changes pending. Node.mu is held.
 func (c *client) releaseLocked() {
 	for key, believed := range c.held {
 		c.pending[key] = believed
@@ -208,8 +213,9 @@ func (c *client) releaseLocked() {
 	c.conn.Wake()
 }
 
-// notifyClientsLocked follows each change of the table. previous is the instance's record before r, and replaced the record that
-// the name stood for; either may be nil. Node.mu is held.
+// notifyClientsLocked marks a changed record as pending for each client that should receive it. previous is the same
+// instance's earlier record, and replaced is the record that was current for the name. Either may be nil. Node.mu is
+// held.
 func (hs *homeServer) notifyClientsLocked(previous, replaced, r *roster.Record) {
 	if len(hs.leaves)+len(hs.watchers) == 0 || r.Observer {
 		return
@@ -219,7 +225,7 @@ func (hs *homeServer) notifyClientsLocked(previous, replaced, r *roster.Record) 
 		// Only something local has changed, such as the fetched services.
 		return
 	}
-	if previous != nil && (previous.Forgotten || previous.Presumed) { // a leaf that has come since lacks the record
+	if previous != nil && (previous.Forgotten || previous.Presumed) { // a leaf that connected since then lacks the record
 		before.stamp = 0
 	}
 
@@ -230,7 +236,7 @@ func (hs *homeServer) notifyClientsLocked(previous, replaced, r *roster.Record) 
 		if c.record.Leaf {
 			c.noteChangeLocked(before, r)
 		} else if hs.feedsLocked(c, r) && (!r.Alive() || hs.leaves[r.Key] == nil || !hs.node.audience.isSelectedLocked(c, r.Name)) {
-			c.noteChangeLocked(knownState{}, r) // tellWatchersLocked covers this home's live leaves that still match
+			c.noteChangeLocked(knownState{}, r) // notifyWatchersLocked covers this home's live leaves that still match
 		}
 	}
 	if anyIsMember(records) {
@@ -240,7 +246,7 @@ func (hs *homeServer) notifyClientsLocked(previous, replaced, r *roster.Record) 
 	}
 }
 
-// noteChangeLocked notes that c has to be told of r, which it last knew as before. Node.mu is held.
+// noteChangeLocked marks r as pending for c. before is what c last knew about the instance. Node.mu is held.
 func (c *client) noteChangeLocked(before knownState, r *roster.Record) {
 	believed, isHeld := c.held[r.Key]
 	_, noted := c.pending[r.Key]
@@ -248,11 +254,12 @@ func (c *client) noteChangeLocked(before knownState, r *roster.Record) {
 	case !c.accepts(r):
 		return
 	case isHeld && before.stamp != r.Stamp:
-		// A new record is more than a passing failure, and does not wait.
+		// A new record is not just a transient failure, so stop withholding it.
 		c.pending[r.Key] = believed
 		delete(c.held, r.Key)
 	case isHeld, noted, c.pending == nil, c.record.Key == r.Key:
-		// The change is noted already, the client has not asked for the list yet, or it is the client's own.
+		// The change is already recorded, the client has not requested the list yet, or the record is the client's
+		// own.
 		return
 	default:
 		c.pending[r.Key] = before
@@ -260,10 +267,10 @@ func (c *client) noteChangeLocked(before knownState, r *roster.Record) {
 	c.conn.Wake()
 }
 
-// notifyWatchersLocked follows a change of a leaf. Node.mu is held.
+// notifyWatchersLocked marks a changed leaf as pending for the watchers that select it. Node.mu is held.
 func (hs *homeServer) notifyWatchersLocked(key string) {
 	for _, c := range hs.watchers {
-		// A watcher that has not asked for the list yet gets the change with it.
+		// A watcher that has not requested the list yet will get the change as part of it.
 		if c.pending != nil && hs.node.audience.isSelectedLocked(c, roster.NameOf(key)) {
 			c.pending[key] = knownState{}
 			c.conn.Wake()
@@ -271,7 +278,7 @@ func (hs *homeServer) notifyWatchersLocked(key string) {
 	}
 }
 
-// appendEntries appends the next batch for a client.
+// appendEntries appends the next batch of pending entries for c to b.
 func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 	hs.node.mu.Lock()
 	defer hs.node.mu.Unlock()
@@ -292,23 +299,23 @@ func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 		} else if r.Alive() && !r.Observer && !entry.Alive && c.listsDown() && hs.node.audience.isSelectedLocked(c, r.Name) {
 			entry.Homes = r.HomeList.Homes // a referral
 		}
-		// A change may have been undone while it waited.
+		// A change may have been reverted while it was pending.
 		if isChanged {
 			b = control.AppendFrame(b, wire.FrameEntry, entry.Append(nil))
 		}
 	}
 	if c.listed != nil {
-		// The last entry of the whole list is written.
+		// The last entry of the initial list has been written.
 		b = control.AppendFrame(b, wire.FrameListed, c.listed)
 		c.listed = nil
 	}
 	if len(b) > 0 {
-		c.pending = make(map[string]knownState) // a map keeps the room of the whole list
+		c.pending = make(map[string]knownState) // release the memory, because a map never shrinks
 	}
 	return hs.node.audience.appendAnswerLocked(b, c)
 }
 
-// describeDown completes the entry about a node that has left or failed, for a client of wire.LevelDown.
+// describeDown fills in the entry for a node that has left or failed. c must support wire.LevelDown.
 func (hs *homeServer) describeDown(entry *wire.Entry, r *roster.Record, c *client) {
 	entry.Down, entry.Age = wire.DownListed, time.Since(r.Since)
 	switch {
@@ -319,8 +326,8 @@ func (hs *homeServer) describeDown(entry *wire.Entry, r *roster.Record, c *clien
 	}
 }
 
-// pendingLocked yields the pending entries of c, each of which the caller deletes. The whole list starts with the
-// members, because a leaf of an older version lists only the first 4,096 nodes. Node.mu is held.
+// pendingLocked yields c's pending entries, each of which the caller must delete. The initial list starts with the
+// members, because a leaf of an older release keeps only the first 4,096 nodes. Node.mu is held.
 func (hs *homeServer) pendingLocked(c *client) iter.Seq2[string, knownState] {
 	return func(yield func(string, knownState) bool) {
 		if c.listed != nil {
@@ -334,7 +341,8 @@ func (hs *homeServer) pendingLocked(c *client) iter.Seq2[string, knownState] {
 	}
 }
 
-// entryForLeafLocked returns what a leaf lacks about an instance, if anything. Node.mu is held.
+// entryForLeafLocked returns the entry that updates a leaf's view of an instance, and whether anything has changed.
+// Node.mu is held.
 func (hs *homeServer) entryForLeafLocked(key string, believed knownState) (_ wire.Entry, isChanged bool) {
 	r := hs.node.table.Get(key)
 	if r == nil { // a newer instance has replaced it
@@ -348,14 +356,14 @@ func (hs *homeServer) entryForLeafLocked(key string, believed knownState) (_ wir
 	return entry, believed != knownStateOf(r)
 }
 
-// entryForWatcherLocked returns the whole state of a present or former leaf. Node.mu is held.
+// entryForWatcherLocked returns the complete entry for a current or former leaf of this home. Node.mu is held.
 func (hs *homeServer) entryForWatcherLocked(key string) wire.Entry {
 	n := hs.node
 	r := n.table.Get(key)
 	leaf := hs.leaves[key]
 	entry := wire.Entry{Key: key, Alive: r.Alive() && leaf != nil && leaf.vouched && slices.Contains(r.HomeList.Homes, n.name)}
 	if entry.Alive || r != nil && r.Status == roster.Left {
-		// A watcher believes a live leaf or a goodbye only with the leaf's signature.
+		// A watcher accepts a live leaf or a goodbye only with the leaf's signature.
 		entry.Record = r.Raw
 		entry.Certificate = n.identity.CertificateOf(r.Seal)
 	}

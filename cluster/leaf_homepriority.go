@@ -7,17 +7,17 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 )
 
-// A full home gives a leaf without any home the slot of a leaf that has another. The home learns from its watches which
-// leaves have other homes, so this works for leaves of every release.
+// When a home is full, it makes space for a leaf that has no home by displacing a leaf that has another. The home
+// learns which leaves have other homes by watching those homes, so this works for leaves of every release.
 //
-// Two full homes must not displace the same leaf concurrently. Therefore a home displaces a leaf only while a home that
-// ranks higher for that leaf vouches for it. A newcomer that finds no such leaf at one home tries the others.
+// Two full homes must not displace the same leaf concurrently. A home therefore displaces a leaf only while a home
+// that ranks higher for that leaf vouches for it. If a home has no such leaf, the new leaf tries other homes.
 
-// maxSparesChecked bounds the search for a leaf to displace. It fails only if most of the other homes are down.
+// maxSparesChecked limits the search for a leaf to displace. The limit is reached only if most other homes are down.
 const maxSparesChecked = 64
 
-// findSlotLocked returns nil if the home can take one more leaf, for which it may displace another. shortage is set if
-// the process is short of file descriptors. Node.mu is held.
+// findSlotLocked returns nil if the home can accept one more leaf, displacing another if necessary. shortage is
+// non-nil if the process is short of file descriptors. Node.mu is held.
 func (hs *homeServer) findSlotLocked(leaf *roster.Record, shortage error) error {
 	n := hs.node
 	full := shortage

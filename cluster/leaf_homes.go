@@ -20,26 +20,27 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// This file chooses the homes of a leaf. A leaf prefers the homes that it had: then neither its return from a sleep nor
-// that of a thousand leaves changes what the others know about it.
+// This file chooses a leaf's homes. A leaf prefers its previous homes, so that reconnecting after a sleep or an
+// outage changes nothing that other nodes know about it, even if a thousand leaves do so together.
 
 const (
 	// wantedHomes is how many homes a leaf keeps, unless it is an observer; see wanted and spreadFromSeed.
 	// The doctor's check leaf_homes and the manual assume this number.
 	wantedHomes = 2
 
-	// homePool is how many members all leaves choose from while those have room. Every member watches every home.
+	// homePool is the number of members from which all leaves choose their homes while those have capacity. The pool
+	// is small because every member watches every home.
 	homePool = 16
 
-	// attemptGap is how long an unanswered attempt keeps others from starting. The kernel repeats a SYN after ever
-	// longer pauses, so a fresh one finds sooner that the network is back.
+	// attemptGap is how long an unanswered attempt blocks further attempts. The kernel retransmits a SYN with
+	// exponential backoff, so a new attempt detects sooner that the network is back.
 	attemptGap    = time.Second
 	maxAttemptGap = 16 * time.Second
-	maxSpareGap   = 10 * time.Minute // between attempts at one member, while another is a home
-	attemptTime   = 3 * time.Second  // for a dial, beside its round trips
+	maxSpareGap   = 10 * time.Minute // maximum backoff for a member while the leaf has another home
+	attemptTime   = 3 * time.Second  // dial timeout, in addition to the round trips
 )
 
-// attemptRate bounds the attempts while every one fails at once, as without a route.
+// attemptRate limits attempts that fail immediately, for example because there is no route.
 var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
 
 // homes implements this node's role as a leaf, which cannot be dialed and therefore stays connected to members called
@@ -47,23 +48,23 @@ var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
 // (leaf_join.go). Node.mu guards all fields after the first block.
 type homes struct {
 	node       *Node
-	wakeup     chan struct{}  // buffered: wakes keep
+	wakeup     chan struct{}  // buffered; wakes maintain
 	restEnded  await.Notifier // see leaf_powersave.go
-	seedLocks  sync.Map       // by the address of a seed; see lockSeed
-	latestTrip atomic.Int64   // the round trip to the latest home
+	seedLocks  sync.Map       // by seed address; see lockSeed
+	latestTrip atomic.Int64   // round-trip time to the most recently connected home
 
 	conns       []*homeConn
 	tried       map[string]*dialState // by the member's name
-	sources     map[string]connSource // where each home has last seen this leaf
+	sources     map[string]connSource // this leaf's source address, as each home last saw it
 	lastVouches map[string]bool       // the instances that were alive when the last home was lost
 	signer      []byte                // the certificate that the HomeList is signed with
-	joining     int                   // calls of joinAtSeed under way
-	wasAlone    bool                  // when the first of those calls began
-	redialAt    time.Time             // no lost home is replaced before, while another answers; see leaf_balance.go
-	isMoving    bool                  // an attempt of rehome is under way
+	joining     int                   // number of joinAtSeed calls in progress
+	wasAlone    bool                  // whether the node was alone when the first of those calls started
+	redialAt    time.Time             // earliest time to replace a lost home while another is responsive; see leaf_balance.go
+	isMoving    bool                  // a rehome attempt is in progress
 
 	// See phase and outage.
-	admitted   bool      // a home has taken this node since it became a leaf
+	admitted   bool      // a home has accepted this node since it became a leaf
 	lostAt     time.Time // when a connection to a home last closed, or this node started as a leaf
 	eagerUntil time.Time // the end of phaseEager
 	outage     outage
@@ -79,10 +80,9 @@ func newHomes(n *Node) *homes {
 	}
 }
 
-// wake has keep look at the homes again.
+// wake makes maintain recheck the homes.
 func (h *homes) wake() { await.Signal(h.wakeup) }
 
-// roundTrip returns the round trip to the latest home.
 func (h *homes) roundTrip() time.Duration { return time.Duration(h.latestTrip.Load()) }
 
 // allLocked returns the connections to homes. Node.mu is held.
@@ -100,14 +100,14 @@ func (h *homes) namesLocked() (names []string) {
 	return names
 }
 
-// isHome reports whether this leaf has a working connection to the member of that name.
+// isHome reports whether this leaf has a responsive connection to the named member.
 func (h *homes) isHome(name string) bool {
 	h.node.mu.RLock()
 	defer h.node.mu.RUnlock()
 	return h.isHomeLocked(name)
 }
 
-// isHomeLocked is isHome while Node.mu is held.
+// isHomeLocked is like isHome. Node.mu is held.
 func (h *homes) isHomeLocked(name string) bool {
 	return slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.name == name && !hc.conn.IsLate() })
 }
@@ -115,14 +115,14 @@ func (h *homes) isHomeLocked(name string) bool {
 // wasLastAliveLocked reports whether an instance was alive when the last home was lost. Node.mu is held.
 func (h *homes) wasLastAliveLocked(key string) bool { return h.lastVouches[key] }
 
-// noteListedLocked follows the whole list of a home. Node.mu is held.
+// noteListedLocked is called after a home has sent its full member list. Node.mu is held.
 func (h *homes) noteListedLocked() {
 	h.lastVouches = nil
 	if h.node.selfLocked().Leaf && !h.admitted {
 		h.admitted = true
 		h.node.reachability.noteAdmittedLocked()
 	}
-	if h.introduceLocked() { // before keep closes a connection that it does not need
+	if h.introduceLocked() { // before maintain closes a surplus connection
 		h.node.joiner.wakeRejoin()
 	}
 	h.restEnded.Notify() // rejoin may have found this home at a seed
@@ -137,7 +137,8 @@ func (h *homes) resetLocked() {
 	h.lostAt = time.Now()
 }
 
-// ageOf returns how far t is from now, by the clock that favours it: this node's or, at a leaf, that of a home.
+// ageOf returns the absolute difference between t and the current time. It uses whichever clock gives the smallest
+// result: this node's or, on a leaf, one of its homes'.
 func (h *homes) ageOf(t time.Time) time.Duration {
 	age := time.Since(t).Abs()
 	h.node.mu.RLock()
@@ -169,7 +170,7 @@ func hashOfName(name, salt string) uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// maintain replaces the homes that are lost or late, until the node stops.
+// maintain replaces lost and unresponsive homes until the node stops.
 func (h *homes) maintain() {
 	for {
 		h.findHomes()
@@ -181,16 +182,16 @@ func (h *homes) maintain() {
 	}
 }
 
-// findHomes makes attempts for as long as homes are lacking.
+// findHomes dials members until the leaf has enough homes.
 func (h *homes) findHomes() {
 	n := h.node
 	attempts, cancel := context.WithCancel(n.ctx)
-	defer cancel() // a late home may have answered after all
+	defer cancel() // abandon pending attempts, for example if a late home has responded after all
 	var candidates []*roster.Record
 	var listed time.Time
 	var generation uint64
-	var policy <-chan struct{} // stands for the identity by which they were listed
-	var woke time.Time         // from the latest rest
+	var policy <-chan struct{} // identifies the identity version for which candidates was computed
+	var woke time.Time         // when the latest power-saving sleep ended
 	for h.needsHomes() && !n.stopping() {
 		if time.Since(woke) >= wakeTime && h.rest(n.ctx) {
 			woke = time.Now()
@@ -213,13 +214,14 @@ func (h *homes) findHomes() {
 	}
 }
 
-// untilNextAttempt returns how long seek may wait while a home answers and no member is worth an attempt.
+// untilNextAttempt returns how long findHomes may sleep while a home is responsive and no member is due for an
+// attempt.
 func (h *homes) untilNextAttempt() time.Duration {
 	n := h.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	if slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.conn.IsLate() }) {
-		return n.settings.heartbeatInterval() // nothing tells of its echo
+		return n.settings.heartbeatInterval() // poll, because no event signals that a late home has responded
 	}
 	pause := n.ticker.Until(reloadInterval) // the policy may allow other homes by then
 	if wait := time.Until(h.redialAt); wait > 0 {
@@ -233,8 +235,9 @@ func (h *homes) untilNextAttempt() time.Duration {
 	return pause
 }
 
-// needsHomes reports whether this node is a leaf with too few good homes, or a late one. With enough, it leaves the
-// others. A late one is left to answer or to fall silent, which decides whether the splices there are given up.
+// needsHomes reports whether this node is a leaf with too few good homes, or with a late one. If it has enough good
+// homes, it closes the surplus connections. A late connection stays open until it responds or times out, because that
+// decides whether the connections relayed through that home are closed.
 func (h *homes) needsHomes() bool {
 	n := h.node
 	n.mu.Lock()
@@ -257,11 +260,11 @@ func (h *homes) needsHomes() bool {
 		case hc.conn.IsLate():
 			late = true
 		case !hc.listed && !n.table.Current(hc.name).Alive():
-			// The other homes do not list this one. Its list has the record that introduce needs.
+			// The other homes do not list this one. Wait for its list, which has the record that introduce needs.
 		case !hc.listed && kept[len(kept)-1].yields:
 			// This one replaces the yielding home when its list is complete.
 		case !slices.Contains(kept[:h.wanted()], hc):
-			// A temporary home, one that has left, or one too many.
+			// The home is temporary, has left, or is surplus.
 			hc.conn.Close()
 		}
 	}
@@ -269,13 +272,14 @@ func (h *homes) needsHomes() bool {
 	return late
 }
 
-// isGoodLocked reports whether the leaf is content with a home. Node.mu is held.
+// isGoodLocked reports whether a home is responsive, is not temporary, and has not left. Node.mu is held.
 func (h *homes) isGoodLocked(hc *homeConn) bool {
 	home := h.node.table.Current(hc.name)
 	return !hc.temporary && !hc.conn.IsLate() && (home == nil || home.Status != roster.Left)
 }
 
-// missingLocked returns how many further attempts the leaf should make now. Node.mu is held.
+// missingLocked returns how many more attempts the leaf should start now, and whether any are in progress. Node.mu is
+// held.
 func (h *homes) missingLocked() (missing int, inProgress bool) {
 	missing = h.wanted()
 	for _, hc := range h.conns {
@@ -292,8 +296,8 @@ func (h *homes) missingLocked() (missing int, inProgress bool) {
 	return missing, inProgress
 }
 
-// startAttempts dials as many candidates as homes are missing. It is not urgent to call it again if a home answers
-// and no member is worth an attempt.
+// startAttempts dials one candidate for each missing home, and reports whether it should be called again soon. That
+// is unnecessary if a home is responsive and no member is due for an attempt.
 func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) (urgent bool) {
 	n := h.node
 	n.mu.Lock()
@@ -306,7 +310,7 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	missing, inProgress := h.missingLocked()
 	if online {
 		h.outage.round = 0
-	} else { // silence earns no pause then, so the members take turns
+	} else { // unanswered attempts cause no backoff while offline, so rotate through the members
 		slices.SortStableFunc(candidates, func(a, b *roster.Record) int { return h.unansweredAtLocked(a).Compare(h.unansweredAtLocked(b)) })
 	}
 
@@ -322,12 +326,12 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 			continue
 		}
 		if !n.limiter.Allow("home attempt", attemptRate) {
-			// Attempts fail as fast as they begin.
+			// Attempts are failing immediately.
 			return true
 		}
 		h.tried[r.Name] = t
 		t.begun = time.Now()
-		if online { // so the next turn is another member's
+		if online { // so that another member is tried next
 			t.next = time.Now().Add(2 * attemptGap)
 		}
 		n.spawn(func() { h.tryHome(ctx, r, t, online) })
@@ -340,12 +344,12 @@ func (h *homes) startAttempts(ctx context.Context, candidates []*roster.Record) 
 	if started || inProgress || !online {
 		return true
 	}
-	if missing > 0 { // no better member takes this leaf
+	if missing > 0 { // no better member accepts this leaf, so keep the temporary homes
 		for _, hc := range h.conns {
 			hc.temporary = false
 		}
 	}
-	// No lost home is being tried any more, so the list stops naming it.
+	// No lost home is being retried, so remove them from the list.
 	h.updateHomeListLocked(dropLostHomes)
 	return false
 }
@@ -361,14 +365,16 @@ func compareBool(a, b bool) int {
 	return -1
 }
 
-// How often a leaf with one home greets another member: while the home lists none as alive, as a revoked one soon
-// does, and otherwise, since it may lie.
+// These rates limit how often a leaf with a single home greets another member. The first applies while the home lists
+// no other member as alive, which soon happens to a revoked home. The second applies otherwise, because the home may
+// be lying.
 var (
 	isolatedHomeCheckRate = pace.Rate{Every: 10 * time.Second, Burst: 1}
 	singleHomeCheckRate   = pace.Rate{Every: 5 * time.Minute, Burst: 1}
 )
 
-// seekSecondOpinion is for a leaf that hears everything through one home, which would not pass on its own revocation.
+// seekSecondOpinion greets another member if this leaf has only one home, because that home could withhold its own
+// revocation.
 func (h *homes) seekSecondOpinion() {
 	n := h.node
 	var home string
@@ -389,34 +395,33 @@ func (h *homes) seekSecondOpinion() {
 	}
 }
 
-// The code below has the states of a leaf's search for homes: where the leaf stands (phase), and what it believes about
-// its own network (outage).
+// The code below defines the two state machines of a leaf's search for homes: phase for its connections, and outage
+// for its own network.
 
-// phase is where a leaf stands with its homes.
+// phase is the state of a leaf's connections to its homes. The transitions are:
+//   - unadmitted to online, when the first home has sent its member list;
+//   - online to late, when the heartbeat replies of all homes are overdue;
+//   - late to online, when a reply arrives or a home accepts a new connection;
+//   - online or late to eager, when the last connection closes;
+//   - eager to lazy, after eagerTime;
+//   - lazy to eager, when the host's network or the identity changes, or the host resumes from suspend;
+//   - eager or lazy to online, when a home accepts a connection;
+//   - any phase to unadmitted, when the node becomes a member.
 //
-//	from          to          when
-//	unadmitted    online      the first home has sent its member list
-//	online        late        the echoes of all homes are overdue
-//	late          online      an echo arrives, or a home accepts a new connection
-//	online, late  eager       the last connection ends
-//	eager         patient     eagerTime has passed
-//	patient       eager       the host's network or the identity changes, or the host has slept
-//	eager         online      a home accepts a connection
-//	patient       online      the same
-//	any           unadmitted  the node becomes a member
-//
-// A connection that ends before its member list starts no new eagerTime. So a patient leaf is patient again at once.
+// A connection that closes before its member list has arrived does not restart eagerTime, so a lazy leaf immediately
+// becomes lazy again.
 type phase int
 
 const (
-	phaseUnadmitted phase = iota // a member, or a leaf in its first join; keep makes no attempts
-	phaseOnline                  // a home answers; further ones are sought with growing pauses
-	phaseLate                    // connected, but no home answers; the leaf dials as if it had none
+	phaseUnadmitted phase = iota // a member, or a leaf during its first join; maintain makes no attempts
+	phaseOnline                  // a home is responsive; additional homes are dialed with backoff
+	phaseLate                    // connected, but no home is responsive; the leaf dials as if it had none
 	phaseEager                   // without a home, and dialing every second
-	phaseLazy                    // the same, but it may rest in between; see leaf_powersave.go
+	phaseLazy                    // without a home, and allowed to sleep between attempts; see leaf_powersave.go
 )
 
-// phaseLocked derives the phase. It is not stored, since the clock alone makes some transitions. Node.mu is held.
+// phaseLocked computes the current phase. The phase is not stored, because some transitions depend only on time.
+// Node.mu is held.
 func (h *homes) phaseLocked() phase {
 	switch {
 	case !h.admitted:
@@ -431,19 +436,19 @@ func (h *homes) phaseLocked() phase {
 	return phaseEager
 }
 
-// isOnlineLocked reports whether some home answers. n.mu is held.
+// isOnlineLocked reports whether any home is responsive. n.mu is held.
 func (h *homes) isOnlineLocked() bool {
 	return slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return !hc.conn.IsLate() })
 }
 
-// isHomelessLocked reports whether this node is a leaf that hears of no other node. Node.mu is held.
+// isHomelessLocked reports whether this node is a leaf with no connection to a home. Node.mu is held.
 func (h *homes) isHomelessLocked() bool {
 	return h.node.selfLocked().Leaf && len(h.conns) == 0
 }
 
-// isFormerLeafLocked reports whether this node was a leaf before its restart, and has reached no member since. With
-// LeafAuto, only a member can make it a leaf again. A former leaf remembers contacts, but has stored no member list.
-// Node.mu is held.
+// isFormerLeafLocked reports whether this node was a leaf before its restart, and has not reached a member since.
+// With LeafAuto, it becomes a leaf again only after a member has checked it. A former leaf is recognized by having
+// saved contacts but no saved member list. Node.mu is held.
 func (h *homes) isFormerLeafLocked() bool {
 	n := h.node
 	if n.identity == nil || n.settings.Leaf != LeafAuto || n.settings.Observer || n.joiner.absent.wasMember || n.view.hasMetPeer() {
@@ -457,29 +462,29 @@ func (h *homes) isFormerLeafLocked() bool {
 	return len(n.joiner.absent.peers) > 0 && n.table.CountListed(roster.Failed) == 0
 }
 
-// isAdmittedLocked reports whether a home has taken this node since it became a leaf. Node.mu is held.
+// isAdmittedLocked reports whether a home has accepted this node since it became a leaf. Node.mu is held.
 func (h *homes) isAdmittedLocked() bool { return h.admitted }
 
-// networkState is what a leaf's attempts say about its own network.
-//
-//	from  to    when                                                             method
-//	up    down  no home answers, and neither does a member that was no home      noteSilence
-//	down  back  an attempt gets a TCP connection; the former homes' turn begins  noteConnected
-//	back  up    a home answers                                                   noteOnline
+// networkState is the state of a leaf's own network, as inferred from its connection attempts. The transitions are:
+//   - up to down, when neither a home nor another member responds (noteSilence);
+//   - down to back, when an attempt gets a TCP connection, which briefly gives the former homes priority
+//     (noteConnected);
+//   - back to up, when a home responds (noteOnline).
 type networkState int
 
 const (
 	networkUp networkState = iota
 	networkDown
-	networkBack // further silence is that of single members, so the former homes get only one turn
+	networkBack // further timeouts are blamed on individual members, so the former homes get priority only once
 )
 
-// outage decides between a leaf's former homes and other members. While no home answers, the leaf's own network is the
-// likely cause, and the leaf should return to the same homes. But both may have gone.
+// outage decides whether a leaf dials its former homes or other members. If no home responds, the likely cause is the
+// leaf's own network, and the leaf should return to the same homes. Other members must be tried too, because both
+// homes may have failed.
 type outage struct {
 	network           networkState
-	round             int       // of attempts, since a home last answered or the network came back
-	preferFormerUntil time.Time // until when only former homes are taken
+	round             int       // rounds of attempts since a home last responded or the network came back
+	preferFormerUntil time.Time // only former homes are accepted until this time
 }
 
 func (o *outage) noteSilence() {
@@ -502,20 +507,20 @@ func (o *outage) noteOnline() {
 	}
 }
 
-// prefersFormer reports whether the network has only just come back.
+// prefersFormer reports whether the network has just come back, so that only former homes are accepted.
 func (o *outage) prefersFormer() bool { return time.Now().Before(o.preferFormerUntil) }
 
-// isOthersRound reports whether other members are dialed before the former homes, as in every third round.
+// isOthersRound reports whether other members are dialed before the former homes, which happens every third round.
 func (o *outage) isOthersRound() bool { return o.round%3 == 2 }
 
-// homeCandidates returns the members that may be homes, in the order of this node's preference: the live ones of the
-// pool, the other live ones, and the failed ones.
+// homeCandidates returns the members that may be homes, in order of preference: live members in the pool, other live
+// members, and then failed members.
 func (n *Node) homeCandidates() []*roster.Record {
 	candidates := slices.DeleteFunc(n.gossipers(), func(r *roster.Record) bool {
 		return r.Key == n.key || r.Status == roster.Left || !wire.HasOnePort(r.Instance) || !mayBeHome(n.identity, r)
 	})
 	sortByHash(candidates, "")
-	slices.SortStableFunc(candidates, func(a, b *roster.Record) int { return cmp.Compare(a.Status, b.Status) }) // alive, failed
+	slices.SortStableFunc(candidates, func(a, b *roster.Record) int { return cmp.Compare(a.Status, b.Status) }) // alive before failed
 	alive := slices.IndexFunc(candidates, func(r *roster.Record) bool { return !r.Alive() })
 	if alive < 0 {
 		alive = len(candidates)

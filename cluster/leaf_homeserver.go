@@ -23,20 +23,23 @@ import (
 const DefaultMaxLeaves = 1024
 
 const (
-	// The connections of one name. Observers share names, and a restart leaves a silent connection behind.
+	// These constants limit the connections per node name. Several are needed because observers share names, and a
+	// restart leaves a dead connection behind.
 	maxConnsOfName       = 4
 	maxConnsOfObserver   = 64
 	maxWatchesOfObserver = 512
 
-	// The beats that a dialer may announce. A longer one would keep a dead leaf listed.
+	// A client's heartbeat interval is clamped to this range. A longer interval would keep a dead leaf listed for too
+	// long.
 	minHeartbeatInterval = 100 * time.Millisecond
 	maxHeartbeatInterval = 30 * time.Second
 
-	// homeLinger is how long a node says that it is a home after its last leaf has gone.
+	// homeLinger is how long a node keeps advertising itself as a home after its last leaf has disconnected.
 	homeLinger = 10 * time.Minute
 )
 
-// What one control connection may send. Beyond that its frames wait, and so only it is slowed.
+// These rates limit the frames from one control connection. Excess frames are delayed, which slows only that
+// connection.
 var (
 	msgRate   = pace.Rate{Every: 2 * time.Millisecond, Burst: 1024}
 	otherRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 32}
@@ -45,7 +48,7 @@ var (
 // frameLimits applies those rates to one connection.
 type frameLimits struct{ msgs, others pace.Bucket }
 
-// delay counts a frame, and returns how long it must wait.
+// delay charges a frame to its rate limit, and returns how long it must wait.
 func (l *frameLimits) delay(kind byte) time.Duration {
 	if kind == wire.FrameMsg || kind >= wire.FirstFleetFrame {
 		return l.msgs.Take(msgRate)
@@ -61,11 +64,11 @@ type homeServer struct {
 	balancer *balancer
 
 	// Node.mu guards this block.
-	leaves   map[string]*client // its leaves
+	leaves   map[string]*client // by instance key
 	watchers map[string]*client
-	byName   map[clientName]int // the connections in leaves and watchers
+	byName   map[clientName]int // number of connections in leaves and watchers
 	spares   map[string]*client // the leaves that this node may displace; see leaf_homepriority.go
-	lastLeft time.Time          // when a leaf last went
+	lastLeft time.Time          // when a leaf last disconnected
 }
 
 // clientName identifies the connections that share a quota.
@@ -89,7 +92,7 @@ func newHomeServer(n *Node) *homeServer {
 	return hs
 }
 
-// countLocked returns the number of leaves that this node is a home to. Node.mu is held.
+// countLocked returns the number of connected leaves. Node.mu is held.
 func (hs *homeServer) countLocked() int { return len(hs.leaves) }
 
 // hadLeavesLocked reports whether this node has a leaf, or has had one within the last d. Node.mu is held.
@@ -97,7 +100,7 @@ func (hs *homeServer) hadLeavesLocked(d time.Duration) bool {
 	return len(hs.leaves) > 0 || time.Since(hs.lastLeft) < d
 }
 
-// vouchesForLocked reports whether a leaf has named this node as a home. Node.mu is held.
+// vouchesForLocked reports whether the leaf is connected and has listed this node as a home. Node.mu is held.
 func (hs *homeServer) vouchesForLocked(key string) bool {
 	leaf := hs.leaves[key]
 	return leaf != nil && leaf.vouched
@@ -111,7 +114,7 @@ func (hs *homeServer) connOfLocked(key string) *control.Conn {
 	return nil
 }
 
-// heartbeatOfLocked returns the time between the beats of a leaf, or 0. Node.mu is held.
+// heartbeatOfLocked returns a connected leaf's heartbeat interval, or 0. Node.mu is held.
 func (hs *homeServer) heartbeatOfLocked(key string) time.Duration {
 	if leaf := hs.leaves[key]; leaf != nil {
 		return leaf.heartbeatInterval
@@ -129,7 +132,8 @@ func (hs *homeServer) leafSavesPower(r *roster.Record) bool {
 	return hs.heartbeatOfLocked(r.Key) >= restBeat
 }
 
-// anyComesFrom reports whether match holds for a leaf, given the source of its connection and the address in its record.
+// anyComesFrom reports whether match returns true for any leaf. It passes match the source address of the leaf's
+// connection and the address in its record.
 func (hs *homeServer) anyComesFrom(match func(source, own netip.Addr) bool) bool {
 	hs.node.mu.RLock()
 	defer hs.node.mu.RUnlock()
@@ -141,14 +145,14 @@ func (hs *homeServer) anyComesFrom(match func(source, own netip.Addr) bool) bool
 	return false
 }
 
-// serveControl takes an inbound control connection, and returns when it has ended.
+// serveControl serves an inbound control connection until it closes.
 func (hs *homeServer) serveControl(stream *mlnet.ControlStream, release func()) {
 	n := hs.node
 	conn := control.New(stream, stream.End, n.settings.streamTimeout()/2, 0)
 	kind, body, err := conn.Read()
 	switch {
 	case err != nil:
-		// The peer has sent nothing usable. That is logged below, unless it has merely gone.
+		// The peer sent nothing usable. The error is logged below, unless the peer simply disconnected.
 	case kind == wire.FrameShare:
 		n.sharing.serve(conn, stream, release)
 	case kind == wire.FrameCheck:
@@ -186,7 +190,7 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 		return err
 	}
 	if r.Leaf && n.isLeaf() {
-		// The leaf is refused below. If no member is left, this node may become one for it.
+		// The leaf will be refused below. If no member remains, this node may promote itself to serve it.
 		n.reachability.noteSought(dial.AddrOf(conn.RemoteAddr()).Addr())
 	}
 	c := &client{conn: conn, record: r, heartbeatInterval: min(max(hello.HeartbeatInterval, minHeartbeatInterval), maxHeartbeatInterval), level: hello.Level}
@@ -206,7 +210,7 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 		n.inbox.sendState(conn)
 	}
 	var limits frameLimits
-	var announced time.Duration // the latest FrameRedialWindow
+	var announced time.Duration // the window in the latest FrameRedialWindow
 	err = conn.Run(control.Handler{
 		Frame: func(kind byte, body []byte) error {
 			// A client that sends too fast is not read for a while, which slows only that client.
@@ -215,8 +219,8 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 			}
 			return hs.handleFrame(c, kind, body)
 		},
-		More: func(b []byte) []byte { // also after each beat
-			// A rotation passes a leaf by if it is started on a node that does not list it.
+		More: func(b []byte) []byte { // also called after each heartbeat
+			// Announce a key change, because a rotation skips any leaf that its initiator does not list.
 			if id := n.Keys().IDs()[0]; r.Leaf && id != welcome.KeyID {
 				welcome.KeyID = id
 				b = control.AppendFrame(b, wire.FrameKey, []byte(id))
@@ -252,8 +256,8 @@ func (hs *homeServer) checkOwnRole() error {
 	return nil
 }
 
-// admitClient registers c, which replaces an earlier connection of its instance, or returns why not. shortage is set if the
-// process is short of file descriptors.
+// admitClient registers c, replacing any earlier connection from the same instance, or returns a refusal. shortage is
+// non-nil if the process is short of file descriptors.
 func (hs *homeServer) admitClient(c *client, shortage error) *wire.Refusal {
 	n := hs.node
 	forNow := func(text string) *wire.Refusal { return &wire.Refusal{Cause: wire.RefusedTemporarily, Text: text} }
@@ -261,7 +265,7 @@ func (hs *homeServer) admitClient(c *client, shortage error) *wire.Refusal {
 		return &wire.Refusal{Cause: wire.RefusedPermanently, Text: err.Error()}
 	}
 	r := c.record
-	if r.Leaf && !n.limiter.Allow("hello "+r.Name, instanceRate) { // each is news for all members
+	if r.Leaf && !n.limiter.Allow("hello "+r.Name, instanceRate) { // each hello causes an update to all members
 		return forNow("too many connection attempts from this name")
 	}
 	if refusal := hs.checkReleases(r); refusal != nil {
@@ -278,15 +282,15 @@ func (hs *homeServer) admitClient(c *client, shortage error) *wire.Refusal {
 	earlier := all[r.Key]
 	switch {
 	case n.stopping() || n.selfLocked().Leaf:
-		// This node has begun to stop, or has become a leaf, since checkOwnRole.
+		// This node has started to shut down, or has become a leaf, since checkOwnRole.
 		return forNow("the node is leaving")
 	case n.table.HasLeft(r.Key):
 		return forNow(errDeparted.Error())
 	case r.Leaf && n.table.Get(r.Key) == nil && n.isStaleLocked(r):
-		// A replaced instance, or a new one whose clock went back; see refuseHello.
+		// The instance has been replaced, or is new but its clock went backward; see refuseHello.
 		return staleRefusal
 	case earlier != nil:
-		// The client has reconnected before this node noticed the loss. It keeps its place, whatever the limits.
+		// The client reconnected before this node noticed the loss. It keeps its slot regardless of the limits.
 		earlier.conn.Close()
 		delete(hs.spares, r.Key)
 	case hs.byName[clientNameOf(r)] >= connsAllowed(r):
@@ -309,7 +313,7 @@ func (hs *homeServer) admitClient(c *client, shortage error) *wire.Refusal {
 	return nil
 }
 
-// clientsLike returns the leaves or the watchers, whichever r would be. Node.mu guards the result.
+// clientsLike returns hs.leaves if r is a leaf, and hs.watchers otherwise. Node.mu guards the result.
 func (hs *homeServer) clientsLike(r *roster.Record) map[string]*client {
 	if r.Leaf {
 		return hs.leaves
@@ -327,7 +331,8 @@ func connsAllowed(r *roster.Record) int {
 	return maxConnsOfName
 }
 
-// checkReleases refuses a new leaf while a member could not list it. Leaves that were there first stay.
+// checkReleases refuses a new leaf if any live member runs a release that does not support leaves. Leaves that are
+// already listed are accepted.
 func (hs *homeServer) checkReleases(leaf *roster.Record) *wire.Refusal {
 	if known := hs.node.record(leaf.Key); !leaf.Leaf || known != nil && known.Leaf {
 		return nil
@@ -344,15 +349,17 @@ func (hs *homeServer) checkReleases(leaf *roster.Record) *wire.Refusal {
 // staleRefusal rejects a leaf that seems to be an earlier instance of its name.
 var staleRefusal = &wire.Refusal{Cause: wire.RefusedTemporarily, Text: errStale.Error()}
 
-// refuseHello tells a leaf why it is not admitted. A stale one may have a clock that went back, and then raises its epoch.
+// refuseHello sends a refusal to a client. A stale leaf also gets the current record for its name, so that it can
+// raise its epoch if its clock went backward.
 func (hs *homeServer) refuseHello(conn *control.Conn, r *roster.Record, refusal *wire.Refusal) error {
 	n := hs.node
 	n.count(&n.stats.Leaves.Refused)
 	if current := n.current(r.Name); refusal == staleRefusal && current != nil {
-		_ = conn.Write(wire.FrameRecord, current.Raw) // the refusal fails too
+		_ = conn.Write(wire.FrameRecord, current.Raw) // on error, writing the refusal fails too
 	}
 	if refusal.Cause == wire.RefusedForRelease {
-		// The text must stay the bare name of that member, and no other home would take the leaf.
+		// The text must remain just the member's name. No referrals are sent, because every home would refuse the
+		// leaf.
 		n.quiet.Warn("rejected a leaf because a member runs an older release; upgrade that member", "peer", r.Name, "member", refusal.Text)
 		return conn.Write(wire.FrameRefusal, refusal.Append(nil))
 	}
@@ -362,7 +369,7 @@ func (hs *homeServer) refuseHello(conn *control.Conn, r *roster.Record, refusal 
 	return hs.refuse(conn, refusal.Cause, refusal.Text)
 }
 
-// refuse sends a refusal that names other members.
+// refuse sends a refusal that refers the client to other members.
 func (hs *homeServer) refuse(conn *control.Conn, cause byte, reason string) error {
 	n := hs.node
 	refusal := wire.Refusal{Cause: cause, Text: n.name + ": " + reason}
@@ -377,11 +384,11 @@ func (hs *homeServer) refuse(conn *control.Conn, cause byte, reason string) erro
 	return conn.Write(wire.FrameRefusal, refusal.Append(nil))
 }
 
-// becomeHome tells the members, once, that they have to watch this node.
+// becomeHome marks this node as a home in its record, so that the members start watching it.
 func (hs *homeServer) becomeHome() error {
 	n := hs.node
 	n.mu.Lock()
-	hs.lastLeft = time.Now() // keeps retireAsHome away
+	hs.lastLeft = time.Now() // prevents a concurrent retireAsHome
 	was := n.selfLocked().Home
 	n.mu.Unlock()
 	if was {
@@ -394,10 +401,11 @@ func (hs *homeServer) becomeHome() error {
 	return err
 }
 
-// retireAsHome lets the members end their watches when no leaf has come for a while.
+// retireAsHome clears the home flag once this node has had no leaves for homeLinger, so that the members stop
+// watching it.
 func (hs *homeServer) retireAsHome() {
 	n := hs.node
-	_ = n.publisher.update("cease to be a home", func() error { // after an error it stays one
+	_ = n.publisher.update("cease to be a home", func() error { // on error, the node remains a home
 		if !n.selfLocked().Home || len(hs.leaves) > 0 || time.Since(hs.lastLeft) < homeLinger {
 			return nil
 		}
@@ -408,7 +416,7 @@ func (hs *homeServer) retireAsHome() {
 	})
 }
 
-// dropClient forgets c after its connection has ended, unless a newer one has taken its place.
+// dropClient removes c after its connection has closed, unless a newer connection has replaced it.
 func (hs *homeServer) dropClient(c *client) {
 	n := hs.node
 	n.mu.Lock()
@@ -417,7 +425,7 @@ func (hs *homeServer) dropClient(c *client) {
 	n.protocols.clientDroppedLocked(c)
 }
 
-// removeClientLocked frees the slot of c, if it still has it. Node.mu is held.
+// removeClientLocked frees c's slot if c still holds it. Node.mu is held.
 func (hs *homeServer) removeClientLocked(c *client) {
 	key, name := c.record.Key, clientNameOf(c.record)
 	all := hs.clientsLike(c.record)
@@ -437,7 +445,7 @@ func (hs *homeServer) removeClientLocked(c *client) {
 	}
 }
 
-// dropAllLocked closes the connections to this node. Node.mu is held.
+// dropAllLocked closes the connections of all leaves and watchers. Node.mu is held.
 func (hs *homeServer) dropAllLocked() {
 	for _, all := range []map[string]*client{hs.leaves, hs.watchers} {
 		for _, c := range all {
@@ -446,10 +454,10 @@ func (hs *homeServer) dropAllLocked() {
 	}
 }
 
-// errHangUp ends a control connection that has done nothing wrong.
+// errHangUp closes a control connection without logging an error.
 var errHangUp = errors.New("the home closed the connection")
 
-// handleFrame takes a frame from a leaf or a watcher.
+// handleFrame handles a frame from a leaf or a watcher.
 func (hs *homeServer) handleFrame(c *client, kind byte, body []byte) error {
 	n := hs.node
 	switch {
@@ -464,20 +472,20 @@ func (hs *homeServer) handleFrame(c *client, kind byte, body []byte) error {
 		}
 		hs.startFeed(c, follow)
 	case !c.record.Leaf:
-		// The remaining kinds are for leaves. A watcher's are ignored.
+		// The remaining frame kinds are valid only from leaves, so ignore them from a watcher.
 	case kind == wire.FrameRecord:
 		return hs.handleRecord(c, body)
 	case kind == wire.FrameHomeList:
 		return hs.handleHomeList(c, body)
 	case kind == wire.FrameState && len(body) <= MaxGossipState && !c.merged:
-		// The leaf's half of the one exchange of the gossip consumers' states on this connection.
+		// This is the leaf's half of the consumer state exchange, which happens once per connection.
 		c.merged = true
 		n.inbox.mergeState(body)
 	case kind == wire.FrameCheck:
-		// The leaf wants to know whether it could be a member by now.
+		// The leaf is checking whether it has become reachable.
 		check, err := wire.ParseCheck(body)
 		if err == nil && n.limiter.Allow("check "+c.record.Name, checkRate) {
-			n.spawn(func() { n.reachability.dialBack(check, dial.AddrOf(c.conn.RemoteAddr()).Addr()) }) // the leaf sees it arrive, or not
+			n.spawn(func() { n.reachability.dialBack(check, dial.AddrOf(c.conn.RemoteAddr()).Addr()) }) // no reply is needed, because the leaf sees whether the connection arrives
 		}
 		return err
 	}
@@ -488,7 +496,7 @@ func (hs *homeServer) handleFrame(c *client, kind byte, body []byte) error {
 func (hs *homeServer) handleRecord(c *client, raw []byte) error {
 	n := hs.node
 	r, err := n.verifier.parseRecord(raw, netip.AddrPort{})
-	if isUnknownCertificate(err) { // it was renewed; the handshake of the next connection brings it
+	if isUnknownCertificate(err) { // the certificate was renewed, and the next connection's handshake will deliver it
 		return errHangUp
 	}
 	if err != nil || r.Key != c.record.Key {
@@ -497,18 +505,18 @@ func (hs *homeServer) handleRecord(c *client, raw []byte) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	c.latest = r
-	// Before the leaf has named this node as a home, the record waits for handleHomeList.
+	// If the leaf has not listed this node as a home yet, handleHomeList applies the record later.
 	if c.vouched {
 		n.presence.vouchLocked(r)
 		hs.notifyWatchersLocked(r.Key)
 	}
-	if r.Leaving { // so the leaf learns that it was heard
+	if r.Leaving { // closing the connection acknowledges the goodbye
 		return errHangUp
 	}
 	return nil
 }
 
-// handleHomeList begins to vouch for a leaf that has named this node as a home.
+// handleHomeList applies a leaf's HomeList, which must include this node, and starts vouching for the leaf.
 func (hs *homeServer) handleHomeList(c *client, body []byte) error {
 	n := hs.node
 	list, err := n.verifier.parseHomeList(c.record, body)
@@ -529,8 +537,8 @@ func (hs *homeServer) handleHomeList(c *client, body []byte) error {
 	return nil
 }
 
-// forwardMsg takes a FrameMsg one step further.
-// A leaf's goes to any live instance, and a watcher's only to a leaf of this home.
+// forwardMsg forwards a FrameMsg by one hop. A leaf may address any live instance, but a watcher may address only
+// this home's leaves.
 func (hs *homeServer) forwardMsg(from *client, body []byte) {
 	n := hs.node
 	key, msg := wire.CutAddressed(body)
@@ -552,7 +560,7 @@ func (hs *homeServer) forwardMsg(from *client, body []byte) {
 		// The receiver is a client of this home too.
 		next.conn.Send(wire.FrameMsg, body)
 	case from.record.Leaf && to.Alive():
-		// A member, which gets a packet, or a leaf of another home.
+		// The receiver is a member or a leaf of another home.
 		_ = n.sendPacket(to, msg)
 	}
 }

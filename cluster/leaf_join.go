@@ -13,9 +13,9 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// This file is the join of a leaf: its first home is a seed, or a member that the seed names.
+// This file implements joining as a leaf. The first home is a seed, or a member that the seed refers the leaf to.
 
-// joinAtSeed is a leaf's state exchange. It returns when the leaf has the member list.
+// joinAtSeed is a leaf's equivalent of a state exchange. It returns once the leaf has the member list.
 func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	n := h.node
 	release, err := h.lockSeed(ctx, seed)
@@ -28,7 +28,7 @@ func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	n.mu.RUnlock()
 	listed := h.candidatesAt(seed)
 	if admitted && (len(listed) > 0 && !online || slices.ContainsFunc(listed, (*roster.Record).Alive)) {
-		// keep dials the live members, and also the failed ones while no home answers.
+		// maintain already dials the live members, and also the failed ones while no home responds.
 		return h.awaitKnownSeed(ctx, seed)
 	}
 	n.mu.Lock()
@@ -59,8 +59,8 @@ func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	return err
 }
 
-// lockSeed keeps a join and a round of rejoin from connecting to one seed together. A home takes a second connection
-// of an instance in place of the first, so on a far link each would end the other's.
+// lockSeed prevents a join and the rejoin loop from connecting to the same seed concurrently. A home replaces an
+// instance's connection with a newer one, so on a high-latency link each attempt would close the other's.
 func (h *homes) lockSeed(ctx context.Context, seed netip.AddrPort) (release func(), err error) {
 	done := make(chan struct{})
 	for {
@@ -71,7 +71,7 @@ func (h *homes) lockSeed(ctx context.Context, seed netip.AddrPort) (release func
 				close(done)
 			}, nil
 		}
-		mlnet.ExtendDeadline(ctx, 2*attemptGap) // the other attempt has a limit of its own
+		mlnet.ExtendDeadline(ctx, 2*attemptGap) // the other attempt has its own timeout
 		select {
 		case <-other.(chan struct{}):
 		case <-time.After(attemptGap):
@@ -85,7 +85,8 @@ func (h *homes) candidatesAt(addr netip.AddrPort) []*roster.Record {
 	return slices.DeleteFunc(h.node.homeCandidates(), func(r *roster.Record) bool { return !slices.Contains(h.node.dialer.Candidates(r), addr) })
 }
 
-// awaitKnownSeed is the join at a seed that is listed. keep dials it, when its turn has come.
+// awaitKnownSeed completes a join at a seed that is already in the member list. It only waits, because maintain does
+// the dialing.
 func (h *homes) awaitKnownSeed(ctx context.Context, seed netip.AddrPort) error {
 	if err := h.awaitList(ctx, nil); err != nil {
 		return err
@@ -96,13 +97,14 @@ func (h *homes) awaitKnownSeed(ctx context.Context, seed netip.AddrPort) error {
 	return nil
 }
 
-// endJoinAtSeed makes a member again of a node that no seed has taken as a leaf. Its next join begins with a check.
+// endJoinAtSeed turns the node back into a member if no seed has accepted it as a leaf. Its next join then starts
+// with a dial-back check.
 func (h *homes) endJoinAtSeed() {
 	n := h.node
 	_ = n.publisher.update("cease to be a leaf", func() error { // fails only if the node is stopping
 		h.joining--
 		if h.joining > 0 || h.admitted || n.settings.Leaf == LeafAlways {
-			// Another seed may still take this leaf, one has, or the node may not be a member.
+			// Another seed may still accept this leaf, one already has, or the node must stay a leaf.
 			return nil
 		}
 		if h.wasAlone {
@@ -119,13 +121,14 @@ func (h *homes) endJoinAtSeed() {
 
 var errSeedKnowsNoLeaves = &hungUpError{"closed this leaf's connection: it belongs to another cluster, is still starting, or runs an older release (in that case, upgrade all members)"}
 
-// hungUpError is ErrHungUp in other words.
+// hungUpError wraps ErrHungUp with a different message.
 type hungUpError struct{ text string }
 
 func (e *hungUpError) Error() string { return e.text }
 func (e *hungUpError) Unwrap() error { return ErrHungUp }
 
-// awaitList waits until some home has sent the whole member list, and for as long as the list of hc keeps coming.
+// awaitList waits until any home has sent its full member list. If hc is not nil, it extends ctx's deadline for as
+// long as a home is connected.
 func (h *homes) awaitList(ctx context.Context, hc *homeConn) error {
 	for {
 		h.node.mu.RLock()
@@ -137,9 +140,9 @@ func (h *homes) awaitList(ctx context.Context, hc *homeConn) error {
 		case listed:
 			return nil
 		case lost:
-			// The home has hung up before the end of its list.
+			// The home closed the connection before the end of its list.
 			return ErrHungUp
-		case hc != nil: // its connection ends if nothing arrives
+		case hc != nil: // the connection times out on its own if nothing arrives
 			mlnet.ExtendDeadline(ctx, 2*attemptGap)
 		}
 		select {
@@ -166,8 +169,8 @@ func (h *homes) spreadFromSeed(hc *homeConn) {
 // After servers restart with new addresses or empty disks, a leaf may be the only node that knows them all. It then
 // looks for them itself, and introduces the homes that do not list each other.
 
-// mustDial reports whether this leaf has to look for a member that departed at the given time. It relies on a home
-// that was running then, because that home dials the member already.
+// mustDial reports whether this leaf must itself redial a member that departed at the given time. It need not if one
+// of its homes was running then, because that home already dials the member.
 func (h *homes) mustDial(name string, failed bool, since time.Time) bool {
 	// The margin covers the delay of failure detection, and small offsets of the clocks.
 	const margin = time.Minute
@@ -175,7 +178,7 @@ func (h *homes) mustDial(name string, failed bool, since time.Time) bool {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	if len(h.conns) == 0 {
-		return !failed // keep dials the failed members while the leaf has no home
+		return !failed // maintain dials the failed members while the leaf has no home
 	}
 	for _, hc := range h.conns {
 		home := n.table.Current(hc.name)
@@ -189,18 +192,19 @@ func (h *homes) mustDial(name string, failed bool, since time.Time) bool {
 // introductionRate limits the introductions of one home to another.
 var introductionRate = pace.Rate{Every: 4 * time.Second, Burst: 2}
 
-// introduce sends each home the signed records of the other homes that it does not list as alive. A home checks such a
-// record by dialing the node, and then exchanges states with it. introduce reports whether any homes are apart.
+// introduce sends each home the signed records of the other homes that it does not list as alive. A home verifies
+// such a record by dialing the node, and then exchanges state with it. introduce reports whether any home is unaware
+// of another.
 func (h *homes) introduce() (apart bool) {
 	h.node.mu.RLock()
 	defer h.node.mu.RUnlock()
 	return h.introduceLocked()
 }
 
-// introduceLocked is introduce while Node.mu is held.
+// introduceLocked is like introduce. Node.mu is held.
 func (h *homes) introduceLocked() (apart bool) {
 	n := h.node
-	// The table has the instance that a connection leads to once that home has sent its list.
+	// A home's instance is known only after it has sent its list.
 	instanceOf := func(hc *homeConn) *roster.Record {
 		if r := n.table.Current(hc.name); hc.listed && !hc.conn.IsLate() && r.Alive() && hc.vouches[r.Key] {
 			return r
