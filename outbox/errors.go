@@ -69,15 +69,15 @@ type notNowFor time.Duration
 func (notNowFor) Error() string { return ErrNotNow.Error() }
 func (notNowFor) Unwrap() error { return ErrNotNow }
 
-// requestedPause returns the duration of the NotNowFor in err, or 0.
-func requestedPause(err error) time.Duration {
-	pause, _ := errors.AsType[notNowFor](err)
-	return time.Duration(pause)
+// requestedDelay returns the duration of the NotNowFor in err, or 0.
+func requestedDelay(err error) time.Duration {
+	delay, _ := errors.AsType[notNowFor](err)
+	return time.Duration(delay)
 }
 
-// boundedPause returns the pause that a sender makes for a NotNowFor.
-func boundedPause(asked time.Duration) time.Duration {
-	return min(max(asked, whileNotNow.Min), maxDelay)
+// clampDelay returns the pause that a sender makes for a NotNowFor.
+func clampDelay(asked time.Duration) time.Duration {
+	return min(max(asked, notNowBackoff.Min), maxDelay)
 }
 
 // FullError reports the limit that a Put would exceed. Nothing was stored. If Used and Size add up to no more than

@@ -15,14 +15,14 @@ import (
 // maxCommitDelay is the longest store.CommitDelay. A job can start that much later.
 const maxCommitDelay = 3 * time.Millisecond
 
-// op is one queued change to the file. Any goroutine may submit an op. The committing goroutine (Outbox.commits)
+// op is one queued change to the file. Any goroutine may submit an op. The committing goroutine (Outbox.commitLoop)
 // applies all waiting ops in one transaction, so that they share a disk sync.
 type op struct {
 	store.Completion
-	size  int64                 // bytes of the quota that are reserved for it
-	node  string                // the receiver of those bytes
-	room  int64                 // bytes that it adds beside those, or 1 if it may need some; on a full disk it holds up no other op
-	apply func(c *change) error // with an error it must have changed nothing
+	size      int64                 // bytes of the quota that are reserved for it
+	node      string                // the receiver of those bytes
+	extraSize int64                 // bytes that it adds beside those, or 1 if it may need some; on a full disk it holds up no other op
+	apply     func(c *change) error // with an error it must have changed nothing
 
 	canWait     bool // it may wait to share a commit; see store.CommitDelay
 	outgrowsJob bool // it stores a result that is larger than the job plus jobGrowth
@@ -37,7 +37,7 @@ type change struct {
 	inPlace bool              // records stay where they are, and tombstones cover them
 	states  map[string]*state // nil: that receiver is deleted
 	after   []func()          // see then
-	lines   []func()          // see log
+	logs    []func()          // see log
 
 	ended       []ID // IDs of the jobs that it ends
 	foundDamage bool
@@ -82,13 +82,13 @@ func (c *change) count(field *uint64, n uint64) { c.then(func() { c.o.count(fiel
 
 // log writes a line after the commit, under no lock.
 func (c *change) log(to func(string, ...any), msg string, args ...any) {
-	c.lines = append(c.lines, func() { to(msg, args...) })
+	c.logs = append(c.logs, func() { to(msg, args...) })
 }
 
 // damaged reports damage after the commit.
 func (c *change) damaged(err error) {
 	c.foundDamage = true
-	c.lines = append(c.lines, func() { c.o.damaged(err) })
+	c.logs = append(c.logs, func() { c.o.damaged(err) })
 }
 
 // state returns the state of node to change, or nil if there is none.
@@ -146,7 +146,7 @@ func (c *change) apply() {
 			o.queues[node] = newQueue(node, *st)
 		}
 	}
-	if c.expiry != o.expiry || c.ages() && !o.ages() {
+	if c.expiry != o.expiry || c.hasTimedEntries() && !o.hasTimedEntries() {
 		await.Signal(o.swept)
 	}
 	if c.due != o.due {
@@ -166,7 +166,7 @@ func (c *change) apply() {
 		o.kickLocked(node)
 	}
 	o.mu.Unlock()
-	for _, f := range c.lines {
+	for _, f := range c.logs {
 		f()
 	}
 }
@@ -218,21 +218,21 @@ func (o *Outbox) awaitOp(ctx context.Context, p *op) error {
 	})
 }
 
-// commits is the file's only writer. It commits the ops that queued up during the last sync as
+// commitLoop is the file's only writer. It commits the ops that queued up during the last sync as
 // one transaction, and drains them when the Outbox closes. In between it tidies the file.
-func (o *Outbox) commits() {
-	var tidyAt time.Time // zero: the file is tidy
+func (o *Outbox) commitLoop() {
+	var reclaimAt time.Time // zero: the file is tidy
 	delay := store.CommitDelay{Max: maxCommitDelay}
-	pauses := tidyPauses
+	backoff := reclaimBackoff
 	for {
 		switch {
-		case !o.untidy():
-			tidyAt, pauses = time.Time{}, tidyPauses
-		case tidyAt.IsZero():
-			tidyAt = time.Now().Add(pauses.Next())
-		case !time.Now().Before(tidyAt):
-			if progress := o.tidy(o.awaited); !progress {
-				tidyAt = time.Now().Add(pauses.Next())
+		case !o.needsReclaim():
+			reclaimAt, backoff = time.Time{}, reclaimBackoff
+		case reclaimAt.IsZero():
+			reclaimAt = time.Now().Add(backoff.Next())
+		case !time.Now().Before(reclaimAt):
+			if progress := o.reclaim(o.awaited); !progress {
+				reclaimAt = time.Now().Add(backoff.Next())
 			}
 		}
 		if !delay.HasElapsed() && o.allOpsCanWait() {
@@ -248,19 +248,19 @@ func (o *Outbox) commits() {
 			if canWait {
 				delay.Committed(begun)
 			}
-			if waited && o.pending == 0 && pauses.Delay() > 2*tidyPauses.Min { // what failed may succeed now
-				tidyAt, pauses = time.Time{}, tidyPauses
+			if waited && o.pending == 0 && backoff.Delay() > 2*reclaimBackoff.Min { // what failed may succeed now
+				reclaimAt, backoff = time.Time{}, reclaimBackoff
 			}
 		case closed:
 			return
 		default:
-			var tidyDue <-chan time.Time
-			if !tidyAt.IsZero() {
-				tidyDue = time.After(time.Until(tidyAt))
+			var reclaimDue <-chan time.Time
+			if !reclaimAt.IsZero() {
+				reclaimDue = time.After(time.Until(reclaimAt))
 			}
 			select {
 			case <-o.wake:
-			case <-tidyDue:
+			case <-reclaimDue:
 			case <-o.recheckDue():
 				o.store.Recheck()
 			}
@@ -280,8 +280,8 @@ func (o *Outbox) takeOps() (ops []*op, closed bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	n, size := 0, int64(0)
-	for n < len(o.ops) && n < commitOps && (n == 0 || size+o.ops[n].size+o.ops[n].room <= commitBytes) {
-		size += o.ops[n].size + o.ops[n].room
+	for n < len(o.ops) && n < commitOps && (n == 0 || size+o.ops[n].size+o.ops[n].extraSize <= commitBytes) {
+		size += o.ops[n].size + o.ops[n].extraSize
 		n++
 	}
 	ops = o.ops[:n:n]
@@ -300,15 +300,15 @@ func (o *Outbox) commitTogether(ops []*op) {
 	err := o.commitOnce(ops, false)
 	if errors.Is(err, ErrDiskFull) {
 		// New messages are refused. The other changes deliver and remove, and need almost no room in place.
-		ops = o.refuse(ops, err, func(p *op) bool { return p.size > 0 })
+		ops = o.failOps(ops, err, func(p *op) bool { return p.size > 0 })
 		if len(ops) == 0 {
 			return
 		}
 		err = o.commitOnce(ops, true)
 	}
-	needsRoom := func(p *op) bool { return p.room > 0 }
-	if errors.Is(err, ErrDiskFull) && slices.ContainsFunc(ops, needsRoom) {
-		ops = o.refuse(ops, err, needsRoom)
+	needsSpace := func(p *op) bool { return p.extraSize > 0 }
+	if errors.Is(err, ErrDiskFull) && slices.ContainsFunc(ops, needsSpace) {
+		ops = o.failOps(ops, err, needsSpace)
 		if len(ops) == 0 {
 			return
 		}
@@ -324,8 +324,8 @@ func (o *Outbox) commitTogether(ops []*op) {
 	o.finish(ops, err)
 }
 
-// refuse ends the chosen ops with err, and returns the others.
-func (o *Outbox) refuse(ops []*op, err error, chosen func(*op) bool) []*op {
+// failOps ends the chosen ops with err, and returns the others.
+func (o *Outbox) failOps(ops []*op, err error, chosen func(*op) bool) []*op {
 	refused := slices.DeleteFunc(slices.Clone(ops), func(p *op) bool { return !chosen(p) })
 	if len(refused) > 0 {
 		o.finish(refused, err)

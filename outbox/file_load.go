@@ -59,7 +59,7 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 		return nil
 	})
 	// Unless it mends damage, which it logs, the commit only saves the clock.
-	if errors.Is(err, ErrDiskFull) && !isNew && len(c.lines) == 0 {
+	if errors.Is(err, ErrDiskFull) && !isNew && len(c.logs) == 0 {
 		err = nil
 	}
 	if err == nil {

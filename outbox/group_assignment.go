@@ -279,7 +279,7 @@ func (c *change) endAttempt(id ID, at *attempt, result codec.OutboxResult) (agai
 	case r == nil:
 		return false
 	case result.State == codec.AttemptNotBegun && result.Pause > 0 && !c.inPlace: // a full disk has no room to move it
-		c.putOff(s, r, a, boundedPause(result.Pause))
+		c.putOff(s, r, a, clampDelay(result.Pause))
 		return false
 	}
 	if c.o.isReplicated() && needsBackoff(result) {

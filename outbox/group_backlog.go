@@ -74,7 +74,7 @@ type supply struct {
 // topicStateLocked returns the topicState for key, which it adds if need be. o.mu is held.
 func (p *pool) topicStateLocked(key topicKey) *topicState {
 	if p.topics[key] == nil {
-		p.topics[key] = &topicState{topicKey: key, backlogs: make(map[backlogKey]*backlog), pause: whileNotNow}
+		p.topics[key] = &topicState{topicKey: key, backlogs: make(map[backlogKey]*backlog), pause: notNowBackoff}
 	}
 	return p.topics[key]
 }

@@ -84,7 +84,7 @@ func (at *attempt) cancellation() codec.OutboxRun {
 func (o *Outbox) repeatCancel(at *attempt) cancelOutcome {
 	ctx, cancel := context.WithTimeout(o.delivering, timeout.Default)
 	defer cancel()
-	pause := whileSilent
+	pause := noReplyBackoff
 	for !o.hasRestarted(at) {
 		answer, err := o.askRun(ctx, delivery.AttemptTimeout, at.member, at.cancellation())
 		if err == nil && answer.Seq == at.query.Seq {

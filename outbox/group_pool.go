@@ -79,7 +79,7 @@ func (o *Outbox) deliverToGroup(q *queue) {
 		var retry <-chan time.Time
 		if err := p.scan(); err != nil && !o.isDeposed(err) {
 			o.quiet.Error("the queue of a group cannot be read", slog.String("group", q.node), slog.Any("err", err))
-			retry = time.After(whileSilent.Max)
+			retry = time.After(noReplyBackoff.Max)
 		}
 		select {
 		case <-changed:

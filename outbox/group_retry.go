@@ -31,7 +31,7 @@ type retry struct {
 func (p *pool) retryOfLocked(m dueMessage, topic string) *retry {
 	r := p.retries[m.seq]
 	if r == nil {
-		r = &retry{message: m, topicState: p.topicStateLocked(topicKey{topic, true}), notNow: whileNotNow}
+		r = &retry{message: m, topicState: p.topicStateLocked(topicKey{topic, true}), notNow: notNowBackoff}
 		r.topicState.retries++
 		p.retries[m.seq] = r
 	}

@@ -188,7 +188,7 @@ func (t *task) rejected(cause error) {
 		result.State = codec.AttemptFailed // so that it is dead-lettered in the end
 		t.record(result, afterPause)
 	default:
-		t.pause = whileNotNow.Min
+		t.pause = notNowBackoff.Min
 		t.record(result, afterPutOff)
 	}
 }
@@ -201,7 +201,7 @@ func (t *task) conclude(result codec.OutboxResult) {
 	switch result.State {
 	case codec.AttemptPending: // the assignment stays on disk, so the next Outbox asks again
 	case codec.AttemptNotBegun:
-		t.pause = whileNotNow.Min
+		t.pause = notNowBackoff.Min
 		t.record(result, afterPutOff)
 	default:
 		t.record(result, afterPause)
@@ -265,7 +265,7 @@ func (o *Outbox) nextAttempt() uint64 {
 // to another instance, so a shared outbox does not rely on o.online, which can be two seconds behind.
 func (o *Outbox) instanceOf(member string) uint64 {
 	if o.isShared() && o.resolver != nil {
-		if at, err := o.resolver.Lookup(member, mailboxService); err == nil {
+		if at, err := o.resolver.Lookup(member, messengerService); err == nil {
 			return at.Instance
 		}
 	}
@@ -362,7 +362,7 @@ func (t *task) commitResult(result codec.OutboxResult, apply func(*change) error
 		room = roomFor(*result.Output)
 	}
 	commit := func() error {
-		return t.o.doOp(context.Background(), &op{room: room, outgrowsJob: room > int64(t.size+jobGrowth), canWait: t.canWait, apply: apply})
+		return t.o.doOp(context.Background(), &op{extraSize: room, outgrowsJob: room > int64(t.size+jobGrowth), canWait: t.canWait, apply: apply})
 	}
 	err := commit()
 	if err == nil {
@@ -407,7 +407,7 @@ func (t *task) sleep(d time.Duration) {
 // The result is still pending only if the pool has ended or the message was removed.
 func (t *task) awaitResult() codec.OutboxResult {
 	defer t.setProblem("")
-	silent := whileSilent
+	silent := noReplyBackoff
 	var since time.Time // of the first unanswered query, so that a pause of this process does not count
 	for t.ctx.Err() == nil && !t.o.removed(t.id()) {
 		if t.resumed {
@@ -435,8 +435,8 @@ func (t *task) awaitResult() codec.OutboxResult {
 			t.setProblem(fmt.Sprintf("%s has the job but is not responding; waiting at least %v for it to return", t.at.member, t.o.cfg.FailOver))
 			t.sleep(silent.Next())
 		case result.State == codec.AttemptPending:
-			since, silent = time.Time{}, whileSilent
-			t.sleep(whileSilent.Min)
+			since, silent = time.Time{}, noReplyBackoff
+			t.sleep(noReplyBackoff.Min)
 		case result.State == codec.AttemptNotBegun && result.Most > 0 && int64(t.at.size) > int64(result.Most):
 			t.at.rejected = true
 			return codec.OutboxResult{State: codec.AttemptFailed, Text: fmt.Sprintf("%d bytes exceed its size limit", t.at.size)}

@@ -101,7 +101,7 @@ func (o *Outbox) Retry(ctx context.Context, id ID) (ID, error) {
 // retry implements Retry. With uniqueID, a new ID is never a short one.
 func (o *Outbox) retry(ctx context.Context, id ID, uniqueID bool) (ID, error) {
 	now := id
-	err := o.doOp(ctx, &op{room: 1, apply: func(c *change) (err error) {
+	err := o.doOp(ctx, &op{extraSize: 1, apply: func(c *change) (err error) {
 		switch m := locate(c.tx, id); m.shelf {
 		case nowhere:
 			err = ErrNotFound

@@ -111,7 +111,7 @@ func (c *change) countResult(key, value []byte, sign int64) {
 	}
 }
 
-// roomFor returns op.room for storing outputs.
+// roomFor returns op.extraSize for storing outputs.
 func roomFor(outputs ...codec.OutboxOutput) (size int64) {
 	for _, out := range outputs {
 		size += store.Cost(len(out.Body))
@@ -217,7 +217,7 @@ func (o *Outbox) forgetOldResults() {
 		if oldest == 0 || now.sub(oldest) < o.cfg.KeepResults {
 			return
 		}
-		err := o.doOp(o.ctx, &op{room: 1, apply: func(c *change) error {
+		err := o.doOp(o.ctx, &op{extraSize: 1, apply: func(c *change) error {
 			for _, k := range keysUntil(c.tx, bucketResultTimes, now.add(-o.cfg.KeepResults), commitOps) {
 				c.forgetResult(k)
 			}

@@ -15,7 +15,7 @@ import (
 // deliver sends the messages of q in their order, and waits between attempts that fail.
 // It ends when there is nothing left to do.
 func (o *Outbox) deliver(q *queue) {
-	silent, notNow := whileSilent, whileNotNow
+	silent, notNow := noReplyBackoff, notNowBackoff
 	var stalled stall
 	collect := false
 	for o.goesOn(q) {
@@ -43,7 +43,7 @@ func (o *Outbox) deliver(q *queue) {
 			pause = o.cfg.backoffAfter(st.attempts)
 		case reply.Verdict == codec.OutboxNotNow && reply.Pause > 0:
 			silent.Reset()
-			o.pauseHead(q, reply.Last+1, boundedPause(reply.Pause), why)
+			o.pauseHead(q, reply.Last+1, clampDelay(reply.Pause), why)
 			continue
 		case reply.Verdict == codec.OutboxNotNow:
 			silent.Reset()

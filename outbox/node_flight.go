@@ -317,7 +317,7 @@ func (f *flight) startRecording() error {
 		return nil
 	}
 	f.unrecorded = nil
-	p := &op{room: roomFor(a.Outputs...), apply: func(c *change) error { return c.applyReply(f.q, a) }}
+	p := &op{extraSize: roomFor(a.Outputs...), apply: func(c *change) error { return c.applyReply(f.q, a) }}
 	if err := f.submit(p); err != nil {
 		return err
 	}

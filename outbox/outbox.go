@@ -93,8 +93,8 @@ type Outbox struct {
 	jobReads    chan struct{} // a semaphore; see maxJobReads
 
 	// These belong to the committing goroutine.
-	tidyRounds int
-	hasHistory bool // a receiver without a state may have had messages, so its numbers cannot start at 1
+	reclaimRounds int
+	hasHistory    bool // a receiver without a state may have had messages, so its numbers cannot start at 1
 
 	mu      sync.Mutex
 	closed  bool
@@ -174,8 +174,8 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 	}
 	o.ctx, o.cancel = context.WithCancelCause(context.Background())
 	o.delivering, o.stopDelivery = context.WithCancel(o.ctx)
-	o.tasks.Go(o.commits)
-	o.tasks.Go(func() { o.follow(d) })
+	o.tasks.Go(o.commitLoop)
+	o.tasks.Go(func() { o.watchReceivers(d) })
 	o.tasks.Go(o.sweep)
 	o.tasks.Go(o.schedule)
 	o.resumeCancellations()

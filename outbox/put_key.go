@@ -208,7 +208,7 @@ func (c *change) admitKey(node string, keys putKeys) error {
 // remember stores the idempotency key of a message, if it has one.
 func (c *change) remember(id ID, keys putKeys) {
 	if keys.key != "" {
-		c.writeKey(keyEntry{entryKey(id.Node, keys.scope+keys.key), id.Seq, c.o.clock.now().add(keyMemory), keys.sum})
+		c.writeKey(keyEntry{entryKey(id.Node, keys.scope+keys.key), id.Seq, c.o.clock.now().add(keyRetention), keys.sum})
 	}
 }
 
@@ -233,7 +233,7 @@ func (o *Outbox) forgetExpiredKeys() {
 		return nil
 	}
 	for hasExpired() {
-		if o.doOp(o.ctx, &op{room: 1, apply: forget}) != nil {
+		if o.doOp(o.ctx, &op{extraSize: 1, apply: forget}) != nil {
 			return
 		}
 	}

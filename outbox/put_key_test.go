@@ -180,7 +180,7 @@ func TestKeyOutlastsManyLaterKeys(t *testing.T) {
 		if after := o.Usage(); !slices.Equal(after, before) {
 			t.Errorf("the next leader's usage is %v, want %v", after, before)
 		}
-		time.Sleep(keyMemory - time.Second)
+		time.Sleep(keyRetention - time.Second)
 		err := o.do(t.Context(), func(c *change) error {
 			seq, err := c.repeated("@payments", longKey(0))
 			if seq != 1 {
@@ -248,7 +248,7 @@ func TestKeysAreRefusedAtTheirLimit(t *testing.T) {
 			put(t, o, "payments", "", Options{Key: strconv.Itoa(i)})
 		}
 
-		time.Sleep(keyMemory + 2*clockLook)
+		time.Sleep(keyRetention + 2*clockLook)
 		put(t, o, "import", "", Options{Key: "new"})
 	})
 }
@@ -257,7 +257,7 @@ func TestExpiredKeysReturnTheirDiskSpace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
 		addKeys(t, o, "node2", 5000)
-		time.Sleep(keyMemory + time.Minute)
+		time.Sleep(keyRetention + time.Minute)
 		if size := len(contentOf(t, o.store.Path())); size > shrinkGain {
 			t.Errorf("the file of an idle outbox has %d bytes", size)
 		}

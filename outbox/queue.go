@@ -101,9 +101,9 @@ func (o *Outbox) goesOn(q *queue) bool {
 	return true
 }
 
-// follow keeps o.online up to date, until the Outbox is closed.
-func (o *Outbox) follow(d Directory) {
-	for set := range d.Providers(o.ctx, mailboxService) {
+// watchReceivers keeps o.online up to date, until the Outbox is closed.
+func (o *Outbox) watchReceivers(d Directory) {
+	for set := range d.Providers(o.ctx, messengerService) {
 		o.mu.Lock()
 		before := o.online
 		o.online = maps.Collect(maps.All(set))

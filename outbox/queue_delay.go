@@ -110,10 +110,10 @@ func (c *change) beginDue(limit int) {
 // schedule begins the delayed jobs at their times, until the Outbox is closed.
 func (o *Outbox) schedule() {
 	const most = 1024 // jobs in one commit, for which Puts wait
-	limit, failures := most, tidyPauses
+	limit, failures := most, reclaimBackoff
 	for o.awaitDue() {
 		step := limit
-		err := o.doOp(o.ctx, &op{room: 1, apply: func(c *change) error {
+		err := o.doOp(o.ctx, &op{extraSize: 1, apply: func(c *change) error {
 			c.beginDue(step)
 			return nil
 		}})
@@ -122,7 +122,7 @@ func (o *Outbox) schedule() {
 		o.mu.Unlock()
 		switch {
 		case err == nil:
-			limit, failures = min(2*limit, most), tidyPauses
+			limit, failures = min(2*limit, most), reclaimBackoff
 		case limit > 1: // a full disk may have room for one
 			limit = 1
 		default: // the error is logged

@@ -59,8 +59,8 @@ func (c *clock) save(wall time.Time) []byte {
 // clockLook is how soon a change of the system clock is noticed, or a sleep of the machine.
 const clockLook = 10 * time.Second
 
-// ages reports whether the file has anything whose end depends on the Outbox's clock.
-func (t *totals) ages() bool {
+// hasTimedEntries reports whether the file has anything whose end depends on the Outbox's clock.
+func (t *totals) hasTimedEntries() bool {
 	return t.expiry > 0 || t.delayed > 0 || t.results > 0 || t.keys > 0
 }
 
@@ -78,7 +78,7 @@ func (o *Outbox) sweep() {
 			forgotten = time.Now()
 		}
 		o.mu.Lock()
-		expiry, ages := o.expiry, o.ages()
+		expiry, ages := o.expiry, o.hasTimedEntries()
 		o.mu.Unlock()
 		var look <-chan time.Time
 		if expiry > 0 {

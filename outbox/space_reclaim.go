@@ -26,12 +26,12 @@ const (
 	movesInClose = 16
 )
 
-// tidyPauses are the waits before the file is tidied. The first spares an outbox that is empty only
+// reclaimBackoff are the waits before the file is tidied. The first spares an outbox that is empty only
 // between two messages. They grow while tidying fails, since each failed commit verifies the whole file.
-var tidyPauses = await.Backoff{Min: 2 * time.Second, Max: time.Minute}
+var reclaimBackoff = await.Backoff{Min: 2 * time.Second, Max: time.Minute}
 
-// untidy reports whether tidy has work. Like tidy, it belongs to the committing goroutine.
-func (o *Outbox) untidy() bool { return o.tombstones > 0 || o.oversized() }
+// needsReclaim reports whether tidy has work. Like tidy, it belongs to the committing goroutine.
+func (o *Outbox) needsReclaim() bool { return o.tombstones > 0 || o.oversized() }
 
 // oversized reports whether most of the file is unused.
 func (o *Outbox) oversized() bool {
@@ -39,16 +39,16 @@ func (o *Outbox) oversized() bool {
 	return o.fileSize > 3*content+shrinkGain
 }
 
-// tidy clears tombstones away and then shrinks the file, as far as there is room for that. After
+// reclaim clears tombstones away and then shrinks the file, as far as there is room for that. After
 // each step that moves dead letters it asks interrupt whether to stop. It reports whether it made
 // progress and nothing failed.
 //
 // Each failed commit verifies the whole file, so erasing and moving each end at their first failure.
-func (o *Outbox) tidy(interrupt func() bool) (progress bool) {
+func (o *Outbox) reclaim(interrupt func() bool) (progress bool) {
 	nodes := o.nodesWithTombstones()
 	if len(nodes) > 0 { // no receiver is always behind one that fails
-		o.tidyRounds++
-		first := o.tidyRounds % len(nodes)
+		o.reclaimRounds++
+		first := o.reclaimRounds % len(nodes)
 		nodes = slices.Concat(nodes[first:], nodes[:first])
 	}
 	erased, eraseErr := o.eraseAllGone(nodes)
@@ -74,7 +74,7 @@ func (o *Outbox) tidy(interrupt func() bool) (progress bool) {
 // tidyInClose is a tidy of bounded length. The next Outbox does the rest.
 func (o *Outbox) tidyInClose() {
 	moves := 0
-	o.tidy(func() bool {
+	o.reclaim(func() bool {
 		moves++
 		return moves == movesInClose
 	})

@@ -93,7 +93,7 @@ func importAndEmpty(t *testing.T, dir string) {
 	log := NewFakeLog(contents)
 	o = replaceLeader(t, o, log)
 
-	time.Sleep(tidyPauses.Max)
+	time.Sleep(reclaimBackoff.Max)
 	if groups := o.nodesWithTombstones(); len(groups) > 0 {
 		t.Errorf("%v still have tombstones", groups)
 	}

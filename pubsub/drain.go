@@ -40,7 +40,7 @@ func (t *Topics) drain(ctx context.Context, othersAreIdle func() bool) error {
 // drain closes all subscriptions gracefully, and waits for their publishers to collect the results. A non-nil error
 // is a *DrainError.
 func (x *subscriber) drain(ctx context.Context, othersAreIdle func() bool) error {
-	all := x.shut()
+	all := x.stopAccepting()
 	x.interest.hide()
 	handling, cancel := await.Reserve(ctx, drainReserve, 0.05)
 	defer cancel()

@@ -145,8 +145,8 @@ func (x *subscriber) forget(s *Subscription) {
 	delete(x.working, s)
 }
 
-// shut rejects new subscriptions and the messages of other nodes. It returns the subscriptions that still have work.
-func (x *subscriber) shut() (all []*Subscription) {
+// stopAccepting rejects new subscriptions and the messages of other nodes. It returns the subscriptions that still have work.
+func (x *subscriber) stopAccepting() (all []*Subscription) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.ended = true

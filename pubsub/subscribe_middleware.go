@@ -19,7 +19,7 @@ import (
 func (t *Topics) Use(middleware ...func(next unicast.Handler) unicast.Handler) {
 	for _, wrap := range middleware {
 		l := new(layer)
-		l.handler = wrap(unicast.HandlerFunc(l.passOn))
+		l.handler = wrap(unicast.HandlerFunc(l.callNext))
 		for list := &t.middleware; !list.CompareAndSwap(nil, l); {
 			list = &list.Load().next
 		}
@@ -42,8 +42,8 @@ type deliveryKey struct{}
 
 var errForeignContext = errors.New("middleware passed on an unrelated context; derive it from the context that the middleware received")
 
-// passOn calls the next layer, or after the last one the subscription's handler.
-func (l *layer) passOn(ctx context.Context, m unicast.Message) ([]byte, error) {
+// callNext calls the next layer, or after the last one the subscription's handler.
+func (l *layer) callNext(ctx context.Context, m unicast.Message) ([]byte, error) {
 	if next := l.next.Load(); next != nil {
 		return next.handler.Handle(ctx, m)
 	}

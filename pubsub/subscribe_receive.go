@@ -40,8 +40,8 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 	defer x.mu.Unlock()
 	f := x.feedOfLocked(from)
 	source := x.sources[from.name]
-	hasNamesakes := func() bool { return len(source.feeds) > 1 }
-	if f.latest == 0 && hasNamesakes() {
+	hasOtherInstances := func() bool { return len(source.feeds) > 1 }
+	if f.latest == 0 && hasOtherInstances() {
 		// The publisher may have restarted ahead of gossip. The member list must say which instance is the later one.
 		x.senderOf(from, source).AwaitListed(ctx, &x.mu)
 	}
@@ -53,7 +53,7 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 	}
 	f.latest = c.Number
 	x.advanced.Notify()
-	if hasNamesakes() && x.senderOf(from, source).IsFenced() {
+	if hasOtherInstances() && x.senderOf(from, source).IsFenced() {
 		// This is a late batch of an instance whose successor has delivered already.
 		x.dropOvertaken(from, c)
 	}
