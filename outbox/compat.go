@@ -6,10 +6,10 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
 
-// This file contains what only receivers with an earlier release need. The older record formats are in
-// file_record.go, because they are still written.
+// This file supports receivers that run an older release. The older record formats are in file_record.go, because
+// they are still written.
 
-// nextBatch is build, without headers for a receiver that would reject them.
+// nextBatch builds the next batch, and omits the message headers if the receiver does not support them.
 func (o *Outbox) nextBatch(q *queue, spec batchSpec) (*batch, error) {
 	b, err := o.build(q, spec)
 	if err != nil || !b.headers || o.headers == nil || spec.streamed {

@@ -10,12 +10,12 @@ import (
 
 // deps holds the optional interfaces of the Sender and Directory that were passed to Open.
 type deps struct {
-	mail      *unicast.Messenger // nil: batches are sent one at a time; see messengerOf
+	mail      *unicast.Messenger // if nil, batches are sent one at a time; see messengerOf
 	tracker   wiring.LeafTracker
-	groups    *groups              // nil: groups are not supported
-	headers   wiring.HeaderChecker // nil: every receiver is assumed to read headers
-	sizeLimit wiring.SizeLimited   // nil: the largest reply is derived from Config.MaxMessage
-	resolver  endpointResolver     // nil: instances are known only from Directory.Providers
+	groups    *groups              // nil if groups are not supported
+	headers   wiring.HeaderChecker // if nil, every receiver is assumed to support headers
+	sizeLimit wiring.SizeLimited   // if nil, the reply size limit is derived from Config.MaxMessage
+	resolver  endpointResolver     // if nil, instances are known only from Directory.Providers
 }
 
 func resolveDeps(s Sender, dir Directory) deps {
@@ -26,8 +26,8 @@ func resolveDeps(s Sender, dir Directory) deps {
 	return d
 }
 
-// messengerOf returns s if it is a Messenger. A type that only embeds one may have a RequestReserved
-// of its own, which a pipeline would bypass.
+// messengerOf returns s if it is a Messenger, and otherwise nil. A type that merely embeds a Messenger may override
+// RequestReserved, which a pipeline would bypass.
 func messengerOf(s Sender) *unicast.Messenger {
 	m, _ := s.(*unicast.Messenger)
 	return m

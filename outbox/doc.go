@@ -119,7 +119,8 @@
 //   - The time that a batch spends in transit does not count toward a TTL.
 //   - A message that expires in flight becomes a dead letter with the reason [Unknown] if its receiver stays
 //     unreachable for several minutes. It may have been handled.
-//   - An Inbox in a new directory receives the messages that the previous Inbox had not acknowledged again.
+//   - If an Inbox moves to a new directory, it again receives any messages that the previous Inbox had not
+//     acknowledged.
 //   - An Inbox restored from a backup loses the messages that it acknowledged after the backup. Both nodes log the
 //     loss and count it as Missed.
 //   - An Outbox restored from a backup may redeliver the messages in the backup with a different Message.ID. It loses
@@ -190,6 +191,6 @@
 // and the effect in one transaction, see Gray and Reuter, Transaction Processing, 1992.
 package outbox
 
-// The node_ files deliver messages to one node, and the group_ files to a group. node_deliver.go and group_task.go
-// compute the backoff after a failure. node_answer.go and group_assignment.go turn a message that keeps failing into a
-// dead letter. The receiving side is in internal/inbox.
+// The node_*.go files deliver messages to one node, and the group_*.go files to a group. node_deliver.go and
+// group_task.go compute the backoff after a failure. node_answer.go and group_assignment.go turn a message that keeps
+// failing into a dead letter. The receiving side is in internal/inbox.

@@ -69,13 +69,13 @@ type notNowFor time.Duration
 func (notNowFor) Error() string { return ErrNotNow.Error() }
 func (notNowFor) Unwrap() error { return ErrNotNow }
 
-// requestedDelay returns the duration of the NotNowFor in err, or 0.
+// requestedDelay returns the duration of the NotNowFor error in err, or 0 if there is none.
 func requestedDelay(err error) time.Duration {
 	delay, _ := errors.AsType[notNowFor](err)
 	return time.Duration(delay)
 }
 
-// clampDelay returns the pause that a sender makes for a NotNowFor.
+// clampDelay limits the delay of a NotNowFor error to the range that a sender honors.
 func clampDelay(asked time.Duration) time.Duration {
 	return min(max(asked, notNowBackoff.Min), maxDelay)
 }
@@ -154,7 +154,7 @@ type DamagedError struct {
 // Error describes the damaged part and the symptom.
 func (e *DamagedError) Error() string { return e.What + " is damaged: " + e.Text }
 
-// wrapStoreError is the store.Wrap of this package.
+// wrapStoreError converts an error from package store into a *StoreError.
 func wrapStoreError(path string, err error) error {
 	if errors.As(err, new(*StoreError)) {
 		return err

@@ -12,62 +12,62 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// maxCommitDelay is the longest store.CommitDelay. A job can start that much later.
+// maxCommitDelay limits store.CommitDelay, and therefore how much it can delay the start of a job.
 const maxCommitDelay = 3 * time.Millisecond
 
-// op is one queued change to the file. Any goroutine may submit an op. The committing goroutine (Outbox.commitLoop)
-// applies all waiting ops in one transaction, so that they share a disk sync.
+// An op is one queued change to the file. Any goroutine may submit an op. The committing goroutine
+// (Outbox.commitLoop) applies all waiting ops in one transaction, so that they share a disk sync.
 type op struct {
 	store.Completion
-	size      int64                 // bytes of the quota that are reserved for it
-	node      string                // the receiver of those bytes
-	extraSize int64                 // bytes that it adds beside those, or 1 if it may need some; on a full disk it holds up no other op
-	apply     func(c *change) error // with an error it must have changed nothing
+	size      int64                 // bytes of quota reserved for the op
+	node      string                // the receiver whose quota is reserved
+	extraSize int64                 // other bytes that the op adds, or 1 if unknown; if nonzero, a full disk fails the op but not the others
+	apply     func(c *change) error // must not change anything if it returns an error
 
-	canWait     bool // it may wait to share a commit; see store.CommitDelay
-	outgrowsJob bool // it stores a result that is larger than the job plus jobGrowth
+	canWait     bool // the op may be delayed to share a commit; see store.CommitDelay
+	outgrowsJob bool // the op stores a result that is larger than the job plus jobGrowth
 }
 
-// change is a write transaction in progress, and its methods implement all modifications of the file. It works on
-// copies of the receivers' states and of the totals, which replace the Outbox's own only if the commit succeeds.
+// A change is a write transaction in progress, and its methods implement all modifications of the file. It works on
+// copies of the receivers' states and of the totals, which replace those in the Outbox only if the commit succeeds.
 type change struct {
 	o  *Outbox
 	tx kv.Tx
 	totals
-	inPlace bool              // records stay where they are, and tombstones cover them
-	states  map[string]*state // nil: that receiver is deleted
+	inPlace bool              // cover records with tombstones instead of deleting or moving them
+	states  map[string]*state // a nil value deletes the receiver
 	after   []func()          // see then
 	logs    []func()          // see log
 
-	ended       []ID // IDs of the jobs that it ends
+	ended       []ID // IDs of the jobs that this change finishes
 	foundDamage bool
 
-	// What it adds to those of the Outbox.
+	// These are deltas to the Outbox fields of the same names.
 	unqueued unqueuedCounts
 	shares   shares
 }
 
-// totals describe the whole file. Only the committing goroutine changes them.
+// totals holds statistics for the whole file. Only the committing goroutine changes them.
 type totals struct {
-	used     int64  // bytes of all queues and delayed jobs
-	pending  uint64 // messages of all queues
-	dead     uint64 // dead letters, damaged ones included
+	used     int64  // size of all queued and delayed messages
+	pending  uint64 // number of queued messages
+	dead     uint64 // number of dead letters, including damaged ones
 	deadSize int64
-	expiry   instant // the earliest end of a time to live; 0: none
+	expiry   instant // earliest TTL expiry, or 0
 
-	keys      int     // idempotency keys
+	keys      int     // number of idempotency keys
 	keysSize  int64   // see keyCost
-	keyExpiry instant // the earliest among them
+	keyExpiry instant // earliest expiry of an idempotency key
 
 	delayed      uint64
-	due          int64 // the earliest record.begin among them; 0: none
+	due          int64 // earliest record.begin of a delayed job, or 0
 	results      uint64
-	outputs      uint64 // the job results that contain a handler's result
+	outputs      uint64 // number of job results that contain a handler's output
 	resultsSize  int64
-	oldestResult instant // 0: none
+	oldestResult instant // 0 if there are no results
 
 	tombstones int   // see tombstone
-	fileSize   int64 // bytes up to the last page that was ever used
+	fileSize   int64 // file size up to the highest page ever used
 }
 
 func (o *Outbox) newChange(tx kv.Tx) *change {
@@ -80,7 +80,7 @@ func (c *change) then(f func()) { c.after = append(c.after, f) }
 // count adds n to a counter after the commit.
 func (c *change) count(field *uint64, n uint64) { c.then(func() { c.o.count(field, n) }) }
 
-// log writes a line after the commit, under no lock.
+// log writes a log message after the commit, with no lock held.
 func (c *change) log(to func(string, ...any), msg string, args ...any) {
 	c.logs = append(c.logs, func() { to(msg, args...) })
 }
@@ -91,21 +91,21 @@ func (c *change) damaged(err error) {
 	c.logs = append(c.logs, func() { c.o.damaged(err) })
 }
 
-// state returns the state of node to change, or nil if there is none.
+// state returns the transaction's mutable copy of the state of node, or nil if there is none.
 func (c *change) state(node string) *state {
-	if _, copied := c.states[node]; !copied && c.o.queues[node] != nil { // only this goroutine writes these
+	if _, copied := c.states[node]; !copied && c.o.queues[node] != nil { // no lock is needed, because only this goroutine writes o.queues
 		c.states[node] = new(c.o.queues[node].state)
 	}
 	return c.states[node]
 }
 
-// resize adds messages and bytes to the queue of st.
+// resize adjusts the message count and size of st and of the totals.
 func (c *change) resize(st *state, messages, size int64) {
 	st.count, st.bytes = st.count+uint64(messages), st.bytes+uint64(size)
 	c.pending, c.used = c.pending+uint64(messages), c.used+size
 }
 
-// write writes the states, when all ops have been applied.
+// write saves the modified states and refreshes the totals. It runs after all ops have been applied.
 func (c *change) write() {
 	for node, st := range c.states {
 		if st != nil {
@@ -133,7 +133,7 @@ func (c *change) write() {
 	c.tx.Bucket(store.MetaBucket).Put(keyClock, c.o.clock.save(time.Now()))
 }
 
-// apply updates the memory after the commit.
+// apply updates the Outbox's in-memory state after the commit.
 func (c *change) apply() {
 	o := c.o
 	o.mu.Lock()
@@ -171,7 +171,8 @@ func (c *change) apply() {
 	}
 }
 
-// do commits apply and waits for the disk. Errors: that of apply, ErrClosed, *StoreError, those of Completion.Wait.
+// do runs apply in a transaction and waits for the commit. It returns the error from apply, ErrClosed, a *StoreError,
+// or an error from Completion.Wait.
 func (o *Outbox) do(ctx context.Context, apply func(*change) error) error {
 	return o.doOp(ctx, &op{apply: apply})
 }
@@ -183,7 +184,7 @@ func (o *Outbox) doOp(ctx context.Context, p *op) error {
 	return o.awaitOp(ctx, p)
 }
 
-// submit queues p for the next commit. Errors: ErrClosed, *FullError.
+// submit queues p for the next commit. It can fail with ErrClosed or a *FullError.
 func (o *Outbox) submit(p *op) error {
 	p.Done = make(chan struct{})
 	o.mu.Lock()
@@ -204,7 +205,8 @@ func (o *Outbox) submit(p *op) error {
 	return nil
 }
 
-// awaitOp returns the result of a submitted op. When ctx ends, it withdraws the op unless its commit has begun.
+// awaitOp waits for the result of a submitted op. If ctx is done first, it withdraws the op unless its commit has
+// started.
 func (o *Outbox) awaitOp(ctx context.Context, p *op) error {
 	return p.Wait(ctx, func() bool {
 		o.mu.Lock()
@@ -218,10 +220,10 @@ func (o *Outbox) awaitOp(ctx context.Context, p *op) error {
 	})
 }
 
-// commitLoop is the file's only writer. It commits the ops that queued up during the last sync as
-// one transaction, and drains them when the Outbox closes. In between it tidies the file.
+// commitLoop is the file's only writer. It commits all ops that were queued during the previous sync in one
+// transaction, and finishes the remaining ops when the Outbox closes. Between commits, it reclaims disk space.
 func (o *Outbox) commitLoop() {
-	var reclaimAt time.Time // zero: the file is tidy
+	var reclaimAt time.Time // zero if there is nothing to reclaim
 	delay := store.CommitDelay{Max: maxCommitDelay}
 	backoff := reclaimBackoff
 	for {
@@ -248,7 +250,7 @@ func (o *Outbox) commitLoop() {
 			if canWait {
 				delay.Committed(begun)
 			}
-			if waited && o.pending == 0 && backoff.Delay() > 2*reclaimBackoff.Min { // what failed may succeed now
+			if waited && o.pending == 0 && backoff.Delay() > 2*reclaimBackoff.Min { // the queues are now empty, so a reclaim that failed may succeed
 				reclaimAt, backoff = time.Time{}, reclaimBackoff
 			}
 		case closed:
@@ -268,14 +270,14 @@ func (o *Outbox) commitLoop() {
 	}
 }
 
-// allOpsCanWait reports whether there are ops, and all of them may wait.
+// allOpsCanWait reports whether there are queued ops and all of them may be delayed.
 func (o *Outbox) allOpsCanWait() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return len(o.ops) > 0 && !slices.ContainsFunc(o.ops, func(p *op) bool { return !p.canWait })
 }
 
-// takeOps takes the oldest ops, as many as may share a transaction.
+// takeOps dequeues the oldest ops, up to the limits of one transaction.
 func (o *Outbox) takeOps() (ops []*op, closed bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -299,7 +301,7 @@ func (o *Outbox) commitTogether(ops []*op) {
 	}
 	err := o.commitOnce(ops, false)
 	if errors.Is(err, ErrDiskFull) {
-		// New messages are refused. The other changes deliver and remove, and need almost no room in place.
+		// Reject new messages. The other ops deliver or remove messages, which needs almost no space with tombstones.
 		ops = o.failOps(ops, err, func(p *op) bool { return p.size > 0 })
 		if len(ops) == 0 {
 			return
@@ -315,7 +317,7 @@ func (o *Outbox) commitTogether(ops []*op) {
 		err = o.commitOnce(ops, true)
 	}
 	if len(ops) > 1 && isDamage(err) && !errors.Is(err, ErrUncertain) {
-		// One op has met a damaged page. Each is tried alone, so that the others succeed.
+		// One of the ops hit a damaged page. Commit each separately, so that the others succeed.
 		for _, p := range ops {
 			o.finish([]*op{p}, o.commitOnce([]*op{p}, false))
 		}
@@ -324,7 +326,7 @@ func (o *Outbox) commitTogether(ops []*op) {
 	o.finish(ops, err)
 }
 
-// failOps ends the chosen ops with err, and returns the others.
+// failOps fails the chosen ops with err, and returns the others.
 func (o *Outbox) failOps(ops []*op, err error, chosen func(*op) bool) []*op {
 	refused := slices.DeleteFunc(slices.Clone(ops), func(p *op) bool { return !chosen(p) })
 	if len(refused) > 0 {
@@ -346,7 +348,7 @@ func (o *Outbox) finish(ops []*op, err error) {
 	}
 }
 
-// commitOnce applies ops in one transaction. With inPlace it deletes and moves no record.
+// commitOnce applies ops in one transaction. If inPlace is set, no record is deleted or moved.
 func (o *Outbox) commitOnce(ops []*op, inPlace bool) error {
 	return o.commit(func(c *change) error {
 		c.inPlace = c.inPlace || inPlace
@@ -357,7 +359,7 @@ func (o *Outbox) commitOnce(ops []*op, inPlace bool) error {
 	})
 }
 
-// commit makes a transaction of what fn changes, unless fn returns an error.
+// commit runs fn in a transaction, and commits it unless fn returns an error.
 func (o *Outbox) commit(fn func(*change) error) error {
 	var c *change
 	committed, err := o.update(func(tx kv.Tx) error {

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// idKey is the key of a message where those of all receivers are together.
+// idKey returns the key of a message in a bucket that is shared by all receivers.
 func idKey(id ID) []byte {
 	return appendIDKey(make([]byte, 0, len(id.Node)+9), id)
 }
@@ -29,7 +29,7 @@ func parseIDKey(k []byte) (ID, bool) {
 // nodeOfKey returns the receiver's name in an idKey.
 func nodeOfKey(k []byte) []byte { return k[:max(len(k)-9, 0)] }
 
-// timeKey sorts by time, and names a message.
+// timeKey returns an index key that identifies a message and sorts by time.
 func timeKey(at instant, id ID) []byte {
 	return appendIDKey(binary.BigEndian.AppendUint64(make([]byte, 0, 8+len(id.Node)+9), uint64(at)), id)
 }
@@ -42,17 +42,17 @@ func parseTimeKey(k []byte) (at instant, id ID, ok bool) {
 	return instant(binary.BigEndian.Uint64(k)), id, ok
 }
 
-// An index is a bucket of keys without values, which follow from the records of other buckets.
-// The buckets of jobs and their indexes exist from their first use on.
+// An index is a bucket of keys without values, and can be rebuilt from the records in other buckets. The buckets for
+// jobs and their indexes are created on first use.
 
-// growingBucket returns a bucket for writing whose keys mostly come in ascending order.
+// growingBucket returns a bucket, creating it if necessary, and tunes it for mostly ascending keys.
 func growingBucket(tx kv.Tx, name []byte) kv.Bucket {
 	b := tx.EnsureBucket(name)
 	b.ExpectAppends()
 	return b
 }
 
-// firstKey returns the first key of b that is not below from, or nil.
+// firstKey returns the first key of b that is at or after from, or nil.
 func firstKey(b kv.Bucket, from []byte) []byte {
 	for k := range b.Pairs(from) {
 		return k
@@ -66,7 +66,7 @@ func firstTime(tx kv.Tx, name []byte) instant {
 	return at
 }
 
-// keysUntil returns up to limit keys of an index of timeKeys whose time is not after last.
+// keysUntil returns up to limit keys with a time at or before last from an index of timeKeys.
 func keysUntil(tx kv.Tx, name []byte, last instant, limit int) (keys [][]byte) {
 	for k := range tx.Bucket(name).Pairs(nil) {
 		if at, _, _ := parseTimeKey(k); at > last || len(keys) == limit {
@@ -77,8 +77,8 @@ func keysUntil(tx kv.Tx, name []byte, last instant, limit int) (keys [][]byte) {
 	return keys
 }
 
-// verifyIndex makes an index anew unless it has exactly the keys that wanted adds. Those may come in any order.
-// It returns how many keys the index had.
+// verifyIndex rebuilds an index unless it contains exactly the keys that wanted passes to add, in any order. It
+// returns the number of keys that the index had.
 func (c *change) verifyIndex(name []byte, wanted func(add func(key []byte))) (had uint64) {
 	var sum uint64
 	for k := range c.tx.Bucket(name).Pairs(nil) {
@@ -92,7 +92,7 @@ func (c *change) verifyIndex(name []byte, wanted func(add func(key []byte))) (ha
 
 	var keys [][]byte
 	wanted(func(k []byte) { keys = append(keys, k) })
-	slices.SortFunc(keys, bytes.Compare) // bbolt takes quadratic time for a large transaction in another order
+	slices.SortFunc(keys, bytes.Compare) // bbolt takes quadratic time for many unsorted inserts in one transaction
 	if c.tx.Bucket(name).Exists() {
 		c.tx.DeleteBucket(name)
 	}

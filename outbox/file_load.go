@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// load verifies the file, mends what can be mended, and fills in what is kept in memory.
+// load verifies the file, repairs what it can, and initializes the in-memory state.
 func (o *Outbox) load() error {
 	err := o.loadOnce(false)
 	if errors.Is(err, ErrDiskFull) {
@@ -35,7 +35,7 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 		store.Must(tx.CheckOwner(o.senderName(), c.damaged))
 		var clockErr error
 		o.clock, clockErr = startClock(tx.Bucket(store.MetaBucket).Get(keyClock), time.Since)
-		c.loadResults() // before damaged records can add to them
+		c.loadResults() // must run before damaged records add further results
 		covered := c.loadTombstones()
 		c.loadDeadLetters()
 		c.countAllKeys()
@@ -58,7 +58,7 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 		c.write()
 		return nil
 	})
-	// Unless it mends damage, which it logs, the commit only saves the clock.
+	// A full disk is harmless if the commit only saves the clock. Any repair would have logged a message.
 	if errors.Is(err, ErrDiskFull) && !isNew && len(c.logs) == 0 {
 		err = nil
 	}
@@ -78,7 +78,7 @@ func (c *change) countAllKeys() {
 	}
 }
 
-// loadJobs verifies what lets IDs lead to their jobs.
+// loadJobs loads the delayed jobs and verifies the data that maps IDs to jobs.
 func (c *change) loadJobs() {
 	c.loadDelayed()
 	c.verifyJobIndex()
@@ -92,8 +92,8 @@ func (c *change) loadJobs() {
 	}
 }
 
-// loadQueue reads the state and every record of a receiver, and dead-letters the damaged records.
-// covered is the last number that a tombstone of the receiver covers, or 0.
+// loadQueue reads the state and every record of a receiver, and dead-letters the damaged records. covered is the
+// receiver's highest sequence number under a tombstone, or 0.
 func (c *change) loadQueue(node string, covered uint64) {
 	st, err := decodeState(node, c.tx.Bucket(bucketReceivers).Get([]byte(node)))
 	err = cmp.Or(err, codec.ValidTarget(node))
@@ -121,7 +121,7 @@ func (c *change) verifyQueue(node string) {
 		c.resize(st, 1, store.Cost(len(s.value)))
 		_, err := s.decode()
 		if s.Seq <= st.acked || s.Seq >= st.next {
-			if c.o.counted().Salvaged == 0 && c.o.ctx == nil { // a page is in the place of another, so Open must make a new file
+			if c.o.counted().Salvaged == 0 && c.o.ctx == nil { // a page is misplaced, so Open must salvage the file
 				store.Must(brokenStructure(fmt.Sprintf("the queue of %s has key %.64x", node, s.key)))
 			}
 			err = cmp.Or(err, error(&DamagedError{"a record for " + node, fmt.Sprintf("its key is %x", s.key)}))
@@ -130,7 +130,7 @@ func (c *change) verifyQueue(node string) {
 			bad, causes = append(bad, s), append(causes, err)
 		}
 	}
-	if st.count != had { // with fewer, a page is gone
+	if st.count != had { // a lower count means that a page was lost
 		c.count(&c.o.stats.Vanished, had-min(had, st.count))
 		c.damaged(&DamagedError{"queue of receiver " + node, fmt.Sprintf("it has %d records, expected %d", st.count, had)})
 	}
@@ -142,7 +142,8 @@ func (c *change) verifyQueue(node string) {
 	}
 }
 
-// rebuildState makes the state of a receiver from its records, any of which may have been delivered.
+// rebuildState reconstructs a receiver's state from its records. It assumes that any of them may already have been
+// delivered.
 func (c *change) rebuildState(node string, covered uint64) (st state) {
 	for s := range records(c.tx, node, nil) {
 		if r, err := s.decode(); err == nil {
@@ -165,7 +166,8 @@ func (c *change) rebuildState(node string, covered uint64) (st state) {
 	return st
 }
 
-// restartExpiry gives all messages their whole time to live. Without the clock none is known to be over.
+// restartExpiry resets the TTL of every message. It is used when the saved clock is damaged, so that no message is
+// known to have expired.
 func (c *change) restartExpiry() {
 	c.tx.DeleteBucket(bucketExpiry)
 	c.tx.EnsureBucket(bucketExpiry)
@@ -180,14 +182,14 @@ func (c *change) restartExpiry() {
 	}
 }
 
-// damaged counts and logs what was found damaged.
+// damaged counts and logs damaged data.
 func (o *Outbox) damaged(err error) {
 	o.count(&o.stats.Damaged, 1)
 	o.log.Error("damaged data found on disk", slog.Any("err", err))
 }
 
-// openFile opens and loads the file in dir. If its structure is damaged, it salvages the file first;
-// load then finds out what is missing.
+// openFile opens and loads the file in dir. If the file's structure is damaged, it salvages the file first, and load
+// then detects what was lost.
 func (o *Outbox) openFile(dir string) (err error) {
 	o.store, err = store.Open(dir, fileName, !o.cfg.noSync, wrapStoreError)
 	if err == nil {
@@ -212,7 +214,7 @@ func (o *Outbox) openFile(dir string) (err error) {
 	o.count(&o.stats.Salvaged, 1)
 	o.damaged(damage)
 	o.log.Error("replaced a damaged file with its readable contents", slog.String("kept", kept), slog.Int("entries", count))
-	o.store, err = store.Open(dir, fileName, true, wrapStoreError) // which syncs the directory
+	o.store, err = store.Open(dir, fileName, true, wrapStoreError) // also syncs the directory
 	if err != nil {
 		return err
 	}

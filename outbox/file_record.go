@@ -15,9 +15,10 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// record is a message on disk, under its number in the queue of its receiver.
+// A record is a message on disk. It is stored under its sequence number in the queue of its receiver.
 //
-// It is written in the lowest format that holds it, so that an earlier release reads what it can deliver:
+// A record is written in the oldest format that can represent it, so that an older release can read every message
+// that it is able to deliver. The layouts, with field sizes in bytes, are:
 //
 //	format 1   header:5 stream:16 put:8 ttl:8 expires:8 topic-length:1 key-length:1 topic key body
 //	format 2   has recordExtended, and flags:1 headers before the body
@@ -25,34 +26,34 @@ import (
 //
 // In a shared outbox, flagOrigin adds origin-length:2 origin after those fields.
 type record struct {
-	stream  codec.OutboxStream // when it was put, to rebuild a damaged state; for a group, the message's own id
-	put     time.Time          // by the machine's clock, for people
-	ttl     time.Duration      // 0: no end
-	expires instant            // 0: never
+	stream  codec.OutboxStream // the stream at the time of Put, for rebuilding a damaged state; for a group, the message's unique ID
+	put     time.Time          // system time, for display only
+	ttl     time.Duration      // 0 means no limit
+	expires instant            // 0 means never
 	topic   string
 	key     string
 	body    []byte
 	once    bool
 	headers codec.Headers
 
-	jobID    uint64 // the number in its ID, whatever its sequence number; 0: they are the same, and the rest is not set
-	begin    int64  // its time to begin, in Unix milliseconds; 0: none
-	attempts uint32 // failures that make it a dead letter; 0: as configured
-	result   bool   // its sender wants the result
+	jobID    uint64 // the number in the job's ID; if 0, the ID uses the sequence number and the fields below are unset
+	begin    int64  // scheduled start in Unix milliseconds, or 0
+	attempts uint32 // failures before the job becomes a dead letter; 0 selects the configured limit
+	result   bool   // the sender requested the result
 	origin   string // see wiring.PutOptions.Origin; empty in a local outbox
 }
 
 // jobFormat is the format version of a record with a job ID.
 const jobFormat = 3
 
-// recordExtended is a bit in a record's key length: flags and headers follow the key.
+// recordExtended is a bit in a record's key length, which indicates that flags and headers follow the key.
 const recordExtended = 0x80
 
-// The flags of a record. A reader rejects all others.
+// These are the record flags. A reader rejects unknown flags.
 const (
 	flagOnce   = 1
-	flagResult = 2 // from format 3 on
-	flagOrigin = 4 // likewise
+	flagResult = 2 // format 3 only
+	flagOrigin = 4 // format 3 only
 )
 
 // jobFields is what format 3 adds, in bytes.
@@ -64,10 +65,10 @@ func (r *record) flags() byte {
 	return store.BitIf(r.once, flagOnce) | store.BitIf(r.result, flagResult) | store.BitIf(r.origin != "", flagOrigin)
 }
 
-// queuedAt returns since when r waits for its receiver.
+// queuedAt returns when r started waiting for its receiver.
 func (r *record) queuedAt() time.Time { return time.UnixMilli(max(r.put.UnixMilli(), r.begin)) }
 
-// attemptLimit returns the failures that make r a dead letter.
+// attemptLimit returns the number of failures after which r becomes a dead letter.
 func (r *record) attemptLimit(configured int64) int64 { return cmp.Or(int64(r.attempts), configured) }
 
 const recordHeader = store.HeaderSize + 16 + 8 + 8 + 8 + 2
@@ -83,8 +84,9 @@ func recordFormat(value []byte) int {
 	return jobFormat
 }
 
-// checksumScope returns the version of a record's header, and what its checksum covers beside the content. That differs
-// for each format, so that an older release dead-letters a record rather than misreading it.
+// checksumScope returns the version in a record's header, and the key that its checksum covers in addition to the
+// content. The key differs for each format, so that an older release dead-letters a newer record instead of
+// misreading it.
 func (id ID) checksumScope(value []byte) (version byte, key string) {
 	switch recordFormat(value) {
 	case 1:
@@ -95,7 +97,7 @@ func (id ID) checksumScope(value []byte) (version byte, key string) {
 	return jobFormat, "job record " + id.String()
 }
 
-// addRecordChecksum adds the checksum to an encoded record for the key of id.
+// addRecordChecksum adds the checksum to an encoded record that will be stored under id.
 func addRecordChecksum(id ID, value []byte) []byte {
 	version, key := id.checksumScope(value)
 	store.AddChecksum(key, value)[0] = version
@@ -123,7 +125,7 @@ func (r *record) encode(id ID) []byte {
 	return addRecordChecksum(id, append(b, r.body...))
 }
 
-// decodeRecord returns a record whose body aliases value. Errors: *DamagedError.
+// decodeRecord decodes a record, whose body aliases value. Any error is a *DamagedError.
 func decodeRecord(id ID, value []byte) (record, error) {
 	what := "record " + strconv.FormatUint(id.Seq, 10) + " for " + id.Node
 	version, covered := id.checksumScope(value)
@@ -152,7 +154,7 @@ func decodeRecord(id ID, value []byte) (record, error) {
 	return r, nil
 }
 
-// cutExtension reads what formats 2 and 3 have before the body.
+// cutExtension decodes the fields that precede the body in formats 2 and 3, and removes them from r.body.
 func (r *record) cutExtension(format int) (err error) {
 	flags, known, b := r.body[0], byte(flagOnce), r.body[1:]
 	if format == jobFormat {
@@ -178,8 +180,8 @@ func (r *record) cutExtension(format int) (err error) {
 	return err
 }
 
-// jobIDOf returns the ID by which users know the record at seqID. It verifies nothing, so it is quick,
-// and a record with a damaged body keeps its ID.
+// jobIDOf returns the user-visible ID of the record stored at seqID. It skips the checksum, so it is fast and also
+// works for a record with a damaged body.
 func jobIDOf(seqID ID, value []byte) ID {
 	if recordFormat(value) != jobFormat {
 		return seqID
@@ -193,7 +195,7 @@ func jobIDOf(seqID ID, value []byte) ID {
 
 // stored is an encoded record and its key. Its slices are valid only during the transaction that read them.
 type stored struct {
-	ID         // its sequence number; Seq is 0 if the key is damaged
+	ID         // receiver and sequence number; Seq is 0 if the key is damaged
 	key, value []byte
 }
 
@@ -206,7 +208,7 @@ func queueOf(tx kv.Tx, node string) kv.Bucket {
 	return tx.Bucket(bucketQueues).Bucket([]byte(node))
 }
 
-// queued returns the record of a waiting message. Its value is nil if there is none.
+// queued returns the record of a queued message. Its value is nil if there is none.
 func queued(tx kv.Tx, id ID) stored {
 	if _, covered := tombstoneOf(tx, id); covered {
 		return stored{id, store.SeqKey(id.Seq), nil}
@@ -214,12 +216,12 @@ func queued(tx kv.Tx, id ID) stored {
 	return recordInFile(tx, id)
 }
 
-// recordInFile is queued, but also finds a record that a tombstone covers.
+// recordInFile is like queued, but also finds a record that a tombstone covers.
 func recordInFile(tx kv.Tx, id ID) stored {
 	return stored{id, store.SeqKey(id.Seq), queueOf(tx, id.Node).Get(store.SeqKey(id.Seq))}
 }
 
-// records yields the waiting messages of node from the key first on.
+// records yields the queued messages of node, starting at the key first.
 func records(tx kv.Tx, node string, first []byte) iter.Seq[stored] {
 	if !tx.Bucket(bucketTombstones).Exists() {
 		return recordsInFile(tx, node, first)
@@ -233,7 +235,7 @@ func records(tx kv.Tx, node string, first []byte) iter.Seq[stored] {
 	}
 }
 
-// recordsInFile is records, with those that tombstones cover.
+// recordsInFile is like records, but includes the records that tombstones cover.
 func recordsInFile(tx kv.Tx, node string, first []byte) iter.Seq[stored] {
 	return func(yield func(stored) bool) {
 		for k, v := range queueOf(tx, node).Pairs(first) {
@@ -248,7 +250,7 @@ func recordsInFile(tx kv.Tx, node string, first []byte) iter.Seq[stored] {
 	}
 }
 
-// item is what travels of the record, now.
+// item returns the wire form of r, with the TTL that remains at now.
 func (r *record) item(now instant) codec.OutboxItem {
 	it := codec.OutboxItem{Put: r.put, Topic: r.topic, Key: r.key, Body: r.body, Headers: r.headers}
 	if r.expires > 0 {
@@ -257,7 +259,7 @@ func (r *record) item(now instant) codec.OutboxItem {
 	return it
 }
 
-// itemWithAttempt is item for a receiver of protocol.LevelJobResults.
+// itemWithAttempt is like item, but adds the fields that require protocol.LevelJobResults.
 func (r *record) itemWithAttempt(now instant, earlierStarts uint32, maxResult int) codec.OutboxItem {
 	it := r.item(now)
 	it.Attempt = earlierStarts + 1
@@ -267,7 +269,7 @@ func (r *record) itemWithAttempt(now instant, earlierStarts uint32, maxResult in
 	return it
 }
 
-// verifyChecksum is store.VerifyChecksum with this package's *DamagedError.
+// verifyChecksum is like store.VerifyChecksum, but returns this package's *DamagedError.
 func verifyChecksum(what, key string, value []byte, minSize int) ([]byte, error) {
 	return verifyVersion(store.FormatVersion, what, key, value, minSize)
 }

@@ -51,7 +51,7 @@ func (id ID) String() string { return id.Node + "/" + strconv.FormatUint(id.Seq,
 
 // ParseID is the inverse of ID.String.
 func ParseID(s string) (ID, error) {
-	slash := strings.LastIndexByte(s, '/') // the value of a tag may have others
+	slash := strings.LastIndexByte(s, '/') // a tag value in the receiver may also contain slashes
 	node, number := s[:max(slash, 0)], s[slash+1:]
 	seq, err := strconv.ParseUint(number, 10, 64)
 	if err != nil || seq == 0 || codec.ValidTarget(node) != nil {
@@ -75,42 +75,42 @@ type Outbox struct {
 	quiet *ratelog.Log // rate-limited, for events that peers can cause
 	counters
 
-	ctx      context.Context // ends with Close, with cause ErrClosed
+	ctx      context.Context // cancelled by Close, with the cause ErrClosed
 	cancel   context.CancelCauseFunc
-	tasks    sync.WaitGroup // commits, follow, sweep, schedule, and the deliveries
+	tasks    sync.WaitGroup // all background goroutines, including deliveries
 	memory   batchMemory
-	ownLimit atomic.Int64 // bytes of a batch that sender takes, as far as it is known
-	drains   atomic.Int32 // while it is above 0, new messages are refused
+	ownLimit atomic.Int64 // the largest batch in bytes that sender is known to accept
+	drains   atomic.Int32 // new messages are rejected while this is positive
 
 	lastAttempt atomic.Uint64 // see nextAttempt
 
-	delivering   context.Context // ends with StopDelivery or Close
+	delivering   context.Context // cancelled by StopDelivery or Close
 	stopDelivery context.CancelFunc
 
-	wake        chan struct{} // buffered: there are ops, or closed is set
-	swept       chan struct{} // buffered: expiry has changed, or something has begun to age
-	rescheduled chan struct{} // buffered: due has changed
+	wake        chan struct{} // buffered; signaled when ops are queued or closed is set
+	swept       chan struct{} // buffered; signaled when totals.expiry changes or hasTimedEntries becomes true
+	rescheduled chan struct{} // buffered; signaled when totals.due changes
 	jobReads    chan struct{} // a semaphore; see maxJobReads
 
-	// These belong to the committing goroutine.
+	// These fields are used only by the committing goroutine.
 	reclaimRounds int
-	hasHistory    bool // a receiver without a state may have had messages, so its numbers cannot start at 1
+	hasHistory    bool // the file is not new, so sequence numbers for an unknown receiver must not start at 1
 
 	mu      sync.Mutex
 	closed  bool
-	ops     []*op // for commits; their messages are counted in reserved
+	ops     []*op // waiting for commitLoop; their sizes are included in reserved
 	queues  map[string]*queue
 	tracked map[string]func()         // see trackLocked
-	online  map[string]codec.Endpoint // nodes with a mailbox
-	acks    map[string][][16]byte     // by member, see addAcks
+	online  map[string]codec.Endpoint // live nodes that run a Messenger
+	acks    map[string][][16]byte     // by member; see addAcks
 	totals
 	unqueued unqueuedCounts
 	shares   shares
-	reserved int64          // bytes of Puts that are not yet in a queue
+	reserved int64          // bytes reserved for Puts that have not been committed yet
 	changed  await.Notifier // notified after each commit
 
 	watched   map[ID]*watchers
-	beginErr  error // why the jobs that are due have not begun
+	beginErr  error // the error that prevents due jobs from being queued
 	lastJobID uint64
 
 	closing await.Once
@@ -118,15 +118,15 @@ type Outbox struct {
 	outboxFriend
 }
 
-// Buckets of the file.
+// These are the buckets of the file.
 var (
 	bucketReceivers   = []byte("receivers")        // node → state
 	bucketQueues      = []byte(store.QueuesBucket) // node → bucket of store.SeqKey → record
-	bucketExpiry      = []byte("expiry")           // timeKey → nothing: messages with a time to live
+	bucketExpiry      = []byte("expiry")           // timeKey → empty; indexes messages with a TTL
 	bucketDeadLetters = []byte("aside")            // idKey → deadLetter
-	bucketOrder       = []byte("order")            // number, growing → idKey of a dead letter
+	bucketOrder       = []byte("order")            // increasing number → idKey of a dead letter
 	bucketKeys        = []byte("keys")             // node, 0, idempotency key → keyEntry
-	bucketKeyTimes    = []byte("keytimes")         // instant, key in bucketKeys → nothing
+	bucketKeyTimes    = []byte("keytimes")         // instant, key in bucketKeys → empty
 
 	keyClock = []byte("clock")
 )

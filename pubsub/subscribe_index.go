@@ -13,34 +13,34 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// subscriber is the receiving half of a node: its subscriptions, and what it remembers of its publishers.
+// subscriber is the receiving side of Topics. It holds the node's subscriptions and its state for each publisher.
 type subscriber struct {
 	*Topics
-	memory *budget.Shared // of the queues of all subscriptions, which share their runs
+	memory *budget.Shared // charged for the queues of all subscriptions, which share their runs
 
-	// finishing ends when Drain has stopped waiting for the handlers; see serveResults.
+	// finishing is cancelled when Drain stops waiting for the handlers; see serveResults.
 	finishing context.Context
 	finish    context.CancelFunc
 
 	mu      sync.Mutex
 	ended   bool
-	working map[*Subscription]bool // also the withdrawn ones, until they have handled their queues
+	working map[*Subscription]bool // includes withdrawn subscriptions until they have handled their queues
 	entries map[selector]*entry
 	index   pattern.Index[*entry]
 
 	sources     map[string]*source
-	batches     uint64         // counts the uses of sources
-	advanced    await.Notifier // a batch has been queued
+	batches     uint64         // incremented on each use of a source, as a logical clock
+	advanced    await.Notifier // signaled when a batch has been queued
 	collectable int            // the sum of len(source.order)
 	swept       time.Time      // see sweepResultsLocked
 }
 
-// entry is the subscriptions with one selector.
+// An entry holds the subscriptions that share one selector.
 type entry struct {
 	selector
 	subs     []*Subscription
-	since    map[*Subscription]uint64 // the revision of the interest at which each was added
-	slots    *unicast.Slots           // of a group
+	since    map[*Subscription]uint64 // the interest revision at which each subscription was added
+	slots    *unicast.Slots           // handler slots of a group
 	capacity int
 	next     int
 }
@@ -54,7 +54,7 @@ func (x *subscriber) init(t *Topics) {
 	x.sources = make(map[string]*source)
 }
 
-// subscribe adds s while the node offers Service.
+// subscribe adds s, and ensures that the node advertises Service.
 func (x *subscriber) subscribe(s *Subscription) error {
 	err := x.interest.whileOffered(func() error { return x.add(s) })
 	if err == nil {
@@ -63,7 +63,7 @@ func (x *subscriber) subscribe(s *Subscription) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.ended {
-		return ErrClosed // which is also why a stopping node cannot offer Service
+		return ErrClosed // err may only be a side effect of the shutdown
 	}
 	return err
 }
@@ -100,7 +100,7 @@ func (e *entry) resize(by int) {
 	e.slots.Resize(e.capacity)
 }
 
-// resize changes the share that s has of its entry's slots.
+// resize changes the number of slots that s contributes to its entry.
 func (x *subscriber) resize(s *Subscription, parallel int) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -113,7 +113,7 @@ func (x *subscriber) resize(s *Subscription, parallel int) {
 	s.parallel = parallel
 }
 
-// withdraw stops new messages for s.
+// withdraw stops the delivery of new messages to s.
 func (x *subscriber) withdraw(s *Subscription) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -138,14 +138,14 @@ func (x *subscriber) withdraw(s *Subscription) {
 	}
 }
 
-// forget removes a subscription that has ended.
 func (x *subscriber) forget(s *Subscription) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	delete(x.working, s)
 }
 
-// stopAccepting rejects new subscriptions and the messages of other nodes. It returns the subscriptions that still have work.
+// stopAccepting rejects new subscriptions and messages from other nodes. It returns the subscriptions that still have
+// work.
 func (x *subscriber) stopAccepting() (all []*Subscription) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -161,7 +161,7 @@ func (x *subscriber) stopAccepting() (all []*Subscription) {
 	return all
 }
 
-// close gives back the memory of the results.
+// close releases the memory of all stored results.
 func (x *subscriber) close() {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -26,13 +26,13 @@ func (t *Topics) Use(middleware ...func(next unicast.Handler) unicast.Handler) {
 	}
 }
 
-// layer is one middleware in a list that only grows.
+// A layer is one middleware in an append-only linked list.
 type layer struct {
 	handler unicast.Handler
 	next    atomic.Pointer[layer]
 }
 
-// delivery is what a unicast.Message lacks to reach its subscription. It travels in the context.
+// A delivery is the context value that carries the details that a unicast.Message cannot hold through the middleware.
 type delivery struct {
 	handler Handler
 	kept    bool
@@ -42,7 +42,7 @@ type deliveryKey struct{}
 
 var errForeignContext = errors.New("middleware passed on an unrelated context; derive it from the context that the middleware received")
 
-// callNext calls the next layer, or after the last one the subscription's handler.
+// callNext calls the next layer, or the subscription's handler if l is the last layer.
 func (l *layer) callNext(ctx context.Context, m unicast.Message) ([]byte, error) {
 	if next := l.next.Load(); next != nil {
 		return next.handler.Handle(ctx, m)
@@ -54,7 +54,7 @@ func (l *layer) callNext(ctx context.Context, m unicast.Message) ([]byte, error)
 	return nil, d.handler(ctx, Message{From: m.From, Topic: m.Topic, Body: m.Body, Headers: m.Headers, Kept: d.kept})
 }
 
-// handlerWithMiddleware returns the subscription's handler, behind the middleware if there is any.
+// handlerWithMiddleware returns the subscription's handler, wrapped in any middleware.
 func (s *Subscription) handlerWithMiddleware() Handler {
 	if s.t.middleware.Load() == nil {
 		return s.handler

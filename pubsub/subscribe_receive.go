@@ -12,25 +12,25 @@ import (
 )
 
 const (
-	maxFeeds = 64 // of one name
+	maxFeeds = 64 // per node name
 
-	// chainTime is how long a batch waits for its predecessor. That one has been read already, so only
-	// scheduling takes time; if it was rejected instead, the publisher sends both again.
+	// chainTime is how long a batch waits for its predecessor. The predecessor has already been read, so the wait
+	// only covers scheduling delays. If the predecessor was rejected, the publisher resends both.
 	chainTime = 2 * time.Second
 )
 
-// source is what this node remembers of the publishers with one name. Observers may share a name.
+// A source holds this node's state for all publishers with the same name. Observers may share a name.
 type source struct {
 	feeds []*feed // least recently used first
-	used  uint64  // subscriber.batches at its latest batch
+	used  uint64  // value of subscriber.batches at the latest use
 	collectable
 }
 
-// feed is what this node remembers of one instance that publishes to it.
+// A feed holds this node's state for one publishing instance.
 type feed struct {
 	id      uint64
-	since   uint64 // subscriber.batches at its first batch, which orders the instances of a name
-	latest  uint64 // the number of its latest batch
+	since   uint64 // value of subscriber.batches at creation; orders the instances of a name
+	latest  uint64 // number of the latest batch
 	results resultQueue
 }
 
@@ -42,19 +42,20 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 	source := x.sources[from.name]
 	hasOtherInstances := func() bool { return len(source.feeds) > 1 }
 	if f.latest == 0 && hasOtherInstances() {
-		// The publisher may have restarted ahead of gossip. The member list must say which instance is the later one.
+		// The publisher may have restarted before gossip shows it. Wait for the member list to show which instance is
+		// newer.
 		x.senderOf(from, source).AwaitListed(ctx, &x.mu)
 	}
 	if !x.awaitPreviousLocked(ctx, f, c.Previous) {
 		return nil, fmt.Errorf("%w: the previous batch has not arrived", unicast.ErrBusy)
 	}
 	if c.Number <= f.latest {
-		return nil, nil // it is repeated because its answer was lost
+		return nil, nil // a duplicate, resent because the acknowledgment was lost
 	}
 	f.latest = c.Number
 	x.advanced.Notify()
 	if hasOtherInstances() && x.senderOf(from, source).IsFenced() {
-		// This is a late batch of an instance whose successor has delivered already.
+		// This is a late batch from an instance whose successor has already delivered messages.
 		x.dropOvertaken(from, c)
 	}
 
@@ -64,7 +65,7 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 		subs = subs[:0]
 		allowed := x.allows(ctx, r)
 		switch {
-		case allowed && x.ended && from != x.self(): // its publisher has not heard of the stop yet
+		case allowed && x.ended && from != x.self(): // the publisher has not learned of the shutdown yet
 		case allowed:
 			subs = x.appendMatchingLocked(subs, r)
 		case !r.isStampOnly():
@@ -84,7 +85,8 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 	return forbidden, nil
 }
 
-// senderOf returns a publisher among the instances of its name. Its methods need x.mu held.
+// senderOf returns the Fence that orders from among the instances with its name. Its methods must be called with x.mu
+// held.
 func (x *subscriber) senderOf(from instance, s *source) wiring.Fence {
 	return wiring.Fence{Lineages: x.deps.lineages, Name: from.name, Instance: from.id, HasDelivered: s.hasDelivered}
 }
@@ -93,7 +95,7 @@ func (s *source) hasDelivered(instance uint64) bool {
 	return slices.ContainsFunc(s.feeds, func(f *feed) bool { return f.id == instance && f.latest > 0 })
 }
 
-// dropOvertaken turns the messages of a batch into gaps.
+// dropOvertaken converts the messages of a batch from a superseded instance into gaps.
 func (x *subscriber) dropOvertaken(from instance, c *peerCall) {
 	c.runs = slices.DeleteFunc(c.runs, (*run).isStampOnly)
 	dropped := 0
@@ -105,8 +107,8 @@ func (x *subscriber) dropOvertaken(from instance, c *peerCall) {
 	x.log.Warn("published messages dropped: superseded by messages sent after their publisher restarted", "peer", from.name, "messages", dropped)
 }
 
-// awaitPreviousLocked reports whether the batch with that number has been queued. The mailbox may serve the
-// batches of a publisher concurrently, and this restores their order. It releases x.mu while it waits.
+// awaitPreviousLocked waits until the batch numbered previous has been queued, and reports whether it was. This
+// restores the order of batches that the Messenger serves concurrently. It releases x.mu while it waits.
 func (x *subscriber) awaitPreviousLocked(ctx context.Context, f *feed, previous uint64) bool {
 	if f.latest >= previous {
 		return true
@@ -119,7 +121,7 @@ func (x *subscriber) awaitPreviousLocked(ctx context.Context, f *feed, previous 
 func (x *subscriber) countArrival(r *run, allowed bool, subscriptions int) {
 	switch count := uint64(r.Count); {
 	case !r.hasMessages():
-		// Gaps and bare stamps are no messages.
+		// Gaps and bare stamps do not count as messages.
 	case !allowed:
 		x.count.forbidden.Add(count)
 	case subscriptions == 0:
@@ -129,7 +131,7 @@ func (x *subscriber) countArrival(r *run, allowed bool, subscriptions int) {
 	}
 }
 
-// feedOfLocked returns the feed of a publisher, which it adds if need be. x.mu is held.
+// feedOfLocked returns the feed of a publisher, creating it if necessary. x.mu is held.
 func (x *subscriber) feedOfLocked(from instance) *feed {
 	s := x.sources[from.name]
 	if s == nil {
@@ -149,7 +151,7 @@ func (x *subscriber) feedOfLocked(from instance) *feed {
 		f.results.memory = x.mail.Budget().Account(maxResultBytes)
 	}
 	if len(s.feeds) == maxFeeds {
-		// Many restarts or observers have used this name. The feed that has been idle longest goes.
+		// Many restarts or observers have used this name. Evict the least recently used feed.
 		s.feeds[0].results.close()
 		s.feeds = slices.Delete(s.feeds, 0, 1)
 	}
@@ -157,7 +159,7 @@ func (x *subscriber) feedOfLocked(from instance) *feed {
 	return f
 }
 
-// forgetSourcesLocked removes what short-lived publishers have left behind, once that is much. x.mu is held.
+// forgetSourcesLocked evicts the state of publishers that are gone, once there are too many sources. x.mu is held.
 func (x *subscriber) forgetSourcesLocked() {
 	if len(x.sources) < 3*maxPeers {
 		return
@@ -183,16 +185,16 @@ func (x *subscriber) allows(ctx context.Context, r *run) bool {
 		return true
 	}
 	if r.Topic == "" && x.mail.AllowsSome(ctx, "publish") {
-		return true // a gap of any topic
+		return true // a gap that is not specific to a topic
 	}
-	if !r.isStampOnly() { // those come to nodes that never asked for the topic
+	if !r.isStampOnly() { // stamps are also sent to nodes that never subscribed to the topic
 		x.mail.NoteForbidden(r.from, "publish", r.Topic)
 		x.log.Warn("message rejected by the policy", "peer", r.from, "kind", "publish", "topic", r.Topic)
 	}
 	return false
 }
 
-// appendMatchingLocked appends the subscriptions outside of groups that r is for. x.mu is held.
+// appendMatchingLocked appends the non-group subscriptions that should receive r. x.mu is held.
 func (x *subscriber) appendMatchingLocked(subs []*Subscription, r *run) []*Subscription {
 	add := func(e *entry) {
 		if e.group != "" {
@@ -201,15 +203,15 @@ func (x *subscriber) appendMatchingLocked(subs []*Subscription, r *run) []*Subsc
 		for _, s := range e.subs {
 			isMeant := r.Through == 0 || r.After < e.since[s] && e.since[s] <= r.Through
 			hasIt := len(s.extraPatterns) > 0 && slices.Contains(subs, s)
-			// A kept message names the revisions that it is for, so that no subscription gets it both live and replayed.
-			// And several patterns of one subscription may match.
+			// A retained message specifies the revisions that it is meant for, so that no subscription receives it
+			// both live and as a replay. A subscription with several matching patterns is added only once.
 			if isMeant && !hasIt {
 				subs = append(subs, s)
 			}
 		}
 	}
 	if r.Topic == "" {
-		// The publisher has dropped messages of too many topics to name them.
+		// The publisher dropped messages on too many topics to list them.
 		for _, e := range x.entries {
 			add(e)
 		}
