@@ -229,8 +229,8 @@ type memberCache struct {
 }
 
 func (r *memberCache) of(k *Manager) func(*x509.Certificate) string {
-	if present := k.id.Changed(); r.until != present {
-		*r = memberCache{present, make(map[*x509.Certificate]string)}
+	if current := k.id.Changed(); r.until != current {
+		*r = memberCache{current, make(map[*x509.Certificate]string)}
 	}
 	return func(cert *x509.Certificate) string {
 		if cert != nil && r.names[cert] == "" {

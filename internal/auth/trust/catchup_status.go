@@ -75,7 +75,7 @@ func (t *catchUpStatus) candidates() (addrs []netip.AddrPort) {
 		addrs = append(addrs, c.Addr)
 	}
 	for _, a := range t.answers {
-		for _, addr := range a.outcome.Members[:min(len(a.outcome.Members), named)] {
+		for _, addr := range a.outcome.Members[:min(len(a.outcome.Members), maxListed)] {
 			if addr.Addr().IsGlobalUnicast() || addr.Addr().IsLoopback() && a.addr.Addr().IsLoopback() {
 				addrs = append(addrs, addr)
 			}

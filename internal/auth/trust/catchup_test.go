@@ -20,7 +20,7 @@ type amongOlderPeers struct{ *running }
 
 func (n amongOlderPeers) Dial(context.Context, Contact) (net.Conn, error) {
 	config := n.peers[0].id.TLS()
-	config.NextProtos = []string{earlierProtocol}
+	config.NextProtos = []string{legacyProtocol}
 	near, far := net.Pipe()
 	go io.Copy(io.Discard, tls.Server(far, config))
 	return near, nil

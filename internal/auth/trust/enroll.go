@@ -90,7 +90,7 @@ func enroll(ctx context.Context, network Network, dir, name string, i charter.In
 		// Merge errors can be ignored: checkIssued fails if anything that it needs was rejected.
 		created.known, _, _ = charter.NewState(i.Cluster, []*x509.Certificate{created.authority}).Merge(former.Bundle)
 		created.known, _, _ = created.known.Merge(a.Update.Bundle)
-		created.pass, err = checkIssued(created.known, request, a.NodeCert, clock)
+		created.issued2, err = checkIssued(created.known, request, a.NodeCert, clock)
 		return err
 	})
 	if rejected, ok := err.(*RejectedError); ok {
@@ -152,7 +152,7 @@ func askSeeds(ctx context.Context, network Network, seeds []string, gap time.Dur
 func askSeed(ctx context.Context, network Network, addr netip.AddrPort, own *tls.Config, clock int64) (a answer, err error) {
 	c, err := open(ctx, network.Dial, Contact{Addr: addr}, own)
 	if err == nil {
-		defer c.end()
+		defer c.close()
 		a, err = c.ask(hello{Renew: &renewal{Clock: clock}})
 	}
 	isSilent := err != nil && (ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded))

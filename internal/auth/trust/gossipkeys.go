@@ -147,7 +147,7 @@ func (k *Manager) runKeyUpdates() {
 		changed := k.store.Changed()
 		updates := k.node.KeysChanged()
 		if copied := k.store.TakeCopied(); !copied.IsZero() {
-			k.spread(nil, copied)
+			k.broadcast(nil, copied)
 			k.greetHomesSoon()
 		}
 		k.ring.update()
@@ -233,6 +233,6 @@ func (k *Manager) greetAnyMember(withLeaves bool) {
 		members = k.node.Nodes()
 	}
 	if i := slices.IndexFunc(members, isAlive); i >= 0 {
-		_, _ = k.greetBriefly(ctx, members[i].Contact, hello{}, 2*k.cfg.Timeout) // the caller tries another member later
+		_, _ = k.greetWithTimeout(ctx, members[i].Contact, hello{}, 2*k.cfg.Timeout) // the caller tries another member later
 	}
 }

@@ -29,9 +29,9 @@ func (e *DialError) Unwrap() error { return e.Err }
 // greetingClient is the caller's side of a greeting.
 type greetingClient struct {
 	channel
-	peer *x509.Certificate // the other side has proven its key. Nothing else is checked
-	ctx  context.Context   // ends with the greeting
-	end  func()
+	peer  *x509.Certificate // the other side has proven its key. Nothing else is checked
+	ctx   context.Context   // ends with the greeting
+	close func()
 }
 
 type dialer func(context.Context, Contact) (net.Conn, error)
@@ -45,7 +45,7 @@ func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*greet
 		return nil, &DialError{err}
 	}
 	own.MinVersion = tls.VersionTLS13
-	own.NextProtos = []string{Protocol, earlierProtocol}
+	own.NextProtos = []string{Protocol, legacyProtocol}
 	own.InsecureSkipVerify = true // the answer brings what the check needs
 	own.VerifyConnection = nil
 	conn, err := middlebox.Handshake(opening, raw, own, true)
@@ -53,14 +53,14 @@ func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*greet
 		_ = raw.Close()
 		return nil, err
 	}
-	ctx, hangUp := context.WithTimeoutCause(ctx, maxGreeting, errSlow)
+	ctx, cancelGreeting := context.WithTimeoutCause(ctx, maxGreeting, errSlow)
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
 	end := func() {
 		stop()
-		hangUp()
+		cancelGreeting()
 		_ = raw.Close()
 	}
-	return &greetingClient{channel: channel{conn: conn}, peer: conn.ConnectionState().PeerCertificates[0], ctx: ctx, end: end}, nil
+	return &greetingClient{channel: channel{conn: conn}, peer: conn.ConnectionState().PeerCertificates[0], ctx: ctx, close: end}, nil
 }
 
 func (c *greetingClient) ask(message any) (a answer, err error) {
@@ -76,8 +76,8 @@ func (c *greetingClient) ask(message any) (a answer, err error) {
 	return a, nil
 }
 
-// takeLeave sends a request of another protocol, and waits for the start of its answer.
-func (c *greetingClient) takeLeave(request []byte, timeout time.Duration) {
+// sendLegacyPing sends a request of another protocol, and waits for the start of its answer.
+func (c *greetingClient) sendLegacyPing(request []byte, timeout time.Duration) {
 	_ = c.conn.SetDeadline(time.Now().Add(timeout))
 	if _, err := c.conn.Write(request); err == nil {
 		_, _ = c.conn.Read(make([]byte, 1))
@@ -132,16 +132,16 @@ func (k *Manager) greet(ctx context.Context, to Contact, h hello, note func(prog
 
 func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(progress)) (o outcome, err error) {
 	dial := func(ctx context.Context, to Contact) (net.Conn, error) {
-		begun := time.Now()
+		start := time.Now()
 		conn, err := k.node.Dial(ctx, to)
-		note(progress{trip: time.Since(begun), dialed: err == nil})
+		note(progress{trip: time.Since(start), dialed: err == nil})
 		return conn, err
 	}
 	c, err := open(ctx, dial, to, k.id.TLS())
 	if err != nil {
 		return o, cmp.Or(context.Cause(ctx), err)
 	}
-	defer c.end()
+	defer c.close()
 	k.limitAnswers(c)
 	note(progress{connected: c.peer})
 	leaderDone, release := k.lead.take()
@@ -161,7 +161,7 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 		return outcome{leaderDone: leaderDone}, nil
 	}
 	if err == ErrLegacyPeer {
-		c.takeLeave(k.cfg.Ping, k.cfg.Timeout)
+		c.sendLegacyPing(k.cfg.Ping, k.cfg.Timeout)
 	}
 	if err == nil || err == ErrLegacyPeer {
 		o.peer = c.peer
@@ -169,7 +169,7 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 	if err != nil {
 		return o, err
 	}
-	rejected := k.take(o.Update)
+	rejected := k.mergeUpdate(o.Update)
 	release()
 	o.deltaFailed = rejected == charter.ErrDelta
 	o.Update = update{}
@@ -269,8 +269,8 @@ func (k *Manager) updateFor(known *charter.State, theirs knowledge, wholeRegiste
 // ErrNoAnswer means that a node has not completed the handshake in time.
 var ErrNoAnswer = errors.New("it does not respond")
 
-// greetBriefly is greet for a node that may be dead or frozen.
-func (k *Manager) greetBriefly(ctx context.Context, to Contact, h hello, timeout time.Duration) (outcome, error) {
+// greetWithTimeout is greet for a node that may be dead or frozen.
+func (k *Manager) greetWithTimeout(ctx context.Context, to Contact, h hello, timeout time.Duration) (outcome, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(k.ctx, func() { cancel(context.Cause(k.ctx)) })()
@@ -299,9 +299,9 @@ func (k *Manager) reserveLargeAnswer(ctx context.Context, name string) bool {
 
 // limitAnswers makes a call wait for its peer's turn before it reads a large answer.
 func (k *Manager) limitAnswers(c *greetingClient) {
-	takeTurn := sync.OnceValue(func() bool {
+	reserveOnce := sync.OnceValue(func() bool {
 		name, _ := k.member(k.store.State(), c.peer)
 		return k.reserveLargeAnswer(c.ctx, name)
 	})
-	c.reserve = func(size int) bool { return size <= largeAnswer || takeTurn() }
+	c.reserve = func(size int) bool { return size <= largeAnswer || reserveOnce() }
 }

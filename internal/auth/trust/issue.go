@@ -43,17 +43,17 @@ func (k *Manager) serveRenewal(ctx context.Context, caller *x509.Certificate, r 
 	if _, err := k.member(k.store.State(), caller); err != nil {
 		return nil, err
 	}
-	shown, err := x509.ParseCertificate(r.For)
+	presented, err := x509.ParseCertificate(r.For)
 	if err != nil {
 		return nil, err
 	}
-	return k.issue(ctx, shown, r.Clock)
+	return k.issue(ctx, presented, r.Clock)
 }
 
 // obtain asks the issuers in turn. Their order depends on the name alone, so that one of them sees all uses of an
 // invitation, and each renews its share of the nodes.
-func (k *Manager) obtain(ctx context.Context, shown *x509.Certificate, clock int64) (*charter.NodeCert, error) {
-	role, request, err := k.requestOf(shown)
+func (k *Manager) obtain(ctx context.Context, presented *x509.Certificate, clock int64) (*charter.NodeCert, error) {
+	role, request, err := k.requestOf(presented)
 	if err != nil {
 		return nil, err
 	}
@@ -72,16 +72,16 @@ func (k *Manager) obtain(ctx context.Context, shown *x509.Certificate, clock int
 			share = 1
 		}
 		ctx, cancel := await.Share(ctx, share)
-		var pass *charter.NodeCert
+		var issued2 *charter.NodeCert
 		if issuer.Name == k.id.Name() {
-			pass, err = k.issue(ctx, shown, clock)
+			issued2, err = k.issue(ctx, presented, clock)
 		} else {
-			pass, err = k.askFor(ctx, issuer, request, renewal{Clock: clock, For: shown.Raw})
+			issued2, err = k.askFor(ctx, issuer, request, renewal{Clock: clock, For: presented.Raw})
 		}
 		cancel()
 		// On a member the charter decides, so no stolen issuer can keep it from the others.
 		if err == nil || role == charter.Applicant && refusalOf(err).Final {
-			return pass, err
+			return issued2, err
 		}
 		failures = append(failures, fmt.Sprintf("issuer %s: %v", issuer, err))
 		isBusy = isBusy || isOverload(err)
@@ -96,8 +96,8 @@ func (k *Manager) obtain(ctx context.Context, shown *x509.Certificate, clock int
 	return nil, err
 }
 
-func (k *Manager) requestOf(shown *x509.Certificate) (charter.Role, *charter.NodeCert, error) {
-	role, request, err := k.store.Recognize(k.store.State(), shown)
+func (k *Manager) requestOf(presented *x509.Certificate) (charter.Role, *charter.NodeCert, error) {
+	role, request, err := k.store.Recognize(k.store.State(), presented)
 	if err == nil && request == nil {
 		err = errNotAdopted
 	}
@@ -123,36 +123,36 @@ func (k *Manager) issuersFor(name string) (issuers []Contact) {
 func (k *Manager) askFor(ctx context.Context, from Contact, request *charter.NodeCert, r renewal) (*charter.NodeCert, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, briefGreeting, errSlow)
 	defer cancel()
-	o, err := k.greetBriefly(ctx, from, hello{Renew: &r}, 2*k.cfg.Timeout)
+	o, err := k.greetWithTimeout(ctx, from, hello{Renew: &r}, 2*k.cfg.Timeout)
 	if o.NodeCert == nil && err != nil {
 		return nil, err
 	}
-	pass, err := checkIssued(k.store.State(), request, o.NodeCert, r.Clock)
+	issued2, err := checkIssued(k.store.State(), request, o.NodeCert, r.Clock)
 	if err == nil {
 		_, err = k.store.Merge(charter.Bundle{NodeCerts: [][]byte{o.NodeCert}}) // its issuer spreads it
 	}
-	return pass, err
+	return issued2, err
 }
 
 // checkIssued reads the answer to a request.
 func checkIssued(known *charter.State, request *charter.NodeCert, issued []byte, clock int64) (*charter.NodeCert, error) {
-	pass, err := charter.ParseNodeCert(request.Cluster, issued)
+	issued2, err := charter.ParseNodeCert(request.Cluster, issued)
 	if err == nil {
-		_, err = known.Check(pass)
+		_, err = known.Check(issued2)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("its response is not valid: %v", err) // not wrapped: it is no verdict on the request
 	}
 	life := known.Charter().Lifetime
 	switch {
-	case pass.Name != request.Name || pass.Grant != request.Grant || !pass.Key.Equal(request.Key):
+	case issued2.Name != request.Name || issued2.Grant != request.Grant || !issued2.Key.Equal(request.Key):
 		return nil, errors.New("it returned the certificate of another node")
-	case known.RenewAt(pass).IsZero():
+	case known.RenewAt(issued2).IsZero():
 		return nil, errors.New("it returned a certificate from a former issuer")
-	case pass.Until().Sub(time.Unix(clock, 0).Add(life)).Abs() > clockTolerance(life)*4/3:
-		return nil, fmt.Errorf("it returned a certificate that expires at %s", pass.Until().Format(time.RFC3339))
+	case issued2.Until().Sub(time.Unix(clock, 0).Add(life)).Abs() > clockTolerance(life)*4/3:
+		return nil, fmt.Errorf("it returned a certificate that expires at %s", issued2.Until().Format(time.RFC3339))
 	}
-	return pass, nil
+	return issued2, nil
 }
 
 // clockTolerance is by how much the clocks of an issuer and a node may differ: a day, which covers a wrong time zone.
@@ -160,8 +160,8 @@ func checkIssued(known *charter.State, request *charter.NodeCert, issued []byte,
 func clockTolerance(life time.Duration) time.Duration { return max(life/30, obtainTime) }
 
 // issue signs a pass with this node's key.
-func (k *Manager) issue(ctx context.Context, shown *x509.Certificate, clock int64) (*charter.NodeCert, error) {
-	role, request, err := k.requestOf(shown)
+func (k *Manager) issue(ctx context.Context, presented *x509.Certificate, clock int64) (*charter.NodeCert, error) {
+	role, request, err := k.requestOf(presented)
 	if err != nil {
 		return nil, err
 	}
@@ -177,16 +177,16 @@ func (k *Manager) issue(ctx context.Context, shown *x509.Certificate, clock int6
 			return nil, err
 		}
 	}
-	pass, updates, err := k.store.Issue(request)
+	issued2, updates, err := k.store.Issue(request)
 	if err != nil {
 		return nil, err
 	}
-	k.spread(nil, updates)
+	k.broadcast(nil, updates)
 	if role == charter.Applicant {
 		const text = "enrolled a node with its invitation"
-		k.cfg.Log.Line(text+pass.Name, slog.LevelInfo, text, "peer", pass.Name, "serial", pass.Serial())
+		k.cfg.Log.Line(text+issued2.Name, slog.LevelInfo, text, "peer", issued2.Name, "serial", issued2.Serial())
 	}
-	return pass, nil
+	return issued2, nil
 }
 
 // checkNoEviction fails if the invitation for a single name would take that name from a running node. The charter

@@ -65,9 +65,9 @@ func TestSlowIssuerIsPassedOver(t *testing.T) {
 			thief, honest = honest, thief
 		}
 		thief.trickles, honest.peers = true, []*stub{thief}
-		begun := time.Now()
-		if _, err := node.nextPass(t.Context(), nil); err != nil || time.Since(begun) > time.Minute {
-			t.Errorf("a running node, after %v: %v", time.Since(begun), err)
+		start := time.Now()
+		if _, err := node.requestCert(t.Context(), nil); err != nil || time.Since(start) > time.Minute {
+			t.Errorf("a running node, after %v: %v", time.Since(start), err)
 		}
 		// As a seed that is no issuer does for a node that has expired.
 		if _, err := node.serveRenewal(t.Context(), node.id.Certificate(), renewal{Clock: time.Now().Unix()}); err != nil {
@@ -109,11 +109,11 @@ func TestSlowStrangerGetsBoundedTimeAndMemory(t *testing.T) {
 			}
 		})
 
-		begun := time.Now()
+		start := time.Now()
 		var held time.Duration
-		err := node.Greet(t.Context(), addr, func() { held = time.Since(begun) })
-		if held > pieceTime || time.Since(begun) > maxGreeting {
-			t.Errorf("it holds a join for %v, and a greeting for %v: %v", held, time.Since(begun), err)
+		err := node.Greet(t.Context(), addr, func() { held = time.Since(start) })
+		if held > pieceTime || time.Since(start) > maxGreeting {
+			t.Errorf("it holds a join for %v, and a greeting for %v: %v", held, time.Since(start), err)
 		}
 		if !node.reserveLargeAnswer(t.Context(), "") {
 			t.Error("the turn is not given back")
@@ -130,7 +130,7 @@ func TestIssuerHidesNoNodeFromTheAuthority(t *testing.T) {
 	publish(editor, all...)
 	public, _, _ := ed25519.GenerateKey(nil)
 	_, updates, err := thief.store.Issue(i.Apply("laptop", charter.KeyOf(public)))
-	check(errors.Join(err, member.take(update{Bundle: updates})))
+	check(errors.Join(err, member.mergeUpdate(update{Bundle: updates})))
 
 	thief.override = func(_ *x509.Certificate, h hello) answer { return answer{Knows: &h.Knows} }
 	command.peers = all[:2]

@@ -24,8 +24,8 @@ type LeafLink struct {
 	leaf    Leaf
 
 	// leafLinks.mu guards these fields.
-	theirs *position // nil before the leaf's first message
-	told   position
+	theirs    *position // nil before the leaf's first message
+	announced position
 }
 
 // leafLinks holds the links of a home.
@@ -73,7 +73,7 @@ func (l *LeafLink) notePosition(theirs position) {
 	isFirst := l.theirs == nil
 	l.theirs = &theirs
 	if isFirst {
-		l.tellLocked(positionOf(k.store.State()))
+		l.announceLocked(positionOf(k.store.State()))
 	}
 	k.leaves.mu.Unlock()
 	if !isFirst {
@@ -85,10 +85,10 @@ func (l *LeafLink) notePosition(theirs position) {
 	}
 }
 
-// tellLocked announces this node's position, unless the leaf has it. leafLinks.mu is held.
-func (l *LeafLink) tellLocked(own position) {
-	if l.theirs != nil && l.told != own {
-		l.told = own
+// announceLocked announces this node's position, unless the leaf has it. leafLinks.mu is held.
+func (l *LeafLink) announceLocked(own position) {
+	if l.theirs != nil && l.announced != own {
+		l.announced = own
 		l.leaf.Send(own.message(msgPosition))
 	}
 }
@@ -123,8 +123,8 @@ func linkUpdate(known *charter.State, theirs position) []byte {
 	return nil
 }
 
-// keepLeavesInformed announces each new position, until the node stops.
-func (k *Manager) keepLeavesInformed() {
+// runLeafLinks announces each new position, until the node stops.
+func (k *Manager) runLeafLinks() {
 	for {
 		changed := k.store.Changed()
 		k.informLeaves()
@@ -148,7 +148,7 @@ func (k *Manager) informLeaves() {
 	if own := positionOf(k.store.State()); own != all.position {
 		all.position = own
 		for l := range all.links {
-			l.tellLocked(own)
+			l.announceLocked(own)
 		}
 	}
 }

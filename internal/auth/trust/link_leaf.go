@@ -17,13 +17,13 @@ type HomeLink struct {
 	send    func([]byte)
 
 	// homeLinks.mu guards the remaining fields.
-	theirs *position // nil before the home's first message
-	told   position
+	theirs    *position // nil before the home's first message
+	announced position
 
 	asked     [2]position // this node's and the home's, at the latest request
 	askedAt   time.Time
 	isAwaited bool   // that request has no response yet
-	update    []byte // the response, until keepFollowingHomes merges it
+	update    []byte // the response, until runHomeLinks merges it
 
 	greetAt    time.Time // zero while the positions agree
 	greetings  await.Backoff
@@ -38,7 +38,7 @@ type homeLinks struct {
 	links []*HomeLink
 }
 
-// change runs f under the lock, and wakes keepFollowingHomes.
+// change runs f under the lock, and wakes runHomeLinks.
 func (all *homeLinks) change(f func()) {
 	all.mu.Lock()
 	f()
@@ -106,8 +106,8 @@ func (k *Manager) greetHomesSoon() {
 	})
 }
 
-// keepFollowingHomes serves all links of a leaf, until the node stops.
-func (k *Manager) keepFollowingHomes() {
+// runHomeLinks serves all links of a leaf, until the node stops.
+func (k *Manager) runHomeLinks() {
 	for {
 		stateChanged, linksChanged := k.store.Changed(), k.homes.changed.Next()
 		var next <-chan time.Time
@@ -166,8 +166,8 @@ func (k *Manager) advanceLinks(own position) (due time.Time) {
 	k.homes.mu.Lock()
 	due = k.requestLocked(own, k.cfg.Timeout+queueTime)
 	for _, l := range k.homes.links {
-		if l.told != own {
-			l.told = own
+		if l.announced != own {
+			l.announced = own
 			l.send(own.message(msgPosition))
 		}
 		switch {
@@ -178,8 +178,8 @@ func (k *Manager) advanceLinks(own position) (due time.Time) {
 			l.greetings.Reset()
 			continue
 		case l.greetAt.IsZero():
-			pause := l.greetings.Delay() + queueTime
-			l.greetAt = time.Now().Add(pause + rand.N(pause+1))
+			delay := l.greetings.Delay() + queueTime
+			l.greetAt = time.Now().Add(delay + rand.N(delay+1))
 		case !time.Now().Before(l.greetAt):
 			l.greetings.Next()
 			l.greetAt, l.isGreeting = time.Time{}, true
@@ -222,7 +222,7 @@ func (k *Manager) requestLocked(own position, timeout time.Duration) (due time.T
 
 func (l *HomeLink) greet() {
 	k := l.manager
-	_, _ = k.greetBriefly(k.ctx, l.home, hello{offersRegister: true}, 2*k.cfg.Timeout) // repeated while the positions differ
+	_, _ = k.greetWithTimeout(k.ctx, l.home, hello{offersRegister: true}, 2*k.cfg.Timeout) // repeated while the positions differ
 	k.homes.change(func() { l.isGreeting = false })
 }
 

@@ -63,7 +63,7 @@ func connect(t *testing.T, leaf, home *stub) *pipe {
 			check(toHome.Receive(message))
 		},
 	})
-	go home.keepLeavesInformed()
+	go home.runLeafLinks()
 	go func() {
 		for {
 			select {
@@ -83,7 +83,7 @@ func TestLeafAsksOneHomeAndThenTheOther(t *testing.T) {
 		ca, all := issuers(t, "leaf", "first", "second")
 		leaf, homes := all[0], all[1:]
 		pipes := []*pipe{connect(t, leaf, homes[0]), connect(t, leaf, homes[1])}
-		go leaf.keepFollowingHomes()
+		go leaf.runHomeLinks()
 		revoke := func(name string, wait time.Duration) {
 			t.Helper()
 			check(ca.Revoke(name))
@@ -113,7 +113,7 @@ func TestLeafOfALargeFleetWaitsLongerForABusyHome(t *testing.T) {
 		leaf.redialWindow = time.Minute
 		connect(t, leaf, busy).mute.Store(true)
 		toOther := connect(t, leaf, other)
-		go leaf.keepFollowingHomes()
+		go leaf.runHomeLinks()
 		check(ca.Revoke("a"))
 		publish(ca, busy)
 		time.Sleep(time.Second)
@@ -135,7 +135,7 @@ func TestRevokedLeafGetsNoUpdate(t *testing.T) {
 		ca, all := issuers(t, "thief", "home")
 		thief, home := all[0], all[1]
 		p := connect(t, thief, home)
-		go thief.keepFollowingHomes()
+		go thief.runHomeLinks()
 		check(ca.Revoke("thief"))
 		publish(ca, home)
 		time.Sleep(time.Second)

@@ -148,7 +148,7 @@ type Manager struct {
 func New(ctx context.Context, cfg Config) *Manager {
 	k := &Manager{cfg: cfg, ctx: ctx, node: cfg.Node, id: cfg.Identity, store: friend.Of(cfg.Identity).Charter, started: time.Now()}
 	k.catchUps.manager = k
-	k.renewals.turn = make(chan struct{}, 1)
+	k.renewals.sem = make(chan struct{}, 1)
 	k.ring.manager = k
 	k.offers.bytes = fairlimit.New(offerMemory)
 	k.leaves.links = make(map[*LeafLink]bool)
@@ -160,15 +160,15 @@ func New(ctx context.Context, cfg Config) *Manager {
 func (k *Manager) Start() {
 	k.ring.update()
 	k.node.Go(k.catchUps.run)
-	k.node.Go(k.keepRenewed)
+	k.node.Go(k.runRenewals)
 	k.node.Go(k.runKeyUpdates)
 	k.node.Go(k.runKeyRecovery)
-	k.node.Go(k.keepFollowingHomes)
-	k.node.Go(k.keepLeavesInformed)
+	k.node.Go(k.runHomeLinks)
+	k.node.Go(k.runLeafLinks)
 }
 
-// take merges what a peer has sent, and passes the news on.
-func (k *Manager) take(u update) error {
+// mergeUpdate merges what a peer has sent, and passes the news on.
+func (k *Manager) mergeUpdate(u update) error {
 	before := k.store.State()
 	updates, err := k.store.Merge(u.Bundle)
 	if len(u.Lists) > 0 {
@@ -178,15 +178,15 @@ func (k *Manager) take(u update) error {
 	if u.Published {
 		updates.Editions = nil
 	}
-	k.spread(before, updates)
+	k.broadcast(before, updates)
 	return err
 }
 
-// spread sends the news since an earlier state to the other members, as a delta if possible. Members of release 0.4
+// broadcast sends the news since an earlier state to the other members, as a delta if possible. Members of release 0.4
 // ignore a delta, and fetch the edition when they next compare digests. If before is nil, editions are sent whole.
 //
 // spread never sends a secret: a change may reach the node that it revokes.
-func (k *Manager) spread(before *charter.State, updates charter.Bundle) {
+func (k *Manager) broadcast(before *charter.State, updates charter.Bundle) {
 	if before != nil && len(updates.Editions) > 0 {
 		updates.Delta = k.store.State().DeltaFrom(before.Digest())
 		if updates.Delta != nil {
@@ -202,17 +202,17 @@ func (k *Manager) spread(before *charter.State, updates charter.Bundle) {
 func (k *Manager) apply() {
 	k.applying.Lock()
 	defer k.applying.Unlock()
-	if present := k.id.Changed(); present != k.applied {
+	if current := k.id.Changed(); current != k.applied {
 		k.node.Apply()
-		k.applied = present
+		k.applied = current
 	}
 	k.ring.update()
 }
 
 // dialable returns up to most live members that are no leaves.
-func (k *Manager) dialable(most int) (contacts []Contact) {
+func (k *Manager) dialable(limit int) (contacts []Contact) {
 	for _, m := range k.node.Members() {
-		if m.Alive && len(contacts) < most {
+		if m.Alive && len(contacts) < limit {
 			contacts = append(contacts, m.Contact)
 		}
 	}
@@ -221,9 +221,9 @@ func (k *Manager) dialable(most int) (contacts []Contact) {
 
 // inParallel calls f with each index below count, for a bounded number at once.
 func inParallel(count int, f func(int)) {
-	const most = 64
+	const limit = 64
 	var wg sync.WaitGroup
-	slots := make(chan struct{}, most)
+	slots := make(chan struct{}, limit)
 	for i := range count {
 		slots <- struct{}{}
 		wg.Go(func() {

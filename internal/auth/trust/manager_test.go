@@ -163,7 +163,7 @@ func loaded(t testing.TB, dir string) *stub {
 func publish(editor *charter.Editor, to ...*stub) {
 	b := must(charter.ParseBundle(must(editor.Sign())))
 	for _, s := range to {
-		check(s.take(update{Bundle: b}))
+		check(s.mergeUpdate(update{Bundle: b}))
 	}
 }
 
@@ -211,9 +211,9 @@ func TestBadIssuerIsPassedOver(t *testing.T) {
 		"it lies":             {Refusal: &Refusal{Reason: "it is revoked", Final: true}},
 	} {
 		first.override = func(*x509.Certificate, hello) answer { return a }
-		pass, err := node.nextPass(t.Context(), nil)
-		if err != nil || pass.Name != "node" || (time.Until(pass.Until())-charter.Lifetime).Abs() > time.Hour {
-			t.Errorf("%s: %+v, %v", name, pass, err)
+		issued2, err := node.requestCert(t.Context(), nil)
+		if err != nil || issued2.Name != "node" || (time.Until(issued2.Until())-charter.Lifetime).Abs() > time.Hour {
+			t.Errorf("%s: %+v, %v", name, issued2, err)
 		}
 	}
 	if _, err := first.issue(t.Context(), node.id.Certificate(), 0); err == nil || !strings.Contains(err.Error(), "the time on node is 1970") {
@@ -221,7 +221,7 @@ func TestBadIssuerIsPassedOver(t *testing.T) {
 	}
 
 	own := node.id.Certificate()
-	check(node.take(update{Bundle: charter.Bundle{NodeCerts: [][]byte{issuedAt(time.Hour)}}}))
+	check(node.mergeUpdate(update{Bundle: charter.Bundle{NodeCerts: [][]byte{issuedAt(time.Hour)}}}))
 	if !node.id.Certificate().Equal(own) {
 		t.Error("the node uses a pass that it has not asked for")
 	}
@@ -295,10 +295,10 @@ func FuzzGreeting(f *testing.F) {
 			}
 		}
 		if u := new(update); receive(u) {
-			node.takeOffer(u.Bundle)
+			node.mergeOffer(u.Bundle)
 		}
 		if a := new(answer); receive(a) {
-			_ = node.take(a.Update)
+			_ = node.mergeUpdate(a.Update)
 		}
 		if node.store.State().Digest() != before {
 			t.Error("the charter has changed")

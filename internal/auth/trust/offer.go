@@ -41,7 +41,7 @@ func (b *offerBudget) take(from net.Addr, size int) bool {
 	return fits
 }
 
-func (b *offerBudget) give(from net.Addr, size int) {
+func (b *offerBudget) release(from net.Addr, size int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.bytes.Release(fairlimit.Owner(from), size)
@@ -52,7 +52,7 @@ func (b *offerBudget) give(from net.Addr, size int) {
 func (k *Manager) receiveOffer(conn *tls.Conn) (isMember bool) {
 	defer time.AfterFunc(offerTime, func() { _ = conn.NetConn().Close() }).Stop()
 	from, reserved := conn.RemoteAddr(), 0
-	defer func() { k.offers.give(from, reserved) }()
+	defer func() { k.offers.release(from, reserved) }()
 	c := channel{conn: conn, reserve: func(size int) bool {
 		if !k.offers.take(from, size) {
 			return false
@@ -64,7 +64,7 @@ func (k *Manager) receiveOffer(conn *tls.Conn) (isMember bool) {
 	if c.receive(&u, maxOffer) != nil {
 		return false // usually the caller has nothing to add
 	}
-	if k.takeOffer(u.Bundle) {
+	if k.mergeOffer(u.Bundle) {
 		const text = "this node's charter was out of date; received a newer one from a previously unknown node"
 		k.cfg.Log.Line(text, slog.LevelWarn, text, "from", from.String())
 	}
@@ -82,21 +82,21 @@ func (k *Manager) receiveOffer(conn *tls.Conn) (isMember bool) {
 	return err == nil && role == charter.Member
 }
 
-// takeOffer takes what is genuine and new, and reports whether that includes an edition. It checks the offer before it
+// mergeOffer takes what is genuine and new, and reports whether that includes an edition. It checks the offer before it
 // takes any lock, so that a stranger delays nobody and causes no write.
 //
 // Of the register it takes only first uses of invitations. A revoked issuer can sign renewals without end, and each
 // would be spread to all members.
-func (k *Manager) takeOffer(b charter.Bundle) (hasEdition bool) {
+func (k *Manager) mergeOffer(b charter.Bundle) (hasEdition bool) {
 	known, updates, _ := k.store.State().Merge(charter.Bundle{Editions: b.Editions, Secrets: b.Secrets})
 	firstUses := slices.DeleteFunc(b.NodeCerts, func(raw []byte) bool {
-		pass, err := charter.ParseNodeCert(k.id.Cluster(), raw)
-		return err != nil || !known.IsUnregistered(pass)
+		issued2, err := charter.ParseNodeCert(k.id.Cluster(), raw)
+		return err != nil || !known.IsUnregistered(issued2)
 	})
 	_, registered, _ := known.Merge(charter.Bundle{NodeCerts: firstUses})
 	updates.NodeCerts = registered.NodeCerts
 	if !updates.IsZero() {
-		_ = k.take(update{Bundle: updates}) // it is genuine
+		_ = k.mergeUpdate(update{Bundle: updates}) // it is genuine
 	}
 	return len(updates.Editions) > 0
 }

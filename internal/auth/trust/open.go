@@ -104,11 +104,11 @@ func (s Source) renewAdopted(ctx context.Context, id *identity.Identity) error {
 		if request == nil {
 			return errNotAdopted
 		}
-		pass, err := checkIssued(holder.State(), request, a.NodeCert, clock)
+		issued2, err := checkIssued(holder.State(), request, a.NodeCert, clock)
 		if err != nil {
 			return err
 		}
-		return holder.Use(pass)
+		return holder.Use(issued2)
 	})
 }
 
@@ -118,26 +118,26 @@ func (s Source) accept(ctx context.Context, i charter.Invitation) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return s.enroll(ctx, i)
 	}
-	present, err := x509.ParseCertificate(der)
+	current, err := x509.ParseCertificate(der)
 	if err != nil {
 		return nil // loading it names the fault
 	}
-	if comesFrom(present, i) {
+	if comesFrom(current, i) {
 		return nil
 	}
-	return s.replace(ctx, i, present)
+	return s.replace(ctx, i, current)
 }
 
 // comesFrom reports whether a certificate was issued for an invitation.
 func comesFrom(cert *x509.Certificate, i charter.Invitation) bool {
-	pass, err := charter.NodeCertOf(cert)
-	return err == nil && pass.Grant == i.Grant()
+	issued2, err := charter.NodeCertOf(cert)
+	return err == nil && issued2.Grant == i.Grant()
 }
 
 // replace uses a later invitation for the same name, as after a revocation. If that fails, the present identity stays:
 // an outdated invitation in a configuration must not keep a node from starting.
-func (s Source) replace(ctx context.Context, i charter.Invitation, present *x509.Certificate) error {
-	cluster, self, err := identity.PeerOf(present)
+func (s Source) replace(ctx context.Context, i charter.Invitation, current *x509.Certificate) error {
+	cluster, self, err := identity.PeerOf(current)
 	if err != nil {
 		return nil // loading it names the fault
 	}
@@ -175,8 +175,8 @@ func (s Source) enroll(ctx context.Context, i charter.Invitation) error {
 	if err != nil {
 		return err
 	}
-	pauses := await.Backoff{Min: 250 * time.Millisecond, Max: 5 * time.Second}
-	busyPauses := await.Backoff{Min: 2 * time.Second, Max: 30 * time.Second}
+	backoff := await.Backoff{Min: 250 * time.Millisecond, Max: 5 * time.Second}
+	busyBackoff := await.Backoff{Min: 2 * time.Second, Max: 30 * time.Second}
 	var last error
 	var logged time.Time
 	for {
@@ -187,13 +187,13 @@ func (s Source) enroll(ctx context.Context, i charter.Invitation) error {
 		if last == nil || ctx.Err() == nil { // an interrupted attempt says nothing about the seeds
 			last = fmt.Errorf("join with %v: %w", i, err)
 		}
-		pause := pauses.Next()
+		delay := backoff.Next()
 		if errors.Is(err, ErrSeedsBusy) {
 			// Nodes that have started together must not return together.
-			pause = busyPauses.Next()
-			pause = pause/2 + mathrand.N(pause)
+			delay = busyBackoff.Next()
+			delay = delay/2 + mathrand.N(delay)
 		}
-		if !await.Sleep(ctx, pause) {
+		if !await.Sleep(ctx, delay) {
 			return last
 		}
 		if time.Since(logged) > time.Minute {

@@ -56,7 +56,7 @@ func (k *Manager) Read(ctx context.Context) Survey {
 		}
 	}
 	asked = append(asked, others[:min(len(others), witnesses)]...)
-	q := k.newInquiry(k.cfg.Timeout)
+	q := k.newSurveyor(k.cfg.Timeout)
 	inParallel(len(asked), func(i int) { q.confirm(ctx, asked[i], q.hello) })
 	return q.survey(nodes, missing)
 }
@@ -95,17 +95,17 @@ func (k *Manager) Publish(ctx context.Context, signed []byte) (Survey, error) {
 	updates, err := k.store.Merge(b)
 	k.apply()
 	if err != nil {
-		k.spread(before, updates)
+		k.broadcast(before, updates)
 		return Survey{}, err
 	}
-	k.spread(before, charter.Bundle{NodeCerts: updates.NodeCerts})
-	return k.confirmAll(ctx, sync.OnceFunc(func() { k.spread(before, charter.Bundle{Editions: updates.Editions}) })), nil
+	k.broadcast(before, charter.Bundle{NodeCerts: updates.NodeCerts})
+	return k.confirmAll(ctx, sync.OnceFunc(func() { k.broadcast(before, charter.Bundle{Editions: updates.Editions}) })), nil
 }
 
 // confirmAll brings the charter to each live node, and collects the confirmations. It calls spread if a member fails
 // or is slow, because other members may still reach that member.
 func (k *Manager) confirmAll(ctx context.Context, spread func()) Survey {
-	q := k.newInquiry(3 * k.cfg.Timeout)
+	q := k.newSurveyor(3 * k.cfg.Timeout)
 	q.hello.publishes = true
 	digest := k.store.State().Digest()
 	members := slices.DeleteFunc(k.node.Members(), func(m Member) bool { return !m.Alive })

@@ -14,7 +14,7 @@ import (
 
 // renewals is the state of this node's own.
 type renewals struct {
-	turn    chan struct{}             // the lock
+	sem     chan struct{}             // the lock
 	noticed atomic.Pointer[time.Time] // that a new charter has made the certificate due
 	failure atomic.Pointer[error]
 }
@@ -22,10 +22,10 @@ type renewals struct {
 // due returns when this node's certificate is to be renewed. It reports false for one that only a person renews.
 func (k *Manager) due() (at time.Time, renews bool) {
 	known, cert := k.store.State(), k.id.Certificate()
-	pass := k.store.NodeCert()
+	issued2 := k.store.NodeCert()
 	switch {
-	case pass != nil:
-		at = known.RenewAt(pass)
+	case issued2 != nil:
+		at = known.RenewAt(issued2)
 	case charter.IsNodeCert(cert): // the file with its successors is lost
 	case known.Adopted(k.id.Name(), cert) == nil:
 		return at, false
@@ -58,20 +58,20 @@ func (k *Manager) isDue() bool {
 // Invalid returns why other nodes reject this node's certificate, or nil.
 func (k *Manager) Invalid() error { return k.id.Remember(k.id.Certificate().Raw) }
 
-// keepRenewed renews when that is due, until the node stops.
-func (k *Manager) keepRenewed() {
-	pauses := await.Backoff{Min: k.cfg.Grace, Max: 15 * k.cfg.Timeout}
+// runRenewals renews when that is due, until the node stops.
+func (k *Manager) runRenewals() {
+	backoff := await.Backoff{Min: k.cfg.Grace, Max: 15 * k.cfg.Timeout}
 	for {
 		changed := k.id.Changed()
 		var next <-chan time.Time
 		switch at, renews := k.due(); {
 		case !renews:
 		case time.Now().Before(at):
-			pauses.Reset()
-			next = time.After(min(time.Until(at), pauses.Max)) // timers stand still while the machine sleeps
+			backoff.Reset()
+			next = time.After(min(time.Until(at), backoff.Max)) // timers stand still while the machine sleeps
 		default:
 			_ = k.renew(k.ctx, k.dialable(2)...) // Status has the error. A node that is alone renews at its next join
-			changed, next = nil, time.After(pauses.Next())
+			changed, next = nil, time.After(backoff.Next())
 		}
 		select {
 		case <-changed:
@@ -88,24 +88,24 @@ func (k *Manager) renew(ctx context.Context, through ...Contact) error {
 		return nil
 	}
 	select {
-	case k.renewals.turn <- struct{}{}:
-		defer func() { <-k.renewals.turn }()
+	case k.renewals.sem <- struct{}{}:
+		defer func() { <-k.renewals.sem }()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
 	if !k.isDue() {
 		return nil
 	}
-	pass, err := k.nextPass(ctx, through)
+	issued2, err := k.requestCert(ctx, through)
 	if err == nil {
-		err = k.store.Use(pass)
+		err = k.store.Use(issued2)
 	}
 	k.renewals.failure.Store(&err)
 	k.apply()
 	return err
 }
 
-func (k *Manager) nextPass(ctx context.Context, through []Contact) (pass *charter.NodeCert, err error) {
+func (k *Manager) requestCert(ctx context.Context, through []Contact) (issued2 *charter.NodeCert, err error) {
 	own, clock := k.id.Certificate(), time.Now().Unix()
 	if k.holdsIssuersKey() {
 		return k.issue(ctx, own, clock)
@@ -116,16 +116,16 @@ func (k *Manager) nextPass(ctx context.Context, through []Contact) (pass *charte
 	}
 	issuers := k.issuersFor(request.Name)
 	if k.Invalid() == nil { // otherwise the member list is that of long ago
-		pass, err = k.obtain(ctx, own, clock)
+		issued2, err = k.obtain(ctx, own, clock)
 		if err == nil {
-			return pass, nil
+			return issued2, nil
 		}
 		through = slices.DeleteFunc(through, func(c Contact) bool { return slices.Contains(issuers, c) })
 	}
 	for _, other := range through {
-		pass, failure := k.askFor(ctx, other, request, renewal{Clock: clock})
+		issued2, failure := k.askFor(ctx, other, request, renewal{Clock: clock})
 		if failure == nil {
-			return pass, nil
+			return issued2, nil
 		}
 		if err == nil {
 			err = fmt.Errorf("%s: %w", other, failure)

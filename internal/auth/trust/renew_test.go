@@ -18,7 +18,7 @@ func TestCertificateIsRenewedInTheBackground(t *testing.T) {
 		node := loaded(t, must(e.open(t, t.TempDir(), "")).Dir())
 		node.peers, node.cfg.Grace = []*stub{e.seed.node}, time.Second
 		first := node.id.Certificate()
-		go node.keepRenewed()
+		go node.runRenewals()
 
 		time.Sleep(charter.Lifetime / 25)
 		if !node.id.Certificate().Equal(first) {

@@ -59,19 +59,19 @@ func (k *Manager) Serve(ctx context.Context, conn *tls.Conn, reserve func(size i
 	if err := c.receive(&u, charter.MaxBundle); err != nil {
 		return err // mostly that the caller has nothing to add
 	}
-	refusal := refusalOf(k.take(u))
+	refusal := refusalOf(k.mergeUpdate(u))
 	return c.send(answer{Refusal: refusal, Knows: new(k.knowledge())})
 }
 
-// named is how many members an answer names.
-const named = 4
+// maxListed is how many members an answer names.
+const maxListed = 4
 
 func (k *Manager) answer(ctx context.Context, caller *x509.Certificate, h hello) (a answer) {
 	if h.Renew != nil {
-		pass, err := k.serveRenewal(ctx, caller, *h.Renew)
+		issued2, err := k.serveRenewal(ctx, caller, *h.Renew)
 		a.Refusal = refusalOf(err)
 		if err == nil {
-			a.NodeCert = pass.Bytes()
+			a.NodeCert = issued2.Bytes()
 		}
 	}
 
@@ -105,7 +105,7 @@ func (k *Manager) answer(ctx context.Context, caller *x509.Certificate, h hello)
 	if !mayBeBehind {
 		a.Gossip = gossip
 	}
-	for _, m := range k.dialable(named) {
+	for _, m := range k.dialable(maxListed) {
 		a.Members = append(a.Members, m.Addr)
 	}
 	return a

@@ -130,16 +130,16 @@ func TestStrangersUpdateIsBounded(t *testing.T) {
 			return done
 		}
 		for name, own := range callers {
-			begun := time.Now()
+			start := time.Now()
 			<-announce(own, maxOffer+1)
 			largest := announce(own, maxOffer)
 			<-announce(own, maxOffer) // its address has had its share
-			if time.Since(begun) > 0 || len(largest) > 0 {
+			if time.Since(start) > 0 || len(largest) > 0 {
 				t.Errorf("%s: an offer beyond the limits is awaited, or one within them is not", name)
 			}
 			<-largest
-			if held := server.offers.bytes.Taken(); time.Since(begun) != offerTime || held > 0 {
-				t.Errorf("%s: a silent offer ends after %v, and %d bytes stay reserved", name, time.Since(begun), held)
+			if held := server.offers.bytes.Taken(); time.Since(start) != offerTime || held > 0 {
+				t.Errorf("%s: a silent offer ends after %v, and %d bytes stay reserved", name, time.Since(start), held)
 			}
 		}
 	})
@@ -161,7 +161,7 @@ func TestRevokedIssuerCannotMakeTheClusterGossip(t *testing.T) {
 	renewal := must(thief.store.State().Issue(server.store.NodeCert(), key, time.Now()))
 
 	server.spread = nil
-	server.takeOffer(charter.Bundle{NodeCerts: [][]byte{renewal.Bytes()}})
+	server.mergeOffer(charter.Bundle{NodeCerts: [][]byte{renewal.Bytes()}})
 	if len(server.spread) > 0 {
 		t.Error("its renewal of another node's certificate goes to all members")
 	}

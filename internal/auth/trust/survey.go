@@ -14,9 +14,9 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// inquiry collects the confirmations for one Survey. Members confirm in a greeting. Leaves confirm to their homes,
+// surveyor collects the confirmations for one Survey. Members confirm in a greeting. Leaves confirm to their homes,
 // which report them in bulk. A leaf is greeted only if no home reports it, as with release 0.4, or if its homes disagree.
-type inquiry struct {
+type surveyor struct {
 	manager *Manager
 	timeout time.Duration // for a node that does not respond
 	hello   hello
@@ -32,8 +32,8 @@ type confirmation struct {
 	err     error
 }
 
-func (k *Manager) newInquiry(timeout time.Duration) *inquiry {
-	return &inquiry{
+func (k *Manager) newSurveyor(timeout time.Duration) *surveyor {
+	return &surveyor{
 		manager: k, timeout: timeout, hello: hello{Register: true},
 		greeted: make(map[string]confirmation), reports: make(map[string]map[string]bool),
 	}
@@ -41,14 +41,14 @@ func (k *Manager) newInquiry(timeout time.Duration) *inquiry {
 
 // confirm greets a node, and again after a failure that may pass. It records the result, and returns the node's answer
 // if the node has confirmed.
-func (q *inquiry) confirm(ctx context.Context, m Contact, h hello) (o outcome, confirmed bool) {
+func (q *surveyor) confirm(ctx context.Context, m Contact, h hello) (o outcome, confirmed bool) {
 	k := q.manager
 	const attempts = 3
-	pauses := await.Backoff{Min: k.cfg.Grace / 4, Max: k.cfg.Grace}
+	backoff := await.Backoff{Min: k.cfg.Grace / 4, Max: k.cfg.Grace}
 	var c confirmation
 	for range attempts {
 		var isFinal bool
-		o, c.err = k.greetBriefly(ctx, m, h, q.timeout)
+		o, c.err = k.greetWithTimeout(ctx, m, h, q.timeout)
 		switch {
 		case c.err == ErrLegacyPeer, c.err == ErrNoAnswer:
 			isFinal = true
@@ -62,7 +62,7 @@ func (q *inquiry) confirm(ctx context.Context, m Contact, h hello) (o outcome, c
 		case o.Uptime > 0:
 			c.started = time.Now().Add(-o.Uptime)
 		}
-		if c.err == nil || isFinal || !pauses.Sleep(ctx) {
+		if c.err == nil || isFinal || !backoff.Sleep(ctx) {
 			break
 		}
 	}
@@ -74,7 +74,7 @@ func (q *inquiry) confirm(ctx context.Context, m Contact, h hello) (o outcome, c
 
 // followHome records the reports of a home until all its leaves have confirmed, or none has for the inquiry's patience.
 // ask returns nil if the home does not report.
-func (q *inquiry) followHome(ctx context.Context, home string, report *leafReport, ask func(wait time.Duration) *leafReport) {
+func (q *surveyor) followHome(ctx context.Context, home string, report *leafReport, ask func(wait time.Duration) *leafReport) {
 	waiting, cancel := await.Share(ctx, 0.8) // the rest is for the last report, and for the leaves that need a greeting
 	defer cancel()
 	mostConfirmed, progressAt := -1, time.Now()
@@ -95,7 +95,7 @@ func (q *inquiry) followHome(ctx context.Context, home string, report *leafRepor
 }
 
 // noteReport replaces what a home has reported, and returns the number of its leaves that have confirmed.
-func (q *inquiry) noteReport(home string, report *leafReport) (confirmed int) {
+func (q *surveyor) noteReport(home string, report *leafReport) (confirmed int) {
 	leaves := make(map[string]bool)
 	if report != nil {
 		for key := range strings.FieldsSeq(report.Lagging) {
@@ -113,7 +113,7 @@ func (q *inquiry) noteReport(home string, report *leafReport) (confirmed int) {
 }
 
 // askMember confirms a member, and returns the function that waits for the member's leaves.
-func (q *inquiry) askMember(ctx context.Context, m Contact, h hello, digest charter.Digest) (awaitLeaves func()) {
+func (q *surveyor) askMember(ctx context.Context, m Contact, h hello, digest charter.Digest) (awaitLeaves func()) {
 	h.Leaves = &leafQuery{Charter: digest}
 	o, confirmed := q.confirm(ctx, m, h)
 	if !confirmed {
@@ -122,7 +122,7 @@ func (q *inquiry) askMember(ctx context.Context, m Contact, h hello, digest char
 	q.noteReport(m.Name, o.Leaves)
 	return func() {
 		q.followHome(ctx, m.Name, o.Leaves, func(wait time.Duration) *leafReport {
-			o, err := q.manager.greetBriefly(ctx, m, hello{Leaves: &leafQuery{digest, wait}}, q.timeout)
+			o, err := q.manager.greetWithTimeout(ctx, m, hello{Leaves: &leafQuery{digest, wait}}, q.timeout)
 			if err != nil || o.name != m.Name {
 				return nil
 			}
@@ -131,8 +131,8 @@ func (q *inquiry) askMember(ctx context.Context, m Contact, h hello, digest char
 	}
 }
 
-// homesOnLocked returns how many homes of a leaf report that it has confirmed, and how many that it has not. q.mu is held.
-func (q *inquiry) homesOnLocked(leaf Member) (confirming, denying int) {
+// countReportsLocked returns how many homes of a leaf report that it has confirmed, and how many that it has not. q.mu is held.
+func (q *surveyor) countReportsLocked(leaf Member) (confirming, denying int) {
 	for _, home := range leaf.Homes {
 		switch confirmed, reported := q.reports[home][leaf.Key]; {
 		case confirmed:
@@ -145,13 +145,13 @@ func (q *inquiry) homesOnLocked(leaf Member) (confirming, denying int) {
 }
 
 // greetLeaves greets the live leaves that were not greeted yet, and for whose reports needsGreeting holds.
-func (q *inquiry) greetLeaves(ctx context.Context, nodes []Member, needsGreeting func(confirming, denying int) bool) {
+func (q *surveyor) greetLeaves(ctx context.Context, nodes []Member, needsGreeting func(confirming, denying int) bool) {
 	issuers := q.manager.store.State().Issuers() // the CA needs their uptime and their register
 	isDue := func(m Member) bool {
 		q.mu.Lock()
 		defer q.mu.Unlock()
 		_, greeted := q.greeted[m.Name]
-		return m.Alive && !greeted && (slices.Contains(issuers, m.Name) || needsGreeting(q.homesOnLocked(m)))
+		return m.Alive && !greeted && (slices.Contains(issuers, m.Name) || needsGreeting(q.countReportsLocked(m)))
 	}
 	due := slices.DeleteFunc(slices.Clone(nodes), func(m Member) bool { return !m.Leaf || !isDue(m) })
 	inParallel(len(due), func(i int) {
@@ -164,14 +164,14 @@ func (q *inquiry) greetLeaves(ctx context.Context, nodes []Member, needsGreeting
 var errNotConfirmed = errors.New("it has not confirmed to its homes in time")
 
 // resultFor returns the confirmation of a node, if the node was asked.
-func (q *inquiry) resultFor(m Member) (c confirmation, asked bool) {
+func (q *surveyor) resultFor(m Member) (c confirmation, asked bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	c, asked = q.greeted[m.Name]
 	if asked {
 		return c, true
 	}
-	confirming, denying := q.homesOnLocked(m)
+	confirming, denying := q.countReportsLocked(m)
 	if denying > 0 {
 		c.err = errNotConfirmed
 	}
@@ -179,7 +179,7 @@ func (q *inquiry) resultFor(m Member) (c confirmation, asked bool) {
 }
 
 // survey describes the nodes and their confirmations. missing is why nodes may not be the whole cluster.
-func (q *inquiry) survey(nodes []Member, missing error) Survey {
+func (q *surveyor) survey(nodes []Member, missing error) Survey {
 	k := q.manager
 	slices.SortFunc(nodes, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
 	s := Survey{Nodes: make([]Report, len(nodes))}

@@ -24,11 +24,11 @@ import (
 //	caller: update, if the other lacks something
 //	other:  answer, with only what it knows now
 //
-// A caller that is refused may send the update too (stranger.go), and then greets again.
+// A caller that is refused may send the update too (admit.go), and then greets again.
 const Protocol = "parley/greeting"
 
-// earlierProtocol is the one that releases without greetings choose.
-const earlierProtocol = "parley/certified"
+// legacyProtocol is the one that releases without greetings choose.
+const legacyProtocol = "parley/certified"
 
 // hello goes to a node that is not authenticated yet, and has nothing secret.
 type hello struct {

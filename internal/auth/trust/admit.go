@@ -47,8 +47,8 @@ func (k *Manager) recognize(caller *x509.Certificate) (charter.Role, error) {
 // register records the use of an invitation that a peer's certificate proves. After a restore the register may lack that
 // use, and would otherwise let a second machine take the name unnoticed.
 func (k *Manager) register(cert *x509.Certificate) {
-	if pass, err := charter.NodeCertOf(cert); err == nil && k.store.State().IsUnregistered(pass) {
-		k.takeOffer(charter.Bundle{NodeCerts: [][]byte{pass.Bytes()}})
+	if issued2, err := charter.NodeCertOf(cert); err == nil && k.store.State().IsUnregistered(issued2) {
+		k.mergeOffer(charter.Bundle{NodeCerts: [][]byte{issued2.Bytes()}})
 	}
 }
 
@@ -74,8 +74,8 @@ func isRevocation(err error) bool {
 // explain is refusalOf, except that it does not blame a pattern's invitation for the revocation of one name.
 func (k *Manager) explain(caller *x509.Certificate, why error) *Refusal {
 	refusal := refusalOf(why)
-	if pass, err := charter.NodeCertOf(caller); err == nil && isRevocation(why) {
-		refusal.OnlyName = k.store.State().RevokesOnlyName(pass)
+	if issued2, err := charter.NodeCertOf(caller); err == nil && isRevocation(why) {
+		refusal.OnlyName = k.store.State().RevokesOnlyName(issued2)
 	}
 	return refusal
 }
