@@ -11,11 +11,13 @@ import (
 )
 
 // A caller may be unknown only because this node is out of date: it was restored from a backup, was switched off, or
-// has lost its trust file. The caller may be a leaf, which this node cannot dial. So a refusal lets the caller send
-// the editions that this node lacks. The CA's signature makes them valid, whoever sends them; see offer.go.
+// has lost its trust file. The caller may be a leaf, which this node cannot dial. A rejection therefore invites the
+// caller to send the editions that this node lacks. The CA's signature makes them valid regardless of the sender; see
+// offer.go.
 
-// Admit decides whether the caller of a greeting may go on to [Manager.Serve]. It tells a stranger why it is rejected,
-// and takes a newer charter from it. Admit is part of the handshake, whose limits the transport enforces.
+// Admit decides whether the caller of a greeting may proceed to [Manager.Serve]. It sends an unknown caller the
+// reason for the rejection, and accepts a newer charter from it. Admit is part of the handshake, so the transport's
+// handshake limits apply.
 func (k *Manager) Admit(conn *tls.Conn) error {
 	caller := conn.ConnectionState().PeerCertificates[0]
 	_, rejection := k.recognize(caller)
@@ -30,14 +32,14 @@ func (k *Manager) Admit(conn *tls.Conn) error {
 	switch a := k.refuse(caller, h, rejection); {
 	case c.send(a) != nil:
 	case !a.asksForOffer():
-		_, _ = io.CopyN(io.Discard, conn, smallMessage) // the caller hangs up once it has read the reason
+		_, _ = io.CopyN(io.Discard, conn, smallMessage) // the caller disconnects once it has read the reason
 	case k.receiveOffer(conn):
 		return nil
 	}
 	return rejection
 }
 
-// recognize registers the pass of a caller, and returns the caller's role or why it is a stranger.
+// recognize registers the caller's certificate, and returns the caller's role or the reason for rejecting it.
 func (k *Manager) recognize(caller *x509.Certificate) (charter.Role, error) {
 	k.register(caller)
 	role, _, err := k.store.Recognize(k.store.State(), caller)
@@ -52,10 +54,10 @@ func (k *Manager) register(cert *x509.Certificate) {
 	}
 }
 
-// refuse returns the answer to a caller that is no member. If that caller has a charter, the answer asks for it.
+// refuse returns the answer for a caller that is not a member. If the caller has a charter, the answer requests it.
 func (k *Manager) refuse(caller *x509.Certificate, h hello, why error) answer {
 	a := answer{Refusal: k.explain(caller, why)}
-	if len(h.Knows.Charter) == 0 || isRevocation(why) { // no later edition lifts a revocation
+	if len(h.Knows.Charter) == 0 || isRevocation(why) { // no later edition can undo a revocation
 		return a
 	}
 	a.Knows = &knowledge{Charter: k.store.State().SummaryForUnknown(h.Knows.Charter), Lists: h.Knows.Lists}
@@ -63,7 +65,8 @@ func (k *Manager) refuse(caller *x509.Certificate, h hello, why error) answer {
 	return a
 }
 
-// isRevocation reports whether the CA has revoked a caller. The errors of a lost name match identity.ErrRevoked too.
+// isRevocation reports whether err means that the CA has revoked the caller. It avoids errors.Is, because the errors
+// for a lost name also match identity.ErrRevoked.
 func isRevocation(err error) bool {
 	if peer, ok := errors.AsType[*identity.PeerError](err); ok {
 		return peer.Err == identity.ErrRevoked
@@ -71,7 +74,7 @@ func isRevocation(err error) bool {
 	return false
 }
 
-// explain is refusalOf, except that it does not blame a pattern's invitation for the revocation of one name.
+// explain is like refusalOf, but also reports when only the caller's name is revoked, and not its pattern invitation.
 func (k *Manager) explain(caller *x509.Certificate, why error) *Refusal {
 	refusal := refusalOf(why)
 	if issued2, err := charter.NodeCertOf(caller); err == nil && isRevocation(why) {

@@ -17,10 +17,10 @@ import (
 	"github.com/parley-mesh/parley/internal/net/middlebox"
 )
 
-// ErrLegacyPeer means that a node knows no greetings.
+// ErrLegacyPeer means that the peer runs a release that does not support greetings.
 var ErrLegacyPeer = errors.New("it runs an older release; upgrade it")
 
-// DialError means that no connection was made.
+// DialError means that the peer could not be dialed.
 type DialError struct{ Err error }
 
 func (e *DialError) Error() string { return e.Err.Error() }
@@ -29,14 +29,14 @@ func (e *DialError) Unwrap() error { return e.Err }
 // greetingClient is the caller's side of a greeting.
 type greetingClient struct {
 	channel
-	peer  *x509.Certificate // the other side has proven its key. Nothing else is checked
-	ctx   context.Context   // ends with the greeting
+	peer  *x509.Certificate // the peer has proven that it holds this certificate's key; nothing else is verified
+	ctx   context.Context   // done when the greeting is closed or times out
 	close func()
 }
 
 type dialer func(context.Context, Contact) (net.Conn, error)
 
-// open connects and shakes hands. The greeting ends with ctx, or after maxGreeting.
+// open dials a node and performs the TLS handshake. The greeting is closed when ctx is done, or after maxGreeting.
 func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*greetingClient, error) {
 	opening, cancel := context.WithTimeout(ctx, pieceTime)
 	defer cancel()
@@ -46,7 +46,7 @@ func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*greet
 	}
 	own.MinVersion = tls.VersionTLS13
 	own.NextProtos = []string{Protocol, legacyProtocol}
-	own.InsecureSkipVerify = true // the answer brings what the check needs
+	own.InsecureSkipVerify = true // verified later, because the answer may contain the charter that is needed to do so
 	own.VerifyConnection = nil
 	conn, err := middlebox.Handshake(opening, raw, own, true)
 	if err != nil {
@@ -76,7 +76,8 @@ func (c *greetingClient) ask(message any) (a answer, err error) {
 	return a, nil
 }
 
-// sendLegacyPing sends a request of another protocol, and waits for the start of its answer.
+// sendLegacyPing sends a request that an older release understands, and waits for the first byte of the answer; see
+// Config.Ping.
 func (c *greetingClient) sendLegacyPing(request []byte, timeout time.Duration) {
 	_ = c.conn.SetDeadline(time.Now().Add(timeout))
 	if _, err := c.conn.Write(request); err == nil {
@@ -84,34 +85,35 @@ func (c *greetingClient) sendLegacyPing(request []byte, timeout time.Duration) {
 	}
 }
 
-// outcome is what a greeting has brought.
+// outcome is the result of a greeting.
 type outcome struct {
 	answer
-	peer *x509.Certificate // nil unless the node has answered, if only as an earlier release
-	name string            // of peer, if that is a member
+	peer *x509.Certificate // nil unless the peer answered or turned out to run an older release
+	name string            // the peer's name, if it is a member
 
-	updated     bool // the peer has taken an update
-	deltaFailed bool // in either direction
+	updated     bool // the peer accepted an update from this node
+	deltaFailed bool // a delta did not apply, in either direction
 
-	leaderDone <-chan struct{} // not nil if the peer has withheld a change; see lead.go
+	leaderDone <-chan struct{} // non-nil if the peer withheld a change; see lead.go
 }
 
-// progress is how far a greeting has come. It tells a far node from a silent one.
+// progress records how far a greeting has advanced, which distinguishes a high-latency peer from an unresponsive one.
 type progress struct {
-	trip      time.Duration     // that the dial has taken
-	dialed    bool              // it has succeeded
-	connected *x509.Certificate // the peer's, after the handshake
+	trip      time.Duration     // duration of the dial
+	dialed    bool              // the dial succeeded
+	connected *x509.Certificate // the peer's certificate, once the handshake is complete
 }
 
 func (p progress) isInHandshake() bool { return p.dialed && p.connected == nil }
 
 // handshakeTime returns how long the dial and the handshake may take together.
 func (p progress) handshakeTime(timeout time.Duration) time.Duration {
-	const trips = 5 // two are needed
+	const trips = 5 // two are needed; the rest is a margin
 	return max(timeout, trips*p.trip)
 }
 
-// greet swaps what this node and another lack.
+// greet exchanges with another node whatever either side lacks, repeating the greeting where necessary. It reports
+// progress to note.
 func (k *Manager) greet(ctx context.Context, to Contact, h hello, note func(progress)) (outcome, error) {
 	o, err := k.greetOnce(ctx, to, h, note)
 	h.isRepeated = true
@@ -124,7 +126,7 @@ func (k *Manager) greet(ctx context.Context, to Contact, h hello, note func(prog
 		o, err = k.greetOnce(ctx, to, h, note)
 	}
 	if o.updated && o.Refusal != nil {
-		// The other node may have refused only because it lacked the update.
+		// The peer may have rejected this node only because it lacked the update.
 		return k.greetOnce(ctx, to, h, note)
 	}
 	return o, err
@@ -147,13 +149,15 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 	leaderDone, release := k.lead.take()
 	defer release()
 	if leaderDone != nil && !h.isRepeated && h.Renew == nil {
-		// A catch-up does not wait long for an unknown peer, so that peer's answer must be complete.
+		// Let only a known member withhold a change. A catch-up does not wait long for an unknown peer, so its first
+		// answer must be complete.
 		_, unknown := k.member(k.store.State(), c.peer)
 		h.Follower = unknown == nil
 	}
 	h.Knows = k.knowledge()
 	h.Knows.Deltas = !h.avoidsDeltas
-	// In a mass enrollment the registers of two issuers always differ, and each forwarded request would fetch most of one.
+	// Do not ask for the register in a forwarded request. During a mass enrollment, the registers of two issuers
+	// always differ, and each request would fetch most of one.
 	isForwarded := h.Renew != nil && h.Renew.For != nil
 	h.Register = h.Register || k.isIssuer() && !isForwarded
 	o.answer, err = c.ask(h)
@@ -177,11 +181,11 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 		return o, cmp.Or(o.Refusal, &Refusal{Reason: "nothing"})
 	}
 
-	known := k.store.State() // the secrets come from the state that has checked the peer
+	known := k.store.State() // take the secrets from the same state that verifies the peer
 	o.name, err = k.member(known, c.peer)
 	switch {
 	case err != nil && o.Refusal != nil:
-		return o, o.Refusal // neither knows the other, and this node's charter is not for strangers
+		return o, o.Refusal // neither node knows the other, and this node must not reveal its charter to an unknown peer
 	case err != nil:
 		return o, err
 	}
@@ -197,8 +201,8 @@ func (k *Manager) greetOnce(ctx context.Context, to Contact, h hello, note func(
 	return o, nil
 }
 
-// bringUpToDate sends a member what it lacks. Entries of the register can wait, unless the member has refused this
-// node: it may not know the issuer of this node's certificate.
+// bringUpToDate sends a member what it lacks. Register entries alone do not justify an update, unless the member has
+// rejected this node: it may not know the issuer of this node's certificate.
 func (k *Manager) bringUpToDate(c *greetingClient, known *charter.State, h hello, o *outcome) error {
 	theirs := *o.Knows
 	theirs.Deltas = theirs.Deltas && !h.avoidsDeltas
@@ -213,19 +217,19 @@ func (k *Manager) bringUpToDate(c *greetingClient, known *charter.State, h hello
 	o.deltaFailed = o.deltaFailed || u.Delta != nil && receipt.Refusal != nil
 	o.Knows = cmp.Or(receipt.Knows, o.Knows)
 	if o.Refusal != nil && receipt.Refusal != nil && receipt.Refusal.Final {
-		o.Refusal = receipt.Refusal // the update has given it a better reason
+		o.Refusal = receipt.Refusal // after the update, the peer has a more accurate reason
 	}
 	o.Refusal = cmp.Or(o.Refusal, receipt.Refusal)
 	return err
 }
 
-// member returns the name of a member that is not revoked. Its pass may have expired.
+// member returns the name in cert if it belongs to a member that is not revoked. The certificate may have expired.
 func (k *Manager) member(known *charter.State, cert *x509.Certificate) (string, error) {
 	role, _, err := k.store.Recognize(known, cert)
 	if err != nil {
 		return "", err
 	}
-	_, peer, _ := identity.PeerOf(cert) // it was recognized
+	_, peer, _ := identity.PeerOf(cert) // cannot fail: Recognize has parsed it
 	if role != charter.Member {
 		return "", &identity.PeerError{Name: peer.Name, Err: charter.ErrUnknownIssuer}
 	}
@@ -241,7 +245,7 @@ func (k *Manager) knowledge() knowledge {
 	return own
 }
 
-// updateFor returns what a member lacks.
+// updateFor returns the update for a member that has reported theirs.
 func (k *Manager) updateFor(known *charter.State, theirs knowledge, wholeRegister bool) (u update) {
 	if wholeRegister {
 		u.Bundle = known.MissingFrom(theirs.Charter)
@@ -249,7 +253,7 @@ func (k *Manager) updateFor(known *charter.State, theirs knowledge, wholeRegiste
 		u.Bundle = known.Essentials(theirs.Charter)
 	}
 	if digest := known.Digest(); slices.Contains(theirs.Former, charter.ID(digest[:])) {
-		u.Editions = nil // the member has replaced them
+		u.Editions = nil // the member already has later editions
 	}
 	if len(u.Editions) == 0 && !theirs.LacksKey {
 		u.Secrets = nil
@@ -269,7 +273,8 @@ func (k *Manager) updateFor(known *charter.State, theirs knowledge, wholeRegiste
 // ErrNoAnswer means that a node has not completed the handshake in time.
 var ErrNoAnswer = errors.New("it does not respond")
 
-// greetWithTimeout is greet for a node that may be dead or frozen.
+// greetWithTimeout is like greet, but fails with ErrNoAnswer if the node does not complete the handshake in time. Use
+// it for a node that may be dead or frozen.
 func (k *Manager) greetWithTimeout(ctx context.Context, to Contact, h hello, timeout time.Duration) (outcome, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -283,7 +288,7 @@ func (k *Manager) greetWithTimeout(ctx context.Context, to Contact, h hello, tim
 	})
 }
 
-// largeAnswer is the size beyond which an answer needs its sender's turn.
+// largeAnswer is the size above which reading an answer requires a reservation; see reserveLargeAnswer.
 const largeAnswer = 256 << 10
 
 // reserveLargeAnswer bounds the memory for answers: the node reads one large answer per member at a time, and one for
@@ -297,7 +302,7 @@ func (k *Manager) reserveLargeAnswer(ctx context.Context, name string) bool {
 	return true
 }
 
-// limitAnswers makes a call wait for its peer's turn before it reads a large answer.
+// limitAnswers makes c call reserveLargeAnswer before it reads a large answer.
 func (k *Manager) limitAnswers(c *greetingClient) {
 	reserveOnce := sync.OnceValue(func() bool {
 		name, _ := k.member(k.store.State(), c.peer)

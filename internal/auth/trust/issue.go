@@ -15,14 +15,14 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// This file finds an issuer for a request, and is one.
+// This file forwards certificate requests to an issuer, and serves them if this node is one.
 
 var (
 	errNotAdopted = errors.New(`the charter does not list its certificate; admit the node with "parley ca invite NAME"`)
 	errNoIssuer   = errors.New(`no issuer is alive; start one, or appoint one with "parley ca issuer NAME"`)
 )
 
-// obtainTime bounds the search for an issuer, so that the caller of a seed still hears the reason.
+// obtainTime limits the search for an issuer, so that a seed can report the failure before its caller times out.
 const obtainTime = pieceTime - 3*time.Second
 
 func (k *Manager) isIssuer() bool {
@@ -33,7 +33,8 @@ func (k *Manager) holdsIssuersKey() bool {
 	return k.store.State().Issues(charter.KeyOf(k.id.Certificate().PublicKey))
 }
 
-// serveRenewal gets the caller a pass. A request that a member has passed on goes no further.
+// serveRenewal obtains a certificate for the caller. A request that a member has already forwarded is not forwarded
+// again.
 func (k *Manager) serveRenewal(ctx context.Context, caller *x509.Certificate, r renewal) (*charter.NodeCert, error) {
 	ctx, cancel := context.WithTimeout(ctx, obtainTime)
 	defer cancel()
@@ -50,8 +51,8 @@ func (k *Manager) serveRenewal(ctx context.Context, caller *x509.Certificate, r 
 	return k.issue(ctx, presented, r.Clock)
 }
 
-// obtain asks the issuers in turn. Their order depends on the name alone, so that one of them sees all uses of an
-// invitation, and each renews its share of the nodes.
+// obtain requests a certificate from each issuer until one succeeds. The order depends only on the node's name, so
+// that the same issuer sees all uses of an invitation, and renewals are spread across the issuers.
 func (k *Manager) obtain(ctx context.Context, presented *x509.Certificate, clock int64) (*charter.NodeCert, error) {
 	role, request, err := k.requestOf(presented)
 	if err != nil {
@@ -67,7 +68,7 @@ func (k *Manager) obtain(ctx context.Context, presented *x509.Certificate, clock
 		}
 	}
 	for i, issuer := range issuers {
-		share := 0.5 // so that a silent issuer leaves time for the next
+		share := 0.5 // so that an unresponsive issuer leaves time for the next
 		if i == len(issuers)-1 {
 			share = 1
 		}
@@ -79,7 +80,8 @@ func (k *Manager) obtain(ctx context.Context, presented *x509.Certificate, clock
 			issued2, err = k.askFor(ctx, issuer, request, renewal{Clock: clock, For: presented.Raw})
 		}
 		cancel()
-		// On a member the charter decides, so no stolen issuer can keep it from the others.
+		// Accept a final rejection only for an applicant. For a member, the charter decides, so a compromised issuer
+		// cannot stop it from asking the others.
 		if err == nil || role == charter.Applicant && refusalOf(err).Final {
 			return issued2, err
 		}
@@ -104,7 +106,7 @@ func (k *Manager) requestOf(presented *x509.Certificate) (charter.Role, *charter
 	return role, request, err
 }
 
-// issuersFor returns the live issuers, this node included.
+// issuersFor returns the live issuers, including this node, in the order in which name should ask them.
 func (k *Manager) issuersFor(name string) (issuers []Contact) {
 	for _, issuer := range k.store.State().Issuers() {
 		if m, listed := k.node.Find(issuer); listed && m.Alive && issuer != k.id.Name() {
@@ -119,7 +121,7 @@ func (k *Manager) issuersFor(name string) (issuers []Contact) {
 	return issuers
 }
 
-// askFor returns the pass that another node gives, if that is the one that was asked for.
+// askFor requests a certificate from another node, and verifies that the result matches the request.
 func (k *Manager) askFor(ctx context.Context, from Contact, request *charter.NodeCert, r renewal) (*charter.NodeCert, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, briefGreeting, errSlow)
 	defer cancel()
@@ -129,19 +131,19 @@ func (k *Manager) askFor(ctx context.Context, from Contact, request *charter.Nod
 	}
 	issued2, err := checkIssued(k.store.State(), request, o.NodeCert, r.Clock)
 	if err == nil {
-		_, err = k.store.Merge(charter.Bundle{NodeCerts: [][]byte{o.NodeCert}}) // its issuer spreads it
+		_, err = k.store.Merge(charter.Bundle{NodeCerts: [][]byte{o.NodeCert}}) // the issuer broadcasts it, so this node need not
 	}
 	return issued2, err
 }
 
-// checkIssued reads the answer to a request.
+// checkIssued parses an issued certificate, and verifies that it is valid and matches the request.
 func checkIssued(known *charter.State, request *charter.NodeCert, issued []byte, clock int64) (*charter.NodeCert, error) {
 	issued2, err := charter.ParseNodeCert(request.Cluster, issued)
 	if err == nil {
 		_, err = known.Check(issued2)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("its response is not valid: %v", err) // not wrapped: it is no verdict on the request
+		return nil, fmt.Errorf("its response is not valid: %v", err) // not wrapped, so that it cannot be mistaken for a final rejection
 	}
 	life := known.Charter().Lifetime
 	switch {
@@ -155,11 +157,12 @@ func checkIssued(known *charter.State, request *charter.NodeCert, issued []byte,
 	return issued2, nil
 }
 
-// clockTolerance is by how much the clocks of an issuer and a node may differ: a day, which covers a wrong time zone.
-// An issuer that is further off would hand out passes that have expired, and is passed over.
+// clockTolerance returns how far the clocks of an issuer and a node may differ. With the default lifetime, that is a
+// day, which covers a wrong time zone. An issuer that is further off would issue expired certificates, and is
+// skipped.
 func clockTolerance(life time.Duration) time.Duration { return max(life/30, obtainTime) }
 
-// issue signs a pass with this node's key.
+// issue signs a certificate with this node's key.
 func (k *Manager) issue(ctx context.Context, presented *x509.Certificate, clock int64) (*charter.NodeCert, error) {
 	role, request, err := k.requestOf(presented)
 	if err != nil {
@@ -169,7 +172,7 @@ func (k *Manager) issue(ctx context.Context, presented *x509.Certificate, clock 
 		return nil, fmt.Errorf("the time on %s is %s, but on %s it is %s; correct the wrong clock",
 			request.Name, theirs.UTC().Format(time.RFC3339), k.id.Name(), time.Now().UTC().Format(time.RFC3339))
 	}
-	if role == charter.Applicant && k.cfg.Gate.Await(ctx) != nil { // the invitation may have been used meanwhile
+	if role == charter.Applicant && k.cfg.Gate.Await(ctx) != nil { // catch up first: the invitation may have been used while this node was away
 		return nil, errors.New("it has only just rejoined the cluster")
 	}
 	if role == charter.Applicant {

@@ -6,20 +6,21 @@ import (
 	"time"
 )
 
-// A node that starts or wakes greets several members at once, and each would send it the same changes. So one greeting
-// leads, and the others ask the members to withhold a large change. They are repeated once the leader has finished.
+// A node that starts or resumes greets several members concurrently, and each would send it the same changes. One
+// greeting is therefore the leader, and the others ask their peers to withhold a large change. Those greetings are
+// repeated once the leader has finished.
 
 // maxDuplicate is the size of a change, in bytes, beyond which repeating a greeting costs less than receiving it twice.
 const maxDuplicate = 8 << 10
 
-// lead is held by the greeting that accepts large changes.
+// lead elects the one greeting that accepts large changes.
 type lead struct {
 	mu   sync.Mutex
-	done chan struct{} // nil while no greeting leads
+	done chan struct{} // nil while there is no leader
 }
 
-// take makes the caller the leader until it calls release. If there is a leader already, take returns a channel that is
-// closed when that has finished.
+// take makes the caller the leader until it calls release. If there already is a leader, take returns a channel that
+// is closed when the leader finishes.
 func (l *lead) take() (leaderDone <-chan struct{}, release func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -35,7 +36,8 @@ func (l *lead) take() (leaderDone <-chan struct{}, release func()) {
 	})
 }
 
-// awaitLeader has a time limit, because the leader's peer may be a revoked node that stalls.
+// awaitLeader waits for the leader to finish. It has a time limit, because the leader's peer may be a revoked node
+// that stalls.
 func (k *Manager) awaitLeader(ctx context.Context, done <-chan struct{}) {
 	select {
 	case <-done:
@@ -44,7 +46,7 @@ func (k *Manager) awaitLeader(ctx context.Context, done <-chan struct{}) {
 	}
 }
 
-// changeSize returns about how many bytes the editions of an update have.
+// changeSize returns the approximate size in bytes of the editions or delta in u.
 func (u update) changeSize() (size int) {
 	if u.Delta != nil {
 		size = len(u.Delta.Entries)

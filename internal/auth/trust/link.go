@@ -7,22 +7,22 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// A leaf follows the charter on the control connections that it already has to its homes, so a change costs it no
-// handshake. link_leaf.go has the leaf's end of such a link, and link_home.go the home's.
+// A leaf receives charter changes over its existing control connections to its homes, so a change costs it no
+// handshake. This exchange is called a link. link_leaf.go implements the leaf's side, and link_home.go the home's.
 //
-// Both ends announce their position, and again after each change. A leaf that is behind requests the change from one
-// home. Its next position confirms that the change is in force. Whatever a small delta cannot settle is left to a
-// greeting, which the leaf starts.
+// Both sides announce their position initially and after each change. A leaf that is behind requests the change from
+// one home. The next position that the leaf announces confirms that it has applied the change. If a small delta is
+// not enough, the leaf starts a greeting.
 //
 // The first byte of a message is its kind. Readers ignore unknown kinds, and bytes after a position.
 const (
-	msgPosition = 1 // a position
-	msgRequest  = 2 // from the leaf: the position that the update is for
-	msgUpdate   = 3 // from the home: a charter.Bundle in JSON, or nothing if the leaf must greet it instead
+	msgPosition = 1 // the sender's position
+	msgRequest  = 2 // from the leaf: its position, to which the update must apply
+	msgUpdate   = 3 // from the home: a charter.Bundle in JSON, or nothing if the leaf must start a greeting instead
 )
 
-// maxLinkUpdate limits a msgUpdate, of which a home may hold one for every leaf at the same time. Compared with a larger
-// update a handshake costs little, and greetings have a memory budget.
+// maxLinkUpdate limits the size of a msgUpdate, because a home may buffer one for every leaf at the same time. Larger
+// updates use a greeting, which has a memory budget and whose handshake is cheap by comparison.
 const maxLinkUpdate = 64 << 10
 
 // position summarizes the part of a charter.State that leaves need. It is encoded as the stamp (8 bytes, big endian),
@@ -66,8 +66,8 @@ func parseLinkMessage(b []byte) (kind byte, p position, err error) {
 	return kind, position{charter.Stamp(binary.BigEndian.Uint64(b)), charter.Digest(b[8:]), charter.ID(b[40:]), b[48]&1 != 0}, nil
 }
 
-// mayAddTo reports whether a node at p probably has something that a node at other lacks. It misses the older branch of
-// a fork, which a greeting brings later.
+// mayAddTo reports whether a node at p probably has something that a node at other lacks. It does not detect the
+// older branch of a fork, which a later greeting delivers.
 func (p position) mayAddTo(other position) bool {
 	if p.digest != other.digest {
 		return p.stamp > other.stamp

@@ -12,13 +12,13 @@ import (
 
 // Leaf describes a leaf or an observer that has a control connection to this node.
 type Leaf struct {
-	Key   string       // of its instance; empty for an observer, whose confirmation nobody needs
-	Seal  []byte       // of its record
-	Send  func([]byte) // queues a message or closes the connection, and does not block
+	Key   string       // instance key; empty for an observer, whose confirmation is not needed
+	Seal  []byte       // seal of the leaf's record
+	Send  func([]byte) // queues a message or closes the connection; never blocks
 	Check func() error // verifies the certificate of the connection against the current identity
 }
 
-// LeafLink is a home's end of a link.
+// LeafLink is the home's side of a link to one leaf.
 type LeafLink struct {
 	manager *Manager
 	leaf    Leaf
@@ -28,15 +28,14 @@ type LeafLink struct {
 	announced position
 }
 
-// leafLinks holds the links of a home.
 type leafLinks struct {
-	mu       sync.Mutex // the node may hold its own lock, so it is not called under this one
+	mu       sync.Mutex // never call the node while holding mu, because the node may call in with its own lock held
 	links    map[*LeafLink]bool
-	position position // that the links have been told
+	position position // the position last announced on all links
 }
 
-// AddLeaf returns the link for a connection. Nothing is sent before the leaf's first message. Close must follow.
-// Neither AddLeaf nor Close calls the node.
+// AddLeaf returns the link for a leaf's connection, which the caller must Close. Nothing is sent before the leaf's
+// first message. Neither AddLeaf nor Close calls the node.
 func (k *Manager) AddLeaf(leaf Leaf) *LeafLink {
 	l := &LeafLink{manager: k, leaf: leaf}
 	k.leaves.mu.Lock()
@@ -45,7 +44,7 @@ func (k *Manager) AddLeaf(leaf Leaf) *LeafLink {
 	return l
 }
 
-// Close forgets the link.
+// Close unregisters the link.
 func (l *LeafLink) Close() {
 	all := &l.manager.leaves
 	all.mu.Lock()
@@ -53,7 +52,7 @@ func (l *LeafLink) Close() {
 	delete(all.links, l)
 }
 
-// Receive handles a message of the leaf. After an error the connection must be closed.
+// Receive handles a message from the leaf. After an error, the caller must close the connection.
 func (l *LeafLink) Receive(message []byte) error {
 	kind, theirs, err := parseLinkMessage(message)
 	switch {
@@ -79,13 +78,14 @@ func (l *LeafLink) notePosition(theirs position) {
 	if !isFirst {
 		return
 	}
-	// Leaves do not keep each other's entries of the register, so a restored home must learn each from its leaf.
+	// Leaves do not store each other's register entries, so a restored home must learn each entry from the leaf
+	// itself.
 	if cert := k.store.SealedBy(l.leaf.Seal); cert != nil {
 		k.register(cert)
 	}
 }
 
-// announceLocked announces this node's position, unless the leaf has it. leafLinks.mu is held.
+// announceLocked sends this node's position, unless the leaf already has it. leafLinks.mu is held.
 func (l *LeafLink) announceLocked(own position) {
 	if l.theirs != nil && l.announced != own {
 		l.announced = own
@@ -94,7 +94,8 @@ func (l *LeafLink) announceLocked(own position) {
 }
 
 func (l *LeafLink) sendUpdate(theirs position) error {
-	// The state is read first and the leaf is checked last, so no key is newer than the check.
+	// Read the state before checking the leaf, so that the update cannot contain a gossip key that is newer than the
+	// check.
 	known := l.manager.store.State()
 	l.manager.store.Apply()
 	if err := l.leaf.Check(); err != nil {
@@ -123,7 +124,7 @@ func linkUpdate(known *charter.State, theirs position) []byte {
 	return nil
 }
 
-// runLeafLinks announces each new position, until the node stops.
+// runLeafLinks announces each new position to the leaves, until the node stops.
 func (k *Manager) runLeafLinks() {
 	for {
 		changed := k.store.Changed()
@@ -156,7 +157,7 @@ func (k *Manager) informLeaves() {
 // leafQuery asks a home which of its leaves have confirmed a charter.
 type leafQuery struct {
 	Charter charter.Digest `json:"charter"`
-	Wait    time.Duration  `json:"wait,omitempty"` // for the others, at most maxLeafWait
+	Wait    time.Duration  `json:"wait,omitempty"` // how long to wait for the remaining leaves; at most maxLeafWait
 }
 
 // maxLeafWait leaves time for the answer within pieceTime.
@@ -165,13 +166,13 @@ const maxLeafWait = pieceTime / 2
 // leafReport answers a leafQuery. It lists the keys of the leaves that have a link, separated by spaces, because
 // charter.Decode limits the elements of arrays.
 type leafReport struct {
-	Confirmed string `json:"confirmed,omitempty"` // they have the charter and its gossip key
+	Confirmed string `json:"confirmed,omitempty"` // leaves that have the charter and its gossip key
 	Lagging   string `json:"lagging,omitempty"`
 }
 
-// reportLeaves returns when all leaves have confirmed, or the query's time is over.
+// reportLeaves waits until all leaves have confirmed or q.Wait has passed, and returns their status.
 func (k *Manager) reportLeaves(ctx context.Context, q leafQuery) *leafReport {
-	const interval = 50 * time.Millisecond // thousands of leaves confirm each second, so none of them wakes this loop
+	const interval = 50 * time.Millisecond // poll, because thousands of leaves may confirm each second
 	ctx, cancel := context.WithTimeout(ctx, min(q.Wait, maxLeafWait))
 	defer cancel()
 	for ctx.Err() == nil && k.leaves.isAnyLagging(q.Charter) {

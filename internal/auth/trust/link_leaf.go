@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// HomeLink is a leaf's end of a link.
+// HomeLink is the leaf's side of a link to one home.
 type HomeLink struct {
 	manager *Manager
 	home    Contact
@@ -20,21 +20,20 @@ type HomeLink struct {
 	theirs    *position // nil before the home's first message
 	announced position
 
-	asked     [2]position // this node's and the home's, at the latest request
+	asked     [2]position // this node's and the home's positions at the latest request
 	askedAt   time.Time
-	isAwaited bool   // that request has no response yet
+	isAwaited bool   // the latest request has no response yet
 	update    []byte // the response, until runHomeLinks merges it
 
-	greetAt    time.Time // zero while the positions agree
+	greetAt    time.Time // when to start a greeting; zero while the positions agree
 	greetings  await.Backoff
 	isGreeting bool
 }
 
-// homeLinks holds the links of a leaf.
 type homeLinks struct {
 	changed await.Notifier
 
-	mu    sync.Mutex // the node may hold its own lock, so it is not called under this one
+	mu    sync.Mutex // never call the node while holding mu, because the node may call in with its own lock held
 	links []*HomeLink
 }
 
@@ -52,22 +51,24 @@ func (all *homeLinks) isEmpty() bool {
 	return len(all.links) == 0
 }
 
-// AddHome returns the link for a control connection that this leaf or observer has dialed. send queues a message or
-// closes the connection, and does not block. Close must follow. Neither AddHome nor Close calls the node.
+// AddHome returns the link for a control connection that this leaf or observer has dialed. The caller must Close the
+// link. send must queue a message or close the connection, without blocking. Neither AddHome nor Close calls the
+// node.
 func (k *Manager) AddHome(home Contact, send func([]byte)) *HomeLink {
-	// A home that is merely late catches up within settleTime, and all its leaves would greet it at once.
+	// Wait at least settleTime before greeting: a home that is merely late catches up by then, and would otherwise be
+	// greeted by all its leaves together.
 	l := &HomeLink{manager: k, home: home, send: send, greetings: await.Backoff{Min: k.settleTime(), Max: 50 * k.settleTime()}}
 	k.homes.change(func() { k.homes.links = append(k.homes.links, l) })
 	return l
 }
 
-// Close forgets the link.
+// Close unregisters the link.
 func (l *HomeLink) Close() {
 	all := &l.manager.homes
 	all.change(func() { all.links = slices.DeleteFunc(all.links, func(other *HomeLink) bool { return other == l }) })
 }
 
-// Receive handles a message of the home, and does not block. After an error the connection must be closed.
+// Receive handles a message from the home, and does not block. After an error, the caller must close the connection.
 func (l *HomeLink) Receive(message []byte) error {
 	kind, theirs, err := parseLinkMessage(message)
 	if err != nil {
@@ -89,15 +90,15 @@ func (l *HomeLink) Receive(message []byte) error {
 	return nil
 }
 
-// greetSoonLocked is for a difference that only a greeting can settle. Repeated greetings keep their backoff, whatever
-// the home says. homeLinks.mu is held.
+// greetSoonLocked schedules a greeting for a difference that the link cannot resolve. It does nothing during a
+// backoff, so that a home cannot cause a flood of greetings. homeLinks.mu is held.
 func (l *HomeLink) greetSoonLocked() {
 	if l.greetings.Delay() == l.greetings.Min {
 		l.greetAt = time.Now().Add(rand.N(l.manager.cfg.Grace + 1))
 	}
 }
 
-// greetHomesSoon passes on news that has not come from any other node.
+// greetHomesSoon schedules a greeting to each home, to pass on a change that only this node has.
 func (k *Manager) greetHomesSoon() {
 	k.homes.change(func() {
 		for _, l := range k.homes.links {
@@ -114,7 +115,7 @@ func (k *Manager) runHomeLinks() {
 		if !k.homes.isEmpty() {
 			k.mergeUpdates()
 			own := positionOf(k.store.State())
-			k.apply() // the position confirms that the charter is in force
+			k.apply() // apply before announcing, because the position confirms that the charter is in effect
 			if due := k.advanceLinks(own); !due.IsZero() {
 				next = time.After(time.Until(due))
 			}
@@ -152,14 +153,14 @@ func (k *Manager) mergeUpdates() {
 	}
 }
 
-// maxQueueTime bounds the additional time that a home with thousands of leaves gets for a response, since all of them
-// ask together. It leaves time to learn of a revocation from the other home within 30 s.
+// maxQueueTime limits the extra response time that is allowed to a home with thousands of leaves, which all ask at
+// the same time. It is short enough for a leaf to learn of a revocation from its other home within 30 s.
 const maxQueueTime = 10 * time.Second
 
 func (k *Manager) queueTime() time.Duration { return min(k.node.RedialWindow(), maxQueueTime) }
 
-// advanceLinks sends the positions and the request that are due, and starts the greetings. It returns when it must be
-// called again, or the zero time.
+// advanceLinks sends the positions and the request that are due, and starts any greetings. It returns the time at
+// which it must be called again, or the zero time.
 func (k *Manager) advanceLinks(own position) (due time.Time) {
 	var toGreet []*HomeLink
 	queueTime := k.queueTime()
@@ -197,9 +198,9 @@ func (k *Manager) advanceLinks(own position) (due time.Time) {
 	return due
 }
 
-// requestLocked asks one home for what this node lacks, so that the change arrives once. A home that does not respond
-// within timeout cannot hold back the other, which it might do to hide its own revocation. requestLocked
-// returns when the pending request's time is over, or the zero time. homeLinks.mu is held.
+// requestLocked asks only one home for what this node lacks, so that the change arrives once. After timeout it asks
+// another, so that a home cannot hide its own revocation by not responding. It returns when the pending request times
+// out, or the zero time if there is none. homeLinks.mu is held.
 func (k *Manager) requestLocked(own position, timeout time.Duration) (due time.Time) {
 	var chosen *HomeLink
 	for _, l := range k.homes.links {
@@ -222,12 +223,13 @@ func (k *Manager) requestLocked(own position, timeout time.Duration) (due time.T
 
 func (l *HomeLink) greet() {
 	k := l.manager
-	_, _ = k.greetWithTimeout(k.ctx, l.home, hello{offersRegister: true}, 2*k.cfg.Timeout) // repeated while the positions differ
+	_, _ = k.greetWithTimeout(k.ctx, l.home, hello{offersRegister: true}, 2*k.cfg.Timeout) // retried while the positions differ
 	k.homes.change(func() { l.isGreeting = false })
 }
 
-// awaitHomes gives the homes time to bring a change that they have announced, and reports whether the state has changed.
-// Without it, every leaf that is late for a gossip key would add a greeting to the load of its homes.
+// awaitHomes gives the homes time to deliver a change that they have announced, and reports whether the state has
+// changed. Without this wait, every leaf that is late in receiving a gossip key would add a greeting to its homes'
+// load.
 func (k *Manager) awaitHomes(changed <-chan struct{}) bool {
 	own := positionOf(k.store.State())
 	k.homes.mu.Lock()

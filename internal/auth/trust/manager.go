@@ -27,7 +27,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
 )
 
-// Contact is a node to greet.
+// Contact identifies a node to greet.
 type Contact struct {
 	Name string // empty for a seed
 	Addr netip.AddrPort
@@ -41,26 +41,27 @@ func (c Contact) String() string {
 	return c.Name
 }
 
-// Member is a node of the member list.
+// Member is an entry in the node's member list.
 type Member struct {
 	Contact
-	Key    string   // of its instance
-	Homes  []string // of a leaf
-	Status string   // as the list shows it
+	Key    string   // instance key
+	Homes  []string // set for a leaf
+	Status string   // as shown in the member list
 	Alive  bool
-	Seal   []byte // of its record
+	Seal   []byte // seal of the member's record
 }
 
-// Node is what a Manager needs of its node.
+// Node is the part of a cluster node that a Manager uses.
 type Node interface {
 	// Dial connects to a gossip port, without TLS.
 	Dial(context.Context, Contact) (net.Conn, error)
 
-	// Members returns the other members, also those that have departed, in random order. It omits the leaves, and its
-	// cost does not depend on them.
+	// Members returns the other members, including departed ones, in random order. It omits leaves, and its cost does
+	// not depend on their number.
 	Members() []Member
 
-	// Nodes is Members with the leaves. On a leaf, it has all of them only for a while after AwaitLeaves.
+	// Nodes is like Members, but includes leaves. On a leaf, the result is complete only for a while after
+	// AwaitLeaves.
 	Nodes() []Member
 	AwaitLeaves(context.Context) error
 
@@ -71,39 +72,41 @@ type Node interface {
 	// IsAlone reports whether no other node is alive.
 	IsAlone() bool
 
-	// Remembered returns some members of earlier times.
+	// Remembered returns some previously known members.
 	Remembered() []Contact
 
-	// Apply returns when the node's record and its member list agree with the identity.
+	// Apply updates the node's record and member list to match the identity, and returns when that is done.
 	Apply()
 
-	// MergeLists takes published revocation lists.
+	// MergeLists merges published revocation lists.
 	MergeLists(signed []byte)
 
 	// Broadcast sends a change of Shared to all members and issuers.
 	Broadcast(change []byte)
 
-	// GossipKey returns the key that the node sends with. SetGossipKeys replaces it, and those that it also accepts.
+	// GossipKey returns the key that the node sends with. SetGossipKeys replaces that key and the other keys that the
+	// node accepts.
 	GossipKey() GossipKey
 	SetGossipKeys(primary GossipKey, others [][]byte)
 
-	// ForeignPackets counts the packets that no gossip key has opened.
+	// ForeignPackets returns the number of packets that no gossip key could decrypt.
 	ForeignPackets() uint64
 
-	// KeysChanged returns a channel that is closed at the next such packet, or change of the gossip keys.
+	// KeysChanged returns a channel that is closed when another such packet arrives or the gossip keys change.
 	KeysChanged() <-chan struct{}
 
-	// LastHeard returns when a member last showed that this node has a network.
+	// LastHeard returns when the node last received traffic from a member, which shows that it has a network.
 	LastHeard() time.Time
 
 	// RedialWindow returns the time that a home needs to serve all its leaves. It is zero except on a leaf of a large fleet.
 	RedialWindow() time.Duration
 
-	// Go runs f on a goroutine that the node waits for, unless the node is stopping.
+	// Go runs f in a goroutine that the node waits for when it stops. It returns false, without running f, if the
+	// node is already stopping.
 	Go(f func()) bool
 }
 
-// Config describes a Manager.
+// Config configures a Manager.
 type Config struct {
 	Node     Node
 	Identity *identity.Identity
@@ -111,11 +114,12 @@ type Config struct {
 	Observer bool
 	Log      *ratelog.Log
 
-	// Ping is written to a node of an earlier release, which would take an empty stream for one of another cluster.
+	// Ping is sent to a node of an older release, which would otherwise treat an empty stream as coming from another
+	// cluster.
 	Ping []byte
 
-	Timeout time.Duration // for a node that does not answer
-	Grace   time.Duration // for the other nodes, once two have answered
+	Timeout time.Duration // how long to wait for an unresponsive node
+	Grace   time.Duration // how long a catch-up waits for the remaining nodes once two have answered
 }
 
 // Manager runs the trust protocol for one node: it renews the certificate, issues certificates if the node is an
@@ -141,10 +145,10 @@ type Manager struct {
 	leaves       leafLinks
 
 	applying await.Mutex
-	applied  <-chan struct{} // Identity.Changed at the last Apply
+	applied  <-chan struct{} // the value of Identity.Changed at the last Apply
 }
 
-// New returns a manager that works until ctx ends.
+// New returns a Manager that runs until ctx is done.
 func New(ctx context.Context, cfg Config) *Manager {
 	k := &Manager{cfg: cfg, ctx: ctx, node: cfg.Node, id: cfg.Identity, store: friend.Of(cfg.Identity).Charter, started: time.Now()}
 	k.catchUps.manager = k
@@ -156,7 +160,7 @@ func New(ctx context.Context, cfg Config) *Manager {
 	return k
 }
 
-// Start begins the work in the background.
+// Start starts the Manager's background goroutines.
 func (k *Manager) Start() {
 	k.ring.update()
 	k.node.Go(k.catchUps.run)
@@ -167,7 +171,7 @@ func (k *Manager) Start() {
 	k.node.Go(k.runLeafLinks)
 }
 
-// mergeUpdate merges what a peer has sent, and passes the news on.
+// mergeUpdate merges an update from a peer, and broadcasts whatever was new.
 func (k *Manager) mergeUpdate(u update) error {
 	before := k.store.State()
 	updates, err := k.store.Merge(u.Bundle)
@@ -182,10 +186,10 @@ func (k *Manager) mergeUpdate(u update) error {
 	return err
 }
 
-// broadcast sends the news since an earlier state to the other members, as a delta if possible. Members of release 0.4
-// ignore a delta, and fetch the edition when they next compare digests. If before is nil, editions are sent whole.
+// broadcast sends updates to the other members, as a delta from before if possible. Members of release 0.4 ignore a
+// delta, and fetch the edition when they next compare digests. If before is nil, editions are sent whole.
 //
-// spread never sends a secret: a change may reach the node that it revokes.
+// It never sends a secret, because a broadcast may reach the node that it revokes.
 func (k *Manager) broadcast(before *charter.State, updates charter.Bundle) {
 	if before != nil && len(updates.Editions) > 0 {
 		updates.Delta = k.store.State().DeltaFrom(before.Digest())
@@ -198,7 +202,7 @@ func (k *Manager) broadcast(before *charter.State, updates charter.Bundle) {
 	}
 }
 
-// apply returns when the node acts on all that its identity knows, whoever has brought that.
+// apply returns once the node has acted on the identity's current state, even if another goroutine made the change.
 func (k *Manager) apply() {
 	k.applying.Lock()
 	defer k.applying.Unlock()
@@ -209,7 +213,7 @@ func (k *Manager) apply() {
 	k.ring.update()
 }
 
-// dialable returns up to most live members that are no leaves.
+// dialable returns up to limit live members, excluding leaves.
 func (k *Manager) dialable(limit int) (contacts []Contact) {
 	for _, m := range k.node.Members() {
 		if m.Alive && len(contacts) < limit {
@@ -219,7 +223,7 @@ func (k *Manager) dialable(limit int) (contacts []Contact) {
 	return contacts
 }
 
-// inParallel calls f with each index below count, for a bounded number at once.
+// inParallel calls f for each index below count, with bounded concurrency, and waits for all calls.
 func inParallel(count int, f func(int)) {
 	const limit = 64
 	var wg sync.WaitGroup
@@ -234,7 +238,7 @@ func inParallel(count int, f func(int)) {
 	wg.Wait()
 }
 
-// Shared is the charter and the register as a cluster.Differ.
+// Shared exposes the charter and the register as a cluster.Differ.
 type Shared struct{ *Manager }
 
 func (s Shared) Snapshot() []byte { return s.Diff(nil) }

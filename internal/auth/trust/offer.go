@@ -12,16 +12,17 @@ import (
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
 )
 
-// An offer is the update of a caller that is no member. This file has its limits.
+// An offer is an update from a caller that is not known to be a member. These constants limit the resources that
+// offers can use.
 
 const (
 	// maxOffer limits one offer, in bytes.
 	maxOffer = 16 << 20
 
-	// offerMemory limits all offers together. It is twice the largest, so that one address cannot use it up.
+	// offerMemory limits all offers together. It is twice maxOffer, so that one address cannot exhaust it.
 	offerMemory = 2 * maxOffer
 
-	// offerTime limits one offer. It is the time that the transport allows for a handshake.
+	// offerTime limits the duration of one offer. It equals the transport's handshake timeout.
 	offerTime = 5 * time.Second
 )
 
@@ -47,8 +48,8 @@ func (b *offerBudget) release(from net.Addr, size int) {
 	b.bytes.Release(fairlimit.Owner(from), size)
 }
 
-// receiveOffer follows an answer of [Manager.refuse] that asks for an update. It reports whether the caller is a
-// member afterwards. The caller then hangs up, and greets again.
+// receiveOffer reads and merges the update that an answer from [Manager.refuse] has requested. It reports whether the
+// caller is then recognized as a member. The caller then disconnects and greets again.
 func (k *Manager) receiveOffer(conn *tls.Conn) (isMember bool) {
 	defer time.AfterFunc(offerTime, func() { _ = conn.NetConn().Close() }).Stop()
 	from, reserved := conn.RemoteAddr(), 0
@@ -82,11 +83,11 @@ func (k *Manager) receiveOffer(conn *tls.Conn) (isMember bool) {
 	return err == nil && role == charter.Member
 }
 
-// mergeOffer takes what is genuine and new, and reports whether that includes an edition. It checks the offer before it
-// takes any lock, so that a stranger delays nobody and causes no write.
+// mergeOffer merges the valid, new parts of b, and reports whether they include an edition. It verifies the offer
+// before taking any lock, so that an unknown peer can neither delay other work nor cause a write.
 //
-// Of the register it takes only first uses of invitations. A revoked issuer can sign renewals without end, and each
-// would be spread to all members.
+// From the register, it accepts only first uses of invitations. A revoked issuer can sign unlimited renewals, and
+// each would be broadcast to all members.
 func (k *Manager) mergeOffer(b charter.Bundle) (hasEdition bool) {
 	known, updates, _ := k.store.State().Merge(charter.Bundle{Editions: b.Editions, Secrets: b.Secrets})
 	firstUses := slices.DeleteFunc(b.NodeCerts, func(raw []byte) bool {
@@ -96,7 +97,7 @@ func (k *Manager) mergeOffer(b charter.Bundle) (hasEdition bool) {
 	_, registered, _ := known.Merge(charter.Bundle{NodeCerts: firstUses})
 	updates.NodeCerts = registered.NodeCerts
 	if !updates.IsZero() {
-		_ = k.mergeUpdate(update{Bundle: updates}) // it is genuine
+		_ = k.mergeUpdate(update{Bundle: updates}) // already verified above
 	}
 	return len(updates.Editions) > 0
 }

@@ -23,21 +23,22 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 )
 
-// Source says where an identity comes from.
+// Source specifies where an identity is stored, and how to enroll if there is none yet.
 type Source struct {
 	Dir        string
 	DataDir    string
 	Invitation string // may be empty
-	Name       string // needed only to choose among the names of a pattern
+	Name       string // needed only to choose a name for a pattern invitation
 	Seeds      []string
 	Network    Network
 	Log        *slog.Logger
 }
 
-// attemptTime bounds a question to the seeds that is asked only once.
+// attemptTime limits a request to the seeds that is not retried.
 const attemptTime = 5 * time.Second
 
-// Open loads an identity. If the directory has none, it uses the invitation, and waits for a seed until ctx ends.
+// Open loads an identity. If the directory has none, Open enrolls with the invitation, and waits for a seed until ctx
+// is done.
 func Open(ctx context.Context, s Source) (*identity.Identity, error) {
 	if s.Invitation == "" {
 		return s.load(ctx)
@@ -68,7 +69,8 @@ func (s Source) load(ctx context.Context) (*identity.Identity, error) {
 	return id, nil
 }
 
-// LoadExported loads the identity of an agent for a command beside it, with the result of the agent's charter.Store.Export.
+// LoadExported loads an agent's identity for a command on the same machine. exported is the result of the agent's
+// charter.Store.Export.
 func LoadExported(dir string, exported []byte) (*identity.Identity, error) {
 	id, expired, err := LoadUnchecked(dir)
 	if err == nil {
@@ -83,7 +85,8 @@ func LoadExported(dir string, exported []byte) (*identity.Identity, error) {
 	return id, nil
 }
 
-// LoadUnchecked is identity.Load for a certificate that may have expired, in which case expired is the error of Load.
+// LoadUnchecked is like identity.Load, but accepts an expired certificate, in which case expired is the error that
+// Load would return.
 func LoadUnchecked(dir string) (id *identity.Identity, expired, err error) {
 	return friend.Of(new(identity.Identity)).LoadUnchecked(dir)
 }
@@ -92,14 +95,14 @@ func renewsItself(id *identity.Identity) bool {
 	return charter.IsNodeCert(id.Certificate()) || friend.Of(id).Charter.State().Adopted(id.Name(), id.Certificate()) != nil
 }
 
-// renewAdopted is for an expired certificate without a charter. The cluster may have adopted it while its node was
-// away, or the node may be unable to store anything.
+// renewAdopted tries to renew an expired certificate that no stored charter has adopted. The cluster may have adopted
+// it while the node was away, or the node may be unable to store a charter.
 func (s Source) renewAdopted(ctx context.Context, id *identity.Identity) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTime)
 	defer cancel()
 	holder := friend.Of(id).Charter
 	return askSeeds(ctx, s.Network, s.Seeds, seedGap, id.TLS(), func(a answer, clock int64) error {
-		_, _ = holder.Merge(a.Update.Bundle) // the next lines fail if something that they need was rejected
+		_, _ = holder.Merge(a.Update.Bundle) // the checks below fail if anything that they need was rejected
 		request := holder.State().Adopted(id.Name(), id.Certificate())
 		if request == nil {
 			return errNotAdopted
@@ -112,7 +115,7 @@ func (s Source) renewAdopted(ctx context.Context, id *identity.Identity) error {
 	})
 }
 
-// accept uses an invitation, unless the directory has come from it.
+// accept enrolls with an invitation, unless the identity in the directory was created from it.
 func (s Source) accept(ctx context.Context, i charter.Invitation) error {
 	der, err := readPEM(filepath.Join(s.Dir, identity.FileCertificate))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -120,7 +123,7 @@ func (s Source) accept(ctx context.Context, i charter.Invitation) error {
 	}
 	current, err := x509.ParseCertificate(der)
 	if err != nil {
-		return nil // loading it names the fault
+		return nil // load will report the error
 	}
 	if comesFrom(current, i) {
 		return nil
@@ -134,12 +137,12 @@ func comesFrom(cert *x509.Certificate, i charter.Invitation) bool {
 	return err == nil && issued2.Grant == i.Grant()
 }
 
-// replace uses a later invitation for the same name, as after a revocation. If that fails, the present identity stays:
-// an outdated invitation in a configuration must not keep a node from starting.
+// replace enrolls with a later invitation for the same name, as is needed after a revocation. If that fails, it keeps
+// the current identity: an outdated invitation in a configuration file must not prevent the node from starting.
 func (s Source) replace(ctx context.Context, i charter.Invitation, current *x509.Certificate) error {
 	cluster, self, err := identity.PeerOf(current)
 	if err != nil {
-		return nil // loading it names the fault
+		return nil // load will report the error
 	}
 	conflict := func(invitationIs string) error {
 		return fmt.Errorf("%s contains the identity of %s in cluster %s, but the invitation is %s; "+
@@ -150,7 +153,7 @@ func (s Source) replace(ctx context.Context, i charter.Invitation, current *x509
 	}
 	s.Name = self.Name
 	id, expired, err := LoadUnchecked(s.Dir)
-	if err != nil || expired != nil && !renewsItself(id) { // that identity is of no further use
+	if err != nil || expired != nil && !renewsItself(id) { // the current identity is unusable
 		return s.enroll(ctx, i)
 	}
 	known := friend.Of(id).Charter.State()
@@ -169,7 +172,7 @@ func (s Source) replace(ctx context.Context, i charter.Invitation, current *x509
 	return nil
 }
 
-// enroll repeats Enroll while that can help.
+// enroll retries Enroll for as long as the failure may be temporary.
 func (s Source) enroll(ctx context.Context, i charter.Invitation) error {
 	name, err := NameFor(i, s.Name)
 	if err != nil {
@@ -184,12 +187,12 @@ func (s Source) enroll(ctx context.Context, i charter.Invitation) error {
 		if !errors.Is(err, ErrNoSeed) {
 			return err
 		}
-		if last == nil || ctx.Err() == nil { // an interrupted attempt says nothing about the seeds
+		if last == nil || ctx.Err() == nil { // an interrupted attempt has no useful error
 			last = fmt.Errorf("join with %v: %w", i, err)
 		}
 		delay := backoff.Next()
 		if errors.Is(err, ErrSeedsBusy) {
-			// Nodes that have started together must not return together.
+			// Add jitter, so that nodes that started together do not retry together.
 			delay = busyBackoff.Next()
 			delay = delay/2 + mathrand.N(delay)
 		}
@@ -203,10 +206,11 @@ func (s Source) enroll(ctx context.Context, i charter.Invitation) error {
 	}
 }
 
-// NameFor returns the name that a node takes by an invitation. Of a pattern it takes the host's name if that matches.
-// Otherwise the stars become random letters, since the machines of one image often have the same host name.
+// NameFor returns the name that a node takes with an invitation, which is wanted if that is set. Otherwise, for a
+// pattern, it is the host name if that matches, or else the pattern with random letters for each wildcard, because
+// machines made from one image often share a host name.
 func NameFor(i charter.Invitation, wanted string) (string, error) {
-	host, _ := os.Hostname() // without one, the name is random
+	host, _ := os.Hostname() // on error, the name is random
 	name := wanted
 	switch {
 	case name != "":

@@ -11,38 +11,40 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Survey is what a node can tell an authority. It has no secret.
+// Survey is a node's report to the CA on the charter and on which nodes have it. It contains no secrets.
 type Survey struct {
 	Bundle []byte   `json:"bundle,omitempty"` // for charter.Editor.Merge
-	Self   Report   `json:"self"`             // the node that has asked; without a Status for a command's
-	Nodes  []Report `json:"nodes"`            // the other members, by name
+	Self   Report   `json:"self"`             // the node that made the survey; Status is empty if it is a command's temporary node
+	Nodes  []Report `json:"nodes"`            // the other nodes, sorted by name
 
-	// Incomplete is why Nodes may lack leaves: the node is a leaf itself, and its homes have not listed them in time.
+	// Incomplete explains why Nodes may be missing leaves: this node is itself a leaf, and its homes did not list
+	// them in time.
 	Incomplete string `json:"incomplete,omitempty"`
 }
 
-// Report is about one node.
+// Report describes one node in a Survey.
 type Report struct {
 	Name        string `json:"name"`
 	Status      string `json:"status,omitempty"`
 	Addr        string `json:"addr,omitempty"`        // empty for a leaf
-	Certificate []byte `json:"certificate,omitempty"` // nil if that has expired or is revoked
-	Confirmed   bool   `json:"confirmed,omitempty"`   // it was asked, and has the charter and its gossip key
-	Legacy      bool   `json:"earlier,omitempty"`     // it is of a release without charters
-	Error       string `json:"error,omitempty"`       // why it was asked and has not confirmed
+	Certificate []byte `json:"certificate,omitempty"` // nil if it has expired or is revoked
+	Confirmed   bool   `json:"confirmed,omitempty"`   // the node was asked, and has the charter and its gossip key
+	Legacy      bool   `json:"earlier,omitempty"`     // the node runs a release without charters
+	Error       string `json:"error,omitempty"`       // why the node did not confirm when asked
 
-	// Started is when the node's process started. It is zero if the node was not greeted, or is of release 0.4 or
+	// Started is when the node's process started. It is zero if the node was not greeted, or runs release 0.4 or
 	// earlier, which does not enforce the withdrawal of a pattern.
 	Started time.Time `json:"started,omitzero"`
 }
 
-// witnesses is how many members Read asks beside the issuers.
+// witnesses is how many members Read asks in addition to the issuers.
 const witnesses = 2
 
-// Read asks the live issuers, which know who has joined. It also asks other members: the authority would close an
-// invitation whose use a stolen issuer hides. Leaves cannot tell, because they keep little of the register.
+// Read surveys the live issuers, which know who has joined. It also asks a few other members, because the CA would
+// otherwise close an invitation whose use a compromised issuer conceals. It skips leaves, which store little of the
+// register.
 func (k *Manager) Read(ctx context.Context) Survey {
-	_ = k.cfg.Gate.Await(ctx) // the reports have the error
+	_ = k.cfg.Gate.Await(ctx) // any error shows up in the reports
 	nodes, missing := k.fleet(ctx)
 	issuers := k.store.State().Issuers()
 	var asked, others []Contact
@@ -69,13 +71,14 @@ func (k *Manager) fleet(ctx context.Context) ([]Member, error) {
 	return k.node.Nodes(), err
 }
 
-// ErrRevokesPublisher means that a charter would give its new gossip key to a node that it revokes.
+// ErrRevokesPublisher means that the charter revokes the node that was asked to publish it, which would give that
+// node the new gossip key.
 var ErrRevokesPublisher = errors.New("the charter revokes the node that would publish it; use another agent or identity")
 
-// Publish puts the result of charter.Editor.Sign in force, and brings it to each live node. Without a charter it only
-// asks them. A node that does not answer takes three times Config.ProbeGrace, within ctx.
+// Publish applies the result of charter.Editor.Sign, and delivers it to every live node. If signed is empty, it only
+// surveys the nodes. It waits three times Config.Timeout for an unresponsive node, unless ctx is done first.
 //
-// Errors: ErrRevokesPublisher, charter.ErrNotSigned, charter.ErrReplaced, or that the charter is damaged.
+// It returns ErrRevokesPublisher, charter.ErrNotSigned, charter.ErrReplaced, or an error for a damaged charter.
 func (k *Manager) Publish(ctx context.Context, signed []byte) (Survey, error) {
 	b, err := charter.ParseBundle(signed)
 	if err != nil {
@@ -102,8 +105,8 @@ func (k *Manager) Publish(ctx context.Context, signed []byte) (Survey, error) {
 	return k.confirmAll(ctx, sync.OnceFunc(func() { k.broadcast(before, charter.Bundle{Editions: updates.Editions}) })), nil
 }
 
-// confirmAll brings the charter to each live node, and collects the confirmations. It calls spread if a member fails
-// or is slow, because other members may still reach that member.
+// confirmAll delivers the charter to each live node, and collects the confirmations. It calls spread if a member
+// fails or is slow, because other members may still be able to reach it.
 func (k *Manager) confirmAll(ctx context.Context, spread func()) Survey {
 	q := k.newSurveyor(3 * k.cfg.Timeout)
 	q.hello.publishes = true
@@ -120,7 +123,7 @@ func (k *Manager) confirmAll(ctx context.Context, spread func()) Survey {
 		defer close(greeted)
 		inParallel(len(members), func(i int) {
 			h := q.hello
-			h.publishes = i > 0 || k.homes.isEmpty() // a leaf cannot spread the change, so it leaves that to one member
+			h.publishes = i > 0 || k.homes.isEmpty() // a leaf cannot broadcast the change, so it lets the first member do that
 			homes.Go(q.askMember(ctx, members[i].Contact, h, digest))
 			if c, _ := q.resultFor(members[i]); c.err != nil {
 				spread()
@@ -138,7 +141,7 @@ func (k *Manager) confirmAll(ctx context.Context, spread func()) Survey {
 	homes.Wait()
 	q.greetLeaves(ctx, nodes, func(confirming, denying int) bool { return (confirming == 0) == (denying == 0) })
 
-	// These nodes have joined, or have become members, since the greetings began.
+	// These nodes have joined, or have become members, since the greetings started.
 	late := slices.DeleteFunc(slices.Clone(nodes), func(m Member) bool {
 		_, asked := q.resultFor(m)
 		return asked || !m.Alive

@@ -8,8 +8,8 @@ import (
 
 // RejectedError means that an invitation will never admit a node under that name.
 type RejectedError struct {
-	Invitation string // its name or pattern
-	Node       string // the name that the node has asked for
+	Invitation string // the invitation's name or pattern
+	Node       string // the name that the node requested
 	Seed       string
 	Refusal    *Refusal
 }

@@ -12,21 +12,21 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// renewals is the state of this node's own.
+// renewals holds the renewal state of this node's certificate.
 type renewals struct {
-	sem     chan struct{}             // the lock
-	noticed atomic.Pointer[time.Time] // that a new charter has made the certificate due
+	sem     chan struct{}             // held during a renewal
+	noticed atomic.Pointer[time.Time] // when this node noticed that a new charter requires a renewal
 	failure atomic.Pointer[error]
 }
 
-// due returns when this node's certificate is to be renewed. It reports false for one that only a person renews.
+// due returns when this node's certificate should be renewed. renews is false for a manually issued certificate.
 func (k *Manager) due() (at time.Time, renews bool) {
 	known, cert := k.store.State(), k.id.Certificate()
 	issued2 := k.store.NodeCert()
 	switch {
 	case issued2 != nil:
 		at = known.RenewAt(issued2)
-	case charter.IsNodeCert(cert): // the file with its successors is lost
+	case charter.IsNodeCert(cert): // the file with the renewed certificates was lost, so renew immediately
 	case known.Adopted(k.id.Name(), cert) == nil:
 		return at, false
 	}
@@ -34,8 +34,8 @@ func (k *Manager) due() (at time.Time, renews bool) {
 		k.renewals.noticed.Store(nil)
 		return at, true
 	}
-	// A new charter has made it due. It waits until all nodes have that charter, and can check its successor.
-	// A command would never see that time, and goes by the authority's clock.
+	// A new charter requires a renewal. Wait for settleTime, so that all nodes have that charter and can verify the
+	// new certificate. A command exits too soon for that, so it measures from the charter's stamp instead.
 	if k.cfg.Observer && time.Since(known.Charter().Stamp.Time()).Abs() > k.settleTime() {
 		return at, true
 	}
@@ -47,7 +47,7 @@ func (k *Manager) due() (at time.Time, renews bool) {
 	return noticed.Add(k.settleTime()), true
 }
 
-// settleTime is how long news takes to reach all nodes, generously.
+// settleTime returns a generous estimate of how long a change takes to reach all nodes.
 func (k *Manager) settleTime() time.Duration { return 3 * k.cfg.Timeout }
 
 func (k *Manager) isDue() bool {
@@ -58,7 +58,7 @@ func (k *Manager) isDue() bool {
 // Invalid returns why other nodes reject this node's certificate, or nil.
 func (k *Manager) Invalid() error { return k.id.Remember(k.id.Certificate().Raw) }
 
-// runRenewals renews when that is due, until the node stops.
+// runRenewals renews the certificate whenever it is due, until the node stops.
 func (k *Manager) runRenewals() {
 	backoff := await.Backoff{Min: k.cfg.Grace, Max: 15 * k.cfg.Timeout}
 	for {
@@ -68,9 +68,9 @@ func (k *Manager) runRenewals() {
 		case !renews:
 		case time.Now().Before(at):
 			backoff.Reset()
-			next = time.After(min(time.Until(at), backoff.Max)) // timers stand still while the machine sleeps
+			next = time.After(min(time.Until(at), backoff.Max)) // check regularly, because timers do not advance during a suspend
 		default:
-			_ = k.renew(k.ctx, k.dialable(2)...) // Status has the error. A node that is alone renews at its next join
+			_ = k.renew(k.ctx, k.dialable(2)...) // Status reports the error; an isolated node renews at its next join
 			changed, next = nil, time.After(backoff.Next())
 		}
 		select {
@@ -82,7 +82,7 @@ func (k *Manager) runRenewals() {
 	}
 }
 
-// renew gets a new pass, if one is due: from an issuer, or through one of some other nodes.
+// renew obtains a new certificate if one is due, either from an issuer or through one of the given nodes.
 func (k *Manager) renew(ctx context.Context, through ...Contact) error {
 	if !k.isDue() {
 		return nil
@@ -115,7 +115,7 @@ func (k *Manager) requestCert(ctx context.Context, through []Contact) (issued2 *
 		return nil, err
 	}
 	issuers := k.issuersFor(request.Name)
-	if k.Invalid() == nil { // otherwise the member list is that of long ago
+	if k.Invalid() == nil { // with an invalid certificate, the member list is too stale to use
 		issued2, err = k.obtain(ctx, own, clock)
 		if err == nil {
 			return issued2, nil
@@ -137,20 +137,20 @@ func (k *Manager) requestCert(ctx context.Context, through []Contact) (issued2 *
 	return nil, err
 }
 
-// RenewalError means that this node's certificate has expired, and that it has got no other yet.
+// RenewalError means that this node's certificate has expired and could not be renewed.
 type RenewalError struct{ Err error }
 
 func (e *RenewalError) Error() string {
 	return "responded, but this node's certificate has expired and was not renewed: " + e.Err.Error()
 }
 
-// catchUpAt greets a node before a join or after a sleep. It renews through that node if that cannot wait: without a
-// valid certificate, or in a command, which may end soon.
+// catchUpAt greets a node before a join or after a suspend. It also renews through that node if the renewal cannot
+// wait: when the certificate is invalid, or in a command, which may exit soon.
 func (k *Manager) catchUpAt(ctx context.Context, to Contact, note func(progress)) (outcome, error) {
 	o, err := k.greet(ctx, to, hello{}, note)
 	if o.name != "" && o.Refusal.isUnknownIssuer() {
-		// The issuer of this node's pass may have been revoked. The member then treats this node as an applicant,
-		// and sends the charter that says so only together with a new pass.
+		// The issuer of this node's certificate may have been revoked. The member then treats this node as an
+		// applicant, and sends its charter only together with a new certificate, so request one.
 		o, err = k.greet(ctx, to, hello{Renew: &renewal{Clock: time.Now().Unix()}}, note)
 	}
 	switch {

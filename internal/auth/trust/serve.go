@@ -12,13 +12,13 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// finalReasons are those that a retry with the same invitation does not change.
+// finalReasons are the errors that retrying with the same invitation cannot fix.
 var finalReasons = []error{
 	charter.ErrUsed, charter.ErrContested, charter.ErrSuperseded, charter.ErrAdmitted,
 	charter.ErrWithdrawn, charter.ErrForged, charter.ErrRevoked,
 }
 
-// refusalOf returns nil for nil.
+// refusalOf converts err to the form that is sent to a peer. It returns nil if err is nil.
 func refusalOf(err error) *Refusal {
 	if passedOn, ok := err.(*Refusal); ok || err == nil {
 		return passedOn
@@ -35,7 +35,8 @@ func refusalOf(err error) *Refusal {
 	return &Refusal{Reason: err.Error(), Final: final, Busy: errors.Is(err, ErrSeedsBusy)}
 }
 
-// Serve answers a greeting that Admit has let in. reserve takes bytes of the node's budget until ctx ends.
+// Serve answers a greeting that Admit has accepted. reserve charges bytes to the node's memory budget until ctx is
+// done.
 func (k *Manager) Serve(ctx context.Context, conn *tls.Conn, reserve func(size int) bool) error {
 	c := channel{conn, reserve}
 	var h hello
@@ -45,7 +46,7 @@ func (k *Manager) Serve(ctx context.Context, conn *tls.Conn, reserve func(size i
 	caller := conn.ConnectionState().PeerCertificates[0]
 	a := k.answer(ctx, caller, h)
 	if a.Refusal == nil && a.Knows != nil && a.Knows.agrees(h.Knows) {
-		_, peer, _ := identity.PeerOf(caller) // it was recognized
+		_, peer, _ := identity.PeerOf(caller) // cannot fail: Recognize has parsed it
 		k.catchUps.noteVisit(peer.Name)
 	}
 	if err := c.send(a); err != nil || a.Knows == nil {
@@ -57,13 +58,13 @@ func (k *Manager) Serve(ctx context.Context, conn *tls.Conn, reserve func(size i
 	}
 	var u update
 	if err := c.receive(&u, charter.MaxBundle); err != nil {
-		return err // mostly that the caller has nothing to add
+		return err // usually the caller has disconnected because it has nothing to add
 	}
 	refusal := refusalOf(k.mergeUpdate(u))
 	return c.send(answer{Refusal: refusal, Knows: new(k.knowledge())})
 }
 
-// maxListed is how many members an answer names.
+// maxListed is the number of member addresses in an answer.
 const maxListed = 4
 
 func (k *Manager) answer(ctx context.Context, caller *x509.Certificate, h hello) (a answer) {
@@ -82,7 +83,7 @@ func (k *Manager) answer(ctx context.Context, caller *x509.Certificate, h hello)
 		}
 	}
 
-	// The keys are read first and the caller is checked last, so no key is newer than the check.
+	// Read the keys before checking the caller, so that the answer cannot contain a key that is newer than the check.
 	gossip := k.node.GossipKey()
 	known := k.store.State()
 	mayBeBehind := !known.Exists() && !k.cfg.Gate.IsOpen()

@@ -6,23 +6,23 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// Status is what a node reports about its trust. Digests are short, and empty for what does not exist.
+// Status describes a node's charter, policies and certificate renewal. Digests are abbreviated, and are empty if the
+// document does not exist.
 type Status struct {
-	Charter         string    // its digest
-	Signed          time.Time // when the charter was
-	Forked          bool      // copies of the authority have decided apart; the next change unites them
+	Charter         string    // digest of the charter
+	Signed          time.Time // when the charter was signed
+	Forked          bool      // copies of the CA have signed diverging editions; the next change merges them
 	LacksGossipKey  bool
 	Contested       []string // names whose invitation was used twice
 	Issuers         []string
 	PublishedPolicy string
-	LocalPolicy     string // of the file "policy", if that applies
+	LocalPolicy     string // digest of the "policy" file, if it applies
 
-	Renews     bool  // the certificate is renewed without a person
-	Overdue    bool  // that should have happened two days ago, or more
-	RenewalErr error // of the latest attempt, while a renewal is due
+	Renews     bool  // the certificate is renewed automatically
+	Overdue    bool  // renewal has been due for two days or more
+	RenewalErr error // error of the latest attempt, while a renewal is due
 }
 
-// Status returns the present one.
 func (k *Manager) Status() (s Status) {
 	if digest, applies := k.store.LocalPolicy(); applies {
 		s.LocalPolicy = digest.Short()

@@ -14,21 +14,22 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// surveyor collects the confirmations for one Survey. Members confirm in a greeting. Leaves confirm to their homes,
-// which report them in bulk. A leaf is greeted only if no home reports it, as with release 0.4, or if its homes disagree.
+// A surveyor collects the confirmations for one Survey. Members confirm in a greeting. Leaves confirm to their homes,
+// which report them in bulk. A leaf is greeted only if no home reports it, as with release 0.4, or if its homes
+// disagree.
 type surveyor struct {
 	manager *Manager
-	timeout time.Duration // for a node that does not respond
+	timeout time.Duration // how long to wait for an unresponsive node
 	hello   hello
 
 	mu      sync.Mutex
 	greeted map[string]confirmation    // by name
-	reports map[string]map[string]bool // by the name of the home and the key of the leaf: whether it has confirmed
+	reports map[string]map[string]bool // whether each leaf has confirmed, by home name and then leaf key
 }
 
 // confirmation is the result of asking one node.
 type confirmation struct {
-	started time.Time // zero if the node has not told its uptime
+	started time.Time // zero if the node did not report its uptime
 	err     error
 }
 
@@ -39,8 +40,8 @@ func (k *Manager) newSurveyor(timeout time.Duration) *surveyor {
 	}
 }
 
-// confirm greets a node, and again after a failure that may pass. It records the result, and returns the node's answer
-// if the node has confirmed.
+// confirm greets a node, retrying after temporary failures. It records the result, and returns the node's answer and
+// whether the node has confirmed.
 func (q *surveyor) confirm(ctx context.Context, m Contact, h hello) (o outcome, confirmed bool) {
 	k := q.manager
 	const attempts = 3
@@ -72,10 +73,10 @@ func (q *surveyor) confirm(ctx context.Context, m Contact, h hello) (o outcome, 
 	return o, c.err == nil
 }
 
-// followHome records the reports of a home until all its leaves have confirmed, or none has for the inquiry's patience.
-// ask returns nil if the home does not report.
+// followHome polls a home and records its reports until all its leaves have confirmed, or no further leaf has
+// confirmed for q.timeout. ask returns nil if the home does not report.
 func (q *surveyor) followHome(ctx context.Context, home string, report *leafReport, ask func(wait time.Duration) *leafReport) {
-	waiting, cancel := await.Share(ctx, 0.8) // the rest is for the last report, and for the leaves that need a greeting
+	waiting, cancel := await.Share(ctx, 0.8) // the rest is for the last report and for leaves that need a greeting
 	defer cancel()
 	mostConfirmed, progressAt := -1, time.Now()
 	for {
@@ -94,7 +95,7 @@ func (q *surveyor) followHome(ctx context.Context, home string, report *leafRepo
 	}
 }
 
-// noteReport replaces what a home has reported, and returns the number of its leaves that have confirmed.
+// noteReport replaces a home's previous report, and returns how many of its leaves have confirmed.
 func (q *surveyor) noteReport(home string, report *leafReport) (confirmed int) {
 	leaves := make(map[string]bool)
 	if report != nil {
@@ -112,7 +113,7 @@ func (q *surveyor) noteReport(home string, report *leafReport) (confirmed int) {
 	return confirmed
 }
 
-// askMember confirms a member, and returns the function that waits for the member's leaves.
+// askMember confirms a member, and returns a function that waits for the member's leaves to confirm.
 func (q *surveyor) askMember(ctx context.Context, m Contact, h hello, digest charter.Digest) (awaitLeaves func()) {
 	h.Leaves = &leafQuery{Charter: digest}
 	o, confirmed := q.confirm(ctx, m, h)
@@ -131,7 +132,8 @@ func (q *surveyor) askMember(ctx context.Context, m Contact, h hello, digest cha
 	}
 }
 
-// countReportsLocked returns how many homes of a leaf report that it has confirmed, and how many that it has not. q.mu is held.
+// countReportsLocked returns how many of a leaf's homes report that it has confirmed, and how many report that it has
+// not. q.mu is held.
 func (q *surveyor) countReportsLocked(leaf Member) (confirming, denying int) {
 	for _, home := range leaf.Homes {
 		switch confirmed, reported := q.reports[home][leaf.Key]; {
@@ -144,7 +146,8 @@ func (q *surveyor) countReportsLocked(leaf Member) (confirming, denying int) {
 	return confirming, denying
 }
 
-// greetLeaves greets the live leaves that were not greeted yet, and for whose reports needsGreeting holds.
+// greetLeaves greets each live leaf that has not been greeted yet and is an issuer or has reports that satisfy
+// needsGreeting.
 func (q *surveyor) greetLeaves(ctx context.Context, nodes []Member, needsGreeting func(confirming, denying int) bool) {
 	issuers := q.manager.store.State().Issuers() // the CA needs their uptime and their register
 	isDue := func(m Member) bool {
@@ -155,7 +158,7 @@ func (q *surveyor) greetLeaves(ctx context.Context, nodes []Member, needsGreetin
 	}
 	due := slices.DeleteFunc(slices.Clone(nodes), func(m Member) bool { return !m.Leaf || !isDue(m) })
 	inParallel(len(due), func(i int) {
-		if isDue(due[i]) { // a report may have arrived meanwhile
+		if isDue(due[i]) { // a report may have arrived in the meantime
 			q.confirm(ctx, due[i].Contact, q.hello)
 		}
 	})
@@ -178,7 +181,7 @@ func (q *surveyor) resultFor(m Member) (c confirmation, asked bool) {
 	return c, confirming+denying > 0
 }
 
-// survey describes the nodes and their confirmations. missing is why nodes may not be the whole cluster.
+// survey builds the result. If missing is not nil, it explains why nodes may be incomplete.
 func (q *surveyor) survey(nodes []Member, missing error) Survey {
 	k := q.manager
 	slices.SortFunc(nodes, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
@@ -205,7 +208,7 @@ func (q *surveyor) survey(nodes []Member, missing error) Survey {
 	known := k.store.State()
 	s.Bundle = known.MissingFrom(nil).Public().Encode()
 	s.Self = Report{Name: k.id.Name(), Certificate: k.id.Certificate().Raw, Confirmed: !known.LacksGossipKey()}
-	s.Self.Started = time.Now().Add(-time.Since(k.started)) // the wall clock may have been set since
+	s.Self.Started = time.Now().Add(-time.Since(k.started)) // use the monotonic clock, because the wall clock may have been changed
 	if !k.cfg.Observer {
 		s.Self.Status = "alive"
 	}
