@@ -204,7 +204,7 @@ func (t *timing) forgetExpiredLocked() {
 func (t *timing) controlSchedule() control.Schedule {
 	pace := control.Schedule{Ticker: t.node.ticker}
 	if t.node.savesPower() {
-		pace.IdleInterval = restBeat
+		pace.IdleInterval = powerSaveInterval
 	}
 	return pace
 }

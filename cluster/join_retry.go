@@ -87,9 +87,9 @@ func (j *joiner) rejoin() {
 		}
 		next = time.Now().Add(delay)
 		switch {
-		case n.homes.isResting():
+		case n.homes.isSleeping():
 			// A leaf that is saving power tries its seeds only when it wakes up to contact its homes.
-			wake = n.ticker.After(time.Now(), restBeat)
+			wake = n.ticker.After(time.Now(), powerSaveInterval)
 		case round.Busy:
 			wake = next
 		default:

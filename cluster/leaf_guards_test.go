@@ -385,7 +385,7 @@ func (s *guardSite) tellAs(home string, n *Node, entry wire.Entry) {
 	at := slices.IndexFunc(n.presence.conns, func(from *homeConn) bool { return from.name == home })
 	from := n.presence.conns[at]
 	n.mu.RUnlock()
-	n.presence.takeEntry(from, entry)
+	n.presence.handleEntry(from, entry)
 }
 
 // entryAt returns what a home tells members about its leaf.

@@ -49,7 +49,7 @@ var attemptRate = pace.Rate{Every: 250 * time.Millisecond, Burst: 8}
 type homes struct {
 	node       *Node
 	wakeup     chan struct{}  // buffered; wakes maintain
-	restEnded  await.Notifier // see leaf_powersave.go
+	sleepEnded await.Notifier // see leaf_powersave.go
 	seedLocks  sync.Map       // by seed address; see lockSeed
 	latestTrip atomic.Int64   // round-trip time to the most recently connected home
 
@@ -125,7 +125,7 @@ func (h *homes) noteListedLocked() {
 	if h.introduceLocked() { // before maintain closes a surplus connection
 		h.node.joiner.wakeRejoin()
 	}
-	h.restEnded.Notify() // rejoin may have found this home at a seed
+	h.sleepEnded.Notify() // rejoin may have found this home at a seed
 	h.wake()
 }
 
@@ -193,7 +193,7 @@ func (h *homes) findHomes() {
 	var policy <-chan struct{} // identifies the identity version for which candidates was computed
 	var woke time.Time         // when the latest power-saving sleep ended
 	for h.needsHomes() && !n.stopping() {
-		if time.Since(woke) >= wakeTime && h.rest(n.ctx) {
+		if time.Since(woke) >= wakeTime && h.sleep(n.ctx) {
 			woke = time.Now()
 		}
 		if now := n.view.version(); now != generation || policy != n.identity.Changed() || time.Since(listed) > reloadInterval {

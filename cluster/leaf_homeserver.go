@@ -129,7 +129,7 @@ func (hs *homeServer) leafSavesPower(r *roster.Record) bool {
 	}
 	hs.node.mu.RLock()
 	defer hs.node.mu.RUnlock()
-	return hs.heartbeatOfLocked(r.Key) >= restBeat
+	return hs.heartbeatOfLocked(r.Key) >= powerSaveInterval
 }
 
 // anyComesFrom reports whether match returns true for any leaf. It passes match the source address of the leaf's

@@ -18,25 +18,25 @@ const (
 	wakeTime  = 2 * attemptGap   // of attempts between two rests, at least
 )
 
-// rest waits for the next restBeat if this leaf is resting, and reports whether it was.
-func (h *homes) rest(ctx context.Context) bool {
-	return h.restFor(ctx, h.node.ticker.Until(restBeat))
+// sleep waits for the next powerSaveInterval if this leaf is resting, and reports whether it was.
+func (h *homes) sleep(ctx context.Context) bool {
+	return h.sleepFor(ctx, h.node.ticker.Until(powerSaveInterval))
 }
 
-// restUnless is a rest that also ends when isOver, which is asked at each beat. watchLoad wakes the process then anyway.
-func (h *homes) restUnless(ctx context.Context, isOver func() bool) {
+// sleepUnless is a rest that also ends when isOver, which is asked at each beat. watchLoad wakes the process then anyway.
+func (h *homes) sleepUnless(ctx context.Context, isOver func() bool) {
 	n := h.node
-	end := n.ticker.After(time.Now(), restBeat)
+	end := n.ticker.After(time.Now(), powerSaveInterval)
 	for time.Now().Before(end) && ctx.Err() == nil && !isOver() {
-		if !h.restFor(ctx, min(time.Until(end), n.ticker.Until(n.settings.heartbeatInterval()))) {
+		if !h.sleepFor(ctx, min(time.Until(end), n.ticker.Until(n.settings.heartbeatInterval()))) {
 			return
 		}
 	}
 }
 
-func (h *homes) restFor(ctx context.Context, span time.Duration) bool {
-	ended := h.restEnded.Next()
-	if !h.isResting() {
+func (h *homes) sleepFor(ctx context.Context, span time.Duration) bool {
+	ended := h.sleepEnded.Next()
+	if !h.isSleeping() {
 		return false
 	}
 	select {
@@ -57,7 +57,7 @@ func (h *homes) beEager() {
 // beEagerLocked is beEager while Node.mu is held.
 func (h *homes) beEagerLocked() {
 	h.eagerUntil = time.Now().Add(eagerTime)
-	h.restEnded.Notify()
+	h.sleepEnded.Notify()
 	if h.phaseLocked() == phaseEager {
 		// No home is left, so members and seeds are all worth an attempt now.
 		h.resetBackoffsLocked()
@@ -65,17 +65,17 @@ func (h *homes) beEagerLocked() {
 	}
 }
 
-// isResting reports whether this node is a leaf in one of the two cases, and no longer eager.
-func (h *homes) isResting() bool {
+// isSleeping reports whether this node is a leaf in one of the two cases, and no longer eager.
+func (h *homes) isSleeping() bool {
 	n := h.node
 	n.mu.RLock()
-	mayRest := h.phaseLocked() == phaseLazy
+	maySleep := h.phaseLocked() == phaseLazy
 	noRoute := len(h.tried) > 0
 	for _, t := range h.tried {
 		noRoute = noRoute && sockerr.NoRoute(t.err)
 	}
 	n.mu.RUnlock()
-	if !mayRest {
+	if !maySleep {
 		return false
 	}
 
@@ -94,9 +94,9 @@ func (h *homes) noteNetworkChange() {
 // A leaf with Config.SavePower rests between its beats. Its hello tells each home for how long. Whenever it needs its
 // homes or has a reason to doubt them, it beats at once, and then judges them as fast as any leaf does.
 
-// restBeat is the time between the beats of such a leaf. It is within the maxHeartbeatInterval of every release, and within the
+// powerSaveInterval is the time between the beats of such a leaf. It is within the maxHeartbeatInterval of every release, and within the
 // 30 s after which strict routers and proxies forget a connection.
-const restBeat = 24 * time.Second
+const powerSaveInterval = 24 * time.Second
 
 // checkSavePower rejects the setting for a node that can never be a leaf.
 func (s *settings) checkSavePower() error {

@@ -83,9 +83,9 @@ func (pr *presence) handleFrame(hc *homeConn, kind byte, body []byte) error {
 		if err != nil {
 			return err
 		}
-		pr.takeEntry(hc, entry)
+		pr.handleEntry(hc, entry)
 	case wire.FrameListed:
-		pr.takeListed(hc, wire.ParseListed(body))
+		pr.handleListed(hc, wire.ParseListed(body))
 	case wire.FrameKey:
 		pr.node.homes.noteKey(string(body))
 	case wire.FrameState:
@@ -114,8 +114,8 @@ func (pr *presence) listAgainAfterNewCharter() {
 	}
 }
 
-// takeEntry verifies and applies a home's word about one instance.
-func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
+// handleEntry verifies and applies a home's word about one instance.
+func (pr *presence) handleEntry(hc *homeConn, entry wire.Entry) {
 	n := pr.node
 	var identityChanged <-chan struct{}
 	if n.identity != nil {
@@ -159,13 +159,13 @@ func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 		return // the instance is a member, which memberlist judges
 	case n.selfLocked().Leaf:
 		n.conflicts.noteOwnNameLocked(r)
-		pr.takeEntryAsLeafLocked(hc, r, entry)
+		pr.applyEntryAsLeafLocked(hc, r, entry)
 	default:
 		n.conflicts.noteOwnNameLocked(r)
-		pr.takeEntryAsMemberLocked(hc, r, entry.Alive, list)
+		pr.applyEntryAsMemberLocked(hc, r, entry.Alive, list)
 	}
 	if n.followsHomesLocked() {
-		pr.takeAgeLocked(hc, entry, known)
+		pr.applyAgeLocked(hc, entry, known)
 	}
 	if !n.table.Get(r.Key).Alive() { // also if it was rejected, so that a home cannot fill the map
 		delete(hc.vouches, r.Key)
@@ -173,9 +173,9 @@ func (pr *presence) takeEntry(hc *homeConn, entry wire.Entry) {
 	n.demand.pruneNamesLocked(r.Name) // it may have left the group for which it was tracked
 }
 
-// takeAgeLocked makes the record of a node that is down agree with the home on since when, and on whether it is
+// applyAgeLocked makes the record of a node that is down agree with the home on since when, and on whether it is
 // forgotten. known is the record before the entry was applied, or nil. Node.mu is held.
-func (pr *presence) takeAgeLocked(hc *homeConn, entry wire.Entry, known *roster.Record) {
+func (pr *presence) applyAgeLocked(hc *homeConn, entry wire.Entry, known *roster.Record) {
 	r := pr.node.table.Get(entry.Key)
 	if r == nil || r.Alive() || r.CertificateErr != nil {
 		return
@@ -229,8 +229,8 @@ func (pr *presence) verifyEntry(entry wire.Entry) (r *roster.Record, list wire.H
 	return r, list, nil
 }
 
-// takeEntryAsMemberLocked applies a home's word about its leaf r. Node.mu is held.
-func (pr *presence) takeEntryAsMemberLocked(hc *homeConn, r *roster.Record, alive bool, list wire.HomeList) {
+// applyEntryAsMemberLocked applies a home's word about its leaf r. Node.mu is held.
+func (pr *presence) applyEntryAsMemberLocked(hc *homeConn, r *roster.Record, alive bool, list wire.HomeList) {
 	if known := pr.node.table.Get(r.Key); known != nil && known.HomeList.Number > list.Number {
 		// Another home has brought a newer list, which may no longer name this one.
 		list = known.HomeList
@@ -249,8 +249,8 @@ func (pr *presence) takeEntryAsMemberLocked(hc *homeConn, r *roster.Record, aliv
 	}
 }
 
-// takeEntryAsLeafLocked applies a home's word about r. The home has waited for the grace time already. Node.mu is held.
-func (pr *presence) takeEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry wire.Entry) {
+// applyEntryAsLeafLocked applies a home's word about r. The home has waited for the grace time already. Node.mu is held.
+func (pr *presence) applyEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry wire.Entry) {
 	n := pr.node
 	list := wire.HomeList{Homes: entry.Homes}
 	known := n.table.Get(r.Key)
@@ -279,8 +279,8 @@ func (pr *presence) takeEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry 
 	}
 }
 
-// takeListed follows the last entry of the whole list. The home agrees with the leaf's claims in the equal buckets.
-func (pr *presence) takeListed(hc *homeConn, equal uint64) {
+// handleListed follows the last entry of the whole list. The home agrees with the leaf's claims in the equal buckets.
+func (pr *presence) handleListed(hc *homeConn, equal uint64) {
 	n := pr.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -343,7 +343,7 @@ func (pr *presence) applyHomeListLocked(key string, list wire.HomeList) {
 	}
 	if list.Moves != known.HomeList.Moves && known.HomeList.Number != 0 && !known.Observer {
 		// The leaf or its router has another address, so the connections to the old one are dead.
-		n.dialer.closeConns(func(way conns.Route) bool { return way.Peer == known.Name && way.LeavesSite() })
+		n.dialer.closeConns(func(route conns.Route) bool { return route.Peer == known.Name && route.LeavesSite() })
 	}
 }
 
@@ -498,14 +498,14 @@ func (pr *presence) isVouchedForLocked(r *roster.Record) bool {
 // same site, so that losing a home or an uplink does not fail a working peer.
 
 const (
-	// silentBeats is after how many beats without a byte such an instance has failed.
-	silentBeats = 4
+	// silentHeartbeats is after how many beats without a byte such an instance has failed.
+	silentHeartbeats = 4
 
 	// returnTime is for how long after its last byte a further one lists it as alive again.
 	returnTime = time.Minute
 
-	// neighbourPause, for each such instance, spreads the handshakes of a large site.
-	neighbourPause = 100 * time.Millisecond
+	// neighborCheckSpacing, for each such instance, spreads the handshakes of a large site.
+	neighborCheckSpacing = 100 * time.Millisecond
 )
 
 // failUnheardLocked lists an instance that has lost the word of homes as failed, unless it shows life by itself.
@@ -540,25 +540,25 @@ func (pr *presence) stopListeningLocked(key string) {
 func (pr *presence) listenFor(ctx context.Context, r *roster.Record, cutOff bool) {
 	n := pr.node
 	isNeighbour := func() bool { return r.Leaf && n.isLeaf() && n.dialer.IsNeighbour(ctx, r) }
-	isHeard := func() bool { return n.dialer.hasHeard(r, silentBeats*n.settings.heartbeatInterval()) }
+	isHeard := func() bool { return n.dialer.hasHeard(r, silentHeartbeats*n.settings.heartbeatInterval()) }
 	alive := n.dialer.hasHeard(r, pr.grace()) || cutOff && isNeighbour()
 	for {
 		heardLately := n.dialer.hasHeard(r, returnTime)
-		pause := pr.applySigns(ctx, r.Key, alive, heardLately)
-		if !await.Sleep(ctx, pause) {
+		delay := pr.applyLiveness(ctx, r.Key, alive, heardLately)
+		if !await.Sleep(ctx, delay) {
 			return
 		}
 		if !alive && !heardLately {
 			// Nothing suggests a quick return, so a resting leaf does not dial for it at each beat.
-			n.homes.restUnless(ctx, isHeard)
+			n.homes.sleepUnless(ctx, isHeard)
 		}
 		alive = isHeard() || isNeighbour()
 	}
 }
 
-// applySigns lists an instance as alive or failed, and returns the pause before the next verdict. A neighbour that
+// applyLiveness lists an instance as alive or failed, and returns the pause before the next verdict. A neighbour that
 // has failed may wake up, and a connection may move again. Without a home nobody else would tell.
-func (pr *presence) applySigns(ctx context.Context, key string, alive, heardLately bool) time.Duration {
+func (pr *presence) applyLiveness(ctx context.Context, key string, alive, heardLately bool) time.Duration {
 	n := pr.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -581,5 +581,5 @@ func (pr *presence) applySigns(ctx context.Context, key string, alive, heardLate
 			pr.stopListeningLocked(key)
 		}
 	}
-	return pace.Jitter(max(n.settings.heartbeatInterval(), time.Duration(len(pr.listening))*neighbourPause))
+	return pace.Jitter(max(n.settings.heartbeatInterval(), time.Duration(len(pr.listening))*neighborCheckSpacing))
 }

@@ -31,7 +31,7 @@ type sites struct {
 	readers map[uint64]map[*client]struct{} // by site: the leaves that are sent its list
 	reading map[*client]uint64
 	stale   map[*client]struct{}            // the leaves whose list has changed
-	news    map[*client]map[string]struct{} // by watcher: the leaves whose site it lacks
+	unsent  map[*client]map[string]struct{} // by watcher: the leaves whose site it lacks
 
 	// As a leaf.
 	own       uint64
@@ -47,7 +47,7 @@ func newSites(n *Node) *sites {
 		readers:   make(map[uint64]map[*client]struct{}),
 		reading:   make(map[*client]uint64),
 		stale:     make(map[*client]struct{}),
-		news:      make(map[*client]map[string]struct{}),
+		unsent:    make(map[*client]map[string]struct{}),
 		neighbors: make(map[string]func()),
 	}
 }
@@ -131,9 +131,9 @@ func (s *sites) clientAdmittedLocked(c *client) {
 	if c.record.Leaf || c.record.Observer || c.level < wire.LevelFleet {
 		return
 	}
-	s.news[c] = make(map[string]struct{}, len(s.reading))
+	s.unsent[c] = make(map[string]struct{}, len(s.reading))
 	for leaf := range s.reading {
-		s.news[c][leaf.record.Name] = struct{}{}
+		s.unsent[c][leaf.record.Name] = struct{}{}
 	}
 }
 
@@ -155,7 +155,7 @@ func (s *sites) clientFrame(c *client, kind byte, body []byte) error {
 		addTo(s.readers, site.ID, c)
 		s.stale[c] = struct{}{}
 		c.conn.Wake()
-		s.tellWatchersLocked(site.Leaf)
+		s.notifyWatchersLocked(site.Leaf)
 	}
 	return nil
 }
@@ -163,13 +163,13 @@ func (s *sites) clientFrame(c *client, kind byte, body []byte) error {
 // recordStoredLocked implements controlProtocol. Node.mu is held.
 func (s *sites) recordStoredLocked(previous, r *roster.Record) {
 	if previous == nil && r.Leaf && s.siteOf[r.Name] != 0 && s.node.homeServer.connOfLocked(r.Key) != nil {
-		s.tellWatchersLocked(r.Name) // a watcher ignores the site of a leaf that it does not list yet
+		s.notifyWatchersLocked(r.Name) // a watcher ignores the site of a leaf that it does not list yet
 	}
 }
 
-// tellWatchersLocked queues the site of a leaf of this home for the watching members. Node.mu is held.
-func (s *sites) tellWatchersLocked(name string) {
-	for watcher, names := range s.news {
+// notifyWatchersLocked queues the site of a leaf of this home for the watching members. Node.mu is held.
+func (s *sites) notifyWatchersLocked(name string) {
+	for watcher, names := range s.unsent {
 		names[name] = struct{}{}
 		watcher.conn.Wake()
 	}
@@ -181,7 +181,7 @@ func (s *sites) clientDroppedLocked(c *client) {
 	removeFrom(s.readers, s.reading[c], c)
 	delete(s.reading, c)
 	delete(s.stale, c)
-	delete(s.news, c)
+	delete(s.unsent, c)
 }
 
 // moveLocked records the site of a leaf. Node.mu is held.
@@ -242,11 +242,11 @@ func (s *sites) appendForClient(b []byte, c *client) []byte {
 	if c.pending == nil || len(c.pending) > 0 {
 		return b // the entries go first
 	}
-	for name := range s.news[c] {
+	for name := range s.unsent[c] {
 		if len(b) >= feedBatch {
 			break
 		}
-		delete(s.news[c], name)
+		delete(s.unsent[c], name)
 		b = control.AppendFrame(b, wire.FrameSite, wire.Site{Leaf: name, ID: s.siteOf[name]}.Append(nil))
 	}
 	return b

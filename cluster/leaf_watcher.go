@@ -41,7 +41,7 @@ func (pr *presence) updateWatchLocked(r *roster.Record) {
 // watchHome keeps a control connection to the instance key until ctx ends.
 func (pr *presence) watchHome(ctx context.Context, key string, w *homeWatch) {
 	n := pr.node
-	pauses := await.Backoff{Min: 100 * time.Millisecond, Max: n.settings.heartbeatInterval()}
+	backoff := await.Backoff{Min: 100 * time.Millisecond, Max: n.settings.heartbeatInterval()}
 	for {
 		begun := time.Now()
 		err := pr.connectAsWatcher(ctx, key, w)
@@ -52,9 +52,9 @@ func (pr *presence) watchHome(ctx context.Context, key string, w *homeWatch) {
 		n.log.Debug("stopped watching a home", "peer", key, "err", err)
 		if time.Since(begun) > 4*n.settings.heartbeatInterval() {
 			// The connection has worked for a while, so this is a new failure.
-			pauses.Reset()
+			backoff.Reset()
 		}
-		if !await.Sleep(ctx, pauses.Next()-time.Since(begun)) {
+		if !await.Sleep(ctx, backoff.Next()-time.Since(begun)) {
 			return
 		}
 	}

@@ -97,8 +97,8 @@ func (c *conflicts) advice() string {
 		files += " and " + n.settings.DataDir
 	}
 	holder := friend.Of(n.identity).Charter
-	if pass := holder.NodeCert(); pass != nil {
-		if grant, _ := holder.State().GrantOf(pass.Serial()); charter.IsPattern(grant.Name) {
+	if cert := holder.NodeCert(); cert != nil {
+		if grant, _ := holder.State().GrantOf(cert.Serial()); charter.IsPattern(grant.Name) {
 			return fmt.Sprintf("this name comes from the invitation for %s, so two machines have the same host name, or a disk was cloned. "+
 				`On the newer machine, stop the node, delete its identity and data (on this machine: %s), and join again with that invitation and "--name NEW-NAME", `+
 				"an unused name that matches the pattern. Then restart the other node if it has stopped", grant.Name, files)

@@ -309,7 +309,7 @@ func (s *sharing) IdleDelay(least time.Duration) time.Duration {
 	if !s.node.savesPower() {
 		return least
 	}
-	return time.Until(s.node.ticker.After(time.Now().Add(2*least), restBeat))
+	return time.Until(s.node.ticker.After(time.Now().Add(2*least), powerSaveInterval))
 }
 
 func (s *sharing) Changed() <-chan struct{} { return s.node.view.nextChange() }
