@@ -10,20 +10,22 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
-// A leaf without a home dials every second, since nothing tells it when a far link is back. It rests between its
-// attempts in two cases: its host has no route and will report a new one, or it saves power.
+// A leaf without a home dials every second, because nothing notifies it when a remote link recovers. It sleeps
+// between attempts in two cases: if its host has no route and the OS will report a new one, or if it has
+// Config.SavePower.
 
 const (
-	eagerTime = 10 * time.Second // of attempts after the loss of a home, and after a change of the network or the identity
-	wakeTime  = 2 * attemptGap   // of attempts between two rests, at least
+	eagerTime = 10 * time.Second // how long a leaf keeps dialing after it loses a home, or after the network or identity changes
+	wakeTime  = 2 * attemptGap   // minimum time spent dialing between two sleeps
 )
 
-// sleep waits for the next powerSaveInterval if this leaf is resting, and reports whether it was.
+// sleep waits for the next powerSaveInterval tick if this leaf is in sleep mode, and reports whether it was.
 func (h *homes) sleep(ctx context.Context) bool {
 	return h.sleepFor(ctx, h.node.ticker.Until(powerSaveInterval))
 }
 
-// sleepUnless is a rest that also ends when isOver, which is asked at each beat. watchLoad wakes the process then anyway.
+// sleepUnless is like sleep, but returns early once isOver returns true. It polls isOver every heartbeat interval,
+// when watchLoad wakes the process anyway.
 func (h *homes) sleepUnless(ctx context.Context, isOver func() bool) {
 	n := h.node
 	end := n.ticker.After(time.Now(), powerSaveInterval)
@@ -47,25 +49,26 @@ func (h *homes) sleepFor(ctx context.Context, span time.Duration) bool {
 	return true
 }
 
-// beEager ends a rest and puts off the next one, since an attempt may now succeed.
+// beEager interrupts any sleep and postpones the next one, because an attempt may now succeed.
 func (h *homes) beEager() {
 	h.node.mu.Lock()
 	defer h.node.mu.Unlock()
 	h.beEagerLocked()
 }
 
-// beEagerLocked is beEager while Node.mu is held.
+// beEagerLocked is like beEager. Node.mu is held.
 func (h *homes) beEagerLocked() {
 	h.eagerUntil = time.Now().Add(eagerTime)
 	h.sleepEnded.Notify()
 	if h.phaseLocked() == phaseEager {
-		// No home is left, so members and seeds are all worth an attempt now.
+		// No home remains, so retry all members and seeds now.
 		h.resetBackoffsLocked()
 		h.node.joiner.wakeRejoin()
 	}
 }
 
-// isSleeping reports whether this node is a leaf in one of the two cases, and no longer eager.
+// isSleeping reports whether this leaf is in sleep mode: it is no longer eager, and either saves power or has no
+// route.
 func (h *homes) isSleeping() bool {
 	n := h.node
 	n.mu.RLock()
@@ -79,11 +82,11 @@ func (h *homes) isSleeping() bool {
 		return false
 	}
 
-	// A router without an uplink causes the same error, and the host does not see the end of that.
+	// A router without an uplink causes the same error, but the host is not notified when that uplink returns.
 	return n.savesPower() || noRoute && n.host.isWatched() && !seeds.HasDefaultRoute()
 }
 
-// noteNetworkChange follows a change of the host's network, or a sleep, after which it may be another one.
+// noteNetworkChange is called when the host's network changes, and after a suspend, during which it may have changed.
 func (h *homes) noteNetworkChange() {
 	h.node.mu.Lock()
 	defer h.node.mu.Unlock()
@@ -91,14 +94,15 @@ func (h *homes) noteNetworkChange() {
 	h.checkLocked()
 }
 
-// A leaf with Config.SavePower rests between its beats. Its hello tells each home for how long. Whenever it needs its
-// homes or has a reason to doubt them, it beats at once, and then judges them as fast as any leaf does.
+// A leaf with Config.SavePower sends heartbeats at a long interval, which it announces in its hello. When it needs
+// its homes or suspects a problem, it sends a heartbeat immediately, and then detects a failure as quickly as any
+// other leaf.
 
-// powerSaveInterval is the time between the beats of such a leaf. It is within the maxHeartbeatInterval of every release, and within the
-// 30 s after which strict routers and proxies forget a connection.
+// powerSaveInterval is the heartbeat interval of such a leaf. It is below the maxHeartbeatInterval of every release,
+// and below the 30 s after which strict routers and proxies drop an idle connection.
 const powerSaveInterval = 24 * time.Second
 
-// checkSavePower rejects the setting for a node that can never be a leaf.
+// checkSavePower rejects Config.SavePower on a node that can never be a leaf.
 func (s *settings) checkSavePower() error {
 	switch {
 	case !s.SavePower:
@@ -111,7 +115,7 @@ func (s *settings) checkSavePower() error {
 	return nil
 }
 
-// checkLocked has a leaf that saves power find out now whether its homes still answer. Node.mu is held.
+// checkLocked makes a leaf that saves power check immediately whether its homes are responsive. Node.mu is held.
 func (h *homes) checkLocked() {
 	for _, hc := range h.conns {
 		hc.conn.Check()

@@ -29,10 +29,10 @@ type presence struct {
 	node      *Node
 	conns     []*homeConn
 	watches   map[string]*homeWatch         // by the home's key
-	unvouched map[string]int                // the instances in their grace time, and how many steps of it have passed
-	listening map[string]context.CancelFunc // the instances that are judged by their own signs of life
-	failing   bool                          // failUnvouched runs
-	changed   await.Notifier                // a home has sent its list, or its connection has ended
+	unvouched map[string]int                // instances in their grace period, with the number of steps elapsed
+	listening map[string]context.CancelFunc // instances whose liveness is determined from direct traffic; see listenFor
+	failing   bool                          // failUnvouched is running
+	changed   await.Notifier                // notified when a home has sent its list or its connection has closed
 }
 
 func newPresence(n *Node) *presence {
@@ -44,16 +44,16 @@ func newPresence(n *Node) *presence {
 	}
 }
 
-// nextChange returns a channel that is closed when a home has sent its list, or its connection has ended.
+// nextChange returns a channel that is closed when a home has sent its list or its connection has closed.
 func (pr *presence) nextChange() <-chan struct{} { return pr.changed.Next() }
 
-// noteChange closes that channel.
 func (pr *presence) noteChange() { pr.changed.Notify() }
 
-// grace is how long an instance stays alive without a home's word. A leaf finds another home in that time.
+// grace returns how long an instance stays alive after no home vouches for it. That gives a leaf time to find another
+// home.
 func (pr *presence) grace() time.Duration { return 3 * pr.node.settings.heartbeatInterval() / 2 }
 
-// followLocked returns the FrameFollow of a leaf. Node.mu is held.
+// followLocked builds the FrameFollow in which a leaf summarizes its member list for a home. Node.mu is held.
 func (pr *presence) followLocked(hc *homeConn) *wire.Follow {
 	n := pr.node
 	selection := n.demand.selectionLocked(hc)
@@ -62,9 +62,10 @@ func (pr *presence) followLocked(hc *homeConn) *wire.Follow {
 	for _, r := range selection {
 		switch {
 		case !isFed(r, n.key) || r.Status == roster.Left:
-			// It is in no sum, so the home assumes nothing about it.
+			// The record is in no digest, so the home assumes nothing about it.
 		case r.Alive() || n.homes.wasLastAliveLocked(r.Key) && r.CertificateErr == nil:
-			// What has failed only for lack of a home counts as alive, so the home need not send it again.
+			// A node that appears failed only because this leaf had no home counts as alive, so the home need not
+			// resend it.
 			hc.claimed[r.Key] = r
 		default:
 			follow.Failed = append(follow.Failed, r.Instance)
@@ -73,7 +74,7 @@ func (pr *presence) followLocked(hc *homeConn) *wire.Follow {
 	return follow
 }
 
-// handleFrame takes a frame on a control connection that this node has dialed.
+// handleFrame handles a frame on a control connection that this node dialed.
 func (pr *presence) handleFrame(hc *homeConn, kind byte, body []byte) error {
 	switch kind {
 	case wire.FrameMsg:
@@ -96,11 +97,12 @@ func (pr *presence) handleFrame(hc *homeConn, kind byte, body []byte) error {
 	return nil
 }
 
-// listAgainRate limits the new connections for a missing record, which this node may also have rejected.
+// listAgainRate limits how often a node reconnects to recover a missing record, since it may have rejected that
+// record.
 var listAgainRate = pace.Rate{Every: 10 * time.Minute, Burst: 1}
 
-// listAgainAfterNewCharter closes the connections whose entries were rejected under an earlier charter.
-// A home does not repeat an entry, but the next connection compares the lists.
+// listAgainAfterNewCharter closes the connections on which entries were rejected under an earlier charter. A home
+// never resends an entry, but a new connection resynchronizes the lists.
 func (pr *presence) listAgainAfterNewCharter() {
 	pr.node.mu.Lock()
 	defer pr.node.mu.Unlock()
@@ -114,7 +116,7 @@ func (pr *presence) listAgainAfterNewCharter() {
 	}
 }
 
-// handleEntry verifies and applies a home's word about one instance.
+// handleEntry verifies and applies a home's report about one instance.
 func (pr *presence) handleEntry(hc *homeConn, entry wire.Entry) {
 	n := pr.node
 	var identityChanged <-chan struct{}
@@ -141,14 +143,15 @@ func (pr *presence) handleEntry(hc *homeConn, entry wire.Entry) {
 	hc.noteReferralLocked(entry)
 	r = cmp.Or(r, n.table.Get(entry.Key))
 	if r == nil && entry.Alive && n.demand.isInSyncLocked(hc) && n.limiter.Allow("list again "+hc.name, listAgainRate) {
-		hc.conn.Close() // this node has forgotten the record sooner than the home; the next connection compares the lists
+		hc.conn.Close() // this node expired the record before the home did, so reconnect to resynchronize
 	}
 	known := n.table.Get(entry.Key)
 	switch {
 	case r == nil:
 		return
 	case entry.Down != 0 && n.settings.Observer && !n.selfLocked().Leaf && known == nil:
-		// It was down before this observer heard of it, so neither gossip nor a home's list of its leaves has it.
+		// The node went down before this observer learned of it, so it appears neither in gossip nor in a home's list
+		// of leaves.
 		if !r.Leaving {
 			r = r.With(roster.Failed)
 		}
@@ -156,7 +159,7 @@ func (pr *presence) handleEntry(hc *homeConn, entry wire.Entry) {
 			n.storeLocked(r.WithHomeList(wire.HomeList{Homes: entry.Homes}))
 		}
 	case !pr.isVouchedForLocked(r):
-		return // the instance is a member, which memberlist judges
+		return // the instance is a member, whose liveness memberlist determines
 	case n.selfLocked().Leaf:
 		n.conflicts.noteOwnNameLocked(r)
 		pr.applyEntryAsLeafLocked(hc, r, entry)
@@ -167,14 +170,14 @@ func (pr *presence) handleEntry(hc *homeConn, entry wire.Entry) {
 	if n.followsHomesLocked() {
 		pr.applyAgeLocked(hc, entry, known)
 	}
-	if !n.table.Get(r.Key).Alive() { // also if it was rejected, so that a home cannot fill the map
+	if !n.table.Get(r.Key).Alive() { // includes rejected records, so that a home cannot grow the map without bound
 		delete(hc.vouches, r.Key)
 	}
-	n.demand.pruneNamesLocked(r.Name) // it may have left the group for which it was tracked
+	n.demand.pruneNamesLocked(r.Name) // the leaf may have left the group for which it was tracked
 }
 
-// applyAgeLocked makes the record of a node that is down agree with the home on since when, and on whether it is
-// forgotten. known is the record before the entry was applied, or nil. Node.mu is held.
+// applyAgeLocked copies from entry when a node went down, and whether it has been forgotten. known is the record from
+// before the entry was applied, or nil. Node.mu is held.
 func (pr *presence) applyAgeLocked(hc *homeConn, entry wire.Entry, known *roster.Record) {
 	r := pr.node.table.Get(entry.Key)
 	if r == nil || r.Alive() || r.CertificateErr != nil {
@@ -186,9 +189,9 @@ func (pr *presence) applyAgeLocked(hc *homeConn, entry wire.Entry, known *roster
 		dated.Since, dated.Undated = time.Now().Add(-entry.Age), false
 		dated.Forgotten = r.Forgotten || entry.Down == wire.DownForgotten
 	case known.Alive() && hc.listed, known != nil && known.Status == r.Status:
-		return // this node has seen the change itself
+		return // this node observed the change itself, so its own time is accurate
 	case r.Status == roster.Left:
-		// An older home sends no age, but the node has signed its goodbye with the time.
+		// A home of an older release sends no age, but the signed goodbye has a timestamp.
 		dated.Since = time.Now().Add(-max(hc.now().Sub(time.UnixMilli(int64(r.Stamp))), 0))
 	default:
 		dated.Undated = true
@@ -207,14 +210,14 @@ func (pr *presence) forgetLocked(key string) {
 	pr.stopListeningLocked(key)
 }
 
-// verifyEntry returns the record and the HomeList of an entry, where it has them.
+// verifyEntry verifies and returns an entry's record and HomeList, either of which may be absent.
 func (pr *presence) verifyEntry(entry wire.Entry) (r *roster.Record, list wire.HomeList, err error) {
 	n := pr.node
 	if len(entry.Record) == 0 {
 		return nil, list, nil
 	}
 	if len(entry.Certificate) > 0 {
-		_ = n.identity.Remember(entry.Certificate) // the record's seal then fails, with the same reason
+		_ = n.identity.Remember(entry.Certificate) // on error, parseRecord fails for the same reason
 	}
 	r, err = n.verifier.parseRecord(entry.Record, netip.AddrPort{})
 	if err == nil && r.Key != entry.Key {
@@ -229,27 +232,28 @@ func (pr *presence) verifyEntry(entry wire.Entry) (r *roster.Record, list wire.H
 	return r, list, nil
 }
 
-// applyEntryAsMemberLocked applies a home's word about its leaf r. Node.mu is held.
+// applyEntryAsMemberLocked applies a home's report about its leaf r. Node.mu is held.
 func (pr *presence) applyEntryAsMemberLocked(hc *homeConn, r *roster.Record, alive bool, list wire.HomeList) {
 	if known := pr.node.table.Get(r.Key); known != nil && known.HomeList.Number > list.Number {
-		// Another home has brought a newer list, which may no longer name this one.
+		// Another home has delivered a newer list, which may no longer include this home.
 		list = known.HomeList
 	}
 	switch {
 	case r.Leaving:
-		// The leaf has signed its goodbye, so any home may bring it.
+		// The goodbye is signed by the leaf, so it is accepted from any home.
 		pr.vouchLocked(r)
 	case alive && slices.Contains(list.Homes, hc.name):
 		hc.vouches[r.Key] = true
 		pr.vouchLocked(r.WithHomeList(list))
 		pr.applyHomeListLocked(r.Key, list)
 	default:
-		// The home has lost the leaf, or the leaf has chosen others.
+		// The home has lost the leaf, or the leaf has chosen other homes.
 		pr.failUnlessVouchedLocked(r.Key)
 	}
 }
 
-// applyEntryAsLeafLocked applies a home's word about r. The home has waited for the grace time already. Node.mu is held.
+// applyEntryAsLeafLocked applies a home's report about r. A failure applies without a grace period, because the home
+// has already waited. Node.mu is held.
 func (pr *presence) applyEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry wire.Entry) {
 	n := pr.node
 	list := wire.HomeList{Homes: entry.Homes}
@@ -259,19 +263,19 @@ func (pr *presence) applyEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry
 		hc.vouches[r.Key] = true
 		pr.vouchLocked(r.WithHomeList(list))
 	case pr.hasVoucherLocked(r.Key):
-		// Another home still holds it alive, and one is enough.
-		if r.Home { // the other word may be that of the failed home itself
+		// Another home still vouches for the node, which keeps it alive.
+		if r.Home { // the remaining voucher may be the failed home itself
 			n.homes.checkLocked()
 		}
 		return
 	case known == nil && !n.isStaleLocked(r) && n.table.HasCapacityFor(r):
-		// It had failed before this leaf heard of it.
+		// The node failed before this leaf learned of it.
 		n.storeLocked(r.With(roster.Failed))
 	case known != nil && known.Status != roster.Left && r.Stamp > known.Stamp && !r.Contradicts(known):
-		// It has changed its record and then failed, and this leaf has missed both.
+		// The node changed its record and then failed, and this leaf missed both.
 		n.storeLocked(r.With(roster.Failed).Inherit(known))
 	default:
-		// The usual failure: the last home has withdrawn its word.
+		// This is the usual failure: the last home has stopped vouching for the node.
 		pr.failUnheardLocked(r.Key)
 	}
 	if now := n.table.Get(r.Key); now != nil && now.Leaf && !slices.Equal(now.HomeList.Homes, list.Homes) {
@@ -279,13 +283,14 @@ func (pr *presence) applyEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry
 	}
 }
 
-// handleListed follows the last entry of the whole list. The home agrees with the leaf's claims in the equal buckets.
+// handleListed handles the end of a home's initial list. equal is a bit mask of the buckets in which the home's
+// digests match the leaf's, which confirms the leaf's claims in those buckets.
 func (pr *presence) handleListed(hc *homeConn, equal uint64) {
 	n := pr.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if hc.listed || !slices.Contains(pr.conns, hc) {
-		// The home repeats itself, or its connection was dropped meanwhile.
+		// The frame is a duplicate, or the connection has been dropped.
 		return
 	}
 	for key, r := range hc.claimed {
@@ -302,7 +307,7 @@ func (pr *presence) handleListed(hc *homeConn, equal uint64) {
 	pr.changed.Notify()
 }
 
-// vouchLocked applies the record of an instance that a home has vouched for, or whose goodbye it has passed on.
+// vouchLocked applies the record of an instance that a home vouches for, or whose goodbye a home has forwarded.
 // Node.mu is held.
 func (pr *presence) vouchLocked(r *roster.Record) {
 	n := pr.node
@@ -314,9 +319,9 @@ func (pr *presence) vouchLocked(r *roster.Record) {
 		// A newer instance of the name is known.
 		n.count(&n.stats.Rejected.Stale)
 	case known == nil && !n.table.HasCapacityFor(r):
-		// The limit for members or for leaves is reached.
+		// The member limit or the leaf limit has been reached.
 		n.count(&n.stats.Rejected.Members)
-	case known != nil && !pr.isVouchedForLocked(known) && r.Stamp <= known.Stamp: // it has become a member since
+	case known != nil && !pr.isVouchedForLocked(known) && r.Stamp <= known.Stamp: // the instance has since become a member
 	case r.Leaving:
 		n.applyLocked(r)
 	default:
@@ -326,12 +331,13 @@ func (pr *presence) vouchLocked(r *roster.Record) {
 	}
 }
 
-// applyHomeListLocked stores a leaf's verified HomeList if it is the newest, and draws the consequences. Node.mu is held.
+// applyHomeListLocked stores a leaf's verified HomeList if it is newer than the known one. It then discards the
+// reports of former homes, and closes the connections to the leaf if it has moved. Node.mu is held.
 func (pr *presence) applyHomeListLocked(key string, list wire.HomeList) {
 	n := pr.node
 	known := n.table.Get(key)
 	if known == nil || !known.Leaf || list.Number <= known.HomeList.Number {
-		// Each home brings a copy, and a late one may be older.
+		// Every home forwards a copy, so this one may be outdated.
 		return
 	}
 	n.storeLocked(known.WithHomeList(list))
@@ -342,7 +348,7 @@ func (pr *presence) applyHomeListLocked(key string, list wire.HomeList) {
 		}
 	}
 	if list.Moves != known.HomeList.Moves && known.HomeList.Number != 0 && !known.Observer {
-		// The leaf or its router has another address, so the connections to the old one are dead.
+		// The address of the leaf or its router has changed, so connections to the old address are dead.
 		n.dialer.closeConns(func(route conns.Route) bool { return route.Peer == known.Name && route.LeavesSite() })
 	}
 }
@@ -357,8 +363,8 @@ func (pr *presence) hasVoucherLocked(key string) bool {
 	return pr.node.homeServer.vouchesForLocked(key) || slices.ContainsFunc(pr.conns, func(hc *homeConn) bool { return hc.vouches[key] })
 }
 
-// failUnlessVouchedLocked lists a live instance as failed after the grace time, unless a home vouches for it by then.
-// Node.mu is held.
+// failUnlessVouchedLocked marks a live instance as failed after the grace period, unless a home vouches for it by
+// then. Node.mu is held.
 func (pr *presence) failUnlessVouchedLocked(key string) {
 	if _, waits := pr.unvouched[key]; waits || !pr.node.table.Get(key).Alive() || pr.hasVoucherLocked(key) {
 		return
@@ -369,10 +375,10 @@ func (pr *presence) failUnlessVouchedLocked(key string) {
 	}
 }
 
-// failUnvouched runs while instances are in their grace time.
+// failUnvouched counts down the grace periods, and returns when none remain.
 func (pr *presence) failUnvouched() {
 	n := pr.node
-	const steps = 12 // a stall of this process uses up only one
+	const steps = 12 // counting steps means that a stall of this process uses up only one
 	for await.Sleep(n.ctx, pr.grace()/steps) {
 		n.mu.Lock()
 		for key := range pr.unvouched {
@@ -393,15 +399,14 @@ func (pr *presence) failUnvouched() {
 	}
 }
 
-// addConnLocked begins to take the word of a home. Node.mu is held.
+// addConnLocked starts accepting reports from a home. Node.mu is held.
 func (pr *presence) addConnLocked(hc *homeConn) {
 	pr.conns = append(pr.conns, hc)
 	pr.node.protocols.homeConnectedLocked(hc)
 }
 
-// controlConnsToLocked returns the connections to the homes that can pass a user message on to an instance, the late
-// ones last.
-// Node.mu is held.
+// controlConnsToLocked returns the connections to homes that can forward a user message to an instance, responsive
+// ones first. Node.mu is held.
 func (pr *presence) controlConnsToLocked(key string) []*control.Conn {
 	var prompt, late []*control.Conn
 	for _, hc := range pr.conns {
@@ -417,14 +422,14 @@ func (pr *presence) controlConnsToLocked(key string) []*control.Conn {
 	return append(prompt, late...)
 }
 
-// hangUpLocked closes the connections to all homes, which their owners then make anew. Node.mu is held.
+// hangUpLocked closes the connections to all homes, which causes them to be redialed. Node.mu is held.
 func (pr *presence) hangUpLocked() {
 	for _, hc := range pr.conns {
 		hc.conn.Close()
 	}
 }
 
-// hangUpOnLocked is hangUpLocked for one home. Node.mu is held.
+// hangUpOnLocked is like hangUpLocked for a single home. Node.mu is held.
 func (pr *presence) hangUpOnLocked(name string) {
 	for _, hc := range pr.conns {
 		if hc.name == name {
@@ -433,7 +438,7 @@ func (pr *presence) hangUpOnLocked(name string) {
 	}
 }
 
-// dropConnLocked closes a control connection, and ends its word. Node.mu is held.
+// dropConnLocked closes a control connection and discards that home's reports. Node.mu is held.
 func (pr *presence) dropConnLocked(hc *homeConn) {
 	hc.conn.Close()
 	pr.conns = slices.DeleteFunc(pr.conns, func(other *homeConn) bool { return other == hc })
@@ -465,7 +470,8 @@ func (pr *presence) homesOf(leaf *roster.Record) (homes []dial.Home) {
 	return homes
 }
 
-// timeAt returns the time by a member's clock, as well as this node knows it. A leaf trusts any home's more than its own.
+// timeAt estimates the current time on a member's clock. For an unconnected member, a leaf trusts the clock of any
+// home more than its own.
 func (pr *presence) timeAt(member string) time.Time {
 	n := pr.node
 	n.mu.RLock()
@@ -481,15 +487,15 @@ func (pr *presence) timeAt(member string) time.Time {
 	return time.Now()
 }
 
-// handleMsg takes a FrameMsg at the end of its way.
+// handleMsg delivers a FrameMsg if it is addressed to this node.
 func (pr *presence) handleMsg(body []byte) {
 	if key, msg := wire.CutAddressed(body); key == pr.node.key {
 		pr.node.handleMsg(msg)
 	}
 }
 
-// isVouchedForLocked reports whether homes tell this node if r is alive, and not memberlist and liveness checks.
-// Node.mu is held.
+// isVouchedForLocked reports whether this node relies on homes for r's liveness, rather than on memberlist and
+// liveness checks. Node.mu is held.
 func (pr *presence) isVouchedForLocked(r *roster.Record) bool {
 	return (r.Leaf || pr.node.selfLocked().Leaf) && r.Key != pr.node.key
 }
@@ -498,36 +504,39 @@ func (pr *presence) isVouchedForLocked(r *roster.Record) bool {
 // same site, so that losing a home or an uplink does not fail a working peer.
 
 const (
-	// silentHeartbeats is after how many beats without a byte such an instance has failed.
+	// silentHeartbeats is the number of heartbeat intervals without traffic after which such an instance is marked as
+	// failed.
 	silentHeartbeats = 4
 
-	// returnTime is for how long after its last byte a further one lists it as alive again.
+	// returnTime is how long after an instance's last traffic new traffic can still mark it as alive again.
 	returnTime = time.Minute
 
-	// neighborCheckSpacing, for each such instance, spreads the handshakes of a large site.
+	// neighborCheckSpacing is added to the check interval for each such instance, to spread out the handshakes in a
+	// large site.
 	neighborCheckSpacing = 100 * time.Millisecond
 )
 
-// failUnheardLocked lists an instance that has lost the word of homes as failed, unless it shows life by itself.
-// Node.mu is held.
+// failUnheardLocked marks an instance that no home vouches for as failed, unless direct traffic shows that it is
+// alive. Node.mu is held.
 func (pr *presence) failUnheardLocked(key string) {
 	n := pr.node
 	r := n.table.Get(key)
 	cutOff := n.selfLocked().Leaf && !n.homes.isOnlineLocked()
 	switch {
 	case !r.Alive() || !pr.isVouchedForLocked(r) || pr.listening[key] != nil:
-		// It is gone already, memberlist judges it by now, or listenFor does.
-	case r.Observer || !r.Leaf && !cutOff: // a home has made its own checks of that member
+		// The instance is already down, or memberlist or listenFor now determines its liveness.
+	case r.Observer || !r.Leaf && !cutOff: // the home has already checked that member itself
 		n.storeLocked(r.With(roster.Failed))
 	default:
-		// A leaf may still have direct connections. So may a member, if it is this node that has lost its homes.
+		// A leaf may still have direct connections. So may a member, if the problem is that this node has lost its
+		// homes.
 		ctx, stop := context.WithCancel(n.ctx)
 		pr.listening[key] = stop
 		n.spawn(func() { pr.listenFor(ctx, r, cutOff) })
 	}
 }
 
-// stopListeningLocked hands an instance back to the word of homes. Node.mu is held.
+// stopListeningLocked stops listenFor for an instance. Node.mu is held.
 func (pr *presence) stopListeningLocked(key string) {
 	if stop := pr.listening[key]; stop != nil {
 		stop()
@@ -535,8 +544,9 @@ func (pr *presence) stopListeningLocked(key string) {
 	}
 }
 
-// listenFor judges r by its own signs of life, until stopListeningLocked. While homes answer, the first verdict waits for
-// no dial and counts no bytes from before their word ended. So a crash is noticed no later.
+// listenFor determines r's liveness from direct traffic until stopListeningLocked is called. While homes are
+// responsive, the first decision involves no dial and ignores traffic from before the grace period, so that crash
+// detection is not delayed.
 func (pr *presence) listenFor(ctx context.Context, r *roster.Record, cutOff bool) {
 	n := pr.node
 	isNeighbour := func() bool { return r.Leaf && n.isLeaf() && n.dialer.IsNeighbour(ctx, r) }
@@ -549,24 +559,24 @@ func (pr *presence) listenFor(ctx context.Context, r *roster.Record, cutOff bool
 			return
 		}
 		if !alive && !heardLately {
-			// Nothing suggests a quick return, so a resting leaf does not dial for it at each beat.
+			// A quick return is unlikely, so a leaf in sleep mode does not dial it every heartbeat interval.
 			n.homes.sleepUnless(ctx, isHeard)
 		}
 		alive = isHeard() || isNeighbour()
 	}
 }
 
-// applyLiveness lists an instance as alive or failed, and returns the pause before the next verdict. A neighbour that
-// has failed may wake up, and a connection may move again. Without a home nobody else would tell.
+// applyLiveness marks an instance as alive or failed, and returns the delay until the next check. A leaf without a
+// home keeps checking failed neighbors, because no other node would report their return.
 func (pr *presence) applyLiveness(ctx context.Context, key string, alive, heardLately bool) time.Duration {
 	n := pr.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch r := n.table.Get(key); {
 	case ctx.Err() != nil:
-		// stopListeningLocked was called while the signs were gathered.
+		// stopListeningLocked was called during the check.
 	case r == nil || r.Status == roster.Left || r.CertificateErr != nil || !pr.isVouchedForLocked(r) || pr.hasVoucherLocked(key):
-		// The instance is gone for good, or memberlist or a home judges it again.
+		// The instance is permanently gone, or memberlist or a home determines its liveness again.
 		pr.stopListeningLocked(key)
 	case alive && !n.isReplacedLocked(r):
 		if !r.Alive() {
@@ -577,7 +587,7 @@ func (pr *presence) applyLiveness(ctx context.Context, key string, alive, heardL
 			n.storeLocked(r.With(roster.Failed))
 		}
 		if !r.Leaf || !n.homes.isHomelessLocked() || len(n.dialer.Candidates(r)) == 0 && !heardLately {
-			// A home will tell of its return, or this node has no way to notice one.
+			// A home will report the instance's return, or this node has no way to detect it.
 			pr.stopListeningLocked(key)
 		}
 	}

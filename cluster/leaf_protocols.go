@@ -2,8 +2,8 @@ package cluster
 
 import "github.com/parley-mesh/parley/cluster/internal/roster"
 
-// controlProtocol is a feature that exchanges frames on control connections, alongside the member list. It must send
-// them only to peers that have reached wire.LevelFleet, and ignore the frames of other protocols.
+// controlProtocol is a feature that exchanges its own frames on control connections. It must send them only to peers
+// at wire.LevelFleet or higher, and must ignore the frames of other protocols.
 //
 // Node.mu is held during the methods whose names end in Locked, and not during the others. An error closes the
 // connection.
@@ -19,11 +19,11 @@ type controlProtocol interface {
 	homeFrame(hc *homeConn, kind byte, body []byte) error
 	homeDroppedLocked(hc *homeConn)
 
-	// recordStoredLocked follows each record that is put into the table. previous is nil for a new instance.
+	// recordStoredLocked is called for each record that is stored in the table. previous is nil for a new instance.
 	recordStoredLocked(previous, r *roster.Record)
 }
 
-// idleProtocol does nothing. A controlProtocol embeds it for the methods that it does not need.
+// idleProtocol provides no-op methods for a controlProtocol to embed.
 type idleProtocol struct{}
 
 func (idleProtocol) clientFrame(*client, byte, []byte) error    { return nil }
@@ -45,7 +45,7 @@ func (idleProtocol) homeDroppedLocked(*homeConn) {}
 // recordStoredLocked does nothing. Node.mu is held.
 func (idleProtocol) recordStoredLocked(_, _ *roster.Record) {}
 
-// controlProtocols passes each call to all protocols. The list is complete before the node accepts connections.
+// controlProtocols forwards each call to all protocols. The list does not change once the node accepts connections.
 type controlProtocols []controlProtocol
 
 // clientAdmittedLocked implements controlProtocol. Node.mu is held.

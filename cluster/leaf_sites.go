@@ -12,31 +12,31 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// sites lets the leaves of one local network track each other, so that they can still connect while their uplink is
-// down and no home can be asked. Each leaf tells its homes the ID of its site, the homes tell the members that watch
-// them, and each home sends its leaves the names at their site. A site with more than wire.MaxNeighbors leaves has an
-// empty list, because its cost would grow with the fleet.
+// sites lets the leaves on one local network track each other, so that they can still connect while their uplink is
+// down and no home is reachable. Each leaf sends its site ID to its homes, the homes forward it to the members that
+// watch them, and each home sends its leaves the names at their site. A site with more than wire.MaxNeighbors leaves
+// gets an empty list, because its cost would grow with the fleet.
 //
 // A site is only a hint about which records to fetch, so it is not signed. Node.mu guards the fields.
 type sites struct {
 	idleProtocol
 	node *Node
 
-	// As a member.
+	// These fields are used on a member.
 	siteOf   map[string]uint64 // by the leaf's name
 	leavesAt map[uint64]map[string]struct{}
-	sweepAt  int // the size of siteOf at which the names that are no longer listed are removed
+	sweepAt  int // size of siteOf that triggers the removal of unlisted names
 
-	// As a home.
-	readers map[uint64]map[*client]struct{} // by site: the leaves that are sent its list
+	// These fields are used on a home.
+	readers map[uint64]map[*client]struct{} // by site, the leaves that receive its list
 	reading map[*client]uint64
 	stale   map[*client]struct{}            // the leaves whose list has changed
-	unsent  map[*client]map[string]struct{} // by watcher: the leaves whose site it lacks
+	unsent  map[*client]map[string]struct{} // by watcher, the leaves whose site must still be sent
 
-	// As a leaf.
+	// These fields are used on a leaf.
 	own       uint64
-	behindNAT bool              // own includes a public address
-	neighbors map[string]func() // releases each name's selector
+	behindNAT bool              // own is derived from a public address
+	neighbors map[string]func() // by name, the function that releases its selector
 }
 
 func newSites(n *Node) *sites {
@@ -52,8 +52,8 @@ func newSites(n *Node) *sites {
 	}
 }
 
-// siteID identifies the network of a place. The same private network exists at many sites, so the ID includes the
-// router's public address. It returns 0 for a connection that does not leave the host.
+// siteID identifies the local network of a connection source. The same private network exists at many sites, so the
+// ID includes the router's public address. It returns 0 for a connection that does not leave the host.
 func siteID(p connSource, networks []netip.Prefix) (id uint64, behindNAT bool) {
 	i := slices.IndexFunc(networks, func(network netip.Prefix) bool { return network.Addr() == p.local })
 	if i < 0 || p.local.IsLoopback() {
@@ -66,7 +66,8 @@ func siteID(p connSource, networks []netip.Prefix) (id uint64, behindNAT bool) {
 	return wire.DigestOf(fmt.Append(nil, networks[i].Masked(), " ", router)), router.IsValid()
 }
 
-// homeConnectedLocked tells the homes this leaf's site. Node.mu is held.
+// homeConnectedLocked sends this leaf's site ID to a new home, or to all homes if the ID has changed. Node.mu is
+// held.
 func (s *sites) homeConnectedLocked(hc *homeConn) {
 	n := s.node
 	if !n.selfLocked().Leaf || n.settings.Observer || n.settings.NoLeafDirect {
@@ -74,7 +75,7 @@ func (s *sites) homeConnectedLocked(hc *homeConn) {
 	}
 	receivers := []*homeConn{hc}
 	id, behindNAT := siteID(hc.source, underlay.NetworksOf(n.settings.network))
-	// A home inside the site does not see the router, so another one that does takes precedence.
+	// A home inside the site cannot see the router's address, so a home that can takes precedence.
 	if isOnly := len(n.presence.conns) == 1; id != s.own && (isOnly || behindNAT && !s.behindNAT) {
 		s.own, s.behindNAT = id, behindNAT
 		s.trackLocked(nil)
@@ -110,8 +111,8 @@ func (s *sites) homeFrame(hc *homeConn, kind byte, body []byte) error {
 	return nil
 }
 
-// trackLocked holds a selector for each neighbor. A released one lasts for a while, so a home that has just started and
-// knows few of them does no harm. Node.mu is held.
+// trackLocked holds a selector for each neighbor. A released selector stays active for a while, so an incomplete list
+// from a home that has just started does no harm. Node.mu is held.
 func (s *sites) trackLocked(names []string) {
 	for name, release := range s.neighbors {
 		if !slices.Contains(names, name) {
@@ -126,7 +127,7 @@ func (s *sites) trackLocked(names []string) {
 	}
 }
 
-// clientAdmittedLocked prepares the sites of this home's leaves for a watching member. Node.mu is held.
+// clientAdmittedLocked queues the sites of this home's leaves for a new watching member. Node.mu is held.
 func (s *sites) clientAdmittedLocked(c *client) {
 	if c.record.Leaf || c.record.Observer || c.level < wire.LevelFleet {
 		return
@@ -167,7 +168,7 @@ func (s *sites) recordStoredLocked(previous, r *roster.Record) {
 	}
 }
 
-// notifyWatchersLocked queues the site of a leaf of this home for the watching members. Node.mu is held.
+// notifyWatchersLocked queues a leaf's site for the watching members. Node.mu is held.
 func (s *sites) notifyWatchersLocked(name string) {
 	for watcher, names := range s.unsent {
 		names[name] = struct{}{}
@@ -175,8 +176,8 @@ func (s *sites) notifyWatchersLocked(name string) {
 	}
 }
 
-// clientDroppedLocked implements controlProtocol. The leaf stays at its site, since it may only be asleep. Node.mu is
-// held.
+// clientDroppedLocked implements controlProtocol. It keeps the leaf's site, since the leaf may only be asleep.
+// Node.mu is held.
 func (s *sites) clientDroppedLocked(c *client) {
 	removeFrom(s.readers, s.reading[c], c)
 	delete(s.reading, c)
@@ -206,7 +207,7 @@ func (s *sites) moveLocked(site wire.Site) {
 // sweepLocked forgets the leaves that are no longer listed. Node.mu is held.
 func (s *sites) sweepLocked() {
 	s.sweepAt = 2*len(s.siteOf) + wire.MaxNeighbors
-	connected := make(map[string]bool) // a new leaf names its site before it is listed
+	connected := make(map[string]bool) // a new leaf reports its site before it is listed
 	for c := range s.reading {
 		connected[c.record.Name] = true
 	}
@@ -217,10 +218,10 @@ func (s *sites) sweepLocked() {
 	}
 }
 
-// noteChangeLocked follows a leaf's arrival at a site, or its departure. Node.mu is held.
+// noteChangeLocked schedules a new list for a site's leaves after one has arrived or departed. Node.mu is held.
 func (s *sites) noteChangeLocked(site uint64) {
 	if len(s.leavesAt[site]) > wire.MaxNeighbors+1 {
-		return // the list was empty before, too
+		return // the list was already empty
 	}
 	for c := range s.readers[site] {
 		s.stale[c] = struct{}{}
@@ -240,7 +241,7 @@ func (s *sites) appendForClient(b []byte, c *client) []byte {
 		return control.AppendFrame(b, wire.FrameNeighbors, names.Append(nil))
 	}
 	if c.pending == nil || len(c.pending) > 0 {
-		return b // the entries go first
+		return b // send the member entries first
 	}
 	for name := range s.unsent[c] {
 		if len(b) >= feedBatch {
@@ -252,7 +253,6 @@ func (s *sites) appendForClient(b []byte, c *client) []byte {
 	return b
 }
 
-// addTo adds a value to the set of a key.
 func addTo[K, V comparable](sets map[K]map[V]struct{}, key K, value V) {
 	if sets[key] == nil {
 		sets[key] = make(map[V]struct{})
@@ -260,7 +260,7 @@ func addTo[K, V comparable](sets map[K]map[V]struct{}, key K, value V) {
 	sets[key][value] = struct{}{}
 }
 
-// removeFrom removes a value from the set of a key, and the set once it is empty.
+// removeFrom removes value from sets[key], and deletes the set once it is empty.
 func removeFrom[K, V comparable](sets map[K]map[V]struct{}, key K, value V) {
 	delete(sets[key], value)
 	if len(sets[key]) == 0 {

@@ -12,16 +12,17 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A member keeps a control connection to each live home. It learns the home's leaves there, and sends them user messages.
+// A member keeps a control connection to each live home, to learn about the home's leaves and to send them user
+// messages.
 
 // homeWatch is the task that keeps a member connected to one home. Node.mu guards it.
 type homeWatch struct {
 	stop   context.CancelFunc
-	conn   *homeConn // nil between two connections
-	failed bool      // an attempt has
+	conn   *homeConn // nil while disconnected
+	failed bool      // at least one attempt has failed or disconnected
 }
 
-// updateWatchLocked starts or ends the watch of an instance after its record has changed. Node.mu is held.
+// updateWatchLocked starts or stops watching an instance after its record has changed. Node.mu is held.
 func (pr *presence) updateWatchLocked(r *roster.Record) {
 	n := pr.node
 	w := pr.watches[r.Key]
@@ -38,7 +39,7 @@ func (pr *presence) updateWatchLocked(r *roster.Record) {
 	}
 }
 
-// watchHome keeps a control connection to the instance key until ctx ends.
+// watchHome maintains a control connection to the instance key until ctx is done.
 func (pr *presence) watchHome(ctx context.Context, key string, w *homeWatch) {
 	n := pr.node
 	backoff := await.Backoff{Min: 100 * time.Millisecond, Max: n.settings.heartbeatInterval()}
@@ -82,7 +83,7 @@ func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWat
 	}
 	if err != nil {
 		if connected && ctx.Err() == nil {
-			// TCP has connected and the hello has failed, so the address may lead elsewhere.
+			// TCP connected but the hello failed, so the address may belong to another node.
 			n.dialer.Suspect(home.Name, "")
 		}
 		return err
@@ -123,8 +124,8 @@ func (hc *homeConn) noteReferralLocked(entry wire.Entry) {
 	}
 }
 
-// missesLeavesLocked reports whether this observer may lack a selected leaf because none of that leaf's homes responds.
-// If name is not empty, only the leaf with that name counts. Node.mu is held.
+// missesLeavesLocked reports whether this observer may be missing a selected leaf because none of that leaf's homes
+// responds. If name is not empty, only the leaf with that name counts. Node.mu is held.
 func (pr *presence) missesLeavesLocked(name string) bool {
 	n := pr.node
 	responding := make(map[string]bool)
@@ -146,7 +147,7 @@ func (pr *presence) missesLeavesLocked(name string) bool {
 	if hasReferrals || pr.isConnectingLocked() {
 		return false
 	}
-	// Without referrals, any home that does not respond may be the only one of some leaf.
+	// Without referrals, any unresponsive home could be the only home of some leaf.
 	for key := range pr.watches {
 		if home := n.table.Get(key); home != nil && !responds(home.Name) && mayBeHome(n.identity, home) {
 			return true
@@ -155,8 +156,8 @@ func (pr *presence) missesLeavesLocked(name string) bool {
 	return false
 }
 
-// awaitWatches completes a join: it waits until the homes have sent their leaves. A home that is silent holds it up
-// only for a moment, since every leaf has another.
+// awaitWatches completes a join by waiting until the homes have sent their leaves. It waits only briefly for an
+// unresponsive home, since every leaf has another.
 func (pr *presence) awaitWatches(ctx context.Context) {
 	n := pr.node
 	limit := n.settings.profile.joinGrace

@@ -12,23 +12,24 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 )
 
-// logQueueSize is how many lines wait for Config.Logger. More are dropped and counted.
+// logQueueSize is how many lines can be queued for Config.Logger. Further lines are dropped and counted.
 const logQueueSize = 4096
 
-// logInterval is the least time between two warnings of one kind; those in between are counted.
+// logInterval is the minimum time between two warnings of the same kind. Suppressed warnings are counted.
 const logInterval = 10 * time.Second
 
-// memberLines is how many lines about the coming and going of one name are logged per logInterval.
+// memberLines is the maximum number of membership events logged for one name per logInterval.
 const memberLines = 10
 
-// logs are a node's ways to Config.Logger. None of them blocks, so they may be used under any lock.
+// logs holds a node's loggers, which all write to Config.Logger. None of them blocks, so they may be used under any
+// lock.
 type logs struct {
 	log       *slog.Logger
-	quiet     *ratelog.Log // limited by message, for lines that peers can cause
-	memberLog *ratelog.Log // limited by member
-	rejoinLog *ratelog.Log // limited by address or seed
+	quiet     *ratelog.Log // rate-limited per message, for lines that peers can trigger
+	memberLog *ratelog.Log // rate-limited per member
+	rejoinLog *ratelog.Log // rate-limited per address or seed
 	adapter   *logAdapter
-	logQueue  *ratelog.Queue // behind all others; its To is Config.Logger itself, which may block
+	logQueue  *ratelog.Queue // feeds Config.Logger for all the others; its To field is that logger, which may block
 }
 
 func newLogs(queue *ratelog.Queue) logs {
@@ -43,15 +44,15 @@ func newLogs(queue *ratelog.Queue) logs {
 	}
 }
 
-// logAdapter takes memberlist's lines and gives them to slog.
+// logAdapter forwards memberlist's log lines to slog.
 type logAdapter struct {
 	log   *slog.Logger
-	quiet *ratelog.Log // of warnings
-	muted atomic.Bool  // memberlist's goroutines outlive it by seconds
+	quiet *ratelog.Log // rate-limits warnings
+	muted atomic.Bool  // set at shutdown, because memberlist's goroutines keep running for seconds
 
-	onSuspicion func() // if not nil, is called when a probe has failed, which only the log tells
+	onSuspicion func() // optional; called when a probe fails, which memberlist reveals only in its log
 
-	lateAck atomic.Pointer[time.Time] // when the ack of a probe last came too late for memberlist
+	lateAck atomic.Pointer[time.Time] // when a probe's ack last arrived too late for memberlist
 }
 
 func newLogAdapter(log *slog.Logger) *logAdapter {
@@ -59,42 +60,44 @@ func newLogAdapter(log *slog.Logger) *logAdapter {
 	return &logAdapter{log: log, quiet: ratelog.NewLimited(log, 1, logInterval)}
 }
 
-// instanceSuffix is what makes a node's name unique to memberlist; people know the name.
+// instanceSuffix matches the instance ID in memberlist's node names, which is removed to make log lines readable.
 var instanceSuffix = regexp.MustCompile(`~[0-9a-f]{16}\b`)
 
-// levelMarks begin memberlist's lines. Nearly all with [ERR] are about what peers sent or did not answer.
+// levelMarks maps memberlist's line prefixes to levels. [ERR] maps to a warning, because it nearly always concerns a
+// peer's behavior.
 var levelMarks = map[string]slog.Level{
 	"[DEBUG]": slog.LevelDebug, "[INFO]": slog.LevelInfo, "[WARN]": slog.LevelWarn, "[ERR]": slog.LevelWarn, "[ERROR]": slog.LevelError,
 }
 
-// memberlistLevels corrects the levels of lines that this package logs itself, or that restarts and health checks
-// cause. The first matching prefix counts.
+// memberlistLevels overrides the level of lines that duplicate this package's own, or that restarts and health checks
+// routinely cause. The first matching prefix applies.
 var memberlistLevels = []struct {
 	prefix string
 	level  slog.Level
 }{
 	{"ignoring alive message for", slog.LevelDebug},   // NotifyAlive logs and counts it
-	{"Suspect", slog.LevelDebug},                      // followed by "member failed", or it was an earlier instance of a node that lives
-	{"Marking", slog.LevelDebug},                      // the same
+	{"Suspect", slog.LevelDebug},                      // followed by "member failed", unless it concerns an earlier instance of a live node
+	{"Marking", slog.LevelDebug},                      // likewise
 	{"Push/Pull with", slog.LevelInfo},                // the peer is about to be suspected
-	{"Failed fallback TCP ping", slog.LevelDebug},     // the same
-	{"Failed to send UDP ping", slog.LevelDebug},      // the same, or an overloaded node skipped the probe
-	{"Failed to send", slog.LevelInfo},                // the same
-	{"Got ping for unexpected node", slog.LevelDebug}, // for an earlier instance at this address
-	{"Refuting an alive message", slog.LevelDebug},    // prints two whole metadata as numbers
+	{"Failed fallback TCP ping", slog.LevelDebug},     // likewise
+	{"Failed to send UDP ping", slog.LevelDebug},      // likewise, or an overloaded node skipped the probe
+	{"Failed to send", slog.LevelInfo},                // likewise
+	{"Got ping for unexpected node", slog.LevelDebug}, // addressed to an earlier instance at this address
+	{"Refuting an alive message", slog.LevelDebug},    // prints both metadata values as long lists of numbers
 	{"Refuting", slog.LevelInfo},                      // a peer missed this node's ack
 	{"failed to receive and remove the stream label", slog.LevelDebug},
-	{"Binding to public address", slog.LevelDebug}, // it does not see the encryption of the transport; logStart warns
+	{"Binding to public address", slog.LevelDebug}, // memberlist is unaware of the transport's encryption; logStart warns instead
 	{"Encryption of message failed", slog.LevelError},
 }
 
-// memberlist blames the network when only its TCP probes succeed. It never sees the packets with another gossip key.
+// memberlist blames the network when only its TCP probes succeed. The cause may also be a different gossip key,
+// because the transport drops such packets before memberlist sees them.
 const (
 	blamesNetwork = "UDP probes failed, network may be misconfigured"
 	blamesKeys    = "UDP probes failed: the two nodes have different gossip keys, or the network drops UDP packets"
 )
 
-// Write takes one line of memberlist's log.Logger.
+// Write handles one line from memberlist's log.Logger.
 func (a *logAdapter) Write(p []byte) (int, error) {
 	if a.muted.Load() {
 		return len(p), nil
@@ -110,11 +113,11 @@ func (a *logAdapter) Write(p []byte) (int, error) {
 		a.onSuspicion()
 	}
 	if strings.HasSuffix(text, mlnet.ErrInSync.Error()) {
-		// memberlist logs each exchange that the transport leaves out as a failure.
+		// memberlist logs each exchange that the transport skips as a failure.
 		return len(p), nil
 	}
 	if late := a.lateAck.Load(); late != nil && time.Since(*late) < logInterval && strings.Contains(text, blamesNetwork) {
-		return len(p), nil // UDP works, and is only slow
+		return len(p), nil // UDP works, but is slow
 	}
 	if strings.HasSuffix(text, mlnet.ErrLinkFull.Error()) || strings.HasSuffix(text, mlnet.ErrLeaf.Error()) {
 		level = slog.LevelDebug

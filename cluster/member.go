@@ -57,8 +57,8 @@ type Member struct {
 	Since    time.Time // when Status or Leaf last changed, by the local clock; zero if an older home has reported a failure without its time
 }
 
-// newMember returns the public copy of a record. A field that peers tell each other travels in codec.Metadata, which
-// the record embeds; Config.check gives it its first value. One that this node finds out belongs in roster.Record.
+// newMember converts a record to its public form. When adding a field, put data that peers exchange in
+// codec.Metadata, which the record embeds and Config.check initializes. Put locally derived data in roster.Record.
 func newMember(r *roster.Record) Member {
 	m := Member{
 		Name:     r.Name,
@@ -120,7 +120,7 @@ func (n *Node) Forget(names ...string) (forgotten []string, err error) {
 	return forgotten, err
 }
 
-// forgetLocked is Forget without the stored contacts. n.mu is held.
+// forgetLocked implements Forget, except for updating the saved contacts. n.mu is held.
 func (n *Node) forgetLocked(names []string) (forgotten []string, err error) {
 	if n.stopping() {
 		return nil, n.closedError("forget")
@@ -137,7 +137,7 @@ func (n *Node) forgetLocked(names []string) (forgotten []string, err error) {
 	isChosen := func(name string) bool { return len(names) == 0 || slices.Contains(names, name) }
 	for _, r := range slices.Collect(n.table.Listed()) {
 		if !r.Alive() && isChosen(r.Name) {
-			// The record stays until it expires, so that replayed gossip is still recognised.
+			// Keep the record until it expires, so that replayed gossip is still recognized.
 			unlisted := *r
 			unlisted.Forgotten = true
 			n.storeLocked(&unlisted)
@@ -230,7 +230,7 @@ func (n *Node) Events(ctx context.Context) iter.Seq[Event] {
 	stop := context.AfterFunc(ctx, unsubscribe)
 	return func(yield func(Event) bool) {
 		if !stop() {
-			return // ctx has ended, or this is a second loop
+			return // ctx is done, or the iterator was already used
 		}
 		defer unsubscribe()
 		for ctx.Err() == nil {

@@ -17,12 +17,13 @@ import (
 
 // conflicts tracks other instances of this node's own name.
 //
-// Such an instance may run by mistake; then the one of lower rank has to stop. Or it is an earlier instance of this
-// node whose crash has not been detected yet. Gossip cannot tell the two apart, so a liveness check does.
+// Such an instance may be a duplicate that is running by mistake, in which case the lower-ranked one must stop. It
+// may also be an earlier instance of this node whose crash has not been detected yet. Gossip cannot distinguish the
+// two, so a liveness check decides.
 type conflicts struct {
 	node    *Node
 	seen    await.Notifier // notified when such an instance appears
-	highest *roster.Record // of the signed records, goodbyes included, that outranked this node; guarded by Node.mu
+	highest *roster.Record // highest signed record that outranked this node, including goodbyes; guarded by Node.mu
 
 	resolving chan struct{}     // a lock for the fields below, held during checks
 	resolved  map[string]uint64 // the epoch that each instance had when it was checked
@@ -33,8 +34,8 @@ func newConflicts(n *Node) *conflicts {
 	return &conflicts{node: n, resolving: make(chan struct{}, 1), resolved: make(map[string]uint64)}
 }
 
-// maxRaises bounds how often a node raises its epoch. Two nodes that cannot reach each other would otherwise outbid
-// each other for ever.
+// maxRaises limits how many times a node raises its epoch. Otherwise, two nodes that cannot reach each other would
+// outbid each other forever.
 const maxRaises = 8
 
 // watch calls resolveAll whenever an instance of this node's name appears.
@@ -50,7 +51,6 @@ func (c *conflicts) watch() {
 	}
 }
 
-// wake tells watch that an instance of this node's name has appeared.
 func (c *conflicts) wake() { c.seen.Notify() }
 
 // resolveAll checks each new instance of this node's name. It returns the cause if the node has stopped.
@@ -65,12 +65,12 @@ func (c *conflicts) resolveAll(ctx context.Context) error {
 	maps.DeleteFunc(c.resolved, func(key string, _ uint64) bool { return !n.record(key).Alive() })
 	for _, other := range c.otherInstances() {
 		if epoch, ok := c.resolved[other.Key]; ok && epoch == other.Epoch || n.stopping() {
-			// It was checked before. Only a raised epoch needs a new decision.
+			// The instance was already checked, and has not raised its epoch since.
 			continue
 		}
 		timeout := n.settings.profile.retryDial
 		if other.Supersedes(n.record(n.key)) {
-			timeout = n.settings.profile.dial // if it is only slow, it would lose its name
+			timeout = n.settings.profile.dial // wait longer, because a slow node would otherwise lose its name
 		}
 		running := other.Alive() && (other.Leaf || !n.isSelf(other.Addr)) && n.liveness.isRunning(ctx, other, timeout)
 		if ctx.Err() != nil {
@@ -112,7 +112,7 @@ func (c *conflicts) advice() string {
 		"On the copy, stop the node, delete its identity and data (on this machine: %s), and %s. Then restart the original if it has stopped", files, newIdentity)
 }
 
-// resolve acts on the result of a check. It returns why this node has to stop, or nil.
+// resolve acts on the result of a liveness check. It returns the reason why this node must stop, or nil.
 func (c *conflicts) resolve(other *roster.Record, running bool) error {
 	n := c.node
 	outranked := other.Supersedes(n.record(n.key))
@@ -128,15 +128,15 @@ func (c *conflicts) resolve(other *roster.Record, running bool) error {
 	n.mu.Unlock()
 	switch {
 	case running && outranked:
-		// The name belongs to the newer node, and that is the other one.
+		// The other node is newer, so it keeps the name.
 		return errors.New("the other node is running")
 	case running:
 		n.log.Warn("took over the name from an older node that is still running; that node will stop", "addr", addr, "epoch", other.Epoch, "advice", c.advice())
 	case !outranked:
-		// The usual restart after a crash.
+		// This is an ordinary restart after a crash.
 		n.log.Info("took over the name from an earlier instance that does not respond", "addr", addr, "epoch", other.Epoch)
 	case c.raises == maxRaises, other.Epoch == maxEpoch:
-		// The other node probably runs where this one cannot reach it, and raises its epoch too.
+		// The other node is probably running where this one cannot reach it, and is also raising its epoch.
 		return errors.New("the other node does not respond, but members list it as alive")
 	default:
 		c.raises++
@@ -147,12 +147,12 @@ func (c *conflicts) resolve(other *roster.Record, running bool) error {
 	return nil
 }
 
-// raiseEpoch puts this node above a stale record.
+// raiseEpoch raises this node's epoch above over, the epoch of a stale record.
 func (c *conflicts) raiseEpoch(over uint64) error {
 	n := c.node
 	epoch, err := nextEpoch(n.settings.DataDir, over+1, n.log)
 	if err != nil {
-		// The file is for the next instance; it must not cost this one its name.
+		// The file matters only to the next instance, so failing to write it must not cost this one its name.
 		n.log.Warn("cannot store the raised epoch", "epoch", over+1, "err", err)
 		epoch = over + 1
 	}
@@ -161,8 +161,8 @@ func (c *conflicts) raiseEpoch(over uint64) error {
 	})
 }
 
-// otherInstances returns the other live instances of this node's name, and one for which peers reject this node
-// as stale. An observer has none.
+// otherInstances returns the other live instances with this node's name, plus any instance that makes peers reject
+// this node as stale. It returns none for an observer.
 func (c *conflicts) otherInstances() []*roster.Record {
 	n := c.node
 	n.mu.RLock()
@@ -176,13 +176,13 @@ func (c *conflicts) otherInstances() []*roster.Record {
 	return others
 }
 
-// outranked reports whether one of them ranks above this node.
+// outranked reports whether another instance with this node's name ranks above it.
 func (c *conflicts) outranked() bool {
 	return slices.ContainsFunc(c.otherInstances(), func(r *roster.Record) bool { return r.Supersedes(c.node.record(c.node.key)) })
 }
 
-// noteOwnNameLocked reports whether a signed record is of another instance of this node's name, and remembers the highest.
-// Node.mu is held.
+// noteOwnNameLocked reports whether a signed record belongs to another instance with this node's name, and remembers
+// the highest-ranked one. Node.mu is held.
 func (c *conflicts) noteOwnNameLocked(r *roster.Record) bool {
 	n := c.node
 	ownName := r.Name == n.name && !r.Observer && !n.settings.Observer
@@ -193,8 +193,8 @@ func (c *conflicts) noteOwnNameLocked(r *roster.Record) bool {
 	return ownName
 }
 
-// retireEarlierInstances precedes a goodbye. An earlier instance that is still listed as alive would otherwise
-// stand for the name again, until its failure is detected.
+// retireEarlierInstances declares this node's earlier instances as left, before the goodbye. Otherwise, one that is
+// still listed as alive would own the name again until its failure is detected.
 func (c *conflicts) retireEarlierInstances(ctx context.Context) {
 	// An instance that outranks this one is its successor, and must stay.
 	if earlier := c.otherInstances(); len(earlier) > 0 && !c.outranked() {

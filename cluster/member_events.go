@@ -39,10 +39,10 @@ type Event struct {
 	Time   time.Time
 }
 
-// eventQueue is how many events wait for a slow reader.
+// eventQueue is the maximum number of events queued for one reader.
 const eventQueue = 1024
 
-// subscription is the queue of one reader.
+// subscription is the event queue of one reader.
 type subscription struct {
 	mu     sync.Mutex
 	queued await.Notifier
@@ -57,7 +57,7 @@ type change struct {
 	time   time.Time
 }
 
-// subscribe returns a queue that gets all events until unsubscribe is called.
+// subscribe returns a queue that receives all events until unsubscribe is called.
 func (v *view) subscribe() (_ *subscription, unsubscribe func()) {
 	n := v.node
 	sub := new(subscription)
@@ -92,12 +92,12 @@ func (v *view) emitLocked(kind EventType, r *roster.Record) {
 	}
 }
 
-// next returns the oldest event. With an empty queue it waits, until ctx ends or done is closed.
+// next dequeues the oldest event. If the queue is empty, it waits until ctx is done or done is closed.
 func (s *subscription) next(ctx context.Context, done <-chan struct{}) (Event, bool) {
 	s.mu.Lock()
 	s.queued.Await(&s.mu, ctx.Done(), done, func() bool { return len(s.queue) > 0 })
 	if lost := s.lost; lost > 0 || len(s.queue) == 0 {
-		// A loss is reported before the events behind it. An empty queue means that the wait was ended.
+		// Report a loss before the events that follow it. An empty queue means that the wait was interrupted.
 		s.lost = 0
 		s.mu.Unlock()
 		return Event{Type: EventLagged, Lost: lost, Time: time.Now()}, lost > 0
@@ -109,17 +109,17 @@ func (s *subscription) next(ctx context.Context, done <-chan struct{}) (Event, b
 	return Event{Type: c.kind, Member: newMember(c.record), Time: c.time}, true
 }
 
-// logEvent logs the event of a peer. The lines are limited by name, since a node can restart as often as it likes.
+// logEvent logs a peer's event. Lines are rate-limited per name, since a node may restart arbitrarily often.
 func (v *view) logEvent(kind EventType, r *roster.Record) {
 	n := v.node
 	attrs := []any{"peer", r.Name, "addr", r.Addr.String()}
-	if r.Leaf { // which explains an address such as 127.0.0.1
+	if r.Leaf { // explains an address such as 127.0.0.1
 		attrs = append(attrs, "leaf", true)
 	}
 	line := func(level slog.Level, msg string) { n.memberLog.Line(r.Name, level, msg, attrs...) }
 	switch {
 	case r.Key == n.key:
-		// This node is no peer.
+		// Events about this node are not logged.
 	case kind == EventJoined && r.Leaf && n.settings.LeavesOnDemand && (n.isLeaf() || n.settings.Observer):
 		n.log.Debug("tracking a leaf", attrs...) // it may have joined long ago
 	case kind == EventJoined:
@@ -136,15 +136,15 @@ func (v *view) logEvent(kind EventType, r *roster.Record) {
 	}
 }
 
-// view is what readers learn about the member table without holding its lock: two counts, that it has changed, and
-// the membership events. Node.storeLocked keeps it up to date.
+// view publishes information about the member table that readers can use without its lock: node counts, change
+// notifications and membership events. Node.storeLocked keeps it up to date.
 type view struct {
 	node       *Node
 	members    atomic.Int64   // live instances that gossip
-	alive      atomic.Int64   // those and the leaves
+	alive      atomic.Int64   // live instances, including leaves
 	metPeer    atomic.Bool    // another node was alive at some time
 	generation atomic.Uint64  // see Node.Generation
-	advanced   await.Notifier // generation has grown
+	advanced   await.Notifier // notified when generation increases
 	changed    await.Notifier // see Node.GroupsChanged
 
 	subscribers map[*subscription]struct{} // guarded by Node.mu
@@ -163,7 +163,7 @@ func (v *view) living() int { return int(v.alive.Load()) }
 // hasMetPeer reports whether another member or leaf has been alive since this node started.
 func (v *view) hasMetPeer() bool { return v.metPeer.Load() }
 
-// noteRecord follows each change of the record that a name stands for.
+// noteRecord is called whenever the current record for a name changes.
 func (v *view) noteRecord(r *roster.Record) {
 	if r.Alive() && r.Key != v.node.key {
 		v.metPeer.Store(true)
@@ -173,33 +173,33 @@ func (v *view) noteRecord(r *roster.Record) {
 // isAlone reports whether no other instance is alive.
 func (v *view) isAlone() bool { return v.alive.Load() < 2 }
 
-// countMembersLocked updates the counts that need no lock. Node.mu is held.
+// countMembersLocked updates the atomic counts from the table. Node.mu is held.
 func (v *view) countMembersLocked() {
 	v.members.Store(int64(max(v.node.table.Gossiping(), 1)))
 	wasAlone := v.isAlone()
 	v.alive.Store(int64(v.node.table.Live))
 	if wasAlone && !v.isAlone() && v.node.trust != nil {
-		v.node.trust.MarkStale() // the first peer may be one that was revoked meanwhile
+		v.node.trust.MarkStale() // the first peer may have been revoked while this node was alone
 	}
 }
 
-// version returns a number that grows whenever the table changes.
+// version returns a number that increases whenever the table changes.
 func (v *view) version() uint64 { return v.generation.Load() }
 
 // counter returns the counter behind version, for Node.Generation.
 func (v *view) counter() *atomic.Uint64 { return &v.generation }
 
-// advance makes version grow.
+// advance increments the version.
 func (v *view) advance() {
 	v.generation.Add(1)
 	v.advanced.Notify()
 }
 
-// nextVersion returns a channel that is closed when version grows.
+// nextVersion returns a channel that is closed when the version increases.
 func (v *view) nextVersion() <-chan struct{} { return v.advanced.Next() }
 
 // nextChange returns a channel that the next call of noteChange closes.
 func (v *view) nextChange() <-chan struct{} { return v.changed.Next() }
 
-// noteChange wakes the readers that wait for a change of a member, of the policy or of the Refusal.
+// noteChange wakes the readers that wait for a change to a member, the policy or the Refusal.
 func (v *view) noteChange() { v.changed.Notify() }

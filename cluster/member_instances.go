@@ -18,7 +18,7 @@ func (a nodeAPI) AwaitServices(ctx context.Context, node string) (since time.Tim
 			return until
 		}
 		since = r.Since
-		if r.Alive() && r.Behind() && !n.settings.FetchOnDemand { // on demand, the reader starts and awaits the fetch
+		if r.Alive() && r.Behind() && !n.settings.FetchOnDemand { // with FetchOnDemand, the reader starts the fetch and waits for it
 			until = n.catalog.fetcher.Update(n.ctx, node, r, n.table.Live, true)
 		}
 		return until
@@ -39,7 +39,8 @@ func (a nodeAPI) HasLeft(ctx context.Context, node string, instance uint64, wait
 	return hasLeft
 }
 
-// awaitTable calls check with n.mu held, and again after each change, until the time that check returns has passed.
+// awaitTable calls check with n.mu held, and again after each change, until the time that check returns has passed or
+// ctx is done.
 func (n *Node) awaitTable(ctx context.Context, check func() (until time.Time)) {
 	for {
 		changed := n.view.nextChange()
@@ -51,7 +52,7 @@ func (n *Node) awaitTable(ctx context.Context, check func() (until time.Time)) {
 		}
 		select {
 		case <-changed:
-		case <-time.After(min(remaining, n.settings.gossipInterval()/4)): // a replaced instance leaves without a change
+		case <-time.After(min(remaining, n.settings.gossipInterval()/4)): // poll, because the departure of a replaced instance signals no change
 		case <-ctx.Done():
 			return
 		}
