@@ -49,8 +49,8 @@ func (k *Manager) recognize(caller *x509.Certificate) (charter.Role, error) {
 // register records the use of an invitation that a peer's certificate proves. After a restore the register may lack that
 // use, and would otherwise let a second machine take the name unnoticed.
 func (k *Manager) register(cert *x509.Certificate) {
-	if issued2, err := charter.NodeCertOf(cert); err == nil && k.store.State().IsUnregistered(issued2) {
-		k.mergeOffer(charter.Bundle{NodeCerts: [][]byte{issued2.Bytes()}})
+	if nodeCert, err := charter.NodeCertOf(cert); err == nil && k.store.State().IsUnregistered(nodeCert) {
+		k.mergeOffer(charter.Bundle{NodeCerts: [][]byte{nodeCert.Bytes()}})
 	}
 }
 
@@ -77,8 +77,8 @@ func isRevocation(err error) bool {
 // explain is like refusalOf, but also reports when only the caller's name is revoked, and not its pattern invitation.
 func (k *Manager) explain(caller *x509.Certificate, why error) *Refusal {
 	refusal := refusalOf(why)
-	if issued2, err := charter.NodeCertOf(caller); err == nil && isRevocation(why) {
-		refusal.OnlyName = k.store.State().RevokesOnlyName(issued2)
+	if nodeCert, err := charter.NodeCertOf(caller); err == nil && isRevocation(why) {
+		refusal.OnlyName = k.store.State().RevokesOnlyName(nodeCert)
 	}
 	return refusal
 }

@@ -27,7 +27,7 @@ func Rebuild(editor *charter.Editor, dir, name string, tags map[string]string, s
 	if err != nil {
 		return nil, err
 	}
-	introduction, err := editor.Introduce(created.issued2.Grant)
+	introduction, err := editor.Introduce(created.nodeCert.Grant)
 	if err != nil {
 		return nil, err
 	}
@@ -64,6 +64,6 @@ func admitIssuer(editor *charter.Editor, dir, name string, tags map[string]strin
 		return created, nil, err
 	}
 	created.known = editor.State()
-	created.issued2, err = created.known.Issue(request, created.key, time.Now())
+	created.nodeCert, err = created.known.Issue(request, created.key, time.Now())
 	return created, signed, err
 }

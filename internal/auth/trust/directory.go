@@ -23,7 +23,7 @@ type newIdentity struct {
 	key       crypto.Signer
 	authority *x509.Certificate
 	known     *charter.State
-	issued2   *charter.NodeCert
+	nodeCert  *charter.NodeCert
 	seeds     []string
 
 	introduction *charter.SignedCharter // set only for a rebuilt node
@@ -32,11 +32,11 @@ type newIdentity struct {
 // write saves the identity in dir. It writes node.crt last, so that after a crash the enrollment is repeated with the
 // pending key.
 func (n newIdentity) write(dir string) error {
-	known, _, err := n.known.Merge(charter.Bundle{NodeCerts: [][]byte{n.issued2.Bytes()}})
+	known, _, err := n.known.Merge(charter.Bundle{NodeCerts: [][]byte{n.nodeCert.Bytes()}})
 	if err != nil {
 		return err
 	}
-	stored := charter.Stored{Bundle: known.MissingFrom(nil), NodeCert: n.issued2.Bytes(), Seeds: n.seeds, Introduction: n.introduction}
+	stored := charter.Stored{Bundle: known.MissingFrom(nil), NodeCert: n.nodeCert.Bytes(), Seeds: n.seeds, Introduction: n.introduction}
 	for _, f := range []struct {
 		name string
 		mode fs.FileMode
@@ -45,13 +45,13 @@ func (n newIdentity) write(dir string) error {
 		{charter.FileTrust, 0o600, stored.Encode()},
 		{identity.FileAuthority, 0o644, authoritiesWith(dir, n.authority)},
 		{identity.FileKey, 0o600, encodeKey(n.key)},
-		{identity.FileCertificate, 0o644, encodeCertificate(n.issued2.DER())},
+		{identity.FileCertificate, 0o644, encodeCertificate(n.nodeCert.DER())},
 	} {
 		if err := fsutil.WriteFileForOwner(filepath.Join(dir, f.name), f.mode, f.text); err != nil {
 			return unwritable(dir, err)
 		}
 	}
-	_ = os.Remove(pendingPath(dir, n.issued2.Grant)) // node.key now holds the same key
+	_ = os.Remove(pendingPath(dir, n.nodeCert.Grant)) // node.key now holds the same key
 	return nil
 }
 

@@ -90,7 +90,7 @@ func enroll(ctx context.Context, network Network, dir, name string, i charter.In
 		// Merge errors can be ignored: checkIssued fails if anything that it needs was rejected.
 		created.known, _, _ = charter.NewState(i.Cluster, []*x509.Certificate{created.authority}).Merge(former.Bundle)
 		created.known, _, _ = created.known.Merge(a.Update.Bundle)
-		created.issued2, err = checkIssued(created.known, request, a.NodeCert, clock)
+		created.nodeCert, err = checkIssued(created.known, request, a.NodeCert, clock)
 		return err
 	})
 	if rejected, ok := err.(*RejectedError); ok {

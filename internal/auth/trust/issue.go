@@ -73,17 +73,17 @@ func (k *Manager) obtain(ctx context.Context, presented *x509.Certificate, clock
 			share = 1
 		}
 		ctx, cancel := await.Share(ctx, share)
-		var issued2 *charter.NodeCert
+		var nodeCert *charter.NodeCert
 		if issuer.Name == k.id.Name() {
-			issued2, err = k.issue(ctx, presented, clock)
+			nodeCert, err = k.issue(ctx, presented, clock)
 		} else {
-			issued2, err = k.askFor(ctx, issuer, request, renewal{Clock: clock, For: presented.Raw})
+			nodeCert, err = k.askFor(ctx, issuer, request, renewal{Clock: clock, For: presented.Raw})
 		}
 		cancel()
 		// Accept a final rejection only for an applicant. For a member, the charter decides, so a compromised issuer
 		// cannot stop it from asking the others.
 		if err == nil || role == charter.Applicant && refusalOf(err).Final {
-			return issued2, err
+			return nodeCert, err
 		}
 		failures = append(failures, fmt.Sprintf("issuer %s: %v", issuer, err))
 		isBusy = isBusy || isOverload(err)
@@ -129,32 +129,32 @@ func (k *Manager) askFor(ctx context.Context, from Contact, request *charter.Nod
 	if o.NodeCert == nil && err != nil {
 		return nil, err
 	}
-	issued2, err := checkIssued(k.store.State(), request, o.NodeCert, r.Clock)
+	nodeCert, err := checkIssued(k.store.State(), request, o.NodeCert, r.Clock)
 	if err == nil {
 		_, err = k.store.Merge(charter.Bundle{NodeCerts: [][]byte{o.NodeCert}}) // the issuer broadcasts it, so this node need not
 	}
-	return issued2, err
+	return nodeCert, err
 }
 
 // checkIssued parses an issued certificate, and verifies that it is valid and matches the request.
 func checkIssued(known *charter.State, request *charter.NodeCert, issued []byte, clock int64) (*charter.NodeCert, error) {
-	issued2, err := charter.ParseNodeCert(request.Cluster, issued)
+	nodeCert, err := charter.ParseNodeCert(request.Cluster, issued)
 	if err == nil {
-		_, err = known.Check(issued2)
+		_, err = known.Check(nodeCert)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("its response is not valid: %v", err) // not wrapped, so that it cannot be mistaken for a final rejection
 	}
 	life := known.Charter().Lifetime
 	switch {
-	case issued2.Name != request.Name || issued2.Grant != request.Grant || !issued2.Key.Equal(request.Key):
+	case nodeCert.Name != request.Name || nodeCert.Grant != request.Grant || !nodeCert.Key.Equal(request.Key):
 		return nil, errors.New("it returned the certificate of another node")
-	case known.RenewAt(issued2).IsZero():
+	case known.RenewAt(nodeCert).IsZero():
 		return nil, errors.New("it returned a certificate from a former issuer")
-	case issued2.Until().Sub(time.Unix(clock, 0).Add(life)).Abs() > clockTolerance(life)*4/3:
-		return nil, fmt.Errorf("it returned a certificate that expires at %s", issued2.Until().Format(time.RFC3339))
+	case nodeCert.Until().Sub(time.Unix(clock, 0).Add(life)).Abs() > clockTolerance(life)*4/3:
+		return nil, fmt.Errorf("it returned a certificate that expires at %s", nodeCert.Until().Format(time.RFC3339))
 	}
-	return issued2, nil
+	return nodeCert, nil
 }
 
 // clockTolerance returns how far the clocks of an issuer and a node may differ. With the default lifetime, that is a
@@ -180,16 +180,16 @@ func (k *Manager) issue(ctx context.Context, presented *x509.Certificate, clock 
 			return nil, err
 		}
 	}
-	issued2, updates, err := k.store.Issue(request)
+	nodeCert, updates, err := k.store.Issue(request)
 	if err != nil {
 		return nil, err
 	}
 	k.broadcast(nil, updates)
 	if role == charter.Applicant {
 		const text = "enrolled a node with its invitation"
-		k.cfg.Log.Line(text+issued2.Name, slog.LevelInfo, text, "peer", issued2.Name, "serial", issued2.Serial())
+		k.cfg.Log.Line(text+nodeCert.Name, slog.LevelInfo, text, "peer", nodeCert.Name, "serial", nodeCert.Serial())
 	}
-	return issued2, nil
+	return nodeCert, nil
 }
 
 // checkNoEviction fails if the invitation for a single name would take that name from a running node. The charter

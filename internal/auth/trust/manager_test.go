@@ -211,9 +211,9 @@ func TestBadIssuerIsPassedOver(t *testing.T) {
 		"it lies":             {Refusal: &Refusal{Reason: "it is revoked", Final: true}},
 	} {
 		first.override = func(*x509.Certificate, hello) answer { return a }
-		issued2, err := node.requestCert(t.Context(), nil)
-		if err != nil || issued2.Name != "node" || (time.Until(issued2.Until())-charter.Lifetime).Abs() > time.Hour {
-			t.Errorf("%s: %+v, %v", name, issued2, err)
+		nodeCert, err := node.requestCert(t.Context(), nil)
+		if err != nil || nodeCert.Name != "node" || (time.Until(nodeCert.Until())-charter.Lifetime).Abs() > time.Hour {
+			t.Errorf("%s: %+v, %v", name, nodeCert, err)
 		}
 	}
 	if _, err := first.issue(t.Context(), node.id.Certificate(), 0); err == nil || !strings.Contains(err.Error(), "the time on node is 1970") {

@@ -91,8 +91,8 @@ func (k *Manager) receiveOffer(conn *tls.Conn) (isMember bool) {
 func (k *Manager) mergeOffer(b charter.Bundle) (hasEdition bool) {
 	known, updates, _ := k.store.State().Merge(charter.Bundle{Editions: b.Editions, Secrets: b.Secrets})
 	firstUses := slices.DeleteFunc(b.NodeCerts, func(raw []byte) bool {
-		issued2, err := charter.ParseNodeCert(k.id.Cluster(), raw)
-		return err != nil || !known.IsUnregistered(issued2)
+		nodeCert, err := charter.ParseNodeCert(k.id.Cluster(), raw)
+		return err != nil || !known.IsUnregistered(nodeCert)
 	})
 	_, registered, _ := known.Merge(charter.Bundle{NodeCerts: firstUses})
 	updates.NodeCerts = registered.NodeCerts

@@ -107,11 +107,11 @@ func (s Source) renewAdopted(ctx context.Context, id *identity.Identity) error {
 		if request == nil {
 			return errNotAdopted
 		}
-		issued2, err := checkIssued(holder.State(), request, a.NodeCert, clock)
+		nodeCert, err := checkIssued(holder.State(), request, a.NodeCert, clock)
 		if err != nil {
 			return err
 		}
-		return holder.Use(issued2)
+		return holder.Use(nodeCert)
 	})
 }
 
@@ -133,8 +133,8 @@ func (s Source) accept(ctx context.Context, i charter.Invitation) error {
 
 // comesFrom reports whether a certificate was issued for an invitation.
 func comesFrom(cert *x509.Certificate, i charter.Invitation) bool {
-	issued2, err := charter.NodeCertOf(cert)
-	return err == nil && issued2.Grant == i.Grant()
+	nodeCert, err := charter.NodeCertOf(cert)
+	return err == nil && nodeCert.Grant == i.Grant()
 }
 
 // replace enrolls with a later invitation for the same name, as is needed after a revocation. If that fails, it keeps

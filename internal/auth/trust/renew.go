@@ -22,10 +22,10 @@ type renewals struct {
 // due returns when this node's certificate should be renewed. renews is false for a manually issued certificate.
 func (k *Manager) due() (at time.Time, renews bool) {
 	known, cert := k.store.State(), k.id.Certificate()
-	issued2 := k.store.NodeCert()
+	nodeCert := k.store.NodeCert()
 	switch {
-	case issued2 != nil:
-		at = known.RenewAt(issued2)
+	case nodeCert != nil:
+		at = known.RenewAt(nodeCert)
 	case charter.IsNodeCert(cert): // the file with the renewed certificates was lost, so renew immediately
 	case known.Adopted(k.id.Name(), cert) == nil:
 		return at, false
@@ -96,16 +96,16 @@ func (k *Manager) renew(ctx context.Context, through ...Contact) error {
 	if !k.isDue() {
 		return nil
 	}
-	issued2, err := k.requestCert(ctx, through)
+	nodeCert, err := k.requestCert(ctx, through)
 	if err == nil {
-		err = k.store.Use(issued2)
+		err = k.store.Use(nodeCert)
 	}
 	k.renewals.failure.Store(&err)
 	k.apply()
 	return err
 }
 
-func (k *Manager) requestCert(ctx context.Context, through []Contact) (issued2 *charter.NodeCert, err error) {
+func (k *Manager) requestCert(ctx context.Context, through []Contact) (nodeCert *charter.NodeCert, err error) {
 	own, clock := k.id.Certificate(), time.Now().Unix()
 	if k.holdsIssuersKey() {
 		return k.issue(ctx, own, clock)
@@ -116,16 +116,16 @@ func (k *Manager) requestCert(ctx context.Context, through []Contact) (issued2 *
 	}
 	issuers := k.issuersFor(request.Name)
 	if k.Invalid() == nil { // with an invalid certificate, the member list is too stale to use
-		issued2, err = k.obtain(ctx, own, clock)
+		nodeCert, err = k.obtain(ctx, own, clock)
 		if err == nil {
-			return issued2, nil
+			return nodeCert, nil
 		}
 		through = slices.DeleteFunc(through, func(c Contact) bool { return slices.Contains(issuers, c) })
 	}
 	for _, other := range through {
-		issued2, failure := k.askFor(ctx, other, request, renewal{Clock: clock})
+		nodeCert, failure := k.askFor(ctx, other, request, renewal{Clock: clock})
 		if failure == nil {
-			return issued2, nil
+			return nodeCert, nil
 		}
 		if err == nil {
 			err = fmt.Errorf("%s: %w", other, failure)

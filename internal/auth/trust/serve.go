@@ -69,10 +69,10 @@ const maxListed = 4
 
 func (k *Manager) answer(ctx context.Context, caller *x509.Certificate, h hello) (a answer) {
 	if h.Renew != nil {
-		issued2, err := k.serveRenewal(ctx, caller, *h.Renew)
+		nodeCert, err := k.serveRenewal(ctx, caller, *h.Renew)
 		a.Refusal = refusalOf(err)
 		if err == nil {
-			a.NodeCert = issued2.Bytes()
+			a.NodeCert = nodeCert.Bytes()
 		}
 	}
 
