@@ -20,13 +20,13 @@ var bucketAssignments = []byte("assignments")
 // assignment is the delivery state of a message for a group, on disk. The member is recorded
 // before it can see the message, so that after a crash the Outbox knows which one to ask.
 type assignment struct {
-	member   string // that may have the message now; "": none
-	instance uint64 // of that member
-	attempt  uint64
-	failures uint32
-	doubt    doubt
-	oldDoubt bool   // it may have been handled before Retry revived it; unlike doubt, this does not affect delivery
-	text     string // why the last attempt ended
+	member               string // that may have the message now; "": none
+	instance             uint64 // of that member
+	attempt              uint64
+	failures             uint32
+	uncertainty          uncertainty
+	uncertainBeforeRetry bool   // it may have been handled before Retry revived it; unlike doubt, this does not affect delivery
+	text                 string // why the last attempt ended
 
 	crashes crashState
 
@@ -39,27 +39,27 @@ type assignment struct {
 	retryAt instant
 }
 
-func (a assignment) maybeHandled() bool { return a.doubt != noDoubt || a.oldDoubt }
+func (a assignment) maybeHandled() bool { return a.uncertainty != notHandled || a.uncertainBeforeRetry }
 
-// doubt is how uncertain the outcomes of a message's earlier attempts are.
-type doubt uint8
+// uncertainty is how uncertain the outcomes of a message's earlier attempts are.
+type uncertainty uint8
 
 const (
-	noDoubt  doubt = iota
-	doubtful       // an attempt may have been handled, although its handler did not report success
-	lost           // in addition, the member itself did not report on that attempt
+	notHandled      uncertainty = iota
+	possiblyHandled             // an attempt may have been handled, although its handler did not report success
+	outcomeLost                 // in addition, the member itself did not report on that attempt
 )
 
 // raise increases d to level. A later attempt cannot remove the doubt about an earlier one.
-func (d *doubt) raise(level doubt) { *d = max(*d, level) }
+func (d *uncertainty) raise(level uncertainty) { *d = max(*d, level) }
 
 // The flags of an assignment. Releases up to 0.4 read any flag as flagLost, and 0.5 ignores the last two.
 const (
 	flagLost = 1 << iota
-	flagDoubtful
+	flagPossiblyHandled
 	flagIsolated
 	flagIsolatedToEnd // only with flagIsolated
-	flagOldDoubt
+	flagUncertainBeforeRetry
 	flagRetryAt // retryAt:8 follows the member
 	flagCrashedOnce
 	flagFreeStarts // the text ends with freeStartsLabel and a decimal number
@@ -74,7 +74,7 @@ func (a *assignment) encode(id ID) []byte {
 	b := binary.BigEndian.AppendUint64(make([]byte, store.HeaderSize), a.instance)
 	b = binary.BigEndian.AppendUint64(b, a.attempt)
 	b = binary.BigEndian.AppendUint32(b, a.failures)
-	flags := doubtFlags[a.doubt] | store.BitIf(a.oldDoubt, flagOldDoubt)
+	flags := uncertaintyFlags[a.uncertainty] | store.BitIf(a.uncertainBeforeRetry, flagUncertainBeforeRetry)
 	flags |= crashFlags[a.crashes] | store.BitIf(a.retryAt != 0, flagRetryAt) | store.BitIf(a.freeStarts > 0, flagFreeStarts)
 	b = append(b, flags, byte(len(a.member)))
 	b = append(b, a.member...)
@@ -88,16 +88,16 @@ func (a *assignment) encode(id ID) []byte {
 	return store.AddChecksum("assignment "+id.String(), b)
 }
 
-var doubtFlags = [...]byte{doubtful: flagDoubtful, lost: flagDoubtful | flagLost}
+var uncertaintyFlags = [...]byte{possiblyHandled: flagPossiblyHandled, outcomeLost: flagPossiblyHandled | flagLost}
 
-func doubtOf(flags byte) doubt {
+func uncertaintyOf(flags byte) uncertainty {
 	switch {
 	case flags&flagLost != 0:
-		return lost
-	case flags&flagDoubtful != 0:
-		return doubtful
+		return outcomeLost
+	case flags&flagPossiblyHandled != 0:
+		return possiblyHandled
 	}
-	return noDoubt
+	return notHandled
 }
 
 var crashFlags = [...]byte{crashedOnce: flagCrashedOnce, isolated: flagIsolated, isolatedToEnd: flagIsolated | flagIsolatedToEnd}
@@ -129,7 +129,7 @@ func readAssignment(tx kv.Tx, id ID) assignment {
 	}
 	b, err := verifyChecksum("the record of its member", "assignment "+id.String(), value, assignmentSize)
 	if err != nil {
-		return assignment{doubt: lost, text: err.Error()}
+		return assignment{uncertainty: outcomeLost, text: err.Error()}
 	}
 	return decodeAssignment(b)
 }
@@ -139,7 +139,7 @@ func decodeAssignment(b []byte) assignment {
 	flags, end := b[20], min(assignmentSize+int(b[21]), len(b))
 	a := assignment{
 		instance: binary.BigEndian.Uint64(b), attempt: binary.BigEndian.Uint64(b[8:]), failures: binary.BigEndian.Uint32(b[16:]),
-		doubt: doubtOf(flags), oldDoubt: flags&flagOldDoubt != 0,
+		uncertainty: uncertaintyOf(flags), uncertainBeforeRetry: flags&flagUncertainBeforeRetry != 0,
 		crashes: crashStateOf(flags), member: string(b[assignmentSize:end]),
 	}
 	text := b[end:]
@@ -185,7 +185,7 @@ func (c *change) deliverable(id ID, a assignment) *record {
 	case err != nil:
 		c.damagedRecord(s, err)
 		return nil
-	case r.once && (a.doubt != noDoubt || a.failures > 0):
+	case r.once && (a.uncertainty != notHandled || a.failures > 0):
 	case r.attempts == 1 && a.failures > 0:
 	case int64(a.failures) >= r.attemptLimit(c.o.cfg.groupAttempts):
 		text = fmt.Sprintf("%d attempts failed, the last at %s", a.failures, a.text)
@@ -207,12 +207,12 @@ func (c *change) deliverable(id ID, a assignment) *record {
 func (o *Outbox) isCrashSensitive(r *record, a assignment) bool {
 	isLastAttempt := int64(a.failures)+1 >= r.attemptLimit(o.cfg.groupAttempts)
 	mayMissFailOver := r.expires > 0 && r.expires.sub(o.clock.now())/2 <= o.cfg.FailOver
-	return r.once || a.doubt != noDoubt || a.crashes != noCrash || isLastAttempt || mayMissFailOver
+	return r.once || a.uncertainty != notHandled || a.crashes != noCrash || isLastAttempt || mayMissFailOver
 }
 
 // giveUp makes a message a dead letter. Its reason is Unknown if an attempt was lost.
 func (c *change) giveUp(s stored, a assignment, reason Reason, text string) {
-	if a.doubt == lost {
+	if a.uncertainty == outcomeLost {
 		reason, text = Unknown, text+"; it may have been handled"
 	}
 	c.writeAssignment(s.ID, a) // with its last failure
@@ -246,7 +246,7 @@ func (c *change) endAttempt(id ID, at *attempt, result codec.OutboxResult) (agai
 		a.failures++
 		// A handler that failed may have done part of the work, which matters if the job must not run twice.
 		if delivery.IsUnreported(result.Text) || at.once && !at.rejected {
-			a.doubt.raise(doubtful)
+			a.uncertainty.raise(possiblyHandled)
 		}
 		a.crashes = noCrash
 	case codec.AttemptNotBegun:
@@ -261,13 +261,13 @@ func (c *change) endAttempt(id ID, at *attempt, result codec.OutboxResult) (agai
 			a.noteCrash(at)
 		}
 		if delivery.IsUnreported(result.Text) { // the member has reported the crash of a listener
-			a.doubt.raise(doubtful)
+			a.uncertainty.raise(possiblyHandled)
 		} else {
-			a.doubt.raise(lost)
+			a.uncertainty.raise(outcomeLost)
 		}
 	}
 	a.member = ""
-	if !at.unavailable || a.doubt == noDoubt { // a crash or timeout explains more than a busy member does
+	if !at.unavailable || a.uncertainty == notHandled { // a crash or timeout explains more than a busy member does
 		a.text = at.member + ": " + c.fitErrorText(result.Text)
 	}
 	if result.State == codec.AttemptFailed && result.Note == codec.NoteNever {

@@ -11,7 +11,7 @@ import (
 
 var sampleAssignments = []assignment{
 	{},
-	{member: "w1", instance: 1, attempt: 2, failures: 3, doubt: doubtful, text: "why", retryAt: 4, crashes: crashedOnce, freeStarts: 5},
+	{member: "w1", instance: 1, attempt: 2, failures: 3, uncertainty: possiblyHandled, text: "why", retryAt: 4, crashes: crashedOnce, freeStarts: 5},
 	{crashes: isolated, freeStarts: 1, text: strings.Repeat("x", delivery.MaxFailText)},
 	{crashes: isolatedToEnd, freeStarts: 1, text: freeStartsLabel + "9"},
 	{text: freeStartsLabel + "9"},

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	maxFeeds = 1024 // backlogs of one group that wait for a member at once; others wait for their turn
-	probes   = 16   // messages in a row that show that their topic is put off, and that then try whether it still is
+	maxFeeds  = 1024 // backlogs of one group that wait for a member at once; others wait for their turn
+	maxProbes = 16   // messages in a row that show that their topic is put off, and that then try whether it still is
 )
 
 // topicState holds the backlogs and the backoff of one topic in a pool. A topic has one for new messages and one for
@@ -26,11 +26,11 @@ type topicState struct {
 	unrecorded int    // of the tasks, whose results the disk does not take
 	problem    string // why this node could not send a message
 
-	putOffAt      time.Time   // when all members last rejected a message
+	deferredAt    time.Time   // when all members last rejected a message
 	rejections    int         // in a row
 	rejectedSince time.Time   // the first of those rejections
-	resting       *time.Timer // not nil: it backs off as a whole
-	pause         await.Backoff
+	backoffTimer  *time.Timer // not nil: it backs off as a whole
+	backoff       await.Backoff
 }
 
 type topicKey struct {
@@ -53,8 +53,8 @@ type backlog struct {
 	avoid      []string
 	messages   []dueMessage // in the order of their turns; some may have left the queue
 	bytes      int
-	supply     *supply // nil: none of them is offered
-	blocked    bool    // it is in pool.blocked
+	supply     *openFeed // nil: none of them is offered
+	blocked    bool      // it is in pool.blocked
 }
 
 type dueMessage struct {
@@ -65,8 +65,8 @@ type dueMessage struct {
 	result         bool // a caller may wait for it
 }
 
-// supply is an open feed of a backlog.
-type supply struct {
+// openFeed is an open feed of a backlog.
+type openFeed struct {
 	feed    *unicast.Feed
 	offered int // messages that the feed was told of and has not pulled
 }
@@ -74,7 +74,7 @@ type supply struct {
 // topicStateLocked returns the topicState for key, which it adds if need be. o.mu is held.
 func (p *pool) topicStateLocked(key topicKey) *topicState {
 	if p.topics[key] == nil {
-		p.topics[key] = &topicState{topicKey: key, backlogs: make(map[backlogKey]*backlog), pause: notNowBackoff}
+		p.topics[key] = &topicState{topicKey: key, backlogs: make(map[backlogKey]*backlog), backoff: notNowBackoff}
 	}
 	return p.topics[key]
 }
@@ -112,10 +112,10 @@ func (p *pool) insertLocked(b *backlog, at int, m dueMessage) {
 func (p *pool) offerLocked(b *backlog) {
 	ts := b.topicState
 	due := len(b.messages)
-	if ts.resting != nil || ts.unrecorded > 0 || p.ended {
+	if ts.backoffTimer != nil || ts.unrecorded > 0 || p.ended {
 		due = 0
-	} else if ts.rejections > probes {
-		due = min(due, probes-ts.tasks)
+	} else if ts.rejections > maxProbes {
+		due = min(due, maxProbes-ts.tasks)
 	}
 	if b.key.suspect {
 		due = min(due, p.suspectsAllowedLocked())
@@ -143,7 +143,7 @@ func (p *pool) openFeedLocked(b *backlog) {
 	if b.supply != nil {
 		return
 	}
-	s := new(supply)
+	s := new(openFeed)
 	s.feed = p.o.groups.Feed(unicast.FeedConfig{
 		Group: p.q.node, Topic: b.topicState.topic, Reserved: protocol.TopicOutboxJob, Avoid: p.avoidedByLocked(b), Stored: true, NotAhead: b.key.crashSensitive,
 		Pull: func(claim *unicast.Claim) { p.pull(b, s, claim) },
@@ -160,13 +160,13 @@ func (p *pool) closeFeedLocked(b *backlog) {
 	}
 }
 
-// reviewLocked offers the messages of ts anew after a change, and forgets a topicState that has none. Then it gives the
+// refreshLocked offers the messages of ts anew after a change, and forgets a topicState that has none. Then it gives the
 // tasks and feeds that are free to the blocked backlogs. o.mu is held.
-func (p *pool) reviewLocked(ts *topicState) {
+func (p *pool) refreshLocked(ts *topicState) {
 	for _, b := range ts.backlogs {
 		p.offerLocked(b)
 	}
-	if len(ts.backlogs)+ts.tasks+ts.retries == 0 && ts.resting == nil && p.topics[ts.topicKey] == ts {
+	if len(ts.backlogs)+ts.tasks+ts.retries == 0 && ts.backoffTimer == nil && p.topics[ts.topicKey] == ts {
 		delete(p.topics, ts.topicKey)
 	}
 	for len(p.blocked) > 0 && p.tasks < p.o.cfg.maxTasks && p.feeds < maxFeeds {
@@ -179,7 +179,7 @@ func (p *pool) reviewLocked(ts *topicState) {
 
 // pull gives the oldest message of b to a member that has reserved a slot. It is chosen only now, so that
 // messages start in their order, whichever member is free first.
-func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
+func (p *pool) pull(b *backlog, s *openFeed, claim *unicast.Claim) {
 	o := p.o
 	o.mu.Lock()
 	var t *task
@@ -187,7 +187,7 @@ func (p *pool) pull(b *backlog, s *supply, claim *unicast.Claim) {
 	if !p.ended && p.tasks < o.cfg.maxTasks && (!b.key.suspect || p.admitSuspectLocked(claim.Member())) {
 		t = p.bindOldestLocked(b)
 	}
-	p.reviewLocked(b.topicState)
+	p.refreshLocked(b.topicState)
 	if t == nil {
 		o.mu.Unlock()
 		return

@@ -43,8 +43,8 @@ type cancelOutcome uint8
 
 const (
 	notCancelled cancelOutcome = iota // as far as is known
-	handlerEnded
-	neverBegins
+	handlerStopped
+	neverStarts
 )
 
 // cancelJob ends the handler of a removed message, or keeps it from beginning.
@@ -62,7 +62,7 @@ func (o *Outbox) cancelJob(ctx context.Context, at *attempt) cancelOutcome {
 	o.mu.Unlock()
 	if !inBackground {
 		if o.cancelRun(ctx, at.member, at.cancellation()) {
-			return handlerEnded
+			return handlerStopped
 		}
 		return notCancelled
 	}
@@ -84,24 +84,24 @@ func (at *attempt) cancellation() codec.OutboxRun {
 func (o *Outbox) repeatCancel(at *attempt) cancelOutcome {
 	ctx, cancel := context.WithTimeout(o.delivering, timeout.Default)
 	defer cancel()
-	pause := noReplyBackoff
+	backoff := noReplyBackoff
 	for !o.hasRestarted(at) {
 		answer, err := o.askRun(ctx, delivery.AttemptTimeout, at.member, at.cancellation())
 		if err == nil && answer.Seq == at.query.Seq {
-			return handlerEnded
+			return handlerStopped
 		}
 		cannotCancel := errors.Is(err, unicast.ErrNoListener) // its release predates cancelling
 		if err == nil || cannotCancel {
 			// The job may still be on its way, or wait for a slot. A query closes an attempt that has not begun.
 			result, err := o.queryResult(ctx, o.groups.answerTime(at.member), at)
 			if err == nil && result.State == codec.AttemptNotBegun {
-				return neverBegins
+				return neverStarts
 			}
 			if cannotCancel || err == nil && result.State != codec.AttemptPending {
 				return notCancelled
 			}
 		}
-		if isPermanent(err) || !pause.Sleep(ctx) {
+		if isPermanent(err) || !backoff.Sleep(ctx) {
 			return notCancelled
 		}
 	}

@@ -58,17 +58,17 @@ func (o *Outbox) groupCounts() (groups []counts.Group) {
 // rejectionTime is how long the members must reject a topic before that is reported.
 const rejectionTime = 5 * time.Second
 
-// hasRejectedTopicLocked reports whether the members have recently accepted no job of some topic. Unlike isPutOffLocked,
+// hasRejectedTopicLocked reports whether the members have recently accepted no job of some topic. Unlike hasDeferredTopicLocked,
 // it ignores a single deferred job among others that run. o.mu is held.
 func (p *pool) hasRejectedTopicLocked() bool {
 	rejected := make(map[string]bool)
 	for _, ts := range p.topics {
-		if ts.retries > 0 && time.Since(ts.putOffAt) < delivery.AttemptTimeout && time.Since(ts.rejectedSince) >= rejectionTime {
+		if ts.retries > 0 && time.Since(ts.deferredAt) < delivery.AttemptTimeout && time.Since(ts.rejectedSince) >= rejectionTime {
 			rejected[ts.topic] = true
 		}
 	}
 	for _, t := range p.bound {
-		if len(rejected) > 0 && t.isRunningLocked() && time.Since(t.since) >= putOffTime {
+		if len(rejected) > 0 && t.isRunningLocked() && time.Since(t.since) >= deferTime {
 			delete(rejected, t.topicState.topic)
 		}
 	}
@@ -115,5 +115,5 @@ func (o *Outbox) progressOf(seqID ID) (isRunning bool, backoffEnd time.Time) {
 		backoffEnd = r.backoffEnd
 	}
 	t := q.pool.bound[seqID.Seq]
-	return t != nil && t.isRunningLocked() && !t.mayBePutOffAgainLocked(), backoffEnd
+	return t != nil && t.isRunningLocked() && !t.mayBeDeferredAgainLocked(), backoffEnd
 }

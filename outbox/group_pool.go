@@ -74,7 +74,7 @@ func (o *Outbox) deliverToGroup(q *queue) {
 	q.pool = p
 	o.mu.Unlock()
 	changed := o.groups.GroupsChanged()
-	members := p.followMembers(nil)
+	members := p.updateMembers(nil)
 	for o.goesOn(q) {
 		var retry <-chan time.Time
 		if err := p.scan(); err != nil && !o.isDeposed(err) {
@@ -84,7 +84,7 @@ func (o *Outbox) deliverToGroup(q *queue) {
 		select {
 		case <-changed:
 			changed = o.groups.GroupsChanged()
-			members = p.followMembers(members)
+			members = p.updateMembers(members)
 		case <-q.wake:
 		case <-retry:
 		case <-ctx.Done():
@@ -101,13 +101,13 @@ func (p *pool) end() {
 		r.stop()
 	}
 	for _, ts := range p.topics {
-		p.endRestLocked(ts)
-		p.reviewLocked(ts)
+		p.unpauseTopicLocked(ts)
+		p.refreshLocked(ts)
 	}
 }
 
-// followMembers returns the members. If one of them is new, the messages that were put off are retried.
-func (p *pool) followMembers(known []string) []string {
+// updateMembers returns the members. If one of them is new, the messages that were put off are retried.
+func (p *pool) updateMembers(known []string) []string {
 	members := p.o.groups.members(p.q.node)
 	p.o.mu.Lock()
 	defer p.o.mu.Unlock()
@@ -165,7 +165,7 @@ func (p *pool) startOverLocked() {
 	}
 	p.scanned, p.due, p.gone = 0, 0, nil
 	for _, ts := range p.topics {
-		p.reviewLocked(ts)
+		p.refreshLocked(ts)
 	}
 }
 

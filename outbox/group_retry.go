@@ -18,7 +18,7 @@ type retry struct {
 	message    dueMessage
 	topicState *topicState // of its topic's retries
 	timer      *time.Timer // nil: it is in a backlog, or has a task
-	putOff     bool        // its last attempt was rejected or put off, and has not failed
+	deferred   bool        // its last attempt was rejected or put off, and has not failed
 	notNow     await.Backoff
 	avoid      []string // members at which it has not succeeded
 
@@ -45,7 +45,7 @@ func (p *pool) forgetRetryLocked(seq uint64) {
 		r.stop()
 		delete(p.retries, seq)
 		r.topicState.retries--
-		p.reviewLocked(r.topicState)
+		p.refreshLocked(r.topicState)
 	}
 }
 
@@ -59,41 +59,41 @@ func (r *retry) stop() {
 // postponeLocked arranges the next attempt for the message of t, which has ended. o.mu is held.
 func (p *pool) postponeLocked(t *task) {
 	r := p.retryOfLocked(t.dueMessage, t.topicState.topic)
-	r.message, r.avoid, r.putOff = t.dueMessage, t.avoid, t.next == afterPutOff
+	r.message, r.avoid, r.deferred = t.dueMessage, t.avoid, t.next == afterDeferral
 	p.isolation.track(t.dueMessage)
-	pause := t.pause
+	delay := t.delay
 	switch {
 	case len(t.wake) > 0: // Retry was called during the attempt
-		pause = 0
-	case r.putOff && t.topicState == r.topicState:
-		pause = r.notNow.Next()
+		delay = 0
+	case r.deferred && t.topicState == r.topicState:
+		delay = r.notNow.Next()
 		// When many in a row are put off, the cause is the topic's. A few retries are then enough to see it end.
 		r.topicState.rejections++
-		r.topicState.putOffAt = time.Now()
+		r.topicState.deferredAt = time.Now()
 		if r.topicState.rejections == 1 {
-			r.topicState.rejectedSince = r.topicState.putOffAt
+			r.topicState.rejectedSince = r.topicState.deferredAt
 		}
-		if r.topicState.rejections > probes {
-			p.restLocked(r.topicState)
+		if r.topicState.rejections > maxProbes {
+			p.pauseTopicLocked(r.topicState)
 		}
 	}
 	if t.hasRun {
-		p.backOffLocked(r, pause)
+		p.backOffLocked(r, delay)
 	} else {
-		p.makeDueAfterLocked(r, pause)
+		p.makeDueAfterLocked(r, delay)
 	}
 }
 
 // backOffLocked is makeDueAfterLocked for a message whose attempt has failed or was lost. o.mu is held.
-func (p *pool) backOffLocked(r *retry, pause time.Duration) {
-	r.backoffEnd = time.Now().Add(pause)
-	p.makeDueAfterLocked(r, pause)
+func (p *pool) backOffLocked(r *retry, delay time.Duration) {
+	r.backoffEnd = time.Now().Add(delay)
+	p.makeDueAfterLocked(r, delay)
 }
 
 // makeDueAfterLocked starts the pause of a message. o.mu is held.
-func (p *pool) makeDueAfterLocked(r *retry, pause time.Duration) {
+func (p *pool) makeDueAfterLocked(r *retry, delay time.Duration) {
 	var timer *time.Timer
-	timer = time.AfterFunc(pause, func() {
+	timer = time.AfterFunc(delay, func() {
 		p.o.mu.Lock()
 		defer p.o.mu.Unlock()
 		if r.timer == timer {
@@ -114,29 +114,29 @@ func (p *pool) makeDueLocked(r *retry) {
 	}
 }
 
-// restLocked keeps the messages of ts from being sent for a while. o.mu is held.
-func (p *pool) restLocked(ts *topicState) {
-	if ts.resting != nil || p.ended {
+// pauseTopicLocked keeps the messages of ts from being sent for a while. o.mu is held.
+func (p *pool) pauseTopicLocked(ts *topicState) {
+	if ts.backoffTimer != nil || p.ended {
 		return
 	}
 	var timer *time.Timer
-	timer = time.AfterFunc(ts.pause.Next(), func() {
+	timer = time.AfterFunc(ts.backoff.Next(), func() {
 		p.o.mu.Lock()
 		defer p.o.mu.Unlock()
-		if ts.resting == timer {
-			p.endRestLocked(ts)
+		if ts.backoffTimer == timer {
+			p.unpauseTopicLocked(ts)
 		}
 	})
-	ts.resting = timer
-	p.reviewLocked(ts)
+	ts.backoffTimer = timer
+	p.refreshLocked(ts)
 }
 
-// endRestLocked lets the messages of ts be sent again. o.mu is held.
-func (p *pool) endRestLocked(ts *topicState) {
-	if ts.resting != nil {
-		ts.resting.Stop()
-		ts.resting = nil
-		p.reviewLocked(ts)
+// unpauseTopicLocked lets the messages of ts be sent again. o.mu is held.
+func (p *pool) unpauseTopicLocked(ts *topicState) {
+	if ts.backoffTimer != nil {
+		ts.backoffTimer.Stop()
+		ts.backoffTimer = nil
+		p.refreshLocked(ts)
 	}
 }
 
@@ -147,13 +147,13 @@ func (p *pool) progressedLocked(topic string) {
 		if ts == nil {
 			continue
 		}
-		if ts.pause.Delay() == ts.pause.Max { // an outage has ended
+		if ts.backoff.Delay() == ts.backoff.Max { // an outage has ended
 			p.resumeLocked(ts)
 		}
 		ts.problem = ""
-		ts.rejections, ts.putOffAt = 0, time.Time{}
-		ts.pause.Reset()
-		p.endRestLocked(ts)
+		ts.rejections, ts.deferredAt = 0, time.Time{}
+		ts.backoff.Reset()
+		p.unpauseTopicLocked(ts)
 	}
 }
 
@@ -161,7 +161,7 @@ func (p *pool) progressedLocked(topic string) {
 // o.mu is held.
 func (p *pool) resumeLocked(ts *topicState) {
 	for _, r := range p.retries {
-		if r.putOff && (ts == nil || r.topicState == ts) {
+		if r.deferred && (ts == nil || r.topicState == ts) {
 			p.makeDueLocked(r)
 		}
 	}
@@ -172,14 +172,14 @@ func (p *pool) resumeLocked(ts *topicState) {
 		for _, b := range other.backlogs {
 			slices.SortFunc(b.messages, func(x, y dueMessage) int { return cmp.Compare(x.seq, y.seq) })
 		}
-		p.endRestLocked(other)
+		p.unpauseTopicLocked(other)
 	}
 }
 
-// isPutOffLocked reports whether no member takes the messages of some topic. o.mu is held.
-func (p *pool) isPutOffLocked() bool {
+// hasDeferredTopicLocked reports whether no member takes the messages of some topic. o.mu is held.
+func (p *pool) hasDeferredTopicLocked() bool {
 	for _, ts := range p.topics {
-		if ts.retries > 0 && time.Since(ts.putOffAt) < delivery.AttemptTimeout {
+		if ts.retries > 0 && time.Since(ts.deferredAt) < delivery.AttemptTimeout {
 			return true
 		}
 	}
@@ -196,7 +196,7 @@ func (o *Outbox) wakeMessageLocked(id ID) {
 		await.Signal(t.wake)
 	} else if r := q.pool.retries[id.Seq]; r != nil {
 		q.pool.makeDueLocked(r)
-		q.pool.endRestLocked(r.topicState)
+		q.pool.unpauseTopicLocked(r.topicState)
 	}
 }
 

@@ -41,7 +41,7 @@ type task struct {
 
 	// What the task leaves to its pool.
 	next   nextStep
-	pause  time.Duration
+	delay  time.Duration
 	hasRun bool // a handler may have had the message
 }
 
@@ -49,10 +49,10 @@ type task struct {
 type nextStep uint8
 
 const (
-	noAttempt   nextStep = iota // it has left its queue, or delivery stops
-	inItsPlace                  // its member was busy or out of reach, which says nothing about the message
-	afterPause                  // it has failed, or another member shall try
-	afterPutOff                 // no member takes it now; the pauses grow, and it uses no attempts
+	noAttempt     nextStep = iota // it has left its queue, or delivery stops
+	keepPosition                  // its member was busy or out of reach, which says nothing about the message
+	afterDelay                    // it has failed, or another member shall try
+	afterDeferral                 // no member takes it now; the pauses grow, and it uses no attempts
 )
 
 // attempt is a message at a member.
@@ -97,12 +97,12 @@ func (t *task) end() {
 	switch {
 	case t.next == noAttempt || t.ctx.Err() != nil:
 		t.forgetRetryLocked(t.seq)
-	case t.next == inItsPlace:
+	case t.next == keepPosition:
 		t.putBackLocked(t.topicState.backlogOf(t.dueMessage, t.avoid), t.dueMessage)
 	default:
 		t.postponeLocked(t)
 	}
-	t.reviewLocked(t.topicState)
+	t.refreshLocked(t.topicState)
 }
 
 // send makes the attempt at the member of claim, and returns the function that waits for its result and records it.
@@ -114,7 +114,7 @@ func (t *task) send(claim *unicast.Claim) (finish func()) {
 	level := claim.Protocol(asking)
 	cancel()
 	if level == protocol.LevelUnknown {
-		return func() { t.next = inItsPlace } // the member has gone since it reserved the slot
+		return func() { t.next = keepPosition } // the member has gone since it reserved the slot
 	}
 	if t.o.isShared() && level < protocol.LevelSharedOutbox {
 		t.at = &attempt{member: claim.Member()}
@@ -127,11 +127,11 @@ func (t *task) send(claim *unicast.Claim) (finish func()) {
 	}
 	reply, failure := claim.Send(t.ctx, t.topicState.topic, body, 0)
 	final := claim.Final()
-	return func() { t.answered(reply, failure, final) }
+	return func() { t.handleReply(reply, failure, final) }
 }
 
-// answered acts on the end of the job's call. final says that the member would reject the job again.
-func (t *task) answered(reply []byte, failure *unicast.Error, final bool) {
+// handleReply acts on the end of the job's call. final says that the member would reject the job again.
+func (t *task) handleReply(reply []byte, failure *unicast.Error, final bool) {
 	if failure == nil {
 		result, _ := codec.ParseOutboxResult(reply) // an unreadable one is pending
 		t.conclude(result)
@@ -149,7 +149,7 @@ func (t *task) answered(reply []byte, failure *unicast.Error, final bool) {
 		t.notSent(failure.Err)
 	default: // the mailbox spares that member for a while
 		t.at.unavailable = true
-		t.record(codec.OutboxResult{State: codec.AttemptNotBegun, Text: failure.Err.Error()}, inItsPlace)
+		t.record(codec.OutboxResult{State: codec.AttemptNotBegun, Text: failure.Err.Error()}, keepPosition)
 	}
 }
 
@@ -158,14 +158,14 @@ func (t *task) notSent(cause error) {
 	if errors.Is(cause, errGone) {
 		return
 	}
-	t.next = inItsPlace
+	t.next = keepPosition
 	if t.at != nil {
-		t.record(codec.OutboxResult{State: codec.AttemptNotBegun, Text: cause.Error()}, inItsPlace)
+		t.record(codec.OutboxResult{State: codec.AttemptNotBegun, Text: cause.Error()}, keepPosition)
 	}
 	t.o.mu.Lock()
 	defer t.o.mu.Unlock()
 	t.topicState.problem = cause.Error()
-	t.restLocked(t.topicState)
+	t.pauseTopicLocked(t.topicState)
 }
 
 // rejected ends an attempt at a member that would reject the message again. The other members get it in turn.
@@ -177,19 +177,19 @@ func (t *task) rejected(cause error) {
 	if !repeated {
 		t.avoid = append(slices.Clip(t.avoid), t.at.member)
 	}
-	othersLeft := t.hasMemberBeside(t.avoid...)
+	othersLeft := t.hasMemberExcept(t.avoid...)
 	if !othersLeft {
 		t.avoid = nil // the next round begins with all members
 	}
 	switch {
 	case othersLeft && !repeated:
-		t.record(result, afterPause)
+		t.record(result, afterDelay)
 	case !othersLeft && isFailure:
 		result.State = codec.AttemptFailed // so that it is dead-lettered in the end
-		t.record(result, afterPause)
+		t.record(result, afterDelay)
 	default:
-		t.pause = notNowBackoff.Min
-		t.record(result, afterPutOff)
+		t.delay = notNowBackoff.Min
+		t.record(result, afterDeferral)
 	}
 }
 
@@ -201,10 +201,10 @@ func (t *task) conclude(result codec.OutboxResult) {
 	switch result.State {
 	case codec.AttemptPending: // the assignment stays on disk, so the next Outbox asks again
 	case codec.AttemptNotBegun:
-		t.pause = notNowBackoff.Min
-		t.record(result, afterPutOff)
+		t.delay = notNowBackoff.Min
+		t.record(result, afterDeferral)
 	default:
-		t.record(result, afterPause)
+		t.record(result, afterDelay)
 	}
 }
 
@@ -283,17 +283,17 @@ func (t *task) setSince(since time.Time) {
 // isRunningLocked reports whether a member has the message and answers. o.mu is held.
 func (t *task) isRunningLocked() bool { return !t.since.IsZero() && t.problem == "" }
 
-// putOffTime is how long a member usually takes to put a message off, with the round trip of a far link.
-const putOffTime = 2 * time.Second
+// deferTime is how long a member usually takes to put a message off, with the round trip of a far link.
+const deferTime = 2 * time.Second
 
-// mayBePutOffAgainLocked reports whether the message was put off last time, and its new attempt is too young to mean
+// mayBeDeferredAgainLocked reports whether the message was put off last time, and its new attempt is too young to mean
 // more. A queue that no member serves would otherwise look busy during each attempt. o.mu is held.
-func (t *task) mayBePutOffAgainLocked() bool {
+func (t *task) mayBeDeferredAgainLocked() bool {
 	r := t.retries[t.seq]
-	return r != nil && r.putOff && time.Since(t.since) < putOffTime
+	return r != nil && r.deferred && time.Since(t.since) < deferTime
 }
 
-func (t *task) hasMemberBeside(names ...string) bool {
+func (t *task) hasMemberExcept(names ...string) bool {
 	return slices.ContainsFunc(t.o.groups.members(t.q.node), func(name string) bool { return !slices.Contains(names, name) })
 }
 
@@ -348,7 +348,7 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 		t.hasRun = true
 		t.avoidMember(at.member)
 		if needsBackoff(result) {
-			t.pause = o.cfg.backoffAfter(failures).Next()
+			t.delay = o.cfg.backoffAfter(failures).Next()
 		}
 	}
 	o.addAcks(at.member, at.acks...)
@@ -357,12 +357,12 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 // commitResult repeats a commit until it succeeds, which it reports, or until the pool ends. While it fails the topic
 // sends no further message, since all their results would wait in memory.
 func (t *task) commitResult(result codec.OutboxResult, apply func(*change) error) bool {
-	var room int64
+	var size int64
 	if result.Output != nil {
-		room = roomFor(*result.Output)
+		size = roomFor(*result.Output)
 	}
 	commit := func() error {
-		return t.o.doOp(context.Background(), &op{extraSize: room, outgrowsJob: room > int64(t.size+jobGrowth), canWait: t.canWait, apply: apply})
+		return t.o.doOp(context.Background(), &op{extraSize: size, outgrowsJob: size > int64(t.size+jobGrowth), canWait: t.canWait, apply: apply})
 	}
 	err := commit()
 	if err == nil {
@@ -381,7 +381,7 @@ func (t *task) addUnrecorded(n int) {
 	t.o.mu.Lock()
 	defer t.o.mu.Unlock()
 	t.topicState.unrecorded += n
-	t.reviewLocked(t.topicState)
+	t.refreshLocked(t.topicState)
 }
 
 // avoidMember makes the next attempt go to another member, if one can take it.
@@ -389,7 +389,7 @@ func (t *task) avoidMember(name string) {
 	if !slices.Contains(t.avoid, name) {
 		t.avoid = append(slices.Clip(t.avoid), name)
 	}
-	if !t.hasMemberBeside(t.avoid...) {
+	if !t.hasMemberExcept(t.avoid...) {
 		t.avoid = []string{name} // a member that fails at once would otherwise get every attempt
 	}
 }
@@ -407,11 +407,11 @@ func (t *task) sleep(d time.Duration) {
 // The result is still pending only if the pool has ended or the message was removed.
 func (t *task) awaitResult() codec.OutboxResult {
 	defer t.setProblem("")
-	silent := noReplyBackoff
+	backoff := noReplyBackoff
 	var since time.Time // of the first unanswered query, so that a pause of this process does not count
 	for t.ctx.Err() == nil && !t.o.removed(t.id()) {
 		if t.resumed {
-			t.askSince()
+			t.fetchStartTime()
 		}
 		t.setProblem("") // a member that is back holds the query while its handler runs
 		result, err := t.query()
@@ -419,13 +419,13 @@ func (t *task) awaitResult() codec.OutboxResult {
 		case t.ctx.Err() != nil && err != nil:
 		case errors.Is(err, unicast.ErrBusy):
 			since = time.Time{}
-			t.sleep(silent.Next())
+			t.sleep(backoff.Next())
 		case t.o.isRejectedServer(err) && t.canLeaveRejectingMember():
 			return codec.OutboxResult{State: codec.AttemptLost, Text: "it rejects the request for the result: " + rejectionOf(err)}
 		case t.o.isRejectedServer(err):
 			since = time.Time{}
 			t.setProblem(t.describeRejectedQuery(err))
-			t.sleep(silent.Next())
+			t.sleep(backoff.Next())
 		case err != nil:
 			t.o.count(&t.o.stats.Unanswered, 1)
 			since = cmp.Or(since, time.Now())
@@ -433,9 +433,9 @@ func (t *task) awaitResult() codec.OutboxResult {
 				return codec.OutboxResult{State: codec.AttemptLost, Text: fmt.Sprintf("no response for %v", time.Since(since).Round(time.Second))}
 			}
 			t.setProblem(fmt.Sprintf("%s has the job but is not responding; waiting at least %v for it to return", t.at.member, t.o.cfg.FailOver))
-			t.sleep(silent.Next())
+			t.sleep(backoff.Next())
 		case result.State == codec.AttemptPending:
-			since, silent = time.Time{}, noReplyBackoff
+			since, backoff = time.Time{}, noReplyBackoff
 			t.sleep(noReplyBackoff.Min)
 		case result.State == codec.AttemptNotBegun && result.Most > 0 && int64(t.at.size) > int64(result.Most):
 			t.at.rejected = true
@@ -466,8 +466,8 @@ func (t *task) query() (codec.OutboxResult, error) {
 	return t.o.queryResult(ctx, longest, t.at)
 }
 
-// askSince asks the member since when its handler runs, which a new Outbox does not know.
-func (t *task) askSince() {
+// fetchStartTime asks the member since when its handler runs, which a new Outbox does not know.
+func (t *task) fetchStartTime() {
 	answer, err := t.o.askRun(t.ctx, t.o.groups.answerTime(t.at.member), t.at.member, codec.OutboxRun{ID: t.at.query.ID})
 	t.resumed = err != nil && !errors.Is(err, unicast.ErrNoListener)
 	if err == nil && answer.Seq != 0 {
@@ -493,7 +493,7 @@ func (o *Outbox) queryResult(ctx context.Context, limit time.Duration, at *attem
 // canGiveUp reports whether anything is gained by giving up a silent member. If no other member
 // is in sight, this node may be the one that is cut off.
 func (t *task) canGiveUp() bool {
-	return t.at.once || t.hasExpired() || t.hasMemberBeside(t.at.member)
+	return t.at.once || t.hasExpired() || t.hasMemberExcept(t.at.member)
 }
 
 func (t *task) hasExpired() bool { return t.at.expires > 0 && t.at.expires <= t.o.clock.now() }

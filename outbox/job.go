@@ -24,7 +24,7 @@ const (
 	JobCancelled JobState = "cancelled" // canceled by Remove; see Entry.MaybeHandled
 )
 
-func (s JobState) hasEnded() bool { return s == JobDone || s == JobFailed || s == JobCancelled }
+func (s JobState) isFinished() bool { return s == JobDone || s == JobFailed || s == JobCancelled }
 
 // Job describes a stored message, whether pending or finished.
 //
@@ -129,7 +129,7 @@ func (e *jobResult) job(id ID) Job {
 // context's error, and the job continues.
 func (o *Outbox) Wait(ctx context.Context, id ID) (Job, error) {
 	for {
-		j, again, err := o.awaitNews(ctx, id)
+		j, again, err := o.awaitChange(ctx, id)
 		if !again {
 			return j, err
 		}
@@ -137,14 +137,14 @@ func (o *Outbox) Wait(ctx context.Context, id ID) (Job, error) {
 	}
 }
 
-// awaitNews reads a job. Unless that answers Wait, it returns when another look is due.
-func (o *Outbox) awaitNews(ctx context.Context, id ID) (j Job, again bool, err error) {
+// awaitChange reads a job. Unless that answers Wait, it returns when another look is due.
+func (o *Outbox) awaitChange(ctx context.Context, id ID) (j Job, again bool, err error) {
 	w := o.watch(id)
 	defer o.unwatch(id, w)
-	news := w.notifier.Next()
+	changed := w.notifier.Next()
 	j, err = o.Job(id)
 	switch {
-	case err != nil || j.State.hasEnded():
+	case err != nil || j.State.isFinished():
 		return j, false, err
 	case ctx.Err() != nil:
 		return j, false, fmt.Errorf("outbox: wait for %v, which is %s: %w", id, j.State, await.Cause(ctx))
@@ -154,7 +154,7 @@ func (o *Outbox) awaitNews(ctx context.Context, id ID) (j Job, again bool, err e
 		return j, true, nil
 	}
 	select {
-	case <-news:
+	case <-changed:
 	case <-ctx.Done():
 	case <-o.ctx.Done():
 	}

@@ -61,9 +61,9 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 	o.count(&o.stats.Removed, 1)
 	if job != nil {
 		switch o.cancelJob(ctx, job) {
-		case handlerEnded:
+		case handlerStopped:
 			e.Cancelled = true
-		case neverBegins:
+		case neverStarts:
 			if !mayBeForgotten() {
 				e.Running, e.MaybeHandled = time.Time{}, wasLost
 			}
@@ -162,7 +162,7 @@ func (c *change) revive(m *located, uniqueID bool) (ID, error) {
 	if uniqueID && r.jobID == 0 {
 		c.requireUniqueSeq(m.Node)
 	}
-	kept := assignment{crashes: min(readAssignment(c.tx, m.ID).crashes, isolated), oldDoubt: o.entryOf(c.tx, m).MaybeHandled}
+	kept := assignment{crashes: min(readAssignment(c.tx, m.ID).crashes, isolated), uncertainBeforeRetry: o.entryOf(c.tx, m).MaybeHandled}
 	seqID := c.enqueue(m.Node, r.expires, value)
 	if kept != (assignment{}) {
 		c.writeAssignment(seqID, kept)

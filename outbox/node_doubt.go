@@ -14,7 +14,7 @@ import (
 func (c *change) markDoubtful(id ID) {
 	if queued(c.tx, id).value != nil {
 		a := readAssignment(c.tx, id)
-		a.doubt.raise(doubtful)
+		a.uncertainty.raise(possiblyHandled)
 		c.writeAssignment(id, a)
 	}
 }

@@ -75,7 +75,7 @@ func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 	a := readAssignment(c.tx, s.ID)
 	kept := assignment{crashes: a.crashes}
 	if a.maybeHandled() {
-		kept.doubt = doubtful
+		kept.uncertainty = possiblyHandled
 	}
 	if s.jobID() != s.ID {
 		kept.failures = c.failuresOf(s.ID)

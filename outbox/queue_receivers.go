@@ -65,7 +65,7 @@ func (o *Outbox) queueStates() []Receiver {
 		}
 		_, present := o.online[q.node]
 		problem := cmp.Or(q.problem, q.state.text)
-		if q.pool != nil && q.pool.isPutOffLocked() {
+		if q.pool != nil && q.pool.hasDeferredTopicLocked() {
 			problem = "no member accepts the messages of a topic"
 		}
 		all = append(all, Receiver{Node: q.node, Messages: q.state.count, Bytes: q.state.bytes, Present: present,
@@ -81,7 +81,7 @@ func (q *queue) countRunningLocked() (n int) {
 	}
 	if q.pool != nil {
 		for _, t := range q.pool.bound {
-			if t.isRunningLocked() && !t.mayBePutOffAgainLocked() {
+			if t.isRunningLocked() && !t.mayBeDeferredAgainLocked() {
 				n++
 			}
 		}

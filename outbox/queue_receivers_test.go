@@ -9,7 +9,7 @@ import (
 // The doctor takes a queue with a running message for one that works.
 func TestRepeatOfAPutOffJobRunsOnlyOnceItLasts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &pool{bound: make(map[uint64]*task), retries: map[uint64]*retry{2: {putOff: true}, 3: {}}}
+		p := &pool{bound: make(map[uint64]*task), retries: map[uint64]*retry{2: {deferred: true}, 3: {}}}
 		for seq := uint64(1); seq <= 3; seq++ {
 			p.bound[seq] = &task{pool: p, dueMessage: dueMessage{seq: seq}, since: time.Now()}
 		}
@@ -17,7 +17,7 @@ func TestRepeatOfAPutOffJobRunsOnlyOnceItLasts(t *testing.T) {
 		if got := q.countRunningLocked(); got != 2 {
 			t.Errorf("%d run at first; want the new job and the one that had failed", got)
 		}
-		time.Sleep(putOffTime)
+		time.Sleep(deferTime)
 		if got := q.countRunningLocked(); got != 3 {
 			t.Errorf("%d run later; want all", got)
 		}
