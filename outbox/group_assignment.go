@@ -12,21 +12,21 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// bucketAssignments maps idKey to assignment. It is created with the first message for a group.
-// A job keeps its count of failures there while it is delayed or a dead letter. A message for a node has an
-// entry only if it may have been handled or has free starts.
+// bucketAssignments maps an idKey to an assignment. It is created with the first message for a group. A job keeps its
+// failure count there while it is delayed or a dead letter. A message for a node has an entry only if it may have
+// been handled or has free starts.
 var bucketAssignments = []byte("assignments")
 
-// assignment is the delivery state of a message for a group, on disk. The member is recorded
-// before it can see the message, so that after a crash the Outbox knows which one to ask.
+// An assignment is the persistent delivery state of a group message. The member is recorded before the message is
+// sent, so that after a crash the Outbox knows which member to ask for the outcome.
 type assignment struct {
-	member               string // that may have the message now; "": none
-	instance             uint64 // of that member
+	member               string // the member that may currently have the message, or ""
+	instance             uint64 // the member's instance ID
 	attempt              uint64
 	failures             uint32
 	uncertainty          uncertainty
-	uncertainBeforeRetry bool   // it may have been handled before Retry revived it; unlike doubt, this does not affect delivery
-	text                 string // why the last attempt ended
+	uncertainBeforeRetry bool   // may have been handled before Retry requeued it; does not affect delivery
+	text                 string // the outcome of the last attempt
 
 	crashes crashState
 
@@ -35,25 +35,25 @@ type assignment struct {
 	freeStarts uint32
 
 	// retryAt is when the backoff after the last attempt expires, or 0. Only a replicated outbox stores it, because
-	// earlier releases cannot read it. Without it, frequent failovers would use up a job's attempts.
+	// older releases cannot read it. Without it, frequent failovers would use up a job's attempts.
 	retryAt instant
 }
 
 func (a assignment) maybeHandled() bool { return a.uncertainty != notHandled || a.uncertainBeforeRetry }
 
-// uncertainty is how uncertain the outcomes of a message's earlier attempts are.
+// uncertainty records whether an earlier attempt may have handled a message.
 type uncertainty uint8
 
 const (
 	notHandled      uncertainty = iota
-	possiblyHandled             // an attempt may have been handled, although its handler did not report success
-	outcomeLost                 // in addition, the member itself did not report on that attempt
+	possiblyHandled             // an attempt may have taken effect, although its handler did not report success
+	outcomeLost                 // in addition, the member never reported the outcome of that attempt
 )
 
-// raise increases d to level. A later attempt cannot remove the doubt about an earlier one.
+// raise increases d to at least level. A later attempt cannot resolve the uncertainty about an earlier one.
 func (d *uncertainty) raise(level uncertainty) { *d = max(*d, level) }
 
-// The flags of an assignment. Releases up to 0.4 read any flag as flagLost, and 0.5 ignores the last two.
+// These are the assignment flags. Releases up to 0.4 read any flag as flagLost, and 0.5 ignores the last two.
 const (
 	flagLost = 1 << iota
 	flagPossiblyHandled
@@ -65,7 +65,7 @@ const (
 	flagFreeStarts // the text ends with freeStartsLabel and a decimal number
 )
 
-// freeStartsLabel is readable, because earlier releases display the field as part of the text.
+// freeStartsLabel is human-readable because older releases display the field as part of the text.
 const freeStartsLabel = "; free starts: "
 
 const assignmentSize = 8 + 8 + 4 + 1 + 1
@@ -110,7 +110,7 @@ func crashStateOf(flags byte) crashState {
 	return state
 }
 
-// cutFreeStarts splits the text of an assignment that has flagFreeStarts.
+// cutFreeStarts separates the count of free starts from the text of an assignment that has flagFreeStarts.
 func cutFreeStarts(b []byte) (text []byte, freeStarts uint32) {
 	i := bytes.LastIndex(b, []byte(freeStartsLabel))
 	if i < 0 {
@@ -120,8 +120,8 @@ func cutFreeStarts(b []byte) (text []byte, freeStarts uint32) {
 	return b[:i], uint32(n)
 }
 
-// readAssignment returns the zero assignment for a message that has none, and a lost one
-// in place of a damaged one.
+// readAssignment returns the assignment of a message, or the zero value if there is none. A damaged assignment is
+// treated as a lost attempt.
 func readAssignment(tx kv.Tx, id ID) assignment {
 	value := tx.Bucket(bucketAssignments).Get(idKey(id))
 	if value == nil {
@@ -134,7 +134,7 @@ func readAssignment(tx kv.Tx, id ID) assignment {
 	return decodeAssignment(b)
 }
 
-// decodeAssignment decodes the content of a record, which has at least assignmentSize bytes.
+// decodeAssignment decodes a verified assignment. b must have at least assignmentSize bytes.
 func decodeAssignment(b []byte) assignment {
 	flags, end := b[20], min(assignmentSize+int(b[21]), len(b))
 	a := assignment{
@@ -157,13 +157,13 @@ func (c *change) writeAssignment(id ID, a assignment) {
 	c.tx.EnsureBucket(bucketAssignments).Put(idKey(id), a.encode(id))
 }
 
-// dropAssignment is for a message that leaves the queue of a group.
+// dropAssignment deletes the assignment of a message that leaves its group's queue.
 func (c *change) dropAssignment(id ID) {
 	c.then(func() { c.o.forgetMessageLocked(id) })
 	c.tx.EnsureBucket(bucketAssignments).Delete(idKey(id))
 }
 
-// takeAssignment deletes and returns what a delayed job or a dead letter has kept of its attempts.
+// takeAssignment deletes and returns the attempt history of a delayed job or a dead letter.
 func (c *change) takeAssignment(id ID) assignment {
 	a := readAssignment(c.tx, id)
 	if a != (assignment{}) {
@@ -172,8 +172,8 @@ func (c *change) takeAssignment(id ID) assignment {
 	return a
 }
 
-// deliverable returns a copy of a message that no member has, if it is due another attempt.
-// Otherwise it dead-letters the message, if that is still in its queue, and returns nil.
+// deliverable returns a copy of an unassigned message if it is eligible for another attempt. Otherwise it
+// dead-letters the message, if it is still queued, and returns nil.
 func (c *change) deliverable(id ID, a assignment) *record {
 	s := queued(c.tx, id)
 	if s.value == nil {
@@ -201,25 +201,26 @@ func (c *change) deliverable(id ID, a assignment) *record {
 	return nil
 }
 
-// isCrashSensitive reports whether a message is sent only for a free slot, and keeps that until its receipt is on disk.
-// So a member's crash makes no dead letter of a job that merely waited there, unless a long time to live
-// was nearly over. And a job that kills its members takes the jobs behind it along only once.
+// isCrashSensitive reports whether a message must not be prefetched, and must keep its slot until its receipt is on
+// disk. This prevents a member's crash from dead-lettering a job that was only waiting there, unless a long TTL was
+// about to expire. It also means that a job that crashes its members affects the jobs behind it only once.
 func (o *Outbox) isCrashSensitive(r *record, a assignment) bool {
 	isLastAttempt := int64(a.failures)+1 >= r.attemptLimit(o.cfg.groupAttempts)
 	mayMissFailOver := r.expires > 0 && r.expires.sub(o.clock.now())/2 <= o.cfg.FailOver
 	return r.once || a.uncertainty != notHandled || a.crashes != noCrash || isLastAttempt || mayMissFailOver
 }
 
-// giveUp makes a message a dead letter. Its reason is Unknown if an attempt was lost.
+// giveUp dead-letters a message. The reason becomes Unknown if an attempt was lost.
 func (c *change) giveUp(s stored, a assignment, reason Reason, text string) {
 	if a.uncertainty == outcomeLost {
 		reason, text = Unknown, text+"; it may have been handled"
 	}
-	c.writeAssignment(s.ID, a) // with its last failure
+	c.writeAssignment(s.ID, a) // records the last failure
 	c.makeDeadLetter(s, reason, text)
 }
 
-// assign records that the message goes to member, and returns it. nil means that it has left its queue.
+// assign records that the message is being sent to member, and returns the message. It returns nil if the message is
+// no longer queued.
 func (c *change) assign(id ID, member string, instance, attempt uint64) *record {
 	a := readAssignment(c.tx, id)
 	r := c.deliverable(id, a)
@@ -250,7 +251,7 @@ func (c *change) endAttempt(id ID, at *attempt, result codec.OutboxResult) (agai
 		}
 		a.crashes = noCrash
 	case codec.AttemptNotBegun:
-		if result.Pause > 0 { // only a worker that has survived the job requests a delay
+		if result.Pause > 0 { // a worker that requests a delay has evidently survived the job
 			a.crashes = noCrash
 		}
 	case codec.AttemptLost:
@@ -260,14 +261,14 @@ func (c *change) endAttempt(id ID, at *attempt, result codec.OutboxResult) (agai
 		} else {
 			a.noteCrash(at)
 		}
-		if delivery.IsUnreported(result.Text) { // the member has reported the crash of a listener
+		if delivery.IsUnreported(result.Text) { // the member reported that a listener crashed
 			a.uncertainty.raise(possiblyHandled)
 		} else {
 			a.uncertainty.raise(outcomeLost)
 		}
 	}
 	a.member = ""
-	if !at.unavailable || a.uncertainty == notHandled { // a crash or timeout explains more than a busy member does
+	if !at.unavailable || a.uncertainty == notHandled { // an earlier crash or timeout is more informative than "busy"
 		a.text = at.member + ": " + c.fitErrorText(result.Text)
 	}
 	if result.State == codec.AttemptFailed && result.Note == codec.NoteNever {
@@ -278,7 +279,7 @@ func (c *change) endAttempt(id ID, at *attempt, result codec.OutboxResult) (agai
 	switch {
 	case r == nil:
 		return false
-	case result.State == codec.AttemptNotBegun && result.Pause > 0 && !c.inPlace: // a full disk has no room to move it
+	case result.State == codec.AttemptNotBegun && result.Pause > 0 && !c.inPlace: // a full disk has no space to move the record
 		c.putOff(s, r, a, clampDelay(result.Pause))
 		return false
 	}
@@ -294,14 +295,14 @@ func needsBackoff(result codec.OutboxResult) bool {
 	return (result.State == codec.AttemptFailed || result.State == codec.AttemptLost) && result.Note != codec.NoteStopped
 }
 
-// expireUnassigned dead-letters an expired message, unless only a member knows whether it was handled.
+// expireUnassigned dead-letters an expired message, unless it is assigned to a member, which may have handled it.
 func (c *change) expireUnassigned(id ID) {
 	if a := readAssignment(c.tx, id); a.member == "" {
 		c.deliverable(id, a)
 	}
 }
 
-// resetFailures is Retry for a message that waits for a group.
+// resetFailures implements Retry for a message that is still queued for a group.
 func (c *change) resetFailures(id ID) {
 	a := readAssignment(c.tx, id)
 	a.freeStarts += a.failures // the message keeps its ID, so its attempt number must not repeat

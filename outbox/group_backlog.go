@@ -12,24 +12,24 @@ import (
 )
 
 const (
-	maxFeeds  = 1024 // backlogs of one group that wait for a member at once; others wait for their turn
-	maxProbes = 16   // messages in a row that show that their topic is put off, and that then try whether it still is
+	maxFeeds  = 1024 // backlogs per group that can wait for a member concurrently; others are queued
+	maxProbes = 16   // consecutive deferrals after which a whole topic backs off; also its concurrency limit while it does
 )
 
-// topicState holds the backlogs and the backoff of one topic in a pool. A topic has one for new messages and one for
-// retries, so that failing messages do not block new ones. Outbox.mu guards it.
+// A topicState holds the backlogs and the backoff of one topic in a pool. Each topic has one topicState for new
+// messages and one for retries, so that failing messages do not block new ones. Outbox.mu guards it.
 type topicState struct {
 	topicKey
 	backlogs   map[backlogKey]*backlog
-	retries    int // entries of pool.retries that belong to it
+	retries    int // number of entries in pool.retries for this topicState
 	tasks      int
-	unrecorded int    // of the tasks, whose results the disk does not take
+	unrecorded int    // tasks whose results cannot be written to disk
 	problem    string // why this node could not send a message
 
-	deferredAt    time.Time   // when all members last rejected a message
-	rejections    int         // in a row
-	rejectedSince time.Time   // the first of those rejections
-	backoffTimer  *time.Timer // not nil: it backs off as a whole
+	deferredAt    time.Time   // when the members last deferred a message
+	rejections    int         // number of consecutive deferrals
+	rejectedSince time.Time   // time of the first of those deferrals
+	backoffTimer  *time.Timer // non-nil while the whole topic is backing off
 	backoff       await.Backoff
 }
 
@@ -38,23 +38,23 @@ type topicKey struct {
 	isRetry bool
 }
 
-// backlogKey is what the messages of one backlog have in common.
+// A backlogKey holds the routing constraints that the messages of one backlog share.
 type backlogKey struct {
-	avoid          string // the members that they avoid, sorted
+	avoid          string // sorted names of the members to avoid
 	crashSensitive bool   // see isCrashSensitive
 	suspect        bool   // see crashState.needsIsolation
 }
 
-// backlog lists the messages of a topicState that are ready to send and have the same routing constraints. It offers
-// them to the Messenger through a unicast.Feed. Outbox.mu guards it.
+// A backlog lists the messages of a topicState that are ready to send and have the same routing constraints. It
+// offers them to the Messenger through a unicast.Feed. Outbox.mu guards it.
 type backlog struct {
 	key        backlogKey
 	topicState *topicState
 	avoid      []string
-	messages   []dueMessage // in the order of their turns; some may have left the queue
+	messages   []dueMessage // in sending order; some may no longer be queued
 	bytes      int
-	supply     *openFeed // nil: none of them is offered
-	blocked    bool      // it is in pool.blocked
+	supply     *openFeed // nil if no message is on offer
+	blocked    bool      // the backlog is in pool.blocked
 }
 
 type dueMessage struct {
@@ -62,16 +62,16 @@ type dueMessage struct {
 	size           int
 	crashSensitive bool
 	crashes        crashState
-	result         bool // a caller may wait for it
+	result         bool // a caller may be waiting for the result
 }
 
-// openFeed is an open feed of a backlog.
+// An openFeed is the unicast.Feed of a backlog.
 type openFeed struct {
 	feed    *unicast.Feed
-	offered int // messages that the feed was told of and has not pulled
+	offered int // messages offered to the feed and not yet pulled
 }
 
-// topicStateLocked returns the topicState for key, which it adds if need be. o.mu is held.
+// topicStateLocked returns the topicState for key, creating it if necessary. o.mu is held.
 func (p *pool) topicStateLocked(key topicKey) *topicState {
 	if p.topics[key] == nil {
 		p.topics[key] = &topicState{topicKey: key, backlogs: make(map[backlogKey]*backlog), backoff: notNowBackoff}
@@ -79,7 +79,7 @@ func (p *pool) topicStateLocked(key topicKey) *topicState {
 	return p.topics[key]
 }
 
-// backlogOf returns the backlog of ts for m, which avoids those members. It adds it if need be.
+// backlogOf returns the backlog for m and the given members to avoid, creating it if necessary.
 func (ts *topicState) backlogOf(m dueMessage, avoid []string) *backlog {
 	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.crashSensitive, m.crashes.needsIsolation()}
 	if ts.backlogs[key] == nil {
@@ -91,7 +91,7 @@ func (ts *topicState) backlogOf(m dueMessage, avoid []string) *backlog {
 // pushLocked adds a message to the end of b. o.mu is held.
 func (p *pool) pushLocked(b *backlog, m dueMessage) { p.insertLocked(b, len(b.messages), m) }
 
-// putBackLocked returns a message that a busy member has rejected to its position. o.mu is held.
+// putBackLocked reinserts a message that a busy member has rejected at its original position. o.mu is held.
 func (p *pool) putBackLocked(b *backlog, m dueMessage) {
 	at := 0
 	for at < len(b.messages) && b.messages[at].seq < m.seq {
@@ -107,8 +107,8 @@ func (p *pool) insertLocked(b *backlog, at int, m dueMessage) {
 	p.offerLocked(b)
 }
 
-// offerLocked tells the feed of b how many of its messages may be sent now. It opens and closes that feed, and forgets
-// a backlog that is empty. o.mu is held.
+// offerLocked tells the feed of b how many messages may be sent now. It opens or closes the feed as needed, and
+// deletes the backlog if it is empty. o.mu is held.
 func (p *pool) offerLocked(b *backlog) {
 	ts := b.topicState
 	due := len(b.messages)
@@ -160,8 +160,8 @@ func (p *pool) closeFeedLocked(b *backlog) {
 	}
 }
 
-// refreshLocked offers the messages of ts anew after a change, and forgets a topicState that has none. Then it gives the
-// tasks and feeds that are free to the blocked backlogs. o.mu is held.
+// refreshLocked updates the offers of ts after a change, and deletes ts if it is unused. It then gives any free task
+// and feed capacity to the blocked backlogs. o.mu is held.
 func (p *pool) refreshLocked(ts *topicState) {
 	for _, b := range ts.backlogs {
 		p.offerLocked(b)
@@ -177,8 +177,8 @@ func (p *pool) refreshLocked(ts *topicState) {
 	}
 }
 
-// pull gives the oldest message of b to a member that has reserved a slot. It is chosen only now, so that
-// messages start in their order, whichever member is free first.
+// pull sends the oldest message of b to a member that has reserved a slot. Choosing the message this late makes
+// messages start in order, whichever member becomes free first.
 func (p *pool) pull(b *backlog, s *openFeed, claim *unicast.Claim) {
 	o := p.o
 	o.mu.Lock()
@@ -192,14 +192,14 @@ func (p *pool) pull(b *backlog, s *openFeed, claim *unicast.Claim) {
 		o.mu.Unlock()
 		return
 	}
-	member := claim.Member() // under the lock, so that the member gets the order of the backlog
+	member := claim.Member() // call this under the lock, so that the member receives the messages in backlog order
 	endIsolation := t.beginIsolationLocked(member)
-	o.tasks.Add(1) // the pool's own goroutine still counts, so Close has not finished waiting
+	o.tasks.Add(1) // safe, because Close is still waiting for the pool's goroutine
 	o.mu.Unlock()
 	defer o.tasks.Done()
 
 	finish := t.send(claim)
-	o.tasks.Go(func() { // not in the mailbox's goroutine, since the mailbox may close first
+	o.tasks.Go(func() { // not on the Messenger's goroutine, since the Messenger may close first
 		await.GrowStack()
 		finish()
 		t.end()
@@ -207,7 +207,7 @@ func (p *pool) pull(b *backlog, s *openFeed, claim *unicast.Claim) {
 	})
 }
 
-// bindOldestLocked returns a task for the first message of b that is still in its queue, or nil. o.mu is held.
+// bindOldestLocked creates a task for the first message of b that is still queued, or returns nil. o.mu is held.
 func (p *pool) bindOldestLocked(b *backlog) *task {
 	for len(b.messages) > 0 {
 		m := b.messages[0]
@@ -231,22 +231,22 @@ func (p *pool) bindOldestLocked(b *backlog) *task {
 	return nil
 }
 
-// noteGoneLocked spares a message that has left the queue of its group a slot and a commit. If the note is
-// missing, its task finds that out. o.mu is held.
+// noteGoneLocked records that a message has left its group's queue, so that no slot or commit is wasted on it. This
+// is only an optimization, because its task would detect that too. o.mu is held.
 func (o *Outbox) noteGoneLocked(id ID) {
 	q := o.queues[id.Node]
 	if q == nil || q.pool == nil || q.pool.bound[id.Seq] != nil {
 		return
 	}
 	p := q.pool
-	if p.gone == nil || len(p.gone) > 2*p.due { // most were in no backlog
+	if p.gone == nil || len(p.gone) > 2*p.due { // most entries are for messages that were in no backlog
 		p.gone = make(map[uint64]bool)
 	}
 	p.gone[id.Seq] = true
 }
 
-// whyWaitingLocked returns what keeps the new messages of topic from being sent, or "" if members are merely busy
-// or there are none. o.mu is held.
+// whyWaitingLocked explains why the new messages of topic are not being sent. It returns "" if the members are merely
+// busy or there are none. o.mu is held.
 func (p *pool) whyWaitingLocked(topic string) string {
 	ts := p.topics[topicKey{topic: topic}]
 	if ts == nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// attemptAt returns the attempt of a message for a group that a member has, or nil.
+// attemptAt returns the current attempt of a group message, or nil if it is not assigned to a member.
 func attemptAt(tx kv.Tx, s stored) *attempt {
 	if !codec.IsGroup(s.Node) {
 		return nil
@@ -25,8 +25,8 @@ func attemptAt(tx kv.Tx, s stored) *attempt {
 	return newAttempt(s.Seq, &r, a)
 }
 
-// watchReceipt returns a function that reports whether the member that has a message now may since have been told to
-// forget its receipt. It then answers as if the job had never begun.
+// watchReceipt returns a function that reports whether the message's current member may have been told since then to
+// discard its receipt. A member without the receipt responds as if the job had never started.
 func (o *Outbox) watchReceipt(id ID) (mayBeForgotten func() bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -34,21 +34,21 @@ func (o *Outbox) watchReceipt(id ID) (mayBeForgotten func() bool) {
 	return func() bool {
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		return t == nil || t.handled // a scan may be about to resume it
+		return t == nil || t.handled // without a task, a scan may be about to resume the attempt
 	}
 }
 
-// cancelOutcome is what a member has made of a cancellation.
+// A cancelOutcome is the effect of a cancellation on a member.
 type cancelOutcome uint8
 
 const (
-	notCancelled cancelOutcome = iota // as far as is known
+	notCancelled cancelOutcome = iota // or the outcome is unknown
 	handlerStopped
 	neverStarts
 )
 
-// cancelJob ends the handler of a removed message, or keeps it from beginning.
-// If that takes too long, the cancellation goes on in the background.
+// cancelJob cancels the handler of a removed message, or prevents it from starting. If that takes too long, the
+// cancellation continues in the background.
 func (o *Outbox) cancelJob(ctx context.Context, at *attempt) cancelOutcome {
 	cancelled := make(chan cancelOutcome, 1)
 	o.mu.Lock()
@@ -79,8 +79,8 @@ func (at *attempt) cancellation() codec.OutboxRun {
 	return codec.OutboxRun{ID: at.query.ID, Seq: at.query.Seq, Cancel: true}
 }
 
-// repeatCancel asks the member until it is certain that no handler runs for the attempt or will begin.
-// It gives up when delivery stops, when the member has restarted, and when a handler would have timed out.
+// repeatCancel retries a cancellation until it is certain that no handler is running or will start for the attempt.
+// It gives up when delivery stops, the member restarts, or a handler would have timed out.
 func (o *Outbox) repeatCancel(at *attempt) cancelOutcome {
 	ctx, cancel := context.WithTimeout(o.delivering, timeout.Default)
 	defer cancel()
@@ -90,9 +90,9 @@ func (o *Outbox) repeatCancel(at *attempt) cancelOutcome {
 		if err == nil && answer.Seq == at.query.Seq {
 			return handlerStopped
 		}
-		cannotCancel := errors.Is(err, unicast.ErrNoListener) // its release predates cancelling
+		cannotCancel := errors.Is(err, unicast.ErrNoListener) // the member's release does not support cancellation
 		if err == nil || cannotCancel {
-			// The job may still be on its way, or wait for a slot. A query closes an attempt that has not begun.
+			// The job may still be in transit or waiting for a slot. A query prevents such an attempt from starting.
 			result, err := o.queryResult(ctx, o.groups.answerTime(at.member), at)
 			if err == nil && result.State == codec.AttemptNotBegun {
 				return neverStarts
@@ -108,7 +108,7 @@ func (o *Outbox) repeatCancel(at *attempt) cancelOutcome {
 	return notCancelled
 }
 
-// hasRestarted reports whether another instance has taken the place of the one that got the attempt.
+// hasRestarted reports whether the member instance that received the attempt has been replaced.
 func (o *Outbox) hasRestarted(at *attempt) bool {
 	current := o.instanceOf(at.member)
 	return current != 0 && at.query.Instance != 0 && current != at.query.Instance

@@ -21,7 +21,7 @@ func (c *change) rememberCancellation(at *attempt) {
 	c.tx.EnsureBucket(bucketCancellations).Put(store.SeqKey(at.query.Attempt), value)
 }
 
-// forgetCancellation is called when repeatCancel has returned.
+// forgetCancellation deletes a stored cancellation after repeatCancel has returned.
 func (o *Outbox) forgetCancellation(at *attempt) {
 	if !o.isReplicated() || o.delivering.Err() != nil {
 		return

@@ -55,11 +55,11 @@ func (o *Outbox) groupCounts() (groups []counts.Group) {
 	return groups
 }
 
-// rejectionTime is how long the members must reject a topic before that is reported.
+// rejectionTime is how long the members must keep rejecting a topic before that is reported.
 const rejectionTime = 5 * time.Second
 
-// hasRejectedTopicLocked reports whether the members have recently accepted no job of some topic. Unlike hasDeferredTopicLocked,
-// it ignores a single deferred job among others that run. o.mu is held.
+// hasRejectedTopicLocked reports whether there is a topic for which the members have recently accepted no job. Unlike
+// hasDeferredTopicLocked, it ignores a single deferred job while others are running. o.mu is held.
 func (p *pool) hasRejectedTopicLocked() bool {
 	rejected := make(map[string]bool)
 	for _, ts := range p.topics {
@@ -95,7 +95,7 @@ func (o *Outbox) waitingSince(tx kv.Tx, group string) (since time.Time) {
 	return since
 }
 
-// earlier returns the earlier of two times, and ignores a time that is zero.
+// earlier returns the earlier of two times, ignoring a zero time.
 func earlier(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b
@@ -103,7 +103,8 @@ func earlier(a, b time.Time) time.Time {
 	return a
 }
 
-// progressOf reports whether countRunningLocked includes a group's job, and returns its retry.backoffEnd, if any.
+// progressOf reports whether a group job counts as running (see countRunningLocked), and returns the end of its
+// backoff, if any.
 func (o *Outbox) progressOf(seqID ID) (isRunning bool, backoffEnd time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -2,8 +2,8 @@ package outbox
 
 import "time"
 
-// crashState records the worker crashes that a group job was part of, and determines how its next attempt runs.
-// Each crash advances it by one step. It returns to noCrash when a handler reports an outcome.
+// crashState records the worker crashes that a group job was involved in, and determines how its next attempt runs.
+// Each crash advances it by one step. It is reset to noCrash when a handler reports an outcome.
 type crashState uint8
 
 const (
@@ -21,7 +21,8 @@ const (
 
 func (s crashState) needsIsolation() bool { return s >= isolated }
 
-// noteCrash records that the worker crashed during an attempt. That is a failure only if the job was certainly alone.
+// noteCrash records that the worker crashed during an attempt. The crash counts as a failure only if the job was
+// certainly running alone.
 func (a *assignment) noteCrash(at *attempt) {
 	if a.crashes == isolatedToEnd || a.crashes == isolated && time.Now().Before(at.aloneUntil) {
 		a.failures++

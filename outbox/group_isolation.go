@@ -11,35 +11,36 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
 
-// This file schedules suspects, which are the jobs whose crashState needs isolation. A member runs a suspect alone
-// in a worker. The pool gives each member only one at a time, so that the others cannot be lost in the next crash.
+// This file schedules suspects, which are jobs that were involved in repeated crashes (see crashState). A member runs
+// a suspect alone in a worker. The pool gives each member only one suspect at a time, so that the next crash cannot
+// affect the other suspects.
 //
 // A first isolation expires after delivery.IsolationLimit, so that a hung suspect does not block the worker.
 
 const (
-	// isolationBurst is how long a member runs suspects back to back, which saves draining its worker for each of them.
+	// isolationBurst is how long a member runs suspects back to back, which avoids draining its worker for each one.
 	isolationBurst = 10 * time.Second
 
-	// isolationGap is the time between two bursts at a member, in which ordinary jobs get its slots. It exceeds
-	// the interval at which a member checks the slots of waiting senders.
+	// isolationGap is the time between two bursts on a member, during which ordinary jobs get its slots. It exceeds
+	// the interval at which a member offers slots to waiting senders.
 	isolationGap = 500 * time.Millisecond
 
-	// suspectPause is how long suspects wait after the only available member turned out to have one already.
+	// suspectPause is how long suspects wait if the only available member is already running one.
 	suspectPause = time.Second
 )
 
 // isolation is a pool's state for scheduling suspects.
 type isolation struct {
 	suspects map[uint64]struct{}      // by sequence number; only for monitoring
-	members  []string                 // that have a suspect
-	expired  []string                 // members that still run a suspect whose isolation has expired, once for each suspect
+	members  []string                 // members that are running a suspect
+	expired  []string                 // members that are still running a suspect whose isolation has expired; one entry per suspect
 	bursts   map[string]time.Duration // by member, the time spent on suspects since the last gap
 	paused   bool
 }
 
 func (x *isolation) isAt(member string) bool { return slices.Contains(x.members, member) }
 
-// track records whether a message that is in the queue is a suspect.
+// track records whether a queued message is a suspect.
 func (x *isolation) track(m dueMessage) {
 	if !m.crashes.needsIsolation() {
 		delete(x.suspects, m.seq)
@@ -59,8 +60,9 @@ func (p *pool) suspectsAllowedLocked() int {
 	return 0
 }
 
-// maySpreadIsolationLocked reports whether one more member may get a suspect. Half of the members are kept for ordinary
-// jobs, because a suspect can run for long, hang, or wait for the result of an ordinary job. o.mu is held.
+// maySpreadIsolationLocked reports whether one more member may receive a suspect. Half of the members are reserved
+// for ordinary jobs, because a suspect can run for a long time, hang, or wait for the result of an ordinary job. o.mu
+// is held.
 func (p *pool) maySpreadIsolationLocked() bool {
 	isolating := 0
 	for _, member := range p.members {
@@ -82,8 +84,8 @@ func (p *pool) avoidedByLocked(b *backlog) []string {
 	return slices.Clone(p.isolation.members)
 }
 
-// admitSuspectLocked reports whether member may get a suspect. A feed falls back to the members that it should avoid,
-// and would choose the same one again immediately, so a refusal pauses the suspects. o.mu is held.
+// admitSuspectLocked reports whether member may receive a suspect. A feed falls back to the members that it should
+// avoid, and would immediately choose the same one again, so a refusal pauses all suspects. o.mu is held.
 func (p *pool) admitSuspectLocked(member string) bool {
 	if !p.isolation.isAt(member) {
 		return p.maySpreadIsolationLocked() // several backlogs may have offered a suspect concurrently
@@ -98,7 +100,8 @@ func (p *pool) admitSuspectLocked(member string) bool {
 	return false
 }
 
-// reofferSuspectsLocked replaces the feeds of the suspects, because the members that a feed avoids are fixed. o.mu is held.
+// reofferSuspectsLocked reopens the suspects' feeds, because a feed's list of members to avoid cannot be changed.
+// o.mu is held.
 func (p *pool) reofferSuspectsLocked() {
 	for _, ts := range p.topics {
 		for _, b := range ts.backlogs {
@@ -110,14 +113,14 @@ func (p *pool) reofferSuspectsLocked() {
 	}
 }
 
-// beginIsolationLocked keeps other suspects away from member if t has one, until its isolation expires. The caller must
-// call end after the attempt. o.mu is held.
+// beginIsolationLocked keeps other suspects away from member if the job of t is a suspect, until its isolation
+// expires. The caller must call end after the attempt. o.mu is held.
 func (t *task) beginIsolationLocked(member string) (end func()) {
 	if !t.crashes.needsIsolation() {
 		return func() {}
 	}
 	x := &t.isolation
-	// Only a job that is isolated to its end waits for an expired suspect, which may hang. Others run alongside it.
+	// An expired suspect may hang, so only an isolatedToEnd job waits for it. Other suspects run alongside it.
 	t.runsAlone = t.crashes == isolatedToEnd || !slices.Contains(x.expired, member)
 	x.members = append(x.members, member)
 	t.reofferSuspectsLocked()
@@ -130,7 +133,7 @@ func (t *task) beginIsolationLocked(member string) (end func()) {
 	return func() { close(done) }
 }
 
-// trackIsolation lets member have the next suspect when the current one is done or reaches its time limit.
+// trackIsolation makes member available for the next suspect when the current one finishes or reaches its time limit.
 func (p *pool) trackIsolation(member string, limit <-chan time.Time, done <-chan struct{}) {
 	started, x := time.Now(), &p.isolation
 	select {
@@ -150,7 +153,8 @@ func (p *pool) trackIsolation(member string, limit <-chan time.Time, done <-chan
 	}
 }
 
-// completesBurst adds d to the time that member has spent on suspects, and reports whether ordinary jobs are next.
+// completesBurst adds d to the time that member has spent on suspects, and reports whether a gap for ordinary jobs is
+// due.
 func (p *pool) completesBurst(member string, d time.Duration) bool {
 	p.o.mu.Lock()
 	defer p.o.mu.Unlock()
@@ -179,7 +183,7 @@ func deleteFirst(names []string, name string) []string {
 	return slices.Delete(names, i, i+1)
 }
 
-// requestIsolation sets the flags of job for a member at that protocol level.
+// requestIsolation sets the isolation flags of job, if the member's protocol level supports them.
 func (t *task) requestIsolation(job *codec.OutboxJob, level int) {
 	if !t.runsAlone {
 		return

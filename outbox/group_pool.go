@@ -15,11 +15,11 @@ import (
 )
 
 const (
-	maxTasks = 1024 // messages of one group that are at members
+	maxTasks = 1024 // messages in flight per group
 	scanPage = 1024 // records read in one transaction
 )
 
-// groups is what delivery to groups needs beyond Sender and Directory.
+// groups holds the optional Sender and Directory methods that group delivery requires.
 type groups struct {
 	groupSender
 	wiring.GroupWatcher
@@ -30,34 +30,34 @@ func (g *groups) members(group string) []string {
 	if g == nil {
 		return nil
 	}
-	names, _ := g.GroupMembers(group) // after an error none, or those fetched so far
+	names, _ := g.GroupMembers(group) // on error, names holds the members fetched so far, if any
 	return names
 }
 
-// answerTime returns how long member may take over a request that it answers at once.
-// That holds a new connection too, which takes three round trips.
+// answerTime returns the timeout for a request that member should answer immediately. It includes three round trips
+// for a new connection.
 func (g *groups) answerTime(member string) time.Duration {
 	return delivery.AskTime + 4*g.RoundTrip(member)
 }
 
-// pool schedules the messages of one group. It scans the queue into backlogs by topic, so that a busy or missing
+// A pool schedules the messages of one group. It scans the queue into backlogs by topic, so that a busy or missing
 // handler does not block other topics. When a member has a free slot, the Messenger pulls a message from a backlog,
 // and a task delivers it. Outbox.mu guards the pool and all of its parts.
 type pool struct {
 	o   *Outbox
 	q   *queue
-	ctx context.Context // ends when the queue is empty or delivery stops
+	ctx context.Context // cancelled when the queue is empty or delivery stops
 
 	ended     bool
 	members   []string
-	scanned   uint64 // the messages up to this one are in a backlog, or have a task or a retry
+	scanned   uint64 // every message up to this sequence number is in a backlog, or has a task or a retry
 	due       int    // messages in all backlogs
 	topics    map[topicKey]*topicState
-	blocked   []*backlog // that wait for a task or a feed to end, in the order of their turns
+	blocked   []*backlog // FIFO of backlogs that are waiting for task or feed capacity
 	feeds     int
 	tasks     int
-	bound     map[uint64]*task  // by the number of their message
-	retries   map[uint64]*retry // likewise
+	bound     map[uint64]*task  // by sequence number
+	retries   map[uint64]*retry // by sequence number
 	gone      map[uint64]bool   // see noteGoneLocked
 	isolation isolation
 
@@ -92,7 +92,7 @@ func (o *Outbox) deliverToGroup(q *queue) {
 	}
 }
 
-// end closes the feeds and stops the timers. The tasks end with p.ctx.
+// end closes the feeds and stops the timers. The tasks exit when p.ctx is cancelled.
 func (p *pool) end() {
 	p.o.mu.Lock()
 	defer p.o.mu.Unlock()
@@ -106,7 +106,8 @@ func (p *pool) end() {
 	}
 }
 
-// updateMembers returns the members. If one of them is new, the messages that were put off are retried.
+// updateMembers refreshes and returns the group's members. If any of them is not in known, it retries the deferred
+// messages.
 func (p *pool) updateMembers(known []string) []string {
 	members := p.o.groups.members(p.q.node)
 	p.o.mu.Lock()
@@ -119,11 +120,11 @@ func (p *pool) updateMembers(known []string) []string {
 	return members
 }
 
-// scan sorts a page of new messages into backlogs, and resumes those that a member had before Open.
+// scan reads a page of new messages into backlogs, and resumes the attempts that were in flight before Open.
 func (p *pool) scan() error {
 	o := p.o
 	o.mu.Lock()
-	if uint64(p.due) > 2*p.q.state.count+scanPage { // most were removed or have expired
+	if uint64(p.due) > 2*p.q.state.count+scanPage { // most messages in the backlogs were removed or have expired
 		p.startOverLocked()
 	}
 	last := p.q.state.next - 1 // later records may be readable before they are synced
@@ -143,7 +144,7 @@ func (p *pool) scan() error {
 				return nil
 			}
 			n++
-			r, _ := s.decode() // its task dead-letters a damaged one
+			r, _ := s.decode() // a damaged record is dead-lettered by its task
 			a := readAssignment(tx, id)
 			p.add(dueMessage{
 				seq: id.Seq, size: len(s.value), result: r.result,
@@ -156,7 +157,8 @@ func (p *pool) scan() error {
 	})
 }
 
-// startOverLocked empties all backlogs, so that the next scans fill them with the messages that are left. o.mu is held.
+// startOverLocked empties all backlogs, so that the following scans refill them with the remaining messages. o.mu is
+// held.
 func (p *pool) startOverLocked() {
 	for _, ts := range p.topics {
 		for _, b := range ts.backlogs {
@@ -174,11 +176,11 @@ func (p *pool) add(m dueMessage, r *record, a assignment) {
 	defer p.o.mu.Unlock()
 	known := p.retries[m.seq]
 	if p.bound[m.seq] != nil || known != nil && known.timer != nil {
-		return // the scan has started over
+		return // already being processed; seen again after startOverLocked
 	}
 	p.isolation.track(m)
 	switch {
-	case a.member != "": // only that member knows what became of it
+	case a.member != "": // only that member knows the outcome
 		t := p.newTaskLocked(m, p.topicStateLocked(topicKey{r.topic, false}))
 		t.at, t.since, t.resumed = newAttempt(m.seq, r, a), time.Now(), true
 		endIsolation := t.beginIsolationLocked(a.member)
@@ -187,9 +189,9 @@ func (p *pool) add(m dueMessage, r *record, a assignment) {
 			t.end()
 			endIsolation()
 		})
-	case known == nil && a.retryAt != 0 && a.retryAt > p.o.clock.now(): // an earlier leader started its backoff
+	case known == nil && a.retryAt != 0 && a.retryAt > p.o.clock.now(): // a previous leader started the backoff
 		p.backOffLocked(p.retryOfLocked(m, r.topic), a.retryAt.sub(p.o.clock.now()))
-	case a.text != "": // an attempt has ended
+	case a.text != "": // the message has had an attempt
 		retry := p.retryOfLocked(m, r.topic)
 		if known == nil && a.failures+a.freeStarts > 0 {
 			retry.backoffEnd = time.Now() // the actual time was not stored
@@ -208,8 +210,8 @@ func (o *Outbox) taskOfLocked(id ID) *task {
 	return nil
 }
 
-// addAcks notes that member may forget its receipts for these messages. The next jobs for it
-// say so. An acknowledgement that is dropped only leaves a receipt to be evicted there.
+// addAcks records that member may discard its receipts for these messages. The acknowledgments are piggybacked on the
+// next jobs for that member. Dropping one is harmless, because the member eventually evicts the receipt.
 func (o *Outbox) addAcks(member string, ids ...[16]byte) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -219,7 +221,7 @@ func (o *Outbox) addAcks(member string, ids ...[16]byte) {
 	}
 }
 
-// takeAcks removes and returns up to n acknowledgements for member.
+// takeAcks removes and returns up to n acknowledgments for member.
 func (o *Outbox) takeAcks(member string, n int) [][16]byte {
 	o.mu.Lock()
 	defer o.mu.Unlock()

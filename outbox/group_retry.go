@@ -12,22 +12,22 @@ import (
 // This file schedules retries. task.record computes the backoff after a failure, and change.deliverable enforces the
 // attempt limit.
 
-// retry is what a pool remembers of a message between its attempts. Such a message has no task, so any
-// number of them holds up no other. Outbox.mu guards it, unless a task has the message.
+// A retry holds a pool's state for a message between attempts. Such a message has no task, so any number of them can
+// wait without blocking other messages. Outbox.mu guards it, unless a task has the message.
 type retry struct {
 	message    dueMessage
-	topicState *topicState // of its topic's retries
-	timer      *time.Timer // nil: it is in a backlog, or has a task
-	deferred   bool        // its last attempt was rejected or put off, and has not failed
+	topicState *topicState // the topic's topicState for retries
+	timer      *time.Timer // nil while the message is in a backlog or has a task
+	deferred   bool        // the last attempt was rejected or postponed, which is not a failure
 	notNow     await.Backoff
-	avoid      []string // members at which it has not succeeded
+	avoid      []string // members on which the message has not succeeded
 
-	// backoffEnd is when the backoff after its latest failed or lost attempt expires or has expired. It is zero if
-	// members have only rejected the message, which has then been waiting for a worker all along.
+	// backoffEnd is when the backoff after the latest failed or lost attempt expires. It is zero if members have only
+	// rejected the message, which then counts as having waited for a worker the whole time.
 	backoffEnd time.Time
 }
 
-// retryOfLocked returns the retry of a message, which it adds if need be. o.mu is held.
+// retryOfLocked returns the retry of a message, creating it if necessary. o.mu is held.
 func (p *pool) retryOfLocked(m dueMessage, topic string) *retry {
 	r := p.retries[m.seq]
 	if r == nil {
@@ -38,7 +38,7 @@ func (p *pool) retryOfLocked(m dueMessage, topic string) *retry {
 	return r
 }
 
-// forgetRetryLocked is for a message that has left its queue. o.mu is held.
+// forgetRetryLocked discards the retry state of a message that has left its queue. o.mu is held.
 func (p *pool) forgetRetryLocked(seq uint64) {
 	delete(p.isolation.suspects, seq)
 	if r := p.retries[seq]; r != nil {
@@ -56,7 +56,7 @@ func (r *retry) stop() {
 	}
 }
 
-// postponeLocked arranges the next attempt for the message of t, which has ended. o.mu is held.
+// postponeLocked schedules the next attempt for the message of the finished task t. o.mu is held.
 func (p *pool) postponeLocked(t *task) {
 	r := p.retryOfLocked(t.dueMessage, t.topicState.topic)
 	r.message, r.avoid, r.deferred = t.dueMessage, t.avoid, t.next == afterDeferral
@@ -67,7 +67,8 @@ func (p *pool) postponeLocked(t *task) {
 		delay = 0
 	case r.deferred && t.topicState == r.topicState:
 		delay = r.notNow.Next()
-		// When many in a row are put off, the cause is the topic's. A few retries are then enough to see it end.
+		// Many consecutive deferrals indicate a problem with the whole topic. A few probes are then enough to detect
+		// recovery.
 		r.topicState.rejections++
 		r.topicState.deferredAt = time.Now()
 		if r.topicState.rejections == 1 {
@@ -84,13 +85,14 @@ func (p *pool) postponeLocked(t *task) {
 	}
 }
 
-// backOffLocked is makeDueAfterLocked for a message whose attempt has failed or was lost. o.mu is held.
+// backOffLocked schedules a message after a failed or lost attempt, and records when its backoff expires. o.mu is
+// held.
 func (p *pool) backOffLocked(r *retry, delay time.Duration) {
 	r.backoffEnd = time.Now().Add(delay)
 	p.makeDueAfterLocked(r, delay)
 }
 
-// makeDueAfterLocked starts the pause of a message. o.mu is held.
+// makeDueAfterLocked returns a message to its backlog after delay. o.mu is held.
 func (p *pool) makeDueAfterLocked(r *retry, delay time.Duration) {
 	var timer *time.Timer
 	timer = time.AfterFunc(delay, func() {
@@ -103,18 +105,18 @@ func (p *pool) makeDueAfterLocked(r *retry, delay time.Duration) {
 	r.timer = timer
 }
 
-// makeDueLocked ends the pause of a message. o.mu is held.
+// makeDueLocked returns a delayed message to its backlog immediately. o.mu is held.
 func (p *pool) makeDueLocked(r *retry) {
 	if r.timer != nil {
 		r.stop()
-		if r.backoffEnd.After(time.Now()) { // Retry has cut the backoff short
+		if r.backoffEnd.After(time.Now()) { // Retry has shortened the backoff
 			r.backoffEnd = time.Now()
 		}
 		p.pushLocked(r.topicState.backlogOf(r.message, r.avoid), r.message)
 	}
 }
 
-// pauseTopicLocked keeps the messages of ts from being sent for a while. o.mu is held.
+// pauseTopicLocked stops sending the messages of ts for the duration of its next backoff. o.mu is held.
 func (p *pool) pauseTopicLocked(ts *topicState) {
 	if ts.backoffTimer != nil || p.ended {
 		return
@@ -131,7 +133,7 @@ func (p *pool) pauseTopicLocked(ts *topicState) {
 	p.refreshLocked(ts)
 }
 
-// unpauseTopicLocked lets the messages of ts be sent again. o.mu is held.
+// unpauseTopicLocked resumes sending the messages of ts. o.mu is held.
 func (p *pool) unpauseTopicLocked(ts *topicState) {
 	if ts.backoffTimer != nil {
 		ts.backoffTimer.Stop()
@@ -140,14 +142,14 @@ func (p *pool) unpauseTopicLocked(ts *topicState) {
 	}
 }
 
-// progressedLocked notes that a member has accepted a message of topic. o.mu is held.
+// progressedLocked resets the backoff of topic after a member has accepted one of its messages. o.mu is held.
 func (p *pool) progressedLocked(topic string) {
 	for _, isRetry := range []bool{false, true} {
 		ts := p.topics[topicKey{topic, isRetry}]
 		if ts == nil {
 			continue
 		}
-		if ts.backoff.Delay() == ts.backoff.Max { // an outage has ended
+		if ts.backoff.Delay() == ts.backoff.Max { // the topic has recovered from a long outage
 			p.resumeLocked(ts)
 		}
 		ts.problem = ""
@@ -157,8 +159,8 @@ func (p *pool) progressedLocked(topic string) {
 	}
 }
 
-// resumeLocked retries the messages that were put off at once, oldest first. A nil ts stands for all topicStates.
-// o.mu is held.
+// resumeLocked immediately retries the deferred messages of ts, oldest first. If ts is nil, it does so for all
+// topics. o.mu is held.
 func (p *pool) resumeLocked(ts *topicState) {
 	for _, r := range p.retries {
 		if r.deferred && (ts == nil || r.topicState == ts) {
@@ -176,7 +178,7 @@ func (p *pool) resumeLocked(ts *topicState) {
 	}
 }
 
-// hasDeferredTopicLocked reports whether no member takes the messages of some topic. o.mu is held.
+// hasDeferredTopicLocked reports whether the members have recently deferred the messages of any topic. o.mu is held.
 func (p *pool) hasDeferredTopicLocked() bool {
 	for _, ts := range p.topics {
 		if ts.retries > 0 && time.Since(ts.deferredAt) < delivery.AttemptTimeout {
@@ -186,7 +188,7 @@ func (p *pool) hasDeferredTopicLocked() bool {
 	return false
 }
 
-// wakeMessageLocked ends the back-off of a message for a group. o.mu is held.
+// wakeMessageLocked cancels the backoff of a group message. o.mu is held.
 func (o *Outbox) wakeMessageLocked(id ID) {
 	q := o.queues[id.Node]
 	if q == nil || q.pool == nil {
@@ -200,7 +202,7 @@ func (o *Outbox) wakeMessageLocked(id ID) {
 	}
 }
 
-// forgetMessageLocked is for a message that has left the queue of its group. o.mu is held.
+// forgetMessageLocked updates the pool after a message has left its group's queue. o.mu is held.
 func (o *Outbox) forgetMessageLocked(id ID) {
 	if q := o.queues[id.Node]; q != nil && q.pool != nil {
 		q.pool.forgetRetryLocked(id.Seq)

@@ -20,47 +20,47 @@ import (
 
 var errGone = errors.New("the message has left its queue")
 
-// task is one attempt to deliver a message to a group, from the choice of a member until the result is on disk.
+// A task is one attempt to deliver a message to a group, from choosing a member until the result is on disk.
 type task struct {
 	*pool
 	dueMessage
 	topicState *topicState
-	wake       chan struct{} // buffered: the message was removed, or is to be retried at once
+	wake       chan struct{} // buffered; signaled when the message is removed or must be retried immediately
 
-	// Written with Outbox.mu held.
-	since   time.Time // when a member got it; zero: none has it
+	// These fields are written with Outbox.mu held.
+	since   time.Time // when the message was sent to a member; zero if it is unassigned
 	problem string    // why the member's result is not known
-	handled bool      // the member has said so, and may be told to forget its receipt
+	handled bool      // the member reported success, and may be told to discard its receipt
 
-	at      *attempt // nil: no member has the message
-	avoid   []string // members at which it has not succeeded
-	resumed bool     // the member got it before Open, and has not said when
-	canWait bool     // neither a slot nor a caller waits for its commits
+	at      *attempt // nil if the message is unassigned
+	avoid   []string // members on which the message has not succeeded
+	resumed bool     // the attempt predates Open, and its start time is still unknown
+	canWait bool     // commits may be delayed, because no slot or caller waits for them
 
 	runsAlone bool // the member is asked to isolate the message
 
-	// What the task leaves to its pool.
+	// These fields tell the pool how to proceed after the task.
 	next   nextStep
 	delay  time.Duration
 	hasRun bool // a handler may have had the message
 }
 
-// nextStep is when a message gets its next attempt.
+// nextStep determines when a message gets its next attempt.
 type nextStep uint8
 
 const (
-	noAttempt     nextStep = iota // it has left its queue, or delivery stops
-	keepPosition                  // its member was busy or out of reach, which says nothing about the message
-	afterDelay                    // it has failed, or another member shall try
-	afterDeferral                 // no member takes it now; the pauses grow, and it uses no attempts
+	noAttempt     nextStep = iota // the message has left its queue, or delivery is stopping
+	keepPosition                  // the member was busy or unreachable, so the message keeps its position
+	afterDelay                    // the attempt failed, or another member should try
+	afterDeferral                 // no member accepts the message at present; back off without counting an attempt
 )
 
-// attempt is a message at a member.
+// An attempt describes a message that has been sent to a member.
 type attempt struct {
 	member  string
 	query   codec.OutboxJob
-	acks    [][16]byte // that went with it
-	size    int        // of the job
+	acks    [][16]byte // acknowledgments that were sent with the job
+	size    int        // encoded size of the job
 	once    bool
 	expires instant
 
@@ -78,7 +78,8 @@ func newAttempt(seq uint64, r *record, a assignment) *attempt {
 
 func (t *task) id() ID { return ID{t.q.node, t.seq} }
 
-// newTaskLocked counts a task for a message. Its end must follow. o.mu is held.
+// newTaskLocked creates and registers a task for a message. The caller must eventually call its end method. o.mu is
+// held.
 func (p *pool) newTaskLocked(m dueMessage, ts *topicState) *task {
 	t := &task{pool: p, dueMessage: m, topicState: ts, wake: make(chan struct{}, 1)}
 	p.bound[m.seq] = t
@@ -87,7 +88,7 @@ func (p *pool) newTaskLocked(m dueMessage, ts *topicState) *task {
 	return t
 }
 
-// end gives the message of t back to the pool, if it needs another attempt.
+// end unregisters t, and returns its message to the pool if it needs another attempt.
 func (t *task) end() {
 	t.o.mu.Lock()
 	defer t.o.mu.Unlock()
@@ -105,16 +106,16 @@ func (t *task) end() {
 	t.refreshLocked(t.topicState)
 }
 
-// send makes the attempt at the member of claim, and returns the function that waits for its result and records it.
+// send sends the job to the member of claim, and returns a function that waits for the result and records it.
 //
-// The call has no clock: it stays open while the job crosses a thin link and while its handler runs. If the
-// connection breaks, the job is not sent again; the member is asked.
+// The call has no timeout, since it stays open while the job crosses a slow link and while its handler runs. If the
+// connection breaks, the task queries the member instead of resending the job.
 func (t *task) send(claim *unicast.Claim) (finish func()) {
 	asking, cancel := context.WithTimeout(t.ctx, delivery.AttemptTimeout)
 	level := claim.Protocol(asking)
 	cancel()
 	if level == protocol.LevelUnknown {
-		return func() { t.next = keepPosition } // the member has gone since it reserved the slot
+		return func() { t.next = keepPosition } // the member has become unreachable since it reserved the slot
 	}
 	if t.o.isShared() && level < protocol.LevelSharedOutbox {
 		t.at = &attempt{member: claim.Member()}
@@ -130,10 +131,10 @@ func (t *task) send(claim *unicast.Claim) (finish func()) {
 	return func() { t.handleReply(reply, failure, final) }
 }
 
-// handleReply acts on the end of the job's call. final says that the member would reject the job again.
+// handleReply processes the outcome of the job's call. final indicates that the member would reject the job again.
 func (t *task) handleReply(reply []byte, failure *unicast.Error, final bool) {
 	if failure == nil {
-		result, _ := codec.ParseOutboxResult(reply) // an unreadable one is pending
+		result, _ := codec.ParseOutboxResult(reply) // an unparsable result is treated as pending
 		t.conclude(result)
 		return
 	}
@@ -147,13 +148,13 @@ func (t *task) handleReply(reply []byte, failure *unicast.Error, final bool) {
 		t.rejected(failure.Err)
 	case errors.Is(failure, unicast.ErrClosed):
 		t.notSent(failure.Err)
-	default: // the mailbox spares that member for a while
+	default: // the Messenger avoids this member for a while
 		t.at.unavailable = true
 		t.record(codec.OutboxResult{State: codec.AttemptNotBegun, Text: failure.Err.Error()}, keepPosition)
 	}
 }
 
-// notSent ends an attempt that has failed on this node. The next message would fare no better, so its topic rests.
+// notSent finishes an attempt that failed locally. The next message would fail too, so it pauses the topic.
 func (t *task) notSent(cause error) {
 	if errors.Is(cause, errGone) {
 		return
@@ -168,24 +169,25 @@ func (t *task) notSent(cause error) {
 	t.pauseTopicLocked(t.topicState)
 }
 
-// rejected ends an attempt at a member that would reject the message again. The other members get it in turn.
+// rejected finishes an attempt at a member that would reject the message again. The message is then offered to each
+// of the other members.
 func (t *task) rejected(cause error) {
 	t.at.rejected = true
 	isFailure := t.countsAsFailure(cause)
 	result := codec.OutboxResult{State: codec.AttemptNotBegun, Text: delivery.RejectionText(cause)}
-	repeated := slices.Contains(t.avoid, t.at.member) // the others were busy or out of reach
+	repeated := slices.Contains(t.avoid, t.at.member) // the other members were busy or unreachable
 	if !repeated {
 		t.avoid = append(slices.Clip(t.avoid), t.at.member)
 	}
 	othersLeft := t.hasMemberExcept(t.avoid...)
 	if !othersLeft {
-		t.avoid = nil // the next round begins with all members
+		t.avoid = nil // the next round starts with all members
 	}
 	switch {
 	case othersLeft && !repeated:
 		t.record(result, afterDelay)
 	case !othersLeft && isFailure:
-		result.State = codec.AttemptFailed // so that it is dead-lettered in the end
+		result.State = codec.AttemptFailed // so that the message is eventually dead-lettered
 		t.record(result, afterDelay)
 	default:
 		t.delay = notNowBackoff.Min
@@ -193,13 +195,14 @@ func (t *task) rejected(cause error) {
 	}
 }
 
-// conclude records the result of an attempt that the member may have begun. It waits for one that is pending.
+// conclude records the result of an attempt that the member may have started. If the result is pending, it waits for
+// it first.
 func (t *task) conclude(result codec.OutboxResult) {
 	if result.State == codec.AttemptPending {
 		result = t.awaitResult()
 	}
 	switch result.State {
-	case codec.AttemptPending: // the assignment stays on disk, so the next Outbox asks again
+	case codec.AttemptPending: // the assignment stays on disk, so the member is queried again after the next Open
 	case codec.AttemptNotBegun:
 		t.delay = notNowBackoff.Min
 		t.record(result, afterDeferral)
@@ -213,13 +216,13 @@ func isPermanent(err error) bool {
 	return errors.Is(err, unicast.ErrForbidden) || errors.Is(err, unicast.ErrNotUnderstood) || errors.As(err, new(*codec.LimitError))
 }
 
-// prepare records that member gets the message, and returns the job. The record comes first, so that after a
-// crash the Outbox asks that member instead of giving the message to a second one.
+// prepare commits the assignment of the message to member, and returns the encoded job. Committing first ensures that
+// after a crash the Outbox queries that member instead of sending the message to a second one.
 func (t *task) prepare(member string, level int) ([]byte, error) {
 	o := t.o
 	a := assignment{member: member, instance: o.instanceOf(member), attempt: o.nextAttempt()}
 	if a.instance == 0 && o.isReplicated() {
-		// Every instance would accept the job, so the next leader could not keep it from starting late.
+		// Any instance would accept the job, so the next leader could not prevent it from starting late.
 		return nil, fmt.Errorf("%s is no longer available", member)
 	}
 	var r *record
@@ -251,8 +254,8 @@ func (t *task) prepare(member string, level int) ([]byte, error) {
 	return body, err
 }
 
-// nextAttempt returns the number of a new attempt. A shared outbox counts up from a random number, so that a worker can
-// summarize the closed attempts of each leader in a watermark that the leader's later attempts exceed.
+// nextAttempt returns the ID of a new attempt. A shared outbox counts up from a random number, so that a worker can
+// summarize each leader's closed attempts in a watermark that is below that leader's later attempts.
 func (o *Outbox) nextAttempt() uint64 {
 	if !o.isShared() {
 		return rand.Uint64()
@@ -280,14 +283,14 @@ func (t *task) setSince(since time.Time) {
 	t.since = since
 }
 
-// isRunningLocked reports whether a member has the message and answers. o.mu is held.
+// isRunningLocked reports whether the message is assigned to a responsive member. o.mu is held.
 func (t *task) isRunningLocked() bool { return !t.since.IsZero() && t.problem == "" }
 
-// deferTime is how long a member usually takes to put a message off, with the round trip of a far link.
+// deferTime is how long a member usually takes to defer a message, including a high-latency round trip.
 const deferTime = 2 * time.Second
 
-// mayBeDeferredAgainLocked reports whether the message was put off last time, and its new attempt is too young to mean
-// more. A queue that no member serves would otherwise look busy during each attempt. o.mu is held.
+// mayBeDeferredAgainLocked reports whether the previous attempt was deferred and the current one started less than
+// deferTime ago. Without this check, a queue that no member serves would look busy during each attempt. o.mu is held.
 func (t *task) mayBeDeferredAgainLocked() bool {
 	r := t.retries[t.seq]
 	return r != nil && r.deferred && time.Since(t.since) < deferTime
@@ -303,7 +306,7 @@ func (t *task) setProblem(text string) {
 	t.problem = text
 }
 
-// record stores the result of the attempt. next applies if the message needs another.
+// record commits the result of the attempt. next applies if the message needs another attempt.
 func (t *task) record(result codec.OutboxResult, next nextStep) {
 	o, at := t.o, t.at
 	var again bool
@@ -334,7 +337,8 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 	if again {
 		t.next = next
 	}
-	// Only a handled job's acknowledgements were committed at the member. The others go with a later job.
+	// The member commits piggybacked acknowledgments only if it handles the job. Otherwise they are resent with a
+	// later job.
 	switch result.State {
 	case codec.AttemptHandled:
 		at.acks = [][16]byte{at.query.ID}
@@ -354,8 +358,8 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 	o.addAcks(at.member, at.acks...)
 }
 
-// commitResult repeats a commit until it succeeds, which it reports, or until the pool ends. While it fails the topic
-// sends no further message, since all their results would wait in memory.
+// commitResult retries a commit until it succeeds, and returns false if the pool stops first. The topic sends no
+// further messages while the commit fails, because their results would accumulate in memory.
 func (t *task) commitResult(result codec.OutboxResult, apply func(*change) error) bool {
 	var size int64
 	if result.Output != nil {
@@ -384,13 +388,13 @@ func (t *task) addUnrecorded(n int) {
 	t.refreshLocked(t.topicState)
 }
 
-// avoidMember makes the next attempt go to another member, if one can take it.
+// avoidMember directs the next attempt to a different member, if one is available.
 func (t *task) avoidMember(name string) {
 	if !slices.Contains(t.avoid, name) {
 		t.avoid = append(slices.Clip(t.avoid), name)
 	}
 	if !t.hasMemberExcept(t.avoid...) {
-		t.avoid = []string{name} // a member that fails at once would otherwise get every attempt
+		t.avoid = []string{name} // a member that fails quickly would otherwise get every attempt
 	}
 }
 
@@ -403,17 +407,17 @@ func (t *task) sleep(d time.Duration) {
 	}
 }
 
-// awaitResult queries the member until it has a result or has been silent for Config.FailOver.
-// The result is still pending only if the pool has ended or the message was removed.
+// awaitResult queries the member until it reports a result or has been unresponsive for Config.FailOver. The result
+// is still pending only if the pool has stopped or the message was removed.
 func (t *task) awaitResult() codec.OutboxResult {
 	defer t.setProblem("")
 	backoff := noReplyBackoff
-	var since time.Time // of the first unanswered query, so that a pause of this process does not count
+	var since time.Time // time of the first unanswered query, so that a suspend of this process does not count
 	for t.ctx.Err() == nil && !t.o.removed(t.id()) {
 		if t.resumed {
 			t.fetchStartTime()
 		}
-		t.setProblem("") // a member that is back holds the query while its handler runs
+		t.setProblem("") // a member that has recovered does not reply until its handler returns
 		result, err := t.query()
 		switch {
 		case t.ctx.Err() != nil && err != nil:
@@ -447,10 +451,10 @@ func (t *task) awaitResult() codec.OutboxResult {
 	return codec.OutboxResult{State: codec.AttemptPending}
 }
 
-// query is queryResult for as long as the link to the member moves. On a thin link the answer may be large,
-// or wait behind others, and one that is given up would cross all the same.
+// query calls queryResult, and keeps waiting as long as the link to the member makes progress. On a slow link the
+// reply may be large or queued behind others, and an abandoned reply would still use the bandwidth.
 func (t *task) query() (codec.OutboxResult, error) {
-	const longest = 24 * time.Hour // without a deadline the mailbox would set its own
+	const longest = 24 * time.Hour // overrides the Messenger's default timeout
 	ctx, cancel := context.WithCancel(t.ctx)
 	var watchdog sync.WaitGroup
 	defer watchdog.Wait()
@@ -466,7 +470,7 @@ func (t *task) query() (codec.OutboxResult, error) {
 	return t.o.queryResult(ctx, longest, t.at)
 }
 
-// fetchStartTime asks the member since when its handler runs, which a new Outbox does not know.
+// fetchStartTime asks the member when its handler started, which is unknown after the Outbox is reopened.
 func (t *task) fetchStartTime() {
 	answer, err := t.o.askRun(t.ctx, t.o.groups.answerTime(t.at.member), t.at.member, codec.OutboxRun{ID: t.at.query.ID})
 	t.resumed = err != nil && !errors.Is(err, unicast.ErrNoListener)
@@ -475,8 +479,8 @@ func (t *task) fetchStartTime() {
 	}
 }
 
-// queryResult asks the member for the result of an attempt. The member holds the query while its handler runs.
-// An attempt that has not begun there never will.
+// queryResult asks the member for the result of an attempt. The member delays its reply while the handler runs. If
+// the attempt has not started, the query prevents it from ever starting.
 func (o *Outbox) queryResult(ctx context.Context, limit time.Duration, at *attempt) (codec.OutboxResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -490,8 +494,8 @@ func (o *Outbox) queryResult(ctx context.Context, limit time.Duration, at *attem
 	return codec.ParseOutboxResult(body)
 }
 
-// canGiveUp reports whether anything is gained by giving up a silent member. If no other member
-// is in sight, this node may be the one that is cut off.
+// canGiveUp reports whether there is any benefit in giving up on an unresponsive member. If no other member is
+// visible, this node may be the one that is partitioned.
 func (t *task) canGiveUp() bool {
 	return t.at.once || t.hasExpired() || t.hasMemberExcept(t.at.member)
 }

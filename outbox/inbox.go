@@ -57,7 +57,7 @@ type Message struct {
 	JobID ID
 }
 
-// messageOf converts a message that has arrived at node.
+// messageOf converts an internal message to the public type. node is the receiver's name.
 func messageOf(m *inbox.Message, node string) Message {
 	public := Message{
 		ID: m.ID, From: m.From, Seq: m.Seq, Topic: m.Topic, Key: m.Key, Put: m.Put, Body: m.Body,
@@ -183,7 +183,7 @@ type InboxStats struct {
 	Duplicates             uint64 // copies of messages already handled or skipped
 	Failures, NotNow       uint64 // handler errors that count as failures, and ErrNotNow results
 	Forbidden              uint64 // rejections by this node's policy
-	Expired                uint64 // messages that expired before their turn
+	Expired                uint64 // messages that expired before they could be handled
 	Skipped                uint64 // messages that their senders withdrew
 	Missed                 uint64 // included in Skipped: messages that this inbox acknowledged and then lost; see Stats.Missed
 	Forgotten              uint64 // streams, group message receipts and results that were evicted by newer ones

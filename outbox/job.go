@@ -55,7 +55,7 @@ func (o *Outbox) Job(id ID) (Job, error) {
 		return err
 	})
 	if errors.Is(err, ErrNotFound) {
-		err = ErrNotFound // no error of the file
+		err = ErrNotFound // unwrap it, because it is not a storage error
 	}
 	if err != nil {
 		return Job{}, fmt.Errorf("outbox: job %v: %w", id, err)
@@ -63,7 +63,7 @@ func (o *Outbox) Job(id ID) (Job, error) {
 	return j, nil
 }
 
-// maxJobReads bounds the concurrent calls of Job. Each may hold a copy of a large result while it waits for the
+// maxJobReads limits concurrent calls to Job. Each may hold a copy of a large result while it waits for the
 // database's locks.
 const maxJobReads = 4
 
@@ -85,7 +85,7 @@ func (o *Outbox) job(tx kv.Tx, id ID) (Job, error) {
 			return Job{}, ErrNotFound
 		case e.fate != fateRetried:
 			return e.job(id), nil
-		case e.retriedAs() <= id.Seq: // damage has made the numbers begin anew
+		case e.retriedAs() <= id.Seq: // the sequence numbers restarted after damage
 			return Job{}, ErrNotFound
 		}
 		id.Seq = e.retriedAs()
@@ -137,7 +137,8 @@ func (o *Outbox) Wait(ctx context.Context, id ID) (Job, error) {
 	}
 }
 
-// awaitChange reads a job. Unless that answers Wait, it returns when another look is due.
+// awaitChange reads a job and, unless Wait can return that state, blocks until it may have changed. again is true if
+// the caller should read the job again.
 func (o *Outbox) awaitChange(ctx context.Context, id ID) (j Job, again bool, err error) {
 	w := o.watch(id)
 	defer o.unwatch(id, w)
@@ -161,7 +162,7 @@ func (o *Outbox) awaitChange(ctx context.Context, id ID) (j Job, again bool, err
 	return j, true, nil
 }
 
-// watchers are the calls that wait for one job. Only its own end wakes them.
+// watchers tracks the Wait calls for one job, so that other jobs do not wake them.
 type watchers struct {
 	count    int // guarded by Outbox.mu
 	notifier await.Notifier
@@ -186,7 +187,8 @@ func (o *Outbox) unwatch(id ID, w *watchers) {
 	}
 }
 
-// wakeWatchersLocked tells of the jobs that a commit has ended. After damage that may be any. o.mu is held.
+// wakeWatchersLocked wakes the Wait calls for the jobs that c has finished. If c found damage, it wakes all of them.
+// o.mu is held.
 func (c *change) wakeWatchersLocked() {
 	ended := slices.Values(c.ended)
 	if c.foundDamage {
