@@ -295,6 +295,6 @@ func (m *Messenger) Usage() []meter.Limit {
 		meter.Bytes("accepted_bytes", int64(accepted), totalBacklogFactor*int64(m.cfg.QueueBytes), "Config.Mail.QueueBytes"),
 		meter.Count("plain_messages", max(len(m.plain.requests), len(m.plain.pushes)), m.cfg.InFlight, "Config.Mail.InFlight"),
 		meter.Count("streams", streams, m.cfg.MaxStreams, "Config.Mail.MaxStreams"),
-		meter.Bytes("stream_window_bytes", windows, m.cfg.StreamBytes-m.streams.room.Limit(), "Config.Mail.StreamBytes"),
+		meter.Bytes("stream_window_bytes", windows, m.cfg.StreamBytes-m.streams.messageMemory.Limit(), "Config.Mail.StreamBytes"),
 	}
 }

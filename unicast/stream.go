@@ -220,10 +220,10 @@ func (s *Stream) claimMemoryLocked(whole bool) {
 	switch {
 	case whole && s.claim == nil && lacks > 0:
 		// The message is too large to be assembled within the window.
-		s.claim = s.set.room.Claim(lacks)
+		s.claim = s.set.messageMemory.Claim(lacks)
 	case s.claim != nil && lacks == 0 && !s.in.Reserved:
 		// The message was read or dropped, or turned out to fit in the window.
-		s.set.room.ReleaseClaim(s.claim)
+		s.set.messageMemory.ReleaseClaim(s.claim)
 		s.claim = nil
 	}
 }

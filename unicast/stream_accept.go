@@ -158,7 +158,7 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 	if listed, _ := x.m.listedInstance(key.node); listed != s.instance {
 		s.predecessor.Store(listed)
 	}
-	x.makeRoomFor(key.node, s.instance, authenticated)
+	x.evictStaleStreams(key.node, s.instance, authenticated)
 
 	s.mu.Lock()
 	defer s.mu.Unlock()

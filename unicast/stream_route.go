@@ -54,8 +54,8 @@ type dialResult struct {
 	err      error
 }
 
-// redialPause spaces the dials to an opener that fetches. It may be behind a NAT for good.
-const redialPause = 10 * time.Second
+// redialDelay spaces the dials to an opener that fetches. It may be behind a NAT for good.
+const redialDelay = 10 * time.Second
 
 var errOtherInstance = errors.New("another instance of the node is listed")
 
@@ -127,7 +127,7 @@ func (r *route) startDial(delay time.Duration) {
 func (r *route) dialEnded(result dialResult) {
 	r.dialing, r.dialed = nil, result.pipeline
 	if result.err != nil {
-		r.startDial(redialPause)
+		r.startDial(redialDelay)
 	}
 }
 
@@ -223,7 +223,7 @@ type loopbackCarrier struct {
 }
 
 func (c *loopbackCarrier) Send(_ context.Context, frame []byte) error {
-	c.reply, c.failure = c.set.receiveOwn(frame, codec.Headers{})
+	c.reply, c.failure = c.set.receiveLoopback(frame, codec.Headers{})
 	c.answered = make(chan struct{})
 	close(c.answered)
 	return nil
@@ -239,8 +239,8 @@ func (c *loopbackCarrier) Receive() ([]byte, error) {
 
 func (c *loopbackCarrier) Close() {}
 
-// receiveOwn answers a frame of this node to itself.
-func (x *streams) receiveOwn(frame []byte, headers codec.Headers) ([]byte, *Error) {
+// receiveLoopback answers a frame of this node to itself.
+func (x *streams) receiveLoopback(frame []byte, headers codec.Headers) ([]byte, *Error) {
 	name := x.m.name
 	env := codec.Envelope{Kind: codec.KindRequest, From: name, To: name, Topic: protocol.TopicStream, Body: copied(frame), Headers: headers}
 	status, text, reply := x.receive(&env, nil)

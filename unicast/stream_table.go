@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// streamsOfPeer is the share of Config.MaxStreams that streams with one node have.
-	streamsOfPeer = 8
+	// peerShareDivisor is the share of Config.MaxStreams that streams with one node have.
+	peerShareDivisor = 8
 
 	// maxEnded is how many ended streams are remembered at least, to answer repeated frames.
 	maxEnded = 4096
@@ -34,10 +34,10 @@ const (
 //
 // A Stream's lock comes before mu.
 type streams struct {
-	m         *Messenger
-	handling  atomic.Int64         // handlers that run
-	accepting sync.Mutex           // lets only one copy of an open frame make the Stream
-	room      *await.ByteSemaphore // for messages larger than their window; each claims its whole size, so claims cannot deadlock
+	m             *Messenger
+	handling      atomic.Int64         // handlers that run
+	accepting     sync.Mutex           // lets only one copy of an open frame make the Stream
+	messageMemory *await.ByteSemaphore // for messages larger than their window; each claims its whole size, so claims cannot deadlock
 
 	// These change too often for counts and its lock.
 	messagesSent, bytesSent, messagesReceived, bytesReceived atomic.Uint64
@@ -69,7 +69,7 @@ func (x *streams) init(m *Messenger) {
 	x.live = make(map[streamKey]*Stream)
 	x.peers = make(map[string]*streamPeer)
 	x.owners = fairlimit.New(m.cfg.MaxStreams)
-	x.room = await.NewByteSemaphore(m.cfg.StreamBytes / roomShare)
+	x.messageMemory = await.NewByteSemaphore(m.cfg.StreamBytes / messageMemoryDivisor)
 }
 
 // instanceOf returns the instance of node that accepts streams.
@@ -81,7 +81,7 @@ func (x *streams) instanceOf(node string) (uint64, error) {
 	return ep.Instance, err
 }
 
-func (x *streams) maxOfPeer() int { return max(1, x.m.cfg.MaxStreams/streamsOfPeer) }
+func (x *streams) maxPerPeer() int { return max(1, x.m.cfg.MaxStreams/peerShareDivisor) }
 
 // add gives s a place and its windows. During Shutdown it admits only streams that this node opens (own).
 func (x *streams) add(s *Stream, own bool) error {
@@ -97,8 +97,8 @@ func (x *streams) add(s *Stream, own bool) error {
 		return ErrClosed
 	case len(x.live) >= cfg.MaxStreams:
 		return fmt.Errorf("%w: %d streams", ErrBusy, cfg.MaxStreams)
-	case peer.streams >= x.maxOfPeer():
-		return fmt.Errorf("%w: %d streams with %s", ErrBusy, x.maxOfPeer(), s.node)
+	case peer.streams >= x.maxPerPeer():
+		return fmt.Errorf("%w: %d streams with %s", ErrBusy, x.maxPerPeer(), s.node)
 	case s.owner != trusted && !x.owners.Fits(s.owner, 1):
 		return fmt.Errorf("%w: too many streams from one address", ErrBusy)
 	case !fits:

@@ -61,23 +61,23 @@ func (s *Stream) check() {
 	switch quiet := time.Since(s.lastHeard); {
 	case restarted:
 		s.loseLocked()
-	case quiet > timeout && !s.framesMoveLocked(timeout):
+	case quiet > timeout && !s.isTransferringLocked(timeout):
 		s.endLocked(fmt.Errorf("%w for %v", ErrStreamTimeout, timeout))
 	case s.isClaimOverdueLocked(timeout):
 		s.abortLocked(errSlowMessage, codec.StreamResetProgram, errSlowMessage.Error())
-	case quiet > timeout/3 && !s.awaitsAck, s.hasEbbedLocked():
+	case quiet > timeout/3 && !s.awaitsAck, s.shouldShrinkLocked():
 		// A frame without data gets a sign of life from a quiet peer, or returns the credit of a flow that has ebbed.
 		s.checkDue = true
 		s.advanceLocked()
 	}
 }
 
-// framesMoveLocked reports whether the Stream's frames are on a connection that has moved bytes within the given time.
+// isTransferringLocked reports whether the Stream's frames are on a connection that has moved bytes within the given time.
 // A thin link can need longer than StreamTimeout for the queue before them. The caller holds mu.
 //
 // Only a connection that has stood since the peer was last heard counts. The kernel of a stopped process
 // accepts the bytes of each new one.
-func (s *Stream) framesMoveLocked(within time.Duration) bool {
+func (s *Stream) isTransferringLocked(within time.Duration) bool {
 	if !s.awaitsAck || s.carrierFailed || s.poll.inUse() {
 		return false
 	}
@@ -122,12 +122,12 @@ func (x *streams) loseAll(node string, match func(*Stream) bool) {
 	}
 }
 
-// makeRoomFor ends the streams with earlier instances of node, if they keep the given one from opening another.
+// evictStaleStreams ends the streams with earlier instances of node, if they keep the given one from opening another.
 // Gossip may not have announced it yet. Its name must then be authenticated, or anybody could end streams.
-func (x *streams) makeRoomFor(node string, instance uint64, authenticated bool) {
+func (x *streams) evictStaleStreams(node string, instance uint64, authenticated bool) {
 	x.mu.Lock()
 	p := x.peers[node]
-	full := p != nil && p.streams >= x.maxOfPeer()
+	full := p != nil && p.streams >= x.maxPerPeer()
 	x.mu.Unlock()
 	if !full {
 		return
@@ -184,5 +184,5 @@ func (x *streams) probe(node string, p *streamPeer, ep codec.Endpoint) {
 // The message gets the stream timeout for each full frame.
 func (s *Stream) isClaimOverdueLocked(timeout time.Duration) bool {
 	allowed := timeout * time.Duration(1+len(s.in.Part)/flow.MaxFrame)
-	return s.claim.IsGranted() && time.Since(s.claim.GrantedAt) > allowed && s.set.room.Waiting() > 0
+	return s.claim.IsGranted() && time.Since(s.claim.GrantedAt) > allowed && s.set.messageMemory.Waiting() > 0
 }

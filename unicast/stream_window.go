@@ -26,11 +26,11 @@ const (
 	// large because of the processors' queues, and larger buffers would only leave their caches.
 	fastestLink = 4e9
 
-	// ebbTime is how long a direction must move less than its first window, to give up the grown one.
-	ebbTime = 5 * time.Second
+	// shrinkAfter is how long a direction must move less than its first window, to give up the grown one.
+	shrinkAfter = 5 * time.Second
 
-	// roomShare is the share of Config.StreamBytes for large messages while they arrive. The rest is for windows.
-	roomShare = 4
+	// messageMemoryDivisor is the share of Config.StreamBytes for large messages while they arrive. The rest is for windows.
+	messageMemoryDivisor = 4
 )
 
 // streamWindows is the state by which the windows of a Stream grow and shrink.
@@ -56,7 +56,7 @@ func (w *streamWindows) noteAnswer(took time.Duration) {
 // further stream the smallest windows. x.mu is held.
 func (x *streams) windowMemoryLocked() (free, spare int) {
 	cfg := &x.m.cfg
-	free = cfg.StreamBytes - x.room.Limit() - x.granted
+	free = cfg.StreamBytes - x.messageMemory.Limit() - x.granted
 	return free, free - 2*minStreamWindow*(cfg.MaxStreams-len(x.live))
 }
 
@@ -108,15 +108,15 @@ func (s *Stream) fitWindowsLocked(c carrier) uint8 {
 	return uint8(exponent)
 }
 
-// hasEbbedLocked reports whether the sending direction should return to its first windows. The caller holds mu.
-func (s *Stream) hasEbbedLocked() bool {
-	return s.windows.asked && len(s.out.InFlight) == 0 && time.Since(s.windows.busyAt) >= ebbTime
+// shouldShrinkLocked reports whether the sending direction should return to its first windows. The caller holds mu.
+func (s *Stream) shouldShrinkLocked() bool {
+	return s.windows.asked && len(s.out.InFlight) == 0 && time.Since(s.windows.busyAt) >= shrinkAfter
 }
 
 // releaseWindowsLocked returns the sending direction to its first windows if it has ebbed, before a frame without data
 // is sent. It returns the window and offset of that frame. The caller holds mu.
 func (s *Stream) releaseWindowsLocked(c carrier) (window uint8, offset uint64) {
-	if !s.hasEbbedLocked() {
+	if !s.shouldShrinkLocked() {
 		return 0, 0
 	}
 	s.windows.asked = false

@@ -18,9 +18,9 @@ const (
 	// MaxInFlightBefore3 is MaxInFlight of the protocol levels before 3.
 	MaxInFlightBefore3 = 32
 
-	// smallFlying is how many frames in flight hold back one that is not full, so that it gathers further
+	// nagleThreshold is how many frames in flight hold back one that is not full, so that it gathers further
 	// messages. Nagle's algorithm (RFC 896) has 1; with 2 the peer has work while an acknowledgement travels.
-	smallFlying = 2
+	nagleThreshold = 2
 
 	smallData  = 2 << 10 // bytes; smaller pieces share memory
 	lengthSize = 4       // the most bytes that the length of a message takes

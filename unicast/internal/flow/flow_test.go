@@ -244,8 +244,8 @@ func (m *flows) check(t *rapid.T) {
 	if c := m.out.Credit; c.Consumed > m.in.consumed || c.Bytes > m.taken || c.Messages > m.in.messages {
 		t.Fatalf("the sender believes %+v, taken are %d bytes", c, m.taken)
 	}
-	if m.out.cut > m.out.Credit.Limit {
-		t.Fatalf("%d were sent on a credit of %d", m.out.cut, m.out.Credit.Limit)
+	if m.out.sent > m.out.Credit.Limit {
+		t.Fatalf("%d were sent on a credit of %d", m.out.sent, m.out.Credit.Limit)
 	}
 	if m.out.Consumed() && (m.in.consumed != m.out.written || !m.in.endKnown) {
 		t.Fatalf("the sender says that all was taken: %d of %d", m.in.consumed, m.out.written)
@@ -257,7 +257,7 @@ func (m *flows) finish(t *rapid.T, whole bool) {
 	for round := 0; !m.out.Consumed() || !m.in.AllRead(); round++ {
 		if round > 10000 {
 			t.Fatalf("it never ends: %d frames out, credit %+v of %d written, %d cut; arrived %d, taken %d",
-				len(m.asked), m.out.Credit, m.out.written, m.out.cut, m.in.next, m.in.consumed)
+				len(m.asked), m.out.Credit, m.out.written, m.out.sent, m.in.next, m.in.consumed)
 		}
 		m.cut()
 		for i := range m.asked {

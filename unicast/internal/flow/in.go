@@ -26,9 +26,9 @@ type In struct {
 	end      uint64 // of the direction
 	endKnown bool
 
-	pieces [][]byte // the data from consumed to next
-	sum    uint32   // of the data before next
-	early  []early  // frames beyond next, by offset
+	pieces [][]byte     // the data from consumed to next
+	sum    uint32       // of the data before next
+	early  []earlyFrame // frames beyond next, by offset
 
 	// The message that is being read.
 	length   uint64 // as far as its bytes have arrived
@@ -45,14 +45,14 @@ type In struct {
 	advertisedEnd bool   // the peer is also sure to learn that reading is over
 }
 
-// early is a frame that has overtaken an earlier one.
-type early struct {
+// earlyFrame is a frame that has overtaken an earlier one.
+type earlyFrame struct {
 	offset uint64
 	sum    uint32
 	data   []byte
 }
 
-func (e *early) end() uint64 { return e.offset + uint64(len(e.data)) }
+func (e *earlyFrame) end() uint64 { return e.offset + uint64(len(e.data)) }
 
 var (
 	errOverlap  = errors.New("frames overlap")
@@ -112,7 +112,7 @@ func (in *In) furthest() uint64 {
 
 // advance appends the frame that begins at next, and the early ones that follow it.
 func (in *In) advance(f *codec.StreamFrame, owned bool) error {
-	if err := in.append(early{f.Offset, f.Sum, f.Data}, owned); err != nil {
+	if err := in.append(earlyFrame{f.Offset, f.Sum, f.Data}, owned); err != nil {
 		return err
 	}
 	for len(in.early) > 0 && in.early[0].offset <= in.next {
@@ -127,8 +127,8 @@ func (in *In) advance(f *codec.StreamFrame, owned bool) error {
 
 // keep holds a frame until the data before it has arrived.
 func (in *In) keep(f *codec.StreamFrame, owned bool) (codec.StreamState, error) {
-	e := early{f.Offset, f.Sum, f.Data}
-	i, found := slices.BinarySearchFunc(in.early, e, func(a, b early) int { return cmp.Compare(a.offset, b.offset) })
+	e := earlyFrame{f.Offset, f.Sum, f.Data}
+	i, found := slices.BinarySearchFunc(in.early, e, func(a, b earlyFrame) int { return cmp.Compare(a.offset, b.offset) })
 	if found && in.early[i].end() == e.end() {
 		// A copy of a frame that waits already.
 		return codec.StreamTaken, nil
@@ -147,7 +147,7 @@ func (in *In) keep(f *codec.StreamFrame, owned bool) (codec.StreamState, error) 
 	return codec.StreamTaken, nil
 }
 
-func (in *In) append(e early, owned bool) error {
+func (in *In) append(e earlyFrame, owned bool) error {
 	if e.offset != in.next {
 		return errOverlap
 	}

@@ -52,13 +52,13 @@ type Out struct {
 
 	written    uint64 // offset after the last byte written
 	writtenSum uint32 // of the data before it
-	cut        uint64 // offset after the last byte in a frame
-	cutSum     uint32 // of the data before it
+	sent       uint64 // offset after the last byte in a frame
+	sentSum    uint32 // of the data before it
 	frames     uint64 // number of the next frame
 
 	Credit   codec.StreamCredit // the highest values that the peer has reported
 	Fin      bool               // nothing more will be written
-	finCut   bool               // a frame says so
+	finSent  bool               // a frame says so
 	finAcked bool               // that frame has arrived
 	ceiling  uint64             // if not 0, the most credit that Learn believes; see GiveUpCredit
 	dropped  bool               // data was discarded because the peer stopped reading
@@ -104,7 +104,7 @@ func (o *Out) add(b []byte, more int) {
 func (o *Out) End() { o.Fin = true }
 
 // Sent returns the offset up to which data is in frames.
-func (o *Out) Sent() uint64 { return o.cut }
+func (o *Out) Sent() uint64 { return o.sent }
 
 func (o *Out) fullSize() int {
 	if o.Batch > 0 {
@@ -116,7 +116,7 @@ func (o *Out) fullSize() int {
 // Due reports whether Next would return a frame.
 func (o *Out) Due() bool {
 	switch {
-	case o.finCut:
+	case o.finSent:
 		// The last frame of the direction has been made.
 		return false
 	case len(o.InFlight) > 0 && o.frames-o.InFlight[0].number >= uint64(o.MaxInFlight):
@@ -126,13 +126,13 @@ func (o *Out) Due() bool {
 		return o.Fin // only the end is left to send
 	}
 	size := min(o.Chunks[0].Size(), o.fullSize())
-	if o.cut+uint64(size) > o.Credit.Limit {
+	if o.sent+uint64(size) > o.Credit.Limit {
 		// The peer's reader must make room first.
 		return false
 	}
 	// A frame that can still grow waits for an acknowledgement, unless few are in flight.
 	canGrow := size < o.fullSize() && len(o.Chunks) == 1 && !o.Fin
-	return !canGrow || len(o.InFlight) < smallFlying
+	return !canGrow || len(o.InFlight) < nagleThreshold
 }
 
 // Next cuts the next frame, or returns nil if none is due.
@@ -146,9 +146,9 @@ func (o *Out) Next() *Chunk {
 	}
 	c := o.take()
 	if len(o.Chunks) == 0 && o.Fin {
-		c.Fin, o.finCut = true, true
+		c.Fin, o.finSent = true, true
 	}
-	o.cut, o.cutSum = c.Offset+uint64(c.Size()), c.Sum
+	o.sent, o.sentSum = c.Offset+uint64(c.Size()), c.Sum
 	c.number = o.frames
 	o.frames++
 	o.InFlight = append(o.InFlight, c)
@@ -159,7 +159,7 @@ func (o *Out) Next() *Chunk {
 func (o *Out) take() *Chunk {
 	if len(o.Chunks) == 0 {
 		// The end of the direction has no data to travel with.
-		return &Chunk{Buf: make([]byte, codec.StreamOverhead), Offset: o.cut, Sum: o.cutSum}
+		return &Chunk{Buf: make([]byte, codec.StreamOverhead), Offset: o.sent, Sum: o.sentSum}
 	}
 	first, size := o.Chunks[0], o.fullSize()
 	if first.Size() <= size {
@@ -169,7 +169,7 @@ func (o *Out) take() *Chunk {
 	}
 	// The link is thin, so a copy costs little. The bytes before the rest become the room for its head.
 	part := &Chunk{Buf: slices.Clone(first.Buf[:codec.StreamOverhead+size]), Offset: first.Offset}
-	part.Sum = crc32.Update(o.cutSum, Castagnoli, part.data())
+	part.Sum = crc32.Update(o.sentSum, Castagnoli, part.data())
 	first.Buf = first.Buf[size:]
 	first.Offset += uint64(size)
 	return part
@@ -181,7 +181,7 @@ func (o *Out) drop() {
 		o.Kept -= c.Size()
 		o.dropped = true
 	}
-	o.Chunks, o.written = nil, o.cut
+	o.Chunks, o.written = nil, o.sent
 }
 
 // Arrived records that the peer has acknowledged a frame, whose memory is then reused.
@@ -197,7 +197,7 @@ func (o *Out) Arrived(c *Chunk) {
 
 // ApplyCredit applies a window update. Updates may be reordered, so values only grow.
 func (o *Out) ApplyCredit(c codec.StreamCredit) error {
-	if c.Consumed > o.cut {
+	if c.Consumed > o.sent {
 		return errFalseCredit
 	}
 	if o.ceiling > 0 {
@@ -215,7 +215,7 @@ func (o *Out) ApplyCredit(c codec.StreamCredit) error {
 // Updates that are under way still offer more, which the peer would reject. So that window holds until AllowGrowth.
 func (o *Out) GiveUpCredit(window int) uint64 {
 	o.ceiling = uint64(window)
-	o.Credit.Limit = min(o.Credit.Limit, max(o.Credit.Consumed+uint64(window), o.cut))
+	o.Credit.Limit = min(o.Credit.Limit, max(o.Credit.Consumed+uint64(window), o.sent))
 	return o.Credit.Limit
 }
 

@@ -47,7 +47,7 @@ func (q *Queue) pausedLocked(w *memberView, now time.Time) bool {
 		return false
 	}
 	return slices.ContainsFunc(q.members, func(other *memberView) bool {
-		return bits.OnesCount8(other.failures) <= 1 && (other.trouble == nil || other.trouble == peer.ErrBusy)
+		return bits.OnesCount8(other.failures) <= 1 && (other.lastErr == nil || other.lastErr == peer.ErrBusy)
 	})
 }
 
@@ -67,8 +67,8 @@ func (b *breaker) endTrial() {
 	}
 }
 
-// learnReplyLocked records that the handler of w has returned, with or without an error.
-func (q *Queue) learnReplyLocked(w *memberView, took time.Duration, now time.Time) {
+// recordReplyLocked records that the handler of w has returned, with or without an error.
+func (q *Queue) recordReplyLocked(w *memberView, took time.Duration, now time.Time) {
 	if w.hangs {
 		w.hangs, w.pauseUntil = false, now
 	}
@@ -82,8 +82,8 @@ func (q *Queue) learnReplyLocked(w *memberView, took time.Duration, now time.Tim
 // reply again after timeouts, which means that the callers' deadlines are short.
 func (q *Queue) hangThresholdLocked() int { return hangAfter + 32*q.timeoutsPerReply/replyScale }
 
-// learnFailureLocked pauses w once its handler has failed pauseAfter times in a row.
-func (q *Queue) learnFailureLocked(w *memberView, now time.Time) {
+// recordFailureLocked pauses w once its handler has failed pauseAfter times in a row.
+func (q *Queue) recordFailureLocked(w *memberView, now time.Time) {
 	w.failures |= 1
 	inRow := bits.TrailingZeros8(^w.failures)
 	// Failures during a pause, as of jobs that were in flight already, do not lengthen it.
@@ -93,13 +93,13 @@ func (q *Queue) learnFailureLocked(w *memberView, now time.Time) {
 	q.pauseLocked(w, min(2*w.pause, maxPause), now)
 }
 
-// learnTimeoutLocked pauses the member of a once it is to blame for too many timeouts in a row.
-func (q *Queue) learnTimeoutLocked(a *Attempt, now time.Time) {
+// recordTimeoutLocked pauses the member of a once it is to blame for too many timeouts in a row.
+func (q *Queue) recordTimeoutLocked(a *Attempt, now time.Time) {
 	w := a.to
 	if now.Sub(a.begun) > q.typical/4 {
 		w.misses++
 	}
-	if !q.isToBlameLocked(a, now) {
+	if !q.suggestsHangLocked(a, now) {
 		return
 	}
 	w.failures = w.failures<<1 | 1
@@ -110,8 +110,8 @@ func (q *Queue) learnTimeoutLocked(a *Attempt, now time.Time) {
 	}
 }
 
-// isToBlameLocked reports whether the timeout of a suggests that its member hangs.
-func (q *Queue) isToBlameLocked(a *Attempt, now time.Time) bool {
+// suggestsHangLocked reports whether the timeout of a suggests that its member hangs.
+func (q *Queue) suggestsHangLocked(a *Attempt, now time.Time) bool {
 	w, took := a.to, now.Sub(a.begun)
 	switch usual := max(q.typical, w.replyTime); {
 	case w.repliedAt.After(a.begun):

@@ -53,7 +53,7 @@ func TestTimeoutIsBlamedOnlyOnASilentMemberThatHadTime(t *testing.T) {
 		"long queue":     {took: 2 * usual, waited: usual},
 	} {
 		q, a := &Queue{typical: usual}, &Attempt{to: &memberView{breaker: c.member}, begun: now.Add(-c.took), waited: c.waited}
-		if got := q.isToBlameLocked(a, now); got != c.want {
+		if got := q.suggestsHangLocked(a, now); got != c.want {
 			t.Errorf("%s: got %v", name, got)
 		}
 	}
@@ -77,7 +77,7 @@ func TestFrequentTimeoutsRaiseTheThreshold(t *testing.T) {
 	for _, c := range []struct{ timeouts, least, most int }{{1, 20, 40}, {0, hangAfter, hangAfter}} {
 		for range 200 {
 			w.misses = c.timeouts
-			q.learnReplyLocked(w, time.Millisecond, time.Now())
+			q.recordReplyLocked(w, time.Millisecond, time.Now())
 		}
 		if got := q.hangThresholdLocked(); got < c.least || got > c.most {
 			t.Errorf("with %d timeouts per reply, the threshold is %d", c.timeouts, got)

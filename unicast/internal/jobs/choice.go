@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	assumedRoom = 64  // jobs, of a member that has not reported its room
-	staleTrips  = 100 // round trips for which "no room" is believed
+	assumedCapacity = 64  // jobs, of a member that has not reported its room
+	staleTrips      = 100 // round trips for which "no room" is believed
 
 	// A slow member is chosen last among the free ones.
 	slowFactor = 4  // times the typical answer
@@ -27,9 +27,9 @@ const (
 
 // A member that cannot be waited for in line rests: it gets nothing for a time that doubles.
 const (
-	minRest     = time.Millisecond
-	maxRest     = 100 * time.Millisecond
-	maxDownRest = time.Second // while it is unreachable
+	minBackoff     = time.Millisecond
+	maxBackoff     = 100 * time.Millisecond
+	maxDownBackoff = time.Second // while it is unreachable
 )
 
 // Route is how a member is reached.
@@ -76,10 +76,10 @@ type memberView struct {
 	queue *Queue
 	gone  bool // it is no member any more
 
-	inFlight int
-	turn     uint64    // Queue.turns at its last job
-	room     int       // as last reported, less the jobs sent since
-	heard    time.Time // when that was
+	inFlight    int
+	lastAttempt uint64    // Queue.attempts at its last job
+	capacity    int       // as last reported, less the jobs sent since
+	reportedAt  time.Time // when that was
 
 	recording time.Duration // mean of Result.Recording
 
@@ -93,12 +93,12 @@ type memberView struct {
 	awaitsQuota bool       // it is in quota.waiting
 	poll        bool       // it rejected the last ticket, so the next job goes without one
 
-	trouble   error // why it rejected the last job or ticket
-	down      bool  // unreachable, until a probe is answered
-	probing   bool
-	refuses   bool // it is down, and its port refuses connections, so its process has exited
-	rests     await.Backoff
-	restUntil time.Time // zero: it has handled a job since its last rest
+	lastErr      error // why it rejected the last job or ticket
+	down         bool  // unreachable, until a probe is answered
+	probing      bool
+	refuses      bool // it is down, and its port refuses connections, so its process has exited
+	backoff      await.Backoff
+	backoffUntil time.Time // zero: it has handled a job since its last rest
 
 	breaker
 	slow   int       // slow answers in a row
@@ -106,7 +106,7 @@ type memberView struct {
 }
 
 func newMemberView(q *Queue, m Member) *memberView {
-	return &memberView{Name: m.Name, Instance: m.Instance, queue: q, room: assumedRoom}
+	return &memberView{Name: m.Name, Instance: m.Instance, queue: q, capacity: assumedCapacity}
 }
 
 func (w *memberView) name() string { return w.Name }
@@ -114,18 +114,18 @@ func (w *memberView) name() string { return w.Name }
 func (w *memberView) believedFree(now time.Time) bool {
 	if w.Legacy {
 		// An earlier release reports no room.
-		return w.inFlight < assumedRoom
+		return w.inFlight < assumedCapacity
 	}
-	return w.room > 0 || w.inFlight == 0 && now.Sub(w.heard) > staleTrips*BoundRTT(w.RTT)
+	return w.capacity > 0 || w.inFlight == 0 && now.Sub(w.reportedAt) > staleTrips*BoundRTT(w.RTT)
 }
 
-func (w *memberView) resting(now time.Time) bool {
-	return !w.restUntil.IsZero() && now.Before(w.restUntil)
+func (w *memberView) inBackoff(now time.Time) bool {
+	return !w.backoffUntil.IsZero() && now.Before(w.backoffUntil)
 }
 
 // usableLocked reports whether w can be sent to now. It has an unreachable member probed.
 func (q *Queue) usableLocked(w *memberView, now time.Time) bool {
-	if w.resting(now) {
+	if w.inBackoff(now) {
 		return false
 	}
 	if w.down && !w.probing {
@@ -145,8 +145,8 @@ func (q *Queue) probe(w *memberView) {
 		// The member is back. One job finds out how much room it has.
 		w.down = false
 		w.setRefuses(false, now)
-		w.trouble = nil
-		w.room = 1
+		w.lastErr = nil
+		w.capacity = 1
 	} else {
 		w.backOff(&r, now)
 	}
@@ -157,7 +157,7 @@ func (q *Queue) probe(w *memberView) {
 func (q *Queue) compareLocked(a, b *memberView) int {
 	switch slow := q.isSlowLocked(a); {
 	case slow == q.isSlowLocked(b):
-		return cmp.Or(a.inFlight-b.inFlight, cmp.Compare(a.turn, b.turn))
+		return cmp.Or(a.inFlight-b.inFlight, cmp.Compare(a.lastAttempt, b.lastAttempt))
 	case slow:
 		return 1
 	}
@@ -168,7 +168,7 @@ func (q *Queue) compareLocked(a, b *memberView) int {
 func (q *Queue) continuesRunLocked(now time.Time) bool {
 	w := q.latest
 	switch {
-	case w == nil || q.run >= min(maxRun, q.turns/uint64(runShare*len(q.members))):
+	case w == nil || q.run >= min(maxRun, q.attempts/uint64(runShare*len(q.members))):
 		// The members have changed, or this one has had its share.
 		return false
 	case q.typical >= rapid || now.Sub(q.answeredAt) >= rapid:
@@ -179,44 +179,44 @@ func (q *Queue) continuesRunLocked(now time.Time) bool {
 		return false
 	}
 	// A member without a limit reports more than maxRoom, which says nothing about its speed.
-	return w.inFlight == 0 || w.room >= maxRun && w.room <= maxRoom
+	return w.inFlight == 0 || w.capacity >= maxRun && w.capacity <= maxRoom
 }
 
 func (q *Queue) isSlowLocked(w *memberView) bool {
-	return w.slow >= slowAfter && q.turns-w.turn < uint64(slowRounds*len(q.members))
+	return w.slow >= slowAfter && q.attempts-w.lastAttempt < uint64(slowRounds*len(q.members))
 }
 
-// learnLocked updates the view of a member from the result of an attempt.
-func (q *Queue) learnLocked(a *Attempt, r *Result, now time.Time) {
+// recordResultLocked updates the view of a member from the result of an attempt.
+func (q *Queue) recordResultLocked(a *Attempt, r *Result, now time.Time) {
 	w := a.to
 	w.Route = r.Route
 	w.recording = movingMean(w.recording, min(r.Recording, maxLead))
 	if r.Verdict != Shed { // such a job may not have left this node
-		w.room, w.heard = max(r.Capacity, 0), now
+		w.capacity, w.reportedAt = max(r.Capacity, 0), now
 	}
 	switch r.Verdict {
 	case Answered, Failed:
-		w.trouble = nil
-		w.restUntil = time.Time{}
-		w.rests.Reset()
+		w.lastErr = nil
+		w.backoffUntil = time.Time{}
+		w.backoff.Reset()
 		if r.Capacity < 0 {
-			w.room = 1 // the answer has freed one slot at least
+			w.capacity = 1 // the answer has freed one slot at least
 		}
-		q.learnReplyLocked(w, now.Sub(a.begun), now)
+		q.recordReplyLocked(w, now.Sub(a.begun), now)
 		if r.Verdict == Failed {
-			q.learnFailureLocked(w, now)
+			q.recordFailureLocked(w, now)
 		} else {
-			q.learnSpeedLocked(w, now.Sub(a.begun), now)
+			q.recordLatencyLocked(w, now.Sub(a.begun), now)
 		}
 	case TimedOut, Canceled, Shed:
 		if a.isCall() { // stored jobs and published messages have their own retry schedules
-			q.learnTimeoutLocked(a, now)
+			q.recordTimeoutLocked(a, now)
 		}
 	case Full:
 		// Its line will tell when it is free. That is no help if it rejects jobs although it reports room or has
 		// reserved a slot: its handler is what rejects them.
-		if r.Capacity == 0 && a.ticket.number == 0 && w.restUntil.IsZero() {
-			w.trouble = peer.ErrBusy
+		if r.Capacity == 0 && a.ticket.number == 0 && w.backoffUntil.IsZero() {
+			w.lastErr = peer.ErrBusy
 		} else {
 			w.backOff(r, now)
 		}
@@ -227,12 +227,12 @@ func (q *Queue) learnLocked(a *Attempt, r *Result, now time.Time) {
 
 // backOff makes w rest after a failure.
 func (w *memberView) backOff(r *Result, now time.Time) {
-	w.trouble = r.Err
+	w.lastErr = r.Err
 	w.down = w.down || r.Verdict == Unreachable
 	if r.Verdict == Unreachable && sockerr.Refused(r.Err) {
 		w.setRefuses(true, now)
 	}
-	w.rest(now)
+	w.extendBackoff(now)
 }
 
 // setRefuses moves the waiting jobs that may fail over from or back to w.
@@ -243,19 +243,19 @@ func (w *memberView) setRefuses(refuses bool, now time.Time) {
 	}
 }
 
-func (w *memberView) rest(now time.Time) {
-	if w.resting(now) {
+func (w *memberView) extendBackoff(now time.Time) {
+	if w.inBackoff(now) {
 		return // the jobs that were in flight together count once
 	}
-	w.rests.Min, w.rests.Max = minRest, maxRest
+	w.backoff.Min, w.backoff.Max = minBackoff, maxBackoff
 	if w.down {
-		w.rests.Max = maxDownRest
+		w.backoff.Max = maxDownBackoff
 	}
-	w.restUntil = now.Add(w.rests.Next())
+	w.backoffUntil = now.Add(w.backoff.Next())
 }
 
-// learnSpeedLocked records how long a successful answer of w took.
-func (q *Queue) learnSpeedLocked(w *memberView, took time.Duration, now time.Time) {
+// recordLatencyLocked records how long a successful answer of w took.
+func (q *Queue) recordLatencyLocked(w *memberView, took time.Duration, now time.Time) {
 	w.pause = 0
 	q.answeredAt = now
 	// Steps of a fixed ratio toward each sample approximate the median, which no outlier moves far.

@@ -32,7 +32,7 @@ type Queue struct {
 	partial  bool             // the Directory is fetching services that may add members
 	overdue  map[string]error // see Membership
 
-	turns            uint64        // counts attempts
+	attempts         uint64        // counts attempts
 	typical          time.Duration // moving median of the time to a successful answer
 	answeredAt       time.Time     // of the last one
 	latest           *memberView   // that got the last job; nil if it has gone
@@ -285,10 +285,10 @@ func (q *Queue) beginLocked(w *memberView, t ticket, now time.Time) Attempt {
 		q.latest, q.run = w, 0
 	}
 	q.run++
-	q.turns++
-	w.turn = q.turns
+	q.attempts++
+	w.lastAttempt = q.attempts
 	w.inFlight++
-	w.room--
+	w.capacity--
 	a := Attempt{Route: w.Route, to: w, ticket: t, begun: now, isTrial: w.beginTrial(now)}
 	a.Lead = t.lead
 	return a
@@ -385,12 +385,12 @@ func (q *Queue) whyWaitingLocked(j *Job, now time.Time) error {
 			// The job cannot go there, so the state of this member explains nothing.
 		case q.pausedLocked(w, now) && !j.Owned:
 			why = fmt.Errorf("%s is paused because %s", w.Name, w.pauseReason())
-		case w.hangs && w.trouble == nil:
+		case w.hangs && w.lastErr == nil:
 			why = fmt.Errorf("%s: %w", w.Name, errHangs)
-		case w.trouble == nil || w.trouble == peer.ErrBusy:
+		case w.lastErr == nil || w.lastErr == peer.ErrBusy:
 			full++
 		default:
-			why = fmt.Errorf("%s: %w", w.Name, w.trouble)
+			why = fmt.Errorf("%s: %w", w.Name, w.lastErr)
 		}
 	}
 	switch {
@@ -418,7 +418,7 @@ func (q *Queue) finishLocked(a *Attempt, r *Result, now time.Time) {
 		w.endTrial()
 	}
 	if r.Verdict != Unsent {
-		q.learnLocked(a, r, now)
+		q.recordResultLocked(a, r, now)
 	}
 	a.reportServiceTime(r.Verdict, now)
 	if r.SlotUnused {
@@ -431,7 +431,7 @@ func (q *Queue) finishLocked(a *Attempt, r *Result, now time.Time) {
 	if (r.Verdict == Answered || r.Verdict == Failed) && q.usableLocked(w, now) {
 		// The room is a credit for the waiting jobs, which saves them the round trip of a ticket. The member
 		// had not seen the jobs that are on their way. Since nobody knows which those are, all in flight count.
-		credit := min(w.room-w.inFlight, q.shareLocked(w, now))
+		credit := min(w.capacity-w.inFlight, q.shareLocked(w, now))
 		q.assignWaitingLocked(w, credit, ticket{}, true, now)
 	}
 	q.scheduleLocked(now)

@@ -52,8 +52,8 @@ func (q *Queue) scheduleLocked(now time.Time) {
 		if q.demandLocked(w, now) == 0 {
 			q.s.leaveLineLocked(w)
 		}
-		if w.resting(now) {
-			q.setAlarmLocked(w.restUntil, now)
+		if w.inBackoff(now) {
+			q.setAlarmLocked(w.backoffUntil, now)
 		}
 		if w.pause > 0 && w.pauseUntil.After(now) {
 			q.setAlarmLocked(w.pauseUntil, now)

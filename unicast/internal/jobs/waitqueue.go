@@ -48,14 +48,14 @@ type quota struct {
 }
 
 // promptly returns the time within which a member answers a ticket that does not wait.
-func promptly(rtt time.Duration) time.Duration { return maxRest + 4*BoundRTT(rtt) }
+func promptly(rtt time.Duration) time.Duration { return maxBackoff + 4*BoundRTT(rtt) }
 
 // joinLineLocked stands in line at w, or waits to do so. Where that is impossible, it tries waiting jobs themselves
 // and returns false.
 func (q *Queue) joinLineLocked(w *memberView, now time.Time) bool {
 	s := q.s
 	if w.Legacy { // it has no line, and queues what it gets
-		q.assignWaitingLocked(w, assumedRoom-w.inFlight, ticket{}, false, now)
+		q.assignWaitingLocked(w, assumedCapacity-w.inFlight, ticket{}, false, now)
 		return false
 	}
 	if !w.poll && s.hasQuotaLocked(w.Name) {
@@ -74,7 +74,7 @@ func (q *Queue) joinLineLocked(w *memberView, now time.Time) bool {
 	}
 	w.poll = false
 	q.assignWaitingLocked(w, 1, ticket{}, false, now)
-	w.rest(now)
+	w.extendBackoff(now)
 	return false
 }
 
@@ -228,7 +228,7 @@ func (s *Sender) dealLocked(l *waitQueue, asker *memberView, slots int, now time
 		w := l.nextInTurnLocked(now)
 		if w == nil {
 			// The jobs have gone to other members, or were given up, while the ticket waited.
-			asker.room = slots
+			asker.capacity = slots
 			s.releaseLocked(asker, l.ticket, slots)
 			break
 		}
@@ -301,7 +301,7 @@ func (q *Queue) reviewSharingLocked(w *memberView, now time.Time) {
 	if w.sharesUntil.IsZero() {
 		w.sharesUntil = now.Add(max(minSharing+widenTrips*w.RTT, 4*now.Sub(q.oldestLocked().since)))
 	}
-	if w.resting(now) || !now.Before(w.sharesUntil) {
+	if w.inBackoff(now) || !now.Before(w.sharesUntil) {
 		q.s.leaveLineLocked(w)
 	} else {
 		q.setAlarmLocked(w.sharesUntil, now)
