@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
-// A carrier brings frames to the peer in order, and returns their acknowledgements in that order.
-// [Pipeline] is the usual one, and documents the methods. The others take one frame at a time.
+// A carrier delivers frames to the peer in order, and returns their acknowledgments in the same order. The usual
+// carrier is a [Pipeline], which documents the methods. The others carry one frame at a time.
 type carrier interface {
 	Protocol() int
 	Window() int
@@ -38,15 +38,15 @@ func exchangeFrame(ctx context.Context, c carrier, frame []byte) ([]byte, error)
 	}
 }
 
-// route chooses the carrier for a pump: a Pipeline if the peer can be dialed. Until such a dial succeeds,
-// an opener that fetches gets its frames from the pollCarrier.
+// route selects the carrier for a pump. It uses a Pipeline if the peer can be dialed. Until a dial succeeds, an
+// accepted stream uses its pollCarrier if the opener is fetching frames.
 type route struct {
 	s       *Stream
-	carrier carrier // nil: none is open
+	carrier carrier // nil if none is open
 
-	dialing  chan dialResult // nil: no dial runs
+	dialing  chan dialResult // nil if no dial is in progress
 	stopDial context.CancelFunc
-	dialed   *Pipeline // open, and waiting to replace the pollCarrier
+	dialed   *Pipeline // an open Pipeline that is waiting to replace the pollCarrier
 }
 
 type dialResult struct {
@@ -54,19 +54,20 @@ type dialResult struct {
 	err      error
 }
 
-// redialDelay spaces the dials to an opener that fetches. It may be behind a NAT for good.
+// redialDelay is the delay between dials to an opener that is fetching frames. It is long because the opener may be
+// permanently behind a NAT.
 const redialDelay = 10 * time.Second
 
 var errOtherInstance = errors.New("another instance of the node is listed")
 
-// open sets the carrier. After an error it may be called again.
+// open sets r.carrier. It may be called again after an error.
 func (r *route) open(ctx context.Context) error {
 	s := r.s
 	switch {
 	case s.node == s.set.m.name:
 		r.carrier = &loopbackCarrier{set: s.set}
 	case s.poll == nil:
-		// This is the opener, which has dialed the peer before.
+		// This side opened the stream, so the peer is known to be dialable.
 		return r.use(s.dial(ctx))
 	case s.poll.required:
 		r.carrier = s.poll
@@ -87,7 +88,7 @@ func (r *route) use(result dialResult) error {
 	return result.err
 }
 
-// dialOrPoll takes whichever comes first: a connection to the opener, or a fetch from it.
+// dialOrPoll sets r.carrier to whichever is available first: a new connection to the opener, or the pollCarrier.
 func (r *route) dialOrPoll(ctx context.Context) error {
 	poll := r.s.poll
 	if r.dialing == nil {
@@ -101,7 +102,7 @@ func (r *route) dialOrPoll(ctx context.Context) error {
 		}
 		return r.use(result)
 	case <-poll.wanted():
-		// The dial goes on, and upgrade takes its connection later.
+		// The dial continues, and upgrade switches to its connection later.
 		r.carrier = poll
 		return nil
 	case <-ctx.Done():
@@ -109,7 +110,7 @@ func (r *route) dialOrPoll(ctx context.Context) error {
 	}
 }
 
-// startDial dials in a goroutine, whose result dialOrPoll, the pump or close takes.
+// startDial dials the peer after delay, in a goroutine that sends its result to r.dialing.
 func (r *route) startDial(delay time.Duration) {
 	if r.stopDial != nil {
 		r.stopDial()
@@ -123,7 +124,7 @@ func (r *route) startDial(delay time.Duration) {
 	}()
 }
 
-// dialEnded takes the result of a dial that has run beside the pollCarrier.
+// dialEnded handles the result of a dial that ran while the pollCarrier was in use.
 func (r *route) dialEnded(result dialResult) {
 	r.dialing, r.dialed = nil, result.pipeline
 	if result.err != nil {
@@ -131,7 +132,8 @@ func (r *route) dialEnded(result dialResult) {
 	}
 }
 
-// upgrade replaces the pollCarrier by a Pipeline, unless the opener has a frame whose acknowledgement is due.
+// upgrade replaces the pollCarrier with a dialed Pipeline, and reports whether it did. It does not switch while the
+// opener has fetched a frame but not acknowledged it.
 func (r *route) upgrade() bool {
 	if r.dialed == nil || !r.s.poll.endIfUnfetched() {
 		return false
@@ -141,8 +143,8 @@ func (r *route) upgrade() bool {
 	return true
 }
 
-// deliver sends the last frame of a stream. The opener may have stopped fetching by now, so a dial that
-// succeeds meanwhile takes over.
+// deliver sends the last frame of a stream. The opener may have stopped fetching, so if a dial succeeds during the
+// wait, the frame is sent over that connection instead.
 func (r *route) deliver(ctx context.Context, frame []byte) error {
 	if err := r.carrier.Send(ctx, frame); err != nil {
 		return err
@@ -183,7 +185,7 @@ func (r *route) close() {
 	}
 }
 
-// dial opens a Pipeline to the instance at the other end.
+// dial opens a Pipeline to the peer, and checks that it reaches the expected instance.
 func (s *Stream) dial(ctx context.Context) dialResult {
 	p, err := s.set.m.Pipeline(ctx, s.node, protocol.TopicStream)
 	if err != nil {
@@ -196,12 +198,12 @@ func (s *Stream) dial(ctx context.Context) dialResult {
 	return dialResult{pipeline: p}
 }
 
-// oneAtATime has the methods that the carriers without a window share.
+// oneAtATime implements the methods shared by carriers that send one frame at a time.
 type oneAtATime struct {
-	answered chan struct{} // nil: no frame is in flight
+	answered chan struct{} // nil if no frame is in flight
 }
 
-func (*oneAtATime) Protocol() int            { return 2 } // larger windows would not help
+func (*oneAtATime) Protocol() int            { return 2 } // below protocol.LevelLinks, because larger windows would not help
 func (*oneAtATime) Window() int              { return 0 }
 func (*oneAtATime) BatchSize() int           { return flow.MaxFrame }
 func (c *oneAtATime) HasRoom() bool          { return c.answered == nil }
@@ -214,7 +216,7 @@ func (c *oneAtATime) InFlight() int {
 	return 1
 }
 
-// loopbackCarrier is the carrier of a stream whose ends are both at this node.
+// loopbackCarrier is the carrier for a stream from this node to itself.
 type loopbackCarrier struct {
 	oneAtATime
 	set     *streams
@@ -239,7 +241,7 @@ func (c *loopbackCarrier) Receive() ([]byte, error) {
 
 func (c *loopbackCarrier) Close() {}
 
-// receiveLoopback answers a frame of this node to itself.
+// receiveLoopback delivers a frame from this node to itself, and returns the reply.
 func (x *streams) receiveLoopback(frame []byte, headers codec.Headers) ([]byte, *Error) {
 	name := x.m.name
 	env := codec.Envelope{Kind: codec.KindRequest, From: name, To: name, Topic: protocol.TopicStream, Body: copied(frame), Headers: headers}

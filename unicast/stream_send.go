@@ -11,18 +11,18 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
-// streamBackoff spaces the attempts to reach the peer of a stream. Each user has a copy.
+// streamBackoff is the backoff for attempts to reach a stream's peer. Copy it before use.
 var streamBackoff = await.Backoff{Min: 10 * time.Millisecond, Max: time.Second}
 
-// pump sends the frames of one Stream and applies their acknowledgements. Its fields belong to its goroutine.
+// A pump sends the frames of one Stream and applies their acknowledgments. Only the pump's goroutine uses its fields.
 //
-// It has no clock: a frame is sent again only after its carrier has failed, or the peer has rejected it.
+// It has no retransmission timer: a frame is resent only if its carrier fails or the peer rejects it.
 type pump struct {
 	s       *Stream
 	route   route
 	backoff await.Backoff
-	frames  []sentFrame // not acknowledged, oldest first
-	carried int         // how many of them the present carrier has; the rest are to be sent again
+	frames  []sentFrame // unacknowledged frames, oldest first
+	carried int         // number of frames sent on the current carrier; the rest must be resent
 }
 
 type sentFrame struct {
@@ -33,7 +33,7 @@ type sentFrame struct {
 
 var errFrameRejected = errors.New("the peer has no buffer space for a frame")
 
-// startPumpLocked starts the pump of s, unless it runs. The caller holds mu.
+// startPumpLocked starts the pump unless it is already running. The caller holds mu.
 func (s *Stream) startPumpLocked() {
 	if !s.pumping {
 		p := &pump{s: s, route: route{s: s}, backoff: streamBackoff}
@@ -41,8 +41,8 @@ func (s *Stream) startPumpLocked() {
 	}
 }
 
-// advanceLocked follows each change of the Stream's state. It wakes the pump if a frame is due, and ends
-// a Stream whose directions are both over. The caller holds mu.
+// advanceLocked must be called after each change of the Stream's state. It wakes the pump if there is a frame to
+// send, and ends the Stream once both directions have finished. The caller holds mu.
 func (s *Stream) advanceLocked() {
 	switch {
 	case s.updateIsDueLocked() || !s.congested && s.out.Due():
@@ -71,13 +71,13 @@ func (p *pump) run() {
 	p.sendReset()
 }
 
-// step sends the frames that are due, and then waits for one event.
+// step sends all frames that are ready, and then waits for one event.
 func (p *pump) step() error {
 	s := p.s
 	if p.route.carrier == nil {
 		// This is the first step, or the last carrier has failed.
 		if len(p.frames) == 0 {
-			select { // a stream that only receives may never need a connection of its own
+			select { // wait before dialing, because a stream that only receives may never need a connection
 			case <-s.wake:
 			case <-s.poll.wanted():
 			case <-s.ctx.Done():
@@ -89,7 +89,7 @@ func (p *pump) step() error {
 		}
 	}
 	if p.route.upgrade() {
-		// The Pipeline has none of the unacknowledged frames yet.
+		// Resend the unacknowledged frames on the new Pipeline.
 		p.carried = 0
 	}
 	carrier := p.route.carrier
@@ -104,13 +104,13 @@ func (p *pump) step() error {
 	case result := <-p.route.dialing:
 		p.route.dialEnded(result)
 	case <-s.wake:
-		// A frame has become due, which the next step sends.
+		// The next step sends the new frame.
 	case <-s.ctx.Done():
 	}
 	return nil
 }
 
-// next returns the next frame for c, encoded, or nil.
+// next returns the next encoded frame to send on c, or nil if there is none.
 func (p *pump) next(c carrier) []byte {
 	s := p.s
 	s.mu.Lock()
@@ -121,7 +121,7 @@ func (p *pump) next(c carrier) []byte {
 	case s.ctx.Err() != nil:
 		return nil
 	case p.carried < len(p.frames):
-		// The frames of an earlier carrier go before any new one.
+		// Resend the frames of an earlier carrier before any new ones.
 		if s.congested {
 			return nil
 		}
@@ -134,7 +134,7 @@ func (p *pump) next(c carrier) []byte {
 	s.awaitsAck = true
 	s.set.framesSent.Add(1)
 
-	// Each frame has the latest credit for the other direction, also when it is sent again.
+	// Every frame, including a resent one, carries the latest credit for the other direction.
 	chunk := frame.chunk
 	frame.at = time.Now()
 	s.encode(chunk.Buf[:0], codec.StreamFrame{
@@ -143,7 +143,7 @@ func (p *pump) next(c carrier) []byte {
 	return chunk.Buf
 }
 
-// addFrameLocked appends a new frame to p.frames, if one is due. The caller holds s.mu.
+// addFrameLocked appends a new frame to p.frames, and reports whether there was one to send. The caller holds s.mu.
 func (p *pump) addFrameLocked(c carrier) bool {
 	s := p.s
 	s.out.Batch = c.BatchSize()
@@ -160,8 +160,8 @@ func (p *pump) addFrameLocked(c carrier) bool {
 			frame.window = s.fitWindowsLocked(c)
 		}
 	case s.updateIsDueLocked() && (!s.congested || c.InFlight() > 1):
-		// An update does not wait for room, since the peer's direction may wait for the update.
-		// Only a carrier with room for a single frame cannot take it.
+		// A window update bypasses the carrier's window, because the peer may be blocked until it arrives. The
+		// exception is a carrier that can hold only one frame.
 		s.update = flow.NewEmptyChunk()
 		frame.chunk = s.update
 		frame.window, frame.chunk.Offset = s.releaseWindowsLocked(c)
@@ -187,7 +187,7 @@ func (p *pump) receive(c carrier) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.applyAckLocked(ack) {
-		// The Stream has ended, and run stops.
+		// The Stream has ended, so run will exit.
 		return nil
 	}
 	if ack.State != codec.StreamTaken {
@@ -203,12 +203,13 @@ func (p *pump) receive(c carrier) error {
 	} else {
 		s.out.Arrived(frame.chunk)
 	}
-	s.congested = true // until next has asked the carrier; the pump is awake anyway
+	s.congested = true // avoids a needless wakeup; next recomputes it
 	s.advanceLocked()
 	return nil
 }
 
-// recover gives up the carrier after err. The next one gets all frames that are not acknowledged.
+// recover closes the carrier after the error err, and backs off. All unacknowledged frames are resent on the next
+// carrier.
 func (p *pump) recover(err error) {
 	s := p.s
 	p.route.dropCarrier()
@@ -221,26 +222,26 @@ func (p *pump) recover(err error) {
 		s.endLocked(fatal)
 	}
 	s.congested = false
-	s.advanceLocked() // the frame for which the pump woke is still due
+	s.advanceLocked() // signal again, because the frame that woke the pump may still be unsent
 	s.mu.Unlock()
 	p.backoff.Sleep(s.ctx)
 }
 
-// sendReset tells the peer that this side has aborted the Stream, if it has. It tries for StreamTimeout.
+// sendReset notifies the peer if this side has aborted the Stream. It retries for up to Config.StreamTimeout.
 func (p *pump) sendReset() {
 	s, m := p.s, p.s.set.m
 	s.mu.Lock()
 	reset := s.reset
 	s.mu.Unlock()
 	if reset.Reset == codec.StreamResetNone {
-		// The stream has ended in order, was reset by the peer, or has lost its peer.
+		// The stream finished normally, was reset by the peer, or lost its peer.
 		return
 	}
 	frame := s.encode(nil, codec.StreamFrame{Reset: reset.Reset, Text: reset.Text})
 	ctx, cancel := context.WithTimeout(m.ctx, m.cfg.StreamTimeout)
 	defer cancel()
 	for backoff := streamBackoff; ; {
-		p.route.dropCarrier() // on a new one the reset does not wait behind the data
+		p.route.dropCarrier() // on a new carrier, the reset is not queued behind data
 		err := p.route.open(ctx)
 		if err == nil {
 			s.set.framesSent.Add(1)
@@ -252,7 +253,7 @@ func (p *pump) sendReset() {
 	}
 }
 
-// encode appends f as a frame of s. Its topic has been checked, so that cannot fail.
+// encode appends f to dst as a frame of s. It cannot fail, because the topic has been validated.
 func (s *Stream) encode(dst []byte, f codec.StreamFrame) []byte {
 	f.ID, f.Opener, f.ToInstance = s.id, s.opener, s.instance
 	dst, _ = f.Append(dst)
@@ -264,7 +265,7 @@ func (s *Stream) receive(f *codec.StreamFrame, owned bool) codec.StreamAck {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.applyAckLocked(codec.StreamAck{Credit: f.Credit, Reset: f.Reset, Text: f.Text}) {
-		// The frame is a reset or has false credit, or the Stream had ended before.
+		// The frame is a reset or has invalid credit, or the Stream has already ended.
 		return s.finalAckLocked()
 	}
 	if f.Window != 0 {
@@ -279,20 +280,21 @@ func (s *Stream) receive(f *codec.StreamFrame, owned bool) codec.StreamAck {
 		s.noteDataLocked(inward)
 		s.arrived.Notify()
 	case state == codec.StreamTaken && f.Data != nil && !s.in.Stopped:
-		// The peer has repeated a frame whose acknowledgement it did not get.
+		// The peer resent a frame because it did not receive the acknowledgment.
 		s.set.count(func(n *StreamStats) { n.FramesAgain++ })
 	}
 	ack := codec.StreamAck{State: state, Credit: s.in.AckCredit()}
-	s.advanceLocked() // after AckCredit, which may have made a window update needless
+	s.advanceLocked() // must follow AckCredit, which may make a window update unnecessary
 	return ack
 }
 
-// applyAckLocked applies the peer's state, and reports whether the Stream goes on. The caller holds mu.
+// applyAckLocked applies the state and credit that the peer reported, and reports whether the Stream is still open.
+// The caller holds mu.
 func (s *Stream) applyAckLocked(ack codec.StreamAck) bool {
 	s.lastHeard, s.carrierFailed = time.Now(), false
 	switch {
 	case ack.State == codec.StreamUnknown:
-		// The peer has restarted, or has given the stream up.
+		// The peer has restarted, or has abandoned the stream.
 		s.endLocked(ErrStreamLost)
 	case ack.Reset != codec.StreamResetNone:
 		s.endLocked(resetError(s.node, s.topic, ack.Reset, ack.Text))
@@ -305,20 +307,21 @@ func (s *Stream) applyAckLocked(ack codec.StreamAck) bool {
 	return s.ctx.Err() == nil
 }
 
-// finalAckLocked answers the frames that arrive after the end. The caller holds mu.
+// finalAckLocked returns the acknowledgment for frames that arrive after the Stream has ended. The caller holds mu.
 func (s *Stream) finalAckLocked() codec.StreamAck {
 	switch {
 	case s.failure() == nil:
-		// The stream has ended in order, and the peer may still need the last credit.
+		// The stream finished normally, and the peer may still need the final credit.
 		return codec.StreamAck{Credit: s.in.Credit()}
 	case s.reset.Reset != codec.StreamResetNone:
-		// This side has aborted it, and its reset may not have arrived.
+		// This side aborted the stream, and the reset may not have arrived.
 		return s.reset
 	}
 	return codec.StreamAck{State: codec.StreamUnknown}
 }
 
-// fatalError returns the error with which a failed frame ends the Stream, or nil if a retry may help.
+// fatalError returns the error with which the Stream must end after a frame failed with err, or nil if a retry may
+// help.
 func (s *Stream) fatalError(err error) error {
 	failure, ok := errors.AsType[*Error](err)
 	switch {
@@ -336,7 +339,7 @@ func (s *Stream) fatalError(err error) error {
 	return nil
 }
 
-// rejectsFrames reports whether node would answer each further frame with the same failure.
+// rejectsFrames reports whether node would reject every further frame with the same failure.
 func rejectsFrames(failure *Error, node string) bool {
 	return failure.Outcome == Handled || isAuthFailure(failure, node) ||
 		errors.Is(failure, ErrNoListener) || errors.Is(failure, ErrNotUnderstood) ||

@@ -19,27 +19,28 @@ import (
 )
 
 const (
-	// peerShareDivisor is the share of Config.MaxStreams that streams with one node have.
+	// peerShareDivisor limits the streams with one peer to Config.MaxStreams / peerShareDivisor.
 	peerShareDivisor = 8
 
-	// maxEnded is how many ended streams are remembered at least, to answer repeated frames.
+	// maxEnded is the minimum number of ended streams that are remembered in order to answer duplicate frames.
 	maxEnded = 4096
 )
 
-// streams are all Streams of a Messenger.
+// streams is the table of all Streams of a Messenger.
 //
-// Each direction of a stream is a flow.Out and a flow.In, which are state without I/O. At either
-// end a pump sends the frames as requests to protocol.TopicStream. Offsets identify copies, so frames bypass seen.
-// The answer carries the receiver's credit; credit that arises later travels in a frame without data.
+// Each direction of a stream consists of a flow.Out on the sender and a flow.In on the receiver, which hold state but
+// do no I/O. On each end, a pump sends the frames as requests to protocol.TopicStream. Duplicates are detected by
+// offset, so frames bypass Messenger.seen. The reply to a frame carries the receiver's credit, and credit that
+// becomes available later is sent in a frame without data.
 //
-// A Stream's lock comes before mu.
+// A Stream's lock is acquired before mu.
 type streams struct {
 	m             *Messenger
-	handling      atomic.Int64         // handlers that run
-	accepting     sync.Mutex           // lets only one copy of an open frame make the Stream
-	messageMemory *await.ByteSemaphore // for messages larger than their window; each claims its whole size, so claims cannot deadlock
+	handling      atomic.Int64         // number of running handlers
+	accepting     sync.Mutex           // ensures that duplicate open frames create only one Stream
+	messageMemory *await.ByteSemaphore // memory for messages larger than their window; each claims its full size, so claims cannot deadlock
 
-	// These change too often for counts and its lock.
+	// These counters change too often to be kept in counts, which needs the lock.
 	messagesSent, bytesSent, messagesReceived, bytesReceived atomic.Uint64
 	framesSent, framesResent, framesReceived                 atomic.Uint64
 
@@ -47,21 +48,21 @@ type streams struct {
 	counts   StreamStats
 	live     map[streamKey]*Stream
 	peers    map[string]*streamPeer
-	owners   fairlimit.Limiter // the live streams by address: names can be invented, addresses cannot
-	granted  int               // bytes of all windows
-	grown    int               // the part of those beyond the first windows
-	watching bool              // watch runs
+	owners   fairlimit.Limiter // limits live streams per address, which unlike a name cannot be forged
+	granted  int               // total size of all windows, in bytes
+	grown    int               // the part of granted that exceeds the initial windows
+	watching bool              // the watch goroutine is running
 	ended    lru.Map[streamKey, *codec.StreamAck]
 }
 
 // trusted is the owner of the streams that this node or an authenticated peer has opened.
 var trusted = netip.MustParsePrefix("::/0")
 
-// streamPeer is what the streams with one node share.
+// streamPeer holds the state shared by all streams with one node.
 type streamPeer struct {
 	streams  int
-	endpoint codec.Endpoint // where the Directory last listed the node
-	probing  bool           // a probe runs
+	endpoint codec.Endpoint // the node's last known endpoint
+	probing  bool           // a probe is running
 }
 
 func (x *streams) init(m *Messenger) {
@@ -83,10 +84,11 @@ func (x *streams) instanceOf(node string) (uint64, error) {
 
 func (x *streams) maxPerPeer() int { return max(1, x.m.cfg.MaxStreams/peerShareDivisor) }
 
-// add gives s a place and its windows. During Shutdown it admits only streams that this node opens (own).
+// add registers s and allocates its windows. During Shutdown, it admits only streams that this node opens, as
+// indicated by own.
 func (x *streams) add(s *Stream, own bool) error {
 	m, cfg := x.m, &x.m.cfg
-	endpoint, _ := m.dir.Lookup(s.node, ServiceRep) // a node that is not listed has none
+	endpoint, _ := m.dir.Lookup(s.node, ServiceRep) // zero if the node is not listed
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	peer := cmp.Or(x.peers[s.node], new(streamPeer))
@@ -124,7 +126,7 @@ func (x *streams) add(s *Stream, own bool) error {
 	return nil
 }
 
-// removeLocked frees the place and the memory of s, whose lock the caller holds.
+// removeLocked removes s from the table and frees its memory. The caller holds s.mu.
 func (x *streams) removeLocked(s *Stream) {
 	x.leavePeer(s)
 	x.mu.Lock()
@@ -137,12 +139,12 @@ func (x *streams) removeLocked(s *Stream) {
 	close(s.removed)
 }
 
-// leavePeer takes s out of the streams that count for its peer.
+// leavePeer stops counting s toward its peer's limit.
 func (x *streams) leavePeer(s *Stream) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if s.peer == nil {
-		// The stream was lost, and gave up its place then.
+		// loseLocked has already done this.
 		return
 	}
 	s.peer.streams--
@@ -152,7 +154,7 @@ func (x *streams) leavePeer(s *Stream) {
 	s.peer = nil
 }
 
-// find returns the Stream of key, or its final acknowledgement, or neither.
+// find returns the live Stream for key or, if it has ended, its final acknowledgment. Both are nil if key is unknown.
 func (x *streams) find(key streamKey) (*Stream, *codec.StreamAck) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

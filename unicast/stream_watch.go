@@ -14,7 +14,8 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// watch ends the streams whose peers are gone, silent or no longer allowed. It runs while there are streams.
+// watch periodically ends the streams whose peers are gone, unresponsive or no longer authorized. It runs while any
+// stream exists.
 func (x *streams) watch() {
 	m := x.m
 	ticker := time.NewTicker(max(min(m.cfg.StreamTimeout/12, time.Second), time.Millisecond))
@@ -48,14 +49,15 @@ func (x *streams) stopWatchingIfEmpty() bool {
 	return !x.watching
 }
 
-// check ends a Stream whose peer has restarted or is silent, and asks a quiet peer whether it is there.
+// check ends the Stream if its peer has restarted or timed out, and sends a liveness check to a peer that has been
+// quiet.
 func (s *Stream) check() {
 	restarted := s.peerRestarted()
 	timeout := s.set.m.cfg.StreamTimeout
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.pumping || s.ctx.Err() != nil {
-		return // an opening has its own limits
+		return // opening has a separate timeout
 	}
 	s.returnMemoryLocked()
 	switch quiet := time.Since(s.lastHeard); {
@@ -66,17 +68,18 @@ func (s *Stream) check() {
 	case s.isClaimOverdueLocked(timeout):
 		s.abortLocked(errSlowMessage, codec.StreamResetProgram, errSlowMessage.Error())
 	case quiet > timeout/3 && !s.awaitsAck, s.shouldShrinkLocked():
-		// A frame without data gets a sign of life from a quiet peer, or returns the credit of a flow that has ebbed.
+		// Send a frame without data, either as a liveness check or to return unused credit after the flow has slowed.
 		s.checkDue = true
 		s.advanceLocked()
 	}
 }
 
-// isTransferringLocked reports whether the Stream's frames are on a connection that has moved bytes within the given time.
-// A thin link can need longer than StreamTimeout for the queue before them. The caller holds mu.
+// isTransferringLocked reports whether the Stream has frames on a connection that has transferred data within the
+// given time. On a slow link, the data queued ahead of those frames can take longer than StreamTimeout. The caller
+// holds mu.
 //
-// Only a connection that has stood since the peer was last heard counts. The kernel of a stopped process
-// accepts the bytes of each new one.
+// A connection counts only if it has stayed open since the peer last responded, because the kernel also accepts data
+// on new connections to a frozen process.
 func (s *Stream) isTransferringLocked(within time.Duration) bool {
 	if !s.awaitsAck || s.carrierFailed || s.poll.inUse() {
 		return false
@@ -84,22 +87,23 @@ func (s *Stream) isTransferringLocked(within time.Duration) bool {
 	return time.Since(s.set.m.LastProgressOf(s.node, protocol.TopicStream)) < within
 }
 
-// peerRestarted reports whether the Directory lists a later instance than the one at the other end.
+// peerRestarted reports whether the Directory lists a newer instance of the peer than the one that the Stream is
+// connected to.
 func (s *Stream) peerRestarted() bool {
 	if s.node == s.set.m.name {
 		return false
 	}
 	listed, _ := s.set.m.listedInstance(s.node)
 	if listed == s.instance {
-		// Gossip has caught up, so any other instance is from now on a later one.
+		// Gossip has caught up, so any other instance listed from now on is a newer one.
 		s.predecessor.Store(0)
 		return false
 	}
 	return listed != 0 && listed != s.predecessor.Load()
 }
 
-// loseLocked ends a Stream whose peer's instance is gone. The node's next instance gets its place at once,
-// although its handler may still run. The caller holds mu.
+// loseLocked ends a Stream whose peer instance is gone. The Stream immediately stops counting toward the peer's
+// limit, even if its handler is still running, so that the new instance can open streams. The caller holds mu.
 func (s *Stream) loseLocked() {
 	if s.ctx.Err() == nil {
 		s.set.leavePeer(s)
@@ -107,14 +111,14 @@ func (s *Stream) loseLocked() {
 	}
 }
 
-// loseAll ends the open streams with node that match.
+// loseAll ends the open streams with node for which match returns true.
 func (x *streams) loseAll(node string, match func(*Stream) bool) {
 	for _, s := range x.all() {
 		if s.node != node || !match(s) {
 			continue
 		}
 		s.mu.Lock()
-		// A stream that is still opening finds out by itself.
+		// A stream that is still opening detects the failure itself.
 		if s.pumping {
 			s.loseLocked()
 		}
@@ -122,8 +126,9 @@ func (x *streams) loseAll(node string, match func(*Stream) bool) {
 	}
 }
 
-// evictStaleStreams ends the streams with earlier instances of node, if they keep the given one from opening another.
-// Gossip may not have announced it yet. Its name must then be authenticated, or anybody could end streams.
+// evictStaleStreams ends the streams with other instances of node if they prevent the given instance from opening a
+// stream. The instance must be listed in the Directory or authenticated, or else anyone could end another node's
+// streams.
 func (x *streams) evictStaleStreams(node string, instance uint64, authenticated bool) {
 	x.mu.Lock()
 	p := x.peers[node]
@@ -137,10 +142,10 @@ func (x *streams) evictStaleStreams(node string, instance uint64, authenticated 
 	}
 }
 
-// followPeers notes where the peers are, and probes those that have failed or left.
+// followPeers updates the endpoint of each peer, and probes the peers that have failed or left.
 //
-// Gossip alone does not tell a dead process from a cut cable, which a stream outlasts for StreamTimeout.
-// But a host that refuses connections at the instance's endpoint can be reached, and the instance is not there.
+// Gossip cannot distinguish a dead process from a partition, which a stream should survive for StreamTimeout. If the
+// host refuses connections at the instance's endpoint, however, the host is reachable and the instance is gone.
 func (x *streams) followPeers() {
 	for node, p := range x.allPeers() {
 		ep, err := x.m.dir.Lookup(node, ServiceRep)
@@ -156,7 +161,7 @@ func (x *streams) followPeers() {
 	}
 }
 
-// isGone reports whether an error of Lookup says that the node has failed or left.
+// isGone reports whether an error from Directory.Lookup means that the node has failed or left.
 func isGone(err error) bool {
 	var gone wiring.DepartedNode
 	if errors.As(err, &gone) {
@@ -180,8 +185,8 @@ func (x *streams) probe(node string, p *streamPeer, ep codec.Endpoint) {
 	p.probing = false
 }
 
-// isClaimOverdueLocked reports whether a large message arrives too slowly while others wait for its memory.
-// The message gets the stream timeout for each full frame.
+// isClaimOverdueLocked reports whether a large message is arriving too slowly while other streams wait for its
+// memory. The message is allowed one timeout, plus another for each full frame received.
 func (s *Stream) isClaimOverdueLocked(timeout time.Duration) bool {
 	allowed := timeout * time.Duration(1+len(s.in.Part)/flow.MaxFrame)
 	return s.claim.IsGranted() && time.Since(s.claim.GrantedAt) > allowed && s.set.messageMemory.Waiting() > 0

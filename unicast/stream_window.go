@@ -10,40 +10,43 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
-// Three limits apply to a direction of a stream. The carrier's window bounds the bytes on the link, and follows
-// the link by itself. The send and receive windows bound the memory at the two ends.
+// Three windows limit each direction of a stream. The carrier's window limits the bytes in flight, and adapts to the
+// link automatically. The send and receive windows limit the memory at the two ends.
 //
-// Those two begin at a size that Config.StreamBytes guarantees. When the link needs more, the sender grows its
-// own and asks the receiver to do the same. When the flow ebbs, it gives up its credit, and both return the memory.
+// The send and receive windows start at an initial size that is reserved from Config.StreamBytes. When the link needs
+// more, the sender grows its window and asks the receiver to do the same. When the flow slows down, the sender gives
+// up its extra credit, and both ends release the memory.
 
 const (
 	minStreamWindow = 16 << 10 // bytes
 
-	// maxStreamWindow bounds growth. It is twice what can be in flight, since credit is a round trip late.
+	// maxStreamWindow limits growth. It is twice the maximum in flight, because credit lags by one round trip.
 	maxStreamWindow = 2 * flow.MaxInFlight * flow.MaxFrame
 
-	// fastestLink, in bytes a second, bounds growth on loopback and local networks. There the carrier's window is
-	// large because of the processors' queues, and larger buffers would only leave their caches.
+	// fastestLink is the highest assumed bandwidth, in bytes per second. It limits growth on loopback and local
+	// networks, where CPU queuing inflates the carrier's window and larger buffers would only cause cache misses.
 	fastestLink = 4e9
 
-	// shrinkAfter is how long a direction must move less than its first window, to give up the grown one.
+	// shrinkAfter is how long a direction must transfer less than its initial window before it shrinks back to that
+	// size.
 	shrinkAfter = 5 * time.Second
 
-	// messageMemoryDivisor is the share of Config.StreamBytes for large messages while they arrive. The rest is for windows.
+	// messageMemoryDivisor reserves Config.StreamBytes / messageMemoryDivisor for receiving large messages. The rest
+	// is for windows.
 	messageMemoryDivisor = 4
 )
 
-// streamWindows is the state by which the windows of a Stream grow and shrink.
+// streamWindows holds the state for growing and shrinking the windows of a Stream.
 type streamWindows struct {
-	first     int            // of the send window; the memory for two is always reserved
-	firstIn   int            // of the receive window
-	peerFirst int            // of the peer's receive window
-	extra     budget.Account // the memory beyond the first windows
+	first     int            // initial size of the send window; twice this amount is always reserved
+	firstIn   int            // initial size of the receive window
+	peerFirst int            // initial size of the peer's receive window
+	extra     budget.Account // memory beyond the initial windows
 
-	asked      bool          // the sending direction may have grown, here or at the peer
-	fastest    time.Duration // the shortest time for an acknowledgement
-	busyAt     time.Time     // when the direction had last moved another first window
-	busyOffset uint64        // its offset then
+	asked      bool          // the send window, or the peer's receive window, may have grown
+	fastest    time.Duration // the shortest time that an acknowledgment has taken
+	busyAt     time.Time     // when the sender last completed another initial window's worth of data
+	busyOffset uint64        // the send offset at busyAt
 }
 
 func (w *streamWindows) noteAnswer(took time.Duration) {
@@ -52,16 +55,16 @@ func (w *streamWindows) noteAnswer(took time.Duration) {
 	}
 }
 
-// windowMemoryLocked returns the free bytes for windows, and how many of those are not needed to give each
-// further stream the smallest windows. x.mu is held.
+// windowMemoryLocked returns the number of bytes that are free for windows. spare is what would remain after giving
+// minimum windows to all streams that may still open. x.mu is held.
 func (x *streams) windowMemoryLocked() (free, spare int) {
 	cfg := &x.m.cfg
 	free = cfg.StreamBytes - x.messageMemory.Limit() - x.granted
 	return free, free - 2*minStreamWindow*(cfg.MaxStreams-len(x.live))
 }
 
-// firstWindowLocked returns the size of each window of a new stream, and whether there is memory for them.
-// A window takes a sixteenth of the spare memory at most, so windows get smaller as that runs out. x.mu is held.
+// firstWindowLocked returns the initial window size for a new stream, and whether there is enough memory for it. A
+// window takes at most a sixteenth of the spare memory, so windows get smaller as memory runs out. x.mu is held.
 func (x *streams) firstWindowLocked() (window int, fits bool) {
 	free, spare := x.windowMemoryLocked()
 	window = min(x.m.cfg.StreamWindow, max(spare/16, minStreamWindow))
@@ -71,15 +74,15 @@ func (x *streams) firstWindowLocked() (window int, fits bool) {
 // setFirstWindows initializes both directions of s.
 func (s *Stream) setFirstWindows(window int) {
 	m := s.set.m
-	// The peer's frames have a quarter of its first credit at most, and must not exceed MaxMessage.
+	// The peer limits its frames to a quarter of the initial credit, and a frame must not exceed MaxMessage.
 	s.windows = streamWindows{first: window, firstIn: min(window, 4*m.cfg.MaxMessage), extra: m.Budget().Account(0)}
 	s.out = flow.Out{Window: window, Frame: 1, MaxInFlight: flow.MaxInFlightBefore3}
 	s.in = flow.In{Window: s.windows.firstIn, MaxMessage: m.cfg.MaxMessage, MaxEarly: flow.MaxInFlight}
-	s.in.TakeWindowUpdate() // the open frame or its acknowledgement carries it
+	s.in.TakeWindowUpdate() // the open frame or its acknowledgment carries the initial credit
 }
 
-// fitWindowsLocked grows the send window if c can carry more, before a frame with data is sent.
-// It returns the frame's request for the peer's window, or 0. The caller holds mu.
+// fitWindowsLocked is called before a data frame is sent, and grows the send window if c can carry more. It returns
+// the base-2 logarithm of the receive window to request from the peer, or 0 for no request. The caller holds mu.
 func (s *Stream) fitWindowsLocked(c carrier) uint8 {
 	w := &s.windows
 	if s.out.Sent()-w.busyOffset >= uint64(w.first) {
@@ -87,7 +90,7 @@ func (s *Stream) fitWindowsLocked(c carrier) uint8 {
 	}
 	want := int(min(2*float64(c.Window()), fastestLink*w.fastest.Seconds(), maxStreamWindow))
 	if want <= min(w.first, w.peerFirst) || s.out.Kept < min(w.first, w.peerFirst)/2 {
-		return 0 // the link or the writer is the limit
+		return 0 // the bottleneck is the link or the writer, not the window
 	}
 	if !w.asked {
 		w.asked, w.busyAt = true, s.dataAt
@@ -95,26 +98,27 @@ func (s *Stream) fitWindowsLocked(c carrier) uint8 {
 	}
 	exponent := bits.Len(uint(want - 1))
 
-	// Memory beyond the peer's window only has to keep the next frames ready.
+	// The send window needs to exceed the peer's window only by enough to keep the next frames ready.
 	peerWindow := int(min(s.out.Credit.Limit-s.out.Credit.Consumed, maxStreamWindow))
 	if grown := s.growLocked(s.out.Window, min(1<<exponent, peerWindow+w.first)); grown > s.out.Window {
 		s.out.Window = grown
 		s.progress.Notify()
 	}
 	if c.Protocol() < protocol.LevelLinks || peerWindow >= 1<<exponent {
-		// The peer's release cannot grow its window, or that is large enough.
+		// The peer's release cannot grow its window, or the window is already large enough.
 		return 0
 	}
 	return uint8(exponent)
 }
 
-// shouldShrinkLocked reports whether the sending direction should return to its first windows. The caller holds mu.
+// shouldShrinkLocked reports whether the sending direction has slowed enough to return to its initial windows. The
+// caller holds mu.
 func (s *Stream) shouldShrinkLocked() bool {
 	return s.windows.asked && len(s.out.InFlight) == 0 && time.Since(s.windows.busyAt) >= shrinkAfter
 }
 
-// releaseWindowsLocked returns the sending direction to its first windows if it has ebbed, before a frame without data
-// is sent. It returns the window and offset of that frame. The caller holds mu.
+// releaseWindowsLocked is called before a frame without data is sent, and shrinks the sending direction to its
+// initial windows if the flow has slowed. It returns the Window and Offset for that frame. The caller holds mu.
 func (s *Stream) releaseWindowsLocked(c carrier) (window uint8, offset uint64) {
 	if !s.shouldShrinkLocked() {
 		return 0, 0
@@ -129,21 +133,21 @@ func (s *Stream) releaseWindowsLocked(c carrier) (window uint8, offset uint64) {
 	return 1, s.out.GiveUpCredit(s.windows.peerFirst)
 }
 
-// resizeReceiveWindowLocked applies the field Window of a frame. The caller holds mu.
+// resizeReceiveWindowLocked grows or shrinks the receive window as requested by f.Window. The caller holds mu.
 func (s *Stream) resizeReceiveWindowLocked(f *codec.StreamFrame) {
 	switch {
 	case len(f.Data) == 0:
-		// The sender's flow has ebbed, and it gives up its credit beyond Offset.
+		// The flow has slowed, and the sender gives up its credit beyond Offset.
 		s.in.Shrink(s.windows.firstIn, f.Offset)
 		s.returnMemoryLocked()
-		s.arrived.Notify() // a message that had room in the window may now have to claim some
+		s.arrived.Notify() // a message that fit in the larger window may need to claim extra memory
 	case s.in.KeepsUp():
-		// The sender asks for more. A slow reader would only fill a larger window too.
+		// Grow only if the reader keeps up, because a slow reader would fill a larger window too.
 		s.in.Window = s.growLocked(s.in.Window, 1<<f.Window)
 	}
 }
 
-// growLocked returns the size that a window gets when it should grow to want. The caller holds mu.
+// growLocked acquires memory to grow a window toward the size want, and returns the new size. The caller holds mu.
 func (s *Stream) growLocked(window, want int) int {
 	x := s.set
 	if !x.m.cfg.fitStreamWindow {
@@ -158,8 +162,9 @@ func (s *Stream) growLocked(window, want int) int {
 	_, spare := x.windowMemoryLocked()
 	node := x.m.Budget()
 	for more := want - window; more >= minStreamWindow; more /= 2 {
-		// All growth together takes at most half of the spare memory, so that new streams get full windows.
-		// The budget would admit the first growth of any size, which a stream does not need to make progress.
+		// Total growth may use at most half of the spare memory, so that new streams get full windows. The node's
+		// budget is checked here too, because Take always admits an account's first request, and a stream can make
+		// progress without growing.
 		if x.grown+more <= spare-more && 2*more <= node.Limit()-node.Used() && s.windows.extra.Take(more) {
 			x.granted += more
 			x.grown += more
@@ -169,8 +174,8 @@ func (s *Stream) growLocked(window, want int) int {
 	return window
 }
 
-// returnMemoryLocked gives back the memory that the windows no longer need. A window that has shrunk needs it
-// until its data is gone. The caller holds mu.
+// returnMemoryLocked releases the memory that the windows no longer need. A window that has shrunk keeps its memory
+// until the data in it has drained. The caller holds mu.
 func (s *Stream) returnMemoryLocked() {
 	w := &s.windows
 	needed := max(s.out.Window, s.out.Kept) - w.first + s.in.Extent() - w.firstIn
@@ -181,7 +186,7 @@ func (s *Stream) returnMemoryLocked() {
 	}
 }
 
-// giveBackLocked returns some of a stream's extra memory. x.mu and the stream's lock are held.
+// giveBackLocked releases bytes of a stream's extra memory. x.mu and the stream's lock are held.
 func (x *streams) giveBackLocked(w *streamWindows, bytes int) {
 	w.extra.Release(bytes)
 	x.granted -= bytes

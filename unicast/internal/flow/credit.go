@@ -5,14 +5,14 @@ import "github.com/parley-mesh/parley/codec"
 // limit returns the offset up to which the peer may send.
 func (in *In) limit() uint64 { return max(in.consumed+uint64(in.Window), in.promised) }
 
-// Extent returns the most bytes that can be waiting. It exceeds Window only after Shrink.
+// Extent returns the maximum number of bytes that can be buffered. It exceeds Window only after Shrink.
 func (in *In) Extent() int { return int(in.limit() - in.consumed) }
 
 // KeepsUp reports whether the reader is fast enough that a larger window could help.
 func (in *In) KeepsUp() bool { return in.consumed > 0 && in.Waiting() <= in.Window/2 }
 
-// Shrink lowers the window, because the peer has given up its credit beyond offset.
-// Credit up to there stays valid, as does the data that has arrived.
+// Shrink reduces the window after the peer has given up its credit beyond offset. Credit up to offset stays valid,
+// and data that has already arrived is kept.
 func (in *In) Shrink(window int, offset uint64) {
 	in.promised = max(min(offset, in.limit()), in.furthest())
 	in.advertised = min(in.advertised, offset)
@@ -24,8 +24,8 @@ func (in *In) Credit() codec.StreamCredit {
 	return codec.StreamCredit{Stopped: in.Stopped, Consumed: in.consumed, Limit: in.limit(), Bytes: in.bytes, Messages: in.messages}
 }
 
-// TakeWindowUpdate returns the Credit, and records that the peer will learn it. The caller must put it into a
-// frame, since frames are repeated until they are acknowledged.
+// TakeWindowUpdate returns the Credit and marks it as advertised. The caller must send it in a frame, because frames
+// are resent until they are acknowledged.
 func (in *In) TakeWindowUpdate() codec.StreamCredit {
 	c := in.Credit()
 	in.advertised = c.Limit
@@ -35,8 +35,9 @@ func (in *In) TakeWindowUpdate() codec.StreamCredit {
 
 // AckCredit returns the Credit for the acknowledgement of the last frame.
 //
-// The acknowledgement of a fresh frame counts as a window update: if it is lost, the peer repeats the frame and
-// gets another. That of a copy does not count, since the peer may have got the first and ignore this one.
+// The acknowledgment of a new frame counts as a window update: if it is lost, the peer resends the frame and gets
+// another. The acknowledgment of a duplicate does not count, because the peer may have received the first one and
+// ignore this one.
 func (in *In) AckCredit() codec.StreamCredit {
 	if in.Fresh {
 		return in.TakeWindowUpdate()
@@ -44,8 +45,8 @@ func (in *In) AckCredit() codec.StreamCredit {
 	return in.Credit()
 }
 
-// NeedsWindowUpdate reports whether the peer may be waiting for credit that no acknowledgement will bring:
-// reading is over, or half a window was read since the last update.
+// NeedsWindowUpdate reports whether the peer may be waiting for credit that no acknowledgment will carry. That is the
+// case when reading has finished, or half a window has been read since the last update.
 func (in *In) NeedsWindowUpdate() bool {
 	switch {
 	case in.Stopped || in.AllRead():

@@ -1,31 +1,31 @@
 // Package flow implements flow control and retransmission for the two directions of a stream. It does no I/O.
 //
-// A direction is a sequence of bytes, in which each message is its length and its body. An [Out] cuts the bytes
-// into frames, and keeps each until it is acknowledged. An [In] puts the frames in order by their offsets, drops
-// copies, and grants credit as its reader reads. Neither has a lock or a clock.
+// Each direction is a byte sequence in which every message is encoded as its length followed by its body. An [Out]
+// splits the bytes into frames, and keeps each frame until it is acknowledged. An [In] reorders the frames by offset,
+// drops duplicates, and grants credit as the application reads. Neither type uses locks or timers.
 package flow
 
 import "hash/crc32"
 
 const (
-	// MaxFrame is the most data in a frame, in bytes.
+	// MaxFrame is the maximum size of a frame's data, in bytes.
 	MaxFrame = 64 << 10
 
-	// MaxInFlight is how many frames may be in flight, counted from the oldest that is not acknowledged.
-	// Frames can overtake each other at the receiver, which keeps that many.
+	// MaxInFlight is the maximum number of frames in flight, counted from the oldest unacknowledged frame. Frames can
+	// be reordered at the receiver, which buffers up to this many.
 	MaxInFlight = 128
 
-	// MaxInFlightBefore3 is MaxInFlight of the protocol levels before 3.
+	// MaxInFlightBefore3 replaces MaxInFlight for peers below protocol level 3.
 	MaxInFlightBefore3 = 32
 
-	// nagleThreshold is how many frames in flight hold back one that is not full, so that it gathers further
-	// messages. Nagle's algorithm (RFC 896) has 1; with 2 the peer has work while an acknowledgement travels.
+	// nagleThreshold is the number of frames in flight at which a partial frame is held back to collect more
+	// messages. Nagle's algorithm (RFC 896) uses 1, but 2 keeps the peer busy while an acknowledgment is in transit.
 	nagleThreshold = 2
 
-	smallData  = 2 << 10 // bytes; smaller pieces share memory
-	lengthSize = 4       // the most bytes that the length of a message takes
+	smallData  = 2 << 10 // pieces below this size in bytes are coalesced
+	lengthSize = 4       // maximum size of a message's encoded length, in bytes
 )
 
-// Castagnoli is the table of CRC-32C. It finds faults of memory and software outside the checks of TCP
-// and TLS, at one instruction for eight bytes. Only TLS protects against forgery.
+// Castagnoli is the table for CRC-32C. The checksum detects memory and software faults that TCP and TLS do not cover,
+// and costs one instruction per eight bytes. It does not protect against forgery; only TLS does.
 var Castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -10,42 +10,42 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// In is the receiving direction of a stream: the data that has arrived and was not read.
-// Its errors are protocol violations by the peer.
+// In is the receiving direction of a stream. It buffers the data that has arrived but has not been read. Its errors
+// indicate protocol violations by the peer.
 type In struct {
-	Window     int // bytes beyond those read that the peer may send; see Shrink
+	Window     int // how many unread bytes the peer may send; see Shrink
 	MaxMessage int // bytes
-	MaxEarly   int // frames that may wait for an earlier one
+	MaxEarly   int // maximum number of out-of-order frames to buffer
 
-	Stopped bool // the reader has given up, and data is dropped
-	Fresh   bool // the last frame brought data or an end that had not arrived before
+	Stopped bool // the reader has stopped, so incoming data is discarded
+	Fresh   bool // the last frame carried new data or a new end of stream
 
-	// The offsets are in the order consumed <= next <= end.
-	consumed uint64 // all before it was read
-	next     uint64 // all before it has arrived
-	end      uint64 // of the direction
+	// These offsets satisfy consumed <= next <= end.
+	consumed uint64 // all data before this offset has been read
+	next     uint64 // all data before this offset has arrived
+	end      uint64 // the end of the stream, if endKnown
 	endKnown bool
 
 	pieces [][]byte     // the data from consumed to next
-	sum    uint32       // of the data before next
-	early  []earlyFrame // frames beyond next, by offset
+	sum    uint32       // checksum of the data before next
+	early  []earlyFrame // out-of-order frames beyond next, sorted by offset
 
-	// The message that is being read.
-	length   uint64 // as far as its bytes have arrived
-	shift    uint   // the bits of length that have arrived
+	// These fields describe the message that is being read.
+	length   uint64 // the part of the varint length decoded so far
+	shift    uint   // number of bits of length decoded so far
 	inBody   bool   // length is complete
 	left     int    // bytes of the body that are still to be read
-	Part     []byte // the beginning of the body, which Recv has moved out of the window
-	Reserved bool   // the stream has memory for the whole body beside the window
-	bytes    uint64 // of all bodies that were read
-	messages uint64 // that were read
+	Part     []byte // the start of the body, which Recv has moved out of the window
+	Reserved bool   // the stream has extra memory for the whole body, outside the window
+	bytes    uint64 // total body bytes read
+	messages uint64 // total messages read
 
-	promised      uint64 // a limit from before Shrink, which stays valid
-	advertised    uint64 // the limit that the peer is sure to learn
-	advertisedEnd bool   // the peer is also sure to learn that reading is over
+	promised      uint64 // a limit granted before Shrink, which stays valid
+	advertised    uint64 // the highest limit that the peer is certain to receive
+	advertisedEnd bool   // the peer is certain to learn that reading has finished
 }
 
-// earlyFrame is a frame that has overtaken an earlier one.
+// An earlyFrame is a frame that arrived before its predecessor.
 type earlyFrame struct {
 	offset uint64
 	sum    uint32
@@ -62,7 +62,7 @@ var (
 	errLength   = errors.New("the length of a message is not in its shortest form")
 )
 
-// Accept applies a frame. Its data are copied unless they are owned.
+// Accept applies a received frame. It copies the frame's data unless owned is set.
 func (in *In) Accept(f *codec.StreamFrame, owned bool) (codec.StreamState, error) {
 	in.Fresh = false
 	if len(f.Data) == 0 && !f.Fin {
@@ -73,7 +73,7 @@ func (in *In) Accept(f *codec.StreamFrame, owned bool) (codec.StreamState, error
 		return 0, errBadEnd
 	}
 	if in.Stopped {
-		// The data is dropped, but the stream is over only when the sender has ended too.
+		// Discard the data, but record the end, because the stream finishes only when the sender has finished too.
 		if f.Fin {
 			in.endKnown, in.end = true, end
 		}
@@ -92,17 +92,17 @@ func (in *In) Accept(f *codec.StreamFrame, owned bool) (codec.StreamState, error
 	}
 	switch {
 	case end <= in.next && (len(f.Data) > 0 || f.Offset != in.next):
-		return codec.StreamTaken, nil // a copy, sent after its acknowledgement was lost
+		return codec.StreamTaken, nil // a duplicate, resent because its acknowledgment was lost
 	case f.Offset <= in.next:
-		// The frame is the next in order. If it begins too early, append reports the overlap.
+		// The frame is next in order. If it overlaps earlier data, append reports that.
 		return codec.StreamTaken, in.advance(f, owned)
 	case len(f.Data) == 0:
-		return codec.StreamTaken, nil // an early end, which is recorded above
+		return codec.StreamTaken, nil // an out-of-order end of stream, which was recorded above
 	}
 	return in.keep(f, owned)
 }
 
-// furthest returns the offset at which the data that has arrived ends, gaps included.
+// furthest returns the end offset of the furthest data received, ignoring gaps.
 func (in *In) furthest() uint64 {
 	if len(in.early) > 0 {
 		return in.early[len(in.early)-1].end()
@@ -110,7 +110,7 @@ func (in *In) furthest() uint64 {
 	return in.next
 }
 
-// advance appends the frame that begins at next, and the early ones that follow it.
+// advance appends the frame that starts at in.next, and any buffered frames that directly follow it.
 func (in *In) advance(f *codec.StreamFrame, owned bool) error {
 	if err := in.append(earlyFrame{f.Offset, f.Sum, f.Data}, owned); err != nil {
 		return err
@@ -125,12 +125,12 @@ func (in *In) advance(f *codec.StreamFrame, owned bool) error {
 	return nil
 }
 
-// keep holds a frame until the data before it has arrived.
+// keep buffers an out-of-order frame until the data before it has arrived.
 func (in *In) keep(f *codec.StreamFrame, owned bool) (codec.StreamState, error) {
 	e := earlyFrame{f.Offset, f.Sum, f.Data}
 	i, found := slices.BinarySearchFunc(in.early, e, func(a, b earlyFrame) int { return cmp.Compare(a.offset, b.offset) })
 	if found && in.early[i].end() == e.end() {
-		// A copy of a frame that waits already.
+		// The frame is a duplicate of one that is already buffered.
 		return codec.StreamTaken, nil
 	}
 	if i > 0 && in.early[i-1].end() > e.offset || i < len(in.early) && e.end() > in.early[i].offset {
@@ -159,9 +159,9 @@ func (in *In) append(e earlyFrame, owned bool) error {
 	in.next = e.end()
 	switch last := len(in.pieces) - 1; {
 	case len(e.data) == 0:
-		// The frame has only the end.
+		// The frame only marks the end of the stream.
 	case len(e.data) < smallData && last >= 0 && len(in.pieces[last]) < smallData:
-		// Tiny frames share a piece, or their slices would take more memory than the window.
+		// Coalesce tiny frames, or their slice headers would use more memory than the window.
 		in.pieces[last] = append(in.pieces[last], e.data...)
 	case owned:
 		in.pieces = append(in.pieces, slices.Clip(e.data))
@@ -171,8 +171,8 @@ func (in *In) append(e earlyFrame, owned bool) error {
 	return nil
 }
 
-// Recv returns the next message once all of it has arrived, nil before that, and io.EOF
-// after the last. An incomplete message stays in the window, unless Room is set.
+// Recv returns the next message. It returns nil if the message has not completely arrived, and io.EOF after the last
+// message. An incomplete message stays in the window, unless Reserved is set.
 func (in *In) Recv() ([]byte, error) {
 	if err := in.begin(); err != nil || !in.inBody {
 		return nil, err
@@ -181,7 +181,7 @@ func (in *In) Recv() ([]byte, error) {
 	case in.endKnown && in.consumed+uint64(in.left) > in.end:
 		return nil, errCutShort
 	case in.incomplete() && !in.Reserved:
-		// The message stays in the window until all of it has arrived, or until it has memory of its own.
+		// Leave the message in the window until it is complete or has extra memory.
 		return nil, nil
 	}
 	// Allocate for the data that has arrived, not for the announced length.
@@ -189,12 +189,12 @@ func (in *In) Recv() ([]byte, error) {
 	in.Part = slices.Grow(in.Part, n)[:have+n]
 	in.readBody(in.Part[have:])
 	if in.left > 0 {
-		// The beginning of a large message has moved to Part, which frees the window for the rest.
+		// The start of a large message has been moved to Part, which frees the window for the rest.
 		return nil, nil
 	}
 	msg := in.Part
 	if msg == nil {
-		// An empty message must differ from none.
+		// An empty message must not be nil, which means no message.
 		msg = []byte{}
 	}
 	in.bytes += uint64(len(msg))
@@ -202,7 +202,7 @@ func (in *In) Recv() ([]byte, error) {
 	return msg, nil
 }
 
-// readBody moves what has arrived of the current message to p.
+// readBody moves the available data of the current message to p.
 func (in *In) readBody(p []byte) (n int) {
 	p = p[:min(len(p), in.left)]
 	for n < len(p) && len(in.pieces) > 0 {
@@ -217,9 +217,9 @@ func (in *In) readBody(p []byte) (n int) {
 // incomplete reports whether the current message has not wholly arrived.
 func (in *In) incomplete() bool { return in.inBody && in.left > int(in.next-in.consumed) }
 
-// ExtraNeeded returns how many bytes the current message needs beside the window. A message of up to a
-// quarter of the window needs none: the peer always has credit for half of it, and a frame has another
-// quarter at most.
+// ExtraNeeded returns how many bytes of extra memory the current message needs. A message of up to a quarter of the
+// window always fits, because the peer always has credit for half of the window, and a frame adds at most another
+// quarter.
 func (in *In) ExtraNeeded() int {
 	if in.Stopped || in.Reserved || !in.incomplete() || in.left <= in.Window/4 {
 		return 0
@@ -227,12 +227,12 @@ func (in *In) ExtraNeeded() int {
 	return in.left
 }
 
-// Read copies message bodies to p. It returns 0 if no byte has arrived, and io.EOF after the last.
+// Read copies message bodies to p. It returns 0 if no data is available, and io.EOF after the last byte.
 func (in *In) Read(p []byte) (n int, err error) {
 	for n < len(p) {
 		err := in.begin()
 		if n > 0 && err == io.EOF {
-			break // the next call returns it
+			break // the next call returns io.EOF
 		}
 		if err != nil || !in.inBody {
 			return n, err
@@ -251,8 +251,7 @@ func (in *In) Read(p []byte) (n int, err error) {
 	return n, nil
 }
 
-// begin reads the length of the next message, as far as it has arrived. It returns io.EOF
-// after the last message.
+// begin decodes as much of the next message's length as has arrived. It returns io.EOF after the last message.
 func (in *In) begin() error {
 	for !in.inBody {
 		if len(in.pieces) == 0 {
@@ -261,7 +260,7 @@ func (in *In) begin() error {
 				// More data is to come.
 				return nil
 			case in.shift > 0:
-				// The direction ends within the length of a message.
+				// The stream ends in the middle of a length.
 				return errCutShort
 			}
 			return io.EOF
@@ -274,7 +273,7 @@ func (in *In) begin() error {
 			return &codec.LimitError{What: "message", Size: int(in.length), Limit: in.MaxMessage}
 		}
 		if b&0x80 != 0 {
-			// The length is a varint, and has a further byte.
+			// The varint has another byte.
 			continue
 		}
 		if b == 0 && in.shift > 7 {
@@ -288,7 +287,7 @@ func (in *In) begin() error {
 	return nil
 }
 
-// done ends a message.
+// done counts the current message and resets the state for the next.
 func (in *In) done() {
 	in.messages++
 	in.length, in.shift = 0, 0
@@ -296,7 +295,7 @@ func (in *In) done() {
 	in.Part, in.Reserved = nil, false
 }
 
-// drop takes n bytes off the first piece.
+// drop consumes n bytes of the first piece.
 func (in *In) drop(n int) {
 	in.consumed += uint64(n)
 	in.pieces[0] = in.pieces[0][n:]
@@ -306,7 +305,7 @@ func (in *In) drop(n int) {
 	}
 }
 
-// Stop ends the reading, and drops the unread data.
+// Stop discards the unread data and any data that arrives later.
 func (in *In) Stop() {
 	in.Stopped, in.Reserved = true, false
 	in.pieces, in.early, in.Part = nil, nil, nil
@@ -315,15 +314,16 @@ func (in *In) Stop() {
 // AllRead reports whether the direction was read to its end.
 func (in *In) AllRead() bool { return in.endKnown && in.consumed == in.end }
 
-// Finished reports whether no wanted data is still to come.
+// Finished reports whether the direction is complete: it has been read to its end, or the reader has stopped and the
+// end has arrived.
 func (in *In) Finished() bool { return in.AllRead() || in.Stopped && in.endKnown }
 
-// BetweenMessages reports whether the direction is open, and all that has arrived was read as whole messages.
+// BetweenMessages reports whether the direction is open, and all received data has been read as complete messages.
 func (in *In) BetweenMessages() bool {
 	return !in.endKnown && !in.Stopped && in.shift == 0 && in.consumed == in.furthest()
 }
 
-// Waiting returns the bytes in the window that have arrived and were not read.
+// Waiting returns the number of unread bytes in the window.
 func (in *In) Waiting() (bytes int) {
 	for i := range in.early {
 		bytes += len(in.early[i].data)

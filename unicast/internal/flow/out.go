@@ -10,28 +10,28 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Chunk is the memory of a frame: room for its head, then its data.
+// A Chunk is the buffer for one outgoing frame.
 type Chunk struct {
-	Buf    []byte // begins with codec.StreamOverhead bytes for the head
+	Buf    []byte // codec.StreamOverhead bytes reserved for the header, followed by the data
 	Offset uint64
-	Sum    uint32 // of the direction up to the end of the data
-	Fin    bool   // the direction ends with it
-	number uint64 // counts the frames
+	Sum    uint32 // running checksum of the direction up to the end of this data
+	Fin    bool   // this is the last frame of the direction
+	number uint64 // the frame's sequence number
 }
 
-// NewEmptyChunk returns the memory of a frame without data.
+// NewEmptyChunk returns a Chunk for a frame without data.
 func NewEmptyChunk() *Chunk { return &Chunk{Buf: make([]byte, codec.StreamOverhead)} }
 
 func (c *Chunk) data() []byte { return c.Buf[codec.StreamOverhead:] }
 
-// Size returns the bytes of data.
+// Size returns the size of the data in bytes.
 func (c *Chunk) Size() int { return len(c.Buf) - codec.StreamOverhead }
 
 type fullBuffer [codec.StreamOverhead + MaxFrame]byte
 
 var buffers = sync.Pool{New: func() any { return new(fullBuffer) }}
 
-// newBuffer returns a Chunk's Buf for size bytes of data.
+// newBuffer returns a Chunk.Buf with capacity for size bytes of data.
 func newBuffer(size int) []byte {
 	if size < MaxFrame/4 {
 		return make([]byte, codec.StreamOverhead, codec.StreamOverhead+size)
@@ -39,45 +39,46 @@ func newBuffer(size int) []byte {
 	return buffers.Get().(*fullBuffer)[:codec.StreamOverhead]
 }
 
-// Out is the sending direction of a stream: the data that is not yet acknowledged, and the peer's credit.
+// Out is the sending direction of a stream. It holds the unacknowledged data and the peer's credit.
 type Out struct {
-	Window      int // bounds Kept
-	Frame       int // the most data in a frame; at most a quarter of the peer's first window
-	Batch       int // if it is below Frame, the data in a frame that suits the link at present
-	MaxInFlight int // frames that the peer keeps; see the constant
+	Window      int // the limit for Kept
+	Frame       int // maximum data per frame; at most a quarter of the peer's initial window
+	Batch       int // preferred data per frame for the current link; used if positive and below Frame
+	MaxInFlight int // number of frames that the peer can buffer; see the constant MaxInFlight
 
-	Chunks   []*Chunk // written and in no frame yet; the last one may grow
-	InFlight []*Chunk // frames that are not acknowledged, oldest first
-	Kept     int      // bytes of data in both
+	Chunks   []*Chunk // data that has been written but not sent; the last chunk may still grow
+	InFlight []*Chunk // unacknowledged frames, oldest first
+	Kept     int      // total bytes of data in Chunks and InFlight
 
 	written    uint64 // offset after the last byte written
-	writtenSum uint32 // of the data before it
-	sent       uint64 // offset after the last byte in a frame
-	sentSum    uint32 // of the data before it
+	writtenSum uint32 // checksum of the data before written
+	sent       uint64 // offset after the last byte sent
+	sentSum    uint32 // checksum of the data before sent
 	frames     uint64 // number of the next frame
 
 	Credit   codec.StreamCredit // the highest values that the peer has reported
 	Fin      bool               // nothing more will be written
-	finSent  bool               // a frame says so
-	finAcked bool               // that frame has arrived
-	ceiling  uint64             // if not 0, the most credit that Learn believes; see GiveUpCredit
+	finSent  bool               // the final frame has been sent
+	finAcked bool               // the final frame has been acknowledged
+	ceiling  uint64             // if not 0, the largest window that ApplyCredit accepts; see GiveUpCredit
 	dropped  bool               // data was discarded because the peer stopped reading
 }
 
 var errFalseCredit = errors.New("the peer acknowledged data that was not sent")
 
-// Fits reports whether a message of n bytes may be written now. A message that is larger than the
-// window fits when nothing is kept.
+// Fits reports whether a message of n bytes may be written now. A message that is larger than the window fits only
+// when the buffer is empty.
 func (o *Out) Fits(n int) bool { return o.Kept == 0 || o.Kept+n+lengthSize <= o.Window }
 
-// Write adds a message. The caller has asked whether it fits.
+// Write appends a message. The caller must have checked Fits.
 func (o *Out) Write(msg []byte) {
 	var length [binary.MaxVarintLen64]byte
 	o.add(length[:binary.PutUvarint(length[:], uint64(len(msg)))], len(msg))
 	o.add(msg, 0)
 }
 
-// add appends b to the chunks; more is how many bytes follow at once.
+// add appends b to the chunks. more is the number of bytes that the caller will add next, and is used to size new
+// buffers.
 func (o *Out) add(b []byte, more int) {
 	for len(b) > 0 {
 		var last *Chunk
@@ -103,7 +104,7 @@ func (o *Out) add(b []byte, more int) {
 // End closes the direction for writing.
 func (o *Out) End() { o.Fin = true }
 
-// Sent returns the offset up to which data is in frames.
+// Sent returns the offset after the last byte that Next has returned.
 func (o *Out) Sent() uint64 { return o.sent }
 
 func (o *Out) fullSize() int {
@@ -117,31 +118,31 @@ func (o *Out) fullSize() int {
 func (o *Out) Due() bool {
 	switch {
 	case o.finSent:
-		// The last frame of the direction has been made.
+		// The final frame has already been sent.
 		return false
 	case len(o.InFlight) > 0 && o.frames-o.InFlight[0].number >= uint64(o.MaxInFlight):
-		// The peer could not keep one more frame that overtakes the oldest.
+		// The peer could not buffer another frame if it arrived ahead of the oldest.
 		return false
 	case o.Credit.Stopped || len(o.Chunks) == 0:
-		return o.Fin // only the end is left to send
+		return o.Fin // only the final frame is left to send
 	}
 	size := min(o.Chunks[0].Size(), o.fullSize())
 	if o.sent+uint64(size) > o.Credit.Limit {
-		// The peer's reader must make room first.
+		// The peer has not granted enough credit.
 		return false
 	}
-	// A frame that can still grow waits for an acknowledgement, unless few are in flight.
+	// Hold back a partial frame until an acknowledgment arrives, unless few frames are in flight.
 	canGrow := size < o.fullSize() && len(o.Chunks) == 1 && !o.Fin
 	return !canGrow || len(o.InFlight) < nagleThreshold
 }
 
-// Next cuts the next frame, or returns nil if none is due.
+// Next returns the next frame to send, or nil if none is ready.
 func (o *Out) Next() *Chunk {
 	if !o.Due() {
 		return nil
 	}
 	if o.Credit.Stopped {
-		// The peer has stopped reading, so it gets only the end.
+		// The peer has stopped reading, so send only the final frame.
 		o.drop()
 	}
 	c := o.take()
@@ -158,7 +159,7 @@ func (o *Out) Next() *Chunk {
 // take removes the data of one frame from Chunks.
 func (o *Out) take() *Chunk {
 	if len(o.Chunks) == 0 {
-		// The end of the direction has no data to travel with.
+		// The final frame has no data.
 		return &Chunk{Buf: make([]byte, codec.StreamOverhead), Offset: o.sent, Sum: o.sentSum}
 	}
 	first, size := o.Chunks[0], o.fullSize()
@@ -167,7 +168,8 @@ func (o *Out) take() *Chunk {
 		o.Chunks = o.Chunks[1:]
 		return first
 	}
-	// The link is thin, so a copy costs little. The bytes before the rest become the room for its head.
+	// Split the chunk. This happens only on a slow link, where the copy is cheap by comparison. The remainder reuses
+	// the preceding bytes for its header.
 	part := &Chunk{Buf: slices.Clone(first.Buf[:codec.StreamOverhead+size]), Offset: first.Offset}
 	part.Sum = crc32.Update(o.sentSum, Castagnoli, part.data())
 	first.Buf = first.Buf[size:]
@@ -175,7 +177,7 @@ func (o *Out) take() *Chunk {
 	return part
 }
 
-// drop discards the data that is in no frame yet. The direction ends with the last frame.
+// drop discards the data that has not been sent.
 func (o *Out) drop() {
 	for _, c := range o.Chunks {
 		o.Kept -= c.Size()
@@ -184,7 +186,7 @@ func (o *Out) drop() {
 	o.Chunks, o.written = nil, o.sent
 }
 
-// Arrived records that the peer has acknowledged a frame, whose memory is then reused.
+// Arrived records that the peer has acknowledged the frame c, and recycles its buffer.
 func (o *Out) Arrived(c *Chunk) {
 	i := slices.Index(o.InFlight, c)
 	o.InFlight = slices.Delete(o.InFlight, i, i+1)
@@ -211,15 +213,16 @@ func (o *Out) ApplyCredit(c codec.StreamCredit) error {
 	return nil
 }
 
-// GiveUpCredit keeps only so much credit as a peer with the given window would grant, and returns the new limit.
-// Updates that are under way still offer more, which the peer would reject. So that window holds until AllowGrowth.
+// GiveUpCredit reduces the credit to what a peer with the given window would grant, and returns the new limit.
+// Updates that are already in transit may offer more credit, which the peer would not honor, so the cap applies until
+// AllowGrowth is called.
 func (o *Out) GiveUpCredit(window int) uint64 {
 	o.ceiling = uint64(window)
 	o.Credit.Limit = min(o.Credit.Limit, max(o.Credit.Consumed+uint64(window), o.sent))
 	return o.Credit.Limit
 }
 
-// AllowGrowth makes Learn believe any credit again.
+// AllowGrowth removes the cap that GiveUpCredit set.
 func (o *Out) AllowGrowth() { o.ceiling = 0 }
 
 // CaughtUp reports whether the peer is known to have read all that was written so far.

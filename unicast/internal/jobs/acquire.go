@@ -11,11 +11,12 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/timeout"
 )
 
-// localQueue holds the calls that wait for Slots at the member itself, such as those that address it by name. One ticket
-// represents all of them, so together they get the turns of one sender. Slots.mu guards it.
+// localQueue holds the calls that wait for a slot on the member itself, such as calls addressed to it by name. A
+// single ticket represents all of them in the waiting list, so together they get the share of one sender. Slots.mu
+// guards it.
 type localQueue struct {
-	calls  list.List // of *localCall, oldest first
-	ticket Ticket    // in Slots.line while calls is not empty
+	calls  list.List // *localCall values, oldest first
+	ticket Ticket    // in the waiting list while calls is not empty
 }
 
 type localCall struct {
@@ -24,7 +25,7 @@ type localCall struct {
 	result chan error
 }
 
-// TryAcquire takes a slot if that needs no waiting. If it returns true, Finish must follow.
+// TryAcquire acquires a slot without blocking. If it returns true, the caller must call Finish.
 func (s *Slots) TryAcquire() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -35,8 +36,8 @@ func (s *Slots) TryAcquire() bool {
 	return true
 }
 
-// Acquire waits for a slot, in turn with the senders in line. It fails with the cause of ctx, or with overload.ErrShed
-// if ctx belongs to a call that could not finish in time.
+// Acquire waits for a slot, taking turns with the senders in the waiting list. It fails with the cause of ctx, or
+// with overload.ErrShed if ctx belongs to a call that could not finish in time.
 func (s *Slots) Acquire(ctx context.Context, topic string) (release func(), err error) {
 	if s.TryAcquire() {
 		return s.releaseFunc(ctx, topic), nil
@@ -98,7 +99,8 @@ func (s *Slots) withdrawLocal(c *localCall, cause error) {
 	}
 }
 
-// grantLocalLocked gives a free slot to the oldest call that can still finish. The queue's ticket has left the line.
+// grantLocalLocked gives a free slot to the oldest local call that can still finish in time, and sheds older ones.
+// The caller has removed the queue's ticket from the waiting list.
 func (s *Slots) grantLocalLocked() {
 	q, now := &s.local, time.Now()
 	for q.calls.Len() > 0 {

@@ -17,31 +17,31 @@ const (
 	minPause   = time.Second
 	maxPause   = 30 * time.Second
 
-	// A timeout costs its caller more than an error, so the breaker opens sooner and its pauses grow faster.
+	// A timeout costs the caller more than an error, so the breaker opens sooner for timeouts and backs off faster.
 	hangAfter    = 3 // consecutive timeouts
 	hangBackoff  = 4
 	maxHangPause = 20 * time.Second
 
-	replyScale = 1 << 16 // the fixed-point unit of Queue.timeoutsPerReply
+	replyScale = 1 << 16 // the fixed-point scale of Queue.timeoutsPerReply
 )
 
 var errHangs = errors.New("its recent calls timed out without a reply")
 
 // breaker is the state of the circuit breaker for one member.
 type breaker struct {
-	failures   uint8 // a bit for each of the member's last results, the latest lowest
-	timeouts   int   // since repliedAt, for which the member is to blame
-	misses     int   // the same, including those that narrowly escaped blame
+	failures   uint8 // one bit per recent result, set for a failure; the lowest bit is the latest
+	timeouts   int   // timeouts since repliedAt that suggest a hang
+	misses     int   // timeouts since repliedAt, including inconclusive ones
 	hangs      bool
 	repliedAt  time.Time
-	replyTime  time.Duration // moving mean
-	pause      time.Duration // 0 after a success
+	replyTime  time.Duration // moving average
+	pause      time.Duration // length of the latest pause; 0 after a success
 	pausedAt   time.Time
 	pauseUntil time.Time
 }
 
-// pausedLocked reports whether the breaker keeps jobs from w. That needs another member that is healthy, so that bad
-// messages or an overload cannot disable the whole group.
+// pausedLocked reports whether the breaker is open for w. It opens only while another member is healthy, so that bad
+// messages or overload cannot disable the whole group.
 func (q *Queue) pausedLocked(w *memberView, now time.Time) bool {
 	if w.pause == 0 || !now.Before(w.pauseUntil) {
 		return false
@@ -51,7 +51,8 @@ func (q *Queue) pausedLocked(w *memberView, now time.Time) bool {
 	})
 }
 
-// beginTrial reports whether a job is the trial of a hung member. If so, the member stays paused until endTrial.
+// beginTrial reports whether the next job is a trial, which tests whether a hung member has recovered. If so, the
+// member stays paused until endTrial.
 func (b *breaker) beginTrial(now time.Time) bool {
 	if !b.hangs || now.Before(b.pauseUntil) {
 		return false
@@ -60,14 +61,14 @@ func (b *breaker) beginTrial(now time.Time) bool {
 	return true
 }
 
-// endTrial lets the next job repeat the trial, unless the result of this one starts a new pause.
+// endTrial allows another trial, unless the result of this one starts a new pause.
 func (b *breaker) endTrial() {
 	if b.hangs {
 		b.pauseUntil = b.pausedAt.Add(b.pause)
 	}
 }
 
-// recordReplyLocked records that the handler of w has returned, with or without an error.
+// recordReplyLocked records that the handler on w has returned, with or without an error.
 func (q *Queue) recordReplyLocked(w *memberView, took time.Duration, now time.Time) {
 	if w.hangs {
 		w.hangs, w.pauseUntil = false, now
@@ -78,22 +79,23 @@ func (q *Queue) recordReplyLocked(w *memberView, took time.Duration, now time.Ti
 	w.repliedAt, w.replyTime = now, movingMean(w.replyTime, took)
 }
 
-// hangThresholdLocked returns the number of consecutive timeouts that chance does not explain. It grows if members often
-// reply again after timeouts, which means that the callers' deadlines are short.
+// hangThresholdLocked returns the number of consecutive timeouts after which a member is considered hung. It
+// increases if members often reply again after timeouts, which indicates that the callers' deadlines are short.
 func (q *Queue) hangThresholdLocked() int { return hangAfter + 32*q.timeoutsPerReply/replyScale }
 
-// recordFailureLocked pauses w once its handler has failed pauseAfter times in a row.
+// recordFailureLocked records a handler failure, and pauses w after pauseAfter consecutive failures.
 func (q *Queue) recordFailureLocked(w *memberView, now time.Time) {
 	w.failures |= 1
 	inRow := bits.TrailingZeros8(^w.failures)
-	// Failures during a pause, as of jobs that were in flight already, do not lengthen it.
+	// Failures during a pause, such as those of jobs that were already in flight, do not extend it.
 	if inRow < pauseAfter || w.pause > 0 && now.Before(w.pauseUntil) {
 		return
 	}
 	q.pauseLocked(w, min(2*w.pause, maxPause), now)
 }
 
-// recordTimeoutLocked pauses the member of a once it is to blame for too many timeouts in a row.
+// recordTimeoutLocked records a timeout of attempt a, and pauses its member if too many consecutive timeouts suggest
+// a hang.
 func (q *Queue) recordTimeoutLocked(a *Attempt, now time.Time) {
 	w := a.to
 	if now.Sub(a.begun) > q.typical/4 {
@@ -110,7 +112,7 @@ func (q *Queue) recordTimeoutLocked(a *Attempt, now time.Time) {
 	}
 }
 
-// suggestsHangLocked reports whether the timeout of a suggests that its member hangs.
+// suggestsHangLocked reports whether the timeout of attempt a suggests that its member is hung.
 func (q *Queue) suggestsHangLocked(a *Attempt, now time.Time) bool {
 	w, took := a.to, now.Sub(a.begun)
 	switch usual := max(q.typical, w.replyTime); {
@@ -119,7 +121,7 @@ func (q *Queue) suggestsHangLocked(a *Attempt, now time.Time) bool {
 	case usual == 0 || took < usual+usual/4+w.RTT+rapid:
 		return false // the deadline may be too short for a healthy member
 	}
-	// A job that has spent much of its time in the queue is a victim of overload.
+	// If the job spent much of its time in the queue, the cause is overload.
 	return w.hangs || a.waited < took/4
 }
 

@@ -11,60 +11,60 @@ import (
 )
 
 const (
-	assumedCapacity = 64  // jobs, of a member that has not reported its room
-	staleTrips      = 100 // round trips for which "no room" is believed
+	assumedCapacity = 64  // capacity in jobs assumed for a member that has not reported one
+	staleTrips      = 100 // round trips after which a report of zero capacity is stale
 
-	// A slow member is chosen last among the free ones.
-	slowFactor = 4  // times the typical answer
-	slowAfter  = 3  // such answers in a row
-	slowRounds = 50 // jobs for each member, after which it gets one again
+	// A slow member is chosen last among the free members.
+	slowFactor = 4  // a reply is slow if it takes this many times the typical latency
+	slowAfter  = 3  // consecutive slow replies that make a member slow
+	slowRounds = 50 // a slow member is tried again after this many jobs per member
 
-	// A rapid series of tiny jobs goes to each member in runs, which share system calls.
-	rapid    = time.Millisecond // an answer that takes less says nothing about a member's speed
-	maxRun   = 128              // jobs
-	runShare = 32               // a run is at most this fraction of a member's jobs so far, so that shares stay even
+	// Tiny jobs that are sent in rapid succession go to each member in runs, so that they share system calls.
+	rapid    = time.Millisecond // latencies below this are too short to compare members by
+	maxRun   = 128              // maximum jobs per run
+	runShare = 32               // a run is at most 1/runShare of a member's jobs so far, which keeps the load even
 )
 
-// A member that cannot be waited for in line rests: it gets nothing for a time that doubles.
+// If a member fails in a way that its waiting list cannot resolve, the sender backs off from it exponentially.
 const (
 	minBackoff     = time.Millisecond
 	maxBackoff     = 100 * time.Millisecond
-	maxDownBackoff = time.Second // while it is unreachable
+	maxDownBackoff = time.Second // replaces maxBackoff while the member is unreachable
 )
 
-// Route is how a member is reached.
+// Route describes the connection to a member.
 type Route struct {
-	RTT    time.Duration // 0: not measured yet
-	Lead   time.Duration // that a ticket and its jobs add to RTT; see Result.Recording
-	Legacy bool          // its release predates groups, so it gets plain envelopes
+	RTT    time.Duration // 0 if not measured yet
+	Lead   time.Duration // added to RTT in a ticket and its jobs; see Result.Recording
+	Legacy bool          // the member's release predates groups, so it gets jobs as ordinary messages
 }
 
-// Verdict is what an attempt says about its member.
+// A Verdict classifies the result of an attempt from the point of view of the member's health.
 type Verdict uint8
 
 const (
-	Unsent      Verdict = iota // the member was not involved
-	Answered                   // its handler has returned an answer, be that "not found"
-	Failed                     // its handler has failed
-	Full                       // it had no free slot
-	Rejected                   // it has rejected the job for another reason
-	Unreachable                // no answer came, and the connection is at fault
+	Unsent      Verdict = iota // the job never reached the member
+	Answered                   // the handler returned a result, or an application error such as "not found"
+	Failed                     // the handler failed
+	Full                       // the member had no free slot
+	Rejected                   // the member rejected the job for another reason
+	Unreachable                // there was no reply because of a connection failure
 	Blameless                  // the member is not at fault
-	TimedOut                   // it had the job until the caller's deadline
-	Canceled                   // it had the job until the caller canceled
-	Shed                       // the job waited too long for it
+	TimedOut                   // the caller's deadline passed while the member had the job
+	Canceled                   // the caller canceled while the member had the job
+	Shed                       // the job waited too long for the member
 )
 
-// Result is what came of one attempt at one member.
+// Result is the result of one attempt to send a job to a member.
 type Result struct {
 	Route
 	Verdict    Verdict
 	Err        error // the cause, for Full, Rejected and Unreachable
-	Capacity   int   // as the member reported it; -1: not reported
-	SlotUnused bool  // a slot that was reserved for the attempt may still be
+	Capacity   int   // as reported by the member; -1 if not reported
+	SlotUnused bool  // a slot that was reserved for the attempt may still be reserved
 
-	// Recording is how long the owner took to record a job that may go ahead, or 0. The slot was idle for
-	// that time as for the round trip.
+	// Recording is how long the caller took to write a prefetchable job to disk, or 0. Like the round trip, it is
+	// time during which the slot would be idle.
 	Recording time.Duration
 }
 
@@ -74,35 +74,35 @@ type memberView struct {
 	Instance uint64
 	Route
 	queue *Queue
-	gone  bool // it is no member any more
+	gone  bool // the instance is no longer a member
 
 	inFlight    int
-	lastAttempt uint64    // Queue.attempts at its last job
-	capacity    int       // as last reported, less the jobs sent since
-	reportedAt  time.Time // when that was
+	lastAttempt uint64    // the value of Queue.attempts at the member's last job
+	capacity    int       // capacity as last reported, minus the jobs sent since
+	reportedAt  time.Time // when capacity was last reported
 
-	recording time.Duration // mean of Result.Recording
+	recording time.Duration // moving average of Result.Recording
 
-	pinned int           // waiting jobs that it owns
-	barred int           // waiting jobs without an owner that it must not get
-	rule   overload.Rule // for the jobs that it owns
+	pinned int           // waiting jobs whose key this member owns
+	barred int           // waiting jobs without an owner that must not go to this member
+	rule   overload.Rule // overload rule for the jobs whose key this member owns
 
-	line        *waitQueue // in which the queue stands at this member; nil: none
-	sharesUntil time.Time  // then it asks again whether the shared line is still the right one
-	alone       bool       // its next ticket must not be shared
-	awaitsQuota bool       // it is in quota.waiting
-	poll        bool       // it rejected the last ticket, so the next job goes without one
+	line        *waitQueue // the waiting list on this member that the Queue has joined, or nil
+	sharesUntil time.Time  // when to recheck whether the shared ticket is still for the right slots
+	alone       bool       // the next ticket must not be shared
+	awaitsQuota bool       // the view is in quota.waiting
+	poll        bool       // the member rejected the last ticket, so the next job is sent without one
 
-	lastErr      error // why it rejected the last job or ticket
-	down         bool  // unreachable, until a probe is answered
+	lastErr      error // why the member rejected the last job or ticket
+	down         bool  // unreachable until a probe succeeds
 	probing      bool
-	refuses      bool // it is down, and its port refuses connections, so its process has exited
+	refuses      bool // the member is down and its port refuses connections, so its process has exited
 	backoff      await.Backoff
-	backoffUntil time.Time // zero: it has handled a job since its last rest
+	backoffUntil time.Time // zero if the member has handled a job since the last backoff
 
 	breaker
-	slow   int       // slow answers in a row
-	slowAt time.Time // of the last one
+	slow   int       // consecutive slow replies
+	slowAt time.Time // time of the last slow reply
 }
 
 func newMemberView(q *Queue, m Member) *memberView {
@@ -113,7 +113,7 @@ func (w *memberView) name() string { return w.Name }
 
 func (w *memberView) believedFree(now time.Time) bool {
 	if w.Legacy {
-		// An earlier release reports no room.
+		// Older releases do not report their capacity.
 		return w.inFlight < assumedCapacity
 	}
 	return w.capacity > 0 || w.inFlight == 0 && now.Sub(w.reportedAt) > staleTrips*BoundRTT(w.RTT)
@@ -123,7 +123,7 @@ func (w *memberView) inBackoff(now time.Time) bool {
 	return !w.backoffUntil.IsZero() && now.Before(w.backoffUntil)
 }
 
-// usableLocked reports whether w can be sent to now. It has an unreachable member probed.
+// usableLocked reports whether jobs can be sent to w now. If w is unreachable, it starts a probe.
 func (q *Queue) usableLocked(w *memberView, now time.Time) bool {
 	if w.inBackoff(now) {
 		return false
@@ -142,7 +142,7 @@ func (q *Queue) probe(w *memberView) {
 	now := time.Now()
 	w.probing = false
 	if r.Verdict == Answered {
-		// The member is back. One job finds out how much room it has.
+		// The member is reachable again. Send one job to learn its capacity.
 		w.down = false
 		w.setRefuses(false, now)
 		w.lastErr = nil
@@ -153,7 +153,8 @@ func (q *Queue) probe(w *memberView) {
 	q.scheduleLocked(now)
 }
 
-// compareLocked ranks members, the best first. Room is no criterion: all senders would run to the same member.
+// compareLocked orders members by preference, best first. It ignores capacity, because all senders would then pick
+// the same member.
 func (q *Queue) compareLocked(a, b *memberView) int {
 	switch slow := q.isSlowLocked(a); {
 	case slow == q.isSlowLocked(b):
@@ -164,21 +165,21 @@ func (q *Queue) compareLocked(a, b *memberView) int {
 	return -1
 }
 
-// continuesRunLocked reports whether the member of the last job should get the next one, too.
+// continuesRunLocked reports whether the member that got the last job should also get the next.
 func (q *Queue) continuesRunLocked(now time.Time) bool {
 	w := q.latest
 	switch {
 	case w == nil || q.run >= min(maxRun, q.attempts/uint64(runShare*len(q.members))):
-		// The members have changed, or this one has had its share.
+		// The membership has changed, or this member has had its share.
 		return false
 	case q.typical >= rapid || now.Sub(q.answeredAt) >= rapid:
 		// The jobs are too slow or too far apart to share system calls.
 		return false
 	case w.failures != 0 || w.slow != 0:
-		// The member has lately failed or been slow.
+		// The member has recently failed or been slow.
 		return false
 	}
-	// A member without a limit reports more than maxRoom, which says nothing about its speed.
+	// A member without a limit reports a capacity above maxRoom, which does not indicate its speed.
 	return w.inFlight == 0 || w.capacity >= maxRun && w.capacity <= maxRoom
 }
 
@@ -186,12 +187,12 @@ func (q *Queue) isSlowLocked(w *memberView) bool {
 	return w.slow >= slowAfter && q.attempts-w.lastAttempt < uint64(slowRounds*len(q.members))
 }
 
-// recordResultLocked updates the view of a member from the result of an attempt.
+// recordResultLocked updates the view of a member with the result of an attempt.
 func (q *Queue) recordResultLocked(a *Attempt, r *Result, now time.Time) {
 	w := a.to
 	w.Route = r.Route
 	w.recording = movingMean(w.recording, min(r.Recording, maxLead))
-	if r.Verdict != Shed { // such a job may not have left this node
+	if r.Verdict != Shed { // a shed job may never have left this node
 		w.capacity, w.reportedAt = max(r.Capacity, 0), now
 	}
 	switch r.Verdict {
@@ -200,7 +201,7 @@ func (q *Queue) recordResultLocked(a *Attempt, r *Result, now time.Time) {
 		w.backoffUntil = time.Time{}
 		w.backoff.Reset()
 		if r.Capacity < 0 {
-			w.capacity = 1 // the answer has freed one slot at least
+			w.capacity = 1 // the reply has freed at least one slot
 		}
 		q.recordReplyLocked(w, now.Sub(a.begun), now)
 		if r.Verdict == Failed {
@@ -213,8 +214,8 @@ func (q *Queue) recordResultLocked(a *Attempt, r *Result, now time.Time) {
 			q.recordTimeoutLocked(a, now)
 		}
 	case Full:
-		// Its line will tell when it is free. That is no help if it rejects jobs although it reports room or has
-		// reserved a slot: its handler is what rejects them.
+		// Normally the member's waiting list reports when it is free. If the member rejects a job despite having
+		// capacity or a reserved slot, its handler is the cause, so back off instead.
 		if r.Capacity == 0 && a.ticket.number == 0 && w.backoffUntil.IsZero() {
 			w.lastErr = peer.ErrBusy
 		} else {
@@ -225,7 +226,7 @@ func (q *Queue) recordResultLocked(a *Attempt, r *Result, now time.Time) {
 	}
 }
 
-// backOff makes w rest after a failure.
+// backOff records the failure r, and stops sending to w for a while.
 func (w *memberView) backOff(r *Result, now time.Time) {
 	w.lastErr = r.Err
 	w.down = w.down || r.Verdict == Unreachable
@@ -235,7 +236,7 @@ func (w *memberView) backOff(r *Result, now time.Time) {
 	w.extendBackoff(now)
 }
 
-// setRefuses moves the waiting jobs that may fail over from or back to w.
+// setRefuses records whether w refuses connections, and reassigns the waiting jobs that may fail over.
 func (w *memberView) setRefuses(refuses bool, now time.Time) {
 	if w.refuses != refuses {
 		w.refuses = refuses
@@ -245,7 +246,7 @@ func (w *memberView) setRefuses(refuses bool, now time.Time) {
 
 func (w *memberView) extendBackoff(now time.Time) {
 	if w.inBackoff(now) {
-		return // the jobs that were in flight together count once
+		return // jobs that were in flight together count as one failure
 	}
 	w.backoff.Min, w.backoff.Max = minBackoff, maxBackoff
 	if w.down {
@@ -254,11 +255,11 @@ func (w *memberView) extendBackoff(now time.Time) {
 	w.backoffUntil = now.Add(w.backoff.Next())
 }
 
-// recordLatencyLocked records how long a successful answer of w took.
+// recordLatencyLocked records the latency of a successful reply from w.
 func (q *Queue) recordLatencyLocked(w *memberView, took time.Duration, now time.Time) {
 	w.pause = 0
 	q.answeredAt = now
-	// Steps of a fixed ratio toward each sample approximate the median, which no outlier moves far.
+	// Moving toward each sample by a fixed ratio approximates the median, and is robust against outliers.
 	switch {
 	case q.typical == 0:
 		q.typical = took
@@ -269,7 +270,7 @@ func (q *Queue) recordLatencyLocked(w *memberView, took time.Duration, now time.
 	}
 	if took <= slowFactor*q.typical+rapid {
 		w.slow = 0
-	} else if took <= now.Sub(w.slowAt) { // one stall delays all jobs in flight, and counts once
+	} else if took <= now.Sub(w.slowAt) { // a single stall delays all jobs in flight, and counts only once
 		w.slow++
 		w.slowAt = now
 	}

@@ -1,31 +1,34 @@
-// Package jobs gives each message for a group, a job, to a member that is free. It decides and keeps the state of
-// both sides; package unicast does the sending. The sender's state is a [Queue], and the member's is [Slots].
+// Package jobs load-balances jobs, which are messages addressed to a group, across the members that have a free slot.
+// It holds the state and makes the decisions for both sides, while package unicast does the I/O. The sender's state
+// is a [Queue], and the member's is [Slots].
 //
-// # Direct
+// # Direct sends
 //
-// The sender sends a job to a member that it believes free. A member that is not free rejects the job at once.
-// Each answer reports the member's room: how many more jobs it would admit.
+// The sender sends a job to a member that it believes is free. A busy member rejects the job immediately. Each reply
+// reports the member's capacity: the number of further jobs that it would admit.
 //
-// # In line
+// # Waiting lists and tickets
 //
-// After two rejections the job waits at its sender, where it can still go anywhere. The sender then stands in line
-// at three members, later at six, twelve and so on. The first with a free slot reserves it and answers the sender's
-// ticket. The sender releases the slots and leaves the lines that it no longer needs. Topics that use the same
-// slots of a member share one ticket.
+// After two rejections, the job waits on its sender, where it can still go to any member. The sender then sends a
+// ticket, a request to reserve slots, to three members, and later to six, twelve and so on. Each member keeps the
+// tickets in a waiting list. The first member with a free slot reserves it and answers the ticket. The sender
+// releases any slots and withdraws any tickets that it no longer needs. Topics that use the same slots on a member
+// share one ticket.
 //
-// # Ahead
+// # Prefetching
 //
-// A slot would be idle for a round trip after each job. So a member also admits the jobs that it expects to begin
-// within a few round trips, judging by how long its jobs take. For long jobs that is none. For short jobs from far
-// away it is a credit of rate × round trip. A job that waits at the member goes back to its sender if it has not
-// begun in time. For jobs that a crash of the member must not take along, tickets state no round trip.
+// To keep a slot from being idle for a round trip after each job, a member also admits the jobs that it expects to
+// start within a few round trips, based on the duration of recent jobs. For long jobs, that is none. For short jobs
+// on a high-latency link, it is a credit of rate × round-trip time. A prefetched job is returned to its sender if it
+// does not start in time. If jobs must not be lost with a crashing member, their tickets omit the round-trip time,
+// which disables prefetching.
 //
-// A stored job is recorded between the answer to its ticket and its departure. Its sender measures that time, and
-// states it as a part of the round trip. Such jobs carry their places in their ticket, and begin in that order.
-// Tickets that ask far less ahead take turns with them.
+// A stored job is written to disk after its ticket is answered and before it is sent. The sender measures that delay
+// and adds it to the round-trip time that it reports. Stored jobs carry their position within their ticket, and start
+// in that order. They take turns with the jobs of tickets that prefetch much less.
 //
 // # Feeds
 //
-// A caller waits in the Queue with its one [Job]. The owner of a backlog keeps its jobs, and only tells a [Feed]
-// how many there are. The Queue pulls the next one when it has a member for it.
+// An ordinary caller waits in the Queue with a single [Job]. A caller with a backlog keeps the jobs itself, and tells
+// a [Feed] only how many there are. The Queue pulls the next job when a member is available.
 package jobs

@@ -3,51 +3,53 @@ package jobs
 import "time"
 
 const (
-	// maxPulled is how many jobs of one Feed are at members at once. Each has a goroutine.
+	// maxPulled limits the jobs of one Feed that are in flight. Each uses a goroutine.
 	maxPulled = 1024
 
-	// While answers come within quickAnswer, maxQuick jobs keep the members busy. More would only cost goroutines.
+	// While replies arrive within quickAnswer, maxQuick jobs are enough to keep the members busy, and more would only
+	// waste goroutines.
 	quickAnswer = 20 * time.Millisecond
 	maxQuick    = 128
-	jobOverhead = 50 * time.Microsecond // by which each job in flight delays the answers to the others
+	jobOverhead = 50 * time.Microsecond // how much each job in flight delays the replies to the others
 
-	// avoidTime is how long a Feed waits for other members before it takes the ones that it avoids.
+	// avoidTime is how long a Feed waits for other members before it uses those in Job.Avoid.
 	avoidTime = 30 * time.Second
 )
 
-// Feed stands in a Queue for a backlog of jobs, which their owner keeps. The Feeds of one Queue take turns.
-// A Feed waits for as long as it takes, also while the group has no members.
+// A Feed represents a backlog of jobs in a Queue, while the caller keeps the jobs themselves. The Feeds of one Queue
+// take turns. A Feed waits indefinitely, even while the group has no members.
 type Feed struct {
 	q    *Queue
 	pull func(Attempt)
-	idle chan Attempt // to the goroutines that have finished a job; closed by Close
+	idle chan Attempt // passes attempts to idle workers; closed by Close
 
 	// Guarded by s.mu.
-	job     Job // stands for those of the offered jobs that maxPulled allows
+	job     Job // the queue entry that represents the offered jobs, as far as maxPulled allows
 	offered int
 	pulled  int
-	quick   int // answers in a row
+	quick   int // consecutive quick replies
 	closed  bool
-	unbound []Attempt // of stored jobs, oldest first; see Bind
+	unbound []Attempt // attempts for stored jobs that await Bind, oldest first
 
-	finishing *worker // that is in Finish, and takes the first job that is pulled meanwhile
+	finishing *worker // the worker that is in Finish; it takes the first job pulled during that call
 }
 
-// worker is a goroutine of a Feed.
+// A worker is a goroutine that calls a Feed's pull function.
 type worker struct{ next Attempt }
 
-// Feed returns an empty Feed whose jobs are like j. It takes over the caller's use of q.
+// Feed returns an empty Feed that uses j as the template for its jobs. The Feed takes over the caller's reference to
+// q.
 //
-// pull is called in a goroutine of the Feed for each offered job, when a member is chosen for it. It calls
-// [Feed.Finish] and then returns soon, since that goroutine may have been given the next job.
+// For each offered job, a worker goroutine calls pull once a member has been chosen. pull must call [Feed.Finish] and
+// then return promptly, because Finish may assign the next job to the same goroutine.
 func (q *Queue) Feed(j Job, pull func(Attempt)) *Feed {
 	f := &Feed{q: q, pull: pull, idle: make(chan Attempt), job: j}
 	f.job.feed = f
 	return f
 }
 
-// Offer adds n jobs of about size bytes each. A negative n takes back jobs that are not pulled yet.
-// Offer returns the change that it made.
+// Offer adds n jobs of about size bytes each. A negative n withdraws jobs that have not been pulled. Offer returns
+// the actual change in the number of jobs.
 func (f *Feed) Offer(n, size int) int {
 	f.q.s.mu.Lock()
 	defer f.q.s.mu.Unlock()
@@ -61,8 +63,8 @@ func (f *Feed) Offer(n, size int) int {
 	return n
 }
 
-// Bind must be called once for each attempt that pull gets, before any other use. The goroutines of pull pass each
-// other, so for stored jobs it replaces a by the oldest attempt that has no job yet.
+// Bind must be called once for each attempt that is passed to pull, before the attempt is used. Workers run in no
+// particular order, so for stored jobs, Bind replaces a with the oldest attempt that has not been bound yet.
 func (f *Feed) Bind(a *Attempt) {
 	if !f.q.key.Stored {
 		return
@@ -92,14 +94,14 @@ func (f *Feed) Finish(a *Attempt, r *Result) {
 	f.finishing = nil
 }
 
-// Why returns the reason that the offered jobs wait.
+// Why returns the reason why the offered jobs are still waiting.
 func (f *Feed) Why() error {
 	f.q.s.mu.Lock()
 	defer f.q.s.mu.Unlock()
 	return f.q.whyWaitingLocked(&f.job, time.Now())
 }
 
-// Close takes back all jobs. It does not wait for the calls of pull, of which some may be about to begin.
+// Close withdraws all jobs. It does not wait for calls to pull, some of which may still be about to start.
 func (f *Feed) Close() {
 	f.q.s.mu.Lock()
 	defer f.q.s.mu.Unlock()
@@ -122,29 +124,29 @@ func (f *Feed) dueLocked() int {
 	return min(f.offered, max(most-f.pulled, 0))
 }
 
-// updateLocked makes the Feed's entry in the queue stand for the jobs that are due.
+// updateLocked updates the Feed's queue entry to match the number of jobs that may be pulled.
 func (f *Feed) updateLocked(now time.Time) {
 	q, j := f.q, &f.job
 	if j.entry == nil {
-		// No job of the Feed waits, so the new ones may find a free member.
+		// The Feed is not waiting, so its new jobs may find a free member.
 		f.startLocked(now)
 		return
 	}
 	before := j.copies
 	if f.dueLocked() == 0 {
-		// The jobs were taken back, or as many are at members as may be.
+		// The jobs were withdrawn, or the limit of jobs in flight is reached.
 		q.removeLocked(j)
 		q.scheduleLocked(now)
 		return
 	}
 	j.copies = f.dueLocked()
 	q.countLocked(j, j.copies-before)
-	if j.copies > before && before < len(q.members) { // with more, it stands in every line already
+	if j.copies > before && before < len(q.members) { // with more jobs than members, the Queue is already in every waiting list
 		q.scheduleLocked(now)
 	}
 }
 
-// startLocked sends jobs to the members that are believed free, and makes the others wait.
+// startLocked sends jobs to the members that are believed to be free, and queues the rest.
 func (f *Feed) startLocked(now time.Time) {
 	q, j := f.q, &f.job
 	if f.dueLocked() == 0 {
@@ -156,7 +158,7 @@ func (f *Feed) startLocked(now time.Time) {
 	for f.dueLocked() > 0 {
 		w := q.findFreeLocked(j, now)
 		if w == nil {
-			// One entry in the queue stands for all remaining jobs.
+			// A single queue entry represents all remaining jobs.
 			j.number, j.copies, j.since = q.s.tickLocked(), f.dueLocked(), now
 			q.insertLocked(j, now)
 			q.scheduleLocked(now)
@@ -166,7 +168,7 @@ func (f *Feed) startLocked(now time.Time) {
 	}
 }
 
-// serveWaitingLocked pulls a job of a Feed that waits, and moves the Feed behind the other waiting jobs.
+// serveWaitingLocked pulls one job from a waiting Feed, and moves the Feed to the back of the queue.
 func (f *Feed) serveWaitingLocked(a Attempt, now time.Time) {
 	q, j := f.q, &f.job
 	f.handOverLocked(a)
@@ -183,7 +185,8 @@ func (f *Feed) serveWaitingLocked(a Attempt, now time.Time) {
 	}
 }
 
-// handOverLocked has pull called. It prefers the goroutine that is running anyway, and then one whose stack has grown already.
+// handOverLocked passes a to a worker. It prefers the worker that is currently in Finish, and then an idle one, whose
+// stack has already grown.
 func (f *Feed) handOverLocked(a Attempt) {
 	f.offered--
 	f.pulled++
@@ -202,7 +205,7 @@ func (f *Feed) handOverLocked(a Attempt) {
 	}
 }
 
-// work pulls jobs until the Feed or the mailbox is closed.
+// work pulls jobs until the Feed or the Messenger is closed.
 func (f *Feed) work(a Attempt) {
 	w := new(worker)
 	for open := true; open; {
