@@ -54,21 +54,21 @@ func (n *Notifier) Await(mu *sync.Mutex, stop1, stop2 <-chan struct{}, ok func()
 }
 
 // Backoff spaces retries. The pause doubles from Min to Max, and jitter shortens it by up to a quarter.
-type Backoff struct{ Min, Max, pause time.Duration }
+type Backoff struct{ Min, Max, delay time.Duration }
 
 // Delay returns the longest time that Next can return.
-func (b *Backoff) Delay() time.Duration { return min(max(b.Min, b.pause), b.Max) }
+func (b *Backoff) Delay() time.Duration { return min(max(b.Min, b.delay), b.Max) }
 
 // Next returns the next pause.
 func (b *Backoff) Next() time.Duration {
 	d := b.Delay()
-	b.pause = d + min(d, b.Max-d)
+	b.delay = d + min(d, b.Max-d)
 	return d - rand.N(d/4+1)
 }
 
 // After returns the pause that follows so many earlier ones, and leaves b as it is.
 func (b Backoff) After(earlier int) time.Duration {
-	b.pause = 0
+	b.delay = 0
 	for ; earlier > 0 && b.Delay() < b.Max; earlier-- {
 		b.Next()
 	}
@@ -76,7 +76,7 @@ func (b Backoff) After(earlier int) time.Duration {
 }
 
 // Reset returns to the shortest pause.
-func (b *Backoff) Reset() { b.pause = 0 }
+func (b *Backoff) Reset() { b.delay = 0 }
 
 // Sleep pauses, and returns false if ctx has ended.
 func (b *Backoff) Sleep(ctx context.Context) bool { return Sleep(ctx, b.Next()) }

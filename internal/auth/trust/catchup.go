@@ -290,7 +290,7 @@ func (k *Manager) isAnswering(p progress, taken time.Duration) bool {
 	switch {
 	case p.connected == nil:
 		return taken < p.handshakeTime(0)
-	case taken < pieceTime:
+	case taken < chunkTimeout:
 		return true
 	}
 	_, err := k.member(k.store.State(), p.connected)

@@ -38,7 +38,7 @@ type dialer func(context.Context, Contact) (net.Conn, error)
 
 // open dials a node and performs the TLS handshake. The greeting is closed when ctx is done, or after maxGreeting.
 func open(ctx context.Context, dial dialer, to Contact, own *tls.Config) (*greetingClient, error) {
-	opening, cancel := context.WithTimeout(ctx, pieceTime)
+	opening, cancel := context.WithTimeout(ctx, chunkTimeout)
 	defer cancel()
 	raw, err := dial(opening, to)
 	if err != nil {

@@ -23,7 +23,7 @@ var (
 )
 
 // obtainTime limits the search for an issuer, so that a seed can report the failure before its caller times out.
-const obtainTime = pieceTime - 3*time.Second
+const obtainTime = chunkTimeout - 3*time.Second
 
 func (k *Manager) isIssuer() bool {
 	return !k.cfg.Observer && k.holdsIssuersKey()

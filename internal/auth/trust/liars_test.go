@@ -24,8 +24,8 @@ import (
 func (s *stub) trickle(conn net.Conn) {
 	_ = conn.SetDeadline(time.Time{})
 	err := binary.Write(conn, binary.BigEndian, uint32(charter.MaxBundle))
-	for err == nil && await.Sleep(s.ctx, pieceTime-time.Second) {
-		if _, err = conn.Write(make([]byte, piece)); err == nil {
+	for err == nil && await.Sleep(s.ctx, chunkTimeout-time.Second) {
+		if _, err = conn.Write(make([]byte, chunkSize)); err == nil {
 			s.trickled.Add(1)
 		}
 	}
@@ -103,7 +103,7 @@ func TestSlowStrangerGetsBoundedTimeAndMemory(t *testing.T) {
 		node.peers, strangers[0].trickles = strangers, true
 		addr := netip.MustParseAddrPort("192.0.2.1:7946")
 		time.AfterFunc(time.Second, func() { node.Consult(addr) })
-		time.AfterFunc(pieceTime+time.Second, func() {
+		time.AfterFunc(chunkTimeout+time.Second, func() {
 			if read := strangers[0].trickled.Load(); read != 1 {
 				t.Errorf("%d large answers are read at once", read)
 			}
@@ -112,7 +112,7 @@ func TestSlowStrangerGetsBoundedTimeAndMemory(t *testing.T) {
 		start := time.Now()
 		var held time.Duration
 		err := node.Greet(t.Context(), addr, func() { held = time.Since(start) })
-		if held > pieceTime || time.Since(start) > maxGreeting {
+		if held > chunkTimeout || time.Since(start) > maxGreeting {
 			t.Errorf("it holds a join for %v, and a greeting for %v: %v", held, time.Since(start), err)
 		}
 		if !node.reserveLargeAnswer(t.Context(), "") {

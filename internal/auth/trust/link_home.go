@@ -160,8 +160,8 @@ type leafQuery struct {
 	Wait    time.Duration  `json:"wait,omitempty"` // how long to wait for the remaining leaves; at most maxLeafWait
 }
 
-// maxLeafWait leaves time for the answer within pieceTime.
-const maxLeafWait = pieceTime / 2
+// maxLeafWait leaves time for the answer within chunkTimeout.
+const maxLeafWait = chunkTimeout / 2
 
 // leafReport answers a leafQuery. It lists the keys of the leaves that have a link, separated by spaces, because
 // charter.Decode limits the elements of arrays.

@@ -122,14 +122,14 @@ const (
 	// smallMessage limits a hello. A larger message needs room in the budget of the node that answers.
 	smallMessage = 16 << 10
 
-	// A greeting fails if a piece of a message takes longer than pieceTime. So a thin link is no failure.
-	piece     = 16 << 10
-	pieceTime = 15 * time.Second
+	// A greeting fails if a piece of a message takes longer than chunkTimeout. So a thin link is no failure.
+	chunkSize    = 16 << 10
+	chunkTimeout = 15 * time.Second
 
 	// At that pace a thief could take hours. So a caller gives up after maxGreeting, or after briefGreeting if it
 	// can ask another node instead.
 	maxGreeting   = 5 * time.Minute
-	briefGreeting = 2 * pieceTime
+	briefGreeting = 2 * chunkTimeout
 )
 
 var (
@@ -143,7 +143,7 @@ type channel struct {
 	reserve func(size int) bool // until the greeting ends; nil: there is room
 }
 
-func (c channel) hasRoom(size int) bool {
+func (c channel) reserveMemory(size int) bool {
 	return size <= smallMessage || c.reserve == nil || c.reserve(size)
 }
 
@@ -152,11 +152,11 @@ func (c channel) send(message any) error {
 	if err != nil {
 		return err
 	}
-	if !c.hasRoom(len(body)) {
+	if !c.reserveMemory(len(body)) {
 		return errBusy
 	}
-	for part := range slices.Chunk(append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...), piece) {
-		_ = c.conn.SetDeadline(time.Now().Add(pieceTime))
+	for part := range slices.Chunk(append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...), chunkSize) {
+		_ = c.conn.SetDeadline(time.Now().Add(chunkTimeout))
 		if _, err := c.conn.Write(part); err != nil {
 			return err
 		}
@@ -166,20 +166,20 @@ func (c channel) send(message any) error {
 
 func (c channel) receive(message any, limit uint32) error {
 	var size uint32
-	_ = c.conn.SetDeadline(time.Now().Add(pieceTime))
+	_ = c.conn.SetDeadline(time.Now().Add(chunkTimeout))
 	if err := binary.Read(c.conn, binary.BigEndian, &size); err != nil {
 		return err
 	}
 	if size > limit {
 		return fmt.Errorf("its message is %d bytes, the limit is %d", size, limit)
 	}
-	if !c.hasRoom(int(size)) {
+	if !c.reserveMemory(int(size)) {
 		return errBusy
 	}
 	var body bytes.Buffer
 	for body.Len() < int(size) {
-		_ = c.conn.SetDeadline(time.Now().Add(pieceTime))
-		if _, err := io.CopyN(&body, c.conn, int64(min(piece, int(size)-body.Len()))); err != nil {
+		_ = c.conn.SetDeadline(time.Now().Add(chunkTimeout))
+		if _, err := io.CopyN(&body, c.conn, int64(min(chunkSize, int(size)-body.Len()))); err != nil {
 			return err
 		}
 	}

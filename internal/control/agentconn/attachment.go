@@ -54,11 +54,11 @@ var errUnwanted = errors.New("no further events are wanted")
 func (a *attachment) run(ctx context.Context, yield func(api.ListenerEvent) bool) error {
 	s := a.session
 	defer s.close(grace)
-	var pulse sync.WaitGroup
-	defer pulse.Wait()
+	var heartbeats sync.WaitGroup
+	defer heartbeats.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	pulse.Go(func() { s.showLife(ctx) })
+	heartbeats.Go(func() { s.sendHeartbeats(ctx) })
 	defer context.AfterFunc(ctx, func() { _ = s.conn.SetReadDeadline(time.Now()) })()
 	frames := frame.NewReader(readerFunc(func(b []byte) (int, error) {
 		if !yield(api.ListenerEvent{Type: api.ListenerIdle}) {

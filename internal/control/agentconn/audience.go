@@ -13,7 +13,7 @@ func (c *Client) Audience(ctx context.Context, to api.SendOptions) (a api.Audien
 	if !to.Wait {
 		return c.audience(ctx, to)
 	}
-	err = whileAgentIsAway(ctx, func() error {
+	err = retryWhileUnreachable(ctx, func() error {
 		a, err = c.audience(ctx, to)
 		return err
 	})
@@ -24,7 +24,7 @@ func (c *Client) audience(ctx context.Context, to api.SendOptions) (a api.Audien
 	to = to.ForAudience()
 	err = c.Call(ctx, api.NotDelivered, http.MethodGet, api.PathAudience, to.Query(), nil, &a)
 	if isUnknownRoute(err) {
-		a, err = c.releasedAudience(ctx, to)
+		a, err = c.legacyAudience(ctx, to)
 	}
 	if f, ok := errors.AsType[*api.Fault](err); ok {
 		f.Outcome = api.NotDelivered // the agent omits it, because this call has no message

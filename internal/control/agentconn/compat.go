@@ -67,19 +67,19 @@ func listenPath(opts api.ListenOptions) string {
 	path := api.PathListen
 	if opts.Watch {
 		path = api.PathWatch // an older agent must reject the call, not count the copies as handled
-	} else if len(opts.Groups) > 0 || slices.ContainsFunc(opts.Topics, isLaterPattern) {
+	} else if len(opts.Groups) > 0 || slices.ContainsFunc(opts.Topics, needsWildcardSupport) {
 		path = api.PathEnter // nor ignore the groups, nor take a star literally
 	}
 	return path
 }
 
-// isLaterPattern reports whether p is beyond the agents of the first release, which know only "*" and a final ".*".
-func isLaterPattern(p string) bool {
+// needsWildcardSupport reports whether p is beyond the agents of the first release, which know only "*" and a final ".*".
+func needsWildcardSupport(p string) bool {
 	return p != "*" && strings.Contains(strings.TrimSuffix(p, ".*"), "*")
 }
 
-// releasedEvents streams the events over HTTP, for an agent that does not support sessions.
-func (r *Receiver) releasedEvents(ctx context.Context, kind string, opts api.ListenOptions, yield func(api.ListenerEvent, error) bool) {
+// legacyEvents streams the events over HTTP, for an agent that does not support sessions.
+func (r *Receiver) legacyEvents(ctx context.Context, kind string, opts api.ListenOptions, yield func(api.ListenerEvent, error) bool) {
 	events := r.client.Listen
 	if kind == frame.TypeSubscribe {
 		events = r.client.Subscribe
@@ -115,8 +115,8 @@ func withoutExit(a api.Answer) api.Answer {
 // restartWindow repeats broadcast.RestartWindow, which this package cannot import.
 const restartWindow = 30 * time.Second
 
-// releasedAudience finds the audience of a query with the calls of an agent that lacks api.PathAudience.
-func (c *Client) releasedAudience(ctx context.Context, to api.SendOptions) (a api.Audience, err error) {
+// legacyAudience finds the audience of a query with the calls of an agent that lacks api.PathAudience.
+func (c *Client) legacyAudience(ctx context.Context, to api.SendOptions) (a api.Audience, err error) {
 	if to.Node == "" {
 		a, err = c.allMembers(ctx)
 	} else {

@@ -15,7 +15,7 @@ func (c *Client) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err
 	if !d.Wait {
 		return c.deliver(ctx, d)
 	}
-	err = whileAgentIsAway(ctx, func() error {
+	err = retryWhileUnreachable(ctx, func() error {
 		r, err = c.deliver(ctx, d)
 		return err
 	})
@@ -81,7 +81,7 @@ func (c *Client) Ping(ctx context.Context, to api.SendOptions) (pong api.Pong, e
 	if !to.Wait {
 		return c.ping(ctx, to)
 	}
-	err = whileAgentIsAway(ctx, func() error {
+	err = retryWhileUnreachable(ctx, func() error {
 		pong, err = c.ping(ctx, to)
 		if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeUnreachable {
 			f.Outcome = api.NotDelivered // a ping is always safe to repeat

@@ -51,7 +51,7 @@ func messagePath(id string) string {
 func (c *Client) OutboxShow(ctx context.Context, id string) (e api.OutboxEntry, err error) {
 	err = c.Call(ctx, "", http.MethodGet, messagePath(id), nil, nil, &e)
 	if e.Behind == "" {
-		e.Behind = releasedBehind(e)
+		e.Behind = legacyBehind(e)
 	}
 	return e, err
 }

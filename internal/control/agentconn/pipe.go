@@ -15,7 +15,7 @@ import (
 )
 
 // Pipe joins in and out to a stream. It may return while a Read of in is under way.
-func (c *Client) Pipe(ctx context.Context, to api.SendOptions, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error {
+func (c *Client) Pipe(ctx context.Context, to api.SendOptions, within time.Duration, in io.ReadCloser, out io.Writer, started func(node string)) error {
 	q := to.Query()
 	q.Set(api.ParamTimeout, max(within, 0).String())
 	u := url.URL{Scheme: "http", Host: "parley", Path: api.PathPipe, RawQuery: q.Encode()}
@@ -46,7 +46,7 @@ func (c *Client) Pipe(ctx context.Context, to api.SendOptions, within time.Durat
 	if resp.StatusCode != http.StatusOK {
 		return c.fault(resp, "")
 	}
-	begun(resp.Header.Get(api.HeaderNode))
+	started(resp.Header.Get(api.HeaderNode))
 	if _, err := io.Copy(&pipeOut{out}, resp.Body); err != nil {
 		if failed, ok := errors.AsType[*outError](err); ok {
 			return api.NewFault(api.CodeInternal, "", "cannot write the received data: "+failed.err.Error(), failed.err)

@@ -18,8 +18,8 @@ const MaxCalls = 1024
 // defaultTimeout is that of a frame that names none.
 const defaultTimeout = 5 * time.Second
 
-// helloTime is how long a silent agent has to answer a hello, before a Pipeline takes it for frozen.
-const helloTime = 5 * time.Second
+// helloTimeout is how long a silent agent has to answer a hello, before a Pipeline takes it for frozen.
+const helloTimeout = 5 * time.Second
 
 // Pipeline sends many messages over one session, without waiting for their results.
 //
@@ -33,7 +33,7 @@ type Pipeline struct {
 
 	results chan Result
 	closed  chan struct{}
-	ended   error // why results is closed
+	readErr error // why results is closed
 }
 
 // Result is the answer to a call or a flush, or the fault of a quiet message.
@@ -50,11 +50,11 @@ type Result struct {
 // Errors: ErrNoSessions, *api.Fault.
 func (c *Client) OpenPipeline(ctx context.Context, timeout time.Duration) (*Pipeline, error) {
 	p := &Pipeline{client: c, timeout: timeout, results: make(chan Result, MaxCalls), closed: make(chan struct{})}
-	opening, cancelOpening := context.WithTimeout(ctx, timeout+helloTime)
+	opening, cancelOpening := context.WithTimeout(ctx, timeout+helloTimeout)
 	defer cancelOpening()
 	waiting, cancelWaiting := context.WithTimeout(ctx, timeout)
 	defer cancelWaiting()
-	err := whileAgentIsAway(waiting, func() (err error) {
+	err := retryWhileUnreachable(waiting, func() (err error) {
 		p.session, err = c.openSession(opening)
 		if f, ok := errors.AsType[*api.Fault](err); ok {
 			f.Outcome = api.NotDelivered
@@ -110,13 +110,13 @@ func (p *Pipeline) Results() <-chan Result { return p.results }
 
 // Lost returns the fault of each message that has no Result when Results is closed.
 func (p *Pipeline) Lost() error {
-	if f, ok := errors.AsType[*api.Fault](p.ended); ok {
+	if f, ok := errors.AsType[*api.Fault](p.readErr); ok {
 		return api.NewFault(f.Code, api.Unknown, fmt.Sprintf("the agent closed the session (%s): %s", api.Unknown, f.Message), f)
 	}
-	if errors.Is(p.ended, os.ErrDeadlineExceeded) {
-		return p.client.frozen(p.ended, api.Unknown)
+	if errors.Is(p.readErr, os.ErrDeadlineExceeded) {
+		return p.client.frozen(p.readErr, api.Unknown)
 	}
-	return p.client.unreachable(context.Background(), p.ended, api.Unknown)
+	return p.client.unreachable(context.Background(), p.readErr, api.Unknown)
 }
 
 // Close ends the session, and drops what is not written yet.
@@ -132,15 +132,15 @@ func (p *Pipeline) read() {
 	frames := frame.NewReader(readerFunc(p.readUnlessFrozen))
 	var f frame.FromAgent
 	for {
-		p.ended = frames.ReadAgent(&f)
-		if p.ended != nil {
+		p.readErr = frames.ReadAgent(&f)
+		if p.readErr != nil {
 			return
 		}
 		if f.Type != frame.TypeResult && f.Type != frame.TypeFault {
 			continue
 		}
 		if f.Ref.IsZero() && f.Number == 0 {
-			p.ended = FaultIn(&f)
+			p.readErr = FaultIn(&f)
 			return
 		}
 		select {
@@ -161,7 +161,7 @@ func (p *Pipeline) readUnlessFrozen(b []byte) (int, error) {
 		return n, err
 	}
 	s.send(&frame.FromClient{Type: frame.TypeHello})
-	_ = s.conn.SetReadDeadline(time.Now().Add(helloTime))
+	_ = s.conn.SetReadDeadline(time.Now().Add(helloTimeout))
 	return s.in.Read(b)
 }
 

@@ -56,22 +56,22 @@ func (r *Receiver) Report(ctx context.Context, listenerID string, report api.Lis
 	return nil
 }
 
-// brokenOff is the warning for a stream without its last frame. No count fits into a connection that is full.
-const brokenOff = "messages may have been missed: the agent exited before this subscriber had read them all; after a graceful shutdown, the agent's last log line gives the count"
+// truncatedWarning is the warning for a stream without its last frame. No count fits into a connection that is full.
+const truncatedWarning = "messages may have been missed: the agent exited before this subscriber had read them all; after a graceful shutdown, the agent's last log line gives the count"
 
 func (r *Receiver) events(ctx context.Context, kind string, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return func(yield func(api.ListenerEvent, error) bool) {
 		s, err := r.client.openSession(ctx)
 		switch {
 		case err == ErrNoSessions:
-			r.releasedEvents(ctx, kind, opts, yield)
+			r.legacyEvents(ctx, kind, opts, yield)
 			return
 		case err == nil:
 			a := attach(s, kind, opts)
 			r.attached.Store(a)
 			err = a.run(ctx, func(ev api.ListenerEvent) bool { return yield(ev, nil) })
-			isBrokenOff := err != nil && a.isAttached && !errors.As(err, new(*api.Fault))
-			if isBrokenOff && kind == frame.TypeSubscribe && !opts.Answer && !yield(api.ListenerEvent{Type: api.ListenerWarning, Warning: brokenOff}, nil) {
+			isTruncated := err != nil && a.isAttached && !errors.As(err, new(*api.Fault))
+			if isTruncated && kind == frame.TypeSubscribe && !opts.Answer && !yield(api.ListenerEvent{Type: api.ListenerWarning, Warning: truncatedWarning}, nil) {
 				return
 			}
 		}

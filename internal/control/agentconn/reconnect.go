@@ -13,31 +13,31 @@ import (
 
 // Pauses between attempts to reach the agent. An attempt at a local socket costs little, so they stay short.
 const (
-	minPause = 50 * time.Millisecond
-	maxPause = 250 * time.Millisecond
+	minRetryDelay = 50 * time.Millisecond
+	maxRetryDelay = 250 * time.Millisecond
 )
 
 // Reconnect calls try until it returns false or ctx ends, and returns the last error of try.
 // The pause between attempts grows. try calls connected once the agent has accepted it, which
 // makes the next pause a short one again.
 func Reconnect(ctx context.Context, try func(connected func()) (again bool, err error)) error {
-	pause := await.Backoff{Min: minPause, Max: maxPause}
+	backoff := await.Backoff{Min: minRetryDelay, Max: maxRetryDelay}
 	for {
-		again, err := try(pause.Reset)
-		if !again || !pause.Sleep(ctx) {
+		again, err := try(backoff.Reset)
+		if !again || !backoff.Sleep(ctx) {
 			return err
 		}
 	}
 }
 
-// whileAgentIsAway repeats try until ctx ends, as long as it fails because the agent is not
+// retryWhileUnreachable repeats try until ctx ends, as long as it fails because the agent is not
 // running or is stopping. It never repeats a message that may have been delivered.
-func whileAgentIsAway(ctx context.Context, try func() error) error {
+func retryWhileUnreachable(ctx context.Context, try func() error) error {
 	err := Reconnect(ctx, func(func()) (bool, error) {
 		err := try()
-		return isAway(err), err
+		return isRetryable(err), err
 	})
-	if isAway(err) {
+	if isRetryable(err) {
 		return api.NewFault(api.CodeUnreachable, api.NotDelivered, "gave up waiting for the local agent: "+err.Error(), err)
 	}
 	return err
@@ -47,7 +47,7 @@ func whileAgentIsAway(ctx context.Context, try func() error) error {
 // shutting down is not ready either, so the wait then ends with an error when it exits. waiting, which may be nil,
 // receives each report of an agent that is not ready.
 func (c *Client) AwaitReady(ctx context.Context, waiting func(api.Info)) (api.Info, error) {
-	pause := await.Backoff{Min: minPause, Max: time.Second}
+	backoff := await.Backoff{Min: minRetryDelay, Max: time.Second}
 	for {
 		info, err := c.Info(ctx)
 		if err != nil || !info.NotReady {
@@ -56,7 +56,7 @@ func (c *Client) AwaitReady(ctx context.Context, waiting func(api.Info)) (api.In
 		if waiting != nil {
 			waiting(info)
 		}
-		if !pause.Sleep(ctx) {
+		if !backoff.Sleep(ctx) {
 			return info, ctx.Err()
 		}
 	}
@@ -68,14 +68,14 @@ func IsUnreachable(err error) bool {
 	return ok && f.Code == api.CodeUnreachable
 }
 
-func isAway(err error) bool {
+func isRetryable(err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)
 	return ok && f.Code == api.CodeUnreachable && f.Outcome == api.NotDelivered
 }
 
 // AwaitAgent is socket.Choose that waits until the agent accepts connections, or ctx ends.
 func AwaitAgent(ctx context.Context, given, name string) (path string, err error) {
-	err = whileAgentIsAway(ctx, func() error {
+	err = retryWhileUnreachable(ctx, func() error {
 		path, err = socket.Choose(given, name)
 		if f, ok := errors.AsType[*api.Fault](err); ok {
 			return api.NewFault(f.Code, api.NotDelivered, f.Message, err)

@@ -22,7 +22,7 @@ func TestWaitRepeatsOnlyUndeliveredMessages(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
 			tries := 0
-			err := whileAgentIsAway(ctx, func() error {
+			err := retryWhileUnreachable(ctx, func() error {
 				if tries++; tries < 3 {
 					return away
 				}

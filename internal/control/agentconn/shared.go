@@ -16,8 +16,8 @@ import (
 // maxWaits is the agent's limit on calls that wait for a job, which are outside of a session's window.
 const maxWaits = 8192
 
-// closeTime limits how long a session that is being closed tries to write its last frames.
-const closeTime = 50 * time.Millisecond
+// closeTimeout limits how long a session that is being closed tries to write its last frames.
+const closeTimeout = 50 * time.Millisecond
 
 // SharedSession carries the concurrent calls and streams of a client over one connection. It is safe for concurrent use.
 //
@@ -30,7 +30,7 @@ type SharedSession struct {
 	conn   *session
 
 	window, waits *window
-	answerTurn    chan struct{} // a lock; see Stream.AwaitCapacity
+	answerLock    chan struct{} // a lock; see Stream.AwaitCapacity
 
 	ended chan struct{} // closed after the last frame has been dispatched
 
@@ -47,7 +47,7 @@ var errGoodbye = errors.New("the agent has shut down")
 func newSharedSession(c *Client, open context.Context, conn *session) *SharedSession {
 	limits := conn.welcome.Limits
 	s := &SharedSession{
-		client: c, open: open, conn: conn, ended: make(chan struct{}), answerTurn: make(chan struct{}, 1),
+		client: c, open: open, conn: conn, ended: make(chan struct{}), answerLock: make(chan struct{}, 1),
 		window: newWindow(load{limits.Calls, limits.Window}), waits: newWindow(load{maxWaits, math.MaxInt}),
 		calls: make(map[uint64]*call), streams: make(map[uint64]*Stream),
 	}
@@ -58,7 +58,7 @@ func newSharedSession(c *Client, open context.Context, conn *session) *SharedSes
 func (s *SharedSession) hasEnded() bool { return await.IsClosed(s.ended) }
 
 func (s *SharedSession) close() {
-	s.conn.close(closeTime)
+	s.conn.close(closeTimeout)
 	<-s.ended
 }
 

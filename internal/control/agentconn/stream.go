@@ -53,9 +53,9 @@ func (s *Stream) Send(f *frame.FromClient) {
 // take turns, and each must call done after it has sent its answer.
 func (s *Stream) AwaitCapacity(ctx context.Context) (done func()) {
 	select {
-	case s.session.answerTurn <- struct{}{}:
-		s.session.conn.awaitRoom(ctx, api.MaxMessage)
-		return func() { <-s.session.answerTurn }
+	case s.session.answerLock <- struct{}{}:
+		s.session.conn.awaitCapacity(ctx, api.MaxMessage)
+		return func() { <-s.session.answerLock }
 	case <-ctx.Done():
 		return func() {}
 	}
