@@ -53,20 +53,21 @@ func (n *Notifier) Await(mu *sync.Mutex, stop1, stop2 <-chan struct{}, ok func()
 	return true
 }
 
-// Backoff spaces retries. The pause doubles from Min to Max, and jitter shortens it by up to a quarter.
+// Backoff computes exponential retry delays. The delay doubles from Min to Max, and jitter shortens it by up to a
+// quarter.
 type Backoff struct{ Min, Max, delay time.Duration }
 
-// Delay returns the longest time that Next can return.
+// Delay returns the current delay without jitter, which is the most that the next call to Next can return.
 func (b *Backoff) Delay() time.Duration { return min(max(b.Min, b.delay), b.Max) }
 
-// Next returns the next pause.
+// Next returns the next delay, and doubles the one after it.
 func (b *Backoff) Next() time.Duration {
 	d := b.Delay()
 	b.delay = d + min(d, b.Max-d)
 	return d - rand.N(d/4+1)
 }
 
-// After returns the pause that follows so many earlier ones, and leaves b as it is.
+// After returns the delay that follows the given number of earlier delays. It does not modify b.
 func (b Backoff) After(earlier int) time.Duration {
 	b.delay = 0
 	for ; earlier > 0 && b.Delay() < b.Max; earlier-- {
@@ -75,13 +76,13 @@ func (b Backoff) After(earlier int) time.Duration {
 	return b.Next()
 }
 
-// Reset returns to the shortest pause.
+// Reset restarts the delays at Min.
 func (b *Backoff) Reset() { b.delay = 0 }
 
-// Sleep pauses, and returns false if ctx has ended.
+// Sleep waits for the next delay, and returns false if ctx is done.
 func (b *Backoff) Sleep(ctx context.Context) bool { return Sleep(ctx, b.Next()) }
 
-// Sleep waits for d, and returns false if ctx has ended.
+// Sleep waits for d, and returns false if ctx is done.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):
@@ -90,7 +91,7 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// Share returns a context that ends after that share of ctx's remaining time.
+// Share returns a context that expires after the given fraction of ctx's remaining time.
 func Share(ctx context.Context, share float64) (context.Context, context.CancelFunc) {
 	if end, ok := ctx.Deadline(); ok {
 		return context.WithTimeout(ctx, time.Duration(share*float64(time.Until(end))))
@@ -98,7 +99,8 @@ func Share(ctx context.Context, share float64) (context.Context, context.CancelF
 	return context.WithCancel(ctx)
 }
 
-// Reserve returns a context that ends reserve before ctx does, but leaves no more than that share of ctx's remaining time.
+// Reserve returns a context that expires reserve earlier than ctx. The reserved time is capped at the given fraction
+// of ctx's remaining time.
 func Reserve(ctx context.Context, reserve time.Duration, share float64) (context.Context, context.CancelFunc) {
 	if end, ok := ctx.Deadline(); ok {
 		return context.WithDeadline(ctx, end.Add(-max(min(reserve, time.Duration(share*float64(time.Until(end)))), 0)))
@@ -106,8 +108,8 @@ func Reserve(ctx context.Context, reserve time.Duration, share float64) (context
 	return context.WithCancel(ctx)
 }
 
-// Cause returns the error of a wait that ran out. It matches ctx's error and cause.
-// If ctx has not ended, a separate deadline has passed.
+// Cause returns the error for an interrupted wait, which matches both ctx.Err and the cause of ctx. If ctx is not
+// done, it assumes that a separate deadline has passed.
 func Cause(ctx context.Context) error {
 	err, cause := ctx.Err(), context.Cause(ctx)
 	switch {

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// ByteSemaphore shares a number of bytes among messages, in the order of their requests. A message that exceeds the
-// limit is admitted when no other holds any bytes. Sockets use it for received messages, and streams for messages
-// that are larger than their window. It is safe for concurrent use.
+// ByteSemaphore is a FIFO semaphore that limits the memory used by messages. A message larger than the limit is
+// admitted when no other message holds any bytes. Sockets use it for received messages, and streams for messages that
+// are larger than their window. It is safe for concurrent use.
 type ByteSemaphore struct {
 	limit int
 
@@ -27,10 +27,8 @@ type Claim struct {
 // IsGranted reports whether the claim holds its bytes. c may be nil.
 func (c *Claim) IsGranted() bool { return c != nil && IsClosed(c.Granted) }
 
-// NewByteSemaphore returns a semaphore of limit bytes.
 func NewByteSemaphore(limit int) *ByteSemaphore { return &ByteSemaphore{limit: limit} }
 
-// Limit returns the size of the semaphore.
 func (s *ByteSemaphore) Limit() int { return s.limit }
 
 // Waiting returns the number of requests that are not granted yet.

@@ -13,12 +13,13 @@ type ServiceFetcher interface {
 	FetchServices(ctx context.Context, target, service string) error
 }
 
-// Fetched returns the result of read, which looks up target, a node or a group, in directory. After [ErrNotFetched]
-// it waits for the directory's fetch and reads again. It gives up after a few rounds, since services may keep changing.
+// Fetched returns the result of read, which looks up target, a node or a group, in directory. If read returns
+// [ErrNotFetched], Fetched waits for the directory to fetch the services and reads again. It gives up after a few
+// rounds, since services may keep changing.
 func Fetched[T any](ctx context.Context, directory ServiceFetcher, target string, read func() (T, error)) (T, error) {
 	result, err := read()
 	for round := 0; round < 3 && errors.Is(err, ErrNotFetched); round++ {
-		_ = directory.FetchServices(ctx, target, "") // read says what is still missing
+		_ = directory.FetchServices(ctx, target, "") // read reports anything that is still missing
 		result, err = read()
 	}
 	return result, err

@@ -4,31 +4,29 @@ import "sync/atomic"
 
 // Mutex is a lock whose holder may wait for a timer, the network or a handler. The zero value is unlocked.
 //
-// The clock of a testing/synctest bubble stands still while a goroutine waits for a sync.Mutex, so such a
-// holder would never go on. The waiters of this lock wait on a channel, which lets the clock advance.
-// It is not fair, and not for hot paths.
+// The clock of a testing/synctest bubble does not advance while a goroutine waits for a sync.Mutex, so such a holder
+// would deadlock. Goroutines wait for this Mutex on a channel instead, which lets the clock advance. It is not fair,
+// and is not meant for hot paths.
 type Mutex struct {
 	held     atomic.Bool
 	released Notifier
 }
 
-// Lock waits until the caller holds m.
 func (m *Mutex) Lock() {
 	for !m.held.CompareAndSwap(false, true) {
 		released := m.released.Next()
-		if m.held.Load() { // an Unlock before Next has notified nobody
+		if m.held.Load() { // check again, because an Unlock before Next would not close the channel
 			<-released
 		}
 	}
 }
 
-// Unlock releases m.
 func (m *Mutex) Unlock() {
 	m.held.Store(false)
 	m.released.Notify()
 }
 
-// Once is a sync.Once whose function may wait as the holder of a [Mutex] may.
+// Once is like sync.Once, but is built on [Mutex], so its function may wait for simulated time.
 type Once struct {
 	mu   Mutex
 	done bool

@@ -2,14 +2,15 @@ package await
 
 import "sync"
 
-// TaskGroup owns goroutines: it starts them until it is closed, and waits for all. The zero value is ready to use.
+// TaskGroup tracks goroutines so that their owner can wait for them. Once it is closed, it starts no more. The zero
+// value is ready to use.
 type TaskGroup struct {
 	mu     sync.Mutex
 	closed bool
 	wg     sync.WaitGroup
 }
 
-// Start runs fn in a goroutine and reports whether the group still took it.
+// Start runs fn in a goroutine. It returns false, without running fn, if the group is closed.
 func (g *TaskGroup) Start(fn func()) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -20,7 +21,7 @@ func (g *TaskGroup) Start(fn func()) bool {
 	return true
 }
 
-// Enter is Start for work on the caller's goroutine. If it returns true, Leave must follow.
+// Enter is like Start for work on the caller's goroutine. If it returns true, the caller must call Leave.
 func (g *TaskGroup) Enter() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -31,7 +32,7 @@ func (g *TaskGroup) Enter() bool {
 	return true
 }
 
-// Leave ends the work of Enter.
+// Leave marks the work that Enter registered as finished.
 func (g *TaskGroup) Leave() { g.wg.Done() }
 
 // Close makes Start and Enter fail from now on.
@@ -41,5 +42,5 @@ func (g *TaskGroup) Close() {
 	g.closed = true
 }
 
-// Wait returns when all have ended. The group must be closed.
+// Wait blocks until all tasks have finished. The group must be closed first.
 func (g *TaskGroup) Wait() { g.wg.Wait() }

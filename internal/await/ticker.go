@@ -2,12 +2,12 @@ package await
 
 import "time"
 
-// AlignedTicker computes tick times from a common origin, so that loops whose periods are multiples of each other wake
-// up together. Each wake-up of an idle process costs several context switches, however little it does. It has no timer
-// of its own.
+// AlignedTicker computes tick times from a common origin, so that loops whose periods are multiples of each other
+// wake up together. Each wake-up of an idle process costs several context switches, however little it does. An
+// AlignedTicker only computes times; it has no timer.
 type AlignedTicker struct{ origin time.Time }
 
-// NewAlignedTicker returns an AlignedTicker that is in step with a ticker that was started just now.
+// NewAlignedTicker returns an AlignedTicker whose origin is the current time.
 func NewAlignedTicker() AlignedTicker { return AlignedTicker{time.Now()} }
 
 // After returns the first multiple of period that is later than t.

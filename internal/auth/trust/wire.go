@@ -17,55 +17,56 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// Protocol is the ALPN protocol of a greeting. Each message is its length in four bytes, big endian, and JSON:
+// Protocol is the ALPN protocol of a greeting. Each message is a four-byte big-endian length followed by JSON:
 //
 //	caller: hello
-//	other:  answer
-//	caller: update, if the other lacks something
-//	other:  answer, with only what it knows now
+//	peer:   answer
+//	caller: update, if the peer lacks something
+//	peer:   answer, with only its new knowledge
 //
-// A caller that is refused may send the update too (admit.go), and then greets again.
+// A caller that is rejected may also send the update (admit.go), and then greets again.
 const Protocol = "parley/greeting"
 
-// legacyProtocol is the one that releases without greetings choose.
+// legacyProtocol is the ALPN protocol that releases without greetings select.
 const legacyProtocol = "parley/certified"
 
-// hello goes to a node that is not authenticated yet, and has nothing secret.
+// hello starts a greeting. It is sent before the peer is authenticated, so it contains no secrets.
 type hello struct {
 	Knows    knowledge  `json:"knows"`
-	Register bool       `json:"register,omitempty"` // send all of it, and not only what the check of passes needs
+	Register bool       `json:"register,omitempty"` // request the whole register, not only its essential entries
 	Renew    *renewal   `json:"renew,omitempty"`
 	Leaves   *leafQuery `json:"leaves,omitempty"`
 	Follower bool       `json:"follower,omitempty"` // withhold a large change; see lead.go
 
-	// These options of the caller are not sent.
+	// The remaining fields are local options, and are not sent.
 	publishes      bool // see update.Published
-	offersRegister bool // the update is sent even if it has only entries of the register
-	avoidsDeltas   bool // one has failed
-	isRepeated     bool // it accepts a large change even if another greeting leads
+	offersRegister bool // send the update even if it contains only register entries
+	avoidsDeltas   bool // a delta has failed, so use whole editions
+	isRepeated     bool // accept a large change even if another greeting is the leader
 }
 
-// renewal asks for a pass.
+// renewal is a request for a node certificate.
 type renewal struct {
-	Clock int64  `json:"clock"`         // of the node that will use it, in Unix seconds
-	For   []byte `json:"for,omitempty"` // that node's certificate, if the caller passes its request on
+	Clock int64  `json:"clock"`         // current time on the requesting node, in Unix seconds
+	For   []byte `json:"for,omitempty"` // that node's certificate, if the caller is forwarding its request
 }
 
-// knowledge describes what a node has.
+// knowledge summarizes a node's charter and revocation lists, so that a peer can tell what it lacks.
 type knowledge struct {
 	Charter  charter.Summary `json:"charter,omitempty"`
-	Lists    []byte          `json:"lists,omitempty"` // their hash
+	Lists    []byte          `json:"lists,omitempty"` // hash of the published revocation lists
 	LacksKey bool            `json:"lacks_key,omitempty"`
 
 	// Release 0.4 omits these fields, and gets whole editions.
 	Deltas bool         `json:"deltas,omitempty"` // the node accepts a charter.Delta
-	Former []charter.ID `json:"former,omitempty"` // the start of the digests of its latest earlier charters
+	Former []charter.ID `json:"former,omitempty"` // digest prefixes of the node's most recent earlier charters
 }
 
-// maxFormer is the length of knowledge.Former. A node that is further behind sends its outdated edition in vain.
+// maxFormer is the maximum length of knowledge.Former. A peer that is further behind needlessly sends its outdated
+// edition.
 const maxFormer = 4
 
-// agrees reports whether both have the same revocations.
+// agrees reports whether both nodes have the same revocations.
 func (k knowledge) agrees(other knowledge) bool {
 	return k.Charter.SameCharter(other.Charter) && bytes.Equal(k.Lists, other.Lists)
 }
@@ -75,39 +76,41 @@ func hashOf(lists []byte) []byte {
 	return sum[:]
 }
 
-// update is what the receiver lacks. All of it is signed, or named by something signed.
+// update contains what the receiver lacks. Everything in it is signed, or is identified by a digest in something
+// signed.
 type update struct {
 	charter.Bundle
 	Lists []byte `json:"lists,omitempty"`
 
-	// Published means that the sender brings the edition to every member, so the receiver need not spread it.
+	// Published means that the sender delivers the edition to every member, so the receiver need not broadcast it.
 	Published bool `json:"published,omitempty"`
 }
 
 type answer struct {
-	Refusal  *Refusal         `json:"refusal,omitempty"` // of the caller, of its renewal, or of its update
+	Refusal  *Refusal         `json:"refusal,omitempty"` // why the caller, its renewal or its update was rejected
 	Knows    *knowledge       `json:"knows,omitempty"`   // nil if no update is wanted
 	Update   update           `json:"update"`
 	NodeCert []byte           `json:"pass,omitempty"`
 	Members  []netip.AddrPort `json:"members,omitempty"`
-	Gossip   GossipKey        `json:"gossip,omitzero"`  // which the node sends with
+	Gossip   GossipKey        `json:"gossip,omitzero"`  // the key that the answering node sends with
 	Leaves   *leafReport      `json:"leaves,omitempty"` // nil from release 0.4
 
-	// Withheld means that the answer is only this, because of hello.Follower.
+	// Withheld means that the rest of the answer was omitted because of hello.Follower.
 	Withheld bool `json:"withheld,omitempty"`
 
-	// Uptime is told to members. It is zero from release 0.4, which does not enforce the withdrawal of a pattern.
+	// Uptime is sent only to members. It is zero from release 0.4, which does not enforce the withdrawal of a
+	// pattern.
 	Uptime time.Duration `json:"uptime,omitempty"`
 }
 
-// asksForOffer reports whether the answer is to a caller that is no member, and may send an update all the same.
-// It is only for this release's own answers, which tell each member the uptime.
+// asksForOffer reports whether a rejects a non-member but invites it to send an update. It is valid only for answers
+// that this node built, because it relies on Uptime being set for every member.
 func (a answer) asksForOffer() bool { return a.Knows != nil && a.Uptime == 0 }
 
-// Refusal is another node's reason.
+// Refusal is a peer's reason for rejecting a request.
 type Refusal struct {
 	Reason string `json:"reason"`
-	Final  bool   `json:"final,omitempty"` // no node that knows as much would say otherwise, now or later
+	Final  bool   `json:"final,omitempty"` // retrying is useless: any node with the same charter would also reject it
 
 	// Busy means that the issuers have not responded in time.
 	Busy bool `json:"busy,omitempty"`
@@ -119,15 +122,17 @@ type Refusal struct {
 func (r *Refusal) Error() string { return fmt.Sprintf("reports %.400q", r.Reason) }
 
 const (
-	// smallMessage limits a hello. A larger message needs room in the budget of the node that answers.
+	// smallMessage is the size limit of a hello. A larger message must reserve memory from the answering node's
+	// budget.
 	smallMessage = 16 << 10
 
-	// A greeting fails if a piece of a message takes longer than chunkTimeout. So a thin link is no failure.
+	// Messages are transferred in chunks, and a greeting fails if one chunk takes longer than chunkTimeout. This
+	// tolerates a low-bandwidth link.
 	chunkSize    = 16 << 10
 	chunkTimeout = 15 * time.Second
 
-	// At that pace a thief could take hours. So a caller gives up after maxGreeting, or after briefGreeting if it
-	// can ask another node instead.
+	// A malicious peer could stretch a greeting for hours at that rate, so a caller gives up after maxGreeting, or
+	// after briefGreeting if it can ask another node instead.
 	maxGreeting   = 5 * time.Minute
 	briefGreeting = 2 * chunkTimeout
 )
@@ -140,7 +145,7 @@ var (
 // channel carries the messages of one greeting.
 type channel struct {
 	conn    net.Conn
-	reserve func(size int) bool // until the greeting ends; nil: there is room
+	reserve func(size int) bool // reserves memory until the greeting is over; nil means no limit
 }
 
 func (c channel) reserveMemory(size int) bool {
@@ -186,7 +191,7 @@ func (c channel) receive(message any, limit uint32) error {
 	return charter.Decode(body.Bytes(), message)
 }
 
-// IsGreeting reports whether a connection has agreed on Protocol.
+// IsGreeting reports whether conn has negotiated Protocol.
 func IsGreeting(conn net.Conn) bool {
 	c, ok := conn.(*tls.Conn)
 	return ok && c.ConnectionState().NegotiatedProtocol == Protocol

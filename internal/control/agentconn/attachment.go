@@ -16,18 +16,18 @@ import (
 // attachment turns the frames of a session into the events of one listener or subscription.
 type attachment struct {
 	session *session
-	answers bool   // the reader answers at any time, and keeps the messages until then
-	name    string // begins the IDs that are made here
+	answers bool   // the consumer may answer later, so messages must outlive the next frame
+	name    string // prefix of locally generated message IDs
 
 	isAttached bool
 	messages   int
-	message    api.Message // of the latest event, unless answers
+	message    api.Message // reused for each event, unless answers is set
 }
 
-// attachmentRef is the ref of the one attachment of a session.
+// attachmentRef is the ref of a session's only attachment.
 var attachmentRef = frame.NumberRef(0)
 
-// attach asks for a listener or a subscription.
+// attach starts a listener or a subscription on s.
 func attach(s *session, kind string, opts api.ListenOptions) *attachment {
 	if !opts.Answer {
 		opts.Slots = 0
@@ -36,7 +36,7 @@ func attach(s *session, kind string, opts api.ListenOptions) *attachment {
 	return &attachment{session: s, answers: opts.Answer, name: rand.Text()[:8]}
 }
 
-// answer may be called concurrently with run.
+// answer sends the answer for a message. It may be called concurrently with run.
 func (a *attachment) answer(seq uint64, answer api.Answer) {
 	kind := frame.TypeAnswer
 	if seq == api.SeqDrain {
@@ -50,7 +50,7 @@ func (a *attachment) answer(seq uint64, answer api.Answer) {
 
 var errUnwanted = errors.New("no further events are wanted")
 
-// run yields events until the last one, an error or the end of ctx, and closes the session.
+// run yields events until the stream ends, an error occurs or ctx is done, and then closes the session.
 func (a *attachment) run(ctx context.Context, yield func(api.ListenerEvent) bool) error {
 	s := a.session
 	defer s.close(grace)
@@ -85,7 +85,7 @@ func (a *attachment) run(ctx context.Context, yield func(api.ListenerEvent) bool
 	}
 }
 
-// event returns the event for f. It has no Type if there is none.
+// event converts a frame to an event. The event's Type is empty if the frame produces none.
 func (a *attachment) event(f *frame.FromAgent) (ev api.ListenerEvent, err error) {
 	switch f.Type {
 	case frame.TypeAttached:
@@ -101,7 +101,7 @@ func (a *attachment) event(f *frame.FromAgent) (ev api.ListenerEvent, err error)
 		if !a.isAttached || f.Ref.IsZero() {
 			return ev, FaultIn(f)
 		}
-		ev = api.ListenerEvent{Type: api.ListenerWarning, Warning: FaultIn(f).Message} // about an answer or a report
+		ev = api.ListenerEvent{Type: api.ListenerWarning, Warning: FaultIn(f).Message} // the fault concerns one answer or report
 	case frame.TypeEnd:
 		if f.Error != nil {
 			return ev, FaultIn(f)
@@ -119,7 +119,7 @@ func (a *attachment) messageEvent(f *frame.FromAgent) api.ListenerEvent {
 		f.Message.Body = bytes.Clone(f.Message.Body)
 	}
 	*m = f.Message
-	// A streaming subscription leaves these to its reader.
+	// The agent omits these fields for a streaming subscription.
 	if m.Time.IsZero() {
 		m.Time = time.Now()
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// Audience lists the nodes that a query is for. With to.Wait it outlasts a restart of the agent.
+// Audience lists the nodes that a query addresses. With to.Wait, it keeps retrying while the agent restarts.
 func (c *Client) Audience(ctx context.Context, to api.SendOptions) (a api.Audience, err error) {
 	if !to.Wait {
 		return c.audience(ctx, to)
@@ -27,7 +27,7 @@ func (c *Client) audience(ctx context.Context, to api.SendOptions) (a api.Audien
 		a, err = c.legacyAudience(ctx, to)
 	}
 	if f, ok := errors.AsType[*api.Fault](err); ok {
-		f.Outcome = api.NotDelivered // the agent omits it, because this call has no message
+		f.Outcome = api.NotDelivered // the agent omits the outcome, because this call carries no message
 	}
 	return a, err
 }

@@ -27,13 +27,13 @@ type Client struct {
 	Reserve time.Duration
 
 	path     func() string
-	language string // empty for a command
+	language string // the client library's language; empty for a command
 	dial     func(context.Context) (net.Conn, error)
 	http     *http.Client
 }
 
-// New returns a client of the agent whose socket is at path. It connects with the
-// first call, and follows a socket that has moved after a logout.
+// New returns a client for the agent whose socket is at path. It connects on the first call, and finds the socket
+// again if it has moved after a logout.
 func New(path string) *Client {
 	c := &Client{path: func() string { return path }, dial: socket.Dialer(path), Grace: grace}
 	c.http = &http.Client{Transport: &http.Transport{
@@ -44,7 +44,7 @@ func New(path string) *Client {
 			}
 			return &clientConn{Conn: conn, closed: make(chan struct{})}, nil
 		},
-		ExpectContinueTimeout: math.MaxInt64, // see heldBody; the call's context ends the wait
+		ExpectContinueTimeout: math.MaxInt64, // see heldBody; the call's context limits the wait
 		DisableCompression:    true,
 		MaxIdleConnsPerHost:   64,
 		IdleConnTimeout:       30 * time.Second,
@@ -54,14 +54,13 @@ func New(path string) *Client {
 
 var _ api.Agent = (*Client)(nil)
 
-// Path is the socket's path.
 func (c *Client) Path() string { return c.path() }
 
 // Close drops idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// WaitGone waits until the agent has released its socket, so that another agent can use it.
-// It returns a *Fault if ctx ends first.
+// WaitGone waits until the agent has released its socket, so that another agent can use it. It returns a *Fault if
+// ctx is done first.
 func (c *Client) WaitGone(ctx context.Context) error {
 	c.Close() // the agent waits for idle connections
 	tick := time.NewTicker(10 * time.Millisecond)
@@ -78,13 +77,11 @@ func (c *Client) WaitGone(ctx context.Context) error {
 	}
 }
 
-// Info describes the agent.
 func (c *Client) Info(ctx context.Context) (info api.Info, err error) {
 	err = c.Call(ctx, "", http.MethodGet, api.PathInfo, nil, nil, &info)
 	return info, err
 }
 
-// Members lists the nodes.
 func (c *Client) Members(ctx context.Context) (members []api.Member, err error) {
 	err = c.Call(ctx, "", http.MethodGet, api.PathMembers, nil, nil, &members)
 	return members, err
@@ -100,18 +97,18 @@ func (c *Client) Forget(ctx context.Context, names []string) ([]string, error) {
 	return PostJSON[[]string](ctx, c, api.PathForget, names)
 }
 
-// Reload makes the agent read its files again, and waits until new handlers serve.
+// Reload makes the agent read its files again, and waits until the new handlers are serving.
 func (c *Client) Reload(ctx context.Context, opts api.ReloadOptions) (api.Reload, error) {
 	return PostJSON[api.Reload](ctx, c, api.PathReload, opts)
 }
 
-// Leave makes the agent leave the cluster and end.
+// Leave makes the agent leave the cluster and exit.
 func (c *Client) Leave(ctx context.Context) error {
 	_, err := c.LeaveWithBacklog(ctx)
 	return err
 }
 
-// LeaveWithBacklog is Leave that also returns what remains on the agent's disk.
+// LeaveWithBacklog is like Leave, but also returns what remains in the agent's outbox.
 func (c *Client) LeaveWithBacklog(ctx context.Context) (remains api.OutboxContents, err error) {
 	err = c.Call(ctx, "", http.MethodPost, api.PathLeave, nil, nil, &remains)
 	return remains, err
@@ -132,28 +129,28 @@ func (c *Client) Revocations(ctx context.Context, p api.Publication) (api.Public
 	return PostJSON[api.PublicationReport](ctx, c, api.PathRevocations, p)
 }
 
-// Events yields the changes of the cluster until ctx ends.
+// Events yields cluster events until ctx is done.
 func (c *Client) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	return StreamOf[api.Event](ctx, c, http.MethodGet, api.PathEvents, nil)
 }
 
-// OpenEvents is Events that reports whether the subscription has started. The caller must cancel ctx.
+// OpenEvents is like Events, but returns an error if the subscription cannot be started. The caller must cancel ctx.
 func (c *Client) OpenEvents(ctx context.Context) (iter.Seq2[api.Event, error], error) {
 	return openStream[api.Event](ctx, c, http.MethodGet, api.PathEvents, nil)
 }
 
-// Providers yields the nodes that offer service, until ctx ends.
+// Providers yields the nodes that offer service, until ctx is done.
 func (c *Client) Providers(ctx context.Context, service string) iter.Seq2[api.Providers, error] {
 	return StreamOf[api.Providers](ctx, c, http.MethodGet, api.PathProviders, url.Values{api.ParamService: {service}})
 }
 
-// Lookup says where node offers service.
+// Lookup returns the endpoint at which node offers service.
 func (c *Client) Lookup(ctx context.Context, node, service string) (at api.Provider, err error) {
 	err = c.Call(ctx, "", http.MethodGet, api.PathLookup, url.Values{api.ParamNode: {node}, api.ParamService: {service}}, nil, &at)
 	return at, err
 }
 
-// Offer makes the agent's node offer o until ctx ends.
+// Offer makes the agent's node offer o until ctx is done.
 func (c *Client) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, error] {
 	q := url.Values{api.ParamSession: {o.Session}, api.ParamService: {o.Service}, api.ParamEndpoint: {o.Endpoint}}
 	if o.Shared {
@@ -167,7 +164,7 @@ func (c *Client) Groups(ctx context.Context, group string) ([]api.GroupMember, e
 	return PostJSON[[]api.GroupMember](ctx, c, api.PathGroups, group)
 }
 
-// Subscribe yields the events of a subscription until ctx ends.
+// Subscribe yields the events of a subscription until ctx is done.
 func (c *Client) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return c.events(ctx, api.PathSubscribe, opts)
 }

@@ -18,13 +18,14 @@ import (
 // Agents up to 0.3 ignore unknown parameters. If that would change the meaning of a call, the call uses a separate
 // path, which those agents reject.
 
-// ErrOldAgent is the cause of a fault for a call that the agent's release does not have.
+// ErrOldAgent is the cause of a fault for a call that the agent's release does not support.
 var ErrOldAgent = errors.New("the agent runs an older release")
 
-// ErrNoSessions says that the agent is of a release without the client protocol.
+// ErrNoSessions means that the agent's release does not support the client protocol.
 var ErrNoSessions = errors.New("the agent runs an older release, which does not support sessions")
 
-// explainOldAgent rewords the fault with which an agent rejects an unknown path, and returns any other err as it is.
+// explainOldAgent replaces an "unknown route" fault with one that names the missing feature. It returns any other
+// error unchanged.
 func (c *Client) explainOldAgent(err error, outcome, lacks string) error {
 	if !isUnknownRoute(err) {
 		return err
@@ -33,8 +34,9 @@ func (c *Client) explainOldAgent(err error, outcome, lacks string) error {
 	return api.NewFault(api.CodeUsage, outcome, message, ErrOldAgent)
 }
 
-// dropCommandAdvice removes advice about flags from a fault for a client library. An agent that ignores
-// api.HeaderLanguage words its advice for commands, and only such a fault has a Reason.
+// dropCommandAdvice removes advice about command-line flags from a fault that is meant for a client library. An older
+// agent ignores api.HeaderLanguage and always words its advice for commands. Only such an agent's faults have a
+// Reason.
 func (c *Client) dropCommandAdvice(f *api.Fault) *api.Fault {
 	if c.language != "" && f.Reason != "" {
 		return f.WithAdvice(api.Advice{})
@@ -42,7 +44,7 @@ func (c *Client) dropCommandAdvice(f *api.Fault) *api.Fault {
 	return f
 }
 
-// jobOptions names the options that an agent without jobs lacks.
+// jobOptions lists the options that an agent without job support lacks, as the caller spells them.
 func (c *Client) jobOptions() string {
 	words := api.CommandLine
 	if c.language == api.LanguageGo {
@@ -68,12 +70,13 @@ func listenPath(opts api.ListenOptions) string {
 	if opts.Watch {
 		path = api.PathWatch // an older agent must reject the call, not count the copies as handled
 	} else if len(opts.Groups) > 0 || slices.ContainsFunc(opts.Topics, needsWildcardSupport) {
-		path = api.PathEnter // nor ignore the groups, nor take a star literally
+		path = api.PathEnter // an older agent must reject the call, not ignore the groups or take a * literally
 	}
 	return path
 }
 
-// needsWildcardSupport reports whether p is beyond the agents of the first release, which know only "*" and a final ".*".
+// needsWildcardSupport reports whether p is a pattern that agents of the first release cannot match. They support
+// only "*" and a trailing ".*".
 func needsWildcardSupport(p string) bool {
 	return p != "*" && strings.Contains(strings.TrimSuffix(p, ".*"), "*")
 }
@@ -104,7 +107,7 @@ func (r *Receiver) onePatternFault() *api.Fault {
 		"the agent at "+r.client.path()+" runs an older release, which accepts only one pattern; upgrade it, or run a separate subscribe for each", nil)
 }
 
-// withoutExit returns the answer for an agent that cannot pass on the exit code and output of a failed command.
+// withoutExit removes a failed command's exit code and output from a, for an agent that cannot forward them.
 func withoutExit(a api.Answer) api.Answer {
 	if a.ExitCode != 0 {
 		a.ExitCode, a.Reply = 0, nil
@@ -112,10 +115,10 @@ func withoutExit(a api.Answer) api.Answer {
 	return a
 }
 
-// restartWindow repeats broadcast.RestartWindow, which this package cannot import.
+// restartWindow duplicates broadcast.RestartWindow, which this package cannot import.
 const restartWindow = 30 * time.Second
 
-// legacyAudience finds the audience of a query with the calls of an agent that lacks api.PathAudience.
+// legacyAudience determines the audience of a query through other calls, for an agent that lacks api.PathAudience.
 func (c *Client) legacyAudience(ctx context.Context, to api.SendOptions) (a api.Audience, err error) {
 	if to.Node == "" {
 		a, err = c.allMembers(ctx)
@@ -147,7 +150,7 @@ func (c *Client) allMembers(ctx context.Context) (api.Audience, error) {
 // groupMembers uses the call of "parley cp", which applies the agent's policy on who may enter the group.
 func (c *Client) groupMembers(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	r, err := c.Recipients(ctx, to)
-	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeEmptyGroup { // its message names cp
+	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeEmptyGroup { // replace the agent's message, which mentions cp
 		empty := api.Failed(f.Code, api.NotDelivered, "request to "+display.Word(to.Node), "the group has no live member", api.Advise("see %s", api.Command("members")), f)
 		empty.Denied, err = f.Denied, empty
 	}

@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// Deliver hands a message to the agent. With d.Wait it outlasts a restart of the agent, but never
-// repeats a message that may have been delivered.
+// Deliver passes a message to the agent. With d.Wait, it keeps retrying while the agent restarts, but never resends a
+// message that may have been delivered.
 func (c *Client) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err error) {
 	if !d.Wait {
 		return c.deliver(ctx, d)
@@ -75,8 +75,8 @@ func (c *Client) deliver(ctx context.Context, d api.Delivery) (r api.Result, err
 	return r, nil
 }
 
-// Ping returns the time of a round trip from the agent to the other node. With to.Wait it outlasts
-// a restart of the agent.
+// Ping measures a round trip from the agent to another node. With to.Wait, it keeps retrying while the agent
+// restarts.
 func (c *Client) Ping(ctx context.Context, to api.SendOptions) (pong api.Pong, err error) {
 	if !to.Wait {
 		return c.ping(ctx, to)

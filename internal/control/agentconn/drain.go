@@ -10,9 +10,9 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// Drain makes the agent refuse new jobs, deliver the stored ones within timeout, and leave. Cancelling ctx, which the
-// caller must eventually do, ends the stream and any unfinished drain. An older agent fails with ErrOldAgent and
-// keeps running.
+// Drain makes the agent reject new jobs, deliver the stored ones within timeout, and leave. The caller must
+// eventually cancel ctx, which closes the stream and aborts any unfinished drain. With an older agent, Drain fails
+// with ErrOldAgent and the agent keeps running.
 func (c *Client) Drain(ctx context.Context, timeout time.Duration) (iter.Seq2[api.DrainProgress, error], error) {
 	progress, err := openStream[api.DrainProgress](ctx, c, http.MethodPost, api.PathDrain, url.Values{api.ParamTimeout: {timeout.String()}})
 	return progress, c.explainOldAgent(err, "", "draining, so it has not left")

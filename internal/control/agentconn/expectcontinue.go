@@ -8,10 +8,11 @@ import (
 	"sync"
 )
 
-// heldBody is the body of a message that leaves only when the agent asks for it (Expect: 100-continue).
+// heldBody is a request body that is sent only when the agent asks for it (Expect: 100-continue).
 //
-// An agent that ends closes connections whose requests it has not begun. The client could not tell that
-// from a crash in the middle of the call. If the body has not left, though, the message is NOT DELIVERED.
+// An agent that shuts down closes connections whose requests it has not started. The client cannot distinguish that
+// from a crash in the middle of the call. If the body has not been sent, however, the message is known to be NOT
+// DELIVERED.
 type heldBody struct {
 	mu        sync.Mutex
 	asked     bool
@@ -25,12 +26,12 @@ func holdBody(req *http.Request, body []byte) *heldBody {
 	req.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(heldReader{b, bytes.NewReader(body)}), nil }
 	req.Body, _ = req.GetBody()
 	if len(body) == 0 {
-		req.ContentLength = -1 // the head alone would be the whole message
+		req.ContentLength = -1 // use chunked encoding, or the headers alone would be a complete request
 	}
 	return b
 }
 
-// withdraw returns true if no byte of the body has been sent, and then prevents that.
+// withdraw prevents the body from being sent. It returns false if sending has already started.
 func (b *heldBody) withdraw() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -13,8 +13,8 @@ import (
 
 func jobPath(id string) string { return api.PathJobs + "/" + url.PathEscape(id) }
 
-// Job returns the state of a stored message, with its result. With wait it does so when the job has ended,
-// or at the deadline of ctx.
+// Job returns the state of a stored message, including its result. With wait, it first waits until the job finishes
+// or ctx expires.
 func (c *Client) Job(ctx context.Context, id string, wait bool) (job api.Job, err error) {
 	job, err = c.JobState(ctx, api.JobCall{ID: id, Wait: wait})
 	if err == nil && job.HasResult {
@@ -23,8 +23,8 @@ func (c *Client) Job(ctx context.Context, id string, wait bool) (job api.Job, er
 	return job, err
 }
 
-// JobState makes a call on a stored message, and returns the message's state without its result. If a retry may have
-// reached an agent that then exited, the fault has the outcome UNKNOWN.
+// JobState queries, cancels or retries a stored message, and returns its state without the result. If a retry may
+// have reached an agent that then exited, the fault has the outcome UNKNOWN.
 func (c *Client) JobState(ctx context.Context, call api.JobCall) (job api.Job, err error) {
 	method, path, q := http.MethodGet, jobPath(call.ID), url.Values{}
 	switch {

@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// Link provides the [SharedSession] of a client. It connects on demand, and again after the session has ended.
-// It is safe for concurrent use.
+// Link provides a client's [SharedSession]. It connects on demand, and reconnects after the session has closed. It is
+// safe for concurrent use.
 type Link struct {
 	client  *Client
 	current atomic.Pointer[SharedSession]
@@ -104,10 +104,10 @@ func (l *Link) OpenStream(ctx context.Context, request *frame.FromClient) (*Stre
 	return overflow.OpenStream(ctx, request)
 }
 
-// Close ends the session after it has written the queued frames, and makes all current and later calls fail.
+// Close writes the queued frames, closes the session, and makes all current and future calls fail.
 func (l *Link) Close() {
 	l.close()
-	l.opening <- struct{}{} // an attempt to connect ends promptly now
+	l.opening <- struct{}{} // waits for a connection attempt, which has just been canceled
 	<-l.opening
 	if s := l.current.Load(); s != nil {
 		s.close()

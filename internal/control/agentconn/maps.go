@@ -12,16 +12,16 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// Map is a map of the agent. Errors are *api.Faults.
+// Map accesses one of the agent's replicated maps. All errors are *api.Faults.
 type Map struct {
 	Agent   *Client
-	Link    *Link // of Agent; if it is nil, each call has its own session
+	Link    *Link // a Link to Agent; if nil, each call opens a separate session
 	Name    string
-	Timeout time.Duration // for each answer of the agent, except for the changes of a watch
+	Timeout time.Duration // limits each response from the agent, except for the changes in a watch
 	Wait    bool          // fail unless the agent's copy catches up
 
-	OnState func(api.MapState) // gets the state of the copy that a call uses; required
-	Idle    func() error       // is called before each wait for the agent; may be nil
+	OnState func(api.MapState) // receives the sync state of the agent's copy; required
+	Idle    func() error       // called before each wait for the agent; may be nil
 }
 
 // Maps describes the maps that the agent holds.
@@ -36,13 +36,12 @@ func (m Map) Get(ctx context.Context, key string) (json.RawMessage, error) {
 	return result.Reply, err
 }
 
-// Set gives a key a value, or a default.
+// Set sets the value or the default value of a key.
 func (m Map) Set(ctx context.Context, key string, value []byte, isDefault bool) error {
 	_, err := m.call(ctx, frame.FromClient{Type: frame.TypeMapSet, Map: frame.MapFields{Key: &key, Default: isDefault}, Body: value})
 	return err
 }
 
-// Delete deletes a key.
 func (m Map) Delete(ctx context.Context, key string) error {
 	_, err := m.call(ctx, frame.FromClient{Type: frame.TypeMapDelete, Map: frame.MapFields{Key: &key}})
 	return err
@@ -53,13 +52,13 @@ func (m Map) List(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, er
 	return m.entries(ctx, frame.FromClient{Type: frame.TypeMapList, Map: frame.MapFields{Prefix: prefix}})
 }
 
-// Watch is List, followed by the mark and the changes. It ends with an error.
+// Watch is like List, but then yields a Ready entry and every later change. It stops only with an error.
 func (m Map) Watch(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, error] {
 	return m.entries(ctx, frame.FromClient{Type: frame.TypeMapWatch, Map: frame.MapFields{Prefix: prefix}})
 }
 
-// WatchAgain is Watch for a caller whose earlier watch has broken. The agent delays the mark while it may still be
-// fetching keys, so that the caller can infer deletions from the keys that are missing at the mark.
+// WatchAgain is like Watch, for a caller whose earlier watch was interrupted. The agent delays the Ready entry while
+// it may still be fetching keys, so that the caller can treat the keys that are missing by then as deleted.
 func (m Map) WatchAgain(ctx context.Context, prefix string) iter.Seq2[api.MapEntry, error] {
 	return m.entries(ctx, frame.FromClient{Type: frame.TypeMapWatch, Map: frame.MapFields{Prefix: prefix, Again: true}})
 }
@@ -117,7 +116,7 @@ func (m Map) stream(ctx context.Context, request frame.FromClient, yield func(ap
 			return err
 		}
 		if f.Type == frame.TypeReady || request.Map.Again {
-			timeout = 0 // the next change, or a delayed mark, may take any time
+			timeout = 0 // the next change, or a delayed Ready entry, may take any time
 		}
 		if f.Type == frame.TypeReady && !yield(api.MapEntry{Ready: true}) {
 			return nil
@@ -131,7 +130,7 @@ func (m Map) stream(ctx context.Context, request frame.FromClient, yield func(ap
 	}
 }
 
-// link returns m.Link, or else a temporary one.
+// link returns m.Link, or a temporary Link if that is nil.
 func (m Map) link() (link *Link, release func()) {
 	if m.Link != nil {
 		return m.Link, func() {}
@@ -146,7 +145,7 @@ func (m Map) complete(request frame.FromClient) *frame.FromClient {
 	return &request
 }
 
-// check returns the fault of a frame that ends a call, and reports the state of the agent's copy if the frame has it.
+// check returns the fault in f if it fails the whole call. Otherwise it passes any sync state in f to OnState.
 func (m Map) check(f *frame.FromAgent) error {
 	if f.Error != nil && f.Type != frame.TypeEntry {
 		return FaultIn(f)

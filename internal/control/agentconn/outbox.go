@@ -23,25 +23,26 @@ func (c *Client) OutboxList(ctx context.Context, node string, dead bool) iter.Se
 				return
 			}
 		}
-		if ctx.Err() != nil { // the normal end of other streams, but not of a list
+		if ctx.Err() != nil { // other streams stop silently when ctx is done, but a truncated list is an error
 			yield(api.OutboxEntry{}, api.NewFault(api.CodeTimeout, "", "the list is incomplete because it timed out; increase --timeout", ctx.Err()))
 		}
 	}
 }
 
-// OutboxCounts counts the messages of each receiver. The fault of an agent that cannot matches ErrOldAgent.
+// OutboxCounts counts the messages for each receiver. With an older agent, the fault matches ErrOldAgent.
 func (c *Client) OutboxCounts(ctx context.Context) (counts []api.OutboxCount, err error) {
 	err = c.Call(ctx, "", http.MethodGet, api.PathOutboxCounts, nil, nil, &counts)
 	return counts, c.explainOldAgent(err, "", "counts")
 }
 
-// Backlog counts the jobs that all nodes store for one group, or for each if group is empty.
+// Backlog counts the jobs that all nodes store for one group, or for every group if group is empty.
 func (c *Client) Backlog(ctx context.Context, group string) (backlog.Summary, error) {
 	summary, err := PostJSON[backlog.Summary](ctx, c, api.PathBacklog, group)
 	return summary, c.explainOldAgent(err, "", "job counts")
 }
 
-// messagePath returns the path of a message. The tag of a group may have any character.
+// messagePath returns the URL path of a message. It escapes the receiver, because a tag in a group name may contain
+// any character.
 func messagePath(id string) string {
 	slash := max(strings.LastIndexByte(id, '/'), 0)
 	return api.PathOutbox + "/" + url.PathEscape(id[:slash]) + id[slash:]

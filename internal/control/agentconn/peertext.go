@@ -22,12 +22,12 @@ func rejectsTopicsField(f *api.Fault) bool {
 	return f.Code == api.CodeUsage && strings.Contains(f.Message, wiretext.TopicsField)
 }
 
-// legacyBehind returns the message that holds up e, for an agent of a release without the field Behind.
-// Such an agent says it only in Why, as "behind node2/17: REASON".
+// legacyBehind returns the ID of the message that blocks e, for an older agent that lacks the Behind field. Such an
+// agent reports it only in Why, as "behind node2/17: REASON".
 func legacyBehind(e api.OutboxEntry) string {
 	rest, found := strings.CutPrefix(e.Why, wiretext.Behind)
 	id, _, _ := strings.Cut(rest, ": ")
-	if !found || e.Attempts > 0 || !strings.HasPrefix(id, e.Node+"/") { // after an attempt Why is the handler's text
+	if !found || e.Attempts > 0 || !strings.HasPrefix(id, e.Node+"/") { // after an attempt, Why holds the handler's error instead
 		return ""
 	}
 	return id

@@ -14,14 +14,15 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// Pipe joins in and out to a stream. It may return while a Read of in is under way.
+// Pipe connects in and out to a stream. It may return while a Read from in is still in progress.
 func (c *Client) Pipe(ctx context.Context, to api.SendOptions, within time.Duration, in io.ReadCloser, out io.Writer, started func(node string)) error {
 	q := to.Query()
 	q.Set(api.ParamTimeout, max(within, 0).String())
 	u := url.URL{Scheme: "http", Host: "parley", Path: api.PathPipe, RawQuery: q.Encode()}
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // also ends the direction that still reads in
-	// The transport waits for a Read of the body, and one of a terminal may never end.
+	defer cancel() // also stops the direction that is still reading from in
+	// Copy through a pipe, because the transport waits for a pending Read of the body, and a Read from a terminal may
+	// never return.
 	body, feed := io.Pipe()
 	defer context.AfterFunc(ctx, func() { _ = body.CloseWithError(ctx.Err()) })()
 	defer func() {
@@ -32,12 +33,12 @@ func (c *Client) Pipe(ctx context.Context, to api.SendOptions, within time.Durat
 	if err != nil {
 		return err
 	}
-	go func() { // ends with in, or with its first Read after Pipe
+	go func() { // exits at the end of in, or at its first Read after Pipe returns
 		_, err := io.CopyBuffer(feed, struct{ io.Reader }{in}, make([]byte, 128<<10))
 		_ = feed.CloseWithError(err)
 	}()
 	req.Header.Set("Content-Type", api.TypeRaw)
-	req.Close = true // the agent ends a connection on which it has not read everything
+	req.Close = true // the agent closes a connection whose request it has not read completely
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return c.unreachable(ctx, err, "")

@@ -12,24 +12,24 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// MaxCalls bounds the calls that a Pipeline has under way, whatever the agent allows.
+// MaxCalls limits a Pipeline's calls in flight, even if the agent allows more.
 const MaxCalls = 1024
 
-// defaultTimeout is that of a frame that names none.
+// defaultTimeout is the timeout that the agent applies to a frame that specifies none.
 const defaultTimeout = 5 * time.Second
 
-// helloTimeout is how long a silent agent has to answer a hello, before a Pipeline takes it for frozen.
+// helloTimeout is how long a silent agent has to answer a hello before a Pipeline considers it frozen.
 const helloTimeout = 5 * time.Second
 
 // Pipeline sends many messages over one session, without waiting for their results.
 //
-// Its methods are for one goroutine, and only Close blocks. The caller stays within Limits, calls
-// Transmit before it waits, and reads Results.
+// Its methods must be called from one goroutine, and only Close blocks. The caller must stay within Limits, call
+// Transmit before it waits, and read Results. A quiet message is one that gets a Result only if it fails.
 type Pipeline struct {
 	client  *Client
 	session *session
-	timeout time.Duration // of each quiet message
-	quiet   uint64        // messages so far
+	timeout time.Duration // timeout of each quiet message
+	quiet   uint64        // number of quiet messages so far
 
 	results chan Result
 	closed  chan struct{}
@@ -38,16 +38,16 @@ type Pipeline struct {
 
 // Result is the answer to a call or a flush, or the fault of a quiet message.
 type Result struct {
-	Ref    uint64 // of the call or flush
-	Number uint64 // of the quiet message; otherwise 0
+	Ref    uint64 // ref of the call or flush
+	Number uint64 // number of the quiet message; otherwise 0
 	api.Result
 	Err error // an *api.Fault
 }
 
-// OpenPipeline connects to the agent, and waits up to timeout for one that is away. Each quiet
-// message has the same timeout. The caller must call Close.
+// OpenPipeline connects to the agent, waiting up to timeout if it is not running. Each quiet message has the same
+// timeout. The caller must call Close.
 //
-// Errors: ErrNoSessions, *api.Fault.
+// Any error is ErrNoSessions or an *api.Fault.
 func (c *Client) OpenPipeline(ctx context.Context, timeout time.Duration) (*Pipeline, error) {
 	p := &Pipeline{client: c, timeout: timeout, results: make(chan Result, MaxCalls), closed: make(chan struct{})}
 	opening, cancelOpening := context.WithTimeout(ctx, timeout+helloTimeout)
@@ -64,7 +64,7 @@ func (c *Client) OpenPipeline(ctx context.Context, timeout time.Duration) (*Pipe
 	if err != nil {
 		return nil, err
 	}
-	go p.read() // Close ends it and waits for it
+	go p.read() // Close stops it and waits for it
 	return p, nil
 }
 
@@ -85,19 +85,19 @@ func (p *Pipeline) Call(ref uint64, d api.Delivery, timeout time.Duration) {
 func (p *Pipeline) Quiet(d api.Delivery) (number uint64) {
 	f := frame.Message(frame.Ref{}, d, p.timeout)
 	if f.Timeout == defaultTimeout {
-		f.Timeout = 0 // the agent has a faster way for a frame without options
+		f.Timeout = 0 // the agent has a fast path for frames without options
 	}
 	p.session.queue(&f)
 	p.quiet++
 	return p.quiet
 }
 
-// Flush queues a call whose Result follows the faults of all earlier quiet messages.
+// Flush queues a call whose Result arrives after the faults of all earlier quiet messages.
 func (p *Pipeline) Flush(ref uint64) {
 	p.session.queue(&frame.FromClient{Type: frame.TypeFlush, Ref: frame.NumberRef(ref)})
 }
 
-// Cancel gives up a call, which still gets its Result.
+// Cancel cancels a call, which still gets a Result.
 func (p *Pipeline) Cancel(ref uint64) {
 	p.session.queue(&frame.FromClient{Type: frame.TypeCancel, Ref: frame.NumberRef(ref)})
 }
@@ -105,10 +105,10 @@ func (p *Pipeline) Cancel(ref uint64) {
 // Transmit sends what is queued.
 func (p *Pipeline) Transmit() { p.session.transmit() }
 
-// Results is closed when the session has ended.
+// Results returns the channel of results, which is closed when the session is.
 func (p *Pipeline) Results() <-chan Result { return p.results }
 
-// Lost returns the fault of each message that has no Result when Results is closed.
+// Lost returns the fault that applies to every message that has no Result when Results is closed.
 func (p *Pipeline) Lost() error {
 	if f, ok := errors.AsType[*api.Fault](p.readErr); ok {
 		return api.NewFault(f.Code, api.Unknown, fmt.Sprintf("the agent closed the session (%s): %s", api.Unknown, f.Message), f)
@@ -119,7 +119,7 @@ func (p *Pipeline) Lost() error {
 	return p.client.unreachable(context.Background(), p.readErr, api.Unknown)
 }
 
-// Close ends the session, and drops what is not written yet.
+// Close closes the session, and drops any frames that have not been written.
 func (p *Pipeline) Close() {
 	close(p.closed)
 	p.session.close(0)
@@ -151,8 +151,9 @@ func (p *Pipeline) read() {
 	}
 }
 
-// readUnlessFrozen reads from the agent. Silence alone proves nothing: a quiet message has its timeout
-// only from its turn. So a silent agent is asked for a sign of life.
+// readUnlessFrozen reads from the agent. Silence alone does not mean that the agent is frozen, because a quiet
+// message's timeout starts only when the agent processes it. After a silence, it therefore sends a hello, and fails
+// only if that is not answered.
 func (p *Pipeline) readUnlessFrozen(b []byte) (int, error) {
 	s := p.session
 	_ = s.conn.SetReadDeadline(time.Now().Add(max(p.timeout, grace)))

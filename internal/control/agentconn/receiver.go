@@ -10,33 +10,33 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// Receiver runs one listener or subscription over a session. With an agent that has no sessions it makes
-// a request for each answer and report, as Client does. Its methods may be called concurrently.
+// Receiver runs one listener or subscription over a session. If the agent does not support sessions, it makes an HTTP
+// request for each answer and report, as Client does. Its methods may be called concurrently.
 //
-// Its records differ from those of a Client:
+// Its events differ from those of a Client:
 //   - An api.ListenerIdle comes before each wait for the agent.
 //   - A message without a Seq needs no answer.
 //   - Without opts.Answer, a message is valid only until the next event.
 type Receiver struct {
 	client   *Client
-	attached atomic.Pointer[attachment] // nil with an agent that has no sessions
+	attached atomic.Pointer[attachment] // nil if the agent does not support sessions
 }
 
-// Receiver returns a new Receiver.
 func (c *Client) Receiver() *Receiver { return &Receiver{client: c} }
 
-// Listen attaches a listener and yields its events until ctx ends.
+// Listen attaches a listener and yields its events until ctx is done.
 func (r *Receiver) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return r.events(ctx, frame.TypeListen, opts)
 }
 
-// Subscribe yields the events of a subscription until ctx ends. Without a group it
-// may have several patterns. A message that matches more than one of them comes once.
+// Subscribe yields the events of a subscription until ctx is done. Without a group, the subscription may have several
+// patterns. A message that matches more than one is delivered once.
 func (r *Receiver) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return r.events(ctx, frame.TypeSubscribe, opts)
 }
 
-// Answer acknowledges or fails message seq. A session does not confirm that: if it breaks, its events end.
+// Answer acknowledges or fails message seq. Over a session, the agent does not confirm an answer; a broken session is
+// reported through the events instead.
 func (r *Receiver) Answer(ctx context.Context, listenerID string, seq uint64, answer api.Answer) error {
 	a := r.attached.Load()
 	if a == nil {
@@ -56,7 +56,8 @@ func (r *Receiver) Report(ctx context.Context, listenerID string, report api.Lis
 	return nil
 }
 
-// truncatedWarning is the warning for a stream without its last frame. No count fits into a connection that is full.
+// truncatedWarning is reported for a stream that closed without its final frame. The agent cannot report how many
+// messages were missed, because the connection was full.
 const truncatedWarning = "messages may have been missed: the agent exited before this subscriber had read them all; after a graceful shutdown, the agent's last log line gives the count"
 
 func (r *Receiver) events(ctx context.Context, kind string, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {

@@ -11,15 +11,14 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
-// Pauses between attempts to reach the agent. An attempt at a local socket costs little, so they stay short.
+// Delays between attempts to reach the agent. They are short, because dialing a local socket is cheap.
 const (
 	minRetryDelay = 50 * time.Millisecond
 	maxRetryDelay = 250 * time.Millisecond
 )
 
-// Reconnect calls try until it returns false or ctx ends, and returns the last error of try.
-// The pause between attempts grows. try calls connected once the agent has accepted it, which
-// makes the next pause a short one again.
+// Reconnect calls try, with exponential backoff, until it returns false or ctx is done. It returns try's last error.
+// try calls connected once the agent has accepted it, which resets the backoff.
 func Reconnect(ctx context.Context, try func(connected func()) (again bool, err error)) error {
 	backoff := await.Backoff{Min: minRetryDelay, Max: maxRetryDelay}
 	for {
@@ -30,8 +29,8 @@ func Reconnect(ctx context.Context, try func(connected func()) (again bool, err 
 	}
 }
 
-// retryWhileUnreachable repeats try until ctx ends, as long as it fails because the agent is not
-// running or is stopping. It never repeats a message that may have been delivered.
+// retryWhileUnreachable repeats try until ctx is done, for as long as it fails because the agent is not running or is
+// stopping. It never resends a message that may have been delivered.
 func retryWhileUnreachable(ctx context.Context, try func() error) error {
 	err := Reconnect(ctx, func(func()) (bool, error) {
 		err := try()
@@ -43,9 +42,9 @@ func retryWhileUnreachable(ctx context.Context, try func() error) error {
 	return err
 }
 
-// AwaitReady polls the agent until it has tried its seeds, before which its member list is incomplete. An agent that is
-// shutting down is not ready either, so the wait then ends with an error when it exits. waiting, which may be nil,
-// receives each report of an agent that is not ready.
+// AwaitReady polls the agent until it has tried its seeds; until then, its member list is incomplete. An agent that
+// is shutting down is not ready either, so AwaitReady fails when that agent exits. If waiting is not nil, it is
+// called with each report that is not ready.
 func (c *Client) AwaitReady(ctx context.Context, waiting func(api.Info)) (api.Info, error) {
 	backoff := await.Backoff{Min: minRetryDelay, Max: time.Second}
 	for {
@@ -73,7 +72,7 @@ func isRetryable(err error) bool {
 	return ok && f.Code == api.CodeUnreachable && f.Outcome == api.NotDelivered
 }
 
-// AwaitAgent is socket.Choose that waits until the agent accepts connections, or ctx ends.
+// AwaitAgent is like socket.Choose, but waits until the agent accepts connections or ctx is done.
 func AwaitAgent(ctx context.Context, given, name string) (path string, err error) {
 	err = retryWhileUnreachable(ctx, func() error {
 		path, err = socket.Choose(given, name)

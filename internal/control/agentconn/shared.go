@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// maxWaits is the agent's limit on calls that wait for a job, which are outside of a session's window.
+// maxWaits is the agent's limit on calls that wait for a job. Such calls do not count against a session's window.
 const maxWaits = 8192
 
 // closeTimeout limits how long a session that is being closed tries to write its last frames.
@@ -21,9 +21,9 @@ const closeTimeout = 50 * time.Millisecond
 
 // SharedSession carries the concurrent calls and streams of a client over one connection. It is safe for concurrent use.
 //
-// One goroutine reads the agent's frames, and passes each to the call or [Stream] with its ref. That goroutine never
-// waits for a caller, so a slow one delays no other. The windows bound the calls and the frames that are waiting to be
-// written, and the protocol bounds the frames that a stream has not consumed.
+// One goroutine reads the agent's frames, and passes each to the call or [Stream] with the same ref. That goroutine
+// never waits for a caller, so a slow caller delays no others. The windows bound the calls and the unwritten frames,
+// and the protocol bounds the frames that a stream has not consumed.
 type SharedSession struct {
 	client *Client
 	open   context.Context // canceled when the Link is closed
@@ -36,12 +36,12 @@ type SharedSession struct {
 
 	mu      sync.Mutex
 	lastRef uint64
-	calls   map[uint64]*call   // until the agent responds, even if the caller has given up; nil after the end
-	streams map[uint64]*Stream // until their last frame; nil after the end
-	cause   error              // of the end
+	calls   map[uint64]*call   // kept until the agent responds, even if the caller gives up; nil once the session is closed
+	streams map[uint64]*Stream // kept until their last frame; nil once the session is closed
+	cause   error              // why the session closed
 }
 
-// errGoodbye is the cause of a session's end if the agent has announced it.
+// errGoodbye is the cause of a session's closing if the agent announced its shutdown.
 var errGoodbye = errors.New("the agent has shut down")
 
 func newSharedSession(c *Client, open context.Context, conn *session) *SharedSession {
@@ -51,7 +51,7 @@ func newSharedSession(c *Client, open context.Context, conn *session) *SharedSes
 		window: newWindow(load{limits.Calls, limits.Window}), waits: newWindow(load{maxWaits, math.MaxInt}),
 		calls: make(map[uint64]*call), streams: make(map[uint64]*Stream),
 	}
-	go func() { s.end(s.read()) }() // ends with the connection, and close waits for it
+	go func() { s.end(s.read()) }() // exits when the connection closes; close waits for it
 	return s
 }
 
@@ -62,7 +62,7 @@ func (s *SharedSession) close() {
 	<-s.ended
 }
 
-// read dispatches the agent's frames, and returns why the session has ended.
+// read dispatches the agent's frames, and returns the reason why the session closed.
 func (s *SharedSession) read() error {
 	frames := frame.NewReader(s.conn.in)
 	var f frame.FromAgent
@@ -103,7 +103,7 @@ func (s *SharedSession) dispatch(ref uint64, f *frame.FromAgent) {
 
 // end fails the remaining calls and streams.
 func (s *SharedSession) end(cause error) {
-	s.conn.close(0) // which also makes the count of written bytes final
+	s.conn.close(0) // also makes writtenBytes final
 	s.mu.Lock()
 	calls := s.calls
 	s.calls, s.streams, s.cause = nil, nil, cause
@@ -114,7 +114,7 @@ func (s *SharedSession) end(cause error) {
 	}
 }
 
-// streamFault is endFault for a stream.
+// streamFault is like endFault, for a stream.
 func (s *SharedSession) streamFault() *api.Fault {
 	if s.open.Err() == nil && !errors.As(s.cause, new(*api.Fault)) {
 		return s.client.ended(s.cause)
@@ -122,7 +122,7 @@ func (s *SharedSession) streamFault() *api.Fault {
 	return s.endFault("")
 }
 
-// endFault returns the fault for a call that the end of the session has interrupted.
+// endFault returns the fault for a call that was interrupted when the session closed.
 func (s *SharedSession) endFault(outcome string) *api.Fault {
 	f, isFault := errors.AsType[*api.Fault](s.cause)
 	switch {
