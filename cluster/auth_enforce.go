@@ -87,7 +87,7 @@ func (v identityVersion) changeSince(before identityVersion) string {
 // the current identity.
 func (v *verifier) applyIdentity() {
 	n := v.node
-	err := n.publisher.update("renew", n.publisher.signAnewLocked)
+	err := n.publisher.update("renew", n.publisher.refreshRecordLocked)
 	if err != nil && n.ctx.Err() == nil {
 		n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
 	}

@@ -41,7 +41,7 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 	d.admitted, err = n.verifier.parseAlive(peer)
 	if err == nil {
 		err = n.admit(d.admitted)
-		n.tellRejected(d.admitted, err)
+		n.sendRejection(d.admitted, err)
 	}
 	if err != nil && err != errDeparted && err != errLeafRecord && !isUnknownCertificate(err) {
 		n.quiet.Warn("rejected a member", "peer", fmt.Sprintf("%.80q", peer.Name), "addr", peerAddr(peer).String(), "err", err)

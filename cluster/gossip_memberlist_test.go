@@ -234,7 +234,7 @@ func TestMemberlistCallbacks(t *testing.T) {
 	})
 }
 
-// NotifyAlive, tellRejected, and mlnet's echoes.
+// NotifyAlive, sendRejection, and mlnet's echoes.
 func TestMemberlistGossipsOnlyWhatItAccepts(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.receive(aliveMessage("a", 1, "accepted"), aliveMessage("a", 1, "ignored"))

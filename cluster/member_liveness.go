@@ -30,28 +30,28 @@ const (
 	// exchangesPerCheck is how many members, on average, exchange states with an instance that has passed a check.
 	exchangesPerCheck = 3
 
-	// patientProbes limits how long a member stays listed that can send but not receive.
-	patientProbes = 3
+	// maxExtendedProbes limits how long a member stays listed that can send but not receive.
+	maxExtendedProbes = 3
 
 	// All members check an instance at about the same time. These pauses, per member, spread their handshakes.
 	firstCheckSpread = time.Millisecond
-	checkPause       = 10 * time.Millisecond
+	checkSpread      = 10 * time.Millisecond
 )
 
 // liveness confirms memberlist's failure reports with direct probes before the node lists a member as failed. It costs
 // a little detection time, and prevents false failures caused by a stalled or dishonest third node.
 type liveness struct {
 	node   *Node
-	checks map[checkKey]checked // guarded by Node.mu
-	slots  chan struct{}        // a token for each probe under way
+	checks map[checkKey]activeCheck // guarded by Node.mu
+	slots  chan struct{}            // a token for each probe under way
 }
 
 func newLiveness(n *Node) *liveness {
-	return &liveness{node: n, checks: make(map[checkKey]checked), slots: make(chan struct{}, maxChecks)}
+	return &liveness{node: n, checks: make(map[checkKey]activeCheck), slots: make(chan struct{}, maxChecks)}
 }
 
-// checked is an instance that gets liveness checks.
-type checked struct {
+// activeCheck is an instance that gets liveness checks.
+type activeCheck struct {
 	*roster.Record
 	stop context.CancelFunc
 }
@@ -86,7 +86,7 @@ func (l *liveness) startLocked(r *roster.Record) bool {
 		}
 	}
 	ctx, stop := context.WithCancel(n.ctx)
-	l.checks[key] = checked{r, stop}
+	l.checks[key] = activeCheck{r, stop}
 	return n.spawn(func() { l.run(ctx, r) })
 }
 
@@ -103,8 +103,8 @@ func (l *liveness) checkOrFailLocked(key string) {
 	}
 }
 
-// hasRoomLocked reports whether a further candidate may get checks. Node.mu is held.
-func (l *liveness) hasRoomLocked() bool { return len(l.checks) < l.node.settings.MaxMembers }
+// hasCapacityLocked reports whether a further candidate may get checks. Node.mu is held.
+func (l *liveness) hasCapacityLocked() bool { return len(l.checks) < l.node.settings.MaxMembers }
 
 // stopLocked ends the liveness checks of an instance, if it gets any. Node.mu is held.
 func (l *liveness) stopLocked(r *roster.Record) {
@@ -135,7 +135,7 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 		if running && rand.Int64N(n.view.gossiping()+1) < exchangesPerCheck {
 			n.joiner.requestExchange(n.dialer.Addr(r)) // the exchange makes the instance refute the verdict
 		}
-		pause = pace.Jitter(max(2*n.settings.probeInterval(), time.Duration(n.view.gossiping())*checkPause))
+		pause = pace.Jitter(max(2*n.settings.probeInterval(), time.Duration(n.view.gossiping())*checkSpread))
 	}
 }
 
@@ -157,7 +157,7 @@ func (l *liveness) check(ctx context.Context, r *roster.Record) bool {
 	}
 	hasGossiped := func() bool { return n.transport.LastPacket(n.dialer.PacketAddr(member)).After(suspected) }
 	isHeard := hasGossiped() || n.dialer.hasHeard(member, time.Since(suspected))
-	for probes := 0; isHeard && probes < patientProbes && ctx.Err() == nil; probes++ {
+	for probes := 0; isHeard && probes < maxExtendedProbes && ctx.Err() == nil; probes++ {
 		n.count(&n.stats.Asked)
 		if n.transport.Ping(ctx, n.dialer.anyPath(member), member.Addr, member.Name, member.Key, n.settings.streamTimeout()) == nil {
 			return true

@@ -104,8 +104,8 @@ func (p *publisher) fitLocked(change func(*codec.Metadata)) error {
 	return err
 }
 
-// signAnewLocked stores a new record if there is none yet, or the certificate has changed. Node.mu is held.
-func (p *publisher) signAnewLocked() error { return p.fitLocked(func(*codec.Metadata) {}) }
+// refreshRecordLocked stores a new record if there is none yet, or the certificate has changed. Node.mu is held.
+func (p *publisher) refreshRecordLocked() error { return p.fitLocked(func(*codec.Metadata) {}) }
 
 func overLimit(err error) bool { return errors.As(err, new(*codec.LimitError)) }
 
@@ -155,9 +155,9 @@ func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metada
 // fittingAddresses returns as many of md.Also as the record has room for. They give way to tags and services.
 func (p *publisher) fittingAddresses(md codec.Metadata) []netip.Addr {
 	md.Revision = 0 // which also leaves out the filter
-	room := codec.MaxMetadata - p.signingOverhead() - revisionSize
+	space := codec.MaxMetadata - p.signingOverhead() - revisionSize
 	for ; len(md.Also) > 0; md.Also = md.Also[:len(md.Also)-1] {
-		if encoded, err := md.Append(nil); err == nil && len(encoded) <= room {
+		if encoded, err := md.Append(nil); err == nil && len(encoded) <= space {
 			return md.Also
 		}
 	}

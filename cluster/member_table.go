@@ -73,8 +73,8 @@ func (n *Node) isStaleLocked(r *roster.Record) bool {
 	return r.Signed() && !r.Observer && r.Name != n.name && current != nil && current.Epoch > r.Epoch && certificateError(n.identity, current) == nil
 }
 
-// tellRejected sends an instance the reason why admit rejected it, where that helps.
-func (n *Node) tellRejected(r *roster.Record, err error) {
+// sendRejection sends an instance the reason why admit rejected it, where that helps.
+func (n *Node) sendRejection(r *roster.Record, err error) {
 	if err == nil || err == errDeparted || err == errLeafRecord || !n.limiter.Allow("rejected "+r.Name, replyRate) {
 		return
 	}
@@ -118,7 +118,7 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 		// A record from before the goodbye, or one of this node's name, which member_conflict.go checks.
 	case n.isStaleLocked(r):
 		n.count(&n.stats.Rejected.Stale)
-	case n.table.HasCapacityFor(r) && n.liveness.hasRoomLocked():
+	case n.table.HasCapacityFor(r) && n.liveness.hasCapacityLocked():
 		n.liveness.startLocked(r) // the record alone could be a replay
 	}
 	return r

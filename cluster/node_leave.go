@@ -61,9 +61,9 @@ func (n *Node) depart(ctx context.Context, goodbyeTime time.Duration) error {
 	defer n.tearDown()
 	if ctx.Err() != nil {
 		// AfterFunc runs on another goroutine, which could be too late.
-		n.cutGoodbye()
+		n.abortGoodbye()
 	}
-	defer context.AfterFunc(ctx, n.cutGoodbye)()
+	defer context.AfterFunc(ctx, n.abortGoodbye)()
 	n.conflicts.retireEarlierInstances(n.goodbye)
 	if !n.sayGoodbye(n.goodbye, goodbyeTime) && ctx.Err() != nil {
 		return fmt.Errorf("cluster: leave: %w", context.Cause(ctx))
@@ -80,7 +80,7 @@ func (n *Node) Close() error {
 	if n.stop(ErrClosed) {
 		n.tearDown()
 	}
-	n.cutGoodbye()
+	n.abortGoodbye()
 	<-n.done
 	return nil
 }
@@ -150,8 +150,8 @@ func (n *Node) goodbyeTime(ctx context.Context) time.Duration {
 // spreadIntervals is the time that gossip needs to reach all members, in gossip intervals. It limits the wait for acks.
 const spreadIntervals = 5
 
-// hastyGoodbyes is how many members get a packet even when there is no time left. They tell the others.
-const hastyGoodbyes = 64
+// minGoodbyes is how many members get a packet even when there is no time left. They tell the others.
+const minGoodbyes = 64
 
 // sayGoodbye announces that this node leaves. limit is a result of goodbyeTime. It reports false if ctx cut that short.
 func (n *Node) sayGoodbye(ctx context.Context, limit time.Duration) bool {
@@ -169,12 +169,12 @@ func (n *Node) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 		msg = wire.UserMsg(wire.MsgRecord, n.record(n.key).Raw)
 	}
 	if len(n.livePeers()) == 0 {
-		n.tellLeavingPeers(msg)
+		n.notifyLeavingPeers(msg)
 		return true
 	}
 	if n.settings.Observer || ctx.Err() != nil {
 		for i, r := range n.liveMembers() {
-			if i < hastyGoodbyes || ctx.Err() == nil {
+			if i < minGoodbyes || ctx.Err() == nil {
 				_ = n.sendPacket(r, msg)
 			}
 		}
@@ -182,7 +182,7 @@ func (n *Node) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 		return n.settings.Observer
 	}
 	n.publisher.flush()
-	n.tellLeavingPeers(msg)
+	n.notifyLeavingPeers(msg)
 	if !n.deliverGoodbye(ctx, msg) && ctx.Err() != nil {
 		return false
 	}
@@ -197,8 +197,8 @@ func (n *Node) liveMembers() []*roster.Record {
 	return slices.DeleteFunc(n.livePeers(), func(r *roster.Record) bool { return r.Leaf })
 }
 
-// tellLeavingPeers sends the goodbye to the members that have just said theirs. They may still wait for this node's ack.
-func (n *Node) tellLeavingPeers(msg []byte) {
+// notifyLeavingPeers sends the goodbye to the members that have just said theirs. They may still wait for this node's ack.
+func (n *Node) notifyLeavingPeers(msg []byte) {
 	for _, r := range n.collect(n.table.All) {
 		if r.Status == roster.Left && !r.Leaf && r.Key != n.key && time.Since(r.Since) < n.spreadTime() {
 			_ = n.sendPacket(r, msg)
@@ -214,31 +214,31 @@ func (n *Node) spreadTime() time.Duration { return spreadIntervals * n.settings.
 func (n *Node) deliverGoodbye(ctx context.Context, msg []byte) bool {
 	ctx, cancel := context.WithTimeout(ctx, n.spreadTime())
 	defer cancel()
-	receipts, news := n.transport.NewReceipts(n.key), n.drawOwnRecord()
+	receipts, alive := n.transport.NewReceipts(n.key), n.takeOwnAlive()
 	interval := n.settings.gossipInterval()
-	timeout, pause := interval, await.Backoff{Min: time.Millisecond, Max: interval / 4}
+	timeout, backoff := interval, await.Backoff{Min: time.Millisecond, Max: interval / 4}
 	if len(n.liveMembers()) <= smallCluster {
 		timeout /= 4 // retransmissions are cheap
 	}
 	for pending := n.unconfirmed(receipts); ; {
 		for _, r := range pending {
-			receipts.Send(r.Key, r.Addr, msg, news, n.settings.packetSize())
+			receipts.Send(r.Key, r.Addr, msg, alive, n.settings.packetSize())
 		}
 		n.awaitAcks(ctx, receipts, pending, timeout)
 		timeout = min(2*timeout, interval)
 		if len(n.unconfirmed(receipts)) == 0 && !n.isNeeded() {
 			return true
 		}
-		if !pause.Sleep(ctx) {
+		if !backoff.Sleep(ctx) {
 			return false
 		}
 		pending = n.unconfirmed(receipts)
 	}
 }
 
-// drawOwnRecord returns memberlist's message with this node's latest record, or nil if other news is ahead of it. A
+// takeOwnAlive returns memberlist's message with this node's latest record, or nil if other news is ahead of it. A
 // member that gets the message gossips it, also to new members that this node does not know yet.
-func (n *Node) drawOwnRecord() []byte {
+func (n *Node) takeOwnAlive() []byte {
 	for _, m := range n.transport.TakeBroadcasts(n.ml) {
 		if n.isOwnAlive(m) {
 			return m

@@ -56,7 +56,7 @@ type Reach struct {
 	Moves  int      // number of times its local or public (NAT) address has changed
 }
 
-// standing is what a node knows about being dialed.
+// reachState is what a node knows about being dialed.
 //
 //	from              to         when
 //	unchecked, moved  dialable   a dial back arrives
@@ -65,17 +65,17 @@ type Reach struct {
 //	any member        moved      its host has another address
 //	any leaf          dialable   its homes dial it
 //	any leaf          unchecked  no home takes it, or it stands in for homes that are gone
-type standing uint8
+type reachState uint8
 
 const (
-	unchecked  standing = iota // a member that no prober has dialed
-	moved                      // a member that no prober has dialed at its new address
-	dialable                   // a member that a prober has dialed
-	undialable                 // a leaf
-	demoted                    // a leaf that was a settled member
+	unchecked  reachState = iota // a member that no prober has dialed
+	moved                        // a member that no prober has dialed at its new address
+	dialable                     // a member that a prober has dialed
+	undialable                   // a leaf
+	demoted                      // a leaf that was a settled member
 )
 
-func (s standing) isLeaf() bool { return s == undialable || s == demoted }
+func (s reachState) isLeaf() bool { return s == undialable || s == demoted }
 
 // reachability detects NAT and firewalls. It asks other members to dial this node back (reach_dialback.go), and uses the
 // results to choose the addresses that the publisher signs, and to run the node as a member or as a leaf. It repeats
@@ -87,19 +87,19 @@ type reachability struct {
 	isFinishing atomic.Bool // the goroutine of finishFirstCheck runs
 
 	// Node.mu guards this block.
-	standing standing
-	proven   scope // the widest from which a dial back has arrived
-	own      addresses
-	reason   string // why the node is a leaf
-	judge    string // the member that could not dial back
-	moves    int
-	moved    await.Notifier
+	state        reachState
+	proven       scope // the widest from which a dial back has arrived
+	own          addresses
+	reason       string // why the node is a leaf
+	failedProber string // the member that could not dial back
+	moves        int
+	moved        await.Notifier
 }
 
 func newReachability(n *Node) *reachability {
 	re := &reachability{node: n, sought: make(chan netip.Addr, 1)}
 	if n.settings.Leaf == LeafAlways {
-		re.standing = undialable
+		re.state = undialable
 		re.reason = "it is configured as a leaf"
 	}
 	if n.settings.proxied {
@@ -155,14 +155,14 @@ func (re *reachability) needsCheck() bool {
 
 // needsCheckLocked is needsCheck while Node.mu is held.
 func (re *reachability) needsCheckLocked() bool {
-	return re.standing == moved || re.standing == unchecked && re.node.view.isAlone()
+	return re.state == moved || re.state == unchecked && re.node.view.isAlone()
 }
 
 // isUnchecked reports whether this node counts as a member, and none has dialed it back.
 func (re *reachability) isUnchecked() bool {
 	re.node.mu.RLock()
 	defer re.node.mu.RUnlock()
-	return re.standing == unchecked || re.standing == moved
+	return re.state == unchecked || re.state == moved
 }
 
 // checkAtMember has some member dial back, and applies the result. It is no error if none can be asked.
@@ -202,13 +202,13 @@ func (re *reachability) finishFirstCheck() {
 	}
 	n.spawn(func() {
 		defer re.isFinishing.Store(false)
-		pauses := await.Backoff{Min: time.Second, Max: recheckMax}
+		backoff := await.Backoff{Min: time.Second, Max: recheckMax}
 		for !re.isReachable() && len(re.probers()) > 0 {
 			err := re.checkAtMember(n.ctx)
 			if err != nil && !n.stopping() {
 				n.log.Warn("this node has joined, but receives no inbound traffic", "err", err)
 			}
-			if permanent(err) || !pauses.Sleep(n.ctx) {
+			if permanent(err) || !backoff.Sleep(n.ctx) {
 				return
 			}
 		}
@@ -230,13 +230,13 @@ func (re *reachability) accept(report *proberReport) error {
 
 // acceptLocked is accept while Node.mu is held.
 func (re *reachability) acceptLocked(report *proberReport) error {
-	if re.standing.isLeaf() || report.Addr.Addr() != re.own.local {
+	if re.state.isLeaf() || report.Addr.Addr() != re.own.local {
 		return nil // another prober or a move was sooner
 	}
 	if err := re.setMappingLocked(re.mappingOfLocked(report)); err != nil {
 		return err
 	}
-	re.standing = dialable
+	re.state = dialable
 	re.proven = max(re.proven, report.proves())
 	return nil
 }
@@ -248,7 +248,7 @@ func (re *reachability) mappingOfLocked(report *proberReport) mapping {
 		// The prober has found nothing new, or is nearer than those that the present mapping serves.
 		return present
 	}
-	isNew := re.needsCheckLocked() || re.standing.isLeaf()
+	isNew := re.needsCheckLocked() || re.state.isLeaf()
 	m.main = (isNew || present.main) && report.Cause != nil && m.ip.Is4() == re.own.local.Is4()
 	return m
 }
@@ -258,7 +258,7 @@ var errOverruled = errors.New("the check is out of date")
 
 // becomeLeaf makes this node a leaf of the prober that could not dial it. It returns a [*DialBackError] if the node
 // cannot be a leaf.
-func (re *reachability) becomeLeaf(ctx context.Context, f *failure, as standing) error {
+func (re *reachability) becomeLeaf(ctx context.Context, f *failure, as reachState) error {
 	n := re.node
 	why := &f.DialBackError
 	why.NoLeaf = re.whyNoLeaf()
@@ -267,19 +267,19 @@ func (re *reachability) becomeLeaf(ctx context.Context, f *failure, as standing)
 	}
 	err := n.publisher.update("become a leaf", func() error {
 		switch {
-		case as == undialable && re.standing == dialable, f.Addr.Addr() != re.own.local:
+		case as == undialable && re.state == dialable, f.Addr.Addr() != re.own.local:
 			// Another seed has reached this node meanwhile, or the check was of an address that it no longer has.
 			return errOverruled
-		case why.NoLeaf != nil, re.standing.isLeaf():
+		case why.NoLeaf != nil, re.state.isLeaf():
 			// The node may not be a leaf, which is reported below, or a concurrent check has made it one.
 			return nil
 		}
 		if err := re.setLeafLocked(true); err != nil {
 			return err
 		}
-		re.standing = as
+		re.state = as
 		re.reason = why.Reason()
-		re.judge = why.Member
+		re.failedProber = why.Member
 		return nil
 	})
 	switch {
@@ -326,9 +326,9 @@ func (re *reachability) setLeafLocked(leaf bool) error {
 	n.transport.Leaf.Store(leaf)
 	re.proven = scopeHost
 	re.reason = ""
-	re.standing = unchecked
+	re.state = unchecked
 	if leaf {
-		re.standing = undialable
+		re.state = undialable
 	}
 	n.homeServer.dropAllLocked()
 	n.homes.resetLocked()

@@ -90,7 +90,7 @@ func (re *reachability) watchOutside() {
 	for re.awaitPoll(news, checked) {
 		news = n.view.nextVersion()
 		n.mu.RLock()
-		standing, proven, mapped := re.standing, re.proven, re.own.mapped
+		standing, proven, mapped := re.state, re.proven, re.own.mapped
 		n.mu.RUnlock()
 		if standing.isLeaf() {
 			// awaitDialable makes the checks of a leaf.

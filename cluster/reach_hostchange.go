@@ -76,7 +76,7 @@ func (re *reachability) guessAgain(present netip.Addr, firstGuess string) netip.
 
 	// A stopgap is an address such as that of docker0, taken at the boot or while the cable was out.
 	n.mu.RLock()
-	isStopgap := present != n.transport.Advertise.Addr() || firstGuess != seeds.DefaultRoute && re.standing != dialable
+	isStopgap := present != n.transport.Advertise.Addr() || firstGuess != seeds.DefaultRoute && re.state != dialable
 	n.mu.RUnlock()
 	if isStopgap && guess == seeds.DefaultRoute || !seeds.IsLocal(n.transport.Network, present) {
 		// The default route has come up, or the host has lost the present address.
@@ -119,12 +119,12 @@ func (re *reachability) moveTo(ip netip.Addr) bool {
 		n.homeServer.dropAllLocked()
 		n.presence.hangUpLocked()
 		n.homes.clearDialStatesLocked()
-		if re.standing.isLeaf() { // it notes the move when a home has confirmed it
+		if re.state.isLeaf() { // it notes the move when a home has confirmed it
 			n.dialer.ForgetAll()
 			re.moved.Notify()
 			return nil
 		}
-		re.standing = moved
+		re.state = moved
 		re.noteMoveLocked()
 		return nil
 	})
@@ -181,7 +181,7 @@ func (re *reachability) isReachable() bool {
 	n := re.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	return re.standing == dialable || n.homes.isAdmittedLocked()
+	return re.state == dialable || n.homes.isAdmittedLocked()
 }
 
 // noteMoveLocked closes the connections with other sites, which know this node by an address that it has lost. Those

@@ -73,7 +73,7 @@ func (re *reachability) isStranded() bool {
 // was a member before, or the dial has come from the internet.
 func (re *reachability) mayStandIn(from netip.Addr) bool {
 	re.node.mu.RLock()
-	standing, local := re.standing, re.own.local
+	standing, local := re.state, re.own.local
 	re.node.mu.RUnlock()
 	return standing == demoted || seeds.IsPublic(from) && re.scopeOf(from, local) > scopeLink
 }
@@ -84,7 +84,7 @@ func (re *reachability) findDialable() *proberReport {
 	n := re.node
 	n.mu.RLock()
 	homes := n.homes.allLocked()
-	judge := n.table.Current(re.judge)
+	judge := n.table.Current(re.failedProber)
 	n.mu.RUnlock()
 	var asked []netip.AddrPort
 	for _, hc := range homes {
