@@ -12,16 +12,21 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
-// memberlist's verdict that an instance is dead may come from a peer that was cut off or stalled, or follow a lost
-// refutation. A holder of the gossip key can also forge one. A verdict therefore only starts liveness checks: probes
-// over a stream, whose handshake proves the peer's name if there are certificates. An instance that memberlist does
-// not hold is a member for as long as it passes them.
+// memberlist's report that an instance is dead can be wrong. It may come from a partitioned or stalled peer, a
+// refutation may have been lost, or someone with the gossip key may have forged it. Such a report therefore only
+// starts liveness checks, which are probes over a stream whose handshake authenticates the peer if there are
+// certificates. An instance that memberlist considers dead remains a member for as long as it passes them.
 //
-//	memberlist gives up a live instance (NotifyLeave)        checks start; no event unless one fails
-//	a signed record of a failed or unknown one (mergeRecord) checks start; EventJoined when the first passes
-//	a check passes                                           a few members exchange states with it; it sees the verdict and refutes
-//	a check fails                                            checks end; EventFailed if it was alive; rejoin dials it
-//	memberlist holds the instance alive again (NotifyJoin)   checks end; EventJoined if it had failed
+// The checks work as follows:
+//   - They start when memberlist declares a live instance dead (NotifyLeave). No event is emitted unless one fails.
+//   - They also start when the signed record of a failed or unknown instance arrives (mergeRecord). The first
+//     successful check emits EventJoined.
+//   - After a successful check, a few members exchange state with the instance, so that it sees the report and
+//     refutes it.
+//   - After a failed check, they stop, EventFailed is emitted if the instance was alive, and the rejoin loop dials
+//     it.
+//   - When memberlist considers the instance alive again (NotifyJoin), they stop, and EventJoined is emitted if it
+//     had failed.
 
 const (
 	// maxChecks limits the concurrent checks. Further instances wait, and stay listed as alive.
@@ -30,10 +35,11 @@ const (
 	// exchangesPerCheck is how many members, on average, exchange states with an instance that has passed a check.
 	exchangesPerCheck = 3
 
-	// maxExtendedProbes limits how long a member stays listed that can send but not receive.
+	// maxExtendedProbes limits how long a member that can send but not receive stays listed.
 	maxExtendedProbes = 3
 
-	// All members check an instance at about the same time. These pauses, per member, spread their handshakes.
+	// All members check an instance at about the same time. These delays are multiplied by the cluster size to spread
+	// out the handshakes.
 	firstCheckSpread = time.Millisecond
 	checkSpread      = 10 * time.Millisecond
 )
@@ -43,28 +49,28 @@ const (
 type liveness struct {
 	node   *Node
 	checks map[checkKey]activeCheck // guarded by Node.mu
-	slots  chan struct{}            // a token for each probe under way
+	slots  chan struct{}            // semaphore for the probes in progress
 }
 
 func newLiveness(n *Node) *liveness {
 	return &liveness{node: n, checks: make(map[checkKey]activeCheck), slots: make(chan struct{}, maxChecks)}
 }
 
-// activeCheck is an instance that gets liveness checks.
+// activeCheck is an instance whose liveness is being checked.
 type activeCheck struct {
 	*roster.Record
 	stop context.CancelFunc
 }
 
-// checkKey gives a name two checks: for its live instance, and for a candidate. That is a failed or unknown
-// instance whose signed record has arrived, which may be a replay.
+// checkKey allows two concurrent checks per name: one for its live instance, and one for a candidate. A candidate is
+// a failed or unknown instance whose signed record has arrived, possibly as a replay.
 type checkKey struct {
 	name        string
 	listedAlive bool
 }
 
-// startLocked reports whether the instance gets liveness checks from now on. Only the newest instance of a name does,
-// so a restart causes none. Node.mu is held.
+// startLocked starts liveness checks of r, and reports whether they are running. Only the newest instance of a name
+// is checked, so a restart causes no checks. Node.mu is held.
 func (l *liveness) startLocked(r *roster.Record) bool {
 	n := l.node
 	if r.Observer || n.isReplacedLocked(r) || n.presence.isVouchedForLocked(r) {
@@ -79,7 +85,7 @@ func (l *liveness) startLocked(r *roster.Record) bool {
 		// This instance is being checked already, or a newer one is.
 		return other.Key == r.Key
 	default:
-		// The checks pass from an older instance to this one.
+		// This instance replaces the older one that is being checked.
 		other.stop()
 		if other.Key != r.Key {
 			n.markFailedLocked(other.Key)
@@ -90,8 +96,8 @@ func (l *liveness) startLocked(r *roster.Record) bool {
 	return n.spawn(func() { l.run(ctx, r) })
 }
 
-// checkOrFailLocked starts the liveness checks of a live peer that memberlist does not hold, or else fails it.
-// Node.mu is held.
+// checkOrFailLocked starts liveness checks of a live peer that memberlist does not consider alive. If the peer cannot
+// be checked, it is marked as failed. Node.mu is held.
 func (l *liveness) checkOrFailLocked(key string) {
 	n := l.node
 	r := n.table.Get(key)
@@ -103,10 +109,10 @@ func (l *liveness) checkOrFailLocked(key string) {
 	}
 }
 
-// hasCapacityLocked reports whether a further candidate may get checks. Node.mu is held.
+// hasCapacityLocked reports whether another candidate can be checked. Node.mu is held.
 func (l *liveness) hasCapacityLocked() bool { return len(l.checks) < l.node.settings.MaxMembers }
 
-// stopLocked ends the liveness checks of an instance, if it gets any. Node.mu is held.
+// stopLocked stops any liveness checks of an instance. Node.mu is held.
 func (l *liveness) stopLocked(r *roster.Record) {
 	for _, key := range []checkKey{{r.Name, true}, {r.Name, false}} {
 		if c, ok := l.checks[key]; ok && c.Key == r.Key {
@@ -116,7 +122,7 @@ func (l *liveness) stopLocked(r *roster.Record) {
 	}
 }
 
-// run checks an instance until stopLocked ends ctx.
+// run checks an instance repeatedly until stopLocked cancels ctx.
 func (l *liveness) run(ctx context.Context, r *roster.Record) {
 	n := l.node
 	pause := rand.N(time.Duration(n.view.gossiping()+1) * firstCheckSpread)
@@ -133,18 +139,20 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 		<-l.slots
 		l.applyCheck(ctx, r, running)
 		if running && rand.Int64N(n.view.gossiping()+1) < exchangesPerCheck {
-			n.joiner.requestExchange(n.dialer.Addr(r)) // the exchange makes the instance refute the verdict
+			n.joiner.requestExchange(n.dialer.Addr(r)) // the exchange makes the instance refute the failure report
 		}
 		pause = pace.Jitter(max(2*n.settings.probeInterval(), time.Duration(n.view.gossiping())*checkSpread))
 	}
 }
 
-// check makes one liveness check. Its probe is short and takes no relay, so that a crash is soon known.
+// check performs one liveness check. The first probe has a short timeout and uses no relay, so that crashes are
+// detected quickly.
 //
-// A member whose messages or gossip have arrived during the suspicion gets a second, patient probe, by the way that
-// messages take, and further ones while its gossip keeps arriving. Its uplink may be so full that it loses most packets.
-// A refusal may be a firewall's, so it counts as silence.
-// The bytes alone prove nothing, since a slow reader finds them in the kernel long after their sender has died.
+// If messages or gossip from the member arrived during the suspicion, its uplink may just be too congested for most
+// packets. It then gets a second probe with a longer timeout, over the route that messages use, and more while its
+// gossip keeps arriving. A refused connection does not end the check, because a firewall may have caused it. Received
+// data alone does not prove liveness, since a slow reader finds it in the kernel's buffers long after the sender has
+// died.
 func (l *liveness) check(ctx context.Context, r *roster.Record) bool {
 	n := l.node
 	suspected := time.Now().Add(-n.settings.shortestSuspicion())
@@ -175,15 +183,15 @@ func (l *liveness) timeout() time.Duration {
 	case n.timing.isOverloaded():
 		return p.retryDial + 4*n.timing.probeGrace()
 	case n.identity != nil:
-		return p.retryDial // against a forged verdict, the check is the only evidence
+		return p.retryDial // allow more time, because the check is the only defense against a forged report
 	default:
 		return p.queryTimeout
 	}
 }
 
-// isRunning reports whether the instance runs. It probes until the result is certain or the timeout has passed.
+// isRunning reports whether the instance is running. It probes until the result is certain or the timeout expires.
 //
-// An instance chooses the address it announces, which could be a third party's. So unlisted instances have a rate limit.
+// Probes of unlisted instances are rate-limited, because an instance could announce a third party's address.
 func (l *liveness) isRunning(ctx context.Context, r *roster.Record, timeout time.Duration) bool {
 	n := l.node
 	rate := pace.Rate{Every: n.settings.profile.queryTimeout / 4, Burst: 8}
@@ -196,7 +204,7 @@ func (l *liveness) isRunning(ctx context.Context, r *roster.Record, timeout time
 			}
 			err := n.transport.Ping(ctx, n.dialer.directPath(r), r.Addr, r.Name, r.Key, time.Until(deadline))
 			if err == nil || err == mlnet.ErrOtherInstance || sockerr.Refused(err) {
-				// A certain result. Silence or another error may be a passing fault, and is retried.
+				// The result is definitive. A timeout or any other error may be transient, and is retried.
 				return err == nil
 			}
 		}
@@ -206,24 +214,24 @@ func (l *liveness) isRunning(ctx context.Context, r *roster.Record, timeout time
 	}
 }
 
-// applyCheck applies the result of a check. A live member that has passed needs no change.
-// The checks go on only while they keep the instance a member.
+// applyCheck applies the result of a check. It stops the checks unless they are what keeps the instance listed as
+// alive.
 func (l *liveness) applyCheck(ctx context.Context, r *roster.Record, running bool) {
 	n := l.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch {
 	case ctx.Err() != nil:
-		return // stopped meanwhile
+		return // the checks were stopped in the meantime
 	case !running || n.isReplacedLocked(r):
 		n.markFailedLocked(r.Key)
 	case !n.table.Get(r.Key).Alive() && !n.table.HasLeft(r.Key) && n.table.MayList(r.Name):
-		l.stopLocked(r) // a candidate becomes a member, and its checks restart under that checkKey
+		l.stopLocked(r) // the candidate becomes a member, so restart its checks under the other checkKey
 		n.applyLocked(r.With(roster.Alive))
 		l.checkOrFailLocked(r.Key)
 	}
 	if !n.table.Get(r.Key).Alive() || n.table.MemberlistHolds(r.Key) {
-		// The instance has failed, or memberlist probes it again.
+		// The instance has failed, or memberlist is probing it again.
 		l.stopLocked(r)
 	}
 }

@@ -19,18 +19,18 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// publisher keeps this node's own record: it changes it, signs it, and hands it to memberlist and to the homes.
-// This file follows a change from the caller to memberlist. service.go and auth_verifier.go have the rest.
+// publisher maintains this node's own record: it applies changes, signs the record, and passes it to memberlist and
+// to the homes. Its other methods are in service.go and auth_verifier.go.
 type publisher struct {
 	node *Node
 
 	// Node.mu guards this block, which changes together with the record in the table.
 	metadata codec.Metadata
-	own      servicesync.Own // the services outside the metadata
-	encoded  []byte          // metadata
+	own      servicesync.Own // services that are not in the metadata
+	encoded  []byte          // encoded form of metadata
 	signer   []byte          // the certificate that the record is signed with
 
-	publishing        chan struct{}          // the lock of flush
+	publishing        chan struct{}          // a lock, held by flush
 	published         atomic.Pointer[[]byte] // memberlist's copy of the record
 	flushPending      atomic.Bool
 	shortSeals        atomic.Bool // see auth_verifier.go
@@ -45,17 +45,18 @@ func newPublisher(n *Node) *publisher {
 // signedWithLocked returns the certificate that the record is signed with, or nil. Node.mu is held.
 func (p *publisher) signedWithLocked() []byte { return p.signer }
 
-// furtherServicesLocked returns the services outside the metadata. Node.mu is held.
+// furtherServicesLocked returns the services that are not in the metadata. Node.mu is held.
 func (p *publisher) furtherServicesLocked() servicesync.Own { return p.own }
 
-// serviceCountLocked returns the number of all services. Node.mu is held.
+// serviceCountLocked returns the total number of services. Node.mu is held.
 func (p *publisher) serviceCountLocked() int { return len(p.metadata.Services) + p.own.Len() }
 
-// publishBurst is how many changes in a row are published at once. Later ones are batched, one batch per publishGap.
+// publishBurst is how many consecutive changes are published immediately. Later ones are batched, one batch per
+// publishGap.
 const publishBurst = 8
 
-// update runs change with Node.mu held, and publishes the result. Within the rate limit it does so before it returns,
-// so that nodes which join through this one see the change. An error names op.
+// update runs change with Node.mu held, and publishes the result. Within the rate limit, it publishes before
+// returning, so that nodes that join through this one see the change. op describes the operation in errors.
 func (p *publisher) update(op string, change func() error) (err error) {
 	n := p.node
 	n.mu.Lock()
@@ -69,7 +70,7 @@ func (p *publisher) update(op string, change func() error) (err error) {
 		return err
 	}
 	p.spreadCertificate()
-	// A node that is alone causes no gossip, and so has no limit.
+	// A node that is alone generates no gossip, so it is not rate-limited.
 	if n.view.isAlone() || n.limiter.Allow("publish", pace.Rate{Every: n.timing.scaled(n.settings.profile.publishGap), Burst: publishBurst}) {
 		p.flush()
 	} else {
@@ -78,13 +79,13 @@ func (p *publisher) update(op string, change func() error) (err error) {
 	return err
 }
 
-// fitLocked is setLocked for changes that may overfill signed metadata. It then moves the services out of the metadata,
-// and after them a large certificate. Node.mu is held.
+// fitLocked is like setLocked, but makes space if the signed metadata is too large. It first moves the services out
+// of the metadata, and then a large certificate. Node.mu is held.
 func (p *publisher) fitLocked(change func(*codec.Metadata)) error {
 	n := p.node
 	err := p.setLocked(change)
 	if n.identity == nil || !overLimit(err) {
-		// The change is made, or moving things out would not help.
+		// The change succeeded, or making space would not help.
 		return err
 	}
 	var moved []codec.Service
@@ -104,7 +105,7 @@ func (p *publisher) fitLocked(change func(*codec.Metadata)) error {
 	return err
 }
 
-// refreshRecordLocked stores a new record if there is none yet, or the certificate has changed. Node.mu is held.
+// refreshRecordLocked stores a new record if there is none yet or the certificate has changed. Node.mu is held.
 func (p *publisher) refreshRecordLocked() error { return p.fitLocked(func(*codec.Metadata) {}) }
 
 func overLimit(err error) bool { return errors.As(err, new(*codec.LimitError)) }
@@ -114,8 +115,8 @@ func (p *publisher) setLocked(change func(*codec.Metadata)) error {
 	return p.setWithLocked(p.own, change)
 }
 
-// setWithLocked changes the metadata and the services outside it, and stores this node's new record. A new certificate
-// alone is a change too. After an error nothing has changed. Node.mu is held.
+// setWithLocked changes the metadata and the additional services, and stores this node's new record. A new
+// certificate alone also counts as a change. On error, nothing changes. Node.mu is held.
 func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metadata)) error {
 	n := p.node
 	md := p.metadata
@@ -132,7 +133,7 @@ func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metada
 		return err
 	}
 	if bytes.Equal(encoded, p.encoded) && bytes.Equal(signer, p.signer) {
-		// The peers would see no difference, so nothing is signed. Only addresses without room can have changed.
+		// Peers would see no difference, so skip signing. Only addresses that did not fit can have changed.
 		p.metadata.Also = also
 		return nil
 	}
@@ -142,7 +143,7 @@ func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metada
 		return err
 	}
 	p.metadata = md
-	p.metadata.Also = also // a later record may have room for all
+	p.metadata.Also = also // a later record may have space for all of them
 	p.own = own
 	p.encoded = encoded
 	p.signer = signer
@@ -152,9 +153,9 @@ func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metada
 	return nil
 }
 
-// fittingAddresses returns as many of md.Also as the record has room for. They give way to tags and services.
+// fittingAddresses returns as many of md.Also as fit in the record. Tags and services take priority.
 func (p *publisher) fittingAddresses(md codec.Metadata) []netip.Addr {
-	md.Revision = 0 // which also leaves out the filter
+	md.Revision = 0 // this also omits the filter
 	space := codec.MaxMetadata - p.signingOverhead() - revisionSize
 	for ; len(md.Also) > 0; md.Also = md.Also[:len(md.Also)-1] {
 		if encoded, err := md.Append(nil); err == nil && len(encoded) <= space {
@@ -167,7 +168,7 @@ func (p *publisher) fittingAddresses(md codec.Metadata) []netip.Addr {
 // revisionSize is the size of Metadata.Revision in bytes. sign reserves it, so that a service can always be added.
 const revisionSize = 36
 
-// signingOverhead returns the bytes that sign adds at most.
+// signingOverhead returns the maximum number of bytes that sign adds.
 func (p *publisher) signingOverhead() int {
 	n := p.node
 	addr := n.transport.Advertise.Addr()
@@ -201,11 +202,11 @@ func (p *publisher) sign(encoded []byte, hasRevision bool, lastStamp uint64) ([]
 	return r.Append(nil)
 }
 
-// flush hands changed metadata to memberlist, and to the homes of a leaf.
-// It precedes a state exchange, which carries memberlist's copy.
+// flush passes changed metadata to memberlist, and to the homes if this node is a leaf. It must be called before a
+// state exchange, which sends memberlist's copy.
 //
-// The lock is a channel because flush waits for a timer, and simulated time stands still while a goroutine waits
-// for a mutex.
+// The lock is a channel because flush waits on a timer, and simulated time does not advance while a goroutine is
+// blocked on a mutex.
 func (p *publisher) flush() {
 	p.publishing <- struct{}{}
 	defer func() { <-p.publishing }()
@@ -213,17 +214,18 @@ func (p *publisher) flush() {
 		return
 	}
 	p.node.homes.sendRecord()
-	// UpdateNode queues the news and then waits for their last transmission,
-	// which is of no interest; only a timeout above 0 ends that.
+	// UpdateNode queues the update and then waits for its last transmission. The tiny timeout skips that wait,
+	// whereas 0 would mean no timeout.
 	_ = p.node.ml.UpdateNode(time.Nanosecond)
 
-	// UpdateNode drops the update without an error if a refutation takes the next incarnation meanwhile.
+	// UpdateNode silently drops the update if a concurrent refutation uses the next incarnation number.
 	if !p.isPublished() {
 		p.flushLater()
 	}
 }
 
-// gossipAgain has memberlist spread this node's record anew. It transmits news only a few times, also into a dead link.
+// gossipAgain makes memberlist gossip this node's record again. memberlist transmits each update only a few times,
+// even if the link is down.
 func (p *publisher) gossipAgain() {
 	p.publishing <- struct{}{}
 	defer func() { <-p.publishing }()
@@ -251,11 +253,11 @@ func (p *publisher) flushLater() {
 	}
 }
 
-// announceRecord sends this node's record to all members, for news that should not wait for gossip.
+// announceRecord sends this node's record directly to all members, for changes that should not wait for gossip.
 func (p *publisher) announceRecord() {
 	n := p.node
 	p.flush()
-	if n.identity == nil { // only memberlist orders unsigned records
+	if n.identity == nil { // only memberlist can order unsigned records
 		return
 	}
 	msg := wire.UserMsg(wire.MsgRecord, n.record(n.key).Raw)

@@ -18,19 +18,20 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// This file has the way of a record into the table of instances, and then its readers. A record comes from memberlist
-// (admit), past it (mergeRecord) or from a home (leaf_presence.go), and goes through applyLocked to storeLocked.
+// This file contains the code that updates the table of instances, followed by the code that reads it. A record
+// arrives from memberlist (admit), directly from a peer (mergeRecord) or from a home (leaf_presence.go), and passes
+// through applyLocked to storeLocked.
 
-// admit returns why memberlist may not accept the record, or nil. A goodbye is applied here already, because
-// memberlist ignores that of an instance which it holds dead.
+// admit returns an error if memberlist must not accept the record. It applies a goodbye immediately, because
+// memberlist ignores one from an instance that it considers dead.
 func (n *Node) admit(r *roster.Record) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.timing.tuneLocked() // a change of the load can be applied only under the node lock
+	n.timing.tuneLocked() // a load change can be applied only under memberlist's node lock
 	known := n.table.Get(r.Key)
 	rejected := &n.stats.Rejected
 	if n.presence.isVouchedForLocked(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
-		// One of the two nodes is a leaf, or this is late gossip from the time before the peer became one.
+		// One of the two nodes is a leaf, or this is delayed gossip from before the peer became one.
 		return errLeafRecord
 	}
 	if known != nil && r.Leaving {
@@ -38,7 +39,7 @@ func (n *Node) admit(r *roster.Record) error {
 	}
 	stale := known == nil && n.isStaleLocked(r)
 	switch {
-	case n.table.HasLeft(r.Key) && (!r.Leaving || stale): // the goodbye itself passes, for memberlist to gossip it
+	case n.table.HasLeft(r.Key) && (!r.Leaving || stale): // let the goodbye itself through, so that memberlist gossips it
 		return n.counted(&rejected.Departed, errDeparted)
 	case r.Contradicts(known):
 		return n.counted(&rejected.Address, errors.New("the instance previously signed a different address or role"))
@@ -61,36 +62,37 @@ var (
 	errInstances  = errors.New("the name has too many live or recent instances")
 )
 
-// instanceRate limits the new instances of one name, and separately its new observers. memberlist keeps a dead
-// instance in every state exchange for half a minute, and then until its round of probes is complete.
+// instanceRate limits the new instances of one name, and separately its new observers. The limit is needed because
+// memberlist includes a dead instance in every state exchange for 30 s, and then until its probe round completes.
 var instanceRate = pace.Rate{Every: 500 * time.Millisecond, Burst: 64}
 
-// isStaleLocked reports whether a signed record is older than the current instance of its name, as a replay is. An
-// instance with a revoked certificate does not count: a thief could have given it the highest epoch. Instances of
-// this node's own name are left to member_conflict.go. n.mu is held.
+// isStaleLocked reports whether a signed record is older than the current instance of its name, as a replayed record
+// would be. A current instance with a revoked certificate is ignored, because a thief could have given it the highest
+// epoch. member_conflict.go handles instances with this node's own name. n.mu is held.
 func (n *Node) isStaleLocked(r *roster.Record) bool {
 	current := n.table.Current(r.Name)
 	return r.Signed() && !r.Observer && r.Name != n.name && current != nil && current.Epoch > r.Epoch && certificateError(n.identity, current) == nil
 }
 
-// sendRejection sends an instance the reason why admit rejected it, where that helps.
+// sendRejection tells an instance why admit rejected it, if the instance can act on that.
 func (n *Node) sendRejection(r *roster.Record, err error) {
 	if err == nil || err == errDeparted || err == errLeafRecord || !n.limiter.Allow("rejected "+r.Name, replyRate) {
 		return
 	}
 	current := n.current(r.Name)
 	switch {
-	case err == errStale && current != nil: // if its clock went back, it raises its epoch
+	case err == errStale && current != nil: // lets it raise its epoch if its clock went backward
 		_ = n.sendPacket(r, wire.UserMsg(wire.MsgRecord, current.Raw))
-	case err == errFull: // for its log
+	case err == errFull: // so that it can log the reason
 		_ = n.sendPacket(r, wire.UserMsg(wire.MsgFull, []byte{wire.FullCluster}))
 	case err == errInstances:
 		_ = n.sendPacket(r, wire.UserMsg(wire.MsgFull, []byte{wire.FullName}))
 	}
 }
 
-// mergeRecord takes a signed record from an ack, a state exchange or a user message. These ways bypass memberlist, whose
-// alive messages a forged incarnation can block. It returns the record, or nil if it is invalid or this node's own.
+// mergeRecord applies a signed record from an ack, a state exchange or a user message. These paths bypass memberlist,
+// whose alive messages can be blocked by a forged incarnation number. It returns the record, or nil if the record is
+// invalid or this node's own.
 func (n *Node) mergeRecord(raw []byte) *roster.Record {
 	if n.identity == nil {
 		n.count(&n.stats.Rejected.Unsigned)
@@ -109,13 +111,13 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 	known := n.table.Get(r.Key)
 	switch {
 	case known.Alive(), known != nil && r.Leaving:
-		// An update or a goodbye, which needs no proof that the instance runs.
+		// An update or a goodbye needs no liveness check.
 		n.applyLocked(r)
 	case r.Leaving:
-		// The goodbye of an unknown instance keeps late gossip from listing it.
+		// Record the unknown instance's goodbye, so that delayed gossip does not list it.
 		n.noteGoodbyeLocked(r.Key)
 	case n.table.HasLeft(r.Key), ownName:
-		// A record from before the goodbye, or one of this node's name, which member_conflict.go checks.
+		// The record predates the goodbye, or has this node's name, which member_conflict.go handles.
 	case n.isStaleLocked(r):
 		n.count(&n.stats.Rejected.Stale)
 	case n.table.HasCapacityFor(r) && n.liveness.hasCapacityLocked():
@@ -132,8 +134,8 @@ func (n *Node) applyLocked(r *roster.Record) {
 	case known.Status == roster.Left, r.Contradicts(known):
 		return // only a new instance can come back or move
 	case known.Alive() && known.Addr == r.Addr && bytes.Equal(known.Raw, r.Raw):
-		return // nothing has changed, as after a refuted verdict
-	case !r.Signed() || r.Stamp > known.Stamp || r.Leaving: // newer; memberlist has ordered the unsigned ones
+		return // no change, as after a refutation
+	case !r.Signed() || r.Stamp > known.Stamp || r.Leaving: // the record is newer; memberlist has already ordered unsigned ones
 		if known.Alive() && r.Stamp > known.Stamp {
 			n.gossipAges.Observe(time.Since(time.UnixMilli(int64(r.Stamp))))
 		}
@@ -141,7 +143,7 @@ func (n *Node) applyLocked(r *roster.Record) {
 	case known.Alive():
 		return // an older record, or a replay
 	default:
-		r = known.With(roster.Alive) // a failed instance is back, with a signed record that is not newer
+		r = known.With(roster.Alive) // a failed instance has returned without a newer record
 	}
 	for service, endpoint := range r.Services {
 		n.catalog.noteIfDisallowed(r, service, endpoint)
@@ -153,21 +155,21 @@ func (n *Node) applyLocked(r *roster.Record) {
 	}
 	n.storeLocked(r)
 	if n.presence.isVouchedForLocked(r) {
-		// The record alone does not keep it alive. A home has to vouch for it within the grace time.
+		// The record alone does not keep the node alive. A home must vouch for it within the grace period.
 		n.liveness.stopLocked(r)
 		n.presence.failUnlessVouchedLocked(r.Key)
 	} else if known != nil && known.Leaf {
-		// A leaf has become a member. Liveness checks keep it listed until memberlist has heard of it.
+		// A leaf has become a member. Liveness checks keep it listed until memberlist learns of it.
 		n.liveness.checkOrFailLocked(r.Key)
 	}
 	if r.Alive() && r.Name == n.name {
-		// Another instance of this node's name.
+		// Another instance has this node's name.
 		n.conflicts.wake()
 	}
 }
 
-// storeLocked puts a record into the table. If its name then stands for another record, it emits the event and wakes
-// the watchers. Every change of the member list, expiry aside, passes through here. n.mu is held.
+// storeLocked stores a record in the table. If that changes the current record for the name, it emits an event and
+// wakes the watchers. Every change to the member list except expiry goes through here. n.mu is held.
 func (n *Node) storeLocked(r *roster.Record) {
 	previous := n.table.Get(r.Key)
 	before, after := n.table.Put(r)
@@ -179,16 +181,16 @@ func (n *Node) storeLocked(r *roster.Record) {
 		n.agreement.noteChange()
 	}
 	if n.selfLocked().Leaf && !r.Leaf {
-		n.homes.wake() // a home may have left, or a member have come that can be one
+		n.homes.wake() // a home may have left, or a possible home may have joined
 	}
 	if r.Observer && !r.Alive() && r.Key != n.key {
-		// A departed observer is not listed, so its record is of no use.
+		// Observers are never listed, so a departed one need not be kept.
 		n.table.Remove(r.Key)
 	}
 	n.view.countMembersLocked()
 	n.view.advance()
 	if before == after {
-		// The record is that of an observer, or of an instance that does not stand for its name.
+		// The record belongs to an observer, or to an instance that is not current for its name.
 		return
 	}
 	n.view.noteRecord(after)
@@ -197,11 +199,11 @@ func (n *Node) storeLocked(r *roster.Record) {
 	case after.Alive() && before.Alive() && before.Key == after.Key:
 		n.view.emitLocked(EventUpdated, after)
 	case after.Alive():
-		// A new name, a restart, or the return of a failed instance.
+		// The node is new, has restarted, or has recovered from a failure.
 		n.view.emitLocked(EventJoined, after)
 	case before == nil, after == nil: // never seen alive, or no longer listed
 	case before.Key == after.Key && before.Status == after.Status:
-		// A departed member has only changed in detail, as by Forget.
+		// Only the details of a departed member changed, for example through Forget.
 	case after.Status == roster.Left:
 		n.view.emitLocked(EventLeft, after)
 	default:
@@ -212,7 +214,7 @@ func (n *Node) storeLocked(r *roster.Record) {
 	n.catalog.updateWatchersLocked(r.Name, after)
 }
 
-// markFailedLocked lists a live instance as failed, unless memberlist holds it alive. n.mu is held.
+// markFailedLocked marks a live instance as failed, unless memberlist considers it alive. n.mu is held.
 func (n *Node) markFailedLocked(key string) {
 	if r := n.table.Get(key); r.Alive() && (n.presence.isVouchedForLocked(r) || !n.table.MemberlistHolds(key)) {
 		n.storeLocked(r.With(roster.Failed))
@@ -231,7 +233,7 @@ func (n *Node) applyGoodbye(key string) {
 	case n.identity != nil: // only the instance's signed record counts
 		n.count(&n.stats.Rejected.Unsigned)
 	case r == nil:
-		// The goodbye may have overtaken the alive message, which is then rejected.
+		// The goodbye may have overtaken the alive message. Recording it causes that message to be rejected.
 		n.noteGoodbyeLocked(key)
 	case r.Status != roster.Left:
 		n.noteGoodbyeLocked(key)
@@ -251,8 +253,8 @@ func (n *Node) noteGoodbyeLocked(key string) {
 		n.quiet.Line("conflict "+r.Name, slog.LevelWarn, "two nodes ran under the same name, and the older one has stopped; give each node a unique name",
 			"peer", r.Name, "addr", winner.Addr.String(), "stopped", r.Addr.String())
 	}
-	// memberlist's own leave message gets lost when many leave at once. It would then probe the departed,
-	// take their silence for this node's bad health, and probe up to eight times more slowly.
+	// memberlist's own leave messages get lost when many nodes leave at once. It would then probe the departed nodes,
+	// blame their silence on this node's health, and probe up to eight times more slowly.
 	if r.Observer {
 		// An observer does not gossip its own leave, so there is nothing to wait for.
 		n.declareLeftAfter(key, 0)
@@ -261,7 +263,7 @@ func (n *Node) noteGoodbyeLocked(key string) {
 	}
 }
 
-// declareLeftAfter calls declareLeft after some gossip intervals.
+// declareLeftAfter calls declareLeft after the given number of gossip intervals.
 func (n *Node) declareLeftAfter(key string, intervals time.Duration) {
 	n.spawn(func() {
 		if await.Sleep(n.ctx, intervals*n.settings.gossipInterval()) {
@@ -270,10 +272,10 @@ func (n *Node) declareLeftAfter(key string, intervals time.Duration) {
 	})
 }
 
-// declareLeft hands memberlist a leave message for the instance, which memberlist gossips. Its incarnation is higher
-// than any real one, and low enough for a running instance to refute.
+// declareLeft injects a leave message for the instance into memberlist, which gossips it. The message's incarnation
+// number is higher than any real one, but low enough for a running instance to refute.
 func (n *Node) declareLeft(key string) {
-	// From = Node means "left", which gets no more gossip.
+	// Setting From equal to Node marks the instance as left rather than dead, so it receives no more gossip.
 	n.transport.Inject(wire.Message(wire.KindDead, "Incarnation", uint32(1<<30), "Node", key, "From", key))
 }
 
@@ -290,11 +292,11 @@ func (n *Node) expire() {
 	n.dialer.ExpireLocked(n.table)
 }
 
-// selfLocked returns this node's own record, which exists from the time that Start has opened the ports. n.mu is held.
+// selfLocked returns this node's own record, which exists once Start has opened the ports. n.mu is held.
 func (n *Node) selfLocked() *roster.Record { return n.table.Get(n.key) }
 
-// findLocked returns the listed record of a name, or nil. This node's name stands for this node until it stops. n.mu is
-// held.
+// findLocked returns the listed record for name, or nil. This node's own name always resolves to this node, unless it
+// is an observer. n.mu is held.
 func (n *Node) findLocked(name string) *roster.Record {
 	if name == n.name && !n.settings.Observer {
 		return n.selfLocked()
@@ -309,7 +311,7 @@ func (n *Node) findLocked(name string) *roster.Record {
 	return nil
 }
 
-// findOrRevokedLocked is findLocked, but also returns a revoked member that is no longer listed. n.mu is held.
+// findOrRevokedLocked is like findLocked, but also returns a revoked member that is no longer listed. n.mu is held.
 func (n *Node) findOrRevokedLocked(name string) *roster.Record {
 	if r := n.findLocked(name); r != nil {
 		return r
@@ -320,7 +322,7 @@ func (n *Node) findOrRevokedLocked(name string) *roster.Record {
 	return nil
 }
 
-// collect returns the records that a method of n.table yields.
+// collect calls an iterator method of n.table under the read lock, and returns its records.
 func (n *Node) collect(records func() iter.Seq[*roster.Record]) []*roster.Record {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -334,10 +336,11 @@ func (n *Node) records() []*roster.Record {
 	return records
 }
 
-// gossipers returns the listed members that are not leaves, in no order. Its cost does not depend on the leaves.
+// gossipers returns the listed members that are not leaves, unordered. Its cost is independent of the number of
+// leaves.
 func (n *Node) gossipers() []*roster.Record { return n.collect(n.table.Gossipers) }
 
-// live returns the listed members that are alive, in no order.
+// live returns the listed members that are alive, unordered.
 func (n *Node) live() []*roster.Record {
 	return slices.DeleteFunc(n.collect(n.table.Listed), func(r *roster.Record) bool { return !r.Alive() })
 }
@@ -370,7 +373,8 @@ func (n *Node) isReplacedLocked(r *roster.Record) bool {
 // isAloneLocked reports whether this node lists no other member as alive. n.mu is held.
 func (n *Node) isAloneLocked() bool { return n.table.Live-n.table.Observers <= 1 }
 
-// isMember tells the transport which instances may be probed. memberlist goes on probing briefly after a goodbye.
+// isMember reports whether the transport may probe an instance at addr. The check is needed because memberlist keeps
+// probing briefly after a goodbye.
 func (n *Node) isMember(key string, addr netip.AddrPort) bool {
 	n.mu.RLock()
 	defer n.mu.RUnlock()

@@ -12,20 +12,20 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// The file in Config.DataDir with the epoch of the latest instance.
+// These constants describe the file in Config.DataDir that stores the latest instance's epoch.
 const (
 	epochFile   = "epoch"
 	epochFormat = "parley-epoch 1\n%d\n"
 )
 
-// maxEpochFile is far more than an epoch file has.
+// maxEpochFile is a generous limit on the size of the epoch file.
 const maxEpochFile = 4 * fsutil.KiB
 
 // maxEpoch keeps a raised epoch from overflowing.
 const maxEpoch = 1 << 62
 
-// nextEpoch stores and returns the epoch of a new instance: now, or one above the stored epoch if that is more.
-// A full disk is no error.
+// nextEpoch stores and returns the epoch for a new instance, which is the larger of now and the stored epoch plus
+// one. A full disk is not an error.
 func nextEpoch(dir string, now uint64, log *slog.Logger) (uint64, error) {
 	if dir == "" {
 		return now, nil
@@ -44,15 +44,15 @@ func nextEpoch(dir string, now uint64, log *slog.Logger) (uint64, error) {
 	if !fsutil.IsFull(err) {
 		return epoch, err
 	}
-	// The disk has no room for a new file, but the old one has its block.
+	// The disk has no space for a new file, but the old file's block can be reused.
 	if overwrite(path, content) != nil {
 		log.Warn("cannot store the epoch because the disk is full; the next start relies on the clock", "epoch", epoch, "err", err)
 	}
 	return epoch, nil
 }
 
-// overwrite replaces the contents of the epoch file without a new block. They fit into one sector
-// and are never shorter than the previous ones, so a crash leaves the old or the new epoch.
+// overwrite replaces the epoch file's contents in place. The new contents fit in one sector and are never shorter
+// than the old, so a crash leaves either the old or the new epoch.
 func overwrite(path string, content []byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
@@ -62,7 +62,7 @@ func overwrite(path string, content []byte) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// readEpoch returns 0 if the file is missing or damaged. It renames a damaged file.
+// readEpoch returns the stored epoch, or 0 if the file is missing or damaged. It renames a damaged file.
 func readEpoch(path string, log *slog.Logger) (epoch uint64, err error) {
 	b, err := fsutil.ReadRegular(path, maxEpochFile)
 	if errors.Is(err, fs.ErrNotExist) {

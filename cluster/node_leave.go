@@ -47,10 +47,10 @@ func (n *Node) Leave(ctx context.Context) error {
 	return cmp.Or(unconfirmed, n.depart(ctx, goodbyeTime))
 }
 
-// depart says goodbye and closes the node.
+// depart announces the node's departure and closes it.
 func (n *Node) depart(ctx context.Context, goodbyeTime time.Duration) error {
 	if !n.stop(ErrClosed) {
-		// The node is stopping already, and whoever began that tears it down.
+		// The node is already stopping, and the caller that stopped it will tear it down.
 		select {
 		case <-n.done:
 			return nil
@@ -60,7 +60,7 @@ func (n *Node) depart(ctx context.Context, goodbyeTime time.Duration) error {
 	}
 	defer n.tearDown()
 	if ctx.Err() != nil {
-		// AfterFunc runs on another goroutine, which could be too late.
+		// Abort synchronously, because AfterFunc runs in another goroutine and could be too late.
 		n.abortGoodbye()
 	}
 	defer context.AfterFunc(ctx, n.abortGoodbye)()
@@ -85,15 +85,15 @@ func (n *Node) Close() error {
 	return nil
 }
 
-// surrender stops the node because its name belongs to another one. It says
-// goodbye for this instance only, so that no member waits for its failure.
+// surrender stops the node because another node owns its name. It sends a goodbye for this instance only, so that
+// members do not have to detect its failure.
 func (n *Node) surrender(cause error) {
 	if !n.stop(cause) {
 		return
 	}
 	n.log.Error("stopping", "err", cause)
-	go func() { // Close and Leave wait for it by n.done
-		// Members that hear of the winner first see a conflict, not a node that left.
+	go func() { // Close and Leave wait for this goroutine through n.done
+		// Let members learn of the winner first, so that they see a conflict rather than a node that left.
 		const headStart = 3 // gossip intervals
 		await.Sleep(n.goodbye, headStart*n.settings.gossipInterval())
 		n.sayGoodbye(n.goodbye, n.goodbyeTime(n.goodbye))
@@ -101,12 +101,12 @@ func (n *Node) surrender(cause error) {
 	}()
 }
 
-// stop ends n.ctx. It reports true to the first caller, who must call tearDown.
+// stop cancels n.ctx. It returns true only to the first caller, which must call tearDown.
 func (n *Node) stop(cause error) bool {
-	n.mu.Lock() // no publisher.update follows
+	n.mu.Lock() // prevents any later publisher.update
 	defer n.mu.Unlock()
 	first := !n.stopping()
-	n.gate.Stop() // first, so that a greeting that is cut short does not open it
+	n.gate.Stop() // must come first, so that an interrupted greeting does not open the gate
 	n.cancel(cause)
 	n.tasks.Close()
 	return first
@@ -127,9 +127,9 @@ func (n *Node) tearDown() {
 	close(n.done)
 }
 
-// goodbyeTime returns the time limit for sayGoodbye. A leaf waits for the answer of a home, which may be far. One stall
-// can inflate the measured round trip to seconds, so that wait gets at most half of the time in ctx. The rest is needed
-// to hand over data.
+// goodbyeTime returns the timeout for sayGoodbye. A leaf waits for a home's acknowledgment, which depends on the
+// round-trip time. A single stall can inflate that measurement to seconds, so the wait is capped at half of ctx's
+// remaining time. The other half is needed to hand over data.
 func (n *Node) goodbyeTime(ctx context.Context) time.Duration {
 	var answerTime time.Duration
 	n.mu.RLock()
@@ -143,17 +143,19 @@ func (n *Node) goodbyeTime(ctx context.Context) time.Duration {
 	return max(n.spreadTime(), answerTime)
 }
 
-// memberlist reports a leave like a crash, so a node announces its goodbye itself. It sends each member a packet, and
-// retransmits that until the member acknowledges it. Members that the packets do not reach learn of the goodbye from
-// gossiped metadata, or from the list of the departed in every state exchange.
+// memberlist reports a leave in the same way as a crash, so a node sends its own goodbye. It sends each member a
+// packet, and retransmits it until the member acknowledges it. Members that the packets do not reach learn of the
+// goodbye from gossiped metadata, or from the list of departed nodes in every state exchange.
 
 // spreadIntervals is the time that gossip needs to reach all members, in gossip intervals. It limits the wait for acks.
 const spreadIntervals = 5
 
-// minGoodbyes is how many members get a packet even when there is no time left. They tell the others.
+// minGoodbyes is how many members are sent the goodbye even after the timeout has expired. They gossip it to the
+// others.
 const minGoodbyes = 64
 
-// sayGoodbye announces that this node leaves. limit is a result of goodbyeTime. It reports false if ctx cut that short.
+// sayGoodbye announces that this node is leaving. limit comes from goodbyeTime. It returns false if ctx interrupted
+// the announcement.
 func (n *Node) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 	n.mu.Lock()
 	if err := n.publisher.setLocked(func(md *codec.Metadata) { md.Leaving = true }); err != nil {
@@ -178,7 +180,7 @@ func (n *Node) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 				_ = n.sendPacket(r, msg)
 			}
 		}
-		// No member lists an observer. Each that gets the packet gossips its end, so there is nothing to wait for.
+		// An observer need not wait: no member lists it, and each member that gets the packet gossips its departure.
 		return n.settings.Observer
 	}
 	n.publisher.flush()
@@ -186,18 +188,20 @@ func (n *Node) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 	if !n.deliverGoodbye(ctx, msg) && ctx.Err() != nil {
 		return false
 	}
-	// memberlist's own leave message stops the probes. It is last, since it looks like a crash without the goodbye.
+	// memberlist's own leave message stops the probes. It is sent last, because without the goodbye it looks like a
+	// crash.
 	_ = n.ml.Leave(time.Nanosecond) // only queues the message; its own wait cannot be interrupted
 	n.rounds.send()
 	return true
 }
 
-// liveMembers returns the live peers that get packets. Leaves learn of a goodbye from their homes.
+// liveMembers returns the live peers that are not leaves. Leaves learn of a goodbye from their homes.
 func (n *Node) liveMembers() []*roster.Record {
 	return slices.DeleteFunc(n.livePeers(), func(r *roster.Record) bool { return r.Leaf })
 }
 
-// notifyLeavingPeers sends the goodbye to the members that have just said theirs. They may still wait for this node's ack.
+// notifyLeavingPeers sends the goodbye to members that have just announced their own departure, because they may
+// still be waiting for this node's ack.
 func (n *Node) notifyLeavingPeers(msg []byte) {
 	for _, r := range n.collect(n.table.All) {
 		if r.Status == roster.Left && !r.Leaf && r.Key != n.key && time.Since(r.Since) < n.spreadTime() {
@@ -209,8 +213,8 @@ func (n *Node) notifyLeavingPeers(msg []byte) {
 // spreadTime returns the duration of spreadIntervals.
 func (n *Node) spreadTime() time.Duration { return spreadIntervals * n.settings.gossipInterval() }
 
-// deliverGoodbye retransmits the goodbye until no peer needs this node any more, and reports whether that happened
-// within the spread time and ctx.
+// deliverGoodbye retransmits the goodbye until every member has confirmed it and no peer needs this node. It returns
+// false if spreadTime passes or ctx is done first.
 func (n *Node) deliverGoodbye(ctx context.Context, msg []byte) bool {
 	ctx, cancel := context.WithTimeout(ctx, n.spreadTime())
 	defer cancel()
@@ -236,8 +240,9 @@ func (n *Node) deliverGoodbye(ctx context.Context, msg []byte) bool {
 	}
 }
 
-// takeOwnAlive returns memberlist's message with this node's latest record, or nil if other news is ahead of it. A
-// member that gets the message gossips it, also to new members that this node does not know yet.
+// takeOwnAlive takes one packet's worth of messages from memberlist's queue, and returns the alive message with this
+// node's latest record if it is among them. Members gossip that message onward, including to new members that this
+// node does not know yet.
 func (n *Node) takeOwnAlive() []byte {
 	for _, m := range n.transport.TakeBroadcasts(n.ml) {
 		if n.isOwnAlive(m) {
@@ -254,9 +259,10 @@ func (n *Node) isOwnAlive(m []byte) bool {
 
 // unconfirmed returns the live members that have not confirmed the goodbye.
 //
-// In a small cluster gossip is transmitted only a few times, and can miss a member that has just joined. So there
-// an ack counts only if its digest shows the same live members as this node has. That also proves that the member has
-// applied the goodbye. In a large cluster the lists rarely agree, and gossip is reliable enough.
+// In a small cluster, gossip is transmitted only a few times and can miss a member that has just joined. An ack
+// therefore counts only if its digest matches this node's list of live members, which also proves that the member has
+// applied the goodbye. In a large cluster, any ack counts, because the lists rarely match and gossip is reliable
+// enough.
 func (n *Node) unconfirmed(receipts *mlnet.Receipts) []*roster.Record {
 	members := n.liveMembers()
 	n.mu.RLock()
@@ -269,7 +275,7 @@ func (n *Node) unconfirmed(receipts *mlnet.Receipts) []*roster.Record {
 	})
 }
 
-// awaitAcks waits until each of the members has answered or is no longer alive, for at most timeout.
+// awaitAcks waits up to timeout until each of the members has sent an ack or is no longer alive.
 func (n *Node) awaitAcks(ctx context.Context, receipts *mlnet.Receipts, members []*roster.Record, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -287,8 +293,9 @@ func (n *Node) awaitAcks(ctx context.Context, receipts *mlnet.Receipts, members 
 	}
 }
 
-// isNeeded reports whether this node still has work for peers that send no ack: best-effort broadcasts to transmit,
-// or leaves. Those need time to move to another home, and the members must learn of a leaf that has just left.
+// isNeeded reports whether this node still has work that acks do not cover: queued best-effort broadcasts, or current
+// or recent leaves. Leaves need time to move to another home, and the members must learn of a leaf that has just
+// left.
 func (n *Node) isNeeded() bool {
 	if n.gossip.queued() > 0 && len(n.liveMembers()) > 0 {
 		return true

@@ -13,8 +13,9 @@ import (
 	"github.com/parley-mesh/parley/internal/net/proxy"
 )
 
-// A node that cannot be dialed is a leaf. It is in every member list and in no memberlist, whose probes and gossip
-// a crowd of absent leaves would use up. It keeps a control connection to two homes instead. These files have the parts:
+// A node that cannot accept inbound connections is a leaf. It appears in every member list, but does not take part in
+// memberlist, where many offline leaves would waste probes and gossip. Instead, it keeps control connections to two
+// homes. The implementation is in these files:
 //
 //	reach.go             whether this node is a leaf or a member
 //	reach_dialback.go    asking members to dial this node back
@@ -56,15 +57,14 @@ type Reach struct {
 	Moves  int      // number of times its local or public (NAT) address has changed
 }
 
-// reachState is what a node knows about being dialed.
-//
-//	from              to         when
-//	unchecked, moved  dialable   a dial back arrives
-//	unchecked, moved  undialable the first dial back fails, in a join or after a move
-//	any member        demoted    probers find no way to it (reach_demotion.go)
-//	any member        moved      its host has another address
-//	any leaf          dialable   its homes dial it
-//	any leaf          unchecked  no home takes it, or it stands in for homes that are gone
+// reachState records what a node knows about its own reachability. A prober is a member that the node asks to dial it
+// back. The transitions are:
+//   - unchecked or moved to dialable, when a dial-back arrives;
+//   - unchecked or moved to undialable, when the first dial-back fails;
+//   - any member state to demoted, when probers can no longer reach the node (reach_demotion.go);
+//   - any member state to moved, when the host's address changes;
+//   - any leaf state to dialable, when its homes can dial the node;
+//   - any leaf state to unchecked, when no home accepts the node, or it takes over from homes that are gone.
 type reachState uint8
 
 const (
@@ -72,7 +72,7 @@ const (
 	moved                        // a member that no prober has dialed at its new address
 	dialable                     // a member that a prober has dialed
 	undialable                   // a leaf
-	demoted                      // a leaf that was a settled member
+	demoted                      // a leaf that was an established member
 )
 
 func (s reachState) isLeaf() bool { return s == undialable || s == demoted }
@@ -82,13 +82,13 @@ func (s reachState) isLeaf() bool { return s == undialable || s == demoted }
 // that when the host's address changes (reach_hostchange.go).
 type reachability struct {
 	node   *Node
-	sought chan netip.Addr // buffered: a node that wanted to join at this leaf
+	sought chan netip.Addr // buffered; addresses of nodes that tried to join through this leaf
 
-	isFinishing atomic.Bool // the goroutine of finishFirstCheck runs
+	isFinishing atomic.Bool // finishFirstCheck's goroutine is running
 
 	// Node.mu guards this block.
 	state        reachState
-	proven       scope // the widest from which a dial back has arrived
+	proven       scope // widest scope from which a dial-back has arrived
 	own          addresses
 	reason       string // why the node is a leaf
 	failedProber string // the member that could not dial back
@@ -108,7 +108,7 @@ func newReachability(n *Node) *reachability {
 	return re
 }
 
-// start signs the first addresses, and begins to watch them. guess is as in seeds.AdvertiseAddr.
+// start signs the initial addresses, and starts watching them for changes. See seeds.AdvertiseAddr for guess.
 func (re *reachability) start(guess string) {
 	n := re.node
 	n.mu.Lock()
@@ -116,7 +116,7 @@ func (re *reachability) start(guess string) {
 	n.mu.Unlock()
 	switch {
 	case guess != "":
-		// The address was chosen among the host's, and may change with them.
+		// The address was picked from the host's interfaces, so it may change.
 		re.updateOtherFamily()
 		n.spawn(func() { re.watchHost(guess) })
 	case n.settings.advertise.IsName():
@@ -131,10 +131,10 @@ func (re *reachability) start(guess string) {
 // whyLeafLocked returns why this node is a leaf, if it is one. Node.mu is held.
 func (re *reachability) whyLeafLocked() string { return re.reason }
 
-// moveCountLocked returns how often this node's address, or its router's, has changed. Node.mu is held.
+// moveCountLocked returns how many times the address of this node or its router has changed. Node.mu is held.
 func (re *reachability) moveCountLocked() int { return re.moves }
 
-// whyNoLeaf returns why this node's configuration keeps it from being a leaf, or nil.
+// whyNoLeaf returns an error if the configuration prevents this node from being a leaf.
 func (re *reachability) whyNoLeaf() error {
 	switch {
 	case re.node.settings.Leaf == LeafNever:
@@ -145,34 +145,35 @@ func (re *reachability) whyNoLeaf() error {
 	return nil
 }
 
-// needsCheck reports whether a join must begin with a dial back. A node that others have joined is settled, and is
-// left to reach_demotion.go.
+// needsCheck reports whether a join must start with a dial-back. A node that others have already joined needs none,
+// because reach_demotion.go covers it.
 func (re *reachability) needsCheck() bool {
 	re.node.mu.RLock()
 	defer re.node.mu.RUnlock()
 	return re.needsCheckLocked()
 }
 
-// needsCheckLocked is needsCheck while Node.mu is held.
+// needsCheckLocked is like needsCheck. Node.mu is held.
 func (re *reachability) needsCheckLocked() bool {
 	return re.state == moved || re.state == unchecked && re.node.view.isAlone()
 }
 
-// isUnchecked reports whether this node counts as a member, and none has dialed it back.
+// isUnchecked reports whether this node is a member that no prober has reached at its current address.
 func (re *reachability) isUnchecked() bool {
 	re.node.mu.RLock()
 	defer re.node.mu.RUnlock()
 	return re.state == unchecked || re.state == moved
 }
 
-// checkAtMember has some member dial back, and applies the result. It is no error if none can be asked.
+// checkAtMember asks some member to dial back, and applies the result. It returns nil if no member can be asked.
 func (re *reachability) checkAtMember(ctx context.Context) error {
 	probers := re.probers()
 	if len(probers) == 0 {
 		return nil
 	}
 	if rest := probers[1:]; len(rest) > 0 {
-		// If the first prober is silent, this node may have left its site. So the second is one of the farthest.
+		// If the first prober does not respond, this node may have left its site, so try one of the most distant
+		// next.
 		i := slices.Index(rest, farthest(rest)[0])
 		rest[0], rest[i] = rest[i], rest[0]
 	}
@@ -180,7 +181,7 @@ func (re *reachability) checkAtMember(ctx context.Context) error {
 	for _, p := range probers[:min(len(probers), demotionChecks)] {
 		ask := func(ctx context.Context) (*proberReport, error) {
 			if !re.isUnchecked() {
-				return nil, errOverruled // a concurrent check has settled it
+				return nil, errOverruled // a concurrent check has already decided
 			}
 			return re.ask(ctx, p.Record)
 		}
@@ -193,8 +194,9 @@ func (re *reachability) checkAtMember(ctx context.Context) error {
 	return re.applyFirstReport(ctx, report)
 }
 
-// finishFirstCheck goes on with the check that a join has left open, while some member can make it. It does not wait.
-// A lasting refusal is left to watchInbound, since each attempt to become a leaf disturbs the node's connections.
+// finishFirstCheck retries, in the background, a dial-back check that a join left incomplete. It stops on a permanent
+// refusal and leaves further checks to watchInbound, because each attempt to become a leaf disrupts the node's
+// connections.
 func (re *reachability) finishFirstCheck() {
 	n := re.node
 	if n.settings.Observer || re.isFinishing.Swap(true) {
@@ -215,7 +217,7 @@ func (re *reachability) finishFirstCheck() {
 	})
 }
 
-// applyFirstReport acts on the word of one prober, for a node that joins or has moved.
+// applyFirstReport acts on a single prober's report, for a node that is joining or has moved.
 func (re *reachability) applyFirstReport(ctx context.Context, report *proberReport) error {
 	if report.reached() {
 		return re.accept(report)
@@ -228,10 +230,10 @@ func (re *reachability) accept(report *proberReport) error {
 	return re.node.publisher.update("sign the mapped address", func() error { return re.acceptLocked(report) })
 }
 
-// acceptLocked is accept while Node.mu is held.
+// acceptLocked is like accept. Node.mu is held.
 func (re *reachability) acceptLocked(report *proberReport) error {
 	if re.state.isLeaf() || report.Addr.Addr() != re.own.local {
-		return nil // another prober or a move was sooner
+		return nil // another report or a move has made this one obsolete
 	}
 	if err := re.setMappingLocked(re.mappingOfLocked(report)); err != nil {
 		return err
@@ -241,11 +243,11 @@ func (re *reachability) acceptLocked(report *proberReport) error {
 	return nil
 }
 
-// mappingOfLocked returns the mapping that this node has after a report in its favour. Node.mu is held.
+// mappingOfLocked returns the NAT mapping that this node should use after a successful report. Node.mu is held.
 func (re *reachability) mappingOfLocked(report *proberReport) mapping {
 	m, present := report.mapped, re.own.mapped
 	if !m.ip.IsValid() || m.ip == present.ip || m.scope < present.scope {
-		// The prober has found nothing new, or is nearer than those that the present mapping serves.
+		// The prober found nothing new, or its scope is narrower than that of the current mapping.
 		return present
 	}
 	isNew := re.needsCheckLocked() || re.state.isLeaf()
@@ -253,11 +255,11 @@ func (re *reachability) mappingOfLocked(report *proberReport) mapping {
 	return m
 }
 
-// errOverruled ends a check, or a change to a leaf, that a dial back or a move has overtaken.
+// errOverruled aborts a check, or a switch to leaf mode, that a dial-back or a move has made obsolete.
 var errOverruled = errors.New("the check is out of date")
 
-// becomeLeaf makes this node a leaf of the prober that could not dial it. It returns a [*DialBackError] if the node
-// cannot be a leaf.
+// becomeLeaf makes this node a leaf, with the prober that could not dial it as its first home. It returns a
+// [*DialBackError] if the node cannot be a leaf.
 func (re *reachability) becomeLeaf(ctx context.Context, f *failure, as reachState) error {
 	n := re.node
 	why := &f.DialBackError
@@ -268,10 +270,11 @@ func (re *reachability) becomeLeaf(ctx context.Context, f *failure, as reachStat
 	err := n.publisher.update("become a leaf", func() error {
 		switch {
 		case as == undialable && re.state == dialable, f.Addr.Addr() != re.own.local:
-			// Another seed has reached this node meanwhile, or the check was of an address that it no longer has.
+			// Another seed has since reached this node, or the checked address is no longer the node's own.
 			return errOverruled
 		case why.NoLeaf != nil, re.state.isLeaf():
-			// The node may not be a leaf, which is reported below, or a concurrent check has made it one.
+			// Either the node cannot be a leaf, which is reported below, or a concurrent check has already made it
+			// one.
 			return nil
 		}
 		if err := re.setLeafLocked(true); err != nil {
@@ -298,13 +301,12 @@ func (re *reachability) becomeLeaf(ctx context.Context, f *failure, as reachStat
 	return err
 }
 
-// noteAdmittedLocked follows the first member list of a leaf.
-// It says so, and starts the checks that may make a member of it.
-// Node.mu is held.
+// noteAdmittedLocked is called when a new leaf has received its first member list. It logs that the node is a leaf,
+// and starts the checks that may promote it to a member. Node.mu is held.
 func (re *reachability) noteAdmittedLocked() {
 	n := re.node
 	switch {
-	case n.settings.Leaf == LeafAlways: // Start has said it
+	case n.settings.Leaf == LeafAlways: // Start has already logged it
 	case n.settings.Observer:
 		n.log.Debug("this node is a leaf: " + re.reason)
 	default:
@@ -313,8 +315,8 @@ func (re *reachability) noteAdmittedLocked() {
 	}
 }
 
-// setLeafLocked changes this node's record, and hands the question of who is alive to the homes or to memberlist.
-// Node.mu is held.
+// setLeafLocked switches this node between leaf and member, and hands liveness detection over to the homes or to
+// memberlist accordingly. Node.mu is held.
 func (re *reachability) setLeafLocked(leaf bool) error {
 	n := re.node
 	if n.selfLocked().Leaf == leaf {

@@ -13,45 +13,46 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// addresses are those that this node signs. With Config.Advertise there is only the first.
+// addresses holds the addresses that this node signs. With Config.Advertise, only local is set.
 type addresses struct {
 	local  netip.Addr // configured, or one of the host's
 	mapped mapping
-	other  netip.Addr // the host's in the other family
+	other  netip.Addr // the host's address in the other IP family
 }
 
-// mapping is an address at which a prober has seen and reached this node, such as the public one of a cloud machine.
+// mapping is a NAT-mapped address at which a prober has seen and reached this node, such as a cloud machine's public
+// address.
 type mapping struct {
-	ip    netip.Addr // zero: there is none
-	scope scope      // of the probers that can judge it
-	sole  string     // the only prober so far; "" once a second has agreed
+	ip    netip.Addr // zero if there is no mapping
+	scope scope      // scope of the probers that can verify the mapping
+	sole  string     // the only prober that has confirmed it; "" once a second one has
 
-	// main makes it the record's first address, the only one that earlier releases dial. A member that they may be
-	// dialing at its local address keeps that one first.
+	// main makes the mapping the record's first address, which is the only one that earlier releases dial. It is not
+	// set on an established member, which they may already be dialing at its local address.
 	main bool
 }
 
-// addresses returns this node's own.
 func (re *reachability) addresses() addresses {
 	re.node.mu.RLock()
 	defer re.node.mu.RUnlock()
 	return re.own
 }
 
-// localAddr is Node.address without regard to a mapping.
+// localAddr is like Node.address, but ignores any mapping.
 func (re *reachability) localAddr() netip.AddrPort { return re.withPort(re.addresses().local) }
 
 func (re *reachability) withPort(ip netip.Addr) netip.AddrPort {
 	return netip.AddrPortFrom(ip, re.node.transport.Advertise.Port())
 }
 
-// signLocked puts the addresses and the role into this node's record. After an error nothing has changed. Node.mu is held.
+// signLocked stores the addresses and the leaf flag in this node's record. On error, nothing changes. Node.mu is
+// held.
 func (re *reachability) signLocked(own addresses, leaf bool) error {
 	n := re.node
 	all := []netip.Addr{own.local, own.mapped.ip, own.other}
 	switch {
 	case leaf:
-		// Only its neighbours dial a leaf, so it signs only its local address.
+		// Only neighbors dial a leaf, so it signs only its local address.
 		own.mapped = mapping{}
 		all = all[:1]
 	case own.mapped.main:
@@ -64,7 +65,7 @@ func (re *reachability) signLocked(own addresses, leaf bool) error {
 		md.Also = all[1:]
 		md.At = all[0]
 		if md.At == n.transport.Advertise.Addr() {
-			// The record has the instance's first address anyway, and At only overrides it.
+			// The record always has the instance's initial address, so At is needed only to override it.
 			md.At = netip.Addr{}
 		}
 	})
@@ -81,7 +82,7 @@ func (re *reachability) setMappingLocked(m mapping) error {
 	before := own.mapped
 	own.mapped = m
 	if err := re.signLocked(own, n.selfLocked().Leaf); err != nil || re.own.mapped.ip == before.ip {
-		// The same address, perhaps with other probers, is no news for the peers.
+		// Peers need no update if only the mapping's probers changed.
 		return err
 	}
 	n.spawn(n.publisher.announceRecord)
@@ -93,13 +94,14 @@ func (re *reachability) setMappingLocked(m mapping) error {
 	if !slices.Contains(n.selfLocked().Addrs(), re.withPort(m.ip)) {
 		n.log.Warn("the mapped address does not fit in this node's gossip record; shorten the node's tags, or advertise that address")
 	}
-	if before.scope == m.scope && !re.isOfHost(m.ip) { // the router has another address
+	if before.scope == m.scope && !re.isOfHost(m.ip) { // the router's address has changed
 		re.noteMoveLocked()
 	}
 	return nil
 }
 
-// dropMapping stops signing ip, if that is still the mapped address. What it has proved is open again.
+// dropMapping withdraws ip if it is still the mapped address, and resets the scope in which the node is known to be
+// reachable.
 func (re *reachability) dropMapping(ip netip.Addr) error {
 	return re.node.publisher.update("withdraw the mapped address", func() error {
 		if re.own.mapped.ip != ip {
@@ -111,13 +113,13 @@ func (re *reachability) dropMapping(ip netip.Addr) error {
 	})
 }
 
-// isOfHost reports whether an interface of this host has ip.
+// isOfHost reports whether ip is assigned to one of this host's interfaces.
 func (re *reachability) isOfHost(ip netip.Addr) bool {
 	return slices.ContainsFunc(underlay.NetworksOf(re.node.transport.Network), func(p netip.Prefix) bool { return p.Addr() == ip })
 }
 
-// updateOtherFamily follows the host's address in the family that the local one is not of. It is for a node that is
-// bound to a wildcard, which listens in both.
+// updateOtherFamily refreshes the host's address in the other IP family. It applies to a node bound to a wildcard
+// address, which listens in both families.
 func (re *reachability) updateOtherFamily() {
 	n := re.node
 	if n.settings.Observer {
@@ -135,23 +137,25 @@ func (re *reachability) updateOtherFamily() {
 	})
 }
 
-// A node behind NAT may be reached at the address that its connections come from. The code below decides whether to sign
-// that address. It uses ordinary dial backs, so a member of an earlier release can be the prober.
+// A node behind NAT may be reachable at the source address of its own connections. The code below decides whether to
+// sign that address. It uses ordinary dial-backs, so a member of an earlier release can be the prober.
 
-// repeatedProofs is how many dial backs must arrive after the first. A load balancer gives some to other nodes.
+// repeatedProofs is how many more dial-backs must arrive after the first. This rules out a load balancer, which would
+// send some of them to other nodes.
 const repeatedProofs = 8
 
-// secondOpinions is how many further probers are asked until one agrees.
+// secondOpinions is the maximum number of other probers that are asked to confirm a mapping.
 const secondOpinions = 3
 
-// mayMap reports whether this node signs an address that probers find.
+// mayMap reports whether this node may sign an address that probers discover.
 func (re *reachability) mayMap() bool {
 	s := re.node.settings
 	return s.advertise.Host == "" && !s.Observer && !re.addresses().local.IsLoopback()
 }
 
-// isPlausible reports whether the prober at addr may see this node at a mapped address seen. A prober on the
-// internet cannot aim the cluster at a private network, nor a neighbour at the internet.
+// isPlausible reports whether seen is a plausible mapped address for the prober at addr to report. This prevents a
+// prober on the internet from directing the cluster to a private network, and a neighbor from directing it to the
+// internet.
 func (re *reachability) isPlausible(addr netip.AddrPort, seen netip.Addr) bool {
 	local := re.addresses().local
 	if seen == local || seen == addr.Addr() || !seen.IsGlobalUnicast() || addr.Addr().IsLoopback() {
@@ -161,8 +165,8 @@ func (re *reachability) isPlausible(addr netip.AddrPort, seen netip.Addr) bool {
 	return alike || re.isOfHost(seen)
 }
 
-// searchMapping returns seen as a mapping if it leads the prober at addr to this node, and else none. It asks for
-// seen if that is zero.
+// searchMapping returns a mapping for seen if the prober at addr reaches this node there, and the zero mapping
+// otherwise. If seen is zero, it first asks the prober for it.
 func (re *reachability) searchMapping(ctx context.Context, addr netip.AddrPort, seen netip.Addr) mapping {
 	if !seen.IsValid() {
 		v, err := re.askWhereSeen(ctx, addr)
@@ -176,7 +180,8 @@ func (re *reachability) searchMapping(ctx context.Context, addr netip.AddrPort, 
 	}
 	patience := quickDialBack
 	if re.whyNoLeaf() == nil && re.needsCheck() {
-		// A join or a move waits for this. A mistake only makes a leaf, which checks again soon.
+		// A join or a move is waiting, so use a short timeout. A false negative only makes the node a leaf, which
+		// checks again soon.
 		patience = hastyDialBack
 	}
 	v, err := re.checkDialBack(ctx, addr, re.withPort(seen), patience)
@@ -185,7 +190,7 @@ func (re *reachability) searchMapping(ctx context.Context, addr netip.AddrPort, 
 	}
 	m := mapping{ip: seen, scope: re.scopeOf(addr.Addr(), re.addresses().local)}
 	if re.isOfHost(seen) {
-		// Another interface of this host. No load balancer is in between, and no prober can have made it up.
+		// The address belongs to another interface of this host, so it is neither a load balancer's nor forged.
 		return m
 	}
 	if !re.alwaysArrives(ctx, addr, seen) {
@@ -202,7 +207,8 @@ func (re *reachability) isClaimed(ip netip.Addr) bool {
 	})
 }
 
-// alwaysArrives reports whether repeatedProofs dials to ip by the prober at addr all reach this node.
+// alwaysArrives asks the prober at addr to dial ip repeatedProofs times, and reports whether every dial reached this
+// node.
 func (re *reachability) alwaysArrives(ctx context.Context, addr netip.AddrPort, ip netip.Addr) bool {
 	var arrived atomic.Int64
 	var checks sync.WaitGroup
@@ -217,11 +223,12 @@ func (re *reachability) alwaysArrives(ctx context.Context, addr netip.AddrPort, 
 	return arrived.Load() == repeatedProofs
 }
 
-// needs reports whether m lacks a second opinion that w can give.
+// needs reports whether m still needs a confirmation that w can provide.
 func (m mapping) needs(w prober) bool { return m.sole != "" && w.Name != m.sole && w.scope == m.scope }
 
-// corroborate asks other probers about m, since its sole one can name any address and bring the proof itself.
-// It returns m without sole if one sees or reaches this node there, none if they object, and m if none can tell.
+// corroborate asks other probers to confirm m, because a single prober could claim any address and deliver the proof
+// itself. It returns m with sole cleared if one confirms it, the zero mapping if they contradict it, and m unchanged
+// if none can tell.
 func (re *reachability) corroborate(ctx context.Context, m mapping) mapping {
 	n := re.node
 	others := slices.DeleteFunc(re.probers(), func(w prober) bool { return !m.needs(w) })
@@ -229,14 +236,14 @@ func (re *reachability) corroborate(ctx context.Context, m mapping) mapping {
 	for _, w := range others[:min(len(others), secondOpinions)] {
 		addr := n.dialer.AwaitAddr(ctx, w.Record)
 		if re.scopeOf(addr.Addr(), re.addresses().local) != m.scope {
-			continue // it has turned out to be a neighbour
+			continue // the prober turned out to be in a different scope
 		}
 		v, err := re.checkDialBack(ctx, addr, re.withPort(m.ip), quickDialBack)
 		if err != nil || v.Member == m.sole || v.Member == n.name {
 			continue
 		}
 		if v.Cause == nil || v.SeenAs == m.ip && v.Cause != errOtherAnswer {
-			// The prober reaches this node there, or sees it there and has found nobody else at that address.
+			// The prober reached this node at the address, or sees it there and found no other node there.
 			m.sole = ""
 			return m
 		}
@@ -249,7 +256,7 @@ func (re *reachability) corroborate(ctx context.Context, m mapping) mapping {
 	return result
 }
 
-// reviewMapping gets a second opinion on a mapping that was signed without one, as in a join.
+// reviewMapping seeks confirmation for a mapping that was signed without it, for example during a join.
 func (re *reachability) reviewMapping(m mapping) error {
 	n := re.node
 	reviewed := re.corroborate(n.ctx, m)
