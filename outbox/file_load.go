@@ -174,7 +174,7 @@ func (c *change) restartExpiry() {
 	for node := range c.states {
 		for _, s := range slices.Collect(records(c.tx, node, nil)) {
 			if r, _ := s.decode(); r.ttl > 0 {
-				r.live(r.ttl, c.o.clock.now())
+				r.setTTL(r.ttl, c.o.clock.now())
 				queueOf(c.tx, node).Put(s.key, r.encode(s.ID))
 				c.expireAt(r.expires, s.ID)
 			}

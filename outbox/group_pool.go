@@ -75,7 +75,7 @@ func (o *Outbox) deliverToGroup(q *queue) {
 	o.mu.Unlock()
 	changed := o.groups.GroupsChanged()
 	members := p.updateMembers(nil)
-	for o.goesOn(q) {
+	for o.shouldContinue(q) {
 		var retry <-chan time.Time
 		if err := p.scan(); err != nil && !o.isDeposed(err) {
 			o.quiet.Error("the queue of a group cannot be read", slog.String("group", q.node), slog.Any("err", err))

@@ -363,7 +363,7 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 func (t *task) commitResult(result codec.OutboxResult, apply func(*change) error) bool {
 	var size int64
 	if result.Output != nil {
-		size = roomFor(*result.Output)
+		size = outputsCost(*result.Output)
 	}
 	commit := func() error {
 		return t.o.doOp(context.Background(), &op{extraSize: size, outgrowsJob: size > int64(t.size+jobGrowth), canWait: t.canWait, apply: apply})

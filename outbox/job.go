@@ -69,13 +69,13 @@ const maxJobReads = 4
 
 func (o *Outbox) job(tx kv.Tx, id ID) (Job, error) {
 	for {
-		if m := locate(tx, id); m.shelf != nowhere {
+		if m := locate(tx, id); m.location != nowhere {
 			e := o.entryOf(tx, &m)
 			return Job{Entry: e, State: e.state()}, nil
 		}
 		value := tx.Bucket(bucketResults).Get(idKey(id))
 		if value == nil {
-			return tracelessJob(tx, id)
+			return inferJob(tx, id)
 		}
 		e, err := decodeJobResult(id, value)
 		switch {

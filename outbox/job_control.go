@@ -35,21 +35,21 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 	var mayBeForgotten func() bool
 	err := o.do(ctx, func(c *change) error {
 		m := locate(c.tx, id)
-		if m.shelf == nowhere {
+		if m.location == nowhere {
 			return ErrNotFound
 		}
 		e = o.entryOf(c.tx, &m)
 		c.rekey(m.ID, m.value, 0)
-		switch m.shelf {
+		switch m.location {
 		case inQueue:
 			runsAt, cancel = o.whereRunning(c.tx, m.stored)
 			job, wasLost = attemptAt(c.tx, m.stored), readAssignment(c.tx, m.ID).maybeHandled()
 			mayBeForgotten = o.watchReceipt(m.ID)
 			c.rememberCancellation(job)
 			c.withdraw(m.stored)
-		case amongDelayed:
+		case inDelayed:
 			c.undelay(m.stored, e.At.UnixMilli())
-		case amongDead:
+		case inDeadLetters:
 			c.dropDeadLetter(m.ID, m.order)
 		}
 		c.storeResult(id, jobResultOf(&e, fateRemoved))
@@ -102,18 +102,18 @@ func (o *Outbox) Retry(ctx context.Context, id ID) (ID, error) {
 func (o *Outbox) retry(ctx context.Context, id ID, uniqueID bool) (ID, error) {
 	now := id
 	err := o.doOp(ctx, &op{extraSize: 1, apply: func(c *change) (err error) {
-		switch m := locate(c.tx, id); m.shelf {
+		switch m := locate(c.tx, id); m.location {
 		case nowhere:
 			err = ErrNotFound
 		case inQueue:
-			c.hurry(m.ID)
-		case amongDelayed:
+			c.retryQueued(m.ID)
+		case inDelayed:
 			if readAssignment(c.tx, id).failures > 0 {
 				c.resetFailures(id)
 			}
 			c.begin(m.stored)
-		case amongDead:
-			now, err = c.revive(&m, uniqueID)
+		case inDeadLetters:
+			now, err = c.requeueDeadLetter(&m, uniqueID)
 		}
 		return err
 	}})
@@ -124,14 +124,14 @@ func (o *Outbox) retry(ctx context.Context, id ID, uniqueID bool) (ID, error) {
 	return now, nil
 }
 
-// hurry is Retry for a waiting message.
-func (c *change) hurry(seqID ID) {
+// retryQueued is Retry for a waiting message.
+func (c *change) retryQueued(seqID ID) {
 	if codec.IsGroup(seqID.Node) {
 		c.resetFailures(seqID)
 		return
 	}
 	if st := c.state(seqID.Node); st.failed == seqID.Seq {
-		c.addFreeStarts(seqID, st.attempts&^never) // the message keeps its ID, so its attempt number must not repeat
+		c.addFreeStarts(seqID, st.attempts&^attemptsNever) // the message keeps its ID, so its attempt number must not repeat
 		st.attempts = 0
 	}
 	c.then(func() {
@@ -143,14 +143,14 @@ func (c *change) hurry(seqID ID) {
 	})
 }
 
-// revive is Retry for a dead letter. After an error nothing has changed.
-func (c *change) revive(m *located, uniqueID bool) (ID, error) {
+// requeueDeadLetter is Retry for a dead letter. After an error nothing has changed.
+func (c *change) requeueDeadLetter(m *located, uniqueID bool) (ID, error) {
 	o := c.o
 	r, err := m.decode()
 	if err != nil {
 		return ID{}, err
 	}
-	r.live(r.ttl, o.clock.now())
+	r.setTTL(r.ttl, o.clock.now())
 	rand.Read(r.stream[protocol.LineageBytes:])
 	value := r.encode(m.ID)
 	if err := c.admitMessage(m.Node, store.Cost(len(value))); err != nil {

@@ -42,19 +42,19 @@ func seqIDOf(tx kv.Tx, jobID ID) ID {
 	return jobID
 }
 
-// shelf is the part of the file that has a message.
-type shelf uint8
+// location is the part of the file that has a message.
+type location uint8
 
 const (
-	nowhere shelf = iota
+	nowhere location = iota
 	inQueue
-	amongDelayed
-	amongDead
+	inDelayed
+	inDeadLetters
 )
 
 // located is a message that was looked up by its job ID.
 type located struct {
-	shelf shelf
+	location location
 	stored
 
 	// Of a dead letter; see findDeadLetter.
@@ -65,16 +65,16 @@ type located struct {
 // locate finds the message that users know as id.
 func locate(tx kv.Tx, id ID) located {
 	if s := delayedRecord(tx, id); s.value != nil {
-		return located{shelf: amongDelayed, stored: s}
+		return located{location: inDelayed, stored: s}
 	}
-	m := located{shelf: inQueue, stored: queued(tx, seqIDOf(tx, id))}
+	m := located{location: inQueue, stored: queued(tx, seqIDOf(tx, id))}
 	if m.value == nil {
 		var err error
 		m.letter, m.order, err = findDeadLetter(tx, m.ID)
 		if err != nil {
 			return located{}
 		}
-		m.shelf, m.value = amongDead, m.letter.value
+		m.location, m.value = inDeadLetters, m.letter.value
 	}
 	if m.jobID() != id {
 		return located{}

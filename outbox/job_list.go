@@ -46,10 +46,10 @@ type Entry struct {
 
 // entryOf describes a message that locate has found.
 func (o *Outbox) entryOf(tx kv.Tx, m *located) Entry {
-	switch m.shelf {
-	case amongDead:
+	switch m.location {
+	case inDeadLetters:
 		return o.deadLetterEntry(tx, m.ID, &m.letter)
-	case amongDelayed:
+	case inDelayed:
 		return o.delayedEntry(tx, m.stored)
 	}
 	return o.entry(tx, m.stored)
@@ -109,7 +109,7 @@ func (o *Outbox) entry(tx kv.Tx, s stored) Entry {
 	}
 	switch {
 	case id.Seq == q.state.failed:
-		e.Attempts, e.Text = int(q.state.attempts&^never), q.state.text
+		e.Attempts, e.Text = int(q.state.attempts&^attemptsNever), q.state.text
 	case !e.Running.IsZero():
 	case id == head:
 		e.Text = problem
@@ -189,7 +189,7 @@ func (o *Outbox) List(node string, after ID, limit int) ([]Entry, error) {
 				if k.key != k.jobID || len(all) == limit { // such a sequence number is listed under its job ID
 					continue
 				}
-				if m := locate(tx, k.jobID); m.shelf != nowhere {
+				if m := locate(tx, k.jobID); m.location != nowhere {
 					all = append(all, o.entryOf(tx, &m))
 				}
 			}
@@ -296,7 +296,7 @@ func (o *Outbox) Show(id ID) (Entry, error) {
 	var e Entry
 	err := o.view(func(tx kv.Tx) error {
 		m := locate(tx, id)
-		if m.shelf == nowhere {
+		if m.location == nowhere {
 			return ErrNotFound
 		}
 		e = o.entryOf(tx, &m)

@@ -111,8 +111,8 @@ func (c *change) countResult(key, value []byte, sign int64) {
 	}
 }
 
-// roomFor returns op.extraSize for storing outputs.
-func roomFor(outputs ...codec.OutboxOutput) (size int64) {
+// outputsCost returns op.extraSize for storing outputs.
+func outputsCost(outputs ...codec.OutboxOutput) (size int64) {
 	for _, out := range outputs {
 		size += store.Cost(len(out.Body))
 	}
@@ -262,8 +262,8 @@ func (c *change) loadResults() {
 // Successful delivery of a plain message writes no jobResult. An issued ID with neither a message nor a jobResult
 // was therefore delivered. This holds from state.tracedFrom on, which advances whenever such a record is lost.
 
-// tracelessJob returns the Job for an ID that has no message and no job result.
-func tracelessJob(tx kv.Tx, id ID) (Job, error) {
+// inferJob returns the Job for an ID that has no message and no job result.
+func inferJob(tx kv.Tx, id ID) (Job, error) {
 	st, _ := decodeState(id.Node, tx.Bucket(bucketReceivers).Get([]byte(id.Node)))
 	if st.tracedFrom == 0 || id.Seq < st.tracedFrom || id.Seq >= st.next || isUnused(tx, id) {
 		return Job{}, ErrNotFound

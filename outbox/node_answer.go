@@ -22,12 +22,12 @@ type answer struct {
 
 func (a *answer) isComplete() bool { return a.Verdict == codec.OutboxTaken && a.Last >= a.last }
 
-// never is a bit of state.attempts: the handler returned ErrNever. To a release that reads the file,
+// attemptsNever is a bit of state.attempts: the handler returned ErrNever. To a release that reads the file,
 // the attempts are used up.
-const never = 1 << 31
+const attemptsNever = 1 << 31
 
-// errAnswer says that a receiver's answer contradicts its batch.
-var errAnswer = errors.New("the receiver's response is invalid")
+// errInvalidReply says that a receiver's answer contradicts its batch.
+var errInvalidReply = errors.New("the receiver's response is invalid")
 
 // applyReply records the results that an answer gives.
 func (c *change) applyReply(q *queue, a *answer) error {
@@ -42,7 +42,7 @@ func (c *change) applyReply(q *queue, a *answer) error {
 	case reply.Last < st.acked:
 		return c.fellBehind(q, st, reply)
 	case reply.Verdict == codec.OutboxGap:
-		return fmt.Errorf("%w: it reports a gap after %d, but was sent the messages after %d", errAnswer, reply.Last, st.acked)
+		return fmt.Errorf("%w: it reports a gap after %d, but was sent the messages after %d", errInvalidReply, reply.Last, st.acked)
 	}
 	c.dequeueUpTo(q.node, st, reply)
 	st.inbox = reply.Inbox
@@ -56,7 +56,7 @@ func (c *change) applyReply(q *queue, a *answer) error {
 		}
 		st.attempts++
 		if reply.Note == codec.NoteNever {
-			st.attempts |= never
+			st.attempts |= attemptsNever
 		}
 		st.text = reply.Text[:min(len(reply.Text), delivery.MaxFailText)]
 		c.count(&o.stats.Failures, 1)
@@ -83,7 +83,7 @@ func (c *change) dequeueUpTo(node string, st *state, reply *codec.OutboxReply) {
 		if slices.ContainsFunc(reply.Skipped, func(r codec.OutboxRange) bool { return r.From <= s.Seq && s.Seq <= r.To }) {
 			c.deadLetterSkipped(s, st, int64(reply.Most))
 		} else {
-			c.delivered(s, st.failuresOf(s.Seq)&^never, outputOf(reply, s.Seq))
+			c.delivered(s, st.failuresOf(s.Seq)&^attemptsNever, outputOf(reply, s.Seq))
 		}
 	}
 	st.acked = reply.Last
@@ -107,7 +107,7 @@ const whySkippedEarlier = "an earlier run abandoned or removed it, probably befo
 // deadLetterSkipped finds out why a message was skipped, and makes it a dead letter.
 func (c *change) deadLetterSkipped(s stored, st *state, peerLimit int64) {
 	if c.o.wasLost(s.ID) {
-		c.markDoubtful(s.ID)
+		c.markPossiblyHandled(s.ID)
 	}
 	r, _ := s.decode()
 	switch it := r.itemWithAttempt(0, 0, 0); {
@@ -119,7 +119,7 @@ func (c *change) deadLetterSkipped(s stored, st *state, peerLimit int64) {
 		c.makeDeadLetter(s, Expired, "its time to live expired before it could be handled")
 	case s.Seq != st.failed:
 		c.makeDeadLetter(s, Failed, whySkippedEarlier)
-	case st.attempts&never != 0:
+	case st.attempts&attemptsNever != 0:
 		c.makeDeadLetter(s, Failed, "its handler rejected it permanently: "+st.text)
 	case st.attempts == 1 && r.attempts == 1:
 		c.makeDeadLetter(s, Failed, "its handler failed: "+st.text)
@@ -138,7 +138,7 @@ func (c *change) fellBehind(q *queue, st *state, reply *codec.OutboxReply) error
 		if reply.Verdict != codec.OutboxGap {
 			return nil // its commit was due before it came to the skip, which the next batch repeats
 		}
-		return fmt.Errorf("%w: it has seen up to %d, but was told to skip later messages", errAnswer, reply.Last)
+		return fmt.Errorf("%w: it has seen up to %d, but was told to skip later messages", errInvalidReply, reply.Last)
 	}
 	// state.inbox changes only when a batch is taken. Otherwise the next process would mistake
 	// a new inbox for one that has lost messages.

@@ -67,13 +67,13 @@ var errNoMemory = errors.New("no memory for a batch")
 // builder gathers the items of a batch.
 type builder struct {
 	batch
-	spec  batchSpec
-	state state
-	wire  codec.OutboxBatch
-	next  uint64 // the number of the next item
-	size  int    // of the encoding so far
-	limit int
-	most  int64 // the largest batch that both nodes take
+	spec    batchSpec
+	state   state
+	wire    codec.OutboxBatch
+	next    uint64 // the number of the next item
+	size    int    // of the encoding so far
+	limit   int
+	maxSize int64 // the largest batch that both nodes take
 
 	maxResult  int
 	unanswered unanswered
@@ -119,7 +119,7 @@ func (o *Outbox) newBuilder(q *queue, spec batchSpec) (b *builder, isOnline bool
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	st := q.state
-	b = &builder{spec: spec, state: st, next: st.acked + 1, size: codec.OutboxBatchSize, most: o.ownLimit.Load()}
+	b = &builder{spec: spec, state: st, next: st.acked + 1, size: codec.OutboxBatchSize, maxSize: o.ownLimit.Load()}
 	b.stream = st.stream
 	b.at, isOnline = o.online[q.node]
 	if isOnline && spec.after == nil {
@@ -134,12 +134,12 @@ func (o *Outbox) newBuilder(q *queue, spec batchSpec) (b *builder, isOnline bool
 	if b.probe {
 		b.limit = min(b.limit, firstBytes)
 	} else {
-		b.most = min(b.most, q.peerLimit)
+		b.maxSize = min(b.maxSize, q.peerLimit)
 	}
 	if spec.limit > 0 {
 		b.limit = min(b.limit, max(spec.limit, firstBytes))
 	}
-	b.limit = min(b.limit, int(b.most))
+	b.limit = min(b.limit, int(b.maxSize))
 
 	b.wire = codec.OutboxBatch{Stream: st.stream, Acked: st.acked, Streamed: spec.streamed}
 	if spec.level >= protocol.LevelJobResults {
@@ -183,16 +183,16 @@ func (b *builder) add(tx kv.Tx, s stored, now instant, configuredAttempts int64)
 
 	it, failures := r.item(now), b.state.failuresOf(s.Seq)
 	if b.spec.level >= protocol.LevelJobResults {
-		starts := failures&^never + readAssignment(tx, s.ID).freeStarts + b.unanswered.lostStarts(s.Seq)
+		starts := failures&^attemptsNever + readAssignment(tx, s.ID).freeStarts + b.unanswered.lostStarts(s.Seq)
 		it = r.itemWithAttempt(now, starts, b.maxResult)
 	}
 	if b.spec.level >= protocol.LevelJobIDs {
-		it = withJobID(it, s.jobID(), b.most)
+		it = withJobID(it, s.jobID(), b.maxSize)
 	}
 	hasFailed := int64(failures) >= r.attemptLimit(configuredAttempts)
 	mayExceed := len(b.wire.Items) == 0 && !b.probe // any message travels alone
 	switch {
-	case hasFailed || tooLarge(&it, b.most):
+	case hasFailed || tooLarge(&it, b.maxSize):
 		b.skip(1, codec.SkipFailed)
 	case r.expires > 0 && r.expires <= now:
 		b.skip(1, codec.SkipExpired)
@@ -209,10 +209,10 @@ func (b *builder) add(tx kv.Tx, s stored, now instant, configuredAttempts int64)
 }
 
 // withJobID adds the job ID to an item, unless that would make it too large to be delivered.
-func withJobID(plain codec.OutboxItem, id ID, most int64) codec.OutboxItem {
+func withJobID(plain codec.OutboxItem, id ID, limit int64) codec.OutboxItem {
 	it := plain
 	friend.Of(&it).Number = id.Seq
-	if tooLarge(&it, most) {
+	if tooLarge(&it, limit) {
 		return plain
 	}
 	return it
@@ -233,6 +233,6 @@ func (b *builder) skip(n uint64, reason codec.SkipReason) {
 // tooLarge reports whether a batch of it alone has more than most bytes. The Sender may have taken more
 // when it was put, or the receiver may take less. The receiver is told to skip such a message, and its
 // answer shows whether it had handled it before.
-func tooLarge(it *codec.OutboxItem, most int64) bool {
-	return int64(codec.OutboxBatchSize+it.Size()) > most
+func tooLarge(it *codec.OutboxItem, limit int64) bool {
+	return int64(codec.OutboxBatchSize+it.Size()) > limit
 }

@@ -15,48 +15,48 @@ import (
 // deliver sends the messages of q in their order, and waits between attempts that fail.
 // It ends when there is nothing left to do.
 func (o *Outbox) deliver(q *queue) {
-	silent, notNow := noReplyBackoff, notNowBackoff
+	noReply, notNow := noReplyBackoff, notNowBackoff
 	var stalled stall
 	collect := false
-	for o.goesOn(q) {
+	for o.shouldContinue(q) {
 		before := o.stateOf(q)
 		reply, err := o.attempt(q, collect)
 		collected := collect
-		collect = errors.Is(err, unicast.ErrBusy) && o.followRun(q)
+		collect = errors.Is(err, unicast.ErrBusy) && o.awaitHandler(q)
 		if collect {
-			silent.Reset()
+			noReply.Reset()
 			continue // the next batch gets the result
 		}
 
 		st := o.stateOf(q)
 		advanced := st.acked > before.acked
 		if advanced {
-			silent.Reset()
+			noReply.Reset()
 			notNow.Reset()
 		}
-		pause, why := &silent, reply.Text
+		backoff, why := &noReply, reply.Text
 		switch {
 		case err != nil:
 			why = err.Error()
 		case reply.Verdict == codec.OutboxFailed && int64(st.attempts) < o.peek(ID{q.node, st.failed}).attemptLimit(o.cfg.nodeAttempts):
-			silent.Reset()
-			pause = o.cfg.backoffAfter(st.attempts)
+			noReply.Reset()
+			backoff = o.cfg.backoffAfter(st.attempts)
 		case reply.Verdict == codec.OutboxNotNow && reply.Pause > 0:
-			silent.Reset()
+			noReply.Reset()
 			o.pauseHead(q, reply.Last+1, clampDelay(reply.Pause), why)
 			continue
 		case reply.Verdict == codec.OutboxNotNow:
-			silent.Reset()
-			pause = &notNow
+			noReply.Reset()
+			backoff = &notNow
 			o.warnIfStalled(q, &stalled, why)
 		case advanced || reply.probe || collected:
 			continue // without progress the back-off stays: the next batch may find no answer again
 		default: // answered without progress, as when a stream begins anew
 			why = ""
 		}
-		unheard := reply.Note == codec.NoteNoListener || errors.Is(err, unicast.ErrNoListener)
-		if o.waitFor(q, pause.Next(), why, unheard) {
-			silent.Reset()
+		noListener := reply.Note == codec.NoteNoListener || errors.Is(err, unicast.ErrNoListener)
+		if o.waitFor(q, backoff.Next(), why, noListener) {
+			noReply.Reset()
 			notNow.Reset()
 		}
 	}
@@ -141,9 +141,9 @@ func (o *Outbox) askRun(ctx context.Context, limit time.Duration, node string, a
 	return codec.ParseOutboxRun(answer)
 }
 
-// followRun waits while the receiver's handler runs for a message of q, and reports whether one did.
+// awaitHandler waits while the receiver's handler runs for a message of q, and reports whether one did.
 // It holds no batch meanwhile.
-func (o *Outbox) followRun(q *queue) (ran bool) {
+func (o *Outbox) awaitHandler(q *queue) (ran bool) {
 	defer o.setRunning(q, codec.OutboxRun{})
 	asked := codec.OutboxRun{ID: o.stateOf(q).stream}
 	var cancelled uint64
@@ -208,7 +208,7 @@ func (o *Outbox) whereRunning(tx kv.Tx, s stored) (node string, cancel codec.Out
 		return "", cancel
 	}
 	// The handler of the oldest message may run before the receiver has said so.
-	wasSent := s.Seq == oldest && (q.flying || time.Since(q.landed) <= 3*delivery.FirstHold)
+	wasSent := s.Seq == oldest && (q.inFlight || time.Since(q.flightEnded) <= 3*delivery.FirstHold)
 	if q.handling.seq != s.Seq && !wasSent {
 		return "", cancel
 	}

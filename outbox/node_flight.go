@@ -75,11 +75,11 @@ func (o *Outbox) attempt(q *queue, collect bool) (last answer, err error) {
 	if first.body == nil {
 		return last, o.do(o.ctx, func(c *change) error { c.verifyQueue(q.node); return nil })
 	}
-	o.setFlying(q, true)
-	defer o.setFlying(q, false)
+	o.setInFlight(q, true)
+	defer o.setInFlight(q, false)
 
 	last, err = f.run(first)
-	f.land(err)
+	f.abandon(err)
 	q.steady = err == nil && last.isComplete() && !collect && last.Inbox != [16]byte{}
 
 	// The complete answers are recorded first, since an incomplete one is judged by what they have acknowledged.
@@ -111,10 +111,10 @@ func (o *Outbox) connect(q *queue) (err error) {
 	return err
 }
 
-func (o *Outbox) setFlying(q *queue, flying bool) {
+func (o *Outbox) setInFlight(q *queue, inFlight bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	q.flying, q.landed = flying, time.Now()
+	q.inFlight, q.flightEnded = inFlight, time.Now()
 }
 
 func (o *Outbox) countUnanswered(err error) {
@@ -210,7 +210,7 @@ func (f *flight) run(first *batch) (last answer, err error) {
 // sendAhead sends one more streamed batch, if there are messages and room for it.
 func (f *flight) sendAhead() (sent bool, err error) {
 	// Each answer repeats the results that its batch does not acknowledge, so a flight ends with such a batch.
-	if !f.streamed || f.latest.results || !f.hasRoom() {
+	if !f.streamed || f.latest.results || !f.canSendMore() {
 		return false, nil
 	}
 	b, err := f.nextBatch(f.q, f.spec())
@@ -220,7 +220,7 @@ func (f *flight) sendAhead() (sent bool, err error) {
 	return true, f.send(b)
 }
 
-func (f *flight) hasRoom() bool {
+func (f *flight) canSendMore() bool {
 	switch {
 	case len(f.batches) == 0:
 		return true
@@ -296,8 +296,8 @@ func (f *flight) roundTrip() time.Duration {
 	return q.roundTrip
 }
 
-// land abandons the batches that are still in flight. The receiver may get them, and takes them for late copies.
-func (f *flight) land(err error) {
+// abandon abandons the batches that are still in flight. The receiver may get them, and takes them for late copies.
+func (f *flight) abandon(err error) {
 	q := f.q
 	f.noteUnanswered(err)
 	if errors.Is(err, unicast.ErrBusy) && len(f.batches) > 1 {
@@ -317,7 +317,7 @@ func (f *flight) startRecording() error {
 		return nil
 	}
 	f.unrecorded = nil
-	p := &op{extraSize: roomFor(a.Outputs...), apply: func(c *change) error { return c.applyReply(f.q, a) }}
+	p := &op{extraSize: outputsCost(a.Outputs...), apply: func(c *change) error { return c.applyReply(f.q, a) }}
 	if err := f.submit(p); err != nil {
 		return err
 	}

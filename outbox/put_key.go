@@ -160,7 +160,7 @@ func (c *change) keyed(node, scope, key string, sum fingerprint) (seq uint64, er
 	}
 	id := ID{node, e.seq}
 	first := locate(c.tx, id)
-	reused := &KeyError{Key: key, First: id, Waiting: first.shelf == inQueue || first.shelf == amongDelayed, Reason: first.letter.reason}
+	reused := &KeyError{Key: key, First: id, Waiting: first.location == inQueue || first.location == inDelayed, Reason: first.letter.reason}
 	if e.sum == (fingerprint{}) {
 		// Only the message itself can tell. Without it the Put counts as a repeat, as it did in that release.
 		if r, err := first.decode(); err != nil || r.fingerprint() == sum {

@@ -35,8 +35,8 @@ type queue struct {
 	problem       string    // why the latest attempt failed; empty after a success
 	unheard       bool      // problem is that the topic has no listener
 	retryAt       time.Time // zero: it does not wait
-	flying        bool      // batches are in flight
-	landed        time.Time // when that last changed
+	inFlight      bool      // batches are in flight
+	flightEnded   time.Time // when that last changed
 	handling      running
 	paused        headPause
 	unanswered    unanswered
@@ -63,7 +63,7 @@ func (o *Outbox) kickLocked(node string) {
 	if q != nil && q.pool != nil {
 		await.Signal(q.wake)
 	}
-	if q != nil && q.flying {
+	if q != nil && q.inFlight {
 		await.Signal(q.grown)
 	}
 	if q == nil || q.running || o.closed || q.state.count == 0 || !o.reachableLocked(node) {
@@ -89,8 +89,8 @@ func (o *Outbox) trackLocked(node string, isAwaited bool) {
 	}
 }
 
-// goesOn reports whether there is something to deliver. If not, it records the end of the delivery.
-func (o *Outbox) goesOn(q *queue) bool {
+// shouldContinue reports whether there is something to deliver. If not, it records the end of the delivery.
+func (o *Outbox) shouldContinue(q *queue) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if !o.reachableLocked(q.node) || q.state.count == 0 || o.queues[q.node] != q {

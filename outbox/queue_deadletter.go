@@ -94,7 +94,7 @@ func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 		}
 		id = c.storeDeadLetter(id, deadLetter{when: time.Now(), reason: reason, text: text, value: s.value})
 	}
-	if reason == Damaged && locate(c.tx, jobIDOf(id, s.value)).shelf == nowhere { // the damage has hit its job ID or its key
+	if reason == Damaged && locate(c.tx, jobIDOf(id, s.value)).location == nowhere { // the damage has hit its job ID or its key
 		c.indexJob(id, s.value)
 	}
 	id = jobIDOf(id, s.value)
@@ -110,7 +110,7 @@ func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 // failuresOf returns how often the handler of a waiting message has failed.
 func (c *change) failuresOf(seqID ID) uint32 {
 	if st := c.state(seqID.Node); st != nil && !codec.IsGroup(seqID.Node) {
-		return st.failuresOf(seqID.Seq) &^ never
+		return st.failuresOf(seqID.Seq) &^ attemptsNever
 	}
 	return readAssignment(c.tx, seqID).failures
 }

@@ -10,8 +10,8 @@ import (
 
 // This file tracks the messages for a node whose handlers may have run without reporting an outcome.
 
-// markDoubtful ensures that Entry.MaybeHandled stays set if a queued message for a node becomes a dead letter.
-func (c *change) markDoubtful(id ID) {
+// markPossiblyHandled ensures that Entry.MaybeHandled stays set if a queued message for a node becomes a dead letter.
+func (c *change) markPossiblyHandled(id ID) {
 	if queued(c.tx, id).value != nil {
 		a := readAssignment(c.tx, id)
 		a.uncertainty.raise(possiblyHandled)
@@ -33,7 +33,7 @@ func (c *change) noteUnfinished(id ID, reply *codec.OutboxReply) (hasFailed bool
 	hasFailed = reply.Verdict == codec.OutboxFailed
 	wasStopped := reply.Note == codec.NoteStopped
 	if wasStopped || hasFailed && delivery.IsUnreported(reply.Text) {
-		c.markDoubtful(id)
+		c.markPossiblyHandled(id)
 	}
 	if !wasStopped {
 		return hasFailed
