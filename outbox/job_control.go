@@ -77,7 +77,7 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 // withdraw takes a removed message out of its queue.
 func (c *change) withdraw(s stored) {
 	if st := c.state(s.Node); st != nil && s.Seq == st.acked+1 {
-		c.then(func() { // the next message need not wait out this one's back-off
+		c.then(func() { // the next message need not wait for this one's backoff
 			c.o.queues[s.Node].problem = ""
 			await.Signal(c.o.queues[s.Node].wake)
 		})
@@ -98,7 +98,7 @@ func (o *Outbox) Retry(ctx context.Context, id ID) (ID, error) {
 	return o.retry(ctx, id, false)
 }
 
-// retry implements Retry. With uniqueID, a new ID is never a short one.
+// retry implements Retry. If uniqueID is set, any new ID is unique across nodes; see requireUniqueSeq.
 func (o *Outbox) retry(ctx context.Context, id ID, uniqueID bool) (ID, error) {
 	now := id
 	err := o.doOp(ctx, &op{extraSize: 1, apply: func(c *change) (err error) {
@@ -124,7 +124,7 @@ func (o *Outbox) retry(ctx context.Context, id ID, uniqueID bool) (ID, error) {
 	return now, nil
 }
 
-// retryQueued is Retry for a waiting message.
+// retryQueued implements Retry for a message that is still queued.
 func (c *change) retryQueued(seqID ID) {
 	if codec.IsGroup(seqID.Node) {
 		c.resetFailures(seqID)
@@ -143,7 +143,7 @@ func (c *change) retryQueued(seqID ID) {
 	})
 }
 
-// requeueDeadLetter is Retry for a dead letter. After an error nothing has changed.
+// requeueDeadLetter implements Retry for a dead letter. If it returns an error, nothing has changed.
 func (c *change) requeueDeadLetter(m *located, uniqueID bool) (ID, error) {
 	o := c.o
 	r, err := m.decode()

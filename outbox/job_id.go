@@ -13,9 +13,10 @@ import (
 // Its job ID is the ID that users see. A job that is delayed or retried gets a new sequence number, but keeps its
 // job ID. A plain message, which has none of the options Result, At and Attempts, uses its sequence number as its ID.
 //
-// Both are held in the type ID, in variables called seqID and jobID.
+// Both identifiers have the type ID. Variables are named seqID or jobID to tell them apart.
 
-// bucketJobIndex has the jobIndexKey of each waiting message and dead letter whose job ID is not its sequence number.
+// bucketJobIndex maps job IDs to sequence numbers. It has a jobIndexKey for each queued message and dead letter whose
+// two identifiers differ.
 var bucketJobIndex = []byte("places")
 
 func jobIndexKey(jobID, seqID ID) []byte { return store.Append64(idKey(jobID), seqID.Seq) }
@@ -42,7 +43,7 @@ func seqIDOf(tx kv.Tx, jobID ID) ID {
 	return jobID
 }
 
-// location is the part of the file that has a message.
+// location is the part of the file in which a message is stored.
 type location uint8
 
 const (
@@ -52,17 +53,17 @@ const (
 	inDeadLetters
 )
 
-// located is a message that was looked up by its job ID.
+// A located is a message that was found by its job ID.
 type located struct {
 	location location
 	stored
 
-	// Of a dead letter; see findDeadLetter.
+	// These fields are set only for a dead letter; see findDeadLetter.
 	letter deadLetter
 	order  []byte
 }
 
-// locate finds the message that users know as id.
+// locate finds the message with the job ID id.
 func locate(tx kv.Tx, id ID) located {
 	if s := delayedRecord(tx, id); s.value != nil {
 		return located{location: inDelayed, stored: s}
@@ -82,7 +83,7 @@ func locate(tx kv.Tx, id ID) located {
 	return m
 }
 
-// verifyJobIndex makes bucketJobIndex agree with the messages.
+// verifyJobIndex rebuilds bucketJobIndex if it does not match the messages.
 func (c *change) verifyJobIndex() {
 	c.verifyIndex(bucketJobIndex, func(add func(key []byte)) {
 		for _, messages := range messagesBySeq(c.tx, ID{}) {
@@ -95,8 +96,8 @@ func (c *change) verifyJobIndex() {
 	})
 }
 
-// messagesBySeq returns the waiting messages and the two kinds of dead letters. Each sequence
-// yields sequence numbers and their job IDs, sorted by sequence number, beginning at from.
+// messagesBySeq returns three iterators: one for the queued messages and one for each kind of dead letter. Each
+// yields sequence numbers with their job IDs in ascending order, starting at from.
 func messagesBySeq(tx kv.Tx, from ID) []iter.Seq2[ID, ID] {
 	waiting := func(yield func(seqID, jobID ID) bool) {
 		for name := range tx.Bucket(bucketQueues).Pairs([]byte(from.Node)) {
@@ -114,7 +115,7 @@ func messagesBySeq(tx kv.Tx, from ID) []iter.Seq2[ID, ID] {
 	return append(deadLettersBySeq(tx, from), waiting)
 }
 
-// deadLettersBySeq is messagesBySeq without the waiting ones.
+// deadLettersBySeq is like messagesBySeq, but omits the queued messages.
 func deadLettersBySeq(tx kv.Tx, from ID) []iter.Seq2[ID, ID] {
 	moved := func(yield func(seqID, jobID ID) bool) {
 		for k, v := range storedDeadLetters(tx, idKey(from)) {

@@ -114,7 +114,7 @@ func (o *Outbox) entry(tx kv.Tx, s stored) Entry {
 	case id == head:
 		e.Text = problem
 	case problem == "" || id.Seq < head.Seq:
-	case q.handling.seq == 0 && queued(tx, head).value == nil: // it is gone, and the receiver has not answered since
+	case q.handling.seq == 0 && queued(tx, head).value == nil: // the head was removed, and the receiver has not responded since
 		e.Text = problem
 	default:
 		e.Behind = queued(tx, head).jobID()
@@ -142,7 +142,7 @@ func (o *Outbox) describe(id ID, r *record) Entry {
 	return e
 }
 
-// describeAttempt completes the entry of a message that waits for a group.
+// describeAttempt completes the entry of a message that is queued for a group.
 func (o *Outbox) describeAttempt(e *Entry, seqID ID, a assignment) {
 	e.Member, e.Attempts = a.member, int(a.failures)
 	e.MaybeHandled = a.member != "" || a.maybeHandled()
@@ -186,7 +186,7 @@ func (o *Outbox) List(node string, after ID, limit int) ([]Entry, error) {
 			more = len(keys) == listChunk
 			for _, k := range keys {
 				from = k.key.successor()
-				if k.key != k.jobID || len(all) == limit { // such a sequence number is listed under its job ID
+				if k.key != k.jobID || len(all) == limit { // a message with a separate job ID is listed under that ID instead
 					continue
 				}
 				if m := locate(tx, k.jobID); m.location != nowhere {
@@ -248,7 +248,7 @@ func (o *Outbox) deadLetterPage(node string, cursor ID) (page []Entry, next ID, 
 	return page, next, nil
 }
 
-// successor returns the least ID that sorts behind id.
+// successor returns the smallest ID that sorts after id.
 func (id ID) successor() ID {
 	if id.Seq == math.MaxUint64 {
 		return ID{Node: id.Node + "\x01"}
@@ -256,10 +256,11 @@ func (id ID) successor() ID {
 	return ID{id.Node, id.Seq + 1}
 }
 
-// listed is a message under its key in some part of the file.
+// listed pairs a message's key in some part of the file with its job ID.
 type listed struct{ key, jobID ID }
 
-// firstListed merges sorted sequences of keys and job IDs, up to listChunk. A non-empty node is the last receiver.
+// firstListed merges sorted iterators of keys and job IDs, and returns the first listChunk entries. If node is not
+// empty, it stops at the end of that receiver's entries.
 func firstListed(node string, parts []iter.Seq2[ID, ID]) (all []listed) {
 	for _, part := range parts {
 		end := len(all) + listChunk
@@ -276,7 +277,7 @@ func firstListed(node string, parts []iter.Seq2[ID, ID]) (all []listed) {
 	return all[:min(len(all), listChunk)]
 }
 
-// jobIDs is a part for firstListed, of a bucket whose keys begin with the idKey of a job ID.
+// jobIDs returns an iterator for firstListed over a bucket whose keys start with the idKey of a job ID.
 func jobIDs(tx kv.Tx, bucket []byte, from ID) iter.Seq2[ID, ID] {
 	return func(yield func(key, jobID ID) bool) {
 		for k := range tx.Bucket(bucket).Pairs(idKey(from)) {
@@ -305,7 +306,7 @@ func (o *Outbox) Show(id ID) (Entry, error) {
 		return err
 	})
 	if errors.Is(err, ErrNotFound) {
-		err = ErrNotFound // no error of the file
+		err = ErrNotFound // unwrap it, because it is not a storage error
 	}
 	if err != nil {
 		return e, fmt.Errorf("outbox: show %v: %w", id, err)

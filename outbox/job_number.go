@@ -11,9 +11,9 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// A load balancer can take an ID to any node, where it must not match another job. A unique number is therefore the
-// sum of the time, which separates the runs of one node, and a hash of the node's name, which separates the nodes.
-// Neither is stored, so this also holds after a restore or a rebuild.
+// A load balancer can send an ID to any node, where it must not match a different job. A unique number is therefore
+// the sum of the time, which separates the runs of one node, and a hash of the node's name, which separates the
+// nodes. Neither depends on stored state, so numbers stay unique after a restore or a rebuild. The ranges are:
 //
 //	from 1               short sequence numbers of a new file, and the jumps of earlier releases
 //	from firstUniqueSeq  unique sequence numbers (18 digits)
@@ -30,7 +30,7 @@ func nodeOffset(name string, limit uint64) uint64 {
 	return binary.BigEndian.Uint64(sum[:]) % limit
 }
 
-// The times that are taken for real, in Unix milliseconds.
+// These are the bounds of a plausible system time, in Unix milliseconds.
 const (
 	earliestClock = 1 << 40 // in 2004
 	latestClock   = 1 << 42 // in 2109
@@ -41,11 +41,11 @@ func clockIsSet(now time.Time) bool {
 	return earliestClock <= now.UnixMilli() && now.UnixMilli() < latestClock
 }
 
-// numberAfterJump returns the unique sequence number at which the named node continues, instead of next.
+// numberAfterJump returns the unique sequence number with which the named node continues, instead of next.
 //
-// It contains the time in microseconds, and so exceeds the numbers of every earlier run, because an outbox stores
-// fewer than a million messages a second. If the clock is unset or behind the file, a random jump makes a
-// collision improbable instead.
+// The number includes the time in microseconds. It therefore exceeds the numbers of every earlier run, because an
+// outbox stores fewer than a million messages per second. If the clock is unset or behind the file, a random jump
+// makes a collision unlikely instead.
 func numberAfterJump(name string, next uint64, now time.Time) uint64 {
 	base := firstUniqueSeq + nodeOffset(name, 7e17)
 	least := next + delivery.MinJump
@@ -58,14 +58,15 @@ func numberAfterJump(name string, next uint64, now time.Time) uint64 {
 	return least + rand.Uint64N(1<<36)
 }
 
-// requireUniqueSeq makes the next sequence number for node, which has a state, and all later ones unique.
+// requireUniqueSeq makes all future sequence numbers for node unique across nodes. node must have a state.
 func (c *change) requireUniqueSeq(node string) {
 	if st := c.state(node); st.next < firstUniqueSeq {
 		st.mustJump = true
 	}
 }
 
-// jobIDByClock returns a number that contains the time. Its low bits are random, so it does not reveal the next one.
+// jobIDByClock returns a number derived from the current time. Its low bits are random, so that one ID does not
+// reveal the next.
 func jobIDByClock() uint64 {
 	const randomBits = 20
 	now := time.Now()
@@ -103,7 +104,8 @@ func (c *change) saveLastJobID() {
 func (c *change) loadLastJobID() {
 	c.o.lastJobID = c.tx.Bucket(store.MetaBucket).Sequence()
 	if c.o.lastJobID > jobIDByClock() {
-		// If the outbox was recovered from a backup, the clock would not separate new IDs from those that were lost.
+		// The last ID is ahead of the clock. Jump by a random amount, because after a restore from a backup the clock
+		// would not separate new IDs from lost ones.
 		c.o.lastJobID += rand.Uint64N(1 << 36)
 	}
 }

@@ -16,28 +16,28 @@ var (
 	bucketResultTimes = []byte("endtimes") // index of their timeKeys
 )
 
-// jobResult records the outcome of a message that has left the outbox, including the handler's result if one was
+// A jobResult records the outcome of a message that has left the outbox, including the handler's result if one was
 // requested. Outbox.Job reads it. It is deleted after Config.KeepResults.
 type jobResult struct {
 	at        instant
 	when, put time.Time
 	fate      fate
-	detail    uint64 // depends on fate: see retriedAs, firstUnused and dropReason
+	detail    uint64 // meaning depends on fate; see retriedAs, firstUnused and dropReason
 	failures  uint32
 	topic     string
 
 	maybeHandled, wantsResult, hasResult bool
 
-	body []byte // the result, or why there is none
+	body []byte // the result, or the reason why there is none
 }
 
 // retriedAs returns the new number of a message with fateRetried.
 func (e *jobResult) retriedAs() uint64 { return e.detail }
 
-// firstUnused returns the first sequence number of the run that a job result with fateUnused closes.
+// firstUnused returns the start of the range of unissued sequence numbers that a result with fateUnused represents.
 func (e *jobResult) firstUnused() uint64 { return e.detail }
 
-// dropReason returns why a message with fateDropped had become a dead letter.
+// dropReason returns why a message with fateDropped became a dead letter.
 func (e *jobResult) dropReason() Reason { return Reason(e.detail) }
 
 // fate is the reason why a message left the outbox. Its values are stored on disk.
@@ -46,12 +46,11 @@ type fate uint8
 const (
 	fateDelivered fate = iota
 	fateRemoved
-	fateRetried // a plain dead letter, which has a new ID since
-	fateUnused  // the last of a run of sequence numbers that were no IDs; see traceSeq
-	fateDropped // a dead letter that has made room for newer ones
+	fateRetried // a plain dead letter that Retry has given a new ID
+	fateUnused  // ends a range of sequence numbers that were never issued as IDs; see traceSeq
+	fateDropped // a dead letter that was evicted by newer ones
 )
 
-// The flags of a job result.
 const (
 	resultMaybeHandled = 1 << iota
 	resultWanted
@@ -74,7 +73,7 @@ func (e *jobResult) encode(id ID) []byte {
 	return store.AddChecksum("ending "+id.String(), append(b, e.body...))
 }
 
-// decodeJobResult returns a job result whose body aliases value. Errors: *DamagedError.
+// decodeJobResult decodes a job result, whose body aliases value. Any error is a *DamagedError.
 func decodeJobResult(id ID, value []byte) (jobResult, error) {
 	what := "the result of " + id.String()
 	b, err := verifyChecksum(what, "ending "+id.String(), value, jobResultSize)
@@ -94,7 +93,7 @@ func decodeJobResult(id ID, value []byte) (jobResult, error) {
 	}, nil
 }
 
-// resultCost is what a job result and its entry in the index count for in Config.MaxResultBytes.
+// resultCost returns how much a job result and its index entry count toward Config.MaxResultBytes.
 func resultCost(key, value []byte) int64 {
 	return store.Cost(len(key)+len(value)) + store.Cost(len(key))
 }
@@ -111,7 +110,7 @@ func (c *change) countResult(key, value []byte, sign int64) {
 	}
 }
 
-// outputsCost returns op.extraSize for storing outputs.
+// outputsCost returns the op.extraSize that is needed to store outputs.
 func outputsCost(outputs ...codec.OutboxOutput) (size int64) {
 	for _, out := range outputs {
 		size += store.Cost(len(out.Body))
@@ -119,10 +118,10 @@ func outputsCost(outputs ...codec.OutboxOutput) (size int64) {
 	return size
 }
 
-// whyNoOutput is for a receiver that has said nothing of a wanted result.
+// whyNoOutput is the explanation for a requested result that the receiver's reply did not include.
 const whyNoOutput = "the receiver sent no result: its release does not support results, it had no space to store this one, or this outbox was restored from a backup"
 
-// delivered takes a message that was handled out of its queue. output may be nil.
+// delivered removes a handled message from its queue, and stores its result if necessary. output may be nil.
 func (c *change) delivered(s stored, failures uint32, output *codec.OutboxOutput) {
 	c.dequeue(s)
 	c.unindexJob(s.ID, s.value)
@@ -144,7 +143,8 @@ func (c *change) delivered(s stored, failures uint32, output *codec.OutboxOutput
 	c.storeResult(id, e)
 }
 
-// dropped is for a dead letter that has made room for newer ones. A message with a job ID keeps its error.
+// dropped records that a dead letter was evicted by newer ones. A message with a job ID keeps its error in a job
+// result.
 func (c *change) dropped(seqID ID, e *Entry) {
 	if e.ID == seqID {
 		c.loseTrace(seqID)
@@ -167,7 +167,7 @@ func (c *change) storeResult(id ID, e jobResult) {
 	}
 	e.at, e.when = c.o.clock.now(), time.Now()
 	key, value := idKey(id), e.encode(id)
-	c.deleteResult(key) // after damage a number may be used twice
+	c.deleteResult(key) // a number may be reused after damage
 	c.evictResults(resultCost(key, value))
 	growingBucket(c.tx, bucketResults).Put(key, value)
 	growingBucket(c.tx, bucketResultTimes).Put(timeKey(e.at, id), nil)
@@ -175,7 +175,7 @@ func (c *change) storeResult(id ID, e jobResult) {
 	c.ended = append(c.ended, id)
 }
 
-// evictResults deletes job results until size more bytes are within their limit.
+// evictResults deletes job results until size more bytes fit within Config.MaxResultBytes.
 func (c *change) evictResults(size int64) {
 	for c.resultsSize+size > c.o.cfg.MaxResultBytes {
 		oldest, _ := c.nextToEvict(resultShare, c.tx.Bucket(bucketResultTimes), func(k, _ []byte) []byte { return nodeOfKey(keyOfTimeKey(k)) })
@@ -207,7 +207,8 @@ func (c *change) deleteResult(key []byte) {
 	}
 }
 
-// forgetOldResults deletes the job results whose time is over. After an error, which is logged, the next call goes on.
+// forgetOldResults deletes the job results that are older than Config.KeepResults. It stops at an error, which has
+// been logged, and leaves the rest to the next call.
 func (o *Outbox) forgetOldResults() {
 	now := o.clock.now()
 	for {
@@ -259,16 +260,17 @@ func (c *change) loadResults() {
 	}
 }
 
-// Successful delivery of a plain message writes no jobResult. An issued ID with neither a message nor a jobResult
-// was therefore delivered. This holds from state.tracedFrom on, which advances whenever such a record is lost.
+// Successful delivery of a plain message writes no jobResult, so an issued ID with neither a message nor a jobResult
+// is inferred to have been delivered. The inference is valid from state.tracedFrom onward, which advances whenever a
+// message or result is discarded without a record.
 
-// inferJob returns the Job for an ID that has no message and no job result.
+// inferJob returns the Job for an ID that has neither a message nor a job result.
 func inferJob(tx kv.Tx, id ID) (Job, error) {
 	st, _ := decodeState(id.Node, tx.Bucket(bucketReceivers).Get([]byte(id.Node)))
 	if st.tracedFrom == 0 || id.Seq < st.tracedFrom || id.Seq >= st.next || isUnused(tx, id) {
 		return Job{}, ErrNotFound
 	}
-	if !codec.IsGroup(id.Node) && id.Seq > st.acked { // no receiver has acknowledged it, so damage has taken it
+	if !codec.IsGroup(id.Node) && id.Seq > st.acked { // never acknowledged, so it was lost to damage
 		return Job{}, ErrNotFound
 	}
 	return Job{Entry: Entry{ID: id, MaybeHandled: true}, State: JobDone}, nil
@@ -287,7 +289,7 @@ func (c *change) traceSeq(queue kv.Bucket, seqID ID, isID bool) {
 	}
 }
 
-// isUnused reports whether seqID is in a run of traceSeq.
+// isUnused reports whether seqID is in a range of numbers that were never issued as IDs; see traceSeq.
 func isUnused(tx kv.Tx, seqID ID) bool {
 	if queue := queueOf(tx, seqID.Node); queue.Sequence() != 0 && seqID.Seq >= queue.Sequence() {
 		return true
@@ -300,7 +302,8 @@ func isUnused(tx kv.Tx, seqID ID) bool {
 	return false
 }
 
-// loseTrace keeps a message of which nothing stays from being taken for delivered.
+// loseTrace advances state.tracedFrom past a message that leaves no record, so that it is not mistaken for a
+// delivered one.
 func (c *change) loseTrace(id ID) {
 	c.ended = append(c.ended, id)
 	if st := c.state(id.Node); st != nil && id.Seq < st.next {
@@ -308,10 +311,11 @@ func (c *change) loseTrace(id ID) {
 	}
 }
 
-// restartTraces is for a queue that messages may have left unrecorded: by damage, or under an earlier release.
+// restartTraces advances state.tracedFrom for a queue from which messages may have disappeared without a record,
+// through damage or under an older release.
 func (c *change) restartTraces(node string) {
 	st := c.state(node)
-	var first, next uint64 // of the last run of messages without a gap
+	var first, next uint64 // bounds of the last range of consecutive messages
 	for s := range records(c.tx, node, nil) {
 		if s.Seq != next {
 			first = s.Seq

@@ -12,33 +12,33 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// answer is the reply to a batch.
+// An answer is a receiver's reply, together with details of the batch that it responds to.
 type answer struct {
 	codec.OutboxReply
 	stream codec.OutboxStream
-	last   uint64 // the number of the batch's last item
+	last   uint64 // sequence number of the batch's last item
 	probe  bool
 }
 
 func (a *answer) isComplete() bool { return a.Verdict == codec.OutboxTaken && a.Last >= a.last }
 
-// attemptsNever is a bit of state.attempts: the handler returned ErrNever. To a release that reads the file,
-// the attempts are used up.
+// attemptsNever is a bit in state.attempts, which records that the handler returned ErrNever. An older release that
+// reads the file sees it as exhausted attempts.
 const attemptsNever = 1 << 31
 
-// errInvalidReply says that a receiver's answer contradicts its batch.
+// errInvalidReply means that a receiver's reply is inconsistent with the batch.
 var errInvalidReply = errors.New("the receiver's response is invalid")
 
-// applyReply records the results that an answer gives.
+// applyReply records the outcomes that a receiver has reported.
 func (c *change) applyReply(q *queue, a *answer) error {
 	o, st, reply := c.o, c.state(q.node), &a.OutboxReply
 	switch {
 	case a.stream != st.stream:
-		return nil // an earlier answer has ended the stream that these numbers belong to
+		return nil // an earlier reply has replaced the stream that these numbers belong to
 	case !c.reconcile(q, st, reply):
 		return nil
 	case reply.Last < st.acked && len(reply.Outputs) > 0:
-		return nil // it was cut to fit, and an earlier answer has said more
+		return nil // the reply was truncated to fit, and an earlier one acknowledged more
 	case reply.Last < st.acked:
 		return c.fellBehind(q, st, reply)
 	case reply.Verdict == codec.OutboxGap:
@@ -101,10 +101,11 @@ func outputOf(reply *codec.OutboxReply, seq uint64) *codec.OutboxOutput {
 	return &reply.Outputs[i]
 }
 
-// whySkippedEarlier is for a message that the receiver was told to skip, for a reason that the file does not show.
+// whySkippedEarlier is the explanation for a message that the receiver was told to skip, if the file does not show
+// why.
 const whySkippedEarlier = "an earlier run abandoned or removed it, probably before this outbox was restored from a backup"
 
-// deadLetterSkipped finds out why a message was skipped, and makes it a dead letter.
+// deadLetterSkipped dead-letters a skipped message with the reason for the skip.
 func (c *change) deadLetterSkipped(s stored, st *state, peerLimit int64) {
 	if c.o.wasLost(s.ID) {
 		c.markPossiblyHandled(s.ID)
@@ -132,16 +133,17 @@ func (c *change) deadLetterSkipped(s stored, st *state, peerLimit int64) {
 	}
 }
 
-// fellBehind records that the receiver knows less than was acknowledged. The next batch tells it to skip the difference.
+// fellBehind handles a receiver whose watermark is below what it has already acknowledged. The next batch tells it to
+// skip the difference.
 func (c *change) fellBehind(q *queue, st *state, reply *codec.OutboxReply) error {
 	if q.rewound && q.rewindTo == reply.Last {
 		if reply.Verdict != codec.OutboxGap {
-			return nil // its commit was due before it came to the skip, which the next batch repeats
+			return nil // the receiver committed before it reached the skip, which the next batch repeats
 		}
 		return fmt.Errorf("%w: it has seen up to %d, but was told to skip later messages", errInvalidReply, reply.Last)
 	}
-	// state.inbox changes only when a batch is taken. Otherwise the next process would mistake
-	// a new inbox for one that has lost messages.
+	// state.inbox is updated only when a batch is accepted. Otherwise, after a restart, a new inbox would be mistaken
+	// for one that has lost messages.
 	lost := st.inbox == reply.Inbox
 	c.then(func() { q.rewound, q.peerLostState, q.rewindTo = true, lost, reply.Last })
 	if missing := delivery.MessagesIn(st.acked-reply.Last, 1); lost {

@@ -11,20 +11,20 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// batch is one request to a node's inbox. It contains consecutive messages of a queue, and explicit skips for the
+// A batch is one request to a node's inbox. It contains consecutive messages of a queue, and explicit skips for the
 // sequence numbers that must not be handled.
 type batch struct {
-	body    []byte // counted in Outbox.memory; nil: there is no next record, or it is damaged
+	body    []byte // charged to Outbox.memory; nil if the next record is missing or damaged
 	stream  codec.OutboxStream
-	at      codec.Endpoint // of the receiver
-	probe   bool           // the first for that endpoint: at most firstBytes, even if that leaves no items
-	last    uint64         // number of its last item
-	headers bool           // a message had headers
-	results bool           // a message wants its result
+	at      codec.Endpoint // the receiver's endpoint
+	probe   bool           // the first batch for this endpoint; limited to firstBytes, even if no item fits
+	last    uint64         // sequence number of the last item
+	headers bool           // at least one message has headers
+	results bool           // at least one message requests a result
 	ends    []messageEnd
 
 	sent           time.Time
-	answeredBefore int // flight.answered at that time
+	answeredBefore int // value of flight.answered when the batch was sent
 }
 
 // messageEnd is the size of a batch up to and including one of its messages.
@@ -33,10 +33,9 @@ type messageEnd struct {
 	size int
 }
 
-// nextBudget returns the size of the next batch, given that the receiver got as far as
-// message last of this one. An inbox answers after shareTime and discards the rest of a batch.
-// So a partial answer shrinks the budget to a little more than was used, and a full one
-// doubles it.
+// nextBudget returns the size limit of the next batch, given that the receiver processed b up to message last. An
+// inbox replies after a time slice and discards the rest of a batch. A partial reply therefore shrinks the budget to
+// a little more than was processed, and a complete reply doubles it.
 func (b *batch) nextBudget(budget int, last uint64) int {
 	used := 0
 	for _, end := range b.ends {
@@ -51,17 +50,17 @@ func (b *batch) nextBudget(budget int, last uint64) int {
 	return max(budget, 2*used+firstBytes)
 }
 
-// batchSpec says which batch to build.
+// A batchSpec describes the batch to build.
 type batchSpec struct {
-	after     *batch // nil: it follows the acknowledged messages
-	limit     int    // in bytes, unless one message is larger; 0: only the fixed limits
+	after     *batch // the preceding batch; if nil, start after the acknowledged messages
+	limit     int    // size limit, which a single message may exceed; 0 applies only the fixed limits
 	streamed  bool
-	empty     bool // it only asks how far the receiver is
+	empty     bool // send no items, and only ask for the receiver's watermark
 	noHeaders bool
 	level     int // the receiver's protocol level
 }
 
-// errNoMemory says that too many bytes are in flight to other receivers.
+// errNoMemory means that too many bytes are in flight to other receivers.
 var errNoMemory = errors.New("no memory for a batch")
 
 // builder gathers the items of a batch.
@@ -70,10 +69,10 @@ type builder struct {
 	spec    batchSpec
 	state   state
 	wire    codec.OutboxBatch
-	next    uint64 // the number of the next item
-	size    int    // of the encoding so far
+	next    uint64 // sequence number of the next item
+	size    int    // encoded size so far
 	limit   int
-	maxSize int64 // the largest batch that both nodes take
+	maxSize int64 // the largest batch that both nodes accept
 
 	maxResult  int
 	unanswered unanswered
@@ -83,7 +82,7 @@ type builder struct {
 func (o *Outbox) build(q *queue, spec batchSpec) (*batch, error) {
 	b, isOnline := o.newBuilder(q, spec)
 	if spec.after != nil {
-		// A new stream or a new instance of the receiver needs a flight of its own.
+		// A new stream or a new instance of the receiver requires a new flight.
 		continues := isOnline && b.stream == spec.after.stream && b.at == spec.after.at
 		if !continues || b.next > b.state.offered {
 			return &b.batch, nil
@@ -103,7 +102,7 @@ func (o *Outbox) build(q *queue, spec batchSpec) (*batch, error) {
 		if !o.memory.take(b.size) {
 			return errNoMemory
 		}
-		b.body, err = b.wire.Append(nil) // now, while the bodies are there
+		b.body, err = b.wire.Append(nil) // encode now, because the bodies are valid only during the transaction
 		if err != nil {
 			o.memory.give(b.size)
 		}
@@ -127,8 +126,9 @@ func (o *Outbox) newBuilder(q *queue, spec batchSpec) (b *builder, isOnline bool
 	}
 	b.unanswered = q.unanswered
 
-	// The first batch for an instance is a small probe: a batch over the receiver's limit would break
-	// the connection, and only its answer states that limit. A probe may be empty, so it can also ask for the watermark.
+	// The first batch for an instance is a small probe, because a batch over the receiver's limit would break the
+	// connection, and the limit is only known from a reply. A probe may be empty, so it also serves to ask for the
+	// watermark.
 	b.probe = q.peerLimit == 0 || q.limitOf != b.at || st.awaitsWatermark
 	b.limit = codec.OutboxOverhead + min(o.cfg.MaxMessage, batchBytes)
 	if b.probe {
@@ -149,7 +149,8 @@ func (o *Outbox) newBuilder(q *queue, spec batchSpec) (b *builder, isOnline bool
 	case spec.after != nil:
 		b.next = max(b.next, spec.after.last+1)
 	case q.rewound && q.rewindTo < st.acked:
-		// The receiver knows less than it has acknowledged. Those messages are gone, so it skips them.
+		// The receiver has lost messages that it had acknowledged. They are no longer stored here, so tell it to skip
+		// them.
 		reason := codec.SkipElsewhere
 		if q.peerLostState {
 			reason = codec.SkipLost
@@ -163,9 +164,9 @@ func (o *Outbox) newBuilder(q *queue, spec batchSpec) (b *builder, isOnline bool
 	return b, isOnline
 }
 
-// add adds the item for a record, and reports whether another may follow.
+// add appends the item for a record, and reports whether the batch can take another.
 func (b *builder) add(tx kv.Tx, s stored, now instant, configuredAttempts int64) bool {
-	skips := 2 * (&codec.OutboxItem{Skip: 1}).Size() // a record adds two at most, beside a message that fits
+	skips := 2 * (&codec.OutboxItem{Skip: 1}).Size() // a record adds at most two skips, in addition to a message that fits
 	if s.Seq > b.state.offered || len(b.wire.Items) >= codec.MaxOutboxItems-2 || b.size+skips > b.limit {
 		return false
 	}
@@ -190,7 +191,7 @@ func (b *builder) add(tx kv.Tx, s stored, now instant, configuredAttempts int64)
 		it = withJobID(it, s.jobID(), b.maxSize)
 	}
 	hasFailed := int64(failures) >= r.attemptLimit(configuredAttempts)
-	mayExceed := len(b.wire.Items) == 0 && !b.probe // any message travels alone
+	mayExceed := len(b.wire.Items) == 0 && !b.probe // a message of any size may be sent alone
 	switch {
 	case hasFailed || tooLarge(&it, b.maxSize):
 		b.skip(1, codec.SkipFailed)
@@ -230,9 +231,9 @@ func (b *builder) skip(n uint64, reason codec.SkipReason) {
 	b.size += it.Size()
 }
 
-// tooLarge reports whether a batch of it alone has more than most bytes. The Sender may have taken more
-// when it was put, or the receiver may take less. The receiver is told to skip such a message, and its
-// answer shows whether it had handled it before.
+// tooLarge reports whether a batch with only this item would exceed limit. That happens if the Sender's limit has
+// been lowered since Put, or the receiver's limit is lower. The receiver is told to skip such a message, and its
+// reply shows whether it had already handled it.
 func tooLarge(it *codec.OutboxItem, limit int64) bool {
 	return int64(codec.OutboxBatchSize+it.Size()) > limit
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// carrier is the transport over which a flight sends batches to one receiver. It returns the replies in order.
+// A carrier is the transport over which a flight sends batches to one receiver. It returns the replies in order.
 // *unicast.Pipeline implements and documents it, and plainCarrier adapts any other Sender.
 type carrier interface {
 	Protocol() int
@@ -36,16 +36,16 @@ func (o *Outbox) openCarrier(q *queue) (carrier, error) {
 	return p, nil
 }
 
-// timeFor returns the limit for a small request that node holds for up to d.
+// timeFor returns the timeout for a small request to which node may take up to d to respond.
 func (o *Outbox) timeFor(node string, d time.Duration) time.Duration {
 	if o.mail == nil {
 		return d
 	}
-	const roundTrips = 5 // it may have to connect first
+	const roundTrips = 5 // includes connection setup
 	return d + roundTrips*o.mail.RoundTrip(node)
 }
 
-// maxReply returns the largest answer that this node accepts, rounded down to KiB.
+// maxReply returns the size of the largest reply that this node accepts, rounded down to a multiple of 1 KiB.
 func (o *Outbox) maxReply() int {
 	const kib = 1 << 10
 	if o.sizeLimit != nil {
@@ -57,10 +57,10 @@ func (o *Outbox) maxReply() int {
 // maxResult returns the largest result that this node accepts.
 func (o *Outbox) maxResult() int { return min(o.cfg.MaxMessage, o.maxReply()-delivery.AnswerOverhead) }
 
-// plainCarrier carries one batch at a time by any Sender.
+// A plainCarrier sends one batch at a time over any Sender.
 //
-// A Sender does not say whether a request is moving or stuck. So each request has a time limit,
-// which doubles whenever it ends one.
+// A Sender does not report whether a request is making progress, so each request has a timeout, which doubles
+// whenever it expires.
 type plainCarrier struct {
 	sender   Sender
 	q        *queue
@@ -75,7 +75,7 @@ func (*plainCarrier) HasRoom() bool   { return false }
 func (*plainCarrier) BatchSize() int  { return batchBytes }
 func (*plainCarrier) Close()          {}
 
-// Send waits for the answer, and keeps it for Receive.
+// Send waits for the reply, and stores it for Receive.
 func (c *plainCarrier) Send(ctx context.Context, body []byte) error {
 	const maxDoublings = 7 // about an hour
 	limit := delivery.AttemptTimeout << c.q.timeouts
@@ -101,13 +101,13 @@ var alwaysReady = func() chan struct{} {
 func (*plainCarrier) Ready() <-chan struct{}     { return alwaysReady }
 func (c *plainCarrier) Receive() ([]byte, error) { return c.answer, c.err }
 
-// batchMemory is the memory of all batches in flight.
+// batchMemory accounts for the memory of all batches in flight.
 type batchMemory struct {
 	account *budget.Shared
 	freed   await.Notifier
 }
 
-// open makes the batches a part of the node's budget. Without a Messenger they have a fixed limit.
+// open charges the batches to the Messenger's memory budget, or to a fixed limit if mail is nil.
 func (m *batchMemory) open(mail *unicast.Messenger) {
 	if mail != nil {
 		m.account = mail.Budget().Shared(0)
@@ -116,8 +116,8 @@ func (m *batchMemory) open(mail *unicast.Messenger) {
 	}
 }
 
-// take reports whether there is room for a batch. A small one always fits, so that large batches
-// to slow receivers hold up no probe and no short message.
+// take reserves memory for a batch, and reports whether it succeeded. A small batch always succeeds, so that large
+// batches to slow receivers do not block probes or short messages.
 func (m *batchMemory) take(bytes int) bool {
 	if bytes > firstBytes {
 		return m.account.Take(bytes)

@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// deliver sends the messages of q in their order, and waits between attempts that fail.
-// It ends when there is nothing left to do.
+// deliver sends the messages of q in order, and backs off after failed attempts. It returns when there is nothing
+// left to deliver.
 func (o *Outbox) deliver(q *queue) {
 	noReply, notNow := noReplyBackoff, notNowBackoff
 	var stalled stall
@@ -25,7 +25,7 @@ func (o *Outbox) deliver(q *queue) {
 		collect = errors.Is(err, unicast.ErrBusy) && o.awaitHandler(q)
 		if collect {
 			noReply.Reset()
-			continue // the next batch gets the result
+			continue // the next batch collects the result
 		}
 
 		st := o.stateOf(q)
@@ -50,8 +50,8 @@ func (o *Outbox) deliver(q *queue) {
 			backoff = &notNow
 			o.warnIfStalled(q, &stalled, why)
 		case advanced || reply.probe || collected:
-			continue // without progress the back-off stays: the next batch may find no answer again
-		default: // answered without progress, as when a stream begins anew
+			continue // the backoff is reset only by progress, since the next batch may go unanswered again
+		default: // a reply without progress, for example when a stream restarts
 			why = ""
 		}
 		noListener := reply.Note == codec.NoteNoListener || errors.Is(err, unicast.ErrNoListener)
@@ -62,10 +62,10 @@ func (o *Outbox) deliver(q *queue) {
 	}
 }
 
-// peek returns the record at seqID without its body. It is empty if it is gone or cannot be read.
+// peek returns the record at seqID without its body, or an empty record if it is missing or unreadable.
 func (o *Outbox) peek(seqID ID) *record {
 	var r record
-	_ = o.view(func(tx kv.Tx) (err error) { // the next batch meets the error
+	_ = o.view(func(tx kv.Tx) (err error) { // the next batch will report the error
 		r, err = queued(tx, seqID).decode()
 		return err
 	})
@@ -73,9 +73,9 @@ func (o *Outbox) peek(seqID ID) *record {
 	return &r
 }
 
-// headPause is the wait that a handler has asked for with NotNowFor.
+// A headPause is a delay that a handler has requested with NotNowFor for the message at the head of a queue.
 type headPause struct {
-	seq   uint64 // 0: none
+	seq   uint64 // 0 if there is no delay
 	until time.Time
 }
 
@@ -112,8 +112,8 @@ func (o *Outbox) stateOf(q *queue) state {
 	return q.state
 }
 
-// offer records that the receiver may see all queued messages, before it can. A message beyond
-// state.offered is certainly unhandled and can expire at once.
+// offer records that the receiver may have seen all queued messages. It must be committed before they are sent. A
+// message above state.offered is certainly unhandled, so it can expire immediately.
 func (o *Outbox) offer(q *queue) error {
 	if st := o.stateOf(q); st.offered+1 >= st.next || st.awaitsWatermark {
 		return nil
@@ -125,10 +125,10 @@ func (o *Outbox) offer(q *queue) error {
 	})
 }
 
-// running is the message of a queue that its receiver handles now.
+// running identifies the message of a queue that the receiver is currently handling.
 type running struct {
-	seq   uint64    // 0: none, as far as the sender knows
-	since time.Time // zero: the handler waits for a slot
+	seq   uint64    // 0 if no handler is known to be running
+	since time.Time // zero while the handler waits for a slot
 }
 
 func (o *Outbox) askRun(ctx context.Context, limit time.Duration, node string, asked codec.OutboxRun) (codec.OutboxRun, error) {
@@ -141,8 +141,8 @@ func (o *Outbox) askRun(ctx context.Context, limit time.Duration, node string, a
 	return codec.ParseOutboxRun(answer)
 }
 
-// awaitHandler waits while the receiver's handler runs for a message of q, and reports whether one did.
-// It holds no batch meanwhile.
+// awaitHandler long-polls the receiver while its handler runs for a message of q, and reports whether one was
+// running. No batch is kept in memory during the wait.
 func (o *Outbox) awaitHandler(q *queue) (ran bool) {
 	defer o.setRunning(q, codec.OutboxRun{})
 	asked := codec.OutboxRun{ID: o.stateOf(q).stream}
@@ -152,13 +152,13 @@ func (o *Outbox) awaitHandler(q *queue) (ran bool) {
 		if err != nil || answer.Seq == 0 {
 			return ran
 		}
-		if !asked.Cancel && answer.Seq != asked.Seq && ran { // each answer must take its time
+		if !asked.Cancel && answer.Seq != asked.Seq && ran { // another message has started; return, so that fast replies cannot cause a busy loop
 			return ran
 		}
 		ran = true
 		o.setRunning(q, answer)
 		asked.Seq, asked.Queued = answer.Seq, answer.Queued
-		asked.Cancel = cancelled != answer.Seq && o.removed(ID{q.node, answer.Seq}) // Remove may not have reached it
+		asked.Cancel = cancelled != answer.Seq && o.removed(ID{q.node, answer.Seq}) // the cancellation from Remove may not have arrived
 		if asked.Cancel {
 			cancelled = answer.Seq
 		}
@@ -182,15 +182,15 @@ func (o *Outbox) setRunning(q *queue, answer codec.OutboxRun) {
 
 // removed reports whether a message has left its queue.
 func (o *Outbox) removed(id ID) (gone bool) {
-	_ = o.view(func(tx kv.Tx) error { // after an error it counts as present
+	_ = o.view(func(tx kv.Tx) error { // on error, treat the message as present
 		gone = queued(tx, id).value == nil
 		return nil
 	})
 	return gone
 }
 
-// whereRunning returns the node whose handler may be running for s, and the request that cancels it.
-// The node is "" if there is none.
+// whereRunning returns the node on which a handler may be running for s, or "" if there is none, and the request that
+// cancels that handler.
 func (o *Outbox) whereRunning(tx kv.Tx, s stored) (node string, cancel codec.OutboxRun) {
 	cancel = codec.OutboxRun{Seq: s.Seq, Cancel: true}
 	if codec.IsGroup(s.Node) {
@@ -207,7 +207,7 @@ func (o *Outbox) whereRunning(tx kv.Tx, s stored) (node string, cancel codec.Out
 	if q == nil {
 		return "", cancel
 	}
-	// The handler of the oldest message may run before the receiver has said so.
+	// The handler of the oldest message may be running before the receiver has reported it.
 	wasSent := s.Seq == oldest && (q.inFlight || time.Since(q.flightEnded) <= 3*delivery.FirstHold)
 	if q.handling.seq != s.Seq && !wasSent {
 		return "", cancel
@@ -216,13 +216,13 @@ func (o *Outbox) whereRunning(tx kv.Tx, s stored) (node string, cancel codec.Out
 	return s.Node, cancel
 }
 
-// cancelRun reports whether node has ended the context of a running handler.
+// cancelRun asks node to cancel a running handler, and reports whether it did.
 func (o *Outbox) cancelRun(ctx context.Context, node string, cancel codec.OutboxRun) bool {
 	answer, err := o.askRun(ctx, delivery.AskTime, node, cancel)
 	return err == nil && answer.Seq == cancel.Seq
 }
 
-// isRunning reports whether a handler is known to run for a message.
+// isRunning reports whether a handler is known to be running for a message.
 func (o *Outbox) isRunning(id ID) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -14,33 +14,35 @@ import (
 
 const (
 
-	// maxFlightBytes is below the share that an Inbox of the default size has for one sender.
+	// maxFlightBytes limits the bytes in flight to one receiver. It is below one sender's share of an Inbox of the
+	// default size.
 	maxFlightBytes = 7 << 20
 
-	// leadTime is how much work may wait at the receiver. It is well below delivery.FreshTime, after which the receiver discards it.
+	// leadTime is how much work may be queued at the receiver. It is well below delivery.FreshTime, after which the
+	// receiver discards a batch.
 	leadTime = delivery.FreshTime / 4
 )
 
-// linkState is what the deliveries of a queue have learnt about the way to its receiver.
-// The goroutine that delivers owns it.
+// linkState holds the connection and flow control state for the receiver of a queue. Only the queue's delivery
+// goroutine uses it.
 type linkState struct {
-	carrier   carrier        // nil: the last one has failed; an idle one holds no connection
-	carrierAt codec.Endpoint // of the receiver, when the carrier was opened
+	carrier   carrier        // nil after a failure; an idle carrier holds no connection
+	carrierAt codec.Endpoint // the receiver's endpoint when the carrier was opened
 
-	// steady says that the receiver has taken all of the latest batch. Only then are batches streamed,
-	// since those behind one that is not taken are wasted.
+	// steady is set if the receiver accepted the latest batch completely. Only then are batches pipelined, because
+	// all batches behind a partly accepted one are wasted.
 	steady bool
 
-	budget   int // bytes of the next batch, or of all in flight while they are streamed; 0: no limit
-	withheld int // of maxFlightBytes, after the receiver has had no room
+	budget   int // size limit of the next batch, or of all batches in flight when pipelining; 0 means no limit
+	withheld int // subtracted from maxFlightBytes after the receiver has run out of space
 	timeouts int // see plainCarrier
 
 	roundTrip     time.Duration
 	roundTripRead time.Time
 }
 
-// flight is one attempt of Outbox.deliver to send a node's queue. It sends a single batch, or pipelines batches for as
-// long as the receiver accepts each completely. Sending, the receiver's commit and the local commit of the
+// A flight is one attempt by Outbox.deliver to send a node's queue. It sends a single batch, or pipelines batches for
+// as long as the receiver accepts each one completely. Sending, the receiver's commit and the local commit of the
 // acknowledgments overlap.
 type flight struct {
 	*Outbox
@@ -48,17 +50,18 @@ type flight struct {
 	streamed bool
 
 	batches  []*batch // in flight, oldest first
-	bytes    int      // of these
-	latest   *batch   // that was sent
-	answered int      // bytes
+	bytes    int      // total size of batches
+	latest   *batch   // the most recently sent batch
+	answered int      // total size of the batches that have been answered
 
-	// An answer covers all earlier ones, so only the latest waits for the commit that is under way.
+	// recording is the commit in progress, and unrecorded is the next reply to commit. Replies are cumulative, so
+	// only the latest one is kept.
 	recording  *op
 	unrecorded *answer
 }
 
-// attempt sends batches, records their answers and returns the last one.
-// With collect it only asks for the result of a handler that has ended.
+// attempt sends batches, records their replies and returns the last reply. If collect is set, it only asks for the
+// result of a handler that has finished.
 func (o *Outbox) attempt(q *queue, collect bool) (last answer, err error) {
 	if err := o.offer(q); err != nil {
 		return last, err
@@ -82,7 +85,7 @@ func (o *Outbox) attempt(q *queue, collect bool) (last answer, err error) {
 	f.abandon(err)
 	q.steady = err == nil && last.isComplete() && !collect && last.Inbox != [16]byte{}
 
-	// The complete answers are recorded first, since an incomplete one is judged by what they have acknowledged.
+	// Record the complete replies first, because an incomplete one is interpreted relative to what they acknowledged.
 	recordErr := f.finishRecording()
 	switch {
 	case err != nil || recordErr != nil:
@@ -95,7 +98,7 @@ func (o *Outbox) attempt(q *queue, collect bool) (last answer, err error) {
 	return last, f.finishRecording()
 }
 
-// connect gives q a carrier to the present instance of its receiver.
+// connect ensures that q has a carrier to the current instance of its receiver.
 func (o *Outbox) connect(q *queue) (err error) {
 	o.mu.Lock()
 	at, rewound := o.online[q.node], q.rewound
@@ -123,10 +126,10 @@ func (o *Outbox) countUnanswered(err error) {
 	}
 }
 
-// firstBatch builds the batch that follows the acknowledged messages. It waits for memory.
+// firstBatch builds the batch that follows the acknowledged messages, waiting for memory if necessary.
 func (f *flight) firstBatch(collect bool) (*batch, error) {
 	spec := f.spec()
-	// A released receiver would take a failure for reported when it has answered an empty batch.
+	// An older receiver would consider a failure reported after replying to an empty batch.
 	spec.empty = collect && f.q.carrier.Protocol() >= protocol.LevelLinks
 	for {
 		freed := f.memory.freed.Next()
@@ -142,7 +145,6 @@ func (f *flight) firstBatch(collect bool) (*batch, error) {
 	}
 }
 
-// spec describes the next batch.
 func (f *flight) spec() batchSpec {
 	q := f.q
 	spec := batchSpec{streamed: f.streamed, after: f.latest, limit: q.budget, level: q.carrier.Protocol()}
@@ -155,13 +157,13 @@ func (f *flight) spec() batchSpec {
 	return spec
 }
 
-// window returns how many bytes the receiver's handler and memory allow in flight. The carrier judges the link.
+// window returns how many bytes may be in flight, given the receiver's handler speed and memory. The carrier
+// separately enforces the limit of the link.
 func (f *flight) window() int {
 	return min(cmp.Or(f.q.budget, maxFlightBytes), maxFlightBytes-f.q.withheld)
 }
 
-// run sends first and the batches behind it. It returns when all are answered, or at the first
-// answer that is not complete.
+// run sends first and any further batches. It returns when all have been answered, or at the first incomplete reply.
 func (f *flight) run(first *batch) (last answer, err error) {
 	if err := f.send(first); err != nil {
 		return last, err
@@ -174,7 +176,7 @@ func (f *flight) run(first *batch) (last answer, err error) {
 		if f.recording != nil {
 			recorded = f.recording.Done
 		}
-		// Answers come before further batches, since the pace is measured by when they are taken.
+		// Read replies before sending more batches, because the rate is measured by when replies are read.
 		if !await.IsClosed(answered) && !await.IsClosed(recorded) {
 			sent, err := f.sendAhead()
 			if err != nil {
@@ -207,15 +209,16 @@ func (f *flight) run(first *batch) (last answer, err error) {
 	return last, nil
 }
 
-// sendAhead sends one more streamed batch, if there are messages and room for it.
+// sendAhead pipelines one more batch, if there are messages and the window allows it.
 func (f *flight) sendAhead() (sent bool, err error) {
-	// Each answer repeats the results that its batch does not acknowledge, so a flight ends with such a batch.
+	// Each reply repeats all results that its batch does not acknowledge, so a batch that requests results is the
+	// last of its flight.
 	if !f.streamed || f.latest.results || !f.canSendMore() {
 		return false, nil
 	}
 	b, err := f.nextBatch(f.q, f.spec())
 	if err != nil || b.body == nil {
-		return false, nil // the first batch of the next flight meets what is wrong
+		return false, nil // the first batch of the next flight will report any error
 	}
 	return true, f.send(b)
 }
@@ -227,7 +230,7 @@ func (f *flight) canSendMore() bool {
 	case !f.q.carrier.HasRoom():
 		return false
 	case len(f.batches) == 1 && f.q.withheld == 0:
-		return f.bytes <= maxFlightBytes/2 // the link has work while one is answered, whatever the budget
+		return f.bytes <= maxFlightBytes/2 // allow a second batch regardless of the budget, to keep the link busy
 	}
 	return f.bytes+f.spec().limit <= f.window()
 }
@@ -247,13 +250,13 @@ func (f *flight) noteFailure(b *batch, err error) error {
 		return nil
 	}
 	if limit, ok := errors.AsType[*codec.LimitError](err); ok && limit.Size == len(b.body) {
-		f.ownLimit.Store(int64(limit.Limit)) // for the next batch; a reply may have been too large, too
+		f.ownLimit.Store(int64(limit.Limit)) // applies to the next batch; the size check excludes errors about an oversized reply
 	}
 	f.countUnanswered(err)
 	return err
 }
 
-// receive takes the answer to the oldest batch, and learns the pace from it.
+// receive reads the reply to the oldest batch, and updates the flow control budget.
 func (f *flight) receive() (a answer, err error) {
 	q, b := f.q, f.batches[0]
 	reply, err := q.carrier.Receive()
@@ -279,7 +282,7 @@ func (f *flight) receive() (a answer, err error) {
 		q.budget = b.nextBudget(q.budget, a.Last)
 		return a, nil
 	}
-	// What the receiver gets through in two round trips keeps the link busy, and a little more keeps its handler busy.
+	// Two round trips' worth of data keeps the link busy, and leadTime more keeps the receiver's handler busy.
 	rate := float64(f.answered-b.answeredBefore) / max(time.Since(b.sent), time.Microsecond).Seconds()
 	span := 2*f.roundTrip() + leadTime
 	q.budget = int(min(max(rate*span.Seconds(), firstBytes), maxFlightBytes))
@@ -287,7 +290,7 @@ func (f *flight) receive() (a answer, err error) {
 	return a, nil
 }
 
-// roundTrip returns the round trip to the receiver. Asking takes system calls, so the answer lasts a while.
+// roundTrip returns the round-trip time to the receiver. The value is cached, because reading it takes system calls.
 func (f *flight) roundTrip() time.Duration {
 	q := f.q
 	if f.mail != nil && time.Since(q.roundTripRead) > 100*time.Millisecond {
@@ -296,7 +299,8 @@ func (f *flight) roundTrip() time.Duration {
 	return q.roundTrip
 }
 
-// abandon abandons the batches that are still in flight. The receiver may get them, and takes them for late copies.
+// abandon ends the flight and discards the batches that are still unanswered. If they arrive, the receiver treats
+// them as late duplicates.
 func (f *flight) abandon(err error) {
 	q := f.q
 	f.noteUnanswered(err)
@@ -310,7 +314,7 @@ func (f *flight) abandon(err error) {
 	f.memory.give(f.bytes)
 }
 
-// startRecording begins the commit of the latest answer, unless one is under way.
+// startRecording starts committing the latest reply, unless a commit is already in progress.
 func (f *flight) startRecording() error {
 	a := f.unrecorded
 	if a == nil || f.recording != nil {
@@ -325,14 +329,14 @@ func (f *flight) startRecording() error {
 	return nil
 }
 
-// endRecording waits for the commit that is under way.
+// endRecording waits for the commit in progress.
 func (f *flight) endRecording() error {
 	p := f.recording
 	f.recording = nil
 	return f.awaitOp(f.ctx, p)
 }
 
-// finishRecording returns when all answers so far are on disk.
+// finishRecording waits until all replies received so far are on disk.
 func (f *flight) finishRecording() error {
 	for f.recording != nil || f.unrecorded != nil {
 		if err := f.startRecording(); err != nil {

@@ -45,15 +45,17 @@ func (c *change) noteUnfinished(id ID, reply *codec.OutboxReply) (hasFailed bool
 	return false
 }
 
-// unanswered detects the messages that a receiver had when it crashed. Its next instance has no record of them.
+// unanswered tracks the messages that were in flight when a receiver crashed. The receiver's next instance has no
+// record of them.
 type unanswered struct {
-	instance uint64 // of the receiver
-	last     uint64 // the last message that this instance has not answered, or 0
-	lostUpTo uint64 // the last message that an earlier instance never answered, or 0
-	crashes  uint32 // the instances that never answered some of the messages up to lostUpTo
+	instance uint64 // the receiver's current instance
+	last     uint64 // the last message that this instance has not acknowledged, or 0
+	lostUpTo uint64 // the last message that an earlier instance never acknowledged, or 0
+	crashes  uint32 // number of instances that left messages up to lostUpTo unacknowledged
 }
 
-// setInstance records the instance that gets the next batch. The receiver has acknowledged the messages up to acked.
+// setInstance records the instance that will receive the next batch. acked is the last message that the receiver has
+// acknowledged.
 func (u *unanswered) setInstance(instance, acked uint64) {
 	if instance == u.instance {
 		return
@@ -78,7 +80,8 @@ func (u *unanswered) lostStarts(seq uint64) uint32 {
 // noteUnanswered records the messages of a flight that has failed with err.
 func (f *flight) noteUnanswered(err error) {
 	failure, ok := errors.AsType[*unicast.Error](err)
-	// A receiver reports that it is busy while its handler runs.
+	// ErrBusy does not prove that the batch was not delivered, because a receiver also returns it while its handler
+	// runs.
 	wasNotSent := ok && failure.Outcome == unicast.NotDelivered && !errors.Is(err, unicast.ErrBusy) && len(f.batches) == 1
 	if err == nil || wasNotSent {
 		return
