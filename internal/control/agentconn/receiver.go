@@ -81,7 +81,7 @@ func (r *Receiver) events(ctx context.Context, kind string, opts api.ListenOptio
 		}
 		f, ok := errors.AsType[*api.Fault](err)
 		if !ok {
-			f = r.client.ended(err)
+			f = r.client.exited(err)
 		}
 		if hasSeveralPatterns(kind, opts) && rejectsTopicsField(f) {
 			f = r.onePatternFault()

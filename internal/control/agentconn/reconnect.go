@@ -20,10 +20,10 @@ const (
 // Reconnect calls try, with exponential backoff, until it returns false or ctx is done. It returns try's last error.
 // try calls connected once the agent has accepted it, which resets the backoff.
 func Reconnect(ctx context.Context, try func(connected func()) (again bool, err error)) error {
-	backoff := await.Backoff{Min: minRetryDelay, Max: maxRetryDelay}
+	retry := await.Backoff{Min: minRetryDelay, Max: maxRetryDelay}
 	for {
-		again, err := try(backoff.Reset)
-		if !again || !backoff.Sleep(ctx) {
+		again, err := try(retry.Reset)
+		if !again || !retry.Sleep(ctx) {
 			return err
 		}
 	}
@@ -46,7 +46,7 @@ func retryWhileUnreachable(ctx context.Context, try func() error) error {
 // is shutting down is not ready either, so AwaitReady fails when that agent exits. If waiting is not nil, it is
 // called with each report that is not ready.
 func (c *Client) AwaitReady(ctx context.Context, waiting func(api.Info)) (api.Info, error) {
-	backoff := await.Backoff{Min: minRetryDelay, Max: time.Second}
+	retry := await.Backoff{Min: minRetryDelay, Max: time.Second}
 	for {
 		info, err := c.Info(ctx)
 		if err != nil || !info.NotReady {
@@ -55,7 +55,7 @@ func (c *Client) AwaitReady(ctx context.Context, waiting func(api.Info)) (api.In
 		if waiting != nil {
 			waiting(info)
 		}
-		if !backoff.Sleep(ctx) {
+		if !retry.Sleep(ctx) {
 			return info, ctx.Err()
 		}
 	}

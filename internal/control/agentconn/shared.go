@@ -117,7 +117,7 @@ func (s *SharedSession) end(cause error) {
 // streamFault is like endFault, for a stream.
 func (s *SharedSession) streamFault() *api.Fault {
 	if s.open.Err() == nil && !errors.As(s.cause, new(*api.Fault)) {
-		return s.client.ended(s.cause)
+		return s.client.exited(s.cause)
 	}
 	return s.endFault("")
 }

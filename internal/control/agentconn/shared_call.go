@@ -38,7 +38,7 @@ func (s *SharedSession) call(ctx context.Context, request *frame.FromClient, res
 		return err
 	}
 	defer ticket.release()
-	for backoff := (await.Backoff{Min: 10 * time.Millisecond, Max: maxRetryDelay}); ; {
+	for retry := (await.Backoff{Min: 10 * time.Millisecond, Max: maxRetryDelay}); ; {
 		if setsTimeout {
 			// With whole milliseconds, consecutive calls have the same timeout, which the agent parses faster.
 			request.Timeout = max(time.Until(deadline)-reserve, time.Millisecond).Truncate(time.Millisecond)
@@ -49,13 +49,13 @@ func (s *SharedSession) call(ctx context.Context, request *frame.FromClient, res
 
 		// The agent's window shrinks while other clients use its memory. The call keeps its ticket, because otherwise
 		// every waiting call would be sent and rejected too.
-		backoff := backoff.Next()
-		if time.Until(deadline) < backoff+2*reserve {
+		retry := retry.Next()
+		if time.Until(deadline) < retry+2*reserve {
 			return nil
 		}
 		unsent, _ := outcomesOf(request)
 		select {
-		case <-time.After(backoff):
+		case <-time.After(retry):
 		case <-s.ended:
 			return s.endFault(unsent)
 		case <-ctx.Done():

@@ -19,7 +19,7 @@ type Stream struct {
 	// Guarded by SharedSession.mu.
 	arrived    []frame.FromAgent
 	isAttached bool
-	isOver     bool // the last frame has arrived, or the stream is closed
+	isDone     bool // the last frame has arrived, or the stream is closed
 
 	// Only Next uses these.
 	batch []frame.FromAgent
@@ -65,8 +65,8 @@ func (s *Stream) AwaitCapacity(ctx context.Context) (done func()) {
 func (s *Stream) receiveLocked(f *frame.FromAgent) (isLast bool) {
 	s.isAttached = s.isAttached || f.Type == frame.TypeAttached
 	isLast = f.Type == frame.TypeEnd || f.Type == frame.TypeFault && !s.isAttached
-	if !s.isOver {
-		s.arrived, s.isOver = append(s.arrived, *f), isLast
+	if !s.isDone {
+		s.arrived, s.isDone = append(s.arrived, *f), isLast
 		notify(s.wake)
 	}
 	return isLast
@@ -122,8 +122,8 @@ func (s *Stream) Next(ctx context.Context, timeout time.Duration) (*frame.FromAg
 func (s *Stream) Close() {
 	s.session.mu.Lock()
 	defer s.session.mu.Unlock()
-	if !s.isOver {
+	if !s.isDone {
 		s.Send(&frame.FromClient{Type: frame.TypeCancel})
 	}
-	s.arrived, s.isOver = nil, true
+	s.arrived, s.isDone = nil, true
 }

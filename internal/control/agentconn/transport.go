@@ -184,8 +184,8 @@ func noResponse(code api.Code, outcome, what, detail string, advice api.Advice, 
 	return f
 }
 
-// ended returns the fault for a stream that has broken.
-func (c *Client) ended(err error) *api.Fault {
+// exited returns the fault for a stream that has broken.
+func (c *Client) exited(err error) *api.Fault {
 	return api.AgentGone("", fmt.Sprintf("the agent at %s exited", c.path()), err)
 }
 
@@ -263,7 +263,7 @@ func openStream[T any](ctx context.Context, c *Client, method, path string, q ur
 				yield(zero, f)
 				return
 			case err != nil:
-				yield(zero, c.ended(err))
+				yield(zero, c.exited(err))
 				return
 			}
 			if !yield(v, nil) {

@@ -45,8 +45,8 @@ const (
 	// multiple of its size free, or enough for the largest call.
 	headroom = 64
 
-	// heldPerFree lets a share grow to three quarters of the calls. For first calls, it also applies to the bytes.
-	heldPerFree = 3
+	// usedPerFree lets a share grow to three quarters of the calls. For first calls, it also applies to the bytes.
+	usedPerFree = 3
 
 	// These bound the work of a release. A lane has at most one first call, so maxLanes also limits those.
 	maxLanes  = 64 // per destination; all further topics share one more lane
@@ -182,15 +182,15 @@ func (w *window) fitsLocked(l *lane, size int) bool {
 	if l.held.calls == 0 {
 		share := l.destination.first
 		needed := min(
-			share.bytes/heldPerFree+largestCall, // what the largest call needs
+			share.bytes/usedPerFree+largestCall, // what the largest call needs
 			headroom*size,                       // small calls can continue when large ones have used the share
 			share.bytes+size,                    // more headroom would make the call wait for other destinations
 		)
-		return share.calls < heldPerFree*w.free.calls && needed <= w.free.bytes
+		return share.calls < usedPerFree*w.free.calls && needed <= w.free.bytes
 	}
 	all := l.destination.held
 	share := load{(all.calls + l.held.calls) / 2, (all.bytes + l.held.bytes) / 2}
-	if share.calls >= heldPerFree*w.free.calls {
+	if share.calls >= usedPerFree*w.free.calls {
 		return false
 	}
 	if size <= w.free.bytes/w.maxCalls {

@@ -89,5 +89,5 @@ type Agent interface {
 	//
 	// Pipe returns when ctx ends, or when both directions have ended and the peer has received
 	// all that was read from in. It closes in when the peer accepts no more.
-	Pipe(ctx context.Context, to SendOptions, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error
+	Pipe(ctx context.Context, to SendOptions, within time.Duration, in io.ReadCloser, out io.Writer, started func(node string)) error
 }
