@@ -10,9 +10,9 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// This file has the typed calls of a SharedSession. Each makes one attempt, and fails with an *api.Fault.
+// This file contains the typed calls of a SharedSession. Each makes one attempt, and fails with an *api.Fault.
 
-// Deliver sends a message. The caller must judge the receipt of a broadcast or publish with [api.Delivery.Check].
+// Deliver sends a message. The caller must check the receipt of a broadcast or publish with [api.Delivery.Check].
 func (s *SharedSession) Deliver(ctx context.Context, d *api.Delivery) (api.Result, error) {
 	request := frame.Message(frame.Ref{}, *d, 0)
 	if s.isOld() || !utf8.ValidString(d.Owner) { // JSON would alter a binary key, and with it the member that owns it
@@ -33,8 +33,9 @@ func (s *SharedSession) Deliver(ctx context.Context, d *api.Delivery) (api.Resul
 	return r, nil
 }
 
-// isOld reports whether the agent's sessions are unsuitable for concurrent messages. Without a goodbye, a graceful
-// shutdown would leave outcomes unknown. Such an agent also runs a session's pushes and stores one after another.
+// isOld reports whether the agent's sessions are unsuitable for concurrent messages. Such an agent sends no goodbye
+// frame, so a graceful shutdown would leave outcomes unknown. It also processes a session's pushes and outbox writes
+// serially.
 func (s *SharedSession) isOld() bool { return s.conn.welcome.Version < frame.VersionGoodbye }
 
 // deliverOverHTTP sends a message over a separate connection, but within the session's window.
@@ -59,7 +60,7 @@ func (s *SharedSession) KeyScope(to *api.SendOptions) string {
 	return "node " + s.conn.welcome.Node
 }
 
-// Job makes a call on a stored message, and returns the message's state.
+// Job queries, cancels or retries a stored message, and returns its state.
 func (s *SharedSession) Job(ctx context.Context, call api.JobCall, withResult bool) (api.Job, error) {
 	request := frame.FromClient{Type: frame.TypeJob, Job: call, WithResult: withResult}
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) > frame.MaxJobTimeout {
@@ -76,7 +77,6 @@ func (s *SharedSession) Job(ctx context.Context, call api.JobCall, withResult bo
 	return *response.Job, nil
 }
 
-// Members lists the nodes.
 func (s *SharedSession) Members(ctx context.Context) ([]api.Member, error) {
 	var response frame.FromAgent
 	if err := s.call(ctx, &frame.FromClient{Type: frame.TypeMembers}, &response); err != nil {
@@ -88,7 +88,6 @@ func (s *SharedSession) Members(ctx context.Context) ([]api.Member, error) {
 	return response.Members, nil
 }
 
-// Audience lists the nodes that a query is for.
 func (s *SharedSession) Audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	if s.isOld() {
 		return s.client.audience(ctx, to)

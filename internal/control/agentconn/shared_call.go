@@ -11,13 +11,14 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// queueShare is the part of its time that a call may spend waiting for the window. Without such a limit, an overloaded
-// client would send every call just before its deadline, and all of them would fail with an unknown outcome.
+// queueShare is the fraction of its timeout that a call may spend waiting for the window. Without such a limit, an
+// overloaded client would send every call just before its deadline, and all of them would fail with an unknown
+// outcome.
 const queueShare = 0.9
 
-// call is a frame that awaits its response.
+// call is a request that is waiting for its response.
 type call struct {
-	done     chan bool // receives true with a response, or false at the end of the session; buffered
+	done     chan bool // receives true with a response, or false when the session closes; buffered
 	response frame.FromAgent
 
 	// abandoned is set once the caller has given up. The agent still counts the call, so its response releases the ticket.
@@ -27,8 +28,8 @@ type call struct {
 
 var callPool = sync.Pool{New: func() any { return &call{done: make(chan bool, 1)} }}
 
-// call sends request when the window has room for it, and stores the agent's result or fault in response. The deadline
-// of ctx is the request's timeout unless it has one. The error is an *api.Fault, and means that there is no response.
+// call sends request once the window has capacity, and stores the agent's result or fault in response. If request has
+// no timeout, it gets the deadline of ctx. An error is an *api.Fault, and means that there is no response.
 func (s *SharedSession) call(ctx context.Context, request *frame.FromClient, response *frame.FromAgent) error {
 	deadline, setsTimeout := ctx.Deadline()
 	setsTimeout = setsTimeout && request.Timeout == 0
@@ -64,7 +65,8 @@ func (s *SharedSession) call(ctx context.Context, request *frame.FromClient, res
 	}
 }
 
-// exchange sends a request that has been admitted, and waits for its response. If it gives up, it takes over the ticket.
+// exchange sends an admitted request and waits for its response. If it gives up waiting, it takes ownership of the
+// ticket.
 func (s *SharedSession) exchange(ctx context.Context, ticket *ticket, request *frame.FromClient, response *frame.FromAgent) error {
 	unsent, unanswered := outcomesOf(request)
 	c := callPool.Get().(*call)
@@ -118,7 +120,7 @@ func (s *SharedSession) abandon(ref frame.Ref, t *ticket) {
 	}
 }
 
-// register assigns a ref to request. It reports false if the session has ended.
+// register assigns a ref to request. It reports false if the session is closed.
 func (s *SharedSession) register(c *call, request *frame.FromClient) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -130,7 +132,7 @@ func (s *SharedSession) register(c *call, request *frame.FromClient) bool {
 	return true
 }
 
-// admit waits until a window has room for request.
+// admit waits until the window has capacity for request.
 func (s *SharedSession) admit(ctx context.Context, request *frame.FromClient) (ticket, error) {
 	unsent, _ := outcomesOf(request)
 	if len(request.Body) > api.MaxMessage {
@@ -170,7 +172,7 @@ func (s *SharedSession) timedOut(request *frame.FromClient, outcome, why string)
 func routeOf(request *frame.FromClient) route {
 	to := route{destinationKey{request.Type, request.Node + request.Map.Name}, laneKey{request.Type, request.Topic}}
 	if request.IsMessage() && request.Node != "" && request.Type != api.KindOutbox {
-		to.destination.kind = "" // a slow receiver delays every kind of message that is not stored, so they have one share
+		to.destination.kind = "" // a slow receiver delays every kind of message that is not stored, so they count together
 	}
 	return to
 }
@@ -185,7 +187,8 @@ func describe(request *frame.FromClient) string {
 	return request.Type + " to " + request.Node
 }
 
-// outcomesOf returns the outcome of a request that the agent has not started, and of one that it has not answered.
+// outcomesOf returns the outcome to report if the agent never started the request, and the outcome if it may have
+// started but did not answer.
 func outcomesOf(request *frame.FromClient) (unsent, unanswered string) {
 	switch {
 	case request.IsMessage():

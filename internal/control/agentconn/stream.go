@@ -35,22 +35,22 @@ func (s *SharedSession) openStream(request *frame.FromClient) (*Stream, bool) {
 	}
 	s.lastRef++
 	stream := &Stream{session: s, ref: frame.NumberRef(s.lastRef), wake: make(chan struct{}, 1)}
-	if s.streams != nil { // otherwise Next reports the end of the session
+	if s.streams != nil { // otherwise Next reports that the session is closed
 		s.streams[s.lastRef] = stream
 		stream.Send(request)
 	}
 	return stream, true
 }
 
-// Send queues a frame with the stream's ref. It reports no error, because the end of the session also fails Next.
+// Send queues a frame with the stream's ref. It returns no error, because Next reports a closed session.
 func (s *Stream) Send(f *frame.FromClient) {
 	f.Ref = s.ref
 	s.session.conn.send(f)
 }
 
-// AwaitCapacity waits until a large answer can be sent without building up a backlog, or until ctx is done. No window covers
-// answers, so the replies of many handlers would otherwise be copied all at once, and delay every later frame. Callers
-// take turns, and each must call done after it has sent its answer.
+// AwaitCapacity waits until a large answer can be sent without building up a backlog, or until ctx is done. Answers
+// have no flow control window, so the replies of many handlers would otherwise all be buffered together, and delay
+// every later frame. Callers are admitted one at a time, and each must call done after sending its answer.
 func (s *Stream) AwaitCapacity(ctx context.Context) (done func()) {
 	select {
 	case s.session.answerLock <- struct{}{}:
@@ -77,7 +77,7 @@ func (s *Stream) IsReady() bool {
 	if s.next < len(s.batch) {
 		return true
 	}
-	const keptFrames = 256 // the buffers of a burst are not worth keeping
+	const keptFrames = 256 // release the large buffer of a burst
 	clear(s.batch)
 	spare := s.batch[:0]
 	if cap(spare) > keptFrames {
@@ -92,11 +92,11 @@ func (s *Stream) IsReady() bool {
 // Next returns the next frame. The frame is valid until the next call of Next or IsReady, but the caller may keep its
 // contents. The caller must stop after an end frame, and after a fault that precedes the attached frame.
 //
-// Next fails with an *api.Fault if the session ends, if ctx is done, or if timeout is positive and expires.
+// Next fails with an *api.Fault if the session closes, if ctx is done, or if timeout is positive and expires.
 func (s *Stream) Next(ctx context.Context, timeout time.Duration) (*frame.FromAgent, error) {
 	var expired <-chan time.Time
 	for {
-		hasEnded := s.session.hasEnded() // read first, because frames can arrive until the end
+		hasEnded := s.session.hasEnded() // check this first, because frames can arrive until the session closes
 		if s.IsReady() {
 			s.next++
 			return &s.batch[s.next-1], nil
@@ -118,7 +118,7 @@ func (s *Stream) Next(ctx context.Context, timeout time.Duration) (*frame.FromAg
 	}
 }
 
-// Close cancels the stream at the agent unless it has ended, and discards its further frames.
+// Close cancels the stream at the agent unless it has finished, and discards any further frames.
 func (s *Stream) Close() {
 	s.session.mu.Lock()
 	defer s.session.mu.Unlock()

@@ -52,14 +52,14 @@ func PostJSON[Out any](ctx context.Context, c *Client, path string, in any) (out
 	return out, err
 }
 
-// withMember wraps the out of a call that also reports the member of a group.
+// withMember wraps the out argument of Call, to also receive the name of the group member that handled the message.
 type withMember struct {
 	out    any
 	member *string
 }
 
-// Call makes one call. out is nil, a *[]byte for the raw response, or a target for JSON.
-// outcome is the message's outcome if the agent does not respond.
+// Call makes one HTTP request. out is nil, a *[]byte for the raw response, or a value to decode JSON into. outcome is
+// the outcome to report if the agent does not respond.
 func (c *Client) Call(ctx context.Context, outcome, method, path string, q url.Values, body []byte, out any) error {
 	ctx, cancel, q := c.WithGrace(ctx, q)
 	defer cancel()
@@ -100,8 +100,8 @@ func (c *Client) Call(ctx context.Context, outcome, method, path string, q url.V
 	return nil
 }
 
-// WithGrace passes the deadline of ctx to the agent, and extends the call by c.Grace so that the agent
-// can report the outcome. A ctx that is cancelled ends the call at once.
+// WithGrace passes the deadline of ctx to the agent, and extends the call by c.Grace so that the agent can report the
+// outcome. Canceling ctx still aborts the call immediately.
 func (c *Client) WithGrace(ctx context.Context, q url.Values) (context.Context, context.CancelFunc, url.Values) {
 	deadline, ok := ctx.Deadline()
 	if !ok {
@@ -131,7 +131,7 @@ func (c *Client) newRequest(ctx context.Context, method, path string, q url.Valu
 	req.Header.Set(api.HeaderOutput, "1")
 	if c.language != "" {
 		req.Header.Set(api.HeaderLanguage, c.language)
-	} else { // people read and type the IDs that commands print
+	} else { // people read and type the IDs that commands print, so request short ones
 		req.Header.Set(api.HeaderShortID, "1")
 	}
 	return req, nil
@@ -150,7 +150,7 @@ func (c *Client) unreachable(ctx context.Context, err error, outcome string) *ap
 	var op *net.OpError
 	var notFound *api.Fault
 	switch {
-	case errors.As(err, &notFound): // only a search for the agent fails with a fault
+	case errors.As(err, &notFound): // only the search for an agent returns a fault
 		f := *notFound
 		f.Outcome = notDeliveredIf(outcome)
 		return c.reword(&f)
@@ -171,20 +171,21 @@ func (c *Client) unreachable(ctx context.Context, err error, outcome string) *ap
 	return api.AgentGone(outcome, fmt.Sprintf("the agent at %s exited before it responded", c.path()), err)
 }
 
-// frozen returns the fault for an agent that keeps its connection and does not answer.
+// frozen returns the fault for an agent that keeps its connection open but does not answer.
 func (c *Client) frozen(err error, outcome string) *api.Fault {
 	what := fmt.Sprintf("the agent at %s does not respond", c.path())
 	return noResponse(api.CodeUnreachable, outcome, what, ": it may be stopped or overloaded", api.Advise("see its log for details"), err)
 }
 
-// noResponse returns a fault whose message has the outcome between what and detail, which together are its cause.
+// noResponse returns a fault whose message is what, the outcome in parentheses, and detail. Its Cause omits the
+// outcome.
 func noResponse(code api.Code, outcome, what, detail string, advice api.Advice, err error) *api.Fault {
 	f := api.Explain(code, outcome, what+inParens(outcome)+detail, advice, err)
 	f.Cause = what + detail
 	return f
 }
 
-// exited returns the fault for a stream that has broken.
+// exited returns the fault for a stream that broke because the agent exited.
 func (c *Client) exited(err error) *api.Fault {
 	return api.AgentGone("", fmt.Sprintf("the agent at %s exited", c.path()), err)
 }
@@ -226,7 +227,7 @@ func withExitCode(f *api.Fault) *api.Fault {
 	return f
 }
 
-// StreamOf begins a stream and yields its objects.
+// StreamOf starts a streaming request and yields the JSON objects of the response.
 func StreamOf[T any](ctx context.Context, c *Client, method, path string, q url.Values) iter.Seq2[T, error] {
 	objects, err := openStream[T](ctx, c, method, path, q)
 	if err == nil {
@@ -240,7 +241,7 @@ func StreamOf[T any](ctx context.Context, c *Client, method, path string, q url.
 	}
 }
 
-// openStream is StreamOf that returns the error if the stream cannot begin.
+// openStream is like StreamOf, but returns an error if the stream cannot be started.
 func openStream[T any](ctx context.Context, c *Client, method, path string, q url.Values) (iter.Seq2[T, error], error) {
 	resp, err := c.do(ctx, method, path, q, nil)
 	if err != nil {

@@ -11,12 +11,12 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
-// errNoUpgrade is the answer of an agent that has no connection to give.
+// errNoUpgrade means that the agent answered successfully, but has no connection to hand over.
 var errNoUpgrade = errors.New("the agent responded without a protocol upgrade")
 
-// Upgrade makes a call that leaves HTTP; see api.PathDial. ctx bounds only the call.
+// Upgrade makes a request that switches to another protocol; see api.PathDial. ctx applies only to the request.
 //
-// Errors: errNoUpgrade, *api.Fault.
+// Any error is errNoUpgrade or an *api.Fault.
 func (c *Client) Upgrade(ctx context.Context, path string, q url.Values, protocol string) (*net.UnixConn, http.Header, error) {
 	control, err := c.dial(ctx)
 	if err != nil {

@@ -12,9 +12,9 @@ import (
 // window limits the calls that a session has in flight, by count and by bytes. Further calls wait in order of arrival
 // within their lane.
 //
-// A slow receiver must not fill the window, so a call is admitted only while its receiver's share is small compared with
-// the free capacity. That share is the average of what the call's lane and its whole destination hold. One lane can thus
-// use three quarters of the calls and half of the bytes.
+// A slow receiver must not fill the window, so a call is admitted only while its receiver's share is small compared
+// with the free capacity. That share is the average of the capacity used by the call's lane and by its whole
+// destination. One lane can thus use three quarters of the calls and half of the bytes.
 //
 // A first call is one whose lane has nothing else in flight when it is admitted. Its share counts only the destination's
 // other first calls, so a topic makes progress while others are slow. Otherwise a handler that calls another topic of its
@@ -27,7 +27,7 @@ type window struct {
 	mu           sync.Mutex
 	free         load
 	destinations map[destinationKey]*destination
-	blocked      map[*destination]struct{} // those with waiting calls
+	blocked      map[*destination]struct{} // destinations with waiting calls
 }
 
 // load is an amount of a window's capacity.
@@ -45,10 +45,12 @@ const (
 	// multiple of its size free, or enough for the largest call.
 	headroom = 64
 
-	// usedPerFree lets a share grow to three quarters of the calls. For first calls, it also applies to the bytes.
+	// usedPerFree is the maximum ratio of a share to the free calls, so a share can reach three quarters of them. For
+	// first calls, it also applies to bytes.
 	usedPerFree = 3
 
-	// These bound the work of a release. A lane has at most one first call, so maxLanes also limits those.
+	// These constants bound the work that a release does. A lane has at most one first call, so maxLanes also limits
+	// the first calls.
 	maxLanes  = 64 // per destination; all further topics share one more lane
 	maxProbes = 64 // a release stops searching after it has found this many lanes that remain blocked
 )
@@ -65,7 +67,7 @@ type destinationKey struct{ kind, name string }
 // laneKey identifies a type of frame and its topic. The zero value is the shared lane.
 type laneKey struct{ kind, topic string }
 
-// destination exists while it has lanes.
+// destination tracks the calls to one node, group or map. It exists while it has lanes.
 type destination struct {
 	key     destinationKey
 	held    load
@@ -182,7 +184,7 @@ func (w *window) fitsLocked(l *lane, size int) bool {
 	if l.held.calls == 0 {
 		share := l.destination.first
 		needed := min(
-			share.bytes/usedPerFree+largestCall, // what the largest call needs
+			share.bytes/usedPerFree+largestCall, // enough for the largest call
 			headroom*size,                       // small calls can continue when large ones have used the share
 			share.bytes+size,                    // more headroom would make the call wait for other destinations
 		)
@@ -259,7 +261,7 @@ func (w *window) laneLocked(to route) *lane {
 	return l
 }
 
-// pruneLocked forgets l and its destination if they are unused.
+// pruneLocked deletes l and its destination if they are unused.
 func (w *window) pruneLocked(l *lane) {
 	if l.held.calls > 0 || l.waiters.Len() > 0 {
 		return

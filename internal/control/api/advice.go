@@ -5,46 +5,47 @@ import (
 	"slices"
 )
 
-// Advice tells a caller what to do after a failure. It holds the options and commands that it names as
-// values, because each entry point has its own words for them.
+// Advice tells a caller what to do after a failure. It stores the options and commands that it mentions as typed
+// values, because each entry point (the command line, HTTP and the client libraries) spells them differently.
 type Advice struct {
 	format string
 	args   []any
 }
 
-// Advise returns advice in the manner of fmt.Sprintf. Arguments of the types Option, Command, SeeReceipt,
-// HandlerLog, MixUp and CommandsOnly are worded later, by a Wording. An argument may be an Advice itself. All other
-// arguments stay as they are, so text of other programs belongs there.
+// Advise returns advice that is formatted like fmt.Sprintf. Arguments of type Option, Command, SeeReceipt,
+// HandlerLog, MixUp and CommandsOnly are rendered later, by a Wording. An argument may itself be an Advice. Other
+// arguments are printed unchanged, so pass text from other programs as plain strings.
 func Advise(format string, args ...any) Advice { return Advice{format, args} }
 
-// Command is a command of the program without the program's name, such as "outbox ls".
+// Command is a parley subcommand, such as "outbox ls".
 type Command string
 
 // SeeReceipt refers the caller to the receipt that comes with a Fault.
 type SeeReceipt struct{}
 
-// HandlerLog is the log of a handler at the node with this name.
+// HandlerLog refers the caller to the handler's log on the named node.
 type HandlerLog string
 
-// MixUp ends the advice for a message without a receiver, whose sender may have taken a subscriber for a listener,
-// or the reverse. A command looks whether that is so. A program's call does not wait for that, and is told the rule.
+// MixUp is a hint for a message without a receiver, whose sender may have confused a subscriber with a listener. A
+// command checks whether that happened, so it needs no hint. A program's call does not wait for such a check, and
+// gets a statement of the rule instead.
 type MixUp struct{}
 
 // CommandsOnly is advice that applies only to the command line. Other entry points omit it.
 type CommandsOnly string
 
-// Wording has the words of one entry point.
+// Wording defines how one entry point spells options and commands in advice.
 type Wording struct {
 	Option     func(Option) string
 	Command    func(Command) string
 	SeeReceipt string
-	HandlerLog string // comes before the name of the node
+	HandlerLog string // prefix of the node's name
 	MixUp      string
-	IsCommand  bool // it includes CommandsOnly advice
+	IsCommand  bool // include CommandsOnly advice
 }
 
-// CommandLine is the Wording of Fault.Message. The control socket sends it, since the commands
-// of earlier releases print the message as it is.
+// CommandLine is the Wording of Fault.Message. The control socket uses it, because commands of older releases print
+// the message unchanged.
 var CommandLine = Wording{
 	Option:     func(o Option) string { return "--" + o.longName() },
 	Command:    func(c Command) string { return `"parley ` + string(c) + `"` },
@@ -53,7 +54,7 @@ var CommandLine = Wording{
 	IsCommand:  true,
 }
 
-// In returns the advice in the words of w.
+// In renders the advice with the wording w.
 func (a Advice) In(w Wording) string {
 	args := slices.Clone(a.args)
 	for i, arg := range args {

@@ -8,21 +8,20 @@ import (
 // Answer is a listener's result for a message.
 type Answer struct {
 	Verdict Verdict
-	Reply   []byte // to a request, or the result of a stored job
-	Err     string // why the message was not handled; every Verdict but Finished, Skipped and Deferred has one
+	Reply   []byte // the reply to a request, or the result of a stored job
+	Err     string // why the message was not handled; required for every Verdict but Finished, Skipped and Deferred
 
-	ExitCode int           // with Err, of a command that has failed for a request; Reply is then its output
-	Delay    time.Duration // with NotNow: the time until the next attempt; 0: the sender chooses
-	NoResult bool          // Reply is not the job's result: the handler's reply was unusable, or its client sends none
-	Oversize bool          // Err says only that the reply was over the limit. It never crosses the socket
+	ExitCode int           // with Err: exit code of a command that failed a request; Reply is then its output
+	Delay    time.Duration // with NotNow: delay before the next attempt; 0 lets the sender choose
+	NoResult bool          // Reply is not the job's result, because it was unusable or the client sends none
+	Oversize bool          // Err only reports that the reply was too large; never sent over the socket
 }
 
-// Verdict says what a listener has done with a message. If an answer on the wire names several, the highest counts.
+// Verdict reports what a listener did with a message. If an answer on the wire sets several, the highest applies.
 type Verdict uint8
 
-// The verdicts.
 const (
-	// Finished: the handler has run. It has failed if the answer has an Err.
+	// Finished means that the handler has run. It failed if the answer has an Err.
 	Finished Verdict = iota
 
 	// Never and NotNow are failures that tell an outbox to give up, or to try again without counting an attempt.
@@ -30,24 +29,26 @@ const (
 	Never
 	NotNow
 
-	// NotStarted: the command for this message could not be started. The message is rejected.
+	// NotStarted means that the command for this message could not be started. The message is rejected.
 	NotStarted
 
-	// Returned: no command has seen the message. It goes to another listener or member, or waits until this
+	// Returned means that no command has seen the message. It goes to another listener or member, or waits until this
 	// listener reports a free slot.
 	Returned
 
-	// Declined is Returned by a listener that wants no further messages; see also SeqDrain.
+	// Declined is like Returned, but the listener also wants no further messages; see SeqDrain.
 	Declined
 
-	// Skipped: a subscriber leaves the message to another subscription of its own. Only released commands send it.
+	// Skipped means that a subscriber leaves the message to another of its subscriptions. Only commands of older
+	// releases send it.
 	Skipped
 
-	// Deferred: a subscriber has stored the message for a client that may return. It never crosses the socket.
+	// Deferred means that a subscriber has buffered the message for a client that may reconnect. It is never sent
+	// over the socket.
 	Deferred
 )
 
-// verdictFlags has the name of the boolean that stands for a verdict, in a frame and in a query.
+// verdictFlags holds the name of the boolean that encodes each verdict in a frame or URL query.
 var verdictFlags = [...]string{
 	Never: "never", NotNow: "not_now", NotStarted: "not_started", Returned: "returned", Declined: "declined", Skipped: "skipped", Deferred: "",
 }
@@ -66,6 +67,6 @@ func FlaggedVerdicts() iter.Seq[Verdict] {
 	}
 }
 
-// HasRun reports whether a handler has had the message. All clients may give such a verdict, and only the
-// program's commands any other.
+// HasRun reports whether a handler received the message. Any client may send such a verdict, but only parley's
+// commands may send the others.
 func (v Verdict) HasRun() bool { return v <= NotNow }

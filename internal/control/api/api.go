@@ -26,12 +26,12 @@ type Sender interface {
 	Members(ctx context.Context) ([]Member, error)
 	// Groups lists the members of one group, or of all if group is empty.
 	Groups(ctx context.Context, group string) ([]GroupMember, error)
-	// Deliver sends a message of any kind. The Outcome of an error says whether the message may have been
-	// handled. [Delivery.Check] judges the receipt of a broadcast or publish.
+	// Deliver sends a message of any kind. An error's Outcome reports whether the message may have been handled. Use
+	// [Delivery.Check] on the receipt of a broadcast or publish.
 	Deliver(ctx context.Context, d Delivery) (Result, error)
-	// Audience lists the nodes that a [Query] is for: those of the target to.Node, or all members if that is
-	// empty. It uses only the options of [SendOptions.ForAudience]. It fails with CodeEmptyGroup if there is no such node,
-	// and with CodeUnknownNode if the target has an unknown name.
+	// Audience lists the nodes that a [Query] addresses: those that the target to.Node matches, or all members if it
+	// is empty. It uses only the options that [SendOptions.ForAudience] keeps. It fails with CodeEmptyGroup if there
+	// is no such node, and with CodeUnknownNode if the target has an unknown name.
 	Audience(ctx context.Context, to SendOptions) (Audience, error)
 	// Ping measures a round trip to a node.
 	Ping(ctx context.Context, to SendOptions) (Pong, error)
@@ -54,7 +54,7 @@ type Agent interface {
 	Forget(ctx context.Context, names []string) ([]string, error)
 	// Leave leaves the cluster and stops the agent.
 	Leave(ctx context.Context) error
-	// Reload reads the identity and the configuration again, and waits until new handlers serve.
+	// Reload reads the identity and the configuration again, and waits until the new handlers are serving.
 	Reload(ctx context.Context, opts ReloadOptions) (Reload, error)
 	// Tags changes the node's tags and returns all of them.
 	Tags(ctx context.Context, change TagChange) (map[string]string, error)
@@ -67,8 +67,8 @@ type Agent interface {
 	Events(ctx context.Context) iter.Seq2[Event, error]
 	// Listen yields a listener's events. It attaches when called, before the loop begins.
 	Listen(ctx context.Context, opts ListenOptions) iter.Seq2[ListenerEvent, error]
-	// Subscribe is Listen for published messages, with several patterns, or one pattern in one group.
-	// Its first event follows when all publishers know of it.
+	// Subscribe is like Listen for published messages. It accepts several patterns, or one pattern in one group. It
+	// yields its first event once all publishers know about the subscription.
 	Subscribe(ctx context.Context, opts ListenOptions) iter.Seq2[ListenerEvent, error]
 	// Answer acknowledges or fails message seq of a listener.
 	Answer(ctx context.Context, listenerID string, seq uint64, a Answer) error
@@ -79,15 +79,15 @@ type Agent interface {
 	Providers(ctx context.Context, service string) iter.Seq2[Providers, error]
 	// Lookup returns where node offers service.
 	Lookup(ctx context.Context, node, service string) (Provider, error)
-	// Offer advertises a local process's service until ctx or the loop ends, and yields once when
-	// it is advertised. A service of another session fails with CodeTaken. An earlier offer of
-	// the same session is replaced and ends with CodeCanceled.
+	// Offer advertises a local process's service until ctx is done or the loop stops, and yields once when the
+	// service is advertised. It fails with CodeTaken if another session offers the service. It replaces an earlier
+	// offer of the same session, which then fails with CodeCanceled.
 	Offer(ctx context.Context, o Offer) iter.Seq2[Provider, error]
 
-	// Pipe connects in and out to a stream, which it opens to to.Node within the given time.
-	// Without a node it accepts the next stream on to.Topic. It calls begun once, with the peer.
+	// Pipe connects in and out to a stream, which it opens to to.Node within the given time. If to.Node is empty, it
+	// accepts the next stream on to.Topic. It calls started once, with the peer's name.
 	//
-	// Pipe returns when ctx ends, or when both directions have ended and the peer has received
-	// all that was read from in. It closes in when the peer accepts no more.
+	// Pipe returns when ctx is done, or when both directions have finished and the peer has received everything that
+	// was read from in. It closes in when the peer stops accepting data.
 	Pipe(ctx context.Context, to SendOptions, within time.Duration, in io.ReadCloser, out io.Writer, started func(node string)) error
 }

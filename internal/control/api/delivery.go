@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// Delivery is a message to be sent. Its Kind says when Sender.Deliver returns:
+// Delivery is a message to be sent. Its Kind determines when Sender.Deliver returns:
 //
 //	KindSend       when the receiver has handled it
 //	KindRequest    with the receiver's reply
@@ -22,9 +22,9 @@ type Delivery struct {
 	Body    []byte
 
 	Trace  bool // KindSend: time the steps
-	DryRun bool // with Trace: ping the receiver and ask for its listener, but deliver nothing
+	DryRun bool // with Trace: ping the receiver and check its listener, but deliver nothing
 
-	First Attempt // of a send or request that a session has begun; nil: Deliver makes the first attempt
+	First Attempt // an attempt that a session has already started; if nil, Deliver makes the first
 
 	Put wiring.PutOptions // KindOutbox: set within the agent, never by a client
 }
@@ -34,9 +34,9 @@ func (d Delivery) IsGossip() bool {
 	return d.Kind == KindBroadcast && !d.Reliable && d.Node == "" && d.Headers.IsZero()
 }
 
-// Result is what became of a Delivery. Member and Steps may be set beside an error.
+// Result is the result of a Delivery. Member and Steps may be set even if there is an error.
 type Result struct {
-	Member    string    // of a group, if one has or may have handled a send or request
+	Member    string    // the group member that handled, or may have handled, a send or request
 	Reply     []byte    // KindRequest
 	Steps     []Step    // with Trace
 	Stored    Stored    // KindOutbox
@@ -44,8 +44,8 @@ type Result struct {
 	Published Published // KindPublish
 }
 
-// Check returns the fault that the receipt of a broadcast or publish amounts to, or nil.
-// Every entry point judges a Result by it. Deliver does not, since a receipt is shown in either case.
+// Check returns a fault if the receipt of a broadcast or publish reports a failure. Every entry point calls it on a
+// Result. Deliver does not, because the receipt is shown in either case.
 func (d Delivery) Check(r Result) error {
 	switch d.Kind {
 	case KindBroadcast:
@@ -63,7 +63,7 @@ const (
 	OutcomeStored  = "stored"
 )
 
-// Outcome returns what the success of d means.
+// Outcome returns the outcome to report if d succeeds.
 func (d Delivery) Outcome() string {
 	switch {
 	case d.Kind == KindOutbox:

@@ -4,7 +4,7 @@ import (
 	"time"
 )
 
-// Pair names the two ends of a round trip.
+// Pair identifies the two nodes of a round trip measurement.
 type Pair struct {
 	From string `json:"from,omitempty"` // empty: the local node
 	To   string `json:"to"`
@@ -19,7 +19,7 @@ type Trace struct {
 // Step is one step of a Trace.
 type Step struct {
 	Name   string        `json:"name"`
-	End    time.Duration `json:"end"` // since the trace began
+	End    time.Duration `json:"end"` // time since the trace started
 	Detail string        `json:"detail,omitempty"`
 	Error  string        `json:"error,omitempty"`
 }

@@ -6,8 +6,8 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// OutboxContents is what an agent's outboxes hold, and would be lost with its disk. It is the response at PathLeave, where an
-// older agent sends no fields.
+// OutboxContents counts the contents of an agent's outboxes, which would be lost with its disk. It is the response to
+// PathLeave; an older agent sends no fields.
 type OutboxContents struct {
 	Waiting  uint64 `json:"waiting,omitempty"` // includes running jobs
 	Delayed  uint64 `json:"delayed,omitempty"`
@@ -59,7 +59,7 @@ type DrainProgress struct {
 	OutboxContents
 }
 
-// DrainPhase is how far a drain has come.
+// DrainPhase is the stage that a drain has reached.
 type DrainPhase string
 
 // The phases of a drain, in order.

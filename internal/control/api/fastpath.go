@@ -7,27 +7,28 @@ import (
 	"github.com/parley-mesh/parley/internal/net/flush"
 )
 
-// Attempt is a send or request that the agent's mailbox has already been given.
+// Attempt is a send or request that has already been passed to the agent's Messenger.
 type Attempt interface {
-	// Started returns when that was.
+	// Started returns when the attempt was started.
 	Started() time.Time
-	// Await is called once. It returns the reply, the member and the mailbox's error, as if the call had been made with ctx.
+	// Await must be called once. It returns the reply, the member and the Messenger's error, as if the call had been
+	// made with ctx.
 	Await(ctx context.Context) (Result, error)
 }
 
-// Sink is the connection of a listener or subscriber in the agent's process. The agent writes to it without the
-// detour of a sequence of events. It keeps nothing of a message.
+// Sink is a listener's or subscriber's connection, as seen inside the agent. The agent writes to it directly, which
+// is faster than yielding events. A Sink does not retain the messages that are passed to it.
 type Sink interface {
-	// Offer queues a message if there is room now, to leave when b is flushed, or soon if b is nil.
-	// It never waits or writes.
+	// Offer queues a message if there is capacity. The message is written when b is flushed, or soon if b is nil.
+	// Offer never blocks or writes.
 	Offer(seq uint64, m *Message, b *flush.Batch) bool
-	// Put queues an event as soon as there is room. It returns false if ctx or the connection ends first.
+	// Put waits for capacity and queues an event. It returns false if ctx is done or the connection closes first.
 	Put(ctx context.Context, ev ListenerEvent) bool
-	// AwaitWritten waits until all that is queued has left the agent, or the connection has ended.
-	// It returns false if ctx ends first.
+	// AwaitWritten waits until everything queued has been written or the connection has closed. It returns false if
+	// ctx is done first.
 	AwaitWritten(ctx context.Context) bool
 	// AnswersMarks reports whether the client answers a ListenerMark.
 	AnswersMarks() bool
-	// Abandon ends the connection, and returns how many streamed messages were queued and not wholly written.
+	// Abandon closes the connection, and returns how many streamed messages were queued but not completely written.
 	Abandon() (unwritten int)
 }

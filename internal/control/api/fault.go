@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// Code is the stable name of a way to fail. Scripts may rely on it.
+// Code identifies a kind of failure. Codes are stable, so scripts may rely on them.
 type Code string
 
-// The ways to fail. The table below gives each its exit code.
+// The error codes. The table below maps each to an exit code and an HTTP status.
 const (
 	CodeInternal      Code = "internal"          // an unexpected error
-	CodeUsage         Code = "usage"             // the call itself is wrong
+	CodeUsage         Code = "usage"             // the call is invalid
 	CodeCanceled      Code = "canceled"          // the caller gave up
 	CodeUnreachable   Code = "agent_unreachable" // no agent, or it does not answer
 	CodeAmbiguous     Code = "agent_ambiguous"   // several agents, and none was selected
@@ -25,7 +25,7 @@ const (
 	CodeNodeFailed    Code = "node_failed"       // the node stopped answering probes
 	CodeTimeout       Code = "timeout"           // the deadline or the time to live has passed
 	CodeNoReply       Code = "no_reply"          // the connection to the node could not be made, or broke
-	CodePartial       Code = "partial"           // some of many failed
+	CodePartial       Code = "partial"           // an operation on several targets failed for some
 	CodeHandlerFailed Code = "handler_failed"    // the handler returned an error
 	CodeNoListener    Code = "no_listener"       // the receiver has no listener for the topic
 	CodeNoService     Code = "no_service"        // the node has no mailbox
@@ -37,22 +37,22 @@ const (
 	CodeTooLarge      Code = "too_large"         // over a size limit
 	CodeNoOutbox      Code = "no_outbox"         // the agent has no data directory
 	CodeUnavailable   Code = "unavailable"       // the outbox cannot serve the call at the moment
-	CodeNoMessage     Code = "no_such_message"   // in the outbox
+	CodeNoMessage     Code = "no_such_message"   // the outbox has no such message
 	CodeJobFailed     Code = "job_failed"        // the stored job is a dead letter
 	CodeJobCancelled  Code = "job_cancelled"     // the stored job was removed
-	CodeNoResult      Code = "no_result"         // the stored job is done, and has kept no reply
-	CodeNoMap         Code = "no_such_map"       // the agent does not hold it
-	CodeNoKey         Code = "no_such_key"       // in a map
+	CodeNoResult      Code = "no_result"         // the stored job succeeded, but stored no reply
+	CodeNoMap         Code = "no_such_map"       // the agent does not have the map
+	CodeNoKey         Code = "no_such_key"       // the map does not have the key
 	CodeDiskFull      Code = "disk_full"         // no space for the message
-	CodeStorage       Code = "storage"           // what is on disk cannot be read or written, or is damaged
+	CodeStorage       Code = "storage"           // stored data cannot be read or written, or is damaged
 
 	CodeUnauthorized Code = "unauthorized"       // gateway: no token, or a wrong one
 	CodeForbidden    Code = "forbidden"          // the caller lacks the right, or the gateway does not allow its host name or origin
 	CodeNoPath       Code = "no_such_path"       // gateway: no public route has the path
-	CodeMethod       Code = "method_not_allowed" // gateway: the path has another method
+	CodeMethod       Code = "method_not_allowed" // gateway: the path does not support the method
 )
 
-// table gives each code its exit code and its HTTP status; but see statusNoRetry.
+// table maps each code to its exit code and HTTP status. Fault.HTTPStatus can override the latter with statusNoRetry.
 var table = map[Code]struct{ exit, http int }{
 	CodeInternal:      {1, http.StatusInternalServerError},
 	CodeUsage:         {1, http.StatusBadRequest},
@@ -98,17 +98,17 @@ const (
 	HandlerFailed = "HANDLER FAILED" // the handler ran and failed
 )
 
-// Fault is the error of a call, for people and for scripts. It travels as JSON.
+// Fault is the error type of all calls. It is readable by both people and scripts, and is sent as JSON.
 //
 // Message and Reason are rendered from the fault's parts. To change them, use a method such as [Fault.WithAdvice].
 type Fault struct {
 	Code    Code     `json:"code"`              // stable
 	Exit    int      `json:"exit,omitempty"`    // exit code of a command; the gateway omits it
-	Message string   `json:"message"`           // one sentence: what was tried, on whom, what to do next
+	Message string   `json:"message"`           // one sentence: what was tried, on which node, and what to do next
 	Reason  string   `json:"reason,omitempty"`  // Message without its advice, if that is known; the gateway omits it
-	Outcome string   `json:"outcome,omitempty"` // of the message, if there was one
+	Outcome string   `json:"outcome,omitempty"` // outcome of the message, if the call sent one
 	Denied  bool     `json:"denied,omitempty"`  // the policy does not allow the call; Code is usually CodeRefused
-	Receipt *Receipt `json:"receipt,omitempty"` // of a partial broadcast at the gateway
+	Receipt *Receipt `json:"receipt,omitempty"` // receipt of a partial broadcast, at the gateway
 
 	// These are parts of Message. A fault from NewFault has none of them.
 	Cause      string `json:"cause,omitempty"`      // why the call has failed
@@ -121,17 +121,17 @@ type Fault struct {
 	ExitCode int    `json:"exit_code,omitempty"`
 	Output   []byte `json:"-"` // see FaultWithOutput
 
-	OnlyOutputFailed bool `json:"-"` // the handler's command has succeeded, but its output was too large to return
+	OnlyOutputFailed bool `json:"-"` // the handler's command succeeded, but its output was too large to return
 
 	statement   string        // Message up to the end of Cause; empty if Message has no other parts
 	aside       string        // see WithAside
-	advice      Advice        // the source of Advice; it does not cross the socket
+	advice      Advice        // the source of Advice; not sent over the socket
 	leaveWithin time.Duration // see StillLeaving
 	err         error
 }
 
-// NewFault makes a Fault with the exit code that belongs to code. outcome may be
-// empty, and so may err, which does not cross the socket.
+// NewFault returns a Fault with the exit code for code. outcome may be empty, and err may be nil. err is not sent
+// over the socket.
 func NewFault(code Code, outcome, message string, err error) *Fault {
 	return &Fault{Code: code, Exit: ExitCode(code), Message: message, Outcome: outcome, err: err}
 }
@@ -141,13 +141,13 @@ func (f *Fault) Error() string { return f.Message }
 // Unwrap returns the underlying error, or nil for a fault that crossed the socket.
 func (f *Fault) Unwrap() error { return f.err }
 
-// NodeFailed reports whether the node that the call was about has died.
+// NodeFailed reports whether the call's target node has failed.
 func (f *Fault) NodeFailed() bool { return f.Code == CodeNodeFailed }
 
 // Codes returns all codes, sorted.
 func Codes() []Code { return slices.Sorted(maps.Keys(table)) }
 
-// ExitCode is the exit code for c; 1 for a code that is not known here.
+// ExitCode returns the exit code for c, or 1 if c is unknown.
 func ExitCode(c Code) int {
 	if row, ok := table[c]; ok {
 		return row.exit
@@ -155,8 +155,8 @@ func ExitCode(c Code) int {
 	return 1
 }
 
-// statusNoRetry answers a call whose message was or may have been handled. curl --retry,
-// proxies and client libraries repeat 408, 429 and most of 5xx by themselves, but not this.
+// statusNoRetry is the status for a call whose message was or may have been handled. curl --retry, proxies and client
+// libraries automatically retry 408, 429 and most 5xx responses, but not this one.
 const statusNoRetry = http.StatusFailedDependency
 
 // TooLarge returns the Fault for a body over MaxMessage. size is text, such as "2000000 bytes".

@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 )
 
-// MaxFaultWithOutput is the size of the largest FaultWithOutput in JSON, in which one byte can take six.
+// MaxFaultWithOutput is the maximum size of a FaultWithOutput in JSON, where escaping can turn one byte into six.
 const MaxFaultWithOutput = MaxJSON + 6*MaxMessage
 
 // FaultWithOutput is the JSON form of a [Fault] that includes its Output. Commands of earlier releases cannot read a
@@ -19,8 +19,9 @@ type FaultWithOutput struct {
 // faultFields is a Fault without its JSON methods.
 type faultFields Fault
 
-// maxCause is the length of the longest Cause in JSON. A longer one, such as the error of a handler, appears only in
-// Message and Reason, because another copy could exceed the limits that released clients have for a fault.
+// maxCause is the length of the longest Cause that is included in JSON. A longer one, such as a handler's error,
+// appears only in Message and Reason, because another copy could exceed the size limit that older clients apply to a
+// fault.
 const maxCause = 256
 
 func (f *Fault) fields() faultFields {
@@ -34,7 +35,7 @@ func (f *Fault) fields() faultFields {
 // MarshalJSON encodes f without its output.
 func (f *Fault) MarshalJSON() ([]byte, error) { return json.Marshal(f.fields()) }
 
-// WithOutput returns f for JSON, with its output if it has an ExitCode.
+// WithOutput returns the JSON form of f, which includes the output if f has an ExitCode.
 func (f *Fault) WithOutput() FaultWithOutput {
 	j := FaultWithOutput{faultFields: f.fields()}
 	j.Body, j.Base64 = f.outputText()

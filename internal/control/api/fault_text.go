@@ -18,19 +18,19 @@ func Explain(code Code, outcome, cause string, advice Advice, err error) *Fault 
 	return f.WithAdvice(advice)
 }
 
-// Failed is Explain for the failure of a message. op says what was tried, such as "send to node2".
+// Failed is like Explain, for a message that failed. op describes the attempt, such as "send to node2".
 func Failed(code Code, outcome, op, cause string, advice Advice, err error) *Fault {
 	return Explain(code, outcome, cause, advice, err).Prefixed(fmt.Sprintf(wiretext.Failed, op, outcome))
 }
 
-// Prefixed returns f with a message that starts with text, which says what was tried.
+// Prefixed returns a copy of f whose message starts with text, which describes the attempt.
 func (f Fault) Prefixed(text string) *Fault {
 	f.statement = text + f.opening()
 	return f.render()
 }
 
-// WithAdvice returns f with other advice, which may be empty. The advice also replaces a suggestion that was made with
-// [Fault.Suggesting].
+// WithAdvice returns a copy of f with different advice, which may be empty. The advice also replaces a suggestion
+// that was made with [Fault.Suggesting].
 func (f Fault) WithAdvice(advice Advice) *Fault {
 	f.advice, f.Advice = advice, advice.String()
 	if f.aside == "" {
@@ -46,8 +46,8 @@ func (f Fault) Suggesting(suggestion string) *Fault {
 	return f.render()
 }
 
-// WithAside is Suggesting for a suggestion that ends a receiver's text. It follows the cause with the receiver's own
-// punctuation, as in " (did you mean orders?)".
+// WithAside is like Suggesting, for a suggestion from the end of a receiver's error text. It follows the cause with
+// the receiver's own punctuation, as in " (did you mean orders?)".
 func (f Fault) WithAside(aside string) *Fault {
 	f.Suggestion, f.aside = strings.Trim(aside, " ;()"), aside
 	return f.render()
@@ -56,7 +56,7 @@ func (f Fault) WithAside(aside string) *Fault {
 // WithoutSuggestion returns f for a caller that must not learn the names of other nodes, groups, topics or maps.
 func (f Fault) WithoutSuggestion() *Fault { return f.Suggesting("") }
 
-// DidYouMean returns the suggestion of those names, or "" if there are none.
+// DidYouMean returns a suggestion that offers the given names, or "" if there are none.
 func DidYouMean(names ...string) string {
 	if text := strings.Join(names, " or "); text != "" {
 		return wiretext.DidYouMean + text + "?"
@@ -64,8 +64,8 @@ func DidYouMean(names ...string) string {
 	return ""
 }
 
-// In returns f with its advice in the words of w, and with a message that is valid UTF-8. Advice that has crossed the
-// socket keeps its words.
+// In returns a copy of f with its advice rendered in the wording w, and with a message that is valid UTF-8. Advice
+// that was received over the socket is already text, and stays unchanged.
 func (f Fault) In(w Wording) *Fault {
 	if f.advice.format != "" {
 		f.Advice = f.advice.In(w)
@@ -97,7 +97,7 @@ func (f *Fault) render() *Fault {
 	return f
 }
 
-// nextStep returns the end of a message.
+// nextStep joins the suggestion and the advice into the last part of a message.
 func nextStep(suggestion, advice string) string {
 	switch {
 	case suggestion != "" && advice != "":

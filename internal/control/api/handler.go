@@ -12,8 +12,8 @@ type Handler struct {
 	HandlerCounts
 }
 
-// CommandState says whether the command of a Handler can take messages. For a listener that
-// does not report, as one at a websocket, it has no Command and all slots are ready.
+// CommandState reports whether a Handler's command can accept messages. For a listener that sends no reports, such as
+// one on a websocket, Command is empty and all slots are ready.
 type CommandState struct {
 	Command    string        `json:"command"`
 	Worker     bool          `json:"worker,omitempty"`     // the command is long-lived and speaks JSON lines
@@ -21,35 +21,35 @@ type CommandState struct {
 	Timeout    time.Duration `json:"timeout,omitempty"`    // for one message, in nanoseconds; 0: none
 	Parallel   int           `json:"parallel"`             // configured slots
 	Ready      int           `json:"ready"`                // slots that are in service
-	Starting   int           `json:"starting,omitempty"`   // workers that run and have not read their input yet
-	Outdated   int           `json:"outdated,omitempty"`   // slots of Ready that a reload is still to replace
-	CameUp     bool          `json:"came_up"`              // a slot has been in service
-	Down       bool          `json:"down,omitempty"`       // the command cannot run or keeps ending, so messages are rejected
+	Starting   int           `json:"starting,omitempty"`   // workers that are running but have not read their input yet
+	Outdated   int           `json:"outdated,omitempty"`   // ready slots that a reload has yet to replace
+	CameUp     bool          `json:"came_up"`              // a slot has been in service at some time
+	Down       bool          `json:"down,omitempty"`       // the command cannot run or keeps exiting, so messages are rejected
 
 	Failures       int       `json:"failures"`                    // how often the command could not run, or a worker failed
-	FailuresInARow int       `json:"failures_in_a_row,omitempty"` // of one worker, since it last answered or stayed up
+	FailuresInARow int       `json:"failures_in_a_row,omitempty"` // failures of one worker since it last answered or stayed up
 	Error          string    `json:"error,omitempty"`             // the latest of these failures
-	Retry          time.Time `json:"retry,omitzero"`              // when the start after it is due
-	AtStart        bool      `json:"at_start,omitempty"`          // Error came before any message was read, so it quotes none
+	Retry          time.Time `json:"retry,omitzero"`              // when the next restart is due
+	AtStart        bool      `json:"at_start,omitempty"`          // Error occurred before any message was read, so it contains no message data
 }
 
-// HandlerCounts says what became of the messages of a Handler.
+// HandlerCounts counts a Handler's messages by state.
 type HandlerCounts struct {
 	Running int    `json:"running"`
-	Waiting int    `json:"waiting,omitempty"` // in its queue; other listeners may take them too
+	Waiting int    `json:"waiting,omitempty"` // queued messages, which other listeners may also take
 	Handled uint64 `json:"handled"`
-	Failed  uint64 `json:"failed"` // without those that were put off with "not now"
+	Failed  uint64 `json:"failed"` // excludes messages that were postponed with "not now"
 
-	Full        bool      `json:"full,omitempty"`        // a sender's pushes wait for room in its queue
-	FrozenSince time.Time `json:"frozen_since,omitzero"` // its client has stopped working, and gets no messages
+	Full        bool      `json:"full,omitempty"`        // the queue is full, and a sender's pushes are blocked
+	FrozenSince time.Time `json:"frozen_since,omitzero"` // the client is unresponsive, and gets no messages
 
 	// A handled message resets these.
-	FailedInARow int       `json:"failed_in_a_row,omitempty"` // without stored jobs that can never be handled
+	FailedInARow int       `json:"failed_in_a_row,omitempty"` // excludes stored jobs that can never be handled
 	NotNowInARow int       `json:"not_now_in_a_row,omitempty"`
-	FailingSince time.Time `json:"failing_since,omitzero"` // the first message of the two counts
-	FewJobs      bool      `json:"few_jobs,omitempty"`     // FailedInARow are all attempts of one or two stored jobs of groups
+	FailingSince time.Time `json:"failing_since,omitzero"` // time of the first message in the two counts above
+	FewJobs      bool      `json:"few_jobs,omitempty"`     // all of FailedInARow are attempts of one or two stored group jobs
 
-	LastFailure   string    `json:"last_failure,omitempty"` // the error of the latest message that failed or was put off
+	LastFailure   string    `json:"last_failure,omitempty"` // error of the latest message that failed or was postponed
 	LastFailureAt time.Time `json:"last_failure_at,omitzero"`
 }
 
@@ -74,21 +74,21 @@ type Reload struct {
 
 	NeedRestart []string `json:"need_restart,omitempty"` // changed keys that apply only after a restart
 
-	Identity *Identity `json:"identity,omitempty"` // as it is in force afterwards; only in the answer to a reload
+	Identity *Identity `json:"identity,omitempty"` // the identity in effect afterwards; only in the response to a reload
 	Warnings []string  `json:"warnings,omitempty"` // about the configuration file; only in the answer to a reload
 }
 
-// MapChange names the maps that a reload has added and removed, with their options.
+// MapChange lists the maps that a reload has added and removed, with their options.
 type MapChange struct {
 	Added   []string `json:"added,omitempty"`
 	Removed []string `json:"removed,omitempty"`
 }
 
-// TokenChange counts what a reload has done to the tokens of the gateway.
+// TokenChange counts the gateway tokens that a reload has changed.
 type TokenChange struct {
 	Added     int `json:"added"`
 	Removed   int `json:"removed"`
-	Narrowed  int `json:"narrowed"` // they have lost a right, and may have gained others
+	Narrowed  int `json:"narrowed"` // tokens that lost a right, even if they gained others
 	Widened   int `json:"widened"`
 	Unchanged int `json:"unchanged"`
 
@@ -103,7 +103,7 @@ type EventHandler struct {
 
 // EventHandlerState reports the results of an event handler's runs.
 type EventHandlerState struct {
-	Runs         int       `json:"runs"`                   // that succeeded
+	Runs         int       `json:"runs"`                   // successful runs
 	RunningSince time.Time `json:"running_since,omitzero"` // zero between runs
 	Dropped      int       `json:"dropped,omitempty"`      // events that a snapshot of the member list replaced
 
@@ -111,7 +111,7 @@ type EventHandlerState struct {
 	FailedInARow int    `json:"failed_in_a_row,omitempty"`
 	Error        string `json:"error,omitempty"` // of the latest run
 
-	// FailingSince is when the first of the runs without a success started. It is zero until they have lasted long
-	// enough to be a finding.
+	// FailingSince is when the current series of failed runs started. It is zero until the series has lasted long
+	// enough for "parley doctor" to report it.
 	FailingSince time.Time `json:"failing_since,omitzero"`
 }

@@ -11,34 +11,34 @@ type Info struct {
 	Name      string            `json:"name"`
 	Cluster   string            `json:"cluster,omitempty"`
 	Instance  string            `json:"instance"`  // hexadecimal
-	Addr      string            `json:"addr"`      // gossip
-	BindHost  string            `json:"bind_host"` // where services of this node are to listen
+	Addr      string            `json:"addr"`      // gossip address
+	BindHost  string            `json:"bind_host"` // the host on which this node's services should listen
 	Services  map[string]string `json:"services"`  // name to URL
 	Socket    string            `json:"socket"`
 	Profile   string            `json:"profile"`
-	Encrypted bool              `json:"encrypted"` // gossip
+	Encrypted bool              `json:"encrypted"` // gossip is encrypted
 	Identity  *Identity         `json:"identity,omitempty"`
-	Insecure  bool              `json:"insecure,omitempty"` // other machines reach it, and nothing proves who they are
-	Members   *MemberCounts     `json:"members,omitempty"`  // nil from an agent that predates it
+	Insecure  bool              `json:"insecure,omitempty"` // reachable from other machines without authentication
+	Members   *MemberCounts     `json:"members,omitempty"`  // nil from an older agent
 	Leaf      *Leaf             `json:"leaf,omitempty"`     // nil for a member
-	Guests    int               `json:"guests,omitempty"`   // leaves that it is a home to
+	Guests    int               `json:"guests,omitempty"`   // leaves for which this node is a home
 	Tags      map[string]string `json:"tags"`
 	PID       int               `json:"pid"`
 	Started   time.Time         `json:"started"`
 	Version   string            `json:"version"`
 	Limits    Limits            `json:"limits"`
-	Listeners int               `json:"listeners"`           // attached with "listen"
+	Listeners int               `json:"listeners"`           // number attached with "listen"
 	Topics    []string          `json:"topics,omitempty"`    // patterns of the listeners, sorted
 	NotReady  bool              `json:"not_ready,omitempty"` // the agent fails the test of /readyz, ignoring its handlers
 	Print     string            `json:"print,omitempty"`     // the value of --print
-	Handlers  []Handler         `json:"handlers,omitempty"`  // of the configuration
+	Handlers  []Handler         `json:"handlers,omitempty"`  // handlers in the configuration
 	Attached  []Handler         `json:"attached,omitempty"`  // the other listeners and subscribers that answer
 	Ports     []Port            `json:"ports,omitempty"`
 	Maps      []MapInfo         `json:"maps,omitempty"`
-	Reload    *Reload           `json:"reload,omitempty"` // the latest
+	Reload    *Reload           `json:"reload,omitempty"` // the latest reload
 	Seeds     []Seed            `json:"seeds,omitempty"`
 	HTTP      *Gateway          `json:"http,omitempty"`
-	Monitor   string            `json:"monitor,omitempty"` // URL of the page
+	Monitor   string            `json:"monitor,omitempty"` // URL of the live page
 	DataDir   string            `json:"data_dir,omitempty"`
 	Outbox    *OutboxInfo       `json:"outbox,omitempty"`    // nil without a data directory
 	OutboxAt  string            `json:"outbox_at,omitempty"` // the host of the shared outbox, or its comma-separated servers
@@ -53,15 +53,15 @@ type Info struct {
 	// NotReadyReason explains NotReady. Agents of earlier releases omit it.
 	NotReadyReason string `json:"not_ready_reason,omitempty"`
 
-	// Restricted says that the caller is only a member of the socket's group. It gets no command lines, Seeds,
-	// Reload or EventHandlers.
+	// Restricted means that the caller is only a member of the socket's group. The response then omits command lines,
+	// Seeds, Reload and EventHandlers.
 	Restricted bool `json:"restricted,omitempty"`
 }
 
 // Leaf describes an agent that other nodes reach through its homes.
 type Leaf struct {
 	Homes  []string `json:"homes"`  // connected now; never nil
-	Reason string   `json:"reason"` // why it is a leaf, for people
+	Reason string   `json:"reason"` // why the agent is a leaf, as readable text
 }
 
 // Seed is an address that the agent joins through.
@@ -85,13 +85,13 @@ type MemberCounts struct {
 	Alive  int `json:"alive"`
 	Left   int `json:"left"`
 	Failed int `json:"failed"`
-	Away   int `json:"away,omitempty"` // those of Failed that are leaves, with certificates in order
+	Away   int `json:"away,omitempty"` // the failed nodes that are leaves with valid certificates
 }
 
 // HTTPStats are a gateway's counters since it started.
 type HTTPStats struct {
 	Connections        int    // open now
-	ConnectionsRefused uint64 // over the limit for all, or for one network
+	ConnectionsRefused uint64 // over the total or per-network limit
 	Requests           uint64 // including rejected ones
 	HostRefused        uint64 // a host name that is not the gateway's
 	OriginRefused      uint64 // a web page that is not allowed
@@ -101,7 +101,7 @@ type HTTPStats struct {
 	Busy               uint64 // calls refused because a limit was reached
 	Streams            int    // event streams and websockets, open now
 	StreamsRefused     uint64 // over the limit
-	StreamsCutOff      uint64 // ended because the client did not read, or did not answer a ping
+	StreamsCutOff      uint64 // closed because the client did not read, or did not answer a ping
 	StreamsLost        uint64 // events and messages that slow streams missed
 	Panics             uint64 // recovered in handlers
 }

@@ -8,20 +8,20 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// JobCall asks for the state of a stored message, after an action or a wait.
+// JobCall requests the state of a stored message, optionally after an action or a wait.
 type JobCall struct {
 	ID     string
 	Action string // JobCancel, JobRetry or empty
-	Wait   bool   // until the job has ended. At the context's deadline the call succeeds with the present state
+	Wait   bool   // wait until the job finishes; at the deadline, return the current state
 }
 
 // Actions of a JobCall.
 const (
-	JobCancel = "cancel" // a job that is done or cancelled stays as it is
-	JobRetry  = "retry"  // for a job that is done or cancelled it fails with CodeRefused
+	JobCancel = "cancel" // has no effect on a job that is done or cancelled
+	JobRetry  = "retry"  // fails with CodeRefused for a job that is done or cancelled
 )
 
-// States of a Job. An OutboxEntry that is no dead letter has one of the first two.
+// States of a Job. An OutboxEntry that is not a dead letter has one of the first two.
 const (
 	StateDelayed   = "delayed"
 	StateWaiting   = "waiting"
@@ -31,34 +31,35 @@ const (
 	StateCancelled = "cancelled"
 )
 
-// Job is the state of a stored message. Programs get it, so it has neither the body nor the idempotency key.
+// Job is the state of a stored message. It omits the body and the idempotency key, because any client program may
+// read it.
 type Job struct {
 	ID       string    `json:"id"`
 	State    string    `json:"state"`
-	Reason   string    `json:"reason,omitempty"` // of StateFailed: failed, expired, damaged, unknown
-	Why      string    `json:"why,omitempty"`    // the last error, why it waits, or why it has no result
+	Reason   string    `json:"reason,omitempty"` // with StateFailed: failed, expired, damaged or unknown
+	Why      string    `json:"why,omitempty"`    // the last error, why the job is waiting, or why it has no result
 	Topic    string    `json:"topic,omitempty"`  // unknown once a message without JobOptions is delivered
-	Attempts int       `json:"attempts"`         // failures of its handler
-	At       time.Time `json:"at,omitzero"`      // when a delayed job begins
+	Attempts int       `json:"attempts"`         // number of handler failures
+	At       time.Time `json:"at,omitzero"`      // when a delayed job becomes due
 	Ended    time.Time `json:"ended,omitzero"`
-	Member   string    `json:"member,omitempty"` // of its group
+	Member   string    `json:"member,omitempty"` // the group member that received the job
 
-	MaybeHandled bool `json:"maybe_handled,omitempty"` // its receiver may have seen it
+	MaybeHandled bool `json:"maybe_handled,omitempty"` // the receiver may have seen the message
 	HasResult    bool `json:"has_result,omitempty"`
 
-	// These do not travel as JSON.
-	Result     []byte `json:"-"` // not nil with HasResult
+	// These fields are not included in JSON.
+	Result     []byte `json:"-"` // non-nil if HasResult is set
 	HasOptions bool   `json:"-"` // it was stored with JobOptions
-	IsBehind   bool   `json:"-"` // Why is about another message
+	IsBehind   bool   `json:"-"` // Why describes an earlier message that blocks this one
 	PlainWhy   string `json:"-"` // Why without the receiver's suggestion, if it has one
 }
 
-// HasFinished reports whether the state changes only by a further call.
+// HasFinished reports whether the job is in a final state, which only another call can change.
 func (j Job) HasFinished() bool {
 	return j.State == StateDone || j.State == StateFailed || j.State == StateCancelled
 }
 
-// CheckResult returns the fault that says why j has no result, or nil if it has one.
+// CheckResult returns a fault that explains why j has no result, or nil if it has one.
 func (j Job) CheckResult() error {
 	if j.HasResult {
 		return nil
