@@ -39,7 +39,7 @@ func (s *SharedSession) call(ctx context.Context, request *frame.FromClient, res
 		return err
 	}
 	defer ticket.release()
-	for retry := (await.Backoff{Min: 10 * time.Millisecond, Max: maxRetryDelay}); ; {
+	for backoff := (await.Backoff{Min: 10 * time.Millisecond, Max: maxRetryDelay}); ; {
 		if setsTimeout {
 			// With whole milliseconds, consecutive calls have the same timeout, which the agent parses faster.
 			request.Timeout = max(time.Until(deadline)-reserve, time.Millisecond).Truncate(time.Millisecond)
@@ -50,13 +50,13 @@ func (s *SharedSession) call(ctx context.Context, request *frame.FromClient, res
 
 		// The agent's window shrinks while other clients use its memory. The call keeps its ticket, because otherwise
 		// every waiting call would be sent and rejected too.
-		retry := retry.Next()
-		if time.Until(deadline) < retry+2*reserve {
+		delay := backoff.Next()
+		if time.Until(deadline) < delay+2*reserve {
 			return nil
 		}
 		unsent, _ := outcomesOf(request)
 		select {
-		case <-time.After(retry):
+		case <-time.After(delay):
 		case <-s.ended:
 			return s.endFault(unsent)
 		case <-ctx.Done():
