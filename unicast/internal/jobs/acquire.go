@@ -29,7 +29,7 @@ type localCall struct {
 func (s *Slots) TryAcquire() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.line) > 0 || s.takenLocked() >= s.size {
+	if len(s.waitList) > 0 || s.takenLocked() >= s.size {
 		return false
 	}
 	s.running++
@@ -80,7 +80,7 @@ func (s *Slots) enqueueLocal(topic string, deadline overload.Deadline) *localCal
 	c.wait = s.rule.Enqueue(topic, time.Now(), deadline, func(*overload.Wait) { s.withdrawLocal(c, overload.ErrShed) })
 	c.entry = s.local.calls.PushBack(c)
 	if s.local.calls.Len() == 1 {
-		s.line = append(s.line, &s.local.ticket)
+		s.waitList = append(s.waitList, &s.local.ticket)
 		s.advanceLocked() // a slot may have become free since TryAcquire
 	}
 	return c
@@ -94,7 +94,7 @@ func (s *Slots) withdrawLocal(c *localCall, cause error) {
 	}
 	s.local.remove(c, c.wait.Leave(cause))
 	if s.local.calls.Len() == 0 {
-		s.line = slices.DeleteFunc(s.line, func(t *Ticket) bool { return t == &s.local.ticket })
+		s.waitList = slices.DeleteFunc(s.waitList, func(t *Ticket) bool { return t == &s.local.ticket })
 		s.advanceLocked()
 	}
 }
@@ -113,7 +113,7 @@ func (s *Slots) grantLocalLocked() {
 		q.remove(c, c.wait.Leave(overload.ErrShed))
 	}
 	if q.calls.Len() > 0 {
-		s.line = append(s.line, &q.ticket)
+		s.waitList = append(s.waitList, &q.ticket)
 	}
 }
 

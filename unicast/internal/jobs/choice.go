@@ -87,7 +87,7 @@ type memberView struct {
 	barred int           // waiting jobs without an owner that must not go to this member
 	rule   overload.Rule // overload rule for the jobs whose key this member owns
 
-	line        *waitQueue // the waiting list on this member that the Queue has joined, or nil
+	waitQueue   *waitQueue // the waiting list on this member that the Queue has joined, or nil
 	sharesUntil time.Time  // when to recheck whether the shared ticket is still for the right slots
 	alone       bool       // the next ticket must not be shared
 	awaitsQuota bool       // the view is in quota.waiting
@@ -179,8 +179,8 @@ func (q *Queue) continuesRunLocked(now time.Time) bool {
 		// The member has recently failed or been slow.
 		return false
 	}
-	// A member without a limit reports a capacity above maxRoom, which does not indicate its speed.
-	return w.inFlight == 0 || w.capacity >= maxRun && w.capacity <= maxRoom
+	// A member without a limit reports a capacity above maxCapacity, which does not indicate its speed.
+	return w.inFlight == 0 || w.capacity >= maxRun && w.capacity <= maxCapacity
 }
 
 func (q *Queue) isSlowLocked(w *memberView) bool {

@@ -74,7 +74,7 @@ func (a *Attempt) Position() uint8 {
 	if a.ticket.number == 0 {
 		return 0
 	}
-	return a.ticket.dealt
+	return a.ticket.assigned
 }
 
 // Age returns the time since the member was chosen.
@@ -181,7 +181,7 @@ func (q *Queue) fetchMembersLocked(wait WaitFunc) {
 	q.s.cfg.Host.FetchMembers(ctx, q.key.Group)
 	stop()
 	q.s.mu.Lock()
-	q.news = nil
+	q.changed = nil
 	q.refreshLocked(time.Now())
 }
 
@@ -190,16 +190,16 @@ func (q *Queue) awaitOwnerLocked(key string, wait WaitFunc) error {
 	ctx, stop := wait()
 	defer stop()
 	for len(q.members) > 0 {
-		doubt := SuspectOwnerError(q.ownerOfLocked(key).Name, q.overdue, key)
+		ownerErr := SuspectOwnerError(q.ownerOfLocked(key).Name, q.overdue, key)
 		switch {
-		case doubt == nil:
+		case ownerErr == nil:
 			return nil
 		case q.s.closed():
 			return peer.ErrClosed
 		case ctx.Err() != nil:
-			return wiring.Interrupted(doubt, await.Cause(ctx))
+			return wiring.Interrupted(ownerErr, await.Cause(ctx))
 		}
-		q.sleepLocked(ctx, q.news)
+		q.sleepLocked(ctx, q.changed)
 		q.refreshLocked(time.Now())
 	}
 	return nil

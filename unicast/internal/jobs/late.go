@@ -12,7 +12,7 @@ func (s *Slots) IsTooLate(topic string, left time.Duration) bool {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.contended || len(s.line) > 0
+	return s.contended || len(s.waitList) > 0
 }
 
 // Observe records the handler's time for a call. A nil s has no limit.

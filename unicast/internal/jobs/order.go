@@ -12,8 +12,8 @@ import (
 
 // waiter is a job that is admitted, and has no slot yet.
 type waiter struct {
-	turn chan struct{} // closed to begin
-	rank uint64        // the lowest begins first
+	granted chan struct{} // closed to begin
+	rank    uint64        // the lowest begins first
 
 	// Of a job with a place.
 	from     string
@@ -21,60 +21,60 @@ type waiter struct {
 	defersTo time.Time // until when it leaves a free slot to earlier jobs that have not arrived
 }
 
-// places records which jobs of a ticket have arrived.
-type places struct {
+// arrivals records which jobs of a ticket have arrived.
+type arrivals struct {
 	before   uint64 // the rank of a job is this plus its place
 	complete int    // all places up to this one have arrived
 	arrived  [math.MaxUint8 + 1]bool
 }
 
 // note records an arrival. A job without a place takes the first that is open.
-func (p *places) note(place uint8) {
-	p.arrived[cmp.Or(place, uint8(p.complete+1))] = true
+func (p *arrivals) note(position uint8) {
+	p.arrived[cmp.Or(position, uint8(p.complete+1))] = true
 	for p.complete < math.MaxUint8 && p.arrived[p.complete+1] {
 		p.complete++
 	}
 }
 
 // firstMissing returns the rank of the first job that is still expected.
-func (p *places) firstMissing() uint64 { return p.before + uint64(p.complete) + 1 }
+func (p *arrivals) firstMissing() uint64 { return p.before + uint64(p.complete) + 1 }
 
 // newWaiterLocked ranks a job. h is its ticket's hold, or nil. s.mu is held.
-func (s *Slots) newWaiterLocked(from string, h *hold, place uint8, rtt time.Duration) waiter {
+func (s *Slots) newWaiterLocked(from string, h *reservation, position uint8, rtt time.Duration) waiter {
 	switch {
 	case h == nil:
 		// The job came without a reservation, and goes behind all others.
 		s.ranks++
 		return waiter{rank: s.ranks}
-	case place == 0:
+	case position == 0:
 		// The job states no place, so its arrival gives it one.
 		return waiter{rank: h.before + uint64(h.complete)}
 	}
-	return waiter{rank: h.before + uint64(place), from: from, rtt: BoundRTT(rtt), defersTo: time.Now().Add(reorderTime(rtt))}
+	return waiter{rank: h.before + uint64(position), from: from, rtt: BoundRTT(rtt), defersTo: time.Now().Add(reorderTime(rtt))}
 }
 
 // isNextLocked reports whether a job with a place may begin as it arrives. In an exclusive slot, it passes
 // the jobs of other senders. h is its ticket's hold, or nil. s.mu is held.
-func (s *Slots) isNextLocked(w *waiter, h *hold) bool {
+func (s *Slots) isNextLocked(w *waiter, h *reservation) bool {
 	passes := h != nil && h.stage == exclusive
 	goesFirst := func(other waiter) bool { return !passes || other.from == w.from }
-	return !slices.ContainsFunc(s.ahead, goesFirst) && !s.defersLocked(w)
+	return !slices.ContainsFunc(s.prefetched, goesFirst) && !s.defersLocked(w)
 }
 
-// lineUpLocked adds w to the admitted jobs. s.mu is held.
-func (s *Slots) lineUpLocked(w waiter) {
-	at, _ := slices.BinarySearchFunc(s.ahead, w.rank, func(other waiter, rank uint64) int { return cmp.Compare(other.rank, rank) })
-	s.ahead = slices.Insert(s.ahead, at, w)
+// addWaiterLocked adds w to the admitted jobs. s.mu is held.
+func (s *Slots) addWaiterLocked(w waiter) {
+	at, _ := slices.BinarySearchFunc(s.prefetched, w.rank, func(other waiter, rank uint64) int { return cmp.Compare(other.rank, rank) })
+	s.prefetched = slices.Insert(s.prefetched, at, w)
 }
 
 // beginAdmittedLocked gives the free slots to the admitted jobs. s.mu is held.
 func (s *Slots) beginAdmittedLocked() {
-	for len(s.ahead) > 0 && s.freeLocked() > 0 && !s.defersLocked(&s.ahead[0]) {
-		if s.letPassLocked(&s.ahead[0]) {
+	for len(s.prefetched) > 0 && s.freeLocked() > 0 && !s.defersLocked(&s.prefetched[0]) {
+		if s.letPassLocked(&s.prefetched[0]) {
 			continue
 		}
-		close(s.ahead[0].turn)
-		s.ahead = s.ahead[1:]
+		close(s.prefetched[0].granted)
+		s.prefetched = s.prefetched[1:]
 		s.running++
 		s.lastBegun = time.Now()
 	}
@@ -89,7 +89,7 @@ func (s *Slots) defersLocked(w *waiter) bool {
 		return false
 	}
 	left, passed := time.Until(w.defersTo), 0
-	for id, h := range s.holds {
+	for id, h := range s.reservations {
 		switch {
 		case id.From != w.from || h.stage != awaited || h.firstMissing() >= w.rank:
 			// No job of this ticket must begin before w.

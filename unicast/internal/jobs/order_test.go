@@ -18,8 +18,8 @@ func grant(t *testing.T, s *Slots, id TicketID, want int, rtt time.Duration) int
 }
 
 // arrive admits a job, and returns a function that reports whether it has its slot.
-func arrive(s *Slots, id TicketID, place uint8) (hasSlot func() bool) {
-	a, admitted := s.Admit(id, place, testRTT)
+func arrive(s *Slots, id TicketID, position uint8) (hasSlot func() bool) {
+	a, admitted := s.Admit(id, position, testRTT)
 	return func() bool {
 		synctest.Wait()
 		select {
@@ -90,7 +90,7 @@ func TestATicketWithoutARoundTripGetsOnlyFreeSlots(t *testing.T) {
 func TestAFreeSlotIsKeptUntilItsHoldEnds(t *testing.T) {
 	notAhead, other := TicketID{"a", 1}, TicketID{"b", 1}
 	for name, end := range map[string]func(*testing.T, *Slots){
-		"lapsed":   func(*testing.T, *Slots) { time.Sleep(holdTime(0)) },
+		"lapsed":   func(*testing.T, *Slots) { time.Sleep(reservationTimeout(0)) },
 		"released": func(_ *testing.T, s *Slots) { s.Release(notAhead, 1) },
 		"used": func(t *testing.T, s *Slots) {
 			if !s.AdmitNow(notAhead, testRTT) {
@@ -121,8 +121,8 @@ func TestAStoredJobPassesOnlyThoseOfOtherSenders(t *testing.T) {
 	for from, passes := range map[string]bool{"a": false, "b": true} {
 		synctest.Test(t, func(t *testing.T) {
 			s, far, near := &Slots{size: 1, mean: time.Millisecond}, TicketID{"a", 1}, TicketID{from, 2}
-			for place := range uint8(grant(t, s, far, 20, testRTT)) {
-				arrive(s, far, place+1)
+			for position := range uint8(grant(t, s, far, 20, testRTT)) {
+				arrive(s, far, position+1)
 			}
 			s.Enqueue(&Ticket{TicketID: near, Want: 1, RTT: minRTT, Sender: t.Context()})
 			s.Finish(0)
@@ -138,12 +138,12 @@ func TestAFreezeDoesNotSuspendPassing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, notAhead, far, near := &Slots{size: 1, mean: time.Millisecond}, TicketID{"a", 1}, TicketID{"b", 1}, TicketID{"c", 1}
 		grant(t, s, notAhead, 1, 0)
-		s.holds[notAhead].since = time.Now().Add(-time.Hour)
+		s.reservations[notAhead].since = time.Now().Add(-time.Hour)
 		s.Release(notAhead, 1)
-		time.Sleep(holdTime(0))
+		time.Sleep(reservationTimeout(0))
 
-		for place := range uint8(grant(t, s, far, 20, testRTT)) {
-			arrive(s, far, place+1)
+		for position := range uint8(grant(t, s, far, 20, testRTT)) {
+			arrive(s, far, position+1)
 		}
 		s.Enqueue(&Ticket{TicketID: near, Want: 1, Sender: t.Context()})
 		s.Finish(0)

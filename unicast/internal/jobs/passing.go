@@ -20,7 +20,7 @@ type passing struct {
 // letPassLocked gives a free slot to a ticket in place of w, if it is the turn of one. s.mu is held.
 func (s *Slots) letPassLocked(w *waiter) bool {
 	p := &s.passing
-	i := slices.IndexFunc(s.line, func(t *Ticket) bool { return t.RTT < w.rtt/passFactor })
+	i := slices.IndexFunc(s.waitList, func(t *Ticket) bool { return t.RTT < w.rtt/passFactor })
 	p.wasLast = i >= 0 && !p.wasLast && !time.Now().Before(p.notBefore)
 	if p.wasLast {
 		s.grantLocked(i, 1, exclusive)
@@ -29,7 +29,7 @@ func (s *Slots) letPassLocked(w *waiter) bool {
 }
 
 // noteIdle records that h has kept a slot from the waiting jobs.
-func (p *passing) noteIdle(h *hold) {
+func (p *passing) noteIdle(h *reservation) {
 	idle := min(time.Since(h.since), h.limit) // beyond that the process was frozen, and no job has lost its turn
 	p.notBefore = time.Now().Add(idle)
 }

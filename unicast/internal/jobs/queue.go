@@ -23,7 +23,7 @@ type Queue struct {
 	s     *Sender
 	users atomic.Int64
 
-	news     <-chan struct{} // closed when members may be out of date
+	changed  <-chan struct{} // closed when members may be out of date
 	names    []string        // replace the Directory's members
 	revision uint64          // of names
 	members  []*memberView
@@ -63,7 +63,7 @@ func (q *Queue) SetMembers(names []string, revision uint64) {
 		return
 	}
 	q.names = slices.Clone(names)
-	q.news = nil
+	q.changed = nil
 	now := time.Now()
 	q.refreshLocked(now)
 	q.scheduleLocked(now)
@@ -72,10 +72,10 @@ func (q *Queue) SetMembers(names []string, revision uint64) {
 // refreshLocked brings the members up to date.
 func (q *Queue) refreshLocked(now time.Time) {
 	select {
-	case <-q.news:
+	case <-q.changed:
 	default:
 		// Without a channel, the members were never read or may change unannounced.
-		if q.news != nil {
+		if q.changed != nil {
 			return
 		}
 	}
@@ -85,7 +85,7 @@ func (q *Queue) refreshLocked(now time.Time) {
 		q.emptied = now
 	}
 	listed := q.s.cfg.Host.Members(q.key.Group, q.names)
-	q.news, q.overdue = listed.Changed, listed.Overdue
+	q.changed, q.overdue = listed.Changed, listed.Overdue
 	q.partial = errors.Is(listed.Err, await.ErrNotFetched)
 	q.empty = nil
 	if len(listed.Members) == 0 {
@@ -107,7 +107,7 @@ func (q *Queue) refreshLocked(now time.Time) {
 	}
 	for _, w := range gone {
 		w.gone = true
-		q.s.leaveLineLocked(w)
+		q.s.leaveWaitListLocked(w)
 	}
 	if changed || len(gone) > 0 {
 		q.latest = nil
@@ -315,7 +315,7 @@ func (q *Queue) assignWaitingLocked(w *memberView, n int, t ticket, onCredit boo
 			continue
 		}
 		assigned++
-		t.dealt++
+		t.assigned++
 		if j.feed != nil {
 			j.feed.serveWaitingLocked(q.beginLocked(w, t, now), now)
 		} else {

@@ -44,12 +44,12 @@ func (r Ranking) AppendOwners(owners []string, key string, n int) []string {
 		if weight < floor {
 			continue
 		}
-		place := len(best)
-		for place > 0 && best[place-1].weight < weight {
-			place--
+		position := len(best)
+		for position > 0 && best[position-1].weight < weight {
+			position--
 		}
-		if place < n {
-			best = slices.Insert(best[:min(len(best), n-1)], place, candidate{weight, i})
+		if position < n {
+			best = slices.Insert(best[:min(len(best), n-1)], position, candidate{weight, i})
 		}
 	}
 	for _, c := range best {

@@ -6,9 +6,9 @@ import (
 )
 
 const (
-	linesPerJob = 3  // members at which a sender first stands in line for a rejected job
-	widenTrips  = 20 // round trips after which that number doubles
-	maxWidening = time.Second
+	waitListsPerJob = 3  // members at which a sender first stands in line for a rejected job
+	widenTrips      = 20 // round trips after which that number doubles
+	maxWidening     = time.Second
 )
 
 // watch reschedules at the alarm and when the members change, until no job waits.
@@ -16,7 +16,7 @@ func (q *Queue) watch() {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
 	for q.waiting.Len() > 0 && !q.s.closed() {
-		alarm, news := q.alarm.C, q.news
+		alarm, news := q.alarm.C, q.changed
 		q.s.mu.Unlock()
 		select {
 		case <-alarm:
@@ -47,10 +47,10 @@ func (q *Queue) scheduleLocked(now time.Time) {
 		q.expireLocked(now)
 	}
 	q.reviewAvoidedLocked(now)
-	q.joinLinesLocked(now)
+	q.joinWaitListsLocked(now)
 	for _, w := range q.members {
 		if q.demandLocked(w, now) == 0 {
-			q.s.leaveLineLocked(w)
+			q.s.leaveWaitListLocked(w)
 		}
 		if w.inBackoff(now) {
 			q.setAlarmLocked(w.backoffUntil, now)
@@ -64,8 +64,8 @@ func (q *Queue) scheduleLocked(now time.Time) {
 	}
 }
 
-// joinLinesLocked stands in line at the best members, and at each that owns a waiting job.
-func (q *Queue) joinLinesLocked(now time.Time) {
+// joinWaitListsLocked stands in line at the best members, and at each that owns a waiting job.
+func (q *Queue) joinWaitListsLocked(now time.Time) {
 	var candidates []*memberView
 	standing := 0
 	for _, w := range q.members {
@@ -73,7 +73,7 @@ func (q *Queue) joinLinesLocked(now time.Time) {
 			continue
 		}
 		q.reviewSharingLocked(w, now)
-		if w.line != nil {
+		if w.waitQueue != nil {
 			standing++
 		} else if q.usableLocked(w, now) {
 			candidates = append(candidates, w)
@@ -89,7 +89,7 @@ func (q *Queue) joinLinesLocked(now time.Time) {
 			// The queue stands in enough lines, or an earlier candidate has just been given the jobs.
 			continue
 		}
-		if q.joinLineLocked(w, now) {
+		if q.joinWaitListLocked(w, now) {
 			missing--
 		}
 	}
@@ -114,7 +114,7 @@ func (q *Queue) widthLocked(rtt time.Duration, now time.Time) int {
 	oldest := q.oldestLocked()
 	n := q.total
 	if !oldest.needsTicket() { // then it was rejected, so the members are probably busy
-		n *= linesPerJob
+		n *= waitListsPerJob
 	}
 	// On a far link the wait for an answer is long enough to tell that a member is busy.
 	step := min(widenTrips*rtt, max(maxWidening, 2*rtt))

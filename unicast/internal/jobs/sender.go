@@ -71,7 +71,7 @@ type Sender struct {
 	sweepAt    int    // the number of queues at which the unused ones are dropped
 	clock      uint64 // orders jobs and the turns of queues
 	lastTicket uint32
-	lines      map[uint32]*waitQueue // by their present ticket and the one before
+	waitQueues map[uint32]*waitQueue // by their present ticket and the one before
 	quotas     map[string]*quota     // by member
 }
 
@@ -79,7 +79,7 @@ type Sender struct {
 func NewSender(cfg Config) *Sender {
 	return &Sender{
 		cfg: cfg, lastTicket: rand.Uint32(),
-		queues: make(map[Key]*Queue), lines: make(map[uint32]*waitQueue), quotas: make(map[string]*quota),
+		queues: make(map[Key]*Queue), waitQueues: make(map[uint32]*waitQueue), quotas: make(map[string]*quota),
 	}
 }
 

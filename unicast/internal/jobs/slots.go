@@ -9,26 +9,26 @@ import (
 )
 
 const (
-	maxRoom = 1024   // jobs that a member admits beyond its slots
-	anyRoom = 60_000 // the room of a member without a limit
+	maxCapacity       = 1024   // jobs that a member admits beyond its slots
+	unlimitedCapacity = 60_000 // the room of a member without a limit
 )
 
 // Slots bounds how many handlers a member runs at once, and decides whose turn is next.
 // The zero value has no slots. Methods may be called concurrently.
 type Slots struct {
-	mu        sync.Mutex
-	size      int
-	running   int
-	reserved  int // sum of the holds that have not lapsed
-	exclusive int // of these, those in the stage exclusive
-	holds     map[TicketID]*hold
-	ahead     []waiter    // by rank
-	ranks     uint64      // that were given out
-	alarm     *time.Timer // see defersLocked
-	line      []*Ticket
-	local     localQueue
-	rule      overload.Rule
-	passing   passing
+	mu           sync.Mutex
+	size         int
+	running      int
+	reserved     int // sum of the holds that have not lapsed
+	exclusive    int // of these, those in the stage exclusive
+	reservations map[TicketID]*reservation
+	prefetched   []waiter    // by rank
+	ranks        uint64      // that were given out
+	alarm        *time.Timer // see defersLocked
+	waitList     []*Ticket
+	local        localQueue
+	rule         overload.Rule
+	passing      passing
 
 	mean      time.Duration // of the jobs' handlers; 0: unknown
 	lastBegun time.Time     // of a job
@@ -47,11 +47,11 @@ func (s *Slots) Resize(n int) {
 func (s *Slots) Load() (size, waiting int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.size, len(s.line) + max(s.local.calls.Len()-1, 0)
+	return s.size, len(s.waitList) + max(s.local.calls.Len()-1, 0)
 }
 
 // takenLocked counts the jobs that run or are about to. s.mu is held.
-func (s *Slots) takenLocked() int { return s.running + s.reserved + len(s.ahead) }
+func (s *Slots) takenLocked() int { return s.running + s.reserved + len(s.prefetched) }
 
 // freeLocked returns the slots that any job may take now. s.mu is held.
 func (s *Slots) freeLocked() int { return s.size - s.running - s.exclusive }
@@ -59,10 +59,10 @@ func (s *Slots) freeLocked() int { return s.size - s.running - s.exclusive }
 // admitsLocked returns how many more jobs would begin within the horizon of a sender. That is the free slots for
 // long jobs, and more for short ones. s.mu is held.
 func (s *Slots) admitsLocked(within time.Duration) int {
-	most := min(s.size, s.takenLocked()+maxRoom)
+	most := min(s.size, s.takenLocked()+maxCapacity)
 	if s.quickerThanLocked(within) {
 		ahead := float64(s.size) * float64(within) / float64(s.mean)
-		most = max(most, int(min(float64(s.size)+ahead, maxRoom)))
+		most = max(most, int(min(float64(s.size)+ahead, maxCapacity)))
 	}
 	return max(0, most-s.takenLocked())
 }
@@ -75,11 +75,11 @@ func (s *Slots) quickerThanLocked(d time.Duration) bool {
 // Capacity returns how many jobs without a ticket would be admitted now. A nil s has no limit.
 func (s *Slots) Capacity(rtt time.Duration) int {
 	if s == nil {
-		return anyRoom
+		return unlimitedCapacity
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.line) > 0 {
+	if len(s.waitList) > 0 {
 		return 0 // or a sender that never pauses would starve those in line
 	}
 	return s.admitsLocked(horizon(rtt))
@@ -96,10 +96,10 @@ type Admission struct {
 
 // Admit gives a job a slot or the right to one, or reports that the member is busy.
 // place is codec.Job.Place. Finish must follow, unless GiveUp succeeds.
-func (s *Slots) Admit(id TicketID, place uint8, rtt time.Duration) (a Admission, ok bool) {
+func (s *Slots) Admit(id TicketID, position uint8, rtt time.Duration) (a Admission, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.admitLocked(id, place, rtt)
+	return s.admitLocked(id, position, rtt)
 }
 
 // AdmitNow is Admit for a job that does not wait for its turn. False means that nothing was done.
@@ -107,35 +107,35 @@ func (s *Slots) AdmitNow(id TicketID, rtt time.Duration) (ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	// A slot that is set aside for this ticket does not count as free.
-	if h := s.holds[id]; s.freeLocked() > 0 || s.freeLocked() == 0 && h != nil && h.stage == exclusive {
+	if h := s.reservations[id]; s.freeLocked() > 0 || s.freeLocked() == 0 && h != nil && h.stage == exclusive {
 		_, ok = s.admitLocked(id, 0, rtt)
 	}
 	return ok
 }
 
 // admitLocked is Admit with s.mu held.
-func (s *Slots) admitLocked(id TicketID, place uint8, rtt time.Duration) (a Admission, ok bool) {
-	h := s.holds[id]
+func (s *Slots) admitLocked(id TicketID, position uint8, rtt time.Duration) (a Admission, ok bool) {
+	h := s.reservations[id]
 	if h != nil {
 		// A job with a reservation is always admitted.
 		a.Late = h.stage == lapsed
-		h.note(place)
+		h.note(position)
 		s.unreserveLocked(id, 1)
-	} else if len(s.line) > 0 || s.admitsLocked(horizon(rtt)) == 0 {
+	} else if len(s.waitList) > 0 || s.admitsLocked(horizon(rtt)) == 0 {
 		// A job without a reservation must not pass the senders in line, nor wait here for long.
 		return a, false
 	}
-	w := s.newWaiterLocked(id.From, h, place, rtt)
+	w := s.newWaiterLocked(id.From, h, position, rtt)
 	defer s.beginAdmittedLocked() // others may have waited for this job
-	if s.freeLocked() > 0 && (place == 0 || s.isNextLocked(&w, h)) {
+	if s.freeLocked() > 0 && (position == 0 || s.isNextLocked(&w, h)) {
 		a.Quick = s.quickerThanLocked(minRTT)
 		s.running++
 		s.lastBegun = time.Now()
 		return a, true
 	}
 	a.Granted = make(chan struct{})
-	w.turn = a.Granted
-	s.lineUpLocked(w)
+	w.granted = a.Granted
+	s.addWaiterLocked(w)
 	return a, true
 }
 
@@ -143,11 +143,11 @@ func (s *Slots) admitLocked(id TicketID, place uint8, rtt time.Duration) (a Admi
 func (s *Slots) GiveUp(a Admission) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i := slices.IndexFunc(s.ahead, func(w waiter) bool { return w.turn == a.Granted })
+	i := slices.IndexFunc(s.prefetched, func(w waiter) bool { return w.granted == a.Granted })
 	if i < 0 {
 		return false
 	}
-	s.ahead = slices.Delete(s.ahead, i, i+1)
+	s.prefetched = slices.Delete(s.prefetched, i, i+1)
 	s.advanceLocked()
 	return true
 }
@@ -158,20 +158,20 @@ func (s *Slots) Finish(took time.Duration) {
 	defer s.mu.Unlock()
 	s.mean = movingMean(s.mean, took)
 	s.running--
-	s.contended = len(s.line) > 0
+	s.contended = len(s.waitList) > 0
 	s.advanceLocked()
 }
 
 // advanceLocked gives free slots to admitted jobs, and then to the line. s.mu is held.
 func (s *Slots) advanceLocked() {
 	s.beginAdmittedLocked()
-	for len(s.line) > 0 {
-		n := s.offerLocked(s.line[0])
+	for len(s.waitList) > 0 {
+		n := s.offerLocked(s.waitList[0])
 		if n == 0 {
 			// Later tickets do not pass the first.
 			return
 		}
-		if s.line[0].RTT == 0 {
+		if s.waitList[0].RTT == 0 {
 			// The sender asks only for free slots, so no other job may take these.
 			s.grantLocked(0, n, exclusive)
 		} else {
@@ -181,9 +181,9 @@ func (s *Slots) advanceLocked() {
 }
 
 // grantLocked gives n slots to the ticket at i in the line. s.mu is held.
-func (s *Slots) grantLocked(i, n int, stage holdStage) {
-	t := s.line[i]
-	s.line = slices.Delete(s.line, i, i+1)
+func (s *Slots) grantLocked(i, n int, stage reservationStage) {
+	t := s.waitList[i]
+	s.waitList = slices.Delete(s.waitList, i, i+1)
 	if t == &s.local.ticket {
 		// These calls are here already, and need no reservation.
 		s.grantLocalLocked()
@@ -207,5 +207,5 @@ func (s *Slots) offerLocked(t *Ticket) int {
 	if waiting := s.takenLocked() - s.size; n <= 0 || n < min(t.Want, waiting/2) {
 		return 0 // while much waits here, slots are granted in batches, which saves tickets
 	}
-	return max(1, min(t.Want, n/len(s.line)))
+	return max(1, min(t.Want, n/len(s.waitList)))
 }

@@ -59,7 +59,7 @@ func TestUnusedReservationPassesToTheNextSender(t *testing.T) {
 		if !isGranted(slow) || isGranted(last) {
 			t.Fatal("the slot of a disconnected sender did not go to the next one")
 		}
-		sleep(holdTime(memberRTT))
+		sleep(reservationTimeout(memberRTT))
 		if !isGranted(last) || !s.AdmitNow(last.TicketID, memberRTT) {
 			t.Fatal("the reservation of a slow sender did not expire")
 		}

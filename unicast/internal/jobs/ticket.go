@@ -33,25 +33,25 @@ type Ticket struct {
 // Granted receives the number of slots that are reserved for t, once. It is valid after Enqueue.
 func (t *Ticket) Granted() <-chan int { return t.granted }
 
-// hold is the slots that are reserved for a ticket.
-type hold struct {
+// reservation is the slots that are reserved for a ticket.
+type reservation struct {
 	slots   int
-	stage   holdStage
+	stage   reservationStage
 	timer   *time.Timer
 	unwatch func() bool
 	since   time.Time
 	limit   time.Duration // after which it lapses
-	places
+	arrivals
 }
 
-// holdStage says what the jobs of a hold can count on.
-type holdStage uint8
+// reservationStage says what the jobs of a hold can count on.
+type reservationStage uint8
 
 const (
-	exclusive holdStage = iota // the slots are free, and no other job takes them
-	awaited                    // later jobs of their sender wait for them
-	overtaken                  // those begin without them
-	lapsed                     // others may use the slots; the jobs still get the next ones
+	exclusive reservationStage = iota // the slots are free, and no other job takes them
+	awaited                           // later jobs of their sender wait for them
+	overtaken                         // those begin without them
+	lapsed                            // others may use the slots; the jobs still get the next ones
 )
 
 // Enqueue puts t in line. If its sender stands there already for the same group and t may share,
@@ -60,14 +60,14 @@ func (s *Slots) Enqueue(t *Ticket) (shared uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t.MayShare {
-		for _, other := range s.line {
+		for _, other := range s.waitList {
 			if other.From == t.From && other.Group == t.Group {
 				return other.Number
 			}
 		}
 	}
 	t.granted = make(chan int, 1)
-	s.line = append(s.line, t)
+	s.waitList = append(s.waitList, t)
 	s.advanceLocked()
 	return 0
 }
@@ -92,7 +92,7 @@ func (s *Slots) Release(id TicketID, n int) {
 
 // dismissLocked answers the chosen tickets with no slots. s.mu is held.
 func (s *Slots) dismissLocked(chosen func(*Ticket) bool) {
-	s.line = slices.DeleteFunc(s.line, func(t *Ticket) bool {
+	s.waitList = slices.DeleteFunc(s.waitList, func(t *Ticket) bool {
 		if !chosen(t) {
 			return false
 		}
@@ -104,40 +104,40 @@ func (s *Slots) dismissLocked(chosen func(*Ticket) bool) {
 // moveBackLocked puts a sender's tickets at the end of the line, so that more tickets give it no more turns. s.mu is held.
 func (s *Slots) moveBackLocked(from string) {
 	var own []*Ticket
-	others := slices.DeleteFunc(s.line, func(t *Ticket) bool {
+	others := slices.DeleteFunc(s.waitList, func(t *Ticket) bool {
 		if t.From == from {
 			own = append(own, t)
 		}
 		return t.From == from
 	})
-	s.line = append(others, own...)
+	s.waitList = append(others, own...)
 }
 
 // reserveLocked keeps n slots for the jobs of t. s.mu is held.
-func (s *Slots) reserveLocked(t *Ticket, n int, stage holdStage) {
+func (s *Slots) reserveLocked(t *Ticket, n int, stage reservationStage) {
 	s.unreserveLocked(t.TicketID, math.MaxInt) // in case the sender repeats a number
-	if s.holds == nil {
-		s.holds = make(map[TicketID]*hold)
+	if s.reservations == nil {
+		s.reservations = make(map[TicketID]*reservation)
 	}
-	h := &hold{slots: n, stage: stage, since: time.Now(), limit: s.holdTimeLocked(t), places: places{before: s.ranks}}
+	h := &reservation{slots: n, stage: stage, since: time.Now(), limit: s.reservationTimeoutLocked(t), arrivals: arrivals{before: s.ranks}}
 	s.ranks += uint64(n)
 	h.timer = time.AfterFunc(h.limit, func() { s.lapse(t.TicketID, h) })
 	h.unwatch = context.AfterFunc(t.Sender, func() { s.Release(t.TicketID, n) })
-	s.holds[t.TicketID] = h
+	s.reservations[t.TicketID] = h
 	s.countLocked(h, n)
 }
 
-// holdTimeLocked returns how long the slots of t stay reserved. Once they have been idle for as long as a job takes, as
+// reservationTimeoutLocked returns how long the slots of t stay reserved. Once they have been idle for as long as a job takes, as
 // while a large job is in transit, it is cheaper to let the late job wait for another one to finish.
-func (s *Slots) holdTimeLocked(t *Ticket) time.Duration {
+func (s *Slots) reservationTimeoutLocked(t *Ticket) time.Duration {
 	if t.Prompt && s.mean > 0 {
-		return min(holdTime(t.RTT), 2*BoundRTT(t.RTT)+max(s.mean, minHold))
+		return min(reservationTimeout(t.RTT), 2*BoundRTT(t.RTT)+max(s.mean, minReservation))
 	}
-	return holdTime(t.RTT)
+	return reservationTimeout(t.RTT)
 }
 
 // countLocked adds n slots of h, which may be negative, to the sums. s.mu is held.
-func (s *Slots) countLocked(h *hold, n int) {
+func (s *Slots) countLocked(h *reservation, n int) {
 	if h.stage != lapsed {
 		s.reserved += n
 	}
@@ -149,13 +149,13 @@ func (s *Slots) countLocked(h *hold, n int) {
 
 // lapse lets others use the slots of a hold, so that a thin link or a vanished sender leaves none idle.
 // The hold is remembered for TicketLifetime: a large job that arrives late must not have to cross its link again.
-func (s *Slots) lapse(id TicketID, h *hold) {
+func (s *Slots) lapse(id TicketID, h *reservation) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.holds[id] != h:
+	case s.reservations[id] != h:
 		// The hold was used up, released or replaced while the timer fired.
-	case h.stage == lapsed || len(s.holds) > maxRoom:
+	case h.stage == lapsed || len(s.reservations) > maxCapacity:
 		// The jobs have not come within TicketLifetime either, or too many holds are remembered.
 		s.unreserveLocked(id, h.slots)
 	default:
@@ -168,7 +168,7 @@ func (s *Slots) lapse(id TicketID, h *hold) {
 
 // unreserveLocked removes up to n slots from a ticket's hold. s.mu is held.
 func (s *Slots) unreserveLocked(id TicketID, n int) {
-	h := s.holds[id]
+	h := s.reservations[id]
 	if h == nil {
 		return
 	}
@@ -178,6 +178,6 @@ func (s *Slots) unreserveLocked(id TicketID, n int) {
 	if h.slots == 0 {
 		h.timer.Stop()
 		h.unwatch()
-		delete(s.holds, id)
+		delete(s.reservations, id)
 	}
 }

@@ -41,12 +41,12 @@ func movingMean(mean, sample time.Duration) time.Duration {
 	return mean + (min(sample, 16*mean)-mean)/8 // one stall must not make all look long
 }
 
-// holdTime returns how long a reserved slot stays unused before others get it. The answer and the job need one
+// reservationTimeout returns how long a reserved slot stays unused before others get it. The answer and the job need one
 // round trip, and the sender may write to its disk in between.
-func holdTime(rtt time.Duration) time.Duration { return time.Second + 2*BoundRTT(rtt) }
+func reservationTimeout(rtt time.Duration) time.Duration { return time.Second + 2*BoundRTT(rtt) }
 
-// minHold is the least time that a reservation allows for scheduling delays.
-const minHold = 10 * time.Millisecond
+// minReservation is the least time that a reservation allows for scheduling delays.
+const minReservation = 10 * time.Millisecond
 
 // TicketLifetime is how long a ticket is valid. Then the sender asks anew, and the member forgets a job that never came.
 const TicketLifetime = time.Hour

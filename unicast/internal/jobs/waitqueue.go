@@ -29,11 +29,11 @@ type waitQueue struct {
 
 // ticket is a request for slots, as its sender knows it.
 type ticket struct {
-	number uint32        // 0: there is none
-	key    *Key          // whose topic it named, by which the member finds the Slots again
-	lead   time.Duration // that it stated
-	small  bool          // see Terms
-	dealt  uint8         // of its slots; in an Attempt, that is the job's place
+	number   uint32        // 0: there is none
+	key      *Key          // whose topic it named, by which the member finds the Slots again
+	lead     time.Duration // that it stated
+	small    bool          // see Terms
+	assigned uint8         // of its slots; in an Attempt, that is the job's place
 }
 
 // quota counts the tickets at one member.
@@ -41,35 +41,35 @@ type quota struct {
 	used    int
 	waiting []*memberView // for a ticket, oldest first
 
-	// flowsUntil is how long a ticket can be expected to become free. Most are answered at once, because slots
+	// expectFreeUntil is how long a ticket can be expected to become free. Most are answered at once, because slots
 	// are free or the line is shared. When all of them stay in line, waiting for one would let busy topics
 	// block an idle one.
-	flowsUntil time.Time
+	expectFreeUntil time.Time
 }
 
-// promptly returns the time within which a member answers a ticket that does not wait.
-func promptly(rtt time.Duration) time.Duration { return maxBackoff + 4*BoundRTT(rtt) }
+// promptReplyTime returns the time within which a member answers a ticket that does not wait.
+func promptReplyTime(rtt time.Duration) time.Duration { return maxBackoff + 4*BoundRTT(rtt) }
 
-// joinLineLocked stands in line at w, or waits to do so. Where that is impossible, it tries waiting jobs themselves
+// joinWaitListLocked stands in line at w, or waits to do so. Where that is impossible, it tries waiting jobs themselves
 // and returns false.
-func (q *Queue) joinLineLocked(w *memberView, now time.Time) bool {
+func (q *Queue) joinWaitListLocked(w *memberView, now time.Time) bool {
 	s := q.s
 	if w.Legacy { // it has no line, and queues what it gets
 		q.assignWaitingLocked(w, assumedCapacity-w.inFlight, ticket{}, false, now)
 		return false
 	}
 	if !w.poll && s.hasQuotaLocked(w.Name) {
-		w.line = &waitQueue{views: []*memberView{w}}
-		s.sendTicketLocked(w.line, now)
+		w.waitQueue = &waitQueue{views: []*memberView{w}}
+		s.sendTicketLocked(w.waitQueue, now)
 		return true
 	}
-	if at := s.quotas[w.Name]; !w.poll && at != nil && now.Before(at.flowsUntil) {
+	if at := s.quotas[w.Name]; !w.poll && at != nil && now.Before(at.expectFreeUntil) {
 		// All tickets for this member are out, but one should return soon.
 		if !w.awaitsQuota {
 			w.awaitsQuota = true
 			at.waiting = append(at.waiting, w)
 		}
-		q.setAlarmLocked(at.flowsUntil, now)
+		q.setAlarmLocked(at.expectFreeUntil, now)
 		return true
 	}
 	w.poll = false
@@ -94,27 +94,27 @@ func (s *Sender) sendTicketLocked(l *waitQueue, now time.Time) {
 		s.quotas[w.Name] = at
 	}
 	if at.used < max(s.cfg.Tickets/2, 1) {
-		at.flowsUntil = now.Add(promptly(w.RTT))
+		at.expectFreeUntil = now.Add(promptReplyTime(w.RTT))
 	}
 	request := codec.Line{Slots: l.wantLocked(now), MayShare: at.used > 0 && !w.alone}
 	w.alone = false
 	at.used++
 
 	s.lastTicket = max(s.lastTicket+1, 1)
-	delete(s.lines, l.previous)
+	delete(s.waitQueues, l.previous)
 	l.previous = l.ticket.number
 	l.ticket = ticket{number: s.lastTicket, key: &w.queue.key, lead: w.recording, small: l.isSmallLocked()}
 	l.ending = false
-	s.lines[l.ticket.number] = l
+	s.waitQueues[l.ticket.number] = l
 
 	t, route := l.ticket, w.Route
 	s.cfg.Go(func() {
-		answer, r := s.callLine(w.Name, route, t, request)
-		s.answered(l, w, answer, &r, now)
+		answer, r := s.callQueue(w.Name, route, t, request)
+		s.handleTicketReply(l, w, answer, &r, now)
 	})
 }
 
-func (s *Sender) callLine(member string, route Route, t ticket, request codec.Line) (codec.LineAnswer, Result) {
+func (s *Sender) callQueue(member string, route Route, t ticket, request codec.Line) (codec.LineAnswer, Result) {
 	request.Kind, request.Reserved = t.key.Kind, t.key.Reserved
 	route.Lead = t.lead
 	job := codec.Job{Group: t.key.Group, Topic: t.key.Topic, RTT: route.RTT, Ticket: t.number, Unlisted: t.key.Unlisted}
@@ -151,8 +151,8 @@ func (l *waitQueue) wantLocked(now time.Time) uint8 {
 	return uint8(max(want, 1))
 }
 
-// answered acts on the answer to the ticket of l, which was sent for the view asker.
-func (s *Sender) answered(l *waitQueue, asker *memberView, answer codec.LineAnswer, r *Result, sent time.Time) {
+// handleTicketReply acts on the answer to the ticket of l, which was sent for the view asker.
+func (s *Sender) handleTicketReply(l *waitQueue, asker *memberView, answer codec.LineAnswer, r *Result, sent time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
@@ -160,8 +160,8 @@ func (s *Sender) answered(l *waitQueue, asker *memberView, answer codec.LineAnsw
 	asker.Route = r.Route
 	at := s.quotas[asker.Name]
 	at.used--
-	if r.Verdict == Answered && (answer.Shared != 0 || now.Sub(sent) < promptly(r.RTT)) {
-		at.flowsUntil = now.Add(promptly(r.RTT))
+	if r.Verdict == Answered && (answer.Shared != 0 || now.Sub(sent) < promptReplyTime(r.RTT)) {
+		at.expectFreeUntil = now.Add(promptReplyTime(r.RTT))
 	}
 
 	switch {
@@ -169,9 +169,9 @@ func (s *Sender) answered(l *waitQueue, asker *memberView, answer codec.LineAnsw
 		s.ticketFailedLocked(l, asker, r, now)
 	case answer.Shared != 0:
 		// Another ticket of this node waits for the same slots.
-		s.mergeLocked(l, s.lines[answer.Shared], now)
+		s.mergeLocked(l, s.waitQueues[answer.Shared], now)
 	case answer.Slots > 0:
-		s.dealLocked(l, asker, int(answer.Slots), now)
+		s.assignGrantedLocked(l, asker, int(answer.Slots), now)
 	default: // the ticket was released, or the member's slots were replaced
 		s.dissolveLocked(l, now)
 	}
@@ -207,7 +207,7 @@ func (s *Sender) mergeLocked(l, into *waitQueue, now time.Time) {
 	views := l.views
 	s.forgetLocked(l)
 	for _, w := range views {
-		w.line = into
+		w.waitQueue = into
 		w.sharesUntil = time.Time{}
 	}
 	if len(into.views) == 1 {
@@ -220,11 +220,11 @@ func (s *Sender) mergeLocked(l, into *waitQueue, now time.Time) {
 	}
 }
 
-// dealLocked assigns jobs to the slots that the member has reserved, and releases the rest. The queues take turns.
+// assignGrantedLocked assigns jobs to the slots that the member has reserved, and releases the rest. The queues take turns.
 // A ticket that was released is answered too, so slots that crossed the release are not lost.
-func (s *Sender) dealLocked(l *waitQueue, asker *memberView, slots int, now time.Time) {
+func (s *Sender) assignGrantedLocked(l *waitQueue, asker *memberView, slots int, now time.Time) {
 	for granted := slots; slots > 0; {
-		l.ticket.dealt = uint8(granted - slots)
+		l.ticket.assigned = uint8(granted - slots)
 		w := l.nextInTurnLocked(now)
 		if w == nil {
 			// The jobs have gone to other members, or were given up, while the ticket waited.
@@ -270,10 +270,10 @@ func (s *Sender) dissolveLocked(l *waitQueue, now time.Time) {
 }
 
 func (s *Sender) forgetLocked(l *waitQueue) {
-	delete(s.lines, l.previous)
-	delete(s.lines, l.ticket.number)
+	delete(s.waitQueues, l.previous)
+	delete(s.waitQueues, l.ticket.number)
 	for _, w := range l.views {
-		w.line = nil
+		w.waitQueue = nil
 	}
 	l.views = nil
 }
@@ -295,29 +295,29 @@ func (s *Sender) passQuotaOnLocked(member string, now time.Time) {
 // reviewSharingLocked takes w out of a shared line when it must rest, or should ask the member again. A topic can get
 // slots of its own at any time, as when a listener starts. The longer its jobs wait, the less often it asks.
 func (q *Queue) reviewSharingLocked(w *memberView, now time.Time) {
-	if w.line == nil || len(w.line.views) == 1 {
+	if w.waitQueue == nil || len(w.waitQueue.views) == 1 {
 		return
 	}
 	if w.sharesUntil.IsZero() {
 		w.sharesUntil = now.Add(max(minSharing+widenTrips*w.RTT, 4*now.Sub(q.oldestLocked().since)))
 	}
 	if w.inBackoff(now) || !now.Before(w.sharesUntil) {
-		q.s.leaveLineLocked(w)
+		q.s.leaveWaitListLocked(w)
 	} else {
 		q.setAlarmLocked(w.sharesUntil, now)
 	}
 }
 
-// leaveLineLocked takes w out of its line, if it stands in one. The last to leave releases the ticket. That view stays
+// leaveWaitListLocked takes w out of its line, if it stands in one. The last to leave releases the ticket. That view stays
 // until the answer comes, so that it sends no further ticket meanwhile.
-func (s *Sender) leaveLineLocked(w *memberView) {
-	switch l := w.line; {
+func (s *Sender) leaveWaitListLocked(w *memberView) {
+	switch l := w.waitQueue; {
 	case l == nil:
 		// The queue does not wait at this member.
 	case len(l.views) > 1:
 		// Other queues still need the ticket.
 		l.views = slices.DeleteFunc(l.views, func(other *memberView) bool { return other == w })
-		w.line = nil
+		w.waitQueue = nil
 	case !l.ending:
 		l.ending = true
 		s.releaseLocked(w, l.ticket, 0)
@@ -325,11 +325,11 @@ func (s *Sender) leaveLineLocked(w *memberView) {
 }
 
 // releaseLocked takes a ticket, if there is one, out of w's line and frees n of its slots.
-// If the request is lost, the slots lapse after holdTime.
+// If the request is lost, the slots lapse after reservationTimeout.
 func (s *Sender) releaseLocked(w *memberView, t ticket, n int) {
 	if t.number == 0 {
 		return
 	}
 	route := w.Route
-	s.cfg.Go(func() { s.callLine(w.Name, route, t, codec.Line{Release: true, Slots: uint8(n)}) })
+	s.cfg.Go(func() { s.callQueue(w.Name, route, t, codec.Line{Release: true, Slots: uint8(n)}) })
 }

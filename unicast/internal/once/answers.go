@@ -11,15 +11,15 @@ import (
 // Bounds of the answers that a receiver keeps. The oldest are evicted first, and a further copy of
 // their message is answered as forgotten. Success without a reply takes only a bit of the window.
 const (
-	smallAnswer  = 256       // bytes of text and body; large answers never evict small ones
-	smallKept    = 256 << 10 // bytes for each sender
-	largeKept    = 8 << 20   // bytes for each sender
-	largeAnswers = 4096      // for each sender
-	keptInAll    = 64 << 20  // bytes for all senders; while they have more,
-	keptAtLeast  = 64 << 10  // each keeps this many bytes of each size
+	smallAnswer        = 256       // bytes of text and body; large answers never evict small ones
+	smallKept          = 256 << 10 // bytes for each sender
+	largeKept          = 8 << 20   // bytes for each sender
+	largeAnswers       = 4096      // for each sender
+	softLimit          = 64 << 20  // bytes for all senders; while they have more,
+	keptAboveSoftLimit = 64 << 10  // each keeps this many bytes of each size
 
-	// Thousands of senders exceed keptInAll even so. While they have more than hardLimit, each keeps less still.
-	hardLimit          = 3 * keptInAll
+	// Thousands of senders exceed softLimit even so. While they have more than hardLimit, each keeps less still.
+	hardLimit          = 3 * softLimit
 	keptAboveHardLimit = 2 << 10
 
 	blockSize  = 16 << 10
@@ -36,7 +36,7 @@ type Answer struct {
 // answers are the latest ones of one sender. Its window guards them.
 type answers struct {
 	small, large answerLog
-	inAll        *atomic.Int64 // the bytes of all senders; nil: this sender was evicted
+	totalBytes   *atomic.Int64 // the bytes of all senders; nil: this sender was evicted
 }
 
 // answerLog holds records in blocks, oldest first. The garbage collector has little to scan in them.
@@ -98,16 +98,16 @@ func (l *answerLog) last() *block {
 // extend adds a block for a record of that size, in the memory of an evicted one if that suits.
 // It returns nil if the record cannot be kept.
 func (r *answers) extend(l *answerLog, limit, size int, body []byte) *block {
-	if r.inAll == nil {
+	if r.totalBytes == nil {
 		// The sender was evicted while the handler ran.
 		return nil
 	}
-	if total := r.inAll.Load(); total > hardLimit {
+	if total := r.totalBytes.Load(); total > hardLimit {
 		limit = keptAboveHardLimit
-	} else if total > keptInAll {
-		limit = keptAtLeast
+	} else if total > softLimit {
+		limit = keptAboveSoftLimit
 	}
-	defer func(before int) { r.inAll.Add(int64(l.bytes - before)) }(l.bytes)
+	defer func(before int) { r.totalBytes.Add(int64(l.bytes - before)) }(l.bytes)
 	if last := l.last(); last != nil && body == nil && size <= blockSize/8 {
 		size = max(size, min(2*len(last.records), blockSize, limit/2)) // a sender of few calls costs little
 	}
@@ -166,8 +166,8 @@ func (l *answerLog) get(seq uint64) (Answer, bool) {
 
 // forget drops all answers, and keeps none from now on.
 func (r *answers) forget() {
-	if r.inAll != nil {
-		r.inAll.Add(-int64(r.small.bytes + r.large.bytes))
+	if r.totalBytes != nil {
+		r.totalBytes.Add(-int64(r.small.bytes + r.large.bytes))
 	}
 	*r = answers{}
 }

@@ -77,8 +77,8 @@ func TestAnswersAreTheLatestThatFitTheLimits(t *testing.T) {
 	property.Check(t, testwait.Size(150, 1500), func(t *rapid.T) {
 		pressure := rapid.SampledFrom(memoryPressures).Draw(t, "pressure")
 		ofOthers, limits := pressure.ofOthers, map[bool]int{false: pressure.small, true: pressure.large} // by isLarge
-		r := &answers{inAll: new(atomic.Int64)}
-		r.inAll.Store(ofOthers)
+		r := &answers{totalBytes: new(atomic.Int64)}
+		r.totalBytes.Store(ofOthers)
 
 		var bursts []answerBurst
 		for n := range rapid.IntRange(1, 5).Draw(t, "bursts") {
@@ -112,8 +112,8 @@ func TestAnswersAreTheLatestThatFitTheLimits(t *testing.T) {
 				}
 			}
 			small, large := memoryOf(&r.small), memoryOf(&r.large)
-			if small > limits[false] || large > limits[true] || r.inAll.Load() != ofOthers+int64(small+large) {
-				t.Fatalf("got %d and %d bytes, counted as %d, want at most %v", small, large, r.inAll.Load()-ofOthers, limits)
+			if small > limits[false] || large > limits[true] || r.totalBytes.Load() != ofOthers+int64(small+large) {
+				t.Fatalf("got %d and %d bytes, counted as %d, want at most %v", small, large, r.totalBytes.Load()-ofOthers, limits)
 			}
 			bursts = append(bursts, b)
 		}
@@ -137,7 +137,7 @@ func keptOfEach(t *rapid.T, r *answers, bursts []answerBurst) (counts []int) {
 func TestLargeAnswersAreLimitedInNumberAndBytes(t *testing.T) {
 	for size, limit := range map[int]int{smallAnswer + 1: largeAnswers, 64 << 10: largeKept / (64 << 10)} {
 		var inAll atomic.Int64
-		r, a := answers{inAll: &inAll}, Answer{Body: make([]byte, size)}
+		r, a := answers{totalBytes: &inAll}, Answer{Body: make([]byte, size)}
 		for seq := range 3 * limit {
 			r.add(uint64(seq), &a, false)
 		}
@@ -155,7 +155,7 @@ func TestLargeAnswersAreLimitedInNumberAndBytes(t *testing.T) {
 }
 
 func TestBusySenderReusesItsBlocks(t *testing.T) {
-	r, a := answers{inAll: new(atomic.Int64)}, Answer{Body: make([]byte, 100)}
+	r, a := answers{totalBytes: new(atomic.Int64)}, Answer{Body: make([]byte, 100)}
 	replaceAll := func() {
 		for seq := range uint64(smallKept / len(a.Body)) {
 			r.add(seq, &a, true)
@@ -169,14 +169,14 @@ func TestBusySenderReusesItsBlocks(t *testing.T) {
 }
 
 func TestAnswersThatAreNotCopiedCostNoBlock(t *testing.T) {
-	r, a := answers{inAll: new(atomic.Int64)}, Answer{Body: make([]byte, blockSize)}
+	r, a := answers{totalBytes: new(atomic.Int64)}, Answer{Body: make([]byte, blockSize)}
 	r.add(1, &Answer{Body: make([]byte, 1000)}, false)
-	before := r.inAll.Load()
+	before := r.totalBytes.Load()
 	r.add(2, &a, false)
 	if got, _ := r.get(2); &got.Body[0] != &a.Body[0] {
 		t.Error("got a copy of a large body that was not lent, want the body itself")
 	}
-	if got, want := r.inAll.Load()-before, int64(blockBytes+recordHeader+len(a.Body)); got != want {
+	if got, want := r.totalBytes.Load()-before, int64(blockBytes+recordHeader+len(a.Body)); got != want {
 		t.Errorf("got %d more bytes, want %d", got, want)
 	}
 }

@@ -306,7 +306,7 @@ func (s *Seen) of(key windowKey) *window {
 		if s.senders == nil {
 			s.senders = make(map[windowKey]*window)
 		}
-		w = &window{key: key, shard: shard, answers: answers{inAll: &s.bytes}}
+		w = &window{key: key, shard: shard, answers: answers{totalBytes: &s.bytes}}
 		s.senders[key] = w
 		if c, _ := s.contacts.Get(key.from, s.maxSenders()); c.Instance != key.instance {
 			s.contacts.Put(key.from, Contact{key.instance, time.Now()}, s.maxSenders())
