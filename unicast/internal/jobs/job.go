@@ -12,64 +12,66 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// LargeJob is the size in bytes above which a job is only sent for a reserved slot, since a rejection would waste much.
+// LargeJob is the size in bytes above which a job is sent only with a reserved slot, because a rejection would waste
+// a large transfer.
 const LargeJob = 64 << 10
 
-// Job is one call to a group. Its caller sets the exported fields before the first [Queue.Next].
+// A Job is one call to a group. The caller sets the exported fields before the first call to [Queue.Next].
 type Job struct {
-	OwnerKey string // with Owned, the job goes to the member that this key belongs to
+	OwnerKey string // if Owned is set, the job goes to the member that owns this key
 	Owned    bool
-	FailOver bool          // with Owned, the job goes to the key's next owner while the first refuses connections
+	FailOver bool          // if Owned is set, use the key's next owner while the first refuses connections
 	Size     int           // in bytes
-	Costly   bool          // an attempt is expensive whatever the size, so it needs a reserved slot
-	Grace    time.Duration // how long it waits when the last member has gone
-	Avoid    []string      // members that get it only if no other can
-	Deadline time.Time     // at which its caller gives up; zero if the job must not be shed
+	Costly   bool          // an attempt is expensive regardless of size, so the job needs a reserved slot
+	Grace    time.Duration // how long the job waits after the last member has gone
+	Avoid    []string      // members that get the job only if no other can
+	Deadline time.Time     // the caller's deadline; zero if the job must not be shed
 
 	// Attempt is set by Next.
 	Attempt Attempt
 
-	number       uint64 // its rank among the waiting jobs
+	number       uint64 // position in the order of waiting jobs
 	arrived      time.Time
-	copies       int // the jobs that it stands for: one, or those of its feed
+	copies       int // number of jobs that this entry represents; more than 1 only for a Feed
 	feed         *Feed
 	tries        int
-	avoiding     bool     // Avoid is in force
-	avoidExpired bool     // it has waited too long for the other members
-	excluded     []string // members that must not get it again
-	rejection    error    // why the last of them was excluded
+	avoiding     bool     // Avoid currently applies
+	avoidExpired bool     // the job has waited too long for the members outside Avoid
+	excluded     []string // members that must not get the job again
+	rejection    error    // why the most recent member was excluded
 
-	entry *list.Element // nil: it does not wait
+	entry *list.Element // nil unless the job is waiting
 	owner *memberView
 	since time.Time
 	wait  *overload.Wait
 	ready chan struct{} // closed when Attempt or err is set
 	err   error
 
-	listener interface{ Ready() } // stands for ready; see Submit
+	listener interface{ Ready() } // notified instead of closing ready; see Submit
 }
 
-// Attempt is a job's assignment to a member.
+// An Attempt is the assignment of a job to a member.
 type Attempt struct {
 	Route
 	to      *memberView
 	ticket  ticket
 	begun   time.Time
-	worker  *worker // that runs it, if a Feed has pulled it
-	isTrial bool    // it tests whether a hung member has recovered
+	worker  *worker // the Feed's worker that runs the attempt, or nil
+	isTrial bool    // the attempt tests whether a hung member has recovered
 
 	rule   *overload.Rule // nil if the job must not be shed
-	wait   *overload.Wait // nil if it has not waited
-	waited time.Duration  // from the start of the call until begun
+	wait   *overload.Wait // nil if the job did not wait
+	waited time.Duration  // time from the start of the call until begun
 }
 
 // Member returns the name of the member.
 func (a *Attempt) Member() string { return a.to.Name }
 
-// Ticket returns the number under which the member has reserved a slot, or 0.
+// Ticket returns the number of the ticket for which the member has reserved a slot, or 0.
 func (a *Attempt) Ticket() uint32 { return a.ticket.number }
 
-// Position returns which of its ticket's jobs this is, from 1, or 0 if it has no ticket.
+// Position returns the job's position among the jobs of its ticket, starting at 1. It returns 0 if the job has no
+// ticket.
 func (a *Attempt) Position() uint8 {
 	if a.ticket.number == 0 {
 		return 0
@@ -80,10 +82,10 @@ func (a *Attempt) Position() uint8 {
 // Age returns the time since the member was chosen.
 func (a *Attempt) Age() time.Duration { return time.Since(a.begun) }
 
-// isCall reports whether the job is a user's send or request, whose caller waits for the result.
+// isCall reports whether the job is an application's Send or Request, whose caller waits for the result.
 func (a *Attempt) isCall() bool { return a.rule != nil }
 
-// reportServiceTime tells the job's overload rule how long the handler took, or that the job was lost.
+// reportServiceTime reports the handler's duration to the job's overload rule, or that the job timed out or was shed.
 func (a *Attempt) reportServiceTime(v Verdict, now time.Time) {
 	switch {
 	case v == TimedOut:
@@ -95,18 +97,19 @@ func (a *Attempt) reportServiceTime(v Verdict, now time.Time) {
 	}
 }
 
-// Exclude keeps j from a member that would reject it again. When no member is left, Next returns rejection.
+// Exclude prevents j from being sent to a member that would reject it again. If no member is left, Next returns
+// rejection.
 func (j *Job) Exclude(member string, rejection error) {
 	j.excluded = append(j.excluded, member)
 	j.rejection = rejection
 }
 
-// Discount keeps the last attempt from counting as one of the job's direct tries.
+// Discount excludes the last attempt from the job's limit of direct tries.
 func (j *Job) Discount() { j.tries-- }
 
 func (j *Job) needsTicket() bool { return j.Costly || j.Size > LargeJob }
 
-// fits reports whether w may get j.
+// fits reports whether j may be sent to w.
 func (j *Job) fits(w *memberView) bool {
 	switch {
 	case j.Owned && j.owner != w:
@@ -117,7 +120,8 @@ func (j *Job) fits(w *memberView) bool {
 	return !slices.Contains(j.excluded, w.Name)
 }
 
-// ruleIn returns the rule for j's wait. Each owner has its own, so that one busy owner does not affect other keys.
+// ruleIn returns the overload rule that applies while j waits. Each owner has a separate rule, so that one busy owner
+// does not affect the keys of others.
 func (j *Job) ruleIn(q *Queue) *overload.Rule {
 	if j.owner != nil {
 		return &j.owner.rule
@@ -133,10 +137,12 @@ func (j *Job) assign(a Attempt) {
 	j.Attempt, j.wait = a, nil
 }
 
-// WaitFunc returns the context for a wait. Most jobs never wait, and a context would cost them an allocation.
+// A WaitFunc returns the context for a wait. It is called lazily, because most jobs never wait and a context costs an
+// allocation.
 type WaitFunc func() (context.Context, context.CancelFunc)
 
-// Next sets j.Attempt, at once if a member is believed free. Finish must follow unless Next fails.
+// Next chooses a member for j and sets j.Attempt. It blocks unless a member is believed to be free. If it succeeds,
+// the caller must call Finish.
 func (q *Queue) Next(j *Job, wait WaitFunc) error {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
@@ -152,14 +158,14 @@ func (q *Queue) Next(j *Job, wait WaitFunc) error {
 		now = time.Now()
 	}
 	if j.Owned && len(q.overdue) > 0 {
-		// A node that has not said whether it is a member could own the key.
+		// A node whose membership is not known yet could own the key.
 		if err := q.awaitOwnerLocked(j.OwnerKey, wait); err != nil {
 			return err
 		}
 		now = time.Now()
 	}
 	if first && q.empty != nil {
-		return q.empty // only a job that has seen members waits for their return
+		return q.empty // only a job that has already seen members waits for them to return
 	}
 	if err := q.constrainLocked(j, now); err != nil {
 		return err
@@ -168,13 +174,13 @@ func (q *Queue) Next(j *Job, wait WaitFunc) error {
 		j.assign(q.beginLocked(w, ticket{}, now))
 		return nil
 	}
-	waiter := *j // so that j needs no allocation unless it waits
+	waiter := *j // wait on a copy, so that j does not escape to the heap
 	q.awaitLocked(&waiter, wait, now)
 	*j = waiter
 	return j.err
 }
 
-// fetchMembersLocked waits for the members that the Directory is fetching. It releases s.mu meanwhile.
+// fetchMembersLocked waits for the Directory to fetch the missing members. It releases s.mu while waiting.
 func (q *Queue) fetchMembersLocked(wait WaitFunc) {
 	q.s.mu.Unlock()
 	ctx, stop := wait()
@@ -185,7 +191,7 @@ func (q *Queue) fetchMembersLocked(wait WaitFunc) {
 	q.refreshLocked(time.Now())
 }
 
-// awaitOwnerLocked waits until no overdue node could own key. It releases s.mu meanwhile.
+// awaitOwnerLocked waits until no overdue node could own key. It releases s.mu while waiting.
 func (q *Queue) awaitOwnerLocked(key string, wait WaitFunc) error {
 	ctx, stop := wait()
 	defer stop()
@@ -205,7 +211,7 @@ func (q *Queue) awaitOwnerLocked(key string, wait WaitFunc) error {
 	return nil
 }
 
-// awaitLocked makes j wait until it is assigned or has failed. It releases s.mu meanwhile.
+// awaitLocked queues j and blocks until j is assigned or has failed. It releases s.mu while waiting.
 func (q *Queue) awaitLocked(j *Job, wait WaitFunc, now time.Time) {
 	ctx, stop := wait()
 	defer stop()
@@ -214,18 +220,19 @@ func (q *Queue) awaitLocked(j *Job, wait WaitFunc, now time.Time) {
 	q.scheduleLocked(now)
 	q.sleepLocked(ctx, j.ready)
 	if j.entry == nil {
-		// The job has got a member or an error, even if ctx ended at the same moment.
+		// The job was assigned or has failed, which takes precedence even if ctx is also done.
 		return
 	}
 	if ctx.Err() == nil {
-		// The mailbox has closed.
+		// The Messenger was closed.
 		q.giveUpLocked(j, nil)
 	} else {
 		q.giveUpLocked(j, await.Cause(ctx))
 	}
 }
 
-// sleepLocked releases s.mu until event is closed, ctx ends or the mailbox closes.
+// sleepLocked releases s.mu and blocks until event is closed, ctx is done or the Messenger is closed. It then
+// reacquires s.mu.
 func (q *Queue) sleepLocked(ctx context.Context, event <-chan struct{}) {
 	q.s.mu.Unlock()
 	defer q.s.mu.Lock()

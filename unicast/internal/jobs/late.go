@@ -2,10 +2,10 @@ package jobs
 
 import "time"
 
-// This file applies the overload rule at the member, to the calls that have waited on their senders.
+// This file applies the overload rule on the member, to calls that have waited on their senders.
 
-// IsTooLate reports whether a call with a reservation should be shed, so that its slot goes to one that can finish.
-// A nil s has no limit.
+// IsTooLate reports whether a call with a reservation and the remaining time left should be shed, so that its slot
+// goes to a call that can finish. A nil s has no limit.
 func (s *Slots) IsTooLate(topic string, left time.Duration) bool {
 	if s == nil || !s.rule.IsTooLate(topic, left, time.Now()) {
 		return false
@@ -15,7 +15,7 @@ func (s *Slots) IsTooLate(topic string, left time.Duration) bool {
 	return s.contended || len(s.waitList) > 0
 }
 
-// Observe records the handler's time for a call. A nil s has no limit.
+// Observe records the duration of a call's handler. It does nothing if s is nil.
 func (s *Slots) Observe(topic string, begun, deadline time.Time, hadTicket bool) {
 	if s == nil || !s.rule.WantsSample() {
 		return

@@ -7,28 +7,28 @@ import (
 	"time"
 )
 
-// This file has the order in which admitted jobs begin. The jobs of one ticket travel as separate calls, which pass
-// each other. Those that state their place in the ticket are put back in order.
+// This file determines the order in which admitted jobs start. The jobs of one ticket are sent as separate calls,
+// which can be reordered. If the jobs carry their position within the ticket, the member restores their order.
 
-// waiter is a job that is admitted, and has no slot yet.
+// A waiter is a job that has been admitted but has no slot yet.
 type waiter struct {
-	granted chan struct{} // closed to begin
-	rank    uint64        // the lowest begins first
+	granted chan struct{} // closed when the job gets its slot
+	rank    uint64        // the lowest rank starts first
 
-	// Of a job with a place.
+	// These fields are set only for a job with a position.
 	from     string
 	rtt      time.Duration
-	defersTo time.Time // until when it leaves a free slot to earlier jobs that have not arrived
+	defersTo time.Time // until this time, the job leaves free slots to earlier jobs that have not arrived
 }
 
 // arrivals records which jobs of a ticket have arrived.
 type arrivals struct {
-	before   uint64 // the rank of a job is this plus its place
-	complete int    // all places up to this one have arrived
+	before   uint64 // the rank of a job is before plus its position
+	complete int    // all positions up to this one have arrived
 	arrived  [math.MaxUint8 + 1]bool
 }
 
-// note records an arrival. A job without a place takes the first that is open.
+// note records the arrival of a job. A job with position 0 takes the first missing position.
 func (p *arrivals) note(position uint8) {
 	p.arrived[cmp.Or(position, uint8(p.complete+1))] = true
 	for p.complete < math.MaxUint8 && p.arrived[p.complete+1] {
@@ -39,29 +39,30 @@ func (p *arrivals) note(position uint8) {
 // firstMissing returns the rank of the first job that is still expected.
 func (p *arrivals) firstMissing() uint64 { return p.before + uint64(p.complete) + 1 }
 
-// newWaiterLocked ranks a job. h is its ticket's hold, or nil. s.mu is held.
+// newWaiterLocked returns a waiter with the rank for an arriving job. h is the reservation of its ticket, or nil.
+// s.mu is held.
 func (s *Slots) newWaiterLocked(from string, h *reservation, position uint8, rtt time.Duration) waiter {
 	switch {
 	case h == nil:
-		// The job came without a reservation, and goes behind all others.
+		// A job without a reservation goes behind all others.
 		s.ranks++
 		return waiter{rank: s.ranks}
 	case position == 0:
-		// The job states no place, so its arrival gives it one.
+		// A job without a position is ranked in order of arrival.
 		return waiter{rank: h.before + uint64(h.complete)}
 	}
 	return waiter{rank: h.before + uint64(position), from: from, rtt: BoundRTT(rtt), defersTo: time.Now().Add(reorderTime(rtt))}
 }
 
-// isNextLocked reports whether a job with a place may begin as it arrives. In an exclusive slot, it passes
-// the jobs of other senders. h is its ticket's hold, or nil. s.mu is held.
+// isNextLocked reports whether a job with a position may start as soon as it arrives. With an exclusive reservation,
+// it may overtake the jobs of other senders. h is the reservation of its ticket, or nil. s.mu is held.
 func (s *Slots) isNextLocked(w *waiter, h *reservation) bool {
 	passes := h != nil && h.stage == exclusive
 	goesFirst := func(other waiter) bool { return !passes || other.from == w.from }
 	return !slices.ContainsFunc(s.prefetched, goesFirst) && !s.defersLocked(w)
 }
 
-// addWaiterLocked adds w to the admitted jobs. s.mu is held.
+// addWaiterLocked inserts w into the list of admitted jobs. s.mu is held.
 func (s *Slots) addWaiterLocked(w waiter) {
 	at, _ := slices.BinarySearchFunc(s.prefetched, w.rank, func(other waiter, rank uint64) int { return cmp.Compare(other.rank, rank) })
 	s.prefetched = slices.Insert(s.prefetched, at, w)
@@ -80,21 +81,22 @@ func (s *Slots) beginAdmittedLocked() {
 	}
 }
 
-// defersLocked reports whether the free slots are needed for jobs that w has passed on its way. It then sets the alarm for
-// the end of that wait. A ticket whose jobs have outlasted one such wait causes no other. s.mu is held.
+// defersLocked reports whether w must leave the free slots to earlier jobs that it has overtaken in transit. If so,
+// it sets the alarm for the end of that wait. Once a ticket's jobs have missed one such wait, they cause no further
+// waits. s.mu is held.
 func (s *Slots) defersLocked(w *waiter) bool {
 	free := s.freeLocked()
 	if w.defersTo.IsZero() || s.reserved < free {
-		// The job has no place, or a slot is left for it even if all reserved jobs arrive.
+		// The job has no position, or a slot remains for it even if all reserved jobs arrive.
 		return false
 	}
 	left, passed := time.Until(w.defersTo), 0
 	for id, h := range s.reservations {
 		switch {
 		case id.From != w.from || h.stage != awaited || h.firstMissing() >= w.rank:
-			// No job of this ticket must begin before w.
+			// No job of this ticket has to start before w.
 		case left <= 0:
-			// The earlier jobs have not come in time.
+			// The earlier jobs did not arrive in time.
 			h.stage = overtaken
 		default:
 			passed += int(min(uint64(h.slots), w.rank-h.firstMissing()))

@@ -5,8 +5,8 @@ import (
 	"hash/fnv"
 )
 
-// Owner returns the index of the member that key belongs to, or -1 if there are none.
-// It is the member with the highest weight for the key: rendezvous hashing.
+// Owner returns the index of the member that owns key, or -1 if members is empty. It uses rendezvous hashing: the
+// owner is the member with the highest weight for the key.
 func Owner[M interface{ name() string }](members []M, key string) int {
 	hash := hashText(key)
 	owner, highest := -1, uint64(0)
@@ -18,7 +18,8 @@ func Owner[M interface{ name() string }](members []M, key string) int {
 	return owner
 }
 
-// SuspectOwnerError returns the error of an overdue node that would own key if it were a member, or nil.
+// SuspectOwnerError returns an error if an overdue node, whose membership is not known yet, would own key instead of
+// owner. overdue maps the names of such nodes to their errors.
 func SuspectOwnerError(owner string, overdue map[string]error, key string) error {
 	hash := hashText(key)
 	highest := weigh(hash, owner)
@@ -40,7 +41,8 @@ func weigh(key uint64, node string) uint64 { return mix(key ^ seedOf(node)) }
 // seedOf returns the part of a node's weights that is the same for all keys.
 func seedOf(node string) uint64 { return mix(hashText(node)) }
 
-// hashText is FNV-1a, and mix the finalizer of SplitMix64. All releases must agree on both.
+// hashText is FNV-1a, and mix is the finalizer of SplitMix64. Neither may change, because all releases must compute
+// the same owners.
 func hashText(s string) uint64 {
 	h := fnv.New64a()
 	h.Write([]byte(s))

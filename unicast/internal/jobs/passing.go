@@ -5,19 +5,22 @@ import (
 	"time"
 )
 
-// A ticket that asks little or nothing ahead would get a slot only when all stored jobs that wait at the member are
-// done, and then just one. So such tickets take turns with those jobs.
+// This file prevents prefetched stored jobs from starving the tickets that prefetch little or nothing. Such a ticket
+// would otherwise get a single slot only after all stored jobs waiting on the member had finished, so it alternates
+// with those jobs instead.
 
-// passFactor is by how much the round trip of a ticket must be below that of a waiting job, to pass it.
+// passFactor is how many times shorter a ticket's round trip must be than that of a waiting job for the ticket to
+// overtake the job.
 const passFactor = 4
 
-// passing is the state of those turns.
+// passing holds the state for alternating between tickets and prefetched jobs.
 type passing struct {
-	wasLast   bool      // the last free slot went to such a ticket
-	notBefore time.Time // the waiting jobs get as much time as an exclusive slot was idle
+	wasLast   bool      // the last free slot went to an overtaking ticket
+	notBefore time.Time // no ticket overtakes before this time, which compensates the waiting jobs for an idle exclusive slot
 }
 
-// letPassLocked gives a free slot to a ticket in place of w, if it is the turn of one. s.mu is held.
+// letPassLocked gives a free slot to a ticket instead of w if it is a ticket's turn, and reports whether it did. s.mu
+// is held.
 func (s *Slots) letPassLocked(w *waiter) bool {
 	p := &s.passing
 	i := slices.IndexFunc(s.waitList, func(t *Ticket) bool { return t.RTT < w.rtt/passFactor })
@@ -28,8 +31,8 @@ func (s *Slots) letPassLocked(w *waiter) bool {
 	return p.wasLast
 }
 
-// noteIdle records that h has kept a slot from the waiting jobs.
+// noteIdle records how long h has withheld a slot from the waiting jobs.
 func (p *passing) noteIdle(h *reservation) {
-	idle := min(time.Since(h.since), h.limit) // beyond that the process was frozen, and no job has lost its turn
+	idle := min(time.Since(h.since), h.limit) // a longer time means that the process was frozen, which delayed all jobs equally
 	p.notBefore = time.Now().Add(idle)
 }

@@ -13,45 +13,46 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// directTries is the number of members that a job is sent to before it waits.
+// directTries is the number of members that a job tries before it waits for a reservation.
 const directTries = 2
 
-// Queue is a sender's state for one Key: its view of the members, and the jobs that wait.
-// While jobs wait, the goroutine watch follows time and membership. s.mu guards the Queue.
+// A Queue is a sender's state for one Key: its view of the members, and the waiting jobs. While jobs are waiting, the
+// watch goroutine handles timers and membership changes. s.mu guards the Queue.
 type Queue struct {
 	key   Key
 	s     *Sender
 	users atomic.Int64
 
 	changed  <-chan struct{} // closed when members may be out of date
-	names    []string        // replace the Directory's members
-	revision uint64          // of names
+	names    []string        // if set, used instead of the Directory's members
+	revision uint64          // the revision of names
 	members  []*memberView
-	empty    error            // why there are none
-	emptied  time.Time        // since when
+	empty    error            // why members is empty
+	emptied  time.Time        // when members became empty
 	partial  bool             // the Directory is fetching services that may add members
 	overdue  map[string]error // see Membership
 
-	attempts         uint64        // counts attempts
-	typical          time.Duration // moving median of the time to a successful answer
-	answeredAt       time.Time     // of the last one
-	latest           *memberView   // that got the last job; nil if it has gone
-	run              uint64        // jobs that it got in a row
-	timeoutsPerReply int           // moving mean; see hangThresholdLocked
+	attempts         uint64        // total number of attempts
+	typical          time.Duration // moving median of the latency of successful replies
+	answeredAt       time.Time     // time of the last successful reply
+	latest           *memberView   // the member that got the last job; nil after a membership change
+	run              uint64        // number of consecutive jobs sent to latest
+	timeoutsPerReply int           // moving average; see hangThresholdLocked
 
-	waiting list.List     // of *Job, oldest first
-	rule    overload.Rule // for the jobs without an owner
-	total   int           // waiting jobs; the entry of a Feed stands for many
-	shared  int           // those without an owner
-	rank    uint64        // when it began to wait or was last served; the lowest gets the next slot of a shared line
-	alarm   *time.Timer   // wakes watch; nil while that does not run
-	alarmAt time.Time     // zero: it is not set
+	waiting list.List     // *Job values, oldest first
+	rule    overload.Rule // overload rule for the jobs without an owner
+	total   int           // number of waiting jobs, including all that a Feed's entry represents
+	shared  int           // number of waiting jobs without an owner
+	rank    uint64        // when the Queue started waiting or was last served; among queues that share a ticket, the lowest gets the next slot
+	alarm   *time.Timer   // wakes watch; nil if watch is not running
+	alarmAt time.Time     // zero if alarm is not set
 }
 
-// Release ends a use of q that Sender.Queue has begun.
+// Release drops the reference that Sender.Queue acquired.
 func (q *Queue) Release() { q.users.Add(-1) }
 
-// SetMembers replaces the Directory's members by names, unless names of a higher revision are known.
+// SetMembers makes q use names instead of the Directory's members, unless it already has a list with a higher
+// revision.
 func (q *Queue) SetMembers(names []string, revision uint64) {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
@@ -69,12 +70,12 @@ func (q *Queue) SetMembers(names []string, revision uint64) {
 	q.scheduleLocked(now)
 }
 
-// refreshLocked brings the members up to date.
+// refreshLocked reloads the members if they may have changed.
 func (q *Queue) refreshLocked(now time.Time) {
 	select {
 	case <-q.changed:
 	default:
-		// Without a channel, the members were never read or may change unannounced.
+		// A nil channel means that the members were never loaded, or may change without notice.
 		if q.changed != nil {
 			return
 		}
@@ -99,7 +100,7 @@ func (q *Queue) refreshLocked(now time.Time) {
 		if w != nil && w.Instance == m.Instance {
 			delete(gone, m.Name)
 		} else {
-			// The member is new, or has restarted. What was learnt of its last instance does not hold.
+			// The member is new or has restarted, so discard any state from its previous instance.
 			w = newMemberView(q, m)
 			changed = true
 		}
@@ -115,7 +116,7 @@ func (q *Queue) refreshLocked(now time.Time) {
 	}
 }
 
-// recountLocked decides anew where the waiting jobs may go.
+// recountLocked recomputes the members to which each waiting job may go.
 func (q *Queue) recountLocked(now time.Time) {
 	q.total, q.shared = 0, 0
 	for _, w := range q.members {
@@ -125,7 +126,7 @@ func (q *Queue) recountLocked(now time.Time) {
 		err := q.constrainLocked(j, now)
 		q.countLocked(j, j.copies)
 		if err != nil {
-			// Each remaining member has rejected this job for good.
+			// Every remaining member has permanently rejected this job.
 			q.failLocked(j, err)
 		}
 	}
@@ -146,8 +147,8 @@ func (q *Queue) eachLocked(yield func(*Job) bool) {
 // oldestLocked returns the first waiting job. There must be one.
 func (q *Queue) oldestLocked() *Job { return q.waiting.Front().Value.(*Job) }
 
-// constrainLocked finds j's owner, and gives up its wish to avoid members if it must.
-// It returns the job's last rejection if there are members and none may get it.
+// constrainLocked determines the owner of j, and whether j.Avoid can be honored. If there are members but none may
+// get the job, it returns the job's last rejection.
 func (q *Queue) constrainLocked(j *Job, now time.Time) error {
 	if j.Owned {
 		j.owner = q.ownerOfLocked(j.OwnerKey)
@@ -176,7 +177,7 @@ func (q *Queue) ownerOfLocked(key string) *memberView {
 // refuse, it returns the current owner.
 func (q *Queue) nextOwnerLocked(j *Job, now time.Time) *memberView {
 	running := slices.DeleteFunc(slices.Clone(q.members), func(w *memberView) bool {
-		return w.refuses && !q.usableLocked(w, now) // this also probes whether it is back
+		return w.refuses && !q.usableLocked(w, now) // usableLocked also starts a probe
 	})
 	if len(running) == 0 {
 		return j.owner
@@ -184,10 +185,10 @@ func (q *Queue) nextOwnerLocked(j *Job, now time.Time) *memberView {
 	return running[Owner(running, j.OwnerKey)]
 }
 
-// reconsiderLocked is constrain for a job that waits, while the members are the same.
+// reconsiderLocked reruns constrainLocked for a waiting job. The membership must not have changed.
 func (q *Queue) reconsiderLocked(j *Job, now time.Time) {
 	q.countLocked(j, -j.copies)
-	_ = q.constrainLocked(j, now) // only other members could make it fail
+	_ = q.constrainLocked(j, now) // can fail only after a membership change
 	q.countLocked(j, j.copies)
 }
 
@@ -203,7 +204,7 @@ func (q *Queue) reviewAvoidedLocked(now time.Time) {
 		if !j.avoiding {
 			continue
 		}
-		// A call ends with its context, but a Feed could wait for ever.
+		// A call is limited by its context, but a Feed could wait forever.
 		if j.feed != nil {
 			until := j.since.Add(avoidTime)
 			j.avoidExpired = !now.Before(until)
@@ -242,14 +243,14 @@ func (q *Queue) demandLocked(w *memberView, now time.Time) int {
 	case w.gone:
 		return 0
 	case q.pausedLocked(w, now):
-		// Jobs with an owner can go nowhere else.
+		// A paused member still gets the jobs that it owns, because they cannot go elsewhere.
 		return w.pinned
 	}
 	return w.pinned + q.shared - w.barred
 }
 
-// shareLocked returns how many of the waiting jobs w should get at once.
-// With more, the first member to answer would get all of them.
+// shareLocked returns the fair share of the waiting jobs for w. Without this limit, the first member to reply would
+// get all of them.
 func (q *Queue) shareLocked(w *memberView, now time.Time) int {
 	demand := q.demandLocked(w, now)
 	if demand == 0 {
@@ -258,10 +259,12 @@ func (q *Queue) shareLocked(w *memberView, now time.Time) int {
 	return w.pinned + (demand-w.pinned+len(q.members)-1)/len(q.members)
 }
 
-// findFreeLocked returns the best member for j that is believed free and has no older job waiting for it, or nil.
+// findFreeLocked returns the best member for j that is believed to be free and has no older job waiting for it, or
+// nil.
 func (q *Queue) findFreeLocked(j *Job, now time.Time) *memberView {
 	if j.needsTicket() || j.tries >= directTries {
-		// A rejection would cost too much, or the job has had its direct tries. It waits in line.
+		// A rejection would be too costly, or the job has used up its direct tries, so it must wait for a
+		// reservation.
 		return nil
 	}
 	free := func(w *memberView) bool {
@@ -279,7 +282,7 @@ func (q *Queue) findFreeLocked(j *Job, now time.Time) *memberView {
 	return best
 }
 
-// beginLocked counts one more job as sent to w.
+// beginLocked records that a job is being sent to w, and returns its Attempt.
 func (q *Queue) beginLocked(w *memberView, t ticket, now time.Time) Attempt {
 	if q.latest != w {
 		q.latest, q.run = w, 0
@@ -294,7 +297,8 @@ func (q *Queue) beginLocked(w *memberView, t ticket, now time.Time) Attempt {
 	return a
 }
 
-// assignWaitingLocked assigns up to n waiting jobs to w, and returns how many. With onCredit it stops at a job that needs a ticket.
+// assignWaitingLocked assigns up to n waiting jobs to w, and returns the number assigned. onCredit means that w has
+// reported capacity but reserved nothing, in which case it stops at the first job that needs a ticket.
 func (q *Queue) assignWaitingLocked(w *memberView, n int, t ticket, onCredit bool, now time.Time) (assigned int) {
 	n = min(n, q.demandLocked(w, now))
 	for e := q.waiting.Front(); e != nil && assigned < n; {
@@ -305,8 +309,9 @@ func (q *Queue) assignWaitingLocked(w *memberView, n int, t ticket, onCredit boo
 			continue
 		}
 		if onCredit && (j.needsTicket() || j.tries > 0) {
-			// A credit is void if another sender has joined the line. A job that was rejected therefore waits for a
-			// reservation, or it could lose one round trip after another while later jobs take the reserved slots.
+			// Reported capacity is void if another sender has joined the waiting list. A job that was already
+			// rejected therefore waits for a reservation, or it could be rejected repeatedly while later jobs take
+			// the reserved slots.
 			break
 		}
 		if !j.wait.Start(now) {
@@ -322,7 +327,7 @@ func (q *Queue) assignWaitingLocked(w *memberView, n int, t ticket, onCredit boo
 			j.assign(q.beginLocked(w, t, now))
 			q.removeLocked(j)
 		}
-		if next != nil || j.feed == nil || j.entry == nil { // a Feed that is last gets the next slot too
+		if next != nil || j.feed == nil || j.entry == nil { // a Feed at the end of the queue also gets the next slot
 			e = next
 		}
 	}
@@ -332,7 +337,7 @@ func (q *Queue) assignWaitingLocked(w *memberView, n int, t ticket, onCredit boo
 	return assigned
 }
 
-// insertLocked makes j wait. A job that comes back keeps its rank.
+// insertLocked adds j to the waiting jobs. A job that was rejected returns to its original position.
 func (q *Queue) insertLocked(j *Job, now time.Time) {
 	if j.since.IsZero() {
 		j.since = now
@@ -358,7 +363,7 @@ func (q *Queue) insertLocked(j *Job, now time.Time) {
 	}
 }
 
-// removeLocked ends j's wait.
+// removeLocked removes j from the waiting jobs, and wakes its caller.
 func (q *Queue) removeLocked(j *Job) {
 	q.countLocked(j, -j.copies)
 	q.waiting.Remove(j.entry)
@@ -376,13 +381,13 @@ func (q *Queue) failLocked(j *Job, err error) {
 	q.removeLocked(j)
 }
 
-// whyWaitingLocked returns the reason that no member has got j.
+// whyWaitingLocked returns the reason why j has not been assigned to a member.
 func (q *Queue) whyWaitingLocked(j *Job, now time.Time) error {
 	full, why := 0, q.empty
 	for _, w := range q.members {
 		switch {
 		case !j.fits(w):
-			// The job cannot go there, so the state of this member explains nothing.
+			// The job cannot go to this member, so its state is irrelevant.
 		case q.pausedLocked(w, now) && !j.Owned:
 			why = fmt.Errorf("%s is paused because %s", w.Name, w.pauseReason())
 		case w.hangs && w.lastErr == nil:
@@ -422,15 +427,15 @@ func (q *Queue) finishLocked(a *Attempt, r *Result, now time.Time) {
 	}
 	a.reportServiceTime(r.Verdict, now)
 	if r.SlotUnused {
-		// Other senders get the reserved slot now, and not only when it lapses.
+		// Release the reserved slot for other senders instead of letting it expire.
 		q.s.releaseLocked(w, a.ticket, 1)
 	}
 	if q.waiting.Len() == 0 {
 		return
 	}
 	if (r.Verdict == Answered || r.Verdict == Failed) && q.usableLocked(w, now) {
-		// The room is a credit for the waiting jobs, which saves them the round trip of a ticket. The member
-		// had not seen the jobs that are on their way. Since nobody knows which those are, all in flight count.
+		// Use the reported capacity for waiting jobs, which saves the round trip of a ticket. The report does not
+		// account for jobs that are still in transit, and those cannot be identified, so subtract all jobs in flight.
 		credit := min(w.capacity-w.inFlight, q.shareLocked(w, now))
 		q.assignWaitingLocked(w, credit, ticket{}, true, now)
 	}

@@ -2,10 +2,10 @@ package jobs
 
 import "slices"
 
-// Ranking orders a fixed set of members for each key, by the weights of [Owner]. It is immutable.
+// A Ranking orders a fixed set of members for any key, using the same weights as [Owner]. It is immutable.
 type Ranking struct {
 	members []ranked
-	overdue []ranked // nodes that may be members
+	overdue []ranked // nodes whose membership is not known yet
 }
 
 type ranked struct {
@@ -14,7 +14,7 @@ type ranked struct {
 	overdue error
 }
 
-// NewRanking returns the Ranking of members. overdue is as for [SuspectOwnerError].
+// NewRanking returns the Ranking of members. See [SuspectOwnerError] for overdue.
 func NewRanking(members []Member, overdue map[string]error) Ranking {
 	var r Ranking
 	for _, m := range members {
@@ -26,8 +26,8 @@ func NewRanking(members []Member, overdue map[string]error) Ranking {
 	return r
 }
 
-// AppendOwners appends the n members with the highest weights for key, in that order.
-// It leaves out those that an overdue node would precede.
+// AppendOwners appends the n members with the highest weights for key, highest first. It omits members that rank
+// below an overdue node.
 func (r Ranking) AppendOwners(owners []string, key string, n int) []string {
 	if n <= 0 {
 		return owners
@@ -58,7 +58,8 @@ func (r Ranking) AppendOwners(owners []string, key string, n int) []string {
 	return owners
 }
 
-// Owner returns the member with the highest weight for key, or the error of [SuspectOwnerError]. r has members.
+// Owner returns the member with the highest weight for key, or the same error as [SuspectOwnerError]. r must have at
+// least one member.
 func (r Ranking) Owner(key string) (string, error) {
 	hash := hashText(key)
 	owner, weight := highest(r.members, hash)

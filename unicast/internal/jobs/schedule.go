@@ -6,12 +6,12 @@ import (
 )
 
 const (
-	waitListsPerJob = 3  // members at which a sender first stands in line for a rejected job
+	waitListsPerJob = 3  // number of waiting lists that a sender initially joins for a rejected job
 	widenTrips      = 20 // round trips after which that number doubles
 	maxWidening     = time.Second
 )
 
-// watch reschedules at the alarm and when the members change, until no job waits.
+// watch reschedules the Queue when the alarm fires or the membership changes. It runs until no job is waiting.
 func (q *Queue) watch() {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
@@ -33,7 +33,7 @@ func (q *Queue) watch() {
 	q.alarm, q.alarmAt = nil, time.Time{}
 }
 
-// setAlarmLocked has watch run no later than at, unless that is past.
+// setAlarmLocked makes watch run no later than at. It ignores times in the past.
 func (q *Queue) setAlarmLocked(at, now time.Time) {
 	if q.alarm != nil && !at.Before(now) && (q.alarmAt.IsZero() || at.Before(q.alarmAt)) {
 		q.alarmAt = at
@@ -41,7 +41,7 @@ func (q *Queue) setAlarmLocked(at, now time.Time) {
 	}
 }
 
-// scheduleLocked joins the lines that the waiting jobs need and leaves the others.
+// scheduleLocked joins the members' waiting lists that the waiting jobs need, and leaves the others.
 func (q *Queue) scheduleLocked(now time.Time) {
 	if q.empty != nil {
 		q.expireLocked(now)
@@ -60,11 +60,11 @@ func (q *Queue) scheduleLocked(now time.Time) {
 		}
 	}
 	if q.waiting.Len() == 0 {
-		q.setAlarmLocked(now, now) // watch ends
+		q.setAlarmLocked(now, now) // makes watch exit
 	}
 }
 
-// joinWaitListsLocked stands in line at the best members, and at each that owns a waiting job.
+// joinWaitListsLocked joins the waiting lists of the best members, and of every member that owns a waiting job.
 func (q *Queue) joinWaitListsLocked(now time.Time) {
 	var candidates []*memberView
 	standing := 0
@@ -86,7 +86,7 @@ func (q *Queue) joinWaitListsLocked(now time.Time) {
 	missing := q.widthLocked(BoundRTT(candidates[0].RTT), now) - standing
 	for _, w := range candidates {
 		if (missing <= 0 && w.pinned == 0) || q.demandLocked(w, now) == 0 {
-			// The queue stands in enough lines, or an earlier candidate has just been given the jobs.
+			// The Queue is in enough waiting lists, or an earlier candidate has just taken the jobs.
 			continue
 		}
 		if q.joinWaitListLocked(w, now) {
@@ -95,12 +95,12 @@ func (q *Queue) joinWaitListsLocked(now time.Time) {
 	}
 }
 
-// expireLocked fails the calls that have waited long enough for an empty group to get a member again.
+// expireLocked fails the calls that have waited longer than their Grace for an empty group to get a member.
 func (q *Queue) expireLocked(now time.Time) {
 	for j := range q.eachLocked {
 		switch until := q.emptied.Add(j.Grace); {
 		case j.feed != nil:
-			// A Feed waits for members as long as it takes.
+			// A Feed waits indefinitely.
 		case until.After(now):
 			q.setAlarmLocked(until, now)
 		default:
@@ -109,14 +109,14 @@ func (q *Queue) expireLocked(now time.Time) {
 	}
 }
 
-// widthLocked returns at how many members to stand in line, and sets the alarm for when that grows.
+// widthLocked returns how many waiting lists to join, and sets the alarm for when that number next doubles.
 func (q *Queue) widthLocked(rtt time.Duration, now time.Time) int {
 	oldest := q.oldestLocked()
 	n := q.total
-	if !oldest.needsTicket() { // then it was rejected, so the members are probably busy
+	if !oldest.needsTicket() { // the job was rejected, so the members are probably busy
 		n *= waitListsPerJob
 	}
-	// On a far link the wait for an answer is long enough to tell that a member is busy.
+	// On a high-latency link, two round trips without a reply are enough to show that a member is busy.
 	step := min(widenTrips*rtt, max(maxWidening, 2*rtt))
 	for at := oldest.since.Add(step); n < len(q.members); at = at.Add(step) {
 		if at.After(now) {

@@ -9,39 +9,39 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// keptQueues is the number of queues at which the unused ones are dropped.
+// keptQueues is the minimum number of queues before unused ones are dropped.
 const keptQueues = 1024
 
-// Host is what a Sender needs of its mailbox.
+// Host is the interface through which a Sender uses its Messenger.
 type Host interface {
-	// Members returns the members of group, or of names if there are any. It does not wait.
+	// Members returns the members of group or, if names is not empty, those nodes. It does not block.
 	Members(group string, names []string) Membership
 
-	// FetchMembers waits until the Directory has fetched what Members lacks.
+	// FetchMembers waits until the Directory has fetched the data that is missing from Members.
 	FetchMembers(ctx context.Context, group string)
 
-	// CallQueue sends one request to a member's line and waits for the answer.
+	// CallQueue sends a request to reserve or release slots to a member, and waits for the reply.
 	CallQueue(member string, route Route, job codec.Job, line codec.Line, terms Terms) (codec.LineAnswer, Result)
 
 	// Probe pings a member. The Verdict is Answered if a job can reach it.
 	Probe(member string) Result
 }
 
-// Terms describe how a ticket is sent.
+// Terms holds the options for sending a ticket.
 type Terms struct {
-	NoPrefetch bool // it states no round trip, so the member reserves no slot that is still taken
-	Small      bool // its jobs do not use the bulk connection, so it need not wait for that to drain
+	NoPrefetch bool // omit the round-trip time, so that the member reserves only free slots
+	Small      bool // the jobs do not use the bulk connection, so the ticket need not wait for it to drain
 }
 
-// Membership is the members of a group at one moment.
+// Membership is a snapshot of the members of a group.
 type Membership struct {
 	Members []Member         // in random order
-	Err     error            // why there are none; await.ErrNotFetched: there may be more
-	Overdue map[string]error // live nodes that have not said in time whether they are members
-	Changed <-chan struct{}  // closed when all this may be out of date; nil: at any time
+	Err     error            // why Members is empty, or await.ErrNotFetched if it may be incomplete
+	Overdue map[string]error // live nodes whose membership could not be fetched in time
+	Changed <-chan struct{}  // closed when the snapshot may be out of date; nil if changes are not signaled
 }
 
-// Member is one instance of a member.
+// A Member identifies one instance of a group member.
 type Member struct {
 	Name     string
 	Instance uint64
@@ -52,30 +52,32 @@ func (m Member) name() string { return m.Name }
 // Config configures a Sender. All fields are required.
 type Config struct {
 	Host Host
-	Done <-chan struct{}   // closed when the mailbox closes
-	Go   func(func()) bool // starts a goroutine that the mailbox waits for, unless it is closed
+	Done <-chan struct{}   // closed when the Messenger is closed
+	Go   func(func()) bool // starts a goroutine that the Messenger waits for; returns false after Close
 	Warn func(msg string, attrs ...any)
 
-	// Tickets and TicketPeers bound the tickets at one member, and the members that have any.
-	// Each ticket is an open call. Beyond the bounds, jobs poll.
+	// Tickets limits the outstanding tickets per member, and TicketPeers limits the number of members with tickets,
+	// because each ticket is an outstanding call. Beyond these limits, the Sender polls by sending the jobs
+	// themselves.
 	Tickets, TicketPeers int
 }
 
-// Sender is the queues of one node. Methods of the Sender, its Queues and its Feeds may be called concurrently.
+// A Sender holds the Queues of one node. The methods of the Sender, its Queues and its Feeds are safe for concurrent
+// use.
 type Sender struct {
 	cfg Config
 
-	// mu guards all queues too, since they share lines. It is not held across a call to a member.
+	// mu also guards all Queues, because they share tickets. It is not held during a call to a member.
 	mu         sync.Mutex
 	queues     map[Key]*Queue
 	sweepAt    int    // the number of queues at which the unused ones are dropped
-	clock      uint64 // orders jobs and the turns of queues
+	clock      uint64 // logical clock that orders jobs and queues
 	lastTicket uint32
-	waitQueues map[uint32]*waitQueue // by their present ticket and the one before
-	quotas     map[string]*quota     // by member
+	waitQueues map[uint32]*waitQueue // keyed by both the current and the previous ticket number
+	quotas     map[string]*quota     // keyed by member name
 }
 
-// NewSender returns a Sender without queues. It ends with cfg.Done.
+// NewSender returns a Sender without queues. Its goroutines exit when cfg.Done is closed.
 func NewSender(cfg Config) *Sender {
 	return &Sender{
 		cfg: cfg, lastTicket: rand.Uint32(),
@@ -83,27 +85,27 @@ func NewSender(cfg Config) *Sender {
 	}
 }
 
-// Key is what jobs have in common that every member treats alike.
+// A Key identifies a Queue. Members treat all jobs with the same Key alike.
 type Key struct {
 	Group      string
-	Topic      string // the user's
-	Reserved   string // the reserved topic that the jobs go to; empty for a user's messages
+	Topic      string // the application's topic
+	Reserved   string // the reserved topic that the jobs are sent to; empty for application messages
 	Kind       codec.Kind
-	Unlisted   bool // the members are named by the jobs, not by the Directory
-	Stored     bool // the owner records each attempt, so tickets ask further ahead
+	Unlisted   bool // the caller supplies the member list instead of the Directory
+	Stored     bool // the caller persists each attempt, so tickets prefetch further ahead
 	NoPrefetch bool // tickets ask only for slots that are free
 	Large      bool // the jobs exceed LargeJob; they have a separate queue so that small jobs need not wait for their transfer
 
-	// Class, if set, stands for several topics that use the same slots at each member. Topic is any one of them.
+	// Class, if set, names a set of topics that use the same slots on every member. Topic is any one of them.
 	Class string
 }
 
-// hasTermsOf reports whether the tickets of both keys ask equally far ahead, for jobs of the same size class.
+// hasTermsOf reports whether k and other can share a ticket, which requires the same prefetching and size class.
 func (k *Key) hasTermsOf(other *Key) bool {
 	return k.Stored == other.Stored && k.NoPrefetch == other.NoPrefetch && k.Large == other.Large
 }
 
-// Queue returns the queue for key. Its Release must follow.
+// Queue returns the Queue for key, creating it if necessary. The caller must call its Release method.
 func (s *Sender) Queue(key Key) *Queue {
 	id := key
 	if key.Class != "" {
@@ -129,7 +131,7 @@ func (s *Sender) sweepLocked() {
 	}
 }
 
-// tickLocked returns a number that is higher than all before. s.mu is held.
+// tickLocked advances the logical clock and returns its value. s.mu is held.
 func (s *Sender) tickLocked() uint64 {
 	s.clock++
 	return s.clock

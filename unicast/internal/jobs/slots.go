@@ -9,30 +9,33 @@ import (
 )
 
 const (
-	maxCapacity       = 1024   // jobs that a member admits beyond its slots
-	unlimitedCapacity = 60_000 // the room of a member without a limit
+	maxCapacity       = 1024   // limit for the jobs that a member prefetches
+	unlimitedCapacity = 60_000 // the capacity reported by a member without a limit
 )
 
-// Slots bounds how many handlers a member runs at once, and decides whose turn is next.
-// The zero value has no slots. Methods may be called concurrently.
+// Slots limits how many handlers a member runs concurrently, and decides which job runs next. Free slots go first to
+// prefetched jobs, which have already arrived, and then to the tickets in the waiting list, for which they are
+// reserved.
+//
+// The zero value has no slots. All methods are safe for concurrent use.
 type Slots struct {
 	mu           sync.Mutex
 	size         int
 	running      int
-	reserved     int // sum of the holds that have not lapsed
-	exclusive    int // of these, those in the stage exclusive
+	reserved     int // total slots in reservations that have not lapsed
+	exclusive    int // the part of reserved that is exclusive
 	reservations map[TicketID]*reservation
-	prefetched   []waiter    // by rank
-	ranks        uint64      // that were given out
+	prefetched   []waiter    // admitted jobs that are waiting for a slot, sorted by rank
+	ranks        uint64      // the highest rank assigned so far
 	alarm        *time.Timer // see defersLocked
 	waitList     []*Ticket
 	local        localQueue
 	rule         overload.Rule
 	passing      passing
 
-	mean      time.Duration // of the jobs' handlers; 0: unknown
-	lastBegun time.Time     // of a job
-	contended bool          // the line was not empty when a slot was last freed
+	mean      time.Duration // moving average of handler durations; 0 if unknown
+	lastBegun time.Time     // when the last job started
+	contended bool          // waitList was not empty when a slot was last freed
 }
 
 // Resize sets the number of slots, which may be 0. Running handlers continue.
@@ -43,21 +46,21 @@ func (s *Slots) Resize(n int) {
 	s.advanceLocked()
 }
 
-// Load returns the number of slots, and of the tickets and local calls that wait.
+// Load returns the number of slots, and the number of waiting tickets and local calls.
 func (s *Slots) Load() (size, waiting int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.size, len(s.waitList) + max(s.local.calls.Len()-1, 0)
 }
 
-// takenLocked counts the jobs that run or are about to. s.mu is held.
+// takenLocked returns the number of jobs that are running, reserved or prefetched. s.mu is held.
 func (s *Slots) takenLocked() int { return s.running + s.reserved + len(s.prefetched) }
 
-// freeLocked returns the slots that any job may take now. s.mu is held.
+// freeLocked returns the number of slots that any job may take now. s.mu is held.
 func (s *Slots) freeLocked() int { return s.size - s.running - s.exclusive }
 
-// admitsLocked returns how many more jobs would begin within the horizon of a sender. That is the free slots for
-// long jobs, and more for short ones. s.mu is held.
+// admitsLocked returns how many more jobs would start within the given time. For long jobs, that is the number of
+// free slots, and for short jobs it is more. s.mu is held.
 func (s *Slots) admitsLocked(within time.Duration) int {
 	most := min(s.size, s.takenLocked()+maxCapacity)
 	if s.quickerThanLocked(within) {
@@ -67,7 +70,8 @@ func (s *Slots) admitsLocked(within time.Duration) int {
 	return max(0, most-s.takenLocked())
 }
 
-// quickerThanLocked reports whether jobs take less than d, and the running ones are no exception. s.mu is held.
+// quickerThanLocked reports whether jobs take less than d on average, and the running jobs are not stuck. s.mu is
+// held.
 func (s *Slots) quickerThanLocked(d time.Duration) bool {
 	return s.mean > 0 && s.mean < d && (s.running < s.size || time.Since(s.lastBegun) < d)
 }
@@ -80,40 +84,41 @@ func (s *Slots) Capacity(rtt time.Duration) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.waitList) > 0 {
-		return 0 // or a sender that never pauses would starve those in line
+		return 0 // otherwise, a continuous sender would starve the waiting list
 	}
 	return s.admitsLocked(horizon(rtt))
 }
 
-// Admission is a job's right to a slot.
+// An Admission is the result of admitting a job.
 type Admission struct {
-	// Granted is closed when the job has its slot. It is nil if the job has one already.
+	// Granted is closed when the job gets its slot. It is nil if the job got a slot immediately.
 	Granted chan struct{}
 
 	Quick bool // the handler is known to take microseconds
-	Late  bool // the job's reserved slot has gone to others, because the job took too long to arrive
+	Late  bool // the job arrived after its reservation had lapsed
 }
 
-// Admit gives a job a slot or the right to one, or reports that the member is busy.
-// place is codec.Job.Place. Finish must follow, unless GiveUp succeeds.
+// Admit gives a job a slot or queues it for one. It returns false if the member is busy. See codec.Job.Place for
+// position. After a successful Admit, the caller must call Finish, unless GiveUp succeeds.
 func (s *Slots) Admit(id TicketID, position uint8, rtt time.Duration) (a Admission, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.admitLocked(id, position, rtt)
 }
 
-// AdmitNow is Admit for a job that does not wait for its turn. False means that nothing was done.
+// AdmitNow is like Admit, but succeeds only if the job gets a slot immediately. If it returns false, it had no
+// effect.
 func (s *Slots) AdmitNow(id TicketID, rtt time.Duration) (ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// A slot that is set aside for this ticket does not count as free.
+	// freeLocked does not count a slot that is reserved exclusively for this ticket.
 	if h := s.reservations[id]; s.freeLocked() > 0 || s.freeLocked() == 0 && h != nil && h.stage == exclusive {
 		_, ok = s.admitLocked(id, 0, rtt)
 	}
 	return ok
 }
 
-// admitLocked is Admit with s.mu held.
+// admitLocked implements Admit. s.mu is held.
 func (s *Slots) admitLocked(id TicketID, position uint8, rtt time.Duration) (a Admission, ok bool) {
 	h := s.reservations[id]
 	if h != nil {
@@ -122,11 +127,11 @@ func (s *Slots) admitLocked(id TicketID, position uint8, rtt time.Duration) (a A
 		h.note(position)
 		s.unreserveLocked(id, 1)
 	} else if len(s.waitList) > 0 || s.admitsLocked(horizon(rtt)) == 0 {
-		// A job without a reservation must not pass the senders in line, nor wait here for long.
+		// A job without a reservation must not overtake the waiting list, or wait here for long.
 		return a, false
 	}
 	w := s.newWaiterLocked(id.From, h, position, rtt)
-	defer s.beginAdmittedLocked() // others may have waited for this job
+	defer s.beginAdmittedLocked() // later jobs may have been waiting for this one to arrive
 	if s.freeLocked() > 0 && (position == 0 || s.isNextLocked(&w, h)) {
 		a.Quick = s.quickerThanLocked(minRTT)
 		s.running++
@@ -139,7 +144,8 @@ func (s *Slots) admitLocked(id TicketID, position uint8, rtt time.Duration) (a A
 	return a, true
 }
 
-// GiveUp ends a job's wait for its turn. It returns false if the job has just got its slot.
+// GiveUp withdraws an admitted job that is waiting for a slot. It returns false if the job has just been granted its
+// slot.
 func (s *Slots) GiveUp(a Admission) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -152,7 +158,7 @@ func (s *Slots) GiveUp(a Admission) bool {
 	return true
 }
 
-// Finish frees a slot. took is the time of its job, or 0 if that is not to be counted.
+// Finish frees a slot. took is the job's duration, or 0 to leave it out of the average.
 func (s *Slots) Finish(took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -162,17 +168,17 @@ func (s *Slots) Finish(took time.Duration) {
 	s.advanceLocked()
 }
 
-// advanceLocked gives free slots to admitted jobs, and then to the line. s.mu is held.
+// advanceLocked gives free slots to prefetched jobs, and then to the waiting list. s.mu is held.
 func (s *Slots) advanceLocked() {
 	s.beginAdmittedLocked()
 	for len(s.waitList) > 0 {
 		n := s.offerLocked(s.waitList[0])
 		if n == 0 {
-			// Later tickets do not pass the first.
+			// Later tickets must not overtake the first.
 			return
 		}
 		if s.waitList[0].RTT == 0 {
-			// The sender asks only for free slots, so no other job may take these.
+			// The sender asked for free slots only, so no other job may take them.
 			s.grantLocked(0, n, exclusive)
 		} else {
 			s.grantLocked(0, n, awaited)
@@ -180,12 +186,12 @@ func (s *Slots) advanceLocked() {
 	}
 }
 
-// grantLocked gives n slots to the ticket at i in the line. s.mu is held.
+// grantLocked gives n slots to the ticket at index i of the waiting list. s.mu is held.
 func (s *Slots) grantLocked(i, n int, stage reservationStage) {
 	t := s.waitList[i]
 	s.waitList = slices.Delete(s.waitList, i, i+1)
 	if t == &s.local.ticket {
-		// These calls are here already, and need no reservation.
+		// Local calls have already arrived, so they need no reservation.
 		s.grantLocalLocked()
 		return
 	}
@@ -194,18 +200,19 @@ func (s *Slots) grantLocked(i, n int, stage reservationStage) {
 	t.granted <- n
 }
 
-// offerLocked returns how many slots the first ticket in line gets now. s.mu is held.
+// offerLocked returns how many slots to grant now to t, the first ticket in the waiting list. s.mu is held.
 func (s *Slots) offerLocked(t *Ticket) int {
 	n := s.admitsLocked(horizon(t.RTT))
 	if t.RTT == 0 {
 		n = min(n, s.size-s.takenLocked())
 	} else if n == 0 && s.contended && s.quickerThanLocked(PrefetchTimeout(t.RTT)) {
-		// Jobs that are a little too long for a credit are called one for each slot, or the slot would be idle for a
-		// round trip after each. That needs a line that has lasted, since otherwise another member is probably free.
+		// Jobs that are slightly too long for normal prefetching are still prefetched one per slot, or each slot
+		// would be idle for a round trip between jobs. This applies only under sustained contention, because
+		// otherwise another member is probably free.
 		n = s.size - (s.takenLocked() - s.size)
 	}
 	if waiting := s.takenLocked() - s.size; n <= 0 || n < min(t.Want, waiting/2) {
-		return 0 // while much waits here, slots are granted in batches, which saves tickets
+		return 0 // while many jobs are prefetched, grant slots in batches to save tickets
 	}
 	return max(1, min(t.Want, n/len(s.waitList)))
 }

@@ -9,11 +9,11 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// Submit is the first Next of a job without an owner, for which no goroutine waits. ok is false, and nothing was
-// done, if the members are not all known or there are none.
+// Submit is a non-blocking version of the first Next, for a job without an owner. If the member list is empty or
+// incomplete, it has no effect and ok is false.
 //
-// If the job waits, ready is called once, when j.Attempt or j.Err is set. It runs under the Sender's lock and must
-// not block. Before the memory of j is used again, Finish or Refusal must have returned.
+// If the job has to wait, ready is called once, when j.Attempt or j.Err is set. It runs with the Sender's lock held
+// and must not block. j must not be reused until Finish or Refusal has returned.
 func (q *Queue) Submit(j *Job, ready interface{ Ready() }) (waits, ok bool) {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
@@ -33,7 +33,8 @@ func (q *Queue) Submit(j *Job, ready interface{ Ready() }) (waits, ok bool) {
 	return true, true
 }
 
-// Withdraw fails a submitted job if it still waits. cause is that of its context, or nil if the mailbox has closed.
+// Withdraw fails a submitted job if it is still waiting. cause is the cause of its context, or nil if the Messenger
+// was closed.
 func (q *Queue) Withdraw(j *Job, cause error) {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
@@ -42,7 +43,7 @@ func (q *Queue) Withdraw(j *Job, cause error) {
 	}
 }
 
-// giveUpLocked fails a job that waits. cause is as for Withdraw.
+// giveUpLocked fails a waiting job. See Withdraw for cause.
 func (q *Queue) giveUpLocked(j *Job, cause error) {
 	now := time.Now()
 	if cause == nil {
@@ -53,7 +54,8 @@ func (q *Queue) giveUpLocked(j *Job, cause error) {
 	q.scheduleLocked(now)
 }
 
-// interruptLocked fails a waiting job with the reason for its wait. It counts as shed only if members are busy.
+// interruptLocked fails a waiting job with an error that explains why it was waiting. The job counts as shed only if
+// the members are busy.
 func (q *Queue) interruptLocked(j *Job, cause error, now time.Time) {
 	why := q.whyWaitingLocked(j, now)
 	if errors.Is(why, peer.ErrBusy) {
@@ -62,7 +64,8 @@ func (q *Queue) interruptLocked(j *Job, cause error, now time.Time) {
 	q.failLocked(j, wiring.Interrupted(why, cause))
 }
 
-// shed fails a job at the cutoff of its wait. If the wait is over, j may already belong to another call.
+// shed is called by the overload rule when a job has waited too long. If wait has already finished, j may have been
+// reused for another call.
 func (q *Queue) shed(j *Job, wait *overload.Wait) {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
@@ -72,14 +75,14 @@ func (q *Queue) shed(j *Job, wait *overload.Wait) {
 	if errors.Is(q.whyWaitingLocked(j, time.Now()), peer.ErrBusy) {
 		q.giveUpLocked(j, overload.ErrShed)
 	} else {
-		wait.Cancel() // no other job could use its turn, so it waits for a member until its deadline
+		wait.Cancel() // shedding would not help another job, so keep waiting until the deadline
 	}
 }
 
-// Err returns why a submitted job, which waits no longer, has no member, or nil.
+// Err returns the error of a submitted job that has stopped waiting, or nil if it was assigned to a member.
 func (j *Job) Err() error { return j.err }
 
-// Refusal is j.Err, after which q does not use j until its next Next.
+// Refusal is like j.Err, but also guarantees that q does not access j again until the next call to Next.
 func (q *Queue) Refusal(j *Job) error {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()

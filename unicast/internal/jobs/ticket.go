@@ -13,49 +13,49 @@ type TicketID struct {
 	Number uint32
 }
 
-// Ticket is a sender's place in the line of [Slots].
+// A Ticket is a sender's request for slots, queued in the waiting list of [Slots].
 type Ticket struct {
 	TicketID
 	Group  string
 	Want   int
-	RTT    time.Duration   // 0: it gets only slots that are free
-	Sender context.Context // ends when the sender is known to be gone
+	RTT    time.Duration   // 0 disables prefetching, so that only free slots are granted
+	Sender context.Context // done when the sender is known to be gone
 
-	// MayShare says that the sender can use another ticket of its own instead.
+	// MayShare allows Enqueue to refer the sender to another of its tickets instead of queuing this one.
 	MayShare bool
 
-	// Prompt means that the sender sends its jobs as soon as it has the answer, without recording them first.
+	// Prompt indicates that the sender sends its jobs as soon as slots are granted, without persisting them first.
 	Prompt bool
 
 	granted chan int // receives the number of slots, once
 }
 
-// Granted receives the number of slots that are reserved for t, once. It is valid after Enqueue.
+// Granted returns a channel that receives, once, the number of slots reserved for t. It is valid after Enqueue.
 func (t *Ticket) Granted() <-chan int { return t.granted }
 
-// reservation is the slots that are reserved for a ticket.
+// A reservation holds the slots that were granted to a ticket until its jobs arrive.
 type reservation struct {
 	slots   int
 	stage   reservationStage
 	timer   *time.Timer
 	unwatch func() bool
 	since   time.Time
-	limit   time.Duration // after which it lapses
+	limit   time.Duration // the reservation lapses after this time
 	arrivals
 }
 
-// reservationStage says what the jobs of a hold can count on.
+// A reservationStage specifies what a reservation guarantees to its jobs.
 type reservationStage uint8
 
 const (
-	exclusive reservationStage = iota // the slots are free, and no other job takes them
-	awaited                           // later jobs of their sender wait for them
-	overtaken                         // those begin without them
-	lapsed                            // others may use the slots; the jobs still get the next ones
+	exclusive reservationStage = iota // the slots are free, and no other job may take them
+	awaited                           // later jobs from the same sender wait for the reserved jobs
+	overtaken                         // later jobs have stopped waiting for the reserved jobs
+	lapsed                            // other jobs may use the slots, but the reserved jobs are still admitted
 )
 
-// Enqueue puts t in line. If its sender stands there already for the same group and t may share,
-// Enqueue returns the number of that ticket instead.
+// Enqueue adds t to the waiting list. If t.MayShare is set and the sender already has a ticket there for the same
+// group, Enqueue returns the number of that ticket instead.
 func (s *Slots) Enqueue(t *Ticket) (shared uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -72,7 +72,7 @@ func (s *Slots) Enqueue(t *Ticket) (shared uint32) {
 	return 0
 }
 
-// Withdraw takes t out of the line, and returns the slots that it got just before, if any.
+// Withdraw removes t from the waiting list. If slots were granted to t concurrently, it returns their number.
 func (s *Slots) Withdraw(t *Ticket) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -81,7 +81,7 @@ func (s *Slots) Withdraw(t *Ticket) int {
 	return <-t.granted
 }
 
-// Release takes a ticket out of the line, and frees n of the slots reserved for it.
+// Release removes a ticket from the waiting list, and frees n of the slots reserved for it.
 func (s *Slots) Release(id TicketID, n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -90,7 +90,7 @@ func (s *Slots) Release(id TicketID, n int) {
 	s.advanceLocked()
 }
 
-// dismissLocked answers the chosen tickets with no slots. s.mu is held.
+// dismissLocked removes the chosen tickets from the waiting list, and grants them zero slots. s.mu is held.
 func (s *Slots) dismissLocked(chosen func(*Ticket) bool) {
 	s.waitList = slices.DeleteFunc(s.waitList, func(t *Ticket) bool {
 		if !chosen(t) {
@@ -101,7 +101,8 @@ func (s *Slots) dismissLocked(chosen func(*Ticket) bool) {
 	})
 }
 
-// moveBackLocked puts a sender's tickets at the end of the line, so that more tickets give it no more turns. s.mu is held.
+// moveBackLocked moves all of a sender's tickets to the end of the waiting list, so that having more tickets does not
+// increase its share. s.mu is held.
 func (s *Slots) moveBackLocked(from string) {
 	var own []*Ticket
 	others := slices.DeleteFunc(s.waitList, func(t *Ticket) bool {
@@ -113,9 +114,9 @@ func (s *Slots) moveBackLocked(from string) {
 	s.waitList = append(others, own...)
 }
 
-// reserveLocked keeps n slots for the jobs of t. s.mu is held.
+// reserveLocked reserves n slots for the jobs of t. s.mu is held.
 func (s *Slots) reserveLocked(t *Ticket, n int, stage reservationStage) {
-	s.unreserveLocked(t.TicketID, math.MaxInt) // in case the sender repeats a number
+	s.unreserveLocked(t.TicketID, math.MaxInt) // in case the sender reuses a ticket number
 	if s.reservations == nil {
 		s.reservations = make(map[TicketID]*reservation)
 	}
@@ -127,8 +128,9 @@ func (s *Slots) reserveLocked(t *Ticket, n int, stage reservationStage) {
 	s.countLocked(h, n)
 }
 
-// reservationTimeoutLocked returns how long the slots of t stay reserved. Once they have been idle for as long as a job takes, as
-// while a large job is in transit, it is cheaper to let the late job wait for another one to finish.
+// reservationTimeoutLocked returns how long the slots of t stay reserved. Once a slot has been idle for the duration
+// of a typical job, for example while a large job is in transit, it is cheaper to run another job and make the late
+// one wait.
 func (s *Slots) reservationTimeoutLocked(t *Ticket) time.Duration {
 	if t.Prompt && s.mean > 0 {
 		return min(reservationTimeout(t.RTT), 2*BoundRTT(t.RTT)+max(s.mean, minReservation))
@@ -136,7 +138,7 @@ func (s *Slots) reservationTimeoutLocked(t *Ticket) time.Duration {
 	return reservationTimeout(t.RTT)
 }
 
-// countLocked adds n slots of h, which may be negative, to the sums. s.mu is held.
+// countLocked adds n slots of h to the totals. n may be negative. s.mu is held.
 func (s *Slots) countLocked(h *reservation, n int) {
 	if h.stage != lapsed {
 		s.reserved += n
@@ -147,16 +149,17 @@ func (s *Slots) countLocked(h *reservation, n int) {
 	}
 }
 
-// lapse lets others use the slots of a hold, so that a thin link or a vanished sender leaves none idle.
-// The hold is remembered for TicketLifetime: a large job that arrives late must not have to cross its link again.
+// lapse lets other jobs use the slots of a reservation, so that a slow link or a vanished sender does not leave them
+// idle. The reservation is remembered for TicketLifetime, so that a large job that arrives late need not be sent
+// again.
 func (s *Slots) lapse(id TicketID, h *reservation) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case s.reservations[id] != h:
-		// The hold was used up, released or replaced while the timer fired.
+		// The reservation was used up, released or replaced while the timer was firing.
 	case h.stage == lapsed || len(s.reservations) > maxCapacity:
-		// The jobs have not come within TicketLifetime either, or too many holds are remembered.
+		// The jobs have not arrived within TicketLifetime either, or too many reservations are being remembered.
 		s.unreserveLocked(id, h.slots)
 	default:
 		s.countLocked(h, -h.slots)
@@ -166,7 +169,7 @@ func (s *Slots) lapse(id TicketID, h *reservation) {
 	s.advanceLocked()
 }
 
-// unreserveLocked removes up to n slots from a ticket's hold. s.mu is held.
+// unreserveLocked removes up to n slots from a ticket's reservation. s.mu is held.
 func (s *Slots) unreserveLocked(id TicketID, n int) {
 	h := s.reservations[id]
 	if h == nil {

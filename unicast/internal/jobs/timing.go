@@ -2,51 +2,54 @@ package jobs
 
 import "time"
 
-// The bounds of a round trip. The kernel's figure omits the time in both processes.
+// These are the bounds for a round-trip time. The lower bound covers the time spent in both processes, which the
+// kernel's measurement omits.
 const (
 	minRTT = 100 * time.Microsecond
 	maxRTT = 5 * time.Second
 )
 
-// BoundRTT returns the round trip that the protocol uses for a measured or reported one.
+// BoundRTT clamps a measured or reported round-trip time to the range that the protocol uses.
 func BoundRTT(d time.Duration) time.Duration { return min(max(d, minRTT), maxRTT) }
 
-// horizon returns the time within which a job must be expected to begin, for a member to admit it.
+// horizon returns the prefetch horizon: a member admits a job only if it expects the job to start within this time.
 //
-// One round trip of work is on its way while another is done, and the third absorbs jitter. Scheduling and system
-// calls add some milliseconds, but near nodes get no more than ten round trips.
+// The horizon is three round trips: one for the work in transit, one for the work being done, and one to absorb
+// jitter. Some milliseconds are added for scheduling and system calls, up to a total of ten round trips.
 func horizon(rtt time.Duration) time.Duration {
 	rtt = BoundRTT(rtt)
 	return min(10*rtt, 3*rtt+21*time.Millisecond)
 }
 
-// PrefetchTimeout returns how long a job that was admitted ahead of a free slot waits at the member.
+// PrefetchTimeout returns how long a prefetched job waits on the member for a slot.
 func PrefetchTimeout(rtt time.Duration) time.Duration { return 4 * horizon(rtt) }
 
-// MinStoredPrefetchTimeout is the least Patience of a stored job. Its return costs two commits, and its place in the order.
+// MinStoredPrefetchTimeout is the minimum PrefetchTimeout for a stored job. Returning such a job to its sender costs
+// two disk commits, and loses its position in the order.
 const MinStoredPrefetchTimeout = 250 * time.Millisecond
 
-// reorderTime returns how long a slot stays free for a job that a later one has passed.
+// reorderTime returns how long a slot is kept free for a job that a later one has overtaken.
 func reorderTime(rtt time.Duration) time.Duration { return BoundRTT(rtt) + 20*time.Millisecond }
 
-// maxLead bounds the time for its sender's commit that a stored job adds to its round trip. A disk that is
-// slower still would put seconds of work at the mercy of one member.
+// maxLead limits the sender's commit time that is added to the round trip of a stored job. With a slower disk,
+// seconds of work would otherwise be prefetched by a single member.
 const maxLead = 50 * time.Millisecond
 
-// movingMean adds a sample to a mean. Each is 0 if it is unknown.
+// movingMean adds a sample to an exponential moving average. Either value is 0 if it is unknown.
 func movingMean(mean, sample time.Duration) time.Duration {
 	if mean == 0 || sample == 0 {
 		return max(mean, sample)
 	}
-	return mean + (min(sample, 16*mean)-mean)/8 // one stall must not make all look long
+	return mean + (min(sample, 16*mean)-mean)/8 // cap the sample, so that one stall does not distort the average
 }
 
-// reservationTimeout returns how long a reserved slot stays unused before others get it. The answer and the job need one
-// round trip, and the sender may write to its disk in between.
+// reservationTimeout returns how long a reserved slot may stay unused before other jobs get it. The grant and the job
+// take one round trip, and the sender may write to disk in between.
 func reservationTimeout(rtt time.Duration) time.Duration { return time.Second + 2*BoundRTT(rtt) }
 
-// minReservation is the least time that a reservation allows for scheduling delays.
+// minReservation is the minimum time that a reservation allows for scheduling delays.
 const minReservation = 10 * time.Millisecond
 
-// TicketLifetime is how long a ticket is valid. Then the sender asks anew, and the member forgets a job that never came.
+// TicketLifetime is how long a ticket is valid. After that, the sender sends a new ticket, and the member forgets any
+// job that never arrived.
 const TicketLifetime = time.Hour

@@ -10,51 +10,51 @@ import (
 )
 
 const (
-	// ticketBytes bounds the jobs that one ticket asks slots for. They cannot go to another member
-	// while they cross a thin link.
+	// ticketBytes limits the total size of the jobs for which one ticket requests slots, because jobs cannot move to
+	// another member while they cross a slow link.
 	ticketBytes = 4 << 20
 
-	// minSharing is the least time for which a queue trusts that it shares a line.
+	// minSharing is the minimum time before a Queue rechecks whether it should still share a ticket.
 	minSharing = time.Second
 )
 
 // waitQueue is the sender's side of waiting for one Slots of a busy member. It has at most one outstanding request,
 // called a ticket, on behalf of all the job queues that use those Slots. s.mu guards it.
 type waitQueue struct {
-	views    []*memberView // one for each queue
+	views    []*memberView // one for each Queue that shares the ticket
 	ticket   ticket
-	previous uint32 // the ticket before; an answer that names it may still be on its way
-	ending   bool   // the ticket is released or answered
+	previous uint32 // the previous ticket number, to which a reply in transit may still refer
+	ending   bool   // the ticket has been released or answered
 }
 
-// ticket is a request for slots, as its sender knows it.
+// ticket is the sender's record of a request for slots.
 type ticket struct {
-	number   uint32        // 0: there is none
-	key      *Key          // whose topic it named, by which the member finds the Slots again
-	lead     time.Duration // that it stated
+	number   uint32        // 0 if there is no ticket
+	key      *Key          // the key whose topic was sent; the member uses the topic to find the Slots
+	lead     time.Duration // the Route.Lead that was sent
 	small    bool          // see Terms
-	assigned uint8         // of its slots; in an Attempt, that is the job's place
+	assigned uint8         // number of slots assigned to jobs so far; in an Attempt, the job's position
 }
 
-// quota counts the tickets at one member.
+// quota counts the outstanding tickets at one member.
 type quota struct {
 	used    int
-	waiting []*memberView // for a ticket, oldest first
+	waiting []*memberView // views that are waiting to send a ticket, oldest first
 
-	// expectFreeUntil is how long a ticket can be expected to become free. Most are answered at once, because slots
-	// are free or the line is shared. When all of them stay in line, waiting for one would let busy topics
-	// block an idle one.
+	// expectFreeUntil is the time until which an outstanding ticket is expected to return soon. Most tickets are
+	// answered immediately, because slots are free or the ticket is shared. If all of them stay in the member's
+	// waiting list, however, waiting for one would let busy topics block an idle one.
 	expectFreeUntil time.Time
 }
 
-// promptReplyTime returns the time within which a member answers a ticket that does not wait.
+// promptReplyTime returns the time within which a member answers a ticket that does not have to wait.
 func promptReplyTime(rtt time.Duration) time.Duration { return maxBackoff + 4*BoundRTT(rtt) }
 
-// joinWaitListLocked stands in line at w, or waits to do so. Where that is impossible, it tries waiting jobs themselves
-// and returns false.
+// joinWaitListLocked sends a ticket to w, or queues for the quota to do so. If neither is possible, it sends waiting
+// jobs without a reservation and returns false.
 func (q *Queue) joinWaitListLocked(w *memberView, now time.Time) bool {
 	s := q.s
-	if w.Legacy { // it has no line, and queues what it gets
+	if w.Legacy { // an older release has no waiting list, and queues the jobs that it receives
 		q.assignWaitingLocked(w, assumedCapacity-w.inFlight, ticket{}, false, now)
 		return false
 	}
@@ -64,7 +64,7 @@ func (q *Queue) joinWaitListLocked(w *memberView, now time.Time) bool {
 		return true
 	}
 	if at := s.quotas[w.Name]; !w.poll && at != nil && now.Before(at.expectFreeUntil) {
-		// All tickets for this member are out, but one should return soon.
+		// The quota for this member is used up, but a ticket should return soon.
 		if !w.awaitsQuota {
 			w.awaitsQuota = true
 			at.waiting = append(at.waiting, w)
@@ -121,7 +121,8 @@ func (s *Sender) callQueue(member string, route Route, t ticket, request codec.L
 	return s.cfg.Host.CallQueue(member, route, job, request, Terms{NoPrefetch: t.key.NoPrefetch, Small: t.small})
 }
 
-// isSmallLocked reports whether the next job of each queue is a small call. A Feed only estimates its sizes.
+// isSmallLocked reports whether the next job of every Queue is a small call. A Feed does not qualify, because its
+// sizes are only estimates.
 func (l *waitQueue) isSmallLocked() bool {
 	return !slices.ContainsFunc(l.views, func(w *memberView) bool {
 		if w.queue.waiting.Len() == 0 {
@@ -151,7 +152,7 @@ func (l *waitQueue) wantLocked(now time.Time) uint8 {
 	return uint8(max(want, 1))
 }
 
-// handleTicketReply acts on the answer to the ticket of l, which was sent for the view asker.
+// handleTicketReply processes the reply to the ticket of l, which was sent on behalf of asker.
 func (s *Sender) handleTicketReply(l *waitQueue, asker *memberView, answer codec.LineAnswer, r *Result, sent time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -168,7 +169,7 @@ func (s *Sender) handleTicketReply(l *waitQueue, asker *memberView, answer codec
 	case r.Verdict != Answered:
 		s.ticketFailedLocked(l, asker, r, now)
 	case answer.Shared != 0:
-		// Another ticket of this node waits for the same slots.
+		// Another ticket from this node is already waiting for the same slots.
 		s.mergeLocked(l, s.waitQueues[answer.Shared], now)
 	case answer.Slots > 0:
 		s.assignGrantedLocked(l, asker, int(answer.Slots), now)
@@ -181,23 +182,24 @@ func (s *Sender) handleTicketReply(l *waitQueue, asker *memberView, answer codec
 func (s *Sender) ticketFailedLocked(l *waitQueue, asker *memberView, r *Result, now time.Time) {
 	for _, w := range l.views {
 		w.Route = r.Route
-		// An earlier release cannot read a ticket, which is no reason to let it rest.
+		// An older release cannot parse tickets, which is no reason to back off.
 		if !r.Legacy {
 			w.backOff(r, now)
-			w.poll = r.Verdict != Unreachable // a job gets a better reason than a ticket, and reports it
+			w.poll = r.Verdict != Unreachable // send a job next, which gets a more specific error that its caller can report
 		}
 	}
 	if r.SlotUnused {
-		// The answer was lost, and the member may have reserved slots.
+		// The reply was lost, and the member may have reserved slots.
 		s.releaseLocked(asker, l.ticket, math.MaxUint8)
 	}
 	s.dissolveLocked(l, now)
 }
 
-// mergeLocked moves the queues of l to the line whose ticket waits for the same slots.
+// mergeLocked moves the Queues of l to into, whose ticket is waiting for the same slots.
 func (s *Sender) mergeLocked(l, into *waitQueue, now time.Time) {
 	if into == nil || into == l || into.views[0].Name != l.views[0].Name || !into.ticket.key.hasTermsOf(l.ticket.key) {
-		// That ticket has ended meanwhile, belongs to another mailbox with this node's name, or asks on other terms.
+		// The other ticket has already finished, belongs to another Messenger with this node's name, or has different
+		// terms.
 		for _, w := range l.views {
 			w.alone = true
 		}
@@ -211,7 +213,7 @@ func (s *Sender) mergeLocked(l, into *waitQueue, now time.Time) {
 		w.sharesUntil = time.Time{}
 	}
 	if len(into.views) == 1 {
-		// That line becomes shared now, so its first queue needs a new time for its review too.
+		// The ticket is only now becoming shared, so reset the review time of its first Queue too.
 		into.views[0].sharesUntil = time.Time{}
 	}
 	into.views = append(into.views, views...)
@@ -220,14 +222,15 @@ func (s *Sender) mergeLocked(l, into *waitQueue, now time.Time) {
 	}
 }
 
-// assignGrantedLocked assigns jobs to the slots that the member has reserved, and releases the rest. The queues take turns.
-// A ticket that was released is answered too, so slots that crossed the release are not lost.
+// assignGrantedLocked assigns jobs to the slots that the member has reserved, taking turns between the Queues, and
+// releases the unused slots. A released ticket is answered too, so slots that were granted concurrently with the
+// release are not lost.
 func (s *Sender) assignGrantedLocked(l *waitQueue, asker *memberView, slots int, now time.Time) {
 	for granted := slots; slots > 0; {
 		l.ticket.assigned = uint8(granted - slots)
 		w := l.nextInTurnLocked(now)
 		if w == nil {
-			// The jobs have gone to other members, or were given up, while the ticket waited.
+			// The jobs went to other members, or were abandoned, while the ticket was waiting.
 			asker.capacity = slots
 			s.releaseLocked(asker, l.ticket, slots)
 			break
@@ -237,19 +240,19 @@ func (s *Sender) assignGrantedLocked(l *waitQueue, asker *memberView, slots int,
 		if len(l.views) == 1 {
 			slots -= q.assignWaitingLocked(w, slots, l.ticket, false, now)
 		} else {
-			// Queues that share a line get one slot at a time.
+			// Queues that share a ticket get one slot at a time.
 			slots -= q.assignWaitingLocked(w, 1, l.ticket, false, now)
 			q.scheduleLocked(now)
 		}
 	}
 	if len(l.views) > 1 && s.hasQuotaLocked(asker.Name) {
-		s.sendTicketLocked(l, now) // so the queues need not find out again that they share
+		s.sendTicketLocked(l, now) // keeps the Queues together, so that they need not rediscover that they share slots
 	} else {
 		s.dissolveLocked(l, now)
 	}
 }
 
-// nextInTurnLocked returns the view of the queue that has waited longest for a slot, or nil.
+// nextInTurnLocked returns the view of the Queue that has waited longest for a slot, or nil.
 func (l *waitQueue) nextInTurnLocked(now time.Time) (next *memberView) {
 	for _, w := range l.views {
 		if (next == nil || w.queue.rank < next.queue.rank) && w.queue.demandLocked(w, now) > 0 {
@@ -259,7 +262,7 @@ func (l *waitQueue) nextInTurnLocked(now time.Time) (next *memberView) {
 	return next
 }
 
-// dissolveLocked ends a line that has no ticket out. Each of its queues decides anew where to stand.
+// dissolveLocked discards l, which has no outstanding ticket, and reschedules each of its Queues.
 func (s *Sender) dissolveLocked(l *waitQueue, now time.Time) {
 	views := l.views
 	s.forgetLocked(l)
@@ -278,7 +281,7 @@ func (s *Sender) forgetLocked(l *waitQueue) {
 	l.views = nil
 }
 
-// passQuotaOnLocked gives the free tickets of a member to the queues that wait for one.
+// passQuotaOnLocked reschedules the Queues that are waiting to send a ticket to member, as far as its quota allows.
 func (s *Sender) passQuotaOnLocked(member string, now time.Time) {
 	at := s.quotas[member]
 	for len(at.waiting) > 0 && at.used < s.cfg.Tickets {
@@ -292,8 +295,9 @@ func (s *Sender) passQuotaOnLocked(member string, now time.Time) {
 	}
 }
 
-// reviewSharingLocked takes w out of a shared line when it must rest, or should ask the member again. A topic can get
-// slots of its own at any time, as when a listener starts. The longer its jobs wait, the less often it asks.
+// reviewSharingLocked stops w from sharing a ticket if w is in backoff or the sharing is due for a recheck. Rechecks
+// are needed because a topic can get separate slots at any time, for example when a listener starts. They become less
+// frequent the longer the jobs wait.
 func (q *Queue) reviewSharingLocked(w *memberView, now time.Time) {
 	if w.waitQueue == nil || len(w.waitQueue.views) == 1 {
 		return
@@ -308,12 +312,12 @@ func (q *Queue) reviewSharingLocked(w *memberView, now time.Time) {
 	}
 }
 
-// leaveWaitListLocked takes w out of its line, if it stands in one. The last to leave releases the ticket. That view stays
-// until the answer comes, so that it sends no further ticket meanwhile.
+// leaveWaitListLocked removes w from its waitQueue, if it has one. The last view to leave releases the ticket, but
+// stays in the waitQueue until the reply arrives, so that it does not send another ticket before then.
 func (s *Sender) leaveWaitListLocked(w *memberView) {
 	switch l := w.waitQueue; {
 	case l == nil:
-		// The queue does not wait at this member.
+		// The Queue is not waiting for this member.
 	case len(l.views) > 1:
 		// Other queues still need the ticket.
 		l.views = slices.DeleteFunc(l.views, func(other *memberView) bool { return other == w })
@@ -324,8 +328,8 @@ func (s *Sender) leaveWaitListLocked(w *memberView) {
 	}
 }
 
-// releaseLocked takes a ticket, if there is one, out of w's line and frees n of its slots.
-// If the request is lost, the slots lapse after reservationTimeout.
+// releaseLocked withdraws ticket t, if there is one, from the waiting list of w and frees n of its slots. If the
+// request is lost, the slots lapse after reservationTimeout.
 func (s *Sender) releaseLocked(w *memberView, t ticket, n int) {
 	if t.number == 0 {
 		return

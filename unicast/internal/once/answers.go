@@ -8,38 +8,41 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Bounds of the answers that a receiver keeps. The oldest are evicted first, and a further copy of
-// their message is answered as forgotten. Success without a reply takes only a bit of the window.
+// These limits apply to the answers that a receiver caches for retries. The oldest answers are evicted first, after
+// which a duplicate of their message gets StatusForgotten. A success without a reply needs no cache entry, only a bit
+// in the window.
 const (
-	smallAnswer        = 256       // bytes of text and body; large answers never evict small ones
-	smallKept          = 256 << 10 // bytes for each sender
-	largeKept          = 8 << 20   // bytes for each sender
-	largeAnswers       = 4096      // for each sender
-	softLimit          = 64 << 20  // bytes for all senders; while they have more,
-	keptAboveSoftLimit = 64 << 10  // each keeps this many bytes of each size
+	smallAnswer        = 256       // size limit for text plus body; large answers never evict small ones
+	smallKept          = 256 << 10 // bytes of small answers per sender
+	largeKept          = 8 << 20   // bytes of large answers per sender
+	largeAnswers       = 4096      // number of large answers per sender
+	softLimit          = 64 << 20  // soft limit in bytes for all senders together
+	keptAboveSoftLimit = 64 << 10  // bytes of each size class per sender while the total exceeds softLimit
 
-	// Thousands of senders exceed softLimit even so. While they have more than hardLimit, each keeps less still.
+	// Thousands of senders can still exceed softLimit. While the total exceeds hardLimit, each sender's limit drops
+	// further.
 	hardLimit          = 3 * softLimit
 	keptAboveHardLimit = 2 << 10
 
 	blockSize  = 16 << 10
-	blockBytes = 64 // counted for a block beside its contents
+	blockBytes = 64 // overhead counted for each block
 )
 
-// Answer is the result of a message: what its sender was told, or would have been.
+// An Answer is the result of handling a message, as it is reported to the sender.
 type Answer struct {
 	Status codec.Status
 	Text   string
-	Body   []byte // of a Request
+	Body   []byte // the reply to a Request
 }
 
-// answers are the latest ones of one sender. Its window guards them.
+// answers caches the most recent answers for one sender. The lock of the sender's window guards it.
 type answers struct {
 	small, large answerLog
-	totalBytes   *atomic.Int64 // the bytes of all senders; nil: this sender was evicted
+	totalBytes   *atomic.Int64 // total bytes cached for all senders; nil if this sender was evicted
 }
 
-// answerLog holds records in blocks, oldest first. The garbage collector has little to scan in them.
+// An answerLog stores encoded records in blocks, oldest first, which leaves the garbage collector few pointers to
+// scan.
 type answerLog struct {
 	blocks       []block
 	bytes, count int
@@ -48,15 +51,17 @@ type answerLog struct {
 type block struct {
 	records []byte
 	count   int
-	body    []byte // of its only record, if that was not copied
+	body    []byte // the body of the block's only record, if it was retained instead of copied
 }
 
 func (b *block) size() int { return blockBytes + cap(b.records) + cap(b.body) }
 
-// A record is number (8), status (1), 1 if there is a body (1), the lengths of text (2) and copied body (4), text, body.
+// A record consists of these fields, with their sizes in bytes: sequence number (8), status (1), a flag that is 1 if
+// there is a body (1), text length (2), copied body length (4), text, and body.
 const recordHeader = 16
 
-// add keeps an answer. It copies the body, unless that is large and not lent.
+// add caches an answer. It retains a large body without copying it, unless lent indicates that its memory is
+// borrowed.
 func (r *answers) add(seq uint64, a *Answer, lent bool) {
 	log, limit := &r.small, smallKept
 	if len(a.Text)+len(a.Body) > smallAnswer {
@@ -70,7 +75,7 @@ func (r *answers) add(seq uint64, a *Answer, lent bool) {
 	if b == nil || kept != nil || b.body != nil || size > cap(b.records)-len(b.records) {
 		b = r.extend(log, limit, size, kept)
 		if b == nil {
-			// A copy of this message will be answered as forgotten.
+			// The answer cannot be cached, so a duplicate will get StatusForgotten.
 			return
 		}
 	}
@@ -95,8 +100,8 @@ func (l *answerLog) last() *block {
 	return &l.blocks[len(l.blocks)-1]
 }
 
-// extend adds a block for a record of that size, in the memory of an evicted one if that suits.
-// It returns nil if the record cannot be kept.
+// extend adds a block for a record of the given size, evicting old blocks and reusing their memory if possible. It
+// returns nil if the record cannot be cached.
 func (r *answers) extend(l *answerLog, limit, size int, body []byte) *block {
 	if r.totalBytes == nil {
 		// The sender was evicted while the handler ran.
@@ -109,10 +114,10 @@ func (r *answers) extend(l *answerLog, limit, size int, body []byte) *block {
 	}
 	defer func(before int) { r.totalBytes.Add(int64(l.bytes - before)) }(l.bytes)
 	if last := l.last(); last != nil && body == nil && size <= blockSize/8 {
-		size = max(size, min(2*len(last.records), blockSize, limit/2)) // a sender of few calls costs little
+		size = max(size, min(2*len(last.records), blockSize, limit/2)) // grow gradually, so that a sender with few calls uses little memory
 	}
 	b, need := block{body: body}, blockBytes+size+cap(body)
-	if need <= limit { // else the others stay, as far as they may
+	if need <= limit { // do not evict other answers for one that cannot fit
 		limit -= need
 	} else {
 		need = 0
@@ -132,13 +137,13 @@ func (r *answers) extend(l *answerLog, limit, size int, body []byte) *block {
 	if b.records == nil {
 		b.records = make([]byte, 0, size)
 	} else if size == blockSize {
-		clear(b.records[:size]) // fetches it into the cache at once, not record by record under the lock
+		clear(b.records[:size]) // loads the block into the CPU cache in one pass, instead of record by record under the lock
 	}
 	l.blocks, l.bytes = append(l.blocks, b), l.bytes+need
 	return l.last()
 }
 
-// get returns the answer to a message.
+// get returns the cached answer for the message with sequence number seq.
 func (r *answers) get(seq uint64) (Answer, bool) {
 	if a, ok := r.small.get(seq); ok {
 		return a, true
@@ -164,7 +169,7 @@ func (l *answerLog) get(seq uint64) (Answer, bool) {
 	return Answer{}, false
 }
 
-// forget drops all answers, and keeps none from now on.
+// forget drops all answers, and disables further caching.
 func (r *answers) forget() {
 	if r.totalBytes != nil {
 		r.totalBytes.Add(-int64(r.small.bytes + r.large.bytes))

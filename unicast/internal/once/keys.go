@@ -11,31 +11,31 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 
-// Bounds of the keys that are remembered, with their answers.
+// These limits apply to the remembered idempotency keys and their answers.
 const (
 	keptKeyBytes = 32 << 20
-	keyBytes     = 4 << 10 // counted for each beside its answer
+	keyBytes     = 4 << 10 // overhead counted for each key, in addition to its answer
 )
 
-// Keys knows the messages that came with an idempotency key, by sender's name and key.
+// Keys deduplicates the messages that have an idempotency key. Keys are scoped to the sender's name.
 type Keys struct {
 	mu    sync.Mutex
 	known map[senderKey]*Keyed
-	bytes int // of all that are known
+	bytes int // total size of the records in known
 
-	running map[senderKey]*Keyed // never evicted; Config.InFlight bounds them for each connection
-	byBound map[senderKey]*Keyed // the known and the running ones
+	running map[senderKey]*Keyed // never evicted; Config.InFlight limits their number per connection
+	byBound map[senderKey]*Keyed // the records in known and running, by their bound key
 }
 
 type senderKey struct{ from, key string }
 
-// Content is what all messages with one key must have in common. Headers and deadlines are not
-// part of it, since a retry has its own trace context and time.
+// Content holds the properties that must be equal in all messages with the same key. It excludes headers and
+// deadlines, because a retry has a different trace context and timeout.
 type Content struct {
 	Kind     codec.Kind
-	Accepted bool // its answer means "queued", not "handled"
+	Accepted bool // the answer means "queued", not "handled"
 	Topic    string
-	Size     int // of the body
+	Size     int // body size in bytes
 	hash     [sha256.Size]byte
 }
 
@@ -44,31 +44,31 @@ func ContentOf(env *codec.Envelope) Content {
 	return Content{env.Kind, env.Extras.Accept, env.Topic, len(env.Body), sha256.Sum256(env.Body)}
 }
 
-// Keyed is the first message with its key, and what became of it.
+// Keyed is the record of the first message with a given key, and of its result.
 type Keyed struct {
 	senderKey
-	bound   senderKey // the key that a repeat has if its caller has got scopes; see protocol.BindKey
+	bound   senderKey // the form of the key that a duplicate has if its caller has since been restricted by scopes; see protocol.BindKey
 	Content Content
 
-	Done   chan struct{} // closed when answer is set
+	Done   chan struct{} // closed when Answer is set
 	Answer Answer
-	bytes  int       // the mutex of keys guards it and used
-	used   time.Time // when it was asked for or answered last
+	bytes  int       // guarded by Keys.mu, as is used
+	used   time.Time // when the record was last looked up or answered
 }
 
-// Begin returns the record of the first message with a key, which may still be running.
-// mine says that the caller's message, with content c, is the first; Finish must then follow.
+// Begin returns the record of the first message with the given key, which may still be running. If mine is true, the
+// caller's message, with content c, is the first, and the caller must call Finish.
 func (x *Keys) Begin(from, key string, c Content) (one *Keyed, mine bool) {
 	return x.BeginIf(from, key, c, func() bool { return true })
 }
 
-// BeginIf is Begin, but records a new key only if admit returns true. It calls admit under the lock of x, so no
-// repeat waits for a message that is not admitted.
+// BeginIf is like Begin, but records a new key only if admit returns true. It calls admit with x.mu held, so that no
+// duplicate can wait for a message that is not admitted.
 func (x *Keys) BeginIf(from, key string, c Content, admit func() bool) (one *Keyed, mine bool) {
 	k, bound := senderKey{from, key}, senderKey{from, protocol.BindKey(c.Kind.String(), c.Topic, key)}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	// The bound key comes first, since a message on another topic may have the plain one.
+	// Look up the bound key first, because a message on another topic may use the plain key.
 	if first := cmp.Or(x.running[bound], x.known[bound], x.running[k], x.known[k], x.byBound[k]); first != nil {
 		first.used = time.Now()
 		return first, false
@@ -84,7 +84,7 @@ func (x *Keys) BeginIf(from, key string, c Content, admit func() bool) (one *Key
 	return one, true
 }
 
-// Finish remembers the answer. A message that was not handled does not count.
+// Finish records the answer for one. If the message was rejected, its key is forgotten.
 func (x *Keys) Finish(one *Keyed, a Answer) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -101,8 +101,8 @@ func (x *Keys) Finish(one *Keyed, a Answer) {
 	}
 }
 
-// keepLocked stores the record of a finished message. At the limit it evicts an eighth of the records at once,
-// because choosing them takes a sort.
+// keepLocked stores the record of a finished message. When the limit is exceeded, it evicts down to seven eighths of
+// it in one batch, because selecting the records requires a sort.
 func (x *Keys) keepLocked(one *Keyed) {
 	if x.known == nil {
 		x.known = make(map[senderKey]*Keyed)

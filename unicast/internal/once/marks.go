@@ -1,18 +1,18 @@
 package once
 
-// marks holds two bits for each number of a window, as a ring of words. It allocates a page of words when a number in
-// that page first arrives, so a sender of few messages costs little.
+// marks is a ring bitmap with two bits for each sequence number in a window. Each page is allocated when its first
+// number arrives, so a sender with few messages uses little memory.
 type marks [(windowWords + pageWords - 1) / pageWords]*[pageWords]markWord
 
 const pageWords = 16
 
-// markWord covers 64 numbers. Number n has bit n%64.
+// A markWord covers 64 sequence numbers. Number n uses bit n%64.
 type markWord struct {
 	seen uint64
-	ok   uint64 // handled without error or reply
+	ok   uint64 // handled successfully, with no reply
 }
 
-// wordOf returns the word with the bits of seq.
+// wordOf returns the word that holds the bits for seq.
 func (m *marks) wordOf(seq uint64) *markWord {
 	position := seq / 64 % windowWords
 	page := &m[position/pageWords]
@@ -22,7 +22,7 @@ func (m *marks) wordOf(seq uint64) *markWord {
 	return &(*page)[position%pageWords]
 }
 
-// reset clears the word for the numbers from 64*word on.
+// reset clears the bits for the 64 numbers that start at 64*word.
 func (m *marks) reset(word uint64) {
 	position := word % windowWords
 	if page := m[position/pageWords]; page != nil {
