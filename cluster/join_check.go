@@ -60,7 +60,7 @@ func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort, dialsBa
 	n := j.node
 	isTunnel := func() bool {
 		v, err := n.reachability.askWhereSeen(ctx, seed)
-		return err == nil && v.copied
+		return err == nil && v.translated
 	}
 	mayBeLeaf := n.reachability.whyNoLeaf() == nil
 	if mayBeLeaf && !n.settings.Observer {

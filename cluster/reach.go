@@ -185,7 +185,7 @@ func (re *reachability) checkAtMember(ctx context.Context) error {
 			}
 			return re.ask(ctx, p.Record)
 		}
-		attempts = append(attempts, dialrace.Attempt[*proberReport]{Run: ask, FallbackDelay: 2 * re.dialBackPatience()})
+		attempts = append(attempts, dialrace.Attempt[*proberReport]{Run: ask, FallbackDelay: 2 * re.dialBackTimeout()})
 	}
 	report, winner, _ := dialrace.First(ctx, attempts)
 	if winner < 0 {

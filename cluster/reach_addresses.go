@@ -178,13 +178,13 @@ func (re *reachability) searchMapping(ctx context.Context, addr netip.AddrPort, 
 	if !re.isPlausible(addr, seen) || re.isClaimed(seen) {
 		return mapping{}
 	}
-	patience := quickDialBack
+	timeout := quickDialBack
 	if re.whyNoLeaf() == nil && re.needsCheck() {
 		// A join or a move is waiting, so use a short timeout. A false negative only makes the node a leaf, which
 		// checks again soon.
-		patience = hastyDialBack
+		timeout = shortDialBack
 	}
-	v, err := re.checkDialBack(ctx, addr, re.withPort(seen), patience)
+	v, err := re.checkDialBack(ctx, addr, re.withPort(seen), timeout)
 	if err != nil || v.Cause != nil || v.Member == re.node.name {
 		return mapping{}
 	}

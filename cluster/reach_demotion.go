@@ -17,8 +17,8 @@ import (
 // Packets say nothing here, since a firewall lets in those that look like answers. So a member at which no stream has
 // arrived asks for a dial back. These times are in intervals of state exchanges.
 const (
-	quietExchanges = 10 // without a stream, before it asks
-	doubtExchanges = 4  // between a failed dial back and askProbers, so that a passing fault makes no leaf
+	quietExchanges   = 10 // without a stream, before it asks
+	confirmExchanges = 4  // between a failed dial back and askProbers, so that a passing fault makes no leaf
 )
 
 // demotionChecks is how many dial backs must fail before a member becomes a leaf, which sends its own leaves away.
@@ -38,18 +38,18 @@ func (re *reachability) watchInbound() {
 	n := re.node
 	interval := n.settings.profile.memberlist.PushPullInterval
 	quiet := quietExchanges * interval
-	pauses := await.Backoff{Min: quiet, Max: max(quiet, recheckMax)}
+	backoff := await.Backoff{Min: quiet, Max: max(quiet, recheckMax)}
 	for {
 		before := n.transport.Admitted.Load()
-		if !await.Sleep(n.ctx, n.timing.scaled(pauses.Next())) {
+		if !await.Sleep(n.ctx, n.timing.scaled(backoff.Next())) {
 			return
 		}
 		if n.transport.Admitted.Load() != before || n.isLeaf() || !re.missesDialBack() {
 			// A stream has arrived, a leaf expects none, or the cluster is merely quiet.
-			pauses.Reset()
+			backoff.Reset()
 			continue
 		}
-		if !await.Sleep(n.ctx, doubtExchanges*interval) {
+		if !await.Sleep(n.ctx, confirmExchanges*interval) {
 			return
 		}
 		if err := re.checkInbound(before); err != nil && !n.stopping() {
@@ -82,17 +82,17 @@ func (re *reachability) checkInbound(admitted uint64) error {
 // watchOutside has the farthest members dial back: soon if none so far away has done so yet, and then now and again.
 func (re *reachability) watchOutside() {
 	n := re.node
-	pauses := await.Backoff{Min: recheckMin, Max: recheckMax}
+	backoff := await.Backoff{Min: recheckMin, Max: recheckMax}
 	var retry time.Time // of an open question
 	var asked []prober
 	checked := time.Now()
-	var news <-chan struct{} // nil while a question is open
-	for re.awaitPoll(news, checked) {
-		news = n.view.nextVersion()
+	var changed <-chan struct{} // nil while a question is open
+	for re.awaitPoll(changed, checked) {
+		changed = n.view.nextVersion()
 		n.mu.RLock()
-		standing, proven, mapped := re.state, re.proven, re.own.mapped
+		state, proven, mapped := re.state, re.proven, re.own.mapped
 		n.mu.RUnlock()
-		if standing.isLeaf() {
+		if state.isLeaf() {
 			// awaitDialable makes the checks of a leaf.
 			asked = nil
 			continue
@@ -104,23 +104,23 @@ func (re *reachability) watchOutside() {
 			continue
 		}
 		isUnconfirmed := slices.ContainsFunc(all, mapped.needs)
-		isOpen := isUnconfirmed || far[0].scope > proven
-		if !isOpen || mayDiffer(asked, far) {
+		isUnverified := isUnconfirmed || far[0].scope > proven
+		if !isUnverified || probersChanged(asked, far) {
 			// The pauses so far belong to a question that is settled, or to other probers.
-			pauses.Reset()
+			backoff.Reset()
 			retry = time.Time{}
 		}
 		asked = far
 		hasNearer := len(far) < len(all)
-		if isOpen {
-			news = nil
+		if isUnverified {
+			changed = nil
 		}
 		var err error
 		switch mayRetry := time.Now().After(retry); {
 		case mayRetry && isUnconfirmed:
 			// The mapped address rests on one prober, and a second one is listed now.
 			err = re.reviewMapping(mapped)
-		case mayRetry && isOpen,
+		case mayRetry && isUnverified,
 			far[0].scope == mapped.scope && time.Since(checked) > mappingRecheck,
 			hasNearer && time.Since(checked) > outsideRecheck:
 			// Either no member so far away has dialed this node yet, or a routine check is due.
@@ -130,9 +130,9 @@ func (re *reachability) watchOutside() {
 			// No check is due.
 			continue
 		}
-		news = nil // the result may open one
+		changed = nil // the result may open one
 		if time.Now().After(retry) {
-			retry = time.Now().Add(pauses.Next())
+			retry = time.Now().Add(backoff.Next())
 		}
 		if err != nil && !n.stopping() {
 			n.quiet.Warn("members in other networks cannot reach this node; retrying", "err", err)
@@ -140,8 +140,8 @@ func (re *reachability) watchOutside() {
 	}
 }
 
-// mayDiffer reports whether the farthest probers have changed so much that a question is worth asking again at once.
-func mayDiffer(before, now []prober) bool {
+// probersChanged reports whether the farthest probers have changed so much that a question is worth asking again at once.
+func probersChanged(before, now []prober) bool {
 	if len(before) == 0 || before[0].scope != now[0].scope {
 		return true
 	}
@@ -152,16 +152,16 @@ func mayDiffer(before, now []prober) bool {
 // wait at once: its packets get lost until this node has signed its mapped address.
 //
 // With news it first waits for that, or for the next routine check.
-func (re *reachability) awaitPoll(news <-chan struct{}, checked time.Time) bool {
+func (re *reachability) awaitPoll(changed <-chan struct{}, checked time.Time) bool {
 	n := re.node
 	if members := n.view.gossiping(); members > 1 {
 		var routine <-chan time.Time
 		if !n.isLeaf() {
 			routine = time.After(mappingRecheck - time.Since(checked)%mappingRecheck)
 		}
-		if news != nil {
+		if changed != nil {
 			select {
-			case <-news:
+			case <-changed:
 			case <-routine:
 			case <-n.ctx.Done():
 			}

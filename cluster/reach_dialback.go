@@ -29,10 +29,10 @@ import (
 
 // The time that a dial back gets, beside three round trips. TCP repeats a lost SYN after one second and after three.
 const (
-	hastyDialBack   = 250 * time.Millisecond  // at the address of a router, which most joins try in vain
-	quickDialBack   = 1500 * time.Millisecond // a mistake only makes a leaf for a moment
-	patientDialBack = 3500 * time.Millisecond // a mistake fails the join
-	maxDialBack     = 20 * time.Second
+	shortDialBack = 250 * time.Millisecond  // at the address of a router, which most joins try in vain
+	quickDialBack = 1500 * time.Millisecond // a mistake only makes a leaf for a moment
+	longDialBack  = 3500 * time.Millisecond // a mistake fails the join
+	maxDialBack   = 20 * time.Second
 )
 
 // dialBackRate limits the dials to one host, which a node could have named to trouble it.
@@ -95,8 +95,8 @@ func (re *reachability) advertisesLoopbackTo(addr netip.AddrPort) bool {
 // checkResult is the result of one check. Its Cause is nil if the dial back has arrived, or if none was asked for.
 type checkResult struct {
 	DialBackError
-	outcome byte // as the member reports it
-	copied  bool // the member sees another address or port than the connection has on this host
+	outcome    byte // as the member reports it
+	translated bool // the member sees another address or port than the connection has on this host
 }
 
 // askWhereSeen asks the node at member for no dial.
@@ -105,8 +105,8 @@ func (re *reachability) askWhereSeen(ctx context.Context, member netip.AddrPort)
 }
 
 // checkDialBack has the node at member dial own.
-func (re *reachability) checkDialBack(ctx context.Context, member, own netip.AddrPort, patience time.Duration) (*checkResult, error) {
-	return re.sendCheck(ctx, member, wire.Check{Addr: own, Timeout: patience})
+func (re *reachability) checkDialBack(ctx context.Context, member, own netip.AddrPort, timeout time.Duration) (*checkResult, error) {
+	return re.sendCheck(ctx, member, wire.Check{Addr: own, Timeout: timeout})
 }
 
 // sendCheck adds a token and the round trips to check, and has the node at member execute it.
@@ -147,7 +147,7 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 	v.Member = checked.Member
 	v.SeenAs = checked.SeenAs.Addr()
 	v.outcome = checked.Outcome
-	v.copied = checked.SeenAs != dial.AddrOf(conn.LocalAddr())
+	v.translated = checked.SeenAs != dial.AddrOf(conn.LocalAddr())
 	switch {
 	case !check.Addr.IsValid():
 		// No dial was asked for.
@@ -372,10 +372,10 @@ func (re *reachability) examine(ctx context.Context, addr netip.AddrPort) (*prob
 	}
 }
 
-// dialBackPatience returns the time that a prober gets to reach this node.
-func (re *reachability) dialBackPatience() time.Duration {
+// dialBackTimeout returns the time that a prober gets to reach this node.
+func (re *reachability) dialBackTimeout() time.Duration {
 	if re.whyNoLeaf() != nil {
-		return patientDialBack
+		return longDialBack
 	}
 	return quickDialBack
 }
@@ -383,11 +383,11 @@ func (re *reachability) dialBackPatience() time.Duration {
 func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPort, own addresses) (*proberReport, error) {
 	report := &proberReport{at: addr, scope: re.scopeOf(addr.Addr(), own.local)}
 	local := re.withPort(own.local)
-	patience := re.dialBackPatience()
+	timeout := re.dialBackTimeout()
 	var err error
 	if own.mapped.ip.IsValid() && own.mapped.scope == report.scope {
 		// The prober can judge the mapped address, so that is tried first.
-		report.checkResult, err = re.checkDialBack(ctx, addr, re.withPort(own.mapped.ip), patience)
+		report.checkResult, err = re.checkDialBack(ctx, addr, re.withPort(own.mapped.ip), timeout)
 		if err != nil {
 			return nil, err
 		}
@@ -400,10 +400,10 @@ func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPor
 	}
 
 	if re.mayMap() && report.scope >= scopeOtherFamily && !seeds.IsPublic(own.local) {
-		report.checkResult, report.mapped, err = re.checkBesideSearch(ctx, addr, local, patience)
+		report.checkResult, report.mapped, err = re.checkAndSearch(ctx, addr, local, timeout)
 		return report, cmp.Or(err, context.Cause(ctx))
 	}
-	report.checkResult, err = re.checkDialBack(ctx, addr, local, patience)
+	report.checkResult, err = re.checkDialBack(ctx, addr, local, timeout)
 	if err == nil && report.Cause != nil && re.mayMap() {
 		// The local address has failed, but a router may forward the one that the prober sees.
 		report.mapped = re.searchMapping(ctx, addr, report.SeenAs)
@@ -411,9 +411,9 @@ func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPor
 	return report, cmp.Or(err, context.Cause(ctx))
 }
 
-// checkBesideSearch runs checkDialBack and searchMapping at once, since the internet answers a dial to a private
+// checkAndSearch runs checkDialBack and searchMapping at once, since the internet answers a dial to a private
 // address with silence. So a laptop waits only once, and a cloud machine not at all.
-func (re *reachability) checkBesideSearch(ctx context.Context, addr, local netip.AddrPort, patience time.Duration) (*checkResult, mapping, error) {
+func (re *reachability) checkAndSearch(ctx context.Context, addr, local netip.AddrPort, timeout time.Duration) (*checkResult, mapping, error) {
 	checking, stop := context.WithCancel(ctx)
 	defer stop()
 	var m mapping
@@ -424,7 +424,7 @@ func (re *reachability) checkBesideSearch(ctx context.Context, addr, local netip
 			stop()
 		}
 	})
-	result, err := re.checkDialBack(checking, addr, local, patience)
+	result, err := re.checkDialBack(checking, addr, local, timeout)
 	search.Wait()
 	if err != nil && m.ip.IsValid() {
 		return &checkResult{DialBackError: DialBackError{Addr: local, SeenAs: m.ip, Cause: errNotTried}}, m, nil

@@ -111,8 +111,8 @@ func (re *reachability) moveTo(ip netip.Addr) bool {
 		if err := re.signLocked(addresses{local: ip}, n.selfLocked().Leaf); err != nil {
 			return err
 		}
-		n.dialer.closeConns(func(way conns.Route) bool {
-			return !way.LeavesSite() && (way.Local == lost.local || way.Local == lost.other)
+		n.dialer.closeConns(func(route conns.Route) bool {
+			return !route.LeavesSite() && (route.Local == lost.local || route.Local == lost.other)
 		})
 		re.proven = scopeHost
 		n.joiner.stopResponders()
@@ -148,12 +148,12 @@ func (re *reachability) startCheckAfterMove() (stop func()) {
 	ctx, stop := context.WithCancel(n.ctx)
 	n.spawn(func() { re.repeatMove(ctx) })
 	n.spawn(func() {
-		pauses := await.Backoff{Min: time.Second, Max: recheckMax}
+		backoff := await.Backoff{Min: time.Second, Max: recheckMax}
 		for !re.isReachable() && !n.settings.Observer {
 			if err := re.checkAtMember(ctx); err != nil && ctx.Err() == nil {
 				n.log.Warn("this node receives no inbound traffic at its new address; retrying", "err", err)
 			}
-			if !pauses.Sleep(ctx) {
+			if !backoff.Sleep(ctx) {
 				return
 			}
 		}

@@ -24,8 +24,8 @@ const homelessTime = 15 * time.Second
 // awaitDialable makes a member of this leaf when it can be dialed.
 func (re *reachability) awaitDialable() {
 	n := re.node
-	pauses := await.Backoff{Min: recheckMin, Max: recheckMax}
-	recheck := time.After(pauses.Next())
+	backoff := await.Backoff{Min: recheckMin, Max: recheckMax}
+	recheck := time.After(backoff.Next())
 	var homeless time.Time // since when seekers have found it so
 	var lists uint64       // the version of the member list at that time
 	for {
@@ -34,11 +34,11 @@ func (re *reachability) awaitDialable() {
 			if report := re.findDialable(); report != nil && re.becomeMember(report) {
 				return
 			}
-			recheck = time.After(pauses.Next())
+			recheck = time.After(backoff.Next())
 		case <-re.moved.Next():
 			// The new address may be one that can be dialed.
-			pauses.Reset()
-			recheck = time.After(pauses.Next())
+			backoff.Reset()
+			recheck = time.After(backoff.Next())
 		case from := <-re.sought:
 			if len(n.Reach().Homes) > 0 {
 				// The refusal has named members, at which that node can join.
@@ -48,7 +48,7 @@ func (re *reachability) awaitDialable() {
 				homeless = time.Now()
 				lists = now
 			}
-			if (re.isStranded() || time.Since(homeless) >= homelessTime && re.mayStandIn(from)) && re.becomeMember(nil) {
+			if (re.isStranded() || time.Since(homeless) >= homelessTime && re.mayTakeOver(from)) && re.becomeMember(nil) {
 				return
 			}
 		case <-n.ctx.Done():
@@ -69,13 +69,13 @@ func (re *reachability) isStranded() bool {
 	return !hasSeed && len(n.homeCandidates()) == 0
 }
 
-// mayStandIn reports whether the dial of a node at from is reason enough to replace homes that have failed: this leaf
+// mayTakeOver reports whether the dial of a node at from is reason enough to replace homes that have failed: this leaf
 // was a member before, or the dial has come from the internet.
-func (re *reachability) mayStandIn(from netip.Addr) bool {
+func (re *reachability) mayTakeOver(from netip.Addr) bool {
 	re.node.mu.RLock()
-	standing, local := re.state, re.own.local
+	state, local := re.state, re.own.local
 	re.node.mu.RUnlock()
-	return standing == demoted || seeds.IsPublic(from) && re.scopeOf(from, local) > scopeLink
+	return state == demoted || seeds.IsPublic(from) && re.scopeOf(from, local) > scopeLink
 }
 
 // findDialable returns a report if all homes can dial this leaf, and also the member that could not. A home may be
@@ -84,7 +84,7 @@ func (re *reachability) findDialable() *proberReport {
 	n := re.node
 	n.mu.RLock()
 	homes := n.homes.allLocked()
-	judge := n.table.Current(re.failedProber)
+	failedProber := n.table.Current(re.failedProber)
 	n.mu.RUnlock()
 	var asked []netip.AddrPort
 	for _, hc := range homes {
@@ -93,9 +93,9 @@ func (re *reachability) findDialable() *proberReport {
 		}
 		asked = append(asked, hc.addr)
 	}
-	if len(asked) > 0 && judge.Alive() && !judge.Leaf && !slices.ContainsFunc(homes, func(hc *homeConn) bool { return hc.name == judge.Name }) {
+	if len(asked) > 0 && failedProber.Alive() && !failedProber.Leaf && !slices.ContainsFunc(homes, func(hc *homeConn) bool { return hc.name == failedProber.Name }) {
 		// The member whose failed dial made a leaf of this node is no home, and must agree too.
-		asked = append(asked, n.dialer.AwaitAddr(n.ctx, judge))
+		asked = append(asked, n.dialer.AwaitAddr(n.ctx, failedProber))
 	}
 	var best *proberReport
 	for _, addr := range asked {

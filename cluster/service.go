@@ -125,9 +125,9 @@ func (p *publisher) offerLocked(service, endpoint string) error {
 		// Without an error, the service is offered there already.
 		return err
 	}
-	hasRoom := p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadataLocked(service, endpoint)
+	fits := p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadataLocked(service, endpoint)
 	// An earlier release would reject this node for any other endpoint in its metadata.
-	if hasRoom && (Endpoint{URL: endpoint}).IsSP() {
+	if fits && (Endpoint{URL: endpoint}).IsSP() {
 		if err := p.setLocked(func(md *codec.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {
 			return err
 		}

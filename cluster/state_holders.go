@@ -21,14 +21,14 @@ func holdersOf(state string) wire.Selector { return wire.Selector{Kind: wire.Sel
 
 // needHolders tracks the leaves that share a state, unless a member writes it or has been down for less than patience.
 // It reports whether this node knows all the holders that it needs.
-func (s *sharing) needHolders(state string, patience time.Duration) (known bool) {
+func (s *sharing) needHolders(state string, timeout time.Duration) (known bool) {
 	n := s.node
 	holders := holdersOf(state)
 	if !n.settings.LeavesOnDemand || share.IsReserved(state) || !n.isLeaf() && !n.settings.Observer {
 		return true
 	}
 	hasWriter := slices.ContainsFunc(n.gossipers(), func(r *roster.Record) bool {
-		isAvailable := r.Alive() || time.Since(r.Since) < patience
+		isAvailable := r.Alive() || time.Since(r.Since) < timeout
 		return isAvailable && r.Matches(holders) && !s.isFalseMatch(state, r) && s.peerOf(r, state).Writes
 	})
 	n.mu.RLock()
