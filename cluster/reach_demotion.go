@@ -10,30 +10,31 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A member can be undialable and not notice: a firewall goes up, its router gets another address, or it has met only
-// neighbours so far. Its own exchanges refute every suspicion, so it would stay listed as alive and receive nothing.
-// This file has the two reasons for doubt, and the dial backs of probers that follow both.
+// A member can become unreachable without noticing, for example because a firewall was added, its router's address
+// changed, or it has only met neighbors so far. Its outbound exchanges refute every suspicion, so it would stay
+// listed as alive while receiving nothing. This file detects that with dial-backs, which are triggered by a lack of
+// inbound streams (watchInbound) or by distant members that have not reached the node (watchOutside).
 
-// Packets say nothing here, since a firewall lets in those that look like answers. So a member at which no stream has
-// arrived asks for a dial back. These times are in intervals of state exchanges.
+// A member that has received no inbound stream for a while requests a dial-back. UDP packets prove nothing, because
+// firewalls admit those that look like replies. These durations are in state exchange intervals.
 const (
-	quietExchanges   = 10 // without a stream, before it asks
-	confirmExchanges = 4  // between a failed dial back and askProbers, so that a passing fault makes no leaf
+	quietExchanges   = 10 // time without an inbound stream before the request
+	confirmExchanges = 4  // delay between a failed dial-back and askProbers, so that a transient fault does not demote the node
 )
 
-// demotionChecks is how many dial backs must fail before a member becomes a leaf, which sends its own leaves away.
+// demotionChecks is how many dial-backs must fail before a member becomes a leaf, which disconnects its own leaves.
 const demotionChecks = 3
 
 const (
-	proberPoll     = time.Second      // between looks at the member list, for each smallCluster of members
-	mappingRecheck = 30 * time.Second // between checks of a mapped address
-	outsideRecheck = 2 * time.Minute  // between checks of a member whose neighbours keep it from being quiet
+	proberPoll     = time.Second      // member list polling interval, per smallCluster members
+	mappingRecheck = 30 * time.Second // interval between checks of a mapped address
+	outsideRecheck = 2 * time.Minute  // interval between checks of a member that gets inbound streams from its neighbors
 )
 
-// errLeavesDepend is why a member that probers cannot dial stays one.
+// errLeavesDepend explains why a member that probers cannot dial remains a member.
 var errLeavesDepend = errors.New("the node remains a full member, because leaves depend on it and no second member has tried to dial it")
 
-// watchInbound has members dial back when no node has dialed this one for a while.
+// watchInbound requests dial-backs whenever no node has dialed this one for a while.
 func (re *reachability) watchInbound() {
 	n := re.node
 	interval := n.settings.profile.memberlist.PushPullInterval
@@ -45,7 +46,7 @@ func (re *reachability) watchInbound() {
 			return
 		}
 		if n.transport.Admitted.Load() != before || n.isLeaf() || !re.missesDialBack() {
-			// A stream has arrived, a leaf expects none, or the cluster is merely quiet.
+			// A stream has arrived, the node is a leaf, or the cluster is simply idle.
 			backoff.Reset()
 			continue
 		}
@@ -58,7 +59,8 @@ func (re *reachability) watchInbound() {
 	}
 }
 
-// missesDialBack asks one prober, if there is any, and reports whether its dial has failed to arrive.
+// missesDialBack asks one prober to dial back, and reports whether that failed. It returns false if there is no
+// prober.
 func (re *reachability) missesDialBack() bool {
 	probers := re.probers()
 	if len(probers) == 0 {
@@ -68,32 +70,34 @@ func (re *reachability) missesDialBack() bool {
 	return err != nil || !report.reached()
 }
 
-// checkInbound makes a leaf of this member if no dial back arrives, and the count of inbound streams stays at admitted.
+// checkInbound demotes this member to a leaf if no dial-back arrives and the count of inbound streams still equals
+// admitted.
 func (re *reachability) checkInbound(admitted uint64) error {
 	n := re.node
 	failed, err := re.askProbers(re.probers())
 	if failed == nil || n.transport.Admitted.Load() != admitted {
-		// The probers have no verdict, or a stream has arrived while they were asked.
+		// The result is inconclusive, or a stream arrived during the checks.
 		return err
 	}
 	return re.demote(failed)
 }
 
-// watchOutside has the farthest members dial back: soon if none so far away has done so yet, and then now and again.
+// watchOutside requests dial-backs from the most distant members. It does so promptly while reachability from their
+// scope is unverified, and periodically afterward.
 func (re *reachability) watchOutside() {
 	n := re.node
 	backoff := await.Backoff{Min: recheckMin, Max: recheckMax}
-	var retry time.Time // of an open question
+	var retry time.Time // earliest time to retry an unverified check
 	var asked []prober
 	checked := time.Now()
-	var changed <-chan struct{} // nil while a question is open
+	var changed <-chan struct{} // nil while something is unverified, which makes awaitPoll poll
 	for re.awaitPoll(changed, checked) {
 		changed = n.view.nextVersion()
 		n.mu.RLock()
 		state, proven, mapped := re.state, re.proven, re.own.mapped
 		n.mu.RUnlock()
 		if state.isLeaf() {
-			// awaitDialable makes the checks of a leaf.
+			// awaitDialable checks a leaf instead.
 			asked = nil
 			continue
 		}
@@ -106,7 +110,7 @@ func (re *reachability) watchOutside() {
 		isUnconfirmed := slices.ContainsFunc(all, mapped.needs)
 		isUnverified := isUnconfirmed || far[0].scope > proven
 		if !isUnverified || probersChanged(asked, far) {
-			// The pauses so far belong to a question that is settled, or to other probers.
+			// Reset the backoff, because verification is complete or the probers have changed.
 			backoff.Reset()
 			retry = time.Time{}
 		}
@@ -118,19 +122,19 @@ func (re *reachability) watchOutside() {
 		var err error
 		switch mayRetry := time.Now().After(retry); {
 		case mayRetry && isUnconfirmed:
-			// The mapped address rests on one prober, and a second one is listed now.
+			// Only one prober has confirmed the mapped address, and a second one is now available.
 			err = re.reviewMapping(mapped)
 		case mayRetry && isUnverified,
 			far[0].scope == mapped.scope && time.Since(checked) > mappingRecheck,
 			hasNearer && time.Since(checked) > outsideRecheck:
-			// Either no member so far away has dialed this node yet, or a routine check is due.
+			// No member in this scope has dialed this node yet, or a routine check is due.
 			err = re.checkOutside(far, hasNearer)
 			checked = time.Now()
 		default:
 			// No check is due.
 			continue
 		}
-		changed = nil // the result may open one
+		changed = nil // the result may require further checks
 		if time.Now().After(retry) {
 			retry = time.Now().Add(backoff.Next())
 		}
@@ -140,7 +144,7 @@ func (re *reachability) watchOutside() {
 	}
 }
 
-// probersChanged reports whether the farthest probers have changed so much that a question is worth asking again at once.
+// probersChanged reports whether the most distant probers have changed enough to justify an immediate recheck.
 func probersChanged(before, now []prober) bool {
 	if len(before) == 0 || before[0].scope != now[0].scope {
 		return true
@@ -148,10 +152,11 @@ func probersChanged(before, now []prober) bool {
 	return len(before) == 1 && (len(now) > 1 || before[0].Key != now[0].Key)
 }
 
-// awaitPoll returns when watchOutside should look again, or false when the node stops. The first other member ends the
-// wait at once: its packets get lost until this node has signed its mapped address.
+// awaitPoll waits until watchOutside should run again, and returns false if the node stops. It returns immediately
+// when the first other member appears, because that member's packets are lost until this node has signed its mapped
+// address.
 //
-// With news it first waits for that, or for the next routine check.
+// If changed is not nil, awaitPoll first waits for it or for the next routine check.
 func (re *reachability) awaitPoll(changed <-chan struct{}, checked time.Time) bool {
 	n := re.node
 	if members := n.view.gossiping(); members > 1 {
@@ -182,12 +187,12 @@ func (re *reachability) awaitPoll(changed <-chan struct{}, checked time.Time) bo
 	}
 }
 
-// checkOutside makes a leaf of this member if the probers find no way to it. In one flat network that is more
-// likely a passing fault of a link, and is left to watchInbound.
+// checkOutside demotes this member to a leaf if the distant probers have no route to it. In a single flat network,
+// such a failure is more likely a transient link fault, and is left to watchInbound.
 func (re *reachability) checkOutside(far []prober, hasNearer bool) error {
 	failed, err := re.askProbers(far)
 	if failed == nil || !failed.noDetour || !hasNearer && failed.SeenAs == failed.Addr.Addr() {
-		// A node that others may still reach through a relay stays a member.
+		// A node that may still be reachable through a relay stays a member.
 		return err
 	}
 	return re.demote(failed)
@@ -195,13 +200,13 @@ func (re *reachability) checkOutside(far []prober, hasNearer bool) error {
 
 // failure is the result of askProbers if no prober has reached this node.
 type failure struct {
-	*proberReport      // the last
-	probers       int  // different ones
-	noDetour      bool // one has tried through other members too
+	*proberReport      // the last report
+	probers       int  // number of distinct probers
+	noDetour      bool // a prober also failed to connect through other members
 }
 
-// askProbers asks probers until one reaches this node, and accepts its report.
-// It returns a failure only on the word of two probers, where there are two.
+// askProbers asks probers until one reaches this node, and accepts that report. It returns a failure only if two
+// different probers failed, provided that there are two.
 func (re *reachability) askProbers(probers []prober) (*failure, error) {
 	n := re.node
 	mapped := re.addresses().mapped
@@ -226,15 +231,15 @@ func (re *reachability) askProbers(probers []prober) (*failure, error) {
 	}
 	f := &failure{proberReport: last, probers: len(byName)}
 	if mapped.scope == f.scope && !re.isOutweighed(f) {
-		// The probers that can judge the mapped address no longer reach it.
+		// The probers in the mapped address's scope can no longer reach it.
 		if err := re.dropMapping(mapped.ip); err != nil {
 			return nil, err
 		}
 	}
-	// No direct dial arrives. The first prober that can tell decides whether one through a relay does.
+	// No direct dial arrived. Check whether a relayed one does, using the first conclusive result.
 	for _, report := range byName {
 		switch re.askForDetour(n.ctx, report.at) {
-		case wire.Connected: // as behind a load balancer or a bastion
+		case wire.Connected: // for example, behind a load balancer or a bastion
 			return nil, nil
 		case wire.NoIndirectRoute:
 			f.noDetour = true
@@ -244,7 +249,8 @@ func (re *reachability) askProbers(probers []prober) (*failure, error) {
 	return f, nil
 }
 
-// isOutweighed reports whether a single prober stands against leaves that have dialed this node from as far away.
+// isOutweighed reports whether a failure rests on a single prober, while leaves at least as distant have connected to
+// this node.
 func (re *reachability) isOutweighed(f *failure) bool {
 	local := f.Addr.Addr()
 	return f.probers < 2 && re.node.homeServer.anyComesFrom(func(source, own netip.Addr) bool {
@@ -253,5 +259,5 @@ func (re *reachability) isOutweighed(f *failure) bool {
 	})
 }
 
-// demote makes a leaf of a settled member.
+// demote turns an established member into a leaf.
 func (re *reachability) demote(f *failure) error { return re.becomeLeaf(re.node.ctx, f, demoted) }

@@ -24,24 +24,26 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// To learn whether it can be dialed, a node asks a member to connect to its address and write the proof of a token.
-// The node believes only the connection that arrives.
+// To learn whether it is reachable, a node asks a member to connect to its address and present the proof of a token.
+// The node trusts only the arrival of that connection, not the member's report.
 
-// The time that a dial back gets, beside three round trips. TCP repeats a lost SYN after one second and after three.
+// These are the dial-back timeouts, in addition to three round trips. TCP retransmits a lost SYN after one second and
+// after three.
 const (
-	shortDialBack = 250 * time.Millisecond  // at the address of a router, which most joins try in vain
-	quickDialBack = 1500 * time.Millisecond // a mistake only makes a leaf for a moment
-	longDialBack  = 3500 * time.Millisecond // a mistake fails the join
+	shortDialBack = 250 * time.Millisecond  // for a router's address, which is usually unreachable
+	quickDialBack = 1500 * time.Millisecond // when a false negative only makes the node a leaf briefly
+	longDialBack  = 3500 * time.Millisecond // when a false negative fails the join
 	maxDialBack   = 20 * time.Second
 )
 
-// dialBackRate limits the dials to one host, which a node could have named to trouble it.
+// dialBackRate limits the dial-backs to one host, so that they cannot be used to flood it.
 var dialBackRate = pace.Rate{Every: 100 * time.Millisecond, Burst: 64}
 
-// checkRate limits the dials for one name at other hosts than its own, since their outcomes show which ports are open.
+// checkRate limits the dial-backs that one node name can direct at other hosts, since the results reveal which ports
+// are open.
 var checkRate = pace.Rate{Every: recheckMin / 2, Burst: 16}
 
-// Why a dial back has failed.
+// These errors describe why a dial-back failed.
 var (
 	errPortRefused = errors.New("connection refused")
 	errOtherAnswer = errors.New("another program is listening there")
@@ -87,29 +89,31 @@ func (e *DialBackError) where() string {
 	return fmt.Sprintf("at %v (%v)", e.Addr, e.Cause)
 }
 
-// advertisesLoopbackTo reports whether the node at addr is on another host, and this node's address is of no use there.
+// advertisesLoopbackTo reports whether this node advertises a loopback address while the node at addr is on another
+// host.
 func (re *reachability) advertisesLoopbackTo(addr netip.AddrPort) bool {
 	return re.node.address().Addr().IsLoopback() && !addr.Addr().IsLoopback()
 }
 
-// checkResult is the result of one check. Its Cause is nil if the dial back has arrived, or if none was asked for.
+// checkResult is the result of one dial-back check. Its Cause is nil if the dial-back arrived, or if none was
+// requested.
 type checkResult struct {
 	DialBackError
-	outcome    byte // as the member reports it
-	translated bool // the member sees another address or port than the connection has on this host
+	outcome    byte // as reported by the member
+	translated bool // the member sees a different source address or port than this host does
 }
 
-// askWhereSeen asks the node at member for no dial.
+// askWhereSeen asks the node at member which source address it sees, without requesting a dial-back.
 func (re *reachability) askWhereSeen(ctx context.Context, member netip.AddrPort) (*checkResult, error) {
 	return re.sendCheck(ctx, member, wire.Check{})
 }
 
-// checkDialBack has the node at member dial own.
+// checkDialBack asks the node at member to dial own.
 func (re *reachability) checkDialBack(ctx context.Context, member, own netip.AddrPort, timeout time.Duration) (*checkResult, error) {
 	return re.sendCheck(ctx, member, wire.Check{Addr: own, Timeout: timeout})
 }
 
-// sendCheck adds a token and the round trips to check, and has the node at member execute it.
+// sendCheck adds a token to check, extends its timeout by the round trips, and asks the node at member to execute it.
 func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, check wire.Check) (*checkResult, error) {
 	n := re.node
 	conn, stream, err := n.dialer.openControl(ctx, nil, member, func() {})
@@ -122,14 +126,14 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 	check.Token = wire.NewToken()
 	check.Timeout += 3 * conn.RoundTrip()
 	if check.Addr.Addr().IsLoopback() && !member.Addr().IsLoopback() {
-		// The member would dial its own host. The check then only asks where this node is seen.
+		// The member would dial its own host, so ask only for the source address.
 		check.Addr = netip.AddrPort{}
 		v.Cause = errLoopback
 	}
 	arrived, done := n.dialer.expect(check.Token)
 	defer done()
 	mlnet.ExtendDeadline(ctx, check.Timeout+n.settings.profile.dial)
-	conn.SetHeartbeatInterval(check.Timeout + n.settings.heartbeatInterval()) // no beats flow, so this is the time for the answer
+	conn.SetHeartbeatInterval(check.Timeout + n.settings.heartbeatInterval()) // this connection has no heartbeats, so the interval acts as the response timeout
 	body, err := n.dialer.greet(ctx, conn, member, wire.FrameCheck, check.Append(nil), wire.FrameChecked)
 	if err != nil {
 		return nil, err
@@ -139,9 +143,9 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 		return nil, fmt.Errorf("responded, but not as a Parley node: %w", err)
 	}
 	if n.identity == nil {
-		// Only the answer names the member. With certificates the handshake has told the dialer.
+		// Without certificates, only the response identifies the member to the dialer.
 		n.dialer.NoteReached(checked.Member, member)
-	} else if peer, err := n.identity.Peer(stream.TLS); err != nil || peer.Name != checked.Member { // it would count as several probers
+	} else if peer, err := n.identity.Peer(stream.TLS); err != nil || peer.Name != checked.Member { // otherwise one node could pose as several probers
 		return nil, cmp.Or(err, fmt.Errorf("responded as %s with the certificate of another node", checked.Member))
 	}
 	v.Member = checked.Member
@@ -150,19 +154,19 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 	v.translated = checked.SeenAs != dial.AddrOf(conn.LocalAddr())
 	switch {
 	case !check.Addr.IsValid():
-		// No dial was asked for.
+		// No dial-back was requested.
 	case checked.Outcome == wire.PortRefused:
 		v.Cause = errPortRefused
 	case checked.Outcome != wire.Connected:
 		v.Cause = mlnet.ErrNoAnswer
 	case !awaitArrival(ctx, arrived, check.Timeout):
-		// The member has connected to something, but the token has not arrived here.
+		// The member connected to something, but the token did not arrive here.
 		v.Cause = errOtherAnswer
 	}
 	return v, context.Cause(ctx)
 }
 
-// awaitArrival reports whether a dial back arrives within d, and closes it.
+// awaitArrival reports whether a dial-back connection arrives within d, and closes that connection.
 func awaitArrival(ctx context.Context, arrived <-chan net.Conn, d time.Duration) bool {
 	mlnet.ExtendDeadline(ctx, 2*d)
 	select {
@@ -184,7 +188,7 @@ func (re *reachability) checkOverControl(home *control.Conn, own netip.AddrPort)
 	return home.Send(wire.FrameCheck, check.Append(nil)) && awaitArrival(n.ctx, arrived, check.Timeout+2*home.RoundTrip())
 }
 
-// serveCheck answers a stream that begins with a FrameCheck.
+// serveCheck serves a stream that starts with a FrameCheck.
 func (re *reachability) serveCheck(conn *control.Conn, stream *mlnet.ControlStream, body []byte) error {
 	n := re.node
 	check, err := wire.ParseCheck(body)
@@ -193,12 +197,12 @@ func (re *reachability) serveCheck(conn *control.Conn, stream *mlnet.ControlStre
 	}
 	from := dial.AddrOf(conn.RemoteAddr())
 	if n.isLeaf() {
-		// The asker has this leaf as its seed. The refusal names members to try instead.
+		// The caller is using this leaf as a seed. The refusal lists members to try instead.
 		re.noteSought(from.Addr())
 		return n.homeServer.refuse(conn, wire.RefusedPermanently, "the node is a leaf")
 	}
 	if n.identity != nil && (check.Key != "" || check.Addr.IsValid() && check.Addr.Addr() != from.Addr()) {
-		// The dial goes to another host than the asker's, so a series of them could be a port scan.
+		// The dial targets a host other than the caller's, so a series of them could be a port scan.
 		peer, err := n.identity.Peer(stream.TLS)
 		if err != nil {
 			return err
@@ -226,7 +230,7 @@ func (re *reachability) serveCheck(conn *control.Conn, stream *mlnet.ControlStre
 	return nil
 }
 
-// findDetour executes a check that names a member.
+// findDetour executes a check that asks whether a member is reachable by any route, including relays.
 func (re *reachability) findDetour(check wire.Check) (outcome byte, allowed bool) {
 	n := re.node
 	r := n.record(check.Key)
@@ -239,19 +243,19 @@ func (re *reachability) findDetour(check wire.Check) (outcome byte, allowed bool
 	ctx, cancel := context.WithTimeout(n.ctx, min(check.Timeout, maxDialBack))
 	defer cancel()
 	for n.transport.Ping(ctx, n.dialer.anyPath(r), r.Addr, r.Name, r.Key, maxDialBack) != nil {
-		if !await.Sleep(ctx, time.Second) { // the dialer may have been between two attempts
+		if !await.Sleep(ctx, time.Second) { // retry, because the dialer may have been backing off
 			return wire.NoIndirectRoute, true
 		}
 	}
 	return wire.Connected, true
 }
 
-// dialBack executes the check of a node at the host from.
+// dialBack executes a dial-back that was requested from the host from.
 func (re *reachability) dialBack(check wire.Check, from netip.Addr) (outcome byte, allowed bool) {
 	n := re.node
 	host := check.Addr.Addr()
 	if seeds.CheckHost(host) != nil || host.IsLoopback() && !from.IsLoopback() || host.IsLinkLocalUnicast() && !from.IsLinkLocalUnicast() {
-		// The address is of no single host, or would aim this node at its own host or link.
+		// The address is not a single host's, or would direct this node at its own host or link.
 		return wire.NoAnswer, true
 	}
 	if !n.limiter.Allow("dial back "+host.String(), dialBackRate) {
@@ -271,14 +275,15 @@ func (re *reachability) dialBack(check wire.Check, from netip.Addr) (outcome byt
 	return wire.NoAnswer, true
 }
 
-// scope says how far away another node is. Its dial proves nothing about nodes of a wider scope.
+// scope classifies the network distance to another node. A successful dial from one scope proves nothing about wider
+// scopes.
 type scope uint8
 
 const (
 	scopeHost        scope = iota
 	scopeLink              // in one of this host's networks
 	scopePrivate           // behind a router, at a private address
-	scopeOtherFamily       // cannot dial the local address at all
+	scopeOtherFamily       // in the other IP family, and so unable to dial the local address
 	scopePublic
 )
 
@@ -303,7 +308,7 @@ type prober struct {
 	scope scope
 }
 
-// probers returns all in random order.
+// probers returns all probers in random order.
 func (re *reachability) probers() (all []prober) {
 	n := re.node
 	local := re.addresses().local
@@ -319,7 +324,7 @@ func (re *reachability) probers() (all []prober) {
 	return all
 }
 
-// farthest returns the probers of the widest scope.
+// farthest returns the probers with the widest scope.
 func farthest(all []prober) []prober {
 	var widest scope
 	for _, w := range all {
@@ -328,13 +333,13 @@ func farthest(all []prober) []prober {
 	return slices.DeleteFunc(slices.Clone(all), func(w prober) bool { return w.scope < widest })
 }
 
-// proberReport is what one prober has found.
+// proberReport is the result of one prober's checks.
 type proberReport struct {
-	*checkResult // about the local address
+	*checkResult // result for the local address
 
-	at     netip.AddrPort // where the prober was asked
-	scope  scope          // of the prober
-	mapped mapping        // another address at which it has reached this node
+	at     netip.AddrPort // the prober's address
+	scope  scope          // the prober's scope
+	mapped mapping        // another address at which the prober reached this node
 }
 
 // Close implements io.Closer for dialrace. A report holds no resources.
@@ -342,8 +347,8 @@ func (*proberReport) Close() error { return nil }
 
 func (report *proberReport) reached() bool { return report.Cause == nil || report.mapped.ip.IsValid() }
 
-// proves returns the scope from which this node is reached. A prober that reaches a private address is in the same
-// private network, wherever it was asked.
+// proves returns the scope from which the report shows this node to be reachable. A prober that reaches a private
+// address must be in the same private network, whatever its own address.
 func (report *proberReport) proves() scope {
 	if report.mapped.ip.IsValid() || seeds.IsPublic(report.Addr.Addr()) {
 		return report.scope
@@ -351,28 +356,28 @@ func (report *proberReport) proves() scope {
 	return min(report.scope, scopePrivate)
 }
 
-// ask is examine for a listed member.
+// ask is like examine, for a listed member.
 func (re *reachability) ask(ctx context.Context, r *roster.Record) (*proberReport, error) {
 	report, err := re.examine(ctx, re.node.dialer.AwaitAddr(ctx, r))
-	if err == nil && report.Member == re.node.name { // a load balancer, or the same private address at two sites
+	if err == nil && report.Member == re.node.name { // caused by a load balancer, or by the same private address at two sites
 		return nil, ErrSelf
 	}
 	return report, err
 }
 
-// examine has the node at addr dial this one, at the addresses that this node has when the result comes.
+// examine asks the node at addr to dial this node's addresses. It repeats the check if the local address changes in
+// the meantime.
 func (re *reachability) examine(ctx context.Context, addr netip.AddrPort) (*proberReport, error) {
 	for {
 		own := re.addresses()
 		report, err := re.examineAddresses(ctx, addr, own)
-		// After a move during the check, the result is about the old address.
 		if own.local == re.addresses().local || ctx.Err() != nil {
 			return report, err
 		}
 	}
 }
 
-// dialBackTimeout returns the time that a prober gets to reach this node.
+// dialBackTimeout returns how long a prober may take to reach this node.
 func (re *reachability) dialBackTimeout() time.Duration {
 	if re.whyNoLeaf() != nil {
 		return longDialBack
@@ -386,7 +391,7 @@ func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPor
 	timeout := re.dialBackTimeout()
 	var err error
 	if own.mapped.ip.IsValid() && own.mapped.scope == report.scope {
-		// The prober can judge the mapped address, so that is tried first.
+		// The prober is in the mapped address's scope, so try that address first.
 		report.checkResult, err = re.checkDialBack(ctx, addr, re.withPort(own.mapped.ip), timeout)
 		if err != nil {
 			return nil, err
@@ -405,14 +410,14 @@ func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPor
 	}
 	report.checkResult, err = re.checkDialBack(ctx, addr, local, timeout)
 	if err == nil && report.Cause != nil && re.mayMap() {
-		// The local address has failed, but a router may forward the one that the prober sees.
+		// The local address failed, but a router may forward the address that the prober sees.
 		report.mapped = re.searchMapping(ctx, addr, report.SeenAs)
 	}
 	return report, cmp.Or(err, context.Cause(ctx))
 }
 
-// checkAndSearch runs checkDialBack and searchMapping at once, since the internet answers a dial to a private
-// address with silence. So a laptop waits only once, and a cloud machine not at all.
+// checkAndSearch runs checkDialBack and searchMapping concurrently, because a dial to a private address from the
+// internet just times out. A laptop then waits for only one timeout, and a cloud machine for none.
 func (re *reachability) checkAndSearch(ctx context.Context, addr, local netip.AddrPort, timeout time.Duration) (*checkResult, mapping, error) {
 	checking, stop := context.WithCancel(ctx)
 	defer stop()
@@ -432,11 +437,11 @@ func (re *reachability) checkAndSearch(ctx context.Context, addr, local netip.Ad
 	return result, m, err
 }
 
-// detourTime is how long a prober looks for a way through other members.
+// detourTime is how long a prober searches for a route through other members.
 const detourTime = 4 * time.Second
 
-// askForDetour returns wire.Connected if a prober reaches this node by any way of its dialer, and wire.NoIndirectRoute if it
-// finds none. One of an earlier release says neither.
+// askForDetour returns wire.Connected if the prober at addr can reach this node by any route, and
+// wire.NoIndirectRoute if it cannot. A prober of an earlier release returns neither.
 func (re *reachability) askForDetour(ctx context.Context, addr netip.AddrPort) (outcome byte) {
 	v, err := re.sendCheck(ctx, addr, wire.Check{Key: re.node.key, Timeout: detourTime})
 	if err != nil {

@@ -13,27 +13,28 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// A node follows its host or its advertised name to another address, and stays the same instance: calls in flight are
-// retried and handled once. memberlist cannot change the address of a live node, so there the first address remains
-// as a name, and the transport sends to the one in the record.
+// When the address of a node's host or advertised name changes, the node switches to the new address but remains the
+// same instance, so calls in flight are retried and handled once. memberlist cannot change a live node's address. It
+// therefore keeps the initial address as an identifier, and the transport sends to the address in the record.
 
-// How often the addresses are looked at.
+// These are the intervals at which addresses are polled.
 const (
-	addressPoll = 500 * time.Millisecond // usually takes one lookup of a route
-	savingPoll  = 2 * time.Second        // in its place, for a leaf that saves power
-	watchedPoll = time.Minute            // while the system reports no change; it repeats a move that has failed
+	addressPoll = 500 * time.Millisecond // usually costs one route lookup
+	savingPoll  = 2 * time.Second        // replaces addressPoll on a leaf that saves power
+	watchedPoll = time.Minute            // while the OS reports no change; retries a move that failed
 	familyPoll  = 5 * time.Second        // lists the interfaces
-	namePoll    = 30 * time.Second       // asks the name server
+	namePoll    = 30 * time.Second       // queries DNS
 )
 
-// A host may have its new address before the network carries its packets, so a member repeats the news. A longer
-// outage is a partition, which rejoin mends.
+// A host may get its new address before the network carries its packets, so a member repeats the announcement. A
+// longer outage is a partition, which the rejoin loop heals.
 const (
 	moveRepeatGap = time.Second
 	moveRepeats   = 30
 )
 
-// watchAddress moves the node to the address that next returns for the present one, until the node stops.
+// watchAddress polls next for the node's address and moves the node whenever it changes, until awaitPoll returns
+// false.
 func (re *reachability) watchAddress(awaitPoll func() bool, next func(present netip.Addr) netip.Addr) {
 	stopCheck := func() {}
 	for awaitPoll() {
@@ -46,12 +47,12 @@ func (re *reachability) watchAddress(awaitPoll func() bool, next func(present ne
 	stopCheck()
 }
 
-// watchName follows the name in Config.Advertise.
+// watchName tracks the DNS name in Config.Advertise.
 func (re *reachability) watchName() {
 	re.watchAddress(func() bool { return await.Sleep(re.node.ctx, namePoll) }, re.resolveAgain)
 }
 
-// watchHost follows the addresses of the host. firstGuess says how the first one was chosen.
+// watchHost tracks the host's addresses. firstGuess describes how the initial address was chosen.
 func (re *reachability) watchHost(firstGuess string) {
 	listed := time.Now()
 	re.watchAddress(re.node.host.polls(), func(present netip.Addr) netip.Addr {
@@ -63,29 +64,29 @@ func (re *reachability) watchHost(firstGuess string) {
 	})
 }
 
-// guessAgain returns the address of the host that the node should have now.
+// guessAgain returns the host address that the node should currently advertise.
 func (re *reachability) guessAgain(present netip.Addr, firstGuess string) netip.Addr {
 	n := re.node
 	ip, guess := seeds.AdvertiseAddr(n.transport.Network, n.transport.Bound.Addr())
 	if ip == present || !ip.IsValid() || ip.IsLoopback() {
-		return present // or the host is offline, and may get the same address again
+		return present // unchanged, or the host is offline and may get the same address back
 	}
 	if simulated := underlay.HostOf(n.transport.Network) != nil; simulated || present.IsLoopback() {
 		return ip
 	}
 
-	// A stopgap is an address such as that of docker0, taken at the boot or while the cable was out.
+	// A stopgap is an address such as docker0's, chosen during boot or while the network was down.
 	n.mu.RLock()
 	isStopgap := present != n.transport.Advertise.Addr() || firstGuess != seeds.DefaultRoute && re.state != dialable
 	n.mu.RUnlock()
 	if isStopgap && guess == seeds.DefaultRoute || !seeds.IsLocal(n.transport.Network, present) {
-		// The default route has come up, or the host has lost the present address.
+		// The default route has come up, or the host has lost the current address.
 		return ip
 	}
-	return present // a VPN that takes the default route moves nothing
+	return present // a VPN that takes over the default route does not move the node
 }
 
-// resolveAgain returns the address that the name in Config.Advertise stands for now.
+// resolveAgain returns the address to which the name in Config.Advertise currently resolves.
 func (re *reachability) resolveAgain(present netip.Addr) netip.Addr {
 	n := re.node
 	ips, err := n.settings.advertise.Resolve(n.ctx, n.settings.hooks.lookup)
@@ -94,7 +95,7 @@ func (re *reachability) resolveAgain(present netip.Addr) netip.Addr {
 		return present
 	}
 
-	// An answer may lack one family for a moment, and some providers park a name at a loopback address.
+	// A DNS response may briefly lack one IP family, and some providers park names at a loopback address.
 	i := slices.IndexFunc(ips, func(ip netip.Addr) bool { return ip.Is4() == present.Is4() && ip.IsGlobalUnicast() })
 	if i < 0 || slices.Contains(ips, present) {
 		return present
@@ -102,7 +103,7 @@ func (re *reachability) resolveAgain(present netip.Addr) netip.Addr {
 	return ips[i]
 }
 
-// moveTo makes ip this node's address, and reports whether it could.
+// moveTo makes ip this node's address, and reports whether it succeeded.
 func (re *reachability) moveTo(ip netip.Addr) bool {
 	n := re.node
 	from := n.address()
@@ -119,7 +120,7 @@ func (re *reachability) moveTo(ip netip.Addr) bool {
 		n.homeServer.dropAllLocked()
 		n.presence.hangUpLocked()
 		n.homes.clearDialStatesLocked()
-		if re.state.isLeaf() { // it notes the move when a home has confirmed it
+		if re.state.isLeaf() { // a leaf records the move once a home has confirmed it
 			n.dialer.ForgetAll()
 			re.moved.Notify()
 			return nil
@@ -141,8 +142,8 @@ func (re *reachability) moveTo(ip netip.Addr) bool {
 	return true
 }
 
-// startCheckAfterMove has members dial back until that has worked, or a home has taken this node as a leaf.
-// For that time the move is announced again.
+// startCheckAfterMove requests dial-backs until one succeeds or a home accepts this node as a leaf. It also keeps
+// announcing the move during that time.
 func (re *reachability) startCheckAfterMove() (stop func()) {
 	n := re.node
 	ctx, stop := context.WithCancel(n.ctx)
@@ -161,7 +162,8 @@ func (re *reachability) startCheckAfterMove() (stop func()) {
 	return stop
 }
 
-// repeatMove gossips a member's address until it has done so once after a dial back, which shows that the network works.
+// repeatMove gossips a member's new address repeatedly. It stops after the first announcement that follows a
+// successful dial-back, which shows that the network works.
 func (re *reachability) repeatMove(ctx context.Context) {
 	for range moveRepeats {
 		if !await.Sleep(ctx, moveRepeatGap) || re.node.isLeaf() {
@@ -175,8 +177,8 @@ func (re *reachability) repeatMove(ctx context.Context) {
 	}
 }
 
-// isReachable reports whether a member has dialed back, or a home has taken this node. A leaf that none has taken
-// yet may become a member again.
+// isReachable reports whether a member has dialed back or a home has accepted this node. A leaf that no home has
+// accepted yet may still revert to a member.
 func (re *reachability) isReachable() bool {
 	n := re.node
 	n.mu.RLock()
@@ -184,8 +186,8 @@ func (re *reachability) isReachable() bool {
 	return re.state == dialable || n.homes.isAdmittedLocked()
 }
 
-// noteMoveLocked closes the connections with other sites, which know this node by an address that it has lost. Those
-// within the site outlast a new address of the router. Node.mu is held.
+// noteMoveLocked records a move, and closes the connections to other sites, which use this node's old address.
+// Connections within the site survive a change of the router's address. Node.mu is held.
 func (re *reachability) noteMoveLocked() {
 	re.moves++
 	re.node.dialer.ForgetAll()
@@ -193,7 +195,7 @@ func (re *reachability) noteMoveLocked() {
 	re.node.dialer.closeConns(conns.Route.LeavesSite)
 }
 
-// hostNetwork tells a node's parts that the links, addresses or routes of its host have changed.
+// hostNetwork notifies a node's components when its host's links, addresses or routes change.
 type hostNetwork struct {
 	node    *Node
 	watch   *oswatch.Watch
@@ -204,7 +206,8 @@ type hostNetwork struct {
 	onChange func()
 }
 
-// startHostNetwork watches only if needed, and only the system's network.
+// startHostNetwork returns a hostNetwork, which watches the OS only if needed is true and the node uses the real
+// network.
 func startHostNetwork(n *Node, needed bool, peers func() []netip.AddrPort, onChange func()) *hostNetwork {
 	h := &hostNetwork{node: n, watch: new(oswatch.Watch), peers: peers, onChange: onChange}
 	if needed && n.settings.wired().Network == nil {
@@ -227,8 +230,8 @@ func (h *hostNetwork) run() {
 	}
 }
 
-// describe returns what a leaf depends on in its host's network. It returns nil if every report counts: for a member,
-// which sends nothing because of one, and at the end of the watch.
+// describe summarizes the parts of the host's network that a leaf depends on. It returns nil, so that every OS
+// notification counts, after the watch has ended and on a member, for which notifications cause no traffic.
 func (h *hostNetwork) describe() []string {
 	if !h.node.isLeaf() || !h.isWatched() {
 		return nil
@@ -236,8 +239,8 @@ func (h *hostNetwork) describe() []string {
 	return seeds.DescribeNetwork(h.peers())
 }
 
-// noteReport passes a report of the system on, unless the description has stayed the same. The system also reports
-// renewed leases, and routes to other places.
+// noteReport forwards an OS notification unless the description is unchanged. The OS also reports renewed leases and
+// irrelevant routes.
 func (h *hostNetwork) noteReport(description []string) {
 	if description != nil && slices.Equal(description, h.known) {
 		return
@@ -247,11 +250,11 @@ func (h *hostNetwork) noteReport(description []string) {
 	h.onChange()
 }
 
-// isWatched reports whether the system tells of changes. If not, they have to be polled for.
+// isWatched reports whether the OS sends change notifications. If not, the node must poll.
 func (h *hostNetwork) isWatched() bool { return h.watch.IsLive() }
 
-// polls returns a function that waits until the host's addresses are worth another look, and returns false when the
-// node stops. In a watched network that is only for some seconds after each change.
+// polls returns a function that waits until the host's addresses should be polled again, and returns false if the
+// node stops. With OS notifications, frequent polling lasts only a few seconds after each change.
 func (h *hostNetwork) polls() func() bool {
 	n := h.node
 	const settleTime = familyPoll + 2*time.Second // the list of interfaces is cached for a second
@@ -266,7 +269,7 @@ func (h *hostNetwork) polls() func() bool {
 			case <-n.ctx.Done():
 			}
 		}
-		// Each change replaces the channel, also one that nobody has waited for.
+		// Every change replaces the channel, so this also detects one that happened while not waiting.
 		if next := h.changed.Next(); next != changed {
 			changed = next
 			latest = time.Now()

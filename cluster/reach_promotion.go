@@ -10,23 +10,24 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A leaf becomes a member when its homes can dial it, or when the cluster would have only leaves.
+// A leaf is promoted to a member when its homes can dial it, or when the cluster would otherwise have only leaves.
 
-// The pauses between the checks of a leaf. The first is short, since a busy moment may have made it one.
+// These constants bound the backoff between a leaf's reachability checks. The first delay is short, since a brief
+// overload may have caused the demotion.
 const (
 	recheckMin = 2 * time.Second
 	recheckMax = 10 * time.Minute
 )
 
-// homelessTime is how long a leaf waits for its homes to come back before it may take their place.
+// homelessTime is how long a leaf waits for its homes to return before it may take over their role.
 const homelessTime = 15 * time.Second
 
-// awaitDialable makes a member of this leaf when it can be dialed.
+// awaitDialable promotes this leaf to a member once it is reachable.
 func (re *reachability) awaitDialable() {
 	n := re.node
 	backoff := await.Backoff{Min: recheckMin, Max: recheckMax}
 	recheck := time.After(backoff.Next())
-	var homeless time.Time // since when seekers have found it so
+	var homeless time.Time // since when joining nodes have found this leaf without a home
 	var lists uint64       // the version of the member list at that time
 	for {
 		select {
@@ -36,15 +37,15 @@ func (re *reachability) awaitDialable() {
 			}
 			recheck = time.After(backoff.Next())
 		case <-re.moved.Next():
-			// The new address may be one that can be dialed.
+			// The new address may be reachable.
 			backoff.Reset()
 			recheck = time.After(backoff.Next())
 		case from := <-re.sought:
 			if len(n.Reach().Homes) > 0 {
-				// The refusal has named members, at which that node can join.
+				// The refusal has already referred the joining node to members.
 				continue
 			}
-			if now := n.view.version(); now != lists { // it may have had a home meanwhile
+			if now := n.view.version(); now != lists { // the leaf may have had a home in the meantime
 				homeless = time.Now()
 				lists = now
 			}
@@ -57,20 +58,20 @@ func (re *reachability) awaitDialable() {
 	}
 }
 
-// noteSought follows the refusal of a node that wanted to join at this leaf.
+// noteSought is called after this leaf has refused a node that tried to join through it.
 func (re *reachability) noteSought(from netip.Addr) { trySend(re.sought, from) }
 
-// isStranded reports whether all members that could be homes have left, and no seed can come back. None can dial this
-// leaf back then, and it could name none to a node that joins it. So the dial of such a node has to do, though it may
-// come from behind the same router.
+// isStranded reports whether all members that could be homes have left, and there is no seed that could return. No
+// member can then dial this leaf back, and it cannot refer a joining node to one. That node's connection must
+// therefore suffice as proof of reachability, even though it may come from behind the same router.
 func (re *reachability) isStranded() bool {
 	n := re.node
 	hasSeed := slices.ContainsFunc(n.Seeds(), func(s SeedStatus) bool { return !errors.Is(s.Err, ErrSelf) })
 	return !hasSeed && len(n.homeCandidates()) == 0
 }
 
-// mayTakeOver reports whether the dial of a node at from is reason enough to replace homes that have failed: this leaf
-// was a member before, or the dial has come from the internet.
+// mayTakeOver reports whether a connection from the given address justifies replacing homes that have failed. It does
+// if this leaf used to be a member, or if the connection came from the internet.
 func (re *reachability) mayTakeOver(from netip.Addr) bool {
 	re.node.mu.RLock()
 	state, local := re.state, re.own.local
@@ -78,8 +79,8 @@ func (re *reachability) mayTakeOver(from netip.Addr) bool {
 	return state == demoted || seeds.IsPublic(from) && re.scopeOf(from, local) > scopeLink
 }
 
-// findDialable returns a report if all homes can dial this leaf, and also the member that could not. A home may be
-// in the same network as the leaf.
+// findDialable returns a report if all homes can dial this leaf, and so can the member whose dial-back originally
+// failed. The homes alone are not enough, because they may be on the leaf's own network.
 func (re *reachability) findDialable() *proberReport {
 	n := re.node
 	n.mu.RLock()
@@ -94,7 +95,7 @@ func (re *reachability) findDialable() *proberReport {
 		asked = append(asked, hc.addr)
 	}
 	if len(asked) > 0 && failedProber.Alive() && !failedProber.Leaf && !slices.ContainsFunc(homes, func(hc *homeConn) bool { return hc.name == failedProber.Name }) {
-		// The member whose failed dial made a leaf of this node is no home, and must agree too.
+		// The member whose dial-back failed is not a home, so ask it too.
 		asked = append(asked, n.dialer.AwaitAddr(n.ctx, failedProber))
 	}
 	var best *proberReport
@@ -110,7 +111,8 @@ func (re *reachability) findDialable() *proberReport {
 	return best
 }
 
-// isDialedBy reports whether a dial of a home arrives. It costs no handshake, which suits the many leaves that stay so.
+// isDialedBy reports whether a dial-back from a home arrives. It needs no handshake, which keeps it cheap for the
+// many leaves that stay unreachable.
 func (re *reachability) isDialedBy(hc *homeConn) bool {
 	if seen := hc.source.seenAs; re.mayMap() && re.isPlausible(hc.addr, seen) && re.checkOverControl(hc.conn, re.withPort(seen)) {
 		return true
@@ -118,7 +120,8 @@ func (re *reachability) isDialedBy(hc *homeConn) bool {
 	return !re.advertisesLoopbackTo(hc.addr) && re.checkOverControl(hc.conn, re.localAddr())
 }
 
-// becomeMember ends this node's time as a leaf, and reports whether it has. report is nil if no member has dialed back.
+// becomeMember promotes this leaf, and reports whether the node is now a member. report is nil if no member has
+// dialed back.
 func (re *reachability) becomeMember(report *proberReport) bool {
 	n := re.node
 	err := n.publisher.update("become a member", func() error {
@@ -126,7 +129,7 @@ func (re *reachability) becomeMember(report *proberReport) bool {
 			return errors.New("this node's address has changed since the check")
 		}
 		if report != nil {
-			re.own.mapped = re.mappingOfLocked(report) // so the first record of the member has it
+			re.own.mapped = re.mappingOfLocked(report) // so that the first record as a member includes the mapping
 		}
 		if err := re.setLeafLocked(false); err != nil || report == nil {
 			return err
@@ -139,8 +142,8 @@ func (re *reachability) becomeMember(report *proberReport) bool {
 	n.log.Info("this node now accepts inbound connections, and is no longer a leaf", "addr", n.Addr())
 	n.publisher.announceRecord()
 	if report != nil {
-		// memberlist has heard nothing while this node was a leaf.
-		_ = n.joiner.attempt(n.ctx, report.at) // after a failure, liveness checks ask for further exchanges
+		// memberlist received nothing while this node was a leaf, so exchange state now.
+		_ = n.joiner.attempt(n.ctx, report.at) // on failure, liveness checks trigger further exchanges
 	}
 	return true
 }

@@ -99,7 +99,8 @@ func (n *Node) SharePort(port uint16) (stop func()) { return n.dialer.shareForei
 // Internal to Parley. Use parley.Node.Dial and parley.Node.Listen, or [Node.DialService].
 func (n *Node) Router() underlay.Router { return n.dialer }
 
-// The code below places this node's own services: in the metadata while they fit, and else in the set that peers fetch.
+// The code below stores this node's own services: in the metadata while they fit, and otherwise in the set that peers
+// fetch.
 
 // anyHost lets this node see all of its own services.
 var anyHost = &roster.Hosts{Any: true}
@@ -107,7 +108,7 @@ var anyHost = &roster.Hosts{Any: true}
 // atOwnAddress replaces the host 0.0.0.0 or [::] with this node's address.
 func (p *publisher) atOwnAddress(endpoint string) string {
 	n := p.node
-	first := n.transport.Advertise.Addr() // it stands for the present address
+	first := n.transport.Advertise.Addr() // services are stored with the initial address, which readers replace with the current one
 	host, err := netip.ParseAddr(Endpoint{URL: endpoint}.Host())
 	if err != nil || !host.IsUnspecified() {
 		return roster.Rehost(endpoint, n.address().Addr(), first)
@@ -119,14 +120,14 @@ func (p *publisher) atOwnAddress(endpoint string) string {
 	return roster.Rehost(endpoint, host, first)
 }
 
-// offerLocked puts a service into the metadata if it fits there, else into p.own. Node.mu is held.
+// offerLocked adds a service to the metadata if it fits, and to p.own otherwise. Node.mu is held.
 func (p *publisher) offerLocked(service, endpoint string) error {
 	if err := cmp.Or(codec.ValidService(service), codec.ValidEndpoint(endpoint)); err != nil || p.own.Get(service) == endpoint {
-		// Without an error, the service is offered there already.
+		// If err is nil, the service is already offered at that endpoint.
 		return err
 	}
 	fits := p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadataLocked(service, endpoint)
-	// An earlier release would reject this node for any other endpoint in its metadata.
+	// Earlier releases reject a node whose metadata has an endpoint that is not an SP address.
 	if fits && (Endpoint{URL: endpoint}).IsSP() {
 		if err := p.setLocked(func(md *codec.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {
 			return err
@@ -135,7 +136,7 @@ func (p *publisher) offerLocked(service, endpoint string) error {
 	return p.changeOwnLocked(codec.Service{Name: service, Endpoint: endpoint})
 }
 
-// retractLocked is the opposite of offerLocked. Node.mu is held.
+// retractLocked removes a service. Node.mu is held.
 func (p *publisher) retractLocked(service string) error {
 	if p.own.Get(service) != "" {
 		return p.changeOwnLocked(codec.Service{Name: service})
@@ -143,7 +144,7 @@ func (p *publisher) retractLocked(service string) error {
 	return p.setLocked(func(md *codec.Metadata) { delete(md.Services, service) })
 }
 
-// changeOwnLocked changes services outside the metadata. After an error nothing has changed. Node.mu is held.
+// changeOwnLocked changes the services that are not in the metadata. On error, nothing changes. Node.mu is held.
 func (p *publisher) changeOwnLocked(changes ...codec.Service) error {
 	own, err := p.own.Change(changes...)
 	if err != nil {
@@ -161,9 +162,9 @@ func (p *publisher) changeOwnLocked(changes ...codec.Service) error {
 	})
 }
 
-// fitsMetadataLocked reports whether a new service is within the metadata's budget, which is small because every alive
-// message carries it. Names with a slash, as package sp gives to users' services, get only a part: the remainder is
-// for the node's mailbox. Node.mu is held.
+// fitsMetadataLocked reports whether a new service fits in the metadata's budget, which is small because every alive
+// message carries it. Names with a slash, which package sp gives to user services, get only part of the budget. The
+// rest is reserved for the node's mailbox. Node.mu is held.
 func (p *publisher) fitsMetadataLocked(service, endpoint string) bool {
 	all, withSlash := 192, 96 // bytes
 	if p.node.identity != nil {
@@ -192,14 +193,15 @@ var keyAlone = identity.Warning{
 	Detail:  "any host that can reach this node can send messages under any name; " + adviceIdentity,
 }
 
-// warnOfKeyAlone is called for each offer, and warns once. A node that offers nothing has only gossip to protect.
+// warnOfKeyAlone logs the keyAlone warning once, if it applies. It is called when a service is advertised, because a
+// node without services has only gossip to protect.
 func (p *publisher) warnOfKeyAlone() {
 	n := p.node
 	if n.identity != nil || n.Keys() == nil || n.transport.Bound.Addr().IsLoopback() {
 		return
 	}
 	if p.offeredOpenly.CompareAndSwap(false, true) {
-		n.logQueue.To.Warn(keyAlone.String(), "bind", n.transport.Bound.String()) // written before Advertise returns
+		n.logQueue.To.Warn(keyAlone.String(), "bind", n.transport.Bound.String()) // bypass the queue, so that the line is written before Advertise returns
 	}
 }
 

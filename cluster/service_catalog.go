@@ -28,14 +28,15 @@ func newCatalog(n *Node) *catalog {
 	return c
 }
 
-// updateFetchLocked starts or ends the fetch from a name that now stands for r, which may be nil. Node.mu is held.
+// updateFetchLocked starts or stops fetching the services of name, whose current record is now r or nil. Node.mu is
+// held.
 func (c *catalog) updateFetchLocked(name string, r *roster.Record) {
 	n := c.node
 	c.fetcher.Update(n.ctx, name, r, n.table.Live, !n.settings.FetchOnDemand)
 }
 
-var streamAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 1} // of answers over streams, per instance
-var nameAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 8}   // the same per name, whose instances may be on many hosts
+var streamAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 1} // limits answers over streams, per instance
+var nameAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 8}   // limits them per name, whose instances may be on many hosts
 
 // sendQuery requests the services of owner.
 func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) {
@@ -49,7 +50,7 @@ func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.S
 	switch {
 	case err != nil:
 		// The query could not be encoded or signed, which is logged below.
-	case !q.Stream && owner.Leaf: // it does not list observers
+	case !q.Stream && owner.Leaf: // a leaf does not list observers, so include this node's record
 		err = n.sendPacket(owner, wire.UserMsg(wire.MsgQueryWithRecord, wire.Sized(n.record(n.key).Raw), payload))
 	case !q.Stream:
 		err = n.sendPacket(owner, wire.UserMsg(wire.MsgQuery, payload))
@@ -63,25 +64,25 @@ func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.S
 	}
 }
 
-// handleQuery answers a service query without blocking. The answer goes to the address in the sender's record, so a
-// query in another node's name gains nothing. record is the one that came with the query, if any.
+// handleQuery answers a service query without blocking. The answer goes to the address in the sender's record, so
+// spoofing a query gains nothing. record is the record that accompanied the query, if any.
 func (c *catalog) handleQuery(record, payload []byte) {
 	n := c.node
 	request := n.verifier.parseRequest(wire.MsgQuery, payload)
 	q, err := codec.ParseServiceQuery(request.Body)
-	if err != nil || record != nil && !q.Stream && !n.isLeaf() { // a packet would go wherever the record says; a home knows better
+	if err != nil || record != nil && !q.Stream && !n.isLeaf() { // a UDP reply would go to any address that the record claims; a leaf's reply is routed by its home
 		n.count(&n.stats.Malformed)
 		return
 	}
 	key := roster.Key(q.From, q.FromInstance)
 	from := n.record(key)
 	if !from.Alive() && record != nil {
-		// The asker is not listed here, and has brought its signed record instead.
+		// The sender is not listed here, but has included its signed record.
 		from = n.mergeRecord(record)
 	}
 	switch {
 	case !from.Alive() || from.Key != key || key == n.key || q.Owner != n.instance:
-		// The asker is no live peer, or means an earlier instance at this address.
+		// The sender is not a live peer, or addressed an earlier instance at this address.
 		n.count(&n.stats.Services.FromStrangers)
 	case !n.verifier.acceptRequest(request, from):
 		n.count(&n.stats.Services.Busy)
@@ -90,7 +91,8 @@ func (c *catalog) handleQuery(record, payload []byte) {
 	}
 }
 
-// answer answers q in a packet if it can, else over a stream. It reports false if a limit forbids that stream.
+// answer sends the answer to q in a packet if possible, and otherwise over a stream. It returns false if a limit
+// prevents the stream.
 func (c *catalog) answer(to *roster.Record, q codec.ServiceQuery) bool {
 	if !q.Stream && c.sendAnswer(to, q, false) {
 		return true
@@ -102,8 +104,8 @@ func (c *catalog) answer(to *roster.Record, q codec.ServiceQuery) bool {
 	return c.startStreamAnswer(to, q)
 }
 
-// startStreamAnswer reports false if there is no memory for the answer. Hosts share it, so a slow reader delays only
-// itself, under however many names it queries.
+// startStreamAnswer sends the answer over a stream in the background, or returns false if the memory budget is
+// exhausted. The budget is divided among hosts, so a slow reader delays only itself, however many names it uses.
 func (c *catalog) startStreamAnswer(to *roster.Record, q codec.ServiceQuery) bool {
 	n := c.node
 	const connection = 64 << 10 // bytes
@@ -118,7 +120,7 @@ func (c *catalog) startStreamAnswer(to *roster.Record, q codec.ServiceQuery) boo
 	})
 }
 
-// answerTime returns how long an instance may take to answer a packet. r may be nil.
+// answerTime returns the timeout for an instance to answer a query packet. r may be nil.
 func (c *catalog) answerTime(r *roster.Record) time.Duration {
 	n := c.node
 	answer := n.settings.profile.queryTimeout
@@ -128,13 +130,14 @@ func (c *catalog) answerTime(r *roster.Record) time.Duration {
 	} else if r != nil && r.Key != n.key {
 		roundTrip, _ = n.transport.RoundTrip(r.Key)
 	}
-	if r != nil && r.Leaf { // only its homes know how far it is
+	if r != nil && r.Leaf { // only the leaf's homes know its round-trip time
 		return 2*answer + 2*roundTrip
 	}
 	return max(answer, 2*roundTrip)
 }
 
-// sendAnswer answers q. It reports false, and sends nothing, if the answer needs a stream and may not use one.
+// sendAnswer answers q. It returns false, without sending, if stream is false and the answer does not fit in a
+// packet.
 func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream bool) bool {
 	n := c.node
 	n.mu.RLock()
@@ -143,14 +146,14 @@ func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream boo
 	answer, err := own.Answer(q)
 	var seal []byte
 	if err == nil && n.identity != nil {
-		seal, err = n.publisher.newSeal(purposeServices, answer) // it covers the token, so it cannot be replayed
+		seal, err = n.publisher.newSeal(purposeServices, answer) // the signature covers the token, which prevents replays
 		seal = wire.Sized(seal)
 	}
 	msg := wire.UserMsg(wire.MsgAnswer, seal, answer)
 	switch {
 	case err != nil:
 		// The answer could not be encoded or signed, which is counted below.
-	case stream: // half of the peer's timeout is for the connection, half for the largest set
+	case stream: // half of the peer's timeout is for connecting, and half for sending the largest possible set
 		half := 2 * c.answerTime(to)
 		ctx, cancel := context.WithTimeout(n.ctx, half+half*time.Duration(len(msg))/codec.MaxServiceSet)
 		defer cancel()
@@ -185,7 +188,7 @@ func (c *catalog) handleAnswer(payload []byte) {
 	}
 }
 
-// storeAnswer verifies, applies and counts the answer of owner, which is nil if none came.
+// storeAnswer verifies, applies and counts an answer from owner. a is nil if the query timed out.
 func (c *catalog) storeAnswer(owner *roster.Record, a *servicesync.Answer) error {
 	n := c.node
 	if a == nil {
@@ -204,7 +207,7 @@ func (c *catalog) storeAnswer(owner *roster.Record, a *servicesync.Answer) error
 	return nil
 }
 
-// storeServices puts the set of an authentic answer into the owner's record.
+// storeServices stores the services from a verified answer in the owner's record.
 func (c *catalog) storeServices(owner *roster.Record, a *servicesync.Answer) error {
 	n := c.node
 	set, changes, err := a.Apply(owner)
@@ -238,13 +241,14 @@ func (c *catalog) noteIfDisallowed(r *roster.Record, service, endpoint string) {
 	}
 }
 
-// The code below implements Config.FetchOnDemand. No interest is registered: a read that depends on an outdated copy starts
-// the fetch, and followers read again after each change. So interest ends with its reader.
+// The code below implements Config.FetchOnDemand. Readers do not register. A read that depends on an outdated copy
+// starts the fetch, and watchers read again after each change, so fetching stops once nothing reads.
 
-// isPast reports whether there is a fetch, and it should have been answered by now.
+// isPast reports whether a fetch deadline is set and has passed.
 func isPast(due time.Time) bool { return !due.IsZero() && !time.Now().Before(due) }
 
-// demandAll is demandLocked for a target of FetchServices. It returns the error of the fetch that is due last.
+// demandAll calls demandLocked for each node that matches a FetchServices target. It returns the latest deadline, and
+// the error for that fetch.
 func (c *catalog) demandAll(target, service string) (last time.Time, missing error) {
 	n := c.node
 	if codec.IsGroup(target) {
@@ -271,8 +275,9 @@ func (c *catalog) demandAll(target, service string) (last time.Time, missing err
 	return last, missing
 }
 
-// demandLocked fetches the services of r if that is needed to know service, or all services if it is empty. It returns
-// when the fetch is due, or zero if none is needed. r is the current record of its name, and Node.mu is held.
+// demandLocked starts fetching r's services if that is needed to look up service, or any service if it is empty. It
+// returns the fetch's deadline, or the zero time if no fetch is needed. r must be the current record for its name.
+// Node.mu is held.
 func (c *catalog) demandLocked(r *roster.Record, service string) (due time.Time) {
 	if r.Alive() && c.unfetched(r, service) {
 		return c.fetcher.Update(c.node.ctx, r.Name, r, c.node.table.Live, true)
@@ -280,7 +285,8 @@ func (c *catalog) demandLocked(r *roster.Record, service string) (due time.Time)
 	return due
 }
 
-// unfetched reports whether a lookup of service in r needs a fetch. Without FetchOnDemand the previous copy answers.
+// unfetched reports whether looking up service in r requires a fetch. Without FetchOnDemand, lookups use the previous
+// copy instead.
 func (c *catalog) unfetched(r *roster.Record, service string) bool {
 	return c.node.settings.FetchOnDemand && r.Behind() && (service == "" || r.Services[service] == "" && r.Filter.MayHave(service))
 }
@@ -300,15 +306,16 @@ func notFetchedError(r *roster.Record) error {
 	return &LookupError{Node: r.Name, Instance: r.Instance, Err: ErrNotFetched}
 }
 
-// providerWatcher follows the providers of one service.
+// providerWatcher tracks the providers of one service.
 type providerWatcher struct {
 	service   string
 	providers map[string]Endpoint  // guarded by Node.mu
-	due       map[string]time.Time // of the fetches that it waits for; guarded by Node.mu
+	due       map[string]time.Time // deadlines of pending fetches, by name; guarded by Node.mu
 	await.Notifier
 }
 
-// updateWatchersLocked wakes the watchers for which it matters that name now stands for r. Node.mu is held.
+// updateWatchersLocked wakes the watchers that are affected by r becoming the current record for name. Node.mu is
+// held.
 func (c *catalog) updateWatchersLocked(name string, r *roster.Record) {
 	for w := range c.watchers {
 		if c.updateWatcherLocked(w, name, r) {
@@ -317,8 +324,8 @@ func (c *catalog) updateWatchersLocked(name string, r *roster.Record) {
 	}
 }
 
-// updateWatcherLocked gives w the current record of name, and reports whether the providers have changed or an overdue
-// fetch has ended. Node.mu is held.
+// updateWatcherLocked applies the current record for name to w, and reports whether the providers changed or an
+// overdue fetch finished. Node.mu is held.
 func (c *catalog) updateWatcherLocked(w *providerWatcher, name string, r *roster.Record) bool {
 	due := c.demandLocked(r, w.service)
 	noLongerOverdue := isPast(w.due[name]) && !isPast(due)
@@ -331,7 +338,7 @@ func (c *catalog) updateWatcherLocked(w *providerWatcher, name string, r *roster
 	if r.Alive() && due.IsZero() {
 		offer = r.Endpoint(w.service)
 	} else if r.Alive() && r.Endpoint(w.service) == w.providers[name] {
-		return noLongerOverdue // it stays a provider during the fetch
+		return noLongerOverdue // the node remains a provider during the fetch
 	}
 	switch offer {
 	case w.providers[name]:
@@ -344,7 +351,7 @@ func (c *catalog) updateWatcherLocked(w *providerWatcher, name string, r *roster
 	return true
 }
 
-// watch makes w ring when the providers change, until stop is called.
+// watch notifies w whenever the providers change, until stop is called.
 func (c *catalog) watch(w *providerWatcher) (stop func()) {
 	n := c.node
 	n.mu.Lock()

@@ -88,7 +88,7 @@ func (n *Node) MayEnter(node, group string) bool {
 	return r != nil && n.mayEnter(r, group)
 }
 
-// mayEnter may verify a certificate, so n.mu is not held.
+// mayEnter reports whether the policy allows r in group. It may verify a certificate, so n.mu is not held.
 func (n *Node) mayEnter(r *roster.Record, group string) bool {
 	if n.identity == nil {
 		return true
@@ -97,7 +97,7 @@ func (n *Node) mayEnter(r *roster.Record, group string) bool {
 	return err == nil && n.identity.MayEnter(p, group)
 }
 
-// claimsGroup reports whether r says that it is a member of group.
+// claimsGroup reports whether r claims membership of group, regardless of the policy.
 func claimsGroup(r *roster.Record, group string) bool {
 	if key, value, isTag := strings.Cut(strings.TrimPrefix(group, "@"), "="); isTag {
 		has, ok := r.Tags[key]
@@ -106,7 +106,7 @@ func claimsGroup(r *roster.Record, group string) bool {
 	return r.Offer(groupService(group)) != ""
 }
 
-// groupService returns the service of a group's members, or "" for the group of a tag.
+// groupService returns the service that a group's members advertise, or "" for a tag group.
 func groupService(group string) string {
 	if strings.Contains(group, "=") {
 		return ""
@@ -145,7 +145,8 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 		// A leaf without a home first waits for the services of its neighbors, like any other node.
 		return names, gap
 	case missing != nil && (len(names) == 0 || time.Now().Before(due)):
-		// A fetch may yet find nodes of the group. Once it is overdue, the known ones have to do.
+		// A fetch may still find more group members. Once it is overdue, the known ones are returned without an
+		// error.
 		return names, missing
 	case len(claiming) == 0:
 		return nil, n.emptyGroupError(group)
@@ -155,7 +156,7 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	return names, nil
 }
 
-// emptyGroupError says why no live node claims group.
+// emptyGroupError returns the error for a group that no live node has entered.
 func (n *Node) emptyGroupError(group string) error {
 	e := &LookupError{Node: group, Similar: n.similarTargets(group), Err: ErrEmptyGroup}
 	n.mu.RLock()
@@ -164,7 +165,7 @@ func (n *Node) emptyGroupError(group string) error {
 	return e
 }
 
-// similarTargets returns the groups, tags and nodes that a typist could have meant by group.
+// similarTargets returns the groups, tags and nodes of which group may be a misspelling.
 func (n *Node) similarTargets(group string) []string {
 	targets := slices.Collect(maps.Keys(n.Groups()))
 	var exact []string // "@role=web" or the node "web" for "@web"
@@ -200,7 +201,7 @@ func (n *Node) Groups() map[string][]string {
 
 func (a nodeAPI) OwnGroups() []string { return a.n.enteredGroups(a.n.record(a.n.key)) }
 
-// enteredGroups returns the groups, as "@NAME", that r has entered and that the policy allows it in. A node that is not
+// enteredGroups returns the groups, as "@NAME", that r has entered and that the policy allows. A node that is not
 // alive is in no group.
 func (n *Node) enteredGroups(r *roster.Record) (groups []string) {
 	for service := range r.ServiceNames {

@@ -40,7 +40,8 @@ func (n *Node) Lookup(node, service string) (Endpoint, error) {
 	return r.Endpoint(service), nil
 }
 
-// liveMember returns the record of a live member that offers the services, or the error of Lookup.
+// liveMember returns the named member's record if it is alive and offers the services. Its errors are those of
+// Lookup.
 func (n *Node) liveMember(name string, services ...string) (r *roster.Record, err error) {
 	n.mu.RLock()
 	r = n.findLocked(name)
@@ -67,8 +68,8 @@ func (n *Node) Generation(directory any) *atomic.Uint64 {
 	return n.view.counter()
 }
 
-// A search for similar names visits every node. A member that joins a large fleet is called by thousands of leaves
-// before it has their records, so the searches are rate-limited once it knows more than cheapSuggestions nodes.
+// cheapSuggestions is the table size above which searches for similar names are rate-limited. Each search visits
+// every node, and a member that joins a large fleet is called by thousands of leaves before it has their records.
 const cheapSuggestions = 256
 
 var suggestionRate = pace.Rate{Every: 500 * time.Millisecond, Burst: 20}
@@ -87,7 +88,7 @@ func (n *Node) withSuggestions(err error) error {
 	}
 	live := n.live()
 	names := make([]string, len(live))
-	asGroup := GroupService + e.Node // the '@' was forgotten
+	asGroup := GroupService + e.Node // the caller may have omitted the '@'
 	isGroup := false
 	for i, r := range live {
 		names[i] = r.Name
@@ -102,7 +103,7 @@ func (n *Node) withSuggestions(err error) error {
 	return e
 }
 
-// lookupErrorLocked returns nil if node is alive and offers all the services, else the reason. n.mu is held.
+// lookupErrorLocked returns an error unless node is alive and offers all the services. n.mu is held.
 func (n *Node) lookupErrorLocked(node string, services ...string) error {
 	if !n.demand.needNameLocked(node) {
 		return n.demand.gapLocked(node, false)
@@ -110,7 +111,7 @@ func (n *Node) lookupErrorLocked(node string, services ...string) error {
 	return n.listedErrorLocked(node, services...)
 }
 
-// listedErrorLocked is lookupErrorLocked for a node that is tracked already. n.mu is held.
+// listedErrorLocked is like lookupErrorLocked, but does not start tracking the node. n.mu is held.
 func (n *Node) listedErrorLocked(node string, services ...string) error {
 	r := n.findOrRevokedLocked(node)
 	if r == nil {
@@ -122,7 +123,7 @@ func (n *Node) listedErrorLocked(node string, services ...string) error {
 		if r.Status == roster.Left {
 			e.Err = ErrLeft
 		} else if r.CertificateErr == nil && (why.Node == node || n.isAloneLocked()) {
-			e.Refusal = why // while other members answer, it may simply have crashed
+			e.Refusal = why // not set while other members respond, since the node may simply have crashed
 			e.NoHome = n.homes.isHomelessLocked()
 		}
 		return e
@@ -139,7 +140,8 @@ func (n *Node) listedErrorLocked(node string, services ...string) error {
 	return nil
 }
 
-// refusalIfAloneLocked returns the Refusal that may be why this node knows no live member. n.mu is held.
+// refusalIfAloneLocked returns the latest Refusal if this node has no live peers, since that may be the cause. n.mu
+// is held.
 func (n *Node) refusalIfAloneLocked() Refusal {
 	if !n.isAloneLocked() {
 		return Refusal{}
@@ -147,15 +149,15 @@ func (n *Node) refusalIfAloneLocked() Refusal {
 	return n.verifier.refusal()
 }
 
-// maxOffers is how many services an error names.
+// maxOffers is the maximum number of services that an error lists.
 const maxOffers = 16
 
-// noServiceError says that r does not offer service, and names some that it offers.
+// noServiceError reports that r does not offer service, and lists some services that it does offer.
 func noServiceError(r *roster.Record, service string) *LookupError {
 	e := &LookupError{Node: r.Name, Service: service, Instance: r.Instance, Elsewhere: r.Advertised(service), Err: ErrNoService}
 	for name := range r.ServiceNames {
 		e.More++
-		if e.More <= len(r.Services)+maxOffers { // the rest sorts behind these
+		if e.More <= len(r.Services)+maxOffers { // the remaining names sort after these
 			e.Offers = append(e.Offers, name)
 		}
 	}
@@ -205,7 +207,8 @@ func (n *Node) WaitForNode(ctx context.Context, node string, services ...string)
 	}
 }
 
-// maxProvidersGap keeps a returning leaf from waiting long for the outbox of a member in a large fleet.
+// maxProvidersGap caps the delay between updates, so that a returning leaf does not wait long for a member's outbox
+// in a large fleet.
 const maxProvidersGap = 2 * time.Second
 
 // Providers watches the live nodes that offer a service, including this node, for example for client-side load
@@ -231,14 +234,14 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 		if s, ok := selectorOf("", service); ok && service != "" {
 			defer n.demand.hold(s)()
 		}
-		_ = n.FetchServices(ctx, "", service) // a member that answers late is in a later set
+		_ = n.FetchServices(ctx, "", service) // a member that answers late appears in a later update
 		for ctx.Err() == nil {
 			n.mu.RLock()
 			set := maps.Clone(w.providers)
 			changed := w.Next()
 			ended := n.ended.Load()
 			n.mu.RUnlock()
-			gap := n.timing.scaled(time.Duration(len(set)/largeCluster) * 30 * time.Millisecond) // or a mass start copies the set for each join
+			gap := n.timing.scaled(time.Duration(len(set)/largeCluster) * 30 * time.Millisecond) // otherwise a mass start would copy the set for each join
 			gap = min(gap, maxProvidersGap)
 			if ended || !yield(set) {
 				return
@@ -312,7 +315,7 @@ func (n *Node) Overdue(service string) map[string]error {
 	n.mu.RUnlock()
 	overdue := make(map[string]error, len(late))
 	for _, r := range late {
-		// A node that is known to be in the group is not missing from it, nor is one that the policy keeps out.
+		// Skip nodes that are known to be in the group, and nodes that the policy excludes.
 		if group == "" || !claimsGroup(r, group) && n.mayEnter(r, group) {
 			overdue[r.Name] = notFetchedError(r)
 		}
