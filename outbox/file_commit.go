@@ -233,7 +233,7 @@ func (o *Outbox) commitLoop() {
 		case reclaimAt.IsZero():
 			reclaimAt = time.Now().Add(backoff.Next())
 		case !time.Now().Before(reclaimAt):
-			if progress := o.reclaim(o.awaited); !progress {
+			if progress := o.reclaim(o.hasWaiters); !progress {
 				reclaimAt = time.Now().Add(backoff.Next())
 			}
 		}

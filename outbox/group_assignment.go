@@ -280,7 +280,7 @@ func (c *change) endAttempt(id ID, at *attempt, result codec.OutboxResult) (agai
 	case r == nil:
 		return false
 	case result.State == codec.AttemptNotBegun && result.Pause > 0 && !c.inPlace: // a full disk has no space to move the record
-		c.putOff(s, r, a, clampDelay(result.Pause))
+		c.postpone(s, r, a, clampDelay(result.Pause))
 		return false
 	}
 	if c.o.isReplicated() && needsBackoff(result) {

@@ -111,7 +111,7 @@ func (o *Outbox) retry(ctx context.Context, id ID, uniqueID bool) (ID, error) {
 			if readAssignment(c.tx, id).failures > 0 {
 				c.resetFailures(id)
 			}
-			c.begin(m.stored)
+			c.enqueueDelayed(m.stored)
 		case inDeadLetters:
 			now, err = c.requeueDeadLetter(&m, uniqueID)
 		}

@@ -163,7 +163,7 @@ func TestResultsAreKeptForADayWithinTheirBound(t *testing.T) {
 		o = w.node("node1").open(t, dir, cfg)
 		time.Sleep(time.Minute - time.Second)
 		wantJob(t, o, ids[1], JobDone)
-		time.Sleep(2 * clockLook)
+		time.Sleep(2 * clockCheckInterval)
 		wantJob(t, o, ids[2], forgotten)
 		if s := o.Stats(); s.Results+s.ResultBytes+s.ResultsDropped != 0 {
 			t.Errorf("%+v", s)

@@ -56,10 +56,10 @@ func (r *record) keyScope() string {
 	return r.topic + "\x00"
 }
 
-// Release 0.5 deletes all but releasedMaxKeys entries of bucketKeyTimes in a single commit. A Raft entry of that size would
+// Release 0.5 deletes all but legacyMaxKeys entries of bucketKeyTimes in a single commit. A Raft entry of that size would
 // exhaust the servers' memory after a rollback, so a replicated outbox indexes further keys in a bucket that release 0.5
 // ignores. A file does not, because that release would take their space for unused and compact the file every minute.
-const releasedMaxKeys = 65536
+const legacyMaxKeys = 65536
 
 var (
 	bucketMoreKeyTimes = []byte("morekeytimes")
@@ -118,7 +118,7 @@ func (c *change) writeKey(e keyEntry) {
 	value := append(store.Append64(make([]byte, store.HeaderSize), e.seq, uint64(e.until)), e.sum[:]...)
 	c.tx.Bucket(bucketKeys).Put(e.key, store.AddChecksum("key "+string(e.key), value))
 	index := bucketKeyTimes
-	if c.o.isReplicated() && c.keys >= releasedMaxKeys {
+	if c.o.isReplicated() && c.keys >= legacyMaxKeys {
 		index = bucketMoreKeyTimes
 	}
 	growingBucket(c.tx, index).Put(e.timeKey(), nil)
@@ -145,9 +145,9 @@ func firstKeyExpiry(tx kv.Tx) instant {
 	return min(cmp.Or(first, more), cmp.Or(more, first))
 }
 
-// keyed returns the number of the message for node that was put with key, or 0. If that message
+// lookupKey returns the number of the message for node that was put with key, or 0. If that message
 // has another fingerprint than sum, the error is a *KeyError.
-func (c *change) keyed(node, scope, key string, sum fingerprint) (seq uint64, err error) {
+func (c *change) lookupKey(node, scope, key string, sum fingerprint) (seq uint64, err error) {
 	e, err := c.readKey(node, scope+key)
 	switch {
 	case e.seq == 0:
@@ -170,17 +170,17 @@ func (c *change) keyed(node, scope, key string, sum fingerprint) (seq uint64, er
 	return 0, reused
 }
 
-// repeated returns the number of the message that an earlier Put with any of these keys has stored, or 0.
-func (c *change) repeated(node string, keys putKeys) (seq uint64, err error) {
-	seq, err = c.repeatedRequest(keys.request)
+// findDuplicate returns the number of the message that an earlier Put with any of these keys has stored, or 0.
+func (c *change) findDuplicate(node string, keys putKeys) (seq uint64, err error) {
+	seq, err = c.findDuplicateRequest(keys.request)
 	if seq > 0 || err != nil || keys.key == "" {
 		return seq, err
 	}
-	seq, err = c.keyed(node, keys.scope, keys.otherKey, keys.sum)
+	seq, err = c.lookupKey(node, keys.scope, keys.otherKey, keys.sum)
 	if seq > 0 || err != nil && !errors.As(err, new(*KeyError)) {
 		return seq, err
 	}
-	return c.keyed(node, keys.scope, keys.key, keys.sum)
+	return c.lookupKey(node, keys.scope, keys.key, keys.sum)
 }
 
 // hasKey reports whether a Put for node would find its idempotency key, in either form.
@@ -205,8 +205,8 @@ func (c *change) admitKey(node string, keys putKeys) error {
 	return checkShare(fullOfKeys, c.share(keyShare, node).bytes, size, c.keysSize, c.o.cfg.maxKeyBytes)
 }
 
-// remember stores the idempotency key of a message, if it has one.
-func (c *change) remember(id ID, keys putKeys) {
+// rememberKey stores the idempotency key of a message, if it has one.
+func (c *change) rememberKey(id ID, keys putKeys) {
 	if keys.key != "" {
 		c.writeKey(keyEntry{entryKey(id.Node, keys.scope+keys.key), id.Seq, c.o.clock.now().add(keyRetention), keys.sum})
 	}

@@ -145,7 +145,7 @@ func addKeys(t *testing.T, o *Outbox, node string, count int) {
 				if err := c.admitKey(node, keys); err != nil {
 					return err
 				}
-				c.remember(ID{node, uint64(i + 1)}, keys)
+				c.rememberKey(ID{node, uint64(i + 1)}, keys)
 			}
 			return nil
 		})
@@ -169,7 +169,7 @@ func TestKeyOutlastsManyLaterKeys(t *testing.T) {
 		addKeys(t, o, "@accounting-workers", count)
 		before := o.Usage()
 		_ = o.view(func(tx kv.Tx) error {
-			if n := len(keysUntil(tx, bucketKeyTimes, math.MaxUint64, count)); n > releasedMaxKeys {
+			if n := len(keysUntil(tx, bucketKeyTimes, math.MaxUint64, count)); n > legacyMaxKeys {
 				t.Errorf("after a rollback, one commit would delete most of %d keys", n)
 			}
 			return nil
@@ -182,7 +182,7 @@ func TestKeyOutlastsManyLaterKeys(t *testing.T) {
 		}
 		time.Sleep(keyRetention - time.Second)
 		err := o.do(t.Context(), func(c *change) error {
-			seq, err := c.repeated("@payments", longKey(0))
+			seq, err := c.findDuplicate("@payments", longKey(0))
 			if seq != 1 {
 				t.Error("the first key was forgotten")
 			}
@@ -193,7 +193,7 @@ func TestKeyOutlastsManyLaterKeys(t *testing.T) {
 		}
 
 		commits := len(log.Appends())
-		time.Sleep(2 * clockLook)
+		time.Sleep(2 * clockCheckInterval)
 		if keys, largest := o.Stats().Keys, slices.Max(log.Appends()[commits:]); keys != 0 || largest > 256<<10 {
 			t.Errorf("%d expired keys remain, and the largest commit had %d bytes", keys, largest)
 		}
@@ -211,7 +211,7 @@ func TestStaleIndexEntryDoesNotExpireAKey(t *testing.T) {
 			return store.EnsureBucket(tx, bucketMoreKeyTimes).Put(stale.timeKey(), nil)
 		})
 		o = node.open(t, dir, Config{noSync: true})
-		time.Sleep(2 * clockLook)
+		time.Sleep(2 * clockCheckInterval)
 		if again := put(t, o, "node2", "", Options{Key: "k"}); again != first || o.Stats().Keys != 1 {
 			t.Errorf("the repeat of %v is %v; %+v", first, again, o.Stats())
 		}
@@ -248,7 +248,7 @@ func TestKeysAreRefusedAtTheirLimit(t *testing.T) {
 			put(t, o, "payments", "", Options{Key: strconv.Itoa(i)})
 		}
 
-		time.Sleep(keyRetention + 2*clockLook)
+		time.Sleep(keyRetention + 2*clockCheckInterval)
 		put(t, o, "import", "", Options{Key: "new"})
 	})
 }

@@ -27,7 +27,7 @@ const (
 	sessionPrefix = "s"
 	requestPrefix = "r"
 
-	sessionMemory     = 24 * time.Hour // far longer than an agent repeats a request
+	sessionRetention  = 24 * time.Hour // far longer than an agent repeats a request
 	maxOriginSessions = 16             // each start of an agent is a new session
 	maxOpenRequests   = 1 << 20        // between a session's floor and its latest request
 )
@@ -83,8 +83,8 @@ func (c *change) writeRequestRecord(key []byte, fields ...uint64) {
 	c.tx.EnsureBucket(bucketRequests).Put(key, store.AddChecksum("request "+string(key), value))
 }
 
-// repeatedRequest returns the number of the job that an earlier copy of p has stored, or 0 if p may store one.
-func (c *change) repeatedRequest(p forwardedPut) (uint64, error) {
+// findDuplicateRequest returns the number of the job that an earlier copy of p has stored, or 0 if p may store one.
+func (c *change) findDuplicateRequest(p forwardedPut) (uint64, error) {
 	if p.Number == 0 {
 		return 0, nil
 	}
@@ -144,7 +144,7 @@ func (c *change) expireSessions(origin string) {
 		session := string(key[len(sessionPrefix):])
 		state := c.readSession(session)
 		switch {
-		case state != sessionState{} && c.o.clock.now().sub(state.lastUsed) > sessionMemory:
+		case state != sessionState{} && c.o.clock.now().sub(state.lastUsed) > sessionRetention:
 			expired = append(expired, session)
 		case bytes.HasPrefix(key, []byte(sessionPrefix+origin+"\x00")):
 			ofOrigin = append(ofOrigin, session)

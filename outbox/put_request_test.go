@@ -81,7 +81,7 @@ func TestRequestRecordsAreBounded(t *testing.T) {
 			forward(t, o, "web1", session+1, 1, 1)
 		}
 		wantRecords(2 * maxOriginSessions)
-		time.Sleep(sessionMemory + time.Second)
+		time.Sleep(sessionRetention + time.Second)
 		forward(t, o, "web2", 1, 1, 1)
 		wantRecords(2)
 	})

@@ -33,7 +33,7 @@ type queue struct {
 	rewound       bool      // rewindTo is valid
 	peerLostState bool      // the same inbox has acknowledged more, so it has lost messages
 	problem       string    // why the latest attempt failed; empty after a success
-	unheard       bool      // problem is that the topic has no listener
+	noListener    bool      // problem is that the topic has no listener
 	retryAt       time.Time // zero: it does not wait
 	inFlight      bool      // batches are in flight
 	flightEnded   time.Time // when that last changed
@@ -52,8 +52,8 @@ func newQueue(node string, st state) *queue {
 // o.mu is held.
 func (o *Outbox) reachableLocked(node string) bool {
 	_, online := o.online[node]
-	following := o.online != nil // Open has finished
-	return (online || following && codec.IsGroup(node) && o.groups != nil) && o.delivering.Err() == nil
+	isWatching := o.online != nil // Open has finished
+	return (online || isWatching && codec.IsGroup(node) && o.groups != nil) && o.delivering.Err() == nil
 }
 
 // kickLocked starts the delivery to node if there is something to do. o.mu is held.
@@ -124,21 +124,21 @@ func (o *Outbox) watchReceivers(d Directory) {
 
 // waitFor waits d before the next attempt. News of the receiver ends the wait early and is reported,
 // so that the back-off begins anew.
-func (o *Outbox) waitFor(q *queue, d time.Duration, why string, unheard bool) (news bool) {
+func (o *Outbox) waitFor(q *queue, d time.Duration, why string, noListener bool) (woken bool) {
 	o.mu.Lock()
-	q.problem, q.unheard, q.retryAt = why, unheard, time.Now().Add(d)
+	q.problem, q.noListener, q.retryAt = why, noListener, time.Now().Add(d)
 	o.mu.Unlock()
 	o.log.Debug("delivery is waiting", slog.String("peer", q.node), slog.Duration("for", d), slog.String("err", why))
 	select {
 	case <-o.delivering.Done():
 	case <-q.wake:
-		news = true
+		woken = true
 	case <-time.After(d):
 	}
 	o.mu.Lock()
 	q.retryAt = time.Time{}
 	o.mu.Unlock()
-	return news
+	return woken
 }
 
 // stall watches for how long a receiver has put off the same message.

@@ -48,21 +48,21 @@ func (c *change) undelay(s stored, begin int64) assignment {
 	return c.takeAssignment(s.ID)
 }
 
-// putOff delays a message of a group for as long as its handler has asked, or until its time to live ends.
-func (c *change) putOff(s stored, r *record, a assignment, pause time.Duration) {
+// postpone delays a message of a group for as long as its handler has asked, or until its time to live ends.
+func (c *change) postpone(s stored, r *record, a assignment, delay time.Duration) {
 	if r.expires > 0 {
-		pause = min(pause, r.expires.sub(c.o.clock.now()))
+		delay = min(delay, r.expires.sub(c.o.clock.now()))
 	}
 	id := s.jobID()
-	r.jobID, r.begin = id.Seq, beginOf(time.Now().Add(pause))
+	r.jobID, r.begin = id.Seq, beginOf(time.Now().Add(delay))
 	c.dequeue(s)
 	c.unindexJob(s.ID, s.value)
 	c.delay(id, r.begin, r.encode(id))
 	c.writeAssignment(id, a)
 }
 
-// begin moves a delayed job to the end of its queue.
-func (c *change) begin(s stored) {
+// enqueueDelayed moves a delayed job to the end of its queue.
+func (c *change) enqueueDelayed(s stored) {
 	r, err := s.decode()
 	a := c.undelay(s, r.begin)
 	if err != nil {
@@ -91,8 +91,8 @@ func (c *change) damagedDelayed(s stored, err error) {
 	c.indexJob(c.storeDeadLetter(s.ID, deadLetter{when: time.Now(), reason: Damaged, text: err.Error(), value: s.value}), s.value)
 }
 
-// beginDue begins up to limit of the jobs that are due.
-func (c *change) beginDue(limit int) {
+// enqueueDue begins up to limit of the jobs that are due.
+func (c *change) enqueueDue(limit int) {
 	size := 0
 	for _, k := range keysUntil(c.tx, bucketDue, instant(time.Now().UnixMilli()), limit) {
 		if size > commitBytes || c.isLarge() {
@@ -102,7 +102,7 @@ func (c *change) beginDue(limit int) {
 		c.tx.Bucket(bucketDue).Delete(k)
 		if s := delayedRecord(c.tx, id); s.value != nil {
 			size += len(s.value)
-			c.begin(s)
+			c.enqueueDelayed(s)
 		}
 	}
 }
@@ -110,11 +110,11 @@ func (c *change) beginDue(limit int) {
 // schedule begins the delayed jobs at their times, until the Outbox is closed.
 func (o *Outbox) schedule() {
 	const most = 1024 // jobs in one commit, for which Puts wait
-	limit, failures := most, reclaimBackoff
+	limit, backoff := most, reclaimBackoff
 	for o.awaitDue() {
 		step := limit
 		err := o.doOp(o.ctx, &op{extraSize: 1, apply: func(c *change) error {
-			c.beginDue(step)
+			c.enqueueDue(step)
 			return nil
 		}})
 		o.mu.Lock()
@@ -122,11 +122,11 @@ func (o *Outbox) schedule() {
 		o.mu.Unlock()
 		switch {
 		case err == nil:
-			limit, failures = min(2*limit, most), reclaimBackoff
+			limit, backoff = min(2*limit, most), reclaimBackoff
 		case limit > 1: // a full disk may have room for one
 			limit = 1
 		default: // the error is logged
-			failures.Sleep(o.ctx)
+			backoff.Sleep(o.ctx)
 		}
 	}
 }
@@ -137,16 +137,16 @@ func (o *Outbox) awaitDue() bool {
 		o.mu.Lock()
 		due := o.due
 		o.mu.Unlock()
-		var look <-chan time.Time
+		var timer <-chan time.Time
 		if due > 0 {
 			left := time.Until(time.UnixMilli(due))
 			if left <= 0 {
 				return true
 			}
-			look = time.After(min(left, clockLook))
+			timer = time.After(min(left, clockCheckInterval))
 		}
 		select {
-		case <-look:
+		case <-timer:
 		case <-o.rescheduled:
 		case <-o.ctx.Done():
 		}

@@ -56,8 +56,8 @@ func (c *clock) save(wall time.Time) []byte {
 	return store.AddChecksum("clock", binary.BigEndian.AppendUint64(b, uint64(wall.UnixMilli())))
 }
 
-// clockLook is how soon a change of the system clock is noticed, or a sleep of the machine.
-const clockLook = 10 * time.Second
+// clockCheckInterval is how soon a change of the system clock is noticed, or a sleep of the machine.
+const clockCheckInterval = 10 * time.Second
 
 // hasTimedEntries reports whether the file has anything whose end depends on the Outbox's clock.
 func (t *totals) hasTimedEntries() bool {
@@ -68,32 +68,32 @@ func (t *totals) hasTimedEntries() bool {
 func (o *Outbox) sweep() {
 	// The clock goes to disk with each change. When the machine's is set anew it must,
 	// lest the difference be taken for time that has passed.
-	var forgotten time.Time
+	var lastCleanup time.Time
 	saved := time.Now()
 	offset := time.Now().UnixMilli() - int64(o.clock.now())
 	for {
-		if time.Since(forgotten) >= clockLook {
+		if time.Since(lastCleanup) >= clockCheckInterval {
 			o.forgetOldResults()
 			o.forgetExpiredKeys()
-			forgotten = time.Now()
+			lastCleanup = time.Now()
 		}
 		o.mu.Lock()
-		expiry, ages := o.expiry, o.hasTimedEntries()
+		expiry, hasTimed := o.expiry, o.hasTimedEntries()
 		o.mu.Unlock()
-		var look <-chan time.Time
+		var timer <-chan time.Time
 		if expiry > 0 {
-			look = time.After(min(expiry.sub(o.clock.now()), clockLook))
-		} else if ages {
-			look = time.After(clockLook)
+			timer = time.After(min(expiry.sub(o.clock.now()), clockCheckInterval))
+		} else if hasTimed {
+			timer = time.After(clockCheckInterval)
 		}
 		select {
 		case <-o.ctx.Done():
 			return
 		case <-o.swept:
-		case <-look:
+		case <-timer:
 		}
 		// A server that restarts cannot measure the time since the last commit, so this bounds the time that is lost.
-		if o.isReplicated() && ages && time.Since(saved) >= clockLook {
+		if o.isReplicated() && hasTimed && time.Since(saved) >= clockCheckInterval {
 			saved = time.Now()
 			_ = o.do(o.ctx, func(*change) error { return nil }) // an error cancels o.ctx
 		}

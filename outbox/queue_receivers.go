@@ -69,7 +69,7 @@ func (o *Outbox) queueStates() []Receiver {
 			problem = "no member accepts the messages of a topic"
 		}
 		all = append(all, Receiver{Node: q.node, Messages: q.state.count, Bytes: q.state.bytes, Present: present,
-			Problem: problem, RetryAt: q.retryAt, Running: q.countRunningLocked(), Unheard: q.unheard && q.problem != "", Paused: q.paused.seq != 0})
+			Problem: problem, RetryAt: q.retryAt, Running: q.countRunningLocked(), Unheard: q.noListener && q.problem != "", Paused: q.paused.seq != 0})
 	}
 	return all
 }

@@ -19,12 +19,12 @@ const whyRescued = "it was recovered from a damaged file, and may have been hand
 // A record is therefore restored only if an index still lists it. Queues have no index, so their records become
 // dead letters in the state Unknown.
 type rescuer struct {
-	tx      kv.Tx
-	lacking map[string]*lackingQueue
+	tx         kv.Tx
+	incomplete map[string]*incompleteQueue
 }
 
-// lackingQueue is a queue that has fewer records than its state says.
-type lackingQueue struct {
+// incompleteQueue is a queue that has fewer records than its state says.
+type incompleteQueue struct {
 	state
 	present uint64
 }
@@ -35,15 +35,15 @@ func rescue(file *bbolt.Tx) func(k, v []byte) {
 	for _, name := range allBuckets() {
 		tx.EnsureBucket(name)
 	}
-	r := &rescuer{tx: tx, lacking: make(map[string]*lackingQueue)}
+	r := &rescuer{tx: tx, incomplete: make(map[string]*incompleteQueue)}
 	for node, value := range tx.Bucket(bucketReceivers).Pairs(nil) {
 		st, err := decodeState(string(node), value)
-		q := &lackingQueue{state: st}
+		q := &incompleteQueue{state: st}
 		for range records(tx, string(node), nil) {
 			q.present++
 		}
 		if err == nil && q.present < st.count {
-			r.lacking[string(node)] = q
+			r.incomplete[string(node)] = q
 		}
 	}
 	return r.offer
@@ -53,7 +53,7 @@ func (r *rescuer) offer(k, v []byte) {
 	if id, ok := parseIDKey(k); ok {
 		r.restoreIndexed(id, v)
 	} else if len(k) == 8 {
-		for node, q := range r.lacking {
+		for node, q := range r.incomplete {
 			r.makeDeadLetter(q, ID{node, binary.BigEndian.Uint64(k)}, v)
 		}
 	}
@@ -76,7 +76,7 @@ func (r *rescuer) restoreIndexed(id ID, value []byte) {
 }
 
 // makeDeadLetter makes a dead letter of value if it is the record at seqID, and nothing says that it has left q.
-func (r *rescuer) makeDeadLetter(q *lackingQueue, seqID ID, value []byte) {
+func (r *rescuer) makeDeadLetter(q *incompleteQueue, seqID ID, value []byte) {
 	if seqID.Seq <= q.acked || seqID.Seq >= q.next {
 		return
 	}

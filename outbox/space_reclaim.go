@@ -71,8 +71,8 @@ func (o *Outbox) reclaim(interrupt func() bool) (progress bool) {
 	return !o.oversized()
 }
 
-// tidyInClose is a tidy of bounded length. The next Outbox does the rest.
-func (o *Outbox) tidyInClose() {
+// reclaimOnClose is a tidy of bounded length. The next Outbox does the rest.
+func (o *Outbox) reclaimOnClose() {
 	moves := 0
 	o.reclaim(func() bool {
 		moves++
@@ -85,7 +85,7 @@ func (o *Outbox) tidyInClose() {
 
 func (o *Outbox) eraseAllGone(nodes []string) (changed bool, err error) {
 	for _, node := range nodes {
-		erased, err := o.tidyStep(func(c *change) bool { return c.eraseGone(node) })
+		erased, err := o.reclaimStep(func(c *change) bool { return c.eraseGone(node) })
 		if err != nil {
 			return changed, err
 		}
@@ -97,7 +97,7 @@ func (o *Outbox) eraseAllGone(nodes []string) (changed bool, err error) {
 func (o *Outbox) moveAllDeadLetters(nodes []string, interrupt func() bool) (changed bool, err error) {
 	for _, node := range nodes {
 		for {
-			moved, err := o.tidyStep(func(c *change) bool { return c.moveDeadLetters(node) })
+			moved, err := o.reclaimStep(func(c *change) bool { return c.moveDeadLetters(node) })
 			if err != nil {
 				return changed, err
 			}
@@ -113,8 +113,8 @@ func (o *Outbox) moveAllDeadLetters(nodes []string, interrupt func() bool) (chan
 	return changed, nil
 }
 
-// awaited reports whether an op or Close waits for the committing goroutine.
-func (o *Outbox) awaited() bool {
+// hasWaiters reports whether an op or Close waits for the committing goroutine.
+func (o *Outbox) hasWaiters() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return len(o.ops) > 0 || o.closed
@@ -132,8 +132,8 @@ func (o *Outbox) nodesWithTombstones() (nodes []string) {
 
 var errNoWork = errors.New("nothing to tidy")
 
-// tidyStep commits what step changes, and reports whether it had work.
-func (o *Outbox) tidyStep(step func(*change) (changed bool)) (changed bool, err error) {
+// reclaimStep commits what step changes, and reports whether it had work.
+func (o *Outbox) reclaimStep(step func(*change) (changed bool)) (changed bool, err error) {
 	err = o.commit(func(c *change) error {
 		c.inPlace = false
 		if !step(c) {

@@ -107,7 +107,7 @@ func (o *Outbox) closeStorage() error {
 	if isDisabled(err) {
 		store.LogWriteError(o.log.Error, o.quiet, err)
 	} else if o.tombstones > 0 || o.pending == 0 && o.oversized() {
-		o.tidyInClose()
+		o.reclaimOnClose()
 	}
 	if isDisabled(err) || errors.Is(err, ErrDiskFull) {
 		err = nil
