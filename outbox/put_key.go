@@ -13,10 +13,10 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// fingerprint tells a repeated message from another one with the same idempotency key.
+// A fingerprint distinguishes a retry of a message from a different message with the same idempotency key.
 type fingerprint [16]byte
 
-// fingerprint covers what a retry must repeat: Once, Result, the topic and the body.
+// fingerprint hashes the fields that must be identical in a retry: Once, Result, the topic and the body.
 func (r *record) fingerprint() fingerprint {
 	h := sha256.New()
 	h.Write(append([]byte{r.flags(), byte(len(r.topic))}, r.topic...))
@@ -24,10 +24,10 @@ func (r *record) fingerprint() fingerprint {
 	return fingerprint(h.Sum(nil))
 }
 
-// putKeys holds everything by which a Put is recognized as the repeat of an earlier one.
+// putKeys holds the values that identify a Put as a duplicate of an earlier one.
 type putKeys struct {
 	key      string // the idempotency key, or empty
-	otherKey string // its other form; see protocol.BindKey
+	otherKey string // the same key with or without its topic binding; see protocol.BindKey
 	scope    string // see record.keyScope
 	sum      fingerprint
 	request  forwardedPut
@@ -47,8 +47,8 @@ func (r *record) putKeys(extra wiring.PutOptions) putKeys {
 
 func (k putKeys) mayRepeat() bool { return k.key != "" || k.request.Number != 0 }
 
-// keyScope returns the prefix of r's idempotency key in the file. A shared outbox has separate keys for each topic,
-// or a node could block jobs on a topic that the policy denies it.
+// keyScope returns the prefix of r's idempotency key in the file. A shared outbox scopes keys by topic, because a
+// node could otherwise block jobs on a topic that the policy denies it.
 func (r *record) keyScope() string {
 	if r.origin == "" {
 		return ""
@@ -56,9 +56,10 @@ func (r *record) keyScope() string {
 	return r.topic + "\x00"
 }
 
-// Release 0.5 deletes all but legacyMaxKeys entries of bucketKeyTimes in a single commit. A Raft entry of that size would
-// exhaust the servers' memory after a rollback, so a replicated outbox indexes further keys in a bucket that release 0.5
-// ignores. A file does not, because that release would take their space for unused and compact the file every minute.
+// Release 0.5 deletes all but legacyMaxKeys entries of bucketKeyTimes in a single commit. After a rollback, a Raft
+// entry of that size would exhaust the servers' memory, so a replicated outbox indexes further keys in a bucket that
+// release 0.5 ignores. A file-backed outbox does not, because that release would consider their space unused and
+// compact the file every minute.
 const legacyMaxKeys = 65536
 
 var (
@@ -66,13 +67,13 @@ var (
 	keyIndexes         = [][]byte{bucketKeyTimes, bucketMoreKeyTimes}
 )
 
-// keyEntry is one idempotency key. bucketKeys maps its key to the other fields. One of keyIndexes
-// has until and key, so that the oldest come first.
+// A keyEntry is a stored idempotency key. bucketKeys maps key to the other fields, and one of keyIndexes orders the
+// entries by expiry.
 type keyEntry struct {
 	key   []byte // node, 0, idempotency key
-	seq   uint64 // 0: the key is not known
+	seq   uint64 // the message's number, or 0 if the key is not stored
 	until instant
-	sum   fingerprint // zero if an older release wrote the entry; those ignore the field
+	sum   fingerprint // zero if written by an older release, which ignores this field
 }
 
 func (e keyEntry) timeKey() []byte { return append(store.SeqKey(uint64(e.until)), e.key...) }
@@ -82,7 +83,7 @@ func keyOfTimeKey(timeKey []byte) []byte { return timeKey[min(len(timeKey), 8):]
 
 func entryKey(node, key string) []byte { return []byte(node + "\x00" + key) }
 
-// keyCost is what an entry and its index count toward Config.maxKeyBytes.
+// keyCost returns how much an entry and its index count toward Config.maxKeyBytes.
 func keyCost(key []byte) int64 {
 	const valueSize = store.HeaderSize + 8 + 8 + len(fingerprint{})
 	return store.Cost(len(key)+valueSize) + store.Cost(8+len(key))
@@ -145,8 +146,8 @@ func firstKeyExpiry(tx kv.Tx) instant {
 	return min(cmp.Or(first, more), cmp.Or(more, first))
 }
 
-// lookupKey returns the number of the message for node that was put with key, or 0. If that message
-// has another fingerprint than sum, the error is a *KeyError.
+// lookupKey returns the number of the message that was stored for node with key, or 0. It returns a *KeyError if that
+// message's fingerprint differs from sum.
 func (c *change) lookupKey(node, scope, key string, sum fingerprint) (seq uint64, err error) {
 	e, err := c.readKey(node, scope+key)
 	switch {
@@ -162,7 +163,8 @@ func (c *change) lookupKey(node, scope, key string, sum fingerprint) (seq uint64
 	first := locate(c.tx, id)
 	reused := &KeyError{Key: key, First: id, Waiting: first.location == inQueue || first.location == inDelayed, Reason: first.letter.reason}
 	if e.sum == (fingerprint{}) {
-		// Only the message itself can tell. Without it the Put counts as a repeat, as it did in that release.
+		// The entry has no fingerprint, so compare with the message itself. If the message is gone, treat the Put as
+		// a duplicate, as the older release did.
 		if r, err := first.decode(); err != nil || r.fingerprint() == sum {
 			return e.seq, nil
 		}
@@ -212,9 +214,10 @@ func (c *change) rememberKey(id ID, keys putKeys) {
 	}
 }
 
-// forgetExpiredKeys deletes the expired keys in small commits. After an error, which is logged, the next call continues.
+// forgetExpiredKeys deletes the expired keys in small commits. It stops at an error, which has been logged, and
+// leaves the rest to the next call.
 func (o *Outbox) forgetExpiredKeys() {
-	const keysPerCommit = 512 // each may be on another page of the file, and Puts wait for the commit
+	const keysPerCommit = 512 // each key may be on a different page, and Puts wait for the commit
 	now := o.clock.now()
 	hasExpired := func() bool {
 		o.mu.Lock()
@@ -239,7 +242,8 @@ func (o *Outbox) forgetExpiredKeys() {
 	}
 }
 
-// rekey moves the key of the record at id to message seq, if it still stands for that record. With 0 it is forgotten.
+// rekey points the idempotency key of a record to the message seq, if the key still refers to that record. If seq is
+// 0, it deletes the key.
 func (c *change) rekey(id ID, record []byte, seq uint64) {
 	r, _ := decodeRecord(id, record)
 	if e, _ := c.readKey(id.Node, r.keyScope()+r.key); e.seq > 0 && e.seq == jobIDOf(id, record).Seq {

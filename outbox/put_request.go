@@ -14,8 +14,9 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// This file deduplicates the stores that agents forward to a shared outbox; see wiring.PutRequest. The records are
-// committed with the job, and are separate from idempotency keys, which they would displace within seconds.
+// This file deduplicates the Put requests that agents forward to a shared outbox; see wiring.PutRequest. Each agent
+// numbers its requests within a session, and reports a floor below which it will not retry. The records are committed
+// with the job. They are kept separate from idempotency keys, which they would displace within seconds.
 
 // bucketRequests holds two kinds of records:
 //
@@ -27,9 +28,9 @@ const (
 	sessionPrefix = "s"
 	requestPrefix = "r"
 
-	sessionRetention  = 24 * time.Hour // far longer than an agent repeats a request
-	maxOriginSessions = 16             // each start of an agent is a new session
-	maxOpenRequests   = 1 << 20        // between a session's floor and its latest request
+	sessionRetention  = 24 * time.Hour // much longer than an agent retries a request
+	maxOriginSessions = 16             // each restart of an agent starts a new session
+	maxOpenRequests   = 1 << 20        // limit on the distance between a session's floor and its latest request
 )
 
 var (
@@ -37,17 +38,17 @@ var (
 	errTooManyRequests  = errors.New("its sender has made too many requests since its oldest unfinished one")
 )
 
-// forwardedPut is a request of a session. The zero value stands for a Put that was not forwarded.
+// A forwardedPut identifies a forwarded request. It is the zero value for a Put that was not forwarded.
 type forwardedPut struct {
 	wiring.PutRequest
-	origin string // the node's name
+	origin string // the name of the forwarding node
 }
 
 func forwardedPutOf(extra wiring.PutOptions) forwardedPut {
 	return forwardedPut{extra.Request, delivery.OriginName(extra.Origin)}
 }
 
-// session returns the part that the keys of a session's records have in common.
+// session returns the key component that all records of p's session share.
 func (p forwardedPut) session() string {
 	return p.origin + "\x00" + string(store.SeqKey(p.Session))
 }
@@ -83,14 +84,14 @@ func (c *change) writeRequestRecord(key []byte, fields ...uint64) {
 	c.tx.EnsureBucket(bucketRequests).Put(key, store.AddChecksum("request "+string(key), value))
 }
 
-// findDuplicateRequest returns the number of the job that an earlier copy of p has stored, or 0 if p may store one.
+// findDuplicateRequest returns the number of the job that an earlier copy of p has stored, or 0 if p is new.
 func (c *change) findDuplicateRequest(p forwardedPut) (uint64, error) {
 	if p.Number == 0 {
 		return 0, nil
 	}
 	session := p.session()
 	if p.Number < max(p.Floor, c.readSession(session).floor) {
-		return 0, errRequestAbandoned // a late copy, whose record may have been deleted
+		return 0, errRequestAbandoned // a late duplicate, whose record may have been deleted
 	}
 	if p.Number-p.Floor >= maxOpenRequests {
 		return 0, errTooManyRequests
@@ -137,7 +138,7 @@ func (c *change) forgetRequests(session string, floor uint64) {
 	}
 }
 
-// expireSessions deletes all idle sessions, and as many of origin's as is necessary to add one.
+// expireSessions deletes all idle sessions, and enough of origin's oldest sessions to allow a new one.
 func (c *change) expireSessions(origin string) {
 	var expired, ofOrigin []string
 	for key := range c.tx.Bucket(bucketRequests).Pairs([]byte(sessionPrefix)) {

@@ -13,50 +13,50 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// queue is the in-memory state of one receiver, which is a node or a group. The messages themselves stay on disk.
-// While the receiver is reachable and has messages, one goroutine runs Outbox.deliver or Outbox.deliverToGroup for it.
-// Outbox.mu guards the fields.
+// A queue is the in-memory state of one receiver, which is a node or a group. The messages themselves stay on disk.
+// While the receiver is reachable and has messages, one goroutine runs Outbox.deliver or Outbox.deliverToGroup for
+// it. Outbox.mu guards the fields.
 type queue struct {
 	node  string
-	state state // as it is on disk
+	state state // the last committed state
 
-	running bool          // a goroutine delivers it
-	pool    *pool         // of a group, while running
-	ended   time.Time     // when the latest delivery ended
-	wake    chan struct{} // buffered: do not wait any longer before the next attempt
-	grown   chan struct{} // buffered: it may have more messages
+	running bool          // a delivery goroutine is running
+	pool    *pool         // set for a group while running is true
+	ended   time.Time     // when the last delivery goroutine exited
+	wake    chan struct{} // buffered; cuts the wait before the next attempt short
+	grown   chan struct{} // buffered; signaled when messages may have been added
 
-	peerLimit int64          // the largest batch that the receiver takes, in bytes; 0: not known yet
-	limitOf   codec.Endpoint // the instance that stated it; the next one may take less
+	peerLimit int64          // the receiver's batch size limit in bytes; 0 if unknown
+	limitOf   codec.Endpoint // the instance that reported peerLimit; its successor may have a lower limit
 
-	rewindTo      uint64    // the receiver's last item, when that is below state.acked
+	rewindTo      uint64    // the receiver's watermark, if that is below state.acked
 	rewound       bool      // rewindTo is valid
-	peerLostState bool      // the same inbox has acknowledged more, so it has lost messages
+	peerLostState bool      // the same inbox had acknowledged more, so it has lost messages
 	problem       string    // why the latest attempt failed; empty after a success
 	noListener    bool      // problem is that the topic has no listener
-	retryAt       time.Time // zero: it does not wait
+	retryAt       time.Time // zero unless delivery is backing off
 	inFlight      bool      // batches are in flight
-	flightEnded   time.Time // when that last changed
+	flightEnded   time.Time // when inFlight last changed
 	handling      running
 	paused        headPause
 	unanswered    unanswered
 
-	linkState // not guarded
+	linkState // not guarded by Outbox.mu
 }
 
 func newQueue(node string, st state) *queue {
 	return &queue{node: node, state: st, wake: make(chan struct{}, 1), grown: make(chan struct{}, 1)}
 }
 
-// reachableLocked reports whether a delivery to node can run. A delivery to a group waits for members by itself.
-// o.mu is held.
+// reachableLocked reports whether delivery to node can run. A group is always reachable, because its pool waits for
+// members. o.mu is held.
 func (o *Outbox) reachableLocked(node string) bool {
 	_, online := o.online[node]
 	isWatching := o.online != nil // Open has finished
 	return (online || isWatching && codec.IsGroup(node) && o.groups != nil) && o.delivering.Err() == nil
 }
 
-// kickLocked starts the delivery to node if there is something to do. o.mu is held.
+// kickLocked starts or wakes the delivery to node if there are messages for it. o.mu is held.
 func (o *Outbox) kickLocked(node string) {
 	q := o.queues[node]
 	o.trackLocked(node, q != nil && q.state.count > 0 && !o.closed)
@@ -74,11 +74,11 @@ func (o *Outbox) kickLocked(node string) {
 		deliver = o.deliverToGroup
 	}
 	q.running = true
-	o.tasks.Go(func() { deliver(q) }) // ended by an empty queue, an absent receiver, or Close, which waits
+	o.tasks.Go(func() { deliver(q) }) // exits when the queue is empty, the receiver is gone or the Outbox closes
 }
 
-// trackLocked keeps a receiver in the Directory while messages wait for it. A leaf may otherwise never hear of another
-// leaf. o.mu is held.
+// trackLocked keeps a receiver in the Directory while it has queued messages. A leaf might otherwise never learn of
+// another leaf. o.mu is held.
 func (o *Outbox) trackLocked(node string, isAwaited bool) {
 	switch release := o.tracked[node]; {
 	case isAwaited && release == nil:
@@ -89,7 +89,7 @@ func (o *Outbox) trackLocked(node string, isAwaited bool) {
 	}
 }
 
-// shouldContinue reports whether there is something to deliver. If not, it records the end of the delivery.
+// shouldContinue reports whether q has messages that can be delivered. If not, it marks the delivery as stopped.
 func (o *Outbox) shouldContinue(q *queue) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -122,8 +122,8 @@ func (o *Outbox) watchReceivers(d Directory) {
 	}
 }
 
-// waitFor waits d before the next attempt. News of the receiver ends the wait early and is reported,
-// so that the back-off begins anew.
+// waitFor waits for d before the next attempt. It reports whether q.wake ended the wait early, in which case the
+// caller resets its backoff.
 func (o *Outbox) waitFor(q *queue, d time.Duration, why string, noListener bool) (woken bool) {
 	o.mu.Lock()
 	q.problem, q.noListener, q.retryAt = why, noListener, time.Now().Add(d)
@@ -141,14 +141,14 @@ func (o *Outbox) waitFor(q *queue, d time.Duration, why string, noListener bool)
 	return woken
 }
 
-// stall watches for how long a receiver has put off the same message.
+// A stall tracks how long a receiver has been postponing the same message.
 type stall struct {
 	seq    uint64
 	since  time.Time
 	warnAt time.Time
 }
 
-// warnIfStalled logs a message that has held up its queue for stallTime, and hourly after that.
+// warnIfStalled logs a warning when a message has blocked its queue for stallTime, and hourly after that.
 func (o *Outbox) warnIfStalled(q *queue, s *stall, why string) {
 	st, now := o.stateOf(q), time.Now()
 	head, waiting := ID{q.node, st.acked + 1}, st.count
@@ -166,27 +166,28 @@ func (o *Outbox) warnIfStalled(q *queue, s *stall, why string) {
 // state is the persistent part of a queue: its sequence numbers, its size, and the failures of its first message.
 type state struct {
 	stream   codec.OutboxStream
-	inbox    [16]byte // of the receiver; zero: not met yet
-	next     uint64   // number of the next message; the first one has 1
-	acked    uint64   // it is known what became of all messages up to this one
-	offered  uint64   // the receiver has certainly never seen one above it
+	inbox    [16]byte // ID of the receiver's inbox; zero before its first reply
+	next     uint64   // sequence number of the next message, starting at 1
+	acked    uint64   // the outcome of every message up to this number is known
+	offered  uint64   // no message above this number has ever been sent
 	count    uint64   // messages in the queue
-	bytes    uint64   // what they count for in the quota
-	failed   uint64   // number of the message that its handler failed on; 0: none
-	attempts uint32   // how often
-	text     string   // what it said the last time, at most delivery.MaxFailText bytes
+	bytes    uint64   // size of those messages, as counted toward the quota
+	failed   uint64   // the message whose handler has failed, or 0
+	attempts uint32   // number of those failures
+	text     string   // the last error text, at most delivery.MaxFailText bytes
 
-	// From this number on, a message that has left no trace was delivered; see job_result.go. Earlier releases write 0.
+	// tracedFrom is the sequence number from which a message without any record is known to have been delivered; see
+	// job_result.go. Older releases write 0.
 	tracedFrom uint64
 
-	// These are not stored; see recovery_restore.go.
-	mustJump        bool // an earlier run may have issued the numbers from next on
-	awaitsWatermark bool // the receiver has not answered since Open, so offered must not rise
+	// These fields are not persisted; see recovery_restore.go.
+	mustJump        bool // an earlier run may have issued next and higher numbers
+	awaitsWatermark bool // the receiver has not replied since Open, so offered must not increase
 }
 
 const stateSize = 16 + 16 + 7*8 + 4
 
-// failuresOf returns s.attempts if they are those of message seq.
+// failuresOf returns the failure count of message seq, which may include the attemptsNever bit.
 func (s *state) failuresOf(seq uint64) uint32 {
 	if seq != s.failed {
 		return 0
@@ -203,7 +204,7 @@ func (s *state) encode(node string) []byte {
 	return store.AddChecksum("receiver "+node, append(b, s.text...))
 }
 
-// decodeState: errors are *DamagedErrors.
+// decodeState decodes a receiver's state. Any error is a *DamagedError.
 func decodeState(node string, value []byte) (state, error) {
 	b, err := verifyChecksum("state of receiver "+node, "receiver "+node, value, stateSize)
 	if err != nil {
@@ -219,7 +220,8 @@ func decodeState(node string, value []byte) (state, error) {
 	}, nil
 }
 
-// admitReceiver gives node a state, unless there are too many. After an error nothing has changed.
+// admitReceiver creates a state for node if it has none, or returns a *FullError if there are too many receivers. If
+// it returns an error, nothing has changed.
 func (c *change) admitReceiver(node string) error {
 	if c.state(node) != nil {
 		return nil
@@ -236,7 +238,7 @@ func (c *change) addReceiver(node string) {
 	c.states[node] = &state{stream: newStream(), next: first, acked: first - 1, offered: first - 1, tracedFrom: first, mustJump: c.o.hasHistory}
 }
 
-// lastNumber returns the highest number that an earlier stream to node has left outside its queue, or 0.
+// lastNumber returns the highest sequence number among the dead letters, delayed jobs and results of node, or 0.
 func lastNumber(tx kv.Tx, node string) (last uint64) {
 	for _, name := range [][]byte{bucketDeadLetters, bucketDelayed, bucketResults} {
 		k := tx.Bucket(name).KeyBefore(idKey(ID{node, firstJobID}))
@@ -247,10 +249,11 @@ func lastNumber(tx kv.Tx, node string) (last uint64) {
 	return last
 }
 
-// evictReceiver deletes an absent receiver without messages, if there is one. Its next message begins a new stream.
+// evictReceiver deletes one offline receiver that has no messages, and reports whether it found one. That receiver's
+// next message starts a new stream.
 func (c *change) evictReceiver() bool {
 	if c.tombstones > 0 {
-		return false // a queue without messages may hold dead letters
+		return false // an empty queue may still hold dead letters under tombstones
 	}
 	c.o.mu.Lock()
 	defer c.o.mu.Unlock()

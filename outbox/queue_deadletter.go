@@ -32,14 +32,14 @@ func (r Reason) String() string {
 	return [...]string{Expired: "expired", Failed: "failed", Damaged: "damaged", Unknown: "unknown"}[r]
 }
 
-// deadLetter is the stored form of a message whose delivery was abandoned. It contains the original record, so that
+// A deadLetter is the stored form of a message whose delivery was abandoned. It contains the original record, so that
 // Retry can queue the message again.
 type deadLetter struct {
-	order  uint64 // grows with each
+	order  uint64 // position in bucketOrder
 	when   time.Time
 	reason Reason
 	text   string
-	value  []byte // of the record, as it was
+	value  []byte // the original encoded record
 }
 
 const deadLetterHeader = store.HeaderSize + 8 + 8 + 1 + 2
@@ -53,7 +53,8 @@ func (a *deadLetter) encode(id ID) []byte {
 	return store.AddChecksum("aside "+id.String(), append(b, a.value...))
 }
 
-// decodeDeadLetter returns something to show even of what is damaged.
+// decodeDeadLetter decodes a dead letter. If it is damaged, the result is a displayable placeholder, along with the
+// error.
 func decodeDeadLetter(id ID, value []byte) (deadLetter, error) {
 	b, err := verifyChecksum(fmt.Sprintf("dead letter %v", id), "aside "+id.String(), value, deadLetterHeader-store.HeaderSize)
 	if err != nil {
@@ -70,7 +71,7 @@ func decodeDeadLetter(id ID, value []byte) (deadLetter, error) {
 	return a, nil
 }
 
-// makeDeadLetter makes a dead letter of a waiting message.
+// makeDeadLetter turns a queued message into a dead letter.
 func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 	a := readAssignment(c.tx, s.ID)
 	kept := assignment{crashes: a.crashes}
@@ -85,16 +86,16 @@ func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 	c.countDead(id.Node, 1)
 	if _, covered := tombstoneOf(c.tx, s.ID); covered {
 		if kept.maybeHandled() && reason != Damaged {
-			reason = Unknown // on a full disk, only the reason can record the doubt
+			reason = Unknown // on a full disk, only the reason can record the uncertainty
 		}
 		c.cover(id, reason, text)
 	} else {
-		if kept != (assignment{}) { // the released format of a dead letter has no fields for it
+		if kept != (assignment{}) { // the dead letter format has no fields for this history
 			c.writeAssignment(id, kept)
 		}
 		id = c.storeDeadLetter(id, deadLetter{when: time.Now(), reason: reason, text: text, value: s.value})
 	}
-	if reason == Damaged && locate(c.tx, jobIDOf(id, s.value)).location == nowhere { // the damage has hit its job ID or its key
+	if reason == Damaged && locate(c.tx, jobIDOf(id, s.value)).location == nowhere { // the damage affected the job ID or the key
 		c.indexJob(id, s.value)
 	}
 	id = jobIDOf(id, s.value)
@@ -107,7 +108,7 @@ func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 	c.log(o.quiet.Warn, "message moved to the dead letters", slog.String("id", id.String()), slog.String("reason", reason.String()), slog.String("err", text))
 }
 
-// failuresOf returns how often the handler of a waiting message has failed.
+// failuresOf returns how many times the handler of a queued message has failed.
 func (c *change) failuresOf(seqID ID) uint32 {
 	if st := c.state(seqID.Node); st != nil && !codec.IsGroup(seqID.Node) {
 		return st.failuresOf(seqID.Seq) &^ attemptsNever
@@ -115,13 +116,13 @@ func (c *change) failuresOf(seqID ID) uint32 {
 	return readAssignment(c.tx, seqID).failures
 }
 
-// storeDeadLetter writes a dead letter, and evicts others if they exceed their limit. It returns the
-// letter's ID, which is id unless that is taken.
+// storeDeadLetter writes a dead letter, and evicts others if they exceed Config.MaxDeadBytes. It returns the ID that
+// it used, which is id unless that is already taken.
 func (c *change) storeDeadLetter(id ID, a deadLetter) ID {
 	o, dead, order := c.o, c.tx.Bucket(bucketDeadLetters), c.tx.Bucket(bucketOrder)
 	number := order.NextSequence()
 	for n := uint64(1); dead.Get(idKey(id)) != nil; n++ {
-		id.Seq = number<<32 + n // a damaged key, under which there is another already
+		id.Seq = number<<32 + n // a damaged key collides with an existing dead letter
 	}
 	a.order = number
 	v := a.encode(id)
@@ -145,7 +146,7 @@ func (c *change) storeDeadLetter(id ID, a deadLetter) ID {
 	return id
 }
 
-// dropDeadLetter removes a dead letter and its place in the order.
+// dropDeadLetter removes a dead letter and its entry in bucketOrder.
 func (c *change) dropDeadLetter(id ID, order []byte) {
 	c.tx.Bucket(bucketOrder).Delete(order)
 	a, _, err := findDeadLetter(c.tx, id)
@@ -171,7 +172,7 @@ func (c *change) dropDeadLetter(id ID, order []byte) {
 // dequeue takes a message out of its queue.
 func (c *change) dequeue(s stored) {
 	st := c.state(s.Node)
-	if st == nil || queueOf(c.tx, s.Node).Get(s.key) == nil { // a cursor has found it, and a search does not
+	if st == nil || queueOf(c.tx, s.Node).Get(s.key) == nil { // iteration found the record, but a lookup does not
 		store.Must(&store.DamagedError{What: "queue of receiver " + s.Node, Text: "its keys are out of order"})
 	}
 	c.resize(st, -1, -store.Cost(len(s.value)))
@@ -190,20 +191,21 @@ func (c *change) dequeue(s stored) {
 
 // erase deletes a record of a queue from the file.
 func (c *change) erase(s stored) {
-	if c.expiry > 0 { // no quota would bound the entry until its time
+	if c.expiry > 0 { // delete the index entry now, because no quota covers it until it expires
 		r, _ := s.decode()
 		c.tx.Bucket(bucketExpiry).Delete(timeKey(r.expires, s.ID))
 	}
 	queueOf(c.tx, s.Node).Delete(s.key)
 }
 
-// damagedRecord dead-letters a record that is not what was written.
+// damagedRecord reports a corrupt record and dead-letters it.
 func (c *change) damagedRecord(s stored, err error) {
 	c.damaged(err)
 	c.makeDeadLetter(s, Damaged, err.Error())
 }
 
-// storedDeadLetters yields the keys and values of bucketDeadLetters from first on, without those that are gone.
+// storedDeadLetters yields the keys and values of bucketDeadLetters, starting at first. It skips entries that a
+// tombstone covers.
 func storedDeadLetters(tx kv.Tx, first []byte) iter.Seq2[[]byte, []byte] {
 	return func(yield func(k, v []byte) bool) {
 		for k, v := range tx.Bucket(bucketDeadLetters).Pairs(first) {
@@ -236,7 +238,7 @@ func (c *change) loadDeadLetters() {
 	for _, k := range lost {
 		c.tx.Bucket(bucketOrder).Delete(k)
 	}
-	c.count(&c.o.stats.Vanished, listed-min(listed, present)) // a letter with a damaged key is still there
+	c.count(&c.o.stats.Vanished, listed-min(listed, present)) // a dead letter with a damaged key still exists
 	c.damaged(&DamagedError{"list of dead letters", fmt.Sprintf("%d of its %d records cannot be found", len(lost), listed)})
 }
 

@@ -8,19 +8,19 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )
 
-// A delayed job is in no queue, and takes no memory. When it is due, it joins the end of its queue.
+// A delayed job is stored outside the queues and uses no memory. When it is due, it joins the end of its queue.
 var (
-	bucketDelayed = []byte("delayed") // idKey of its job ID → record
+	bucketDelayed = []byte("delayed") // idKey of the job ID → record
 	bucketDue     = []byte("due")     // index of dueKeys
 )
 
-// maxDelay is far beyond what a job needs, and catches a time in the wrong unit.
+// maxDelay is far longer than any job needs. It catches times given in the wrong unit.
 const maxDelay = 10 * 366 * 24 * time.Hour
 
-// dueKey is a timeKey by the system clock. That goes on while the machine sleeps, and the Outbox's own does not.
+// dueKey returns a timeKey in system time, which unlike the Outbox's clock advances while the machine is suspended.
 func dueKey(begin int64, id ID) []byte { return timeKey(instant(begin), id) }
 
-// beginOf rounds t up, so that no job begins early.
+// beginOf converts t to Unix milliseconds, rounding up so that no job starts early.
 func beginOf(t time.Time) int64 { return t.Add(time.Millisecond - 1).UnixMilli() }
 
 // delayedRecord returns the record of a delayed job. Its value is nil if there is none.
@@ -33,22 +33,23 @@ func hasDelayed(tx kv.Tx, node string) bool {
 	return string(nodeOfKey(firstKey(tx.Bucket(bucketDelayed), idKey(ID{Node: node})))) == node
 }
 
-// delay keeps an encoded record until begin.
+// delay stores an encoded record as a delayed job that is due at begin.
 func (c *change) delay(id ID, begin int64, value []byte) {
 	growingBucket(c.tx, bucketDelayed).Put(idKey(id), addRecordChecksum(id, value))
 	c.tx.EnsureBucket(bucketDue).Put(dueKey(begin, id), nil)
 	c.countDelayed(id.Node, value, 1)
 }
 
-// undelay undoes delay, and returns what is known of the job's earlier attempts.
+// undelay removes a delayed job, and returns its attempt history.
 func (c *change) undelay(s stored, begin int64) assignment {
 	c.tx.Bucket(bucketDelayed).Delete(s.key)
 	c.tx.EnsureBucket(bucketDue).Delete(dueKey(begin, s.ID))
-	c.countDelayed(string(nodeOfKey(s.key)), s.value, -1) // a damaged key has no ID
+	c.countDelayed(string(nodeOfKey(s.key)), s.value, -1) // s.Node is unset if the key is damaged
 	return c.takeAssignment(s.ID)
 }
 
-// postpone delays a message of a group for as long as its handler has asked, or until its time to live ends.
+// postpone turns a group message into a delayed job for the delay that its handler requested, or until its TTL
+// expires.
 func (c *change) postpone(s stored, r *record, a assignment, delay time.Duration) {
 	if r.expires > 0 {
 		delay = min(delay, r.expires.sub(c.o.clock.now()))
@@ -71,11 +72,11 @@ func (c *change) enqueueDelayed(s stored) {
 	}
 	now := time.Now().UnixMilli()
 	r.begin = min(r.begin, now)
-	if r.ttl > 0 && r.expires == 0 { // it counts from the time to begin, also if this node was down then
+	if r.ttl > 0 && r.expires == 0 { // the TTL runs from the scheduled start, even if this node was down then
 		late := time.Duration(now-r.begin) * time.Millisecond
 		r.expires = c.o.clock.now().add(max(r.ttl-late, 0))
 	}
-	if c.state(s.Node) == nil { // damage has taken it
+	if c.state(s.Node) == nil { // the state was lost to damage
 		c.addReceiver(s.Node)
 	}
 	seqID := c.enqueue(s.Node, r.expires, r.encode(s.ID))
@@ -84,14 +85,14 @@ func (c *change) enqueueDelayed(s stored) {
 	}
 }
 
-// damagedDelayed makes a dead letter of a delayed job that undelay has removed.
+// damagedDelayed dead-letters a corrupt delayed job after undelay has removed it.
 func (c *change) damagedDelayed(s stored, err error) {
 	c.damaged(err)
 	c.countDead(s.Node, 1)
 	c.indexJob(c.storeDeadLetter(s.ID, deadLetter{when: time.Now(), reason: Damaged, text: err.Error(), value: s.value}), s.value)
 }
 
-// enqueueDue begins up to limit of the jobs that are due.
+// enqueueDue moves up to limit due jobs to their queues.
 func (c *change) enqueueDue(limit int) {
 	size := 0
 	for _, k := range keysUntil(c.tx, bucketDue, instant(time.Now().UnixMilli()), limit) {
@@ -107,9 +108,9 @@ func (c *change) enqueueDue(limit int) {
 	}
 }
 
-// schedule begins the delayed jobs at their times, until the Outbox is closed.
+// schedule queues delayed jobs as they become due, until the Outbox is closed.
 func (o *Outbox) schedule() {
-	const most = 1024 // jobs in one commit, for which Puts wait
+	const most = 1024 // jobs per commit; limited because Puts wait for the commit
 	limit, backoff := most, reclaimBackoff
 	for o.awaitDue() {
 		step := limit
@@ -123,9 +124,9 @@ func (o *Outbox) schedule() {
 		switch {
 		case err == nil:
 			limit, backoff = min(2*limit, most), reclaimBackoff
-		case limit > 1: // a full disk may have room for one
+		case limit > 1: // a full disk may still have space for one job
 			limit = 1
-		default: // the error is logged
+		default: // the error has been logged
 			backoff.Sleep(o.ctx)
 		}
 	}
@@ -183,7 +184,7 @@ func (c *change) loadDelayed() {
 	for _, s := range damaged {
 		_, err := s.decode()
 		c.undelay(s, 0)
-		if codec.ValidTarget(s.Node) != nil || s.Seq == 0 { // its letter needs an ID that a user can type
+		if codec.ValidTarget(s.Node) != nil || s.Seq == 0 { // the dead letter needs an ID that a user can type
 			s.ID = ID{"damaged", firstJobID}
 		}
 		c.damagedDelayed(s, err)

@@ -20,11 +20,11 @@ func (t instant) sub(u instant) time.Duration {
 
 func (t instant) add(d time.Duration) instant { return t + instant(d.Milliseconds()) }
 
-// clock measures TTLs and retention periods. It is monotonic while the process runs, so changing the system clock
+// A clock measures TTLs and retention periods. It is monotonic while the process runs, so changing the system clock
 // expires nothing. Every commit saves it. After a restart, it advances by the downtime.
 type clock struct {
 	base    instant
-	started time.Time // with Go's monotonic reading
+	started time.Time // includes a monotonic clock reading
 }
 
 const clockSize = 16
@@ -33,7 +33,7 @@ const clockSize = 16
 // savedAt, which another machine's system clock may have produced.
 type downtimeFunc func(savedAt time.Time) time.Duration
 
-// startClock makes a clock from what save has written, or a new one.
+// startClock restores a clock from the output of save, or starts a new one if saved is nil.
 func startClock(saved []byte, downtime downtimeFunc) (clock, error) {
 	c := clock{base: 1, started: time.Now()}
 	if saved == nil {
@@ -50,24 +50,24 @@ func startClock(saved []byte, downtime downtimeFunc) (clock, error) {
 
 func (c *clock) now() instant { return c.base.add(time.Since(c.started)) }
 
-// save is what startClock takes; wall is what the machine's clock says now.
+// save encodes the clock for startClock. wall is the current system time.
 func (c *clock) save(wall time.Time) []byte {
 	b := binary.BigEndian.AppendUint64(make([]byte, store.HeaderSize, store.HeaderSize+clockSize), uint64(c.now()))
 	return store.AddChecksum("clock", binary.BigEndian.AppendUint64(b, uint64(wall.UnixMilli())))
 }
 
-// clockCheckInterval is how soon a change of the system clock is noticed, or a sleep of the machine.
+// clockCheckInterval is how soon a change of the system clock or a suspend is noticed.
 const clockCheckInterval = 10 * time.Second
 
-// hasTimedEntries reports whether the file has anything whose end depends on the Outbox's clock.
+// hasTimedEntries reports whether the file has any entries that expire or become due over time.
 func (t *totals) hasTimedEntries() bool {
 	return t.expiry > 0 || t.delayed > 0 || t.results > 0 || t.keys > 0
 }
 
-// sweep dead-letters what expires and forgets old job results and idempotency keys, until the Outbox is closed.
+// sweep dead-letters expired messages and deletes old job results and idempotency keys, until the Outbox is closed.
 func (o *Outbox) sweep() {
-	// The clock goes to disk with each change. When the machine's is set anew it must,
-	// lest the difference be taken for time that has passed.
+	// Every commit saves the clock. A change of the system clock forces a commit, because the next start would
+	// otherwise mistake the difference for downtime.
 	var lastCleanup time.Time
 	saved := time.Now()
 	offset := time.Now().UnixMilli() - int64(o.clock.now())
@@ -92,7 +92,8 @@ func (o *Outbox) sweep() {
 		case <-o.swept:
 		case <-timer:
 		}
-		// A server that restarts cannot measure the time since the last commit, so this bounds the time that is lost.
+		// A restarted server cannot measure the time since the last commit, so commit periodically to bound the lost
+		// time.
 		if o.isReplicated() && hasTimed && time.Since(saved) >= clockCheckInterval {
 			saved = time.Now()
 			_ = o.do(o.ctx, func(*change) error { return nil }) // an error cancels o.ctx
@@ -106,13 +107,13 @@ func (o *Outbox) sweep() {
 		}
 		if expiry > 0 && expiry <= o.clock.now() {
 			if err := o.do(o.ctx, (*change).expire); err != nil && o.ctx.Err() == nil {
-				await.Sleep(o.ctx, time.Second) // the disk is full, say
+				await.Sleep(o.ctx, time.Second) // for example, the disk is full
 			}
 		}
 	}
 }
 
-// expire dead-letters the messages whose time to live has ended.
+// expire processes the messages whose TTL has expired.
 func (c *change) expire() error {
 	expiry := c.tx.Bucket(bucketExpiry)
 	for range commitOps {
@@ -129,9 +130,10 @@ func (c *change) expire() error {
 	return nil
 }
 
-// expireOne leaves a message that its receiver may have seen to the next batch, since only the answer
-// says whether it was handled. If the receiver stays away, the message is dead-lettered as Unknown.
-// Should the receiver return, it is told to skip that number, which it does unless it is past it.
+// expireOne handles the expiry of one message. If the receiver may have seen the message, only its reply to the next
+// batch can show whether it was handled, so the decision is postponed. If the receiver stays unreachable, the message
+// is dead-lettered as Unknown. A receiver that returns later is told to skip the message, unless it has already
+// handled it.
 func (c *change) expireOne(at instant, s stored) {
 	r, err := s.decode()
 	switch st := c.state(s.Node); {
@@ -139,7 +141,7 @@ func (c *change) expireOne(at instant, s stored) {
 		c.expireUnassigned(s.ID)
 	case err != nil:
 		c.damagedRecord(s, err)
-	case r.expires == 0 || r.expires > at: // the entry is that of an earlier message with its number
+	case r.expires == 0 || r.expires > at: // the index entry belongs to an earlier message with the same number
 	case s.Seq > st.offered:
 		c.makeDeadLetter(s, Expired, fmt.Sprintf("its time to live of %v expired before %s was reachable", r.ttl, s.Node))
 	case r.expires == at, c.o.mayAnswer(s.Node):
@@ -157,8 +159,8 @@ func (c *change) expireAt(at instant, id ID) {
 	c.tx.Bucket(bucketExpiry).Put(timeKey(at, id), nil)
 }
 
-// mayAnswer reports whether node is being asked, or may be again soon: it has just gone, or this
-// process has just begun.
+// mayAnswer reports whether node may still respond soon, because delivery to it is running or has just stopped, or
+// this Outbox has just opened.
 func (o *Outbox) mayAnswer(node string) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -54,7 +54,7 @@ func oldestOf(tx kv.Tx, node string) time.Time {
 	return time.Time{}
 }
 
-// queueStates returns what the memory says of the Receivers, in any order.
+// queueStates returns the in-memory details of the receivers that have messages, in any order.
 func (o *Outbox) queueStates() []Receiver {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -74,7 +74,7 @@ func (o *Outbox) queueStates() []Receiver {
 	return all
 }
 
-// countRunningLocked returns how many handlers run for the messages of q. o.mu is held.
+// countRunningLocked returns how many handlers are running for the messages of q. o.mu is held.
 func (q *queue) countRunningLocked() (n int) {
 	if !q.handling.since.IsZero() {
 		return 1

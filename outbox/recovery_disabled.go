@@ -14,21 +14,21 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// What an operator loses by starting with an empty file.
+// These texts describe what an operator loses by starting with an empty file.
 const (
 	withoutOutbox = "the messages in the old file will not be delivered"
 	withoutInbox  = "messages that were handled but not yet acknowledged will be handled again"
 )
 
-// disabledStore returns a disabled store to stand in for a file that could not be opened, and logs the remedy.
-// It returns nil if err is a mistake in the node's configuration, and not a fault of an existing file.
+// disabledStore returns a disabled store that replaces a file that could not be opened, and logs the remedy. It
+// returns nil if err is a configuration error rather than a problem with an existing file.
 func disabledStore(dir, name string, err error, loss string, log *slog.Logger) *store.Store {
 	path := filepath.Join(dir, name)
 	failure, ok := errors.AsType[*StoreError](err)
 	if _, missing := os.Lstat(path); !ok || dir == "" || missing != nil || errors.Is(err, ErrInUse) || errors.Is(err, ErrOtherNode) {
 		return nil
 	}
-	if absolute, err := filepath.Abs(path); err == nil { // the operator's shell is in another directory
+	if absolute, err := filepath.Abs(path); err == nil { // the operator's shell may have a different working directory
 		path = absolute
 	}
 	cause := &store.DisabledError{Reason: failure.Err.Error(), Advice: remedyFor(path, err, loss)}
@@ -37,7 +37,7 @@ func disabledStore(dir, name string, err error, loss string, log *slog.Logger) *
 	return store.Disabled(path, cause, wrapStoreError)
 }
 
-// remedyFor returns what an operator should do about the error of opening the file at path.
+// remedyFor returns the advice for an operator after opening the file at path has failed with err.
 func remedyFor(path string, err error, loss string) string {
 	discard := fmt.Sprintf("run "+wiretext.MoveAside+` and restart the node to start with an empty file (%s)`,
 		shellWord(path), shellWord(store.DamagedName(path)), loss)

@@ -8,16 +8,17 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )
 
-// An Outbox cannot tell a restored file, or a snapshot that was rolled back, from the file that it closed last.
-// It therefore treats every existing file as a possible backup, and follows two rules:
+// An Outbox cannot distinguish a restored file, or a snapshot that was rolled back, from the file that it last
+// closed. It therefore treats every existing file as a possible backup, and follows two rules:
 //
 //  1. It never reuses a number. The first message for each receiver jumps past all numbers that a lost run may
 //     have issued. Both ID and Message.ID contain the number, so both stay unique with receivers of any release,
 //     which see the jump as an ordinary skip.
-//  2. It offers nothing new to a receiver until that receiver has reported its watermark. A watermark above state.offered
-//     proves a restore, and the queue then moves to a new stream.
+//  2. It sends no new messages to a receiver until that receiver has reported its watermark. A watermark above
+//     state.offered proves a restore, and the queue then switches to a new stream.
 
-// jump applies the first rule to the queue of a receiver, before a message is added to it.
+// jump skips past the sequence numbers that a lost run may have issued (rule 1 above). It is called before a message
+// is added to queue.
 func (c *change) jump(queue kv.Bucket, st *state) {
 	if !st.mustJump {
 		return
@@ -32,8 +33,8 @@ func (c *change) jump(queue kv.Bucket, st *state) {
 	st.next, st.mustJump = first, false
 }
 
-// diverged reports whether the receiver has seen a message of this stream that the file does not know.
-// The file is then an older copy.
+// diverged reports whether the receiver has seen a message of this stream that is not in the file, which means that
+// the file is an older copy.
 func (c *change) diverged(node string, st *state, reply *codec.OutboxReply) bool {
 	if reply.Last > st.offered || reply.Verdict == codec.OutboxDiverged {
 		return true
@@ -42,7 +43,8 @@ func (c *change) diverged(node string, st *state, reply *codec.OutboxReply) bool
 	return err == nil && reply.Check != 0 && reply.Check != codec.OutboxCheck(new(r.item(0)))
 }
 
-// reconcile applies the second rule to an answer. It reports false if the answer has ended the stream.
+// reconcile checks the watermark in a reply (rule 2 above). It returns false if the queue had to switch to a new
+// stream.
 func (c *change) reconcile(q *queue, st *state, reply *codec.OutboxReply) bool {
 	st.awaitsWatermark = false
 	switch peer := slog.String("peer", q.node); {
@@ -56,7 +58,7 @@ func (c *change) reconcile(q *queue, st *state, reply *codec.OutboxReply) bool {
 	}
 	st.stream = newStream()
 	st.failed, st.attempts, st.text = 0, 0, ""
-	st.inbox = [16]byte{} // which has acknowledged nothing of the new stream
+	st.inbox = [16]byte{} // no inbox has acknowledged anything of the new stream
 	c.then(func() { q.rewound, q.peerLostState, q.rewindTo = true, false, 0 })
 	return false
 }

@@ -11,25 +11,25 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// whyRescued is the text of a dead letter that salvage has made of a waiting message.
+// whyRescued is the text of a dead letter that was created from a salvaged queue record.
 const whyRescued = "it was recovered from a damaged file, and may have been handled or removed already"
 
-// rescuer puts records back that salvage finds in unreachable pages. A record's checksum covers its key, which
-// proves what the record is, but not that it is current: free pages hold records that left the outbox long ago.
-// A record is therefore restored only if an index still lists it. Queues have no index, so their records become
-// dead letters in the state Unknown.
+// A rescuer restores records that salvage finds in unreachable pages. A record's checksum covers its key, which
+// proves its identity but not that it is current, because free pages hold records that left the outbox long ago. A
+// record is therefore restored only if an index still lists it. Queues have no index, so their records become dead
+// letters with the reason Unknown.
 type rescuer struct {
 	tx         kv.Tx
 	incomplete map[string]*incompleteQueue
 }
 
-// incompleteQueue is a queue that has fewer records than its state says.
+// An incompleteQueue is a queue that has fewer records than its state counts.
 type incompleteQueue struct {
 	state
 	present uint64
 }
 
-// rescue is the store.Rescue of an outbox.
+// rescue implements store.Rescue for an outbox.
 func rescue(file *bbolt.Tx) func(k, v []byte) {
 	tx := kv.FileTx(file)
 	for _, name := range allBuckets() {
@@ -75,7 +75,7 @@ func (r *rescuer) restoreIndexed(id ID, value []byte) {
 	}
 }
 
-// makeDeadLetter makes a dead letter of value if it is the record at seqID, and nothing says that it has left q.
+// makeDeadLetter dead-letters value if it is the record for seqID and there is no evidence that it has left q.
 func (r *rescuer) makeDeadLetter(q *incompleteQueue, seqID ID, value []byte) {
 	if seqID.Seq <= q.acked || seqID.Seq >= q.next {
 		return
@@ -90,11 +90,11 @@ func (r *rescuer) makeDeadLetter(q *incompleteQueue, seqID ID, value []byte) {
 	order.Put(store.SeqKey(number), idKey(seqID))
 
 	q.count = max(q.count-1, q.present) // load counts the rest as vanished
-	q.tracedFrom = 0                    // an outdated record may stand in for one that is lost
+	q.tracedFrom = 0                    // an outdated record may be hiding the loss of another
 	r.tx.Bucket(bucketReceivers).Put([]byte(seqID.Node), q.encode(seqID.Node))
 }
 
-// isAccountedFor reports whether the file has the message that was at seqID, or knows how it ended.
+// isAccountedFor reports whether the file contains the message that was at seqID, or a record of its outcome.
 func (r *rescuer) isAccountedFor(seqID, jobID ID) bool {
 	_, isCovered := tombstoneOf(r.tx, seqID)
 	now := seqIDOf(r.tx, jobID)

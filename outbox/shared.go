@@ -11,7 +11,7 @@ import (
 // A shared outbox stores the group jobs of many nodes; see wiring.Options.SharedOutbox. Neither its file nor the
 // records of its workers contain the host's name, so another node can continue with the same file.
 
-// A job's request must fit the mailbox's limit even with the largest body. A shared outbox makes space for the
+// A job's request must fit the Messenger's limit even with the largest body. A shared outbox makes space for the
 // origin by sending fewer acknowledgments with each job.
 const (
 	maxSharedAcks = 8

@@ -9,10 +9,10 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// A worker can reject the server of a shared outbox although it accepted the previous leader. That says nothing about
-// the job, which therefore waits until the worker's configuration is fixed or another server takes over.
+// A worker can reject the current server of a shared outbox even though it accepted the previous leader. That is not
+// the job's fault, so the job waits until the worker's configuration is fixed or another server takes over.
 
-// countsAsFailure reports whether a rejection uses an attempt if no other member takes the job.
+// countsAsFailure reports whether a rejection counts as a failed attempt when no other member accepts the job.
 func (p *pool) countsAsFailure(cause error) bool {
 	if !p.o.isShared() {
 		return isPermanent(cause)
@@ -23,7 +23,7 @@ func (p *pool) countsAsFailure(cause error) bool {
 		p.serverRejectedAt = time.Now()
 		return false
 	}
-	// The member that has rejected this server may be the only one whose policy allows the job.
+	// A member that recently rejected this server may be the only one whose policy allows the job.
 	return isPermanent(cause) && time.Since(p.serverRejectedAt) > delivery.AttemptTimeout
 }
 

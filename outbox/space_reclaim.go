@@ -12,25 +12,26 @@ import (
 )
 
 const (
-	// shrinkGain is the least that shrinking the file must be expected to free.
+	// shrinkGain is the minimum expected saving for which the file is compacted.
 	shrinkGain = 256 << 10
 
-	// entryBytes is the most that the index of a delayed job or the state of a receiver usually takes.
+	// entryBytes is a generous estimate of the size of a delayed job's index entry or a receiver's state.
 	entryBytes = 256
 
-	// moveBytes bounds the dead letters that one commit moves, unless it is one letter. A commit
-	// cannot use the pages that it frees, so a larger step would need more room.
+	// moveBytes limits the size of the dead letters that one commit moves, unless a single one is larger. A commit
+	// cannot reuse the pages that it frees, so a larger step would need more free space.
 	moveBytes = 64 << 10
 
-	// movesInClose bounds such commits in Close. A full outbox of dead letters takes thousands.
+	// movesInClose limits the number of such commits during Close. An outbox full of dead letters would need
+	// thousands.
 	movesInClose = 16
 )
 
-// reclaimBackoff are the waits before the file is tidied. The first spares an outbox that is empty only
-// between two messages. They grow while tidying fails, since each failed commit verifies the whole file.
+// reclaimBackoff sets the delays before reclaim runs. The initial delay avoids compacting an outbox that is only
+// briefly empty. The delay grows while reclaim fails, because each failed commit verifies the whole file.
 var reclaimBackoff = await.Backoff{Min: 2 * time.Second, Max: time.Minute}
 
-// needsReclaim reports whether tidy has work. Like tidy, it belongs to the committing goroutine.
+// needsReclaim reports whether reclaim has work to do. Only the committing goroutine may call either method.
 func (o *Outbox) needsReclaim() bool { return o.tombstones > 0 || o.oversized() }
 
 // oversized reports whether most of the file is unused.
@@ -39,14 +40,14 @@ func (o *Outbox) oversized() bool {
 	return o.fileSize > 3*content+shrinkGain
 }
 
-// reclaim clears tombstones away and then shrinks the file, as far as there is room for that. After
-// each step that moves dead letters it asks interrupt whether to stop. It reports whether it made
-// progress and nothing failed.
+// reclaim deletes the records under tombstones and then compacts the file, as far as free space allows. After each
+// step that moves dead letters, it stops if interrupt returns true. It reports whether it made progress without any
+// failure.
 //
-// Each failed commit verifies the whole file, so erasing and moving each end at their first failure.
+// Each failed commit verifies the whole file, so erasing and moving each stop at their first failure.
 func (o *Outbox) reclaim(interrupt func() bool) (progress bool) {
 	nodes := o.nodesWithTombstones()
-	if len(nodes) > 0 { // no receiver is always behind one that fails
+	if len(nodes) > 0 { // rotate, so that one failing receiver cannot starve the others
 		o.reclaimRounds++
 		first := o.reclaimRounds % len(nodes)
 		nodes = slices.Concat(nodes[first:], nodes[:first])
@@ -57,8 +58,8 @@ func (o *Outbox) reclaim(interrupt func() bool) (progress bool) {
 	if o.tombstones > 0 || !o.oversized() {
 		return progress
 	}
-	// Once its unused pages are given back, the file needs room for each commit. Another writer
-	// may take that room first, so this is risked only when no delivery depends on it.
+	// Once its unused pages are released, the file needs free disk space for each commit. Another process may take
+	// that space first, so take this risk only when no messages are waiting for delivery.
 	size, err := o.store.Shrink(o.pending == 0 && o.delayed == 0)
 	if err != nil {
 		o.quiet.Warn("cannot shrink the file yet", slog.Any("err", err))
@@ -71,7 +72,7 @@ func (o *Outbox) reclaim(interrupt func() bool) (progress bool) {
 	return !o.oversized()
 }
 
-// reclaimOnClose is a tidy of bounded length. The next Outbox does the rest.
+// reclaimOnClose runs reclaim for a limited number of steps. The rest is done after the next Open.
 func (o *Outbox) reclaimOnClose() {
 	moves := 0
 	o.reclaim(func() bool {
@@ -113,7 +114,7 @@ func (o *Outbox) moveAllDeadLetters(nodes []string, interrupt func() bool) (chan
 	return changed, nil
 }
 
-// hasWaiters reports whether an op or Close waits for the committing goroutine.
+// hasWaiters reports whether an op or Close is waiting for the committing goroutine.
 func (o *Outbox) hasWaiters() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -132,7 +133,7 @@ func (o *Outbox) nodesWithTombstones() (nodes []string) {
 
 var errNoWork = errors.New("nothing to tidy")
 
-// reclaimStep commits what step changes, and reports whether it had work.
+// reclaimStep commits the changes that step makes, and reports whether there were any.
 func (o *Outbox) reclaimStep(step func(*change) (changed bool)) (changed bool, err error) {
 	err = o.commit(func(c *change) error {
 		c.inPlace = false
@@ -150,7 +151,7 @@ func (o *Outbox) reclaimStep(step func(*change) (changed bool)) (changed bool, e
 	return err == nil, err
 }
 
-// eraseGone deletes the records of node that are gone.
+// eraseGone deletes the records of node that tombstones mark as removed.
 func (c *change) eraseGone(node string) (changed bool) {
 	var gone []rangeTombstone
 	for l := range tombstones(c.tx, ID{Node: node}) {
@@ -181,7 +182,7 @@ func (c *change) eraseGone(node string) (changed bool) {
 	return len(gone) > 0
 }
 
-// moveDeadLetters moves some dead letters of node from its queue to the other dead letters.
+// moveDeadLetters moves some tombstoned dead letters of node from its queue to bucketDeadLetters.
 func (c *change) moveDeadLetters(node string) (changed bool) {
 	for size := 0; size < moveBytes; changed = true {
 		l, ok := c.firstDeadRange(node)
@@ -192,7 +193,7 @@ func (c *change) moveDeadLetters(node string) (changed bool) {
 		c.uncover(id)
 		s := queued(c.tx, id)
 		size += int(store.Cost(len(s.value)))
-		if s.value != nil { // a salvaged file may lack it
+		if s.value != nil { // the record may be missing from a salvaged file
 			c.erase(s)
 			c.storeDeadLetter(id, l.letter(s))
 		}

@@ -13,8 +13,9 @@ import (
 // use nine tenths. The largest receiver is always refused first, and several large ones still leave some space.
 const maxShareRatio = 9
 
-// checkShare returns a *FullError unless a receiver that already uses own bytes of a limit may add size bytes.
-// A receiver that uses nothing may take all that is free, or some messages would never fit into a small outbox.
+// checkShare returns a *FullError unless a receiver that already uses own bytes of a limit may add size bytes. A
+// receiver that uses nothing may take all the free space, because some messages would otherwise never fit into a
+// small outbox.
 func checkShare(what string, own, size, used, limit int64) error {
 	free := limit - used - size
 	if free < 0 || own > 0 && (own+size)/maxShareRatio > free {
@@ -23,7 +24,8 @@ func checkShare(what string, own, size, used, limit int64) error {
 	return nil
 }
 
-// shareKind is a kind of record whose bytes are counted for each receiver. The state of a queue counts its messages.
+// shareKind is a kind of record whose size is tracked per receiver. Queued messages are tracked in state.bytes
+// instead.
 type shareKind int
 
 const (
@@ -34,7 +36,7 @@ const (
 	shareKinds
 )
 
-// share is what one receiver has of one kind.
+// A share is one receiver's usage of one kind of record.
 type share struct {
 	bytes   int64
 	evicted uint64 // the receiver has no entries before this position in the index; see nextToEvict
@@ -65,9 +67,9 @@ func (s *shares) merge(deltas *shares) {
 	}
 }
 
-// share includes the effects of this change.
+// share returns a receiver's usage, including the effects of this change.
 func (c *change) share(kind shareKind, node string) share {
-	return c.o.shares[kind][node].plus(c.shares[kind][node]) // only this goroutine writes them
+	return c.o.shares[kind][node].plus(c.shares[kind][node]) // no lock is needed, because only this goroutine writes shares
 }
 
 // admitMessage returns a *FullError unless node may add a message of that size to its queue or its delayed jobs.
@@ -79,8 +81,8 @@ func (c *change) admitMessage(node string, size int64) error {
 	return checkShare(fullOfMessages, own, size, c.used, c.o.cfg.MaxBytes)
 }
 
-// mayReserveLocked anticipates admitMessage before an op is queued. That bounds the memory of the queued ops, and keeps a
-// receiver that is at its limit from reserving the space of the others.
+// mayReserveLocked applies the check of admitMessage early, before an op is queued. That bounds the memory of queued
+// ops, and prevents a receiver at its limit from reserving the other receivers' space.
 func (o *Outbox) mayReserveLocked(node string, size int64) error {
 	own := o.shares[delayedShare][node].bytes
 	if q := o.queues[node]; q != nil {

@@ -14,17 +14,17 @@ import (
 // only while there are tombstones.
 var bucketTombstones = []byte("leftovers")
 
-// rangeTombstone hides a range of records that were logically removed from their queue while the disk was full.
+// A rangeTombstone hides a range of records that were logically removed from their queue while the disk was full.
 //
-// bbolt deletes a record by writing its neighbours to new pages, which takes up to several
-// megabytes that a full disk does not have. A tombstone is small enough for the pages that the
-// previous commit has freed. Readers skip the records that it covers, and tidy deletes them later.
+// bbolt deletes a record by rewriting its neighbors to new pages, which can take several megabytes that a full disk
+// does not have. A tombstone is small enough to fit in the pages that the previous commit has freed. Readers skip the
+// records that it covers, and reclaim deletes them later.
 type rangeTombstone struct {
 	node        string
 	first, last uint64
 
-	// With a reason the messages are dead letters, whose records are still in their queue.
-	// Without one they are gone: delivered, removed or dropped.
+	// If reason is set, the messages are dead letters whose records are still in the queue's bucket. Otherwise they
+	// have been delivered, removed or dropped.
 	reason Reason
 	when   time.Time
 	text   string
@@ -40,7 +40,7 @@ func (l rangeTombstone) encode() []byte {
 	return store.AddChecksum("leftover "+string(l.key()), b)
 }
 
-// decodeTombstone returns a tombstone, or a *DamagedError.
+// decodeTombstone decodes a tombstone. Any error is a *DamagedError.
 func decodeTombstone(key, value []byte) (rangeTombstone, error) {
 	const what = "the record of messages removed while the disk was full"
 	b, err := verifyChecksum(what, "leftover "+string(key), value, tombstoneSize)
@@ -73,7 +73,7 @@ func (l rangeTombstone) records(tx kv.Tx) iter.Seq[stored] {
 	}
 }
 
-// tombstones yields the undamaged tombstones of all receivers that end at from or later.
+// tombstones yields the undamaged tombstones in key order, starting with the first that ends at or after from.
 func tombstones(tx kv.Tx, from ID) iter.Seq[rangeTombstone] {
 	return func(yield func(rangeTombstone) bool) {
 		for k, v := range tx.Bucket(bucketTombstones).Pairs(idKey(from)) {
@@ -111,8 +111,8 @@ func deadLettersInPlace(tx kv.Tx, from ID) iter.Seq2[ID, deadLetter] {
 	}
 }
 
-// cover covers id by a tombstone, in place of the one that may cover it now. It joins neighbours
-// that say the same, so that a whole queue takes a few bytes.
+// cover puts id under a tombstone, replacing any existing one. It merges adjacent tombstones with the same reason and
+// text, so that a whole queue takes only a few bytes.
 func (c *change) cover(id ID, reason Reason, text string) {
 	c.uncover(id)
 	l := rangeTombstone{node: id.Node, first: id.Seq, last: id.Seq, reason: reason, when: time.Now(), text: text}
@@ -125,7 +125,7 @@ func (c *change) cover(id ID, reason Reason, text string) {
 	c.writeTombstone(l)
 }
 
-// uncover cuts id out of its tombstone, if it has one.
+// uncover removes id from its tombstone, if any, splitting the range if necessary.
 func (c *change) uncover(id ID) {
 	l, ok := tombstoneOf(c.tx, id)
 	if !ok {
@@ -152,9 +152,8 @@ func (c *change) deleteTombstone(l rangeTombstone) {
 	c.tombstones--
 }
 
-// loadTombstones counts the tombstones and their dead letters, and deletes the damaged ones. The
-// records of those reappear, and are delivered again or dead-lettered. It returns the last number
-// that is covered for each receiver.
+// loadTombstones counts the tombstones and their dead letters, and deletes damaged tombstones. The records under
+// those reappear, and are redelivered or dead-lettered. It returns each receiver's highest covered sequence number.
 func (c *change) loadTombstones() (last map[string]uint64) {
 	last = make(map[string]uint64)
 	var damaged [][]byte

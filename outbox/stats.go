@@ -53,7 +53,7 @@ type Stats struct {
 // counters accumulates the Stats. It has its own lock, so code that holds any other lock can count an event.
 type counters struct {
 	counting sync.Mutex
-	stats    Stats // without the gauges
+	stats    Stats // counters only; Outbox.Stats fills in the gauges
 }
 
 // count adds n to a field of c.stats.
@@ -104,7 +104,7 @@ func (o *Outbox) Oldest() (put time.Time, err error) {
 				if o.isRunning(s.ID) || o.isPaused(s.ID) {
 					continue
 				}
-				// Delivery dead-letters a damaged record.
+				// Skip a damaged record, which delivery will dead-letter.
 				if r, err := s.decode(); err == nil {
 					put = earlier(put, r.queuedAt())
 				}
