@@ -49,9 +49,9 @@ func (m Message) head() MessageJSON {
 	}
 }
 
-// piece is how much of a body WriteJSON encodes at a time, in bytes; a multiple of three,
+// jsonChunk is how much of a body WriteJSON encodes at a time, in bytes; a multiple of three,
 // so that base64 has no padding in the middle.
-const piece = 24 << 10
+const jsonChunk = 24 << 10
 
 // WriteJSON writes m.JSON() as JSON. It encodes the body in pieces, so a slow reader holds
 // no copy of a body that all listeners share.
@@ -68,7 +68,7 @@ func (m Message) WriteJSON(w io.Writer) error {
 		return err
 	}
 	for rest := m.Body; len(rest) > 0; {
-		n := min(len(rest), piece)
+		n := min(len(rest), jsonChunk)
 		var encoded []byte
 		if text {
 			for n < len(rest) && !utf8.RuneStart(rest[n]) {

@@ -23,8 +23,8 @@ func TestMessageJSON(t *testing.T) {
 // Piece by piece it is the same.
 func TestWriteJSON(t *testing.T) {
 	for _, body := range []string{
-		"", "h\u00e9\n<\"", "\xff\x00", strings.Repeat("\u00e9", piece), "x" + strings.Repeat("\U0001f600", piece),
-		strings.Repeat("x", piece), strings.Repeat("\xff", piece), strings.Repeat("\xff", 2*piece+1), strings.Repeat("\u2028", piece) + "\xff",
+		"", "h\u00e9\n<\"", "\xff\x00", strings.Repeat("\u00e9", jsonChunk), "x" + strings.Repeat("\U0001f600", jsonChunk),
+		strings.Repeat("x", jsonChunk), strings.Repeat("\xff", jsonChunk), strings.Repeat("\xff", 2*jsonChunk+1), strings.Repeat("\u2028", jsonChunk) + "\xff",
 	} {
 		m := Message{Kind: "send", From: "n1", Topic: "t", Body: []byte(body)}
 		want, err := json.Marshal(m.JSON())

@@ -18,8 +18,8 @@ const (
 	KindKept      = "kept" // published with Keep before the subscription began
 )
 
-// shown is how many bytes of a body a line shows.
-const shown = 256
+// maxShown is how many bytes of a body a line shows.
+const maxShown = 256
 
 // Sender returns the name of the node that sent m, or plain@ADDRESS, which is no valid node name.
 func (m Message) Sender() string {
@@ -32,7 +32,7 @@ func (m Message) Sender() string {
 // Line formats m for people: time, kind, sender, topic, size and body.
 // The body is quoted, so that it cannot control a terminal, and cut when it is long.
 func (m Message) Line() string {
-	b := make([]byte, 0, 96+min(len(m.Body), shown))
+	b := make([]byte, 0, 96+min(len(m.Body), maxShown))
 	b = m.Time.AppendFormat(b, "2006-01-02T15:04:05.000Z07:00")
 	b = append(b, ' ')
 	b = append(b, m.Kind...)
@@ -44,8 +44,8 @@ func (m Message) Line() string {
 	b = strconv.AppendInt(b, int64(len(m.Body)), 10)
 	b = append(b, "B "...)
 	body := m.Body
-	if len(body) > shown {
-		body = body[:shown]
+	if len(body) > maxShown {
+		body = body[:maxShown]
 		// Not in the middle of a character, if it is text.
 		for i := len(body) - 1; i >= len(body)-utf8.UTFMax; i-- {
 			if utf8.RuneStart(body[i]) {

@@ -30,18 +30,18 @@ func CheckPattern(p string) error {
 	if err := codec.ValidTopic(p); err != nil {
 		return err
 	}
-	var cure string
+	var remedy string
 	switch err, ours := pattern.Check(p), pattern.Translate(p); {
 	case strings.HasPrefix(p, "$"):
-		cure = "topics that begin with '$' are reserved"
+		remedy = "topics that begin with '$' are reserved"
 	case strings.TrimSpace(p) != p:
-		cure = "remove the leading or trailing whitespace"
+		remedy = "remove the leading or trailing whitespace"
 	case err != nil:
-		cure = err.Error()
+		remedy = err.Error()
 	case ours != p:
-		cure = fmt.Sprintf("the only wildcard is *, as in %q%s", ours, pattern.Widening(p))
+		remedy = fmt.Sprintf("the only wildcard is *, as in %q%s", ours, pattern.Widening(p))
 	default:
 		return nil
 	}
-	return fmt.Errorf("%q matches nothing; %s", p, cure)
+	return fmt.Errorf("%q matches nothing; %s", p, remedy)
 }

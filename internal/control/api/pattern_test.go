@@ -11,7 +11,7 @@ func TestForeignWildcards(t *testing.T) {
 			t.Errorf("%q: %v", pattern, err)
 		}
 	}
-	for cure, patterns := range map[string][]string{
+	for remedy, patterns := range map[string][]string{
 		`as in "orders.*"`:    {"orders.>", "orders.#"},
 		`as in "orders/*"`:    {"orders/#", "orders/+", "orders/+/eu"},
 		`as in "*"`:           {"#", ">", "+/new"},
@@ -23,8 +23,8 @@ func TestForeignWildcards(t *testing.T) {
 		"control":             {"orders\r"},
 	} {
 		for _, pattern := range patterns {
-			if err := CheckPattern(pattern); err == nil || !strings.Contains(err.Error(), cure) {
-				t.Errorf("%q: %v, want %s", pattern, err, cure)
+			if err := CheckPattern(pattern); err == nil || !strings.Contains(err.Error(), remedy) {
+				t.Errorf("%q: %v, want %s", pattern, err, remedy)
 			}
 		}
 	}

@@ -74,7 +74,7 @@ func (p Published) check(o SendOptions) error {
 		if o.Require {
 			code = CodeNoListener
 		}
-		why, next := p.whyNobody()
+		why, next := p.whyNoReceivers()
 		if o.Keep {
 			f = Explain(code, Unknown, why, next, nil).Prefixed(fmt.Sprintf("publish to %q has not reached any subscriber yet (%s), and is retained for later ones: ", p.Topic, Unknown))
 		} else {
@@ -91,8 +91,8 @@ func (p Published) check(o SendOptions) error {
 	return f
 }
 
-// whyNobody explains a receipt without nodes and groups.
-func (p Published) whyNobody() (why string, next Advice) {
+// whyNoReceivers explains a receipt without nodes and groups.
+func (p Published) whyNoReceivers() (why string, next Advice) {
 	switch {
 	case len(p.Down) > 0:
 		return "its subscribers are listed as failed: " + display.Some(p.Down), Advise("see %s", Command("members"))

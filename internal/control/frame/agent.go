@@ -142,8 +142,8 @@ func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byt
 	return appendSize(b, m.Body)
 }
 
-// repeat is the latest line from the agent, and what it means. A stream of published messages repeats one line.
-type repeat struct {
+// lineCache is the latest line from the agent, and what it means. A stream of published messages repeats one line.
+type lineCache struct {
 	line  []byte
 	frame FromAgent
 	size  int64
@@ -156,7 +156,7 @@ func (r *Reader) ReadAgent(f *FromAgent) error {
 	if err != nil {
 		return err
 	}
-	last := &r.repeat
+	last := &r.lastLine
 	if !bytes.Equal(line, last.line) {
 		last.line = last.line[:0]
 		var isScanned bool

@@ -229,7 +229,7 @@ func FuzzAgent(f *testing.F) {
 		remembering, forgetting := NewReader(bytes.NewReader(slices.Repeat(stream, 2))), NewReader(bytes.NewReader(slices.Repeat(stream, 2)))
 		for range 2*len(stream) + 1 {
 			var got, want FromAgent
-			forgetting.repeat = repeat{}
+			forgetting.lastLine = lineCache{}
 			err, wantErr := remembering.ReadAgent(&got), forgetting.ReadAgent(&want)
 			if (err == nil) != (wantErr == nil) || !reflect.DeepEqual(got, want) {
 				t.Fatalf("got %+v (%v), want %+v (%v)", got, err, want, wantErr)

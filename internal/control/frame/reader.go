@@ -45,8 +45,8 @@ type Reader struct {
 	unread []byte // a part of buf
 	filled bool   // by the latest read
 
-	scanner scanner
-	repeat  repeat
+	scanner  scanner
+	lastLine lineCache
 }
 
 // NewReader returns a Reader of source.
