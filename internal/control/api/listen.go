@@ -7,11 +7,12 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// SeqDrain is the seq of an Answer with which a listener asks for no further messages. It still gets those
-// that wait for it. With the verdict Declined it ends at once, after a ListenerLagged that counts them.
+// SeqDrain is the seq of an Answer with which a listener asks for no further messages. The listener still receives
+// the messages that are already queued for it. With the verdict Declined, it instead stops immediately, after a
+// ListenerLagged event that counts those messages.
 const SeqDrain = 0
 
-// MaxSlots bounds how many messages one listener answers at a time.
+// MaxSlots is the maximum number of messages that one listener handles concurrently.
 const MaxSlots = 1024
 
 // MaxReason bounds the error text of an Answer, in bytes.
@@ -19,32 +20,34 @@ const MaxReason = 4 << 10
 
 // ListenOptions configures a listener.
 type ListenOptions struct {
-	Topics []string // patterns of unicast.Mux; none means all
-	Answer bool     // the listener answers messages; such listeners share them
-	Slots  int      // answering: messages at a time; at least 1
-	Paused bool     // answering: it gets no message before its first ListenerReport
-	Limit  int      // messages in all; 0: no limit
+	Topics []string // unicast.Mux patterns; none means all topics
+	Answer bool     // the listener answers messages; each message goes to one such listener
+	Slots  int      // with Answer: number of concurrent messages; at least 1
+	Paused bool     // with Answer: deliver no message before the first ListenerReport
+	Limit  int      // total number of messages; 0 means no limit
 	Watch  bool     // the listener gets copies, which never count as handled
-	Groups []string // as "@workers"; the node is a member while the listener is attached
+	Groups []string // such as "@workers"; the node is a member while the listener is attached
 
-	// Timeout limits the time for the answer to a message; 0: no limit. A listener that runs commands reports its own.
+	// Timeout limits the time to answer a message; 0 means no limit. A listener that runs commands reports its
+	// timeout instead.
 	Timeout time.Duration
 
-	// These let an answering listener of a session keep its stored jobs when its connection ends.
-	Resume     string        // a secret that it shares with its successor
-	Held       []string      // IDs of the jobs that its client has; not nil if the client returns
-	ReturnTime time.Duration // for which its jobs wait for the successor, unless it ends with ErrListenerCancelled
+	// These fields let an answering listener in a session keep its stored jobs across a reconnect.
+	Resume     string        // a secret that identifies the listener when it reconnects
+	Held       []string      // IDs of the jobs that the client still has; non-nil if it is reconnecting
+	ReturnTime time.Duration // how long jobs wait for a reconnect, unless the cause is ErrListenerCancelled
 
-	// Process is a comparable value that is equal for the listeners of one client, which crash together.
-	// It is nil if unknown, and cannot cross the socket.
+	// Process is a comparable value that is equal for all listeners of one client process, which crash together. It
+	// is nil if unknown, and is never sent over the socket.
 	Process any
 
-	// Sink may get messages in place of the sequence of events. It cannot cross the socket.
-	// With it, a subscription without Answer and Groups streams: only messages with a Seq are answered.
+	// Sink, if set, may receive messages instead of the event sequence. It is never sent over the socket. With a
+	// Sink, a subscription without Answer and Groups is a streaming subscription, in which only messages with a Seq
+	// are answered.
 	Sink Sink
 }
 
-// ErrListenerCancelled is the cause that ends the context of a listener whose client has asked for that.
+// ErrListenerCancelled is the context's cause when a client cancels its listener.
 var ErrListenerCancelled = errors.New("the client canceled the listener")
 
 // ListenerEvent is one item in the stream that the hub produces for a listener or subscriber: a message, or a notice
@@ -54,9 +57,9 @@ type ListenerEvent struct {
 	ListenerID string   `json:"session,omitempty"` // attached: identifies the listener in Answer
 	Agent      string   `json:"agent,omitempty"`   // attached: the node's name
 	Warning    string   `json:"warning,omitempty"` // attached: a publisher has not confirmed the subscription
-	Reports    bool     `json:"reports,omitempty"` // attached: the agent knows ListenerReport and the verdict Returned
-	Reason     string   `json:"reason,omitempty"`  // cancel: why the work is to stop at once; empty if only its sender gave up
-	Seq        uint64   `json:"seq,omitempty"`     // of the message, for Answer
+	Reports    bool     `json:"reports,omitempty"` // attached: the agent supports ListenerReport and the verdict Returned
+	Reason     string   `json:"reason,omitempty"`  // cancel: why the work must stop immediately; empty if the sender merely gave up
+	Seq        uint64   `json:"seq,omitempty"`     // identifies the message in Answer
 	Message    *Message `json:"message,omitempty"` // set for ListenerMessage
 	Lost       int      `json:"lost,omitempty"`    // lagged: messages this listener missed
 }
@@ -67,41 +70,41 @@ const (
 	ListenerMessage  = "message"  // to be answered with Seq
 	ListenerCancel   = "cancel"   // the sender no longer waits for the answer to Seq
 	ListenerLagged   = "lagged"   // messages were missed because the listener was slow
-	ListenerMark     = "mark"     // to be answered with Seq when the earlier messages of a stream are handled
+	ListenerMark     = "mark"     // to be answered with Seq once all earlier streamed messages are handled
 	ListenerEnd      = "end"      // the limit was reached; nothing follows
 
-	// A client makes these for its own reader. They never cross the socket.
+	// A client generates these locally. They are never sent over the socket.
 	ListenerIdle    = "idle"    // no further event is ready
-	ListenerWarning = "warning" // the agent has rejected an answer or a report, or has broken off; has Warning
+	ListenerWarning = "warning" // the agent rejected an answer or report, or the stream was cut short; has Warning
 )
 
 // Message is a message that has arrived at the agent.
 type Message struct {
-	Time  time.Time `json:"time"`  // of arrival
-	Kind  string    `json:"kind"`  // push, send, request, broadcast, outbox, publish, kept
-	ID    string    `json:"id"`    // identifies the message
-	From  string    `json:"from"`  // empty when Plain
-	Topic string    `json:"topic"` // as sent
-	Body  []byte    `json:"body"`  // shared by all listeners: read only
+	Time  time.Time `json:"time"` // time of arrival
+	Kind  string    `json:"kind"` // push, send, request, broadcast, outbox, publish, kept
+	ID    string    `json:"id"`
+	From  string    `json:"from"` // empty when Plain
+	Topic string    `json:"topic"`
+	Body  []byte    `json:"body"` // shared by all listeners: read only
 
 	Group  string `json:"group,omitempty"`  // the group that it was sent to
 	Proven bool   `json:"proven,omitempty"` // a certificate authenticates From
 	Plain  bool   `json:"plain,omitempty"`  // the sender is an SP program, not a node
 	Remote string `json:"remote,omitempty"` // the sender's address; empty for local messages and broadcasts
 
-	Headers codec.Headers `json:"headers,omitzero"` // as sent
+	Headers codec.Headers `json:"headers,omitzero"`
 
 	// Deadline is when the sender of a send, request or reliable broadcast stops waiting. Only frames carry it.
 	Deadline time.Time `json:"-"`
 
-	// Only a stored message has these.
-	JobID       string `json:"job_id,omitempty"`       // as its producer received it; empty if that is unknown
-	Attempt     int    `json:"attempt,omitempty"`      // from 1; 0 if its sender is of an earlier release
-	WantsResult bool   `json:"wants_result,omitempty"` // its sender keeps the reply
+	// These fields are set only for a stored message.
+	JobID       string `json:"job_id,omitempty"`       // the ID that the producer received; empty if unknown
+	Attempt     int    `json:"attempt,omitempty"`      // starts at 1; 0 if the sender runs an older release
+	WantsResult bool   `json:"wants_result,omitempty"` // the sender stores the reply
 }
 
-// ListenerReport is what a listener that runs commands tells its agent after each change.
+// ListenerReport is the state that a listener that runs commands reports to its agent after each change.
 type ListenerReport struct {
-	Slots int `json:"slots"` // messages that it can have now, those that it has included
+	Slots int `json:"slots"` // current capacity, including the messages in progress
 	CommandState
 }

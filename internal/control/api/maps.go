@@ -5,18 +5,17 @@ import "encoding/json"
 // MaxMapKey is the length of a map's longest key, in bytes.
 const MaxMapKey = 1024
 
-// Sync says how a node's copy of a map relates to those of the others.
+// Sync describes whether a node's copy of a map is up to date with the other copies.
 type Sync string
 
-// The states of a copy.
 const (
-	SyncCaughtUp Sync = "caught_up" // with another node
-	SyncAlone    Sync = "alone"     // the node has found no other with the map
+	SyncCaughtUp Sync = "caught_up" // caught up with another node
+	SyncAlone    Sync = "alone"     // no other node with the map was found
 	SyncBehind   Sync = "behind"    // keys may be missing or old
-	SyncConflict Sync = "conflict"  // another node holds the name with other options
+	SyncConflict Sync = "conflict"  // another node has a map with the same name but different options
 )
 
-// MapState is the state of a copy, and its reason if that is SyncBehind or SyncConflict.
+// MapState is the sync state of a copy. Warning gives the reason for SyncBehind or SyncConflict.
 type MapState struct {
 	Sync    Sync   `json:"sync"`
 	Warning string `json:"warning,omitempty"`
@@ -33,10 +32,10 @@ type MapInfo struct {
 	WriteError string `json:"-"` // why the latest changes are not on disk; for status reports
 }
 
-// MapEntry is the present state of a key, or the mark after the first pass of a watch.
+// MapEntry is the current state of a key, or the marker that follows the initial keys of a watch.
 type MapEntry struct {
 	Key   string
-	Value json.RawMessage // nil if the key has none
-	Error *Fault          // in place of a value that no frame can carry
-	Ready bool            // it is the mark
+	Value json.RawMessage // nil if the key has no value
+	Error *Fault          // set instead of a value that no frame can carry
+	Ready bool            // this entry is the marker
 }

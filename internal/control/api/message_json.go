@@ -22,7 +22,7 @@ type MessageJSON struct {
 	Remote string    `json:"remote,omitempty"`
 	Group  string    `json:"group,omitempty"`
 	Topic  string    `json:"topic"`
-	Size   int       `json:"size"` // of the body, in bytes
+	Size   int       `json:"size"` // body size in bytes
 
 	Headers codec.Headers `json:"headers,omitzero"`
 
@@ -34,14 +34,13 @@ type MessageJSON struct {
 	Base64 *string `json:"body_base64,omitempty"`
 }
 
-// JSON returns m for JSON.
 func (m Message) JSON() MessageJSON {
 	h := m.head()
 	h.Body, h.Base64 = BodyText(m.Body)
 	return h
 }
 
-// head is m for JSON without its body.
+// head returns the JSON form of m without its body.
 func (m Message) head() MessageJSON {
 	return MessageJSON{
 		Time: m.Time, Kind: m.Kind, ID: m.ID, From: m.From, Proven: m.Proven, Plain: m.Plain, Remote: m.Remote, Group: m.Group,
@@ -49,12 +48,12 @@ func (m Message) head() MessageJSON {
 	}
 }
 
-// jsonChunk is how much of a body WriteJSON encodes at a time, in bytes; a multiple of three,
-// so that base64 has no padding in the middle.
+// jsonChunk is how many bytes of a body WriteJSON encodes at a time. It is a multiple of three, so that base64 adds
+// no padding between chunks.
 const jsonChunk = 24 << 10
 
-// WriteJSON writes m.JSON() as JSON. It encodes the body in pieces, so a slow reader holds
-// no copy of a body that all listeners share.
+// WriteJSON writes the encoding of m.JSON(). It encodes the body in chunks, so that a slow reader does not hold a
+// copy of a body that all listeners share.
 func (m Message) WriteJSON(w io.Writer) error {
 	start, err := json.Marshal(m.head())
 	if err != nil {

@@ -15,13 +15,14 @@ const (
 	KindBroadcast = "broadcast"
 	KindOutbox    = "outbox"
 	KindPublish   = "publish"
-	KindKept      = "kept" // published with Keep before the subscription began
+	KindKept      = "kept" // published with Keep before the subscription started
 )
 
-// maxShown is how many bytes of a body a line shows.
+// maxShown is how many bytes of a body Line shows.
 const maxShown = 256
 
-// Sender returns the name of the node that sent m, or plain@ADDRESS, which is no valid node name.
+// Sender returns the name of the node that sent m. For a plain SP peer it returns plain@ADDRESS, which is not a valid
+// node name.
 func (m Message) Sender() string {
 	if m.Plain {
 		return "plain@" + m.Remote
@@ -29,8 +30,8 @@ func (m Message) Sender() string {
 	return display.Word(m.From)
 }
 
-// Line formats m for people: time, kind, sender, topic, size and body.
-// The body is quoted, so that it cannot control a terminal, and cut when it is long.
+// Line formats m as one readable line: time, kind, sender, topic, size and body. The body is quoted, so that it
+// cannot control a terminal, and is truncated if it is long.
 func (m Message) Line() string {
 	b := make([]byte, 0, 96+min(len(m.Body), maxShown))
 	b = m.Time.AppendFormat(b, "2006-01-02T15:04:05.000Z07:00")
@@ -46,7 +47,7 @@ func (m Message) Line() string {
 	body := m.Body
 	if len(body) > maxShown {
 		body = body[:maxShown]
-		// Not in the middle of a character, if it is text.
+		// Do not truncate in the middle of a UTF-8 character.
 		for i := len(body) - 1; i >= len(body)-utf8.UTFMax; i-- {
 			if utf8.RuneStart(body[i]) {
 				if !utf8.FullRune(body[i:]) {

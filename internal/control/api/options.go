@@ -15,12 +15,12 @@ import (
 // SendOptions specifies where and how to send a message. Each entry point fills it in from flags, query parameters or
 // a frame, and passes it to the agent in a [Delivery]. [SendOptions.CheckOptions] validates it.
 type SendOptions struct {
-	Node  string // a node, or a group: "@workers", "@role=web". Empty for a publish, and a broadcast to all nodes
+	Node  string // a node, or a group such as "@workers" or "@role=web"; empty for a publish or a broadcast to all nodes
 	Topic string // selects the handler
 
-	Wait       bool          // wait for the agent, the node and its listener, until the context ends
-	TTL        time.Duration // the message is not handled later than this; 0: no limit
-	Key        string        // idempotency key: one message per key and receiver is handled, or stored
+	Wait       bool          // wait for the agent, the node and its listener, until the context is done
+	TTL        time.Duration // the message expires after this long; 0 means no limit
+	Key        string        // idempotency key: only one message per key and receiver is handled or stored
 	Owner      string        // with a group: the member that owns this key is the receiver
 	Idempotent bool          // the message may be repeated after an UNKNOWN outcome
 
@@ -36,14 +36,14 @@ type SendOptions struct {
 	Require bool // publish: fail if there is no subscriber
 }
 
-// Option declares an option of a call. Its name is that of the query parameter and of the frame's field.
+// Option declares an option of a call. Its Name is used for both the query parameter and the frame's field.
 type Option struct {
 	Name   string
-	Header string // the HTTP header that carries it at the gateway, in place of the parameter
+	Header string // the HTTP header that replaces the query parameter at the gateway
 
-	long   string                 // its name on the command line, if that differs
+	long   string                 // the flag's name, if it differs from Name
 	public []string               // kinds of messages for which the gateway and sessions accept it
-	local  []string               // further kinds for which the commands have it
+	local  []string               // additional kinds for which only commands accept it
 	field  func(*SendOptions) any // returns a *bool, *string, *int or *time.Duration
 
 	// An empty or zero value counts as an omitted option, except as these fields specify. The differences between
@@ -62,7 +62,7 @@ var (
 	allKinds     = []string{KindSend, KindRequest, KindPush, KindOutbox, KindBroadcast, KindPublish}
 )
 
-// Options that advice names.
+// Options that advice refers to.
 var (
 	OptionTopic   = Option{Name: ParamTopic}
 	OptionTimeout = Option{Name: ParamTimeout}
@@ -112,9 +112,9 @@ var (
 	}
 )
 
-// options are the options of SendOptions. The client, the control socket, the gateway and sessions
-// all read this list, and SendOptions.CheckOptions says which go together. An agent rejects an option that
-// it does not know; those up to release 0.3 ignore it at their control socket.
+// options lists the options of SendOptions. The client, the control socket, the gateway and sessions all read this
+// list, and SendOptions.CheckOptions decides which can be combined. An agent rejects unknown options, but agents up
+// to release 0.3 ignore them at their control socket.
 var options = []Option{
 	OptionWait, OptionTTL, OptionKey, OptionOwner, OptionReliable, OptionAlive, OptionForce, OptionAcked, optionIdempotent, optionOnce,
 	OptionResult, OptionDelay, OptionAt, OptionAttempts,
@@ -136,7 +136,7 @@ func (o Option) IsSwitch() bool {
 	return isBool
 }
 
-// In returns the option's field of t: a *bool, *string, *int or *time.Duration.
+// In returns a pointer to the option's field in t: a *bool, *string, *int or *time.Duration.
 func (o Option) In(t *SendOptions) any { return o.field(t) }
 
 func (o Option) longName() string { return cmp.Or(o.long, o.Name) }

@@ -14,7 +14,6 @@ import (
 // Syntax is the form in which a caller wrote an option. Values can be combined into a set.
 type Syntax uint8
 
-// The syntaxes of options.
 const (
 	InFlag   Syntax = 1 << iota // a command-line flag or its environment variable
 	InQuery                     // a query parameter, at the gateway or the control socket
@@ -54,7 +53,7 @@ func (o Option) Accept(t *SendOptions, in Syntax) error {
 		if *v == "" {
 			return o.CheckEmpty(in)
 		}
-	case *int: // attempts is the only number
+	case *int: // attempts is the only integer option
 		if *v == 0 && rejectsZero {
 			return errAttempts
 		}
@@ -82,9 +81,10 @@ func CheckBroadcastGroup(group string, in Syntax) error {
 	return fmt.Errorf("invalid %s: %w", ParamTo, err)
 }
 
-// CheckOptions returns a fault if the options of t do not go together, or do not fit op. Every entry point uses it.
+// CheckOptions returns a fault if the options in t conflict with each other or do not apply to op. Every entry point
+// uses it.
 //
-// op is the kind of a message, or another call to one receiver, such as "ping", which has the options of a send.
+// op is a message kind, or another call to one receiver, such as "ping", which accepts the same options as a send.
 func (t *SendOptions) CheckOptions(op string) error {
 	if !t.HasOptions() {
 		return nil
@@ -99,7 +99,7 @@ func (t *SendOptions) CheckOptions(op string) error {
 	return Failed(CodeUsage, NotDelivered, op, why, next, nil)
 }
 
-// findConflict returns an empty reason if there is none.
+// findConflict returns why the options are invalid for kind, or "" if they are valid.
 func (t *SendOptions) findConflict(kind string) (why string, next Advice) {
 	if !slices.Contains(allKinds, kind) {
 		kind = KindSend

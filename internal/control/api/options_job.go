@@ -7,21 +7,22 @@ import (
 	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
-// JobOptions are the options that make a stored message a job with an ID of its own.
+// JobOptions are the options that make a stored message a job with its own ID.
 type JobOptions struct {
 	KeepResult bool          // keep the handler's reply
-	Delay      time.Duration // begin after this time
-	At         string        // or begin at this time; see humantime.ParseTime. Earlier releases accept only RFC 3339
-	Attempts   int           // the most failures before it is a dead letter; 0: as the agent says
+	Delay      time.Duration // start after this delay
+	At         string        // or start at this time; see humantime.ParseTime. Older releases accept only RFC 3339
+	Attempts   int           // failures after which the job becomes a dead letter; 0 uses the agent's setting
 }
 
-// Limits of JobOptions. MaxDelay also holds for the Delay of an Answer.
+// Limits of JobOptions. MaxDelay also applies to the Delay of an Answer.
 const (
 	MaxDelay    = 10 * 365 * 24 * time.Hour
 	MaxAttempts = 1_000_000
 )
 
-// noDelay stands for a Delay that was given as 0. A program that computes its delay gets a job in that case too.
+// noDelay represents a Delay that was explicitly set to 0, so that a program that computes its delay always gets a
+// job.
 const noDelay = time.Nanosecond
 
 // errAttempts rejects a number of attempts that is out of range.
@@ -30,7 +31,8 @@ var errAttempts = fmt.Errorf("attempts must be from 1 to %d", MaxAttempts)
 // IsJob reports whether any of the options is set.
 func (o JobOptions) IsJob() bool { return o != JobOptions{} }
 
-// Start returns when a job that is stored now begins, or zero without Delay and At. The options must have been checked.
+// Start returns when a job that is stored now becomes due, or the zero time if it has neither Delay nor At. The
+// options must have been validated.
 func (o JobOptions) Start() time.Time {
 	if o.Delay == 0 && o.At == "" {
 		return time.Time{}
@@ -41,7 +43,8 @@ func (o JobOptions) Start() time.Time {
 	return time.Now().Add(o.Delay)
 }
 
-// parseAt returns At, or the zero time if it is empty. The caller may be in another time zone than this process.
+// parseAt parses At, or returns the zero time if it is empty. It assumes no time zone, because the caller's may
+// differ from this process's.
 func (o JobOptions) parseAt() (time.Time, error) {
 	if o.At == "" {
 		return time.Time{}, nil
@@ -65,8 +68,8 @@ func (t SendOptions) PastWarning() string {
 	return warning
 }
 
-// WithWarning returns s with another warning, which may be empty. That warning comes first, because a suggestion at
-// the end of the text is cut off for some callers.
+// WithWarning returns s with an additional warning, which may be empty. The new warning comes first, because a
+// suggestion at the end of the text is removed for some callers.
 func (s Stored) WithWarning(warning string) Stored {
 	if warning != "" && s.Warning != "" {
 		warning += "; "
@@ -78,7 +81,7 @@ func (s Stored) WithWarning(warning string) Stored {
 	return s
 }
 
-// findJobConflict is findConflict for the JobOptions of t.
+// findJobConflict is like findConflict, for the JobOptions of t.
 func (t SendOptions) findJobConflict() (why string, next Advice) {
 	if !t.IsJob() {
 		return "", Advice{}

@@ -11,7 +11,7 @@ import (
 // MaxPatterns bounds the patterns of one listener or subscription.
 const MaxPatterns = 64
 
-// CheckTopics returns the fault of a listener that has too many patterns, or a wrong one.
+// CheckTopics returns a fault if a listener has too many patterns, or an invalid one.
 func CheckTopics(topics []string) error {
 	if len(topics) > MaxPatterns {
 		return NewFault(CodeUsage, "", fmt.Sprintf("too many topics: %d, the limit is %d", len(topics), MaxPatterns), nil)
@@ -24,8 +24,8 @@ func CheckTopics(topics []string) error {
 	return nil
 }
 
-// CheckPattern returns an error if a listener's pattern would not match what its author means.
-// The grammar is that of unicast.Mux. For a wildcard of NATS, MQTT or AMQP the error names the form that works.
+// CheckPattern returns an error if a listener's pattern would not match what its author intends. The grammar is that
+// of unicast.Mux. For a NATS, MQTT or AMQP wildcard, the error suggests the equivalent pattern.
 func CheckPattern(p string) error {
 	if err := codec.ValidTopic(p); err != nil {
 		return err

@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// This file turns the text that another process has sent into fields, when its JSON is decoded. Package wiretext pins
-// the phrases.
+// This file recovers structured fields from the text that another process has sent, when its JSON is decoded. Package
+// wiretext pins the phrases.
 
 // UnmarshalJSON decodes a fault, and fills in the fields that an older agent sends only as text.
 func (f *Fault) UnmarshalJSON(data []byte) error {
@@ -49,7 +49,7 @@ func (f *Fault) parseStatement() {
 	}
 }
 
-// parseCause sets Cause to the statement without the words for the call and its outcome, if it has any.
+// parseCause sets Cause to the statement without the description of the call and its outcome, if it has one.
 func (f *Fault) parseCause() {
 	if _, cause, ok := strings.Cut(f.opening(), fmt.Sprintf(wiretext.Failed, "", f.Outcome)); ok {
 		f.Cause = cause
@@ -66,7 +66,8 @@ func (f *Failure) UnmarshalJSON(data []byte) error {
 	return err
 }
 
-// reportsDenial checks the code first, because the text of another code may be a handler's.
+// reportsDenial reports whether text describes a policy denial. It checks the code first, because with other codes
+// the text may come from a handler.
 func reportsDenial(code Code, text string) bool {
 	switch code {
 	case CodeRefused:
@@ -91,7 +92,7 @@ func (j Job) isDenied() bool {
 		j.State == StateDone && strings.HasPrefix(j.Why, wiretext.ResultForbidden)
 }
 
-// WithoutWarning removes the warning that the agent has added with [Stored.WithWarning].
+// WithoutWarning removes a warning that the agent added with [Stored.WithWarning].
 func (s Stored) WithoutWarning(warning string) Stored {
 	s.Warning = strings.TrimPrefix(strings.TrimPrefix(s.Warning, warning), "; ")
 	return s

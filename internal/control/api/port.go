@@ -2,40 +2,40 @@ package api
 
 import "time"
 
-// Paths at the control socket for ports by name.
+// Control socket paths and parameters for named ports.
 const (
-	// PathConnect answers 101 with UpgradePort once the agent has reached a port of a node.
+	// PathConnect responds with 101 and UpgradePort once the agent has connected to a node's port.
 	PathConnect = "/v1/connect"
 
-	// PathExpose streams a PortCall for each connection that a command's port needs. The command answers at
-	// PathExpose/ID: with ParamReason if it cannot dial its program, and else by UpgradePort.
+	// PathExpose streams a PortCall for each incoming connection to a port that a command exposes. The command
+	// responds at PathExpose/ID, with ParamReason if it cannot dial its program, and otherwise with UpgradePort.
 	PathExpose = "/v1/expose"
 
-	// UpgradePort is the protocol of tunnel.Lend. It follows one byte, as after PathDial.
+	// UpgradePort is the protocol of tunnel.Lend. As with PathDial, it starts after the caller has sent one byte.
 	UpgradePort = "parley-port"
 
 	ParamReason = "reason"
 )
 
-// PortTarget is a port of a node or group, and how to wait for it.
+// PortTarget identifies a port of a node or group, and specifies how to wait for it.
 type PortTarget struct {
 	Node, Name string
-	Timeout    time.Duration // until it is connected
-	Wait       bool          // for the node, the port and its program
+	Timeout    time.Duration // time limit for connecting
+	Wait       bool          // wait for the node, the port and its program
 }
 
 // PortCall asks a command for a connection to its program.
 type PortCall struct {
-	ID string `json:"id,omitempty"` // empty: the port is offered now
+	ID string `json:"id,omitempty"` // empty in the first call, which announces that the port is offered
 }
 
-// Port is a port that an agent offers, or one of another node for which it listens.
+// Port describes a port that an agent offers, or a remote port for which it listens locally.
 type Port struct {
 	Name   string   `json:"name"`
 	To     string   `json:"to,omitempty"` // the address of the offered program
 	Groups []string `json:"groups,omitempty"`
 	Node   string   `json:"node,omitempty"`   // the node or group that has the port
-	Listen string   `json:"listen,omitempty"` // the local address for it
+	Listen string   `json:"listen,omitempty"` // the local listening address
 
 	Connections int    `json:"connections"`    // open now
 	Down        string `json:"down,omitempty"` // why the latest connection could not be made

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Published is a pubsub.Receipt.
+// Published is the JSON form of a pubsub.Receipt.
 type Published struct {
 	Topic    string             `json:"topic"`
 	Nodes    int                `json:"nodes"`
@@ -20,15 +20,15 @@ type Published struct {
 	Lacking  []string           `json:"lacking,omitempty"`
 	Down     []string           `json:"down,omitempty"`
 	Denied   []string           `json:"denied,omitempty"`
-	Similar  string             `json:"similar,omitempty"` // without subscribers: a near topic that has some, or else a near pattern
+	Similar  string             `json:"similar,omitempty"` // if there are no subscribers: a similar topic or pattern that has some
 
-	Listener string `json:"-"` // without subscribers: a node that listens to the topic, if the command has looked for one
+	Listener string `json:"-"` // if there are no subscribers: a node that listens to the topic, if the command looked for one
 }
 
 // HasNoSubscribers reports whether the topic has no subscriber, not even one that is down or denied.
 func (p Published) HasNoSubscribers() bool { return p.Nodes+p.Groups+len(p.Down)+len(p.Denied) == 0 }
 
-// Hint names Listener or Similar at the end of a sentence. It is empty if the topic has subscribers.
+// Hint returns a suffix for a message that suggests Listener or Similar. It is empty if the topic has subscribers.
 func (p Published) Hint() string { return nextStep(p.suggestion(), "") }
 
 func (p Published) suggestion() string {
@@ -45,7 +45,7 @@ func (p Published) suggestion() string {
 	return DidYouMean(strconv.Quote(p.Similar))
 }
 
-// ListenerAdvice is for somebody who publishes on a topic that node listens to.
+// ListenerAdvice returns the advice for a user who publishes on a topic that node only listens to.
 func ListenerAdvice(node, topic string) string {
 	return fmt.Sprintf(`%s listens to %s, but listeners receive only messages sent to their node: use "parley send --topic %s %s", or run "parley subscribe %[3]s"`,
 		display.Word(node), display.Word(topic), display.Argument(topic, "TOPIC"), display.Argument(node, "NODE"))
@@ -60,7 +60,7 @@ func (d Delivery) OutcomeOf(r Result) string {
 	return d.Outcome()
 }
 
-// check returns the fault that the receipt amounts to, or nil.
+// check returns a fault if the receipt reports a failure.
 func (p Published) check(o SendOptions) error {
 	var f *Fault
 	switch {
@@ -91,7 +91,7 @@ func (p Published) check(o SendOptions) error {
 	return f
 }
 
-// whyNoReceivers explains a receipt without nodes and groups.
+// whyNoReceivers explains a receipt that has no nodes and no groups.
 func (p Published) whyNoReceivers() (why string, next Advice) {
 	switch {
 	case len(p.Down) > 0:

@@ -25,16 +25,16 @@ var (
 	OptionFailFast = Option{Name: "fail_fast", long: "fail-fast"}
 )
 
-// Query is a request to a list of nodes, or to every member of a group or of the cluster. Its caller asks for the
-// [Audience], and then runs it as ordinary requests. The caller therefore knows the outcome at every node, even if the
-// agent exits meanwhile.
+// Query is a request to a list of nodes, or to every member of a group or of the cluster. The caller fetches the
+// [Audience], and then sends an ordinary request to each node. It therefore knows the outcome at every node, even if
+// the agent exits during the query.
 type Query struct {
 	SendOptions // Node is the target (see queries.ParseTarget), or empty for all nodes
 	Headers     codec.Headers
 	Body        []byte
 
 	Timeout  time.Duration // for each node, and for finding the audience
-	Parallel int           // 0: fanout.DefaultParallel, without a fanout.Watcher
+	Parallel int           // 0 means fanout.DefaultParallel, without a fanout.Watcher
 	FailFast bool          // start no further request after a failure
 
 	// OnWatch, if not nil, is called with protocol.QueryRunning when the query starts to wait for a node whose outcome is
@@ -62,18 +62,17 @@ func (t SendOptions) ForAudience() SendOptions {
 	return SendOptions{Node: t.Node, Topic: t.Topic, Wait: t.Wait, Alive: t.Alive}
 }
 
-// Audience lists the nodes that a query is for. It is never empty.
+// Audience lists the nodes that a query addresses. It is never empty.
 type Audience struct {
-	Nodes     []string           `json:"nodes,omitempty"`     // to send to, in this order
-	Unreached map[string]Failure `json:"unreached,omitempty"` // to report as failed without sending
-	Ignored   []string           `json:"ignored,omitempty"`   // down, and left out of the query
+	Nodes     []string           `json:"nodes,omitempty"`     // nodes to send to, in this order
+	Unreached map[string]Failure `json:"unreached,omitempty"` // nodes to report as failed without sending
+	Ignored   []string           `json:"ignored,omitempty"`   // nodes that are down and omitted from the query
 }
 
-// Size returns the number of nodes.
 func (a Audience) Size() int { return len(a.Nodes) + len(a.Unreached) }
 
-// IncludingDown returns a with the members that are down among its Nodes, for a query that waits for each node. They
-// come first, so that a rolling restart does not begin while a member is missing.
+// IncludingDown returns a copy of a in which the members that are down are among Nodes, for a query that waits for
+// each node. They come first, so that a rolling restart does not start while a member is missing.
 func (a Audience) IncludingDown() Audience {
 	unreached := Missed(a.Unreached, true)
 	var down []string
@@ -90,7 +89,7 @@ func (a Audience) IncludingDown() Audience {
 // Reply is the result of a query at one node.
 type Reply struct {
 	Node  string
-	Body  []byte        // nil with a Fault, which may have an Output
+	Body  []byte        // nil if there is a Fault, which may have an Output
 	Fault *Fault        // nil if the node has replied
 	Took  time.Duration // 0 if no request was made
 }
@@ -111,7 +110,7 @@ func (q Query) Check() error {
 	case len(q.Body) > MaxMessage:
 		return TooLarge("the body", fmt.Sprintf("%d bytes", len(q.Body)))
 	}
-	each := q.optionsFor("") // each request names one node, so the rules for groups do not apply
+	each := q.optionsFor("") // each request addresses one node, so the rules for groups do not apply
 	return each.CheckOptions(KindRequest)
 }
 
@@ -126,7 +125,7 @@ func (q Query) usage(why string, next Advice) *Fault {
 	return Failed(CodeUsage, NotDelivered, "request to "+q.Target(), why, next, nil)
 }
 
-// Target names the addressed nodes for a message to the user.
+// Target describes the addressed nodes, for a message to the user.
 func (q Query) Target() string {
 	target, err := queries.ParseTarget(cmp.Or(q.Node, queries.AllNodes))
 	switch {
@@ -138,7 +137,7 @@ func (q Query) Target() string {
 	return display.Some(target.Names)
 }
 
-// Concurrency returns how many requests run at most concurrently for that audience.
+// Concurrency returns the maximum number of concurrent requests for the audience a.
 func (q Query) Concurrency(a Audience) int {
 	return max(min(cmp.Or(q.Parallel, fanout.DefaultParallel), len(a.Nodes)), 1)
 }
@@ -170,7 +169,7 @@ func (q Query) Run(ctx context.Context, a Audience, deliver func(context.Context
 	}
 }
 
-// watcher follows the handlers of the query with the given ID.
+// watcher returns a Watcher that tracks the remote handlers of the query with the given ID.
 func (q Query) watcher(id string, deliver func(context.Context, Delivery) (Result, error)) *fanout.Watcher {
 	notify := q.OnWatch
 	if notify == nil {
@@ -183,7 +182,7 @@ func (q Query) watcher(id string, deliver func(context.Context, Delivery) (Resul
 			poll := Delivery{Kind: KindRequest, SendOptions: SendOptions{Node: node, Topic: protocol.TopicQuery, Wait: q.Wait}, Body: []byte(id)}
 			state, err := queries.AwaitFinished(ctx, q.Timeout, func(ctx context.Context) ([]byte, error) {
 				r, err := deliver(ctx, poll)
-				if f, ok := errors.AsType[*Fault](err); ok && f.Code == CodeUsage { // it rejects every reserved topic
+				if f, ok := errors.AsType[*Fault](err); ok && f.Code == CodeUsage { // an older agent rejects every reserved topic
 					err = errors.New("the local agent runs an older version of Parley, which cannot ask")
 				}
 				return r.Reply, err
@@ -218,7 +217,7 @@ func faultAt(node string, err error) *Fault {
 	if !ok {
 		return Failed(CodeInternal, Unknown, requestTo(node), err.Error(), Advice{}, err)
 	}
-	if f.Outcome == "" { // the agent has refused the call itself, as it does while it is joining
+	if f.Outcome == "" { // the agent rejected the call itself, as it does while it is joining
 		refused := *f
 		refused.Outcome = NotDelivered
 		return &refused
@@ -241,7 +240,6 @@ type ReplyJSON struct {
 	Base64 *string `json:"body_base64,omitempty"`
 }
 
-// JSON returns r for JSON.
 func (r Reply) JSON() ReplyJSON {
 	j := ReplyJSON{Node: r.Node, Outcome: OutcomeHandled, Millis: float64(r.Took.Microseconds()) / 1000}
 	if f := r.Fault; f != nil {

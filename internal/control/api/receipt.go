@@ -11,36 +11,36 @@ import (
 
 // Receipt is the result of a broadcast.
 type Receipt struct {
-	ID       string             `json:"id,omitempty"`      // of a reliable broadcast
-	Reliable bool               `json:"reliable"`          // false: gossiped, so only Members is set
+	ID       string             `json:"id,omitempty"`      // set for a reliable broadcast
+	Reliable bool               `json:"reliable"`          // if false, the message was gossiped and only Members is set
 	Members  int                `json:"members"`           // other nodes that were alive
 	Handled  []string           `json:"handled,omitempty"` // nodes whose handler returned nil
 	Written  []string           `json:"written,omitempty"` // nodes without a mailbox, which do not acknowledge
 	Failed   map[string]Failure `json:"failed,omitempty"`  // by node name
 
-	// Unreached has the known members that a reliable broadcast was not sent to, by name.
-	// Missed says which of them count as failures. One key may be a target instead of a name; see IsTarget.
+	// Unreached holds the known members that a reliable broadcast was not sent to, by name. Missed determines which
+	// of them count as failures. One key may be a target instead of a name; see IsTarget.
 	Unreached map[string]Failure `json:"unreached,omitempty"`
 }
 
-// Failure says why a node has not handled a broadcast.
+// Failure describes why a node did not handle a broadcast.
 type Failure struct {
-	Error   string `json:"error"`            // the reason, for people
+	Error   string `json:"error"`            // the reason, as readable text
 	Outcome string `json:"outcome"`          // NotDelivered, Unknown or HandlerFailed
-	Code    Code   `json:"code,omitempty"`   // what a send to this node alone would have failed with
+	Code    Code   `json:"code,omitempty"`   // the code with which a send to this node alone would have failed
 	Denied  bool   `json:"denied,omitempty"` // the policy does not allow the message
 
 	PlainError string `json:"-"` // Error without the receiver's suggestion, if it has one
 }
 
-// Recipients are the nodes that something for all members of a group has to reach.
+// Recipients lists the nodes that an operation on all members of a group must reach.
 type Recipients struct {
 	Alive     []string           `json:"alive"`               // sorted
 	Unreached map[string]Failure `json:"unreached,omitempty"` // members that have failed or just left
 }
 
-// Missed returns the unreached members that count as failures. With alive, members that are down
-// do not. A live node that has not yet said whether it is in the group always counts.
+// Missed returns the unreached members that count as failures. If alive is set, members that are down do not count. A
+// live node whose group membership is not known yet always counts.
 func Missed(unreached map[string]Failure, alive bool) map[string]Failure {
 	missed := maps.Clone(unreached)
 	if alive {
@@ -53,7 +53,7 @@ func Missed(unreached map[string]Failure, alive bool) map[string]Failure {
 // Such an entry reports that the target may have other nodes, which could not be looked up. Its code is CodeNoReply.
 func IsTarget(key string) bool { return key == "*" || codec.IsGroup(key) }
 
-// CountNodes returns the number of entries of an Unreached map that stand for a single node.
+// CountNodes returns the number of entries in an Unreached map that are nodes rather than targets.
 func CountNodes(unreached map[string]Failure) (count int) {
 	for key := range unreached {
 		if !IsTarget(key) {
@@ -78,8 +78,8 @@ func PartialView(op string, unreached map[string]Failure, failed, known int) *Fa
 // isDown reports whether an unreached member has failed or left.
 func (f Failure) isDown() bool { return f.Code != CodeNoReply }
 
-// check returns CodeNoListener if no member listens to the topic, and CodePartial if any has missed the broadcast.
-// A reliable broadcast that no handler has confirmed always fails.
+// check returns a fault with CodeNoListener if no member listens to the topic, or CodePartial if any member missed
+// the broadcast. A reliable broadcast that no handler confirmed always fails.
 func (r Receipt) check(to SendOptions) error {
 	unreached := Missed(r.Unreached, to.Alive)
 	missed := len(r.Failed) + len(unreached)
@@ -111,7 +111,7 @@ func (r Receipt) check(to SendOptions) error {
 	return f
 }
 
-// checkHandled returns the fault of a reliable broadcast that no member has missed, but no handler has confirmed either.
+// checkHandled returns a fault if a reliable broadcast that no member missed was not confirmed by any handler either.
 func (r Receipt) checkHandled() error {
 	var f *Fault
 	switch {

@@ -1,23 +1,24 @@
 package api
 
-// MaxPublication is the largest JSON body of a Publication, in bytes. The longest list takes about half of it.
+// MaxPublication is the maximum size of a Publication in JSON, in bytes. The longest revocation list takes about half
+// of that.
 const MaxPublication = 3 << 20
 
-// Publication publishes a revocation list.
+// Publication is a request to publish a revocation list.
 type Publication struct {
-	Signed string `json:"signed,omitempty"` // by the authority, in PEM; empty: only return the present lists
+	Signed string `json:"signed,omitempty"` // the CA-signed list in PEM; if empty, only return the current lists
 }
 
 // PublicationReport answers a Publication.
 type PublicationReport struct {
-	Signed  string     `json:"signed,omitempty"`  // the present lists, if none was given
-	Nodes   []NodeList `json:"nodes,omitempty"`   // the members that should have the given one, by name
+	Signed  string     `json:"signed,omitempty"`  // the current lists, if the request had none
+	Nodes   []NodeList `json:"nodes,omitempty"`   // the members that should have the new list, sorted by name
 	Unasked []string   `json:"unasked,omitempty"` // the members that are revoked, or have left
 }
 
 // NodeList is one node in a PublicationReport.
 type NodeList struct {
-	Node   string `json:"node"`            // its name
+	Node   string `json:"node"`
 	Status string `json:"status"`          // alive, failed
-	Error  string `json:"error,omitempty"` // why it is not known to have the list
+	Error  string `json:"error,omitempty"` // why the node is not known to have the list
 }

@@ -7,10 +7,10 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// restartAdvice has the words of wiretext.RestartAdvice.
+// restartAdvice renders to the same text as wiretext.RestartAdvice.
 var restartAdvice = Advise("restart it with %s", Command("agent"))
 
-// Stopping returns the fault of a call to an agent that is stopping. outcome is that of the call's
+// Stopping returns the fault for a call to an agent that is shutting down. outcome is the outcome of the call's
 // message, or empty.
 func Stopping(outcome string, err error) *Fault {
 	return AgentGone(outcome, "the agent is shutting down", err)

@@ -1,36 +1,39 @@
 package api
 
-// Subscription is a pattern that a node subscribes to. With Error it is a node whose subscriptions are unknown.
+// Subscription is a pattern that a node subscribes to. If Error is set, it represents a node whose subscriptions are
+// unknown.
 type Subscription struct {
 	Pattern string `json:"pattern,omitempty"`
 	Node    string `json:"node"`
 	Group   string `json:"group,omitempty"`  // the subscription group, without "@"
-	Policy  string `json:"policy,omitempty"` // one of the Policy constants; empty if no policy is in the way
+	Policy  string `json:"policy,omitempty"` // one of the Policy constants; empty if no policy blocks the messages
 	Error   string `json:"error,omitempty"`
 }
 
-// What policies do to the messages that this node would publish for a Subscription.
+// Values of Subscription.Policy, which describe how policies affect the messages that this node would publish.
 const (
 	PolicyDenied   = "denied"   // this node's policy excludes the subscriber
 	PolicyRejected = "rejected" // the subscriber's policy rejects them
-	PolicyUnknown  = "unknown"  // the subscriber's node has not said whether its policy accepts them
+	PolicyUnknown  = "unknown"  // the subscriber's node has not reported whether its policy accepts them
 )
 
-// Miss is a message that found no receiver. Without a Kind it is a group that was looked for: Node, or any.
+// Miss describes a message that found no receiver. If Kind is empty, it describes a failed lookup of the group Node,
+// or of any group.
 type Miss struct {
 	Kind  string `json:"kind,omitempty"`
-	Node  string `json:"node,omitempty"` // or group
+	Node  string `json:"node,omitempty"` // a node or group
 	Topic string `json:"topic,omitempty"`
 
-	// Accepted marks a message that was published or stored all the same. Scripts do that in loops, so the node looks only now and then.
+	// Accepted means that the message was published or stored anyway. Scripts do that in loops, so the node
+	// rate-limits its search in this case.
 	Accepted bool `json:"accepted,omitempty"`
 }
 
-// Nearby has the receivers that a Miss may have been meant for. It rests on a sample of the nodes, so an
-// empty field proves nothing.
+// Nearby lists the receivers that a Miss may have been meant for. It is based on a sample of the nodes, so an empty
+// field proves nothing.
 type Nearby struct {
-	Subscriber     Subscription `json:"subscriber,omitzero"`         // of the topic
-	InPlaceOfGroup bool         `json:"in_place_of_group,omitempty"` // the group has no members, and that of Subscriber has its name
+	Subscriber     Subscription `json:"subscriber,omitzero"`         // a subscriber to the topic
+	InPlaceOfGroup bool         `json:"in_place_of_group,omitempty"` // the group has no members, but Subscriber's subscription group has the same name
 	Listener       string       `json:"listener,omitempty"`          // for a publish: a node that listens to the topic
-	Topics         []string     `json:"topics,omitempty"`            // that the members of the group listen to
+	Topics         []string     `json:"topics,omitempty"`            // topics that the group's members listen to
 }

@@ -8,15 +8,15 @@ import (
 
 // Identity describes a node's certificate and gossip keys.
 type Identity struct {
-	Dir    string            `json:"dir"`            // of the identity's files
-	Serial string            `json:"serial"`         // of the certificate
+	Dir    string            `json:"dir"`            // the identity directory
+	Serial string            `json:"serial"`         // the certificate's serial number
 	From   time.Time         `json:"from"`           // start of validity
 	Until  time.Time         `json:"until"`          // end of validity
 	Tags   map[string]string `json:"tags,omitempty"` // certified tags
 	Keys   []string          `json:"keys"`           // IDs of the gossip keys, the active one first
 
 	Trust   *Trust   `json:"trust,omitempty"`   // nil from earlier releases
-	Refusal *Refusal `json:"refusal,omitempty"` // the latest, until a peer accepts the certificate
+	Refusal *Refusal `json:"refusal,omitempty"` // the latest rejection, until a peer accepts the certificate
 }
 
 // Trust mirrors status.Trust, which documents the fields. Importing that package would link the whole node into
@@ -42,8 +42,8 @@ type Trust struct {
 // Refusal reports that a peer has rejected this node's certificate.
 type Refusal struct {
 	Node   string    `json:"node"`   // the peer
-	Time   time.Time `json:"time"`   // of the rejection
-	Reason string    `json:"reason"` // the cause, for people
+	Time   time.Time `json:"time"`   // time of the rejection
+	Reason string    `json:"reason"` // the cause, as readable text
 	Remedy string    `json:"remedy"` // what to do next
 }
 
@@ -54,28 +54,28 @@ type Gateway struct {
 	TokenFile string `json:"token_file,omitempty"` // empty unless the agent generated the token
 }
 
-// Limits are the largest bodies that an agent sends, in bytes.
+// Limits are the maximum body sizes that an agent sends, in bytes.
 type Limits struct {
-	Message int `json:"message_bytes"`               // of any message
-	Gossip  int `json:"best_effort_broadcast_bytes"` // of a broadcast by gossip
+	Message int `json:"message_bytes"`               // for any message
+	Gossip  int `json:"best_effort_broadcast_bytes"` // for a gossip broadcast
 }
 
 // Member is one node of the cluster.
 type Member struct {
-	Name     string            `json:"name"`            // unique in the cluster
+	Name     string            `json:"name"`
 	Addr     string            `json:"addr"`            // gossip address
 	Status   string            `json:"status"`          // alive, left, failed
 	Tags     map[string]string `json:"tags"`            // never nil
 	Services map[string]string `json:"services"`        // name to URL
 	Instance string            `json:"instance"`        // hexadecimal
 	Epoch    uint64            `json:"epoch"`           // orders the instances of one name
-	Since    time.Time         `json:"since"`           // when Status began, as this node saw it
+	Since    time.Time         `json:"since"`           // when this node observed the change to Status
 	Self     bool              `json:"self,omitempty"`  // the node that answered the call
 	Stale    bool              `json:"stale,omitempty"` // the node has changed its services since they were fetched
 	Leaf     bool              `json:"leaf,omitempty"`  // it cannot be dialed at Addr, and is reached through its homes
-	Homes    []string          `json:"homes,omitempty"` // of a leaf; if the Self entry is a leaf without any, the list is partial
-	Away     bool              `json:"away,omitempty"`  // a leaf whose Status is failed, and whose certificate is in order
-	Route    display.Route     `json:"way,omitzero"`    // of the latest connection that the answering node has dialed to it
+	Homes    []string          `json:"homes,omitempty"` // a leaf's homes; if the Self entry is a leaf without any, the member list is partial
+	Away     bool              `json:"away,omitempty"`  // a failed leaf whose certificate is valid
+	Route    display.Route     `json:"way,omitzero"`    // route of the answering node's latest connection to this member
 }
 
 // Pong is the answer to a ping.
@@ -83,7 +83,7 @@ type Pong struct {
 	Took time.Duration `json:"took"`          // nanoseconds
 	Via  string        `json:"via,omitempty"` // the relay, if there was one
 
-	Member string `json:"-"` // of a group, if one was pinged; it travels as HeaderNode
+	Member string `json:"-"` // the group member that was pinged; sent as HeaderNode
 }
 
 // TagChange sets and deletes tags of the agent's node.
@@ -95,7 +95,7 @@ type TagChange struct {
 // Values of KeyChange.Do.
 const (
 	KeysList   = "list"
-	KeysAdd    = "add" // a new key, without using it yet
+	KeysAdd    = "add" // add a new key, without using it yet
 	KeysUse    = "use"
 	KeysRemove = "remove"
 	KeysRotate = "rotate" // add, use, and remove the old keys
@@ -104,20 +104,20 @@ const (
 // KeyChange changes the gossip keys of all nodes.
 type KeyChange struct {
 	Do string `json:"do"`           // one of the Keys constants
-	ID string `json:"id,omitempty"` // of the key to use or to remove
+	ID string `json:"id,omitempty"` // ID of the key to use or remove
 }
 
 // KeyReport lists each node's gossip keys and whether a KeyChange failed there.
 type KeyReport struct {
-	ID    string     `json:"id,omitempty"` // of the new key
-	Nodes []NodeKeys `json:"nodes"`        // by name
+	ID    string     `json:"id,omitempty"` // ID of the new key
+	Nodes []NodeKeys `json:"nodes"`        // sorted by name
 
-	Warnings []string `json:"warnings,omitempty"` // about the nodes' revocation lists
+	Warnings []string `json:"warnings,omitempty"` // warnings about the nodes' revocation lists
 }
 
 // NodeKeys is one node in a KeyReport.
 type NodeKeys struct {
-	Node   string   `json:"node"`            // its name
+	Node   string   `json:"node"`
 	Status string   `json:"status"`          // alive, left, failed
 	Keys   []string `json:"keys,omitempty"`  // IDs, the active one first
 	Error  string   `json:"error,omitempty"` // why the change failed on this node
@@ -126,19 +126,19 @@ type NodeKeys struct {
 // Providers are the live nodes that offer a service, by name.
 type Providers struct {
 	Providers map[string]Provider `json:"providers"`
-	Overdue   []string            `json:"overdue,omitempty"` // nodes that may offer it, and have not sent their services in time
+	Overdue   []string            `json:"overdue,omitempty"` // nodes that may offer the service, but did not send their services in time
 }
 
 // Provider is where a node offers a service.
 type Provider struct {
-	URL      string `json:"url"`      // to dial
-	Instance string `json:"instance"` // of the node, hexadecimal
+	URL      string `json:"url"`      // the URL to dial
+	Instance string `json:"instance"` // the node's instance, in hexadecimal
 }
 
-// Offer is a service that a process beside the agent offers.
+// Offer is a service that another process on the agent's machine offers.
 type Offer struct {
 	Session  string // identifies the process, which may replace its own offers
-	Service  string // the service's name
+	Service  string
 	Endpoint string // ":PORT" of the agent's host, or a URL
-	Shared   bool   // it may be reached through the gossip port; never a plain endpoint
+	Shared   bool   // the service may be reached through the gossip port; never set for a plain endpoint
 }

@@ -41,26 +41,27 @@ const (
 	PathBacklog       = "/v1/backlog"
 	PathNearby        = "/v1/nearby"
 
-	// PathSession answers 101 with UpgradeSession. Frames may follow the request at once.
+	// PathSession responds with 101 and UpgradeSession. The client may send frames immediately after the request.
 	PathSession = "/v1/session"
 
-	// PathBroadcastTo is a path of its own, because an older agent would ignore ParamTo and send to all nodes.
+	// PathBroadcastTo is a separate path, because an older agent would ignore ParamTo and send to all nodes.
 	PathBroadcastTo = PathBroadcast + "/group"
 
-	// PathJobs stores a message with JobOptions, which an older agent would ignore at PathOutbox.
-	// With an ID behind it, it is the path of that job.
+	// PathJobs stores a message with JobOptions, which an older agent would ignore at PathOutbox. PathJobs/ID
+	// addresses one job.
 	PathJobs = "/v1/jobs"
 
 	PathOutboxCounts = PathOutbox + "/counts"
 
-	// A trace with an owner has paths of its own, because an older agent would ignore the owner.
+	// A trace with an owner has separate paths, because an older agent would ignore the owner.
 	PathTraceOwner  = PathTrace + "/owner"
 	PathDryRunOwner = PathDryRun + "/owner"
 
-	// PathDial connects the caller to a service of a node, and PathAccept passes it the connections that come
-	// to the gossip port for its own port. Both answer 101 with the protocol that follows, or 200 if the caller
-	// is to do without the agent. After 101 the agent waits for one byte, so that no reader of HTTP takes what follows.
-	// A byte behind the descriptor of a dialed connection says that its way is lost.
+	// PathDial connects the caller to a node's service. PathAccept hands the caller the connections that arrive at
+	// the gossip port for the caller's port. Both respond with 101 and the protocol that follows, or with 200 if the
+	// caller should proceed without the agent. After 101, the agent waits for one byte from the caller, so that the
+	// caller's HTTP reader cannot consume what follows. A byte after the descriptor of a dialed connection means that
+	// the connection's route is lost.
 	PathDial   = "/v1/dial"
 	PathAccept = "/v1/accept"
 )
@@ -68,7 +69,7 @@ const (
 // The protocols after PathDial and PathAccept.
 const (
 	UpgradeDescriptors = "parley-descriptors" // see socket.Pass
-	UpgradeBytes       = "parley-bytes"       // those of one connection, which the agent copies
+	UpgradeBytes       = "parley-bytes"       // the agent copies the bytes of one connection
 )
 
 // UpgradeSession is the protocol after PathSession; see package frame.
@@ -112,7 +113,6 @@ const TypeRaw = "application/octet-stream"
 // MaxJSON is the largest JSON body of a request or a Fault, in bytes.
 const MaxJSON = 64 << 10
 
-// StreamEnd is the last line of a stream that failed.
 type StreamEnd struct {
 	Fault *Fault `json:"fault,omitempty"`
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// FromAgent is a frame that the agent sends to a client, such as a result or an incoming message. Type determines
-// which fields apply.
+// FromAgent is a frame that the agent sends to a client, such as a result or an incoming message. The comment on each
+// field lists the types of frame that use it.
 type FromAgent struct {
 	Type    string `json:"type"`
 	Ref     Ref    `json:"ref,omitzero"`
@@ -37,7 +37,7 @@ type FromAgent struct {
 	Key     *string       `json:"key,omitempty"`     // entry
 	Deleted bool          `json:"deleted,omitempty"` // entry
 
-	Number uint64     `json:"number,omitempty"` // fault: of a quiet message, from 1
+	Number uint64     `json:"number,omitempty"` // fault: the number of a quiet message, starting at 1
 	Error  *api.Fault `json:"error,omitempty"`  // fault, end, entry
 
 	WindowFull bool `json:"window_full,omitempty"` // fault: the call was not started, and can be sent again later
@@ -47,20 +47,21 @@ type FromAgent struct {
 	Reason  string `json:"reason,omitempty"`  // cancel
 	Lost    int    `json:"lost,omitempty"`    // lagged
 
-	// Only reading sets these. [AppendReply], [AppendMessage] and [FromAgent.AppendValue] write the frames that have them.
+	// These fields are set only when reading. [AppendReply], [AppendMessage] and [FromAgent.AppendValue] write the
+	// corresponding frames.
 	Reply   []byte      `json:"-"` // result of request or job, or the value of a key
 	Message api.Message `json:"-"` // message
 
-	// TimeoutMillis is the time for which the sender of a message keeps waiting, or 0 if that is unknown.
-	// [AppendMessage] derives it from api.Message.Deadline, and only reading sets it.
+	// TimeoutMillis is how much longer the sender of a message will wait, or 0 if that is unknown. It is set only
+	// when reading; [AppendMessage] derives it from api.Message.Deadline.
 	TimeoutMillis uint64 `json:"-"`
 }
 
-// Limits are those of a session.
+// Limits are the flow control limits of a session.
 type Limits struct {
-	Message int `json:"message_bytes"` // of a body
-	Calls   int `json:"calls"`         // without a result
-	Window  int `json:"window_bytes"`  // of the messages under way, each with Overhead
+	Message int `json:"message_bytes"` // size of one body
+	Calls   int `json:"calls"`         // calls in flight
+	Window  int `json:"window_bytes"`  // total size of the messages in flight, each plus Overhead
 }
 
 // Append appends a frame that has no body.
@@ -95,8 +96,8 @@ func AppendStored(b []byte, ref Ref, s api.Stored) []byte {
 	return end(append(b, '}'))
 }
 
-// AppendMessage appends a frame of TypeMessage, whose object has the fields of api.MessageJSON. It leaves out
-// a seq of 0, and the time and ID of a message that has none.
+// AppendMessage appends a TypeMessage frame, whose object has the fields of api.MessageJSON. It omits seq, the time
+// and the ID if they are zero.
 func AppendMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byte {
 	b = beginMessage(b, ref, seq, m, raw)
 	if raw {
@@ -105,7 +106,8 @@ func AppendMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []by
 	return end(append(appendBody(b, m.Body), '}'))
 }
 
-// beginMessage appends a message up to its body. That of a raw one is outside of the message's object.
+// beginMessage appends a message frame up to its body. For a raw body, which follows the line, it also closes the
+// message's object.
 func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byte {
 	b = appendNumber(begin(b, TypeMessage, ref), `,"seq":`, seq)
 	b = append(b, `,"message":{`...)
@@ -142,7 +144,8 @@ func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byt
 	return appendSize(b, m.Body)
 }
 
-// lineCache is the latest line from the agent, and what it means. A stream of published messages repeats one line.
+// lineCache holds the agent's latest line and its parsed form, because a stream of published messages repeats the
+// same line.
 type lineCache struct {
 	line  []byte
 	frame FromAgent
@@ -182,7 +185,7 @@ func (r *Reader) ReadAgent(f *FromAgent) error {
 	return err
 }
 
-// parseAgent reads the line of a frame, and returns the size of the raw body that follows it.
+// parseAgent parses a frame's line, and returns the size of the raw body that follows it.
 func parseAgent(line []byte, f *FromAgent) (size int64, err error) {
 	*f = FromAgent{}
 	whole := struct {
