@@ -66,21 +66,21 @@ func (b *Inbox) runBatch(ctx context.Context, key string, j *op) (*run, error) {
 	if err := b.enqueue(j); err != nil {
 		return nil, err
 	}
-	look := time.NewTicker(delivery.FirstHold)
-	defer look.Stop()
+	ticker := time.NewTicker(delivery.FirstHold)
+	defer ticker.Stop()
 	var slow *run
-	for looks := 1; slow == nil && waiting.Err() == nil; looks++ {
+	for ticks := 1; slow == nil && waiting.Err() == nil; ticks++ {
 		select {
 		case <-j.Done:
 			cancel()
 		case <-ctx.Done():
-		case <-look.C:
+		case <-ticker.C:
 			await.Signal(b.wake) // a parked batch has waited long enough
 			slow, _ = b.runs.find(key)
-			if slow != nil && slow.hasLeft.Load() && looks == 1 {
+			if slow != nil && slow.isDetached.Load() && ticks == 1 {
 				slow = nil // the worker answers now, and can tell of the messages before that one
 			}
-			if slow == nil && looks >= int(queryHold/delivery.FirstHold) && b.withdraw(j) {
+			if slow == nil && ticks >= int(queryHold/delivery.FirstHold) && b.withdraw(j) {
 				b.calls.Done()
 				return nil, &refusal{codec.StatusBusy, fmt.Errorf("%w: the handler is processing messages from other senders", unicast.ErrBusy)}
 			}
@@ -113,7 +113,7 @@ func (g *sharedCommit) batch(j *op) {
 		batch.First, batch.Items = batch.First+1, batch.Items[1:] // that message is no duplicate
 	}
 	m, found, err := g.watermark(key)
-	j.reply = codec.OutboxReply{Inbox: in.id, Most: in.most()}
+	j.reply = codec.OutboxReply{Inbox: in.id, Most: in.maxBatchSize()}
 	if err != nil {
 		if !found { // the file could not be read
 			j.Err = err
@@ -128,7 +128,7 @@ func (g *sharedCommit) batch(j *op) {
 	case !in.allowsSome(j.ctx):
 		// The policy lets this sender send nothing, so it gets no watermark. Its batch alone is enough
 		// for an answer, after which it dead-letters its messages.
-		j.stranger = true
+		j.isDenied = true
 		m.last, j.reply.Inbox = batch.First-1, [16]byte{}
 	default:
 		oldest, j.Err = g.claimSlot(j.from)
@@ -136,13 +136,13 @@ func (g *sharedCommit) batch(j *op) {
 			return
 		}
 	}
-	defer m.answer(&j.reply, batch.Acked)
+	defer m.fillReply(&j.reply, batch.Acked)
 	if batch.First > m.last+1 {
 		j.reply.Verdict = codec.OutboxGap
 		j.parked = j.isFresh() && !slices.Contains(g.stopped, key)
 		return
 	}
-	if !m.knows(batch) {
+	if !m.isConsistentWith(batch) {
 		j.reply.Verdict = codec.OutboxDiverged
 		return
 	}
@@ -151,9 +151,9 @@ func (g *sharedCommit) batch(j *op) {
 		return
 	}
 	saved := m.last
-	m.forget(batch.Acked)
+	m.trim(batch.Acked)
 	g.items(j, &m)
-	if j.stranger || m.last == saved && (found || j.running == nil) { // a handler that goes on needs a watermark to commit
+	if j.isDenied || m.last == saved && (found || j.running == nil) { // a handler that goes on needs a watermark to commit
 		return
 	}
 	m.used = time.Now()
@@ -170,8 +170,8 @@ func (g *sharedCommit) items(j *op, m *watermark) {
 	batch := &j.batch
 	seq := batch.First
 	for i := range batch.Items {
-		if i > 0 && g.over() {
-			if j.isFresh() && !j.stranger {
+		if i > 0 && g.isDue() {
+			if j.isFresh() && !j.isDenied {
 				j.unfinished = true
 				batch.First, batch.Items = seq, batch.Items[i:]
 			}
@@ -217,7 +217,7 @@ func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *codec.OutboxIte
 		m.skip(seq)
 		return true
 	}
-	if err := in.checkPolicy(j.ctx, j.from, it); err != nil || j.stranger {
+	if err := in.checkPolicy(j.ctx, j.from, it); err != nil || j.isDenied {
 		// It counts as a failure, so that it is dead-lettered in the end and holds up no other.
 		j.reply.Verdict, j.reply.Text = codec.OutboxFailed, cmp.Or(err, unicast.ErrForbidden).Error()
 		return false
@@ -272,16 +272,16 @@ func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled 
 		case <-slow:
 			close(left)
 			j.running = r
-			r.hasLeft.Store(true)
+			r.isDetached.Store(true)
 			check := codec.OutboxCheck(it)
 			go func() { // counted in runs.handlers
-				b.finishRun(r, b.commitAlone(r, tx, check, <-returned))
+				b.finishRun(r, b.commitDetached(r, tx, check, <-returned))
 				await.Signal(b.wake) // for the streamed batches that are parked for r
 			}()
 			return false
 		case err := <-returned:
 			if err != nil {
-				result := b.judge(r, err)
+				result := b.resultOf(r, err)
 				b.finishRun(r, result)
 				j.setVerdict(result)
 				return false
@@ -308,11 +308,11 @@ func (j *op) setVerdict(result codec.OutboxResult) {
 
 var errWatermarkMoved = errors.New("the sender's recorded position has changed")
 
-// commitAlone ends the transaction of a handler that has left the worker and returned err.
-func (b *Inbox) commitAlone(r *run, tx *deferredTx, check uint32, err error) codec.OutboxResult {
+// commitDetached ends the transaction of a handler that has left the worker and returned err.
+func (b *Inbox) commitDetached(r *run, tx *deferredTx, check uint32, err error) codec.OutboxResult {
 	defer tx.rollback()
 	if err != nil {
-		return b.judge(r, err)
+		return b.resultOf(r, err)
 	}
 	b.runs.claimCommit(r) // even one that was given up may commit: no other node gets this message
 	out := b.outputFor(r.seq, r.maxOutput, tx.result)

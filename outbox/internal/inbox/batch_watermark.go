@@ -27,12 +27,12 @@ type watermark struct {
 
 const watermarkSize = 8 + 8 + 4
 
-// knows reports whether b agrees with the watermark. If b has the number of the last handled message, it must
+// isConsistentWith reports whether b agrees with the watermark. If b has the number of the last handled message, it must
 // have that message. Otherwise the sender's file is an older copy that has used the number again.
 //
 // The same is true if b asks about ranges that its sender had acknowledged long ago. An answer would
 // report the messages in the dropped ones as handled.
-func (m *watermark) knows(b *codec.OutboxBatch) bool {
+func (m *watermark) isConsistentWith(b *codec.OutboxBatch) bool {
 	if m.trimmed && m.skipsUpTo(b.Acked) == 0 {
 		return false
 	}
@@ -50,8 +50,8 @@ func (m *watermark) knows(b *codec.OutboxBatch) bool {
 	return true
 }
 
-// answer enters what is settled into r, for a sender that knows the fate of the items up to acked.
-func (m *watermark) answer(r *codec.OutboxReply, acked uint64) {
+// fillReply enters what is settled into r, for a sender that knows the fate of the items up to acked.
+func (m *watermark) fillReply(r *codec.OutboxReply, acked uint64) {
 	r.Last, r.Skipped = m.last, nil
 	for _, s := range m.skipped[m.skipsUpTo(acked):] {
 		r.Skipped = append(r.Skipped, codec.OutboxRange{From: max(s.From, acked+1), To: s.To})
@@ -110,8 +110,8 @@ func (m *watermark) skipsUpTo(acked uint64) (n int) {
 	return n
 }
 
-// forget drops the ranges that the sender knows of, except for the latest KeptSkips.
-func (m *watermark) forget(acked uint64) {
+// trim drops the ranges that the sender knows of, except for the latest KeptSkips.
+func (m *watermark) trim(acked uint64) {
 	if n := m.skipsUpTo(acked) - KeptSkips; n > 0 {
 		m.skipped, m.trimmed = m.skipped[n:], true
 	}
@@ -174,7 +174,7 @@ func (g *sharedCommit) full() bool {
 	return in.streams+g.streams >= in.cfg.maxStreams
 }
 
-// sweep frees some of the slots of streams that have not been used for streamMemory, the
+// sweep frees some of the slots of streams that have not been used for streamRetention, the
 // oldest first. It reads all watermarks, so it does nothing when it has just done so.
 func (g *sharedCommit) sweep() error {
 	in := g.inbox
@@ -187,7 +187,7 @@ func (g *sharedCommit) sweep() error {
 		return err
 	}
 	n := 0
-	for n < len(all) && n < max(in.cfg.maxStreams/16, 1) && time.Since(all[n].used) > streamMemory {
+	for n < len(all) && n < max(in.cfg.maxStreams/16, 1) && time.Since(all[n].used) > streamRetention {
 		n++
 	}
 	g.forget(all[:n])

@@ -105,7 +105,7 @@ func TestQuietStreamsGiveWay(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = s.Update(func(tx *bbolt.Tx) error {
-		for i, quiet := range []time.Duration{3 * streamMemory, 5 * streamMemory, 4 * streamMemory, 2 * streamMemory} {
+		for i, quiet := range []time.Duration{3 * streamRetention, 5 * streamRetention, 4 * streamRetention, 2 * streamRetention} {
 			key := watermarkKey(fmt.Sprint("node", i), streams[i])
 			m, err := decodeWatermark(key, tx.Bucket(bucketWatermarks).Get([]byte(key)))
 			if err != nil {

@@ -297,7 +297,7 @@ func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJo
 func (m *groupMember) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, out *codec.OutboxOutput, err error) codec.OutboxResult {
 	defer tx.rollback()
 	if err != nil {
-		return m.judge(r, err)
+		return m.resultOf(r, err)
 	}
 	if !m.runs.claimCommit(r) {
 		return resultStopped
@@ -361,7 +361,7 @@ func (m *groupMember) answerQuery(ctx context.Context, peer string, body []byte)
 		result = codec.OutboxResult{State: codec.AttemptLost, Text: "it has no record of the message"}
 	}
 	m.runs.reported(ctx, key)
-	result.Most = m.most()
+	result.Most = m.maxBatchSize()
 	return result.Append(nil), nil
 }
 

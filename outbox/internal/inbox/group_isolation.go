@@ -22,8 +22,8 @@ const (
 	// minDrainTimeout is how long a reserved worker initially has to finish its other jobs.
 	minDrainTimeout = 30 * time.Second
 
-	// clearedPause is the delay that is requested for a clearedError. A sender stops isolating a job that is delayed.
-	clearedPause = 100 * time.Millisecond
+	// clearedDelay is the delay that is requested for a clearedError. A sender stops isolating a job that is delayed.
+	clearedDelay = 100 * time.Millisecond
 )
 
 var errWorkerNotIdle = errors.New("no worker has finished its other jobs yet")

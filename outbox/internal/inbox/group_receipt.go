@@ -32,8 +32,8 @@ func (m *groupMember) commitReceipt(r *run, tx *deferredTx, j *codec.OutboxJob, 
 	unsynced := m.unsynced.Add(weight)
 	defer m.unsynced.Add(-weight)
 	slot := wiring.JobSlotOf(r.ctx)
-	leaves := slot != nil && unsynced <= maxUnsyncedBytes && !m.diskFails.Load()
-	receipt, err := tx.submit(leaves && out == nil, func(tx *Tx) error {
+	freeEarly := slot != nil && unsynced <= maxUnsyncedBytes && !m.diskFails.Load()
+	receipt, err := tx.submit(freeEarly && out == nil, func(tx *Tx) error {
 		m.writeReceipt(tx, r.job.from, j)
 		m.writeOutput(tx, r.key, out)
 		return nil
@@ -41,7 +41,7 @@ func (m *groupMember) commitReceipt(r *run, tx *deferredTx, j *codec.OutboxJob, 
 	if err != nil {
 		return err
 	}
-	if leaves {
+	if freeEarly {
 		slot.Free() // only now, or the transaction of the next job could hold up this receipt
 	}
 	<-receipt.Done

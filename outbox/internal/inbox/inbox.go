@@ -25,8 +25,8 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// most returns the largest batch that the mailbox accepts, in bytes, or 0 if it does not say.
-func (b *Inbox) most() uint32 {
+// maxBatchSize returns the largest batch that the mailbox accepts, in bytes, or 0 if it does not say.
+func (b *Inbox) maxBatchSize() uint32 {
 	if b.deps.sizeLimit != nil {
 		return uint32(b.deps.sizeLimit.MaxReserved())
 	}
@@ -86,17 +86,17 @@ type Inbox struct {
 
 	serverCheck atomic.Pointer[ServerCheck]
 
-	mu      sync.Mutex
-	closed  bool
-	ended   bool // and all handlers have returned
-	ops     []*op
-	waiting int            // bytes of the batches in ops, and of those with the worker
-	shares  map[string]int // of these, by sender
-	streams int
-	served  map[string]uint64 // the latest turn of each sender; only the worker uses it
-	turn    uint64
-	swept   time.Time      // when streams were last forgotten; only the worker uses it
-	calls   sync.WaitGroup // running calls of Accept, acceptJob, Update and View
+	mu         sync.Mutex
+	closed     bool
+	ended      bool // and all handlers have returned
+	ops        []*op
+	waiting    int            // bytes of the batches in ops, and of those with the worker
+	shares     map[string]int // of these, by sender
+	streams    int
+	served     map[string]uint64 // the latest turn of each sender; only the worker uses it
+	serveCount uint64
+	swept      time.Time      // when streams were last forgotten; only the worker uses it
+	calls      sync.WaitGroup // running calls of Accept, acceptJob, Update and View
 
 	unstored map[string][]byte // writes to outputBucket that wait for room; only the worker uses it
 
@@ -138,7 +138,7 @@ func Open(dir string, m access.Mailbox, n Named, h Handler, cfg Config) (*Inbox,
 	}
 	b.worker.Go(b.work)
 	if err := m.Reserve(protocol.TopicOutbox, b.Accept); err != nil {
-		_ = b.end()
+		_ = b.stop()
 		return nil, err
 	}
 	if err := errors.Join(b.serveRuns(), b.serveGroups()); err != nil {
@@ -258,7 +258,7 @@ func (b *Inbox) Forget(ctx context.Context, sender string) (streams int, err err
 // Close cancels the handlers, waits for them, closes the file and releases the reserved topics.
 func (b *Inbox) Close() (err error) {
 	b.closing.Do(func() {
-		err = b.end()
+		err = b.stop()
 		b.stopServingGroups()
 		b.stopServingRuns()
 		_ = b.mailbox.Reserve(protocol.TopicOutbox, nil)
@@ -266,8 +266,8 @@ func (b *Inbox) Close() (err error) {
 	return err
 }
 
-// end ends the worker and closes the file.
-func (b *Inbox) end() error {
+// stop ends the worker and closes the file.
+func (b *Inbox) stop() error {
 	b.mu.Lock()
 	b.closed = true
 	b.mu.Unlock()

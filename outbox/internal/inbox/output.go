@@ -75,7 +75,7 @@ func limitOutput(out *codec.OutboxOutput, limit int64) *codec.OutboxOutput {
 }
 
 // maxAnswer returns the largest answer that the mailbox sends.
-func (b *Inbox) maxAnswer() int64 { return int64(cmp.Or(b.most(), codec.MaxBody)) }
+func (b *Inbox) maxAnswer() int64 { return int64(cmp.Or(b.maxBatchSize(), codec.MaxBody)) }
 
 // writeOutput keeps out, unless it is nil.
 func (b *Inbox) writeOutput(tx *Tx, key string, out *codec.OutboxOutput) {

@@ -34,10 +34,10 @@ type run struct {
 	seq   uint64
 	job   *attemptKey // nil: the message names this node
 
-	expires   time.Time     // the end of its time to live; zero: none
-	maxOutput uint32        // see codec.OutboxItem
-	hasLeft   atomic.Bool   // it goes on without the worker
-	roundTrip time.Duration // to its sender; 0: unknown
+	expires    time.Time     // the end of its time to live; zero: none
+	maxOutput  uint32        // see codec.OutboxItem
+	isDetached atomic.Bool   // it goes on without the worker
+	roundTrip  time.Duration // to its sender; 0: unknown
 
 	ctx    *timeout.Context
 	done   chan struct{} // closed when result is set
@@ -206,8 +206,8 @@ func notStored(err error) codec.OutboxResult {
 	return codec.OutboxResult{State: codec.AttemptLost, Text: "the result could not be stored: " + err.Error()}
 }
 
-// judge counts and logs the error of a handler, and returns the result for its sender.
-func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
+// resultOf counts and logs the error of a handler, and returns the result for its sender.
+func (b *Inbox) resultOf(r *run, err error) codec.OutboxResult {
 	result := codec.OutboxResult{State: codec.AttemptFailed, Text: strings.ToValidUTF8(r.ctx.Explain(err).Error(), "\ufffd")}
 	interrupted := errors.Is(err, unicast.ErrNoResult) || errors.Is(err, context.Canceled)
 	switch cause := context.Cause(r.ctx); {
@@ -227,7 +227,7 @@ func (b *Inbox) judge(r *run, err error) codec.OutboxResult {
 		if pause := b.cfg.DelayOf(err); pause > 0 {
 			result.Pause = pause
 		} else if errors.As(err, new(clearedError)) {
-			result.Pause = clearedPause
+			result.Pause = clearedDelay
 		} else if errors.Is(err, unicast.ErrNoListener) {
 			result.Note = codec.NoteNoListener
 		} else if !errors.Is(err, unicast.ErrBusy) && !errors.Is(err, errWorkerNotIdle) {

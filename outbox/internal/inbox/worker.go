@@ -45,7 +45,7 @@ type op struct {
 	collecting bool // the batch only gets the result of an earlier one, and begins no handler
 	running    *run // set by the worker: the handler for this stream goes on without it
 
-	stranger bool // nothing is known of the stream, and its sender may send nothing
+	isDenied bool // nothing is known of the stream, and its sender may send nothing
 
 	maxReply    int64 // in bytes; 0: the sender reads no outputs
 	outputBytes int64 // of the reply
@@ -227,7 +227,7 @@ func (b *Inbox) commitSome(ops []*op) {
 	b.line(ops)
 	var ran, parked []*op
 	var awaited, hasReceipt bool
-	for len(ops) > 0 && (len(ran) == 0 || !g.over()) {
+	for len(ops) > 0 && (len(ran) == 0 || !g.isDue()) {
 		j := ops[0]
 		if j.update == nil && awaited || j.ofHandler && !j.noUserCode && hasReceipt {
 			break // a finished job waits for the commit, and this handler may take long
@@ -241,8 +241,8 @@ func (b *Inbox) commitSome(ops []*op) {
 			continue
 		}
 		ran = append(ran, j)
-		b.turn++
-		b.served[j.from] = b.turn
+		b.serveCount++
+		b.served[j.from] = b.serveCount
 	}
 	if len(ran) > 0 {
 		for _, j := range ops {
@@ -318,7 +318,7 @@ type sharedCommit struct {
 	stopped []string           // the keys of streams whose streamed batch was not taken whole
 }
 
-func (g *sharedCommit) over() bool {
+func (g *sharedCommit) isDue() bool {
 	return g.layer.bytes > shareBytes || !time.Now().Before(g.end)
 }
 
