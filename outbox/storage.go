@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// storage holds the records of an Outbox. Exactly one of its fields is set. Comments in this package refer to either
-// as the file.
+// storage holds the records of an Outbox. Exactly one of its fields is set. Comments in this package call either one
+// "the file".
 type storage struct {
 	store      *store.Store
 	replicated *kv.Replicated // see wiring.Options.Journal
@@ -29,7 +29,8 @@ func (s *storage) view(fn func(kv.Tx) error) error {
 	return s.store.View(func(tx *bbolt.Tx) error { return fn(kv.FileTx(tx)) })
 }
 
-// update runs fn in a write transaction. committed reports whether readers see its changes, even after an error.
+// update runs fn in a write transaction. committed reports whether its changes are visible to readers, which can be
+// true even after an error.
 func (s *storage) update(fn func(kv.Tx) error) (committed bool, err error) {
 	if s.isReplicated() {
 		err := s.replicated.Update(fn)
@@ -42,7 +43,8 @@ func (s *storage) update(fn func(kv.Tx) error) (committed bool, err error) {
 // neither logged nor counted as a failure.
 func (s *storage) isDeposed(err error) bool { return s.isReplicated() && errors.Is(err, ErrClosed) }
 
-// condition is store.Store.Condition. The owner of a journal reports the condition of its disk.
+// condition returns the result of store.Store.Condition. It is empty for a journal, whose owner reports the state of
+// its disk.
 func (s *storage) condition() (disabled, remedy, writeError string) {
 	if s.isReplicated() {
 		return "", "", ""
@@ -50,7 +52,6 @@ func (s *storage) condition() (disabled, remedy, writeError string) {
 	return s.store.Condition()
 }
 
-// recheckDue is store.Store.RecheckDue.
 func (s *storage) recheckDue() <-chan time.Time {
 	if s.isReplicated() {
 		return nil

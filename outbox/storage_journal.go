@@ -10,8 +10,9 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// openJournal loads a replicated outbox. No job can be stored meanwhile, so it only counts the records: the journal has
-// verified its own files. It also repairs no record, because a repair would overwrite the other servers' intact copies.
+// openJournal loads a replicated outbox. No job can be stored until it returns, so it only counts the records, and
+// relies on the journal to have verified its own files. It does not repair records, because a repair would overwrite
+// the other servers' intact copies.
 func (o *Outbox) openJournal(journal wiring.Journal) error {
 	if !o.isShared() {
 		return errors.New("only a shared outbox can be replicated")
@@ -37,7 +38,8 @@ func (c *change) loadReplicated(idle time.Duration) (err error) {
 	if err != nil {
 		return err
 	}
-	// Sequence numbers need not jump as they do in a file, because users and workers see only the IDs of shared jobs.
+	// Unlike in a file, sequence numbers need not jump, because users and workers see only the job IDs of shared
+	// jobs.
 	for group, value := range c.tx.Bucket(bucketReceivers).Pairs(nil) {
 		st, err := decodeState(string(group), value)
 		if err != nil {
@@ -50,7 +52,7 @@ func (c *change) loadReplicated(idle time.Duration) (err error) {
 	c.countAllKeys()
 	c.countAllDelayed()
 	c.countAllResults()
-	c.loadTombstones() // an exported file may have some
+	c.loadTombstones() // contents imported from a file may have tombstones
 	if c.foundDamage {
 		return &DamagedError{"the record of messages removed while the disk was full", "it is unreadable"}
 	}
@@ -65,27 +67,29 @@ func (c *change) loadReplicated(idle time.Duration) (err error) {
 // records that it moves, and a large log entry blocks replication.
 func (c *change) isLarge() bool { return c.tx.WriteSetSize() >= commitBytes }
 
-// jobGrowth is the disk space that is set aside for each unfinished job. It covers the job's assignment with a shortened
-// error, its dead letter, or a small result.
+// jobGrowth is the disk space that is reserved for each unfinished job. It covers the job's assignment with a
+// shortened error, its dead letter, or a small result.
 const jobGrowth = 256
 
 func (c *change) space() (forJobs, forResults int64) {
 	return c.o.replicated.Space(jobGrowth * int64(c.pending+c.delayed))
 }
 
-// lacksSpaceFor reports whether p must be refused, so that the servers keep the disk space to finish the stored jobs.
+// lacksSpaceFor reports whether p must be rejected to leave the servers enough disk space to finish the stored jobs.
 func (c *change) lacksSpaceFor(p *op) bool {
 	forJobs, forResults := c.space()
 	written := int64(c.tx.WriteSetSize())
 	if p.size > 0 {
 		return written+p.size > forJobs
 	}
-	// Results always get their part of the reserve, so a result waits only if there are others that can expire.
+	// Part of the reserve always belongs to results, so a result waits only if other results can expire and free
+	// space.
 	return p.outgrowsJob && written > forResults && c.resultsSize >= forResults-forJobs
 }
 
-// fitErrorText shortens the error of an attempt while the servers are short of disk space. A failure cannot wait for
-// space as a result does, because the job must be retried, and the errors of a large backlog could fill the disks.
+// fitErrorText shortens the error of an attempt while the servers are low on disk space. Unlike a result, a failure
+// cannot wait for space, because the job must be retried. The errors of a large backlog could otherwise fill the
+// disks.
 func (c *change) fitErrorText(text string) string {
 	const shortText = 48
 	if len(text) <= shortText || !c.o.isReplicated() {
@@ -113,7 +117,7 @@ func (o *Outbox) commitReplicated(ops []*op) {
 				}
 				p.Err = p.apply(c)
 			}
-			c.space() // so that the journal reports the growth of the jobs that are left
+			c.space() // updates the journal's reserve for the remaining jobs
 			return nil
 		})
 		o.finish(part, err)

@@ -14,7 +14,8 @@ const (
 	// and the sender asks again.
 	AttemptTimeout = 30 * time.Second
 
-	// AskTime limits a request on protocol.TopicOutboxRun that the receiver answers immediately. It excludes the round trips.
+	// AskTime is the timeout, excluding round trips, of a protocol.TopicOutboxRun request that the receiver answers
+	// immediately.
 	AskTime = 2 * time.Second
 
 	// FirstHold is how long a receiver waits for a handler before it tells the sender that the handler is still running.
@@ -31,13 +32,13 @@ const (
 	// AnswerOverhead is an upper bound on the bytes that a reply adds to a single handler result.
 	AnswerOverhead = 128
 
-	// MinJump is the least by which a sender advances its sequence numbers after a restart. It lets both sides
-	// distinguish that jump from a range of real messages.
+	// MinJump is the minimum amount by which a sender advances its sequence numbers after a restart. It lets both
+	// sides distinguish that jump from a range of real messages.
 	MinJump = 1 << 24
 )
 
-// MessagesIn returns how many messages a range of so many numbers had. If the range contains a jump, that is
-// unknown, and the result is ifUnknown.
+// MessagesIn returns the number of messages in a range of sequence numbers of the given length. If the range contains
+// a jump, the number is unknown, and the result is ifUnknown.
 func MessagesIn(numbers, ifUnknown uint64) uint64 {
 	if numbers >= MinJump {
 		return ifUnknown

@@ -22,8 +22,8 @@ func IsServerRejection(cause error) bool {
 	return strings.Contains(text, wiretext.ServerForbidden) || strings.Contains(text, wiretext.ServerNotListed)
 }
 
-// RejectionText describes why a member rejected a job. A member reports "not now" and a rejected server with the
-// status for a missing listener even if it has a listener, so that status is omitted.
+// RejectionText describes why a member rejected a job. A member uses the "no listener" status for "not now" and for a
+// rejected server even if it has a listener, so the status text is omitted in those cases.
 func RejectionText(cause error) string {
 	text := strings.TrimPrefix(cause.Error(), wiretext.NoListener+": ")
 	if strings.HasPrefix(text, "not now") || IsServerRejection(cause) {

@@ -17,7 +17,7 @@ const sharedMarker = 0xd1
 //	marker:1 sender-length:2 sender origin-length:2 origin
 type SharedHeader struct {
 	Sender string // replaces the host's name in the worker's records; begins with '$'
-	Origin string // of a job; see wiring.PutOptions.Origin
+	Origin string // set only for a job; see wiring.PutOptions.Origin
 }
 
 // Append appends the encoding to dst.

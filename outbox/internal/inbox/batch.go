@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Accept takes a batch from the mailbox and answers what became of it. If ctx ends before the worker
-// has begun with the batch, it has no effect.
+// Accept processes a batch from the mailbox and returns the encoded reply. If ctx is done before the worker starts on
+// the batch, the batch has no effect.
 func (b *Inbox) Accept(ctx context.Context, from string, body []byte) ([]byte, error) {
 	batch, err := codec.ParseOutboxBatch(body)
 	if err != nil {
@@ -30,7 +30,7 @@ func (b *Inbox) Accept(ctx context.Context, from string, body []byte) ([]byte, e
 		return nil, &refusal{codec.StatusClosing, store.ErrClosed}
 	}
 	if batch.Streamed {
-		active = nil // the handler is at an earlier batch, and is likely to be quick
+		active = nil // the handler is running for an earlier batch, and is likely to finish soon
 	}
 	for {
 		if active != nil {
@@ -38,18 +38,19 @@ func (b *Inbox) Accept(ctx context.Context, from string, body []byte) ([]byte, e
 				return nil, err
 			}
 		}
-		// After a wait the batch is out of date: its other messages may have been removed.
+		// After waiting for a handler, only collect its result. The batch's other messages may have been removed in
+		// the meantime.
 		j := &op{from: from, batch: batch, size: len(body) + store.RecordOverhead, arrived: arrived, collecting: active != nil}
 		active, err = b.runBatch(ctx, key, j)
 		switch {
 		case err != nil:
 			return nil, err
-		case active != nil: // the worker still has j
+		case active != nil: // the worker is still processing j
 		case j.running == nil:
 			reply, err := j.encodeReply()
 			b.runs.answered(ctx, key, &j.reply)
 			return reply, err
-		case j.reply.Last >= batch.First: // the sender learns of the earlier messages now
+		case j.reply.Last >= batch.First: // acknowledge the messages before the running one immediately
 			return j.encodeReply()
 		default:
 			active = j.running
@@ -57,8 +58,9 @@ func (b *Inbox) Accept(ctx context.Context, from string, body []byte) ([]byte, e
 	}
 }
 
-// runBatch has the worker answer j. If a handler for its stream holds up the worker, it returns that run instead.
-// It rejects j if other senders hold up the worker for queryHold, since the batch would be out of date.
+// runBatch queues j for the worker and waits for the reply. If a handler for the same stream is blocking the worker,
+// it returns that handler's run instead. If other senders block the worker for queryHold, it rejects j, because the
+// batch would be out of date.
 func (b *Inbox) runBatch(ctx context.Context, key string, j *op) (*run, error) {
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -75,10 +77,10 @@ func (b *Inbox) runBatch(ctx context.Context, key string, j *op) (*run, error) {
 			cancel()
 		case <-ctx.Done():
 		case <-ticker.C:
-			await.Signal(b.wake) // a parked batch has waited long enough
+			await.Signal(b.wake) // a parked batch may have reached its time limit
 			slow, _ = b.runs.find(key)
 			if slow != nil && slow.isDetached.Load() && ticks == 1 {
-				slow = nil // the worker answers now, and can tell of the messages before that one
+				slow = nil // the worker is about to reply, and can acknowledge the earlier messages
 			}
 			if slow == nil && ticks >= int(queryHold/delivery.FirstHold) && b.withdraw(j) {
 				b.calls.Done()
@@ -99,7 +101,7 @@ func (b *Inbox) runBatch(ctx context.Context, key string, j *op) (*run, error) {
 	}
 }
 
-// batch handles the items of a batch, until one fails or the commit is due.
+// batch processes the items of a batch until one fails or the commit is due.
 func (g *sharedCommit) batch(j *op) {
 	in, batch := g.inbox, &j.batch
 	key := watermarkKey(j.from, batch.Stream)
@@ -110,7 +112,7 @@ func (g *sharedCommit) batch(j *op) {
 		return
 	}
 	if awaited != nil && awaited.seq == batch.First && awaited.result == resultHandled && len(batch.Items) > 0 {
-		batch.First, batch.Items = batch.First+1, batch.Items[1:] // that message is no duplicate
+		batch.First, batch.Items = batch.First+1, batch.Items[1:] // just handled, so it must not count as a duplicate
 	}
 	m, found, err := g.watermark(key)
 	j.reply = codec.OutboxReply{Inbox: in.id, Most: in.maxBatchSize()}
@@ -126,8 +128,8 @@ func (g *sharedCommit) batch(j *op) {
 	switch {
 	case found:
 	case !in.allowsSome(j.ctx):
-		// The policy lets this sender send nothing, so it gets no watermark. Its batch alone is enough
-		// for an answer, after which it dead-letters its messages.
+		// The policy denies this sender every topic, so store no watermark for it. The reply is derived from the
+		// batch alone, and makes the sender dead-letter its messages.
 		j.isDenied = true
 		m.last, j.reply.Inbox = batch.First-1, [16]byte{}
 	default:
@@ -153,7 +155,7 @@ func (g *sharedCommit) batch(j *op) {
 	saved := m.last
 	m.trim(batch.Acked)
 	g.items(j, &m)
-	if j.isDenied || m.last == saved && (found || j.running == nil) { // a handler that goes on needs a watermark to commit
+	if j.isDenied || m.last == saved && (found || j.running == nil) { // a detached handler needs an existing watermark for its commit
 		return
 	}
 	m.used = time.Now()
@@ -164,8 +166,8 @@ func (g *sharedCommit) batch(j *op) {
 	}
 }
 
-// items settles the items of a batch. The sender repeats those that are left, except that a fresh
-// streamed batch goes on after the commit.
+// items handles or skips the items of a batch in order. The sender resends any that remain, unless the batch is
+// streamed and still fresh, in which case processing resumes after the commit.
 func (g *sharedCommit) items(j *op, m *watermark) {
 	batch := &j.batch
 	seq := batch.First
@@ -189,7 +191,7 @@ func (g *sharedCommit) items(j *op, m *watermark) {
 	}
 }
 
-// item settles the item of that number, or says in j.reply why not.
+// item handles or skips the item numbered seq. If it returns false, j.reply has the reason.
 func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *codec.OutboxItem) (settled bool) {
 	in := g.inbox
 	if it.Skip > 0 {
@@ -218,7 +220,7 @@ func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *codec.OutboxIte
 		return true
 	}
 	if err := in.checkPolicy(j.ctx, j.from, it); err != nil || j.isDenied {
-		// It counts as a failure, so that it is dead-lettered in the end and holds up no other.
+		// Report a failure, so that the message is eventually dead-lettered and stops blocking the queue.
 		j.reply.Verdict, j.reply.Text = codec.OutboxFailed, cmp.Or(err, unicast.ErrForbidden).Error()
 		return false
 	}
@@ -230,13 +232,13 @@ func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *codec.OutboxIte
 	return true
 }
 
-// handle runs the handler for a message that names this node, and reports whether it has succeeded.
-// Otherwise j has the verdict, or the run that goes on without the worker.
+// handle runs the handler for a message that is addressed to this node, and reports whether it succeeded. If not,
+// either j.reply has the verdict, or j.running is the run that continues detached from the worker.
 func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled bool) {
 	b := g.inbox
 	r := &run{key: watermarkKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq, expires: expiryOf(it, j.arrived), maxOutput: it.MaxOutput}
 	if _, last := b.runs.find(r.key); last != nil && last.seq == seq && last.result != resultHandled {
-		j.setVerdict(last.result) // the request that began it had ended
+		j.setVerdict(last.result) // report the result of a run that outlived its request
 		return false
 	}
 	if j.collecting {
@@ -247,8 +249,8 @@ func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled 
 		return false
 	}
 
-	// The handler of a concurrent Inbox leaves the worker if it is slow and has not used its Tx.
-	// Other senders then go on, and so do the commits of jobs whose slot it may be waiting for.
+	// In a concurrent Inbox, a slow handler that has not used its Tx is detached from the worker. That unblocks other
+	// senders, and the commits of jobs whose slot the handler may be waiting for.
 	tx, claimed, left := b.deferredTx(), make(chan struct{}), make(chan struct{})
 	tx.base, tx.layers = g.base, []*layer{g.layer, newLayer()}
 	tx.begin = func() error {
@@ -274,9 +276,9 @@ func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled 
 			j.running = r
 			r.isDetached.Store(true)
 			check := codec.OutboxCheck(it)
-			go func() { // counted in runs.handlers
+			go func() { // tracked by runs.handlers
 				b.finishRun(r, b.commitDetached(r, tx, check, <-returned))
-				await.Signal(b.wake) // for the streamed batches that are parked for r
+				await.Signal(b.wake) // resume the streamed batches that are parked behind r
 			}()
 			return false
 		case err := <-returned:
@@ -297,7 +299,7 @@ func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled 
 	}
 }
 
-// setVerdict puts the result of a handler that has not succeeded into the reply.
+// setVerdict copies the result of an unsuccessful handler into the reply.
 func (j *op) setVerdict(result codec.OutboxResult) {
 	j.reply.Verdict, j.reply.Note, j.reply.Text = codec.OutboxNotNow, result.Note, result.Text
 	j.reply.Pause = result.Pause
@@ -308,17 +310,17 @@ func (j *op) setVerdict(result codec.OutboxResult) {
 
 var errWatermarkMoved = errors.New("the sender's recorded position has changed")
 
-// commitDetached ends the transaction of a handler that has left the worker and returned err.
+// commitDetached commits or rolls back the transaction of a detached handler that has returned err.
 func (b *Inbox) commitDetached(r *run, tx *deferredTx, check uint32, err error) codec.OutboxResult {
 	defer tx.rollback()
 	if err != nil {
 		return b.resultOf(r, err)
 	}
-	b.runs.claimCommit(r) // even one that was given up may commit: no other node gets this message
+	b.runs.claimCommit(r) // even an abandoned run may commit, because no other node receives this message
 	out := b.outputFor(r.seq, r.maxOutput, tx.result)
 	err = tx.commit(func(tx *Tx) error {
 		m, err := decodeWatermark(r.key, tx.Get(watermarkBucket, []byte(r.key)))
-		if err != nil || m.last+1 != r.seq { // an earlier commit has failed, or the sender was forgotten
+		if err != nil || m.last+1 != r.seq { // an earlier commit has failed, or Forget has removed the sender
 			return errWatermarkMoved
 		}
 		m.last, m.at, m.check, m.used = r.seq, r.seq, check, time.Now()

@@ -13,25 +13,25 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// watermark is the deduplication state of a stream, which is the sequence of messages from one outbox to this node.
-// It records up to which sequence number the messages are settled, that is, handled or skipped. It is committed
+// A watermark is the deduplication state of a stream, which is the sequence of messages from one outbox to this node.
+// It records the sequence number up to which the messages are settled, that is, handled or skipped. It is committed
 // in the same transaction as the handler's writes.
 type watermark struct {
 	last    uint64              // all items up to this one are settled
-	at      uint64              // the last item that was handled; 0: none
-	check   uint32              // of that item; see codec.OutboxCheck
-	skipped []codec.OutboxRange // that the sender may not know of yet, and up to KeptSkips before those
-	used    time.Time           // when it was written, by the machine's clock; zero in older files
-	trimmed bool                // forget has dropped ranges from skipped
+	at      uint64              // the last item that was handled, or 0
+	check   uint32              // checksum of that item; see codec.OutboxCheck
+	skipped []codec.OutboxRange // ranges that the sender may not know of yet, plus up to KeptSkips earlier ones
+	used    time.Time           // system time of the last write; zero in older files
+	trimmed bool                // trim has dropped ranges from skipped
 }
 
 const watermarkSize = 8 + 8 + 4
 
-// isConsistentWith reports whether b agrees with the watermark. If b has the number of the last handled message, it must
-// have that message. Otherwise the sender's file is an older copy that has used the number again.
+// isConsistentWith reports whether b agrees with the watermark. If b contains the sequence number of the last handled
+// message, the checksums must match. Otherwise the sender was restored from a backup and has reused the number.
 //
-// The same is true if b asks about ranges that its sender had acknowledged long ago. An answer would
-// report the messages in the dropped ones as handled.
+// A sender was also restored if b asks about skipped ranges that it acknowledged long ago. Those ranges have been
+// trimmed, so a reply would wrongly report their messages as handled.
 func (m *watermark) isConsistentWith(b *codec.OutboxBatch) bool {
 	if m.trimmed && m.skipsUpTo(b.Acked) == 0 {
 		return false
@@ -50,7 +50,7 @@ func (m *watermark) isConsistentWith(b *codec.OutboxBatch) bool {
 	return true
 }
 
-// fillReply enters what is settled into r, for a sender that knows the fate of the items up to acked.
+// fillReply records the settled items in r, for a sender that already knows the outcomes up to acked.
 func (m *watermark) fillReply(r *codec.OutboxReply, acked uint64) {
 	r.Last, r.Skipped = m.last, nil
 	for _, s := range m.skipped[m.skipsUpTo(acked):] {
@@ -61,7 +61,7 @@ func (m *watermark) fillReply(r *codec.OutboxReply, acked uint64) {
 	}
 }
 
-// watermarkKey is the sender, a zero, and the stream.
+// watermarkKey returns the key of a stream: the sender's name, a zero byte and the stream ID.
 func watermarkKey(from string, stream codec.OutboxStream) string {
 	return from + "\x00" + string(stream[:])
 }
@@ -74,7 +74,7 @@ func (m *watermark) encode(key string) []byte {
 		b = store.Append64(b, r.From, r.To)
 	}
 	b = store.Append64(b, uint64(m.used.UnixNano()))
-	if m.trimmed { // an earlier release reads such a watermark as one without a time
+	if m.trimmed { // an older release reads this form as a watermark without a time
 		b = append(b, 1)
 	}
 	return store.AddChecksum("mark "+key, b)
@@ -97,9 +97,9 @@ func decodeWatermark(key string, value []byte) (m watermark, err error) {
 	return m, nil
 }
 
-// KeptSkips is how many skipped ranges a watermark keeps although their sender knows of them. A sender that is restored
-// from a backup asks about them again, and makes dead letters of their messages. With an older backup it starts
-// a new stream instead; see knows.
+// KeptSkips is how many skipped ranges a watermark keeps after their sender has acknowledged them. A sender that is
+// restored from a backup asks about them again, and dead-letters their messages. After a restore from an even older
+// backup, it starts a new stream instead; see isConsistentWith.
 const KeptSkips = 32
 
 // skipsUpTo returns the number of ranges that end at acked or earlier.
@@ -110,7 +110,7 @@ func (m *watermark) skipsUpTo(acked uint64) (n int) {
 	return n
 }
 
-// trim drops the ranges that the sender knows of, except for the latest KeptSkips.
+// trim drops the skipped ranges that the sender has acknowledged, except for the latest KeptSkips.
 func (m *watermark) trim(acked uint64) {
 	if n := m.skipsUpTo(acked) - KeptSkips; n > 0 {
 		m.skipped, m.trimmed = m.skipped[n:], true
@@ -128,7 +128,7 @@ func (m *watermark) skip(last uint64) {
 	m.last = last
 }
 
-// watermark returns the watermark of a stream. An error with found means that the watermark is damaged.
+// watermark reads the watermark of a stream. If it returns an error and found is true, the watermark is damaged.
 func (g *sharedCommit) watermark(key string) (m watermark, found bool, err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer}}
 	v := tx.Get(watermarkBucket, []byte(key))
@@ -139,15 +139,15 @@ func (g *sharedCommit) watermark(key string) (m watermark, found bool, err error
 	return m, true, err
 }
 
-// claimSlot finds a slot for one more stream of a sender, and returns the streams to forget for it.
-// A sender that has all of its few slots gives up its own oldest stream, so it displaces no other sender.
-// An outbox has one stream for each receiver, so the oldest most likely belongs to an outbox that is gone.
+// claimSlot finds capacity for a new stream of a sender, and returns the streams to evict for it. A sender that has
+// reached maxSenderStreams loses its own oldest stream, so it cannot displace other senders. An outbox has one stream
+// per receiver, so the oldest stream most likely belongs to an outbox that no longer exists.
 func (g *sharedCommit) claimSlot(from string) (oldest []stream, err error) {
 	own, err := g.listStreams(from + "\x00")
 	if err != nil {
 		return nil, err
 	}
-	damaged := 0 // a sender answers a damaged watermark with a new stream, so that watermark has served its purpose
+	damaged := 0 // always evict damaged watermarks, since the new stream is the sender's response to them
 	for damaged < len(own) && own[damaged].damaged {
 		damaged++
 	}
@@ -166,7 +166,7 @@ func (g *sharedCommit) claimSlot(from string) (oldest []stream, err error) {
 	return nil, nil
 }
 
-// full reports whether all slots are taken.
+// full reports whether the Inbox has reached its stream limit.
 func (g *sharedCommit) full() bool {
 	in := g.inbox
 	in.mu.Lock()
@@ -174,8 +174,8 @@ func (g *sharedCommit) full() bool {
 	return in.streams+g.streams >= in.cfg.maxStreams
 }
 
-// sweep frees some of the slots of streams that have not been used for streamRetention, the
-// oldest first. It reads all watermarks, so it does nothing when it has just done so.
+// sweep evicts some of the streams that have been unused for streamRetention, oldest first. It reads all watermarks,
+// so it runs at most once per sweepInterval.
 func (g *sharedCommit) sweep() error {
 	in := g.inbox
 	if time.Since(in.swept) < sweepInterval {
@@ -194,15 +194,15 @@ func (g *sharedCommit) sweep() error {
 	return nil
 }
 
-// stream is a stream that has a watermark.
+// A stream describes a stored watermark for the purpose of eviction.
 type stream struct {
-	key     string // of the watermark
+	key     string
 	used    time.Time
 	damaged bool
 }
 
-// listStreams returns the streams whose key begins with prefix, least recently used first.
-// Those with damaged watermarks come before all others.
+// listStreams returns the streams whose key begins with prefix. Streams with damaged watermarks come first, followed
+// by the least recently used.
 func (g *sharedCommit) listStreams(prefix string) (all []stream, err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer}}
 	for k, v := range tx.Range(watermarkBucket, []byte(prefix)) {

@@ -12,13 +12,13 @@ import (
 
 // deps holds the optional interfaces of an Inbox's mailbox and node.
 type deps struct {
-	sizeLimit        wiring.SizeLimited // nil: no limit is reported to senders
-	authorizer       wiring.Authorizer  // nil: only the node's policy applies to topics
-	senderAuthorizer senderAuthorizer   // nil: only the node's policy applies to senders
-	recorder         failureRecorder    // nil: failures do not appear in the node's status report
-	lingering        lingeringMailbox   // nil: senders cannot poll or cancel running handlers
-	groups           groupMailbox       // nil: groups are not supported
-	node             wiring.Instanced   // nil: groups are not supported
+	sizeLimit        wiring.SizeLimited // if nil, no limit is reported to senders
+	authorizer       wiring.Authorizer  // if nil, only the node's policy applies to topics
+	senderAuthorizer senderAuthorizer   // if nil, only the node's policy applies to senders
+	recorder         failureRecorder    // if nil, failures do not appear in the node's status report
+	lingering        lingeringMailbox   // if nil, senders cannot poll or cancel running handlers
+	groups           groupMailbox       // nil if groups are not supported
+	node             wiring.Instanced   // nil if groups are not supported
 }
 
 func resolveDeps(m access.Mailbox, n Named) deps {

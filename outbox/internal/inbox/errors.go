@@ -15,7 +15,7 @@ var (
 	ErrTxDone   = errors.New("the transaction has finished")
 )
 
-// refusal is an error that the mailbox answers with its status.
+// A refusal is an error that sets the status of the mailbox's reply.
 type refusal struct {
 	status codec.Status
 	err    error

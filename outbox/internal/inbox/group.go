@@ -18,9 +18,9 @@ import (
 )
 
 const (
-	defaultSlots = 64   // of a concurrent handler without a limit of its own
-	maxResults   = 4096 // of unhandled attempts that a member remembers
-	maxEvicted   = 4096 // senders in groupMember.evicted; then all count as listed
+	defaultSlots = 64   // slots of a concurrent handler that sets no limit
+	maxResults   = 4096 // results of unsuccessful attempts that a member remembers
+	maxEvicted   = 4096 // size limit of groupMember.evicted; at the limit, every sender counts as listed
 )
 
 var (
@@ -33,32 +33,32 @@ var resultNotAccepted = codec.OutboxResult{State: codec.AttemptNotBegun, Text: "
 
 // groupMember is the part of an Inbox that handles messages for groups.
 //
-// A handled message leaves a receipt on disk. All other results are kept in memory only: a job is
-// addressed to one instance, so no late copy reaches the next.
+// A handled message leaves a receipt on disk. All other results are kept only in memory, which is safe because a job
+// is addressed to one instance, so a late copy cannot reach the next instance.
 type groupMember struct {
 	*Inbox
 	limits   groupMailbox
 	instance uint64
-	slots    *unicast.Slots // where the handler has none
-	reopened bool           // an earlier Inbox of this instance may have begun jobs
+	slots    *unicast.Slots // used if the handler has no slots for the topic
+	reopened bool           // an earlier Inbox of this instance may have started jobs
 
 	isolation *isolation
 	fence     *fence
 
-	unsynced  atomic.Int64 // bytes of the jobs whose receipts wait for the disk
+	unsynced  atomic.Int64 // size of the jobs whose receipts are not on disk yet
 	diskFails atomic.Bool  // the last receipt could not be stored
 
 	attempts sync.Mutex
 	running  map[string]*activeJob // by receiptKey
 	results  map[attemptKey]codec.OutboxResult
-	order    map[resultClass][]attemptKey // of results, oldest first
-	evicted  map[string]bool              // senders that lost results or receipts, so that a missing one proves nothing
+	order    map[resultClass][]attemptKey // keys of results, oldest first
+	evicted  map[string]bool              // senders whose results or receipts were evicted, so a missing one proves nothing
 }
 
 // activeJob is a job that is being handled.
 type activeJob struct {
-	done    chan struct{} // closed when it has ended
-	queried bool          // its sender has asked for the result, so it no longer listens to the job's own call
+	done    chan struct{} // closed when the job finishes
+	queried bool          // the sender has queried the result, so it no longer waits for the original call
 }
 
 type attemptKey struct {
@@ -66,8 +66,8 @@ type attemptKey struct {
 	attempt uint64
 }
 
-// resultClass groups results for eviction. Attempts that a query has closed are separate, because their jobs could
-// still start if a burst of failures displaced them.
+// resultClass groups results for eviction. Attempts that a query has closed form a separate class, because their jobs
+// could still start if a burst of failures evicted them.
 type resultClass struct {
 	from          string
 	closedByQuery bool
@@ -120,8 +120,8 @@ func (m *groupMember) Slots(group, topic string) *unicast.Slots {
 	return m.slots
 }
 
-// acceptJob handles a message in the slot that the mailbox holds for it. It goes on when ctx
-// ends, since the sender will query the result.
+// acceptJob handles a group job in the slot that the mailbox has acquired for it. It continues after ctx is done,
+// because the sender will query the result.
 func (m *groupMember) acceptJob(ctx context.Context, peer string, body []byte) ([]byte, error) {
 	src, body, err := m.cutSource(ctx, peer, body)
 	if err != nil {
@@ -140,8 +140,8 @@ func (m *groupMember) acceptJob(ctx context.Context, peer string, body []byte) (
 		return nil, err
 	}
 	if src.isShared() && j.Instance != 0 && j.Instance != m.instance {
-		// A deposed leader can send a job that its successor has already delivered, and only the instance that the job
-		// was assigned to knows that. A current leader assigns the job again.
+		// A deposed leader can send a job that its successor has already delivered, and only the instance that the
+		// job was assigned to can detect that. A current leader will reassign the job.
 		return nil, &refusal{codec.StatusBusy, errOtherInstance}
 	}
 	if !m.beginCall() {
@@ -154,23 +154,23 @@ func (m *groupMember) acceptJob(ctx context.Context, peer string, body []byte) (
 		result, busy = m.handle(ctx, src, &j)
 		queried = m.end(from, &j, result)
 	} else if m.fence.state(attemptKey{from, j.Attempt}) == attemptStale {
-		return nil, &refusal{codec.StatusBusy, errStaleAttempt} // a current leader assigns the job again
+		return nil, &refusal{codec.StatusBusy, errStaleAttempt} // a current leader will reassign the job
 	}
 	if result.State == codec.AttemptLost && result.Note != codec.NoteStopped && !delivery.IsUnreported(result.Text) {
-		result.State = codec.AttemptPending // a commit that failed may be on disk all the same, which a query finds out
+		result.State = codec.AttemptPending // a failed commit may still have reached the disk, so make the sender query
 	}
 	if result.State != codec.AttemptPending && !queried {
 		m.runs.reported(ctx, receiptKey(from, j.ID))
 	}
 	switch result.State {
-	case codec.AttemptFailed: // as an error, so that senders pause a member that keeps failing
+	case codec.AttemptFailed: // reply with an error, so that senders back off from a member that keeps failing
 		if result.Note == codec.NoteNever {
 			break // the message is at fault, not the member
 		}
 		return nil, &refusal{codec.StatusHandlerError, errors.New(result.Text)}
 	case codec.AttemptNotBegun: // the sender tries the other members, and then backs off
 		if result.Pause > 0 {
-			break // no other member would take it now
+			break // the delay applies to all members
 		}
 		if busy {
 			return nil, &refusal{codec.StatusBusy, errNoFreeSlot}
@@ -180,8 +180,8 @@ func (m *groupMember) acceptJob(ctx context.Context, peer string, body []byte) (
 	return result.Append(nil), nil
 }
 
-// begin registers a job; end must follow. It returns false if the message is being handled, or if a query has
-// overtaken the job. The sender was then told that this attempt never begins.
+// begin registers a job, after which the caller must call end. It returns false if the message is already being
+// handled, or if a query arrived first and the sender was told that this attempt will never start.
 func (m *groupMember) begin(from string, j *codec.OutboxJob) bool {
 	key := receiptKey(from, j.ID)
 	m.attempts.Lock()
@@ -196,7 +196,8 @@ func (m *groupMember) begin(from string, j *codec.OutboxJob) bool {
 	return true
 }
 
-// end keeps a result that leaves no receipt for later queries. It reports whether a query has found the job running.
+// end unregisters a job, and stores a result that has no receipt for later queries. It reports whether a query
+// arrived while the job was running.
 func (m *groupMember) end(from string, j *codec.OutboxJob, result codec.OutboxResult) (queried bool) {
 	key := receiptKey(from, j.ID)
 	m.attempts.Lock()
@@ -210,7 +211,7 @@ func (m *groupMember) end(from string, j *codec.OutboxJob, result codec.OutboxRe
 	return active.queried
 }
 
-// rememberLocked keeps the result of an attempt. m.attempts is held.
+// rememberLocked stores the result of an attempt. m.attempts is held.
 func (m *groupMember) rememberLocked(attempt attemptKey, result codec.OutboxResult, closedByQuery bool) {
 	if len(m.results) == maxResults {
 		m.evictResultLocked()
@@ -239,15 +240,15 @@ func (m *groupMember) evictResultLocked() {
 	m.noteEvictionLocked(oldest.from)
 }
 
-// noteEvictionLocked records that sender has lost a result or receipt. m.attempts is held.
+// noteEvictionLocked records that a result or receipt of sender was evicted. m.attempts is held.
 func (m *groupMember) noteEvictionLocked(sender string) {
 	if len(m.evicted) < maxEvicted {
 		m.evicted[sender] = true
 	}
 }
 
-// handle runs the handler, and commits its effect together with the receipt. busy means that the
-// handler had no slot for the message after all.
+// handle runs the handler, and commits its writes together with the receipt. busy is true if the handler turned out
+// to have no free slot for the message.
 func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJob) (result codec.OutboxResult, busy bool) {
 	arrived, from, it := time.Now(), src.sender, j.Item
 	if slot := wiring.JobSlotOf(call); slot != nil {
@@ -256,7 +257,7 @@ func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJo
 	switch found, err := m.hasReceipt(from, j.ID); {
 	case err != nil:
 		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}, false
-	case found: // the query waits until the receipt is synced
+	case found: // the sender's query waits until the receipt is synced
 		m.count(&m.stats.Duplicates, 1)
 		return codec.OutboxResult{State: codec.AttemptPending}, false
 	}
@@ -264,7 +265,7 @@ func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJo
 	r := &run{key: receiptKey(from, j.ID), from: src.peer, topic: it.Topic, seq: j.Seq, job: &attemptKey{from, j.Attempt}, expires: expiryOf(it, arrived)}
 	var err error
 	switch {
-	case !m.cfg.Concurrent && !tx.usable(): // it waits for its turn here
+	case !m.cfg.Concurrent && !tx.usable(): // usable blocks until the worker is available
 		err = errInboxClosing
 	case it.TTL > 0 && time.Since(arrived) >= it.TTL:
 		m.count(&m.stats.Expired, 1)
@@ -279,9 +280,9 @@ func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJo
 	msg := newMessage(delivery.OriginName(src.origin), j.ID, j.Seq, it)
 	msg.Group, msg.JobNumber = unicast.GroupOf(call), j.Seq
 	var handlerErr error
-	var out *codec.OutboxOutput // not a part of r, which may be kept for long
+	var out *codec.OutboxOutput // not stored in r, which may be kept for a long time
 	handle := func(tx *Tx) error { return m.runJob(r, tx, msg, j) }
-	goWithTx(&tx.Tx, handle, func(err error) { // counted in runs.handlers; a shutdown may give the run up before the handler returns
+	goWithTx(&tx.Tx, handle, func(err error) { // tracked by runs.handlers; a shutdown may abandon the run before the handler returns
 		handlerErr = err
 		out = m.outputFor(0, it.MaxOutput, tx.result)
 		m.finishRun(r, m.commitJob(r, tx, j, out, handlerErr))
@@ -293,7 +294,7 @@ func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJo
 	return r.result, r.result.State == codec.AttemptNotBegun && errors.Is(handlerErr, unicast.ErrBusy)
 }
 
-// commitJob ends the transaction of a handler that has returned err.
+// commitJob commits or rolls back the transaction of a handler that has returned err.
 func (m *groupMember) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, out *codec.OutboxOutput, err error) codec.OutboxResult {
 	defer tx.rollback()
 	if err != nil {
@@ -309,7 +310,7 @@ func (m *groupMember) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, out 
 	return resultHandled
 }
 
-// answerQuery returns the result of an attempt. It waits a while for a handler that still runs.
+// answerQuery replies with the result of an attempt. It waits up to queryHold for a running handler.
 func (m *groupMember) answerQuery(ctx context.Context, peer string, body []byte) ([]byte, error) {
 	src, body, err := m.cutSource(ctx, peer, body)
 	if err != nil {
@@ -332,15 +333,15 @@ func (m *groupMember) answerQuery(ctx context.Context, peer string, body []byte)
 		select {
 		case <-running:
 		case <-ctx.Done():
-			return pending, nil // so that the sender sees that this member is alive
+			return pending, nil // shows the sender that this member is alive
 		}
 		result, running = m.closeAttempt(from, &j)
 	}
 	key := receiptKey(from, j.ID)
 	var found, stopped bool
 	var output []byte
-	if result.Note != codec.NoteStopped { // then the handler may still hold the worker
-		err = m.Update(ctx, func(tx *Tx) error { // an update, so that what it reads is synced
+	if result.Note != codec.NoteStopped { // an interrupted handler may still be blocking the worker
+		err = m.Update(ctx, func(tx *Tx) error { // use Update, so that the values read are known to be synced
 			found = tx.Get(receiptBucket, []byte(key)) != nil
 			output = tx.Get(outputBucket, []byte(outputKey(key, 0)))
 			stopped = tx.Get(stoppedBucket, []byte(stoppedKey(attemptKey{from, j.Attempt}))) != nil
@@ -357,7 +358,7 @@ func (m *groupMember) answerQuery(ctx context.Context, peer string, body []byte)
 		result.Output = limitOutput(m.decodeOutput(key, 0, output), m.maxAnswer()-delivery.AnswerOverhead)
 	case stopped:
 		result = resultStopped
-	case result == resultNotAccepted && m.mayHaveForgotten(from): // after the lookup, since an eviction can happen at any time
+	case result == resultNotAccepted && m.mayHaveForgotten(from): // check after the lookup, since an eviction can happen at any time
 		result = codec.OutboxResult{State: codec.AttemptLost, Text: "it has no record of the message"}
 	}
 	m.runs.reported(ctx, key)
@@ -372,8 +373,8 @@ func (m *groupMember) mayHaveForgotten(sender string) bool {
 	return m.reopened || m.evicted[sender] || len(m.evicted) == maxEvicted
 }
 
-// closeAttempt returns the result of an attempt that left no receipt, and keeps its job from
-// beginning later. While the message is being handled, it returns a channel to wait for instead.
+// closeAttempt returns the result of an attempt that has no receipt, and prevents its job from starting later. If the
+// message is still being handled, it instead returns a channel to wait on.
 func (m *groupMember) closeAttempt(from string, j *codec.OutboxJob) (codec.OutboxResult, <-chan struct{}) {
 	m.attempts.Lock()
 	defer m.attempts.Unlock()

@@ -14,13 +14,13 @@ const (
 	keptInstances = 1024
 )
 
-// fence records the shared outbox's attempts that a query has closed, because a deposed leader can send their jobs
-// arbitrarily late. Each leader numbers its attempts consecutively, so older records are reduced to watermarks. Recent
-// ones are exact, so that cancelling one job does not reject the prefetched jobs before it.
+// A fence records the attempts of a shared outbox that a query has closed, because a deposed leader can send their
+// jobs arbitrarily late. Each leader numbers its attempts consecutively, so older records are reduced to watermarks.
+// Recent records are exact, so that cancelling one job does not reject the prefetched jobs before it.
 type fence struct {
 	mu         sync.Mutex
 	closed     map[uint64]bool
-	order      []uint64                // of closed, oldest first
+	order      []uint64                // keys of closed, oldest first
 	watermarks lru.Map[uint64, uint64] // by block: the highest attempt that was evicted from closed
 }
 
@@ -29,7 +29,7 @@ type fenceState uint8
 const (
 	attemptOpen fenceState = iota
 	attemptClosed
-	attemptStale // covered by a watermark, so it may have been closed
+	attemptStale // covered by a watermark, so the attempt may have been closed
 )
 
 type instanceKey struct {

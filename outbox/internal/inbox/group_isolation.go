@@ -22,7 +22,8 @@ const (
 	// minDrainTimeout is how long a reserved worker initially has to finish its other jobs.
 	minDrainTimeout = 30 * time.Second
 
-	// clearedDelay is the delay that is requested for a clearedError. A sender stops isolating a job that is delayed.
+	// clearedDelay is the delay that is requested for a clearedError. A sender stops isolating a job that has been
+	// delayed.
 	clearedDelay = 100 * time.Millisecond
 )
 
@@ -40,11 +41,12 @@ type isolation struct {
 	noSlots *unicast.Slots // always empty, so that stored jobs wait on their senders while the workers are reserved
 
 	mu     sync.Mutex
-	drains map[string]drainBackoff // by group; only for groups with long jobs
+	drains map[string]drainBackoff // by group; only for groups with long-running jobs
 }
 
-// drainBackoff shares a worker's time when its jobs are long. A reservation leaves the free slots idle, so it is
-// suspended after a timeout, for an equally long time. The timeout then doubles, so that it eventually suffices.
+// A drainBackoff balances isolation against ordinary work when jobs run for a long time. A reservation leaves free
+// slots idle, so after it times out, reservations are suspended for an equally long time. The timeout then doubles,
+// so that it is eventually long enough.
 type drainBackoff struct {
 	timeout   time.Duration
 	notBefore time.Time
@@ -58,7 +60,8 @@ func newIsolation(workers wiring.Isolator) *isolation {
 	return &isolation{local: local, workers: workers, noSlots: unicast.NewSlots(0), drains: make(map[string]drainBackoff)}
 }
 
-// runJob calls the handler for a group's job. It returns an ErrNotNow if the job may not start yet.
+// runJob calls the handler for a group job, in isolation if the sender requested that. It returns an ErrNotNow if the
+// job may not start yet.
 func (m *groupMember) runJob(r *run, tx *Tx, msg Message, j *codec.OutboxJob) error {
 	isolated := friend.Of(j).Isolated
 	if isolated {
@@ -138,7 +141,7 @@ func (x *isolation) reserve(ctx context.Context, msg *Message) (release func(), 
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	// context.WithTimeout would defer to the handler's earlier deadline, although that is paused.
+	// context.WithTimeout would keep the handler's earlier deadline, even though that deadline is paused.
 	defer time.AfterFunc(max(backoff.timeout, minDrainTimeout), func() { cancel(errWorkerNotIdle) }).Stop()
 	release, err = x.workers.Isolate(ctx, msg.ID, msg.Group, msg.Topic)
 

@@ -28,7 +28,7 @@ type localJobs struct {
 
 var _ wiring.Isolator = (*localJobs)(nil)
 
-// add registers a job whose handler is about to start. On success, remove must follow.
+// add registers a job whose handler is about to start. If it succeeds, the caller must call remove.
 func (l *localJobs) add(id string, r *run) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -63,7 +63,7 @@ func (l *localJobs) Isolate(ctx context.Context, id, _, _ string) (release func(
 	}
 	for _, r := range others {
 		select {
-		case <-r.ctx.Done(): // also after a timeout, because that handler may never return
+		case <-r.ctx.Done(): // also fires on timeout, because that handler may never return
 		case <-ctx.Done():
 			l.release()
 			return nil, context.Cause(ctx)

@@ -11,22 +11,23 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// A receipt records that this member has handled a message of a group. It stays until the sender
-// acknowledges it. A sender that restarts forgets its last acknowledgements, so receipts are
-// also evicted: the oldest of the sender that has the most.
+// A receipt records that this member has handled a group message, and is kept until the sender acknowledges it. A
+// sender that restarts loses its pending acknowledgments, so receipts are also evicted, starting with the oldest of
+// the sender that has the most.
 const (
-	receiptBucket = "\x00receipts" // receiptKey → time; no program's bucket can have this name
-	receiptCount  = "\x00"         // the key of their number
+	receiptBucket = "\x00receipts" // receiptKey → time; no application bucket can have this name
+	receiptCount  = "\x00"         // key of the number of receipts
 )
 
-// The bounds of the jobs that have left their slots before their receipts are on disk. A crash repeats them.
+// These constants limit the jobs that have released their slots before their receipts are on disk. A crash repeats
+// those jobs.
 const (
 	maxUnsyncedJobs  = 256
 	maxUnsyncedBytes = 16 << 20
 )
 
-// commitReceipt commits tx with the receipt and the output of j. Meanwhile the next job gets the slot, if
-// the sender allows that and the disk keeps up.
+// commitReceipt commits tx together with the receipt and the output of j. It releases the job's slot before the
+// commit finishes if the sender allows that and the disk is keeping up.
 func (m *groupMember) commitReceipt(r *run, tx *deferredTx, j *codec.OutboxJob, out *codec.OutboxOutput) error {
 	weight := int64(max(len(j.Item.Body)+len(tx.result), maxUnsyncedBytes/maxUnsyncedJobs))
 	unsynced := m.unsynced.Add(weight)
@@ -42,7 +43,7 @@ func (m *groupMember) commitReceipt(r *run, tx *deferredTx, j *codec.OutboxJob, 
 		return err
 	}
 	if freeEarly {
-		slot.Free() // only now, or the transaction of the next job could hold up this receipt
+		slot.Free() // not before submit, or the next job's transaction could delay this receipt
 	}
 	<-receipt.Done
 	m.diskFails.Store(receipt.Err != nil)
@@ -74,7 +75,7 @@ func (m *groupMember) writeReceipt(tx *Tx, from string, j *codec.OutboxJob) {
 	top.put(receiptBucket, receiptCount, binary.AppendVarint(nil, count+1))
 }
 
-// evictReceipts deletes a sixteenth of the receipts and returns the number that is left.
+// evictReceipts reduces the receipts to 15/16 of their limit, and returns the number that remain.
 func (m *groupMember) evictReceipts(tx *Tx) int64 {
 	times := make(map[string]string)
 	for k, v := range tx.Range(receiptBucket, nil) {

@@ -25,7 +25,7 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// maxBatchSize returns the largest batch that the mailbox accepts, in bytes, or 0 if it does not say.
+// maxBatchSize returns the size in bytes of the largest batch that the mailbox accepts, or 0 if it reports no limit.
 func (b *Inbox) maxBatchSize() uint32 {
 	if b.deps.sizeLimit != nil {
 		return uint32(b.deps.sizeLimit.MaxReserved())
@@ -60,7 +60,7 @@ func newMessage(from string, stream codec.OutboxStream, seq uint64, it *codec.Ou
 		ID:   fmt.Sprintf("%s/%x/%d", from, stream[:], seq),
 		From: from, Seq: seq, Topic: it.Topic, Key: it.Key, Put: it.Put, Headers: it.Headers,
 		Attempt: int(min(it.Attempt, math.MaxInt32)), WantsResult: it.MaxOutput > 0, JobNumber: friend.Of(it).Number,
-		Body: append([]byte(nil), it.Body...), // a copy: a handler may keep it longer than the batch
+		Body: append([]byte(nil), it.Body...), // copied, because the handler may keep it longer than the batch
 	}
 }
 
@@ -81,36 +81,35 @@ type Inbox struct {
 	quiet   *ratelog.Log // rate-limited, for events that peers can cause
 	counters
 
-	name string // of the node
+	name string // the node's name
 	runs runs
 
 	serverCheck atomic.Pointer[ServerCheck]
 
 	mu         sync.Mutex
 	closed     bool
-	ended      bool // and all handlers have returned
+	ended      bool // the Inbox is closed and all handlers have returned
 	ops        []*op
-	waiting    int            // bytes of the batches in ops, and of those with the worker
-	shares     map[string]int // of these, by sender
+	waiting    int            // size of the batches that are queued or being processed
+	shares     map[string]int // waiting, broken down by sender
 	streams    int
-	served     map[string]uint64 // the latest turn of each sender; only the worker uses it
+	served     map[string]uint64 // the value of serveCount when each sender was last served; used only by the worker
 	serveCount uint64
-	swept      time.Time      // when streams were last forgotten; only the worker uses it
+	swept      time.Time      // time of the last search for idle streams; used only by the worker
 	calls      sync.WaitGroup // running calls of Accept, acceptJob, Update and View
 
-	unstored map[string][]byte // writes to outputBucket that wait for room; only the worker uses it
+	unstored map[string][]byte // writes to outputBucket that are waiting for disk space; used only by the worker
 
-	committing sync.Mutex // held during a commit, and to add to views
-	views      sync.Map   // set of the open *view
+	committing sync.Mutex // held during a commit, and while adding to views
+	views      sync.Map   // set of open *view values
 
 	wake    chan struct{} // buffered
 	worker  sync.WaitGroup
 	closing await.Once
 }
 
-// Buckets of the file.
 var (
-	bucketUser       = []byte(store.UserBucket) // bucket of the program's buckets
+	bucketUser       = []byte(store.UserBucket) // contains the application's buckets
 	bucketWatermarks = []byte("marks")          // sender, 0, stream → watermark
 
 	keyInbox = []byte("inbox")
@@ -148,7 +147,8 @@ func Open(dir string, m access.Mailbox, n Named, h Handler, cfg Config) (*Inbox,
 	return b, nil
 }
 
-// openFile opens and loads the file in dir, or gives b a disabled store if its configuration allows that.
+// openFile opens and loads the file in dir. If that fails, it falls back to a disabled store if the configuration
+// allows it.
 func (b *Inbox) openFile(dir string) (err error) {
 	if b.store, err = openStore(dir, !b.cfg.NoSync, b.cfg.WrapError); err == nil {
 		if err = b.load(b.name); err == nil {
@@ -164,14 +164,14 @@ func (b *Inbox) openFile(dir string) (err error) {
 	return err
 }
 
-// openStore opens the file in dir, or with "" a temporary one.
+// openStore opens the file in dir, or a temporary file if dir is empty.
 func openStore(dir string, sync bool, wrap store.Wrap) (*store.Store, error) {
 	if dir != "" {
 		return store.Open(dir, FileName, sync, wrap)
 	}
 	s, err := store.OpenTemporary(os.TempDir(), FileName, wrap)
 	if fsutil.IsFull(err) {
-		// Most Linux systems have a file system in memory there.
+		// Fall back to the in-memory file system that most Linux systems have.
 		if s, err := store.OpenTemporary("/dev/shm", FileName, wrap); err == nil {
 			return s, nil
 		}
@@ -194,14 +194,14 @@ func (b *Inbox) load(node string) error {
 		copy(b.id[:], id)
 		for k, v := range store.Pairs(store.EnsureBucket(tx, bucketWatermarks), nil) {
 			if _, err := decodeWatermark(string(k), v); err != nil {
-				b.damaged(err) // its sender is told, and starts a new stream
+				b.damaged(err) // the sender is told later, and starts a new stream
 			}
 			b.streams++
 		}
 		return err
 	})
 	if errors.Is(err, store.ErrDiskFull) && !isNew {
-		return nil // the file has all that the Inbox needs
+		return nil // an existing file needs no changes to be usable
 	}
 	return err
 }
@@ -214,7 +214,7 @@ func (b *Inbox) damaged(err error) {
 	b.log.Error("damaged data found on disk", slog.Any("err", err))
 }
 
-// beginCall counts the caller among b.calls, unless the Inbox is closed.
+// beginCall adds the caller to b.calls. It returns false if the Inbox is closed.
 func (b *Inbox) beginCall() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -224,7 +224,7 @@ func (b *Inbox) beginCall() bool {
 	return !b.closed
 }
 
-// Update has the worker run fn in a write transaction, and waits for the commit.
+// Update runs fn in a write transaction on the worker, and waits for the commit.
 func (b *Inbox) Update(ctx context.Context, fn func(*Tx) error) error {
 	return b.runUpdate(&op{update: fn, ctx: ctx})
 }
@@ -266,14 +266,14 @@ func (b *Inbox) Close() (err error) {
 	return err
 }
 
-// stop ends the worker and closes the file.
+// stop cancels the handlers, stops the worker and closes the file.
 func (b *Inbox) stop() error {
 	b.mu.Lock()
 	b.closed = true
 	b.mu.Unlock()
 	await.Signal(b.wake)
 	b.runs.cancelAll()
-	b.runs.handlers.Wait() // they may still need the worker
+	b.runs.handlers.Wait() // the handlers may still need the worker
 	b.mu.Lock()
 	b.ended = true
 	b.mu.Unlock()

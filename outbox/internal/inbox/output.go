@@ -16,28 +16,30 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// An output is a handler's result at the receiver. It is committed with the watermark or the receipt of its message, and
-// stays until the sender acknowledges that. So a handled message has its result whichever side crashes.
+// An output is a handler's result as stored on the receiver. It is committed with the watermark or receipt of its
+// message, and is kept until the sender acknowledges it. A handled message therefore keeps its result if either side
+// crashes.
 const (
-	outputBucket = "\x00outputs" // outputKey → header:5 time:8 missing:1 body; no program's bucket can have this name
-	outputTotal  = "\x00"        // the key of the sum of their costs
+	outputBucket = "\x00outputs" // outputKey → header:5 time:8 missing:1 body; no application bucket can have this name
+	outputTotal  = "\x00"        // key of the total cost of all outputs
 
 	outputHeader = store.HeaderSize + 8 + 1
 
-	// maxOutputBytes bounds the outputs whose acknowledgements never come, as those of removed messages.
+	// maxOutputBytes limits the outputs that are never acknowledged, such as those of removed messages.
 	maxOutputBytes = 256 << 20
 
-	// maxUnstoredBytes bounds the outputs that wait in memory on a full disk.
+	// maxUnstoredBytes limits the outputs that are kept in memory while the disk is full.
 	maxUnstoredBytes = 32 << 20
 
 	// outputOverhead is what each output adds to a reply.
 	outputOverhead = 13
 )
 
-// outputKey is the watermarkKey of a stream and a number, or the receiptKey of a job and 0.
+// outputKey returns the key of an output. key and seq are either a watermarkKey and a sequence number, or a
+// receiptKey and 0.
 func outputKey(key string, seq uint64) string { return key + string(store.SeqKey(seq)) }
 
-// outputCost is at least a KiB, which bounds their number too.
+// outputCost charges at least 1 KiB per output, which also limits the number of outputs.
 func outputCost(value []byte) int64 { return max(store.Cost(len(value)), 1<<10) }
 
 // decodeOutput returns nil for a nil value, and a missing output for a damaged one.
@@ -53,7 +55,8 @@ func (b *Inbox) decodeOutput(key string, seq uint64, value []byte) *codec.Outbox
 	return &codec.OutboxOutput{Seq: seq, Missing: content[8] != 0, Body: value[outputHeader:]}
 }
 
-// outputFor returns what the sender gets of a handler's result, or nil if it wants none. wanted is OutboxItem.MaxOutput.
+// outputFor converts a handler's result into the output for the sender, or returns nil if the sender requested none.
+// wanted is OutboxItem.MaxOutput.
 func (b *Inbox) outputFor(seq uint64, wanted uint32, result []byte) *codec.OutboxOutput {
 	switch {
 	case wanted == 0:
@@ -65,7 +68,7 @@ func (b *Inbox) outputFor(seq uint64, wanted uint32, result []byte) *codec.Outbo
 	return limitOutput(&codec.OutboxOutput{Seq: seq, Body: result}, min(int64(wanted), b.maxAnswer()-delivery.AnswerOverhead))
 }
 
-// limitOutput returns out, which may be nil, or the reason in its place if it exceeds limit.
+// limitOutput returns out, or an explanation instead if out exceeds limit. out may be nil.
 func limitOutput(out *codec.OutboxOutput, limit int64) *codec.OutboxOutput {
 	if out == nil || out.Missing || int64(len(out.Body)) <= limit {
 		return out
@@ -74,10 +77,10 @@ func limitOutput(out *codec.OutboxOutput, limit int64) *codec.OutboxOutput {
 	return &codec.OutboxOutput{Seq: out.Seq, Missing: true, Body: why}
 }
 
-// maxAnswer returns the largest answer that the mailbox sends.
+// maxAnswer returns the size of the largest reply that the mailbox can send.
 func (b *Inbox) maxAnswer() int64 { return int64(cmp.Or(b.maxBatchSize(), codec.MaxBody)) }
 
-// writeOutput keeps out, unless it is nil.
+// writeOutput stores out, unless it is nil.
 func (b *Inbox) writeOutput(tx *Tx, key string, out *codec.OutboxOutput) {
 	if out == nil {
 		return
@@ -87,7 +90,7 @@ func (b *Inbox) writeOutput(tx *Tx, key string, out *codec.OutboxOutput) {
 	if total := addToOutputs(tx, outputCost(value)); total > b.cfg.maxOutputBytes {
 		b.evictOutputs(tx, total-b.cfg.maxOutputBytes*3/4)
 	}
-	deleteOutput(tx, outputKey(key, out.Seq)) // a message is handled again if its watermark was forgotten
+	deleteOutput(tx, outputKey(key, out.Seq)) // a message is handled again if its watermark was evicted
 	tx.top().put(outputBucket, outputKey(key, out.Seq), value)
 }
 
@@ -104,13 +107,13 @@ func addToOutputs(tx *Tx, size int64) (total int64) {
 	return total + size
 }
 
-// evictOutputs frees size bytes: the oldest outputs of the senders that have the most.
+// evictOutputs frees size bytes by deleting the oldest outputs of the senders that have the most.
 func (b *Inbox) evictOutputs(tx *Tx, size int64) {
 	type candidate struct {
 		key   string
 		time  uint64
 		cost  int64
-		newer int64 // the cost of its sender's later outputs
+		newer int64 // total cost of the same sender's later outputs
 	}
 	var all []candidate
 	for k, v := range tx.Range(outputBucket, nil) {
@@ -136,7 +139,8 @@ func (b *Inbox) evictOutputs(tx *Tx, size int64) {
 	}
 }
 
-// layerWithUnstored returns the layer for a new commit, which sees the outputs in memory and tries them again.
+// layerWithUnstored returns the layer for a new commit. It includes the outputs that are held in memory, so that the
+// commit retries them.
 func (b *Inbox) layerWithUnstored() *layer {
 	l := newLayer()
 	if len(b.unstored) > 0 {
@@ -145,8 +149,8 @@ func (b *Inbox) layerWithUnstored() *layer {
 	return l
 }
 
-// commitOrHold commits l. On a full disk it holds the outputs in memory and commits the rest: watermarks and receipts
-// need next to no room, and without them the handlers would run again and again.
+// commitOrHold commits l. On a full disk, it holds the outputs in memory and commits the rest. Watermarks and
+// receipts need almost no space, and without them the handlers would run repeatedly.
 func (b *Inbox) commitOrHold(l *layer) error {
 	var held map[string][]byte
 	err := b.commit(l)
@@ -162,8 +166,8 @@ func (b *Inbox) commitOrHold(l *layer) error {
 	return err
 }
 
-// trimUnstored drops the largest of the outputs until the rest is within maxUnstoredBytes.
-// The answers that are under way have their own copies.
+// trimUnstored drops the largest held outputs until the rest fit in maxUnstoredBytes. Replies in progress have their
+// own copies.
 func (b *Inbox) trimUnstored(held map[string][]byte) map[string][]byte {
 	var size int64
 	for key, value := range held {
@@ -188,10 +192,10 @@ func (b *Inbox) trimUnstored(held map[string][]byte) map[string][]byte {
 			return held
 		}
 	}
-	return nil // the deletions alone are too many
+	return nil // even the pending deletions exceed the limit
 }
 
-// gatherOutputs deletes the outputs of a stream that its batch acknowledges, and puts the others into the reply.
+// gatherOutputs deletes the outputs of a stream that the batch acknowledges, and adds the others to the reply.
 func (g *sharedCommit) gatherOutputs(j *op, key string, last uint64) error {
 	j.outputBytes = 0
 	if j.batch.ReplyKiB == 0 {
@@ -222,8 +226,8 @@ func (j *op) addOutput(out *codec.OutboxOutput) {
 // hasFullReply reports whether the sender must fetch the outputs before more messages are handled.
 func (j *op) hasFullReply() bool { return j.outputBytes > j.maxReply/2 }
 
-// encodeReply returns the reply of j. If its outputs make it too large, it tells only of the earlier messages.
-// The sender then repeats the others, which are duplicates, and gets their outputs.
+// encodeReply encodes the reply of j. If the outputs make it too large, it acknowledges fewer messages. The sender
+// then resends the rest as duplicates, and receives their outputs in the next reply.
 func (j *op) encodeReply() ([]byte, error) {
 	r := &j.reply
 	for {
