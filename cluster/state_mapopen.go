@@ -131,10 +131,10 @@ func (m *openMap) warnOfOtherFiles(own string) {
 
 // run is share.Traits.Run. The file has a goroutine of its own, so that a slow disk delays no expiry.
 func (m *openMap) run(ctx context.Context, sh *share.Shared) {
-	var tending sync.WaitGroup
-	defer tending.Wait()
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	if m.expire != nil {
-		tending.Go(func() { m.tend(ctx, sh, m.expire) })
+		wg.Go(func() { m.maintain(ctx, sh, m.expire) })
 	}
 	if m.file != nil {
 		m.file.Run(ctx)
@@ -142,16 +142,16 @@ func (m *openMap) run(ctx context.Context, sh *share.Shared) {
 	<-ctx.Done()
 }
 
-// tendPause gathers the expiries and changes of members that follow each other closely.
-const tendPause = 20 * time.Millisecond
+// maintenanceDelay gathers the expiries and changes of members that follow each other closely.
+const maintenanceDelay = 20 * time.Millisecond
 
-// tend lets a replica forget, and does what it needs, until ctx ends.
-func (m *openMap) tend(ctx context.Context, sh *share.Shared, tend func() lww.Needs) {
+// maintain lets a replica forget, and does what it needs, until ctx ends.
+func (m *openMap) maintain(ctx context.Context, sh *share.Shared, step func() lww.Needs) {
 	fetches := await.Backoff{Min: time.Second, Max: 30 * time.Second}
 	var nextFetch time.Time
 	for ctx.Err() == nil {
 		members := m.node.view.nextChange()
-		needs := tend()
+		needs := step()
 		if needs.Forgotten {
 			sh.NoteForgotten()
 		}
@@ -168,9 +168,9 @@ func (m *openMap) tend(ctx context.Context, sh *share.Shared, tend func() lww.Ne
 		}
 
 		select {
-		case <-time.After(max(needs.Next, tendPause)):
+		case <-time.After(max(needs.Next, maintenanceDelay)):
 		case <-members:
-			await.Sleep(ctx, tendPause)
+			await.Sleep(ctx, maintenanceDelay)
 		case <-ctx.Done():
 		}
 	}

@@ -33,7 +33,7 @@ func (w Route) LeavesSite() bool { return !w.Local.IsValid() }
 // The connections are not wrapped, so that package sp keeps its direct access to the socket.
 type Open struct {
 	mu      sync.Mutex
-	ways    map[net.Conn]Route
+	routes  map[net.Conn]Route
 	pruneAt int
 }
 
@@ -46,19 +46,19 @@ func socketOf(conn net.Conn) net.Conn {
 }
 
 // Add remembers conn.
-func (o *Open) Add(conn net.Conn, way Route) {
+func (o *Open) Add(conn net.Conn, route Route) {
 	conn = socketOf(conn)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.ways == nil {
-		o.ways = make(map[net.Conn]Route)
+	if o.routes == nil {
+		o.routes = make(map[net.Conn]Route)
 	}
-	if len(o.ways) >= o.pruneAt {
+	if len(o.routes) >= o.pruneAt {
 		// Users close their connections without a word, so the map is swept whenever it has doubled.
-		maps.DeleteFunc(o.ways, func(conn net.Conn, _ Route) bool { return underlay.IsClosed(conn) })
-		o.pruneAt = 2*len(o.ways) + 16
+		maps.DeleteFunc(o.routes, func(conn net.Conn, _ Route) bool { return underlay.IsClosed(conn) })
+		o.pruneAt = 2*len(o.routes) + 16
 	}
-	o.ways[conn] = way
+	o.routes[conn] = route
 }
 
 // Substitute remembers standIn in the place of conn.
@@ -66,9 +66,9 @@ func (o *Open) Substitute(conn, standIn net.Conn) {
 	conn = socketOf(conn)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if way, known := o.ways[conn]; known {
-		delete(o.ways, conn)
-		o.ways[standIn] = way
+	if route, known := o.routes[conn]; known {
+		delete(o.routes, conn)
+		o.routes[standIn] = route
 	}
 }
 
@@ -76,10 +76,10 @@ func (o *Open) Substitute(conn, standIn net.Conn) {
 func (o *Open) Take(chosen func(Route) bool) (taken []net.Conn) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for conn, way := range o.ways {
-		if chosen(way) {
+	for conn, route := range o.routes {
+		if chosen(route) {
 			taken = append(taken, conn)
-			delete(o.ways, conn)
+			delete(o.routes, conn)
 		}
 	}
 	return taken

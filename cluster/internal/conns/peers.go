@@ -7,9 +7,9 @@ func (o *Open) Peers() map[string]bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	peers := make(map[string]bool)
-	for conn, way := range o.ways {
-		if way.Peer != "" && !underlay.IsClosed(conn) {
-			peers[way.Peer] = true
+	for conn, route := range o.routes {
+		if route.Peer != "" && !underlay.IsClosed(conn) {
+			peers[route.Peer] = true
 		}
 	}
 	return peers

@@ -49,8 +49,8 @@ type Conn struct {
 	closed atomic.Bool // close may take a moment, in which a revoked peer must get no further frame
 
 	mu        sync.Mutex
-	beat      time.Duration
-	pace      Schedule
+	heartbeat time.Duration
+	schedule  Schedule
 	silence   time.Duration // the limit of the present read
 	roundTrip time.Duration
 	asked     time.Time   // when the beat was sent that has no echo yet
@@ -61,21 +61,21 @@ type Conn struct {
 }
 
 // New returns the end of a control connection on conn. Closing calls close, which must make conn's reads and writes fail.
-func New(conn net.Conn, close func(), beat, roundTrip time.Duration) *Conn {
-	c := &Conn{conn: conn, close: close, wake: make(chan struct{}, 1), beat: beat, roundTrip: min(roundTrip, maxRoundTrip)}
+func New(conn net.Conn, close func(), heartbeat, roundTrip time.Duration) *Conn {
+	c := &Conn{conn: conn, close: close, wake: make(chan struct{}, 1), heartbeat: heartbeat, roundTrip: min(roundTrip, maxRoundTrip)}
 	c.checks = make(chan struct{}, 1)
-	c.pace.Ticker = await.NewAlignedTicker()
-	c.in = bufio.NewReaderSize(patientReader{c}, 512)
+	c.schedule.Ticker = await.NewAlignedTicker()
+	c.in = bufio.NewReaderSize(idleTimeoutReader{c}, 512)
 	return c
 }
 
-// patientReader fails only after a silence, however long a whole frame takes.
-type patientReader struct{ c *Conn }
+// idleTimeoutReader fails only after a silence, however long a whole frame takes.
+type idleTimeoutReader struct{ c *Conn }
 
-func (r patientReader) Read(b []byte) (int, error) {
+func (r idleTimeoutReader) Read(b []byte) (int, error) {
 	c := r.c
 	c.mu.Lock()
-	c.limitSilenceLocked()
+	c.resetReadDeadlineLocked()
 	c.mu.Unlock()
 	n, err := c.conn.Read(b)
 	c.mu.Lock()
@@ -88,10 +88,10 @@ func (r patientReader) Read(b []byte) (int, error) {
 }
 
 // SetHeartbeatInterval sets the time between the peer's beats.
-func (c *Conn) SetHeartbeatInterval(beat time.Duration) {
+func (c *Conn) SetHeartbeatInterval(heartbeat time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.beat = beat
+	c.heartbeat = heartbeat
 }
 
 // Close ends the connection. It does not wait, and may be called again.
@@ -188,7 +188,7 @@ func (c *Conn) Run(h Handler) error {
 	defer close(ended)
 	writing.Go(func() { c.write(h.More, ended) })
 	if h.Late != nil {
-		writing.Go(func() { c.sendBeats(h.Late, ended) })
+		writing.Go(func() { c.sendHeartbeats(h.Late, ended) })
 	}
 	for {
 		kind, body, err := c.Read()
@@ -196,7 +196,7 @@ func (c *Conn) Run(h Handler) error {
 		case err != nil:
 			// The connection has ended.
 		case kind == wire.FrameHeartbeat:
-			c.noteBeat(wire.ParseHeartbeat(body))
+			c.noteHeartbeat(wire.ParseHeartbeat(body))
 		case kind == wire.FrameEcho:
 			c.noteEcho()
 		default:

@@ -13,9 +13,9 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-const beat = 2 * time.Second
+const heartbeat = 2 * time.Second
 
-func newEnd(conn net.Conn) *Conn { return New(conn, func() { _ = conn.Close() }, beat, 0) }
+func newEnd(conn net.Conn) *Conn { return New(conn, func() { _ = conn.Close() }, heartbeat, 0) }
 
 func ignore(byte, []byte) error { return nil }
 
@@ -49,7 +49,7 @@ func TestSilentHomeIsLateAndThenGone(t *testing.T) {
 		go func() { _, _ = io.Copy(io.Discard, b) }()
 		begun, late := time.Now(), make(chan time.Duration, 8)
 		err := newEnd(a).Run(Handler{Frame: ignore, Late: func() { late <- time.Since(begun) }})
-		if first := <-late; first != beat/4 || !errors.Is(err, ErrSilent) || time.Since(begun) != 5*beat/2 {
+		if first := <-late; first != heartbeat/4 || !errors.Is(err, ErrSilent) || time.Since(begun) != 5*heartbeat/2 {
 			t.Errorf("late after %v, and after %v: %v", first, time.Since(begun), err)
 		}
 	})
@@ -60,7 +60,7 @@ func TestFrameThatCrawlsIsNoSilence(t *testing.T) {
 		a, b := net.Pipe()
 		go func() {
 			for _, next := range AppendFrame(nil, wire.FrameState, make([]byte, 100)) {
-				time.Sleep(2 * beat)
+				time.Sleep(2 * heartbeat)
 				_, _ = b.Write([]byte{next})
 			}
 		}()

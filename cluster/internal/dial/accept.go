@@ -54,13 +54,13 @@ func (d *Dialer) portOf(number uint16) func(context.Context, net.Conn) {
 func servePort(ctx context.Context, conn net.Conn, serve func(context.Context, net.Conn), confirm bool) {
 	if serve == nil {
 		if confirm {
-			say(conn, wire.NotShared)
+			writeAnswer(conn, wire.NotShared)
 		}
 		_ = conn.Close()
 		return
 	}
 	if confirm {
-		say(conn, wire.Accepted)
+		writeAnswer(conn, wire.Accepted)
 	}
 	serve(ctx, conn)
 }

@@ -106,18 +106,18 @@ func (d *Dialer) candidatesLocked(r *roster.Record) (addrs []netip.AddrPort) {
 	return addrs
 }
 
-// standing says how far an address can be relied on.
-type standing int
+// confidence says how far an address can be relied on.
+type confidence int
 
 const (
-	unknown  standing = iota // a search has to tell
-	likely                   // the name was met there, and a search may find a better one
-	presumed                 // it is the only one of its family, so it gets no proof before it fails
+	unknown  confidence = iota // a search has to tell
+	likely                     // the name was met there, and a search may find a better one
+	presumed                   // it is the only one of its family, so it gets no proof before it fails
 	proven
 )
 
 // chooseLocked returns the best address of r. d.mu is held.
-func (d *Dialer) chooseLocked(r *roster.Record) (netip.AddrPort, standing) {
+func (d *Dialer) chooseLocked(r *roster.Record) (netip.AddrPort, confidence) {
 	candidates := d.candidatesLocked(r)
 	if p := d.paths[r.Key]; p != nil && slices.Contains(candidates, p.winner) {
 		return p.winner, proven
@@ -171,11 +171,11 @@ func (d *Dialer) PacketAddr(r *roster.Record) netip.AddrPort {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	addr, standing := d.chooseLocked(r)
-	if standing < presumed {
+	addr, level := d.chooseLocked(r)
+	if level < presumed {
 		d.searchIfDueLocked(r)
 	}
-	if standing == proven && slices.Contains(r.Addrs(), addr) { // any other may be shared with further nodes
+	if level == proven && slices.Contains(r.Addrs(), addr) { // any other may be shared with further nodes
 		return addr
 	}
 	return r.Addr
@@ -184,9 +184,9 @@ func (d *Dialer) PacketAddr(r *roster.Record) netip.AddrPort {
 // AwaitAddr is Addr after a search, if one is needed.
 func (d *Dialer) AwaitAddr(ctx context.Context, r *roster.Record) netip.AddrPort {
 	d.mu.Lock()
-	_, standing := d.chooseLocked(r)
+	_, level := d.chooseLocked(r)
 	d.mu.Unlock()
-	if standing == unknown && r.Key != d.Transport.Name {
+	if level == unknown && r.Key != d.Transport.Name {
 		_, _ = d.awaitSearch(ctx, r) // after a failure, the dial of the best guess tells why
 	}
 	return d.Addr(r)

@@ -14,7 +14,7 @@ import (
 
 // answer is what precedes the user's bytes on a connection.
 type answer struct {
-	copied       bool // by via, or by a proxy
+	relayed      bool // by via, or by a proxy
 	via          string
 	introduction *wire.Introduction // not yet verified; nil unless a meeting begins
 }
@@ -25,7 +25,7 @@ func (d *Dialer) AwaitAccepted(ctx context.Context, conn net.Conn) (net.Conn, er
 	switch {
 	case err != nil:
 		return nil, err
-	case a.copied:
+	case a.relayed:
 		return spliced(conn, a.via, 0), nil
 	}
 	return conn, nil
@@ -51,7 +51,7 @@ func parseAnswer(r io.Reader, keys mlnet.Ring) (a answer, _ error) {
 	if kind == wire.Through {
 		// A node that copies names itself first. The answer proper follows.
 		name, _ := wire.CutAddressed(readEncrypted(r, keys))
-		a.copied = true
+		a.relayed = true
 		if codec.ValidName(name) == nil {
 			a.via = name
 		}
@@ -97,14 +97,14 @@ func readEncrypted(r io.Reader, keys mlnet.Ring) []byte {
 	return plain
 }
 
-// say writes an answer. A failure shows at the next read.
-func say(conn net.Conn, kind byte) { _, _ = conn.Write([]byte{kind}) }
+// writeAnswer writes an answer. A failure shows at the next read.
+func writeAnswer(conn net.Conn, kind byte) { _, _ = conn.Write([]byte{kind}) }
 
-// sayWith is say for the answers that have a body.
-func (d *Dialer) sayWith(conn net.Conn, kind byte, body []byte) {
+// writeAnswerWithBody is say for the answers that have a body.
+func (d *Dialer) writeAnswerWithBody(conn net.Conn, kind byte, body []byte) {
 	_, _ = conn.Write(wire.Preamble(kind, d.Transport.Keys().Encrypt(body)))
 }
 
-func (d *Dialer) sayThrough(conn net.Conn, via string) {
-	d.sayWith(conn, wire.Through, wire.Addressed(via, nil))
+func (d *Dialer) writeThrough(conn net.Conn, via string) {
+	d.writeAnswerWithBody(conn, wire.Through, wire.Addressed(via, nil))
 }

@@ -113,7 +113,7 @@ func (d *Dialer) callBack(request wire.ConnectRequest, meet *roster.Record) {
 		home = request.Meet
 	}
 	if home != "" && request.Flags&wire.FlagHolePunch != 0 && serve != nil && d.mayMeet() {
-		q.use = forMeeting
+		q.use = forHolePunch
 	}
 	conn, err := d.dialWithToken(ctx, q, request)
 	<-d.callBacks
@@ -127,9 +127,9 @@ func (d *Dialer) callBack(request wire.ConnectRequest, meet *roster.Record) {
 	s, isCopied := conn.(*underlay.Spliced)
 	if isCopied && request.Flags&wire.FlagDetails != 0 {
 		// The caller must know that TCP's acknowledgements come from a node in between.
-		d.sayThrough(conn, s.Via)
+		d.writeThrough(conn, s.Via)
 	}
-	if q.use != forMeeting || isCopied {
+	if q.use != forHolePunch || isCopied {
 		// No meeting: none was agreed, or the home does not see this leaf's own router.
 		d.track(conn, request.From, home, request.Port.Number)
 		servePort(ctx, conn, serve, true)

@@ -159,11 +159,11 @@ type Request struct {
 type use int
 
 const (
-	forUser     use = iota
-	forProbe        // it judges the peer by itself, whatever doubts there are
-	forPreamble     // a call-back, or a request to a home
-	forMeeting      // the same, from a port that is dialed from again
-	forCopy         // on behalf of another node, so it takes no further hop
+	forUser      use = iota
+	forProbe         // it judges the peer by itself, whatever doubts there are
+	forPreamble      // a call-back, or a request to a home
+	forHolePunch     // the same, from a port that is dialed from again
+	forRelay         // on behalf of another node, so it takes no further hop
 )
 
 // found is a connection, and the way that it has taken.

@@ -76,17 +76,17 @@ func (d *Dialer) dialAt(ctx context.Context, q Request, addr netip.AddrPort) (f 
 	f = found{kind: underlay.RouteDirect, addr: addr}
 	isSigned := slices.Contains(r.Addrs(), addr)
 	if !isSigned || r.Leaf { // another node may answer there
-		f.Conn, err = d.ask(ctx, q, addr, !isSigned && q.use != forCopy && !d.relayOff.Load())
+		f.Conn, err = d.ask(ctx, q, addr, !isSigned && q.use != forRelay && !d.relayOff.Load())
 		if err != underlay.ErrDirect || q.Port != Gossip { // as an earlier release answers for its gossip port
 			return f, err
 		}
 	}
 	conn, took, err := d.connect(ctx, q, addr, func(ctx context.Context) (net.Conn, error) {
-		if q.Port == Gossip && q.use != forPreamble && q.use != forMeeting {
+		if q.Port == Gossip && q.use != forPreamble && q.use != forHolePunch {
 			// Gossip begins with its own handshake, and has no preamble.
 			return d.Transport.Network.DialContext(ctx, addr.String())
 		}
-		return d.Transport.DialForPreamble(ctx, addr, q.use == forMeeting)
+		return d.Transport.DialForPreamble(ctx, addr, q.use == forHolePunch)
 	})
 	if err != nil {
 		return found{}, err
@@ -115,7 +115,7 @@ func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayCop
 	dialing, cancel := context.WithTimeoutCause(ctx, cmp.Or(q.connectTime, requestTime), mlnet.ErrNoAnswer)
 	defer cancel()
 	conn, firstLeg, err := d.connect(dialing, q, addr, func(ctx context.Context) (net.Conn, error) {
-		return d.Transport.DialForPreamble(ctx, addr, q.use == forMeeting)
+		return d.Transport.DialForPreamble(ctx, addr, q.use == forHolePunch)
 	})
 	if err != nil {
 		return nil, cmp.Or(context.Cause(dialing), err)

@@ -63,7 +63,7 @@ func (d *Dialer) noteIntroduction(m meeting, peer *roster.Record) {
 
 // dialForMeeting connects to a home by usual. It tries IPv4 first if this node and peer have come in two families.
 func (d *Dialer) dialForMeeting(ctx context.Context, toHome Request, peer *roster.Record, usual dialFunc) (found, error) {
-	if toHome.use != forMeeting || peer == nil || !d.known(peer).meetsByIPv4 || d.Addr(toHome.To).Addr().Is4() {
+	if toHome.use != forHolePunch || peer == nil || !d.known(peer).meetsByIPv4 || d.Addr(toHome.To).Addr().Is4() {
 		return usual(ctx, toHome)
 	}
 	var attempts []attempt
@@ -125,7 +125,7 @@ func (d *Dialer) attend(ctx context.Context, q Request, m meeting, limit time.Du
 		d.Search(q.To)
 	}
 	if direct := d.punchAndGreet(ctx, m, limit); direct != nil {
-		say(direct, wire.Accepted)
+		writeAnswer(direct, wire.Accepted)
 		_ = copied.Close()
 		if q.use != forProbe {
 			d.update(q.To, func(p *path) { p.meeting = meetingWorked })
@@ -158,7 +158,7 @@ func (d *Dialer) attend(ctx context.Context, q Request, m meeting, limit time.Du
 		_ = copied.Close()
 		return found{}, errCopyOff
 	}
-	say(copied, wire.Accepted)
+	writeAnswer(copied, wire.Accepted)
 	return found{Conn: copied}, nil
 }
 
@@ -182,7 +182,7 @@ func (d *Dialer) punchAndGreet(ctx context.Context, m meeting, limit time.Durati
 func (d *Dialer) host(ctx context.Context, request wire.ConnectRequest, via net.Conn) net.Conn {
 	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
-	say(via, wire.Meets)
+	writeAnswer(via, wire.Meets)
 	a, err := d.readAnswer(ctx, via)
 	if err != nil || a.introduction == nil {
 		_ = via.Close()
@@ -216,7 +216,7 @@ func (d *Dialer) punchAndAnswer(ctx context.Context, m meeting) (net.Conn, error
 		_ = conn.Close()
 		return nil, errNotDirect
 	}
-	say(conn, wire.Accepted)
+	writeAnswer(conn, wire.Accepted)
 	return d.AwaitAccepted(ctx, conn)
 }
 
@@ -224,8 +224,8 @@ func (d *Dialer) punchAndAnswer(ctx context.Context, m meeting) (net.Conn, error
 func (d *Dialer) introduce(request wire.ConnectRequest, caller, leaf net.Conn, copies bool) {
 	i := wire.Introduction{Caller: AddrOf(caller.RemoteAddr()), Leaf: AddrOf(leaf.RemoteAddr()), Copies: copies}
 	i.Seal, _ = d.Transport.Identity.Seal(PurposeMeeting, request.Token[:], i.Signed()) // without one, the ends do not dial
-	d.sayWith(caller, wire.Meets, i.Append(nil))
-	d.sayWith(leaf, wire.Meets, i.Append(nil))
+	d.writeAnswerWithBody(caller, wire.Meets, i.Append(nil))
+	d.writeAnswerWithBody(leaf, wire.Meets, i.Append(nil))
 }
 
 // AddrOf returns an end of a TCP connection in its usual form.

@@ -161,7 +161,7 @@ func (d *Dialer) askHome(ctx context.Context, q Request, home *roster.Record, pl
 	}
 	toHome := Request{To: home, use: forPreamble}
 	if plan != noMeeting {
-		toHome.use = forMeeting
+		toHome.use = forHolePunch
 	}
 	via, err := d.dialForMeeting(ctx, toHome, q.To, d.dialMember)
 	if err != nil {

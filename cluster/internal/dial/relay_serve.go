@@ -36,7 +36,7 @@ func (d *Dialer) serveCopy(ctx context.Context, conn net.Conn, encrypted []byte)
 	}
 	if isForMember(request) {
 		// A caller behind a load balancer does not know which node it has reached.
-		d.sayThrough(conn, d.Cluster.Self().Name)
+		d.writeThrough(conn, d.Cluster.Self().Name)
 	}
 	if isForMember(request) || !d.LeafDirect || !AddrOf(conn.RemoteAddr()).Addr().IsGlobalUnicast() {
 		// Only leaves meet, and only if this home may tell an address that the other could dial.
@@ -54,7 +54,7 @@ func (d *Dialer) refuseCopy(conn net.Conn, request wire.ConnectRequest, err erro
 	switch {
 	case err == underlay.ErrDirect:
 		// The target's own answer, which is passed on.
-		say(conn, wire.NotShared)
+		writeAnswer(conn, wire.NotShared)
 		return
 	case err == underlay.ErrNoRoute:
 		kind = wire.NoRoute
@@ -72,7 +72,7 @@ func (d *Dialer) refuseCopy(conn net.Conn, request wire.ConnectRequest, err erro
 	if isForMember(request) {
 		d.Counts.CopiesRefused.Add(1)
 	}
-	say(conn, kind)
+	writeAnswer(conn, kind)
 }
 
 // copyFor returns when the connection has ended, or with the reason for a refusal. end ends ctx.
@@ -119,12 +119,12 @@ func (d *Dialer) copyFor(ctx context.Context, end func(), caller net.Conn, reque
 			// The caller has a direct connection or has given up, or this home only introduces.
 			return nil
 		}
-		say(next, wire.Accepted)
+		writeAnswer(next, wire.Accepted)
 	case !copies:
 		// The leaf has declined the meeting, which was all that this home offers.
 		return errCopyOff
 	default:
-		say(caller, answer)
+		writeAnswer(caller, answer)
 	}
 	if isForMember(request) {
 		d.Counts.Copied.Add(1)
@@ -182,7 +182,7 @@ func (d *Dialer) dialOnward(ctx context.Context, caller net.Conn, request wire.C
 	ctx, cancel := context.WithTimeout(ctx, onwardTime+8*d.roundTrip(to))
 	defer cancel()
 	defer onHangUp(caller, cancel)() // a slow member should accept only connections that will be used
-	f, err := d.dialDirect(ctx, Request{To: to, Port: request.Port.Number, use: forCopy})
+	f, err := d.dialDirect(ctx, Request{To: to, Port: request.Port.Number, use: forRelay})
 	if err != nil && err != underlay.ErrDirect {
 		err = underlay.ErrNoRoute
 	}

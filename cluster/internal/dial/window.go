@@ -71,10 +71,10 @@ type slot struct {
 func (w *window) acquire(ctx context.Context, q Request, overdue time.Duration) (slot, error) {
 	granted, isCounted := make(chan struct{}), false
 	w.update(func() {
-		if q.use == forCopy {
+		if q.use == forRelay {
 			w.relayed++
 		}
-		isCounted = w.hasShrunk || q.use == forCopy && w.relayed > initialRelayedDials
+		isCounted = w.hasShrunk || q.use == forRelay && w.relayed > initialRelayedDials
 		switch {
 		case !isCounted:
 			close(granted)

@@ -14,7 +14,7 @@ import (
 const testOverdue = 250 * time.Millisecond
 
 func TestWindowLimitsOnlyRelayedBursts(t *testing.T) {
-	for use, want := range map[use]int32{forUser: 100, forCopy: initialRelayedDials + 1} {
+	for use, want := range map[use]int32{forUser: 100, forRelay: initialRelayedDials + 1} {
 		synctest.Test(t, func(t *testing.T) {
 			const roundTrip = 10 * time.Millisecond
 			w := newWindow()

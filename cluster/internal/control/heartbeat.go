@@ -17,10 +17,10 @@ type Schedule struct {
 }
 
 // SetSchedule precedes Run.
-func (c *Conn) SetSchedule(pace Schedule) {
+func (c *Conn) SetSchedule(schedule Schedule) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.pace = pace
+	c.schedule = schedule
 }
 
 // Check makes an end that rests beat now, or one beat after its last. Any other end beats that often anyway.
@@ -34,77 +34,77 @@ func (c *Conn) IsLate() bool {
 }
 
 // echoTimeLocked is how long an echo may take. c.mu is held.
-func (c *Conn) echoTimeLocked() time.Duration { return c.beat/4 + 3*c.roundTrip }
+func (c *Conn) echoTimeLocked() time.Duration { return c.heartbeat/4 + 3*c.roundTrip }
 
 // intervalLocked returns the time between beats.
 func (c *Conn) intervalLocked() time.Duration {
 	if c.asked.IsZero() {
 		// The last beat has had its echo, so this end may rest.
-		return max(c.beat, c.pace.IdleInterval)
+		return max(c.heartbeat, c.schedule.IdleInterval)
 	}
-	return c.beat
+	return c.heartbeat
 }
 
-// limitSilenceLocked sets the time within which the next byte must arrive.
-func (c *Conn) limitSilenceLocked() {
+// resetReadDeadlineLocked sets the time within which the next byte must arrive.
+func (c *Conn) resetReadDeadlineLocked() {
 	c.silence = 5*c.intervalLocked()/2 + 4*c.roundTrip
 	_ = c.conn.SetReadDeadline(time.Now().Add(c.silence))
 }
 
-// sendBeats sends a beat at once, which tells the peer the round trip, and then regularly.
-func (c *Conn) sendBeats(late func(), ended <-chan struct{}) {
+// sendHeartbeats sends a beat at once, which tells the peer the round trip, and then regularly.
+func (c *Conn) sendHeartbeats(late func(), ended <-chan struct{}) {
 	for {
 		sent := time.Now()
 		select {
-		case <-c.sendBeat():
+		case <-c.sendHeartbeat():
 		case <-ended:
 			return
 		}
 		if c.IsLate() {
 			late()
 		}
-		if !c.awaitBeat(sent, ended) {
+		if !c.awaitNextHeartbeat(sent, ended) {
 			return
 		}
 	}
 }
 
-// awaitBeat waits until the beat after the one at sent is due. It returns false if the connection ends first.
-func (c *Conn) awaitBeat(sent time.Time, ended <-chan struct{}) bool {
+// awaitNextHeartbeat waits until the beat after the one at sent is due. It returns false if the connection ends first.
+func (c *Conn) awaitNextHeartbeat(sent time.Time, ended <-chan struct{}) bool {
 	c.mu.Lock()
-	beat, interval, rhythm := c.beat, c.intervalLocked(), c.pace.Ticker
+	heartbeat, interval, ticker := c.heartbeat, c.intervalLocked(), c.schedule.Ticker
 	c.mu.Unlock()
 	for {
 		select {
-		case <-time.After(time.Until(rhythm.After(sent, interval))):
+		case <-time.After(time.Until(ticker.After(sent, interval))):
 			return true
 		case <-c.checks:
 			// The rest is cut short.
-			interval = beat
+			interval = heartbeat
 		case <-ended:
 			return false
 		}
 	}
 }
 
-// sendBeat queues a beat, and returns a channel that has a value when its echo has come or is overdue.
-func (c *Conn) sendBeat() <-chan time.Time {
+// sendHeartbeat queues a beat, and returns a channel that has a value when its echo has come or is overdue.
+func (c *Conn) sendHeartbeat() <-chan time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	// While an echo is missing, the time counts from the first beat without one.
 	if c.asked.IsZero() {
 		c.asked = time.Now()
-		if c.pace.IdleInterval > 0 { // the reader has begun to wait with the limit of a rest
-			c.limitSilenceLocked()
+		if c.schedule.IdleInterval > 0 { // the reader has begun to wait with the limit of a rest
+			c.resetReadDeadlineLocked()
 		}
 	}
 	c.queue = AppendFrame(c.queue, wire.FrameHeartbeat, wire.Heartbeat(c.roundTrip))
 	c.Wake()
-	c.echoWait = time.NewTimer(min(c.echoTimeLocked(), c.beat))
+	c.echoWait = time.NewTimer(min(c.echoTimeLocked(), c.heartbeat))
 	return c.echoWait.C
 }
 
-func (c *Conn) noteBeat(roundTrip time.Duration) {
+func (c *Conn) noteHeartbeat(roundTrip time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.roundTrip, c.echo = min(roundTrip, maxRoundTrip), true
