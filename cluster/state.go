@@ -111,7 +111,8 @@ func (n *Node) openMap(name string, options MapOptions) (*openMap, error) {
 	if err := options.check(); err != nil {
 		return nil, fmt.Errorf("cluster: share %s: %w", name, err)
 	}
-	// The name is taken from before the file is read until after its last write, which is longer than it is shared.
+	// Reserve the name from before the file is read until after its last write, which can be later than the end of
+	// sharing.
 	if _, taken := n.mapNames.LoadOrStore(name, true); taken {
 		return nil, fmt.Errorf("cluster: share %s: %w", name, ErrShared)
 	}
@@ -188,7 +189,7 @@ func (s *Shared) Close() error {
 	return nil
 }
 
-// explain words an error of package share. It returns nil for nil.
+// explain adds context to an error from package share. It returns nil if err is nil.
 func (s *Shared) explain(verb string, err error) error {
 	switch {
 	case err == nil:
@@ -201,7 +202,7 @@ func (s *Shared) explain(verb string, err error) error {
 	return fmt.Errorf("cluster: %s %s: %w", verb, s.name, err)
 }
 
-// stateClosedError is ErrClosed after Shared.Close.
+// stateClosedError is the error after Shared.Close. It wraps ErrClosed.
 type stateClosedError struct{}
 
 func (stateClosedError) Error() string { return "this node no longer shares the state" }
@@ -213,14 +214,15 @@ type sharing struct {
 	*share.Sharer
 	node *Node
 
-	falseMatches sync.Map // from stateAt to codec.ServiceFilter; see NoteNotShared
+	falseMatches sync.Map // maps stateAt to codec.ServiceFilter; see NoteNotShared
 
 	mu      sync.Mutex
-	joins   int  // calls of Join and its kin that are under way
-	untried bool // RetryJoin has seeds whose first attempt has not begun
+	joins   int  // number of joins in progress
+	untried bool // RetryJoin has seeds that have not been tried yet
 }
 
-// maxDigestInterval lets a healed partition agree within seconds also under WAN, whose probes are rarer.
+// maxDigestInterval caps the digest interval, so that states converge within seconds after a partition even with the
+// WAN profile.
 const maxDigestInterval = time.Second
 
 func newSharing(n *Node) *sharing {
@@ -229,7 +231,7 @@ func newSharing(n *Node) *sharing {
 	return s
 }
 
-// announce puts the names of the states into the node's record. An error names op.
+// announce publishes the names of the shared states in the node's record. op describes the operation in errors.
 func (s *sharing) announce(op string) error {
 	n := s.node
 	return n.publisher.update(op, func() error {
@@ -239,7 +241,7 @@ func (s *sharing) announce(op string) error {
 	})
 }
 
-// beginJoin keeps states from counting as synced until end is called.
+// beginJoin prevents states from counting as synced until end is called.
 func (s *sharing) beginJoin() (end func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -247,7 +249,7 @@ func (s *sharing) beginJoin() (end func()) {
 	return s.endJoin
 }
 
-// beginRetry is beginJoin for a round of attempts in the background. Only the first one after new seeds counts.
+// beginRetry is like beginJoin for a background retry round. It affects only the first round after seeds were added.
 func (s *sharing) beginRetry() (end func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -266,21 +268,21 @@ func (s *sharing) endJoin() {
 	s.node.view.noteChange()
 }
 
-// setUntried says whether states wait for the next round in the background. It is called within a join.
+// setUntried sets whether states must wait for the next background retry round. It is called during a join.
 func (s *sharing) setUntried(untried bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.untried = untried
 }
 
-// drain precedes a goodbye. It hands the states over, and waits for the changes on their way.
+// drain hands the shared states over to other nodes before the goodbye, and waits for pending changes to be sent.
 func (s *sharing) drain(ctx context.Context, goodbyeTime time.Duration) error {
 	if s.node.stopping() {
 		return nil
 	}
 	ctx, cancel := await.Share(ctx, s.drainShare(ctx, goodbyeTime))
 	defer cancel()
-	flushing, cancel := await.Share(ctx, 0.5) // nothing is lost without it
+	flushing, cancel := await.Share(ctx, 0.5) // flushing is optional, because peers can fetch the changes later
 	defer cancel()
 	if err := s.Drain(ctx); err != nil {
 		return wiring.DataLoss(fmt.Errorf("cluster: leave: %w", err))
@@ -291,20 +293,22 @@ func (s *sharing) drain(ctx context.Context, goodbyeTime time.Duration) error {
 	return nil
 }
 
-// drainShare returns drain's share of ctx's time: what the goodbye can spare, and at least a tenth.
+// drainShare returns the fraction of ctx's remaining time that drain may use: whatever the goodbye does not need, but
+// at least a tenth.
 func (s *sharing) drainShare(ctx context.Context, goodbyeTime time.Duration) float64 {
 	const least = 0.1
 	end, _ := ctx.Deadline()
 	left := time.Until(end)
-	if left <= 0 { // any share of no deadline, or of no time, is the same
+	if left <= 0 { // the fraction is irrelevant if there is no deadline or it has passed
 		return least
 	}
 	spare := left - goodbyeTime - s.node.settings.gossipInterval()
-	spare -= min(spare/4, goodbyeTime) // a frozen peer delays the goodbye as well
+	spare -= min(spare/4, goodbyeTime) // keep a margin, because a frozen peer also delays the goodbye
 	return max(float64(spare)/float64(left), least)
 }
 
-// IdleDelay halves the digests of a leaf that saves power, and puts them beside its beats, when its radio is on anyway.
+// IdleDelay halves the digest rate of a leaf that saves power, and aligns the digests with its heartbeats, when its
+// radio is on anyway.
 func (s *sharing) IdleDelay(least time.Duration) time.Duration {
 	if !s.node.savesPower() {
 		return least
@@ -314,7 +318,7 @@ func (s *sharing) IdleDelay(least time.Duration) time.Duration {
 
 func (s *sharing) Changed() <-chan struct{} { return s.node.view.nextChange() }
 
-// IsJoining reads Hidden first, since a join is counted before it ends that.
+// IsJoining implements share.Cluster. It must read Hidden first, because a join is counted before it clears Hidden.
 func (s *sharing) IsJoining(state string) bool {
 	if s.node.transport.Hidden.Load() {
 		return true
@@ -358,7 +362,7 @@ func (s *sharing) HasLeft(peer share.Peer) bool {
 	return r != nil && r.Status == roster.Left
 }
 
-// peerOf may verify a certificate, so n.mu is not held.
+// peerOf converts r to a share.Peer. It may verify a certificate, so n.mu is not held.
 func (s *sharing) peerOf(r *roster.Record, state string) share.Peer {
 	peer := share.Peer{Name: r.Name, Instance: r.Instance, Epoch: r.Epoch, Leaf: r.Leaf, SavesPower: s.node.homeServer.leafSavesPower(r), Writes: true}
 	if id := s.node.identity; id != nil && !share.IsReserved(state) {
@@ -368,12 +372,12 @@ func (s *sharing) peerOf(r *roster.Record, state string) share.Peer {
 	return peer
 }
 
-// writeKind is the word of policies for writing a shared state.
+// writeKind is the policy keyword for writing a shared state.
 const writeKind = "write"
 
 func (s *sharing) SendPacket(to wire.Instance, msg []byte) {
 	if r := s.node.record(roster.Key(to.Name, to.ID)); r.Alive() && wire.HasOnePort(r.Instance) && !s.node.stopping() {
-		_ = s.node.sendWithFallback(r, msg) // an error is a lost packet
+		_ = s.node.sendWithFallback(r, msg) // best effort, like a packet
 	}
 }
 
@@ -389,7 +393,7 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 	stream, err := n.transport.OpenControl(ctx, n.dialer.anyPath(r), n.dialer.Addr(r), func() { connected = true })
 	if err != nil {
 		if connected {
-			// TCP has connected and the handshake has failed, so another node may have that address.
+			// TCP connected but the handshake failed, so the address may belong to another node.
 			n.dialer.Suspect(r.Name, "")
 		}
 		return share.Conn{}, cmp.Or(contextErr(ctx), mlnet.Cause(explainHandshake(n.identity, err)))
@@ -401,7 +405,7 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 		return share.Conn{}, fmt.Errorf("%s responded at the peer's address", conn.Peer)
 	}
 	conn.Peer = r.Name
-	_ = conn.Control.Write(wire.FrameShare, nil) // a failure shows at the first read
+	_ = conn.Control.Write(wire.FrameShare, nil) // the first read reports any failure
 	return conn, nil
 }
 
@@ -412,7 +416,7 @@ func (s *sharing) Explain(err error) error {
 	return err
 }
 
-// serve serves a control connection that has begun with FrameShare. release frees its slot among the gossip streams.
+// serve serves a control connection that started with FrameShare. release frees its gossip stream slot.
 func (s *sharing) serve(conn *control.Conn, stream *mlnet.ControlStream, release func()) {
 	release()
 	conn.SetHeartbeatInterval(share.HeartbeatInterval)
@@ -436,7 +440,7 @@ func (s *sharing) connOf(conn *control.Conn, stream *mlnet.ControlStream) share.
 		return err
 	})
 	c.Writes = func(state string) (bool, error) {
-		peer, err := id.Peer(stream.TLS) // anew, for revocation and expiry
+		peer, err := id.Peer(stream.TLS) // recheck each time, to catch revocation and expiry
 		return err == nil && (share.IsReserved(state) || id.Allows(peer, writeKind, state)), err
 	}
 	return c

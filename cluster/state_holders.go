@@ -9,18 +9,18 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// A leaf with Config.LeavesOnDemand exchanges a shared state with the members that may write it, and needs no other
-// leaf for that. Only if there is no such member does it track the leaves that share the state. An owned map always
-// tracks them, because its keys belong to live nodes; see openMap.
+// A leaf with Config.LeavesOnDemand normally exchanges a shared state only with the members that may write it. It
+// tracks the other leaves that share the state only if there is no such member. An owned map always tracks them,
+// because its keys belong to live nodes; see openMap.
 
-// writerRestartTime is how long a synced state waits for the return of a member before it turns to the other leaves. In
-// a large fleet, that is far more expensive than the delay.
+// writerRestartTime is how long a synced state waits for a member to return before it falls back to other leaves. In
+// a large fleet, tracking those leaves costs far more than the delay.
 const writerRestartTime = time.Minute
 
 func holdersOf(state string) wire.Selector { return wire.Selector{Kind: wire.SelectState, Text: state} }
 
-// needHolders tracks the leaves that share a state, unless a member writes it or has been down for less than patience.
-// It reports whether this node knows all the holders that it needs.
+// needHolders tracks the leaves that share a state, unless a member that may write it is alive or has been down for
+// less than timeout. It reports whether this node knows all the holders that it needs.
 func (s *sharing) needHolders(state string, timeout time.Duration) (known bool) {
 	n := s.node
 	holders := holdersOf(state)
@@ -35,17 +35,18 @@ func (s *sharing) needHolders(state string, timeout time.Duration) (known bool) 
 	defer n.mu.RUnlock()
 	switch {
 	case n.selfLocked().Leaf && !n.presence.hasListLocked():
-		return true // without a home, all members seem to be down
+		return true // without a home, all members appear to be down
 	case hasWriter:
 		return !n.demand.isAwaitedLocked(holders)
 	}
 	return n.demand.needLocked(holders)
 }
 
-// stateAt is a shared state at one member.
+// stateAt identifies a shared state on one member.
 type stateAt struct{ state, member string }
 
-// NoteNotShared remembers a member whose filter of states has matched by chance, for as long as it has that filter.
+// NoteNotShared records that a member's Bloom filter of states gave a false positive. The entry applies until the
+// filter changes.
 func (s *sharing) NoteNotShared(state string, peer share.Peer) {
 	r := s.node.record(roster.Key(peer.Name, peer.Instance))
 	if r == nil || r.Leaf || !s.node.settings.LeavesOnDemand {

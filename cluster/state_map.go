@@ -63,7 +63,7 @@ func (m *Map[V]) Get(key string) (value V, ok bool) {
 	return m.decode(key, text)
 }
 
-// decode logs a text that is not a V.
+// decode decodes a JSON value, and logs a warning if it is not a V.
 func (m *Map[V]) decode(key string, text []byte) (value V, ok bool) {
 	if err := json.Unmarshal(text, &value); err != nil {
 		m.open.warn("skipped a shared map value of the wrong type", "key", key, "err", err)
@@ -138,7 +138,7 @@ func (m *Map[V]) Update(key string, change func(old V, ok bool) (V, error)) erro
 	return m.writeLocked(key, value, m.open.replica.Set)
 }
 
-// writeLocked encodes a value, applies it by set, and spreads the change. The caller holds the key's lock.
+// writeLocked encodes value, applies it with set, and replicates the change. The caller holds the key's lock.
 func (m *Map[V]) writeLocked(key string, value V, set func(key string, text []byte) ([]byte, error)) error {
 	return m.open.write("set a key of", func() ([]byte, error) {
 		text, err := json.Marshal(value)
@@ -218,8 +218,8 @@ func (m *Map[V]) WatchPrefix(ctx context.Context, prefix string) iter.Seq[Change
 	}
 }
 
-// lockKey serializes the local writes to a key. The holder may block, also in simulated time.
+// lockKey serializes local writes to a key. The holder may block, even under simulated time.
 func (m *Map[V]) lockKey(key string) (unlock func()) {
-	release, _ := m.writing.Acquire(context.Background(), key, 1) // only a context or a failed holder can cause an error
+	release, _ := m.writing.Acquire(context.Background(), key, 1) // cannot fail, because there is no deadline and no holder reports an error
 	return func() { release(nil) }
 }

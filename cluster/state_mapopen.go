@@ -54,24 +54,24 @@ type openMap struct {
 	node    *Node
 	name    string
 	replica lww.Replica
-	expire  func() lww.Needs // the replica's Tend; nil if its entries never expire
-	file    *mapfile.File    // nil if the map is not stored
+	expire  func() lww.Needs // the replica's Maintain method; nil if its entries never expire
+	file    *mapfile.File    // nil if the map is not persisted
 	shared  *Shared
 }
 
-// mapOpenings orders the openings of owned maps.
+// mapOpenings is a counter that orders successive openings of owned maps.
 var mapOpenings atomic.Uint64
 
-// The extensions of the files of maps. Each kind has its own, so a change of options destroys no file.
+// Each kind of map has its own file extension, so that changing a map's options does not destroy its file.
 const (
 	plainExtension = "plain"
 	agedExtension  = "aged"
 )
 
-// headroom is the part of share.MaxMerged that a map with options leaves for what a snapshot has besides entries.
+// headroom is the part of share.MaxMerged that a map with options reserves for snapshot data other than entries.
 const headroom = 1 << 20
 
-// makeReplica makes the replica and loads its file. It returns share.Traits.Kind.
+// makeReplica creates the replica and loads its file. It returns the value for share.Traits.Kind.
 func (m *openMap) makeReplica(options MapOptions) (kind string, err error) {
 	opened := time.Now()
 	config := lww.Config{
@@ -94,13 +94,13 @@ func (m *openMap) makeReplica(options MapOptions) (kind string, err error) {
 		m.replica, m.expire = aged, aged.Maintain
 		return wiretext.MapAged, m.load(aged, agedExtension)
 	}
-	config.MaxMerged = share.MaxMerged - 1 // a snapshot has a byte more
+	config.MaxMerged = share.MaxMerged - 1 // a snapshot has one extra byte
 	plain := lww.NewPlain(config)
 	m.replica = plain
 	return "", m.load(plain, plainExtension)
 }
 
-// warn logs a line that peers can cause.
+// warn logs a rate-limited warning.
 func (m *openMap) warn(msg string, args ...any) {
 	m.node.quiet.Warn(msg, append([]any{"state", m.name}, args...)...)
 }
@@ -129,7 +129,8 @@ func (m *openMap) warnOfOtherFiles(own string) {
 	}
 }
 
-// run is share.Traits.Run. The file has a goroutine of its own, so that a slow disk delays no expiry.
+// run implements share.Traits.Run. Expiry and file writes use separate goroutines, so that a slow disk does not delay
+// expiry.
 func (m *openMap) run(ctx context.Context, sh *share.Shared) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -142,10 +143,11 @@ func (m *openMap) run(ctx context.Context, sh *share.Shared) {
 	<-ctx.Done()
 }
 
-// maintenanceDelay gathers the expiries and changes of members that follow each other closely.
+// maintenanceDelay batches expirations and member changes that occur in quick succession.
 const maintenanceDelay = 20 * time.Millisecond
 
-// maintain lets a replica forget, and does what it needs, until ctx ends.
+// maintain runs a replica's maintenance, which expires entries, and performs the writes and fetches that it requests,
+// until ctx is done.
 func (m *openMap) maintain(ctx context.Context, sh *share.Shared, step func() lww.Needs) {
 	fetches := await.Backoff{Min: time.Second, Max: 30 * time.Second}
 	var nextFetch time.Time
@@ -156,7 +158,7 @@ func (m *openMap) maintain(ctx context.Context, sh *share.Shared, step func() lw
 			sh.NoteForgotten()
 		}
 		if needs.Change != nil {
-			_ = sh.Write(func() ([]byte, error) { return needs.Change, nil }) // it fails only if the node can own nothing
+			_ = sh.Write(func() ([]byte, error) { return needs.Change, nil }) // fails only if the node cannot own keys
 		}
 		if !needs.Fetch || needs.Forgotten {
 			fetches.Reset()
@@ -178,7 +180,7 @@ func (m *openMap) maintain(ctx context.Context, sh *share.Shared, step func() lw
 
 var errObserverOwns = errors.New("an observer cannot own keys because it is not a member; write through a member")
 
-// write applies a change and spreads it. An error names verb.
+// write applies a change and replicates it. verb describes the operation in errors.
 func (m *openMap) write(verb string, apply func() ([]byte, error)) error {
 	if _, owned := m.replica.(*lww.Owned); owned && m.node.settings.Observer {
 		return m.shared.explain(verb, errObserverOwns)
@@ -192,7 +194,7 @@ func (m *openMap) write(verb string, apply func() ([]byte, error)) error {
 
 func (m *openMap) close() error {
 	if owned, ok := m.replica.(*lww.Owned); ok {
-		// Gossip tells the others too, but later, and not if the map is shared again at once.
+		// Announce the release directly. Gossip is slower, and shows no change if the map is reopened immediately.
 		_ = m.shared.state.Write(func() ([]byte, error) { return owned.Release(), nil })
 	}
 	again := m.shared.closed.Load()
@@ -202,17 +204,17 @@ func (m *openMap) close() error {
 	return m.shared.explain("store", m.file.Save())
 }
 
-// mapOwners finds the live members that share a map by their instances, so that a change need not carry a name.
-// The replica's lock guards it.
+// mapOwners maps instance IDs to the names of the live members that share a map, so that changes need not carry
+// names. The replica's lock guards it.
 type mapOwners struct {
 	node  *Node
 	state string
 
 	names   map[uint64]string
-	version uint64 // of the view that names is from
+	version uint64 // the view version from which names was built
 }
 
-// find is a lww.Roster.
+// find implements lww.Roster.
 func (o *mapOwners) find(instance uint64) (name string, listed bool) {
 	o.node.mu.RLock()
 	defer o.node.mu.RUnlock()

@@ -151,10 +151,10 @@ type Rejected struct {
 	Certificate uint64 // the node's large certificate had not arrived yet; normal during joins
 }
 
-// counters holds the figures that only grow. They may be counted under any other lock.
+// counters holds a node's cumulative statistics. They may be updated under any other lock.
 type counters struct {
 	statsMu    sync.Mutex
-	stats      Stats // guarded by statsMu; a caller only names a field, as in count(&n.stats.Malformed)
+	stats      Stats // guarded by statsMu; callers only take a field's address, as in count(&n.stats.Malformed)
 	gossipAges meter.Histogram
 }
 

@@ -12,32 +12,32 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// Route names the nodes that a connection depends on. Either may be empty.
+// Route identifies the nodes that a connection depends on. Either name may be empty.
 type Route struct {
-	Peer string // at the far end
-	Home string // that splices it
+	Peer string // the remote node
+	Home string // the node that relays the connection
 
-	// Watched says that its user ends it when the peer has failed, and nothing else may do so.
+	// Watched means that the connection's user closes it when the peer fails, so the dialer must not.
 	Watched bool
 
-	// Local and Remote are the ends of a connection within one site, and else zero.
+	// Local and Remote are the endpoint addresses of a connection within one site. They are zero otherwise.
 	Local, Remote netip.Addr
 }
 
-// LeavesSite reports whether the connection may depend on the address of a router.
+// LeavesSite reports whether the connection may leave the local site, and so depend on a router's address.
 func (w Route) LeavesSite() bool { return !w.Local.IsValid() }
 
-// Open holds connections until their users have closed them. When an address changes, nothing tells the kernel, and
-// the users would wait for their own timeouts. The zero value is ready for concurrent use.
+// Open tracks open connections, so that they can be closed when an address changes. The kernel does not notice such a
+// change, so their users would otherwise wait for a timeout. The zero value is ready for concurrent use.
 //
-// The connections are not wrapped, so that package sp keeps its direct access to the socket.
+// Connections are not wrapped, so that package sp keeps direct access to the socket.
 type Open struct {
 	mu      sync.Mutex
 	routes  map[net.Conn]Route
 	pruneAt int
 }
 
-// socketOf returns conn without the mark of a splice.
+// socketOf unwraps an *underlay.Spliced.
 func socketOf(conn net.Conn) net.Conn {
 	if s, ok := conn.(*underlay.Spliced); ok {
 		return s.Conn
@@ -45,7 +45,7 @@ func socketOf(conn net.Conn) net.Conn {
 	return conn
 }
 
-// Add remembers conn.
+// Add starts tracking conn.
 func (o *Open) Add(conn net.Conn, route Route) {
 	conn = socketOf(conn)
 	o.mu.Lock()
@@ -54,14 +54,14 @@ func (o *Open) Add(conn net.Conn, route Route) {
 		o.routes = make(map[net.Conn]Route)
 	}
 	if len(o.routes) >= o.pruneAt {
-		// Users close their connections without a word, so the map is swept whenever it has doubled.
+		// Users do not report closing a connection, so sweep the map whenever its size has doubled.
 		maps.DeleteFunc(o.routes, func(conn net.Conn, _ Route) bool { return underlay.IsClosed(conn) })
 		o.pruneAt = 2*len(o.routes) + 16
 	}
 	o.routes[conn] = route
 }
 
-// Substitute remembers standIn in the place of conn.
+// Substitute tracks standIn instead of conn.
 func (o *Open) Substitute(conn, standIn net.Conn) {
 	conn = socketOf(conn)
 	o.mu.Lock()
@@ -72,7 +72,7 @@ func (o *Open) Substitute(conn, standIn net.Conn) {
 	}
 }
 
-// Take forgets and returns the connections whose way is chosen.
+// Take removes and returns the connections for whose route chosen returns true.
 func (o *Open) Take(chosen func(Route) bool) (taken []net.Conn) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -85,14 +85,15 @@ func (o *Open) Take(chosen func(Route) bool) (taken []net.Conn) {
 	return taken
 }
 
-// Expected pairs arriving connections with the tokens that they prove. The zero value is ready for concurrent use.
+// Expected matches inbound connections to the callers that are waiting for their tokens. The zero value is ready for
+// concurrent use.
 type Expected struct {
 	mu      sync.Mutex
 	waiting map[wire.Token]chan net.Conn
 }
 
-// Expect returns where the connection for token arrives, or nil if it is expected already. The caller must call
-// done, which closes a connection that was not received.
+// Expect returns a channel that delivers the connection for token, or nil if the token is already expected. The
+// caller must call done, which closes a connection that was delivered but not received.
 func (e *Expected) Expect(token wire.Token) (_ <-chan net.Conn, done func()) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -118,7 +119,7 @@ func (e *Expected) Expect(token wire.Token) (_ <-chan net.Conn, done func()) {
 	}
 }
 
-// Arrive passes on a connection that has shown proof. It reports false if none is expected.
+// Arrive delivers a connection that has presented proof. It returns false if no caller expects it.
 func (e *Expected) Arrive(proof []byte, conn net.Conn) bool {
 	if len(proof) != len(wire.Token{}) {
 		return false

@@ -1,5 +1,6 @@
-// Package control runs the connections that leaves and members keep to homes: frames in both directions, and beats
-// that show whether the other end is still there. Shared states use them too. Package wire has the bytes.
+// Package control implements the connections that leaves and members keep to homes. They carry frames in both
+// directions, and heartbeats that detect a dead peer. Shared states use them too. Package wire defines the frame
+// formats.
 package control
 
 import (
@@ -19,19 +20,19 @@ import (
 )
 
 const (
-	// maxQueued bounds the bytes that wait to be written. Further frames are dropped, as packets would be.
+	// maxQueued limits the bytes waiting to be written. Further frames are dropped, as packets would be.
 	maxQueued = 1 << 20
 
-	// maxRoundTrip bounds the round trip that lengthens the limits, since a peer can claim any.
+	// maxRoundTrip caps the round-trip time that extends the timeouts, since a peer can claim any value.
 	maxRoundTrip = 5 * time.Second
 
 	frameHeader = 4 + 1
 )
 
-// ErrSilent ends a connection whose peer has missed its beats.
+// ErrSilent means that the peer has missed its heartbeats.
 var ErrSilent = errors.New("no data received")
 
-// RejectedError is memberlist's error message in place of a frame: the peer rejects this node's handshake.
+// RejectedError is an error message that the peer sent instead of a frame, because it rejects this node's handshake.
 type RejectedError struct{ Text string }
 
 func (e *RejectedError) Error() string { return e.Text }
@@ -41,26 +42,27 @@ func (e *RejectedError) Error() string { return e.Text }
 type Conn struct {
 	conn  net.Conn
 	in    *bufio.Reader
-	close func() // does not wait
+	close func() // does not block
 	wake  chan struct{}
 
-	checks chan struct{} // buffered: see Check
+	checks chan struct{} // buffered; see Check
 
-	closed atomic.Bool // close may take a moment, in which a revoked peer must get no further frame
+	closed atomic.Bool // set immediately, so that a revoked peer gets no more frames while close takes effect
 
 	mu        sync.Mutex
 	heartbeat time.Duration
 	schedule  Schedule
-	silence   time.Duration // the limit of the present read
+	silence   time.Duration // timeout of the current read
 	roundTrip time.Duration
-	asked     time.Time   // when the beat was sent that has no echo yet
-	echoWait  *time.Timer // for that echo
+	asked     time.Time   // when the oldest unanswered heartbeat was sent
+	echoWait  *time.Timer // timer for that heartbeat's echo
 	heard     time.Time   // when bytes last arrived
 	queue     []byte
-	echo      bool // one is due
+	echo      bool // an echo must be sent
 }
 
-// New returns the end of a control connection on conn. Closing calls close, which must make conn's reads and writes fail.
+// New returns a control connection that runs on conn. Close calls close, which must make conn's reads and writes
+// fail.
 func New(conn net.Conn, close func(), heartbeat, roundTrip time.Duration) *Conn {
 	c := &Conn{conn: conn, close: close, wake: make(chan struct{}, 1), heartbeat: heartbeat, roundTrip: min(roundTrip, maxRoundTrip)}
 	c.checks = make(chan struct{}, 1)
@@ -69,7 +71,8 @@ func New(conn net.Conn, close func(), heartbeat, roundTrip time.Duration) *Conn 
 	return c
 }
 
-// idleTimeoutReader fails only after a silence, however long a whole frame takes.
+// idleTimeoutReader resets the read deadline on every read, so that a slow frame does not time out while data keeps
+// arriving.
 type idleTimeoutReader struct{ c *Conn }
 
 func (r idleTimeoutReader) Read(b []byte) (int, error) {
@@ -87,24 +90,24 @@ func (r idleTimeoutReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// SetHeartbeatInterval sets the time between the peer's beats.
+// SetHeartbeatInterval sets the interval at which the peer is expected to send heartbeats.
 func (c *Conn) SetHeartbeatInterval(heartbeat time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.heartbeat = heartbeat
 }
 
-// Close ends the connection. It does not wait, and may be called again.
+// Close closes the connection without blocking. It may be called more than once.
 func (c *Conn) Close() {
 	c.closed.Store(true)
 	c.close()
 }
 
-// LocalAddr and RemoteAddr return the ends of the connection.
+// LocalAddr and RemoteAddr return the connection's addresses.
 func (c *Conn) LocalAddr() net.Addr  { return c.conn.LocalAddr() }
 func (c *Conn) RemoteAddr() net.Addr { return c.conn.RemoteAddr() }
 
-// RoundTrip returns the recent round trip, queues on the way included.
+// RoundTrip returns the recent round-trip time, including queuing delay.
 func (c *Conn) RoundTrip() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -122,7 +125,7 @@ func AppendFrame(b []byte, kind byte, body ...[]byte) []byte {
 	return b
 }
 
-// Write writes a frame at once. It must not be called after Run.
+// Write writes a frame synchronously. It must not be called after Run.
 func (c *Conn) Write(kind byte, body []byte) error {
 	_, err := c.conn.Write(AppendFrame(nil, kind, body))
 	return err
@@ -134,7 +137,7 @@ func (c *Conn) Read() (kind byte, body []byte, err error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	if first[0] == wire.KindError { // no length begins with it
+	if first[0] == wire.KindError { // no valid frame length starts with this byte
 		text, _ := c.in.Peek(c.in.Buffered())
 		return 0, nil, &RejectedError{string(text)}
 	}
@@ -151,7 +154,7 @@ func (c *Conn) Read() (kind byte, body []byte, err error) {
 	return header[frameHeader-1], body, err
 }
 
-// Send queues a frame, and reports false if the queue is full. It does not wait.
+// Send queues a frame without blocking. It returns false if the queue is full.
 func (c *Conn) Send(kind byte, body []byte) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -166,20 +169,20 @@ func (c *Conn) Send(kind byte, body []byte) bool {
 // Wake makes Run call Handler.More.
 func (c *Conn) Wake() { await.Signal(c.wake) }
 
-// Handler is what an end does with its connection.
+// Handler holds the callbacks for one end of a connection.
 type Handler struct {
-	// Frame takes each frame but for beats and echoes. An error ends the connection.
+	// Frame is called for each frame except heartbeats and echoes. An error closes the connection.
 	Frame func(kind byte, body []byte) error
 
-	// More, if not nil, appends some frames whenever the connection can take them. So what is to be told waits
-	// as state at its owner, where changes merge, and not in a queue.
+	// More, if not nil, is called to append frames whenever the connection can accept them. This lets the owner keep
+	// pending updates as state, where they coalesce, rather than in a queue.
 	More func(b []byte) []byte
 
-	// Late makes this the end that beats. It is called when IsLate may have become true.
+	// Late, if not nil, makes this the end that sends heartbeats. It is called when IsLate may have become true.
 	Late func()
 }
 
-// Run serves the connection until it ends, closes it, and returns why.
+// Run serves the connection until it fails, closes it, and returns the cause.
 func (c *Conn) Run(h Handler) error {
 	var writing sync.WaitGroup
 	defer writing.Wait()
@@ -194,7 +197,7 @@ func (c *Conn) Run(h Handler) error {
 		kind, body, err := c.Read()
 		switch {
 		case err != nil:
-			// The connection has ended.
+			// The error is returned below.
 		case kind == wire.FrameHeartbeat:
 			c.noteHeartbeat(wire.ParseHeartbeat(body))
 		case kind == wire.FrameEcho:

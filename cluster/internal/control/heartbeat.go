@@ -7,51 +7,53 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Schedule says when the end that beats does so.
+// Schedule determines when the heartbeating end of a connection sends its heartbeats.
 type Schedule struct {
 	Ticker await.AlignedTicker
 
-	// IdleInterval, if not 0, is the time between beats for as long as each gets its echo. The peer must have been told it.
-	// An echo has no more time than without it.
+	// IdleInterval, if not 0, is a longer heartbeat interval that applies as long as every heartbeat is echoed. It
+	// must have been announced to the peer. It does not extend the echo timeout.
 	IdleInterval time.Duration
 }
 
-// SetSchedule precedes Run.
+// SetSchedule sets the heartbeat schedule. It must be called before Run.
 func (c *Conn) SetSchedule(schedule Schedule) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.schedule = schedule
 }
 
-// Check makes an end that rests beat now, or one beat after its last. Any other end beats that often anyway.
+// Check makes a connection that is using its IdleInterval send a heartbeat now, or one normal interval after the
+// previous one. It has no effect on other connections.
 func (c *Conn) Check() { await.Signal(c.checks) }
 
-// IsLate reports whether the echo of this end's beat is overdue. The way may be full, or gone.
+// IsLate reports whether the echo of this end's heartbeat is overdue. The link may be congested or down.
 func (c *Conn) IsLate() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return !c.asked.IsZero() && min(time.Since(c.asked), time.Since(c.heard)) >= c.echoTimeLocked()
 }
 
-// echoTimeLocked is how long an echo may take. c.mu is held.
+// echoTimeLocked returns how long an echo may take before it is overdue. c.mu is held.
 func (c *Conn) echoTimeLocked() time.Duration { return c.heartbeat/4 + 3*c.roundTrip }
 
-// intervalLocked returns the time between beats.
+// intervalLocked returns the current heartbeat interval.
 func (c *Conn) intervalLocked() time.Duration {
 	if c.asked.IsZero() {
-		// The last beat has had its echo, so this end may rest.
+		// The last heartbeat was echoed, so the idle interval applies.
 		return max(c.heartbeat, c.schedule.IdleInterval)
 	}
 	return c.heartbeat
 }
 
-// resetReadDeadlineLocked sets the time within which the next byte must arrive.
+// resetReadDeadlineLocked sets the deadline by which the next byte must arrive.
 func (c *Conn) resetReadDeadlineLocked() {
 	c.silence = 5*c.intervalLocked()/2 + 4*c.roundTrip
 	_ = c.conn.SetReadDeadline(time.Now().Add(c.silence))
 }
 
-// sendHeartbeats sends a beat at once, which tells the peer the round trip, and then regularly.
+// sendHeartbeats sends heartbeats until the connection closes. The first is sent immediately, to tell the peer the
+// round-trip time.
 func (c *Conn) sendHeartbeats(late func(), ended <-chan struct{}) {
 	for {
 		sent := time.Now()
@@ -69,7 +71,8 @@ func (c *Conn) sendHeartbeats(late func(), ended <-chan struct{}) {
 	}
 }
 
-// awaitNextHeartbeat waits until the beat after the one at sent is due. It returns false if the connection ends first.
+// awaitNextHeartbeat waits until the next heartbeat is due, given that the previous one went out at sent. It returns
+// false if the connection closes first.
 func (c *Conn) awaitNextHeartbeat(sent time.Time, ended <-chan struct{}) bool {
 	c.mu.Lock()
 	heartbeat, interval, ticker := c.heartbeat, c.intervalLocked(), c.schedule.Ticker
@@ -79,7 +82,7 @@ func (c *Conn) awaitNextHeartbeat(sent time.Time, ended <-chan struct{}) bool {
 		case <-time.After(time.Until(ticker.After(sent, interval))):
 			return true
 		case <-c.checks:
-			// The rest is cut short.
+			// Check was called, so switch to the normal interval.
 			interval = heartbeat
 		case <-ended:
 			return false
@@ -87,14 +90,14 @@ func (c *Conn) awaitNextHeartbeat(sent time.Time, ended <-chan struct{}) bool {
 	}
 }
 
-// sendHeartbeat queues a beat, and returns a channel that has a value when its echo has come or is overdue.
+// sendHeartbeat queues a heartbeat, and returns a channel that fires when its echo has arrived or is overdue.
 func (c *Conn) sendHeartbeat() <-chan time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// While an echo is missing, the time counts from the first beat without one.
+	// If an echo is outstanding, keep measuring from the first unanswered heartbeat.
 	if c.asked.IsZero() {
 		c.asked = time.Now()
-		if c.schedule.IdleInterval > 0 { // the reader has begun to wait with the limit of a rest
+		if c.schedule.IdleInterval > 0 { // the pending read still has the deadline for the idle interval
 			c.resetReadDeadlineLocked()
 		}
 	}
@@ -111,13 +114,14 @@ func (c *Conn) noteHeartbeat(roundTrip time.Duration) {
 	c.Wake()
 }
 
-// noteEcho takes a longer round trip at once, and a shorter one slowly: a full link empties now and then.
+// noteEcho updates the round-trip time. It adopts a higher value immediately but a lower one gradually, because a
+// congested link drains occasionally.
 func (c *Conn) noteEcho() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.asked.IsZero() {
 		c.roundTrip = min(max(time.Since(c.asked), c.roundTrip*3/4), maxRoundTrip)
 		c.asked = time.Time{}
-		c.echoWait.Reset(0) // a stopped timer stays with the runtime, which still wakes the process at its time
+		c.echoWait.Reset(0) // fire instead of stopping, because a stopped timer still wakes the process at its original time
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// HandlePreamble takes a connection to the gossip port that is not for gossip. ctx ends with the transport.
+// HandlePreamble handles a non-gossip connection to the gossip port. ctx is cancelled when the transport closes.
 func (d *Dialer) HandlePreamble(ctx context.Context, conn net.Conn, kind byte, body []byte) {
 	switch kind {
 	case wire.PreamblePort:
@@ -15,7 +15,7 @@ func (d *Dialer) HandlePreamble(ctx context.Context, conn net.Conn, kind byte, b
 	case wire.PreambleSplice:
 		d.serveCopy(ctx, conn, body)
 	default:
-		// A token: the connection is a call-back or a dial back, unless nobody waits for it any more.
+		// The preamble is a token, so this is a callback or a dial-back. Close it if no caller is waiting.
 		if !d.Expected.Arrive(body, conn) {
 			_ = conn.Close()
 		}
@@ -28,21 +28,21 @@ func (d *Dialer) handlePort(ctx context.Context, conn net.Conn, body []byte) {
 	case err != nil:
 		d.Counts.StreamsRefused.Add(1)
 	case self.Leaf && !d.LeafDirect && AddrOf(conn.RemoteAddr()).Addr() != AddrOf(conn.LocalAddr()).Addr():
-		// This leaf is configured to take no direct connections from other hosts.
+		// This leaf is configured not to accept direct connections from other hosts.
 	case port.Instance == self.Instance:
 		d.track(conn, "", "", port.Number)
 		servePort(ctx, conn, d.portOf(port.Number), port.Confirm)
 		return
 	case len(body) > wire.PortSize:
-		// The dial is for another node, and brings a connect request. This node is its relay, or a load balancer
-		// has chosen it.
+		// The dial is addressed to another node and includes a connect request. This node was chosen as its relay, or
+		// by a load balancer.
 		d.serveCopy(ctx, conn, body[wire.PortSize:])
 		return
 	}
-	_ = conn.Close() // mostly one for an earlier instance at this address
+	_ = conn.Close() // usually addressed to an earlier instance at this address
 }
 
-// portOf is Cluster.Port with the gossip port.
+// portOf is like Cluster.Port, but also handles the gossip port.
 func (d *Dialer) portOf(number uint16) func(context.Context, net.Conn) {
 	if number == Gossip {
 		return func(_ context.Context, conn net.Conn) { d.Transport.Accept(conn) }
@@ -50,7 +50,8 @@ func (d *Dialer) portOf(number uint16) func(context.Context, net.Conn) {
 	return d.Cluster.Port(number)
 }
 
-// servePort passes conn to serve, or closes it if that is nil.
+// servePort passes conn to serve, or closes it if serve is nil. If confirm is set, it first tells the caller which
+// happened.
 func servePort(ctx context.Context, conn net.Conn, serve func(context.Context, net.Conn), confirm bool) {
 	if serve == nil {
 		if confirm {

@@ -12,12 +12,13 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// An instance has a few candidate addresses: those in its record, and those at which this node has met its name, such
-// as a seed's or a tunnel's. A TCP handshake proves none of them, since the same private address exists at many sites.
+// An instance has a few candidate addresses: those in its record, and those at which this node has reached its name,
+// such as a seed or tunnel address. A TCP handshake does not verify a candidate, since the same private address
+// exists at many sites.
 
 const (
-	maxMet   = 2           // addresses for one name
-	joinTime = time.Minute // for which a name that was met may be missing from the member list
+	maxMet   = 2           // reached addresses remembered per name
+	joinTime = time.Minute // how long such addresses are kept for a name that is not in the member list
 
 )
 
@@ -26,7 +27,7 @@ type metAt struct {
 	time time.Time
 }
 
-// NoteReached notes that a dial of addr has reached the named node.
+// NoteReached records that a dial of addr reached the named node.
 func (d *Dialer) NoteReached(name string, addr netip.AddrPort) {
 	r := d.Cluster.Current(name)
 	d.mu.Lock()
@@ -41,8 +42,8 @@ func (d *Dialer) NoteReached(name string, addr netip.AddrPort) {
 	}
 }
 
-// adoptMetLocked forgets where r was met, if its record has that address. It becomes the winner, unless a cheaper one is
-// in this host's own network. d.mu is held.
+// adoptMetLocked removes the addresses in r's record from d.met. Such an address becomes r's verified address, unless
+// a preferred one is on this host's own network. d.mu is held.
 func (d *Dialer) adoptMetLocked(r *roster.Record) {
 	if len(d.met[r.Name]) == 0 {
 		return
@@ -69,7 +70,7 @@ func (d *Dialer) isOnLink(addr netip.AddrPort) bool {
 	return underlay.IsOnLink(d.Transport.Network, addr.Addr())
 }
 
-// isOwn reports whether a dial of addr would reach this very node.
+// isOwn reports whether a dial of addr would reach this node itself.
 func (d *Dialer) isOwn(addr netip.AddrPort) bool {
 	bound := d.Transport.Bound
 	if !bound.Addr().IsUnspecified() || addr.Port() != bound.Port() {
@@ -78,14 +79,14 @@ func (d *Dialer) isOwn(addr netip.AddrPort) bool {
 	return slices.ContainsFunc(underlay.NetworksOf(d.Transport.Network), func(p netip.Prefix) bool { return p.Addr() == addr.Addr() })
 }
 
-// Candidates returns the addresses at which r may be, the best first. The node's lock may be held.
+// Candidates returns r's possible addresses, best first. The node's lock may be held.
 func (d *Dialer) Candidates(r *roster.Record) []netip.AddrPort {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.candidatesLocked(r)
 }
 
-// candidatesLocked is Candidates while d.mu is held. A leaf has some only for other leaves at its own site.
+// candidatesLocked is like Candidates. A leaf has candidates only if it is at this node's site. d.mu is held.
 func (d *Dialer) candidatesLocked(r *roster.Record) (addrs []netip.AddrPort) {
 	if r.Leaf {
 		p := d.paths[r.Key]
@@ -106,17 +107,17 @@ func (d *Dialer) candidatesLocked(r *roster.Record) (addrs []netip.AddrPort) {
 	return addrs
 }
 
-// confidence says how far an address can be relied on.
+// confidence describes how reliable an address is.
 type confidence int
 
 const (
-	unknown  confidence = iota // a search has to tell
-	likely                     // the name was met there, and a search may find a better one
-	presumed                   // it is the only one of its family, so it gets no proof before it fails
+	unknown  confidence = iota // a search is needed
+	likely                     // the name was reached there, but a search may find a better address
+	presumed                   // the only address in its IP family, so it is not verified unless it fails
 	proven
 )
 
-// chooseLocked returns the best address of r. d.mu is held.
+// chooseLocked returns the best address for r, and the confidence in it. d.mu is held.
 func (d *Dialer) chooseLocked(r *roster.Record) (netip.AddrPort, confidence) {
 	candidates := d.candidatesLocked(r)
 	if p := d.paths[r.Key]; p != nil && slices.Contains(candidates, p.winner) {
@@ -125,10 +126,10 @@ func (d *Dialer) chooseLocked(r *roster.Record) (netip.AddrPort, confidence) {
 	signed := len(r.Addrs())
 	switch {
 	case r.Leaf:
-		// The same private address exists at many sites, so a leaf's always needs a proof.
+		// The same private address exists at many sites, so a leaf's address always needs verification.
 		return r.Addr, unknown
 	case len(candidates) > signed:
-		// The name was met at an address outside its record, such as a tunnel's.
+		// The name was reached at an address that is not in its record, such as a tunnel's.
 		return candidates[signed], likely
 	case d.isOwn(r.Addr) && wire.HasOnePort(r.Instance):
 		// The member is at another site, and has the same private address as this node.
@@ -141,7 +142,7 @@ func (d *Dialer) chooseLocked(r *roster.Record) (netip.AddrPort, confidence) {
 	hasFamily := slices.ContainsFunc(underlay.NetworksOf(d.Transport.Network), func(p netip.Prefix) bool { return p.Addr().Is4() == isV4 })
 	switch {
 	case !hasFamily:
-		// This host has no address in the family of the main one.
+		// This host has no address in the main address's IP family.
 		return candidates[signed-1], unknown
 	case rival < 0:
 		return r.Addr, presumed
@@ -152,7 +153,7 @@ func (d *Dialer) chooseLocked(r *roster.Record) (netip.AddrPort, confidence) {
 	return r.Addr, unknown
 }
 
-// Addr returns the best address that is known for the member r. The node's lock may be held.
+// Addr returns the best known address for the member r. The node's lock may be held.
 func (d *Dialer) Addr(r *roster.Record) netip.AddrPort {
 	if r.Key == d.Transport.Name {
 		return r.Addr
@@ -163,8 +164,8 @@ func (d *Dialer) Addr(r *roster.Record) netip.AddrPort {
 	return addr
 }
 
-// PacketAddr returns where packets for r go: to an address in its record that has proved it, or to the main one.
-// It starts a search if that is needed, and does not wait. The node's lock may be held.
+// PacketAddr returns the destination for packets to r: a verified address from its record, or else its main address.
+// It starts a search if needed, without waiting for it. The node's lock may be held.
 func (d *Dialer) PacketAddr(r *roster.Record) netip.AddrPort {
 	if r.Leaf || r.Key == d.Transport.Name {
 		return r.Addr
@@ -175,19 +176,19 @@ func (d *Dialer) PacketAddr(r *roster.Record) netip.AddrPort {
 	if level < presumed {
 		d.searchIfDueLocked(r)
 	}
-	if level == proven && slices.Contains(r.Addrs(), addr) { // any other may be shared with further nodes
+	if level == proven && slices.Contains(r.Addrs(), addr) { // an address outside the record may be shared with other nodes
 		return addr
 	}
 	return r.Addr
 }
 
-// AwaitAddr is Addr after a search, if one is needed.
+// AwaitAddr is like Addr, but first waits for a search if one is needed.
 func (d *Dialer) AwaitAddr(ctx context.Context, r *roster.Record) netip.AddrPort {
 	d.mu.Lock()
 	_, level := d.chooseLocked(r)
 	d.mu.Unlock()
 	if level == unknown && r.Key != d.Transport.Name {
-		_, _ = d.awaitSearch(ctx, r) // after a failure, the dial of the best guess tells why
+		_, _ = d.awaitSearch(ctx, r) // on failure, dialing the best guess reports the reason
 	}
 	return d.Addr(r)
 }

@@ -12,14 +12,14 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// answer is what precedes the user's bytes on a connection.
+// answer is the peer's response to a preamble, which precedes the application's data.
 type answer struct {
-	relayed      bool // by via, or by a proxy
+	relayed      bool // the connection is relayed by via or by a proxy
 	via          string
-	introduction *wire.Introduction // not yet verified; nil unless a meeting begins
+	introduction *wire.Introduction // not yet verified; nil unless hole punching is starting
 }
 
-// AwaitAccepted reads the answer to a wire.Port or a wire.ConnectRequest. It closes conn after an error.
+// AwaitAccepted reads the answer to a wire.Port or a wire.ConnectRequest. On error, it closes conn.
 func (d *Dialer) AwaitAccepted(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	a, err := d.readAnswer(ctx, conn)
 	switch {
@@ -31,12 +31,12 @@ func (d *Dialer) AwaitAccepted(ctx context.Context, conn net.Conn) (net.Conn, er
 	return conn, nil
 }
 
-// readAnswer closes conn after an error, and then still tells who has answered.
+// readAnswer reads an answer from conn. On error, it closes conn, but the result still identifies any relay.
 func (d *Dialer) readAnswer(ctx context.Context, conn net.Conn) (answer, error) {
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	a, err := parseAnswer(conn, d.Transport.Keys())
 	if !stop() {
-		// ctx has ended, and has closed conn.
+		// ctx is done, which closed conn.
 		err = context.Cause(ctx)
 	}
 	if err != nil {
@@ -45,11 +45,11 @@ func (d *Dialer) readAnswer(ctx context.Context, conn net.Conn) (answer, error) 
 	return a, err
 }
 
-// parseAnswer reads no byte beyond the answer.
+// parseAnswer reads an answer without consuming any bytes beyond it.
 func parseAnswer(r io.Reader, keys mlnet.Ring) (a answer, _ error) {
 	kind := readKind(r)
 	if kind == wire.Through {
-		// A node that copies names itself first. The answer proper follows.
+		// A relay sends its own name first, followed by the actual answer.
 		name, _ := wire.CutAddressed(readEncrypted(r, keys))
 		a.relayed = true
 		if codec.ValidName(name) == nil {
@@ -80,14 +80,14 @@ func parseAnswer(r io.Reader, keys mlnet.Ring) (a answer, _ error) {
 	return a, errHungUp
 }
 
-// readKind returns the next byte, or 0 after an error.
+// readKind returns the next byte, or 0 on error.
 func readKind(r io.Reader) byte {
 	var kind [1]byte
 	_, _ = io.ReadFull(r, kind[:])
 	return kind[0]
 }
 
-// readEncrypted returns nil after an error.
+// readEncrypted reads and decrypts a message body. It returns nil on error.
 func readEncrypted(r io.Reader, keys mlnet.Ring) []byte {
 	encrypted, err := wire.ReadPreamble(r)
 	if err != nil {
@@ -97,10 +97,10 @@ func readEncrypted(r io.Reader, keys mlnet.Ring) []byte {
 	return plain
 }
 
-// writeAnswer writes an answer. A failure shows at the next read.
+// writeAnswer writes a one-byte answer. The next read reports any failure.
 func writeAnswer(conn net.Conn, kind byte) { _, _ = conn.Write([]byte{kind}) }
 
-// writeAnswerWithBody is say for the answers that have a body.
+// writeAnswerWithBody is like writeAnswer, for answers with an encrypted body.
 func (d *Dialer) writeAnswerWithBody(conn net.Conn, kind byte, body []byte) {
 	_, _ = conn.Write(wire.Preamble(kind, d.Transport.Keys().Encrypt(body)))
 }

@@ -12,15 +12,16 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// A connection to a leaf is made by the leaf. A member sends it a connect request through its homes, and the leaf dials the
-// member's gossip port. Any other caller gives its connect request to a home, which is called back in its place.
+// A connection to a leaf is opened by the leaf, as a callback. A member sends a connect request through the leaf's
+// homes, and the leaf dials the member's gossip port. Any other caller sends its connect request to a home, which
+// receives the callback on its behalf.
 
 const (
-	// requestRepeat is the pause before a connect request is sent again.
-	// The control connection that took it may have been replaced.
+	// requestRepeat is the initial delay before a connect request is resent, in case the control connection that
+	// carried it was replaced.
 	requestRepeat = 500 * time.Millisecond
 
-	maxCallBacks = 256 // that a leaf is dialing at once
+	maxCallBacks = 256 // maximum concurrent callback dials on a leaf
 )
 
 func tokenPreamble(token wire.Token) []byte {
@@ -59,7 +60,7 @@ func (d *Dialer) awaitCallBack(ctx context.Context, leaf *roster.Record, request
 	return nil, errLeafGone
 }
 
-// HandleConnectRequest answers a wire.MsgConnect. It does not wait.
+// HandleConnectRequest handles a wire.MsgConnect without blocking.
 func (d *Dialer) HandleConnectRequest(payload []byte) {
 	request, err := wire.ParseConnectRequest(payload)
 	if err != nil || d.Transport.Identity == nil {
@@ -68,11 +69,11 @@ func (d *Dialer) HandleConnectRequest(payload []byte) {
 	}
 	isOwn := roster.Key(request.Leaf, request.Port.Instance) == d.Transport.Name
 	if !d.Transport.Leaf.Load() || !isOwn || d.requestsSeen.has(request) {
-		return // each home brings a copy
+		return // each home forwards a copy
 	}
 	meet := d.Cluster.Current(request.Meet)
 	if !meet.Alive() {
-		return // it has just joined, and repeats the connect request
+		return // the member has probably just joined, and will repeat the request
 	}
 	mayBeDialed := !meet.Leaf && (request.Meet == request.From || meet.Home && d.Cluster.MayBeHome(meet))
 	if !mayBeDialed && !isMoveNotice(request) {
@@ -81,7 +82,7 @@ func (d *Dialer) HandleConnectRequest(payload []byte) {
 		return
 	}
 	if err := d.acceptRequest(request); err != nil {
-		// Two homes may have brought the connect request at the same moment, which is no fault.
+		// Two homes may have delivered the request simultaneously, which is not an error.
 		if err != errRequestSeen || !d.requestsSeen.has(request) {
 			d.rejectRequest(request, err)
 		}
@@ -102,14 +103,14 @@ func (d *Dialer) HandleConnectRequest(payload []byte) {
 	}
 }
 
-// callBack connects to meet, and serves the connection as if it had come to the gossip port.
+// callBack connects to meet, and serves the connection as if it had arrived at the gossip port.
 func (d *Dialer) callBack(request wire.ConnectRequest, meet *roster.Record) {
 	ctx := d.Transport.Context()
 	serve := d.portOf(request.Port.Number)
 	q := Request{To: meet, use: forPreamble, isCallBack: true}
 	var home string
 	if request.Meet != request.From {
-		// The caller cannot be dialed, so the two meet at that home.
+		// The caller cannot be dialed, so the connection goes through this home.
 		home = request.Meet
 	}
 	if home != "" && request.Flags&wire.FlagHolePunch != 0 && serve != nil && d.mayMeet() {
@@ -126,11 +127,11 @@ func (d *Dialer) callBack(request wire.ConnectRequest, meet *roster.Record) {
 	d.Counts.CallBacks.Add(1)
 	s, isCopied := conn.(*underlay.Spliced)
 	if isCopied && request.Flags&wire.FlagDetails != 0 {
-		// The caller must know that TCP's acknowledgements come from a node in between.
+		// The caller must know that its TCP acknowledgments come from an intermediate node.
 		d.writeThrough(conn, s.Via)
 	}
 	if q.use != forHolePunch || isCopied {
-		// No meeting: none was agreed, or the home does not see this leaf's own router.
+		// Skip hole punching: it was not requested, or the home cannot see this leaf's public address.
 		d.track(conn, request.From, home, request.Port.Number)
 		servePort(ctx, conn, serve, true)
 		return
@@ -147,7 +148,7 @@ func (d *Dialer) callBack(request wire.ConnectRequest, meet *roster.Record) {
 	serve(ctx, chosen)
 }
 
-// noCallBackRate limits the warnings about one member, whose mailbox keeps trying the direct way.
+// noCallBackRate limits the warnings about one member, whose mailbox keeps retrying the direct route.
 var noCallBackRate = pace.Rate{Every: time.Hour, Burst: 1}
 
 func (d *Dialer) dialWithToken(ctx context.Context, q Request, request wire.ConnectRequest) (net.Conn, error) {

@@ -1,12 +1,12 @@
-// Package dial connects to other nodes directly, by a leaf's callback, by hole punching or through a relay, and serves
-// as a relay for others. Package cluster gives its [Dialer] the member list and the transport. The path, which the code
-// also calls a way, is chosen before the first byte and never changes.
+// Package dial connects to other nodes directly, by a leaf's callback, by hole punching or through a relay, and
+// serves as a relay for others. Package cluster provides its [Dialer] with the member list and the transport. A
+// connection's route is chosen before the first byte and never changes. The routes are, in order of preference:
+//   - To a member: a verified address (addresses.go, direct.go), and then a relay through another member (relay.go).
+//   - To a leaf: its address on the local network; a callback (callback.go) or, between leaves, hole punching
+//     (holepunch.go); and then a relay through a home (leaf.go).
 //
-//	to a member   the address that has proved it (addresses.go, direct.go); else through another member (relay.go)
-//	to a leaf     its address in this node's network; a call-back (callback.go), or between leaves a meeting
-//	              (holepunch.go); else through a home (leaf.go)
-//
-// Each way has a head start, after which the next is tried beside it. Homes and relays copy by relay_serve.go.
+// Each route gets a head start, after which the next is tried in parallel. relay_serve.go implements relaying for
+// both homes and other members.
 package dial
 
 import (
@@ -29,90 +29,93 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// Cluster is what a Dialer needs of its node. No method is called under a lock of the Dialer.
+// Cluster is the Dialer's interface to its node. No method is called while the Dialer holds a lock.
 type Cluster interface {
 	Self() *roster.Record
 	Record(key string) *roster.Record   // nil if unknown
 	Current(name string) *roster.Record // nil if unknown
-	Gossipers() []*roster.Record        // the listed members that are no leaves
+	Gossipers() []*roster.Record        // the listed members that are not leaves
 
-	// Homes returns those that this node has a control connection to, and that can call leaf.
+	// Homes returns the homes to which this node has a control connection and that can reach leaf.
 	Homes(leaf *roster.Record) []Home
 
 	// SendToLeaf sends a user message through all homes of leaf. It reports false if the leaf is gone.
 	SendToLeaf(leaf *roster.Record, msg []byte) bool
 
-	// Now returns the time for a connect request that the named member will check. AgeOf is that check.
+	// Now returns the timestamp for a connect request that the named member will verify. AgeOf returns the age of
+	// such a timestamp.
 	Now(member string) time.Time
 	AgeOf(t time.Time) time.Duration
 
 	VerifySeal(name string, seal []byte, purpose string, message ...[]byte) error
 	MayBeHome(r *roster.Record) bool
 
-	// CheckCopy returns why certificates or policy forbid this node to copy for request, or nil.
+	// CheckCopy returns an error if certificates or the policy forbid this node to relay the request.
 	CheckCopy(request wire.ConnectRequest, to *roster.Record) error
 
-	// Guard calls end when check fails after a change of the identity, until release is called.
+	// Guard calls end if check fails after an identity change, until release is called.
 	Guard(end func(), check func() error) (release func())
 
-	// CloseConns closes those of Dialer.Conns that are chosen. It does not wait.
+	// CloseConns closes the connections in Dialer.Conns whose route matches chosen. It does not block.
 	CloseConns(chosen func(conns.Route) bool)
 
-	// Port returns what serves and closes the connections for a port of this node, or nil if it is not shared.
+	// Port returns the handler for one of this node's ports, or nil if the port is not shared. The handler closes the
+	// connection.
 	Port(number uint16) func(context.Context, net.Conn)
 }
 
-// Home is a member that this node has a control connection to.
+// Home is a member to which this node has a control connection.
 type Home struct {
 	Name      string
 	RoundTrip time.Duration
 	Late      bool
 }
 
-// Config describes a Dialer.
+// Config configures a Dialer.
 type Config struct {
 	Cluster    Cluster
 	Transport  *mlnet.Transport
 	Log        *ratelog.Log
-	Rate       int  // of the bytes that are copied for one caller, in a second; 0: any
-	LeafDirect bool // leaves may connect to each other without a home in between
+	Rate       int  // limit on relayed bytes per second for one caller; 0 means no limit
+	LeafDirect bool // leaves may connect to each other without going through a home
 }
 
-// Dialer is safe for concurrent use. Its goroutines are those of the transport.
+// A Dialer opens connections to other nodes, and accepts and relays theirs. It is safe for concurrent use. Its
+// goroutines run under the transport.
 type Dialer struct {
 	Config
-	Conns    conns.Open     // of mailboxes and sockets
-	Expected conns.Expected // call-backs and dial backs
+	Conns    conns.Open     // open connections of mailboxes and sockets
+	Expected conns.Expected // pending callbacks and dial-backs
 	Counts   Counts
 
 	relayOff     atomic.Bool
 	limiter      pace.Limiter
-	idlers       sync.Map                     // of *func(via string)
-	turns        await.KeyedSemaphore[string] // by the receiver of connect requests
+	idlers       sync.Map                     // set of *func(via string)
+	turns        await.KeyedSemaphore[string] // limits connect requests, keyed by their receiver
 	requestsSeen requestsSeen
-	callBacks    chan struct{} // a token for each that is being dialed
+	callBacks    chan struct{} // semaphore for the callbacks being dialed
 	copies       copies
-	pushes       underlay.PushSplices // those copies that carry pushes
+	pushes       underlay.PushSplices // the relayed connections that carry pushes
 
 	mu      sync.Mutex         // taken after all locks of the node
-	paths   map[string]*path   // by the instance's key
+	paths   map[string]*path   // by instance key
 	movedAt time.Time          // when the address of this node or its router last changed
-	met     map[string][]metAt // by name, the latest first
+	met     map[string][]metAt // addresses at which each name was reached, most recent first
 
-	windows map[netip.AddrPort]*window // of the addresses that are being dialed; guarded by mu
+	windows map[netip.AddrPort]*window // congestion windows of the addresses being dialed; guarded by mu
 }
 
-// Counts are the events of a Dialer.
+// Counts holds a Dialer's statistics.
 type Counts struct {
-	Direct, CalledBack, Punched, Relayed atomic.Uint64 // dials, by the way that they took
+	Direct, CalledBack, Punched, Relayed atomic.Uint64 // outgoing connections, by route
 	PunchesFailed, Searches              atomic.Uint64
 
-	CallBacks, CallsRejected  atomic.Uint64 // as a leaf, or a third node
-	Copied, CopiesRefused     atomic.Uint64 // to members
+	CallBacks, CallsRejected  atomic.Uint64 // callbacks made and connect requests rejected, as a leaf or a relay
+	Copied, CopiesRefused     atomic.Uint64 // connections relayed to members, and refused
 	Malformed, StreamsRefused atomic.Uint64
 }
 
-// New returns a Dialer that knows no ways yet. The Transport may be set later, before the first connection.
+// New returns a Dialer. Config.Transport may be set later, but before the first connection.
 func New(cfg Config) *Dialer {
 	return &Dialer{
 		Config:    cfg,
@@ -135,40 +138,40 @@ func (d *Dialer) RelayCounts() (copied, refused uint64) {
 // RelayLoad implements underlay.Paths.
 func (d *Dialer) RelayLoad() (copying, limit int) { return d.copies.count(), MaxCopies }
 
-// Gossip is the number of the gossip port itself.
+// Gossip is the port number that denotes the gossip port itself.
 const Gossip = 0
 
-// Request says what to connect to.
+// Request describes a connection to open.
 type Request struct {
 	To   *roster.Record
 	Port uint16
 
-	// Mailbox says that the port is always shared, so that a direct dial waits for no answer. Nor does it wait for
-	// its turn, since a mailbox makes few connections.
+	// Mailbox means that the port is always shared, so a direct dial need not wait for confirmation. The dial also
+	// bypasses the queue, since a mailbox opens few connections.
 	Mailbox bool
 
 	underlay.DialOptions
 
 	use         use
-	isCallBack  bool          // it yields to this node's own dials, because a home can relay for the caller
-	line        string        // in which it has waited for its turn
-	connectTime time.Duration // for reaching a relay
+	isCallBack  bool          // callbacks yield to this node's own dials, because a home can relay for the caller
+	line        string        // key of the queue in which the request waited
+	connectTime time.Duration // timeout for reaching a relay
 }
 
-// use is what a connection to the gossip port is for.
+// use is the purpose of a connection to the gossip port.
 type use int
 
 const (
 	forUser      use = iota
-	forProbe         // it judges the peer by itself, whatever doubts there are
-	forPreamble      // a call-back, or a request to a home
-	forHolePunch     // the same, from a port that is dialed from again
-	forRelay         // on behalf of another node, so it takes no further hop
+	forProbe         // a liveness probe, which dials even an address that is suspected
+	forPreamble      // a callback, or a request to a home
+	forHolePunch     // like forPreamble, but from a source port that is reused for hole punching
+	forRelay         // on behalf of another node, so it must not be relayed again
 )
 
-// found is a connection, and the way that it has taken.
+// found is an established connection and its route.
 type found struct {
-	net.Conn // an *underlay.Spliced if a third node or a proxy copies it
+	net.Conn // an *underlay.Spliced if a relay or proxy forwards it
 	kind     underlay.RouteKind
 	addr     netip.AddrPort
 }
@@ -180,7 +183,8 @@ func (f found) way() underlay.Route {
 	return underlay.Route{Kind: f.kind, Addr: f.addr}
 }
 
-// Dial connects to a port of another instance by the best way. underlay.ErrDirect means that it is not shared.
+// Dial connects to a port of another instance over the best route. It returns underlay.ErrDirect if the port is not
+// shared.
 func (d *Dialer) Dial(ctx context.Context, q Request) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -202,14 +206,14 @@ func (d *Dialer) Dial(ctx context.Context, q Request) (net.Conn, error) {
 	}
 	way := f.way()
 	d.noteWay(q.To, way)
-	if q.Port != Gossip || q.To.Leaf { // control connections to members have their own owners
+	if q.Port != Gossip || q.To.Leaf { // control connections to members are managed by their owners
 		d.track(f.Conn, q.To.Name, way.Via, q.Port)
 	}
 	return f.Conn, nil
 }
 
-// Probe connects to the gossip port of r for memberlist, or for the first probe of a liveness check. It asks no
-// relay, which would delay the news of a crash.
+// Probe connects to r's gossip port for memberlist, or for the first probe of a liveness check. It does not try
+// relays, which would delay crash detection.
 func (d *Dialer) Probe(ctx context.Context, r *roster.Record) (net.Conn, error) {
 	if r.Leaf {
 		return d.Dial(ctx, Request{To: r})
@@ -227,10 +231,11 @@ func (d *Dialer) track(conn net.Conn, peer, via string, port uint16) {
 	d.Conns.Add(conn, way)
 }
 
-// isAtOwnSite reports whether no router translates a connection with remote. peer is "" if that has dialed.
+// isAtOwnSite reports whether a connection with remote stays within the site, without NAT. peer is "" for an inbound
+// connection.
 func (d *Dialer) isAtOwnSite(peer string, remote netip.AddrPort) bool {
 	if peer == "" {
-		// The peer is unknown, so the source address decides. Only neighbours dial a leaf.
+		// The peer is unknown, so use the source address. Only neighbors dial a leaf.
 		return d.isOnLink(remote) || d.Transport.Leaf.Load() && remote.Addr().IsPrivate()
 	}
 	r := d.Cluster.Current(peer)
@@ -239,10 +244,11 @@ func (d *Dialer) isAtOwnSite(peer string, remote netip.AddrPort) bool {
 
 type attempt = dialrace.Attempt[found]
 
-// dialFunc connects by one kind of way.
+// dialFunc connects over one kind of route.
 type dialFunc = func(context.Context, Request) (found, error)
 
-// first runs a race. The peer's word that the port is not shared ends it. The error wraps that of the first attempt.
+// first races the attempts and returns the first success. It stops early if the peer reports that the port is not
+// shared. On failure, the error wraps that of the first attempt.
 func first(ctx context.Context, attempts ...attempt) (found, error) {
 	if len(attempts) == 1 {
 		return attempts[0].Run(ctx)
