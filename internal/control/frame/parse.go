@@ -181,8 +181,8 @@ func take(given map[string]json.RawMessage, name string, into any) (err error) {
 		err = decode(given[name], into)
 	}
 	delete(given, name)
-	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-		return usage("the frame is invalid: %s must be %s, not a JSON %.40s", name, describe(into), wrong.Value)
+	if invalid, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+		return usage("the frame is invalid: %s must be %s, not a JSON %.40s", name, describe(into), invalid.Value)
 	}
 	if err != nil {
 		return usage("the frame is invalid: %s: %v", name, err)

@@ -72,21 +72,21 @@ func (r *Reader) Trim() {
 // An *api.Fault reports a wrong frame, of which f has the Type, Ref and Seq that were readable. Reading may
 // go on unless it is a [BrokenError]. Any other error is that of the source.
 func (r *Reader) ReadClient(f *FromClient) (err error) {
-	size, wrong := r.readHead(f)
+	size, invalid := r.readHead(f)
 	if size == noSize {
-		return wrong
+		return invalid
 	}
-	if wrong == nil && size > api.MaxMessage {
-		wrong = tooLarge(size)
+	if invalid == nil && size > api.MaxMessage {
+		invalid = tooLarge(size)
 	}
-	if wrong == nil {
+	if invalid == nil {
 		f.Body, err = r.raw(int(size))
 		return err
 	}
 	if err := r.skipRaw(size); err != nil {
 		return err
 	}
-	return wrong
+	return invalid
 }
 
 // readHead is parse for the next line. With an error of the source, the size is noSize.
@@ -188,7 +188,7 @@ func (r *Reader) fill(n, most int) error {
 			}
 			largest = max(allowed, SmallFrame)
 		}
-		r.makeRoom(min(n, largest), largest)
+		r.grow(min(n, largest), largest)
 		free := r.unread[len(r.unread):cap(r.unread)]
 		got, err := r.source.Read(free)
 		r.unread = r.unread[:len(r.unread)+got]
@@ -203,8 +203,8 @@ func (r *Reader) fill(n, most int) error {
 	return nil
 }
 
-// makeRoom lets r.unread grow to n bytes, and by a good part of the buffer, which does not grow beyond largest.
-func (r *Reader) makeRoom(n, largest int) {
+// grow lets r.unread grow to n bytes, and by a good part of the buffer, which does not grow beyond largest.
+func (r *Reader) grow(n, largest int) {
 	size := max(len(r.buf), minBuffer)
 	if r.filled && size < bulkBuffer {
 		size *= 2

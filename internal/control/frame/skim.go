@@ -31,7 +31,7 @@ type skimState int
 const (
 	skimBefore skimState = iota // the object
 	skimInside
-	skimBehind
+	skimAfter
 	skimLost // the line is no object, or one of its skimmedFields cannot be read
 )
 
@@ -64,7 +64,7 @@ func (s *skimmer) takeInside(c byte) {
 		s.endMember()
 		return
 	case s.depth == 0 && c == '}':
-		s.state = skimBehind
+		s.state = skimAfter
 		s.endMember()
 		return
 	case c == '{', c == '[':
@@ -93,7 +93,7 @@ func (s *skimmer) endMember() {
 // reject is parse for the line that s was given. It sets the fields of f that were readable, and returns why.
 func (s *skimmer) reject(f *FromClient, why *api.Fault) (size int64, err error) {
 	*f = FromClient{}
-	if s.state != skimBehind {
+	if s.state != skimAfter {
 		return noSize, BrokenError{why}
 	}
 	size, err = sizeIn(s.given)

@@ -26,7 +26,7 @@ func (l guardedListener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		user, err := caller(conn)
-		if err == nil && (isOwner(user) || l.group != nil && l.group.has(l.Addr().String())) {
+		if err == nil && (isOwner(user) || l.group != nil && l.group.hasAccess(l.Addr().String())) {
 			return conn, nil
 		}
 		l.log.Warn("rejected another user at the control socket", "uid", user, "err", err)

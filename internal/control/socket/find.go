@@ -200,8 +200,8 @@ func Choose(path, agent string) (string, error) {
 	return "", api.Explain(api.CodeAmbiguous, "", fmt.Sprintf("%d agents are running here: %s", len(found), list), next, nil)
 }
 
-// isClosed reports whether dir exists and this user may not read it. Tests replace it, since root may read any.
-var isClosed = func(dir string) bool {
+// isUnreadable reports whether dir exists and this user may not read it. Tests replace it, since root may read any.
+var isUnreadable = func(dir string) bool {
 	_, err := os.ReadDir(dir)
 	return errors.Is(err, fs.ErrPermission)
 }
@@ -223,7 +223,7 @@ func deniedSocket(searched []string) string {
 // notFound reports a failed search. It names a socket of another user, if this one can see any.
 func notFound(what string, next api.Advice) *api.Fault {
 	searched := searchDirs()
-	if slices.Contains(searched, serviceDir()) && isClosed(serviceDir()) {
+	if slices.Contains(searched, serviceDir()) && isUnreadable(serviceDir()) {
 		reason := fmt.Sprintf("%s is running here for this user, who cannot read %s", what, serviceDir())
 		return api.Explain(api.CodeUnreachable, "", reason, api.Advise("for the service's agent, repeat the command with sudo. Otherwise, %s", next), nil)
 	}

@@ -160,8 +160,8 @@ func TestAUserBesideTheServiceIsToldToUseSudo(t *testing.T) {
 	if advisesSudo() {
 		t.Error("sudo is advised without a service")
 	}
-	defer func(old func(string) bool) { isClosed = old }(isClosed)
-	isClosed = func(dir string) bool { return dir == serviceDir() }
+	defer func(old func(string) bool) { isUnreadable = old }(isUnreadable)
+	isUnreadable = func(dir string) bool { return dir == serviceDir() }
 	if !advisesSudo() {
 		t.Error("sudo is not advised beside the service")
 	}

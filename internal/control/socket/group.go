@@ -43,8 +43,8 @@ func LookupGroup(name string) (*Group, error) {
 	return &Group{name: name, id: int(id)}, nil
 }
 
-// has reports whether the socket at path is open to g, and to no other users.
-func (g *Group) has(path string) bool {
+// hasAccess reports whether the socket at path is open to g, and to no other users.
+func (g *Group) hasAccess(path string) bool {
 	info, err := os.Lstat(path)
 	return err == nil && groupOf(info) == g.id && info.Mode().Perm() == groupSocketMode
 }
@@ -65,8 +65,8 @@ func (g *Group) Admit(path string) error {
 	return os.Chmod(path, info.Mode().Perm()|groupSocketMode)
 }
 
-// give opens the socket at path to g.
-func (g *Group) give(path string) error {
+// grant opens the socket at path to g.
+func (g *Group) grant(path string) error {
 	err := os.Lchown(path, -1, g.id)
 	if errors.Is(err, fs.ErrPermission) {
 		return fmt.Errorf("cannot assign the control socket to the group %s: %w; the agent's user must be a member: "+

@@ -22,10 +22,10 @@ func TestGroupCountsOnlyWhileTheModeHolds(t *testing.T) {
 	if got := s.ClosedDir(); got != dir {
 		t.Errorf("the closed directory is %q, want %q", got, dir)
 	}
-	if err := os.Chmod(s.Path, 0o666); err != nil || group.has(s.Path) {
+	if err := os.Chmod(s.Path, 0o666); err != nil || group.hasAccess(s.Path) {
 		t.Errorf("all users pass for members: %v", err)
 	}
-	if _, err := s.Restore(); err != nil || !group.has(s.Path) {
+	if _, err := s.Restore(); err != nil || !group.hasAccess(s.Path) {
 		t.Errorf("the mode is not restored: %v", err)
 	}
 }

@@ -35,12 +35,12 @@ func CanPass(conn net.Conn) bool {
 // Pass gives conn to the process at the other end of control, which calls [Take].
 // The caller still closes conn, after [AwaitReceipt].
 func Pass(control, conn net.Conn) error {
-	tcp, beyond := unwrap(conn)
+	tcp, onward := unwrap(conn)
 	unix, ok := control.(*net.UnixConn)
 	if tcp == nil || !ok {
 		return errors.ErrUnsupported
 	}
-	return writeSocket(unix, binary.BigEndian.AppendUint64(nil, uint64(beyond)), tcp)
+	return writeSocket(unix, binary.BigEndian.AppendUint64(nil, uint64(onward)), tcp)
 }
 
 // AwaitReceipt returns nil when the other process has taken one more of the connections that were passed over control.
@@ -57,18 +57,18 @@ func Take(control *net.UnixConn) (net.Conn, error) {
 		return nil, err
 	}
 	_, _ = control.Write([]byte{0}) // the receipt; conn outlives a sender that has gone
-	if beyond := time.Duration(binary.BigEndian.Uint64(message[:])); beyond != notSpliced {
-		return &underlay.Spliced{Conn: conn, OnwardRoundTrip: beyond}, nil
+	if onward := time.Duration(binary.BigEndian.Uint64(message[:])); onward != notSpliced {
+		return &underlay.Spliced{Conn: conn, OnwardRoundTrip: onward}, nil
 	}
 	return conn, nil
 }
 
 // unwrap returns the system's socket under conn, or nil.
-func unwrap(conn net.Conn) (tcp *net.TCPConn, beyond time.Duration) {
-	beyond = notSpliced
+func unwrap(conn net.Conn) (tcp *net.TCPConn, onward time.Duration) {
+	onward = notSpliced
 	if s, ok := conn.(*underlay.Spliced); ok {
-		conn, beyond = s.Conn, s.OnwardRoundTrip
+		conn, onward = s.Conn, s.OnwardRoundTrip
 	}
 	tcp, _ = conn.(*net.TCPConn)
-	return tcp, beyond
+	return tcp, onward
 }

@@ -142,10 +142,10 @@ func (b *binding) restore(token string) (l net.Listener, err error) {
 
 // openToGroup gives the socket to its group, at first and after its mode or group was changed.
 func (b *binding) openToGroup() error {
-	if b.group == nil || b.group.has(b.path) {
+	if b.group == nil || b.group.hasAccess(b.path) {
 		return nil
 	}
-	return b.group.give(b.path)
+	return b.group.grant(b.path)
 }
 
 func dirMode(group *Group) fs.FileMode {
