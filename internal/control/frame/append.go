@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// These functions append the parts of a frame. A name comes with its punctuation, as in `,"topic":`.
+// These functions append the parts of a frame. Each name argument includes its punctuation, as in `,"topic":`.
 
 // begin opens a frame with its type, and its ref if it has one.
 func begin(b []byte, kind string, ref Ref) []byte {
@@ -36,7 +36,7 @@ func appendSize(b, body []byte) []byte {
 	return strconv.AppendInt(append(b, `,"size":`...), int64(len(body)), 10)
 }
 
-// appendBody appends the field body, or body_base64 if it is no text.
+// appendBody appends the field "body", or "body_base64" if body is not valid UTF-8.
 func appendBody(b, body []byte) []byte {
 	if utf8.Valid(body) {
 		return appendString(append(b, `,"body":`...), string(body))
@@ -91,7 +91,7 @@ func isPlainText[T string | []byte](text T) bool {
 	return true
 }
 
-// isPlain marks the ASCII characters that stand for themselves in a string of JSON.
+// isPlain marks the ASCII characters that need no escaping in a JSON string.
 var isPlain = func() (plain [256]bool) {
 	for c := ' '; c < 0x7f; c++ {
 		plain[c] = c != '"' && c != '\\'
@@ -99,7 +99,7 @@ var isPlain = func() (plain [256]bool) {
 	return plain
 }()
 
-// appendJSON appends v, which is of a type that JSON can always express.
+// appendJSON appends v, whose type must always be encodable as JSON.
 func appendJSON(b []byte, v any) []byte {
 	text, err := json.Marshal(v)
 	if err != nil {

@@ -10,46 +10,46 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// FromClient is a frame that a client sends to the agent, such as a message or an answer. Type determines which
-// fields apply; see layout.go.
+// FromClient is a frame that a client sends to the agent, such as a message or an answer. The comment on each field
+// lists the types of frame that use it; see also layout.go.
 type FromClient struct {
 	Type string
 	Ref  Ref
-	Body []byte // of a message or an answer, or the value for a map
+	Body []byte // message, answer, or the value for a map
 
-	// Of a message. Node is the field "to" of a broadcast.
+	// These fields belong to a message. For a broadcast, Node is encoded as "to".
 	api.SendOptions
 	Headers codec.Headers
-	Timeout time.Duration // 0: the default
+	Timeout time.Duration // 0 means the default
 
-	Listener   api.ListenOptions // of listen and subscribe
+	Listener   api.ListenOptions // listen and subscribe
 	Map        MapFields
-	Job        api.JobCall // of job, which may also have Timeout
-	WithResult bool        // of job: the result is wanted as the body
+	Job        api.JobCall // job, which may also have Timeout
+	WithResult bool        // job: return the result as the body
 
-	Seq    uint64     // of an answer
-	Answer api.Answer // without Reply, which is Body
+	Seq    uint64     // answer
+	Answer api.Answer // answer; its Reply is in Body
 
-	Raw   bool // of hello
-	Pings bool // of hello: the client writes something after each ping
-	Marks bool // of hello: the client answers frames of TypeMark
+	Raw   bool // hello: the agent may send raw bodies
+	Pings bool // hello: the client writes something after each ping
+	Marks bool // hello: the client answers TypeMark frames
 
-	Results   bool   // of hello: an answer without a body is an empty result
-	Outputs   bool   // of hello: the fault of a request may have a body, the output of the command that failed
-	Goodbye   bool   // of hello: a graceful shutdown of the agent ends with a frame of TypeGoodbye
-	Unordered bool   // of hello: pushes, publishes and stored messages that are calls may overtake each other
-	Language  string // of hello: advice is worded for the client of this language
+	Results   bool   // hello: an answer without a body is an empty result
+	Outputs   bool   // hello: a request's fault may have a body, the output of the failed command
+	Goodbye   bool   // hello: the agent sends TypeGoodbye at the end of a graceful shutdown
+	Unordered bool   // hello: pushes, publishes and stored messages that are calls may be reordered
+	Language  string // hello: word advice for the client library of this language
 
-	Kind string // of flush: it covers only the publishes, or only the pushes to Node
+	Kind string // flush: limits the flush to publishes, or to the pushes to Node
 
-	// Only the commands of the program use these, like Listener.Paused, the several patterns of a subscription, and
-	// the verdicts of a message that has not run.
-	Wording string              // of hello: WordingCommand, or empty
-	Report  *api.ListenerReport // of report
+	// Only parley's commands use these fields. The same holds for Listener.Paused, subscriptions with several
+	// patterns, and the verdicts for a message that has not run.
+	Wording string              // hello: WordingCommand, or empty
+	Report  *api.ListenerReport // report
 }
 
-// WordingCommand asks for faults as the control socket's routes give them: with Exit and Reason,
-// and with advice that names flags.
+// WordingCommand requests faults in the form that the control socket's HTTP routes use: with Exit and Reason, and
+// with advice that refers to flags.
 const WordingCommand = "command"
 
 // Message returns a frame that sends d.
@@ -57,7 +57,7 @@ func Message(ref Ref, d api.Delivery, timeout time.Duration) FromClient {
 	return FromClient{Type: d.Kind, Ref: ref, Body: d.Body, SendOptions: d.SendOptions, Headers: d.Headers, Timeout: timeout}
 }
 
-// IsMessage reports whether f has a message for other nodes.
+// IsMessage reports whether f carries a message for other nodes.
 func (f *FromClient) IsMessage() bool {
 	switch f.Type {
 	case api.KindSend, api.KindRequest, api.KindPush, api.KindOutbox, api.KindBroadcast, api.KindPublish:
@@ -71,26 +71,26 @@ func (f *FromClient) IsQuiet() bool {
 	return f.Ref.IsZero() && (f.Type == api.KindPush || f.Type == api.KindPublish && !f.Acked)
 }
 
-// IsForCommands reports whether f uses what only the commands of the program may.
+// IsForCommands reports whether f uses a feature that is reserved for parley's commands.
 func (f *FromClient) IsForCommands() bool {
 	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused ||
 		f.Type == TypeAnswer && (!f.Answer.Verdict.HasRun() || f.Answer.ExitCode != 0) ||
 		f.Type == TypeSubscribe && len(f.Listener.Topics) > 1
 }
 
-// Delivery returns the message of f, which shares its Body.
+// Delivery returns the message in f. It shares f's Body.
 func (f *FromClient) Delivery() api.Delivery {
 	return api.Delivery{Kind: f.Type, SendOptions: f.SendOptions, Headers: f.Headers, Body: f.Body}
 }
 
-// Append appends f to b, with its body raw. It leaves out the fields that its type does not have.
+// Append appends the encoding of f, with a raw body, to b. It omits the fields that f's type does not have.
 func (f *FromClient) Append(b []byte) []byte {
 	b = begin(b, f.Type, f.Ref)
 	layout := layouts[f.Type]
 	for _, field := range layout.fields {
 		b = appendField(b, field.name, field.in(f))
 	}
-	if (f.IsMessage() || f.Type == TypeAudience) && f.Topic == "" { // without the field it would have the default topic
+	if (f.IsMessage() || f.Type == TypeAudience) && f.Topic == "" { // omitting the field would select the default topic
 		b = append(b, `,"topic":""`...)
 	}
 	if !layout.hasBody || len(f.Body) == 0 {
@@ -136,7 +136,7 @@ func isZero(value any) bool {
 	return reflect.ValueOf(value).Elem().IsZero()
 }
 
-// single is a field with one string, which is kept as a list.
+// single is a JSON string field that is stored as a list of one element.
 type single struct{ list *[]string }
 
 func (s single) decode(data []byte) error {
@@ -148,10 +148,10 @@ func (s single) decode(data []byte) error {
 	return err
 }
 
-// several is the field for the list of a single that has more than one string.
+// several is the JSON list field that replaces a single when the list has more than one element.
 type several struct{ list *[]string }
 
-// verdictFlag is a boolean field that stands for one verdict.
+// verdictFlag is a boolean JSON field that encodes one verdict.
 type verdictFlag struct {
 	verdict *api.Verdict
 	means   api.Verdict

@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// layout is what a type of FromClient may have beside its type and ref.
+// layout lists the fields that one type of FromClient may have, in addition to its type and ref.
 type layout struct {
 	fields  []field
 	hasBody bool
@@ -15,12 +15,12 @@ type layout struct {
 
 type field struct {
 	name        string
-	in          func(*FromClient) any // returns a pointer to the value, a single, several or verdictFlag
-	option      *api.Option           // has the rules for an empty or zero value; may be nil
+	in          func(*FromClient) any // returns a pointer to the value, or a single, several or verdictFlag
+	option      *api.Option           // supplies the rules for an empty or zero value; may be nil
 	forCommands bool
 }
 
-// Names of the fields that have a body.
+// Names of the fields that carry or announce a body.
 const (
 	fieldSize   = "size"
 	fieldText   = "body"
@@ -35,7 +35,7 @@ var (
 	fieldPaused  = field{name: "paused", forCommands: true, in: func(f *FromClient) any { return &f.Listener.Paused }}
 )
 
-// layouts declares the frames of clients, for reading and writing.
+// layouts defines each type of client frame, for both parsing and encoding.
 var layouts = map[string]layout{
 	api.KindSend:      messageLayout(api.KindSend, api.ParamNode),
 	api.KindRequest:   messageLayout(api.KindRequest, api.ParamNode),
@@ -107,7 +107,8 @@ var layouts = map[string]layout{
 	TypeMapHold:   {fields: mapFields(fieldMapKey), hasBody: true},
 }
 
-// messageLayout returns the layout of a kind of message. receiver is the field that names its node or group, if it has one.
+// messageLayout returns the layout for a kind of message. receiver is the name of the field that holds its node or
+// group, if it has one.
 func messageLayout(kind, receiver string) layout {
 	var fields []field
 	if receiver != "" {
@@ -143,7 +144,7 @@ func ClientTypes() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(layouts)), func(kind string) bool { return kind == TypeReport })
 }
 
-// Fields returns the fields that all clients may give a type of frame in a text message, sorted.
+// Fields returns the sorted names of the fields that any client may use in a text frame of the given type.
 func Fields(kind string) []string {
 	names := []string{"type", "ref"}
 	for _, field := range layouts[kind].fields {

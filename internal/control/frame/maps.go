@@ -19,7 +19,8 @@ const (
 	TypeReady = "ready"
 )
 
-// MapFields are the fields of a [FromClient] about one map. Its value is the Body, and it also has Timeout and Wait.
+// MapFields are the fields of a [FromClient] that addresses one map. Such a frame also uses Timeout and Wait, and
+// Body for the value.
 type MapFields struct {
 	Name    string
 	Key     *string // nil if absent, since a key may be empty
@@ -35,7 +36,7 @@ var (
 	fieldAgain   = field{name: "again", in: func(f *FromClient) any { return &f.Map.Again }}
 )
 
-// mapFields returns the fields that each frame about one map has, and more.
+// mapFields returns the fields that are common to all frames for one map, followed by more.
 func mapFields(more ...field) []field {
 	return append([]field{
 		{name: "map", in: func(f *FromClient) any { return &f.Map.Name }},
@@ -44,7 +45,7 @@ func mapFields(more ...field) []field {
 	}, more...)
 }
 
-// AppendValue appends f with a map's value or a job's result as its body. With a nil value it has none.
+// AppendValue appends f with a map value or job result as its body. If value is nil, the frame has no body.
 func (f *FromAgent) AppendValue(b, value []byte, raw bool) []byte {
 	switch {
 	case value == nil:
@@ -55,7 +56,7 @@ func (f *FromAgent) AppendValue(b, value []byte, raw bool) []byte {
 	return end(appendBody(f.appendOpen(b), value))
 }
 
-// ValuePieces is [FromAgent.AppendValue] in pieces.
+// ValuePieces is like [FromAgent.AppendValue], but encodes the frame incrementally.
 func (f *FromAgent) ValuePieces(value []byte, raw bool) Pieces {
 	return newPieces(f.appendOpen(nil), value, raw, "}\n")
 }

@@ -19,15 +19,15 @@ import (
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
-// noSize is the size of a frame without a raw body.
+// noSize is the body size reported for a frame without a raw body.
 const noSize = -1
 
-// ParseText reads a frame that is a text message of a websocket. With an error, f still has the Type,
-// Ref and Seq that were readable.
+// ParseText parses a frame from a websocket text message. After an error, f still holds whichever of Type, Ref and
+// Seq could be read.
 func ParseText(data []byte, f *FromClient) error {
 	size, err := parse(data, f)
 	if broken, ok := errors.AsType[BrokenError](err); ok {
-		return broken.Fault // the next message is the next frame
+		return broken.Fault // not fatal here, because the websocket delimits the frames
 	}
 	if err == nil && size != noSize {
 		return usage("a text message cannot have a raw body; use body or body_base64, or binary messages")
@@ -35,8 +35,8 @@ func ParseText(data []byte, f *FromClient) error {
 	return err
 }
 
-// parse reads the line of a frame, and returns the size of the raw body that follows it.
-// The size is valid with any error but a BrokenError.
+// parse parses a frame's line, and returns the size of the raw body that follows it. The size is valid even after an
+// error, except for a BrokenError.
 func parse(line []byte, f *FromClient) (size int64, err error) {
 	*f = FromClient{}
 	if !utf8.Valid(line) {
@@ -86,7 +86,7 @@ func splitFields(line []byte) (given map[string]json.RawMessage, err error) {
 	return given, nil
 }
 
-// takeFields reads all fields, also after a wrong one, and returns the first error.
+// takeFields decodes all fields, continuing past invalid ones, and returns the first error.
 func (f *FromClient) takeFields(layout layout, given map[string]json.RawMessage) (err error) {
 	f.setDefaults()
 	namesGroup := isGiven(given, api.ParamTo)
@@ -140,7 +140,7 @@ func (f *FromClient) setDefaults() {
 	}
 }
 
-// takeBody decodes a body that is in the line.
+// takeBody decodes a body that is inline in the JSON.
 func (f *FromClient) takeBody(given map[string]json.RawMessage) error {
 	isRaw, isText, isBase64 := isGiven(given, fieldSize), isGiven(given, fieldText), isGiven(given, fieldBase64)
 	delete(given, fieldSize)
@@ -169,13 +169,13 @@ func (f *FromClient) takeBody(given map[string]json.RawMessage) error {
 
 func tooLarge(size int64) error { return api.TooLarge("the body", fmt.Sprintf("%d bytes", size)) }
 
-// isGiven reports whether a field is there and is not null.
+// isGiven reports whether a field is present and not null.
 func isGiven(given map[string]json.RawMessage, name string) bool {
 	data, ok := given[name]
 	return ok && string(data) != "null"
 }
 
-// take decodes a field, if it is given, and removes it.
+// take decodes a field if it is present, and removes it from given.
 func take(given map[string]json.RawMessage, name string, into any) (err error) {
 	if isGiven(given, name) {
 		err = decode(given[name], into)
@@ -218,7 +218,7 @@ func parseDuration(text string) (d time.Duration, ok bool) {
 	return d, ok && d > 0
 }
 
-// describe names the JSON that fits into.
+// describe returns the kind of JSON value that into accepts, for an error message.
 func describe(into any) string {
 	switch into.(type) {
 	case *bool, verdictFlag:

@@ -8,13 +8,13 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// pieceBytes is how much of a body one piece has at most. Base64 needs a multiple of three.
+// pieceBytes is the maximum number of body bytes in one piece. Base64 needs a multiple of three.
 const pieceBytes = 12 << 10
 
-// Pieces encodes a frame bit by bit, so that many clients can be sent one body without a copy for each.
-// The body must not change meanwhile.
+// Pieces encodes a frame incrementally, so that one body can be sent to many clients without a copy for each. The
+// body must not change until the last piece is taken.
 type Pieces struct {
-	head, body []byte // what is left of them
+	head, body []byte // the parts that remain to be encoded
 	tail       string // empty after the last piece
 	encoding   bodyEncoding
 }
@@ -27,17 +27,18 @@ const (
 	asBase64
 )
 
-// MessagePieces is [AppendMessage] in pieces.
+// MessagePieces is like [AppendMessage], but encodes the frame incrementally.
 func MessagePieces(ref Ref, seq uint64, m *api.Message, raw bool) Pieces {
 	return newPieces(beginMessage(nil, ref, seq, m, raw), m.Body, raw, "}}\n")
 }
 
-// ReplyPieces is [AppendReply] in pieces.
+// ReplyPieces is like [AppendReply], but encodes the frame incrementally.
 func ReplyPieces(ref Ref, member string, reply []byte, raw bool) Pieces {
 	return newPieces(beginHandled(nil, ref, member), reply, raw, "}\n")
 }
 
-// newPieces completes head for body. closing ends a line that contains the body.
+// newPieces returns the Pieces of a frame that starts with head and carries body. closing terminates the line if the
+// body is inline.
 func newPieces(head, body []byte, raw bool, closing string) Pieces {
 	switch {
 	case raw:
@@ -68,7 +69,7 @@ func (p *Pieces) AppendNext(b []byte) []byte {
 			n--
 		}
 		quoted := appendString(b, string(p.body[:n]))
-		b = slices.Delete(quoted[:len(quoted)-1], len(b), len(b)+1) // both quotes
+		b = slices.Delete(quoted[:len(quoted)-1], len(b), len(b)+1) // strip both quotes
 	}
 	p.head, p.body = nil, p.body[n:]
 	if len(p.body) == 0 {

@@ -10,20 +10,22 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// Sizes of a Reader's buffer, in bytes. It grows for a larger frame, and while reads fill it.
+// Sizes of a Reader's buffer, in bytes. The buffer grows to fit a larger frame, and up to bulkBuffer while reads keep
+// filling it.
 const (
 	minBuffer  = 16 << 10
 	bulkBuffer = 256 << 10
 )
 
-// SmallFrame is the size of the buffer that a Reader with a Gate may have at any time, in bytes.
+// SmallFrame is the buffer size, in bytes, that a Reader may always use, regardless of its Gate.
 const SmallFrame = 32 << 10
 
-// Gate is called before each read, with the bytes that a line or raw body has so far, and the most that it needs.
-// It returns how many it may have, which is more than it has. It may wait, and its error ends the reading.
+// A Gate limits a Reader's memory. It is called before each read, with the number of bytes buffered so far for the
+// current line or raw body, and the most that it could need. It returns how many bytes the Reader may buffer, which
+// must exceed has. It may block, and any error stops the Reader.
 type Gate func(has, most int) (allowed int, err error)
 
-// LineNeeds returns the most to tell a Gate for a line that has at least n bytes.
+// LineNeeds returns the "most" argument of a Gate for a line of at least n bytes.
 func LineNeeds(n int) int {
 	if n > SmallFrame {
 		return MaxLine + 1
@@ -31,34 +33,34 @@ func LineNeeds(n int) int {
 	return n
 }
 
-// maxSkippedLine is the length at which a line counts as endless, in bytes.
+// maxSkippedLine is how many bytes of an oversized line a Reader skips before it gives up on the stream.
 const maxSkippedLine = 64 << 20
 
 var errLongLine = fmt.Errorf("a frame's line is longer than %d bytes", MaxLine)
 
-// Reader cuts frames from a stream. It reads its source only when it has no whole frame left,
-// which is the moment for its caller to flush what it has written.
+// Reader reads frames from a byte stream. It reads from its source only when no complete frame is buffered, so the
+// source's Read is a good place for the caller to flush its output.
 type Reader struct {
 	source io.Reader
 	gate   Gate // may be nil
 	buf    []byte
-	unread []byte // a part of buf
-	filled bool   // by the latest read
+	unread []byte // a subslice of buf
+	filled bool   // the latest read filled the buffer
 
 	scanner  scanner
 	lastLine lineCache
 }
 
-// NewReader returns a Reader of source.
 func NewReader(source io.Reader) *Reader { return &Reader{source: source} }
 
-// NewGatedReader is NewReader for a caller that has thousands of Readers, and bounds their memory. gate may be nil.
+// NewGatedReader is like NewReader, but limits the Reader's memory with gate, for a caller that has thousands of
+// Readers. gate may be nil.
 func NewGatedReader(source io.Reader, gate Gate) *Reader { return &Reader{source: source, gate: gate} }
 
 // Buffered returns the number of bytes that were read from the source and belong to later frames.
 func (r *Reader) Buffered() int { return len(r.unread) }
 
-// Trim frees the buffer of a large frame, unless much of it is unread.
+// Trim releases the buffer of a large frame, unless it still holds many unread bytes.
 func (r *Reader) Trim() {
 	if len(r.buf) > SmallFrame && len(r.unread) <= SmallFrame {
 		r.buf = make([]byte, max(len(r.unread), minBuffer))
@@ -69,8 +71,8 @@ func (r *Reader) Trim() {
 
 // ReadClient reads a client's next frame. f.Body is valid until the next call.
 //
-// An *api.Fault reports a wrong frame, of which f has the Type, Ref and Seq that were readable. Reading may
-// go on unless it is a [BrokenError]. Any other error is that of the source.
+// An *api.Fault reports an invalid frame, and f then holds whichever of Type, Ref and Seq could be read. The caller
+// may continue reading unless the error is a [BrokenError]. Any other error comes from the source.
 func (r *Reader) ReadClient(f *FromClient) (err error) {
 	size, invalid := r.readHead(f)
 	if size == noSize {
@@ -89,7 +91,7 @@ func (r *Reader) ReadClient(f *FromClient) (err error) {
 	return invalid
 }
 
-// readHead is parse for the next line. With an error of the source, the size is noSize.
+// readHead reads and parses the next line. If the source fails, size is noSize.
 func (r *Reader) readHead(f *FromClient) (size int64, err error) {
 	line, err := r.line()
 	if err == errLongLine {
@@ -105,7 +107,8 @@ func (r *Reader) readHead(f *FromClient) (size int64, err error) {
 	return parse(line, f)
 }
 
-// skipLongLine is readHead for a line of more than MaxLine bytes, which it does not hold in memory.
+// skipLongLine discards a line of more than MaxLine bytes without buffering it. Its results are like those of
+// readHead.
 func (r *Reader) skipLongLine(f *FromClient) (size int64, err error) {
 	why := api.NewFault(api.CodeTooLarge, "", fmt.Sprintf("%v; a body can be up to %d bytes", errLongLine, api.MaxMessage), nil)
 	var s skimmer
@@ -126,7 +129,7 @@ func (r *Reader) skipLongLine(f *FromClient) (size int64, err error) {
 	return noSize, BrokenError{why}
 }
 
-// line returns the next line that is not empty, without its end.
+// line returns the next non-empty line, without its line ending.
 func (r *Reader) line() ([]byte, error) {
 	for searched := 0; ; {
 		i := bytes.IndexByte(r.unread[searched:], '\n')
@@ -151,7 +154,7 @@ func (r *Reader) line() ([]byte, error) {
 	}
 }
 
-// raw returns a body of that size, and skips its newline.
+// raw returns a raw body of the given size, and skips the newline after it.
 func (r *Reader) raw(size int) ([]byte, error) {
 	if err := r.fill(size+1, size+1); err != nil {
 		return nil, err
@@ -164,7 +167,7 @@ func (r *Reader) raw(size int) ([]byte, error) {
 	return body, nil
 }
 
-// skipRaw is raw that keeps nothing.
+// skipRaw discards a raw body of the given size without buffering it.
 func (r *Reader) skipRaw(size int64) error {
 	for size > int64(len(r.unread)) {
 		size -= int64(len(r.unread))
@@ -177,7 +180,7 @@ func (r *Reader) skipRaw(size int64) error {
 	return err
 }
 
-// fill reads until n bytes are unread, of a frame that needs so many at most.
+// fill reads until at least n unread bytes are buffered. most is the maximum that the current frame could need.
 func (r *Reader) fill(n, most int) error {
 	for len(r.unread) < n {
 		largest := math.MaxInt
@@ -203,7 +206,8 @@ func (r *Reader) fill(n, most int) error {
 	return nil
 }
 
-// grow lets r.unread grow to n bytes, and by a good part of the buffer, which does not grow beyond largest.
+// grow makes space for r.unread to reach n bytes, and for a reasonably large read. The buffer does not grow beyond
+// largest.
 func (r *Reader) grow(n, largest int) {
 	size := max(len(r.buf), minBuffer)
 	if r.filled && size < bulkBuffer {

@@ -12,26 +12,24 @@ const (
 	maxRefNumber = 1 << 53 // JavaScript has no larger integers
 )
 
-// Ref is a client's name for a call or a listener: a number or a string. Refs are comparable,
-// and the zero value is none.
+// Ref is a client's identifier for a call or listener: a number or a string. Refs are comparable, and the zero value
+// means no ref.
 type Ref struct {
 	next uint64 // the number plus one
 	text string
 }
 
-// NumberRef returns the Ref n, which is at most 2^53.
+// NumberRef returns the Ref for n, which must be at most 2^53.
 func NumberRef(n uint64) Ref { return Ref{next: n + 1} }
 
-// TextRef returns the Ref text. An empty text is none.
+// TextRef returns the Ref for text, or the zero Ref if text is empty.
 func TextRef(text string) Ref { return Ref{text: text} }
 
-// Number returns the number of r, if it is one.
+// Number returns r's number, if r is numeric.
 func (r Ref) Number() (n uint64, ok bool) { return r.next - 1, r.next != 0 }
 
-// IsZero reports whether r is none.
 func (r Ref) IsZero() bool { return r.next == 0 && r.text == "" }
 
-// String returns r as JSON.
 func (r Ref) String() string { return string(r.append(nil)) }
 
 func (r Ref) append(b []byte) []byte {
@@ -41,10 +39,9 @@ func (r Ref) append(b []byte) []byte {
 	return appendString(b, r.text)
 }
 
-// MarshalJSON encodes r as a number or a string.
 func (r Ref) MarshalJSON() ([]byte, error) { return r.append(nil), nil }
 
-// UnmarshalJSON decodes a number or a string within the limits. null is none.
+// UnmarshalJSON decodes a number or a string within the limits. null decodes to the zero Ref.
 func (r *Ref) UnmarshalJSON(data []byte) error {
 	if n, err := strconv.ParseUint(string(data), 10, 64); err == nil && n <= maxRefNumber {
 		*r = NumberRef(n)

@@ -10,18 +10,18 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// scanner reads the lines of the most frequent frames, many times faster than parse: messages other than broadcasts, and
-// answers, with a raw body or none. It knows only JSON without blanks and escapes that begins with the type.
-// It gives up on all else, so parse alone decides what is wrong. FuzzScan holds the two together.
+// scanner is the fast path of parse for the most frequent frames: answers, and messages other than broadcasts, with a
+// raw body or none. It handles only JSON that starts with the type and has no white space or escapes. It gives up on
+// anything else, so only parse decides what is invalid. FuzzScan checks that the two agree.
 type scanner struct {
 	rest []byte
 
-	// The latest texts, so that a repeated one is not allocated again.
+	// texts interns the most recent strings, so that a repeated one is not allocated again.
 	texts [8]string
 	next  int
 }
 
-// scan is parse for the lines that it knows.
+// scan is like parse, but reports false for a line that the fast path does not handle.
 func (s *scanner) scan(line []byte, f *FromClient) (size int64, ok bool) {
 	*f = FromClient{}
 	s.rest = line
@@ -58,7 +58,7 @@ func (s *scanner) scanType(f *FromClient) bool {
 	return f.Type != ""
 }
 
-// scanValue reads the value of a field. Those that nearly all frames have need no search in the layout.
+// scanValue reads the value of a field. The most common fields bypass the search in the layout.
 func (s *scanner) scanValue(name []byte, f *FromClient, size *int64) (ok bool) {
 	isAnswer := f.Type == TypeAnswer
 	switch string(name) {
@@ -91,7 +91,7 @@ func (s *scanner) scanValue(name []byte, f *FromClient, size *int64) (ok bool) {
 	return false
 }
 
-// scanInto is decode for the values that it knows.
+// scanInto is like decode, but reports false for a value that the fast path does not handle.
 func (s *scanner) scanInto(into any) (ok bool) {
 	switch v := into.(type) {
 	case *bool:
@@ -100,11 +100,11 @@ func (s *scanner) scanInto(into any) (ok bool) {
 	case *int:
 		n, ok := s.number()
 		*v = int(n)
-		return ok && n > 0 && n <= math.MaxInt32 // a 0 may be an error
-	case *string: // such as a key, which would only displace the texts that repeat
+		return ok && n > 0 && n <= math.MaxInt32 // 0 may be invalid, so leave it to parse
+	case *string: // not interned: values such as keys would only evict the strings that repeat
 		text, ok := s.quoted()
 		*v = string(text)
-		return ok && len(text) > 0 && isPlainText(text) // an empty one may be an error
+		return ok && len(text) > 0 && isPlainText(text) // an empty string may be invalid
 	case *time.Duration:
 		*v, ok = s.duration()
 	case *codec.Headers:
@@ -118,7 +118,7 @@ func (s *scanner) duration() (d time.Duration, ok bool) {
 	return parseDuration(text)
 }
 
-// headers cuts off an object with valid headers.
+// headers consumes a JSON object of valid headers.
 func (s *scanner) headers() (h codec.Headers, ok bool) {
 	object, count := s.rest, 0
 	for before := "{"; count < codec.MaxHeaders && s.skip(before); before = "," {
@@ -131,7 +131,7 @@ func (s *scanner) headers() (h codec.Headers, ok bool) {
 		return h, false
 	}
 
-	// All names and values are parts of one string, in which quotes stand only around them.
+	// Slice all names and values from one string, in which quotes appear only as their delimiters.
 	rest := string(object[:len(object)-len(s.rest)])
 	pairs := make([]string, 2*count, 2*codec.MaxHeaders)
 	for i := range pairs {
@@ -155,7 +155,7 @@ func (s *scanner) skip(prefix string) bool {
 	return true
 }
 
-// quoted cuts off a string, and returns its bytes as they are written.
+// quoted consumes a string, and returns its bytes without unescaping them.
 func (s *scanner) quoted() (text []byte, ok bool) {
 	if !s.skip(`"`) {
 		return nil, false
@@ -168,7 +168,7 @@ func (s *scanner) quoted() (text []byte, ok bool) {
 	return text, true
 }
 
-// text cuts off a short string of plain characters.
+// text consumes a short string of plain characters, and interns it.
 func (s *scanner) text() (text string, ok bool) {
 	const maxLength = 256
 	b, ok := s.quoted()
@@ -188,7 +188,7 @@ func (s *scanner) text() (text string, ok bool) {
 	return text, true
 }
 
-// number cuts off an integer below 2^53.
+// number consumes an integer below 2^53.
 func (s *scanner) number() (n uint64, ok bool) {
 	const maxDigits = 15
 	digits := 0

@@ -6,8 +6,9 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// scanAgent is parseAgent for messages and the results of successful calls, exactly as this package writes them with raw
-// bodies. It reports false for any other line. FuzzScanAgent checks that the two functions agree.
+// scanAgent is the fast path of parseAgent. It handles messages and the results of successful calls, exactly as this
+// package writes them with raw bodies, and reports false for any other line. FuzzScanAgent checks that the two
+// functions agree.
 func (s *scanner) scanAgent(line []byte, f *FromAgent) (size int64, ok bool) {
 	*f = FromAgent{}
 	s.rest = line

@@ -8,14 +8,14 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// maxMember bounds the text of a member that a skimmer keeps, in bytes. It holds the longest ref in escapes.
+// maxMember is how many bytes of an object member a skimmer keeps. It fits the longest ref, fully escaped.
 const maxMember = 1 << 10
 
-// skimmedFields are what a fault for a frame needs, and what tells where the next frame begins.
+// skimmedFields are the fields that are needed to report a fault for a frame, and to find the start of the next one.
 var skimmedFields = []string{"type", "ref", "seq", "acked", "error", fieldSize}
 
-// skimmer finds the skimmedFields of a line that is beyond a limit of the parser. It takes the line in pieces and
-// keeps nothing else of it. It follows brackets and strings, and checks no other syntax.
+// skimmer extracts the skimmedFields from a line that exceeds a limit of the parser. It reads the line incrementally
+// and keeps nothing else. It tracks brackets and strings, but checks no other syntax.
 type skimmer struct {
 	given map[string]json.RawMessage
 
@@ -23,16 +23,16 @@ type skimmer struct {
 	depth    int
 	inString bool
 	escaped  bool
-	member   []byte // the beginning of the present one
+	member   []byte // the start of the current object member
 }
 
 type skimState int
 
 const (
-	skimBefore skimState = iota // the object
+	skimBefore skimState = iota // before the opening brace
 	skimInside
 	skimAfter
-	skimLost // the line is no object, or one of its skimmedFields cannot be read
+	skimLost // the line is not an object, or one of the skimmedFields cannot be read
 )
 
 func (s *skimmer) write(piece []byte) {
@@ -82,7 +82,7 @@ func (s *skimmer) endMember() {
 	name := bytes.Trim(key, `"`)
 	i := slices.IndexFunc(skimmedFields, func(field string) bool { return field == string(name) })
 	switch {
-	case bytes.Contains(key, []byte(`\u00`)): // it may spell "size"
+	case bytes.Contains(key, []byte(`\u00`)): // an escaped key might spell "size"
 		s.state = skimLost
 	case i >= 0:
 		s.given[skimmedFields[i]] = append(s.given[skimmedFields[i]][:0], value...)
@@ -90,7 +90,8 @@ func (s *skimmer) endMember() {
 	s.member = s.member[:0]
 }
 
-// reject is parse for the line that s was given. It sets the fields of f that were readable, and returns why.
+// reject takes the place of parse for the skimmed line. It sets the fields of f that could be read, and returns why
+// as the error.
 func (s *skimmer) reject(f *FromClient, why *api.Fault) (size int64, err error) {
 	*f = FromClient{}
 	if s.state != skimAfter {
@@ -100,12 +101,12 @@ func (s *skimmer) reject(f *FromClient, why *api.Fault) (size int64, err error) 
 	if err != nil {
 		return noSize, err
 	}
-	// A field that cannot be read stays zero: the limit is the fault to report.
+	// Leave unreadable fields zero, because the exceeded limit is the fault to report.
 	_ = take(s.given, "ref", &f.Ref)
 	_ = take(s.given, "type", &f.Type)
 	_ = take(s.given, "seq", &f.Seq)
 	_ = take(s.given, "acked", &f.Acked)
-	if f.Type == TypeAnswer && take(s.given, "error", &f.Answer.Err) != nil { // it must not pass for a success
+	if f.Type == TypeAnswer && take(s.given, "error", &f.Answer.Err) != nil { // an unreadable error must not look like a success
 		f.Answer.Err = "its error is too long"
 	}
 	return size, why

@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// Guard returns l, a listener of s, as one that accepts only this process's user, root and the members of the socket's
-// group, and logs all others. The socket's mode has the same effect, but can be changed.
+// Guard wraps l, a listener of s, so that it accepts only this process's user, root and the members of the socket's
+// group. It logs all other callers. The socket's mode has the same effect, but the mode can be changed.
 func (s *Socket) Guard(l net.Listener, log *slog.Logger) net.Listener {
 	return guardedListener{l, s.home.group, log}
 }

@@ -6,7 +6,7 @@ import "golang.org/x/sys/unix"
 
 const knowsCallers = true
 
-// callerID is the user at the other end of a unix socket.
+// callerID returns the user ID of the peer of a Unix socket.
 func callerID(fd uintptr) (int, error) {
 	cred, err := unix.GetsockoptXucred(int(fd), unix.SOL_LOCAL, unix.LOCAL_PEERCRED)
 	if err != nil {

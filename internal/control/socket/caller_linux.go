@@ -4,7 +4,7 @@ import "syscall"
 
 const knowsCallers = true
 
-// callerID is the user at the other end of a unix socket.
+// callerID returns the user ID of the peer of a Unix socket.
 func callerID(fd uintptr) (int, error) {
 	cred, err := syscall.GetsockoptUcred(int(fd), syscall.SOL_SOCKET, syscall.SO_PEERCRED)
 	if err != nil {

@@ -6,6 +6,6 @@ import "os"
 
 const knowsCallers = false
 
-// callerID trusts the modes of the socket and its directory: this system does not tell
-// who is at the other end.
+// callerID returns this process's user, because this system cannot identify the peer. Access control then relies on
+// the modes of the socket and its directory.
 func callerID(uintptr) (int, error) { return os.Geteuid(), nil }

@@ -32,7 +32,7 @@ const probeTime = time.Second
 // Live reports whether a process listens on the socket at path.
 func Live(path string) bool {
 	err := probe(path)
-	// A full backlog belongs to a process that lives, but may be suspended.
+	// A full backlog means that the process is alive, but may be suspended.
 	return err == nil || errors.Is(err, syscall.EAGAIN) || isTimeout(err)
 }
 

@@ -14,13 +14,13 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// EnvSocketDir is the variable that names the only directory for control sockets.
-// Agents create theirs in it, and commands search no other.
+// EnvSocketDir is the environment variable that sets the only directory for control sockets. Agents create their
+// sockets there, and commands search nowhere else.
 const EnvSocketDir = "PARLEY_SOCKET_DIR"
 
 const suffix = ".sock"
 
-// systemRoot precedes the well-known directories. Tests replace it.
+// systemRoot is the prefix of the well-known directories. Tests replace it.
 var systemRoot = "/"
 
 // Dir returns the directory in which an agent creates its socket by default: $PARLEY_SOCKET_DIR,
@@ -42,11 +42,12 @@ func Dir() string {
 
 func tempDir() string { return filepath.Join(os.TempDir(), "parley-"+userID()) }
 
-// fallbackDir has room for the socket of every name. Commands search it, see userDirs.
+// fallbackDir returns a directory whose path is short enough for the socket of any node name. Commands search it; see
+// userDirs.
 func fallbackDir() string { return filepath.Join(systemRoot, "tmp", "parley-"+userID()) }
 
-// DefaultPath returns where the agent name creates its socket: in Dir, or in /tmp/parley-UID if the
-// path would be too long and the user has not chosen Dir.
+// DefaultPath returns where the named agent creates its socket: in Dir, or in /tmp/parley-UID if that path would be
+// too long and the user has not chosen Dir.
 func DefaultPath(name string) string { return fitting(PathIn(Dir(), name)) }
 
 // fitting returns path, or its counterpart in fallbackDir if it is too long for a socket.
@@ -61,7 +62,7 @@ func loginDir(uid string) string { return filepath.Join(systemRoot, "run/user", 
 
 func serviceDir() string { return filepath.Join(systemRoot, "run/parley") }
 
-// PathIn returns the path of the socket of the agent name in dir.
+// PathIn returns the path of the named agent's socket in dir.
 func PathIn(dir, name string) string { return filepath.Join(dir, name+suffix) }
 
 // sparePath returns where the socket at path moves when the user's last logout removes its
@@ -74,8 +75,8 @@ func sparePath(path string) string {
 	return fitting(filepath.Join(tempDir(), filepath.Base(path)))
 }
 
-// userDirs returns the existing directories that Dir yields for uid, which may be "*": in a
-// login, under cron or a service manager, and on macOS.
+// userDirs returns the existing directories that Dir may return for the user uid, or for any user if uid is "*". They
+// differ between a login session, cron or a service manager, and macOS.
 func userDirs(uid string) (dirs []string) {
 	for _, pattern := range []string{
 		loginDir(uid), filepath.Join(systemRoot, "tmp", "parley-"+uid), filepath.Join(systemRoot, "var/folders/*/*/T", "parley-"+uid),
@@ -86,8 +87,8 @@ func userDirs(uid string) (dirs []string) {
 	return dirs
 }
 
-// trustedUsers returns the users whose agents a command selects by itself: this one and the
-// caller of sudo. Any other user could pose as an agent to read root's messages.
+// trustedUsers returns the users whose agents a command selects automatically: the current user and the one who ran
+// sudo. Any other user could pose as an agent to read root's messages.
 func trustedUsers() []string {
 	if uid := os.Getenv("SUDO_UID"); os.Geteuid() == 0 && uid != "" && strings.Trim(uid, "0123456789") == "" {
 		return []string{userID(), uid}
@@ -134,13 +135,13 @@ func checkDir(dir string, owners ...string) error {
 // Agent is the name and the socket of a running agent.
 type Agent struct{ Name, Path string }
 
-// Agents lists the running agents that Choose can select, those in Dir first. A name is listed
-// once. If Dir is unsafe or unreadable that is an error; other such directories are skipped.
+// Agents lists the running agents that Choose can select, starting with those in Dir. Each name is listed once. It
+// fails if Dir is unsafe or unreadable, but skips other such directories.
 func Agents() (found []Agent, err error) {
 	for i, dir := range searchDirs() {
 		owners := trustedUsers()
 		if dir == serviceDir() {
-			owners = nil // only root can create it and give it to a service
+			owners = nil // only root can create this directory and assign it to a service
 		}
 		var entries []fs.DirEntry
 		err = checkDir(dir, owners...)
@@ -200,13 +201,14 @@ func Choose(path, agent string) (string, error) {
 	return "", api.Explain(api.CodeAmbiguous, "", fmt.Sprintf("%d agents are running here: %s", len(found), list), next, nil)
 }
 
-// isUnreadable reports whether dir exists and this user may not read it. Tests replace it, since root may read any.
+// isUnreadable reports whether dir exists and this user may not read it. Tests replace it, because root can read any
+// directory.
 var isUnreadable = func(dir string) bool {
 	_, err := os.ReadDir(dir)
 	return errors.Is(err, fs.ErrPermission)
 }
 
-// deniedSocket returns a socket of the service that this user may not connect to, or "".
+// deniedSocket returns the path of a system service's socket that this user may not connect to, or "".
 func deniedSocket(searched []string) string {
 	if !slices.Contains(searched, serviceDir()) {
 		return ""
@@ -220,7 +222,7 @@ func deniedSocket(searched []string) string {
 	return ""
 }
 
-// notFound reports a failed search. It names a socket of another user, if this one can see any.
+// notFound returns the fault for a failed search. It mentions another user's socket if it can see one.
 func notFound(what string, next api.Advice) *api.Fault {
 	searched := searchDirs()
 	if slices.Contains(searched, serviceDir()) && isUnreadable(serviceDir()) {

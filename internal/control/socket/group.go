@@ -13,15 +13,16 @@ import (
 
 // Group is a Unix group whose members may connect to a socket.
 //
-// The kernel decides who is a member, by the socket's mode. So all groups of a process count, also those
-// that systemd or a container runtime has added and no file lists.
+// The kernel checks membership through the socket's mode. All of a process's groups therefore count, including those
+// that systemd or a container runtime added without listing them in any file.
 type Group struct {
 	name string
 	id   int
 }
 
-// Modes of a socket with a Group, and of a directory that the agent manages for it. The directory keeps its own group,
-// since systemd resets that before each command of a unit. It shows a user who is refused which group to join.
+// Modes of a socket with a Group, and of a directory that the agent manages for it. The directory's group is left
+// unchanged, because systemd resets it before each command of a unit. The directory is world-readable so that a
+// rejected user can see which group to join.
 const (
 	groupSocketMode = 0o660
 	groupDirMode    = 0o755
@@ -43,7 +44,7 @@ func LookupGroup(name string) (*Group, error) {
 	return &Group{name: name, id: int(id)}, nil
 }
 
-// hasAccess reports whether the socket at path is open to g, and to no other users.
+// hasAccess reports whether the socket at path is accessible to g, and to no other users.
 func (g *Group) hasAccess(path string) bool {
 	info, err := os.Lstat(path)
 	return err == nil && groupOf(info) == g.id && info.Mode().Perm() == groupSocketMode
@@ -65,7 +66,7 @@ func (g *Group) Admit(path string) error {
 	return os.Chmod(path, info.Mode().Perm()|groupSocketMode)
 }
 
-// grant opens the socket at path to g.
+// grant makes the socket at path accessible to g.
 func (g *Group) grant(path string) error {
 	err := os.Lchown(path, -1, g.id)
 	if errors.Is(err, fs.ErrPermission) {
@@ -81,8 +82,8 @@ func (g *Group) grant(path string) error {
 	return nil
 }
 
-// ClosedDir returns a directory whose mode keeps the socket's group from reaching it, or "". That need not be
-// a mistake: a container may have the socket's directory as a mount.
+// ClosedDir returns a parent directory whose mode prevents the socket's group from reaching the socket, or "". That
+// is not necessarily a mistake, because a container may mount the socket's directory directly.
 func (s *Socket) ClosedDir() string {
 	g := s.home.group
 	if g == nil {
@@ -104,7 +105,7 @@ func (s *Socket) ClosedDir() string {
 	return ""
 }
 
-// AdviseDenied tells this user how to get the permission to connect to the socket at path.
+// AdviseDenied returns advice on how this user can get permission to connect to the socket at path.
 func AdviseDenied(path string) string {
 	info, err := os.Stat(path)
 	if err != nil {

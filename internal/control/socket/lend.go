@@ -8,8 +8,8 @@ import (
 	"syscall"
 )
 
-// Lend sends one byte with a copy of conn to the process that calls [Borrow]. The caller keeps conn open until
-// that process has answered. After an error nothing was sent.
+// Lend sends one byte with a duplicate of conn's descriptor to the process that calls [Borrow]. The caller must keep
+// conn open until that process has answered. After an error, nothing was sent.
 func Lend(control *net.UnixConn, conn net.Conn) error {
 	system, ok := conn.(syscall.Conn)
 	if !ok {

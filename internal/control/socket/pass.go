@@ -10,8 +10,9 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// A connection is passed to another process as its descriptor, attached to eight bytes: underlay.Spliced.OnwardRoundTrip in
-// nanoseconds, or notSpliced. The agent is then out of its way, and may even restart.
+// A connection is passed to another process as its descriptor, attached to eight bytes:
+// underlay.Spliced.OnwardRoundTrip in nanoseconds, or notSpliced. The connection then no longer depends on the agent,
+// which may even restart.
 //
 // The receiver answers each descriptor with one byte, its receipt. The sender keeps its own copy open until then,
 // because macOS can break a socket whose only descriptor is in transit.
@@ -20,7 +21,7 @@ const (
 	notSpliced = -1
 )
 
-// HeaderReceipts is in the request of a process that sends receipts. Older releases send none, and ignore them.
+// HeaderReceipts marks a request from a process that sends receipts. Older releases neither send nor read receipts.
 const HeaderReceipts = "Parley-Receipts"
 
 // ErrNoDescriptor means that bytes arrived without their descriptor, as through a socket that ssh forwards.
@@ -43,7 +44,7 @@ func Pass(control, conn net.Conn) error {
 	return writeSocket(unix, binary.BigEndian.AppendUint64(nil, uint64(onward)), tcp)
 }
 
-// AwaitReceipt returns nil when the other process has taken one more of the connections that were passed over control.
+// AwaitReceipt waits until the other process confirms the next connection that was passed over control.
 func AwaitReceipt(control net.Conn) error {
 	_, err := io.ReadFull(control, make([]byte, 1))
 	return err
@@ -56,14 +57,14 @@ func Take(control *net.UnixConn) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	_, _ = control.Write([]byte{0}) // the receipt; conn outlives a sender that has gone
+	_, _ = control.Write([]byte{0}) // the receipt; conn works even if the sender has exited
 	if onward := time.Duration(binary.BigEndian.Uint64(message[:])); onward != notSpliced {
 		return &underlay.Spliced{Conn: conn, OnwardRoundTrip: onward}, nil
 	}
 	return conn, nil
 }
 
-// unwrap returns the system's socket under conn, or nil.
+// unwrap returns the TCP socket underlying conn, or nil.
 func unwrap(conn net.Conn) (tcp *net.TCPConn, onward time.Duration) {
 	onward = notSpliced
 	if s, ok := conn.(*underlay.Spliced); ok {

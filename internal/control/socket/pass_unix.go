@@ -10,7 +10,7 @@ import (
 	"syscall"
 )
 
-// PassesDescriptors says whether this system can give a connection to another process.
+// PassesDescriptors reports whether this system can pass a connection to another process.
 const PassesDescriptors = true
 
 func writeSocket(control *net.UnixConn, message []byte, conn syscall.Conn) error {

@@ -6,7 +6,7 @@ import (
 	"syscall"
 )
 
-// PassesDescriptors says whether this system can give a connection to another process.
+// PassesDescriptors reports whether this system can pass a connection to another process.
 const PassesDescriptors = false
 
 func writeSocket(*net.UnixConn, []byte, syscall.Conn) error { return errors.ErrUnsupported }

@@ -17,21 +17,21 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// Socket is an agent's control socket, with its lock and the gateway's token file beside it.
+// Socket is an agent's control socket, together with its lock file and the gateway's token file.
 type Socket struct {
 	Path string // where Listen created it; see Current
 
 	mu    sync.Mutex
 	home  binding
-	spare binding // bound once home cannot be restored; see sparePath
-	token string  // empty: no token file
+	spare binding // bound if home cannot be restored; see sparePath
+	token string  // empty if there is no token file
 }
 
-// binding is a socket at one path. The lock gives the right to create and remove its files.
+// binding is a socket at one path. Only the holder of the lock may create and remove its files.
 type binding struct {
 	path     string
 	private  bool           // the directory must belong to this user alone
-	group    *Group         // nil: only this user may connect
+	group    *Group         // if nil, only this user may connect
 	lock     *filelock.Lock // nil while unbound
 	listener net.Listener
 }
@@ -46,12 +46,12 @@ func (e *LiveError) Error() string {
 // Listen creates the socket at path with mode 0600, and a missing directory with mode 0700.
 // It replaces a stale socket and returns a *LiveError for one in use.
 //
-// Of concurrent callers one wins: the one that locks the file beside the socket.
-// The kernel releases that lock when the process ends.
+// If several processes call Listen concurrently, the one that locks the socket's lock file wins. The kernel releases
+// that lock when the process exits.
 func Listen(path string) (*Socket, error) { return ListenFor(path, nil) }
 
-// ListenFor is Listen for a socket that the members of group may use too, unless that is nil.
-// The files beside the socket stay closed to them.
+// ListenFor is like Listen, but also lets the members of group, if it is not nil, use the socket. They cannot read
+// the lock and token files.
 func ListenFor(path string, group *Group) (*Socket, error) {
 	path, err := absolutePath(path)
 	if err != nil {
@@ -83,8 +83,7 @@ func (s *Socket) Current() string {
 	return s.Path
 }
 
-// KeepToken writes the token file, which then lives as long as the socket. On a full disk
-// Restore writes it later.
+// KeepToken writes the token file, which is removed with the socket. If the disk is full, Restore writes it later.
 func (s *Socket) KeepToken(token string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,8 +104,8 @@ func tokenPath(socket string) string { return strings.TrimSuffix(socket, suffix)
 
 func lockPath(socket string) string { return socket + ".lock" }
 
-// Restore creates missing files again and returns the listener if it is a new one.
-// A spare stays bound after home is back, because clients may have its path.
+// Restore recreates any missing files, and returns the listener if it had to create a new one. A spare socket stays
+// bound after the original path is restored, because clients may be using its path.
 func (s *Socket) Restore() (net.Listener, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -117,8 +116,8 @@ func (s *Socket) Restore() (net.Listener, error) {
 	return l, err
 }
 
-// Close stops listening and removes the files, unless another agent has the path by now.
-// It may be called again.
+// Close stops listening and removes the files, unless another agent has taken over the path. It is safe to call more
+// than once.
 func (s *Socket) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -127,7 +126,7 @@ func (s *Socket) Close() error {
 
 func (b *binding) restore(token string) (l net.Listener, err error) {
 	if b.lock == nil || !b.lock.Held() || missing(b.path) {
-		_ = b.unbind(token) // bind reports what is still in the way
+		_ = b.unbind(token) // bind reports any remaining problem
 		if err := b.bind(); err != nil {
 			return nil, err
 		}
@@ -140,7 +139,7 @@ func (b *binding) restore(token string) (l net.Listener, err error) {
 	return l, err
 }
 
-// openToGroup gives the socket to its group, at first and after its mode or group was changed.
+// openToGroup grants the group access to the socket, initially and again if its mode or group has been changed.
 func (b *binding) openToGroup() error {
 	if b.group == nil || b.group.hasAccess(b.path) {
 		return nil
@@ -155,10 +154,11 @@ func dirMode(group *Group) fs.FileMode {
 	return 0o700
 }
 
-// prepareDir creates and checks the socket's directory. One that the user has chosen and made keeps its mode.
+// prepareDir creates and checks the socket's directory. A directory that the user has chosen and created keeps its
+// mode.
 func (b *binding) prepareDir() error {
 	dir := filepath.Dir(b.path)
-	// The parent is not created: a login's runtime directory is the system's to make.
+	// Do not create the parent: only the system should create a login's runtime directory.
 	err := os.Mkdir(dir, 0o700)
 	if err != nil && missing(dir) {
 		return fmt.Errorf("control directory: %w", err)
@@ -200,7 +200,8 @@ func (b *binding) bind() error {
 	return nil
 }
 
-// unbind releases the lock last, so that it never removes a file of the next agent.
+// unbind removes the files and closes the listener. It releases the lock last, so that it never removes a file of the
+// next agent.
 func (b *binding) unbind(token string) (err error) {
 	if b.lock == nil {
 		return nil
@@ -257,7 +258,7 @@ func removeFile(path string) error {
 	return nil
 }
 
-// isSocket allows for Windows, which reports a socket as an irregular file.
+// isSocket reports whether info describes a socket. Windows reports sockets as irregular files.
 func isSocket(info fs.FileInfo) bool {
 	return info.Mode()&fs.ModeSocket != 0 || runtime.GOOS == "windows" && info.Mode()&fs.ModeIrregular != 0
 }

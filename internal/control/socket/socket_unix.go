@@ -13,7 +13,7 @@ import (
 
 func userID() string { return strconv.Itoa(os.Getuid()) }
 
-// checkOwner is the part of checkDir that depends on the system.
+// checkOwner is the platform-specific part of checkDir.
 func checkOwner(info fs.FileInfo, owners []string) error {
 	st, ok := info.Sys().(*syscall.Stat_t)
 	if ok && len(owners) > 0 && !slices.Contains(owners, fmt.Sprint(st.Uid)) {
@@ -25,8 +25,7 @@ func checkOwner(info fs.FileInfo, owners []string) error {
 	return nil
 }
 
-// restrict gives the socket its mode before it has a name. Not every kernel can;
-// Listen changes the mode once more.
+// restrict sets the socket's mode before it is bound. Not every kernel supports that, so Listen sets the mode again.
 func restrict(fd uintptr) { _ = syscall.Fchmod(int(fd), 0o600) }
 
 func groupOf(info fs.FileInfo) int { return int(info.Sys().(*syscall.Stat_t).Gid) }

@@ -19,7 +19,7 @@ func userID() string {
 	}, u.Uid)
 }
 
-// The directory for temporary files is the user's own on Windows.
+// checkOwner has nothing to check on Windows, where the temporary directory is private to the user.
 func checkOwner(fs.FileInfo, []string) error { return nil }
 
 func restrict(uintptr) {}

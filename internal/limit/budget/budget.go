@@ -1,12 +1,12 @@
 // Package budget shares one amount of memory among the queues and windows of a node.
 //
-// Each of them has an [Account]. An account may hold no more than what is still free in the budget, so a
-// single one gets at most half, and n that all want more get 1/(n+1) each (the dynamic thresholds of Choudhury
-// and Hahne, 1998). A peer that reads nothing therefore never takes the memory of the others.
+// Each queue or window has an [Account]. An account may hold no more than what is still free in the budget. A single
+// account thus gets at most half, and n greedy accounts get 1/(n+1) each (the dynamic thresholds of Choudhury and
+// Hahne, 1998). A peer that reads nothing can therefore never take all the memory.
 //
-// An empty account is never refused, so every owner makes progress. A refused owner holds something and can
-// wait for that to leave: nobody has to wake it on behalf of another. The budget is exceeded by at most one
-// item for each account.
+// An empty account is never refused, so every owner makes progress. An owner that is refused already holds some
+// bytes, and can wait for its own items to drain instead of depending on a wake-up from another owner. The budget is
+// exceeded by at most one item per account.
 package budget
 
 import "sync/atomic"
@@ -14,18 +14,17 @@ import "sync/atomic"
 // step is how much an account reserves ahead, so that small items rarely touch the shared counter.
 const step = 32 << 10
 
-// Budget is the memory of a node. All methods may be called concurrently. A nil Budget has no limit.
+// Budget is a node's memory allowance. Its methods are safe for concurrent use. A nil Budget has no limit.
 type Budget struct {
 	limit int64
 	used  atomic.Int64
-	whole *Budget // nil unless this is a part
+	whole *Budget // the parent; nil unless this Budget was created by Part
 }
 
-// New returns a Budget of limit bytes.
 func New(limit int) *Budget { return &Budget{limit: int64(limit)} }
 
-// Part returns a Budget of limit bytes within b. Its accounts count in both, and share what is free in both.
-// So owners of one kind leave the rest of b to the others, however many they are.
+// Part returns a sub-budget of limit bytes. Its accounts are charged to both budgets, and are limited by what is free
+// in each. Owners of one kind therefore leave the rest of b to the others, however many they are.
 func (b *Budget) Part(limit int) *Budget { return &Budget{limit: int64(limit), whole: b} }
 
 func (b *Budget) free() int64 {
@@ -36,25 +35,24 @@ func (b *Budget) free() int64 {
 	return free
 }
 
-// Limit returns the size of the budget.
 func (b *Budget) Limit() int { return int(b.limit) }
 
 // Used returns the bytes that all accounts have reserved.
 func (b *Budget) Used() int { return int(b.used.Load()) }
 
-// Account returns an empty account that holds at most limit bytes; 0: only the budget limits it.
-// An account needs no closing once it has given back all that it took.
+// Account returns an empty account that holds at most limit bytes, or is limited only by the budget if limit is 0. An
+// account need not be closed once it has released everything.
 func (b *Budget) Account(limit int) Account { return Account{budget: b, limit: limit} }
 
-// Account is the memory of one queue or window. Its owner's lock guards it.
+// Account tracks the memory of one queue or window. Its owner's lock must guard it.
 type Account struct {
 	budget   *Budget
 	limit    int
 	held     int
-	reserved int // in the budget; at least held
+	reserved int // bytes charged to the budget; at least held
 }
 
-// Held returns the bytes that were taken and not given back.
+// Held returns the number of bytes that were taken and not released.
 func (a *Account) Held() int { return a.held }
 
 // Fits reports whether Take would succeed now.
@@ -81,7 +79,7 @@ func (a *Account) Take(bytes int) bool {
 	return true
 }
 
-// Force adds bytes that the owner cannot refuse.
+// Force adds bytes to the account even if they do not fit.
 func (a *Account) Force(bytes int) {
 	a.held += bytes
 	if a.held > a.reserved {

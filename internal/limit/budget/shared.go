@@ -2,14 +2,14 @@ package budget
 
 import "sync"
 
-// Shared is an account with a lock of its own, for memory that several goroutines take and give back.
-// That lock comes after all others.
+// Shared is an Account with its own lock, for memory that several goroutines take and release. That lock is last in
+// the lock order.
 type Shared struct {
 	mu      sync.Mutex
 	account Account
 }
 
-// Shared returns an empty account as [Budget.Account] does.
+// Shared is like [Budget.Account], but returns an account that is safe for concurrent use.
 func (b *Budget) Shared(limit int) *Shared { return &Shared{account: b.Account(limit)} }
 
 // Take adds bytes to the account, if they fit.
@@ -19,7 +19,7 @@ func (s *Shared) Take(bytes int) bool {
 	return s.account.Take(bytes)
 }
 
-// Force adds bytes that the owner cannot refuse.
+// Force adds bytes to the account even if they do not fit.
 func (s *Shared) Force(bytes int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

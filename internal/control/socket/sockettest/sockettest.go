@@ -6,7 +6,6 @@ import (
 	"testing"
 )
 
-// ShortDir is a directory whose path leaves room for a socket's.
 func ShortDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("", "pc")
 	if err != nil {
