@@ -16,11 +16,11 @@ func (q *Queue) watch() {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
 	for q.waiting.Len() > 0 && !q.s.closed() {
-		alarm, news := q.alarm.C, q.changed
+		alarm, changed := q.alarm.C, q.changed
 		q.s.mu.Unlock()
 		select {
 		case <-alarm:
-		case <-news:
+		case <-changed:
 		case <-q.s.cfg.Done:
 		}
 		q.s.mu.Lock()

@@ -242,23 +242,23 @@ type lateKey struct {
 type windowKey struct {
 	from     string
 	instance uint64
-	of       numbers
+	space    numberSpace
 }
 
-// numbers are the spaces that a sender's sequence numbers are in.
-type numbers uint8
+// numberSpace are the spaces that a sender's sequence numbers are in.
+type numberSpace uint8
 
 const (
-	ofCalls  numbers = iota
-	ofPushes         // with PushSeq
+	spaceCalls  numberSpace = iota
+	spacePushes             // with PushSeq
 )
 
-// callSpace returns the space of a call's number: ofCalls, or a lane of BulkSeq as 8 to 15.
-func callSpace(seq uint64) numbers {
+// callSpace returns the space of a call's number: spaceCalls, or a lane of BulkSeq as 8 to 15.
+func callSpace(seq uint64) numberSpace {
 	if seq>>63 == 0 {
-		return ofCalls
+		return spaceCalls
 	}
-	return numbers(seq >> 60)
+	return numberSpace(seq >> 60)
 }
 
 // keyOf returns the window of a call.
@@ -274,7 +274,7 @@ func (s *Seen) Start(now time.Time) { s.opened = now }
 
 // First reports whether the push id of a sender was not seen recently, and remembers it.
 func (s *Seen) First(from string, id codec.ID) bool {
-	first, late := s.of(windowKey{from, id.Instance(), numbers(id.Seq() >> 63)}).first(id.Seq())
+	first, late := s.of(windowKey{from, id.Instance(), numberSpace(id.Seq() >> 63)}).first(id.Seq())
 	if !late {
 		return first
 	}
@@ -292,7 +292,7 @@ func (s *Seen) maxSenders() int { return cmp.Or(s.limit, seenSenders) }
 
 // of returns the window of key.
 func (s *Seen) of(key windowKey) *window {
-	shard := &s.shards[(key.instance^uint64(key.of))%uint64(len(s.shards))]
+	shard := &s.shards[(key.instance^uint64(key.space))%uint64(len(s.shards))]
 	if w := shard.latest.Load(); w != nil && w.key == key {
 		return w
 	}

@@ -18,23 +18,23 @@ type share struct {
 // A sender below 1/64 of limit counts as using that much. Otherwise many senders that came once,
 // long ago, would evict the latest entries of the few busy ones.
 func excess[V any](all iter.Seq[V], limit int, of func(V) share) (oldest []V) {
-	type one struct {
+	type entry struct {
 		share
 		v   V
 		sum int // of its sender's, from the latest to this one
 	}
-	var ones []*one // that are quick to sort
+	var entries []*entry // that are quick to sort
 	for v := range all {
-		ones = append(ones, &one{share: of(v), v: v})
+		entries = append(entries, &entry{share: of(v), v: v})
 	}
-	slices.SortFunc(ones, func(a, b *one) int { return b.used.Compare(a.used) })
+	slices.SortFunc(entries, func(a, b *entry) int { return b.used.Compare(a.used) })
 	sums := make(map[string]int)
-	for _, o := range ones {
+	for _, o := range entries {
 		sums[o.from] += o.size
 		o.sum = max(sums[o.from], limit/64)
 	}
-	slices.SortStableFunc(ones, func(a, b *one) int { return cmp.Compare(a.sum, b.sum) })
-	for _, o := range ones {
+	slices.SortStableFunc(entries, func(a, b *entry) int { return cmp.Compare(a.sum, b.sum) })
+	for _, o := range entries {
 		limit -= o.size
 		if limit < 0 {
 			oldest = append(oldest, o.v)

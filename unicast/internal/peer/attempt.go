@@ -33,10 +33,10 @@ type attempt struct {
 	timer   *time.Timer
 	changed chan struct{} // buffered: the dialer has reported a failure
 
-	mu                   sync.Mutex
-	stage                stage
-	path                 path
-	directErr, thirdsErr error
+	mu                         sync.Mutex
+	stage                      stage
+	path                       path
+	directErr, intermediaryErr error
 }
 
 // run makes the attempt, and passes on what becomes of it.
@@ -53,12 +53,12 @@ func (a *attempt) run() {
 			postponed.Do(func() { a.link.postpone(begun, a.suggestsOverload(err)) })
 		}
 	}
-	giveWay := sync.OnceFunc(func() {
+	allowNext := sync.OnceFunc(func() {
 		a.link.pool.Counters.DialFailures.Add(1)
 		a.next <- struct{}{}
 	})
 
-	isOverdue, isJudged := false, false
+	isOverdue, isReported := false, false
 	for {
 		select {
 		case d := <-done:
@@ -67,26 +67,26 @@ func (a *attempt) run() {
 				return
 			}
 			postpone(d.err)
-			giveWay()
+			allowNext()
 			// A cancelled attempt says nothing about the peer.
-			if ctx.Err() == nil && !isJudged {
-				a.judgeFailure(d.err)
+			if ctx.Err() == nil && !isReported {
+				a.reportFailure(d.err)
 			}
 			return
 		case <-a.changed:
 			// The direct way or the third nodes have failed, and the dialer goes on with the other.
-			if !isJudged {
-				isJudged = a.judgeDial(isOverdue)
+			if !isReported {
+				isReported = a.reportDial(isOverdue)
 			}
 			if isOverdue && a.isFutile() {
 				cancel()
 			}
 		case <-a.timer.C:
 			postpone(nil)
-			if !isJudged {
-				isJudged = a.judgeDial(true) || a.judgeStall()
+			if !isReported {
+				isReported = a.reportDial(true) || a.reportStall()
 			}
-			giveWay()
+			allowNext()
 			if isOverdue { // that was the time of its handshake
 				continue
 			}
@@ -96,7 +96,7 @@ func (a *attempt) run() {
 				continue
 			}
 			cancel()
-			isJudged = true
+			isReported = true
 		}
 	}
 }
@@ -105,7 +105,7 @@ func (a *attempt) run() {
 // Unless a relay has failed to reach the peer too, the answer may just be slow.
 func (a *attempt) isFutile() bool {
 	a.mu.Lock()
-	isSilent := a.stage == directOnly && errors.Is(a.thirdsErr, underlay.ErrNoRoute)
+	isSilent := a.stage == directOnly && errors.Is(a.intermediaryErr, underlay.ErrNoRoute)
 	a.mu.Unlock()
 	return isSilent && a.link.schedule().isOverloaded
 }
@@ -123,11 +123,11 @@ func (a *attempt) connect(ctx context.Context) dialed {
 	options := underlay.DialOptions{
 		DirectOnly:           p.NoRelays && !toLeaf,
 		DirectFailed:         a.onDirectFailed,
-		IntermediariesFailed: a.onThirdsFailed,
+		IntermediariesFailed: a.onIntermediariesFailed,
 	}
 	if p.Paths == nil || options.DirectOnly {
 		// No third node will be asked, so the users need not wait for one.
-		a.onThirdsFailed(nil)
+		a.onIntermediariesFailed(nil)
 	}
 	d := p.handshake(ctx, handshake{kind: l.kind, node: n.name, ep: l.Endpoint, options: options, early: early, connected: a.onConnected})
 	if d.err == nil && d.Via != "" {
@@ -152,10 +152,10 @@ func (a *attempt) onDirectFailed(err error) {
 	a.wake()
 }
 
-func (a *attempt) onThirdsFailed(err error) {
+func (a *attempt) onIntermediariesFailed(err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.stage, a.thirdsErr = directOnly, err
+	a.stage, a.intermediaryErr = directOnly, err
 	a.wake()
 }
 
@@ -179,10 +179,10 @@ func (a *attempt) onConnected(chosen path, roundTrip time.Duration) {
 	a.link.peer.lastTrip = roundTrip
 }
 
-// judgeDial records what is known of a dial that still runs. It reports whether the users need wait no longer.
-func (a *attempt) judgeDial(isOverdue bool) (final bool) {
+// reportDial records what is known of a dial that still runs. It reports whether the users need wait no longer.
+func (a *attempt) reportDial(isOverdue bool) (final bool) {
 	a.mu.Lock()
-	stage, err, thirdsErr := a.stage, a.directErr, a.thirdsErr
+	stage, err, intermediaryErr := a.stage, a.directErr, a.intermediaryErr
 	a.mu.Unlock()
 	if stage == connected || err == nil && !isOverdue {
 		// The handshake decides now, or the direct way still has time.
@@ -193,29 +193,29 @@ func (a *attempt) judgeDial(isOverdue bool) (final bool) {
 		// A leaf is not dialed, so what is overdue is its call back.
 		err = errNoCallBack
 	}
-	err = withThirds(cmp.Or(err, errNoConnection), thirdsErr)
+	err = withIntermediaryErr(cmp.Or(err, errNoConnection), intermediaryErr)
 	final = isOverdue && stage == directOnly
 	l.noteFailure(err, final)
 	return final
 }
 
-// judgeStall records an overdue handshake, and reports whether there is one.
-func (a *attempt) judgeStall() bool {
+// reportStall records an overdue handshake, and reports whether there is one.
+func (a *attempt) reportStall() bool {
 	a.mu.Lock()
 	stalls := a.stage == connected
 	a.mu.Unlock()
 	if stalls {
-		a.judgeFailure(errNoConnection)
+		a.reportFailure(errNoConnection)
 	}
 	return stalls
 }
 
-// judgeFailure records that the attempt has failed. If its path may be the cause, the dialer is told, and the
+// reportFailure records that the attempt has failed. If its path may be the cause, the dialer is told, and the
 // users wait for one more attempt.
-func (a *attempt) judgeFailure(err error) {
+func (a *attempt) reportFailure(err error) {
 	a.mu.Lock()
-	way := a.path.Route
-	err = withThirds(err, a.thirdsErr)
+	route := a.path.Route
+	err = withIntermediaryErr(err, a.intermediaryErr)
 	a.mu.Unlock()
 	l := a.link
 	p, node := l.pool, l.peer.name
@@ -230,25 +230,25 @@ func (a *attempt) judgeFailure(err error) {
 	case errors.Is(err, tcp.ErrOverloaded) && l.believesOverload():
 		// The path works, and a relay would only add to the peer's load.
 		final = a.hasRetried.Swap(true)
-	case way.Kind != underlay.RouteUnknown && (isOtherNode || !errors.Is(err, sp.ErrIdentity)): // no other path makes a certificate valid
-		p.Paths.Suspect(node, way.Via)
+	case route.Kind != underlay.RouteUnknown && (isOtherNode || !errors.Is(err, sp.ErrIdentity)): // no other path makes a certificate valid
+		p.Paths.Suspect(node, route.Via)
 		hasChoice := isOtherNode || len(p.Paths.Relays(node)) > 0
 		final = !hasChoice || a.hasRetried.Swap(true)
 	}
 	if time.Until(l.schedule().next) > DialTimeout {
 		final = true // the next attempt is too far away to wait for
 	}
-	if way.Via != "" {
-		err = fmt.Errorf("via %s: %w", way.Via, err)
+	if route.Via != "" {
+		err = fmt.Errorf("via %s: %w", route.Via, err)
 	}
 	l.noteFailure(err, final)
 }
 
-// withThirds adds what third nodes have said, unless package sp has left it in err. It is only text, since their
+// withIntermediaryErr adds what third nodes have said, unless package sp has left it in err. It is only text, since their
 // claims must not decide about retries.
-func withThirds(err, thirdsErr error) error {
-	if thirdsErr == nil || errors.Is(err, thirdsErr) {
+func withIntermediaryErr(err, intermediaryErr error) error {
+	if intermediaryErr == nil || errors.Is(err, intermediaryErr) {
 		return err
 	}
-	return fmt.Errorf("%w; %v", err, thirdsErr)
+	return fmt.Errorf("%w; %v", err, intermediaryErr)
 }

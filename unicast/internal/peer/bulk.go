@@ -118,8 +118,8 @@ func (l *Link) AwaitBulk(ctx context.Context, class Class, spare int) {
 	defer bulk.Release()
 	progress := bulk.Progress()
 	enough := progress.Acknowledged + uint64(max(progress.Pending-spare, 0))
-	pause := await.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
-	for progress.Acknowledged < enough && progress.Pending > spare && !isDone(bulk.Conn) && pause.Sleep(ctx) {
+	backoff := await.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
+	for progress.Acknowledged < enough && progress.Pending > spare && !isDone(bulk.Conn) && backoff.Sleep(ctx) {
 		progress = bulk.Progress()
 	}
 }

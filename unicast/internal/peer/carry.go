@@ -199,9 +199,9 @@ func (p *Pool) redialForCarried(n *peer) {
 			if err := p.startLinkLocked(n, Pushes, ep); err != nil {
 				// All connections are in use, or the pool is closing.
 				c.tries, c.err = c.tries+1, err
-				pause := redialPauses.After(c.tries)
+				delay := redialPauses.After(c.tries)
 				p.mu.Unlock()
-				await.Sleep(p.ctx, pause)
+				await.Sleep(p.ctx, delay)
 				p.mu.Lock()
 			}
 		}

@@ -35,7 +35,7 @@ type attempts struct {
 	next chan struct{} // buffered: the latest attempt has failed or is overdue
 
 	lingering  atomic.Pointer[attempt] // the overdue one that goes on
-	hasRetried atomic.Bool             // see attempt.judgeFailure
+	hasRetried atomic.Bool             // see attempt.reportFailure
 }
 
 // start begins a further attempt.
@@ -78,7 +78,7 @@ func (l *Link) dial(after []*Link) (connection, error) {
 
 	var nextDial <-chan time.Time
 	// A shutdown or another link's success ends a long pause early, so the schedule is read again after redialMax.
-	awaitTurn := func() { nextDial = time.After(min(time.Until(l.schedule().next), redialMax)) }
+	scheduleNext := func() { nextDial = time.After(min(time.Until(l.schedule().next), redialMax)) }
 	switch s := l.schedule(); {
 	case !s.isOverloaded:
 		// A new caller does not wait for the short pauses of an earlier link.
@@ -87,7 +87,7 @@ func (l *Link) dial(after []*Link) (connection, error) {
 	case time.Now().Before(s.next):
 		// Callers that do not wait through failed dials give up if the pause is longer than a dial may take.
 		l.noteFailure(cmp.Or(s.err, errNoConnection), time.Until(s.next) > DialTimeout)
-		awaitTurn()
+		scheduleNext()
 	default:
 		all.start()
 	}
@@ -98,11 +98,11 @@ func (l *Link) dial(after []*Link) (connection, error) {
 			l.path = d.path
 			return d.conn, nil
 		case <-all.next:
-			awaitTurn()
+			scheduleNext()
 		case <-nextDial:
 			l.reconcile() // the node may have moved
 			if time.Now().Before(l.schedule().next) {
-				awaitTurn()
+				scheduleNext()
 			} else if l.ctx.Err() == nil {
 				all.start()
 			}
@@ -161,7 +161,7 @@ func (l *Link) abandonIfUnwantedLocked() {
 }
 
 // awaitOpen waits for the dial. errMoved means that l was retired, and the caller looks again.
-func (l *Link) awaitOpen(ctx context.Context, patience WaitPolicy, failed <-chan struct{}) error {
+func (l *Link) awaitOpen(ctx context.Context, policy WaitPolicy, failed <-chan struct{}) error {
 	for {
 		woken := false
 		select {
@@ -179,7 +179,7 @@ func (l *Link) awaitOpen(ctx context.Context, patience WaitPolicy, failed <-chan
 		l.pool.mu.Unlock()
 		switch {
 		// Even a caller that waits through failed dials ends at a failed authentication, or at a full node.
-		case woken && (patience != UntilOpen || errors.Is(last, sp.ErrIdentity) || errors.Is(last, ErrBusy)):
+		case woken && (policy != UntilOpen || errors.Is(last, sp.ErrIdentity) || errors.Is(last, ErrBusy)):
 			return last
 		case ctx.Err() != nil && last != nil:
 			return &wiring.InterruptedError{State: last, Cause: await.Cause(ctx), IsStale: true}

@@ -121,8 +121,8 @@ func (f *fixture) connect(kind Kind, node string) *Link {
 	return l
 }
 
-func (f *fixture) connectErr(node string, patience WaitPolicy, timeout time.Duration) error {
-	l, failure := f.pool.Connect(f.within(timeout), Calls, node, patience)
+func (f *fixture) connectErr(node string, policy WaitPolicy, timeout time.Duration) error {
+	l, failure := f.pool.Connect(f.within(timeout), Calls, node, policy)
 	if failure != nil {
 		return failure.Err
 	}

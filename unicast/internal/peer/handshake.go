@@ -21,20 +21,20 @@ type path struct {
 	Via   string         // the relay that splices the connection, or ""
 }
 
-// again returns the options for a further connection on the same path.
-func (p path) again() underlay.DialOptions {
+// dialOptions returns the options for a further connection on the same path.
+func (p path) dialOptions() underlay.DialOptions {
 	return underlay.DialOptions{Via: p.Route.Via, DirectOnly: p.Route.Via == ""}
 }
 
-// steering is the Router of one dial. It passes options to the dialer, and notes the path.
-type steering struct {
+// dialRouter is the Router of one dial. It passes options to the dialer, and notes the path.
+type dialRouter struct {
 	underlay.Paths
 	options underlay.DialOptions
 	path    path
 }
 
 // Dial implements underlay.Router.
-func (s *steering) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
+func (s *dialRouter) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
 	conn, err := s.DialWith(ctx, node, service, address, s.options)
 	if err == underlay.ErrDirect && s.options.IntermediariesFailed != nil { // package sp now dials the address alone
 		s.options.IntermediariesFailed(nil)
@@ -47,7 +47,7 @@ func (s *steering) Dial(ctx context.Context, node, service, address string) (net
 }
 
 // pathOf describes a connection that was just dialed.
-func (s *steering) pathOf(conn net.Conn, node string) path {
+func (s *dialRouter) pathOf(conn net.Conn, node string) path {
 	spliced, _ := conn.(*underlay.Spliced)
 	if spliced != nil && spliced.Via != "" {
 		p := path{Route: underlay.Route{Kind: underlay.RouteRelayed, Via: spliced.Via}}
@@ -57,14 +57,14 @@ func (s *steering) pathOf(conn net.Conn, node string) path {
 		}
 		return p
 	}
-	way := s.Route(node)
-	if way.Kind == underlay.RouteRelayed || way.Kind == underlay.RouteUnknown { // another dial has ended meanwhile
-		way = underlay.Route{Kind: underlay.RouteDirect}
+	route := s.Route(node)
+	if route.Kind == underlay.RouteRelayed || route.Kind == underlay.RouteUnknown { // another dial has ended meanwhile
+		route = underlay.Route{Kind: underlay.RouteDirect}
 	}
 	if spliced == nil { // else the socket ends at a proxy
-		way.Addr, _ = netip.ParseAddrPort(conn.RemoteAddr().String())
+		route.Addr, _ = netip.ParseAddrPort(conn.RemoteAddr().String())
 	}
-	return path{Route: way}
+	return path{Route: route}
 }
 
 // handshake describes one connection that is to be made.
@@ -83,7 +83,7 @@ func (p *Pool) handshake(ctx context.Context, h handshake) dialed {
 	if err := p.checkEndpoint(h.ep); err != nil {
 		return dialed{err: err}
 	}
-	router, steered := p.Router, &steering{Paths: p.Paths, options: h.options}
+	router, steered := p.Router, &dialRouter{Paths: p.Paths, options: h.options}
 	if p.Paths != nil {
 		router = steered
 	}
@@ -142,7 +142,7 @@ func (l *Link) greet(ctx context.Context, conn connection, relay string) error {
 	// Only a connection for calls can answer. On one for pushes, the greeting is merely written.
 	if !pushes {
 		c.conn = conn.(*sp.RequestConn)
-		ctx, cancel := context.WithTimeout(ctx, greetingTime+dialTrips*c.conn.Progress().RoundTrip)
+		ctx, cancel := context.WithTimeout(ctx, greetingTimeout+dialTrips*c.conn.Progress().RoundTrip)
 		defer cancel()
 		_, err := c.hello(ctx, relay)
 		return err
@@ -151,5 +151,5 @@ func (l *Link) greet(ctx context.Context, conn connection, relay string) error {
 	return cmp.Or(out.Send(ctx, hello), out.Drain(ctx))
 }
 
-// greetingTime is generous, since an attempt is reported as overdue long before.
-const greetingTime = 10 * time.Second
+// greetingTimeout is generous, since an attempt is reported as overdue long before.
+const greetingTimeout = 10 * time.Second

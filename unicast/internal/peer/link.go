@@ -192,7 +192,7 @@ func (l *Link) serve(conn connection) error {
 			l.Retire(nil)
 		case <-idle.C:
 			checks++
-			if l.used.Load() >= epoch || !l.idle() || l.isReserve() {
+			if l.used.Load() >= epoch || !l.idle() || l.isKeptForStreams() {
 				// The link was used since the last check, or is still needed.
 				checks = 0
 			}
@@ -299,8 +299,8 @@ func (l *Link) replace(grace time.Duration) {
 	}
 }
 
-// isReserve reports whether a stream will need l again, and could not replace it while a leaf's homes are away.
-func (l *Link) isReserve() bool {
+// isKeptForStreams reports whether a stream will need l again, and could not replace it while a leaf's homes are away.
+func (l *Link) isKeptForStreams() bool {
 	p, node := l.pool, l.peer.name
 	return l.kind == Calls && l.Route.Via == "" && p.leaves.IsLeaf(node) && p.HasStreams(node)
 }

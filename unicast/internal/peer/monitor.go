@@ -42,8 +42,8 @@ type monitor struct {
 }
 
 const (
-	replacePause = time.Minute            // between two replacements of silent links
-	suspectTime  = 250 * time.Millisecond // how long a link may stay silent when calls on it time out
+	replaceInterval = time.Minute            // between two replacements of silent links
+	suspectTime     = 250 * time.Millisecond // how long a link may stay silent when calls on it time out
 )
 
 // startMonitorLocked starts the monitor of n, unless it runs. p.mu is held.
@@ -77,7 +77,7 @@ func (m *monitor) untilDue() time.Duration {
 func (m *monitor) lastHeard() time.Time {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return slices.MaxFunc([]time.Time{m.since, m.peer.lastReadLocked(), m.peer.crawled}, time.Time.Compare)
+	return slices.MaxFunc([]time.Time{m.since, m.peer.lastReadLocked(), m.peer.slowTransferAt}, time.Time.Compare)
 }
 
 // errNoCheck means that a peer cannot be checked, for reasons that say nothing about it.
@@ -94,14 +94,14 @@ func (m *monitor) check() {
 	l, err := m.pingOverLink(ctx)
 	isMoot := func() bool { return ctx.Err() != nil || m.lastHeard().After(began) }
 	if err != nil && l != nil && !isMoot() {
-		if patience := l.timeForSlowPeer(); patience > 0 {
+		if policy := l.timeForSlowPeer(); policy > 0 {
 			l.stalledAt.Store(&began)
-			err = l.ping(ctx, patience)
+			err = l.ping(ctx, policy)
 		}
 	}
 	switch {
 	case err == nil:
-		// The link works, so a later silence is a new fault, and need not wait for replacePause.
+		// The link works, so a later silence is a new fault, and need not wait for replaceInterval.
 		m.since = time.Now()
 		m.mu.Lock()
 		m.peer.replaced = time.Time{}
@@ -146,7 +146,7 @@ func (m *monitor) watchTransfers(ctx context.Context, found func()) {
 			before[l] = now
 			if moved := now.Acknowledged - then.Acknowledged; sampled && moved > 0 && moved < uint64(then.Pending) {
 				m.mu.Lock()
-				m.peer.crawled = time.Now()
+				m.peer.slowTransferAt = time.Now()
 				m.mu.Unlock()
 				found()
 				return
@@ -223,7 +223,7 @@ func (m *monitor) pingOnNewConnection(ctx context.Context, silent *Link) pingRes
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.TimeFor(node, trips, m.Heartbeat))
 	defer cancel()
-	d := m.handshake(ctx, handshake{kind: Calls, node: node, ep: ep, options: taken.again()})
+	d := m.handshake(ctx, handshake{kind: Calls, node: node, ep: ep, options: taken.dialOptions()})
 	isOverloaded := errors.Is(d.err, tcp.ErrOverloaded)
 	if isOverloaded && wiring.IsLeafOfLargeFleet(m.fleet) {
 		return pingOverloaded
@@ -250,7 +250,7 @@ func (m *monitor) pingOnNewConnection(ctx context.Context, silent *Link) pingRes
 }
 
 func (m *monitor) declareUnresponsive() {
-	m.doubtPaths() // first, since the calls on the links dial again at once
+	m.suspectPaths() // first, since the calls on the links dial again at once
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.Counters.Unresponsive.Add(1)
@@ -266,12 +266,12 @@ func (m *monitor) declareUnresponsive() {
 		slog.Duration("silent", 3*m.Heartbeat), slog.Int("connections", open))
 }
 
-// doubtPaths reports the path of each open link to the dialer, once.
-func (m *monitor) doubtPaths() {
-	doubted := make(map[string]bool)
+// suspectPaths reports the path of each open link to the dialer, once.
+func (m *monitor) suspectPaths() {
+	suspected := make(map[string]bool)
 	for _, l := range m.openLinks(m.peer.name) {
-		if l.Route.Kind != underlay.RouteUnknown && !doubted[l.Route.Via] {
-			doubted[l.Route.Via] = true
+		if l.Route.Kind != underlay.RouteUnknown && !suspected[l.Route.Via] {
+			suspected[l.Route.Via] = true
 			m.Paths.Suspect(m.peer.name, l.Route.Via)
 		}
 	}
@@ -280,7 +280,7 @@ func (m *monitor) doubtPaths() {
 func (m *monitor) replaceSilentLink(l *Link) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if time.Since(m.peer.replaced) < replacePause {
+	if time.Since(m.peer.replaced) < replaceInterval {
 		return
 	}
 	m.reportSilentLink(l)
@@ -312,7 +312,7 @@ func (m *monitor) reportSilentLink(l *Link) {
 // link would then cost as much as the call.
 func (l *Link) Suspect(silence time.Duration) {
 	l.pool.mu.RLock()
-	crawled := l.peer.crawled
+	crawled := l.peer.slowTransferAt
 	l.pool.mu.RUnlock()
 	if time.Since(crawled) < silence || silence < 2*l.Progress().RoundTrip {
 		return // the call's time was too short for the link

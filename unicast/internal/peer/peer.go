@@ -60,9 +60,9 @@ type peer struct {
 	largeReplies atomic.Uint64        // see NoteReply
 	noBulkUntil  time.Time            // see Link.Bulk
 
-	lastTrip time.Duration // the round trip of the latest connection
-	cautious bool          // it has not admitted the latest connection, so the next dial waits for that
-	crawled  time.Time     // when a liveness check last found a slow transfer
+	lastTrip       time.Duration // the round trip of the latest connection
+	cautious       bool          // it has not admitted the latest connection, so the next dial waits for that
+	slowTransferAt time.Time     // when a liveness check last found a slow transfer
 
 	schedules [firstBulk]schedule // by Kind.endpoint
 

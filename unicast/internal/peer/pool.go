@@ -120,7 +120,7 @@ const (
 )
 
 // Connect returns an open link to node, which it dials if necessary. Release must follow.
-func (p *Pool) Connect(ctx context.Context, kind Kind, node string, patience WaitPolicy) (*Link, *Failure) {
+func (p *Pool) Connect(ctx context.Context, kind Kind, node string, policy WaitPolicy) (*Link, *Failure) {
 	if l := p.Enter(kind, node); l != nil {
 		return l, nil
 	}
@@ -129,14 +129,14 @@ func (p *Pool) Connect(ctx context.Context, kind Kind, node string, patience Wai
 		if err != nil {
 			return nil, &Failure{"", err}
 		}
-		if patience == FirstDial {
+		if policy == FirstDial {
 			if err := p.DialError(node); err != nil {
 				return nil, &Failure{ep.URL, err}
 			}
 		}
 		l, failed, err := p.join(kind, node, ep, sure)
 		if l != nil {
-			err = l.awaitOpen(ctx, patience, failed)
+			err = l.awaitOpen(ctx, policy, failed)
 			if err == nil {
 				return l, nil
 			}

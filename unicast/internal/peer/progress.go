@@ -111,7 +111,7 @@ func (p *Pool) LastHeard(node string, instance uint64) (last time.Time) {
 		// On a spliced link it is the third node that acknowledges bytes.
 		if !l.Spliced {
 			p.mu.RLock()
-			signs = append(signs, l.peer.crawled)
+			signs = append(signs, l.peer.slowTransferAt)
 			p.mu.RUnlock()
 		}
 		last = slices.MaxFunc(signs, time.Time.Compare)

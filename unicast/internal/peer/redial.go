@@ -70,7 +70,7 @@ func (a *attempt) suggestsOverload(err error) bool {
 		return false
 	}
 	a.mu.Lock()
-	all, isConnected := errors.Join(err, a.directErr, a.thirdsErr), a.stage == connected
+	all, isConnected := errors.Join(err, a.directErr, a.intermediaryErr), a.stage == connected
 	a.mu.Unlock()
 	isReported := errors.Is(all, tcp.ErrOverloaded) || errors.Is(all, underlay.ErrNoRoute) || errors.Is(all, underlay.ErrRelayFull)
 	return isReported || isConnected || a.link.longestPause() > redialMax && a.link.pool.fleet.CheckUplink()

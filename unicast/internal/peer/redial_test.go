@@ -170,7 +170,7 @@ func TestOverloadIsRarelyAReasonToTryRelays(t *testing.T) {
 		a := &attempt{attempts: &attempts{link: l}, path: l.path}
 		for range 2 * failuresPerDoubt {
 			l.postpone(time.Now(), true)
-			a.judgeFailure(tcp.ErrOverloaded)
+			a.reportFailure(tcp.ErrOverloaded)
 		}
 		if doubts := len(f.router.doubts.all()); doubts != 2 {
 			f.Errorf("the path was doubted %d times, want 2", doubts)

@@ -93,7 +93,7 @@ func (l *Link) watchRelay() {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(l.ctx, p.TimeFor(n.name, 3*dialTrips, DialTimeout))
-		_, err = p.probe(ctx, handshake{kind: Calls, node: n.name, ep: ep, options: l.again()})
+		_, err = p.probe(ctx, handshake{kind: Calls, node: n.name, ep: ep, options: l.dialOptions()})
 		cancel()
 		// A relay that has no room for the probe may still carry the link.
 		if err != nil && l.ctx.Err() == nil && !errors.Is(err, underlay.ErrRelayFull) {
