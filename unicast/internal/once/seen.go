@@ -1,5 +1,5 @@
-// Package once remembers which messages have arrived and how they were answered, so that each
-// is handled at most once. It does no I/O.
+// Package once records which messages have arrived and how they were answered, so that each is handled at most once.
+// It does no I/O.
 package once
 
 import (
@@ -15,109 +15,112 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
-// A receiver remembers the last 32,768 ids of each of 32,768 sender instances; pushes and each bulk connection count as
-// further senders. Of pushes behind their window it remembers the last 512. Without the answers, a sender costs 1.3 KiB,
-// and 10 KiB once it has filled its window. Names with the most instances lose their oldest first, so a node that
-// restarts often evicts only itself.
+// A receiver remembers the last 32,768 IDs from each of 32,768 sender instances. A sender's pushes and each of its
+// bulk connections count as separate senders. The receiver also remembers the last 512 pushes that arrived too late
+// for their window.
+//
+// Excluding answers, a sender costs 1.3 KiB at first, and 10 KiB once its window is full. Eviction starts with the
+// oldest instances of the names that have the most, so a node that restarts often evicts only its own entries.
 const (
 	seenSenders = 1 << 15
 	seenWindow  = 1 << 15
 	seenLate    = 512
 )
 
-// PushSeq is set in the sequence numbers of pushes. They have a space of their own, so
-// that many of them, which are quick, do not make a call seem late.
+// PushSeq is the bit that is set in the sequence numbers of pushes. Pushes have a separate number space, so that a
+// burst of them cannot move a call out of the receiver's window.
 const PushSeq = 1 << 63
 
-// BulkSeq returns the sequence number of call n on a bulk connection. Each of up to eight lanes has a space of
-// its own, so that a call on a slow connection does not seem late. Receivers know these from protocol level 3.
+// BulkSeq returns the sequence number of call n on a bulk connection. Each of up to eight lanes has a separate number
+// space, so that faster connections cannot move a slow call out of the receiver's window. Receivers support these
+// numbers from protocol level 3.
 func BulkSeq(lane uint8, n uint64) uint64 { return 1<<63 | uint64(lane)<<60 | n&(1<<60-1) }
 
-// Seen records recent messages, so that none reaches the handler twice, and their
-// answers, so that a further copy is answered alike: the completion
-// records of RIFL (Lee et al., 2015), bounded in number and bytes.
+// Seen records recent messages, so that none reaches the handler twice, and their answers, so that a duplicate gets
+// the same answer. These are the completion records of RIFL (Lee et al., 2015), limited in number and size.
 //
-// At-most-once does not depend on those bounds; only the answer does. A message from before the
-// window, or a copy whose answer was evicted, is not handled but answered as forgotten.
+// The at-most-once guarantee does not depend on those limits. A message that is older than the window, or a duplicate
+// whose answer was evicted, is not handled and gets StatusForgotten.
 type Seen struct {
 	shards [64]shard
-	bytes  atomic.Int64 // of the answers of all
-	limit  int          // replaces seenSenders in tests
+	bytes  atomic.Int64 // total size of the cached answers
+	limit  int          // overrides seenSenders in tests
 
 	mu      sync.Mutex
 	senders map[windowKey]*window
-	opened  time.Time            // earlier messages went to another Messenger of this node
-	gone    map[string]time.Time // by name, the last use of its evicted windows
-	others  time.Time            // the same for names that are not in gone
+	opened  time.Time            // messages before this time went to an earlier Messenger of this node
+	gone    map[string]time.Time // by sender name, the last use of any evicted window
+	others  time.Time            // the same, for all names that are not in gone
 	late    lru.Map[lateKey, struct{}]
 
 	Reopened bool                     // an earlier Messenger of this instance may have handled messages
-	contacts lru.Map[string, Contact] // by name
+	contacts lru.Map[string, Contact] // keyed by sender name
 }
 
-// shard serves the senders whose instances fall into it.
+// A shard holds the lock and the counters for a subset of the windows, selected by instance ID.
 type shard struct {
-	latest atomic.Pointer[window] // a short way to a window that is in Seen.senders
+	latest atomic.Pointer[window] // the most recently used window, which avoids a lookup in Seen.senders
 
-	mu    sync.Mutex // guards its windows too
+	mu    sync.Mutex // also guards the shard's windows
 	tally Tally
 }
 
-// Tally counts the calls of BeginNew, by kind. Under the window's lock they need no atomic operations.
+// Tally counts, by kind, the messages admitted by BeginNew. It is updated under the window's lock, which avoids
+// atomic operations.
 type Tally [codec.KindRequest + 1]struct{ Received, Bytes, Handled, Running uint64 }
 
-// window knows which of the last numbers of a sender were seen: a bitmap that
-// slides, as in RFC 6479. It also holds their results.
+// A window records which of a sender's recent sequence numbers have been seen, in a sliding bitmap as in RFC 6479. It
+// also holds the results of those messages.
 type window struct {
 	key  windowKey
-	used time.Time // when it left shard.latest; Seen.mu guards it
+	used time.Time // when the window was last replaced in shard.latest; guarded by Seen.mu
 
-	*shard         // its mu guards the rest
+	*shard         // shard.mu guards the fields below
 	top     uint64 // the highest number seen
 	marks   marks
-	running [runningLists]*Run // in linked lists
+	running [runningLists]*Run // hash table of running messages, chained by Run.next
 	answers answers
 
-	confirmed bool // the Directory has once said that this instance of the sender runs
+	confirmed bool // the Directory has listed this instance of the sender at least once
 
-	failedChecks int // calls of StopOrphans that found runs while the sender was listed as failed
+	failedChecks int // number of calls to StopOrphans that found running handlers while the sender was listed as failed
 }
 
-// One word more than the window has: the one that top is in may be half full.
+// The bitmap needs one extra word, because the word that contains top may be only partly used.
 const windowWords = seenWindow/64 + 1
 
-// runningLists is how many lists there are of a sender's running messages.
+// runningLists is the number of buckets in window.running.
 const runningLists = 64
 
-// Run is one Send or Request at its handler. It may be reused after Finish.
+// A Run is a Send or Request that is being handled. It may be reused after Finish.
 type Run struct {
-	Context *wait.Lazy // of the handler
+	Context *wait.Lazy // the handler's context
 
-	tallied codec.Kind // 0: it is not in the Tally
+	tallied codec.Kind // the kind under which the Tally counts the run; 0 if it is not counted
 	seq     uint64
-	w       *window  // of its sender
-	next    *Run     // in w.running
-	waiters *Waiters // w.mu guards it
+	w       *window  // the sender's window
+	next    *Run     // next in the bucket of w.running
+	waiters *Waiters // guarded by w.mu
 }
 
-// Waiters are later copies of a message that wait for the answer to the first.
+// Waiters lets duplicates of a running message wait for its answer.
 type Waiters struct {
 	Done   chan struct{} // closed when Answer is set
 	Answer Answer
 }
 
-// Progress is how far a message has got.
+// Progress is the state of a message, as determined by Begin.
 type Progress uint8
 
 const (
 	IsNew       Progress = iota
-	IsRunning            // a copy of it is being handled
-	IsAnswered           // a copy of it has been
-	IsForgotten          // a copy of it may have been: it is not handled any more
+	IsRunning            // the original is being handled
+	IsAnswered           // the original has been handled, and its answer is known
+	IsForgotten          // the original may have been handled, so the message must not be handled
 )
 
-// BeginNew records that e handles the first copy of a call with the sender and kind of like; Finish must follow.
-// False means that the id is not new, and nothing was recorded.
+// BeginNew records that e is handling the call with sequence number seq, and with the sender and kind of like. If it
+// returns true, the caller must call Finish. If the number is not new, it records nothing and returns false.
 func (s *Seen) BeginNew(e *Run, like *codec.Envelope, seq uint64, size int) bool {
 	w := s.of(windowKey{like.From, like.ID.Instance(), callSpace(seq)})
 	w.mu.Lock()
@@ -131,20 +134,21 @@ func (s *Seen) BeginNew(e *Run, like *codec.Envelope, seq uint64, size int) bool
 	return first
 }
 
-// Begin returns how far the message env has got. If it is new, e handles it and Finish must follow.
+// Begin returns the state of the message env. If the message is new, Begin records that e is handling it, and the
+// caller must call Finish.
 func (s *Seen) Begin(e *Run, env *codec.Envelope) (Progress, *Waiters, Answer) {
 	w, seq := s.of(keyOf(env.From, env.ID)), env.ID.Seq()
 	covered := !env.Extras.Resent || s.covers(env.From, env.Extras.Age)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	first, late := w.markLocked(seq)
-	// A resent message with an unseen number is new only if its first copy would still be remembered.
+	// A resent message with an unseen number is new only if the original would still be remembered.
 	if first && covered {
 		w.beginLocked(e, seq)
 		return IsNew, nil, Answer{}
 	}
 	if running := w.findLocked(seq); running != nil {
-		// The sender has retried while the handler of the first copy runs.
+		// The sender has retried while the original is still being handled.
 		if running.waiters == nil {
 			running.waiters = &Waiters{Done: make(chan struct{})}
 		}
@@ -159,7 +163,7 @@ func (s *Seen) Begin(e *Run, env *codec.Envelope) (Progress, *Waiters, Answer) {
 	return IsForgotten, nil, Answer{}
 }
 
-// Finish records the answer to e and wakes its waiters. A lent body is copied.
+// Finish records the answer for e and wakes its waiters. If lent is set, the body is borrowed and Finish copies it.
 func (s *Seen) Finish(e *Run, a Answer, lent bool) {
 	w, seq := e.w, e.seq
 	w.mu.Lock()
@@ -177,7 +181,7 @@ func (s *Seen) Finish(e *Run, a Answer, lent bool) {
 		}
 	}
 	if inWindow := w.top/64-seq/64 < windowWords; inWindow && a.Status == codec.StatusOK && a.Body == nil {
-		// Success without a reply is the usual answer, and takes one bit.
+		// Success without a reply is the most common answer, and is stored as a single bit.
 		w.marks.wordOf(seq).ok |= 1 << (seq % 64)
 	} else {
 		w.answers.add(seq, &a, lent)
@@ -192,14 +196,16 @@ func (s *Seen) Finish(e *Run, a Answer, lent bool) {
 	}
 }
 
-// Cancel ends the context of a message's handler. A message that arrives later is not handled.
+// Cancel cancels the handler of a message, and reports whether it was running. If the message arrives later, it is
+// not handled.
 func (s *Seen) Cancel(from string, id codec.ID) (running bool) {
 	w := s.of(keyOf(from, id))
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	e := w.findLocked(id.Seq())
 	if e == nil {
-		// The call has finished, or the cancellation has overtaken it. In that case it will find its number used.
+		// The call has finished or has not arrived yet. In the latter case, marking its number prevents it from
+		// running.
 		w.markLocked(id.Seq())
 	} else {
 		e.Context.Stop()
@@ -207,7 +213,7 @@ func (s *Seen) Cancel(from string, id codec.ID) (running bool) {
 	return e != nil
 }
 
-// Tally returns the counts of all senders.
+// Tally returns the totals for all senders.
 func (s *Seen) Tally() (sum Tally) {
 	for i := range s.shards {
 		s.shards[i].mu.Lock()
@@ -220,7 +226,7 @@ func (s *Seen) Tally() (sum Tally) {
 	return sum
 }
 
-// Contact is when the first message of a sender's latest instance arrived.
+// Contact records when the first message from a sender's latest instance arrived.
 type Contact struct {
 	Instance uint64
 	At       time.Time
@@ -237,23 +243,23 @@ type lateKey struct {
 	id   codec.ID
 }
 
-// windowKey names one space of numbers of one sender instance. It has the name, so an authenticated
-// node cannot use up the numbers of another.
+// A windowKey identifies one sequence number space of one sender instance. It includes the name, so that an
+// authenticated node cannot use up the numbers of another.
 type windowKey struct {
 	from     string
 	instance uint64
 	space    numberSpace
 }
 
-// numberSpace are the spaces that a sender's sequence numbers are in.
+// A numberSpace identifies one of a sender's independent sequences of numbers.
 type numberSpace uint8
 
 const (
 	spaceCalls  numberSpace = iota
-	spacePushes             // with PushSeq
+	spacePushes             // numbers with the PushSeq bit
 )
 
-// callSpace returns the space of a call's number: spaceCalls, or a lane of BulkSeq as 8 to 15.
+// callSpace returns the space of a call's sequence number: spaceCalls, or 8 to 15 for the lanes of BulkSeq.
 func callSpace(seq uint64) numberSpace {
 	if seq>>63 == 0 {
 		return spaceCalls
@@ -261,18 +267,19 @@ func callSpace(seq uint64) numberSpace {
 	return numberSpace(seq >> 60)
 }
 
-// keyOf returns the window of a call.
+// keyOf returns the key of the window for a call.
 func keyOf(from string, id codec.ID) windowKey {
 	return windowKey{from, id.Instance(), callSpace(id.Seq())}
 }
 
-// MaxTransit is how long a copy of a message may travel. The age that it states is too low by that much.
+// MaxTransit is the longest that a message is assumed to be in transit. The age in a resent message can be too low by
+// this much.
 const MaxTransit = 5 * time.Second
 
-// Start begins the time that is remembered.
+// Start sets the time from which s has a record of all messages.
 func (s *Seen) Start(now time.Time) { s.opened = now }
 
-// First reports whether the push id of a sender was not seen recently, and remembers it.
+// First records the ID of a push, and reports whether it has not been seen recently.
 func (s *Seen) First(from string, id codec.ID) bool {
 	first, late := s.of(windowKey{from, id.Instance(), numberSpace(id.Seq() >> 63)}).first(id.Seq())
 	if !late {
@@ -290,7 +297,7 @@ func (s *Seen) First(from string, id codec.ID) bool {
 
 func (s *Seen) maxSenders() int { return cmp.Or(s.limit, seenSenders) }
 
-// of returns the window of key.
+// of returns the window for key, creating it if necessary.
 func (s *Seen) of(key windowKey) *window {
 	shard := &s.shards[(key.instance^uint64(key.space))%uint64(len(s.shards))]
 	if w := shard.latest.Load(); w != nil && w.key == key {
@@ -318,7 +325,7 @@ func (s *Seen) of(key windowKey) *window {
 	return w
 }
 
-// evictLocked forgets an eighth of the windows. mu is held.
+// evictLocked evicts an eighth of the windows. mu is held.
 func (s *Seen) evictLocked() {
 	for i := range s.shards {
 		if w := s.shards[i].latest.Swap(nil); w != nil {
@@ -326,7 +333,7 @@ func (s *Seen) evictLocked() {
 		}
 	}
 	if s.gone == nil || len(s.gone) >= s.maxSenders() {
-		// The names are forgotten too. One time, the latest, then stands for all of them.
+		// Limit the size of gone by replacing all of its entries with their latest time.
 		for _, used := range s.gone {
 			s.others = later(s.others, used)
 		}
@@ -341,7 +348,8 @@ func (s *Seen) evictLocked() {
 	}
 }
 
-// forgottenLocked returns the latest arrival among the evicted messages of a sender, or the zero time. mu is held.
+// forgottenLocked returns an upper bound for the arrival time of a sender's evicted messages, or the zero time. mu is
+// held.
 func (s *Seen) forgottenLocked(from string) time.Time {
 	if used, ok := s.gone[from]; ok {
 		return used
@@ -356,33 +364,32 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// covers reports whether a message of a sender that arrived age ago at most would be
-// remembered.
+// covers reports whether s would still remember a message from the sender that arrived at most age ago.
 func (s *Seen) covers(from string, age time.Duration) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.Reopened && age+MaxTransit > time.Since(s.opened) {
-		// The first copy may have gone to the Messenger before this one.
+		// The original may have gone to the previous Messenger.
 		return false
 	}
-	return age <= time.Since(s.opened)+time.Millisecond && // to which it is rounded up
+	return age <= time.Since(s.opened)+time.Millisecond && // ages are rounded up to milliseconds
 		age+MaxTransit <= time.Since(s.forgottenLocked(from))
 }
 
-// first reports whether seq was not seen, and remembers it; or that seq is late:
-// too far behind the highest for the window to tell.
+// first marks seq as seen, and reports whether it was new. late is true if seq is older than the window, so that this
+// cannot be determined.
 func (w *window) first(seq uint64) (first, late bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.markLocked(seq)
 }
 
-// markLocked is first with mu held.
+// markLocked implements first. mu is held.
 func (w *window) markLocked(seq uint64) (first, late bool) {
 	word, bit := seq/64, uint64(1)<<(seq%64)
 	switch top := w.top / 64; {
 	case word > top:
-		// The window slides forward, and reuses the words that it leaves behind.
+		// Slide the window forward, and clear the words that are reused.
 		for n := top + 1; n <= word && n <= top+windowWords; n++ {
 			w.marks.reset(n)
 		}
@@ -402,7 +409,7 @@ func (w *window) beginLocked(e *Run, seq uint64) {
 	e.seq, e.w, e.next, *slot = seq, w, *slot, e
 }
 
-// findLocked returns the message that is being handled, or nil. mu is held.
+// findLocked returns the running message with the given number, or nil. mu is held.
 func (w *window) findLocked(seq uint64) *Run {
 	for e := w.running[seq%runningLists]; e != nil; e = e.next {
 		if e.seq == seq {
@@ -419,13 +426,13 @@ func (w *window) forget() {
 	w.answers.forget()
 }
 
-// laggingChecks is for how many calls of StopOrphans a sender may stay listed as failed although its messages arrive.
-// After a partition or the renewal of a certificate, the member list takes some seconds to catch up.
+// laggingChecks is the number of calls to StopOrphans for which a sender may stay listed as failed even though its
+// messages arrive. After a partition or a certificate renewal, the member list takes a few seconds to catch up.
 const laggingChecks = 15
 
-// StopOrphans ends the runs of senders that have failed or restarted, and returns their names.
-// lookup returns the instance that the directory lists for a name, 0 if none. busy reports whether
-// there were any runs. Calls must not overlap.
+// StopOrphans cancels the handlers of senders that have failed or restarted, and returns the names of those senders.
+// lookup returns the instance that the Directory lists for a name, or 0. busy reports whether any handler was
+// running. Calls to StopOrphans must not overlap.
 func (s *Seen) StopOrphans(lookup func(name string) (instance uint64, failed bool)) (gone []string, busy bool) {
 	s.mu.Lock()
 	windows := slices.Collect(maps.Values(s.senders))
@@ -438,11 +445,11 @@ func (s *Seen) StopOrphans(lookup func(name string) (instance uint64, failed boo
 		}
 		busy = true
 		instance, failed := lookup(w.key.from)
-		w.confirmed = w.confirmed || instance == w.key.instance // until then the directory may lag behind
+		w.confirmed = w.confirmed || instance == w.key.instance // until then, the Directory may be out of date
 		if failed {
 			w.failedChecks++
 		} else {
-			w.failedChecks = laggingChecks // a failure is now newer than the messages, and counts immediately
+			w.failedChecks = laggingChecks // any later failure is newer than the messages, so it takes effect immediately
 		}
 		if w.confirmed && (w.failedChecks > laggingChecks || instance != 0 && instance != w.key.instance) {
 			w.failedChecks = 0

@@ -7,23 +7,23 @@ import (
 	"time"
 )
 
-// share is what something that is remembered of a sender takes of the room for all.
+// A share describes a cache entry for eviction: its sender, its last use and its size.
 type share struct {
 	from string
 	used time.Time
 	size int
 }
 
-// excess picks entries to evict until limit remains: oldest first, from the senders that use most.
-// A sender below 1/64 of limit counts as using that much. Otherwise many senders that came once,
-// long ago, would evict the latest entries of the few busy ones.
+// excess selects the entries to evict so that at most limit remains. It takes the oldest entries of the senders that
+// use the most. A sender that uses less than 1/64 of limit is treated as using that much, because otherwise many old
+// one-time senders would displace the latest entries of the few busy ones.
 func excess[V any](all iter.Seq[V], limit int, of func(V) share) (oldest []V) {
 	type entry struct {
 		share
 		v   V
-		sum int // of its sender's, from the latest to this one
+		sum int // total size of this entry and the sender's newer entries
 	}
-	var entries []*entry // that are quick to sort
+	var entries []*entry // pointers are faster to sort
 	for v := range all {
 		entries = append(entries, &entry{share: of(v), v: v})
 	}

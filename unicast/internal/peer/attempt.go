@@ -14,24 +14,26 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// stage says how far an attempt has got.
+// A stage is the progress of a dial attempt.
 type stage uint8
 
 const (
-	racing     stage = iota // the dialer tries the direct way, and may ask third nodes
-	directOnly              // no third node is left to wait for
-	connected               // the dialer has chosen a path, and the handshake runs
+	racing     stage = iota // the dialer is trying the direct path, and possibly intermediaries
+	directOnly              // no intermediary is left to wait for
+	connected               // the dialer has chosen a path, and the handshake is running
 )
 
-// attempt is one dial of a link, with its handshake.
+// An attempt is one dial for a link, including the handshake. The dialer tries the direct path, and may also use
+// intermediaries: other nodes, such as relays and homes, that help to reach the peer.
 //
-// An attempt that is overdue counts as failed, so that a fresh SYN gets its turn. But the peer may only be farther
-// away than was known, or behind a slow relay. So one such attempt at a time goes on, and still wins if it connects.
+// An overdue attempt counts as failed, so that the next attempt can send a new SYN. The peer may just have a higher
+// latency than expected or be behind a slow relay, however. One overdue attempt at a time therefore keeps running,
+// and is still used if it connects.
 type attempt struct {
 	*attempts
-	limit   time.Duration // for the dialer, and again for the handshake
+	limit   time.Duration // timeout for the dial, and separately for the handshake
 	timer   *time.Timer
-	changed chan struct{} // buffered: the dialer has reported a failure
+	changed chan struct{} // signaled when the dialer reports a failure; buffered
 
 	mu                         sync.Mutex
 	stage                      stage
@@ -39,7 +41,7 @@ type attempt struct {
 	directErr, intermediaryErr error
 }
 
-// run makes the attempt, and passes on what becomes of it.
+// run makes the attempt, and reports its progress and result to the link.
 func (a *attempt) run() {
 	ctx, cancel := context.WithCancel(a.ctx)
 	defer cancel()
@@ -68,13 +70,13 @@ func (a *attempt) run() {
 			}
 			postpone(d.err)
 			allowNext()
-			// A cancelled attempt says nothing about the peer.
+			// A canceled attempt is no evidence of a problem with the peer.
 			if ctx.Err() == nil && !isReported {
 				a.reportFailure(d.err)
 			}
 			return
 		case <-a.changed:
-			// The direct way or the third nodes have failed, and the dialer goes on with the other.
+			// Either the direct path or the intermediaries have failed, and the dialer continues with the other.
 			if !isReported {
 				isReported = a.reportDial(isOverdue)
 			}
@@ -87,12 +89,12 @@ func (a *attempt) run() {
 				isReported = a.reportDial(true) || a.reportStall()
 			}
 			allowNext()
-			if isOverdue { // that was the time of its handshake
+			if isOverdue { // this was the second timeout, for the handshake
 				continue
 			}
 			isOverdue = true
 			if !a.isFutile() && a.lingering.CompareAndSwap(nil, a) {
-				// No other overdue attempt runs, so this one may go on beside the next.
+				// No other overdue attempt is running, so let this one continue alongside the next.
 				continue
 			}
 			cancel()
@@ -101,8 +103,8 @@ func (a *attempt) run() {
 	}
 }
 
-// isFutile reports whether an overdue attempt would only keep sending SYNs to an overloaded peer, past the schedule.
-// Unless a relay has failed to reach the peer too, the answer may just be slow.
+// isFutile reports whether an overdue attempt would only keep sending SYNs to an overloaded peer, bypassing the
+// backoff. That requires a relay to have failed to reach the peer too, because otherwise the peer may just be slow.
 func (a *attempt) isFutile() bool {
 	a.mu.Lock()
 	isSilent := a.stage == directOnly && errors.Is(a.intermediaryErr, underlay.ErrNoRoute)
@@ -110,7 +112,7 @@ func (a *attempt) isFutile() bool {
 	return isSilent && a.link.schedule().isOverloaded
 }
 
-// connect dials, and shakes hands.
+// connect dials the peer and performs the handshake.
 func (a *attempt) connect(ctx context.Context) dialed {
 	l := a.link
 	p, n := l.pool, l.peer
@@ -126,7 +128,7 @@ func (a *attempt) connect(ctx context.Context) dialed {
 		IntermediariesFailed: a.onIntermediariesFailed,
 	}
 	if p.Paths == nil || options.DirectOnly {
-		// No third node will be asked, so the users need not wait for one.
+		// No intermediary will be tried, so callers need not wait for one.
 		a.onIntermediariesFailed(nil)
 	}
 	d := p.handshake(ctx, handshake{kind: l.kind, node: n.name, ep: l.Endpoint, options: options, early: early, connected: a.onConnected})
@@ -137,7 +139,7 @@ func (a *attempt) connect(ctx context.Context) dialed {
 		}
 	}
 	if d.err == nil && !early {
-		// The peer has admitted this connection, so the next may send its first call early again.
+		// The peer has admitted this connection, so the next one may again send its first call early.
 		p.mu.Lock()
 		n.cautious = false
 		p.mu.Unlock()
@@ -166,7 +168,7 @@ func (a *attempt) wake() {
 	}
 }
 
-// onConnected gives the handshake a time of its own, whatever the dialer has used up.
+// onConnected restarts the timer, so that the handshake gets a full timeout.
 func (a *attempt) onConnected(chosen path, roundTrip time.Duration) {
 	a.timer.Reset(max(a.limit, dialTrips*roundTrip))
 	a.mu.Lock()
@@ -179,18 +181,19 @@ func (a *attempt) onConnected(chosen path, roundTrip time.Duration) {
 	a.link.peer.lastTrip = roundTrip
 }
 
-// reportDial records what is known of a dial that still runs. It reports whether the users need wait no longer.
+// reportDial records a failure or timeout of a dial that is still running. It reports whether the failure is final,
+// so that callers should stop waiting.
 func (a *attempt) reportDial(isOverdue bool) (final bool) {
 	a.mu.Lock()
 	stage, err, intermediaryErr := a.stage, a.directErr, a.intermediaryErr
 	a.mu.Unlock()
 	if stage == connected || err == nil && !isOverdue {
-		// The handshake decides now, or the direct way still has time.
+		// The handshake has started, or the direct path has neither failed nor timed out.
 		return false
 	}
 	l := a.link
 	if err == nil && l.pool.leaves.IsLeaf(l.peer.name) {
-		// A leaf is not dialed, so what is overdue is its call back.
+		// A leaf is not dialed but asked to call back, so that is what has timed out.
 		err = errNoCallBack
 	}
 	err = withIntermediaryErr(cmp.Or(err, errNoConnection), intermediaryErr)
@@ -199,7 +202,7 @@ func (a *attempt) reportDial(isOverdue bool) (final bool) {
 	return final
 }
 
-// reportStall records an overdue handshake, and reports whether there is one.
+// reportStall records a failure if the overdue attempt is in its handshake, and reports whether it is.
 func (a *attempt) reportStall() bool {
 	a.mu.Lock()
 	stalls := a.stage == connected
@@ -210,8 +213,8 @@ func (a *attempt) reportStall() bool {
 	return stalls
 }
 
-// reportFailure records that the attempt has failed. If its path may be the cause, the dialer is told, and the
-// users wait for one more attempt.
+// reportFailure records that the attempt has failed. If the path may be the cause, it notifies the dialer and lets
+// callers wait for one more attempt.
 func (a *attempt) reportFailure(err error) {
 	a.mu.Lock()
 	route := a.path.Route
@@ -220,7 +223,7 @@ func (a *attempt) reportFailure(err error) {
 	l := a.link
 	p, node := l.pool, l.peer.name
 	if _, isFull := errors.AsType[*tcp.FullError](err); isFull {
-		// The node itself has answered, so no other path helps.
+		// The rejection came from the peer itself, so another path would not help.
 		l.noteFailure(fmt.Errorf("%w: %w", ErrBusy, Cause(err)), true)
 		return
 	}
@@ -230,13 +233,13 @@ func (a *attempt) reportFailure(err error) {
 	case errors.Is(err, tcp.ErrOverloaded) && l.believesOverload():
 		// The path works, and a relay would only add to the peer's load.
 		final = a.hasRetried.Swap(true)
-	case route.Kind != underlay.RouteUnknown && (isOtherNode || !errors.Is(err, sp.ErrIdentity)): // no other path makes a certificate valid
+	case route.Kind != underlay.RouteUnknown && (isOtherNode || !errors.Is(err, sp.ErrIdentity)): // another path cannot fix an invalid certificate
 		p.Paths.Suspect(node, route.Via)
 		hasChoice := isOtherNode || len(p.Paths.Relays(node)) > 0
 		final = !hasChoice || a.hasRetried.Swap(true)
 	}
 	if time.Until(l.schedule().next) > DialTimeout {
-		final = true // the next attempt is too far away to wait for
+		final = true // the next attempt is too far in the future to wait for
 	}
 	if route.Via != "" {
 		err = fmt.Errorf("via %s: %w", route.Via, err)
@@ -244,8 +247,8 @@ func (a *attempt) reportFailure(err error) {
 	l.noteFailure(err, final)
 }
 
-// withIntermediaryErr adds what third nodes have said, unless package sp has left it in err. It is only text, since their
-// claims must not decide about retries.
+// withIntermediaryErr appends the error from the intermediaries to err, unless err already contains it. It adds only
+// the text, because the claims of other nodes must not affect retry decisions.
 func withIntermediaryErr(err, intermediaryErr error) error {
 	if intermediaryErr == nil || errors.Is(err, intermediaryErr) {
 		return err

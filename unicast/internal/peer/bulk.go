@@ -10,15 +10,15 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
-// TCP delivers a connection's bytes in order, so a small call waits for all that was written before it. Bulk
-// therefore leaves the connection for calls: each class opens one of its own when it first has any.
+// TCP delivers bytes in order, so a small call has to wait for everything that was written before it. To prevent this
+// head-of-line blocking, large calls use a separate bulk connection, which each class opens on demand.
 const (
-	largeCall = 16 << 10 // a call or reply above this is bulk
-	SmallCall = 2 << 10  // calls above this are bulk when they add up to manyBytes
+	largeCall = 16 << 10 // a call or reply above this size is bulk
+	SmallCall = 2 << 10  // calls above this size are bulk if those in flight exceed manyBytes in total
 	manyBytes = 64 << 10
 
-	noBulkTime = 5 * time.Second // after a failed dial, bulk shares the connection for calls
-	bulkTrips  = 4               // of a call that opens a bulk connection: the peer's protocol, two for the dial, and its own
+	noBulkTime = 5 * time.Second // how long bulk calls share the connection for calls after a failed dial
+	bulkTrips  = 4               // round trips for a call that opens a bulk connection: protocol query (1), dial (2) and the call itself (1)
 )
 
 // bulkKind returns the kind of a class's bulk connection.
@@ -27,17 +27,19 @@ func bulkKind(class Class) Kind { return firstBulk + Kind(class) }
 // IsBulk reports whether l is a bulk connection.
 func (l *Link) IsBulk() bool { return l.kind >= firstBulk }
 
-// NextNumber returns the sequence number for a call on l.
+// NextNumber returns the next sequence number for a call on l.
 func (l *Link) NextNumber() uint64 {
 	n := l.numbers.Add(1)
 	if l.IsBulk() {
-		// Any number of small calls may overtake this one, and would push it out of the receiver's window.
+		// Use a separate number space, because any number of small calls may overtake this one and would push it out
+		// of the receiver's window.
 		return once.BulkSeq(uint8(l.kind-firstBulk), n)
 	}
 	return n
 }
 
-// WantsBulk reports whether a call of size bytes, which is about to take or has taken a slot, belongs on a bulk connection.
+// WantsBulk reports whether a call of size bytes should use a bulk connection. It may be called before or after the
+// call acquires its slot.
 func (l *Link) WantsBulk(class Class, topic string, size int) bool {
 	n := l.peer
 	bulk := size > largeCall ||
@@ -46,16 +48,17 @@ func (l *Link) WantsBulk(class Class, topic string, size int) bool {
 	return bulk && l.HasSpare()
 }
 
-// BulkFor returns the class whose bulk connection should carry a call with that slot. False means none.
+// BulkFor returns the class whose bulk connection should carry a call that holds slot. It returns false if the call
+// should not use one.
 func (l *Link) BulkFor(slot *slots.Slot, class Class, topic string, size int) (Class, bool) {
 	if slot.IsSpare() {
-		return Lines, true // that class has no bulk of its own, and the format has room for no further one
+		return Lines, true // spare slots borrow the bulk connection of Lines, which is otherwise unused; the wire format allows no more classes
 	}
 	return class, l.WantsBulk(class, topic, size)
 }
 
-// NoteReply remembers whether the replies to a topic are bulk. Its next call then takes the bulk connection,
-// since a reply returns the way that its call came.
+// NoteReply records whether the replies for a topic are large. If so, the next call uses the bulk connection, because
+// a reply is sent on the same connection as its call.
 func (l *Link) NoteReply(topic string, size int) {
 	if size > largeCall {
 		l.peer.largeReplies.Or(topicBit(topic))
@@ -65,18 +68,18 @@ func (l *Link) NoteReply(topic string, size int) {
 	}
 }
 
-// topicBit is a quick hash. Topics that share one only take the other connection more often than they need.
+// topicBit hashes a topic to one bit. A collision only causes unnecessary use of the bulk connection.
 func topicBit(topic string) uint64 { return 1 << (ending(topic) % 64) }
 
-// Bulk returns the open bulk connection of a class to the instance at the end of l, the link for calls. Its
-// Release must follow. The result is nil if there can be none: the peer's release has none, this node is near
-// Config.MaxConnections, the dial has failed, or ctx has no time for one.
+// Bulk returns the bulk link of a class to the same instance as l, dialing it if necessary. l must be the link for
+// calls, and the caller must release the result. Bulk returns nil if the peer's release does not support bulk
+// connections, this node is near Config.MaxConnections, the dial fails, or ctx leaves no time for a dial.
 func (l *Link) Bulk(ctx context.Context, class Class) *Link {
 	p, n, kind := l.pool, l.peer, bulkKind(class)
 	bulk := p.Enter(kind, n.name)
 	if bulk == nil {
 		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < bulkTrips*l.Progress().RoundTrip {
-			// The dial would use up the call's time.
+			// The dial would use up the call's remaining time.
 			return nil
 		}
 		if level, _ := l.Protocol(ctx); level < protocol.LevelLinks || !l.MayGetBulk(class) {
@@ -86,30 +89,30 @@ func (l *Link) Bulk(ctx context.Context, class Class) *Link {
 	}
 	switch {
 	case bulk == nil && ctx.Err() == nil:
-		// The dial has failed. Further calls do not each wait for another one.
+		// The dial failed. Do not try again for a while, so that later calls do not each wait for a dial.
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		n.noBulkUntil = time.Now().Add(noBulkTime)
-	case bulk != nil && bulk.Endpoint != l.Endpoint: // the node has just restarted, perhaps as another release
+	case bulk != nil && bulk.Endpoint != l.Endpoint: // the node has just restarted, possibly with another release
 		bulk.Release()
 		return nil
 	}
 	return bulk
 }
 
-// OpenBulk is Bulk without a dial.
+// OpenBulk is like Bulk, but never dials.
 func (l *Link) OpenBulk(class Class) *Link {
 	bulk := l.pool.Enter(bulkKind(class), l.peer.name)
 	if bulk != nil && bulk.Endpoint != l.Endpoint {
-		// One of the two links leads to an endpoint that the node has given up.
+		// One of the two links leads to an outdated endpoint.
 		bulk.Release()
 		return nil
 	}
 	return bulk
 }
 
-// AwaitBulk waits until the peer of l has acknowledged the bytes that are queued now on the bulk connection
-// of a class, but for the last spare ones. It also returns when that connection or ctx ends.
+// AwaitBulk waits until the peer has acknowledged all but the last spare bytes that are currently queued on the bulk
+// connection of a class. It returns early if that connection closes or ctx is done.
 func (l *Link) AwaitBulk(ctx context.Context, class Class, spare int) {
 	bulk := l.pool.Enter(bulkKind(class), l.peer.name)
 	if bulk == nil {
@@ -124,7 +127,7 @@ func (l *Link) AwaitBulk(ctx context.Context, class Class, spare int) {
 	}
 }
 
-// MayGetBulk reports whether this node has, or may try to make, a bulk connection of a class to the peer of l.
+// MayGetBulk reports whether a bulk connection of the class to the peer of l exists or may be dialed.
 func (l *Link) MayGetBulk(class Class) bool {
 	p, n := l.pool, l.peer
 	p.mu.RLock()
@@ -132,6 +135,6 @@ func (l *Link) MayGetBulk(class Class) bool {
 	return n.current[bulkKind(class)] != nil || p.hasSpareConnectionLocked() && time.Now().After(n.noBulkUntil)
 }
 
-// hasSpareConnectionLocked reports whether a further connection would leave the last quarter to peers that have none.
-// p.mu is held.
+// hasSpareConnectionLocked reports whether another connection would stay within three quarters of MaxConnections. The
+// last quarter is reserved for peers that have no connection. p.mu is held.
 func (p *Pool) hasSpareConnectionLocked() bool { return 4*(p.used+1) <= 3*p.MaxConnections }

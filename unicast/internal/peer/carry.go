@@ -12,26 +12,27 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
-// carried are the pushes that a link had accepted and not written when it ended. Before them come
-// the repeats: those that a spliced link had written and holds in its resendBuffer. They go first on the next link
-// to the same instance, and are lost when none could be written for IdleTimeout.
+// carried holds the pushes that are carried over from a closed link to the next one. These are the pushes that the
+// link had accepted but not written, preceded by any repeats: pushes that a spliced link had written but still held,
+// unconfirmed, in its resendBuffer. They are sent first on the next link to the same instance, and are lost if none
+// can be written for IdleTimeout.
 //
-// Exactly one goroutine owns them: that of the link which dials or sends for them, or else that
-// of the last link that ended.
+// Exactly one goroutine is responsible for them: that of the link that is dialing or sending for them, or else that
+// of the last link that closed.
 type carried struct {
 	stall
 	numbering *numbering
-	spliced   bool // the link was, so the failure of their node may be that of a third one
+	spliced   bool // the link was spliced, so an apparent failure of the peer may be that of an intermediary
 	pushes    []carriedPush
-	bytes     int           // of their frames
-	url       string        // of the last attempt
-	err       error         // of the last attempt
-	sending   bool          // a link is queuing them
-	guarded   bool          // an ended link is in redialForCarried
-	over      chan struct{} // closed when they are queued or lost
+	bytes     int           // total size of the frames
+	url       string        // from the last attempt
+	err       error         // from the last attempt
+	sending   bool          // a link is queuing the pushes
+	guarded   bool          // the goroutine of a closed link is in redialForCarried
+	over      chan struct{} // closed when the pushes are queued or lost
 }
 
-// stall says since when, and over how many links, no carried push was written.
+// A stall records since when, and over how many links, no carried push has been written.
 type stall struct {
 	since time.Time
 	tries int
@@ -39,14 +40,15 @@ type stall struct {
 
 type carriedPush struct {
 	frame []byte // an envelope or a short frame
-	topic string // of a short frame
+	topic string // set only for a short frame
 }
 
-// maxRepeats is over how many links in a row pushes are repeated without progress. One of them may be the cause,
-// as a push over the receiver's MaxMessage is.
+// maxRepeats limits the consecutive links on which pushes are resent without progress. One of the pushes may be what
+// breaks the links, for example by exceeding the receiver's MaxMessage.
 const maxRepeats = 3
 
-// dropRepeats gives up the pushes that were written before. The receiver counts those that it has not got.
+// dropRepeats discards the pushes that were already written once, and returns their number. The receiver counts any
+// that did not arrive as missing.
 func (c *carried) dropRepeats() (count int) {
 	count = min(c.numbering.repeats(), len(c.pushes))
 	for _, push := range c.pushes[:count] {
@@ -57,13 +59,13 @@ func (c *carried) dropRepeats() (count int) {
 	return count
 }
 
-// carryUnwritten closes the connection, which ended with err, and keeps the pushes for the next link.
+// carryUnwritten closes a push connection that ended with err, and keeps its unsent pushes for the next link.
 func (l *Link) carryUnwritten(err error) {
 	l.out.Shut()
 	if queued, _ := l.out.Queued(); queued > 0 || isDone(l.out) {
 		now, cancel := context.WithCancel(context.Background())
 		cancel()
-		_ = l.out.Shutdown(now) // Close would log them as lost
+		_ = l.out.Shutdown(now) // Close would log the queued pushes as lost
 	} else {
 		l.out.Close()
 	}
@@ -73,7 +75,7 @@ func (l *Link) carryUnwritten(err error) {
 	next, spliced := written, false
 	if l.resend != nil {
 		if copies, first, ok := l.resend.take(); ok {
-			// The copies include the unwritten pushes, and also those that the third node may have lost.
+			// The resend buffer has the unwritten pushes as well as those that the intermediary may have lost.
 			frames, next, spliced = copies, first, true
 		}
 	}
@@ -81,11 +83,12 @@ func (l *Link) carryUnwritten(err error) {
 
 	l.pool.mu.Lock()
 	defer l.pool.mu.Unlock()
-	// After progress the time for giving up begins anew. A slow handler confirms nothing, but its link lasts.
+	// Progress restarts the timeout. A spliced link that stayed open also counts as progress, because a slow handler
+	// may prevent confirmations.
 	progressed := next > s.next || spliced && l.isOpen() && time.Since(l.openedAt) > confirmAfter
 	s.next, s.written, s.broke = next, max(s.written, written), err != errMoved
 	c := l.peer.carried
-	// If the link broke while it queued carried pushes, the rest of them is still there, and goes behind these.
+	// If the link broke while it was queuing carried pushes, the rest are still in c, and must follow these.
 	if c == nil {
 		if len(pushes) == 0 {
 			return
@@ -104,7 +107,7 @@ func (l *Link) carryUnwritten(err error) {
 	}
 }
 
-// toCarried returns frames of l in a form that suits any link, and their size.
+// toCarried converts frames of l to a form that is valid on any link, and returns their total size.
 func (l *Link) toCarried(frames [][]byte) (pushes []carriedPush, size int) {
 	l.topics.mu.Lock()
 	targets := l.topics.byIndex
@@ -112,12 +115,12 @@ func (l *Link) toCarried(frames [][]byte) (pushes []carriedPush, size int) {
 	for _, frame := range frames {
 		push := carriedPush{frame: frame}
 		if index, _, ok := codec.ParseShort(frame); ok {
-			// The index of a short frame means nothing on another connection.
+			// The index in a short frame is valid only on this connection.
 			push.topic = targets[index].Topic
 		} else if d, ok := codec.ParseDefinition(frame); ok {
 			push.frame = d.Envelope
 		} else if _, ok := series.ParseStart(frame); ok {
-			// The next link makes a Start of its own.
+			// The next link sends a new Start.
 			continue
 		}
 		pushes, size = append(pushes, push), size+len(push.frame)
@@ -125,14 +128,14 @@ func (l *Link) toCarried(frames [][]byte) (pushes []carriedPush, size int) {
 	return pushes, size
 }
 
-// sendCarried queues the carried pushes on a new connection, before it admits users.
-// They get new ids, since a receiver takes a connection that begins with a low number for an old one.
+// sendCarried queues the carried pushes on a new connection before it accepts users. The pushes get new IDs, because
+// a receiver treats a connection that starts with a lower number as an older one.
 func (l *Link) sendCarried() error {
 	p, n := l.pool, l.peer
 	l.greetings = l.out.Stats().MessagesOut
 	p.mu.Lock()
 	if n.carried != nil && n.carried.numbering.instance != l.Endpoint.Instance {
-		// The pushes were accepted for an instance that has ended.
+		// The pushes were accepted for a previous instance of the node.
 		p.loseCarriedLocked(n, ErrReplaced)
 	}
 	c := n.carried
@@ -150,7 +153,7 @@ func (l *Link) sendCarried() error {
 		_, body, short := codec.ParseShort(push.frame)
 		env := codec.Envelope{Kind: codec.KindPush, From: p.name, To: n.name, Topic: push.topic, Body: body}
 		if !short {
-			env, _ = codec.ParseEnvelope(push.frame, codec.MaxBody) // this node has encoded it
+			env, _ = codec.ParseEnvelope(push.frame, codec.MaxBody) // cannot fail, because this node encoded the frame
 		}
 		if err := l.Push(l.ctx, &env, &e); err != nil {
 			return err
@@ -163,13 +166,13 @@ func (l *Link) sendCarried() error {
 	return nil
 }
 
-// redialForCarried starts a link for the carried pushes of n unless there is one, or gives them up.
+// redialForCarried ensures that a link is dialing for the carried pushes of n, or else counts them as lost.
 func (p *Pool) redialForCarried(n *peer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := n.carried
 	if c == nil || c.guarded {
-		// Nothing is carried, or the goroutine of another ended link sees to it.
+		// There are no carried pushes, or another goroutine is already handling them.
 		return
 	}
 	c.guarded = true
@@ -181,11 +184,11 @@ func (p *Pool) redialForCarried(n *peer) {
 		p.mu.Lock()
 		switch {
 		case !ownerless():
-			// During the lookup a new link has taken the pushes over, or they were given up.
+			// During the lookup, a new link took over the pushes, or they were dropped.
 		case p.IsClosing():
 			p.loseCarriedLocked(n, ErrClosed)
 		case NodeFailed(err) && c.spliced && !p.draining.Load() && time.Since(c.since) <= p.IdleTimeout:
-			// A leaf lists all others as failed while its only home restarts.
+			// Keep waiting, because a leaf lists all other nodes as failed while its only home restarts.
 			p.mu.Unlock()
 			await.Sleep(p.ctx, redialMin)
 			p.mu.Lock()
@@ -208,12 +211,12 @@ func (p *Pool) redialForCarried(n *peer) {
 	}
 }
 
-// goneError is the Directory's error for a node that has disappeared.
+// goneError wraps the Directory's error for a node that has disappeared.
 type goneError struct{ error }
 
 func (e goneError) Unwrap() error { return e.error }
 
-// IsGone reports whether pushes were lost because their node failed, left or restarted.
+// IsGone reports whether cause means that pushes were lost because their receiver failed, left or restarted.
 func IsGone(cause error) bool {
 	return errors.Is(cause, ErrReplaced) || errors.As(cause, new(goneError))
 }
@@ -221,8 +224,9 @@ func IsGone(cause error) bool {
 // loseCarriedLocked counts and logs the carried pushes of n as lost. p.mu is held.
 func (p *Pool) loseCarriedLocked(n *peer, cause error) {
 	c := n.carried
-	unconfirmed := c.dropRepeats() // they are not known to be lost
-	// A receiver that stops in order reads them and counts what it leaves, so they do not fail this node's stop.
+	unconfirmed := c.dropRepeats() // these may have arrived, so they do not count as lost
+	// A receiver that shuts down gracefully reads such pushes and counts any that it does not handle, so they should
+	// not make this node's Shutdown fail.
 	if hasStopped := errors.As(cause, new(goneError)) && !NodeFailed(cause); !hasStopped {
 		p.Counters.Unconfirmed.Add(uint64(unconfirmed))
 	}

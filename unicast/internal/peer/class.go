@@ -6,15 +6,15 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 
-// Class is a kind of traffic. Each has slots of its own at a peer, and a bulk connection of its own when it
-// needs one, so that no class waits for another.
+// A Class is a kind of traffic. Each class has separate slots for each peer, and a separate bulk connection when it
+// needs one, so that classes do not block each other.
 type Class uint8
 
 const (
 	User      Class = iota // Send and Request
-	Jobs                   // for groups
-	Lines                  // requests that wait for a member's slot
-	Streams                // frames
+	Jobs                   // messages to groups
+	Lines                  // requests to reserve a group member's slots
+	Streams                // stream frames
 	Topics                 // package pubsub
 	Outbox                 // package outbox
 	Broadcast              // package broadcast
@@ -23,11 +23,11 @@ const (
 	Classes = int(Own) + 1
 )
 
-// ClassOf returns the class of a call. job says that it is for a group.
+// ClassOf returns the class of a call on topic. job specifies whether the call is addressed to a group.
 func ClassOf(topic string, job bool) Class {
 	family, _, _ := strings.Cut(topic, ".")
 	switch {
-	// A request to a line names a group too, so it must be told apart before the jobs.
+	// A slot reservation also names a group, so this case must come before job.
 	case family == protocol.TopicLine:
 		return Lines
 	case job:

@@ -13,32 +13,34 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// DialTimeout holds for a near peer. A far one gets dialTrips round trips, once one has been measured.
+// DialTimeout is the dial timeout for a low-latency peer. Once a round-trip time has been measured, a high-latency
+// peer gets dialTrips round trips instead.
 const (
 	DialTimeout = 2 * time.Second
 	dialTrips   = 4
 )
 
-// dialed is the result of an attempt to connect. The path is also known after a failed handshake.
+// dialed is the result of a connection attempt. The path is set even if the handshake failed.
 type dialed struct {
 	conn connection
 	path
 	err error
 }
 
-// attempts are those of one link. Link.dial ends their goroutines, and waits for them.
+// attempts holds the state shared by the dial attempts of one link. Link.dial cancels their goroutines and waits for
+// them.
 type attempts struct {
 	link *Link
 	ctx  context.Context
 	wg   sync.WaitGroup
 	won  chan dialed
-	next chan struct{} // buffered: the latest attempt has failed or is overdue
+	next chan struct{} // signaled when the latest attempt fails or becomes overdue; buffered
 
-	lingering  atomic.Pointer[attempt] // the overdue one that goes on
+	lingering  atomic.Pointer[attempt] // the overdue attempt that is still running
 	hasRetried atomic.Bool             // see attempt.reportFailure
 }
 
-// start begins a further attempt.
+// start starts a new attempt.
 func (all *attempts) start() {
 	l := all.link
 	limit := l.pool.TimeFor(l.peer.name, dialTrips, DialTimeout)
@@ -49,7 +51,7 @@ func (all *attempts) start() {
 	})
 }
 
-// win gives a connection to the link, or closes one that comes too late.
+// win passes a connection to the link, or closes it if the link no longer needs one.
 func (all *attempts) win(d dialed) {
 	select {
 	case all.won <- d:
@@ -58,7 +60,7 @@ func (all *attempts) win(d dialed) {
 	}
 }
 
-// dial connects, until l is retired.
+// dial waits for the links in after to close, and then retries connecting until it succeeds or l is retired.
 func (l *Link) dial(after []*Link) (connection, error) {
 	for _, earlier := range after {
 		select {
@@ -68,7 +70,7 @@ func (l *Link) dial(after []*Link) (connection, error) {
 		}
 	}
 	if stalls := l.stalls(); stalls > 0 {
-		// The last links connected and then got no push through. Without a pause they would spin.
+		// The previous links connected but wrote no pushes, so back off to avoid a busy loop.
 		await.Sleep(l.ctx, redialPauses.After(stalls-1))
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
@@ -77,15 +79,16 @@ func (l *Link) dial(after []*Link) (connection, error) {
 	defer cancel()
 
 	var nextDial <-chan time.Time
-	// A shutdown or another link's success ends a long pause early, so the schedule is read again after redialMax.
+	// A shutdown or another link's success can shorten a long backoff, so recheck the schedule at least every
+	// redialMax.
 	scheduleNext := func() { nextDial = time.After(min(time.Until(l.schedule().next), redialMax)) }
 	switch s := l.schedule(); {
 	case !s.isOverloaded:
-		// A new caller does not wait for the short pauses of an earlier link.
+		// Unless the peer is overloaded, a new link ignores the backoff of earlier links.
 		l.resetSchedule()
 		all.start()
 	case time.Now().Before(s.next):
-		// Callers that do not wait through failed dials give up if the pause is longer than a dial may take.
+		// If the backoff is longer than a dial may take, fail the callers that wait for only one dial.
 		l.noteFailure(cmp.Or(s.err, errNoConnection), time.Until(s.next) > DialTimeout)
 		scheduleNext()
 	default:
@@ -112,7 +115,7 @@ func (l *Link) dial(after []*Link) (connection, error) {
 	}
 }
 
-// stalls returns how many links in a row wrote none of the carried pushes.
+// stalls returns the number of consecutive links that wrote none of the carried pushes.
 func (l *Link) stalls() int {
 	l.pool.mu.RLock()
 	defer l.pool.mu.RUnlock()
@@ -122,16 +125,17 @@ func (l *Link) stalls() int {
 	return 0
 }
 
-// noteFailure records a failed attempt. A final one, with no other path left to wait for, wakes the users.
+// noteFailure records a failed attempt. A final failure, which leaves no other path to wait for, wakes the waiting
+// callers.
 func (l *Link) noteFailure(err error, final bool) {
 	p, n := l.pool, l.peer
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if l.isRetired {
-		// Its users are looking for another link already.
+		// The link's users are already looking for another link.
 		return
 	}
-	if final || !l.hasFailed { // a final error also has what the third nodes said
+	if final || !l.hasFailed { // keep a final error, which also includes the errors from the intermediaries
 		l.dialErr, l.scheduleLocked().err = err, err
 	}
 	if final {
@@ -147,10 +151,11 @@ func (l *Link) noteFailure(err error, final bool) {
 	l.abandonIfUnwantedLocked()
 }
 
-// abandonIfUnwantedLocked ends a dial for which nothing waits. pool.mu is held.
+// abandonIfUnwantedLocked cancels a dial that nothing is waiting for. pool.mu is held.
 //
-// A dial to a far peer, to a leaf or through a relay can take longer than any call waits, and each further call would
-// begin anew. So while connections are spare, such a dial goes on until the direct path and the relays have failed once.
+// A dial to a high-latency peer, to a leaf or through a relay can take longer than any single call waits, and each
+// new call would start over. While there are spare connections, such a dial therefore continues until the direct path
+// and the relays have failed once.
 func (l *Link) abandonIfUnwantedLocked() {
 	wanted := l.users.Count() > 0 || l.kind == Pushes && l.peer.carried != nil
 	far, triesRelays := dialTrips*l.peer.lastTrip > DialTimeout, l.dialErr != nil
@@ -160,7 +165,8 @@ func (l *Link) abandonIfUnwantedLocked() {
 	}
 }
 
-// awaitOpen waits for the dial. errMoved means that l was retired, and the caller looks again.
+// awaitOpen waits for l to connect. It returns errMoved if l was retired, in which case the caller should look for
+// another link.
 func (l *Link) awaitOpen(ctx context.Context, policy WaitPolicy, failed <-chan struct{}) error {
 	for {
 		woken := false
@@ -170,7 +176,7 @@ func (l *Link) awaitOpen(ctx context.Context, policy WaitPolicy, failed <-chan s
 		case <-failed:
 			woken = true
 		case <-l.retired:
-			// The link was given up during the dial.
+			// The link was retired during the dial.
 		case <-ctx.Done():
 		}
 		l.pool.mu.Lock()
@@ -178,7 +184,7 @@ func (l *Link) awaitOpen(ctx context.Context, policy WaitPolicy, failed <-chan s
 		failed = l.failed.Next()
 		l.pool.mu.Unlock()
 		switch {
-		// Even a caller that waits through failed dials ends at a failed authentication, or at a full node.
+		// Even with UntilOpen, give up if authentication failed or the peer is at its connection limit.
 		case woken && (policy != UntilOpen || errors.Is(last, sp.ErrIdentity) || errors.Is(last, ErrBusy)):
 			return last
 		case ctx.Err() != nil && last != nil:
@@ -191,7 +197,8 @@ func (l *Link) awaitOpen(ctx context.Context, policy WaitPolicy, failed <-chan s
 	}
 }
 
-// DialError returns why the link for calls to node is not open, if its dial and the relays have failed.
+// DialError returns the dial error of the link for calls to node, if both the direct path and the relays have failed.
+// Otherwise, it returns nil.
 func (p *Pool) DialError(node string) error {
 	p.mu.RLock()
 	defer p.mu.RUnlock()

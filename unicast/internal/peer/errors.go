@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Causes that package unicast passes on.
+// Package unicast returns these errors as the causes of failed calls.
 var (
 	ErrBusy             = errors.New(wiretext.Busy)
 	ErrClosed     error = closedError{}
@@ -32,24 +32,25 @@ type closedError struct{}
 func (closedError) Error() string        { return "messenger closed" }
 func (closedError) Is(target error) bool { return target == net.ErrClosed }
 
-// Failure says why there is no connection. Nothing was sent.
+// A Failure explains why no connection is available. Nothing was sent.
 type Failure struct {
-	URL string // empty if the Directory has none
+	URL string // empty if the Directory has no endpoint
 	Err error
 }
 
-// NodeFailed reports whether a Lookup error says that the node is dead.
+// NodeFailed reports whether an error from Directory.Lookup means that the node is dead.
 func NodeFailed(err error) bool {
 	var dead wiring.FailedNode
 	return errors.As(err, &dead) && dead.NodeFailed()
 }
 
-// IsLocal reports whether a failure to connect has its cause in this node or in a limit, so that no retry helps.
+// IsLocal reports whether a connection failure was caused by this node or by a limit, so that a retry would not help.
 func IsLocal(err error) bool {
 	return errors.Is(err, ErrBusy) || errors.Is(err, ErrClosed) || errors.As(err, new(*sp.URLError))
 }
 
-// Cause strips the operation and address from an error of package sp. The caller's error names both.
+// Cause strips the operation and address from an error of package sp, because the caller's error already includes
+// both.
 func Cause(err error) error {
 	switch e := err.(type) {
 	case *wiring.SocketError:
@@ -58,12 +59,12 @@ func Cause(err error) error {
 		err = e.Err
 	}
 	if call, ok := err.(*os.SyscallError); ok {
-		err = call.Err // not "connect: connection refused"
+		err = call.Err // drops the prefix of "connect: connection refused"
 	}
 	return err
 }
 
-// dialCause is Cause for an error of the dialer.
+// dialCause is like Cause, for an error from the dialer.
 func dialCause(err error) error {
 	if op, ok := err.(*net.OpError); ok {
 		err = op.Err
@@ -71,12 +72,13 @@ func dialCause(err error) error {
 	return Cause(err)
 }
 
-// Busy is the error of a call whose ctx ended while it waited at a limit.
+// Busy returns the error for a call whose ctx was done while it waited at a limit.
 func Busy(ctx context.Context, limit int, what string) error {
 	return fmt.Errorf("%w: %d %s: %w", ErrBusy, limit, what, await.Cause(ctx))
 }
 
-// TooManyCalls is the error of a call that stopped waiting at the limit of calls in flight because of cause.
+// TooManyCalls returns the error for a call that was waiting at the limit of calls in flight, and stopped waiting
+// because of cause.
 func TooManyCalls(calls int, cause error) error {
 	return fmt.Errorf("%w: %d requests in flight, which is the current limit per peer (Config.InFlight): %w", ErrBusy, calls, cause)
 }

@@ -15,18 +15,19 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// path is the way that the dialer has chosen for one connection.
+// A path is the route that the dialer has chosen for one connection.
 type path struct {
-	Route underlay.Route // zero without a dialer; its Via is a relay or a home
-	Via   string         // the relay that splices the connection, or ""
+	Route underlay.Route // zero without a dialer; Route.Via is a relay or a home
+	Via   string         // the relay that forwards the connection; empty for a home or a direct path
 }
 
-// dialOptions returns the options for a further connection on the same path.
+// dialOptions returns the options to dial another connection over the same path.
 func (p path) dialOptions() underlay.DialOptions {
 	return underlay.DialOptions{Via: p.Route.Via, DirectOnly: p.Route.Via == ""}
 }
 
-// dialRouter is the Router of one dial. It passes options to the dialer, and notes the path.
+// A dialRouter is the underlay.Router for a single dial. It passes options to the dialer, and records the chosen
+// path.
 type dialRouter struct {
 	underlay.Paths
 	options underlay.DialOptions
@@ -36,7 +37,7 @@ type dialRouter struct {
 // Dial implements underlay.Router.
 func (s *dialRouter) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
 	conn, err := s.DialWith(ctx, node, service, address, s.options)
-	if err == underlay.ErrDirect && s.options.IntermediariesFailed != nil { // package sp now dials the address alone
+	if err == underlay.ErrDirect && s.options.IntermediariesFailed != nil { // package sp will now dial the address directly, without intermediaries
 		s.options.IntermediariesFailed(nil)
 	}
 	if err != nil {
@@ -46,28 +47,28 @@ func (s *dialRouter) Dial(ctx context.Context, node, service, address string) (n
 	return conn, nil
 }
 
-// pathOf describes a connection that was just dialed.
+// pathOf returns the path of a connection that was just dialed.
 func (s *dialRouter) pathOf(conn net.Conn, node string) path {
 	spliced, _ := conn.(*underlay.Spliced)
 	if spliced != nil && spliced.Via != "" {
 		p := path{Route: underlay.Route{Kind: underlay.RouteRelayed, Via: spliced.Via}}
-		// The home of a leaf is its usual way, and is not reported as a relay.
+		// A home is the normal route to a leaf, so it is not reported as a relay.
 		if !spliced.Home {
 			p.Via = spliced.Via
 		}
 		return p
 	}
 	route := s.Route(node)
-	if route.Kind == underlay.RouteRelayed || route.Kind == underlay.RouteUnknown { // another dial has ended meanwhile
+	if route.Kind == underlay.RouteRelayed || route.Kind == underlay.RouteUnknown { // a concurrent dial has changed the route
 		route = underlay.Route{Kind: underlay.RouteDirect}
 	}
-	if spliced == nil { // else the socket ends at a proxy
+	if spliced == nil { // a spliced socket's remote address would be that of a proxy
 		route.Addr, _ = netip.ParseAddrPort(conn.RemoteAddr().String())
 	}
 	return path{Route: route}
 }
 
-// handshake describes one connection that is to be made.
+// handshake holds the parameters for establishing one connection.
 type handshake struct {
 	kind    Kind
 	node    string
@@ -75,10 +76,10 @@ type handshake struct {
 	options underlay.DialOptions
 	early   bool // see sp.Overlay
 
-	connected func(_ path, roundTrip time.Duration) // nil, or called before TLS and SP begin
+	connected func(_ path, roundTrip time.Duration) // if not nil, called before the TLS and SP handshakes
 }
 
-// handshake connects to a node's endpoint. Both nodes have certificates, or neither.
+// handshake connects to a node's endpoint. Either both nodes must have certificates, or neither.
 func (p *Pool) handshake(ctx context.Context, h handshake) dialed {
 	if err := p.checkEndpoint(h.ep); err != nil {
 		return dialed{err: err}
@@ -129,17 +130,17 @@ func (p *Pool) probe(ctx context.Context, h handshake) (path, error) {
 	return d.path, d.err
 }
 
-// ProbeDirectly returns why no direct connection can be made to node's endpoint for calls, or nil.
+// ProbeDirectly tests a direct connection to the endpoint ep for calls on node, and returns any error.
 func (p *Pool) ProbeDirectly(ctx context.Context, node string, ep codec.Endpoint) error {
 	_, err := p.probe(ctx, handshake{kind: Calls, node: node, ep: ep, options: underlay.DialOptions{DirectOnly: true}})
 	return err
 }
 
-// greet names the relay to the peer. Every release that a relay connects to understands that.
+// greet sends the name of the relay to the peer. Every release that can be reached through a relay supports this.
 func (l *Link) greet(ctx context.Context, conn connection, relay string) error {
 	c := control{pool: l.pool, node: l.peer.name, instance: l.Endpoint.Instance}
 	out, pushes := conn.(*sp.PushConn)
-	// Only a connection for calls can answer. On one for pushes, the greeting is merely written.
+	// A connection for calls waits for the reply. A push connection has no replies, so it only writes the greeting.
 	if !pushes {
 		c.conn = conn.(*sp.RequestConn)
 		ctx, cancel := context.WithTimeout(ctx, greetingTimeout+dialTrips*c.conn.Progress().RoundTrip)
@@ -147,9 +148,9 @@ func (l *Link) greet(ctx context.Context, conn connection, relay string) error {
 		_, err := c.hello(ctx, relay)
 		return err
 	}
-	hello, _ := c.envelope(codec.KindPing, protocol.TopicHello, []byte(relay)).Append(nil) // the names have been used before
+	hello, _ := c.envelope(codec.KindPing, protocol.TopicHello, []byte(relay)).Append(nil) // cannot fail, because the names were validated earlier
 	return cmp.Or(out.Send(ctx, hello), out.Drain(ctx))
 }
 
-// greetingTimeout is generous, since an attempt is reported as overdue long before.
+// greetingTimeout can be generous, because the attempt is reported as overdue long before it expires.
 const greetingTimeout = 10 * time.Second

@@ -15,48 +15,48 @@ import (
 )
 
 const (
-	drainTimeout   = 5 * time.Second // without progress, for the pushes of a retired link
-	reconcileEvery = time.Second     // while a retired link has users
-	idleChecks     = 4               // in one IdleTimeout
+	drainTimeout   = 5 * time.Second // how long the pushes of a retired link may make no progress
+	reconcileEvery = time.Second     // how often a retired link with users rechecks the Directory
+	idleChecks     = 4               // number of idle checks per IdleTimeout
 )
 
-// Link is one connection to one endpoint of a peer.
+// A Link is one connection to one endpoint of a peer. Its users are the calls that use it or wait for it to open.
 //
-// A retired link admits no new users. It closes after its last user, or at once if it was
-// retired with a cause.
+// A retired link accepts no new users. It closes when its last user is done, or immediately if it was retired with a
+// cause.
 type Link struct {
 	Endpoint codec.Endpoint
 
-	// Constant once the link is open.
+	// These fields are constant once the link is open.
 	path
-	Spliced   bool            // a relay, a home or a proxy acknowledges its bytes
-	Conn      *sp.RequestConn // for all kinds but Pushes
-	out       *sp.PushConn    // for Pushes
-	greetings uint64          // messages on out that were no pushes
-	numbering *numbering      // of the pushes
-	resend    *resendBuffer   // nil: written pushes are forgotten
+	Spliced   bool            // a relay, home or proxy terminates the TCP connection, so ACKs do not come from the peer
+	Conn      *sp.RequestConn // set for all kinds except Pushes
+	out       *sp.PushConn    // set for Pushes
+	greetings uint64          // number of messages on out that were not pushes
+	numbering *numbering      // sequence state of the pushes
+	resend    *resendBuffer   // nil if written pushes are not kept for resending
 
 	pool     *Pool
 	peer     *peer
 	kind     Kind
-	numbers  *atomic.Uint64       // of the calls to the peer
-	slots    *[Classes]slots.Pool // shared by the links to this endpoint
+	numbers  *atomic.Uint64       // sequence number counter for calls to the peer
+	slots    *[Classes]slots.Pool // shared by all links to this endpoint
 	activity activity
 	target   Target
 	topics   topics
 
-	ctx     context.Context // its cause says why the link was cut off
+	ctx     context.Context // its cause is the reason why the link was aborted
 	cancel  context.CancelCauseFunc
 	opened  chan struct{}
 	retired chan struct{}
 	closed  chan struct{}
 
 	open     atomic.Bool   // written under pool.mu
-	users    wait.Gate     // calls that use it or wait for it; shut when it is retired
+	users    wait.Gate     // calls that use or wait for the link; closed when the link is retired
 	used     atomic.Uint64 // see touch
-	probing  atomic.Bool   // a goroutine of Suspect or protocolSoon runs
-	watched  atomic.Bool   // a goroutine of watchStuckLinks runs
-	reported atomic.Bool   // as silent
+	probing  atomic.Bool   // a goroutine started by Suspect or protocolSoon is running
+	watched  atomic.Bool   // a goroutine started by watchStuckLinks is running
+	reported atomic.Bool   // the link has been reported as silent
 	protocol atomic.Int32  // see KnownProtocol
 	relaying atomic.Int64  // bytes; see EnterRelay
 
@@ -64,12 +64,12 @@ type Link struct {
 
 	// pool.mu guards these.
 	isRetired bool
-	evicted   bool           // another link has its slot
+	evicted   bool           // another link has taken its place in the connection limit
 	toLeaf    bool           // the peer was a leaf at the last attempt
-	dialErr   error          // of the last attempt
-	hasFailed bool           // an attempt has failed, and so have the relays
-	failed    await.Notifier // that has happened again
-	stall     stall          // of the carried pushes that it took over
+	dialErr   error          // the error of the last attempt
+	hasFailed bool           // an attempt has failed on both the direct path and the relays
+	failed    await.Notifier // notified on each such failure
+	stall     stall          // the stall of the carried pushes that the link took over
 	openedAt  time.Time
 }
 
@@ -82,7 +82,8 @@ func newLinkLocked(p *Pool, n *peer, kind Kind, ep codec.Endpoint) *Link {
 	l.target = Target{Node: n.name, Topic: anyTopic, kind: kind, Link: l}
 	if kind != Pushes {
 		if n.slots == nil || n.slotsAt != ep {
-			// This is the first link to the endpoint. Later ones share its slots, since calls on a retired link still count.
+			// Create slots for a new endpoint. Later links to it share them, because calls on a retired link still
+			// count.
 			n.slots, n.slotsAt = p.newSlots(), ep
 		}
 		l.numbers, l.slots = p.CallNumbers(n.name), n.slots
@@ -112,10 +113,10 @@ func (l *Link) isOpen() bool { return l.open.Load() }
 // IsRetired reports whether l admits no new users.
 func (l *Link) IsRetired() bool { return l.users.IsClosed() }
 
-// Err returns why l was cut off, or nil.
+// Err returns the reason why l was aborted, or nil.
 func (l *Link) Err() error { return context.Cause(l.ctx) }
 
-// run is the life of a link. It dials when the links in after are closed.
+// run manages a link from the dial until it is closed. It dials once the links in after are closed.
 func (l *Link) run(after []*Link) {
 	conn, err := l.dial(after)
 	l.Conn, _ = conn.(*sp.RequestConn)
@@ -140,13 +141,13 @@ func (l *Link) run(after []*Link) {
 	}
 }
 
-// admitUsers declares l open.
+// admitUsers marks l as open, and starts its background checks.
 func (l *Link) admitUsers() {
 	p, n := l.pool, l.peer
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if l.kind == Pushes && n.carried != nil {
-		// sendCarried has queued all of them.
+		// sendCarried has queued all carried pushes.
 		l.stall = n.carried.stall
 		n.endCarriedLocked()
 	}
@@ -166,13 +167,14 @@ func (l *Link) admitUsers() {
 	if l.kind == Pushes {
 		p.tasks.Start(l.watchRelay)
 	}
-	// Liveness checks now take the relay, and would not notice that a direct link is cut.
+	// Liveness checks now go through the relay and would miss the failure of a direct push link, so replace that
+	// link.
 	if pushes := n.current[Pushes]; pushes != nil && pushes.isOpen() && pushes.Via == "" {
 		p.tasks.Start(func() { pushes.replace(p.Heartbeat) })
 	}
 }
 
-// serve waits until the connection is to be closed, and returns why.
+// serve blocks until the connection should be closed, and returns the reason.
 func (l *Link) serve(conn connection) error {
 	p := l.pool
 	idle := time.NewTicker(max(p.IdleTimeout/idleChecks, 1))
@@ -186,9 +188,9 @@ func (l *Link) serve(conn connection) error {
 		case <-conn.Done():
 			l.Retire(sp.ErrConnectionLost)
 		case <-l.retired:
-			// The loop ends, and the users drain below.
+			// The loop exits, and drain waits for the users.
 		case <-renew:
-			// A certificate is about to expire. The next user dials anew.
+			// A certificate is about to expire, so make the next user dial a new connection.
 			l.Retire(nil)
 		case <-idle.C:
 			checks++
@@ -209,8 +211,8 @@ func (l *Link) serve(conn connection) error {
 	return cmp.Or(l.Err(), errMoved)
 }
 
-// drain waits for the users of a retired link. Then it waits until the peer has handled its
-// pushes, so that those of the next link cannot overtake them.
+// drain waits for the users of a retired link. It then waits until the peer has handled the link's pushes, so that
+// pushes on the next link cannot overtake them. It reports whether the connection broke.
 func (l *Link) drain(conn connection) (broke bool) {
 	for waiting := true; waiting; {
 		waiting = false
@@ -224,7 +226,7 @@ func (l *Link) drain(conn connection) (broke bool) {
 		}
 	}
 	if isDone(conn) || l.out == nil || l.ctx.Err() != nil {
-		// The connection has broken, carries no pushes, or was cut off. Nothing is left to wait for.
+		// The connection has broken, does not carry pushes, or was aborted, so there is nothing to wait for.
 		return isDone(conn)
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
@@ -232,7 +234,7 @@ func (l *Link) drain(conn connection) (broke bool) {
 	moving, stop := l.whileMoving(ctx, drainTimeout)
 	defer stop()
 	defer context.AfterFunc(moving, func() {
-		// During a Shutdown, its context limits the wait instead.
+		// During Shutdown, the shutdown context limits the wait instead.
 		if !l.pool.draining.Load() {
 			cancel()
 		}
@@ -240,7 +242,7 @@ func (l *Link) drain(conn connection) (broke bool) {
 	return l.out.Shutdown(ctx) != nil && ctx.Err() == nil
 }
 
-// finish forgets l, whose connection is closed or was never made.
+// finish removes l from the pool. Its connection is closed or was never established.
 func (l *Link) finish() {
 	p, n := l.pool, l.peer
 	p.uncache(l)
@@ -256,14 +258,14 @@ func (l *Link) finish() {
 	if l.out != nil {
 		p.closed.addPushed(l)
 	}
-	// An evicted link has passed its slot on already.
+	// An evicted link has already been deducted from the connection count.
 	if !l.evicted {
 		p.used--
 	}
 	close(l.closed)
 }
 
-// Retire keeps new users off l. With a cause it also cuts off the present ones.
+// Retire stops l from accepting new users. If cause is not nil, it also aborts the current ones.
 func (l *Link) Retire(cause error) {
 	l.pool.mu.Lock()
 	defer l.pool.mu.Unlock()
@@ -271,7 +273,7 @@ func (l *Link) Retire(cause error) {
 }
 
 func (l *Link) retireLocked(cause error) {
-	// A dial has no calls to finish, so it ends even without a cause.
+	// A link that is still dialing has no calls to finish, so cancel it even without a cause.
 	if cause != nil || !l.isOpen() {
 		l.cancel(cmp.Or(cause, errMoved))
 	}
@@ -286,20 +288,21 @@ func (l *Link) retireLocked(cause error) {
 	}
 }
 
-// replace retires l, and cuts it off after grace, because its path may be silent. The time runs only
-// while no bytes move. Calls that still wait for their handlers then ask again over the next link.
+// replace retires l, whose path may have failed, and aborts it once no data has been transferred for grace. Calls
+// that are still waiting for a reply are then retried on the next link.
 func (l *Link) replace(grace time.Duration) {
 	l.Retire(nil)
 	moving, stop := l.whileMoving(l.ctx, grace)
 	defer stop()
 	<-moving.Done()
 	if l.ctx.Err() == nil {
-		// The grace is over, and the link has not closed by itself.
+		// The grace period has expired, and the link is still open.
 		l.Retire(sp.ErrConnectionLost)
 	}
 }
 
-// isKeptForStreams reports whether a stream will need l again, and could not replace it while a leaf's homes are away.
+// isKeptForStreams reports whether l must stay open while idle. A stream to a leaf will need it again, and could not
+// redial while the leaf's homes are unavailable.
 func (l *Link) isKeptForStreams() bool {
 	p, node := l.pool, l.peer.name
 	return l.kind == Calls && l.Route.Via == "" && p.leaves.IsLeaf(node) && p.HasStreams(node)

@@ -17,36 +17,37 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// monitor checks the liveness of one peer while a link to it is open.
+// A monitor checks the liveness of one peer while any link to it is open.
 //
-// After a Heartbeat without data it pings over the link for calls, which it opens if there are only
-// pushes. If that stays unanswered for another Heartbeat, a ping on a new connection decides:
+// After one Heartbeat without data, the monitor pings over the link for calls, which it opens if there is only a push
+// link. If that ping is unanswered for another Heartbeat, it pings over a new connection:
 //
-//   - No answer: the peer is unresponsive, and all its links are cut off.
-//   - An answer: only the link is silent, perhaps because a firewall forgot it. It is replaced.
-//     The peer may also have paused reading under load, so that happens once a minute at most.
+//   - If there is no answer, the peer is unresponsive, and all its links are aborted.
+//   - If there is an answer, only the link is silent, perhaps because a firewall has dropped its state, and the link
+//     is replaced. This happens at most once a minute, because the peer may also just have paused reading under load.
 //
-// Slow is not silent. Each step gets a few round trips if those are longer than a Heartbeat, and any byte from
-// the peer ends the check. So does a transfer that crawls: see watchTransfers.
+// A slow peer must not be mistaken for a silent one. Each step therefore gets a few round trips if that is longer
+// than a Heartbeat. Any data from the peer ends the check, and so does a slow transfer in progress; see
+// watchTransfers.
 //
-// A link can also be stuck while the peer is heard: see stuck.go.
+// A single link can also be stuck while the peer responds on others; see stuck.go.
 type monitor struct {
 	*Pool
 	ctx   context.Context
 	peer  *peer
-	since time.Time // when a check last ended
+	since time.Time // when the last check finished
 
-	skipped time.Time // when maySkipCheck last applied
+	skipped time.Time // when a check was last skipped
 
-	unanswered map[*Link]time.Time // since when replaceLostLinks has found a link without acknowledgements
+	unanswered map[*Link]time.Time // when replaceLostLinks first found each link without acknowledgments
 }
 
 const (
-	replaceInterval = time.Minute            // between two replacements of silent links
+	replaceInterval = time.Minute            // minimum time between two replacements of silent links
 	suspectTime     = 250 * time.Millisecond // how long a link may stay silent when calls on it time out
 )
 
-// startMonitorLocked starts the monitor of n, unless it runs. p.mu is held.
+// startMonitorLocked starts the monitor for n unless it is already running. p.mu is held.
 func (p *Pool) startMonitorLocked(n *peer) {
 	if n.stopMonitor == nil {
 		m := &monitor{Pool: p, peer: n, since: time.Now()}
@@ -80,7 +81,7 @@ func (m *monitor) lastHeard() time.Time {
 	return slices.MaxFunc([]time.Time{m.since, m.peer.lastReadLocked(), m.peer.slowTransferAt}, time.Time.Compare)
 }
 
-// errNoCheck means that a peer cannot be checked, for reasons that say nothing about it.
+// errNoCheck means that a peer cannot be checked, for a reason that does not indicate its failure.
 var errNoCheck = errors.New("no liveness check is possible")
 
 func (m *monitor) check() {
@@ -101,17 +102,17 @@ func (m *monitor) check() {
 	}
 	switch {
 	case err == nil:
-		// The link works, so a later silence is a new fault, and need not wait for replaceInterval.
+		// The link works, so a later silence is a new fault and need not wait for replaceInterval.
 		m.since = time.Now()
 		m.mu.Lock()
 		m.peer.replaced = time.Time{}
 		m.mu.Unlock()
 		return
 	case isMoot():
-		// The peer was heard meanwhile, a transfer is crawling, or the monitor has ended.
+		// Data has arrived from the peer, a slow transfer is in progress, or the monitor has stopped.
 		return
 	case err == errNoCheck || l != nil && (isDone(l.Conn) || errors.Is(err, sp.ErrConnectionLost)):
-		// No ping was possible, or its connection has broken or was released. That is no silence.
+		// No ping could be sent, or its connection has broken or was closed. Neither means that the peer is silent.
 		m.since = began
 		return
 	}
@@ -122,7 +123,7 @@ func (m *monitor) check() {
 		// The peer is probably just slow to answer, and a new link would add to its load.
 		m.since = time.Now()
 	case result != pingUnanswered:
-		// The peer lives, and only the old connection is silent.
+		// The peer is alive, and only the old connection is silent.
 		m.since = time.Now()
 		if l != nil {
 			m.replaceSilentLink(l)
@@ -132,14 +133,16 @@ func (m *monitor) check() {
 	}
 }
 
-// watchTransfers calls found when a link to the peer crawls: the peer's kernel acknowledges its bytes, but more
-// slowly than they were queued. A ping then waits in the network's buffers, and its silence says nothing.
+// watchTransfers calls found if a link to the peer has a slow transfer in progress: the peer's kernel acknowledges
+// data, but more slowly than it was queued. A ping is then delayed in the network's buffers, so a missing reply does
+// not indicate a failure.
 //
-// Acknowledgements alone would not do. The kernel of a frozen process gives them too, but at once.
+// Acknowledgments alone would not prove liveness, because the kernel also sends them for a frozen process. In that
+// case, however, they come immediately.
 func (m *monitor) watchTransfers(ctx context.Context, found func()) {
 	before := make(map[*Link]sp.Progress)
-	for await.Sleep(ctx, m.Heartbeat/4) { // most checks have ended by then
-		m.watchStuckLinks() // in place of run, which waits for the check
+	for await.Sleep(ctx, m.Heartbeat/4) { // most checks finish before the first sample
+		m.watchStuckLinks() // run cannot do this while it waits for the check
 		for _, l := range m.openLinks(m.peer.name) {
 			then, sampled := before[l]
 			now := l.Progress()
@@ -155,8 +158,8 @@ func (m *monitor) watchTransfers(ctx context.Context, found func()) {
 	}
 }
 
-// pingOverLink returns the link that it tried, if any. A ping keeps that link from becoming idle
-// only while there is a link for pushes.
+// pingOverLink pings over the link for calls, and returns the link that it tried, if any. The ping resets that link's
+// idle timeout only while a push link exists.
 func (m *monitor) pingOverLink(ctx context.Context) (*Link, error) {
 	m.mu.RLock()
 	l, pushing := m.peer.current[Calls], m.peer.current[Pushes] != nil
@@ -171,7 +174,8 @@ func (m *monitor) pingOverLink(ctx context.Context) (*Link, error) {
 		l, failure = m.Connect(dialing, Calls, m.peer.name, UntilOpen)
 		if failure != nil {
 			if dialing.Err() == nil {
-				// The attempt failed before its time was up, as when the node is not listed. That is no silence.
+				// The attempt failed before its timeout, for example because the node is not listed, so the peer is
+				// not known to be silent.
 				return nil, errNoCheck
 			}
 			return nil, failure.Err
@@ -194,22 +198,23 @@ func (l *Link) ping(ctx context.Context, timeout time.Duration) error {
 	return l.control().heartbeat(ctx)
 }
 
-// pingResult is what came of a ping on a new connection.
+// pingResult is the result of a ping on a new connection.
 type pingResult int
 
 const (
 	pingUnanswered pingResult = iota
-	pingRejected              // no connection works, but the peer is not silent
-	pingOverloaded            // in a large fleet: the peer reports that it has no capacity for a handshake
+	pingRejected              // the connection failed, but the peer is not silent
+	pingOverloaded            // only in a large fleet: the peer reported that it has no capacity for a handshake
 	pingAnswered
 )
 
-// pingOnNewConnection pings over the path of the silent link, or else of another.
+// pingOnNewConnection pings over a new connection that takes the same path as silent or, if that is nil, as another
+// open link.
 func (m *monitor) pingOnNewConnection(ctx context.Context, silent *Link) pingResult {
 	node := m.peer.name
 	ep, err := m.Directory.Lookup(node, ServiceCalls)
 	if err != nil {
-		return pingRejected // links follow the Directory
+		return pingRejected // Follow retires the links to a node that is not listed
 	}
 	var taken path
 	if silent != nil {
@@ -219,7 +224,7 @@ func (m *monitor) pingOnNewConnection(ctx context.Context, silent *Link) pingRes
 	}
 	trips := dialTrips + 1
 	if taken.Via != "" {
-		trips = 3 * dialTrips // the kernel sees no queue beyond the relay
+		trips = 3 * dialTrips // the measured round trip excludes any queue beyond the relay
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.TimeFor(node, trips, m.Heartbeat))
 	defer cancel()
@@ -229,7 +234,7 @@ func (m *monitor) pingOnNewConnection(ctx context.Context, silent *Link) pingRes
 		return pingOverloaded
 	}
 	if err := d.err; err != nil {
-		// Through a relay, a rejection may be the relay's, and says nothing about the peer.
+		// Through a relay, a rejection may come from the relay, so it does not show that the peer is alive.
 		isRejected := isOverloaded || sockerr.Refused(err) || sockerr.Reset(err) || errors.Is(err, sp.ErrHandshake)
 		if ctx.Err() == nil && isRejected && taken.Via == "" {
 			return pingRejected
@@ -250,7 +255,7 @@ func (m *monitor) pingOnNewConnection(ctx context.Context, silent *Link) pingRes
 }
 
 func (m *monitor) declareUnresponsive() {
-	m.suspectPaths() // first, since the calls on the links dial again at once
+	m.suspectPaths() // must come first, because the aborted calls redial immediately
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.Counters.Unresponsive.Add(1)
@@ -266,7 +271,7 @@ func (m *monitor) declareUnresponsive() {
 		slog.Duration("silent", 3*m.Heartbeat), slog.Int("connections", open))
 }
 
-// suspectPaths reports the path of each open link to the dialer, once.
+// suspectPaths reports each distinct path of the open links to the dialer as suspect.
 func (m *monitor) suspectPaths() {
 	suspected := make(map[string]bool)
 	for _, l := range m.openLinks(m.peer.name) {
@@ -288,7 +293,7 @@ func (m *monitor) replaceSilentLink(l *Link) {
 		m.peer.replaced = time.Now()
 		l.retireLocked(errUnresponsive)
 	}
-	// What has made one connection silent has probably hit the others, which no ping travels on.
+	// The same fault has probably affected the bulk connections, which are never pinged.
 	for _, bulk := range m.peer.links {
 		if bulk.IsBulk() && bulk.isOpen() {
 			m.tasks.Start(func() { bulk.replace(m.Heartbeat / 4) })
@@ -296,7 +301,7 @@ func (m *monitor) replaceSilentLink(l *Link) {
 	}
 }
 
-// reportSilentLink counts and logs a link, once.
+// reportSilentLink counts and logs a silent link, at most once per link.
 func (m *monitor) reportSilentLink(l *Link) {
 	if l.reported.Swap(true) {
 		return
@@ -306,20 +311,20 @@ func (m *monitor) reportSilentLink(l *Link) {
 		slog.String("url", l.Endpoint.URL), slog.Int("calls", l.users.Count()))
 }
 
-// Suspect handles a link that was silent for the whole time of a call. The handler may be slow, or
-// the peer gone, which TCP takes minutes to notice. The link is retired; calls in flight may still
-// be answered. A ping decides instead if the call was short or the link is spliced, since a new
-// link would then cost as much as the call.
+// Suspect is called when nothing arrived on l for the whole duration of a call. The handler may be slow, or the peer
+// may be gone, which TCP takes minutes to detect. Suspect retires the link, but lets calls in flight finish. If the
+// call was short or the link is spliced, a new link would cost as much as the call, so Suspect retires it only if a
+// ping fails.
 func (l *Link) Suspect(silence time.Duration) {
 	l.pool.mu.RLock()
 	crawled := l.peer.slowTransferAt
 	l.pool.mu.RUnlock()
 	if time.Since(crawled) < silence || silence < 2*l.Progress().RoundTrip {
-		return // the call's time was too short for the link
+		return // the call's timeout was too short for this link
 	}
 	if l.timeForSlowPeer() > 0 {
 		l.stalledAt.Store(new(time.Now().Add(-silence)))
-		return // the monitor decides
+		return // leave the decision to the monitor
 	}
 	if silence >= suspectTime && !l.Spliced {
 		l.Retire(nil)
@@ -333,10 +338,10 @@ func (l *Link) Suspect(silence time.Duration) {
 	}
 }
 
-// timeForSlowPeer returns how much longer a silent link may take to answer before a new connection is tried. It is zero
-// unless this node is a leaf of a large fleet, and the member's host keeps acknowledging what is sent. The path works
-// then, and new handshakes from all leaves would turn a short stall of the member into a lasting one. If the member is
-// frozen, the homes report its failure.
+// timeForSlowPeer returns how much longer to wait on a silent link before trying a new connection. It is zero unless
+// this node is a leaf in a large fleet and the member's host is still acknowledging data. In that case the path
+// works, and new handshakes from all leaves would turn a brief stall of the member into a lasting one. If the member
+// is frozen, the homes report its failure.
 func (l *Link) timeForSlowPeer() time.Duration {
 	window := l.pool.fleet.RedialWindow()
 	if window == 0 || l.Spliced || l.pool.leaves.IsLeaf(l.peer.name) {
@@ -348,7 +353,7 @@ func (l *Link) timeForSlowPeer() time.Duration {
 	return 2 * window
 }
 
-// IsStalled reports whether l is silent, and stays open only because of timeForSlowPeer.
+// IsStalled reports whether l is silent, and is being kept open only because of timeForSlowPeer.
 func (l *Link) IsStalled() bool {
 	since := l.stalledAt.Load()
 	return since != nil && !l.Conn.LastRead().After(*since)
@@ -359,14 +364,14 @@ func (l *Link) Responds(ctx context.Context, timeout time.Duration) bool {
 	return l.ping(ctx, timeout) == nil
 }
 
-// maySkipCheck reports whether a check can wait. In a large fleet, the pings on idle links would cost a collector more
-// than the messages, so a leaf sends them only once in two of its homes' windows.
+// maySkipCheck reports whether a liveness check can be skipped. In a large fleet, pings on idle links would cost a
+// central receiver more than the messages do, so a leaf sends them only once every two redial windows.
 func (m *monitor) maySkipCheck() bool {
 	if time.Since(m.lastHeard()) >= 2*m.fleet.RedialWindow() || m.HasStreams(m.peer.name) {
 		return false
 	}
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	// A link for pushes has no user that would notice its loss.
+	// Always check a push link, because it has no waiting caller that would notice its failure.
 	return !slices.ContainsFunc(m.peer.links, func(l *Link) bool { return l.kind == Pushes || l.users.Count() > 0 })
 }

@@ -1,11 +1,11 @@
-// Package peer keeps a Messenger's outgoing connections.
+// Package peer manages a Messenger's outgoing connections.
 //
-// A [Pool] has one peer for each node that it talks to. The peer holds all state about that node:
-// connections, unwritten pushes, liveness, presence and protocol level. One lock, the
-// Pool's, guards all peers but for their slots. A message on an open connection takes no other lock here.
+// A [Pool] has one peer for each node that it communicates with. The peer holds all state for that node: its
+// connections, unwritten pushes, liveness, presence in the Directory and protocol level. The Pool's lock guards all
+// peers, except for their slots, and is the only lock in this package that a message on an open connection needs.
 //
-// A [Link] is one connection, on the path that the node's dialer has chosen. One goroutine owns it from
-// before the dial until it is closed.
+// A [Link] is one connection, over the path that the node's dialer has chosen. A single goroutine manages it from the
+// dial until it is closed.
 package peer
 
 import (
@@ -27,12 +27,12 @@ type Kind uint8
 const (
 	Calls     Kind = iota // SP REQ
 	Pushes                // SP PUSH
-	firstBulk             // SP REQ; one follows for each Class
+	firstBulk             // SP REQ; the first of the bulk connections, one for each Class
 
 	kinds = int(firstBulk) + Classes
 )
 
-// Services of the peer's two endpoints.
+// These are the service names of a peer's two endpoints.
 const (
 	ServiceCalls  = underlay.ServiceCalls
 	ServicePushes = underlay.ServicePushes
@@ -48,38 +48,38 @@ func (k Kind) endpoint() Kind {
 
 func (k Kind) service() string { return [...]string{ServiceCalls, ServicePushes}[k.endpoint()] }
 
-// peer is the state about one node.
+// peer holds the state for one remote node.
 type peer struct {
 	name    string
-	current [kinds]*Link // by Kind: the links that admit new users
-	links   []*Link      // those, and the retired ones that are not yet closed
-	carried *carried     // pushes without a connection
+	current [kinds]*Link // the links that accept new users, indexed by Kind
+	links   []*Link      // the current links, plus retired ones that are not closed yet
+	carried *carried     // pushes that are waiting for a new connection
 
-	slots        *[Classes]slots.Pool // nil: it has had no link for calls
-	slotsAt      codec.Endpoint       // calls that wait at an earlier endpoint hold no slots of this one
-	largeReplies atomic.Uint64        // see NoteReply
+	slots        *[Classes]slots.Pool // nil until the first link for calls
+	slotsAt      codec.Endpoint       // the endpoint that slots belongs to; a new endpoint gets new slots
+	largeReplies atomic.Uint64        // bit set of topics; see NoteReply
 	noBulkUntil  time.Time            // see Link.Bulk
 
-	lastTrip       time.Duration // the round trip of the latest connection
-	cautious       bool          // it has not admitted the latest connection, so the next dial waits for that
-	slowTransferAt time.Time     // when a liveness check last found a slow transfer
+	lastTrip       time.Duration // round-trip time of the latest connection
+	cautious       bool          // the peer did not admit the latest connection, so the next dial must not send a call early
+	slowTransferAt time.Time     // when a liveness check last found a slow transfer in progress
 
-	schedules [firstBulk]schedule // by Kind.endpoint
+	schedules [firstBulk]schedule // dial schedules, indexed by Kind.endpoint
 
-	stopMonitor context.CancelFunc // nil: no link is open
-	silent      time.Time          // since when it fails liveness checks; a direct connection resets it
-	replaced    time.Time          // when a silent connection to it was last replaced
-	gone        time.Time          // when its absence was noticed; a set or a call that finds it resets it
-	called      bool               // it had an endpoint for calls, although Follow may have skipped that set
+	stopMonitor context.CancelFunc // nil if no link is open
+	silent      time.Time          // when the peer started failing liveness checks; reset by a direct connection
+	replaced    time.Time          // when a silent connection was last replaced
+	gone        time.Time          // when the node was first found missing from the Directory; reset when it is found again
+	called      bool               // the node has had an endpoint for calls, even if Follow missed that update
 
-	protocol   int    // its level, see codec.Protocol
-	protocolOf uint64 // the instance which has that level
+	protocol   int    // protocol level; see codec.Protocol
+	protocolOf uint64 // the instance to which protocol applies
 
-	cancels    []byte // sequence numbers of abandoned calls, not yet reported
-	cancelling bool   // a goroutine reports them
+	cancels    []byte // encoded sequence numbers of canceled calls that have not been reported yet
+	cancelling bool   // a goroutine is sending cancels
 }
 
-// peerLocked returns the state about node, which it creates if necessary. p.mu is held.
+// peerLocked returns the state for node, creating it if necessary. p.mu is held.
 func (p *Pool) peerLocked(node string) *peer {
 	n := p.peers[node]
 	if n == nil {
@@ -89,7 +89,7 @@ func (p *Pool) peerLocked(node string) *peer {
 	return n
 }
 
-// lastReadLocked returns when an open connection for calls last brought data, or was made.
+// lastReadLocked returns the latest time at which an open connection for calls was established or received data.
 func (n *peer) lastReadLocked() (last time.Time) {
 	for _, l := range n.links {
 		if l.isOpen() && l.Conn != nil && l.Conn.LastRead().After(last) {
@@ -99,14 +99,15 @@ func (n *peer) lastReadLocked() (last time.Time) {
 	return last
 }
 
-// Follow keeps the links to the endpoint of one kind in step with the Directory, until ctx ends.
+// Follow retires the links of the given kind whenever the Directory changes their endpoints. It runs until ctx is
+// done.
 func (p *Pool) Follow(ctx context.Context, kind Kind) {
 	for set := range p.Directory.Providers(ctx, kind.service()) {
 		if kind == Calls {
 			p.updatePresence(set)
 		}
 		for _, l := range p.currentLinks(kind) {
-			// A relayed link also depends on its relay, which may be what has changed.
+			// Always recheck a relayed link, because the change may affect its relay.
 			if set[l.peer.name] != l.Endpoint || l.isOpen() && l.Via != "" {
 				l.reconcile()
 			}
@@ -114,7 +115,7 @@ func (p *Pool) Follow(ctx context.Context, kind Kind) {
 	}
 }
 
-// updatePresence records which nodes accept calls, and forgets the peers that are long gone.
+// updatePresence records which nodes accept calls, and deletes the peers that have been gone for RestartWait.
 func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -130,7 +131,7 @@ func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
 		}
 		n.noteGoneLocked()
 		n.silent, n.replaced = time.Time{}, time.Time{}
-		clear(n.schedules[:]) // its return is news that the path works
+		clear(n.schedules[:]) // when the node returns, dial without backoff
 		if len(n.links) == 0 && n.carried == nil && !n.cancelling && time.Since(n.gone) >= p.RestartWait {
 			// No call waits for this node's return any more.
 			delete(p.peers, node)
@@ -140,22 +141,22 @@ func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
 	p.changed.Notify()
 }
 
-// noteGoneLocked records that the Directory does not list a node that was called. p.mu is held.
+// noteGoneLocked records the time at which a previously called node went missing from the Directory. p.mu is held.
 func (n *peer) noteGoneLocked() {
 	if n.called && n.gone.IsZero() {
 		n.gone = time.Now()
 	}
 }
 
-// Changed returns a channel that is closed at the next change among the nodes that accept calls.
+// Changed returns a channel that is closed when the set of nodes that accept calls next changes.
 func (p *Pool) Changed() <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.changed.Next()
 }
 
-// GoneSince returns when a node that was recently present disappeared, if err, the Directory's error for it, says so.
-// Otherwise it returns when Follow or a call first missed the node, which may be later.
+// GoneSince returns when a recently present node disappeared. It takes the time from err, the Directory's error for
+// the node, if possible. Otherwise, it returns when the Pool first found the node missing, which may be later.
 func (p *Pool) GoneSince(node string, err error) (time.Time, bool) {
 	var gone wiring.DepartedNode
 	if errors.As(err, &gone) {
@@ -170,7 +171,7 @@ func (p *Pool) GoneSince(node string, err error) (time.Time, bool) {
 	}
 	n := p.peers[node]
 	if n == nil {
-		// The node was never there, or has been gone for long.
+		// The node was never present, or has been gone for a long time.
 		return time.Time{}, false
 	}
 	n.noteGoneLocked()
@@ -184,9 +185,9 @@ func (l *Link) reconcile() {
 	case NodeFailed(err):
 		l.Retire(errNodeDead)
 	case err != nil:
-		l.Retire(nil) // a node that shuts down may be about to answer
+		l.Retire(nil) // let calls finish, because a node that is shutting down may still answer
 	case ep != l.Endpoint:
-		// A restart cuts the calls off. After a mere change of address they may finish.
+		// A restart aborts the calls in flight, but a change of address lets them finish.
 		l.Retire(restarted(l.Endpoint, ep))
 	case l.isOpen() && l.Via != "":
 		if _, err := l.pool.Directory.Lookup(l.Via, ServiceCalls); NodeFailed(err) {
