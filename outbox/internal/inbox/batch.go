@@ -26,7 +26,7 @@ func (b *Inbox) Accept(ctx context.Context, from string, body []byte) ([]byte, e
 	}
 	key, arrived := watermarkKey(from, batch.Stream), time.Now()
 	active, unreported := b.runs.find(key)
-	if active == nil && unreported == nil && b.runs.isShut() {
+	if active == nil && unreported == nil && b.runs.isClosed() {
 		return nil, &refusal{codec.StatusClosing, store.ErrClosed}
 	}
 	if batch.Streamed {
@@ -48,7 +48,7 @@ func (b *Inbox) Accept(ctx context.Context, from string, body []byte) ([]byte, e
 		case active != nil: // the worker is still processing j
 		case j.running == nil:
 			reply, err := j.encodeReply()
-			b.runs.answered(ctx, key, &j.reply)
+			b.runs.markReportedBy(ctx, key, &j.reply)
 			return reply, err
 		case j.reply.Last >= batch.First: // acknowledge the messages before the running one immediately
 			return j.encodeReply()

@@ -160,7 +160,7 @@ func (m *groupMember) acceptJob(ctx context.Context, peer string, body []byte) (
 		result.State = codec.AttemptPending // a failed commit may still have reached the disk, so make the sender query
 	}
 	if result.State != codec.AttemptPending && !queried {
-		m.runs.reported(ctx, receiptKey(from, j.ID))
+		m.runs.markReported(ctx, receiptKey(from, j.ID))
 	}
 	switch result.State {
 	case codec.AttemptFailed: // reply with an error, so that senders back off from a member that keeps failing
@@ -361,7 +361,7 @@ func (m *groupMember) answerQuery(ctx context.Context, peer string, body []byte)
 	case result == resultNotAccepted && m.mayHaveForgotten(from): // check after the lookup, since an eviction can happen at any time
 		result = codec.OutboxResult{State: codec.AttemptLost, Text: "it has no record of the message"}
 	}
-	m.runs.reported(ctx, key)
+	m.runs.markReported(ctx, key)
 	result.Most = m.maxBatchSize()
 	return result.Append(nil), nil
 }

@@ -78,7 +78,7 @@ func (m *groupMember) runJob(r *run, tx *Tx, msg Message, j *codec.OutboxJob) er
 		if !friend.Of(j).Strict {
 			defer time.AfterFunc(delivery.IsolationLimit, release).Stop()
 		}
-		if m.runs.isShut() {
+		if m.runs.isClosed() {
 			return notNow(errInboxClosing)
 		}
 	}

@@ -22,7 +22,7 @@ import (
 )
 
 const (
-	maxNamedRuns  = 256  // handlers that run at once for messages that name the node
+	maxDirectRuns = 256  // handlers that run at once for messages that name the node
 	maxUnreported = 4096 // results that wait for their senders
 )
 
@@ -53,9 +53,9 @@ type run struct {
 // requests to poll it, cancel it or collect its result. A graceful shutdown waits for these calls.
 type runs struct {
 	mu         sync.Mutex
-	shut       bool // no run begins any more
+	closed     bool // no run begins any more
 	active     map[string]*run
-	named      int             // of the active ones
+	direct     int             // of the active ones
 	unreported map[string]*run // ended, and no answer has said so yet
 	changed    await.Notifier
 
@@ -65,7 +65,7 @@ type runs struct {
 var (
 	errInboxClosing = errors.New("the inbox is closing")
 	errExpired      = errors.New("the message expired while it was queued")
-	errTooManyRuns  = fmt.Errorf("the handler is running for %d other senders", maxNamedRuns)
+	errTooManyRuns  = fmt.Errorf("the handler is running for %d other senders", maxDirectRuns)
 )
 
 // expiryOf returns when the time to live of an item ends, or the zero time.
@@ -87,12 +87,12 @@ func (b *Inbox) beginRun(parent context.Context, r *run) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	switch {
-	case x.shut || x.active[r.key] != nil:
+	case x.closed || x.active[r.key] != nil:
 		return errInboxClosing
-	case r.job == nil && x.named == maxNamedRuns:
+	case r.job == nil && x.direct == maxDirectRuns:
 		return errTooManyRuns
 	case r.job == nil:
-		x.named++
+		x.direct++
 	}
 	r.ctx, r.done = timeout.Start(context.WithoutCancel(parent), setting, limit), make(chan struct{})
 	r.ctx.LimitWait(r.expires, errExpired)
@@ -121,7 +121,7 @@ func (x *runs) endLocked(r *run, result codec.OutboxResult) {
 	r.result, r.ended = result, time.Now()
 	delete(x.active, r.key)
 	if r.job == nil {
-		x.named--
+		x.direct--
 	}
 	if len(x.unreported) == maxUnreported {
 		maps.DeleteFunc(x.unreported, func(_ string, old *run) bool { return time.Since(old.ended) > delivery.AttemptTimeout })
@@ -140,8 +140,8 @@ func (x *runs) find(key string) (active, unreported *run) {
 	return x.active[key], x.unreported[key]
 }
 
-// reported notes that an answer with the result for key is on its way, if the caller still waits for it.
-func (x *runs) reported(call context.Context, key string) {
+// markReported notes that an answer with the result for key is on its way, if the caller still waits for it.
+func (x *runs) markReported(call context.Context, key string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if call.Err() == nil {
@@ -150,9 +150,9 @@ func (x *runs) reported(call context.Context, key string) {
 	}
 }
 
-// answered is reported for the reply to a batch, if that tells the result. A reply that ends before the
+// markReportedBy is reported for the reply to a batch, if that tells the result. A reply that ends before the
 // run's message does not: its batch was empty, or an earlier one of those in flight.
-func (x *runs) answered(call context.Context, key string, reply *codec.OutboxReply) {
+func (x *runs) markReportedBy(call context.Context, key string, reply *codec.OutboxReply) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	r := x.unreported[key]
@@ -174,17 +174,17 @@ func (x *runs) claimCommit(r *run) bool {
 	return r.committing
 }
 
-func (x *runs) isShut() bool {
+func (x *runs) isClosed() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.shut
+	return x.closed
 }
 
 // cancelAll lets no run begin any more, ends the contexts of the active ones and returns them.
 func (x *runs) cancelAll() (cancelled []*run) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.shut = true
+	x.closed = true
 	for _, r := range x.active {
 		r.ctx.Cancel(store.ErrClosed)
 		cancelled = append(cancelled, r)
@@ -211,7 +211,7 @@ func (b *Inbox) resultOf(r *run, err error) codec.OutboxResult {
 	result := codec.OutboxResult{State: codec.AttemptFailed, Text: strings.ToValidUTF8(r.ctx.Explain(err).Error(), "\ufffd")}
 	interrupted := errors.Is(err, unicast.ErrNoResult) || errors.Is(err, context.Canceled)
 	switch cause := context.Cause(r.ctx); {
-	case cause == store.ErrClosed, interrupted && b.runs.isShut():
+	case cause == store.ErrClosed, interrupted && b.runs.isClosed():
 		return resultStopped
 	case cause == ErrRemoved:
 		return result

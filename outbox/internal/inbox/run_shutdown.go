@@ -64,10 +64,10 @@ func (b lingerer) Running() bool {
 
 // Drain lets the running handlers finish, and waits until their senders have the results. Shortly
 // before ctx ends it cancels the handlers, so that their messages can go to other members at once.
-func (b lingerer) Drain(ctx context.Context) (cutOff int) {
+func (b lingerer) Drain(ctx context.Context) (interrupted int) {
 	x := &b.runs
 	x.mu.Lock()
-	x.shut = true
+	x.closed = true
 	active := slices.Collect(maps.Values(x.active))
 	x.mu.Unlock()
 	var farthest time.Duration
@@ -90,7 +90,7 @@ func (b lingerer) Drain(ctx context.Context) (cutOff int) {
 	ending, cancel := context.WithTimeout(ctx, reserve/2)
 	defer cancel()
 	x.awaitIdle(ending)
-	stopped := x.giveUp(cancelled)
+	stopped := x.abandon(cancelled)
 	b.recordStopped(ctx, stopped)
 	b.awaitReports(ctx)
 	return len(stopped)
@@ -107,9 +107,9 @@ func (x *runs) awaitIdle(ctx context.Context) {
 	x.changed.Await(&x.mu, ctx.Done(), nil, func() bool { return len(x.active) == 0 })
 }
 
-// giveUp ends the runs whose handlers have not returned in spite of their cancellation.
+// abandon ends the runs whose handlers have not returned in spite of their cancellation.
 // It returns all of cancelled that the shutdown has cut off.
-func (x *runs) giveUp(cancelled []*run) (stopped []*run) {
+func (x *runs) abandon(cancelled []*run) (stopped []*run) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, r := range cancelled {
@@ -129,7 +129,7 @@ func (b lingerer) awaitReports(ctx context.Context) {
 	x := &b.runs
 	for ctx.Err() == nil {
 		x.mu.Lock()
-		news := x.changed.Next()
+		changed := x.changed.Next()
 		committing := len(x.active) > 0
 		unreported := slices.Collect(maps.Values(x.unreported))
 		x.mu.Unlock()
@@ -147,7 +147,7 @@ func (b lingerer) awaitReports(ctx context.Context) {
 			return
 		}
 		select {
-		case <-news:
+		case <-changed:
 		case <-ctx.Done():
 		case <-time.After(left):
 		}

@@ -79,7 +79,7 @@ func TestRunsAreLimitedOnlyForMessagesToTheNode(t *testing.T) {
 		r := newReceiver(t, journal, Config{Concurrent: true})
 		group := groupContext(t)
 		var running []*run
-		for i := range maxNamedRuns {
+		for i := range maxDirectRuns {
 			running = append(running, &run{key: fmt.Sprint(i)})
 			if err := r.beginRun(t.Context(), running[i]); err != nil {
 				t.Error(err)

@@ -22,7 +22,7 @@ type Tx struct {
 	base     *view
 	layers   []*layer // what was written and is not committed; the last is this one's
 	readOnly bool
-	over     bool
+	done     bool
 	err      error        // of a read; the transaction fails with it
 	begin    func() error // if set, called at the first use
 	result   []byte       // see SetResult; nil: none
@@ -33,11 +33,11 @@ func (tx *Tx) top() *layer { return tx.layers[len(tx.layers)-1] }
 
 // usable begins the transaction if necessary, and reports whether it can be read.
 func (tx *Tx) usable() bool {
-	if begin := tx.begin; begin != nil && !tx.over {
+	if begin := tx.begin; begin != nil && !tx.done {
 		tx.begin = nil
 		tx.err = begin()
 	}
-	return !tx.over && tx.err == nil
+	return !tx.done && tx.err == nil
 }
 
 // layer holds uncommitted writes by bucket and key; nil is a deletion. Each handler call has
@@ -115,7 +115,7 @@ func (tx *Tx) Delete(bucket string, key []byte) error {
 func (tx *Tx) writes(bucket string, key []byte) (*layer, error) {
 	const maxKey = 32 << 10
 	switch {
-	case tx.over:
+	case tx.done:
 		return nil, ErrTxDone
 	case tx.readOnly:
 		return nil, ErrReadOnly
@@ -163,7 +163,7 @@ func (tx *Tx) Range(bucket string, prefix []byte) iter.Seq2[[]byte, []byte] {
 
 // SetResult copies body as the handler's result. It does not begin the transaction.
 func (tx *Tx) SetResult(body []byte) {
-	if !tx.over {
+	if !tx.done {
 		tx.result = append([]byte{}, body...)
 	}
 }
@@ -185,7 +185,7 @@ func goWithTx(tx *Tx, fn func(*Tx) error, then func(error)) {
 			if v := recover(); v != nil {
 				err = &panicError{fmt.Sprint(v), string(debug.Stack())}
 			}
-			tx.over = true
+			tx.done = true
 			if err == nil {
 				err = tx.err
 			}

@@ -32,7 +32,7 @@ func (b *Inbox) View(fn func(*Tx) error) error {
 	defer b.views.Delete(v)
 
 	tx := &Tx{base: v, readOnly: true}
-	defer func() { tx.over = true }()
+	defer func() { tx.done = true }()
 	if err := fn(tx); err != nil {
 		return err
 	}

@@ -73,7 +73,7 @@ func (b *Inbox) enqueue(j *op) error {
 		return &refusal{codec.StatusBusy, fmt.Errorf("%d bytes are waiting for the handler, %d of them from this node", b.waiting, share)}
 	}
 	j.Done = make(chan struct{})
-	b.waitsLocked(j, j.size)
+	b.addWaitingLocked(j, j.size)
 	b.ops = append(b.ops, j)
 	b.calls.Add(1)
 	if follows := len(b.ops) > 1 && b.ops[len(b.ops)-2].canWait; !j.canWait || !follows {
@@ -82,8 +82,8 @@ func (b *Inbox) enqueue(j *op) error {
 	return nil
 }
 
-// waitsLocked adds bytes, which may be negative, to those that wait for the sender of j. b.mu is held.
-func (b *Inbox) waitsLocked(j *op, bytes int) {
+// addWaitingLocked adds bytes, which may be negative, to those that wait for the sender of j. b.mu is held.
+func (b *Inbox) addWaitingLocked(j *op, bytes int) {
 	b.waiting += bytes
 	b.shares[j.from] += bytes
 	if b.shares[j.from] == 0 {
@@ -104,7 +104,7 @@ func (b *Inbox) withdraw(j *op) bool {
 	i := slices.Index(b.ops, j)
 	if i >= 0 {
 		b.ops = slices.Delete(b.ops, i, i+1)
-		b.waitsLocked(j, -j.size)
+		b.addWaitingLocked(j, -j.size)
 	}
 	return i >= 0
 }
@@ -181,32 +181,32 @@ func (b *Inbox) finish(ops []*op, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, j := range ops {
-		b.waitsLocked(j, -j.size)
+		b.addWaitingLocked(j, -j.size)
 		j.Finish(err)
 	}
 }
 
-// line puts the senders first whose turn is longest ago. A sender that is rejected after queryHold comes
+// sortOps puts the senders first whose turn is longest ago. A sender that is rejected after queryHold comes
 // again, and at the end of the line a slow handler would never get to it.
 //
 // The mailbox may pass on the batches of one sender in any order, so they are sorted too.
-func (b *Inbox) line(ops []*op) {
+func (b *Inbox) sortOps(ops []*op) {
 	if len(b.served) > maxServed {
 		clear(b.served)
 	}
 	slices.SortStableFunc(ops, func(x, y *op) int { return cmp.Compare(b.served[x.from], b.served[y.from]) })
 
 	// Senders that have had no turn yet are mixed, so each sender's batches trade only their own places.
-	var places map[string][]int
+	var positions map[string][]int
 	for i, j := range ops {
 		if j.batch.Streamed {
-			if places == nil {
-				places = make(map[string][]int)
+			if positions == nil {
+				positions = make(map[string][]int)
 			}
-			places[j.from] = append(places[j.from], i)
+			positions[j.from] = append(positions[j.from], i)
 		}
 	}
-	for _, own := range places {
+	for _, own := range positions {
 		sorted := make([]*op, len(own))
 		for n, i := range own {
 			sorted[n] = ops[i]
@@ -224,7 +224,7 @@ func (b *Inbox) commitSome(ops []*op) {
 		inbox: b, layer: b.layerWithUnstored(), base: &view{store: b.store, undo: newLayer()},
 		tally: make(map[*uint64]uint64), end: time.Now().Add(shareTime),
 	}
-	b.line(ops)
+	b.sortOps(ops)
 	var ran, parked []*op
 	var awaited, hasReceipt bool
 	for len(ops) > 0 && (len(ran) == 0 || !g.isDue()) {

@@ -32,7 +32,7 @@ const lockWait = time.Second
 func Open(dir, name string, sync bool, wrap Wrap) (*Store, error) {
 	s := &Store{
 		disk: fsutil.OS{}, path: filepath.Join(dir, name), sync: sync, wrap: wrap,
-		commit: (*bbolt.Tx).Commit, recheckPauses: recheckPauses,
+		commit: (*bbolt.Tx).Commit, recheckBackoff: recheckPauses,
 	}
 	if err := fsutil.MkdirAll(dir, 0o700); err != nil {
 		return nil, s.error(err)
@@ -107,7 +107,7 @@ func verifyFile(path string) error {
 func verifyPages(file *os.File) error {
 	p := &pages{
 		pair: func(path [][]byte, k, v []byte, _ uint64) error {
-			if !belongs(path, v) {
+			if !fitsLayout(path, v) {
 				return brokenStructure("%.64q has an unexpected value", k)
 			}
 			return nil
@@ -123,8 +123,8 @@ const (
 	UserBucket   = "user"
 )
 
-// belongs reports whether a value, or with nil a bucket, is where the files of package outbox have one.
-func belongs(path [][]byte, value []byte) bool {
+// fitsLayout reports whether a value, or with nil a bucket, is where the files of package outbox have one.
+func fitsLayout(path [][]byte, value []byte) bool {
 	bucket := len(path) == 0 ||
 		len(path) == 1 && (string(path[0]) == QueuesBucket || string(path[0]) == UserBucket)
 	return bucket == (value == nil) && len(path) <= 2

@@ -27,11 +27,11 @@ var recheckPauses = await.Backoff{Min: 2 * time.Second, Max: 30 * time.Second}
 func (s *Store) RecheckDue() <-chan time.Time {
 	// A write that touches no page would not prove that a damaged page is readable again.
 	if s.writeError.Load() == nil || s.damage.Load() != nil || s.disabled.Load() != nil {
-		s.recheckAt, s.recheckPauses = time.Time{}, recheckPauses
+		s.recheckAt, s.recheckBackoff = time.Time{}, recheckPauses
 		return nil
 	}
 	if s.recheckAt.IsZero() {
-		s.recheckAt = time.Now().Add(s.recheckPauses.Next())
+		s.recheckAt = time.Now().Add(s.recheckBackoff.Next())
 	}
 	return time.After(time.Until(s.recheckAt))
 }

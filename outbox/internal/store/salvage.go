@@ -76,7 +76,7 @@ func copyReadable(path, dir, fresh string, rescue Rescue, wrap Wrap) (count int,
 	_, err = to.Update(func(tx *bbolt.Tx) error {
 		p := &pages{damaged: func(error) error { return nil }} // the owner finds what is missing
 		p.pair = func(path [][]byte, k, v []byte, sequence uint64) error {
-			if !belongs(path, v) {
+			if !fitsLayout(path, v) {
 				return nil
 			}
 			b := tx.Cursor().Bucket() // the root

@@ -40,8 +40,8 @@ type Store struct {
 
 	unsynced *bbolt.Tx // pins a commit whose last sync failed, see MakeDurable
 
-	recheckAt     time.Time // zero: no Recheck is scheduled
-	recheckPauses await.Backoff
+	recheckAt      time.Time // zero: no Recheck is scheduled
+	recheckBackoff await.Backoff
 
 	commit func(*bbolt.Tx) error // (*bbolt.Tx).Commit, or what a test makes of it
 }
