@@ -22,44 +22,44 @@ import (
 )
 
 const (
-	maxDirectRuns = 256  // handlers that run at once for messages that name the node
-	maxUnreported = 4096 // results that wait for their senders
+	maxDirectRuns = 256  // concurrent handlers for messages that are addressed to this node
+	maxUnreported = 4096 // results that are waiting for their senders to collect them
 )
 
-// run is one call of the handler, from its start until its result is known.
+// A run is one call of the handler, from its start until its result is known.
 type run struct {
-	key   string // watermarkKey of its stream, or receiptKey of its job
+	key   string // watermarkKey of the stream, or receiptKey of the job
 	from  string
 	topic string
 	seq   uint64
-	job   *attemptKey // nil: the message names this node
+	job   *attemptKey // nil if the message is addressed to this node rather than a group
 
-	expires    time.Time     // the end of its time to live; zero: none
+	expires    time.Time     // TTL expiry; zero if there is none
 	maxOutput  uint32        // see codec.OutboxItem
-	isDetached atomic.Bool   // it goes on without the worker
-	roundTrip  time.Duration // to its sender; 0: unknown
+	isDetached atomic.Bool   // the handler continues without blocking the worker
+	roundTrip  time.Duration // round-trip time to the sender; 0 if unknown
 
 	ctx    *timeout.Context
 	done   chan struct{} // closed when result is set
 	result codec.OutboxResult
 
-	// Guarded by runs.mu.
+	// These fields are guarded by runs.mu.
 	ended      time.Time
-	committing bool // its effect is being written, so it cannot be given up
-	refusals   int  // batches that found it running
+	committing bool // the writes are being committed, so the run cannot be abandoned
+	refusals   int  // number of batches that have had to wait for this run
 }
 
 // runs tracks the calls of an Inbox's handler. A call can outlive the request that started it, so senders use later
 // requests to poll it, cancel it or collect its result. A graceful shutdown waits for these calls.
 type runs struct {
 	mu         sync.Mutex
-	closed     bool // no run begins any more
+	closed     bool // no new runs may start
 	active     map[string]*run
-	direct     int             // of the active ones
-	unreported map[string]*run // ended, and no answer has said so yet
+	direct     int             // number of active runs that are not group jobs
+	unreported map[string]*run // finished runs whose result has not been sent yet
 	changed    await.Notifier
 
-	handlers sync.WaitGroup // until the handler has returned, which may be after its run was given up
+	handlers sync.WaitGroup // tracks handlers until they return, even after their runs are abandoned
 }
 
 var (
@@ -68,7 +68,7 @@ var (
 	errTooManyRuns  = fmt.Errorf("the handler is running for %d other senders", maxDirectRuns)
 )
 
-// expiryOf returns when the time to live of an item ends, or the zero time.
+// expiryOf returns when the TTL of an item expires, or the zero time if it has none.
 func expiryOf(it *codec.OutboxItem, arrived time.Time) time.Time {
 	if it.TTL <= 0 {
 		return time.Time{}
@@ -76,7 +76,8 @@ func expiryOf(it *codec.OutboxItem, arrived time.Time) time.Time {
 	return arrived.Add(it.TTL)
 }
 
-// beginRun registers r and gives it a context with the values of parent. finishRun must follow.
+// beginRun registers r and gives it a context with the values of parent. If it succeeds, the caller must call
+// finishRun.
 func (b *Inbox) beginRun(parent context.Context, r *run) error {
 	setting, limit := "InboxConfig.HandleTimeout", b.cfg.HandleTimeout
 	if r.job != nil && b.cfg.Concurrent {
@@ -101,7 +102,7 @@ func (b *Inbox) beginRun(parent context.Context, r *run) error {
 	return nil
 }
 
-// finishRun is called when the handler has returned and its transaction is over.
+// finishRun records the result of r after its handler has returned and its transaction has finished.
 func (b *Inbox) finishRun(r *run, result codec.OutboxResult) {
 	r.ctx.Cancel(nil)
 	if result == resultHandled {
@@ -113,7 +114,7 @@ func (b *Inbox) finishRun(r *run, result codec.OutboxResult) {
 	b.runs.handlers.Done()
 }
 
-// endLocked sets the result of r, unless it has one. x.mu is held.
+// endLocked sets the result of r, unless it already has one. x.mu is held.
 func (x *runs) endLocked(r *run, result codec.OutboxResult) {
 	if !r.ended.IsZero() {
 		return
@@ -133,14 +134,14 @@ func (x *runs) endLocked(r *run, result codec.OutboxResult) {
 	x.changed.Notify()
 }
 
-// find returns the active run with that key and the unreported one. Each may be nil.
+// find returns the active run and the unreported run for key. Either may be nil.
 func (x *runs) find(key string) (active, unreported *run) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.active[key], x.unreported[key]
 }
 
-// markReported notes that an answer with the result for key is on its way, if the caller still waits for it.
+// markReported records that the result for key is being sent, unless the requester has stopped waiting for it.
 func (x *runs) markReported(call context.Context, key string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -150,8 +151,8 @@ func (x *runs) markReported(call context.Context, key string) {
 	}
 }
 
-// markReportedBy is reported for the reply to a batch, if that tells the result. A reply that ends before the
-// run's message does not: its batch was empty, or an earlier one of those in flight.
+// markReportedBy is like markReported, but only if reply contains the result. A reply that stops before the run's
+// message does not, which happens if its batch was empty or preceded the run's batch.
 func (x *runs) markReportedBy(call context.Context, key string, reply *codec.OutboxReply) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -166,7 +167,7 @@ func (x *runs) markReportedBy(call context.Context, key string, reply *codec.Out
 	}
 }
 
-// claimCommit reports whether r may still take effect.
+// claimCommit reports whether r may still commit, and if so, protects it from being abandoned.
 func (x *runs) claimCommit(r *run) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -180,7 +181,7 @@ func (x *runs) isClosed() bool {
 	return x.closed
 }
 
-// cancelAll lets no run begin any more, ends the contexts of the active ones and returns them.
+// cancelAll prevents new runs, cancels the active ones and returns them.
 func (x *runs) cancelAll() (cancelled []*run) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -196,7 +197,8 @@ var (
 	resultHandled = codec.OutboxResult{State: codec.AttemptHandled}
 	resultStopped = codec.OutboxResult{State: codec.AttemptLost, Note: codec.NoteStopped, Text: "it shut down while the handler was running"}
 
-	// resultInterrupted is resultStopped for a worker process of a node that keeps running.
+	// resultInterrupted is the equivalent of resultStopped when only a worker process shuts down and the node keeps
+	// running.
 	resultInterrupted = codec.OutboxResult{
 		State: codec.AttemptLost, Note: codec.NoteStopped, Text: delivery.MarkUnreported(wiring.ErrInterrupted.Error()),
 	}
@@ -219,7 +221,7 @@ func (b *Inbox) resultOf(r *run, err error) codec.OutboxResult {
 		return resultInterrupted
 	case b.isOwnStoreFault(err): // the message is not at fault, so it must not use up an attempt
 		return notStored(err)
-	case cause == errExpired: // its sender dead-letters it
+	case cause == errExpired: // the sender will dead-letter the message
 		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: errExpired.Error()}
 	case errors.Is(err, ErrNotNow):
 		b.count(&b.stats.NotNow, 1)
@@ -258,11 +260,11 @@ func (b *Inbox) isOwnStoreFault(err error) bool {
 	if !errors.As(err, new(*store.DisabledError)) {
 		return false
 	}
-	disabled, _, _ := b.store.Condition() // the error could also be that of an outbox that the handler uses
+	disabled, _, _ := b.store.Condition() // the error could also come from an outbox that the handler uses
 	return disabled != ""
 }
 
-// jobID identifies the job of a group over all its attempts. It is empty for a message that names this node.
+// jobID identifies a group job across all its attempts. It is empty for a message that is addressed to this node.
 func (r *run) jobID() string {
 	if r.job == nil {
 		return ""
@@ -270,7 +272,7 @@ func (r *run) jobID() string {
 	return r.key
 }
 
-// failing returns the mailbox's table, or nil.
+// failing returns the mailbox's table of failing topics, or nil.
 func (b *Inbox) failing() *failing.Table {
 	if m := b.deps.recorder; m != nil {
 		return m.Failing()
@@ -278,14 +280,15 @@ func (b *Inbox) failing() *failing.Table {
 	return nil
 }
 
-// awaitRun holds a batch until the handler for its stream has ended, or rejects it as busy. The first
-// rejection comes soon, and makes the sender ask at protocol.TopicOutboxRun. A sender whose release cannot do that
-// repeats its batch, and is held longer each time.
+// awaitRun makes a batch wait until the handler for its stream has finished, or rejects it as busy. The first
+// rejection comes quickly, and makes the sender poll protocol.TopicOutboxRun. A sender of an older release resends
+// its batch instead, and waits longer each time.
 func (b *Inbox) awaitRun(ctx context.Context, r *run, streamed bool) error {
 	b.runs.mu.Lock()
 	hold := min(delivery.FirstHold<<min(r.refusals, 8), queryHold)
 	if r.refusals == 0 && !streamed {
-		// A complete answer makes the sender stream, and no batch stays fresh behind a handler as slow as this.
+		// Reject early. A complete reply would make the sender stream its batches, which would go stale behind such a
+		// slow handler.
 		elapsed, _ := r.ctx.Elapsed()
 		hold -= elapsed
 	}
@@ -301,8 +304,8 @@ func (b *Inbox) awaitRun(ctx context.Context, r *run, streamed bool) error {
 	return &refusal{codec.StatusBusy, fmt.Errorf("%w: the handler has been running for %v", unicast.ErrBusy, elapsed.Round(time.Second))}
 }
 
-// cancel ends the context of r, whose message was removed, and reports whether that has reached its work.
-// Of remote work, only the handler's return can tell.
+// cancel cancels the context of r after its message was removed, and reports whether the cancellation has reached the
+// work. For work in a remote client, that is only known once the handler returns.
 func (r *run) cancel(call context.Context) bool {
 	r.ctx.Cancel(ErrRemoved)
 	if r.ctx.IsRemote() {
@@ -315,8 +318,8 @@ func (r *run) cancel(call context.Context) bool {
 	return !r.ctx.IsRemote()
 }
 
-// answerRun says which message of the asking outbox is being handled, and cancels that on request.
-// If the sender knows the answer already, it is held until the handler ends, for up to queryHold.
+// answerRun reports which message of the calling outbox is being handled, and cancels it on request. If the sender
+// already knows which one, the reply is delayed until the handler finishes, for up to queryHold.
 func (b *Inbox) answerRun(ctx context.Context, peer string, body []byte) ([]byte, error) {
 	src, body, err := b.cutSource(ctx, peer, body)
 	if err != nil {
@@ -343,7 +346,7 @@ func (b *Inbox) answerRun(ctx context.Context, peer string, body []byte) ([]byte
 	default:
 		hold := queryHold
 		if asked.Queued {
-			hold = delivery.FirstHold // nothing signals the end of that wait
+			hold = delivery.FirstHold // poll, because nothing signals that the handler has acquired a slot
 		}
 		select {
 		case <-r.done:

@@ -14,21 +14,21 @@ import (
 )
 
 const (
-	// reportWait is how long a stopping Inbox keeps a result for its sender, which asks at least every 2 s.
-	// reportTrips come on top: a sender may need a new connection.
+	// reportWait is how long an Inbox that is shutting down keeps a result for its sender, which polls at least every
+	// 2 s. reportTrips round trips are added, because the sender may need a new connection.
 	reportWait  = 3 * time.Second
 	reportTrips = 4
 
-	// maxReserve is the most of a shutdown's time that handlers do not get, because it is kept for reports.
-	// reportTrips come on top here too.
+	// maxReserve limits the part of a shutdown timeout that is reserved for reporting results, not counting
+	// reportTrips.
 	maxReserve = 2 * time.Second
 
-	// stoppedBucket has the attempts that the latest shutdown has cut off, and those that are waiting to run in
-	// isolation: stoppedKey → nothing.
+	// stoppedBucket lists, by stoppedKey, the attempts that the latest shutdown interrupted and those that are
+	// waiting to run in isolation.
 	stoppedBucket = "\x00stopped"
 )
 
-// serveRuns lets senders ask about running handlers, also while the mailbox shuts down.
+// serveRuns lets senders query running handlers, even while the mailbox shuts down.
 func (b *Inbox) serveRuns() error {
 	m := b.deps.lingering
 	if m == nil {
@@ -62,8 +62,9 @@ func (b lingerer) Running() bool {
 	return len(b.runs.active) > 0
 }
 
-// Drain lets the running handlers finish, and waits until their senders have the results. Shortly
-// before ctx ends it cancels the handlers, so that their messages can go to other members at once.
+// Drain lets the running handlers finish, and waits until their senders have the results. Shortly before the deadline
+// of ctx it cancels the handlers, so that their messages can fail over immediately. It returns the number of
+// interrupted handlers.
 func (b lingerer) Drain(ctx context.Context) (interrupted int) {
 	x := &b.runs
 	x.mu.Lock()
@@ -85,7 +86,7 @@ func (b lingerer) Drain(ctx context.Context) (interrupted int) {
 	}
 	x.awaitIdle(working)
 
-	// Half of the reserve is for handlers that heed their context, and half for the way to their senders.
+	// Half of the reserve is for the cancelled handlers to return, and half is for reporting to their senders.
 	cancelled := x.cancelAll()
 	ending, cancel := context.WithTimeout(ctx, reserve/2)
 	defer cancel()
@@ -96,7 +97,7 @@ func (b lingerer) Drain(ctx context.Context) (interrupted int) {
 	return len(stopped)
 }
 
-// tripTime returns the time that the link to the sender of r adds to a report.
+// tripTime returns the network time that is needed to report to the sender of r.
 func (b lingerer) tripTime(r *run) time.Duration {
 	return reportTrips * max(r.roundTrip, b.links.RoundTrip(r.from))
 }
@@ -107,8 +108,8 @@ func (x *runs) awaitIdle(ctx context.Context) {
 	x.changed.Await(&x.mu, ctx.Done(), nil, func() bool { return len(x.active) == 0 })
 }
 
-// abandon ends the runs whose handlers have not returned in spite of their cancellation.
-// It returns all of cancelled that the shutdown has cut off.
+// abandon finishes the runs whose handlers have ignored their cancellation. It returns the runs in cancelled that the
+// shutdown has interrupted.
 func (x *runs) abandon(cancelled []*run) (stopped []*run) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -123,8 +124,8 @@ func (x *runs) abandon(cancelled []*run) (stopped []*run) {
 	return stopped
 }
 
-// awaitReports waits until each recent result has been collected. The outbox of this node itself
-// has stopped, and asks the next instance.
+// awaitReports waits until every recent result has been collected. It skips this node's own outbox, which has stopped
+// and will query the next instance.
 func (b lingerer) awaitReports(ctx context.Context) {
 	x := &b.runs
 	for ctx.Err() == nil {
@@ -158,8 +159,8 @@ func stoppedKey(a attemptKey) string {
 	return string(binary.BigEndian.AppendUint64([]byte(a.from+"\x00"), a.attempt))
 }
 
-// recordStopped stores which jobs were cut off, for senders that only the next instance can tell.
-// Without the record such a job merely uses an attempt.
+// recordStopped stores which jobs were interrupted, so that the next instance can tell their senders. Without the
+// record, such a job merely loses an attempt.
 func (b *Inbox) recordStopped(ctx context.Context, stopped []*run) {
 	var keys []string
 	for _, r := range stopped {

@@ -13,10 +13,10 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
 
-// source describes where a request about a job comes from. For a local outbox, all fields are the same node.
+// A source describes where a request about a job comes from. For a local outbox, all fields are the same node.
 type source struct {
 	peer   string // the node that sent the request
-	sender string // the outbox, as receipts and results are recorded
+	sender string // the name under which receipts and results are recorded
 	origin string // the node that stored the job; see wiring.PutOptions.Origin
 }
 
@@ -24,7 +24,8 @@ func (s source) isShared() bool { return s.sender != s.peer }
 
 // cutSource returns the source of a request from peer, and the request without its shared outbox header.
 //
-// A host vouches for the origins of its jobs, so a secured node accepts the header only from the outbox's servers.
+// The host of a shared outbox vouches for the origins of its jobs, so a secured node accepts the header only from
+// that outbox's servers.
 func (b *Inbox) cutSource(ctx context.Context, peer string, request []byte) (source, []byte, error) {
 	header, rest, err := delivery.CutSharedHeader(request)
 	switch {

@@ -29,7 +29,7 @@ type Stats struct {
 // counters accumulates the Stats. It has its own lock, so code that holds any other lock can count an event.
 type counters struct {
 	counting sync.Mutex
-	stats    Stats // without the gauges
+	stats    Stats // counters only; Inbox.Stats fills in the gauges
 }
 
 // count adds n to a field of c.stats.

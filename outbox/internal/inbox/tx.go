@@ -20,15 +20,15 @@ import (
 // layer, which the worker later commits together with others. outbox.Tx documents the methods.
 type Tx struct {
 	base     *view
-	layers   []*layer // what was written and is not committed; the last is this one's
+	layers   []*layer // uncommitted writes; the last layer belongs to this transaction
 	readOnly bool
 	done     bool
-	err      error        // of a read; the transaction fails with it
-	begin    func() error // if set, called at the first use
-	result   []byte       // see SetResult; nil: none
+	err      error        // a read error, which fails the transaction
+	begin    func() error // if set, called on first use
+	result   []byte       // set by SetResult, otherwise nil
 }
 
-// top returns the layer that takes the writes of tx.
+// top returns the layer that receives the writes of tx.
 func (tx *Tx) top() *layer { return tx.layers[len(tx.layers)-1] }
 
 // usable begins the transaction if necessary, and reports whether it can be read.
@@ -40,8 +40,8 @@ func (tx *Tx) usable() bool {
 	return !tx.done && tx.err == nil
 }
 
-// layer holds uncommitted writes by bucket and key; nil is a deletion. Each handler call has
-// its own, so an error undoes one message and not all that share its commit.
+// A layer holds uncommitted writes by bucket and key. A nil value is a deletion. Each handler call has a separate
+// layer, so an error rolls back one message rather than all that share its commit.
 type layer struct {
 	buckets map[string]map[string][]byte
 	bytes   int
@@ -59,7 +59,7 @@ func (l *layer) put(bucket, key string, value []byte) {
 	l.bytes += len(bucket) + len(key) + len(value) + store.RecordOverhead
 }
 
-// merge takes over what is in top.
+// merge moves the writes of top into l.
 func (l *layer) merge(top *layer) {
 	for bucket, pairs := range top.buckets {
 		if l.buckets[bucket] == nil {
@@ -86,7 +86,7 @@ func (tx *Tx) Get(bucket string, key []byte) []byte {
 	return v
 }
 
-// watermarkBucket is the name that the watermarks have here: no program's bucket can have it.
+// watermarkBucket is the name by which a Tx refers to bucketWatermarks. No application bucket can have this name.
 const watermarkBucket = "\x00marks"
 
 // Put sets the value of key in one of the application's buckets.
@@ -168,15 +168,15 @@ func (tx *Tx) SetResult(body []byte) {
 	}
 }
 
-// callWithTx is goWithTx for a caller that waits for the result.
+// callWithTx is like goWithTx, but delivers the result on a channel.
 func callWithTx(tx *Tx, fn func(*Tx) error) <-chan error {
 	done := make(chan error, 1)
 	goWithTx(tx, fn, func(err error) { done <- err })
 	return done
 }
 
-// goWithTx runs fn in a goroutine of its own, which fn may end (runtime.Goexit). That goroutine then ends tx,
-// and passes the result to then.
+// goWithTx runs fn in a new goroutine, because fn may call runtime.Goexit. When fn returns, panics or exits, that
+// goroutine closes tx and passes the result to then.
 func goWithTx(tx *Tx, fn func(*Tx) error, then func(error)) {
 	go func() {
 		await.GrowStack()
@@ -201,14 +201,14 @@ func (e *panicError) Error() string { return "the handler panicked: " + e.text }
 
 var errRollback = errors.New("rolled back")
 
-// deferredTx is a transaction that begins at its first use. From then until its end it
-// occupies the Inbox's worker, so transactions stay serial while handlers run concurrently.
+// A deferredTx is a transaction that begins on first use. From then until it finishes, it occupies the Inbox's
+// worker, so transactions stay serialized while handlers run concurrently.
 type deferredTx struct {
 	Tx
 	inbox *Inbox
-	op    *op        // nil: not begun, or ended
-	lent  *Tx        // the worker's, with the same layers
-	end   chan error // takes the result of the transaction to the worker
+	op    *op        // nil unless the transaction is in progress
+	lent  *Tx        // the worker's Tx, which shares its layers with this one
+	end   chan error // sends the outcome of the transaction to the worker
 }
 
 func (b *Inbox) deferredTx() *deferredTx {
@@ -227,7 +227,7 @@ func (d *deferredTx) borrowWorker() error {
 	if d.inbox.enqueue(j) != nil {
 		return store.ErrClosed
 	}
-	defer d.inbox.calls.Done() // the owner of d is counted itself
+	defer d.inbox.calls.Done() // Close already waits for the owner of d
 	select {
 	case d.lent = <-lent:
 		d.op, d.base, d.layers = j, d.lent.base, d.lent.layers
@@ -237,8 +237,8 @@ func (d *deferredTx) borrowWorker() error {
 	}
 }
 
-// submit adds the writes of last, and returns the op that ends with their commit. With canWait, that commit
-// may wait for company if it has not begun.
+// submit runs last as the final step of the transaction, and returns the op that completes when it is committed. If
+// canWait is set and the transaction had not begun, the commit may be delayed to combine it with others.
 func (d *deferredTx) submit(canWait bool, last func(*Tx) error) (*op, error) {
 	if j := d.op; j != nil {
 		d.op = nil
@@ -249,11 +249,11 @@ func (d *deferredTx) submit(canWait bool, last func(*Tx) error) (*op, error) {
 	if d.inbox.enqueue(j) != nil {
 		return nil, store.ErrClosed
 	}
-	d.inbox.calls.Done() // the owner of d is counted itself
+	d.inbox.calls.Done() // Close already waits for the owner of d
 	return j, nil
 }
 
-// commit is submit that waits for the disk.
+// commit calls submit and waits for the commit.
 func (d *deferredTx) commit(last func(*Tx) error) error {
 	j, err := d.submit(false, last)
 	if err != nil {
@@ -263,7 +263,7 @@ func (d *deferredTx) commit(last func(*Tx) error) error {
 	return j.Err
 }
 
-// rollback discards the writes, unless they are committed.
+// rollback discards the writes, unless they have been submitted.
 func (d *deferredTx) rollback() {
 	if d.op != nil {
 		d.op = nil

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	maxUndoBytes = 64 << 20 // of overwritten values that one View keeps
-	chunkPairs   = 16384    // that Range reads in one bbolt transaction
+	maxUndoBytes = 64 << 20 // limit on the overwritten values that one View keeps
+	chunkPairs   = 16384    // limit on the pairs that Range reads in one bbolt transaction
 	chunkBytes   = 1 << 20
 )
 
@@ -39,17 +39,17 @@ func (b *Inbox) View(fn func(*Tx) error) error {
 	return tx.err
 }
 
-// view reads what is committed. It holds no bbolt transaction while the program's code runs: bbolt
-// cannot grow its file while one is open, so a slow reader would stop all writes.
+// A view reads committed data. It holds no bbolt transaction while application code runs, because bbolt cannot grow
+// its file while one is open, so a slow reader would block all writes.
 //
-// A view in Inbox.views is a snapshot. Before each commit the writer saves the values it replaces in
-// undo. A reader consults the file first and undo second, and so misses no commit.
+// A view that is registered in Inbox.views is a snapshot. Before each commit, the writer saves the values that it
+// replaces in undo. A reader checks the file first and undo second, so a concurrent commit cannot go unnoticed.
 type view struct {
 	store *store.Store
 
 	mu   sync.Mutex
 	undo *layer
-	err  error // undo is incomplete
+	err  error // set if undo is incomplete
 }
 
 // preserve saves the values that committing l will replace.
@@ -85,7 +85,7 @@ func (v *view) get(bucket string, key []byte) ([]byte, error) {
 	return value, err
 }
 
-// bucketOf returns a bucket of a Tx, or nil.
+// bucketOf returns the bbolt bucket for a Tx bucket name, or nil.
 func bucketOf(tx *bbolt.Tx, name string) *bbolt.Bucket {
 	if name == watermarkBucket {
 		return tx.Bucket(bucketWatermarks)
@@ -102,7 +102,8 @@ func readCommitted(s *store.Store, bucket string, key []byte) (value []byte, err
 	return value, err
 }
 
-// chunk has the pairs with a prefix, from the key first up to next. A nil value is a deletion.
+// A chunk holds the pairs that have a given prefix, from the key first up to but excluding next. A nil value is a
+// deletion.
 type chunk struct {
 	bucket, prefix string
 	first, next    string // next is "" in the last chunk
@@ -133,7 +134,7 @@ func (v *view) fill(c *chunk, limit int) error {
 	return cmp.Or(err, v.err)
 }
 
-// overlay applies the writes that belong into c.
+// overlay applies the writes that fall within the range of c.
 func (c *chunk) overlay(writes map[string][]byte) {
 	for k, value := range writes {
 		if strings.HasPrefix(k, c.prefix) && k >= c.first && (c.next == "" || k < c.next) {

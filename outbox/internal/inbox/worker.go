@@ -17,52 +17,53 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// Messages that are handled together share a commit, so the first one waits for the last.
-// The commit therefore begins when their handlers have taken shareTime, or have written shareBytes.
+// Messages that are handled together share a commit, so the first one waits for the last. To bound that wait, the
+// commit starts once their handlers have run for shareTime or have written shareBytes.
 const (
 	shareTime  = 20 * time.Millisecond
 	shareBytes = 4 << 20
 )
 
-// maxCommitDelay is the longest store.CommitDelay. It only delays the acknowledgment of a job.
+// maxCommitDelay limits store.CommitDelay. That delay only affects the acknowledgment of a job.
 const maxCommitDelay = 8 * time.Millisecond
 
-// op is one unit of work in the worker's queue: a batch from a sender, or a function that needs a write transaction.
+// An op is one unit of work in the worker's queue: a batch from a sender, or a function that needs a write
+// transaction.
 type op struct {
 	from    string
 	batch   codec.OutboxBatch
 	size    int
 	arrived time.Time
-	update  func(*Tx) error // not nil: it is an Update
+	update  func(*Tx) error // nil for a batch
 
-	// Of a streamed batch. The worker sets them, and keeps such an op in its line.
-	unfinished bool // its commit was due, or its handler left the worker, before its last item; batch has the rest
-	parked     bool // it waits for the batch before it, or for running
+	// The worker sets these fields for a streamed batch that stays in the queue.
+	unfinished bool // stopped early for a commit or a detached handler; batch holds the remaining items
+	parked     bool // waiting for the preceding batch, or for running
 
 	ofHandler  bool // the update is the transaction of a running handler
-	noUserCode bool // the update runs none of the program's code, so it is quick
-	canWait    bool // it may wait to share a commit; see store.CommitDelay
-	collecting bool // the batch only gets the result of an earlier one, and begins no handler
-	running    *run // set by the worker: the handler for this stream goes on without it
+	noUserCode bool // the update runs no application code, so it is quick
+	canWait    bool // the op may be delayed to share a commit; see store.CommitDelay
+	collecting bool // the batch only collects an earlier result, and starts no handler
+	running    *run // the detached handler of this stream; set by the worker
 
-	isDenied bool // nothing is known of the stream, and its sender may send nothing
+	isDenied bool // the stream is unknown, and the policy denies its sender every topic
 
-	maxReply    int64 // in bytes; 0: the sender reads no outputs
-	outputBytes int64 // of the reply
+	maxReply    int64 // in bytes; 0 if the sender does not support outputs
+	outputBytes int64 // size of the outputs in reply
 
-	ctx   context.Context // of its caller; once it has ended, the op is not begun
+	ctx   context.Context // the caller's context; the op is not started once it is done
 	reply codec.OutboxReply
 	store.Completion
 }
 
-// enqueue queues j for the worker, and counts its caller among b.calls.
+// enqueue queues j for the worker, and adds its caller to b.calls.
 func (b *Inbox) enqueue(j *op) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.ended || b.closed && !j.ofHandler {
 		return &refusal{codec.StatusClosing, store.ErrClosed}
 	}
-	// Each sender has a share, so that the others find room.
+	// Limit each sender's share of the queue, so that it cannot crowd out the others.
 	share, maxShare := b.shares[j.from], b.cfg.MaxWaiting/4
 	if j.batch.Streamed {
 		maxShare = b.cfg.MaxWaiting / 2
@@ -82,7 +83,7 @@ func (b *Inbox) enqueue(j *op) error {
 	return nil
 }
 
-// addWaitingLocked adds bytes, which may be negative, to those that wait for the sender of j. b.mu is held.
+// addWaitingLocked adjusts the queued bytes of j's sender and of the Inbox. b.mu is held.
 func (b *Inbox) addWaitingLocked(j *op, bytes int) {
 	b.waiting += bytes
 	b.shares[j.from] += bytes
@@ -91,13 +92,13 @@ func (b *Inbox) addWaitingLocked(j *op, bytes int) {
 	}
 }
 
-// wait returns the result of a queued op, and ends its caller's count among b.calls.
+// wait returns the result of a queued op, and removes its caller from b.calls.
 func (b *Inbox) wait(j *op) error {
 	defer b.calls.Done()
 	return j.Wait(j.ctx, func() bool { return b.withdraw(j) })
 }
 
-// withdraw takes j out of the line, and reports whether it was there.
+// withdraw removes j from the queue, and reports whether it was still there.
 func (b *Inbox) withdraw(j *op) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -109,7 +110,7 @@ func (b *Inbox) withdraw(j *op) bool {
 	return i >= 0
 }
 
-// work runs the ops until the Inbox is closed. Ops that wait at the same time share a commit.
+// work runs the queued ops until the Inbox is closed. Ops that are queued at the same time share a commit.
 func (b *Inbox) work() {
 	delay := store.CommitDelay{Max: maxCommitDelay}
 	for {
@@ -143,7 +144,7 @@ func (b *Inbox) work() {
 	}
 }
 
-// isDue reports whether the worker has something to do for j, even if no other op comes.
+// isDue reports whether the worker can make progress on j without waiting for another op.
 func (j *op) isDue() bool {
 	if !j.parked || !j.isFresh() || j.ctx.Err() != nil {
 		return true
@@ -151,20 +152,20 @@ func (j *op) isDue() bool {
 	return j.running != nil && await.IsClosed(j.running.done)
 }
 
-// isFresh reports whether j is a streamed batch that may still wait, or go on after a commit.
-// An answer before its last item would make the sender repeat all that it has in flight.
+// isFresh reports whether j is a streamed batch that is recent enough to keep waiting, or to resume after a commit.
+// Replying before its last item would make the sender resend everything that it has in flight.
 func (j *op) isFresh() bool {
 	return j.batch.Streamed && time.Since(j.arrived) < delivery.FreshTime
 }
 
-// putBack puts ops at the head of the line.
+// putBack returns ops to the front of the queue.
 func (b *Inbox) putBack(ops []*op) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.ops = slices.Concat(ops, b.ops)
 }
 
-// rejectNew fails all ops but the transactions of running handlers, which it returns.
+// rejectNew fails all ops except the transactions of running handlers, which it returns.
 func (b *Inbox) rejectNew(ops []*op) (rest []*op) {
 	for _, j := range ops {
 		if j.ofHandler {
@@ -176,7 +177,7 @@ func (b *Inbox) rejectNew(ops []*op) (rest []*op) {
 	return rest
 }
 
-// finish ends ops with the error of their commit, which may be nil.
+// finish completes ops with the error of their commit, which may be nil.
 func (b *Inbox) finish(ops []*op, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -186,17 +187,18 @@ func (b *Inbox) finish(ops []*op, err error) {
 	}
 }
 
-// sortOps puts the senders first whose turn is longest ago. A sender that is rejected after queryHold comes
-// again, and at the end of the line a slow handler would never get to it.
+// sortOps puts the least recently served senders first. In FIFO order, a sender that is rejected after queryHold
+// would retry at the back of the queue, and a slow handler would never reach it.
 //
-// The mailbox may pass on the batches of one sender in any order, so they are sorted too.
+// The mailbox may deliver one sender's batches in any order, so sortOps also sorts them by sequence number.
 func (b *Inbox) sortOps(ops []*op) {
 	if len(b.served) > maxServed {
 		clear(b.served)
 	}
 	slices.SortStableFunc(ops, func(x, y *op) int { return cmp.Compare(b.served[x.from], b.served[y.from]) })
 
-	// Senders that have had no turn yet are mixed, so each sender's batches trade only their own places.
+	// The ops of senders that have never been served are interleaved, so reorder each sender's batches only among
+	// their own positions.
 	var positions map[string][]int
 	for i, j := range ops {
 		if j.batch.Streamed {
@@ -218,7 +220,7 @@ func (b *Inbox) sortOps(ops []*op) {
 	}
 }
 
-// commitSome runs as many of ops as may share a commit, commits, and puts the rest back.
+// commitSome runs as many ops as fit in one commit, commits them, and requeues the rest.
 func (b *Inbox) commitSome(ops []*op) {
 	g := &sharedCommit{
 		inbox: b, layer: b.layerWithUnstored(), base: &view{store: b.store, undo: newLayer()},
@@ -230,13 +232,13 @@ func (b *Inbox) commitSome(ops []*op) {
 	for len(ops) > 0 && (len(ran) == 0 || !g.isDue()) {
 		j := ops[0]
 		if j.update == nil && awaited || j.ofHandler && !j.noUserCode && hasReceipt {
-			break // a finished job waits for the commit, and this handler may take long
+			break // a finished job is waiting for the commit, and this handler may be slow
 		}
 		ops = ops[1:]
 		awaited = awaited || j.ofHandler
 		hasReceipt = hasReceipt || j.noUserCode
 		g.run(j)
-		if j.parked && !j.unfinished { // it has done nothing that needs this commit
+		if j.parked && !j.unfinished { // the op has written nothing that needs this commit
 			parked = append(parked, j)
 			continue
 		}
@@ -246,13 +248,13 @@ func (b *Inbox) commitSome(ops []*op) {
 	}
 	if len(ran) > 0 {
 		for _, j := range ops {
-			j.parked = false // what it waits for may have come
+			j.parked = false // the batch that it waits for may have been processed
 		}
 	}
 	b.putBack(slices.Concat(parked, ops))
 
 	err := b.commitOrHold(g.layer)
-	if err == nil || errors.Is(err, store.ErrUncertain) { // readers see it either way
+	if err == nil || errors.Is(err, store.ErrUncertain) { // the changes are visible in both cases
 		for field, n := range g.tally {
 			b.count(field, n)
 		}
@@ -274,7 +276,7 @@ func (b *Inbox) commitSome(ops []*op) {
 // commit writes the changes of a sharedCommit to the file.
 func (b *Inbox) commit(l *layer) error {
 	if len(l.buckets) == 0 {
-		return b.store.MakeDurable() // the answers rest on earlier commits
+		return b.store.MakeDurable() // the replies depend on earlier commits
 	}
 	b.committing.Lock()
 	for v := range b.views.Range {
@@ -286,7 +288,7 @@ func (b *Inbox) commit(l *layer) error {
 			if to == nil {
 				to = store.EnsureBucket(tx.Bucket(bucketUser), []byte(name))
 			}
-			for _, k := range slices.Sorted(maps.Keys(written)) { // the order of the file
+			for _, k := range slices.Sorted(maps.Keys(written)) { // sorted to match the order in the file
 				if v := written[k]; v == nil {
 					store.Must(to.Delete([]byte(k)))
 				} else {
@@ -305,29 +307,29 @@ func (b *Inbox) commit(l *layer) error {
 	return err
 }
 
-// sharedCommit is a group commit in progress. The worker runs several ops against it, and then writes their
+// A sharedCommit is a group commit in progress. The worker runs several ops against it, and then writes their
 // combined changes in one bbolt transaction.
 type sharedCommit struct {
 	inbox *Inbox
-	layer *layer // what is to be committed
-	base  *view  // what is committed
+	layer *layer // the pending writes
+	base  *view  // the committed data
 	end   time.Time
 
-	tally   map[*uint64]uint64 // what its commit adds to each counter
-	streams int                // that are new, less those forgotten
-	stopped []string           // the keys of streams whose streamed batch was not taken whole
+	tally   map[*uint64]uint64 // added to the counters after the commit
+	streams int                // net change in the number of streams
+	stopped []string           // keys of the streams whose streamed batch was not fully accepted
 }
 
 func (g *sharedCommit) isDue() bool {
 	return g.layer.bytes > shareBytes || !time.Now().Before(g.end)
 }
 
-// run does one operation. What it writes goes into g.layer when it succeeds.
+// run executes one op. If it succeeds, its writes go into g.layer.
 func (g *sharedCommit) run(j *op) {
 	j.parked, j.unfinished = false, false
 	switch {
 	case j.ctx.Err() != nil:
-		j.Err = await.Cause(j.ctx) // its caller has gone
+		j.Err = await.Cause(j.ctx) // the caller has stopped waiting
 	case j.update != nil:
 		j.Err = g.update(j)
 	default:
@@ -338,7 +340,7 @@ func (g *sharedCommit) run(j *op) {
 	}
 }
 
-// update runs the function of j with a Tx, and takes over its writes if it succeeds.
+// update runs the function of j in a Tx, and merges its writes into g.layer if it succeeds.
 func (g *sharedCommit) update(j *op) (err error) {
 	tx := &Tx{base: g.base, layers: []*layer{g.layer, newLayer()}}
 	if j.noUserCode {

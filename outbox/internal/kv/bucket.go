@@ -48,7 +48,7 @@ func (tx Tx) DeleteBucket(name []byte) {
 	tx.root().DeleteBucket(name)
 }
 
-// CheckOwner is store.CheckOwner. It requires a file.
+// CheckOwner calls store.CheckOwner. tx must be backed by a file.
 func (tx Tx) CheckOwner(name string, damaged func(error)) error {
 	return store.CheckOwner(tx.file.Bucket(store.MetaBucket), name, damaged)
 }

@@ -22,7 +22,7 @@ type memoryTx struct {
 	contents   *memkv.Map
 	changes    memkv.WriteSet
 	isWritable bool
-	iterations int    // in progress on contents
+	iterations int    // number of iterations in progress on contents
 	scratch    []byte // see flatKey
 }
 
@@ -69,11 +69,11 @@ func (tx *memoryTx) scan(prefix, first []byte, yield func(key, value []byte) boo
 type memoryBucket struct {
 	tx       *memoryTx
 	path     []byte
-	marker   []byte                   // the flat key of its marker
+	marker   []byte                   // the flat key of the bucket's marker
 	children map[string]*memoryBucket // caches lookups; a nil value means that the bucket does not exist
 }
 
-// flatKey returns the key in the flat map, which is valid until the next call in this transaction.
+// flatKey returns the flat map's key for key. The result is valid until the next call in this transaction.
 func (b *memoryBucket) flatKey(key []byte) []byte {
 	prefix := append(append(b.tx.scratch[:0], b.path...), endOfPath)
 	b.tx.scratch = append(prefix, key...)

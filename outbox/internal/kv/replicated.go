@@ -11,12 +11,12 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// Replicated is an in-memory database whose commits a Journal makes durable. Readers see only committed changes.
-// View may be called concurrently; Update and Close belong to one writer.
+// Replicated is an in-memory database whose commits are made durable by a Journal. Readers see only committed
+// changes. View may be called concurrently, but only one goroutine may call Update and Close.
 type Replicated struct {
 	journal   wiring.Journal
 	committed atomic.Pointer[memkv.Map] // nil once closed
-	lastSize  int                       // of the latest write set, which predicts the next one
+	lastSize  int                       // size of the latest write set, used to preallocate the next
 }
 
 // OpenReplicated returns the database of a journal, and the time since its last commit.
@@ -64,7 +64,7 @@ func (r *Replicated) Update(fn func(Tx) error) error {
 	return fmt.Errorf("%w: %w: %s", store.ErrClosed, store.ErrUncertain, err.Error())
 }
 
-// Space is wiring.Journal.Space. It belongs to the writer.
+// Space calls wiring.Journal.Space. Only the writing goroutine may call it.
 func (r *Replicated) Space(growth int64) (forJobs, forResults int64) { return r.journal.Space(growth) }
 
 // Close makes all later transactions fail with store.ErrClosed.

@@ -16,9 +16,9 @@ type CommitDelay struct {
 	until time.Time
 }
 
-const commitDelayFactor = 16 // times the length of a commit
+const commitDelayFactor = 16 // the delay, as a multiple of a commit's duration
 
-// Committed notes the end of a commit with such changes.
+// Committed starts a new delay after a commit that began at begun and included delayable changes.
 func (d *CommitDelay) Committed(begun time.Time) {
 	now := time.Now()
 	d.until = now.Add(min(commitDelayFactor*now.Sub(begun), d.Max))
@@ -26,7 +26,7 @@ func (d *CommitDelay) Committed(begun time.Time) {
 
 func (d *CommitDelay) HasElapsed() bool { return !time.Now().Before(d.until) }
 
-// Await waits until the next such commit is due, or for wake.
+// Await waits until the delay has elapsed or wake is signaled.
 func (d *CommitDelay) Await(wake <-chan struct{}) {
 	select {
 	case <-wake:
@@ -41,14 +41,14 @@ type Completion struct {
 	Done chan struct{} // closed when Err is set
 }
 
-// Finish ends the work. An error of its commit replaces its own.
+// Finish completes the operation. A non-nil commit error err replaces the operation's own error.
 func (r *Completion) Finish(err error) {
 	r.Err = cmp.Or(err, r.Err)
 	close(r.Done)
 }
 
-// Wait returns the result, or the error of ctx. That comes with ErrUncertain unless withdraw
-// has taken the work out of its queue.
+// Wait returns the result of the operation. If ctx is done first, it calls withdraw to dequeue the operation and
+// returns the context's error, combined with ErrUncertain if withdraw fails.
 func (r *Completion) Wait(ctx context.Context, withdraw func() bool) error {
 	select {
 	case <-r.Done:

@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 )
 
-// DisabledError is the error of every transaction of a Store whose file is unusable.
+// DisabledError is returned by every transaction of a Store whose file is unusable.
 type DisabledError struct {
 	Reason string
 	Advice string // what the operator should do
@@ -42,26 +42,26 @@ func Disabled(path string, cause *DisabledError, wrap Wrap) *Store {
 	return s
 }
 
-// condition tracks whether the file of a Store is still the one that the Store opened and wrote.
+// condition tracks the health of a Store, including whether its file is still the one that it opened.
 type condition struct {
-	// These two change only while Store.mu is write-locked.
-	absolute string      // the path, which must survive a change of the working directory
-	opened   fs.FileInfo // nil: the file has no name to verify
+	// These two fields change only while Store.mu is write-locked.
+	absolute string      // the absolute path, which survives a change of the working directory
+	opened   fs.FileInfo // nil if the file has no path to verify
 
-	size atomic.Int64 // the file has at least this many bytes
-	txid atomic.Int64 // of the latest commit; 0: none since the file was opened
+	size atomic.Int64 // a lower bound on the file's size
+	txid atomic.Int64 // ID of the latest commit, or 0 if there was none since opening
 
-	verified atomic.Pointer[time.Time] // when the file was last found intact; nil: the latest verification failed
+	verified atomic.Pointer[time.Time] // when the file was last found intact; nil if the latest check failed
 
-	disabled   atomic.Pointer[DisabledError] // permanent
-	locksLost  atomic.Bool                   // bbolt has panicked while it held its locks, so any further call would block
-	writeError atomic.Pointer[error]         // of the latest write
-	damage     atomic.Pointer[error]         // permanent, because a transaction that succeeds may have used other pages
+	disabled   atomic.Pointer[DisabledError] // never cleared
+	locksLost  atomic.Bool                   // bbolt panicked while holding its locks, so any further call would block
+	writeError atomic.Pointer[error]         // error of the latest write
+	damage     atomic.Pointer[error]         // never cleared, because a later success may have used other pages
 }
 
 const damageRemedy = "check the disk and restart the node, which then repairs the file or reports how to replace it"
 
-// watchLocked records the file that db has open. s.mu is write-locked.
+// watchLocked records the identity and size of the file that db has open. s.mu is write-locked.
 func (s *Store) watchLocked(db *bbolt.DB) (err error) {
 	if s.temporary {
 		return nil
@@ -76,7 +76,7 @@ func (s *Store) watchLocked(db *bbolt.DB) (err error) {
 	return nil
 }
 
-// unwatchLocked is called when the Store replaces its own file. s.mu is write-locked.
+// unwatchLocked stops verifying the file, before the Store replaces or closes it. s.mu is write-locked.
 func (s *Store) unwatchLocked() {
 	s.opened = nil
 	s.txid.Store(0)
@@ -86,8 +86,8 @@ func fileOf(db *bbolt.DB) *os.File { return db.Logger().(*rollbackGuard).file }
 
 // verifyFileLocked returns a *DisabledError if the file is unusable. s.mu is held.
 //
-// Writes to a file that has lost its name would vanish at the next start, and bbolt crashes on a truncated one.
-// A file that is moved back is usable again.
+// Writes to an unlinked file would be lost at the next start, and bbolt crashes on a truncated file. A file that is
+// moved back becomes usable again.
 func (s *Store) verifyFileLocked() error {
 	if cause := s.disabled.Load(); cause != nil {
 		return cause
@@ -97,7 +97,7 @@ func (s *Store) verifyFileLocked() error {
 	}
 	s.verified.Store(nil)
 	began := time.Now()
-	least := s.size.Load() // before Stat, because a concurrent commit may grow the file
+	least := s.size.Load() // load before Stat, because a concurrent commit may grow the file
 	now, err := os.Stat(s.absolute)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -114,12 +114,12 @@ func (s *Store) verifyFileLocked() error {
 	return nil
 }
 
-// verifyInterval is how long reads rely on an earlier lookup of the file's name.
+// verifyInterval is how long reads rely on an earlier check of the file's path.
 const verifyInterval = 10 * time.Millisecond
 
-// verifyBeforeLocked is verifyFileLocked for a new transaction. Reads are frequent, and a file that has lost its name
-// still has what was committed, so most of them check only the size of the open file. That check cannot be skipped:
-// bbolt would fault on a truncated file while it holds its locks, and block the concurrent transactions forever.
+// verifyBeforeLocked verifies the file before a new transaction. Reads are frequent, and an unlinked file still has
+// its committed data, so most reads check only the size of the open file. That check cannot be skipped: bbolt would
+// fault on a truncated file while holding its locks, and block concurrent transactions forever.
 func (s *Store) verifyBeforeLocked(writable bool) error {
 	if at := s.verified.Load(); !writable && s.db != nil && at != nil && time.Since(*at) < verifyInterval {
 		least := s.size.Load()
@@ -175,9 +175,9 @@ func (s *Store) closeDBLocked() error {
 	return Guarded(db.Close)
 }
 
-// Condition reports why the Store is disabled, or else the damage that any transaction has found, or else the error of
-// the latest write. The first two have a remedy. All results are empty for a Store that works. Condition does not wait
-// for transactions.
+// Condition reports the most serious problem of the Store: why it is disabled, or else any damage that a transaction
+// has found, or else the error of the latest write. The first two come with a remedy. All results are empty for a
+// healthy Store. Condition does not wait for transactions.
 func (s *Store) Condition() (disabled, remedy, writeError string) {
 	cause := s.disabled.Load()
 	if s.mu.TryRLock() {

@@ -21,8 +21,8 @@ type closedError struct{}
 func (closedError) Error() string        { return "closed" }
 func (closedError) Is(target error) bool { return target == net.ErrClosed }
 
-// Wrap returns the error that a Store reports for a failure of the file at path. It lets the owner use
-// its own types. It also gets errors that it has returned before.
+// Wrap converts an error about the file at path into the error that a Store reports, so that the owner can use its
+// own types. It may be called with an error that it has returned before.
 type Wrap func(path string, err error) error
 
 // DamagedError reports damage to the structure of a file or to one of its values.

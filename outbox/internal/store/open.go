@@ -17,18 +17,18 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// newSuffix marks a file that is not complete yet.
+// newSuffix marks a file that is still being written.
 const newSuffix = ".new"
 
-// emptySuffix marks the files of createFile. A crash may leave one as a link to the store,
-// so it must differ from newSuffix, whose file copyTo truncates.
+// emptySuffix marks the temporary files of createFile. A crash may leave one behind as a hard link to the store, so
+// it must differ from newSuffix, whose file copyTo truncates.
 const emptySuffix = ".empty"
 
-// lockWait is how long a process that is just ending gets to release the file.
+// lockWait is how long to wait for an exiting process to release the file.
 const lockWait = time.Second
 
-// Open opens the file called name in dir, and creates both if need be.
-// Errors, which wrap gets: ErrInUse, a *DamagedError, or the system's.
+// Open opens the file called name in dir, creating both if necessary. It can fail with ErrInUse, a *DamagedError or a
+// system error, each converted by wrap.
 func Open(dir, name string, sync bool, wrap Wrap) (*Store, error) {
 	s := &Store{
 		disk: fsutil.OS{}, path: filepath.Join(dir, name), sync: sync, wrap: wrap,
@@ -45,7 +45,7 @@ func Open(dir, name string, sync bool, wrap Wrap) (*Store, error) {
 	if err := s.reopen(nil); err != nil {
 		return nil, err
 	}
-	// A crash in createFile or during a copy leaves a file that takes room.
+	// Remove the temporary files of a createFile or a copy that crashed.
 	unfinished, _ := fs.Glob(os.DirFS(dir), name+emptySuffix+"*")
 	for _, file := range append(unfinished, name+newSuffix) {
 		_ = os.Remove(filepath.Join(dir, file))
@@ -53,7 +53,7 @@ func Open(dir, name string, sync bool, wrap Wrap) (*Store, error) {
 	return s, nil
 }
 
-// openFile verifies the structure of a file, which bbolt would trust, and opens it.
+// openFile verifies the structure of a file, which bbolt does not check, and opens it.
 func openFile(path string, sync bool) (*bbolt.DB, error) {
 	if err := verifyFile(path); err != nil {
 		return nil, err
@@ -61,8 +61,8 @@ func openFile(path string, sync bool) (*bbolt.DB, error) {
 	return openRaw(path, &bbolt.Options{NoSync: !sync}, os.OpenFile)
 }
 
-// createFile creates a whole file or none. It does not replace the file
-// of a process that was quicker, which would go on writing to a file without a name.
+// createFile creates an empty database atomically. It does not replace a file that another process created first,
+// because that process would keep writing to the unlinked file.
 func createFile(path string, sync bool) error {
 	fresh := path + emptySuffix + rand.Text()
 	defer os.Remove(fresh)
@@ -77,10 +77,10 @@ func createFile(path string, sync bool) error {
 	if _, err := os.Stat(path); err == nil {
 		return nil
 	}
-	return os.Rename(fresh, path) // the file system has no links
+	return os.Rename(fresh, path) // the file system does not support hard links
 }
 
-// verifyFile reads all of a file. Errors: *DamagedError, or the system's.
+// verifyFile reads and checks a whole file. It returns ErrInUse, a *DamagedError or a system error.
 func verifyFile(path string) error {
 	file, err := os.Open(path)
 	if err != nil {
@@ -88,8 +88,8 @@ func verifyFile(path string) error {
 	}
 	defer file.Close()
 	cacheHeadByPage(file)
-	// The shared lock keeps writers out meanwhile. bbolt unlocks only the files that it writes, and
-	// closes its descriptor after a failure, so the lock must be one of file too.
+	// A shared lock keeps writers out during the check. bbolt unlocks only files that it opens for writing, and
+	// closes its descriptor after a failure, so it gets a duplicate that shares the lock with file.
 	defer unlock(file)
 	db, err := openRaw(path, &bbolt.Options{ReadOnly: true}, func(string, int, os.FileMode) (*os.File, error) {
 		return duplicate(file)
@@ -98,12 +98,12 @@ func verifyFile(path string) error {
 		return err
 	}
 	if err != nil {
-		return cmp.Or(new(pages).begin(file), err) // bbolt has no error of its own for a truncated file
+		return cmp.Or(new(pages).begin(file), err) // bbolt has no specific error for a truncated file
 	}
 	return errors.Join(verifyPages(file), Guarded(db.Close))
 }
 
-// verifyPages checks every page that is in use, by the page size that the file states.
+// verifyPages checks every page that is in use, using the page size recorded in the file.
 func verifyPages(file *os.File) error {
 	p := &pages{
 		pair: func(path [][]byte, k, v []byte, _ uint64) error {
@@ -117,27 +117,27 @@ func verifyPages(file *os.File) error {
 	return p.walkFile(file)
 }
 
-// These two buckets hold buckets, which hold values. All other buckets of a file hold values.
+// These two top-level buckets contain nested buckets of values. All other buckets contain only values.
 const (
 	QueuesBucket = "queues"
 	UserBucket   = "user"
 )
 
-// fitsLayout reports whether a value, or with nil a bucket, is where the files of package outbox have one.
+// fitsLayout reports whether the outbox and inbox formats allow a value at path, or a bucket if value is nil.
 func fitsLayout(path [][]byte, value []byte) bool {
 	bucket := len(path) == 0 ||
 		len(path) == 1 && (string(path[0]) == QueuesBucket || string(path[0]) == UserBucket)
 	return bucket == (value == nil) && len(path) <= 2
 }
 
-// openRaw is bbolt.Open that gives up the file when bbolt panics over it.
+// openRaw calls bbolt.Open, and releases the file if bbolt panics.
 func openRaw(path string, opts *bbolt.Options, open func(string, int, os.FileMode) (*os.File, error)) (db *bbolt.DB, err error) {
 	guard := &rollbackGuard{DefaultLogger: &bbolt.DefaultLogger{Logger: log.New(io.Discard, "", 0)}}
 	opts.Logger = guard
 	opts.Timeout = lockWait
 	opts.FreelistType = bbolt.FreelistMapType
-	// The list of free pages is made anew from the pages in use. A damaged one would overwrite
-	// them, and each commit is smaller without it.
+	// Rebuild the freelist from the pages in use. A damaged freelist would cause those pages to be overwritten, and
+	// commits are smaller without one.
 	opts.NoFreelistSync = true
 	opts.NoStatistics = true
 	opts.OpenFile = func(name string, flag int, mode os.FileMode) (*os.File, error) {
@@ -176,7 +176,7 @@ func OpenTemporary(parent, name string, wrap Wrap) (*Store, error) {
 		return nil, err
 	}
 	s.WhileIdle(func() { s.temporary, s.opened = true, nil })
-	// Where an open file can be removed, that is done now, so that a killed process leaves nothing behind.
+	// Remove the open file now if the OS allows it, so that a killed process leaves nothing behind.
 	if os.RemoveAll(dir) != nil {
 		s.removeDir = dir
 	}

@@ -2,13 +2,13 @@ package store
 
 import "encoding/binary"
 
-// maxLeafBytes bounds what is read as one leaf. bbolt does not split a leaf of up to four values,
-// and a value has at most about 16 MiB.
+// maxLeafBytes limits how much is read as one leaf. bbolt does not split a leaf of up to four values, and a value has
+// at most about 16 MiB.
 const maxLeafBytes = 80 << 20
 
-// orphans calls found for each key and value in the leaves that the walk did not reach. Those are the leaves
-// below a damaged page, but also free pages with outdated contents, and arbitrary bytes inside large values.
-// The caller must therefore verify each pair. Errors are the system's.
+// orphans calls found for each key and value in the leaf pages that the walk did not reach. These include the leaves
+// below a damaged page, but also free pages with outdated contents and arbitrary bytes inside large values. The
+// caller must therefore verify each pair. It returns only system errors.
 func (p *pages) orphans(found func(k, v []byte)) error {
 	for id := uint64(2); id < p.high; id++ {
 		if p.seen[id] {
@@ -23,7 +23,7 @@ func (p *pages) orphans(found func(k, v []byte)) error {
 	return nil
 }
 
-// readOrphan returns the leaf that begins at a page, or nil. It ignores the page's header, which may be the damage.
+// readOrphan returns the leaf that starts at page id, or nil. It ignores the page header, which may be damaged.
 func (p *pages) readOrphan(id uint64) ([]byte, error) {
 	start := int64(id) * p.pageSize
 	room := min(p.size-start, maxLeafBytes)
@@ -52,7 +52,7 @@ func (p *pages) readOrphan(id uint64) ([]byte, error) {
 	return leaf, p.readAt(leaf, start)
 }
 
-// eachPair calls found for the values of a leaf, and with descend also for those of its inline buckets.
+// eachPair calls found for each pair in a leaf and, if descend is set, in its inline buckets.
 func eachPair(leaf []byte, descend bool, found func(k, v []byte)) {
 	count := impliedCount(leaf, false)
 	for at := pageHeader; count > 0 && at+elementSize <= len(leaf); at, count = at+elementSize, count-1 {

@@ -11,7 +11,8 @@ var MetaBucket = []byte("meta")
 
 var keyNode = []byte("node")
 
-// CheckOwner writes or compares the name of the node whose file it is.
+// CheckOwner verifies that the file belongs to the node called name. It records name if the file has no owner, or if
+// the owner record is damaged, which it reports to damaged.
 func CheckOwner(meta *bbolt.Bucket, name string, damaged func(error)) error {
 	owner := meta.Get(keyNode)
 	b, err := VerifyChecksum("name of the node", "node", owner, 1)

@@ -1,5 +1,6 @@
-// Package store is the file of an outbox or an inbox: a bbolt database that is verified before bbolt reads it,
-// and that survives a failed sync, a full disk and a lost mapping. It knows nothing of messages.
+// Package store manages the file of an outbox or an inbox. The file is a bbolt database that is verified before bbolt
+// reads it, and that survives a failed sync, a full disk and a failed mmap. The package is independent of the message
+// formats.
 //
 // Packages outbox and inbox each own one [Store], and write to it from a single goroutine. They also share this
 // package's checksummed value format and its helpers for group commits.
@@ -19,34 +20,34 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// Store is a bbolt file whose damage and I/O failures become errors, never a crash. Reads may
-// run concurrently; Update, MakeDurable, Shrink, Recheck, RecheckDue and Close belong to one writer.
+// Store wraps a bbolt file, and turns damage and I/O failures into errors instead of crashes. Reads may run
+// concurrently. Only one goroutine may call Update, MakeDurable, Shrink, Recheck, RecheckDue and Close.
 type Store struct {
-	disk      fsutil.Disk // replaces the file; bbolt writes to it directly
+	disk      fsutil.Disk // used to replace the file; bbolt's own writes bypass it
 	path      string
 	sync      bool
 	wrap      Wrap
-	temporary bool   // the file may have no name
-	removeDir string // that Close removes; "": none
+	temporary bool   // the file may already be unlinked
+	removeDir string // directory for Close to remove, or ""
 	condition
 
-	// db changes under both locks. mu is write-locked only once that is certain, because a
-	// waiting writer would block a reader that holds it already.
+	// Changing db requires both locks. mu is write-locked only when a change is certain, because a waiting writer
+	// would block a reader that already holds mu and locks it again.
 	reopening sync.Mutex
 	mu        sync.RWMutex // read-locked by each transaction
-	db        *bbolt.DB    // nil after close and after a failed reopen
+	db        *bbolt.DB    // nil after Close or a failed reopen
 	closed    bool         // guarded by reopening
-	copied    bool         // guarded by reopening: a complete copy waits to replace the file
+	copied    bool         // a complete copy is waiting to replace the file; guarded by reopening
 
-	unsynced *bbolt.Tx // pins a commit whose last sync failed, see MakeDurable
+	unsynced *bbolt.Tx // pins a commit whose final sync failed; see MakeDurable
 
-	recheckAt      time.Time // zero: no Recheck is scheduled
+	recheckAt      time.Time // zero if no Recheck is scheduled
 	recheckBackoff await.Backoff
 
-	commit func(*bbolt.Tx) error // (*bbolt.Tx).Commit, or what a test makes of it
+	commit func(*bbolt.Tx) error // (*bbolt.Tx).Commit, unless a test replaces it
 }
 
-// View runs fn in a read transaction. What fn reads is valid until it returns.
+// View runs fn in a read transaction. The data that fn reads is valid only until it returns.
 func (s *Store) View(fn func(*bbolt.Tx) error) error {
 	tx, err := s.lockAndBegin(false)
 	if err != nil {
@@ -59,8 +60,8 @@ func (s *Store) View(fn func(*bbolt.Tx) error) error {
 	}))
 }
 
-// lockAndBegin starts a transaction and leaves s.mu read-locked. It reopens the file if
-// needed: bbolt does not recover by itself from a failure to map it, as when memory is short.
+// lockAndBegin starts a transaction and leaves s.mu read-locked. It reopens the file if necessary, because bbolt does
+// not recover from a failed mmap, for example when memory is low.
 func (s *Store) lockAndBegin(writable bool) (tx *bbolt.Tx, err error) {
 	for reopened := false; ; reopened = true {
 		s.mu.RLock()
@@ -85,17 +86,16 @@ func (s *Store) lockAndBegin(writable bool) (tx *bbolt.Tx, err error) {
 	}
 }
 
-// Update runs fn in a transaction and commits it. An error
-// means that nothing changed, unless committed is true. Then
-// it wraps ErrUncertain: readers see the change, but it may not be on disk.
+// Update runs fn in a transaction and commits it. An error means that nothing changed, unless committed is true. In
+// that case the error wraps ErrUncertain: readers see the change, but it may not be on disk.
 func (s *Store) Update(fn func(*bbolt.Tx) error) (committed bool, err error) {
 	if err := s.MakeDurable(); err != nil {
 		s.noteWrite(err)
 		return false, err
 	}
 	committed, err = s.write(fn)
-	// At once, since the next process could not tell that a sync failed. The next update
-	// repeats it and reports its error.
+	// Repair a failed sync immediately, because the next process could not detect it. If this fails, the next Update
+	// retries and reports the error.
 	_ = s.MakeDurable()
 	return committed, err
 }
@@ -113,7 +113,7 @@ func (s *Store) write(fn func(*bbolt.Tx) error) (committed bool, err error) {
 			s.txid.Store(int64(id))
 			_ = s.verifyFileLocked() // records the new size; the next transaction reports an error
 		}
-		if triedCommit { // any other error is damage, which is already recorded, or a decision of fn
+		if triedCommit { // any other error is either damage, which is already recorded, or comes from fn
 			s.noteWrite(err)
 		}
 	}()
@@ -126,7 +126,7 @@ func (s *Store) write(fn func(*bbolt.Tx) error) (committed bool, err error) {
 	if err == nil {
 		return true, nil
 	}
-	// Did the commit get as far as its meta page?
+	// Check whether the failed commit has written its meta page.
 	_ = Guarded(func() error {
 		tx, err := s.beginLocked(false)
 		if err != nil {
@@ -180,7 +180,7 @@ func (s *Store) SetCommit(commit func(*bbolt.Tx) error) {
 	s.WhileIdle(func() { s.commit = commit })
 }
 
-// error returns what the Store reports for err, which may be nil. It also records damage for Condition.
+// error converts err, which may be nil, into the error that the Store reports. It also records damage for Condition.
 func (s *Store) error(err error) error {
 	if err == nil {
 		return nil
@@ -189,7 +189,7 @@ func (s *Store) error(err error) error {
 		err = fmt.Errorf("%w: %w", ErrDiskFull, err)
 	}
 	reported := s.wrap(s.path, err)
-	if isDamage(err) { // the owner may have replaced the type in reported
+	if isDamage(err) { // check err, because wrap may have replaced the type
 		s.damage.CompareAndSwap(nil, &reported)
 	}
 	return reported
