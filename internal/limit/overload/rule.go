@@ -22,9 +22,9 @@ import (
 )
 
 const (
-	// memory is how long a loss or an estimate counts, in addition to a call's timeout. It must span the gaps between the
+	// retention is how long a loss or an estimate counts, in addition to a call's timeout. It must span the gaps between the
 	// losses of one sender among many.
-	memory = 30 * time.Second
+	retention = 30 * time.Second
 
 	ongoingTimeouts = 5  // losses are ongoing until there has been none for this many timeouts
 	lossGain        = 64 // number of calls over which losses are averaged
@@ -65,10 +65,10 @@ type Rule struct {
 func (r *Rule) WantsSample() bool { return !r.isFast.Load() || rand.N(fastSampling) == 0 }
 
 // Observe records the service time of a call that has completed.
-func (r *Rule) Observe(topic string, begun time.Time, took time.Duration) {
+func (r *Rule) Observe(topic string, start time.Time, took time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.service.add(topic, took, begun)
+	r.service.add(topic, took, start)
 	r.isFast.Store(r.service.overall.mean < fastCall)
 }
 
@@ -96,7 +96,7 @@ func (r *Rule) IsTooLate(topic string, left time.Duration, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	usual := r.usualLocked(topic)
-	return left < usual && now.Sub(r.lateStartAt) < memory+ongoingTimeouts*usual
+	return left < usual && now.Sub(r.lateStartAt) < retention+ongoingTimeouts*usual
 }
 
 func (r *Rule) noteLossLocked(timeout time.Duration, now time.Time) {
@@ -111,9 +111,9 @@ func (r *Rule) noteLossLocked(timeout time.Duration, now time.Time) {
 func (r *Rule) maxWaitLocked(w *Wait, now time.Time) (contested, alone time.Duration) {
 	e, timeout, sinceLoss := r.service.of(w.topic), w.timeout, now.Sub(r.lostAt)
 	switch {
-	case timeout/2 > r.lostTimeout || sinceLoss > memory+timeout:
+	case timeout/2 > r.lostTimeout || sinceLoss > retention+timeout:
 		return timeout, timeout
-	case e.mean >= timeout || now.Sub(e.measuredAt)-e.mean > memory+timeout:
+	case e.mean >= timeout || now.Sub(e.measuredAt)-e.mean > retention+timeout:
 		// The estimate is for other work, or outdated. It could shed every call, and would then never be corrected.
 		return timeout, timeout
 	}

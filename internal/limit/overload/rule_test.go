@@ -34,12 +34,12 @@ func observe(r *Rule, times ...time.Duration) {
 
 // cutoff returns how long a call with a timeout of 1 s can wait. A later call arrives every 10 ms.
 func cutoff(r *Rule) time.Duration {
-	begun, expired := time.Now(), make(chan struct{})
-	defer r.Enqueue("", begun, Deadline{At: begun.Add(time.Second)}, func(*Wait) { close(expired) }).Cancel()
-	for time.Since(begun) < time.Second {
+	start, expired := time.Now(), make(chan struct{})
+	defer r.Enqueue("", start, Deadline{At: start.Add(time.Second)}, func(*Wait) { close(expired) }).Cancel()
+	for time.Since(start) < time.Second {
 		select {
 		case <-expired:
-			return time.Since(begun).Round(10 * ms)
+			return time.Since(start).Round(10 * ms)
 		case <-time.After(10 * ms):
 			enqueue(r, time.Hour)
 		}

@@ -14,7 +14,7 @@ import (
 // were suppressed. It is safe for concurrent use.
 type Log struct {
 	to       *slog.Logger
-	most     int
+	limit    int
 	interval time.Duration
 
 	mu    sync.Mutex
@@ -34,8 +34,8 @@ const maxKinds = 64
 func New(to *slog.Logger) *Log { return NewLimited(to, 1, time.Second) }
 
 // NewLimited returns a Log that writes at most that many lines of a kind per interval.
-func NewLimited(to *slog.Logger, most int, interval time.Duration) *Log {
-	return &Log{to: to, most: most, interval: interval, kinds: make(map[string]*kind)}
+func NewLimited(to *slog.Logger, limit int, interval time.Duration) *Log {
+	return &Log{to: to, limit: limit, interval: interval, kinds: make(map[string]*kind)}
 }
 
 // Debug, Info, Warn and Error are those of slog.Logger. All lines with the same msg are of one kind.
@@ -49,7 +49,7 @@ func (l *Log) Line(kind string, level slog.Level, msg string, args ...any) {
 	if !l.to.Enabled(context.Background(), level) {
 		return
 	}
-	suppressed, ok := l.pass(kind)
+	suppressed, ok := l.allow(kind)
 	if !ok {
 		return
 	}
@@ -59,8 +59,8 @@ func (l *Log) Line(kind string, level slog.Level, msg string, args ...any) {
 	l.to.Log(context.Background(), level, msg, args...)
 }
 
-// pass reports whether a line of this kind may be written now, and how many were held back before it.
-func (l *Log) pass(name string) (suppressed int, ok bool) {
+// allow reports whether a line of this kind may be written now, and how many were held back before it.
+func (l *Log) allow(name string) (suppressed int, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
@@ -80,7 +80,7 @@ func (l *Log) pass(name string) (suppressed int, ok bool) {
 		suppressed = k.suppressed
 		*k = kind{since: now}
 	}
-	if k.lines == l.most {
+	if k.lines == l.limit {
 		k.suppressed++
 		return 0, false
 	}

@@ -35,16 +35,16 @@ type Context struct {
 	context.Context // has the values and the cause
 	cancel          context.CancelCauseFunc
 
-	// ended is a child of Context. With its Done channel, derived contexts take their error from
+	// child is a child of Context. With its Done channel, derived contexts take their error from
 	// Err instead of from the embedded context.
-	ended context.Context
+	child context.Context
 
 	limit    Error
 	isRemote atomic.Bool
 
 	mu       sync.Mutex
 	timer    *time.Timer // nil: no limit
-	begun    time.Time   // moved by the pauses
+	start    time.Time   // moved by the pauses
 	pauses   int
 	pausedAt time.Time
 
@@ -57,11 +57,11 @@ type contextKey struct{}
 
 // Start returns a context that ends after limit, unless that is negative. Cancel must follow.
 func Start(parent context.Context, setting string, limit time.Duration) *Context {
-	c := &Context{limit: Error{setting, limit}, begun: time.Now()}
+	c := &Context{limit: Error{setting, limit}, start: time.Now()}
 	c.Context, c.cancel = context.WithCancelCause(parent)
-	ended, release := context.WithCancel(c.Context)
+	child, release := context.WithCancel(c.Context)
 	_ = release // it ends with its parent
-	c.ended = ended
+	c.child = child
 	if limit >= 0 {
 		c.timer = time.AfterFunc(limit, func() { c.cancel(&c.limit) })
 	}
@@ -94,14 +94,14 @@ func (c *Context) Cancel(cause error) {
 }
 
 // Done implements context.Context.
-func (c *Context) Done() <-chan struct{} { return c.ended.Done() }
+func (c *Context) Done() <-chan struct{} { return c.child.Done() }
 
 // AfterFunc spares each derived context a goroutine.
-func (c *Context) AfterFunc(f func()) (stop func() bool) { return context.AfterFunc(c.ended, f) }
+func (c *Context) AfterFunc(f func()) (stop func() bool) { return context.AfterFunc(c.child, f) }
 
 // Err implements context.Context.
 func (c *Context) Err() error {
-	err := c.ended.Err()
+	err := c.child.Err()
 	if err != nil && c.expired() {
 		return context.DeadlineExceeded
 	}
@@ -118,7 +118,7 @@ func (c *Context) Deadline() (time.Time, bool) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	own := c.begun.Add(c.limit.Limit)
+	own := c.start.Add(c.limit.Limit)
 	if limited && outer.Before(own) {
 		return outer, true
 	}
@@ -138,9 +138,9 @@ func (c *Context) Elapsed() (d time.Duration, paused bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.pauses > 0 {
-		return c.pausedAt.Sub(c.begun), true
+		return c.pausedAt.Sub(c.start), true
 	}
-	return time.Since(c.begun), false
+	return time.Since(c.start), false
 }
 
 // Explain returns the handler's error, which names the limit if that has ended c.
@@ -193,8 +193,8 @@ func (c *Context) resume() {
 	if c.waitTimer != nil {
 		c.waitTimer.Stop()
 	}
-	c.begun = c.begun.Add(time.Since(c.pausedAt))
-	if c.timer != nil && c.ended.Err() == nil {
-		c.timer.Reset(c.limit.Limit - time.Since(c.begun))
+	c.start = c.start.Add(time.Since(c.pausedAt))
+	if c.timer != nil && c.child.Err() == nil {
+		c.timer.Reset(c.limit.Limit - time.Since(c.start))
 	}
 }

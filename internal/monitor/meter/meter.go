@@ -58,7 +58,7 @@ type Reading struct {
 
 // Span is a duration under way.
 type Span struct {
-	began  time.Duration // since origin
+	start  time.Duration // since origin
 	weight uint64        // 0: not timed
 }
 
@@ -89,7 +89,7 @@ func (h *Histogram) stop(s Span) {
 	now := time.Since(origin)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.addLocked(now-s.began, s.weight)
+	h.addLocked(now-s.start, s.weight)
 	if h.exact++; now-h.second >= time.Second {
 		h.timeAllLocked(now)
 	} else if h.exact == exactPerSecond {

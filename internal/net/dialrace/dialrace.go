@@ -28,7 +28,7 @@ func First[C io.Closer](ctx context.Context, attempts []Attempt[C]) (conn C, win
 	results := make(chan result)
 	winner = -1
 	for running := 0; ; {
-		var impatient <-chan time.Time
+		var fallback <-chan time.Time
 		if next := len(errs); next < len(attempts) && (next == 0 || ctx.Err() == nil) {
 			errs = append(errs, nil)
 			running++
@@ -36,13 +36,13 @@ func First[C io.Closer](ctx context.Context, attempts []Attempt[C]) (conn C, win
 				conn, err := attempts[next].Run(ctx)
 				results <- result{next, conn, err}
 			}()
-			impatient = time.After(attempts[next].FallbackDelay)
+			fallback = time.After(attempts[next].FallbackDelay)
 		}
 		if running == 0 {
 			return conn, winner, errs
 		}
 		select {
-		case <-impatient:
+		case <-fallback:
 		case r := <-results:
 			running--
 			switch {
