@@ -11,7 +11,7 @@ import (
 // The limits are far above what Parley writes.
 const (
 	maxDepth   = 32
-	maxMembers = 512  // of all arrays and objects together
+	maxMembers = 512  // total in all arrays and objects
 	maxKey     = 1024 // bytes
 )
 

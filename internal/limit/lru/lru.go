@@ -39,7 +39,6 @@ func (r *Map[K, V]) All() iter.Seq2[K, V] {
 	}
 }
 
-// Put sets the value of key.
 func (r *Map[K, V]) Put(key K, v V, size int) {
 	if len(r.young) >= size {
 		r.young, r.old = nil, r.young
@@ -78,7 +77,6 @@ func (s *SyncMap[K, V]) Get(key K, size int) (V, bool) {
 	return s.m.Get(key, size)
 }
 
-// Put sets the value of key.
 func (s *SyncMap[K, V]) Put(key K, v V, size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// The bounds of the time that a receiver allows for scheduling delays.
+// Bounds on the time that a receiver allows for scheduling delays.
 const (
 	minJitter = 2 * time.Millisecond
 	maxJitter = 50 * time.Millisecond
@@ -15,7 +15,8 @@ const (
 type Deadline struct {
 	At time.Time
 
-	// Margin is how long before At a reply must leave. A rejection that arrives too late leaves the outcome unknown.
+	// Margin is how long before At a reply must be sent. A rejection that arrives too late leaves the outcome
+	// unknown.
 	Margin time.Duration
 }
 
@@ -28,8 +29,8 @@ func Remote(at time.Time, roundTrip time.Duration) Deadline {
 // ContextKey is the key under which the context of a handler provides the Deadline of its caller.
 type ContextKey struct{}
 
-// DeadlineOf returns the Deadline of the caller that waits for the handler with this context. The context's own deadline
-// cannot serve, because it may be the time limit of a stored job.
+// DeadlineOf returns the Deadline of the caller that is waiting for the handler with this context. It does not use
+// the context's own deadline, because that may be the time limit of a stored job.
 func DeadlineOf(ctx context.Context) Deadline {
 	deadline, _ := ctx.Value(ContextKey{}).(Deadline)
 	if own, ok := ctx.Deadline(); !ok || own.After(deadline.At) {

@@ -32,9 +32,10 @@ func (e *estimate) addTimeout(took time.Duration, now time.Time) {
 // plus returns the mean with a small margin, plus n deviations.
 func (e *estimate) plus(n time.Duration) time.Duration { return max(e.mean+e.mean/16+n*e.deviation, 0) }
 
-// estimates has an estimate for each recent topic, so that a slow topic does not get the calls of a fast one shed.
+// estimates holds an estimate for each recent topic, so that a slow topic does not cause a fast one's calls to be
+// shed.
 type estimates struct {
-	overall estimate // for the other topics
+	overall estimate // used for topics without an estimate
 	byTopic map[string]*estimate
 }
 

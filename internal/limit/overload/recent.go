@@ -50,7 +50,7 @@ func (r *Recent) Add(to, topic string) {
 	r.episodes = append(r.episodes, episode)
 }
 
-// Episodes returns the episodes that are not over.
+// Episodes returns the ongoing episodes.
 func (r *Recent) Episodes() []Episode {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -22,25 +22,26 @@ import (
 )
 
 const (
-	// retention is how long a loss or an estimate counts, in addition to a call's timeout. It must span the gaps between the
-	// losses of one sender among many.
+	// retention is how long a loss or an estimate stays relevant, in addition to a call's timeout. It must span the
+	// gaps between the losses of one sender among many.
 	retention = 30 * time.Second
 
 	ongoingTimeouts = 5  // losses are ongoing until there has been none for this many timeouts
 	lossGain        = 64 // number of calls over which losses are averaged
 
-	// Measuring every call would slow down the fastest handlers by several percent.
+	// Calls faster than fastCall are sampled one in fastSampling, because measuring every call would slow the fastest
+	// handlers by several percent.
 	fastCall     = time.Millisecond
 	fastSampling = 16
 
-	// A call may always wait for these fractions of its slack and of its timeout. Without a queue, slots would be idle
-	// between arrivals.
+	// A call may always wait for at least 1/minSlackShare of its slack and 1/minTimeoutShare of its timeout. Without
+	// a queue, slots would be idle between arrivals.
 	minSlackShare   = 3
 	minTimeoutShare = 16
 )
 
-// Rule is the state of one queue. The zero value is ready to use, and its methods are safe for concurrent use.
-// A queue that serves a single topic passes "" for it.
+// Rule holds the load statistics of one queue, and computes its cutoffs. The zero value is ready to use, and its
+// methods are safe for concurrent use. A queue that serves a single topic passes "" as the topic.
 type Rule struct {
 	isFast atomic.Bool // calls take less than fastCall on average
 
@@ -49,13 +50,14 @@ type Rule struct {
 
 	waiting  int
 	epoch    time.Time     // the arrival of the call that last found the queue empty
-	arrivals time.Duration // the sum over the waiting calls, each counted from epoch
+	arrivals time.Duration // sum of the waiting calls' arrival times, relative to epoch
 
 	lostAt      time.Time
-	lostTimeout time.Duration // the timeout of that call
+	lostTimeout time.Duration // timeout of the call that was lost at lostAt
 
-	// loss is a moving average since epoch, in which a lost call counts as its timeout and a started call as 0. Divided
-	// by a timeout, it is the share of lost calls, in which callers with shorter timeouts have little weight.
+	// loss is a moving average since epoch, in which a lost call counts as its timeout and a started call as 0.
+	// Divided by a timeout, it gives the fraction of lost calls, with little weight for callers that have shorter
+	// timeouts.
 	loss time.Duration
 
 	lateStartAt time.Time // see ObserveTimeout
@@ -101,13 +103,13 @@ func (r *Rule) IsTooLate(topic string, left time.Duration, now time.Time) bool {
 
 func (r *Rule) noteLossLocked(timeout time.Duration, now time.Time) {
 	r.loss += (timeout - r.loss) / lossGain
-	// The losses of an impatient caller must neither prolong nor hide those of the others.
+	// The losses of a caller with a short timeout must neither prolong nor hide those of other callers.
 	if timeout >= r.lostTimeout*3/4 || now.Sub(r.lostAt) > r.lostTimeout {
 		r.lostAt, r.lostTimeout = now, timeout
 	}
 }
 
-// maxWaitLocked returns how long w may wait if fresher calls are waiting too, and how long if not.
+// maxWaitLocked returns how long w may wait if newer calls are also waiting (contested), and how long if not (alone).
 func (r *Rule) maxWaitLocked(w *Wait, now time.Time) (contested, alone time.Duration) {
 	e, timeout, sinceLoss := r.service.of(w.topic), w.timeout, now.Sub(r.lostAt)
 	switch {
@@ -127,8 +129,8 @@ func (r *Rule) maxWaitLocked(w *Wait, now time.Time) (contested, alone time.Dura
 	return max(min(timeout-e.plus(deviations), time.Duration(float64(slack)*(1-lostShare))), least), alone
 }
 
-// leadLocked returns by how much the arrival of w precedes that of the average waiting call. It is near 0 in a burst,
-// and half of the oldest call's wait under a steady load.
+// leadLocked returns how much earlier w arrived than the average waiting call. That is near 0 in a burst, and half of
+// the oldest call's wait under a steady load.
 func (r *Rule) leadLocked(w *Wait) time.Duration {
 	n := time.Duration(r.waiting)
 	return (r.arrivals - n*w.arrived.Sub(r.epoch)) / n // overflows cancel out

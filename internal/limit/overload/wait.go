@@ -17,14 +17,14 @@ type shedError struct{}
 func (shedError) Error() string { return wiretext.Shed }
 func (shedError) Unwrap() error { return context.DeadlineExceeded }
 
-// Wait follows one call from its arrival in a queue until it is shed or finishes. A nil Wait stands for a call that is
+// Wait tracks one call from its arrival in a queue until it is shed or finishes. A nil Wait represents a call that is
 // never shed. The queue's lock must be held for all methods except Finish.
 type Wait struct {
 	rule    *Rule
 	topic   string
 	arrived time.Time
-	timeout time.Duration // from its arrival, without Deadline.Margin
-	loss    time.Duration // Rule.loss at its arrival, so that a burst is not shortened by its own losses
+	timeout time.Duration // measured from arrival, excluding Deadline.Margin
+	loss    time.Duration // Rule.loss at arrival, so that a burst's own losses do not shorten its waits
 
 	// rule.mu guards writes to these fields.
 	isWaiting bool
@@ -33,7 +33,7 @@ type Wait struct {
 	timer     *time.Timer
 }
 
-// Enqueue begins the wait of a call. It returns nil if the call has no deadline.
+// Enqueue starts tracking a waiting call. It returns nil if the call has no deadline.
 //
 // The wait lasts until Start returns true, or until Leave or Cancel is called. If the cutoff precedes the deadline,
 // expire is called at the cutoff in a separate goroutine. It should lock the queue, and remove the call if it
@@ -60,12 +60,12 @@ func (r *Rule) Enqueue(topic string, arrived time.Time, deadline Deadline, expir
 	return w
 }
 
-// Bypass returns the Wait of a call that starts immediately. Finish must follow.
+// Bypass returns the Wait of a call that starts immediately. The caller must call Finish.
 func (r *Rule) Bypass(now, deadline time.Time) *Wait {
 	return &Wait{rule: r, arrived: now, started: now, timeout: deadline.Sub(now)}
 }
 
-// reachedCutoff handles the timer, and sets it again if the call may wait longer.
+// reachedCutoff reports whether the cutoff has passed when the timer fires. If not, it resets the timer.
 func (w *Wait) reachedCutoff() bool {
 	w.rule.mu.Lock()
 	defer w.rule.mu.Unlock()
@@ -156,8 +156,8 @@ func (w *Wait) ShedElsewhere(now time.Time) {
 	w.rule.noteLossLocked(w.timeout, now)
 }
 
-// Finish records that a started call has released its slot. It returns the share of its timeout for which the call
-// held the slot, and whether it missed its deadline.
+// Finish records that a started call has released its slot. It returns the fraction of the call's timeout for which
+// it held the slot, and whether it missed its deadline.
 func (w *Wait) Finish(now time.Time) (share float64, timedOut bool) {
 	if w == nil || w.started.IsZero() {
 		return 0, false

@@ -11,8 +11,8 @@ import (
 // drainTime is how long Close waits for a logger that blocks.
 const drainTime = 5 * time.Second
 
-// Queue passes lines to the user's handler on a goroutine of its own. It is for lines that arise under a lock,
-// where a handler that blocks or calls Parley would stop the node.
+// Queue passes log lines to the user's handler on a separate goroutine. It is for lines that are logged under a lock,
+// where a handler that blocks or calls Parley would stall the node.
 type Queue struct {
 	To      *slog.Logger  // the user's logger
 	Dropped atomic.Uint64 // lines that found the queue full or closed
@@ -23,14 +23,14 @@ type Queue struct {
 	done   chan struct{}
 }
 
-// NewQueue starts a queue of size lines. Close ends it.
+// NewQueue starts a queue with capacity for size lines. The caller must call Close.
 func NewQueue(to *slog.Logger, size int) *Queue {
 	q := &Queue{To: to, lines: make(chan func(), size), done: make(chan struct{})}
 	go q.run()
 	return q
 }
 
-// Logger returns a logger whose lines never block. Only its With and WithGroup call the user's handler directly.
+// Logger returns a logger that never blocks. Only its With and WithGroup methods call the user's handler directly.
 func (q *Queue) Logger() *slog.Logger { return slog.New(q.handler(q.To.Handler())) }
 
 func (q *Queue) run() {
@@ -45,7 +45,7 @@ func (q *Queue) run() {
 	}
 }
 
-// put reports whether write was queued.
+// put queues write, and reports false if the queue is full or closed.
 func (q *Queue) put(write func()) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -70,12 +70,13 @@ func (q *Queue) Close() {
 	}
 }
 
-// queuedHandler leaves Enabled to the queue's goroutine too, since that may block like Handle.
-// So that unwanted lines do not fill the queue, they wait there one at a time, to see whether the level has changed.
+// queuedHandler also calls the user's Enabled on the queue's goroutine, since it may block just like Handle. It
+// caches the lowest enabled level. To detect a change of level without filling the queue, it queues only one line
+// below that level at a time.
 type queuedHandler struct {
 	to     slog.Handler
 	queue  *Queue
-	least  atomic.Int64 // the lowest level that was wanted at the last line; Debug before the first
+	least  atomic.Int64 // lowest level that was enabled at the last line; initially Debug
 	trying atomic.Bool  // a line below least is queued
 }
 

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// Log limits the lines of each kind per interval. The next line that passes reports how many
-// were suppressed. It is safe for concurrent use.
+// Log limits the number of lines of each kind per interval. The next line that is written reports how many were
+// suppressed. It is safe for concurrent use.
 type Log struct {
 	to       *slog.Logger
 	limit    int
@@ -22,29 +22,30 @@ type Log struct {
 }
 
 type kind struct {
-	since      time.Time // when the interval began
-	lines      int       // since then
+	since      time.Time // start of the current interval
+	lines      int       // written in the current interval
 	suppressed int
 }
 
-// maxKinds is how many are told apart at a time, since a stranger's text may be part of one. The rest are one kind.
+// maxKinds limits the kinds that are tracked at a time, because a kind may contain text from an untrusted peer. Any
+// further kinds share one limit.
 const maxKinds = 64
 
-// New makes a Log that writes one line of a kind per second to another log.
+// New returns a Log that writes at most one line of each kind per second.
 func New(to *slog.Logger) *Log { return NewLimited(to, 1, time.Second) }
 
-// NewLimited returns a Log that writes at most that many lines of a kind per interval.
+// NewLimited returns a Log that writes at most limit lines of each kind per interval.
 func NewLimited(to *slog.Logger, limit int, interval time.Duration) *Log {
 	return &Log{to: to, limit: limit, interval: interval, kinds: make(map[string]*kind)}
 }
 
-// Debug, Info, Warn and Error are those of slog.Logger. All lines with the same msg are of one kind.
+// Debug, Info, Warn and Error are like the methods of slog.Logger. They use msg as the kind.
 func (l *Log) Debug(msg string, args ...any) { l.Line(msg, slog.LevelDebug, msg, args...) }
 func (l *Log) Info(msg string, args ...any)  { l.Line(msg, slog.LevelInfo, msg, args...) }
 func (l *Log) Warn(msg string, args ...any)  { l.Line(msg, slog.LevelWarn, msg, args...) }
 func (l *Log) Error(msg string, args ...any) { l.Line(msg, slog.LevelError, msg, args...) }
 
-// Line writes a line of a kind that the caller names.
+// Line writes a line with an explicit kind.
 func (l *Log) Line(kind string, level slog.Level, msg string, args ...any) {
 	if !l.to.Enabled(context.Background(), level) {
 		return
@@ -59,7 +60,7 @@ func (l *Log) Line(kind string, level slog.Level, msg string, args ...any) {
 	l.to.Log(context.Background(), level, msg, args...)
 }
 
-// allow reports whether a line of this kind may be written now, and how many were held back before it.
+// allow reports whether a line of this kind may be written now, and how many were suppressed before it.
 func (l *Log) allow(name string) (suppressed int, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -1,5 +1,6 @@
-// Package timeout limits the time of a handler. The time that the handler waits for a slot does not
-// count, and the error names the setting. The message's time to live limits that wait instead.
+// Package timeout enforces the time limit of a handler. Time that the handler spends waiting for a slot does not
+// count; the message's time to live limits that wait instead. The error for an expired limit names the setting to
+// change.
 package timeout
 
 import (
@@ -11,10 +12,10 @@ import (
 	"time"
 )
 
-// Default is the limit of a handler unless its user sets another.
+// Default is a handler's time limit unless the user sets another.
 const Default = time.Hour
 
-// None is a setting that switches a limit off, as every negative one does.
+// None disables a limit, as does any negative duration.
 const None time.Duration = -1
 
 // Error is the cause of a context whose limit has passed. It matches context.DeadlineExceeded.
@@ -27,40 +28,39 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("the handler reached its time limit of %v (%s)", e.Limit, e.Setting)
 }
 
-// Is reports whether target is context.DeadlineExceeded.
 func (e *Error) Is(target error) bool { return target == context.DeadlineExceeded }
 
-// Context is the context of one call of a handler. Its deadline moves by the time spent in [Pause].
+// Context is the context of one handler call. Its deadline is extended by the time spent in [Pause].
 type Context struct {
-	context.Context // has the values and the cause
+	context.Context // holds the values and the cause
 	cancel          context.CancelCauseFunc
 
-	// child is a child of Context. With its Done channel, derived contexts take their error from
-	// Err instead of from the embedded context.
+	// child is derived from the embedded Context. Because Done returns its channel, derived contexts take their error
+	// from Context.Err instead of from the embedded context.
 	child context.Context
 
 	limit    Error
 	isRemote atomic.Bool
 
 	mu       sync.Mutex
-	timer    *time.Timer // nil: no limit
-	start    time.Time   // moved by the pauses
+	timer    *time.Timer // nil if there is no limit
+	start    time.Time   // advanced by the duration of each pause
 	pauses   int
 	pausedAt time.Time
 
-	waitUntil time.Time // see LimitWait; zero: no limit
+	waitUntil time.Time // see LimitWait; zero means no limit
 	waitCause error
-	waitTimer *time.Timer // of the present pause, or nil
+	waitTimer *time.Timer // timer of the current pause, or nil
 }
 
 type contextKey struct{}
 
-// Start returns a context that ends after limit, unless that is negative. Cancel must follow.
+// Start returns a context that expires after limit, or never if limit is negative. The caller must call Cancel.
 func Start(parent context.Context, setting string, limit time.Duration) *Context {
 	c := &Context{limit: Error{setting, limit}, start: time.Now()}
 	c.Context, c.cancel = context.WithCancelCause(parent)
 	child, release := context.WithCancel(c.Context)
-	_ = release // it ends with its parent
+	_ = release // canceled with its parent
 	c.child = child
 	if limit >= 0 {
 		c.timer = time.AfterFunc(limit, func() { c.cancel(&c.limit) })
@@ -68,8 +68,8 @@ func Start(parent context.Context, setting string, limit time.Duration) *Context
 	return c
 }
 
-// LimitWait ends c with cause if the handler waits for a slot at until, or later.
-// A handler that has begun is not affected. Call it before the handler.
+// LimitWait cancels c with cause if the handler is waiting for a slot at or after until. It does not affect a handler
+// that is running. Call it before starting the handler.
 func (c *Context) LimitWait(until time.Time, cause error) {
 	c.waitUntil = until
 	c.waitCause = cause
@@ -83,7 +83,7 @@ func (c *Context) endWait() {
 	}
 }
 
-// Cancel ends c with cause, unless it has ended.
+// Cancel cancels c with cause, unless it is already done.
 func (c *Context) Cancel(cause error) {
 	c.cancel(cause)
 	c.mu.Lock()
@@ -93,13 +93,11 @@ func (c *Context) Cancel(cause error) {
 	}
 }
 
-// Done implements context.Context.
 func (c *Context) Done() <-chan struct{} { return c.child.Done() }
 
-// AfterFunc spares each derived context a goroutine.
+// AfterFunc lets package context derive contexts from c without starting a goroutine for each.
 func (c *Context) AfterFunc(f func()) (stop func() bool) { return context.AfterFunc(c.child, f) }
 
-// Err implements context.Context.
 func (c *Context) Err() error {
 	err := c.child.Err()
 	if err != nil && c.expired() {
@@ -110,7 +108,6 @@ func (c *Context) Err() error {
 
 func (c *Context) expired() bool { return context.Cause(c.Context) == &c.limit }
 
-// Deadline implements context.Context.
 func (c *Context) Deadline() (time.Time, bool) {
 	outer, limited := c.Context.Deadline()
 	if c.limit.Limit < 0 {
@@ -125,7 +122,6 @@ func (c *Context) Deadline() (time.Time, bool) {
 	return own, true
 }
 
-// Value implements context.Context.
 func (c *Context) Value(key any) any {
 	if key == (contextKey{}) {
 		return c
@@ -133,7 +129,7 @@ func (c *Context) Value(key any) any {
 	return c.Context.Value(key)
 }
 
-// Elapsed returns the time that counts towards the limit, and whether the handler waits for a slot now.
+// Elapsed returns the time that counts toward the limit, and whether the handler is currently waiting for a slot.
 func (c *Context) Elapsed() (d time.Duration, paused bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -143,7 +139,7 @@ func (c *Context) Elapsed() (d time.Duration, paused bool) {
 	return time.Since(c.start), false
 }
 
-// Explain returns the handler's error, which names the limit if that has ended c.
+// Explain adds the limit to a handler's error if the limit has expired.
 func (c *Context) Explain(err error) error {
 	if err == nil || !c.expired() || errors.Is(err, &c.limit) {
 		return err
@@ -151,18 +147,18 @@ func (c *Context) Explain(err error) error {
 	return fmt.Errorf("%v: %w", &c.limit, err)
 }
 
-// SetRemote says whether the handler that ctx belongs to, if it has one, has work at a place that the end of ctx
-// may not reach. That may still hold when the handler has returned.
+// SetRemote records whether the handler that ctx belongs to, if any, has remote work that canceling ctx may not stop.
+// That work may continue after the handler has returned.
 func SetRemote(ctx context.Context, isRemote bool) {
 	if c, ok := ctx.Value(contextKey{}).(*Context); ok {
 		c.isRemote.Store(isRemote)
 	}
 }
 
-// IsRemote returns what [SetRemote] has said last.
+// IsRemote returns the value that was last passed to [SetRemote].
 func (c *Context) IsRemote() bool { return c.isRemote.Load() }
 
-// Pause stops the clock of the handler that ctx belongs to, if it has one, until resume is called.
+// Pause stops the clock of the handler that ctx belongs to, if any, until resume is called.
 func Pause(ctx context.Context) (resume func()) {
 	c, ok := ctx.Value(contextKey{}).(*Context)
 	if !ok {

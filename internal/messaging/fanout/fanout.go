@@ -18,8 +18,8 @@ import (
 // DefaultParallel is the number of concurrent calls if the user does not choose one.
 const DefaultParallel = 32
 
-// ErrSkipped is in the error of a node whose call was never started, because the context was done, or another node
-// had failed or could still be running.
+// ErrSkipped is wrapped in the error of a node whose call was never started, because the context was done, or because
+// another node had failed or could still be running.
 var ErrSkipped = errors.New("not sent")
 
 // Plan specifies which nodes to call, and how.
@@ -28,26 +28,25 @@ type Plan struct {
 	Unreached map[string]error // nodes that are reported as failed without a call
 
 	Parallel int           // maximum number of concurrent calls; at least 1
-	Timeout  time.Duration // for each call, from its start; 0: none
+	Timeout  time.Duration // limit for each call, from its start; 0 means none
 	FailFast bool          // start no further call after a failure
 
 	// MeetDeadline lets calls exceed Parallel if they would otherwise start too late for the context's deadline. The
-	// time is divided evenly among the batches of Parallel nodes, and each batch starts when its share begins at the
-	// latest. Unresponsive nodes then cannot occupy all slots until the deadline.
+	// time is divided evenly among batches of Parallel nodes, and each batch starts no later than the beginning of
+	// its share. Unresponsive nodes then cannot occupy all slots until the deadline.
 	MeetDeadline bool
 
 	// Watcher, if not nil, makes Parallel limit the work at the nodes, rather than only the calls.
 	Watcher *Watcher
 }
 
-// Watcher follows work that outlives its call. The node keeps its slot until that work has ended, and if the end cannot
-// be confirmed, no further call starts. A run does not wait for such work once it has no more calls to start.
+// Watcher tracks remote work that outlives its call. The node keeps its slot until that work has finished. If that
+// cannot be confirmed, no further call starts. A run does not wait for such work once it has no more calls to start.
 type Watcher struct {
 	MayBeRunning func(callErr error) bool
 	AwaitEnd     func(ctx context.Context, node string) error
 }
 
-// Result is the result of one node.
 type Result[T any] struct {
 	Node  string
 	Value T
@@ -85,11 +84,10 @@ func Run[T any](ctx context.Context, p Plan, call func(ctx context.Context, node
 	}
 }
 
-// run is the state of one loop over the iterator.
 type run[T any] struct {
 	Plan
 	call   func(context.Context, string) (T, error)
-	caller context.Context // is done slightly before the contexts of the calls, which derive from it
+	caller context.Context // done slightly before the calls' contexts, which derive from it
 
 	started   int // the number of nodes that have been called
 	calls     sync.WaitGroup
@@ -109,7 +107,7 @@ func (r *run[T]) callNodes(ctx context.Context, yield func(Result[T]) bool) bool
 		nextBatch = ticker.C
 	}
 	running, watched := 0, 0 // each holds a slot
-	due := r.Parallel        // the first due nodes start even without a free slot
+	due := r.Parallel        // the first due nodes must start, even without a free slot
 	for {
 		for r.hasMore() && (running+watched < r.Parallel || r.started < due) {
 			r.start(ctx, r.Nodes[r.started])
@@ -137,7 +135,7 @@ func (r *run[T]) callNodes(ctx context.Context, yield func(Result[T]) bool) bool
 	}
 }
 
-// hasMore reports whether another call is to start.
+// hasMore reports whether any call remains to be started.
 func (r *run[T]) hasMore() bool { return r.started < len(r.Nodes) && r.stopCause() == nil }
 
 func (r *run[T]) watch(ctx context.Context, node string) {
@@ -166,7 +164,7 @@ func (r *run[T]) start(ctx context.Context, node string) {
 	r.calls.Go(func() {
 		value, err := r.callWithTimeout(ctx, node)
 		if err != nil {
-			r.noteFailure(node) // here, because the loop may read other results first
+			r.noteFailure(node) // record it here, because the loop may read other results first
 		}
 		select {
 		case r.results <- Result[T]{node, value, err}:

@@ -1,7 +1,7 @@
-// Package pattern is the grammar of topic patterns, for routes and subscriptions.
+// Package pattern implements the topic patterns of routes and subscriptions.
 //
-// A final star matches the rest of a topic. Any other star is a whole token, and matches one token.
-// Dots separate tokens. Different patterns match different sets of topics.
+// Dots separate tokens. A trailing * matches the rest of a topic. Any other * must be a whole token, and matches
+// exactly one token. No two patterns match the same set of topics.
 package pattern
 
 import (
@@ -13,10 +13,10 @@ import (
 	"strings"
 )
 
-// ErrReserved is the ErrReservedTopic of all packages that take a topic.
+// ErrReserved is exported as ErrReservedTopic by all packages that take a topic.
 var ErrReserved = errors.New("topics that begin with '$' are reserved")
 
-// Check returns an error if a star of p is misplaced.
+// Check returns an error if p has a misplaced *.
 func Check(p string) error {
 	for i := range len(p) - 1 {
 		if p[i] == '*' && (p[i+1] != '.' || i > 0 && p[i-1] != '.') {
@@ -45,8 +45,8 @@ func Match(p, topic string) bool {
 	}
 }
 
-// Compare orders patterns that match one topic, the most specific first: the one whose first
-// differing star comes later, or is not final.
+// Compare orders two patterns that match the same topic, most specific first. The more specific pattern is the one
+// whose first differing * comes later, or is not trailing.
 func Compare(a, b string) int {
 	for {
 		headA, restA, starA := strings.Cut(a, "*")
@@ -61,8 +61,7 @@ func Compare(a, b string) int {
 	}
 }
 
-// Translate replaces the wildcards of NATS, MQTT and AMQP in p by the nearest valid pattern.
-// It returns p if there is none.
+// Translate converts the NATS, MQTT and AMQP wildcards in p to the closest valid pattern. It returns p if p has none.
 func Translate(p string) string {
 	out := []byte(p)
 	boundary := func(i int) bool { return i < 0 || i == len(p) || p[i] == '.' || p[i] == '/' }
@@ -77,8 +76,8 @@ func Translate(p string) string {
 	return string(out)
 }
 
-// Widening says what Translate(p) matches beyond p, as the end of a sentence. It returns "" if
-// the two mean the same.
+// Widening returns a clause for an error message that describes what Translate(p) matches in addition to p. It
+// returns "" if the two are equivalent.
 func Widening(p string) string {
 	ours := Translate(p)
 	head, final := strings.CutSuffix(ours, "*")
@@ -97,7 +96,7 @@ func Widening(p string) string {
 
 // Index finds values by the topics that their patterns match. The zero value is empty.
 type Index[V comparable] struct {
-	byHead map[string][]item[V] // by the text before the first star
+	byHead map[string][]item[V] // keyed by the text before the first *
 	heads  [256]uint32          // how many patterns have a head of each length
 }
 
@@ -116,7 +115,6 @@ func (x *Index[V]) Add(p string, v V) {
 	x.heads[len(head)]++
 }
 
-// Remove undoes Add.
 func (x *Index[V]) Remove(p string, v V) {
 	head, _, _ := strings.Cut(p, "*")
 	x.byHead[head] = slices.DeleteFunc(x.byHead[head], func(it item[V]) bool { return it == item[V]{p, v} })

@@ -12,8 +12,8 @@ func Head(p string) (head string, hasStar bool) {
 	return head, hasStar
 }
 
-// Overlaps reports whether some topic matches both the valid pattern p and prefix, which is a topic or a text with a
-// final star.
+// Overlaps reports whether some topic matches both the valid pattern p and prefix, which is a topic or a string with
+// a trailing *.
 func Overlaps(p, prefix string) bool {
 	start, isOpen := Head(prefix)
 	if !isOpen {

@@ -16,7 +16,7 @@ const (
 	minPollTimeout = 5 * time.Second // a short timeout for the requests must not stop the query at the first delay
 )
 
-// ErrOldReceiver means that a node does not know protocol.TopicQuery.
+// ErrOldReceiver means that a node does not support protocol.TopicQuery.
 var ErrOldReceiver = errors.New("it runs an older version of Parley, which stops a command when the caller's timeout expires")
 
 var errNoRecord = errors.New("it has no record of the handler, perhaps because it has restarted or lost its listener")
@@ -29,9 +29,9 @@ func NewID(h codec.Headers) (id string, marked codec.Headers) {
 	return id, h
 }
 
-// AwaitFinished polls a node until the handler that a query has started there has finished. poll sends the query's ID
-// to protocol.TopicQuery. The result is protocol.QuerySucceeded or protocol.QueryFailed. An error explains why the end
-// cannot be confirmed.
+// AwaitFinished polls a node until the handler that a query started there has finished. poll must send the query's ID
+// to protocol.TopicQuery. The result is protocol.QuerySucceeded or protocol.QueryFailed. An error explains why
+// completion cannot be confirmed.
 func AwaitFinished(ctx context.Context, timeout time.Duration, poll func(context.Context) ([]byte, error)) (string, error) {
 	for {
 		pollCtx, cancel := context.WithTimeout(ctx, max(timeout, minPollTimeout))

@@ -1,5 +1,5 @@
-// Package queries has what all callers of a query share: the syntax of its target, and the tracking of its handlers.
-// Package fanout schedules its requests.
+// Package queries contains what all callers of a query share: the syntax of its target, and the tracking of its
+// handlers. Package fanout schedules its requests.
 package queries
 
 import (
@@ -18,7 +18,7 @@ const AllNodes = "*"
 // MaxNames is the largest number of node names in a target.
 const MaxNames = 1000
 
-// Target is the set of nodes that a query is for. The zero value is the whole cluster.
+// Target is the set of nodes that a query addresses. The zero value is the whole cluster.
 type Target struct {
 	Group string
 	Names []string // distinct, in the order given
@@ -59,7 +59,7 @@ var ErrAllDown = errors.New("all of its nodes have failed or left")
 
 // Audience lists the nodes of a [Target].
 type Audience struct {
-	Nodes     []string         // to send to, in this order
-	Unreached map[string]error // to report as failed without sending
-	Ignored   []string         // down, and left out of the query; sorted
+	Nodes     []string         // nodes to send to, in this order
+	Unreached map[string]error // nodes to report as failed without sending
+	Ignored   []string         // nodes that are down and omitted from the query, sorted
 }

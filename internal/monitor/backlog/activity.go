@@ -1,6 +1,6 @@
 package backlog
 
-// Activity is the part of a node's status report that shows whether the work of each group is flowing.
+// Activity is the part of a node's status report that shows whether each group is making progress.
 type Activity struct {
 	// Loads has an entry for each group that the node is a worker of. It is keyed by the group's name.
 	Loads map[string]Load `json:"loads,omitempty"`

@@ -18,7 +18,7 @@ const MaxGroups = 256
 
 // Jobs counts stored jobs. Each job is in exactly one of the first four counts.
 type Jobs struct {
-	Waiting uint64 `json:"waiting"` // due, but not at a worker
+	Waiting uint64 `json:"waiting"` // due, but not assigned to a worker
 	Delayed uint64 `json:"delayed"`
 	Running uint64 `json:"running"`
 	Dead    uint64 `json:"dead"`
@@ -31,7 +31,6 @@ type Jobs struct {
 	OldestSeconds float64 `json:"oldest_seconds"`
 }
 
-// Add includes the jobs of other in j.
 func (j *Jobs) Add(other Jobs) {
 	j.Waiting += other.Waiting
 	j.Delayed += other.Delayed
@@ -50,7 +49,7 @@ type Group struct {
 	Jobs
 	IsolatedAt []string  `json:"isolated_at,omitempty"` // the workers that are running an isolated job, or are reserved for one
 	Rejected   bool      `json:"rejected,omitempty"`    // no worker accepts the jobs of some topic
-	LastUsed   time.Time `json:"-"`                     // when its queue last had a job; zero if that was before the node started
+	LastUsed   time.Time `json:"-"`                     // when the group's queue last had a job; zero if not since the node started
 }
 
 // Merge adds up the groups that have the same name, and returns them sorted by name. It reorders its argument.
@@ -69,8 +68,8 @@ func Merge(groups []Group) (merged []Group) {
 	return merged
 }
 
-// Busiest splits groups into the MaxGroups with the most jobs, and the rest. Among equals, it prefers recently used
-// groups. It reorders its argument.
+// Busiest splits groups into the MaxGroups with the most jobs, and the rest. Ties are broken in favor of recently
+// used groups. It reorders its argument.
 func Busiest(groups []Group) (busiest, rest []Group) {
 	slices.SortStableFunc(groups, func(a, b Group) int {
 		return cmp.Or(cmp.Compare(b.Total(), a.Total()), b.LastUsed.Compare(a.LastUsed))

@@ -1,7 +1,7 @@
-// Package census has the type by which package pubsub lists a cluster's subscriptions for the parley program.
+// Package census defines the type in which package pubsub lists a cluster's subscriptions for the parley program.
 package census
 
-// Entry is the subscriptions of one node with one pattern and group, or a node whose subscriptions are unknown.
+// Entry represents one node's subscriptions with one pattern and group, or a node whose subscriptions are unknown.
 type Entry struct {
 	Node    string
 	Pattern string

@@ -13,31 +13,31 @@ import (
 
 const (
 	maxTopics = 16
-	maxText   = 1 << 10 // runes of an error
+	maxText   = 1 << 10 // maximum length of an error, in runes
 
-	// Retention is the time after its last message for which a Streak counts.
+	// Retention is how long a Streak is kept after its last message.
 	Retention = 5 * time.Minute
 )
 
-// Streak is the messages of one topic that were not handled, since the last one that was.
+// Streak counts the consecutive messages on one topic that were not handled.
 type Streak struct {
 	Topic          string
 	Failed, NotNow int
-	Jobs           Jobs // among Failed
+	Jobs           Jobs // the stored jobs among Failed
 	First, Last    time.Time
-	Error          string // the latest
+	Error          string // the latest error
 }
 
-// Table has the streaks of a node. The zero value is empty, and its methods may be called concurrently.
-// Those that record a result do nothing on a nil Table.
+// Table holds a node's streaks. The zero value is empty, and its methods are safe for concurrent use. The methods
+// that record a result do nothing on a nil Table.
 type Table struct {
-	mu sync.Mutex // of writers
+	mu sync.Mutex // serializes writers
 
 	// streaks is replaced when a topic is added or removed, so that a success takes no lock. mu guards its values.
 	streaks atomic.Pointer[map[string]*Streak]
 }
 
-// Handled ends the streak of topic.
+// Handled records a success, which clears the topic's streak.
 func (t *Table) Handled(topic string) {
 	if t == nil {
 		return
@@ -68,10 +68,10 @@ func (t *Table) clone() map[string]*Streak {
 	return all
 }
 
-// Failed adds a message to the streak of topic. notNow means that its handler has put it off.
+// Failed adds a message to the topic's streak. notNow means that the handler postponed the message.
 func (t *Table) Failed(topic, text string, notNow bool) { t.FailedJob(topic, "", text, notNow) }
 
-// FailedJob is Failed for a message that may be a stored job of a group; see [Jobs.Add].
+// FailedJob is like Failed, for a message that may be a stored group job; see [Jobs.Add].
 func (t *Table) FailedJob(topic, id, text string, notNow bool) {
 	if t == nil {
 		return
@@ -92,7 +92,7 @@ func (t *Table) FailedJob(topic, id, text string, notNow bool) {
 	}
 }
 
-// addLocked begins a streak. In a full table it replaces the one that has rested longest. t.mu is held.
+// addLocked starts a streak. If the table is full, it evicts the least recently active one. t.mu is held.
 func (t *Table) addLocked(topic string, now time.Time) *Streak {
 	all := t.clone()
 	if len(all) == maxTopics && all[topic] == nil {
@@ -104,7 +104,7 @@ func (t *Table) addLocked(topic string, now time.Time) *Streak {
 	return all[topic]
 }
 
-// Streaks returns those within Memory, sorted by topic.
+// Streaks returns the streaks that were active within Retention, sorted by topic.
 func (t *Table) Streaks() (recent []Streak) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -2,12 +2,12 @@ package failing
 
 import "slices"
 
-// fewJobs is the most jobs whose failures are taken for their own fault, not for their handler's.
+// fewJobs is the largest number of jobs whose failures are blamed on the jobs rather than on their handler.
 const fewJobs = 2
 
-// Jobs tells whether failures in a row are only the retries of a few stored jobs of groups. Such a job
-// is retried for an hour and holds up no other, so its failures alone say little about the handler.
-// The zero value has no failures.
+// Jobs detects whether consecutive failures are only the retries of a few stored group jobs. Such a job is retried
+// for an hour and blocks no other job, so its failures alone do not mean that the handler is broken. The zero value
+// has no failures.
 type Jobs struct {
 	ids  []string
 	many bool
@@ -24,5 +24,5 @@ func (j *Jobs) Add(id string) {
 	}
 }
 
-// Few reports whether there were failures, and all were of a few jobs.
+// Few reports whether there were failures, and all of them came from at most fewJobs jobs.
 func (j *Jobs) Few() bool { return len(j.ids) > 0 && !j.many }

@@ -1,7 +1,7 @@
 package failing
 
-// The kinds of status.Trouble that only the program's handlers can have.
+// The kinds of status.Trouble that only an agent's handlers can have.
 const (
-	Frozen = "frozen" // its process is suspended or blocked, and gets no messages
-	Full   = "full"   // its queue is full, so its senders' pushes wait
+	Frozen = "frozen" // the handler's process is suspended or blocked, and gets no messages
+	Full   = "full"   // the handler's queue is full, so pushes are blocked
 )

@@ -1,5 +1,5 @@
-// Package meter has what the parts of a node measure beside their counters: durations, and the
-// use of limits. It depends on no metrics library.
+// Package meter provides the measurements that a node's components keep in addition to counters: duration histograms,
+// and the usage of limits. It does not depend on a metrics library.
 package meter
 
 import (
@@ -9,14 +9,14 @@ import (
 	"time"
 )
 
-// Limit is a bound and its present use. It converts to status.Limit, which describes the fields.
+// Limit is a limit and its current usage. It converts to status.Limit, which documents the fields.
 type Limit struct {
 	Name, Unit string
 	Used, Max  int64
 	Setting    string
 }
 
-// Count returns a limit on a number of things.
+// Count returns a Limit on a number of items.
 func Count(name string, used, most int, setting string) Limit {
 	return Limit{name, "", int64(used), int64(most), setting}
 }
@@ -29,8 +29,8 @@ func Bytes[N int | int64](name string, used, most N, setting string) Limit {
 // Bounds are the upper bounds of a Histogram's buckets, in seconds.
 var Bounds = [...]float64{.00005, .0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}
 
-// Two readings of the clock cost as much as a small message. So only the first exactPerSecond
-// spans of each second are all timed. Of the rest one in stride is, and counts stride times.
+// Reading the clock twice costs as much as a small message, so a Histogram times only the first exactPerSecond spans
+// of each second. After that, it times one span in stride, and counts it stride times.
 const (
 	exactPerSecond = 1000
 	strideBits     = 8
@@ -39,14 +39,14 @@ const (
 
 var origin = time.Now()
 
-// Histogram counts durations. The zero value times no spans until the first Read, so a node
-// that nobody monitors never reads the clock for it.
+// Histogram counts durations. The zero value times no spans until the first Read, so an unmonitored node never reads
+// the clock for it.
 type Histogram struct {
-	share atomic.Uint64 // of stride spans this many are timed
+	share atomic.Uint64 // how many of every stride spans are timed
 
 	mu      sync.Mutex
 	reading Reading
-	second  time.Duration // since origin: when exact was last reset
+	second  time.Duration // when exact was last reset, relative to origin
 	exact   int
 }
 
@@ -56,15 +56,15 @@ type Reading struct {
 	Seconds float64                 // sum of all durations
 }
 
-// Span is a duration under way.
+// Span is a measurement in progress.
 type Span struct {
-	start  time.Duration // since origin
-	weight uint64        // 0: not timed
+	start  time.Duration // relative to origin
+	weight uint64        // 0 if the span is not timed
 }
 
-// Start begins a span. seq selects the samples: it is a counter or a random number.
+// Start starts a span. seq, a counter or a random number, determines whether the span is sampled.
 func (h *Histogram) Start(seq uint64) Span {
-	if h.share.Load() == 0 { // this much is inlined
+	if h.share.Load() == 0 { // keeps the fast path small enough to inline
 		return Span{}
 	}
 	return h.start(seq)
@@ -78,7 +78,7 @@ func (h *Histogram) start(seq uint64) (s Span) {
 	return s
 }
 
-// Stop ends a span of h.
+// Stop records a span that h started.
 func (h *Histogram) Stop(s Span) {
 	if s.weight != 0 {
 		h.stop(s)
@@ -97,7 +97,7 @@ func (h *Histogram) stop(s Span) {
 	}
 }
 
-// Observe counts a duration that is known already. A negative one counts as zero.
+// Observe records a duration that the caller has measured. A negative duration counts as zero.
 func (h *Histogram) Observe(d time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -108,7 +108,7 @@ func (h *Histogram) Observe(d time.Duration) {
 func (h *Histogram) Read() Reading {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.timeAllLocked(time.Since(origin)) // after a burst the next sample may be far away
+	h.timeAllLocked(time.Since(origin)) // after a burst, the next sample could otherwise take a long time
 	return h.reading
 }
 

@@ -2,7 +2,7 @@ package replication
 
 import "fmt"
 
-// Server returns the server with a name, or the zero value if s does not list it.
+// Server returns the named server, or the zero value if s does not list it.
 func (s *Status) Server(name string) Server {
 	for _, server := range s.Servers {
 		if server.Name == name {

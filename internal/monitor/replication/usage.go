@@ -4,11 +4,11 @@ package replication
 // the cluster has one. Its endpoint is not used.
 const Service = "parley-outbox"
 
-// Usage describes how a node deals with group jobs, so that the doctor can find mistakes in its configuration.
+// Usage describes how a node handles group jobs, so that "parley doctor" can find mistakes in its configuration.
 type Usage struct {
-	StoresLocally bool     `json:"stores_locally,omitempty"` // it has stored a group job in its local outbox within a day
-	Groups        []string `json:"groups,omitempty"`         // that it has entered
-	JobGroups     []string `json:"job_groups,omitempty"`     // that the shared outbox, if it serves one, has ever had jobs for
+	StoresLocally bool     `json:"stores_locally,omitempty"` // the node stored a group job in its local outbox within the last day
+	Groups        []string `json:"groups,omitempty"`         // groups that the node has entered
+	JobGroups     []string `json:"job_groups,omitempty"`     // groups for which the node's shared outbox, if any, has ever had jobs
 	Denials       []Denial `json:"denials,omitempty"`
 }
 

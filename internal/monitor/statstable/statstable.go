@@ -1,5 +1,5 @@
-// Package statstable exports the fields of a Stats struct as Prometheus metrics, by a table.
-// The same table tells a test which fields it lacks.
+// Package statstable exports the fields of a Stats struct as Prometheus metrics, according to a table. A test can
+// also use the table to find fields that it lacks.
 package statstable
 
 import (
@@ -15,21 +15,22 @@ import (
 
 // Row is the name of a metric, the fields that it shows, and its help text.
 //
-// A name that ends in _total is a counter, any other a gauge. The fields are a path such as
-// "Relay.Sent". A step of the form {label:A,B=other} makes a series of each of those fields. The
-// label's value is the field's name in snake_case, or the text after "=".
+// A name that ends in _total is a counter, and any other is a gauge. The fields are given as a path such as
+// "Relay.Sent". A path element of the form {label:A,B=other} creates one series for each listed field. The label's
+// value is the field's name in snake_case, or the text after "=".
 //
 // Durations are exported in seconds, and times in seconds since 1970. The zero time is 0.
 type Row [3]string
 
-// Omitted is the name in a Row whose fields are not exported. Its text gives the reason.
+// Omitted is the metric name of a Row whose fields are deliberately not exported. The Row's help text gives the
+// reason.
 const Omitted = ""
 
 // Table exports values of the struct T.
 type Table[T any] struct {
 	descs   []*prometheus.Desc
 	series  []series
-	covered []string // paths of the exported and excused fields
+	covered []string // paths of the exported and omitted fields
 	sparse  bool
 }
 
@@ -73,7 +74,7 @@ func (t *Table[T]) Sparse() *Table[T] {
 	return t
 }
 
-// expand returns the series that the fields of a Row stand for, and the names of their labels.
+// expand returns the series that a Row's fields specify, and the names of their labels.
 func expand(fields string) (all []series, labels []string) {
 	all = []series{{}}
 	for step := range strings.SplitSeq(fields, ".") {
@@ -154,8 +155,8 @@ func number(v reflect.Value) float64 {
 	return float64(v.Int())
 }
 
-// Missing returns a row, as Go source, for each field of T that is neither exported nor excused.
-// It adds the names of the struct types that it visits to seen, unless that is nil.
+// Missing returns a row, as Go source, for each field of T that the table does not cover. If seen is not nil, it adds
+// the names of the struct types that it visits.
 func (t *Table[T]) Missing(seen map[string]bool) (rows []string) {
 	var visit func(typ reflect.Type, prefix string)
 	visit = func(typ reflect.Type, prefix string) {

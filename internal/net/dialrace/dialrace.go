@@ -8,15 +8,16 @@ import (
 	"time"
 )
 
-// Attempt is one way to get a connection.
+// Attempt is one method of getting a connection.
 type Attempt[C io.Closer] struct {
-	Run           func(context.Context) (C, error) // returns soon after its context has ended
-	FallbackDelay time.Duration                    // after which the next attempt begins beside it
+	Run           func(context.Context) (C, error) // must return soon after its context is done
+	FallbackDelay time.Duration                    // how long to wait before starting the next attempt in parallel
 }
 
-// First begins the attempts in order: each when an earlier one has failed, or the last has used up its patience.
-// It returns the first connection and the index of its attempt. If there is none, the index is -1, and errs has
-// the errors of the attempts that were begun, in their order. No attempt runs when First returns.
+// First starts the attempts in order. Each starts when an earlier one has failed, or when the previous one's
+// FallbackDelay has passed. First returns the first connection and the index of its attempt. If all fail, the index
+// is -1, and errs holds the errors of the attempts that were started, in order. No attempt is still running when
+// First returns.
 func First[C io.Closer](ctx context.Context, attempts []Attempt[C]) (conn C, winner int, errs []error) {
 	type result struct {
 		index int

@@ -1,4 +1,4 @@
-// Package discover lists the addresses behind the seeds dns+srv://NAME, mdns://CLUSTER and exec:COMMAND.
+// Package discover resolves the seeds dns+srv://NAME, mdns://CLUSTER and exec:COMMAND to addresses.
 package discover
 
 import (
@@ -26,17 +26,18 @@ const (
 // Timeout bounds one search.
 const Timeout = 10 * time.Second
 
-// Source is a seed that lists addresses.
+// Source is a seed that resolves to a list of addresses.
 type Source struct {
-	Kind string // SRV, MDNS or Exec; empty if the seed is no Source
+	Kind string // SRV, MDNS or Exec; empty for an ordinary seed
 	Arg  string // the rest of the seed
 }
 
-// Parse splits a seed. "exec:7946" is no Source, but the port of a host named exec.
+// Parse splits a seed into its kind and argument. It treats "exec:7946" as an ordinary seed: a port on a host named
+// exec.
 func Parse(seed string) Source {
 	for _, kind := range []string{SRV, MDNS, Exec} {
 		if arg, ok := strings.CutPrefix(seed, kind); ok {
-			port, _, _ := strings.Cut(strings.ReplaceAll(arg, ",", " "), " ") // it may begin a list
+			port, _, _ := strings.Cut(strings.ReplaceAll(arg, ",", " "), " ") // the port may be followed by more seeds
 			if _, err := strconv.ParseUint(port, 10, 16); err != nil || kind != Exec {
 				return Source{kind, arg}
 			}
@@ -47,13 +48,13 @@ func Parse(seed string) Source {
 
 // Finder searches Sources.
 type Finder struct {
-	Resolver *net.Resolver                                             // for SRV; nil: the system's
-	From     netip.Addr                                                // for MDNS: search the network of this address; zero: all IPv4 networks
+	Resolver *net.Resolver                                             // for SRV; nil uses the system's resolver
+	From     netip.Addr                                                // for MDNS: search this address's network; zero searches all IPv4 networks
 	Run      func(ctx context.Context, command string) ([]byte, error) // for Exec: returns the command's output
 }
 
-// Find returns at least one address, as HOST or HOST:PORT, or an error. It does not check their
-// form. SRV records come by priority and weight, other addresses in random order.
+// Find returns at least one address, as HOST or HOST:PORT, or an error. It does not validate the addresses. SRV
+// records are ordered by priority and weight, and other addresses randomly.
 func (f Finder) Find(ctx context.Context, s Source) (found []string, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, Timeout, fmt.Errorf("no addresses within %v", Timeout))
 	defer cancel()
@@ -94,7 +95,8 @@ func (f Finder) lookupSRV(ctx context.Context, name string) (found []string, err
 var ErrInvitation = errors.New("the command printed an invitation, but a seed command must print addresses; " +
 	"save the invitation in a file and pass --retry-join file:PATH, or in Go set Config.Invitation")
 
-// run keeps secrets out of its results and errors, because callers log both and send the results to a name server.
+// run runs a seed command. It keeps secrets out of its results and errors, because callers log both and send the
+// results to a name server.
 func (f Finder) run(ctx context.Context, command string) ([]string, error) {
 	output, err := f.Run(ctx, command)
 	if err != nil {
@@ -102,7 +104,7 @@ func (f Finder) run(ctx context.Context, command string) ([]string, error) {
 	}
 	words := splitOutput(string(output))
 	if slices.ContainsFunc(words, redact.HasInvitation) {
-		return nil, ErrInvitation // the other words may be its wrapped lines
+		return nil, ErrInvitation // the other words may be wrapped lines of the invitation
 	}
 	if found := slices.DeleteFunc(slices.Clone(words), redact.HasLongWord); len(found) > 0 {
 		return found, nil
