@@ -13,7 +13,7 @@ func (d *Dialer) HandlePreamble(ctx context.Context, conn net.Conn, kind byte, b
 	case wire.PreamblePort:
 		d.handlePort(ctx, conn, body)
 	case wire.PreambleSplice:
-		d.serveCopy(ctx, conn, body)
+		d.serveRelay(ctx, conn, body)
 	default:
 		// The preamble is a token, so this is a callback or a dial-back. Close it if no caller is waiting.
 		if !d.Expected.Arrive(body, conn) {
@@ -36,7 +36,7 @@ func (d *Dialer) handlePort(ctx context.Context, conn net.Conn, body []byte) {
 	case len(body) > wire.PortSize:
 		// The dial is addressed to another node and includes a connect request. This node was chosen as its relay, or
 		// by a load balancer.
-		d.serveCopy(ctx, conn, body[wire.PortSize:])
+		d.serveRelay(ctx, conn, body[wire.PortSize:])
 		return
 	}
 	_ = conn.Close() // usually addressed to an earlier instance at this address

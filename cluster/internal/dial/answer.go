@@ -73,7 +73,7 @@ func parseAnswer(r io.Reader, keys mlnet.Ring) (a answer, _ error) {
 	case wire.RelayFull:
 		return a, underlay.ErrRelayFull
 	case wire.RelayOff:
-		return a, errCopyOff
+		return a, errRelayOff
 	case tcp.OverloadKind:
 		return a, tcp.ErrOverloaded
 	}

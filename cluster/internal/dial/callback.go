@@ -113,7 +113,7 @@ func (d *Dialer) callBack(request wire.ConnectRequest, meet *roster.Record) {
 		// The caller cannot be dialed, so the connection goes through this home.
 		home = request.Meet
 	}
-	if home != "" && request.Flags&wire.FlagHolePunch != 0 && serve != nil && d.mayMeet() {
+	if home != "" && request.Flags&wire.FlagHolePunch != 0 && serve != nil && d.mayPunch() {
 		q.use = forHolePunch
 	}
 	conn, err := d.dialWithToken(ctx, q, request)
@@ -136,7 +136,7 @@ func (d *Dialer) callBack(request wire.ConnectRequest, meet *roster.Record) {
 		servePort(ctx, conn, serve, true)
 		return
 	}
-	chosen := d.host(ctx, request, conn)
+	chosen := d.punchAsCallee(ctx, request, conn)
 	if chosen == nil {
 		return
 	}
@@ -154,7 +154,7 @@ var noCallBackRate = pace.Rate{Every: time.Hour, Burst: 1}
 func (d *Dialer) dialWithToken(ctx context.Context, q Request, request wire.ConnectRequest) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
-	f, err := d.dialForMeeting(ctx, q, d.Cluster.Current(request.From), d.dialDirect)
+	f, err := d.dialHomeForPunch(ctx, q, d.Cluster.Current(request.From), d.dialDirect)
 	if err != nil {
 		return nil, err
 	}

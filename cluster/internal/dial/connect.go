@@ -45,7 +45,7 @@ func (d *Dialer) connect(ctx context.Context, q Request, addr netip.AddrPort, di
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	patient := func(ctx context.Context) (timedConn, error) {
+	original := func(ctx context.Context) (timedConn, error) {
 		defer cancel()
 		for {
 			slot, err := window.acquire(ctx, q, overdue)
@@ -66,7 +66,7 @@ func (d *Dialer) connect(ctx context.Context, q Request, addr netip.AddrPort, di
 		}
 	}
 	if q.isCallBack { // the caller repeats its request
-		c, err := patient(ctx)
+		c, err := original(ctx)
 		return c.Conn, c.took, err
 	}
 	fresh := func(ctx context.Context) (timedConn, error) {
@@ -86,7 +86,7 @@ func (d *Dialer) connect(ctx context.Context, q Request, addr netip.AddrPort, di
 			endTurn()
 		}
 	}
-	c, winner, errs := dialrace.First(ctx, []dialrace.Attempt[timedConn]{{Run: patient, FallbackDelay: redialGap}, {Run: fresh}})
+	c, winner, errs := dialrace.First(ctx, []dialrace.Attempt[timedConn]{{Run: original, FallbackDelay: redialGap}, {Run: fresh}})
 	if winner < 0 {
 		return nil, 0, errs[0]
 	}

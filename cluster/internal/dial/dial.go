@@ -91,10 +91,10 @@ type Dialer struct {
 	relayOff     atomic.Bool
 	limiter      pace.Limiter
 	idlers       sync.Map                     // set of *func(via string)
-	turns        await.KeyedSemaphore[string] // limits connect requests, keyed by their receiver
+	queues       await.KeyedSemaphore[string] // limits connect requests, keyed by their receiver
 	requestsSeen requestsSeen
 	callBacks    chan struct{} // semaphore for the callbacks being dialed
-	copies       copies
+	relaySlots   relaySlots
 	pushes       underlay.PushSplices // the relayed connections that carry pushes
 
 	mu      sync.Mutex         // taken after all locks of the node
@@ -118,12 +118,12 @@ type Counts struct {
 // New returns a Dialer. Config.Transport may be set later, but before the first connection.
 func New(cfg Config) *Dialer {
 	return &Dialer{
-		Config:    cfg,
-		callBacks: make(chan struct{}, maxCallBacks),
-		copies:    copies{byName: make(map[string]*copyShare)},
-		paths:     make(map[string]*path),
-		windows:   make(map[netip.AddrPort]*window),
-		met:       make(map[string][]metAt),
+		Config:     cfg,
+		callBacks:  make(chan struct{}, maxCallBacks),
+		relaySlots: relaySlots{byName: make(map[string]*callerUsage)},
+		paths:      make(map[string]*path),
+		windows:    make(map[netip.AddrPort]*window),
+		met:        make(map[string][]metAt),
 	}
 }
 
@@ -131,12 +131,12 @@ func New(cfg Config) *Dialer {
 func (d *Dialer) SetRelay(on bool) { d.relayOff.Store(!on) }
 
 // RelayCounts implements underlay.Paths.
-func (d *Dialer) RelayCounts() (copied, refused uint64) {
+func (d *Dialer) RelayCounts() (relayed, refused uint64) {
 	return d.Counts.Copied.Load(), d.Counts.CopiesRefused.Load()
 }
 
 // RelayLoad implements underlay.Paths.
-func (d *Dialer) RelayLoad() (copying, limit int) { return d.copies.count(), MaxCopies }
+func (d *Dialer) RelayLoad() (copying, limit int) { return d.relaySlots.count(), MaxCopies }
 
 // Gossip is the port number that denotes the gossip port itself.
 const Gossip = 0
@@ -154,7 +154,7 @@ type Request struct {
 
 	use         use
 	isCallBack  bool          // callbacks yield to this node's own dials, because a home can relay for the caller
-	line        string        // key of the queue in which the request waited
+	queue       string        // key of the queue in which the request waited
 	connectTime time.Duration // timeout for reaching a relay
 }
 
@@ -176,7 +176,7 @@ type found struct {
 	addr     netip.AddrPort
 }
 
-func (f found) way() underlay.Route {
+func (f found) route() underlay.Route {
 	if s, ok := f.Conn.(*underlay.Spliced); ok && s.Via != "" {
 		return underlay.Route{Kind: underlay.RouteRelayed, Via: s.Via}
 	}
@@ -189,8 +189,8 @@ func (d *Dialer) Dial(ctx context.Context, q Request) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(d.Transport.Context(), cancel)()
-	q.line = d.lineOf(q)
-	if err := d.awaitTurn(ctx, q, q.line); err != nil {
+	q.queue = d.queueOf(q)
+	if err := d.awaitQueue(ctx, q, q.queue); err != nil {
 		return nil, err
 	}
 	if q.Started != nil {
@@ -204,10 +204,10 @@ func (d *Dialer) Dial(ctx context.Context, q Request) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	way := f.way()
-	d.noteWay(q.To, way)
+	route := f.route()
+	d.noteRoute(q.To, route)
 	if q.Port != Gossip || q.To.Leaf { // control connections to members are managed by their owners
-		d.track(f.Conn, q.To.Name, way.Via, q.Port)
+		d.track(f.Conn, q.To.Name, route.Via, q.Port)
 	}
 	return f.Conn, nil
 }
@@ -223,12 +223,12 @@ func (d *Dialer) Probe(ctx context.Context, r *roster.Record) (net.Conn, error) 
 }
 
 func (d *Dialer) track(conn net.Conn, peer, via string, port uint16) {
-	way := conns.Route{Peer: peer, Home: via, Watched: port == underlay.PortConnections}
+	route := conns.Route{Peer: peer, Home: via, Watched: port == underlay.PortConnections}
 	if remote := AddrOf(conn.RemoteAddr()); via == "" && !isSpliced(conn) && d.isAtOwnSite(peer, remote) {
-		way.Local = AddrOf(conn.LocalAddr()).Addr()
-		way.Remote = remote.Addr()
+		route.Local = AddrOf(conn.LocalAddr()).Addr()
+		route.Remote = remote.Addr()
 	}
-	d.Conns.Add(conn, way)
+	d.Conns.Add(conn, route)
 }
 
 // isAtOwnSite reports whether a connection with remote stays within the site, without NAT. peer is "" for an inbound

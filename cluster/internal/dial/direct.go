@@ -23,16 +23,16 @@ var detourSearchRate = pace.Rate{Every: time.Minute, Burst: 1}
 func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 	r := q.To
 	d.mu.Lock()
-	addr, standing := d.chooseLocked(r)
-	doubted := d.pathOfLocked(r).doubted && q.use != forProbe
+	addr, level := d.chooseLocked(r)
+	doubted := d.pathOfLocked(r).suspected && q.use != forProbe
 	isOnly := !r.Leaf && len(d.candidatesLocked(r)) == 1
-	if standing == likely {
+	if level == likely {
 		// This dial takes the known address. The search may find a better one for the next.
 		d.searchIfDueLocked(r)
 	}
 	d.mu.Unlock()
 	switch {
-	case standing == unknown || doubted:
+	case level == unknown || doubted:
 		// No address can be relied on, so one must prove the node before the user's bytes go there.
 		winner, err := d.awaitSearch(ctx, r)
 		if err != nil {
@@ -49,10 +49,10 @@ func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 	atBest := func(ctx context.Context) (found, error) {
 		f, err := d.dialAt(ctx, q, addr)
 		switch {
-		case sockerr.Refused(err) && standing == proven: // the process is gone, and that news waits for no search
+		case sockerr.Refused(err) && level == proven: // the process is gone, and that news waits for no search
 			d.Search(r)
 			cancel()
-		case f.way().Via != "" && d.limiter.Allow("detour "+r.Name, detourSearchRate):
+		case f.route().Via != "" && d.limiter.Allow("detour "+r.Name, detourSearchRate):
 			// A load balancer has given the connection to another node, which copies it.
 			d.Search(r)
 		}
@@ -109,9 +109,9 @@ func (d *Dialer) noteTrip(r *roster.Record, took time.Duration) {
 	d.update(r, func(p *path) { p.trip = min(took, cmp.Or(2*p.trip, time.Second)) })
 }
 
-// ask names the instance and the port of q to whichever node answers at addr. With mayCopy, another node than q.To
+// ask names the instance and the port of q to whichever node answers at addr. With mayRelay, another node than q.To
 // passes the connection on. So one request serves a relay and a load balancer.
-func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayCopy bool) (net.Conn, error) {
+func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayRelay bool) (net.Conn, error) {
 	dialing, cancel := context.WithTimeoutCause(ctx, cmp.Or(q.connectTime, requestTime), mlnet.ErrNoAnswer)
 	defer cancel()
 	conn, firstLeg, err := d.connect(dialing, q, addr, func(ctx context.Context) (net.Conn, error) {
@@ -122,7 +122,7 @@ func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayCop
 	}
 	begun := time.Now().Add(-firstLeg) // of the dial that has connected
 	body := wire.Port{Instance: q.To.Instance, Number: q.Port, Confirm: true}.Append(nil)
-	if mayCopy {
+	if mayRelay {
 		request, err := d.NewConnectRequest(q.To, q.Port, q.To.Name)
 		if err != nil {
 			_ = conn.Close()
@@ -146,11 +146,11 @@ func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayCop
 		d.noteTrip(q.To, firstLeg)
 		return conn, nil
 	}
-	return spliced(conn, a.via, beyond(begun, firstLeg)), nil
+	return spliced(conn, a.via, onwardRoundTrip(begun, firstLeg)), nil
 }
 
-// beyond estimates the round trip behind a third node. An opening crosses each leg twice.
-func beyond(begun time.Time, firstLeg time.Duration) time.Duration {
+// onwardRoundTrip estimates the round trip behind a third node. An opening crosses each leg twice.
+func onwardRoundTrip(begun time.Time, firstLeg time.Duration) time.Duration {
 	return max(time.Since(begun)/2-firstLeg, 0)
 }
 

@@ -119,7 +119,7 @@ func TestOverloadedMemberIsNotSearchedForAgain(t *testing.T) {
 		}()
 		a.dialer.Suspect("b", "")
 		a.wantFailure(b, underlay.DialOptions{DirectOnly: true}, tcp.ErrOverloaded)
-		if a.dialer.known(b.record).doubted {
+		if a.dialer.known(b.record).suspected {
 			c.Error("the next dial would search again")
 		}
 	})

@@ -11,9 +11,9 @@ import (
 
 // What the other end of a connection answers.
 var (
-	ErrRefused = errors.New("it refuses to relay this connection (see its log)")
-	errHungUp  = errors.New("the gossip port closed the connection: the node has restarted, is starting, or is overloaded")
-	errCopyOff = errors.New("relaying is disabled on that node; enable it")
+	ErrRefused  = errors.New("it refuses to relay this connection (see its log)")
+	errHungUp   = errors.New("the gossip port closed the connection: the node has restarted, is starting, or is overloaded")
+	errRelayOff = errors.New("relaying is disabled on that node; enable it")
 )
 
 // Why a leaf is not reached.
@@ -39,7 +39,7 @@ type viaError struct {
 func (e *viaError) Error() string { return fmt.Sprintf("via %s: %v", e.via, mlnet.Cause(e.err)) }
 
 func (e *viaError) Is(target error) bool {
-	return (target == underlay.ErrRelayFull || target == underlay.ErrNoRoute || target == errCopyOff) && errors.Is(e.err, target)
+	return (target == underlay.ErrRelayFull || target == underlay.ErrNoRoute || target == errRelayOff) && errors.Is(e.err, target)
 }
 
 // failedVia wraps an error that is not the last word of the node that was dialed.

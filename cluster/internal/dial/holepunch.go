@@ -33,8 +33,8 @@ const (
 	lowestPort  = 1024 // routers and hosts dial from higher ones
 )
 
-// meeting is one end's view of a meeting.
-type meeting struct {
+// punchSession is one end's view of a meeting.
+type punchSession struct {
 	wire.Introduction
 	request wire.ConnectRequest
 	via     net.Conn      // to the home
@@ -42,28 +42,28 @@ type meeting struct {
 }
 
 // greeting is all that the caller writes before the leaf has answered. The home can choose none of it.
-func (m meeting) greeting() []byte { return tokenPreamble(m.request.Token) }
+func (m punchSession) greeting() []byte { return tokenPreamble(m.request.Token) }
 
-func (m meeting) isOfOneSite() bool     { return m.Caller.Addr() == m.Leaf.Addr() }
-func (m meeting) isOfTwoFamilies() bool { return m.Caller.Addr().Is4() != m.Leaf.Addr().Is4() }
+func (m punchSession) isOfOneSite() bool     { return m.Caller.Addr() == m.Leaf.Addr() }
+func (m punchSession) isOfTwoFamilies() bool { return m.Caller.Addr().Is4() != m.Leaf.Addr().Is4() }
 
-func (d *Dialer) isSealed(m meeting) bool {
+func (d *Dialer) isSealed(m punchSession) bool {
 	return d.Cluster.VerifySeal(m.request.Meet, m.Seal, PurposeMeeting, m.request.Token[:], m.Signed()) == nil
 }
 
 // noteIntroduction remembers what a home has seen of this node and peer.
-func (d *Dialer) noteIntroduction(m meeting, peer *roster.Record) {
+func (d *Dialer) noteIntroduction(m punchSession, peer *roster.Record) {
 	sameSite := m.isOfOneSite() && d.isSealed(m)
 	d.update(peer, func(p *path) {
 		p.introduced = true
 		p.sameSite = sameSite
-		p.meetsByIPv4 = p.meetsByIPv4 || m.isOfTwoFamilies()
+		p.punchByIPv4 = p.punchByIPv4 || m.isOfTwoFamilies()
 	})
 }
 
-// dialForMeeting connects to a home by usual. It tries IPv4 first if this node and peer have come in two families.
-func (d *Dialer) dialForMeeting(ctx context.Context, toHome Request, peer *roster.Record, usual dialFunc) (found, error) {
-	if toHome.use != forHolePunch || peer == nil || !d.known(peer).meetsByIPv4 || d.Addr(toHome.To).Addr().Is4() {
+// dialHomeForPunch connects to a home by usual. It tries IPv4 first if this node and peer have come in two families.
+func (d *Dialer) dialHomeForPunch(ctx context.Context, toHome Request, peer *roster.Record, usual dialFunc) (found, error) {
+	if toHome.use != forHolePunch || peer == nil || !d.known(peer).punchByIPv4 || d.Addr(toHome.To).Addr().Is4() {
 		return usual(ctx, toHome)
 	}
 	var attempts []attempt
@@ -85,7 +85,7 @@ func mayAim(home netip.Addr, peer netip.AddrPort) bool {
 
 // punch dials peer from the port that the home has seen, and returns nil if that fails. It never gives up a pending
 // SYN for a new one, which routers would take as invalid. But one that has rejected a SYN may admit the next.
-func (d *Dialer) punch(ctx context.Context, m meeting, peer netip.AddrPort, limit time.Duration) net.Conn {
+func (d *Dialer) punch(ctx context.Context, m punchSession, peer netip.AddrPort, limit time.Duration) net.Conn {
 	if !mayAim(AddrOf(m.via.RemoteAddr()).Addr(), peer) {
 		return nil
 	}
@@ -115,55 +115,55 @@ func (d *Dialer) punch(ctx context.Context, m meeting, peer netip.AddrPort, limi
 	return nil
 }
 
-// attend is the caller's part. It goes on with a direct connection or with copied, and closes the other.
-func (d *Dialer) attend(ctx context.Context, q Request, m meeting, limit time.Duration, copied *underlay.Spliced) (found, error) {
+// punchAsCaller is the caller's part. It goes on with a direct connection or with copied, and closes the other.
+func (d *Dialer) punchAsCaller(ctx context.Context, q Request, m punchSession, limit time.Duration, relayed *underlay.Spliced) (found, error) {
 	d.noteIntroduction(m, q.To)
 	if d.known(q.To).start == afterTheLeaf {
-		m.lag = min(copied.OnwardRoundTrip+lagMargin, limit/3)
+		m.lag = min(relayed.OnwardRoundTrip+lagMargin, limit/3)
 	}
 	if m.isOfOneSite() { // few routers turn such a dial around
 		d.Search(q.To)
 	}
 	if direct := d.punchAndGreet(ctx, m, limit); direct != nil {
 		writeAnswer(direct, wire.Accepted)
-		_ = copied.Close()
+		_ = relayed.Close()
 		if q.use != forProbe {
-			d.update(q.To, func(p *path) { p.meeting = meetingWorked })
+			d.update(q.To, func(p *path) { p.punchState = punchWorked })
 		}
 		return found{direct, underlay.RoutePunched, m.Leaf}, nil
 	}
 	if ctx.Err() != nil {
 		// The user has given up, or another way has won. That says nothing about the routers.
-		_ = copied.Close()
+		_ = relayed.Close()
 		return found{}, context.Cause(ctx)
 	}
 	d.Counts.PunchesFailed.Add(1)
 	d.update(q.To, func(p *path) {
 		// A timing that has worked before gets a second chance.
-		if p.meeting != meetingWorked {
+		if p.punchState != punchWorked {
 			p.start = m.otherStart()
 		}
-		p.noteMeetingFailed()
+		p.notePunchFailed()
 	})
 	switch p := d.known(q.To); {
-	case p.sameSite && p.winner.IsValid() && !p.doubted:
+	case p.sameSite && p.winner.IsValid() && !p.suspected:
 		// The search has found the leaf at this site meanwhile.
-		_ = copied.Close()
+		_ = relayed.Close()
 		return d.dialAt(ctx, q, p.winner)
 	case q.DirectOnly:
-		_ = copied.Close()
+		_ = relayed.Close()
 		return found{}, errNotDirect
 	case !m.Copies:
 		// The home only introduces.
-		_ = copied.Close()
-		return found{}, errCopyOff
+		_ = relayed.Close()
+		return found{}, errRelayOff
 	}
-	writeAnswer(copied, wire.Accepted)
-	return found{Conn: copied}, nil
+	writeAnswer(relayed, wire.Accepted)
+	return found{Conn: relayed}, nil
 }
 
 // punchAndGreet returns a connection on which the leaf has answered, or nil.
-func (d *Dialer) punchAndGreet(ctx context.Context, m meeting, limit time.Duration) net.Conn {
+func (d *Dialer) punchAndGreet(ctx context.Context, m punchSession, limit time.Duration) net.Conn {
 	begun := time.Now()
 	conn := d.punch(ctx, m, m.Leaf, limit)
 	if conn == nil || write(conn, m.greeting()) != nil {
@@ -178,8 +178,8 @@ func (d *Dialer) punchAndGreet(ctx context.Context, m meeting, limit time.Durati
 	return conn
 }
 
-// host is the called leaf's part. It returns the connection that the caller has chosen, or nil, and closes the others.
-func (d *Dialer) host(ctx context.Context, request wire.ConnectRequest, via net.Conn) net.Conn {
+// punchAsCallee is the called leaf's part. It returns the connection that the caller has chosen, or nil, and closes the others.
+func (d *Dialer) punchAsCallee(ctx context.Context, request wire.ConnectRequest, via net.Conn) net.Conn {
 	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
 	writeAnswer(via, wire.Meets)
@@ -188,7 +188,7 @@ func (d *Dialer) host(ctx context.Context, request wire.ConnectRequest, via net.
 		_ = via.Close()
 		return nil
 	}
-	m := meeting{request: request, via: via, Introduction: *a.introduction}
+	m := punchSession{request: request, via: via, Introduction: *a.introduction}
 	caller := d.Cluster.Current(request.From)
 	if caller != nil {
 		d.noteIntroduction(m, caller)
@@ -198,13 +198,13 @@ func (d *Dialer) host(ctx context.Context, request wire.ConnectRequest, via net.
 		{Run: func(ctx context.Context) (net.Conn, error) { return d.punchAndAnswer(ctx, m) }},
 	})
 	if chosen == via && caller != nil { // so that the way back does not wait too
-		d.update(caller, (*path).noteMeetingFailed)
+		d.update(caller, (*path).notePunchFailed)
 	}
 	return chosen
 }
 
 // punchAndAnswer writes nothing to a connection before that has shown the greeting.
-func (d *Dialer) punchAndAnswer(ctx context.Context, m meeting) (net.Conn, error) {
+func (d *Dialer) punchAndAnswer(ctx context.Context, m punchSession) (net.Conn, error) {
 	conn := d.punch(ctx, m, m.Caller, maxPunch)
 	if conn == nil {
 		return nil, errNotDirect
@@ -221,8 +221,8 @@ func (d *Dialer) punchAndAnswer(ctx context.Context, m meeting) (net.Conn, error
 }
 
 // introduce is the home's part.
-func (d *Dialer) introduce(request wire.ConnectRequest, caller, leaf net.Conn, copies bool) {
-	i := wire.Introduction{Caller: AddrOf(caller.RemoteAddr()), Leaf: AddrOf(leaf.RemoteAddr()), Copies: copies}
+func (d *Dialer) introduce(request wire.ConnectRequest, caller, leaf net.Conn, willRelay bool) {
+	i := wire.Introduction{Caller: AddrOf(caller.RemoteAddr()), Leaf: AddrOf(leaf.RemoteAddr()), Copies: willRelay}
 	i.Seal, _ = d.Transport.Identity.Seal(PurposeMeeting, request.Token[:], i.Signed()) // without one, the ends do not dial
 	d.writeAnswerWithBody(caller, wire.Meets, i.Append(nil))
 	d.writeAnswerWithBody(leaf, wire.Meets, i.Append(nil))

@@ -11,25 +11,25 @@ import (
 
 // This file decides whether and how a dial asks for a meeting.
 
-var meetingPauses = await.Backoff{Min: 10 * time.Second, Max: time.Hour}
+var punchBackoff = await.Backoff{Min: 10 * time.Second, Max: time.Hour}
 
-// meetingState is what the meetings with one leaf have shown.
-type meetingState int
+// punchState is what the meetings with one leaf have shown.
+type punchState int
 
 const (
-	meetingUntried meetingState = iota
-	meetingWorked
-	meetingFailed // users go through a home at once, and it is tried again beside them
+	punchUntried punchState = iota
+	punchWorked
+	punchFailed // users go through a home at once, and it is tried again beside them
 )
 
-// noteMeetingFailed forgives one failure after a success.
-func (p *path) noteMeetingFailed() {
-	switch p.meeting {
-	case meetingWorked:
-		p.meeting = meetingUntried
-	case meetingUntried:
-		p.meeting = meetingFailed
-		p.meetings.postpone(meetingPauses)
+// notePunchFailed forgives one failure after a success.
+func (p *path) notePunchFailed() {
+	switch p.punchState {
+	case punchWorked:
+		p.punchState = punchUntried
+	case punchUntried:
+		p.punchState = punchFailed
+		p.punchRetries.postpone(punchBackoff)
 	}
 }
 
@@ -48,66 +48,66 @@ const (
 // lagMargin is what afterTheLeaf waits beside the leaf's round trip to the home.
 const lagMargin = 10 * time.Millisecond
 
-func (m meeting) otherStart() start {
+func (m punchSession) otherStart() start {
 	if m.lag > 0 {
 		return together
 	}
 	return afterTheLeaf
 }
 
-// meetingPlan says whether a dial asks for a meeting, and how long it then waits.
-type meetingPlan int
+// punchPlan says whether a dial asks for a meeting, and how long it then waits.
+type punchPlan int
 
 const (
-	noMeeting meetingPlan = iota
-	firstMeeting
-	usualMeeting   // one has worked
-	retriedMeeting // one has failed; no user waits for it, or there is no other way
+	noPunch punchPlan = iota
+	firstPunch
+	usualPunch   // one has worked
+	retriedPunch // one has failed; no user waits for it, or there is no other way
 )
 
 // punchTime returns how long the caller dials, if the introduction has taken opening.
-func (plan meetingPlan) punchTime(opening time.Duration) time.Duration {
+func (plan punchPlan) punchTime(opening time.Duration) time.Duration {
 	switch plan {
-	case firstMeeting:
+	case firstPunch:
 		return quickPunch
-	case usualMeeting, retriedMeeting:
+	case usualPunch, retriedPunch:
 		return min(quickPunch+opening, maxPunch)
 	}
 	return 0
 }
 
-func (d *Dialer) mayMeet() bool {
+func (d *Dialer) mayPunch() bool {
 	return d.Transport.Machine != nil && d.LeafDirect && !d.isCalledBack()
 }
 
-// planMeeting also starts the retry of a meeting that has failed, if that is due.
-func (d *Dialer) planMeeting(leaf *roster.Record) meetingPlan {
-	if !d.mayMeet() {
-		return noMeeting
+// planPunch also starts the retry of a meeting that has failed, if that is due.
+func (d *Dialer) planPunch(leaf *roster.Record) punchPlan {
+	if !d.mayPunch() {
+		return noPunch
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch p := d.pathOfLocked(leaf); {
 	case d.relayOff.Load():
 		// This node accepts no copied connection, so every dial tries a meeting.
-		return retriedMeeting
-	case p.meeting == meetingWorked:
-		return usualMeeting
-	case p.meeting == meetingUntried:
-		return firstMeeting
-	case p.meetings.isDue():
+		return retriedPunch
+	case p.punchState == punchWorked:
+		return usualPunch
+	case p.punchState == punchUntried:
+		return firstPunch
+	case p.punchRetries.isDue():
 		// The user goes through a home now, and a later dial gains from the retry.
-		p.meetings.postpone(meetingPauses)
-		d.Transport.Go(func() { d.retryMeeting(leaf) })
+		p.punchRetries.postpone(punchBackoff)
+		d.Transport.Go(func() { d.retryPunch(leaf) })
 	}
-	return noMeeting
+	return noPunch
 }
 
-// retryMeeting ends with a ping, since routers may pass only small packets.
-func (d *Dialer) retryMeeting(leaf *roster.Record) {
+// retryPunch ends with a ping, since routers may pass only small packets.
+func (d *Dialer) retryPunch(leaf *roster.Record) {
 	var taken underlay.RouteKind
 	err := d.ping(d.Transport.Context(), leaf, requestTime, func(ctx context.Context) (found, error) {
-		f, err := d.askHomes(ctx, Request{To: leaf, use: forProbe}, retriedMeeting)
+		f, err := d.askHomes(ctx, Request{To: leaf, use: forProbe}, retriedPunch)
 		taken = f.kind
 		return f, err
 	})
@@ -115,7 +115,7 @@ func (d *Dialer) retryMeeting(leaf *roster.Record) {
 		return
 	}
 	d.update(leaf, func(p *path) {
-		p.meeting = meetingWorked
-		p.meetings = retries{}
+		p.punchState = punchWorked
+		p.punchRetries = retries{}
 	})
 }

@@ -20,11 +20,11 @@ func (d *Dialer) dialLeaf(ctx context.Context, q Request) (f found, err error) {
 	switch {
 	case q.Via != "":
 		// The user has chosen the home.
-		f, err = d.dialAtHome(ctx, q, q.Via, noMeeting)
+		f, err = d.dialAtHome(ctx, q, q.Via, noPunch)
 	case !d.isCalledBack():
 		// This node is a leaf or an observer, so the leaf cannot dial it.
 		f, err = first(ctx, d.atOwnSite(q), attempt{Run: atHomes})
-	case q.DirectOnly && d.isAvoided(q.To, q.To.Name) && d.known(q.To).way.Kind == underlay.RouteRelayed:
+	case q.DirectOnly && d.isAvoided(q.To, q.To.Name) && d.known(q.To).route.Kind == underlay.RouteRelayed:
 		err = errStalled // a success would promise that the next dial is direct too
 	case !q.DirectOnly && d.isAvoided(q.To, q.To.Name) && len(d.homesFor(q.To)) > 0:
 		// The latest call-back has failed its user, so the homes go first for a while.
@@ -57,10 +57,10 @@ func (d *Dialer) isCalledBack() bool {
 func (d *Dialer) atOwnSite(q Request) attempt {
 	var a attempt
 	switch p := d.known(q.To); {
-	case p.winner.IsValid() && !p.doubted:
+	case p.winner.IsValid() && !p.suspected:
 		// The leaf has proved to be a neighbour.
 		a.FallbackDelay = headStart
-	case p.way.Kind == underlay.RouteUnknown:
+	case p.route.Kind == underlay.RouteUnknown:
 		// The first dial. Later ones try the homes at once, unless the leaf turns out to be a neighbour.
 		a.FallbackDelay = shortHeadStart
 	}
@@ -93,7 +93,7 @@ func (d *Dialer) homesFor(leaf *roster.Record) []Home {
 			homes = append(homes, Home{Name: name, RoundTrip: d.roundTrip(r)})
 		}
 	}
-	latest := d.known(leaf).way.Via
+	latest := d.known(leaf).route.Via
 	sortByRank(homes, func(home Home) rank {
 		switch {
 		case home.Late || d.isAvoided(leaf, home.Name):
@@ -110,27 +110,27 @@ func (d *Dialer) homesFor(leaf *roster.Record) []Home {
 
 // dialAtHomes has a home introduce this node to the leaf, or copy between the two.
 func (d *Dialer) dialAtHomes(ctx context.Context, q Request) (found, error) {
-	plan := d.planMeeting(q.To)
-	if plan == noMeeting && q.DirectOnly {
+	plan := d.planPunch(q.To)
+	if plan == noPunch && q.DirectOnly {
 		return found{}, errNotDirect
 	}
-	if err := d.awaitThirdsTurn(ctx, q); err != nil {
+	if err := d.awaitIntermediaryQueue(ctx, q); err != nil {
 		return found{}, err
 	}
 	f, err := d.askHomes(ctx, q, plan)
-	if plan == noMeeting && d.mayMeet() && errors.Is(err, errCopyOff) {
+	if plan == noPunch && d.mayPunch() && errors.Is(err, errRelayOff) {
 		// The home does not copy, so a meeting is the only way, although one has failed before.
-		return d.askHomes(ctx, q, retriedMeeting)
+		return d.askHomes(ctx, q, retriedPunch)
 	}
 	return f, err
 }
 
-func (d *Dialer) askHomes(ctx context.Context, q Request, plan meetingPlan) (found, error) {
+func (d *Dialer) askHomes(ctx context.Context, q Request, plan punchPlan) (found, error) {
 	var attempts []attempt
 	for _, home := range d.homesFor(q.To) {
 		run := func(ctx context.Context) (found, error) {
-			if d.known(q.To).meeting == meetingFailed && plan != retriedMeeting { // at the home before this one
-				return d.dialAtHome(ctx, q, home.Name, noMeeting)
+			if d.known(q.To).punchState == punchFailed && plan != retriedPunch { // at the home before this one
+				return d.dialAtHome(ctx, q, home.Name, noPunch)
 			}
 			return d.dialAtHome(ctx, q, home.Name, plan)
 		}
@@ -139,37 +139,37 @@ func (d *Dialer) askHomes(ctx context.Context, q Request, plan meetingPlan) (fou
 	return first(ctx, attempts...)
 }
 
-func (d *Dialer) dialAtHome(ctx context.Context, q Request, name string, plan meetingPlan) (found, error) {
-	if plan == noMeeting && q.DirectOnly {
+func (d *Dialer) dialAtHome(ctx context.Context, q Request, name string, plan punchPlan) (found, error) {
+	if plan == noPunch && q.DirectOnly {
 		return found{}, errNotDirect
 	}
 	home := d.Cluster.Current(name)
 	if home == nil || home.Leaf {
 		return found{}, failedVia(name, errors.New("it is not a member that accepts inbound connections"))
 	}
-	f, err := d.makingRoom(ctx, q, home, func() (found, error) { return d.askHome(ctx, q, home, plan) })
+	f, err := d.retryIfFull(ctx, q, home, func() (found, error) { return d.askHome(ctx, q, home, plan) })
 	if err == underlay.ErrNoRoute {
 		err = errLeafGone
 	}
 	return f, failedVia(name, err)
 }
 
-func (d *Dialer) askHome(ctx context.Context, q Request, home *roster.Record, plan meetingPlan) (found, error) {
+func (d *Dialer) askHome(ctx context.Context, q Request, home *roster.Record, plan punchPlan) (found, error) {
 	request, err := d.NewConnectRequest(q.To, q.Port, home.Name)
 	if err != nil {
 		return found{}, err
 	}
 	toHome := Request{To: home, use: forPreamble}
-	if plan != noMeeting {
+	if plan != noPunch {
 		toHome.use = forHolePunch
 	}
-	via, err := d.dialForMeeting(ctx, toHome, q.To, d.dialMember)
+	via, err := d.dialHomeForPunch(ctx, toHome, q.To, d.dialMember)
 	if err != nil {
 		return found{}, err
 	}
 	firstLeg := d.known(home).trip
 	begun := time.Now().Add(-firstLeg)
-	if plan != noMeeting && !isSpliced(via.Conn) { // else the home would see another's address
+	if plan != noPunch && !isSpliced(via.Conn) { // else the home would see another's address
 		request.Flags |= wire.FlagHolePunch
 	}
 	if err := write(via.Conn, wire.Preamble(wire.PreambleSplice, d.Transport.Keys().Encrypt(request.Append(nil)))); err != nil {
@@ -179,19 +179,19 @@ func (d *Dialer) askHome(ctx context.Context, q Request, home *roster.Record, pl
 	if err != nil {
 		return found{}, err
 	}
-	copied := spliced(via.Conn, home.Name, beyond(begun, firstLeg))
-	copied.Home = true
+	relayed := spliced(via.Conn, home.Name, onwardRoundTrip(begun, firstLeg))
+	relayed.Home = true
 	if a.introduction != nil && request.Flags&wire.FlagHolePunch != 0 {
-		m := meeting{request: request, via: via.Conn, Introduction: *a.introduction}
-		return d.attend(ctx, q, m, plan.punchTime(time.Since(begun)), copied)
+		m := punchSession{request: request, via: via.Conn, Introduction: *a.introduction}
+		return d.punchAsCaller(ctx, q, m, plan.punchTime(time.Since(begun)), relayed)
 	}
-	if plan != noMeeting {
+	if plan != noPunch {
 		// A meeting was planned, and the home or the leaf has not taken part.
-		d.update(q.To, (*path).noteMeetingFailed)
+		d.update(q.To, (*path).notePunchFailed)
 	}
 	if q.DirectOnly {
-		_ = copied.Close()
+		_ = relayed.Close()
 		return found{}, errNotDirect
 	}
-	return found{Conn: copied}, nil
+	return found{Conn: relayed}, nil
 }

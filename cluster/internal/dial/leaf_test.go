@@ -77,7 +77,7 @@ func TestHolePunchingWorksThroughAHomeThatDoesNotRelay(t *testing.T) {
 		c.home().dialer.SetRelay(false)
 		a := c.leaf("a", c.site(simnet.NATDrops))
 		a.wantPath(c.leaf("b", c.site(simnet.NATDrops)), underlay.RoutePunched, "")
-		a.wantFailure(c.leaf("symmetric", c.site(simnet.NATRandom)), underlay.DialOptions{}, errCopyOff)
+		a.wantFailure(c.leaf("symmetric", c.site(simnet.NATRandom)), underlay.DialOptions{}, errRelayOff)
 	})
 }
 

@@ -57,14 +57,14 @@ type connTo struct {
 func (connTo) LocalAddr() net.Addr    { return &net.TCPAddr{IP: net.IPv4(192, 168, 1, 2), Port: 40000} }
 func (c connTo) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(c.home), Port: 7946} }
 
-func introduced(home, peer, seal string) (*Dialer, *recorder, meeting) {
+func introduced(home, peer, seal string) (*Dialer, *recorder, punchSession) {
 	host := new(recorder)
 	d := New(Config{Cluster: farHome{}, Transport: new(mlnet.Transport)})
 	d.Transport.Network, d.Transport.Machine = host, host
 	d.Transport.Keys = func() mlnet.Ring { return nil }
 	at := netip.MustParseAddrPort(peer)
 	introduction := wire.Introduction{Caller: at, Leaf: at, Seal: []byte(seal)}
-	return d, host, meeting{Introduction: introduction, request: wire.ConnectRequest{Meet: "home", Token: wire.NewToken()}, via: connTo{home: home}}
+	return d, host, punchSession{Introduction: introduction, request: wire.ConnectRequest{Meet: "home", Token: wire.NewToken()}, via: connTo{home: home}}
 }
 
 const publicHome, publicPeer = "198.51.100.1", "203.0.113.9:50000"
@@ -159,7 +159,7 @@ func TestCallerDialsLateAndAfterAFailureAtOnce(t *testing.T) {
 			host.first = time.Time{}
 			toHome, _ := net.Pipe()
 			begun := time.Now()
-			_, _ = d.attend(t.Context(), Request{To: &roster.Record{Key: "leaf"}}, m, quickPunch, spliced(toHome, "home", beyond))
+			_, _ = d.punchAsCaller(t.Context(), Request{To: &roster.Record{Key: "leaf"}}, m, quickPunch, spliced(toHome, "home", beyond))
 			if got := host.first.Sub(begun); got != want {
 				t.Errorf("it has dialed after %v, want %v", got, want)
 			}

@@ -39,9 +39,9 @@ func (d *Dialer) handleMoveNotice(request wire.ConnectRequest) {
 		return
 	}
 	d.update(r, func(p *path) {
-		p.meeting = meetingUntried
-		p.meetings = retries{}
+		p.punchState = punchUntried
+		p.punchRetries = retries{}
 		p.searches = retries{}
 	})
-	d.Cluster.CloseConns(func(way conns.Route) bool { return way.Peer == r.Name && way.Home == "" && way.LeavesSite() })
+	d.Cluster.CloseConns(func(route conns.Route) bool { return route.Peer == r.Name && route.Home == "" && route.LeavesSite() })
 }

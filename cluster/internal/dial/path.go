@@ -15,23 +15,23 @@ import (
 
 // path is what this node has found out about the ways to one instance. Dialer.mu guards it.
 type path struct {
-	winner   netip.AddrPort // the address that has last proved the instance
-	former   netip.AddrPort // the same, but a failed search for a leaf does not clear it
-	doubted  bool           // a connection has failed its user, and no address has proved the instance since
-	search   *search        // the latest
-	searches retries
-	trip     time.Duration // of TCP's latest handshake with the instance
+	winner    netip.AddrPort // the address that has last proved the instance
+	former    netip.AddrPort // the same, but a failed search for a leaf does not clear it
+	suspected bool           // a connection has failed its user, and no address has proved the instance since
+	search    *search        // the latest
+	searches  retries
+	trip      time.Duration // of TCP's latest handshake with the instance
 
-	way      underlay.Route       // of the latest dial
+	route    underlay.Route       // of the latest dial
 	avoided  map[string]time.Time // third nodes that have not helped, or a leaf for its call-backs, and until when
 	relaysAt time.Time            // no relay is asked before
 
-	meeting     meetingState
-	start       start
-	meetings    retries
-	introduced  bool // to that leaf, whichever has called
-	sameSite    bool // a home sees that leaf and this node at one address
-	meetsByIPv4 bool // a home has seen only one of the two come by IPv6
+	punchState   punchState
+	start        start
+	punchRetries retries
+	introduced   bool // to that leaf, whichever has called
+	sameSite     bool // a home sees that leaf and this node at one address
+	punchByIPv4  bool // a home has seen only one of the two come by IPv6
 }
 
 // retries spaces the repetitions of something that fails.
@@ -42,8 +42,8 @@ type retries struct {
 
 func (r *retries) isDue() bool { return !time.Now().Before(r.due) }
 
-func (r *retries) postpone(pauses await.Backoff) {
-	r.due = time.Now().Add(pauses.After(r.failures))
+func (r *retries) postpone(backoff await.Backoff) {
+	r.due = time.Now().Add(backoff.After(r.failures))
 	r.failures++
 }
 
@@ -89,8 +89,8 @@ func (d *Dialer) probedTrip(r *roster.Record) time.Duration {
 	return trip
 }
 
-func (d *Dialer) noteWay(r *roster.Record, way underlay.Route) {
-	switch way.Kind {
+func (d *Dialer) noteRoute(r *roster.Record, route underlay.Route) {
+	switch route.Kind {
 	case underlay.RouteDirect:
 		d.Counts.Direct.Add(1)
 	case underlay.RouteCallBack:
@@ -100,7 +100,7 @@ func (d *Dialer) noteWay(r *roster.Record, way underlay.Route) {
 	case underlay.RouteRelayed:
 		d.Counts.Relayed.Add(1)
 	}
-	d.update(r, func(p *path) { p.way = way })
+	d.update(r, func(p *path) { p.route = route })
 }
 
 // Route implements underlay.Paths. Before the first dial it tells where gossip has reached the node.
@@ -113,11 +113,11 @@ func (d *Dialer) Route(node string) underlay.Route {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p := d.pathOfLocked(r)
-	if p.way.Kind != underlay.RouteUnknown {
-		return p.way
+	if p.route.Kind != underlay.RouteUnknown {
+		return p.route
 	}
-	addr, standing := d.chooseLocked(r)
-	if standing == unknown || standing == presumed && !probed {
+	addr, level := d.chooseLocked(r)
+	if level == unknown || level == presumed && !probed {
 		// Nothing has reached the node at any address yet.
 		return underlay.Route{}
 	}
@@ -137,13 +137,13 @@ func (d *Dialer) Suspect(node, via string) {
 		d.avoid(r, r.Name)
 	case r.Leaf:
 		d.update(r, func(p *path) {
-			p.doubted = p.winner.IsValid()
-			if p.way.Kind == underlay.RoutePunched { // the next meeting would succeed too, so only a retry's ping counts
-				p.meeting = meetingFailed
+			p.suspected = p.winner.IsValid()
+			if p.route.Kind == underlay.RoutePunched { // the next meeting would succeed too, so only a retry's ping counts
+				p.punchState = punchFailed
 			}
 		})
 	case len(d.Candidates(r)) > 1 || len(d.relaysFor(r)) > 0: // else a proof would only delay the one way
-		d.update(r, func(p *path) { p.doubted = true })
+		d.update(r, func(p *path) { p.suspected = true })
 	}
 }
 
@@ -160,7 +160,7 @@ func (d *Dialer) NoteRecord(previous, r *roster.Record) {
 	case r.Alive() && !previous.Alive(), !slices.Equal(r.Addrs(), previous.Addrs()):
 		// What has failed may work now, so the pauses end.
 		p.searches = retries{}
-		p.meetings = retries{}
+		p.punchRetries = retries{}
 	}
 	if r.Alive() && !r.Observer {
 		d.adoptMetLocked(r)

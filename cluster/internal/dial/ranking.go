@@ -37,7 +37,7 @@ func (d *Dialer) NoteSilent(via string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, p := range d.paths {
-		if p.way.Via == via {
+		if p.route.Via == via {
 			p.avoid(via)
 		}
 	}
@@ -112,18 +112,18 @@ func (d *Dialer) relaysFor(r *roster.Record) []*roster.Record {
 	relays := slices.DeleteFunc(d.Cluster.Gossipers(), func(relay *roster.Record) bool {
 		return !mayRelay(relay) || relay.Name == r.Name || relay.Key == d.Transport.Name
 	})
-	latest := d.known(r).way.Via
+	latest := d.known(r).route.Via
 	enclosed := d.isEnclosed(r)
 	sortByRank(relays, func(relay *roster.Record) rank {
 		trip := d.roundTrip(relay)
-		switch way := d.Route(relay.Name); {
+		switch route := d.Route(relay.Name); {
 		case d.isAvoided(r, relay.Name):
 			return rank{unpromising, trip}
 		case relay.Name == latest:
 			return rank{helped, trip}
 		case enclosed && d.looksLikeGateway(relay, r):
 			return rank{gateway, trip}
-		case way.Kind == underlay.RouteDirect:
+		case route.Kind == underlay.RouteDirect:
 			return rank{reached, trip}
 		}
 		return rank{prospect: untested}

@@ -11,61 +11,61 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// turnRate keeps the dials that need a connect request below RequestRate, and leaves some of that to mailbox and gossip.
-var turnRate = pace.Rate{Every: 60 * time.Millisecond, Burst: 48}
+// queuedDialRate keeps the dials that need a connect request below RequestRate, and leaves some of that to mailbox and gossip.
+var queuedDialRate = pace.Rate{Every: 60 * time.Millisecond, Burst: 48}
 
 // awaitHead returns when the caller is first in the named queue, or ctx is done.
 func (d *Dialer) awaitHead(ctx context.Context, name string) (done func()) {
-	release, err := d.turns.Acquire(ctx, name, 1)
+	release, err := d.queues.Acquire(ctx, name, 1)
 	if err != nil {
 		return func() {}
 	}
 	return func() { release(nil) }
 }
 
-// thirdNodes is the line of all dials through homes and relays.
-const thirdNodes = "*"
+// intermediaryQueue is the line of all dials through homes and relays.
+const intermediaryQueue = "*"
 
-// lineOf returns the line in which q waits, or "". A leaf limits the connect requests for itself, and a third node those for
+// queueOf returns the line in which q waits, or "". A leaf limits the connect requests for itself, and a third node those for
 // all the nodes behind it.
-func (d *Dialer) lineOf(q Request) string {
-	switch way := d.known(q.To).way; {
+func (d *Dialer) queueOf(q Request) string {
+	switch route := d.known(q.To).route; {
 	case q.To.Leaf && d.isCalledBack():
 		// The leaf gets a request to call back.
 		return q.To.Name
-	case way.Kind == underlay.RouteRelayed:
-		return thirdNodes
-	case way.Kind == underlay.RouteDirect || !q.To.Leaf:
+	case route.Kind == underlay.RouteRelayed:
+		return intermediaryQueue
+	case route.Kind == underlay.RouteDirect || !q.To.Leaf:
 		// A direct dial needs no connect request.
 		return ""
 	}
-	return thirdNodes
+	return intermediaryQueue
 }
 
-// awaitTurn waits where the receiver of a connect request would reject it. A dial that gives up has delayed no other.
-func (d *Dialer) awaitTurn(ctx context.Context, q Request, name string) error {
+// awaitQueue waits where the receiver of a connect request would reject it. A dial that gives up has delayed no other.
+func (d *Dialer) awaitQueue(ctx context.Context, q Request, name string) error {
 	if name == "" || q.Mailbox || q.Port == Gossip {
 		return nil
 	}
 	defer d.awaitHead(ctx, name+" "+q.To.Name)() // so the nodes in one line take turns
 	defer d.awaitHead(ctx, name)()
 	for ctx.Err() == nil {
-		if d.limiter.Allow("turn "+name, turnRate) {
+		if d.limiter.Allow("turn "+name, queuedDialRate) {
 			return nil
 		}
-		await.Sleep(ctx, turnRate.Every)
+		await.Sleep(ctx, queuedDialRate.Every)
 	}
 	return wiring.Interrupted(errors.New("waiting for other dials to that node"), await.Cause(ctx))
 }
 
-// awaitThirdsTurn is for a dial that turns to third nodes, and may not have expected to.
-func (d *Dialer) awaitThirdsTurn(ctx context.Context, q Request) error {
-	if q.line == thirdNodes {
+// awaitIntermediaryQueue is for a dial that turns to third nodes, and may not have expected to.
+func (d *Dialer) awaitIntermediaryQueue(ctx context.Context, q Request) error {
+	if q.queue == intermediaryQueue {
 		// Dial has waited there already.
 		return nil
 	}
-	if err := d.awaitTurn(ctx, q, q.line); err != nil { // a leaf gets a second connect request, after that to call back
+	if err := d.awaitQueue(ctx, q, q.queue); err != nil { // a leaf gets a second connect request, after that to call back
 		return err
 	}
-	return d.awaitTurn(ctx, q, thirdNodes)
+	return d.awaitQueue(ctx, q, intermediaryQueue)
 }

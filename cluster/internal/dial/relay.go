@@ -21,7 +21,7 @@ const (
 
 	relayGap         = 250 * time.Millisecond // the head start of each relay
 	relayConnectTime = 2 * time.Second        // a silent one holds up the news that the node is gone
-	relayPause       = time.Second            // after all of them have failed
+	relayRetryDelay  = time.Second            // after all of them have failed
 
 )
 
@@ -34,8 +34,8 @@ func (d *Dialer) dialMember(ctx context.Context, q Request) (found, error) {
 }
 
 // preferDirect races the two kinds of ways, and tells the user when each has failed.
-func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, copied dialFunc) (found, error) {
-	tell := func(ctx context.Context, failed func(error), err error) {
+func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, relayed dialFunc) (found, error) {
+	report := func(ctx context.Context, failed func(error), err error) {
 		switch {
 		case failed == nil || err == nil || err == underlay.ErrDirect || ctx.Err() != nil:
 			// Nobody listens, the way has reached the node, or the attempt was cancelled.
@@ -47,25 +47,25 @@ func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, copied dia
 		}
 	}
 	if q.DirectOnly || d.relayOff.Load() {
-		tell(ctx, q.IntermediariesFailed, errUntried)
+		report(ctx, q.IntermediariesFailed, errUntried)
 		return direct(ctx, q)
 	}
 	patience := headStart
-	if p := d.known(q.To); p.way.Kind == underlay.RouteRelayed || p.doubted {
+	if p := d.known(q.To); p.route.Kind == underlay.RouteRelayed || p.suspected {
 		// The direct way has failed before.
 		patience = shortHeadStart
 	}
 	directly := func(ctx context.Context) (found, error) {
 		f, err := direct(ctx, q)
-		tell(ctx, q.DirectFailed, err)
+		report(ctx, q.DirectFailed, err)
 		return f, err
 	}
-	byThirds := func(ctx context.Context) (found, error) {
-		f, err := copied(ctx, q)
-		tell(ctx, q.IntermediariesFailed, err)
+	indirectly := func(ctx context.Context) (found, error) {
+		f, err := relayed(ctx, q)
+		report(ctx, q.IntermediariesFailed, err)
 		return f, err
 	}
-	return first(ctx, attempt{Run: directly, FallbackDelay: patience + 3*d.roundTrip(q.To)}, attempt{Run: byThirds})
+	return first(ctx, attempt{Run: directly, FallbackDelay: patience + 3*d.roundTrip(q.To)}, attempt{Run: indirectly})
 }
 
 func (d *Dialer) dialThroughRelays(ctx context.Context, q Request) (found, error) {
@@ -73,7 +73,7 @@ func (d *Dialer) dialThroughRelays(ctx context.Context, q Request) (found, error
 		// All relays have just failed.
 		return found{}, errUntried
 	}
-	if err := d.awaitThirdsTurn(ctx, q); err != nil {
+	if err := d.awaitIntermediaryQueue(ctx, q); err != nil {
 		return found{}, err
 	}
 	var attempts []attempt
@@ -82,14 +82,14 @@ func (d *Dialer) dialThroughRelays(ctx context.Context, q Request) (found, error
 		attempts = append(attempts, attempt{Run: run, FallbackDelay: relayGap + 2*d.roundTrip(relay)})
 	}
 	f, err := first(ctx, attempts...)
-	if len(attempts) > 0 && isLetDown(ctx, err) {
-		d.update(q.To, func(p *path) { p.relaysAt = time.Now().Add(relayPause) })
+	if len(attempts) > 0 && isRelayFault(ctx, err) {
+		d.update(q.To, func(p *path) { p.relaysAt = time.Now().Add(relayRetryDelay) })
 	}
 	return f, err
 }
 
-// isLetDown reports whether err speaks against a third node.
-func isLetDown(ctx context.Context, err error) bool {
+// isRelayFault reports whether err speaks against a third node.
+func isRelayFault(ctx context.Context, err error) bool {
 	return err != nil && err != underlay.ErrDirect && ctx.Err() == nil && !errors.Is(err, underlay.ErrRelayFull)
 }
 
@@ -102,11 +102,11 @@ func (d *Dialer) dialThroughRelay(ctx context.Context, q Request, name string) (
 	q.connectTime = relayConnectTime + 4*d.roundTrip(relay)
 	asking, cancel := context.WithTimeoutCause(ctx, requestTime+8*d.roundTrip(relay), mlnet.ErrNoAnswer)
 	defer cancel()
-	f, err := d.makingRoom(asking, q, relay, func() (found, error) {
+	f, err := d.retryIfFull(asking, q, relay, func() (found, error) {
 		conn, err := d.ask(asking, q, addr, true)
 		return found{conn, underlay.RouteDirect, addr}, err
 	})
-	if isLetDown(ctx, err) {
+	if isRelayFault(ctx, err) {
 		d.avoid(q.To, name)
 	}
 	if err == underlay.ErrNoRoute && d.Transport.Leaf.Load() {

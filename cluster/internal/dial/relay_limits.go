@@ -15,29 +15,29 @@ import (
 
 // The connections that a node copies at once.
 const (
-	MaxCopies       = 4096
-	MaxCopiesOfName = 256
-	mailboxCopies   = 32 // more for a name's mailbox and gossip, so that busy connections leave room for messages
+	MaxCopies         = 4096
+	MaxCopiesOfName   = 256
+	mailboxRelaySlots = 32 // more for a name's mailbox and gossip, so that busy connections leave room for messages
 )
 
-// copies counts those connections.
-type copies struct {
+// relaySlots counts those connections.
+type relaySlots struct {
 	mu     sync.Mutex // guards the fields, and the counts of the shares
 	all    int
-	byName map[string]*copyShare // of the caller
+	byName map[string]*callerUsage // of the caller
 }
 
-// copyShare is what the connections of one caller use together.
-type copyShare struct {
+// callerUsage is what the connections of one caller use together.
+type callerUsage struct {
 	count int
 	bytes pace.Meter
 }
 
 // take takes a place for a connection of the named caller, if one is free.
-func (c *copies) take(name string, limit int) (_ *copyShare, release func(), _ error) {
+func (c *relaySlots) take(name string, limit int) (_ *callerUsage, release func(), _ error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	share := cmp.Or(c.byName[name], new(copyShare))
+	share := cmp.Or(c.byName[name], new(callerUsage))
 	if c.all >= MaxCopies || share.count >= limit {
 		return nil, nil, fmt.Errorf("%w: %d, and %d for all nodes", underlay.ErrRelayFull, share.count, c.all)
 	}
@@ -55,14 +55,14 @@ func (c *copies) take(name string, limit int) (_ *copyShare, release func(), _ e
 	}, nil
 }
 
-func (c *copies) count() int {
+func (c *relaySlots) count() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.all
 }
 
-// roomPauses are the waits for closed connections to end at a third node.
-var roomPauses = []time.Duration{100 * time.Millisecond, 300 * time.Millisecond, time.Second}
+// relayFullDelays are the waits for closed connections to end at a third node.
+var relayFullDelays = []time.Duration{100 * time.Millisecond, 300 * time.Millisecond, time.Second}
 
 // AddIdle implements underlay.Paths.
 func (d *Dialer) AddIdle(closeIdle func(via string)) (remove func()) {
@@ -70,17 +70,17 @@ func (d *Dialer) AddIdle(closeIdle func(via string)) (remove func()) {
 	return func() { d.idlers.Delete(&closeIdle) }
 }
 
-// makingRoom repeats a dial through via while that has no room, and has idle connections closed in between.
-func (d *Dialer) makingRoom(ctx context.Context, q Request, via *roster.Record, dial func() (found, error)) (found, error) {
+// retryIfFull repeats a dial through via while that has no room, and has idle connections closed in between.
+func (d *Dialer) retryIfFull(ctx context.Context, q Request, via *roster.Record, dial func() (found, error)) (found, error) {
 	f, err := dial()
-	for _, pause := range roomPauses {
+	for _, pause := range relayFullDelays {
 		if err != underlay.ErrRelayFull {
 			break
 		}
 		for closeIdle := range d.idlers.Range {
 			(*closeIdle.(*func(string)))(via.Name)
 		}
-		if !await.Sleep(ctx, pause+d.roundTrip(via)) || d.awaitTurn(ctx, q, thirdNodes) != nil {
+		if !await.Sleep(ctx, pause+d.roundTrip(via)) || d.awaitQueue(ctx, q, intermediaryQueue) != nil {
 			break
 		}
 		f, err = dial()

@@ -23,8 +23,8 @@ import (
 // onwardTime is what a relay gives a near member to answer.
 const onwardTime = 2500 * time.Millisecond
 
-// serveCopy answers an encrypted connect request that asks this node to copy. It closes conn, with ctx at the latest.
-func (d *Dialer) serveCopy(ctx context.Context, conn net.Conn, encrypted []byte) {
+// serveRelay answers an encrypted connect request that asks this node to copy. It closes conn, with ctx at the latest.
+func (d *Dialer) serveRelay(ctx context.Context, conn net.Conn, encrypted []byte) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { _ = conn.Close() })
@@ -42,14 +42,14 @@ func (d *Dialer) serveCopy(ctx context.Context, conn net.Conn, encrypted []byte)
 		// Only leaves meet, and only if this home may tell an address that the other could dial.
 		request.Flags &^= wire.FlagHolePunch
 	}
-	if err := d.copyFor(ctx, cancel, conn, request); err != nil {
-		d.refuseCopy(conn, request, err)
+	if err := d.relayFor(ctx, cancel, conn, request); err != nil {
+		d.refuseRelay(conn, request, err)
 	}
 }
 
 func isForMember(request wire.ConnectRequest) bool { return request.Meet == request.Leaf }
 
-func (d *Dialer) refuseCopy(conn net.Conn, request wire.ConnectRequest, err error) {
+func (d *Dialer) refuseRelay(conn net.Conn, request wire.ConnectRequest, err error) {
 	kind := byte(wire.HomeBusy)
 	switch {
 	case err == underlay.ErrDirect:
@@ -61,7 +61,7 @@ func (d *Dialer) refuseCopy(conn net.Conn, request wire.ConnectRequest, err erro
 	case request.Flags&wire.FlagDetails == 0:
 		// The caller is of an earlier release, and knows only the general refusal.
 		d.rejectRequest(request, err)
-	case err == errCopyOff:
+	case err == errRelayOff:
 		kind = wire.RelayOff
 	case errors.Is(err, underlay.ErrRelayFull):
 		kind = wire.RelayFull
@@ -75,23 +75,23 @@ func (d *Dialer) refuseCopy(conn net.Conn, request wire.ConnectRequest, err erro
 	writeAnswer(conn, kind)
 }
 
-// copyFor returns when the connection has ended, or with the reason for a refusal. end ends ctx.
-func (d *Dialer) copyFor(ctx context.Context, end func(), caller net.Conn, request wire.ConnectRequest) error {
-	copies := !d.relayOff.Load()
+// relayFor returns when the connection has ended, or with the reason for a refusal. end ends ctx.
+func (d *Dialer) relayFor(ctx context.Context, end func(), caller net.Conn, request wire.ConnectRequest) error {
+	willRelay := !d.relayOff.Load()
 	// A home that does not copy still introduces leaves to each other.
-	if !copies && request.Flags&wire.FlagHolePunch == 0 {
-		return errCopyOff
+	if !willRelay && request.Flags&wire.FlagHolePunch == 0 {
+		return errRelayOff
 	}
-	to, err := d.admitCopy(request)
+	to, err := d.admitRelay(request)
 	if err != nil {
 		return err
 	}
 	isPushes := isPortOf(to, underlay.ServicePushes, request.Port.Number)
 	limit := MaxCopiesOfName
 	if isPushes || isPortOf(to, underlay.ServiceCalls, request.Port.Number) || request.Port.Number == Gossip {
-		limit += mailboxCopies
+		limit += mailboxRelaySlots
 	}
-	share, release, err := d.copies.take(request.From, limit)
+	share, release, err := d.relaySlots.take(request.From, limit)
 	if err != nil {
 		return err
 	}
@@ -114,15 +114,15 @@ func (d *Dialer) copyFor(ctx context.Context, end func(), caller net.Conn, reque
 	switch {
 	case answer == wire.Meets && request.Flags&wire.FlagHolePunch != 0:
 		// Both leaves want a meeting. This connection is their way if the direct dials fail.
-		d.introduce(request, caller, next, copies)
-		if awaitKind(ctx, caller) != wire.Accepted || !copies {
+		d.introduce(request, caller, next, willRelay)
+		if awaitKind(ctx, caller) != wire.Accepted || !willRelay {
 			// The caller has a direct connection or has given up, or this home only introduces.
 			return nil
 		}
 		writeAnswer(next, wire.Accepted)
-	case !copies:
+	case !willRelay:
 		// The leaf has declined the meeting, which was all that this home offers.
-		return errCopyOff
+		return errRelayOff
 	default:
 		writeAnswer(caller, answer)
 	}
@@ -147,8 +147,8 @@ func isPortOf(r *roster.Record, service string, port uint16) bool {
 	return err == nil && at.Port() == port
 }
 
-// admitCopy checks a connect request, and returns the instance that it names.
-func (d *Dialer) admitCopy(request wire.ConnectRequest) (*roster.Record, error) {
+// admitRelay checks a connect request, and returns the instance that it names.
+func (d *Dialer) admitRelay(request wire.ConnectRequest) (*roster.Record, error) {
 	self := d.Cluster.Self()
 	if !isForMember(request) && (request.Meet != self.Name || !self.Home) {
 		return nil, errors.New("this node is not the requested home")

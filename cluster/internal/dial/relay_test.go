@@ -70,7 +70,7 @@ func TestRelayReportsWhyItRefuses(t *testing.T) {
 		relay.forbidsRelaying.Store(true)
 		a.wantFailure(b, viaRelay, ErrRefused)
 		relay.dialer.SetRelay(false)
-		a.wantFailure(b, viaRelay, errCopyOff)
+		a.wantFailure(b, viaRelay, errRelayOff)
 		if load, _ := relay.dialer.RelayLoad(); load != 0 {
 			c.Errorf("refused connections still use %d slots", load)
 		}

@@ -26,8 +26,8 @@ const (
 
 // The pauses after searches that have failed. A node may have signed the address of a bystander.
 var (
-	memberSearchPauses = await.Backoff{Min: time.Second, Max: 30 * time.Second}
-	leafSearchPauses   = await.Backoff{Min: 5 * time.Second, Max: 5 * time.Minute}
+	memberSearchBackoff = await.Backoff{Min: time.Second, Max: 30 * time.Second}
+	leafSearchBackoff   = await.Backoff{Min: 5 * time.Second, Max: 5 * time.Minute}
 )
 
 // search is a race of the candidates of one instance. All who need its result share it.
@@ -67,9 +67,9 @@ func (d *Dialer) searchIfDueLocked(r *roster.Record) *search {
 		return nil
 	}
 	if r.Leaf {
-		p.searches.postpone(leafSearchPauses)
+		p.searches.postpone(leafSearchBackoff)
 	} else {
-		p.searches.postpone(memberSearchPauses)
+		p.searches.postpone(memberSearchBackoff)
 	}
 	return d.startSearchLocked(r, p, candidates)
 }
@@ -99,8 +99,8 @@ func (d *Dialer) searchFor(r *roster.Record) *search {
 	defer d.mu.Unlock()
 	p := d.pathOfLocked(r)
 	s := d.searchIfDueLocked(r)
-	if addr, standing := d.chooseLocked(r); s == nil && !r.Leaf && (p.doubted || standing == unknown) {
-		if standing == unknown {
+	if addr, level := d.chooseLocked(r); s == nil && !r.Leaf && (p.suspected || level == unknown) {
+		if level == unknown {
 			// Only the main address is dialed without a pause, since a further one may be a bystander's.
 			addr = r.Addr
 		}
@@ -124,13 +124,13 @@ func (d *Dialer) startSearchLocked(r *roster.Record, p *path, candidates []netip
 			}
 			p.winner = s.winner
 			p.former = s.winner
-			p.doubted = false
-			p.searches = retries{due: time.Now().Add(memberSearchPauses.Min)}
+			p.suspected = false
+			p.searches = retries{due: time.Now().Add(memberSearchBackoff.Min)}
 		case r.Leaf: // it has other ways, which should not wait for this one
 			p.winner = netip.AddrPort{}
-			p.doubted = false
+			p.suspected = false
 		case s.err == tcp.ErrOverloaded: // the path works, and further searches and relays would add to the load
-			p.doubted = false
+			p.suspected = false
 		}
 	})
 	if !started {
@@ -211,7 +211,7 @@ func (d *Dialer) IsNeighbour(ctx context.Context, r *roster.Record) bool {
 	if winner := d.known(r).winner; winner.IsValid() && d.proveAt(ctx, r, winner) == nil {
 		return true
 	}
-	s := d.searchForNeighbour(r)
+	s := d.searchForNeighbor(r)
 	if s == nil {
 		_, err := d.awaitSearch(ctx, r)
 		return err == nil
@@ -224,9 +224,9 @@ func (d *Dialer) IsNeighbour(ctx context.Context, r *roster.Record) bool {
 	}
 }
 
-// searchForNeighbour tries, between two searches, the address at which a lost leaf has proved itself. Their pauses
+// searchForNeighbor tries, between two searches, the address at which a lost leaf has proved itself. Their pauses
 // grow to minutes, and without a home nothing else tells of its return. It returns nil if it has started nothing.
-func (d *Dialer) searchForNeighbour(r *roster.Record) *search {
+func (d *Dialer) searchForNeighbor(r *roster.Record) *search {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p := d.pathOfLocked(r)

@@ -15,7 +15,7 @@ const (
 	requestsSeenOfName = 320
 
 	// While all callers together have fewer requests, none gives way. So a caller's clock may be set back.
-	roomyRequests = 1 << 15
+	evictionThreshold = 1 << 15
 
 	// maxCallers lets a whole fleet call one leaf, or relay through one home.
 	maxCallers = 1 << 15
@@ -62,7 +62,7 @@ func (c *requestsSeen) add(request wire.ConnectRequest) bool {
 	switch {
 	case n.mayHave(request):
 		return false
-	case len(n.requests) >= requestsSeenOfName && c.total >= roomyRequests:
+	case len(n.requests) >= requestsSeenOfName && c.total >= evictionThreshold:
 		// The caller's oldest request gives way. The floor keeps rejecting its copies.
 		n.floor = max(n.floor, n.requests[0].time)
 		n.requests = n.requests[1:]

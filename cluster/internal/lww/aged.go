@@ -88,7 +88,7 @@ func (m *Aged) Maintain() Needs {
 	needs := Needs{Forgotten: m.dropLocked() || m.rewound, Fetch: m.rewound || m.isClockInDoubtLocked(now)}
 	m.rewound = false
 	next := min(m.due, m.generations.nextDrop(), m.horizon+m.age)
-	needs.Next = min(duration(excess(next, m.horizon)), tendInterval)
+	needs.Next = min(duration(excess(next, m.horizon)), maintainInterval)
 	return needs
 }
 
@@ -147,10 +147,10 @@ func (m *Aged) write(e entry) (change []byte, err error) {
 }
 
 func (m *Aged) checkRoomLocked(old, e entry, limit int) error {
-	if err := checkRoom(m.Size(), m.growthLocked(old, e), limit); err != nil {
+	if err := checkCapacity(m.Size(), m.growthLocked(old, e), limit); err != nil {
 		return fmt.Errorf("%w; keys count toward the limit for %v, even after deletion, so lower the maximum age or split the data across several maps", err, duration(m.age))
 	}
-	if err := checkRoom(m.held, entrySize(e)-entrySize(old), m.config.MaxMerged); err != nil {
+	if err := checkCapacity(m.held, entrySize(e)-entrySize(old), m.config.MaxMerged); err != nil {
 		return fmt.Errorf("%w, including expired keys that are not freed yet; try again later, or split the data across several maps", err)
 	}
 	return nil

@@ -76,8 +76,8 @@ type Needs struct {
 	Next      time.Duration // call Tend again after this time
 }
 
-// tendInterval is the longest time between two calls of Tend.
-const tendInterval = time.Second
+// maintainInterval is the longest time between two calls of Tend.
+const maintainInterval = time.Second
 
 type entry = packed.Entry
 
@@ -133,8 +133,8 @@ func checkKey(key []byte) error {
 	return nil
 }
 
-// checkRoom fails if a map of that size may not grow by so much.
-func checkRoom(size, growth, limit int) error {
+// checkCapacity fails if a map of that size may not grow by so much.
+func checkCapacity(size, growth, limit int) error {
 	if growth > 0 && size+growth > limit {
 		return &codec.LimitError{What: "map", Size: size + growth, Limit: limit}
 	}

@@ -106,7 +106,7 @@ func (m *Owned) applyLocked(s *section, old, e, rival entry, limit int) error {
 	if e.Deleted {
 		e = entry{}
 	}
-	if err := checkRoom(m.Size(), m.growthLocked(old, e), limit); err != nil {
+	if err := checkCapacity(m.Size(), m.growthLocked(old, e), limit); err != nil {
 		return fmt.Errorf("%w; delete keys, or split the data across several maps", err)
 	}
 	m.putLocked(s, old, e, rival)

@@ -109,7 +109,7 @@ func (m *Owned) Maintain() Needs {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	needs := m.needs
-	needs.Next = tendInterval
+	needs.Next = maintainInterval
 	m.needs = Needs{}
 	now := m.config.Uptime()
 	for _, s := range m.sections {

@@ -63,7 +63,7 @@ func (m *Plain) write(e entry) (change []byte, err error) {
 }
 
 func (m *Plain) checkRoomLocked(old, e entry, limit int) error {
-	err := checkRoom(m.Size(), m.growthLocked(old, e), limit)
+	err := checkCapacity(m.Size(), m.growthLocked(old, e), limit)
 	switch {
 	case err == nil:
 		return nil
