@@ -11,28 +11,28 @@ import (
 )
 
 const (
-	synGap    = time.Second // after which the kernel first repeats a SYN
-	redialGap = 2 * synGap  // between fresh dials of a silent address
+	synGap    = time.Second // the kernel's first SYN retransmission timeout
+	redialGap = 2 * synGap  // interval between new dials of an unresponsive address
 )
 
-// timedConn is a connection, and how long its dial took.
+// timedConn is a connection together with the duration of its dial.
 type timedConn struct {
 	net.Conn
 	took time.Duration
 }
 
-// connect makes a TCP connection to addr for q by dial.
+// connect opens a TCP connection to addr for q, using dial.
 //
-// The kernel repeats a SYN after ever longer pauses, so a dial that has much time, as one to a far member, would notice
-// a repaired link seconds late. Fresh dials therefore run beside it, one at a time. The first goes on, since the
-// answer may only be slow, and its error is the one that counts.
+// The kernel retransmits a SYN with exponential backoff, so a dial with a long timeout, such as one to a distant
+// member, would notice a repaired link seconds late. connect therefore runs new dials in parallel with the first, one
+// at a time. The first dial continues, since the response may just be slow, and its error is the one returned.
 func (d *Dialer) connect(ctx context.Context, q Request, addr netip.AddrPort, dial func(context.Context) (net.Conn, error)) (net.Conn, time.Duration, error) {
 	timed := func(ctx context.Context) (timedConn, error) {
 		begun := time.Now()
 		conn, err := dial(ctx)
 		return timedConn{conn, time.Since(begun)}, err
 	}
-	if q.To.Leaf { // silence is usual at its addresses, and it has other ways
+	if q.To.Leaf { // a leaf's addresses often do not respond, and it has other routes
 		c, err := timed(ctx)
 		return c.Conn, c.took, err
 	}
@@ -93,7 +93,8 @@ func (d *Dialer) connect(ctx context.Context, q Request, addr netip.AddrPort, di
 	return c.Conn, c.took, nil
 }
 
-// isAnswer reports whether the result of a dial came from the network. A dial can time out just before ctx does.
+// isAnswer reports whether a dial's result came from the network rather than from a timeout. A dial can time out just
+// before ctx does.
 func isAnswer(ctx context.Context, err error) bool {
 	return err == nil || ctx.Err() == nil && !os.IsTimeout(err)
 }

@@ -16,10 +16,10 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// detourSearchRate limits the searches for a better address than a load balancer's.
+// detourSearchRate limits the searches for a direct address when connections arrive through a load balancer.
 var detourSearchRate = pace.Rate{Every: time.Minute, Burst: 1}
 
-// dialDirect connects at the best address of q.To. If that is slow or fails, a search looks for another.
+// dialDirect connects to the best address of q.To. If that is slow or fails, it searches for another.
 func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 	r := q.To
 	d.mu.Lock()
@@ -27,20 +27,20 @@ func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 	doubted := d.pathOfLocked(r).suspected && q.use != forProbe
 	isOnly := !r.Leaf && len(d.candidatesLocked(r)) == 1
 	if level == likely {
-		// This dial takes the known address. The search may find a better one for the next.
+		// Use the known address now. The search may find a better one for the next dial.
 		d.searchIfDueLocked(r)
 	}
 	d.mu.Unlock()
 	switch {
 	case level == unknown || doubted:
-		// No address can be relied on, so one must prove the node before the user's bytes go there.
+		// No address is reliable, so verify one before sending application data there.
 		winner, err := d.awaitSearch(ctx, r)
 		if err != nil {
 			return found{}, err
 		}
 		return d.dialAt(ctx, q, winner)
 	case isOnly:
-		// A search could find no other address.
+		// There is no other address to search for.
 		return d.dialAt(ctx, q, addr)
 	}
 
@@ -49,20 +49,20 @@ func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 	atBest := func(ctx context.Context) (found, error) {
 		f, err := d.dialAt(ctx, q, addr)
 		switch {
-		case sockerr.Refused(err) && level == proven: // the process is gone, and that news waits for no search
+		case sockerr.Refused(err) && level == proven: // the process is gone, so report that without waiting for the search
 			d.Search(r)
 			cancel()
 		case f.route().Via != "" && d.limiter.Allow("detour "+r.Name, detourSearchRate):
-			// A load balancer has given the connection to another node, which copies it.
+			// A load balancer sent the connection to another node, which relays it.
 			d.Search(r)
 		}
 		return f, err
 	}
 	atOther := func(ctx context.Context) (found, error) {
-		_, _ = d.awaitSearch(ctx, r) // the first attempt has the error that counts
+		_, _ = d.awaitSearch(ctx, r) // the first attempt's error is the one to report
 		winner := d.known(r).winner
 		if !winner.IsValid() || winner == addr {
-			// The search has found nothing beyond the address that is being dialed.
+			// The search found only the address that is already being dialed.
 			return found{}, errUntried
 		}
 		return d.dialAt(ctx, q, winner)
@@ -70,20 +70,20 @@ func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 	return first(ctx, attempt{Run: atBest, FallbackDelay: searchGap + 3*d.roundTrip(r)}, attempt{Run: atOther})
 }
 
-// dialAt connects at one candidate of q.To.
+// dialAt connects to one candidate address of q.To.
 func (d *Dialer) dialAt(ctx context.Context, q Request, addr netip.AddrPort) (f found, err error) {
 	r := q.To
 	f = found{kind: underlay.RouteDirect, addr: addr}
 	isSigned := slices.Contains(r.Addrs(), addr)
 	if !isSigned || r.Leaf { // another node may answer there
 		f.Conn, err = d.ask(ctx, q, addr, !isSigned && q.use != forRelay && !d.relayOff.Load())
-		if err != underlay.ErrDirect || q.Port != Gossip { // as an earlier release answers for its gossip port
+		if err != underlay.ErrDirect || q.Port != Gossip { // an earlier release returns ErrDirect for its gossip port, so dial it without a preamble
 			return f, err
 		}
 	}
 	conn, took, err := d.connect(ctx, q, addr, func(ctx context.Context) (net.Conn, error) {
 		if q.Port == Gossip && q.use != forPreamble && q.use != forHolePunch {
-			// Gossip begins with its own handshake, and has no preamble.
+			// Gossip starts with its own handshake, and has no preamble.
 			return d.Transport.Network.DialContext(ctx, addr.String())
 		}
 		return d.Transport.DialForPreamble(ctx, addr, q.use == forHolePunch)
@@ -104,13 +104,14 @@ func (d *Dialer) dialAt(ctx context.Context, q Request, addr netip.AddrPort) (f 
 	return f, err
 }
 
-// noteTrip lets the round trip grow only slowly, since a lost SYN makes a handshake last for seconds.
+// noteTrip records a handshake's duration as the round-trip time. It limits increases, since a lost SYN makes a
+// handshake take seconds.
 func (d *Dialer) noteTrip(r *roster.Record, took time.Duration) {
 	d.update(r, func(p *path) { p.trip = min(took, cmp.Or(2*p.trip, time.Second)) })
 }
 
-// ask names the instance and the port of q to whichever node answers at addr. With mayRelay, another node than q.To
-// passes the connection on. So one request serves a relay and a load balancer.
+// ask connects to addr and requests q's instance and port from whichever node answers. If mayRelay is set, a node
+// other than q.To relays the connection, so the same request works for both a relay and a load balancer.
 func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayRelay bool) (net.Conn, error) {
 	dialing, cancel := context.WithTimeoutCause(ctx, cmp.Or(q.connectTime, requestTime), mlnet.ErrNoAnswer)
 	defer cancel()
@@ -120,7 +121,7 @@ func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayRel
 	if err != nil {
 		return nil, cmp.Or(context.Cause(dialing), err)
 	}
-	begun := time.Now().Add(-firstLeg) // of the dial that has connected
+	begun := time.Now().Add(-firstLeg) // start of the dial that succeeded
 	body := wire.Port{Instance: q.To.Instance, Number: q.Port, Confirm: true}.Append(nil)
 	if mayRelay {
 		request, err := d.NewConnectRequest(q.To, q.Port, q.To.Name)
@@ -135,26 +136,27 @@ func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayRel
 	}
 	a, err := d.readAnswer(ctx, conn)
 	if a.via != "" && d.Cluster.Current(a.via) != nil {
-		// Whatever the answer, it shows which node is at addr.
+		// Even a refusal shows which node is at addr.
 		d.NoteReached(a.via, addr)
 	}
 	if err != nil {
 		return nil, err
 	}
 	if a.via == "" {
-		// The target itself has answered.
+		// The target itself answered.
 		d.noteTrip(q.To, firstLeg)
 		return conn, nil
 	}
 	return spliced(conn, a.via, onwardRoundTrip(begun, firstLeg)), nil
 }
 
-// onwardRoundTrip estimates the round trip behind a third node. An opening crosses each leg twice.
+// onwardRoundTrip estimates the round-trip time from a relay to the target. Opening a connection takes two round
+// trips on each leg.
 func onwardRoundTrip(begun time.Time, firstLeg time.Duration) time.Duration {
 	return max(time.Since(begun)/2-firstLeg, 0)
 }
 
-// spliced marks conn as copied by via. It may have such a mark for an earlier hop.
+// spliced marks conn as relayed by via, merging any mark from an earlier hop.
 func spliced(conn net.Conn, via string, beyond time.Duration) *underlay.Spliced {
 	if s, ok := conn.(*underlay.Spliced); ok {
 		conn = s.Conn
@@ -168,7 +170,7 @@ func isSpliced(conn net.Conn) bool {
 	return is
 }
 
-// write closes conn after an error.
+// write writes b to conn, and closes conn on error.
 func write(conn net.Conn, b []byte) error {
 	_, err := conn.Write(b)
 	if err != nil {

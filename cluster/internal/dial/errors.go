@@ -9,14 +9,14 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// What the other end of a connection answers.
+// These errors report the remote end's answer to a preamble.
 var (
 	ErrRefused  = errors.New("it refuses to relay this connection (see its log)")
 	errHungUp   = errors.New("the gossip port closed the connection: the node has restarted, is starting, or is overloaded")
 	errRelayOff = errors.New("relaying is disabled on that node; enable it")
 )
 
-// Why a leaf is not reached.
+// These errors explain why a leaf cannot be reached.
 var (
 	ErrNoHome       = errors.New("this node is a leaf that currently has no home")
 	errLeafGone     = errors.New("the node is a leaf that is not connected to any home")
@@ -26,11 +26,11 @@ var (
 	errLeafUnshared = errors.New("the node is a leaf and does not share that service; a leaf's plain endpoints are unreachable")
 )
 
-// errUntried is the result of a way that is not worth a word.
+// errUntried means that a route was not attempted. It is omitted from error messages.
 var errUntried = errors.New("no route is known")
 
-// viaError is the failure of a way through a third node. It hides its cause: a relay's refused port says nothing
-// about the node behind it.
+// viaError reports the failure of a route through an intermediary. It hides most causes from errors.Is, because a
+// refused connection at a relay says nothing about the target.
 type viaError struct {
 	via string
 	err error
@@ -42,7 +42,7 @@ func (e *viaError) Is(target error) bool {
 	return (target == underlay.ErrRelayFull || target == underlay.ErrNoRoute || target == errRelayOff) && errors.Is(e.err, target)
 }
 
-// failedVia wraps an error that is not the last word of the node that was dialed.
+// failedVia wraps err in a viaError, unless err is a final result for the target.
 func failedVia(via string, err error) error {
 	if err == nil || err == underlay.ErrDirect || err == errNotDirect {
 		return err
@@ -50,7 +50,7 @@ func failedVia(via string, err error) error {
 	return &viaError{via, err}
 }
 
-// summarize returns the first error of a race, with the most useful of the others.
+// summarize combines the first error of a race with the most useful of the others.
 func summarize(errs []error) error {
 	errs = slices.DeleteFunc(errs, func(err error) bool { return err == errUntried })
 	errs = slices.Compact(errs)
@@ -63,7 +63,7 @@ func summarize(errs []error) error {
 	other := errs[1]
 	for _, err := range errs[2:] {
 		if errors.Is(err, underlay.ErrRelayFull) {
-			// Callers test for this one, so it must not be left out.
+			// Callers test for ErrRelayFull, so it must be included.
 			other = err
 		}
 	}

@@ -17,31 +17,33 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// A meeting is a splice that may turn out not to be needed. The home tells both ends at one moment where it sees
-// them, and they dial each other from those ports. Each router takes the other's SYN for the answer to its own.
-// Package wire has the steps.
+// Hole punching starts from a connection that a home relays between two leaves. The home simultaneously sends both an
+// introduction with the addresses at which it sees them, and they dial each other from those ports. Each router
+// treats the other's SYN as a reply to its own. If that fails, the leaves keep the relayed connection. Package wire
+// documents the messages, and calls the procedure a meeting.
 
-// PurposeMeeting is that of the seal of an introduction. Without one, a caller could aim a leaf at any address
-// through a home that only copies.
+// PurposeMeeting is the seal purpose of an introduction. Without the seal, a caller could direct a leaf at any
+// address through a home that only relays.
 const PurposeMeeting = "meeting"
 
 const (
-	quickPunch = 400 * time.Millisecond // all that a user waits for routers that cannot be passed
+	quickPunch = 400 * time.Millisecond // the longest that a first attempt delays the caller if the NATs cannot be traversed
 	maxPunch   = 3 * time.Second
 
-	maxConnects = 8    // for one meeting
-	lowestPort  = 1024 // routers and hosts dial from higher ones
+	maxConnects = 8    // dials per hole punching attempt
+	lowestPort  = 1024 // routers and hosts use source ports at or above this one
 )
 
-// punchSession is one end's view of a meeting.
+// punchSession is one end's state during a hole punching attempt.
 type punchSession struct {
 	wire.Introduction
 	request wire.ConnectRequest
-	via     net.Conn      // to the home
-	lag     time.Duration // after which this end dials
+	via     net.Conn      // connection to the home
+	lag     time.Duration // delay before this end dials
 }
 
-// greeting is all that the caller writes before the leaf has answered. The home can choose none of it.
+// greeting returns the only bytes that the caller writes before the leaf has answered. The home cannot influence
+// them.
 func (m punchSession) greeting() []byte { return tokenPreamble(m.request.Token) }
 
 func (m punchSession) isOfOneSite() bool     { return m.Caller.Addr() == m.Leaf.Addr() }
@@ -51,7 +53,7 @@ func (d *Dialer) isSealed(m punchSession) bool {
 	return d.Cluster.VerifySeal(m.request.Meet, m.Seal, PurposeMeeting, m.request.Token[:], m.Signed()) == nil
 }
 
-// noteIntroduction remembers what a home has seen of this node and peer.
+// noteIntroduction records what a home observed about the addresses of this node and peer.
 func (d *Dialer) noteIntroduction(m punchSession, peer *roster.Record) {
 	sameSite := m.isOfOneSite() && d.isSealed(m)
 	d.update(peer, func(p *path) {
@@ -61,14 +63,15 @@ func (d *Dialer) noteIntroduction(m punchSession, peer *roster.Record) {
 	})
 }
 
-// dialHomeForPunch connects to a home by usual. It tries IPv4 first if this node and peer have come in two families.
+// dialHomeForPunch connects to a home using usual. It tries IPv4 first if this node and peer previously reached a
+// home over different IP families.
 func (d *Dialer) dialHomeForPunch(ctx context.Context, toHome Request, peer *roster.Record, usual dialFunc) (found, error) {
 	if toHome.use != forHolePunch || peer == nil || !d.known(peer).punchByIPv4 || d.Addr(toHome.To).Addr().Is4() {
 		return usual(ctx, toHome)
 	}
 	var attempts []attempt
 	for _, addr := range d.Candidates(toHome.To) {
-		if addr.Addr().Is4() && seeds.IsPublic(addr.Addr()) { // a private one would need a proof
+		if addr.Addr().Is4() && seeds.IsPublic(addr.Addr()) { // a private address would need verification
 			run := func(ctx context.Context) (found, error) { return d.dialAt(ctx, toHome, addr) }
 			attempts = append(attempts, attempt{Run: run, FallbackDelay: searchGap + d.roundTrip(toHome.To)})
 		}
@@ -77,20 +80,21 @@ func (d *Dialer) dialHomeForPunch(ctx context.Context, toHome Request, peer *ros
 	return first(ctx, append(attempts, attempt{Run: asUsual})...)
 }
 
-// mayAim reports whether a home that is reached at home may have a leaf dial peer.
+// mayAim reports whether a home at the given address may direct a leaf to dial peer.
 func mayAim(home netip.Addr, peer netip.AddrPort) bool {
 	ip := peer.Addr()
 	return ip.IsGlobalUnicast() && peer.Port() >= lowestPort && (seeds.IsPublic(ip) || home.IsGlobalUnicast() && !seeds.IsPublic(home))
 }
 
-// punch dials peer from the port that the home has seen, and returns nil if that fails. It never gives up a pending
-// SYN for a new one, which routers would take as invalid. But one that has rejected a SYN may admit the next.
+// punch dials peer from the source port that the home observed, and returns nil on failure. It never abandons a
+// pending SYN for a new one, which routers would treat as invalid. It does retry after a rejection, because the
+// router may accept the next SYN.
 func (d *Dialer) punch(ctx context.Context, m punchSession, peer netip.AddrPort, limit time.Duration) net.Conn {
 	if !mayAim(AddrOf(m.via.RemoteAddr()).Addr(), peer) {
 		return nil
 	}
 	if m.isOfTwoFamilies() || !d.isSealed(m) {
-		// The two ends have no common address family, or the addresses are not the home's word.
+		// The two ends have no common IP family, or the home did not sign the addresses.
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -102,7 +106,7 @@ func (d *Dialer) punch(ctx context.Context, m punchSession, peer netip.AddrPort,
 		if !d.limiter.Allow("punch "+m.request.Meet, RequestRate) {
 			return nil
 		}
-		// The pause counts from here, since the own router admits the peer only while a connect is under way.
+		// Measure the delay from here, because the local router admits the peer only while a connect is in progress.
 		next := time.Now().Add(10*time.Millisecond + rand.N(30*time.Millisecond))
 		conn, err := d.Transport.Machine.DialFrom(ctx, AddrOf(m.via.LocalAddr()), peer)
 		if err == nil {
@@ -115,13 +119,14 @@ func (d *Dialer) punch(ctx context.Context, m punchSession, peer netip.AddrPort,
 	return nil
 }
 
-// punchAsCaller is the caller's part. It goes on with a direct connection or with copied, and closes the other.
+// punchAsCaller runs the caller's side of hole punching. It returns either a direct connection or relayed, and closes
+// the other.
 func (d *Dialer) punchAsCaller(ctx context.Context, q Request, m punchSession, limit time.Duration, relayed *underlay.Spliced) (found, error) {
 	d.noteIntroduction(m, q.To)
 	if d.known(q.To).start == afterTheLeaf {
 		m.lag = min(relayed.OnwardRoundTrip+lagMargin, limit/3)
 	}
-	if m.isOfOneSite() { // few routers turn such a dial around
+	if m.isOfOneSite() { // few routers support hairpinning, so look for a local address
 		d.Search(q.To)
 	}
 	if direct := d.punchAndGreet(ctx, m, limit); direct != nil {
@@ -133,13 +138,13 @@ func (d *Dialer) punchAsCaller(ctx context.Context, q Request, m punchSession, l
 		return found{direct, underlay.RoutePunched, m.Leaf}, nil
 	}
 	if ctx.Err() != nil {
-		// The user has given up, or another way has won. That says nothing about the routers.
+		// The caller gave up or another route won, so this does not count as a failure.
 		_ = relayed.Close()
 		return found{}, context.Cause(ctx)
 	}
 	d.Counts.PunchesFailed.Add(1)
 	d.update(q.To, func(p *path) {
-		// A timing that has worked before gets a second chance.
+		// Switch the timing, unless it has worked before.
 		if p.punchState != punchWorked {
 			p.start = m.otherStart()
 		}
@@ -147,14 +152,14 @@ func (d *Dialer) punchAsCaller(ctx context.Context, q Request, m punchSession, l
 	})
 	switch p := d.known(q.To); {
 	case p.sameSite && p.winner.IsValid() && !p.suspected:
-		// The search has found the leaf at this site meanwhile.
+		// The search has found the leaf at this site in the meantime.
 		_ = relayed.Close()
 		return d.dialAt(ctx, q, p.winner)
 	case q.DirectOnly:
 		_ = relayed.Close()
 		return found{}, errNotDirect
 	case !m.Copies:
-		// The home only introduces.
+		// The home introduces leaves, but does not relay.
 		_ = relayed.Close()
 		return found{}, errRelayOff
 	}
@@ -162,7 +167,7 @@ func (d *Dialer) punchAsCaller(ctx context.Context, q Request, m punchSession, l
 	return found{Conn: relayed}, nil
 }
 
-// punchAndGreet returns a connection on which the leaf has answered, or nil.
+// punchAndGreet returns a punched connection that the leaf has accepted, or nil.
 func (d *Dialer) punchAndGreet(ctx context.Context, m punchSession, limit time.Duration) net.Conn {
 	begun := time.Now()
 	conn := d.punch(ctx, m, m.Leaf, limit)
@@ -178,7 +183,8 @@ func (d *Dialer) punchAndGreet(ctx context.Context, m punchSession, limit time.D
 	return conn
 }
 
-// punchAsCallee is the called leaf's part. It returns the connection that the caller has chosen, or nil, and closes the others.
+// punchAsCallee runs the called leaf's side of hole punching. It returns the connection that the caller chose, or
+// nil, and closes the others.
 func (d *Dialer) punchAsCallee(ctx context.Context, request wire.ConnectRequest, via net.Conn) net.Conn {
 	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
@@ -197,13 +203,14 @@ func (d *Dialer) punchAsCallee(ctx context.Context, request wire.ConnectRequest,
 		{Run: func(ctx context.Context) (net.Conn, error) { return d.AwaitAccepted(ctx, via) }},
 		{Run: func(ctx context.Context) (net.Conn, error) { return d.punchAndAnswer(ctx, m) }},
 	})
-	if chosen == via && caller != nil { // so that the way back does not wait too
+	if chosen == via && caller != nil { // so that a dial in the other direction does not wait as well
 		d.update(caller, (*path).notePunchFailed)
 	}
 	return chosen
 }
 
-// punchAndAnswer writes nothing to a connection before that has shown the greeting.
+// punchAndAnswer dials the caller and accepts the connection. It writes nothing until it has received the expected
+// greeting.
 func (d *Dialer) punchAndAnswer(ctx context.Context, m punchSession) (net.Conn, error) {
 	conn := d.punch(ctx, m, m.Caller, maxPunch)
 	if conn == nil {
@@ -220,15 +227,15 @@ func (d *Dialer) punchAndAnswer(ctx context.Context, m punchSession) (net.Conn, 
 	return d.AwaitAccepted(ctx, conn)
 }
 
-// introduce is the home's part.
+// introduce runs the home's side of hole punching, by sending each end both addresses.
 func (d *Dialer) introduce(request wire.ConnectRequest, caller, leaf net.Conn, willRelay bool) {
 	i := wire.Introduction{Caller: AddrOf(caller.RemoteAddr()), Leaf: AddrOf(leaf.RemoteAddr()), Copies: willRelay}
-	i.Seal, _ = d.Transport.Identity.Seal(PurposeMeeting, request.Token[:], i.Signed()) // without one, the ends do not dial
+	i.Seal, _ = d.Transport.Identity.Seal(PurposeMeeting, request.Token[:], i.Signed()) // without a seal, the ends do not dial
 	d.writeAnswerWithBody(caller, wire.Meets, i.Append(nil))
 	d.writeAnswerWithBody(leaf, wire.Meets, i.Append(nil))
 }
 
-// AddrOf returns an end of a TCP connection in its usual form.
+// AddrOf converts a TCP address to a netip.AddrPort, without IPv4 mapping or zone.
 func AddrOf(addr net.Addr) netip.AddrPort {
 	tcp, _ := addr.(*net.TCPAddr)
 	at := tcp.AddrPort()

@@ -9,20 +9,20 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// This file decides whether and how a dial asks for a meeting.
+// This file decides whether and how a dial attempts hole punching.
 
 var punchBackoff = await.Backoff{Min: 10 * time.Second, Max: time.Hour}
 
-// punchState is what the meetings with one leaf have shown.
+// punchState summarizes the results of hole punching with one leaf.
 type punchState int
 
 const (
 	punchUntried punchState = iota
 	punchWorked
-	punchFailed // users go through a home at once, and it is tried again beside them
+	punchFailed // dials go straight through a home, and punching is retried in the background
 )
 
-// notePunchFailed forgives one failure after a success.
+// notePunchFailed records a failure. A single failure after a success is forgiven.
 func (p *path) notePunchFailed() {
 	switch p.punchState {
 	case punchWorked:
@@ -33,19 +33,20 @@ func (p *path) notePunchFailed() {
 	}
 }
 
-// start says when the caller dials. After a failure it tries the other.
+// start selects when the caller dials. After a failure, the caller tries the other timing.
 type start int
 
 const (
-	// afterTheLeaf waits until the leaf's SYN has met the caller's router. If the two SYNs cross instead, Linux takes
-	// a part of the round trip for the shortest one, and sends too slowly for seconds.
+	// afterTheLeaf waits until the leaf's SYN has reached the caller's router. If the two SYNs cross instead, Linux
+	// underestimates the minimum round-trip time, and sends too slowly for seconds.
 	afterTheLeaf start = iota
 
-	// together passes the routers that give a connection another port once a SYN has come for the first.
+	// together dials simultaneously. It works with routers that remap a port once an unsolicited SYN has arrived for
+	// it.
 	together
 )
 
-// lagMargin is what afterTheLeaf waits beside the leaf's round trip to the home.
+// lagMargin is how long afterTheLeaf waits in addition to the leaf's round trip to the home.
 const lagMargin = 10 * time.Millisecond
 
 func (m punchSession) otherStart() start {
@@ -55,17 +56,17 @@ func (m punchSession) otherStart() start {
 	return afterTheLeaf
 }
 
-// punchPlan says whether a dial asks for a meeting, and how long it then waits.
+// punchPlan determines whether a dial attempts hole punching, and for how long.
 type punchPlan int
 
 const (
 	noPunch punchPlan = iota
 	firstPunch
-	usualPunch   // one has worked
-	retriedPunch // one has failed; no user waits for it, or there is no other way
+	usualPunch   // a previous attempt succeeded
+	retriedPunch // a previous attempt failed; this one runs in the background, or there is no other route
 )
 
-// punchTime returns how long the caller dials, if the introduction has taken opening.
+// punchTime returns how long the caller dials, given that the introduction took opening.
 func (plan punchPlan) punchTime(opening time.Duration) time.Duration {
 	switch plan {
 	case firstPunch:
@@ -80,7 +81,8 @@ func (d *Dialer) mayPunch() bool {
 	return d.Transport.Machine != nil && d.LeafDirect && !d.isCalledBack()
 }
 
-// planPunch also starts the retry of a meeting that has failed, if that is due.
+// planPunch returns the plan for a dial to leaf. It also starts a background retry of failed hole punching, if one is
+// due.
 func (d *Dialer) planPunch(leaf *roster.Record) punchPlan {
 	if !d.mayPunch() {
 		return noPunch
@@ -89,21 +91,22 @@ func (d *Dialer) planPunch(leaf *roster.Record) punchPlan {
 	defer d.mu.Unlock()
 	switch p := d.pathOfLocked(leaf); {
 	case d.relayOff.Load():
-		// This node accepts no copied connection, so every dial tries a meeting.
+		// This node does not use relayed connections, so every dial must try hole punching.
 		return retriedPunch
 	case p.punchState == punchWorked:
 		return usualPunch
 	case p.punchState == punchUntried:
 		return firstPunch
 	case p.punchRetries.isDue():
-		// The user goes through a home now, and a later dial gains from the retry.
+		// This dial goes through a home, and a later one benefits from the retry.
 		p.punchRetries.postpone(punchBackoff)
 		d.Transport.Go(func() { d.retryPunch(leaf) })
 	}
 	return noPunch
 }
 
-// retryPunch ends with a ping, since routers may pass only small packets.
+// retryPunch retries hole punching in the background. It verifies the connection with a ping, since some routers pass
+// only small packets.
 func (d *Dialer) retryPunch(leaf *roster.Record) {
 	var taken underlay.RouteKind
 	err := d.ping(d.Transport.Context(), leaf, requestTime, func(ctx context.Context) (found, error) {

@@ -11,7 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// dialLeaf connects to a leaf: a member by a call-back, and any other node at the leaf's own site or at a home.
+// dialLeaf connects to a leaf. A member requests a callback, and any other node tries the local network and the
+// homes.
 func (d *Dialer) dialLeaf(ctx context.Context, q Request) (f found, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, requestTime, errNoCallBack)
 	defer cancel()
@@ -19,29 +20,30 @@ func (d *Dialer) dialLeaf(ctx context.Context, q Request) (f found, err error) {
 	atHomes := func(ctx context.Context) (found, error) { return d.dialAtHomes(ctx, q) }
 	switch {
 	case q.Via != "":
-		// The user has chosen the home.
+		// The caller has chosen the home.
 		f, err = d.dialAtHome(ctx, q, q.Via, noPunch)
 	case !d.isCalledBack():
 		// This node is a leaf or an observer, so the leaf cannot dial it.
 		f, err = first(ctx, d.atOwnSite(q), attempt{Run: atHomes})
 	case q.DirectOnly && d.isAvoided(q.To, q.To.Name) && d.known(q.To).route.Kind == underlay.RouteRelayed:
-		err = errStalled // a success would promise that the next dial is direct too
+		err = errStalled // success would imply that the next dial is direct too
 	case !q.DirectOnly && d.isAvoided(q.To, q.To.Name) && len(d.homesFor(q.To)) > 0:
-		// The latest call-back has failed its user, so the homes go first for a while.
+		// The latest callback connection failed, so prefer the homes for a while.
 		byCallBack := func(ctx context.Context) (found, error) { return d.dialByCallBack(ctx, q) }
 		f, err = first(ctx, attempt{Run: atHomes, FallbackDelay: headStart}, attempt{Run: byCallBack})
 	default:
-		// The usual way of a member.
+		// This is the usual case for a member.
 		f, err = d.preferDirect(ctx, q, d.dialByCallBack, d.dialAtHomes)
 	}
 	switch {
 	case err == errUntried && d.Transport.Leaf.Load():
-		// A leaf can ask any of its own homes, so it has none.
+		// A leaf can use any of its own homes, so this one has none.
 		err = ErrNoHome
 	case err == errUntried:
 		err = errLeafGone
 	case err == underlay.ErrDirect && q.Port != underlay.PortConnections:
-		// A caller would dial the leaf's own address. Connections have none, so for them ErrDirect is final.
+		// On ErrDirect, a caller would dial the leaf's advertised address, which is unreachable. PortConnections has
+		// no address, so there ErrDirect is final.
 		err = errLeafUnshared
 	}
 	return f, err
@@ -53,15 +55,16 @@ func (d *Dialer) isCalledBack() bool {
 	return !self.Leaf && !self.Observer
 }
 
-// atOwnSite is the attempt to dial a leaf as a neighbour. Most addresses that look so are at another site.
+// atOwnSite returns the attempt to dial a leaf on the local network. Most addresses that look local are actually at
+// another site.
 func (d *Dialer) atOwnSite(q Request) attempt {
 	var a attempt
 	switch p := d.known(q.To); {
 	case p.winner.IsValid() && !p.suspected:
-		// The leaf has proved to be a neighbour.
+		// The leaf has been verified as a neighbor.
 		a.FallbackDelay = headStart
 	case p.route.Kind == underlay.RouteUnknown:
-		// The first dial. Later ones try the homes at once, unless the leaf turns out to be a neighbour.
+		// Only the first dial gets a head start, unless the leaf turns out to be a neighbor.
 		a.FallbackDelay = shortHeadStart
 	}
 	a.Run = func(ctx context.Context) (found, error) {
@@ -74,14 +77,14 @@ func (d *Dialer) atOwnSite(q Request) attempt {
 	return a
 }
 
-// homesFor returns the homes to ask for a way to leaf: those that this node has a control connection to, the nearest
-// first, and then the leaf's own, which may be the only ones that it can dial.
+// homesFor returns the homes through which to reach leaf. Homes that this node is connected to come first, nearest
+// first. The leaf's own homes follow, because they may be the only ones that the leaf can dial.
 func (d *Dialer) homesFor(leaf *roster.Record) []Home {
 	homes := d.Cluster.Homes(leaf)
 	if len(homes) == 0 {
 		return nil
 	}
-	for i, home := range homes { // the round trip of a control connection includes queues, and the wait for its dial
+	for i, home := range homes { // a control connection's round-trip time is inflated by queuing and by its dial
 		if r := d.Cluster.Current(home.Name); r != nil && d.roundTrip(r) > 0 {
 			homes[i].RoundTrip = min(home.RoundTrip, d.roundTrip(r))
 		}
@@ -108,7 +111,7 @@ func (d *Dialer) homesFor(leaf *roster.Record) []Home {
 	return homes
 }
 
-// dialAtHomes has a home introduce this node to the leaf, or copy between the two.
+// dialAtHomes connects to a leaf through a home, by hole punching or relaying.
 func (d *Dialer) dialAtHomes(ctx context.Context, q Request) (found, error) {
 	plan := d.planPunch(q.To)
 	if plan == noPunch && q.DirectOnly {
@@ -119,7 +122,7 @@ func (d *Dialer) dialAtHomes(ctx context.Context, q Request) (found, error) {
 	}
 	f, err := d.askHomes(ctx, q, plan)
 	if plan == noPunch && d.mayPunch() && errors.Is(err, errRelayOff) {
-		// The home does not copy, so a meeting is the only way, although one has failed before.
+		// The home does not relay, so hole punching is the only option, even though it failed before.
 		return d.askHomes(ctx, q, retriedPunch)
 	}
 	return f, err
@@ -129,7 +132,7 @@ func (d *Dialer) askHomes(ctx context.Context, q Request, plan punchPlan) (found
 	var attempts []attempt
 	for _, home := range d.homesFor(q.To) {
 		run := func(ctx context.Context) (found, error) {
-			if d.known(q.To).punchState == punchFailed && plan != retriedPunch { // at the home before this one
+			if d.known(q.To).punchState == punchFailed && plan != retriedPunch { // punching just failed at the previous home
 				return d.dialAtHome(ctx, q, home.Name, noPunch)
 			}
 			return d.dialAtHome(ctx, q, home.Name, plan)
@@ -169,7 +172,7 @@ func (d *Dialer) askHome(ctx context.Context, q Request, home *roster.Record, pl
 	}
 	firstLeg := d.known(home).trip
 	begun := time.Now().Add(-firstLeg)
-	if plan != noPunch && !isSpliced(via.Conn) { // else the home would see another's address
+	if plan != noPunch && !isSpliced(via.Conn) { // through a relay, the home would see the wrong address
 		request.Flags |= wire.FlagHolePunch
 	}
 	if err := write(via.Conn, wire.Preamble(wire.PreambleSplice, d.Transport.Keys().Encrypt(request.Append(nil)))); err != nil {
@@ -186,7 +189,7 @@ func (d *Dialer) askHome(ctx context.Context, q Request, home *roster.Record, pl
 		return d.punchAsCaller(ctx, q, m, plan.punchTime(time.Since(begun)), relayed)
 	}
 	if plan != noPunch {
-		// A meeting was planned, and the home or the leaf has not taken part.
+		// Hole punching was planned, but the home or the leaf declined.
 		d.update(q.To, (*path).notePunchFailed)
 	}
 	if q.DirectOnly {

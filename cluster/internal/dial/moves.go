@@ -5,13 +5,14 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// A new address of a leaf's router is in no record, and only members get its wire.HomeList. So the leaf tells those that
-// it was introduced to: their punched connections are dead, and a meeting that has failed may work now. The notice
-// is a connect request that names its receiver as the node to meet.
+// When a leaf's router gets a new address, no record changes, and only members receive the new wire.HomeList. The
+// leaf therefore notifies the leaves that it was introduced to, because their punched connections are dead, and hole
+// punching that failed may now work. The notice is a connect request whose Meet field is its own receiver.
 
 func isMoveNotice(request wire.ConnectRequest) bool { return request.Meet == request.Leaf }
 
-// AnnounceMove precedes ForgetAll, once this leaf has a home again. The node's lock may be held.
+// AnnounceMove sends the move notices. It must be called before ForgetAll, once this leaf has a home again. The
+// node's lock may be held.
 func (d *Dialer) AnnounceMove() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -22,7 +23,7 @@ func (d *Dialer) AnnounceMove() {
 	}
 }
 
-// sendMoveNotice tries once. Without it the peer's connections end by their timeouts.
+// sendMoveNotice makes a single attempt. If the notice is lost, the peer's connections time out instead.
 func (d *Dialer) sendMoveNotice(key string) {
 	r := d.Cluster.Record(key)
 	if r == nil || !r.Leaf {

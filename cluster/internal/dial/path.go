@@ -13,28 +13,28 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// path is what this node has found out about the ways to one instance. Dialer.mu guards it.
+// path holds what this node has learned about the routes to one instance. Dialer.mu guards it.
 type path struct {
-	winner    netip.AddrPort // the address that has last proved the instance
-	former    netip.AddrPort // the same, but a failed search for a leaf does not clear it
-	suspected bool           // a connection has failed its user, and no address has proved the instance since
-	search    *search        // the latest
+	winner    netip.AddrPort // the address at which the instance was last verified
+	former    netip.AddrPort // like winner, but not cleared when a search for a leaf fails
+	suspected bool           // a connection has failed, and no address has been verified since
+	search    *search        // the latest search
 	searches  retries
-	trip      time.Duration // of TCP's latest handshake with the instance
+	trip      time.Duration // duration of the latest TCP handshake with the instance
 
-	route    underlay.Route       // of the latest dial
-	avoided  map[string]time.Time // third nodes that have not helped, or a leaf for its call-backs, and until when
-	relaysAt time.Time            // no relay is asked before
+	route    underlay.Route       // route of the latest dial
+	avoided  map[string]time.Time // intermediaries to avoid, and until when; the leaf's own name stands for its callbacks
+	relaysAt time.Time            // earliest time to try relays again
 
 	punchState   punchState
 	start        start
 	punchRetries retries
-	introduced   bool // to that leaf, whichever has called
-	sameSite     bool // a home sees that leaf and this node at one address
-	punchByIPv4  bool // a home has seen only one of the two come by IPv6
+	introduced   bool // a home has introduced this node and the leaf, in either direction
+	sameSite     bool // a home sees the leaf and this node at the same address
+	punchByIPv4  bool // only one of the two reached the home over IPv6
 }
 
-// retries spaces the repetitions of something that fails.
+// retries tracks the backoff of an operation that keeps failing.
 type retries struct {
 	due      time.Time
 	failures int
@@ -47,7 +47,7 @@ func (r *retries) postpone(backoff await.Backoff) {
 	r.failures++
 }
 
-// pathOfLocked returns the path of an instance. d.mu is held.
+// pathOfLocked returns an instance's path, creating it if necessary. d.mu is held.
 func (d *Dialer) pathOfLocked(r *roster.Record) *path {
 	p := d.paths[r.Key]
 	if p == nil {
@@ -57,7 +57,7 @@ func (d *Dialer) pathOfLocked(r *roster.Record) *path {
 	return p
 }
 
-// known returns a copy of the path of an instance. Its map and its search may not be used.
+// known returns a copy of an instance's path. The caller must not use its avoided and search fields.
 func (d *Dialer) known(r *roster.Record) path {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -73,12 +73,12 @@ func (d *Dialer) update(r *roster.Record, change func(*path)) {
 	change(d.pathOfLocked(r))
 }
 
-// roundTrip returns that of the direct way to r, or 0.
+// roundTrip returns the round-trip time of the direct route to r, or 0 if it is unknown.
 func (d *Dialer) roundTrip(r *roster.Record) time.Duration {
 	return cmp.Or(d.probedTrip(r), d.known(r).trip)
 }
 
-// probedTrip returns the round trip of the latest probe that r has answered since this node last moved, or 0.
+// probedTrip returns the round-trip time of the latest probe that r answered since this node last moved, or 0.
 func (d *Dialer) probedTrip(r *roster.Record) time.Duration {
 	trip, sent := d.Transport.RoundTrip(r.Key)
 	d.mu.Lock()
@@ -103,7 +103,7 @@ func (d *Dialer) noteRoute(r *roster.Record, route underlay.Route) {
 	d.update(r, func(p *path) { p.route = route })
 }
 
-// Route implements underlay.Paths. Before the first dial it tells where gossip has reached the node.
+// Route implements underlay.Paths. Before the first dial, it reports the address at which gossip reached the node.
 func (d *Dialer) Route(node string) underlay.Route {
 	r := d.Cluster.Current(node)
 	if !r.Alive() || r.Key == d.Transport.Name {
@@ -118,7 +118,7 @@ func (d *Dialer) Route(node string) underlay.Route {
 	}
 	addr, level := d.chooseLocked(r)
 	if level == unknown || level == presumed && !probed {
-		// Nothing has reached the node at any address yet.
+		// The node has not been reached at any address yet.
 		return underlay.Route{}
 	}
 	return underlay.Route{Kind: underlay.RouteDirect, Addr: addr}
@@ -129,36 +129,36 @@ func (d *Dialer) Suspect(node, via string) {
 	r := d.Cluster.Current(node)
 	switch {
 	case r == nil || !wire.HasOnePort(r.Instance):
-		// The dialer chooses no way to such a node.
+		// The dialer does not choose routes to such a node.
 	case via != "":
 		d.avoid(r, via)
 	case r.Leaf && d.isCalledBack():
-		// The connection was a call-back, which the leaf's own name stands for.
+		// The connection was a callback, which is recorded under the leaf's own name.
 		d.avoid(r, r.Name)
 	case r.Leaf:
 		d.update(r, func(p *path) {
 			p.suspected = p.winner.IsValid()
-			if p.route.Kind == underlay.RoutePunched { // the next meeting would succeed too, so only a retry's ping counts
+			if p.route.Kind == underlay.RoutePunched { // punching would appear to succeed again, so require a retry's ping
 				p.punchState = punchFailed
 			}
 		})
-	case len(d.Candidates(r)) > 1 || len(d.relaysFor(r)) > 0: // else a proof would only delay the one way
+	case len(d.Candidates(r)) > 1 || len(d.relaysFor(r)) > 0: // with only one route, verification would just delay it
 		d.update(r, func(p *path) { p.suspected = true })
 	}
 }
 
-// NoteRecord follows each change of the member list. previous may be nil. The node's lock may be held.
+// NoteRecord is called for each change to the member list. previous may be nil. The node's lock may be held.
 func (d *Dialer) NoteRecord(previous, r *roster.Record) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch p := d.paths[r.Key]; {
 	case p == nil || previous == nil:
-		// Nothing is known that could be out of date.
+		// There is no cached information to invalidate.
 	case r.Leaf != previous.Leaf, r.Addr != previous.Addr, r.HomeList.Moves != previous.HomeList.Moves:
-		// The node is somewhere else now, so nothing that was found out still holds.
+		// The node has moved, so discard everything learned about it.
 		delete(d.paths, r.Key)
 	case r.Alive() && !previous.Alive(), !slices.Equal(r.Addrs(), previous.Addrs()):
-		// What has failed may work now, so the pauses end.
+		// Earlier failures may no longer apply, so reset the backoffs.
 		p.searches = retries{}
 		p.punchRetries = retries{}
 	}
@@ -167,7 +167,7 @@ func (d *Dialer) NoteRecord(previous, r *roster.Record) {
 	}
 }
 
-// ForgetAll follows a move of this node. The node's lock may be held.
+// ForgetAll discards all known routes after this node has moved. The node's lock may be held.
 func (d *Dialer) ForgetAll() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -175,7 +175,7 @@ func (d *Dialer) ForgetAll() {
 	d.movedAt = time.Now()
 }
 
-// ExpireLocked forgets the instances and names that table no longer has. The node's lock is held.
+// ExpireLocked forgets the instances and names that are no longer in table. The node's lock is held.
 func (d *Dialer) ExpireLocked(table *roster.Table) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

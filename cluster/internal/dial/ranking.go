@@ -14,25 +14,25 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// This file chooses among the third nodes.
+// This file ranks the intermediaries, which are relays and homes.
 
 const (
-	relaysTried   = 3 // for one dial
-	gatewaysTried = 8 // the same for a member in a private network, which few may reach
+	relaysTried   = 3 // relays tried per dial
+	gatewaysTried = 8 // replaces relaysTried for a member in a private network, which few relays may reach
 
-	avoidTime = 5 * time.Second       // for a third node that has not helped
-	alike     = 20 * time.Millisecond // third nodes whose round trips differ by less share the load
+	avoidTime = 5 * time.Second       // how long a failed intermediary is avoided
+	alike     = 20 * time.Millisecond // intermediaries whose round-trip times differ by less than this share the load
 
-	privateBits = 16 // that the addresses of one private network usually share
+	privateBits = 16 // prefix length that the addresses in one private network usually share
 )
 
-// avoid makes a third node the last choice on the way to r, for a while.
+// avoid temporarily makes an intermediary the last choice for reaching r.
 func (d *Dialer) avoid(r *roster.Record, via string) {
 	d.update(r, func(p *path) { p.avoid(via) })
 }
 
-// NoteSilent avoids a third node wherever it has helped last, which would make it the first choice.
-// The node's lock may be held.
+// NoteSilent avoids an unresponsive intermediary on every path that last used it, where it would otherwise be the
+// first choice. The node's lock may be held.
 func (d *Dialer) NoteSilent(via string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -76,7 +76,7 @@ func (d *Dialer) Relays(node string) (names []string) {
 	return names
 }
 
-// rank orders third nodes: by their prospect, and then by their distance.
+// rank orders intermediaries by their prospect, and then by round-trip time.
 type rank struct {
 	prospect prospect
 	trip     time.Duration
@@ -85,14 +85,14 @@ type rank struct {
 type prospect int
 
 const (
-	helped  prospect = iota // with the latest dial
-	gateway                 // it seems to be in the private network of the node
-	reached                 // directly, by this node
+	helped  prospect = iota // relayed the latest dial
+	gateway                 // appears to be in the target's private network
+	reached                 // directly reachable from this node
 	untested
 	unpromising
 )
 
-// sortByRank puts those that are alike into a random order.
+// sortByRank sorts nodes by rank, and shuffles nodes of equal rank.
 func sortByRank[T comparable](nodes []T, rankOf func(T) rank) {
 	ranks := make(map[T]rank, len(nodes))
 	for _, node := range nodes {
@@ -104,7 +104,8 @@ func sortByRank[T comparable](nodes []T, rankOf func(T) rank) {
 	})
 }
 
-// relaysFor returns the members to ask for a way to r. The last is any, since the nearest may all share this node's cut.
+// relaysFor returns the members to try as relays to r. The last is chosen at random, since the nearest may all be on
+// this node's side of a partition.
 func (d *Dialer) relaysFor(r *roster.Record) []*roster.Record {
 	if r.Observer || !wire.HasOnePort(r.Instance) || d.relayOff.Load() {
 		return nil
@@ -139,13 +140,12 @@ func (d *Dialer) relaysFor(r *roster.Record) []*roster.Record {
 	return append(relays[:best], relays[best+rand.IntN(len(relays)-best)])
 }
 
-// isEnclosed reports whether r has a private address, at which it has not answered a probe of this node since
-// this node last moved.
+// isEnclosed reports whether r has a private address, and has not answered a probe since this node last moved.
 func (d *Dialer) isEnclosed(r *roster.Record) bool {
 	return d.probedTrip(r) == 0 && !seeds.IsPublic(r.Addr.Addr())
 }
 
-// looksLikeGateway reports whether relay has an address in the private network of r, and another one.
+// looksLikeGateway reports whether relay has several addresses, one of which is in r's private network.
 func (d *Dialer) looksLikeGateway(relay, r *roster.Record) bool {
 	network := netip.PrefixFrom(r.Addr.Addr(), privateBits)
 	addrs := d.Candidates(relay)

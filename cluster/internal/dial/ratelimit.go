@@ -11,7 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// queuedDialRate keeps the dials that need a connect request below RequestRate, and leaves some of that to mailbox and gossip.
+// queuedDialRate keeps the dials that need a connect request below RequestRate, leaving some capacity for mailboxes
+// and gossip.
 var queuedDialRate = pace.Rate{Every: 60 * time.Millisecond, Burst: 48}
 
 // awaitHead returns when the caller is first in the named queue, or ctx is done.
@@ -23,15 +24,15 @@ func (d *Dialer) awaitHead(ctx context.Context, name string) (done func()) {
 	return func() { release(nil) }
 }
 
-// intermediaryQueue is the line of all dials through homes and relays.
+// intermediaryQueue is the queue shared by all dials through homes and relays.
 const intermediaryQueue = "*"
 
-// queueOf returns the line in which q waits, or "". A leaf limits the connect requests for itself, and a third node those for
-// all the nodes behind it.
+// queueOf returns the queue in which q must wait, or "". A leaf limits the connect requests addressed to it, whereas
+// an intermediary has one limit for all targets.
 func (d *Dialer) queueOf(q Request) string {
 	switch route := d.known(q.To).route; {
 	case q.To.Leaf && d.isCalledBack():
-		// The leaf gets a request to call back.
+		// The leaf receives a callback request.
 		return q.To.Name
 	case route.Kind == underlay.RouteRelayed:
 		return intermediaryQueue
@@ -42,12 +43,13 @@ func (d *Dialer) queueOf(q Request) string {
 	return intermediaryQueue
 }
 
-// awaitQueue waits where the receiver of a connect request would reject it. A dial that gives up has delayed no other.
+// awaitQueue waits in the named queue until the receiver's rate limit would accept a connect request. A dial that
+// gives up consumes none of the limit.
 func (d *Dialer) awaitQueue(ctx context.Context, q Request, name string) error {
 	if name == "" || q.Mailbox || q.Port == Gossip {
 		return nil
 	}
-	defer d.awaitHead(ctx, name+" "+q.To.Name)() // so the nodes in one line take turns
+	defer d.awaitHead(ctx, name+" "+q.To.Name)() // keeps the queue fair among targets
 	defer d.awaitHead(ctx, name)()
 	for ctx.Err() == nil {
 		if d.limiter.Allow("turn "+name, queuedDialRate) {
@@ -58,13 +60,13 @@ func (d *Dialer) awaitQueue(ctx context.Context, q Request, name string) error {
 	return wiring.Interrupted(errors.New("waiting for other dials to that node"), await.Cause(ctx))
 }
 
-// awaitIntermediaryQueue is for a dial that turns to third nodes, and may not have expected to.
+// awaitIntermediaryQueue applies the rate limit to a dial that falls back to intermediaries.
 func (d *Dialer) awaitIntermediaryQueue(ctx context.Context, q Request) error {
 	if q.queue == intermediaryQueue {
-		// Dial has waited there already.
+		// Dial has already waited in this queue.
 		return nil
 	}
-	if err := d.awaitQueue(ctx, q, q.queue); err != nil { // a leaf gets a second connect request, after that to call back
+	if err := d.awaitQueue(ctx, q, q.queue); err != nil { // the leaf gets a second connect request, in addition to the callback request
 		return err
 	}
 	return d.awaitQueue(ctx, q, intermediaryQueue)

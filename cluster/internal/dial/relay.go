@@ -12,16 +12,17 @@ import (
 )
 
 const (
-	// headStart is for how long a way that should work is tried alone, beside its round trips. A connection keeps its
-	// way for life, so this outlasts the second after which a lost SYN is repeated.
+	// headStart is how long a route that should work is tried alone, in addition to its round trips. A connection
+	// never changes its route, so this exceeds the one second after which a lost SYN is retransmitted.
 	headStart = 1200 * time.Millisecond
 
-	// shortHeadStart is that of a way which has failed before. If it works again it should still win.
+	// shortHeadStart is the head start of a route that has failed before. The route should still win if it works
+	// again.
 	shortHeadStart = 50 * time.Millisecond
 
-	relayGap         = 250 * time.Millisecond // the head start of each relay
-	relayConnectTime = 2 * time.Second        // a silent one holds up the news that the node is gone
-	relayRetryDelay  = time.Second            // after all of them have failed
+	relayGap         = 250 * time.Millisecond // head start of each relay
+	relayConnectTime = 2 * time.Second        // short, because an unresponsive relay delays reporting that the target is down
+	relayRetryDelay  = time.Second            // delay before relays are tried again after all have failed
 
 )
 
@@ -33,14 +34,14 @@ func (d *Dialer) dialMember(ctx context.Context, q Request) (found, error) {
 	return d.preferDirect(ctx, q, d.dialDirect, d.dialThroughRelays)
 }
 
-// preferDirect races the two kinds of ways, and tells the user when each has failed.
+// preferDirect races a direct route against relayed ones, and reports each failure to the callbacks in q.
 func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, relayed dialFunc) (found, error) {
 	report := func(ctx context.Context, failed func(error), err error) {
 		switch {
 		case failed == nil || err == nil || err == underlay.ErrDirect || ctx.Err() != nil:
-			// Nobody listens, the way has reached the node, or the attempt was cancelled.
+			// There is no callback, the route reached the node, or the attempt was cancelled.
 		case err == errUntried:
-			// There was no such way to try.
+			// No such route was available.
 			failed(nil)
 		default:
 			failed(err)
@@ -52,7 +53,7 @@ func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, relayed di
 	}
 	patience := headStart
 	if p := d.known(q.To); p.route.Kind == underlay.RouteRelayed || p.suspected {
-		// The direct way has failed before.
+		// The direct route has failed before.
 		patience = shortHeadStart
 	}
 	directly := func(ctx context.Context) (found, error) {
@@ -88,7 +89,7 @@ func (d *Dialer) dialThroughRelays(ctx context.Context, q Request) (found, error
 	return f, err
 }
 
-// isRelayFault reports whether err speaks against a third node.
+// isRelayFault reports whether err should count against the intermediary.
 func isRelayFault(ctx context.Context, err error) bool {
 	return err != nil && err != underlay.ErrDirect && ctx.Err() == nil && !errors.Is(err, underlay.ErrRelayFull)
 }
@@ -110,7 +111,7 @@ func (d *Dialer) dialThroughRelay(ctx context.Context, q Request, name string) (
 		d.avoid(q.To, name)
 	}
 	if err == underlay.ErrNoRoute && d.Transport.Leaf.Load() {
-		// The fault is at the member, so the other leaves are probably dialing it too.
+		// The member itself is unreachable, so other leaves are probably dialing it too.
 		d.throttle(d.Addr(q.To))
 	}
 	if err == mlnet.ErrNoAnswer {
@@ -123,7 +124,7 @@ func (d *Dialer) dialThroughRelay(ctx context.Context, q Request, name string) (
 	return f, failedVia(name, err)
 }
 
-// mayRelay leaves out leaves, which are probably laptops on thin links.
+// mayRelay reports whether r can act as a relay. It excludes leaves, which are often laptops on slow links.
 func mayRelay(r *roster.Record) bool {
 	return r.Alive() && !r.Leaf && !r.Observer && wire.HasOnePort(r.Instance)
 }

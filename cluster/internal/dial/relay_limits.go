@@ -13,27 +13,27 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// The connections that a node copies at once.
+// These constants limit the connections that a node relays concurrently.
 const (
 	MaxCopies         = 4096
 	MaxCopiesOfName   = 256
-	mailboxRelaySlots = 32 // more for a name's mailbox and gossip, so that busy connections leave room for messages
+	mailboxRelaySlots = 32 // extra allowance for a caller's mailbox and gossip, so that other connections cannot starve messages
 )
 
-// relaySlots counts those connections.
+// relaySlots counts the relayed connections.
 type relaySlots struct {
-	mu     sync.Mutex // guards the fields, and the counts of the shares
+	mu     sync.Mutex // guards the fields, and each callerUsage's count
 	all    int
-	byName map[string]*callerUsage // of the caller
+	byName map[string]*callerUsage // by caller
 }
 
-// callerUsage is what the connections of one caller use together.
+// callerUsage is the combined usage of one caller's relayed connections.
 type callerUsage struct {
 	count int
 	bytes pace.Meter
 }
 
-// take takes a place for a connection of the named caller, if one is free.
+// take reserves a slot for a connection from the named caller, or fails if none is free.
 func (c *relaySlots) take(name string, limit int) (_ *callerUsage, release func(), _ error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -61,7 +61,8 @@ func (c *relaySlots) count() int {
 	return c.all
 }
 
-// relayFullDelays are the waits for closed connections to end at a third node.
+// relayFullDelays are the delays between retries at a full relay, which give closed connections time to be released
+// there.
 var relayFullDelays = []time.Duration{100 * time.Millisecond, 300 * time.Millisecond, time.Second}
 
 // AddIdle implements underlay.Paths.
@@ -70,7 +71,8 @@ func (d *Dialer) AddIdle(closeIdle func(via string)) (remove func()) {
 	return func() { d.idlers.Delete(&closeIdle) }
 }
 
-// retryIfFull repeats a dial through via while that has no room, and has idle connections closed in between.
+// retryIfFull calls dial, and retries it while via is full. Before each retry, it closes this node's idle connections
+// through via.
 func (d *Dialer) retryIfFull(ctx context.Context, q Request, via *roster.Record, dial func() (found, error)) (found, error) {
 	f, err := dial()
 	for _, pause := range relayFullDelays {

@@ -17,13 +17,14 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// Between two nodes that do not reach each other, a third copies the bytes: a home towards a leaf, and any member
-// towards another. TLS runs from end to end, so it reads nothing.
+// If two nodes cannot reach each other, a third one relays their connection: a home relays to a leaf, and any member
+// relays to another member. TLS runs end to end, so the relay cannot read the data.
 
-// onwardTime is what a relay gives a near member to answer.
+// onwardTime is a relay's timeout for dialing a member, in addition to the round trips.
 const onwardTime = 2500 * time.Millisecond
 
-// serveRelay answers an encrypted connect request that asks this node to copy. It closes conn, with ctx at the latest.
+// serveRelay handles an encrypted connect request that asks this node to relay. It closes conn when it returns or ctx
+// is done.
 func (d *Dialer) serveRelay(ctx context.Context, conn net.Conn, encrypted []byte) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -39,7 +40,8 @@ func (d *Dialer) serveRelay(ctx context.Context, conn net.Conn, encrypted []byte
 		d.writeThrough(conn, d.Cluster.Self().Name)
 	}
 	if isForMember(request) || !d.LeafDirect || !AddrOf(conn.RemoteAddr()).Addr().IsGlobalUnicast() {
-		// Only leaves meet, and only if this home may tell an address that the other could dial.
+		// Hole punching is only for leaves, and only if this home may reveal an address that the other leaf could
+		// dial.
 		request.Flags &^= wire.FlagHolePunch
 	}
 	if err := d.relayFor(ctx, cancel, conn, request); err != nil {
@@ -53,13 +55,13 @@ func (d *Dialer) refuseRelay(conn net.Conn, request wire.ConnectRequest, err err
 	kind := byte(wire.HomeBusy)
 	switch {
 	case err == underlay.ErrDirect:
-		// The target's own answer, which is passed on.
+		// Forward the target's own answer.
 		writeAnswer(conn, wire.NotShared)
 		return
 	case err == underlay.ErrNoRoute:
 		kind = wire.NoRoute
 	case request.Flags&wire.FlagDetails == 0:
-		// The caller is of an earlier release, and knows only the general refusal.
+		// The caller runs an earlier release, which supports only the generic refusal.
 		d.rejectRequest(request, err)
 	case err == errRelayOff:
 		kind = wire.RelayOff
@@ -75,10 +77,10 @@ func (d *Dialer) refuseRelay(conn net.Conn, request wire.ConnectRequest, err err
 	writeAnswer(conn, kind)
 }
 
-// relayFor returns when the connection has ended, or with the reason for a refusal. end ends ctx.
+// relayFor relays a connection until it closes, or returns the reason for refusing it. end cancels ctx.
 func (d *Dialer) relayFor(ctx context.Context, end func(), caller net.Conn, request wire.ConnectRequest) error {
 	willRelay := !d.relayOff.Load()
-	// A home that does not copy still introduces leaves to each other.
+	// A home that does not relay still introduces leaves to each other.
 	if !willRelay && request.Flags&wire.FlagHolePunch == 0 {
 		return errRelayOff
 	}
@@ -99,7 +101,7 @@ func (d *Dialer) relayFor(ctx context.Context, end func(), caller net.Conn, requ
 	defer d.Cluster.Guard(end, func() error { return d.Cluster.CheckCopy(request, to) })()
 	join := underlay.Splice
 	if isPushes {
-		if d.pushes.IsDraining() { // the caller tries another node
+		if d.pushes.IsDraining() { // the caller will try another node
 			return underlay.ErrNoRoute
 		}
 		join = d.pushes.Splice
@@ -113,7 +115,7 @@ func (d *Dialer) relayFor(ctx context.Context, end func(), caller net.Conn, requ
 	d.Conns.Add(next, conns.Route{Peer: to.Name})
 	switch {
 	case answer == wire.Meets && request.Flags&wire.FlagHolePunch != 0:
-		// Both leaves want a meeting. This connection is their way if the direct dials fail.
+		// Both leaves want to try hole punching. This connection is their fallback.
 		d.introduce(request, caller, next, willRelay)
 		if awaitKind(ctx, caller) != wire.Accepted || !willRelay {
 			// The caller has a direct connection or has given up, or this home only introduces.
@@ -121,7 +123,7 @@ func (d *Dialer) relayFor(ctx context.Context, end func(), caller net.Conn, requ
 		}
 		writeAnswer(next, wire.Accepted)
 	case !willRelay:
-		// The leaf has declined the meeting, which was all that this home offers.
+		// The leaf declined hole punching, which is all that this home offers.
 		return errRelayOff
 	default:
 		writeAnswer(caller, answer)
@@ -129,7 +131,7 @@ func (d *Dialer) relayFor(ctx context.Context, end func(), caller net.Conn, requ
 	if isForMember(request) {
 		d.Counts.Copied.Add(1)
 	}
-	// Each end has its bytes acknowledged by this node, so only this node can notice that the other is cut off.
+	// This node acknowledges each end's data, so only it can detect that the other end has become unreachable.
 	watch := tcp.WatchPair(caller, next, end)
 	defer watch.Stop()
 	join(caller, next, func(to io.Writer, from io.Reader) (int64, error) {
@@ -147,7 +149,7 @@ func isPortOf(r *roster.Record, service string, port uint16) bool {
 	return err == nil && at.Port() == port
 }
 
-// admitRelay checks a connect request, and returns the instance that it names.
+// admitRelay verifies a connect request, and returns its target.
 func (d *Dialer) admitRelay(request wire.ConnectRequest) (*roster.Record, error) {
 	self := d.Cluster.Self()
 	if !isForMember(request) && (request.Meet != self.Name || !self.Home) {
@@ -159,16 +161,16 @@ func (d *Dialer) admitRelay(request wire.ConnectRequest) (*roster.Record, error)
 	to := d.Cluster.Record(roster.Key(request.Leaf, request.Port.Instance))
 	switch {
 	case to == nil || to.Name == self.Name:
-		// The instance is unknown here, or is an earlier one of this node.
+		// The target is unknown here, or is an earlier instance of this node.
 		return nil, underlay.ErrNoRoute
 	case isForMember(request) && (!mayRelay(to) || !mayRelay(self)), !isForMember(request) && !to.Leaf:
-		// A relay copies only to a live member, and a home only to a leaf.
+		// A member relays only to a live member, and a home only to a leaf.
 		return nil, underlay.ErrNoRoute
 	}
 	return to, d.Cluster.CheckCopy(request, to)
 }
 
-// dialOnward makes the second leg, and returns the first byte of the answer for the caller.
+// dialOnward opens the connection to the target, and returns the first byte of the answer for the caller.
 func (d *Dialer) dialOnward(ctx context.Context, caller net.Conn, request wire.ConnectRequest, to *roster.Record) (_ net.Conn, answer byte, _ error) {
 	if to.Leaf {
 		ctx, cancel := context.WithTimeout(ctx, requestTime)
@@ -181,7 +183,7 @@ func (d *Dialer) dialOnward(ctx context.Context, caller net.Conn, request wire.C
 	}
 	ctx, cancel := context.WithTimeout(ctx, onwardTime+8*d.roundTrip(to))
 	defer cancel()
-	defer onHangUp(caller, cancel)() // a slow member should accept only connections that will be used
+	defer onHangUp(caller, cancel)() // abort if the caller gives up, so that a slow member does not accept useless connections
 	f, err := d.dialDirect(ctx, Request{To: to, Port: request.Port.Number, use: forRelay})
 	if err != nil && err != underlay.ErrDirect {
 		err = underlay.ErrNoRoute
@@ -204,7 +206,7 @@ func onHangUp(conn net.Conn, f func()) (stop func()) {
 	}
 }
 
-// awaitKind is readKind that closes conn when ctx ends or the time of a connect request has passed.
+// awaitKind is like readKind, but closes conn when ctx is done or requestTime has passed.
 func awaitKind(ctx context.Context, conn net.Conn) byte {
 	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
@@ -212,5 +214,6 @@ func awaitKind(ctx context.Context, conn net.Conn) byte {
 	return readKind(conn)
 }
 
-// Drain passes on the pushes that this node holds for others. It returns how many connections still have some.
+// Drain forwards the pushes that this node is relaying. It returns the number of connections that still have
+// undelivered data.
 func (d *Dialer) Drain(ctx context.Context) (unfinished int) { return d.pushes.Drain(ctx) }

@@ -10,24 +10,25 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// A connect request asks another node to make a connection: a leaf to its caller or a home, and a relay to a member.
+// A connect request asks another node to open a connection: a leaf to its caller or to a home, or a relay to a
+// member.
 
-// PurposeConnect is that of the seal of a connect request.
+// PurposeConnect is the seal purpose of a connect request.
 const PurposeConnect = "call"
 
 const (
-	// requestTime bounds the wait for such a connection, as package sp bounds a dial.
+	// requestTime is the timeout for a requested connection. It matches package sp's dial timeout.
 	requestTime = 10 * time.Second
 
-	// MaxRequestAge is by how much the time in a connect request may differ from the receiver's. The clock of a laptop may
-	// be far off, so leaves go by those of their homes.
+	// MaxRequestAge is the maximum difference between a connect request's timestamp and the receiver's clock. A
+	// laptop's clock may be far off, so leaves use their homes' clocks.
 	MaxRequestAge = 5 * time.Minute
 )
 
-// RequestRate limits the connect requests of one name. A mailbox makes up to a dozen connections to a peer.
+// RequestRate limits the connect requests from one name. A mailbox opens up to a dozen connections to a peer.
 var RequestRate = pace.Rate{Every: 50 * time.Millisecond, Burst: 64}
 
-// NewConnectRequest returns a sealed connect request for a port of to.
+// NewConnectRequest returns a signed request for a connection to the given port of to.
 func (d *Dialer) NewConnectRequest(to *roster.Record, port uint16, meet string) (request wire.ConnectRequest, err error) {
 	request = wire.ConnectRequest{
 		Leaf: to.Name, Port: wire.Port{Instance: to.Instance, Number: port, Confirm: true},
@@ -35,14 +36,15 @@ func (d *Dialer) NewConnectRequest(to *roster.Record, port uint16, meet string) 
 		Flags: wire.FlagDetails,
 	}
 	if id := d.Transport.Identity; id != nil {
-		request.Seal, err = id.Seal(PurposeConnect, request.Signed()) // in full: the receiver may not know an observer
+		request.Seal, err = id.Seal(PurposeConnect, request.Signed()) // a full seal, because the receiver may not know an observer's certificate
 	}
 	return request, err
 }
 
 var errRequestSeen = errors.New("duplicate request, or too many requests")
 
-// acceptRequest returns nil if a connect request is authentic, fresh, no copy, and within its caller's rate.
+// acceptRequest returns nil if a connect request is authentic, recent, not a duplicate, and within its caller's rate
+// limit.
 func (d *Dialer) acceptRequest(request wire.ConnectRequest) error {
 	if err := d.Cluster.VerifySeal(request.From, request.Seal, PurposeConnect, request.Signed()); err != nil {
 		return err
@@ -50,7 +52,7 @@ func (d *Dialer) acceptRequest(request wire.ConnectRequest) error {
 	if age := d.Cluster.AgeOf(request.Time); age > MaxRequestAge {
 		return fmt.Errorf("the request's timestamp is off by %v; synchronize the members' clocks", age.Round(time.Second))
 	}
-	if d.requestsSeen.has(request) { // first, or copies would use up the caller's rate
+	if d.requestsSeen.has(request) { // checked first, so that duplicates do not consume the caller's rate limit
 		return errRequestSeen
 	}
 	if !d.limiter.Allow("call "+request.From, RequestRate) {

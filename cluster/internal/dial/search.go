@@ -20,17 +20,17 @@ import (
 )
 
 const (
-	searchGap  = 250 * time.Millisecond  // the head start of each candidate
-	searchTime = 2500 * time.Millisecond // for the proof of a near one; TCP repeats a lost SYN after a second
+	searchGap  = 250 * time.Millisecond  // head start of each candidate
+	searchTime = 2500 * time.Millisecond // verification timeout, in addition to the round trips; TCP retransmits a lost SYN after a second
 )
 
-// The pauses after searches that have failed. A node may have signed the address of a bystander.
+// Failed searches back off, because a node may have signed an unrelated host's address.
 var (
 	memberSearchBackoff = await.Backoff{Min: time.Second, Max: 30 * time.Second}
 	leafSearchBackoff   = await.Backoff{Min: 5 * time.Second, Max: 5 * time.Minute}
 )
 
-// search is a race of the candidates of one instance. All who need its result share it.
+// search is a race among the candidate addresses of one instance. Concurrent callers share its result.
 type search struct {
 	begun  time.Time
 	done   chan struct{}
@@ -47,7 +47,7 @@ func (s *search) isRunning() bool {
 	}
 }
 
-// Search looks for another address of r, if it has several and no search has just run. It does not wait.
+// Search starts looking for another address of r, if r has several and the backoff has expired. It does not block.
 func (d *Dialer) Search(r *roster.Record) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -56,7 +56,8 @@ func (d *Dialer) Search(r *roster.Record) {
 	}
 }
 
-// searchIfDueLocked returns the search that runs afterwards, or nil. d.mu is held.
+// searchIfDueLocked returns the running search for r, starting one if it is due. It returns nil if there is none.
+// d.mu is held.
 func (d *Dialer) searchIfDueLocked(r *roster.Record) *search {
 	p := d.pathOfLocked(r)
 	if p.search != nil && p.search.isRunning() {
@@ -74,7 +75,7 @@ func (d *Dialer) searchIfDueLocked(r *roster.Record) *search {
 	return d.startSearchLocked(r, p, candidates)
 }
 
-// awaitSearch returns the address that proves r now.
+// awaitSearch waits for a search, and returns the address at which it verified r.
 func (d *Dialer) awaitSearch(ctx context.Context, r *roster.Record) (netip.AddrPort, error) {
 	asked := time.Now()
 	err := errUntried
@@ -84,7 +85,7 @@ func (d *Dialer) awaitSearch(ctx context.Context, r *roster.Record) (netip.AddrP
 		case <-ctx.Done():
 			return netip.AddrPort{}, context.Cause(ctx)
 		}
-		if s.err == nil || !s.begun.Before(asked) { // an earlier one may have failed before the network came back
+		if s.err == nil || !s.begun.Before(asked) { // a search that started earlier may have failed before the network recovered
 			return s.winner, s.err
 		}
 		err = s.err
@@ -92,8 +93,8 @@ func (d *Dialer) awaitSearch(ctx context.Context, r *roster.Record) (netip.AddrP
 	return netip.AddrPort{}, err
 }
 
-// searchFor returns the search that a dial of r can wait for, or nil. Between two searches only a member's main
-// address, or one that has worked, is tried, and only if nothing else would dial it.
+// searchFor returns a search that a dial of r can wait for, or nil. During the backoff between full searches, it
+// tries only a member's main or last working address, and only if the dial would not try that address itself.
 func (d *Dialer) searchFor(r *roster.Record) *search {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -101,7 +102,7 @@ func (d *Dialer) searchFor(r *roster.Record) *search {
 	s := d.searchIfDueLocked(r)
 	if addr, level := d.chooseLocked(r); s == nil && !r.Leaf && (p.suspected || level == unknown) {
 		if level == unknown {
-			// Only the main address is dialed without a pause, since a further one may be a bystander's.
+			// Only the main address is exempt from the backoff, since the others may belong to unrelated hosts.
 			addr = r.Addr
 		}
 		s = d.startSearchLocked(r, p, []netip.AddrPort{addr})
@@ -109,7 +110,7 @@ func (d *Dialer) searchFor(r *roster.Record) *search {
 	return s
 }
 
-// startSearchLocked returns nil if the node is stopping. d.mu is held.
+// startSearchLocked starts a search, or returns nil if the node is stopping. d.mu is held.
 func (d *Dialer) startSearchLocked(r *roster.Record, p *path, candidates []netip.AddrPort) *search {
 	s := &search{begun: time.Now(), done: make(chan struct{})}
 	started := d.Transport.Go(func() {
@@ -126,10 +127,10 @@ func (d *Dialer) startSearchLocked(r *roster.Record, p *path, candidates []netip
 			p.former = s.winner
 			p.suspected = false
 			p.searches = retries{due: time.Now().Add(memberSearchBackoff.Min)}
-		case r.Leaf: // it has other ways, which should not wait for this one
+		case r.Leaf: // a leaf has other routes, which should not wait for this one
 			p.winner = netip.AddrPort{}
 			p.suspected = false
-		case s.err == tcp.ErrOverloaded: // the path works, and further searches and relays would add to the load
+		case s.err == tcp.ErrOverloaded: // the route works, and more searches or relays would add to the load
 			p.suspected = false
 		}
 	})
@@ -141,12 +142,12 @@ func (d *Dialer) startSearchLocked(r *roster.Record, p *path, candidates []netip
 	return s
 }
 
-// proof is the result of an attempt that leaves nothing open.
+// proof is the empty result of a successful verification, which leaves no connection open.
 type proof struct{}
 
 func (proof) Close() error { return nil }
 
-// raceCandidates returns the first address at which r proves its name and instance.
+// raceCandidates returns the first address at which r's name and instance are verified.
 func (d *Dialer) raceCandidates(r *roster.Record, candidates []netip.AddrPort) (netip.AddrPort, error) {
 	var attempts []dialrace.Attempt[proof]
 	for _, addr := range candidates {
@@ -160,7 +161,8 @@ func (d *Dialer) raceCandidates(r *roster.Record, candidates []netip.AddrPort) (
 	if slices.Contains(errs, tcp.ErrOverloaded) {
 		return netip.AddrPort{}, tcp.ErrOverloaded
 	}
-	// Only the word of all addresses, or of one that has proved itself before, says that the process is gone.
+	// A refusal shows that the process is gone only if it comes from a previously verified address, or from all
+	// addresses.
 	if former := slices.Index(candidates[:len(errs)], d.known(r).winner); former >= 0 {
 		return netip.AddrPort{}, errs[former]
 	}
@@ -193,7 +195,7 @@ func (d *Dialer) proveAt(ctx context.Context, r *roster.Record, addr netip.AddrP
 	return err
 }
 
-// ping returns nil if r proves its name and instance on the connection that dial makes.
+// ping verifies r's name and instance over the connection that dial opens.
 func (d *Dialer) ping(ctx context.Context, r *roster.Record, timeout time.Duration, dial func(context.Context) (found, error)) error {
 	via := func(ctx context.Context) (net.Conn, error) {
 		f, err := dial(ctx)
@@ -206,7 +208,7 @@ func (d *Dialer) ping(ctx context.Context, r *roster.Record, timeout time.Durati
 	return err
 }
 
-// IsNeighbour reports whether the leaf r answers now at this node's own site.
+// IsNeighbour reports whether the leaf r is currently reachable at this node's own site.
 func (d *Dialer) IsNeighbour(ctx context.Context, r *roster.Record) bool {
 	if winner := d.known(r).winner; winner.IsValid() && d.proveAt(ctx, r, winner) == nil {
 		return true
@@ -224,15 +226,16 @@ func (d *Dialer) IsNeighbour(ctx context.Context, r *roster.Record) bool {
 	}
 }
 
-// searchForNeighbor tries, between two searches, the address at which a lost leaf has proved itself. Their pauses
-// grow to minutes, and without a home nothing else tells of its return. It returns nil if it has started nothing.
+// searchForNeighbor retries the last verified address of a lost neighbor during the backoff between full searches.
+// That backoff grows to minutes, and without a home nothing else would detect the leaf's return. It returns nil if it
+// started no search.
 func (d *Dialer) searchForNeighbor(r *roster.Record) *search {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p := d.pathOfLocked(r)
 	isLost := !p.winner.IsValid() && slices.Contains(d.candidatesLocked(r), p.former)
 	if !isLost || p.searches.isDue() || p.search.isRunning() {
-		// The leaf is no lost neighbour, or an ordinary search covers it.
+		// The leaf is not a lost neighbor, or an ordinary search covers it.
 		return nil
 	}
 	return d.startSearchLocked(r, p, []netip.AddrPort{p.former})

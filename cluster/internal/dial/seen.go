@@ -10,35 +10,36 @@ import (
 )
 
 const (
-	// requestsSeenOfName lasts longer than requestTime at RequestRate.
-	// So a request that is still wanted is above its name's floor.
+	// requestsSeenOfName is how many requests are always remembered per caller. At RequestRate, that covers more than
+	// requestTime, so a request that is still pending is always above its caller's floor.
 	requestsSeenOfName = 320
 
-	// While all callers together have fewer requests, none gives way. So a caller's clock may be set back.
+	// evictionThreshold is the total number of requests below which none is evicted. Without evictions there is no
+	// floor, so a caller's clock can safely go backward.
 	evictionThreshold = 1 << 15
 
-	// maxCallers lets a whole fleet call one leaf, or relay through one home.
+	// maxCallers is large enough for a whole fleet to call one leaf, or to relay through one home.
 	maxCallers = 1 << 15
 )
 
-// requestsSeen tells copies of accepted requests for as long as they would count as fresh. The zero value is ready for
-// concurrent use.
+// requestsSeen detects replays of accepted requests for as long as their timestamps are valid. The zero value is
+// ready for concurrent use.
 type requestsSeen struct {
 	mu     sync.Mutex
 	byName map[string]*requestsOfName
-	total  int // of their requests
+	total  int // number of requests from all callers
 	pruned time.Time
 }
 
-// requestsOfName are the latest requests of one caller.
+// requestsOfName holds the most recent requests of one caller.
 type requestsOfName struct {
 	requests []seenRequest
-	floor    int64 // the highest time among those that have given way; no request up to it is taken
+	floor    int64 // highest timestamp of an evicted request; requests at or below it are rejected
 }
 
 type seenRequest struct {
 	token   wire.Token
-	time    int64 // as the caller has sealed it, in Unix milliseconds
+	time    int64 // the signed timestamp, in Unix milliseconds
 	arrived time.Time
 }
 
@@ -53,7 +54,7 @@ func (c *requestsSeen) has(request wire.ConnectRequest) bool {
 	return n != nil && n.mayHave(request)
 }
 
-// add reports false if the request may be a copy, or there is no room for it.
+// add records a request. It returns false if the request may be a replay or there is no capacity for it.
 func (c *requestsSeen) add(request wire.ConnectRequest) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -63,7 +64,7 @@ func (c *requestsSeen) add(request wire.ConnectRequest) bool {
 	case n.mayHave(request):
 		return false
 	case len(n.requests) >= requestsSeenOfName && c.total >= evictionThreshold:
-		// The caller's oldest request gives way. The floor keeps rejecting its copies.
+		// Evict the caller's oldest request. The floor keeps rejecting its replays.
 		n.floor = max(n.floor, n.requests[0].time)
 		n.requests = n.requests[1:]
 		c.total--
@@ -79,7 +80,7 @@ func (c *requestsSeen) add(request wire.ConnectRequest) bool {
 	return true
 }
 
-// pruneLocked forgets the requests that are stale. c.mu is held.
+// pruneLocked forgets expired requests, at most once per minute. c.mu is held.
 func (c *requestsSeen) pruneLocked() {
 	if time.Since(c.pruned) < time.Minute {
 		return

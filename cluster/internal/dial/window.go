@@ -11,17 +11,17 @@ import (
 // initialRelayedDials is how many dials a relay starts for its callers before the address has answered any.
 const initialRelayedDials = 4
 
-// window limits the concurrent dials of one address, so that the retries of links, call-backs and relayed callers do
-// not add up at a host that drops SYNs. Like TCP's congestion window, it shrinks to one dial when a dial is overdue,
-// and grows by one with each answer. It is forgotten soon after the last dial.
+// window limits the concurrent dials to one address, so that retries from links, callbacks and relayed callers do not
+// pile up at a host that drops SYNs. Like TCP's congestion window, it shrinks to one dial when a dial is overdue, and
+// grows by one with each response. It is discarded soon after the last dial.
 type window struct {
-	users int // calls of connect; guarded by Dialer.mu
+	users int // number of connect calls; guarded by Dialer.mu
 
 	mu          sync.Mutex
 	size, used  int
 	waiting     []chan struct{} // the newest is served first, because its caller has the most time left
 	hasShrunk   bool
-	relayed     int  // dials for other nodes so far
+	relayed     int  // number of dials made for other nodes
 	isThrottled bool // see Dialer.throttle
 }
 
@@ -37,7 +37,7 @@ func (d *Dialer) enterWindow(addr netip.AddrPort) *window {
 	return d.windows[addr]
 }
 
-// leaveWindow keeps the window for a while, because callers that have failed together also return together.
+// leaveWindow releases a window after a delay, because callers that fail together also retry together.
 func (d *Dialer) leaveWindow(addr netip.AddrPort) {
 	time.AfterFunc(redialGap, func() {
 		d.mu.Lock()
@@ -49,8 +49,8 @@ func (d *Dialer) leaveWindow(addr netip.AddrPort) {
 	})
 }
 
-// throttle slows the dials of a silent address until it answers. No dial then outlives its slot, and the next one
-// starts redialGap after the last SYN.
+// throttle slows down the dials to an unresponsive address until it responds. Each dial is then limited to its slot,
+// and the next one starts redialGap after the last SYN.
 func (d *Dialer) throttle(addr netip.AddrPort) {
 	d.mu.Lock()
 	w := d.windows[addr]
@@ -66,8 +66,8 @@ type slot struct {
 	release     func(isAnswered bool)
 }
 
-// acquire waits for a slot. Until a dial has been overdue, this node's own dials are not counted, so that a burst is
-// not slowed, and one lost SYN delays no other dial.
+// acquire waits for a slot. This node's own dials are not limited until some dial has been overdue, so that bursts
+// are not slowed and a single lost SYN delays no other dial.
 func (w *window) acquire(ctx context.Context, q Request, overdue time.Duration) (slot, error) {
 	granted, isCounted := make(chan struct{}), false
 	w.update(func() {
@@ -104,7 +104,7 @@ func (w *window) acquire(ctx context.Context, q Request, overdue time.Duration) 
 	return w.startSlot(overdue, free), nil
 }
 
-// startSlot calls free when the dial is answered, or when the next SYN is due.
+// startSlot returns a slot that calls free when its dial gets a response, or when the next SYN is due.
 func (w *window) startSlot(overdue time.Duration, free func()) slot {
 	w.mu.Lock()
 	isThrottled := w.isThrottled
@@ -124,15 +124,15 @@ func (w *window) startSlot(overdue time.Duration, free func()) slot {
 			w.update(func() { w.size, w.isThrottled = w.size+1, false })
 			free()
 		case isThrottled && took > synGap:
-			// The kernel has repeated the SYN, and expire counts the gap from there.
+			// The kernel has retransmitted the SYN, and expire already measures the gap from then.
 		default:
-			expire.Reset(gap - took) // impatient callers must not speed up the dials
+			expire.Reset(gap - took) // callers that give up early must not increase the dial rate
 		}
 	}
 	return slot{isThrottled, release}
 }
 
-// update applies a change, and grants the slots that are free afterwards.
+// update applies change, and then grants any free slots to waiting callers.
 func (w *window) update(change func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -1,12 +1,12 @@
-// Package lww has maps of bytes in which the last write of each key wins. Their replicas become equal, in whatever
-// order they get the same changes, and however often. They differ in how they keep a deleted key from returning:
+// Package lww implements last-writer-wins maps with byte slice values. Replicas converge regardless of the order in
+// which they receive changes, and of duplicates. The three types differ in how they keep a deleted key from
+// reappearing:
+//   - Plain keeps a tombstone forever.
+//   - Aged keeps a tombstone until every write that it supersedes has expired.
+//   - Owned rejects anything older than the last complete state that it received from the writer.
 //
-//	Plain  keeps a tombstone for good
-//	Aged   keeps a tombstone until all that it beats has expired
-//	Owned  rejects all that is older than the last state of its writer that it has had in full
-//
-// All three build on store, which has the entries, the readers and the watchers. The package has no goroutine, and
-// the methods of a replica are safe for concurrent use.
+// All three are built on store, which holds the entries and serves readers and watchers. The package starts no
+// goroutines, and a replica's methods are safe for concurrent use.
 package lww
 
 import (
@@ -20,18 +20,18 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// MaxKey limits a key, in bytes.
+// MaxKey is the maximum size of a key in bytes.
 const MaxKey = 1024
 
-// Config has the limits and the surroundings of a replica.
+// Config holds a replica's limits, clocks and logger.
 type Config struct {
-	MaxWritten int // size up to which writes may make the map grow
-	MaxMerged  int // size up to which merges may
+	MaxWritten int // maximum size to which local writes may grow the map
+	MaxMerged  int // maximum size to which merges may grow the map
 
-	Now    func() time.Time     // the time of day, which may step
-	Uptime func() time.Duration // a clock that does not
+	Now    func() time.Time     // wall clock, which may jump
+	Uptime func() time.Duration // monotonic clock
 
-	// Warn logs a line, as slog does. It is called without a lock.
+	// Warn logs a warning with slog-style arguments. It is called without any lock held.
 	Warn func(msg string, args ...any)
 }
 
@@ -43,66 +43,67 @@ type Replica interface {
 	Prefix(prefix string) iter.Seq2[string, []byte]
 	Watch(prefix string) *Watcher
 
-	// Set and Delete return the change for other replicas, or nil if there is none. A full map fails with a
-	// *codec.LimitError, but lets its keys be deleted.
+	// Set and Delete return the change to send to other replicas, or nil if there is none. A full map returns a
+	// *codec.LimitError, but still allows existing keys to be deleted.
 	Set(key string, value []byte) ([]byte, error)
 	Delete(key string) ([]byte, error)
 
-	// Merge applies a change, a snapshot or a difference. If that is malformed, it applies nothing. If the map is
-	// full, it applies what does not make it grow.
+	// Merge applies a change, a snapshot or a diff. It applies nothing if the input is malformed. If the map is full,
+	// it applies only the entries that do not grow it.
 	Merge(b []byte) error
 
 	// Snapshot returns all entries.
 	Snapshot() []byte
 
-	// Summary returns what Diff needs to know of this replica. Equal replicas have equal summaries.
+	// Summary returns the digest of this replica that Diff takes. Equal replicas have equal summaries.
 	Summary() []byte
 
-	// Diff returns the entries that the replica with that summary may lack. For a malformed summary these are all.
+	// Diff returns the entries that a replica with the given summary may lack, or all entries if the summary is
+	// malformed.
 	Diff(summary []byte) []byte
 
-	// Slices is share.Traits.Slices: Diff as it is now, without a copy of the map.
+	// Slices implements share.Traits.Slices. It returns the current Diff in pieces, without copying the map.
 	Slices(summary []byte, size int) (total int, next func() []byte)
 
-	// Identify is share.Traits.Identify.
+	// Identify implements share.Traits.Identify.
 	Identify(change []byte) (key string, rank uint64, ok bool)
 }
 
-// Needs is what a replica that forgets asks of the caller of its Tend.
+// Needs lists the actions that a replica's Maintain method requests from its caller.
 type Needs struct {
-	Forgotten bool          // the summary has changed
-	Fetch     bool          // fetch from a peer
-	Change    []byte        // spread this, unless it is nil
-	Next      time.Duration // call Tend again after this time
+	Forgotten bool          // entries were dropped, which changed the summary
+	Fetch     bool          // the caller should fetch from a peer
+	Change    []byte        // a change to replicate, or nil
+	Next      time.Duration // delay until the next call of Maintain
 }
 
-// maintainInterval is the longest time between two calls of Tend.
+// maintainInterval is the longest time between two calls of Maintain.
 const maintainInterval = time.Second
 
 type entry = packed.Entry
 
-// Stamps are Unix microseconds.
+// A stamp is a write's timestamp in Unix microseconds.
 const (
 	defaultStamp = 1
 	maxStamp     = math.MaxInt64
 )
 
-// stamp returns the time of day, which is above a default's whatever the clock says.
+// stamp returns the current time as a stamp. The result is always greater than defaultStamp.
 func (c Config) stamp() uint64 { return uint64(max(defaultStamp+1, c.Now().UnixMicro())) }
 
 func micros(d time.Duration) uint64 { return uint64(d.Microseconds()) }
 
-// excess returns by how much a exceeds b, or 0.
+// excess returns a-b, or 0 if b is larger.
 func excess(a, b uint64) uint64 { return a - min(a, b) }
 
-// duration converts a difference of stamps, up to the longest Duration.
+// duration converts a difference between stamps to a Duration, saturating at the maximum.
 func duration(micros uint64) time.Duration {
 	return time.Duration(min(micros, math.MaxInt64/1000)) * time.Microsecond
 }
 
 var errEndOfTime = errors.New("the key's last write has the maximum possible timestamp; use another key")
 
-// stampAfter returns the stamp of a write that must beat one with the stamp last.
+// stampAfter returns the stamp for a write that must supersede a write stamped last.
 func stampAfter(last, now uint64) (uint64, error) {
 	if last == maxStamp {
 		return 0, errEndOfTime
@@ -110,10 +111,10 @@ func stampAfter(last, now uint64) (uint64, error) {
 	return min(max(now, last+1), maxStamp), nil
 }
 
-// writtenAt returns the time of a write. Only in an Aged does that differ from its stamp.
+// writtenAt returns the time of a write. It differs from the stamp only in an Aged map.
 func writtenAt(e entry) uint64 { return e.Stamp - e.TTL }
 
-// beats reports whether e wins over another write of the same key. The zero entry loses to all.
+// beats reports whether e wins over another write of the same key. The zero entry always loses.
 func beats(e, other entry) bool {
 	switch {
 	case e.Stamp != other.Stamp:
@@ -133,7 +134,7 @@ func checkKey(key []byte) error {
 	return nil
 }
 
-// checkCapacity fails if a map of that size may not grow by so much.
+// checkCapacity returns an error if growing a map of the given size by growth would exceed limit.
 func checkCapacity(size, growth, limit int) error {
 	if growth > 0 && size+growth > limit {
 		return &codec.LimitError{What: "map", Size: size + growth, Limit: limit}
