@@ -122,7 +122,7 @@ func (n *Network) admit(c *Conn, request codec.DialRequest) (*listener, codec.Di
 		n.count(&n.stats.Refused.NotInGroup)
 		return nil, codec.DialAnswer{Status: codec.DialNotInGroup}
 	}
-	l, answer := n.promisePlace(c)
+	l, answer := n.reserveSlot(c)
 	switch answer.Status {
 	case codec.DialNoListener:
 		answer.Text = strings.Join(n.listenersFor(peer), ", ")
@@ -132,8 +132,8 @@ func (n *Network) admit(c *Conn, request codec.DialRequest) (*listener, codec.Di
 	return l, answer
 }
 
-// promisePlace takes a place in the backlog of c's listener, if there is one and c is within the limits.
-func (n *Network) promisePlace(c *Conn) (*listener, codec.DialAnswer) {
+// reserveSlot takes a place in the backlog of c's listener, if there is one and c is within the limits.
+func (n *Network) reserveSlot(c *Conn) (*listener, codec.DialAnswer) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	busy := func(format string, args ...any) (*listener, codec.DialAnswer) {
@@ -148,14 +148,14 @@ func (n *Network) promisePlace(c *Conn) (*listener, codec.DialAnswer) {
 	case l == nil:
 		n.stats.Refused.NoListener++
 		return nil, codec.DialAnswer{Status: codec.DialNoListener}
-	case len(l.backlog)+l.promised >= n.cfg.Backlog:
+	case len(l.backlog)+l.reserved >= n.cfg.Backlog:
 		return busy("its Backlog of %d connections waiting for Accept is full", n.cfg.Backlog)
 	case n.incoming.all >= n.cfg.MaxAccepted:
 		return busy("it has reached its MaxAccepted of %d connections", n.incoming.all)
-	case n.incoming.byNode[c.remote.Node] >= n.cfg.maxOfPeer():
-		return busy("it has %d connections from %s, the per-peer limit (a quarter of MaxAccepted)", n.cfg.maxOfPeer(), c.remote.Node)
+	case n.incoming.byNode[c.remote.Node] >= n.cfg.maxPerPeer():
+		return busy("it has %d connections from %s, the per-peer limit (a quarter of MaxAccepted)", n.cfg.maxPerPeer(), c.remote.Node)
 	}
-	l.promised++
+	l.reserved++
 	n.addLocked(c)
 	return l, codec.DialAnswer{Status: codec.DialAccepted}
 }

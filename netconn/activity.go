@@ -8,9 +8,9 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// livelyRate is from how many bytes a second prompt acknowledgements are a sign of life. The kernel of a frozen
+// activeRate is from how many bytes a second prompt acknowledgements are a sign of life. The kernel of a frozen
 // process gives them too, but at this rate not for long: its buffer fills.
-const livelyRate = 4 << 10
+const activeRate = 4 << 10
 
 // activity remembers when the peer of a Conn last showed life. It samples counters, so Read and Write need no clock.
 type activity struct {
@@ -22,8 +22,8 @@ type activity struct {
 	moved                  time.Time // the sample after which bytes last moved
 }
 
-// lastMoved takes a sample, and returns a time since which the peer has shown life, or zero.
-func (c *Conn) lastMoved() time.Time {
+// lastActive takes a sample, and returns a time since which the peer has shown life, or zero.
+func (c *Conn) lastActive() time.Time {
 	m := &c.activity
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -33,22 +33,22 @@ func (c *Conn) lastMoved() time.Time {
 	}
 	received, progress := c.received.Load(), sp.ProgressOf(c.socket)
 	taken := progress.Acknowledged - min(m.acknowledged, progress.Acknowledged)
-	crawls := taken > 0 && progress.Pending > 0
-	flows := !c.spliced && float64(taken) >= livelyRate*elapsed.Seconds()
-	if received != m.received || crawls || flows {
+	isSlowTransfer := taken > 0 && progress.Pending > 0
+	isFastTransfer := !c.spliced && float64(taken) >= activeRate*elapsed.Seconds()
+	if received != m.received || isSlowTransfer || isFastTransfer {
 		m.moved = m.sampled
 	}
 	m.received, m.acknowledged, m.sampled = received, progress.Acknowledged, time.Now()
 	return m.moved
 }
 
-// lastHeard is an underlay.ActivitySource.
-func (n *Network) lastHeard(node string, instance uint64) (last time.Time) {
+// lastActivity is an underlay.ActivitySource.
+func (n *Network) lastActivity(node string, instance uint64) (last time.Time) {
 	for _, c := range n.allConns() {
 		if c.remote.Node != node || c.life.instance != instance || c.activity.broken.Load() {
 			continue
 		}
-		if moved := c.lastMoved(); moved.After(last) {
+		if moved := c.lastActive(); moved.After(last) {
 			last = moved
 		}
 	}

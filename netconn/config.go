@@ -53,5 +53,5 @@ func orDefault[T int | time.Duration](name string, field *T, standard T) error {
 	return nil
 }
 
-// maxOfPeer is the share of MaxAccepted that one node may have.
-func (c *Config) maxOfPeer() int { return max(1, c.MaxAccepted/4) }
+// maxPerPeer is the share of MaxAccepted that one node may have.
+func (c *Config) maxPerPeer() int { return max(1, c.MaxAccepted/4) }

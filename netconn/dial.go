@@ -34,9 +34,9 @@ func (n *Network) Dial(ctx context.Context, target, listener string) (net.Conn, 
 
 // route says whom to dial.
 type route struct {
-	target string // the node or group
-	member string // of that group, to try first; "": any
-	alone  bool   // the member has just taken a connection, so no other is tried beside it
+	target     string // the node or group
+	member     string // of that group, to try first; "": any
+	memberOnly bool   // the member has just taken a connection, so no other is tried beside it
 
 	// unneeded ends when nobody waits for the connection any more; it may be nil. A dial that still waits for
 	// its turn then gives up. One that has begun goes on, so that the next request finds its connection.
@@ -63,7 +63,7 @@ func (n *Network) dial(ctx context.Context, r route, listener string) (c *Conn, 
 	case err != nil:
 	case n.isStopping():
 		err = ErrClosed
-	case r.alone:
+	case r.memberOnly:
 		c, err = n.dialNode(ctx, r.member, listener, r)
 	case codec.IsGroup(r.target):
 		c, err = n.dialGroup(ctx, r, listener)
@@ -76,7 +76,7 @@ func (n *Network) dial(ctx context.Context, r route, listener string) (c *Conn, 
 	if err != nil && n.dialing.Err() != nil {
 		err = ErrClosed // AfterFunc has a goroutine of its own, so the end of a lower layer may have come first
 	}
-	if err != nil && r.alone {
+	if err != nil && r.memberOnly {
 		err = fmt.Errorf("%s: %w", r.member, err)
 	}
 	if err != nil {
@@ -131,11 +131,11 @@ const stallTime = 2 * time.Second
 
 // connectOnce is one try of connect. tryAgain says that its way was bad, and that the dialer may know another.
 func (n *Network) connectOnce(ctx context.Context, node, listener string, r route) (_ *Conn, tryAgain bool, _ error) {
-	endTurn, err := n.peers.awaitTurn(ctx, node, r.unneeded.Done())
+	releaseSlot, err := n.peers.acquireSlot(ctx, node, r.unneeded.Done())
 	if err != nil {
 		return nil, false, fmt.Errorf("waiting for other dials to that node: %w", err)
 	}
-	defer endTurn()
+	defer releaseSlot()
 	member, err := n.lookup(node) // anew, since the wait may have been long
 	if err != nil {
 		return nil, false, err
@@ -148,7 +148,7 @@ func (n *Network) connectOnce(ctx context.Context, node, listener string, r rout
 	ctx, cancel := context.WithTimeoutCause(ctx, n.cfg.DialTimeout, n.noAnswer()) // anew, since the node has answered
 	defer cancel()
 	c := n.newConn(socket, true)
-	err = c.open(ctx, member, listener, r.group(), endTurn)
+	err = c.open(ctx, member, listener, r.group(), releaseSlot)
 	handshake := time.Since(reached)
 	if err == nil {
 		n.peers.noteConnected(node, c.relayed, time.Since(begun), handshake)
@@ -158,7 +158,7 @@ func (n *Network) connectOnce(ctx context.Context, node, listener string, r rout
 
 	isOtherNode := errors.Is(err, identity.ErrNotMeant)
 	isGivenUp := ctx.Err() != nil || err == errHungUp // the peer's time may end first
-	hasStalled := isGivenUp && handshake >= min(n.cfg.DialTimeout, max(stallTime, n.peers.patience(node)))
+	hasStalled := isGivenUp && handshake >= min(n.cfg.DialTimeout, max(stallTime, n.peers.slowThreshold(node)))
 	if !isOtherNode && !hasStalled {
 		return nil, false, err
 	}
@@ -170,7 +170,7 @@ var errHungUp = errors.New("the peer closed the connection during the handshake:
 
 // open runs the dialer's handshake within ctx. It ends the dial's turn before it waits for the answer, which may
 // wait for the program behind one listener.
-func (c *Conn) open(ctx context.Context, member cluster.Member, listener, group string, endTurn func()) error {
+func (c *Conn) open(ctx context.Context, member cluster.Member, listener, group string, releaseSlot func()) error {
 	n := c.network
 	third, spliced := c.socket.(*underlay.Spliced)
 	if spliced {
@@ -186,8 +186,8 @@ func (c *Conn) open(ctx context.Context, member cluster.Member, listener, group 
 		Listener: listener,
 		Group:    group,
 	}
-	err := c.ask(member.Name, member.Instance, request)
-	endTurn()
+	err := c.sendRequest(member.Name, member.Instance, request)
+	releaseSlot()
 	if err == nil {
 		err = c.readAnswer(request)
 	}

@@ -50,11 +50,11 @@ var (
 // sharedError is a cause that messages have too, in the words of connections.
 type sharedError struct {
 	text       string
-	ofMessages error
+	unicastErr error
 }
 
 func (e *sharedError) Error() string        { return e.text }
-func (e *sharedError) Is(target error) bool { return target == e.ofMessages }
+func (e *sharedError) Is(target error) bool { return target == e.unicastErr }
 
 type closedError struct{}
 

@@ -23,7 +23,7 @@ func (n *Network) dialGroup(ctx context.Context, r route, listener string) (*Con
 	}
 	attempts := make([]dialrace.Attempt[*Conn], len(members))
 	for i, member := range members {
-		attempts[i].FallbackDelay = n.peers.patience(member)
+		attempts[i].FallbackDelay = n.peers.slowThreshold(member)
 		attempts[i].Run = func(ctx context.Context) (*Conn, error) { return n.dialNode(ctx, member, listener, r) }
 	}
 	c, winner, errs := dialrace.First(ctx, attempts)

@@ -70,8 +70,8 @@ func (c *Conn) readRequest() (request codec.DialRequest, err error) {
 	return request, nil
 }
 
-// ask is the first half of the dialer's handshake with an instance of node.
-func (c *Conn) ask(node string, instance uint64, request codec.DialRequest) error {
+// sendRequest is the first half of the dialer's handshake with an instance of node.
+func (c *Conn) sendRequest(node string, instance uint64, request codec.DialRequest) error {
 	c.describe(node, instance, request)
 	c.life.wasListed = true
 	if err := c.authenticate(); err != nil {

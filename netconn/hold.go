@@ -15,16 +15,16 @@ func (c *Conn) beginHolding(ctx context.Context) error {
 	}
 	gate := c.network.gate.Between(c.network.identity.Certificate(), c.proof.latest.Load().certificate)
 	first := gate.Permit(func() error { return c.checkCertificate(make(map[string]error)) }) // admit answers for the policy
-	c.records.pass = gate.Permit(func() error { return c.checkTrust(make(map[string]error)) })
-	c.records.awaitPass = func() error { return c.awaitPass(&c.readDeadline) }
+	c.records.permit = gate.Permit(func() error { return c.checkTrust(make(map[string]error)) })
+	c.records.awaitPermit = func() error { return c.awaitPermit(&c.readDeadline) }
 	return first.Await(ctx)
 }
 
-// awaitPass returns nil once bytes may pass. deadline is one of the two fields of c.
-func (c *Conn) awaitPass(deadline *time.Time) error {
-	for !c.records.pass.IsValid() {
+// awaitPermit returns nil once bytes may pass. deadline is one of the two fields of c.
+func (c *Conn) awaitPermit(deadline *time.Time) error {
+	for !c.records.permit.IsValid() {
 		changed := c.changed.Next()
-		retry, err := c.records.pass.Renew()
+		retry, err := c.records.permit.Renew()
 		if retry == nil {
 			return err
 		}

@@ -113,7 +113,7 @@ func (t *transport) send(req *http.Request, pool *http.Transport) (*http.Respons
 		if !body.rewind() {
 			return nil, t.network.dialFailed(r.target, t.listener, fmt.Errorf("%s was skipped, and the request cannot be sent again", r.member))
 		}
-		r.member, r.alone = other.name, true
+		r.member, r.memberOnly = other.name, true
 	}
 }
 

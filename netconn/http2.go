@@ -58,13 +58,13 @@ func (t *http2Transport) CloseIdleConnections() { t.base.CloseIdleConnections() 
 // connection. With MaxConnsPerHost, the requests would wait for a silent node one after the other.
 func (t *http2Transport) dial(ctx context.Context, kind, host string) (net.Conn, error) {
 	t.mu.Lock()
-	d, underWay := t.dialing[host]
-	if !underWay {
+	d, inProgress := t.dialing[host]
+	if !inProgress {
 		d = &sharedDial{done: make(chan struct{})}
 		t.dialing[host] = d
 	}
 	t.mu.Unlock()
-	if underWay {
+	if inProgress {
 		return nil, d.await(ctx.Value(routeKey{}).(route).unneeded)
 	}
 

@@ -9,7 +9,7 @@ import (
 // heldBody is the body of a request that may go to a second member. http.Transport closes a body when its dial
 // fails, so heldBody puts off a Close that comes before the first Read. A nil *heldBody stands for no body.
 type heldBody struct {
-	again func() (io.ReadCloser, error) // http.Request.GetBody
+	getBody func() (io.ReadCloser, error) // http.Request.GetBody
 
 	mu       sync.Mutex
 	body     io.ReadCloser
@@ -22,7 +22,7 @@ func holdBody(req *http.Request) *heldBody {
 	if req.Body == nil || req.Body == http.NoBody {
 		return nil
 	}
-	return &heldBody{body: req.Body, again: req.GetBody}
+	return &heldBody{body: req.Body, getBody: req.GetBody}
 }
 
 // forAttempt returns the Body for the next attempt.
@@ -48,9 +48,9 @@ func (h *heldBody) Read(b []byte) (int, error) {
 func (h *heldBody) Close() error {
 	h.mu.Lock()
 	h.closeDue = !h.begun && !h.released
-	body, putOff := h.body, h.closeDue
+	body, deferred := h.body, h.closeDue
 	h.mu.Unlock()
-	if putOff {
+	if deferred {
 		return nil
 	}
 	return body.Close()
@@ -67,10 +67,10 @@ func (h *heldBody) rewind() bool {
 	if !h.begun {
 		return true
 	}
-	if h.again == nil {
+	if h.getBody == nil {
 		return false
 	}
-	body, err := h.again()
+	body, err := h.getBody()
 	if err == nil {
 		h.body, h.begun = body, false
 	}

@@ -52,7 +52,7 @@ type listener struct {
 
 	// network.mu guards these.
 	backlog  []*Conn // while it is full, dials are refused
-	promised int     // places in the backlog for connections whose answer is being written
+	reserved int     // places in the backlog for connections whose answer is being written
 	closed   error
 	changed  await.Notifier
 }
@@ -98,7 +98,7 @@ func (l *listener) closeFor(reason error) {
 func (l *listener) settle(c *Conn, isIntact bool) {
 	n := l.network
 	n.mu.Lock()
-	l.promised--
+	l.reserved--
 	queued := isIntact && l.closed == nil
 	if queued {
 		l.backlog = append(l.backlog, c)

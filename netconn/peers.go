@@ -59,9 +59,9 @@ func (p *peers) useLocked(node string) *peer {
 // errUnneeded ends the dial for a request that has ended, or has got another connection.
 var errUnneeded = errors.New("the request no longer needs a connection")
 
-// awaitTurn waits until another dial to node may begin.
+// acquireSlot waits until another dial to node may begin.
 // It gives up with errUnneeded when unneeded, which may be nil, is closed.
-func (p *peers) awaitTurn(ctx context.Context, node string, unneeded <-chan struct{}) (done func(), _ error) {
+func (p *peers) acquireSlot(ctx context.Context, node string, unneeded <-chan struct{}) (done func(), _ error) {
 	p.mu.Lock()
 	e := p.useLocked(node)
 	e.dialers++
@@ -97,8 +97,8 @@ func (p *peers) noteConnected(node string, relayed bool, took, handshake time.Du
 	}
 }
 
-// patience returns how long a dial to node may take before it counts as slow.
-func (p *peers) patience(node string) time.Duration {
+// slowThreshold returns how long a dial to node may take before it counts as slow.
+func (p *peers) slowThreshold(node string) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if e := p.byName[node]; e != nil {

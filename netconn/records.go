@@ -34,9 +34,9 @@ type records struct {
 	held    []byte
 
 	// See hold.go.
-	pass      *gate.Permit
-	awaitPass func() error
-	unread    []byte // has arrived, and waits for the pass
+	permit      *gate.Permit
+	awaitPermit func() error
+	unread      []byte // has arrived, and waits for the pass
 }
 
 func (r *records) Read(b []byte) (int, error) {
@@ -45,12 +45,12 @@ func (r *records) Read(b []byte) (int, error) {
 		if err == io.EOF {
 			err = errCut
 		}
-		if n == 0 || r.pass.IsValid() {
+		if n == 0 || r.permit.IsValid() {
 			return n, err
 		}
 		r.unread = slices.Clone(b[:n]) // the socket repeats its error
 	}
-	if err := r.awaitPass(); err != nil {
+	if err := r.awaitPermit(); err != nil {
 		return 0, err
 	}
 	n := copy(b, r.unread)

@@ -21,7 +21,7 @@ type life struct {
 	// Other instances of the name then say nothing about this one.
 	wasListed bool
 
-	moved       time.Time // the result of lastMoved at the last check
+	moved       time.Time // the result of lastActive at the last check
 	silentSince time.Time // the instance is not listed as alive, and no bytes have moved; zero: not so
 }
 
@@ -63,7 +63,7 @@ func (n *Network) checkLives() {
 			members[c.remote.Node] = member
 		}
 		if isLeaf || member.Leaf || c.spliced {
-			c.lastMoved() // for lastHeard, which the cluster asks when the homes are gone or a direct probe has failed
+			c.lastActive() // for lastActivity, which the cluster asks when the homes are gone or a direct probe has failed
 		}
 		if err := c.checkLife(member); err != nil {
 			c.lose(err)
@@ -94,7 +94,7 @@ func (c *Conn) checkLife(member cluster.Member) error {
 		l.silentSince = time.Time{}
 		return nil
 	}
-	if moved := c.lastMoved(); moved.After(l.moved) || l.silentSince.IsZero() {
+	if moved := c.lastActive(); moved.After(l.moved) || l.silentSince.IsZero() {
 		l.moved, l.silentSince = moved, time.Now()
 	}
 	if limit := c.network.cfg.LostAfter; time.Since(l.silentSince) >= limit {

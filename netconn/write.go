@@ -35,7 +35,7 @@ func (c *Conn) write(b []byte) (written int, _ error) {
 		if c.records.holding.Load() {
 			return written, os.ErrDeadlineExceeded
 		}
-		if err := c.awaitPass(&c.writeDeadline); err != nil {
+		if err := c.awaitPermit(&c.writeDeadline); err != nil {
 			return written, err
 		}
 		n, err := c.tls.Write(b[written:min(len(b), written+maxRecord)])

@@ -32,7 +32,7 @@ const lockWait = time.Second
 func Open(dir, name string, sync bool, wrap Wrap) (*Store, error) {
 	s := &Store{
 		disk: fsutil.OS{}, path: filepath.Join(dir, name), sync: sync, wrap: wrap,
-		commit: (*bbolt.Tx).Commit, recheckBackoff: recheckPauses,
+		commit: (*bbolt.Tx).Commit, recheckBackoff: recheckBackoff,
 	}
 	if err := fsutil.MkdirAll(dir, 0o700); err != nil {
 		return nil, s.error(err)
