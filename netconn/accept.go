@@ -16,10 +16,10 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
-// maxHandshakes limits the incoming connections that have not been answered yet. Further ones are closed.
+// maxHandshakes limits the concurrent handshakes of incoming connections. Further connections are closed.
 const maxHandshakes = 1024
 
-// acceptLoop starts the handshake of each connection that the gossip port passes on. It ends with Close.
+// acceptLoop starts a handshake for each connection that arrives through the gossip port, until Close.
 func (n *Network) acceptLoop() {
 	for {
 		socket, err := n.port.Accept()
@@ -54,7 +54,8 @@ func (n *Network) startHandshake(socket net.Conn) bool {
 	})
 }
 
-// serveHandshake answers a dialer, and passes the connection to its listener or closes it.
+// serveHandshake runs the accepting side of the handshake, and then passes the connection to its listener or closes
+// it.
 func (n *Network) serveHandshake(socket net.Conn) {
 	ctx, cancel := context.WithTimeoutCause(n.ctx, n.cfg.DialTimeout, fmt.Errorf("no request within %v", n.cfg.DialTimeout))
 	defer cancel()
@@ -83,7 +84,8 @@ func (n *Network) serveHandshake(socket net.Conn) {
 	l.settle(c, stop() && err == nil)
 }
 
-// noteFailedHandshake is silent about a dialer that has hung up, as one does that has found a better way.
+// noteFailedHandshake logs and counts a failed handshake. It ignores a dialer that hung up, which is normal when
+// another route won the race.
 func (n *Network) noteFailedHandshake(ctx context.Context, socket net.Conn, err error) {
 	switch {
 	case n.ctx.Err() != nil:
@@ -101,7 +103,8 @@ func hungUp(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, errCut) || sockerr.Reset(err) || sockerr.MentionsBrokenConn(err.Error())
 }
 
-// admit decides on a request. If it returns a listener, that has promised c a place in its backlog.
+// admit decides whether to accept a request. If it returns a listener, a slot in that listener's backlog is reserved
+// for c.
 func (n *Network) admit(c *Conn, request codec.DialRequest) (*listener, codec.DialAnswer) {
 	if request.Listener == "" {
 		return nil, codec.DialAnswer{Status: codec.DialNoListener}
@@ -109,7 +112,7 @@ func (n *Network) admit(c *Conn, request codec.DialRequest) (*listener, codec.Di
 	if r := n.restrictionOf(request.Listener); r != nil && !r.allows(c.remote.Node) {
 		n.count(&n.stats.Refused.Forbidden)
 		n.log.Warn("rejected a connection to an internal listener", "peer", c.remote.Node, "listener", request.Listener)
-		return nil, codec.DialAnswer{Status: codec.DialNoListener} // no policy rule would help
+		return nil, codec.DialAnswer{Status: codec.DialNoListener} // not DialForbidden, because no policy rule would allow it
 	}
 	peer := c.certified()
 	if !n.mayDial(peer, request.Listener) {
@@ -132,7 +135,7 @@ func (n *Network) admit(c *Conn, request codec.DialRequest) (*listener, codec.Di
 	return l, answer
 }
 
-// reserveSlot takes a place in the backlog of c's listener, if there is one and c is within the limits.
+// reserveSlot reserves a slot in the backlog of c's listener, if the listener exists and no limit is exceeded.
 func (n *Network) reserveSlot(c *Conn) (*listener, codec.DialAnswer) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -160,7 +163,7 @@ func (n *Network) reserveSlot(c *Conn) (*listener, codec.DialAnswer) {
 	return l, codec.DialAnswer{Status: codec.DialAccepted}
 }
 
-// mayDial reports whether the policy lets peer dial a listener. peer is nil without identities.
+// mayDial reports whether the policy lets peer dial a listener. peer is nil in an unsecured cluster.
 func (n *Network) mayDial(peer *identity.Peer, listener string) bool {
 	return peer == nil || peer.Name == n.node.Name() || n.restrictionOf(listener) != nil || n.identity.Allows(peer, "dial", listener)
 }

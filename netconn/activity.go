@@ -8,27 +8,28 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// activeRate is from how many bytes a second prompt acknowledgements are a sign of life. The kernel of a frozen
-// process gives them too, but at this rate not for long: its buffer fills.
+// activeRate is the rate in bytes per second above which TCP acknowledgments show that the peer is alive. The kernel
+// of a frozen process also sends acknowledgments, but at this rate its buffer soon fills.
 const activeRate = 4 << 10
 
-// activity remembers when the peer of a Conn last showed life. It samples counters, so Read and Write need no clock.
+// activity tracks when the peer of a Conn was last active. It samples counters, so Read and Write do not have to read
+// the clock.
 type activity struct {
 	broken atomic.Bool // a Read or Write has failed
 
 	mu                     sync.Mutex
-	received, acknowledged uint64 // at the last sample
+	received, acknowledged uint64 // byte counts at the last sample
 	sampled                time.Time
-	moved                  time.Time // the sample after which bytes last moved
+	moved                  time.Time // start of the last sampling interval with activity
 }
 
-// lastActive takes a sample, and returns a time since which the peer has shown life, or zero.
+// lastActive takes a sample, and returns a lower bound on when the peer was last active, or the zero time.
 func (c *Conn) lastActive() time.Time {
 	m := &c.activity
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	elapsed := time.Since(m.sampled)
-	if elapsed < watchInterval/2 { // too short for a rate
+	if elapsed < watchInterval/2 { // too short to measure a rate
 		return m.moved
 	}
 	received, progress := c.received.Load(), sp.ProgressOf(c.socket)
@@ -42,7 +43,8 @@ func (c *Conn) lastActive() time.Time {
 	return m.moved
 }
 
-// lastActivity is an underlay.ActivitySource.
+// lastActivity returns when an instance of node was last active on any connection. It implements
+// underlay.ActivitySource.
 func (n *Network) lastActivity(node string, instance uint64) (last time.Time) {
 	for _, c := range n.allConns() {
 		if c.remote.Node != node || c.life.instance != instance || c.activity.broken.Load() {

@@ -22,8 +22,8 @@ func (*Addr) Network() string { return network }
 // String returns the node's name, which can be passed to Dial.
 func (a *Addr) String() string { return a.Node }
 
-// localAddr is the LocalAddr of a connection. Package http puts that into the context of a request,
-// and of the RemoteAddr only the text.
+// localAddr is the LocalAddr of a connection. It also carries the remote address, because package http stores the
+// LocalAddr in a request's context but keeps only the text of the RemoteAddr.
 type localAddr struct {
 	Addr
 	remote *Addr

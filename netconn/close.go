@@ -11,7 +11,8 @@ func (c *Conn) Close() error {
 	return nil
 }
 
-// closeFor closes c in order (net.ErrClosed), or so that the peer reads an error. It reports false if c was closed.
+// closeFor closes c gracefully if reason is net.ErrClosed, and otherwise so that the peer reads an error. It returns
+// false if c was already closed.
 func (c *Conn) closeFor(reason error) bool {
 	c.mu.Lock()
 	first, intact := !c.closed, c.ended.Load() == nil
@@ -30,21 +31,22 @@ func (c *Conn) closeFor(reason error) bool {
 	return first
 }
 
-// endLocked makes calls return, now and from now on. c.mu is held.
+// endLocked interrupts pending calls and makes future ones fail with e. c.mu is held.
 func (c *Conn) endLocked(e *closeReason) {
 	c.ended.Store(e)
 	_ = c.socket.SetDeadline(interrupt)
 	c.changed.Notify()
 }
 
-// lose ends a connection whose peer is gone.
+// lose fails a connection whose peer is gone.
 func (c *Conn) lose(reason error) {
 	if c.endReadably(lost(reason)) {
 		c.network.count(&c.network.stats.Lost)
 	}
 }
 
-// endReadably ends c, but leaves the bytes that have arrived to be read. It reports false if c had ended.
+// endReadably fails c, but still lets Read return the bytes that have arrived. It returns false if c had already
+// failed or been closed.
 func (c *Conn) endReadably(err error) bool {
 	c.mu.Lock()
 	open, closed := c.ended.Load() == nil, c.closed
@@ -52,7 +54,7 @@ func (c *Conn) endReadably(err error) bool {
 		c.endLocked(&closeReason{err: err, readable: true})
 	}
 	c.mu.Unlock()
-	if closed { // nobody will take what it lingers for
+	if closed { // stop lingering, since the peer will never read the remaining data
 		if c.hasUndelivered() {
 			c.noteAbandoned()
 		}
@@ -61,7 +63,7 @@ func (c *Conn) endReadably(err error) bool {
 	return open
 }
 
-// abort ends c and closes its socket.
+// abort fails c and closes its socket.
 func (c *Conn) abort(err error) {
 	c.mu.Lock()
 	if e := c.ended.Load(); e == nil || e.readable {
@@ -72,7 +74,7 @@ func (c *Conn) abort(err error) {
 	c.network.remove(c)
 }
 
-// reset is abort, and drops the bytes that have not left. So even without TLS the peer sees no orderly end.
+// reset is like abort, but also discards unsent bytes, so that the peer sees an error even without TLS.
 func (c *Conn) reset(err error) {
 	if socket, ok := c.socket.(*net.TCPConn); ok {
 		_ = socket.SetLinger(0)

@@ -32,7 +32,7 @@ type Config struct {
 	Logger *slog.Logger // the default is slog.Default()
 }
 
-// withDefaults returns c with its defaults filled in, or what is wrong with it.
+// withDefaults validates c and returns it with its defaults filled in.
 func (c Config) withDefaults() (Config, error) {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	err := errors.Join(
@@ -53,5 +53,5 @@ func orDefault[T int | time.Duration](name string, field *T, standard T) error {
 	return nil
 }
 
-// maxPerPeer is the share of MaxAccepted that one node may have.
+// maxPerPeer returns the share of MaxAccepted that one node may use.
 func (c *Config) maxPerPeer() int { return max(1, c.MaxAccepted/4) }

@@ -27,19 +27,19 @@ import (
 func (n *Network) Dial(ctx context.Context, target, listener string) (net.Conn, error) {
 	c, err := n.dial(ctx, route{target: target}, listener)
 	if err != nil {
-		return nil, err // and not a nil *Conn
+		return nil, err // avoid returning a non-nil interface that holds a nil *Conn
 	}
 	return c, nil
 }
 
-// route says whom to dial.
+// A route specifies the destination of a dial.
 type route struct {
 	target     string // the node or group
-	member     string // of that group, to try first; "": any
-	memberOnly bool   // the member has just taken a connection, so no other is tried beside it
+	member     string // the group member to try first, or "" for any
+	memberOnly bool   // try only member, which has just accepted a connection
 
-	// unneeded ends when nobody waits for the connection any more; it may be nil. A dial that still waits for
-	// its turn then gives up. One that has begun goes on, so that the next request finds its connection.
+	// unneeded, if not nil, is cancelled when the connection is no longer wanted. A dial that is still queued then
+	// gives up. One that has started continues, so that the next request can use its connection.
 	unneeded context.Context
 }
 
@@ -71,10 +71,10 @@ func (n *Network) dial(ctx context.Context, r route, listener string) (c *Conn, 
 		c, err = n.dialNode(ctx, r.target, listener, r)
 	}
 	if errors.Is(err, errUnneeded) {
-		return nil, err // nobody sees it, so it is not counted
+		return nil, err // no caller sees this error, so it is not counted
 	}
 	if err != nil && n.dialing.Err() != nil {
-		err = ErrClosed // AfterFunc has a goroutine of its own, so the end of a lower layer may have come first
+		err = ErrClosed // AfterFunc runs asynchronously, so a lower layer may have failed first
 	}
 	if err != nil && r.memberOnly {
 		err = fmt.Errorf("%s: %w", r.member, err)
@@ -94,7 +94,7 @@ func (n *Network) dialFailed(target, listener string, err error) error {
 	return &DialError{Target: target, Listener: listener, Err: err}
 }
 
-// dialNode connects to one node, which is the target of r or a member of it.
+// dialNode connects to one node, which is either the target of r or a member of that group.
 func (n *Network) dialNode(ctx context.Context, node, listener string, r route) (*Conn, error) {
 	c, err := n.connect(ctx, node, listener, r)
 	if err != nil {
@@ -113,7 +113,7 @@ func (n *Network) dialNode(ctx context.Context, node, listener string, r route) 
 	return c, nil
 }
 
-// connect returns a connection that has passed its handshake. The caller owns its socket.
+// connect returns a connection that has completed its handshake. The caller owns its socket.
 func (n *Network) connect(ctx context.Context, node, listener string, r route) (*Conn, error) {
 	if _, err := await.Fetched(ctx, n.node, node, func() (cluster.Member, error) { return n.lookup(node) }); err != nil {
 		return nil, err
@@ -126,17 +126,17 @@ func (n *Network) connect(ctx context.Context, node, listener string, r route) (
 	return c, err
 }
 
-// stallTime is the least time after which an unfinished handshake speaks against its way.
+// stallTime is the minimum time after which an unfinished handshake marks its path as suspect.
 const stallTime = 2 * time.Second
 
-// connectOnce is one try of connect. tryAgain says that its way was bad, and that the dialer may know another.
+// connectOnce makes one connection attempt. tryAgain reports that the network path was bad and another one may work.
 func (n *Network) connectOnce(ctx context.Context, node, listener string, r route) (_ *Conn, tryAgain bool, _ error) {
 	releaseSlot, err := n.peers.acquireSlot(ctx, node, r.unneeded.Done())
 	if err != nil {
 		return nil, false, fmt.Errorf("waiting for other dials to that node: %w", err)
 	}
 	defer releaseSlot()
-	member, err := n.lookup(node) // anew, since the wait may have been long
+	member, err := n.lookup(node) // look up again, since the wait may have been long
 	if err != nil {
 		return nil, false, err
 	}
@@ -145,7 +145,7 @@ func (n *Network) connectOnce(ctx context.Context, node, listener string, r rout
 		return nil, false, err
 	}
 	reached := time.Now()
-	ctx, cancel := context.WithTimeoutCause(ctx, n.cfg.DialTimeout, n.noAnswer()) // anew, since the node has answered
+	ctx, cancel := context.WithTimeoutCause(ctx, n.cfg.DialTimeout, n.noAnswer()) // the handshake gets a new timeout
 	defer cancel()
 	c := n.newConn(socket, true)
 	err = c.open(ctx, member, listener, r.group(), releaseSlot)
@@ -157,7 +157,7 @@ func (n *Network) connectOnce(ctx context.Context, node, listener string, r rout
 	c.closeSocket()
 
 	isOtherNode := errors.Is(err, identity.ErrNotMeant)
-	isGivenUp := ctx.Err() != nil || err == errHungUp // the peer's time may end first
+	isGivenUp := ctx.Err() != nil || err == errHungUp // the peer's timeout may expire first
 	hasStalled := isGivenUp && handshake >= min(n.cfg.DialTimeout, max(stallTime, n.peers.slowThreshold(node)))
 	if !isOtherNode && !hasStalled {
 		return nil, false, err
@@ -168,8 +168,8 @@ func (n *Network) connectOnce(ctx context.Context, node, listener string, r rout
 
 var errHungUp = errors.New("the peer closed the connection during the handshake: it is shutting down, is overloaded, or rejects this node's certificate (see its log)")
 
-// open runs the dialer's handshake within ctx. It ends the dial's turn before it waits for the answer, which may
-// wait for the program behind one listener.
+// open runs the dialer's side of the handshake within ctx. It calls releaseSlot before it waits for the reply,
+// because a slow application behind one listener must not block other dials to the node.
 func (c *Conn) open(ctx context.Context, member cluster.Member, listener, group string, releaseSlot func()) error {
 	n := c.network
 	third, spliced := c.socket.(*underlay.Spliced)
@@ -203,12 +203,12 @@ func (c *Conn) open(ctx context.Context, member cluster.Member, listener, group 
 	return cause(err)
 }
 
-// noAnswer is the error of a step of a dial that has used up Config.DialTimeout.
+// noAnswer returns the error for a step of a dial that has exceeded Config.DialTimeout.
 func (n *Network) noAnswer() error {
 	return fmt.Errorf(`no response within %v (check the route with "parley doctor"): %w`, n.cfg.DialTimeout, timeoutError{})
 }
 
-// lookup returns a live member that may take connections.
+// lookup returns the member record of node, if it is alive and supports connections.
 func (n *Network) lookup(node string) (cluster.Member, error) {
 	member, listed := n.node.Member(node)
 	if !listed || member.Status != cluster.Alive {
@@ -216,7 +216,7 @@ func (n *Network) lookup(node string) (cluster.Member, error) {
 		if err != nil {
 			return member, err
 		}
-		member, listed = n.node.Member(node) // it has appeared in between
+		member, listed = n.node.Member(node) // the node has appeared since the first check
 		if !listed {
 			return member, cluster.ErrUnknownNode
 		}

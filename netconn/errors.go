@@ -47,7 +47,7 @@ var (
 	ErrClosed error = closedError{}
 )
 
-// sharedError is a cause that messages have too, in the words of connections.
+// A sharedError has its own text, but also matches the equivalent error of package unicast.
 type sharedError struct {
 	text       string
 	unicastErr error
@@ -61,7 +61,7 @@ type closedError struct{}
 func (closedError) Error() string        { return "node is closed" }
 func (closedError) Is(target error) bool { return target == net.ErrClosed }
 
-// timeoutError matches the errors of both kinds of deadline.
+// timeoutError matches both os.ErrDeadlineExceeded and context.DeadlineExceeded.
 type timeoutError struct{}
 
 func (timeoutError) Error() string { return os.ErrDeadlineExceeded.Error() }
@@ -88,10 +88,10 @@ func (e *DialError) Unwrap() error { return e.Err }
 // or the context's deadline.
 func (e *DialError) Timeout() bool { return errors.Is(e.Err, context.DeadlineExceeded) }
 
-// groupError says why no member took a connection. Each error begins with a member's name.
+// A groupError reports why no member accepted a connection. Each error begins with a member's name.
 type groupError []error
 
-// membersNamed is how many members the text of a groupError names.
+// membersNamed is how many members the text of a groupError lists.
 const membersNamed = 4
 
 func (e groupError) Error() string {
@@ -107,7 +107,7 @@ func (e groupError) Error() string {
 
 func (e groupError) Unwrap() []error { return e }
 
-// refusal returns the error that an answer stands for, or nil.
+// refusal converts a dial reply into an error, or nil if the dial was accepted.
 func refusal(request codec.DialRequest, answer codec.DialAnswer) error {
 	switch answer.Status {
 	case codec.DialAccepted:
@@ -132,7 +132,8 @@ func refusal(request codec.DialRequest, answer codec.DialAnswer) error {
 	return fmt.Errorf("the node does not understand the request: %s", answer.Text)
 }
 
-// reservedError is the error for a node that the offer rules do not accept for a listener. It matches ErrForbidden.
+// A reservedError reports that the policy's offer rules do not let a node provide a listener. It matches
+// ErrForbidden.
 type reservedError struct{ *wiring.ReservedListenerError }
 
 func reserved(node, listener string) error {
@@ -145,10 +146,11 @@ func (e reservedError) Error() string {
 
 func (e reservedError) Unwrap() []error { return []error{e.ReservedListenerError, ErrForbidden} }
 
-// lost returns the error of a connection that has ended for reason.
+// lost wraps reason in ErrLost.
 func lost(reason error) error { return fmt.Errorf("%w: %w", ErrLost, reason) }
 
-// cause strips the operation and the addresses from an error of package net. The caller's error names the node.
+// cause strips the operation and the addresses from an error of package net, because the caller's error identifies
+// the node.
 func cause(err error) error {
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Net == "tcp" && op.Error() == err.Error() {
 		return op.Err

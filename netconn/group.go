@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/dialrace"
 )
 
-// dialGroup connects to the first member that takes the connection.
+// dialGroup connects to the first member that accepts the connection.
 func (n *Network) dialGroup(ctx context.Context, r route, listener string) (*Conn, error) {
 	members, err := n.candidates(ctx, r.target, listener)
 	if err != nil {
@@ -35,7 +35,7 @@ func (n *Network) dialGroup(ctx context.Context, r route, listener string) (*Con
 	}
 	for i, member := range members[:winner] {
 		if errors.Is(errs[i], errUnneeded) {
-			continue // it was not tried
+			continue // this member was not tried
 		}
 		n.peers.avoid(member, listener)
 		n.count(&n.stats.PassedOver)
@@ -43,7 +43,8 @@ func (n *Network) dialGroup(ctx context.Context, r route, listener string) (*Con
 	return c, nil
 }
 
-// candidates returns the live members that the policy accepts, at random, and those that were passed over last.
+// candidates returns the live members that the policy allows, in random order. Members that recently failed a dial
+// come last.
 func (n *Network) candidates(ctx context.Context, group, listener string) ([]string, error) {
 	members, err := await.Fetched(ctx, n.node, group, func() ([]string, error) { return n.providers(group, listener) })
 	if len(members) == 0 {
@@ -54,7 +55,7 @@ func (n *Network) candidates(ctx context.Context, group, listener string) ([]str
 	return append(preferred, avoided...), nil
 }
 
-// providers is GroupMembers without the nodes that the offer rules do not accept for listener.
+// providers returns the members of group that the offer rules allow to provide listener.
 func (n *Network) providers(group, listener string) ([]string, error) {
 	members, err := n.node.GroupMembers(group)
 	if len(members) == 0 {

@@ -11,19 +11,20 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-// A connection begins with TLS, if the nodes have identities. Then the dialer sends a request, and gets an answer.
+// In a secured cluster, a connection begins with a TLS handshake. The dialer then sends a request and receives a
+// reply.
 
-// protocol is the ALPN protocol, so that no other TLS connection of a node can be taken for one of these.
+// protocol is the ALPN protocol name, which distinguishes these connections from a node's other TLS connections.
 const protocol = "parley/connection"
 
 func tlsConfig(id *identity.Identity) *tls.Config {
 	config := id.TLS()
 	config.NextProtos = []string{protocol}
-	config.DynamicRecordSizingDisabled = true // Conn.Write relies on one record for each call
+	config.DynamicRecordSizingDisabled = true // Conn.Write relies on each call producing one record
 	return config
 }
 
-// authenticate runs the handshake of TLS, if c has it, and notes who the peer is.
+// authenticate runs the TLS handshake, if c uses TLS, and records the peer's identity.
 func (c *Conn) authenticate() error {
 	if c.tls == nil {
 		return nil
@@ -36,7 +37,7 @@ func (c *Conn) authenticate() error {
 		return errors.New("the peer uses a different protocol")
 	}
 	certificate := state.PeerCertificates[0]
-	_, peer, err := identity.PeerOf(certificate) // the handshake has verified it
+	_, peer, err := identity.PeerOf(certificate) // the handshake has verified the certificate
 	if err != nil {
 		return err
 	}
@@ -46,7 +47,7 @@ func (c *Conn) authenticate() error {
 	return nil
 }
 
-// readRequest is the first half of the listener's handshake.
+// readRequest authenticates the dialer and reads its request.
 func (c *Conn) readRequest() (request codec.DialRequest, err error) {
 	if err := c.authenticate(); err != nil {
 		return request, err
@@ -70,7 +71,7 @@ func (c *Conn) readRequest() (request codec.DialRequest, err error) {
 	return request, nil
 }
 
-// sendRequest is the first half of the dialer's handshake with an instance of node.
+// sendRequest authenticates the given instance of node and sends it the request.
 func (c *Conn) sendRequest(node string, instance uint64, request codec.DialRequest) error {
 	c.describe(node, instance, request)
 	c.life.wasListed = true
@@ -103,7 +104,7 @@ func (c *Conn) readAnswer(request codec.DialRequest) error {
 	return refusal(request, answer)
 }
 
-// describe notes what c is for, and which instance is at its other end.
+// describe fills in the addresses of c and the details of the request.
 func (c *Conn) describe(node string, instance uint64, request codec.DialRequest) {
 	c.remote.Node, c.remote.Listener = node, request.Listener
 	c.local = localAddr{c.network.ownAddr(request.Listener), &c.remote}
@@ -116,7 +117,7 @@ func writeFrame(w io.Writer, frame []byte) error {
 	return err
 }
 
-// readFrame reads no byte beyond the frame.
+// readFrame reads one length-prefixed frame, without reading past its end.
 func readFrame(r io.Reader) ([]byte, error) {
 	var head [2]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {

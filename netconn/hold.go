@@ -6,21 +6,21 @@ import (
 	"time"
 )
 
-// While this node may have missed a revocation, a Conn writes nothing and keeps what arrives; see package gate.
+// While this node may have missed a revocation, a Conn writes nothing and buffers what it receives; see package gate.
 
-// beginHolding follows the handshake, and returns nil once the peer is known to be trusted.
+// beginHolding sets up that check after the handshake, and waits until the peer is known to be trusted.
 func (c *Conn) beginHolding(ctx context.Context) error {
 	if c.tls == nil {
 		return nil
 	}
 	gate := c.network.gate.Between(c.network.identity.Certificate(), c.proof.latest.Load().certificate)
-	first := gate.Permit(func() error { return c.checkCertificate(make(map[string]error)) }) // admit answers for the policy
+	first := gate.Permit(func() error { return c.checkCertificate(make(map[string]error)) }) // admit checks the policy
 	c.records.permit = gate.Permit(func() error { return c.checkTrust(make(map[string]error)) })
 	c.records.awaitPermit = func() error { return c.awaitPermit(&c.readDeadline) }
 	return first.Await(ctx)
 }
 
-// awaitPermit returns nil once bytes may pass. deadline is one of the two fields of c.
+// awaitPermit waits until the gate allows data transfer. deadline points to c.readDeadline or c.writeDeadline.
 func (c *Conn) awaitPermit(deadline *time.Time) error {
 	for !c.records.permit.IsValid() {
 		changed := c.changed.Next()
@@ -29,7 +29,7 @@ func (c *Conn) awaitPermit(deadline *time.Time) error {
 			return err
 		}
 		if e := c.ended.Load(); e != nil && !e.readable {
-			return os.ErrDeadlineExceeded // as the socket says after endLocked
+			return os.ErrDeadlineExceeded // the same error that the socket returns after endLocked
 		}
 		select {
 		case <-retry:
@@ -41,7 +41,7 @@ func (c *Conn) awaitPermit(deadline *time.Time) error {
 	return nil
 }
 
-// timerFor returns a channel that is ready at the deadline, or nil without one.
+// timerFor returns a channel that fires at deadline, or nil if there is no deadline.
 func (c *Conn) timerFor(deadline *time.Time) <-chan time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// noPort is the port of an address that needs one only for its form.
+// noPort is a placeholder for addresses that must have the form host:port.
 const noPort = "0"
 
 // Dialer returns a replacement for net.Dialer.DialContext that connects to listeners with the given name. Use
@@ -22,7 +22,7 @@ func (n *Network) Dialer(listener string) func(ctx context.Context, network, add
 	return func(ctx context.Context, kind, address string) (net.Conn, error) {
 		host, port, err := net.SplitHostPort(address)
 		if err != nil {
-			host, port = address, noPort // dial rejects what is no name either
+			host, port = address, noPort // dial rejects an invalid name
 		}
 		target := targetOfHost(host)
 		if !slices.Contains([]string{"tcp", "tcp4", "tcp6", network}, kind) {

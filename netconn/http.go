@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// groupMark stands for '@' in the host of a URL, where '@' would end a user's name. No node's name begins with it.
+// groupMark replaces '@' in the host of a URL, where '@' would end the user name. No node name begins with it.
 const groupMark = "~"
 
 const (
@@ -57,7 +57,8 @@ func (n *Network) transportOf(listener string) *transport {
 	return t
 }
 
-// transport chooses the node of each request. Its pool knows the connections by a host that stands for a route.
+// A transport chooses the node for each request. Its pool keys connections by a synthetic host name that encodes the
+// route.
 type transport struct {
 	network  *Network
 	listener string
@@ -67,10 +68,10 @@ type transport struct {
 
 type routeKey struct{}
 
-// host is distinct for each route, and plain enough for package http.
+// host returns a host name that is unique to the route and valid for package http.
 func (r route) host() string { return fmt.Sprintf("%x.%x", r.target, r.member) }
 
-// otherMember is the error of a dial that another member than the chosen one has taken.
+// otherMember is the error for a dial that was accepted by a different member than the chosen one.
 type otherMember struct{ name string }
 
 func (e *otherMember) Error() string { return "only " + e.name + " accepted a connection" }
@@ -86,7 +87,7 @@ func (t *transport) send(req *http.Request, pool *http.Transport) (*http.Respons
 		body.discard()
 		return nil, err
 	}
-	// Package http does not cancel a dial with its request, so those to a silent node would pile up.
+	// Package http does not cancel a dial with its request, so dials to an unresponsive node would pile up.
 	ended, end := context.WithCancel(context.Background())
 	defer end()
 	r.unneeded = ended
@@ -132,7 +133,7 @@ func (t *transport) routeOf(req *http.Request) (r route, err error) {
 	return r, nil
 }
 
-// targetOf returns the node or group that u names.
+// targetOf returns the node or group in the host of u.
 func targetOf(u *url.URL) (string, error) {
 	switch {
 	case u.Scheme != "http":
@@ -153,8 +154,9 @@ func targetOfHost(host string) string {
 	return host
 }
 
-// dial makes a connection for the route in ctx. The pool would keep one to another member under the wrong
-// route, where it would take the chosen member's requests even after that has recovered.
+// dial makes a connection for the route in ctx. It discards a connection to a different member, because the pool
+// would store it under the wrong route, where it would get the chosen member's requests even after that member
+// recovers.
 func (t *transport) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	r := ctx.Value(routeKey{}).(route)
 	c, err := t.network.dial(ctx, r, t.listener)
@@ -168,13 +170,14 @@ func (t *transport) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	return c, nil
 }
 
-// CloseIdleConnections serves http.Client.CloseIdleConnections.
+// CloseIdleConnections supports http.Client.CloseIdleConnections.
 func (t *transport) CloseIdleConnections() {
 	t.pool.CloseIdleConnections()
 	t.http2.pool.CloseIdleConnections()
 }
 
-// closeIdle makes room at a node that copies connections. Package http can only close all idle ones of a transport.
+// closeIdle frees capacity on the relay or home via, by closing the idle connections of every transport that uses it.
+// Package http cannot close idle connections selectively.
 func (n *Network) closeIdle(via string) {
 	crowding := make(map[*transport]struct{})
 	n.mu.Lock()

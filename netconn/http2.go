@@ -18,22 +18,23 @@ func (n *Network) HTTP2Transport(listener string) http.RoundTripper {
 	return n.transportOf(listener).http2
 }
 
-// http2Transport shares all but its pool with the transport for HTTP/1.
+// An http2Transport shares everything except its connection pool with the HTTP/1 transport.
 type http2Transport struct {
 	base *transport
 	pool *http.Transport
 
 	mu      sync.Mutex
-	dialing map[string]*sharedDial // by the host of a route
+	dialing map[string]*sharedDial // keyed by route.host
 }
 
-// sharedDial is a dial whose connection will serve all requests of a route.
+// A sharedDial is a dial in progress whose connection will serve all requests for a route.
 type sharedDial struct {
 	done chan struct{}
 	err  error
 }
 
-// errAskAgain ends a dial that has waited for another one. Its request must ask the pool again.
+// errAskAgain is returned by a dial that waited for a sharedDial. Its request must ask the pool for a connection
+// again.
 var errAskAgain = errors.New("another request has dialed")
 
 func newHTTP2Transport(base *transport) *http2Transport {
@@ -51,11 +52,11 @@ func (t *http2Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	return t.base.send(req, t.pool)
 }
 
-// CloseIdleConnections serves http.Client.CloseIdleConnections.
+// CloseIdleConnections supports http.Client.CloseIdleConnections.
 func (t *http2Transport) CloseIdleConnections() { t.base.CloseIdleConnections() }
 
-// dial lets one request of a route dial for all. Package http would dial for each request of a burst and keep one
-// connection. With MaxConnsPerHost, the requests would wait for a silent node one after the other.
+// dial deduplicates concurrent dials for a route. Package http would dial for each request of a burst and keep only
+// one connection. With MaxConnsPerHost, the requests would instead wait for an unresponsive node one after another.
 func (t *http2Transport) dial(ctx context.Context, kind, host string) (net.Conn, error) {
 	t.mu.Lock()
 	d, inProgress := t.dialing[host]
@@ -70,7 +71,7 @@ func (t *http2Transport) dial(ctx context.Context, kind, host string) (net.Conn,
 
 	conn, err := t.base.dial(ctx, kind, host)
 	d.err = err
-	if err == nil || errors.Is(err, errUnneeded) || ctx.Err() != nil { // these say nothing against the node
+	if err == nil || errors.Is(err, errUnneeded) || ctx.Err() != nil { // the node is not at fault, so let the other requests retry
 		d.err = errAskAgain
 	}
 	t.mu.Lock()

@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// heldBody is the body of a request that may go to a second member. http.Transport closes a body when its dial
-// fails, so heldBody puts off a Close that comes before the first Read. A nil *heldBody stands for no body.
+// A heldBody wraps the body of a request that may be retried on a second member. http.Transport closes a body when
+// its dial fails, so heldBody defers a Close that comes before the first Read. A nil *heldBody represents no body.
 type heldBody struct {
 	getBody func() (io.ReadCloser, error) // http.Request.GetBody
 
@@ -35,7 +35,7 @@ func (h *heldBody) forAttempt() io.ReadCloser {
 
 func (h *heldBody) Read(b []byte) (int, error) {
 	h.mu.Lock()
-	if h.closeDue { // nothing would interrupt this Read
+	if h.closeDue { // the deferred Close could not interrupt this Read
 		h.mu.Unlock()
 		return 0, http.ErrBodyReadAfterClose
 	}
@@ -56,7 +56,7 @@ func (h *heldBody) Close() error {
 	return body.Close()
 }
 
-// rewind prepares another attempt, and reports whether there can be one.
+// rewind prepares the body for another attempt, and reports whether that is possible.
 func (h *heldBody) rewind() bool {
 	if h == nil {
 		return true
@@ -77,14 +77,14 @@ func (h *heldBody) rewind() bool {
 	return err == nil
 }
 
-// discard closes a body that no attempt has got.
+// discard closes a body that was never used in an attempt.
 func (h *heldBody) discard() {
 	if h != nil {
 		_ = h.Close()
 	}
 }
 
-// release says that no attempt follows.
+// release marks the end of all attempts, and performs any deferred Close.
 func (h *heldBody) release() {
 	if h == nil {
 		return

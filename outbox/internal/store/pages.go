@@ -8,15 +8,17 @@ import (
 	"os"
 )
 
-// bbolt trusts its file. With a damaged one it overwrites pages that are in use, or it panics, also in
-// goroutines of its own where nothing can recover. So a file is first read here, with every number checked.
-// The layout is the one that bbolt has always had; see its internal/common.
+// bbolt trusts its file. If the file is damaged, bbolt overwrites pages that are in use, or panics, sometimes in
+// internal goroutines where the panic cannot be recovered. This code therefore reads the file first, and validates
+// every field. The layout has been stable across bbolt versions; see its package internal/common.
 //
-// Numbers are in the machine's byte order. A page begins with its number (8), kind (2),
-// number of elements (2), and how many more pages it takes (4). An element of a branch is a position (4),
-// the size of the key (4), and a page (8); of a leaf it is flags (4), a position (4), and the sizes
-// of key and value (4 each). Positions count from the element. The value of a bucket is its
-// root page (8), its sequence (8), and, if that page is 0, a leaf, whose number is 0 then.
+// Numbers are in native byte order, and sizes below are in bytes.
+//   - A page starts with its ID (8), kind (2), element count (2) and number of overflow pages (4).
+//   - A branch element has a position (4), a key size (4) and a child page (8).
+//   - A leaf element has flags (4), a position (4), a key size (4) and a value size (4).
+//   - A position is relative to its element.
+//   - A bucket's value has its root page (8) and its sequence (8). If the root page is 0, an inline leaf with ID 0
+//     follows.
 const (
 	pageHeader   = 16
 	elementSize  = 16
@@ -27,33 +29,33 @@ const (
 	maxDepth     = 64
 	maxKeySize   = 32768
 
-	metaSize    = 64 // of it the last 8 are the checksum
+	metaSize    = 64 // includes the 8-byte checksum at the end
 	metaMagic   = 0xED0CDAED
 	metaVersion = 2
 	maxPageSize = 16 << 20
 )
 
-// pages reads a file of bbolt.
+// pages reads and validates the pages of a bbolt file.
 type pages struct {
 	file     *os.File
 	size     int64
 	pageSize int64
-	root     uint64 // page
-	high     uint64 // pages from here on are not in use
+	root     uint64 // ID of the root page
+	high     uint64 // pages with this or a higher ID are not in use
 	txid     uint64
-	seen     []bool // pages that were read
+	seen     []bool // pages that have been read, by ID
 
-	// pair is called for each key and value, and with a nil value for each bucket before its
-	// contents. path has the names of the enclosing buckets. It must not keep its arguments.
+	// pair is called for each key and value, and with a nil value for each bucket before its contents. path holds the
+	// names of the enclosing buckets. pair must not retain its arguments.
 	pair func(path [][]byte, k, v []byte, sequence uint64) error
-	// damaged is called for each fault. If it returns nil, the walk skips the damaged part and goes on.
+	// damaged is called for each fault. If it returns nil, the walk skips the damaged part and continues.
 	damaged func(err error) error
-	// orphan is called by walk for each pair of orphans.
+	// orphan, if set, is called by walk for each pair in an unreachable page; see orphans.
 	orphan func(k, v []byte)
 }
 
-// walk reads a whole file, and then passes its orphans to p.orphan, if that is set.
-// Errors: those of pair and damaged; *DamagedError without a valid meta page; the system's.
+// walk reads a whole file, and then passes the pairs in its unreachable pages to p.orphan. It returns any error from
+// p.pair or p.damaged, a *DamagedError if there is no valid meta page, or a system error.
 func (p *pages) walk(path string) error {
 	file, err := os.Open(path)
 	if err != nil {
@@ -71,14 +73,14 @@ func (p *pages) walkFile(file *os.File) error {
 		if p.pageSize == 0 || !isDamage(err) || p.damaged(err) != nil {
 			return err
 		}
-		p.high = min(p.high, uint64(p.size/p.pageSize)) // the file has lost its end
+		p.high = min(p.high, uint64(p.size/p.pageSize)) // the file is truncated
 	}
 	p.seen = make([]bool, p.high)
 	return p.page(nil, p.root, nil, nil, 0)
 }
 
-// readAt fills b. A file that ends too early is damaged. Any other error is the system's, and says
-// nothing about the contents.
+// readAt fills b from offset. A file that ends too early is damaged. Any other error is a system error, which does
+// not imply damage.
 func (p *pages) readAt(b []byte, offset int64) error {
 	_, err := p.file.ReadAt(b, offset)
 	if err == io.EOF {
@@ -87,7 +89,7 @@ func (p *pages) readAt(b []byte, offset int64) error {
 	return err
 }
 
-// begin reads the valid meta page of the later transaction, which names the root.
+// begin reads the newest valid meta page, which locates the root.
 func (p *pages) begin(file *os.File) error {
 	info, err := file.Stat()
 	if err != nil {
@@ -95,7 +97,7 @@ func (p *pages) begin(file *os.File) error {
 	}
 	p.file, p.size = file, info.Size()
 	err = p.meta(0)
-	// The second meta page follows the first. If the first is damaged, each page size is tried.
+	// The second meta page is one page size into the file. If the first is damaged, try every page size.
 	for size := int64(1024); err == nil && size <= maxPageSize && size < p.size; size *= 2 {
 		if p.pageSize == 0 || p.pageSize == size {
 			err = p.meta(size)
@@ -112,7 +114,7 @@ func (p *pages) begin(file *os.File) error {
 	return nil
 }
 
-// meta adopts the meta page at an offset, if it is valid and newer. Its errors are the system's.
+// meta adopts the meta page at offset if it is valid and newer than the current one. It returns only system errors.
 func (p *pages) meta(offset int64) error {
 	b := make([]byte, pageHeader+metaSize)
 	if err := p.readAt(b, offset); isDamage(err) {
@@ -135,8 +137,7 @@ func (p *pages) meta(offset int64) error {
 	return nil
 }
 
-// page reads a page and all below it. Its keys are at least low and below high, if these
-// are not nil.
+// page reads a page and its subtree. Its keys must be in the range [low, high), where nil means unbounded.
 func (p *pages) page(path [][]byte, id uint64, low, high []byte, depth int) error {
 	if depth > maxDepth {
 		return p.damaged(brokenStructure("page %d is too deep", id))
@@ -150,7 +151,7 @@ func (p *pages) page(path [][]byte, id uint64, low, high []byte, depth int) erro
 	return p.elements(path, id, b, low, high, depth)
 }
 
-// read returns the bytes of a page that was not read yet.
+// read returns the contents of a page. A page that has already been read counts as damage.
 func (p *pages) read(id uint64) ([]byte, error) {
 	if id < 2 || id >= p.high {
 		return nil, brokenStructure("there is no page %d", id)
@@ -175,7 +176,7 @@ func (p *pages) read(id uint64) ([]byte, error) {
 	return b, p.readAt(b, int64(id)*p.pageSize)
 }
 
-// elements reads the elements of a page, or of the leaf in a bucket's value.
+// elements reads the elements of a page, or of a bucket's inline leaf.
 func (p *pages) elements(path [][]byte, id uint64, b, low, high []byte, depth int) error {
 	kind, count := binary.NativeEndian.Uint16(b[8:]), int(binary.NativeEndian.Uint16(b[10:]))
 	branch := kind == pageBranch
@@ -183,7 +184,8 @@ func (p *pages) elements(path [][]byte, id uint64, b, low, high []byte, depth in
 		p.seen[id] = false // orphans may still find a leaf there
 		return p.damaged(brokenStructure("page %d is of kind %#x", id, kind))
 	}
-	// A wrong count would silently hide the last elements. bbolt puts the first key right behind them.
+	// A wrong count would silently hide the last elements. Check it against the first key, which bbolt puts directly
+	// after them.
 	if implied := impliedCount(b, branch); implied != count {
 		if err := p.damaged(brokenStructure("page %d has %d elements, but space for %d", id, count, implied)); err != nil {
 			return err
@@ -231,7 +233,7 @@ func (p *pages) elements(path [][]byte, id uint64, b, low, high []byte, depth in
 	return nil
 }
 
-// leaf passes an element of a leaf to p.pair. If it is a bucket, its contents follow.
+// leaf passes a leaf element to p.pair, and then walks its contents if it is a bucket.
 func (p *pages) leaf(path [][]byte, id uint64, e element, depth int) error {
 	if e.flags == 0 {
 		return p.pair(path, e.key, e.value, 0)
@@ -281,11 +283,11 @@ func isPacked(b []byte, count int, branch bool) bool {
 
 // element is one entry of a page.
 type element struct {
-	key   []byte // nil: it lies outside of the page
-	value []byte // of a leaf; not nil
-	start int    // of the key in its page
+	key   []byte // nil if the key lies outside the page
+	value []byte // non-nil in a leaf
+	start int    // offset of the key in its page
 	flags uint32
-	page  uint64 // of a branch
+	page  uint64 // the child page of a branch element
 }
 
 func parseElement(b []byte, at int, branch bool) (element, error) {

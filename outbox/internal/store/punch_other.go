@@ -7,5 +7,5 @@ import (
 	"os"
 )
 
-// punch is not available here, so shrinking waits until there is room for the copy.
+// punch is not supported on this platform, so shrinking waits until there is space for the copy.
 func punch(*os.File, int64, int64) error { return errors.ErrUnsupported }

@@ -15,11 +15,11 @@ const (
 	// recheckBytes is the disk space that must be available before a full disk counts as writable again.
 	recheckBytes = 256 << 10
 
-	// maxGrowth is the most by which bbolt extends a file beyond its needs. A smaller file doubles.
+	// maxGrowth is the largest step by which bbolt grows a file. A smaller file doubles in size.
 	maxGrowth = 16 << 20
 )
 
-// recheckBackoff grow because each failed commit verifies the whole file.
+// recheckBackoff grows because each failed commit verifies the whole file.
 var recheckBackoff = await.Backoff{Min: 2 * time.Second, Max: 30 * time.Second}
 
 // RecheckDue returns a channel that fires when the writer should call Recheck. The channel is nil unless writes
@@ -46,11 +46,11 @@ func (s *Store) Recheck() {
 	_, _ = s.Update(func(*bbolt.Tx) error { return nil }) // Condition reports the result
 }
 
-// tryToGrow tests whether the disk, the quota and the file size limit allow the file to grow. It uses a scratch
-// file, because the free pages of the Store's own file are what keeps deliveries going on a full disk.
+// tryToGrow tests whether the disk, the quota and the file size limit allow the file to grow. It uses a scratch file,
+// because deliveries on a full disk depend on the free pages of the Store's own file.
 func (s *Store) tryToGrow() error {
 	dir := filepath.Dir(s.path)
-	if s.temporary { // its own directory may be gone
+	if s.temporary { // the file's directory may have been removed
 		dir = filepath.Dir(dir)
 	}
 	scratch, err := os.CreateTemp(dir, filepath.Base(s.path)+emptySuffix) // after a crash, Open removes it

@@ -13,8 +13,9 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// reopen verifies and opens the file, if stale is still the store's database. stale is nil at first and
-// after a failed attempt. It never creates a file: an empty one would hide the loss.
+// reopen verifies and opens the file, unless s.db is no longer stale because another goroutine has reopened it. stale
+// is nil initially and after a failed attempt. reopen never creates a file, because an empty one would hide the data
+// loss.
 func (s *Store) reopen(stale *bbolt.DB) error {
 	s.reopening.Lock()
 	defer s.reopening.Unlock()
@@ -29,7 +30,7 @@ func (s *Store) reopen(stale *bbolt.DB) error {
 	if err := s.verifyFileLocked(); err != nil { // the copy must not replace a file that an operator has put there
 		return s.error(err)
 	}
-	// Where an open file can be replaced, that comes first: no other process can then lock the old one.
+	// Rename before closing if the OS allows it, so that no other process can lock the old file in between.
 	if s.copied && s.disk.Rename(s.path+newSuffix, s.path) == nil {
 		s.copied = false
 		s.unwatchLocked()
@@ -52,7 +53,7 @@ func (s *Store) reopen(stale *bbolt.DB) error {
 		return s.error(err)
 	}
 	s.db = db
-	s.txid.Store(0) // a commit that lost the mapping may or may not be in the file
+	s.txid.Store(0) // a commit that failed to remap the file may or may not be in it
 	if err := s.watchLocked(db); err != nil {
 		_ = s.closeDBLocked()
 		return s.error(err)
@@ -60,12 +61,12 @@ func (s *Store) reopen(stale *bbolt.DB) error {
 	return nil
 }
 
-// MakeDurable moves the contents to a new file if the last commit's final sync failed.
-// It returns nil when all that readers see is on disk.
+// MakeDurable moves the contents to a new file if the last commit's final sync failed. It returns nil when everything
+// that readers can see is on disk.
 //
-// After that failure the disk may still have the previous meta page, while bbolt already
-// treats the previous tree as free space. Another write could destroy the only durable
-// tree. A second sync proves nothing, since Linux marks the failed page clean.
+// After that failure, the disk may still have the previous meta page, while bbolt already treats the previous tree as
+// free space. Another write could therefore destroy the only durable tree. Retrying the sync proves nothing, since
+// Linux marks the failed page as clean.
 func (s *Store) MakeDurable() error {
 	if s.unsynced == nil {
 		return nil
@@ -84,7 +85,7 @@ func (s *Store) MakeDurable() error {
 	return s.switchToCopy()
 }
 
-// switchToCopy replaces the file by its complete copy. After an error the next transaction tries again.
+// switchToCopy replaces the file with its finished copy. After an error, the next transaction retries.
 func (s *Store) switchToCopy() error {
 	s.reopening.Lock()
 	s.copied = true
@@ -107,14 +108,14 @@ func copyTo(disk fsutil.Disk, path string, from io.WriterTo) error {
 	return err
 }
 
-// rollbackGuard keeps a failed commit on a damaged file from ending the process.
+// rollbackGuard prevents a failed commit on a damaged file from crashing the process.
 //
-// To roll back a commit, bbolt walks the whole file in a goroutine of its own, where a
-// panic cannot be recovered. It logs the failure first, so its logger is the one hook that
-// runs in time. The guard verifies the file there and, if that fails, unwinds the commit into
-// guarded. The pages that commit allocated stay unused until the file is opened again.
+// To roll back a commit, bbolt walks the whole file in a separate goroutine, where a panic cannot be recovered. It
+// logs the failure first, so its logger is the only hook that runs early enough. The guard verifies the file there
+// and, if that fails, unwinds the commit to Guarded. The pages that the commit allocated stay unused until the file
+// is reopened.
 type rollbackGuard struct {
-	*bbolt.DefaultLogger // discards
+	*bbolt.DefaultLogger // discards all output
 	file                 *os.File
 }
 

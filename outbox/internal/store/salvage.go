@@ -13,13 +13,13 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// Rescue is called when a salvage has copied all reachable pages to tx. The function that it returns gets the keys
-// and values in the unreachable pages, and may add them to tx. They can be outdated or meaningless.
+// Rescue is called after Salvage has copied all reachable pages to tx. The function that it returns receives the keys
+// and values in the unreachable pages, and may add them to tx. Those pairs can be outdated or garbage.
 type Rescue func(tx *bbolt.Tx) func(k, v []byte)
 
-// Salvage replaces a file whose structure is damaged by one with all that can be read of it, and keeps the
-// old one under the path kept. It returns the number of copied pairs of key and value. If nothing can be
-// read, the error wraps cause and nothing has changed. No Store may have the file open.
+// Salvage replaces a structurally damaged file with a copy of its readable contents. It returns the path under which
+// it keeps the old file, and the number of copied key-value pairs. If nothing can be read, the error wraps cause and
+// nothing has changed. No Store may have the file open.
 func Salvage(dir, name string, cause error, rescue Rescue, wrap Wrap) (kept string, count int, err error) {
 	file := &Store{path: filepath.Join(dir, name), wrap: wrap}
 	fresh := file.path + ".salvage"
@@ -51,7 +51,7 @@ func HasDamagedCopy(path string) bool {
 	return len(kept) > 0
 }
 
-// keep gives a file a second name, or makes a copy where it can have none.
+// keep preserves a file under a second name, using a hard link or else a copy.
 func keep(path, kept string) error {
 	if os.Link(path, kept) == nil {
 		return nil
@@ -64,17 +64,17 @@ func keep(path, kept string) error {
 	return copyTo(fsutil.OS{}, kept, from)
 }
 
-// copyReadable copies what it can read of the file at path to a new one, and returns how
-// many pairs of key and value that was.
+// copyReadable copies the readable contents of the file at path to a new file, and returns the number of key-value
+// pairs.
 func copyReadable(path, dir, fresh string, rescue Rescue, wrap Wrap) (count int, err error) {
 	to, err := Open(dir, fresh, true, wrap)
 	if err != nil {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, to.Close()) }()
-	// It is one transaction, since a partial copy is of no use.
+	// Use a single transaction, since a partial copy is useless.
 	_, err = to.Update(func(tx *bbolt.Tx) error {
-		p := &pages{damaged: func(error) error { return nil }} // the owner finds what is missing
+		p := &pages{damaged: func(error) error { return nil }} // the Store's owner detects what is missing
 		p.pair = func(path [][]byte, k, v []byte, sequence uint64) error {
 			if !fitsLayout(path, v) {
 				return nil
@@ -83,7 +83,7 @@ func copyReadable(path, dir, fresh string, rescue Rescue, wrap Wrap) (count int,
 			for _, name := range path {
 				b = b.Bucket(name)
 				if b == nil {
-					return nil // it is in a bucket that did not belong
+					return nil // the enclosing bucket was skipped
 				}
 			}
 			if v == nil {

@@ -10,14 +10,13 @@ import (
 // compactBytes is the size of the transactions that write a compact copy.
 const compactBytes = 4 << 20
 
-// spareBytes are free pages in a shrunk file. Small commits use them when the disk is full.
+// spareBytes is how much free space a compacted file keeps, so that small commits succeed on a full disk.
 const spareBytes = 64 << 10
 
-// Shrink replaces the file by a copy without its unused pages, and returns the bytes of that
-// copy. The copy is synced before it gets the name, so a crash leaves one whole file or the other.
+// Shrink replaces the file with a compacted copy, and returns the size of that copy. The copy is synced before it is
+// renamed, so a crash leaves either the old or the new file.
 //
-// If there is no room for the copy and mayPunch is set, the unused pages are first given back to
-// the file system.
+// If there is no space for the copy and mayPunch is set, Shrink first returns the unused pages to the file system.
 func (s *Store) Shrink(mayPunch bool) (size int64, err error) {
 	if err := s.MakeDurable(); err != nil {
 		return 0, err
@@ -40,8 +39,8 @@ func (s *Store) Shrink(mayPunch bool) (size int64, err error) {
 	return size, nil
 }
 
-// dropCopy lets the store go on with its file if that could not be replaced, as on Windows while
-// another program reads it.
+// dropCopy discards a copy that could not replace the file, for example on Windows while another program has the file
+// open. The Store continues with the old file.
 func (s *Store) dropCopy() {
 	s.reopening.Lock()
 	defer s.reopening.Unlock()
@@ -51,7 +50,7 @@ func (s *Store) dropCopy() {
 	}
 }
 
-// writeCompact writes the contents to a new file beside the store.
+// writeCompact writes a compacted copy of the contents to a new file in the same directory.
 func (s *Store) writeCompact() (size int64, err error) {
 	path := s.path + newSuffix
 	_ = os.Remove(path)
@@ -79,8 +78,8 @@ func (s *Store) writeCompact() (size int64, err error) {
 	return size, err
 }
 
-// PunchUnused frees the blocks of the pages that the last commit does not use. bbolt may
-// overwrite those at any time, so no recovery from a crash needs them. No transaction may be open.
+// PunchUnused frees the disk blocks of the pages that the last commit does not use. bbolt may overwrite those pages
+// at any time, so crash recovery does not need them. No transaction may be open.
 func PunchUnused(path string) error {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -94,7 +93,7 @@ func PunchUnused(path string) error {
 	if err := p.walkFile(file); err != nil {
 		return err
 	}
-	// Pages 0 and 1 are the meta pages. Behind p.high lies what failed commits have written.
+	// Pages 0 and 1 are the meta pages. Pages from p.high onward can only hold data from failed commits.
 	end := uint64(p.size / p.pageSize)
 	for first := uint64(2); first < end; first++ {
 		next := first
@@ -108,5 +107,5 @@ func PunchUnused(path string) error {
 		}
 		first = next
 	}
-	return file.Sync() // some file systems reuse the blocks only after that
+	return file.Sync() // some file systems reuse the blocks only after a sync
 }

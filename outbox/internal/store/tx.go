@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// Guarded calls fn, which uses bbolt and none of the program's code. bbolt trusts its file, and
-// panics or reads beyond its mapping if that is damaged; this becomes a *DamagedError.
+// Guarded calls fn and converts a panic or a memory fault into a *DamagedError, because that is how bbolt reacts to a
+// damaged file. It also returns any error passed to Must. fn must not run application code.
 func Guarded(fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -23,8 +23,8 @@ func Guarded(fn func() error) (err error) {
 	return fn()
 }
 
-// Must ends the transaction if err is not nil, by unwinding into Guarded as bbolt itself does.
-// No caller could go on after a failed write.
+// Must aborts the transaction if err is not nil, by panicking up to Guarded. No caller could continue after a failed
+// write.
 func Must(err error) {
 	if err != nil {
 		panic(txFailure{err})
@@ -33,7 +33,7 @@ func Must(err error) {
 
 type txFailure struct{ err error }
 
-// EnsureBucket returns a bucket of a transaction or of another bucket, which it creates if necessary.
+// EnsureBucket returns the named bucket of a transaction or of another bucket, creating it if necessary.
 func EnsureBucket(in interface {
 	CreateBucketIfNotExists([]byte) (*bbolt.Bucket, error)
 }, name []byte) *bbolt.Bucket {
@@ -42,7 +42,8 @@ func EnsureBucket(in interface {
 	return b
 }
 
-// Pairs yields the keys and values of b from first on. b may be nil, and must not change meanwhile.
+// Pairs yields the keys and values of b, starting at first. b may be nil, and must not be modified during the
+// iteration.
 func Pairs(b *bbolt.Bucket, first []byte) iter.Seq2[[]byte, []byte] {
 	return func(yield func(k, v []byte) bool) {
 		if b == nil {
@@ -55,7 +56,7 @@ func Pairs(b *bbolt.Bucket, first []byte) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// Lookup is b.Get for a bucket that may be nil.
+// Lookup is like b.Get, but b may be nil.
 func Lookup(b *bbolt.Bucket, key []byte) []byte {
 	if b == nil {
 		return nil

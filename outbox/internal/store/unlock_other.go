@@ -4,7 +4,7 @@ package store
 
 import "os"
 
-// unlock does nothing where children do not share bbolt's lock.
+// unlock does nothing on platforms where child processes do not share bbolt's lock.
 func unlock(*os.File) {}
 
 // duplicate opens file again for reading.

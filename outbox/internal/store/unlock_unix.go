@@ -7,12 +7,13 @@ import (
 	"syscall"
 )
 
-// unlock releases bbolt's lock on a file. Closing does not, while a child of this process is between fork and exec.
+// unlock releases bbolt's lock on a file. Closing the file is not enough while a child process is between fork and
+// exec.
 func unlock(file *os.File) { _ = syscall.Flock(int(file.Fd()), syscall.LOCK_UN) }
 
 // duplicate returns another descriptor of file, which shares its lock.
 func duplicate(file *os.File) (*os.File, error) {
-	syscall.ForkLock.RLock() // or a child would keep it after exec
+	syscall.ForkLock.RLock() // otherwise a child could inherit the descriptor across exec
 	defer syscall.ForkLock.RUnlock()
 	fd, err := syscall.Dup(int(file.Fd()))
 	if err != nil {

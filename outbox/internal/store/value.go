@@ -28,13 +28,13 @@ func AddChecksum(key string, value []byte) []byte {
 	return value
 }
 
-// VerifyChecksum returns the contents of a value that has a valid header and at least minSize bytes behind it.
-// Otherwise it returns a *DamagedError for what.
+// VerifyChecksum returns the contents of a value that has a valid header followed by at least minSize bytes.
+// Otherwise it returns a *DamagedError that describes the value as what.
 func VerifyChecksum(what, key string, value []byte, minSize int) ([]byte, error) {
 	return VerifyVersion(FormatVersion, what, key, value, minSize)
 }
 
-// VerifyVersion is VerifyChecksum for a format version other than FormatVersion.
+// VerifyVersion is like VerifyChecksum, but expects the given format version.
 func VerifyVersion(version byte, what, key string, value []byte, minSize int) ([]byte, error) {
 	switch {
 	case len(value) < HeaderSize+minSize:
@@ -67,7 +67,7 @@ func BitIf(set bool, bit byte) byte {
 // SeqKey encodes a sequence number as a key that sorts numerically.
 func SeqKey(seq uint64) []byte { return binary.BigEndian.AppendUint64(nil, seq) }
 
-// RecordOverhead is about what bbolt takes for a record beside its value, in bytes.
+// RecordOverhead is the approximate size in bytes that bbolt uses for a record in addition to its value.
 const RecordOverhead = 32
 
 // Cost returns how many bytes a value of the given size counts toward a quota.
