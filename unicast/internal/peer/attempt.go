@@ -230,7 +230,7 @@ func (a *attempt) reportFailure(err error) {
 	isOtherNode := errors.Is(err, identity.ErrNotMeant)
 	final := true
 	switch {
-	case errors.Is(err, tcp.ErrOverloaded) && l.believesOverload():
+	case errors.Is(err, tcp.ErrOverloaded) && l.trustsOverloadReport():
 		// The path works, and a relay would only add to the peer's load.
 		final = a.hasRetried.Swap(true)
 	case route.Kind != underlay.RouteUnknown && (isOtherNode || !errors.Is(err, sp.ErrIdentity)): // another path cannot fix an invalid certificate

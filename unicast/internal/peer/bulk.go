@@ -69,7 +69,7 @@ func (l *Link) NoteReply(topic string, size int) {
 }
 
 // topicBit hashes a topic to one bit. A collision only causes unnecessary use of the bulk connection.
-func topicBit(topic string) uint64 { return 1 << (ending(topic) % 64) }
+func topicBit(topic string) uint64 { return 1 << (quickHash(topic) % 64) }
 
 // Bulk returns the bulk link of a class to the same instance as l, dialing it if necessary. l must be the link for
 // calls, and the caller must release the result. Bulk returns nil if the peer's release does not support bulk

@@ -202,7 +202,7 @@ func (p *Pool) redialForCarried(n *peer) {
 			if err := p.startLinkLocked(n, Pushes, ep); err != nil {
 				// All connections are in use, or the pool is closing.
 				c.tries, c.err = c.tries+1, err
-				delay := redialPauses.After(c.tries)
+				delay := redialBackoff.After(c.tries)
 				p.mu.Unlock()
 				await.Sleep(p.ctx, delay)
 				p.mu.Lock()

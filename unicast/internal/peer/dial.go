@@ -71,7 +71,7 @@ func (l *Link) dial(after []*Link) (connection, error) {
 	}
 	if stalls := l.stalls(); stalls > 0 {
 		// The previous links connected but wrote no pushes, so back off to avoid a busy loop.
-		await.Sleep(l.ctx, redialPauses.After(stalls-1))
+		await.Sleep(l.ctx, redialBackoff.After(stalls-1))
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
 	all := &attempts{link: l, ctx: ctx, won: make(chan dialed), next: make(chan struct{}, 1)}

@@ -231,7 +231,7 @@ func (l *Link) drain(conn connection) (broke bool) {
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
-	moving, stop := l.whileMoving(ctx, drainTimeout)
+	moving, stop := l.whileTransferring(ctx, drainTimeout)
 	defer stop()
 	defer context.AfterFunc(moving, func() {
 		// During Shutdown, the shutdown context limits the wait instead.
@@ -292,7 +292,7 @@ func (l *Link) retireLocked(cause error) {
 // that are still waiting for a reply are then retried on the next link.
 func (l *Link) replace(grace time.Duration) {
 	l.Retire(nil)
-	moving, stop := l.whileMoving(l.ctx, grace)
+	moving, stop := l.whileTransferring(l.ctx, grace)
 	defer stop()
 	<-moving.Done()
 	if l.ctx.Err() == nil {

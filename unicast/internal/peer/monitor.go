@@ -95,9 +95,9 @@ func (m *monitor) check() {
 	l, err := m.pingOverLink(ctx)
 	isMoot := func() bool { return ctx.Err() != nil || m.lastHeard().After(began) }
 	if err != nil && l != nil && !isMoot() {
-		if policy := l.timeForSlowPeer(); policy > 0 {
+		if extraTime := l.timeForSlowPeer(); extraTime > 0 {
 			l.stalledAt.Store(&began)
-			err = l.ping(ctx, policy)
+			err = l.ping(ctx, extraTime)
 		}
 	}
 	switch {

@@ -57,9 +57,9 @@ func (l *Link) EnterRelay(size int) time.Duration {
 // LeaveRelay records the end of a call of size bytes.
 func (l *Link) LeaveRelay(size int) { l.relaying.Add(-int64(size)) }
 
-// whileMoving returns a context that ends when no bytes have moved on l for silence and a few round trips.
+// whileTransferring returns a context that ends when no bytes have moved on l for silence and a few round trips.
 // stop must follow.
-func (l *Link) whileMoving(ctx context.Context, silence time.Duration) (_ context.Context, stop func()) {
+func (l *Link) whileTransferring(ctx context.Context, silence time.Duration) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var watch sync.WaitGroup
 	watch.Go(func() {

@@ -18,17 +18,17 @@ const (
 	redialMin = 100 * time.Millisecond
 	redialMax = 2 * time.Second
 
-	// For an overloaded member of a large fleet, the longest pause is windowsPerPause of the windows that the homes
-	// announce, up to maxFleetPause. fleetPauseRange is its ratio to the first pause.
-	windowsPerPause = 6
-	maxFleetPause   = time.Minute
-	fleetPauseRange = 32
+	// For an overloaded member of a large fleet, the longest pause is windowsPerDelay of the windows that the homes
+	// announce, up to maxFleetDelay. fleetDelayRange is its ratio to the first pause.
+	windowsPerDelay = 6
+	maxFleetDelay   = time.Minute
+	fleetDelayRange = 32
 
-	// A report of overload is not authenticated, so the relays are tried despite it after every failuresPerDoubt failures.
-	failuresPerDoubt = 8
+	// A report of overload is not authenticated, so the relays are tried despite it after every failuresPerRelayTry failures.
+	failuresPerRelayTry = 8
 )
 
-var redialPauses = await.Backoff{Min: redialMin, Max: redialMax}
+var redialBackoff = await.Backoff{Min: redialMin, Max: redialMax}
 
 // schedule decides when the links to one endpoint of a peer dial again.
 //
@@ -48,18 +48,18 @@ type schedule struct {
 // nothing has failed for a long time. pool.mu is held for writing.
 func (l *Link) scheduleLocked() *schedule {
 	s := &l.peer.schedules[l.kind.endpoint()]
-	if s.endpoint != l.Endpoint || s.failures > 0 && time.Since(s.next) > maxFleetPause {
+	if s.endpoint != l.Endpoint || s.failures > 0 && time.Since(s.next) > maxFleetDelay {
 		*s = schedule{endpoint: l.Endpoint}
 	}
 	return s
 }
 
-// longestPause exceeds redialMax only on a leaf of a large fleet. A leaf's homes limit the connections to it.
-func (l *Link) longestPause() time.Duration {
+// maxRedialDelay exceeds redialMax only on a leaf of a large fleet. A leaf's homes limit the connections to it.
+func (l *Link) maxRedialDelay() time.Duration {
 	if l.pool.leaves.IsLeaf(l.peer.name) {
 		return redialMax
 	}
-	return max(redialMax, min(windowsPerPause*l.pool.fleet.RedialWindow(), maxFleetPause))
+	return max(redialMax, min(windowsPerDelay*l.pool.fleet.RedialWindow(), maxFleetDelay))
 }
 
 // suggestsOverload reports whether an attempt has failed or is overdue although this node's network works: a home
@@ -73,13 +73,13 @@ func (a *attempt) suggestsOverload(err error) bool {
 	all, isConnected := errors.Join(err, a.directErr, a.intermediaryErr), a.stage == connected
 	a.mu.Unlock()
 	isReported := errors.Is(all, tcp.ErrOverloaded) || errors.Is(all, underlay.ErrNoRoute) || errors.Is(all, underlay.ErrRelayFull)
-	return isReported || isConnected || a.link.longestPause() > redialMax && a.link.pool.fleet.CheckUplink()
+	return isReported || isConnected || a.link.maxRedialDelay() > redialMax && a.link.pool.fleet.CheckUplink()
 }
 
 // postpone schedules the dial that follows an attempt that started at begun, and has failed or is overdue. It chooses
 // the long pauses if the attempt suggests overload, the fleet is large, and the mailbox is not shutting down.
 func (l *Link) postpone(begun time.Time, suggestsOverload bool) {
-	longest := l.longestPause()
+	longest := l.maxRedialDelay()
 	isOverloaded := suggestsOverload && longest > redialMax && !l.pool.draining.Load()
 	l.pool.mu.Lock()
 	defer l.pool.mu.Unlock()
@@ -89,10 +89,10 @@ func (l *Link) postpone(begun time.Time, suggestsOverload bool) {
 	}
 	s.isOverloaded = isOverloaded
 	if isOverloaded {
-		pause := await.Backoff{Min: longest / fleetPauseRange, Max: longest}.After(s.failures)
-		s.next = time.Now().Add(pause - rand.N(pause/2)) // the leaves have failed together, and should not return together
+		delay := await.Backoff{Min: longest / fleetDelayRange, Max: longest}.After(s.failures)
+		s.next = time.Now().Add(delay - rand.N(delay/2)) // the leaves have failed together, and should not return together
 	} else {
-		s.next = begun.Add(redialPauses.After(s.failures))
+		s.next = begun.Add(redialBackoff.After(s.failures))
 	}
 	s.failures++
 }
@@ -115,10 +115,10 @@ func (l *Link) resetSchedule() {
 	*l.scheduleLocked() = schedule{}
 }
 
-// believesOverload reports whether the latest failure, which was tcp.ErrOverloaded, calls only for a pause.
-func (l *Link) believesOverload() bool {
+// trustsOverloadReport reports whether the latest failure, which was tcp.ErrOverloaded, calls only for a pause.
+func (l *Link) trustsOverloadReport() bool {
 	s := l.schedule()
-	return s.isOverloaded && s.failures%failuresPerDoubt != 0
+	return s.isOverloaded && s.failures%failuresPerRelayTry != 0
 }
 
 // isBackingOff reports whether the dials for calls to the peer are paused because it is overloaded.

@@ -53,7 +53,7 @@ func TestFleetBackoffOutlivesCalls(t *testing.T) {
 			f.Errorf("%d dials in two minutes, want about 8", dials)
 		}
 		serve()
-		f.wantErr("after the overload", f.connectErr("a", UntilOpen, maxFleetPause+DialTimeout), nil)
+		f.wantErr("after the overload", f.connectErr("a", UntilOpen, maxFleetDelay+DialTimeout), nil)
 	})
 }
 
@@ -168,7 +168,7 @@ func TestOverloadIsRarelyAReasonToTryRelays(t *testing.T) {
 		l := f.connect(Calls, "a")
 		defer l.Release()
 		a := &attempt{attempts: &attempts{link: l}, path: l.path}
-		for range 2 * failuresPerDoubt {
+		for range 2 * failuresPerRelayTry {
 			l.postpone(time.Now(), true)
 			a.reportFailure(tcp.ErrOverloaded)
 		}
@@ -215,8 +215,8 @@ func TestShutdownKeepsTheShortPausesAtAnOverloadedPeer(t *testing.T) {
 		f.pool.BeginShutdown()
 		for range 8 {
 			l.postpone(time.Now(), true)
-			if pause := time.Until(l.schedule().next); pause <= 0 || pause > 2*redialMax {
-				f.Fatalf("the next dial is in %v", pause)
+			if delay := time.Until(l.schedule().next); delay <= 0 || delay > 2*redialMax {
+				f.Fatalf("the next dial is in %v", delay)
 			}
 		}
 	})

@@ -14,8 +14,8 @@ import (
 const (
 	callGrace = 250 * time.Millisecond // for the calls on a spliced link, once the direct path works
 
-	meetingTime   = 10 * time.Second // for a direct connection to a leaf, which its home has to arrange
-	balancedPause = time.Minute      // between two tries of an address that has led to a third node
+	leafDialTimeout   = 10 * time.Second // for a direct connection to a leaf, which its home has to arrange
+	loadBalancerDelay = time.Minute      // between two tries of an address that has led to a third node
 
 	usesPerProbe = 2 // pauses between probes in which a link was used; one would be true of every link
 )
@@ -24,12 +24,12 @@ const (
 // The dialer decides which of these dials reach the network.
 func (l *Link) awaitDirectPath() {
 	p := l.pool
-	pauses, begun := await.Backoff{Min: redialMin, Max: l.longestPause()}, time.Now()
+	backoff, begun := await.Backoff{Min: redialMin, Max: l.maxRedialDelay()}, time.Now()
 	// If many leaves are relayed because a member accepts slowly, their probes would keep it so. Between a leaf and a
 	// member, only a link that is in use is worth a probe.
 	needsUse := p.leaves.IsLeaf(l.peer.name) != p.leaves.IsLeaf(p.name)
 	uses, epoch := 0, p.epoch.Add(1)
-	for await.Sleep(l.ctx, pauses.Next()-time.Since(begun)) {
+	for await.Sleep(l.ctx, backoff.Next()-time.Since(begun)) {
 		begun = time.Now()
 		if l.used.Load() >= epoch {
 			uses, epoch = uses+1, p.epoch.Add(1)
@@ -41,9 +41,9 @@ func (l *Link) awaitDirectPath() {
 		found, err := l.probeDirectPath()
 		switch {
 		case found.Route.Via != "": // a load balancer
-			await.Sleep(l.ctx, balancedPause)
+			await.Sleep(l.ctx, loadBalancerDelay)
 		case err == nil:
-			l.leaveThirdNode()
+			l.switchToDirect()
 			return
 		case found.Route.Kind != underlay.RouteUnknown && l.ctx.Err() == nil: // it connects, and carries no handshake
 			p.Paths.Suspect(l.peer.name, "")
@@ -55,7 +55,7 @@ func (l *Link) probeDirectPath() (path, error) {
 	p, node := l.pool, l.peer.name
 	limit := p.TimeFor(node, dialTrips, DialTimeout)
 	if p.leaves.IsLeaf(node) {
-		limit = max(limit, meetingTime)
+		limit = max(limit, leafDialTimeout)
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
@@ -67,8 +67,8 @@ func (l *Link) probeDirectPath() (path, error) {
 	})
 }
 
-// leaveThirdNode replaces a spliced link whose peer can be reached directly.
-func (l *Link) leaveThirdNode() {
+// switchToDirect replaces a spliced link whose peer can be reached directly.
+func (l *Link) switchToDirect() {
 	l.pool.mu.Lock()
 	l.peer.silent = time.Time{}
 	l.pool.mu.Unlock()

@@ -33,17 +33,17 @@ const (
 type resendBuffer struct {
 	out *sp.PushConn
 
-	mu      sync.Mutex
-	off     bool     // the peer confirms nothing, so nothing is kept
-	first   uint64   // the number of frames[0]
-	frames  [][]byte // in the order of the wire
-	block   []byte   // has the latest small frames
-	memory  budget.Account
-	enough  int            // bytes that are worth a question at once
-	sending bool           // a push waits for room, and all others wait behind it
-	starved bool           // that push waits for a confirmation
-	changed await.Notifier // sending has ended, or there is more room
-	due     chan struct{}
+	mu               sync.Mutex
+	off              bool     // the peer confirms nothing, so nothing is kept
+	first            uint64   // the number of frames[0]
+	frames           [][]byte // in the order of the wire
+	block            []byte   // has the latest small frames
+	memory           budget.Account
+	confirmThreshold int            // bytes that are worth a question at once
+	sending          bool           // a push waits for room, and all others wait behind it
+	starved          bool           // that push waits for a confirmation
+	changed          await.Notifier // sending has ended, or there is more room
+	due              chan struct{}
 }
 
 // startResendBuffer makes l keep its pushes, if a third node splices it. No push has been queued yet.
@@ -55,7 +55,7 @@ func (l *Link) startResendBuffer() {
 	}
 	limit := max(p.SP.QueueBytes, minResendBytes)
 	l.resend = &resendBuffer{
-		out: l.out, first: l.numbering.next, memory: p.Overlay.Budget.Account(limit), enough: limit / 4,
+		out: l.out, first: l.numbering.next, memory: p.Overlay.Budget.Account(limit), confirmThreshold: limit / 4,
 		due: make(chan struct{}, 1),
 	}
 	id := l.numbering.id
@@ -130,7 +130,7 @@ func (b *resendBuffer) addLocked(head, body []byte) {
 
 	before := b.memory.Held()
 	b.memory.Force(size + copyOverhead)
-	if before == 0 || before < b.enough && b.memory.Held() >= b.enough {
+	if before == 0 || before < b.confirmThreshold && b.memory.Held() >= b.confirmThreshold {
 		// The first copy starts the timer for a question, and many copies make it due.
 		b.wake()
 	}
@@ -143,7 +143,7 @@ func (b *resendBuffer) awaitConfirmed(ctx context.Context) bool {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.enough = 1 // no further push follows, so any copy is worth a question
+	b.confirmThreshold = 1 // no further push follows, so any copy is worth a question
 	b.wake()
 	return b.changed.Await(&b.mu, ctx.Done(), b.out.Done(), func() bool { return len(b.frames) == 0 })
 }
@@ -203,7 +203,7 @@ func (b *resendBuffer) state() (some, urgent bool) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return len(b.frames) > 0, b.starved || b.memory.Held() >= b.enough
+	return len(b.frames) > 0, b.starved || b.memory.Held() >= b.confirmThreshold
 }
 
 // awaitDue waits until it is time to ask the peer. It returns false when ctx ends.
@@ -229,7 +229,7 @@ func (b *resendBuffer) awaitDue(ctx context.Context) bool {
 
 // collectConfirmations frees the copies of l until it is closed. id is that of its series.
 func (l *Link) collectConfirmations(id uint64) {
-	pauses := await.Backoff{Min: time.Millisecond, Max: confirmAfter / 2}
+	backoff := await.Backoff{Min: time.Millisecond, Max: confirmAfter / 2}
 	for l.resend.awaitDue(l.ctx) {
 		number, err := l.askConfirmed(id)
 		switch {
@@ -238,9 +238,9 @@ func (l *Link) collectConfirmations(id uint64) {
 			l.resend.stop()
 			return
 		case err == nil && l.resend.confirm(number):
-			pauses.Reset()
+			backoff.Reset()
 		}
-		pauses.Sleep(l.ctx)
+		backoff.Sleep(l.ctx)
 	}
 }
 

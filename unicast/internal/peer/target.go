@@ -73,10 +73,10 @@ func (t *Target) is(kind Kind, node, topic string) bool {
 
 // quickCell tells most names apart by their length and last byte. The others have their hashedCell.
 func (p *Pool) quickCell(kind Kind, node, topic string) *atomic.Pointer[Target] {
-	return &p.targets[(331*uint(kind)+2*ending(node)+86*ending(topic))%uint(len(p.targets))]
+	return &p.targets[(331*uint(kind)+2*quickHash(node)+86*quickHash(topic))%uint(len(p.targets))]
 }
 
-func ending(s string) uint {
+func quickHash(s string) uint {
 	if s == "" {
 		return 0
 	}

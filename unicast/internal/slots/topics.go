@@ -16,9 +16,9 @@ type topic struct {
 	all, common load
 	family      *load // the spare slots of all topics with the same first token, as "render.1" and "render.2"
 
-	line list.List // of *Waiter
-	rule overload.Rule
-	turn *list.Element // in Pool.waiting, while line is not empty
+	queue list.List // of *Waiter
+	rule  overload.Rule
+	entry *list.Element // in Pool.waiting, while line is not empty
 }
 
 // topics are those that have calls, and some idle ones.
@@ -59,7 +59,7 @@ func (ts *topics) sweep() {
 	all := ts.byName
 	ts.byName, ts.families = make(map[string]*topic), make(map[string]*load)
 	for _, t := range all {
-		if t.all.calls > 0 || t.line.Len() > 0 {
+		if t.all.calls > 0 || t.queue.Len() > 0 {
 			ts.put(t)
 		}
 	}

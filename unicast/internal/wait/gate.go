@@ -10,20 +10,20 @@ import (
 // Gate counts what is in progress, can be shut, and lets one wait until it is
 // empty. To enter and to leave takes one atomic operation each.
 type Gate struct {
-	state atomic.Int64 // how many are inside, and gateShut
+	state atomic.Int64 // how many are inside, and gateClosed
 
 	mu      sync.Mutex
 	emptied chan struct{} // closed when the gate is shut and empty
 	closed  bool
 }
 
-const gateShut = 1 << 62
+const gateClosed = 1 << 62
 
 // Enter reports whether the gate was open; then Leave must follow.
 func (g *Gate) Enter() bool {
 	for {
 		s := g.state.Load()
-		if s&gateShut != 0 {
+		if s&gateClosed != 0 {
 			return false
 		}
 		if g.state.CompareAndSwap(s, s+1) {
@@ -35,22 +35,22 @@ func (g *Gate) Enter() bool {
 // Leave reports whether nothing is inside any more.
 func (g *Gate) Leave() (last bool) {
 	s := g.state.Add(-1)
-	if s == gateShut {
+	if s == gateClosed {
 		g.Empty()
 	}
-	return s&^gateShut == 0
+	return s&^gateClosed == 0
 }
 
 // Close makes Enter fail from now on.
 func (g *Gate) Close() {
-	if g.state.Or(gateShut) == 0 {
+	if g.state.Or(gateClosed) == 0 {
 		g.Empty()
 	}
 }
 
 // CloseIfEmpty shuts the gate if nothing is inside, and reports whether it did.
 func (g *Gate) CloseIfEmpty() bool {
-	if !g.state.CompareAndSwap(0, gateShut) {
+	if !g.state.CompareAndSwap(0, gateClosed) {
 		return false
 	}
 	g.Empty()
@@ -58,10 +58,10 @@ func (g *Gate) CloseIfEmpty() bool {
 }
 
 // IsClosed reports whether the gate is shut.
-func (g *Gate) IsClosed() bool { return g.state.Load()&gateShut != 0 }
+func (g *Gate) IsClosed() bool { return g.state.Load()&gateClosed != 0 }
 
 // Count returns how many are inside.
-func (g *Gate) Count() int { return int(g.state.Load() &^ gateShut) }
+func (g *Gate) Count() int { return int(g.state.Load() &^ gateClosed) }
 
 // Empty returns a channel that is closed once the gate is shut and empty. The methods that bring
 // this about call it to close the channel.
@@ -71,7 +71,7 @@ func (g *Gate) Empty() <-chan struct{} {
 	if g.emptied == nil {
 		g.emptied = make(chan struct{})
 	}
-	if !g.closed && g.state.Load() == gateShut {
+	if !g.closed && g.state.Load() == gateClosed {
 		g.closed = true
 		close(g.emptied)
 	}

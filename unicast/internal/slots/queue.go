@@ -15,7 +15,7 @@ type Waiter struct {
 	Slot
 
 	need  Need
-	place *list.Element // nil: it is not in line
+	entry *list.Element // nil: it is not in line
 	ready interface{ Ready() }
 	err   error
 }
@@ -31,15 +31,15 @@ func (p *Pool) Request(w *Waiter, need Need, ready interface{ Ready() }) bool {
 	t := p.topics.get(need.Topic)
 	p.serveLocked(t) // the window may have grown
 	// A call does not pass the earlier ones of its topic.
-	if t.line.Len() == 0 {
+	if t.queue.Len() == 0 {
 		if k := p.kindForLocked(t, &need); k != none {
 			w.Slot = p.takeLocked(t, &need, k)
 			return true
 		}
-		t.turn = p.waiting.PushBack(t)
+		t.entry = p.waiting.PushBack(t)
 	}
 	*w = Waiter{Slot: Slot{pool: p, topic: t}, need: need, ready: ready}
-	w.place = t.line.PushBack(w)
+	w.entry = t.queue.PushBack(w)
 	w.wait = t.rule.Enqueue("", time.Now(), overload.Deadline{At: need.Deadline}, func(wait *overload.Wait) { p.shed(w, wait) })
 	return false
 }
@@ -49,7 +49,7 @@ func (w *Waiter) Withdraw(cause error) {
 	p := w.pool
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if w.place != nil {
+	if w.entry != nil {
 		p.withdrawLocked(w, cause)
 	}
 }
@@ -108,9 +108,9 @@ func (s signal) Ready() { close(s) }
 
 // grantLocked passes on the room that freed has left. The topics take turns.
 func (p *Pool) grantLocked(freed *Slot) {
-	for turn := p.waiting.Front(); turn != nil; {
-		t := turn.Value.(*topic)
-		turn = turn.Next()
+	for e := p.waiting.Front(); e != nil; {
+		t := e.Value.(*topic)
+		e = e.Next()
 		if freed.kind == common && !p.hasCommonLocked(&t.first().need) {
 			// The freed slot is taken again, or the window has shrunk.
 			break
@@ -125,7 +125,7 @@ func (p *Pool) grantLocked(freed *Slot) {
 
 // serveLocked admits the calls in the line of t for which there are slots.
 func (p *Pool) serveLocked(t *topic) {
-	for t.line.Len() > 0 {
+	for t.queue.Len() > 0 {
 		if !p.admitFirstLocked(t) {
 			return
 		}
@@ -134,7 +134,7 @@ func (p *Pool) serveLocked(t *topic) {
 
 // admitFirstLocked gives a slot to the first call in the line of t that can still finish, if it can have one.
 func (p *Pool) admitFirstLocked(t *topic) bool {
-	for t.line.Len() > 0 {
+	for t.queue.Len() > 0 {
 		w := t.first()
 		k := p.kindForLocked(t, &w.need)
 		if k == none {
@@ -143,7 +143,7 @@ func (p *Pool) admitFirstLocked(t *topic) bool {
 		if w.wait.Start(time.Now()) {
 			w.kind, w.size = k, w.need.Size // Withdraw reads w.pool without the lock
 			p.countLocked(&w.Slot, 1)
-			p.waiting.MoveToBack(t.turn)
+			p.waiting.MoveToBack(t.entry)
 			p.leaveLocked(w)
 			return true
 		}
@@ -153,15 +153,15 @@ func (p *Pool) admitFirstLocked(t *topic) bool {
 	return false
 }
 
-func (t *topic) first() *Waiter { return t.line.Front().Value.(*Waiter) }
+func (t *topic) first() *Waiter { return t.queue.Front().Value.(*Waiter) }
 
 // leaveLocked ends the wait of w, which then belongs to its caller again.
 func (p *Pool) leaveLocked(w *Waiter) {
 	t := w.topic
-	t.line.Remove(w.place)
-	w.place = nil
-	if t.line.Len() == 0 {
-		p.waiting.Remove(t.turn)
+	t.queue.Remove(w.entry)
+	w.entry = nil
+	if t.queue.Len() == 0 {
+		p.waiting.Remove(t.entry)
 	}
 	w.ready.Ready()
 }
