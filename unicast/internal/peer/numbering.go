@@ -7,25 +7,25 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
-// numberedPeers is for how many nodes at least the numbering is remembered. It outlives a peer, since a node
-// that was listed as failed may return, and has then probably missed pushes.
+// numberedPeers is the minimum number of nodes whose numbering is remembered. The numbering outlives the peer entry,
+// because a node that was listed as failed may return, and has then probably missed pushes.
 const numberedPeers = 4096
 
-// numbering is the sender's side of a series of pushes; see package series. The links for pushes to a node run
-// one after the other, and each has it for its time. Between them Pool.mu guards it.
+// numbering is the sender's state for a series of pushes; see package series. The push links to a node run one at a
+// time, and the running link has exclusive use of the numbering. Between links, Pool.mu guards it.
 type numbering struct {
-	instance uint64 // of the receiver
+	instance uint64 // the receiver's instance ID
 	id       uint64
 	next     uint64 // the number of the first carried push, or else of the next new one
-	written  uint64 // no push from this number on was ever wholly written
-	broke    bool   // the latest link ended without the peer's orderly close
+	written  uint64 // no push with this number or higher has been completely written
+	broke    bool   // the latest link ended without a graceful close by the peer
 }
 
-// repeats returns how many of the carried pushes were written before.
+// repeats returns how many of the carried pushes have already been written once.
 func (s *numbering) repeats() int { return int(max(s.written, s.next) - s.next) }
 
-// continueSeries tells the peer where l continues the earlier links, or else begins a new series.
-// c are the pushes that l is about to send, or nil.
+// continueSeries sends the position at which l continues the series of earlier links, or starts a new series if that
+// is not possible. c holds the carried pushes that l is about to send, or is nil.
 func (l *Link) continueSeries(c *carried) error {
 	p, node := l.pool, l.peer.name
 	p.mu.Lock()
@@ -38,10 +38,11 @@ func (l *Link) continueSeries(c *carried) error {
 
 	continues := s != nil && s.instance == l.Endpoint.Instance && s.next+s.written > 0
 	if continues && s.broke && l.KnownProtocol() == protocol.LevelUnknown && p.hasSlotForCalls(l.peer) {
-		// The question needs a connection for calls, which is worth it only if pushes may be missing.
+		// Querying the protocol level needs a connection for calls, which is worthwhile only if pushes may be
+		// missing.
 		ctx, cancel := context.WithTimeout(l.ctx, p.TimeFor(node, 3*dialTrips, DialTimeout))
 		defer cancel()
-		_, _ = p.Protocol(ctx, node) // without an answer, a new series begins
+		_, _ = p.Protocol(ctx, node) // on failure, a new series starts
 	}
 	if continues && l.KnownProtocol() >= protocol.LevelPushSeries {
 		l.numbering = s
@@ -55,7 +56,7 @@ func (l *Link) continueSeries(c *carried) error {
 	defer p.mu.Unlock()
 	p.numberings.Put(node, l.numbering, numberedPeers)
 	if c != nil {
-		c.dropRepeats() // the peer would not recognize them
+		c.dropRepeats() // the peer could not detect them as duplicates
 		c.numbering = l.numbering
 	}
 	return nil

@@ -19,21 +19,21 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Directory is the part of unicast.Directory that a Pool reads.
+// Directory is the subset of unicast.Directory that a Pool uses.
 type Directory interface {
 	Name() string
 	Lookup(node, service string) (codec.Endpoint, error)
 	Providers(ctx context.Context, service string) iter.Seq[map[string]codec.Endpoint]
 }
 
-// Config configures a Pool. The limits and times are those of unicast.Config.
+// Config configures a Pool. See unicast.Config for the limits and timeouts.
 type Config struct {
 	Directory Directory
 	SP        sp.Config
-	Overlay   sp.Overlay      // of all dials
-	Router    underlay.Router // nil: endpoints are dialed at their own ports
-	NoRelays  bool            // although the node uses them
-	FitWindow bool            // InFlight is only the least number of slots
+	Overlay   sp.Overlay      // used for all dials
+	Router    underlay.Router // if nil, endpoints are dialed at their advertised ports
+	NoRelays  bool            // do not use relays, even if the node does
+	FitWindow bool            // InFlight is only the minimum number of slots
 
 	MaxMessage, InFlight, MaxConnections int
 	IdleTimeout, Heartbeat, RestartWait  time.Duration
@@ -41,17 +41,17 @@ type Config struct {
 	NextID, NextPushID func() codec.ID
 	CallNumbers        func(node string) *atomic.Uint64
 	HasStreams         func(node string) bool
-	Lost               func(node string, cause error, messages, bytes int) // counts pushes; must not block
+	Lost               func(node string, cause error, messages, bytes int) // counts lost pushes; must not block
 }
 
-// Pool holds the peers of one mailbox. All methods may be called concurrently.
+// A Pool holds the peers of one Messenger. All methods are safe for concurrent use.
 type Pool struct {
 	Config
 	Counters Counters
-	Paths    underlay.Paths // the Router, or nil if that is not a cluster's
+	Paths    underlay.Paths // the Router as a cluster's dialer, or nil if it is not one
 
 	name       string
-	generation *atomic.Uint64 // of the Directory; nil: it has none, so no target is cached
+	generation *atomic.Uint64 // the Directory's change counter; if nil, targets are not cached
 	leaves     wiring.LeafChecker
 	fetcher    wiring.ServiceFetcher
 	fleet      wiring.FleetSizer
@@ -59,28 +59,29 @@ type Pool struct {
 	targets    [1024]atomic.Pointer[Target]
 	epoch      atomic.Uint64 // see Link.touch
 
-	draining atomic.Bool     // a Shutdown bounds how long links drain
-	ctx      context.Context // ends with Close
+	draining atomic.Bool     // Shutdown has started, and its context limits how long links drain
+	ctx      context.Context // canceled by Close
 	cancel   context.CancelFunc
 	tasks    await.TaskGroup
 	log      *ratelog.Log
-	logSlots chan struct{} // a token for each line being written
+	logSlots chan struct{} // semaphore that limits the pending log writes
 	logging  sync.WaitGroup
 
 	mu      sync.RWMutex
 	peers   map[string]*peer
-	used    int                       // slots of MaxConnections
+	used    int                       // number of links that count toward MaxConnections
 	listed  map[string]codec.Endpoint // the nodes that accept calls
-	changed await.Notifier            // of listed
-	closed  Usage                     // the pushes of closed links
+	changed await.Notifier            // notified when listed changes
+	closed  Usage                     // push counts of closed links
 
-	numberings lru.Map[string, *numbering] // by node
+	numberings lru.Map[string, *numbering] // keyed by node name
 }
 
-// maxPendingLines bounds the lines that wait for a blocked log. The counters miss no event.
+// maxPendingLines limits the lines that wait for a blocked logger. Further lines are dropped, but their events are
+// still counted.
 const maxPendingLines = 16
 
-// NewPool returns a Pool without connections. Its owner runs Follow for both kinds.
+// NewPool returns a Pool without connections. The caller must run Follow for both Calls and Pushes.
 func NewPool(cfg Config) *Pool {
 	p := &Pool{
 		Config: cfg, Paths: underlay.PathsOf(cfg.Router), name: cfg.Directory.Name(), seed: maphash.MakeSeed(),
@@ -96,8 +97,8 @@ func NewPool(cfg Config) *Pool {
 	return p
 }
 
-// Warn logs in a goroutine of its own. Its callers hold a lock or keep calls waiting, and a log
-// handler may block or use the mailbox.
+// Warn logs a warning from a separate goroutine. Its callers may hold a lock or have calls waiting for them, and a
+// log handler may block or use the Messenger.
 func (p *Pool) Warn(msg string, args ...any) {
 	select {
 	case p.logSlots <- struct{}{}:
@@ -106,20 +107,20 @@ func (p *Pool) Warn(msg string, args ...any) {
 			p.log.Warn(msg, args...)
 		})
 	default:
-		// The log is blocked, so the line is dropped.
+		// The logger is blocked, so drop the line.
 	}
 }
 
-// WaitPolicy says how long Connect waits for a node that the Directory lists.
+// A WaitPolicy determines how long Connect waits for a node that the Directory lists.
 type WaitPolicy uint8
 
 const (
-	UntilOpen WaitPolicy = iota // through failed dials, unless authentication fails
-	NextDial                    // until the next dial has failed
-	FirstDial                   // for Calls: as NextDial, but not at all if a dial has already failed
+	UntilOpen WaitPolicy = iota // keep waiting after failed dials, unless authentication fails
+	NextDial                    // wait until the next dial fails
+	FirstDial                   // like NextDial, but do not wait if a dial has already failed; only for Calls
 )
 
-// Connect returns an open link to node, which it dials if necessary. Release must follow.
+// Connect returns an open link to node, dialing it if necessary. The caller must release the link.
 func (p *Pool) Connect(ctx context.Context, kind Kind, node string, policy WaitPolicy) (*Link, *Failure) {
 	if l := p.Enter(kind, node); l != nil {
 		return l, nil
@@ -142,15 +143,16 @@ func (p *Pool) Connect(ctx context.Context, kind Kind, node string, policy WaitP
 			}
 			l.Release()
 		}
-		// If the link was retired during its dial, or the lookup may be outdated, the loop looks the node up again.
+		// Repeat the lookup if the link was retired during its dial, or if the endpoint may be outdated.
 		if err != nil && err != errMoved {
 			return nil, &Failure{ep.URL, err}
 		}
 	}
 }
 
-// join makes the caller a user of the link to ep. If the current link has another endpoint, it
-// may be newer than the caller's lookup. Then join returns nil, unless the caller is sure.
+// join adds the caller as a user of the link to ep, creating the link if necessary. If the current link has a
+// different endpoint, that may be newer than the caller's lookup. join then returns nil, unless sure indicates that
+// the caller has repeated the lookup.
 func (p *Pool) join(kind Kind, node string, ep codec.Endpoint, sure bool) (_ *Link, failed <-chan struct{}, _ error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -170,16 +172,16 @@ func (p *Pool) join(kind Kind, node string, ep codec.Endpoint, sure bool) (_ *Li
 		}
 	}
 	l := n.current[kind]
-	l.users.Enter() // a current link is not retired
+	l.users.Enter() // cannot fail, because a current link is not retired
 	return l, l.failed.Next(), nil
 }
 
-// startLinkLocked makes a new current link, in a free slot or that of an idle link. p.mu is held.
+// startLinkLocked creates a new current link. At the connection limit, it evicts an idle link first. p.mu is held.
 func (p *Pool) startLinkLocked(n *peer, kind Kind, ep codec.Endpoint) error {
 	var after []*Link
 	if p.used >= p.MaxConnections {
 		victim := p.leastRecentlyUsedLocked()
-		for victim != nil && !victim.isRetired && !victim.users.CloseIfEmpty() { // a call was quicker
+		for victim != nil && !victim.isRetired && !victim.users.CloseIfEmpty() { // a call started using the victim concurrently
 			victim = p.leastRecentlyUsedLocked()
 		}
 		if victim == nil {
@@ -198,11 +200,11 @@ func (p *Pool) startLinkLocked(n *peer, kind Kind, ep codec.Endpoint) error {
 			continue
 		}
 		if cause := restarted(l.Endpoint, ep); cause != nil {
-			// A retired link to the node's last instance still has users, whose answers will not come.
+			// Abort any retired link to the node's previous instance, because its calls will never be answered.
 			l.retireLocked(cause)
 		}
 		if kind == Pushes {
-			after = append(after, l) // earlier pushes go first
+			after = append(after, l) // earlier pushes must be sent first
 		}
 	}
 	l := newLinkLocked(p, n, kind, ep)
@@ -234,25 +236,25 @@ func (p *Pool) leastRecentlyUsedLocked() (victim *Link) {
 	return victim
 }
 
-// currentLinks returns the links to the endpoint of one kind that admit users.
+// currentLinks returns the links that accept new users and connect to the endpoint for kind.
 func (p *Pool) currentLinks(kind Kind) []*Link {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	return slices.DeleteFunc(slices.Collect(p.linksLocked), func(l *Link) bool { return l.kind.endpoint() != kind || l != l.peer.current[l.kind] })
 }
 
-// RetireAll closes the current links to the endpoint of one kind as soon as their users have finished.
+// RetireAll retires the current links to the endpoint for kind, so that they close when their users have finished.
 func (p *Pool) RetireAll(kind Kind) {
 	for _, l := range p.currentLinks(kind) {
 		l.Retire(nil)
 	}
 }
 
-// BeginShutdown lifts the time limit from retired links that still write pushes. Close ends them.
+// BeginShutdown removes the timeout for retired links that are still writing pushes. They run until Close.
 func (p *Pool) BeginShutdown() { p.draining.Store(true) }
 
-// Drain stops the open links from accepting pushes, and waits within ctx until all are written or lost.
-// Those that pass a third node must also be confirmed.
+// Drain stops the open links from accepting pushes, and waits until all pushes are written or lost, or ctx is done.
+// Pushes that pass through a home or relay must also be confirmed by their receiver.
 func (p *Pool) Drain(ctx context.Context) {
 	for drained := false; !drained; {
 		var ends []<-chan struct{}
@@ -266,7 +268,7 @@ func (p *Pool) Drain(ctx context.Context) {
 		p.mu.RUnlock()
 		for _, l := range pushing {
 			l.out.Shut()
-			if l.out.Drain(ctx) != nil || !l.resend.awaitConfirmed(ctx) || isDone(l.out) { // its other pushes will be carried
+			if l.out.Drain(ctx) != nil || !l.resend.awaitConfirmed(ctx) || isDone(l.out) { // the link's remaining pushes will be carried over
 				ends = append(ends, l.closed)
 			}
 		}
@@ -281,7 +283,7 @@ func (p *Pool) Drain(ctx context.Context) {
 	}
 }
 
-// Close ends all links and waits for them.
+// Close aborts all links and waits for their goroutines.
 func (p *Pool) Close() {
 	p.cancel()
 	p.tasks.Close()
@@ -293,11 +295,11 @@ func (p *Pool) Close() {
 	p.tasks.Wait()
 }
 
-// Closing returns a channel that is closed when Close begins.
+// Closing returns a channel that is closed when Close is called.
 func (p *Pool) Closing() <-chan struct{} { return p.ctx.Done() }
 
-// IsClosing reports whether Close has begun.
+// IsClosing reports whether Close has been called.
 func (p *Pool) IsClosing() bool { return p.ctx.Err() != nil }
 
-// FlushLog waits for the lines of Warn.
+// FlushLog waits until the pending warnings have been logged.
 func (p *Pool) FlushLog() { p.logging.Wait() }

@@ -10,15 +10,15 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// activity remembers when the peer last acknowledged bytes of a link. The kernel only has a counter, so
-// the time is that of the look which found it changed.
+// activity records when the peer last acknowledged data on a link. The kernel provides only a counter, so the time is
+// when a change of that counter was first observed.
 type activity struct {
 	mu           sync.Mutex
 	acknowledged uint64
 	at           time.Time
 }
 
-// Progress returns the state of the bytes of an open link.
+// Progress returns the transfer statistics of an open link.
 func (l *Link) Progress() sp.Progress {
 	if l.out != nil {
 		return l.out.Progress()
@@ -26,7 +26,7 @@ func (l *Link) Progress() sp.Progress {
 	return l.Conn.Progress()
 }
 
-// LastProgress returns when bytes last moved on an open link, in either direction.
+// LastProgress returns when data was last transferred on an open link, in either direction.
 func (l *Link) LastProgress() time.Time {
 	m := &l.activity
 	m.mu.Lock()
@@ -41,14 +41,14 @@ func (l *Link) LastProgress() time.Time {
 }
 
 const (
-	relayBuffers = 8 << 20 // bytes that the kernel of a relay may hold for one connection
-	slowestRate  = 12_500  // bytes a second: half of 200 kbit/s, since other connections share the link
+	relayBuffers = 8 << 20 // bytes that a relay's kernel may buffer for one connection
+	slowestRate  = 12_500  // bytes per second; half of 200 kbit/s, because other connections share the link
 )
 
-// EnterRelay records a call of size bytes on a spliced link. LeaveRelay must follow.
+// EnterRelay records a call of size bytes on a spliced link. The caller must call LeaveRelay later.
 //
-// The relay acknowledges bytes long before a thin link has carried them on, so their progress cannot be seen.
-// The result is how long that may take for this call and those before it. Small calls need no such time.
+// A relay acknowledges data long before a slow link has forwarded it, which hides the transfer's progress. EnterRelay
+// therefore returns the extra time to allow for this call and those ahead of it. Small calls need none.
 func (l *Link) EnterRelay(size int) time.Duration {
 	unanswered := min(l.relaying.Add(int64(size)), relayBuffers)
 	return time.Duration(max(unanswered-largeCall, 0)) * time.Second / slowestRate
@@ -57,15 +57,15 @@ func (l *Link) EnterRelay(size int) time.Duration {
 // LeaveRelay records the end of a call of size bytes.
 func (l *Link) LeaveRelay(size int) { l.relaying.Add(-int64(size)) }
 
-// whileTransferring returns a context that ends when no bytes have moved on l for silence and a few round trips.
-// stop must follow.
+// whileTransferring returns a context that is canceled once no data has been transferred on l for silence, or for
+// three round trips if that is longer. The caller must call stop.
 func (l *Link) whileTransferring(ctx context.Context, silence time.Duration) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var watch sync.WaitGroup
 	watch.Go(func() {
 		defer cancel()
 		begun := time.Now()
-		l.LastProgress() // so that earlier bytes do not count later
+		l.LastProgress() // take a baseline, so that earlier data does not count as progress
 		for await.Sleep(ctx, silence/4) {
 			still := min(time.Since(l.LastProgress()), time.Since(begun))
 			if still >= max(silence, 3*l.Progress().RoundTrip) {
@@ -90,7 +90,7 @@ func (p *Pool) openLinks(node string) []*Link {
 	return slices.DeleteFunc(slices.Clone(n.links), func(l *Link) bool { return !l.isOpen() })
 }
 
-// LastProgress returns when bytes last moved on any link to node, or the zero time without a link.
+// LastProgress returns when data was last transferred on any link to node, or the zero time if there is no link.
 func (p *Pool) LastProgress(node string) (last time.Time) {
 	for _, l := range p.openLinks(node) {
 		if at := l.LastProgress(); at.After(last) {
@@ -100,15 +100,15 @@ func (p *Pool) LastProgress(node string) (last time.Time) {
 	return last
 }
 
-// LastHeard returns when an instance last showed life on a link that is still open, or the zero time.
-// Links for pushes read nothing, but the monitor's pings run beside them.
+// LastHeard returns the time of the last activity from an instance on any open link, or the zero time. Push links
+// receive nothing, but the monitor's pings cover those peers.
 func (p *Pool) LastHeard(node string, instance uint64) (last time.Time) {
 	for _, l := range p.openLinks(node) {
 		if l.Endpoint.Instance != instance || l.Conn == nil || isDone(l.Conn) {
 			continue
 		}
 		signs := []time.Time{last, l.Conn.LastRead()}
-		// On a spliced link it is the third node that acknowledges bytes.
+		// On a spliced link, acknowledgments come from the intermediary, so they do not count.
 		if !l.Spliced {
 			p.mu.RLock()
 			signs = append(signs, l.peer.slowTransferAt)
@@ -119,7 +119,7 @@ func (p *Pool) LastHeard(node string, instance uint64) (last time.Time) {
 	return last
 }
 
-// LastProgressOf is LastProgress for the bulk connection of a class, if that is in use.
+// LastProgressOf is like LastProgress, but considers only the bulk connection of a class if that is in use.
 func (p *Pool) LastProgressOf(node string, class Class) time.Time {
 	for _, l := range p.openLinks(node) {
 		if l.kind == bulkKind(class) && l.users.Count() > 0 {
@@ -129,11 +129,12 @@ func (p *Pool) LastProgressOf(node string, class Class) time.Time {
 	return p.LastProgress(node)
 }
 
-// RoundTrip returns the present round trip to node, queues on the way included, or 0 if it is unknown.
+// RoundTrip returns the current round-trip time to node, including queuing delay, or 0 if it is unknown.
 func (p *Pool) RoundTrip(node string) time.Duration {
 	var busy, idle time.Duration
 	for _, l := range p.openLinks(node) {
-		// The estimate of an idle link dates from its last use. Pings keep that of the link for calls fresh.
+		// The estimate of an idle link is stale, so use its minimum instead. Pings keep the estimate of the link for
+		// calls current.
 		if progress := l.Progress(); progress.Pending > 0 || l.kind == Calls {
 			busy = max(busy, progress.RoundTrip)
 		} else {
@@ -146,17 +147,17 @@ func (p *Pool) RoundTrip(node string) time.Duration {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	if n := p.peers[node]; n != nil {
-		// No open link has a measurement, so that of the last dial must do.
+		// No open link has a measurement, so use that of the last dial.
 		return n.lastTrip
 	}
 	return 0
 }
 
-// IsFull reports whether the link to node limits what is sent there: bytes wait in the network or in this
-// node's queues, and have moved lately.
+// IsFull reports whether the network link to node is saturated: data is queued in the network or on this node, and
+// has recently made progress.
 func (p *Pool) IsFull(node string) bool {
 	const (
-		delayedAck = 50 * time.Millisecond // lengthens the round trip of an empty link, too
+		delayedAck = 50 * time.Millisecond // also inflates the round trip of an unloaded link
 		backlog    = 32 << 10
 	)
 	return slices.ContainsFunc(p.openLinks(node), func(l *Link) bool {
@@ -167,7 +168,7 @@ func (p *Pool) IsFull(node string) bool {
 	})
 }
 
-// TimeFor returns the time for something that takes the given round trips to node, and at least floor.
+// TimeFor returns a timeout of the given number of round trips to node, but at least floor.
 func (p *Pool) TimeFor(node string, roundTrips int, floor time.Duration) time.Duration {
 	return max(floor, time.Duration(roundTrips)*p.RoundTrip(node))
 }

@@ -10,17 +10,17 @@ import (
 )
 
 const (
-	// shortAfter is after how many pushes a link asks whether its peer reads short frames.
-	// The question needs a connection for calls, which a few pushes are not worth.
+	// shortAfter is the number of pushes after which a link queries whether its peer supports short frames. The query
+	// needs a connection for calls, which is not worthwhile for a few pushes.
 	shortAfter = 64
 
-	// shortNumbers is set in the sequence numbers of short frames, and in those of no other push.
+	// shortNumbers is the bit that distinguishes the sequence numbers of short frames from those of other pushes.
 	shortNumbers = 1 << 62
 )
 
-// topics are the targets of one link.
+// topics holds the targets of one link.
 type topics struct {
-	whole atomic.Uint64 // pushes sent while the peer's protocol was unknown
+	whole atomic.Uint64 // number of pushes sent while the peer's protocol level was unknown
 
 	mu      sync.Mutex
 	base    uint64 // see codec.Definition
@@ -28,8 +28,8 @@ type topics struct {
 	byIndex []*Target
 }
 
-// TryPush queues a push as a short frame, if an earlier push has prepared its target and nothing
-// has to wait. False means that nothing was done; Link.Push then decides.
+// TryPush is the fast path for pushes. It queues a short frame if an earlier push has cached the target and no
+// waiting is needed. If it returns false, it had no effect, and the caller must use Link.Push.
 func (p *Pool) TryPush(node, topic string, body []byte) bool {
 	t := p.cached(Pushes, node, topic)
 	if t == nil || !t.defined.Load() {
@@ -42,7 +42,8 @@ func (p *Pool) TryPush(node, topic string, body []byte) bool {
 	return t.out.Offer(codec.ShortHead(t.index), body)
 }
 
-// Push queues env on l, waiting within ctx while the queue is full. It sets the id and the instance.
+// Push sets the ID and receiver instance of env, and queues it on l. If the queue is full, it blocks until there is
+// space or ctx is done.
 func (l *Link) Push(ctx context.Context, env *codec.Envelope, e *Encoder) error {
 	p := l.pool
 	t := l.shortTarget(env)
@@ -50,11 +51,11 @@ func (l *Link) Push(ctx context.Context, env *codec.Envelope, e *Encoder) error 
 	e.Head = e.Head[:0]
 	switch {
 	case t != nil && t.defined.Load():
-		// The peer knows the topic's index, so two bytes replace the envelope.
+		// The peer knows the topic's index, so a two-byte header replaces the envelope.
 		head := codec.ShortHead(t.index)
 		e.Head = append(e.Head, head[:]...)
 	case t != nil:
-		// The topic's first push on this link defines the index, and has its whole envelope.
+		// The first push for a topic on this link defines its index, and carries a full envelope.
 		e.Head = codec.Definition{Index: t.index, Base: l.topics.base}.Append(e.Head)
 		fallthrough
 	default:
@@ -66,7 +67,8 @@ func (l *Link) Push(ctx context.Context, env *codec.Envelope, e *Encoder) error 
 		return Cause(err)
 	}
 	t.defined.Store(true)
-	// TryPush must not overtake carried pushes, and does not count relayed ones.
+	// Enable TryPush only on an open, direct link: it must not overtake carried pushes, and does not count relayed
+	// ones.
 	if p.generation != nil && l.isOpen() && l.Via == "" && p.cached(Pushes, t.Node, t.Topic) != t {
 		p.validate(t)
 	}
@@ -80,37 +82,37 @@ func (l *Link) queue(ctx context.Context, head, body []byte) error {
 	return l.out.Send(ctx, head, body)
 }
 
-// Encoder holds the memory for the head of an envelope, from one message to the next.
+// An Encoder holds a reusable buffer for envelope headers.
 type Encoder struct {
 	Head   []byte
 	writer codec.HeadWriter
 }
 
-// Append appends the head of env to Head.
+// Append appends the header of env to Head.
 func (e *Encoder) Append(env *codec.Envelope) (err error) {
 	e.Head, err = e.writer.Append(e.Head, env)
 	return err
 }
 
-// shortTarget returns the target for the topic of env, or nil if env must travel whole.
+// shortTarget returns the target for the topic of env, or nil if env cannot be sent as a short frame.
 func (l *Link) shortTarget(env *codec.Envelope) *Target {
 	p, s := l.pool, &l.topics
 	level := l.KnownProtocol()
 	if level == protocol.LevelUnknown {
 		if n := s.whole.Add(1); n >= shortAfter && n&(n-1) == 0 {
-			// The question is repeated at each power of two, in case it got no answer.
+			// Repeat the query at each power of two, in case it failed.
 			l.protocolSoon()
 		}
 	}
 	if level < protocol.LevelHeaders || !env.Headers.IsZero() || protocol.IsReserved(env.Topic) {
-		// The peer is not known to read short frames, or a short frame cannot stand for this envelope.
+		// The peer is not known to support short frames, or a short frame cannot represent this envelope.
 		return nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.base == 0 {
-		// The numbers must lie above those of all earlier links. A short frame from Link.Push has taken a
-		// push id, and one from TryPush is counted in Pushed, so their sum is beyond them all.
+		// The numbers must exceed those of all earlier links. Each short frame has either consumed a push ID
+		// (Link.Push) or been counted in Pushed (TryPush), so the sum of the two is high enough.
 		p.mu.RLock()
 		s.base = (p.NextPushID().Seq() + p.closed.Pushed) | shortNumbers
 		p.mu.RUnlock()

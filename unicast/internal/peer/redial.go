@@ -13,39 +13,42 @@ import (
 )
 
 const (
-	// Pauses double from redialMin to redialMax, and count from the start of a dial. The kernel repeats its SYN after a
-	// second, so a peer that becomes reachable is found within about two seconds.
+	// The redial delay doubles from redialMin to redialMax, measured from the start of a dial. The kernel retransmits
+	// its SYN after a second, so a peer that becomes reachable is found within about two seconds.
 	redialMin = 100 * time.Millisecond
 	redialMax = 2 * time.Second
 
-	// For an overloaded member of a large fleet, the longest pause is windowsPerDelay of the windows that the homes
-	// announce, up to maxFleetDelay. fleetDelayRange is its ratio to the first pause.
+	// For an overloaded member of a large fleet, the maximum delay is windowsPerDelay times the redial window that
+	// the homes announce, up to maxFleetDelay. fleetDelayRange is the ratio of the maximum delay to the first.
 	windowsPerDelay = 6
 	maxFleetDelay   = time.Minute
 	fleetDelayRange = 32
 
-	// A report of overload is not authenticated, so the relays are tried despite it after every failuresPerRelayTry failures.
+	// An overload report is not authenticated, so the relays are tried anyway after every failuresPerRelayTry
+	// failures.
 	failuresPerRelayTry = 8
 )
 
 var redialBackoff = await.Backoff{Min: redialMin, Max: redialMax}
 
-// schedule decides when the links to one endpoint of a peer dial again.
+// A schedule determines when the links to one endpoint of a peer may redial.
 //
-// The leaves of a fleet tend to dial one member together, for example a collector that has restarted. If thousands of them
-// redialed every redialMax, the member would spend all its time on connections that their dialers have already given up.
-// The pauses therefore grow further once the member seems overloaded. Silence counts as overload only while a home
-// answers. Otherwise this node's own uplink may be down, and the end of that outage must be noticed quickly.
+// The leaves of a fleet tend to dial the same member simultaneously, for example a collector that has restarted. If
+// thousands of them redialed every redialMax, the member would spend all its time on connections that their dialers
+// have already abandoned. The delays therefore grow further once the member appears overloaded.
+//
+// Silence counts as overload only while a home responds. Otherwise, this node's own uplink may be down, and it must
+// notice quickly when that outage is over.
 type schedule struct {
 	endpoint     codec.Endpoint
-	failures     int // since the schedule started, or since isOverloaded was set
+	failures     int // counted since the schedule was reset, or since isOverloaded was set
 	isOverloaded bool
 	next         time.Time
-	err          error // of the latest failure
+	err          error // the error of the latest failure
 }
 
-// scheduleLocked returns the schedule for the link's endpoint. It starts anew if the peer has restarted or moved, or if
-// nothing has failed for a long time. pool.mu is held for writing.
+// scheduleLocked returns the schedule for the link's endpoint. It resets the schedule if the peer has restarted or
+// moved, or if nothing has failed for a long time. pool.mu is held for writing.
 func (l *Link) scheduleLocked() *schedule {
 	s := &l.peer.schedules[l.kind.endpoint()]
 	if s.endpoint != l.Endpoint || s.failures > 0 && time.Since(s.next) > maxFleetDelay {
@@ -54,7 +57,8 @@ func (l *Link) scheduleLocked() *schedule {
 	return s
 }
 
-// maxRedialDelay exceeds redialMax only on a leaf of a large fleet. A leaf's homes limit the connections to it.
+// maxRedialDelay returns the longest delay between dials. It exceeds redialMax only when a leaf of a large fleet
+// dials a member. Connections to a leaf need no longer delay, because its homes limit them.
 func (l *Link) maxRedialDelay() time.Duration {
 	if l.pool.leaves.IsLeaf(l.peer.name) {
 		return redialMax
@@ -62,9 +66,9 @@ func (l *Link) maxRedialDelay() time.Duration {
 	return max(redialMax, min(windowsPerDelay*l.pool.fleet.RedialWindow(), maxFleetDelay))
 }
 
-// suggestsOverload reports whether an attempt has failed or is overdue although this node's network works: a home
-// answers, the peer has reported overload, its handshake has stalled, or a relay cannot connect to the peer either. err is
-// nil for an overdue attempt.
+// suggestsOverload reports whether a failed or overdue attempt points to an overloaded peer rather than to this
+// node's network. That is the case if a home responds, the peer has reported overload, its handshake has stalled, or
+// a relay cannot connect to it either. err is nil for an overdue attempt.
 func (a *attempt) suggestsOverload(err error) bool {
 	if errors.Is(err, sp.ErrIdentity) {
 		return false
@@ -76,8 +80,8 @@ func (a *attempt) suggestsOverload(err error) bool {
 	return isReported || isConnected || a.link.maxRedialDelay() > redialMax && a.link.pool.fleet.CheckUplink()
 }
 
-// postpone schedules the dial that follows an attempt that started at begun, and has failed or is overdue. It chooses
-// the long pauses if the attempt suggests overload, the fleet is large, and the mailbox is not shutting down.
+// postpone schedules the next dial after a failed or overdue attempt that started at begun. It uses the long delays
+// if the attempt suggests overload, the fleet is large, and the Messenger is not shutting down.
 func (l *Link) postpone(begun time.Time, suggestsOverload bool) {
 	longest := l.maxRedialDelay()
 	isOverloaded := suggestsOverload && longest > redialMax && !l.pool.draining.Load()
@@ -90,15 +94,15 @@ func (l *Link) postpone(begun time.Time, suggestsOverload bool) {
 	s.isOverloaded = isOverloaded
 	if isOverloaded {
 		delay := await.Backoff{Min: longest / fleetDelayRange, Max: longest}.After(s.failures)
-		s.next = time.Now().Add(delay - rand.N(delay/2)) // the leaves have failed together, and should not return together
+		s.next = time.Now().Add(delay - rand.N(delay/2)) // jitter, so that leaves that failed together do not redial together
 	} else {
 		s.next = begun.Add(redialBackoff.After(s.failures))
 	}
 	s.failures++
 }
 
-// schedule returns a copy of the link's schedule. A mailbox that is shutting down skips the long pauses, because it has
-// only a few seconds left for its messages.
+// schedule returns a copy of the link's schedule. During shutdown, it discards the long delays, because only a few
+// seconds are left to send the remaining messages.
 func (l *Link) schedule() schedule {
 	l.pool.mu.Lock()
 	defer l.pool.mu.Unlock()
@@ -115,13 +119,14 @@ func (l *Link) resetSchedule() {
 	*l.scheduleLocked() = schedule{}
 }
 
-// trustsOverloadReport reports whether the latest failure, which was tcp.ErrOverloaded, calls only for a pause.
+// trustsOverloadReport reports whether the latest failure, a tcp.ErrOverloaded, should be handled by backing off
+// without trying the relays.
 func (l *Link) trustsOverloadReport() bool {
 	s := l.schedule()
 	return s.isOverloaded && s.failures%failuresPerRelayTry != 0
 }
 
-// isBackingOff reports whether the dials for calls to the peer are paused because it is overloaded.
+// isBackingOff reports whether dials for calls to the peer are being delayed because it is overloaded.
 func (m *monitor) isBackingOff() bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

@@ -9,24 +9,24 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// This file looks after the links that a third node splices. The dialer has chosen that node.
+// This file monitors spliced links, which the dialer has routed through an intermediary such as a relay or home.
 
 const (
-	callGrace = 250 * time.Millisecond // for the calls on a spliced link, once the direct path works
+	callGrace = 250 * time.Millisecond // time for calls on a spliced link to finish once the direct path works
 
-	leafDialTimeout   = 10 * time.Second // for a direct connection to a leaf, which its home has to arrange
-	loadBalancerDelay = time.Minute      // between two tries of an address that has led to a third node
+	leafDialTimeout   = 10 * time.Second // timeout for a direct connection to a leaf, which its home has to arrange
+	loadBalancerDelay = time.Minute      // delay before retrying an address that led to an intermediary
 
-	usesPerProbe = 2 // pauses between probes in which a link was used; one would be true of every link
+	usesPerProbe = 2 // number of intervals in which a link must be used before it is probed; every link is used in at least one
 )
 
-// awaitDirectPath dials the peer of a spliced link, and replaces the link when that succeeds.
-// The dialer decides which of these dials reach the network.
+// awaitDirectPath repeatedly probes the direct path of a spliced link, and replaces the link once that works. The
+// dialer may suppress some of the probes.
 func (l *Link) awaitDirectPath() {
 	p := l.pool
 	backoff, begun := await.Backoff{Min: redialMin, Max: l.maxRedialDelay()}, time.Now()
-	// If many leaves are relayed because a member accepts slowly, their probes would keep it so. Between a leaf and a
-	// member, only a link that is in use is worth a probe.
+	// If many leaves are relayed because a member is slow to accept connections, their probes would keep it slow.
+	// Between a leaf and a member, therefore, only links that are in use are probed.
 	needsUse := p.leaves.IsLeaf(l.peer.name) != p.leaves.IsLeaf(p.name)
 	uses, epoch := 0, p.epoch.Add(1)
 	for await.Sleep(l.ctx, backoff.Next()-time.Since(begun)) {
@@ -40,12 +40,12 @@ func (l *Link) awaitDirectPath() {
 		uses = 0
 		found, err := l.probeDirectPath()
 		switch {
-		case found.Route.Via != "": // a load balancer
+		case found.Route.Via != "": // the address belongs to a load balancer
 			await.Sleep(l.ctx, loadBalancerDelay)
 		case err == nil:
 			l.switchToDirect()
 			return
-		case found.Route.Kind != underlay.RouteUnknown && l.ctx.Err() == nil: // it connects, and carries no handshake
+		case found.Route.Kind != underlay.RouteUnknown && l.ctx.Err() == nil: // the path connects, but the handshake fails
 			p.Paths.Suspect(l.peer.name, "")
 		}
 	}
@@ -67,7 +67,7 @@ func (l *Link) probeDirectPath() (path, error) {
 	})
 }
 
-// switchToDirect replaces a spliced link whose peer can be reached directly.
+// switchToDirect replaces a spliced link whose peer has become directly reachable.
 func (l *Link) switchToDirect() {
 	l.pool.mu.Lock()
 	l.peer.silent = time.Time{}
@@ -79,8 +79,8 @@ func (l *Link) switchToDirect() {
 	}
 }
 
-// watchRelay replaces a spliced link for pushes when its relay no longer reaches the peer.
-// The monitor notices that only while calls take the same relay.
+// watchRelay replaces a spliced push link when its relay can no longer reach the peer. The monitor detects that only
+// if the link for calls uses the same relay.
 func (l *Link) watchRelay() {
 	p, n := l.pool, l.peer
 	for await.Sleep(l.ctx, p.Heartbeat) {
@@ -95,7 +95,7 @@ func (l *Link) watchRelay() {
 		ctx, cancel := context.WithTimeout(l.ctx, p.TimeFor(n.name, 3*dialTrips, DialTimeout))
 		_, err = p.probe(ctx, handshake{kind: Calls, node: n.name, ep: ep, options: l.dialOptions()})
 		cancel()
-		// A relay that has no room for the probe may still carry the link.
+		// A relay that has no capacity for the probe may still be forwarding the link.
 		if err != nil && l.ctx.Err() == nil && !errors.Is(err, underlay.ErrRelayFull) {
 			p.Paths.Suspect(n.name, l.Via)
 			l.replace(p.Heartbeat)
@@ -103,7 +103,7 @@ func (l *Link) watchRelay() {
 	}
 }
 
-// CloseIdle closes the idle links that via splices, to make room there.
+// CloseIdle closes the idle links that pass through via, to free capacity on that node.
 func (p *Pool) CloseIdle(via string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

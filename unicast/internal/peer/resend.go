@@ -15,41 +15,42 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
-// A home or a relay holds megabytes of a spliced connection in its kernel, and may stop before a slow receiver has read
-// them. So such a link keeps a copy of each push until the receiver confirms it, and the next link repeats the others.
+// A home or relay can buffer megabytes of a spliced connection in its kernel, and may shut down before a slow
+// receiver has read them. A spliced link therefore keeps a copy of each push until the receiver confirms it, and the
+// next link resends the unconfirmed ones.
 //
-// The sender asks for confirmations over the link for calls. On the connection of the pushes they could arrive after
-// the sender has closed it, and its kernel would then drop the unsent bytes.
+// The sender requests confirmations over the link for calls. On the push connection, they could arrive after the
+// sender has closed it, which would make its kernel discard the unsent data.
 
 const (
-	minResendBytes = 4 << 20 // for a smaller Config.QueueBytes: the copies are also the window of the link
-	copyOverhead   = 32      // bytes for each copy
+	minResendBytes = 4 << 20 // lower bound for the buffer, which also acts as the link's window
+	copyOverhead   = 32      // bytes counted for each copy
 	copyBlock      = 16 << 10
 
-	confirmAfter = time.Second // or when a quarter of the memory is used
+	confirmAfter = time.Second // request confirmation after this time, or when the buffer is a quarter full
 )
 
-// resendBuffer holds copies of the pushes that a link has accepted, and its peer has not confirmed.
+// A resendBuffer holds copies of the pushes that a link has accepted and its peer has not confirmed.
 type resendBuffer struct {
 	out *sp.PushConn
 
 	mu               sync.Mutex
-	off              bool     // the peer confirms nothing, so nothing is kept
-	first            uint64   // the number of frames[0]
-	frames           [][]byte // in the order of the wire
-	block            []byte   // has the latest small frames
+	off              bool     // the peer cannot confirm pushes, so no copies are kept
+	first            uint64   // the series number of frames[0]
+	frames           [][]byte // in the order in which they were queued
+	block            []byte   // shared memory for the next small frames
 	memory           budget.Account
-	confirmThreshold int            // bytes that are worth a question at once
-	sending          bool           // a push waits for room, and all others wait behind it
-	starved          bool           // that push waits for a confirmation
-	changed          await.Notifier // sending has ended, or there is more room
+	confirmThreshold int            // buffered bytes at which to request confirmation immediately
+	sending          bool           // a push is in send, and all others must wait behind it
+	starved          bool           // that push is waiting for a confirmation to free space
+	changed          await.Notifier // notified when sending is cleared or space is freed
 	due              chan struct{}
 }
 
-// startResendBuffer makes l keep its pushes, if a third node splices it. No push has been queued yet.
+// startResendBuffer makes l keep copies of its pushes if it is spliced. It must be called before any push is queued.
 func (l *Link) startResendBuffer() {
 	p, level := l.pool, l.KnownProtocol()
-	// A peer whose protocol is not known yet may confirm, so its pushes are copied until it has answered.
+	// If the peer's protocol level is unknown, keep copies until it is known.
 	if !l.Progress().Spliced || level != protocol.LevelUnknown && level < protocol.LevelPushSeries {
 		return
 	}
@@ -62,7 +63,7 @@ func (l *Link) startResendBuffer() {
 	p.tasks.Start(func() { l.collectConfirmations(id) })
 }
 
-// offer is sp.PushConn.Offer, and keeps a copy.
+// offer is like sp.PushConn.Offer, but also keeps a copy.
 func (b *resendBuffer) offer(head [2]byte, body []byte) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -73,7 +74,7 @@ func (b *resendBuffer) offer(head [2]byte, body []byte) bool {
 	return true
 }
 
-// send is sp.PushConn.Send, and keeps a copy. It also waits for room among the copies.
+// send is like sp.PushConn.Send, but also keeps a copy. It blocks while the buffer is full.
 func (b *resendBuffer) send(ctx context.Context, head, body []byte) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -87,7 +88,7 @@ func (b *resendBuffer) send(ctx context.Context, head, body []byte) error {
 	}()
 	fits := func() bool { return b.memory.Fits(len(head) + len(body) + copyOverhead) }
 	if !fits() {
-		// Only a confirmation makes room, so the peer is asked at once.
+		// Only a confirmation can free space, so request one immediately.
 		b.starved = true
 		b.wake()
 	}
@@ -104,7 +105,7 @@ func (b *resendBuffer) send(ctx context.Context, head, body []byte) error {
 	return err
 }
 
-// notQueued is the error of a push whose time or connection has ended during its wait.
+// notQueued returns the error for a push whose context was done, or whose connection closed, while it was waiting.
 func notQueued(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return wiring.Interrupted(sp.ErrNotSent, await.Cause(ctx))
@@ -131,24 +132,25 @@ func (b *resendBuffer) addLocked(head, body []byte) {
 	before := b.memory.Held()
 	b.memory.Force(size + copyOverhead)
 	if before == 0 || before < b.confirmThreshold && b.memory.Held() >= b.confirmThreshold {
-		// The first copy starts the timer for a question, and many copies make it due.
+		// The first copy starts the confirmation timer, and reaching the threshold triggers a request.
 		b.wake()
 	}
 }
 
-// awaitConfirmed waits until b, which may be nil, has no copies. It returns false if ctx or the connection ends first.
+// awaitConfirmed waits until all copies are confirmed. It returns false if ctx is done or the connection closes
+// first. b may be nil.
 func (b *resendBuffer) awaitConfirmed(ctx context.Context) bool {
 	if b == nil {
 		return true
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.confirmThreshold = 1 // no further push follows, so any copy is worth a question
+	b.confirmThreshold = 1 // no more pushes follow, so request confirmation for any copy
 	b.wake()
 	return b.changed.Await(&b.mu, ctx.Done(), b.out.Done(), func() bool { return len(b.frames) == 0 })
 }
 
-// wake has collectConfirmations look at b again.
+// wake makes collectConfirmations recheck b.
 func (b *resendBuffer) wake() {
 	select {
 	case b.due <- struct{}{}:
@@ -156,7 +158,7 @@ func (b *resendBuffer) wake() {
 	}
 }
 
-// confirm drops the copies below a number, and reports whether there were any.
+// confirm drops the copies with a series number below number, and reports whether there were any.
 func (b *resendBuffer) confirm(number uint64) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -178,7 +180,7 @@ func (b *resendBuffer) confirmLocked(number uint64) bool {
 	return count > 0
 }
 
-// stop drops all copies, and makes no further ones.
+// stop drops all copies, and disables copying.
 func (b *resendBuffer) stop() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -186,17 +188,18 @@ func (b *resendBuffer) stop() {
 	b.confirmLocked(math.MaxUint64)
 }
 
-// take returns the copies of a connection that has ended, and the number of the first. ok is false after stop.
+// take removes and returns the copies after the connection has closed, along with the series number of the first. ok
+// is false after stop.
 func (b *resendBuffer) take() (frames [][]byte, first uint64, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.changed.Await(&b.mu, nil, nil, func() bool { return !b.sending }) // the end of the connection has woken that push
+	b.changed.Await(&b.mu, nil, nil, func() bool { return !b.sending }) // does not block for long, because closing the connection wakes that push
 	frames, b.frames = b.frames, nil
 	b.memory.Release(b.memory.Held())
 	return frames, b.first, !b.off
 }
 
-// state reports whether b, which may be nil, has copies, and whether they are many.
+// state reports whether b has any copies, and whether a confirmation is needed immediately. b may be nil.
 func (b *resendBuffer) state() (some, urgent bool) {
 	if b == nil {
 		return false, false
@@ -206,7 +209,7 @@ func (b *resendBuffer) state() (some, urgent bool) {
 	return len(b.frames) > 0, b.starved || b.memory.Held() >= b.confirmThreshold
 }
 
-// awaitDue waits until it is time to ask the peer. It returns false when ctx ends.
+// awaitDue waits until it is time to request a confirmation. It returns false if ctx is done.
 func (b *resendBuffer) awaitDue(ctx context.Context) bool {
 	var aged <-chan time.Time
 	for ctx.Err() == nil {
@@ -227,14 +230,15 @@ func (b *resendBuffer) awaitDue(ctx context.Context) bool {
 	return false
 }
 
-// collectConfirmations frees the copies of l until it is closed. id is that of its series.
+// collectConfirmations requests confirmations and frees the confirmed copies until l is closed. id is the ID of the
+// link's series.
 func (l *Link) collectConfirmations(id uint64) {
 	backoff := await.Backoff{Min: time.Millisecond, Max: confirmAfter / 2}
 	for l.resend.awaitDue(l.ctx) {
 		number, err := l.askConfirmed(id)
 		switch {
 		case err == errNoCheck:
-			// No confirmation will come, and the copies would fill up and block all pushes.
+			// No confirmation will come, so the buffer would fill up and block all pushes.
 			l.resend.stop()
 			return
 		case err == nil && l.resend.confirm(number):
@@ -244,11 +248,12 @@ func (l *Link) collectConfirmations(id uint64) {
 	}
 }
 
-// askConfirmed returns how many pushes of the series the peer is past. errNoCheck means that l cannot find out.
+// askConfirmed asks the peer how many pushes of the series need not be resent. It returns errNoCheck if confirmations
+// are not available.
 func (l *Link) askConfirmed(id uint64) (uint64, error) {
 	p, node := l.pool, l.peer.name
 	if !p.hasSlotForCalls(l.peer) {
-		// The question is not worth evicting another connection.
+		// A confirmation is not worth evicting another connection.
 		return 0, errNoCheck
 	}
 	ctx, cancel := context.WithTimeout(l.ctx, p.TimeFor(node, 3*dialTrips, 3*p.Heartbeat))
@@ -272,7 +277,7 @@ func (l *Link) askConfirmed(id uint64) (uint64, error) {
 		return 0, err
 	}
 	number, known := series.ParseNumber(reply.Body)
-	if !known { // it would not recognize repeats either
+	if !known { // the peer has no record of the series, so it could not detect duplicates either
 		return math.MaxUint64, nil
 	}
 	return number, nil

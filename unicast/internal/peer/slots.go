@@ -9,10 +9,10 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
-// nearby is the round trip below which Config.InFlight fills any link.
+// nearby is the round-trip time below which Config.InFlight calls are enough to fill any link.
 const nearby = 2 * time.Millisecond
 
-// newSlots returns the slots of each class at one endpoint.
+// newSlots returns a slot pool for each class, for use with one endpoint.
 func (p *Pool) newSlots() *[Classes]slots.Pool {
 	pools := new([Classes]slots.Pool)
 	for class := range pools {
@@ -24,14 +24,15 @@ func (p *Pool) newSlots() *[Classes]slots.Pool {
 // FarRoundTrip implements slots.Path.
 func (l *Link) FarRoundTrip() time.Duration {
 	roundTrip := l.Progress().MinRoundTrip
-	// An older receiver stops reading at Config.InFlight, which would hold up the other classes.
+	// An older receiver stops reading at Config.InFlight calls, so a larger window would block the other classes.
 	if roundTrip < nearby || l.protocolSoon() < protocol.LevelLinks {
 		return 0
 	}
 	return roundTrip
 }
 
-// HasSpare implements slots.Path. A peer that has not named its protocol is asked before the dial.
+// HasSpare implements slots.Path. It assumes true if the peer's protocol level is unknown, because Bulk queries the
+// level before it dials.
 func (l *Link) HasSpare() bool {
 	level := l.protocol.Load()
 	return level == protocol.LevelUnknown || level >= protocol.LevelLinks
@@ -40,7 +41,7 @@ func (l *Link) HasSpare() bool {
 // HasExtra implements slots.Path.
 func (l *Link) HasExtra() bool { return l.protocolSoon() >= protocol.LevelExtraCalls }
 
-// slotNeed describes a call to its slots. Only the user's calls wait for handlers by topic.
+// slotNeed builds the slot request for a call. Only application calls are queued by topic.
 func (l *Link) slotNeed(class Class, topic string, size int, deadline time.Time) slots.Need {
 	if class != User {
 		return slots.Need{Path: l, Size: size, Deadline: deadline}
@@ -48,9 +49,10 @@ func (l *Link) slotNeed(class Class, topic string, size int, deadline time.Time)
 	return slots.Need{Path: l, Topic: topic, Size: size, Deadline: deadline, Bulk: l.WantsBulk(class, topic, size)}
 }
 
-// NeedsSlot reports whether a job that its member limits must take a slot too. Such jobs may run for hours, and
-// would keep the jobs of idle groups from the peer. So they take only half of the slots, and then go without,
-// unless the user has set Config.InFlight or the peer's release stops reading at that limit.
+// NeedsSlot reports whether a job from a Feed, which its member already limits, must also acquire a local slot. Such
+// jobs may run for hours, and could block the jobs of other groups. They therefore use at most half of the slots, and
+// further ones need none. The exceptions are if the application has set Config.InFlight, or the peer's release stops
+// reading at that limit.
 func (l *Link) NeedsSlot(ctx context.Context) bool {
 	if !l.pool.FitWindow || 2*l.slots[Jobs].Taken() < l.pool.InFlight {
 		return true
@@ -59,8 +61,8 @@ func (l *Link) NeedsSlot(ctx context.Context) bool {
 	return level < protocol.LevelLinks
 }
 
-// TakeSlot waits until one more call may be in flight to the peer. The slot's Release must follow.
-// It fails with sp.ErrConnectionLost if l was retired meanwhile, and with ErrBusy when ctx is done or the call is shed.
+// TakeSlot waits for a slot for one more call to the peer. The caller must release the slot. It fails with
+// sp.ErrConnectionLost if l is retired during the wait, and with ErrBusy if ctx is done or the call is shed.
 func (l *Link) TakeSlot(ctx context.Context, class Class, topic string, size int, deadline time.Time) (slots.Slot, error) {
 	slot, err := l.slots[class].Take(ctx, l.slotNeed(class, topic, size, deadline), l.retired)
 	switch {
@@ -74,12 +76,12 @@ func (l *Link) TakeSlot(ctx context.Context, class Class, topic string, size int
 	return slot, nil
 }
 
-// NoSlot returns the error of a call that stopped waiting for a slot because of cause.
+// NoSlot returns the error for a call that stopped waiting for a slot because of cause.
 func (l *Link) NoSlot(class Class, cause error) error {
 	return TooManyCalls(l.slots[class].Taken(), cause)
 }
 
-// RequestSlot is TakeSlot for a call without a goroutine; see slots.Pool.Request.
+// RequestSlot is the non-blocking version of TakeSlot; see slots.Pool.Request.
 func (l *Link) RequestSlot(w *slots.Waiter, class Class, topic string, size int, deadline time.Time, ready interface{ Ready() }) bool {
 	return l.slots[class].Request(w, l.slotNeed(class, topic, size, deadline), ready)
 }

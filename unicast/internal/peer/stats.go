@@ -5,21 +5,21 @@ import (
 	"time"
 )
 
-// Counters are a Pool's events; see unicast.Stats.
+// Counters counts the events of a Pool; see unicast.Stats.
 type Counters struct {
 	Dials, DialFailures, Evictions, IdleClosed, Lost     atomic.Uint64
 	Heartbeats, Unresponsive, SilentLinks, CancelsUnsent atomic.Uint64
 
-	Unconfirmed atomic.Uint64 // pushes that were left with a home or relay, and will not be repeated
+	Unconfirmed atomic.Uint64 // pushes sent through a home or relay that were never confirmed and will not be resent
 }
 
-// Usage is the state of a Pool.
+// Usage is a snapshot of the state of a Pool.
 type Usage struct {
 	Connections          int
 	Queued, QueuedBytes  int     // unwritten pushes
-	MostCalls, MostBytes int     // of the fullest peer
-	Pushed, PushedBytes  uint64  // by TryPush, since the start
-	Peers                []State // those that are connected or unresponsive
+	MostCalls, MostBytes int     // the highest values of any peer
+	Pushed, PushedBytes  uint64  // totals queued by TryPush
+	Peers                []State // the peers that are connected or unresponsive
 }
 
 // State describes one peer; see unicast.PeerStats.

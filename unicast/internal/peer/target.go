@@ -10,35 +10,36 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
-// Target is the link for messages to one node on one topic, with what their heads have in common.
-// It is valid while the Directory's generation stays the same and the link is not retired.
+// A Target caches the link and the encoded header for messages to one node on one topic. It is valid until the
+// Directory's generation changes or the link is retired.
 type Target struct {
 	Node, Topic string
 	Link        *Link
 	generation  atomic.Uint64
 	kind        Kind
 
-	out      *sp.PushConn   // of the link
-	index    uint8          // of the short frame
-	defined  atomic.Bool    // its definition is queued
-	Template codec.Template // of calls
+	out      *sp.PushConn   // the link's push connection
+	index    uint8          // the topic's index in short frames
+	defined  atomic.Bool    // the definition of index has been queued
+	Template codec.Template // the header template for calls
 }
 
-// anyTopic is the topic of a link's own target. No valid topic has a control character.
+// anyTopic is the topic of the target that caches only a link. It cannot collide with a valid topic, which has no
+// control characters.
 const anyTopic = "\x00"
 
-// TryCall returns the target for a call of the class User, if an earlier call has prepared it and a slot is free.
-// Then the Release of the slot and of the link must follow. Otherwise it returns nil.
+// TryCall is the fast path for calls of the class User. If an earlier call has cached the target and a slot is free,
+// it returns both, and the caller must release the slot and the link. Otherwise, it returns nil.
 func (p *Pool) TryCall(node, topic string, size int) (_ *Target, slot slots.Slot) {
 	t := p.cached(Calls, node, topic)
 	if t == nil || t.Link.WantsBulk(User, topic, size) {
-		// The call may be bulk, which has a target of its own.
+		// The call may belong on the bulk link, which has a separate target.
 		t = p.cached(bulkKind(User), node, topic)
 		if t == nil || !t.Link.WantsBulk(User, topic, size) {
 			return nil, slot
 		}
 	}
-	// The topic is not validated yet, and must not select the link's own target.
+	// The topic has not been validated yet, so make sure that it is not anyTopic.
 	if topic == anyTopic || !t.Link.users.Enter() {
 		return nil, slot
 	}
@@ -50,11 +51,11 @@ func (p *Pool) TryCall(node, topic string, size int) (_ *Target, slot slots.Slot
 	return t, slot
 }
 
-// cached returns a valid target, or nil.
+// cached returns the cached target for node and topic if it is still valid, or nil.
 func (p *Pool) cached(kind Kind, node, topic string) *Target {
 	t := p.quickCell(kind, node, topic).Load()
 	if !t.is(kind, node, topic) {
-		// Another target may have taken that cell.
+		// Another target may have replaced it in the quick cell.
 		t = p.hashedCell(kind, node, topic).Load()
 		if !t.is(kind, node, topic) {
 			return nil
@@ -71,7 +72,8 @@ func (t *Target) is(kind Kind, node, topic string) bool {
 	return t != nil && t.kind == kind && t.Node == node && t.Topic == topic
 }
 
-// quickCell tells most names apart by their length and last byte. The others have their hashedCell.
+// quickCell returns a cache cell using a cheap hash of the names' lengths and last bytes. Targets that collide there
+// are found through hashedCell.
 func (p *Pool) quickCell(kind Kind, node, topic string) *atomic.Pointer[Target] {
 	return &p.targets[(331*uint(kind)+2*quickHash(node)+86*quickHash(topic))%uint(len(p.targets))]
 }
@@ -87,10 +89,11 @@ func (p *Pool) hashedCell(kind Kind, node, topic string) *atomic.Pointer[Target]
 	return &p.targets[(uint64(kind)+maphash.String(p.seed, node)+3*maphash.String(p.seed, topic))%uint64(len(p.targets))]
 }
 
-// Join makes the caller a further user of l, unless l is retired. Release must follow.
+// Join adds the caller as another user of l, and returns false if l is retired. If it returns true, the caller must
+// call Release.
 func (l *Link) Join() bool { return l.users.Enter() }
 
-// Release ends the caller's use of l. A dial may end with its last user.
+// Release ends the caller's use of l. If l is still dialing and has no other users, the dial may be canceled.
 func (l *Link) Release() {
 	l.touch()
 	if l.users.Leave() && !l.isOpen() {
@@ -100,19 +103,20 @@ func (l *Link) Release() {
 	}
 }
 
-// touch marks l as used. The clock would cost more than a push, so time is counted in epochs.
-// An epoch ends when a link opens or is checked for idleness.
+// touch marks l as used. Reading the clock would cost more than a push, so it records the current epoch instead. The
+// epoch advances whenever a link opens or is checked for idleness.
 func (l *Link) touch() {
 	if now := l.pool.epoch.Load(); l.used.Load() < now {
 		l.used.Store(now)
 	}
 }
 
-// Prepare makes the target for calls like env, which has been answered over l.
+// Prepare caches the target for calls with the node and topic of env, which has been answered over l.
 func (l *Link) Prepare(env *codec.Envelope) {
 	p, s := l.pool, &l.topics
 	if p.generation == nil || l.Via != "" || p.cached(l.kind, env.To, env.Topic) != nil {
-		// The Directory announces no changes, the slow path must count relayed calls, or the target is ready.
+		// The Directory does not signal changes, the slow path must count relayed calls, or the target is already
+		// cached.
 		return
 	}
 	s.mu.Lock()
@@ -123,7 +127,8 @@ func (l *Link) Prepare(env *codec.Envelope) {
 	}
 }
 
-// targetForLocked returns the target for the topic of env, or nil if l has 256 others. l.topics.mu is held.
+// targetForLocked returns the target for the topic of env, creating it if necessary. It returns nil if l already has
+// 256 other targets. l.topics.mu is held.
 func (l *Link) targetForLocked(env *codec.Envelope) *Target {
 	s := &l.topics
 	t := s.byTopic[env.Topic]
@@ -132,7 +137,7 @@ func (l *Link) targetForLocked(env *codec.Envelope) *Target {
 	}
 	t = &Target{Node: l.peer.name, Topic: env.Topic, kind: l.kind, Link: l, out: l.out, index: uint8(len(s.byIndex))}
 	if l.kind != Pushes {
-		t.Template, _ = codec.NewTemplate(*env) // it has been encoded before
+		t.Template, _ = codec.NewTemplate(*env) // cannot fail, because env has been encoded before
 	}
 	if s.byTopic == nil {
 		s.byTopic = make(map[string]*Target)
@@ -141,7 +146,7 @@ func (l *Link) targetForLocked(env *codec.Envelope) *Target {
 	return t
 }
 
-// Enter returns the open link to node, or nil. Release must follow.
+// Enter returns the open link to node without dialing, or nil if there is none. The caller must release the link.
 func (p *Pool) Enter(kind Kind, node string) *Link {
 	t := p.cached(kind, node, anyTopic)
 	if t == nil {
@@ -155,7 +160,7 @@ func (p *Pool) Enter(kind Kind, node string) *Link {
 		}
 	}
 	if !t.Link.users.Enter() {
-		// The link was retired just now.
+		// The link was retired concurrently.
 		return nil
 	}
 	return t.Link
@@ -165,7 +170,7 @@ func (p *Pool) Enter(kind Kind, node string) *Link {
 func (p *Pool) validate(t *Target) bool {
 	var generation uint64
 	if p.generation != nil {
-		generation = p.generation.Load() // first, so that a change during the lookup invalidates t
+		generation = p.generation.Load() // must precede the lookup, so that a concurrent change invalidates t
 	}
 	if ep, err := p.Directory.Lookup(t.Node, t.kind.service()); err != nil || ep != t.Link.Endpoint {
 		return false
@@ -178,7 +183,7 @@ func (p *Pool) validate(t *Target) bool {
 	return true
 }
 
-// uncache drops the targets of a closed link, which would keep its memory.
+// uncache removes the targets of a closed link, so that its memory can be freed.
 func (p *Pool) uncache(l *Link) {
 	for i := range p.targets {
 		if t := p.targets[i].Load(); t != nil && t.Link == l {

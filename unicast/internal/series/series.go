@@ -1,7 +1,9 @@
-// Package series has the formats by which two nodes count the pushes from one to the other; see codec.Version.
+// Package series implements the wire formats with which two nodes count the pushes from one to the other; see
+// codec.Version.
 //
-// A series is the pushes of one instance for another, numbered from 0 in the order of the wire. A push carries no
-// number. Its position on its connection gives it one, and a [Start] says where a connection continues.
+// A series is the sequence of pushes from one instance to another, numbered from 0 in the order in which they are
+// written. A push does not carry its number. The receiver derives the number from the push's position on its
+// connection, and from the [Start] frame that specifies where the connection continues the series.
 package series
 
 import "encoding/binary"
@@ -11,15 +13,15 @@ const (
 	startVersion = 1
 	startSize    = 26
 
-	maxNumber = 1 << 60 // leaves room for sums
+	maxNumber = 1 << 60 // prevents sums from overflowing
 )
 
-// Start is the frame before the first push of a connection that continues a series.
-// A connection without one begins a series.
+// Start is the frame that precedes the first push on a connection that continues a series. A connection without one
+// starts a new series.
 type Start struct {
-	ID      uint64 // of the series: below the sequence numbers of its pushes, and above those of earlier series
+	ID      uint64 // identifies the series; below the sequence numbers of its pushes, and above those of earlier series
 	First   uint64 // the number of the connection's first push
-	Repeats uint64 // so many pushes from First on were written before, and may have been handled
+	Repeats uint64 // number of pushes, starting at First, that were written before and may have been handled
 }
 
 // Append appends the encoding to dst.
@@ -28,7 +30,7 @@ func (s Start) Append(dst []byte) []byte {
 	return AppendNumber(AppendNumber(AppendNumber(dst, s.ID), s.First), s.Repeats)
 }
 
-// ParseStart decodes b, or reports that it is no Start.
+// ParseStart decodes b, and reports whether it is a valid Start.
 func ParseStart(b []byte) (_ Start, ok bool) {
 	if len(b) != startSize || b[0] != startMagic || b[1] != startVersion {
 		return Start{}, false
@@ -40,7 +42,7 @@ func ParseStart(b []byte) (_ Start, ok bool) {
 // AppendNumber appends the body of a ping to protocol.TopicPushed, or of its reply.
 func AppendNumber(dst []byte, n uint64) []byte { return binary.BigEndian.AppendUint64(dst, n) }
 
-// ParseNumber decodes such a body.
+// ParseNumber decodes a body that AppendNumber wrote.
 func ParseNumber(b []byte) (n uint64, ok bool) {
 	if len(b) != 8 {
 		return 0, false

@@ -10,27 +10,27 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
-// Waiter is a call's claim to a slot. Its Slot may be used while it is not in line.
+// A Waiter is a call's request for a slot. Its Slot may be used only while it is not queued.
 type Waiter struct {
 	Slot
 
 	need  Need
-	entry *list.Element // nil: it is not in line
+	entry *list.Element // nil unless the Waiter is queued
 	ready interface{ Ready() }
 	err   error
 }
 
-// Err returns why w has left the line without a slot: overload.ErrShed, or the cause given to Withdraw.
+// Err returns why w left the queue without a slot: overload.ErrShed, or the cause passed to Withdraw.
 func (w *Waiter) Err() error { return w.err }
 
-// Request gives w a slot, or else puts it in line and returns false. Then ready is called once, when w leaves
-// the line. It runs under the lock of p and must not block.
+// Request gives w a slot and returns true, or queues it and returns false. In the latter case, ready is called once,
+// when w leaves the queue. It runs with the lock of p held and must not block.
 func (p *Pool) Request(w *Waiter, need Need, ready interface{ Ready() }) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t := p.topics.get(need.Topic)
 	p.serveLocked(t) // the window may have grown
-	// A call does not pass the earlier ones of its topic.
+	// A call must not overtake earlier calls on its topic.
 	if t.queue.Len() == 0 {
 		if k := p.kindForLocked(t, &need); k != none {
 			w.Slot = p.takeLocked(t, &need, k)
@@ -44,7 +44,7 @@ func (p *Pool) Request(w *Waiter, need Need, ready interface{ Ready() }) bool {
 	return false
 }
 
-// Withdraw takes w out of its line, unless it has left. cause is that of its context, or nil.
+// Withdraw removes w from its queue if it is still there. cause is the cause of the call's context, or nil.
 func (w *Waiter) Withdraw(cause error) {
 	p := w.pool
 	p.mu.Lock()
@@ -54,7 +54,8 @@ func (w *Waiter) Withdraw(cause error) {
 	}
 }
 
-// shed rejects a call at the cutoff of its wait. If the wait is over, w may already belong to another call.
+// shed is called by the overload rule when a call has waited too long. If wait has already finished, w may have been
+// reused for another call.
 func (p *Pool) shed(w *Waiter, wait *overload.Wait) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -67,7 +68,7 @@ func (p *Pool) withdrawLocked(w *Waiter, cause error) {
 	t := w.topic
 	w.err = w.wait.Leave(cause)
 	p.leaveLocked(w)
-	p.serveLocked(t) // the next call may be smaller
+	p.serveLocked(t) // the next call may be small enough to fit
 }
 
 // Take waits for a slot. It fails with the cause of ctx or with overload.ErrShed. If stop is closed first, it returns
@@ -89,11 +90,11 @@ func (p *Pool) Take(ctx context.Context, need Need, stop <-chan struct{}) (Slot,
 	case <-stop:
 	}
 	w.Withdraw(cause)
-	w.Release() // it may have got a slot at the same moment
+	w.Release() // a slot may have been granted concurrently
 	return Slot{}, cmp.Or(w.err, cause)
 }
 
-// Recheck admits the waiting calls for which there are slots, after the answers of their Path have changed.
+// Recheck admits any waiting calls that can get a slot. Call it when the results of their Path methods have changed.
 func (p *Pool) Recheck() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -106,24 +107,24 @@ type signal chan struct{}
 
 func (s signal) Ready() { close(s) }
 
-// grantLocked passes on the room that freed has left. The topics take turns.
+// grantLocked gives the capacity that freed has released to waiting calls, taking the topics round-robin.
 func (p *Pool) grantLocked(freed *Slot) {
 	for e := p.waiting.Front(); e != nil; {
 		t := e.Value.(*topic)
 		e = e.Next()
 		if freed.kind == common && !p.hasCommonLocked(&t.first().need) {
-			// The freed slot is taken again, or the window has shrunk.
+			// The freed slot has been taken again, or the window has shrunk.
 			break
 		}
-		// The search ends with one call for a spare slot, or each release would look at all topics.
+		// Stop after one call for a spare slot, or every release would scan all topics.
 		if p.admitFirstLocked(t) && freed.kind == spare {
 			break
 		}
 	}
-	p.serveLocked(freed.topic) // it may be within its share again
+	p.serveLocked(freed.topic) // the topic may be within its share again
 }
 
-// serveLocked admits the calls in the line of t for which there are slots.
+// serveLocked admits the waiting calls of t for as long as slots are available.
 func (p *Pool) serveLocked(t *topic) {
 	for t.queue.Len() > 0 {
 		if !p.admitFirstLocked(t) {
@@ -132,7 +133,8 @@ func (p *Pool) serveLocked(t *topic) {
 	}
 }
 
-// admitFirstLocked gives a slot to the first call in the line of t that can still finish, if it can have one.
+// admitFirstLocked gives a slot to the first waiting call of t that can still finish in time, and reports whether it
+// did.
 func (p *Pool) admitFirstLocked(t *topic) bool {
 	for t.queue.Len() > 0 {
 		w := t.first()
@@ -141,7 +143,7 @@ func (p *Pool) admitFirstLocked(t *topic) bool {
 			return false
 		}
 		if w.wait.Start(time.Now()) {
-			w.kind, w.size = k, w.need.Size // Withdraw reads w.pool without the lock
+			w.kind, w.size = k, w.need.Size // do not assign the whole Slot, because Withdraw reads w.pool without the lock
 			p.countLocked(&w.Slot, 1)
 			p.waiting.MoveToBack(t.entry)
 			p.leaveLocked(w)
@@ -155,7 +157,7 @@ func (p *Pool) admitFirstLocked(t *topic) bool {
 
 func (t *topic) first() *Waiter { return t.queue.Front().Value.(*Waiter) }
 
-// leaveLocked ends the wait of w, which then belongs to its caller again.
+// leaveLocked removes w from its queue and notifies its caller, who may then reuse w.
 func (p *Pool) leaveLocked(w *Waiter) {
 	t := w.topic
 	t.queue.Remove(w.entry)

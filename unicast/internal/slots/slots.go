@@ -1,9 +1,9 @@
-// Package slots limits the calls that are in flight to one node, so that calls which wait for one handler
-// leave room for calls to others.
+// Package slots limits the calls in flight to one node, in a way that keeps calls to one slow handler from blocking
+// calls to others.
 //
-// A [Pool] has common slots, all of which one topic may take. The calls of other topics then pass it on spare
-// slots, of which each topic gets only a share. Those calls travel on another connection, since a receiver limits
-// each connection by itself. All further calls wait at their sender, where a timeout means NOT DELIVERED.
+// A [Pool] has common slots, all of which a single topic may take. Calls on other topics then use spare slots, of
+// which each topic gets only a share. Calls with a spare slot use a different connection, because a receiver limits
+// each connection separately. All further calls wait on the sender, where a timeout has the outcome NotDelivered.
 package slots
 
 import (
@@ -15,20 +15,20 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
-// Config is what a receiver admits on one connection.
+// Config holds the limits that a receiver applies to one connection.
 type Config struct {
 	Calls, Bytes int
 
-	// Elastic allows more than Calls: a window that fills a high-latency link, extra slots and spare slots.
+	// Elastic allows more than Calls slots: a window that fills a high-latency link, extra slots and spare slots.
 	Elastic bool
 }
 
-// Path is the way to the receiver. A Pool calls it with its lock held.
+// Path describes the connection to the receiver. A Pool calls its methods with its lock held.
 type Path interface {
-	// FarRoundTrip is the round trip that the slots should fill, or 0.
+	// FarRoundTrip returns the round-trip time of a high-latency link that the window should fill, or 0.
 	FarRoundTrip() time.Duration
 
-	// HasSpare reports whether the receiver may take a further connection.
+	// HasSpare reports whether the receiver may accept an additional connection for spare slots.
 	HasSpare() bool
 
 	// HasExtra reports whether the receiver handles ExtraFactor times the usual number of calls concurrently.
@@ -40,27 +40,27 @@ type Need struct {
 	Path  Path
 	Topic string
 	Size  int
-	Bulk  bool // it shares its connection with large calls
+	Bulk  bool // the call shares its connection with large calls
 
-	// Deadline is when the caller gives up. If it is zero, the call is never shed and gets no extra slot.
+	// Deadline is the caller's deadline. If it is zero, the call is never shed and gets no extra slot.
 	Deadline time.Time
 }
 
-// Pool is the slots of one class of traffic at one node. It is safe for concurrent use once Config is set.
+// A Pool holds the slots for one class of traffic to one node. It is safe for concurrent use once Config is set.
 type Pool struct {
 	Config
 
-	taken atomic.Int64 // common.calls, for readers without mu
+	taken atomic.Int64 // a copy of common.calls that can be read without mu
 
 	mu            sync.Mutex
 	common, spare load
 	topics        topics
-	waiting       list.List // of *topic: those with a line, which take turns
+	waiting       list.List // the *topic values that have waiting calls, served round-robin
 	window        window
 	backoff       backoff
 }
 
-// load is a number of calls and their size.
+// load is a number of calls and their total size.
 type load struct{ calls, bytes int }
 
 func (l *load) add(calls, size int) {
@@ -81,7 +81,7 @@ const (
 	spare
 )
 
-// Slot is the right of one call to be in flight. The zero value is no slot.
+// A Slot allows one call to be in flight. The zero value is not held.
 type Slot struct {
 	pool  *Pool
 	topic *topic
@@ -93,10 +93,10 @@ type Slot struct {
 // IsHeld reports whether s is a slot that has not been released.
 func (s *Slot) IsHeld() bool { return s.kind != none }
 
-// IsSpare reports whether the call belongs on the spare connection.
+// IsSpare reports whether the call must use the spare connection.
 func (s *Slot) IsSpare() bool { return s.kind == spare }
 
-// Release frees s, if it is held, and lets waiting calls go.
+// Release frees s, if it is held, and admits waiting calls.
 func (s *Slot) Release() {
 	if !s.IsHeld() {
 		return
@@ -111,7 +111,7 @@ func (s *Slot) Release() {
 	} else if 2*p.common.calls < p.Calls {
 		p.backoff.expire()
 	}
-	// While few slots are taken, the rate of answers is that of the callers, and not of the link.
+	// While few slots are taken, the reply rate reflects the callers and not the link, so do not measure it.
 	if s.kind == common && 2*p.common.calls >= p.Calls {
 		p.window.answered++
 	}
@@ -124,19 +124,19 @@ func (s *Slot) Release() {
 // Taken returns the number of common slots that are held.
 func (p *Pool) Taken() int { return int(p.taken.Load()) }
 
-// TryTake returns a common slot if that needs no waiting, and otherwise none.
+// TryTake returns a common slot if one is available without waiting, and otherwise the zero Slot.
 func (p *Pool) TryTake(need Need) Slot {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t := p.topics.get(need.Topic)
-	// Calls that wait go first.
+	// Do not overtake waiting calls.
 	if p.waiting.Len() > 0 || p.kindForLocked(t, &need) != common {
 		return Slot{}
 	}
 	return p.takeLocked(t, &need, common)
 }
 
-// kindForLocked returns the kind of slot that a call of t can have now.
+// kindForLocked returns the kind of slot that is currently available for a call on t.
 func (p *Pool) kindForLocked(t *topic, need *Need) kind {
 	switch {
 	case p.hasCommonLocked(need) && !p.isCloggedLocked(t, need):
@@ -155,15 +155,15 @@ func (p *Pool) hasExtraLocked(need *Need) bool {
 	return !need.Deadline.IsZero() && p.common.admits(need.Size, p.backoff.slots(p.Calls), p.Bytes/2) && need.Path.HasExtra()
 }
 
-// isCloggedLocked reports whether the calls of other topics may fill the receiver's memory for the connection,
-// so that it would not read this call. Its buffers can be twice as large as their calls.
+// isCloggedLocked reports whether calls on other topics may have filled the receiver's memory limit for the
+// connection, so that it would not read this call. The receiver's buffers can be twice the size of the calls.
 func (p *Pool) isCloggedLocked(t *topic, need *Need) bool {
 	others := p.common.bytes - t.common.bytes
 	return p.Elastic && need.Bulk && others > 0 && others+need.Size > p.Bytes/2 && need.Path.HasSpare()
 }
 
-// hasSpareLocked reports whether a call is within the shares of its topic and its family. A topic's common slots count
-// too, so the topic that has used those up gets no spare ones.
+// hasSpareLocked reports whether a call is within the spare-slot shares of its topic and its family. The topic's
+// common slots count too, so a topic that has exhausted the common slots gets no spare ones.
 func (p *Pool) hasSpareLocked(t *topic, need *Need) bool {
 	return p.Elastic &&
 		t.all.admits(need.Size, p.Calls/8, p.Bytes/4) &&
@@ -181,7 +181,7 @@ func (p *Pool) takeLocked(t *topic, need *Need, k kind) Slot {
 	return s
 }
 
-// countLocked adds s to the loads, or with -1 removes it.
+// countLocked adds s to the loads if calls is 1, and removes it if calls is -1.
 func (p *Pool) countLocked(s *Slot, calls int) {
 	t := s.topic
 	t.all.add(calls, s.size)

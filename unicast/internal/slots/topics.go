@@ -7,29 +7,29 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
-// idleTopics is how many topics without calls may be kept, so that a lone call allocates nothing.
+// idleTopics is the number of idle topics that may be cached, so that an isolated call does not allocate.
 const idleTopics = 64
 
-// topic has the calls of one topic.
+// topic tracks the calls on one topic.
 type topic struct {
 	name        string
 	all, common load
-	family      *load // the spare slots of all topics with the same first token, as "render.1" and "render.2"
+	family      *load // spare slots held by all topics with the same first token, such as "render.1" and "render.2"
 
-	queue list.List // of *Waiter
+	queue list.List // *Waiter values, oldest first
 	rule  overload.Rule
-	entry *list.Element // in Pool.waiting, while line is not empty
+	entry *list.Element // in Pool.waiting while queue is not empty
 }
 
-// topics are those that have calls, and some idle ones.
+// topics holds the topics that have calls, and some idle ones.
 type topics struct {
 	latest   *topic
 	byName   map[string]*topic
 	families map[string]*load
-	kept     int // by the last sweep
+	kept     int // number of topics that the last sweep kept
 }
 
-// get returns the topic of that name. It may forget any other that is idle.
+// get returns the topic with the given name, creating it if necessary. It may evict any idle topic.
 func (ts *topics) get(name string) *topic {
 	if ts.latest != nil && ts.latest.name == name {
 		return ts.latest
@@ -54,7 +54,7 @@ func (ts *topics) put(t *topic) {
 	ts.families[familyOf(t.name)] = t.family
 }
 
-// sweep forgets the idle topics.
+// sweep evicts the idle topics.
 func (ts *topics) sweep() {
 	all := ts.byName
 	ts.byName, ts.families = make(map[string]*topic), make(map[string]*load)

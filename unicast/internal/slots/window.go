@@ -3,24 +3,25 @@ package slots
 import "time"
 
 const (
-	// MaxWindow is the most common slots that a Pool has on a far link.
+	// MaxWindow is the maximum number of common slots on a high-latency link.
 	MaxWindow = 4096
 
-	// windowTrips is for how many round trips it has slots. More than one lets the window grow.
+	// windowTrips is the size of the window in round trips. It must exceed one for the window to grow.
 	windowTrips = 3
 )
 
-// window is the number of calls that fill a far link: rate × round trip. Most of them are on the wire and not at
-// a handler. Slow handlers make a low rate, so their calls go on waiting at the sender.
+// window estimates the number of calls needed to fill a high-latency link: reply rate × round-trip time. Most of
+// those calls are in transit rather than being handled. Slow handlers result in a low rate, so their calls keep
+// waiting on the sender.
 type window struct {
 	size     int
-	answered int       // since fitted, while at least half of Config.Calls were taken
+	answered int       // replies since fitted, counted while at least half of Config.Calls slots were taken
 	fitted   time.Time // when size was last computed
 	nextFit  time.Time
 }
 
-// slots returns the size for calls with this need, which it computes once in a round trip.
-// memory is what the receiver has for their connection.
+// slots returns the window size for calls like need, recomputing it at most once per round trip. memory is the
+// receiver's memory limit for the connection.
 func (w *window) slots(need *Need, memory int) int {
 	now := time.Now()
 	if now.Before(w.nextFit) {
@@ -29,17 +30,18 @@ func (w *window) slots(need *Need, memory int) int {
 	roundTrip, elapsed := need.Path.FarRoundTrip(), now.Sub(w.fitted)
 	size := int(float64(w.answered) * windowTrips * roundTrip.Seconds() / elapsed.Seconds())
 	if elapsed < 4*roundTrip {
-		// Answers come in bursts, so one measurement may have missed one.
+		// Shrink gradually, because replies come in bursts and a single measurement may have missed one.
 		size = max(size, w.size*3/4)
 	}
-	// Should the handlers stop, all these calls must fit that memory.
+	// All calls must fit in the receiver's memory even if its handlers stall.
 	size = min(size, MaxWindow, memory/2/max(need.Size, 1))
 	*w = window{size: size, fitted: now, nextFit: now.Add(max(roundTrip, 10*time.Millisecond))}
 	return size
 }
 
-// ExtraFactor is by how much a user's calls may exceed Config.Calls. Slow handlers need many concurrent calls even on a
-// nearby node. The factor is small because all senders share the receiver's memory for about 16,000 handlers.
+// ExtraFactor is the multiple of Config.Calls that application calls may use, because slow handlers need many
+// concurrent calls even on a low-latency link. The factor is small because all senders share the receiver's memory
+// for about 16,000 handlers.
 const ExtraFactor = 4
 
 // recoveryCalls is how many calls must finish in time to regain one extra slot.
@@ -48,18 +50,18 @@ const recoveryCalls = 16
 // recoveryTime is the time without timeouts after which a lightly loaded Pool regains all extra slots.
 const recoveryTime = 10 * time.Second
 
-// backoff withdraws the extra slots while calls time out. The receiver is then hung, or limited by its CPU or a resource
-// inside its handler, and further calls are better kept in a queue that can shed them.
+// backoff withdraws the extra slots while calls are timing out. The receiver is then hung, or limited by its CPU or
+// by a resource inside its handler, so further calls should stay in a queue that can shed them.
 type backoff struct {
-	debt       int // in calls that must finish in time
+	debt       int // number of calls that must finish in time to regain all extra slots
 	timedOutAt time.Time
 }
 
 // slots returns the number of common slots, including the extra ones.
 func (b *backoff) slots(calls int) int { return ExtraFactor*calls - b.debt/recoveryCalls }
 
-// record takes the results of overload.Wait.Finish. A timeout counts only if the call spent nearly all of its time at the
-// receiver, and a success only if it had time to spare.
+// record updates the debt from the results of overload.Wait.Finish. A timeout counts only if the call spent nearly
+// all of its time on the receiver, and a success only if it had time to spare.
 func (b *backoff) record(share float64, timedOut bool, calls int) {
 	if timedOut && share > 0.85 {
 		b.debt = min(b.debt+2*recoveryCalls, (ExtraFactor-1)*calls*recoveryCalls)

@@ -1,4 +1,4 @@
-// Package wait has the small tools with which a mailbox waits, and counts work in progress.
+// Package wait provides the synchronization helpers with which a Messenger waits for and counts work in progress.
 package wait
 
 import (
@@ -7,19 +7,19 @@ import (
 	"sync/atomic"
 )
 
-// Gate counts what is in progress, can be shut, and lets one wait until it is
-// empty. To enter and to leave takes one atomic operation each.
+// A Gate is like a sync.WaitGroup that can be closed to new entries. It counts operations in progress, and can be
+// waited on until it is empty. Enter and Leave each take one atomic operation.
 type Gate struct {
-	state atomic.Int64 // how many are inside, and gateClosed
+	state atomic.Int64 // the number of operations, plus the gateClosed bit
 
 	mu      sync.Mutex
-	emptied chan struct{} // closed when the gate is shut and empty
+	emptied chan struct{} // closed when the gate is closed and empty
 	closed  bool
 }
 
 const gateClosed = 1 << 62
 
-// Enter reports whether the gate was open; then Leave must follow.
+// Enter adds an operation, and returns false if the gate is closed. If it returns true, the caller must call Leave.
 func (g *Gate) Enter() bool {
 	for {
 		s := g.state.Load()
@@ -32,7 +32,7 @@ func (g *Gate) Enter() bool {
 	}
 }
 
-// Leave reports whether nothing is inside any more.
+// Leave removes an operation, and reports whether it was the last.
 func (g *Gate) Leave() (last bool) {
 	s := g.state.Add(-1)
 	if s == gateClosed {
@@ -48,7 +48,7 @@ func (g *Gate) Close() {
 	}
 }
 
-// CloseIfEmpty shuts the gate if nothing is inside, and reports whether it did.
+// CloseIfEmpty closes the gate if it is open and empty, and reports whether it did.
 func (g *Gate) CloseIfEmpty() bool {
 	if !g.state.CompareAndSwap(0, gateClosed) {
 		return false
@@ -57,14 +57,14 @@ func (g *Gate) CloseIfEmpty() bool {
 	return true
 }
 
-// IsClosed reports whether the gate is shut.
+// IsClosed reports whether the gate is closed.
 func (g *Gate) IsClosed() bool { return g.state.Load()&gateClosed != 0 }
 
-// Count returns how many are inside.
+// Count returns the number of operations in progress.
 func (g *Gate) Count() int { return int(g.state.Load() &^ gateClosed) }
 
-// Empty returns a channel that is closed once the gate is shut and empty. The methods that bring
-// this about call it to close the channel.
+// Empty returns a channel that is closed once the gate is closed and empty. Leave and the Close methods call it to
+// close that channel.
 func (g *Gate) Empty() <-chan struct{} {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -78,8 +78,8 @@ func (g *Gate) Empty() <-chan struct{} {
 	return g.emptied
 }
 
-// Wait returns when nothing is inside or ctx has ended, and how many still are.
-// The gate must be shut.
+// Wait blocks until the gate is empty or ctx is done, and returns the number of remaining operations. The gate must
+// be closed.
 func (g *Gate) Wait(ctx context.Context) int {
 	select {
 	case <-g.Empty():

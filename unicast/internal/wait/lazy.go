@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Lazy is a context with a deadline that makes its timer only when Done is called. Most calls and
-// handlers end before that. Only Stop may be called before the fields are set.
+// Lazy is a context with a deadline that creates its timer only when Done is called, which most calls and handlers
+// never need. Only Stop may be called before the fields are set.
 type Lazy struct {
 	Parent context.Context
 	Until  time.Time
@@ -20,7 +20,7 @@ type realContext struct {
 	cancel context.CancelFunc
 }
 
-// stopped stands for a real context that was cancelled before it was made.
+// stopped is the placeholder for a context that was canceled before it was created.
 var stopped = &realContext{cancel: func() {}}
 
 // Deadline implements context.Context.
@@ -31,19 +31,19 @@ func (c *Lazy) Deadline() (time.Time, bool) {
 	return c.Until, true
 }
 
-// Done implements context.Context. It makes the real context.
+// Done implements context.Context. It creates the underlying context.
 func (c *Lazy) Done() <-chan struct{} { return c.context().Done() }
 
-// Err implements context.Context. It says when time is up without a timer.
+// Err implements context.Context. It detects the deadline without creating a timer.
 func (c *Lazy) Err() error {
 	if c.real.Load() == nil && c.Parent.Err() == nil && time.Until(c.Until) > 0 {
 		return nil
 	}
-	return c.context().Err() // which stays what it is from now on
+	return c.context().Err() // the underlying context keeps the result stable
 }
 
-// Value implements context.Context. Package context asks it for the real context,
-// so that children need no goroutine; it has called Done before.
+// Value implements context.Context. Package context calls it, after Done, to find the underlying context, so that
+// child contexts need no goroutine.
 func (c *Lazy) Value(key any) any {
 	if r := c.real.Load(); r != nil && r != stopped {
 		return r.Value(key)
@@ -51,7 +51,7 @@ func (c *Lazy) Value(key any) any {
 	return c.Parent.Value(key)
 }
 
-// context returns the real context, which it makes if necessary.
+// context returns the underlying context, creating it if necessary.
 func (c *Lazy) context() *realContext {
 	for {
 		old := c.real.Load()
@@ -61,20 +61,21 @@ func (c *Lazy) context() *realContext {
 		r := new(realContext)
 		r.Context, r.cancel = context.WithDeadline(c.Parent, c.Until)
 		if old == stopped {
-			// Stop came first, so the context begins cancelled.
+			// Stop was called first, so the context starts out canceled.
 			r.cancel()
 		}
 		if !c.real.CompareAndSwap(old, r) {
-			// Stop or another caller was quicker. The loop takes their result.
+			// Lost a race with Stop or another caller, so retry with their result.
 			r.cancel()
 		}
 	}
 }
 
-// IsReal reports whether the real context was made. Other goroutines may then hold c.
+// IsReal reports whether the underlying context has been created, or Stop has been called. Other goroutines may then
+// still reference c.
 func (c *Lazy) IsReal() bool { return c.real.Load() != nil }
 
-// Stop ends the context, as a CancelFunc does.
+// Stop cancels the context, like a CancelFunc.
 func (c *Lazy) Stop() {
 	if !c.real.CompareAndSwap(nil, stopped) {
 		c.real.Load().cancel()
