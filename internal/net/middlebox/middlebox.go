@@ -91,7 +91,7 @@ func Handshake(ctx context.Context, raw net.Conn, config *tls.Config, certified 
 		}
 		return verify(cs)
 	}
-	begun := time.Now()
+	start := time.Now()
 	conn := tls.Client(raw, config)
 	err := conn.HandshakeContext(ctx)
 	notTLS, _ := errors.AsType[tls.RecordHeaderError](err)
@@ -99,7 +99,7 @@ func Handshake(ctx context.Context, raw net.Conn, config *tls.Config, certified 
 	case err == nil:
 		return conn, nil
 	case ctx.Err() != nil:
-		return nil, Interrupted(ctx, time.Since(begun))
+		return nil, Interrupted(ctx, time.Since(start))
 	case answer == "HTTP/":
 		return nil, &WebError{}
 	case answer == ProxyProtocolAnswer[:len(answer)]:

@@ -15,11 +15,11 @@ const ProxyProtocolAnswer = "PROXY protocol is not supported\r\n"
 
 // BeginsProxyProtocol reports whether r begins with version 1 or 2 of the PROXY protocol. It consumes nothing.
 func BeginsProxyProtocol(r *bufio.Reader) bool {
-	return begins(r, "PROXY ") || begins(r, "\r\n\r\n\x00\r\nQUIT\n")
+	return hasPrefix(r, "PROXY ") || hasPrefix(r, "\r\n\r\n\x00\r\nQUIT\n")
 }
 
-// begins waits for no byte after the first that differs, since the peer may be waiting for a reply.
-func begins(r *bufio.Reader, prefix string) bool {
+// hasPrefix waits for no byte after the first that differs, since the peer may be waiting for a reply.
+func hasPrefix(r *bufio.Reader, prefix string) bool {
 	for n := 1; n <= len(prefix); n++ {
 		if head, _ := r.Peek(n); string(head) != prefix[:n] {
 			return false

@@ -59,12 +59,12 @@ func (c *Conn) Read(b []byte) (int, error) {
 	c.read.b = b
 	n, err := c.read.result("read", c.raw.Read(c.read.try))
 	if n == 0 && err == nil && len(b) > 0 {
-		return 0, c.whyEnded()
+		return 0, c.eofError()
 	}
 	return n, err
 }
 
-func (c *Conn) whyEnded() error {
+func (c *Conn) eofError() error {
 	c.writing.Lock()
 	defer c.writing.Unlock()
 	if c.broken != nil {

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// dialTime is for the connection to the proxy. It allows for three SYNs, and ends before a join blames its seed.
-	dialTime = 4 * time.Second
+	// dialTimeout is for the connection to the proxy. It allows for three SYNs, and ends before a join blames its seed.
+	dialTimeout = 4 * time.Second
 
 	maxAnswer = 16 << 10 // status lines and headers
 )
@@ -42,9 +42,9 @@ func (e *Error) Error() string {
 	switch {
 	case e.Status == 0:
 		return fmt.Sprintf(wiretext.Proxy+"%v %s; check its address, and that it is running", e.Proxy, e.reason)
-	case e.isOfPassword() && e.Proxy.HasPassword():
+	case e.isAuthFailure() && e.Proxy.HasPassword():
 		return fmt.Sprintf(wiretext.Proxy+"%v rejects the user name or password (HTTP %d); check them, and that the proxy supports Basic authentication", e.Proxy, e.Status)
-	case e.isOfPassword():
+	case e.isAuthFailure():
 		return fmt.Sprintf(wiretext.Proxy+"%v requires a password (HTTP %d); specify it as http://USER:PASSWORD@%[1]v", e.Proxy, e.Status)
 	case e.Status == statusForbidden:
 		next = "its rules forbid the connection; many proxies allow only port 443, so run the node on that port, or have the address allowed"
@@ -56,13 +56,13 @@ func (e *Error) Error() string {
 	return fmt.Sprintf(wiretext.Proxy+"%v does not connect to %s (HTTP %d): %s", e.Proxy, e.Target, e.Status, next)
 }
 
-func (e *Error) isOfPassword() bool {
+func (e *Error) isAuthFailure() bool {
 	return e.Status == statusNeedsAuth || e.Status == statusUnauthorized
 }
 
 // connect asks the proxy for a connection to target. Errors: *Error, or that of ctx.
 func (p *Proxy) connect(ctx context.Context, target string) (*underlay.Spliced, error) {
-	dialing, cancel := context.WithTimeout(ctx, dialTime)
+	dialing, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	begun := time.Now()
 	conn, err := p.inner.DialContext(dialing, p.address.hostPort)

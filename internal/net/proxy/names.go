@@ -15,14 +15,14 @@ import (
 // Behind a proxy the host's resolver often knows no outside names, while a node deals only in addresses. So such a
 // name gets a stand-in address, which a dial turns into the name again.
 
-// standIns is the prefix that routers discard (RFC 6666), so no node has such an address.
-var standIns = netip.MustParsePrefix("100::/64")
+// placeholders is the prefix that routers discard (RFC 6666), so no node has such an address.
+var placeholders = netip.MustParsePrefix("100::/64")
 
-var errUnknownStandIn = errors.New("the address is a placeholder for a DNS name that is no longer a seed")
+var errUnknownPlaceholder = errors.New("the address is a placeholder for a DNS name that is no longer a seed")
 
 const (
-	lookupTime = time.Second // for the host's resolver, which may be silent
-	maxNames   = 4096        // a further address replaces a random one
+	lookupTimeout = time.Second // for the host's resolver, which may be silent
+	maxNames      = 4096        // a further address replaces a random one
 )
 
 // Lookup is net.Resolver.LookupNetIP.
@@ -39,23 +39,23 @@ func (p *Proxy) Lookup(ctx context.Context, network, host string) ([]netip.Addr,
 	if strings.ContainsFunc(host, func(r rune) bool { return r <= ' ' || r > '~' }) { // it goes into a request
 		return nil, fmt.Errorf("%.100q is not a host name", host)
 	}
-	brief, cancel := context.WithTimeout(ctx, lookupTime)
+	brief, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	ips, err := p.lookup(brief, network, host)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
 	if err != nil || len(ips) == 0 {
-		ips = []netip.Addr{standIn(host)}
+		ips = []netip.Addr{placeholderFor(host)}
 	}
 	for _, ip := range ips {
-		p.remember(ip.Unmap(), name{host: host, needed: standIns.Contains(ip)})
+		p.remember(ip.Unmap(), name{host: host, needed: placeholders.Contains(ip)})
 	}
 	return ips, nil
 }
 
-func standIn(host string) netip.Addr {
-	ip, sum := standIns.Addr().As16(), sha256.Sum256([]byte(host))
+func placeholderFor(host string) netip.Addr {
+	ip, sum := placeholders.Addr().As16(), sha256.Sum256([]byte(host))
 	copy(ip[8:], sum[:])
 	return netip.AddrFrom16(ip)
 }

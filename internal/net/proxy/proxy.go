@@ -17,9 +17,9 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// passwordPause is how long dials fail by themselves after the proxy has rejected the password. Otherwise a leaf
+// authBackoff is how long dials fail by themselves after the proxy has rejected the password. Otherwise a leaf
 // without a home would fail to log in several times a second.
-const passwordPause = 10 * time.Second
+const authBackoff = 10 * time.Second
 
 // Proxy is the client of one proxy. Its methods may be called concurrently.
 type Proxy struct {
@@ -30,7 +30,7 @@ type Proxy struct {
 
 	mu         sync.Mutex
 	names      map[netip.Addr]name
-	rejections map[string]rejection // by target, for passwordPause
+	rejections map[string]rejection // by target, for authBackoff
 }
 
 // New returns the client of a proxy, on a host with that network and resolver.
@@ -100,7 +100,7 @@ func (m machine) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Co
 // isDirect reports whether a destination is dialed without the proxy. A stand-in address cannot be.
 func (p *Proxy) isDirect(to netip.AddrPort) bool {
 	ip := to.Addr().Unmap()
-	if standIns.Contains(ip) {
+	if placeholders.Contains(ip) {
 		return false
 	}
 	return !ip.IsGlobalUnicast() || underlay.IsOnLink(p.inner, ip) || p.noProxy.match(p.nameOf(ip).host, ip, to.Port())
@@ -115,8 +115,8 @@ func (p *Proxy) dial(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
 		return nil, fmt.Errorf("this host cannot resolve %s, and NO_PROXY excludes it from the proxy; correct the name, or remove it from NO_PROXY", known.host)
 	case known.needed:
 		return p.dialAs(ctx, byName)
-	case standIns.Contains(to.Addr()):
-		return nil, errUnknownStandIn
+	case placeholders.Contains(to.Addr()):
+		return nil, errUnknownPlaceholder
 	}
 	conn, err := p.dialAs(ctx, netip.AddrPortFrom(to.Addr().WithZone(""), to.Port()).String())
 	if failed, ok := err.(*Error); !ok || failed.Status != statusForbidden || known.host == "" {
@@ -137,7 +137,7 @@ func (p *Proxy) dialAs(ctx context.Context, target string) (net.Conn, error) {
 		return nil, err
 	}
 	conn, err := p.connect(ctx, target)
-	if failed, ok := err.(*Error); ok && failed.isOfPassword() {
+	if failed, ok := err.(*Error); ok && failed.isAuthFailure() {
 		p.noteRejection(failed)
 	}
 	if err != nil {
@@ -155,7 +155,7 @@ type rejection struct {
 func (p *Proxy) recentRejection(target string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	maps.DeleteFunc(p.rejections, func(_ string, r rejection) bool { return time.Since(r.at) >= passwordPause })
+	maps.DeleteFunc(p.rejections, func(_ string, r rejection) bool { return time.Since(r.at) >= authBackoff })
 	return p.rejections[target].err
 }
 

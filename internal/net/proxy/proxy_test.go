@@ -124,7 +124,7 @@ func TestRejectedPasswordPauses(t *testing.T) {
 	withProxy(t, always("HTTP/1.1 407 No\r\n\r\n"), func(t *testing.T, f *fixture) {
 		for range 10 {
 			f.wantError(t, "407")
-			time.Sleep(passwordPause / 5)
+			time.Sleep(authBackoff / 5)
 		}
 		if got := f.requests.Load(); got != 2 {
 			t.Errorf("%d requests; want 2", got)

@@ -41,5 +41,5 @@ func (p *Pair) isGone(i int) bool {
 		return true
 	}
 	other := 1 - i
-	return p.hasAll[other].Load() && isOver(p.ends[i]) && Undelivered(p.ends[other]) == 0
+	return p.hasAll[other].Load() && isClosed(p.ends[i]) && Undelivered(p.ends[other]) == 0
 }

@@ -24,7 +24,7 @@ func TestHalfClosedEndOfAPairGoesAway(t *testing.T) {
 
 	caller.(*net.TCPConn).SetLinger(0)
 	caller.Close()
-	testwait.For(t, "the reset has arrived", func() bool { return isOver(in) })
+	testwait.For(t, "the reset has arrived", func() bool { return isClosed(in) })
 	if p.isGone(0) {
 		t.Fatal("it is gone before its bytes are copied")
 	}

@@ -99,8 +99,8 @@ func kernelRetransmissions(conn net.Conn) int {
 	return int(max(info.retransmits, info.probes))
 }
 
-// isOver reports whether a connection has ended in both directions, was reset, or has timed out.
-func isOver(conn net.Conn) bool {
+// isClosed reports whether a connection has ended in both directions, was reset, or has timed out.
+func isClosed(conn net.Conn) bool {
 	const tcpClose = 7
 	info, _ := kernelInfo(conn)
 	return info.state == tcpClose

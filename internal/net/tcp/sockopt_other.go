@@ -22,7 +22,7 @@ func kernelRetransmissions(net.Conn) int { return 0 }
 // unanswered is not known here.
 func unanswered(net.Conn) time.Duration { return 0 }
 
-// isOver is not known here.
-func isOver(net.Conn) bool { return false }
+// isClosed is not known here.
+func isClosed(net.Conn) bool { return false }
 
 func sinceData(net.Conn) time.Duration { return 0 }

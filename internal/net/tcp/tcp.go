@@ -53,7 +53,7 @@ func poll(interval time.Duration, holds func() bool, then func()) (stop func()) 
 
 // Undelivered returns the written bytes that the peer's host lacks and can still get, or 0 if that is not known.
 func Undelivered(conn net.Conn) int {
-	if isOver(conn) { // the kernel still counts them
+	if isClosed(conn) { // the kernel still counts them
 		return 0
 	}
 	progress, _ := Progress(conn)

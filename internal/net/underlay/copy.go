@@ -9,7 +9,7 @@ import (
 // Splice copies bytes between two connections until both directions have ended, or one has failed.
 // The caller closes both.
 func Splice(a, b net.Conn, copyBytes func(to io.Writer, from io.Reader) (int64, error)) {
-	pass := func(to, from net.Conn) {
+	copyOneWay := func(to, from net.Conn) {
 		_, err := copyBytes(to, from)
 		if err == nil && CloseWrite(to) == nil { // a node that pushes waits for the other direction to end, too
 			return
@@ -18,7 +18,7 @@ func Splice(a, b net.Conn, copyBytes func(to io.Writer, from io.Reader) (int64, 
 		_ = from.Close()
 	}
 	var back sync.WaitGroup
-	back.Go(func() { pass(a, b) })
-	pass(b, a)
+	back.Go(func() { copyOneWay(a, b) })
+	copyOneWay(b, a)
 	back.Wait()
 }

@@ -94,19 +94,19 @@ func (p *PushSplices) Drain(ctx context.Context) (unfinished int) {
 		defer cancel()
 	}
 	var drains sync.WaitGroup
-	var cut atomic.Int64
+	var unfinishedCount atomic.Int64
 	p.mu.Lock()
 	p.draining = true
 	for s := range p.open {
 		drains.Go(func() {
 			if !s.drain(ctx) {
-				cut.Add(1)
+				unfinishedCount.Add(1)
 			}
 		})
 	}
 	p.mu.Unlock()
 	drains.Wait()
-	return int(cut.Load())
+	return int(unfinishedCount.Load())
 }
 
 // drain reports whether s has copied all that it was given.

@@ -11,7 +11,7 @@ import (
 type Inspector interface {
 	// CheckRoute dials node as a message does, and has it prove its name and instance. Each connection has
 	// patience to be made, and a few seconds more for the proof.
-	CheckRoute(ctx context.Context, node string, patience time.Duration) RouteCheck
+	CheckRoute(ctx context.Context, node string, timeout time.Duration) RouteCheck
 
 	// HomeError returns why the latest attempt of a leaf without a home has failed, or nil.
 	HomeError() error
