@@ -16,21 +16,21 @@ import (
 	"golang.org/x/net/ipv4"
 )
 
-// This file has the one-shot query of multicast DNS (RFC 6762, 5.1) and its answer. hashicorp/mdns
-// is not used: its queries need a default route and outlast their context, and its server answers
-// senders outside the local network.
+// This file implements one-shot multicast DNS queries (RFC 6762, 5.1) and their answers. It does not use
+// hashicorp/mdns, whose queries need a default route and outlive their context, and whose server answers senders
+// outside the local network.
 
 const (
 	service   = "_parley._udp.local."
 	mdnsPort  = 5353
-	recordTTL = 10 // seconds, the most for an answer by unicast
+	recordTTL = 10 // seconds; the maximum for a unicast answer
 	maxPacket = 9000
 	maxFound  = 256
 
-	queries   = 2 // one may be lost
+	queries   = 2 // in case one is lost
 	queryTime = 250 * time.Millisecond
 
-	// maxDatagram is the size of a buffer to read into. Windows reports a datagram that does not fit as an error.
+	// maxDatagram is the size of a read buffer. Windows reports an error for a datagram that does not fit.
 	maxDatagram = 1 << 16
 )
 
@@ -40,14 +40,14 @@ type link struct {
 	iface net.Interface
 }
 
-// links returns the link of ip, or all of IPv4 for the zero address.
+// links returns the link with the address ip, or all IPv4 links if ip is zero.
 func links(ip netip.Addr) (all []link, err error) {
 	interfaces, err := net.Interfaces()
 	for _, iface := range interfaces {
 		if iface.Flags&net.FlagUp == 0 || iface.Flags&(net.FlagMulticast|net.FlagLoopback) == 0 {
 			continue
 		}
-		addrs, _ := iface.Addrs() // an interface that vanished has none
+		addrs, _ := iface.Addrs() // an interface that has disappeared has no addresses
 		for _, a := range addrs {
 			if p, err := netip.ParsePrefix(a.String()); err == nil && (p.Addr() == ip || !ip.IsValid() && p.Addr().Is4()) {
 				all = append(all, link{p, iface})
@@ -71,10 +71,10 @@ func (l link) group() netip.AddrPort {
 type Responder struct {
 	conn    *net.UDPConn
 	link    link
-	records []dns.RR // the PTR first
+	records []dns.RR // the PTR record is first
 }
 
-// Listen returns a Responder for the node at addr, in the network of that address. Serve must follow.
+// Listen returns a Responder for the node at addr, on that address's network. The caller must call Serve.
 func Listen(cluster string, instance uint64, addr netip.AddrPort) (*Responder, error) {
 	all, err := links(addr.Addr())
 	if err != nil {
@@ -106,7 +106,7 @@ func records(cluster string, instance uint64, addr netip.AddrPort) []dns.RR {
 	}
 }
 
-// Serve answers until ctx ends or the socket fails, and closes the socket.
+// Serve answers queries until ctx is done or the socket fails, and then closes the socket.
 func (r *Responder) Serve(ctx context.Context) {
 	defer r.conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = r.conn.Close() })()
@@ -116,7 +116,7 @@ func (r *Responder) Serve(ctx context.Context) {
 			return
 		}
 		if answer := r.answer(buf[:n], from.Addr()); answer != nil {
-			_, _ = r.conn.WriteToUDPAddrPort(answer, from) // the query is repeated
+			_, _ = r.conn.WriteToUDPAddrPort(answer, from) // on failure, the peer repeats its query
 		}
 	}
 }
@@ -196,7 +196,7 @@ func question() []byte {
 	return packet
 }
 
-// parseAnswer returns the address in a Responder's answer, if it is of cluster and in l's network.
+// parseAnswer returns the address in a Responder's answer, if it belongs to cluster and is in l's network.
 func (l link) parseAnswer(packet []byte, cluster string) (netip.AddrPort, bool) {
 	var (
 		answer dns.Msg

@@ -1,6 +1,6 @@
-// Package fairlimit shares a limited number of slots among unauthenticated peers. Any peer gets
-// slots while half are free, since many nodes behind one address are normal. The other half
-// is reserved for addresses that hold less than a sixteenth of all.
+// Package fairlimit shares a limited number of slots among unauthenticated peers. Any peer can get slots while half
+// are free, since it is normal for many nodes to share one address. The other half is reserved for addresses that
+// hold less than a sixteenth of the total.
 package fairlimit
 
 import (
@@ -15,7 +15,7 @@ type Limiter struct {
 	by    map[netip.Prefix]int
 }
 
-// New returns max free slots.
+// New returns a Limiter with max free slots.
 func New(max int) Limiter { return Limiter{max: max, by: make(map[netip.Prefix]int)} }
 
 // Full reports whether all slots are taken.
@@ -38,7 +38,6 @@ func (p *Limiter) Take(owner netip.Prefix, n int) {
 	p.by[owner] += n
 }
 
-// Release releases n slots.
 func (p *Limiter) Release(owner netip.Prefix, n int) {
 	p.taken -= n
 	if p.by[owner] -= n; p.by[owner] == 0 {

@@ -1,8 +1,8 @@
 // Package flush lets a goroutine that reads one connection write to others in batches.
 //
-// The reader queues bytes for other connections and notes each in its [Batch]. Before it waits for
-// anything, and at the latest when its own input runs dry, it flushes them. So what arrived together
-// leaves together, and no other goroutine has to wake.
+// The reader queues bytes for other connections, and adds each connection to its [Batch]. It flushes the Batch before
+// it blocks on anything, including its own input. Messages that arrived together are thus written together, and no
+// other goroutine has to wake up.
 package flush
 
 import "slices"
@@ -10,10 +10,10 @@ import "slices"
 // Flusher is a connection with queued bytes. Flush never waits for the peer. Implementations must be comparable.
 type Flusher interface{ Flush() }
 
-// Batch is the connections that one goroutine has yet to flush. The zero value is empty.
+// Batch is the set of connections that one goroutine still has to flush. The zero value is empty.
 type Batch struct{ due []Flusher }
 
-// Add notes f. A nil Batch flushes f at once.
+// Add adds f to the batch. A nil Batch flushes f immediately.
 func (b *Batch) Add(f Flusher) {
 	switch {
 	case b == nil:

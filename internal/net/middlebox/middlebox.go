@@ -1,6 +1,6 @@
-// Package middlebox recognises what stands between two nodes by the way in which a handshake fails: a captive portal
+// Package middlebox identifies a device between two nodes from the way in which a handshake fails: a captive portal
 // or web server ([WebError]), a path that drops large packets ([StallError]), or a load balancer that sends the PROXY
-// protocol ([ErrProxyProtocol]). [Handshake] is the client's side of each handshake with a gossip port.
+// protocol ([ErrProxyProtocol]). [Handshake] is the client side of every TLS handshake with a gossip port.
 package middlebox
 
 import (
@@ -14,15 +14,16 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// ServerName is in each handshake with a gossip port, for firewalls that demand a name and for routers that share
-// port 443 by it. It is the same for all nodes, since records have no DNS names. Nodes ignore it.
+// ServerName is the TLS server name (SNI) in every handshake with a gossip port. It is for firewalls that require a
+// name, and for routers that multiplex port 443 by name. It is the same for all nodes, since their records have no
+// DNS names. Nodes ignore it.
 const ServerName = "parley.internal"
 
-// WebError means that something other than a node has answered, as a web server does. A captive portal stops that
-// after the login, so the failure is not permanent.
+// WebError means that a web server answered instead of a node. The failure may be temporary, because a captive portal
+// stops interfering after the user logs in.
 type WebError struct {
-	TLS    bool   // else the answer was plain HTTP
-	Issuer string // of its certificate, if it showed one; not verified
+	TLS    bool   // false if the answer was plain HTTP
+	Issuer string // issuer of the server's certificate, if any; not verified
 }
 
 func (e *WebError) Error() string {
@@ -37,9 +38,10 @@ func (e *WebError) Error() string {
 		"; log in to this network with a browser, check the address and port, or have the address exempted from TLS inspection"
 }
 
-// StallError means that TCP has connected, and the time has run out in the handshake, whose packets are the first large ones.
+// StallError means that TCP connected but the TLS handshake timed out. The handshake sends the first large packets,
+// so the path may be dropping them.
 type StallError struct {
-	Err error // the cause of the context
+	Err error // the context's cause
 }
 
 func (e *StallError) Error() string {
@@ -53,10 +55,11 @@ func (e *StallError) Error() string {
 
 func (e *StallError) Unwrap() error { return e.Err }
 
-// minStall is the least wait that says something about a handshake.
+// minStall is how long a handshake must have waited to count as stalled.
 const minStall = time.Second
 
-// Interrupted returns the error of a handshake that has waited so long when ctx ended: its cause, or a *StallError.
+// Interrupted returns the error for a handshake that had waited for the given time when ctx became done: the cause of
+// ctx, or a *StallError.
 func Interrupted(ctx context.Context, waited time.Duration) error {
 	cause := context.Cause(ctx)
 	if waited < minStall || errors.Is(cause, context.Canceled) || errors.Is(cause, net.ErrClosed) {
@@ -65,23 +68,23 @@ func Interrupted(ctx context.Context, waited time.Duration) error {
 	return &StallError{cause}
 }
 
-// Alerts of TLS that web servers send.
+// TLS alerts that web servers send.
 const (
 	alertVersion     = 70
 	alertUnknownName = 112
-	AlertNoProtocol  = 120 // also from a node without a certificate, which shares no gossip key with the client
+	AlertNoProtocol  = 120 // also sent by a node without a certificate that shares no gossip key with the client
 )
 
-// IsAlert reports whether the peer ended the handshake with that alert.
+// IsAlert reports whether the peer aborted the handshake with the given alert.
 func IsAlert(err error, alert tls.AlertError) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return ok && op.Op == "remote error" && op.Err.Error() == alert.Error()
 }
 
-// Handshake runs a client's handshake with config, which it changes. certified says that the client offers the
-// protocol of nodes with certificates. The caller closes raw after an error.
+// Handshake runs a client handshake, and modifies config. certified means that the client offers the protocol for
+// nodes with certificates. After an error, the caller must close raw.
 //
-// Errors: *WebError, ErrProxyProtocol, those of [Interrupted], those of package tls.
+// Any error is a *WebError, ErrProxyProtocol, or an error from [Interrupted] or package tls.
 func Handshake(ctx context.Context, raw net.Conn, config *tls.Config, certified bool) (*tls.Conn, error) {
 	config.ServerName = ServerName
 	verify := config.VerifyConnection
@@ -110,7 +113,8 @@ func Handshake(ctx context.Context, raw net.Conn, config *tls.Config, certified 
 	return nil, err
 }
 
-// checkNotWeb rejects a server that has chosen none of the protocols, or whose certificate names hosts and no node.
+// checkNotWeb rejects a server that selected none of the offered protocols, or whose certificate has DNS names but no
+// node name.
 func checkNotWeb(cs tls.ConnectionState) error {
 	cert := cs.PeerCertificates[0]
 	if cs.NegotiatedProtocol == "" || len(cert.URIs) == 0 && len(cert.DNSNames) > 0 {
@@ -119,7 +123,7 @@ func checkNotWeb(cs tls.ConnectionState) error {
 	return nil
 }
 
-// Recognized reports whether err has one of this package's errors, which say what to do.
+// Recognized reports whether err wraps one of this package's errors, whose texts include advice.
 func Recognized(err error) bool {
 	return errors.As(err, new(*WebError)) || errors.As(err, new(*StallError)) || errors.Is(err, ErrProxyProtocol)
 }

@@ -7,10 +7,11 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// ErrProxyProtocol means that a stream to a gossip port has begun with HAProxy's header. Both ends get it.
+// ErrProxyProtocol means that a connection to a gossip port started with a HAProxy PROXY header. Both sides report
+// it.
 var ErrProxyProtocol = errors.New(wiretext.ProxyProtocol)
 
-// ProxyProtocolAnswer is a node's answer to such a stream. A client of TLS gets to see only the first five bytes.
+// ProxyProtocolAnswer is a node's response to such a connection. A TLS client sees only its first five bytes.
 const ProxyProtocolAnswer = "PROXY protocol is not supported\r\n"
 
 // BeginsProxyProtocol reports whether r begins with version 1 or 2 of the PROXY protocol. It consumes nothing.
@@ -18,7 +19,8 @@ func BeginsProxyProtocol(r *bufio.Reader) bool {
 	return hasPrefix(r, "PROXY ") || hasPrefix(r, "\r\n\r\n\x00\r\nQUIT\n")
 }
 
-// hasPrefix waits for no byte after the first that differs, since the peer may be waiting for a reply.
+// hasPrefix reports whether r starts with prefix. It does not wait for bytes after the first mismatch, because the
+// peer may be waiting for a reply.
 func hasPrefix(r *bufio.Reader, prefix string) bool {
 	for n := 1; n <= len(prefix); n++ {
 		if head, _ := r.Peek(n); string(head) != prefix[:n] {

@@ -11,20 +11,22 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// Conn makes the reads and writes of a socket with this package's calls. One goroutine at a time may read, and one write.
+// Conn is a net.Conn that reads and writes with this package's system calls. It allows one concurrent reader and one
+// concurrent writer.
 type Conn struct {
 	net.Conn
 
-	noWait      bool // during a call of a Poller
+	noWait      bool // set during a call to a Poller
 	raw         syscall.RawConn
 	read, write ioArgs
 
-	// The system reports a reset to one call only. If that is a write, reads see what looks like an orderly end.
-	writing sync.Mutex // held during the system calls of a write, which do not wait
-	broken  error      // what a write was told
+	// The kernel reports a connection reset to only one call. If that call is a write, later reads see what looks
+	// like a clean EOF, so the write's error is saved for them.
+	writing sync.Mutex // held during a write's system calls, which never block
+	broken  error      // the error that a write received
 }
 
-// ioArgs has the arguments and results of a callback, so that none is allocated.
+// ioArgs holds the arguments and results of a RawConn callback, so that no closure is allocated per call.
 type ioArgs struct {
 	try func(fd uintptr) (done bool)
 	b   []byte
@@ -32,7 +34,7 @@ type ioArgs struct {
 	err error
 }
 
-// Wrap returns nil if conn is no socket of the system, or the system lacks the calls.
+// Wrap returns a Conn for conn, or nil if conn is not an operating system socket or the platform is unsupported.
 func Wrap(conn net.Conn) *Conn {
 	var socket syscall.Conn
 	switch conn := conn.(type) {
@@ -73,8 +75,8 @@ func (c *Conn) eofError() error {
 	return io.EOF
 }
 
-// Poller returns a Read of above that fails with os.ErrDeadlineExceeded where it would wait for c.
-// above is c, or its only reader. The result is nil if c is.
+// Poller returns a function that reads from above, but fails with os.ErrDeadlineExceeded instead of waiting for c.
+// above must be c or c's only reader. Poller returns nil if c is nil.
 func (c *Conn) Poller(above io.Reader) func([]byte) (int, error) {
 	if c == nil {
 		return nil
@@ -109,13 +111,13 @@ func (c *Conn) tryWrite(fd uintptr) (done bool) {
 	if WouldBlock(w.err) {
 		return false
 	}
-	if w.err != nil && w.err != syscall.EPIPE { // that follows an orderly end, or an error that was reported
+	if w.err != nil && w.err != syscall.EPIPE { // EPIPE follows a clean close, or an error that was already reported
 		c.broken = w.err
 	}
 	return true
 }
 
-// result ends a call. waitErr is that of a deadline, or of a closed socket.
+// result returns the outcome of a call and resets c. waitErr reports an expired deadline or a closed socket.
 func (c *ioArgs) result(op string, waitErr error) (int, error) {
 	n, err := c.n, c.err
 	c.b, c.n, c.err = nil, 0, nil

@@ -1,6 +1,6 @@
-// Package nonblock reads and writes sockets without waiting, within the callbacks of a syscall.RawConn.
-// It is quicker than package net, but only Linux has it.
+// Package nonblock reads and writes sockets with non-blocking system calls, inside the callbacks of a
+// syscall.RawConn. It is faster than package net, but is supported only on Linux.
 package nonblock
 
-// MaxVector is how many pieces of memory one system call writes.
+// MaxVector is the maximum number of buffers in one WriteVector call.
 const MaxVector = 16

@@ -6,10 +6,10 @@ import (
 	"unsafe"
 )
 
-// Supported reports whether this system has the package's calls.
+// Supported reports whether this package works on this platform.
 const Supported = true
 
-// Read reads what is there, at most len(b) bytes; EAGAIN when nothing is.
+// Read reads up to len(b) available bytes. It fails with EAGAIN if there are none.
 func Read(fd int, b []byte) (int, error) {
 	for {
 		if n, err := sysRead(fd, b); err != syscall.EINTR {
@@ -18,7 +18,7 @@ func Read(fd int, b []byte) (int, error) {
 	}
 }
 
-// Write writes as much of b as the socket takes; EAGAIN when it takes nothing.
+// Write writes as much of b as the socket accepts. It fails with EAGAIN if the socket accepts nothing.
 func Write(fd int, b []byte) (int, error) {
 	for {
 		if n, err := sysWrite(fd, b); err != syscall.EINTR {
@@ -27,7 +27,7 @@ func Write(fd int, b []byte) (int, error) {
 	}
 }
 
-// WriteVector is Write for up to MaxVector pieces.
+// WriteVector is like Write for up to MaxVector buffers.
 func WriteVector(fd int, v [][]byte) (int, error) {
 	if len(v) == 1 {
 		return Write(fd, v[0])

@@ -4,17 +4,13 @@ package nonblock
 
 import "errors"
 
-// Supported reports whether this system has the package's calls.
+// Supported reports whether this package works on this platform. Where it does not, the functions below fail.
 const Supported = false
 
-// Read fails.
 func Read(int, []byte) (int, error) { return 0, errors.ErrUnsupported }
 
-// Write fails.
 func Write(int, []byte) (int, error) { return 0, errors.ErrUnsupported }
 
-// WriteVector fails.
 func WriteVector(int, [][]byte) (int, error) { return 0, errors.ErrUnsupported }
 
-// WouldBlock returns false.
 func WouldBlock(error) bool { return false }

@@ -9,17 +9,16 @@ import (
 	"unsafe"
 )
 
-// This file relies on how Go's runtime works, for speed only. The build tag
-// parley_plainsyscalls replaces it with syscall_plain_linux.go.
+// This file relies on details of the Go runtime, but only for speed. The build tag parley_plainsyscalls replaces it
+// with syscall_plain_linux.go.
 //
-// An ordinary system call after an idle moment wakes the runtime's monitor (sysmon), which then
-// polls every 20 µs. That is a quarter of a lone round trip: 10 of 40 µs with Go 1.26 on two
-// virtual CPUs. RawSyscall does not wake it. It suits these calls because the sockets never
-// block.
+// An ordinary system call after an idle period wakes the runtime's monitor thread (sysmon), which then polls every 20
+// µs. That costs a quarter of an isolated round trip: 10 of 40 µs with Go 1.26 on two virtual CPUs. RawSyscall does
+// not wake the monitor, and is safe here because the sockets never block.
 //
-// A sleeping monitor preempts no goroutine, but it wakes for the next timer. So raw calls are
-// made only while a timer, the pulse, is pending. A long computation is then preempted at most
-// one pulsePeriod later than usual; bench/computing measures that. The pulse stops with the traffic.
+// A sleeping monitor does not preempt goroutines, but it does wake for the next timer. Raw calls are therefore made
+// only while a timer, the pulse, is pending. A long computation is then preempted at most one pulsePeriod later than
+// usual; bench/computing measures that. The pulse stops when the traffic does.
 
 const pulsePeriod = 10 * time.Millisecond
 
@@ -39,7 +38,7 @@ func init() {
 	pulse.timer.Stop()
 }
 
-// keepPulse starts or prolongs the pulse, and reports whether it was pending already.
+// keepPulse starts or extends the pulse, and reports whether it was already pending.
 func keepPulse() bool {
 	if !pulse.pending.Load() {
 		if pulse.pending.CompareAndSwap(false, true) {
@@ -53,11 +52,11 @@ func keepPulse() bool {
 	return true
 }
 
-// maxRaw bounds the bytes of a raw call. Like a copy of that size, it cannot be preempted.
+// maxRaw limits the size of a raw call, which cannot be preempted.
 const maxRaw = 1 << 20
 
-// recvfrom and sendto skip the checks that read and write make for files. With MSG_DONTWAIT, which writev ignores,
-// they do not block even if another process that has the socket changes its mode.
+// recvfrom and sendto skip the checks that read and write make for files. They also honor MSG_DONTWAIT, unlike
+// writev, so they do not block even if another process that shares the socket changes its mode.
 
 func sysRead(fd int, b []byte) (int, error) {
 	return sysCall(syscall.SYS_RECVFROM, fd, unsafe.Pointer(unsafe.SliceData(b)), len(b), len(b))

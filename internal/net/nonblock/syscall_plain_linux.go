@@ -7,7 +7,7 @@ import (
 	"unsafe"
 )
 
-// The ordinary system calls. The race detector and the sanitizers depend on their hooks.
+// This file uses ordinary system calls, because the race detector and the sanitizers depend on their hooks.
 
 func sysRead(fd int, b []byte) (int, error)  { return syscall.Read(fd, b) }
 func sysWrite(fd int, b []byte) (int, error) { return syscall.Write(fd, b) }

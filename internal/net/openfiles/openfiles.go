@@ -15,7 +15,7 @@ func (e *LimitError) Error() string {
 	return fmt.Sprintf("the process is close to its limit of %d open files; raise it with ulimit -n or LimitNOFILE", e.Limit)
 }
 
-// reservedFraction is the inverse of the share of descriptors that Check keeps free.
+// Check keeps 1/reservedFraction of the descriptors free.
 const reservedFraction = 16
 
 // Check returns a *LimitError if conn, which was just accepted, has one of the last descriptors of the process. The

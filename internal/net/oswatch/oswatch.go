@@ -1,5 +1,5 @@
-// Package oswatch reports changes of files and network interfaces, using Linux kernel notifications. On other systems,
-// or where a sandbox or a limit prevents that, a Watch is not live and its owner must poll.
+// Package oswatch reports changes to files and network interfaces, using Linux kernel notifications. On other
+// systems, or where a sandbox or a limit prevents that, a Watch is not live and its owner must poll.
 package oswatch
 
 import (
@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 )
 
-// Watch says that something may have changed, and not what. The zero value is one that is not live.
+// A Watch signals that something may have changed, without identifying what. The zero value is not live.
 type Watch struct {
 	file    *os.File
 	changes chan struct{}
@@ -18,13 +18,13 @@ type Watch struct {
 	reading sync.WaitGroup
 }
 
-// Changes has one value after any number of changes, and after the Watch has ceased to be live.
+// Changes returns a channel that receives one value after any number of changes, and when the Watch stops being live.
 func (w *Watch) Changes() <-chan struct{} { return w.changes }
 
-// IsLive reports whether the kernel tells of changes.
+// IsLive reports whether the Watch receives notifications from the kernel.
 func (w *Watch) IsLive() bool { return w.live.Load() }
 
-// Close ends the Watch, and waits for its goroutine.
+// Close stops the Watch, and waits for its goroutine.
 func (w *Watch) Close() {
 	if w.file != nil {
 		_ = w.file.Close()

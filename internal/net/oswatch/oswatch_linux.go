@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	gap      = 250 * time.Millisecond // between two values of Changes, at least
-	maxReads = 64                     // for one value
+	gap      = 250 * time.Millisecond // minimum time between two values on Changes
+	maxReads = 64                     // limit on the reads that discard queued messages
 )
 
 // Network watches the host's links, addresses and routes.
@@ -30,7 +30,8 @@ func Network() *Watch {
 		return new(Watch)
 	}
 
-	// Each message that the socket takes wakes Go's poller, even if nobody reads. The smallest buffer takes few.
+	// Use the smallest buffer, because every message that the socket accepts wakes Go's poller, even if nothing is
+	// reading.
 	_ = syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_RCVBUF, 0)
 	if err := syscall.Bind(fd, &syscall.SockaddrNetlink{Family: syscall.AF_NETLINK, Groups: groups}); err != nil {
 		_ = syscall.Close(fd)
@@ -39,8 +40,8 @@ func Network() *Watch {
 	return start(os.NewFile(uintptr(fd), "netlink"))
 }
 
-// Directory watches a directory and its entries for removal, renaming, and new modes or owners. It does not see
-// mounts, or what happens to the directories above.
+// Directory watches a directory and its entries for removal, renaming, and changes of mode or owner. It does not see
+// mounts, or changes to parent directories.
 func Directory(path string) *Watch {
 	const events = syscall.IN_DELETE | syscall.IN_MOVE | syscall.IN_ATTRIB | syscall.IN_DELETE_SELF | syscall.IN_MOVE_SELF
 	fd, err := syscall.InotifyInit1(syscall.IN_CLOEXEC | syscall.IN_NONBLOCK)
@@ -67,7 +68,7 @@ func (w *Watch) read(ctx context.Context) {
 	buf := make([]byte, 4<<10)
 	for w.IsLive() {
 		_, err := w.file.Read(buf)
-		if err != nil && !errors.Is(err, syscall.ENOBUFS) { // that one says that there were too many changes
+		if err != nil && !errors.Is(err, syscall.ENOBUFS) { // ENOBUFS only means that there were too many changes
 			w.live.Store(false)
 		}
 		w.discardQueued(buf)
@@ -75,7 +76,7 @@ func (w *Watch) read(ctx context.Context) {
 		case w.changes <- struct{}{}:
 		default:
 		}
-		await.Sleep(ctx, gap) // after Close the next read fails
+		await.Sleep(ctx, gap) // after Close, the next read fails
 	}
 }
 

@@ -10,14 +10,14 @@ import (
 	"strings"
 )
 
-// Address names a proxy. It prints as "host:port".
+// Address is the address of a proxy, with optional credentials. It prints as "host:port".
 type Address struct {
 	hostPort string
-	basic    *string // the encoded credentials, or nil. A pointer, so that no verb of fmt shows them
+	basic    *string // the encoded credentials, or nil; a pointer, so that no fmt verb prints them
 }
 
-// Parse reads [http://][USER:PASSWORD@]HOST:PORT. With the scheme the port defaults to 80.
-// An error is the rest of a sentence about text, and quotes no part of it.
+// Parse parses [http://][USER:PASSWORD@]HOST:PORT. With the scheme, the port defaults to 80. An error's text is a
+// predicate, such as "is malformed", for the caller to prefix with a subject. It never quotes the input.
 func Parse(text string) (a Address, err error) {
 	defaultPort := "80"
 	if !strings.Contains(text, "://") {
@@ -45,5 +45,4 @@ func Parse(text string) (a Address, err error) {
 
 func (a Address) String() string { return a.hostPort }
 
-// HasPassword reports whether the address came with credentials.
 func (a Address) HasPassword() bool { return a.basic != nil }

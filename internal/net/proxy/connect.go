@@ -15,26 +15,27 @@ import (
 )
 
 const (
-	// dialTimeout is for the connection to the proxy. It allows for three SYNs, and ends before a join blames its seed.
+	// dialTimeout limits the connection to the proxy. It allows for three SYNs, and expires before a join would blame
+	// its seed.
 	dialTimeout = 4 * time.Second
 
 	maxAnswer = 16 << 10 // status lines and headers
 )
 
-// The statuses of HTTP that have a remedy of their own.
+// HTTP statuses that have specific advice.
 const (
 	statusForbidden    = 403
-	statusUnauthorized = 401 // some proxies answer so to a wrong password
+	statusUnauthorized = 401 // some proxies send this for a wrong password
 	statusNeedsAuth    = 407
 )
 
-// Error means that the proxy has made no connection. It wraps no error of a socket, since a refusal or a reset by the
-// proxy says nothing about the peer.
+// Error means that the proxy did not make the connection. It does not wrap the socket's error, because a refusal or
+// reset by the proxy implies nothing about the peer.
 type Error struct {
 	Proxy  Address
 	Target string // "host:port"
-	Status int    // of HTTP; 0 if there was no answer
-	reason string // without a Status
+	Status int    // HTTP status; 0 if there was no response
+	reason string // set if Status is 0
 }
 
 func (e *Error) Error() string {
@@ -60,7 +61,7 @@ func (e *Error) isAuthFailure() bool {
 	return e.Status == statusNeedsAuth || e.Status == statusUnauthorized
 }
 
-// connect asks the proxy for a connection to target. Errors: *Error, or that of ctx.
+// connect asks the proxy for a connection to target. Any error is an *Error or the error of ctx.
 func (p *Proxy) connect(ctx context.Context, target string) (*underlay.Spliced, error) {
 	dialing, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -80,7 +81,7 @@ func (p *Proxy) connect(ctx context.Context, target string) (*underlay.Spliced, 
 	case status/100 != 2:
 		err = &Error{Proxy: p.address, Target: target, Status: status}
 	default:
-		// The answer has taken one round trip to the proxy, and one from there on.
+		// The response took one round trip to the proxy, plus one from the proxy to the target.
 		return &underlay.Spliced{Conn: conn, OnwardRoundTrip: max(time.Since(begun)-2*toProxy, 0)}, nil
 	}
 	_ = conn.Close()
@@ -92,7 +93,7 @@ func (p *Proxy) failure(ctx context.Context, target, what string, err error) err
 		return ctx.Err()
 	}
 	if op, ok := err.(*net.OpError); ok {
-		err = op.Err // without the addresses
+		err = op.Err // omit the addresses
 	}
 	return &Error{Proxy: p.address, Target: target, reason: what + ": " + err.Error()}
 }
@@ -110,7 +111,8 @@ func (p *Proxy) request(conn net.Conn, target string) (status int, err error) {
 
 var errNotHTTP = errors.New("its response is not HTTP")
 
-// readStatus reads the head of the final answer, and no byte more. It keeps none of the text, which may echo the password.
+// readStatus reads the headers of the final response, and nothing beyond them. It discards the text, which may echo
+// the password.
 func readStatus(r io.Reader) (status int, err error) {
 	limited := &io.LimitedReader{R: r, N: maxAnswer}
 	for status < 200 {

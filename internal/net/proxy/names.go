@@ -12,31 +12,32 @@ import (
 	"time"
 )
 
-// Behind a proxy the host's resolver often knows no outside names, while a node deals only in addresses. So such a
-// name gets a stand-in address, which a dial turns into the name again.
+// Behind a proxy, the host's resolver often cannot resolve external names, but a node works only with IP addresses.
+// Such a name therefore gets a placeholder address, which a dial translates back to the name.
 
-// placeholders is the prefix that routers discard (RFC 6666), so no node has such an address.
+// placeholders is the discard prefix of RFC 6666, so no real node has such an address.
 var placeholders = netip.MustParsePrefix("100::/64")
 
 var errUnknownPlaceholder = errors.New("the address is a placeholder for a DNS name that is no longer a seed")
 
 const (
-	lookupTimeout = time.Second // for the host's resolver, which may be silent
-	maxNames      = 4096        // a further address replaces a random one
+	lookupTimeout = time.Second // for the host's resolver, which may not respond
+	maxNames      = 4096        // beyond this, a new address evicts a random one
 )
 
-// Lookup is net.Resolver.LookupNetIP.
+// Lookup has the signature of net.Resolver.LookupNetIP.
 type Lookup = func(ctx context.Context, network, host string) ([]netip.Addr, error)
 
-// name is what an address was resolved from.
+// name is the DNS name from which an address was resolved.
 type name struct {
 	host   string
-	needed bool // the proxy is asked for the name, and not for the address
+	needed bool // the proxy must be given the name instead of the address
 }
 
-// Lookup resolves host by the host's resolver, or else returns its stand-in, which is the same in each run.
+// Lookup resolves host with the host's resolver. If that fails, it returns a placeholder address, which is the same
+// in every run.
 func (p *Proxy) Lookup(ctx context.Context, network, host string) ([]netip.Addr, error) {
-	if strings.ContainsFunc(host, func(r rune) bool { return r <= ' ' || r > '~' }) { // it goes into a request
+	if strings.ContainsFunc(host, func(r rune) bool { return r <= ' ' || r > '~' }) { // host is inserted into an HTTP request
 		return nil, fmt.Errorf("%.100q is not a host name", host)
 	}
 	brief, cancel := context.WithTimeout(ctx, lookupTimeout)

@@ -1,5 +1,5 @@
-// Package proxy makes a node's connections through an HTTP proxy, by CONNECT. [Proxy.Network] is the network of such
-// a node, and [Proxy.Lookup] resolves its seeds. No error or value of this package prints the password.
+// Package proxy makes a node's connections through an HTTP proxy, using CONNECT. [Proxy.Network] is the network of
+// such a node, and [Proxy.Lookup] resolves its seeds. No error or value of this package prints the password.
 package proxy
 
 import (
@@ -17,11 +17,11 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// authBackoff is how long dials fail by themselves after the proxy has rejected the password. Otherwise a leaf
-// without a home would fail to log in several times a second.
+// authBackoff is how long dials fail without contacting the proxy after it has rejected the password. Otherwise, a
+// leaf without a home would cause several failed logins per second.
 const authBackoff = 10 * time.Second
 
-// Proxy is the client of one proxy. Its methods may be called concurrently.
+// Proxy is a client for one proxy. Its methods are safe for concurrent use.
 type Proxy struct {
 	address Address
 	noProxy Exclusions
@@ -30,10 +30,10 @@ type Proxy struct {
 
 	mu         sync.Mutex
 	names      map[netip.Addr]name
-	rejections map[string]rejection // by target, for authBackoff
+	rejections map[string]rejection // by target; kept for authBackoff
 }
 
-// New returns the client of a proxy, on a host with that network and resolver.
+// New returns a client for the proxy at address. inner and lookup are the host's network and resolver.
 func New(address Address, noProxy Exclusions, inner underlay.Network, lookup Lookup) *Proxy {
 	return &Proxy{
 		address: address, noProxy: noProxy, inner: inner, lookup: lookup,
@@ -41,9 +41,9 @@ func New(address Address, noProxy Exclusions, inner underlay.Network, lookup Loo
 	}
 }
 
-// Network returns the host's network, whose dials go through the proxy and return an *underlay.Spliced. Loopback,
-// the host's own networks and the exclusions are dialed directly. The result is an underlay.Machine or Host if the
-// host's network is.
+// Network returns a wrapper of the host's network whose dials go through the proxy and return an *underlay.Spliced.
+// Loopback, the host's own networks and the exclusions are dialed directly. The result implements underlay.Machine or
+// Host if the host's network does.
 func (p *Proxy) Network() underlay.Network {
 	plain := network{p.inner, p}
 	inner, host := underlay.MachineOf(p.inner), underlay.HostOf(p.inner)
@@ -97,7 +97,7 @@ func (m machine) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Co
 	return m.proxy.dial(ctx, to)
 }
 
-// isDirect reports whether a destination is dialed without the proxy. A stand-in address cannot be.
+// isDirect reports whether a destination is dialed without the proxy. A placeholder address never is.
 func (p *Proxy) isDirect(to netip.AddrPort) bool {
 	ip := to.Addr().Unmap()
 	if placeholders.Contains(ip) {
@@ -106,7 +106,8 @@ func (p *Proxy) isDirect(to netip.AddrPort) bool {
 	return !ip.IsGlobalUnicast() || underlay.IsOnLink(p.inner, ip) || p.noProxy.match(p.nameOf(ip).host, ip, to.Port())
 }
 
-// dial asks for the address, since a name may stand for several nodes. It asks for the name if the proxy needs that.
+// dial connects through the proxy. It prefers to request the IP address, since a DNS name may resolve to several
+// nodes, and requests the name only if the proxy needs it.
 func (p *Proxy) dial(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
 	known := p.nameOf(to.Addr())
 	byName := net.JoinHostPort(known.host, strconv.Itoa(int(to.Port())))
@@ -122,7 +123,7 @@ func (p *Proxy) dial(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
 	if failed, ok := err.(*Error); !ok || failed.Status != statusForbidden || known.host == "" {
 		return conn, err
 	}
-	// The rules of a proxy often list domains.
+	// Retry with the name, because proxy rules often allow only listed domains.
 	conn, err = p.dialAs(ctx, byName)
 	if err == nil {
 		p.remember(to.Addr(), name{host: known.host, needed: true})
@@ -130,8 +131,8 @@ func (p *Proxy) dial(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
 	return conn, err
 }
 
-// dialAs is connect, unless the proxy has just rejected the password for that target. Its rules may want another
-// user for some targets only.
+// dialAs calls connect, unless the proxy has recently rejected the password for target. Rejections are tracked per
+// target, because the proxy may require a different user for only some of them.
 func (p *Proxy) dialAs(ctx context.Context, target string) (net.Conn, error) {
 	if err := p.recentRejection(target); err != nil {
 		return nil, err
@@ -146,7 +147,7 @@ func (p *Proxy) dialAs(ctx context.Context, target string) (net.Conn, error) {
 	return conn, nil
 }
 
-// rejection is one of the password.
+// rejection records that the proxy rejected the password.
 type rejection struct {
 	err error
 	at  time.Time

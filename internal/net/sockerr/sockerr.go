@@ -1,5 +1,5 @@
-// Package sockerr recognises the errors of sockets on every system. On Windows the constants of
-// package syscall, such as ECONNREFUSED, are invented numbers that no socket returns.
+// Package sockerr classifies socket errors portably. On Windows, syscall constants such as ECONNREFUSED are invented
+// numbers that no socket returns.
 package sockerr
 
 import (
@@ -12,7 +12,7 @@ import (
 // InUse reports whether another socket has the address.
 func InUse(err error) bool { return is(err, syscall.EADDRINUSE) }
 
-// NotLocal reports whether the address is not one of this machine.
+// NotLocal reports whether the address does not belong to this machine.
 func NotLocal(err error) bool { return is(err, syscall.EADDRNOTAVAIL) }
 
 // Denied reports whether the system forbids the address. On Windows that means a reserved port.
@@ -30,10 +30,10 @@ func Reset(err error) bool { return is(err, syscall.ECONNRESET) }
 // NoFiles reports whether the process or the system has too many open files.
 func NoFiles(err error) bool { return is(err, syscall.EMFILE) || is(err, syscall.ENFILE) }
 
-// RaiseFiles is the advice for that.
+// RaiseFiles is the advice for an error that NoFiles matches.
 const RaiseFiles = "raise the limit with ulimit -n or LimitNOFILE"
 
-// MentionsBrokenConn reports whether text contains the error of a connection that the peer has ended. It
+// MentionsBrokenConn reports whether text contains the error for a connection that the peer has reset or closed. It
 // is for libraries that keep only the text of an error.
 func MentionsBrokenConn(text string) bool {
 	return slices.ContainsFunc(slices.Concat(forms(syscall.ECONNRESET), forms(syscall.EPIPE)), func(e syscall.Errno) bool {

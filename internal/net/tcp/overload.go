@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// ErrOverloaded is the error of a dialer whose listener has called ReportOverload. The report is not authenticated.
+// ErrOverloaded is a dialer's error after the listener has called ReportOverload. The report is not authenticated.
 var ErrOverloaded = errors.New("the node is overloaded with new connections; retry later, or spread the senders over more nodes")
 
 // overloadAlert is the TLS alert user_canceled at the warning level, which RFC 8446 defines for a handshake that is
@@ -24,7 +24,7 @@ func ReportOverload(conn net.Conn) {
 	_, _ = conn.Write(overloadAlert) // the caller closes conn either way
 }
 
-// OverloadDetector is a dialed connection that recognizes the effect of ReportOverload in what is read from it.
+// OverloadDetector wraps a dialed connection, and detects the alert that ReportOverload writes.
 type OverloadDetector struct {
 	net.Conn
 	first []byte

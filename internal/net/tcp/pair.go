@@ -6,15 +6,15 @@ import (
 	"sync/atomic"
 )
 
-// Pair watches two connections between which a node copies. Its methods may be called concurrently.
+// Pair watches the two connections of a relayed stream for a vanished peer. Its methods are safe for concurrent use.
 type Pair struct {
 	ends   [2]net.Conn
-	hasAll [2]atomic.Bool // all bytes of the other end were written to this one
+	hasAll [2]atomic.Bool // all bytes from the other connection have been written to this one
 	stop   func()
 }
 
-// WatchPair is [WatchHost] for both. It also notices an end that goes away after it has ended its direction,
-// which no read shows any more.
+// WatchPair is like [WatchHost] for both connections. It also detects a peer that disappears after half-closing its
+// connection, which no read would reveal.
 func WatchPair(a, b net.Conn, gone func()) *Pair {
 	p := &Pair{ends: [2]net.Conn{a, b}}
 	SetKeepAlive(a, KeepAlive)
@@ -23,7 +23,7 @@ func WatchPair(a, b net.Conn, gone func()) *Pair {
 	return p
 }
 
-// Copied notes that the copy to one of the two has ended.
+// Copied records that the copy to one of the two connections has finished.
 func (p *Pair) Copied(to io.Writer) {
 	for i, end := range p.ends {
 		if to == io.Writer(end) {
@@ -32,10 +32,10 @@ func (p *Pair) Copied(to io.Writer) {
 	}
 }
 
-// Stop ends the watch.
 func (p *Pair) Stop() { p.stop() }
 
-// isGone lets the last bytes of a closed end wait for a slow reader.
+// isGone reports whether the peer of connection i is gone. A closed connection counts only once its last bytes have
+// reached the other peer, which may be slow.
 func (p *Pair) isGone(i int) bool {
 	if unanswered(p.ends[i]) >= VanishTime {
 		return true

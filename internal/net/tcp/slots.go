@@ -16,13 +16,13 @@ var (
 	ErrPerPeer     = errors.New("too many connections from one peer")
 )
 
-// FullError is the reason that a listener has sent for rejecting a connection at one of its limits.
+// FullError is the reason that a listener sent when it rejected a connection at one of its limits.
 type FullError struct{ Reason string }
 
 func (e *FullError) Error() string { return e.Reason }
 
-// Slots bounds a listener's handshakes and connections. Authenticated peers share the connections
-// by name; everything else is shared by network. It is safe for concurrent use.
+// Slots limits a listener's handshakes and connections. Connections of authenticated peers are limited per name, and
+// everything else per source network. It is safe for concurrent use.
 type Slots struct {
 	mu                      sync.Mutex
 	handshakes, connections fairlimit.Limiter
@@ -30,7 +30,6 @@ type Slots struct {
 	maxPerPeer              int
 }
 
-// NewSlots returns Slots with the given limits.
 func NewSlots(handshakes, connections, perPeer int) *Slots {
 	return &Slots{handshakes: fairlimit.New(handshakes), connections: fairlimit.New(connections), perPeer: make(map[string]int), maxPerPeer: perPeer}
 }
@@ -45,7 +44,7 @@ func check(p *fairlimit.Limiter, from net.Addr, named bool, full error) error {
 	return nil
 }
 
-// BeginHandshake takes a handshake's slot, unless the connection could not get one afterwards.
+// BeginHandshake takes a handshake slot. It fails early if no connection slot would be available afterwards.
 func (s *Slots) BeginHandshake(from net.Addr, named bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -55,14 +54,15 @@ func (s *Slots) BeginHandshake(from net.Addr, named bool) error {
 	return s.beginHandshakeLocked(from)
 }
 
-// BeginSurplusHandshake takes a handshake's slot although all connections are taken, so that the peer can be told so.
+// BeginSurplusHandshake takes a handshake slot even though all connection slots are taken, so that the peer can be
+// told why it is rejected.
 func (s *Slots) BeginSurplusHandshake(from net.Addr) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.beginHandshakeLocked(from)
 }
 
-// beginHandshakeLocked takes a handshake's slot, if one is free. s.mu is held.
+// beginHandshakeLocked takes a handshake slot, if one is free. s.mu is held.
 func (s *Slots) beginHandshakeLocked(from net.Addr) error {
 	err := check(&s.handshakes, from, false, ErrHandshakes)
 	if err == nil {
@@ -71,14 +71,14 @@ func (s *Slots) beginHandshakeLocked(from net.Addr) error {
 	return err
 }
 
-// EndHandshake undoes BeginHandshake.
+// EndHandshake releases a handshake slot.
 func (s *Slots) EndHandshake(from net.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.handshakes.Release(fairlimit.Owner(from), 1)
 }
 
-// Take takes a connection's slot. The name of an anonymous peer is "".
+// Take takes a connection slot. name is "" for an anonymous peer.
 func (s *Slots) Take(from net.Addr, name string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -93,7 +93,7 @@ func (s *Slots) Take(from net.Addr, name string) error {
 	return nil
 }
 
-// Release undoes Take.
+// Release releases a connection slot.
 func (s *Slots) Release(from net.Addr, name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -18,9 +18,9 @@ const (
 	tcpNotSentLowat = 25
 )
 
-// unsentLimit bounds the unsent bytes in the kernel, which cannot be requeued after a break. Setting
-// the send buffer instead would turn off its autotuning. On loopback 512 KiB costs no throughput; 256
-// KiB costs an eighth.
+// unsentLimit limits the unsent bytes in the kernel, which cannot be requeued if the connection breaks. Setting the
+// send buffer size instead would disable autotuning. On loopback, 512 KiB costs no throughput, whereas 256 KiB costs
+// an eighth.
 const unsentLimit = 512 << 10
 
 // socketOptions returns a Control function. Options that fail keep their defaults. Accepted sockets
@@ -70,8 +70,8 @@ func kernelInfo(conn net.Conn) (info tcpInfo, size uintptr) {
 	return info, uintptr(length)
 }
 
-// unanswered returns the time since the last acknowledgement, after three unanswered retransmissions
-// or window probes, and else 0. A live peer that does not read answers the probes.
+// unanswered returns the time since the last acknowledgement if three retransmissions or window probes have gone
+// unanswered, and otherwise 0. A live peer that is not reading still answers the probes.
 func unanswered(conn net.Conn) time.Duration {
 	info, size := kernelInfo(conn)
 	if size <= unsafe.Offsetof(info.sinceAck) {
@@ -84,7 +84,7 @@ func (info *tcpInfo) unanswered() time.Duration {
 	if max(info.retransmits, info.probes) < 3 {
 		return 0
 	}
-	// A segment of the peer can reset the time, even one that acknowledges nothing new.
+	// Any segment from the peer can reset the time, even one that acknowledges nothing new, so never return 0 here.
 	return time.Duration(max(info.sinceAck, 1)) * time.Millisecond
 }
 
@@ -99,14 +99,14 @@ func kernelRetransmissions(conn net.Conn) int {
 	return int(max(info.retransmits, info.probes))
 }
 
-// isClosed reports whether a connection has ended in both directions, was reset, or has timed out.
+// isClosed reports whether a connection was closed in both directions, was reset, or has timed out.
 func isClosed(conn net.Conn) bool {
 	const tcpClose = 7
 	info, _ := kernelInfo(conn)
 	return info.state == tcpClose
 }
 
-// kernelProgress returns what the kernel knows about a connection's bytes. Linux has all of it since 4.6.
+// kernelProgress returns the kernel's delivery statistics for a connection. They are complete since Linux 4.6.
 func kernelProgress(conn net.Conn) (p underlay.Progress, known bool) {
 	info, size := kernelInfo(conn)
 	if size <= unsafe.Offsetof(info.minRTT) {

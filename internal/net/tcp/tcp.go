@@ -1,4 +1,5 @@
-// Package tcp opens the sockets under SP, bounds the peers of a listener, and notices vanished hosts.
+// Package tcp opens the TCP sockets that SP uses, limits a listener's connections, and detects hosts that have
+// disappeared.
 package tcp
 
 import (
@@ -11,32 +12,33 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// Keep-alive notices a vanished host on an idle connection only. With unacknowledged data Linux
-// retransmits for 15 minutes. TCP_USER_TIMEOUT shortens that, but it also ends the connection of a
-// live peer that keeps its window closed. So it is used only where a peer must read anyway. Where
-// back-pressure is allowed, Watch examines TCP_INFO instead.
+// Keep-alive detects a vanished host only on an idle connection. With unacknowledged data, Linux retransmits for 15
+// minutes. TCP_USER_TIMEOUT shortens that, but it also closes the connection to a live peer that keeps its receive
+// window closed. It is therefore used only where the peer must read anyway. Where back-pressure is allowed, Watch
+// examines TCP_INFO instead.
 
 // KeepAlive gives a silent peer 15 s and three probes 5 s apart.
 var KeepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}
 
-// VanishTime is how long a host that should answer may be silent.
+// VanishTime is how long a host may leave packets unacknowledged before it is considered gone.
 const VanishTime = 30 * time.Second
 
-// ErrVanished is the end of a connection to a host that does not answer any more.
+// ErrVanished is the error for a connection whose peer's host no longer responds.
 var ErrVanished = errors.New("the peer's host stopped acknowledging packets")
 
-// WatchHost makes a bare connection notice a vanished host: by keep-alive while it is idle, and else by [Watch].
+// WatchHost detects a vanished host on a plain connection: with keep-alive while the connection is idle, and with
+// [Watch] otherwise.
 func WatchHost(conn net.Conn, vanished func()) (stop func()) {
 	SetKeepAlive(conn, KeepAlive)
 	return Watch(conn, VanishTime, vanished)
 }
 
-// Watch calls vanished when conn's peer has left data unacknowledged for limit. stop ends the watch.
+// Watch calls vanished when conn's peer has left data unacknowledged for limit, unless stop is called first.
 func Watch(conn net.Conn, limit time.Duration, vanished func()) (stop func()) {
 	return poll(limit/3, func() bool { return unanswered(conn) >= limit }, vanished)
 }
 
-// poll calls then once, when it finds that the condition holds.
+// poll checks holds at each interval, and calls then the first time that it is true.
 func poll(interval time.Duration, holds func() bool, then func()) (stop func()) {
 	var stopped atomic.Bool
 	var timer *time.Timer
@@ -51,9 +53,10 @@ func poll(interval time.Duration, holds func() bool, then func()) (stop func()) 
 	return func() { stopped.Store(true); timer.Stop() }
 }
 
-// Undelivered returns the written bytes that the peer's host lacks and can still get, or 0 if that is not known.
+// Undelivered returns the number of written bytes that have not reached the peer's host but still can, or 0 if that
+// is unknown.
 func Undelivered(conn net.Conn) int {
-	if isClosed(conn) { // the kernel still counts them
+	if isClosed(conn) { // the kernel still counts the bytes of a dead connection
 		return 0
 	}
 	progress, _ := Progress(conn)
@@ -63,11 +66,11 @@ func Undelivered(conn net.Conn) int {
 // SetKeepAlive configures the socket under conn, if there is one.
 func SetKeepAlive(conn net.Conn, config net.KeepAliveConfig) {
 	if socket := socketOf(conn); socket != nil {
-		_ = socket.SetKeepAliveConfig(config) // options that fail keep their values
+		_ = socket.SetKeepAliveConfig(config) // an option that fails keeps its previous value
 	}
 }
 
-// Progress returns what is known about the bytes that were written to conn.
+// Progress returns the delivery status of the bytes that were written to conn.
 func Progress(conn net.Conn) (_ underlay.Progress, known bool) {
 	switch c := conn.(type) {
 	case *underlay.Spliced:
@@ -82,7 +85,8 @@ func Progress(conn net.Conn) (_ underlay.Progress, known bool) {
 	return kernelProgress(conn)
 }
 
-// Retransmissions counts the retransmissions or window probes in a row that have no answer. It is 0 if unknown.
+// Retransmissions returns the number of consecutive unanswered retransmissions or window probes, or 0 if that is
+// unknown.
 func Retransmissions(conn net.Conn) int {
 	switch c := conn.(type) {
 	case *underlay.Spliced:
@@ -105,19 +109,17 @@ func socketOf(conn net.Conn) *net.TCPConn {
 // ConnectTimeout bounds every dial; the kernel's own limit is over two minutes.
 const ConnectTimeout = 10 * time.Second
 
-// Options configure sockets.
 type Options struct {
-	Network     underlay.Network // nil: the operating system's
+	Network     underlay.Network // nil means the operating system's network
 	Family      string           // "4" or "6" for one IP version only
 	KeepAlive   net.KeepAliveConfig
-	UserTimeout time.Duration // TCP_USER_TIMEOUT of accepted connections; 0: none
+	UserTimeout time.Duration // TCP_USER_TIMEOUT for accepted connections; 0 means none
 
-	// Router, if not nil, shares what listens, and dials the Service of the Node.
+	// Router, if not nil, makes listeners reachable through the gossip port, and routes dials to Service on Node.
 	Router        underlay.Router
 	Node, Service string
 }
 
-// Listen opens hostport.
 func (o Options) Listen(hostport string) (net.Listener, error) {
 	ln, err := o.listenDirectly(hostport)
 	if err != nil || o.Router == nil {
@@ -130,13 +132,14 @@ func (o Options) listenDirectly(hostport string) (net.Listener, error) {
 	if o.Network != nil {
 		return o.Network.Listen(hostport)
 	}
-	// Without KeepAlive -1, package net turns keep-alive on when KeepAliveConfig disables it.
+	// KeepAlive must be -1, or package net enables keep-alive even if KeepAliveConfig disables it.
 	lc := net.ListenConfig{KeepAlive: -1, KeepAliveConfig: o.KeepAlive, Control: socketOptions(o.UserTimeout)}
-	lc.SetMultipathTCP(false) // else the socket's options are not inherited
+	lc.SetMultipathTCP(false) // otherwise accepted sockets do not inherit the options
 	return lc.Listen(context.Background(), "tcp"+o.Family, hostport)
 }
 
-// sharedListener sets the options on connections, which may have come through another port.
+// sharedListener sets the socket options on each accepted connection, because it may have arrived through another
+// port.
 type sharedListener struct {
 	net.Listener
 	options Options
@@ -170,7 +173,8 @@ func (o Options) Dial(ctx context.Context, hostport string) (net.Conn, error) {
 	return nd.DialContext(ctx, "tcp"+o.Family, hostport)
 }
 
-// apply sets the options on a connection that a Router has made. Those that fail keep their values.
+// apply sets the socket options on a connection that a Router has made. An option that fails keeps its previous
+// value.
 func (o Options) apply(conn net.Conn, userTimeout time.Duration) {
 	socket := socketOf(conn)
 	if socket == nil {

@@ -7,17 +7,17 @@ import (
 	"sync"
 )
 
-// PortConnections is the number under which the gossip port takes the connections of package netconn. No socket is
-// bound to it and nothing advertises it, so a listener can be dialed from the moment that it exists.
+// PortConnections is the virtual port at which the gossip port accepts connections for package netconn. No socket is
+// bound to it and it is not advertised, so a listener can be dialed as soon as it exists.
 const PortConnections = 1
 
-// DialConnections connects to PortConnections of node, whose present address is host.
-// ErrDirect means that the node does not take such connections.
+// DialConnections connects to PortConnections on node, whose current address is host. ErrDirect means that the node
+// does not accept such connections.
 func DialConnections(ctx context.Context, paths Paths, node string, host netip.Addr, o DialOptions) (net.Conn, error) {
 	return paths.DialWith(ctx, node, "", netip.AddrPortFrom(host, PortConnections).String(), o)
 }
 
-// ListenConnections accepts what DialConnections dials.
+// ListenConnections returns a listener for the connections that DialConnections makes.
 func ListenConnections(router Router) net.Listener {
 	return router.Share(&unbound{closed: make(chan struct{})})
 }

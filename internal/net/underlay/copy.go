@@ -6,12 +6,12 @@ import (
 	"sync"
 )
 
-// Splice copies bytes between two connections until both directions have ended, or one has failed.
-// The caller closes both.
+// Splice copies bytes between two connections until both directions have finished or one has failed. The caller must
+// close both.
 func Splice(a, b net.Conn, copyBytes func(to io.Writer, from io.Reader) (int64, error)) {
 	copyOneWay := func(to, from net.Conn) {
 		_, err := copyBytes(to, from)
-		if err == nil && CloseWrite(to) == nil { // a node that pushes waits for the other direction to end, too
+		if err == nil && CloseWrite(to) == nil { // keep the other direction open, because a pushing node waits for it to finish too
 			return
 		}
 		_ = to.Close()

@@ -1,6 +1,6 @@
 package underlay
 
-// PathsOf returns router as Paths, or nil if it is not that of a cluster.
+// PathsOf returns router as Paths, or nil if it is not a cluster's router.
 func PathsOf(router Router) Paths {
 	paths, _ := router.(Paths)
 	return paths

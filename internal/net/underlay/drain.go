@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	drainQuiet = time.Second // without a byte to copy; the sender may be frozen or asleep
+	drainQuiet = time.Second // a drain finishes after this long without data; the sender may be frozen or suspended
 	drainPoll  = drainQuiet / 20
 
 	// drainLimit bounds a drain whose context has no deadline, since the receiver may be frozen.
@@ -20,8 +20,9 @@ const (
 // UndrainedWarning is the log line for the connections that Drain leaves unfinished.
 const UndrainedWarning = "stopping before other nodes' pushes are relayed; a running sender resends them, unless it or its receiver runs release 0.3 or older"
 
-// PushSplices are the connections for pushes that a node copies for others. Older senders repeat no push that
-// they have written, so these connections are drained before the node stops. The zero value is ready for concurrent use.
+// PushSplices tracks the push connections that a node relays for other nodes. Older senders never resend a push that
+// they have written, so these connections must be drained before the node stops. The zero value is ready for
+// concurrent use.
 type PushSplices struct {
 	mu       sync.Mutex
 	draining bool
@@ -30,7 +31,7 @@ type PushSplices struct {
 
 type pushSplice struct {
 	sender net.Conn
-	steps  atomic.Uint64 // odd from a read that has brought bytes until the next read
+	steps  atomic.Uint64 // odd while bytes that were read are being written
 	done   chan struct{}
 }
 
@@ -50,7 +51,7 @@ func (p *PushSplices) IsDraining() bool {
 	return p.draining
 }
 
-// Splice is the function [Splice] for such a connection. It returns at once after Drain.
+// Splice relays a push connection like the function [Splice]. After Drain, it returns immediately.
 func (p *PushSplices) Splice(sender, receiver net.Conn, copyBytes func(to io.Writer, from io.Reader) (int64, error)) {
 	s := &pushSplice{sender: sender, done: make(chan struct{})}
 	if !p.add(s) {
@@ -85,8 +86,8 @@ func (p *PushSplices) remove(s *pushSplice) {
 	close(s.done)
 }
 
-// Drain makes the senders move, and waits within ctx until the bytes that they have written are copied.
-// It returns the number of connections that still have some.
+// Drain makes the senders reconnect elsewhere, and waits until the bytes that they have already written are relayed
+// or ctx is done. It returns the number of connections with unrelayed bytes.
 func (p *PushSplices) Drain(ctx context.Context) (unfinished int) {
 	if _, limited := ctx.Deadline(); !limited {
 		var cancel context.CancelFunc
@@ -109,9 +110,9 @@ func (p *PushSplices) Drain(ctx context.Context) (unfinished int) {
 	return int(unfinishedCount.Load())
 }
 
-// drain reports whether s has copied all that it was given.
+// drain reports whether s has relayed everything that it received.
 func (s *pushSplice) drain(ctx context.Context) bool {
-	// Every release takes this for the end of the connection, and sends its further pushes on a new one.
+	// Senders of every release treat a half-close as the end of the connection, and send further pushes on a new one.
 	_ = CloseWrite(s.sender)
 	last, since := s.steps.Load(), time.Now()
 	for time.Since(since) < drainQuiet {

@@ -7,16 +7,16 @@ import (
 	"time"
 )
 
-// Inspector is what the Router of a cluster tells diagnostic tools.
+// Inspector is the diagnostic interface of a cluster's Router.
 type Inspector interface {
-	// CheckRoute dials node as a message does, and has it prove its name and instance. Each connection has
-	// patience to be made, and a few seconds more for the proof.
+	// CheckRoute dials node as a message would, and makes it prove its name and instance. Each connection must be
+	// established within timeout, and has a few more seconds for the proof.
 	CheckRoute(ctx context.Context, node string, timeout time.Duration) RouteCheck
 
-	// HomeError returns why the latest attempt of a leaf without a home has failed, or nil.
+	// HomeError returns why a leaf without a home failed in its latest attempt to find one, or nil.
 	HomeError() error
 
-	// Away returns the names of the leaves that are listed as failed while their certificates are in order.
+	// Away returns the names of the leaves that are listed as failed although their certificates are valid.
 	Away() map[string]bool
 
 	// Forgotten reports whether a departed member was removed from the node's list, and has not returned.
@@ -27,14 +27,14 @@ type Inspector interface {
 	ManualCertificate(name string) (cert *x509.Certificate, expired bool)
 }
 
-// RouteCheck is the result of Inspector.CheckRoute. All but Via describes the way without a relay.
+// RouteCheck is the result of Inspector.CheckRoute. All fields but Via describe the route without a relay.
 type RouteCheck struct {
-	Addr     netip.AddrPort // at which a member was dialed
-	Unsigned bool           // Addr is not in its record, like a tunnel's or a load balancer's, and gets no packets
-	Took     time.Duration  // to connect
+	Addr     netip.AddrPort // the address at which a member was dialed
+	Unsigned bool           // Addr is not in the member's record, as with a tunnel or load balancer, and gets no UDP packets
+	Took     time.Duration  // time to connect
 
 	DialErr  error // no connection was made
-	ProofErr error // one was made, and the node did not answer on it
+	ProofErr error // a connection was made, but the node did not answer on it
 
-	Via string // after either error: the relay through which a live member has answered
+	Via string // after either error: the relay through which a live member answered
 }

@@ -1,10 +1,10 @@
 package underlay
 
-// Lineage is what a node knows about the instances that have had a name. Observers share names, and are not among them.
+// Lineage lists the known instances of one node name. It excludes observers, which can share a name.
 type Lineage struct {
-	Current uint64   // the instance that the name stands for; 0: none
-	Former  []uint64 // the latest that it has replaced
-	Unknown bool     // the instance that was asked about is none of these, and no known observer
+	Current uint64   // the instance that currently has the name; 0 if none
+	Former  []uint64 // the most recent instances that Current has replaced
+	Unknown bool     // the queried instance is neither of these, nor a known observer
 }
 
 // Lineages is a Router that knows which instances of a name were replaced.

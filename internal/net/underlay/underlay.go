@@ -1,4 +1,4 @@
-// Package underlay declares the network below a node, and the routing that package cluster provides on top of it.
+// Package underlay declares the network beneath a node, and the routing that package cluster provides on top of it.
 //
 // [Network] abstracts listening and dialing, so that a simulation can replace the system's sockets; see wiring.Options.
 // [Router] and [Paths] let sp, unicast and netconn connect through the gossip port, a home or a relay without importing
@@ -12,41 +12,38 @@ import (
 	"time"
 )
 
-// Network gives what package net gives of the system's network, with its errors. Its
-// addresses are "ip:port", in streams *net.TCPAddr. All methods may be called
-// concurrently.
+// Network is a replaceable equivalent of package net, and returns the same errors. Addresses have the form "ip:port",
+// and streams report them as *net.TCPAddr. All methods are safe for concurrent use.
 type Network interface {
-	// Listen listens for streams; port 0 takes any free one.
 	Listen(address string) (net.Listener, error)
 
-	// ListenPacket listens for datagrams.
 	ListenPacket(address netip.AddrPort) (PacketConn, error)
 
-	// DialContext makes a stream. It returns when ctx ends.
+	// DialContext opens a stream. It returns when ctx is done.
 	DialContext(ctx context.Context, address string) (net.Conn, error)
 }
 
 // Host is a Network whose machine can change its address.
 type Host interface {
-	Addr() netip.Addr // the present one, which a wildcard stands for
+	Addr() netip.Addr // the current address, to which a wildcard address refers
 }
 
-// Progress is what the kernel knows about the bytes that were written to a stream.
+// Progress is the kernel's delivery status for the bytes that were written to a stream.
 type Progress struct {
-	Acknowledged uint64        // by the peer's kernel; only its growth has a meaning
-	Pending      int           // written, and not yet acknowledged
-	RoundTrip    time.Duration // smoothed, queues on the way included; 0: unknown
-	MinRoundTrip time.Duration // 0: unknown
+	Acknowledged uint64        // bytes acknowledged by the peer's kernel; only differences are meaningful
+	Pending      int           // bytes written but not yet acknowledged
+	RoundTrip    time.Duration // smoothed, including queueing delay; 0 if unknown
+	MinRoundTrip time.Duration // 0 if unknown
 
-	// Unanswered is the time since the last acknowledgement, once several retransmissions have got none; else 0.
-	// A peer that only does not read still acknowledges.
+	// Unanswered is the time since the last acknowledgement if several retransmissions have gone unanswered, and
+	// otherwise 0. A peer that is merely not reading still acknowledges.
 	Unanswered time.Duration
 
-	// Spliced says that a third node acknowledges the bytes, long before they have arrived.
+	// Spliced means that a relay acknowledges the bytes, possibly long before they reach the peer.
 	Spliced bool
 }
 
-// ProgressConn is a stream of a Network that can tell its Progress.
+// ProgressConn is a stream of a Network that can report its Progress.
 type ProgressConn interface {
 	Progress() (_ Progress, known bool)
 }
