@@ -85,7 +85,7 @@ func (m *Aged) Maintain() Needs {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := m.expireLocked()
-	needs := Needs{Forgotten: m.dropLocked() || m.rewound, Fetch: m.rewound || m.isClockInDoubtLocked(now)}
+	needs := Needs{Forgotten: m.dropLocked() || m.rewound, Fetch: m.rewound || m.isClockAheadLocked(now)}
 	m.rewound = false
 	next := min(m.due, m.generations.nextDrop(), m.horizon+m.age)
 	needs.Next = min(duration(excess(next, m.horizon)), maintainInterval)
@@ -138,7 +138,7 @@ func (m *Aged) write(e entry) (change []byte, err error) {
 	}
 	e.Stamp = max(written+m.age, old.Stamp)
 	e.TTL = e.Stamp - written
-	if err := m.checkRoomLocked(old, e, m.config.MaxWritten); err != nil {
+	if err := m.checkCapacityLocked(old, e, m.config.MaxWritten); err != nil {
 		return nil, err
 	}
 	e.Round = m.touchLocked()
@@ -146,7 +146,7 @@ func (m *Aged) write(e entry) (change []byte, err error) {
 	return changeOf(formatAgedChange, e), nil
 }
 
-func (m *Aged) checkRoomLocked(old, e entry, limit int) error {
+func (m *Aged) checkCapacityLocked(old, e entry, limit int) error {
 	if err := checkCapacity(m.Size(), m.growthLocked(old, e), limit); err != nil {
 		return fmt.Errorf("%w; keys count toward the limit for %v, even after deletion, so lower the maximum age or split the data across several maps", err, duration(m.age))
 	}
@@ -211,7 +211,7 @@ func (m *Aged) Merge(b []byte) error {
 			// The entry has expired, and would bring its generation back into the summary.
 			return nil
 		}
-		if err := m.checkRoomLocked(old, e, m.config.MaxMerged); err != nil {
+		if err := m.checkCapacityLocked(old, e, m.config.MaxMerged); err != nil {
 			return err
 		}
 		future.note(old, e, now)

@@ -30,8 +30,8 @@ func (c *steadyClock) read(config Config) uint64 {
 	return c.last
 }
 
-// isClockInDoubtLocked reports whether the map's clock is too far ahead of the time of day to leave that to the slew.
-func (m *Aged) isClockInDoubtLocked(now uint64) bool {
+// isClockAheadLocked reports whether the map's clock is too far ahead of the time of day to leave that to the slew.
+func (m *Aged) isClockAheadLocked(now uint64) bool {
 	tolerated := min(max(m.age/2, micros(5*time.Second)), micros(farAhead))
 	return excess(now, m.config.stamp()) > tolerated
 }
@@ -42,7 +42,7 @@ func (m *Aged) compareClocks(theirs uint64) {
 	now := m.expireLocked()
 	day := m.config.stamp()
 	step := excess(now, day)
-	confirmed := m.isClockInDoubtLocked(now) && max(theirs, day)-min(theirs, day) < min(step/4, micros(farAhead))
+	confirmed := m.isClockAheadLocked(now) && max(theirs, day)-min(theirs, day) < min(step/4, micros(farAhead))
 	if confirmed {
 		m.rewindLocked(day, step)
 	}

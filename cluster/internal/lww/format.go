@@ -20,7 +20,7 @@ const (
 
 // entryHead is the size of an entry without its life, key and value:
 //
-//	2  K, the length of the key, plus hasLife in an aged map
+//	2  K, the length of the key, plus hasTTL in an aged map
 //	   only then: the life, as a uvarint
 //	K  the key
 //	8  the stamp
@@ -29,8 +29,8 @@ const (
 const entryHead = 2 + 8 + 4
 
 const (
-	hasLife = 1 << 15
-	maxLife = math.MaxInt64 / 1000 // the longest Duration
+	hasTTL = 1 << 15
+	maxTTL = math.MaxInt64 / 1000 // the longest Duration
 )
 
 var (
@@ -43,8 +43,8 @@ func entrySize(e entry) int {
 	if e.Stamp == 0 {
 		return 0
 	}
-	lifeSize := (bits.Len64(e.TTL) + 6) / 7
-	return entryHead + lifeSize + len(e.Key) + len(e.Value)
+	ttlSize := (bits.Len64(e.TTL) + 6) / 7
+	return entryHead + ttlSize + len(e.Key) + len(e.Value)
 }
 
 func appendEntry(b []byte, e entry) []byte { return append(appendUpToValue(b, e), e.Value...) }
@@ -53,7 +53,7 @@ func appendUpToValue(b []byte, e entry) []byte {
 	if e.TTL == 0 {
 		b = binary.BigEndian.AppendUint16(b, uint16(len(e.Key)))
 	} else {
-		b = binary.BigEndian.AppendUint16(b, uint16(len(e.Key))+hasLife)
+		b = binary.BigEndian.AppendUint16(b, uint16(len(e.Key))+hasTTL)
 		b = binary.AppendUvarint(b, e.TTL)
 	}
 	b = append(b, e.Key...)
@@ -82,10 +82,10 @@ func cutEntry(b []byte) (e entry, rest []byte, ok bool) {
 		return e, nil, false
 	}
 	keySize, b := int(binary.BigEndian.Uint16(b)), b[2:]
-	if keySize >= hasLife {
-		keySize -= hasLife
+	if keySize >= hasTTL {
+		keySize -= hasTTL
 		e.TTL, b = cutUvarint(b)
-		if e.TTL == 0 || e.TTL > maxLife {
+		if e.TTL == 0 || e.TTL > maxTTL {
 			return e, nil, false
 		}
 	}

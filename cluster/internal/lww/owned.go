@@ -31,12 +31,12 @@ type Owned struct {
 	sums     sums  // of the entries
 	waiting  int   // the cost of the parts that wait for their owners
 	needs    Needs // since the last Tend
-	resigned bool
+	released bool
 }
 
 // NewOwned returns an empty map, whose Tend must be called.
 func NewOwned(config Config, self Owner, roster Roster) *Owned {
-	m := &Owned{roster: roster, own: &section{claim: claim{Owner: self}, standing: present}}
+	m := &Owned{roster: roster, own: &section{claim: claim{Owner: self}, state: present}}
 	m.config = config
 	m.sections = map[uint64]*section{self.Instance: m.own}
 	return m
@@ -65,7 +65,7 @@ func (m *Owned) write(e entry) (change []byte, err error) {
 	old, rival := m.lookUp(e.Key, own.id)
 	last := own.stamp
 	switch {
-	case m.resigned:
+	case m.released:
 		return nil, ErrReleased
 	case e.Deleted && old.Stamp == 0:
 		return nil, m.refuseDeletionLocked(rival)
@@ -146,7 +146,7 @@ func (m *Owned) removeLocked(isDead func(*section, entry) bool) {
 func (m *Owned) Release() []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.resigned = true
+	m.released = true
 	if m.own.stamp == 0 {
 		return nil
 	}

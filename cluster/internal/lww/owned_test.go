@@ -54,12 +54,12 @@ func TestTombstonesAfterALostChangeAreBounded(t *testing.T) {
 	merge(reader, sets...)
 	wantValues(t, reader, "")
 	s := reader.sections[1]
-	if s.buried > maxBuried || !reader.Maintain().Fetch {
-		t.Errorf("it has %d bytes of tombstones, and needs %+v", s.buried, reader.Maintain())
+	if s.tombstoneBytes > maxTombstoneBytes || !reader.Maintain().Fetch {
+		t.Errorf("it has %d bytes of tombstones, and needs %+v", s.tombstoneBytes, reader.Maintain())
 	}
 	repair(reader, writer)
 	wantValues(t, reader, "lost:1")
-	if s.tombstones != nil || s.buried != 0 || reader.Maintain().Fetch {
+	if s.tombstones != nil || s.tombstoneBytes != 0 || reader.Maintain().Fetch {
 		t.Errorf("%d tombstones are left", len(s.tombstones))
 	}
 }

@@ -52,12 +52,12 @@ func (m *Owned) admit(p part) (s *section, due []part) {
 		s.stamp, s.sum = p.stamp, p.sum
 	}
 	switch {
-	case s.standing == present:
+	case s.state == present:
 		return s, []part{p}
-	case m.lookForLocked(s):
+	case m.checkListedLocked(s):
 		// The owner has been listed since the last Tend, so the parts that have waited are due too.
-		return s, append(m.becomeLocked(s, present), p)
-	case s.standing == awaited:
+		return s, append(m.setStateLocked(s, present), p)
+	case s.state == awaited:
 		// The change is faster than the gossip about its owner.
 		m.holdBackLocked(s, p)
 	default: // by the owner's return, the part may be stale
@@ -68,7 +68,7 @@ func (m *Owned) admit(p part) (s *section, due []part) {
 }
 
 func (m *Owned) mergeEntryLocked(s *section, e entry, from part) (err error) {
-	if s.standing != present { // it has gone during the merge
+	if s.state != present { // it has gone during the merge
 		return nil
 	}
 	old, rival := m.lookUp(e.Key, s.id)
@@ -79,7 +79,7 @@ func (m *Owned) mergeEntryLocked(s *section, e entry, from part) (err error) {
 		err = m.applyLocked(s, old, e, rival, m.config.MaxMerged)
 	}
 	if e.Deleted {
-		s.bury(e)
+		s.addTombstone(e)
 	}
 	return err
 }
@@ -117,7 +117,7 @@ func (m *Owned) prune(parts map[*section]part) {
 	})
 	for s, p := range parts {
 		// The part may be one slice of a fetch that breaks off. A needless floor would reject the rest from a peer that lags.
-		if pruned[s] || s.isCrowded() {
+		if pruned[s] || s.hasManyTombstones() {
 			s.raiseFloor(p.stamp)
 		}
 		s.settle()

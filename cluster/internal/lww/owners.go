@@ -45,13 +45,13 @@ func (m *Owned) sectionForLocked(owner Owner) *section {
 		m.becomeAbsentLocked(old)
 	}
 	m.lastID++
-	s := &section{claim: claim{Owner: owner}, id: m.lastID, standing: awaited, since: m.config.Uptime()}
+	s := &section{claim: claim{Owner: owner}, id: m.lastID, state: awaited, since: m.config.Uptime()}
 	m.sections[owner.Instance] = s
 	return s
 }
 
-// lookForLocked reports whether a section's owner is listed, and notes its name.
-func (m *Owned) lookForLocked(s *section) bool {
+// checkListedLocked reports whether a section's owner is listed, and notes its name.
+func (m *Owned) checkListedLocked(s *section) bool {
 	name, listed := m.roster(s.Instance)
 	if listed {
 		s.name = name
@@ -72,13 +72,13 @@ func (m *Owned) holdBackLocked(s *section, p part) {
 	m.waiting += cost
 }
 
-// becomeLocked gives a section a standing, and returns the parts that have waited.
-func (m *Owned) becomeLocked(s *section, next standing) (waited []part) {
-	if s.standing == absent && next == present { // it may have written meanwhile
+// setStateLocked gives a section a standing, and returns the parts that have waited.
+func (m *Owned) setStateLocked(s *section, next ownerState) (waited []part) {
+	if s.state == absent && next == present { // it may have written meanwhile
 		m.needs.Fetch = true
 	}
 	m.needs.Forgotten = true
-	s.standing, s.since = next, m.config.Uptime()
+	s.state, s.since = next, m.config.Uptime()
 	waited, s.waiting = s.waiting, nil
 	for _, p := range waited {
 		m.waiting -= waitingCost + len(p.list)
@@ -90,13 +90,13 @@ func (m *Owned) becomeLocked(s *section, next standing) (waited []part) {
 func (m *Owned) becomeAbsentLocked(sections ...*section) {
 	entries := 0
 	for _, s := range sections {
-		m.becomeLocked(s, absent)
+		m.setStateLocked(s, absent)
 		s.raiseFloor(s.stamp)
 		s.fetchAt = 0
 		entries += s.count
 	}
 	if entries > 0 {
-		m.removeLocked(func(s *section, _ entry) bool { return s.standing == absent })
+		m.removeLocked(func(s *section, _ entry) bool { return s.state == absent })
 	}
 }
 
@@ -113,7 +113,7 @@ func (m *Owned) Maintain() Needs {
 	m.needs = Needs{}
 	now := m.config.Uptime()
 	for _, s := range m.sections {
-		if s.standing == present && !s.isComplete() && now >= s.fetchAt {
+		if s.state == present && !s.isComplete() && now >= s.fetchAt {
 			needs.Fetch = true
 		}
 	}
@@ -127,11 +127,11 @@ func (m *Owned) review() (waited []part) {
 	now := m.config.Uptime()
 	var gone, unlisted []*section
 	for _, s := range m.sections {
-		switch listed := s == m.own || m.lookForLocked(s); {
-		case listed && s.standing != present:
-			waited = append(waited, m.becomeLocked(s, present)...)
+		switch listed := s == m.own || m.checkListedLocked(s); {
+		case listed && s.state != present:
+			waited = append(waited, m.setStateLocked(s, present)...)
 		case listed: // as before
-		case s.standing == present, s.standing == awaited && now-s.since >= awaitTime:
+		case s.state == present, s.state == awaited && now-s.since >= awaitTime:
 			// The owner is no longer listed, or gossip has not brought it in time.
 			gone = append(gone, s)
 		default:

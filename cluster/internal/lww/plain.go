@@ -54,7 +54,7 @@ func (m *Plain) write(e entry) (change []byte, err error) {
 	if err != nil || !beats(e, old) {
 		return nil, err
 	}
-	if err := m.checkRoomLocked(old, e, m.config.MaxWritten); err != nil {
+	if err := m.checkCapacityLocked(old, e, m.config.MaxWritten); err != nil {
 		return nil, err
 	}
 	e.Round = m.touchLocked()
@@ -62,7 +62,7 @@ func (m *Plain) write(e entry) (change []byte, err error) {
 	return changeOf(formatPlain, e), nil
 }
 
-func (m *Plain) checkRoomLocked(old, e entry, limit int) error {
+func (m *Plain) checkCapacityLocked(old, e entry, limit int) error {
 	err := checkCapacity(m.Size(), m.growthLocked(old, e), limit)
 	switch {
 	case err == nil:
@@ -108,7 +108,7 @@ func (m *Plain) Merge(b []byte) error {
 		if !beats(e, old) {
 			return nil
 		}
-		if err := m.checkRoomLocked(old, e, m.config.MaxMerged); err != nil {
+		if err := m.checkCapacityLocked(old, e, m.config.MaxMerged); err != nil {
 			return err
 		}
 		now := m.config.stamp()

@@ -250,7 +250,7 @@ func (w *world) observe(n *node) {
 			continue
 		}
 		n.seen[value] = false
-		if owned != nil && owned.sections[w.writes[value].owner.Instance].standing == absent {
+		if owned != nil && owned.sections[w.writes[value].owner.Instance].state == absent {
 			delete(n.seen, value) // it may return with its owner
 		}
 	}

@@ -2,40 +2,40 @@ package lww
 
 import "time"
 
-// standing is what the list of members says of an owner.
-type standing int
+// ownerState is what the list of members says of an owner.
+type ownerState int
 
 const (
-	awaited standing = iota // not listed yet; its parts wait
-	present                 // listed; only then does the map have its entries
-	absent                  // no longer listed, or awaited in vain; it may return
+	awaited ownerState = iota // not listed yet; its parts wait
+	present                   // listed; only then does the map have its entries
+	absent                    // no longer listed, or awaited in vain; it may return
 )
 
 // section is what an Owned knows of one owner, besides its entries.
 type section struct {
-	claim           // the latest
-	id       uint64 // the Owner of its entries in the table
-	name     string // once it has been listed
-	standing standing
-	since    time.Duration // the uptime at which it got its standing
+	claim        // the latest
+	id    uint64 // the Owner of its entries in the table
+	name  string // once it has been listed
+	state ownerState
+	since time.Duration // the uptime at which it got its standing
 
 	held  uint64 // the sum of the hashes of its entries in the table
 	count int    // their number
 
 	// floor stands for all tombstones up to that stamp. Below it, only an exact part may add a key.
-	floor      uint64
-	tombstones map[string]uint64 // stamps above the floor, by key
-	buried     int               // their cost
-	fetchAt    time.Duration     // the uptime from which an incomplete section needs a fetch
+	floor          uint64
+	tombstones     map[string]uint64 // stamps above the floor, by key
+	tombstoneBytes int               // their cost
+	fetchAt        time.Duration     // the uptime from which an incomplete section needs a fetch
 
 	waiting []part // while it is awaited
 }
 
 const (
-	// maxBuried bounds the bytes of a section's tombstones, each of which counts tombstoneCost more. At a quarter of
+	// maxTombstoneBytes bounds the bytes of a section's tombstones, each of which counts tombstoneCost more. At a quarter of
 	// that, the section needs a fetch. At the bound, its floor rises instead.
-	maxBuried     = 2 << 20
-	tombstoneCost = 48
+	maxTombstoneBytes = 2 << 20
+	tombstoneCost     = 48
 
 	// overtakeTime is how long an incomplete section waits for changes that have been overtaken.
 	overtakeTime = 5 * time.Second
@@ -46,10 +46,10 @@ func (s *section) isComplete() bool { return s.held == s.sum }
 
 // isShared reports whether the section is in summaries and differences. One that has become empty still is: a peer may
 // have missed the last deletion.
-func (s *section) isShared() bool { return s.standing == present && s.stamp != 0 }
+func (s *section) isShared() bool { return s.state == present && s.stamp != 0 }
 
-// isCrowded reports whether it has so many tombstones that a fetch should replace them.
-func (s *section) isCrowded() bool { return s.buried >= maxBuried/4 }
+// hasManyTombstones reports whether it has so many tombstones that a fetch should replace them.
+func (s *section) hasManyTombstones() bool { return s.tombstoneBytes >= maxTombstoneBytes/4 }
 
 func (s *section) bucket() int { return int(s.Instance % bucketCount) }
 
@@ -65,14 +65,14 @@ func (s *section) mayAdd(e entry, from part) bool {
 	return e.Stamp > s.tombstones[string(e.Key)] && (e.Stamp > s.floor || vouched)
 }
 
-// bury remembers a deletion until the section is complete.
-func (s *section) bury(e entry) {
+// addTombstone remembers a deletion until the section is complete.
+func (s *section) addTombstone(e entry) {
 	last, known := s.tombstones[string(e.Key)]
 	if e.Stamp <= max(s.floor, last) {
 		// The floor or a later tombstone covers the deletion already.
 		return
 	}
-	if s.isComplete() || s.buried >= maxBuried {
+	if s.isComplete() || s.tombstoneBytes >= maxTombstoneBytes {
 		// The floor takes the place of the tombstones: none is needed any more, or there is no room for another.
 		s.raiseFloor(s.stamp)
 		return
@@ -82,9 +82,9 @@ func (s *section) bury(e entry) {
 	}
 	s.tombstones[string(e.Key)] = e.Stamp
 	if !known {
-		s.buried += tombstoneCost + len(e.Key)
+		s.tombstoneBytes += tombstoneCost + len(e.Key)
 	}
-	if s.isCrowded() {
+	if s.hasManyTombstones() {
 		s.fetchAt = 0
 	}
 }
@@ -94,7 +94,7 @@ func (s *section) raiseFloor(floor uint64) {
 	for key, stamp := range s.tombstones {
 		if stamp <= s.floor {
 			delete(s.tombstones, key)
-			s.buried -= tombstoneCost + len(key)
+			s.tombstoneBytes -= tombstoneCost + len(key)
 		}
 	}
 	if len(s.tombstones) == 0 {

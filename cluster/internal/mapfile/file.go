@@ -132,14 +132,14 @@ func (f *File) Run(ctx context.Context) {
 }
 
 func (f *File) saveUntilDone(ctx context.Context) {
-	pauses := await.Backoff{Min: saveInterval, Max: maxRetry}
+	backoff := await.Backoff{Min: saveInterval, Max: maxRetry}
 	var warned time.Time
 	for err := f.Save(); err != nil; err = f.Save() {
 		if time.Since(warned) >= warnInterval {
 			f.warn("cannot store a shared map; keeping it in memory and retrying", "err", err)
 			warned = time.Now()
 		}
-		if !pauses.Sleep(ctx) {
+		if !backoff.Sleep(ctx) {
 			return
 		}
 	}
