@@ -8,30 +8,31 @@ import (
 	"time"
 )
 
-// MinAge is the lowest maximum age, and the precision of expiry.
+// MinAge is the smallest allowed maximum age, and the granularity of expiry.
 const MinAge = time.Millisecond
 
-// Aged is a Replica whose values and tombstones expire. The stamp of an entry is its end, which its writer fixes. So
-// no entry outlasts one that beats it, and replicas with different ages hold the same. Of two entries with the same
-// end, the later write wins.
+// Aged is a Replica whose values and tombstones expire. An entry's stamp is its expiry time, which its writer sets.
+// An entry therefore never outlives one that supersedes it, and replicas with different maximum ages hold the same
+// entries. If two entries have the same expiry time, the later write wins.
 //
-// Each replica applies its own clock, and no peer can make it expire anything. An expired entry is hidden at once, and
-// dropped later with its generation; see generations.go. agedclock.go deals with clocks that step.
+// Each replica expires entries by its own clock, so no peer can make it expire anything. An expired entry is hidden
+// immediately, and is dropped later together with its generation; see generations.go. agedclock.go handles clock
+// jumps.
 type Aged struct {
 	savable
-	age uint64 // of its own writes
+	age uint64 // TTL of this replica's writes, in microseconds
 
 	clock       steadyClock
 	generations generations
-	due         uint64 // no entry above the horizon has a lower stamp
-	held        int    // the size with the expired entries
-	rewound     bool   // since the last Tend
+	due         uint64 // lower bound on the stamps of unexpired entries
+	held        int    // size including expired entries
+	rewound     bool   // the clock was set back since the last Maintain
 
-	// The horizon is current until the time of day or the uptime reaches its bound, in microseconds.
+	// The horizon is up to date until the wall clock or the uptime reaches these values, in microseconds.
 	staleAtStamp, staleAtUptime atomic.Uint64
 }
 
-// NewAged returns an empty map. Its Tend must be called.
+// NewAged returns an empty map. The caller must call Maintain regularly.
 func NewAged(config Config, maxAge time.Duration) *Aged {
 	m := &Aged{age: micros(maxAge)}
 	m.init(config)
@@ -42,7 +43,8 @@ func NewAged(config Config, maxAge time.Duration) *Aged {
 	return m
 }
 
-// expireIfStale spares most readers the lock for writing. With it a watcher would fall behind a busy writer.
+// expireIfStale expires entries only if the horizon is outdated, so that most reads avoid the write lock. A watcher
+// would otherwise fall behind a busy writer.
 func (m *Aged) expireIfStale() {
 	if m.config.stamp() >= m.staleAtStamp.Load() || micros(m.config.Uptime()) >= m.staleAtUptime.Load() {
 		m.expire()
@@ -55,11 +57,11 @@ func (m *Aged) expire() (now uint64) {
 	return m.expireLocked()
 }
 
-// expireLocked hides what has expired, and returns the time.
+// expireLocked hides the expired entries, and returns the map's current time.
 func (m *Aged) expireLocked() (now uint64) {
-	stamp, uptime := m.config.stamp(), micros(m.config.Uptime()) // first, so that the bounds err early
+	stamp, uptime := m.config.stamp(), micros(m.config.Uptime()) // read first, so that the bounds are too early rather than too late
 	now = m.clock.read(m.config)
-	step := micros(MinAge) // so that not each call of a busy map sweeps
+	step := micros(MinAge) // round up, so that a busy map does not sweep on every call
 	horizon := (now + step - 1) / step * step
 	m.raiseHorizonLocked(horizon)
 	m.staleAtStamp.Store(stamp + horizon - now)
@@ -74,13 +76,13 @@ func (m *Aged) raiseHorizonLocked(horizon uint64) {
 	if horizon >= m.due {
 		m.due = m.table.Sweep(m.horizon, horizon, func(e entry) {
 			m.accountLocked(e, entry{}, entry{})
-			m.touchLocked() // saves the time, for a restart with an earlier clock
+			m.touchLocked() // persists the time, in case the node restarts with an earlier clock
 		})
 	}
 	m.horizon = horizon
 }
 
-// Maintain tells watchers of expired keys, and frees their memory.
+// Maintain notifies watchers of expired keys, and frees their memory.
 func (m *Aged) Maintain() Needs {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -116,7 +118,7 @@ func (m *Aged) Set(key string, value []byte) ([]byte, error) {
 	return m.write(entry{Key: []byte(key), Value: value})
 }
 
-// Delete deletes a key, also one that this replica has not heard of.
+// Delete deletes a key, even one that this replica has not seen.
 func (m *Aged) Delete(key string) ([]byte, error) {
 	return m.write(entry{Key: []byte(key), Deleted: true})
 }
@@ -129,7 +131,7 @@ func (m *Aged) write(e entry) (change []byte, err error) {
 	defer m.mu.Unlock()
 	old, now := m.table.Get(e.Key, 0), m.expireLocked()
 	earliest := now
-	if e.Deleted { // as in Plain; a value would outlive its age by that much
+	if e.Deleted { // see Plain.write; only for deletions, because a value would outlive its TTL by that much
 		earliest += old.Ahead
 	}
 	written := max(earliest, writtenAt(old)+1)
@@ -167,7 +169,7 @@ func (m *Aged) putLocked(old, e entry, now uint64) {
 	m.replaceLocked(old, e, entry{})
 }
 
-// parseAged returns the entries of a change or a copy. Only a copy has the time at which it was sent.
+// parseAged returns the entries in a change or a diff. sent is the sender's clock, which only a diff includes.
 func parseAged(b []byte) (sent uint64, list []byte, err error) {
 	switch {
 	case len(b) == 0:
@@ -184,7 +186,7 @@ func parseAged(b []byte) (sent uint64, list []byte, err error) {
 	return sent, list, checkEntries(list, isAged)
 }
 
-// Merge implements Replica. It also fails for entries that are too far in the future, and applies the others.
+// Merge implements Replica. It returns an error for entries that are too far in the future, but applies the others.
 func (m *Aged) Merge(b []byte) error {
 	sent, list, err := parseAged(b)
 	if err != nil {
@@ -204,11 +206,11 @@ func (m *Aged) Merge(b []byte) error {
 		if isTooFarAhead(e, now) {
 			return futureError{string(e.Key), writtenAt(e) - now}
 		}
-		if e.Stamp <= now && e.Stamp-e.TTL/2 > sent { // expired here, and young for its sender
+		if e.Stamp <= now && e.Stamp-e.TTL/2 > sent { // expired here, but less than half its TTL old for the sender
 			late = e
 		}
 		if m.generations.hasDropped(e) {
-			// The entry has expired, and would bring its generation back into the summary.
+			// The entry has expired, and storing it would bring its generation back into the summary.
 			return nil
 		}
 		if err := m.checkCapacityLocked(old, e, m.config.MaxMerged); err != nil {
@@ -240,7 +242,8 @@ func (m *Aged) Summary() []byte {
 // Diff implements Replica.
 func (m *Aged) Diff(summary []byte) []byte { return whole(m, summary) }
 
-// Slices implements Replica. An asker that lacks nothing still gets the time, which compareClocks may wait for.
+// Slices implements Replica. A requester that lacks nothing still gets the current time, which its compareClocks may
+// need.
 func (m *Aged) Slices(summary []byte, size int) (total int, next func() []byte) {
 	m.mu.Lock()
 	now := m.expireLocked()
@@ -258,7 +261,7 @@ func (*Aged) Identify(change []byte) (key string, rank uint64, ok bool) {
 	return identify(formatAgedChange, change)
 }
 
-// agedChunkHead is the size of the time, which precedes the entries of a chunk.
+// agedChunkHead is the size of the timestamp that precedes a chunk's entries.
 const agedChunkHead = 8
 
 // Chunks implements mapfile.Source.
@@ -288,13 +291,13 @@ func (m *Aged) Restore(chunk []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if saved := binary.BigEndian.Uint64(chunk); saved > m.clock.read(m.config) {
-		// The clock is behind that of the last run. Expired keys must not return.
+		// The clock is behind that of the previous run. Advance it, so that expired keys do not reappear.
 		m.clock.set(m.config, saved)
 	}
 	now := m.expireLocked()
 	m.dropLocked()
 	for e := range entriesOf(chunk[agedChunkHead:]) {
-		if e.Stamp <= m.horizon { // it may have expired while the node was down
+		if e.Stamp <= m.horizon { // the entry may have expired while the node was down
 			m.touchLocked()
 		}
 		if old := m.table.Get(e.Key, 0); beats(e, old) && !m.generations.hasDropped(e) {

@@ -5,18 +5,18 @@ import (
 	"time"
 )
 
-// When the time of day steps back, either it is wrong now or it was wrong before, and a node cannot tell which. So the
-// clock of an Aged goes on from where it was: keys keep expiring, and none returns. It follows the step only once a
-// peer's clock confirms it.
+// When the wall clock jumps backward, a node cannot tell whether the old or the new time is wrong. The clock of an
+// Aged map therefore continues from where it was, so that keys keep expiring and none reappears. It follows the jump
+// only once a peer's clock confirms it.
 
-// steadyClock is the time of day without its steps back.
+// steadyClock follows the wall clock, but ignores backward jumps.
 type steadyClock struct {
-	base   uint64 // its time at that uptime
+	base   uint64 // the clock's value at uptime
 	uptime time.Duration
 	last   uint64 // the latest reading
 }
 
-// slew makes a steadyClock that is ahead lose one part in so many, until the time of day has caught up.
+// A steadyClock that is ahead runs slow by one part in slew, until the wall clock has caught up.
 const slew = 64
 
 func (c *steadyClock) set(config Config, now uint64) { *c = steadyClock{now, config.Uptime(), now} }
@@ -30,13 +30,13 @@ func (c *steadyClock) read(config Config) uint64 {
 	return c.last
 }
 
-// isClockAheadLocked reports whether the map's clock is too far ahead of the time of day to leave that to the slew.
+// isClockAheadLocked reports whether the map's clock is too far ahead of the wall clock to be corrected by slewing.
 func (m *Aged) isClockAheadLocked(now uint64) bool {
 	tolerated := min(max(m.age/2, micros(5*time.Second)), micros(farAhead))
 	return excess(now, m.config.stamp()) > tolerated
 }
 
-// compareClocks sets the map's clock back if a peer's time is much nearer to the time of day than to that clock.
+// compareClocks sets the map's clock back if a peer's time is much closer to the wall clock than to the map's clock.
 func (m *Aged) compareClocks(theirs uint64) {
 	m.mu.Lock()
 	now := m.expireLocked()
@@ -53,7 +53,8 @@ func (m *Aged) compareClocks(theirs uint64) {
 	}
 }
 
-// rewindLocked sets the clock back by a step. Entries that peers reject for their stamps move with it.
+// rewindLocked sets the clock back by step. Entries whose stamps peers would reject as too far ahead are shifted back
+// as well.
 func (m *Aged) rewindLocked(now, step uint64) {
 	old := m.clone(nil)
 	for _, w := range m.watchers {
@@ -79,11 +80,11 @@ func (m *Aged) rewindLocked(now, step uint64) {
 	m.rewound = true
 }
 
-// isTooFarAhead reports whether replicas reject e for the time of its write. Without a limit, a clock that is a year
-// ahead would fill them all for a year.
+// isTooFarAhead reports whether e was written so far in the future that replicas reject it. Without this limit, a
+// node whose clock is a year ahead would fill every replica for a year.
 func isTooFarAhead(e entry, now uint64) bool { return writtenAt(e) > now+max(e.TTL, micros(farAhead)) }
 
-// futureError rejects an entry that is too far ahead.
+// futureError reports an entry that is too far in the future.
 type futureError struct {
 	key   string
 	ahead uint64

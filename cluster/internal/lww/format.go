@@ -9,16 +9,17 @@ import (
 	"math/bits"
 )
 
-// Changes, snapshots and differences begin with a byte for their format. Numbers are big endian.
+// Changes, snapshots and diffs start with a format byte. Numbers are big-endian.
 const (
 	formatPlain       = 1 // entries in any order
-	formatAgedChange  = 2 // an entry
-	formatAgedCopy    = 3 // 8 bytes of the sender's clock, and entries in any order
+	formatAgedChange  = 2 // one entry
+	formatAgedCopy    = 3 // the sender's clock in 8 bytes, then entries in any order
 	formatOwnedParts  = 4 // see ownedformat.go
 	formatOwnedChange = 5 // see ownedchange.go
 )
 
-// entryHead is the size of an entry without its life, key and value:
+// entryHead is the size of an encoded entry, excluding its TTL, key and value. The fields, with their sizes in bytes,
+// are:
 //
 //	2  K, the length of the key, plus hasTTL in an aged map
 //	   only then: the life, as a uvarint
@@ -38,7 +39,7 @@ var (
 	errMalformed = errors.New("the data is not a map, or is damaged")
 )
 
-// entrySize returns the length of an entry, or 0 for the zero entry.
+// entrySize returns the encoded size of e, or 0 for the zero entry.
 func entrySize(e entry) int {
 	if e.Stamp == 0 {
 		return 0
@@ -76,7 +77,7 @@ func entryHash(e entry) uint64 {
 	return binary.BigEndian.Uint64(h.Sum(buffer))
 }
 
-// cutEntry splits b behind its first entry, and reports false if that is malformed.
+// cutEntry decodes the first entry in b and returns the remainder. ok is false if the entry is malformed.
 func cutEntry(b []byte) (e entry, rest []byte, ok bool) {
 	if len(b) < entryHead {
 		return e, nil, false
@@ -104,7 +105,7 @@ func cutEntry(b []byte) (e entry, rest []byte, ok bool) {
 	return e, b[valueSize:], true
 }
 
-// cutUvarint splits b behind its first number. It returns 0 and nil if that is malformed.
+// cutUvarint decodes the first uvarint in b and returns the remainder, or 0 and nil if it is malformed.
 func cutUvarint(b []byte) (number uint64, rest []byte) {
 	number, size := binary.Uvarint(b)
 	if size <= 0 {
@@ -117,7 +118,7 @@ func isAged(e entry) bool { return e.TTL != 0 }
 
 func isAgeless(e entry) bool { return e.TTL == 0 }
 
-// checkEntries fails unless list is well-formed entries that are all allowed.
+// checkEntries returns an error unless every entry in list is well-formed and satisfies isAllowed.
 func checkEntries(list []byte, isAllowed func(entry) bool) error {
 	for len(list) > 0 {
 		e, rest, ok := cutEntry(list)
@@ -129,7 +130,7 @@ func checkEntries(list []byte, isAllowed func(entry) bool) error {
 	return nil
 }
 
-// entriesOf yields the entries of a checked list.
+// entriesOf yields the entries of a list that checkEntries has validated.
 func entriesOf(list []byte) iter.Seq[entry] {
 	return func(yield func(entry) bool) {
 		e, rest, ok := cutEntry(list)
@@ -139,12 +140,13 @@ func entriesOf(list []byte) iter.Seq[entry] {
 	}
 }
 
-// changeOf returns the change of a plain or aged map that has one entry.
+// changeOf encodes a single entry as a change to a Plain or Aged map.
 func changeOf(format byte, e entry) []byte {
 	return appendEntry(append(make([]byte, 0, 1+entrySize(e)), format), e)
 }
 
-// identify reverses changeOf. Defaults have no rank, since their values decide between them.
+// identify returns the key and rank of a change that changeOf encoded. Defaults have no rank, because they are
+// ordered by value.
 func identify(format byte, change []byte) (key string, rank uint64, ok bool) {
 	if len(change) == 0 || change[0] != format {
 		return "", 0, false

@@ -7,38 +7,38 @@ import (
 	"slices"
 )
 
-// generations has the sums of an Aged by ranges of stamps. No two replicas expire a key at the same moment, so a summary
-// of the unexpired keys would always differ. This one changes only when a whole generation has expired, and replicas
-// compare only the generations that both still have.
+// generations holds the hash sums of an Aged map, grouped by ranges of expiry times. No two replicas expire a key at
+// exactly the same moment, so a summary of the unexpired keys would always differ. This summary changes only when a
+// whole generation has expired, and replicas compare only the generations that both still have.
 //
-// A summary is empty, or:
+// A summary is either empty, or has these fields, with sizes in bytes:
 //
 //	8  the mark
 //
-// and for each generation that has entries, in order:
+// followed by these for each non-empty generation, in order:
 //
 //	8  the generation
 //	2  S
 //	S  the summary of its sums
 type generations struct {
-	dropped uint64              // the generations that end by this time are dropped
-	sums    map[generation]sums // of those that have entries
+	dropped uint64              // generations that end at or before this time have been dropped
+	sums    map[generation]sums // only non-empty generations
 }
 
-// generation is a range of stamps, named by its middle. Its length is a power of two and divides its start, so the
-// lowest bit of the middle is half the length.
+// generation is a range of stamps, identified by its midpoint. Its length is a power of two that divides its start,
+// so the midpoint's lowest set bit equals half the length.
 type generation uint64
 
 const (
-	// minGeneration is 34 s, which is long beside usual skew and latency.
+	// minGeneration is about 34 s, which is much longer than typical clock skew and latency.
 	minGeneration = 1 << 25
 
-	// maxCompared bounds the generations that Diff compares. Of each of the 26 lengths, a replica has up to 17, and as
-	// many in the future.
+	// maxCompared limits the generations that Diff compares. For each of the 26 lengths, a replica has up to 17
+	// current generations, and as many future ones.
 	maxCompared = 1024
 )
 
-// generationOf divides an entry's life into 8 to 16 generations, and returns the one in which it ends.
+// generationOf divides an entry's TTL into 8 to 16 generations, and returns the one in which the entry expires.
 func generationOf(e entry) generation {
 	length := max(uint64(1)<<bits.Len64(e.TTL/16), minGeneration)
 	return generation(roundDown(e.Stamp, length) + length/2)
@@ -54,10 +54,11 @@ func newGenerations() generations { return generations{sums: make(map[generation
 
 func (g *generations) hasDropped(e entry) bool { return generationOf(e).end() <= g.dropped }
 
-// nextDrop returns the next horizon at which a generation can end.
+// nextDrop returns the earliest horizon at which another generation can end.
 func (g *generations) nextDrop() uint64 { return g.dropped + minGeneration }
 
-// mark tells peers what is dropped. It is rounded to the shortest generation, so that a summary seldom changes.
+// mark returns the time up to which generations have been dropped, for the summary. It is rounded down to the length
+// of the shortest generation, so that the summary rarely changes.
 func (g *generations) mark() (mark uint64) {
 	for gen := range g.sums {
 		mark = max(mark, roundDown(g.dropped, gen.length()))
@@ -80,7 +81,7 @@ func (g *generations) remove(e entry) {
 	}
 }
 
-// dropBefore drops the generations that end by a horizon, and reports whether they had entries.
+// dropBefore drops the generations that end at or before horizon, and reports whether any had entries.
 func (g *generations) dropBefore(horizon uint64) bool {
 	g.dropped = roundDown(horizon, minGeneration)
 	count := len(g.sums)
@@ -104,7 +105,7 @@ func (g *generations) summary() []byte {
 	if entries == 0 {
 		return nil
 	}
-	perSum := max(keysPerSum, 2*entries/bucketCount) // up to about bucketCount numbers in all
+	perSum := max(keysPerSum, 2*entries/bucketCount) // limits the total to about bucketCount numbers
 	b := binary.BigEndian.AppendUint64(nil, g.mark())
 	for _, gen := range slices.Sorted(maps.Keys(g.sums)) {
 		s := g.sums[gen]
@@ -116,7 +117,8 @@ func (g *generations) summary() []byte {
 	return b
 }
 
-// parseGenerations returns the mark of a summary, and the summary of each generation. What is malformed counts as absent.
+// parseGenerations returns a summary's mark, and the summary of each generation. Malformed parts are treated as
+// absent.
 func parseGenerations(b []byte) (mark uint64, summaries map[generation][]byte) {
 	if len(b) < 8 || binary.BigEndian.Uint64(b)%minGeneration != 0 {
 		return 0, nil
@@ -131,12 +133,12 @@ func parseGenerations(b []byte) (mark uint64, summaries map[generation][]byte) {
 	return mark, summaries
 }
 
-// lackedBy returns a test for the entries that the replica with a summary may lack.
+// lackedBy returns a predicate that selects the entries that a replica with the given summary may lack.
 func (g *generations) lackedBy(summary []byte) func(entry) bool {
 	mark, summaries := parseGenerations(summary)
 	differing := make(map[generation]bucketSet)
 	for gen, s := range g.sums {
-		// The asker has dropped the earlier generations, and would ignore their entries.
+		// The requester has dropped earlier generations, and would ignore their entries.
 		if gen.end() > mark {
 			differing[gen] = s.differing(summaries[gen])
 		}

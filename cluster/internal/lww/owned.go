@@ -5,36 +5,37 @@ import (
 	"fmt"
 )
 
-// Owner is one opening of a map by one instance. A higher opening replaces a lower one.
+// Owner identifies one opening of a map by one instance. A higher Opening replaces a lower one.
 type Owner struct {
 	Instance uint64
 	Opening  uint64
 }
 
-// Roster returns the name of another instance, if that is alive and shares the map. It is called under the map's lock.
+// Roster returns the name of another instance if it is alive and shares the map. It is called with the map's lock
+// held.
 type Roster func(instance uint64) (name string, listed bool)
 
-// Owned is a Replica in which each entry belongs to its writer. Readers see the latest entry of a key among the owners
-// that are listed.
+// Owned is a Replica in which each entry belongs to its writer. For each key, readers see the latest entry among the
+// owners that are in the member list.
 //
-// An owner's stamps rise with each write, and each change claims the sum of the hashes of the owner's entries after it.
-// A replica whose own sum matches the latest claim has exactly the owner's state. It then needs no tombstones: it
-// rejects all that is older. owners.go follows the list of members, ownedsync.go takes from other replicas, and
-// owneddiff.go gives to them.
+// An owner's stamps increase with each write. Each change includes a claim, which is the sum of the hashes of all the
+// owner's entries after that write. If a replica's own sum matches the latest claim, it has exactly the owner's
+// state. It then needs no tombstones, because it can reject everything older. owners.go tracks the member list,
+// ownedsync.go merges data from other replicas, and owneddiff.go produces data for them.
 type Owned struct {
 	store
 	roster Roster
 
 	own      *section
-	sections map[uint64]*section // by instance, with own
+	sections map[uint64]*section // by instance, including own
 	lastID   uint64
-	sums     sums  // of the entries
-	waiting  int   // the cost of the parts that wait for their owners
-	needs    Needs // since the last Tend
+	sums     sums  // hash sums of the entries
+	waiting  int   // bytes charged for parts whose owners are not listed yet
+	needs    Needs // accumulated since the last Maintain
 	released bool
 }
 
-// NewOwned returns an empty map, whose Tend must be called.
+// NewOwned returns an empty map. The caller must call Maintain regularly.
 func NewOwned(config Config, self Owner, roster Roster) *Owned {
 	m := &Owned{roster: roster, own: &section{claim: claim{Owner: self}, state: present}}
 	m.config = config
@@ -42,7 +43,7 @@ func NewOwned(config Config, self Owner, roster Roster) *Owned {
 	return m
 }
 
-// ErrReleased is the error of a write after Resign.
+// ErrReleased is returned by writes after Release.
 var ErrReleased = errors.New("the owner has released its keys")
 
 // Set implements Replica.
@@ -50,7 +51,7 @@ func (m *Owned) Set(key string, value []byte) ([]byte, error) {
 	return m.write(entry{Key: []byte(key), Value: value})
 }
 
-// Delete deletes this owner's entry of a key. It fails if only others have one.
+// Delete deletes this owner's entry for key. It fails if only other owners have one.
 func (m *Owned) Delete(key string) ([]byte, error) {
 	return m.write(entry{Key: []byte(key), Deleted: true})
 }
@@ -69,8 +70,8 @@ func (m *Owned) write(e entry) (change []byte, err error) {
 		return nil, ErrReleased
 	case e.Deleted && old.Stamp == 0:
 		return nil, m.refuseDeletionLocked(rival)
-	case e.Deleted: // it need not beat the others
-	case rival.Stamp > maxStamp/2: // the stamps for all other keys could run out
+	case e.Deleted: // a deletion need not supersede other owners' entries
+	case rival.Stamp > maxStamp/2: // following it could exhaust the stamps for all other keys
 		return nil, errEndOfTime
 	default:
 		last = max(last, rival.Stamp)
@@ -83,7 +84,7 @@ func (m *Owned) write(e entry) (change []byte, err error) {
 	return ownedChange(own.claim, e), nil
 }
 
-// refuseDeletionLocked names the owner of e. It returns nil for the zero entry.
+// refuseDeletionLocked returns an error that identifies e's owner, or nil for the zero entry.
 func (m *Owned) refuseDeletionLocked(e entry) error {
 	if e.Stamp == 0 {
 		return nil
@@ -113,9 +114,9 @@ func (m *Owned) applyLocked(s *section, old, e, rival entry, limit int) error {
 	return nil
 }
 
-// putLocked is replaceLocked with the sums.
+// putLocked is like replaceLocked, but also updates the hash sums.
 func (m *Owned) putLocked(s *section, old, e, rival entry) {
-	salt := 2*s.Instance + 1 // equal entries of two owners must differ in a summary
+	salt := 2*s.Instance + 1 // equal entries from different owners must hash differently in a summary
 	if old.Stamp != 0 {
 		hash := entryHash(old)
 		m.sums.remove(bucketOf(old.Key), hash*salt)
@@ -142,7 +143,8 @@ func (m *Owned) removeLocked(isDead func(*section, entry) bool) {
 	}
 }
 
-// Release deletes all keys of this owner, and ends its writing. It returns the change, or nil if there is none.
+// Release deletes all of this owner's keys, and rejects further writes. It returns the change, or nil if there is
+// none.
 func (m *Owned) Release() []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -154,7 +156,7 @@ func (m *Owned) Release() []byte {
 	return m.claimEmptyLocked()
 }
 
-// claimEmptyLocked returns a change which says that this owner has no keys.
+// claimEmptyLocked returns a change that declares that this owner has no keys.
 func (m *Owned) claimEmptyLocked() []byte {
 	m.own.stamp++
 	m.own.sum = 0

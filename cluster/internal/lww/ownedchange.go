@@ -2,7 +2,8 @@ package lww
 
 import "encoding/binary"
 
-// Single writes are most of an owned map's traffic, so they have a shorter form than a part:
+// Single writes are most of an owned map's traffic, so they have a more compact encoding than a part. The fields,
+// with their sizes in bytes, are:
 //
 //	1  formatOwnedChange
 //	8  the owner's instance
@@ -14,7 +15,7 @@ import "encoding/binary"
 //	   the value, up to the end
 const ownedChangeHead = 1 + 3*8
 
-// ownedChange returns the change for the write that has led to a claim.
+// ownedChange encodes the write e, and the claim that results from it.
 func ownedChange(c claim, e entry) []byte {
 	flagged := 2 * uint64(len(e.Key))
 	if e.Deleted {
@@ -29,7 +30,7 @@ func ownedChange(c claim, e entry) []byte {
 	return append(append(b, e.Key...), e.Value...)
 }
 
-// parseOwnedChange reverses ownedChange, and reports false for anything else.
+// parseOwnedChange decodes the result of ownedChange. ok is false for any other input.
 func parseOwnedChange(b []byte) (c claim, e entry, ok bool) {
 	if len(b) < ownedChangeHead || b[0] != formatOwnedChange {
 		return c, e, false
@@ -46,7 +47,8 @@ func parseOwnedChange(b []byte) (c claim, e entry, ok bool) {
 	return c, e, !e.Deleted || len(e.Value) == 0
 }
 
-// Identify implements Replica. The key includes the opening, since the stamps of two openings have no order.
+// Identify implements Replica. The key includes the opening, because stamps from different openings are not
+// comparable.
 func (*Owned) Identify(change []byte) (key string, rank uint64, ok bool) {
 	c, e, ok := parseOwnedChange(change)
 	if !ok {

@@ -12,8 +12,8 @@ func (m *Owned) Summary() []byte {
 	return m.allSumsLocked().summary(keysPerSum)
 }
 
-// allSumsLocked counts each section like an entry. So a summary does not grow with the owners, and still shows which
-// of them differ.
+// allSumsLocked returns the hash sums of the entries, with each section added as if it were an entry. The summary
+// thus shows which owners differ, without growing with their number.
 func (m *Owned) allSumsLocked() *sums {
 	all := &sums{slices.Clone(m.sums.buckets), m.sums.entries}
 	for _, s := range m.sections {
@@ -27,10 +27,11 @@ func (m *Owned) allSumsLocked() *sums {
 // Diff implements Replica.
 func (m *Owned) Diff(summary []byte) []byte { return whole(m, summary) }
 
-// A slice of an Owned has whole buckets, since only those show what an owner has deleted. It may be larger than asked for.
+// A slice of an Owned map contains whole buckets, because only a whole bucket shows what an owner has deleted. It may
+// therefore exceed the requested size.
 const (
-	maxOwnedSlices = 16           // each costs both replicas a pass over the table, which is sorted by key
-	minPart        = 5 * partHead // each repeats the heads of all parts
+	maxOwnedSlices = 16           // each slice costs both replicas a full table scan
+	minPart        = 5 * partHead // minimum slice bytes per owner, because each slice repeats all part headers
 )
 
 // Slices implements Replica.
@@ -56,19 +57,19 @@ func (m *Owned) Slices(summary []byte, size int) (total int, next func() []byte)
 	}
 }
 
-// ownedDiff is an Owned at one moment, as far as a difference needs it.
+// ownedDiff is a snapshot of the parts of an Owned map that a diff needs.
 type ownedDiff struct {
 	view
-	drafts map[uint64]*draft // by the section's id
+	drafts map[uint64]*draft // by section ID
 }
 
-// draft is what the parts of one owner are made from.
+// draft holds the data from which one owner's parts are encoded.
 type draft struct {
 	claim
 	exact      bool
 	tombstones []entry
-	size       int // of its entries in the buckets that were last measured
-	offset     int // at which encode writes its next entry
+	size       int // size of the owner's entries in the most recently measured buckets
+	offset     int // where encode writes the next entry
 }
 
 // draftsLocked returns a draft for each section in the buckets.
@@ -105,7 +106,7 @@ func (d *ownedDiff) visit(buckets bucketSet, f func(*draft, entry)) {
 	}
 }
 
-// measure sets the sizes of the drafts, and returns the length of the slice for the buckets.
+// measure sets the size of each draft, and returns the encoded length of the slice for the given buckets.
 func (d *ownedDiff) measure(buckets bucketSet) int {
 	total := len(appendOwnedHead(nil, buckets))
 	for _, owner := range d.drafts {

@@ -6,7 +6,8 @@ import (
 	"slices"
 )
 
-// After formatOwnedParts follow a byte with the length of a bucketSet, that set, and a part for each owner:
+// formatOwnedParts is followed by a length byte, a bucketSet of that length, and one part for each owner. A part has
+// these fields, with their sizes in bytes:
 //
 //	8  the owner's instance
 //	8  its opening
@@ -17,20 +18,20 @@ import (
 //	L  entries in any order
 const partHead = 4*8 + 1 + 4
 
-// claim describes the state of an owner after one of its writes.
+// claim summarizes an owner's state after one of its writes, as the write's stamp and the sum of all entry hashes.
 type claim struct {
 	Owner
 	stamp uint64 // 0 before the first write
 	sum   uint64
 }
 
-// covers reports whether the owner can have written e by the time of the claim.
+// covers reports whether e could have been written at or before the claim.
 func (c claim) covers(e entry) bool { return isAgeless(e) && e.Stamp <= c.stamp }
 
-// part is some entries of one owner.
+// part holds some of one owner's entries.
 type part struct {
 	claim
-	exact bucketSet // in these buckets, list is the claimed state
+	exact bucketSet // buckets for which list contains exactly the claimed state
 	list  []byte
 }
 
@@ -38,7 +39,7 @@ func appendOwnedHead(b []byte, buckets bucketSet) []byte {
 	return append(append(b, formatOwnedParts, byte(len(buckets))), buckets...)
 }
 
-// appendPartHead appends a part without its entries.
+// appendPartHead appends the header of a part.
 func appendPartHead(b []byte, c claim, exact bool, listSize int) []byte {
 	for _, number := range []uint64{c.Instance, c.Opening, c.stamp, c.sum} {
 		b = binary.BigEndian.AppendUint64(b, number)
@@ -50,7 +51,7 @@ func appendPartHead(b []byte, c claim, exact bool, listSize int) []byte {
 	return binary.BigEndian.AppendUint32(append(b, flag), uint32(listSize))
 }
 
-// cutPart splits b behind its first part, and reports false if its head is malformed.
+// cutPart decodes the first part in b and returns the remainder. ok is false if its header is malformed.
 func cutPart(b []byte, buckets bucketSet) (p part, rest []byte, ok bool) {
 	if len(b) < partHead {
 		return p, nil, false
@@ -69,7 +70,7 @@ func cutPart(b []byte, buckets bucketSet) (p part, rest []byte, ok bool) {
 	return p, b[listSize:], true
 }
 
-// parseOwned returns the parts in b, which is not empty, if all are well formed.
+// parseOwned validates b, which must not be empty, and returns its parts.
 func parseOwned(b []byte) (iter.Seq[part], error) {
 	if b[0] == formatOwnedChange {
 		c, e, ok := parseOwnedChange(b)

@@ -18,7 +18,8 @@ func (m *Owned) Merge(b []byte) error {
 	return m.mergeParts(parts)
 }
 
-// mergeParts adds before it prunes, so that readers do not miss a key that was only overwritten.
+// mergeParts applies parts. It adds entries before pruning, so that readers never miss a key that was only
+// overwritten.
 func (m *Owned) mergeParts(parts iter.Seq[part]) (err error) {
 	unsettled := make(map[*section]part)
 	for p := range parts {
@@ -36,7 +37,7 @@ func (m *Owned) mergeParts(parts iter.Seq[part]) (err error) {
 	return err
 }
 
-// admit notes a part's claim. It returns the owner's section, and the parts to apply to it now.
+// admit records a part's claim. It returns the owner's section, and the parts to apply now.
 func (m *Owned) admit(p part) (s *section, due []part) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -46,7 +47,7 @@ func (m *Owned) admit(p part) (s *section, due []part) {
 	}
 	if p.stamp > s.stamp {
 		if s.isComplete() {
-			// If this part has overtaken others, they get some time to arrive before a fetch.
+			// This part may have overtaken others, so give them time to arrive before fetching.
 			s.fetchAt = m.config.Uptime() + overtakeTime
 		}
 		s.stamp, s.sum = p.stamp, p.sum
@@ -55,12 +56,12 @@ func (m *Owned) admit(p part) (s *section, due []part) {
 	case s.state == present:
 		return s, []part{p}
 	case m.checkListedLocked(s):
-		// The owner has been listed since the last Tend, so the parts that have waited are due too.
+		// The owner was listed since the last Maintain, so the buffered parts are due too.
 		return s, append(m.setStateLocked(s, present), p)
 	case s.state == awaited:
-		// The change is faster than the gossip about its owner.
+		// The change arrived before the gossip about its owner.
 		m.holdBackLocked(s, p)
-	default: // by the owner's return, the part may be stale
+	default: // the owner is absent, and the part may be stale by the time it returns
 		s.raiseFloor(s.stamp)
 		s.fetchAt = 0
 	}
@@ -68,7 +69,7 @@ func (m *Owned) admit(p part) (s *section, due []part) {
 }
 
 func (m *Owned) mergeEntryLocked(s *section, e entry, from part) (err error) {
-	if s.state != present { // it has gone during the merge
+	if s.state != present { // the owner became absent during the merge
 		return nil
 	}
 	old, rival := m.lookUp(e.Key, s.id)
@@ -90,9 +91,9 @@ func (m *Owned) settle(s *section) bool {
 	return s.settle()
 }
 
-// prune removes the entries that exact parts would have if they still existed.
+// prune removes the entries that exact parts omit, which the owner must have deleted.
 func (m *Owned) prune(parts map[*section]part) {
-	stamps := make(map[*section][]uint64) // no two entries of an owner have the same
+	stamps := make(map[*section][]uint64) // an owner's stamps are unique, so they identify its entries
 	for s, p := range parts {
 		var all []uint64
 		for e := range entriesOf(p.list) {
@@ -116,7 +117,8 @@ func (m *Owned) prune(parts map[*section]part) {
 		return !exists
 	})
 	for s, p := range parts {
-		// The part may be one slice of a fetch that breaks off. A needless floor would reject the rest from a peer that lags.
+		// Raise the floor only if necessary. The part may be one slice of an interrupted fetch, and the floor would
+		// reject the rest from a lagging peer.
 		if pruned[s] || s.hasManyTombstones() {
 			s.raiseFloor(p.stamp)
 		}

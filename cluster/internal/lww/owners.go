@@ -8,26 +8,29 @@ import (
 )
 
 const (
-	// Changes are faster than gossip. So the parts of an unknown owner wait for awaitTime, up to maxWaiting bytes for
-	// all owners. Each part counts waitingCost more. What has not waited is fetched once its owner is listed.
+	// Changes can arrive before gossip about their owner. Parts from unknown owners are therefore buffered for up to
+	// awaitTime, within a total of maxWaiting bytes. Each part is charged an additional waitingCost. Parts that were
+	// not buffered are fetched once their owner is listed.
 	awaitTime   = 30 * time.Second
 	maxWaiting  = 1 << 20
 	waitingCost = 128
 
-	// The floor of an absent owner is kept for absentTime, and for maxUnlisted owners.
+	// An absent owner's floor is kept for absentTime, for at most maxUnlisted owners.
 	absentTime  = 24 * time.Hour
 	maxUnlisted = 1024
 
-	// maxSections bounds the owners between two calls of Tend. The parts of further unlisted ones are ignored.
+	// maxSections limits the number of owners between two calls of Maintain. Parts from further unlisted owners are
+	// ignored.
 	maxSections = 16 * maxUnlisted
 )
 
-// sectionForLocked returns the section that takes an owner's parts, or nil if none does.
+// sectionForLocked returns the section for an owner's parts, creating it if necessary, or nil if the parts must be
+// ignored.
 func (m *Owned) sectionForLocked(owner Owner) *section {
 	old := m.sections[owner.Instance]
 	switch {
 	case old == m.own:
-		if old.stamp == 0 { // a peer still has an earlier opening, and no write has told it of this one
+		if old.stamp == 0 { // a peer still has an earlier opening, and no write has announced this one
 			m.needs.Change = m.claimEmptyLocked()
 		}
 		return nil
@@ -36,12 +39,12 @@ func (m *Owned) sectionForLocked(owner Owner) *section {
 			return nil
 		}
 	case owner.Opening < old.Opening:
-		// Late parts from before the owner closed the map and shared it again.
+		// These are delayed parts from before the owner reopened the map.
 		return nil
 	case owner.Opening == old.Opening:
 		return old
 	default:
-		// The owner has shared the map anew, which ends its earlier keys.
+		// The owner has reopened the map, which removes its earlier keys.
 		m.becomeAbsentLocked(old)
 	}
 	m.lastID++
@@ -50,7 +53,7 @@ func (m *Owned) sectionForLocked(owner Owner) *section {
 	return s
 }
 
-// checkListedLocked reports whether a section's owner is listed, and notes its name.
+// checkListedLocked reports whether a section's owner is listed, and records its name.
 func (m *Owned) checkListedLocked(s *section) bool {
 	name, listed := m.roster(s.Instance)
 	if listed {
@@ -59,7 +62,7 @@ func (m *Owned) checkListedLocked(s *section) bool {
 	return listed
 }
 
-// holdBackLocked keeps a part until its owner is listed, if there is room.
+// holdBackLocked buffers a part until its owner is listed, if there is capacity.
 func (m *Owned) holdBackLocked(s *section, p part) {
 	cost := waitingCost + len(p.list)
 	if m.waiting+cost > maxWaiting {
@@ -72,9 +75,9 @@ func (m *Owned) holdBackLocked(s *section, p part) {
 	m.waiting += cost
 }
 
-// setStateLocked gives a section a standing, and returns the parts that have waited.
+// setStateLocked changes a section's state, and returns its buffered parts.
 func (m *Owned) setStateLocked(s *section, next ownerState) (waited []part) {
-	if s.state == absent && next == present { // it may have written meanwhile
+	if s.state == absent && next == present { // the owner may have written while it was absent
 		m.needs.Fetch = true
 	}
 	m.needs.Forgotten = true
@@ -86,7 +89,8 @@ func (m *Owned) setStateLocked(s *section, next ownerState) (waited []part) {
 	return waited
 }
 
-// becomeAbsentLocked drops the entries of sections. Their floors keep older copies from bringing deleted keys back.
+// becomeAbsentLocked marks sections as absent and drops their entries. Their floors prevent older copies from
+// resurrecting deleted keys.
 func (m *Owned) becomeAbsentLocked(sections ...*section) {
 	entries := 0
 	for _, s := range sections {
@@ -100,7 +104,7 @@ func (m *Owned) becomeAbsentLocked(sections ...*section) {
 	}
 }
 
-// Maintain follows the list of members. It must also be called when that list changes.
+// Maintain updates the owners from the member list. It must be called regularly, and whenever that list changes.
 func (m *Owned) Maintain() Needs {
 	if err := m.mergeParts(slices.Values(m.review())); err != nil {
 		m.config.Warn("cannot merge the keys of a new member into a shared map", "err", err)
@@ -120,7 +124,7 @@ func (m *Owned) Maintain() Needs {
 	return needs
 }
 
-// review updates the standings. It returns the parts that need wait no longer.
+// review updates the state of each section, and returns the buffered parts that can now be applied.
 func (m *Owned) review() (waited []part) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -130,9 +134,9 @@ func (m *Owned) review() (waited []part) {
 		switch listed := s == m.own || m.checkListedLocked(s); {
 		case listed && s.state != present:
 			waited = append(waited, m.setStateLocked(s, present)...)
-		case listed: // as before
+		case listed: // unchanged
 		case s.state == present, s.state == awaited && now-s.since >= awaitTime:
-			// The owner is no longer listed, or gossip has not brought it in time.
+			// The owner is no longer listed, or did not appear in time.
 			gone = append(gone, s)
 		default:
 			unlisted = append(unlisted, s)

@@ -6,15 +6,15 @@ import (
 	"time"
 )
 
-// Plain is a Replica that forgets nothing. A deleted key is kept without its value: any replica may still have the
-// value, and nothing else could tell that value from a new one.
+// Plain is a Replica that never drops entries. A deleted key is kept as a tombstone, because any replica may still
+// have the old value, which would otherwise be indistinguishable from a new one.
 //
-// Each key has a hybrid logical clock. A write is stamped with the time of day, or later if the key's last write
-// requires it. One clock for the whole map would do as well, but a single wrong time would then move all keys.
+// Each key has its own hybrid logical clock. A write is stamped with the wall clock, or later if the key's last write
+// requires it. A single clock for the whole map would also work, but one wrong timestamp would then affect all keys.
 type Plain struct {
 	savable
 	sums sums
-	dead int // the part of the size that deleted keys take
+	dead int // bytes used by tombstones
 }
 
 // NewPlain returns an empty map.
@@ -29,12 +29,12 @@ func (m *Plain) Set(key string, value []byte) ([]byte, error) {
 	return m.write(entry{Key: []byte(key), Value: value})
 }
 
-// SetDefault writes a value that loses to all others. It returns no change if the value has lost.
+// SetDefault writes a value that loses to every other write. It returns a nil change if the value lost.
 func (m *Plain) SetDefault(key string, value []byte) ([]byte, error) {
 	return m.write(entry{Key: []byte(key), Value: value, Stamp: defaultStamp})
 }
 
-// Delete deletes a key, also one that this replica has not heard of.
+// Delete deletes a key, even one that this replica has not seen.
 func (m *Plain) Delete(key string) ([]byte, error) {
 	return m.write(entry{Key: []byte(key), Deleted: true})
 }
@@ -47,8 +47,8 @@ func (m *Plain) write(e entry) (change []byte, err error) {
 	defer m.mu.Unlock()
 	old, now := m.table.Get(e.Key, 0), m.config.stamp()
 	if e.Stamp != defaultStamp {
-		// The clock of the last writer has gone on meanwhile. Without that, its later writes would beat this one also
-		// if they were made before it, behind a partition.
+		// Add the previous writer's clock offset. Otherwise, that node's writes during a partition would beat this
+		// one even if they happened earlier.
 		e.Stamp, err = stampAfter(old.Stamp, now+old.Ahead)
 	}
 	if err != nil || !beats(e, old) {
@@ -119,10 +119,10 @@ func (m *Plain) Merge(b []byte) error {
 	})
 }
 
-// farAhead is the step of a key's clock that is worth a warning.
+// farAhead is the smallest forward jump of a key's clock that triggers a warning.
 const farAhead = time.Minute
 
-// futureWrite is the last entry of a merge that has made such a step.
+// futureWrite records the last entry in a merge that made such a jump.
 type futureWrite struct {
 	key   []byte
 	ahead uint64

@@ -7,15 +7,15 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// savable is a store that can tell what has changed since it was saved; see mapfile.Source. Each entry has the number
-// of the round in which it was put. So there is no queue, however slow the disk is. Restored entries are of round 0.
+// savable is a store that tracks what has changed since the last save; see mapfile.Source. Each entry records the
+// round in which it was written, so no queue builds up even if the disk is slow. Restored entries belong to round 0.
 type savable struct {
 	store
 	unsaved chan struct{}
 
-	ended   uint64 // the last round that has ended
-	latest  uint64 // the last round with a change
-	rewrite uint64 // the last round that has made the earlier ones void
+	ended   uint64 // last round that has ended
+	latest  uint64 // last round with a change
+	rewrite uint64 // last round that invalidated all earlier ones
 }
 
 func (s *savable) init(config Config) {
@@ -23,7 +23,7 @@ func (s *savable) init(config Config) {
 	s.unsaved = make(chan struct{}, 1)
 }
 
-// touchLocked notes a change, and returns its round.
+// touchLocked records a change, and returns its round.
 func (s *savable) touchLocked() uint64 {
 	if s.latest == s.ended {
 		s.latest++
@@ -43,10 +43,11 @@ func (s *savable) EndRound() (latest, rewrite uint64) {
 	return s.latest, s.rewrite
 }
 
-// chunkSize is the size from which a chunk takes no more entries.
+// chunkSize is the size at which a chunk is full.
 const chunkSize = 64 << 10
 
-// chunks yields the entries from a round on, in at least one chunk. appendHead begins each, under the lock.
+// chunks yields the entries written in or after round, in at least one chunk. appendHead writes each chunk's header,
+// and is called with the lock held.
 func (s *savable) chunks(round uint64, appendHead func([]byte) []byte) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		var chunk, next []byte
@@ -61,7 +62,7 @@ func (s *savable) chunks(round uint64, appendHead func([]byte) []byte) iter.Seq[
 	}
 }
 
-// fillLocked appends entries from a key on, and returns the first key that has found no room.
+// fillLocked appends entries to chunk, starting at the key from. It returns the first key that did not fit.
 func (s *savable) fillLocked(chunk, from []byte, round uint64) (filled, next []byte, more bool) {
 	for e := range s.table.Since(from, round) {
 		if len(chunk) >= chunkSize {

@@ -2,64 +2,66 @@ package lww
 
 import "time"
 
-// ownerState is what the list of members says of an owner.
+// ownerState is an owner's status in the member list.
 type ownerState int
 
 const (
-	awaited ownerState = iota // not listed yet; its parts wait
-	present                   // listed; only then does the map have its entries
-	absent                    // no longer listed, or awaited in vain; it may return
+	awaited ownerState = iota // not listed yet; its parts are buffered
+	present                   // listed; the map has the owner's entries only in this state
+	absent                    // no longer listed, or never appeared; it may return
 )
 
-// section is what an Owned knows of one owner, besides its entries.
+// section holds an Owned map's state for one owner, apart from the entries themselves.
 type section struct {
-	claim        // the latest
-	id    uint64 // the Owner of its entries in the table
-	name  string // once it has been listed
+	claim        // the latest claim
+	id    uint64 // the Owner field of its entries in the table
+	name  string // set once the owner has been listed
 	state ownerState
-	since time.Duration // the uptime at which it got its standing
+	since time.Duration // uptime of the last state change
 
-	held  uint64 // the sum of the hashes of its entries in the table
-	count int    // their number
+	held  uint64 // sum of the hashes of its entries in the table
+	count int    // number of those entries
 
-	// floor stands for all tombstones up to that stamp. Below it, only an exact part may add a key.
+	// floor replaces all tombstones up to that stamp. At or below it, only an exact part may add a key.
 	floor          uint64
 	tombstones     map[string]uint64 // stamps above the floor, by key
-	tombstoneBytes int               // their cost
-	fetchAt        time.Duration     // the uptime from which an incomplete section needs a fetch
+	tombstoneBytes int               // bytes charged for tombstones
+	fetchAt        time.Duration     // uptime after which an incomplete section needs a fetch
 
-	waiting []part // while it is awaited
+	waiting []part // parts buffered while the owner is awaited
 }
 
 const (
-	// maxTombstoneBytes bounds the bytes of a section's tombstones, each of which counts tombstoneCost more. At a quarter of
-	// that, the section needs a fetch. At the bound, its floor rises instead.
+	// maxTombstoneBytes limits the size of a section's tombstones, each of which is charged an additional
+	// tombstoneCost. At a quarter of the limit, the section requests a fetch. At the limit, it raises its floor
+	// instead.
 	maxTombstoneBytes = 2 << 20
 	tombstoneCost     = 48
 
-	// overtakeTime is how long an incomplete section waits for changes that have been overtaken.
+	// overtakeTime is how long an incomplete section waits for changes that arrive out of order.
 	overtakeTime = 5 * time.Second
 )
 
 // isComplete reports whether the table has exactly the claimed state.
 func (s *section) isComplete() bool { return s.held == s.sum }
 
-// isShared reports whether the section is in summaries and differences. One that has become empty still is: a peer may
-// have missed the last deletion.
+// isShared reports whether the section is included in summaries and diffs. An emptied section still is, because a
+// peer may have missed the last deletion.
 func (s *section) isShared() bool { return s.state == present && s.stamp != 0 }
 
-// hasManyTombstones reports whether it has so many tombstones that a fetch should replace them.
+// hasManyTombstones reports whether the section should replace its tombstones with a fetch.
 func (s *section) hasManyTombstones() bool { return s.tombstoneBytes >= maxTombstoneBytes/4 }
 
 func (s *section) bucket() int { return int(s.Instance % bucketCount) }
 
-// hash stands for the section in a summary.
+// hash returns the section's contribution to a summary.
 func (s *section) hash() uint64 {
 	head := appendPartHead(make([]byte, 0, 128), s.claim, false, 0)
 	return entryHash(entry{Key: head, Stamp: s.stamp}) + s.held
 }
 
-// mayAdd reports whether e, of which the table has no version, is not known to be deleted or overwritten.
+// mayAdd reports whether e, whose key is not in the table, may be added. It may not if it is known to have been
+// deleted or overwritten.
 func (s *section) mayAdd(e entry, from part) bool {
 	vouched := from.stamp >= s.floor && from.exact.hasEntry(e)
 	return e.Stamp > s.tombstones[string(e.Key)] && (e.Stamp > s.floor || vouched)
@@ -73,7 +75,7 @@ func (s *section) addTombstone(e entry) {
 		return
 	}
 	if s.isComplete() || s.tombstoneBytes >= maxTombstoneBytes {
-		// The floor takes the place of the tombstones: none is needed any more, or there is no room for another.
+		// Raise the floor instead, because tombstones are no longer needed or have reached their limit.
 		s.raiseFloor(s.stamp)
 		return
 	}

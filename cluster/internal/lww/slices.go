@@ -2,16 +2,17 @@ package lww
 
 import "math"
 
-// whole returns a difference as one slice.
+// whole returns a diff as a single slice.
 func whole(m Replica, summary []byte) []byte {
 	_, next := m.Slices(summary, math.MaxInt)
 	return next()
 }
 
-// noSlices is the result of Slices for an asker that lacks nothing.
+// noSlices is the result of Slices for a requester that lacks nothing.
 func noSlices() (total int, next func() []byte) { return 0, func() []byte { return nil } }
 
-// sliceWanted is Slices for the entries of a clone that are wanted. Each slice begins with head, and there is at least one.
+// sliceWanted implements Slices for the entries of v that wanted selects. It produces at least one slice, and each
+// starts with head.
 func sliceWanted(head []byte, v view, wanted func(entry) bool, size int) (total int, next func() []byte) {
 	left := 0
 	for e := range v.table.From(nil) {

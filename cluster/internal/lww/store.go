@@ -9,15 +9,15 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/packed"
 )
 
-// view is entries as readers see them: of each key the latest that is neither deleted nor expired.
+// view presents a table as readers see it: for each key, the latest entry that is neither deleted nor expired.
 type view struct {
 	table   packed.Table
-	horizon uint64 // the stamps up to it have expired
+	horizon uint64 // entries with stamps up to this have expired
 }
 
 func (v *view) clone(prefix []byte) view { return view{v.table.Clone(prefix), v.horizon} }
 
-// better returns e if readers would see it rather than shown, and otherwise shown.
+// better returns whichever of shown and e readers would see.
 func (v *view) better(shown, e entry) entry {
 	if !e.Deleted && e.Stamp > v.horizon && beats(e, shown) {
 		return e
@@ -31,7 +31,7 @@ func (v *view) shown(key []byte) entry {
 	return v.better(rival, own)
 }
 
-// lookUp returns one owner's entry of a key, and the entry that readers would see without it.
+// lookUp returns one owner's entry for key, and the entry that readers would see without it.
 func (v *view) lookUp(key []byte, owner uint64) (own, rival entry) {
 	for e := range v.table.From(key) {
 		if !bytes.Equal(e.Key, key) {
@@ -46,7 +46,7 @@ func (v *view) lookUp(key []byte, owner uint64) (own, rival entry) {
 	return own, rival
 }
 
-// pop takes a clone's next key that has a value. It returns the zero entry at the end.
+// pop removes and returns the next visible entry of a cloned view. It returns the zero entry at the end.
 func (v *view) pop() (shown entry) {
 	for {
 		next := v.table.First()
@@ -62,19 +62,19 @@ func looksSame(a, b entry) bool {
 	return (a.Stamp == 0) == (b.Stamp == 0) && bytes.Equal(a.Value, b.Value)
 }
 
-// store is what all kinds of replica have in common. Its lock also guards their own fields.
+// store is the state common to all replica types. Its lock also guards the fields of the embedding type.
 type store struct {
 	config  Config
-	refresh func()       // precedes each read, without the lock; may be nil
-	size    atomic.Int64 // of the entries that have not expired
+	refresh func()       // optional; called before each read, without the lock
+	size    atomic.Int64 // size of the unexpired entries
 
 	mu sync.RWMutex
 	view
-	live     int // keys that have a value
+	live     int // number of keys that have a value
 	watchers []*Watcher
 }
 
-// beginRead takes the lock for reading.
+// beginRead refreshes the store and acquires the read lock.
 func (s *store) beginRead() {
 	if s.refresh != nil {
 		s.refresh()
@@ -97,10 +97,10 @@ func (s *store) Len() int {
 	return s.live
 }
 
-// Size returns the bytes that count towards Config.MaxWritten. It takes no lock.
+// Size returns the number of bytes that count toward Config.MaxWritten. It takes no lock.
 func (s *store) Size() int { return int(s.size.Load()) }
 
-// Prefix yields the keys that begin with prefix in order, as they are when the loop begins.
+// Prefix yields the keys that start with prefix, in order, from a snapshot taken when iteration starts.
 func (s *store) Prefix(prefix string) iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
 		s.beginRead()
@@ -114,8 +114,8 @@ func (s *store) Prefix(prefix string) iter.Seq2[string, []byte] {
 	}
 }
 
-// replaceLocked puts e in place of old. Either may be the zero entry. old and rival are the results of lookUp,
-// and their bytes are void afterwards.
+// replaceLocked replaces old with e, either of which may be the zero entry. old and rival are the results of lookUp,
+// and their byte slices are invalid afterward.
 func (s *store) replaceLocked(old, e, rival entry) {
 	s.accountLocked(old, e, rival)
 	if e.Stamp == 0 {
@@ -125,7 +125,8 @@ func (s *store) replaceLocked(old, e, rival entry) {
 	}
 }
 
-// accountLocked is replaceLocked for the figures and the watchers alone. It must precede the change of the view.
+// accountLocked updates the size, the key count and the watchers for a replacement. It must be called before the view
+// changes.
 func (s *store) accountLocked(old, e, rival entry) {
 	s.size.Add(int64(s.growthLocked(old, e)))
 	before, after := s.better(rival, old), s.better(rival, e)
@@ -144,7 +145,7 @@ func (s *store) accountLocked(old, e, rival entry) {
 	}
 }
 
-// growthLocked returns what Size gains if e replaces old.
+// growthLocked returns the change in Size if e replaces old.
 func (s *store) growthLocked(old, e entry) (growth int) {
 	if e.Stamp > s.horizon {
 		growth += entrySize(e)
@@ -158,7 +159,7 @@ func (s *store) growthLocked(old, e entry) (growth int) {
 // mergeStep is the number of entries that a merge applies at a time, so that readers do not wait for a whole snapshot.
 const mergeStep = 1024
 
-// applyAll calls apply under the lock for each entry of a checked list, and returns the last error.
+// applyAll calls apply, with the lock held, for each entry of a validated list. It returns the last error.
 func (s *store) applyAll(list []byte, apply func(entry) error) (last error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -7,10 +7,12 @@ import (
 )
 
 const (
-	// bucketCount is the number of parts that replicas compare. A lost change costs a part: 16 KiB of a map of 16 MiB.
+	// bucketCount is the number of buckets that replicas compare. Repairing a lost change transfers one bucket, which
+	// is 16 KiB in a map of 16 MiB.
 	bucketCount = 1024
 
-	// keysPerSum is about the number of keys that a number of a summary stands for, until there is one for each bucket.
+	// keysPerSum is the approximate number of keys that each number in a summary covers, until there is one number
+	// per bucket.
 	keysPerSum = 8
 )
 
@@ -22,10 +24,10 @@ func bucketOf(key []byte) int {
 	return int((sum ^ sum>>16) % bucketCount)
 }
 
-// sums has the sum of the hashes of each bucket's entries. The zero value has no entries, and takes no memory.
+// sums holds the sum of the entry hashes in each bucket. The zero value is empty and allocates no memory.
 //
-// A summary has 2^i numbers of 8 bytes, up to 1,024. Number j is the sum of the buckets that are j modulo 2^i.
-// The summary of no entries is empty.
+// A summary consists of 2^i 8-byte numbers, up to 1,024. Number j is the sum of the buckets whose index is j modulo
+// 2^i. The summary of an empty map is empty.
 type sums struct {
 	buckets []uint64
 	entries int
@@ -52,7 +54,7 @@ func (s *sums) fold(count int) []uint64 {
 	return folded
 }
 
-// summary has a number for about perSum entries.
+// summary returns a summary with about one number per perSum entries.
 func (s *sums) summary(perSum int) []byte {
 	if s.entries == 0 {
 		return nil
@@ -65,7 +67,7 @@ func (s *sums) summary(perSum int) []byte {
 	return summary
 }
 
-// differing returns the buckets in which s may differ from a summary: all, if that is empty or malformed.
+// differing returns the buckets in which s may differ from summary, or all buckets if summary is empty or malformed.
 func (s *sums) differing(summary []byte) bucketSet {
 	count := len(summary) / 8
 	if len(summary)%8 != 0 || count > bucketCount || bits.OnesCount(uint(count)) != 1 {
@@ -85,7 +87,8 @@ func (s *sums) differing(summary []byte) bucketSet {
 	return set
 }
 
-// bucketSet has a bit for each bucket, lowest first, and repeats if it has fewer. Without bytes it is empty.
+// bucketSet is a bitmap of buckets, lowest bit first. A bitmap with fewer bits than there are buckets repeats, and
+// one of length zero is the empty set.
 type bucketSet []byte
 
 func allBuckets() bucketSet { return bucketSet{0xff} }
@@ -94,7 +97,7 @@ func (s bucketSet) has(bucket int) bool { return len(s) > 0 && s[bucket/8%len(s)
 
 func (s bucketSet) hasEntry(e entry) bool { return s.has(bucketOf(e.Key)) }
 
-// divide deals the buckets of s out to up to count sets.
+// divide distributes the buckets of s round-robin among up to count sets.
 func (s bucketSet) divide(count int) (sets []bucketSet) {
 	if count == 1 {
 		return []bucketSet{s}

@@ -7,33 +7,33 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A Watcher has room for at least minQueueLimit bytes of keys, each of which counts queuedCost more.
+// A Watcher can queue at least minQueueLimit bytes of keys, each of which is charged an additional queuedCost.
 const (
 	minQueueLimit = 1 << 20
 	queuedCost    = 64
 )
 
-// Watcher follows the keys of a replica that have a prefix. It is for one goroutine.
+// A Watcher reports changes to the keys of a replica that have a given prefix. It must be used by a single goroutine.
 //
-// It queues the keys that change, each once. When the queue is full, it keeps a clone of the map instead, and later
-// makes a pass over the keys in which the map differs from that clone. Its first pass starts from an empty clone.
+// It queues each changed key once. If the queue fills up, it clones the map instead, and later makes a pass over the
+// keys that differ from that clone. Its first pass compares against an empty map.
 type Watcher struct {
 	store  *store
 	prefix []byte
 	wake   chan struct{}
 
 	pass  *pass // nil between passes
-	ready bool  // the first pass has ended
+	ready bool  // the first pass has finished
 
 	// Writers use this block under the store's lock, and the watcher's goroutine under its read lock.
 	order  []string
 	queued map[string]bool
-	cost   int   // of order
-	peak   int   // of cost, since queued was made
-	base   *view // what the watcher will know at the end of its queue; nil until the queue is full
+	cost   int   // bytes charged for order
+	peak   int   // highest cost since queued was allocated
+	base   *view // the state that the reader will have seen once the queue is drained; nil unless the queue overflowed
 }
 
-// Event is the present state of a key, or the end of the first pass.
+// Event is the current state of a key, or marks the end of the first pass.
 type Event struct {
 	Key     string
 	Value   []byte
@@ -51,7 +51,7 @@ func (s *store) Watch(prefix string) *Watcher {
 	return w
 }
 
-// Close ends the watching.
+// Close stops the watcher.
 func (w *Watcher) Close() {
 	s := w.store
 	s.mu.Lock()
@@ -59,7 +59,7 @@ func (w *Watcher) Close() {
 	s.watchers = slices.DeleteFunc(s.watchers, func(other *Watcher) bool { return other == w })
 }
 
-// Await waits for the next event. It reports false if there is none and a stop channel is closed.
+// Await waits for the next event. It returns false if there is none and either stop channel is closed.
 func (w *Watcher) Await(stop1, stop2 <-chan struct{}) (Event, bool) {
 	for {
 		if event, ok := w.next(); ok {
@@ -75,7 +75,7 @@ func (w *Watcher) Await(stop1, stop2 <-chan struct{}) (Event, bool) {
 	}
 }
 
-// noteChangeLocked precedes a change of a key. after is what readers will see, or the zero entry.
+// noteChangeLocked is called before a key changes. after is the entry that readers will see, or the zero entry.
 func (w *Watcher) noteChangeLocked(key []byte, after entry) {
 	if w.base != nil || !bytes.HasPrefix(key, w.prefix) || w.queued[string(key)] {
 		return
@@ -92,10 +92,11 @@ func (w *Watcher) noteChangeLocked(key []byte, after entry) {
 	await.Signal(w.wake)
 }
 
-// queueLimit returns the cost at which a queue is too full for a change; see noteChangeLocked.
+// queueLimit returns the queue cost at which the change to after overflows the queue.
 //
-// It grows with the map, since writes copy the pages that a clone has, and a fixed queue would fill again during each
-// pass. Deletions get no such room: keys expire or go with their owner in masses, and then a clone is cheaper.
+// The limit grows with the map, because writes must copy the pages that a clone shares, and a fixed-size queue would
+// overflow again during each pass. Deletions get only the minimum, because keys expire or depart with their owner in
+// bulk, for which a clone is cheaper.
 func (w *Watcher) queueLimit(after entry) int {
 	if after.Stamp == 0 {
 		return minQueueLimit
@@ -103,7 +104,7 @@ func (w *Watcher) queueLimit(after entry) int {
 	return max(minQueueLimit, w.store.Size()/2)
 }
 
-// suspendLocked leaves all further changes to the next pass.
+// suspendLocked stops queuing, and defers all further changes to the next pass.
 func (w *Watcher) suspendLocked() {
 	if w.base == nil {
 		w.base = new(w.store.clone(w.prefix))
@@ -137,7 +138,7 @@ func (w *Watcher) nextOfPass() (Event, bool) {
 		w.store.beginRead()
 		event := w.readLocked(string(key))
 		w.store.mu.RUnlock()
-		// A key that has come and gone unseen is no event.
+		// Skip a key that was added and removed before the reader saw it.
 		if known || !event.Deleted {
 			return event, true
 		}
@@ -145,7 +146,7 @@ func (w *Watcher) nextOfPass() (Event, bool) {
 	return Event{}, false
 }
 
-// nextOfQueue begins a pass at the end of a queue that has been full.
+// nextOfQueue returns the next queued event. If the queue overflowed and is now empty, it starts a pass.
 func (w *Watcher) nextOfQueue() (Event, bool) {
 	w.store.beginRead()
 	defer w.store.mu.RUnlock()
@@ -153,7 +154,7 @@ func (w *Watcher) nextOfQueue() (Event, bool) {
 		key := w.order[0]
 		w.order = w.order[1:]
 		w.cost -= queuedCost + len(key)
-		if w.queued[key] { // or else a pass has read it meanwhile
+		if w.queued[key] { // otherwise a pass has already read the key
 			return w.readLocked(key), true
 		}
 	}
@@ -169,7 +170,7 @@ func (w *Watcher) nextOfQueue() (Event, bool) {
 	return Event{}, false
 }
 
-// readLocked returns the state of a key, which the watcher knows from now on.
+// readLocked returns a key's current state, and records that the reader has seen it.
 func (w *Watcher) readLocked(key string) Event {
 	delete(w.queued, key)
 	e := w.store.shown([]byte(key))
@@ -179,7 +180,7 @@ func (w *Watcher) readLocked(key string) Event {
 	return Event{Key: key, Value: bytes.Clone(e.Value), Deleted: e.Stamp == 0}
 }
 
-// show makes a clone show e's value for a key, or none for the zero entry.
+// show updates a cloned view so that key has e's value, or no value if e is the zero entry.
 func (v *view) show(key []byte, e entry) {
 	old := v.shown(key)
 	if looksSame(old, e) {
@@ -193,13 +194,13 @@ func (v *view) show(key []byte, e entry) {
 	}
 }
 
-// pass finds the keys in which two clones differ.
+// pass iterates over the keys that differ between two clones.
 type pass struct {
 	from, to      view
-	before, after entry // popped from them, and not yet compared
+	before, after entry // popped from the two views, but not yet compared
 }
 
-// next returns the next such key, and whether it had a value before.
+// next returns the next differing key, and whether it had a value before.
 func (p *pass) next() (key []byte, known, ok bool) {
 	for {
 		if p.before.Stamp == 0 {
@@ -215,7 +216,7 @@ func (p *pass) next() (key []byte, known, ok bool) {
 		case before.Stamp == 0 || after.Stamp != 0 && order > 0: // the key is new
 			p.after = entry{}
 			return after.Key, false, true
-		case after.Stamp == 0 || order < 0: // it has gone
+		case after.Stamp == 0 || order < 0: // the key was removed
 			p.before = entry{}
 			return before.Key, true, true
 		}

@@ -1,7 +1,8 @@
-// Package mapfile keeps a shared map in a File: a log of its changes, which is rewritten when it has twice the map's size.
+// Package mapfile persists a shared map as a log of its changes, which is compacted when it reaches twice the map's
+// size.
 //
 // The map is in memory anyway, so the file needs no index. A database such as bbolt would write whole pages for each
-// key, map them into memory beside the map, and add a module to every program that uses package cluster.
+// key, memory-map a second copy of the data, and add a dependency to every program that uses package cluster.
 package mapfile
 
 import (
@@ -22,26 +23,27 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// Source is a map that numbers its changes by rounds. What it has restored is of round 0.
+// Source is a map that groups its changes into numbered rounds. Restored entries belong to round 0.
 type Source interface {
-	// Check fails for a malformed chunk, and Restore applies a checked one. Neither keeps the slice.
+	// Check validates a chunk, and Restore applies a validated one. Neither retains the slice.
 	Check(chunk []byte) error
 	Restore(chunk []byte)
 
-	// Unsaved returns a channel that gets a value at the first change of a round.
+	// Unsaved returns a channel that receives a value on the first change of each round.
 	Unsaved() <-chan struct{}
 
-	// EndRound returns the last round with a change, and the last that has made all earlier chunks void.
+	// EndRound ends the current round. It returns the last round with a change, and the last round that invalidated
+	// all earlier chunks.
 	EndRound() (latest, rewrite uint64)
 
-	// Chunks yields what has changed from a round on. It holds no lock while it yields, and reuses the slice.
+	// Chunks yields the changes made in or after round. It holds no lock while yielding, and reuses the slice.
 	Chunks(round uint64) iter.Seq[[]byte]
 
-	// SavedSize returns about the size of Chunks(0).
+	// SavedSize returns the approximate total size of Chunks(0).
 	SavedSize() int
 }
 
-// File is the file of one map. It holds no descriptor between saves. Its methods are safe for concurrent use.
+// File persists one map. It keeps no file descriptor open between saves. Its methods are safe for concurrent use.
 type File struct {
 	disk   fsutil.Disk
 	path   string
@@ -50,12 +52,12 @@ type File struct {
 
 	mu        await.Mutex
 	saved     uint64    // the last round on disk
-	size      int64     // of what is intact; 0 without a file
-	damage    error     // of a file that has yet to be set aside
-	compactAt time.Time // not earlier, after a failure
-	ended     bool      // Run has returned, and the path may be another File's
+	size      int64     // size of the intact part of the file; 0 if there is no file
+	damage    error     // set if the file is damaged and has not been moved aside yet
+	compactAt time.Time // earliest time to retry a failed compaction
+	ended     bool      // Run has returned, so another File may be using the path
 
-	err atomic.Pointer[error] // of the last save; readable while a slow disk blocks mu
+	err atomic.Pointer[error] // result of the last save; readable while a slow disk blocks mu
 }
 
 // Path returns the path of a map's file. Names that differ only in case or in slashes get different files.
@@ -65,10 +67,11 @@ func Path(dataDir, name, extension string) string {
 	return filepath.Join(dataDir, "maps", fmt.Sprintf("%s-%x.%s", readable, sum[:8], extension))
 }
 
-// Load restores source from a file, if there is one, and writes nothing. It fails if the file cannot be read, or is
-// of a later release.
+// Load restores source from the file at path, if it exists, without writing anything. It fails if the file cannot be
+// read or was written by a later release.
 //
-// A damaged file restores nothing, since the damage may hide deletions. The first save sets it aside.
+// Nothing is restored from a damaged file, since the damage may hide deletions. The first save moves such a file
+// aside.
 func Load(path string, source Source, warn func(msg string, args ...any)) (*File, error) {
 	f := &File{disk: fsutil.OS{}, path: path, source: source, warn: warn}
 	switch err := f.load(); {
@@ -105,15 +108,16 @@ func (f *File) load() error {
 }
 
 const (
-	// saveInterval is the pause between two saves. With the time of two saves, it is what a crash can cost.
+	// saveInterval is the delay between saves. A crash can lose the changes from this interval plus the duration of
+	// two saves.
 	saveInterval = 250 * time.Millisecond
 
-	// After a failure, the pause doubles up to maxRetry. The warning is repeated after warnInterval.
+	// Failed saves back off up to maxRetry, and the warning is repeated every warnInterval.
 	maxRetry     = 10 * time.Second
 	warnInterval = 5 * time.Minute
 )
 
-// Run saves the changes until ctx ends, and then once more.
+// Run saves changes until ctx is done, and then saves once more.
 func (f *File) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		f.saveUntilDone(ctx)
@@ -145,7 +149,7 @@ func (f *File) saveUntilDone(ctx context.Context) {
 	}
 }
 
-// Save returns when all earlier changes are on disk. After the end of Run, it returns the result of the last save.
+// Save writes all changes so far to disk. After Run has returned, it only returns the result of the last save.
 func (f *File) Save() error {
 	var warnings []warning
 	f.mu.Lock()

@@ -12,8 +12,9 @@ import (
 	"slices"
 )
 
-// A file begins with the line "parley-map 1", and 8 bytes with the size that it had when it got its name. No crash
-// can tear that part. A frame for each chunk follows. Numbers are big endian, and checksums CRC-32 (IEEE).
+// A file starts with the line "parley-map 1", followed by 8 bytes with the file's size at the time it was renamed
+// into place. A crash cannot tear the data up to that size. Numbers are big-endian, and checksums are CRC-32 (IEEE).
+// Each chunk is stored in a frame with these fields and sizes:
 //
 //	4  L
 //	4  the checksum of the chunk
@@ -35,7 +36,7 @@ var (
 
 func headOf(size int64) []byte { return binary.BigEndian.AppendUint64([]byte(firstLine), uint64(size)) }
 
-// writeFrames writes a frame for each chunk, and returns their size.
+// writeFrames writes a frame for each chunk, and returns the number of bytes written.
 func writeFrames(w io.Writer, chunks iter.Seq[[]byte]) (size int64, err error) {
 	var frame []byte
 	for chunk := range chunks {
@@ -52,9 +53,9 @@ func writeFrames(w io.Writer, chunks iter.Seq[[]byte]) (size int64, err error) {
 	return size, nil
 }
 
-// scan calls take for each chunk in a file of that size, and returns the size without a torn tail.
+// scan calls take for each chunk in a file of the given size, and returns the size excluding any torn tail.
 //
-// Errors: errLater, errDamaged, also for a chunk that take rejects, and those of the file.
+// It returns errLater, an I/O error, or errDamaged, which also covers a chunk that take rejects.
 func scan(file io.ReaderAt, size int64, take func(chunk []byte) error) (intact int64, err error) {
 	r := reader{in: bufio.NewReader(io.NewSectionReader(file, 0, size)), left: size}
 	sealed, err := r.readHead()
@@ -81,7 +82,7 @@ type reader struct {
 	buffer []byte
 }
 
-// read returns the next bytes, which are valid until the next call, or errTorn if the file has fewer.
+// read returns the next size bytes, which are valid until the next call, or errTorn if the file is too short.
 func (r *reader) read(size int64) ([]byte, error) {
 	if size > r.left {
 		return nil, errTorn
@@ -109,7 +110,7 @@ func (r *reader) readHead() (sealed uint64, err error) {
 	return 0, fmt.Errorf("%w: it begins with %q", errDamaged, head)
 }
 
-// readFrame returns the next chunk. The end of the file is errTorn, too.
+// readFrame returns the next chunk. It returns errTorn for an incomplete frame, and also at the end of the file.
 func (r *reader) readFrame() ([]byte, error) {
 	head, err := r.read(frameHead)
 	if err != nil {
@@ -129,7 +130,8 @@ func (r *reader) readFrame() ([]byte, error) {
 	return body[:size], nil
 }
 
-// diagnose says why the bytes last read are wrong. After a power cut, a file may have its new size and end in zeros.
+// diagnose classifies invalid data as a torn write or as damage. It is a torn write if the file has only zeros from
+// the last byte of wrong onward, which a power cut can cause.
 func (r *reader) diagnose(wrong []byte) (err error) {
 	for b := wrong[len(wrong)-1]; b == 0; {
 		b, err = r.in.ReadByte()

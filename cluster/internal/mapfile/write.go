@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	// slack is what a file may have beyond twice its map, so that a small one is not rewritten all the time.
+	// slack is how far a file may exceed twice its map's size, so that small files are not rewritten constantly.
 	slack = 64 << 10
 
-	// compactRetry is the pause after a rewrite has failed that was only to make the file smaller.
+	// compactRetry is the delay after a failed compaction.
 	compactRetry = time.Minute
 )
 
-// warning is a line to log once the lock is free.
+// warning is a log line that is deferred until the lock is released.
 type warning struct {
 	msg, path string
 	err       error
@@ -61,7 +61,7 @@ func (f *File) saveLocked() (warnings []warning, err error) {
 	return warnings, nil
 }
 
-// isIntactLocked reports false for a file that is missing, has a torn tail, or was changed by somebody else.
+// isIntactLocked returns false if the file is missing, has a torn tail, or was modified externally.
 func (f *File) isIntactLocked() bool {
 	info, err := os.Stat(f.path)
 	return err == nil && f.size > 0 && info.Size() == f.size
@@ -81,7 +81,8 @@ func (f *File) appendLocked() error {
 	return nil
 }
 
-// rewriteLocked replaces the file. The new one has a fixed name meanwhile, so that crashes leave at most one behind.
+// rewriteLocked replaces the file atomically. The temporary file has a fixed name, so that crashes leave at most one
+// behind.
 func (f *File) rewriteLocked() error {
 	dir, temporary := filepath.Dir(f.path), f.path+".new"
 	if err := fsutil.MkdirAllOn(f.disk, dir, 0o700); err != nil {
@@ -96,7 +97,7 @@ func (f *File) rewriteLocked() error {
 		_ = f.disk.Remove(temporary)
 		return err
 	}
-	_ = f.disk.SyncDir(dir) // not every system can
+	_ = f.disk.SyncDir(dir) // not supported on every system
 	f.size = size
 	return nil
 }
