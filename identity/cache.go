@@ -58,7 +58,7 @@ func (s *state) verifyAgain(c checked, now time.Time) (checked, error) {
 	if c.proof.IsZero() {
 		return s.verify(c.cert, now)
 	}
-	err := s.checkPass(&c, now)
+	err := s.checkNodeCert(&c, now)
 	if err == nil && s.isRevoked(s.charter.State(), c.peer) {
 		err = ErrRevoked
 	}
@@ -69,9 +69,9 @@ func (s *state) verifyAgain(c checked, now time.Time) (checked, error) {
 	return c, nil
 }
 
-// checkShown is check for the certificate of a connection, which its owner repeats after every change of the identity.
+// checkPresented is check for the certificate of a connection, which its owner repeats after every change of the identity.
 // Only passes are cached, because the expiry of a CA also ends the connections that depend on it.
-func (id *Identity) checkShown(s *state, cert *x509.Certificate) (*Peer, error) {
+func (id *Identity) checkPresented(s *state, cert *x509.Certificate) (*Peer, error) {
 	if !charter.IsNodeCert(cert) || len(cert.Raw) == 0 {
 		return s.check(cert, time.Now())
 	}

@@ -23,11 +23,11 @@ func (s *state) verify(leaf *x509.Certificate, now time.Time) (checked, error) {
 		return checked{}, &PeerError{Err: fmt.Errorf("%w: %w", ErrNotANode, err)}
 	}
 	c := checked{cert: leaf, peer: p, until: leaf.NotAfter, generation: s.generation}
-	isPass := charter.IsNodeCert(leaf)
-	if !isPass {
+	isNodeCert := charter.IsNodeCert(leaf)
+	if !isNodeCert {
 		err = s.checkIssued(p.Name, leaf, now)
 	} else if cluster == s.cluster {
-		err = s.checkPass(&c, now)
+		err = s.checkNodeCert(&c, now)
 	}
 	switch {
 	case err != nil:
@@ -39,7 +39,7 @@ func (s *state) verify(leaf *x509.Certificate, now time.Time) (checked, error) {
 	if err != nil {
 		return checked{}, &PeerError{Name: p.Name, Err: err}
 	}
-	if isPass && c.until.Equal(leaf.NotAfter) {
+	if isNodeCert && c.until.Equal(leaf.NotAfter) {
 		s.charter.NoteValid(p.Name, leaf)
 	}
 	return c, nil

@@ -36,8 +36,8 @@ func issuerID(cert *x509.Certificate) []byte {
 
 // pack makes the compact form of a node's own certificate.
 func (s *state) pack() ([]byte, error) {
-	if pass, err := charter.NodeCertOf(s.leaf); err == nil {
-		return packPass(pass), nil
+	if nodeCert, err := charter.NodeCertOf(s.leaf); err == nil {
+		return packNodeCert(nodeCert), nil
 	}
 	var issuer *x509.Certificate
 	for _, a := range slices.Concat(s.authorities, s.retired) {
@@ -111,5 +111,5 @@ func (id *Identity) decompress(s *state, compact []byte) ([]byte, error) {
 		}
 		return der, nil
 	}
-	return unpackPass(s.cluster, compact)
+	return unpackNodeCert(s.cluster, compact)
 }

@@ -30,16 +30,16 @@ type contents struct {
 	policyWarnings []Warning // about policy; they end when the published policy replaces that file
 }
 
-// reading fills contents, and hashes what it reads.
-type reading struct {
+// contentsReader fills contents, and hashes what it reads.
+type contentsReader struct {
 	contents
 	id  *Identity
 	sum hash.Hash
 }
 
 // readContents parses the files, and checks no certificate. before is zero at the first reading.
-func (id *Identity) readContents(before *contents) (*reading, error) {
-	r := &reading{id: id, sum: sha256.New()}
+func (id *Identity) readContents(before *contents) (*contentsReader, error) {
+	r := &contentsReader{id: id, sum: sha256.New()}
 	var err error
 	if r.authorities, err = readAuthorities(id.dir); err != nil {
 		return nil, fileerr.In(FileAuthority, err)
@@ -56,7 +56,7 @@ func (id *Identity) readContents(before *contents) (*reading, error) {
 	return r, r.readPolicy(before.policy != nil)
 }
 
-func (r *reading) note(b []byte, err error) ([]byte, error) {
+func (r *contentsReader) note(b []byte, err error) ([]byte, error) {
 	fmt.Fprintf(r.sum, "%d ", len(b))
 	r.sum.Write(b)
 	return b, err
@@ -66,7 +66,7 @@ func (id *Identity) faultIn(name string, err error) error {
 	return fileerr.In(name, fmt.Errorf("%s: %w", filepath.Join(id.dir, name), err))
 }
 
-func (r *reading) readCertificate() error {
+func (r *contentsReader) readCertificate() error {
 	dir := r.id.dir
 	text, err := r.note(read(dir, FileCertificate, false))
 	if err != nil {
@@ -97,7 +97,7 @@ func (r *reading) readCertificate() error {
 	return nil
 }
 
-func (r *reading) readRevoked(wasThere bool) error {
+func (r *contentsReader) readRevoked(wasThere bool) error {
 	text, err := r.note(r.id.readList(FileRevoked, wasThere))
 	if err != nil {
 		return fileerr.In(FileRevoked, err)
@@ -110,7 +110,7 @@ func (r *reading) readRevoked(wasThere bool) error {
 	return nil
 }
 
-func (r *reading) readPolicy(wasThere bool) error {
+func (r *contentsReader) readPolicy(wasThere bool) error {
 	text, err := r.note(r.id.readList(FilePolicy, wasThere))
 	if err != nil {
 		return fileerr.In(FilePolicy, err)

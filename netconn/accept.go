@@ -100,7 +100,7 @@ func (n *Network) noteFailedHandshake(ctx context.Context, socket net.Conn, err 
 }
 
 func hungUp(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, errCut) || sockerr.Reset(err) || sockerr.MentionsBrokenConn(err.Error())
+	return errors.Is(err, io.EOF) || errors.Is(err, errTruncated) || sockerr.Reset(err) || sockerr.MentionsBrokenConn(err.Error())
 }
 
 // admit decides whether to accept a request. If it returns a listener, a slot in that listener's backlog is reserved

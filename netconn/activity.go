@@ -47,7 +47,7 @@ func (c *Conn) lastActive() time.Time {
 // underlay.ActivitySource.
 func (n *Network) lastActivity(node string, instance uint64) (last time.Time) {
 	for _, c := range n.allConns() {
-		if c.remote.Node != node || c.life.instance != instance || c.activity.broken.Load() {
+		if c.remote.Node != node || c.liveness.instance != instance || c.activity.broken.Load() {
 			continue
 		}
 		if moved := c.lastActive(); moved.After(last) {

@@ -67,14 +67,14 @@ func (c *Conn) readRequest() (request codec.DialRequest, err error) {
 	c.describe(request.From, request.Instance, request)
 	c.proof.token = request.Token
 	listed, _ := c.network.node.Member(request.From)
-	c.life.wasListed = listed.Instance == request.Instance
+	c.liveness.wasListed = listed.Instance == request.Instance
 	return request, nil
 }
 
 // sendRequest authenticates the given instance of node and sends it the request.
 func (c *Conn) sendRequest(node string, instance uint64, request codec.DialRequest) error {
 	c.describe(node, instance, request)
-	c.life.wasListed = true
+	c.liveness.wasListed = true
 	if err := c.authenticate(); err != nil {
 		return err
 	}
@@ -109,7 +109,7 @@ func (c *Conn) describe(node string, instance uint64, request codec.DialRequest)
 	c.remote.Node, c.remote.Listener = node, request.Listener
 	c.local = localAddr{c.network.ownAddr(request.Listener), &c.remote}
 	c.group, c.spliced = request.Group, request.Spliced
-	c.life.instance = instance
+	c.liveness.instance = instance
 }
 
 func writeFrame(w io.Writer, frame []byte) error {

@@ -39,7 +39,7 @@ type delivery struct {
 
 // linger delivers the last bytes, and closes the socket. orderly says that the program has closed c.
 // It ends early when the socket is closed.
-func (c *Conn) linger(orderly bool) {
+func (c *Conn) linger(graceful bool) {
 	c.reading.take(nil, nil) // the ending has interrupted the calls that have these
 	c.writing.take(nil, nil)
 	_ = c.socket.SetWriteDeadline(time.Time{})
@@ -48,9 +48,9 @@ func (c *Conn) linger(orderly bool) {
 	written := make(chan struct{})
 	writer.Go(func() {
 		defer close(written)
-		c.writeLastBytes(orderly)
+		c.writeLastBytes(graceful)
 	})
-	if c.awaitDelivery(orderly, written) {
+	if c.awaitDelivery(graceful, written) {
 		c.abort(net.ErrClosed)
 		return
 	}
@@ -61,16 +61,16 @@ func (c *Conn) linger(orderly bool) {
 	c.reset(net.ErrClosed)
 }
 
-func (c *Conn) writeLastBytes(orderly bool) {
+func (c *Conn) writeLastBytes(graceful bool) {
 	size := finSize
-	if c.tls != nil && (orderly || c.wroteEnd.Load()) {
+	if c.tls != nil && (graceful || c.wroteEnd.Load()) {
 		size += closeNotifySize
 	}
 	c.mu.Lock()
 	c.delivery.endSize = size
 	c.mu.Unlock()
 
-	_ = c.writeEnd(orderly) // a broken socket shows in awaitDelivery
+	_ = c.writeEnd(graceful) // a broken socket shows in awaitDelivery
 
 	c.mu.Lock()
 	c.delivery.written = true
@@ -104,31 +104,31 @@ func (c *Conn) hasUndelivered() bool {
 
 // awaitDelivery discards what arrives until the socket can be closed without loss, or is broken.
 // It reports false if the peer has taken nothing for Config.Linger.
-func (c *Conn) awaitDelivery(orderly bool, written <-chan struct{}) bool {
+func (c *Conn) awaitDelivery(graceful bool, written <-chan struct{}) bool {
 	var (
 		progress  = sp.ProgressOf(c.socket)
 		moved     = time.Now()
 		discarded int // since the next host has all bytes
 	)
 	// Where the kernel does not tell what was acknowledged, the peer's close is the only proof, too.
-	needsProof := orderly && (c.spliced || progress == sp.Progress{})
-	for pause := lingerPollMin; ; pause = min(2*pause, lingerPollMax) {
-		n, peerEnded := c.discard(pause)
-		if peerEnded && c.awaitEndedPeer(written, pause) {
+	needsProof := graceful && (c.spliced || progress == sp.Progress{})
+	for interval := lingerPollMin; ; interval = min(2*interval, lingerPollMax) {
+		n, peerEnded := c.discard(interval)
+		if peerEnded && c.awaitEndedPeer(written, interval) {
 			return true
 		}
 		if now := sp.ProgressOf(c.socket); now.Acknowledged != progress.Acknowledged {
 			progress, moved = now, time.Now()
 		}
-		still := time.Since(moved)
+		idle := time.Since(moved)
 		if !c.deliveryState().written || c.hasUndelivered() {
-			if still >= c.network.cfg.Linger {
+			if idle >= c.network.cfg.Linger {
 				return false
 			}
 			continue
 		}
 		discarded += n
-		if !needsProof || discarded > splicedDiscard || still >= c.proofTime() {
+		if !needsProof || discarded > splicedDiscard || idle >= c.proofTime() {
 			return true
 		}
 	}
@@ -139,11 +139,11 @@ func (c *Conn) awaitDelivery(orderly bool, written <-chan struct{}) bool {
 //
 // The kernel could deliver the remainder alone, but not once its host or container has stopped.
 // So a shutdown has to wait for a peer that has called CloseWrite as for any other.
-func (c *Conn) awaitEndedPeer(written <-chan struct{}, pause time.Duration) (done bool) {
-	paused := time.After(pause)
+func (c *Conn) awaitEndedPeer(written <-chan struct{}, interval time.Duration) (done bool) {
+	timeout := time.After(interval)
 	select {
 	case <-written:
-	case <-paused:
+	case <-timeout:
 		return false
 	}
 	// After the peer's end, reads do not show a reset. Ending our direction again sends nothing, and does show it.
@@ -151,7 +151,7 @@ func (c *Conn) awaitEndedPeer(written <-chan struct{}, pause time.Duration) (don
 		return true
 	}
 	select {
-	case <-paused:
+	case <-timeout:
 		return false
 	case <-c.network.ctx.Done():
 		return true

@@ -14,8 +14,8 @@ const (
 	// maxDials limits the dials under way to one node. Further ones wait, where its gossip port would drop them.
 	maxDials = 64
 
-	// leastPatience is the wait for a near node before another member is tried beside it.
-	leastPatience = 250 * time.Millisecond
+	// minSlowThreshold is the wait for a near node before another member is tried beside it.
+	minSlowThreshold = 250 * time.Millisecond
 
 	avoidTime    = 5 * time.Second // for a member that was passed over
 	rememberTime = time.Minute     // for all else
@@ -29,7 +29,7 @@ type peers struct {
 }
 
 type peer struct {
-	turns   chan struct{} // a token for each dial under way
+	slots   chan struct{} // a token for each dial under way
 	dialers int           // that have a turn or wait for one
 	used    time.Time
 
@@ -49,7 +49,7 @@ func (p *peers) useLocked(node string) *peer {
 	}
 	e := p.byName[node]
 	if e == nil {
-		e = &peer{turns: make(chan struct{}, maxDials), avoided: make(map[string]time.Time)}
+		e = &peer{slots: make(chan struct{}, maxDials), avoided: make(map[string]time.Time)}
 		p.byName[node] = e
 	}
 	e.used = now
@@ -72,7 +72,7 @@ func (p *peers) acquireSlot(ctx context.Context, node string, unneeded <-chan st
 		e.dialers--
 	}
 	select {
-	case e.turns <- struct{}{}:
+	case e.slots <- struct{}{}:
 	case <-unneeded:
 		leave()
 		return nil, errUnneeded
@@ -81,7 +81,7 @@ func (p *peers) acquireSlot(ctx context.Context, node string, unneeded <-chan st
 		return nil, await.Cause(ctx)
 	}
 	return sync.OnceFunc(func() {
-		<-e.turns
+		<-e.slots
 		leave()
 	}), nil
 }
@@ -102,9 +102,9 @@ func (p *peers) slowThreshold(node string) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if e := p.byName[node]; e != nil {
-		return max(leastPatience, 2*e.took)
+		return max(minSlowThreshold, 2*e.took)
 	}
-	return leastPatience
+	return minSlowThreshold
 }
 
 // avoid makes node come last among the members that have listener, for a while.

@@ -27,7 +27,7 @@ func (n *Network) reach(ctx context.Context, member cluster.Member, r route) (_ 
 	defer keep()
 
 	var timeout *time.Timer
-	var directErr, thirdsErr error
+	var directErr, relayErr error
 	begun = time.Now()
 	options := underlay.DialOptions{
 		Started: sync.OnceFunc(func() {
@@ -36,7 +36,7 @@ func (n *Network) reach(ctx context.Context, member cluster.Member, r route) (_ 
 			timeout = time.AfterFunc(n.cfg.DialTimeout, func() { cancel(n.noAnswer()) })
 		}),
 		DirectFailed:         func(err error) { directErr = err },
-		IntermediariesFailed: func(err error) { thirdsErr = err },
+		IntermediariesFailed: func(err error) { relayErr = err },
 	}
 	socket, err := underlay.DialConnections(ctx, n.paths, member.Name, addr.Addr(), options)
 	if timeout != nil {
@@ -48,7 +48,7 @@ func (n *Network) reach(ctx context.Context, member cluster.Member, r route) (_ 
 	case errors.Is(err, underlay.ErrDirect):
 		return nil, begun, fmt.Errorf("%w: it is shutting down, or was not started by parley.Start", ErrUnsupported)
 	case ctx.Err() != nil:
-		err = interrupted(ctx, directErr, thirdsErr)
+		err = interrupted(ctx, directErr, relayErr)
 	}
 	if member.Leaf {
 		return nil, begun, cause(err)
@@ -57,7 +57,7 @@ func (n *Network) reach(ctx context.Context, member cluster.Member, r route) (_ 
 }
 
 // interrupted returns the error of a dial whose time has ended, with the failures that were known by then.
-func interrupted(ctx context.Context, directErr, thirdsErr error) error {
+func interrupted(ctx context.Context, directErr, relayErr error) error {
 	err := context.Cause(ctx)
 	if !errors.Is(err, timeoutError{}) { // which must not look like the caller's cancellation
 		err = await.Cause(ctx)
@@ -66,10 +66,10 @@ func interrupted(ctx context.Context, directErr, thirdsErr error) error {
 		err = fmt.Errorf("%w; through other nodes: %w", cause(directErr), err)
 	}
 	switch {
-	case errors.Is(thirdsErr, underlay.ErrRelayFull):
-		err = fmt.Errorf("%w; %w", err, thirdsErr)
-	case thirdsErr != nil:
-		err = fmt.Errorf("%w; %v", err, thirdsErr) // a relay's claim is only text
+	case errors.Is(relayErr, underlay.ErrRelayFull):
+		err = fmt.Errorf("%w; %w", err, relayErr)
+	case relayErr != nil:
+		err = fmt.Errorf("%w; %v", err, relayErr) // a relay's claim is only text
 	}
 	return err
 }

@@ -21,8 +21,8 @@ const (
 	maxHeld = 2 * maxRecord
 )
 
-// errCut is the end of a TLS connection without close_notify. Package tls would report it as io.EOF.
-var errCut = errors.New("the peer or a relay stopped, or dropped the connection")
+// errTruncated is the end of a TLS connection without close_notify. Package tls would report it as io.EOF.
+var errTruncated = errors.New("the peer or a relay stopped, or dropped the connection")
 
 // records is the socket as package tls sees it. A write that times out ends a tls.Conn for good. So records
 // reports success instead, and holds the remainder until flush.
@@ -43,7 +43,7 @@ func (r *records) Read(b []byte) (int, error) {
 	if len(r.unread) == 0 {
 		n, err := r.Conn.Read(b)
 		if err == io.EOF {
-			err = errCut
+			err = errTruncated
 		}
 		if n == 0 || r.permit.IsValid() {
 			return n, err

@@ -11,7 +11,7 @@ import (
 
 func TestTurnsGoInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var direction turn
+		var direction fifoLock
 		direction.tryTake()
 		var order []int
 		var callers sync.WaitGroup
@@ -35,7 +35,7 @@ func TestTurnsGoInOrder(t *testing.T) {
 
 // Half of the callers give up at once, which races with the hand-over.
 func TestTurnIsNeitherSharedNorLost(t *testing.T) {
-	var direction turn
+	var direction fifoLock
 	stopped := make(chan struct{})
 	close(stopped)
 	holders := 0

@@ -13,8 +13,8 @@ import (
 // watchInterval is the time between two checks of all connections.
 const watchInterval = time.Second
 
-// life is what watch knows about the instance at the other end of a Conn. Only watch changes it after the handshake.
-type life struct {
+// liveness is what watch knows about the instance at the other end of a Conn. Only watch changes it after the handshake.
+type liveness struct {
 	instance uint64
 
 	// wasListed is false for an observer, and for a member that has dialed before gossip has brought its record.
@@ -42,7 +42,7 @@ func (n *Network) watch() {
 		if n.stopWatchingIfEmpty() {
 			return
 		}
-		n.checkLives()
+		n.checkAllLiveness()
 	}
 }
 
@@ -53,7 +53,7 @@ func (n *Network) stopWatchingIfEmpty() bool {
 	return !n.watching
 }
 
-func (n *Network) checkLives() {
+func (n *Network) checkAllLiveness() {
 	members := make(map[string]cluster.Member)
 	isLeaf := n.node.IsLeaf(n.node.Name())
 	for _, c := range n.allConns() {
@@ -65,15 +65,15 @@ func (n *Network) checkLives() {
 		if isLeaf || member.Leaf || c.spliced {
 			c.lastActive() // for lastActivity, which the cluster asks when the homes are gone or a direct probe has failed
 		}
-		if err := c.checkLife(member); err != nil {
+		if err := c.checkLiveness(member); err != nil {
 			c.lose(err)
 		}
 	}
 }
 
-// checkLife returns why the peer counts as gone, or nil. member is zero if its name is not listed.
-func (c *Conn) checkLife(member cluster.Member) error {
-	l := &c.life
+// checkLiveness returns why the peer counts as gone, or nil. member is zero if its name is not listed.
+func (c *Conn) checkLiveness(member cluster.Member) error {
+	l := &c.liveness
 	if member.Instance == l.instance {
 		l.wasListed = true
 	}

@@ -63,9 +63,9 @@ func (c *Conn) CloseWrite() error {
 
 // writeEnd ends the sending direction behind all held bytes. Only an orderly end is io.EOF to a peer with TLS.
 // The caller has c.writing.
-func (c *Conn) writeEnd(orderly bool) error {
+func (c *Conn) writeEnd(graceful bool) error {
 	c.wroteEnd.Store(true)
-	if c.tls != nil && orderly {
+	if c.tls != nil && graceful {
 		if err := c.tls.CloseWrite(); err != nil { // a second call sends nothing
 			return err
 		}

@@ -7,27 +7,27 @@ import (
 	"time"
 )
 
-// turn gives one goroutine at a time a direction of a Conn, in the order of their arrival. Unlike with a mutex, the
+// fifoLock gives one goroutine at a time a direction of a Conn, in the order of their arrival. Unlike with a mutex, the
 // wait can be given up. A channel would do that too, but slows small writes by several percent.
 // The zero value is free.
-type turn struct {
-	state atomic.Int32 // it becomes or stops being turnAwaited only under mu
+type fifoLock struct {
+	state atomic.Int32 // it becomes or stops being lockContended only under mu
 
 	mu      sync.Mutex
 	waiting []chan struct{} // one for each call that waits; closed to hand the turn over
 }
 
 const (
-	turnFree = iota
-	turnTaken
-	turnAwaited // taken, and release has to look at waiting
+	lockFree = iota
+	lockTaken
+	lockContended // taken, and release has to look at waiting
 )
 
 // tryTake takes the turn if it is free.
-func (t *turn) tryTake() bool { return t.state.CompareAndSwap(turnFree, turnTaken) }
+func (t *fifoLock) tryTake() bool { return t.state.CompareAndSwap(lockFree, lockTaken) }
 
 // take waits for the turn. It reports false if stop or due comes first. Either may be nil.
-func (t *turn) take(stop <-chan struct{}, due <-chan time.Time) bool {
+func (t *fifoLock) take(stop <-chan struct{}, due <-chan time.Time) bool {
 	granted := t.enqueue()
 	select {
 	case <-granted:
@@ -39,7 +39,7 @@ func (t *turn) take(stop <-chan struct{}, due <-chan time.Time) bool {
 }
 
 // enqueue returns a channel that is closed when the caller has the turn.
-func (t *turn) enqueue() chan struct{} {
+func (t *fifoLock) enqueue() chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	granted := make(chan struct{})
@@ -48,7 +48,7 @@ func (t *turn) enqueue() chan struct{} {
 			close(granted)
 			return granted
 		}
-		if t.state.CompareAndSwap(turnTaken, turnAwaited) || t.state.Load() == turnAwaited {
+		if t.state.CompareAndSwap(lockTaken, lockContended) || t.state.Load() == lockContended {
 			t.waiting = append(t.waiting, granted)
 			return granted
 		}
@@ -56,7 +56,7 @@ func (t *turn) enqueue() chan struct{} {
 }
 
 // dequeue reports false if the wait is over already.
-func (t *turn) dequeue(granted chan struct{}) bool {
+func (t *fifoLock) dequeue(granted chan struct{}) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	i := slices.Index(t.waiting, granted)
@@ -68,14 +68,14 @@ func (t *turn) dequeue(granted chan struct{}) bool {
 }
 
 // release hands the turn to the call that has waited longest, or frees it.
-func (t *turn) release() {
-	if t.state.CompareAndSwap(turnTaken, turnFree) {
+func (t *fifoLock) release() {
+	if t.state.CompareAndSwap(lockTaken, lockFree) {
 		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.waiting) == 0 {
-		t.state.Store(turnFree)
+		t.state.Store(lockFree)
 		return
 	}
 	close(t.waiting[0])
