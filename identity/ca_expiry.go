@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// authorityEnd returns the end of the trusted authority that has signed leaf, or the zero time. A PKI may have renewed
-// its certificate under the same key, so the latest end counts.
+// authorityEnd returns the expiry of the trusted CA that signed leaf, or the zero time. A PKI may have renewed the
+// CA's certificate with the same key, so the latest expiry applies.
 func (s *state) authorityEnd(leaf *x509.Certificate) (end time.Time) {
 	for _, a := range s.authorities {
 		if a.NotAfter.After(end) && bytes.Equal(a.RawSubject, leaf.RawIssuer) && leaf.CheckSignatureFrom(a) == nil {
@@ -20,7 +20,8 @@ func (s *state) authorityEnd(leaf *x509.Certificate) (end time.Time) {
 	return end
 }
 
-// explainInvalid names the authority's end if that is why x509 has rejected leaf, which is itself in time.
+// explainInvalid returns a clearer error if x509 rejected leaf, which has not expired itself, because its CA has
+// expired.
 func (s *state) explainInvalid(leaf *x509.Certificate, now time.Time, err error) error {
 	if invalid, ok := err.(x509.CertificateInvalidError); !ok || invalid.Reason != x509.Expired {
 		return err

@@ -12,19 +12,20 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// cacheSize is the number of certificates or peers that each cache holds at least. A server needs one for every leaf.
+// cacheSize is the minimum number of certificates or peers that each cache holds. A server needs one entry for every
+// leaf.
 const cacheSize = 32768
 
-// checked is a certificate that has passed its check. Each use checks the time again.
+// checked is a verified certificate. Its validity period is rechecked on each use.
 type checked struct {
 	cert       *x509.Certificate
 	peer       *Peer
 	until      time.Time
-	generation uint64        // of the state that has checked it
-	proof      charter.Proof // zero unless it is a pass
+	generation uint64        // generation of the state that verified it
+	proof      charter.Proof // zero unless the certificate is a charter.NodeCert
 }
 
-// verifyDER verifies a certificate and remembers a valid one. It keeps der.
+// verifyDER verifies a certificate and caches it if it is valid. It retains der.
 func (id *Identity) verifyDER(s *state, der []byte) (checked, error) {
 	now, sum := time.Now(), sha256.Sum256(der)
 	c, cached := id.verified.Get(sum, cacheSize)
@@ -51,9 +52,9 @@ func (id *Identity) verifyDER(s *state, der []byte) (checked, error) {
 	return c, nil
 }
 
-// verifyAgain is verify for a certificate that an earlier state may have checked. For a pass it applies the current
-// charter and lists, but repeats no signature check that involves the same keys. So a new edition costs a server
-// microseconds for each leaf.
+// verifyAgain verifies a certificate that an earlier state may already have verified. For a charter.NodeCert, it
+// applies the current charter and revocation lists, but skips signature checks that involve the same keys. A charter
+// update therefore costs a server only microseconds per leaf.
 func (s *state) verifyAgain(c checked, now time.Time) (checked, error) {
 	if c.proof.IsZero() {
 		return s.verify(c.cert, now)
@@ -69,8 +70,9 @@ func (s *state) verifyAgain(c checked, now time.Time) (checked, error) {
 	return c, nil
 }
 
-// checkPresented is check for the certificate of a connection, which its owner repeats after every change of the identity.
-// Only passes are cached, because the expiry of a CA also ends the connections that depend on it.
+// checkPresented verifies the certificate of a connection, which the connection's owner repeats after every change of
+// the identity. Only a charter.NodeCert is cached, because other certificates also become invalid when their CA
+// expires.
 func (id *Identity) checkPresented(s *state, cert *x509.Certificate) (*Peer, error) {
 	if !charter.IsNodeCert(cert) || len(cert.Raw) == 0 {
 		return s.check(cert, time.Now())
@@ -79,18 +81,18 @@ func (id *Identity) checkPresented(s *state, cert *x509.Certificate) (*Peer, err
 	if err != nil {
 		return nil, err
 	}
-	return &Peer{Name: c.peer.Name, Serial: c.peer.Serial, Tags: maps.Clone(c.peer.Tags)}, nil // the caller may modify it
+	return &Peer{Name: c.peer.Name, Serial: c.peer.Serial, Tags: maps.Clone(c.peer.Tags)}, nil // a copy, because the caller may modify it
 }
 
-// period is the span of time in which the clock changes the result of no check that was made during it. While the
-// period and the state last, a node need not check its peers' certificates again.
+// A period is a span of time within which the clock cannot change the result of any check made so far. As long as the
+// period and the state stay the same, a node need not recheck its peers' certificates.
 type period struct {
-	mu         sync.Mutex // of those who change the fields
+	mu         sync.Mutex // serializes writes to the fields
 	number     uint64
-	start, end atomic.Int64 // in Unix seconds. end is 0 while the period is unbounded
+	start, end atomic.Int64 // Unix seconds; end is 0 while the period is unbounded
 }
 
-// noteBounds narrows the period for a check at now whose result changes at the given times.
+// noteBounds narrows the period after a check at now whose result would change at the given times.
 func (p *period) noteBounds(now time.Time, bounds ...time.Time) {
 	narrows := func(bound time.Time) (field *atomic.Int64) {
 		switch end := p.end.Load(); {

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// check says whose certificate it is, if it is to be believed at that time.
+// check verifies a certificate at the time now, and returns the peer that it identifies.
 func (s *state) check(leaf *x509.Certificate, now time.Time) (*Peer, error) {
 	c, err := s.verify(leaf, now)
 	return c.peer, err
@@ -45,8 +45,8 @@ func (s *state) verify(leaf *x509.Certificate, now time.Time) (checked, error) {
 	return c, nil
 }
 
-// checkIssued is check for a certificate of an authority. One of ca.crt must have signed it itself: to look for a way
-// through certificates that a stranger brings along takes a hundred times as long.
+// checkIssued verifies a certificate that a CA has signed. A CA in ca.crt must have signed it directly, because
+// building a chain from certificates that an unauthenticated peer supplies takes a hundred times as long.
 func (s *state) checkIssued(name string, leaf *x509.Certificate, now time.Time) error {
 	if !usable(leaf.PublicKey) {
 		return fmt.Errorf("%w: its key is neither Ed25519 nor ECDSA P-256", ErrNotANode)
@@ -60,7 +60,7 @@ func (s *state) checkIssued(name string, leaf *x509.Certificate, now time.Time) 
 		return err
 	}
 	if s.charter.State().Adopted(name, leaf) != nil {
-		return nil // whatever has become of its authority
+		return nil // an adopted certificate no longer depends on its CA
 	}
 	for _, a := range s.authorities {
 		s.period.noteBounds(now, a.NotBefore, a.NotAfter)

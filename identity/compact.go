@@ -13,14 +13,14 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// A certificate that travels in gossip has to be small. Most of it is known already to
-// whoever can check it: it has the issuer's certificate, with the same names and numbers
-// in the same order. So that one is the dictionary for compressing (RFC 1951), and about 200 bytes
-// are left of 350. In front are four bytes of the issuer's hash, which say who it is.
+// A certificate that is sent in gossip must be small. Any node that can verify it already has the CA's certificate,
+// which contains many of the same names and numbers in the same order. The compact form therefore uses DEFLATE (RFC
+// 1951) with the CA's certificate as the dictionary, which reduces 350 bytes to about 200. It starts with four bytes
+// of the CA certificate's hash, which identify the dictionary.
 const (
 	issuerBytes = 4
-	maxCompact  = maxLeaf + 64 // the compact form of a certificate that does not compress
-	maxLeaf     = 4 << 10      // a certificate in DER
+	maxCompact  = maxLeaf + 64 // size limit of the compact form, even if it does not compress
+	maxLeaf     = 4 << 10      // size limit of a DER certificate
 )
 
 var (
@@ -34,7 +34,7 @@ func issuerID(cert *x509.Certificate) []byte {
 	return sum[:issuerBytes]
 }
 
-// pack makes the compact form of a node's own certificate.
+// pack returns the compact form of this node's certificate.
 func (s *state) pack() ([]byte, error) {
 	if nodeCert, err := charter.NodeCertOf(s.leaf); err == nil {
 		return packNodeCert(nodeCert), nil
@@ -64,8 +64,9 @@ func (s *state) pack() ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// unpack decompresses and verifies a certificate. What is verified is kept by the DER, not by the compact form:
-// a carrier can compress a certificate in thousands of ways, and no signature covers the choice.
+// unpack decompresses and verifies a certificate. Verification results are cached by the DER rather than the compact
+// form, because a forwarding node can compress a certificate in thousands of ways, and no signature covers that
+// choice.
 func (id *Identity) unpack(s *state, compact []byte) (checked, error) {
 	sum := sha256.Sum256(compact)
 	if f, ok := id.unpacked.Get(sum, cacheSize); ok {

@@ -14,30 +14,30 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/fileerr"
 )
 
-// contents is what one reading of the directory gave.
+// contents holds the parsed files of an identity directory.
 type contents struct {
 	cluster      string
 	self         *Peer
 	chain        tls.Certificate
 	leaf         *x509.Certificate
 	authorities  []*x509.Certificate
-	compact      []byte  // leaf, as seals carry it
-	listed       revoked // in the file
+	compact      []byte  // leaf in the form that seals carry
+	listed       revoked // revocations from the revoked file
 	policy       *policy
 	policyDigest charter.Digest
 	warnings     []Warning
 
-	policyWarnings []Warning // about policy; they end when the published policy replaces that file
+	policyWarnings []Warning // dropped when the published policy replaces the policy file
 }
 
-// contentsReader fills contents, and hashes what it reads.
+// A contentsReader fills in contents, and hashes everything that it reads.
 type contentsReader struct {
 	contents
 	id  *Identity
 	sum hash.Hash
 }
 
-// readContents parses the files, and checks no certificate. before is zero at the first reading.
+// readContents parses the files without verifying any certificate. before is zero on the first load.
 func (id *Identity) readContents(before *contents) (*contentsReader, error) {
 	r := &contentsReader{id: id, sum: sha256.New()}
 	var err error

@@ -7,26 +7,25 @@ import (
 	"time"
 )
 
-// fifoLock gives one goroutine at a time a direction of a Conn, in the order of their arrival. Unlike with a mutex, the
-// wait can be given up. A channel would do that too, but slows small writes by several percent.
-// The zero value is free.
+// A fifoLock gives goroutines exclusive use of one direction of a Conn, in order of arrival. Unlike with a mutex, the
+// wait can be cancelled. A channel would allow that too, but slows small writes by several percent. The zero value is
+// unlocked.
 type fifoLock struct {
-	state atomic.Int32 // it becomes or stops being lockContended only under mu
+	state atomic.Int32 // changes to or from lockContended only under mu
 
 	mu      sync.Mutex
-	waiting []chan struct{} // one for each call that waits; closed to hand the turn over
+	waiting []chan struct{} // one per waiting call; closed to hand over the lock
 }
 
 const (
 	lockFree = iota
 	lockTaken
-	lockContended // taken, and release has to look at waiting
+	lockContended // locked, and release must check waiting
 )
 
-// tryTake takes the turn if it is free.
 func (t *fifoLock) tryTake() bool { return t.state.CompareAndSwap(lockFree, lockTaken) }
 
-// take waits for the turn. It reports false if stop or due comes first. Either may be nil.
+// take waits for the lock. It returns false if stop or due fires first. Either may be nil.
 func (t *fifoLock) take(stop <-chan struct{}, due <-chan time.Time) bool {
 	granted := t.enqueue()
 	select {
@@ -35,15 +34,15 @@ func (t *fifoLock) take(stop <-chan struct{}, due <-chan time.Time) bool {
 	case <-stop:
 	case <-due:
 	}
-	return !t.dequeue(granted) // it may have been granted meanwhile
+	return !t.dequeue(granted) // the lock may have been granted in the meantime
 }
 
-// enqueue returns a channel that is closed when the caller has the turn.
+// enqueue returns a channel that is closed when the caller holds the lock.
 func (t *fifoLock) enqueue() chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	granted := make(chan struct{})
-	for { // the holder may release, and another goroutine take, between any two steps
+	for { // the lock may be released and retaken between any two steps
 		if t.tryTake() {
 			close(granted)
 			return granted
@@ -55,7 +54,7 @@ func (t *fifoLock) enqueue() chan struct{} {
 	}
 }
 
-// dequeue reports false if the wait is over already.
+// dequeue cancels a wait. It returns false if the lock has already been granted.
 func (t *fifoLock) dequeue(granted chan struct{}) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -67,7 +66,7 @@ func (t *fifoLock) dequeue(granted chan struct{}) bool {
 	return true
 }
 
-// release hands the turn to the call that has waited longest, or frees it.
+// release hands the lock to the longest-waiting call, or unlocks it.
 func (t *fifoLock) release() {
 	if t.state.CompareAndSwap(lockTaken, lockFree) {
 		return

@@ -11,36 +11,38 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// A socket that is closed answers further bytes with a reset, and then drops its own unsent ones. So a closed Conn
-// keeps its socket, and discards what arrives, until the peer has all bytes or has reset the connection.
+// A closed socket responds to incoming data with a reset, and then drops its own unsent data. A closed Conn therefore
+// keeps its socket open (lingers) and discards incoming data, until the peer has received everything or has reset the
+// connection.
 
 const (
-	// The pause between two looks at the socket doubles from the first of these to the second.
+	// The interval at which the socket is polled doubles from lingerPollMin to lingerPollMax.
 	lingerPollMin = 2 * time.Millisecond
 	lingerPollMax = 250 * time.Millisecond
 
-	// The end itself adds to the unacknowledged bytes: a FIN, and with TLS a close_notify.
+	// Closing adds to the unacknowledged bytes: a FIN and, with TLS, a close_notify alert.
 	finSize         = 1
 	closeNotifySize = 24
 
-	// A node that splices acknowledges bytes before the peer has them, so then only the peer's close is proof.
-	// A peer that sends more than splicedDiscard instead has to be told. A shutdown waits splicedShutdownTime.
+	// A relay or home acknowledges data before the peer has it, so on a spliced connection only the peer's close
+	// proves delivery. The Conn stops waiting for that close once the peer has sent more than splicedDiscard bytes,
+	// so that the peer gets a reset. During a shutdown, it waits for splicedShutdownTime.
 	splicedDiscard      = 1 << 20
 	splicedShutdownTime = time.Second
 )
 
-// delivery is the state of a closed Conn's last bytes. Conn.mu guards it.
+// delivery tracks the remaining data of a closed Conn. Conn.mu guards it.
 type delivery struct {
-	written bool // the kernel has all of them, and the end
-	endSize int  // of the unacknowledged bytes, so many are not the program's
+	written bool // all data and the FIN have been passed to the kernel
+	endSize int  // how many of the unacknowledged bytes are FIN and close_notify
 
-	abandoned bool // the socket was closed although the peer lacked some
+	abandoned bool // the socket was closed before the peer had received everything
 }
 
-// linger delivers the last bytes, and closes the socket. orderly says that the program has closed c.
-// It ends early when the socket is closed.
+// linger delivers the remaining data and then closes the socket. graceful is true if the application closed c. linger
+// returns early if the socket is closed.
 func (c *Conn) linger(graceful bool) {
-	c.reading.take(nil, nil) // the ending has interrupted the calls that have these
+	c.reading.take(nil, nil) // endLocked has interrupted any calls that hold these locks
 	c.writing.take(nil, nil)
 	_ = c.socket.SetWriteDeadline(time.Time{})
 	var writer sync.WaitGroup
@@ -70,14 +72,14 @@ func (c *Conn) writeLastBytes(graceful bool) {
 	c.delivery.endSize = size
 	c.mu.Unlock()
 
-	_ = c.writeEnd(graceful) // a broken socket shows in awaitDelivery
+	_ = c.writeEnd(graceful) // awaitDelivery detects a broken socket
 
 	c.mu.Lock()
 	c.delivery.written = true
 	c.mu.Unlock()
 }
 
-// noteAbandoned counts c, once, as given up before the peer had taken all bytes.
+// noteAbandoned records that c was given up before the peer had received all data. It counts each Conn only once.
 func (c *Conn) noteAbandoned() {
 	c.mu.Lock()
 	first := !c.delivery.abandoned
@@ -94,23 +96,22 @@ func (c *Conn) deliveryState() delivery {
 	return c.delivery
 }
 
-// hasUndelivered reports whether bytes that the program wrote to a closed Conn are known not to have reached
-// the next host.
+// hasUndelivered reports whether any application data of a closed Conn is known not to have reached the next hop.
 func (c *Conn) hasUndelivered() bool {
-	pending := sp.ProgressOf(c.socket).Pending // first: if it includes the end, endSize is set
+	pending := sp.ProgressOf(c.socket).Pending // read this first, so that endSize is set if it includes the FIN
 	d := c.deliveryState()
 	return d.abandoned || c.records.holding.Load() || pending > d.endSize
 }
 
-// awaitDelivery discards what arrives until the socket can be closed without loss, or is broken.
-// It reports false if the peer has taken nothing for Config.Linger.
+// awaitDelivery discards incoming data until the socket can be closed without loss, or is broken. It returns false if
+// the peer has acknowledged nothing for Config.Linger.
 func (c *Conn) awaitDelivery(graceful bool, written <-chan struct{}) bool {
 	var (
 		progress  = sp.ProgressOf(c.socket)
 		moved     = time.Now()
-		discarded int // since the next host has all bytes
+		discarded int // counted once the next hop has all data
 	)
-	// Where the kernel does not tell what was acknowledged, the peer's close is the only proof, too.
+	// The peer's close is also the only proof of delivery if the kernel does not report acknowledgments.
 	needsProof := graceful && (c.spliced || progress == sp.Progress{})
 	for interval := lingerPollMin; ; interval = min(2*interval, lingerPollMax) {
 		n, peerEnded := c.discard(interval)
@@ -134,11 +135,11 @@ func (c *Conn) awaitDelivery(graceful bool, written <-chan struct{}) bool {
 	}
 }
 
-// awaitEndedPeer takes the place of discard once the peer sends no more. It reports true if the next host has all
-// bytes, or the socket is broken, and else false after pause.
+// awaitEndedPeer replaces discard as the way to wait once the peer has stopped sending. It returns true if the next
+// hop has all data or the socket is broken, and otherwise false after interval.
 //
-// The kernel could deliver the remainder alone, but not once its host or container has stopped.
-// So a shutdown has to wait for a peer that has called CloseWrite as for any other.
+// The kernel could deliver the remaining data on its own, but not after its host or container has stopped. A shutdown
+// must therefore also wait for a peer that has called CloseWrite.
 func (c *Conn) awaitEndedPeer(written <-chan struct{}, interval time.Duration) (done bool) {
 	timeout := time.After(interval)
 	select {
@@ -146,7 +147,7 @@ func (c *Conn) awaitEndedPeer(written <-chan struct{}, interval time.Duration) (
 	case <-timeout:
 		return false
 	}
-	// After the peer's end, reads do not show a reset. Ending our direction again sends nothing, and does show it.
+	// After the peer's FIN, reads do not report a reset. Repeating CloseWrite sends nothing, but does report one.
 	if !c.hasUndelivered() || underlay.CloseWrite(c.socket) != nil {
 		return true
 	}
@@ -166,7 +167,7 @@ func (c *Conn) proofTime() time.Duration {
 	return c.network.cfg.Linger
 }
 
-// discard reads for d, and returns how much that was, and whether the peer's direction has ended.
+// discard reads and drops data for d. It returns the number of bytes, and whether the peer has stopped sending.
 func (c *Conn) discard(d time.Duration) (discarded int, ended bool) {
 	_ = c.socket.SetReadDeadline(time.Now().Add(d))
 	buf := make([]byte, 512)

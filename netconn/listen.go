@@ -50,9 +50,9 @@ type listener struct {
 	addr     Addr
 	answerer answerer
 
-	// network.mu guards these.
+	// network.mu guards these fields.
 	backlog  []*Conn // while it is full, dials are refused
-	reserved int     // places in the backlog for connections whose answer is being written
+	reserved int     // backlog slots for connections whose reply is still being written
 	closed   error
 	changed  await.Notifier
 }
@@ -78,7 +78,7 @@ func (l *listener) Close() error {
 	return nil
 }
 
-// closeFor makes Accept fail with reason, and ends the connections that were not accepted.
+// closeFor makes Accept fail with reason, and resets the connections in the backlog.
 func (l *listener) closeFor(reason error) {
 	n := l.network
 	n.mu.Lock()
@@ -94,7 +94,7 @@ func (l *listener) closeFor(reason error) {
 	}
 }
 
-// settle uses a promised place: c joins the backlog if its handshake has gone well, and ends otherwise.
+// settle consumes a reserved slot. It adds c to the backlog if its handshake succeeded, and otherwise resets it.
 func (l *listener) settle(c *Conn, isIntact bool) {
 	n := l.network
 	n.mu.Lock()

@@ -11,17 +11,18 @@ import (
 )
 
 const (
-	// maxDials limits the dials under way to one node. Further ones wait, where its gossip port would drop them.
+	// maxDials limits concurrent dials to one node. Further dials wait, because the node's gossip port would drop
+	// them.
 	maxDials = 64
 
-	// minSlowThreshold is the wait for a near node before another member is tried beside it.
+	// minSlowThreshold is the minimum wait for a group member before another one is dialed in parallel.
 	minSlowThreshold = 250 * time.Millisecond
 
-	avoidTime    = 5 * time.Second // for a member that was passed over
-	rememberTime = time.Minute     // for all else
+	avoidTime    = 5 * time.Second // how long a member that failed a dial is tried last
+	rememberTime = time.Minute     // how long an unused entry is kept
 )
 
-// peers is what dials have learnt about other nodes. The zero value is ready for concurrent use.
+// peers holds the dial limits and history of other nodes. The zero value is ready for concurrent use.
 type peers struct {
 	mu     sync.Mutex
 	byName map[string]*peer
@@ -29,15 +30,15 @@ type peers struct {
 }
 
 type peer struct {
-	slots   chan struct{} // a token for each dial under way
-	dialers int           // that have a turn or wait for one
+	slots   chan struct{} // a semaphore with one token per dial in progress
+	dialers int           // dials that hold or wait for a slot
 	used    time.Time
 
-	took    time.Duration        // by the latest dial that succeeded
-	avoided map[string]time.Time // until when, by listener
+	took    time.Duration        // duration of the latest successful dial
+	avoided map[string]time.Time // by listener; when the node stops being avoided
 }
 
-// useLocked returns the entry of node, and forgets those that are not used any more. p.mu is held.
+// useLocked returns the entry for node, creating it if necessary, and prunes unused entries. p.mu is held.
 func (p *peers) useLocked(node string) *peer {
 	now := time.Now()
 	if now.Sub(p.pruned) > rememberTime {
@@ -56,11 +57,11 @@ func (p *peers) useLocked(node string) *peer {
 	return e
 }
 
-// errUnneeded ends the dial for a request that has ended, or has got another connection.
+// errUnneeded aborts the dial for a request that has finished or has got another connection.
 var errUnneeded = errors.New("the request no longer needs a connection")
 
-// acquireSlot waits until another dial to node may begin.
-// It gives up with errUnneeded when unneeded, which may be nil, is closed.
+// acquireSlot waits until another dial to node may start. It returns errUnneeded if unneeded, which may be nil, is
+// closed first.
 func (p *peers) acquireSlot(ctx context.Context, node string, unneeded <-chan struct{}) (done func(), _ error) {
 	p.mu.Lock()
 	e := p.useLocked(node)
@@ -86,14 +87,14 @@ func (p *peers) acquireSlot(ctx context.Context, node string, unneeded <-chan st
 	}), nil
 }
 
-// noteConnected records a dial that has succeeded: how long it took, and how long its handshake.
+// noteConnected records the duration of a successful dial and of its handshake.
 func (p *peers) noteConnected(node string, relayed bool, took, handshake time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	e := p.useLocked(node)
 	e.took = took
 	if relayed {
-		e.took = 3 * handshake // without the wait for the direct way
+		e.took = 3 * handshake // exclude the time spent waiting for the direct path
 	}
 }
 
@@ -107,7 +108,7 @@ func (p *peers) slowThreshold(node string) time.Duration {
 	return minSlowThreshold
 }
 
-// avoid makes node come last among the members that have listener, for a while.
+// avoid moves node to the end of the candidates for listener, for avoidTime.
 func (p *peers) avoid(node, listener string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -116,7 +117,7 @@ func (p *peers) avoid(node, listener string) {
 	e.avoided[listener] = e.used.Add(avoidTime)
 }
 
-// splitAvoided keeps the order of members.
+// splitAvoided separates the avoided members from the others, preserving their order.
 func (p *peers) splitAvoided(members []string, listener string) (preferred, avoided []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -14,8 +14,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// reach returns a bare connection to member, and when its dial began. The dialer may have it wait for its turn
-// before that, which does not count against Config.DialTimeout.
+// reach opens a raw connection to member, and also returns when the dial started. The underlay may queue the dial
+// first, which does not count toward Config.DialTimeout.
 func (n *Network) reach(ctx context.Context, member cluster.Member, r route) (_ net.Conn, begun time.Time, _ error) {
 	addr, err := netip.ParseAddrPort(member.Addr)
 	if err != nil {
@@ -56,10 +56,10 @@ func (n *Network) reach(ctx context.Context, member cluster.Member, r route) (_ 
 	return nil, begun, fmt.Errorf("at %s: %w", member.Addr, cause(err))
 }
 
-// interrupted returns the error of a dial whose time has ended, with the failures that were known by then.
+// interrupted returns the error for a dial that timed out or was cancelled, including the failures known by then.
 func interrupted(ctx context.Context, directErr, relayErr error) error {
 	err := context.Cause(ctx)
-	if !errors.Is(err, timeoutError{}) { // which must not look like the caller's cancellation
+	if !errors.Is(err, timeoutError{}) { // a timeout must not look like the caller's cancellation
 		err = await.Cause(ctx)
 	}
 	if directErr != nil && !errors.Is(directErr, ctx.Err()) && !errors.Is(directErr, context.Cause(ctx)) {
@@ -69,7 +69,7 @@ func interrupted(ctx context.Context, directErr, relayErr error) error {
 	case errors.Is(relayErr, underlay.ErrRelayFull):
 		err = fmt.Errorf("%w; %w", err, relayErr)
 	case relayErr != nil:
-		err = fmt.Errorf("%w; %v", err, relayErr) // a relay's claim is only text
+		err = fmt.Errorf("%w; %v", err, relayErr) // not wrapped, because a relay's report is unverified
 	}
 	return err
 }

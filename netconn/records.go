@@ -14,18 +14,18 @@ import (
 )
 
 const (
-	// maxRecord is the most bytes of the program in one record of TLS.
+	// maxRecord is the maximum plaintext size of a TLS record.
 	maxRecord = 16 << 10
 
-	// maxHeld has room for one record, and for those that TLS sends by itself.
+	// maxHeld is enough for one record, plus any control records that TLS sends automatically.
 	maxHeld = 2 * maxRecord
 )
 
-// errTruncated is the end of a TLS connection without close_notify. Package tls would report it as io.EOF.
+// errTruncated means that a TLS connection ended without close_notify. Package tls would report that as io.EOF.
 var errTruncated = errors.New("the peer or a relay stopped, or dropped the connection")
 
-// records is the socket as package tls sees it. A write that times out ends a tls.Conn for good. So records
-// reports success instead, and holds the remainder until flush.
+// records wraps the socket underneath a tls.Conn. A write that times out breaks a tls.Conn permanently, so records
+// reports success instead, and holds the unwritten data until flush.
 type records struct {
 	net.Conn
 
@@ -33,10 +33,10 @@ type records struct {
 	mu      sync.Mutex
 	held    []byte
 
-	// See hold.go.
+	// These fields delay reads while revocations may be missing; see hold.go.
 	permit      *gate.Permit
 	awaitPermit func() error
-	unread      []byte // has arrived, and waits for the pass
+	unread      []byte // received data that is waiting for the permit
 }
 
 func (r *records) Read(b []byte) (int, error) {
@@ -48,7 +48,7 @@ func (r *records) Read(b []byte) (int, error) {
 		if n == 0 || r.permit.IsValid() {
 			return n, err
 		}
-		r.unread = slices.Clone(b[:n]) // the socket repeats its error
+		r.unread = slices.Clone(b[:n]) // any error is returned again by the next socket read
 	}
 	if err := r.awaitPermit(); err != nil {
 		return 0, err
@@ -58,7 +58,7 @@ func (r *records) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// Write is never called twice at once.
+// Write is never called concurrently.
 func (r *records) Write(b []byte) (int, error) {
 	if r.holding.Load() {
 		if held, err := r.appendIfHolding(b); held {
@@ -89,7 +89,7 @@ func (r *records) appendIfHolding(b []byte) (held bool, _ error) {
 	return true, nil
 }
 
-// flush writes what is held. Only one goroutine may call it at a time.
+// flush writes the held data. Only one goroutine may call it at a time.
 func (r *records) flush() error {
 	for {
 		r.mu.Lock()
@@ -112,5 +112,5 @@ func (r *records) flush() error {
 	}
 }
 
-// SetWriteDeadline does nothing. Package tls would give up its close_notify after five seconds.
+// SetWriteDeadline does nothing, because package tls would use it to abandon close_notify after five seconds.
 func (*records) SetWriteDeadline(time.Time) error { return nil }

@@ -65,7 +65,7 @@ func (n *Network) Shutdown(ctx context.Context) error {
 func (n *Network) Close() error {
 	n.stop()
 	n.cancel(ErrClosed)
-	_ = n.port.Close() // it cannot fail
+	_ = n.port.Close() // cannot fail
 	for _, c := range n.allConns() {
 		c.abort(ErrClosed)
 	}
@@ -74,7 +74,7 @@ func (n *Network) Close() error {
 	return nil
 }
 
-// stop admits no further connections in either direction, and ends the dials under way.
+// stop rejects further connections in either direction, and cancels the dials in progress.
 func (n *Network) stop() {
 	n.StopListening()
 	n.stopDialing()

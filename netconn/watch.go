@@ -8,25 +8,27 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 )
 
-// A connection has no heartbeat, since all its bytes are the programs'. The member list stands in for one.
+// A connection has no heartbeat, because it carries only application data. Dead peers are detected through the member
+// list instead.
 
 // watchInterval is the time between two checks of all connections.
 const watchInterval = time.Second
 
-// liveness is what watch knows about the instance at the other end of a Conn. Only watch changes it after the handshake.
+// liveness tracks whether the instance at the other end of a Conn is alive. Only watch changes it after the
+// handshake.
 type liveness struct {
 	instance uint64
 
-	// wasListed is false for an observer, and for a member that has dialed before gossip has brought its record.
-	// Other instances of the name then say nothing about this one.
+	// wasListed is false for an observer, and for a member that dialed before gossip announced it. In that case,
+	// another instance with the same name does not imply that this one is gone.
 	wasListed bool
 
 	moved       time.Time // the result of lastActive at the last check
-	silentSince time.Time // the instance is not listed as alive, and no bytes have moved; zero: not so
+	silentSince time.Time // since when the instance has been neither listed as alive nor active; otherwise zero
 }
 
-// watch ends the connections whose peers are gone or no longer trusted. It runs while there are connections,
-// until Close.
+// watch closes the connections whose peers are gone or no longer trusted. It runs while there are connections, until
+// Close.
 func (n *Network) watch() {
 	ticker := time.NewTicker(watchInterval)
 	defer ticker.Stop()
@@ -63,7 +65,7 @@ func (n *Network) checkAllLiveness() {
 			members[c.remote.Node] = member
 		}
 		if isLeaf || member.Leaf || c.spliced {
-			c.lastActive() // for lastActivity, which the cluster asks when the homes are gone or a direct probe has failed
+			c.lastActive() // keep the samples fresh for lastActivity, which the cluster uses when the homes are gone or a direct probe has failed
 		}
 		if err := c.checkLiveness(member); err != nil {
 			c.lose(err)
@@ -71,7 +73,7 @@ func (n *Network) checkAllLiveness() {
 	}
 }
 
-// checkLiveness returns why the peer counts as gone, or nil. member is zero if its name is not listed.
+// checkLiveness returns an error if the peer counts as gone. member is zero if the peer's name is not listed.
 func (c *Conn) checkLiveness(member cluster.Member) error {
 	l := &c.liveness
 	if member.Instance == l.instance {

@@ -61,8 +61,8 @@ func (c *Conn) CloseWrite() error {
 	return nil
 }
 
-// writeEnd ends the sending direction behind all held bytes. Only an orderly end is io.EOF to a peer with TLS.
-// The caller has c.writing.
+// writeEnd flushes the held data and shuts down the sending side. With TLS, the peer reads io.EOF only if graceful is
+// set. The caller must have acquired c.writing.
 func (c *Conn) writeEnd(graceful bool) error {
 	c.wroteEnd.Store(true)
 	if c.tls != nil && graceful {
@@ -73,11 +73,11 @@ func (c *Conn) writeEnd(graceful bool) error {
 	if err := c.records.flush(); err != nil {
 		return err
 	}
-	_ = underlay.CloseWrite(c.socket) // it fails for a peer that has closed already
+	_ = underlay.CloseWrite(c.socket) // fails if the peer has already closed
 	return nil
 }
 
-// takeWriting waits until the caller may write, unless the Conn has ended or the deadline has passed.
+// takeWriting acquires c.writing. It fails if the Conn is unusable or the write deadline has passed.
 func (c *Conn) takeWriting() error {
 	if !c.writing.tryTake() {
 		if err := c.awaitWriting(); err != nil {
@@ -108,10 +108,11 @@ func (c *Conn) awaitWriting() error {
 	}
 }
 
-// writeTimeLeft returns the time until the deadline, 0 without one, or why no write may begin.
+// writeTimeLeft returns the time until the write deadline, or 0 if there is none. It returns an error if no write may
+// start.
 func (c *Conn) writeTimeLeft() (time.Duration, error) {
 	if c.ended.Load() == nil && !c.timed.Load() {
-		return 0, nil // the usual case needs no lock
+		return 0, nil // the common case needs no lock
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -127,8 +128,9 @@ func (c *Conn) writeTimeLeft() (time.Duration, error) {
 	return 0, os.ErrDeadlineExceeded
 }
 
-// releaseWriting undoes takeWriting. If the deadline has cut a record in two, a goroutine first writes the
-// remainder: those bytes were counted, and the program may never write again. It ends with the Conn at the latest.
+// releaseWriting releases c.writing. If the deadline interrupted a TLS record, a goroutine first writes the rest of
+// it, because those bytes were reported as written and the application may never write again. That goroutine exits
+// when the Conn closes, at the latest.
 func (c *Conn) releaseWriting() {
 	if c.records.holding.Load() && c.network.tasks.Start(c.flushAndRelease) {
 		return
@@ -147,7 +149,7 @@ func (c *Conn) flushAndRelease() {
 	}
 }
 
-// setFlushing lifts or restores the socket's deadline for writes. It reports false if the Conn has ended.
+// setFlushing suspends or restores the socket's write deadline. It returns false if the Conn is unusable.
 func (c *Conn) setFlushing(flushing bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
