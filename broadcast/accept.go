@@ -30,7 +30,7 @@ func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) (
 		err = fmt.Errorf("the message claims to be from %q", env.From)
 	}
 	if err != nil {
-		b.bad("reliable broadcast", from, err)
+		b.reportInvalid("reliable broadcast", from, err)
 		return nil, malformed("reliable broadcast rejected: %v", err)
 	}
 
@@ -57,7 +57,7 @@ func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) (
 	select {
 	case <-out.done:
 	case <-ctx.Done():
-		if b.end(out, keyOf(&env), errNotBegun) {
+		if b.abort(out, keyOf(&env), errNotBegun) {
 			b.count(&b.stats.Expired, 1)
 		}
 		select {
@@ -75,10 +75,10 @@ func (b *Broadcaster) checkReliable(env *codec.Envelope) error {
 		return fmt.Errorf("a %v is not a broadcast", env.Kind)
 	case len(env.Body) > b.cfg.MaxMessage:
 		return &codec.LimitError{What: "body", Size: len(env.Body), Limit: b.cfg.MaxMessage}
-	case env.ID.Instance() == b.inst && (env.From != b.self || !b.mailbox): // To includes this node
+	case env.ID.Instance() == b.inst && (env.From != b.self || !b.hasMessenger): // To includes this node
 		return fmt.Errorf("message %v carries this node's own instance ID", env.ID)
 	}
-	return checkForAll(env)
+	return checkBroadcastFields(env)
 }
 
 func (b *Broadcaster) message(env codec.Envelope) Message {
@@ -103,14 +103,14 @@ func (b *Broadcaster) claim(id key) (out *outcome, first bool) {
 	return out, true
 }
 
-// begins reports whether the handler is to see j now. From then on nobody ends it
+// tryBegin reports whether the handler is to see j now. From then on nobody ends it
 // but the worker.
-func (b *Broadcaster) begins(j *job) bool {
+func (b *Broadcaster) tryBegin(j *job) bool {
 	if j.out == nil {
 		return true
 	}
 	if j.ctx != nil && j.ctx.Err() != nil {
-		if b.end(j.out, j.msg.key(), errNotBegun) {
+		if b.abort(j.out, j.msg.key(), errNotBegun) {
 			b.count(&b.stats.Expired, 1)
 		}
 		return false
@@ -122,9 +122,9 @@ func (b *Broadcaster) begins(j *job) bool {
 	return !ended
 }
 
-// end ends a message that the handler has not begun with, and reports whether it
+// abort ends a message that the handler has not begun with, and reports whether it
 // was one. Its id is forgotten: it may be brought again.
-func (b *Broadcaster) end(out *outcome, id key, err error) bool {
+func (b *Broadcaster) abort(out *outcome, id key, err error) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if out.begun {
@@ -141,22 +141,22 @@ func (b *Broadcaster) end(out *outcome, id key, err error) bool {
 // answer, that is a loss.
 func (b *Broadcaster) refuse(j *job, err error) {
 	if j.out != nil {
-		b.end(j.out, j.msg.key(), err)
+		b.abort(j.out, j.msg.key(), err)
 	}
 	if j.ctx == nil {
 		b.dropped(j.msg, err)
 	}
 }
 
-// written takes a reliable broadcast that another node wrote with SendReliable,
+// enqueueUnacked takes a reliable broadcast that another node wrote with SendReliable,
 // because this one has no mailbox. Its sender does not wait.
-func (b *Broadcaster) written(l *signedEnvelope) {
+func (b *Broadcaster) enqueueUnacked(l *signedEnvelope) {
 	msg := b.message(l.env)
 	if b.handler == nil {
 		b.dropped(msg, errNoHandler)
 		return
 	}
-	if !b.mayHear(l) {
+	if !b.mayDeliver(l) {
 		return
 	}
 	out, first := b.claim(msg.key())

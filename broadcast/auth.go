@@ -106,7 +106,7 @@ func (b *Broadcaster) verifyGossip(l *signedEnvelope) error {
 	switch {
 	case b.identity != nil && age > maxRecentAge+maxSkew:
 		err = fmt.Errorf("sent %v ago by the local clock: the message is a replay, or a clock is wrong", age.Round(time.Second))
-		b.tellClock(l.env.From)
+		b.sendClockNotice(l.env.From)
 	case b.mayBeForgotten(&l.env):
 		err = errForgotten
 	default:
@@ -120,7 +120,7 @@ func (b *Broadcaster) verifyGossip(l *signedEnvelope) error {
 func (b *Broadcaster) mayBeForgotten(env *codec.Envelope) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.heard.isOld(keyOf(env), b.identity != nil)
+	return b.seen.isOld(keyOf(env), b.identity != nil)
 }
 
 // connectedPeer returns the node that the connection of a call has authenticated, or nil. ctx is that of the function
@@ -136,9 +136,9 @@ func (b *Broadcaster) connectedPeer(ctx context.Context) *identity.Peer {
 	return peer
 }
 
-// mayHear reports whether the policy lets the sender of l broadcast on its topic. It counts
+// mayDeliver reports whether the policy lets the sender of l broadcast on its topic. It counts
 // and logs it when not.
-func (b *Broadcaster) mayHear(l *signedEnvelope) bool {
+func (b *Broadcaster) mayDeliver(l *signedEnvelope) bool {
 	if b.identity == nil || b.identity.Allows(l.peer, "broadcast", l.env.Topic) {
 		return true
 	}

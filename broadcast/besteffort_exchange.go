@@ -31,7 +31,7 @@ func (b *Broadcaster) digest() uint64 {
 func (b *Broadcaster) merge(state []byte, fresh bool) {
 	records, err := parseState(state, b.identity != nil)
 	if err != nil {
-		b.bad("push/pull state", "", err)
+		b.reportInvalid("push/pull state", "", err)
 		return
 	}
 	for _, r := range records {
@@ -47,9 +47,9 @@ func (b *Broadcaster) merge(state []byte, fresh bool) {
 		if origin := l.env.ID.Instance(); b.carriers.has(origin) {
 			by.carrier = origin
 		}
-		isNew, err := b.hear(&l, bytes.Clone(r.payload), r.age, by) // a slice would keep all of state in memory
+		isNew, err := b.process(&l, bytes.Clone(r.payload), r.age, by) // a slice would keep all of state in memory
 		if err != nil {
-			b.bad("push/pull state", l.env.From, err)
+			b.reportInvalid("push/pull state", l.env.From, err)
 		}
 		if isNew {
 			b.count(&b.stats.CaughtUp, 1)
@@ -63,15 +63,15 @@ func (b *Broadcaster) predatesOpen(age time.Duration) bool { return time.Since(b
 // skip marks a message as seen without delivering it.
 func (b *Broadcaster) skip(l *signedEnvelope) {
 	b.mu.Lock()
-	_, seen := b.heard.get(keyOf(&l.env))
+	_, seen := b.seen.get(keyOf(&l.env))
 	b.mu.Unlock()
 	if seen || b.verifyGossip(l) != nil {
 		return
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if _, seen := b.heard.get(keyOf(&l.env)); !seen {
-		b.heard.put(keyOf(&l.env), route{})
+	if _, seen := b.seen.get(keyOf(&l.env)); !seen {
+		b.seen.put(keyOf(&l.env), route{})
 		b.count(&b.stats.Skipped, 1)
 	}
 }

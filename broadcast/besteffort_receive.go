@@ -39,11 +39,11 @@ func checkGossip(env *codec.Envelope) error {
 	if len(env.Body) > MaxGossip {
 		return &codec.LimitError{What: "body", Size: len(env.Body), Limit: MaxGossip}
 	}
-	return checkForAll(env)
+	return checkBroadcastFields(env)
 }
 
-// checkForAll rejects a received broadcast that this package would not have sent.
-func checkForAll(env *codec.Envelope) error {
+// checkBroadcastFields rejects a received broadcast that this package would not have sent.
+func checkBroadcastFields(env *codec.Envelope) error {
 	if env.To != "" || env.ToInstance != 0 || env.Timeout != 0 {
 		return errors.New("a broadcast must not have a receiver or a deadline")
 	}
@@ -65,20 +65,20 @@ func (b *Broadcaster) receivePayload(payload []byte, isDirect bool) {
 	switch {
 	case err != nil:
 	case l.env.Kind == codec.KindBroadcast:
-		err = b.receiveWritten(&l)
+		err = b.receiveUnacked(&l)
 	case isDirect: // from a home
 		err = b.receiveBestEffort(&l, payload, route{carrier: l.env.ID.Instance(), isInOrder: true})
 	default:
 		err = b.receiveBestEffort(&l, payload, route{})
 	}
 	if err != nil {
-		b.bad("gossip", l.env.From, err)
+		b.reportInvalid("gossip", l.env.From, err)
 	}
 }
 
-// receiveWritten handles a reliable broadcast that was sent with SendReliable, because this node has no mailbox.
-func (b *Broadcaster) receiveWritten(l *signedEnvelope) error {
-	if b.mailbox {
+// receiveUnacked handles a reliable broadcast that was sent with SendReliable, because this node has no mailbox.
+func (b *Broadcaster) receiveUnacked(l *signedEnvelope) error {
+	if b.hasMessenger {
 		return errNotAcked
 	}
 	if err := b.checkReliable(&l.env); err != nil {
@@ -87,7 +87,7 @@ func (b *Broadcaster) receiveWritten(l *signedEnvelope) error {
 	if err := b.verify(l, []byte(b.self)); err != nil {
 		return err
 	}
-	b.written(l)
+	b.enqueueUnacked(l)
 	return nil
 }
 
@@ -96,7 +96,7 @@ func (b *Broadcaster) receiveBestEffort(l *signedEnvelope, payload []byte, by ro
 		return err
 	}
 	if by.carrier != gossiped || b.carrierOf(keyOf(&l.env)) == gossiped {
-		_, err := b.hear(l, payload, 0, by)
+		_, err := b.process(l, payload, 0, by)
 		return err
 	}
 	// The sender could not reach some member, and has fallen back to gossip. That works only if the nodes that have
@@ -105,7 +105,7 @@ func (b *Broadcaster) receiveBestEffort(l *signedEnvelope, payload []byte, by ro
 		return err
 	}
 	b.mu.Lock()
-	b.heard.update(keyOf(&l.env), gossiped)
+	b.seen.update(keyOf(&l.env), gossiped)
 	b.recent.add(time.Now(), payload)
 	b.mu.Unlock()
 	b.count(&b.stats.GossipDuplicates, 1)
@@ -113,15 +113,15 @@ func (b *Broadcaster) receiveBestEffort(l *signedEnvelope, payload []byte, by ro
 	return nil
 }
 
-// hear passes on and delivers a message, unless it is a duplicate. A duplicate costs only a lookup.
-func (b *Broadcaster) hear(l *signedEnvelope, payload []byte, age time.Duration, by route) (isNew bool, err error) {
+// process passes on and delivers a message, unless it is a duplicate. A duplicate costs only a lookup.
+func (b *Broadcaster) process(l *signedEnvelope, payload []byte, age time.Duration, by route) (isNew bool, err error) {
 	if b.isKnown(&l.env) {
 		return false, nil
 	}
 	if err := b.verifyGossip(l); err != nil {
 		return false, err
 	}
-	if !b.take(&l.env, payload, age, by) {
+	if !b.markSeen(&l.env, payload, age, by) {
 		return false, nil
 	}
 	switch {
@@ -141,7 +141,7 @@ func (b *Broadcaster) hear(l *signedEnvelope, payload []byte, age time.Duration,
 		// the rate limit, which direct broadcasts may far exceed.
 		b.relay(payload, false)
 	}
-	if b.mayHear(l) {
+	if b.mayDeliver(l) {
 		b.deliver(l)
 	}
 	return true, nil
@@ -151,7 +151,7 @@ func (b *Broadcaster) hear(l *signedEnvelope, payload []byte, age time.Duration,
 func (b *Broadcaster) carrierOf(k key) uint64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	carrier, _ := b.heard.get(k)
+	carrier, _ := b.seen.get(k)
 	return carrier
 }
 
@@ -162,23 +162,23 @@ func (b *Broadcaster) isKnown(env *codec.Envelope) bool {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	_, seen := b.heard.get(keyOf(env))
+	_, seen := b.seen.get(keyOf(env))
 	if seen {
 		b.count(&b.stats.GossipDuplicates, 1)
 	}
 	return seen
 }
 
-// take reports whether nobody else has brought the same gossip meanwhile, and remembers it.
-func (b *Broadcaster) take(env *codec.Envelope, payload []byte, age time.Duration, by route) bool {
+// markSeen reports whether nobody else has brought the same gossip meanwhile, and remembers it.
+func (b *Broadcaster) markSeen(env *codec.Envelope, payload []byte, age time.Duration, by route) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	k := keyOf(env)
-	if _, seen := b.heard.get(k); seen {
+	if _, seen := b.seen.get(k); seen {
 		b.count(&b.stats.GossipDuplicates, 1)
 		return false
 	}
-	b.heard.put(k, by)
+	b.seen.put(k, by)
 	recent := &b.recentDirect
 	if by.carrier == gossiped {
 		recent = &b.recent
@@ -218,8 +218,8 @@ func (b *Broadcaster) dropped(m Message, err error) {
 		slog.String("topic", m.Topic), slog.Bool("reliable", m.Reliable), slog.Any("err", err))
 }
 
-// bad counts and logs what could not be read, or believed.
-func (b *Broadcaster) bad(what, peer string, err error) {
+// reportInvalid counts and logs what could not be read, or believed.
+func (b *Broadcaster) reportInvalid(what, peer string, err error) {
 	b.count(&b.stats.Malformed, 1)
 	b.log.Warn(what+" rejected", slog.String("peer", peer), slog.Any("err", err))
 }

@@ -110,7 +110,7 @@ func TestBatchesAndStatesSkipOnlyOldMessagesAndKeepTheAgeOfTheOthers(t *testing.
 	for _, isBatch := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			a := newNetwork(t).add("a", nil, Config{})
-			a.all.heard.outOfOrder = newWindow[uint64](2)
+			a.all.seen.outOfOrder = newWindow[uint64](2)
 			for _, seq := range []uint64{10, 20, 30} { // the first is forgotten
 				a.all.receive(gossipFrom(t, "x", origin, seq, "earlier"))
 			}

@@ -15,27 +15,27 @@ import (
 // and the notice has no effect.
 
 const (
-	clockPause = 10 * time.Second // between two notices of one receiver, and the time limit of each
+	clockNoticeInterval = 10 * time.Second // between two notices of one receiver, and the time limit of each
 )
 
-// tellClock sends node a notice, unless one has just been sent. It does not wait.
-func (b *Broadcaster) tellClock(node string) {
-	if b.sender == nil || node == b.self || b.tellsClock.Swap(true) || !b.begin() {
+// sendClockNotice sends node a notice, unless one has just been sent. It does not wait.
+func (b *Broadcaster) sendClockNotice(node string) {
+	if b.sender == nil || node == b.self || b.clockNoticeSent.Swap(true) || !b.begin() {
 		return
 	}
 	go func() {
 		defer b.running.Done()
-		defer b.tellsClock.Store(false)
-		ctx, cancel := context.WithTimeout(b.ctx, clockPause)
+		defer b.clockNoticeSent.Store(false)
+		ctx, cancel := context.WithTimeout(b.ctx, clockNoticeInterval)
 		defer cancel()
 		now := binary.BigEndian.AppendUint64(nil, uint64(time.Now().Unix()))
 		_ = b.sender.SendReserved(ctx, node, protocol.TopicBroadcastClock, now) // the drop is logged here in any case
-		await.Sleep(ctx, clockPause)
+		await.Sleep(ctx, clockNoticeInterval)
 	}()
 }
 
-// takeClock handles a notice.
-func (b *Broadcaster) takeClock(_ context.Context, from string, body []byte) ([]byte, error) {
+// receiveClockNotice handles a notice.
+func (b *Broadcaster) receiveClockNotice(_ context.Context, from string, body []byte) ([]byte, error) {
 	if len(body) < 8 {
 		return nil, malformed("a timestamp must be 8 bytes, not %d", len(body))
 	}

@@ -38,11 +38,11 @@ func (m heldMessage) size() int { return len(m.payload) + entryOverhead }
 
 // carrier is what a receiver knows about a node that sends batches to it.
 type carrier struct {
-	seal    []byte // of the last message
-	heard   time.Time
-	held    []heldMessage // by position
-	bytes   int           // of held
-	wasGone bool          // at the last check; a node that has just joined can be unknown for a moment
+	seal      []byte // of the last message
+	lastBatch time.Time
+	held      []heldMessage // by position
+	bytes     int           // of held
+	wasGone   bool          // at the last check; a node that has just joined can be unknown for a moment
 }
 
 // carriers holds the carriers of a node. It is safe for concurrent use.
@@ -84,7 +84,7 @@ func (cs *carriers) note(h batchHeader, seal []byte, messages []heldMessage) (ne
 		c = new(carrier)
 		cs.byInstance[h.carrier] = c
 	}
-	c.seal, c.heard = seal, time.Now()
+	c.seal, c.lastBatch = seal, time.Now()
 	for _, m := range messages {
 		if len(c.held) == 0 || m.position > c.held[len(c.held)-1].position { // a retry repeats positions
 			c.held = append(c.held, m)
@@ -126,7 +126,7 @@ func (cs *carriers) sweep(isAlive func(instance uint64) bool) (orphans map[uint6
 	for instance, c := range cs.byInstance {
 		isGone := !isAlive(instance)
 		switch {
-		case time.Since(c.heard) > carrierRetention:
+		case time.Since(c.lastBatch) > carrierRetention:
 			delete(cs.byInstance, instance)
 		case isGone && c.wasGone:
 			orphans[instance] = c.held
@@ -171,7 +171,7 @@ func (b *Broadcaster) watchCarriers() {
 func (b *Broadcaster) adopt(instance uint64, messages []heldMessage) {
 	b.mu.Lock()
 	messages = slices.DeleteFunc(messages, func(m heldMessage) bool {
-		latest, isRemembered := b.heard.get(m.key)
+		latest, isRemembered := b.seen.get(m.key)
 		return isRemembered && latest != instance
 	})
 	b.mu.Unlock()

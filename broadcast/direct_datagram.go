@@ -20,7 +20,7 @@ const (
 
 	datagramAttempts = 4
 	datagramTimeout  = 50 * time.Millisecond // beyond ackTime; doubles with each attempt
-	datagramPause    = time.Minute           // after all attempts have failed
+	datagramCooldown = time.Minute           // after all attempts have failed
 
 	maxAckDelay = time.Second
 )
@@ -43,7 +43,7 @@ func (o *outgoing) sendDatagram(f *feed, work backlog) int {
 		// A late acknowledgment of this attempt also counts for the next, which must therefore have no more entries.
 		work.entries, f.seal = work.entries[:count], nil
 	}
-	f.avoidDatagramsUntil = time.Now().Add(datagramPause)
+	f.avoidDatagramsUntil = time.Now().Add(datagramCooldown)
 	return 0
 }
 

@@ -17,7 +17,7 @@ const (
 // drain waits until the live members have acknowledged the messages that are in the log now, or until waiting is no longer
 // worthwhile. It returns the position that follows those messages.
 func (o *outgoing) drain(ctx context.Context) (target uint64) {
-	ticker := time.NewTicker(tendInterval / 2)
+	ticker := time.NewTicker(maintenanceInterval / 2)
 	defer ticker.Stop()
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -21,8 +21,8 @@ const (
 	// batchTime is the most that one batch should take, beyond twice the time for an acknowledgment. Batches grow until they take that long.
 	batchTime = 500 * time.Millisecond
 
-	// callPause is how long a feed uses streams after a call was rejected.
-	callPause = 10 * time.Second
+	// callCooldown is how long a feed uses streams after a call was rejected.
+	callCooldown = 10 * time.Second
 
 	// Once a feed has caught up, messages accumulate until this long after the start of its last batch. Without that,
 	// a fast network would carry thousands of calls per second with one message each. A stream needs a new connection.
@@ -68,17 +68,17 @@ func (o *outgoing) run(f *feed) {
 		if start.Sub(f.sealTime) > carrierRetention/2 {
 			f.seal = nil
 		}
-		count, pause, err := o.transmit(f, work)
+		count, delay, err := o.transmit(f, work)
 		if err != nil {
 			o.b.log.Debug("cannot send best-effort broadcasts; retrying", slog.String("peer", work.peer.Name), slog.Any("err", err))
-			f.seal, pause = nil, retry.Next()
+			f.seal, delay = nil, retry.Next()
 		} else {
 			f.seal, f.sealTime = work.entries[count-1].seal, start
 			retry.Reset()
 			o.acknowledge(f, work.header.first+uint64(count), float64(count)/max(time.Since(start), time.Microsecond).Seconds())
 		}
-		if pause > 0 {
-			await.Sleep(o.ctx, pause)
+		if delay > 0 {
+			await.Sleep(o.ctx, delay)
 		}
 	}
 }
@@ -105,7 +105,7 @@ func (o *outgoing) acknowledge(f *feed, next uint64, rate float64) {
 
 // transmit sends the start of a backlog over the most suitable transport. It returns the number of entries that were
 // delivered, and how long to pause before the next batch.
-func (o *outgoing) transmit(f *feed, work backlog) (count int, pause time.Duration, err error) {
+func (o *outgoing) transmit(f *feed, work backlog) (count int, delay time.Duration, err error) {
 	needsConnection := func(e logEntry) bool { return !e.mayUseDatagram }
 	if time.Now().After(f.avoidDatagramsUntil) && work.bytes <= maxDatagramBacklog && !slices.ContainsFunc(work.entries, needsConnection) {
 		if count = o.sendDatagram(f, work); count > 0 {
@@ -125,7 +125,7 @@ func (o *outgoing) transmit(f *feed, work backlog) (count int, pause time.Durati
 		interval = streamInterval
 	}
 	if count == len(work.entries) {
-		pause = interval - time.Since(start)
+		delay = interval - time.Since(start)
 	}
 	switch {
 	case err != nil:
@@ -136,7 +136,7 @@ func (o *outgoing) transmit(f *feed, work backlog) (count int, pause time.Durati
 		f.batchLimit *= 2
 	}
 	f.batchLimit = min(f.batchLimit, maxLimit)
-	return count, pause, err
+	return count, delay, err
 }
 
 // sendCall sends a batch over the unicast connection. It also returns the largest batch that both ends accept.
@@ -147,7 +147,7 @@ func (o *outgoing) sendCall(f *feed, work backlog) (count, maxLimit int, err err
 	reply, err := o.b.deps.requester.RequestReserved(o.callsCtx, work.peer.Name, protocol.TopicBroadcastBatch, batch)
 	if err != nil && f.seal == nil && !errors.Is(err, context.DeadlineExceeded) {
 		// One of the two Messengers is closing, or the member's has no Broadcaster.
-		f.avoidCallsUntil = time.Now().Add(callPause)
+		f.avoidCallsUntil = time.Now().Add(callCooldown)
 	}
 	if len(reply) < 4 {
 		return count, minBatch, err

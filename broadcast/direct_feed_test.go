@@ -112,9 +112,9 @@ func TestCallsThatTimeOutAreRetriedWithBackoff(t *testing.T) {
 			sent := n.takeSent(nodes[1])
 			wantTransports(t, sent, slices.Repeat([]transport{byCall}, max(len(sent), 8))...)
 			for i := range len(sent) - 1 {
-				pause, want := sent[i+1].at.Sub(sent[i].at)-time.Second, min(20*ms<<i, time.Second)
-				if pause < want*3/4 || pause > want {
-					t.Fatalf("pause %d is %v, want up to a quarter less than %v", i, pause, want)
+				delay, want := sent[i+1].at.Sub(sent[i].at)-time.Second, min(20*ms<<i, time.Second)
+				if delay < want*3/4 || delay > want {
+					t.Fatalf("pause %d is %v, want up to a quarter less than %v", i, delay, want)
 				}
 			}
 		}
@@ -205,10 +205,10 @@ func TestCertificateIsSentOnlyIfTheReceiverMayLackIt(t *testing.T) {
 				nodes := n.certified(t, "", "sender", "receiver")
 				sender, receiver := n.wrap(nodes[0]).start(), n.wrap(nodes[1]).start()
 				receiver.setLink(l)
-				sendAndWait := func(pause time.Duration, wantCertificates ...bool) {
+				sendAndWait := func(delay time.Duration, wantCertificates ...bool) {
 					t.Helper()
 					sender.send(1, 0)
-					time.Sleep(pause)
+					time.Sleep(delay)
 					sent := n.takeSent(receiver)
 					wantTransports(t, sent, slices.Repeat([]transport{by}, len(wantCertificates))...)
 					for i, want := range wantCertificates {

@@ -41,7 +41,7 @@ func (b *Broadcaster) acceptBatch(ctx context.Context, from string, batch []byte
 func (b *Broadcaster) receiveBatch(batch []byte, from string, connected *identity.Peer) (batchHeader, error) {
 	r, err := openBatch(batch)
 	if err != nil {
-		b.bad("batch of broadcasts", from, err)
+		b.reportInvalid("batch of broadcasts", from, err)
 		return batchHeader{}, err
 	}
 	if err := r.useBase(b.carriers.lastSeal(r.carrier)); err != nil {
@@ -51,7 +51,7 @@ func (b *Broadcaster) receiveBatch(batch []byte, from string, connected *identit
 	for position := r.first; r.more(); position++ {
 		payload, age, err := r.next()
 		if err != nil {
-			b.bad("batch of broadcasts", from, err)
+			b.reportInvalid("batch of broadcasts", from, err)
 			return batchHeader{}, err
 		}
 		l, err := parseGossip(payload, b.identity != nil)
@@ -65,26 +65,26 @@ func (b *Broadcaster) receiveBatch(batch []byte, from string, connected *identit
 		case b.predatesOpen(age):
 			b.skip(&l)
 		default:
-			if err = b.hearFromCarrier(&l, payload, age, r.carrier); err == nil {
+			if err = b.processFromCarrier(&l, payload, age, r.carrier); err == nil {
 				held = append(held, heldMessage{remembered{time.Now().Add(-age), payload}, keyOf(&l.env), position})
 			}
 		}
 		if err != nil {
-			b.bad("gossip", l.env.From, err)
+			b.reportInvalid("gossip", l.env.From, err)
 		}
 	}
 	b.hold(r.batchHeader, r.seal, held)
 	return r.batchHeader, nil
 }
 
-// hearFromCarrier is hear for a message of a batch. For a duplicate, it records the new carrier.
-func (b *Broadcaster) hearFromCarrier(l *signedEnvelope, payload []byte, age time.Duration, carrier uint64) error {
-	isNew, err := b.hear(l, payload, age, route{carrier: carrier, isInOrder: true})
+// processFromCarrier is hear for a message of a batch. For a duplicate, it records the new carrier.
+func (b *Broadcaster) processFromCarrier(l *signedEnvelope, payload []byte, age time.Duration, carrier uint64) error {
+	isNew, err := b.process(l, payload, age, route{carrier: carrier, isInOrder: true})
 	if !isNew && err == nil {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		if previous, _ := b.heard.get(keyOf(&l.env)); previous != gossiped {
-			b.heard.update(keyOf(&l.env), carrier)
+		if previous, _ := b.seen.get(keyOf(&l.env)); previous != gossiped {
+			b.seen.update(keyOf(&l.env), carrier)
 		}
 	}
 	return err

@@ -70,7 +70,7 @@ func TestBatchesDeliverOnlyAuthenticAndAllowedMessages(t *testing.T) {
 func TestForgottenMessageIsNotHandledAgainInAnUnsecuredCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newNetwork(t).add("a", nil, Config{})
-		a.all.heard.outOfOrder = newWindow[uint64](2)
+		a.all.seen.outOfOrder = newWindow[uint64](2)
 		first := gossipFrom(t, "x", 7, 100, "first")
 		a.all.receive(first)
 		state := a.all.state()

@@ -21,8 +21,8 @@ import (
 //   - If the sender is gone, a receiver adopts the messages that may not have reached everyone (direct_adopt.go).
 
 const (
-	// tendInterval is how often a log with entries is checked for stalled feeds and changed members.
-	tendInterval = 100 * time.Millisecond
+	// maintenanceInterval is how often a log with entries is checked for stalled feeds and changed members.
+	maintenanceInterval = 100 * time.Millisecond
 
 	// stallTime is how long a feed may wait for an acknowledgment, beyond ackTime, before gossip takes over.
 	stallTime = 400 * time.Millisecond
@@ -45,13 +45,13 @@ type outgoing struct {
 	callsCtx  context.Context // done once the feeds must not use the Messenger
 	stopCalls context.CancelFunc
 
-	mu        sync.Mutex
-	log       outgoingLog
-	peers     *wiring.DirectPeers
-	feeds     map[uint64]*feed // by instance
-	datagrams datagramBudget
-	isTending bool
-	progress  await.Notifier
+	mu            sync.Mutex
+	log           outgoingLog
+	peers         *wiring.DirectPeers
+	feeds         map[uint64]*feed // by instance
+	datagrams     datagramBudget
+	isMaintaining bool
+	progress      await.Notifier
 
 	// mu also guards these positions. Each describes the entries before it.
 	settled   uint64 // all live members have them
@@ -111,8 +111,8 @@ func (o *outgoing) forward(messages []heldMessage) {
 func (o *outgoing) addLocked(e logEntry, now time.Time) {
 	e.mayUseDatagram = o.datagrams.take(now)
 	o.log.add(e, now)
-	if !o.isTending {
-		o.isTending = o.tasks.Start(o.tend)
+	if !o.isMaintaining {
+		o.isMaintaining = o.tasks.Start(o.maintain)
 	}
 }
 
@@ -187,17 +187,17 @@ func (o *outgoing) isFarBehindLocked(f *feed, now time.Time) bool {
 	return o.log.bytesFrom(f.next) > maxLogBytes/2 || len(pending) > maxLagMessages && now.Sub(pending[0].queued) > maxLagTime
 }
 
-// tend does the periodic work until the log is empty.
-func (o *outgoing) tend() {
-	for isTending := true; isTending && await.Sleep(o.ctx, tendInterval); {
+// maintain does the periodic work until the log is empty.
+func (o *outgoing) maintain() {
+	for isMaintaining := true; isMaintaining && await.Sleep(o.ctx, maintenanceInterval); {
 		o.mu.Lock()
 		now := time.Now()
 		o.updateFeedsLocked()
 		o.startFeedsLocked(now)
 		stalled, dropped := o.stalledLocked(now), o.takeDroppedLocked()
 		first := o.log.end() - uint64(len(stalled))
-		isTending = len(o.log.entries) > 0
-		o.isTending = isTending
+		isMaintaining = len(o.log.entries) > 0
+		o.isMaintaining = isMaintaining
 		o.mu.Unlock()
 
 		o.gossip(stalled, first)

@@ -68,7 +68,7 @@ func TestEveryMemberHandlesEachDirectMessageOnceAfterFaults(t *testing.T) {
 				if dropped := d.snapshot().dropped; dropped > 0 || stats.Malformed > 0 {
 					t.Fatalf("%s counted %d dropped and %d malformed messages, want none", d.name, dropped, stats.Malformed)
 				}
-				if o := d.all.outgoing; o.log.entries != nil || o.isTending || len(o.acks.byToken) > 0 {
+				if o := d.all.outgoing; o.log.entries != nil || o.isMaintaining || len(o.acks.byToken) > 0 {
 					t.Fatalf("%s still has %d log entries and %d pending datagrams, want an idle sender", d.name, len(o.log.entries), len(o.acks.byToken))
 				}
 			}
@@ -204,8 +204,8 @@ func TestMessagesForASilentMemberAreGossipedOnceWithinTheBudget(t *testing.T) {
 			for _, e := range sender.outgoingLog().entries[max(0, count-256):] {
 				want = append(want, e.payload)
 			}
-			checkAfter := func(pause time.Duration, want [][]byte) {
-				time.Sleep(pause)
+			checkAfter := func(delay time.Duration, want [][]byte) {
+				time.Sleep(delay)
 				synctest.Wait()
 				if got := sender.snapshot().gossipedAgain; !slices.EqualFunc(got, want, slices.Equal) {
 					t.Fatalf("gossiped %x, want %x", got, want)

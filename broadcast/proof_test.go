@@ -157,8 +157,8 @@ func forgedGossip(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	// When it is forgotten, it is old.
-	for i := range victim.all.heard.outOfOrder.size {
-		victim.all.heard.put(key{"node1", codec.NewID(honest.instance, now+1+uint64(i))}, route{})
+	for i := range victim.all.seen.outOfOrder.size {
+		victim.all.seen.put(key{"node1", codec.NewID(honest.instance, now+1+uint64(i))}, route{})
 	}
 	victim.all.receive(good)
 	if s := victim.all.Stats(); s.GossipReceived != 2 {

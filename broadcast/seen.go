@@ -63,26 +63,26 @@ func (w *window[V]) update(k key, v V) {
 // that is forgotten and put again may be lost up to one window early.
 func (w *window[V]) forget(k key) { delete(w.vals, k) }
 
-// heardIDs remembers best-effort messages, each with its latest carrier. It is not safe for concurrent use.
+// gossipIDs remembers best-effort messages, each with its latest carrier. It is not safe for concurrent use.
 //
 // Forgetting a message rejects all earlier ones of its sender. Gossip and state exchanges can overtake a carrier's
 // backlog, so their messages have a separate window, which a flood of direct messages does not advance.
-type heardIDs struct {
+type gossipIDs struct {
 	inOrder, outOfOrder window[uint64]
 }
 
-func newHeardIDs() heardIDs {
-	return heardIDs{inOrder: newWindow[uint64](8 * seenIDs), outOfOrder: newWindow[uint64](2 * seenIDs)}
+func newGossipIDs() gossipIDs {
+	return gossipIDs{inOrder: newWindow[uint64](8 * rememberedIDs), outOfOrder: newWindow[uint64](2 * rememberedIDs)}
 }
 
-func (h *heardIDs) get(k key) (carrier uint64, ok bool) {
+func (h *gossipIDs) get(k key) (carrier uint64, ok bool) {
 	if carrier, ok = h.inOrder.get(k); ok {
 		return carrier, true
 	}
 	return h.outOfOrder.get(k)
 }
 
-func (h *heardIDs) put(k key, by route) {
+func (h *gossipIDs) put(k key, by route) {
 	if by.isInOrder {
 		h.inOrder.put(k, by.carrier)
 	} else {
@@ -90,14 +90,14 @@ func (h *heardIDs) put(k key, by route) {
 	}
 }
 
-func (h *heardIDs) update(k key, carrier uint64) {
+func (h *gossipIDs) update(k key, carrier uint64) {
 	h.inOrder.update(k, carrier)
 	h.outOfOrder.update(k, carrier)
 }
 
 // isOld reports whether k may have been forgotten. Unless comparesClocks is set, it considers only the messages of the
 // same instance, so that a sender can restart with an earlier clock.
-func (h *heardIDs) isOld(k key, comparesClocks bool) bool {
+func (h *gossipIDs) isOld(k key, comparesClocks bool) bool {
 	for _, w := range []*window[uint64]{&h.inOrder, &h.outOfOrder} {
 		if w.isOld(k) && (comparesClocks || w.floors[k.from].Instance() == k.id.Instance()) {
 			return true

@@ -84,7 +84,7 @@ func TestNoMessageIsNewTwice(t *testing.T) {
 	keys := keysOf(12, "x", "y")
 	property.Check(t, 300, func(t *rapid.T) {
 		const size = 3
-		heard := heardIDs{inOrder: newWindow[uint64](size), outOfOrder: newWindow[uint64](size)}
+		heard := gossipIDs{inOrder: newWindow[uint64](size), outOfOrder: newWindow[uint64](size)}
 		comparesClocks := rapid.Bool().Draw(t, "comparesClocks")
 		accepted := make(map[bool][]key) // by route.isInOrder
 		t.Repeat(map[string]func(*rapid.T){"arrive": func(t *rapid.T) {
@@ -114,7 +114,7 @@ func TestNoMessageIsNewTwice(t *testing.T) {
 }
 
 func TestHeardIDsOutlastAFullQueue(t *testing.T) {
-	heard := newHeardIDs()
+	heard := newGossipIDs()
 	if got := min(heard.inOrder.size, heard.outOfOrder.size); got < maxQueued {
 		t.Errorf("the smaller window has %d IDs, want at least %d", got, maxQueued)
 	}

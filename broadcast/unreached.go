@@ -25,7 +25,7 @@ func (b *Broadcaster) members() (live map[string]bool, unreached map[string]erro
 	if b.deps.roster != nil {
 		unreached = b.deps.roster.Expected("", RestartWindow)
 	}
-	live = b.gossip.Recipients(mailboxService)
+	live = b.gossip.Recipients(messengerService)
 	return live, notAmong(live, unreached)
 }
 
@@ -74,7 +74,7 @@ func (b *Broadcaster) fetchDown(ctx context.Context, to audience) (list downList
 		return list
 	}
 	plan := fanout.Plan{Parallel: downQueries, Timeout: downTimeout}
-	for _, candidates := range []map[string]bool{to.live, b.gossip.Recipients(mailboxService)} {
+	for _, candidates := range []map[string]bool{to.live, b.gossip.Recipients(messengerService)} {
 		for node, hasMailbox := range candidates {
 			if hasMailbox && len(plan.Nodes) < downQueries && !b.deps.leaves.IsLeaf(node) && !slices.Contains(plan.Nodes, node) {
 				plan.Nodes = append(plan.Nodes, node)
