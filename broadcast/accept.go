@@ -7,16 +7,15 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// outcome is what became of a reliable message here. Until the handler begins
-// with it, whoever brought it may end it; from then on only the worker does.
+// An outcome is the result of a received reliable message. Until the handler starts, any goroutine that received the
+// message may abort it. After that, only the worker may finish it.
 type outcome struct {
-	begun bool          // with the handler, or ended before that; guarded by Broadcaster.mu
-	done  chan struct{} // closed at the end
-	err   error         // read after that
+	begun bool          // the handler has started, or the message was aborted; guarded by Broadcaster.mu
+	done  chan struct{} // closed when err is set
+	err   error         // valid once done is closed
 }
 
-// accept answers a reliable broadcast that came over the overlay: nil when the
-// handler returned nil. The overlay says whom it is from.
+// accept handles a reliable broadcast that arrived by unicast from the node from. It returns nil if the handler did.
 func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) ([]byte, error) {
 	if !b.begin() {
 		return nil, errClosing
@@ -61,7 +60,7 @@ func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) (
 			b.count(&b.stats.Expired, 1)
 		}
 		select {
-		case <-out.done: // what is known says more than that time is over
+		case <-out.done: // prefer a known result to the timeout
 		default:
 			return nil, context.Cause(ctx)
 		}
@@ -75,7 +74,7 @@ func (b *Broadcaster) checkReliable(env *codec.Envelope) error {
 		return fmt.Errorf("a %v is not a broadcast", env.Kind)
 	case len(env.Body) > b.cfg.MaxMessage:
 		return &codec.LimitError{What: "body", Size: len(env.Body), Limit: b.cfg.MaxMessage}
-	case env.ID.Instance() == b.inst && (env.From != b.self || !b.hasMessenger): // To includes this node
+	case env.ID.Instance() == b.inst && (env.From != b.self || !b.hasMessenger): // only To sends to this node itself
 		return fmt.Errorf("message %v carries this node's own instance ID", env.ID)
 	}
 	return checkBroadcastFields(env)
@@ -87,9 +86,8 @@ func (b *Broadcaster) message(env codec.Envelope) Message {
 
 func (m *Message) key() key { return key{m.From, m.ID} }
 
-// claim returns where the outcome of a message is found, and whether the caller
-// is the first to bring it and has to see to it. A message reaches the handler at
-// most once; those who bring it again get the same answer.
+// claim returns the outcome for a message, creating it if the message is new. If first is true, the caller must queue
+// or abort the message. Duplicates share the outcome, so a message reaches the handler at most once.
 func (b *Broadcaster) claim(id key) (out *outcome, first bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -103,8 +101,8 @@ func (b *Broadcaster) claim(id key) (out *outcome, first bool) {
 	return out, true
 }
 
-// tryBegin reports whether the handler is to see j now. From then on nobody ends it
-// but the worker.
+// tryBegin marks j as started, and returns false if it has expired or was aborted. After it returns true, only the
+// worker may finish j.
 func (b *Broadcaster) tryBegin(j *job) bool {
 	if j.out == nil {
 		return true
@@ -122,23 +120,22 @@ func (b *Broadcaster) tryBegin(j *job) bool {
 	return !ended
 }
 
-// abort ends a message that the handler has not begun with, and reports whether it
-// was one. Its id is forgotten: it may be brought again.
+// abort fails a message with err unless its handler has started, and reports whether it did. It forgets the ID, so
+// that the sender can retry.
 func (b *Broadcaster) abort(out *outcome, id key, err error) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if out.begun {
 		return false
 	}
-	out.begun = true // or never, from here on
+	out.begun = true // prevents the handler from starting
 	b.answered.forget(id)
 	out.err = err
 	close(out.done)
 	return true
 }
 
-// refuse ends a message that is not in the queue. When nobody waits for the
-// answer, that is a loss.
+// refuse aborts a message that is not in the queue. If no sender waits for the result, the message counts as dropped.
 func (b *Broadcaster) refuse(j *job, err error) {
 	if j.out != nil {
 		b.abort(j.out, j.msg.key(), err)
@@ -148,8 +145,8 @@ func (b *Broadcaster) refuse(j *job, err error) {
 	}
 }
 
-// enqueueUnacked takes a reliable broadcast that another node wrote with SendReliable,
-// because this one has no mailbox. Its sender does not wait.
+// enqueueUnacked queues a reliable broadcast that arrived through SendReliable because this node has no Messenger.
+// Its sender does not wait for the result.
 func (b *Broadcaster) enqueueUnacked(l *signedEnvelope) {
 	msg := b.message(l.env)
 	if b.handler == nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// queryAudience returns the nodes that a query is for: the members of group, or all members if group is empty. Unlike
-// for a broadcast, that includes this node, and a group is not an error if its members are only down.
+// queryAudience returns the nodes that a query addresses: the members of group, or all members if group is empty.
+// Unlike the audience of a broadcast, it includes this node, and a group whose members are all down is not an error.
 func (b *Broadcaster) queryAudience(ctx context.Context, group string) (live []string, unreached map[string]error, err error) {
 	if group != "" {
 		if err := codec.ValidGroup(group); err != nil {
@@ -32,7 +32,7 @@ func (b *Broadcaster) queryAudience(ctx context.Context, group string) (live []s
 	case len(to.live) > 0 || countNodes(to.unreached) > 0:
 		return slices.Sorted(maps.Keys(to.live)), to.unreached, nil
 	case len(to.unreached) > 0 && !errors.Is(err, wiring.ErrPartialView):
-		return nil, to.unreached, nil // neither "alone" nor "empty group" is known to be true
+		return nil, to.unreached, nil // the view is incomplete, so neither ErrAlone nor an empty group is certain
 	case err == nil:
 		return nil, nil, ErrAlone
 	}
@@ -60,7 +60,7 @@ func (b *Broadcaster) knownAudience(ctx context.Context, group string) (audience
 	return to, err
 }
 
-// notePartial adds the entry for the nodes that could not be looked up, if err reports that there may be some.
+// notePartial adds an entry for the nodes that could not be looked up, if err indicates that there may be some.
 func (a *audience) notePartial(err error) {
 	if errors.Is(err, wiring.ErrPartialView) {
 		a.addUnreached(cmp.Or(a.group, allNodes), &partialViewError{wiring.WhyPartial(err), err})
@@ -80,7 +80,7 @@ func (e *partialViewError) Error() string        { return wiring.ErrPartialView.
 func (e *partialViewError) Unwrap() error        { return e.cause }
 func (e *partialViewError) Is(target error) bool { return target == wiring.ErrPartialView }
 
-// countNodes returns the number of entries that stand for a single node.
+// countNodes returns the number of entries that refer to a single node rather than a set of nodes.
 func countNodes(errs map[string]error) (count int) {
 	for name := range errs {
 		if name != allNodes && !codec.IsGroup(name) {

@@ -12,13 +12,13 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/access"
 )
 
-// identityOf returns the identity of the node behind g, which may be a decorator, or nil.
+// identityOf returns the identity of the node behind g, which may be a wrapper. It returns nil if the node has none.
 func identityOf(g Gossip) (*identity.Identity, error) {
 	return access.IdentityOf(g, func(ctx context.Context) { _ = g.WaitForNode(ctx, g.Name()) })
 }
 
-// mayAccept reports whether the sender of a reliable broadcast may use topic, and counts and logs a rejection.
-// ctx is that of the function given to Reserve.
+// mayAccept reports whether the sender of a reliable broadcast may use topic. It counts and logs a rejection. ctx
+// must be the context passed to the Reserve handler.
 func (b *Broadcaster) mayAccept(ctx context.Context, from, topic string) bool {
 	policy := access.Receiver{Identity: b.identity}
 	p := b.deps.authorizer
@@ -33,19 +33,20 @@ func (b *Broadcaster) mayAccept(ctx context.Context, from, topic string) bool {
 	return false
 }
 
-// purpose is what an envelope is signed for that others carry, see package identity.
+// purpose is the signing purpose for broadcast envelopes; see package identity.
 const purpose = "broadcast"
 
-// signedEnvelope is an envelope that other nodes have forwarded. In a secured cluster, it carries its sender's
+// A signedEnvelope is an envelope that other nodes may have forwarded. In a secured cluster, it carries its sender's
 // signature.
 type signedEnvelope struct {
 	env  codec.Envelope
-	text []byte // of env
+	text []byte // the encoding of env
 	seal []byte
-	peer *identity.Peer // who has signed it, after prove; nil where names are claims
+	peer *identity.Peer // the authenticated sender, set by verify; nil in an unsecured cluster
 }
 
-// parseSigned reads one whose body has up to maxBody bytes.
+// parseSigned decodes a signedEnvelope whose body has at most maxBody bytes. sealed specifies whether it carries a
+// signature.
 func parseSigned(payload []byte, sealed bool, maxBody int) (l signedEnvelope, err error) {
 	l.text = payload
 	if sealed {
@@ -87,8 +88,7 @@ func (b *Broadcaster) verify(l *signedEnvelope, to ...[]byte) error {
 	return nil
 }
 
-// maxSkew is by how much the clock of a node may be behind that of another one, which then
-// still hears all of its gossip.
+// maxSkew is how far a sender's clock may be behind a receiver's without its gossip being rejected as too old.
 const maxSkew = 5 * time.Minute
 
 var errForgotten = errors.New("possible replay: later messages from the same sender are no longer remembered")
@@ -116,15 +116,15 @@ func (b *Broadcaster) verifyGossip(l *signedEnvelope) error {
 	return err
 }
 
-// mayBeForgotten reports whether a best-effort message is too old to tell if it is a duplicate.
+// mayBeForgotten reports whether a best-effort message is too old to determine whether it is a duplicate.
 func (b *Broadcaster) mayBeForgotten(env *codec.Envelope) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.seen.isOld(keyOf(env), b.identity != nil)
 }
 
-// connectedPeer returns the node that the connection of a call has authenticated, or nil. ctx is that of the function
-// given to Reserve.
+// connectedPeer returns the authenticated sender of a unicast call, or nil. ctx must be the context passed to the
+// Reserve handler.
 func (b *Broadcaster) connectedPeer(ctx context.Context) *identity.Peer {
 	if b.identity == nil {
 		return nil
@@ -136,8 +136,8 @@ func (b *Broadcaster) connectedPeer(ctx context.Context) *identity.Peer {
 	return peer
 }
 
-// mayDeliver reports whether the policy lets the sender of l broadcast on its topic. It counts
-// and logs it when not.
+// mayDeliver reports whether the policy allows the sender of l to broadcast on its topic. It counts and logs a
+// rejection.
 func (b *Broadcaster) mayDeliver(l *signedEnvelope) bool {
 	if b.identity == nil || b.identity.Allows(l.peer, "broadcast", l.env.Topic) {
 		return true

@@ -5,9 +5,10 @@ import (
 	"time"
 )
 
-// This file is the Broadcaster's part of the cluster's state exchanges (push/pull). recent.go has the format.
+// This file implements the Broadcaster's part of the cluster's state exchanges (push/pull). recent.go defines the
+// format.
 
-// state returns the recent messages that this node offers to another.
+// state returns the encoded recent messages that this node sends in a state exchange.
 func (b *Broadcaster) state() []byte {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -15,7 +16,7 @@ func (b *Broadcaster) state() []byte {
 	return b.recent.filledFrom(&b.recentDirect, now).encode(now)
 }
 
-// digest is equal at the nodes whose states have the same gossiped messages.
+// digest returns a hash of the recent gossiped messages. Nodes that have the same messages have the same digest.
 func (b *Broadcaster) digest() uint64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -23,11 +24,12 @@ func (b *Broadcaster) digest() uint64 {
 	return b.recent.digest
 }
 
-// merge delivers the new messages in another node's state. They count as gossip, because after a partition many nodes
-// may lack them, unless their origin sends to this node directly.
+// merge delivers the new messages in another node's state. They are treated as gossip, because many nodes may lack
+// them after a partition, unless their original sender sends to this node directly.
 //
-// Messages from before this node joined (fresh marks its first exchange) are only marked as seen. So are those from
-// before this Broadcaster was opened, which an earlier Broadcaster of the node may have delivered.
+// If fresh is set, this is the node's first exchange, so the messages predate its join and are only marked as seen.
+// The same applies to messages that predate this Broadcaster, because an earlier Broadcaster on the node may have
+// delivered them.
 func (b *Broadcaster) merge(state []byte, fresh bool) {
 	records, err := parseState(state, b.identity != nil)
 	if err != nil {
@@ -35,9 +37,9 @@ func (b *Broadcaster) merge(state []byte, fresh bool) {
 		return
 	}
 	for _, r := range records {
-		l, _ := parseGossip(r.payload, b.identity != nil) // parseState has checked it
+		l, _ := parseGossip(r.payload, b.identity != nil) // cannot fail, because parseState has validated it
 		if b.mayBeForgotten(&l.env) {
-			continue // after a flood, a state can outlast the memory of IDs
+			continue // after a burst, a state can contain messages whose IDs were already evicted
 		}
 		if fresh || b.predatesOpen(r.age) {
 			b.skip(&l)
@@ -47,7 +49,7 @@ func (b *Broadcaster) merge(state []byte, fresh bool) {
 		if origin := l.env.ID.Instance(); b.carriers.has(origin) {
 			by.carrier = origin
 		}
-		isNew, err := b.process(&l, bytes.Clone(r.payload), r.age, by) // a slice would keep all of state in memory
+		isNew, err := b.process(&l, bytes.Clone(r.payload), r.age, by) // clone, or the payload would keep all of state alive
 		if err != nil {
 			b.reportInvalid("push/pull state", l.env.From, err)
 		}
@@ -57,7 +59,7 @@ func (b *Broadcaster) merge(state []byte, fresh bool) {
 	}
 }
 
-// predatesOpen reports whether a message of that age was sent before this Broadcaster was opened.
+// predatesOpen reports whether a message with the given age was sent before this Broadcaster was opened.
 func (b *Broadcaster) predatesOpen(age time.Duration) bool { return time.Since(b.opened) < age }
 
 // skip marks a message as seen without delivering it.

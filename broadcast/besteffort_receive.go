@@ -10,20 +10,20 @@ import (
 )
 
 // This file receives best-effort messages. A message arrives by gossip, in a state exchange (besteffort_exchange.go),
-// or directly (direct_receive.go), and hear passes its first copy to the handler.
+// or directly (direct_receive.go). In each case, process deduplicates it and passes it to the handler.
 
-// gossiped is the carrier of a message that is spreading by gossip. Any other carrier is the instance of the node that
-// has sent the message here directly.
+// gossiped is the carrier value for a message that arrived by gossip. For a message that was sent directly, the
+// carrier is the instance ID of the node that sent it to this one.
 const gossiped uint64 = 0
 
-// route is how a message has arrived. The zero value is gossip.
+// A route describes how a message arrived. The zero value means gossip.
 type route struct {
 	carrier   uint64
-	isInOrder bool // the carrier has sent its earlier messages first
-	isCatchUp bool // by a state exchange
+	isInOrder bool // the carrier sends its messages in order
+	isCatchUp bool // the message arrived in a state exchange
 }
 
-// parseGossip reads best-effort gossip.
+// parseGossip decodes and validates a best-effort message.
 func parseGossip(payload []byte, sealed bool) (signedEnvelope, error) {
 	l, err := parseSigned(payload, sealed, MaxGossip)
 	if err != nil {
@@ -42,7 +42,7 @@ func checkGossip(env *codec.Envelope) error {
 	return checkBroadcastFields(env)
 }
 
-// checkBroadcastFields rejects a received broadcast that this package would not have sent.
+// checkBroadcastFields validates the fields that both kinds of received broadcast have in common.
 func checkBroadcastFields(env *codec.Envelope) error {
 	if env.To != "" || env.ToInstance != 0 || env.Timeout != 0 {
 		return errors.New("a broadcast must not have a receiver or a deadline")
@@ -53,7 +53,7 @@ func checkBroadcastFields(env *codec.Envelope) error {
 // receive handles a payload from the cluster. It does not block.
 func (b *Broadcaster) receive(payload []byte) { b.receivePayload(payload, false) }
 
-// receiveDirect is receive for a payload that was addressed to this node, and so needs no relaying.
+// receiveDirect is like receive, for a payload that was addressed to this node and so needs no relaying.
 func (b *Broadcaster) receiveDirect(payload []byte) { b.receivePayload(payload, true) }
 
 func (b *Broadcaster) receivePayload(payload []byte, isDirect bool) {
@@ -66,7 +66,7 @@ func (b *Broadcaster) receivePayload(payload []byte, isDirect bool) {
 	case err != nil:
 	case l.env.Kind == codec.KindBroadcast:
 		err = b.receiveUnacked(&l)
-	case isDirect: // from a home
+	case isDirect: // forwarded by a home
 		err = b.receiveBestEffort(&l, payload, route{carrier: l.env.ID.Instance(), isInOrder: true})
 	default:
 		err = b.receiveBestEffort(&l, payload, route{})
@@ -76,7 +76,7 @@ func (b *Broadcaster) receivePayload(payload []byte, isDirect bool) {
 	}
 }
 
-// receiveUnacked handles a reliable broadcast that was sent with SendReliable, because this node has no mailbox.
+// receiveUnacked handles a reliable broadcast that was sent with SendReliable because this node has no Messenger.
 func (b *Broadcaster) receiveUnacked(l *signedEnvelope) error {
 	if b.hasMessenger {
 		return errNotAcked
@@ -99,8 +99,8 @@ func (b *Broadcaster) receiveBestEffort(l *signedEnvelope, payload []byte, by ro
 		_, err := b.process(l, payload, 0, by)
 		return err
 	}
-	// The sender could not reach some member, and has fallen back to gossip. That works only if the nodes that have
-	// the message already relay it.
+	// This node got the message directly, but the sender could not reach some member and has fallen back to gossip.
+	// That works only if the nodes that already have the message relay it.
 	if err := b.verify(l); err != nil {
 		return err
 	}
@@ -113,7 +113,8 @@ func (b *Broadcaster) receiveBestEffort(l *signedEnvelope, payload []byte, by ro
 	return nil
 }
 
-// process passes on and delivers a message, unless it is a duplicate. A duplicate costs only a lookup.
+// process verifies, relays and delivers a best-effort message, unless it is a duplicate. A duplicate costs only a
+// lookup.
 func (b *Broadcaster) process(l *signedEnvelope, payload []byte, age time.Duration, by route) (isNew bool, err error) {
 	if b.isKnown(&l.env) {
 		return false, nil
@@ -126,8 +127,8 @@ func (b *Broadcaster) process(l *signedEnvelope, payload []byte, age time.Durati
 	}
 	switch {
 	case by.carrier == gossiped && by.isCatchUp && b.sendsDirectly():
-		// A state can hold far more direct messages than gossip can carry. A live origin repairs its own losses, and
-		// further exchanges spread the rest.
+		// A state can hold far more direct messages than gossip can carry. Gossip them only if their sender is gone,
+		// because a live sender repairs its own losses. Later exchanges spread the rest.
 		b.deps.direct.ForwardToLeaves(payload)
 		if !b.deps.direct.DirectPeers().ByInstance[l.env.ID.Instance()].IsAlive {
 			b.deps.direct.GossipAgain(payload)
@@ -137,8 +138,8 @@ func (b *Broadcaster) process(l *signedEnvelope, payload []byte, age time.Durati
 	case b.deps.direct != nil:
 		b.deps.direct.ForwardToLeaves(payload)
 	case b.identity != nil:
-		// This node may be a home, and a custom Gossip has no other way to reach its leaves. A relay would bypass
-		// the rate limit, which direct broadcasts may far exceed.
+		// This node may be a home, and with a custom Gossip, gossiping is the only way to reach its leaves. Apply the
+		// rate limit, because direct broadcasts may far exceed it.
 		b.relay(payload, false)
 	}
 	if b.mayDeliver(l) {
@@ -155,10 +156,10 @@ func (b *Broadcaster) carrierOf(k key) uint64 {
 	return carrier
 }
 
-// isKnown reports whether gossip was seen before, or is this node's own.
+// isKnown reports whether a best-effort message was seen before, or was sent by this instance.
 func (b *Broadcaster) isKnown(env *codec.Envelope) bool {
 	if env.ID.Instance() == b.inst {
-		return true // ours, come back
+		return true // this node's own message, relayed back
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -169,7 +170,7 @@ func (b *Broadcaster) isKnown(env *codec.Envelope) bool {
 	return seen
 }
 
-// markSeen reports whether nobody else has brought the same gossip meanwhile, and remembers it.
+// markSeen records a message as seen. It returns false if a duplicate was recorded concurrently.
 func (b *Broadcaster) markSeen(env *codec.Envelope, payload []byte, age time.Duration, by route) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -188,8 +189,8 @@ func (b *Broadcaster) markSeen(env *codec.Envelope, payload []byte, age time.Dur
 	return true
 }
 
-// relay passes on what was seen for the first time: memberlist spreads a message
-// from its originator only, to a dozen nodes. Unless isExempt is set, the rate limit applies.
+// relay gossips a message onward. Receivers must do this because memberlist spreads a message only from its
+// originator, to about a dozen nodes. The rate limit applies unless isExempt is set.
 func (b *Broadcaster) relay(payload []byte, isExempt bool) {
 	if err := b.gossip.Gossip(payload, isExempt); err != nil {
 		b.count(&b.stats.RelaysDropped, 1)
@@ -199,10 +200,10 @@ func (b *Broadcaster) relay(payload []byte, isExempt bool) {
 	b.count(&b.stats.GossipRelayed, 1)
 }
 
-// deliver hands gossip to the handler's queue.
+// deliver queues a best-effort message for the handler.
 func (b *Broadcaster) deliver(l *signedEnvelope) {
 	env := &l.env
-	if b.handler == nil || env.From == b.self { // ourselves, before a restart
+	if b.handler == nil || env.From == b.self { // sent by this node before a restart
 		return
 	}
 	m := Message{ID: env.ID, From: env.From, Topic: env.Topic, Body: append([]byte(nil), env.Body...), Proven: l.peer != nil}
@@ -218,7 +219,7 @@ func (b *Broadcaster) dropped(m Message, err error) {
 		slog.String("topic", m.Topic), slog.Bool("reliable", m.Reliable), slog.Any("err", err))
 }
 
-// reportInvalid counts and logs what could not be read, or believed.
+// reportInvalid counts and logs input that is malformed or could not be verified.
 func (b *Broadcaster) reportInvalid(what, peer string, err error) {
 	b.count(&b.stats.Malformed, 1)
 	b.log.Warn(what+" rejected", slog.String("peer", peer), slog.Any("err", err))

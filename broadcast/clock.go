@@ -10,15 +10,15 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 
-// The gossip of a node whose clock is far behind looks like a replay, and is dropped. Nothing acknowledges gossip, so
-// the receiver sends that node its own time: 8 bytes, Unix seconds, big endian. After a true replay the clocks agree,
-// and the notice has no effect.
+// Gossip from a node whose clock is far behind looks like a replay, and is dropped. Because gossip is not
+// acknowledged, the receiver sends that node a notice with its own time, as 8 big-endian bytes of Unix seconds. After
+// a real replay the clocks agree, so the notice has no effect.
 
 const (
-	clockNoticeInterval = 10 * time.Second // between two notices of one receiver, and the time limit of each
+	clockNoticeInterval = 10 * time.Second // minimum time between a receiver's notices, and the timeout for each
 )
 
-// sendClockNotice sends node a notice, unless one has just been sent. It does not wait.
+// sendClockNotice sends this node's time to node in the background, unless a notice was sent recently.
 func (b *Broadcaster) sendClockNotice(node string) {
 	if b.sender == nil || node == b.self || b.clockNoticeSent.Swap(true) || !b.begin() {
 		return
@@ -29,12 +29,12 @@ func (b *Broadcaster) sendClockNotice(node string) {
 		ctx, cancel := context.WithTimeout(b.ctx, clockNoticeInterval)
 		defer cancel()
 		now := binary.BigEndian.AppendUint64(nil, uint64(time.Now().Unix()))
-		_ = b.sender.SendReserved(ctx, node, protocol.TopicBroadcastClock, now) // the drop is logged here in any case
+		_ = b.sender.SendReserved(ctx, node, protocol.TopicBroadcastClock, now) // best effort, because the drop is also logged locally
 		await.Sleep(ctx, clockNoticeInterval)
 	}()
 }
 
-// receiveClockNotice handles a notice.
+// receiveClockNotice logs a warning if the time in a notice shows that this node's clock is behind.
 func (b *Broadcaster) receiveClockNotice(_ context.Context, from string, body []byte) ([]byte, error) {
 	if len(body) < 8 {
 		return nil, malformed("a timestamp must be 8 bytes, not %d", len(body))

@@ -9,26 +9,26 @@ import (
 
 // deps holds the optional interfaces of the Gossip, Sender and Handler that were passed to Open.
 type deps struct {
-	roster   wiring.Roster         // nil: members that are down are not reported
-	groups   wiring.GroupRoster    // nil: groups are not supported
-	digester wiring.GossipDigester // nil: nodes that agree still exchange their states
-	direct   wiring.DirectGossip   // nil: direct broadcasts are received, but not acknowledged by datagram
+	roster   wiring.Roster         // if nil, members that are down are not reported
+	groups   wiring.GroupRoster    // if nil, groups are not supported
+	digester wiring.GossipDigester // if nil, nodes exchange their states even if they are equal
+	direct   wiring.DirectGossip   // if nil, direct broadcasts are received, but not acknowledged by datagram
 	fetcher  wiring.ServiceFetcher
 	tracker  wiring.LeafTracker
 	leaves   wiring.LeafChecker
 	lineages underlay.Lineages
 
-	authorizer wiring.Authorizer    // nil: only the node's policy applies
-	headers    wiring.HeaderChecker // nil: every peer is assumed to read headers
-	requester  wiring.Requester     // nil: an observer cannot ask for the members that are down
+	authorizer wiring.Authorizer    // if nil, only the node's policy applies
+	headers    wiring.HeaderChecker // if nil, every peer is assumed to support headers
+	requester  wiring.Requester     // if nil, an observer cannot ask which members are down
 	results    wiring.ResultRecorder
-	recipients wiring.RecipientChecker // nil: a member that is shutting down counts as failed
-	maxBatch   int                     // the largest batch that the Sender carries in either direction, in bytes
+	recipients wiring.RecipientChecker // if nil, a member that is shutting down counts as failed
+	maxBatch   int                     // the largest batch that the Sender can send or receive, in bytes
 
 	// canSendDirectly is false for a wrapped Gossip, because direct sends would bypass the methods that it overrides.
 	canSendDirectly bool
 
-	taker wiring.BroadcastTaker[Message] // nil: the Broadcaster runs the handler itself
+	taker wiring.BroadcastTaker[Message] // if nil, the Broadcaster calls the handler itself
 }
 
 func resolveDeps(g Gossip, s Sender, h Handler) deps {
@@ -57,7 +57,7 @@ func resolveDeps(g Gossip, s Sender, h Handler) deps {
 	return d
 }
 
-// budgetOf returns the node's memory budget, or one of its own for a Sender that has none.
+// budgetOf returns the node's memory budget, or a new budget if the Sender has none.
 func budgetOf(s Sender) *budget.Budget {
 	if m, ok := s.(wiring.Budgeted); ok {
 		return m.Budget()

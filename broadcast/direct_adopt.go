@@ -9,11 +9,12 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A node that crashes or leaves may have sent a message to only some members. Each batch therefore reports which of the
-// carrier's messages all live members have, and a receiver holds the others. When the carrier is no longer alive, the
-// receiver adopts them: it sends them to all members from its own log, and so becomes their carrier.
+// A node that crashes or leaves may have sent a message to only some members. Each batch therefore reports which
+// messages all live members have, and a receiver holds on to the others. When the batch's sender, called its carrier,
+// is no longer alive, the receiver adopts the held messages: it sends them to all members from its own log, and so
+// becomes their new carrier.
 //
-// Receivers check at random times, and do not adopt a message that has arrived from another carrier meanwhile. Usually
+// Receivers check at random times, and do not adopt a message that has since arrived from another carrier, so usually
 // only one of them sends it.
 
 const (
@@ -24,28 +25,28 @@ const (
 	adoptionInterval = time.Second
 
 	maxCarriers  = 1024
-	maxHeldBytes = 2 * maxLogBytes // of all carriers; beyond it, the carrier with the most loses its oldest
+	maxHeldBytes = 2 * maxLogBytes // limit for all carriers together; beyond it, the carrier with the most loses its oldest messages
 )
 
 // heldMessage is a received message that some member may lack.
 type heldMessage struct {
 	remembered
 	key      key
-	position uint64 // in the carrier's log
+	position uint64 // position in the carrier's log
 }
 
 func (m heldMessage) size() int { return len(m.payload) + entryOverhead }
 
-// carrier is what a receiver knows about a node that sends batches to it.
+// A carrier is a receiver's state for one node that sends batches to it.
 type carrier struct {
-	seal      []byte // of the last message
+	seal      []byte // the seal of the last message
 	lastBatch time.Time
-	held      []heldMessage // by position
-	bytes     int           // of held
-	wasGone   bool          // at the last check; a node that has just joined can be unknown for a moment
+	held      []heldMessage // sorted by position
+	bytes     int           // total size of held
+	wasGone   bool          // the carrier was not alive at the last check; one check is not enough, because a new node may be briefly unknown
 }
 
-// carriers holds the carriers of a node. It is safe for concurrent use.
+// carriers holds the state for all nodes that send batches to this one. It is safe for concurrent use.
 type carriers struct {
 	mu         sync.Mutex
 	byInstance map[uint64]*carrier
@@ -69,7 +70,7 @@ func (cs *carriers) lastSeal(instance uint64) []byte {
 	return nil
 }
 
-// note records a batch. It returns true if the caller must start to watch the carriers.
+// note records a batch. If it returns true, the caller must start watchCarriers.
 func (cs *carriers) note(h batchHeader, seal []byte, messages []heldMessage) (needsWatcher bool) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -117,8 +118,8 @@ func (cs *carriers) dropOldestLocked(c *carrier) {
 	c.held = c.held[1:]
 }
 
-// sweep forgets idle carriers, and removes and returns the messages of those that are gone, by carrier. If it reports
-// that no carrier is left, the caller must stop watching.
+// sweep deletes idle carriers. It removes the held messages of carriers that are gone, and returns them keyed by
+// carrier. If anyLeft is false, the caller must stop watching.
 func (cs *carriers) sweep(isAlive func(instance uint64) bool) (orphans map[uint64][]heldMessage, anyLeft bool) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
@@ -141,7 +142,7 @@ func (cs *carriers) sweep(isAlive func(instance uint64) bool) (orphans map[uint6
 	return orphans, cs.isWatched
 }
 
-// hold records a batch, and makes sure that its carrier is watched.
+// hold records a batch, and starts watchCarriers if it is not running.
 func (b *Broadcaster) hold(h batchHeader, seal []byte, messages []heldMessage) {
 	if b.carriers.note(h, seal, messages) && b.begin() {
 		go func() {
@@ -151,7 +152,7 @@ func (b *Broadcaster) hold(h batchHeader, seal []byte, messages []heldMessage) {
 	}
 }
 
-// watchCarriers adopts the messages of the carriers that are gone, until no carrier is left.
+// watchCarriers periodically adopts the messages of carriers that are gone. It runs until no carrier is left.
 func (b *Broadcaster) watchCarriers() {
 	for anyLeft := true; anyLeft && await.Sleep(b.ctx, adoptionInterval/2+rand.N(adoptionInterval)); {
 		isAlive := func(uint64) bool { return true }

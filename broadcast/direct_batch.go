@@ -36,11 +36,12 @@ const (
 	fixedBatchHeader = 1 + 8 + 8 + 4
 	ackSize          = 1 + 8
 
-	// minBatch is a batch size that every Messenger accepts.
+	// minBatch is a batch size, in bytes, that every Messenger accepts.
 	minBatch = 2 << 10
 	maxBatch = 256 << 10
 
-	// maxBatchedMessage is more than fits into a gossip packet, and leaves space in minBatch for the other fields.
+	// maxBatchedMessage is the size limit for one message in a batch. It exceeds the size of a gossip packet, and
+	// leaves space in minBatch for the other fields.
 	maxBatchedMessage = minBatch - 64
 )
 
@@ -51,7 +52,7 @@ func isDirectFormat(payload []byte) bool {
 
 func encodeAck(token uint64) []byte { return binary.BigEndian.AppendUint64([]byte{ackMagic}, token) }
 
-// parseAck returns the token of an acknowledgment, or false if b is none.
+// parseAck returns the token of an acknowledgment, and reports whether b is one.
 func parseAck(b []byte) (token uint64, ok bool) {
 	if len(b) != ackSize || b[0] != ackMagic {
 		return 0, false
@@ -110,11 +111,11 @@ var (
 	errUnknownBase = errors.New("the batch refers to a certificate that this node no longer remembers")
 )
 
-// batchReader decodes a batch one message at a time, because the messages are larger than their encoding.
+// batchReader decodes a batch one message at a time, because the decoded messages take more memory than the batch.
 type batchReader struct {
 	batchHeader
 	base uint32
-	seal []byte // of the previous message
+	seal []byte // the seal of the previous message
 	rest []byte
 	err  error
 }

@@ -10,22 +10,23 @@ import (
 )
 
 const (
-	// The whole cluster sends at most datagramRate messages per second as datagrams. That bounds the load on the gossip
-	// port, and the number of packets that one gossip key encrypts.
+	// The whole cluster sends at most datagramRate messages per second as datagrams. This limits the load on the
+	// gossip port, and the number of packets that one gossip key encrypts.
 	datagramRate  = 200
 	datagramBurst = 2 * datagramRate
 
-	// maxDatagramBacklog is the largest backlog that is sent as a series of datagrams, in bytes of the log.
+	// maxDatagramBacklog is the largest backlog, in bytes of the log, that is sent as a series of datagrams.
 	maxDatagramBacklog = 8 << 10
 
 	datagramAttempts = 4
-	datagramTimeout  = 50 * time.Millisecond // beyond ackTime; doubles with each attempt
-	datagramCooldown = time.Minute           // after all attempts have failed
+	datagramTimeout  = 50 * time.Millisecond // added to ackTime; doubles with each attempt
+	datagramCooldown = time.Minute           // how long to avoid datagrams after all attempts have failed
 
 	maxAckDelay = time.Second
 )
 
-// sendDatagram sends the entries that fit into one packet. It returns their number, or 0 without an acknowledgment.
+// sendDatagram sends the entries that fit into one packet, with retries. It returns their number, or 0 if no
+// acknowledgment arrived.
 func (o *outgoing) sendDatagram(f *feed, work backlog) int {
 	token, acked := o.acks.expect()
 	defer o.acks.forget(token)
@@ -40,14 +41,15 @@ func (o *outgoing) sendDatagram(f *feed, work backlog) int {
 			o.acks.noteDelay(time.Since(start) - o.direct.RoundTrip(work.peer))
 			return count
 		}
-		// A late acknowledgment of this attempt also counts for the next, which must therefore have no more entries.
+		// A late acknowledgment of this attempt also counts for the next, so the next must not contain more entries.
 		work.entries, f.seal = work.entries[:count], nil
 	}
 	f.avoidDatagramsUntil = time.Now().Add(datagramCooldown)
 	return 0
 }
 
-// awaitAck waits for timeout plus ackTime, which the acknowledgments of other members may extend meanwhile.
+// awaitAck waits for an acknowledgment for timeout plus ackTime. It rereads ackTime, which the acknowledgments of
+// other members may increase during the wait.
 func (o *outgoing) awaitAck(acked <-chan struct{}, peer wiring.DirectPeer, timeout time.Duration) bool {
 	start := time.Now()
 	timer := time.NewTimer(timeout)
@@ -79,7 +81,7 @@ func (o *outgoing) ackTime(peer wiring.DirectPeer) time.Duration {
 type pendingAcks struct {
 	mu      sync.Mutex
 	byToken map[uint64]chan struct{}
-	delay   time.Duration // the moving average of the time to an acknowledgment, less the round trip
+	delay   time.Duration // moving average of the time to an acknowledgment, minus the round trip
 }
 
 func (p *pendingAcks) expect() (token uint64, acked <-chan struct{}) {
@@ -88,7 +90,7 @@ func (p *pendingAcks) expect() (token uint64, acked <-chan struct{}) {
 	if p.byToken == nil {
 		p.byToken = make(map[uint64]chan struct{})
 	}
-	token = rand.Uint64() | 1 // the generator is ChaCha8, seeded by the system
+	token = rand.Uint64() | 1 // unpredictable, because the generator is ChaCha8, seeded by the system
 	p.byToken[token] = make(chan struct{}, 1)
 	return token, p.byToken[token]
 }
@@ -119,7 +121,7 @@ func (p *pendingAcks) meanDelay() time.Duration {
 
 // datagramBudget is a token bucket for datagramRate. It is not safe for concurrent use.
 type datagramBudget struct {
-	full time.Time // when the bucket has its whole burst again
+	full time.Time // when the bucket will be full again
 }
 
 func (d *datagramBudget) take(now time.Time) bool {

@@ -10,7 +10,8 @@ const (
 	// drainSilence is how long a drain waits if no member acknowledges anything.
 	drainSilence = time.Second
 
-	// drainGrace is how long a drain waits for the other members once one has all messages, and so can adopt them.
+	// drainGrace is how long a drain waits for the other members once one member has all messages, and could
+	// therefore adopt them.
 	drainGrace = 250 * time.Millisecond
 )
 
@@ -48,7 +49,7 @@ func (o *outgoing) drain(ctx context.Context) (target uint64) {
 	return target
 }
 
-// isSilentLocked reports whether no live member has acknowledged anything lately. o.mu is held.
+// isSilentLocked reports whether no live member has acknowledged anything recently. o.mu is held.
 func (o *outgoing) isSilentLocked(now time.Time) bool {
 	for _, f := range o.feeds {
 		if f.peer.IsAlive && now.Sub(f.progressed) < drainSilence+o.ackTime(f.peer) {
@@ -58,7 +59,7 @@ func (o *outgoing) isSilentLocked(now time.Time) bool {
 	return true
 }
 
-// finish is drain for a node that stops sending. It reports the messages that no member has acknowledged.
+// finish drains the log when the node stops sending. It counts and logs the messages that no member has acknowledged.
 func (o *outgoing) finish(ctx context.Context) {
 	target := o.drain(ctx)
 	o.mu.Lock()

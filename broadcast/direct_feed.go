@@ -13,42 +13,45 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// A feed sends light traffic as datagrams to the gossip port, because an occasional message is not worth a TLS handshake
-// and a minute of heartbeats. Everything else uses the unicast connection, which has congestion control, needs no
-// signature checks, and can pass through a relay. A member without a Messenger gets a memberlist stream instead.
+// A feed sends light traffic as datagrams to the gossip port, because an occasional message is not worth a TLS
+// handshake and a minute of heartbeats. Heavier traffic uses the unicast connection, which has congestion control,
+// needs no signature checks, and can pass through a relay. A member without a Messenger gets a memberlist stream
+// instead.
 
 const (
-	// batchTime is the most that one batch should take, beyond twice the time for an acknowledgment. Batches grow until they take that long.
+	// batchTime is the target duration of one batch, in addition to twice the acknowledgment time. Batches grow until
+	// they take that long.
 	batchTime = 500 * time.Millisecond
 
-	// callCooldown is how long a feed uses streams after a call was rejected.
+	// callCooldown is how long a feed uses memberlist streams after a call was rejected.
 	callCooldown = 10 * time.Second
 
-	// Once a feed has caught up, messages accumulate until this long after the start of its last batch. Without that,
-	// a fast network would carry thousands of calls per second with one message each. A stream needs a new connection.
+	// Once a feed has caught up, messages accumulate until this long after the start of its last batch. Otherwise, a
+	// fast network would carry thousands of calls per second with one message each. The interval is longer for
+	// streams, because each needs a new connection.
 	callInterval   = 2 * time.Millisecond
 	streamInterval = 200 * time.Millisecond
 )
 
-// feed is the state of the direct sends to one member.
+// A feed holds the state of the direct sends to one member.
 type feed struct {
-	// outgoing.mu guards this block.
+	// outgoing.mu guards these fields.
 	peer       wiring.DirectPeer
 	next       uint64 // the position of the first entry that the member has not acknowledged
 	isRunning  bool
-	progressed time.Time // when the member last acknowledged a batch, or the feed started to run
+	progressed time.Time // when the member last acknowledged a batch, or the feed was started
 	rate       float64   // messages per second in the last batch
-	dropped    int       // entries that left the log before the member had them, and are not reported yet
+	dropped    int       // entries that were trimmed before the member got them, and have not been reported yet
 
-	// Only the feed's goroutine uses this block.
-	seal                []byte // the last one that the member has acknowledged
+	// Only the feed's goroutine uses these fields.
+	seal                []byte // the last seal that the member has acknowledged
 	sealTime            time.Time
-	batchLimit          int // in bytes, for calls
+	batchLimit          int // current batch size limit for calls and streams, in bytes
 	avoidDatagramsUntil time.Time
 	avoidCallsUntil     time.Time
 }
 
-// backlog is what a feed has to send.
+// A backlog holds the entries that a feed has to send.
 type backlog struct {
 	header  batchHeader
 	peer    wiring.DirectPeer
@@ -103,8 +106,8 @@ func (o *outgoing) acknowledge(f *feed, next uint64, rate float64) {
 	o.progress.Notify()
 }
 
-// transmit sends the start of a backlog over the most suitable transport. It returns the number of entries that were
-// delivered, and how long to pause before the next batch.
+// transmit sends the start of a backlog over the most suitable transport. It returns the number of entries delivered,
+// and how long to wait before the next batch.
 func (o *outgoing) transmit(f *feed, work backlog) (count int, delay time.Duration, err error) {
 	needsConnection := func(e logEntry) bool { return !e.mayUseDatagram }
 	if time.Now().After(f.avoidDatagramsUntil) && work.bytes <= maxDatagramBacklog && !slices.ContainsFunc(work.entries, needsConnection) {
@@ -118,7 +121,7 @@ func (o *outgoing) transmit(f *feed, work backlog) (count int, delay time.Durati
 	if work.peer.HasMailbox && start.After(f.avoidCallsUntil) && o.callsCtx.Err() == nil {
 		count, maxLimit, err = o.sendCall(f, work)
 	} else {
-		// Nothing acknowledges a stream, so its batch must not depend on an earlier one.
+		// A stream is not acknowledged, so its batch must not refer to an earlier seal.
 		var batch []byte
 		batch, count = encodeBatch(work.header, nil, work.entries, f.batchLimit, start)
 		err = o.b.gossip.SendReliable(o.ctx, work.peer.Name, batch)
@@ -143,10 +146,10 @@ func (o *outgoing) transmit(f *feed, work backlog) (count int, delay time.Durati
 func (o *outgoing) sendCall(f *feed, work backlog) (count, maxLimit int, err error) {
 	maxLimit = o.b.deps.maxBatch
 	batch, count := encodeBatch(work.header, f.seal, work.entries, min(f.batchLimit, maxLimit), time.Now())
-	// Without a deadline, the Messenger waits for as long as a slow link is carrying the call.
+	// Without a deadline, the Messenger keeps waiting as long as a slow link is transferring the call.
 	reply, err := o.b.deps.requester.RequestReserved(o.callsCtx, work.peer.Name, protocol.TopicBroadcastBatch, batch)
 	if err != nil && f.seal == nil && !errors.Is(err, context.DeadlineExceeded) {
-		// One of the two Messengers is closing, or the member's has no Broadcaster.
+		// One of the two Messengers is shutting down, or the member has no Broadcaster.
 		f.avoidCallsUntil = time.Now().Add(callCooldown)
 	}
 	if len(reply) < 4 {

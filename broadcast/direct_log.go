@@ -13,13 +13,13 @@ const (
 
 // logEntry is a best-effort message that is sent directly.
 type logEntry struct {
-	payload        []byte    // as it is gossiped; never changed
-	seal, envelope []byte    // the parts of payload
-	born           time.Time // when its origin broadcast it, by the local clock
+	payload        []byte    // the encoding used for gossip; never modified
+	seal, envelope []byte    // subslices of payload
+	born           time.Time // when the original sender broadcast it, by the local clock
 
 	queued         time.Time // when it was added to the log
-	offset         uint64    // the bytes of all earlier entries
-	mayUseDatagram bool      // it is within the budget for datagrams
+	offset         uint64    // total size of all earlier entries
+	mayUseDatagram bool      // the entry is within the rate limit for datagrams
 }
 
 // newLogEntry returns the entry for a valid payload.
@@ -31,12 +31,13 @@ func newLogEntry(payload []byte, sealed bool, born time.Time) logEntry {
 	return e
 }
 
-// outgoingLog holds the messages that some member has not acknowledged. Positions count the entries that were ever
-// added. It is not safe for concurrent use, but entries never change, so the result of from can be read without a lock.
+// outgoingLog holds the messages that some member has not acknowledged. Each entry has a position, which increases by
+// one for each entry added. The log is not safe for concurrent use, but entries never change, so the result of from
+// can be read without a lock.
 type outgoingLog struct {
 	entries []logEntry
 	first   uint64 // the position of entries[0]
-	bytes   uint64 // of all entries that were ever added
+	bytes   uint64 // total size of all entries ever added
 }
 
 // end returns the position of the next entry.
@@ -48,10 +49,10 @@ func (l *outgoingLog) add(e logEntry, now time.Time) {
 	l.bytes += uint64(len(e.payload) + entryOverhead)
 }
 
-// from returns the entries from a position between first and end.
+// from returns the entries starting at position, which must be between first and end.
 func (l *outgoingLog) from(position uint64) []logEntry { return l.entries[position-l.first:] }
 
-// bytesFrom returns the size of the result of from.
+// bytesFrom returns the total size of the entries starting at position.
 func (l *outgoingLog) bytesFrom(position uint64) int {
 	if position == l.end() {
 		return 0

@@ -20,7 +20,7 @@ func (b *Broadcaster) receivePacket(payload []byte) {
 	}
 	b.outgoing.noteDatagram()
 	if carrier, ok := b.deps.direct.DirectPeers().ByInstance[header.carrier]; ok {
-		_ = b.deps.direct.SendPacket(carrier, encodeAck(header.token)) // the carrier retries
+		_ = b.deps.direct.SendPacket(carrier, encodeAck(header.token)) // if the acknowledgment is lost, the carrier retries
 	}
 }
 
@@ -36,8 +36,8 @@ func (b *Broadcaster) acceptBatch(ctx context.Context, from string, batch []byte
 	return binary.BigEndian.AppendUint32(nil, uint32(b.deps.maxBatch)), nil
 }
 
-// receiveBatch delivers the messages of a batch. connected is the authenticated sender of the batch, or nil. A message
-// that is rejected does not fail the batch, because the carrier would only repeat it.
+// receiveBatch delivers the messages of a batch. connected is the authenticated sender of the batch, or nil. A
+// rejected message does not fail the batch, because the carrier would only resend it.
 func (b *Broadcaster) receiveBatch(batch []byte, from string, connected *identity.Peer) (batchHeader, error) {
 	r, err := openBatch(batch)
 	if err != nil {
@@ -45,7 +45,7 @@ func (b *Broadcaster) receiveBatch(batch []byte, from string, connected *identit
 		return batchHeader{}, err
 	}
 	if err := r.useBase(b.carriers.lastSeal(r.carrier)); err != nil {
-		return batchHeader{}, err // the carrier repeats the batch with the certificate
+		return batchHeader{}, err // the carrier resends the batch with the full certificate
 	}
 	var held []heldMessage
 	for position := r.first; r.more(); position++ {
@@ -61,7 +61,8 @@ func (b *Broadcaster) receiveBatch(batch []byte, from string, connected *identit
 		switch {
 		case err != nil:
 		case l.env.ID.Instance() != r.carrier && b.mayBeForgotten(&l.env):
-			// This node has had later messages from the origin, which sends in order. So this one is a duplicate.
+			// This node has received later messages from the original sender, which sends in order, so this one is a
+			// duplicate.
 		case b.predatesOpen(age):
 			b.skip(&l)
 		default:
@@ -77,7 +78,7 @@ func (b *Broadcaster) receiveBatch(batch []byte, from string, connected *identit
 	return r.batchHeader, nil
 }
 
-// processFromCarrier is hear for a message of a batch. For a duplicate, it records the new carrier.
+// processFromCarrier calls process for a message from a batch. For a duplicate, it records the new carrier.
 func (b *Broadcaster) processFromCarrier(l *signedEnvelope, payload []byte, age time.Duration, carrier uint64) error {
 	isNew, err := b.process(l, payload, age, route{carrier: carrier, isInOrder: true})
 	if !isNew && err == nil {

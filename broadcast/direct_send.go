@@ -10,10 +10,10 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// A node that sends directly appends each best-effort message to a log, and keeps one feed per member: a position in
-// that log, and a goroutine that runs while the member is behind (direct_feed.go). A feed has at most one batch in
-// flight. A lone message therefore leaves immediately, messages that arrive meanwhile form the next batch, and a slow
-// member delays only its own feed.
+// A node that sends directly appends each best-effort message to a log, and keeps one feed per member. A feed
+// consists of a position in that log and a goroutine that runs while the member is behind (direct_feed.go). It has at
+// most one batch in flight. A single message is therefore sent immediately, messages that arrive during a send form
+// the next batch, and a slow member delays only its own feed.
 //
 // Three mechanisms repair what a feed cannot deliver:
 //   - If a live member does not acknowledge, the sender also gossips the messages, within the gossip budget.
@@ -21,49 +21,50 @@ import (
 //   - If the sender is gone, a receiver adopts the messages that may not have reached everyone (direct_adopt.go).
 
 const (
-	// maintenanceInterval is how often a log with entries is checked for stalled feeds and changed members.
+	// maintenanceInterval is how often a non-empty log is checked for stalled feeds and membership changes.
 	maintenanceInterval = 100 * time.Millisecond
 
-	// stallTime is how long a feed may wait for an acknowledgment, beyond ackTime, before gossip takes over.
+	// stallTime is how long, in addition to ackTime, a feed may wait for an acknowledgment before its messages are
+	// also gossiped.
 	stallTime = 400 * time.Millisecond
 
-	// New messages are refused while even the fastest member is half a log behind, or both maxLagMessages and
-	// maxLagTime. The bottleneck is then the sender's own link, not a slow receiver.
+	// New messages are rejected while even the fastest member is behind by half of the log's capacity, or by both
+	// maxLagMessages and maxLagTime. The bottleneck is then the sender's own link, not a slow receiver.
 	maxLagMessages = 256
 	maxLagTime     = 5 * time.Second
 )
 
-// outgoing sends best-effort messages directly. Its lock comes before the locks of the Gossip.
+// outgoing sends best-effort messages directly to each member. Its lock is acquired before the locks of the Gossip.
 type outgoing struct {
 	b      *Broadcaster
-	direct wiring.DirectGossip // used only once the log has had an entry
-	ctx    context.Context     // outlasts Broadcaster.ctx, for the final drain
+	direct wiring.DirectGossip // may be nil, but is used only once an entry has been added
+	ctx    context.Context     // outlives Broadcaster.ctx, for the final drain
 	cancel context.CancelFunc
 	tasks  await.TaskGroup
 	acks   pendingAcks
 
-	callsCtx  context.Context // done once the feeds must not use the Messenger
+	callsCtx  context.Context // canceled when the feeds must stop using the Messenger
 	stopCalls context.CancelFunc
 
 	mu            sync.Mutex
 	log           outgoingLog
 	peers         *wiring.DirectPeers
-	feeds         map[uint64]*feed // by instance
+	feeds         map[uint64]*feed // keyed by instance ID
 	datagrams     datagramBudget
 	isMaintaining bool
 	progress      await.Notifier
 
-	// mu also guards these positions. Each describes the entries before it.
-	settled   uint64 // all live members have them
-	confirmed uint64 // some member has them, they had no recipient, or their loss was reported
+	// mu also guards these log positions. Each describes the entries before it.
+	settled   uint64 // all live members have the entries
+	confirmed uint64 // some member has the entries, they had no recipient, or their loss was reported
 
-	gossipedTo uint64 // the entries before this position need no fallback to gossip; only tend uses it
+	gossipedTo uint64 // the entries need no fallback to gossip; only maintain uses this
 }
 
 func newOutgoing(b *Broadcaster) *outgoing {
 	o := &outgoing{b: b, direct: b.deps.direct, feeds: make(map[uint64]*feed)}
-	// Receivers expect the positions of an instance to grow, also if a Broadcaster replaces another. This clock ticks
-	// faster than the rate limit.
+	// Receivers expect an instance's positions to keep increasing, even if one Broadcaster replaces another. This
+	// clock advances faster than the rate limit allows messages to be added.
 	o.log.first = uint64(time.Now().UnixMicro()) / 64
 	o.confirmed = o.log.first
 	o.ctx, o.cancel = context.WithCancel(context.Background())
@@ -71,7 +72,7 @@ func newOutgoing(b *Broadcaster) *outgoing {
 	return o
 }
 
-// send queues one of this node's messages for all members and for its own leaves.
+// send queues one of this node's messages for all members and for this node's leaves.
 func (o *outgoing) send(payload []byte) error {
 	if err := o.admit(payload); err != nil {
 		return err
@@ -96,7 +97,7 @@ func (o *outgoing) admit(payload []byte) error {
 	return nil
 }
 
-// forward queues the messages of other nodes for all members.
+// forward queues adopted messages from other nodes for all members.
 func (o *outgoing) forward(messages []heldMessage) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -116,14 +117,14 @@ func (o *outgoing) addLocked(e logEntry, now time.Time) {
 	}
 }
 
-// noteDatagram charges a datagram of another node to the budget, which the whole cluster shares.
+// noteDatagram charges a datagram from another node to the rate limit, which the whole cluster shares.
 func (o *outgoing) noteDatagram() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.datagrams.take(time.Now())
 }
 
-// updateFeedsLocked applies changes of the membership. A new member gets only the messages that are added later.
+// updateFeedsLocked applies membership changes. A new member gets only the messages that are added later.
 func (o *outgoing) updateFeedsLocked() {
 	peers := o.direct.DirectPeers()
 	if peers == o.peers {
@@ -187,7 +188,8 @@ func (o *outgoing) isFarBehindLocked(f *feed, now time.Time) bool {
 	return o.log.bytesFrom(f.next) > maxLogBytes/2 || len(pending) > maxLagMessages && now.Sub(pending[0].queued) > maxLagTime
 }
 
-// maintain does the periodic work until the log is empty.
+// maintain periodically updates the feeds, gossips stalled messages and reports dropped ones. It runs until the log
+// is empty.
 func (o *outgoing) maintain() {
 	for isMaintaining := true; isMaintaining && await.Sleep(o.ctx, maintenanceInterval); {
 		o.mu.Lock()
@@ -209,7 +211,8 @@ func (o *outgoing) maintain() {
 	}
 }
 
-// stalledLocked returns the newest entries that a silent member is waiting for, and that have not been gossiped.
+// stalledLocked returns the newest entries that an unresponsive member has not acknowledged, and that have not been
+// gossiped yet.
 func (o *outgoing) stalledLocked(now time.Time) []logEntry {
 	from := o.log.end()
 	for _, f := range o.feeds {
@@ -221,8 +224,8 @@ func (o *outgoing) stalledLocked(now time.Time) []logEntry {
 	return stalled[max(0, len(stalled)-maxRecent):]
 }
 
-// takeDroppedLocked returns how many messages each live member has lost since the last call. The losses of a failed
-// member are returned when it is alive again.
+// takeDroppedLocked returns how many messages each live member has missed since the last call. The count for a failed
+// member is returned once it is alive again.
 func (o *outgoing) takeDroppedLocked() map[string]int {
 	dropped := make(map[string]int)
 	for _, f := range o.feeds {

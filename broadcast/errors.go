@@ -89,8 +89,8 @@ func (e *PartialError) Unwrap() []error {
 	return errs
 }
 
-// refusal is an answer to the sender of a reliable broadcast that is more than
-// "the handler failed". The overlay reads the status and answers with it.
+// A refusal is an error with a specific reply status, which the Messenger sends to the sender of a reliable broadcast
+// instead of a generic handler error.
 type refusal struct {
 	status codec.Status
 	text   string
@@ -126,7 +126,7 @@ func malformed(format string, args ...any) *refusal {
 	return &refusal{codec.StatusMalformed, fmt.Sprintf(format, args...)}
 }
 
-// checkTopic refuses what users may not send, and what nobody may send to users.
+// checkTopic rejects invalid and reserved topics. It applies to both sent and received broadcasts.
 func checkTopic(topic string) error {
 	if protocol.IsReserved(topic) {
 		return fmt.Errorf("topic %q: %w", topic, ErrReservedTopic)

@@ -12,20 +12,21 @@ type friendOptions = friend.Field[wiring.Options]
 
 func (c *Config) wired() *wiring.Options { return friend.Own(&c.friendOptions) }
 
-// broadcasterAPI is what Parley's other packages may do with a Broadcaster.
+// broadcasterAPI holds the Broadcaster methods that only Parley's other packages can call.
 type broadcasterAPI struct{ b *Broadcaster }
 
 type broadcasterFriend = friend.Field[broadcasterAPI]
 
-// ReleaseMessenger gives the members time to acknowledge this node's direct broadcasts, and then stops sending them through
-// the Messenger, whose shutdown would wait for a hung member. The rest are sent to the gossip port.
+// ReleaseMessenger gives the members time to acknowledge this node's direct broadcasts, and then stops sending them
+// through the Messenger, whose shutdown would otherwise wait for a hung member. Any remaining messages are sent to
+// the gossip port.
 func (a broadcasterAPI) ReleaseMessenger(ctx context.Context) {
 	a.b.outgoing.drain(ctx)
 	a.b.outgoing.stopCalls()
 }
 
-// Audience returns the nodes that a query is for: the members of group, or all members if group is empty, including
-// this node. The live ones are sorted. It fails if there is no such node, not even one that is down.
+// Audience returns the nodes that a query addresses: the members of group, or all members, including this node, if
+// group is empty. The live nodes are sorted. It fails if there are no such nodes, even counting those that are down.
 func (a broadcasterAPI) Audience(ctx context.Context, group string) (live []string, unreached map[string]error, err error) {
 	return a.b.queryAudience(ctx, group)
 }
