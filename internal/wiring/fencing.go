@@ -38,13 +38,13 @@ func (s Fence) IsFenced() bool {
 // AwaitListed precedes the first message of a sender. A restarted node can be quicker than the gossip about it,
 // without which IsFenced would let its predecessor pass. mu guards HasDelivered, and is unlocked during the wait.
 func (s Fence) AwaitListed(ctx context.Context, mu *sync.Mutex) {
-	pauses := await.Backoff{Min: 10 * time.Millisecond, Max: gossipWait / 10}
-	for begun := time.Now(); time.Since(begun) < gossipWait && ctx.Err() == nil; {
+	backoff := await.Backoff{Min: 10 * time.Millisecond, Max: gossipWait / 10}
+	for start := time.Now(); time.Since(start) < gossipWait && ctx.Err() == nil; {
 		if lineage := s.lineage(); !lineage.Unknown || !s.HasDelivered(lineage.Current) {
 			return
 		}
 		mu.Unlock()
-		pauses.Sleep(ctx)
+		backoff.Sleep(ctx)
 		mu.Lock()
 	}
 }

@@ -19,10 +19,10 @@ const (
 type KeyedQueue[K comparable] struct {
 	limit int // bytes that wait in one lane
 
-	mu     sync.Mutex
-	memory budget.Account // of all lanes
-	lanes  map[K]*lane    // each has a goroutine, which ends when the lane is empty
-	room   await.Notifier
+	mu       sync.Mutex
+	memory   budget.Account // of all lanes
+	lanes    map[K]*lane    // each has a goroutine, which ends when the lane is empty
+	dequeued await.Notifier
 }
 
 type lane struct {
@@ -44,7 +44,7 @@ func NewKeyedQueue[K comparable](b *budget.Budget, limit int) *KeyedQueue[K] {
 func (x *KeyedQueue[K]) Add(ctx context.Context, key K, size int, run func()) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.room.Await(&x.mu, ctx.Done(), nil, func() bool { return x.addLocked(key, size, run) })
+	return x.dequeued.Await(&x.mu, ctx.Done(), nil, func() bool { return x.addLocked(key, size, run) })
 }
 
 // TryAdd is Add that does not wait.
@@ -100,7 +100,7 @@ func (x *KeyedQueue[K]) run(t task, takeOver func()) {
 func (x *KeyedQueue[K]) next(key K, l *lane) (t task, ok bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	defer x.room.Notify()
+	defer x.dequeued.Notify()
 	if len(l.waiting) == 0 {
 		delete(x.lanes, key)
 		x.memory.Release(laneBytes)
@@ -120,5 +120,5 @@ func (x *KeyedQueue[K]) Wait() {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.room.Await(&x.mu, nil, nil, func() bool { return len(x.lanes) == 0 })
+	x.dequeued.Await(&x.mu, nil, nil, func() bool { return len(x.lanes) == 0 })
 }

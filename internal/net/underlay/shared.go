@@ -35,16 +35,16 @@ func Share(ln net.Listener, onClose func()) *Shared {
 func (l *Shared) acceptOwn() {
 	for {
 		conn, err := l.Listener.Accept()
-		if !l.pass(accepted{conn, err}, nil) || errors.Is(err, net.ErrClosed) {
+		if !l.forward(accepted{conn, err}, nil) || errors.Is(err, net.ErrClosed) {
 			return
 		}
 	}
 }
 
 // Deliver waits until conn is accepted. It closes conn if l or stop is closed first.
-func (l *Shared) Deliver(conn net.Conn, stop <-chan struct{}) { l.pass(accepted{conn: conn}, stop) }
+func (l *Shared) Deliver(conn net.Conn, stop <-chan struct{}) { l.forward(accepted{conn: conn}, stop) }
 
-func (l *Shared) pass(a accepted, stop <-chan struct{}) bool {
+func (l *Shared) forward(a accepted, stop <-chan struct{}) bool {
 	select {
 	case l.accepted <- a:
 		return true

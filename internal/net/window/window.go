@@ -26,7 +26,7 @@ const (
 
 // Window is the state of one sender. The zero value is ready to use. It is not safe for concurrent use.
 type Window struct {
-	flying   int           // bytes that are sent and not answered
+	inFlight int           // bytes that are sent and not answered
 	messages int           // the messages that they belong to
 	answered uint64        // bytes, ever
 	rate     float64       // bytes per second
@@ -55,11 +55,11 @@ func (w *Window) Size() int {
 func (w *Window) BatchSize() int { return min(max(w.Size()/4, MinBatch), MaxBatch) }
 
 // InFlight returns the unanswered bytes.
-func (w *Window) InFlight() int { return w.flying }
+func (w *Window) InFlight() int { return w.inFlight }
 
 // HasCapacity reports whether another message may be sent. Two messages of any size may always be in flight,
 // so that the link has work while one is being answered.
-func (w *Window) HasCapacity() bool { return w.messages < 2 || w.flying < w.Size() }
+func (w *Window) HasCapacity() bool { return w.messages < 2 || w.inFlight < w.Size() }
 
 // SetRoundTrip gives the Window the transport's smoothed round trip. That includes queues which other
 // traffic has filled; without it a sender would give way to such traffic until it starves.
@@ -68,9 +68,9 @@ func (w *Window) SetRoundTrip(d time.Duration) { w.path = d }
 // Sent records a message. Answered or Lost must follow.
 func (w *Window) Sent(bytes int) Mark {
 	m := Mark{bytes: bytes, sent: time.Now(), answered: w.answered, alone: w.messages == 0}
-	w.flying += bytes
+	w.inFlight += bytes
 	w.messages++
-	m.limited = w.flying >= w.Size()/2
+	m.limited = w.inFlight >= w.Size()/2
 	return m
 }
 
@@ -95,6 +95,6 @@ func (w *Window) Answered(m Mark) {
 
 // Lost records that a message will get no answer.
 func (w *Window) Lost(m Mark) {
-	w.flying -= m.bytes
+	w.inFlight -= m.bytes
 	w.messages--
 }

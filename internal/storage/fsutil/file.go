@@ -15,7 +15,7 @@ func WriteFile(path string, mode fs.FileMode, b []byte) error {
 // WriteFileForOwner is WriteFile in a directory that a service shares with commands. What root writes there stays
 // readable for the directory's owner.
 func WriteFileForOwner(path string, mode fs.FileMode, b []byte) error {
-	return writeFile(OS{}, path, mode, b, func(f File) { giveToOwnerOf(filepath.Dir(path), f) })
+	return writeFile(OS{}, path, mode, b, func(f File) { chownToDirOwner(filepath.Dir(path), f) })
 }
 
 func writeFile(disk Disk, path string, mode fs.FileMode, b []byte, prepare func(File)) error {

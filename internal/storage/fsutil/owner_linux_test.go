@@ -33,5 +33,5 @@ func TestRootWritesFilesForTheOwnerOfTheDirectory(t *testing.T) {
 }
 
 func TestOwnerOfAMissingDirectoryIsIgnored(t *testing.T) {
-	giveToOwnerOf(filepath.Join(t.TempDir(), "missing"), nil) // any use of the file would panic
+	chownToDirOwner(filepath.Join(t.TempDir(), "missing"), nil) // any use of the file would panic
 }

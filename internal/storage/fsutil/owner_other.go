@@ -2,5 +2,5 @@
 
 package fsutil
 
-// giveToOwnerOf does nothing here: a new file inherits the rights of its directory.
-func giveToOwnerOf(string, File) {}
+// chownToDirOwner does nothing here: a new file inherits the rights of its directory.
+func chownToDirOwner(string, File) {}

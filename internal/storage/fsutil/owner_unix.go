@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// giveToOwnerOf gives a file that root has made to the owner of a directory.
-func giveToOwnerOf(dir string, f File) {
+// chownToDirOwner gives a file that root has made to the owner of a directory.
+func chownToDirOwner(dir string, f File) {
 	info, err := os.Stat(dir)
 	if err != nil || os.Geteuid() != 0 {
 		return

@@ -12,11 +12,11 @@ type Route struct {
 // RouteTo returns the way that the router of a cluster has taken to node.
 func RouteTo(router underlay.Router, node string) Route {
 	taken := underlay.PathsOf(router).Route(node)
-	way := Route{Kind: taken.Kind, Via: taken.Via}
+	route := Route{Kind: taken.Kind, Via: taken.Via}
 	if taken.Addr.IsValid() {
-		way.Addr = taken.Addr.String()
+		route.Addr = taken.Addr.String()
 	}
-	return way
+	return route
 }
 
 // Word describes the way in one word, so that scripts can split a table at white space.
