@@ -1,5 +1,5 @@
-// Package preset has the settings in which the program's nodes differ from the library's defaults.
-// The agent and the fault suites both take them from here, so the suites test what ships.
+// Package preset holds the settings in which the agent differs from the library's defaults. The agent and the fault
+// suites both use it, so the suites test what ships.
 package preset
 
 import (
@@ -12,14 +12,14 @@ const (
 	// MaxMessage is the largest body of a message, in bytes.
 	MaxMessage = 1 << 20
 
-	// OutboxBytes bounds the outbox of an agent, not counting messages that were set aside.
+	// OutboxBytes limits an agent's outbox, excluding dead letters.
 	OutboxBytes = 256 << 20
 
 	// MaxLeaves is the default of --max-leaves. Two servers can then hold a fleet of 10,000 while the third is down.
 	MaxLeaves = 16384
 )
 
-// Agent changes cfg to the settings of "parley agent" that no flag sets.
+// Agent applies the settings of "parley agent" that no flag controls to cfg.
 func Agent(cfg *parley.Config) {
 	cfg.Cluster.FetchOnDemand = true
 	cfg.Cluster.LeavesOnDemand = true
@@ -31,7 +31,7 @@ func Agent(cfg *parley.Config) {
 	friend.Of(&cfg.Outbox).MayDisableStore = true
 	friend.Of(&cfg.Inbox).MayDisableStore = true
 
-	// The agent limits each command itself, from the moment that the command begins.
+	// The agent enforces its own timeout on each command, measured from the command's start.
 	cfg.Mail.HandleTimeout = timeout.None
 	cfg.Topics.GroupTimeout = timeout.None
 	cfg.Inbox.HandleTimeout = timeout.None

@@ -24,9 +24,10 @@ const (
 	LevelCurrent = LevelJobIDs // the level of this release
 )
 
-// GossipDirectBroadcasts is the version of memberlist's delegate protocol from which a node accepts direct best-effort
-// broadcasts. A node announces it as the highest version that it understands, which every alive message has a byte for.
-// The version that the node claims to speak stays 0, or earlier releases would reject its state exchanges.
+// GossipDirectBroadcasts is the version of memberlist's delegate protocol from which a node accepts direct
+// best-effort broadcasts. A node announces it as the highest version that it understands, which every alive message
+// carries. The version that the node claims to speak stays 0, because earlier releases would otherwise reject its
+// state exchanges.
 const GossipDirectBroadcasts = 1
 
 // IsReserved reports whether topic is reserved for Parley's own protocols.
@@ -37,13 +38,13 @@ const (
 	TopicHello  = "$hello"  // asks for the peer's protocol level
 	TopicSplice = "$splice" // carries a connection through a relay
 	TopicCancel = "$cancel" // lists the calls that the sender has abandoned
-	TopicPushed = "$pushed" // asks how many pushes of a series the receiver is past; an empty reply means unknown
+	TopicPushed = "$pushed" // asks how far the receiver has come in a series of pushes; an empty reply means unknown
 )
 
 // Topics of package unicast.
 const (
 	TopicStream     = "$stream" // carries the frames of streams
-	TopicLine       = "$line"   // waits for a group member's slots, and releases them; see codec.Line
+	TopicLine       = "$line"   // queues for a group member's slots, and releases them; see codec.Line
 	TopicGroupStats = "$groups" // returns a node's GroupStats as JSON
 	TopicQuery      = "$query"  // returns the state of the handler that a query has started; see HeaderQuery
 )
@@ -62,7 +63,7 @@ const (
 	TopicOutboxJob    = "$outbox.job"    // carries one attempt of a group job
 	TopicOutboxResult = "$outbox.result" // asks for the result of such an attempt
 	TopicOutboxRun    = "$outbox.run"    // asks about a running handler
-	TopicOutboxServed = "$outbox.served" // never sent; stays reserved to show that a mailbox has served group jobs
+	TopicOutboxServed = "$outbox.served" // never sent; remains reserved to show that a mailbox has served group jobs
 )
 
 // Topics of packages pubsub, rekey and status.

@@ -1,5 +1,5 @@
-// Package stamp holds what "make release" writes into the program with the linker's flag -X.
-// In every other build the variables are empty, and Go's build information names the version.
+// Package stamp holds the version information that "make release" sets with the linker's -X flag. In any other build
+// the variables are empty, and Go's build information provides the version.
 package stamp
 
 // Unversioned is what a node reports as its version if it was built from a source tree without a commit. It includes the
@@ -7,7 +7,8 @@ package stamp
 const Unversioned = "0.6-devel"
 
 var (
-	// Version is that of the release, such as v0.3.0, or of a snapshot, such as v0.3.0+snapshot.20260102030405.g0123456.
+	// Version is the release version, such as v0.3.0, or a snapshot version, such as
+	// v0.3.0+snapshot.20260102030405.g0123456.
 	Version string
 	// Commit is the hash of the commit that was built.
 	Commit string

@@ -19,10 +19,10 @@ type (
 	// Routed provides connections through the gossip port, homes and relays.
 	Routed interface{ Router() underlay.Router }
 
-	// Addressed knows the address at which other nodes reach this one.
+	// Addressed reports the address at which other nodes reach this one.
 	Addressed interface{ Addr() string }
 
-	// Instanced knows the ID of the node's current run.
+	// Instanced reports the ID of the node's current run.
 	Instanced interface{ Instance() uint64 }
 
 	// Versioned has a counter that changes with the directory, so that lookups can be cached.
@@ -42,13 +42,13 @@ type (
 		Overdue(service string) map[string]error
 	}
 
-	// Roster also knows the members that are down.
+	// Roster also lists the members that are down.
 	Roster interface {
 		Expected(group string, leftWithin time.Duration) map[string]error
 		IsObserver() bool
 	}
 
-	// GroupRoster is a Roster that knows groups.
+	// GroupRoster is a Roster that can list a group's members.
 	GroupRoster interface {
 		Roster
 		GroupMembers(group string) ([]string, error)
@@ -62,7 +62,7 @@ type (
 		InGroup(group string) bool
 	}
 
-	// GroupPolicy knows which nodes may be members of a group.
+	// GroupPolicy reports which nodes may be members of a group.
 	GroupPolicy interface{ MayEnter(node, group string) bool }
 
 	// RevocationLister summarizes the node's revocation list.
@@ -88,7 +88,7 @@ type Reasoner interface{ Reason() string }
 
 // Extensions of a sender or mailbox. *unicast.Messenger implements all of them, and documents their methods.
 type (
-	// Budgeted has the node's memory budget.
+	// Budgeted provides the node's memory budget.
 	Budgeted interface{ Budget() *budget.Budget }
 
 	// ResultRecorder collects handler results and policy rejections for the node's status report.
@@ -97,12 +97,13 @@ type (
 		NoteHandled(topic string, err error)
 	}
 
-	// Authorizer has a policy. It can only narrow the node's policy, which package access applies in any case.
+	// Authorizer applies an access policy. It can only narrow the node's policy, which package access applies in any
+	// case.
 	Authorizer interface {
 		Allows(ctx context.Context, kind, topic string) bool
 	}
 
-	// HeaderChecker knows whether a peer's release reads headers.
+	// HeaderChecker reports whether a peer's release supports headers.
 	HeaderChecker interface {
 		ReadsHeaders(ctx context.Context, node string) (bool, error)
 	}
@@ -115,14 +116,14 @@ type (
 
 // Extensions of a handler. The agent's hub implements all of them.
 type (
-	// Taker queues pushes itself. M is unicast.Message.
+	// Taker is a handler with its own queue for pushes. M is unicast.Message.
 	Taker[M any] interface {
 		// Take queues m, whose Body it owns, and calls done with the result. While the queue is full, it blocks until
 		// ctx is done. The messages of one sender arrive in order.
 		Take(ctx context.Context, m M, done HandoffDone)
 	}
 
-	// BroadcastTaker queues broadcasts itself. M is broadcast.Message.
+	// BroadcastTaker is a handler with its own queue for broadcasts. M is broadcast.Message.
 	BroadcastTaker[M any] interface {
 		// TakeBroadcast queues or rejects m without blocking, and calls done with the result.
 		// ctx is the context that HandleBroadcast would get.
@@ -134,13 +135,13 @@ type (
 		GroupLoad(group string) (slots, running int, queues []S)
 	}
 
-	// GroupTopicChecker is unicast.TopicChecker for messages to a group.
+	// GroupTopicChecker is like unicast.TopicChecker, for messages to a group.
 	GroupTopicChecker interface {
 		CheckGroupTopic(group, topic string) error
 	}
 )
 
-// Node is what a *cluster.Node offers to the parts that run on it.
+// Node is the internal API that a *cluster.Node offers to the components that run on it.
 type Node interface {
 	// Network returns the node's network, or nil for the system's.
 	Network() underlay.Network

@@ -23,11 +23,11 @@ type RecipientChecker interface {
 
 // InstanceWatcher is the internal API of a *cluster.Node on which a RecipientChecker relies.
 type InstanceWatcher interface {
-	// AwaitServices waits for a background fetch of the services of node, unless that fetch is overdue. It returns
-	// since when the node has been listed with its current status.
+	// AwaitServices waits for a background fetch of node's services, unless that fetch is overdue. It returns when
+	// the node's current status was first listed.
 	AwaitServices(ctx context.Context, node string) (since time.Time)
 
-	// HasLeft reports whether an instance has left gracefully. With wait, an instance that is still listed as alive
-	// gets a few gossip intervals for its goodbye to arrive.
+	// HasLeft reports whether an instance has left gracefully. With wait, if the instance is still listed as alive,
+	// it waits a few gossip intervals for its leave message.
 	HasLeft(ctx context.Context, node string, instance uint64, wait bool) bool
 }

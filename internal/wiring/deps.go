@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// NodeOf returns the Node behind a directory, or defaults if the directory is a user's own.
+// NodeOf returns the Node behind a directory, or a default implementation for a user-defined directory.
 func NodeOf(directory any) Node {
 	if n, ok := friend.As[Node](directory); ok {
 		return n
@@ -74,7 +74,7 @@ func resolve[I any](v any, fallback I) I {
 	return fallback
 }
 
-// standalone provides the fallbacks for a user's own directory or mailbox.
+// standalone provides the fallbacks for a user-defined directory or mailbox.
 type standalone struct{}
 
 func (standalone) Network() underlay.Network                           { return nil }

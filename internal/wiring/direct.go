@@ -15,8 +15,8 @@ type DirectGossip interface {
 	// AdmitDirect charges a payload of that size to the node's rate limit. It returns the errors of Gossip.
 	AdmitDirect(size int) error
 
-	// RefuseDirect counts and returns the busy error for a payload that the node's links cannot carry. They currently
-	// carry rate messages per second.
+	// RefuseDirect counts a payload that the node's links cannot carry, and returns the busy error for it. rate is
+	// the number of messages per second that they currently carry.
 	RefuseDirect(size int, rate float64) error
 
 	// GossipAgain gossips a payload that some members already have, and reports false if that would take more
@@ -66,7 +66,7 @@ type DirectPeers struct {
 // DirectPeer is one member of DirectPeers.
 type DirectPeer struct {
 	Name       string
-	Key        string // identifies the instance to the node
+	Key        string // the instance's key in the node's member list
 	IsAlive    bool
 	HasMailbox bool
 }

@@ -1,6 +1,6 @@
 // Package wiring declares what the components of a node (cluster, unicast, broadcast, pubsub, outbox and netconn) and
-// the agent share beyond their public APIs. It lies below all of them, so they can cooperate without importing each
-// other. A component exposes its side through package friend.
+// the agent share beyond their public APIs. All of them import it, so they can cooperate without importing each
+// other. A component exposes its implementation through package friend.
 //
 //   - capabilities.go: the optional interfaces of directories, senders and handlers
 //   - deps.go: their fallbacks for a user's own implementation

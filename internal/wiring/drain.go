@@ -16,6 +16,6 @@ type OutboxContents struct {
 	Dead    uint64
 	Results uint64 // handler results, whether or not they were fetched
 
-	// Disabled and Remedy are those of outbox.Stats. If they are set, the counts are unreliable.
+	// Disabled and Remedy are as in outbox.Stats. If they are set, the counts are unreliable.
 	Disabled, Remedy string
 }

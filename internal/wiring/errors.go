@@ -9,14 +9,13 @@ import (
 // The errors in this file expose the structure of the library's errors to the agent, which words them for the
 // command line and must not depend on their text.
 
-// InterruptedError reports how far an operation had come when it was stopped.
+// InterruptedError reports how far an operation had progressed when it was stopped.
 type InterruptedError struct {
 	State   error // what the operation was waiting for, or had left undone
 	Cause   error // why it stopped; usually a context's error
 	IsStale bool  // State is the failure of an earlier attempt
 }
 
-// Interrupted returns an *InterruptedError.
 func Interrupted(state, cause error) error { return &InterruptedError{State: state, Cause: cause} }
 
 func (e *InterruptedError) Error() string {
@@ -28,7 +27,7 @@ func (e *InterruptedError) Error() string {
 
 func (e *InterruptedError) Unwrap() []error { return []error{e.State, e.Cause} }
 
-// UnsyncedError means that a wait for a shared state ended before the state had synchronized.
+// UnsyncedError means that a wait for a shared state was interrupted before the state had synchronized.
 type UnsyncedError struct {
 	Cause   error // the context's cause
 	Missing error // what the state was waiting for

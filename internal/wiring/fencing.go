@@ -10,14 +10,14 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// gossipWait is how long the first message of an instance waits for the gossip about it.
+// gossipWait is how long the first message from an instance waits for the gossip that announces it.
 const gossipWait = time.Second
 
-// Fence keeps the messages of a dead instance from being delivered after those of its successor. The kernel continues
-// to send for a killed process, so its messages can arrive long after the node has restarted. A receiver creates a
+// Fence prevents the messages of a dead instance from being delivered after those of its successor. The kernel keeps
+// sending for a killed process, so its messages can arrive long after the node has restarted. A receiver creates a
 // Fence for the instance whose message has arrived.
 type Fence struct {
-	Lineages underlay.Lineages // of the receiver
+	Lineages underlay.Lineages // the receiver's view
 	Name     string
 	Instance uint64
 
@@ -29,14 +29,16 @@ func (s Fence) lineage() underlay.Lineage {
 	return s.Lineages.Lineage(s.Name, s.Instance)
 }
 
-// IsFenced reports whether the message must be dropped, since the sender's successor has delivered one.
+// IsFenced reports whether the message must be dropped because a message from the sender's successor has already been
+// delivered.
 func (s Fence) IsFenced() bool {
 	lineage := s.lineage()
 	return slices.Contains(lineage.Former, s.Instance) && s.HasDelivered(lineage.Current)
 }
 
-// AwaitListed precedes the first message of a sender. A restarted node can be quicker than the gossip about it,
-// without which IsFenced would let its predecessor pass. mu guards HasDelivered, and is unlocked during the wait.
+// AwaitListed waits until the sender's instance is known, and must be called before its first message. A restarted
+// node's messages can arrive before the gossip about it, without which IsFenced would not block its predecessor. mu
+// guards HasDelivered, and is unlocked during the wait.
 func (s Fence) AwaitListed(ctx context.Context, mu *sync.Mutex) {
 	backoff := await.Backoff{Min: 10 * time.Millisecond, Max: gossipWait / 10}
 	for start := time.Now(); time.Since(start) < gossipWait && ctx.Err() == nil; {

@@ -11,26 +11,26 @@ import (
 // listener and [KeyedQueue] for each topic. It must be called exactly once, and not under a lock.
 type HandoffDone func(err error)
 
-// HandoffCount counts the messages that are taken and not done. All methods may be called concurrently.
+// HandoffCount counts the messages that a handler has queued but not finished. Its methods are safe for concurrent
+// use.
 type HandoffCount struct {
 	open    atomic.Int64
 	emptied await.Notifier
 }
 
-// Add counts a message. Remove must follow.
+// Add counts a message until the matching call to Remove.
 func (c *HandoffCount) Add() { c.open.Add(1) }
 
-// Remove undoes Add.
 func (c *HandoffCount) Remove() {
 	if c.open.Add(-1) == 0 {
 		c.emptied.Notify()
 	}
 }
 
-// Open returns the number of messages.
+// Open returns the number of unfinished messages.
 func (c *HandoffCount) Open() int { return int(c.open.Load()) }
 
-// Wait waits until no message is open or ctx ends, and returns how many are left.
+// Wait waits until all messages are finished or ctx is done, and returns how many remain.
 func (c *HandoffCount) Wait(ctx context.Context) int {
 	for {
 		emptied := c.emptied.Next()

@@ -11,7 +11,7 @@ type JobSlot interface {
 	// Waited returns how long the job has waited for the slot at this node.
 	Waited() time.Duration
 
-	// Free gives the slot to the next job, though this one is not answered yet.
+	// Free gives the slot to the next job, even though this job has not been answered yet.
 	Free()
 }
 
@@ -22,8 +22,8 @@ func WithJobSlot(ctx context.Context, slot JobSlot) context.Context {
 	return context.WithValue(ctx, jobSlotKey{}, slot)
 }
 
-// JobSlotOf returns the slot of the job that ctx belongs to. It is nil unless the job's sender lets it go ahead:
-// all other jobs keep their slots until they are answered.
+// JobSlotOf returns the slot of the job that ctx belongs to. It is nil unless the job's sender allows the slot to be
+// released early; all other jobs keep their slots until they are answered.
 func JobSlotOf(ctx context.Context) JobSlot {
 	slot, _ := ctx.Value(jobSlotKey{}).(JobSlot)
 	return slot

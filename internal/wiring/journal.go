@@ -18,9 +18,9 @@ type Journal interface {
 	// ErrNotAppended, the changes may still be committed.
 	Append(changes memkv.WriteSet) (*memkv.Map, error)
 
-	// Space returns the bytes of new jobs, and of results, for which a majority of the servers has disk space. Either may
-	// be negative. growth is set aside for the stored jobs, and the servers use the latest value to report a lack of
-	// space. A call must not overlap Append.
+	// Space returns how many bytes of new jobs, and of results, a majority of the servers has disk space for. Either
+	// may be negative. growth is reserved for the jobs already stored, and the servers use its latest value to report
+	// a lack of space. A call must not overlap Append.
 	Space(growth int64) (forJobs, forResults int64)
 }
 

@@ -8,26 +8,26 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
-// Memory that is charged beside the bytes of the messages.
+// Overhead that is charged to the budget in addition to the message bytes.
 const (
 	taskBytes = 512
-	laneBytes = 8 << 10 // for its goroutine
+	laneBytes = 8 << 10 // for the lane's goroutine
 )
 
-// KeyedQueue runs the tasks of one key in order, and those of different keys at the same time.
-// All methods may be called concurrently.
+// KeyedQueue runs tasks with the same key in order, and tasks with different keys concurrently. Each key has a lane.
+// Its methods are safe for concurrent use.
 type KeyedQueue[K comparable] struct {
-	limit int // bytes that wait in one lane
+	limit int // maximum bytes waiting in one lane
 
 	mu       sync.Mutex
-	memory   budget.Account // of all lanes
-	lanes    map[K]*lane    // each has a goroutine, which ends when the lane is empty
+	memory   budget.Account // used by all lanes together
+	lanes    map[K]*lane    // each has a goroutine, which exits when the lane is empty
 	dequeued await.Notifier
 }
 
 type lane struct {
 	waiting []task
-	bytes   int // of waiting
+	bytes   int // total size of waiting
 }
 
 type task struct {
@@ -35,19 +35,21 @@ type task struct {
 	bytes int
 }
 
-// NewKeyedQueue returns KeyedQueue in each of which limit bytes may wait. Together they take their memory from b.
+// NewKeyedQueue returns a KeyedQueue in which up to limit bytes may wait for each key. All keys together take their
+// memory from b.
 func NewKeyedQueue[K comparable](b *budget.Budget, limit int) *KeyedQueue[K] {
 	return &KeyedQueue[K]{limit: limit, memory: b.Account(0), lanes: make(map[K]*lane)}
 }
 
-// Add queues run, which handles a message of that size. It waits for room, and returns false if ctx ends first.
+// Add queues run, which handles a message of the given size. It waits for capacity, and returns false if ctx is done
+// first.
 func (x *KeyedQueue[K]) Add(ctx context.Context, key K, size int, run func()) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.dequeued.Await(&x.mu, ctx.Done(), nil, func() bool { return x.addLocked(key, size, run) })
 }
 
-// TryAdd is Add that does not wait.
+// TryAdd is like Add, but returns false instead of waiting.
 func (x *KeyedQueue[K]) TryAdd(key K, size int, run func()) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -71,7 +73,7 @@ func (x *KeyedQueue[K]) addLocked(key K, size int, run func()) bool {
 	return true
 }
 
-// work empties l. If a task ends the goroutine, another one takes over.
+// work runs the tasks of l until it is empty. If a task calls runtime.Goexit, a new goroutine takes over.
 func (x *KeyedQueue[K]) work(key K, l *lane) {
 	for {
 		t, ok := x.next(key, l)
@@ -96,7 +98,7 @@ func (x *KeyedQueue[K]) run(t task, takeOver func()) {
 	returned = true
 }
 
-// next removes the oldest task of l. False ends the lane.
+// next removes and returns the oldest task of l. If there is none, it deletes the lane and returns false.
 func (x *KeyedQueue[K]) next(key K, l *lane) (t task, ok bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -113,7 +115,7 @@ func (x *KeyedQueue[K]) next(key K, l *lane) (t task, ok bool) {
 	return t, true
 }
 
-// Wait returns when all tasks have ended. A nil KeyedQueue has none.
+// Wait blocks until all tasks have finished. It returns immediately on a nil KeyedQueue.
 func (x *KeyedQueue[K]) Wait() {
 	if x == nil {
 		return

@@ -6,7 +6,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// CallOptions stand for the options TTL, Key and Idempotent of package unicast. The zero value has none.
+// CallOptions represents the TTL, Key and Idempotent options of package unicast. The zero value sets none.
 type CallOptions struct {
 	TTL        time.Duration
 	Key        string
@@ -18,7 +18,7 @@ type PutOptions struct {
 	// PlainKey is the caller's own idempotency key, if the message has its bound form; see protocol.BindKey.
 	PlainKey string
 
-	// UniqueID rules out a short ID such as depot/1, which other nodes also issue. All later messages for the same
+	// UniqueID prevents a short ID such as depot/1, which other nodes also issue. All later messages for the same
 	// receiver then have unique IDs too.
 	UniqueID bool
 
@@ -41,7 +41,7 @@ type PutRequest struct {
 	Floor   uint64 `json:"floor"`   // the sender will not repeat requests with lower numbers
 }
 
-// Options are the settings of a part that only Parley itself may change.
+// Options are the settings of a component that only Parley itself may change.
 type Options struct {
 	Network     underlay.Network // nil means the system's network
 	Interceptor *Interceptor     // nil unless parley.Config.Intercept is set
@@ -64,7 +64,8 @@ type Options struct {
 	// Isolator is set for an inbox whose handler passes jobs to other processes. If nil, the node itself is the worker.
 	Isolator Isolator
 
-	// SharesProcess is for bench/fleet, which runs thousands of nodes in one process. The node does not take a pause of the
-	// process for a suspend, and seldom polls its identity's files. That delays revocations, so nothing else may set it.
+	// SharesProcess is for bench/fleet, which runs thousands of nodes in one process. The node does not treat a stall
+	// of the process as a suspend, and rarely polls its identity's files. That delays revocations, so nothing else
+	// may set it.
 	SharesProcess bool
 }

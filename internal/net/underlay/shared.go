@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// Shared is a listener that accepts the connections of its own port, and those that it is given.
+// Shared is a listener that accepts both the connections to its own port and those passed to Deliver.
 type Shared struct {
 	net.Listener
 	accepted  chan accepted
@@ -20,7 +20,7 @@ type accepted struct {
 	err  error
 }
 
-// Share takes over ln. The first Close calls onClose, before it closes ln.
+// Share returns a Shared that takes ownership of ln. The first Close calls onClose before it closes ln.
 func Share(ln net.Listener, onClose func()) *Shared {
 	l := &Shared{Listener: ln, accepted: make(chan accepted), closed: make(chan struct{})}
 	l.end = sync.OnceFunc(func() {
@@ -31,7 +31,8 @@ func Share(ln net.Listener, onClose func()) *Shared {
 	return l
 }
 
-// acceptOwn passes errors on too. The caller of Accept pauses after one, and thereby this loop.
+// acceptOwn forwards the port's connections and errors to Accept. It needs no backoff, because the caller of Accept
+// backs off after an error, which blocks this loop.
 func (l *Shared) acceptOwn() {
 	for {
 		conn, err := l.Listener.Accept()
@@ -57,7 +58,6 @@ func (l *Shared) forward(a accepted, stop <-chan struct{}) bool {
 	return false
 }
 
-// Accept returns the next connection of either origin.
 func (l *Shared) Accept() (net.Conn, error) {
 	select {
 	case a := <-l.accepted:
@@ -67,7 +67,6 @@ func (l *Shared) Accept() (net.Conn, error) {
 	}
 }
 
-// Close closes the port.
 func (l *Shared) Close() error {
 	l.end()
 	err := l.Listener.Close()

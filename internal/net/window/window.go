@@ -1,9 +1,9 @@
-// Package window decides how many unanswered bytes a sender may have, so that it fills its link and keeps
-// queues short.
+// Package window computes how many unanswered bytes a sender may have in flight, so that it saturates its link and
+// keeps queues short.
 //
-// The window is the measured rate times a few round trips. While it is the limit, the rate is one window per
-// round trip, so the window multiplies with each of them. Once the link is the limit, the rate stops rising
-// and the window stops with it. It shrinks when the rate falls. Congestion control stays with TCP.
+// The window is the measured rate multiplied by a few round trips. While the window is the bottleneck, the rate is
+// one window per round trip, so the window grows exponentially. Once the link is the bottleneck, the rate and the
+// window stop growing. The window shrinks when the rate falls. TCP still does the congestion control.
 package window
 
 import "time"
@@ -17,55 +17,55 @@ const (
 	MinBatch = 8 << 10
 	MaxBatch = 512 << 10
 
-	// roundTrips is more than one because a lost packet holds up the answers behind it for two more.
+	// roundTrips is more than one because a lost packet delays the answers behind it by two more round trips.
 	roundTrips = 3
 
-	// slack covers the scheduling at both ends, which outweighs the round trip on a local network.
+	// slack covers scheduling delays on both sides, which exceed the round trip on a local network.
 	slack = 5 * time.Millisecond
 )
 
 // Window is the state of one sender. The zero value is ready to use. It is not safe for concurrent use.
 type Window struct {
-	inFlight int           // bytes that are sent and not answered
-	messages int           // the messages that they belong to
-	answered uint64        // bytes, ever
+	inFlight int           // bytes sent but not answered
+	messages int           // number of messages in flight
+	answered uint64        // total bytes answered
 	rate     float64       // bytes per second
-	answer   time.Duration // how long an answer takes without a queue of this sender
+	answer   time.Duration // response time without queueing caused by this sender
 	path     time.Duration // see SetRoundTrip
 }
 
-// Mark describes a message between Sent and Answered.
+// Mark records the state at the time a message was sent, for Answered or Lost.
 type Mark struct {
 	bytes    int
 	sent     time.Time
-	answered uint64 // of the Window at that time
+	answered uint64 // Window.answered at that time
 	alone    bool   // nothing else was in flight
-	limited  bool   // the sender used its window, so a low rate is not its own choice
+	limited  bool   // the sender was using its window, so a low rate reflects the link
 }
 
-// Size returns the present window, in bytes.
+// Size returns the current window, in bytes.
 func (w *Window) Size() int {
-	// The path's round trip includes this sender's own queue. A multiple of it would never limit that queue,
-	// and TCP's slow start would overflow the link's buffer. A quarter more still gains a share from other traffic.
+	// The path's round trip includes this sender's own queue. A multiple of it would never limit that queue, and
+	// TCP's slow start would overflow the link's buffer. An extra quarter is still enough to compete with other
+	// traffic.
 	span := max(roundTrips*w.answer, w.path*5/4) + slack
 	return int(min(max(w.rate*span.Seconds(), Min), Max))
 }
 
-// BatchSize returns how large messages should be, so that several fit the window.
+// BatchSize returns the message size at which several messages fit in the window.
 func (w *Window) BatchSize() int { return min(max(w.Size()/4, MinBatch), MaxBatch) }
 
-// InFlight returns the unanswered bytes.
 func (w *Window) InFlight() int { return w.inFlight }
 
-// HasCapacity reports whether another message may be sent. Two messages of any size may always be in flight,
-// so that the link has work while one is being answered.
+// HasCapacity reports whether another message may be sent. Two messages of any size may always be in flight, so that
+// the link is busy while one is being answered.
 func (w *Window) HasCapacity() bool { return w.messages < 2 || w.inFlight < w.Size() }
 
-// SetRoundTrip gives the Window the transport's smoothed round trip. That includes queues which other
-// traffic has filled; without it a sender would give way to such traffic until it starves.
+// SetRoundTrip sets the transport's smoothed round-trip time. That includes queues that other traffic has filled;
+// without it, a sender would yield to such traffic until it starves.
 func (w *Window) SetRoundTrip(d time.Duration) { w.path = d }
 
-// Sent records a message. Answered or Lost must follow.
+// Sent records a sent message. The caller must pass the result to Answered or Lost.
 func (w *Window) Sent(bytes int) Mark {
 	m := Mark{bytes: bytes, sent: time.Now(), answered: w.answered, alone: w.messages == 0}
 	w.inFlight += bytes
@@ -87,7 +87,7 @@ func (w *Window) Answered(m Mark) {
 	case rate > w.rate:
 		w.rate = rate
 	case m.limited:
-		// One slow answer says little, so the rate falls in the course of a window.
+		// One slow answer is weak evidence, so lower the rate gradually, over one window.
 		weight := min(float64(m.bytes)/float64(w.Size()), 1)
 		w.rate += (rate - w.rate) * weight
 	}

@@ -4,5 +4,5 @@ package filelock
 
 import "errors"
 
-// ErrLocked is the error of Acquire while another process has the lock.
+// ErrLocked is returned by Acquire if another process holds the lock.
 var ErrLocked = errors.New("locked by another process")

@@ -10,13 +10,13 @@ import (
 	"syscall"
 )
 
-// Lock is the exclusive right to a path. The kernel ends it with the process.
+// Lock is an exclusive lock on a path. The kernel releases it when the process exits.
 type Lock struct {
 	file *os.File
 	info fs.FileInfo
 }
 
-// Acquire makes the file at path and locks it.
+// Acquire creates the file at path if necessary, and locks it.
 func Acquire(path string) (*Lock, error) {
 	for {
 		f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)

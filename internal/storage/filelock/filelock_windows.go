@@ -6,8 +6,8 @@ import (
 	"syscall"
 )
 
-// Lock is the exclusive right to a path: a file that is open and shared with
-// nobody. The kernel closes it with the process.
+// Lock is an exclusive lock on a path, held by opening the file without sharing. The kernel releases it when the
+// process exits.
 type Lock struct {
 	handle syscall.Handle
 	path   string

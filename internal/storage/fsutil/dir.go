@@ -18,7 +18,7 @@ func MkdirAll(dir string, perm os.FileMode) error { return MkdirAllOn(OS{}, dir,
 
 // MkdirAllOn is [MkdirAll] on the given disk.
 func MkdirAllOn(disk Disk, dir string, perm os.FileMode) error {
-	var parents []string // of those that are not there
+	var parents []string // parents of the directories that do not exist yet
 	for d := filepath.Clean(dir); d != filepath.Dir(d); d = filepath.Dir(d) {
 		if _, err := os.Stat(d); !errors.Is(err, fs.ErrNotExist) {
 			break
@@ -37,7 +37,7 @@ func MkdirAllOn(disk Disk, dir string, perm os.FileMode) error {
 // SyncDir makes the entries of dir durable.
 func SyncDir(dir string) error {
 	if runtime.GOOS == "windows" {
-		return nil // a directory cannot be synced there, and need not be
+		return nil // Windows neither supports nor needs syncing a directory
 	}
 	d, err := os.Open(dir)
 	if err != nil {

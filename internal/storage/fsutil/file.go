@@ -6,14 +6,13 @@ import (
 	"path/filepath"
 )
 
-// WriteFile writes a file atomically: readers see the old or the new contents, also after a
-// crash.
+// WriteFile writes a file atomically: readers see either the old or the new contents, even after a crash.
 func WriteFile(path string, mode fs.FileMode, b []byte) error {
 	return writeFile(OS{}, path, mode, b, func(File) {})
 }
 
-// WriteFileForOwner is WriteFile in a directory that a service shares with commands. What root writes there stays
-// readable for the directory's owner.
+// WriteFileForOwner is like WriteFile, for a directory that a service shares with commands. If root writes the file,
+// the directory's owner becomes its owner, and so can still read it.
 func WriteFileForOwner(path string, mode fs.FileMode, b []byte) error {
 	return writeFile(OS{}, path, mode, b, func(f File) { chownToDirOwner(filepath.Dir(path), f) })
 }
@@ -33,6 +32,6 @@ func writeFile(disk Disk, path string, mode fs.FileMode, b []byte, prepare func(
 		_ = disk.Remove(f.Name())
 		return err
 	}
-	_ = disk.SyncDir(filepath.Dir(path)) // not every system can
+	_ = disk.SyncDir(filepath.Dir(path)) // not every system supports this
 	return nil
 }

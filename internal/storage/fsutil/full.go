@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// IsFull reports whether err says that the volume has no more room, or that a quota is used up.
-// It compares texts, because bbolt keeps only the text of some errors.
+// IsFull reports whether err means that the disk is full or a quota is exhausted. It compares texts, because bbolt
+// keeps only the text of some errors.
 func IsFull(err error) bool {
 	if err == nil {
 		return false

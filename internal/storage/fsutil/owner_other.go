@@ -2,5 +2,5 @@
 
 package fsutil
 
-// chownToDirOwner does nothing here: a new file inherits the rights of its directory.
+// chownToDirOwner does nothing on this platform, where a new file inherits the permissions of its directory.
 func chownToDirOwner(string, File) {}

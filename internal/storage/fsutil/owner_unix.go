@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// chownToDirOwner gives a file that root has made to the owner of a directory.
+// chownToDirOwner transfers a file that root has created to the owner of dir.
 func chownToDirOwner(dir string, f File) {
 	info, err := os.Stat(dir)
 	if err != nil || os.Geteuid() != 0 {

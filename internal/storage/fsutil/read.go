@@ -14,7 +14,7 @@ const (
 	MiB = 1 << 20
 )
 
-// Reasons for rejecting a file, for errors.Is. They come in a *fs.PathError.
+// Reasons for rejecting a file. They are wrapped in a *fs.PathError.
 var (
 	ErrTooLarge   = errors.New("the file is too large")
 	ErrNotRegular = errors.New("not a regular file")
@@ -40,8 +40,8 @@ func Read(path string, limit int) ([]byte, error) {
 	return b, nil
 }
 
-// ReadRegular is Read for a file that is read again and again, or whose path no user gave.
-// It rejects pipes and devices, which could block for ever.
+// ReadRegular is like Read, for a file that is read repeatedly or whose path the user did not choose. It rejects
+// pipes and devices, which could block forever.
 func ReadRegular(path string, limit int) ([]byte, error) {
 	info, err := os.Stat(path)
 	if err != nil {

@@ -25,7 +25,6 @@ func (w *WriteSet) Put(key, value []byte) {
 	*w = appendField(appendField(append(*w, opPut), key), value)
 }
 
-// Delete records the removal of key.
 func (w *WriteSet) Delete(key []byte) { *w = appendField(append(*w, opDelete), key) }
 
 // Apply makes the changes in w. After an error, only some of them have been made.

@@ -41,8 +41,8 @@ func Tag(key, value string) string {
 
 var plainWord = regexp.MustCompile(`^@?\w[\w.:,/=-]*$`)
 
-// Argument returns s for a command line that a message suggests. It returns the placeholder if a shell
-// or a program could read s as more than a plain word, since other nodes choose their names and topics.
+// Argument returns s for use in a suggested command line. It returns placeholder if a shell or program could
+// interpret s as more than a plain word, because other nodes choose their own names and topics.
 func Argument(s, placeholder string) string {
 	if !plainWord.MatchString(s) || strings.HasPrefix(s, "exec:") {
 		return placeholder

@@ -7,7 +7,7 @@ import (
 	"unicode/utf8"
 )
 
-// Duration rounds d to a precision that people read.
+// Duration formats d with a precision that is easy to read.
 func Duration(d time.Duration) string {
 	switch {
 	case d < time.Millisecond:
@@ -32,8 +32,7 @@ func Count(n int, noun string) string {
 	return fmt.Sprintf("%d %s", n, noun)
 }
 
-// Wrap breaks s at white space into lines of at most width characters. A longer
-// word gets a line of its own.
+// Wrap breaks s at white space into lines of at most width characters. A longer word is put on a separate line.
 func Wrap(s string, width int) []string {
 	var lines []string
 	for word := range strings.FieldsSeq(s) {
@@ -47,7 +46,7 @@ func Wrap(s string, width int) []string {
 	return lines
 }
 
-// Some joins the first few words.
+// Some joins the first few words, and adds the number of the rest.
 func Some(words []string) string {
 	const most = 8
 	if len(words) > most {
@@ -56,8 +55,8 @@ func Some(words []string) string {
 	return strings.Join(words, ", ")
 }
 
-// Clauses joins a problem with the details and advice that follow it. It uses a semicolon if the result then has
-// only one, and sentences otherwise. Each clause after the first must begin with a word that may be capitalized.
+// Clauses joins a problem with the details and advice that follow it. It uses a semicolon if the result then has only
+// one, and separate sentences otherwise. Each clause after the first must start with a word that may be capitalized.
 func Clauses(clauses ...string) string {
 	if text := strings.Join(clauses, "; "); strings.Count(text, "; ") <= 1 {
 		return text

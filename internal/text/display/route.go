@@ -2,14 +2,14 @@ package display
 
 import "github.com/parley-mesh/parley/internal/net/underlay"
 
-// Route is how a node's latest connection to another was made. It is zero before the first.
+// Route describes how a node's latest connection to another node was made. It is zero if there has been none.
 type Route struct {
 	Kind underlay.RouteKind `json:"kind"`           // direct, call-back, punched, relayed
-	Addr string             `json:"addr,omitempty"` // of the other node, as this one sees it
-	Via  string             `json:"via,omitempty"`  // the home or relay that copies
+	Addr string             `json:"addr,omitempty"` // the other node's address as seen from this node
+	Via  string             `json:"via,omitempty"`  // the relaying home or member
 }
 
-// RouteTo returns the way that the router of a cluster has taken to node.
+// RouteTo returns the route that a cluster's router last used to reach node.
 func RouteTo(router underlay.Router, node string) Route {
 	taken := underlay.PathsOf(router).Route(node)
 	route := Route{Kind: taken.Kind, Via: taken.Via}
@@ -19,8 +19,8 @@ func RouteTo(router underlay.Router, node string) Route {
 	return route
 }
 
-// Word describes the way in one word, so that scripts can split a table at white space.
-// It does not repeat the address that the row shows.
+// Word describes the route in one word, so that scripts can split a table at white space. It omits the address if it
+// equals shown, which the row already contains.
 func (w Route) Word(shown string) string {
 	switch {
 	case w.Kind == underlay.RouteUnknown:

@@ -12,7 +12,8 @@ import (
 // DurationExamples shows the syntax of durations, for error messages.
 const DurationExamples = "5s, 500ms, 1h30m or 7d"
 
-// maxLength exceeds the length of any sensible input. Package time copies a longer one into its errors several times.
+// maxLength exceeds the length of any sensible input. It exists because package time copies its input into errors
+// several times.
 const maxLength = 64
 
 // ParseDuration accepts the syntax of [time.ParseDuration], optionally preceded by days of 24 hours, as in "1d12h".
@@ -37,8 +38,8 @@ func ParseDuration(text string) (d time.Duration, ok bool) {
 	return d + 23*hours, true
 }
 
-// ParseDurationOrSeconds is [ParseDuration] that also accepts a plain number of seconds. It is for the shell, where that
-// is the convention. In other places, a plain number could just as well mean milliseconds or days.
+// ParseDurationOrSeconds is like [ParseDuration], but also accepts a plain number of seconds. It is for the shell,
+// where that is the convention. Elsewhere, a plain number could just as well mean milliseconds or days.
 func ParseDurationOrSeconds(text string) (d time.Duration, ok bool) {
 	if seconds, err := strconv.ParseFloat(text, 64); err == nil {
 		text = strconv.FormatFloat(seconds, 'f', -1, 64) + "s"

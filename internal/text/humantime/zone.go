@@ -17,8 +17,8 @@ var uniqueZones = map[string]string{
 	"HKT": "+08", "JST": "+09", "KST": "+09", "AEST": "+10", "AEDT": "+11", "NZST": "+12", "NZDT": "+13",
 }
 
-// zoneOffset returns how far a zone is ahead of UTC when its clocks show wall. Package time cannot be left to do this,
-// because it takes an unknown abbreviation for UTC.
+// zoneOffset returns how far a zone is ahead of UTC when its clocks show wall. Package time cannot do this, because
+// it treats an unknown abbreviation as UTC.
 func zoneOffset(zone string, wall time.Time, local *time.Location) (time.Duration, error) {
 	if zone == "" {
 		return 0, errors.New("it has no time zone")

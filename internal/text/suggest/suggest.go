@@ -8,10 +8,9 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// Word returns the candidate that is closest to word, or "" when none is close:
-// at most one change (a letter added, left out, replaced, or swapped with its
-// neighbour) for each three letters, and one for shorter words. Case counts for
-// nothing. The first of equally close candidates wins.
+// Word returns the candidate that is closest to word, or "" if none is close. Close means at most one edit (an
+// insertion, deletion, substitution or transposition) per three letters, or one edit for shorter words. Case is
+// ignored. Of equally close candidates, the first wins.
 func Word(word string, candidates []string) string {
 	word = strings.ToLower(word)
 	best, bestDistance := "", max(1, len(word)/3)+1
@@ -41,8 +40,8 @@ func Words(word string, candidates []string) []string {
 	return near[:min(3, len(near))]
 }
 
-// Hint is "; did you mean X? (rest)" when one of the candidates is close to word,
-// and "; rest" otherwise: the end of a sentence that says that word is unknown.
+// Hint returns the end of an error message about an unknown word: "; did you mean X? (rest)" if a candidate is close
+// to word, and "; rest" otherwise.
 func Hint(word string, candidates []string, rest string) string {
 	return Offer(Word(word, candidates), rest)
 }
@@ -55,14 +54,13 @@ func Offer(near, rest string) string {
 	return "; " + rest
 }
 
-// distance is the optimal string alignment distance of a and b, or limit when
-// it is not below limit.
+// distance returns the optimal string alignment distance between a and b, capped at limit.
 func distance(a, b string, limit int) int {
 	if len(a)-len(b) >= limit || len(b)-len(a) >= limit {
 		return limit
 	}
 	n := len(b) + 1
-	rows := slices.Grow(make([]int, 0, 3*64), 3*n) // on the stack for names
+	rows := slices.Grow(make([]int, 0, 3*64), 3*n) // stays on the stack for short names
 	older, old, row := rows[:n], rows[n:2*n], rows[2*n:3*n]
 	for j := range old {
 		old[j] = j
