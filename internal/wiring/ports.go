@@ -4,21 +4,21 @@ import (
 	"fmt"
 )
 
-// ExposedPort has the fields of status.Exposed.
+// ExposedPort mirrors status.Exposed.
 type ExposedPort struct {
 	Name        string
 	Connections int
 	Down        string
 }
 
-// PortDownError says that a node offers a name, and cannot reach the program behind it.
+// PortDownError means that a node offers a port, but cannot reach the program behind it.
 type PortDownError struct {
-	Reason string // without the program's address, which callers do not learn
+	Reason string // omits the program's address, which callers must not learn
 }
 
 func (e *PortDownError) Error() string { return "nothing is listening at its target: " + e.Reason }
 
-// OtherListenersError names the listeners that a node has in place of the one that was dialed.
+// OtherListenersError lists the listeners that a node has instead of the one that was dialed.
 type OtherListenersError struct{ Names string }
 
 func (e *OtherListenersError) Error() string { return "it has " + e.Names }
@@ -30,5 +30,5 @@ func (e *ReservedListenerError) Error() string {
 	return fmt.Sprintf("this node's policy does not let %s offer %s", e.Node, e.Listener)
 }
 
-// Rule returns the line of a policy that would allow the connection.
+// Rule returns the policy line that would allow the connection.
 func (e *ReservedListenerError) Rule() string { return "node:" + e.Node + " offer " + e.Listener }

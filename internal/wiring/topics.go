@@ -8,48 +8,49 @@ import (
 // TopicsService is pubsub.Service.
 const TopicsService = "parley-topics"
 
-// TopicSource is what a *cluster.Node offers to package pubsub. M is cluster.Member.
+// TopicSource is the internal API that a *cluster.Node offers to package pubsub. M is cluster.Member.
 type TopicSource[M any] interface {
 	// TopicDirectory returns the node's directory, which works only if the node has an identity.
 	TopicDirectory() TopicDirectory
 
-	// Gossipers is Node.Members without the leaves, in no order. Its cost does not depend on the number of leaves.
+	// Gossipers is like Node.Members, but omits leaves and is unordered. Its cost does not depend on the number of
+	// leaves.
 	Gossipers() []M
 }
 
-// Limits of what one node declares to a TopicDirectory. pattern.Summarize makes a larger set fit.
+// Limits on what one node declares to a TopicDirectory. pattern.Summarize shrinks a larger set to fit.
 const (
 	MaxDeclaredPatterns = 256
 	MaxDeclaredTopics   = 1024
-	MaxDeclaredBytes    = 24 << 10 // of the text of the patterns, and separately of the topics
+	MaxDeclaredBytes    = 24 << 10 // total text of the patterns, and separately of the topics
 )
 
 // TopicDirectory matches publishers with subscribers in a cluster with leaves, so that neither has to contact every
 // node. A *cluster.Node with an identity provides one to package pubsub. Its methods are safe for concurrent use, and
 // only Find blocks.
 //
-// Every node declares first and then calls Find. If both results are complete, the node that came second has learned of
-// the first.
+// Every node declares first and then calls Find. If a publisher and a subscriber both get complete results, whichever
+// came second has therefore found the other.
 type TopicDirectory interface {
 	// DeclarePatterns replaces this node's patterns. Each value is the revision of the latest subscription to the
 	// pattern, and revision is that of the latest change. The directory takes ownership of the map.
 	DeclarePatterns(revision uint64, patterns map[string]uint64)
 
-	// DeclareTopics replaces the topics that this node publishes on. A final star makes a topic a prefix. An observer
-	// passes the time for which it relies on a result of Find. The directory takes ownership of the slice.
+	// DeclareTopics replaces the topics that this node publishes on. A trailing * makes a topic a prefix. An observer
+	// passes as lease how long it will rely on a result of Find. The directory takes ownership of the slice.
 	DeclareTopics(topics []string, lease time.Duration)
 
-	// Find returns the publishers that match q. If the result is complete, TakeUpdates has also received all subscribers
-	// of this node's topics. Find gives up shortly after q.Patience.
+	// Find returns the publishers that match q. If the result is complete, all subscribers to this node's topics are
+	// also available from TakeUpdates. Find gives up shortly after q.Timeout.
 	Find(ctx context.Context, q TopicQuery) TopicResult
 
-	// TakeUpdates returns what has happened since its previous call. The channel is closed when there are more subscribers.
+	// TakeUpdates returns the changes since its previous call. The channel is closed when there are more subscribers.
 	TakeUpdates() (TopicUpdates, <-chan struct{})
 
-	// View describes this node's relation to the directory. A change closes the channel of Node.GroupsChanged.
+	// View returns this node's current access to the directory. A change closes the channel of Node.GroupsChanged.
 	View() TopicView
 
-	// Recipients is Node.Recipients without the leaves.
+	// Recipients is like Node.Recipients, but omits leaves.
 	Recipients(service string) map[string]bool
 
 	// Covers reports whether an instance is a leaf whose declaration this member has.
@@ -72,17 +73,17 @@ type TopicQuery struct {
 
 // TopicResult is the answer to a TopicQuery.
 type TopicResult struct {
-	Publishers []TopicInstance // without observers
+	Publishers []TopicInstance // excludes observers
 	Lease      time.Duration   // the longest lease of a matching observer
 
 	Missing  []string // the homes and members whose declarations may be missing; empty if the result is complete
 	IsCutOff bool     // no home has answered
 }
 
-// UnknownHomes takes the place of names in TopicResult.Missing if the node does not know which homes are missing.
+// UnknownHomes replaces the names in TopicResult.Missing if the node does not know which homes are missing.
 const UnknownHomes = "the homes"
 
-// TopicUpdates lists what a publisher has to act on.
+// TopicUpdates lists the changes that a publisher must act on.
 type TopicUpdates struct {
 	// Subscribers maps the nodes whose patterns may match this node's topics to the revision that the publisher needs.
 	// The revision is 0 for a node that cannot declare its patterns.
@@ -92,20 +93,21 @@ type TopicUpdates struct {
 	Members bool                // any other record may have changed
 }
 
-// TopicView is a node's relation to its TopicDirectory.
+// TopicView describes how far a node can rely on its TopicDirectory.
 type TopicView struct {
-	// Era increases when earlier results of Find no longer count, as after a join or after a leaf had lost all homes.
+	// Era increases when earlier results of Find become invalid, as after a join or after a leaf has lost all its
+	// homes.
 	Era uint64
 
 	HasHomes bool // without homes, every result is complete and empty
 	IsLeaf   bool
-	IsCutOff bool // this leaf has no home at present, so it does not learn of new subscribers
+	IsCutOff bool // this leaf currently has no home, so it does not learn of new subscribers
 	IsFlat   bool // there is no directory, as for a leaf with only older homes, so the member list has to be used
 
 	HasOldMembers bool // a live member cannot use the directory
 	HasOldNodes   bool // a live member, leaf or observer cannot use the directory; a leaf learns this with each Find
 
-	// Changes of these fields are not announced.
-	RoundTrip    time.Duration // to the farthest home
+	// Changes to these fields are not announced.
+	RoundTrip    time.Duration // round-trip time to the farthest home
 	IsLargeFleet bool          // some home has enough leaves to announce a redial window; see FleetSizer
 }

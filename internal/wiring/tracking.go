@@ -30,10 +30,11 @@ type LeafTracker interface {
 	CountAtHome(ctx context.Context) (_ NodeCounts, ok bool)
 }
 
-// FleetSizer is the internal API of a *cluster.Node that lets a leaf pace its retries by the size of its fleet.
+// FleetSizer is the internal API of a *cluster.Node that lets a leaf pace its retries according to the size of its
+// fleet.
 type FleetSizer interface {
-	// RedialWindow returns the time over which a home's leaves should spread connections that all of them make. It is
-	// zero on a member, in a small fleet, and without a home.
+	// RedialWindow returns the period over which a home's leaves should spread connections that all of them make. It
+	// is zero on a member, in a small fleet, and without a home.
 	RedialWindow() time.Duration
 
 	// CheckUplink reports whether this node is a leaf with a home that answers its heartbeats in time. A leaf that
@@ -44,8 +45,8 @@ type FleetSizer interface {
 // IsLeafOfLargeFleet reports whether a node shares its homes with so many leaves that they must spread their connections.
 func IsLeafOfLargeFleet(node FleetSizer) bool { return node.RedialWindow() > 0 }
 
-// ErrPartialView is in the error of a lookup that could not ask the cluster. The nodes that were found are valid, but
-// others may exist. Such an error never matches the errors for an unknown node or an empty group.
+// ErrPartialView is wrapped in the error of a lookup that could not ask the cluster. The nodes that were found are
+// valid, but others may exist. Such an error never matches the errors for an unknown node or an empty group.
 var ErrPartialView = errors.New("other nodes may exist, but could not be looked up")
 
 // ObserverGap is the cause of an observer's ErrPartialView.
@@ -66,10 +67,10 @@ func WhyPartial(err error) string {
 	return "this node is a leaf that cannot reach any home"
 }
 
-// NodeCounts are the nodes of a cluster by status.
+// NodeCounts counts the nodes of a cluster by status.
 type NodeCounts struct{ Alive, Left, Failed int }
 
-// HomeLookup is the error of a lookup that waits for the answer of a home, rather than for a node's services.
+// HomeLookup is the error of a lookup that is waiting for a home's answer, rather than for a node's services.
 type HomeLookup interface {
 	error
 	AwaitsHome()
