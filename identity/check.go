@@ -48,7 +48,7 @@ func (s *state) verify(leaf *x509.Certificate, now time.Time) (checked, error) {
 // checkIssued verifies a certificate that a CA has signed. A CA in ca.crt must have signed it directly, because
 // building a chain from certificates that an unauthenticated peer supplies takes a hundred times as long.
 func (s *state) checkIssued(name string, leaf *x509.Certificate, now time.Time) error {
-	if !usable(leaf.PublicKey) {
+	if !isSupportedKey(leaf.PublicKey) {
 		return fmt.Errorf("%w: its key is neither Ed25519 nor ECDSA P-256", ErrNotANode)
 	}
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {

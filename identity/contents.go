@@ -50,7 +50,7 @@ func (id *Identity) readContents(before *contents) (*contentsReader, error) {
 	if err := r.readCertificate(); err != nil {
 		return nil, err
 	}
-	if err := r.readRevoked(before.listed.isThere()); err != nil {
+	if err := r.readRevoked(before.listed.exists()); err != nil {
 		return nil, err
 	}
 	return r, r.readPolicy(before.policy != nil)
@@ -97,8 +97,8 @@ func (r *contentsReader) readCertificate() error {
 	return nil
 }
 
-func (r *contentsReader) readRevoked(wasThere bool) error {
-	text, err := r.note(r.id.readList(FileRevoked, wasThere))
+func (r *contentsReader) readRevoked(existed bool) error {
+	text, err := r.note(r.id.readList(FileRevoked, existed))
 	if err != nil {
 		return fileerr.In(FileRevoked, err)
 	}
@@ -110,8 +110,8 @@ func (r *contentsReader) readRevoked(wasThere bool) error {
 	return nil
 }
 
-func (r *contentsReader) readPolicy(wasThere bool) error {
-	text, err := r.note(r.id.readList(FilePolicy, wasThere))
+func (r *contentsReader) readPolicy(existed bool) error {
+	text, err := r.note(r.id.readList(FilePolicy, existed))
 	if err != nil {
 		return fileerr.In(FilePolicy, err)
 	}

@@ -41,13 +41,13 @@ func read(dir, name string, optional bool) ([]byte, error) {
 
 // readList reads a file that narrows who may do what, and returns nil when there is none. A copy that fails,
 // as on a full disk, leaves it empty, and a slip removes it: neither must let in who was kept out.
-func (id *Identity) readList(name string, wasThere bool) ([]byte, error) {
+func (id *Identity) readList(name string, existed bool) ([]byte, error) {
 	path := filepath.Join(id.dir, name)
 	b, err := read(id.dir, name, true)
 	switch {
 	case err != nil:
 		return nil, err
-	case b == nil && wasThere:
+	case b == nil && existed:
 		return nil, fmt.Errorf("%s was removed, and its last contents still apply; restore it (a file with only a # comment has no entries), or restart the node to run without it", path)
 	case b != nil && len(b) == 0:
 		return nil, fmt.Errorf("%s is empty, possibly after a failed copy; copy it again, or add a # comment if it should have no entries", path)

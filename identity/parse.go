@@ -57,7 +57,7 @@ func parseKey(path string, b []byte) (crypto.Signer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	if signer, ok := key.(crypto.Signer); ok && usable(signer.Public()) {
+	if signer, ok := key.(crypto.Signer); ok && isSupportedKey(signer.Public()) {
 		return signer, nil
 	}
 	kind := "a key of an unsupported type"
@@ -105,8 +105,8 @@ func notPEM(wanted string, b []byte) error {
 	return fmt.Errorf("no %s in PEM format: the file %s", wanted, found)
 }
 
-// usable reports whether signatures of a key are short and quick enough.
-func usable(public any) bool {
+// isSupportedKey reports whether signatures of a key are short and quick enough.
+func isSupportedKey(public any) bool {
 	switch k := public.(type) {
 	case ed25519.PublicKey:
 		return true

@@ -222,8 +222,8 @@ func mayClaim(peer *Peer, name string, lists ...[]rule) bool {
 	for _, rules := range lists {
 		reserved := false
 		for i := range rules {
-			if r := &rules[i]; r.about(name) {
-				if r.of(peer) {
+			if r := &rules[i]; r.matchesTopic(name) {
+				if r.matchesPeer(peer) {
 					return true
 				}
 				reserved = true
@@ -249,7 +249,7 @@ func (p *policy) allows(peer *Peer, kind, topic string) bool {
 }
 
 func (r *rule) allows(peer *Peer, kind, topic string) bool {
-	return r.isFor(peer, kind) && r.about(topic)
+	return r.isFor(peer, kind) && r.matchesTopic(topic)
 }
 
 // isRestriction reports whether rules of that kind reserve names, instead of allowing messages.
@@ -262,11 +262,11 @@ func (r *rule) isForMessages() bool {
 
 // isFor reports whether the rule is about that kind of message of peer.
 func (r *rule) isFor(peer *Peer, kind string) bool {
-	return (r.kinds == nil || slices.Contains(r.kinds, kind)) && r.of(peer)
+	return (r.kinds == nil || slices.Contains(r.kinds, kind)) && r.matchesPeer(peer)
 }
 
-// of reports whether the rule speaks of peer.
-func (r *rule) of(peer *Peer) bool {
+// matchesPeer reports whether the rule speaks of peer.
+func (r *rule) matchesPeer(peer *Peer) bool {
 	if r.nodes != "" {
 		return policysyntax.Match(r.nodes, peer.Name)
 	}
@@ -274,7 +274,7 @@ func (r *rule) of(peer *Peer) bool {
 	return ok && policysyntax.Match(r.value, value)
 }
 
-// about reports whether topic is among the rule's.
-func (r *rule) about(topic string) bool {
+// matchesTopic reports whether topic is among the rule's.
+func (r *rule) matchesTopic(topic string) bool {
 	return slices.ContainsFunc(r.topics, func(pattern string) bool { return policysyntax.Match(pattern, topic) })
 }

@@ -47,7 +47,7 @@ func (p *policy) reviewNames(line int, r rule, kind string) {
 	words := r.topics
 	r.topics = nil
 	for _, word := range words {
-		if wellSpelt(kind, word) {
+		if isWellFormed(kind, word) {
 			continue
 		}
 		guessed := guessNames(word)
@@ -149,8 +149,8 @@ func (p *policy) warn(line int, problem, detail string, args ...any) {
 	}
 }
 
-// wellSpelt reports whether a word of an enter or offer line can match a name, and looks like nothing else.
-func wellSpelt(kind, word string) bool {
+// isWellFormed reports whether a word of an enter or offer line can match a name, and looks like nothing else.
+func isWellFormed(kind, word string) bool {
 	if kind == offer {
 		return validPattern(word) && withoutRole(word) == word
 	}

@@ -77,7 +77,7 @@ func (a *Authority) SignRevoked(text []byte, earlier ...[]byte) ([]byte, error) 
 	for _, line := range list.lines() {
 		entries = append(entries, line+"\n"...)
 	}
-	signature, err := signWith(a.key, sealed(a.cluster, purposePublished, [][]byte{head, entries}))
+	signature, err := signWith(a.key, signedDigest(a.cluster, purposePublished, [][]byte{head, entries}))
 	if err != nil {
 		return nil, err
 	}
@@ -129,7 +129,7 @@ func openList(raw []byte, cluster string, authorities []*x509.Certificate) (key 
 	if i < 0 {
 		return key, list, ErrNotSigned
 	}
-	digest := sealed(cluster, purposePublished, [][]byte{head, entries})
+	digest := signedDigest(cluster, purposePublished, [][]byte{head, entries})
 	if a := authorities[i]; a.CheckSignature(algorithmOf(a.PublicKey), digest, signature) != nil {
 		return key, list, ErrNotSigned
 	}

@@ -17,7 +17,7 @@ type revoked struct {
 	nodes, serials map[string]bool
 }
 
-func (r revoked) isThere() bool { return r.nodes != nil }
+func (r revoked) exists() bool { return r.nodes != nil }
 
 func (r revoked) has(p *Peer) bool { return r.nodes[p.Name] || r.serials[p.Serial] }
 

@@ -39,7 +39,7 @@ func (s *state) sign(purpose string, message [][]byte) ([]byte, error) {
 	if _, ec := key.Public().(*ecdsa.PublicKey); ec {
 		options = crypto.SHA256
 	}
-	return key.Sign(rand.Reader, sealed(s.cluster, purpose, message), options)
+	return key.Sign(rand.Reader, signedDigest(s.cluster, purpose, message), options)
 }
 
 // Open verifies a full or short seal of the message for that purpose, and returns the signer.
@@ -54,7 +54,7 @@ func (id *Identity) Open(seal []byte, purpose string, message ...[]byte) (*Peer,
 	if isShort(seal) {
 		purpose += shortPurpose
 	}
-	digest := sealed(s.cluster, purpose, message)
+	digest := signedDigest(s.cluster, purpose, message)
 	good := false
 	switch key := c.cert.PublicKey.(type) {
 	case ed25519.PublicKey:
@@ -113,8 +113,8 @@ func (id *Identity) sealer(s *state, seal []byte) (c checked, signature []byte, 
 	return c, seal[size:], err
 }
 
-// sealed is what is signed.
-func sealed(cluster, purpose string, message [][]byte) []byte {
+// signedDigest is what is signed.
+func signedDigest(cluster, purpose string, message [][]byte) []byte {
 	h := sha256.New()
 	part := func(b []byte) {
 		h.Write(binary.BigEndian.AppendUint64(nil, uint64(len(b))))
