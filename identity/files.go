@@ -26,21 +26,21 @@ const (
 	FilePolicy       = "policy"
 )
 
-// maxFile is the most that a file may have, in bytes.
+// maxFile is the size limit of a file in the identity directory.
 const maxFile = 1 * fsutil.MiB
 
-// read returns a file; a missing one that may be missing is empty.
+// read returns the contents of a file. If optional is set, a missing file yields nil without an error.
 func read(dir, name string, optional bool) ([]byte, error) {
 	path := filepath.Join(dir, name)
 	b, err := fsutil.ReadRegular(path, maxFile)
 	if optional && errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	return bytes.TrimPrefix(b, []byte("\ufeff")), err // a byte order mark
+	return bytes.TrimPrefix(b, []byte("\ufeff")), err // strip a byte order mark
 }
 
-// readList reads a file that narrows who may do what, and returns nil when there is none. A copy that fails,
-// as on a full disk, leaves it empty, and a slip removes it: neither must let in who was kept out.
+// readList reads the revoked or policy file, and returns nil if it does not exist. An empty file or one that has
+// disappeared is an error, because a failed copy or an accidental deletion must not lift any restriction.
 func (id *Identity) readList(name string, existed bool) ([]byte, error) {
 	path := filepath.Join(id.dir, name)
 	b, err := read(id.dir, name, true)
@@ -76,13 +76,13 @@ func checkSecret(path string) error {
 	switch {
 	case info.Mode().Perm()&0o007 == 0 || runtime.GOOS == "windows":
 		return nil
-	case info.IsDir() || info.Mode()&fs.ModeDevice != 0: // chmod would do harm
+	case info.IsDir() || info.Mode()&fs.ModeDevice != 0: // do not suggest chmod, which would be harmful here
 		return fmt.Errorf("%s is a directory or a device; specify the file that contains the key", path)
 	}
 	return fileerr.WithRemedy(fmt.Errorf("%s is readable or writable by all users (mode %#o); run: chmod 600 %s", path, info.Mode().Perm(), path))
 }
 
-// readSecret is read for what only its owner may see.
+// readSecret is like read, but fails if the file is accessible to all users.
 func readSecret(dir, name string) ([]byte, error) {
 	if err := checkSecret(filepath.Join(dir, name)); err != nil {
 		return nil, err
@@ -90,7 +90,7 @@ func readSecret(dir, name string) ([]byte, error) {
 	return read(dir, name, false)
 }
 
-// create writes a new file, and never over another one.
+// create writes a new file. It fails if the file exists.
 func create(dir, name string, mode fs.FileMode, b []byte) error {
 	f, err := os.OpenFile(filepath.Join(dir, name), os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 	if err != nil {
@@ -98,7 +98,7 @@ func create(dir, name string, mode fs.FileMode, b []byte) error {
 	}
 	_, err = f.Write(b)
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		_ = os.Remove(f.Name()) // it would block the next attempt
+		_ = os.Remove(f.Name()) // a partial file would block the next attempt
 	}
 	return err
 }
@@ -107,7 +107,7 @@ func encodePEM(kind string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
 }
 
-// blocks returns what a PEM file has of a kind.
+// blocks returns the contents of all PEM blocks of the given type.
 func blocks(b []byte, kind string) (ders [][]byte) {
 	for {
 		var block *pem.Block

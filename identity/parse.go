@@ -19,10 +19,10 @@ import (
 const (
 	pemCertificate = "CERTIFICATE"
 	pemKey         = "PRIVATE KEY"
-	pemECKey       = "EC PRIVATE KEY" // as openssl writes them
+	pemECKey       = "EC PRIVATE KEY" // the format that openssl writes
 )
 
-// maxAuthorities is how many certificates ca.crt may have.
+// maxAuthorities limits the number of certificates in ca.crt.
 const maxAuthorities = 16
 
 func readAuthorities(dir string) ([]*x509.Certificate, error) {
@@ -87,7 +87,7 @@ func decodeKey(b []byte) (any, error) {
 	return nil, notPEM("private key", b)
 }
 
-// notPEM says what a file holds instead of the wanted PEM block.
+// notPEM returns an error that describes what a file contains instead of the wanted PEM block.
 func notPEM(wanted string, b []byte) error {
 	found := `has no "-----BEGIN" line`
 	switch block, _ := pem.Decode(b); {
@@ -105,7 +105,7 @@ func notPEM(wanted string, b []byte) error {
 	return fmt.Errorf("no %s in PEM format: the file %s", wanted, found)
 }
 
-// isSupportedKey reports whether signatures of a key are short and quick enough.
+// isSupportedKey reports whether a public key is Ed25519 or ECDSA P-256, whose signatures are small and fast enough.
 func isSupportedKey(public any) bool {
 	switch k := public.(type) {
 	case ed25519.PublicKey:

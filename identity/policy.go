@@ -11,28 +11,28 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/policysyntax"
 )
 
-// kinds are the kinds of message that a policy tells apart. Pings are always allowed. With sp it is about
-// the names that package sp offers, which stand where topics do.
+// kinds lists the kinds of message that a policy distinguishes. Pings are always allowed. For the kind "sp", the
+// topics are the names that package sp offers.
 var kinds = []string{"push", "send", "request", "stream", "broadcast", "outbox", "sp", offer, enter, "publish", "subscribe", home, "dial", "write"}
 
-// offer is the kind of lines that say who else may offer a name, see MayOffer.
+// offer is the kind of rule that restricts which nodes may offer a name; see MayOffer.
 const offer = "offer"
 
-// enter is the kind of lines that say which nodes may be members of a group, see MayEnter.
+// enter is the kind of rule that restricts which nodes may be members of a group; see MayEnter.
 const enter = "enter"
 
-// home is the kind of lines that say which nodes may be homes of leaves, see MayBeHome.
+// home is the kind of rule that restricts which nodes may be homes of leaves; see MayBeHome.
 const home = "home"
 
-// policy says who may send what to a node, and who may offer what it looks for. There is no order in it: what any line allows
-// is allowed, and nothing else.
+// A policy specifies which nodes may send what to this node, and which nodes may provide the names and groups that it
+// uses. Rules are unordered: anything that some rule allows is allowed, and everything else is denied.
 type policy struct {
 	rules  []rule
 	offers []rule // see MayOffer
 	groups []rule // see MayEnter
 	homes  []rule // see MayBeHome
 
-	// See policy_mistakes.go.
+	// These rules are inferred from malformed lines; see policy_mistakes.go.
 	guessedOffers []rule
 	guessedGroups []rule
 	guessedHomes  []rule
@@ -42,19 +42,18 @@ type policy struct {
 }
 
 type rule struct {
-	nodes  string // a pattern; "" when tag says who
+	nodes  string // a pattern for node names; "" if the rule matches by tag
 	key    string
-	value  string // a pattern
+	value  string // a pattern for the value of the tag key
 	kinds  []string
 	topics []string // patterns
 }
 
-// maxRules bounds what has to be compared for a message.
+// maxRules limits the number of rules that are evaluated for a message.
 const maxRules = 1024
 
-// parsePolicy reads a policy: a line for each thing that is allowed, of a node or a certified
-// tag, the kinds of message, and the topics. * stands for any number of characters, and # begins
-// a comment.
+// parsePolicy parses a policy. Each line is a rule with a node name or certified tag, the kinds of message, and the
+// topics. * matches any number of characters, and # starts a comment. For example:
 //
 //	node:web-*      send,request   orders.* invoices
 //	tag:role=admin  *              *
@@ -158,7 +157,7 @@ func (id *Identity) Allows(p *Peer, kind, topic string) bool {
 	return id.allPolicies(func(policy *policy) bool { return policy.allows(p, kind, topic) })
 }
 
-// allPolicies reports whether the node's own policy and the published one, as far as they exist, both say yes.
+// allPolicies reports whether allows returns true for each policy in effect, local and published.
 func (id *Identity) allPolicies(allows func(*policy) bool) bool {
 	for _, policy := range id.current.Load().policies {
 		if !allows(policy) {
@@ -177,7 +176,7 @@ func (p *policy) allowsSome(peer *Peer, kind string) bool {
 	return p.isOpen() || slices.ContainsFunc(p.rules, func(r rule) bool { return r.isFor(peer, kind) })
 }
 
-// isOpen reports whether all that there is to say is about offers, groups and homes, which leaves messages to everybody.
+// isOpen reports whether the policy has only offer, enter and home rules, in which case it allows all messages.
 func (p *policy) isOpen() bool {
 	return len(p.rules) == 0 && len(p.offers)+len(p.groups)+len(p.homes) > 0
 }
@@ -213,11 +212,11 @@ func (id *Identity) MayBeHome(p *Peer) bool {
 }
 
 func (p *policy) mayBeHome(peer *Peer) bool {
-	return mayClaim(peer, "", p.homes, p.guessedHomes) // their only name is *
+	return mayClaim(peer, "", p.homes, p.guessedHomes) // home rules always have the name *, which matches ""
 }
 
-// mayClaim reports whether one of the rules about name matches peer, or there is none.
-// The first list with a rule about name decides.
+// mayClaim reports whether peer matches a rule for name, or no rule covers name. The first list that has a rule for
+// name decides.
 func mayClaim(peer *Peer, name string, lists ...[]rule) bool {
 	for _, rules := range lists {
 		reserved := false
@@ -260,12 +259,11 @@ func (r *rule) isForMessages() bool {
 	return r.kinds == nil || slices.ContainsFunc(r.kinds, func(kind string) bool { return !isRestriction(kind) })
 }
 
-// isFor reports whether the rule is about that kind of message of peer.
+// isFor reports whether the rule applies to the given kind of message from peer.
 func (r *rule) isFor(peer *Peer, kind string) bool {
 	return (r.kinds == nil || slices.Contains(r.kinds, kind)) && r.matchesPeer(peer)
 }
 
-// matchesPeer reports whether the rule speaks of peer.
 func (r *rule) matchesPeer(peer *Peer) bool {
 	if r.nodes != "" {
 		return policysyntax.Match(r.nodes, peer.Name)
@@ -274,7 +272,6 @@ func (r *rule) matchesPeer(peer *Peer) bool {
 	return ok && policysyntax.Match(r.value, value)
 }
 
-// matchesTopic reports whether topic is among the rule's.
 func (r *rule) matchesTopic(topic string) bool {
 	return slices.ContainsFunc(r.topics, func(pattern string) bool { return policysyntax.Match(pattern, topic) })
 }

@@ -8,17 +8,18 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/policysyntax"
 )
 
-// Every word after the kinds of a rule is a topic, and no rule denies. So an exception, a comment in another syntax or
-// a missing line break allows more than the author meant. "parley ca policy" refuses such a rule. A node still loads it,
-// with a warning, because earlier releases did.
+// This file finds rules that allow too much. Every word after a rule's kinds is a topic, and there are no deny rules,
+// so an attempted exception, a comment in another syntax or a missing line break allows more than the author
+// intended. "parley ca policy" rejects such a rule. A node still loads it, with a warning, because older releases
+// did.
 
-// excess describes a line that evidently allows more than its author meant.
+// An excess describes a line that evidently allows more than its author intended.
 type excess struct {
 	line   int
 	detail string // quotes the mistake, and gives the fix
 }
 
-// excessWarnings returns a warning for each such line. source is "the policy" or "the published policy".
+// excessWarnings returns a warning for each excess. source is "the policy" or "the published policy".
 func (p *policy) excessWarnings(source string) (warnings []Warning) {
 	for _, e := range p.excesses {
 		warnings = append(warnings, Warning{fmt.Sprintf("line %d of %s %s", e.line, source, policysyntax.AllowsTooMuch), e.detail})
@@ -26,7 +27,7 @@ func (p *policy) excessWarnings(source string) (warnings []Warning) {
 	return warnings
 }
 
-// noteExcess records the result of one of the checks in this file, which is "" for a correct line.
+// noteExcess records the result of one of the checks in this file. detail is "" for a correct line.
 func (p *policy) noteExcess(line int, detail string) {
 	if detail != "" && len(p.excesses) < maxWarnings {
 		p.excesses = append(p.excesses, excess{line, detail})
@@ -56,7 +57,8 @@ func joinedRule(r rule) string {
 	return ""
 }
 
-// ruleAt returns the sender at the end of the first word if kinds and a name follow it, and otherwise "".
+// ruleAt detects a rule that starts within words. If the first word ends with a sender and is followed by kinds and a
+// name, it returns that sender. Otherwise it returns "".
 func ruleAt(words []string) (sender string) {
 	if len(words) < 3 || words[1] != "*" && !isKindList(words[1]) {
 		return ""
@@ -93,7 +95,7 @@ var exceptionWords = []string{"not", "except", "excluding", "but", "without", "d
 // exception finds an attempt to deny a name, as in "* !deploy" or "orders.* except orders.delete".
 func exception(r rule) string {
 	const advice = "a policy has no deny rules; list only the names to allow"
-	var wildcard string // the latest pattern
+	var wildcard string // the most recent pattern with a wildcard
 	for _, word := range r.topics {
 		isKeyword := slices.ContainsFunc(exceptionWords, func(keyword string) bool { return strings.EqualFold(keyword, word) })
 		switch {
@@ -108,7 +110,7 @@ func exception(r rule) string {
 	return ""
 }
 
-// kindAfterStar finds a star in the column of the kinds that belongs elsewhere, as in "node:web- * send orders".
+// kindAfterStar finds a stray star that is parsed as the kinds, as in "node:web- * send orders".
 func kindAfterStar(r rule) string {
 	if r.kinds != nil || len(r.topics) < 2 || !isKindList(r.topics[0]) {
 		return ""
@@ -137,7 +139,7 @@ func restrictionInComment(comment string) string {
 		sender := ruleAt(words[i:])
 		before := strings.TrimSuffix(word, sender)
 		if sender == "" || before == "" || !endsLikeASentence(before) {
-			continue // a rule that stands apart or in quotes was commented out on purpose
+			continue // a rule after a space or in quotes was commented out on purpose
 		}
 		if slices.ContainsFunc(strings.Split(words[i+1], ","), isRestriction) {
 			return fmt.Sprintf("its comment runs into a rule, which therefore restricts nothing; start a new line before %.80q", sender)

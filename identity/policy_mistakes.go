@@ -10,12 +10,13 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/policysyntax"
 )
 
-// This file finds misspelt names; policy_excess.go finds the mistakes that allow too much.
-// A policy with a misspelt name still loads, because earlier releases loaded it. In a line for messages the
-// name allows too little, so a warning is enough. In an enter or offer line it would leave a name open to
-// all nodes, so the policy also reserves what the line probably meant. Such a guess counts only for names
-// that no correct line mentions: it never admits a node that the literal policy keeps out.
-// A malformed home line is an error instead, because no release loaded one.
+// This file finds misspelled names, whereas policy_excess.go finds mistakes that allow too much. A policy with a
+// misspelled name still loads, because older releases loaded it.
+//
+// In a message rule, a misspelled name allows too little, so a warning is enough. In an enter or offer rule, it would
+// leave the intended name open to all nodes, so the policy also reserves the name that was probably meant. Such a
+// guess applies only to names that no correct rule mentions, so it never admits a node that the literal policy
+// rejects. A malformed home rule is an error, because no release has ever loaded one.
 
 // review records the warnings and guesses for a line. comment reports whether a # follows its last word directly.
 func (p *policy) review(line int, r rule, comment bool) {
@@ -26,7 +27,7 @@ func (p *policy) review(line int, r rule, comment bool) {
 	if last := r.topics[len(r.topics)-1]; comment && strings.ContainsAny(last[len(last)-1:], "./") {
 		r.topics = append(slices.Clip(r.topics[:len(r.topics)-1]), last+"#")
 	}
-	for i, kind := range r.kinds { // parseRule has checked the name of a home line
+	for i, kind := range r.kinds { // parseRule has already validated a home rule
 		if (kind == enter || kind == offer) && slices.Index(r.kinds, kind) == i {
 			p.reviewNames(line, r, kind)
 		}
@@ -42,7 +43,7 @@ func (p *policy) review(line int, r rule, comment bool) {
 	p.reviewStrayHome(line, r)
 }
 
-// reviewNames reserves what the misspelt names of an enter or offer line probably mean.
+// reviewNames reserves the names that the misspelled words of an enter or offer rule probably mean.
 func (p *policy) reviewNames(line int, r rule, kind string) {
 	words := r.topics
 	r.topics = nil
@@ -65,7 +66,7 @@ func (p *policy) reviewNames(line int, r rule, kind string) {
 	p.guess(kind, r)
 }
 
-// reviewTopics warns of topics that are valid but hardly meant.
+// reviewTopics warns about topics that are valid but probably unintended.
 func (p *policy) reviewTopics(line int, r rule) {
 	if first := r.topics[0]; r.kinds != nil && len(r.topics) > 1 && isKindList(first) && !isRestriction(first) {
 		p.warn(line, "has a kind where a topic is expected", "%.80q is read as a topic; separate kinds with commas, or write a topic of that name last", first)
@@ -91,7 +92,8 @@ func hasTopics(kind string) bool {
 	return kind != "write" && kind != "dial" && kind != "sp" && !isRestriction(kind)
 }
 
-// reviewStrayKind handles enter or offer as topic i. That comes of "send enter workers", and of a missing line break.
+// reviewStrayKind handles a rule whose topic i is "enter" or "offer". That results from "send enter workers" or from
+// a missing line break.
 func (p *policy) reviewStrayKind(line int, r rule, i int) {
 	kind := r.topics[i]
 	r = withSenderBefore(r, i)
@@ -120,7 +122,8 @@ func (p *policy) reviewStrayHome(line int, r rule) {
 	}
 }
 
-// withSenderBefore returns r with the sender that ends the word before topic i, if a line break is missing there.
+// withSenderBefore handles a missing line break before topic i. If the preceding word ends with a sender, it returns
+// r with that sender.
 func withSenderBefore(r rule, i int) rule {
 	if i == 0 {
 		return r
@@ -149,7 +152,7 @@ func (p *policy) warn(line int, problem, detail string, args ...any) {
 	}
 }
 
-// isWellFormed reports whether a word of an enter or offer line can match a name, and looks like nothing else.
+// isWellFormed reports whether a word of an enter or offer rule is a plain pattern that can match a name.
 func isWellFormed(kind, word string) bool {
 	if kind == offer {
 		return validPattern(word) && withoutRole(word) == word
@@ -162,8 +165,8 @@ func isWellFormed(kind, word string) bool {
 	return codec.ValidGroup("@"+shortest) == nil && !strings.ContainsAny(word, policysyntax.Separators+policysyntax.Quotes+policysyntax.ForeignWildcards+"[]{}()") && !strings.HasSuffix(word, "=")
 }
 
-// roles are the suffixes by which package sp turns an offered name into a service. Listings show them, as in
-// payments/rep, but a policy is about the name.
+// roles are the suffixes that package sp appends to an offered name to form a service. Listings show them, as in
+// payments/rep, but a policy refers to the bare name.
 var roles = []string{"req", "rep", "push", "pull", "pub", "sub", "surveyor", "respondent", "pair", "pair1", "bus", "star"}
 
 func withoutRole(name string) string {
@@ -188,14 +191,15 @@ func guessNames(word string) (patterns []string) {
 			patterns = append(patterns, key+name)
 		}
 	}
-	// A quote that stays open continues after a space, as in "team=site reliability".
+	// An unclosed quote means that the value continues after a space, as in "team=site reliability".
 	if last := len(patterns) - 1; last >= 0 && key != "" && strings.Count(word, `"`)%2+strings.Count(word, "'")%2 > 0 {
 		patterns[last] += "*"
 	}
 	return patterns
 }
 
-// guessName strips what surrounds a name. From the first character that no name has, it matches anything.
+// guessName strips quotes, brackets and prefixes from a name. It replaces everything from the first invalid character
+// onward with a wildcard.
 func guessName(item string) string {
 	name := strings.Map(func(c rune) rune {
 		if policysyntax.IsInvisible(c) || strings.ContainsRune(policysyntax.Quotes+"@", c) {
@@ -210,7 +214,7 @@ func guessName(item string) string {
 	for _, prefix := range []string{"tag:", "group:", "group/"} {
 		name = strings.TrimPrefix(name, prefix)
 	}
-	if strings.HasPrefix(name, "=") { // role = web
+	if strings.HasPrefix(name, "=") { // as in "role = web"
 		name = "*" + name
 	}
 	if at := strings.IndexFunc(name, func(c rune) bool { return !alphanumeric(c) && !strings.ContainsRune("*=._-/", c) }); at >= 0 {

@@ -45,14 +45,14 @@ const (
 // ErrNotSigned means that a published list was not signed for this cluster by any CA in ca.crt.
 var ErrNotSigned = errors.New("the revocation list is not signed by any CA in " + FileAuthority)
 
-// signedList is one published list.
+// A signedList is one published revocation list.
 type signedList struct {
 	raw     []byte
 	number  uint64
 	revoked revoked
 }
 
-// published has the latest list of each authority, by the hash of its key. It is never changed.
+// published holds the latest list of each CA, keyed by the hash of the CA's public key. It is immutable.
 type published map[[sha256.Size]byte]signedList
 
 func keyHash(authority *x509.Certificate) [sha256.Size]byte {
@@ -90,17 +90,17 @@ func (a *Authority) SignRevoked(text []byte, earlier ...[]byte) ([]byte, error) 
 func (a *Authority) Revoked(signed []byte) []string { return a.latestIn(signed).revoked.lines() }
 
 func (a *Authority) latestIn(signed []byte) signedList {
-	lists, _ := published{}.with(signed, a.cluster, []*x509.Certificate{a.cert}) // others' lists do not matter
+	lists, _ := published{}.with(signed, a.cluster, []*x509.Certificate{a.cert}) // errors about other CAs' lists are irrelevant
 	return lists[keyHash(a.cert)]
 }
 
-// signWith signs a digest that sealed has made.
+// signWith signs a digest from signedDigest.
 func signWith(key crypto.Signer, digest []byte) ([]byte, error) {
 	options := crypto.SignerOpts(crypto.SHA256)
 	if algorithmOf(key.Public()) == x509.PureEd25519 {
 		options = crypto.Hash(0)
 	} else {
-		hashed := sha256.Sum256(digest) // as x509's CheckSignature does, which knows RSA too
+		hashed := sha256.Sum256(digest) // match x509's CheckSignature, which also supports RSA
 		digest = hashed[:]
 	}
 	return key.Sign(rand.Reader, digest, options)
@@ -116,7 +116,7 @@ func algorithmOf(key crypto.PublicKey) x509.SignatureAlgorithm {
 	return x509.PureEd25519
 }
 
-// openList verifies the bytes of a published list, and returns it with the hash of its authority's key.
+// openList verifies an encoded list, and returns it with the hash of its CA's key.
 func openList(raw []byte, cluster string, authorities []*x509.Certificate) (key [sha256.Size]byte, list signedList, err error) {
 	if len(raw) < publishedHead+2 || raw[0] != publishedVersion {
 		return key, list, errors.New("the revocation list is damaged, or uses a newer format")
@@ -138,7 +138,8 @@ func openList(raw []byte, cluster string, authorities []*x509.Certificate) (key 
 	return key, list, err
 }
 
-// with returns p with those lists in signed that are genuine and later. The error is about one that is not genuine.
+// with returns a copy of p, updated with the lists in signed that are valid and newer. It returns an error if any
+// list is invalid.
 func (p published) with(signed []byte, cluster string, authorities []*x509.Certificate) (published, error) {
 	all := blocks(bytes.TrimPrefix(signed, []byte("\ufeff")), pemPublished)
 	if len(signed) > MaxPublished || len(all) > maxAuthorities {
@@ -163,7 +164,7 @@ func (p published) with(signed []byte, cluster string, authorities []*x509.Certi
 	return result, failure
 }
 
-// encode returns all lists. Equal ones give equal bytes.
+// encode returns all lists in PEM format. The encoding is deterministic.
 func (p published) encode() (signed []byte) {
 	keys := slices.SortedFunc(maps.Keys(p), func(a, b [sha256.Size]byte) int { return bytes.Compare(a[:], b[:]) })
 	for _, key := range keys {
@@ -172,7 +173,7 @@ func (p published) encode() (signed []byte) {
 	return signed
 }
 
-// setPublished puts lists in force beside the file "revoked". s is not in use yet.
+// setPublished applies lists in addition to the "revoked" file. s must not be in use yet.
 func (s *state) setPublished(lists published) {
 	s.published, s.signed = lists, lists.encode()
 	s.revoked = s.listed
@@ -182,8 +183,8 @@ func (s *state) setPublished(lists published) {
 	s.revokedDigest = s.revoked.digest()
 }
 
-// readPublished sets the lists of the state before, which may be nil, and of the directory. A list never goes back,
-// whatever happens to the file, but it ends with the trust in its authority.
+// readPublished merges the lists of the previous state, which may be nil, with those in the directory. A list is
+// never rolled back, whatever happens to the file, but it is dropped once its CA is no longer trusted.
 func (s *state) readPublished(dir string, before *state) {
 	var lists published
 	if before != nil {

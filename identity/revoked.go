@@ -12,7 +12,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// revoked is who is refused in spite of a good certificate; the zero value is that of no file.
+// revoked lists the nodes and certificates that are rejected even though they are otherwise valid. The zero value
+// represents a missing file.
 type revoked struct {
 	nodes, serials map[string]bool
 }
@@ -43,7 +44,7 @@ func (r revoked) lines() (lines []string) {
 	return lines
 }
 
-// digest identifies the entries, whatever their order, spelling and comments.
+// digest returns a hash of the entries that ignores their order, formatting and comments.
 func (r revoked) digest() string {
 	sum := sha256.Sum256(fmt.Append(nil, slices.Sorted(maps.Keys(r.nodes)), slices.Sorted(maps.Keys(r.serials))))
 	return hex.EncodeToString(sum[:16])
@@ -57,7 +58,7 @@ func (id *Identity) Revocations() (entries int, digest string) {
 	return len(s.revoked.nodes) + len(s.revoked.serials), s.revokedDigest
 }
 
-// parseRevoked reads lines such as "node:node7" and "serial:4f2a"; what follows a # is a comment.
+// parseRevoked parses lines such as "node:node7" and "serial:4f2a". # starts a comment.
 func parseRevoked(b []byte) (revoked, error) {
 	r := revoked{nodes: make(map[string]bool), serials: make(map[string]bool)}
 	number := 0

@@ -9,8 +9,8 @@ import (
 	"encoding/binary"
 )
 
-// sealVersion is the first byte of a seal. Two bytes of the length of the compact certificate
-// follow, big endian, then that, and the signature.
+// sealVersion is the first byte of a full seal. It is followed by the length of the compact certificate (2 bytes,
+// big-endian), the certificate and the signature.
 const sealVersion = 1
 
 const sealHead = 1 + 2
@@ -81,7 +81,7 @@ func (id *Identity) SealSize() int {
 	return sealHead + len(s.compact) + signature
 }
 
-// maxECDSA is the longest signature of a P-256 key, in ASN.1.
+// maxECDSA is the maximum size of an ASN.1-encoded P-256 signature.
 const maxECDSA = 72
 
 // Sealer verifies the certificate in a seal and returns the node that it identifies. It does not verify the
@@ -113,7 +113,7 @@ func (id *Identity) sealer(s *state, seal []byte) (c checked, signature []byte, 
 	return c, seal[size:], err
 }
 
-// signedDigest is what is signed.
+// signedDigest returns the hash that a seal signs, which covers the cluster, the purpose and the message.
 func signedDigest(cluster, purpose string, message [][]byte) []byte {
 	h := sha256.New()
 	part := func(b []byte) {

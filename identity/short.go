@@ -11,7 +11,8 @@ const (
 	shortVersion = 2
 	shortHead    = 1 + sha256.Size
 
-	// shortPurpose is appended to the purpose, so that a carrier cannot turn one form of seal into the other.
+	// shortPurpose is appended to the purpose, so that a forwarding node cannot convert one form of seal into the
+	// other.
 	shortPurpose = "\x00short"
 )
 
@@ -73,7 +74,7 @@ func (id *Identity) CertificateOf(seal []byte) []byte {
 
 func isShort(seal []byte) bool { return len(seal) >= shortHead && seal[0] == shortVersion }
 
-// verifyFingerprint is verifyDER for a remembered certificate.
+// verifyFingerprint verifies the cached certificate with the fingerprint f.
 func (id *Identity) verifyFingerprint(s *state, f Fingerprint) (checked, error) {
 	der, ok := id.certificates.Get(f, cacheSize)
 	if !ok {

@@ -11,8 +11,9 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// inputs is everything that the result of a reload depends on. A node reloads every few seconds, and parsing its keys,
-// certificates and policies each time would be a large part of an idle leaf's work.
+// inputs captures everything that the result of a reload depends on, so that an unchanged reload can be skipped. A
+// node reloads every few seconds, and parsing its keys, certificates and policies each time would be a large part of
+// an idle leaf's work.
 //
 // It covers the contents of the files, since their timestamps can miss a change.
 type inputs struct {
@@ -23,9 +24,9 @@ type inputs struct {
 
 func (id *Identity) currentInputs() inputs {
 	h := sha256.New()
-	entries, err := os.ReadDir(id.dir) // a misnamed file causes a warning
+	entries, err := os.ReadDir(id.dir) // file names matter, because a misnamed file causes a warning
 	if err != nil {
-		return inputs{} // the files may be readable although the directory is not
+		return inputs{} // force a reload; the files may be readable even if the directory is not
 	}
 	fmt.Fprintln(h, checkSecret(filepath.Join(id.dir, FileKey)))
 	for _, entry := range entries {
@@ -41,7 +42,8 @@ func (id *Identity) currentInputs() inputs {
 	return inputs{id.current.Load(), id.period.current(time.Now()), [sha256.Size]byte(h.Sum(nil))}
 }
 
-// reloadIfChangedLocked is reload, unless that would repeat the last successful one. id.reloading is held.
+// reloadIfChangedLocked calls reload, unless the inputs are the same as for the last successful one. id.reloading is
+// held.
 func (id *Identity) reloadIfChangedLocked() error {
 	before := id.currentInputs()
 	if before.state != nil && before == id.reloaded {
@@ -49,7 +51,7 @@ func (id *Identity) reloadIfChangedLocked() error {
 	}
 	id.reloaded = inputs{}
 	err := id.reload()
-	if err == nil && id.currentInputs() == before { // otherwise reload may have seen other contents
+	if err == nil && id.currentInputs() == before { // otherwise the files may have changed during the reload
 		id.reloaded = before
 	}
 	return err

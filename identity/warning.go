@@ -22,7 +22,7 @@ type Warning struct {
 // String joins Problem and Detail.
 func (w Warning) String() string { return w.Problem + ": " + w.Detail }
 
-// maxWarnings bounds the warnings about one file.
+// maxWarnings limits the number of warnings about one file.
 const maxWarnings = 16
 
 // Warnings returns the mistakes that did not prevent the directory from loading, such as a policy line that
@@ -36,8 +36,8 @@ func (id *Identity) Warnings() []Warning {
 	return all
 }
 
-// misnamed warns if the missing file name is a link that leads nowhere, or is there in capitals or under a name
-// that an editor or an unfinished copy leaves.
+// misnamed explains why the file name is missing, if it is a dangling link, differs only in case, or has a suffix
+// from an editor or an unfinished copy.
 func misnamed(dir, name string) []Warning {
 	if target, err := os.Readlink(filepath.Join(dir, name)); err == nil {
 		return []Warning{{
@@ -45,7 +45,7 @@ func misnamed(dir, name string) []Warning {
 			fmt.Sprintf("create %s, or correct the link %s", target, filepath.Join(dir, name)),
 		}}
 	}
-	entries, _ := os.ReadDir(dir) // a directory that cannot be listed gives no warning
+	entries, _ := os.ReadDir(dir) // an unreadable directory yields no warning
 	for _, entry := range entries {
 		other := entry.Name()
 		if slices.Contains([]string{name, name + ".txt", name + ".new"}, strings.ToLower(other)) && other != name {
@@ -58,8 +58,9 @@ func misnamed(dir, name string) []Warning {
 	return nil
 }
 
-// parseLines parses a file whose lines may also end with CR alone; one comment would otherwise hide all of them.
-// Earlier releases took such a CR for a space. A file that is valid only in that reading loads with a warning.
+// parseLines parses a file, accepting CR alone as a line ending, because a single comment would otherwise hide all
+// following lines. Older releases treated such a CR as a space. A file that is valid only under the old
+// interpretation loads with a warning.
 func parseLines[T any](name string, text []byte, parse func([]byte) (T, error)) (T, []Warning, error) {
 	unix := bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
 	parsed, err := parse(bytes.ReplaceAll(unix, []byte("\r"), []byte("\n")))

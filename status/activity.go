@@ -10,7 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/monitor/failing"
 )
 
-// recordActivity takes a sample. It reads only memory, so a hung disk cannot block it.
+// recordActivity samples the backlog and the load of each group. It reads only memory, so a hung disk cannot block
+// it.
 func (r *Reporter) recordActivity() {
 	var groups []backlog.Group
 	for _, box := range r.outboxes.all() {
@@ -43,7 +44,7 @@ func (r *Reporter) reportActivity(handlers []Handler) *backlog.Activity {
 		}
 		for _, group := range h.Groups {
 			if _, isListed := loads[group]; !isListed {
-				loads[group] = backlog.Load{} // a handler that cannot run leaves its groups, but is still their worker
+				loads[group] = backlog.Load{} // a crashing handler leaves its groups, but must still be reported as their worker
 			}
 		}
 	}
@@ -84,7 +85,7 @@ func applyHandlers(load *backlog.Load, handlers []Handler) {
 		if h.Trouble == failing.Frozen {
 			inService = 0
 		}
-		if !h.Down { // otherwise its slots are not among load.Slots
+		if !h.Down { // the slots of a handler that is down are not included in load.Slots
 			outOfService += max(h.Slots-max(inService, h.Running), 0)
 		}
 		failsOtherWork := (h.Trouble == Failing || h.Trouble == Retrying) && load.Failed == 0
@@ -95,7 +96,7 @@ func applyHandlers(load *backlog.Load, handlers []Handler) {
 	load.Free = max(load.Slots-load.Busy-outOfService, 0)
 }
 
-// shortenActivity drops the older half of each history, or half of the loads if no history is left. It reports false
+// shortenActivity drops the older half of each history, or half of the loads if no history is left. It returns false
 // if there is nothing to drop.
 func shortenActivity(a *backlog.Activity) bool {
 	if a == nil || len(a.History)+len(a.Loads) == 0 {

@@ -23,7 +23,7 @@ type activityLog struct {
 	progress map[string]*progress
 }
 
-// progress is the recent work of this node for one group.
+// progress tracks this node's recent work for one group.
 type progress struct {
 	samples  []handledAt // oldest first
 	finished uint64      // handled and failed messages at the latest sample
@@ -69,8 +69,8 @@ func (l *activityLog) recordBacklogLocked(groups []backlog.Group) {
 	maps.DeleteFunc(l.history, func(_ string, history []uint64) bool { return slices.Max(history) == 0 })
 }
 
-// progressLocked returns the progress of a group. If the latest sample did not include the group, the node has entered it
-// since, so its progress starts at that sample.
+// progressLocked returns the progress of a group. If the latest sample did not include the group, the node has
+// entered it since then, so its progress starts at that sample.
 func (l *activityLog) progressLocked(group string) *progress {
 	p := l.progress[group]
 	if p == nil {

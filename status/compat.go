@@ -7,11 +7,12 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// noPeer is a Query.Peer that no node can have. An earlier release ignores wireQuery.Backlog and sends its whole
-// report, and this value makes it skip the slow port checks.
+// noPeer is a Query.Peer that matches no node. An older release ignores wireQuery.Backlog and sends its whole report,
+// and this value makes it skip the slow port checks.
 const noPeer = "-"
 
-// reasonOfOlderNode returns w.Why. An earlier release describes a group without workers as an offline receiver.
+// reasonOfOlderNode returns w.Why, corrected for older releases, which describe a group without workers as an offline
+// receiver.
 func reasonOfOlderNode(w Waiting) string {
 	if isGroup(w.Node) && w.Why == wiretext.ReceiverOffline {
 		return wiretext.NoWorkers
@@ -19,8 +20,8 @@ func reasonOfOlderNode(w Waiting) string {
 	return w.Why
 }
 
-// backlogOfOlderNode stands in for the backlog that an earlier release does not report. Nothing is missing if that
-// node's outbox is empty.
+// backlogOfOlderNode returns a substitute for the backlog that an older release does not report. It is marked as
+// incomplete unless that node's outbox is empty.
 func backlogOfOlderNode(r *Report) *backlog.Report {
 	isUsed := func(l Limit) bool { return (l.Name == "outbox_bytes" || l.Name == "dead_letter_bytes") && l.Used > 0 }
 	if slices.ContainsFunc(r.Limits, isUsed) {

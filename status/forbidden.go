@@ -34,7 +34,7 @@ func (r *Reporter) noteForbidden(from, kind, topic string) {
 	r.forbidden = appendBounded(r.forbidden, f, maxForbidden)
 }
 
-// recentForbidden returns the rejections within Recent that the policy would still make.
+// recentForbidden returns the rejections within Recent that the current policy would still make.
 func (r *Reporter) recentForbidden() []Forbidden {
 	r.mu.Lock()
 	all := slices.Clone(r.forbidden)
