@@ -38,7 +38,7 @@ func (b behavior) isLive() bool {
 	return b != isDown && b != justLeft && b != unfetched && b != wasDownBefore
 }
 
-func (b behavior) hasMailbox() bool { return b.isLive() && b != lacksMailbox && b != withdrew }
+func (b behavior) hasMessenger() bool { return b.isLive() && b != lacksMailbox && b != withdrew }
 
 type scriptedMember struct {
 	behavior behavior
@@ -133,7 +133,7 @@ func (n *scriptedNode) Reserve(string, func(context.Context, string, []byte) ([]
 func (n *scriptedNode) Recipients(string) map[string]bool {
 	recipients := make(map[string]bool)
 	for _, name := range n.names("", behavior.isLive) {
-		recipients[name] = n.members[name].behavior.hasMailbox()
+		recipients[name] = n.members[name].behavior.hasMessenger()
 	}
 	return recipients
 }

@@ -50,7 +50,7 @@ func (s script) askable() []string {
 	if !s.isObserver {
 		return nil
 	}
-	return slices.DeleteFunc(s.names("", behavior.hasMailbox), func(name string) bool { return s.members[name].isLeaf })
+	return slices.DeleteFunc(s.names("", behavior.hasMessenger), func(name string) bool { return s.members[name].isLeaf })
 }
 
 // unreached returns the nodes that are known to be down, and whether further nodes may exist.

@@ -30,7 +30,7 @@ const (
 
 // heldMessage is a received message that some member may lack.
 type heldMessage struct {
-	remembered
+	recentMessage
 	key      key
 	position uint64 // position in the carrier's log
 }

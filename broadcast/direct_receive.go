@@ -67,7 +67,7 @@ func (b *Broadcaster) receiveBatch(batch []byte, from string, connected *identit
 			b.skip(&l)
 		default:
 			if err = b.processFromCarrier(&l, payload, age, r.carrier); err == nil {
-				held = append(held, heldMessage{remembered{time.Now().Add(-age), payload}, keyOf(&l.env), position})
+				held = append(held, heldMessage{recentMessage{time.Now().Add(-age), payload}, keyOf(&l.env), position})
 			}
 		}
 		if err != nil {

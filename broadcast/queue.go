@@ -54,13 +54,13 @@ func (l load) fits(j *job, items, bytes int) bool {
 type queue struct {
 	maxItems, maxBytes, maxWaiting int
 
-	mu      sync.Mutex
-	some    sync.Cond // there is an item, or it is closed
-	items   []*job
-	all     load            // of items
-	from    map[string]load // of those, by sender
-	waiting []*waiter       // in order of arrival
-	closed  bool
+	mu       sync.Mutex
+	nonEmpty sync.Cond // there is an item, or it is closed
+	items    []*job
+	all      load            // of items
+	from     map[string]load // of those, by sender
+	waiting  []*waiter       // in order of arrival
+	closed   bool
 
 	admitted, finished int // jobs
 	flushes            []*flush
@@ -78,7 +78,7 @@ type waiter struct {
 
 func newQueue(items, bytes, waiting int) *queue {
 	q := &queue{maxItems: items, maxBytes: bytes, maxWaiting: waiting, from: make(map[string]load)}
-	q.some.L = &q.mu
+	q.nonEmpty.L = &q.mu
 	return q
 }
 
@@ -173,7 +173,7 @@ func (q *queue) admitLocked() {
 		q.all.add(w.job)
 		own.add(w.job)
 		q.from[sender] = own
-		q.some.Signal()
+		q.nonEmpty.Signal()
 		w.admitted = true
 		close(w.ready)
 	}
@@ -184,7 +184,7 @@ func (q *queue) take() (*job, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for len(q.items) == 0 && !q.closed {
-		q.some.Wait()
+		q.nonEmpty.Wait()
 	}
 	if q.closed {
 		return nil, false
@@ -237,7 +237,7 @@ func (q *queue) close() []*job {
 		close(w.ready)
 	}
 	q.waiting = nil
-	q.some.Broadcast()
+	q.nonEmpty.Broadcast()
 	q.progress.Notify()
 	return left
 }

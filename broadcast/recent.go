@@ -35,8 +35,8 @@ const (
 	ageUnit        = time.Millisecond // of the age on the wire
 )
 
-// remembered is one message of the recent gossip.
-type remembered struct {
+// recentMessage is one message of the recent gossip.
+type recentMessage struct {
 	born    time.Time // when it was broadcast, by the local clock
 	payload []byte    // the envelope; never changed
 }
@@ -44,7 +44,7 @@ type remembered struct {
 // recent holds what push/pull offers, oldest first. It is not safe for
 // concurrent use.
 type recent struct {
-	msgs   []remembered
+	msgs   []recentMessage
 	bytes  int    // of their records
 	digest uint64 // the sum of their hashes, so their order does not matter
 }
@@ -55,7 +55,7 @@ func (r *recent) add(born time.Time, payload []byte) {
 	for i > 0 && r.msgs[i-1].born.After(born) {
 		i--
 	}
-	r.msgs = slices.Insert(r.msgs, i, remembered{born, payload})
+	r.msgs = slices.Insert(r.msgs, i, recentMessage{born, payload})
 	r.bytes += recordHeader + len(payload)
 	r.digest += hashOf(payload)
 	n := 0

@@ -13,7 +13,7 @@ import (
 )
 
 // recentModel lists messages, oldest first.
-type recentModel []remembered
+type recentModel []recentMessage
 
 func (m recentModel) stateSize() int {
 	size := 3
@@ -25,9 +25,9 @@ func (m recentModel) stateSize() int {
 
 func (m recentModel) fitsState() bool { return len(m) <= 256 && m.stateSize() <= 64<<10 }
 
-func (m recentModel) with(message remembered) recentModel {
+func (m recentModel) with(message recentMessage) recentModel {
 	m = append(m, message)
-	slices.SortStableFunc(m, func(a, b remembered) int { return a.born.Compare(b.born) })
+	slices.SortStableFunc(m, func(a, b recentMessage) int { return a.born.Compare(b.born) })
 	for !m.fitsState() {
 		m = m[1:]
 	}
@@ -35,7 +35,7 @@ func (m recentModel) with(message remembered) recentModel {
 }
 
 func (m recentModel) unexpired(now time.Time) recentModel {
-	return slices.DeleteFunc(m, func(message remembered) bool { return now.Sub(message.born) >= 2*time.Minute })
+	return slices.DeleteFunc(m, func(message recentMessage) bool { return now.Sub(message.born) >= 2*time.Minute })
 }
 
 func TestStateOffersTheNewestMessagesThatFit(t *testing.T) {
@@ -51,7 +51,7 @@ func TestStateOffersTheNewestMessagesThatFit(t *testing.T) {
 		var wantGossip, wantDirect recentModel
 		add := func(t *rapid.T, r *recent, model *recentModel) {
 			age := rapid.SampledFrom([]time.Duration{0, time.Second, time.Minute, 2 * time.Minute}).Draw(t, "age")
-			message := remembered{now.Add(-age), rapid.SampledFrom(payloads).Draw(t, "payload")}
+			message := recentMessage{now.Add(-age), rapid.SampledFrom(payloads).Draw(t, "payload")}
 			for range rapid.SampledFrom([]int{1, 2, 70, 130}).Draw(t, "count") {
 				r.add(message.born, message.payload)
 				*model = model.with(message)

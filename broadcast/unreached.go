@@ -75,8 +75,8 @@ func (b *Broadcaster) fetchDown(ctx context.Context, to audience) (list downList
 	}
 	plan := fanout.Plan{Parallel: downQueries, Timeout: downTimeout}
 	for _, candidates := range []map[string]bool{to.live, b.gossip.Recipients(messengerService)} {
-		for node, hasMailbox := range candidates {
-			if hasMailbox && len(plan.Nodes) < downQueries && !b.deps.leaves.IsLeaf(node) && !slices.Contains(plan.Nodes, node) {
+		for node, hasMessenger := range candidates {
+			if hasMessenger && len(plan.Nodes) < downQueries && !b.deps.leaves.IsLeaf(node) && !slices.Contains(plan.Nodes, node) {
 				plan.Nodes = append(plan.Nodes, node)
 			}
 		}
