@@ -8,14 +8,15 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// senders remembers the instances that have brought reliable broadcasts. Gossip has no order to keep.
+// senders records the instances from which reliable broadcasts have arrived. Best-effort messages are unordered, so
+// they are not tracked.
 type senders struct {
 	mu   sync.Mutex
 	seen window[struct{}]
 }
 
-// isInOrder notes the sender of a reliable message. It returns false if that sender's next instance has
-// brought one already.
+// isInOrder records the sending instance of a reliable message. It returns false if a newer instance of that sender
+// has already delivered one.
 func (b *Broadcaster) isInOrder(ctx context.Context, env *codec.Envelope) bool {
 	x := &b.senders
 	keyFor := func(instance uint64) key { return key{env.From, codec.NewID(instance, 0)} }

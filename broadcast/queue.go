@@ -10,14 +10,14 @@ import (
 )
 
 const (
-	maxQueued      = 16384   // messages; several senders may each send a burst of best-effort messages
-	maxQueuedBytes = 8 << 20 // bytes of bodies and topics; more when messages may be larger
-	maxWaiting     = 256     // reliable messages that wait for room
+	maxQueued      = 16384   // in messages; large because several senders may burst at the same time
+	maxQueuedBytes = 8 << 20 // bytes of bodies and topics; raised if Config.MaxMessage is large
+	maxWaiting     = 256     // reliable messages that may wait for space
 
-	parts = 4 // of each of these the last part is for senders that have no more than a part
+	parts = 4 // 1/parts of each limit is reserved for senders that use less than that
 )
 
-// share is the part of most that nobody can take from a sender.
+// share returns the part of the limit most that is reserved for light senders.
 func share(most int) int { return (most + parts - 1) / parts }
 
 var (
@@ -25,55 +25,54 @@ var (
 	errQueueClosed = errors.New("queue closed")
 )
 
-// job is one message on its way to the handler.
+// A job is a received message that is waiting for the handler.
 type job struct {
 	msg Message
-	ctx context.Context // the sender's patience; nil: it does not wait
-	out *outcome        // where it learns what became of it; nil for gossip
+	ctx context.Context // done when the sender stops waiting; nil if the sender does not wait
+	out *outcome        // receives the result; nil for a best-effort message
 
-	number int // counts the jobs that the queue has admitted
+	number int // position in the order of admission
 }
 
 func (j *job) size() int { return len(j.msg.Topic) + len(j.msg.Body) }
 
-// load is how much is queued.
+// load is a number of jobs and their total size.
 type load struct{ items, bytes int }
 
 func (l *load) add(j *job)    { l.items++; l.bytes += j.size() }
 func (l *load) remove(j *job) { l.items--; l.bytes -= j.size() }
 
-// fits: a message that is larger than all there may be gets in when it is alone.
+// fits reports whether j can be added within the limits. An empty load accepts a job of any size.
 func (l load) fits(j *job, items, bytes int) bool {
 	return l.items == 0 || l.items < items && l.bytes+j.size() <= bytes
 }
 
-// queue leads from the network to the one worker, in order of arrival. It is
-// bounded in messages and bytes: offer fails when it is full, put waits for room
-// behind at most maxWaiting others. Of all that a share is left to those who have no
-// more than that, lest one sender keep the others out.
+// queue passes received messages to the single worker in order of arrival. It is limited in both messages and bytes.
+// When it is full, offer fails, and put waits for space behind at most maxWaiting others. A share of each limit is
+// reserved for senders that use no more than that share, so that one sender cannot starve the others.
 type queue struct {
 	maxItems, maxBytes, maxWaiting int
 
 	mu       sync.Mutex
-	nonEmpty sync.Cond // there is an item, or it is closed
+	nonEmpty sync.Cond // signaled when an item is added or the queue is closed
 	items    []*job
-	all      load            // of items
-	from     map[string]load // of those, by sender
+	all      load            // total load of items
+	from     map[string]load // load of items, by sender
 	waiting  []*waiter       // in order of arrival
 	closed   bool
 
-	admitted, finished int // jobs
+	admitted, finished int // total numbers of jobs
 	flushes            []*flush
 	progress           await.Notifier // notified when a job is finished, or the queue is closed
 }
 
-// flush waits for the jobs up to a number, which may finish in any order.
+// A flush tracks the unfinished jobs up to the number last. They may finish in any order.
 type flush struct{ last, left int }
 
 type waiter struct {
 	job      *job
 	admitted bool
-	ready    chan struct{} // closed when it was admitted or the queue was closed
+	ready    chan struct{} // closed when the job is admitted or the queue is closed
 }
 
 func newQueue(items, bytes, waiting int) *queue {
@@ -82,7 +81,7 @@ func newQueue(items, bytes, waiting int) *queue {
 	return q
 }
 
-// offer queues j if there is room now.
+// offer queues j without blocking, or fails if the queue is full.
 func (q *queue) offer(j *job) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -96,7 +95,7 @@ func (q *queue) offer(j *job) error {
 	return nil
 }
 
-// put queues j, and waits for room until ctx ends.
+// put queues j, waiting for space until ctx is done.
 func (q *queue) put(ctx context.Context, j *job) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -113,7 +112,7 @@ func (q *queue) put(ctx context.Context, j *job) error {
 		q.mu.Lock()
 	}
 	switch {
-	case w.admitted: // maybe at the last moment; the worker sees that ctx is over
+	case w.admitted: // if ctx is also done, the worker rejects the job
 		return nil
 	case q.closed:
 		return errQueueClosed
@@ -122,7 +121,7 @@ func (q *queue) put(ctx context.Context, j *job) error {
 	return errFull
 }
 
-// joinLocked puts j behind those who wait, and lets in whose turn it is.
+// joinLocked appends j to the waiting list, and admits the jobs that fit.
 func (q *queue) joinLocked(j *job) *waiter {
 	w := &waiter{job: j, ready: make(chan struct{})}
 	q.waiting = append(q.waiting, w)
@@ -130,7 +129,8 @@ func (q *queue) joinLocked(j *job) *waiter {
 	return w
 }
 
-// crowdedLocked reports whether more wait than may, of all or of a sender that has its share.
+// crowdedLocked reports whether the waiting list is over its limit. A sender that exceeds its share may not use the
+// reserved part.
 func (q *queue) crowdedLocked(sender string) bool {
 	n := 0
 	for _, w := range q.waiting {
@@ -142,15 +142,15 @@ func (q *queue) crowdedLocked(sender string) bool {
 	return len(q.waiting) > q.maxWaiting || n > own && len(q.waiting) > q.maxWaiting-own
 }
 
-// leaveLocked is for who gives up.
+// leaveLocked removes w from the waiting list.
 func (q *queue) leaveLocked(w *waiter) {
 	i := slices.Index(q.waiting, w)
 	q.waiting = slices.Delete(q.waiting, i, i+1)
-	q.admitLocked() // those behind it may be smaller
+	q.admitLocked() // the jobs behind w may be small enough to fit
 }
 
-// admitLocked lets in those who wait and fit now, first come, first served. Who has to leave
-// room to other senders holds up its own only.
+// admitLocked admits the waiting jobs that fit, in order of arrival. A job that is held back only by the share
+// reserved for other senders blocks just the later jobs from its own sender.
 func (q *queue) admitLocked() {
 	items, bytes := share(q.maxItems), share(q.maxBytes)
 	held := make(map[string]bool)
@@ -179,7 +179,7 @@ func (q *queue) admitLocked() {
 	}
 }
 
-// take waits for the next item; false when the queue is closed.
+// take waits for the next job. It returns false when the queue is closed.
 func (q *queue) take() (*job, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -202,7 +202,7 @@ func (q *queue) take() (*job, bool) {
 	return j, true
 }
 
-// finish records that a job that was taken has its result.
+// finish records that a job returned by take has its result.
 func (q *queue) finish(j *job) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -215,7 +215,7 @@ func (q *queue) finish(j *job) {
 	q.progress.Notify()
 }
 
-// flush waits until the jobs that are admitted by now are finished, and returns how many are not.
+// flush waits until all jobs admitted so far have finished, and returns the number that have not.
 func (q *queue) flush(ctx context.Context) (left int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -226,7 +226,7 @@ func (q *queue) flush(ctx context.Context) (left int) {
 	return f.left
 }
 
-// close ends the waiting of all and returns what was queued.
+// close wakes all waiters, and returns the jobs that were still queued.
 func (q *queue) close() []*job {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -10,20 +10,19 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// The state that two nodes exchange now and then (push/pull) is the gossip that
-// each has seen lately, so that whoever missed a message gets it after all:
+// In their periodic state exchange (push/pull), two nodes send each other the gossip that they have seen recently, so
+// that a node that missed a message still gets it. The format is:
 //
 //	version   1 byte, 1
 //	count     2 bytes, number of records, at most 256
 //	record    age       4 bytes, milliseconds since it was broadcast, at most 120,000
 //	          length    2 bytes
-//	          envelope  length bytes, see codec.Envelope; signed where names are
-//	                    proven, see codec.AppendSealed
+//	          envelope length bytes, see codec.Envelope; signed in a secured
+//	                    cluster, see codec.AppendSealed
 //
-// Integers are big endian; nothing follows the last record. A node without
-// recent gossip sends no bytes at all. The age travels with the message, so that
-// it ends everywhere at about the same time: a copy does not start a new life at
-// each node, and nobody's memory of ids has to outlast it.
+// Integers are big endian, and nothing follows the last record. A node without recent gossip sends an empty state.
+// Each message carries its age, so that it expires on all nodes at about the same time. Otherwise, a copy could
+// circulate for longer than its ID is remembered.
 const (
 	stateVersion = 1
 	stateHeader  = 3
@@ -31,25 +30,24 @@ const (
 
 	maxRecent      = 256              // messages
 	maxRecentBytes = 64 << 10         // bytes of state
-	maxRecentAge   = 2 * time.Minute  // since it was broadcast
-	ageUnit        = time.Millisecond // of the age on the wire
+	maxRecentAge   = 2 * time.Minute  // measured from when the message was broadcast
+	ageUnit        = time.Millisecond // unit of the encoded age
 )
 
-// recentMessage is one message of the recent gossip.
+// A recentMessage is one message that state exchanges offer.
 type recentMessage struct {
 	born    time.Time // when it was broadcast, by the local clock
-	payload []byte    // the envelope; never changed
+	payload []byte    // the envelope; never modified
 }
 
-// recent holds what push/pull offers, oldest first. It is not safe for
-// concurrent use.
+// recent holds the messages that state exchanges offer, oldest first. It is not safe for concurrent use.
 type recent struct {
 	msgs   []recentMessage
-	bytes  int    // of their records
-	digest uint64 // the sum of their hashes, so their order does not matter
+	bytes  int    // total size of the encoded records
+	digest uint64 // the sum of the messages' hashes, which is independent of their order
 }
 
-// add keeps a message, and drops the oldest ones for it when there are too many.
+// add adds a message, and evicts the oldest ones if that exceeds a limit.
 func (r *recent) add(born time.Time, payload []byte) {
 	i := len(r.msgs)
 	for i > 0 && r.msgs[i-1].born.After(born) {
@@ -65,7 +63,7 @@ func (r *recent) add(born time.Time, payload []byte) {
 	r.drop(n)
 }
 
-// prune drops what is too old.
+// prune drops the messages that are older than maxRecentAge.
 func (r *recent) prune(now time.Time) {
 	n := 0
 	for n < len(r.msgs) && now.Sub(r.msgs[n].born) >= maxRecentAge {
@@ -82,8 +80,8 @@ func (r *recent) drop(n int) {
 	r.msgs = slices.Delete(r.msgs, 0, n)
 }
 
-// filledFrom returns the messages of r, and as many of the newest messages of other as a state has space for. The result
-// is only for encode.
+// filledFrom returns the messages of r, plus as many of the newest messages of other as fit in a state. The result
+// has no digest, so it is suitable only for encoding.
 func (r *recent) filledFrom(other *recent, now time.Time) *recent {
 	r.prune(now)
 	other.prune(now)
@@ -103,7 +101,7 @@ func hashOf(payload []byte) uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// encode returns the state, nil when there is nothing to offer.
+// encode returns the encoded state, or nil if there are no messages.
 func (r *recent) encode(now time.Time) []byte {
 	r.prune(now)
 	if len(r.msgs) == 0 {
@@ -121,14 +119,13 @@ func (r *recent) encode(now time.Time) []byte {
 	return b
 }
 
-// record is one message of another node's state.
+// A record is one message in another node's state.
 type record struct {
 	age     time.Duration
-	payload []byte // valid gossip; decoded it would be several times as large
+	payload []byte // validated but kept encoded, because decoding would multiply its size
 }
 
-// parseState decodes another node's state, all of it or nothing. The records
-// alias b.
+// parseState decodes another node's state, and fails if any record is invalid. The records alias b.
 func parseState(b []byte, sealed bool) ([]record, error) {
 	if len(b) == 0 {
 		return nil, nil

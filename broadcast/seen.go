@@ -2,8 +2,8 @@ package broadcast
 
 import "github.com/parley-mesh/parley/codec"
 
-// key is a message. The sender's name is in it, so that nobody can take another's ids, where
-// names are proven.
+// A key identifies a message. It includes the sender's name, so that in a secured cluster no node can use up the IDs
+// of another.
 type key struct {
 	from string
 	id   codec.ID
@@ -11,14 +11,14 @@ type key struct {
 
 func keyOf(env *codec.Envelope) key { return key{env.From, env.ID} }
 
-// window remembers the last so many messages and a value for each. The oldest is
-// forgotten when it is full. It is not safe for concurrent use.
+// A window remembers the last size messages, with a value for each. When it is full, it evicts the oldest. It is not
+// safe for concurrent use.
 type window[V any] struct {
 	vals   map[key]V
-	order  []key // ring, oldest at next once it is full
+	order  []key // ring buffer; once it is full, the oldest key is at next
 	next   int
 	size   int
-	floors map[string]codec.ID // by sender, the forgotten ID with the highest number
+	floors map[string]codec.ID // by sender, the evicted ID with the highest sequence number
 }
 
 func newWindow[V any](size int) window[V] {
@@ -30,14 +30,14 @@ func (w *window[V]) get(k key) (V, bool) {
 	return v, ok
 }
 
-// put remembers k, which is not in the window.
+// put adds k, which must not be in the window.
 func (w *window[V]) put(k key, v V) {
 	if len(w.order) < w.size {
 		w.order = append(w.order, k)
 	} else {
 		old := w.order[w.next]
 		delete(w.vals, old)
-		if len(w.floors) > w.size { // by names that are claims
+		if len(w.floors) > w.size { // unverified sender names could grow the map without limit
 			clear(w.floors)
 		}
 		if old.id.Seq() > w.floors[old.from].Seq() {
@@ -49,7 +49,7 @@ func (w *window[V]) put(k key, v V) {
 	w.vals[k] = v
 }
 
-// isOld reports whether k may have been forgotten: later messages of its sender were.
+// isOld reports whether k may have been evicted, because it is no newer than an evicted message from its sender.
 func (w *window[V]) isOld(k key) bool { return k.id.Seq() <= w.floors[k.from].Seq() }
 
 // update changes the value of k, if k is still in the window.
@@ -59,14 +59,14 @@ func (w *window[V]) update(k key, v V) {
 	}
 }
 
-// forget makes k unknown again. Its place in the ring stays taken, so a message
-// that is forgotten and put again may be lost up to one window early.
+// forget removes k. Its entry in the ring remains, so if k is added again, it may be evicted up to one window early.
 func (w *window[V]) forget(k key) { delete(w.vals, k) }
 
 // gossipIDs remembers best-effort messages, each with its latest carrier. It is not safe for concurrent use.
 //
-// Forgetting a message rejects all earlier ones of its sender. Gossip and state exchanges can overtake a carrier's
-// backlog, so their messages have a separate window, which a flood of direct messages does not advance.
+// Once a message is evicted, all earlier messages from its sender are rejected. Gossip and state exchanges can
+// overtake a carrier's backlog, so their messages have a separate window, which a burst of direct messages does not
+// advance.
 type gossipIDs struct {
 	inOrder, outOfOrder window[uint64]
 }

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	maxDown     = 1024 // names in a reply
-	downQueries = 3    // members that an observer asks
+	maxDown     = 1024 // maximum number of names in a reply
+	downQueries = 3    // number of members that an observer asks
 	downTimeout = 10 * time.Second
 )
 
@@ -34,7 +34,7 @@ func notAmong(live map[string]bool, unreached map[string]error) map[string]error
 	for name, err := range unreached {
 		if _, ok := live[name]; ok {
 			delete(unreached, name)
-		} else if err == nil { // alive in the first list only
+		} else if err == nil { // the node was alive in the first list, but is missing from the second
 			unreached[name] = fmt.Errorf("%s has just left or failed", name)
 		}
 	}
@@ -44,11 +44,12 @@ func notAmong(live map[string]bool, unreached map[string]error) map[string]error
 	return unreached
 }
 
-// answerDown answers a request on protocol.TopicBroadcastDown. Its body is a group, or empty for the whole cluster.
+// answerDown handles a request on protocol.TopicBroadcastDown, and returns the names of the nodes that are down. The
+// request is a group, or empty for the whole cluster.
 func (b *Broadcaster) answerDown(ctx context.Context, _ string, group []byte) ([]byte, error) {
 	to, err := b.knownAudience(ctx, string(group))
 	unreached := to.unreached
-	maps.DeleteFunc(unreached, func(_ string, err error) bool { return notFetched(err) }) // the observer fetches for itself
+	maps.DeleteFunc(unreached, func(_ string, err error) bool { return notFetched(err) }) // the observer fetches those itself
 	if err != nil && len(unreached) == 0 {
 		return nil, err
 	}
@@ -56,19 +57,19 @@ func (b *Broadcaster) answerDown(ctx context.Context, _ string, group []byte) ([
 	return []byte(strings.Join(names[:min(len(names), maxDown)], "\n")), nil
 }
 
-// isObserver reports whether this node must ask a member for the nodes that are down. An observer has usually just
-// joined, and gossip does not tell it of members that went down before.
+// isObserver reports whether this node is an observer, and so must ask a member which nodes are down. An observer has
+// usually just joined, and gossip does not inform it of members that went down earlier.
 func (b *Broadcaster) isObserver() bool { return b.deps.roster != nil && b.deps.roster.IsObserver() }
 
-// downList is the result of asking the members for the nodes that are down.
+// downList is the result of asking members which nodes are down.
 type downList struct {
-	member string // the one that answered, or one that should have
+	member string // the member that answered, or one that failed to
 	names  []string
 	err    error
 }
 
-// fetchDown asks a few members concurrently for the nodes of an audience that are down, and returns the first answer.
-// It never asks a leaf, whose own list may be partial.
+// fetchDown asks a few members concurrently which nodes of an audience are down, and returns the first answer. It
+// never asks a leaf, whose own list may be incomplete.
 func (b *Broadcaster) fetchDown(ctx context.Context, to audience) (list downList) {
 	if b.deps.requester == nil {
 		return list
@@ -89,7 +90,7 @@ func (b *Broadcaster) fetchDown(ctx context.Context, to audience) (list downList
 		case r.Err == nil:
 			return downList{member: r.Node, names: strings.SplitN(string(r.Value), "\n", maxDown)}
 		case b.deps.recipients != nil && b.deps.recipients.IsDeclined(r.Err):
-			// The member runs an older version, receives no broadcasts, or knows no node of the group.
+			// The member runs an older version, does not receive broadcasts, or knows no node in the group.
 		default:
 			list = downList{member: r.Node, err: r.Err}
 		}
@@ -97,10 +98,10 @@ func (b *Broadcaster) fetchDown(ctx context.Context, to audience) (list downList
 	return list
 }
 
-// addTo adds the nodes that are down to a, unless it has them already.
+// addTo adds the nodes that are down to a, unless a already lists them.
 func (l downList) addTo(a *audience) {
 	if target := cmp.Or(a.group, allNodes); l.err != nil && a.unreached[target] == nil {
-		// The cause is not wrapped, because it would pass for the outcome of the message itself.
+		// Do not wrap the cause, because callers could mistake it for the outcome of the broadcast itself.
 		a.addUnreached(target, &partialViewError{why: fmt.Sprintf("%s did not report which nodes are down (%v)", l.member, l.err)})
 	}
 	for _, name := range l.names {

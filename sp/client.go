@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// client is what RequestConn and PushConn have in common: one connection to one peer.
+// client is the part that RequestConn and PushConn share: one connection to one peer.
 type client struct {
 	url   string
 	cfg   Config
@@ -19,9 +19,9 @@ type client struct {
 	log   *ratelog.Log
 	pipe  *pipe
 
-	done chan struct{}  // closed when the connection has ended
-	gone atomic.Bool    // it is
-	wg   sync.WaitGroup // the role's goroutines; they end with the connection
+	done chan struct{}  // closed when the connection is closed
+	gone atomic.Bool    // set just before done is closed
+	wg   sync.WaitGroup // the goroutines that serve the connection
 }
 
 func dial(ctx context.Context, url string, info wire.Protocol, headerRoom int, cfg Config) (*client, error) {
@@ -46,20 +46,19 @@ func dial(ctx context.Context, url string, info wire.Protocol, headerRoom int, c
 	return c, nil
 }
 
-// clientOf is the client of a connection that a Socket has.
+// clientOf returns a client for a connection that belongs to a Socket.
 func clientOf(l *link) *client {
 	return &client{
 		url: l.name(), cfg: l.s.cfg, stats: &l.s.stats, log: l.s.log, pipe: l.pipe, done: make(chan struct{}),
 	}
 }
 
-// markEnded notes that the connection has ended.
 func (c *client) markEnded() {
 	c.gone.Store(true)
 	close(c.done)
 }
 
-// checkSize rejects and counts a message over limit.
+// checkSize returns an error, and counts it, if size exceeds limit.
 func (c *counters) checkSize(size, limit int) error {
 	if size <= limit {
 		return nil
@@ -68,10 +67,9 @@ func (c *counters) checkSize(size, limit int) error {
 	return notSent(&LimitError{Size: uint64(size), Limit: limit})
 }
 
-// ended reports whether the connection has ended.
 func (c *client) ended() bool { return c.gone.Load() }
 
-// unsent is the error of a message that was not queued, because the connection or its time ended.
+// unsent returns the error for a message that was not queued because the connection closed or ctx was done.
 func (c *client) unsent(ctx context.Context) error {
 	if c.ended() {
 		return notSent(c.pipe.endedBy())

@@ -33,8 +33,8 @@ type Begun struct {
 	conn *RequestConn
 	call pendingCall
 	to   Recipient
-	size int  // of the body
-	lent bool // the connection uses the memory of the body
+	size int  // body size in bytes
+	lent bool // the connection references the caller's body instead of a copy
 }
 
 // Begin queues an asynchronous request with no deadline, and reports the outcome to the given Recipient. If
@@ -50,7 +50,7 @@ func (r *RequestConn) Begin(q *Begun, head, body []byte, to Recipient) bool {
 	if len(head)+len(body) > r.c.cfg.MaxMessage {
 		return false
 	}
-	r.mu.Lock() // until q is complete, since its reply may come at once
+	r.mu.Lock() // held until q is initialized, because the reply may arrive immediately
 	defer r.mu.Unlock()
 	if r.ended.Load() || r.c.ended() || r.inFlight >= r.c.cfg.InFlight || r.onCapacity != nil {
 		return false
@@ -100,7 +100,7 @@ func (q *Begun) Err() error {
 	return callError("request to", q.conn.c.url, q.conn.withTransit(q.call.err, &q.call, q.size))
 }
 
-// replied passes on the reply. The caller holds the read token.
+// replied passes the reply to the Recipient. The caller holds the read token.
 func (q *Begun) replied(reply []byte) {
 	q.reclaim()
 	q.conn.c.pipe.in.Widen()
@@ -121,7 +121,7 @@ func (q *Begun) reclaim() {
 type Pending struct {
 	conn *RequestConn
 	call pendingCall
-	lent bool // the connection uses the memory of the request's body
+	lent bool // the connection references the caller's body instead of a copy
 }
 
 // Start queues a request after any earlier ones, and returns without waiting for the reply. ctx limits only
@@ -135,7 +135,7 @@ func (r *RequestConn) Start(ctx context.Context, head, body []byte) (*Pending, e
 	if err != nil {
 		return nil, callError("request to", r.c.url, err)
 	}
-	r.wakeReader() // no caller waits that could read the reply
+	r.wakeReader() // no caller is waiting that could read the reply
 	return p, nil
 }
 
@@ -150,7 +150,7 @@ func (r *RequestConn) Run(ctx context.Context, head, body []byte) (*Pending, err
 		return nil, callError("request to", r.c.url, err)
 	}
 	if err := r.await(ctx, &p.call, alone); !p.isDone() {
-		r.finish(&p.call, err) // await has abandoned it
+		r.finish(&p.call, err) // await has abandoned the call
 	}
 	return p, nil
 }

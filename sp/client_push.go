@@ -43,7 +43,7 @@ func DialPushConn(ctx context.Context, url string, cfg Config) (*PushConn, error
 // A nil error means only that the message was queued; see Drain, Lost and Unsent. An error matches both
 // ErrNotSent and its cause: ErrTooLarge, the context's error, ErrClosed or the connection's error.
 func (p *PushConn) Send(ctx context.Context, parts ...[]byte) error {
-	if len(parts) == 1 && ctx.Err() == nil { // the common case, at the least cost
+	if len(parts) == 1 && ctx.Err() == nil { // fast path for a single small message
 		if b := parts[0]; len(b) >= 2 && len(b) <= p.c.cfg.MaxMessage && p.c.pipe.out.OfferSmall([2]byte(b), b[2:], false) {
 			return nil
 		}
@@ -74,11 +74,11 @@ func (p *PushConn) send(ctx context.Context, parts ...[]byte) error {
 	return p.c.unsent(ctx)
 }
 
-// read ignores incoming messages until the connection ends, and then keeps the unwritten ones.
+// read discards incoming messages until the connection closes, and then saves the unwritten messages for Unsent.
 func (p *PushConn) read() {
 	for {
 		_, _, err := p.c.pipe.in.Next()
-		if errors.Is(err, stream.ErrInterrupted) { // by the end of a Socket, which Pusher sees to
+		if errors.Is(err, stream.ErrInterrupted) { // the Socket is shutting down, which the Pusher handles
 			p.c.pipe.in.Resume()
 			continue
 		}

@@ -13,23 +13,24 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// One goroutine at a time reads a RequestConn's replies: the holder of the read token. The caller of a
-// lone request holds it until its reply arrives. Otherwise the background reader does, while requests
-// are outstanding, and again after idleTime to notice the connection's end. After Begin it stays.
+// Only the goroutine that holds the read token reads a RequestConn's replies. If just one request is outstanding, its
+// caller holds the token until the reply arrives. Otherwise, the background reader holds it while requests are
+// outstanding, and takes it again after idleTime in order to detect a closed connection. Once Begin has been used,
+// the background reader keeps the token.
 
-// A connection goes unread for one to two idleTime at most.
+// idleTime is the interval of checkIdle. A connection goes unread for at most twice this time.
 const idleTime = 50 * time.Millisecond
 
-// contextWatch interrupts the reader when a context ends. It identifies the context by its channel,
-// because contexts need not be comparable. The context of two calls in a row stays registered.
+// contextWatch interrupts the reader when a context is done. It identifies the context by its Done channel, because
+// contexts need not be comparable. A context that two consecutive calls use stays registered.
 type contextWatch struct {
-	done           <-chan struct{} // of the last call that read
-	stop           func() bool     // nil: not registered any more
+	done           <-chan struct{} // the Done channel of the last call that read
+	stop           func() bool     // nil if the context is not registered
 	keepRegistered bool
 }
 
-// readAsCaller reads until c is finished or ctx ends, and leaves the result in c.err. It returns false
-// if another goroutine reads.
+// readAsCaller reads replies on the caller's goroutine until c has finished or ctx is done, and leaves the result in
+// c.err. It returns false if another goroutine is reading, or the connection fails.
 func (r *RequestConn) readAsCaller(c *pendingCall, ctx context.Context) bool {
 	r.mu.Lock()
 	if r.reading || r.ended.Load() {
@@ -59,7 +60,7 @@ func (r *RequestConn) readAsCaller(c *pendingCall, ctx context.Context) bool {
 		switch {
 		case err == nil:
 		case errors.Is(err, stream.ErrInterrupted):
-			in.Resume() // the loop checks for the reason
+			in.Resume() // the next iteration checks the reason
 		default:
 			r.c.pipe.abort(err)
 			r.passToken()
@@ -68,7 +69,7 @@ func (r *RequestConn) readAsCaller(c *pendingCall, ctx context.Context) bool {
 	}
 }
 
-// watchContextLocked makes the end of ctx interrupt the reader. The caller holds mu.
+// watchContextLocked arranges for the reader to be interrupted when ctx is done. The caller holds mu.
 func (r *RequestConn) watchContextLocked(ctx context.Context) {
 	done := ctx.Done()
 	again := done == r.watched.done
@@ -79,7 +80,7 @@ func (r *RequestConn) watchContextLocked(ctx context.Context) {
 	r.watched = contextWatch{done, context.AfterFunc(ctx, r.c.pipe.in.Interrupt), again}
 }
 
-// unwatchContextLocked ends what watchContextLocked began. The caller holds mu.
+// unwatchContextLocked undoes watchContextLocked. The caller holds mu.
 func (r *RequestConn) unwatchContextLocked() {
 	if r.watched.stop != nil {
 		r.watched.stop()
@@ -87,7 +88,7 @@ func (r *RequestConn) unwatchContextLocked() {
 	}
 }
 
-// passToken ends a caller's reading, and wakes the background reader if it has work.
+// passToken releases a caller's read token, and passes it to the background reader if there is more to read.
 func (r *RequestConn) passToken() {
 	r.mu.Lock()
 	if !r.watched.keepRegistered {
@@ -103,7 +104,7 @@ func (r *RequestConn) passToken() {
 	}
 }
 
-// checkIdle wakes the background reader when no caller has read lately.
+// checkIdle wakes the background reader if no caller has read recently.
 func (r *RequestConn) checkIdle() {
 	if r.callerRead.Swap(false) {
 		r.idle.Reset(idleTime)
@@ -124,7 +125,7 @@ func (r *RequestConn) wakeReader() {
 	}
 }
 
-// read is the background reader. It ends with the connection and fails the outstanding calls.
+// read is the background reader. When the connection closes, it fails the outstanding calls and exits.
 func (r *RequestConn) read() {
 	defer r.failOutstanding()
 	r.readLateHeader()
@@ -137,7 +138,7 @@ func (r *RequestConn) read() {
 			r.reading = true
 			r.mu.Unlock()
 			if others {
-				<-r.readToken // the caller that reads sees the end, too, and passes
+				<-r.readToken // wait for the reading caller to notice the close and pass the token
 			}
 			return
 		}
@@ -150,7 +151,7 @@ func (r *RequestConn) read() {
 	}
 }
 
-// readBatch delivers the replies of one read, and writes their callers' next requests together.
+// readBatch delivers all replies from one read, and then writes the next requests of their callers together.
 func (r *RequestConn) readBatch() error {
 	in, out := r.c.pipe.in, r.c.pipe.out
 	frame, own, err := in.Next()
@@ -177,7 +178,7 @@ func (r *RequestConn) readBatch() error {
 	return err
 }
 
-// parkReader gives up the read token, unless a reply or notice is due.
+// parkReader releases the read token and returns true, unless a reply or notice is expected.
 func (r *RequestConn) parkReader() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -192,7 +193,7 @@ func (r *RequestConn) parkReader() bool {
 	return true
 }
 
-// readOne reads one reply and gives it to its call.
+// readOne reads and delivers one reply.
 func (r *RequestConn) readOne() error {
 	frame, own, err := r.c.pipe.in.Next()
 	if err != nil {
@@ -203,7 +204,7 @@ func (r *RequestConn) readOne() error {
 	return err
 }
 
-// deliver gives a reply to its call.
+// deliver passes a received frame to its call, or handles it as a notice.
 func (r *RequestConn) deliver(frame []byte, own, chained bool) error {
 	if len(frame) < wire.WordSize || frame[0]&wire.IDBit == 0 {
 		return r.takeNotice(frame)
@@ -214,9 +215,8 @@ func (r *RequestConn) deliver(frame []byte, own, chained bool) error {
 	return nil
 }
 
-// complete gives a reply to its call; each id is answered once. A reply to a call that
-// was given up is counted and dropped. It reports whether the reply's own memory was
-// passed on.
+// complete finishes the call with the given ID. It counts and drops a reply to a call that was abandoned or already
+// answered. If own is set, the call may take over the memory of reply, and kept reports whether it did.
 func (r *RequestConn) complete(id uint32, reply []byte, own, chained bool) (kept bool) {
 	r.mu.Lock()
 	c := r.calls[id&uint32(len(r.calls)-1)]
@@ -238,7 +238,7 @@ func (r *RequestConn) complete(id uint32, reply []byte, own, chained bool) (kept
 	} else {
 		c.reply = append(c.reply, reply...)
 	}
-	if chained && !own && !c.unattended && c.endOffset.Load() != 0 { // a caller that is still writing would hold up the chain
+	if chained && !own && !c.unattended && c.endOffset.Load() != 0 { // a caller that is still writing would block the chain
 		r.chain.add(c)
 	} else {
 		r.finish(c, nil)
@@ -246,19 +246,21 @@ func (r *RequestConn) complete(id uint32, reply []byte, own, chained bool) (kept
 	return kept
 }
 
-// Callers whose replies came together wake each other in turn, so they stay on one CPU and their
-// next requests leave in one write. Woken at once, half of them move to another CPU. On two CPUs
-// the chain gives 1.3 to 1.5 times the requests. It is not used on more, where it is unmeasured.
+// Callers whose replies arrived together wake each other in a chain, so that they stay on one CPU and their next
+// requests go out in one write. If they were all woken at the same time, half of them would move to another CPU. On
+// two CPUs, the chain increases throughput by a factor of 1.3 to 1.5. It is disabled on more CPUs, where it has not
+// been measured.
 const (
 	chainCPUs = 2
-	chainTime = 20 * time.Millisecond // the longest pause in reading, when callers compute for long
+	chainTime = 20 * time.Millisecond // how long the reader waits for the chain if callers are slow
 )
 
-// wakeChain links answered calls. Only the goroutine that reads replies uses it.
+// wakeChain is the list of answered calls that are waiting to be woken. Only the goroutine that reads replies uses
+// it.
 type wakeChain struct {
 	enabled     bool
 	first, last *pendingCall
-	end         *pendingCall // stands for the reading goroutine
+	end         *pendingCall // a sentinel that wakes the reading goroutine
 	timer       *time.Timer
 }
 
@@ -271,7 +273,8 @@ func (w *wakeChain) add(c *pendingCall) {
 	w.last = c
 }
 
-// run lets the answered callers run. Most have queued their next request when it returns.
+// run wakes the answered callers and waits for the chain to finish. By then, most of them have queued their next
+// request.
 func (w *wakeChain) run() {
 	if w.first == nil {
 		runtime.Gosched()
@@ -288,14 +291,14 @@ func (w *wakeChain) run() {
 	case <-w.end.done:
 		w.timer.Stop()
 	case <-w.timer.C:
-		w.end = nil // the chain still signals it
+		w.end = nil // do not reuse the sentinel, because the chain will still signal it
 	}
 }
 
 var errUnacknowledged = fmt.Errorf("%w: TCP got no acknowledgement for the request", ErrConnectionLost)
 
-// eachUnacknowledged calls f, with mu held, for each outstanding request that ends among the pending bytes.
-// Those include what TLS adds, so f may also get the requests just before them.
+// eachUnacknowledged calls f, with mu held, for each outstanding request that TCP has not completely acknowledged.
+// The count of pending bytes includes TLS overhead, so f may also get the requests just before those.
 func (r *RequestConn) eachUnacknowledged(f func(*pendingCall)) {
 	progress, end := r.c.pipe.progressAndEnd()
 	acknowledged := end - min(uint64(progress.Pending), end)
