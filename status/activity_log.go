@@ -88,7 +88,7 @@ func (l *activityLog) pace(group string, load backlog.Load) (rate, quietSeconds 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p := l.progressLocked(group)
-	rate = float64(gain(p.samples[0].handled, load.Handled)) / max(time.Since(p.samples[0].time).Seconds(), 1)
+	rate = float64(increase(p.samples[0].handled, load.Handled)) / max(time.Since(p.samples[0].time).Seconds(), 1)
 	if load.Running > 0 && load.Handled+load.Failed == p.finished {
 		quietSeconds = time.Since(p.activeAt).Seconds()
 	}

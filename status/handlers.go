@@ -66,12 +66,12 @@ func Troubles() []Trouble {
 }
 
 const (
-	crashStreak   = 3
-	failStreak    = 5 // messages, however quickly they came
-	slowStreak    = 3 // messages over at least streakTime
-	streakTime    = 10 * time.Second
-	notNowMemory  = 45 * time.Second // such messages come again within seconds while the cause lasts
-	runningMemory = 90 * time.Second // a long job that has begun since may be going well
+	crashStreak      = 3
+	failStreak       = 5 // messages, however quickly they came
+	slowStreak       = 3 // messages over at least streakTime
+	streakTime       = 10 * time.Second
+	notNowRetention  = 45 * time.Second // such messages come again within seconds while the cause lasts
+	runningRetention = 90 * time.Second // a long job that has begun since may be going well
 )
 
 // trouble judges h. A streak also ends when its messages stop coming.
@@ -79,7 +79,7 @@ func (h *Handler) trouble() Trouble {
 	quiet := time.Since(h.LastFailureAt)
 	lasts := h.FailedInARow+h.NotNowInARow >= slowStreak && h.LastFailureAt.Sub(h.FailingSince) >= streakTime
 	mostlyFailed := h.FailedInARow >= h.NotNowInARow
-	fails := mostlyFailed && (lasts || h.FailedInARow >= failStreak) && quiet < h.failureMemory()
+	fails := mostlyFailed && (lasts || h.FailedInARow >= failStreak) && quiet < h.failureRetention()
 	switch {
 	case h.Trouble == failing.Frozen, h.EventHandler > 0: // only the agent can judge these
 		return h.Trouble
@@ -91,7 +91,7 @@ func (h *Handler) trouble() Trouble {
 		return Failing
 	case h.Trouble == failing.Full:
 		return failing.Full
-	case !mostlyFailed && lasts && quiet < notNowMemory:
+	case !mostlyFailed && lasts && quiet < notNowRetention:
 		return NotNow
 	case h.Starting > 0:
 		return Starting
@@ -99,14 +99,14 @@ func (h *Handler) trouble() Trouble {
 	return ""
 }
 
-// failureMemory returns for how long after the last failure the streak counts. Jobs that take long to
+// failureRetention returns for how long after the last failure the streak counts. Jobs that take long to
 // fail keep it until the next is due.
-func (h *Handler) failureMemory() time.Duration {
+func (h *Handler) failureRetention() time.Duration {
 	if h.Running == 0 {
 		return Recent
 	}
 	gaps := max(h.FailedInARow+h.NotNowInARow-1, 1)
-	return max(runningMemory, h.LastFailureAt.Sub(h.FailingSince)/time.Duration(gaps)*2)
+	return max(runningRetention, h.LastFailureAt.Sub(h.FailingSince)/time.Duration(gaps)*2)
 }
 
 // SetHandlers sets the function that describes the node's handlers. read must be safe for concurrent use and

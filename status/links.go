@@ -99,12 +99,12 @@ func (r *Reporter) checkLink(m cluster.Member, fromLeaf bool, known cluster.Roun
 	}
 
 	node := r.parts.Cluster
-	patience := portTimeout + 2*known.Median
-	ctx, cancel := context.WithTimeout(r.ctx, patience)
+	timeout := portTimeout + 2*known.Median
+	ctx, cancel := context.WithTimeout(r.ctx, timeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	var way underlay.RouteCheck
-	wg.Go(func() { way = underlay.InspectorOf(node.Router()).CheckRoute(r.ctx, m.Name, patience) })
+	var route underlay.RouteCheck
+	wg.Go(func() { route = underlay.InspectorOf(node.Router()).CheckRoute(r.ctx, m.Name, timeout) })
 	if alive && !m.OnePort {
 		wg.Go(func() { l.Rep = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServiceRep)) })
 		wg.Go(func() { l.Pull = portOf(node.ProbeTCP(ctx, m.Name, unicast.ServicePull)) })
@@ -116,24 +116,24 @@ func (r *Reporter) checkLink(m cluster.Member, fromLeaf bool, known cluster.Roun
 		l.MTU, _ = node.ProbeMTU(r.ctx, m.Name) // an error says nothing about sizes
 	}
 	wg.Wait()
-	l.setWay(way)
+	l.setRoute(route)
 	if l.isDirect() && alive && fromLeaf {
-		l.setRoundTrip(r.connectionTrip(m.Name, way.Took))
+		l.setRoundTrip(r.connectionTrip(m.Name, route.Took))
 	}
 	return l
 }
 
-func (l *Link) setWay(way underlay.RouteCheck) {
-	l.Gossip, l.Via = portOf(way.DialErr), way.Via
-	if way.Addr.IsValid() && way.Addr.String() != l.Addr {
-		l.At = way.Addr.String()
+func (l *Link) setRoute(route underlay.RouteCheck) {
+	l.Gossip, l.Via = portOf(route.DialErr), route.Via
+	if route.Addr.IsValid() && route.Addr.String() != l.Addr {
+		l.At = route.Addr.String()
 	}
 	switch {
-	case way.ProofErr != nil:
-		l.Error = fmt.Sprintf("%.300s", way.ProofErr)
-	case errors.As(way.DialErr, new(*proxy.Error)):
-		l.Error = fmt.Sprintf("%.300s", way.DialErr)
-	case way.DialErr == nil && way.Unsigned && l.UDP.Closed():
+	case route.ProofErr != nil:
+		l.Error = fmt.Sprintf("%.300s", route.ProofErr)
+	case errors.As(route.DialErr, new(*proxy.Error)):
+		l.Error = fmt.Sprintf("%.300s", route.DialErr)
+	case route.DialErr == nil && route.Unsigned && l.UDP.Closed():
 		l.UDP = ""
 	}
 }
@@ -177,10 +177,10 @@ func (l *Link) setRoundTrip(t cluster.RoundTrip) {
 
 // choose returns up to most other members in a state, at even distances from self in the
 // ring of names. So every live member is checked by equally many nodes, from all parts of the list.
-func choose(sorted []cluster.Member, self string, state cluster.Status, most int) []cluster.Member {
+func choose(sorted []cluster.Member, self string, state cluster.Status, limit int) []cluster.Member {
 	at, _ := slices.BinarySearchFunc(sorted, self, func(m cluster.Member, name string) int { return strings.Compare(m.Name, name) })
 	ring := slices.DeleteFunc(slices.Concat(sorted[at:], sorted[:at]), func(m cluster.Member) bool { return m.Name == self || m.Status != state })
-	chosen := make([]cluster.Member, min(most, len(ring)))
+	chosen := make([]cluster.Member, min(limit, len(ring)))
 	for i := range chosen {
 		chosen[i] = ring[i*len(ring)/len(chosen)]
 	}

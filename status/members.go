@@ -31,7 +31,7 @@ func (r *Reporter) membership() Membership {
 	node := r.parts.Cluster
 	view := membershipOf(node.Members(), node.Name())
 	for _, m := range first(maxList, node.Missing()) {
-		missing := Missing{Name: m.Name, Addr: m.Addr.String(), Since: byPresentClock(m.Since)}
+		missing := Missing{Name: m.Name, Addr: m.Addr.String(), Since: byCurrentClock(m.Since)}
 		if m.Err != nil {
 			missing.Error = excerpt(m.Err.Error())
 		}

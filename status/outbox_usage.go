@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	localJobMemory        = 24 * time.Hour // covers a daily job
+	localJobRetention     = 24 * time.Hour // covers a daily job
 	localJobCheckInterval = time.Minute
 )
 
@@ -47,7 +47,7 @@ func (r *Reporter) warnOfLocalJob(log *slog.Logger) {
 
 func (r *Reporter) outboxUsage(handlers []Handler) *replication.Usage {
 	r.mu.Lock()
-	usage := &replication.Usage{StoresLocally: time.Since(r.localJobAt) < localJobMemory}
+	usage := &replication.Usage{StoresLocally: time.Since(r.localJobAt) < localJobRetention}
 	r.mu.Unlock()
 	self, _ := r.parts.Cluster.Member(r.parts.Cluster.Name())
 	for service := range self.Services {
