@@ -67,21 +67,22 @@ func Troubles() []Trouble {
 
 const (
 	crashStreak      = 3
-	failStreak       = 5 // messages, however quickly they came
-	slowStreak       = 3 // messages over at least streakTime
+	failStreak       = 5 // consecutive failures that count as trouble, however quickly they occur
+	slowStreak       = 3 // consecutive failures that count as trouble if they span streakTime
 	streakTime       = 10 * time.Second
-	notNowRetention  = 45 * time.Second // such messages come again within seconds while the cause lasts
-	runningRetention = 90 * time.Second // a long job that has begun since may be going well
+	notNowRetention  = 45 * time.Second // postponed messages are retried within seconds while the cause persists
+	runningRetention = 90 * time.Second // a long job that started after the failure may be succeeding
 )
 
-// trouble judges h. A streak also ends when its messages stop coming.
+// trouble derives the Trouble of h from its statistics. A failure streak also expires when no further messages
+// arrive.
 func (h *Handler) trouble() Trouble {
 	quiet := time.Since(h.LastFailureAt)
 	lasts := h.FailedInARow+h.NotNowInARow >= slowStreak && h.LastFailureAt.Sub(h.FailingSince) >= streakTime
 	mostlyFailed := h.FailedInARow >= h.NotNowInARow
 	fails := mostlyFailed && (lasts || h.FailedInARow >= failStreak) && quiet < h.failureRetention()
 	switch {
-	case h.Trouble == failing.Frozen, h.EventHandler > 0: // only the agent can judge these
+	case h.Trouble == failing.Frozen, h.EventHandler > 0: // only the agent can detect these
 		return h.Trouble
 	case h.Down || h.CrashesInARow >= crashStreak:
 		return Crashing
@@ -99,8 +100,8 @@ func (h *Handler) trouble() Trouble {
 	return ""
 }
 
-// failureRetention returns for how long after the last failure the streak counts. Jobs that take long to
-// fail keep it until the next is due.
+// failureRetention returns how long after the last failure a streak still counts. For jobs that take long to fail, it
+// lasts until the next failure would be expected.
 func (h *Handler) failureRetention() time.Duration {
 	if h.Running == 0 {
 		return Recent
@@ -149,11 +150,12 @@ func (r *Reporter) failingTopics() (all []Handler) {
 
 const (
 	maxHandlers = 32
-	maxScope    = 4 // topics, and groups, of one handler
+	maxScope    = 4 // limit on the topics, and on the groups, listed for one handler
 )
 
-// forReport returns h within the bounds of a report. It keeps an error only while that explains a Trouble.
-// hidden says which topics the reader may not use. An error may quote a message on any topic of h.
+// forReport returns h truncated to the limits of a report. hidden reports whether the requesting node may not use a
+// topic. An error is included only if it explains a Trouble and no topic of h is hidden, because it may quote a
+// message on any of them.
 func (h Handler) forReport(hidden func(topic string) bool) Handler {
 	visible := slices.DeleteFunc(slices.Clone(h.Topics), hidden)
 	quotable := len(visible) == len(h.Topics)
@@ -168,7 +170,7 @@ func (h Handler) forReport(hidden func(topic string) bool) Handler {
 	return h
 }
 
-// excerpt returns an error as one short line. It keeps more of the end, where a traceback has its cause.
+// excerpt shortens an error to one line. It keeps more of the end, where a traceback states its cause.
 func excerpt(text string) string {
 	const head, tail = 80, 200
 	line := []rune(strings.Join(strings.Fields(text), " "))

@@ -21,16 +21,16 @@ const (
 	maxAlive  = 16 // live members that one member checks
 	maxFailed = 8  // failed members that one node checks, and failed leaves that it lists
 
-	// leafSample is how many live members a leaf checks beside its homes. No node checks leaves:
-	// they have no open port, and their answer to the status query shows that they are reached.
+	// leafSample is how many live members a leaf checks in addition to its homes. No node checks leaves: they have no
+	// open port, and their reply to the status query shows that they are reachable.
 	leafSample = 2
 
-	maxProbing = 4 // probes on request, so that queries cannot multiply into packets
+	maxProbing = 4 // concurrent on-demand probes, so that queries cannot cause a packet flood
 
-	portTimeout = 2 * time.Second // allows for one lost SYN; a far member gets two round trips more
+	portTimeout = 2 * time.Second // allows for one lost SYN; two round trips are added
 )
 
-// checkNetwork adds the results of recent checks to a report, and starts those that are due.
+// checkNetwork adds the results of recent connectivity checks to a report, and runs any that are due.
 func (r *Reporter) checkNetwork(ctx context.Context, q Query, out *Report) error {
 	links, err := recentRound(r, &r.linkRound, q.Fresh, staleRound, r.checkLinks).wait(ctx)
 	if err != nil {
@@ -67,7 +67,8 @@ func (r *Reporter) checkLinks() []Link {
 	return links
 }
 
-// peersToCheck samples the other nodes, so that the checks of a cluster grow only with its size.
+// peersToCheck returns a bounded sample of the other nodes, so that the total number of checks grows linearly with
+// the cluster.
 func peersToCheck(all []cluster.Member, self string, own cluster.Reach) []cluster.Member {
 	var homes, members, leaves []cluster.Member
 	for _, m := range all {
@@ -87,7 +88,7 @@ func peersToCheck(all []cluster.Member, self string, own cluster.Reach) []cluste
 		choose(leaves, self, cluster.Failed, maxFailed))
 }
 
-// checkLink checks the ports that this node uses at a member. known is its round trip so far.
+// checkLink checks the ports of m that this node uses. known is the round-trip time measured so far.
 func (r *Reporter) checkLink(m cluster.Member, fromLeaf bool, known cluster.RoundTrip) Link {
 	l := Link{Peer: m.Name, Addr: m.Addr, Instance: m.Instance, Leaf: m.Leaf}
 	alive := m.Status != cluster.Failed
@@ -113,7 +114,7 @@ func (r *Reporter) checkLink(m cluster.Member, fromLeaf bool, known cluster.Roun
 		l.UDP = portOf(node.ProbeUDP(ctx, m.Name))
 	}
 	if l.UDP == Open {
-		l.MTU, _ = node.ProbeMTU(r.ctx, m.Name) // an error says nothing about sizes
+		l.MTU, _ = node.ProbeMTU(r.ctx, m.Name) // on error, the MTU is unknown
 	}
 	wg.Wait()
 	l.setRoute(route)
@@ -138,18 +139,18 @@ func (l *Link) setRoute(route underlay.RouteCheck) {
 	}
 }
 
-// isDirect reports whether the member has answered without a relay.
+// isDirect reports whether the member responded without a relay.
 func (l *Link) isDirect() bool { return l.Gossip == Open && l.Error == "" }
 
-// timeConnection connects to the gossip port of a member.
+// timeConnection measures how long it takes to connect to the gossip port of a member.
 func (r *Reporter) timeConnection(ctx context.Context, member string) (time.Duration, error) {
 	begun := time.Now()
 	err := r.parts.Cluster.ProbeTCP(ctx, member, "")
 	return max(time.Since(begun), time.Microsecond), err
 }
 
-// connectionTrip is the round trip of a leaf, which has no UDP, from the time that a connection took.
-// A slow one is repeated, since it may have lost its SYN.
+// connectionTrip estimates the round-trip time from the duration of a TCP connect, because a leaf has no UDP. It
+// repeats a slow connect, which may have lost its SYN.
 func (r *Reporter) connectionTrip(member string, took time.Duration) cluster.RoundTrip {
 	const slow = 200 * time.Millisecond
 	if took > slow {
@@ -175,8 +176,8 @@ func (l *Link) setRoundTrip(t cluster.RoundTrip) {
 	l.RTT, l.Median, l.Samples = t.Last, t.Median, t.Samples
 }
 
-// choose returns up to most other members in a state, at even distances from self in the
-// ring of names. So every live member is checked by equally many nodes, from all parts of the list.
+// choose returns up to limit other members in the given state, evenly spaced from self around the ring of names.
+// Every live member is therefore checked by equally many nodes, from all parts of the list.
 func choose(sorted []cluster.Member, self string, state cluster.Status, limit int) []cluster.Member {
 	at, _ := slices.BinarySearchFunc(sorted, self, func(m cluster.Member, name string) int { return strings.Compare(m.Name, name) })
 	ring := slices.DeleteFunc(slices.Concat(sorted[at:], sorted[:at]), func(m cluster.Member) bool { return m.Name == self || m.Status != state })
@@ -193,14 +194,15 @@ func portOf(err error) Port {
 	case err == nil:
 		return Open
 	case gone, errors.Is(err, net.ErrClosed), sockerr.NoFiles(err):
-		return "" // says nothing about the network
+		return "" // these errors are unrelated to the network
 	case sockerr.Refused(err):
 		return Refused
 	}
 	return Silent
 }
 
-// roundTrip returns the link to peer with only its round trip. It probes a peer that has no recent one.
+// roundTrip returns a Link to peer with only the round-trip time set. It probes the peer if there is no recent
+// measurement.
 func (r *Reporter) roundTrip(ctx context.Context, peer string) []Link {
 	node := r.parts.Cluster
 	trip := node.RoundTrips()[peer]
@@ -216,11 +218,11 @@ func (r *Reporter) roundTrip(ctx context.Context, peer string) []Link {
 	return []Link{l}
 }
 
-// measure probes a peer by UDP, or by the mailbox if either node is a leaf.
+// measure probes a peer over UDP, or with a Messenger ping if either node is a leaf.
 func (r *Reporter) measure(ctx context.Context, peer string) (cluster.RoundTrip, error) {
 	node := r.parts.Cluster
 	hasUDP := !node.IsLeaf(peer) && !node.Reach().Leaf
-	if hasUDP { // the mailbox has a timeout of its own
+	if hasUDP { // the Messenger applies its own timeout
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, portTimeout)
 		defer cancel()
@@ -235,7 +237,7 @@ func (r *Reporter) measure(ctx context.Context, peer string) (cluster.RoundTrip,
 		err := node.ProbeUDP(ctx, peer)
 		return node.RoundTrips()[peer], err
 	}
-	if _, err := r.parts.Mail.Ping(ctx, peer); err != nil { // this one may have to connect first
+	if _, err := r.parts.Mail.Ping(ctx, peer); err != nil { // the first ping may include connection setup
 		return cluster.RoundTrip{}, err
 	}
 	took, err := r.parts.Mail.Ping(ctx, peer)

@@ -33,7 +33,7 @@ func (r *Reporter) allMaps() []Map {
 	return list()
 }
 
-// maps returns as many as a report takes, those with a conflict first.
+// maps returns up to maxList maps for a report, with conflicting ones first.
 func (r *Reporter) maps() []Map {
 	var conflicting, others []Map
 	for _, m := range r.allMaps() {

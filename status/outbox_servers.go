@@ -19,7 +19,7 @@ const (
 	unconfirmedFor  = time.Second      // limits the queries that other nodes can cause
 )
 
-// serverCache remembers what the listed servers have last reported about their peers.
+// serverCache caches what the configured outbox servers last reported about their peers.
 type serverCache struct {
 	asking await.Mutex
 	latest atomic.Pointer[serverAnswer]
@@ -41,8 +41,9 @@ func (c *serverCache) lookUp(node string) (isServer, isKnown bool) {
 	return false, time.Since(answer.time) < unconfirmedFor
 }
 
-// isOutboxServer reports whether a server in this node's list counts node among the outbox's servers. The lists differ
-// while servers are being swapped. This extends no trust, because a server's peers can already alter all of its jobs.
+// isOutboxServer reports whether any server in this node's list regards node as one of the outbox's servers. The
+// lists differ while servers are being replaced. This grants no additional trust, because a server's peers can
+// already alter all of its jobs.
 func (r *Reporter) isOutboxServer(node string) bool {
 	if isServer, isKnown := r.servers.lookUp(node); isKnown {
 		return isServer
@@ -57,7 +58,7 @@ func (r *Reporter) isOutboxServer(node string) bool {
 	return slices.Contains(servers, node)
 }
 
-// askForServers returns the servers that the listed ones know. It stops waiting once one of them knows node.
+// askForServers asks the configured servers for their peers. It stops waiting as soon as one of them reports node.
 func (r *Reporter) askForServers(node string) []string {
 	ctx, cancel := context.WithTimeout(r.ctx, serverQueryTime+10*r.LongestRoundTrip())
 	defer cancel()
@@ -82,8 +83,8 @@ func (r *Reporter) askForServers(node string) []string {
 	return slices.Concat(known...)
 }
 
-// ClusterOutboxAt returns the --outbox-at that a new node needs, or "" if the cluster has no shared outbox. It prefers
-// a server's list, because this node's may be missing or outdated.
+// ClusterOutboxAt returns the --outbox-at value that a new node needs, or "" if the cluster has no shared outbox. It
+// prefers a server's list, because this node's may be missing or outdated.
 func (a reporterAPI) ClusterOutboxAt(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, serverQueryTime)
 	defer cancel()

@@ -13,12 +13,12 @@ import (
 )
 
 const (
-	localJobRetention     = 24 * time.Hour // covers a daily job
+	localJobRetention     = 24 * time.Hour // long enough to cover a daily job
 	localJobCheckInterval = time.Minute
 )
 
 // NoteLocalJob records that a group job was stored in the local outbox. At most once a minute, it checks in the
-// background whether the cluster has a shared outbox, and then logs a warning.
+// background whether the cluster has a shared outbox, and if so logs a warning.
 func (a reporterAPI) NoteLocalJob(log *slog.Logger) {
 	r := a.r
 	r.mu.Lock()

@@ -10,11 +10,11 @@ import (
 // sharedStore is the Store.Name of the shared outbox.
 const sharedStore = "shared_outbox"
 
-// watchedOutbox is an outbox that a Reporter covers.
+// A watchedOutbox is an outbox that a Reporter reports on.
 type watchedOutbox struct {
 	*outbox.Outbox
 	name    string       // see Store.Name
-	salvage outbox.Stats // the damage in the file that it quarantined when it was opened
+	salvage outbox.Stats // the damage counts from salvaging the file at startup
 }
 
 // outboxes holds a node's local outbox, and the shared outbox while the node hosts one.
@@ -41,7 +41,8 @@ func (o *outboxes) setShared(box *outbox.Outbox) {
 		return
 	}
 	if o.shared.Outbox != nil {
-		// Prometheus would take a smaller sum for a restart, and count the local outbox's events again.
+		// Keep the counters, or Prometheus would treat the smaller sum as a restart and count the local outbox's
+		// events again.
 		addStats(&o.retired, withoutGauges(o.shared.Stats()))
 	}
 	o.shared = watchOutbox(box, sharedStore)

@@ -32,11 +32,11 @@ type Query struct {
 	Peer string `json:"peer,omitempty"`
 }
 
-// wireQuery is a Query as nodes exchange it.
+// wireQuery is the wire form of a Query.
 type wireQuery struct {
 	Query
 	Backlog bool   `json:"backlog,omitempty"` // requests only the job counts
-	Group   string `json:"group,omitempty"`   // with Backlog: only those of this group
+	Group   string `json:"group,omitempty"`   // with Backlog, selects a single group
 }
 
 // ErrUnsupported means that a node does not support the status query, because it runs an earlier release or
@@ -80,7 +80,7 @@ func (r *Reporter) askPeer(ctx context.Context, node string, q wireQuery) (Answe
 	if err != nil {
 		return Answer{}, fmt.Errorf("status: ask %s: %w", node, err)
 	}
-	// As in NTP: each way is taken to be half of the time that the peer did not use.
+	// As in NTP, assume that each direction took half of the time that the peer did not spend on the report.
 	oneWay := (took - min(max(report.Finished.Sub(report.Begun), 0), took)) / 2
 	return Answer{Report: report, Ahead: report.Begun.Sub(sent.Add(oneWay)), Margin: oneWay}, nil
 }
@@ -117,7 +117,7 @@ func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte
 		}
 	}
 	denials := friend.Of(report).outboxUsage.Denials
-	isServer := slices.Contains(replication.Servers(friend.Of(r).OutboxAt()), from) // it can read all jobs anyway
+	isServer := slices.Contains(replication.Servers(friend.Of(r).OutboxAt()), from) // a server can read all jobs anyway
 	for i, d := range denials {
 		if !isServer && hidden(d.Topic) {
 			denials[i].Topic = ""
@@ -132,9 +132,9 @@ func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte
 	return encodeWithin(limit, report)
 }
 
-// encodeWithin shortens the report until it fits. It first drops the activity, which no finding depends on. It then drops
-// groups and handlers from the end of the longer of those lists, where the least important ones are. If that is not
-// enough, it omits the membership.
+// encodeWithin encodes the report, shortening it until it fits in limit. It first drops the activity, which no
+// diagnosis depends on. It then drops groups or handlers from the end of the longer list, where the least important
+// ones are. If that is not enough, it omits the membership.
 func encodeWithin(limit int, report *Report) ([]byte, error) {
 	extra := friend.Of(report)
 	jobs := &extra.backlog

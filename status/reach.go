@@ -46,26 +46,26 @@ type DialBack struct {
 }
 
 const (
-	// dialBackTime bounds one request to dial back. A far member gets dialBackTrips round trips more.
+	// dialBackTime is the timeout of one dial-back request, to which dialBackTrips round trips are added.
 	dialBackTime  = 3 * time.Second
 	dialBackTrips = 8
 
 	staleDialBack = time.Minute
 
-	replyTime = 500 * time.Millisecond // of a query, kept for its reply
+	replyTime = 500 * time.Millisecond // the part of a query's timeout that is reserved for the reply
 )
 
-// reach describes how the node is reached, without a dial-back.
+// reach describes how other nodes connect to this node, without running a dial-back check.
 func (r *Reporter) reach() *Reach {
 	own := r.parts.Cluster.Reach()
 	out := &Reach{Leaf: own.Leaf, Forced: own.Forced, Reason: fmt.Sprintf("%.300s", own.Reason), Homes: own.Homes, Guests: own.Guests}
-	out.Addr, _ = netip.ParseAddrPort(r.parts.Cluster.Addr()) // both come from an AddrPort
+	out.Addr, _ = netip.ParseAddrPort(r.parts.Cluster.Addr()) // cannot fail: both strings come from an AddrPort
 	out.Bound, _ = netip.ParseAddrPort(own.Bound)
 	out.Foreign = isForeign(out.Addr.Addr())
 	return out
 }
 
-// isForeign reports whether the system lists its interfaces, and none has ip.
+// isForeign reports whether ip is known not to belong to any local interface.
 func isForeign(ip netip.Addr) bool {
 	addrs, err := net.InterfaceAddrs()
 	if err != nil || ip.IsLoopback() {
@@ -77,8 +77,8 @@ func isForeign(ip netip.Addr) bool {
 	})
 }
 
-// recentDialBack returns the result of a recent check, or nil. On a far link a check can take longer than
-// the query, which then gets its report without it.
+// recentDialBack returns the result of a recent dial-back check, or nil. On a high-latency link, the check can
+// outlast the query, in which case the report omits it.
 func (r *Reporter) recentDialBack(ctx context.Context, fresh bool, links []Link) *DialBack {
 	if deadline, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
@@ -93,8 +93,8 @@ func (r *Reporter) recentDialBack(ctx context.Context, fresh bool, links []Link)
 	return new(*shared)
 }
 
-// checkDialBack asks two members to dial this node, since one may be blocked itself, or be on the node's own network.
-// A member counts as reached if either succeeds. A leaf stays one unless both do.
+// checkDialBack asks two members to dial this node, since a single one may be blocked itself or be on this node's
+// network. A member counts as reachable if either dial succeeds, and a leaf only if neither fails.
 func (r *Reporter) checkDialBack(links []Link) *DialBack {
 	own := r.reach()
 	if own.Forced {
@@ -126,8 +126,8 @@ func (r *Reporter) checkDialBack(links []Link) *DialBack {
 	return cmp.Or(reached, failed)
 }
 
-// dialBackBy asks one member, and returns nil if that fails. If the advertised address does not answer, the member
-// also tries the bound port at the address that it has seen.
+// dialBackBy asks one member to dial this node, and returns nil if the request fails. If the advertised address does
+// not respond, the member also tries the bound port at the source address that it has seen.
 func (r *Reporter) dialBackBy(member string, own *Reach) *DialBack {
 	back, err := r.askToDial(member, netip.AddrPort{})
 	if err != nil {
@@ -146,7 +146,8 @@ func (r *Reporter) dialBackBy(member string, own *Reach) *DialBack {
 	return out
 }
 
-// dialBackHelpers returns up to two members that this node can ask to dial back. Those on its own host would prove nothing.
+// dialBackHelpers returns up to two members that this node can ask to dial back. It excludes members on the same
+// host, which would prove nothing.
 func (r *Reporter) dialBackHelpers(host netip.Addr, links []Link) (names []string) {
 	for _, l := range links {
 		m, _ := r.parts.Cluster.Member(l.Peer)

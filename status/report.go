@@ -53,7 +53,7 @@ type Report struct {
 	reportFriend
 }
 
-// wireReport is a Report as nodes exchange it.
+// wireReport is the wire form of a Report.
 type wireReport struct {
 	*Report
 	Backlog     *backlog.Report     `json:"backlog"` // nil from earlier releases
@@ -225,7 +225,8 @@ func parseReport(b []byte) (*Report, error) {
 	if r.Reach != nil {
 		r.Reach.Homes = first(maxList, r.Reach.Homes)
 	}
-	// Values that decode but do not encode, such as a zone of +24:00, would spoil what the caller writes.
+	// Reject values that decode but do not encode, such as a time zone of +24:00, because they would break the
+	// caller's output.
 	if _, err := json.Marshal(r); err != nil {
 		return nil, fmt.Errorf("the report is malformed: %w", err)
 	}

@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-// Ages at which a round is repeated: for a query with Fresh, and for others.
+// A round is repeated once it reaches these ages. freshRound applies to a query with Fresh, and staleRound to others.
 const (
 	freshRound = time.Second
 	staleRound = 10 * time.Second
 )
 
-// round is one check of the network. All queries that arrive meanwhile share it.
+// A round is one run of a network check. All queries that arrive while it is running or recent share its result.
 type round[T any] struct {
 	done   chan struct{} // closed when the fields below are set
 	ended  time.Time
@@ -28,8 +28,8 @@ func (r *round[T]) olderThan(age time.Duration) bool {
 	}
 }
 
-// recentRound returns *latest, after starting check in its place if it is outdated. A change of the members outdates it
-// as fresh does. The result is nil if r is closed.
+// recentRound returns *latest, first replacing it with a new run of check if it is older than stale. If fresh is set
+// or the membership has changed, the limit is freshRound instead. It returns nil if r is closed.
 func recentRound[T any](r *Reporter, latest **round[T], fresh bool, stale time.Duration, check func() T) *round[T] {
 	r.mu.Lock()
 	defer r.mu.Unlock()
