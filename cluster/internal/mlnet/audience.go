@@ -18,8 +18,8 @@ const (
 	Rejected
 )
 
-// share returns the part of a packet that the audience may read, or nil.
-func (a Audience) share(packet []byte) []byte {
+// filter returns the part of a packet that the audience may read, or nil.
+func (a Audience) filter(packet []byte) []byte {
 	switch a {
 	case Trusted:
 		return packet

@@ -73,7 +73,7 @@ func (t *Transport) OpenControl(ctx context.Context, via DialFunc, addr netip.Ad
 	stream := newControlStream(t.newStream(t.ctx, conn, raw))
 	stream.RoundTrip = roundTrip
 	_, stream.Spliced = raw.(*underlay.Spliced)
-	t.noteMet(via, conn, addr)
+	t.noteReached(via, conn, addr)
 	_, _ = conn.Write(wire.ControlOpening(t.Label)) // a failure shows at the first read, which may also have the reason
 	return stream, nil
 }

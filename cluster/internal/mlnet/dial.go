@@ -101,7 +101,7 @@ func (t *Transport) open(ctx context.Context, via DialFunc, addr string, timeout
 	}
 	s := t.newStream(ctx, conn, raw)
 	s.dialed, _ = netip.ParseAddrPort(addr)
-	t.noteMet(via, conn, s.dialed)
+	t.noteReached(via, conn, s.dialed)
 	return s, nil
 }
 
@@ -122,8 +122,8 @@ func (t *Transport) connect(ctx context.Context, via DialFunc, addr string, time
 	return conn, raw, err
 }
 
-// noteMet follows a handshake that has succeeded.
-func (t *Transport) noteMet(via DialFunc, conn net.Conn, addr netip.AddrPort) {
+// noteReached follows a handshake that has succeeded.
+func (t *Transport) noteReached(via DialFunc, conn net.Conn, addr netip.AddrPort) {
 	if t.OnReached == nil || t.Identity == nil || via != nil {
 		// Nobody is to be told, no certificate names the peer, or the connection may not have gone to addr.
 		return

@@ -29,9 +29,9 @@ const (
 	// queueTime is by how much a round trip exceeds the shortest one on a full link.
 	queueTime = 50 * time.Millisecond
 
-	// fullExchangeGap is the least time before a routine state exchange over a full link. At the usual five
+	// congestedExchangeGap is the least time before a routine state exchange over a full link. At the usual five
 	// seconds their TLS handshakes would take a tenth of 200 kbit/s.
-	fullExchangeGap = 30 * time.Second
+	congestedExchangeGap = 30 * time.Second
 
 	// handshakeTrips is the round trips of an inbound handshake on a full link: one for TLS, and three and six
 	// for TCP to repeat a lost segment twice.
@@ -64,7 +64,7 @@ type distance struct {
 	unanswered int           // probes since the latest ack
 	shortest   time.Duration
 	measured   time.Time // when the probe was sent that took roundTrip
-	full       time.Time // when a probe last met a queue
+	congested  time.Time // when a probe last met a queue
 	exchanged  time.Time // when states were last exchanged with it
 }
 
@@ -107,12 +107,12 @@ func (d *distances) noteReceived(packet []byte, from netip.AddrPort) *probe {
 	*slot = nil
 	close(p.acked)
 	// The late ack of an older probe must not replace a newer measurement.
-	if way := d.byKey[p.key]; way != nil && !p.sent.Before(way.measured) {
-		way.roundTrip, way.measured = min(time.Since(p.sent), maxRoundTrip), p.sent
-		way.unanswered = 0
-		way.shortest = min(cmp.Or(way.shortest, way.roundTrip), way.roundTrip)
-		if way.roundTrip > way.shortest+queueTime {
-			way.full = p.sent
+	if link := d.byKey[p.key]; link != nil && !p.sent.Before(link.measured) {
+		link.roundTrip, link.measured = min(time.Since(p.sent), maxRoundTrip), p.sent
+		link.unanswered = 0
+		link.shortest = min(cmp.Or(link.shortest, link.roundTrip), link.roundTrip)
+		if link.roundTrip > link.shortest+queueTime {
+			link.congested = p.sent
 		}
 	}
 	return p
@@ -123,16 +123,16 @@ func (t *Transport) LosesPackets(key string) bool {
 	const several = 3
 	t.distances.mu.Lock()
 	defer t.distances.mu.Unlock()
-	way := t.distances.byKey[key]
-	return way != nil && way.unanswered >= several
+	link := t.distances.byKey[key]
+	return link != nil && link.unanswered >= several
 }
 
 // ErrLinkFull is why a routine state exchange is left out. Those that repair a difference are not.
 var ErrLinkFull = errors.New("skipped because the link is saturated")
 
-// isFull reports whether a probe has met a queue lately. TCP empties a small buffer again and again, so a single
+// isCongested reports whether a probe has met a queue lately. TCP empties a small buffer again and again, so a single
 // quick probe does not mean that the link is free.
-func (way *distance) isFull() bool { return time.Since(way.full) < fullExchangeGap/3 }
+func (link *distance) isCongested() bool { return time.Since(link.congested) < congestedExchangeGap/3 }
 
 // allowExchange reports whether memberlist may begin a routine state exchange with an instance.
 //
@@ -141,22 +141,22 @@ func (way *distance) isFull() bool { return time.Since(way.full) < fullExchangeG
 func (d *distances) allowExchange(key string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	way := d.byKey[key]
-	if way == nil {
+	link := d.byKey[key]
+	if link == nil {
 		return true
 	}
-	if way.isFull() && min(time.Since(way.exchanged), time.Since(d.exchanged)) < fullExchangeGap {
+	if link.isCongested() && min(time.Since(link.exchanged), time.Since(d.exchanged)) < congestedExchangeGap {
 		return false
 	}
-	d.noteExchangeLocked(way)
+	d.noteExchangeLocked(link)
 	return true
 }
 
 // noteExchangeLocked records a state exchange. d.mu is held.
-func (d *distances) noteExchangeLocked(way *distance) {
-	way.exchanged = time.Now()
-	if way.isFull() {
-		d.exchanged = way.exchanged
+func (d *distances) noteExchangeLocked(link *distance) {
+	link.exchanged = time.Now()
+	if link.isCongested() {
+		d.exchanged = link.exchanged
 	}
 }
 
@@ -165,16 +165,16 @@ func (t *Transport) NoteExchange(key string) {
 	d := &t.distances
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if way := d.byKey[key]; way != nil {
-		d.noteExchangeLocked(way)
+	if link := d.byKey[key]; link != nil {
+		d.noteExchangeLocked(link)
 	}
 }
 
 func (d *distances) get(key string) distance {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if way := d.byKey[key]; way != nil {
-		return *way
+	if link := d.byKey[key]; link != nil {
+		return *link
 	}
 	return distance{}
 }
@@ -184,9 +184,9 @@ func (d *distances) roundTripAt(host netip.Addr) time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var latest distance
-	for _, way := range d.byKey {
-		if way.latest.to.Addr() == host && way.measured.After(latest.measured) {
-			latest = *way
+	for _, link := range d.byKey {
+		if link.latest.to.Addr() == host && link.measured.After(latest.measured) {
+			latest = *link
 		}
 	}
 	return latest.roundTrip
@@ -212,24 +212,24 @@ func (t *Transport) withinHandshakeTime(peer net.Addr) (context.Context, context
 
 // RoundTrip returns the latest round trip of a probe to the instance key, and when that probe was sent; or zeros.
 func (t *Transport) RoundTrip(key string) (time.Duration, time.Time) {
-	way := t.distances.get(key)
-	return way.roundTrip, way.measured
+	link := t.distances.get(key)
+	return link.roundTrip, link.measured
 }
 
 // awaitLateAck waits for the ack of the latest probe to a far instance. It then returns a connection that tells
 // memberlist of the ack, or else nil. That saves a TLS handshake for each probe, which a thin link would feel.
 func (t *Transport) awaitLateAck(key string) net.Conn {
-	way := t.distances.get(key)
-	if way.roundTrip < t.AckTimeout/2 {
+	link := t.distances.get(key)
+	if link.roundTrip < t.AckTimeout/2 {
 		// The instance is near or unmeasured, so its ack is probably lost and not late.
 		return nil
 	}
-	patience := time.NewTimer(time.Until(way.latest.sent.Add(way.roundTrip * 3 / 2)))
-	defer patience.Stop()
+	timeout := time.NewTimer(time.Until(link.latest.sent.Add(link.roundTrip * 3 / 2)))
+	defer timeout.Stop()
 	select {
-	case <-way.latest.acked:
+	case <-link.latest.acked:
 		return new(ackConn)
-	case <-patience.C:
+	case <-timeout.C:
 	case <-t.ctx.Done():
 	}
 	return nil

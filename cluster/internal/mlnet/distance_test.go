@@ -52,7 +52,7 @@ func TestInstancesBehindFullLinksShareOneExchangeGap(t *testing.T) {
 		d.byKey = map[string]*distance{"free": {}, "a": {}, "b": {}}
 		stayFull := func(span time.Duration) {
 			time.Sleep(span)
-			d.byKey["a"].full, d.byKey["b"].full = time.Now(), time.Now()
+			d.byKey["a"].congested, d.byKey["b"].congested = time.Now(), time.Now()
 		}
 		want := func(key string, allowed bool, when string) {
 			t.Helper()
@@ -66,12 +66,12 @@ func TestInstancesBehindFullLinksShareOneExchangeGap(t *testing.T) {
 		want("a", true, "after one over a free link")
 		want("b", false, "after one over a full link")
 		want("free", true, "after one over a full link")
-		stayFull(fullExchangeGap)
+		stayFull(congestedExchangeGap)
 		tr.NoteExchange("a")
 		want("b", false, "after one that a peer began")
-		stayFull(fullExchangeGap)
+		stayFull(congestedExchangeGap)
 		want("b", true, "after the gap")
-		time.Sleep(fullExchangeGap / 3)
+		time.Sleep(congestedExchangeGap / 3)
 		want("b", true, "when the link is free again")
 	})
 }

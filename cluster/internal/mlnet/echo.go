@@ -29,7 +29,7 @@ func (e *echoes) slot(message []byte, now time.Time) (*atomic.Uint32, uint32) {
 // note remembers the gossip in an outbound packet.
 func (e *echoes) note(packet []byte, now time.Time) {
 	for m := range wire.Messages(packet) {
-		if isNews(m) {
+		if isMemberGossip(m) {
 			slot, sum := e.slot(m, now)
 			slot.Store(sum)
 		}

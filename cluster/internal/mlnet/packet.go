@@ -81,7 +81,7 @@ func (t *Transport) Inject(message []byte) { t.deliver(wire.Labeled(t.Label, mes
 func (t *Transport) deliver(packet []byte, from netip.AddrPort) {
 	select {
 	case t.packets <- &memberlist.Packet{Buf: packet, From: net.UDPAddrFromAddrPort(from), Timestamp: time.Now()}:
-		t.noteNews(packet)
+		t.noteMemberGossip(packet)
 	case <-t.ctx.Done():
 	}
 }
@@ -93,9 +93,9 @@ func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
 
 // WriteToAddress encrypts and sends a packet.
 func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Time, error) {
-	if a.Addr == (drawAddr{}).String() {
+	if a.Addr == (captureAddr{}).String() {
 		// The ping of TakeBroadcasts.
-		return time.Now(), drawn(packet)
+		return time.Now(), capturedPacket(packet)
 	}
 	if t.Leaf.Load() {
 		return time.Now(), ErrLeaf
@@ -109,12 +109,12 @@ func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Ti
 		t.OnReject(net.UDPAddrFromAddrPort(to), err)
 		return time.Now(), nil
 	}
-	packet = t.Audience(a.Name, to).share(packet)
+	packet = t.Audience(a.Name, to).filter(packet)
 	if packet == nil {
 		// The receiver may read none of it.
 		return time.Now(), nil
 	}
-	t.noteNews(packet)
+	t.noteMemberGossip(packet)
 	t.echoes.note(packet, time.Now())
 	t.distances.noteSent(packet, a.Name, to)
 	_, err = t.udp.WriteToUDPAddrPort(t.Keys().Encrypt(packet), to)

@@ -42,7 +42,7 @@ func (t *Transport) NewReceipts(self string) *Receipts {
 
 // Send sends the user message msg to the instance key, and forgets the earlier ack of that instance. The memberlist
 // message news is included if the packet then has at most limit bytes. Either message may be nil.
-func (r *Receipts) Send(key string, to netip.AddrPort, msg, news []byte, limit int) {
+func (r *Receipts) Send(key string, to netip.AddrPort, msg, extra []byte, limit int) {
 	r.mu.Lock()
 	number, known := r.numbers[key]
 	if !known {
@@ -53,13 +53,13 @@ func (r *Receipts) Send(key string, to netip.AddrPort, msg, news []byte, limit i
 	r.mu.Unlock()
 
 	// The ping is last, so that the receiver has queued the other messages when it answers.
-	messages := [][]byte{news}
+	messages := [][]byte{extra}
 	if msg != nil {
 		messages = append(messages, append([]byte{wire.KindUser}, msg...))
 	}
 	messages = append(messages, wire.Message(wire.KindPing, "SeqNo", number, "Node", key, "SourceNode", r.self))
 	packet := wire.Packet(r.transport.Label, messages)
-	if news == nil || len(packet) > limit {
+	if extra == nil || len(packet) > limit {
 		packet = wire.Packet(r.transport.Label, messages[1:])
 	}
 	_, _ = r.transport.WriteToAddress(packet, memberlist.Address{Name: key, Addr: to.String()}) // an error is a lost packet
