@@ -12,16 +12,16 @@ import (
 	"github.com/parley-mesh/parley/internal/net/tcp"
 )
 
-// This file follows a connection from the gossip port to memberlist, or to Config.OnPreamble.
+// This file accepts connections on the gossip port, and passes them to memberlist or to Config.OnPreamble.
 
-// While all slots for handshakes are taken, a connection still gets a moment to show a preamble. Otherwise a crowd
-// that joins, or of mute strangers, would keep every mailbox from connecting.
+// When all handshake slots are in use, up to maxSurplus more connections get surplusTime to send a preamble.
+// Otherwise, a mass join or idle unauthenticated connections would block all mailbox connections.
 const (
 	maxSurplus  = 256
 	surplusTime = 250 * time.Millisecond
 )
 
-// acceptStreams runs the opening of each connection on its own goroutine.
+// acceptStreams accepts TCP connections, and admits each in its own goroutine.
 func (t *Transport) acceptStreams() {
 	retry := await.Backoff{Min: 5 * time.Millisecond, Max: time.Second}
 	var backlog tcp.Backlog
@@ -46,19 +46,19 @@ func (t *Transport) acceptStreams() {
 
 // rejectSurplus reports a connection for which the node has no capacity. The caller closes it.
 func (t *Transport) rejectSurplus(conn net.Conn) {
-	if t.Identity != nil { // otherwise the dialer may not speak TLS
+	if t.Identity != nil { // without certificates, the dialer may not speak TLS
 		tcp.ReportOverload(conn)
 	}
 	t.OnReject(conn.RemoteAddr(), ErrHandshakes)
 }
 
-// Accept takes a connection as if it had arrived at the gossip port. It does not wait.
+// Accept handles conn as if it had arrived at the gossip port. It does not block.
 func (t *Transport) Accept(conn net.Conn) {
 	ctx, release := t.withinHandshakeTime(conn.RemoteAddr())
 	admitting := false
 	switch {
 	case t.Hidden.Load():
-		// The node answers nobody before its first join. The connection is closed below.
+		// A hidden node responds to no one before its first join. The connection is closed below.
 	case t.Handshakes.Acquire(ctx, conn.RemoteAddr(), 1):
 		admitting = t.tasks.Start(func() { t.admit(ctx, release, conn) })
 	case t.surplus.Acquire(ctx, conn.RemoteAddr(), 1):
@@ -72,10 +72,10 @@ func (t *Transport) Accept(conn net.Conn) {
 	}
 }
 
-// opening is what a connection begins with.
+// opening is the first data on a connection.
 type opening struct {
 	first    byte
-	preamble []byte // its body; nil for gossip
+	preamble []byte // the preamble's body; nil for gossip
 }
 
 func readOpening(conn net.Conn) (o opening, err error) {
@@ -89,7 +89,8 @@ func readOpening(conn net.Conn) (o opening, err error) {
 	return o, err
 }
 
-// openInbound returns an opening with a preamble, which may have followed a cover, or else an authenticated stream.
+// openInbound reads the start of an inbound connection. It returns either an opening with a preamble, possibly after
+// a cover handshake, or an authenticated stream.
 func (t *Transport) openInbound(ctx context.Context, raw net.Conn) (opening, net.Conn, error) {
 	o, err := readOpening(raw)
 	if err != nil || o.preamble != nil {
@@ -108,7 +109,8 @@ func (t *Transport) openInbound(ctx context.Context, raw net.Conn) (opening, net
 	return o, nil, err
 }
 
-// admit reads a preamble or runs the handshake within ctx, which release ends, and then passes raw on.
+// admit reads a preamble or runs the handshake, and then dispatches raw. ctx bounds the handshake, and release
+// cancels ctx.
 func (t *Transport) admit(ctx context.Context, release func(), raw net.Conn) {
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
 	o, conn, err := t.openInbound(ctx, raw)
@@ -116,8 +118,8 @@ func (t *Transport) admit(ctx context.Context, release func(), raw net.Conn) {
 	release()
 	switch peer := raw.RemoteAddr(); {
 	case t.ctx.Err() != nil:
-		// Shutdown has ended the handshake, which is no fault of the peer.
-	case late && (err == nil || IsPeerClosed(err) || errors.Is(err, ctx.Err())): // a rejected peer keeps its reason
+		// Shutdown interrupted the handshake, which is not the peer's fault.
+	case late && (err == nil || IsPeerClosed(err) || errors.Is(err, ctx.Err())): // a rejection is reported with its own reason, even if it was late
 		t.OnReject(peer, ErrSilentPeer)
 	case err != nil:
 		t.OnReject(peer, &HandshakeError{err})
@@ -131,7 +133,7 @@ func (t *Transport) admit(ctx context.Context, release func(), raw net.Conn) {
 	_ = raw.Close()
 }
 
-// admitSurplus is admit for a connection that has found no slot for a handshake.
+// admitSurplus is like admit for a connection that got no handshake slot. It accepts only a preamble.
 func (t *Transport) admitSurplus(ctx context.Context, release func(), raw net.Conn) {
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
 	timer := time.AfterFunc(surplusTime, release)
@@ -147,7 +149,7 @@ func (t *Transport) admitSurplus(ctx context.Context, release func(), raw net.Co
 	_ = raw.Close()
 }
 
-// rewoundConn returns some bytes that were read already, and then the rest.
+// rewoundConn replays bytes that were already read before it reads from the connection.
 type rewoundConn struct {
 	net.Conn
 	read []byte

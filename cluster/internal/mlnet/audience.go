@@ -2,19 +2,19 @@ package mlnet
 
 import "github.com/parley-mesh/parley/cluster/internal/wire"
 
-// Audience says what the receiver of a packet may read. The gossip key alone entitles to nothing, since a revoked
-// node keeps it.
+// Audience determines what the receiver of a packet may read. Having the gossip key is not sufficient, because a
+// revoked node still has it.
 type Audience int
 
 const (
-	// Trusted gets whole packets.
+	// Trusted receives whole packets.
 	Trusted Audience = iota
 
-	// Unknown gets what is meant for it, without the gossip that memberlist adds. It may be a node that has just
+	// Unknown receives only the messages addressed to it, without piggybacked gossip. It may be a node that has just
 	// joined, or a revoked one that probes under another name.
 	Unknown
 
-	// Rejected gets nothing. So it fails its probes, and memberlist gives it up.
+	// Rejected receives nothing, so its probes fail and memberlist declares it dead.
 	Rejected
 )
 

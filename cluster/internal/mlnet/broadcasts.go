@@ -9,32 +9,34 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// captureAddr is where the ping of TakeBroadcasts goes. No peer can name it, since it is no IP address.
+// captureAddr is the destination of the ping in TakeBroadcasts. It is not an IP address, so no peer can use it.
 type captureAddr struct{}
 
 func (captureAddr) Network() string { return "udp" }
 func (captureAddr) String() string  { return "draw:0" }
 
-// capturedPacket carries the packet of that ping back. As an error it also keeps memberlist from waiting for an ack.
+// capturedPacket returns that ping's packet to TakeBroadcasts. Because it is an error, it also stops memberlist from
+// waiting for an ack.
 type capturedPacket []byte
 
 func (capturedPacket) Error() string { return "the packet was drawn, and not sent" }
 
-// TakeBroadcasts takes a packet's worth of messages from the queue of ml, for which that counts as one transmission.
+// TakeBroadcasts takes one packet's worth of messages from ml's broadcast queue, which counts as one transmission.
 //
-// The queue is private, but memberlist fills each ping from it. So this has it send one, which the transport keeps.
+// The queue is private, but memberlist piggybacks it on every ping. TakeBroadcasts therefore has memberlist send a
+// ping, which the transport intercepts.
 func (t *Transport) TakeBroadcasts(ml *memberlist.Memberlist) [][]byte {
 	_, err := ml.Ping("", captureAddr{})
 	packet, _ := errors.AsType[capturedPacket](err)
 	return slices.DeleteFunc(slices.Collect(wire.Messages(packet)), func(m []byte) bool { return m[0] == wire.KindPing })
 }
 
-// isMemberGossip reports whether a message is memberlist's gossip about a member.
+// isMemberGossip reports whether message is an alive, suspect or dead message.
 func isMemberGossip(message []byte) bool {
 	return message[0] == wire.KindAlive || message[0] == wire.KindSuspect || message[0] == wire.KindDead
 }
 
-// noteMemberGossip calls OnMemberGossip if a packet has any.
+// noteMemberGossip calls OnMemberGossip if packet contains membership gossip.
 func (t *Transport) noteMemberGossip(packet []byte) {
 	for m := range wire.Messages(packet) {
 		if isMemberGossip(m) && t.OnMemberGossip != nil {

@@ -17,14 +17,16 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-// protocolCertificates marks a TLS stream that fetches certificates. The request is a count, then the fingerprints.
-// The reply has a length and a certificate in DER for each, with length 0 if it is unknown. Numbers are 2 bytes.
+// protocolCertificates is the ALPN protocol of a stream that fetches certificates. The request is a count followed by
+// the fingerprints. The reply has a length and a DER certificate for each, with length 0 for an unknown one. Counts
+// and lengths are 2 bytes.
 const protocolCertificates = "parley/certificates"
 
-// MaxFingerprints limits one request.
+// MaxFingerprints is the maximum number of certificates in one request.
 const MaxFingerprints = 4096
 
-// FetchCertificates makes the identity remember those of the wanted certificates that the node at addr has.
+// FetchCertificates requests the wanted certificates from the node at addr, and adds the ones that it has to the
+// identity's cache.
 func (t *Transport) FetchCertificates(ctx context.Context, addr netip.AddrPort, wanted []identity.Fingerprint) error {
 	s, err := t.open(ctx, nil, addr.String(), t.StreamTimeout, protocolCertificates)
 	if err != nil {
@@ -49,7 +51,8 @@ func isCertificateStream(conn net.Conn) bool {
 	return ok && c.ConnectionState().NegotiatedProtocol == protocolCertificates
 }
 
-// readCertificates reads a reply of count entries. An invalid certificate does not keep id from remembering the rest.
+// readCertificates reads a reply with count entries into id's cache. It continues after an invalid certificate, and
+// returns that error at the end.
 func readCertificates(r io.Reader, id *identity.Identity, count int) (invalid error) {
 	for range count {
 		der, err := readCounted(r, 1, math.MaxUint16)
@@ -66,7 +69,7 @@ func readCertificates(r io.Reader, id *identity.Identity, count int) (invalid er
 	return invalid
 }
 
-// serveCertificates answers one request of an authenticated peer.
+// serveCertificates answers one request from an authenticated peer.
 func serveCertificates(conn io.ReadWriter, id *identity.Identity) error {
 	const size = len(identity.Fingerprint{})
 	request, err := readCounted(conn, size, MaxFingerprints)

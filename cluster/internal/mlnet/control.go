@@ -17,26 +17,27 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// ErrLeaf is why memberlist gets nothing sent while the node is a leaf. It suspects nobody after a local error.
+// ErrLeaf is returned for all of memberlist's sends while the node is a leaf. memberlist does not suspect a peer
+// after a local error.
 var ErrLeaf = errors.New("skipped because this node is a leaf")
 
-// ControlStream is an authenticated stream that memberlist does not see. It ends with Shutdown at the latest.
+// ControlStream is an authenticated stream that bypasses memberlist. Shutdown closes it.
 type ControlStream struct {
 	net.Conn
 	TLS       *tls.ConnectionState // nil without a gossip key
-	Context   context.Context      // ends with it
-	End       func()               // closes it, and does not wait
-	RoundTrip time.Duration        // of TCP's handshake; 0 if it was accepted
-	Spliced   bool                 // a third node or a proxy copies it, and this end has dialed
+	Context   context.Context      // cancelled when the stream closes
+	End       func()               // closes the stream without blocking
+	RoundTrip time.Duration        // duration of the TCP handshake; 0 for an inbound stream
+	Spliced   bool                 // this end dialed, and a relay or proxy forwards the stream
 
-	in  *bufio.Reader // nil: Conn
-	raw net.Conn      // under its TLS
+	in  *bufio.Reader // buffered input; nil once drained
+	raw net.Conn      // the connection beneath TLS
 }
 
 // CheckOpenFiles returns an error if the process had nearly run out of file descriptors when it accepted the stream.
 func (cs *ControlStream) CheckOpenFiles() error { return openfiles.Check(cs.raw) }
 
-// Progress reports on the bytes that were written. It is the zero value where the system does not tell.
+// Progress reports the delivery progress of written data, or the zero value if the OS does not provide it.
 func (cs *ControlStream) Progress() underlay.Progress {
 	progress, _ := tcp.Progress(cs.raw)
 	return progress
@@ -51,16 +52,17 @@ func (cs *ControlStream) Read(b []byte) (int, error) {
 }
 
 func newControlStream(s *stream) *ControlStream {
-	tcp.SetKeepAlive(s.raw, net.KeepAliveConfig{}) // beats do that work, and its probes would wake a leaf between them
+	tcp.SetKeepAlive(s.raw, net.KeepAliveConfig{}) // heartbeats replace TCP keepalives, which would wake a leaf in between
 	cs := &ControlStream{Conn: s.Conn, Context: s.ctx, End: s.cancel, in: s.in, raw: s.raw}
-	s.in = nil // s lasts as long as the connection, and cs frees the buffer when it is empty
+	s.in = nil // s lives as long as the connection, so let cs free the buffer once it is drained
 	if c, ok := s.Conn.(*tls.Conn); ok {
 		cs.TLS = new(c.ConnectionState())
 	}
 	return cs
 }
 
-// OpenControl connects to addr within ctx, and calls connected after TCP's handshake. The result outlasts ctx.
+// OpenControl opens a control stream to addr, and calls connected after the TCP handshake. ctx bounds only the
+// opening.
 func (t *Transport) OpenControl(ctx context.Context, via DialFunc, addr netip.AddrPort, connected func()) (*ControlStream, error) {
 	var roundTrip time.Duration
 	conn, raw, err := t.connect(ctx, via, addr.String(), t.StreamTimeout, func(took time.Duration) {
@@ -74,17 +76,17 @@ func (t *Transport) OpenControl(ctx context.Context, via DialFunc, addr netip.Ad
 	stream.RoundTrip = roundTrip
 	_, stream.Spliced = raw.(*underlay.Spliced)
 	t.noteReached(via, conn, addr)
-	_, _ = conn.Write(wire.ControlOpening(t.Label)) // a failure shows at the first read, which may also have the reason
+	_, _ = conn.Write(wire.ControlOpening(t.Label)) // the first read reports any failure, possibly with the peer's reason
 	return stream, nil
 }
 
-// beginsControl reports whether an inbound stream begins with wire.ControlOpening, which it then consumes.
+// beginsControl reports whether an inbound stream starts with wire.ControlOpening, and consumes the opening if so.
 func (s *stream) beginsControl() (bool, error) {
 	opening := wire.ControlOpening(s.t.Label)
 	s.in = bufio.NewReaderSize(s.Conn, wire.RequestHead)
 	_ = s.SetReadDeadline(time.Now().Add(s.t.StreamTimeout))
 	defer s.SetReadDeadline(time.Time{})
-	for n := 1; n <= len(opening); n++ { // byte by byte: the peer may be waiting for a reply
+	for n := 1; n <= len(opening); n++ { // peek byte by byte, because the peer may be waiting for a reply
 		begun, err := s.in.Peek(n)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			return false, err

@@ -14,16 +14,17 @@ import (
 	"github.com/parley-mesh/parley/internal/net/middlebox"
 )
 
-// Some firewalls admit only connections to port 443 that begin as TLS does. There a preamble follows a cover: a
-// handshake after which both ends drop TLS. So nothing is encrypted twice, and the result is still a bare socket.
+// Some firewalls allow only connections to port 443 that start like TLS. On that port, a preamble is therefore
+// preceded by a cover, which is a TLS handshake after which both ends revert to plain TCP. Nothing is encrypted
+// twice, and the result is still a bare socket.
 //
-// A cover authenticates nobody, and allows only what a bare preamble does.
+// A cover provides no authentication, and permits only what a bare preamble does.
 
 const (
 	protocolCover = "parley/cover"
 	coverPort     = 443
 
-	// uncoveredTime is how long an address is dialed without a cover after an earlier release has answered there.
+	// uncoveredTime is how long an address is dialed without a cover after an earlier release has responded there.
 	uncoveredTime = time.Minute
 )
 
@@ -32,17 +33,20 @@ var (
 	errAfterCover   = errors.New("no preamble follows the outer TLS handshake")
 )
 
-// needsCover reports whether a preamble to addr gets a cover. A node that others dial is behind no such firewall.
+// needsCover reports whether a preamble to addr needs a cover. A node that accepts inbound connections is assumed not
+// to be behind such a firewall.
 func (t *Transport) needsCover(addr netip.AddrPort) bool {
 	onlyDials := t.Leaf.Load() || t.Observer
 	return addr.Port() == coverPort && onlyDials && t.Identity != nil && !t.uncovered.has(addr)
 }
 
-// cover runs the client's side. The server sends nothing after its part, so package tls cannot read too far.
+// cover runs the client side of a cover handshake. The server sends nothing after the handshake, so package tls
+// cannot read too far.
 func (t *Transport) cover(ctx context.Context, raw net.Conn) error {
 	config := t.Identity.TLS()
 	config.VerifyConnection = nil
-	// An earlier release chooses the second protocol, and does not warn when such a stream ends without a request.
+	// An earlier release selects the second protocol, for which it does not warn if the stream closes without a
+	// request.
 	config.NextProtos = []string{protocolCover, protocolCertificates, protocolCertified}
 	conn, err := middlebox.Handshake(ctx, raw, config, true)
 	if err == nil && !isCover(conn) {
@@ -56,7 +60,7 @@ func isCover(conn net.Conn) bool {
 	return ok && c.ConnectionState().NegotiatedProtocol == protocolCover
 }
 
-// uncovered has the addresses at which an earlier release has answered within uncoveredTime.
+// uncovered records the addresses at which an earlier release has responded within uncoveredTime.
 type uncovered struct {
 	mu    sync.Mutex
 	since map[netip.AddrPort]time.Time
@@ -78,15 +82,15 @@ func (u *uncovered) has(addr netip.AddrPort) bool {
 	return time.Since(u.since[addr]) < uncoveredTime
 }
 
-// recordHeader is the size of a TLS record's kind, version and length.
+// recordHeader is the size of a TLS record header.
 const recordHeader = 5
 
-// recordConn ends each Read with a TLS record at the latest, so that the preamble after a cover stays in the socket.
+// recordConn never reads past the end of a TLS record, so that the preamble after a cover stays in the socket.
 type recordConn struct {
 	net.Conn
-	bounded bool   // false: it only passes reads on
-	header  []byte // the part of the next one that was read
-	left    int    // of the present record's body
+	bounded bool   // if false, reads pass through unchanged
+	header  []byte // the part of the next record header read so far
+	left    int    // unread bytes in the current record's body
 }
 
 func (c *recordConn) Read(b []byte) (int, error) {

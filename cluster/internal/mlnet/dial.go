@@ -12,15 +12,15 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// DialFunc makes the connection of a stream, for example through a relay or to another address of the peer.
-// A nil DialFunc means a direct connection to the stream's address.
+// DialFunc opens the connection for a stream, for example through a relay or to another address of the peer. A nil
+// DialFunc means a direct connection to the stream's address.
 type DialFunc func(context.Context) (net.Conn, error)
 
-// DialTicket gives a context to one stream that memberlist dials. memberlist takes no context, but it passes the peer's
-// node name to its transport; the caller puts the ticket's Name there.
+// DialTicket attaches a context to one stream that memberlist dials. memberlist takes no context, but passes the
+// peer's node name to its transport, so the caller uses the ticket's Name as that node name.
 type DialTicket struct {
 	Name    string
-	DialErr error // before memberlist turned it into text
+	DialErr error // the dial error, which memberlist would reduce to text
 	ctx     context.Context
 	via     DialFunc
 	stream  *stream
@@ -38,21 +38,21 @@ func (t *Transport) NewTicket(ctx context.Context, via DialFunc) (ticket *DialTi
 	}
 }
 
-// AwaitClose waits until the peer closes the stream, the ticket's context ends or limit has passed.
+// AwaitClose waits until the peer closes the stream, the ticket's context is done, or limit has passed.
 func (ticket *DialTicket) AwaitClose(limit time.Duration) {
 	_ = ticket.stream.SetReadDeadline(time.Now().Add(limit))
 	_, _ = ticket.stream.Conn.Read(make([]byte, 1))
 }
 
-// ticketConn keeps memberlist from closing the stream of a ticket.
+// ticketConn prevents memberlist from closing a ticket's stream.
 type ticketConn struct{ *stream }
 
 func (ticketConn) Close() error { return nil }
 
-// ErrInSync is why a routine state exchange is left out that would bring nothing.
+// ErrInSync is returned for a periodic state exchange that is skipped because it is unnecessary.
 var ErrInSync = errors.New("skipped because the digests match")
 
-// DialTimeout is DialAddressTimeout without a node name.
+// DialTimeout is like DialAddressTimeout without a node name.
 func (t *Transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	return t.open(t.ctx, nil, addr, timeout)
 }
@@ -60,7 +60,7 @@ func (t *Transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, e
 // DialAddressTimeout opens an authenticated stream for memberlist.
 func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	registered, hasTicket := t.tickets.Load(a.Name)
-	// Without a ticket the dial is memberlist's own: a probe, or a routine state exchange.
+	// A dial without a ticket was initiated by memberlist, for a probe or a periodic state exchange.
 	if !hasTicket && t.Leaf.Load() {
 		return nil, ErrLeaf
 	}
@@ -68,7 +68,7 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	if t.Route != nil {
 		via = t.Route(a.Name, a.Addr)
 	}
-	if !hasTicket && timeout != t.StreamTimeout { // a probe, with the rest of its interval
+	if !hasTicket && timeout != t.StreamTimeout { // a probe, whose timeout is the rest of its interval
 		if conn := t.awaitLateAck(a.Name); conn != nil {
 			return conn, nil
 		}
@@ -85,7 +85,7 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 		return nil, ErrLinkFull
 	}
 	if !hasTicket {
-		// A routine exchange that takes place.
+		// This periodic exchange is needed.
 		return t.open(t.ctx, via, a.Addr, timeout)
 	}
 	ticket := registered.(*DialTicket)
@@ -93,7 +93,7 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	return ticketConn{ticket.stream}, ticket.DialErr
 }
 
-// open dials and authenticates within timeout. The stream ends with ctx.
+// open dials and authenticates within timeout. The stream is closed when ctx is done.
 func (t *Transport) open(ctx context.Context, via DialFunc, addr string, timeout time.Duration, protocols ...string) (*stream, error) {
 	conn, raw, err := t.connect(ctx, via, addr, timeout, func(time.Duration) {}, protocols...)
 	if err != nil {
@@ -105,7 +105,7 @@ func (t *Transport) open(ctx context.Context, via DialFunc, addr string, timeout
 	return s, nil
 }
 
-// connect dials and authenticates within timeout. connected is told how long TCP's handshake took.
+// connect dials and authenticates within timeout. It calls connected with the duration of the TCP handshake.
 func (t *Transport) connect(ctx context.Context, via DialFunc, addr string, timeout time.Duration, connected func(time.Duration), protocols ...string) (conn, raw net.Conn, err error) {
 	dialing, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -122,10 +122,10 @@ func (t *Transport) connect(ctx context.Context, via DialFunc, addr string, time
 	return conn, raw, err
 }
 
-// noteReached follows a handshake that has succeeded.
+// noteReached calls OnReached after a successful handshake.
 func (t *Transport) noteReached(via DialFunc, conn net.Conn, addr netip.AddrPort) {
 	if t.OnReached == nil || t.Identity == nil || via != nil {
-		// Nobody is to be told, no certificate names the peer, or the connection may not have gone to addr.
+		// There is no callback, no certificate identifies the peer, or the connection may not have gone to addr.
 		return
 	}
 	if peer, err := t.Identity.Peer(new(conn.(*tls.Conn).ConnectionState())); err == nil {

@@ -15,60 +15,61 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// memberlist has one timeout for all probes, and forgets a probe when that has passed. On a far link, or one whose
-// buffers a transfer has filled, every ack then comes too late. So the Transport times the probes itself, late ones
-// too, and gives each instance the time that its round trip needs. A near instance gets no more than before.
+// memberlist uses one timeout for all probes, and forgets a probe when it expires. On a high-latency or congested
+// link, every ack then arrives too late. The Transport therefore times probes itself, including late ones, and gives
+// each instance the time that its round trip requires. Nearby instances get no extra time.
 
 const (
-	// maxRoundTrip bounds what is believed, since a process that was stopped also answers late.
+	// maxRoundTrip caps measured round-trip times, since a suspended process also responds late.
 	maxRoundTrip = 5 * time.Second
 
-	// forgetTrip is the age at which a round trip is dropped. Even in a large cluster each member is probed by then.
+	// forgetTrip is the age at which a measurement is dropped. Even in a large cluster, each member is probed within
+	// that time.
 	forgetTrip = time.Hour
 
-	// queueTime is by how much a round trip exceeds the shortest one on a full link.
+	// A link counts as congested if a round trip exceeds the shortest one by more than queueTime.
 	queueTime = 50 * time.Millisecond
 
-	// congestedExchangeGap is the least time before a routine state exchange over a full link. At the usual five
-	// seconds their TLS handshakes would take a tenth of 200 kbit/s.
+	// congestedExchangeGap is the minimum interval between periodic state exchanges over a congested link. At the
+	// usual five seconds, their TLS handshakes would use a tenth of a 200 kbit/s link.
 	congestedExchangeGap = 30 * time.Second
 
-	// handshakeTrips is the round trips of an inbound handshake on a full link: one for TLS, and three and six
-	// for TCP to repeat a lost segment twice.
+	// handshakeTrips is the number of round trips allowed for an inbound handshake on a congested link: one for TLS,
+	// plus three and six for two TCP retransmissions.
 	handshakeTrips = 10
 )
 
-// distances are the round trips to instances.
+// distances tracks the round-trip times to instances.
 type distances struct {
 	mu     sync.Mutex
-	probes [256]*probe // the latest, each at its number modulo the length
+	probes [256]*probe // recent probes, indexed by sequence number modulo the length
 	byKey  map[string]*distance
 	pruned time.Time
 
-	exchanged time.Time // when states were last exchanged over a full link
+	exchanged time.Time // time of the last state exchange over a congested link
 }
 
-// probe is a ping that this node has sent as a packet.
+// probe is a UDP ping that this node has sent.
 type probe struct {
 	number uint32
 	key    string
 	to     netip.AddrPort
 	sent   time.Time
-	acked  chan struct{} // closed by its ack
+	acked  chan struct{} // closed when the ack arrives
 }
 
-// distance is what is known about the way to one instance.
+// distance holds the probe measurements for one instance.
 type distance struct {
-	latest     *probe        // that was sent
-	roundTrip  time.Duration // 0: unknown
+	latest     *probe        // the most recently sent probe
+	roundTrip  time.Duration // 0 if unknown
 	unanswered int           // probes since the latest ack
 	shortest   time.Duration
-	measured   time.Time // when the probe was sent that took roundTrip
-	congested  time.Time // when a probe last met a queue
-	exchanged  time.Time // when states were last exchanged with it
+	measured   time.Time // send time of the probe that measured roundTrip
+	congested  time.Time // when a probe last showed congestion
+	exchanged  time.Time // time of the last state exchange with the instance
 }
 
-// noteSent records the probe that an outgoing packet begins with, if any.
+// noteSent records the probe at the start of an outgoing packet, if any.
 func (d *distances) noteSent(packet []byte, key string, to netip.AddrPort) {
 	number, ok := wire.ProbeNumber(packet, wire.KindPing)
 	if !ok {
@@ -89,8 +90,8 @@ func (d *distances) noteSent(packet []byte, key string, to netip.AddrPort) {
 	d.byKey[key].unanswered++
 }
 
-// noteReceived returns the probe that an incoming packet acknowledges, or nil. An ack that another member passes on
-// does not count: it says nothing about the direct way.
+// noteReceived returns the probe that an incoming packet acknowledges, or nil. Acks forwarded by another member are
+// ignored, because they say nothing about the direct route.
 func (d *distances) noteReceived(packet []byte, from netip.AddrPort) *probe {
 	number, ok := wire.ProbeNumber(packet, wire.KindAck)
 	if !ok {
@@ -101,7 +102,7 @@ func (d *distances) noteReceived(packet []byte, from netip.AddrPort) *probe {
 	slot := &d.probes[number%uint32(len(d.probes))]
 	p := *slot
 	if p == nil || p.number != number || p.to != from {
-		// A duplicate, the ack of a forgotten probe, or one that another member has passed on.
+		// The ack is a duplicate, is for a forgotten probe, or was forwarded by another member.
 		return nil
 	}
 	*slot = nil
@@ -118,7 +119,7 @@ func (d *distances) noteReceived(packet []byte, from netip.AddrPort) *probe {
 	return p
 }
 
-// LosesPackets reports whether several probes in a row have got no direct ack from the instance key.
+// LosesPackets reports whether the instance key has missed several consecutive direct probes.
 func (t *Transport) LosesPackets(key string) bool {
 	const several = 3
 	t.distances.mu.Lock()
@@ -127,17 +128,18 @@ func (t *Transport) LosesPackets(key string) bool {
 	return link != nil && link.unanswered >= several
 }
 
-// ErrLinkFull is why a routine state exchange is left out. Those that repair a difference are not.
+// ErrLinkFull is returned for a periodic state exchange that is skipped because of congestion. Repair exchanges are
+// never skipped.
 var ErrLinkFull = errors.New("skipped because the link is saturated")
 
-// isCongested reports whether a probe has met a queue lately. TCP empties a small buffer again and again, so a single
-// quick probe does not mean that the link is free.
+// isCongested reports whether any recent probe showed congestion. TCP drains a small buffer repeatedly, so a single
+// fast probe does not mean that the link is clear.
 func (link *distance) isCongested() bool { return time.Since(link.congested) < congestedExchangeGap/3 }
 
-// allowExchange reports whether memberlist may begin a routine state exchange with an instance.
+// allowExchange reports whether memberlist may start a periodic state exchange with an instance.
 //
-// The full link is usually the same for all instances behind it, so they share one gap. Exchanges over free links
-// do not count, or two sites would never exchange with each other.
+// Instances behind a congested link usually share that link, so they share one interval. Exchanges over other links
+// do not count, or two sites would never exchange state with each other.
 func (d *distances) allowExchange(key string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -160,7 +162,8 @@ func (d *distances) noteExchangeLocked(link *distance) {
 	}
 }
 
-// NoteExchange records that the state of the instance key has arrived. An exchange serves both nodes, whichever began it.
+// NoteExchange records that the state of the instance key has arrived. An exchange counts for both nodes, whichever
+// started it.
 func (t *Transport) NoteExchange(key string) {
 	d := &t.distances
 	d.mu.Lock()
@@ -179,7 +182,7 @@ func (d *distances) get(key string) distance {
 	return distance{}
 }
 
-// roundTripAt returns the latest round trip to any instance on a host, or 0.
+// roundTripAt returns the latest round-trip time to any instance on host, or 0.
 func (d *distances) roundTripAt(host netip.Addr) time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -192,10 +195,11 @@ func (d *distances) roundTripAt(host netip.Addr) time.Duration {
 	return latest.roundTrip
 }
 
-// withinHandshakeTime returns the context for the handshake of an inbound stream. Only a host that has answered
-// probes gets more than HandshakeTime, so a stranger cannot earn any by being slow.
+// withinHandshakeTime returns the context for an inbound handshake. Only a host that has answered probes gets more
+// than HandshakeTime, so an unknown peer cannot gain time by being slow.
 //
-// The round trip is read when HandshakeTime is up, since the link may have filled after the stream was accepted.
+// The round-trip time is read when HandshakeTime expires, since the link may have become congested after the stream
+// was accepted.
 func (t *Transport) withinHandshakeTime(peer net.Addr) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(t.ctx)
 	timer := time.AfterFunc(HandshakeTime, func() {
@@ -210,18 +214,20 @@ func (t *Transport) withinHandshakeTime(peer net.Addr) (context.Context, context
 	}
 }
 
-// RoundTrip returns the latest round trip of a probe to the instance key, and when that probe was sent; or zeros.
+// RoundTrip returns the round-trip time and send time of the latest answered probe to the instance key, or zero
+// values.
 func (t *Transport) RoundTrip(key string) (time.Duration, time.Time) {
 	link := t.distances.get(key)
 	return link.roundTrip, link.measured
 }
 
-// awaitLateAck waits for the ack of the latest probe to a far instance. It then returns a connection that tells
-// memberlist of the ack, or else nil. That saves a TLS handshake for each probe, which a thin link would feel.
+// awaitLateAck waits for the ack of the latest UDP probe to a distant instance. If it arrives, awaitLateAck returns a
+// fake connection that reports the ack to memberlist, and otherwise nil. This saves a TLS handshake per probe, which
+// matters on a slow link.
 func (t *Transport) awaitLateAck(key string) net.Conn {
 	link := t.distances.get(key)
 	if link.roundTrip < t.AckTimeout/2 {
-		// The instance is near or unmeasured, so its ack is probably lost and not late.
+		// The instance is nearby or unmeasured, so its ack is probably lost rather than late.
 		return nil
 	}
 	timeout := time.NewTimer(time.Until(link.latest.sent.Add(link.roundTrip * 3 / 2)))
@@ -235,13 +241,14 @@ func (t *Transport) awaitLateAck(key string) net.Conn {
 	return nil
 }
 
-// ackConn acknowledges memberlist's probe in the name of an instance whose ack has arrived as a packet.
+// ackConn acknowledges memberlist's TCP probe on behalf of an instance whose UDP ack has arrived.
 type ackConn struct {
-	net.Conn // nil: memberlist calls no other method for a probe that succeeds
+	net.Conn // nil, because memberlist calls no other methods for a successful probe
 	ack      bytes.Reader
 }
 
-// Write takes the number from the probe, since the packet may have answered one that was made for another member.
+// Write prepares an ack with the probe's own sequence number, because the UDP ack may have answered a probe made on
+// behalf of another member.
 func (c *ackConn) Write(b []byte) (int, error) {
 	if number, ok := wire.ProbeNumber(b, wire.KindPing); ok {
 		c.ack.Reset(wire.Message(wire.KindAck, "SeqNo", number))

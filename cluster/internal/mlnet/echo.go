@@ -8,17 +8,17 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// echoSeconds is how long a message is remembered at most. memberlist remembers a dead node longer. After
-// that, an old message about the node is news again.
+// echoSeconds is the longest time for which a message is remembered. It is shorter than the time for which memberlist
+// remembers a dead node, after which an old message about that node would be new again.
 const echoSeconds = 15
 
-// echoes recognises gossip about members that this node has sent itself.
+// echoes recognizes incoming membership gossip that this node has already sent.
 //
-// memberlist passes on exactly the messages that it accepts, so such a copy would change nothing. A node receives
-// each message about a dozen times, and decoding the copies would be most of the work of a mass start.
+// memberlist forwards exactly the messages that it accepts, so such a duplicate would change nothing. A node receives
+// each message about a dozen times, and decoding the duplicates would be most of the work in a mass start.
 type echoes struct {
 	seed maphash.Seed
-	sent [8192]atomic.Uint32 // hashes; a collision costs a decoding
+	sent [8192]atomic.Uint32 // message hashes; a collision only costs an extra decode
 }
 
 func (e *echoes) slot(message []byte, now time.Time) (*atomic.Uint32, uint32) {

@@ -20,26 +20,27 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// Security authenticates peers. Without keys, every peer is accepted.
+// Security authenticates peers. Without keys, it accepts every peer.
 type Security struct {
-	Identity *identity.Identity // nil: the gossip key authenticates streams too
+	Identity *identity.Identity // if nil, the gossip key also authenticates streams
 	Keys     func() Ring
 
-	OnAccept   func(peer net.Addr, cert *x509.Certificate)  // a peer has proved a valid certificate; may be nil
-	OnDistrust func(peer net.Addr, err *identity.PeerError) // Client has rejected one; may be nil
+	OnAccept   func(peer net.Addr, cert *x509.Certificate)  // optional; called when a peer has presented a valid certificate
+	OnDistrust func(peer net.Addr, err *identity.PeerError) // optional; called when Client rejects a peer's certificate
 
-	// AdmitGreeting decides on the caller of a greeting, within the handshake. If it is nil, a valid certificate is needed.
+	// AdmitGreeting authorizes the caller of a greeting as part of the handshake. If it is nil, a valid certificate
+	// is required.
 	AdmitGreeting func(*tls.Conn) error
 }
 
-// handshakeBytes limits what a peer may send before it is authenticated; a chain of certificates fits.
+// handshakeBytes limits what a peer may send before it is authenticated. It is enough for a certificate chain.
 const handshakeBytes = 32 << 10
 
-// protocolCertified is the ALPN protocol of nodes with certificates. Other nodes offer one protocol for each gossip
-// key, which finds a shared key during a rotation.
+// protocolCertified is the ALPN protocol of nodes with certificates. Other nodes offer one protocol per gossip key,
+// so that they can find a shared key during a rotation.
 const protocolCertified = "parley/certified"
 
-// The reasons that a rejected peer is sent.
+// These reasons are sent to a rejected peer.
 const (
 	textPlain     = "gossip is not encrypted here"
 	TextKeyed     = wiretext.KeyNeeded
@@ -47,7 +48,7 @@ const (
 	TextRejected  = wiretext.CertificateRefused
 )
 
-// The errors of Server.
+// These errors are returned by Server.
 var (
 	ErrPlainStream    = errors.New("the peer does not use encryption; give it this node's gossip key, or a certificate")
 	ErrTLSStream      = errors.New("the peer uses encryption and this node does not; give this node the peer's gossip key, or a certificate")
@@ -57,7 +58,7 @@ var (
 	ErrForeignKey     = errors.New(`the peer has a different gossip key; give both nodes the same key ("parley keys list" shows the key IDs)`)
 )
 
-// config returns the configuration of one handshake, for either side.
+// config returns the TLS configuration for one handshake, as client or server.
 func (s Security) config() *tls.Config {
 	var c *tls.Config
 	if s.Identity != nil {
@@ -75,19 +76,19 @@ func (s Security) config() *tls.Config {
 	return c
 }
 
-// configOfKeys makes both sides prove a gossip key that they share.
+// configOfKeys returns a TLS configuration in which both sides prove that they have a shared gossip key.
 func configOfKeys(keys []*Key) *tls.Config {
 	var protocols []string
 	for _, k := range keys {
 		protocols = append(protocols, k.protocol())
 	}
-	var shared *Key // as the server chose it
+	var shared *Key // the key that the server chose
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		NextProtos:             protocols,
 		ClientAuth:             tls.RequireAnyClientCert,
 		SessionTicketsDisabled: true, // so that no session outlives its key
-		InsecureSkipVerify:     true, // VerifyConnection does it
+		InsecureSkipVerify:     true, // VerifyConnection verifies the peer instead
 		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 			for _, k := range keys { // package tls chooses the protocol in the same way
 				if slices.Contains(hello.SupportedProtos, k.protocol()) {
@@ -109,15 +110,15 @@ func configOfKeys(keys []*Key) *tls.Config {
 	}
 }
 
-// HandshakeError is a failure of authentication, other than a timeout.
+// HandshakeError is an authentication failure other than a timeout.
 type HandshakeError struct{ Err error }
 
 func (e *HandshakeError) Error() string { return "handshake: " + e.Err.Error() }
 func (e *HandshakeError) Unwrap() error { return e.Err }
 
-// Client authenticates an outbound connection, and offers the protocols first. It closes conn after an error.
+// Client authenticates an outbound connection, offering the given ALPN protocols first. On error, it closes conn.
 //
-// Errors: *HandshakeError, those of package middlebox, the cause of ctx.
+// It returns a *HandshakeError, an error from package middlebox, or the cause of ctx.
 func (s Security) Client(ctx context.Context, conn net.Conn, protocols ...string) (net.Conn, error) {
 	if s.Keys() == nil {
 		return conn, nil
@@ -128,7 +129,7 @@ func (s Security) Client(ctx context.Context, conn net.Conn, protocols ...string
 	if err != nil {
 		defer conn.Close()
 		if middlebox.Recognized(err) {
-			// The error names something on the way, which says more than a failed handshake.
+			// The error identifies a middlebox, which is more informative than a handshake failure.
 			return nil, err
 		}
 		if cause := context.Cause(ctx); cause != nil {
@@ -147,15 +148,15 @@ func (s Security) Client(ctx context.Context, conn net.Conn, protocols ...string
 	return c, nil
 }
 
-// awaitHangUp reads briefly until the peer closes conn. Closing with unread bytes would reset the
-// connection, and the peer could miss the alert that tells it of its rejection.
+// awaitHangUp reads briefly until the peer closes conn. Closing with unread data would reset the connection, and the
+// peer could miss the TLS alert about its rejection.
 func awaitHangUp(ctx context.Context, conn net.Conn) {
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	_ = conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
 	_, _ = io.CopyN(io.Discard, conn, handshakeBytes)
 }
 
-// rememberPeer keeps the certificate of an authenticated peer for opening its short seals.
+// rememberPeer caches an authenticated peer's certificate, which is needed to verify its short seals.
 func (s Security) rememberPeer(c *tls.Conn) {
 	if s.Identity != nil {
 		cert := c.ConnectionState().PeerCertificates[0]
@@ -166,8 +167,8 @@ func (s Security) rememberPeer(c *tls.Conn) {
 	}
 }
 
-// Server authenticates an inbound connection. A rejected peer is told the reason where possible.
-// The peer of a cover is not authenticated, so the caller must check isCover.
+// Server authenticates an inbound connection, and sends a rejected peer the reason where possible. A cover handshake
+// does not authenticate the peer, so the caller must check isCover.
 func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	limited := &limitedConn{Conn: conn, r: bufio.NewReaderSize(conn, 512), left: handshakeBytes}
 	first, err := limited.r.Peek(1)
@@ -176,7 +177,7 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	}
 	switch encrypted := first[0] == wire.KindTLS; {
 	case middlebox.BeginsProxyProtocol(limited.r):
-		// A load balancer puts its header in front of each connection.
+		// A load balancer is prepending its header to each connection.
 		sendLast(conn, []byte(middlebox.ProxyProtocolAnswer))
 		return nil, middlebox.ErrProxyProtocol
 	case s.Keys() == nil && encrypted:
@@ -202,7 +203,7 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	switch err := c.HandshakeContext(ctx); {
 	case middlebox.IsAlert(err, alertBadCertificate):
 		return nil, ErrOwnCertificate
-	case err != nil && strings.Contains(err.Error(), "unsupported application protocols"): // package tls has no value for it
+	case err != nil && strings.Contains(err.Error(), "unsupported application protocols"): // package tls has no error value for this
 		return nil, ErrForeignKey
 	case err != nil:
 		return nil, err
@@ -211,7 +212,7 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	if isCover(c) {
 		return c, nil
 	}
-	if trust.IsGreeting(c) && s.AdmitGreeting != nil { // it is open to expired certificates, and to the holders of invitations
+	if trust.IsGreeting(c) && s.AdmitGreeting != nil { // greetings also accept expired certificates and holders of invitations
 		return c, s.AdmitGreeting(c)
 	}
 	if s.Identity != nil {
@@ -225,13 +226,13 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	return c, nil
 }
 
-// Alerts of TLS that nodes send for one reason only.
+// Nodes send each of these TLS alerts for only one reason.
 const (
 	alertBadCertificate = 42 // VerifyConnection failed
 	AlertOtherKind      = 80 // "internal error", from GetConfigForClient
 )
 
-// ReasonOf returns the text of an error of package identity, without the peer's name.
+// ReasonOf returns the text of an error from package identity, without the peer's name.
 func ReasonOf(err error) string {
 	if p, ok := errors.AsType[*identity.PeerError](err); ok {
 		return p.Err.Error()
@@ -245,7 +246,7 @@ func IsPeerClosed(err error) bool {
 	return ok && (op.Op == "read" || op.Op == "write") || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
-// limitedConn fails reads beyond a number of bytes.
+// limitedConn fails once a given number of bytes has been read.
 type limitedConn struct {
 	net.Conn
 	r    *bufio.Reader
@@ -261,13 +262,13 @@ func (c *limitedConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// sendRejection sends memberlist's error message.
+// sendRejection sends text as a memberlist error message.
 func sendRejection(conn net.Conn, text string) {
 	sendLast(conn, wire.Message(wire.KindError, "Error", text[:min(len(text), 1<<10)]))
 }
 
-// sendLast sends a message and discards input until the peer hangs up. A peer writes its whole state before it
-// reads, and closing with unread bytes would lose the message.
+// sendLast sends a final message, and discards input until the peer closes the connection. A peer writes its whole
+// state before it reads, and closing with unread data would lose the message.
 func sendLast(conn net.Conn, message []byte) {
 	if _, err := conn.Write(message); err == nil {
 		_, _ = io.CopyN(io.Discard, conn, wire.MaxStream)

@@ -23,10 +23,10 @@ type Key struct {
 	Secret  []byte
 	ID      string
 	packets cipher.AEAD
-	proof   tls.Certificate // proves the secret in a TLS handshake
+	proof   tls.Certificate // proves knowledge of the secret in a TLS handshake
 }
 
-// NewKey derives the keys for packets and for streams.
+// NewKey derives the packet and stream keys from secret.
 func NewKey(secret []byte) (*Key, error) {
 	if n := len(secret); n != 16 && n != 24 && n != 32 {
 		return nil, fmt.Errorf("the key is %d bytes; AES needs 16, 24 or 32", n)
@@ -37,7 +37,7 @@ func NewKey(secret []byte) (*Key, error) {
 		return nil, err
 	}
 	seed, _ := hkdf.Key(sha256.New, secret, nil, "parley gossip streams 1", ed25519.SeedSize) // fails only if the first call does
-	block, _ := aes.NewCipher(key)                                                            // fails only for another size
+	block, _ := aes.NewCipher(key)                                                            // fails only for an invalid key size
 	if k.packets, err = cipher.NewGCMWithRandomNonce(block); err != nil {
 		return nil, err
 	}
@@ -52,10 +52,11 @@ func NewKey(secret []byte) (*Key, error) {
 	return k, nil
 }
 
-// protocol names the key in ALPN.
+// protocol returns the key's ALPN protocol name.
 func (k *Key) protocol() string { return "parley/" + k.ID }
 
-// provenBy reports whether a peer's certificates have the derived public key. Package tls checks the private key.
+// provenBy reports whether a peer's certificate has the derived public key. Package tls verifies possession of the
+// private key.
 func (k *Key) provenBy(certificates []*x509.Certificate) bool {
 	own := k.proof.PrivateKey.(ed25519.PrivateKey).Public().(ed25519.PublicKey)
 	return len(certificates) > 0 && own.Equal(certificates[0].PublicKey)
@@ -67,7 +68,7 @@ func KeyID(key []byte) string {
 	return hex.EncodeToString(sum[:4])
 }
 
-// EncryptionOverhead is what Encrypt adds to a packet: wire.KindEncrypted, and the nonce and tag of AES-256-GCM.
+// EncryptionOverhead is the number of bytes that Encrypt adds: wire.KindEncrypted, and the AES-256-GCM nonce and tag.
 //
 // Nonces are random, so a key should encrypt at most 2^32 packets, counted over all members (NIST SP 800-38D, and
 // [cipher.NewGCMWithRandomNonce]). An idle member sends about two packets a second, a probe and an ack, so 100 members
@@ -75,14 +76,14 @@ func KeyID(key []byte) string {
 // with the square of the count. Nothing rotates the key automatically: docs/operations/ca.md gives operators a schedule.
 const EncryptionOverhead = 1 + 12 + 16
 
-// The errors of Decrypt.
+// These errors are returned by Decrypt.
 var (
 	ErrPlainPacket   = errors.New("the packet is not encrypted; give the sender this node's gossip key")
 	ErrSealedPacket  = errors.New("the packet is encrypted and this node has no gossip key; give this node the sender's key")
 	ErrForeignPacket = errors.New(`the sender has a different gossip key; give both nodes the same key ("parley keys list" shows the key IDs)`)
 )
 
-// Ring holds the keys of one moment, the primary key first. An empty ring means no encryption.
+// Ring is a snapshot of the gossip keys, primary key first. An empty ring means no encryption.
 type Ring []*Key
 
 // Encrypt encrypts a packet with the primary key.

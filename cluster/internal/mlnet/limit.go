@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// timeLimit is a deadline that can be extended. WithRoundTripTimeout stores one in its context, and cancels that when it passes.
+// timeLimit is an extensible deadline. WithRoundTripTimeout stores one in its context, and cancels the context when
+// it expires.
 type timeLimit struct {
 	trips int
 	least time.Duration
@@ -16,17 +17,17 @@ type timeLimit struct {
 	mu    sync.Mutex
 	begun time.Time
 	timer *time.Timer
-	limit time.Duration // from begun on
-	trip  time.Duration // of the latest stream
+	limit time.Duration // measured from begun
+	trip  time.Duration // round-trip time of the latest stream
 }
 
 type limitKey struct{}
 
-// ErrNoAnswer is in the cause of such a context when its time is up.
+// ErrNoAnswer is wrapped by the cause of a WithRoundTripTimeout context that has timed out.
 var ErrNoAnswer = errors.New("no response")
 
-// WithRoundTripTimeout returns a context that ends after limit, or after so many round trips of a stream that it has
-// dialed, whichever is later. Its cause says so.
+// WithRoundTripTimeout returns a context that expires after limit, or after the given number of round trips of a
+// stream dialed with it, whichever is later.
 func WithRoundTripTimeout(ctx context.Context, limit time.Duration, trips int) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	l := &timeLimit{trips: trips, least: limit, begun: time.Now(), limit: limit}
@@ -41,7 +42,7 @@ func WithRoundTripTimeout(ctx context.Context, limit time.Duration, trips int) (
 	}
 }
 
-// ExtendDeadline lets a context of WithRoundTripTimeout last for at least d from now on. It is for work that progresses.
+// ExtendDeadline makes a WithRoundTripTimeout context last at least d from now. Call it when the work makes progress.
 func ExtendDeadline(ctx context.Context, d time.Duration) {
 	if l, ok := ctx.Value(limitKey{}).(*timeLimit); ok {
 		l.mu.Lock()
@@ -50,7 +51,7 @@ func ExtendDeadline(ctx context.Context, d time.Duration) {
 	}
 }
 
-// Restart gives a context of WithRoundTripTimeout its whole time again, after a step that does not count.
+// Restart gives a WithRoundTripTimeout context its full timeout again, after a step that should not count against it.
 func Restart(ctx context.Context) {
 	if l, ok := ctx.Value(limitKey{}).(*timeLimit); ok {
 		l.mu.Lock()
@@ -61,7 +62,7 @@ func Restart(ctx context.Context) {
 	}
 }
 
-// RoundTripOf returns the round trip of the latest stream that a context of WithRoundTripTimeout has dialed, or 0.
+// RoundTripOf returns the round-trip time of the latest stream dialed with a WithRoundTripTimeout context, or 0.
 func RoundTripOf(ctx context.Context) time.Duration {
 	l, ok := ctx.Value(limitKey{}).(*timeLimit)
 	if !ok {
@@ -72,7 +73,7 @@ func RoundTripOf(ctx context.Context) time.Duration {
 	return l.trip
 }
 
-// fitTrips takes the round trip of a stream.
+// fitTrips extends the deadline to suit a stream's round-trip time.
 func (l *timeLimit) fitTrips(took time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -80,7 +81,7 @@ func (l *timeLimit) fitTrips(took time.Duration) {
 	l.raiseLocked((time.Duration(l.trips) * min(took, maxRoundTrip)).Round(100 * time.Millisecond))
 }
 
-// raiseLocked never shortens the time. l.mu is held.
+// raiseLocked raises the limit, but never lowers it. l.mu is held.
 func (l *timeLimit) raiseLocked(limit time.Duration) {
 	if limit > l.limit {
 		l.limit = limit

@@ -14,7 +14,7 @@ import (
 
 const (
 	udpReceiveBuffer = 2 << 20 // bytes, requested from the kernel
-	portAttempts     = 16      // to find one port that is free for both TCP and UDP
+	portAttempts     = 16      // attempts to find a port that is free for both TCP and UDP
 )
 
 func listenBoth(bind netip.AddrPort, network underlay.Network) (net.Listener, underlay.PacketConn, error) {
@@ -37,7 +37,7 @@ func listenBoth(bind netip.AddrPort, network underlay.Network) (net.Listener, un
 	}
 }
 
-// explainListen adds the remedy to an error of listenBoth.
+// explainListen adds a suggested fix to an error from listenBoth.
 func explainListen(bind netip.AddrPort, err error) error {
 	network := "TCP"
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Net == "udp" {
@@ -56,7 +56,7 @@ func explainListen(bind netip.AddrPort, err error) error {
 	return fmt.Errorf("%s: %w", network, err)
 }
 
-// Cause strips the operation and the addresses from an error of package net.
+// Cause strips the operation and the addresses from a package net error.
 func Cause(err error) error {
 	switch err.(type) {
 	case *net.OpError, *os.SyscallError:

@@ -15,19 +15,19 @@ import (
 
 const (
 	maxDatagram = 64 << 10
-	maxSenders  = 256 // a node hears from far fewer members during one suspicion
+	maxSenders  = 256 // far more than the members that a node hears from during one suspicion
 )
 
-// Reasons for not sending a packet.
+// These errors explain why a packet was not sent.
 var (
 	ErrThirdParty = errors.New("a probe asks for a reply to this address, which is neither its source nor a member")
 
-	// ErrNoMember is ordinary: members learn of joins and departures at different times.
+	// ErrNoMember is routine, because members learn of joins and departures at different times.
 	ErrNoMember = errors.New("an indirect probe targets an instance that is not a member")
 )
 
-// readPackets decrypts and checks packets. Each goes to memberlist in a slice of its own size, since memberlist may
-// queue thousands.
+// readPackets decrypts and validates packets. It passes each to memberlist in a right-sized slice, since memberlist
+// may queue thousands.
 func (t *Transport) readPackets() {
 	buf := make([]byte, maxDatagram)
 	retry := await.Backoff{Min: time.Millisecond, Max: time.Second}
@@ -61,7 +61,7 @@ func (t *Transport) readPackets() {
 		t.receipts.Load().noteReceived(packet)
 		packet = t.echoes.strip(packet, time.Now())
 		if packet == nil {
-			// The packet had only gossip that this node has passed on itself.
+			// The packet contained only gossip that this node has already forwarded.
 			continue
 		}
 		t.sources.Store(&[2]netip.AddrPort{t.sources.Load()[1], from}) // for checkProbe
@@ -69,13 +69,13 @@ func (t *Transport) readPackets() {
 	}
 }
 
-// LastPacket returns when a valid packet last came from addr, or zero if none has come recently.
+// LastPacket returns when a valid packet last arrived from addr, or the zero time if none has recently.
 func (t *Transport) LastPacket(addr netip.AddrPort) time.Time {
 	last, _ := t.senders.Get(addr, maxSenders)
 	return last
 }
 
-// Inject hands memberlist a message as if it had arrived.
+// Inject passes a message to memberlist as if it had arrived from the network.
 func (t *Transport) Inject(message []byte) { t.deliver(wire.Labeled(t.Label, message), t.Bound) }
 
 func (t *Transport) deliver(packet []byte, from netip.AddrPort) {
@@ -86,7 +86,7 @@ func (t *Transport) deliver(packet []byte, from netip.AddrPort) {
 	}
 }
 
-// WriteTo is WriteToAddress without a node name.
+// WriteTo is like WriteToAddress without a node name.
 func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
 	return t.WriteToAddress(packet, memberlist.Address{Addr: addr})
 }
@@ -94,7 +94,7 @@ func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
 // WriteToAddress encrypts and sends a packet.
 func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Time, error) {
 	if a.Addr == (captureAddr{}).String() {
-		// The ping of TakeBroadcasts.
+		// Intercept the ping from TakeBroadcasts.
 		return time.Now(), capturedPacket(packet)
 	}
 	if t.Leaf.Load() {
@@ -105,7 +105,7 @@ func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Ti
 		return time.Now(), err
 	}
 	if err := t.checkProbe(packet, a.Name, to); err != nil {
-		// To memberlist this is a lost packet, and no error.
+		// Let memberlist treat this as a lost packet rather than an error.
 		t.OnReject(net.UDPAddrFromAddrPort(to), err)
 		return time.Now(), nil
 	}
@@ -124,10 +124,10 @@ func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Ti
 	return time.Now(), err
 }
 
-// checkProbe lets probes and their replies go only to members and to the source of the probe.
+// checkProbe allows probes and their replies to be sent only to members and to the source of the probe.
 //
-// A probe names the address for its reply, or another node to probe. memberlist fills those packets with gossip, so
-// a forged probe could amplify traffic towards a third party.
+// A probe specifies a reply address, or another node to probe. memberlist fills those packets with gossip, so a
+// forged probe could otherwise amplify traffic toward a third party.
 func (t *Transport) checkProbe(packet []byte, key string, to netip.AddrPort) (err error) {
 	for m := range wire.Messages(packet) {
 		switch m[0] {

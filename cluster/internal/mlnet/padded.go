@@ -8,17 +8,18 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// paddedProbes are the latest probes of SendPadded, each at its number modulo the length.
+// paddedProbes holds the recent probes from SendPadded, indexed by sequence number modulo the length.
 type paddedProbes struct {
 	mu     sync.Mutex
 	count  uint32
 	probes [256]*probe
 }
 
-// SendPadded sends the instance key a probe that has size bytes before encryption. Its ack closes the result.
+// SendPadded sends the instance key a probe of size bytes before encryption. The returned channel is closed when the
+// ack arrives.
 //
-// The peer's memberlist skips the padding as an unknown field, and the local one ignores the ack. The probe does not
-// count as a round trip, since a thin link needs longer for it.
+// The peer's memberlist skips the padding as an unknown field, and the local one ignores the ack. The probe is not
+// used to measure round-trip time, since it takes longer on a slow link.
 func (t *Transport) SendPadded(key string, to netip.AddrPort, size int) (acked <-chan struct{}) {
 	p := t.padded.add(to)
 	ping := func(padding int) []byte {
@@ -26,11 +27,11 @@ func (t *Transport) SendPadded(key string, to netip.AddrPort, size int) (acked <
 	}
 	const least = 32 // shorter strings have a shorter header
 	packet := ping(least + size - len(ping(least)))
-	_, _ = t.udp.WriteToUDPAddrPort(t.Keys().Encrypt(packet), to) // an error is a lost probe
+	_, _ = t.udp.WriteToUDPAddrPort(t.Keys().Encrypt(packet), to) // an error counts as a lost probe
 	return p.acked
 }
 
-// paddedBit keeps the numbers of padded probes far from memberlist's.
+// paddedBit separates the sequence numbers of padded probes from memberlist's.
 const paddedBit = 1 << 31
 
 func (s *paddedProbes) add(to netip.AddrPort) *probe {
@@ -42,7 +43,7 @@ func (s *paddedProbes) add(to netip.AddrPort) *probe {
 	return p
 }
 
-// noteReceived ends the probe that an incoming packet acknowledges, if any.
+// noteReceived completes the probe that an incoming packet acknowledges, if any.
 func (s *paddedProbes) noteReceived(packet []byte, from netip.AddrPort) {
 	number, ok := wire.ProbeNumber(packet, wire.KindAck)
 	if !ok || number&paddedBit == 0 {

@@ -6,10 +6,10 @@ import (
 	"net/netip"
 )
 
-// DialForPreamble connects to a gossip port, for a connection that will begin with a preamble. With reusable, its
-// local port can be given to underlay.Machine.DialFrom, unless the result is an *underlay.Spliced.
+// DialForPreamble opens a connection to a gossip port that will start with a preamble. If reusable is set, its local
+// port can be passed to underlay.Machine.DialFrom, unless the result is an *underlay.Spliced.
 //
-// Towards port 443 a leaf or observer first spends a round trip on a cover.
+// For port 443, a leaf or observer first performs a cover handshake, which takes one round trip.
 func (t *Transport) DialForPreamble(ctx context.Context, addr netip.AddrPort, reusable bool) (net.Conn, error) {
 	conn, err := t.dialBare(ctx, addr, reusable)
 	if err != nil || !t.needsCover(addr) {
@@ -23,7 +23,7 @@ func (t *Transport) DialForPreamble(ctx context.Context, addr netip.AddrPort, re
 	switch {
 	case err == errKnowsNoCover:
 		t.uncovered.add(addr)
-	case IsPeerClosed(err): // a node whose slots for handshakes are taken still admits a bare preamble
+	case IsPeerClosed(err): // a node without free handshake slots still accepts a bare preamble
 	default:
 		return nil, err
 	}

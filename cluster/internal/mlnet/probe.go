@@ -17,8 +17,9 @@ import (
 
 var errOverloaded = errors.New("this process is starved of CPU and could miss the response")
 
-// skipsProbe reports whether packet is a probe whose result a late node ignores. memberlist suspects nobody after
-// a local error. One probe in eight counts, so that a crash is found even while all members are late.
+// skipsProbe reports whether packet is a probe whose result this node must ignore because it is overloaded. The
+// caller then returns a local error, after which memberlist suspects nobody. One probe in eight still counts, so that
+// crashes are detected even if all members are overloaded.
 func (t *Transport) skipsProbe(packet []byte) bool {
 	if t.Late.Load() {
 		for m := range wire.Messages(packet) {
@@ -30,21 +31,22 @@ func (t *Transport) skipsProbe(packet []byte) bool {
 	return false
 }
 
-// probeTrips is the round trips of a probe over a stream: TCP, TLS, the probe, and one to spare.
+// probeTrips is the number of round trips for a probe over a stream: TCP, TLS, the probe itself, and one spare.
 const probeTrips = 4
 
-// openProbe opens a stream for a probe. memberlist suspects a node only after this stream has failed, however
-// long that takes, and the node answers on it without memberlist's locks. So its time limit decides who is suspected:
-//   - A refused connection fails at once: the process is gone.
-//   - A host that does not answer has timeout, or two round trips if the instance key is known to be far.
-//   - An accepted connection has Config.ProbeGrace more: the process exists, and may be short of CPU.
-//     On a far link it gets probeTrips round trips instead of timeout.
+// openProbe opens a stream for a probe. memberlist suspects a node only after this stream has failed, however long
+// that takes, and the node responds on it without memberlist's locks. The stream's timeout therefore decides which
+// nodes are suspected:
+//   - A refused connection fails immediately, because the process is gone.
+//   - An unresponsive host gets timeout, or two known round trips if that is longer.
+//   - An accepted connection gets an additional Config.ProbeGrace, because the process exists and may be short of
+//     CPU. On a high-latency link, it gets probeTrips round trips instead of timeout.
 func (t *Transport) openProbe(ctx context.Context, via DialFunc, addr, key string, timeout time.Duration) (*stream, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	begun := time.Now()
 	known, _ := t.RoundTrip(key)
-	var connectTime atomic.Int64 // 0: not accepted
-	go func() {                  // ends with the stream
+	var connectTime atomic.Int64 // 0 until the connection is accepted
+	go func() {                  // exits when the stream closes
 		defer cancel()
 		defer context.AfterFunc(t.ctx, cancel)()
 		timeout := max(timeout, t.ProbeTimeout, 2*known)
@@ -68,25 +70,26 @@ func (t *Transport) openProbe(ctx context.Context, via DialFunc, addr, key strin
 	return s, nil
 }
 
-// sleepAwake sleeps for d of the time in which this process runs. It takes short steps: a stall uses up only one,
-// and in an overloaded process each is late. So a node does not blame a peer for its own delays.
+// sleepAwake sleeps for d, counting only time in which this process runs, so that a node does not blame a peer for
+// its own delays. It sleeps in short steps: a stall uses up only one, and in an overloaded process every step takes
+// longer.
 func sleepAwake(ctx context.Context, d time.Duration) {
 	const steps = 8
 	for i := 0; i < steps && await.Sleep(ctx, d/steps); i++ {
-		runtime.Gosched() // a timer skips the run queue, in which the reader of the answer waits
+		runtime.Gosched() // wait in the run queue, as the goroutine that reads the response must
 	}
 }
 
-// probeConn ignores memberlist's deadline, which passes also while this process is stalled.
+// probeConn ignores memberlist's deadline, which would expire even while this process is stalled.
 type probeConn struct{ *stream }
 
 func (probeConn) SetDeadline(time.Time) error { return nil }
 
-// ErrOtherInstance means that the node at an address does not answer for the instance that Ping named.
+// ErrOtherInstance means that the node at an address is not the instance that Ping asked for.
 var ErrOtherInstance = errors.New("another node or instance has the address")
 
-// Ping sends memberlist's own probe over a stream, and returns nil if the instance key acknowledges it. memberlist
-// hangs up on a probe for another instance. With certificates, the peer must also prove the name.
+// Ping sends a memberlist probe over a stream, and returns nil if the instance key acknowledges it. memberlist closes
+// the connection on a probe for another instance. With certificates, the peer must also authenticate as name.
 func (t *Transport) Ping(ctx context.Context, via DialFunc, addr netip.AddrPort, name, key string, timeout time.Duration) error {
 	err := t.PingForReason(ctx, via, addr, name, key, timeout)
 	if errors.As(err, new(RejectedError)) {
@@ -95,12 +98,12 @@ func (t *Transport) Ping(ctx context.Context, via DialFunc, addr netip.AddrPort,
 	return err
 }
 
-// RejectedError is the text with which a peer has answered in place of an ack.
+// RejectedError is an error message that a peer sent instead of an ack.
 type RejectedError string
 
 func (e RejectedError) Error() string { return string(e) }
 
-// PingForReason is Ping, with a RejectedError if the peer says why it does not acknowledge.
+// PingForReason is like Ping, but returns a RejectedError if the peer gives a reason for not acknowledging.
 func (t *Transport) PingForReason(ctx context.Context, via DialFunc, addr netip.AddrPort, name, key string, timeout time.Duration) error {
 	s, err := t.openProbe(ctx, via, addr.String(), key, timeout)
 	if err != nil {
@@ -116,7 +119,7 @@ func (t *Transport) PingForReason(ctx context.Context, via DialFunc, addr netip.
 	if _, err := s.Write(wire.Labeled(t.Label, wire.Message(wire.KindPing, "Node", key))); err != nil {
 		return err
 	}
-	answer := make([]byte, 2<<10) // a rejection is one write of half that
+	answer := make([]byte, 2<<10) // a rejection is a single write of about half this size
 	n, err := io.ReadAtLeast(s, answer, 1)
 	switch {
 	case err != nil, answer[0] == wire.KindAck:

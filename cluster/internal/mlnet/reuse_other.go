@@ -2,5 +2,5 @@
 
 package mlnet
 
-// shareLocalPort has no means here, so leaves reach each other through their homes.
+// shareLocalPort is not supported on this platform, so leaves reach each other through their homes.
 func shareLocalPort(uintptr) {}

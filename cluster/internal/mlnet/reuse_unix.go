@@ -7,10 +7,11 @@ import (
 	"syscall"
 )
 
-// soReusePort is SO_REUSEPORT of macOS and the BSDs.
+// soReusePort is SO_REUSEPORT on macOS and the BSDs.
 const soReusePort = 0x200
 
-// shareLocalPort lets sockets that do not listen have one port. A failure shows when the second one is bound.
+// shareLocalPort lets several non-listening sockets bind the same port. A failure surfaces when the second one is
+// bound.
 func shareLocalPort(socket uintptr) {
 	_ = syscall.SetsockoptInt(int(socket), syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1)
 	switch runtime.GOOS {

@@ -21,30 +21,32 @@ import (
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
 )
 
-// Limits of inbound connections. Source addresses share the slots; see package places.
+// These constants limit inbound connections. The slots are shared fairly among source addresses; see package
+// fairlimit.
 const (
 	MaxHandshakes = 256
-	HandshakeTime = 5 * time.Second // a far member's address gets handshakeTrips round trips more
+	HandshakeTime = 5 * time.Second // a known member's address gets handshakeTrips additional round trips
 	MaxStreams    = 512
 	MaxForwards   = 4096
 )
 
 const (
-	// maxMemory limits the bytes that all open streams have announced, which memberlist allocates at once.
+	// maxMemory limits the total size that open streams have announced, which memberlist allocates up front.
 	maxMemory = 64 << 20
 
-	// smallStream is the size up to which a stream is not counted, so that probes pass while maxMemory is used up.
+	// smallStream is the size up to which a stream is not charged, so that probes still work when maxMemory is
+	// exhausted.
 	smallStream = 64 << 10
 
 	// memoryWait is how long a stream waits for memory. memberlist allows ten seconds for the whole stream.
 	memoryWait = 5 * time.Second
 
-	// renewAfter is how many bytes earn a stream a new deadline. memberlist sets one deadline for a
-	// whole message, which a large message on a slow link would miss.
+	// renewAfter is the number of bytes after which a stream's deadline is renewed. memberlist sets one deadline for
+	// a whole message, which a large message on a slow link would miss.
 	renewAfter = 64 << 10
 )
 
-// Reasons for closing an inbound connection.
+// These errors explain why an inbound connection was closed.
 var (
 	ErrHandshakes = errors.New("too many concurrent handshakes")
 	ErrSilentPeer = errors.New("the peer did not complete the handshake in time")
@@ -53,13 +55,13 @@ var (
 	errLonger     = errors.New("the stream is longer than announced")
 )
 
-// Slots is a limit that source addresses share.
+// Slots is a limit that is shared fairly among source addresses.
 type Slots struct {
 	mu     sync.Mutex
 	shares fairlimit.Limiter
 }
 
-// Acquire takes n slots for peer until ctx ends, if they are free.
+// Acquire takes n slots for peer until ctx is done. It returns false, without waiting, if they are not available.
 func (s *Slots) Acquire(ctx context.Context, peer net.Addr, n int) bool {
 	owner := fairlimit.Owner(peer)
 	s.mu.Lock()
@@ -106,7 +108,7 @@ func isFromOwnHost(conn net.Conn) bool {
 	return local != nil && remote != nil && local.IP.Equal(remote.IP)
 }
 
-// dispatch reports whether memberlist has taken the stream. Otherwise it has been served.
+// dispatch passes a stream to memberlist or serves it directly, and reports whether memberlist took it.
 func (t *Transport) dispatch(s *stream, release func()) (taken bool) {
 	if trust.IsGreeting(s.Conn) {
 		reserve := func(size int) bool { return s.reserve(size) == nil }
@@ -124,7 +126,7 @@ func (t *Transport) dispatch(s *stream, release func()) (taken bool) {
 	}
 	switch isControl, err := s.beginsControl(); {
 	case err != nil:
-		// The peer has sent nothing in time.
+		// The peer sent nothing before the timeout.
 		return false
 	case isControl:
 		t.OnControl(newControlStream(s), release)
@@ -138,35 +140,36 @@ func (t *Transport) dispatch(s *stream, release func()) (taken bool) {
 	}
 }
 
-// stream is an authenticated connection that lets memberlist read no more than its header announces,
-// and only well-formed entries of a state exchange.
+// stream is an authenticated connection that validates what memberlist reads. It allows no more data than the header
+// announces, and only well-formed state exchange entries.
 type stream struct {
 	net.Conn
-	raw    net.Conn // under its TLS
+	raw    net.Conn // the connection beneath TLS
 	t      *Transport
-	ctx    context.Context // its end closes the connection and releases the slots
+	ctx    context.Context // cancelling it closes the connection and releases the slots
 	cancel context.CancelFunc
 
 	dialed netip.AddrPort // zero for an inbound stream and for a probe
 	head   []byte         // the first bytes read
 
-	in       *bufio.Reader // from the first Read on, or from beginsControl
+	in       *bufio.Reader // created by the first Read or by beginsControl
 	begun    bool          // Read has checked the header
-	left     int           // bytes that the message may still have
-	entries  int           // of a state exchange, still to be checked
-	checked  int           // bytes that may be read before the next of them
+	left     int           // bytes that may still be read
+	entries  int           // state exchange entries still to be checked
+	checked  int           // bytes that may be read before the next entry must be checked
 	progress int           // bytes read since the deadline was set
 	err      error         // why the stream was rejected
 }
 
-// newStream returns a stream that ends with ctx or Shutdown. raw is the connection under conn's TLS.
+// newStream returns a stream that is closed when ctx is done or on Shutdown. raw is the connection beneath conn's
+// TLS.
 func (t *Transport) newStream(ctx context.Context, conn, raw net.Conn) *stream {
 	s := &stream{Conn: conn, raw: raw, t: t}
 	s.ctx, s.cancel = context.WithCancel(ctx)
 	stop := context.AfterFunc(t.ctx, s.cancel)
 	context.AfterFunc(s.ctx, func() {
 		stop()
-		_ = raw.Close() // closing conn could wait for a peer that does not read
+		_ = raw.Close() // closing conn could block on a peer that does not read
 	})
 	return s
 }
@@ -174,7 +177,7 @@ func (t *Transport) newStream(ctx context.Context, conn, raw net.Conn) *stream {
 // Read is not safe for concurrent use; memberlist reads with one goroutine.
 func (s *stream) Read(b []byte) (int, error) {
 	if s.in == nil {
-		s.in = bufio.NewReaderSize(s.Conn, wire.RequestHead) // the longest header or entry fits
+		s.in = bufio.NewReaderSize(s.Conn, wire.RequestHead) // large enough for any header or entry
 	}
 	if !s.begun {
 		s.begun = true
@@ -190,7 +193,7 @@ func (s *stream) Read(b []byte) (int, error) {
 		return 0, s.err
 	}
 	if s.entries > 0 {
-		// memberlist must not read into an entry that is not checked yet.
+		// memberlist must not read into an unchecked entry.
 		b = b[:min(len(b), s.checked)]
 	}
 	n, err := s.in.Read(b[:min(len(b), s.left)])
@@ -208,13 +211,13 @@ func (s *stream) Read(b []byte) (int, error) {
 // checkHeader peeks at the header, limits the stream to the announced size, and waits for that much memory.
 func (s *stream) checkHeader() error {
 	memory, size, err := wire.StreamSize(nil)
-	for n := 1; err == io.ErrUnexpectedEOF; n++ { // byte by byte: the peer may be waiting for a reply
+	for n := 1; err == io.ErrUnexpectedEOF; n++ { // peek byte by byte, because the peer may be waiting for a reply
 		header, broken := s.in.Peek(n)
 		if broken == io.EOF && n == 1 && !s.dialed.IsValid() {
-			broken = io.ErrUnexpectedEOF // memberlist would take an empty stream for one of another cluster
+			broken = io.ErrUnexpectedEOF // memberlist would report an empty stream as coming from another cluster
 		}
 		if broken != nil {
-			// The connection has failed. That ends the stream, and is no rejection.
+			// The connection failed, which is not reported as a rejection.
 			s.err = broken
 			return nil
 		}
@@ -224,15 +227,15 @@ func (s *stream) checkHeader() error {
 		}
 	}
 	if s.entries > 0 && s.t.Leaf.Load() {
-		// A node wants to exchange states with this leaf.
-		s.err = io.ErrUnexpectedEOF // no fault: the peer then asks which members it can join
+		// A node is trying to exchange state with this leaf.
+		s.err = io.ErrUnexpectedEOF // not reported; the peer then asks which members it can join
 		return nil
 	}
 	s.left = size + smallStream
 	return cmp.Or(s.reserve(memory), err)
 }
 
-// reserve waits for so many bytes of memory, which the stream keeps until it ends.
+// reserve waits for the given number of bytes from the memory budget, which the stream holds until it closes.
 func (s *stream) reserve(memory int) error {
 	for began := time.Now(); memory > smallStream && !s.t.Memory.Acquire(s.ctx, s.RemoteAddr(), memory); {
 		if time.Since(began) > memoryWait || !await.Sleep(s.ctx, pace.Jitter(20*time.Millisecond)) {
@@ -242,7 +245,7 @@ func (s *stream) reserve(memory int) error {
 	return nil
 }
 
-// checkEntry peeks at the next entry of a state exchange, and lets it be read if it is well formed.
+// checkEntry peeks at the next state exchange entry, and allows it to be read if it is well-formed.
 func (s *stream) checkEntry() error {
 	for n := max(1, s.in.Buffered()); ; n = max(n+1, s.in.Buffered()) {
 		b, broken := s.in.Peek(n)
@@ -263,7 +266,7 @@ func (s *stream) checkEntry() error {
 	}
 }
 
-// reject fails all further reads, unless err is nil.
+// reject makes all further reads fail, unless err is nil.
 func (s *stream) reject(err error) {
 	if err != nil && s.err == nil {
 		s.err = fmt.Errorf("refused: %w", err)
@@ -271,7 +274,8 @@ func (s *stream) reject(err error) {
 	}
 }
 
-// Write shortens a state exchange, which memberlist writes in one piece.
+// Write reduces a state exchange to the entries that differ. It relies on memberlist writing the exchange in one
+// call.
 func (s *stream) Write(b []byte) (int, error) {
 	if err := s.checkPeerAgain(); err != nil {
 		_ = s.Close()
@@ -284,13 +288,13 @@ func (s *stream) Write(b []byte) (int, error) {
 		b = wire.ShortenReply(b, s.head)
 	}
 	if _, err := s.Conn.Write(b); err != nil {
-		_ = s.Close() // memberlist does not when writing the label fails
+		_ = s.Close() // memberlist does not close the stream if writing the label fails
 		return 0, err
 	}
 	return size, nil
 }
 
-// checkPeerAgain keeps a node that was revoked after its handshake from getting the reply.
+// checkPeerAgain prevents a reply to a node that was revoked after its handshake.
 func (s *stream) checkPeerAgain() error {
 	conn, ok := s.Conn.(*tls.Conn)
 	if !ok || s.t.Identity == nil {

@@ -19,7 +19,7 @@ func System() underlay.Network { return system{} }
 
 func (system) Listen(addr string) (net.Listener, error) {
 	var lc net.ListenConfig
-	lc.SetMultipathTCP(false) // such sockets lack the options that package sp sets on the connections it is given
+	lc.SetMultipathTCP(false) // MPTCP sockets lack the options that package sp sets on its connections
 	return lc.Listen(context.Background(), "tcp", addr)
 }
 
@@ -32,12 +32,12 @@ func (system) ListenPacket(addr netip.AddrPort) (underlay.PacketConn, error) {
 	if err != nil {
 		return nil, err
 	}
-	_ = udp.SetReadBuffer(udpReceiveBuffer) // less is only slower
+	_ = udp.SetReadBuffer(udpReceiveBuffer) // a smaller buffer only reduces performance
 	return udp, nil
 }
 
-// DialFrom implements underlay.Machine. It binds also for a zero local, since the kernel may give a port that it
-// chooses in connect to other connections too.
+// DialFrom implements underlay.Machine. It binds even if local is zero, because a port that the kernel picks in
+// connect may be shared with other connections.
 func (system) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn, error) {
 	dialer := net.Dialer{
 		LocalAddr: net.TCPAddrFromAddrPort(local),
@@ -46,7 +46,7 @@ func (system) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn,
 	return dialer.DialContext(ctx, "tcp", to.String())
 }
 
-// interfaces is the latest result of Networks.
+// interfaces caches the result of Networks.
 var interfaces struct {
 	sync.Mutex
 	networks []netip.Prefix
@@ -62,7 +62,7 @@ func (system) Networks() []netip.Prefix {
 	}
 	interfaces.networks = nil
 	interfaces.read = time.Now()
-	addrs, _ := net.InterfaceAddrs() // without them no other host counts as a neighbour
+	addrs, _ := net.InterfaceAddrs() // on error, no other host counts as a neighbor
 	for _, addr := range addrs {
 		if prefix, err := netip.ParsePrefix(addr.String()); err == nil && prefix.Addr().IsGlobalUnicast() {
 			interfaces.networks = append(interfaces.networks, prefix)

@@ -1,7 +1,7 @@
 // Package mlnet is memberlist's transport. It authenticates and limits traffic before memberlist sees it.
 //
-// memberlist's own NetTransport allocates 64 KiB for each packet, turns listen errors into text, and cannot end a
-// stream. Here every stream ends with Shutdown, or with the context of its [DialTicket].
+// memberlist's own NetTransport allocates 64 KiB for each packet, reduces listen errors to text, and cannot cancel a
+// stream. Here, every stream is closed by Shutdown or by the context of its [DialTicket].
 package mlnet
 
 import (
@@ -32,56 +32,58 @@ type Config struct {
 	Name          string         // memberlist's Name
 	Label         string         // memberlist's Label
 	StreamTimeout time.Duration  // memberlist's TCPTimeout
-	ProbeTimeout  time.Duration  // the least time for a probe over TCP
+	ProbeTimeout  time.Duration  // minimum timeout for a probe over TCP
 	AckTimeout    time.Duration  // memberlist's ProbeTimeout
-	Observer      bool           // the node is one
+	Observer      bool           // the node is an observer
 	Log           *slog.Logger
 
-	// IsMember reports whether memberlist's node of that name is a member at addr.
+	// IsMember reports whether the instance key is a member at addr.
 	IsMember func(key string, addr netip.AddrPort) bool
 
-	// Audience returns what memberlist's node of that name may read at addr. If nil, all are Trusted.
+	// Audience returns what the instance key may read at addr. If it is nil, every receiver is Trusted.
 	Audience func(key string, addr netip.AddrPort) Audience
 
 	// ProbeGrace returns the extra time for a probe whose connection was accepted.
 	ProbeGrace func() time.Duration
 
-	// OnLateAck, if not nil, is told of each ack that took longer than AckTimeout.
+	// OnLateAck, if not nil, is called for each ack that took longer than AckTimeout.
 	OnLateAck func(key string, took time.Duration, payload []byte)
 
-	// OnMemberGossip, if not nil, is told of each packet that brings or takes gossip about a member.
+	// OnMemberGossip, if not nil, is called for each sent or received packet that contains membership gossip.
 	OnMemberGossip func()
 
-	// OnMissedAck, if not nil, is told of each probe that has to be repeated over a stream.
+	// OnMissedAck, if not nil, is called for each probe that must be repeated over a stream.
 	OnMissedAck func()
 
-	// NeedsExchange, if not nil, is asked before each routine state exchange.
+	// NeedsExchange, if not nil, decides whether each periodic state exchange runs.
 	NeedsExchange func() bool
 
-	// OnReject is told of each packet or stream that is dropped. It must not block.
-	// A failed handshake is a *HandshakeError.
+	// OnReject is called for each dropped packet or stream, and must not block. A failed handshake is reported as a
+	// *HandshakeError.
 	OnReject func(peer net.Addr, err error)
 
-	// OnPreamble takes over a connection that has begun with a preamble. It may wait until ctx ends, with Shutdown.
+	// OnPreamble takes ownership of a connection that started with a preamble. It may block until Shutdown cancels
+	// ctx.
 	OnPreamble func(ctx context.Context, conn net.Conn, kind byte, body []byte)
 
-	// OnControl serves an inbound control connection, which is closed afterwards.
-	// Until release it counts against MaxStreams.
+	// OnControl serves an inbound control connection, which is closed when it returns. The connection counts against
+	// MaxStreams until release is called.
 	OnControl func(cs *ControlStream, release func())
 
-	// OnGreeting serves a greeting of package trust, which is closed afterwards. reserve takes bytes of Memory.
+	// OnGreeting serves a package trust greeting, whose connection is closed when it returns. reserve charges bytes
+	// to Memory.
 	OnGreeting func(ctx context.Context, conn *tls.Conn, reserve func(int) bool) error
 
-	// Locate returns the present address of memberlist's node of that name, which memberlist knows at addr.
+	// Locate returns the current address of the instance key, which memberlist knows as addr.
 	Locate func(key, addr string) string
 
-	// Route, if not nil, returns how to dial a stream that memberlist opens to that node.
+	// Route, if not nil, returns the DialFunc for a stream that memberlist opens to the instance key.
 	Route func(key, addr string) DialFunc
 
-	// OnReached, if not nil, is told whose certificate the dial of an address has found.
+	// OnReached, if not nil, is called with the certified name of the node that a dial of addr reached.
 	OnReached func(name string, addr netip.AddrPort)
 
-	Network underlay.Network // nil: the system's
+	Network underlay.Network // nil means the OS network
 }
 
 // Transport is the gossip port, TCP and UDP. It implements memberlist.NodeAwareTransport.
@@ -90,18 +92,18 @@ type Transport struct {
 	Machine underlay.Machine // the Network, or nil if it cannot dial from a chosen port
 	Bound   netip.AddrPort
 	Hidden  atomic.Bool // while set, inbound packets and streams are dropped
-	Leaf    atomic.Bool // while set, memberlist neither sends nor receives by itself
-	Late    atomic.Bool // while set, most probes are skipped
+	Leaf    atomic.Bool // while set, memberlist's own traffic is blocked
+	Late    atomic.Bool // set while the process is overloaded; most probes are then ignored
 
-	Admitted     atomic.Uint64 // inbound streams of other hosts that have passed the handshake
-	LastReceived atomic.Int64  // when the latest valid packet came, in Unix seconds
+	Admitted     atomic.Uint64 // number of inbound streams from other hosts that passed the handshake
+	LastReceived atomic.Int64  // arrival time of the latest valid packet, in Unix seconds
 
 	Handshakes Slots // inbound, not yet authenticated
 	Streams    Slots // inbound, authenticated
 	Memory     Slots // bytes that large streams have announced
 	Answers    Slots // bytes of the outbound streams that answer service queries
-	Forwards   Slots // inbound, copied to another process
-	surplus    Slots // inbound, beyond Handshakes
+	Forwards   Slots // inbound, forwarded to another process
+	surplus    Slots // inbound, in excess of Handshakes
 
 	tcp       net.Listener
 	udp       underlay.PacketConn
@@ -112,16 +114,16 @@ type Transport struct {
 	padded    paddedProbes
 	receipts  atomic.Pointer[Receipts]
 	uncovered uncovered
-	senders   lru.SyncMap[netip.AddrPort, time.Time] // when the latest valid packet came from each
+	senders   lru.SyncMap[netip.AddrPort, time.Time] // arrival time of each sender's latest valid packet
 
-	// sources are those of the packet that memberlist handles and of the next one. memberlist answers a
-	// probe before it takes another packet.
+	// sources holds the source addresses of the packet that memberlist is handling and of the next one. Two suffice,
+	// because memberlist answers a probe before it takes another packet.
 	sources atomic.Pointer[[2]netip.AddrPort]
 
 	tickets sync.Map      // *DialTicket by name
-	Tickets atomic.Uint64 // begun so far
+	Tickets atomic.Uint64 // number of tickets issued
 
-	ctx    context.Context // ends with Shutdown
+	ctx    context.Context // cancelled by Shutdown
 	cancel context.CancelFunc
 	tasks  await.TaskGroup
 }
@@ -168,13 +170,13 @@ func Listen(bind netip.AddrPort, cfg Config) (*Transport, error) {
 	return t, nil
 }
 
-// Start begins to deliver packets and streams.
+// Start starts delivering packets and streams.
 func (t *Transport) Start() {
 	t.tasks.Start(t.acceptStreams)
 	t.tasks.Start(t.readPackets)
 }
 
-// Shutdown closes the ports, ends all streams and waits for the goroutines. It may be called twice.
+// Shutdown closes the ports and all streams, and waits for the goroutines. It may be called more than once.
 func (t *Transport) Shutdown() error {
 	t.cancel()
 	_ = t.tcp.Close()
@@ -184,10 +186,10 @@ func (t *Transport) Shutdown() error {
 	return nil
 }
 
-// Context returns a context that ends with Shutdown.
+// Context returns a context that Shutdown cancels.
 func (t *Transport) Context() context.Context { return t.ctx }
 
-// Go runs f on a goroutine that Shutdown waits for, and reports false after Shutdown.
+// Go runs f in a goroutine that Shutdown waits for. After Shutdown, it returns false without running f.
 func (t *Transport) Go(f func()) bool { return t.tasks.Start(f) }
 
 // FinalAdvertiseAddr ignores the addresses in memberlist's configuration.

@@ -1,4 +1,4 @@
-// Package pace has the rate limiter and the jitter of package cluster.
+// Package pace provides rate limiters and jitter for package cluster.
 package pace
 
 import (
@@ -8,18 +8,18 @@ import (
 	"time"
 )
 
-// Jitter spreads d by a quarter both ways.
+// Jitter returns d randomly adjusted by up to 25% in either direction.
 func Jitter(d time.Duration) time.Duration { return d*3/4 + rand.N(d/2+1) }
 
-// Rate allows Burst events at once, then one per Every.
+// Rate allows a burst of Burst events, and then one event per Every.
 type Rate struct {
 	Every time.Duration
 	Burst int
 }
 
-// Bucket limits the events of one source, like one key of a Limiter. The zero value is ready for use by one goroutine.
+// Bucket rate-limits a single source, like one key of a Limiter. The zero value is ready for use by one goroutine.
 type Bucket struct {
-	recovered time.Time // when it has its whole burst again
+	recovered time.Time // when the full burst is available again
 }
 
 // Take counts an event, and returns how long the caller must delay it to stay within the rate.
@@ -30,7 +30,8 @@ func (b *Bucket) Take(r Rate) time.Duration {
 	return max(0, debt-time.Duration(r.Burst)*r.Every)
 }
 
-// TryTake counts an event and returns 0 if it is within the rate. Otherwise it returns the time until it would be.
+// TryTake counts an event and returns 0 if it is within the rate. Otherwise, it counts nothing and returns the time
+// to wait.
 func (b *Bucket) TryTake(r Rate) time.Duration {
 	before := *b
 	wait := b.Take(r)
@@ -40,17 +41,17 @@ func (b *Bucket) TryTake(r Rate) time.Duration {
 	return wait
 }
 
-// maxKeys bounds a Limiter. Beyond it, new keys wait until others have recovered.
+// maxKeys limits the keys in a Limiter. Beyond it, events for new keys are denied until other keys expire.
 const maxKeys = 16384
 
 // Limiter limits events by key, with the generic cell rate algorithm. The zero value is ready for concurrent use.
 type Limiter struct {
 	mu        sync.Mutex
-	recovered map[string]time.Time // when the key has its whole burst again
+	recovered map[string]time.Time // when each key's full burst is available again
 	swept     time.Time
 }
 
-// Allow counts an event and reports true, unless the event would exceed the rate.
+// Allow reports whether an event for key is within the rate, and counts it if so.
 func (l *Limiter) Allow(key string, r Rate) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
