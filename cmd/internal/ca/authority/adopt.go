@@ -23,11 +23,11 @@ func (ed *Editor) Adopt(ctx context.Context, issuers []string) (Outcome, error) 
 	if err := ed.askAll(ctx); err != nil {
 		return Outcome{}, err
 	}
-	if err := ed.takeOldRevocations(); err != nil {
+	if err := ed.importOldRevocations(); err != nil {
 		return Outcome{}, err
 	}
-	for _, further := range ed.furtherAuthorities() {
-		ed.draft.Trust(further)
+	for _, extra := range ed.extraCAs() {
+		ed.draft.Trust(extra)
 	}
 	var adopted []string
 	if len(issuers)+len(ed.draft.State().Issuers()) > 0 {
@@ -42,7 +42,7 @@ func (ed *Editor) Adopt(ctx context.Context, issuers []string) (Outcome, error) 
 	isFirst := !ed.draft.State().Exists()
 	outcome, err := ed.commit(ctx)
 	if err == nil {
-		ed.sayAdopted(adopted, isFirst)
+		ed.reportAdopted(adopted, isFirst)
 	}
 	return outcome, err
 }
@@ -75,8 +75,8 @@ func (ed *Editor) askAll(ctx context.Context) error {
 	return nil
 }
 
-// byFiles returns those of the certificates that are valid and do not renew themselves, the first of each name.
-func (ed *Editor) byFiles(certs []issued.Certificate) (found []issued.Certificate) {
+// manuallyIssued returns those of the certificates that are valid and do not renew themselves, the first of each name.
+func (ed *Editor) manuallyIssued(certs []issued.Certificate) (found []issued.Certificate) {
 	known := ed.draft.State()
 	seen := make(map[string]bool)
 	for _, cert := range certs {
@@ -91,34 +91,34 @@ func (ed *Editor) byFiles(certs []issued.Certificate) (found []issued.Certificat
 
 // adoptCertificates prefers the certificate that a node uses to the latest one of the record.
 func (ed *Editor) adoptCertificates() (adopted []string) {
-	for _, cert := range ed.byFiles(slices.Concat(ed.certificates(), ed.recorded())) {
+	for _, cert := range ed.manuallyIssued(slices.Concat(ed.certificates(), ed.recorded())) {
 		switch err := ed.draft.Adopt(cert.X509); {
 		case err == nil:
 			adopted = append(adopted, cert.Name)
 		case errors.Is(err, charter.ErrRevoked):
 		case errors.Is(err, charter.ErrAdmitted):
-			ed.say(`warning: the certificate %s of %s was not adopted, because that name has another certificate; if it is in use, run "parley ca revoke %[2]s" and "parley ca invite %[2]s"`, cert.Serial, cert.Name)
+			ed.notice(`warning: the certificate %s of %s was not adopted, because that name has another certificate; if it is in use, run "parley ca revoke %[2]s" and "parley ca invite %[2]s"`, cert.Serial, cert.Name)
 		default:
-			ed.say("warning: %s was not adopted: %v; if another CA signed it, append that CA's certificate to %s and repeat the command", cert.Name, err, ed.file(identity.FileAuthority))
+			ed.notice("warning: %s was not adopted: %v; if another CA signed it, append that CA's certificate to %s and repeat the command", cert.Name, err, ed.file(identity.FileAuthority))
 		}
 	}
 	slices.Sort(adopted)
 	return adopted
 }
 
-func (ed *Editor) sayAdopted(adopted []string, isFirst bool) {
+func (ed *Editor) reportAdopted(adopted []string, isFirst bool) {
 	switch {
 	case len(adopted) > 0:
-		ed.say(`adopted, and renewed automatically from now on: %s; they stay valid until they are revoked, so review "parley ca list"`, display.Some(adopted))
+		ed.notice(`adopted, and renewed automatically from now on: %s; they stay valid until they are revoked, so review "parley ca list"`, display.Some(adopted))
 	case len(ed.draft.State().Issuers()) == 0:
-		ed.say("without an --issuer, the charter contains only the policy, the revocations and the gossip key; certificates are renewed as before")
+		ed.notice("without an --issuer, the charter contains only the policy, the revocations and the gossip key; certificates are renewed as before")
 		return
 	}
 	if !ed.record.Complete {
-		ed.say("%s has an incomplete log of its certificates; to adopt an offline node, repeat the command when it is back. To adopt a person's certificate, repeat it with their --context", ed.dir)
+		ed.notice("%s has an incomplete log of its certificates; to adopt an offline node, repeat the command when it is back. To adopt a person's certificate, repeat it with their --context", ed.dir)
 	}
 	if isFirst {
-		ed.say("programs built with older releases can no longer join")
+		ed.notice("programs built with older releases can no longer join")
 	}
 }
 
@@ -135,10 +135,10 @@ func (ed *Editor) adoptPolicy(ctx context.Context) error {
 	}
 	switch differing := ed.withOtherPolicy(ctx, want); {
 	case len(differing) > 0:
-		ed.say(`warning: no policy was published, because %s could not be confirmed as the policy of %s; each node keeps its own, and invited nodes have none until you run "parley ca policy FILE"`,
+		ed.notice(`warning: no policy was published, because %s could not be confirmed as the policy of %s; each node keeps its own, and invited nodes have none until you run "parley ca policy FILE"`,
 			path, display.Some(differing))
 	case len(text) > 0:
-		ed.say("published %s, the policy of all live members; it now also applies to offline nodes", path)
+		ed.notice("published %s, the policy of all live members; it now also applies to offline nodes", path)
 		return ed.keepPolicy(path, text)
 	}
 	return nil

@@ -59,7 +59,7 @@ func (ed *Editor) Connect(ctx context.Context, links ...Link) error {
 		failure = ed.ask(ctx, admin.CharterCall{Step: admin.StepRead})
 	}
 	if failure == nil {
-		failure = ed.checkInformants()
+		failure = ed.checkSources()
 	}
 	if ed.draft.State().Retires(ed.signer.Certificate()) {
 		return ed.replaced()
@@ -69,13 +69,13 @@ func (ed *Editor) Connect(ctx context.Context, links ...Link) error {
 		return nil
 	}
 	if why := ed.cluster.Incomplete; why != "" {
-		ed.say("warning: %s may not know all leaves: %s", ed.cluster.Self.Name, display.Line(why))
+		ed.notice("warning: %s may not know all leaves: %s", ed.cluster.Self.Name, display.Line(why))
 	}
 	ed.oldLists, ed.outboxAt = ed.cluster.Revoked, ed.cluster.OutboxAt
 	if err := ed.compare(ed.cluster.Bundle); err != nil {
 		return err
 	}
-	if err := ed.dropPublishers(ed.isShutOut); err != nil {
+	if err := ed.dropPublishers(ed.isRejected); err != nil {
 		ed.GoOffline(err)
 	}
 	return nil
@@ -84,9 +84,9 @@ func (ed *Editor) Connect(ctx context.Context, links ...Link) error {
 // OutboxAt returns the --outbox-at of the cluster. It is empty without a shared outbox, or if Connect reached no node.
 func (ed *Editor) OutboxAt() string { return ed.outboxAt }
 
-// checkInformants fails if the command's own node has reached only nodes that the CA has revoked. That node may not
+// checkSources fails if the command's own node has reached only nodes that the CA has revoked. That node may not
 // know of the revocation, and a revoked node lists all others as failed.
-func (ed *Editor) checkInformants() error {
+func (ed *Editor) checkSources() error {
 	var revoked []string
 	for _, m := range ed.members() {
 		cert, err := issued.Parse(m.Certificate)
@@ -114,15 +114,15 @@ func InUseAt(ctx context.Context, link Link) bool {
 // GoOffline says why the editor reaches no node.
 func (ed *Editor) GoOffline(why error) {
 	ed.publishers, ed.offline = nil, why
-	ed.cluster, ed.inForce, ed.pending = admin.CharterAnswer{}, nil, nil
+	ed.cluster, ed.published, ed.pending = admin.CharterAnswer{}, nil, nil
 }
 
 // Offline returns why the editor reaches no node, or nil.
 func (ed *Editor) Offline() error { return ed.offline }
 
-func (ed *Editor) learn(bundle []byte) {
+func (ed *Editor) merge(bundle []byte) {
 	if err := ed.draft.Merge(bundle); err != nil {
-		ed.say("warning: some of the cluster's state was not merged: %s", display.Line(err.Error()))
+		ed.notice("warning: some of the cluster's state was not merged: %s", display.Line(err.Error()))
 	}
 }
 
@@ -160,14 +160,14 @@ func checkProof(cert *x509.Certificate, challenge, proof []byte) error {
 // command may be about to appoint the issuer that it waits for.
 func (ed *Editor) checkOrigin(cert issued.Certificate) error {
 	known := ed.draft.State()
-	if pass, err := charter.NodeCertOf(cert.X509); err == nil {
-		_, err = known.Check(pass)
+	if nodeCert, err := charter.NodeCertOf(cert.X509); err == nil {
+		_, err = known.Check(nodeCert)
 		return err
 	}
 	if known.Adopted(cert.Name, cert.X509) != nil {
 		return nil
 	}
-	trusted, _ := known.Authorities(append(ed.furtherAuthorities(), ed.signer.Certificate()))
+	trusted, _ := known.Authorities(append(ed.extraCAs(), ed.signer.Certificate()))
 	switch {
 	case !slices.ContainsFunc(trusted, func(a *x509.Certificate) bool { return cert.X509.CheckSignatureFrom(a) == nil }):
 		return fmt.Errorf("its certificate is not signed by any CA in %s", ed.file(identity.FileAuthority))
@@ -177,20 +177,20 @@ func (ed *Editor) checkOrigin(cert issued.Certificate) error {
 	return nil
 }
 
-// furtherAuthorities returns the certificates of ca.crt beside the authority's own.
-func (ed *Editor) furtherAuthorities() (further []*x509.Certificate) {
+// extraCAs returns the certificates of ca.crt beside the authority's own.
+func (ed *Editor) extraCAs() (extra []*x509.Certificate) {
 	text, _ := ed.readFile(identity.FileAuthority) // the signer has come from it
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && !cert.Equal(ed.signer.Certificate()) {
-			further = append(further, cert)
+			extra = append(extra, cert)
 		}
 	}
-	return further
+	return extra
 }
 
 func (ed *Editor) isRevoked(p publisher) bool { return ed.draft.State().Revokes(p.Name, p.Serial) }
 
-func (ed *Editor) isShutOut(p publisher) bool {
+func (ed *Editor) isRejected(p publisher) bool {
 	return ed.isRevoked(p) || ed.checkOrigin(p.Certificate) != nil
 }
 

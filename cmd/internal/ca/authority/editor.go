@@ -39,17 +39,17 @@ type Editor struct {
 	draft  *charter.Editor
 	record *issued.Record
 	stored []byte // the contents of charter.FileSigned
-	say    func(format string, args ...any)
+	notice func(format string, args ...any)
 
-	lock     *filelock.Lock
-	unlocked error // why there is no lock, as in a read-only directory
+	lock    *filelock.Lock
+	lockErr error // why there is no lock, as in a read-only directory
 
 	publishers []publisher
 	offline    error               // why there are none
 	cluster    admin.CharterAnswer // the latest
 	outboxAt   string
 	oldLists   []byte           // the revocation lists that the cluster has
-	inForce    *charter.State   // the cluster's replica; nil if it was not compared
+	published  *charter.State   // the cluster's replica; nil if it was not compared
 	pending    []charter.Change // what that replica lacks
 }
 
@@ -60,8 +60,8 @@ func HasCharter(dir string) bool {
 }
 
 // Open waits for the other commands in dir, and reads it. say gets the notes for people. Close must follow.
-func Open(ctx context.Context, dir string, signer *identity.Authority, say func(string, ...any)) (*Editor, error) {
-	ed := &Editor{dir: dir, signer: signer, draft: charter.NewEditor(friend.Of(signer).Signer()), say: say}
+func Open(ctx context.Context, dir string, signer *identity.Authority, notice func(string, ...any)) (*Editor, error) {
+	ed := &Editor{dir: dir, signer: signer, draft: charter.NewEditor(friend.Of(signer).Signer()), notice: notice}
 	if err := ed.awaitLock(ctx); err != nil {
 		return nil, err
 	}
@@ -74,8 +74,8 @@ func Open(ctx context.Context, dir string, signer *identity.Authority, say func(
 
 func (ed *Editor) awaitLock(ctx context.Context) error {
 	for {
-		ed.lock, ed.unlocked = filelock.Acquire(ed.file("lock"))
-		if !errors.Is(ed.unlocked, filelock.ErrLocked) {
+		ed.lock, ed.lockErr = filelock.Acquire(ed.file("lock"))
+		if !errors.Is(ed.lockErr, filelock.ErrLocked) {
 			return nil
 		}
 		if !await.Sleep(ctx, 20*time.Millisecond) {
@@ -86,7 +86,7 @@ func (ed *Editor) awaitLock(ctx context.Context) error {
 
 func (ed *Editor) read() (err error) {
 	if ed.record, err = issued.Read(ed.dir); err != nil {
-		ed.say("warning: %v", err) // that must not stop a revocation
+		ed.notice("warning: %v", err) // that must not stop a revocation
 		ed.record = new(issued.Record)
 	}
 	path := ed.file(charter.FileSigned)
@@ -138,7 +138,7 @@ func words(text []byte) (all []string) {
 // begin precedes the decisions about a charter that must exist.
 func (ed *Editor) begin() error {
 	if ed.draft.State().Exists() {
-		return ed.takeOldRevocations()
+		return ed.importOldRevocations()
 	}
 	if ed.offline != nil && HasCharter(ed.dir) {
 		return ed.offline
@@ -160,7 +160,7 @@ func (ed *Editor) sign() ([]byte, error) {
 }
 
 func (ed *Editor) store(signed []byte) error {
-	err := ed.unlocked
+	err := ed.lockErr
 	if err == nil {
 		err = fsutil.WriteFileForOwner(ed.file(charter.FileSigned), 0o600, signed)
 	}
@@ -177,14 +177,14 @@ func (ed *Editor) commit(ctx context.Context) (Outcome, error) {
 	if err != nil {
 		return Outcome{}, err
 	}
-	if err := ed.dropPublishers(ed.isShutOut); err != nil {
+	if err := ed.dropPublishers(ed.isRejected); err != nil {
 		return Outcome{}, err
 	}
 	if err := ed.store(signed); err != nil {
 		return Outcome{}, err
 	}
 	if backlog := ed.draft.KeyBacklog(); backlog > 0 {
-		ed.say(`to keep this change small, it omits the keys of %d enrolled nodes; "%s" adds them, which protects their invitations from a stolen issuer`,
+		ed.notice(`to keep this change small, it omits the keys of %d enrolled nodes; "%s" adds them, which protects their invitations from a stolen issuer`,
 			backlog, ed.syncCommand())
 	}
 	return ed.publish(ctx, signed), nil

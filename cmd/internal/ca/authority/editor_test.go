@@ -88,8 +88,8 @@ func TestNewAuthorityTrustsOnlyThePKIsOfItsFile(t *testing.T) {
 	defer next.Close()
 	must(o.handOver(next))
 	trusted, _ := o.draft.State().Authorities(nil)
-	if !slices.ContainsFunc(trusted, kept.Equal) || slices.ContainsFunc(trusted, dropped.Equal) || len(next.furtherAuthorities()) != 1 {
-		t.Errorf("the charter trusts %d authorities, and the new file has %d further ones", len(trusted), len(next.furtherAuthorities()))
+	if !slices.ContainsFunc(trusted, kept.Equal) || slices.ContainsFunc(trusted, dropped.Equal) || len(next.extraCAs()) != 1 {
+		t.Errorf("the charter trusts %d authorities, and the new file has %d further ones", len(trusted), len(next.extraCAs()))
 	}
 }
 
@@ -109,7 +109,7 @@ func TestSeedsOfAnInvitation(t *testing.T) {
 		{want: "seed.test 10.0.0.1:1 10.0.0.2:1"},
 	} {
 		warned := false
-		o.say = func(string, ...any) { warned = true }
+		o.notice = func(string, ...any) { warned = true }
 		request := Request{Terms: charter.Terms{Seeds: strings.Fields(step.given)}, Names: []string{"w-*"}, Reached: strings.Fields(step.reached)}
 		if got := strings.Join(must(o.invite(request))[0].Seeds, " "); got != step.want || warned != step.warns {
 			t.Errorf("%+v: got %s, warned: %v", step, got, warned)

@@ -37,19 +37,19 @@ func (ed *Editor) Invite(ctx context.Context, r Request) ([]charter.Invitation, 
 		return nil, outcome, err
 	}
 	if outcome.Unpublished == nil && ed.confirmedIssuers() == 0 {
-		ed.say(`warning: no issuer responded, so no node can join until one of %s is back; to appoint another, run "parley ca issuer NAME"`, display.Some(ed.draft.State().Issuers()))
+		ed.notice(`warning: no issuer responded, so no node can join until one of %s is back; to appoint another, run "parley ca issuer NAME"`, display.Some(ed.draft.State().Issuers()))
 	}
 	for _, name := range r.Names {
 		if charter.IsPattern(name) {
-			ed.sayReachOf(name, before)
+			ed.reportPatternScope(name, before)
 		}
 	}
-	ed.sayDefaultRights()
+	ed.reportDefaultRights()
 	return invitations, outcome, nil
 }
 
-// sayDefaultRights reports what an invited node may do while no policy is published.
-func (ed *Editor) sayDefaultRights() {
+// reportDefaultRights reports what an invited node may do while no policy is published.
+func (ed *Editor) reportDefaultRights() {
 	if len(ed.Policy()) > 0 {
 		return
 	}
@@ -57,10 +57,10 @@ func (ed *Editor) sayDefaultRights() {
 	if ed.offline != nil {
 		condition = "unless the cluster has a policy,"
 	}
-	ed.say("%s a new node may send anything, dial every port, and receive a share of any group's\n"+
+	ed.notice("%s a new node may send anything, dial every port, and receive a share of any group's\n"+
 		`jobs and connections; restrict that with "parley ca policy FILE"`, condition)
 	if copied, _ := ed.readFile(identity.FilePolicy); len(copied) > 0 {
-		ed.say(`warning: an invited node does not get a copy of %s, and accepts all messages from members until you publish it with "parley ca policy %[1]s"`, ed.file(identity.FilePolicy))
+		ed.notice(`warning: an invited node does not get a copy of %s, and accepts all messages from members until you publish it with "parley ca policy %[1]s"`, ed.file(identity.FilePolicy))
 	}
 }
 
@@ -120,7 +120,7 @@ func (ed *Editor) checkFree(name string, rows []Row) error {
 		case row.isUnused() && ed.confirmedIssuers() == 0:
 			return fmt.Errorf("%s has an invitation, and no issuer could be reached to check whether it was used; add --join HOST with an issuer's address, %s", name, next)
 		case row.State == string(charter.Invited):
-			ed.say("this replaces the earlier invitation for %s", name)
+			ed.notice("this replaces the earlier invitation for %s", name)
 		}
 	}
 	return nil

@@ -49,7 +49,7 @@ func (ed *Editor) termsFor(name string, r Request) charter.Terms {
 	earlier, repeats := ed.repeatedEntry(name)
 	if !repeats {
 		if former := flagsOf(r.unspecified(ed.formerTerms(name))); former != "" {
-			ed.say("%s previously had %s; settings are not inherited from a revoked or withdrawn invitation, so repeat the command with those flags to keep them", name, former)
+			ed.notice("%s previously had %s; settings are not inherited from a revoked or withdrawn invitation, so repeat the command with those flags to keep them", name, former)
 		}
 		return terms
 	}
@@ -59,7 +59,7 @@ func (ed *Editor) termsFor(name string, r Request) charter.Terms {
 	}
 	terms.Issuer = terms.Issuer || kept.Issuer
 	if flags := flagsOf(kept); flags != "" {
-		ed.say("%s keeps the settings of its earlier invitation: %s", name, flags)
+		ed.notice("%s keeps the settings of its earlier invitation: %s", name, flags)
 	}
 	return terms
 }

@@ -27,13 +27,13 @@ func (ed *Editor) SetIssuers(ctx context.Context, names []string, issue bool) (O
 func (ed *Editor) setIssuers(names []string, issue bool) error {
 	for _, name := range names {
 		if ed.draft.SetIssuer(name, issue) != nil {
-			return usage("nothing was changed: %s", ed.whyNoIssuer(name))
+			return usage("nothing was changed: %s", ed.whyNotEligible(name))
 		}
 	}
 	return nil
 }
 
-func (ed *Editor) whyNoIssuer(name string) string {
+func (ed *Editor) whyNotEligible(name string) string {
 	rows := ed.List()
 	names := namesOf(rows)
 	switch i := slices.Index(names, name); {
@@ -53,9 +53,9 @@ func (ed *Editor) warnWithoutIssuer() {
 	switch known := ed.draft.State(); {
 	case len(known.Issuers()) > 0:
 	case ed.offline != nil:
-		ed.say(`%s lists no other issuer, but the cluster was not queried; "parley ca list --join HOST" shows its issuers`, ed.dir)
+		ed.notice(`%s lists no other issuer, but the cluster was not queried; "parley ca list --join HOST" shows its issuers`, ed.dir)
 	default:
-		ed.say(`warning: no issuer is left, so no node can join, and all certificates expire within %d days; appoint one with "parley ca issuer NAME"`,
+		ed.notice(`warning: no issuer is left, so no node can join, and all certificates expire within %d days; appoint one with "parley ca issuer NAME"`,
 			known.Charter().Lifetime/(24*time.Hour))
 	}
 }

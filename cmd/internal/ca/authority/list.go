@@ -81,7 +81,7 @@ func (ed *Editor) List() []Row {
 	l := listing{Editor: ed, index: make(map[string]int), alive: make(map[string]bool)}
 	var err error
 	if l.revoked, err = ed.oldRevocations(); err != nil {
-		ed.say("warning: %v", err)
+		ed.notice("warning: %v", err)
 	}
 	for _, m := range ed.members() {
 		l.alive[m.Name] = m.Status == stateAlive
@@ -166,15 +166,15 @@ func (l *listing) addEntry(e charter.Entry) {
 func (l *listing) addCertificate(cert issued.Certificate) {
 	known := l.draft.State()
 	row := Row{Name: cert.Name, Tags: cert.Tags, Until: cert.X509.NotAfter, State: l.presence(cert.Name)}
-	grant, isPass := known.GrantOf(cert.Serial)
-	row.Files = !isPass
+	grant, isNodeCert := known.GrantOf(cert.Serial)
+	row.Files = !isNodeCert
 	if charter.IsPattern(grant.Name) {
 		row.Pattern = grant.Name
 	}
 	switch {
 	case known.Revokes(cert.Name, cert.Serial), slices.Contains(l.revoked, "node:"+cert.Name), slices.Contains(l.revoked, "serial:"+cert.Serial):
 		row.State, row.Until = stateRevoked, time.Time{}
-		row.Pending = l.inForce != nil && known.Revokes(cert.Name, cert.Serial) && !l.inForce.Revokes(cert.Name, cert.Serial)
+		row.Pending = l.published != nil && known.Revokes(cert.Name, cert.Serial) && !l.published.Revokes(cert.Name, cert.Serial)
 	case row.Files && time.Now().After(row.Until):
 		row.State = stateExpired
 	}

@@ -20,7 +20,7 @@ var ErrOtherCluster = errors.New("the node belongs to another CA")
 //
 // Errors: ErrOtherCluster, charter.ErrReplaced, or that the CA has revoked the node.
 func (ed *Editor) SyncWithNode(id *identity.Identity) error {
-	if err := ed.compareBeside(id); err != nil {
+	if err := ed.compareWithNode(id); err != nil {
 		return err
 	}
 	if ed.draft.State().Forked() {
@@ -33,14 +33,14 @@ func (ed *Editor) SyncWithNode(id *identity.Identity) error {
 		return err
 	}
 	if changes := ed.Pending(); len(changes) > 0 {
-		ed.say("%s received the pending changes from %s: %s", id.Name(), ed.dir, display.Some(changes))
+		ed.notice("%s received the pending changes from %s: %s", id.Name(), ed.dir, display.Some(changes))
 	}
 	return nil
 }
 
 // InviteWithNode is Invite for the process that has the identity of a node, which then has the charter.
 func (ed *Editor) InviteWithNode(id *identity.Identity, r Request) ([]charter.Invitation, error) {
-	if err := ed.compareBeside(id); err != nil {
+	if err := ed.compareWithNode(id); err != nil {
 		return nil, usage("no invitation was created with the CA in %s: %v; use --ca to select another CA", ed.dir, err)
 	}
 	invitations, err := ed.invite(r)
@@ -58,8 +58,8 @@ func (ed *Editor) InviteWithNode(id *identity.Identity, r Request) ([]charter.In
 	return invitations, err
 }
 
-// compareBeside fails unless the node may have the gossip key.
-func (ed *Editor) compareBeside(id *identity.Identity) error {
+// compareWithNode fails unless the node may have the gossip key.
+func (ed *Editor) compareWithNode(id *identity.Identity) error {
 	bundle := friend.Of(id).Charter.State().MissingFrom(nil).Encode()
 	switch err := ed.draft.Merge(bundle); {
 	case errors.Is(err, charter.ErrNotSigned):

@@ -12,8 +12,8 @@ import (
 // A decision about a pattern or one of its names affects less, or more, than its wording suggests. These notes report
 // the difference.
 
-// sayReachOf reports what a new invitation for a pattern readmits and leaves open. before is the charter without it.
-func (ed *Editor) sayReachOf(pattern string, before []charter.Entry) {
+// reportPatternScope reports what a new invitation for a pattern readmits and leaves open. before is the charter without it.
+func (ed *Editor) reportPatternScope(pattern string, before []charter.Entry) {
 	var readmitted []string
 	for _, e := range before {
 		isNode := !charter.IsPattern(e.Name) && !strings.HasPrefix(e.Name, "serial:")
@@ -21,17 +21,17 @@ func (ed *Editor) sayReachOf(pattern string, before []charter.Entry) {
 		case e.Condition == charter.Revoked && isNode && charter.Matches(pattern, e.Name):
 			readmitted = append(readmitted, e.Name)
 		case e.Condition == charter.Invited && e.Name == pattern:
-			ed.say(`an earlier invitation for %s stays open until %s; to withdraw it and keep its nodes, run "parley ca withdraw %s%s"`,
+			ed.notice(`an earlier invitation for %s stays open until %s; to withdraw it and keep its nodes, run "parley ca withdraw %s%s"`,
 				pattern, e.Until.UTC().Format(time.DateOnly), invitationPrefix, shortID(e.Grant))
 		}
 	}
 	if len(readmitted) > 0 {
-		ed.say(`warning: the new invitation for %s readmits revoked names; to keep them out, run "parley ca revoke %s"`, pattern, strings.Join(readmitted, " "))
+		ed.notice(`warning: the new invitation for %s readmits revoked names; to keep them out, run "parley ca revoke %s"`, pattern, strings.Join(readmitted, " "))
 	}
 }
 
-// sayWhatRemains reports the nodes and invitations that the revocation of a name or a pattern has spared.
-func (ed *Editor) sayWhatRemains(revoked string, rows []Row) {
+// reportNotRevoked reports the nodes and invitations that the revocation of a name or a pattern has spared.
+func (ed *Editor) reportNotRevoked(revoked string, rows []Row) {
 	var wider, narrower, nodes, invited []string
 	for _, row := range rows {
 		isOpen := row.State == string(charter.Invited)
@@ -49,15 +49,15 @@ func (ed *Editor) sayWhatRemains(revoked string, rows []Row) {
 		}
 	}
 	for _, pattern := range slices.Compact(wider) {
-		ed.say(`the invitation for %s still works for other machines; if %s had a copy, withdraw it with "parley ca withdraw '%[1]s'", which keeps the nodes that have joined`, pattern, revoked)
+		ed.notice(`the invitation for %s still works for other machines; if %s had a copy, withdraw it with "parley ca withdraw '%[1]s'", which keeps the nodes that have joined`, pattern, revoked)
 	}
 	for _, pattern := range slices.Compact(narrower) {
-		ed.say(`not revoked: the separate pattern %s and its nodes; to evict them, run "parley ca revoke '%[1]s'"`, pattern)
+		ed.notice(`not revoked: the separate pattern %s and its nodes; to evict them, run "parley ca revoke '%[1]s'"`, pattern)
 	}
 	if len(nodes) > 0 {
-		ed.say("not revoked, because they did not join with an invitation for %s: %s", revoked, display.Some(nodes))
+		ed.notice("not revoked, because they did not join with an invitation for %s: %s", revoked, display.Some(nodes))
 	}
 	if len(invited) > 0 {
-		ed.say("not revoked, because they have their own open invitations: %s", display.Some(invited))
+		ed.notice("not revoked, because they have their own open invitations: %s", display.Some(invited))
 	}
 }

@@ -35,7 +35,7 @@ func (ed *Editor) setPolicy(file string, text []byte) error {
 // keepPolicy drafts a policy that is already in force as the nodes' files. A refusal would not make any node safer.
 func (ed *Editor) keepPolicy(file string, text []byte) error {
 	for _, excess := range friend.Of(ed.signer).PolicyExcess(text) {
-		ed.say("warning: %s: %s", file, excess)
+		ed.notice("warning: %s: %s", file, excess)
 	}
 	return ed.draftPolicy(file, text)
 }
@@ -47,12 +47,12 @@ func (ed *Editor) draftPolicy(file string, text []byte) error {
 		return usage("nothing was changed: %s: %v", file, err)
 	}
 	for _, w := range warnings {
-		ed.say("warning: %s: %s", file, w)
+		ed.notice("warning: %s: %s", file, w)
 	}
 	copied, err := ed.readFile(identity.FilePolicy)
 	if len(copied) > 0 && (len(ed.Policy()) == 0 || !slices.Contains(ed.draft.State().Charter().Copies, charter.PolicyDigest(copied))) {
 		ed.draft.IgnoreCopies(copied)
-		ed.say("the published policy replaces the nodes' copies of %s; a file with different rules applies in addition to it", ed.file(identity.FilePolicy))
+		ed.notice("the published policy replaces the nodes' copies of %s; a file with different rules applies in addition to it", ed.file(identity.FilePolicy))
 	}
 	return err
 }

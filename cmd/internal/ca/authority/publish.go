@@ -53,7 +53,7 @@ func (ed *Editor) outcomeOf(failure error) (r Outcome) {
 	if failure != nil {
 		return Outcome{Unpublished: ed.unpublished(failure)}
 	}
-	ed.learn(ed.cluster.Bundle)
+	ed.merge(ed.cluster.Bundle)
 	_ = ed.save() // the next command learns it again
 	counted := map[string]bool{ed.cluster.Self.Name: true}
 	for _, m := range ed.members() {
@@ -103,8 +103,8 @@ func (ed *Editor) isOfPattern(m trust.Report) bool {
 
 // unpublished says how a stored charter gets to the cluster. The fault has the code of its cause.
 func (ed *Editor) unpublished(cause error) error {
-	ed.say(`the change is saved, but not in effect yet; publish it with "%s", adding --join HOST if no agent runs here`, ed.syncCommand())
-	ed.say("if the CA is kept offline, copy the secret file %s into the identity directory of a running node, owned by the agent's user", ed.file(charter.FileSigned))
+	ed.notice(`the change is saved, but not in effect yet; publish it with "%s", adding --join HOST if no agent runs here`, ed.syncCommand())
+	ed.notice("if the CA is kept offline, copy the secret file %s into the identity directory of a running node, owned by the agent's user", ed.file(charter.FileSigned))
 	code := api.CodeUnreachable
 	if f, ok := errors.AsType[*api.Fault](cause); ok {
 		code = f.Code

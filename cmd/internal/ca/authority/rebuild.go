@@ -54,9 +54,9 @@ func (ed *Editor) Rebuild(ctx context.Context, dir, name string, seeds []string)
 	if err != nil {
 		return usage("cannot rebuild %s: %v", name, err)
 	}
-	ed.sayRebuilt(name, tags, revokes)
+	ed.reportRebuilt(name, tags, revokes)
 	if err := ed.store(signed); err != nil {
-		ed.say("warning: cannot write to %s; it will learn about the new identity from the cluster", ed.dir)
+		ed.notice("warning: cannot write to %s; it will learn about the new identity from the cluster", ed.dir)
 	}
 	ed.announce(ctx, name, signed)
 	return nil
@@ -66,7 +66,7 @@ func (ed *Editor) Rebuild(ctx context.Context, dir, name string, seeds []string)
 func (ed *Editor) awaitDown(ctx context.Context, name string) error {
 	ctx, cancel := await.Share(ctx, 0.75) // the rest is for the publication
 	defer cancel()
-	for said := false; ; said = true {
+	for reported := false; ; reported = true {
 		members := ed.members()
 		i := slices.IndexFunc(members, func(r trust.Report) bool { return r.Name == name && r.Status == stateAlive })
 		switch {
@@ -75,19 +75,19 @@ func (ed *Editor) awaitDown(ctx context.Context, name string) error {
 		case members[i].Confirmed:
 			return api.NewFault(api.CodeRefused, "", fmt.Sprintf(
 				"cannot rebuild %s, because a node with that name is running; stop it first, or give this machine another name", name), nil)
-		case !said:
-			ed.say("%s is still listed as alive; waiting until it responds or the cluster marks it as failed", name)
+		case !reported:
+			ed.notice("%s is still listed as alive; waiting until it responds or the cluster marks it as failed", name)
 		case !await.Sleep(ctx, 500*time.Millisecond):
 			return api.NewFault(api.CodeTimeout, "", fmt.Sprintf(
 				`cannot rebuild %s, because the cluster still lists it as alive; stop that node, or evict it with "parley ca revoke --join HOST %[1]s", and repeat this command`, name), ctx.Err())
 		}
 		if ed.ask(ctx, admin.CharterCall{Step: admin.StepPublish}) == nil { // without a charter, this only asks each member
-			ed.learn(ed.cluster.Bundle)
+			ed.merge(ed.cluster.Bundle)
 		}
 	}
 }
 
-func (ed *Editor) sayRebuilt(name string, tags map[string]string, revoked bool) {
+func (ed *Editor) reportRebuilt(name string, tags map[string]string, revoked bool) {
 	text := fmt.Sprintf("%s has a new identity from the CA in %s, and is an issuer", name, ed.dir)
 	if len(tags) > 0 {
 		text += " with the tags " + strings.Join(tagWords(tags), ", ")
@@ -95,13 +95,13 @@ func (ed *Editor) sayRebuilt(name string, tags map[string]string, revoked bool) 
 	if revoked {
 		text += "; its old identity is revoked"
 	}
-	ed.say("%s", text)
+	ed.notice("%s", text)
 }
 
 // announce publishes the charter of a rebuilt node, as far as that is possible.
 func (ed *Editor) announce(ctx context.Context, name string, signed []byte) {
 	if ed.offline != nil {
-		ed.say(`the cluster was not queried. Nodes that return will send %s the changes made since the CA's backup. Once one has returned, run "parley ca sync" to merge them into the CA`, name)
+		ed.notice(`the cluster was not queried. Nodes that return will send %s the changes made since the CA's backup. Once one has returned, run "parley ca sync" to merge them into the CA`, name)
 		return
 	}
 	err := ed.ask(ctx, admin.CharterCall{Step: admin.StepPublish, Signed: signed})
@@ -109,7 +109,7 @@ func (ed *Editor) announce(ctx context.Context, name string, signed []byte) {
 		err = errors.New("no member has confirmed it")
 	}
 	if err != nil {
-		ed.say("warning: the change takes effect only once %s has started and joined, because it could not be published: %v", name, err)
+		ed.notice("warning: the change takes effect only once %s has started and joined, because it could not be published: %v", name, err)
 		return
 	}
 	ed.notePublished()

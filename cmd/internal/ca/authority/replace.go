@@ -26,10 +26,10 @@ func (ed *Editor) Replace(ctx context.Context, open func(cluster string, cfg ide
 	if err := ed.begin(); err != nil {
 		return Outcome{}, err
 	}
-	if needy := ed.dependents(ed.certificates()); len(needy) > 0 {
+	if dependent := ed.dependents(ed.certificates()); len(dependent) > 0 {
 		return Outcome{}, usage("nothing was changed, because that would lock out %s, whose certificates depend on the old CA; "+
 			`adopt them with "parley ca adopt --issuer NAME", or revoke them. If they come from your own PKI, append its certificate to %s`,
-			display.Some(needy), ed.file(identity.FileAuthority))
+			display.Some(dependent), ed.file(identity.FileAuthority))
 	}
 	var cfg identity.AuthorityConfig
 	if ed.signer.Certificate().PublicKeyAlgorithm == x509.ECDSA {
@@ -44,15 +44,15 @@ func (ed *Editor) Replace(ctx context.Context, open func(cluster string, cfg ide
 	if err != nil {
 		return Outcome{}, err
 	}
-	ed.sayReplaced(next.dir)
+	ed.reportReplaced(next.dir)
 	ed.dir = next.dir
 	return ed.publish(ctx, signed), nil
 }
 
 // dependents returns the names of the certificates that end with this authority, or with one that ca.crt lacks.
 func (ed *Editor) dependents(certs []issued.Certificate) (names []string) {
-	kept := ed.furtherAuthorities()
-	for _, cert := range ed.byFiles(certs) {
+	kept := ed.extraCAs()
+	for _, cert := range ed.manuallyIssued(certs) {
 		if !slices.ContainsFunc(kept, func(a *x509.Certificate) bool { return cert.X509.CheckSignatureFrom(a) == nil }) {
 			names = append(names, cert.Name)
 		}
@@ -68,22 +68,22 @@ func (ed *Editor) handOver(next *Editor) (signed []byte, err error) {
 	if err := ed.draft.HandOver(friend.Of(next.signer).Signer()); err != nil {
 		return nil, usage("nothing was changed: %v; specify a new directory", err)
 	}
-	ed.learn(next.draft.State().MissingFrom(nil).Encode())
-	ed.draft.KeepTrustOnly(ed.furtherAuthorities())
+	ed.merge(next.draft.State().MissingFrom(nil).Encode())
+	ed.draft.KeepTrustOnly(ed.extraCAs())
 	if signed, err = ed.sign(); err != nil {
 		return nil, err
 	}
-	if err := ed.dropPublishers(ed.isShutOut); err != nil {
+	if err := ed.dropPublishers(ed.isRejected); err != nil {
 		return nil, err
 	}
 	if err := next.store(signed); err != nil {
 		return nil, err
 	}
-	if err := ed.carryRecords(next); err != nil {
+	if err := ed.copyRecords(next); err != nil {
 		return nil, api.NewFault(api.CodeStorage, "", fmt.Sprintf("nothing was published, because the records could not be copied: %v; repeat the command", err), err)
 	}
 	if err := ed.store(ed.draft.State().MissingFrom(nil).Public().Encode()); err != nil { // the new gossip key is not for this directory
-		ed.say("warning: cannot write to %s; it will learn only from the cluster that it has been replaced", ed.dir)
+		ed.notice("warning: cannot write to %s; it will learn only from the cluster that it has been replaced", ed.dir)
 	}
 	return signed, nil
 }
@@ -92,10 +92,10 @@ func (ed *Editor) succeeds(old *identity.Authority) bool {
 	return ed.draft.State().Retires(old.Certificate())
 }
 
-// carryRecords copies what "parley ca issue" and later invitations need. The charter has the revocations.
-func (ed *Editor) carryRecords(next *Editor) error {
+// copyRecords copies what "parley ca issue" and later invitations need. The charter has the revocations.
+func (ed *Editor) copyRecords(next *Editor) error {
 	var authorities []byte
-	for _, cert := range slices.Insert(ed.furtherAuthorities(), 0, next.signer.Certificate()) {
+	for _, cert := range slices.Insert(ed.extraCAs(), 0, next.signer.Certificate()) {
 		authorities = append(authorities, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw})...)
 	}
 	if err := fsutil.WriteFileForOwner(next.file(identity.FileAuthority), 0o644, authorities); err != nil {
@@ -123,21 +123,21 @@ func (ed *Editor) carryRecords(next *Editor) error {
 	return nil
 }
 
-func (ed *Editor) sayReplaced(dir string) {
-	ed.say("%s is the new CA: back it up, and from now on pass --ca %s or set PARLEY_CA_CA. %s and its copies are no longer valid", dir, display.Word(dir), ed.dir)
+func (ed *Editor) reportReplaced(dir string) {
+	ed.notice("%s is the new CA: back it up, and from now on pass --ca %s or set PARLEY_CA_CA. %s and its copies are no longer valid", dir, display.Word(dir), ed.dir)
 	if away := ed.dependents(slices.Concat(ed.certificates(), ed.recorded())); len(away) > 0 {
-		ed.say(`warning: not adopted, and now rejected: %s; readmit each with "parley ca invite NAME"`, display.Some(away))
+		ed.notice(`warning: not adopted, and now rejected: %s; readmit each with "parley ca invite NAME"`, display.Some(away))
 	}
 	if !ed.record.Complete {
-		ed.say(`any certificate from the old CA that "parley ca list" does not show is now rejected`)
+		ed.notice(`any certificate from the old CA that "parley ca list" does not show is now rejected`)
 	}
 	trusted, _ := ed.draft.State().Authorities(nil)
-	for _, further := range trusted {
-		if !further.Equal(ed.draft.Authority()) {
-			ed.say("the charter still trusts the additional CA %.80q", further.Subject)
+	for _, extra := range trusted {
+		if !extra.Equal(ed.draft.Authority()) {
+			ed.notice("the charter still trusts the additional CA %.80q", extra.Subject)
 		}
 	}
-	ed.say(`if the old CA was stolen, check "parley ca list" and "parley ca policy"; if they show a change that you did not make, create a new cluster`)
+	ed.notice(`if the old CA was stolen, check "parley ca list" and "parley ca policy"; if they show a change that you did not make, create a new cluster`)
 }
 
 // FinishReplacing publishes the charter again, if this authority has taken over from old.
@@ -145,6 +145,6 @@ func (ed *Editor) FinishReplacing(ctx context.Context, old *identity.Authority) 
 	if !ed.succeeds(old) {
 		return Outcome{}, usage("the CA has already been replaced, but not by the one in %s; specify the current CA with --ca", ed.dir)
 	}
-	ed.say("%s is already the new CA", ed.dir)
+	ed.notice("%s is already the new CA", ed.dir)
 	return ed.commit(ctx)
 }

@@ -38,22 +38,22 @@ func (ed *Editor) Revoke(ctx context.Context, subjects []string) (Outcome, error
 	}
 	rows = ed.List()
 	for _, subject := range subjects {
-		ed.sayWhatRemains(strings.TrimPrefix(subject, "node:"), rows)
+		ed.reportNotRevoked(strings.TrimPrefix(subject, "node:"), rows)
 	}
-	ed.sayLostIssuers(issuers)
+	ed.reportLostIssuers(issuers)
 	return outcome, nil
 }
 
-// sayLostIssuers explains how to replace those of the former issuers that were revoked.
-func (ed *Editor) sayLostIssuers(former []string) {
+// reportLostIssuers explains how to replace those of the former issuers that were revoked.
+func (ed *Editor) reportLostIssuers(former []string) {
 	remaining := ed.draft.State().Issuers()
 	for _, name := range former {
 		switch {
 		case slices.Contains(remaining, name):
 		case len(remaining) > 0:
-			ed.say(`%s was an issuer; to give its replacement that role, run "parley ca invite %s %[1]s"`, name, flagsOf(ed.formerTerms(name)))
+			ed.notice(`%s was an issuer; to give its replacement that role, run "parley ca invite %s %[1]s"`, name, flagsOf(ed.formerTerms(name)))
 		case ed.offline != nil:
-			ed.say(`if %s was the only server, rebuild it now with "parley init %[1]s" and the original flags, which also applies this change`, name)
+			ed.notice(`if %s was the only server, rebuild it now with "parley init %[1]s" and the original flags, which also applies this change`, name)
 		}
 	}
 	if len(former) > 0 {
@@ -99,8 +99,8 @@ func (ed *Editor) oldRevocations() (entries []string, err error) {
 	return slices.Compact(entries), err
 }
 
-// takeOldRevocations takes each entry once, so a name that is invited again stays admitted.
-func (ed *Editor) takeOldRevocations() error {
+// importOldRevocations takes each entry once, so a name that is invited again stays admitted.
+func (ed *Editor) importOldRevocations() error {
 	entries, err := ed.oldRevocations()
 	if err != nil {
 		return err
@@ -111,7 +111,7 @@ func (ed *Editor) takeOldRevocations() error {
 		}
 	}
 	if len(entries) > 0 {
-		ed.say("the charter now includes the revocation of %s", display.Some(entries))
+		ed.notice("the charter now includes the revocation of %s", display.Some(entries))
 	}
 	return nil
 }

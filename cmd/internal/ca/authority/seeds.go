@@ -52,9 +52,9 @@ func (ed *Editor) chooseSeeds(given, reached []string) ([]string, error) {
 		return nil, usage("no invitation was created, because no live member accepts inbound connections; %s", other)
 	case len(text) > 0: // the user has chosen
 	case widestScope(seeds) == scopeMachine:
-		ed.say("the seeds are loopback addresses (%s); for another machine, %s", list, other)
+		ed.notice("the seeds are loopback addresses (%s); for another machine, %s", list, other)
 	case widestScope(seeds) == scopeNetwork:
-		ed.say(`the seeds are private addresses (%s); to join from another network, add "--join HOST:PORT" with a member's public address. Use --seed to include that address in new invitations`, list)
+		ed.notice(`the seeds are private addresses (%s); to join from another network, add "--join HOST:PORT" with a member's public address. Use --seed to include that address in new invitations`, list)
 	}
 	return seeds, nil
 }
@@ -80,7 +80,7 @@ func (ed *Editor) rememberSeeds(given []string) {
 		return
 	}
 	if err := fsutil.WriteFileForOwner(ed.file(fileSeeds), 0o644, []byte(strings.Join(given, "\n")+"\n")); err != nil {
-		ed.say("warning: the next invitation needs --seed again: %v", err)
+		ed.notice("warning: the next invitation needs --seed again: %v", err)
 	}
 }
 

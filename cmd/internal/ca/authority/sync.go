@@ -16,20 +16,20 @@ import (
 // compare merges the cluster's replica of the charter into the CA's, and finds the changes that the cluster lacks.
 // Nothing may be published before it has run.
 func (ed *Editor) compare(bundle []byte) error {
-	ed.learn(bundle)
+	ed.merge(bundle)
 	if ed.draft.State().Retires(ed.signer.Certificate()) {
 		return ed.replaced()
 	}
-	ed.inForce = ed.draft.Replica(bundle)
-	dropped, err := ed.draft.DropConflicts(ed.inForce, ed.certifiedNames())
+	ed.published = ed.draft.Replica(bundle)
+	dropped, err := ed.draft.DropConflicts(ed.published, ed.certifiedNames())
 	if err != nil {
 		return usage("nothing was changed, because the charter cannot be signed: %v", err)
 	}
 	for _, name := range dropped {
-		ed.say("warning: discarded the unpublished invitation for %s, because the cluster already has a node with that name; "+
+		ed.notice("warning: discarded the unpublished invitation for %s, because the cluster already has a node with that name; "+
 			`to replace that node, run "parley ca revoke %[1]s" and invite it again`, name)
 	}
-	ed.pending = ed.draft.Pending(ed.inForce)
+	ed.pending = ed.draft.Pending(ed.published)
 	_ = ed.save() // a read-only directory is enough for reading, and a change reports the failure
 	return nil
 }
@@ -79,14 +79,14 @@ func (ed *Editor) Sync(ctx context.Context) (Outcome, error) {
 	// The keys can be megabytes for each node, so they must not get ahead of a revocation.
 	isBehind := func(n api.NodeList) bool { return n.Status == stateAlive && n.Error != "" }
 	if outcome.Incomplete != nil || slices.ContainsFunc(outcome.Nodes, isBehind) {
-		ed.say("the keys of %d enrolled nodes are not added to the charter until all live nodes have confirmed it; repeat the command then", backlog)
+		ed.notice("the keys of %d enrolled nodes are not added to the charter until all live nodes have confirmed it; repeat the command then", backlog)
 		return outcome, nil
 	}
-	if ed.unlocked != nil {
-		ed.say("warning: the keys of %d enrolled nodes are not added to the charter, because %s cannot be written", backlog, ed.dir)
+	if ed.lockErr != nil {
+		ed.notice("warning: the keys of %d enrolled nodes are not added to the charter, because %s cannot be written", backlog, ed.dir)
 		return outcome, nil
 	}
-	ed.say("adding the keys of %d enrolled nodes to the charter", backlog)
+	ed.notice("adding the keys of %d enrolled nodes to the charter", backlog)
 	ed.draft.ListAllKeys()
 	return ed.commit(ctx)
 }
@@ -101,18 +101,18 @@ func (ed *Editor) syncDecisions(ctx context.Context) (Outcome, error) {
 		return Outcome{}, err
 	}
 	if ed.draft.State().Forked() {
-		ed.say(`two copies of the CA had diverged; the changes of both apply, but only the later policy, which "parley ca policy" prints`)
+		ed.notice(`two copies of the CA had diverged; the changes of both apply, but only the later policy, which "parley ca policy" prints`)
 	}
 	if ed.draft.State().Forked() || len(revocations) > 0 {
 		return ed.commit(ctx)
 	}
 	if ed.save() != nil {
-		ed.say("warning: cannot write to %s, so only the cluster is updated", ed.dir)
+		ed.notice("warning: cannot write to %s, so only the cluster is updated", ed.dir)
 	}
 	err := ed.ask(ctx, admin.CharterCall{Step: admin.StepPublish, Signed: ed.draft.State().MissingFrom(nil).Encode()})
 	if err == nil && ed.gossipKeyIsLost() {
-		ed.say("neither the CA nor a live member has the gossip key, so it is replaced")
-		ed.learn(ed.cluster.Bundle)
+		ed.notice("neither the CA nor a live member has the gossip key, so it is replaced")
+		ed.merge(ed.cluster.Bundle)
 		ed.draft.ReplaceGossipKey()
 		return ed.commit(ctx)
 	}
@@ -131,7 +131,7 @@ func (ed *Editor) gossipKeyIsLost() bool {
 // notePublished reports the earlier changes that a publication has carried along.
 func (ed *Editor) notePublished() {
 	if changes := ed.Pending(); len(changes) > 0 {
-		ed.say("published the pending changes from %s: %s", ed.dir, display.Some(changes))
+		ed.notice("published the pending changes from %s: %s", ed.dir, display.Some(changes))
 	}
-	ed.pending, ed.inForce = nil, ed.draft.State()
+	ed.pending, ed.published = nil, ed.draft.State()
 }

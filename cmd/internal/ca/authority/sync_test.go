@@ -91,15 +91,15 @@ func (c *fakeCluster) invite(o *Editor, r Request) charter.Invitation {
 }
 
 // join admits a node by a new invitation for a name or a pattern, and returns its pass.
-func (c *fakeCluster) join(dir string, r Request, name string) (pass *charter.NodeCert) {
+func (c *fakeCluster) join(dir string, r Request, name string) (nodeCert *charter.NodeCert) {
 	c.online(dir, func(o *Editor) {
 		_, key, _ := ed25519.GenerateKey(nil)
 		application := c.invite(o, r).Apply(name, charter.KeyOf(key.Public()))
 		issued, _, err := friend.Of(c.own).Charter.Issue(application)
-		pass = must(issued, err)
+		nodeCert = must(issued, err)
 	})
-	c.nodes = append(c.nodes, trust.Report{Name: name, Status: stateAlive, Confirmed: true, Certificate: pass.DER()})
-	return pass
+	c.nodes = append(c.nodes, trust.Report{Name: name, Status: stateAlive, Confirmed: true, Certificate: nodeCert.DER()})
+	return nodeCert
 }
 
 func copyOf(t *testing.T, dir string) string {
@@ -121,7 +121,7 @@ func TestPendingInvitationNeverTakesAUsedName(t *testing.T) {
 		t.Run(test.invited, func(t *testing.T) {
 			c, dir := newFakeCluster(t)
 			stale := copyOf(t, dir)
-			pass := c.join(dir, request(test.invited), "db1")
+			nodeCert := c.join(dir, request(test.invited), "db1")
 			if !test.isMember {
 				c.nodes = nil
 			}
@@ -138,7 +138,7 @@ func TestPendingInvitationNeverTakesAUsedName(t *testing.T) {
 			if hasConflicting || !hasHarmless || inForce.Revoked["thief"] == 0 || c.state().Forked() || c.state().LacksGossipKey() {
 				t.Errorf("the cluster has %+v", inForce)
 			}
-			must(c.state().Check(pass))
+			must(c.state().Check(nodeCert))
 		})
 	}
 }

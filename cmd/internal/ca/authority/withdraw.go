@@ -96,18 +96,18 @@ func (ed *Editor) unusedInvitations(e charter.Entry) ([]charter.ID, error) {
 	case isUsed, len(unused) == 0:
 		return unused, nil
 	}
-	doubt := ""
+	uncertainty := ""
 	since, answered := ed.issuersRunningSince()
 	switch oldest := known.Charter().Grants[unused[len(unused)-1]]; {
 	case !answered:
-		doubt = "an issuer did not respond or runs release 0.4"
+		uncertainty = "an issuer did not respond or runs release 0.4"
 	case oldest.Stamp.Time().Before(since):
-		doubt = "an issuer has restarted since the invitation was created"
+		uncertainty = "an issuer has restarted since the invitation was created"
 	default:
 		return unused, nil
 	}
 	return nil, usage(`nothing was withdrawn: %s, so the invitation for %s may have been used; `+
-		`"parley ca revoke %[2]s" cancels it, and evicts any node that has used it`, doubt, e.Name)
+		`"parley ca revoke %[2]s" cancels it, and evicts any node that has used it`, uncertainty, e.Name)
 }
 
 // checkEnforcement returns a fault that lists the issuers which may still honour a withdrawn pattern invitation.

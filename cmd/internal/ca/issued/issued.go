@@ -27,7 +27,7 @@ const File = "issued"
 const (
 	maxFile = 256 * fsutil.MiB // about 400,000 certificates
 
-	markBegun = "# This record began with its authority."
+	markStart = "# This record began with its authority."
 	markGap   = "# The authority has also issued certificates elsewhere."
 	pemBegin  = "-----BEGIN "
 	pemEnd    = "-----END "
@@ -50,7 +50,7 @@ type Record struct {
 
 // Begin starts the record of a new authority, which has issued nothing.
 func Begin(dir string) error {
-	return identity.Replace(filepath.Join(dir, File), 0o644, []byte(markBegun+"\n"))
+	return identity.Replace(filepath.Join(dir, File), 0o644, []byte(markStart+"\n"))
 }
 
 // Add records a new certificate.
@@ -93,7 +93,7 @@ func parse(text []byte) *Record {
 			unread--
 		}
 	}
-	r.Complete = unread == 0 && bytes.HasPrefix(text, []byte(markBegun)) && !bytes.Contains(text, []byte(markGap))
+	r.Complete = unread == 0 && bytes.HasPrefix(text, []byte(markStart)) && !bytes.Contains(text, []byte(markGap))
 	return r
 }
 

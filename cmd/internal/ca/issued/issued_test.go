@@ -24,7 +24,7 @@ func certificate(t testing.TB) *x509.Certificate {
 }
 
 func TestOnlyAnUnbrokenRecordIsComplete(t *testing.T) {
-	one, begun := encode(certificate(t)), markBegun+"\n"
+	one, begun := encode(certificate(t)), markStart+"\n"
 	for name, c := range map[string]struct {
 		text     string
 		complete bool
@@ -62,7 +62,7 @@ func TestConcurrentCommandsLoseNothing(t *testing.T) {
 }
 
 func FuzzRecord(f *testing.F) {
-	fuzzing.Add(f, []byte(markBegun+"\n"+encode(certificate(f))))
+	fuzzing.Add(f, []byte(markStart+"\n"+encode(certificate(f))))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		fuzzing.LibraryAllocs(t, len(text), func() { parse(text) })
 	})
