@@ -17,8 +17,9 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Adopt commits a charter for a running cluster that is run by files. If that has issuers, it admits the certificates
-// of the members, of the caller and of the record, which then renew themselves. It can be repeated.
+// Adopt commits a charter for a running cluster that uses manually issued certificates. If the charter has issuers,
+// it also admits the certificates of the members, of the caller and in the CA's record, which are then renewed
+// automatically. It is safe to repeat.
 func (ed *Editor) Adopt(ctx context.Context, issuers []string) (Outcome, error) {
 	if err := ed.askAll(ctx); err != nil {
 		return Outcome{}, err
@@ -47,7 +48,7 @@ func (ed *Editor) Adopt(ctx context.Context, issuers []string) (Outcome, error) 
 	return outcome, err
 }
 
-// askAll fails unless each live member has answered, and can take a charter. The desk learns what they know.
+// askAll fails unless every live member answers and supports charters. It merges their state into the draft.
 func (ed *Editor) askAll(ctx context.Context) error {
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()
@@ -75,7 +76,8 @@ func (ed *Editor) askAll(ctx context.Context) error {
 	return nil
 }
 
-// manuallyIssued returns those of the certificates that are valid and do not renew themselves, the first of each name.
+// manuallyIssued returns the certificates that are valid and are not renewed automatically. It considers only the
+// first certificate for each name.
 func (ed *Editor) manuallyIssued(certs []issued.Certificate) (found []issued.Certificate) {
 	known := ed.draft.State()
 	seen := make(map[string]bool)
@@ -89,7 +91,8 @@ func (ed *Editor) manuallyIssued(certs []issued.Certificate) (found []issued.Cer
 	return found
 }
 
-// adoptCertificates prefers the certificate that a node uses to the latest one of the record.
+// adoptCertificates adopts the manually issued certificates, and returns their names. It prefers the certificate that
+// a node is using to the latest one in the record.
 func (ed *Editor) adoptCertificates() (adopted []string) {
 	for _, cert := range ed.manuallyIssued(slices.Concat(ed.certificates(), ed.recorded())) {
 		switch err := ed.draft.Adopt(cert.X509); {
@@ -122,7 +125,7 @@ func (ed *Editor) reportAdopted(adopted []string, isFirst bool) {
 	}
 }
 
-// adoptPolicy publishes the authority's file "policy" if that changes nothing at any live member.
+// adoptPolicy publishes the CA's "policy" file, provided that every live member already has the same policy.
 func (ed *Editor) adoptPolicy(ctx context.Context) error {
 	path := ed.file(identity.FilePolicy)
 	text, err := ed.readFile(identity.FilePolicy)
@@ -144,11 +147,11 @@ func (ed *Editor) adoptPolicy(ctx context.Context) error {
 	return nil
 }
 
-// withOtherPolicy returns the live members that do not report that digest of their own policy.
+// withOtherPolicy returns the live members that do not report digest as their local policy.
 func (ed *Editor) withOtherPolicy(ctx context.Context, digest string) (names []string) {
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()
-	view, _ := ed.publishers[0].Examine(ctx, doctor.Query{Gather: true}) // then none has reported
+	view, _ := ed.publishers[0].Examine(ctx, doctor.Query{Gather: true}) // on error, no member has reported
 	for _, m := range ed.members() {
 		r := view.Reports[m.Name].Report
 		if m.Status == stateAlive && (r == nil || r.Trust == nil || r.Trust.LocalPolicy != digest) {

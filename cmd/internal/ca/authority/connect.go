@@ -23,24 +23,25 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Link leads to a node: a local agent, or the command's own.
+// Link is a connection to a node: either a local agent, or the command's temporary node.
 type Link interface {
 	Charter(context.Context, admin.CharterCall) (admin.CharterAnswer, error)
 	Examine(context.Context, doctor.Query) (doctor.View, error)
 }
 
-// publisher is a node that has proved who it is. A charter has the gossip key, so no other gets one.
+// publisher is a node that has proven its identity. Only such a node may receive a charter, because the charter
+// includes the gossip key.
 type publisher struct {
 	Link
 	issued.Certificate
 }
 
-// Connect compares the CA's charter with the cluster's, through those of the links that belong to the cluster, and
-// stores what it learns. It publishes nothing. If no link belongs to the cluster or answers, the editor is offline.
+// Connect compares the CA's charter with the cluster's, through the links that belong to the cluster, and stores the
+// merged result. It publishes nothing. If no link answers and belongs to the cluster, the editor goes offline.
 //
-// Errors: the CA has been replaced, or the charter cannot be signed.
+// It fails if the CA has been replaced, or if the charter cannot be signed.
 func (ed *Editor) Connect(ctx context.Context, links ...Link) error {
-	ctx, cancel := await.Share(ctx, 0.5) // the rest is for the publication
+	ctx, cancel := await.Share(ctx, 0.5) // the rest is for publishing
 	defer cancel()
 	var failure error
 	for _, link := range links {
@@ -81,11 +82,12 @@ func (ed *Editor) Connect(ctx context.Context, links ...Link) error {
 	return nil
 }
 
-// OutboxAt returns the --outbox-at of the cluster. It is empty without a shared outbox, or if Connect reached no node.
+// OutboxAt returns the cluster's --outbox-at setting. It is empty if there is no shared outbox, or if Connect reached
+// no node.
 func (ed *Editor) OutboxAt() string { return ed.outboxAt }
 
-// checkSources fails if the command's own node has reached only nodes that the CA has revoked. That node may not
-// know of the revocation, and a revoked node lists all others as failed.
+// checkSources fails if the command's temporary node has reached only nodes that the CA has revoked. The temporary
+// node may not know about the revocation, and a revoked node lists all others as failed.
 func (ed *Editor) checkSources() error {
 	var revoked []string
 	for _, m := range ed.members() {
@@ -105,13 +107,13 @@ func (ed *Editor) checkSources() error {
 		"the command reached only %s, which the CA has revoked; pass --join the address of another server", display.Some(revoked)), identity.ErrRevoked)
 }
 
-// InUseAt reports whether a node says that its cluster has a charter.
+// InUseAt reports whether the node at link has a charter.
 func InUseAt(ctx context.Context, link Link) bool {
 	answer, err := link.Charter(ctx, admin.CharterCall{Step: admin.StepIdentify})
 	return err == nil && len(answer.Bundle) > 0
 }
 
-// GoOffline says why the editor reaches no node.
+// GoOffline puts the editor in offline mode, and records the reason.
 func (ed *Editor) GoOffline(why error) {
 	ed.publishers, ed.offline = nil, why
 	ed.cluster, ed.published, ed.pending = admin.CharterAnswer{}, nil, nil
@@ -137,7 +139,8 @@ func (ed *Editor) identify(ctx context.Context, link Link) (publisher, error) {
 	if err == nil {
 		err = cmp.Or(checkProof(cert.X509, call.Challenge(), answer.Proof), ed.checkOrigin(cert))
 	}
-	// The invitation that has taken the node's name may be a pending one, which the comparison discards.
+	// Ignore ErrSuperseded: the invitation that took the node's name may be a pending one, which the comparison will
+	// discard.
 	if err != nil && err != charter.ErrSuperseded {
 		return publisher{}, api.NewFault(api.CodeRefused, "", fmt.Sprintf(
 			"%.80q is not a node of the CA in %s (%v); select another node with --agent or --context, or another CA with --ca", answer.Self.Name, ed.dir, err), err)
@@ -156,8 +159,8 @@ func checkProof(cert *x509.Certificate, challenge, proof []byte) error {
 	return nil
 }
 
-// checkOrigin returns nil if a certificate is one of this cluster. One that renews itself may have expired, since the
-// command may be about to appoint the issuer that it waits for.
+// checkOrigin returns nil if cert belongs to this cluster. An automatically renewed certificate may have expired,
+// because the command may be about to appoint the issuer that it needs.
 func (ed *Editor) checkOrigin(cert issued.Certificate) error {
 	known := ed.draft.State()
 	if nodeCert, err := charter.NodeCertOf(cert.X509); err == nil {
@@ -177,9 +180,9 @@ func (ed *Editor) checkOrigin(cert issued.Certificate) error {
 	return nil
 }
 
-// extraCAs returns the certificates of ca.crt beside the authority's own.
+// extraCAs returns the certificates in ca.crt other than this CA's own.
 func (ed *Editor) extraCAs() (extra []*x509.Certificate) {
-	text, _ := ed.readFile(identity.FileAuthority) // the signer has come from it
+	text, _ := ed.readFile(identity.FileAuthority) // cannot fail: the signer was loaded from this file
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && !cert.Equal(ed.signer.Certificate()) {
 			extra = append(extra, cert)
@@ -194,7 +197,8 @@ func (ed *Editor) isRejected(p publisher) bool {
 	return ed.isRevoked(p) || ed.checkOrigin(p.Certificate) != nil
 }
 
-// dropPublishers keeps the gossip key from the nodes that the charter rejects. It fails if that leaves none.
+// dropPublishers removes the publishers that the charter rejects, so that they do not get the gossip key. It fails if
+// none is left.
 func (ed *Editor) dropPublishers(rejected func(publisher) bool) error {
 	if len(ed.publishers) == 0 {
 		return nil
@@ -209,7 +213,7 @@ func (ed *Editor) dropPublishers(rejected func(publisher) bool) error {
 			`select another node with --join HOST, --agent or --context`, first), trust.ErrRevokesPublisher)
 }
 
-// ask takes a step through the first publisher, and keeps the answer.
+// ask makes a call to the first publisher, and stores the answer in ed.cluster.
 func (ed *Editor) ask(ctx context.Context, call admin.CharterCall) error {
 	if ed.offline != nil {
 		return ed.offline
@@ -221,7 +225,7 @@ func (ed *Editor) ask(ctx context.Context, call admin.CharterCall) error {
 	return err
 }
 
-// members returns those of the latest answer.
+// members returns the members in the latest answer.
 func (ed *Editor) members() []trust.Report {
 	if ed.cluster.Self.Status == "" {
 		return ed.cluster.Nodes
@@ -229,7 +233,8 @@ func (ed *Editor) members() []trust.Report {
 	return append([]trust.Report{ed.cluster.Self}, ed.cluster.Nodes...)
 }
 
-// certificates returns the valid ones of the members, and that of the command's own node unless it is temporary.
+// certificates returns the members' valid certificates, and the certificate of the command's own node unless it is a
+// temporary credential.
 func (ed *Editor) certificates() (all []issued.Certificate) {
 	reports := slices.Clone(ed.cluster.Nodes)
 	if self := ed.cluster.Self; self.Status != "" || !strings.HasPrefix(self.Name, issued.CredentialPrefix) {

@@ -5,12 +5,13 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/trust"
 )
 
-// isUnused reports whether the authority is known to have admitted nobody.
+// isUnused reports whether the CA is known never to have admitted a node.
 func (ed *Editor) isUnused() bool {
 	return !HasCharter(ed.dir) && ed.record.Complete && len(ed.record.Names()) == 0
 }
 
-// Create signs the first charter, and makes the identity of the first node in dir. Later invitations get the seeds.
+// Create signs the first charter, and creates the first node's identity in dir. It saves the seeds for later
+// invitations.
 func (ed *Editor) Create(dir, name string, seeds []string) error {
 	const otherwise = "to create another cluster, set --cluster and --ca"
 	switch {

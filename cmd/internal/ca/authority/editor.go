@@ -42,24 +42,25 @@ type Editor struct {
 	notice func(format string, args ...any)
 
 	lock    *filelock.Lock
-	lockErr error // why there is no lock, as in a read-only directory
+	lockErr error // why the directory could not be locked, such as being read-only
 
 	publishers []publisher
-	offline    error               // why there are none
-	cluster    admin.CharterAnswer // the latest
+	offline    error               // why there are no publishers
+	cluster    admin.CharterAnswer // the latest answer from the cluster
 	outboxAt   string
-	oldLists   []byte           // the revocation lists that the cluster has
-	published  *charter.State   // the cluster's replica; nil if it was not compared
-	pending    []charter.Change // what that replica lacks
+	oldLists   []byte           // the cluster's published revocation lists
+	published  *charter.State   // the cluster's replica; nil if it has not been compared
+	pending    []charter.Change // changes that the cluster's replica lacks
 }
 
-// HasCharter reports whether the authority in dir has signed one.
+// HasCharter reports whether the CA in dir has signed a charter.
 func HasCharter(dir string) bool {
 	_, err := os.Lstat(filepath.Join(dir, charter.FileSigned))
 	return err == nil
 }
 
-// Open waits for the other commands in dir, and reads it. say gets the notes for people. Close must follow.
+// Open locks dir, waiting for any other command that is using it, and reads it. notice receives messages for the
+// user. The caller must call Close.
 func Open(ctx context.Context, dir string, signer *identity.Authority, notice func(string, ...any)) (*Editor, error) {
 	ed := &Editor{dir: dir, signer: signer, draft: charter.NewEditor(friend.Of(signer).Signer()), notice: notice}
 	if err := ed.awaitLock(ctx); err != nil {
@@ -86,7 +87,7 @@ func (ed *Editor) awaitLock(ctx context.Context) error {
 
 func (ed *Editor) read() (err error) {
 	if ed.record, err = issued.Read(ed.dir); err != nil {
-		ed.notice("warning: %v", err) // that must not stop a revocation
+		ed.notice("warning: %v", err) // a damaged record must not prevent a revocation
 		ed.record = new(issued.Record)
 	}
 	path := ed.file(charter.FileSigned)
@@ -108,7 +109,7 @@ func (ed *Editor) replaced() error {
 	return api.NewFault(api.CodeRefused, "", "the CA in "+ed.dir+" has been replaced; specify the directory of the new CA with --ca", charter.ErrReplaced)
 }
 
-// Close lets the next command begin.
+// Close unlocks the directory.
 func (ed *Editor) Close() {
 	if ed.lock != nil {
 		ed.lock.Release()
@@ -117,7 +118,7 @@ func (ed *Editor) Close() {
 
 func (ed *Editor) file(name string) string { return filepath.Join(ed.dir, name) }
 
-// readFile returns a small file of the directory, or nil if it does not exist.
+// readFile returns the contents of a small file in the CA directory, or nil if it does not exist.
 func (ed *Editor) readFile(name string) ([]byte, error) {
 	text, err := fsutil.ReadRegular(ed.file(name), fsutil.MiB)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -126,7 +127,7 @@ func (ed *Editor) readFile(name string) ([]byte, error) {
 	return bytes.TrimPrefix(text, []byte("\ufeff")), nil
 }
 
-// words returns those of a file, without its comments.
+// words splits the text of a file into words, ignoring comments.
 func words(text []byte) (all []string) {
 	for line := range strings.FieldsFuncSeq(string(text), func(r rune) bool { return r == '\r' || r == '\n' }) {
 		line, _, _ = strings.Cut(line, "#")
@@ -135,7 +136,7 @@ func words(text []byte) (all []string) {
 	return all
 }
 
-// begin precedes the decisions about a charter that must exist.
+// begin must be called before drafting changes. It fails if there is no charter, and imports older revocations.
 func (ed *Editor) begin() error {
 	if ed.draft.State().Exists() {
 		return ed.importOldRevocations()
@@ -147,7 +148,7 @@ func (ed *Editor) begin() error {
 		`with manually issued certificates, and "parley init" creates a new cluster`, ed.dir)
 }
 
-// sign returns the next edition, which is neither stored nor published.
+// sign signs the next edition, without storing or publishing it.
 func (ed *Editor) sign() ([]byte, error) {
 	if since, known := ed.issuersRunningSince(); known {
 		ed.draft.CloseUnused(since)
@@ -171,7 +172,7 @@ func (ed *Editor) store(signed []byte) error {
 	return nil
 }
 
-// commit signs, stores and publishes the decisions. After an error nothing has changed.
+// commit signs, stores and publishes the drafted changes. After an error, nothing has changed.
 func (ed *Editor) commit(ctx context.Context) (Outcome, error) {
 	signed, err := ed.sign()
 	if err != nil {

@@ -10,16 +10,17 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Request asks for one invitation for each name. An invitation that repeats an unused one, or one for the same
-// pattern, keeps its tags unless the request has any, and its role unless the request has Issuer or NoIssuer.
+// Request asks for one invitation for each name. An invitation that replaces an unused one, or one for the same
+// pattern, inherits its tags unless the request has tags, and its issuer role unless the request sets Issuer or
+// NoIssuer.
 type Request struct {
-	charter.Terms          // without a Name. Its Seeds are those that the user has given
-	NoIssuer      bool     // the user has declined that role
-	Names         []string // or patterns
-	Reached       []string // the addresses by which the command has reached the cluster
+	charter.Terms          // Name is unused, and Seeds holds only those that the user specified
+	NoIssuer      bool     // the user explicitly declined the issuer role
+	Names         []string // names or patterns
+	Reached       []string // the addresses through which the command reached the cluster
 }
 
-// Invite commits the invitations.
+// Invite creates and commits the requested invitations.
 func (ed *Editor) Invite(ctx context.Context, r Request) ([]charter.Invitation, Outcome, error) {
 	if err := ed.begin(); err != nil {
 		return nil, Outcome{}, err
@@ -100,7 +101,7 @@ func (ed *Editor) invite(r Request) (invitations []charter.Invitation, err error
 	return invitations, nil
 }
 
-// checkFree fails if an invitation would take a name from the machine that has it. The rows are sorted.
+// checkFree fails if an invitation would take a name from the machine that has it. rows must be sorted.
 func (ed *Editor) checkFree(name string, rows []Row) error {
 	if !charter.IsPattern(name) {
 		rows = rowsNamed(rows, name)

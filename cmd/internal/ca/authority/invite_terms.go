@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// entriesOf returns the charter's entries for a name or a pattern, the oldest first. Only a pattern has several.
+// entriesOf returns the charter's entries for a name or pattern, oldest first. Only a pattern can have several.
 func (ed *Editor) entriesOf(name string) []charter.Entry {
 	return ed.draft.State().EntriesOf(name, time.Now())
 }
@@ -24,7 +24,8 @@ func (ed *Editor) entryOf(name string) (latest charter.Entry, listed bool) {
 	return entries[len(entries)-1], true
 }
 
-// repeatedEntry returns the invitation that a new one for the name repeats. A revoked or withdrawn one is never repeated.
+// repeatedEntry returns the earlier invitation whose settings a new one for name inherits. A revoked or withdrawn
+// invitation is never inherited from.
 func (ed *Editor) repeatedEntry(name string) (charter.Entry, bool) {
 	entries := ed.entriesOf(name)
 	for i, e := range slices.Backward(entries) {
@@ -42,7 +43,8 @@ func (ed *Editor) formerTerms(name string) charter.Terms {
 	return charter.Terms{Tags: tagMap(latest.Tags), Issuer: latest.Appointed != 0}
 }
 
-// termsFor completes a request with the tags and the role of the invitation that it repeats.
+// termsFor returns the terms for name: those of the request, plus the tags and role inherited from an earlier
+// invitation.
 func (ed *Editor) termsFor(name string, r Request) charter.Terms {
 	terms := r.Terms
 	terms.Name = name
@@ -64,7 +66,7 @@ func (ed *Editor) termsFor(name string, r Request) charter.Terms {
 	return terms
 }
 
-// unspecified returns those of the tags and the role that the request leaves open.
+// unspecified returns t without the tags and role if the request specifies them.
 func (r Request) unspecified(t charter.Terms) charter.Terms {
 	if len(r.Tags) > 0 {
 		t.Tags = nil
@@ -73,7 +75,7 @@ func (r Request) unspecified(t charter.Terms) charter.Terms {
 	return t
 }
 
-// flagsOf returns the flags of "parley ca invite" that give the tags and the role.
+// flagsOf returns the "parley ca invite" flags that set the tags and role in t.
 func flagsOf(t charter.Terms) string {
 	var flags []string
 	if t.Issuer {

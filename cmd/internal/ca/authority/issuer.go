@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
-// SetIssuers commits that the nodes issue, or that they no longer do.
+// SetIssuers appoints the named nodes as issuers, or dismisses them, and commits the change.
 func (ed *Editor) SetIssuers(ctx context.Context, names []string, issue bool) (Outcome, error) {
 	if err := ed.begin(); err != nil {
 		return Outcome{}, err

@@ -10,22 +10,22 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// The states of a Row beside those of a member and of package charter.
+// States of a Row, in addition to the member states and charter.Condition.
 const (
-	stateExpired = "expired" // a certificate by files
+	stateExpired = "expired" // a manually issued certificate has expired
 	stateRevoked = string(charter.Revoked)
 )
 
 // Row is a node, an invitation or a revocation.
 type Row struct {
-	Name    string            `json:"name"` // or a pattern, or serial:SERIAL
+	Name    string            `json:"name"` // a name, a pattern, or serial:SERIAL
 	Tags    map[string]string `json:"tags,omitempty"`
-	Until   time.Time         `json:"until,omitzero"` // of the certificate, or of the invitation
-	State   string            `json:"state"`          // alive, away, admitted (nobody was asked), invited, ended, withdrawn, contested, expired or revoked
+	Until   time.Time         `json:"until,omitzero"` // expiry of the certificate or invitation
+	State   string            `json:"state"`          // alive, away, admitted (if offline), invited, ended, withdrawn, contested, expired or revoked
 	Issuer  bool              `json:"issuer,omitempty"`
-	Pattern string            `json:"pattern,omitempty"` // by whose invitation it has joined
-	Files   bool              `json:"files,omitempty"`   // its certificate does not renew itself
-	Pending bool              `json:"pending,omitempty"` // the cluster lacks the CA's latest change to it, so that is not in force
+	Pattern string            `json:"pattern,omitempty"` // the pattern invitation with which the node joined
+	Files   bool              `json:"files,omitempty"`   // the certificate is manually issued, and not renewed automatically
+	Pending bool              `json:"pending,omitempty"` // the cluster lacks the CA's latest change to this entry
 
 	// InvitationID selects the invitation in "parley ca withdraw invitation:ID". It is empty for a node.
 	InvitationID string `json:"invitation_id,omitempty"`
@@ -39,7 +39,7 @@ func (r Row) isUnused() bool {
 	return r.State == string(charter.Invited) || r.State == string(charter.Expired)
 }
 
-// Describe returns the state for people.
+// Describe returns the row's state as readable text.
 func (r Row) Describe() string {
 	text := r.State
 	if r.Issuer {
@@ -67,16 +67,16 @@ func (r Row) Describe() string {
 	return text
 }
 
-// listing gathers rows from the most exact source to the least.
+// listing builds the rows of List from several sources, the most reliable first.
 type listing struct {
 	*Editor
 	rows    []Row
-	index   map[string]int  // of rows, by name
+	index   map[string]int  // position in rows, by name
 	alive   map[string]bool // by name
-	revoked []string        // the entries of the old lists that the charter lacks
+	revoked []string        // entries in the old revocation lists that the charter lacks
 }
 
-// List returns all that the charter, the members and the authority's record name, sorted.
+// List returns a sorted row for everything in the charter, the member list and the CA's record.
 func (ed *Editor) List() []Row {
 	l := listing{Editor: ed, index: make(map[string]int), alive: make(map[string]bool)}
 	var err error
@@ -104,7 +104,7 @@ func (ed *Editor) List() []Row {
 	return l.rows
 }
 
-// markPending marks the rows that the cluster does not know in this state.
+// markPending marks the rows that have unpublished changes.
 func (l *listing) markPending() {
 	changes := make(map[string][]charter.Change)
 	for _, c := range l.pending {
@@ -120,7 +120,7 @@ func (l *listing) markPending() {
 	}
 }
 
-// recorded returns the latest certificate of each name in the record, unless a former authority has signed it.
+// recorded returns the latest certificate of each name in the record, unless a former CA signed it.
 func (ed *Editor) recorded() (all []issued.Certificate) {
 	for _, name := range ed.record.Names() {
 		if cert, _ := ed.record.Latest(name); ed.hasSigned(cert) {
@@ -136,7 +136,7 @@ func (ed *Editor) hasSigned(cert issued.Certificate) bool {
 
 func (l *listing) add(row Row) {
 	if serial, ok := strings.CutPrefix(row.Name, "serial:"); ok && l.record.Has(serial) {
-		return // its name has a row
+		return // the certificate's name already has a row
 	}
 	l.index[row.Name] = len(l.rows)
 	l.rows = append(l.rows, row)
@@ -181,9 +181,9 @@ func (l *listing) addCertificate(cert issued.Certificate) {
 	switch i, listed := l.index[cert.Name]; {
 	case !listed:
 		l.add(row)
-	case l.rows[i].State == stateRevoked && row.holdsName(): // a later pattern has given the name again
+	case l.rows[i].State == stateRevoked && row.holdsName(): // a later pattern has readmitted the name
 		l.rows[i] = row
-	case l.rows[i].InvitationID != "" && row.Pattern != "" && row.holdsName(): // an unused invitation does not evict it
+	case l.rows[i].InvitationID != "" && row.Pattern != "" && row.holdsName(): // an unused invitation does not evict the node
 		l.rows[i] = row
 	case l.rows[i].holdsName() && l.rows[i].Until.IsZero(): // adopted, and not renewed yet
 		l.rows[i].Until = row.Until

@@ -10,15 +10,15 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// "parley init" has both the CA and the identity of a node, so it needs no link: the node's charter is the replica
-// that the editor compares and updates.
+// "parley init" has both the CA and a node's identity, so it needs no Link: the editor compares and updates the
+// node's charter directly.
 
 // ErrOtherCluster means that a node does not belong to the CA.
 var ErrOtherCluster = errors.New("the node belongs to another CA")
 
-// SyncWithNode is Sync for the process that has the identity of a node. It updates only the CA and that node.
+// SyncWithNode is like Sync, for a process that holds a node's identity. It updates only the CA and that node.
 //
-// Errors: ErrOtherCluster, charter.ErrReplaced, or that the CA has revoked the node.
+// It returns ErrOtherCluster, charter.ErrReplaced, or an error if the CA has revoked the node.
 func (ed *Editor) SyncWithNode(id *identity.Identity) error {
 	if err := ed.compareWithNode(id); err != nil {
 		return err
@@ -38,7 +38,7 @@ func (ed *Editor) SyncWithNode(id *identity.Identity) error {
 	return nil
 }
 
-// InviteWithNode is Invite for the process that has the identity of a node, which then has the charter.
+// InviteWithNode is like Invite, for a process that holds a node's identity. It gives the new charter to that node.
 func (ed *Editor) InviteWithNode(id *identity.Identity, r Request) ([]charter.Invitation, error) {
 	if err := ed.compareWithNode(id); err != nil {
 		return nil, usage("no invitation was created with the CA in %s: %v; use --ca to select another CA", ed.dir, err)
@@ -58,7 +58,7 @@ func (ed *Editor) InviteWithNode(id *identity.Identity, r Request) ([]charter.In
 	return invitations, err
 }
 
-// compareWithNode fails unless the node may have the gossip key.
+// compareWithNode compares the CA's charter with the node's. It fails unless the node may receive the gossip key.
 func (ed *Editor) compareWithNode(id *identity.Identity) error {
 	bundle := friend.Of(id).Charter.State().MissingFrom(nil).Encode()
 	switch err := ed.draft.Merge(bundle); {

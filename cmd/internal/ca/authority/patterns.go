@@ -9,10 +9,11 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// A decision about a pattern or one of its names affects less, or more, than its wording suggests. These notes report
-// the difference.
+// A decision about a pattern or one of its names can affect fewer or more nodes than the user expects. The notes in
+// this file report the difference.
 
-// reportPatternScope reports what a new invitation for a pattern readmits and leaves open. before is the charter without it.
+// reportPatternScope reports the revoked names that a new pattern invitation readmits, and the earlier invitations
+// that stay open. before lists the charter without the new invitation.
 func (ed *Editor) reportPatternScope(pattern string, before []charter.Entry) {
 	var readmitted []string
 	for _, e := range before {
@@ -30,7 +31,7 @@ func (ed *Editor) reportPatternScope(pattern string, before []charter.Entry) {
 	}
 }
 
-// reportNotRevoked reports the nodes and invitations that the revocation of a name or a pattern has spared.
+// reportNotRevoked reports the related nodes and invitations that the revocation of a name or pattern did not affect.
 func (ed *Editor) reportNotRevoked(revoked string, rows []Row) {
 	var wider, narrower, nodes, invited []string
 	for _, row := range rows {

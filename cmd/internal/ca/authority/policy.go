@@ -24,7 +24,7 @@ func (ed *Editor) SetPolicy(ctx context.Context, file string, text []byte) (Outc
 	return ed.commit(ctx)
 }
 
-// setPolicy drafts a new policy. It refuses one that evidently allows more than its author meant.
+// setPolicy drafts a new policy. It rejects one that evidently allows more than its author intended.
 func (ed *Editor) setPolicy(file string, text []byte) error {
 	if excess := friend.Of(ed.signer).PolicyExcess(text); len(excess) > 0 {
 		return usage("nothing was changed: %s: %s", file, strings.Join(excess, ". Also, "))
@@ -32,7 +32,8 @@ func (ed *Editor) setPolicy(file string, text []byte) error {
 	return ed.draftPolicy(file, text)
 }
 
-// keepPolicy drafts a policy that is already in force as the nodes' files. A refusal would not make any node safer.
+// keepPolicy drafts a policy that is already in effect through the nodes' files. It only warns about excessive
+// rights, because rejecting the policy would not make any node safer.
 func (ed *Editor) keepPolicy(file string, text []byte) error {
 	for _, excess := range friend.Of(ed.signer).PolicyExcess(text) {
 		ed.notice("warning: %s: %s", file, excess)
@@ -40,7 +41,8 @@ func (ed *Editor) keepPolicy(file string, text []byte) error {
 	return ed.draftPolicy(file, text)
 }
 
-// draftPolicy also disables the copies that "parley ca issue" has made, which would block each widening.
+// draftPolicy drafts a policy. It also disables the local copies that "parley ca issue" made, which would block any
+// right that the new policy adds.
 func (ed *Editor) draftPolicy(file string, text []byte) error {
 	warnings, err := ed.draft.SetPolicy(text)
 	if err != nil {

@@ -17,20 +17,20 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// The states of a node beside those of a member.
+// The member states, and "away" for an admitted node that is not alive.
 const (
 	stateAlive  = string(cluster.Alive)
 	stateFailed = string(cluster.Failed)
 	stateAway   = "away"
 )
 
-// Outcome says how far a charter has come. It is in the authority's directory in any case.
+// Outcome reports how far a charter has been distributed. It is saved in the CA directory in any case.
 type Outcome struct {
-	Unpublished error          // why no node is known to have it
+	Unpublished error          // why no node is known to have the charter
 	Nodes       []api.NodeList // the members that should have it
-	Away        []string       // the other admitted nodes, which fetch it before they send
-	Departed    []string       // the failed nodes of patterns, which are mostly gone for good
-	Unenforced  error          // why a published change may not have its effect yet
+	Away        []string       // other admitted nodes, which fetch it before they send anything
+	Departed    []string       // failed nodes that joined with a pattern, most of which never return
+	Unenforced  error          // why a published change may not be in effect yet
 	Incomplete  error          // why Nodes may lack leaves
 }
 
@@ -54,7 +54,7 @@ func (ed *Editor) outcomeOf(failure error) (r Outcome) {
 		return Outcome{Unpublished: ed.unpublished(failure)}
 	}
 	ed.merge(ed.cluster.Bundle)
-	_ = ed.save() // the next command learns it again
+	_ = ed.save() // on error, the next command fetches the state again
 	counted := map[string]bool{ed.cluster.Self.Name: true}
 	for _, m := range ed.members() {
 		row := api.NodeList{Node: m.Name, Status: m.Status}
@@ -101,7 +101,7 @@ func (ed *Editor) isOfPattern(m trust.Report) bool {
 	return charter.IsPattern(grant.Name)
 }
 
-// unpublished says how a stored charter gets to the cluster. The fault has the code of its cause.
+// unpublished tells the user how to publish a saved charter, and returns a fault with the code of cause.
 func (ed *Editor) unpublished(cause error) error {
 	ed.notice(`the change is saved, but not in effect yet; publish it with "%s", adding --join HOST if no agent runs here`, ed.syncCommand())
 	ed.notice("if the CA is kept offline, copy the secret file %s into the identity directory of a running node, owned by the agent's user", ed.file(charter.FileSigned))

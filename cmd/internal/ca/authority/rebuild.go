@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// MustRevoke returns the nodes that have to be revoked before an offline editor rebuilds the named one. Without the
+// MustRevoke returns the nodes that must be revoked before an offline editor rebuilds the named one. Without the
 // cluster, a revocation is the only evidence that the operator knows that a server is lost.
 func (ed *Editor) MustRevoke(name string) []string {
 	switch entry, listed := ed.entryOf(name); {
@@ -27,9 +27,9 @@ func (ed *Editor) MustRevoke(name string) []string {
 	return ed.draft.State().Issuers()
 }
 
-// Rebuild makes a new identity in dir for a lost server of an existing cluster, and revokes its old identity. The new
-// node is an issuer, has the tags of the old one, and joins through the seeds. It also passes the new charter on, so
-// the call succeeds even if the CA cannot store or publish that.
+// Rebuild creates a new identity in dir for a lost server of an existing cluster, and revokes the old identity. The
+// new node is an issuer, has the old node's tags, and joins through seeds. It also distributes the new charter, so
+// Rebuild succeeds even if the CA cannot store or publish it.
 //
 // Rebuild fails if a node of that name is running, or if the result of MustRevoke is not empty.
 func (ed *Editor) Rebuild(ctx context.Context, dir, name string, seeds []string) error {
@@ -62,9 +62,10 @@ func (ed *Editor) Rebuild(ctx context.Context, dir, name string, seeds []string)
 	return nil
 }
 
-// awaitDown fails if the named node answers. A node that has just died is listed as alive for some seconds more.
+// awaitDown waits until the named node is no longer listed as alive, and fails if it answers. A node that has just
+// died stays listed for a few seconds.
 func (ed *Editor) awaitDown(ctx context.Context, name string) error {
-	ctx, cancel := await.Share(ctx, 0.75) // the rest is for the publication
+	ctx, cancel := await.Share(ctx, 0.75) // the rest is for publishing
 	defer cancel()
 	for reported := false; ; reported = true {
 		members := ed.members()
@@ -98,7 +99,7 @@ func (ed *Editor) reportRebuilt(name string, tags map[string]string, revoked boo
 	ed.notice("%s", text)
 }
 
-// announce publishes the charter of a rebuilt node, as far as that is possible.
+// announce tries to publish the charter of a rebuilt node, and only warns if it cannot.
 func (ed *Editor) announce(ctx context.Context, name string, signed []byte) {
 	if ed.offline != nil {
 		ed.notice(`the cluster was not queried. Nodes that return will send %s the changes made since the CA's backup. Once one has returned, run "parley ca sync" to merge them into the CA`, name)

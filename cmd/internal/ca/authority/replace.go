@@ -15,10 +15,10 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// A handover is written to the new directory, then to the old one, and only then published. After a crash, Replace is
-// repeated if the old authority is still in office, and otherwise FinishReplacing follows in the new directory.
+// A handover is written to the new directory, then to the old one, and only then published. After a crash, the user
+// repeats Replace if the old CA is still active, and otherwise runs FinishReplacing in the new directory.
 
-// Replace hands over to a new authority. open makes that, or opens the one of an earlier attempt.
+// Replace hands over to a new CA. open creates that CA, or opens the one from an earlier attempt.
 func (ed *Editor) Replace(ctx context.Context, open func(cluster string, cfg identity.AuthorityConfig) (*Editor, error)) (Outcome, error) {
 	if err := ed.askAll(ctx); err != nil {
 		return Outcome{}, err
@@ -49,7 +49,8 @@ func (ed *Editor) Replace(ctx context.Context, open func(cluster string, cfg ide
 	return ed.publish(ctx, signed), nil
 }
 
-// dependents returns the names of the certificates that end with this authority, or with one that ca.crt lacks.
+// dependents returns the names whose certificates would become invalid with this CA's replacement, because no other
+// CA in ca.crt has signed them.
 func (ed *Editor) dependents(certs []issued.Certificate) (names []string) {
 	kept := ed.extraCAs()
 	for _, cert := range ed.manuallyIssued(certs) {
@@ -82,7 +83,7 @@ func (ed *Editor) handOver(next *Editor) (signed []byte, err error) {
 	if err := ed.copyRecords(next); err != nil {
 		return nil, api.NewFault(api.CodeStorage, "", fmt.Sprintf("nothing was published, because the records could not be copied: %v; repeat the command", err), err)
 	}
-	if err := ed.store(ed.draft.State().MissingFrom(nil).Public().Encode()); err != nil { // the new gossip key is not for this directory
+	if err := ed.store(ed.draft.State().MissingFrom(nil).Public().Encode()); err != nil { // the old directory must not get the new gossip key
 		ed.notice("warning: cannot write to %s; it will learn only from the cluster that it has been replaced", ed.dir)
 	}
 	return signed, nil
@@ -92,7 +93,7 @@ func (ed *Editor) succeeds(old *identity.Authority) bool {
 	return ed.draft.State().Retires(old.Certificate())
 }
 
-// copyRecords copies what "parley ca issue" and later invitations need. The charter has the revocations.
+// copyRecords copies the files that "parley ca issue" and later invitations need. Revocations are in the charter.
 func (ed *Editor) copyRecords(next *Editor) error {
 	var authorities []byte
 	for _, cert := range slices.Insert(ed.extraCAs(), 0, next.signer.Certificate()) {
@@ -140,7 +141,7 @@ func (ed *Editor) reportReplaced(dir string) {
 	ed.notice(`if the old CA was stolen, check "parley ca list" and "parley ca policy"; if they show a change that you did not make, create a new cluster`)
 }
 
-// FinishReplacing publishes the charter again, if this authority has taken over from old.
+// FinishReplacing publishes the charter again, provided that this CA has replaced old.
 func (ed *Editor) FinishReplacing(ctx context.Context, old *identity.Authority) (Outcome, error) {
 	if !ed.succeeds(old) {
 		return Outcome{}, usage("the CA has already been replaced, but not by the one in %s; specify the current CA with --ca", ed.dir)

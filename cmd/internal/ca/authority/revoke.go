@@ -44,7 +44,7 @@ func (ed *Editor) Revoke(ctx context.Context, subjects []string) (Outcome, error
 	return outcome, nil
 }
 
-// reportLostIssuers explains how to replace those of the former issuers that were revoked.
+// reportLostIssuers explains how to replace each of the former issuers that was revoked.
 func (ed *Editor) reportLostIssuers(former []string) {
 	remaining := ed.draft.State().Issuers()
 	for _, name := range former {
@@ -80,7 +80,7 @@ func (ed *Editor) revoke(subject string) error {
 	return ed.draft.Revoke(strings.TrimPrefix(subject, "node:"))
 }
 
-// oldRevocations returns the entries of the file "revoked" and of the published list that the charter lacks.
+// oldRevocations returns the entries in the "revoked" file and the published revocation list that the charter lacks.
 func (ed *Editor) oldRevocations() (entries []string, err error) {
 	text, err := ed.readFile(identity.FileRevoked)
 	c := ed.draft.State().Charter()
@@ -99,7 +99,8 @@ func (ed *Editor) oldRevocations() (entries []string, err error) {
 	return slices.Compact(entries), err
 }
 
-// importOldRevocations takes each entry once, so a name that is invited again stays admitted.
+// importOldRevocations adds the result of oldRevocations to the draft. Each entry is imported only once, so a name
+// that is invited again stays admitted.
 func (ed *Editor) importOldRevocations() error {
 	entries, err := ed.oldRevocations()
 	if err != nil {

@@ -12,14 +12,14 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// fileSeeds has the seeds that were last given, one a line.
+// fileSeeds holds the seeds that the user last specified, one per line.
 const fileSeeds = "seeds"
 
-// enoughSeeds keeps an invitation short. A node needs them only once.
+// enoughSeeds limits the automatically chosen seeds, to keep an invitation short. A node needs them only once.
 const enoughSeeds = 3
 
-// chooseSeeds returns the given seeds. Without any it takes those given earlier, those that the command has come by,
-// and the live members.
+// chooseSeeds returns the given seeds. If there are none, it uses the saved seeds, the addresses that the command
+// reached, and the live members.
 func (ed *Editor) chooseSeeds(given, reached []string) ([]string, error) {
 	if len(given) > 0 {
 		return given, nil
@@ -50,7 +50,7 @@ func (ed *Editor) chooseSeeds(given, reached []string) ([]string, error) {
 		return nil, fmt.Errorf("no invitation was created, because that requires --seed or a connection to the cluster: %w", ed.offline)
 	case len(seeds) == 0:
 		return nil, usage("no invitation was created, because no live member accepts inbound connections; %s", other)
-	case len(text) > 0: // the user has chosen
+	case len(text) > 0: // the user chose these seeds earlier
 	case widestScope(seeds) == scopeMachine:
 		ed.notice("the seeds are loopback addresses (%s); for another machine, %s", list, other)
 	case widestScope(seeds) == scopeNetwork:
@@ -59,7 +59,7 @@ func (ed *Editor) chooseSeeds(given, reached []string) ([]string, error) {
 	return seeds, nil
 }
 
-// liveAddresses returns those of the members, the issuers first.
+// liveAddresses returns the addresses of the live members, issuers first.
 func (ed *Editor) liveAddresses() []string {
 	issuers := ed.draft.State().Issuers()
 	var first, rest []string
@@ -84,16 +84,16 @@ func (ed *Editor) rememberSeeds(given []string) {
 	}
 }
 
-// scope says from where a seed can be reached.
+// scope is the range from which a seed can be reached.
 type scope int
 
 const (
 	scopeMachine scope = iota
 	scopeNetwork
-	scopeAnywhere // as far as its spelling tells
+	scopeAnywhere // as far as the address shows
 )
 
-// sharedSpace is that of carriers' NAT and of overlay networks (RFC 6598).
+// sharedSpace is the range for carrier-grade NAT, which overlay networks also use (RFC 6598).
 var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
 
 func scopeOf(seed string) scope {
@@ -101,7 +101,7 @@ func scopeOf(seed string) scope {
 	if err != nil {
 		host = strings.Trim(seed, "[]")
 	}
-	ip, _ := netip.ParseAddr(host) // a name is none of the following
+	ip, _ := netip.ParseAddr(host) // a DNS name leaves ip zero, which matches no case below
 	switch {
 	case ip.IsLoopback(), host == "localhost":
 		return scopeMachine

@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// compare merges the cluster's replica of the charter into the CA's, and finds the changes that the cluster lacks.
-// Nothing may be published before it has run.
+// compare merges the cluster's replica of the charter into the CA's, and finds the changes that the cluster lacks. It
+// must run before anything is published.
 func (ed *Editor) compare(bundle []byte) error {
 	ed.merge(bundle)
 	if ed.draft.State().Retires(ed.signer.Certificate()) {
@@ -30,7 +30,7 @@ func (ed *Editor) compare(bundle []byte) error {
 			`to replace that node, run "parley ca revoke %[1]s" and invite it again`, name)
 	}
 	ed.pending = ed.draft.Pending(ed.published)
-	_ = ed.save() // a read-only directory is enough for reading, and a change reports the failure
+	_ = ed.save() // a read-only directory is fine for reading, and a later change reports the failure
 	return nil
 }
 
@@ -44,7 +44,7 @@ func (ed *Editor) certifiedNames() (names []string) {
 	return names
 }
 
-// save stores all that the desk has learnt and signed, unless the directory has it already.
+// save stores the editor's merged state, unless the directory already has it.
 func (ed *Editor) save() error {
 	known := ed.draft.State().MissingFrom(nil).Encode()
 	if !ed.draft.State().Exists() || bytes.Equal(known, ed.stored) {
@@ -62,21 +62,21 @@ func (ed *Editor) Pending() (changes []string) {
 	return slices.Compact(changes)
 }
 
-// PolicyIsPending reports whether the cluster is known to lack the result of Policy.
+// PolicyIsPending reports whether the cluster is known to lack the policy that Policy returns.
 func (ed *Editor) PolicyIsPending() bool {
 	return slices.Contains(ed.pending, charter.Change{Kind: charter.ChangePolicy})
 }
 
-// Sync gives the CA directory and every live member the union of their charters. It signs a new edition only to unite
-// a fork, to take over the file "revoked", to replace a gossip key that nobody has, or to list the keys that a large
-// charter lacks. It fails if the editor is offline.
+// Sync gives the CA directory and every live member the union of their charters. It signs a new edition only to merge
+// a fork, to import the "revoked" file, to replace a lost gossip key, or to list the keys that a large charter lacks.
+// It fails if the editor is offline.
 func (ed *Editor) Sync(ctx context.Context) (Outcome, error) {
 	outcome, err := ed.syncDecisions(ctx)
 	backlog := ed.draft.KeyBacklog()
 	if err != nil || outcome.Unpublished != nil || backlog == 0 {
 		return outcome, err
 	}
-	// The keys can be megabytes for each node, so they must not get ahead of a revocation.
+	// The keys can add megabytes for each node to download, so they must not delay a revocation.
 	isBehind := func(n api.NodeList) bool { return n.Status == stateAlive && n.Error != "" }
 	if outcome.Incomplete != nil || slices.ContainsFunc(outcome.Nodes, isBehind) {
 		ed.notice("the keys of %d enrolled nodes are not added to the charter until all live nodes have confirmed it; repeat the command then", backlog)
@@ -91,7 +91,7 @@ func (ed *Editor) Sync(ctx context.Context) (Outcome, error) {
 	return ed.commit(ctx)
 }
 
-// syncDecisions is Sync without the keys.
+// syncDecisions does the work of Sync, except for listing the keys.
 func (ed *Editor) syncDecisions(ctx context.Context) (Outcome, error) {
 	if ed.offline != nil {
 		return Outcome{}, fmt.Errorf("nothing was synchronized: %w", ed.offline)
@@ -119,16 +119,18 @@ func (ed *Editor) syncDecisions(ctx context.Context) (Outcome, error) {
 	return ed.outcomeOf(err), nil
 }
 
-// syncCommand specifies the directory, since the same command with another CA would report success.
+// syncCommand returns the command that syncs this CA. It includes the directory, because the same command with
+// another CA would report success.
 func (ed *Editor) syncCommand() string { return "parley ca sync --ca " + display.Word(ed.dir) }
 
-// gossipKeyIsLost is valid after a publication, in which every node that has the key confirms.
+// gossipKeyIsLost reports whether neither the CA nor any node has the gossip key. Call it after a publication, which
+// every node that has the key confirms.
 func (ed *Editor) gossipKeyIsLost() bool {
 	hasKey := func(r trust.Report) bool { return r.Confirmed }
 	return ed.draft.State().LacksGossipKey() && !hasKey(ed.cluster.Self) && !slices.ContainsFunc(ed.cluster.Nodes, hasKey)
 }
 
-// notePublished reports the earlier changes that a publication has carried along.
+// notePublished reports the earlier pending changes that a publication has included.
 func (ed *Editor) notePublished() {
 	if changes := ed.Pending(); len(changes) > 0 {
 		ed.notice("published the pending changes from %s: %s", ed.dir, display.Some(changes))

@@ -7,7 +7,8 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/trust"
 )
 
-// issuersRunningSince returns when the last of the issuers started, if all of them have reported that.
+// issuersRunningSince returns the latest start time of any issuer. known is false unless all issuers have reported
+// theirs.
 func (ed *Editor) issuersRunningSince() (since time.Time, known bool) {
 	members, issuers := ed.members(), ed.draft.State().Issuers()
 	for _, name := range issuers {

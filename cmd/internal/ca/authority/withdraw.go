@@ -14,14 +14,14 @@ import (
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
-// invitationPrefix begins a subject that selects one invitation by its ID.
+// invitationPrefix starts a subject that selects one invitation by its ID.
 const invitationPrefix = "invitation:"
 
-// shortID returns the ID of an invitation as commands show it. It is no secret.
+// shortID returns the ID of an invitation as commands show it. It is not secret.
 func shortID(grant charter.ID) string { return grant.String()[:8] }
 
-// Withdraw commits that invitations admit no further nodes. The nodes that have joined stay. A subject is a name, a
-// pattern with all its invitations, or invitation:ID. The call can be repeated.
+// Withdraw stops invitations from admitting further nodes, and commits the change. Nodes that have already joined
+// remain. A subject is a name, a pattern (which selects all its invitations), or invitation:ID. It is safe to repeat.
 func (ed *Editor) Withdraw(ctx context.Context, subjects []string) (Outcome, error) {
 	if err := ed.begin(); err != nil {
 		return Outcome{}, err
@@ -84,8 +84,8 @@ func (ed *Editor) withdraw(e charter.Entry) (err error) {
 	return nil
 }
 
-// unusedInvitations returns all those for a single name. It fails unless the issuers can vouch that nobody has used
-// them, because the withdrawal would evict that node.
+// unusedInvitations returns all unused invitations for a single name. It fails unless the issuers can confirm that
+// they were never used, because the withdrawal would otherwise evict a node.
 func (ed *Editor) unusedInvitations(e charter.Entry) ([]charter.ID, error) {
 	known := ed.draft.State()
 	unused := known.Unused(e.Name)

@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// Stage is how near an end is.
+// Stage classifies how close a certificate is to expiry.
 type Stage int
 
-// The stages, in their order.
+// The stages, in order.
 const (
 	Far      Stage = iota
 	Due            // 30 days are left, or a third of the lifetime if that is less
@@ -35,8 +35,8 @@ func Of(from, until, now time.Time) Stage {
 	return Far
 }
 
-// OfCA returns the stage of an authority, whose replacement takes time however short it has lived. until is
-// zero if nothing depends on one.
+// OfCA returns the stage of a CA certificate. It ignores the lifetime, because replacing a CA takes time however
+// short-lived it is. until is zero if nothing depends on a CA.
 func OfCA(until, now time.Time) Stage {
 	if until.IsZero() {
 		return Far

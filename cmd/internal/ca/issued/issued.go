@@ -21,7 +21,7 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// File is the name of the record in the authority's directory.
+// File is the name of the record in the CA directory.
 const File = "issued"
 
 const (
@@ -33,22 +33,22 @@ const (
 	pemEnd    = "-----END "
 )
 
-// Certificate is a certificate with the name, serial and tags in it.
+// Certificate is a certificate together with its parsed name, serial number and tags.
 type Certificate struct {
 	*identity.Peer
 	X509 *x509.Certificate
 }
 
-// Record is what an authority remembers.
+// Record is the log of the certificates that a CA has issued.
 type Record struct {
-	// Complete is set if the record began with the authority, and no gap is known. It cannot know what another copy of
-	// the directory has issued.
+	// Complete is set if the record was started together with the CA and has no known gaps. It cannot cover what
+	// another copy of the directory has issued.
 	Complete bool
 
 	byName map[string][]Certificate
 }
 
-// Begin starts the record of a new authority, which has issued nothing.
+// Begin starts the record of a new CA, which has issued nothing.
 func Begin(dir string) error {
 	return identity.Replace(filepath.Join(dir, File), 0o644, []byte(markStart+"\n"))
 }
@@ -56,7 +56,7 @@ func Begin(dir string) error {
 // Add records a new certificate.
 func Add(dir string, cert *x509.Certificate) error { return appendTo(dir, encode(cert)) }
 
-// AddMissed records a certificate of this authority that the record lacked, which is then no longer complete.
+// AddMissed records a certificate of this CA that the record lacked, and marks the record as incomplete.
 func AddMissed(dir string, cert *x509.Certificate) error {
 	return appendTo(dir, markGap+"\n"+encode(cert))
 }
@@ -70,11 +70,11 @@ func appendTo(dir, text string) error {
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteString("\n" + text) // the last write may have ended within a line
+	_, err = f.WriteString("\n" + text) // the previous write may have stopped in the middle of a line
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// Read returns the record in an authority's directory. A missing or damaged one is not complete.
+// Read returns the record in a CA directory. A missing or damaged record is not Complete.
 func Read(dir string) (*Record, error) {
 	text, err := fsutil.ReadRegular(filepath.Join(dir, File), maxFile)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -110,7 +110,7 @@ func Parse(der []byte) (Certificate, error) {
 // Names returns the names that have a certificate, sorted.
 func (r *Record) Names() []string { return slices.Sorted(maps.Keys(r.byName)) }
 
-// Of returns the certificates of a name, in the order of their recording.
+// Of returns the certificates for a name, in the order in which they were recorded.
 func (r *Record) Of(name string) []Certificate { return r.byName[name] }
 
 // Latest returns the last certificate of a name.
@@ -122,7 +122,7 @@ func (r *Record) Latest(name string) (cert Certificate, found bool) {
 	return all[len(all)-1], true
 }
 
-// Has reports whether a certificate has that serial, in the form of identity.Peer.
+// Has reports whether the record has a certificate with the given serial number, formatted as in identity.Peer.
 func (r *Record) Has(serial string) bool {
 	for _, all := range r.byName {
 		if slices.ContainsFunc(all, func(c Certificate) bool { return c.Serial == serial }) {

@@ -15,14 +15,14 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// Identity is the name of a node's identity in its data directory.
+// Identity is the name of the identity directory within a node's data directory.
 const Identity = "identity"
 
 const (
 	variable  = "XDG_STATE_HOME"
 	systemDir = "/etc/parley"
 
-	// In a user's state directory.
+	// Subdirectories of a user's state directory.
 	authorityDir = "ca"
 	nodesDir     = "nodes"
 )
@@ -33,7 +33,7 @@ func root() (string, error) {
 		return filepath.Join(dir, "parley"), nil
 	}
 	home, err := os.UserHomeDir()
-	if err != nil { // as under cloud-init
+	if err != nil { // for example, under cloud-init
 		account, unknown := user.Current()
 		if unknown != nil || account.HomeDir == "" {
 			return "", fmt.Errorf("this user has no home directory, and %s is not set", variable)
@@ -45,13 +45,13 @@ func root() (string, error) {
 
 func rootIn(home string) string { return filepath.Join(home, ".local", "state", "parley") }
 
-// usesSystemDir reports whether this is root, who has chosen no other place.
+// usesSystemDir reports whether the user is root and has not chosen a state directory.
 func usesSystemDir() bool { return os.Geteuid() == 0 && !filepath.IsAbs(os.Getenv(variable)) }
 
-// SystemAuthority is the place of root's authority.
+// SystemAuthority is the directory of root's CA.
 const SystemAuthority = systemDir + "/ca"
 
-// Authority returns the place of this user's authority.
+// Authority returns the directory of this user's CA.
 func Authority() (string, error) {
 	if usesSystemDir() {
 		return SystemAuthority, nil
@@ -66,14 +66,14 @@ func Node(cluster, name string) (string, error) {
 	return filepath.Join(dir, nodesDir, cluster, name), err
 }
 
-// OfPattern returns the data directory of one of a pattern's nodes, whose name is still to be chosen.
+// OfPattern returns the data directory for one of a pattern's nodes, whose name has not been chosen yet.
 func OfPattern(cluster, pattern, which string) (string, error) {
-	return Node(cluster, strings.ReplaceAll(pattern, "*", "+")+"+"+which) // no node's name has a plus sign
+	return Node(cluster, strings.ReplaceAll(pattern, "*", "+")+"+"+which) // cannot collide, because node names have no plus sign
 }
 
-// DataOf returns the default data directory that an identity lies in, or "".
+// DataOf returns the default data directory that contains the given identity directory, or "".
 func DataOf(identity string) string {
-	identity, _ = filepath.Abs(identity) // an empty result lies in none
+	identity, _ = filepath.Abs(identity) // on error, the empty path matches nothing
 	data := filepath.Dir(identity)
 	nodes, err := Node("", "")
 	if err != nil || filepath.Base(identity) != Identity || filepath.Dir(filepath.Dir(data)) != nodes {
@@ -86,12 +86,13 @@ func DataOf(identity string) string {
 type Slot struct {
 	*filelock.Lock
 	Dir    string
-	Number int // from 1
+	Number int // starts at 1
 }
 
 const maxSlots = 1000
 
-// TakeSlot locks the first slot that no agent uses. So a restart finds an identity and its outbox again.
+// TakeSlot locks the first slot that no agent is using, so that a restarted agent finds its identity and outbox
+// again.
 func TakeSlot(cluster, pattern string) (s Slot, err error) {
 	for s.Number = 1; s.Number <= maxSlots; s.Number++ {
 		if s.Dir, err = OfPattern(cluster, pattern, strconv.Itoa(s.Number)); err != nil {
