@@ -72,7 +72,7 @@ func (c *client) ended() bool { return c.gone.Load() }
 // unsent returns the error for a message that was not queued because the connection closed or ctx was done.
 func (c *client) unsent(ctx context.Context) error {
 	if c.ended() {
-		return notSent(c.pipe.endedBy())
+		return notSent(c.pipe.closeCause())
 	}
 	return notSent(await.Cause(ctx))
 }

@@ -121,7 +121,7 @@ func (p *PushConn) Drain(ctx context.Context) error {
 	}
 	messages, bytes := p.Queued()
 	if ctx.Err() == nil || p.c.ended() {
-		err = p.c.pipe.endedBy()
+		err = p.c.pipe.closeCause()
 		lost, lostBytes := p.Lost()
 		messages, bytes = max(messages, int(lost)), max(bytes, int(lostBytes))
 	}
@@ -168,7 +168,7 @@ func (p *PushConn) Shutdown(ctx context.Context) error {
 	var err error
 	select {
 	case <-p.c.done:
-		if err = p.c.pipe.endedBy(); errors.Is(err, wire.ErrPeerClosed) {
+		if err = p.c.pipe.closeCause(); errors.Is(err, wire.ErrPeerClosed) {
 			return nil
 		}
 	case <-ctx.Done():
@@ -183,7 +183,7 @@ func (p *PushConn) Close() error {
 	p.c.close()
 	if messages, bytes := p.Lost(); messages > 0 && !p.lossLogged.Swap(true) {
 		p.c.log.Warn("sp: messages lost, they were queued and not written",
-			"messages", messages, "bytes", bytes, "err", p.c.pipe.endedBy())
+			"messages", messages, "bytes", bytes, "err", p.c.pipe.closeCause())
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ type RequestConn struct {
 	lastID   uint32
 	calls    []*pendingCall // outstanding, each at its id modulo len(calls), a power of two
 	inFlight int
-	turns    queue.Queue[struct{}] // callers beyond Config.InFlight
+	waiters  queue.Queue[struct{}] // callers beyond Config.InFlight
 	reading  bool                  // a goroutine holds the read token
 	watched  contextWatch          // of the caller that reads, or did last
 	expiry   *time.Timer           // runs at due; nil: not yet made
@@ -79,20 +79,20 @@ const (
 
 // pendingCall is one outstanding request.
 type pendingCall struct {
-	id         uint32
-	kind       requestKind
-	announces  bool          // the connection's first request
-	endOffset  atomic.Uint64 // where it ends in the stream; 0: it is not in there yet
-	deadline   time.Time     // zero: none
-	due        int64         // the same, in nanoseconds after RequestConn.began
-	patience   time.Duration // see Exchange.Patience
-	sampled    bool          // the sampler has seen it
-	unattended bool          // of Start: done is closed, since no caller need be waiting
-	reply      []byte
-	err        error
-	done       chan struct{} // holds one when reply and err are set
-	next       *pendingCall  // see wakeChain
-	begun      *Begun        // nil: it has done
+	id              uint32
+	kind            requestKind
+	announces       bool          // the connection's first request
+	endOffset       atomic.Uint64 // where it ends in the stream; 0: it is not in there yet
+	deadline        time.Time     // zero: none
+	due             int64         // the same, in nanoseconds after RequestConn.began
+	progressTimeout time.Duration // see Exchange.Patience
+	sampled         bool          // the sampler has seen it
+	unattended      bool          // of Start: done is closed, since no caller need be waiting
+	reply           []byte
+	err             error
+	done            chan struct{} // holds one when reply and err are set
+	next            *pendingCall  // see wakeChain
+	begun           *Begun        // nil: it has done
 }
 
 // DialRequestConn connects to a replier. In addition to ctx, connecting is limited to 10 s and the handshake
@@ -187,7 +187,7 @@ func (r *RequestConn) do(ctx context.Context, x *Exchange, kind requestKind) err
 	defer r.putBack(c)
 	c.reply, c.deadline, c.due = x.Reply, x.Deadline, math.MaxInt64
 	c.kind = kind
-	c.patience, c.sampled = x.Patience, false
+	c.progressTimeout, c.sampled = x.Patience, false
 	c.endOffset.Store(0)
 	if !x.Deadline.IsZero() {
 		c.due = int64(x.Deadline.Sub(r.began))
@@ -237,7 +237,7 @@ func (r *RequestConn) open(ctx context.Context, c *pendingCall) (alone bool, err
 	}
 	if r.inFlight < r.c.cfg.InFlight {
 		r.inFlight++
-	} else if !r.turns.Await(r.turns.Join(0, struct{}{}), &r.mu, c.deadline, ctx.Done(), r.c.done) {
+	} else if !r.waiters.Await(r.waiters.Join(0, struct{}{}), &r.mu, c.deadline, ctx.Done(), r.c.done) {
 		return false, r.c.unsent(ctx)
 	}
 	if r.ended.Load() {
@@ -248,7 +248,7 @@ func (r *RequestConn) open(ctx context.Context, c *pendingCall) (alone bool, err
 	if c.due < r.due {
 		r.expireAtLocked(c.due)
 	}
-	if c.patience > 0 {
+	if c.progressTimeout > 0 {
 		r.startSamplingLocked()
 	}
 	r.staysReading = false
@@ -362,8 +362,8 @@ func (r *RequestConn) removeLocked(c *pendingCall) bool {
 
 // releaseSlotLocked passes a call's slot to the next waiter, or frees it. The caller holds mu.
 func (r *RequestConn) releaseSlotLocked() {
-	if len(r.turns) > 0 {
-		r.turns.Grant()
+	if len(r.waiters) > 0 {
+		r.waiters.Grant()
 		return
 	}
 	r.inFlight--
@@ -443,7 +443,7 @@ func (r *RequestConn) failOutstanding() {
 
 // lossError is the error of a request whose connection has ended.
 func (r *RequestConn) lossError(c *pendingCall) error {
-	cause := r.c.pipe.endedBy()
+	cause := r.c.pipe.closeCause()
 	if r.rejected.Load() || !r.c.pipe.out.IsWritten(c.endOffset.Load()) {
 		return notSent(cause)
 	}

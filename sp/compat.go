@@ -64,7 +64,7 @@ func newTunnel(conn net.Conn, peer peerInfo, set *settings, release func()) *Tun
 	ended := make(chan struct{})
 	if set.Identity != nil {
 		guard.Go(func() {
-			if set.awaitDistrust(peer.tls, ended) != nil {
+			if set.awaitUntrusted(peer.tls, ended) != nil {
 				_ = conn.Close()
 			}
 		})

@@ -83,7 +83,7 @@ func (p *pipe) fail(err error) error {
 		err = wire.NetError(err)
 	}
 	if !p.cause.CompareAndSwap(nil, &err) {
-		return p.endedBy()
+		return p.closeCause()
 	}
 	switch {
 	case errors.Is(err, errStalled):
@@ -104,8 +104,8 @@ func (p *pipe) fail(err error) error {
 	return err
 }
 
-// endedBy returns the cause of an ended pipe, which is ErrClosed after a local Close.
-func (p *pipe) endedBy() error {
+// closeCause returns the cause of an ended pipe, which is ErrClosed after a local Close.
+func (p *pipe) closeCause() error {
 	if err := p.cause.Load(); err != nil {
 		return *err
 	}
@@ -131,7 +131,7 @@ func (p *pipe) Close() error {
 	p.closeOnce.Do(func() {
 		closed := ErrClosed
 		p.cause.CompareAndSwap(nil, &closed)
-		p.out.Close(p.endedBy())
+		p.out.Close(p.closeCause())
 		_ = p.conn.Close()
 		p.out.Wait()
 		if p.unwatch != nil {

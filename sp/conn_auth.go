@@ -182,14 +182,14 @@ func (set *settings) permitFor(state *tls.ConnectionState) *gate.Permit {
 
 // reauthenticate ends the connection when its peer is no longer trusted.
 func (p *pipe) reauthenticate() {
-	if err := p.set.awaitDistrust(p.peer.tls, p.closed); err != nil {
+	if err := p.set.awaitUntrusted(p.peer.tls, p.closed); err != nil {
 		p.broken(err)
 	}
 }
 
-// awaitDistrust returns an error when a peer is revoked, expires, loses its authority or is forbidden by the
+// awaitUntrusted returns an error when a peer is revoked, expires, loses its authority or is forbidden by the
 // policy, and nil after closed. It also checks once a minute, because the clock may be set.
-func (set *settings) awaitDistrust(state *tls.ConnectionState, closed <-chan struct{}) error {
+func (set *settings) awaitUntrusted(state *tls.ConnectionState, closed <-chan struct{}) error {
 	for {
 		changed := set.Identity.Changed()
 		if err := set.checkTrust(state); err != nil {

@@ -38,7 +38,7 @@ func (set *settings) dialConn(ctx context.Context, addr address) (conn net.Conn,
 	} else {
 		conn, err = set.socketOptions(addr).Dial(ctx, addr.rest)
 		if err != nil {
-			err = explain(ctx, err, fmt.Errorf("no connection within %v", tcp.ConnectTimeout))
+			err = dialError(ctx, err, fmt.Errorf("no connection within %v", tcp.ConnectTimeout))
 		}
 	}
 	if err != nil {
@@ -73,7 +73,7 @@ func (set *settings) dialedHandshake(ctx context.Context, conn net.Conn, hostpor
 	secured, peer, err := set.handshake(ctx, conn, hostport, true, roundTrip)
 	if !stop() || err != nil {
 		_ = conn.Close()
-		return nil, peer, explain(ctx, err, fmt.Errorf("%w: not complete within %v", ErrHandshake, set.HandshakeTimeout))
+		return nil, peer, dialError(ctx, err, fmt.Errorf("%w: not complete within %v", ErrHandshake, set.HandshakeTimeout))
 	}
 	_ = conn.SetDeadline(time.Time{})
 	return secured, peer, nil
@@ -136,8 +136,8 @@ func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport stri
 // errDialRejected is a dial to a listener that does not take the connection.
 var errDialRejected = fmt.Errorf("%w during the handshake: the peer rejects this connection or is closing; see its log", wire.ErrPeerClosed)
 
-// explain returns the error of a dial, naming the limit that ended it, if any.
-func explain(ctx context.Context, err, timeout error) error {
+// dialError returns the error of a dial, naming the limit that ended it, if any.
+func dialError(ctx context.Context, err, timeout error) error {
 	if t, ok := ctx.Deadline(); ok && !time.Now().Before(t) {
 		<-ctx.Done() // package net may notice a moment earlier than the context
 	}
@@ -153,9 +153,9 @@ func explain(ctx context.Context, err, timeout error) error {
 	return wire.NetError(err)
 }
 
-// headerTime is how long a probe waits for a listener that sends its header first, as NNG, nanomsg and
+// headerTimeout is how long a probe waits for a listener that sends its header first, as NNG, nanomsg and
 // mangos do.
-const headerTime = 250 * time.Millisecond
+const headerTimeout = 250 * time.Millisecond
 
 // Probe checks whether a socket with the given role (rep, pull, pub, …) is listening at a tcp:// or
 // tls+tcp:// url, and returns nil if so. It takes at most Config.HandshakeTimeout.
@@ -207,7 +207,7 @@ func probe(ctx context.Context, addr address, info wire.Protocol, cfg Config) er
 			return err
 		}
 	} else { // with TLS, a deadline would lose a partly read record
-		_ = conn.SetReadDeadline(time.Now().Add(headerTime))
+		_ = conn.SetReadDeadline(time.Now().Add(headerTimeout))
 		if err := wire.ReadHeader(conn, expected); !errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
 		}

@@ -135,14 +135,14 @@ func (r *RequestConn) extendDeadlines() {
 	receiving := now.read.After(before.read) && now.replies == before.replies
 	sending := now.acknowledged > before.acknowledged
 	for _, c := range r.calls {
-		if c == nil || c.patience == 0 {
+		if c == nil || c.progressTimeout == 0 {
 			continue
 		}
 		// A request that waits for room has no offset. That wait keeps its first deadline, but it may end just before.
 		offset := c.endOffset.Load()
 		hasLeft := offset != 0 && end-min(offset, end) >= uint64(progress.Pending)
 		if c.sampled && (receiving || sending && !hasLeft) {
-			c.due = max(c.due, int64(time.Since(r.began)+c.patience))
+			c.due = max(c.due, int64(time.Since(r.began)+c.progressTimeout))
 		}
 		c.sampled = true
 		if !r.ended.Load() {

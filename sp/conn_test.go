@@ -158,7 +158,7 @@ func TestPipeWholeWriteIsBounded(t *testing.T) {
 				err = p.out.Drain(t.Context())
 			}
 			if err != nil {
-				err = p.endedBy()
+				err = p.closeCause()
 			}
 			switch took := time.Since(began); {
 			case dialed && err != nil:

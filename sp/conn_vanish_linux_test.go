@@ -183,8 +183,8 @@ func TestPipeToVanishedHost(t *testing.T) {
 		t.Errorf("%v", err)
 	}
 	_ = p.Close()
-	if !strings.Contains(p.endedBy().Error(), "stopped acknowledging") {
-		t.Errorf("%v", p.endedBy())
+	if !strings.Contains(p.closeCause().Error(), "stopped acknowledging") {
+		t.Errorf("%v", p.closeCause())
 	}
 }
 
@@ -208,8 +208,8 @@ func TestAcceptedPipeToVanishedHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	testwait.For(t, "the connection ends", p.hasEnded)
-	if !errors.Is(p.endedBy(), tcp.ErrVanished) {
-		t.Error(p.endedBy())
+	if !errors.Is(p.closeCause(), tcp.ErrVanished) {
+		t.Error(p.closeCause())
 	}
 }
 

@@ -96,8 +96,8 @@ func (f *following) run() {
 	f.markListed() // as far as it could
 }
 
-// unofferedTime is how long a followed name may lack a provider before that is logged.
-const unofferedTime = 10 * time.Second
+// noProviderDelay is how long a followed name may lack a provider before that is logged.
+const noProviderDelay = 10 * time.Second
 
 // warnWhileUnoffered logs once for each longer time without a provider. A call without a
 // deadline would otherwise wait for a misspelt name in silence.
@@ -107,8 +107,8 @@ func (f *following) warnWhileUnoffered(providers int) {
 		stop(f.warning)
 		f.warning = nil
 	case f.warning == nil:
-		f.warning = time.AfterFunc(unofferedTime, func() {
-			f.cfg.Logger.Warn("sp: waiting for a provider; check the name and its role", "err", f.errUnoffered(), "waited", unofferedTime)
+		f.warning = time.AfterFunc(noProviderDelay, func() {
+			f.cfg.Logger.Warn("sp: waiting for a provider; check the name and its role", "err", f.errUnoffered(), "waited", noProviderDelay)
 		})
 	}
 }

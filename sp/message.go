@@ -36,7 +36,7 @@ func newOrigin(l *link) *origin {
 }
 
 func (o *origin) end(l *link) {
-	cause := l.pipe.endedBy()
+	cause := l.pipe.closeCause()
 	o.cause.Store(&cause)
 	o.link.Store(nil)
 }

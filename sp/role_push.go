@@ -209,7 +209,7 @@ func (p *Pusher) closeGracefully(ctx context.Context) error {
 		var err error
 		if !await.IsClosed(l.member.c.done) { // it may be, when ctx has ended, too
 			err = await.Cause(ctx)
-		} else if err = l.pipe.endedBy(); errors.Is(err, wire.ErrPeerClosed) {
+		} else if err = l.pipe.closeCause(); errors.Is(err, wire.ErrPeerClosed) {
 			continue
 		}
 		failed++

@@ -274,10 +274,10 @@ func (sv *Survey) askLocked(a *asked) error {
 	case a.d != nil:
 		l, _ = a.d.current()
 	case await.IsClosed(l.done):
-		gone = l.pipe.endedBy()
+		gone = l.pipe.closeCause()
 	}
 	if a.l != nil && a.l.out.IsWritten(a.at) {
-		return fmt.Errorf("%w: %w", ErrConnectionLost, cmp.Or(gone, a.l.pipe.endedBy()))
+		return fmt.Errorf("%w: %w", ErrConnectionLost, cmp.Or(gone, a.l.pipe.closeCause()))
 	}
 	if a.l = nil; gone != nil {
 		return notSent(gone)

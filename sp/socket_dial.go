@@ -133,7 +133,7 @@ func (d *dialing) keepRenewed(next *link) (l *link, cause error) {
 		} else {
 			<-l.ctx.Done()
 			_ = l.pipe.Close() // waits until the role has heard of the end
-			cause = l.pipe.endedBy()
+			cause = l.pipe.closeCause()
 		}
 	}
 	return l, cause

@@ -144,7 +144,7 @@ func (p *Pusher) queueBehind(old, l *link) {
 // its messages are requeued. The messages that l did not write can then go before them.
 func (l *link) closeSuccessor() {
 	if next := l.successor.Load(); next != nil {
-		next.pipe.abort(l.pipe.endedBy())
+		next.pipe.abort(l.pipe.closeCause())
 		<-next.done
 	}
 }
