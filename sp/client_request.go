@@ -31,68 +31,68 @@ type RequestConn struct {
 	c *client
 
 	mu       sync.Mutex
-	ended    atomic.Bool // set under mu
+	ended    atomic.Bool // set with mu held
 	lastID   uint32
-	calls    []*pendingCall // outstanding, each at its id modulo len(calls), a power of two
+	calls    []*pendingCall // outstanding calls, indexed by ID modulo len(calls), which is a power of two
 	inFlight int
-	waiters  queue.Queue[struct{}] // callers beyond Config.InFlight
+	waiters  queue.Queue[struct{}] // callers waiting for one of the Config.InFlight slots
 	reading  bool                  // a goroutine holds the read token
-	watched  contextWatch          // of the caller that reads, or did last
-	expiry   *time.Timer           // runs at due; nil: not yet made
-	due      int64                 // the earliest deadline, or earlier; in nanoseconds after began
+	watched  contextWatch          // the context of the caller that is reading, or that read last
+	expiry   *time.Timer           // fires at due; created on first use
+	due      int64                 // no later than the earliest deadline, in nanoseconds after began
 	began    time.Time
 	sampler  sampler
 
-	admitted, rejected atomic.Bool // by the listener; see Overlay.Early
+	admitted, rejected atomic.Bool // whether the listener has admitted or rejected the connection; see Overlay.Early
 
-	answeredCaller bool // since the chain ran; of the goroutine that holds the read token
+	answeredCaller bool // a caller was answered since the chain last ran; owned by the holder of the read token
 
 	chain      wakeChain
 	readToken  chan struct{} // passes the token to the background reader
-	callerRead atomic.Bool   // a caller has read since the idle timer ran
+	callerRead atomic.Bool   // a caller has read since the idle timer last fired
 	idle       *time.Timer
-	idleArmed  atomic.Bool // the idle timer runs
+	idleArmed  atomic.Bool // the idle timer is running
 
-	// Of the requests of Begin.
-	staysReading bool        // under mu: the background reader waits for the next reply, which saves waking it
-	batch        flush.Batch // of the goroutine that holds the read token
+	// These fields support the requests made with Begin.
+	staysReading bool        // the background reader keeps the token, which avoids waking it; guarded by mu
+	batch        flush.Batch // owned by the holder of the read token
 
-	// Of a Requester's connection; see announceID.
-	onCapacity   func(n int)    // nil: the connection takes no notices
-	unannounced  bool           // under mu: no request has an id yet
-	announcing   sync.WaitGroup // until the first request is queued
-	awaitsNotice bool           // under mu: a noticeFree is due, so reading goes on
+	// These fields are used only on a Requester's connection; see announceID.
+	onCapacity   func(n int)    // nil if the connection does not accept capacity notices
+	unannounced  bool           // no request has been assigned an ID yet; guarded by mu
+	announcing   sync.WaitGroup // blocks other requests until the first is queued
+	awaitsNotice bool           // a noticeFree is expected, so reading must continue; guarded by mu
 
-	idleCalls sync.Pool // of *pendingCall; not of all connections, since a channel belongs to one simulation
+	idleCalls sync.Pool // reusable *pendingCall values; not global, because a channel cannot be shared between synctest bubbles
 
 	requestFriend
 }
 
-// requestKind marks the requests that either side treats differently.
+// A requestKind marks the requests that need special treatment.
 type requestKind uint8
 
 const (
 	plainRequest      requestKind = iota
 	declinableRequest             // a busy Replier may reject it; see announceID
-	heartbeatRequest              // it only tests the connection; see underlay.DoHeartbeat
+	heartbeatRequest              // only tests the connection; see requestAPI.DoHeartbeat
 )
 
 // pendingCall is one outstanding request.
 type pendingCall struct {
 	id              uint32
 	kind            requestKind
-	announces       bool          // the connection's first request
-	endOffset       atomic.Uint64 // where it ends in the stream; 0: it is not in there yet
-	deadline        time.Time     // zero: none
-	due             int64         // the same, in nanoseconds after RequestConn.began
+	announces       bool          // this is the connection's first request; see announceID
+	endOffset       atomic.Uint64 // the offset of the request's end in the byte stream; 0 until it is queued
+	deadline        time.Time     // zero if there is none
+	due             int64         // the deadline in nanoseconds after RequestConn.began
 	progressTimeout time.Duration // see Exchange.Patience
-	sampled         bool          // the sampler has seen it
-	unattended      bool          // of Start: done is closed, since no caller need be waiting
+	sampled         bool          // the sampler has seen the call at least once
+	unattended      bool          // made by Start or Run, so done is closed rather than signaled
 	reply           []byte
 	err             error
-	done            chan struct{} // holds one when reply and err are set
+	done            chan struct{} // signaled when reply and err are set
 	next            *pendingCall  // see wakeChain
-	begun           *Begun        // nil: it has done
+	begun           *Begun        // set for a call made with Begin, which does not use done
 }
 
 // DialRequestConn connects to a replier. In addition to ctx, connecting is limited to 10 s and the handshake
@@ -170,7 +170,7 @@ func (r *RequestConn) Do(ctx context.Context, x *Exchange) error {
 	return r.doAs(ctx, x, plainRequest)
 }
 
-// doAs is Do for any kind of request.
+// doAs implements Do for any kind of request.
 func (r *RequestConn) doAs(ctx context.Context, x *Exchange, kind requestKind) error {
 	if err := r.do(ctx, x, kind); err != nil {
 		return callError("request to", r.c.url, err)
@@ -178,7 +178,7 @@ func (r *RequestConn) doAs(ctx context.Context, x *Exchange, kind requestKind) e
 	return nil
 }
 
-// do registers a call, queues its request and waits.
+// do registers a call, queues its request and waits for the reply.
 func (r *RequestConn) do(ctx context.Context, x *Exchange, kind requestKind) error {
 	if err := r.check(ctx, x); err != nil {
 		return err
@@ -216,7 +216,7 @@ func (r *RequestConn) do(ctx context.Context, x *Exchange, kind requestKind) err
 	return nil
 }
 
-// check returns why x cannot be sent, if that is clear at once.
+// check returns an error if x is too large, the connection is closed, or ctx is done.
 func (r *RequestConn) check(ctx context.Context, x *Exchange) error {
 	if err := r.c.stats.checkSize(len(x.Head)+len(x.Body), r.c.cfg.MaxMessage); err != nil {
 		return err
@@ -227,11 +227,11 @@ func (r *RequestConn) check(ctx context.Context, x *Exchange) error {
 	return nil
 }
 
-// open waits for a slot and gives c an id. alone reports that no other call is outstanding.
+// open waits for a slot and assigns c an ID. alone reports whether c is the only outstanding call.
 func (r *RequestConn) open(ctx context.Context, c *pendingCall) (alone bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	// r.due is the next expiry of the connection. A later deadline has not passed, which saves reading the clock.
+	// A deadline later than r.due cannot have passed yet, which usually avoids reading the clock.
 	if c.due <= r.due && c.due != math.MaxInt64 && c.due <= int64(time.Since(r.began)) {
 		return false, notSent(context.DeadlineExceeded)
 	}
@@ -255,7 +255,7 @@ func (r *RequestConn) open(ctx context.Context, c *pendingCall) (alone bool, err
 	return r.inFlight == 1, nil
 }
 
-// registerLocked gives c, which has a slot, an id. The caller holds mu.
+// registerLocked assigns an ID to c, which must hold a slot, and adds it to the table. The caller holds mu.
 func (r *RequestConn) registerLocked(c *pendingCall) {
 	if 2*r.inFlight > len(r.calls) {
 		r.growLocked()
@@ -278,7 +278,8 @@ func (r *RequestConn) registerLocked(c *pendingCall) {
 	r.calls[c.id&mask] = c
 }
 
-// write hands the request to the connection. A large body is lent, not copied.
+// write queues the request on the connection. lent reports that the connection references a large body instead of
+// copying it.
 func (r *RequestConn) write(ctx context.Context, c *pendingCall, x *Exchange, alone bool) (lent bool, err error) {
 	var id [wire.WordSize]byte
 	binary.BigEndian.PutUint32(id[:], c.id)
@@ -289,7 +290,7 @@ func (r *RequestConn) write(ctx context.Context, c *pendingCall, x *Exchange, al
 	if c.announces {
 		defer r.announcing.Done()
 	} else {
-		r.announcing.Wait() // briefly: the first request finds the queue empty
+		r.announcing.Wait() // brief, because the first request finds the queue empty
 	}
 	end, lent, err := r.c.pipe.out.Lend(ctx, c.deadline, u, id[:], x.Head, x.Body)
 	switch {
@@ -310,8 +311,8 @@ func (r *RequestConn) write(ctx context.Context, c *pendingCall, x *Exchange, al
 	return lent, nil
 }
 
-// await waits until c is finished or abandoned. A lone caller reads its own reply, which saves a
-// wake-up.
+// await waits until c is finished or abandoned. If c is the only call, its caller reads the reply itself, which
+// avoids a goroutine handoff.
 func (r *RequestConn) await(ctx context.Context, c *pendingCall, alone bool) error {
 	if alone && r.readAsCaller(c, ctx) {
 		return c.err
@@ -329,11 +330,11 @@ func (r *RequestConn) await(ctx context.Context, c *pendingCall, alone bool) err
 	if r.forget(c) {
 		return await.Cause(ctx)
 	}
-	<-c.done // at the same moment
+	<-c.done // the call is being finished concurrently
 	return c.err
 }
 
-// putBack wakes the next caller of a chain, and keeps c for another request.
+// putBack wakes the next caller in the wake chain, and returns c to the pool.
 func (r *RequestConn) putBack(c *pendingCall) {
 	if c.next != nil {
 		c.next.done <- struct{}{}
@@ -342,14 +343,14 @@ func (r *RequestConn) putBack(c *pendingCall) {
 	r.idleCalls.Put(c)
 }
 
-// forget abandons c. It returns false if c is being finished.
+// forget abandons c. It returns false if another goroutine is already finishing c.
 func (r *RequestConn) forget(c *pendingCall) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.removeLocked(c)
 }
 
-// removeLocked takes c out, if it is still outstanding. The caller holds mu.
+// removeLocked removes c from the table, and reports whether it was still outstanding. The caller holds mu.
 func (r *RequestConn) removeLocked(c *pendingCall) bool {
 	slot := &r.calls[c.id&uint32(len(r.calls)-1)]
 	if *slot != c {
@@ -380,7 +381,7 @@ func (r *RequestConn) growLocked() {
 	}
 }
 
-// expireAtLocked has expire run at a deadline that is the earliest. The caller holds mu.
+// expireAtLocked schedules expire for due, which must be the earliest deadline. The caller holds mu.
 func (r *RequestConn) expireAtLocked(due int64) {
 	r.due = due
 	after := time.Duration(due) - time.Since(r.began)
@@ -391,8 +392,8 @@ func (r *RequestConn) expireAtLocked(due int64) {
 	}
 }
 
-// expire ends the requests whose deadline has passed. One timer serves them all: most
-// are answered long before it runs.
+// expire fails the requests whose deadline has passed. All requests share one timer, because most are answered long
+// before it fires.
 func (r *RequestConn) expire() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -407,7 +408,7 @@ func (r *RequestConn) expire() {
 		case c.due <= now:
 			r.removeLocked(c)
 			r.finish(c, context.DeadlineExceeded)
-			r.c.pipe.in.Interrupt() // it may be its caller that reads
+			r.c.pipe.in.Interrupt() // the expired call's goroutine may be the reader
 		default:
 			next = min(next, c.due)
 		}
@@ -418,7 +419,7 @@ func (r *RequestConn) expire() {
 	}
 }
 
-// failOutstanding fails what is outstanding: the connection has ended, and nothing more is written.
+// failOutstanding fails all outstanding calls after the connection has closed.
 func (r *RequestConn) failOutstanding() {
 	r.c.pipe.in.Close()
 	r.mu.Lock()
@@ -433,7 +434,7 @@ func (r *RequestConn) failOutstanding() {
 	r.unwatchContextLocked()
 	r.idle.Stop()
 	for _, c := range r.calls {
-		if c == nil || c.endOffset.Load() == 0 { // not yet queued: its caller gets the error from write
+		if c == nil || c.endOffset.Load() == 0 { // not queued yet, so its caller gets the error from write
 			continue
 		}
 		r.removeLocked(c)
@@ -441,7 +442,7 @@ func (r *RequestConn) failOutstanding() {
 	}
 }
 
-// lossError is the error of a request whose connection has ended.
+// lossError returns the error for a request whose connection has closed.
 func (r *RequestConn) lossError(c *pendingCall) error {
 	cause := r.c.pipe.closeCause()
 	if r.rejected.Load() || !r.c.pipe.out.IsWritten(c.endOffset.Load()) {
@@ -450,7 +451,7 @@ func (r *RequestConn) lossError(c *pendingCall) error {
 	return fmt.Errorf("%w: %w", ErrConnectionLost, cause)
 }
 
-// finish wakes the caller of a removed call.
+// finish sets the error of a call that has been removed from the table, and wakes its caller.
 func (r *RequestConn) finish(c *pendingCall, err error) {
 	c.err = err
 	switch {

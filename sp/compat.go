@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// This file contains tunnels, which only the relays of earlier releases use. They remain part of the exported API.
+// This file implements tunnels, which only the relays of older releases use. They remain part of the exported API.
 
 // Tunnel is a connection that carries a raw byte stream instead of SP messages after the handshake. Like any
 // other connection, it counts toward the listener's limits and is closed if its peer is revoked.
@@ -27,9 +27,9 @@ type Tunnel struct {
 	Peer, Node string // the peer's authenticated name and its node; see Inbound
 
 	closing  await.Once
-	endGuard func()      // stops watching the peer's certificate, and waits for that
+	endGuard func()      // stops the goroutine that watches the peer's certificate, and waits for it
 	stripped atomic.Bool // see Strip
-	release  func()      // the listener's slot, or the dialer's watch
+	release  func()      // releases the listener's slot, or stops the dialer's host watch
 }
 
 // DialTunnel opens a [Tunnel] to a listener that has Overlay.OnTunnel set. Its timeouts and errors are the
@@ -110,7 +110,7 @@ func (t *Tunnel) CloseWrite() error {
 func (t *Tunnel) Close() error {
 	t.closing.Do(func() {
 		if t.stripped.Load() {
-			_ = stream.Underlying(t.Conn).Close() // first, or TLS would write its goodbye among the bytes
+			_ = stream.Underlying(t.Conn).Close() // close this first, or TLS would write its close_notify into the raw stream
 		}
 		_ = t.Conn.Close()
 		t.endGuard()

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// pipe is one connection after the handshake. Its first error ends it.
+// A pipe is one connection after the handshake. Its first error closes it.
 type pipe struct {
 	conn   net.Conn
 	remote net.Addr
@@ -29,13 +29,14 @@ type pipe struct {
 	cause     atomic.Pointer[error]
 	closeOnce await.Once
 	closed    chan struct{}
-	onClose   func() // nil, or the last step of Close: at first newPipe's freeSlot
-	unwatch   func() // nil: TCP_USER_TIMEOUT notices a vanished host
+	onClose   func() // if not nil, called as the last step of Close; initially the freeSlot of newPipe
+	unwatch   func() // nil if TCP_USER_TIMEOUT detects an unreachable host instead
 	guard     sync.WaitGroup
 }
 
-// newPipe makes a pipe of conn. freeSlot releases the listener's slot, and is nil for a dialed connection.
-// A dialed peer may stop reading for any time: that is back-pressure, and the callers' contexts bound its cost.
+// newPipe returns a pipe for conn. freeSlot releases the listener's slot, and is nil for a dialed connection. A
+// dialed peer may stop reading indefinitely. That is treated as backpressure, and the callers' contexts limit their
+// waits.
 func newPipe(conn net.Conn, peer peerInfo, set *settings, freeSlot func()) *pipe {
 	p := &pipe{conn: conn, remote: conn.RemoteAddr(), peer: peer, set: set, onClose: freeSlot, closed: make(chan struct{})}
 	raw, stall := stream.RawConn(conn), set.StallTimeout
@@ -63,7 +64,7 @@ func newPipe(conn net.Conn, peer peerInfo, set *settings, freeSlot func()) *pipe
 	return p
 }
 
-// broken ends the connection without waiting. Its reader then closes the pipe.
+// broken fails the connection without waiting. The reader then closes the pipe.
 func (p *pipe) broken(err error) {
 	_ = p.fail(err)
 	_ = p.conn.Close()
@@ -71,11 +72,11 @@ func (p *pipe) broken(err error) {
 
 // closeWrite half-closes the connection.
 func (p *pipe) closeWrite() {
-	_ = underlay.CloseWrite(p.conn) // not every transport can
+	_ = underlay.CloseWrite(p.conn) // not every transport supports it
 }
 
-// fail records the pipe's first error as the cause of its end, counts and logs it,
-// and returns that cause.
+// fail records err as the reason why the pipe closed, unless there is one already. It counts and logs the first
+// error, and returns it.
 func (p *pipe) fail(err error) error {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		err = fmt.Errorf("%w for %v", errStalled, p.set.StallTimeout)
@@ -104,7 +105,7 @@ func (p *pipe) fail(err error) error {
 	return err
 }
 
-// closeCause returns the cause of an ended pipe, which is ErrClosed after a local Close.
+// closeCause returns the reason why the pipe closed, which is ErrClosed after a local Close.
 func (p *pipe) closeCause() error {
 	if err := p.cause.Load(); err != nil {
 		return *err
@@ -112,21 +113,20 @@ func (p *pipe) closeCause() error {
 	return ErrClosed
 }
 
-// hasEnded reports whether the pipe has ended, or is about to.
+// hasEnded reports whether the pipe has failed or is closed.
 func (p *pipe) hasEnded() bool { return p.cause.Load() != nil }
 
-// rtt returns PeerInfo.RTT.
+// rtt returns the value for PeerInfo.RTT.
 func (p *pipe) rtt() time.Duration {
-	// The mean would include the handler's time, because acknowledgements travel with replies.
+	// Use the minimum. The mean would include the handler's time, because ACKs are piggybacked on replies.
 	progress, _ := tcp.Progress(stream.Underlying(p.conn))
 	return cmp.Or(progress.MinRoundTrip, p.peer.handshakeRTT)
 }
 
-// lingerTime is how long an orderly end waits for the peer.
+// lingerTime is how long a graceful close waits for the peer.
 const lingerTime = time.Second
 
-// Close ends the connection and waits for the writer. What was written before still
-// reaches the peer.
+// Close closes the connection and waits for the writer to exit. Data that was already written still reaches the peer.
 func (p *pipe) Close() error {
 	p.closeOnce.Do(func() {
 		closed := ErrClosed
@@ -146,7 +146,7 @@ func (p *pipe) Close() error {
 	return nil
 }
 
-// abort closes the pipe because of err, unless it has ended already.
+// abort closes the pipe with the cause err, unless it already has a cause.
 func (p *pipe) abort(err error) {
 	_ = p.fail(err)
 	_ = p.Close()

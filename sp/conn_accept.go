@@ -19,25 +19,26 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// listener accepts connections. Handshakes run beside the accept loop, so a silent peer delays no other.
+// A listener accepts connections. Handshakes run concurrently with the accept loop, so a silent peer does not delay
+// others.
 type listener struct {
 	ln      net.Listener
-	url     string // as bound
+	url     string // the bound address
 	set     *settings
 	foreign bool
 	deliver func(*pipe)
 	slots   *tcp.Slots
-	offer   *offer // nil: not advertised; under the socket's endpoints
-	removed bool   // by Unlisten, and listed only to count its connections; under the socket's mu
+	offer   *offer // nil if not advertised; guarded by Socket.endpoints
+	removed bool   // removed by Unlisten, and listed only to count its connections; guarded by Socket.mu
 
-	hooked *hookListener // nil until Socket.Mangos needs it; under the socket's mu
+	hooked *hookListener // nil until Socket.Mangos needs it; guarded by Socket.mu
 
-	ctx                   context.Context // ends with close
+	ctx                   context.Context // canceled by close
 	cancel                context.CancelCauseFunc
 	accepting, handshakes sync.WaitGroup
 }
 
-// listenTCP opens a tcp or tls+tcp address.
+// listenTCP listens on a tcp or tls+tcp address.
 func (set *settings) listenTCP(addr address) (net.Listener, error) {
 	if set.TLS != nil && !stream.HasCertificate(set.TLS) {
 		return nil, mangos.ErrTLSNoCert
@@ -46,7 +47,8 @@ func (set *settings) listenTCP(addr address) (net.Listener, error) {
 	return ln, wire.NetError(err)
 }
 
-// serve passes ln's connections to deliver, concurrently, until close.
+// serve accepts connections on ln until close is called, and passes them to deliver, which may be called
+// concurrently.
 func serve(ln net.Listener, set *settings, deliver func(*pipe)) *listener {
 	l := &listener{
 		ln: ln, url: ln.Addr().String(), set: set, deliver: deliver,
@@ -60,7 +62,8 @@ func serve(ln net.Listener, set *settings, deliver func(*pipe)) *listener {
 	return l
 }
 
-// acceptLoop backs off after an error, which may last: no file descriptors left, say.
+// acceptLoop accepts connections. It backs off after an error, because errors such as running out of file descriptors
+// can persist.
 func (l *listener) acceptLoop() {
 	retry := await.Backoff{Min: 5 * time.Millisecond, Max: time.Second}
 	for {
@@ -81,7 +84,7 @@ func (l *listener) acceptLoop() {
 	}
 }
 
-// accept starts conn's handshake, or closes conn.
+// accept starts the handshake for conn, or closes conn if a limit is reached.
 func (l *listener) accept(conn net.Conn) {
 	if !l.beginHandshake(conn) {
 		_ = conn.Close()
@@ -98,12 +101,12 @@ func (l *listener) accept(conn net.Conn) {
 			l.deliver(p)
 		}
 	})
-	if l.foreign { // its peers count as connected already, so MaxPending must not reject them
+	if l.foreign { // a foreign transport's peers are already connected, so serialize them instead of rejecting them at MaxPending
 		l.handshakes.Wait()
 	}
 }
 
-// beginHandshake takes a slot for conn's handshake.
+// beginHandshake acquires a slot for the handshake of conn, and reports whether it succeeded.
 func (l *listener) beginHandshake(conn net.Conn) bool {
 	return l.admit(conn, "", func() error {
 		err := l.slots.BeginHandshake(conn.RemoteAddr(), l.set.namesPeers())
@@ -117,8 +120,8 @@ func (l *listener) beginHandshake(conn net.Conn) bool {
 	})
 }
 
-// takeSlot takes a connection's slot after the handshake on secured, which runs over conn. With ExplainFull, it also
-// keeps some file descriptors free, and tells the dialer which limit is reached.
+// takeSlot acquires a connection slot after the handshake. secured is conn, wrapped in TLS if that is used. With
+// ExplainFull, it also keeps some file descriptors free, and tells the dialer which limit was reached.
 func (l *listener) takeSlot(conn, secured net.Conn, peer string) error {
 	if !l.set.wired().ExplainFull {
 		return l.slots.Take(conn.RemoteAddr(), peer)
@@ -134,20 +137,21 @@ func (l *listener) takeSlot(conn, secured net.Conn, peer string) error {
 	return full
 }
 
-// handshake runs the listener's handshake and takes a slot for the connection.
-// It returns no pipe for a tunnel, which it passes to Overlay.OnTunnel.
+// handshake runs the listener's side of the handshake and acquires a slot for the connection. For a tunnel, it calls
+// Overlay.OnTunnel and returns no pipe.
 //
-// A peer sends as soon as it has the listener's header, so close cuts the handshake off only before that is written.
+// A peer starts sending as soon as it has the listener's header, so close may abort the handshake only until that
+// header is written.
 func (l *listener) handshake(conn net.Conn) (_ *pipe, err error) {
 	keepOpen := func() bool { return true }
-	if !l.foreign { // else its transport has written the header
+	if !l.foreign { // a foreign transport has already written the header
 		keepOpen = context.AfterFunc(l.ctx, func() { _ = conn.Close() })
 	}
 	defer keepOpen()
 	secured, peer, err := l.set.handshake(l.ctx, conn, "", false, roundTripOf(conn, 0))
 	defer func() {
 		if err != nil && secured != nil {
-			_ = underlay.CloseWrite(secured) // TLS' own end tells an early dialer that none of its requests was read
+			_ = underlay.CloseWrite(secured) // a clean TLS close tells a dialer that sent early that none of its requests was read
 		}
 		if err == errRejected || errors.Is(err, ErrHandshake) {
 			l.set.discardEarlyRequests(conn)
@@ -184,10 +188,10 @@ func (l *listener) handshake(conn net.Conn) (_ *pipe, err error) {
 	return newPipe(secured, peer, l.set, free), nil
 }
 
-// errRejected ends a handshake whose rejection is counted and logged already.
+// errRejected is returned for a handshake whose rejection has already been counted and logged.
 var errRejected = errors.New("rejected")
 
-// admit calls takeSlot unless the role is full. It counts and logs a rejection.
+// admit calls takeSlot unless the role's connection limit is reached. It counts and logs a rejection.
 func (l *listener) admit(conn net.Conn, name string, takeSlot func() error) bool {
 	err := l.set.full()
 	if err == nil {
@@ -226,7 +230,7 @@ func (l *listener) endHandshake(conn net.Conn, err error) {
 	case errors.Is(err, ErrHandshake):
 		l.set.stats.handshakeFailed.Add(1)
 		l.set.log.Warn("sp: peer rejected", "peer", conn.RemoteAddr(), "err", err)
-	default: // it hung up, as a port scanner or a health check does
+	default: // the peer disconnected, as port scanners and health checks do
 		l.set.stats.handshakeFailed.Add(1)
 		l.set.log.Debug("sp: handshake failed", "peer", conn.RemoteAddr(), "err", err)
 	}
@@ -238,14 +242,14 @@ func (l *listener) isUsed() bool {
 	return pipes+pending > 0
 }
 
-// stopAccepting closes the address. Handshakes go on, since their peers may have sent messages already.
+// stopAccepting closes the listening socket. Handshakes continue, because their peers may already have sent messages.
 func (l *listener) stopAccepting() {
 	_ = l.ln.Close()
 	l.accepting.Wait()
 }
 
-// close ends the accept loop and the handshakes, and waits for them. A connection whose peer may send already
-// is delivered, and goes on like the others.
+// close stops the accept loop, aborts the handshakes, and waits for both. A connection whose peer may already be
+// sending is still delivered.
 func (l *listener) close() {
 	l.cancel(ErrClosed)
 	l.stopAccepting()

@@ -31,29 +31,29 @@ type ConnInfo struct {
 
 // peerInfo is the result of a handshake.
 type peerInfo struct {
-	name         string               // by Config.Identify, or ""
+	name         string               // the name from Config.Identify or Config.Identity, or ""
 	node         string               // see Inbound.Node
 	tls          *tls.ConnectionState // nil without TLS
-	handshakeRTT time.Duration        // between the two SP headers; 0: unknown
+	handshakeRTT time.Duration        // time between the two SP headers; 0 if unknown
 
 	tunnel    bool      // the dialer wants a Tunnel
-	headerDue time.Time // when the listener's SP header must have arrived; zero: it has. See Overlay.Early
+	headerDue time.Time // deadline for the listener's SP header; zero if it has arrived; see Overlay.Early
 
-	succeeds []byte    // the id of the connection that an accepted one replaces; see succession
-	renew    time.Time // when to replace a dialed connection; zero: never
-	renewBy  time.Time // when it is retired even without a successor
+	succeeds []byte    // the ID of the connection that this accepted one replaces; see succession
+	renew    time.Time // when to replace a dialed connection; zero for never
+	renewBy  time.Time // when to retire the connection even if it has no replacement
 }
 
-// unidentified is the reason why Config.Identify or Config.Identity rejected a peer.
+// An unidentified error wraps the reason why Config.Identify or Config.Identity rejected a peer.
 type unidentified struct{ err error }
 
 func (e *unidentified) Error() string   { return "peer rejected: " + e.err.Error() }
 func (e *unidentified) Unwrap() []error { return []error{ErrIdentity, e.err} }
 
-// namesPeers reports whether peers have names.
+// namesPeers reports whether peers are authenticated, and so have names.
 func (set *settings) namesPeers() bool { return set.Identify != nil || set.Identity != nil }
 
-// authenticate finds the peer's name before deadline.
+// authenticate identifies the peer and checks the policy. It must finish before deadline.
 func (set *settings) authenticate(ctx context.Context, conn net.Conn, state *tls.ConnectionState, dialed bool, deadline time.Time) (peerInfo, error) {
 	peer := peerInfo{tls: state}
 	if set.followed != "" {
@@ -101,9 +101,9 @@ func (set *settings) callIdentify(ctx context.Context, c ConnInfo) (name string,
 	return set.Identify(ctx, c)
 }
 
-// withNodeOf returns cfg with the router of dir's node and, unless cfg has its own authentication, its identity.
-// A Plain cfg gets neither: a firewall may be all that protects such a port.
-// It fails if dir hides the identity that cfg needs.
+// withNodeOf returns cfg with the router of the node behind dir. It also adds that node's identity, unless cfg has
+// its own authentication, and fails if dir hides the identity. A Plain cfg gets neither, because a firewall may be
+// the only protection for its port.
 func (cfg Config) withNodeOf(dir Directory) (Config, error) {
 	if cfg.Plain {
 		return cfg, nil
@@ -120,8 +120,7 @@ func (cfg Config) withNodeOf(dir Directory) (Config, error) {
 	return cfg, err
 }
 
-// errForbidden is why a peer gets no connection to what is offered under a name, or is not believed to
-// offer it.
+// errForbidden means that the policy does not allow a peer to connect to an offered name, or to offer a followed one.
 var errForbidden = errors.New("the policy does not allow it")
 
 // checkPolicy returns an error unless the peer may use the offered name, or may offer the followed
@@ -151,7 +150,7 @@ func Advertised(dir Directory, bound string) string {
 	if secured := dir != nil && access.IsSecured(dir); secured == (scheme == schemeTLSTCP) {
 		return ":" + port
 	}
-	if node := resolveDeps(dir).address; node != nil { // where others reach it
+	if node := resolveDeps(dir).address; node != nil { // use the host at which other nodes reach this one
 		if own, _, err := net.SplitHostPort(node.Addr()); err == nil {
 			host = own
 		}
@@ -159,7 +158,7 @@ func Advertised(dir Directory, bound string) string {
 	return scheme + "://" + net.JoinHostPort(host, port)
 }
 
-// checkTrust returns why the peer of an established connection is no longer trusted, or nil.
+// checkTrust returns an error if the peer of an established connection is no longer trusted.
 func (set *settings) checkTrust(state *tls.ConnectionState) error {
 	peer, err := set.Identity.Peer(state)
 	if err == nil {
@@ -171,7 +170,8 @@ func (set *settings) checkTrust(state *tls.ConnectionState) error {
 	return nil
 }
 
-// permitFor returns what holds up a connection while its node may have missed a revocation, or nil.
+// permitFor returns the permit that pauses a connection while this node may have missed a revocation. It returns nil
+// without an Identity.
 func (set *settings) permitFor(state *tls.ConnectionState) *gate.Permit {
 	if set.Identity == nil {
 		return nil
@@ -180,15 +180,16 @@ func (set *settings) permitFor(state *tls.ConnectionState) *gate.Permit {
 	return g.Permit(func() error { return set.checkTrust(state) })
 }
 
-// reauthenticate ends the connection when its peer is no longer trusted.
+// reauthenticate closes the connection when its peer is no longer trusted.
 func (p *pipe) reauthenticate() {
 	if err := p.set.awaitUntrusted(p.peer.tls, p.closed); err != nil {
 		p.broken(err)
 	}
 }
 
-// awaitUntrusted returns an error when a peer is revoked, expires, loses its authority or is forbidden by the
-// policy, and nil after closed. It also checks once a minute, because the clock may be set.
+// awaitUntrusted blocks until the peer is no longer trusted, and returns the reason: its certificate was revoked or
+// has expired, its CA was removed, or the policy forbids it. It returns nil when closed is closed. It also checks
+// once a minute, because the clock may jump.
 func (set *settings) awaitUntrusted(state *tls.ConnectionState, closed <-chan struct{}) error {
 	for {
 		changed := set.Identity.Changed()
@@ -196,7 +197,7 @@ func (set *settings) awaitUntrusted(state *tls.ConnectionState, closed <-chan st
 			return err
 		}
 		left := time.Until(state.PeerCertificates[0].NotAfter)
-		if left < 0 { // the peer has a later certificate for the same key
+		if left < 0 { // the peer has a newer certificate for the same key
 			left = time.Until(friend.Of(set.Identity).Charter.Latest(state.PeerCertificates[0]).NotAfter)
 		}
 		select {

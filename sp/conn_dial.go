@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// connect makes one connection, with its handshake, within ctx.
+// connect dials addr and performs the handshake.
 func (set *settings) connect(ctx context.Context, addr address) (*pipe, error) {
 	conn, roundTrip, err := set.dialConn(ctx, addr)
 	if err != nil {
@@ -27,7 +27,7 @@ func (set *settings) connect(ctx context.Context, addr address) (*pipe, error) {
 	return set.dialedPipe(ctx, conn, addr.rest, roundTrip)
 }
 
-// dialConn connects within ctx, and measures the round trip.
+// dialConn dials addr, and measures the round-trip time.
 func (set *settings) dialConn(ctx context.Context, addr address) (conn net.Conn, roundTrip time.Duration, err error) {
 	if ctx.Err() != nil {
 		return nil, 0, await.Cause(ctx)
@@ -51,11 +51,11 @@ func (set *settings) dialConn(ctx context.Context, addr address) (conn net.Conn,
 	return conn, roundTrip, nil
 }
 
-// dialedPipe makes a pipe of a dialed connection. It closes conn if the handshake fails.
+// dialedPipe performs the handshake on a dialed connection, and returns a pipe for it. It closes conn on failure.
 func (set *settings) dialedPipe(ctx context.Context, conn net.Conn, hostport string, roundTrip time.Duration) (*pipe, error) {
 	var own *x509.Certificate
 	if set.Identity != nil {
-		own = set.Identity.Certificate() // first: the handshake may show a newer one, never an older one
+		own = set.Identity.Certificate() // read before the handshake, which may then use a newer certificate but never an older one
 	}
 	secured, peer, err := set.dialedHandshake(ctx, conn, hostport, roundTrip)
 	if err != nil {
@@ -67,7 +67,7 @@ func (set *settings) dialedPipe(ctx context.Context, conn net.Conn, hostport str
 	return newPipe(secured, peer, set, nil), nil
 }
 
-// dialedHandshake runs the dialer's handshake within ctx. It closes conn if that fails.
+// dialedHandshake runs the dialer's side of the handshake, aborting it when ctx is done. It closes conn on failure.
 func (set *settings) dialedHandshake(ctx context.Context, conn net.Conn, hostport string, roundTrip time.Duration) (net.Conn, peerInfo, error) {
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	secured, peer, err := set.handshake(ctx, conn, hostport, true, roundTrip)
@@ -79,17 +79,17 @@ func (set *settings) dialedHandshake(ctx context.Context, conn net.Conn, hostpor
 	return secured, peer, nil
 }
 
-// handshakeTrips is the most round trips of a handshake: two for TLS, and one for the SP headers.
+// handshakeTrips is the maximum number of round trips in a handshake: two for TLS, and one for the SP headers.
 const handshakeTrips = 3
 
-// handshake runs TLS, reads the peer's SP header and authenticates the peer. It leaves the
-// deadline of HandshakeTimeout on conn.
+// handshake performs the TLS handshake, reads the peer's SP header and authenticates the peer. It leaves the
+// handshake deadline set on conn.
 //
-// The dialer sends its header first. The listener sends its own afterwards, once the peer has a
-// slot, so a rejected dial fails instead of yielding a connection that breaks.
+// The dialer sends its header first. The listener sends its header only once the peer has a slot, so that a rejected
+// dial fails instead of yielding a connection that then breaks.
 func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport string, dialed bool, roundTrip time.Duration) (_ net.Conn, peer peerInfo, err error) {
 	deadline := time.Now().Add(set.HandshakeTimeout + handshakeTrips*roundTrip)
-	if c, ok := conn.(*foreignConn); ok { // its transport has done the rest
+	if c, ok := conn.(*foreignConn); ok { // a foreign transport has already done TLS and the SP headers
 		peer, err = set.authenticate(ctx, conn, c.tls, dialed, deadline)
 		return conn, peer, err
 	}
@@ -120,7 +120,7 @@ func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport stri
 		if dialed && (err == wire.ErrPeerClosed || errors.Is(err, stream.ErrTruncated)) {
 			err = errDialRejected
 		} else if !dialed && errors.Is(err, ErrHandshake) {
-			_ = wire.WriteHeader(conn, set.info) // so that the peer can name the mismatch
+			_ = wire.WriteHeader(conn, set.info) // lets the peer report the protocol mismatch
 		}
 		return nil, peer, err
 	}
@@ -133,10 +133,11 @@ func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport stri
 	return conn, peer, err
 }
 
-// errDialRejected is a dial to a listener that does not take the connection.
+// errDialRejected means that the listener closed the connection during the handshake.
 var errDialRejected = fmt.Errorf("%w during the handshake: the peer rejects this connection or is closing; see its log", wire.ErrPeerClosed)
 
-// dialError returns the error of a dial, naming the limit that ended it, if any.
+// dialError converts the error from a dial. It returns the cause of ctx if ctx is done, and timeout if another
+// deadline has expired.
 func dialError(ctx context.Context, err, timeout error) error {
 	if t, ok := ctx.Deadline(); ok && !time.Now().Before(t) {
 		<-ctx.Done() // package net may notice a moment earlier than the context
@@ -153,8 +154,7 @@ func dialError(ctx context.Context, err, timeout error) error {
 	return wire.NetError(err)
 }
 
-// headerTimeout is how long a probe waits for a listener that sends its header first, as NNG, nanomsg and
-// mangos do.
+// headerTimeout is how long a probe waits for a listener that sends its header first, as NNG, nanomsg and mangos do.
 const headerTimeout = 250 * time.Millisecond
 
 // Probe checks whether a socket with the given role (rep, pull, pub, …) is listening at a tcp:// or
@@ -206,7 +206,7 @@ func probe(ctx context.Context, addr address, info wire.Protocol, cfg Config) er
 		if conn, _, err = stream.StartTLS(conn, stream.ClientTLS(cfg.TLS, addr.rest), true); err != nil {
 			return err
 		}
-	} else { // with TLS, a deadline would lose a partly read record
+	} else { // not with TLS, where a read timeout would lose a partly read record
 		_ = conn.SetReadDeadline(time.Now().Add(headerTimeout))
 		if err := wire.ReadHeader(conn, expected); !errors.Is(err, os.ErrDeadlineExceeded) {
 			return err

@@ -49,7 +49,7 @@ func (p *pipe) progress() Progress {
 	return progress
 }
 
-// progressAndEnd also returns the offset at which the pending bytes end.
+// progressAndEnd is like progress, but also returns the stream offset of the end of the pending bytes.
 func (p *pipe) progressAndEnd() (_ Progress, end uint64) {
 	written, end := p.out.Offsets()
 	progress, known := tcp.Progress(stream.Underlying(p.conn))
@@ -64,7 +64,7 @@ func (p *pipe) progressAndEnd() (_ Progress, end uint64) {
 // because the link is slow or down. The remainder may still arrive, and the request may still be handled.
 var ErrInTransit = errors.New("still in transit")
 
-// withTransit adds ErrInTransit to the error of a request of size bytes that was given up, if that applies.
+// withTransit adds ErrInTransit to err if a large request timed out before all of its size bytes were transferred.
 func (r *RequestConn) withTransit(err error, c *pendingCall, size int) error {
 	if size <= stream.InPlace || !errors.Is(err, context.DeadlineExceeded) {
 		return err
@@ -76,39 +76,39 @@ func (r *RequestConn) withTransit(err error, c *pendingCall, size int) error {
 	return err
 }
 
-// maxRoundTrip bounds the round trip that lengthens a handshake, since a peer can feign any.
+// maxRoundTrip limits the round-trip time that extends a handshake's timeout, because a peer can fake any value.
 const maxRoundTrip = 5 * time.Second
 
-// roundTripOf returns the round trip of a new connection. took is how long its dial took, or 0.
+// roundTripOf returns the round-trip time of a new connection. took is the duration of its dial, or 0.
 func roundTripOf(conn net.Conn, took time.Duration) time.Duration {
 	switch progress, known := tcp.Progress(conn); {
 	case known && progress.RoundTrip > 0:
 		took = progress.RoundTrip
 	case progress.RoundTrip > 0:
-		// Only the leg beyond a third node is known, and the dial has waited for the direct way first.
+		// Only the leg beyond an intermediary is known, and took includes the time spent trying the direct path.
 		took = min(took, 2*progress.RoundTrip)
 	}
 	return min(took, maxRoundTrip)
 }
 
-// samplePeriod is how often a RequestConn looks for progress while requests with Exchange.Patience are outstanding.
+// samplePeriod is how often a RequestConn checks for progress while requests with Exchange.Patience are outstanding.
 const samplePeriod = 500 * time.Millisecond
 
-// sampler moves the deadlines of patient requests. RequestConn.mu guards it.
+// sampler extends the deadlines of requests that have Exchange.Patience set. RequestConn.mu guards it.
 type sampler struct {
-	timer   *time.Timer // nil: not yet made
+	timer   *time.Timer // created on first use
 	running bool
 	last    sample
 }
 
-// sample is the state of a connection at one time.
+// A sample is a snapshot of a connection's progress.
 type sample struct {
 	acknowledged uint64
-	replies      uint64 // that were read completely
+	replies      uint64 // number of replies that were completely read
 	read         time.Time
 }
 
-// startSamplingLocked starts the sampler, unless it runs. The caller holds mu.
+// startSamplingLocked starts the sampler unless it is already running. The caller holds mu.
 func (r *RequestConn) startSamplingLocked() {
 	s := &r.sampler
 	switch {
@@ -121,7 +121,8 @@ func (r *RequestConn) startSamplingLocked() {
 	s.running = true
 }
 
-// extendDeadlines starts the time of each patient request anew if the link has kept it waiting since the last sample.
+// extendDeadlines restarts the timeout of each request with Exchange.Patience if a transfer on the link has been
+// delaying it since the last sample.
 func (r *RequestConn) extendDeadlines() {
 	progress, end := r.c.pipe.progressAndEnd()
 	now := sample{progress.Acknowledged, r.c.stats.traffic.MessagesIn.Load(), r.LastRead()}
@@ -130,15 +131,16 @@ func (r *RequestConn) extendDeadlines() {
 	before := r.sampler.last
 	r.sampler.last, r.sampler.running = now, false
 
-	// Bytes without a whole reply are part of a large one, and any request may be behind it. Whole
-	// replies prove nothing: on a busy connection they would keep a forgotten request waiting for ever.
+	// Data that does not complete a reply is part of a large reply, which may be delaying any request. Complete
+	// replies do not count, or a busy connection would keep an unanswered request waiting forever.
 	receiving := now.read.After(before.read) && now.replies == before.replies
 	sending := now.acknowledged > before.acknowledged
 	for _, c := range r.calls {
 		if c == nil || c.progressTimeout == 0 {
 			continue
 		}
-		// A request that waits for room has no offset. That wait keeps its first deadline, but it may end just before.
+		// A request that is waiting for queue space has no offset. That wait keeps its original deadline, but may
+		// finish just before it, so extend such requests too.
 		offset := c.endOffset.Load()
 		hasLeft := offset != 0 && end-min(offset, end) >= uint64(progress.Pending)
 		if c.sampled && (receiving || sending && !hasLeft) {

@@ -2,11 +2,11 @@ package sp
 
 import "github.com/parley-mesh/parley/internal/wiring"
 
-// directoryDeps holds the optional interfaces of a Directory. A socket gets a Directory with each name that it offers
-// or follows, so they are resolved for each name.
+// directoryDeps holds the optional interfaces of a Directory. They are resolved for each name, because a socket can
+// use a different Directory for each name that it offers or follows.
 type directoryDeps struct {
-	node    Node             // nil: the Directory does not know its node's name
-	address wiring.Addressed // nil: a listener advertises its bound address
+	node    Node             // nil if the Directory does not know its node's name
+	address wiring.Addressed // if nil, a listener advertises its bound address
 	overdue wiring.OverdueLister
 }
 

@@ -59,7 +59,7 @@ func ServiceName(name, role string) (string, error) {
 	return service, nil
 }
 
-// serviceOf returns the service that a socket of this protocol offers or follows under name.
+// serviceOf returns the service name that a socket with the protocol info offers or follows under name.
 func serviceOf(name string, info wire.Protocol, follow bool) (string, error) {
 	role := info.SelfName
 	if follow {
@@ -94,8 +94,8 @@ type Node interface {
 	Name() string
 }
 
-// join offers and follows name. Of two nodes only the one with the lower name dials, so each pair has
-// one connection.
+// join both offers and follows name. Of any two nodes, only the one with the lower name dials, so each pair has one
+// connection.
 func (s *Socket) join(node Node, name string) (bound string, err error) {
 	bound, err = s.Offer(node, name)
 	if err != nil {

@@ -13,19 +13,19 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// following keeps a socket connected to all that offer a name.
+// A following keeps a socket connected to all providers of one name.
 type following struct {
 	s       *Socket
 	dir     Directory
 	deps    directoryDeps
-	cfg     Config // the socket's, with the identity that dir has
+	cfg     Config // the socket's configuration, with the identity of dir
 	service string
-	node    string // only that one; "" for all
-	after   string // only nodes with higher names; "" for all
+	node    string // if not empty, connect only to this node
+	after   string // if not empty, connect only to nodes with a higher name
 	ctx     context.Context
 	end     context.CancelCauseFunc
 	warning *time.Timer // runs while the name has no provider
-	listed  bool        // the directory has listed the providers; under the socket's mu
+	listed  bool        // the Directory has yielded the providers at least once; guarded by Socket.mu
 
 	inCluster bool // see isCluster
 }
@@ -80,7 +80,7 @@ func isCluster(dir Directory) bool {
 	return resolveDeps(dir).node != nil || access.IsCluster(dir)
 }
 
-// run ends with the socket's work, or with the directory.
+// run follows the providers until f.ctx is done or the Directory is closed.
 func (f *following) run() {
 	defer func() { stop(f.warning) }()
 	known := providers{}
@@ -93,17 +93,17 @@ func (f *following) run() {
 		f.markListed()
 		f.warnWhileUnoffered(len(set))
 	}
-	f.markListed() // as far as it could
+	f.markListed() // unblocks waiters even if the Directory yielded nothing
 }
 
-// noProviderDelay is how long a followed name may lack a provider before that is logged.
+// noProviderDelay is how long a followed name may have no provider before a warning is logged.
 const noProviderDelay = 10 * time.Second
 
-// warnWhileUnoffered logs once for each longer time without a provider. A call without a
-// deadline would otherwise wait for a misspelt name in silence.
+// warnWhileUnoffered logs one warning for each long period without a provider. Otherwise, a call without a deadline
+// would wait silently for a misspelled name.
 func (f *following) warnWhileUnoffered(providers int) {
 	switch {
-	case providers > 0 || f.after != "": // the last node of a Join dials no other
+	case providers > 0 || f.after != "": // after Join, the node with the highest name has nobody to dial
 		stop(f.warning)
 		f.warning = nil
 	case f.warning == nil:
@@ -113,7 +113,7 @@ func (f *following) warnWhileUnoffered(providers int) {
 	}
 }
 
-// markListed records that the directory has listed the providers.
+// markListed records that the Directory has listed the providers.
 func (f *following) markListed() {
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
@@ -121,8 +121,9 @@ func (f *following) markListed() {
 	f.s.changed.Notify()
 }
 
-// selectProviders returns the providers to dial: the node only, or all if that is "". self is this
-// node's name after a join, and else "". Of all, it then selects those with higher names; see Socket.join.
+// selectProviders returns the providers to dial. If only is set, it selects just that node, unless it is self.
+// Otherwise, it selects the nodes whose names are higher than self, which is this node's name after Socket.join and
+// "" in all other cases.
 func selectProviders[T any](set map[string]T, only, self string) map[string]T {
 	wanted := make(map[string]T, len(set))
 	for node, at := range set {
@@ -133,7 +134,7 @@ func selectProviders[T any](set map[string]T, only, self string) map[string]T {
 	return wanted
 }
 
-// providers are the followed providers of a name, by node.
+// providers holds the followed providers of a name, keyed by node.
 type providers map[string]provider
 
 type provider struct {
@@ -158,13 +159,13 @@ func (known providers) reconcile(wanted map[string]codec.Endpoint, dial func(str
 
 func (f *following) dial(node string, where codec.Endpoint) (drop func()) {
 	addr, err := parseURL(where.URL, false, f.cfg.TLS)
-	if f.cfg.Identity != nil || f.inCluster { // any other Directory may list any transport
+	if f.cfg.Identity != nil || f.inCluster { // only a cluster's Directory is restricted to TCP transports
 		addr, err = parseOffered(where.URL, f.cfg.TLS)
 	}
 	if err != nil && f.cfg.Identity != nil && strings.HasPrefix(where.URL, schemeTCP+"://") {
 		err = &URLError{where.URL, "the provider offers it without TLS and cannot be authenticated; to connect anyway, dial the address directly"}
 	}
-	if err != nil { // until the provider advertises another address
+	if err != nil { // not retried until the provider advertises another address
 		f.s.log.Warn("sp: cannot connect to a provider", "service", f.service, "node", node, "err", err)
 	}
 	d := &dialing{url: where.URL, addr: addr, cfg: f.cfg, node: node, of: f, err: err}
@@ -173,8 +174,8 @@ func (f *following) dial(node string, where codec.Endpoint) (drop func()) {
 	return func() { d.drop(f.isDead(node, where)) }
 }
 
-// isDead reports whether the provider's node has failed or is a new instance. A node that
-// leaves or withdraws the name may still be replying.
+// isDead reports whether the provider's node has failed or restarted. A node that leaves or withdraws the name does
+// not count, because it may still be replying.
 func (f *following) isDead(node string, was codec.Endpoint) bool {
 	now, err := f.dir.Lookup(node, f.service)
 	if err == nil {
@@ -228,7 +229,7 @@ func (s *Socket) Offer(dir Directory, name string) (bound string, err error) {
 
 func portOf(url string) string { return url[strings.LastIndexByte(url, ':'):] }
 
-// withdraw takes back the offers of the listeners that which selects, and reports whether there were any.
+// withdraw withdraws the offers of the listeners that the function which returns, and reports whether there were any.
 func (s *Socket) withdraw(which func() []*listener) (offered bool) {
 	var err error
 	s.endpoints.Lock()
@@ -247,7 +248,8 @@ func (s *Socket) withdraw(which func() []*listener) (offered bool) {
 	return offered
 }
 
-// isReplaced reports whether another socket of this node than the one at bound offers the same now.
+// isReplaced reports whether another socket on this node has since offered the same service. bound is the address of
+// the original listener.
 func (o offer) isReplaced(bound string) bool {
 	node := resolveDeps(o.dir).node
 	if node == nil {

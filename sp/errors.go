@@ -83,14 +83,14 @@ func (e *DrainError) Error() string {
 // Unwrap returns Err.
 func (e *DrainError) Unwrap() error { return e.Err }
 
-// callError adds the operation, with its preposition, and the address to err.
+// callError wraps err with the address and the operation, which includes any preposition, as in "push to".
 func callError(op, url string, err error) error {
 	return &wiring.SocketError{Op: op + " " + url, Err: err}
 }
 
 var errStalled = errors.New("stalled")
 
-// causeOrClosed is the error of a wait that ends with ctx or with the socket.
+// causeOrClosed returns the cause of ctx if ctx is done, and otherwise ErrClosed.
 func causeOrClosed(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return await.Cause(ctx)
@@ -98,7 +98,7 @@ func causeOrClosed(ctx context.Context) error {
 	return ErrClosed
 }
 
-// wrapCall adds the operation and the socket's label to err, unless that is nil.
+// wrapCall wraps a non-nil err with the operation and the socket's label.
 func (s *Socket) wrapCall(op string, err error) error {
 	if err == nil {
 		return nil
