@@ -17,7 +17,7 @@ import (
 //	count     2 bytes, number of records, at most 256
 //	record    age       4 bytes, milliseconds since it was broadcast, at most 120,000
 //	          length    2 bytes
-//	          envelope length bytes, see codec.Envelope; signed in a secured
+//	          envelope  length bytes, see codec.Envelope; signed in a secured
 //	                    cluster, see codec.AppendSealed
 //
 // Integers are big endian, and nothing follows the last record. A node without recent gossip sends an empty state.
