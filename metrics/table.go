@@ -5,7 +5,7 @@ import "github.com/parley-mesh/parley/internal/monitor/statstable"
 // These tables have a row for every field of every Stats; statstable.Row explains the notation.
 // The series of one metric are disjoint, so their sum has a meaning.
 
-const excused = statstable.Omitted
+const omitted = statstable.Omitted
 
 // clusterRows export cluster.Stats as parley_*.
 var clusterRows = []statstable.Row{
@@ -34,7 +34,7 @@ var clusterRows = []statstable.Row{
 	{"gossip_handshakes", "Strangers.Pending", "Gossip handshakes in progress."},
 	{"strangers_total", "Strangers.{kind:PlainPackets,SealedPackets,ForeignPackets,PlainStreams,ForeignStreams,RevokedStreams,MuteStreams,SurplusStreams}", "Gossip traffic that failed authentication."},
 	{"certificate_rejected_timestamp_seconds", "Refusal.Time", "When a peer last rejected this node's certificate; 0 once one accepts it."},
-	{excused, "Refusal.{Node,Reason,Remedy}", "Text, which parley info shows."},
+	{omitted, "Refusal.{Node,Reason,Remedy}", "Text, which parley info shows."},
 	{"leaves", "Leaves.Alive", "Live leaves."},
 	{"leaf_homes", "Leaves.Homes", "Homes that this leaf is connected to."},
 	{"leaf_guests", "Leaves.Guests", "Leaves that use this node as a home."},
@@ -72,16 +72,16 @@ const (
 // mailRows export unicast.Stats as parley_*.
 var mailRows = []statstable.Row{
 	{"sent_total", sentKinds + "{outcome:OK,NotDelivered,Unknown,HandlerFailed}", "Completed calls. The kind ping includes Parley's internal calls."},
-	{excused, sentKinds + "Sent", "The sum of the outcomes."},
+	{omitted, sentKinds + "Sent", "The sum of the outcomes."},
 	{"sent_bytes_total", sentKinds + "BytesSent", "Size of the bodies sent."},
 	{"retries_total", sentKinds + "Retried", "Attempts after the first."},
 	{"resent_total", sentKinds + "Resent", "Retries of messages that may have arrived before."},
-	{excused, "{PlainRequest,PlainPush}.{Sent,OK,NotDelivered,Unknown,HandlerFailed,BytesSent,Retried,Resent}", "Nodes send no plain messages."},
+	{omitted, "{PlainRequest,PlainPush}.{Sent,OK,NotDelivered,Unknown,HandlerFailed,BytesSent,Retried,Resent}", "Nodes send no plain messages."},
 	{"arrived_total", receivedKinds + "Received", "Messages that arrived, including those still being handled. Compare it with the results only as a sum over all kinds."},
 	{"received_total", receivedKinds + "{result:Handled,HandlerErrors=handler_error,HandlerPanics=handler_panic,Timeouts=timeout,RepliesTooLarge=reply_too_large," +
 		"NoListener,Busy,WrongNode,Closing,Unproven,Forbidden,Duplicates=duplicate,KeyReused,Expired,Overtaken,Forgotten}", "Messages received, by result. The kind ping includes Parley's internal calls."},
 	{"pushes_missing_total", "Push.Missing", "Pushes that their senders accepted for this node and that never arrived."},
-	{excused, "{Send,Request,Ping,PlainRequest,PlainPush}.Missing", "Only the pushes of nodes are numbered."},
+	{omitted, "{Send,Request,Ping,PlainRequest,PlainPush}.Missing", "Only the pushes of nodes are numbered."},
 	{"received_bytes_total", receivedKinds + "BytesReceived", "Size of the bodies received."},
 	{"unreadable_total", "{reason:NotUnderstood,Foreign}", "Received messages without a valid envelope."},
 	{"cancellations_received_total", "Canceled", "Cancellations received."},
@@ -112,8 +112,8 @@ var mailRows = []statstable.Row{
 	{"stream_frames_total", "Streams.{direction:FramesSent=out,FramesReceived=in}", "Frames of streams."},
 	{"stream_frames_resent_total", "Streams.FramesResent", "Frames retransmitted."},
 	{"stream_frames_dropped_total", "Streams.{reason:FramesAgain=duplicate,FramesUnknown=unknown,FramesRefused=malformed}", "Received frames that were dropped."},
-	{excused, "Peers", "See peerRows."},
-	{excused, "{RepListener,PullListener,PlainRepListener,PlainPullListener}", "See socketRows."},
+	{omitted, "Peers", "See peerRows."},
+	{omitted, "{RepListener,PullListener,PlainRepListener,PlainPullListener}", "See socketRows."},
 }
 
 // groupRows export unicast.GroupStats as parley_group_*, for the groups that the node is in.
@@ -128,12 +128,12 @@ var groupRows = []statstable.Row{
 var backlogRows = []statstable.Row{
 	{"jobs", "{state:Waiting,Delayed,Running,Dead}", "Jobs that this node stores for the group. The sum over all nodes is the group's backlog."},
 	{"oldest_job_seconds", "OldestSeconds", "Longest wait for a worker among the jobs that this node stores for the group, excluding delays and backoff; 0 if there is none."},
-	{excused, "Isolated", "Included in the waiting and running jobs. The groups command shows it."},
+	{omitted, "Isolated", "Included in the waiting and running jobs. The groups command shows it."},
 }
 
 // peerRows export unicast.PeerStats as parley_peer_*.
 var peerRows = []statstable.Row{
-	{excused, "Node", "The label peer."},
+	{omitted, "Node", "The label peer."},
 	{"connections", "Connections", "Open connections to the peer."},
 	{"heard_timestamp_seconds", "Heard", "When a connection to the peer was last read."},
 	{"unresponsive_timestamp_seconds", "Unresponsive", "When the peer stopped responding; absent while it responds."},
@@ -177,8 +177,8 @@ var broadcastRows = []statstable.Row{
 	{"unverified_total", "{reason:Unproven,Old}", "Malformed broadcasts whose signature or time was wrong."},
 	{"messages", "{state:QueueMessages=queued,QueueWaiting=waiting,RecentMessages=recent}", "Broadcasts in memory."},
 	{"memory_bytes", "{state:QueueBytes=queued,RecentBytes=recent}", "Size of the broadcasts in memory."},
-	{excused, "{MaxQueueMessages,MaxQueueBytes}", "See parley_limit."},
-	{excused, "{MaxMessage,MaxGossip,Fanout}", "Settings of one call, which have no present use."},
+	{omitted, "{MaxQueueMessages,MaxQueueBytes}", "See parley_limit."},
+	{omitted, "{MaxMessage,MaxGossip,Fanout}", "Settings of one call, which have no present use."},
 }
 
 // netRows export netconn.Stats as parley_net_*.
@@ -228,7 +228,7 @@ var outboxRows = []statstable.Row{
 	{"lost_attempts_total", "Lost", "Attempts whose group member disappeared without a result."},
 	{"recoveries_total", "{reason:Salvaged,Diverged}", "Recoveries from a damaged or outdated file."},
 	{"interventions_total", "{action:Removed,Retried}", "Messages removed or retried on request."},
-	{excused, "{Disabled,Remedy,WriteError}", "Text. parley_store_faults reports whether it is set."},
+	{omitted, "{Disabled,Remedy,WriteError}", "Text. parley_store_faults reports whether it is set."},
 }
 
 // inboxRows export outbox.InboxStats as parley_inbox_*.
@@ -241,5 +241,5 @@ var inboxRows = []statstable.Row{
 	{"batches_rejected_total", "{reason:Busy,Malformed}", "Batches rejected."},
 	{"commits_total", "{outcome:Commits=ok,CommitsFailed=failed}", "Transactions."},
 	{"damaged_total", "Damaged", "Damaged items found on disk."},
-	{excused, "{Disabled,Remedy,WriteError}", "Text. parley_store_faults reports whether it is set."},
+	{omitted, "{Disabled,Remedy,WriteError}", "Text. parley_store_faults reports whether it is set."},
 }

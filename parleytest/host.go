@@ -59,19 +59,19 @@ type instance struct {
 // node is a parley.Node or a bare cluster.Node.
 type node struct {
 	gossip *cluster.Node
-	whole  *parley.Node // nil if it is bare
+	full   *parley.Node // nil if it is bare
 }
 
 func (n *node) shutdown(ctx context.Context) error {
-	if n.whole != nil {
-		return n.whole.Shutdown(ctx)
+	if n.full != nil {
+		return n.full.Shutdown(ctx)
 	}
 	return n.gossip.Leave(ctx)
 }
 
 func (n *node) close() error {
-	if n.whole != nil {
-		return n.whole.Close()
+	if n.full != nil {
+		return n.full.Close()
 	}
 	return n.gossip.Close()
 }

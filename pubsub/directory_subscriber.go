@@ -175,7 +175,7 @@ func (x *interest) requestFor(s *Subscription) uint64 {
 
 // pendingSearch returns the homes and members that a search request is still waiting for, and a channel that signals
 // progress. It returns nil if the request has finished.
-func (x *interest) pendingSearch(request uint64) (names []string, news <-chan struct{}) {
+func (x *interest) pendingSearch(request uint64) (names []string, progress <-chan struct{}) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.search.finished >= request {

@@ -68,13 +68,13 @@ func (a *answer) hasKeys() bool {
 	return len(a.Keys) > 0 && len(a.Keys) <= maxKeys && !slices.ContainsFunc(a.Keys, wrong) && (a.Next == nil || !wrong(a.Next.Key))
 }
 
-// answer is a unicast.ReservedFunc.
-func (k *Keys) answer(ctx context.Context, from string, body []byte) ([]byte, error) {
+// serve is a unicast.ReservedFunc.
+func (k *Keys) serve(ctx context.Context, from string, body []byte) ([]byte, error) {
 	// All nodes are asked for their keys before there is a new one, so who was revoked a moment ago will not get it
 	// from here. If the files are at fault, the node goes on with what it knew, and says so itself.
 	_ = k.dir.ReloadIdentity()
 	var c keyCall
-	if err := read(body, &c); err != nil {
+	if err := decode(body, &c); err != nil {
 		return nil, fmt.Errorf("invalid key request: %w", err)
 	}
 	if c.Op != opList && c.Op != opFetch && !k.mayChange(ctx) {
@@ -83,7 +83,7 @@ func (k *Keys) answer(ctx context.Context, from string, body []byte) ([]byte, er
 	if err := k.confirm(ctx, from, c); err != nil {
 		return nil, err
 	}
-	a, err := k.do(c)
+	a, err := k.apply(c)
 	if err != nil {
 		return nil, err
 	}
@@ -95,8 +95,8 @@ func (k *Keys) mayChange(ctx context.Context) bool {
 	return k.mail.Allows(ctx, "request", Topic) && access.Receiver{Identity: k.identity}.Allows(ctx, "request", Topic)
 }
 
-// read reads what another node wrote.
-func read(body []byte, v any) error {
+// decode reads what another node wrote.
+func decode(body []byte, v any) error {
 	if err := jsonlimit.Check(body); err != nil {
 		return err
 	}
@@ -113,8 +113,8 @@ func (forbidden) Error() string {
 
 func (forbidden) ReplyStatus() codec.Status { return codec.StatusForbidden }
 
-// do does it with the ring of this node.
-func (k *Keys) do(c keyCall) (a answer, err error) {
+// apply does it with the ring of this node.
+func (k *Keys) apply(c keyCall) (a answer, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	secrets := k.ring.Secrets() // first: the ring gets the key of a charter only after the node has that
@@ -128,11 +128,11 @@ func (k *Keys) do(c keyCall) (a answer, err error) {
 	case opAdd:
 		_, err = k.ring.Add(c.Key)
 	case opUse:
-		since, told := k.ring.Since(), moment(plausible(c.Since))
+		since, requested := k.ring.Since(), timeOf(plausible(c.Since))
 		switch {
-		case told.After(since):
-			since = told
-		case !told.IsZero() && k.ring.IDs()[0] == c.ID: // this node took it over from one that was told before
+		case requested.After(since):
+			since = requested
+		case !requested.IsZero() && k.ring.IDs()[0] == c.ID: // this node took it over from one that was told before
 		default: // later than the one before, whatever the clocks say
 			since = since.Add(time.Millisecond)
 			if now := time.Now(); now.After(since) {

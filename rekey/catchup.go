@@ -18,11 +18,11 @@ const (
 	// witnesses is how many nodes are asked what the keys are.
 	witnesses = 5
 
-	// leastWitnesses is the number up to which leaves are asked, too. With fewer, one node alone would be a majority.
-	leastWitnesses = 3
+	// minWitnesses is the number up to which leaves are asked, too. With fewer, one node alone would be a majority.
+	minWitnesses = 3
 
-	// witnessing is how long they have.
-	witnessing = 3 * time.Second
+	// witnessTimeout is how long they have.
+	witnessTimeout = 3 * time.Second
 
 	// maxKeys is how many keys a node has at most.
 	maxKeys = 8
@@ -33,26 +33,26 @@ const (
 
 // chooseWitnesses returns some nodes with a mailbox, other than but. Members come before leaves, which may be asleep
 // or on a metered link, and which another leaf reaches only through a home.
-func (k *Keys) chooseWitnesses(but string, withLeaves bool) []string {
+func (k *Keys) chooseWitnesses(except string, withLeaves bool) []string {
 	var members, leaves []string
-	for name, can := range k.dir.Recipients(service) { // in no order
+	for name, hasMessenger := range k.dir.Recipients(service) { // in no order
 		switch {
-		case !can || name == but:
+		case !hasMessenger || name == except:
 		case !k.deps.leaves.IsLeaf(name):
 			members = append(members, name)
 		case withLeaves:
 			leaves = append(leaves, name)
 		}
 	}
-	if len(members) >= leastWitnesses {
+	if len(members) >= minWitnesses {
 		return members[:min(len(members), witnesses)]
 	}
-	return append(members, leaves[:min(len(leaves), leastWitnesses-len(members))]...)
+	return append(members, leaves[:min(len(leaves), minWitnesses-len(members))]...)
 }
 
 // witness asks nodes what their keys are. The error is that of who did not say, and is still there.
 func (k *Keys) witness(ctx context.Context, nodes []string) (answers []answer, err error) {
-	ctx, cancel := context.WithTimeout(ctx, witnessing)
+	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
 	defer cancel()
 	var (
 		mu sync.Mutex
@@ -91,7 +91,7 @@ func (k *Keys) confirm(ctx context.Context, from string, c keyCall) error {
 	if c.Op != opUse && c.Op != opRemove {
 		return nil
 	}
-	own, err := k.do(keyCall{Op: opFetch})
+	own, err := k.apply(keyCall{Op: opFetch})
 	at := slices.Index(own.IDs, c.ID)
 	if err != nil || at < 0 {
 		return err // nil: the ring will say that there is none
@@ -130,7 +130,7 @@ func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 	if k.hasCharter() {
 		return false, nil
 	}
-	own, err := k.do(keyCall{Op: opFetch})
+	own, err := k.apply(keyCall{Op: opFetch})
 	if err != nil {
 		return false, err
 	}
@@ -153,7 +153,7 @@ func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 		case bytes.Equal(c.Key, own.Keys[0]):
 			return false, k.forgetOldLocked(own, votes)
 		case 2*c.followers >= len(votes)-1 && (len(votes) > 1 || err == nil): // all but one may have been too slow
-			if err := k.ring.Replace(moment(c.Since), ringOf(c.Key, votes)...); err != nil {
+			if err := k.ring.Replace(timeOf(c.Since), ringOf(c.Key, votes)...); err != nil {
 				return false, fmt.Errorf("rekey: catch up: %w", err)
 			}
 			return true, nil
@@ -167,18 +167,18 @@ func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 // forgetOldLocked forgets keys that no other node has, as after a change whose end this node missed. One that was
 // added a moment ago may not have reached the others, so they have to be without it twice in a row. k.mu is held.
 func (k *Keys) forgetOldLocked(own answer, votes []answer) (err error) {
-	var alone []string
+	var unshared []string
 	for i, key := range own.Keys {
 		if i == 0 || slices.ContainsFunc(votes, func(a answer) bool { return has(a.Keys, key) }) {
 			continue
 		}
-		if id := own.IDs[i]; slices.Contains(k.alone, id) {
+		if id := own.IDs[i]; slices.Contains(k.unshared, id) {
 			err = errors.Join(err, k.ring.Remove(id))
 		} else {
-			alone = append(alone, id)
+			unshared = append(unshared, id)
 		}
 	}
-	k.alone = alone
+	k.unshared = unshared
 	return err
 }
 
@@ -186,7 +186,7 @@ func (k *Keys) forgetOldLocked(own answer, votes []answer) (err error) {
 // this one, and Since also when most tell it.
 type candidate struct {
 	version
-	told      []int64 // what its users say of Since
+	reported  []int64 // what its users say of Since
 	age       int64   // of the oldest user
 	followers int     // who can read what is sealed with it, or will, but for the first to say so
 }
@@ -207,7 +207,7 @@ func (k *Keys) candidates(own answer, votes []answer) []*candidate {
 	for _, a := range append(votes, own) {
 		may := a.from == "" || k.dir.AllowsMember(a.from, "request", Topic)
 		c, since := of(a.Keys[0]), plausible(a.Since)
-		c.told = append(c.told, since)
+		c.reported = append(c.reported, since)
 		if may {
 			c.Since, c.age = max(c.Since, since), max(c.age, a.Age)
 		}
@@ -217,9 +217,9 @@ func (k *Keys) candidates(own answer, votes []answer) []*candidate {
 		}
 	}
 	for _, c := range all {
-		slices.Sort(c.told)
-		if most := len(votes)/2 + 1; most > 1 && len(c.told) >= most {
-			c.Since = max(c.Since, c.told[len(c.told)-most])
+		slices.Sort(c.reported)
+		if most := len(votes)/2 + 1; most > 1 && len(c.reported) >= most {
+			c.Since = max(c.Since, c.reported[len(c.reported)-most])
 		}
 		for _, a := range votes {
 			if has(a.Keys, c.Key) || a.Next != nil && bytes.Equal(a.Next.Key, c.Key) {
@@ -228,7 +228,7 @@ func (k *Keys) candidates(own answer, votes []answer) []*candidate {
 		}
 	}
 	return slices.SortedFunc(maps.Values(all), func(a, b *candidate) int {
-		return -cmp.Or(cmp.Compare(a.Since, b.Since), cmp.Compare(len(a.told), len(b.told)), cmp.Compare(a.age, b.age))
+		return -cmp.Or(cmp.Compare(a.Since, b.Since), cmp.Compare(len(a.reported), len(b.reported)), cmp.Compare(a.age, b.age))
 	})
 }
 
@@ -261,8 +261,8 @@ func plausible(since int64) int64 {
 	return since
 }
 
-// moment is that time, or none for 0.
-func moment(since int64) time.Time {
+// timeOf is that time, or none for 0.
+func timeOf(since int64) time.Time {
 	if since == 0 {
 		return time.Time{}
 	}

@@ -30,8 +30,8 @@ const keySize = 32
 // withdrawTimeout bounds the clean-up after a failed rotation.
 const withdrawTimeout = 10 * time.Second
 
-// atOnce is how many nodes are asked at a time.
-const atOnce = 32
+// maxConcurrent is how many nodes are asked at a time.
+const maxConcurrent = 32
 
 // Ring holds the gossip keys of one node. *cluster.Keyring implements it and documents the methods. The first
 // key is the primary key, which encrypts, and Since returns when the cluster started using it.
@@ -77,7 +77,7 @@ type Keys struct {
 
 	opened time.Time
 	ctx    context.Context // ended by Close
-	end    context.CancelFunc
+	cancel context.CancelFunc
 
 	starting sync.Mutex     // orders additions to running with the end of ctx
 	running  sync.WaitGroup // keep and withdrawals
@@ -85,7 +85,7 @@ type Keys struct {
 	mu   sync.Mutex // held while the ring is changed
 	next *version   // what this node would take over if others did
 
-	alone []string // IDs of keys that no other node had at the last look
+	unshared []string // IDs of keys that no other node had at the last look
 }
 
 // Open starts answering key requests and catching up in the background, until Close is called. If log is nil,
@@ -102,18 +102,18 @@ func Open(dir Directory, mail Mail, ring Ring, log *slog.Logger) (*Keys, error) 
 		return nil, fmt.Errorf("rekey: open on %s: %w", dir.Name(), err)
 	}
 	k := &Keys{dir: dir, mail: mail, ring: ring, deps: resolveDeps(dir, ring), log: log, identity: id, opened: time.Now()}
-	if err := mail.Reserve(Topic, k.answer); err != nil {
+	if err := mail.Reserve(Topic, k.serve); err != nil {
 		return nil, fmt.Errorf("rekey: %w", err)
 	}
-	k.ctx, k.end = context.WithCancel(context.Background())
-	k.running.Go(k.keep)
+	k.ctx, k.cancel = context.WithCancel(context.Background())
+	k.running.Go(k.catchUpLoop)
 	return k, nil
 }
 
 // Close stops answering requests and stops the background work. It may be called more than once.
 func (k *Keys) Close() error {
 	k.starting.Lock()
-	k.end()
+	k.cancel()
 	k.starting.Unlock()
 	k.running.Wait()
 	return k.mail.Reserve(Topic, nil)
@@ -134,10 +134,10 @@ type Node struct {
 
 // Failed returns the sorted names of the nodes with an error.
 func (r Report) Failed() []string {
-	return r.which(func(n Node) bool { return n.Err != nil })
+	return r.namesWhere(func(n Node) bool { return n.Err != nil })
 }
 
-func (r Report) which(is func(Node) bool) (names []string) {
+func (r Report) namesWhere(is func(Node) bool) (names []string) {
 	for _, name := range slices.Sorted(maps.Keys(r)) {
 		if is(r[name]) {
 			names = append(names, name)
@@ -159,7 +159,7 @@ type LockoutError struct {
 func (e *LockoutError) Error() string { return strings.Join(e.Nodes, ", ") + " " + e.Why }
 
 // List returns the key IDs of all live nodes.
-func (k *Keys) List(ctx context.Context) Report { return k.everywhere(ctx, keyCall{Op: opList}) }
+func (k *Keys) List(ctx context.Context) Report { return k.callAll(ctx, keyCall{Op: opList}) }
 
 // Add installs key on all live nodes and returns its ID. If key is nil, Add generates one. The report shows
 // which nodes failed. If this node cannot read its revocation list, no node receives the key.
@@ -180,7 +180,7 @@ func (k *Keys) Add(ctx context.Context, key []byte) (id string, r Report, err er
 	if err != nil {
 		return "", nil, err
 	}
-	return id, k.everywhere(ctx, keyCall{Op: opAdd, Key: key}), nil
+	return id, k.callAll(ctx, keyCall{Op: opAdd, Key: key}), nil
 }
 
 // Use makes a key the primary key on all live nodes.
@@ -194,7 +194,7 @@ func (k *Keys) Use(ctx context.Context, id string) (Report, error) {
 	if silent := now.Failed(); len(silent) > 0 {
 		return now, &LockoutError{silent, "did not respond to the key request"}
 	}
-	switch without := now.which(func(n Node) bool { return !slices.Contains(n.IDs, id) }); len(without) {
+	switch without := now.namesWhere(func(n Node) bool { return !slices.Contains(n.IDs, id) }); len(without) {
 	case 0:
 	case len(now):
 		return now, fmt.Errorf("%w: %s", ErrUnknownKey, id)
@@ -205,7 +205,7 @@ func (k *Keys) Use(ctx context.Context, id string) (Report, error) {
 	for _, n := range now {
 		since = max(since, plausible(n.since)+1)
 	}
-	return k.everywhere(ctx, keyCall{Op: opUse, ID: id, Since: since}), nil
+	return k.callAll(ctx, keyCall{Op: opUse, ID: id, Since: since}), nil
 }
 
 // Remove deletes a key from all live nodes.
@@ -219,10 +219,10 @@ func (k *Keys) Remove(ctx context.Context, id string) (Report, error) {
 	if silent := now.Failed(); len(silent) > 0 {
 		return now, &LockoutError{silent, "did not respond to the key request"}
 	}
-	if users := now.which(func(n Node) bool { return len(n.IDs) > 0 && n.IDs[0] == id }); len(users) > 0 {
+	if users := now.namesWhere(func(n Node) bool { return len(n.IDs) > 0 && n.IDs[0] == id }); len(users) > 0 {
 		return now, &LockoutError{users, "would be locked out: key " + id + " is in use there"}
 	}
-	return k.everywhere(ctx, keyCall{Op: opRemove, ID: id}), nil
+	return k.callAll(ctx, keyCall{Op: opRemove, ID: id}), nil
 }
 
 // Rotate replaces all keys with a new one and returns its ID. If a keyring is full, its unused keys are
@@ -245,7 +245,7 @@ func (k *Keys) Rotate(ctx context.Context) (id string, r Report, err error) {
 	if lists := now.Revocations(); len(lists.Differing) > 0 {
 		return "", now, &RevocationError{lists}
 	}
-	if r, err := k.makeRoom(ctx, now); err != nil {
+	if r, err := k.removeUnusedKeys(ctx, now); err != nil {
 		return "", r, err
 	}
 	id, r, err = k.Add(ctx, nil)
@@ -285,10 +285,10 @@ func (k *Keys) Rotate(ctx context.Context) (id string, r Report, err error) {
 	return id, r, nil
 }
 
-// makeRoom removes the unused keys of full rings, which unfinished rotations leave behind.
-func (k *Keys) makeRoom(ctx context.Context, rings Report) (Report, error) {
+// removeUnusedKeys removes the unused keys of full rings, which unfinished rotations leave behind.
+func (k *Keys) removeUnusedKeys(ctx context.Context, rings Report) (Report, error) {
 	unused := make(map[string]bool)
-	for _, name := range rings.which(func(n Node) bool { return len(n.IDs) >= maxKeys }) {
+	for _, name := range rings.namesWhere(func(n Node) bool { return len(n.IDs) >= maxKeys }) {
 		for _, id := range rings[name].IDs {
 			unused[id] = true
 		}
@@ -314,7 +314,7 @@ func (k *Keys) withdraw(ctx context.Context, id string) {
 	} else {
 		k.running.Go(func() {
 			defer done()
-			if kept := k.everywhere(own, keyCall{Op: opRemove, ID: id}).Failed(); len(kept) > 0 {
+			if kept := k.callAll(own, keyCall{Op: opRemove, ID: id}).Failed(); len(kept) > 0 {
 				k.log.Warn("nodes may keep the unused key of a failed rotation; the next rotation removes it", "key", id, "nodes", kept)
 			}
 		})
@@ -326,36 +326,36 @@ func (k *Keys) withdraw(ctx context.Context, id string) {
 	}
 }
 
-// everywhere has all live nodes do something, this one included. Whoever was revoked a moment ago is not asked, so
+// callAll has all live nodes do something, this one included. Whoever was revoked a moment ago is not asked, so
 // nobody is when that cannot be known.
-func (k *Keys) everywhere(ctx context.Context, c keyCall) Report {
+func (k *Keys) callAll(ctx context.Context, c keyCall) Report {
 	if err := k.dir.ReloadIdentity(); err != nil {
 		return Report{k.dir.Name(): {IDs: k.ring.IDs(), Err: err}}
 	}
 	r := Report{}
 	var (
-		mu     sync.Mutex
-		wg     sync.WaitGroup
-		places = make(chan struct{}, atOnce)
+		mu    sync.Mutex
+		wg    sync.WaitGroup
+		slots = make(chan struct{}, maxConcurrent)
 	)
 	note := func(name string, n Node) {
 		mu.Lock()
 		defer mu.Unlock()
 		r[name] = n
 	}
-	for name, can := range k.dir.Recipients(service) {
-		if !can {
+	for name, hasMessenger := range k.dir.Recipients(service) {
+		if !hasMessenger {
 			note(name, Node{Err: errors.New("the node has no Messenger")})
 			continue
 		}
-		places <- struct{}{}
+		slots <- struct{}{}
 		wg.Go(func() {
-			defer func() { <-places }()
+			defer func() { <-slots }()
 			a, err := k.ask(ctx, name, c)
 			note(name, Node{IDs: a.IDs, Err: err, Revoked: a.Revoked, since: a.Since})
 		})
 	}
-	a, err := k.do(c)
+	a, err := k.apply(c)
 	wg.Wait()
 	if len(r.Failed()) > 0 {
 		// Who is no member any more is nobody's failure.
@@ -375,7 +375,7 @@ func (k *Keys) ask(ctx context.Context, node string, c keyCall) (a answer, err e
 	if err != nil {
 		return a, err
 	}
-	if err := read(reply, &a); err != nil || !a.hasIDs() || c.Op == opFetch && !a.hasKeys() {
+	if err := decode(reply, &a); err != nil || !a.hasIDs() || c.Op == opFetch && !a.hasKeys() {
 		return answer{}, errors.New("the node's response is invalid; check its version")
 	}
 	return a, nil

@@ -40,11 +40,11 @@ func (r *Reporter) recentUnheard() (recent []Unheard) {
 	all, listens := slices.Clone(r.unheard), r.listens
 	r.mu.Unlock()
 	for _, u := range all {
-		mended := time.Since(u.Last) >= Recent
-		if !mended && listens != nil {
-			mended, u.Near = listens(u.Topic)
+		isResolved := time.Since(u.Last) >= Recent
+		if !isResolved && listens != nil {
+			isResolved, u.Near = listens(u.Topic)
 		}
-		if !mended {
+		if !isResolved {
 			recent = append(recent, u)
 		}
 	}

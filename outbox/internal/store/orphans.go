@@ -26,7 +26,7 @@ func (p *pages) orphans(found func(k, v []byte)) error {
 // readOrphan returns the leaf that starts at page id, or nil. It ignores the page header, which may be damaged.
 func (p *pages) readOrphan(id uint64) ([]byte, error) {
 	start := int64(id) * p.pageSize
-	room := min(p.size-start, maxLeafBytes)
+	available := min(p.size-start, maxLeafBytes)
 	head := make([]byte, pageHeader+elementSize)
 	if err := p.readAt(head, start); err != nil {
 		return nil, err
@@ -43,7 +43,7 @@ func (p *pages) readOrphan(id uint64) ([]byte, error) {
 	// In a real leaf the data of each element follows that of the previous one.
 	for at := pageHeader; at < len(table); at += elementSize {
 		word := func(i int) int64 { return int64(binary.NativeEndian.Uint32(table[at+i:])) }
-		if word(0) > leafBucket || int64(at)+word(4) != size || size+word(8)+word(12) > room {
+		if word(0) > leafBucket || int64(at)+word(4) != size || size+word(8)+word(12) > available {
 			break
 		}
 		size += word(8) + word(12)
