@@ -9,14 +9,14 @@ import (
 
 type sink = chan<- prometheus.Metric
 
-// collector is a prometheus.Collector that is assembled from tables and single metrics.
+// collector is a prometheus.Collector that is assembled from tables and individual metrics.
 type collector struct {
 	tables  []table
 	descs   []*prometheus.Desc
 	readers []func(sink)
 }
 
-// table is any statstable.Table.
+// table is the interface of a statstable.Table of any type.
 type table interface {
 	Describe(chan<- *prometheus.Desc)
 	Missing(seen map[string]bool) []string
@@ -47,7 +47,7 @@ func newTable[T any](c *collector, prefix string, rows []statstable.Row, labels 
 	return t
 }
 
-// addStats exports the result of stats by rows.
+// addStats exports the result of stats as the metrics that rows describe.
 func addStats[T any](c *collector, prefix string, rows []statstable.Row, stats func() T) {
 	t := newTable[T](c, prefix, rows)
 	c.add(func(ch sink) { t.Collect(ch, stats()) })
@@ -62,7 +62,7 @@ func (c *collector) gauge(name, help string, labels ...string) func(sink, float6
 	}
 }
 
-// histogram is like gauge.
+// histogram declares a histogram and returns the function that sends one series of it.
 func (c *collector) histogram(name, help string, labels ...string) func(sink, meter.Reading, ...string) {
 	desc := prometheus.NewDesc(name, help, labels, nil)
 	c.descs = append(c.descs, desc)

@@ -78,10 +78,11 @@ func PeerCollector(node *parley.Node) prometheus.Collector {
 	return c
 }
 
-// maxLeafPeers limits the leaves that have series of their own.
+// maxLeafPeers limits the number of leaves that get individual series.
 const maxLeafPeers = 256
 
-// limitLeaves returns the peers without the surplus leaves of a large fleet.
+// limitLeaves returns peers unchanged if at most maxLeafPeers are leaves. Otherwise it keeps only the unhealthy
+// leaves, up to that limit.
 func limitLeaves(peers []unicast.PeerStats, isLeaf func(string) bool) (kept []unicast.PeerStats) {
 	var troubled []unicast.PeerStats
 	leaves := 0
@@ -150,7 +151,7 @@ func (c *collector) addMail(mail *unicast.Messenger) {
 	sending := c.histogram("parley_send_seconds", "Duration of calls, regardless of outcome.", "kind")
 	handling := c.histogram("parley_handler_seconds", "Duration of handlers.", "kind")
 	for _, kind := range []codec.Kind{codec.KindPush, codec.KindSend, codec.KindRequest} {
-		mail.Timings(kind) // starts the timing
+		mail.Timings(kind) // the first call enables timing
 		c.add(func(ch sink) {
 			calls, handlers := mail.Timings(kind)
 			handling(ch, handlers, kind.String())

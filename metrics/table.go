@@ -2,8 +2,8 @@ package metrics
 
 import "github.com/parley-mesh/parley/internal/monitor/statstable"
 
-// These tables have a row for every field of every Stats; statstable.Row explains the notation.
-// The series of one metric are disjoint, so their sum has a meaning.
+// The tables in this file have a row for every field of every Stats type; statstable.Row explains the notation. The
+// series of one metric are disjoint, so they can be summed.
 
 const omitted = statstable.Omitted
 
@@ -142,7 +142,7 @@ var peerRows = []statstable.Row{
 	{"pushes_dropped_total", "PushesDropped.{reason:Duplicates=duplicate,Overtaken,NoListener,Busy,WrongNode,Unproven,Forbidden,HandlerFailed,Missing}", "Pushes from the peer that were not handled."},
 }
 
-// socketRows export sp.Stats: as parley_endpoint_* for the mailbox, and as parley_socket_*.
+// socketRows export sp.Stats, as parley_endpoint_* for the Messenger and as parley_socket_* for SP sockets.
 var socketRows = []statstable.Row{
 	{"connections", "{state:Pipes=open,Pending=handshake,Dialing}", "Connections."},
 	{"messages_in_progress", "Handling", "Messages being handled, or outstanding requests."},

@@ -13,7 +13,7 @@ import (
 
 const (
 	pollTime = 10 * time.Millisecond
-	joinTime = 10 * time.Second // for the code under test to start and join its node
+	joinTime = 10 * time.Second // time for the code under test to start its node and join
 )
 
 // Converge waits until membership has converged: each running node lists exactly the running nodes in its
@@ -30,7 +30,7 @@ func (c *Cluster) Converge() {
 	c.waitForViews(func(a, b *host) bool { return a.hasJoined() && (b.hasJoined() || !b.running()) })
 }
 
-// awaitsJoin reports whether the code under test has yet to start a node, or to join it to one that it can reach.
+// awaitsJoin reports whether the code under test has yet to start a node, or to join it to a reachable one.
 func (c *Cluster) awaitsJoin() bool {
 	hosts := slices.Collect(maps.Values(c.hosts))
 	return slices.ContainsFunc(hosts, func(h *host) bool {
@@ -44,7 +44,7 @@ func (c *Cluster) awaitsJoin() bool {
 	})
 }
 
-// hasJoined reports whether the latest instance was joined by this package, or has met another node.
+// hasJoined reports whether this package has joined the latest instance, or the instance has seen another node.
 func (h *host) hasJoined() bool {
 	n := h.node()
 	return n != nil && (h.instance.joins || slices.ContainsFunc(n.gossip.Members(), func(m cluster.Member) bool {
@@ -52,7 +52,7 @@ func (h *host) hasJoined() bool {
 	}))
 }
 
-// waitForViews waits until, for each chosen pair, a's view of b is true.
+// waitForViews waits until node a has an accurate view of node b, for every pair for which chosen returns true.
 func (c *Cluster) waitForViews(chosen func(a, b *host) bool) {
 	c.t.Helper()
 	for end := time.Now().Add(hangTime); ; time.Sleep(pollTime) {
@@ -90,7 +90,8 @@ func (c *Cluster) wrongView(chosen func(a, b *host) bool) string {
 	return ""
 }
 
-// hasServices reports whether viewer, whose record of a node is seen, has all of its services that viewer allows.
+// hasServices reports whether viewer's record seen has all the services of truth, except any that viewer ignores
+// because of their host.
 func hasServices(viewer *cluster.Node, seen, truth cluster.Member) bool {
 	allowed := maps.Clone(truth.Services)
 	maps.DeleteFunc(allowed, func(service string, at cluster.Endpoint) bool {

@@ -10,12 +10,12 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
-// host is the simulated machine of one name.
+// A host is the simulated machine for one node name.
 type host struct {
 	ip       netip.Addr
-	instance *instance // the latest; nil before the first
+	instance *instance // the latest instance; nil before the first
 
-	endFirewall func() // nil: it can be dialed
+	endFirewall func() // nil if the host is dialable
 }
 
 func (h *host) gossipAddr() string { return netip.AddrPortFrom(h.ip, cluster.DefaultPort).String() }
@@ -46,20 +46,20 @@ func (h *host) mayRun() bool {
 	return h.instance != nil && !h.instance.process.Killed() && (h.node() == nil || h.running())
 }
 
-// instance is one run of a node, from the making of its configuration.
+// An instance is one run of a node, starting when its configuration is created.
 type instance struct {
 	process *simnet.Process
-	bare    bool // its node is known only after Adopt
-	joins   bool // Start or StartBare joins it; the code under test may never do so
+	bare    bool // the node is known only after Adopt
+	joins   bool // Start or StartBare joins the node, whereas code under test may never do so
 
-	mu   sync.Mutex // the code under test starts the node on a goroutine of its own
+	mu   sync.Mutex // guards node, which the code under test starts on another goroutine
 	node *node
 }
 
-// node is a parley.Node or a bare cluster.Node.
+// A node is a parley.Node or a bare cluster.Node.
 type node struct {
 	gossip *cluster.Node
-	full   *parley.Node // nil if it is bare
+	full   *parley.Node // nil for a bare node
 }
 
 func (n *node) shutdown(ctx context.Context) error {
@@ -82,19 +82,19 @@ func (i *instance) started() *node {
 	return i.node
 }
 
-// adopt makes n the instance's node. It closes a node that was killed while it started.
+// adopt makes n the instance's node. It closes n if the instance was killed during startup.
 func (i *instance) adopt(n *node) {
 	i.mu.Lock()
 	i.node = n
 	i.mu.Unlock()
 	if i.process.Killed() {
-		_ = n.close() // as in kill
+		_ = n.close() // the error is ignored, as in kill
 	}
 }
 
 func (i *instance) kill() {
 	i.process.Kill()
 	if n := i.started(); n != nil {
-		_ = n.close() // a further Close returns the error to the node's owner
+		_ = n.close() // the node's owner gets the error from its own Close
 	}
 }

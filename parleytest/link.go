@@ -34,7 +34,7 @@ func (c *Cluster) SetLinks(link Link) {
 
 func (c *Cluster) setLink(pair [2]string, link Link, hits func(from, to netip.Addr) bool) {
 	if undo := c.links[pair]; undo != nil {
-		defer undo() // afterwards, so that queued bytes never meet a link without a limit
+		defer undo() // remove the old fault last, so that queued bytes never see an unlimited link
 	}
 	c.links[pair] = c.net.Add(simnet.Fault{Hits: hits, Latency: link.RoundTrip / 2, Rate: link.Rate, Buffer: link.Buffer, Loss: link.Loss})
 }

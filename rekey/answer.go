@@ -13,43 +13,44 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/jsonlimit"
 )
 
-// What a node can be asked to do.
+// These are the operations of a keyCall.
 const (
 	opList   = "list"
-	opFetch  = "fetch" // list, with the keys themselves: whoever has a certificate has them anyway
+	opFetch  = "fetch" // like list, but returns the keys, which any node with a certificate has anyway
 	opAdd    = "add"
 	opUse    = "use"
 	opRemove = "remove"
 )
 
-// keyCall is the body of a request.
+// A keyCall is the body of a key request.
 type keyCall struct {
 	Op  string `json:"op"`
-	ID  string `json:"id,omitempty"`  // of use and remove
-	Key []byte `json:"key,omitempty"` // of add
+	ID  string `json:"id,omitempty"`  // for use and remove
+	Key []byte `json:"key,omitempty"` // for add
 
-	// Since is for use: the same time for all nodes, in milliseconds of Unix time.
+	// Since is the time at which a key becomes primary, in Unix milliseconds. It is set for use, and is the same for
+	// all nodes.
 	Since int64 `json:"since,omitempty"`
 }
 
-// version is a key and since when the cluster uses it.
+// A version is a key together with the time at which it became primary.
 type version struct {
 	Key   []byte `json:"key"`
 	Since int64  `json:"since"`
 }
 
-// answer is that of its reply.
+// An answer is the body of the reply to a keyCall.
 type answer struct {
 	IDs  []string `json:"ids"`
-	Keys [][]byte `json:"keys,omitempty"` // of fetch, in the same order
+	Keys [][]byte `json:"keys,omitempty"` // for fetch; in the same order as IDs
 
-	Since int64    `json:"since,omitempty"` // of the first one
-	Next  *version `json:"next,omitempty"`  // of fetch: a later one, which the node will use when others do
+	Since int64    `json:"since,omitempty"` // when the first key became primary
+	Next  *version `json:"next,omitempty"`  // for fetch; a newer key that the node will adopt if others do
 
-	// Milliseconds that the node has been there: of two whose keys were never replaced the older one is believed.
+	// Age is the node's uptime in milliseconds. It breaks ties in favor of the older node if keys were never rotated.
 	Age int64 `json:"age,omitempty"`
 
-	Revoked RevocationList `json:"revoked,omitzero"` // earlier releases omit it
+	Revoked RevocationList `json:"revoked,omitzero"` // omitted by older releases
 
 	from string
 }
@@ -57,21 +58,21 @@ type answer struct {
 // validID reports whether id is eight hexadecimal digits. IDs end up in logs and on terminals.
 func validID(id string) bool { return len(id) == 8 && strings.Trim(id, "0123456789abcdef") == "" }
 
-// hasIDs reports whether the answer lists a possible ring.
+// hasIDs reports whether the answer lists a valid set of key IDs.
 func (a *answer) hasIDs() bool {
 	return len(a.IDs) > 0 && len(a.IDs) <= maxKeys && !slices.ContainsFunc(a.IDs, func(id string) bool { return !validID(id) })
 }
 
-// hasKeys reports whether there are keys, and all can be some.
+// hasKeys reports whether the answer contains keys, and all of them have a valid size.
 func (a *answer) hasKeys() bool {
 	wrong := func(key []byte) bool { return len(key) != 16 && len(key) != 24 && len(key) != 32 }
 	return len(a.Keys) > 0 && len(a.Keys) <= maxKeys && !slices.ContainsFunc(a.Keys, wrong) && (a.Next == nil || !wrong(a.Next.Key))
 }
 
-// serve is a unicast.ReservedFunc.
+// serve handles a key request from another node. It is a unicast.ReservedFunc.
 func (k *Keys) serve(ctx context.Context, from string, body []byte) ([]byte, error) {
-	// All nodes are asked for their keys before there is a new one, so who was revoked a moment ago will not get it
-	// from here. If the files are at fault, the node goes on with what it knew, and says so itself.
+	// A rotation queries all nodes before it creates a key, so reloading here keeps the new key from recently revoked
+	// nodes. If the reload fails, the node keeps its previous identity and reports the error elsewhere.
 	_ = k.dir.ReloadIdentity()
 	var c keyCall
 	if err := decode(body, &c); err != nil {
@@ -95,7 +96,7 @@ func (k *Keys) mayChange(ctx context.Context) bool {
 	return k.mail.Allows(ctx, "request", Topic) && access.Receiver{Identity: k.identity}.Allows(ctx, "request", Topic)
 }
 
-// decode reads what another node wrote.
+// decode parses JSON from another node, within the limits of package jsonlimit.
 func decode(body []byte, v any) error {
 	if err := jsonlimit.Check(body); err != nil {
 		return err
@@ -103,21 +104,21 @@ func decode(body []byte, v any) error {
 	return json.Unmarshal(body, v)
 }
 
-// forbidden is answered as such, so that the sender gets unicast.ErrForbidden.
+// forbidden is an error with a status that the sender receives as unicast.ErrForbidden.
 type forbidden struct{}
 
-// Error is only the detail: the sender puts the words of unicast.ErrForbidden in front.
+// Error returns only the detail, because the sender prefixes the text of unicast.ErrForbidden.
 func (forbidden) Error() string {
 	return "changing keys requires the right to send a request on " + Topic
 }
 
 func (forbidden) ReplyStatus() codec.Status { return codec.StatusForbidden }
 
-// apply does it with the ring of this node.
+// apply performs c on this node's keyring.
 func (k *Keys) apply(c keyCall) (a answer, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	secrets := k.ring.Secrets() // first: the ring gets the key of a charter only after the node has that
+	secrets := k.ring.Secrets() // read before hasCharter, so that a charter's key is never returned
 	if c.Op != opList && k.hasCharter() {
 		return a, errCharter
 	}
@@ -132,8 +133,8 @@ func (k *Keys) apply(c keyCall) (a answer, err error) {
 		switch {
 		case requested.After(since):
 			since = requested
-		case !requested.IsZero() && k.ring.IDs()[0] == c.ID: // this node took it over from one that was told before
-		default: // later than the one before, whatever the clocks say
+		case !requested.IsZero() && k.ring.IDs()[0] == c.ID: // this node has already adopted the key from a node that was told earlier
+		default: // ensure that since increases, regardless of the clocks
 			since = since.Add(time.Millisecond)
 			if now := time.Now(); now.After(since) {
 				since = now
@@ -147,7 +148,7 @@ func (k *Keys) apply(c keyCall) (a answer, err error) {
 	default:
 		err = fmt.Errorf("unknown key operation %.20q; check the versions of both nodes", c.Op)
 	}
-	a.IDs, a.Age = k.ring.IDs(), 1+int64(time.Since(k.opened)/time.Millisecond) // 0 is the age of who is not believed
+	a.IDs, a.Age = k.ring.IDs(), 1+int64(time.Since(k.opened)/time.Millisecond) // at least 1, because 0 is the age given to an untrusted node
 	if k.deps.revocations != nil {
 		a.Revoked.Entries, a.Revoked.Digest = k.deps.revocations.Revocations()
 	} else if k.identity != nil {
@@ -156,7 +157,7 @@ func (k *Keys) apply(c keyCall) (a answer, err error) {
 	if since := k.ring.Since(); !since.IsZero() {
 		a.Since = since.UnixMilli()
 	}
-	if c.Op == opList && k.next != nil { // the next key has to be later than that, too
+	if c.Op == opList && k.next != nil { // the next rotation must also be later than the pending key
 		a.Since = max(a.Since, k.next.Since)
 	}
 	return a, err

@@ -15,27 +15,28 @@ import (
 )
 
 const (
-	// witnesses is how many nodes are asked what the keys are.
+	// witnesses is how many nodes are asked for their keys.
 	witnesses = 5
 
-	// minWitnesses is the number up to which leaves are asked, too. With fewer, one node alone would be a majority.
+	// minWitnesses is the number of witnesses below which leaves are asked too. With fewer, a single node could be a
+	// majority.
 	minWitnesses = 3
 
-	// witnessTimeout is how long they have.
+	// witnessTimeout is how long witnesses have to respond.
 	witnessTimeout = 3 * time.Second
 
-	// maxKeys is how many keys a node has at most.
+	// maxKeys is the capacity of a keyring.
 	maxKeys = 8
 
-	// maxAhead is how far another node's clock may be ahead.
+	// maxAhead is the tolerated skew of another node's clock.
 	maxAhead = 5 * time.Minute
 )
 
-// chooseWitnesses returns some nodes with a mailbox, other than but. Members come before leaves, which may be asleep
-// or on a metered link, and which another leaf reaches only through a home.
+// chooseWitnesses returns a few nodes with a Messenger, other than except. It prefers members to leaves, which may be
+// asleep or on a metered link, and which another leaf can reach only through a home.
 func (k *Keys) chooseWitnesses(except string, withLeaves bool) []string {
 	var members, leaves []string
-	for name, hasMessenger := range k.dir.Recipients(service) { // in no order
+	for name, hasMessenger := range k.dir.Recipients(service) { // in random order
 		switch {
 		case !hasMessenger || name == except:
 		case !k.deps.leaves.IsLeaf(name):
@@ -50,7 +51,7 @@ func (k *Keys) chooseWitnesses(except string, withLeaves bool) []string {
 	return append(members, leaves[:min(len(leaves), minWitnesses-len(members))]...)
 }
 
-// witness asks nodes what their keys are. The error is that of who did not say, and is still there.
+// witness asks nodes for their keys. The error covers the nodes that failed to respond and are still members.
 func (k *Keys) witness(ctx context.Context, nodes []string) (answers []answer, err error) {
 	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
 	defer cancel()
@@ -84,9 +85,8 @@ func (k *Keys) witness(ctx context.Context, nodes []string) (answers []answer, e
 	return answers, err
 }
 
-// confirm asks others whether a call makes sense that would have this node seal with another key, or forget one. A node
-// that does harm could else have it seal with a key that nobody knows, or forget the one that all the others
-// use, and so shut it out.
+// confirm asks other nodes to confirm a request to use or remove a key. A malicious node could otherwise lock this
+// node out, by making it encrypt with a key that no other node has, or remove the key that all others use.
 func (k *Keys) confirm(ctx context.Context, from string, c keyCall) error {
 	if c.Op != opUse && c.Op != opRemove {
 		return nil
@@ -94,12 +94,12 @@ func (k *Keys) confirm(ctx context.Context, from string, c keyCall) error {
 	own, err := k.apply(keyCall{Op: opFetch})
 	at := slices.Index(own.IDs, c.ID)
 	if err != nil || at < 0 {
-		return err // nil: the ring will say that there is none
+		return err // if the key is unknown, the keyring reports that later
 	}
 	key := own.Keys[at]
 	answers, err := k.witness(ctx, k.chooseWitnesses(from, true))
 	if len(answers) == 0 {
-		return err // nil: there is nobody else
+		return err // err is nil if there are no other nodes to ask
 	}
 	agree := 0
 	for _, a := range answers {
@@ -134,7 +134,7 @@ func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	// A leaf needs the present key to reach another leaf.
+	// A leaf asks no other leaves, because it needs the current key to reach them.
 	votes, err := k.witness(ctx, k.chooseWitnesses("", !k.deps.leaves.IsLeaf(k.dir.Name())))
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -145,14 +145,14 @@ func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 		}
 		return false, err
 	}
-	if !slices.Equal(k.ring.IDs(), own.IDs) || k.hasCharter() { // somebody has told this node meanwhile
+	if !slices.Equal(k.ring.IDs(), own.IDs) || k.hasCharter() { // the keyring was changed during the query
 		return false, nil
 	}
 	for _, c := range k.candidates(own, votes) {
 		switch {
 		case bytes.Equal(c.Key, own.Keys[0]):
 			return false, k.forgetOldLocked(own, votes)
-		case 2*c.followers >= len(votes)-1 && (len(votes) > 1 || err == nil): // all but one may have been too slow
+		case 2*c.followers >= len(votes)-1 && (len(votes) > 1 || err == nil): // a single vote is not enough if the others timed out
 			if err := k.ring.Replace(timeOf(c.Since), ringOf(c.Key, votes)...); err != nil {
 				return false, fmt.Errorf("rekey: catch up: %w", err)
 			}
@@ -164,8 +164,9 @@ func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 	return false, nil
 }
 
-// forgetOldLocked forgets keys that no other node has, as after a change whose end this node missed. One that was
-// added a moment ago may not have reached the others, so they have to be without it twice in a row. k.mu is held.
+// forgetOldLocked removes the keys that no other node has, for example after this node missed the end of a rotation.
+// A newly added key may not have reached the others yet, so a key must be missing in two consecutive checks. k.mu is
+// held.
 func (k *Keys) forgetOldLocked(own answer, votes []answer) (err error) {
 	var unshared []string
 	for i, key := range own.Keys {
@@ -182,18 +183,18 @@ func (k *Keys) forgetOldLocked(own answer, votes []answer) (err error) {
 	return err
 }
 
-// candidate is a key that a node could seal with. Times count when they are told by a node that may change the keys of
-// this one, and Since also when most tell it.
+// A candidate is a key that this node could make primary. A reported time or age counts only if the reporting node
+// may change this node's keys. Since also counts if a majority reports it.
 type candidate struct {
 	version
-	reported  []int64 // what its users say of Since
-	age       int64   // of the oldest user
-	followers int     // who can read what is sealed with it, or will, but for the first to say so
+	reported  []int64 // the Since values reported by the nodes that use the key
+	age       int64   // uptime of the oldest node that uses the key
+	followers int     // number of nodes that have the key or would adopt it, minus one
 }
 
-// candidates returns the keys that nodes use, or would, this one included: the latest first. Of keys that came into use
-// at the same time, as the first one of a cluster, it is that which more use, and then that of the oldest node. Only the
-// keys themselves count: names, and an age beyond that, could be made up.
+// candidates returns the keys that this node and the witnesses use or would adopt, newest first. Ties, as with the
+// initial key of a cluster, go to the key with more users, and then to the key of the oldest node. Keys are compared
+// by value, because IDs could be forged.
 func (k *Keys) candidates(own answer, votes []answer) []*candidate {
 	all := make(map[string]*candidate)
 	of := func(key []byte) *candidate {
@@ -232,7 +233,7 @@ func (k *Keys) candidates(own answer, votes []answer) []*candidate {
 	})
 }
 
-// ringOf returns a key, and what else most of those have who use it.
+// ringOf returns a keyring with key as the primary key, followed by the other keys that most of its users have.
 func ringOf(key []byte, votes []answer) [][]byte {
 	keys, users := [][]byte{key}, 0
 	holders := make(map[string]int)
@@ -252,8 +253,8 @@ func ringOf(key []byte, votes []answer) [][]byte {
 	return keys
 }
 
-// plausible is a time that another node tells, or 0 if its clock cannot be right: a node that does harm could else
-// have a key that no later one can replace.
+// plausible returns a time reported by another node, or 0 if it is too far in the future. A malicious node could
+// otherwise install a key that no later key can replace.
 func plausible(since int64) int64 {
 	if since > time.Now().Add(maxAhead).UnixMilli() {
 		return 0
@@ -261,7 +262,7 @@ func plausible(since int64) int64 {
 	return since
 }
 
-// timeOf is that time, or none for 0.
+// timeOf converts Unix milliseconds to a time, and 0 to the zero time.
 func timeOf(since int64) time.Time {
 	if since == 0 {
 		return time.Time{}

@@ -7,27 +7,28 @@ import (
 )
 
 const (
-	// checkInterval is how often a node looks whether it may have missed a key, while there is a reason to.
+	// checkInterval is how often a node checks whether it has missed a key, while there is a reason to.
 	checkInterval = 2 * time.Second
 
-	// aloneCheckInterval is how often it does while it is alone: one that comes back with an old key should not have the others
-	// doubt it for long.
+	// aloneCheckInterval applies while the node has no peers, so that a node that returns with an old key is not
+	// suspected for long.
 	aloneCheckInterval = 300 * time.Millisecond
 
-	// maxCheckDelay is how long it does not ask the others again when they had nothing new, or did not answer several times.
+	// maxCheckDelay is how long a node waits before asking again after the others had nothing new, or repeatedly
+	// failed to respond.
 	maxCheckDelay = time.Minute
 )
 
-// catchUpLoop catches up when this node may have been away while a key was replaced: packets come that it cannot read,
-// or it has more than one key, and then others may not read its own. Close ends it.
+// catchUpLoop calls CatchUp whenever this node may have missed a rotation, until Close. The signs are packets that it
+// cannot decrypt, or more than one key in its ring, in which case others may be unable to decrypt its packets.
 func (k *Keys) catchUpLoop() {
 	timer := time.NewTimer(aloneCheckInterval)
 	defer timer.Stop()
 	var (
 		alone     = true
-		unread    uint64                                                  // packets, when the others answered last
-		notBefore time.Time                                               // until when they are not asked again
-		backoff   = await.Backoff{Min: checkInterval, Max: maxCheckDelay} // after a question that nobody answers
+		unread    uint64                                                  // count of undecryptable packets at the last successful query
+		notBefore time.Time                                               // no further query is made before this time
+		backoff   = await.Backoff{Min: checkInterval, Max: maxCheckDelay} // applies after a query that no node answered
 	)
 	for {
 		select {
@@ -45,7 +46,7 @@ func (k *Keys) catchUpLoop() {
 		case len(k.dir.Recipients(service)) == 0:
 			alone, every = true, aloneCheckInterval
 			awaitChange()
-		case alone: // the others have just begun to send
+		case alone: // the first peers have just appeared
 			alone, every = false, aloneCheckInterval
 			notBefore = time.Time{}
 			backoff.Reset()
@@ -57,7 +58,7 @@ func (k *Keys) catchUpLoop() {
 			switch {
 			case k.ctx.Err() != nil:
 				return
-			case err != nil: // they may have no mailbox yet, so once is nothing to speak of
+			case err != nil: // peers may not have started their Messengers yet, so ignore the first failure
 				if backoff.Delay() > checkInterval {
 					k.log.Warn("members do not respond to key requests, and may be using a different gossip key", "err", err)
 				}
@@ -65,7 +66,7 @@ func (k *Keys) catchUpLoop() {
 			default:
 				unread = now
 				backoff.Reset()
-				if !changes { // strangers, perhaps, or a change that is under way
+				if !changes { // the packets may be from another cluster, or a rotation may be in progress
 					notBefore = time.Now().Add(maxCheckDelay)
 				}
 			}
@@ -74,8 +75,9 @@ func (k *Keys) catchUpLoop() {
 	}
 }
 
-// nextChange returns a function that waits until the members or the keys have changed since this call, an unreadable
-// packet has come, or Close is called. It does not wait if the Directory or the Ring cannot tell that.
+// nextChange returns a function that blocks until the members or the keys have changed since this call, an
+// undecryptable packet has arrived, or Close is called. The function returns immediately if the Directory or the Ring
+// cannot signal changes.
 func (k *Keys) nextChange() (wait func()) {
 	if k.deps.members == nil || k.deps.keys == nil {
 		return func() {}
@@ -90,19 +92,19 @@ func (k *Keys) nextChange() (wait func()) {
 	}
 }
 
-// mayBeRotating reports whether a key may be about to be replaced.
+// mayBeRotating reports whether a rotation may be in progress.
 func (k *Keys) mayBeRotating() bool {
 	return len(k.ring.IDs()) > 1 || k.isWaiting()
 }
 
-// isWaiting reports whether this node would use another key if others did.
+// isWaiting reports whether this node would adopt another key if others did.
 func (k *Keys) isWaiting() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.next != nil
 }
 
-// catchUp reports whether something has changed, or is about to.
+// catchUp calls CatchUp, and reports whether the key has changed or is about to.
 func (k *Keys) catchUp() (bool, error) {
 	changed, err := k.CatchUp(k.ctx)
 	if changed {

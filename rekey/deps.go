@@ -8,9 +8,9 @@ import (
 // deps holds the optional interfaces of the Directory and Ring that were passed to Open.
 type deps struct {
 	leaves      wiring.LeafChecker
-	revocations wiring.RevocationLister // nil: the identity's list is reported, if there is one
-	members     wiring.ChangeNotifier   // nil: the node polls
-	keys        wiring.KeyWatcher       // nil: the node polls
+	revocations wiring.RevocationLister // if nil, the identity's list is reported, if there is one
+	members     wiring.ChangeNotifier   // if nil, the node polls
+	keys        wiring.KeyWatcher       // if nil, the node polls
 }
 
 func resolveDeps(dir Directory, ring Ring) deps {

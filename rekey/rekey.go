@@ -21,16 +21,16 @@ import (
 // keys.
 const Topic = "$keys"
 
-// service is what a node offers that can be asked.
+// service is the service that a node's Messenger advertises for requests.
 const service = "unicast-rep"
 
-// keySize is that of a new key, in bytes.
+// keySize is the size of a generated key in bytes.
 const keySize = 32
 
-// withdrawTimeout bounds the clean-up after a failed rotation.
+// withdrawTimeout limits the cleanup after a failed rotation.
 const withdrawTimeout = 10 * time.Second
 
-// maxConcurrent is how many nodes are asked at a time.
+// maxConcurrent is how many nodes are queried concurrently.
 const maxConcurrent = 32
 
 // Ring holds the gossip keys of one node. *cluster.Keyring implements it and documents the methods. The first
@@ -73,19 +73,19 @@ type Keys struct {
 	deps deps
 	log  *slog.Logger
 
-	identity *identity.Identity // nil: the node has none
+	identity *identity.Identity // nil if the node has no identity
 
 	opened time.Time
-	ctx    context.Context // ended by Close
+	ctx    context.Context // cancelled by Close
 	cancel context.CancelFunc
 
-	starting sync.Mutex     // orders additions to running with the end of ctx
-	running  sync.WaitGroup // keep and withdrawals
+	starting sync.Mutex     // prevents additions to running after ctx is cancelled
+	running  sync.WaitGroup // tracks catchUpLoop and background withdrawals
 
 	mu   sync.Mutex // held while the ring is changed
-	next *version   // what this node would take over if others did
+	next *version   // the key that this node will adopt if enough other nodes agree
 
-	unshared []string // IDs of keys that no other node had at the last look
+	unshared []string // IDs of the keys that no other node had at the last check
 }
 
 // Open starts answering key requests and catching up in the background, until Close is called. If log is nil,
@@ -174,7 +174,7 @@ func (k *Keys) Add(ctx context.Context, key []byte) (id string, r Report, err er
 		key = make([]byte, keySize)
 		_, _ = rand.Read(key) // never fails
 	}
-	k.mu.Lock() // do reads keys and ids in two steps
+	k.mu.Lock() // apply reads the keys and their IDs in two steps
 	id, err = k.ring.Add(key)
 	k.mu.Unlock()
 	if err != nil {
@@ -237,7 +237,7 @@ func (k *Keys) Rotate(ctx context.Context) (id string, r Report, err error) {
 	if k.hasCharter() {
 		return "", nil, errCharter
 	}
-	// Nothing is changed where somebody would not follow.
+	// Change nothing unless every live node responds.
 	now := k.List(ctx)
 	if silent := now.Failed(); len(silent) > 0 {
 		return "", now, &LockoutError{silent, "did not respond to the key request"}
@@ -256,7 +256,7 @@ func (k *Keys) Rotate(ctx context.Context) (id string, r Report, err error) {
 		k.withdraw(ctx, id)
 		return "", r, &LockoutError{without, "did not accept the new key"}
 	}
-	if r, err = k.Use(ctx, id); err != nil { // no node was told to use it
+	if r, err = k.Use(ctx, id); err != nil { // no node has been told to use the new key
 		k.withdraw(ctx, id)
 		return "", r, err
 	}
@@ -276,7 +276,7 @@ func (k *Keys) Rotate(ctx context.Context) (id string, r Report, err error) {
 		if r, err = k.Remove(ctx, other); err != nil {
 			return id, r, err
 		}
-		for name, n := range r { // who has kept an earlier one has failed
+		for name, n := range r { // keep the errors from earlier removals
 			if n.Err = cmp.Or(n.Err, before[name].Err); n.Err != nil {
 				r[name] = n
 			}
@@ -285,7 +285,7 @@ func (k *Keys) Rotate(ctx context.Context) (id string, r Report, err error) {
 	return id, r, nil
 }
 
-// removeUnusedKeys removes the unused keys of full rings, which unfinished rotations leave behind.
+// removeUnusedKeys frees space in full keyrings, by removing the unused keys that unfinished rotations leave behind.
 func (k *Keys) removeUnusedKeys(ctx context.Context, rings Report) (Report, error) {
 	unused := make(map[string]bool)
 	for _, name := range rings.namesWhere(func(n Node) bool { return len(n.IDs) >= maxKeys }) {
@@ -304,8 +304,8 @@ func (k *Keys) removeUnusedKeys(ctx context.Context, rings Report) (Report, erro
 	return nil, nil
 }
 
-// withdraw removes a key that no node uses yet from all nodes that answer. It returns when
-// ctx ends, and then finishes in the background.
+// withdraw removes a key that no node uses yet from all nodes that respond. If ctx is done first, it returns and
+// finishes in the background.
 func (k *Keys) withdraw(ctx context.Context, id string) {
 	own, done := context.WithTimeout(k.ctx, withdrawTimeout)
 	k.starting.Lock()
@@ -326,8 +326,8 @@ func (k *Keys) withdraw(ctx context.Context, id string) {
 	}
 }
 
-// callAll has all live nodes do something, this one included. Whoever was revoked a moment ago is not asked, so
-// nobody is when that cannot be known.
+// callAll performs c on all live nodes, including this one. It first reloads the identity so that newly revoked nodes
+// are excluded, and contacts no node if that fails.
 func (k *Keys) callAll(ctx context.Context, c keyCall) Report {
 	if err := k.dir.ReloadIdentity(); err != nil {
 		return Report{k.dir.Name(): {IDs: k.ring.IDs(), Err: err}}
@@ -358,7 +358,7 @@ func (k *Keys) callAll(ctx context.Context, c keyCall) Report {
 	a, err := k.apply(c)
 	wg.Wait()
 	if len(r.Failed()) > 0 {
-		// Who is no member any more is nobody's failure.
+		// Ignore errors from nodes that are no longer members.
 		now := k.dir.Recipients(service)
 		maps.DeleteFunc(r, func(name string, n Node) bool { _, there := now[name]; return n.Err != nil && !there })
 	}
