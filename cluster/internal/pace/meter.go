@@ -32,11 +32,11 @@ func (m *Meter) Reader(ctx context.Context, r io.Reader, rate int) io.Reader {
 }
 
 type meteredReader struct {
-	meter  *Meter
-	ctx    context.Context
-	r      io.Reader
-	rate   int64
-	rested time.Time // when it has its whole lightBurst again
+	meter     *Meter
+	ctx       context.Context
+	r         io.Reader
+	rate      int64
+	recovered time.Time // when it has its whole lightBurst again
 }
 
 func (r *meteredReader) Read(b []byte) (int, error) {
@@ -51,8 +51,8 @@ func (r *meteredReader) Read(b []byte) (int, error) {
 // isLight reports whether a read of n bytes is that of a light reader.
 func (r *meteredReader) isLight(n int) bool {
 	const most = lightBurst * time.Second / lightRate
-	debt := max(time.Until(r.rested), 0) + time.Duration(n)*time.Second/lightRate
-	r.rested = time.Now().Add(min(debt, most))
+	debt := max(time.Until(r.recovered), 0) + time.Duration(n)*time.Second/lightRate
+	r.recovered = time.Now().Add(min(debt, most))
 	return debt <= most
 }
 

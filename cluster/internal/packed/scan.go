@@ -63,8 +63,8 @@ func (t *Table) Clone(prefix []byte) Table {
 		t.lease.ended.Store(true)
 	}
 	first := t.find(prefix, 0)
-	last := place{page: len(t.pages) - 1, start: len(t.pages[len(t.pages)-1].records)}
-	if key := keyBehind(prefix); key != nil {
+	last := position{page: len(t.pages) - 1, start: len(t.pages[len(t.pages)-1].records)}
+	if key := prefixEnd(prefix); key != nil {
 		last = t.find(key, 0)
 	}
 	pages := slices.Clone(t.pages[first.page : last.page+1])
@@ -74,8 +74,8 @@ func (t *Table) Clone(prefix []byte) Table {
 	return Table{pages: slices.DeleteFunc(pages, func(p page) bool { return len(p.records) == 0 })}
 }
 
-// keyBehind returns the lowest key above all that begin with prefix, or nil if there is none.
-func keyBehind(prefix []byte) []byte {
+// prefixEnd returns the lowest key above all that begin with prefix, or nil if there is none.
+func prefixEnd(prefix []byte) []byte {
 	for i, b := range slices.Backward(prefix) {
 		if b < 0xff {
 			return append(bytes.Clone(prefix[:i]), b+1)

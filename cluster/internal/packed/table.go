@@ -39,12 +39,12 @@ type page struct {
 	lease   *lease
 }
 
-// place is where an entry is in a table. If start equals end, it is where the entry would be.
-type place struct{ page, start, end int }
+// position is where an entry is in a table. If start equals end, it is where the entry would be.
+type position struct{ page, start, end int }
 
-func (t *Table) find(key []byte, owner uint64) place {
+func (t *Table) find(key []byte, owner uint64) position {
 	if len(t.pages) == 0 {
-		return place{}
+		return position{}
 	}
 	i := sort.Search(len(t.pages)-1, func(i int) bool {
 		order, _ := compareRecord(t.pages[i+1].records, key, owner)
@@ -54,14 +54,14 @@ func (t *Table) find(key []byte, owner uint64) place {
 	for start < len(records) {
 		order, size := compareRecord(records[start:], key, owner)
 		if order == 0 {
-			return place{i, start, start + size}
+			return position{i, start, start + size}
 		}
 		if order > 0 {
 			break
 		}
 		start += size
 	}
-	return place{i, start, start}
+	return position{i, start, start}
 }
 
 // Get returns an entry, or the zero Entry.
@@ -92,7 +92,7 @@ func (t *Table) Put(e Entry) {
 }
 
 // splice puts a record, or nothing, at a place whose page stays one page.
-func (t *Table) splice(at place, record []byte) {
+func (t *Table) splice(at position, record []byte) {
 	p, lease := &t.pages[at.page], t.currentLease()
 	before, after := p.records[:at.start], p.records[at.end:]
 	size := len(before) + len(record) + len(after)
@@ -111,20 +111,20 @@ func (t *Table) splice(at place, record []byte) {
 }
 
 // spare returns the room to leave in a page of that size, for more records like the one that it gets at a place.
-func (t *Table) spare(at place, size, recordSize int) int {
+func (t *Table) spare(at position, size, recordSize int) int {
 	if at.start != at.end {
 		return 0
 	}
-	room := pageSize - size
+	space := pageSize - size
 	isAtEnd := at.page > 0 && at.page == len(t.pages)-1 && at.start+recordSize == size
 	if !isAtEnd { // there a sorted snapshot fills the page, without garbage
-		room = min(room, size/8)
+		space = min(space, size/8)
 	}
-	return room - room%recordSize
+	return space - space%recordSize
 }
 
 // split puts a record into a page that has no room for it.
-func (t *Table) split(at place, record []byte) {
+func (t *Table) split(at position, record []byte) {
 	old := t.pages[at.page].records
 	before, after := old[:at.start], old[at.end:]
 	switch {

@@ -24,8 +24,8 @@ import (
 const File = "members"
 
 const (
-	most         = 8
-	mostIssuers  = 3
+	maxContacts  = 8
+	maxIssuers   = 3
 	maxFileBytes = 64 << 10
 )
 
@@ -93,7 +93,7 @@ func parse(text, cluster string) (members []Member) {
 		case len(words) > 0 && words[0] == "cluster" && strings.Join(words[1:], " ") != cluster:
 			// The directory was last used in another cluster.
 			return nil
-		case len(words) == 3 && words[0] == "member" && len(members) < most:
+		case len(words) == 3 && words[0] == "member" && len(members) < maxContacts:
 			addr, err := netip.ParseAddrPort(words[2])
 			if err == nil && codec.ValidName(words[1]) == nil && seeds.CheckHost(addr.Addr()) == nil {
 				members = append(members, Member{Name: words[1], Addr: addr})
@@ -168,7 +168,7 @@ func (m *Cache) chooseLocked(listed []Listed) (chosen []Member) {
 	})
 	var spare []Member
 	for _, l := range listed {
-		if l.Rank == Issuer && len(chosen) == mostIssuers {
+		if l.Rank == Issuer && len(chosen) == maxIssuers {
 			spare = append(spare, l.Member)
 		} else if l.Rank != Revoked {
 			chosen = append(chosen, l.Member)
@@ -180,7 +180,7 @@ func (m *Cache) chooseLocked(listed []Listed) (chosen []Member) {
 			chosen = append(chosen, earlier)
 		}
 	}
-	chosen = slices.Clone(chosen[:min(len(chosen), most)])
+	chosen = slices.Clone(chosen[:min(len(chosen), maxContacts)])
 	slices.SortFunc(chosen, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
 	return chosen
 }

@@ -135,7 +135,7 @@ func FuzzFile(f *testing.F) {
 	fuzzing.Add(f, "\ufeff# a comment\r\ncluster shop\r\nmember a 192.0.2.1:7946\r\nalso a 10.0.0.1:7946\nmember b 224.0.0.1:1\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		members := parse(text, "shop")
-		if len(members) > most || slices.ContainsFunc(members, func(m Member) bool { return !m.Addr.IsValid() || m.Addr.Addr().IsMulticast() }) {
+		if len(members) > maxContacts || slices.ContainsFunc(members, func(m Member) bool { return !m.Addr.IsValid() || m.Addr.Addr().IsMulticast() }) {
 			t.Error(members)
 		}
 	})

@@ -88,11 +88,11 @@ func parseRoster(text []byte, cluster string) (r Roster) {
 
 // SaveRoster writes the roster to dir if it has changed. It creates no file for a node without peers. If the roster is
 // too large to be read again, SaveRoster leaves out the subscriptions, and reports that it was cut.
-func (m *Cache) SaveRoster(dir string, self netip.AddrPort, peers []Peer) (isCut bool, _ error) {
+func (m *Cache) SaveRoster(dir string, self netip.AddrPort, peers []Peer) (isTruncated bool, _ error) {
 	slices.SortFunc(peers, func(a, b Peer) int { return strings.Compare(a.Name, b.Name) })
 	text, err := json.Marshal(Roster{Cluster: m.cluster, Self: self, Peers: peers})
-	isCut = len(text) > m.rosterLimit
-	if isCut {
+	isTruncated = len(text) > m.rosterLimit
+	if isTruncated {
 		for i := range peers {
 			peers[i].Subscriptions = nil
 		}
@@ -104,7 +104,7 @@ func (m *Cache) SaveRoster(dir string, self netip.AddrPort, peers []Peer) (isCut
 	case len(text) > m.rosterLimit:
 		return false, fmt.Errorf("the list of %d nodes exceeds %d MiB", len(peers), m.rosterLimit>>20)
 	case err != nil, bytes.Equal(text, m.roster), len(peers) == 0 && m.roster == nil:
-		return isCut, err
+		return isTruncated, err
 	}
 	if _, err := os.Stat(filepath.Join(dir, File)); err != nil {
 		// A server whose peers are all leaves has nobody to list there.
@@ -116,5 +116,5 @@ func (m *Cache) SaveRoster(dir string, self netip.AddrPort, peers []Peer) (isCut
 		return false, err
 	}
 	m.roster = text
-	return isCut, nil
+	return isTruncated, nil
 }

@@ -86,11 +86,11 @@ func TestStoredRosterIsAlwaysReadableAndEveryLossIsReported(outer *testing.T) {
 		hasFile := false
 		for _, peers := range saves {
 			shuffled := rapid.Permutation(peers).Draw(t, "order")
-			isCut, err := m.SaveRoster(dir, netip.AddrPort{}, shuffled)
+			isTruncated, err := m.SaveRoster(dir, netip.AddrPort{}, shuffled)
 			wantErr := size(withoutSubscriptions(peers)) > limit
 			wantCut := size(peers) > limit && !wantErr
-			if isCut != wantCut || (err != nil) != wantErr {
-				t.Fatalf("%d of %d bytes: got %v and %v, want %v, and an error: %v", size(peers), limit, isCut, err, wantCut, wantErr)
+			if isTruncated != wantCut || (err != nil) != wantErr {
+				t.Fatalf("%d of %d bytes: got %v and %v, want %v, and an error: %v", size(peers), limit, isTruncated, err, wantCut, wantErr)
 			}
 			switch {
 			case wantCut:

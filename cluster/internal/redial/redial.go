@@ -40,11 +40,11 @@ const (
 	// routineDialers is the cluster size above which nodes lengthen their Interval, to keep the total rate constant.
 	routineDialers = 10
 
-	// maxPause is the longest backoff for an address at which something answers that is not a member.
-	maxPause = 10 * time.Minute
+	// maxBackoff is the longest backoff for an address at which something answers that is not a member.
+	maxBackoff = 10 * time.Minute
 
-	// expectedPauses replaces maxPause for seeds and failed members, in Intervals. An operator may be fixing those.
-	expectedPauses = 4
+	// expectedBackoff replaces maxBackoff for seeds and failed members, in Intervals. An operator may be fixing those.
+	expectedBackoff = 4
 )
 
 // Target is an address without a live member.
@@ -128,19 +128,19 @@ func (s *Set) Next(c Cluster) (round Round) {
 		switch {
 		case e.outcome == Foreign:
 			// Only a node that has no other way to find its cluster looks there again, and rarely.
-			if e.Urgent && time.Since(e.tried) > maxPause {
+			if e.Urgent && time.Since(e.tried) > maxBackoff {
 				urgent = append(urgent, e)
 			}
 			continue
 		case e.Urgent:
 			urgent = append(urgent, e)
-		case e.outcome == Joined && e.isBackingOff(time.Second, maxPause):
+		case e.outcome == Joined && e.isBackingOff(time.Second, maxBackoff):
 			// The address belongs to a leaf or a proxy of this cluster, or to a member that is just leaving.
 			round.Busy = round.Busy || age < RestartWindow
 			routine = append(routine, e)
 		case age < RestartWindow, e.Failed && age < failureWindow:
 			recent = append(recent, e)
-		case e.Failed && e.isBackingOff(c.Interval, expectedPauses*c.Interval):
+		case e.Failed && e.isBackingOff(c.Interval, expectedBackoff*c.Interval):
 			routine = append(routine, e)
 		case e.Failed && !e.Seed:
 			failed = append(failed, e)
@@ -220,9 +220,9 @@ func (s *Set) routineTurnLocked(routine []*entry, c Cluster) (_ *entry, rest tim
 	s.seedsTurn = !s.seedsTurn
 	routine = slices.DeleteFunc(routine, func(e *entry) bool {
 		if e.Failed || e.Seed && e.outcome == Rejected {
-			return e.isBackingOff(c.Interval, expectedPauses*c.Interval)
+			return e.isBackingOff(c.Interval, expectedBackoff*c.Interval)
 		}
-		return e.isBackingOff(c.Interval, maxPause)
+		return e.isBackingOff(c.Interval, maxBackoff)
 	})
 	if len(routine) == 0 {
 		return nil, interval

@@ -52,7 +52,7 @@ type Schedule struct {
 
 // untilDue returns the time until the seed has to be resolved again.
 func (e *Entry) untilDue(s Schedule) time.Duration {
-	pause := s.Routine
+	interval := s.Routine
 	switch {
 	case s.Always, e.resolved.IsZero():
 		return 0
@@ -61,14 +61,14 @@ func (e *Entry) untilDue(s Schedule) time.Duration {
 	case e.IsFailing() && time.Since(e.failingFrom) < s.Restart:
 		return 0
 	case e.Implicit:
-		pause *= 10
+		interval *= 10
 	case e.IsFailing():
-		pause /= 2
+		interval /= 2
 	case !e.firstAnswer.IsZero():
 		// Nodes that start together appear under a name one by one, and would stay in separate groups.
-		pause = min(pause, max(2*time.Second, e.resolved.Sub(e.firstAnswer)/2))
+		interval = min(interval, max(2*time.Second, e.resolved.Sub(e.firstAnswer)/2))
 	}
-	return max(0, pause-time.Since(e.resolved))
+	return max(0, interval-time.Since(e.resolved))
 }
 
 // findLocked returns the entry of s, or nil. b.mu is held.
