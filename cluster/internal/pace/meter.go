@@ -9,24 +9,25 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// meterStep is the time of the bytes that one read may bring.
+// meterStep limits each read to the bytes that the rate allows in this duration.
 const meterStep = 50 * time.Millisecond
 
-// A reader is light while it stays within lightBurst bytes, and lightRate more in a second. That is enough for a
-// handshake and for pings, which thus wait behind no bulk.
+// A reader counts as light while it stays within a burst of lightBurst bytes plus lightRate bytes per second. That is
+// enough for handshakes and pings, which therefore never wait behind bulk transfers.
 const (
 	lightBurst = 8 << 10
 	lightRate  = 256
 )
 
-// Meter shares a rate of bytes among readers. The zero value is ready for concurrent use.
+// Meter shares a byte rate among readers. The zero value is ready for concurrent use.
 type Meter struct {
 	mu        sync.Mutex
-	paid      time.Time // when all bytes so far are within the rate
-	lightPaid time.Time // the same for those of light readers
+	paid      time.Time // time at which all bytes read so far are within the rate
+	lightPaid time.Time // like paid, counting only light readers
 }
 
-// Reader returns r slowed to its share of rate, in bytes a second. Its waits end with ctx.
+// Reader returns a reader that throttles r to its share of rate, in bytes per second. It stops throttling when ctx is
+// done.
 func (m *Meter) Reader(ctx context.Context, r io.Reader, rate int) io.Reader {
 	return &meteredReader{meter: m, ctx: ctx, r: r, rate: int64(rate)}
 }
@@ -36,7 +37,7 @@ type meteredReader struct {
 	ctx       context.Context
 	r         io.Reader
 	rate      int64
-	recovered time.Time // when it has its whole lightBurst again
+	recovered time.Time // when the full lightBurst is available again
 }
 
 func (r *meteredReader) Read(b []byte) (int, error) {
@@ -48,7 +49,7 @@ func (r *meteredReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// isLight reports whether a read of n bytes is that of a light reader.
+// isLight charges a read of n bytes to the light allowance, and reports whether the reader is still within it.
 func (r *meteredReader) isLight(n int) bool {
 	const most = lightBurst * time.Second / lightRate
 	debt := max(time.Until(r.recovered), 0) + time.Duration(n)*time.Second/lightRate
@@ -56,7 +57,7 @@ func (r *meteredReader) isLight(n int) bool {
 	return debt <= most
 }
 
-// charge returns how long to wait for bytes that take cost.
+// charge accounts for bytes that take cost at the metered rate, and returns how long the reader must wait.
 func (m *Meter) charge(cost time.Duration, light bool) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -6,21 +6,22 @@ import (
 	"encoding/binary"
 )
 
-// Entry is one write of a key. The slices of an entry from a Table must not be modified, and are valid until that
-// table's next Put or Remove.
+// Entry is one write of a key. The slices in an entry returned by a Table must not be modified, and are valid until
+// that table's next Put or Remove.
 type Entry struct {
 	Key, Value []byte
-	Stamp      uint64 // 0 only in the zero Entry, which stands for none
-	TTL        uint64 // if not 0, Stamp is the end of the entry, this long after its write
+	Stamp      uint64 // 0 only in the zero Entry, which means no entry
+	TTL        uint64 // if not 0, Stamp is the expiry time, which is TTL after the write
 	Deleted    bool
 
-	// These are local to one node, and take a byte each while they are small.
-	Owner uint64 // tells the entries of one key apart
-	Ahead uint64 // how far the write was ahead of the clock when the entry arrived
+	// These fields are local to one node. Each takes one byte while its value is small.
+	Owner uint64 // distinguishes entries with the same key
+	Ahead uint64 // how far the write's timestamp was ahead of the local clock on arrival
 	Round uint64 // see Table.Since
 }
 
-// A record is an entry in a page. All numbers but the stamp are uvarints:
+// appendRecord appends a record, which is the encoding of an entry in a page. All numbers except the stamp are
+// uvarints:
 //
 //	the key's length, the body's length, the key
 //	the body: 2*Owner + Deleted, Ahead, Round, Life, Stamp, Value
@@ -48,9 +49,9 @@ func cutNumber(b []byte) (uint64, []byte) {
 	return number, b[size:]
 }
 
-// measure returns the offsets of the key, the body and the end of b's first record.
+// measure returns the offsets of the key, the body and the end of the first record in b.
 func measure(b []byte) (key, body, end int) {
-	if b[0]|b[1] < 0x80 { // searches spend their time on short records
+	if b[0]|b[1] < 0x80 { // fast path for short records, which dominate search time
 		return 2, 2 + int(b[0]), 2 + int(b[0]) + int(b[1])
 	}
 	keySize, rest := cutNumber(b)
@@ -59,7 +60,7 @@ func measure(b []byte) (key, body, end int) {
 	return key, key + int(keySize), key + int(keySize+bodySize)
 }
 
-// cutRecord splits b behind its first record.
+// cutRecord decodes the first record in b and returns the remainder.
 func cutRecord(b []byte) (e Entry, rest []byte) {
 	key, body, end := measure(b)
 	e.Key = b[key:body:body]
@@ -72,7 +73,7 @@ func cutRecord(b []byte) (e Entry, rest []byte) {
 	return e, b[end:]
 }
 
-// compareRecord compares b's first record with a key and an owner, and returns its size too.
+// compareRecord compares the first record in b with a key and an owner. It also returns the record's size.
 func compareRecord(b, key []byte, owner uint64) (order, size int) {
 	start, body, end := measure(b)
 	if order := bytes.Compare(b[start:body], key); order != 0 {

@@ -7,10 +7,10 @@ import (
 	"slices"
 )
 
-// From yields the entries from a key on. The loop must not change the table.
+// From yields the entries starting at key. The table must not be modified during iteration.
 func (t *Table) From(key []byte) iter.Seq[Entry] { return t.Since(key, 0) }
 
-// Since is From for the entries of that Round or a higher one. It skips the pages that have none.
+// Since is like From, but yields only entries whose Round is at least round. It skips pages that have none.
 func (t *Table) Since(key []byte, round uint64) iter.Seq[Entry] {
 	return func(yield func(Entry) bool) {
 		at := t.find(key, 0)
@@ -27,8 +27,8 @@ func (t *Table) Since(key []byte, round uint64) iter.Seq[Entry] {
 	}
 }
 
-// Sweep visits the entries whose stamps are above after and at most upTo, and returns a lower bound of the stamps
-// above those. after must be at least the upTo of the last call. visit must not change the table.
+// Sweep visits the entries with after < Stamp <= upTo, and returns a lower bound on the stamps above upTo. after must
+// be at least the previous call's upTo. visit must not modify the table.
 func (t *Table) Sweep(after, upTo uint64, visit func(Entry)) (due uint64) {
 	due = math.MaxUint64
 	for i := range t.pages {
@@ -54,7 +54,7 @@ func (p *page) sweep(after, upTo uint64, visit func(Entry)) {
 	}
 }
 
-// Clone returns a table of the entries whose keys begin with prefix. It copies 48 bytes for each of their pages.
+// Clone returns a copy-on-write table of the entries whose keys start with prefix. It copies 48 bytes per page.
 func (t *Table) Clone(prefix []byte) Table {
 	if len(t.pages) == 0 {
 		return Table{}
@@ -74,7 +74,7 @@ func (t *Table) Clone(prefix []byte) Table {
 	return Table{pages: slices.DeleteFunc(pages, func(p page) bool { return len(p.records) == 0 })}
 }
 
-// prefixEnd returns the lowest key above all that begin with prefix, or nil if there is none.
+// prefixEnd returns the lowest key that sorts after all keys with the given prefix, or nil if there is none.
 func prefixEnd(prefix []byte) []byte {
 	for i, b := range slices.Backward(prefix) {
 		if b < 0xff {
@@ -92,7 +92,8 @@ func (t *Table) First() (e Entry) {
 	return e
 }
 
-// Pop removes and returns the first entry, which must exist. A clone that is read this way frees its pages as it goes.
+// Pop removes and returns the first entry, which must exist. Reading a clone with Pop releases its pages along the
+// way.
 func (t *Table) Pop() (e Entry) {
 	p := &t.pages[0]
 	e, p.records = cutRecord(p.records)
@@ -103,7 +104,7 @@ func (t *Table) Pop() (e Entry) {
 	return e
 }
 
-// All yields the entries that the table has when the loop begins. The loop may change the table.
+// All yields a snapshot of the entries. The table may be modified during iteration.
 func (t *Table) All() iter.Seq[Entry] {
 	return func(yield func(Entry) bool) {
 		for clone := t.Clone(nil); len(clone.pages) > 0; {

@@ -1,8 +1,8 @@
-// Package packed has Table, which keeps the entries of a shared map sorted, in about as much memory as they have bytes.
-// A Go map or a tree takes 100 bytes more for each entry.
+// Package packed provides Table, which stores a shared map's entries in sorted order with almost no memory overhead.
+// A Go map or a tree would take 100 more bytes per entry.
 //
-// Entries lie end to end in pages. A clone shares the pages of its table, and needs no lock against it: the first
-// write to a shared page copies it. Further writes change that copy in place.
+// Entries are packed contiguously in pages. A clone shares its table's pages and needs no locking, because the first
+// write to a shared page copies it. Later writes modify that copy in place.
 package packed
 
 import (
@@ -12,19 +12,21 @@ import (
 	"sync/atomic"
 )
 
-// pageSize limits a page of several entries. A write moves part of one page, and a split moves the list of pages.
+// pageSize is the maximum size of a page with several entries. A write moves part of one page, and a split moves the
+// list of pages.
 const pageSize = 2048
 
-// Table is a set of entries, sorted by key and owner. The zero value is empty. It has no lock.
+// Table is a set of entries, sorted by key and owner. The zero value is empty. It does no locking.
 type Table struct {
 	pages []page
-	lease *lease // the latest
+	lease *lease // the most recent lease
 }
 
-// lease marks the pages that a table has made since its last Clone. Several readers may clone at once.
+// lease marks the pages that a table has created since its last Clone, which it may modify in place. It is atomic
+// because several readers may clone concurrently.
 type lease struct{ ended atomic.Bool }
 
-// currentLease returns the lease of the pages that no clone has.
+// currentLease returns the lease of the pages that are not shared with a clone.
 func (t *Table) currentLease() *lease {
 	if t.lease == nil || t.lease.ended.Load() {
 		t.lease = new(lease)
@@ -33,13 +35,13 @@ func (t *Table) currentLease() *lease {
 }
 
 type page struct {
-	records []byte // at least one
-	due     uint64 // no stamp that Sweep has yet to visit is lower
-	round   uint64 // no Round is higher
+	records []byte // never empty
+	due     uint64 // lower bound on the stamps that Sweep has not visited yet
+	round   uint64 // upper bound on the entries' Round
 	lease   *lease
 }
 
-// position is where an entry is in a table. If start equals end, it is where the entry would be.
+// position locates an entry in a table. If start equals end, it is the insertion point of a missing entry.
 type position struct{ page, start, end int }
 
 func (t *Table) find(key []byte, owner uint64) position {
@@ -74,7 +76,7 @@ func (t *Table) Get(key []byte, owner uint64) Entry {
 	return e
 }
 
-// Put stores a copy of e, in place of the entry with its key and owner.
+// Put stores a copy of e, replacing any entry with the same key and owner.
 func (t *Table) Put(e Entry) {
 	record := appendRecord(make([]byte, 0, 256), e)
 	at := t.find(e.Key, e.Owner)
@@ -91,7 +93,7 @@ func (t *Table) Put(e Entry) {
 	}
 }
 
-// splice puts a record, or nothing, at a place whose page stays one page.
+// splice replaces the bytes at a position with record, which may be empty. The result must fit in the page.
 func (t *Table) splice(at position, record []byte) {
 	p, lease := &t.pages[at.page], t.currentLease()
 	before, after := p.records[:at.start], p.records[at.end:]
@@ -110,25 +112,26 @@ func (t *Table) splice(at position, record []byte) {
 	}
 }
 
-// spare returns the room to leave in a page of that size, for more records like the one that it gets at a place.
+// spare returns the extra capacity to allocate for a page of the given size, in anticipation of more insertions like
+// this one.
 func (t *Table) spare(at position, size, recordSize int) int {
 	if at.start != at.end {
 		return 0
 	}
 	space := pageSize - size
 	isAtEnd := at.page > 0 && at.page == len(t.pages)-1 && at.start+recordSize == size
-	if !isAtEnd { // there a sorted snapshot fills the page, without garbage
+	if !isAtEnd { // at the end of the table, a sorted snapshot will fill the page without reallocating
 		space = min(space, size/8)
 	}
 	return space - space%recordSize
 }
 
-// split puts a record into a page that has no room for it.
+// split inserts a record into a page that is too full for it.
 func (t *Table) split(at position, record []byte) {
 	old := t.pages[at.page].records
 	before, after := old[:at.start], old[at.end:]
 	switch {
-	case len(before) == len(old) || len(after) == len(old): // the page stays whole, and may be one large entry
+	case len(before) == len(old) || len(after) == len(old): // keep the page intact, since it may be a single large entry
 		t.replace(at.page, before, record, after)
 	case len(before)+len(record) <= pageSize:
 		t.replace(at.page, slices.Concat(before, record), bytes.Clone(after))
@@ -137,20 +140,21 @@ func (t *Table) split(at position, record []byte) {
 	}
 }
 
-// Remove removes an entry, if the table has it.
+// Remove removes an entry if it is present.
 func (t *Table) Remove(key []byte, owner uint64) {
 	at := t.find(key, owner)
 	if at.start == at.end {
 		return
 	}
-	if at.start == 0 { // so that removing a run of entries copies nothing
+	if at.start == 0 { // avoids copying when consecutive entries are removed
 		t.replace(at.page, t.pages[at.page].records[at.end:])
 		return
 	}
 	t.splice(at, nil)
 }
 
-// replace puts a page for each part that is not empty in place of page i. They keep its lease, since one may have its bytes.
+// replace replaces page i with one page for each non-empty part. The new pages inherit its lease, since one may share
+// its bytes.
 func (t *Table) replace(i int, parts ...[]byte) {
 	pages := make([]page, 0, 3)
 	for _, records := range parts {
@@ -166,7 +170,8 @@ func (t *Table) replace(i int, parts ...[]byte) {
 	t.tidy(i, i+len(pages))
 }
 
-// tidy joins a range of pages to their neighbours where they are small, and lets the list of pages shrink.
+// tidy merges the pages at both ends of a range with their neighbors if they are small, and shrinks the list of
+// pages.
 func (t *Table) tidy(first, end int) {
 	t.joinIfSmall(end)
 	t.joinIfSmall(first)
@@ -175,7 +180,7 @@ func (t *Table) tidy(first, end int) {
 	}
 }
 
-// joinIfSmall joins page i to the one before it, if that leaves room.
+// joinIfSmall merges page i into the previous one if the result is at most three quarters full.
 func (t *Table) joinIfSmall(i int) {
 	if i == 0 || i >= len(t.pages) {
 		return

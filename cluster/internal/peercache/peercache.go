@@ -1,7 +1,7 @@
 // Package peercache stores what a node knows about its cluster across restarts.
 //
-// Every node stores a few contacts, which it joins if its seeds are gone and asks for revocations. A member also stores
-// its whole member list, the [Roster].
+// Every node stores a few contacts, which it asks for revocations, and joins through if its seeds are gone. A member
+// also stores its whole member list, the [Roster].
 package peercache
 
 import (
@@ -19,8 +19,8 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// File has a line "cluster NAME", and a line "member NAME ADDRESS" for each. Lines "also NAME ADDRESS" may follow
-// that one, and earlier releases skip them.
+// File is the name of the contacts file. It has a line "cluster NAME", and a line "member NAME ADDRESS" for each
+// contact. Lines "also NAME ADDRESS" may follow a member's line, and are ignored by earlier releases.
 const File = "members"
 
 const (
@@ -29,55 +29,56 @@ const (
 	maxFileBytes = 64 << 10
 )
 
-// Member is one that could be dialed.
+// Member is a contact: a member that this node was able to dial.
 type Member struct {
 	Name string
-	Addr netip.AddrPort // where it was dialed
+	Addr netip.AddrPort // the address that was dialed
 
-	also [3]netip.AddrPort // for a node that starts in another network; the valid ones first
+	also [3]netip.AddrPort // other addresses, in case the node restarts in another network; valid ones first
 }
 
-// Add adds a further address, if it is new and there is room.
+// Add adds another address, unless it is already present or the list is full.
 func (m *Member) Add(addr netip.AddrPort) {
 	if free := slices.Index(m.also[:], netip.AddrPort{}); free >= 0 && !slices.Contains(m.Addrs(), addr) {
 		m.also[free] = addr
 	}
 }
 
-// Addrs returns Addr and the further addresses.
+// Addrs returns Addr followed by the other addresses.
 func (m Member) Addrs() []netip.AddrPort {
 	further := slices.DeleteFunc(m.also[:], func(addr netip.AddrPort) bool { return !addr.IsValid() })
 	return append([]netip.AddrPort{m.Addr}, further...)
 }
 
-// Rank says how much a member is worth remembering.
+// Rank is a member's priority as a contact. Lower values are preferred.
 type Rank int
 
 const (
-	Issuer Rank = iota // when all certificates have expired, only an issuer is of use
+	Issuer Rank = iota // first, because only an issuer can help once all certificates have expired
 	Alive
 	Departed
-	Revoked // not at all
+	Revoked // never stored
 )
 
-// Listed is an entry of the member list.
+// Listed is a member list entry that is a candidate contact.
 type Listed struct {
 	Member
 	Rank  Rank
 	Alive bool
 }
 
-// Cache is safe for concurrent use.
+// Cache holds a node's contacts and its saved roster. It is safe for concurrent use.
 type Cache struct {
 	self, cluster string
 	rosterLimit   int // in bytes
 
 	mu      sync.Mutex
-	members []Member // never changed
+	members []Member // replaced, never modified in place
 	roster  []byte   // the content of RosterFile
 }
 
-// Load reads the file of dir, unless that is empty. Members are only hints, so a file that cannot be read is like none.
+// Load returns a Cache with the contacts stored in dir, which may be "". Contacts are only hints, so an unreadable
+// file is treated as missing.
 func Load(self, cluster, dir string) *Cache {
 	m := &Cache{self: self, cluster: cluster, rosterLimit: maxRosterBytes}
 	if dir != "" {
@@ -109,15 +110,16 @@ func parse(text, cluster string) (members []Member) {
 	return members
 }
 
-// Members returns a slice that must not be modified.
+// Members returns the contacts. The caller must not modify the slice.
 func (m *Cache) Members() []Member {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.members
 }
 
-// Update chooses among the other members, and writes a new choice to dir. The earlier choice counts until two members
-// are alive: a node that is cut off, or that reaches only a thief, must not forget the others.
+// Update chooses contacts from listed, and writes them to dir if they have changed. It retains the previous contacts
+// until two members are alive, so that a node that is partitioned, or that reaches only an attacker, does not forget
+// the others.
 func (m *Cache) Update(dir string, listed []Listed) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -154,7 +156,7 @@ func (m *Cache) writeLocked(dir string) error {
 }
 
 func (m *Cache) chooseLocked(listed []Listed) (chosen []Member) {
-	order := make(map[string]string, len(listed)) // each node has its own, so that no member is asked by all
+	order := make(map[string]string, len(listed)) // each node has a different order, so that no member is everyone's contact
 	alive := 0
 	for _, l := range listed {
 		sum := sha256.Sum256([]byte(m.self + " " + l.Name))

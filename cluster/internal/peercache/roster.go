@@ -25,15 +25,15 @@ const (
 	maxPeerAddrs   = 4
 )
 
-// Status is what a node knows about a Peer.
+// Status is the last known status of a Peer.
 type Status string
 
 const (
-	StatusAlive     Status = "alive" // when the node last saw it
+	StatusAlive     Status = "alive" // alive when last seen
 	StatusFailed    Status = "failed"
 	StatusLeft      Status = "left"
-	StatusForgotten Status = "forgotten" // an operator has removed it
-	StatusUnknown   Status = "unknown"   // only its addresses are of use
+	StatusForgotten Status = "forgotten" // removed by an operator
+	StatusUnknown   Status = "unknown"   // only its addresses are known
 )
 
 // Peer is a node that was in the member list.
@@ -41,26 +41,29 @@ type Peer struct {
 	Name   string           `json:"name"`
 	Addrs  []netip.AddrPort `json:"addrs,omitempty"` // none for a leaf
 	Status Status           `json:"status"`
-	Since  time.Time        `json:"since,omitzero"`  // when it got its status; zero if alive
-	Epoch  uint64           `json:"epoch,omitempty"` // of an alive or failed instance
+	Since  time.Time        `json:"since,omitzero"`  // time of the last status change; zero if alive
+	Epoch  uint64           `json:"epoch,omitempty"` // set for an alive or failed instance
 
-	// An alive or failed node has its gossiped record, so that it can be listed again with its tags and groups.
+	// Record is the gossiped record of an alive or failed node, so that it can be listed again with its tags and
+	// groups.
 	Record      []byte         `json:"record,omitempty"`
-	RecordAddr  netip.AddrPort `json:"record_addr,omitzero"`  // an unsigned record has no address
-	Certificate []byte         `json:"certificate,omitempty"` // if the record only names it
+	RecordAddr  netip.AddrPort `json:"record_addr,omitzero"`  // needed because an unsigned record has no address
+	Certificate []byte         `json:"certificate,omitempty"` // set if the record has only the fingerprint
 
-	// Subscriptions is a wire.Declaration with a leaf's patterns. A leaf that is offline cannot declare them again.
+	// Subscriptions is a wire.Declaration with a leaf's patterns. It is saved because an offline leaf cannot declare
+	// them again.
 	Subscriptions []byte `json:"subscriptions,omitempty"`
 }
 
 // Roster is the content of [RosterFile].
 type Roster struct {
 	Cluster string         `json:"cluster"`
-	Self    netip.AddrPort `json:"self,omitzero"` // where this node was, unless it was a leaf; another member may be there after a restart
+	Self    netip.AddrPort `json:"self,omitzero"` // this node's address, unless it was a leaf; another member may have it after a restart
 	Peers   []Peer         `json:"peers,omitempty"`
 }
 
-// LoadRoster returns the roster of dir. A roster is only a hint, so a missing or damaged one is empty.
+// LoadRoster returns the roster stored in dir. A roster is only a hint, so a missing or damaged one is treated as
+// empty.
 func (m *Cache) LoadRoster(dir string) Roster {
 	if _, err := os.Stat(filepath.Join(dir, File)); dir == "" || err != nil {
 		return Roster{}
@@ -86,8 +89,8 @@ func parseRoster(text []byte, cluster string) (r Roster) {
 	return r
 }
 
-// SaveRoster writes the roster to dir if it has changed. It creates no file for a node without peers. If the roster is
-// too large to be read again, SaveRoster leaves out the subscriptions, and reports that it was cut.
+// SaveRoster writes the roster to dir if it has changed. It creates no file for a node without peers. If the roster
+// would be too large to load, SaveRoster omits the subscriptions and sets isTruncated.
 func (m *Cache) SaveRoster(dir string, self netip.AddrPort, peers []Peer) (isTruncated bool, _ error) {
 	slices.SortFunc(peers, func(a, b Peer) int { return strings.Compare(a.Name, b.Name) })
 	text, err := json.Marshal(Roster{Cluster: m.cluster, Self: self, Peers: peers})
@@ -107,7 +110,7 @@ func (m *Cache) SaveRoster(dir string, self netip.AddrPort, peers []Peer) (isTru
 		return isTruncated, err
 	}
 	if _, err := os.Stat(filepath.Join(dir, File)); err != nil {
-		// A server whose peers are all leaves has nobody to list there.
+		// The roster is ignored without File, which a server whose peers are all leaves has not written yet.
 		if err := m.writeLocked(dir); err != nil {
 			return false, err
 		}

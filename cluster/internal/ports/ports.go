@@ -1,4 +1,4 @@
-// Package ports knows which of a node's ports may be reached through its gossip port.
+// Package ports tracks which of a node's ports can be reached through its gossip port.
 package ports
 
 import (
@@ -12,10 +12,11 @@ import (
 type Table struct {
 	mu        sync.Mutex
 	listeners map[uint16]*underlay.Shared
-	foreign   map[uint16]int // of other processes; how often each is shared
+	foreign   map[uint16]int // reference counts of the ports that other processes serve
 }
 
-// Find returns the listener of a port in this process. Without one, foreign says whether another process shares it.
+// Find returns this process's listener for port, if any. foreign reports whether the port is shared for another
+// process.
 func (t *Table) Find(port uint16) (l *underlay.Shared, foreign bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -39,7 +40,7 @@ func (t *Table) ShareForeign(port uint16) (stop func()) {
 	})
 }
 
-// Share shares the port of ln until the result is closed.
+// Share shares ln's port until the returned listener is closed.
 func (t *Table) Share(ln net.Listener) (l *underlay.Shared) {
 	port := uint16(ln.Addr().(*net.TCPAddr).Port)
 	t.mu.Lock()

@@ -1,8 +1,8 @@
 // Package redial holds the addresses at which a node expects a cluster member and has none, and decides which of them
 // to dial next. It does no I/O.
 //
-// Seeds, remembered members and members that failed or left all become a [Target]. The origin of a target affects only
-// its priority:
+// Seeds, saved members and members that failed or left all become a [Target]. A target's origin affects only its
+// priority:
 //
 //	priority  targets                                      dialed
 //	urgent    see [Target.Urgent]                          in every round, by this node
@@ -10,7 +10,7 @@
 //	failed    other failed members                         three of them in every round, by about three nodes each
 //	routine   seeds, and members that left                 one in each Cluster.Interval; seeds get every other turn
 //
-// Each priority has a fixed budget, so the traffic grows neither with the cluster nor with the number of targets.
+// Each priority has a fixed budget, so the traffic is independent of both the cluster size and the number of targets.
 package redial
 
 import (
@@ -23,64 +23,66 @@ import (
 )
 
 const (
-	// RestartWindow covers a restart that takes a minute, and the time to notice it.
+	// RestartWindow covers a restart that takes a minute, plus the time to detect it.
 	RestartWindow = 75 * time.Second
 
-	// failureWindow keeps the members behind a new partition ahead of those that crashed long ago.
+	// failureWindow is how long a new failure has priority, so that members behind a new partition come before those
+	// that crashed long ago.
 	failureWindow = 10 * time.Minute
 
-	// The most addresses that one node dials in a round.
+	// These constants limit the addresses that one node dials per round.
 	urgentDials = 8
 	sharedDials = 3
 
-	// How many nodes of the cluster dial a target in a round, on average.
+	// These constants are the average number of nodes that dial a target per round.
 	recentDialers = 5
 	failedDialers = 3
 
 	// routineDialers is the cluster size above which nodes lengthen their Interval, to keep the total rate constant.
 	routineDialers = 10
 
-	// maxBackoff is the longest backoff for an address at which something answers that is not a member.
+	// maxBackoff is the longest backoff for an address at which something other than a member responds.
 	maxBackoff = 10 * time.Minute
 
-	// expectedBackoff replaces maxBackoff for seeds and failed members, in Intervals. An operator may be fixing those.
+	// expectedBackoff replaces maxBackoff for seeds and failed members, which an operator may be fixing. It is in
+	// multiples of Cluster.Interval.
 	expectedBackoff = 4
 )
 
-// Target is an address without a live member.
+// Target is an address at which a member is expected but none is alive.
 type Target struct {
 	Addr   netip.AddrPort
-	Name   string    // of the member that was last there, if known
+	Name   string    // the member that last had the address, if known
 	Seed   bool      // a seed resolves to the address
 	Failed bool      // the member did not leave gracefully
-	Since  time.Time // when it went missing; zero means when it entered the Set
+	Since  time.Time // when the member went missing; zero means when the target entered the Set
 
-	// Urgent means that this node depends on the address, and cannot leave it to the rest of a cluster.
+	// Urgent means that this node depends on the address, and cannot rely on other nodes to dial it.
 	Urgent bool
 }
 
-// Cluster is what a round needs to know about the node and its cluster.
+// Cluster describes the node's cluster for scheduling a round.
 type Cluster struct {
 	Nodes    int           // live nodes that share the work, including this one
-	Interval time.Duration // between two routine dials of one node in a small cluster
+	Interval time.Duration // time between one node's routine dials in a small cluster
 }
 
 // Outcome is the result of a dial.
 type Outcome int
 
 const (
-	Unreachable Outcome = iota // nothing listens, or nothing answers
-	Rejected                   // something answers, and the join fails
+	Unreachable Outcome = iota // nothing is listening, or there was no response
+	Rejected                   // something responded, but the join failed
 	Joined                     // the join succeeded; the target remains only if the address is not a member's own
-	Foreign                    // a node of another CA answers, so the address has a new owner
+	Foreign                    // a node of another CA responded, so the address has a new owner
 )
 
-// Set is safe for concurrent use. The zero value is empty.
+// Set holds the targets and their dial history. The zero value is empty, and it is safe for concurrent use.
 type Set struct {
 	mu          sync.Mutex
 	entries     map[netip.AddrPort]*entry
 	lastRoutine time.Time
-	seedsTurn   bool // the latest routine turn preferred seeds
+	seedsTurn   bool // the last routine dial preferred seeds
 }
 
 type entry struct {
@@ -89,10 +91,11 @@ type entry struct {
 	tried   time.Time // zero before the first dial
 	outcome Outcome
 	err     error
-	answers int // dials in a row at which something answered
+	answers int // consecutive dials that got a response
 }
 
-// Update replaces the targets. An address keeps its history unless it has gone missing again since its last dial.
+// Update replaces the targets. An address keeps its history unless its member has gone missing again since the last
+// dial.
 func (s *Set) Update(targets map[netip.AddrPort]Target) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -102,7 +105,7 @@ func (s *Set) Update(targets map[netip.AddrPort]Target) {
 		if e == nil || t.Since.After(e.Since) && t.Since.After(e.tried) || e.outcome == Foreign && t.Seed && !e.Seed {
 			e = &entry{added: time.Now()}
 		}
-		t.Name = cmp.Or(t.Name, e.Name) // a seed outlasts the memory of its member
+		t.Name = cmp.Or(t.Name, e.Name) // keep the name, since a seed remains a target after its member is forgotten
 		e.Target = t
 		entries[addr] = e
 	}
@@ -113,8 +116,8 @@ func (s *Set) Update(targets map[netip.AddrPort]Target) {
 type Round struct {
 	Dial []Target
 
-	Restarting bool          // some member may be restarting, so rounds should be frequent
-	Busy       bool          // some target is dialed in every round
+	Restarting bool          // a member may be restarting, so rounds should be frequent
+	Busy       bool          // at least one target must be dialed in every round
 	IdleDelay  time.Duration // unless Busy, the time until the next routine dial; 0 if there is no target
 }
 
@@ -127,7 +130,7 @@ func (s *Set) Next(c Cluster) (round Round) {
 		age := time.Since(cmp.Or(e.Since, e.added))
 		switch {
 		case e.outcome == Foreign:
-			// Only a node that has no other way to find its cluster looks there again, and rarely.
+			// Retry only rarely, and only if this node has no other route to its cluster.
 			if e.Urgent && time.Since(e.tried) > maxBackoff {
 				urgent = append(urgent, e)
 			}
@@ -174,8 +177,8 @@ func (s *Set) Next(c Cluster) (round Round) {
 	return round
 }
 
-// byPriorityLocked returns the entries that have waited longest first. Among those that were never dialed, the latest
-// to go missing comes first. s.mu is held.
+// byPriorityLocked returns the entries, least recently dialed first. Among those never dialed, the most recently
+// missing comes first. s.mu is held.
 func (s *Set) byPriorityLocked() []*entry {
 	entries := make([]*entry, 0, len(s.entries))
 	for _, e := range s.entries {
@@ -185,8 +188,8 @@ func (s *Set) byPriorityLocked() []*entry {
 	return entries
 }
 
-// seedsFirst moves a few seeds to the front. It leaves the rest of the budget to the others, because a DNS name can
-// have many stale addresses.
+// seedsFirst moves a few seeds to the front. It leaves the rest of the budget to other targets, because a DNS name
+// can have many stale addresses.
 func seedsFirst(entries []*entry) []*entry {
 	var seeds, others []*entry
 	for _, e := range entries {
@@ -199,7 +202,7 @@ func seedsFirst(entries []*entry) []*entry {
 	return append(seeds, others...)
 }
 
-// share returns this node's part of the entries, so that each is dialed by about dialers of the nodes.
+// share returns a random subset of entries, such that each entry is dialed by about dialers of the nodes.
 func share(entries []*entry, dialers, nodes int) []*entry {
 	return slices.DeleteFunc(entries, func(*entry) bool { return rand.IntN(nodes) >= dialers })
 }
@@ -228,15 +231,15 @@ func (s *Set) routineTurnLocked(routine []*entry, c Cluster) (_ *entry, rest tim
 		return nil, interval
 	}
 	if c.Nodes > routineDialers {
-		// The nodes have the same order, and would all dial the same address.
+		// Shuffle, because all nodes have the same order and would dial the same address.
 		rand.Shuffle(len(routine), func(i, j int) { routine[i], routine[j] = routine[j], routine[i] })
 	}
 	preferred := slices.IndexFunc(routine, func(e *entry) bool { return e.Seed == s.seedsTurn })
 	return routine[max(preferred, 0)], interval
 }
 
-// isBackingOff reports whether something has answered at the address too recently, without being the missing member.
-// Such a dial costs a handshake, and perhaps a line in a stranger's log.
+// isBackingOff reports whether the address is in backoff because something other than the missing member responded
+// there. Such a dial costs a handshake, and may add a line to an unrelated node's log.
 func (e *entry) isBackingOff(shortest, longest time.Duration) bool {
 	return e.answers > 0 && time.Since(e.tried) < min(shortest<<min(e.answers-1, 10), longest)
 }
@@ -256,7 +259,8 @@ func (s *Set) Record(addr netip.AddrPort, outcome Outcome, err error) {
 	}
 }
 
-// RetryForeign has the addresses of another CA dialed once more, for when this node may have come to trust that CA.
+// RetryForeign allows one more dial of each address that belongs to another CA. Call it when this node may have
+// started to trust that CA.
 func (s *Set) RetryForeign() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 )
 
-// Addrs returns the gossip addresses that the instance has announced, the cheapest first. Addr is among them.
-// No other is a loopback or link-local address, which would aim a peer at its own host or link.
+// Addrs returns the instance's announced gossip addresses, cheapest first, including Addr. It omits additional
+// loopback and link-local addresses, which would direct a peer at its own host or link.
 func (r *Record) Addrs() []netip.AddrPort {
 	addrs := []netip.AddrPort{r.Addr}
 	for _, ip := range r.Also {
@@ -20,13 +20,13 @@ func (r *Record) Addrs() []netip.AddrPort {
 	return addrs
 }
 
-// HasIP reports whether ip is that of one of Addrs.
+// HasIP reports whether one of Addrs has the given IP address.
 func (r *Record) HasIP(ip netip.Addr) bool {
 	return slices.Contains(r.Addrs(), netip.AddrPortFrom(ip, r.Addr.Port()))
 }
 
-// cost orders the instance's addresses. Clouds charge for traffic to a public one. That of the other family comes
-// last, since no prober may have tried it.
+// cost ranks the instance's addresses. Public ones cost more, because clouds charge for their traffic. The other IP
+// family comes last, since no prober may have tested it.
 func (r *Record) cost(ip netip.Addr) int {
 	switch {
 	case ip.Is4() != r.Addr.Addr().Is4():
@@ -37,7 +37,7 @@ func (r *Record) cost(ip netip.Addr) int {
 	return 0
 }
 
-// AddrFor returns the address of the instance that the host at from is most likely to reach.
+// AddrFor returns the instance's address that the host from is most likely to reach.
 func (r *Record) AddrFor(from netip.Addr) netip.AddrPort {
 	for _, addr := range r.Addrs() {
 		if seeds.IsPublic(from) && seeds.IsPublic(addr.Addr()) && addr.Addr().Is4() == from.Is4() {

@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// Hosts says where an instance may offer services, beside its own address.
+// Hosts lists the hosts, other than its own, at which an instance may offer services.
 type Hosts struct {
 	Any      bool
 	Networks []netip.Prefix
@@ -37,13 +37,13 @@ func (h *Hosts) allowsName(name string) bool {
 	return h != nil && (h.Any || slices.ContainsFunc(h.Domains, func(domain string) bool { return inDomain(name, domain) }))
 }
 
-// inDomain reports whether name is domain, or a name below it.
+// inDomain reports whether name is domain or one of its subdomains.
 func inDomain(name, domain string) bool {
 	canonical := func(s string) string { return "." + strings.ToLower(strings.TrimSuffix(s, ".")) }
 	return strings.HasSuffix(canonical(name), canonical(domain))
 }
 
-// Rehost returns the endpoint with the host to, if its host is from. The rest of it stays as it is.
+// Rehost replaces the host in endpoint with to if it equals from, and leaves everything else unchanged.
 func Rehost(endpoint string, from, to netip.Addr) string {
 	host := codec.Endpoint{URL: endpoint}.Host()
 	if addr, err := netip.ParseAddr(host); err != nil || addr != from {
@@ -55,12 +55,12 @@ func Rehost(endpoint string, from, to netip.Addr) string {
 	}
 	rest, found := strings.CutPrefix(endpoint[start:], inBrackets(host))
 	if !found {
-		return endpoint // it is not valid
+		return endpoint // malformed endpoint
 	}
 	return endpoint[:start] + inBrackets(to.String()) + rest
 }
 
-// inBrackets returns an IP address as a URL has it.
+// inBrackets formats an IP address for use in a URL.
 func inBrackets(addr string) string {
 	if strings.Contains(addr, ":") {
 		return "[" + addr + "]"

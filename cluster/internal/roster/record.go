@@ -1,6 +1,6 @@
 // Package roster holds what a node knows about the instances of a cluster. It has no locks and no goroutines.
 //
-// These numbers tell what is newer:
+// These numbers identify and order instances and their data:
 //
 //	Instance     random; tells the runs of a node apart
 //	Epoch        orders the instances of a name
@@ -33,8 +33,8 @@ const (
 	Failed Status = "failed"
 )
 
-// Key returns memberlist's name for an instance; no node name contains '~'. Each instance is a node of its own
-// there, so memberlist never has to decide whether a restarted node may have its old name.
+// Key returns memberlist's name for an instance. Node names cannot contain '~'. Each instance is a separate node in
+// memberlist, which therefore never has to decide whether a restarted node may reuse its name.
 func Key(name string, instance uint64) string { return fmt.Sprintf("%s~%016x", name, instance) }
 
 // NameOf returns the name in a Key.
@@ -43,29 +43,29 @@ func NameOf(key string) string {
 	return name
 }
 
-// Record describes one instance. A record in a Table is replaced, never changed, so reading it needs no lock.
+// Record describes one instance. A record in a Table is immutable, so reading it needs no lock.
 type Record struct {
-	// What the instance says about itself.
-	codec.Metadata // its Services have full URLs here
+	// The instance itself provides these fields.
+	codec.Metadata // with Services expanded to full URLs
 	Key            string
-	Addr           netip.AddrPort // where it is now
-	FirstAddr      netip.AddrPort // where it began, and memberlist still knows it
-	Raw            []byte         // as gossiped: the encoded Metadata, or a signed codec.Record around it
+	Addr           netip.AddrPort // current address
+	FirstAddr      netip.AddrPort // initial address, which memberlist still uses
+	Raw            []byte         // as gossiped: the encoded Metadata, or a signed codec.Record that contains it
 	Stamp          uint64         // when it was signed, in Unix milliseconds; 0 if unsigned
-	Seal           []byte         // the end of Raw; nil if unsigned
+	Seal           []byte         // a suffix of Raw; nil if unsigned
 
-	// What this node has found out. Inherit carries it over to the next record of the instance.
+	// This node derives these fields. Inherit carries them over to the instance's next record.
 	Status         Status
-	Since          time.Time     // when Status began
-	Undated        bool          // Since is only when this node learned of the failure, which may be much older
-	Fetched        Services      // those outside the metadata; out of date while its Revision is below the record's
+	Since          time.Time     // time of the last status change
+	Undated        bool          // Since is only when this node learned of the failure, which may have happened much earlier
+	Fetched        Services      // services outside the metadata; outdated while its Revision is below the record's
 	CertificateErr error         // set if the Status is Failed because the certificate is no longer valid
 	Forgotten      bool          // see cluster.Node.Forget
 	Presumed       bool          // the Status is Failed only because the instance was not found after a restart
-	HomeList       wire.HomeList // of a leaf: the newest. A leaf knows only the Homes of others
+	HomeList       wire.HomeList // a leaf's newest list; on another leaf, only its Homes field is set
 	Broadcasts     BroadcastTransport
 
-	hosts *Hosts // of services, beside Addr; nil allows none
+	hosts *Hosts // allowed service hosts other than Addr; nil allows none
 }
 
 // BroadcastTransport is how an instance can receive best-effort broadcasts. The zero value means that memberlist has
@@ -77,7 +77,7 @@ const (
 	DirectOrGossip
 )
 
-// New returns the record of an instance that is alive, or is leaving. md is the parsed form of raw.
+// New returns the record of an instance that is alive or leaving. md is the parsed form of raw.
 func New(addr netip.AddrPort, raw []byte, md codec.Metadata, hosts *Hosts) *Record {
 	r := &Record{Metadata: md, Key: Key(md.Name, md.Instance), Addr: addr, FirstAddr: addr, Raw: raw, Status: Alive, Since: time.Now(), hosts: hosts}
 	if md.At.IsValid() {
@@ -119,19 +119,20 @@ func (r *Record) Supersedes(other *Record) bool {
 	return r.Epoch > other.Epoch || r.Epoch == other.Epoch && r.Instance > other.Instance
 }
 
-// Contradicts reports whether a signed record changes what is fixed for the life of an instance. known may be nil.
+// Contradicts reports whether a signed record changes a field that is fixed for an instance's lifetime. known may be
+// nil.
 func (r *Record) Contradicts(known *Record) bool {
 	return r.Signed() && known != nil && (r.FirstAddr != known.FirstAddr || r.Observer != known.Observer)
 }
 
-// With returns a copy of r that has the status from now on.
+// With returns a copy of r whose status changes to status now.
 func (r Record) With(status Status) *Record {
 	r.Status, r.Since, r.CertificateErr, r.Presumed = status, time.Now(), nil, false
 	r.Forgotten, r.Undated = r.Forgotten && status != Alive, false
 	return &r
 }
 
-// WithHomeList returns a copy of r that has the HomeList, if r is a leaf.
+// WithHomeList returns a copy of r, with its HomeList set to list if r is a leaf.
 func (r Record) WithHomeList(list wire.HomeList) *Record {
 	if r.Leaf {
 		r.HomeList = list
@@ -139,7 +140,7 @@ func (r Record) WithHomeList(list wire.HomeList) *Record {
 	return &r
 }
 
-// Inherit returns a copy of r with the local knowledge of the instance's previous record.
+// Inherit returns a copy of r with the locally derived fields of the instance's previous record.
 func (r Record) Inherit(previous *Record) *Record {
 	if r.Status == previous.Status && r.Leaf == previous.Leaf {
 		r.Since, r.Undated = previous.Since, previous.Undated
@@ -149,14 +150,14 @@ func (r Record) Inherit(previous *Record) *Record {
 	if r.Leaf && previous.Leaf {
 		r.HomeList = previous.HomeList
 	}
-	// Revision 0 means that the node has no services outside its metadata any more.
+	// Revision 0 means that the node no longer has services outside its metadata.
 	if r.Revision != 0 {
 		r.Fetched = previous.Fetched
 	}
 	return &r
 }
 
-// Digest is the record's part of Table.Digest. It excludes the seal, which has several valid encodings.
+// Digest returns the record's contribution to Table.Digest. It excludes the seal, which has several valid encodings.
 func (r *Record) Digest() uint64 {
 	b := append(append(make([]byte, 0, 1024), r.Key...), 0)
 	b = append(r.FirstAddr.AppendTo(b), 0)
@@ -164,7 +165,7 @@ func (r *Record) Digest() uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// Endpoint returns where r offers service, or zero.
+// Endpoint returns the endpoint at which r offers service, or the zero value.
 func (r *Record) Endpoint(service string) codec.Endpoint {
 	if offer := r.Offer(service); offer != "" {
 		return codec.Endpoint{URL: r.url(offer), Instance: r.Instance}
@@ -172,16 +173,17 @@ func (r *Record) Endpoint(service string) codec.Endpoint {
 	return codec.Endpoint{}
 }
 
-// Advertised returns the URL or ":PORT" of a service at any host, or "".
+// Advertised returns the URL or ":PORT" of a service, even if its host is not allowed, or "".
 func (r *Record) Advertised(service string) string {
 	if r.Services[service] != "" || r.Behind() && !r.Filter.MayHave(service) {
-		// Either the metadata has the service, or its filter shows that the outdated copy is wrong about it.
+		// Either the metadata has the service, or its filter shows that the service is gone despite the outdated
+		// copy.
 		return r.Services[service]
 	}
 	return r.Fetched.Get(service)
 }
 
-// Offer is Advertised for the allowed hosts.
+// Offer is like Advertised, but returns "" if the host is not allowed.
 func (r *Record) Offer(service string) string {
 	if endpoint := r.Advertised(service); r.Allows(endpoint) {
 		return endpoint
@@ -203,12 +205,12 @@ func (r *Record) ServiceNames(yield func(string) bool) {
 	}
 }
 
-// url completes ":PORT" with the instance's present host. An instance that signs its record listens with TLS.
+// url expands ":PORT" with the instance's current host. An instance that signs its record listens with TLS.
 func (r *Record) url(endpoint string) string {
 	port, own := strings.CutPrefix(endpoint, ":")
 	switch {
 	case !own && r.Addr != r.FirstAddr:
-		// The instance has moved, and its endpoints still name the first address.
+		// The instance has moved, but its endpoints still contain the initial address.
 		return Rehost(endpoint, r.FirstAddr.Addr(), r.Addr.Addr())
 	case !own:
 		return endpoint

@@ -8,10 +8,10 @@ import (
 
 // Services is an immutable set of the services that do not fit a node's metadata. The zero value is empty.
 //
-// A change shares most of its tree with the previous set, so queued events can hold many versions cheaply.
+// Each version shares most of its tree with the previous one, so queued events can hold many versions cheaply.
 type Services struct {
 	Revision uint64 // the number of changes that the owner has made
-	Bytes    int    // as codec.ServiceSize counts
+	Bytes    int    // as counted by codec.ServiceSize
 	tree     *btree.BTreeG[codec.Service]
 }
 
@@ -21,7 +21,7 @@ func (s Services) With(revision uint64, changes ...codec.Service) (Services, err
 	if s.Revision = revision; s.tree == nil {
 		s.tree = btree.NewG(16, func(a, b codec.Service) bool { return a.Name < b.Name })
 	} else {
-		s.tree = new(*s.tree).Clone() // of a copy, because Clone writes to its receiver
+		s.tree = new(*s.tree).Clone() // clone a copy, because Clone writes to its receiver
 	}
 	for _, c := range changes {
 		apply := s.tree.Delete
@@ -66,5 +66,5 @@ func (s Services) All(yield func(codec.Service) bool) {
 	}
 }
 
-// Weight estimates the memory of the set in bytes.
+// Weight estimates the set's memory use in bytes.
 func (s Services) Weight() int { return s.Bytes + 64*s.Len() }

@@ -10,44 +10,44 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// goodbyeRetention outlasts the gossip about an instance.
+// goodbyeRetention is how long a goodbye is remembered, which is longer than gossip about the instance can last.
 const goodbyeRetention = time.Minute
 
 // MaxWeight limits Table.Weight.
 const MaxWeight = 64 << 20
 
-// MaxLeaves limits the live leaves of a Table, and the names of leaves. They do not count against the member limit.
+// MaxLeaves limits both the live leaves and the leaf names in a Table. Leaves do not count against the member limit.
 const MaxLeaves = 1 << 16
 
-// Table holds the records of a cluster. Of each name it keeps the live instances and the current one, which the name
-// stands for: the live instance of the highest rank, or else the departed one of the highest rank.
+// Table holds the records of a cluster. For each name, it keeps all live instances and the current one. The current
+// instance is the highest-ranked live instance or, if none is alive, the highest-ranked departed one.
 type Table struct {
-	// Sums over the records; read only.
+	// These totals are read-only for callers.
 	Live      int    // live instances, observers included
 	Observers int    // live observers
 	Leaves    int    // live leaves, observers included
-	Digest    uint64 // exclusive or of the other live instances' digests, so their order does not matter
-	Fetched   int    // the peers' fetched services
-	Weight    int    // of those
+	Digest    uint64 // XOR of the digests of the live instances that are not leaves
+	Fetched   int    // number of services fetched from peers
+	Weight    int    // estimated memory use of those services
 
-	// InMemberlist has the keys of the peers that memberlist holds alive, with the Stamp of its copy. The table
-	// differs from it after a goodbye, and while an instance passes liveness checks.
+	// InMemberlist maps the key of each peer that memberlist considers alive to the Stamp of memberlist's copy. It
+	// differs from the table after a goodbye, and while liveness checks keep an instance listed.
 	InMemberlist map[string]uint64
 
 	own       string // key of this node's instance, which is never dropped
-	max       int    // of live instances that are no leaves, and of their names
-	maxLeaves int    // the same for leaves
+	max       int    // limit on live non-leaf instances, and on their names
+	maxLeaves int    // like max, for leaves
 	instances map[string]*Record
 	gossipers map[string]*Record   // the instances that are neither leaves nor observers
 	names     map[string][]*Record // the current instance first; no observers
-	replaced  map[string][]uint64  // by name: instances whose records rank has dropped
+	replaced  map[string][]uint64  // by name, the instances whose records rank has dropped
 	index     nameIndex
 	goodbyes  map[string]goodbye
 
-	leafGoodbyes int // how many of the goodbyes are those of leaves
+	leafGoodbyes int // number of goodbyes that belong to leaves
 }
 
-// goodbye outlives the record of an observer or a replaced instance, which late gossip would otherwise bring back.
+// goodbye outlives the record of an observer or a replaced instance, so that delayed gossip cannot bring it back.
 type goodbye struct {
 	time time.Time
 	addr netip.AddrPort
@@ -76,7 +76,7 @@ func (t *Table) Get(key string) *Record { return t.instances[key] }
 // Len returns the number of records.
 func (t *Table) Len() int { return len(t.instances) }
 
-// Current returns the record that name stands for, or nil.
+// Current returns the current record for name, or nil.
 func (t *Table) Current(name string) *Record {
 	if records := t.names[name]; len(records) > 0 {
 		return records[0]
@@ -115,31 +115,31 @@ func (t *Table) Gossipers() iter.Seq[*Record] {
 // CountListed returns how many records of Listed have the status.
 func (t *Table) CountListed(status Status) int { return t.index.listed[status] }
 
-// HasDepartedLeaves reports whether a name stands for a leaf that has left or failed.
+// HasDepartedLeaves reports whether the current record for any name is a leaf that has left or failed.
 func (t *Table) HasDepartedLeaves() bool { return len(t.index.leaves.departed) > 0 }
 
-// MemberlistHolds reports whether memberlist holds the instance alive.
+// MemberlistHolds reports whether memberlist considers the instance alive.
 func (t *Table) MemberlistHolds(key string) bool {
 	_, held := t.InMemberlist[key]
 	return held
 }
 
-// Gossiping returns the number of live instances that are no leaves.
+// Gossiping returns the number of live instances that are not leaves.
 func (t *Table) Gossiping() int { return t.Live - t.Leaves }
 
 // Used returns the number of instances that count against the member limit.
 func (t *Table) Used() int { return max(t.Gossiping(), len(t.InMemberlist)+1) }
 
-// MayHold reports whether the member limit lets memberlist hold the instance.
+// MayHold reports whether the member limit allows memberlist to accept the instance.
 func (t *Table) MayHold(key string) bool {
 	return t.MemberlistHolds(key) || t.Used() < t.max || t.Get(key).Alive() && len(t.InMemberlist)+1 < t.max
 }
 
-// MayList reports whether the member limit allows an instance that memberlist does not hold. A listed name may always
-// have one, so that replayed records cannot block a restart by filling the table.
+// MayList reports whether the member limit allows listing an instance that is not in memberlist. It always does for a
+// name that is already listed, so that replayed records cannot block a restart by filling the table.
 func (t *Table) MayList(name string) bool { return t.Used() < t.max || t.Current(name) != nil }
 
-// HasCapacityFor is MayList for a record that may be a leaf's, to which the limit on leaves applies instead.
+// HasCapacityFor is like MayList, but applies the leaf limit instead if r is a leaf.
 func (t *Table) HasCapacityFor(r *Record) bool {
 	if r.Leaf {
 		return t.Leaves < t.maxLeaves || t.Current(r.Name) != nil
@@ -181,7 +181,7 @@ func (t *Table) Remove(key string) {
 	t.reindex(r.Name)
 }
 
-// reindex must follow each change of the records of a name.
+// reindex must be called after each change to the records of name.
 func (t *Table) reindex(name string) {
 	t.index.remove(name)
 	if r := t.Current(name); r != nil {
@@ -189,7 +189,7 @@ func (t *Table) reindex(name string) {
 	}
 }
 
-// sum adds r to the sums, or subtracts it.
+// sum adds r to the totals, or subtracts it if sign is -1.
 func (t *Table) sum(r *Record, sign int) {
 	if r.Alive() {
 		t.Live += sign
@@ -197,7 +197,7 @@ func (t *Table) sum(r *Record, sign int) {
 	if r.Alive() && r.Leaf {
 		t.Leaves += sign
 	} else if r.Alive() {
-		t.Digest ^= r.Digest() // state exchanges, which a difference causes, do not carry leaves
+		t.Digest ^= r.Digest() // leaves are excluded, because the state exchanges that repair a mismatch do not carry them
 	}
 	if r.Observer {
 		t.Observers += sign
@@ -219,7 +219,8 @@ func (t *Table) rank(name string) {
 	})
 	last := records[0]
 	for _, r := range slices.Clone(records[1:]) {
-		// The latest goodbye waits behind an older instance that may have crashed unnoticed.
+		// Keep the newest goodbye while an older instance is listed as alive, since that one may have crashed
+		// undetected.
 		if r.Alive() || r.Key == t.own || r.Status == Left && r.Supersedes(records[0]) && last.Alive() {
 			last = r
 		} else {
@@ -238,7 +239,7 @@ func (t *Table) noteReplaced(r *Record) {
 	}
 }
 
-// Former returns the latest instances of name that are not its current one, without observers.
+// Former returns the recent instances of name other than the current one, excluding observers.
 func (t *Table) Former(name string) []uint64 {
 	records := t.names[name]
 	if len(records) == 0 {
@@ -258,7 +259,8 @@ func (t *Table) evict(class *nameClass, limit int) {
 	}
 }
 
-// Expire drops old goodbyes, and the left and failed instances beyond those ages. It reports whether it dropped one.
+// Expire drops old goodbyes, and left and failed instances older than the given ages. It reports whether it dropped
+// any instance.
 func (t *Table) Expire(now time.Time, left, failed time.Duration) bool {
 	before := t.Len()
 	for key, g := range t.goodbyes {
@@ -279,14 +281,14 @@ func (t *Table) Expire(now time.Time, left, failed time.Duration) bool {
 	return t.Len() < before
 }
 
-// NoteGoodbye remembers a goodbye, and reports whether it is the first of a live instance.
+// NoteGoodbye records a goodbye, and reports whether it is the first one for a live instance.
 func (t *Table) NoteGoodbye(key string) bool {
 	r := t.instances[key]
 	ofMembers := len(t.goodbyes) - t.leafGoodbyes
 	switch _, noted := t.goodbyes[key]; {
 	case noted:
 		return false
-	case r == nil && ofMembers < t.max/2: // the other half is for members
+	case r == nil && ofMembers < t.max/2: // unknown instances get half of the capacity, and known members the rest
 		t.goodbyes[key] = goodbye{time: time.Now()}
 	case r.Alive() && !r.Leaf && ofMembers < t.max:
 		t.goodbyes[key] = goodbye{time: time.Now(), addr: r.Addr}
@@ -297,7 +299,7 @@ func (t *Table) NoteGoodbye(key string) bool {
 	return r.Alive()
 }
 
-// HasLeft reports whether the instance is known to have said goodbye.
+// HasLeft reports whether the instance is known to have left gracefully.
 func (t *Table) HasLeft(key string) bool {
 	_, noted := t.goodbyes[key]
 	return noted || t.instances[key] != nil && t.instances[key].Status == Left
@@ -309,8 +311,8 @@ func (t *Table) HasAddress(key string, addr netip.AddrPort) bool {
 	return r != nil && r.Addr == addr || t.goodbyes[key].addr == addr
 }
 
-// Reserve returns an error unless Weight may grow by more. If needed, it first drops the fetched services of departed
-// and replaced instances.
+// Reserve returns an error unless Weight can grow by more bytes. If necessary, it first drops the fetched services of
+// departed and replaced instances.
 func (t *Table) Reserve(more int) error {
 	for r := range t.All() {
 		if t.Weight+more <= MaxWeight {

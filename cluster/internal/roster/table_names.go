@@ -6,7 +6,7 @@ import "container/heap"
 // other members have separate limits, so that neither can displace the other.
 type nameIndex struct {
 	entries         map[string]*nameEntry
-	listed          map[Status]int // without the Forgotten records
+	listed          map[Status]int // excluding Forgotten records
 	members, leaves nameClass
 }
 
@@ -34,7 +34,7 @@ func (x *nameIndex) classOf(r *Record) *nameClass {
 	return &x.members
 }
 
-// add indexes the current record of a name that is not indexed.
+// add indexes the current record for a name that is not in the index yet.
 func (x *nameIndex) add(r *Record, mayEvict bool) {
 	entry := &nameEntry{current: r, position: notQueued}
 	x.entries[r.Name] = entry
@@ -65,7 +65,7 @@ func (x *nameIndex) remove(name string) {
 	}
 }
 
-// departures is a heap. Its first entry is the node that left longest ago, or else the one that failed longest ago.
+// departures is a heap of departed nodes in eviction order: left before failed, and oldest first.
 type departures []*nameEntry
 
 func (d departures) Len() int { return len(d) }

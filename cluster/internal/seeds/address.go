@@ -1,6 +1,6 @@
-// Package seeds parses and resolves addresses as people write them, and remembers how a node's seeds have answered.
+// Package seeds parses and resolves user-supplied addresses, and tracks the status of a node's seeds.
 //
-// The error for a malformed address is the rest of a sentence about it, such as "has no host".
+// The error for a malformed address completes a sentence about that address, as in "has no host".
 package seeds
 
 import (
@@ -16,23 +16,23 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/redact"
 )
 
-// resolveTimeout bounds one DNS lookup, beside the caller's context.
+// resolveTimeout is the timeout for one DNS lookup.
 const resolveTimeout = 5 * time.Second
 
-// Lookup is net.Resolver.LookupNetIP; tests replace it.
+// Lookup has the signature of net.Resolver.LookupNetIP, so that tests can replace it.
 type Lookup func(ctx context.Context, network, host string) ([]netip.Addr, error)
 
-// HostPort is an address as a person writes it.
+// HostPort is a parsed but unresolved address.
 type HostPort struct {
 	Host string     // may be empty; without brackets
-	ip   netip.Addr // valid when host is a literal address
+	ip   netip.Addr // valid if Host is a literal IP address
 	Port int
 }
 
 // IsName reports whether h has a host that must be resolved.
 func (h HostPort) IsName() bool { return h.Host != "" && !h.ip.IsValid() }
 
-// ParseRemote is ParseHostPort for an address that is to be dialled.
+// ParseRemote is like ParseHostPort, but also requires that the address can be dialed.
 func ParseRemote(text string, defaultPort int) (HostPort, error) {
 	h, err := ParseHostPort(text, defaultPort)
 	switch {
@@ -48,8 +48,7 @@ func ParseRemote(text string, defaultPort int) (HostPort, error) {
 	return h, err
 }
 
-// ParseHostPort takes host:port, host, :port, and IPv6 addresses with and
-// without brackets.
+// ParseHostPort parses host:port, host, :port, and IPv6 addresses with or without brackets.
 func ParseHostPort(s string, defaultPort int) (HostPort, error) {
 	fault := func(format string, args ...any) (HostPort, error) {
 		return HostPort{}, fmt.Errorf(format, args...)
@@ -110,7 +109,7 @@ func ParseHostPort(s string, defaultPort int) (HostPort, error) {
 	return out, checkHostName(host)
 }
 
-// checkHostName returns what is wrong with a host name. The empty one is fine here.
+// checkHostName validates a host name. It accepts the empty string.
 func checkHostName(host string) error {
 	const numeric = "0123456789."
 	switch invalid := strings.TrimLeft(host, numeric+"-_abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"); {
@@ -154,7 +153,7 @@ func (h HostPort) Resolve(ctx context.Context, lookup Lookup) ([]netip.Addr, err
 	return ips, nil
 }
 
-// CheckHost returns why ip is not the address of a single host.
+// CheckHost returns an error unless ip is the address of a single host.
 func CheckHost(ip netip.Addr) error {
 	switch {
 	case !ip.IsValid():

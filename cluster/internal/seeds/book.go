@@ -12,7 +12,7 @@ import (
 // ErrSelf is cluster.ErrSelf.
 var ErrSelf = errors.New("is this node itself")
 
-// maxKnownSeeds bounds a Book.
+// maxKnownSeeds is the maximum number of explicit seeds in a Book.
 const maxKnownSeeds = 2 * MaxSeeds
 
 // Book holds a node's seeds, the addresses that each last resolved to, and its status. The zero value is ready for
@@ -26,7 +26,7 @@ type Book struct {
 // Entry is a seed and its status.
 type Entry struct {
 	Seed
-	Implicit bool             // it comes from an invitation, not from the node's configuration
+	Implicit bool             // the seed comes from an invitation, not from the node's configuration
 	Addrs    []netip.AddrPort // never modified in place
 	Tried    time.Time
 	Err      error
@@ -40,14 +40,14 @@ type Entry struct {
 // HasAnswered reports whether the seed has ever admitted this node or been a live member.
 func (e *Entry) HasAnswered() bool { return !e.firstAnswer.IsZero() }
 
-// IsFailing reports whether the seed is another node, and does not work.
+// IsFailing reports whether the latest attempt failed for a reason other than the seed being this node.
 func (e *Entry) IsFailing() bool { return e.Err != nil && !errors.Is(e.Err, ErrSelf) }
 
-// Schedule says how often seeds are resolved.
+// Schedule determines how often seeds are resolved.
 type Schedule struct {
 	Always  bool          // every seed is due
-	Routine time.Duration // between two lookups of a working seed
-	Restart time.Duration // for how long after it starts failing a seed is always due
+	Routine time.Duration // interval between lookups of a working seed
+	Restart time.Duration // how long a newly failing seed is always due
 }
 
 // untilDue returns the time until the seed has to be resolved again.
@@ -57,7 +57,7 @@ func (e *Entry) untilDue(s Schedule) time.Duration {
 	case s.Always, e.resolved.IsZero():
 		return 0
 	case e.ip.IsValid():
-		// The address cannot change, but it may become this node's own.
+		// A literal address cannot change, but it may become this node's own.
 	case e.IsFailing() && time.Since(e.failingFrom) < s.Restart:
 		return 0
 	case e.Implicit:
@@ -65,7 +65,8 @@ func (e *Entry) untilDue(s Schedule) time.Duration {
 	case e.IsFailing():
 		interval /= 2
 	case !e.firstAnswer.IsZero():
-		// Nodes that start together appear under a name one by one, and would stay in separate groups.
+		// Resolve more often at first. Nodes that start together appear in DNS one by one, and could otherwise stay
+		// in separate clusters.
 		interval = min(interval, max(2*time.Second, e.resolved.Sub(e.firstAnswer)/2))
 	}
 	return max(0, interval-time.Since(e.resolved))
@@ -81,7 +82,8 @@ func (b *Book) findLocked(s Seed) *Entry {
 	return nil
 }
 
-// Add adds all new seeds or none. [Book.Waiting] then reports true until a seed answers.
+// Add adds the new seeds, or none if they would exceed the limit. [Book.Waiting] then returns true until a seed
+// responds.
 func (b *Book) Add(seeds []Seed) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -109,7 +111,7 @@ func (b *Book) countLocked() (count int) {
 	return count
 }
 
-// AddImplicit adds a seed of an invitation, unless the book has it.
+// AddImplicit adds a seed from an invitation, unless it is already present.
 func (b *Book) AddImplicit(s Seed) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -173,7 +175,7 @@ func (b *Book) Failed(s Seed, err error) {
 	})
 }
 
-// SetRetired records whether the member at s left gracefully. That holds until s answers again.
+// SetRetired records whether the member at s left gracefully. The flag is cleared when s responds again.
 func (b *Book) SetRetired(s Seed, retired bool) { b.update(s, func(e *Entry) { e.Retired = retired }) }
 
 // Due returns the seeds to resolve now.

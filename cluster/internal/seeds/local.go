@@ -27,10 +27,11 @@ func (h HostPort) CheckNotInterface() error {
 	return errors.New(reason)
 }
 
-// DefaultRoute is the best guess of AdvertiseAddr.
+// DefaultRoute is the guess that AdvertiseAddr returns when it used the default route, which is the preferred method.
 const DefaultRoute = "the address of the default route"
 
-// AdvertiseAddr returns the default address to advertise for bind. For a wildcard, guess says how it was chosen.
+// AdvertiseAddr returns the default address to advertise for bind. If bind is a wildcard, guess describes how the
+// address was chosen.
 func AdvertiseAddr(network underlay.Network, bind netip.Addr) (ip netip.Addr, guess string) {
 	if !bind.IsUnspecified() {
 		return bind, ""
@@ -49,13 +50,14 @@ func AdvertiseAddr(network underlay.Network, bind netip.Addr) (ip netip.Addr, gu
 	return netip.AddrFrom4([4]byte{127, 0, 0, 1}), "only a loopback address was found"
 }
 
-// HasDefaultRoute reports whether the system has one, in either family.
+// HasDefaultRoute reports whether the system has a default route in either IP family.
 func HasDefaultRoute() bool {
 	_, guess := AdvertiseAddr(nil, netip.IPv4Unspecified())
 	return guess == DefaultRoute
 }
 
-// firstAddress prefers private to public and IPv4 to IPv6. It skips loopback and link-local addresses.
+// firstAddress picks an address, preferring private to public and IPv4 to IPv6. It skips loopback and link-local
+// addresses.
 func firstAddress(addrs []netip.Addr) (best netip.Addr) {
 	for _, ip := range addrs {
 		better := ip.IsPrivate() && !best.IsPrivate() || ip.IsPrivate() == best.IsPrivate() && ip.BitLen() < best.BitLen()
@@ -76,7 +78,7 @@ func IsLocal(network underlay.Network, ip netip.Addr) bool {
 
 // localAddrs returns the addresses of the system's interfaces that are up, without zones.
 func localAddrs() (ips []netip.Addr) {
-	interfaces, _ := net.Interfaces() // none after an error
+	interfaces, _ := net.Interfaces() // empty on error
 	for _, i := range interfaces {
 		addrs, _ := i.Addrs()
 		for _, a := range addrs {
@@ -88,16 +90,16 @@ func localAddrs() (ips []netip.Addr) {
 	return ips
 }
 
-// sharedSpace is for carrier NAT (RFC 6598). Clouds and overlay networks use it too.
+// sharedSpace is the address range for carrier-grade NAT (RFC 6598). Clouds and overlay networks use it too.
 var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
 
-// IsPublic reports whether ip means the same host everywhere.
+// IsPublic reports whether ip is a globally routable address.
 func IsPublic(ip netip.Addr) bool {
 	return ip.IsGlobalUnicast() && !ip.IsPrivate() && !sharedSpace.Contains(ip)
 }
 
-// OtherFamily returns one of a host's addresses that is not of the family of ip, or zero. It prefers a public one,
-// and then the present choice, since hosts add temporary addresses.
+// OtherFamily returns one of a host's addresses in the IP family that ip is not in, or the zero value. It prefers a
+// public address, and then the present choice, since hosts keep adding temporary addresses.
 func OtherFamily(networks []netip.Prefix, ip, present netip.Addr) (best netip.Addr) {
 	for _, network := range networks {
 		next := network.Addr()

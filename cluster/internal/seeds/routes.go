@@ -10,7 +10,8 @@ import (
 // defaultProbes are documentation addresses (RFC 5737, RFC 3849). The route to them is the default route.
 var defaultProbes = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:9"), netip.MustParseAddrPort("[2001:db8::1]:9")}
 
-// sourceFor returns the source address of a route, or zero if there is none. Connecting a UDP socket sends nothing.
+// sourceFor returns the source address of the route to an address, or the zero value if there is none. Connecting a
+// UDP socket sends nothing.
 func sourceFor(to netip.AddrPort) netip.Addr {
 	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(to))
 	if err != nil {
@@ -20,13 +21,13 @@ func sourceFor(to netip.AddrPort) netip.Addr {
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap().WithZone("")
 }
 
-// DescribeNetwork returns sorted lines, for comparison with later ones: the host's routable addresses with the state of
-// their links, and the source addresses of the default routes and of those to peers.
+// DescribeNetwork summarizes the host's network as sorted lines, for detecting changes. They list the routable
+// addresses with their link states, and the source addresses of the default routes and of the routes to peers.
 func DescribeNetwork(peers []netip.AddrPort) (lines []string) {
 	for _, to := range slices.Concat(defaultProbes, peers) {
 		lines = append(lines, fmt.Sprint(to, " from ", sourceFor(to)))
 	}
-	interfaces, _ := net.Interfaces() // none after an error
+	interfaces, _ := net.Interfaces() // empty on error
 	for _, i := range interfaces {
 		addrs, _ := i.Addrs()
 		for _, a := range addrs {

@@ -16,22 +16,22 @@ import (
 )
 
 const (
-	MaxSeeds     = 64 // of one call
-	maxAddresses = 32 // of one seed
+	MaxSeeds     = 64 // per call
+	maxAddresses = 32 // per seed
 )
 
-// Seed is an address given by a person; it is resolved each time it is used.
+// Seed is a user-supplied address, which is resolved each time it is used.
 type Seed struct {
 	Text string
 	HostPort
-	Source discover.Source // lists hosts in place of Host; Port is then their default
+	Source discover.Source // if set, provides the hosts instead of Host, with Port as their default port
 }
 
-// Parse takes every form that Node.Join lists.
+// Parse parses a seed in any of the forms that Node.Join documents.
 func Parse(text string, defaultPort int) (Seed, error) {
 	s := discover.Parse(text)
 	switch {
-	case redact.HasInvitation(text): // also in a command line, since the text of a seed is logged
+	case redact.HasInvitation(text): // even inside a command, since a seed's text is logged
 		return Seed{}, errors.New("is an invitation")
 	case s.Kind == "" && strings.Contains(text, "://"):
 		return Seed{}, errors.New("has an unsupported scheme; use host:port, dns+srv://NAME, mdns://CLUSTER or exec:COMMAND")
@@ -48,8 +48,8 @@ func Parse(text string, defaultPort int) (Seed, error) {
 	return Seed{Text: text, HostPort: HostPort{Port: defaultPort}, Source: s}, nil
 }
 
-// hosts returns the seed itself, or the hosts that its source lists. It passes the first malformed word of a
-// list to skipped, and fails only if the list has nothing else.
+// hosts returns the seed's own host, or the hosts that its source lists. It passes the first malformed entry to
+// skipped, and fails only if there is no valid one.
 func (s Seed) hosts(ctx context.Context, finder discover.Finder, skipped func(error)) (hosts []HostPort, err error) {
 	if s.Source.Kind == "" {
 		return []HostPort{s.HostPort}, nil
@@ -76,8 +76,8 @@ func (s Seed) hosts(ctx context.Context, finder discover.Finder, skipped func(er
 	return hosts, nil
 }
 
-// Addresses resolves the seed. It fails only if none of its hosts has an address. skipped is told if its list has
-// malformed words beside addresses.
+// Addresses resolves the seed. It fails only if none of its hosts has an address. It calls skipped if the seed's list
+// has malformed entries in addition to valid ones.
 func (s Seed) Addresses(ctx context.Context, lookup Lookup, finder discover.Finder, skipped func(error)) (all []netip.AddrPort, err error) {
 	hosts, err := s.hosts(ctx, finder, skipped)
 	if err != nil {
