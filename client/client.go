@@ -87,7 +87,7 @@ func New(cfg Config) (*Client, error) {
 	}
 	if path != "" {
 		if _, err := socket.Choose(path, ""); err != nil {
-			return nil, publicError(context.Background(), inGoWords(err))
+			return nil, publicError(context.Background(), withGoAdvice(err))
 		}
 	}
 	if cfg.Timeout < 0 {

@@ -166,8 +166,8 @@ func publicError(ctx context.Context, err error) error {
 	return e
 }
 
-// inGoWords rewords the advice of a fault that was created in this process by package api.
-func inGoWords(err error) error {
+// withGoAdvice rewords the advice of a fault that was created in this process by package api.
+func withGoAdvice(err error) error {
 	if f, ok := errors.AsType[*api.Fault](err); ok {
 		return f.In(api.GoClient)
 	}

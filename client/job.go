@@ -99,7 +99,7 @@ func (c *Client) JobResult(ctx context.Context, id string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return job.Result, publicError(ctx, inGoWords(job.CheckResult()))
+	return job.Result, publicError(ctx, withGoAdvice(job.CheckResult()))
 }
 
 // waitJob asks the agent repeatedly until the job has ended.
@@ -126,7 +126,7 @@ func (c *Client) waitJob(ctx context.Context, id string, withResult bool) (job a
 					return err
 				}
 			case ctx.Err() == context.DeadlineExceeded && job.ID != "":
-				return inGoWords(job.CheckResult()) // a timeout that describes the job's latest known state
+				return withGoAdvice(job.CheckResult()) // a timeout that describes the job's latest known state
 			case hasCode(err, api.CodeTimeout) && ctx.Err() == nil: // too many other calls were waiting for jobs
 			case err != nil:
 				return err

@@ -168,13 +168,13 @@ func (l *Listener) Close() error {
 
 // abort returns the unfinished messages to the agent and cancels the handlers. It waits up to patience for the agent
 // to count the messages. ctx is that of the Shutdown that has run out of time, if any.
-func (l *Listener) abort(ctx context.Context, patience time.Duration) error {
+func (l *Listener) abort(ctx context.Context, wait time.Duration) error {
 	running, isFirst := l.beginAbort()
 	// The agent must learn of the abort first. Otherwise it would report the canceled handlers' errors as their results.
 	var unconfirmed string
 	select {
 	case <-l.detached:
-	case <-time.After(patience):
+	case <-time.After(wait):
 		unconfirmed = "at least "
 	}
 	dropped := l.interruptHandlers()

@@ -135,7 +135,7 @@ func (m *outgoing) prepare(opts []CallOption) error {
 	if err := m.apply(opts); err != nil {
 		return m.rejected(err)
 	}
-	return inGoWords(m.CheckOptions(m.Kind))
+	return withGoAdvice(m.CheckOptions(m.Kind))
 }
 
 func (m *outgoing) apply(opts []CallOption) (err error) {

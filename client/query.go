@@ -83,7 +83,7 @@ func (c *Client) newQuery(target, topic string, body []byte, opts []CallOption) 
 	}
 	q := *m.query
 	q.SendOptions, q.Headers, q.Body = m.SendOptions, m.Headers, m.Body
-	return q, inGoWords(q.Check())
+	return q, withGoAdvice(q.Check())
 }
 
 func (c *Client) audience(ctx context.Context, q api.Query) (a api.Audience, err error) {

@@ -125,7 +125,7 @@ func (c *Client) deliver(ctx context.Context, m *outgoing, opts []CallOption) (r
 		}
 		r, err = session.Deliver(ctx, &m.Delivery)
 		if err == nil {
-			return inGoWords(m.Check(r))
+			return withGoAdvice(m.Check(r))
 		}
 		if f, ok := errors.AsType[*api.Fault](err); ok && m.isRepeatable() && f.Code == api.CodeUnreachable && f.Outcome == api.Unknown {
 			doubtful, f.Outcome = session, api.NotDelivered // so that await repeats it; the outcome is corrected below
