@@ -10,10 +10,10 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// attempt makes a call once, over the client's current session.
+// An attempt makes one try of a call over the client's current session.
 type attempt func(context.Context, *agentconn.SharedSession) error
 
-// call is await for a call that has a deadline, and whose attempts a shutdown of the client waits for.
+// call is like await, but applies the default timeout, and makes Shutdown wait for the attempts.
 func (c *Client) call(ctx context.Context, unsent string, try attempt) error {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
@@ -29,10 +29,11 @@ func (c *Client) call(ctx context.Context, unsent string, try attempt) error {
 	})
 }
 
-// await runs try, and repeats it while the agent is unavailable and the attempt cannot have had any effect. It
-// returns nil or an *Error. unsent is the outcome if no attempt is made, and is empty for a call without a message.
+// await runs try, and retries it while the agent is unavailable and the attempt cannot have had any effect. It
+// returns nil or an *Error. unsent is the outcome to report if no attempt is made, and is empty for a call without a
+// message.
 //
-// A shutdown of the client ends the wait for the agent, but not an attempt that is in progress.
+// A shutdown of the client interrupts the wait for the agent, but not an attempt that is in progress.
 func (c *Client) await(ctx context.Context, unsent string, try attempt) error {
 	if ctx.Err() != nil {
 		return interrupted(ctx, unsent)
@@ -64,7 +65,7 @@ func mayRepeat(err error, unsent string) bool {
 	return ok && f.Code == api.CodeUnreachable && (f.Outcome == api.NotDelivered || f.Outcome == unsent)
 }
 
-// callError is publicError that also recognizes a call that has failed because the client was closed.
+// callError is like publicError, but also recognizes a call that failed because the client was closed.
 func (c *Client) callError(ctx context.Context, err error) error {
 	f, ok := errors.AsType[*api.Fault](err)
 	if ok && ctx.Err() == nil && c.accepting.Err() != nil && (f.Code == api.CodeCanceled || f.Code == api.CodeUnreachable) {
@@ -73,7 +74,7 @@ func (c *Client) callError(ctx context.Context, err error) error {
 	return publicError(ctx, err)
 }
 
-// untilClosed returns a context that is also canceled, with the cause ErrClosed, when the client reaches a stage of closing.
+// untilClosed returns a copy of ctx that is also canceled, with the cause ErrClosed, when stage is done.
 func untilClosed(ctx, stage context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	if stage.Err() != nil {
@@ -86,7 +87,7 @@ func untilClosed(ctx, stage context.Context) (context.Context, context.CancelFun
 	}
 }
 
-// activeCalls counts the calls that are in flight or queued for the window, so that a shutdown can wait for them.
+// activeCalls counts the calls that are in flight or waiting for capacity, so that a shutdown can wait for them.
 type activeCalls struct {
 	mu       sync.Mutex
 	count    int
@@ -94,7 +95,7 @@ type activeCalls struct {
 	changed  await.Notifier
 }
 
-// enter counts a call, which must then call leave. It reports false after close.
+// enter registers a call, which must then call leave. It returns false after close.
 func (a *activeCalls) enter() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -20,9 +20,9 @@ import (
 const (
 	defaultTimeout = 5 * time.Second
 
-	// The agent often knows that a message was not delivered, whereas the client alone would have to report an unknown
-	// outcome. To get that report even on a busy machine, a call makes the agent give up as much as reserve before the
-	// deadline, and waits for grace beyond the deadline.
+	// The agent often knows that a message was not delivered, whereas the client alone would have to report an
+	// unknown outcome. To receive that report even on a busy machine, a call tells the agent to give up early, by at
+	// most reserve, and itself waits until grace after the deadline.
 	reserve = 250 * time.Millisecond
 	grace   = 50 * time.Millisecond
 )
@@ -60,8 +60,8 @@ type Client struct {
 	log     *slog.Logger
 	quiet   *ratelog.Log // for warnings that every call may repeat
 
-	// The stages of closing, in order. The first context is canceled when streams and waits must fail with ErrClosed,
-	// and the second when the calls in flight must fail too.
+	// These contexts are the two stages of closing. accepting is canceled when streams and waits must fail with
+	// ErrClosed, and open is canceled later, when the calls in flight must fail too.
 	accepting, open      context.Context
 	stopAccepting, close context.CancelFunc
 
@@ -69,7 +69,7 @@ type Client struct {
 
 	mu        sync.Mutex
 	listeners map[*Listener]struct{}
-	stopping  bool // no listener may be added
+	stopping  bool // new listeners are rejected
 }
 
 // New returns a Client. It fails only if the configuration is invalid, and does not connect, so it succeeds even if

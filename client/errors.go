@@ -101,7 +101,7 @@ type Error struct {
 
 	outcome  string
 	isDenied bool
-	cause    error // such as the error of a context; may be nil
+	cause    error // for example a context's error; may be nil
 }
 
 // Error returns the message.
@@ -133,7 +133,7 @@ func errClosed(outcome string) *Error {
 	return newError(api.CodeCanceled, outcome, "the client is closed", ErrClosed)
 }
 
-// interrupted returns the error of a call that has nothing to report except that ctx is done.
+// interrupted returns the error for a call that failed only because ctx is done.
 func interrupted(ctx context.Context, outcome string) *Error {
 	switch {
 	case context.Cause(ctx) == ErrClosed:
@@ -166,7 +166,7 @@ func publicError(ctx context.Context, err error) error {
 	return e
 }
 
-// withGoAdvice rewords the advice of a fault that was created in this process by package api.
+// withGoAdvice rewrites the advice in a locally created api.Fault so that it refers to the Go client's API.
 func withGoAdvice(err error) error {
 	if f, ok := errors.AsType[*api.Fault](err); ok {
 		return f.In(api.GoClient)

@@ -10,7 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// jobPollTime limits one request that waits for a job. The agent requires a limit, so longer waits are repeated.
+// jobPollTime is the timeout of one request that waits for a job. The agent requires a timeout, so longer waits use
+// repeated requests.
 const jobPollTime = time.Minute
 
 // JobState is the state of a [Job].
@@ -20,7 +21,7 @@ type JobState string
 const (
 	JobDelayed  JobState = api.StateDelayed   // its start time has not come yet
 	JobWaiting  JobState = api.StateWaiting   // it is waiting for a receiver, or for its next attempt
-	JobRunning  JobState = api.StateRunning   // a handler has it
+	JobRunning  JobState = api.StateRunning   // a handler is running
 	JobDone     JobState = api.StateDone      // a handler has succeeded
 	JobFailed   JobState = api.StateFailed    // it is a dead letter
 	JobCanceled JobState = api.StateCancelled // it was canceled
@@ -102,7 +103,7 @@ func (c *Client) JobResult(ctx context.Context, id string) ([]byte, error) {
 	return job.Result, publicError(ctx, withGoAdvice(job.CheckResult()))
 }
 
-// waitJob asks the agent repeatedly until the job has ended.
+// waitJob polls the agent until the job has finished.
 func (c *Client) waitJob(ctx context.Context, id string, withResult bool) (job api.Job, err error) {
 	if id == "" {
 		return job, errNoID()

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// declineTime is how long a listener that is stopping waits for a response that the agent normally sends immediately.
+// declineTime is how long a stopping listener waits for a response that the agent normally sends immediately.
 const declineTime = time.Second
 
 // Listener is an active listener or subscription. It registers with the agent again after each reconnect. Its methods
@@ -30,7 +30,7 @@ type Listener struct {
 	handler        Handler
 	onLagged       func(missed int)
 
-	idPrefix string // of the message IDs that the client assigns
+	idPrefix string // prefix of the message IDs that the client assigns
 	lastID   uint64
 
 	mu sync.Mutex
@@ -41,15 +41,15 @@ type Listener struct {
 	isWatched atomic.Bool           // Done has been called
 	stuckErr  atomic.Pointer[Error] // set if the listener was stopped because all of its handlers were stuck
 
-	// The stages of stopping, in order. Each context is canceled when its stage begins.
+	// These contexts are the two stages of stopping. Each is canceled when its stage begins.
 	draining, aborting  context.Context
 	drain, requestAbort context.CancelFunc
 
 	attached chan struct{} // closed when the agent has registered the listener for the first time
-	detached chan struct{} // closed when its last connection is closed
-	done     chan struct{} // closed when its handlers have returned too
-	failure  error         // why the latest connection ended; valid after detached
-	err      error         // failure, if that is what stopped the listener; valid after detached
+	detached chan struct{} // closed when the listener's last connection has closed
+	done     chan struct{} // closed when the handlers have also returned
+	failure  error         // why the latest connection closed; valid once detached is closed
+	err      error         // the failure that stopped the listener, if any; valid once detached is closed
 }
 
 func (c *Client) startListener(ctx context.Context, l *Listener, pattern string, opts []ListenOption) (*Listener, error) {
@@ -80,7 +80,7 @@ func (c *Client) startListener(ctx context.Context, l *Listener, pattern string,
 		return nil, cmp.Or(l.err, error(errClosed("")))
 	case <-ctx.Done():
 	}
-	_ = l.abort(ctx, grace) // it logs any message that arrived at the last moment
+	_ = l.abort(ctx, grace) // abort logs any message that arrived at the last moment
 	if await.IsClosed(l.detached) && l.failure != nil {
 		return nil, publicError(ctx, l.failure)
 	}
@@ -121,7 +121,7 @@ func (l *Listener) run() {
 	}
 	close(l.detached)
 
-	if l.aborting.Err() == nil { // otherwise abort cancels them, once it has counted them
+	if l.aborting.Err() == nil { // otherwise abort cancels the orphans, after counting them
 		l.cancelOrphans(reasonDisconnected)
 	}
 	l.mu.Lock()
@@ -132,7 +132,7 @@ func (l *Listener) run() {
 
 func (l *Listener) handlerTimeout() time.Duration { return cmp.Or(l.opts.Timeout, timeout.Default) }
 
-// nextMessageID returns an ID for a published message. Only the goroutine of run calls it.
+// nextMessageID returns an ID for a published message. Only the run goroutine calls it.
 func (l *Listener) nextMessageID() string {
 	l.lastID++
 	return l.idPrefix + strconv.FormatUint(l.lastID, 10)
@@ -166,8 +166,8 @@ func (l *Listener) Close() error {
 	return err
 }
 
-// abort returns the unfinished messages to the agent and cancels the handlers. It waits up to patience for the agent
-// to count the messages. ctx is that of the Shutdown that has run out of time, if any.
+// abort returns the unfinished messages to the agent and cancels the handlers. It waits up to wait for the agent to
+// confirm, so that the count of messages is complete. ctx is the context of the Shutdown that timed out, if any.
 func (l *Listener) abort(ctx context.Context, wait time.Duration) error {
 	running, isFirst := l.beginAbort()
 	// The agent must learn of the abort first. Otherwise it would report the canceled handlers' errors as their results.
@@ -193,7 +193,7 @@ func (l *Listener) abort(ctx context.Context, wait time.Duration) error {
 }
 
 // beginAbort returns the queued messages to the agent, and then makes the connection report the abort. It returns the
-// number of running handlers.
+// number of running handlers, and whether this is the first abort.
 func (l *Listener) beginAbort() (running int, isFirst bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// connection is one registration of a Listener with the agent, which lasts at most as long as the client's session.
+// A connection is one registration of a Listener with the agent. It lasts at most as long as the client's session.
 type connection struct {
 	*Listener
 	stream *agentconn.Stream
@@ -22,7 +22,7 @@ type connection struct {
 	hangUp context.CancelFunc
 
 	registered chan struct{}  // closed when the agent has registered the listener
-	helpers    sync.WaitGroup // goroutines that exit with ctx
+	helpers    sync.WaitGroup // goroutines that exit when ctx is canceled
 }
 
 // connect registers the listener, and handles the agent's frames until the registration ends. It returns nil if the
@@ -52,7 +52,7 @@ func (l *Listener) connect(started func()) error {
 		case f.Error != nil && (f.Type == frame.TypeEnd || !await.IsClosed(c.registered)):
 			return agentconn.FaultIn(f)
 		case f.Type == frame.TypeEnd && l.draining.Err() == nil:
-			return api.Stopping("", nil) // the agent has ended the listener without being asked
+			return api.Stopping("", nil) // the agent closed the listener without being asked to
 		case f.Type == frame.TypeEnd:
 			return nil
 		}
@@ -60,8 +60,9 @@ func (l *Listener) connect(started func()) error {
 	}
 }
 
-// nextRequest returns the frame that registers the listener. It first waits until the messages of the previous
-// connection have started, so that one connection's window bounds the queue. It reports false if the listener stops.
+// nextRequest returns the frame that registers the listener. It first waits until the previous connection's messages
+// have started, so that the queue never holds more than one connection's window. It returns false if the listener
+// stops.
 func (l *Listener) nextRequest() (*frame.FromClient, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -82,8 +83,8 @@ func (l *Listener) nextRequest() (*frame.FromClient, bool) {
 	return request, true
 }
 
-// close ends the registration. The answers to its messages can no longer reach the agent, so it cancels the sends and
-// requests, and leaves the stored messages that have not started to their outboxes.
+// close ends the registration. Answers to its messages can no longer reach the agent, so it cancels the running sends
+// and requests. Stored messages that have not started are dropped, and their outboxes redeliver them.
 func (c *connection) close() {
 	c.hangUp()
 	c.helpers.Wait()
@@ -111,7 +112,7 @@ func (c *connection) relayStop() {
 	if !c.reached(c.draining) {
 		return
 	}
-	// Messages may already be on their way, so a registration that is in progress gets a moment to complete.
+	// Messages may already be in transit, so give a pending registration a moment to complete.
 	select {
 	case <-c.registered:
 	case <-time.After(declineTime):
@@ -128,7 +129,7 @@ func (c *connection) relayStop() {
 	}
 }
 
-// reached waits for a stage of stopping, and reports false if the connection is closed first.
+// reached waits for a stage of stopping. It returns false if the connection is closed first.
 func (c *connection) reached(stage context.Context) bool {
 	select {
 	case <-stage.Done():
@@ -209,7 +210,7 @@ func (c *connection) lagged(missed int) {
 	}
 }
 
-// cancel stops the work on a message that nobody waits for any more.
+// cancel cancels a running or queued message whose sender is no longer waiting.
 func (c *connection) cancel(seq uint64, reason string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

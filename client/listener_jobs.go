@@ -14,17 +14,19 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// This file lets stored messages survive a restart of the agent. A job that is running when the connection ends becomes
-// an orphan, and its handler continues. The listener names its orphans and latest answers when it registers again, so the
-// agent prefers it for those jobs. A redelivered job then gets the answer of its first run instead of running again.
+// This file lets stored messages survive a restart of the agent. A job that is running when the connection closes
+// becomes an orphan, and its handler continues. When the listener registers again, it lists its orphans and its most
+// recently finished jobs, so that the agent prefers it for those jobs. A redelivered job then gets the answer from
+// its first run instead of running again.
 
-// Limits on the answers that a listener remembers. A job that it has forgotten runs again if it is redelivered.
+// These constants limit the answers that a listener remembers. A forgotten job runs again if it is redelivered.
 const (
 	maxAnswers     = 4096
 	maxResultBytes = 64 << 20
 )
 
-// orphanTime is how long an orphan waits for its redelivery after a reconnect. An outbox waits a minute for a silent member.
+// orphanTime is how long an orphan waits for its redelivery after a reconnect. It exceeds the minute that an outbox
+// waits for an unresponsive member.
 const orphanTime = 90 * time.Second
 
 // storedJobs tracks the stored messages of a Listener by their IDs. Listener.mu guards it.
@@ -33,7 +35,7 @@ type storedJobs struct {
 	running map[string]*task
 
 	answers     map[string]*list.Element
-	byAge       list.List // of jobAnswer, the latest first
+	byAge       list.List // jobAnswer values, newest first
 	resultBytes int
 }
 
@@ -52,8 +54,9 @@ func (j *storedJobs) begin(t *task) {
 	}
 }
 
-// finish remembers an answer that may still be needed. The agent does not confirm answers, so that is every success. A
-// failure is kept only if it could not be sent, because otherwise the next delivery is the next attempt.
+// finish remembers an answer that may be needed for a redelivery. That includes every success, because the agent does
+// not confirm answers. A failure is kept only if it could not be sent, because the next delivery is otherwise a new
+// attempt.
 func (j *storedJobs) finish(t *task, a api.Answer) {
 	id := t.message.ID
 	if j.running[id] != t {
@@ -79,7 +82,8 @@ func (j *storedJobs) forget(id string) {
 	}
 }
 
-// held returns the IDs of the orphans, and of up to recent finished jobs. The result is not nil.
+// held returns the IDs of the orphans, followed by those of the most recently finished jobs, up to recent of them.
+// The result is never nil.
 func (j *storedJobs) held(recent int) []string {
 	ids := []string{}
 	for id, t := range j.running {
@@ -93,7 +97,7 @@ func (j *storedJobs) held(recent int) []string {
 	return ids[:min(len(ids), frame.MaxHeld)]
 }
 
-// resume handles the redelivery of a job that is running or has finished. It reports false if the job must run.
+// resume handles the redelivery of a job that is running or has finished. It returns false if the job must run.
 func (j *storedJobs) resume(repeat *task) bool {
 	id := repeat.message.ID
 	if first := j.running[id]; first != nil {
@@ -142,8 +146,9 @@ func (l *Listener) cancelOrphans(reason string) {
 	}
 }
 
-// awaitOrphans runs while the connection lasts and the listener has orphans. The agent considers their slots free, so it
-// returns the jobs that are waiting for those slots, which would otherwise block the redelivery.
+// awaitOrphans runs while the connection is open and the listener has orphans. The agent considers the orphans' slots
+// free, so awaitOrphans hands back the jobs that are queued for those slots, which would otherwise block the
+// redelivery.
 func (c *connection) awaitOrphans() {
 	for start := time.Now(); c.hasOrphans() && await.Sleep(c.ctx, time.Second); {
 		c.mu.Lock()
@@ -155,7 +160,7 @@ func (c *connection) awaitOrphans() {
 			return isBlocked
 		})
 		if c.jobs.orphans() == c.opts.Slots && slices.ContainsFunc(c.queue, (*task).isMessage) {
-			start = time.Now() // the queued message waits for an orphan, and the redelivery waits for that message
+			start = time.Now() // restart the timeout, because the redelivery is stuck behind a queued message that waits for an orphan
 		}
 		c.mu.Unlock()
 		if time.Since(start) > orphanTime {

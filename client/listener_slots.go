@@ -22,13 +22,14 @@ import (
 // A worker that takes a task starts the next worker if more tasks are waiting, and exits when the queue is empty. Slow
 // handlers thus get a goroutine each, while a batch of fast ones shares a few.
 
-// slots is the state of a Listener's handlers. It spans connections, because handlers outlive them. Listener.mu guards it.
+// slots holds the state of a Listener's handlers. It spans connections, because handlers outlive them. Listener.mu
+// guards it.
 type slots struct {
 	queue   []*task
-	running []*task // messages only, in no order
-	workers int     // including stuck ones
+	running []*task // message tasks only, unordered
+	workers int     // includes stuck workers
 
-	isWorkerStarting bool // a new worker has not looked at the queue yet
+	isWorkerStarting bool // a new worker has not checked the queue yet
 	isReportingGap   bool // no task may start until onLagged has returned
 	isAborted        bool // no task may be queued
 	isInterrupted    bool // the abort has canceled the running handlers
@@ -42,50 +43,50 @@ type taskKind int
 const (
 	messageTask taskKind = iota
 	gapTask              // calls onLagged
-	markTask             // is answered when the earlier messages have been handled
+	markTask             // answered once all earlier messages have been handled
 )
 
-// task is something that a listener does in a slot. Listener.mu guards the fields that change.
+// A task is one unit of work that a listener runs in a slot. Listener.mu guards its mutable fields.
 type task struct {
 	kind taskKind
-	conn *connection // that expects the answer; nil if it has ended
-	seq  uint64      // of the answer; 0 if none is expected
+	conn *connection // the connection that expects the answer; nil once it has closed
+	seq  uint64      // sequence number for the answer; 0 if none is expected
 
-	missed int // of a gap
+	missed int // for a gapTask
 
 	message    Message
 	wantsReply bool
-	deadline   time.Time // of the handler's context; zero if it has none
+	deadline   time.Time // deadline of the handler's context; zero if there is none
 	timeoutAt  time.Time // when the HandlerTimeout expires; zero for a subscription
 
-	earlyStop error // why the agent has canceled the message before its handler started
+	earlyStop error // set if the agent canceled the message before its handler started
 
-	// Set when the handler starts.
+	// These fields are set when the handler starts.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-	index  int // in slots.running
+	index  int // position in slots.running
 
 	isOverdue, isStuck, hasReturned bool
 }
 
 func (t *task) isMessage() bool { return t.kind == messageTask }
 
-// isAwaited reports whether a sender or an outbox waits for the answer. Nobody would resend any other message, so its
-// handler must run even if the connection is lost.
+// isAwaited reports whether a sender or an outbox is waiting for the answer. Other messages are never resent, so
+// their handlers must run even if the connection is lost.
 func (t *task) isAwaited() bool {
 	kind := t.message.Kind
 	return kind == api.KindSend || kind == api.KindRequest || kind == api.KindOutbox
 }
 
-// stop cancels the handler at the agent's request. The agent's timers fire just before the context's own, and the handler
-// should then still see context.DeadlineExceeded.
+// stop cancels the handler at the agent's request, unless its deadline is imminent. The agent's timer fires just
+// before the context's, and the handler should still see context.DeadlineExceeded in that case.
 func (t *task) stop(cause error) {
 	if t.deadline.IsZero() || time.Until(t.deadline) > grace {
 		t.cancel(cause)
 	}
 }
 
-// answer responds to the agent, if it expects that.
+// answer sends a to the agent, if the agent expects an answer.
 func (t *task) answer(a api.Answer) {
 	if t.conn != nil && t.seq != 0 {
 		t.conn.answer(t.seq, a)
@@ -120,7 +121,7 @@ func (l *Listener) dequeueLocked(remove func(*task) bool) {
 	l.changed.Notify()
 }
 
-// isAboutToStartLocked reports whether the queued task at index has a free slot, and no call of onLagged ahead of it.
+// isAboutToStartLocked reports whether the queued task at index has a free slot, and no onLagged call ahead of it.
 func (l *Listener) isAboutToStartLocked(index int) bool {
 	isGap := func(t *task) bool { return t.kind == gapTask }
 	return len(l.running)+index < l.opts.Slots && !l.isReportingGap && !slices.ContainsFunc(l.queue[:index], isGap)
@@ -231,7 +232,7 @@ func (l *Listener) handle(t *task) {
 	reply, err = l.handler(t.ctx, t.message)
 }
 
-// largeReply is the size above which a reply waits for the connection, in bytes.
+// largeReply is the size in bytes above which a reply waits for capacity on the connection.
 const largeReply = 16 << 10
 
 // finish answers the message of a handler that has returned. It reports whether the handler has exceeded its timeout
@@ -244,7 +245,7 @@ func (l *Listener) finish(t *task, a api.Answer) (isOverdue bool) {
 		l.mu.Unlock()
 		defer conn.stream.AwaitCapacity(conn.ctx)()
 		l.mu.Lock()
-		if t.conn == conn && conn.ctx.Err() != nil { // all waiting replies wake up now, and none must be copied
+		if t.conn == conn && conn.ctx.Err() != nil { // the connection closed and woke all waiting replies, so avoid copying them
 			t.conn = nil
 		}
 	}
@@ -271,7 +272,7 @@ func (l *Listener) panicError(recovered any) error {
 	return fmt.Errorf("the handler panicked: %v", recovered)
 }
 
-// answerFor converts the results of a handler.
+// answerFor converts the return values of a handler into an answer for the agent.
 func answerFor(reply []byte, err error) api.Answer {
 	if err == nil {
 		// The agent decides what an oversized reply means for each kind of message. One extra byte is enough for that.

@@ -8,17 +8,18 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// stopTime is how long a handler has to return after its timeout before it counts as stuck. The agent waits equally long.
+// stopTime is how long a handler has to return after its timeout before it counts as stuck. The agent uses the same
+// limit.
 const stopTime = 6 * time.Second
 
 // watchdog finds the handlers that have exceeded their timeout, with one timer for all of them. Listener.mu guards it.
 type watchdog struct {
 	timer *time.Timer
 	due   time.Time // zero while the timer is not running
-	stuck int       // handlers
+	stuck int       // number of stuck handlers
 }
 
-// watchLocked makes the watchdog check the handlers no later than at due, unless that is zero.
+// watchLocked schedules a check of the handlers no later than due. It does nothing if due is zero.
 func (l *Listener) watchLocked(due time.Time) {
 	if due.IsZero() || !l.due.IsZero() && !due.Before(l.due) {
 		return
@@ -34,7 +35,7 @@ func (l *Listener) stopWatchdogLocked() {
 	l.due = time.Time{}
 }
 
-// becomesOverdue reports true once after the task's timeout has expired.
+// becomesOverdue returns true the first time that it is called after the task's timeout has expired.
 func (t *task) becomesOverdue(now time.Time) bool {
 	if t.isOverdue || t.timeoutAt.IsZero() || now.Before(t.timeoutAt) {
 		return false

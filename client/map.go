@@ -23,7 +23,7 @@ import (
 type Map[V any] struct {
 	client   *Client
 	name     string
-	isBehind atomic.Bool // the agent's copy was not synchronized at the latest call
+	isBehind atomic.Bool // the agent's copy was not synchronized at the time of the latest call
 }
 
 // NewMap returns the map with the given name, without contacting the agent. The agent must be configured to hold that
@@ -124,11 +124,11 @@ func (m *Map[V]) Watch(ctx context.Context, prefix string) iter.Seq2[Change[V], 
 	}
 }
 
-// watch is the state that a Watch keeps across connections.
+// A watch holds the state that Map.Watch keeps across connections.
 type watch[V any] struct {
 	m      *Map[V]
 	prefix string
-	known  map[string]bool // the keys that the program has; true once the current connection has confirmed the key
+	known  map[string]bool // the keys yielded so far; true once the current connection has confirmed the key
 }
 
 // connect yields the changes of one connection.
@@ -158,7 +158,7 @@ func (w *watch[V]) connect(ctx context.Context, started func(), yield func(Chang
 	return api.Stopping("", nil) // the agent ends a watch only when it shuts down
 }
 
-// changes returns what an entry means for the program, and records it.
+// changes converts an entry from the agent into the changes to yield, and updates w.known.
 func (w *watch[V]) changes(e api.MapEntry) (changes []Change[V]) {
 	switch {
 	case e.Ready:
@@ -186,7 +186,7 @@ func (m *Map[V]) call(ctx context.Context, key string, try func(context.Context,
 		return err
 	}
 	return m.client.call(ctx, "", func(ctx context.Context, _ *agentconn.SharedSession) error {
-		// An agent that has just started waits for its peers for most of the timeout, so a long one would stall the call.
+		// Cap the timeout, because an agent that has just started spends most of it waiting for its peers.
 		deadline, _ := ctx.Deadline()
 		return try(ctx, m.remote(max(min(time.Until(deadline), defaultTimeout), time.Millisecond)))
 	})
@@ -204,7 +204,7 @@ func (m *Map[V]) remote(timeout time.Duration) agentconn.Map {
 	return agentconn.Map{Agent: m.client.agent, Link: m.client.link, Name: m.name, Timeout: timeout, OnState: m.noteState}
 }
 
-// noteState logs a warning when the agent's copy starts to be unreliable.
+// noteState logs a warning when the agent's copy becomes unreliable.
 func (m *Map[V]) noteState(state api.MapState) {
 	isBehind := state.Sync == api.SyncBehind || state.Sync == api.SyncConflict
 	wasBehind := m.isBehind.Swap(isBehind)

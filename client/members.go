@@ -15,8 +15,8 @@ type Status string
 // The states of a member.
 const (
 	StatusAlive  Status = "alive"
-	StatusLeft   Status = "left"   // it has shut down gracefully
-	StatusFailed Status = "failed" // it has crashed or is unreachable
+	StatusLeft   Status = "left"   // the node has shut down gracefully
+	StatusFailed Status = "failed" // the node has crashed or is unreachable
 )
 
 // Member is a node of the cluster.
@@ -24,10 +24,10 @@ type Member struct {
 	Name   string
 	Addr   string // its gossip address, as HOST:PORT
 	Status Status
-	Since  time.Time // when the agent saw Status begin
+	Since  time.Time // when the agent saw the node enter Status
 	Tags   map[string]string
-	Self   bool // it is the local agent
-	Leaf   bool // it cannot be dialed at Addr, and is reached through other nodes
+	Self   bool // whether the node is the local agent
+	Leaf   bool // whether the node is a leaf, which cannot be dialed at Addr and is reached through other nodes
 }
 
 // Members returns the nodes that the agent knows, sorted by name. The list includes the agent itself, and nodes that
@@ -95,7 +95,7 @@ func (c *Client) events(ctx context.Context, started func(), yield func(Event) b
 	if err != nil {
 		return err
 	}
-	if _, err := c.agent.AwaitReady(ctx, nil); err != nil { // the loop reloads the members at the first event
+	if _, err := c.agent.AwaitReady(ctx, nil); err != nil { // the caller reloads the members on the first event, so they must be ready
 		return err
 	}
 	started()
