@@ -207,7 +207,7 @@ func (r *RequestConn) readOne() error {
 // deliver passes a received frame to its call, or handles it as a notice.
 func (r *RequestConn) deliver(frame []byte, own, chained bool) error {
 	if len(frame) < wire.WordSize || frame[0]&wire.IDBit == 0 {
-		return r.takeNotice(frame)
+		return r.handleNotice(frame)
 	}
 	if r.complete(binary.BigEndian.Uint32(frame), frame[wire.WordSize:], own, chained) {
 		r.c.pipe.in.Keep()

@@ -260,9 +260,9 @@ func (c *foreignConn) Close() error {
 	return err
 }
 
-// awaitPause waits until all is read and the peer pauses, or ctx ends. It returns false if limit passes first.
+// awaitQuiet waits until all is read and the peer pauses, or ctx ends. It returns false if limit passes first.
 // The pause that it asks for shrinks with the time left, so that one is found between the messages of a steady sender.
-func (c *foreignConn) awaitPause(ctx context.Context, limit time.Duration) bool {
+func (c *foreignConn) awaitQuiet(ctx context.Context, limit time.Duration) bool {
 	for end := time.Now().Add(limit); time.Now().Before(end); {
 		passed := c.passed.Load()
 		pause := time.Millisecond + min(time.Until(end), lingerTime)/10

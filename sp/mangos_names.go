@@ -206,15 +206,15 @@ type namesListener struct {
 	*mangosListener
 	name string
 
-	state  await.Mutex // held while it begins and ends
-	over   bool
-	offers *offer // nil: nothing is advertised
+	state    await.Mutex // held while it begins and ends
+	isClosed bool
+	offers   *offer // nil: nothing is advertised
 }
 
 func (l *namesListener) Listen() error {
 	l.state.Lock()
 	defer l.state.Unlock()
-	if l.over {
+	if l.isClosed {
 		return mangos.ErrClosed
 	}
 	if err := l.beginLocked(); err != nil {
@@ -270,7 +270,7 @@ func (l *namesListener) Close() error {
 	var err error
 	l.state.Lock()
 	o := l.offers
-	l.over, l.offers = true, nil
+	l.isClosed, l.offers = true, nil
 	if o != nil {
 		err = o.dir.Withdraw(o.service)
 		l.names.offers.Delete(*o)

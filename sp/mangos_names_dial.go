@@ -25,18 +25,18 @@ type namesDialer struct {
 	url        string
 	node, name string
 
-	asked     bool // Dial was called before
+	hasDialed bool // Dial was called before
 	following *followedName
 
 	// Of a dialer that a followedName made.
-	root *namesDialer
-	born *namedPipe // its first pipe, until Dial
+	root      *namesDialer
+	firstPipe *namedPipe // its first pipe, until Dial
 }
 
 // Dial is called by mangos' core. Every call after the first runs in the background and may wait.
 func (d *namesDialer) Dial() (mangos.TranPipe, error) {
-	p, err := d.born, error(nil)
-	if d.born = nil; d.following == nil {
+	p, err := d.firstPipe, error(nil)
+	if d.firstPipe = nil; d.following == nil {
 		p, err = d.begin()
 	}
 	if err == mangos.ErrClosed { // unwrapped, it stops the core's redialing
@@ -58,8 +58,8 @@ func (d *namesDialer) Dial() (mangos.TranPipe, error) {
 
 // begin starts following. The first attempt returns the first pipe, and fails if no provider is reached.
 func (d *namesDialer) begin() (p *namedPipe, err error) {
-	first := !d.asked
-	d.asked = true
+	first := !d.hasDialed
+	d.hasDialed = true
 	dir, _, err := d.useDirectory("")
 	if err != nil {
 		return nil, err
@@ -270,7 +270,7 @@ func (f *followedName) offer(p *namedPipe) {
 	default:
 	}
 	if d, err := f.root.sock.NewDialer(f.root.url, map[string]any{
-		optFollowed:                   func(d *namesDialer) { d.following, d.root, d.born = f, f.root, p },
+		optFollowed:                   func(d *namesDialer) { d.following, d.root, d.firstPipe = f, f.root, p },
 		mangos.OptionDialAsynch:       true,
 		mangos.OptionReconnectTime:    time.Duration(0),
 		mangos.OptionMaxReconnectTime: time.Duration(0),
@@ -322,9 +322,9 @@ func (e *unreachedError) Error() string {
 
 func (e *unreachedError) Unwrap() []error { return e.errs }
 
-// handTime is for what mangos is in the middle of: a message on its way to a pipe that
+// settleTime is for what mangos is in the middle of: a message on its way to a pipe that
 // was just taken from its protocol, or a pipe on its way to that.
-const handTime = 100 * time.Millisecond
+const settleTime = 100 * time.Millisecond
 
 // namedPipe is a connection to a provider of a name.
 type namedPipe struct {
@@ -369,13 +369,13 @@ func (p *namedPipe) drop(ctx context.Context) {
 	close(p.dropped)
 	p.in.Interrupt()
 	queue.Wait(ctx, p.closed, lingerTime) // longer, and its protocol does not receive now
-	queue.Wait(ctx, nil, handTime)
+	queue.Wait(ctx, nil, settleTime)
 	_ = p.mangosPipe.Close()
 }
 
 // awaitAttached waits until the protocol of a socket that is being closed has the pipe: mangos'
 // core deadlocks when it closes one that it is just adding.
-func (p *namedPipe) awaitAttached() { queue.Wait(context.Background(), p.added, handTime) }
+func (p *namedPipe) awaitAttached() { queue.Wait(context.Background(), p.added, settleTime) }
 
 func (p *namedPipe) GetOption(name string) (any, error) {
 	if name == OptionNode {

@@ -193,7 +193,7 @@ func (r *RequestConn) readLateHeader() {
 		return
 	}
 	_ = p.conn.SetReadDeadline(p.peer.headerDue)
-	err := wire.ReadHeader(listenerEnd{r}, p.set.info)
+	err := wire.ReadHeader(rejectionReader{r}, p.set.info)
 	if _, isFull := errors.AsType[*tcp.FullError](err); isFull {
 		r.rejected.Store(true)
 	}
@@ -205,10 +205,10 @@ func (r *RequestConn) readLateHeader() {
 	r.admitted.Store(true)
 }
 
-// listenerEnd reads from the connection, and notes a rejection.
-type listenerEnd struct{ r *RequestConn }
+// rejectionReader reads from the connection, and notes a rejection.
+type rejectionReader struct{ r *RequestConn }
 
-func (l listenerEnd) Read(b []byte) (int, error) {
+func (l rejectionReader) Read(b []byte) (int, error) {
 	for {
 		p := l.r.c.pipe
 		n, err := p.conn.Read(b)
@@ -266,8 +266,8 @@ func (l *link) notify(kind byte, header []byte) {
 	l.reply(stream.Coalesced, append([]byte{kind}, header[:wire.WordSize]...), nil, nil)
 }
 
-// takeNotice acts on a frame that is not a reply.
-func (r *RequestConn) takeNotice(frame []byte) error {
+// handleNotice acts on a frame that is not a reply.
+func (r *RequestConn) handleNotice(frame []byte) error {
 	if r.onCapacity == nil || len(frame) != noticeSize {
 		return errNoID
 	}

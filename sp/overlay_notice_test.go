@@ -25,7 +25,7 @@ func FuzzNotice(f *testing.F) {
 				}
 			}
 		}
-		err := r.takeNotice(frame)
+		err := r.handleNotice(frame)
 		if (err != nil || !announced) && !errors.Is(err, ErrMalformed) || len(c.done) > 0 && c.err == nil {
 			t.Errorf("%v; the call has %v", err, c.err)
 		}

@@ -156,19 +156,19 @@ func (e *side) addHop(l *link, frame []byte) (head, rest []byte, dropped string)
 		head = []byte{0, 0, 0, byte(hops + 1)}
 	}
 	if err != nil {
-		dropped = noHeader
+		dropped = reasonBadHeader
 	} else if hops >= wire.MaxHops {
-		dropped = tooManyHops
+		dropped = reasonTooManyHops
 	}
 	return head, frame, dropped
 }
 
 const (
-	nobodyWaits = "its requester has disconnected"
-	tooManyHops = "too many hops: check whether the bridges form a loop"
-	notTaken    = "the peer is not reading"
-	ending      = "the bridge is closing"
-	noHeader    = "its header is malformed"
+	reasonNoRequester = "its requester has disconnected"
+	reasonTooManyHops = "too many hops: check whether the bridges form a loop"
+	reasonNotReading  = "the peer is not reading"
+	reasonClosing     = "the bridge is closing"
+	reasonBadHeader   = "its header is malformed"
 )
 
 // toOne gives a message that came over from to the next peer that has room. It waits while
@@ -180,7 +180,7 @@ func (e *side) toOne(from *link, head, frame []byte) string {
 	case from.ctx.Err() != nil:
 		return "its sender disconnected while all peer queues were full"
 	}
-	return ending
+	return reasonClosing
 }
 
 // toAll gives a message to all peers that have room.
@@ -190,7 +190,7 @@ func (e *side) toAll(_ *link, head, frame []byte) (missed string) {
 			continue
 		}
 		if ok, _ := to.out.Offer(stream.Streaming, head, frame); !ok {
-			missed = notTaken
+			missed = reasonNotReading
 		}
 	}
 	return missed
@@ -199,14 +199,14 @@ func (e *side) toAll(_ *link, head, frame []byte) (missed string) {
 // toRequester gives an answer to the connection that brought its question.
 func (e *side) toRequester(_ *link, _, frame []byte) string {
 	if len(frame) < 2*wire.WordSize || frame[0]&wire.IDBit != 0 {
-		return noHeader
+		return reasonBadHeader
 	}
 	to, ok := e.byID.Load(binary.BigEndian.Uint32(frame))
 	if !ok {
-		return nobodyWaits
+		return reasonNoRequester
 	}
 	if ok, _ := to.(*link).out.Offer(stream.Streaming, nil, frame[wire.WordSize:]); !ok {
-		return notTaken
+		return reasonNotReading
 	}
 	return ""
 }

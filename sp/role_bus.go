@@ -46,14 +46,14 @@ type Star struct {
 // fails if cfg is invalid.
 func NewStar(cfg Config) (_ *Star, err error) {
 	t := &Star{inbox: newInbox()}
-	if t.Socket, err = t.inbox.newSocket(receiving(wire.Star, t.inbox, t.pass), cfg); err != nil {
+	if t.Socket, err = t.inbox.newSocket(receiving(wire.Star, t.inbox, t.forward), cfg); err != nil {
 		return nil, err
 	}
 	return t, nil
 }
 
-// pass passes a message on, and keeps it.
-func (t *Star) pass(l *link, frame []byte) ([]byte, error) {
+// forward passes a message on, and keeps it.
+func (t *Star) forward(l *link, frame []byte) ([]byte, error) {
 	body, err := l.cutHops(frame, wire.MaxHops-1)
 	if body != nil && len(t.snapshot()) > 1 {
 		t.sendAll(l, []byte{0, 0, 0, frame[wire.WordSize-1] + 1}, body)

@@ -71,7 +71,7 @@ func (p *Pair) send(ctx context.Context, parts [][]byte) error {
 	}
 	var broken *link
 	for ctx.Err() == nil {
-		heard := p.changed.Next()
+		changed := p.changed.Next()
 		if links := p.snapshot(); len(links) > 0 && links[0] != broken && !links[0].retired.Load() {
 			l := links[0]
 			if _, err := l.out.Send(ctx, time.Time{}, stream.Streaming, nil, parts...); err == nil {
@@ -81,7 +81,7 @@ func (p *Pair) send(ctx context.Context, parts [][]byte) error {
 			continue
 		}
 		select {
-		case <-heard:
+		case <-changed:
 		case <-ctx.Done():
 		case <-p.draining:
 			return notSent(ErrClosed)

@@ -111,7 +111,7 @@ func (l *link) linger() {
 // stopPusher half-closes the connection. A foreign transport can only close, which discards what is unread, so
 // the reader first gets up to limit for that.
 func (l *link) stopPusher(limit time.Duration) {
-	if c, ok := l.pipe.conn.(*foreignConn); ok && !c.awaitPause(l.ctx, limit) {
+	if c, ok := l.pipe.conn.(*foreignConn); ok && !c.awaitQuiet(l.ctx, limit) {
 		l.s.reportCutOff(l.remote, "the peer did not pause; stop it first, or use tcp")
 	}
 	l.pipe.closeWrite()
