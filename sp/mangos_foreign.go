@@ -23,12 +23,12 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Other mangos transports (inproc, ipc, ws) appear to the roles as a net.Listener and a net.Conn.
-// Only they pass through mangos' core. Their own handshakes have no deadline and no limit, and
-// their dials cannot be canceled.
+// This file adapts foreign transports, which are the other mangos transports such as inproc, ipc and ws, to
+// net.Listener and net.Conn. Only these transports pass through mangos' core. Their own handshakes have no timeout or
+// concurrency limit, and their dials cannot be canceled.
 
-// socketProtocol is a mangos protocol that only hands over its pipes. mangos' raw protocols would
-// not do: their queues cannot be bounded in bytes, awaited or taken back.
+// socketProtocol is a mangos protocol that only passes its pipes to attach. mangos' raw protocols are unsuitable,
+// because their queues cannot be limited in bytes, waited on or recovered.
 type socketProtocol struct {
 	info   mangos.ProtocolInfo
 	attach func(mangos.ProtocolPipe) error
@@ -44,7 +44,7 @@ func (*socketProtocol) SetOption(string, any) error                  { return ma
 func (*socketProtocol) Close() error                                 { return nil }
 func (*socketProtocol) RemovePipe(mangos.ProtocolPipe)               {}
 
-// handOver sends pp to a waiting Accept or dial, unless that has ended.
+// handOver passes pp to a waiting Accept or dial, and fails if ended is closed first.
 func handOver(pp mangos.ProtocolPipe, to chan<- mangos.ProtocolPipe, ended <-chan struct{}) error {
 	select {
 	case to <- pp:
@@ -54,12 +54,12 @@ func handOver(pp mangos.ProtocolPipe, to chan<- mangos.ProtocolPipe, ended <-cha
 	}
 }
 
-// foreignSocket holds a Socket's foreign listeners. It is never closed, only they and their pipes
-// are: mangos' core deadlocks when a socket closes while it adds a pipe.
+// foreignSocket holds a Socket's foreign listeners. Only the listeners and their pipes are ever closed, not the
+// mangos socket, because mangos' core deadlocks if a socket is closed while it adds a pipe.
 type foreignSocket struct {
 	mangos.Socket
-	listeners sync.Map                    // *foreignListener by mangos.Listener
-	unbound   map[address]mangos.Listener // failed to listen; used again, because mangos never frees one
+	listeners sync.Map                    // maps each mangos.Listener to its *foreignListener
+	unbound   map[address]mangos.Listener // listeners that failed to bind; reused, because mangos never frees them
 }
 
 func newForeignSocket(info wire.Protocol) *foreignSocket {
@@ -113,7 +113,8 @@ func (l *foreignListener) Close() error {
 	return l.ml.Close()
 }
 
-// dialForeign dials once. When ctx ends first, the transport's dial goes on and its pipe is rejected.
+// dialForeign makes one dial over a foreign transport. If ctx is done first, the transport's dial continues, and its
+// pipe is rejected.
 func dialForeign(ctx context.Context, addr address, set *settings) (net.Conn, error) {
 	limit := tcp.ConnectTimeout + set.HandshakeTimeout
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no connection within %v", limit))
@@ -129,7 +130,7 @@ func dialForeign(ctx context.Context, addr address, set *settings) (net.Conn, er
 	go func() {
 		defer close(over)
 		err = d.Dial()
-		_ = d.Close() // it would dial again
+		_ = d.Close() // prevents mangos from redialing
 	}()
 	select {
 	case pp := <-pipes:
@@ -142,10 +143,10 @@ func dialForeign(ctx context.Context, addr address, set *settings) (net.Conn, er
 	}
 }
 
-// foreignOptions returns a listener's or dialer's options. The size limit is set on the socket,
-// which passes it to the transports that have one.
+// foreignOptions returns the options for a foreign listener or dialer. It sets the size limit on sock, which passes
+// it to the transports that support one.
 func foreignOptions(sock mangos.Socket, set *settings) map[string]any {
-	_ = sock.SetOption(mangos.OptionMaxRecvSize, set.maxFrame) // fails for negative sizes only
+	_ = sock.SetOption(mangos.OptionMaxRecvSize, set.maxFrame) // fails only for negative sizes
 	if set.TLS == nil {
 		return nil
 	}
@@ -159,28 +160,28 @@ func foreignError(err error, a address, set *settings) error {
 	return wire.NetError(err)
 }
 
-// abandonedDial is the error of a dial that goes on.
+// abandonedDial is the error for a dial that timed out or was canceled, but is still running in the transport.
 type abandonedDial struct {
 	error
-	done <-chan struct{} // closed when it has ended
+	done <-chan struct{} // closed when the transport's dial returns
 }
 
 func (e *abandonedDial) Unwrap() error { return e.error }
 
-// foreignConn presents a pipe of whole messages as a stream of SP frames. One goroutine may read
-// and one may write. The transport does not say why a pipe ended, so every end reads as io.EOF.
+// foreignConn presents a message-oriented mangos pipe as a stream of SP frames. One goroutine may read while another
+// writes. The transport does not report why a pipe closed, so Read always reports that as io.EOF.
 //
-// Reads come through a net.Pipe. Writes do not, because a message must count as written only when
-// the transport has it.
+// Reads go through a net.Pipe. Writes do not, because a message must count as written only once the transport has
+// accepted it.
 type foreignConn struct {
 	net.Conn
 	pp              mangos.ProtocolPipe
 	local, remote   net.Addr
 	tls             *tls.ConnectionState
-	finished        atomic.Bool   // by CloseWrite
-	arrived, passed atomic.Uint64 // messages that the transport has brought, and those that Read has taken whole
+	finished        atomic.Bool   // CloseWrite was called
+	arrived, passed atomic.Uint64 // messages received from the transport, and those that Read has completely consumed
 
-	partial []byte // of the frame being written
+	partial []byte // the incomplete frame being written
 	writeBy time.Time
 }
 
@@ -194,7 +195,7 @@ func newForeignConn(pp mangos.ProtocolPipe) *foreignConn {
 	if state, ok := option(mangos.OptionTLSConnState).(tls.ConnectionState); ok {
 		c.tls = &state
 	}
-	go func() { // ends with pp
+	go func() { // exits when pp is closed
 		defer there.Close()
 		for m := pp.RecvMsg(); m != nil; m = pp.RecvMsg() {
 			c.arrived.Add(1)
@@ -218,7 +219,8 @@ func (c *foreignConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Write sends the messages that b completes. After an error it counts the bytes of sent messages only.
+// Write buffers b, and sends every message that is now complete. On error, the count includes only the bytes of
+// messages that were sent.
 func (c *foreignConn) Write(b []byte) (int, error) {
 	for c.partial = append(c.partial, b...); len(c.partial) >= wire.LengthSize; {
 		end := wire.LengthSize + int(binary.BigEndian.Uint64(c.partial))
@@ -235,7 +237,8 @@ func (c *foreignConn) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// send passes one message to the transport. Only closing the pipe can enforce the deadline.
+// send passes one message to the transport. It enforces the write deadline by closing the pipe, because mangos offers
+// no other way.
 func (c *foreignConn) send(body []byte) (err error) {
 	m := mangos.NewMessage(len(body))
 	m.Body = append(m.Body, body...)
@@ -253,15 +256,16 @@ func (c *foreignConn) send(body []byte) (err error) {
 	return err
 }
 
-// Close does not wait for the transport, which may be blocked in a send.
+// Close closes the pipe in the background, because the transport may be blocked in a send.
 func (c *foreignConn) Close() error {
 	err := c.Conn.Close()
 	go func() { _ = c.pp.Close() }()
 	return err
 }
 
-// awaitQuiet waits until all is read and the peer pauses, or ctx ends. It returns false if limit passes first.
-// The pause that it asks for shrinks with the time left, so that one is found between the messages of a steady sender.
+// awaitQuiet waits until all messages have been read and the peer has briefly stopped sending, or ctx is done. It
+// returns false if limit passes first. The required gap shrinks with the remaining time, so that one can be found
+// even between the messages of a steady sender.
 func (c *foreignConn) awaitQuiet(ctx context.Context, limit time.Duration) bool {
 	for end := time.Now().Add(limit); time.Now().Before(end); {
 		passed := c.passed.Load()
@@ -273,7 +277,8 @@ func (c *foreignConn) awaitQuiet(ctx context.Context, limit time.Duration) bool 
 	return false
 }
 
-// CloseWrite closes the pipe, which has no half close. The reader takes that for the peer's end.
+// CloseWrite closes the whole pipe, because mangos has no half-close. Read then returns io.EOF, as if the peer had
+// closed.
 func (c *foreignConn) CloseWrite() error {
 	c.finished.Store(true)
 	return c.Close()
@@ -283,7 +288,7 @@ func (c *foreignConn) SetWriteDeadline(t time.Time) error { c.writeBy = t; retur
 func (c *foreignConn) LocalAddr() net.Addr                { return c.local }
 func (c *foreignConn) RemoteAddr() net.Addr               { return c.remote }
 
-// foreignAddr is the address of a pipe whose transport gives none.
+// foreignAddr is the address of a pipe whose transport does not provide one.
 type foreignAddr struct{ url string }
 
 func (foreignAddr) Network() string  { return "sp" }

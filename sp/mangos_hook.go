@@ -31,7 +31,7 @@ func (s *Socket) Mangos() mangos.Socket {
 	return s.hooked.Load()
 }
 
-// accept takes a listener's connection.
+// accept adds a connection from a listener to the socket, after passing it to the pipe event hook if there is one.
 func (s *Socket) accept(tp *pipe) {
 	if h := s.hooked.Load(); h != nil {
 		if p := h.mirror(tp); p != nil {
@@ -42,7 +42,7 @@ func (s *Socket) accept(tp *pipe) {
 	_, _ = s.add(tp, nil)
 }
 
-// hookSocket adds the events of TCP and TLS connections to those of the foreign socket.
+// hookSocket wraps the foreign socket so that its pipe event hook also gets events for TCP and TLS connections.
 type hookSocket struct {
 	mangos.Socket
 	s    *Socket
@@ -71,7 +71,7 @@ func (h *hookSocket) reportEnd(p *hookPipe) {
 	h.report(mangos.PipeEventDetached, p)
 }
 
-// mirror returns nil unless a TCP or TLS listener accepted tp.
+// mirror wraps tp as a mangos.Pipe. It returns nil unless a TCP or TLS listener accepted tp.
 func (h *hookSocket) mirror(tp *pipe) *hookPipe {
 	h.s.mu.Lock()
 	defer h.s.mu.Unlock()
@@ -87,11 +87,11 @@ func (h *hookSocket) mirror(tp *pipe) *hookPipe {
 	return nil
 }
 
-// attach adds p to the socket unless the hook closes it. The hook has its own goroutine, so that
-// it may close the listener, which waits for attach.
+// attach adds p to the socket unless the hook closes it. The hook runs in a separate goroutine so that it can close
+// the listener, which waits for attach.
 func (h *hookSocket) attach(p *hookPipe) {
 	asked, added := make(chan struct{}), make(chan bool, 1)
-	go func() { // ends with p
+	go func() { // exits when p is closed
 		p.at.attaching.Lock()
 		h.report(mangos.PipeEventAttaching, p)
 		close(asked)
@@ -120,7 +120,8 @@ func (h *hookSocket) attach(p *hookPipe) {
 	})
 }
 
-// addWhenAsked adds p once the hook has seen it, and reports whether it did. It closes p if ctx ends first.
+// addWhenAsked waits until the hook has seen p, adds p to the socket, and reports whether that succeeded. It closes p
+// if ctx is done first.
 func (h *hookSocket) addWhenAsked(ctx context.Context, p *hookPipe, asked <-chan struct{}) bool {
 	select {
 	case <-asked:
@@ -136,15 +137,15 @@ func (h *hookSocket) addWhenAsked(ctx context.Context, p *hookPipe, asked <-chan
 	return err == nil
 }
 
-// hookPipes numbers the pipes. mangos' IDs have 31 bits and are not 0.
+// hookPipes generates pipe IDs, which in mangos are nonzero and have 31 bits.
 var hookPipes atomic.Uint32
 
-// hookPipe is an accepted connection as a mangos.Pipe.
+// hookPipe implements mangos.Pipe for an accepted connection.
 type hookPipe struct {
 	mangosPipe
 	at *hookListener
 	id uint32
-	mu sync.Mutex // keeps Close and Socket.add apart
+	mu sync.Mutex // serializes Close and Socket.add
 }
 
 func (p *hookPipe) ID() uint32                { return p.id }
@@ -158,11 +159,11 @@ func (p *hookPipe) Close() error {
 	return p.pipe.Close()
 }
 
-// hookListener is a listener as a mangos.Listener.
+// hookListener implements mangos.Listener for a listener.
 type hookListener struct {
 	s         *Socket
 	l         *listener
-	attaching sync.Mutex // one pipe at a time, as in mangos
+	attaching sync.Mutex // attaches one pipe at a time, as mangos does
 }
 
 func (l *hookListener) Address() string           { return l.l.url }

@@ -27,7 +27,7 @@ const (
 	OptionNode = "PARLEY-NODE"
 )
 
-// optFollowed goes down to the dialers that a followedName makes for itself.
+// optFollowed is a private option with which a followedName initializes the dialers that it creates.
 const optFollowed = "PARLEY-FOLLOWED"
 
 // RegisterNames registers a mangos transport whose addresses are service names, so a mangos program can use
@@ -100,11 +100,12 @@ func checkNamesScheme(scheme string) error {
 	return nil
 }
 
-// names is the transport of one scheme of names. mangos' registry cannot remove it.
+// names is the mangos transport for one scheme whose addresses are service names. It stays in mangos' registry after
+// unregister, because transports cannot be removed.
 type names struct {
 	scheme string
-	dir    atomic.Pointer[Directory] // nil: not registered now
-	offers sync.Map                  // the listening mangos.Socket by offer
+	dir    atomic.Pointer[Directory] // nil while the scheme is unregistered
+	offers sync.Map                  // maps each offer to the listening mangos.Socket
 }
 
 func (t *names) Scheme() string { return t.scheme }
@@ -130,7 +131,7 @@ func (t *names) NewListener(url string, sock mangos.Socket) (mangos.TranListener
 	return l, nil
 }
 
-// parse takes SCHEME://NAME or SCHEME://NODE/NAME apart.
+// parse splits a URL of the form SCHEME://NAME or SCHEME://NODE/NAME.
 func (t *names) parse(url string) (node, name string, err error) {
 	bad := func(reason string) (string, string, error) { return "", "", badURL(url, reason) }
 	if name, err = transport.StripScheme(t, url); err != nil {
@@ -179,7 +180,7 @@ func (e *NoProvidersError) Error() string {
 	return text
 }
 
-// noProviders finds out what there is instead.
+// noProviders returns a *NoProvidersError that lists the other roles in which name is offered, and any overdue nodes.
 func noProviders(dir Directory, name, role, node string) error {
 	e := &NoProvidersError{Name: name, Role: role, Node: node}
 	for other := range roles {
@@ -200,15 +201,14 @@ func noProviders(dir Directory, name, role, node string) error {
 	return e
 }
 
-// namesListener is a listener on any free port of the node's host, which is advertised
-// under its name for as long as it listens.
+// A namesListener listens on a free port of the node's host, and advertises it under a name until it is closed.
 type namesListener struct {
 	*mangosListener
 	name string
 
-	state    await.Mutex // held while it begins and ends
+	state    await.Mutex // held during Listen and Close
 	isClosed bool
-	offers   *offer // nil: nothing is advertised
+	offers   *offer // nil if nothing is advertised
 }
 
 func (l *namesListener) Listen() error {
@@ -244,10 +244,11 @@ func (l *namesListener) beginLocked() error {
 	return nil
 }
 
-// errWildcardTLS: a bare port stands for tcp, so an endpoint with TLS has to name its host.
+// errWildcardTLS is needed because an advertised bare port implies plain tcp, so a TLS endpoint must include its
+// host.
 var errWildcardTLS = errors.New("a TLS endpoint is advertised by its address, but the node is bound to all addresses; bind it to one")
 
-// advertiseLocked listens and publishes the address.
+// advertiseLocked starts listening and advertises the address.
 func (l *namesListener) advertiseLocked(o offer, secure bool) error {
 	host := o.dir.BindHost()
 	ip := net.ParseIP(host)
@@ -276,7 +277,7 @@ func (l *namesListener) Close() error {
 		l.names.offers.Delete(*o)
 	}
 	l.state.Unlock()
-	if err != nil { // the directory has ended, which withdraws all names
+	if err != nil { // the Directory is closed, which withdraws all names anyway
 		l.log.Debug("sp: cannot withdraw a name", "service", o.service, "err", err)
 	}
 	return l.mangosListener.Close()

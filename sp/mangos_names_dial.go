@@ -18,28 +18,29 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/queue"
 )
 
-// namesDialer is a mangos dialer of a name. The program's dialer starts the following and gets the
-// first pipe. followedName makes the others, because a dialer holds one pipe at a time.
+// namesDialer is a mangos dialer for a service name. The application's dialer, called the root, starts following the
+// name and gets the first pipe. Because a mangos dialer holds one pipe at a time, followedName creates further
+// dialers for the other providers.
 type namesDialer struct {
 	options
 	url        string
 	node, name string
 
-	hasDialed bool // Dial was called before
+	hasDialed bool // Dial has been called before
 	following *followedName
 
-	// Of a dialer that a followedName made.
+	// These fields are set only for a dialer that a followedName created.
 	root      *namesDialer
-	firstPipe *namedPipe // its first pipe, until Dial
+	firstPipe *namedPipe // the pipe for the first call to Dial
 }
 
-// Dial is called by mangos' core. Every call after the first runs in the background and may wait.
+// Dial is called by mangos' core. Every call after the first runs in the background and may block.
 func (d *namesDialer) Dial() (mangos.TranPipe, error) {
 	p, err := d.firstPipe, error(nil)
 	if d.firstPipe = nil; d.following == nil {
 		p, err = d.begin()
 	}
-	if err == mangos.ErrClosed { // unwrapped, it stops the core's redialing
+	if err == mangos.ErrClosed { // must not be wrapped, or mangos keeps redialing
 		return nil, err
 	} else if err != nil {
 		return nil, callError("dial", d.url, err)
@@ -56,7 +57,8 @@ func (d *namesDialer) Dial() (mangos.TranPipe, error) {
 	return p, nil
 }
 
-// begin starts following. The first attempt returns the first pipe, and fails if no provider is reached.
+// begin starts following the name. On the first call, it also waits for the first pipe, and fails if no provider can
+// be reached.
 func (d *namesDialer) begin() (p *namedPipe, err error) {
 	first := !d.hasDialed
 	d.hasDialed = true
@@ -95,7 +97,7 @@ func (d *namesDialer) begin() (p *namedPipe, err error) {
 	return p, nil
 }
 
-// providersNow returns the present providers of service.
+// providersNow returns the current providers of service.
 func providersNow(dir Directory, service string) map[string]codec.Endpoint {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -117,31 +119,30 @@ func (d *namesDialer) GetOption(name string) (any, error) {
 	return cmp.Or(d.root, d).options.GetOption(name)
 }
 
-// errNoProvider is the end of a connection to a node that offers the name no more, or
-// elsewhere.
+// errNoProvider is the reason for closing a connection whose provider has withdrawn or moved the name.
 var errNoProvider = errors.New("the provider has withdrawn or moved the name")
 
 // followedName keeps a mangos socket connected to all providers of a name.
 //
-// Each provider has a goroutine, which connects and waits until mangos' core closes the pipe.
-// mangos never frees a dialer, so a new one is made only when none is idle.
+// Each provider has a goroutine, which connects and then waits until mangos' core closes the pipe. mangos never frees
+// a dialer, so a new one is created only if none is idle.
 type followedName struct {
-	root    *namesDialer // the program's dialer, whose options apply to all
+	root    *namesDialer // the application's dialer, whose options apply to all
 	dir     Directory
 	deps    directoryDeps
 	service string
 	retry   await.Backoff
 
-	ctx    context.Context // ends when the socket is closed
+	ctx    context.Context // canceled when the socket is closed
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	idle   chan *namedPipe // idle dialers wait here
-	one    chan struct{}   // a pair's single slot; nil for other protocols
-	first  chan *namedPipe // buffered: for the root that waits; nil if no provider was reached
+	idle   chan *namedPipe // idle dialers receive pipes from here
+	one    chan struct{}   // limits a pair socket to one connection; nil for other protocols
+	first  chan *namedPipe // buffered; gives the waiting root its first pipe, or nil if no provider was reached
 
-	waits    atomic.Bool  // the root waits for the first pipe
-	untried  atomic.Int32 // providers to be tried once, plus one until the directory has listed them
-	failures sync.Map     // their errors meanwhile, by node
+	waits    atomic.Bool  // the root is waiting for the first pipe
+	untried  atomic.Int32 // providers that have not been tried yet, plus one until the Directory has listed them
+	failures sync.Map     // dial errors by node, collected while the root is waiting
 }
 
 func newFollowedName(root *namesDialer, dir Directory, service string, first bool) *followedName {
@@ -166,7 +167,7 @@ func newFollowedName(root *namesDialer, dir Directory, service string, first boo
 	return f
 }
 
-// run follows the directory. When that ends, what it said last remains.
+// run follows the Directory. If the Directory is closed, the last known providers stay connected.
 func (f *followedName) run() {
 	known := providers{}
 	listed := sync.OnceFunc(func() { f.countUntried(-1) })
@@ -182,7 +183,7 @@ func (f *followedName) run() {
 	}
 }
 
-// joined is the name of this node if the socket offers what it follows, and else "".
+// joined returns the name of this node if the socket also offers the name that it follows, and otherwise "".
 func (f *followedName) joined() string {
 	if node := f.deps.node; node != nil {
 		if sock, _ := f.root.names.offers.Load(offer{f.dir, f.service}); sock == f.root.sock {
@@ -192,12 +193,12 @@ func (f *followedName) joined() string {
 	return ""
 }
 
-// keepConnected keeps up the connection to one provider, until ctx ends.
+// keepConnected maintains a connection to one provider until ctx is done.
 func (f *followedName) keepConnected(ctx context.Context, node string, at codec.Endpoint) {
 	retry := f.retry
 	for first := true; first || retry.Sleep(ctx); first = false {
 		lasted, err := f.connection(ctx, node, at)
-		if err != nil && f.waits.Load() { // the program's Dial reports it
+		if err != nil && f.waits.Load() { // the application's Dial reports the error
 			f.failures.Store(node, fmt.Errorf("%s at %s: %w", node, at.URL, err))
 		} else if err != nil && ctx.Err() == nil {
 			f.root.log.Warn("sp: cannot connect to a provider; retrying",
@@ -212,7 +213,8 @@ func (f *followedName) keepConnected(ctx context.Context, node string, at codec.
 	}
 }
 
-// connection makes one connection and returns its lifetime when the next may be made.
+// connection connects to a provider, and blocks until that connection is closed. It returns how long the connection
+// lasted.
 func (f *followedName) connection(ctx context.Context, node string, at codec.Endpoint) (lasted time.Duration, err error) {
 	if f.one != nil {
 		select {
@@ -237,7 +239,7 @@ func (f *followedName) connection(ctx context.Context, node string, at codec.End
 	case <-ctx.Done():
 		if f.ctx.Err() == nil {
 			p.drop(f.ctx)
-		} else if p.awaitAttached(); !await.IsClosed(p.added) { // else the closing socket closes it
+		} else if p.awaitAttached(); !await.IsClosed(p.added) { // if it was attached, the closing socket closes it
 			_ = p.Close()
 		}
 	}
@@ -258,7 +260,7 @@ func (f *followedName) connect(ctx context.Context, node string, at codec.Endpoi
 	return set.connect(ctx, addr)
 }
 
-// offer gives p to the waiting root, to an idle dialer, or else to a new one.
+// offer passes p to the waiting root, to an idle dialer, or else to a new dialer.
 func (f *followedName) offer(p *namedPipe) {
 	if f.waits.Swap(false) {
 		f.first <- p
@@ -274,12 +276,12 @@ func (f *followedName) offer(p *namedPipe) {
 		mangos.OptionDialAsynch:       true,
 		mangos.OptionReconnectTime:    time.Duration(0),
 		mangos.OptionMaxReconnectTime: time.Duration(0),
-	}); err == nil { // else the socket is closed
+	}); err == nil { // an error means that the socket is closed
 		_ = d.Dial()
 	}
 }
 
-// countUntried adds to untried. At zero the program's waiting Dial has failed.
+// countUntried adds n to untried. If that reaches zero while the root is still waiting, its Dial fails.
 func (f *followedName) countUntried(n int32) {
 	if f.untried.Add(n) == 0 && f.waits.Swap(false) {
 		f.first <- nil
@@ -299,13 +301,13 @@ func (f *followedName) awaitFirst() (*namedPipe, error) {
 	switch {
 	case f.ctx.Err() != nil:
 		return nil, mangos.ErrClosed
-	case errs == nil: // they have gone
+	case errs == nil: // the providers disappeared before they were dialed
 		return nil, noProviders(f.dir, f.root.name, f.root.sock.Info().PeerName, f.root.node)
 	}
 	return nil, &unreachedError{errs}
 }
 
-// unreachedError has one error for each provider.
+// unreachedError reports that no provider could be reached, with one error for each.
 type unreachedError struct{ errs []error }
 
 func (e *unreachedError) Error() string {
@@ -322,19 +324,19 @@ func (e *unreachedError) Error() string {
 
 func (e *unreachedError) Unwrap() []error { return e.errs }
 
-// settleTime is for what mangos is in the middle of: a message on its way to a pipe that
-// was just taken from its protocol, or a pipe on its way to that.
+// settleTime is how long to wait for mangos to finish an operation in progress: passing a message to a pipe that was
+// just detached from its protocol, or attaching a new pipe.
 const settleTime = 100 * time.Millisecond
 
 // namedPipe is a connection to a provider of a name.
 type namedPipe struct {
 	mangosPipe
 
-	dropped chan struct{} // the provider is gone
+	dropped chan struct{} // closed when the provider is gone
 	closing sync.Once
-	closed  chan struct{} // by mangos' core
+	closed  chan struct{} // closed when mangos' core closes the pipe
 	adding  sync.Once
-	added   chan struct{} // its protocol has it, or it is closed
+	added   chan struct{} // closed when the pipe is attached to its protocol, or closed
 }
 
 func newNamedPipe(p *pipe) *namedPipe {
@@ -351,8 +353,8 @@ func (p *namedPipe) Recv() (*mangos.Message, error) {
 
 func (p *namedPipe) markAttached() { p.adding.Do(func() { close(p.added) }) }
 
-// Close is called by mangos' core, which sends on the pipe until Close returns. So drop does the slow
-// part for a dropped pipe.
+// Close is called by mangos' core, which keeps sending on the pipe until Close returns. For a dropped pipe, Close
+// therefore returns immediately, and leaves draining it to drop.
 func (p *namedPipe) Close() error {
 	p.markAttached()
 	if !await.IsClosed(p.dropped) {
@@ -362,19 +364,19 @@ func (p *namedPipe) Close() error {
 	return nil
 }
 
-// drop has mangos' core close the pipe, by an end of what there is to receive. What was
-// sent is written, if the peer takes it.
+// drop makes mangos' core close the pipe, by causing Recv to fail. Queued messages are still written if the peer
+// reads them.
 func (p *namedPipe) drop(ctx context.Context) {
 	_ = p.fail(errNoProvider)
 	close(p.dropped)
 	p.in.Interrupt()
-	queue.Wait(ctx, p.closed, lingerTime) // longer, and its protocol does not receive now
+	queue.Wait(ctx, p.closed, lingerTime) // a timeout means that the protocol is not currently receiving
 	queue.Wait(ctx, nil, settleTime)
 	_ = p.mangosPipe.Close()
 }
 
-// awaitAttached waits until the protocol of a socket that is being closed has the pipe: mangos'
-// core deadlocks when it closes one that it is just adding.
+// awaitAttached waits briefly until the pipe is attached to its protocol. mangos' core deadlocks if it closes a pipe
+// that it is still adding.
 func (p *namedPipe) awaitAttached() { queue.Wait(context.Background(), p.added, settleTime) }
 
 func (p *namedPipe) GetOption(name string) (any, error) {

@@ -44,18 +44,18 @@ const (
 // protocol, instead of mangos.ErrBadProto.
 func RegisterTransport() { register() }
 
-// register does not happen in an init, so that importing this package alone changes
-// nothing.
+// register registers the transports. It is not an init function, so that merely importing this package has no side
+// effects.
 var register = sync.OnceFunc(func() {
 	transport.RegisterTransport(tran{Scheme, false})
 	transport.RegisterTransport(tran{SchemeTLS, true})
 })
 
-// tran is mangos' view of this package: TCP with the deadlines, caps and counts that
-// its stock transports lack, and the same bytes on the wire.
+// tran is the mangos transport for this package's TCP and TLS connections. It has the same wire format as mangos' own
+// transports, and adds timeouts, limits and statistics.
 type tran struct {
 	scheme string
-	secure bool // with TLS
+	secure bool
 }
 
 func (t tran) Scheme() string { return t.scheme }
@@ -76,11 +76,10 @@ func (t tran) NewListener(addr string, sock mangos.Socket) (mangos.TranListener,
 	return newMangosListener(sock, t.secure, addr, hostport), nil
 }
 
-// mangosPipe is a pipe for mangos' protocols.
+// mangosPipe adapts a pipe for use by mangos' protocols.
 type mangosPipe struct{ *pipe }
 
-// Recv returns the next message, for a protocol of mangos, which closes the pipe at
-// the first error.
+// Recv returns the next message. The mangos protocol closes the pipe at the first error.
 func (p mangosPipe) Recv() (*mangos.Message, error) {
 	b, _, err := p.in.Next()
 	if err != nil {
@@ -91,12 +90,12 @@ func (p mangosPipe) Recv() (*mangos.Message, error) {
 	return m, nil
 }
 
-// Send queues a message, waiting only while the queue is full, so that several leave in one write.
+// Send queues a message, and blocks only while the queue is full, so that several messages can share one write.
 func (p mangosPipe) Send(m *mangos.Message) error {
 	if _, err := p.out.Send(context.Background(), time.Time{}, stream.Streaming, m.Header, m.Body); err != nil {
 		return p.fail(err)
 	}
-	m.Free() // and no more: stock protocols share a message among pipes
+	m.Free() // do not modify m, because mangos' protocols share a message between pipes
 	return nil
 }
 
@@ -118,7 +117,7 @@ func (p mangosPipe) GetOption(name string) (any, error) {
 	return nil, mangos.ErrBadProperty
 }
 
-// Close writes the queued messages first, which the protocol regards as sent.
+// Close first writes the queued messages, because the protocol considers them sent.
 func (p mangosPipe) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), lingerTime)
 	defer cancel()
@@ -126,11 +125,11 @@ func (p mangosPipe) Close() error {
 	return p.pipe.Close()
 }
 
-// optOnClose is a listener's private option: a function for Close to call.
+// optOnClose is a private listener option that holds a function for Close to call.
 const optOnClose = "PARLEY-ON-CLOSE"
 
-// onSocketClose calls f when sock or the result is closed. mangos reports a socket's end to
-// listeners only, so the result is one that never listens.
+// onSocketClose arranges for f to be called when sock or the returned listener is closed. mangos notifies only
+// listeners when a socket closes, so this creates a listener that never listens.
 func onSocketClose(sock mangos.Socket, f func()) (mangos.Listener, error) {
 	register()
 	return sock.NewListener(Scheme+"://", map[string]any{optOnClose: f})
@@ -140,7 +139,7 @@ type mangosDialer struct {
 	options
 	hostport string
 	watch    sync.Once
-	ctx      context.Context // ends with the socket
+	ctx      context.Context // canceled when the socket is closed
 }
 
 func (d *mangosDialer) Dial() (mangos.TranPipe, error) {
@@ -161,7 +160,7 @@ func (d *mangosDialer) Dial() (mangos.TranPipe, error) {
 		if err == nil {
 			_ = p.Close()
 		}
-		return nil, mangos.ErrClosed // the core dials no more
+		return nil, mangos.ErrClosed // stops mangos from redialing
 	case err != nil:
 		return nil, err
 	}
@@ -247,12 +246,12 @@ const (
 	OptionPeerName = "PARLEY-PEER-NAME"
 )
 
-// options are those of a mangos listener or dialer.
+// options holds the options of a mangos listener or dialer.
 type options struct {
 	sock    mangos.Socket
 	secure  bool                     // TLS is required
-	names   *names                   // not nil: the address is a name, and TLS is used if it is configured
-	active  atomic.Pointer[listener] // after Listen
+	names   *names                   // set if the address is a service name; TLS is then used if it is configured
+	active  atomic.Pointer[listener] // set by Listen
 	onClose func()
 	stats   counters
 
@@ -260,11 +259,11 @@ type options struct {
 	cfg       Config
 	dir       Directory // see OptionDirectory
 	maxRecv   int
-	aliveTime time.Duration // until the first keep-alive probe; 0: the default; negative: none
+	aliveTime time.Duration // idle time before the first keep-alive probe; 0 for the default, negative to disable
 	log       *ratelog.Log
 }
 
-// directoryLocked returns the Directory of a name. The caller holds mu.
+// directoryLocked returns the Directory in which to resolve the name. The caller holds mu.
 func (o *options) directoryLocked() (Directory, error) {
 	if dir := cmp.Or(o.dir, *cmp.Or(o.names.dir.Load(), &o.dir)); dir != nil {
 		return dir, nil
@@ -272,7 +271,8 @@ func (o *options) directoryLocked() (Directory, error) {
 	return nil, fmt.Errorf("%w: scheme %s no longer has a directory", ErrClosed, o.names.scheme)
 }
 
-// useDirectory returns the Directory of a name and adopts its identity. A dialer offers "".
+// useDirectory returns the Directory for the name, and adopts its identity. offered is the name for a listener, and
+// "" for a dialer.
 func (o *options) useDirectory(offered string) (dir Directory, secure bool, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -284,7 +284,7 @@ func (o *options) useDirectory(offered string) (dir Directory, secure bool, err 
 	return dir, o.cfg.TLS != nil || o.cfg.Identity != nil, err
 }
 
-// assign stores an option's value if it has the right type.
+// assign stores value in *to, or returns mangos.ErrBadValue if it has the wrong type.
 func assign[T any](to *T, value any) error {
 	v, ok := value.(T)
 	if !ok {
@@ -294,7 +294,7 @@ func assign[T any](to *T, value any) error {
 	return nil
 }
 
-// settings makes settings of the options.
+// settings builds the connection settings from the options.
 func (o *options) settings() (*settings, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -316,7 +316,7 @@ func (o *options) settings() (*settings, error) {
 		max = HardMaxMessage
 	}
 	set := newSettings(cfg, wire.Protocol(o.sock.Info()), max, &o.stats, o.log)
-	set.backPressure = true // mangos' PUSH, for one, relies on it
+	set.backPressure = true // mangos protocols such as PUSH rely on backpressure
 	switch {
 	case o.aliveTime < 0:
 		set.keepAlive = net.KeepAliveConfig{}
@@ -326,7 +326,6 @@ func (o *options) settings() (*settings, error) {
 	return set, nil
 }
 
-// SetOption sets an option, as mangos' transports do.
 func (o *options) SetOption(name string, value any) (err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -360,7 +359,6 @@ func (o *options) SetOption(name string, value any) (err error) {
 	return mangos.ErrBadOption
 }
 
-// GetOption returns an option.
 func (o *options) GetOption(name string) (any, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -19,11 +19,11 @@ type Message struct {
 // Holding a Source does not prevent a closed connection's memory from being freed.
 type Source struct{ from *origin }
 
-// origin is a Source's reference to its link.
+// An origin is a Source's reference to its link. It is cleared when the link closes, so that the link can be freed.
 type origin struct {
 	name  string
-	link  atomic.Pointer[link]  // nil: it has ended
-	cause atomic.Pointer[error] // of that
+	link  atomic.Pointer[link]  // nil once the link has closed
+	cause atomic.Pointer[error] // why the link closed
 }
 
 func newOrigin(l *link) *origin {
@@ -64,7 +64,7 @@ type Inbound struct {
 
 	Done <-chan struct{} // Puller: identifies the connection; closed once it has closed and its messages are handled
 
-	run *reading // nil: it came over no connection
+	run *reading // nil if the message did not arrive on a connection
 }
 
 // Take returns the body in a slice that remains valid after the handler returns. Only small bodies are copied.

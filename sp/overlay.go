@@ -52,7 +52,7 @@ func (in *Inbound) Session() *atomic.Value {
 	return &in.run.link.session
 }
 
-// connStates is underlay.ConnStates.
+// connStates implements socketAPI.ConnStates.
 func (s *Socket) connStates(yield func(any, time.Time) bool) {
 	for _, l := range s.snapshot() {
 		if !l.pipe.hasEnded() && !yield(l.session.Load(), l.in.LastRead()) {
@@ -164,20 +164,21 @@ func (cfg Config) WithRouter(router underlay.Router, service string) Config {
 	return cfg
 }
 
-// With Overlay.Early a RequestConn sends requests before the listener's SP header has arrived, which saves one of
+// With Overlay.Early, a RequestConn sends requests before the listener's SP header has arrived, which saves one of
 // four round trips. TLS has authenticated the listener by then, but the listener may still reject the dialer.
 //
-// A listener sends its header before it reads any request. So if TLS itself ends first, no request was handled.
-// After any other end the header may have been lost, and written requests count as lost with the connection.
+// A listener sends its header before it reads any request. If the listener closes the TLS session without having sent
+// the header, no request was handled. After any other failure, the header may have been lost, so written requests
+// fail with ErrConnectionLost.
 
-// earlyRoundTrip is the least round trip that is worth that doubt.
+// earlyRoundTrip is the shortest round trip for which the saving is worth that uncertainty.
 const earlyRoundTrip = 5 * time.Millisecond
 
-// discardEarlyRequests precedes the close of a rejected connection. Requests that arrived after the close would cause
-// a reset, which can overtake the rejection.
+// discardEarlyRequests briefly reads and discards data from a rejected connection before it is closed. Requests that
+// arrived after the close would cause a TCP reset, which can overtake the rejection.
 func (set *settings) discardEarlyRequests(conn net.Conn) {
 	const (
-		behindTime  = 100 * time.Millisecond // they travel right behind the handshake
+		behindTime  = 100 * time.Millisecond // early requests follow the handshake immediately
 		behindBytes = 1 << 20
 	)
 	if set.overlay.AnyPace && set.TLS != nil && roundTripOf(conn, 0) >= earlyRoundTrip {
@@ -186,7 +187,8 @@ func (set *settings) discardEarlyRequests(conn net.Conn) {
 	}
 }
 
-// readLateHeader completes the handshake of an early connection. The background reader calls it before any reply.
+// readLateHeader completes the handshake of an early connection. The background reader calls it before it reads any
+// reply.
 func (r *RequestConn) readLateHeader() {
 	p := r.c.pipe
 	if p.peer.headerDue.IsZero() {
@@ -205,7 +207,7 @@ func (r *RequestConn) readLateHeader() {
 	r.admitted.Store(true)
 }
 
-// rejectionReader reads from the connection, and notes a rejection.
+// A rejectionReader reads from the connection, and records whether the listener has rejected it.
 type rejectionReader struct{ r *RequestConn }
 
 func (l rejectionReader) Read(b []byte) (int, error) {
@@ -213,11 +215,11 @@ func (l rejectionReader) Read(b []byte) (int, error) {
 		p := l.r.c.pipe
 		n, err := p.conn.Read(b)
 		if errors.Is(err, os.ErrDeadlineExceeded) && n == 0 && time.Now().Before(p.peer.headerDue) {
-			p.in.Resume() // a request has expired, and interrupted the reader
+			p.in.Resume() // an expired request interrupted the reader
 			_ = p.conn.SetReadDeadline(p.peer.headerDue)
 			continue
 		}
-		// crypto/tls reports close_notify as io.EOF, and other alerts as this operation.
+		// crypto/tls reports close_notify as io.EOF, and other alerts as the operation "remote error".
 		alert, _ := errors.AsType[*net.OpError](err)
 		if n == 0 && (err == io.EOF || alert != nil && alert.Op == "remote error") {
 			l.r.rejected.Store(true)
@@ -233,40 +235,40 @@ func (l rejectionReader) Read(b []byte) (int, error) {
 // Internal to Parley. Use [DialRequestConn], which returns once the listener has accepted the connection.
 func (r *RequestConn) Admitted() bool { return r.c.pipe.peer.headerDue.IsZero() || r.admitted.Load() }
 
-// SP has no message for "busy" or "failed". A Replier sends these as notices, and only to a
-// Requester that has announced that it understands them.
+// SP has no messages for "busy" or "failed". A Replier sends these as notices, but only to a Requester that has
+// announced its support for them.
 //
-// The announcement is the id of the connection's first request, so other repliers see plain SP.
-// It counts only without hops before it, because a bridge would not pass notices on.
+// The announcement is a special ID on the connection's first request, so other repliers see only standard SP. It is
+// ignored if the request has passed through a bridge, because a bridge would not forward notices.
 //
-// A notice is one byte of kind and a 32-bit value. Its first bit is clear and that of every
-// request id is set. So a notice matches no request, even at a peer whose random first id
-// happens to be announceID (one connection in 2^31).
+// A notice consists of one byte for its kind and a 32-bit value. Its first bit is clear, while that of every request
+// ID is set. A notice therefore matches no request, even on a peer whose random first ID happens to be announceID
+// (one connection in 2^31).
 const (
 	announceID    uint32 = 0xd09a17e5
-	declinableBit uint32 = 1 << 30 // in a request id: decline the request rather than queue it
+	declinableBit uint32 = 1 << 30 // set in a request ID if a busy Replier should decline the request instead of queuing it
 
 	noticeSize = 1 + wire.WordSize
 
-	noticeDeclined = 1 // value: the request's id. A noticeFree follows.
-	noticeFree     = 2 // value: Config.Handling. A handler has returned.
-	noticePanicked = 3 // value: the request's id
+	noticeDeclined = 1 // the value is the request's ID; a noticeFree follows later
+	noticeFree     = 2 // a handler has returned; the value is Config.Handling
+	noticePanicked = 3 // the value is the request's ID
 )
 
 var errDeclined = errors.New("the provider is busy")
 
-// readAnnouncement examines the header of a connection's first request.
+// readAnnouncement checks whether a connection's first request announces support for notices.
 func (l *link) readAnnouncement(header []byte) {
 	l.hadRequest = true
 	l.takesNotices = l.s.role.info.Self == wire.Rep.Self && binary.BigEndian.Uint32(header) == announceID
 }
 
-// notify sends a notice about the request with the given header. It waits for room as a reply does.
+// notify sends a notice about the request with the given header. Like a reply, it waits for queue space.
 func (l *link) notify(kind byte, header []byte) {
 	l.reply(stream.Coalesced, append([]byte{kind}, header[:wire.WordSize]...), nil, nil)
 }
 
-// handleNotice acts on a frame that is not a reply.
+// handleNotice handles a frame that is not a reply.
 func (r *RequestConn) handleNotice(frame []byte) error {
 	if r.onCapacity == nil || len(frame) != noticeSize {
 		return errNoID
@@ -289,7 +291,7 @@ func (r *RequestConn) handleNotice(frame []byte) error {
 
 var errNoID = fmt.Errorf("%w: a reply without an id", ErrMalformed)
 
-// setCapacity records how many requests the peer takes at once; 0 means none until further notice.
+// setCapacity records how many concurrent requests the peer accepts. 0 means none until the next notice.
 func (r *RequestConn) setCapacity(n int) {
 	r.mu.Lock()
 	r.awaitsNotice = n == 0
@@ -297,7 +299,7 @@ func (r *RequestConn) setCapacity(n int) {
 	r.onCapacity(n)
 }
 
-// failCall ends the request with the given id, if it is still outstanding.
+// failCall fails the request with the given ID, if it is still outstanding.
 func (r *RequestConn) failCall(id uint32, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

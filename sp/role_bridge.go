@@ -53,7 +53,7 @@ func NewBridge(role string, cfg Config) (*Bridge, error) {
 	if b.Front, err = newSocket(front.role(), cfg); err != nil {
 		return nil, err
 	}
-	b.Back, _ = newSocket(back.role(), cfg) // the same, so good
+	b.Back, _ = newSocket(back.role(), cfg) // cannot fail, because cfg was just validated
 	front.s, back.s = b.Front, b.Back
 	return b, nil
 }
@@ -71,7 +71,8 @@ func (b *Bridge) Close() error { return errors.Join(b.Front.Close(), b.Back.Clos
 type sideKind struct {
 	info       wire.Protocol
 	headerRoom int
-	// forward is called on the other side, and returns why it dropped the message.
+	// forward sends a message that this side received through the other side. It returns the reason if it dropped the
+	// message.
 	forward func(to *side, from *link, head, frame []byte) (dropped string)
 }
 
@@ -100,8 +101,8 @@ type side struct {
 	kind   sideKind
 	other  *side
 	s      *Socket
-	byID   sync.Map // *link by its bridgeID
-	lastID uint32   // under the socket's mu
+	byID   sync.Map // maps each bridgeID to its *link
+	lastID uint32   // guarded by Socket.mu
 }
 
 func (e *side) role() role {
@@ -109,7 +110,7 @@ func (e *side) role() role {
 		info: e.kind.info, headerRoom: e.kind.headerRoom, backPressure: true,
 		onConnect: e.assignID, read: eachFrame(e.read), onDisconnect: func(l *link) { e.byID.Delete(l.bridgeID) },
 	}
-	if e.kind.headerRoom == wire.MaxHops*wire.WordSize { // the peer ends it, when it has answered
+	if e.kind.headerRoom == wire.MaxHops*wire.WordSize { // wait for the peer to close the connection once it has replied
 		r.beforeRetire = func(ctx context.Context, _ *link) { <-ctx.Done() }
 	}
 	if e.kind.info == wire.Pair {
@@ -126,10 +127,10 @@ func (e *side) assignID(l *link) {
 	}
 }
 
-// read forwards one message.
+// read forwards one received message to the other side.
 func (e *side) read(l *link, frame []byte, own bool) error {
 	if own {
-		l.in.Keep() // it is passed on where it is
+		l.in.Keep() // the frame is forwarded without copying
 	}
 	head, frame, reason := e.addHop(l, frame)
 	if reason == "" {
@@ -142,8 +143,8 @@ func (e *side) read(l *link, frame []byte, own bool) error {
 	return nil
 }
 
-// addHop records this bridge in the header of a message from l, if its protocol has one.
-// A request gets the word that routes its answer back.
+// addHop records this bridge in the header of a message from l, if the protocol has a header. For a request, it adds
+// the word that routes the reply back.
 func (e *side) addHop(l *link, frame []byte) (head, rest []byte, dropped string) {
 	var hops int
 	var err error
@@ -171,8 +172,8 @@ const (
 	reasonBadHeader   = "its header is malformed"
 )
 
-// toOne gives a message that came over from to the next peer that has room. It waits while
-// none has, as long as from lasts.
+// toOne forwards a message to the next peer that has queue space. If none has, it blocks until one does or the source
+// link, from, is closed.
 func (e *side) toOne(from *link, head, frame []byte) string {
 	switch {
 	case e.s.sendOne(from.ctx.Done(), from.s.draining, head, frame):
@@ -183,7 +184,7 @@ func (e *side) toOne(from *link, head, frame []byte) string {
 	return reasonClosing
 }
 
-// toAll gives a message to all peers that have room.
+// toAll forwards a message to all peers that have queue space.
 func (e *side) toAll(_ *link, head, frame []byte) (missed string) {
 	for _, to := range e.s.snapshot() {
 		if to.retired.Load() || to.ctx.Err() != nil {
@@ -196,7 +197,7 @@ func (e *side) toAll(_ *link, head, frame []byte) (missed string) {
 	return missed
 }
 
-// toRequester gives an answer to the connection that brought its question.
+// toRequester forwards a reply to the connection on which its request arrived.
 func (e *side) toRequester(_ *link, _, frame []byte) string {
 	if len(frame) < 2*wire.WordSize || frame[0]&wire.IDBit != 0 {
 		return reasonBadHeader

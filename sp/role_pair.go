@@ -17,7 +17,7 @@ type Pair struct {
 	*Socket
 	*inbox
 	lane lane
-	kept [][]byte // what the last connection has not written; under the socket's mu
+	kept [][]byte // messages that the last connection did not write; guarded by Socket.mu
 }
 
 // NewPair returns a Pair with no connection. It fails if cfg is invalid.
@@ -31,7 +31,7 @@ func NewPair(cfg Config) (_ *Pair, err error) {
 			p.kept = nil
 		},
 		read: func(l *link, _ *reading) bool {
-			l.out.Flush() // the previous connection's unsent messages
+			l.out.Flush() // writes the previous connection's unsent messages
 			p.open(l, &p.lane)
 			return p.read(l, acceptAll)
 		},
@@ -44,7 +44,7 @@ func NewPair(cfg Config) (_ *Pair, err error) {
 	return p, nil
 }
 
-// keepUnsent keeps what l has not written for the next connection, while there may be one.
+// keepUnsent saves the unwritten messages of l for the next connection, unless the socket is shutting down.
 func (p *Pair) keepUnsent(l *link) {
 	p.inbox.ended(l)
 	p.Socket.mu.Lock()
@@ -124,7 +124,7 @@ func NewPeer(cfg Config) (_ *Peer, err error) {
 	return p, nil
 }
 
-// atMaxPipes is role.full of a Peer.
+// atMaxPipes implements role.full for a Peer.
 func (s *Socket) atMaxPipes() error {
 	if len(s.snapshot()) >= s.cfg.MaxPipes {
 		return tcp.ErrConnections

@@ -42,7 +42,7 @@ type Subscriber struct {
 	*Socket
 	*inbox
 
-	mu     sync.Mutex // held to change topics
+	mu     sync.Mutex // serializes changes to topics
 	topics atomic.Pointer[topics]
 }
 
@@ -78,7 +78,7 @@ func (b *Subscriber) Unsubscribe(prefix string) {
 	defer b.mu.Unlock()
 	b.topics.Store(b.topics.Load().with(prefix, false))
 	b.inbox.mu.Lock()
-	b.wanted = b.matches // a reader may have looked at the topics before this
+	b.wanted = b.matches // filters messages from readers that checked the old topics
 	n := b.dropLocked(func(body []byte) bool { return !b.matches(body) })
 	b.inbox.mu.Unlock()
 	b.stats.filtered.Add(uint64(n))
@@ -86,9 +86,9 @@ func (b *Subscriber) Unsubscribe(prefix string) {
 
 func (b *Subscriber) matches(body []byte) bool { return b.topics.Load().match(body) }
 
-// topics is a set of prefixes. It is never changed.
+// topics is an immutable set of prefixes.
 type topics struct {
-	lengths []int // of the prefixes, ascending
+	lengths []int // the distinct prefix lengths, ascending
 	set     map[string]bool
 }
 
@@ -104,7 +104,7 @@ func (t *topics) match(message []byte) bool {
 	return false
 }
 
-// with returns a copy of t that has prefix, or lacks it.
+// with returns a copy of t in which prefix is added, or removed if has is false.
 func (t *topics) with(prefix string, has bool) *topics {
 	t = &topics{set: maps.Collect(maps.All(t.set))}
 	if t.set[prefix] = true; !has {
