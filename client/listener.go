@@ -106,7 +106,7 @@ func (c *Client) removeListener(l *Listener) {
 func (l *Listener) run() {
 	defer close(l.done)
 	defer l.client.removeListener(l)
-	_ = follow(l.draining, l.log, func(started func()) error {
+	_ = keepStreaming(l.draining, l.log, func(started func()) error {
 		err := l.connect(started)
 		if err != nil {
 			l.failure = err

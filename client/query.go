@@ -100,12 +100,12 @@ func (c *Client) audience(ctx context.Context, q api.Query) (a api.Audience, err
 func (c *Client) requestNode(queryCtx, ctx context.Context, d api.Delivery) (r api.Result, err error) {
 	err = c.call(ctx, api.NotDelivered, func(ctx context.Context, session *agentconn.SharedSession) (err error) {
 		r, err = session.Deliver(ctx, &d)
-		if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeTimeout && isEnding(ctx) && !isEnding(queryCtx) {
+		if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeTimeout && isNearDeadline(ctx) && !isNearDeadline(queryCtx) {
 			return f.WithAdvice(nodeTimeoutAdvice) // the agent does not know that the request is part of a query
 		}
 		return err
 	})
-	if errors.Is(err, context.DeadlineExceeded) && isEnding(queryCtx) {
+	if errors.Is(err, context.DeadlineExceeded) && isNearDeadline(queryCtx) {
 		<-queryCtx.Done() // the agent gives up early, and no other node must start in the time that is left
 	}
 	return r, err
@@ -113,8 +113,8 @@ func (c *Client) requestNode(queryCtx, ctx context.Context, d api.Delivery) (r a
 
 var nodeTimeoutAdvice = api.Advise("increase client.NodeTimeout, or check that node with %s", api.Command("ping"))
 
-// isEnding reports whether the deadline of ctx is so close that the agent has already given up.
-func isEnding(ctx context.Context) bool {
+// isNearDeadline reports whether the deadline of ctx is so close that the agent has already given up.
+func isNearDeadline(ctx context.Context) bool {
 	deadline, ok := ctx.Deadline()
 	return ok && time.Until(deadline) <= reserve
 }

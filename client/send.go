@@ -117,9 +117,9 @@ func (c *Client) deliver(ctx context.Context, m *outgoing, opts []CallOption) (r
 	if err := m.prepare(opts); err != nil {
 		return r, publicError(ctx, err)
 	}
-	var doubtful *agentconn.SharedSession // the latest that has ended without answering the message
+	var unanswered *agentconn.SharedSession // the latest that has ended without answering the message
 	err = c.call(ctx, api.NotDelivered, func(ctx context.Context, session *agentconn.SharedSession) (err error) {
-		if doubtful != nil && m.Kind == api.KindOutbox && doubtful.KeyScope(&m.SendOptions) != session.KeyScope(&m.SendOptions) {
+		if unanswered != nil && m.Kind == api.KindOutbox && unanswered.KeyScope(&m.SendOptions) != session.KeyScope(&m.SendOptions) {
 			return api.NewFault(api.CodeUnreachable, api.Unknown, "the agent exited before it responded ("+api.Unknown+
 				"), and its successor uses another outbox, which does not know the idempotency key; a retry may create a duplicate", nil)
 		}
@@ -128,11 +128,11 @@ func (c *Client) deliver(ctx context.Context, m *outgoing, opts []CallOption) (r
 			return withGoAdvice(m.Check(r))
 		}
 		if f, ok := errors.AsType[*api.Fault](err); ok && m.isRepeatable() && f.Code == api.CodeUnreachable && f.Outcome == api.Unknown {
-			doubtful, f.Outcome = session, api.NotDelivered // so that await repeats it; the outcome is corrected below
+			unanswered, f.Outcome = session, api.NotDelivered // so that await repeats it; the outcome is corrected below
 		}
 		return err
 	})
-	if e, ok := errors.AsType[*Error](err); ok && doubtful != nil && e.outcome == api.NotDelivered {
+	if e, ok := errors.AsType[*Error](err); ok && unanswered != nil && e.outcome == api.NotDelivered {
 		e.outcome = api.Unknown
 		e.Message = fmt.Sprintf("%s to %s failed (%s): the agent did not respond to it, and no retry has succeeded (%s); "+
 			"it is safe to repeat the same call", m.Kind, m.Node, api.Unknown, e.Code)

@@ -10,9 +10,9 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// follow runs a stream across restarts of the agent. stream calls started once the agent has accepted it, and
+// keepStreaming runs a stream across restarts of the agent. stream calls started once the agent has accepted it, and
 // returns nil if it is no longer wanted. follow returns the latest failure if ctx is done or the failure is permanent.
-func follow(ctx context.Context, log *slog.Logger, stream func(started func()) error) error {
+func keepStreaming(ctx context.Context, log *slog.Logger, stream func(started func()) error) error {
 	var hasStarted, isDown bool
 	return agentconn.Reconnect(ctx, func(resetBackoff func()) (bool, error) {
 		err := stream(func() {
@@ -44,7 +44,7 @@ func stream[T any](parent context.Context, c *Client, log *slog.Logger, yield fu
 	ctx, cancel := untilClosed(parent, c.accepting)
 	defer cancel()
 	wanted := true
-	err := follow(ctx, log, func(started func()) error {
+	err := keepStreaming(ctx, log, func(started func()) error {
 		return connect(ctx, started, func(item T) bool {
 			wanted = yield(item, nil)
 			return wanted

@@ -37,7 +37,7 @@ func TestStreamReconnectsOnlyAfterTransientFailures(t *testing.T) {
 		rapid.SyncTest(t, func(t *rapid.T) {
 			var last streamFailure
 			hasStarted, wantAttempt := false, true
-			err := follow(t.Context(), slog.New(slog.DiscardHandler), func(started func()) error {
+			err := keepStreaming(t.Context(), slog.New(slog.DiscardHandler), func(started func()) error {
 				if !wantAttempt {
 					t.Fatalf("got another attempt after %v (started: %v), want none", last.err, hasStarted)
 				}
