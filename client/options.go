@@ -17,7 +17,7 @@ type CallOption struct {
 // outgoing is a message that is being prepared.
 type outgoing struct {
 	api.Delivery
-	headers    []string // names and values
+	headers    []string // alternating names and values
 	bestEffort bool
 	reportNode *string
 	query      *api.Query // receives the options of RequestAll; nil for other calls
@@ -31,7 +31,7 @@ func option(set func(*outgoing)) CallOption {
 	}}
 }
 
-// checkedOption returns a CallOption that applies the shared rules of o for empty and zero values.
+// checkedOption returns a CallOption whose empty and zero values are validated by o, as in the other clients.
 func checkedOption(o api.Option, set func(*outgoing)) CallOption {
 	return CallOption{func(m *outgoing) error {
 		set(m)

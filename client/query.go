@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/internal/messaging/queries"
 )
 
-// AllNodes makes [Client.RequestAll] address the whole cluster. An empty group is an error, so that an unset variable
-// never does.
+// AllNodes makes [Client.RequestAll] address the whole cluster. An empty target is an error, so that an unset
+// variable cannot address every node by accident.
 const AllNodes = queries.AllNodes
 
 // Reply is one node's answer to [Client.RequestAll].
@@ -32,9 +32,9 @@ type Reply struct {
 // such node, a name is unknown, or the query is invalid, the iterator yields a single error with an empty Reply.Node. If
 // the agent cannot find out who else is addressed, there is an additional error whose Reply.Node is the target.
 //
-// The nodes are determined when the loop starts, and each loop over the iterator sends the requests again. Leaving the
-// loop cancels the running requests, but a command that has started runs to its end. A deadline of ctx limits the whole
-// query; prefer [NodeTimeout], with which unresponsive nodes do not use up the time of the others.
+// The nodes are determined when the loop starts, and each loop over the iterator sends the requests again. Leaving
+// the loop cancels the running requests, but a command that has started runs to completion. A deadline on ctx limits
+// the whole query; prefer [NodeTimeout], so that unresponsive nodes do not use up the time of the others.
 //
 // [Parallel], [FailFast] and [AliveOnly] control the query. The options of Request, such as [Wait], apply to each node.
 func (c *Client) RequestAll(ctx context.Context, target, topic string, body []byte, opts ...CallOption) iter.Seq2[Reply, error] {
@@ -61,7 +61,7 @@ func (c *Client) RequestAll(ctx context.Context, target, topic string, body []by
 				return
 			}
 			if c.open.Err() != nil {
-				interrupt(ErrClosed) // untilClosed cancels asynchronously, which may be after the next request has started
+				interrupt(ErrClosed) // untilClosed cancels asynchronously, possibly after the next request has started
 			}
 		}
 	}
@@ -106,7 +106,7 @@ func (c *Client) requestNode(queryCtx, ctx context.Context, d api.Delivery) (r a
 		return err
 	})
 	if errors.Is(err, context.DeadlineExceeded) && isNearDeadline(queryCtx) {
-		<-queryCtx.Done() // the agent gives up early, and no other node must start in the time that is left
+		<-queryCtx.Done() // the agent gives up early, and no other request may start in the remaining time
 	}
 	return r, err
 }

@@ -117,7 +117,7 @@ func (c *Client) deliver(ctx context.Context, m *outgoing, opts []CallOption) (r
 	if err := m.prepare(opts); err != nil {
 		return r, publicError(ctx, err)
 	}
-	var unanswered *agentconn.SharedSession // the latest that has ended without answering the message
+	var unanswered *agentconn.SharedSession // the latest session that closed without answering the message
 	err = c.call(ctx, api.NotDelivered, func(ctx context.Context, session *agentconn.SharedSession) (err error) {
 		if unanswered != nil && m.Kind == api.KindOutbox && unanswered.KeyScope(&m.SendOptions) != session.KeyScope(&m.SendOptions) {
 			return api.NewFault(api.CodeUnreachable, api.Unknown, "the agent exited before it responded ("+api.Unknown+
@@ -128,7 +128,7 @@ func (c *Client) deliver(ctx context.Context, m *outgoing, opts []CallOption) (r
 			return withGoAdvice(m.Check(r))
 		}
 		if f, ok := errors.AsType[*api.Fault](err); ok && m.isRepeatable() && f.Code == api.CodeUnreachable && f.Outcome == api.Unknown {
-			unanswered, f.Outcome = session, api.NotDelivered // so that await repeats it; the outcome is corrected below
+			unanswered, f.Outcome = session, api.NotDelivered // makes await retry; the outcome is corrected below
 		}
 		return err
 	})

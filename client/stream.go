@@ -10,8 +10,9 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// keepStreaming runs a stream across restarts of the agent. stream calls started once the agent has accepted it, and
-// returns nil if it is no longer wanted. follow returns the latest failure if ctx is done or the failure is permanent.
+// keepStreaming runs stream, and reruns it whenever the agent restarts. stream calls started once the agent has
+// accepted it, and returns nil if it is no longer wanted. keepStreaming returns the latest error if ctx is done or
+// the failure is permanent.
 func keepStreaming(ctx context.Context, log *slog.Logger, stream func(started func()) error) error {
 	var hasStarted, isDown bool
 	return agentconn.Reconnect(ctx, func(resetBackoff func()) (bool, error) {
