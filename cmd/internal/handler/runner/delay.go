@@ -28,8 +28,8 @@ func parseDelay(text string) (delay time.Duration, ok bool) {
 	return delay, ok && delay >= 0 && delay <= api.MaxDelay
 }
 
-// putOff returns the delay that the failure of m asks for, or 0, and the words for the log.
-func putOff(m api.Message, failure error) (delay time.Duration, what string) {
+// requestedDelay returns the delay that the failure of m asks for, or 0, and the words for the log.
+func requestedDelay(m api.Message, failure error) (delay time.Duration, what string) {
 	exit, ok := errors.AsType[*exitError](failure)
 	if !ok || exit.delay == "" {
 		return 0, "was deferred"

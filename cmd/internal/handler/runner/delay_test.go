@@ -23,7 +23,7 @@ func TestPutOff(t *testing.T) {
 		{"delay=-1s", 1, 0, "not a duration"},
 		{"delay=1h", 0, 0, "too old"},
 	} {
-		delay, log := putOff(api.Message{Attempt: c.attempt}, &exitError{delay: delayIn(c.output)})
+		delay, log := requestedDelay(api.Message{Attempt: c.attempt}, &exitError{delay: delayIn(c.output)})
 		if delay != c.delay || !strings.Contains(log, c.log) {
 			t.Errorf("%+v: %v, %q", c, delay, log)
 		}
@@ -34,7 +34,7 @@ func FuzzPutOff(f *testing.F) {
 	fuzzing.Add(f, "delay=30s")
 	fuzzing.Add(f, "x\ndelay=999999999")
 	f.Fuzz(func(t *testing.T, output string) {
-		if delay, _ := putOff(api.Message{Attempt: 1}, &exitError{delay: delayIn(output)}); delay < 0 || delay > api.MaxDelay {
+		if delay, _ := requestedDelay(api.Message{Attempt: 1}, &exitError{delay: delayIn(output)}); delay < 0 || delay > api.MaxDelay {
 			t.Errorf("the agent would reject %v", delay)
 		}
 	})

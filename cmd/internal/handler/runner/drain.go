@@ -15,11 +15,11 @@ import (
 // ErrDrain, as the cause of the context of Serve, lets the commands finish the messages that the agent has accepted.
 var ErrDrain = errors.New("the listener was told to stop")
 
-// countTime is how long after the grace the agent has to say how many messages are left.
-const countTime = time.Second
+// countTimeout is how long after the grace the agent has to say how many messages are left.
+const countTimeout = time.Second
 
-// cut counts the messages that the end of the grace has cut off, and whose senders do not learn of it.
-type cut struct {
+// unhandled counts the messages that the end of the grace has cut off, and whose senders do not learn of it.
+type unhandled struct {
 	running int // their commands were stopped
 	left    int // they still waited at the agent
 }
@@ -47,20 +47,20 @@ func (l *listener) drain(stream context.Context) {
 	}
 	<-ctx.Done()
 	if stream.Err() == nil {
-		l.cutOff(stream)
+		l.abortDrain(stream)
 	}
 }
 
-// cutOff ends the session after its grace. The agent's last events say how many messages were left.
-func (l *listener) cutOff(stream context.Context) {
+// abortDrain ends the session after its grace. The agent's last events say how many messages were left.
+func (l *listener) abortDrain(stream context.Context) {
 	l.mu.Lock()
 	running := len(l.running)
-	l.cut = new(cut)
+	l.unhandled = new(unhandled)
 	l.mu.Unlock()
 	if running > 0 {
 		l.warn("stopping %s, because --grace (%s) has expired", display.Count(running, "command"), display.Duration(l.cfg.Grace))
 	}
-	ctx, cancel := context.WithTimeout(stream, countTime)
+	ctx, cancel := context.WithTimeout(stream, countTimeout)
 	defer cancel()
 	if l.source.Answer(ctx, l.id, api.SeqDrain, api.Answer{Verdict: api.Declined}) == nil {
 		<-ctx.Done()
@@ -70,13 +70,13 @@ func (l *listener) cutOff(stream context.Context) {
 	}
 }
 
-// noteStopped counts a message whose command the end of the stream has stopped. cutOff cannot count those:
+// noteStopped counts a message whose command the end of the stream has stopped. abortDrain cannot count those:
 // commands finish and begin until the agent has learned that the grace is over.
 func (l *listener) noteStopped(kind string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.cut != nil && (kind == api.KindPush || kind == api.KindBroadcast || l.hasQueue()) {
-		l.cut.running++
+	if l.unhandled != nil && (kind == api.KindPush || kind == api.KindBroadcast || l.hasQueue()) {
+		l.unhandled.running++
 	}
 }
 
@@ -91,7 +91,7 @@ func (l *listener) commands() int {
 
 func (l *listener) noteLagged(missed int) {
 	l.mu.Lock()
-	cut := l.cut
+	cut := l.unhandled
 	if cut != nil {
 		cut.left += missed
 	}
@@ -105,7 +105,7 @@ func (l *listener) noteLagged(missed int) {
 func (l *listener) lossAtEnd() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	c := l.cut
+	c := l.unhandled
 	if c == nil || c.running+c.left == 0 || l.scope.Watch {
 		return nil
 	}

@@ -32,16 +32,16 @@ func (s *spawner) awaitReady(context.Context) bool { return true }
 func (s *spawner) stopped() <-chan struct{}        { return s.life.Done() }
 func (s *spawner) retire()                         {}
 
-func (s *spawner) close() ending {
+func (s *spawner) close() exitInfo {
 	err := context.Cause(s.life)
-	if over, ok := err.(stoppedOver); ok {
-		return ending{used: true, job: over.job, err: over.error}
+	if over, ok := err.(jobStopError); ok {
+		return exitInfo{used: true, job: over.job, err: over.error}
 	}
-	return ending{used: true, err: err}
+	return exitInfo{used: true, err: err}
 }
 
-// stoppedOver is the cause of a spawner's stop that may be the fault of one message.
-type stoppedOver struct {
+// jobStopError is the cause of a spawner's stop that may be the fault of one message.
+type jobStopError struct {
 	error
 	job string // its storedID
 }
@@ -79,7 +79,7 @@ func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
 		s.stop(err)
 		return nil, errUnseen
 	case !unstarted && shell.CannotExecute(err):
-		s.stop(stoppedOver{err, m.storedID()}) // the message still fails: earlier lines of a script may have run
+		s.stop(jobStopError{err, m.storedID()}) // the message still fails: earlier lines of a script may have run
 	case shell.ExitCode(err) == exitNotNow:
 		return reply, &exitError{text: err.Error(), code: exitNotNow, delay: delayIn(stdout.String())}
 	case !unstarted && (ctx.Err() != nil || shell.WasKilled(err)):

@@ -21,11 +21,11 @@ type executor interface {
 	// retire announces that no further messages come.
 	retire()
 	// close ends the executor.
-	close() ending
+	close() exitInfo
 }
 
-// ending says how an executor has ended.
-type ending struct {
+// exitInfo says how an executor has ended.
+type exitInfo struct {
 	used bool   // it has begun a message
 	job  string // the storedID of the message that it stopped over, if any
 	err  error  // why it had stopped by itself, unless that was a worker's orderly exit or a cancellation

@@ -46,20 +46,20 @@ func (w *lineWriter) flush() {
 	w.line = w.line[:0]
 }
 
-// lastWords keeps the end of a worker's standard error.
-type lastWords struct {
+// stderrTail keeps the end of a worker's standard error.
+type stderrTail struct {
 	mu   sync.Mutex
 	tail shell.Tail
 }
 
-func (l *lastWords) Write(p []byte) (int, error) {
+func (l *stderrTail) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.tail.Write(p)
 }
 
 // take returns the text and forgets it.
-func (l *lastWords) take() string {
+func (l *stderrTail) take() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	text := l.tail.String()

@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// callTime is how long the agent has to accept an answer or a report, before that is sent again.
-const callTime = 5 * time.Second
+// callTimeout is how long the agent has to accept an answer or a report, before that is sent again.
+const callTimeout = 5 * time.Second
 
 // signalSkew delays the answer for a job whose command was killed. If a supervisor has signaled this process too, the
 // agent then learns of the drain first, and does not count the interruption as a failure.
@@ -39,10 +39,10 @@ type listener struct {
 	misreported chan struct{} // has an element after the agent has rejected a frame, which may be a report
 	rejection   string        // the latest reason, which is logged once
 
-	mu      sync.Mutex
-	running map[uint64]task
-	cut     *cut            // nil unless the grace has ended
-	printed map[string]bool // IDs of the printed messages that were returned, and may come again
+	mu        sync.Mutex
+	running   map[uint64]task
+	unhandled *unhandled      // nil unless the grace has ended
+	printed   map[string]bool // IDs of the printed messages that were returned, and may come again
 }
 
 // task is a message whose command runs.
@@ -181,7 +181,7 @@ func (l *listener) report(ctx context.Context) error {
 		return nil
 	}
 	l.reported = nil // after an error the agent may have either
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := l.source.Report(ctx, l.id, r); err != nil {
 		return err
@@ -312,7 +312,7 @@ func (l *listener) answerFor(m api.Message, reply []byte, err error) api.Answer 
 	case m.Kind != api.KindOutbox, !l.reports: // an older agent counts both exit codes as failures
 	case exitCode(err) == exitNotNow:
 		a.Verdict = api.NotNow
-		a.Delay, what = putOff(m, err)
+		a.Delay, what = requestedDelay(m, err)
 	case exitCode(err) == exitNever:
 		a.Verdict, what = api.Never, "failed permanently"
 	}
@@ -340,7 +340,7 @@ func (l *listener) send(ctx context.Context, seq uint64, a api.Answer) error {
 	if err := l.report(ctx); err != nil && a.Verdict == api.Returned {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return l.source.Answer(ctx, l.id, seq, a)
 }

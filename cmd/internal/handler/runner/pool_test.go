@@ -67,7 +67,7 @@ func (w *fakeWorker) awaitReady(ctx context.Context) bool {
 	}
 	switch {
 	case w.line == "picky" && w.probed, w.line == "doomed":
-		time.AfterFunc(w.startTime+proofTime/2, func() { w.end(errors.New("crashed")) })
+		time.AfterFunc(w.startTime+minUptime/2, func() { w.end(errors.New("crashed")) })
 	case w.line == "idle":
 		time.AfterFunc(w.startTime+10*time.Second, func() { w.end(errExited) })
 	}
@@ -111,14 +111,14 @@ func (w *fakeWorker) run(ctx context.Context, j job) ([]byte, error) {
 func (w *fakeWorker) stopped() <-chan struct{} { return w.life.Done() }
 func (w *fakeWorker) retire()                  {}
 
-func (w *fakeWorker) close() ending {
+func (w *fakeWorker) close() exitInfo {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.live--
 	if err := context.Cause(w.life); err != errExited || w.read == 0 {
-		return ending{used: w.read > 0, job: w.fatalJob, err: err}
+		return exitInfo{used: w.read > 0, job: w.fatalJob, err: err}
 	}
-	return ending{used: true}
+	return exitInfo{used: true}
 }
 
 func workers(line string, n int) Command {
@@ -459,7 +459,7 @@ func TestCommandThatWasDownProvesItselfAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestAgent().serve(t, Spec{Command: workers("doomed", 1)}, new(farm).start)
 		for range 100 {
-			time.Sleep(proofTime / 3)
+			time.Sleep(minUptime / 3)
 			r.Update(workers("doomed", 1), false)
 			if err := r.Settled(t.Context()); err == nil {
 				t.Fatalf("it counts as up in the state %+v", r.State())

@@ -48,4 +48,4 @@ func (s *Script) Run(ctx context.Context, input []byte) error {
 }
 
 // Backoff returns the exponential backoff with which a failing command is restarted.
-func Backoff() await.Backoff { return await.Backoff{Min: firstPause, Max: longestPause} }
+func Backoff() await.Backoff { return await.Backoff{Min: minBackoff, Max: maxBackoff} }

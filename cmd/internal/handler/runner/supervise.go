@@ -10,16 +10,16 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// The pause before a restart doubles from firstPause to longestPause. A command that stays in
-// service for longestPause starts over.
+// The pause before a restart doubles from minBackoff to maxBackoff. A command that stays in
+// service for maxBackoff starts over.
 const (
-	firstPause   = 100 * time.Millisecond
-	longestPause = 30 * time.Second
+	minBackoff = 100 * time.Millisecond
+	maxBackoff = 30 * time.Second
 )
 
-// proofTime is how long a worker that reads must stay up before it has come up, unless it answers
+// minUptime is how long a worker that reads must stay up before it has come up, unless it answers
 // sooner. A wrapper such as "docker run -i" reads for a program that is about to fail.
-const proofTime = time.Second
+const minUptime = time.Second
 
 // downAfter is the number of failures in a row after which a command that does come up counts as down.
 const downAfter = 4
@@ -107,7 +107,7 @@ func (p *pool) serveOnce(ctx context.Context, u *unit, mode startMode) outcome {
 		}
 	})
 
-	proof := proofTime
+	proof := minUptime
 	if !mode.probed {
 		proof += mode.loadTime // this start may be slower
 	}
@@ -115,7 +115,7 @@ func (p *pool) serveOnce(ctx context.Context, u *unit, mode startMode) outcome {
 	if cameUp {
 		p.change(func() { p.recordUp(u) })
 	}
-	if outlasts(ctx, e, longestPause) {
+	if outlasts(ctx, e, maxBackoff) {
 		p.change(func() { p.recordSuccess(u) })
 	}
 	select {
@@ -181,7 +181,7 @@ func (p *pool) recordFailureLocked(u *unit, o outcome) time.Duration {
 	if u.state == down && p.isCurrentLocked(u) {
 		p.failure = o.err
 	}
-	pause := min(firstPause<<min(max(u.failures-1, 0), 16), longestPause)
+	pause := min(minBackoff<<min(max(u.failures-1, 0), 16), maxBackoff)
 	p.state.Failures++
 	p.state.Error, p.state.AtStart, p.state.Retry = o.err.Error(), !o.worked, time.Now().Add(pause)
 	return pause

@@ -23,11 +23,11 @@ const (
 // worker is the executor with one long-lived process. That reads one message at a time as a line
 // of JSON, and writes one line in answer.
 type worker struct {
-	patience  time.Duration
-	log       func(line string)
-	warn      func(text string)
-	input     *input
-	lastWords lastWords
+	answerTimeout time.Duration
+	log           func(line string)
+	warn          func(text string)
+	input         *input
+	stderrTail    stderrTail
 
 	life context.Context // ends when the process is to end, or has
 	kill context.CancelCauseFunc
@@ -59,7 +59,7 @@ func startWorker(c Command, env []string, probe bool, log, warn func(string)) (*
 		return nil, err
 	}
 	w := &worker{
-		patience: c.AnswerTimeout, warn: warn, input: in,
+		answerTimeout: c.AnswerTimeout, warn: warn, input: in,
 		answers: make(chan answer, 1), retiring: make(chan struct{}), ended: make(chan struct{}),
 	}
 	w.log = func(line string) {
@@ -77,7 +77,7 @@ func (w *worker) runProcess(line string, env []string) {
 	stdout := &lineWriter{limit: maxAnswerLine, emit: w.readLine}
 	stderr := newLogWriter(w.log)
 	err := shell.Command{
-		Line: line, Env: env, Stdin: w.input.readEnd, Stdout: stdout, Stderr: io.MultiWriter(stderr, &w.lastWords),
+		Line: line, Env: env, Stdin: w.input.readEnd, Stdout: stdout, Stderr: io.MultiWriter(stderr, &w.stderrTail),
 		EndChildren: true, // they must not pile up over restarts
 	}.Run(w.life)
 	stdout.flush()
@@ -92,7 +92,7 @@ func (w *worker) runProcess(line string, env []string) {
 	default:
 		err = fmt.Errorf("the worker exited (%w)", err)
 	}
-	if words := w.lastWords.take(); words != "" && w.life.Err() == nil {
+	if words := w.stderrTail.take(); words != "" && w.life.Err() == nil {
 		err = fmt.Errorf("%w: %s", err, words)
 	}
 	w.exit = err
@@ -144,7 +144,7 @@ func (w *worker) run(ctx context.Context, m job) ([]byte, error) {
 	if w.life.Err() != nil {
 		return nil, errUnseen
 	}
-	w.lastWords.take() // those about other messages are not for this sender
+	w.stderrTail.take() // those about other messages are not for this sender
 	w.awaited.Store(&m.ID)
 	written := w.input.write(append(line, '\n'))
 	a, answered := w.awaitAnswer(ctx, m.sender)
@@ -186,10 +186,10 @@ func (w *worker) awaitAnswer(ctx, sender context.Context) (a answer, answered bo
 				return answer{}, false
 			}
 		case <-abandoned:
-			abandoned, overdue = nil, time.After(w.patience)
+			abandoned, overdue = nil, time.After(w.answerTimeout)
 		case <-overdue:
 			if w.answered {
-				w.kill(fmt.Errorf("the worker had not replied %s after the sender gave up; %s", display.Duration(w.patience), flush))
+				w.kill(fmt.Errorf("the worker had not replied %s after the sender gave up; %s", display.Duration(w.answerTimeout), flush))
 			} else if w.life.Err() == nil {
 				// Behind "docker run -i" or ssh, its input is read while it is still starting.
 				w.warn("the worker has not replied to its first message, whose sender gave up; unless it is still starting, " + flush)
@@ -203,7 +203,7 @@ func (w *worker) awaitAnswer(ctx, sender context.Context) (a answer, answered bo
 }
 
 // close ends the worker by the end of its input. One that is starting or does not end soon gets SIGTERM.
-func (w *worker) close() ending {
+func (w *worker) close() exitInfo {
 	stoppedItself := w.life.Err() != nil
 	w.mu.Lock() // a stopped worker's message has its result soon
 	defer w.mu.Unlock()
@@ -213,12 +213,12 @@ func (w *worker) close() ending {
 		w.muted.Store(w.input.probed) // it may take the probe for a last line, and complain
 	}
 	w.input.closeWriteEnd()
-	patience := time.AfterFunc(workerExit, func() { w.kill(nil) })
-	defer patience.Stop()
+	timer := time.AfterFunc(workerExit, func() { w.kill(nil) })
+	defer timer.Stop()
 	<-w.ended
 	w.input.close()
 	if !stoppedItself || w.cancelled.Load() || w.answered && errors.Is(w.exit, errExited) {
-		return ending{used: w.used}
+		return exitInfo{used: w.used}
 	}
-	return ending{used: w.used, job: w.fatalJob, err: w.exit}
+	return exitInfo{used: w.used, job: w.fatalJob, err: w.exit}
 }
