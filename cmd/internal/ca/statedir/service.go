@@ -9,16 +9,16 @@ import (
 	"strconv"
 )
 
-// ServiceIdentity is where the package's service has its identity.
+// ServiceIdentity is the identity directory of the packaged service.
 const ServiceIdentity = systemDir + "/" + Identity
 
-// ServiceData is the data directory of the package's service.
+// ServiceData is the data directory of the packaged service.
 const ServiceData = "/var/lib/parley"
 
-// ServiceUser is the user that runs the package's service.
+// ServiceUser is the user that runs the packaged service.
 const ServiceUser = "parley"
 
-// HasService reports whether the package's service is installed, and this user may set it up.
+// HasService reports whether the packaged service is installed and this user may set it up.
 func HasService() bool {
 	if _, err := os.Stat(systemDir + "/agent.toml"); err != nil || !usesSystemDir() {
 		return false
@@ -27,7 +27,8 @@ func HasService() bool {
 	return err == nil
 }
 
-// PrepareService makes ServiceIdentity for the service's user, unless it exists. What root writes there gets that owner.
+// PrepareService creates ServiceIdentity, owned by ServiceUser, unless it exists. Files that root writes there get
+// the same owner.
 func PrepareService() error {
 	account, err := user.Lookup(ServiceUser)
 	if err != nil {

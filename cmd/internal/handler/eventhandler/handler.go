@@ -36,13 +36,13 @@ const (
 
 // Spec describes the command of an event handler.
 type Spec struct {
-	Line    string        // for the shell
-	Timeout time.Duration // for one run; 0: none
+	Line    string        // a shell command
+	Timeout time.Duration // limit for one run; 0 means none
 }
 
 // Source is one instance of an agent, in this process or behind its control socket.
 type Source interface {
-	// Events subscribes when it is called, before the loop begins.
+	// Events subscribes when it is called, not when the iteration starts.
 	Events(context.Context) iter.Seq2[api.Event, error]
 	// AwaitJoin waits until the agent has tried its seeds. Before that, its member list is incomplete.
 	AwaitJoin(context.Context) error
@@ -52,14 +52,14 @@ type Source interface {
 // RunFunc runs the command once, with input on its standard input. It stops the command if ctx is cancelled.
 type RunFunc func(ctx context.Context, input []byte) error
 
-// Config has the settings of a Handler.
+// Config configures a Handler.
 type Config struct {
 	Limit   int                                  // the number of successful runs after which Serve returns; 0: no limit
-	Timeout time.Duration                        // that the RunFunc applies to one run; 0: none
+	Timeout time.Duration                        // the limit that the RunFunc applies to one run; 0 means none
 	Failed  func(err error, pause time.Duration) // reports a failed run, which is retried after pause; required
 }
 
-// Handler keeps the events that a command has not yet handled, also from one call of Serve to the next.
+// Handler queues events until a command has handled them. The queue is kept between calls of Serve.
 type Handler struct {
 	cfg   Config
 	queue queue
@@ -69,7 +69,6 @@ type Handler struct {
 	tryingSince time.Time // the start of the first run after the last success; zero if there was none
 }
 
-// New returns a Handler without events.
 func New(cfg Config) *Handler { return &Handler{cfg: cfg} }
 
 // State reports the results of the runs so far. It may be called at any time.
@@ -84,8 +83,8 @@ func (h *Handler) State() api.EventHandlerState {
 	return state
 }
 
-// isFailingLocked reports whether the command keeps failing or hangs. Until a retry has failed too, the command may
-// merely be slow, so it gets the time of a whole run.
+// isFailingLocked reports whether the command keeps failing or hangs. Until a retry has also failed, the command may
+// just be slow, so it is allowed a full timeout.
 func (h *Handler) isFailingLocked() bool {
 	allowed := max(h.cfg.Timeout, DefaultTimeout)
 	if h.state.FailedInARow > 1 {

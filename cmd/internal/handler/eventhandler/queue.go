@@ -22,14 +22,14 @@ const maxQueued = 1 << 20
 type queue struct {
 	mu      sync.Mutex
 	added   await.Notifier
-	entries []entry // oldest first
-	size    int     // of the entries that are not a snapshot, in bytes
-	seq     uint64  // of the newest entry
+	entries []entry
+	size    int    // total bytes of the entries, excluding the snapshot
+	seq     uint64 // sequence number of the newest entry
 
-	oldest, newest time.Time // arrival of the entries that no run has received; zero if there are none
+	oldest, newest time.Time // arrival times of the entries that no run has received; zero if there are none
 	gap            bool      // events were lost, and the snapshot that replaces them has not arrived yet
-	lost           int       // since the last snapshot that was handled
-	dropped        int       // in total
+	lost           int       // events lost since the last snapshot that was handled
+	dropped        int       // events lost in total
 }
 
 // entry is one event, or a whole snapshot, as lines of JSON.
@@ -42,7 +42,7 @@ type entry struct {
 // batch is the input of one run.
 type batch struct {
 	input []byte
-	last  uint64 // seq of its last entry
+	last  uint64 // sequence number of the last entry
 }
 
 // add queues e. If the queue is full, add drops all events and returns false, and the caller must add a snapshot.

@@ -13,10 +13,10 @@ import (
 type watcher struct {
 	source Source
 	queue  *queue
-	alive  map[string]profile // by name, as last queued
+	alive  map[string]profile // the live members as last queued, by name
 }
 
-// profile has the properties of a live member whose change causes a run.
+// profile holds the member properties that trigger a run when they change.
 type profile struct {
 	instance, addr string
 	leaf           bool

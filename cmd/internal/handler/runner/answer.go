@@ -16,18 +16,18 @@ import (
 
 // answer is a worker's result for a message.
 type answer struct {
-	err      error  // the message has failed
-	reply    []byte // to a request, or the result of a stored job
+	err      error  // why the message failed
+	reply    []byte // the reply to a request, or the result of a stored job
 	badReply error  // why the reply cannot be sent
 }
 
-// errNoAnswer says that a line of a worker's standard output is a line of its log.
+// errNoAnswer means that a line of a worker's standard output is log output, not an answer.
 var errNoAnswer = errors.New("the line is not a reply")
 
 var errReplyTooLarge = fmt.Errorf("the reply exceeds the limit of %d bytes", api.MaxMessage)
 
-// answerKeys are the keys of a worker's line that matter. Others are ignored, so a worker may
-// change the object that it got.
+// answerKeys holds the keys that are read from a worker's line. Other keys are ignored, so a worker may modify the
+// object that it received and write it back.
 type answerKeys struct {
 	ID     json.RawMessage `json:"id"`
 	Body   json.RawMessage `json:"body"`
@@ -49,8 +49,8 @@ func (k *answerKeys) hasLevel() bool {
 	return k.Level != nil || k.LevelName != nil || k.Severity != nil || k.ECSLevel != nil
 }
 
-// parseAnswer reads a line of a worker whose unanswered message has that id, or "" if it has none.
-// The error is errNoAnswer, or says why a line that is meant as an answer cannot be one.
+// parseAnswer parses a line of a worker's output. id identifies the worker's unanswered message, and is empty if
+// there is none. It returns errNoAnswer for log output, and another error for a malformed answer.
 func parseAnswer(line []byte, id string) (answer, error) {
 	line = bytes.TrimSpace(line)
 	if !bytes.HasPrefix(line, []byte("{")) || id == "" {
@@ -61,13 +61,13 @@ func parseAnswer(line []byte, id string) (answer, error) {
 		switch {
 		case !beginsWithID(line, id):
 			return answer{}, errNoAnswer
-		case len(line) > api.MaxMessage: // the line was cut off at maxAnswerLine, which is no reason to restart the worker
+		case len(line) > api.MaxMessage: // truncated at maxAnswerLine, which does not justify a restart
 			return answer{err: errReplyTooLarge}, nil
 		}
 		return answer{}, fmt.Errorf("it is not a single JSON object: %v", err)
 	}
 	var named string
-	_ = json.Unmarshal(keys.ID, &named) // any other value is not the id
+	_ = json.Unmarshal(keys.ID, &named) // a non-string value cannot match the ID
 	switch {
 	case keys.hasLevel() && !keys.hasBody():
 		return answer{}, errNoAnswer
@@ -79,7 +79,7 @@ func parseAnswer(line []byte, id string) (answer, error) {
 	return answer{}, errors.New(`its "id" does not match the current message`)
 }
 
-// beginsWithID reports whether line begins as an answer to id does, in JSON or as Python prints a dict.
+// beginsWithID reports whether line starts like an answer to id, either as JSON or as a printed Python dict.
 func beginsWithID(line []byte, id string) bool {
 	words := bytes.FieldsFunc(line[:min(len(line), len(id)+16)], func(r rune) bool { return strings.ContainsRune(`{"':, `, r) })
 	return len(words) >= 2 && string(words[0]) == "id" && string(words[1]) == id
@@ -87,7 +87,7 @@ func beginsWithID(line []byte, id string) bool {
 
 func (k *answerKeys) answer() answer {
 	var code int
-	_ = json.Unmarshal(k.Exit, &code) // any other value is no exit code
+	_ = json.Unmarshal(k.Exit, &code) // a non-integer value is ignored
 	text, failed := errorText(k.Error)
 	if failed || code != 0 {
 		text = strings.TrimSpace(fmt.Sprintf("%.*s", shell.TailBytes, strings.ToValidUTF8(text, "\uFFFD")))
@@ -103,7 +103,6 @@ func (k *answerKeys) answer() answer {
 	return answer{reply: reply}
 }
 
-// delay returns the value of "delay" as text.
 func (k *answerKeys) delay() (text string) {
 	if json.Unmarshal(k.Delay, &text) != nil {
 		return string(k.Delay)
@@ -111,7 +110,7 @@ func (k *answerKeys) delay() (text string) {
 	return text
 }
 
-// errorText reads the value of "error". The empty value of each type means that there is none.
+// errorText interprets the "error" key. The zero value of any JSON type means success.
 func errorText(value json.RawMessage) (text string, failed bool) {
 	if slices.Contains([]string{"", "null", "false", `""`, "0", "{}", "[]"}, string(value)) {
 		return "", false
@@ -128,7 +127,7 @@ func errorText(value json.RawMessage) (text string, failed bool) {
 	return string(value), true
 }
 
-// reply returns the body. One that is no string is replied as JSON.
+// reply returns the reply body. A body that is not a string is returned as JSON.
 func (k *answerKeys) reply() (reply []byte, err error) {
 	var text string
 	switch {

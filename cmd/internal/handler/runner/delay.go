@@ -11,8 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
-// This file reads for how long a command puts off a stored job.
-
 // delayIn returns TIME if the last line of a command's output is "delay=TIME", and otherwise "".
 func delayIn(output string) string {
 	last := output[strings.LastIndexByte(output, '\n')+1:]
@@ -22,13 +20,13 @@ func delayIn(output string) string {
 	return ""
 }
 
-// parseDelay reads a duration, or a number of seconds as in Retry-After.
+// parseDelay parses a duration, or a number of seconds as in Retry-After.
 func parseDelay(text string) (delay time.Duration, ok bool) {
 	delay, ok = humantime.ParseDurationOrSeconds(text)
 	return delay, ok && delay >= 0 && delay <= api.MaxDelay
 }
 
-// requestedDelay returns the delay that the failure of m asks for, or 0, and the words for the log.
+// requestedDelay returns the retry delay that the failed command asked for, or 0, and a phrase for the log.
 func requestedDelay(m api.Message, failure error) (delay time.Duration, what string) {
 	exit, ok := errors.AsType[*exitError](failure)
 	if !ok || exit.delay == "" {
@@ -38,7 +36,7 @@ func requestedDelay(m api.Message, failure error) (delay time.Duration, what str
 	switch {
 	case !ok:
 		return 0, fmt.Sprintf("was deferred only briefly, because its delay %.40q is not a duration such as 30s, up to 10 years", exit.delay)
-	case m.Attempt == 0: // a release that knows delays also counts attempts
+	case m.Attempt == 0: // releases that support delays also count attempts
 		return 0, "was deferred only briefly, because its sender or this agent is too old to support a delay"
 	}
 	return delay, "was deferred for " + display.Duration(delay)

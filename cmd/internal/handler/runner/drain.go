@@ -12,19 +12,22 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// ErrDrain, as the cause of the context of Serve, lets the commands finish the messages that the agent has accepted.
+// ErrDrain is a cancellation cause for the context of Serve. It lets the commands finish the messages that the agent
+// has accepted.
 var ErrDrain = errors.New("the listener was told to stop")
 
-// countTimeout is how long after the grace the agent has to say how many messages are left.
+// countTimeout is how long to wait, after the grace period, for the agent to report the number of remaining messages.
 const countTimeout = time.Second
 
-// unhandled counts the messages that the end of the grace has cut off, and whose senders do not learn of it.
+// unhandled counts the messages that were not handled when the grace period expired, and whose senders will not be
+// notified.
 type unhandled struct {
-	running int // their commands were stopped
-	left    int // they still waited at the agent
+	running int
+	left    int
 }
 
-// drain asks the agent for no further messages, and waits until the agent ends the stream or the grace is over.
+// drain asks the agent to stop accepting messages, and waits until the agent ends the stream or the grace period
+// expires.
 func (l *listener) drain(stream context.Context) {
 	ctx := stream
 	if l.cfg.Grace > 0 {
@@ -40,7 +43,7 @@ func (l *listener) drain(stream context.Context) {
 	if l.source.Answer(stream, l.id, api.SeqDrain, api.Answer{}) != nil {
 		return
 	}
-	if await.Sleep(ctx, 100*time.Millisecond) { // a shorter wait is not worth a note
+	if await.Sleep(ctx, 100*time.Millisecond) { // do not report a short wait
 		if n := l.commands(); n > 0 {
 			l.warn("waiting for %s to finish", display.Count(n, "command"))
 		}
@@ -51,7 +54,7 @@ func (l *listener) drain(stream context.Context) {
 	}
 }
 
-// abortDrain ends the session after its grace. The agent's last events say how many messages were left.
+// abortDrain ends the session after the grace period. The agent's final events report how many messages remain.
 func (l *listener) abortDrain(stream context.Context) {
 	l.mu.Lock()
 	running := len(l.running)
@@ -65,13 +68,13 @@ func (l *listener) abortDrain(stream context.Context) {
 	if l.source.Answer(ctx, l.id, api.SeqDrain, api.Answer{Verdict: api.Declined}) == nil {
 		<-ctx.Done()
 	}
-	if stream.Err() == nil && l.hasQueue() { // the agent is older, or this process does not get to read
+	if stream.Err() == nil && l.hasQueue() { // an older agent, or this process could not read the count in time
 		l.warn("queued published messages are lost; increase --grace from %s to let them be handled", display.Duration(l.cfg.Grace))
 	}
 }
 
-// noteStopped counts a message whose command the end of the stream has stopped. abortDrain cannot count those:
-// commands finish and begin until the agent has learned that the grace is over.
+// noteStopped counts a message whose command was stopped because the stream ended. abortDrain cannot do the counting,
+// because commands keep starting and finishing until the agent learns that the grace period has expired.
 func (l *listener) noteStopped(kind string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -80,7 +83,7 @@ func (l *listener) noteStopped(kind string) {
 	}
 }
 
-// hasQueue reports whether published messages wait for this subscriber alone, and end with it.
+// hasQueue reports whether this subscriber has a private queue, whose messages are lost when it detaches.
 func (l *listener) hasQueue() bool { return l.scope.Subscribes && len(l.scope.Groups) == 0 }
 
 func (l *listener) commands() int {
@@ -101,7 +104,7 @@ func (l *listener) noteLagged(missed int) {
 	}
 }
 
-// lossAtEnd returns the error of a drain that has cut messages off, or nil.
+// lossAtEnd returns an error if the drain left messages unhandled.
 func (l *listener) lossAtEnd() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// spawner is the executor that starts a process for each message. It stops when the shell cannot
-// execute a program, which leaves the running processes alone.
+// spawner is an executor that starts a process for each message. It stops if the shell cannot execute the program,
+// but lets running processes finish.
 type spawner struct {
 	line string
 	env  []string
@@ -40,10 +40,10 @@ func (s *spawner) close() exitInfo {
 	return exitInfo{used: true, err: err}
 }
 
-// jobStopError is the cause of a spawner's stop that may be the fault of one message.
+// jobStopError is the cause of a spawner's stop when one message may be to blame.
 type jobStopError struct {
 	error
-	job string // its storedID
+	job string // the storedID of that message
 }
 
 func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
@@ -90,7 +90,6 @@ func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
 
 var variableName = strings.NewReplacer("-", "_", ".", "_")
 
-// variables returns the environment that describes m to a command.
 func variables(m api.Message) []string {
 	proven := ""
 	if m.Proven {

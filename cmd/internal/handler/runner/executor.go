@@ -9,32 +9,34 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// executor is one start of a command: a worker's process, or the right to start a process for each message.
+// An executor represents one start of a command. It is either a worker process, or a spawner that starts a process
+// for each message.
 type executor interface {
-	// awaitReady waits until the executor can take messages. It returns false if that has stopped or ctx has ended.
+	// awaitReady waits until the executor can accept messages. It returns false if the executor stops or ctx is done
+	// first.
 	awaitReady(ctx context.Context) bool
-	// run handles a message, and stops that when ctx ends. The error is errUnseen if no process has read any of it.
-	// If the command of a request fails, run returns its output along with the error.
+	// run handles a message, and aborts if ctx is done. It returns errUnseen if no process read any of the message.
+	// If the command of a request fails, run returns its output with the error.
 	run(ctx context.Context, j job) ([]byte, error)
-	// stopped is closed when the executor takes no further messages.
+	// stopped returns a channel that is closed when the executor no longer accepts messages.
 	stopped() <-chan struct{}
-	// retire announces that no further messages come.
+	// retire tells the executor that it will receive no more messages.
 	retire()
-	// close ends the executor.
+	// close shuts the executor down.
 	close() exitInfo
 }
 
-// exitInfo says how an executor has ended.
+// exitInfo describes how an executor ended.
 type exitInfo struct {
-	used bool   // it has begun a message
-	job  string // the storedID of the message that it stopped over, if any
-	err  error  // why it had stopped by itself, unless that was a worker's orderly exit or a cancellation
+	used bool   // it started at least one message
+	job  string // the storedID of the message that made it stop, if any
+	err  error  // why it stopped on its own; nil after a clean exit or a cancellation
 }
 
 // job is a message for a command.
 type job struct {
 	api.Message
-	sender context.Context // ends when nobody waits for the answer any more
+	sender context.Context // done when the sender stops waiting for the answer
 }
 
 // storedID identifies a stored job across its attempts. It is empty for any other message.
@@ -46,24 +48,24 @@ func (j job) storedID() string {
 }
 
 var (
-	// errUnseen says that a message can go elsewhere, since no command has read it.
+	// errUnseen means that no command read the message, so it can be delivered elsewhere.
 	errUnseen = errors.New("the command is not running and has not read the message")
 
 	// errNobodyWaits stops a command whose sender has given up.
 	errNobodyWaits = errors.New("the sender is no longer waiting for the reply")
 )
 
-// exitError is the failure of a message for which a command has named an exit code.
+// exitError is a message failure with an exit code that the command reported.
 type exitError struct {
 	text  string
 	code  int
-	delay string // with exitNotNow: the time until the next attempt, as the command wrote it
+	delay string // for exitNotNow: the retry delay as the command wrote it
 }
 
 func (e *exitError) Error() string { return e.text }
 
-// noResultError means that a command has succeeded, and that its output cannot be returned. A stored job then counts as
-// done, whereas a request fails.
+// noResultError means that a command succeeded but its output cannot be returned. A stored job then counts as done,
+// whereas a request fails.
 type noResultError struct{ error }
 
 // unreportedError is the failure of a command that was killed, or of a worker that exited without answering.
@@ -80,7 +82,7 @@ func exitCode(err error) int {
 	return shell.ExitStatus(err)
 }
 
-// timeoutError returns the cause that ends a message after the timeout of c.
+// timeoutError returns the cancellation cause for a message that exceeds c.Timeout.
 func timeoutError(c Command, configured bool) error {
 	setting := "--timeout"
 	if configured {

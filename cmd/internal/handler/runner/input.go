@@ -7,17 +7,17 @@ import (
 	"sync"
 )
 
-// probe is written to a worker before any message. The worker is ready when it has read that,
-// which is the only sign that every program gives. It becomes the beginning of the first line,
-// where JSON allows white space.
+// probe is written to a worker before the first message. The worker counts as ready once it has read the probe, which
+// is the only readiness signal that works for every program. The probe becomes leading white space of the first JSON
+// line.
 const probe = " "
 
-// input is the pipe to a worker's standard input. Its reading end stays open here, to see what
-// the worker has left unread.
+// input is the pipe to a worker's standard input. This process keeps the read end open to see what the worker has
+// left unread.
 type input struct {
 	readEnd, writeEnd *os.File
 	probed            bool
-	tasks             sync.WaitGroup // end with close
+	tasks             sync.WaitGroup // close waits for these
 }
 
 func newInput(probed bool) (*input, error) {
@@ -35,7 +35,7 @@ func newInput(probed bool) (*input, error) {
 	return in, nil
 }
 
-// awaitRead waits until the probe is read, and returns false if ctx ends first.
+// awaitRead waits until the worker has read the probe. It returns false if ctx is done first.
 func (in *input) awaitRead(ctx context.Context) bool {
 	return !in.probed || in.awaitEmpty(ctx)
 }
@@ -50,10 +50,10 @@ func (in *input) write(line []byte) <-chan int {
 	return written
 }
 
-// leftUnread reports whether all of the last line is still in the pipe. The worker has ended.
+// leftUnread reports whether the whole last line is still in the pipe. The worker must have exited.
 func (in *input) leftUnread(written <-chan int) bool {
 	left := make(chan int64, 1)
-	in.tasks.Go(func() { // ends with the writing end, which is closed below
+	in.tasks.Go(func() { // exits when the write end is closed below
 		n, _ := io.Copy(io.Discard, in.readEnd)
 		left <- n
 	})

@@ -11,7 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// awaitEmpty waits until the pipe is empty, and returns false if ctx ends first. No event tells that.
+// awaitEmpty polls until the pipe is empty, because there is no event for that. It returns false if ctx is done
+// first.
 func (in *input) awaitEmpty(ctx context.Context) bool {
 	pause := await.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
 	for pause.Sleep(ctx) {
@@ -19,7 +20,7 @@ func (in *input) awaitEmpty(ctx context.Context) bool {
 			return true
 		}
 	}
-	return in.isEmpty() // a worker may read, and end, within one pause
+	return in.isEmpty() // a worker may read and exit between two polls
 }
 
 func (in *input) isEmpty() (empty bool) {

@@ -5,7 +5,7 @@ import "context"
 // awaitEmpty waits until the pipe is empty, and returns false if ctx ends first.
 func (in *input) awaitEmpty(ctx context.Context) bool {
 	empty := make(chan struct{})
-	in.tasks.Go(func() { // at the latest it ends with the reading end
+	in.tasks.Go(func() { // exits when the read end is closed, at the latest
 		defer close(empty)
 		_ = in.writeEnd.Sync() // FlushFileBuffers waits until a pipe's bytes are read
 	})

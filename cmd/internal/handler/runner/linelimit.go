@@ -14,7 +14,7 @@ const (
 	linePeriod     = 30 * time.Second
 )
 
-// lineLimiter passes on the lines of commands, and counts those that would flood the log.
+// lineLimiter rate-limits the log output of commands, and counts the lines that it drops.
 type lineLimiter struct {
 	emit func(line string)
 
@@ -30,7 +30,6 @@ func (l *lineLimiter) write(line string) {
 	}
 }
 
-// admit returns what to log for line.
 func (l *lineLimiter) admit(line string) (texts []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -51,7 +50,7 @@ func (l *lineLimiter) admit(line string) (texts []string) {
 		linesPerPeriod, linePeriod, display.Duration(l.periodEnd.Sub(now)))}
 }
 
-// reportDropped logs how many lines were dropped since the last such note.
+// reportDropped logs the number of lines dropped since the last report.
 func (l *lineLimiter) reportDropped() {
 	l.mu.Lock()
 	notes := l.takeDroppedLocked()

@@ -37,7 +37,7 @@ func (w *lineWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// flush emits a last line that has no line end.
+// flush emits the buffered line, even if it has no newline.
 func (w *lineWriter) flush() {
 	line := bytes.TrimRight(bytes.TrimPrefix(w.line, []byte("\ufeff")), " \t\r\n")
 	if len(line) > 0 {
@@ -58,7 +58,6 @@ func (l *stderrTail) Write(p []byte) (int, error) {
 	return l.tail.Write(p)
 }
 
-// take returns the text and forgets it.
 func (l *stderrTail) take() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -16,36 +16,36 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// callTimeout is how long the agent has to accept an answer or a report, before that is sent again.
+// callTimeout is how long the agent has to accept an answer or a report before it is sent again.
 const callTimeout = 5 * time.Second
 
-// signalSkew delays the answer for a job whose command was killed. If a supervisor has signaled this process too, the
+// signalSkew delays the answer for a job whose command was killed. If a supervisor signaled this process too, the
 // agent then learns of the drain first, and does not count the interruption as a failure.
 const signalSkew = 100 * time.Millisecond
 
-// listener is a Runner while it is attached to an agent. Each attachment has a new one.
+// listener holds the state of one session between a Runner and an agent.
 type listener struct {
 	*Runner
 	source   Source
-	attached chan struct{} // closed when name and reports are set
+	attached chan struct{} // closed once id and reports are set
 	id       string
-	reports  bool // the agent knows reports; with an older one, messages wait here for a slot
+	reports  bool // the agent supports reports; otherwise messages wait here for a slot
 	tasks    sync.WaitGroup
 
-	unflushed []uint64 // printed messages that are answered after the next flush; the agent's window bounds them
+	unflushed []uint64 // printed messages to answer after the next flush; bounded by the agent's window
 
 	reporting   sync.Mutex // keeps the reports in order
 	reported    *api.ListenerReport
-	misreported chan struct{} // has an element after the agent has rejected a frame, which may be a report
-	rejection   string        // the latest reason, which is logged once
+	misreported chan struct{} // signaled when the agent rejects a frame, which may have been a report
+	rejection   string        // the latest reason for a rejection, so that it is logged only once
 
 	mu        sync.Mutex
 	running   map[uint64]task
-	unhandled *unhandled      // nil unless the grace has ended
-	printed   map[string]bool // IDs of the printed messages that were returned, and may come again
+	unhandled *unhandled      // nil until the grace period expires
+	printed   map[string]bool // IDs of printed messages that were returned to the agent and may be redelivered
 }
 
-// task is a message whose command runs.
+// task is a message whose command is running.
 type task struct {
 	abandon context.CancelFunc
 	stop    context.CancelCauseFunc
@@ -125,7 +125,7 @@ func (l *listener) begin(ctx context.Context, ev api.ListenerEvent) {
 	l.rejected.Store(nil)
 	close(l.attached)
 	if l.reports {
-		_ = l.report(ctx) // keepReporting tries again
+		_ = l.report(ctx) // keepReporting retries
 		l.tasks.Go(func() { l.keepReporting(ctx) })
 	}
 	l.listenerID.Store(&l.id)
@@ -135,7 +135,7 @@ func (l *listener) begin(ctx context.Context, ev api.ListenerEvent) {
 	l.cfg.Attached(ev.Agent)
 }
 
-// keepReporting tells the agent of each change of the pool, until ctx ends.
+// keepReporting reports each change of the pool to the agent until ctx is done.
 func (l *listener) keepReporting(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := l.pool.changed.Next()
@@ -150,8 +150,8 @@ func (l *listener) keepReporting(ctx context.Context) {
 	}
 }
 
-// noteRejection has the state of the pool reported again. A Source that does not wait for the agent
-// learns only later that a report has failed.
+// noteRejection makes keepReporting resend the pool's state. It is needed because an asynchronous Source learns of a
+// failed report only later.
 func (l *listener) noteRejection(reason string) {
 	if reason != l.rejection {
 		l.warn("%s", display.Line(reason))
@@ -169,7 +169,6 @@ func (l *listener) forgetReport() {
 	l.reported = nil
 }
 
-// report sends the state of the pool, unless the agent has it.
 func (l *listener) report(ctx context.Context) error {
 	if !l.reports {
 		return nil
@@ -180,7 +179,7 @@ func (l *listener) report(ctx context.Context) error {
 	if l.reported != nil && *l.reported == r {
 		return nil
 	}
-	l.reported = nil // after an error the agent may have either
+	l.reported = nil // after an error, the agent may hold the old or the new report
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := l.source.Report(ctx, l.id, r); err != nil {
@@ -214,10 +213,10 @@ func (l *listener) cancel(ev api.ListenerEvent) {
 	}
 }
 
-// accept prints a message and gives it to a command. The error says that it could not be printed.
+// accept prints a message and passes it to a command. It returns an error only if printing fails.
 func (l *listener) accept(ctx context.Context, seq uint64, m api.Message) error {
 	room, reserved := l.pool.take()
-	if l.reports && !reserved { // the last report is still on its way
+	if l.reports && !reserved { // the agent has not received the latest report yet
 		l.tasks.Go(func() { l.answer(ctx, seq, l.answerFor(m, nil, errUnseen)) })
 		return nil
 	}
@@ -225,7 +224,7 @@ func (l *listener) accept(ctx context.Context, seq uint64, m api.Message) error 
 		if reserved {
 			l.pool.release(room)
 		}
-		_ = l.send(ctx, seq, notPrinted(err)) // the stream ends
+		_ = l.send(ctx, seq, notPrinted(err))
 		return err
 	}
 
@@ -234,7 +233,7 @@ func (l *listener) accept(ctx context.Context, seq uint64, m api.Message) error 
 	l.mu.Lock()
 	l.running[seq] = task{abandon, stop}
 	l.mu.Unlock()
-	l.tasks.Go(func() { // at most one for each reported slot; ends with ctx
+	l.tasks.Go(func() { // at most one per reported slot; exits when ctx is done
 		defer stop(nil)
 		defer abandon()
 		reply, err := l.handle(work, room, reserved, job{m, sender})
@@ -251,7 +250,7 @@ func (l *listener) accept(ctx context.Context, seq uint64, m api.Message) error 
 	return nil
 }
 
-// printOnce prints m, unless that was done before m was returned.
+// printOnce prints m, unless m is a redelivery that was already printed.
 func (l *listener) printOnce(m api.Message) error {
 	l.mu.Lock()
 	printed := l.printed[m.ID]
@@ -268,14 +267,15 @@ func (l *listener) endTask(seq uint64, m api.Message, a api.Answer) {
 	defer l.mu.Unlock()
 	delete(l.running, seq)
 	if len(l.printed) > MaxParallel {
-		clear(l.printed) // most have gone elsewhere
+		clear(l.printed) // most of them were delivered to other listeners
 	}
 	if a.Verdict == api.Returned {
 		l.printed[m.ID] = true
 	}
 }
 
-// handle runs j in its slot. A message that an older agent cannot take back waits for the next one.
+// handle runs j in the reserved slot. An older agent cannot take a message back, so in that case j waits for another
+// slot.
 func (l *listener) handle(ctx context.Context, room slot, reserved bool, j job) ([]byte, error) {
 	for {
 		if reserved {
@@ -335,7 +335,8 @@ func (l *listener) answer(ctx context.Context, seq uint64, a api.Answer) {
 	l.retry(ctx, "the reply", func(ctx context.Context) error { return l.send(ctx, seq, a) })
 }
 
-// send reports before it answers, so that the agent does not fill the slot of a worker that has ended.
+// send reports the pool's state before it answers, so that the agent does not refill the slot of a worker that has
+// exited.
 func (l *listener) send(ctx context.Context, seq uint64, a api.Answer) error {
 	if err := l.report(ctx); err != nil && a.Verdict == api.Returned {
 		return err

@@ -15,15 +15,15 @@ import (
 // maxReportedLine bounds the command line in a report, in bytes.
 const maxReportedLine = 4 << 10
 
-// pool keeps the units of a command in service. An update begins a new generation of units, which
-// take over from the older ones as they become ready.
+// pool keeps the units of a command running. An update starts a new generation of units, which take over from the
+// older ones as they become ready.
 type pool struct {
 	cfg     Config
 	start   startFunc
 	output  *lineLimiter
 	changed await.Notifier // notified after each change
 
-	ctx   context.Context // ends with close
+	ctx   context.Context // canceled by close
 	stop  context.CancelFunc
 	tasks sync.WaitGroup
 
@@ -31,12 +31,12 @@ type pool struct {
 	command    Command
 	generation int
 	units      []*unit
-	failure    error            // why a current unit went down, since the last update
-	fatalJobs  []string         // stored jobs that have ended a command, the latest last
-	state      api.CommandState // only what outlasts the units: CameUp, Failures, Error, AtStart and Retry
+	failure    error            // why a current unit went down after the last update
+	fatalJobs  []string         // stored jobs that made a command exit, oldest first
+	state      api.CommandState // only the fields that outlive units: CameUp, Failures, Error, AtStart and Retry
 }
 
-// startFunc starts an executor. probed says whether a worker gets the probe.
+// startFunc starts an executor. If probed is true, a worker is sent the probe.
 type startFunc func(ctx context.Context, c Command, probed bool) (executor, error)
 
 func newPool(cfg Config, start startFunc) *pool {
@@ -54,7 +54,7 @@ func (p *pool) close() {
 	p.output.reportDropped()
 }
 
-// change makes a change under the lock, and starts and retires units as it requires.
+// change calls do with p.mu held, and then starts and retires units to match the new state.
 func (p *pool) change(do func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -114,8 +114,8 @@ func (p *pool) capacityOfLocked(match func(*unit) bool) (n int) {
 	return n
 }
 
-// retireOutdatedLocked retires the units of older generations that can be spared. A busy worker stays
-// until the new generation is complete, so that its long job does not hold up the replacement of others.
+// retireOutdatedLocked retires the units of older generations that are no longer needed. A busy worker stays until
+// the new generation is complete, so that a long job does not delay the replacement of other workers.
 func (p *pool) retireOutdatedLocked() {
 	replaced := p.capacityOfLocked(func(u *unit) bool { return p.isCurrentLocked(u) && u.ready() && u.state == serving })
 	spare := p.capacityOfLocked(func(u *unit) bool { return u.ready() && u.state == serving }) - p.command.Parallel
@@ -141,16 +141,16 @@ func (p *pool) retireOutdatedLocked() {
 	}
 }
 
-// isFallbackLocked reports whether the outdated unit u is worth a restart while no new unit has come up.
-// It must leave room for a new worker to start.
+// isFallbackLocked reports whether the outdated unit u should be restarted while no new unit has come up. Keeping u
+// must leave capacity for a new worker to start.
 func (p *pool) isFallbackLocked(u *unit) bool {
 	differs := u.command.Line != p.command.Line || u.command.Worker != p.command.Worker
 	outdated := p.capacityOfLocked(func(u *unit) bool { return u.command.Worker && u.state != retired && !p.isCurrentLocked(u) })
 	return differs && u.state.hasComeUp() && outdated <= p.command.Parallel
 }
 
-// startMissingLocked starts the units that the current generation lacks. Workers can be large, so there
-// is at most one more than configured.
+// startMissingLocked starts the units that the current generation lacks. Workers can use a lot of memory, so at most
+// one more than configured runs at a time.
 func (p *pool) startMissingLocked() {
 	current := 0
 	for _, u := range p.units {
@@ -173,14 +173,14 @@ func (p *pool) remove(u *unit) {
 	p.units = slices.DeleteFunc(p.units, func(other *unit) bool { return other == u })
 }
 
-// slot is the room for one message at an executor.
+// slot is a reservation for one message at an executor.
 type slot struct {
 	unit     *unit
 	executor executor
-	command  Command // as it is now, with its timeout
+	command  Command // the current command, for its timeout
 }
 
-// take reserves a slot, of the newest unit that has one. run must follow.
+// take reserves a slot in the newest unit that has one free. The caller must then call run or release.
 func (p *pool) take() (s slot, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -197,7 +197,7 @@ func (p *pool) takeLocked() (s slot, ok bool) {
 	return slot{}, false
 }
 
-// awaitSlot is take that waits until ctx or sender ends.
+// awaitSlot is like take, but waits for a slot until ctx or sender is done.
 func (p *pool) awaitSlot(ctx, sender context.Context) (s slot, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -208,7 +208,7 @@ func (p *pool) awaitSlot(ctx, sender context.Context) (s slot, ok bool) {
 	return s, ok
 }
 
-// run handles j in a slot, and frees that.
+// run handles j in slot s and then frees the slot.
 func (p *pool) run(ctx context.Context, s slot, j job) ([]byte, error) {
 	if s.command.Timeout > 0 {
 		var cancel context.CancelFunc
@@ -228,7 +228,7 @@ func (p *pool) run(ctx context.Context, s slot, j job) ([]byte, error) {
 // release frees a slot that was not used.
 func (p *pool) release(s slot) { p.change(func() { s.unit.running-- }) }
 
-// describeCommand returns the part of the state that is configured.
+// describeCommand returns a state with only the configured fields set.
 func (p *pool) describeCommand() api.CommandState {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -6,9 +6,9 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// This file has the listener of a Runner without a command. A message counts as handled once its output has left the process.
+// This file implements the listener of a Runner without a command. A message counts as handled once its output has
+// been flushed.
 
-// print prints a message. seq is 0 if the message needs no answer.
 func (l *listener) print(ctx context.Context, seq uint64, m api.Message) error {
 	if seq != 0 {
 		l.unflushed = append(l.unflushed, seq)
@@ -31,11 +31,11 @@ func (l *listener) flush(ctx context.Context) error {
 	return l.answerPrinted(ctx, l.cfg.Flush())
 }
 
-// answerPrinted answers the unflushed messages with the result of their output, and returns that.
+// answerPrinted answers the unflushed messages with failure, which is nil if printing succeeded. It returns failure.
 func (l *listener) answerPrinted(ctx context.Context, failure error) error {
 	for _, seq := range l.unflushed {
 		if failure != nil {
-			_ = l.send(ctx, seq, notPrinted(failure)) // the stream ends
+			_ = l.send(ctx, seq, notPrinted(failure))
 		} else {
 			l.retry(ctx, "the reply", func(ctx context.Context) error { return l.send(ctx, seq, api.Answer{}) })
 		}

@@ -24,21 +24,20 @@ type Source interface {
 	Report(ctx context.Context, listenerID string, r api.ListenerReport) error
 }
 
-// Config has the settings that last as long as a Runner. All functions but Flush are required, and may be
-// called concurrently.
+// Config configures a Runner. All functions except Flush are required, and may be called concurrently.
 type Config struct {
-	Env        []string      // for commands, in addition to the environment of this process
-	Configured bool          // it is a [[handler]]
-	Grace      time.Duration // for running commands after ErrDrain; 0: until they end
+	Env        []string      // added to the environment of commands
+	Configured bool          // the Runner comes from a [[handler]] table
+	Grace      time.Duration // how long commands may run after ErrDrain; 0 means no limit
 
-	Attached func(agent string)                   // a session has begun
-	Print    func(api.Message) error              // before each message is handled; an error ends Serve
-	Output   func(line string)                    // a line that a command has logged
-	Failed   func(err error, pause time.Duration) // a command cannot run or a worker has failed, and is started again after pause
+	Attached func(agent string)                   // called when a session starts
+	Print    func(api.Message) error              // called before each message is handled; an error ends Serve
+	Output   func(line string)                    // called for each line that a command logs
+	Failed   func(err error, pause time.Duration) // reports a failed command or worker, which restarts after pause
 	Warn     func(text string)
 
-	// Flush lets Print buffer its output, for a Runner without a command. Printed messages are then
-	// answered after the next Flush, which each api.ListenerIdle of the Source causes.
+	// Flush, if set, lets Print buffer its output in a Runner without a command. Flush is called on each
+	// api.ListenerIdle event, and the printed messages are answered after it returns.
 	Flush func() error
 }
 
@@ -50,13 +49,12 @@ type Runner struct {
 	pool       *pool        // nil without a command
 	finished   atomic.Int64 // messages that count toward Scope.Limit
 	listenerID atomic.Pointer[string]
-	rejected   atomic.Pointer[error] // why the agent does not let it attach; nil if it does
+	rejected   atomic.Pointer[error] // why the agent refused the last attempt to attach; nil once attached
 }
 
 // Start starts the commands of spec. The caller must call Close.
 func Start(spec Spec, cfg Config) *Runner { return newRunner(spec, cfg, nil) }
 
-// newRunner is Start with a replacement for the starting of processes, unless start is nil.
 func newRunner(spec Spec, cfg Config, start startFunc) *Runner {
 	r := &Runner{cfg: cfg, scope: spec.Scope}
 	if spec.Line != "" {
@@ -66,9 +64,11 @@ func newRunner(spec Spec, cfg Config, start startFunc) *Runner {
 	return r
 }
 
-// Serve handles the messages of one session at source. It returns when ctx ends, the limit is reached
-// or the agent stops, and can then be called again. Running commands are stopped, unless the cause
-// of ctx is ErrDrain. If Config.Grace then ends before messages whose senders do not learn of it, the error counts them.
+// Serve attaches to source and handles messages until ctx is done, the limit is reached or the agent stops. It can
+// then be called again.
+//
+// Running commands are stopped, unless the cause of ctx is ErrDrain. If Config.Grace then expires, the error reports
+// the number of unhandled messages whose senders will not be notified.
 func (r *Runner) Serve(ctx context.Context, source Source) error {
 	opts := api.ListenOptions{Topics: r.scope.Topics, Groups: r.scope.Groups, Watch: r.scope.Watch, Slots: 1}
 	opts.Limit = max(r.scope.Limit-int(r.finished.Load()), 0)
@@ -85,10 +85,10 @@ func (r *Runner) Serve(ctx context.Context, source Source) error {
 	return err
 }
 
-// Done reports whether the Runner has had all messages of its limit.
+// Done reports whether the Runner has reached Scope.Limit.
 func (r *Runner) Done() bool { return r.scope.Limit > 0 && r.finished.Load() >= int64(r.scope.Limit) }
 
-// ListenerID returns the agent's name for the present session, or "" if there is none.
+// ListenerID returns the ID that the agent gave the current session, or "" if there is no session.
 func (r *Runner) ListenerID() string {
 	if name := r.listenerID.Load(); name != nil {
 		return *name
@@ -96,19 +96,18 @@ func (r *Runner) ListenerID() string {
 	return ""
 }
 
-// Scope returns the messages that the Runner gets.
 func (r *Runner) Scope() Scope { return r.scope }
 
-// Close ends the commands and waits for them. Serve must have returned.
+// Close stops the commands and waits for them to exit. Serve must have returned.
 func (r *Runner) Close() {
 	if r.pool != nil {
 		r.pool.close()
 	}
 }
 
-// The remaining methods need a Runner with a command.
+// The remaining methods require a Runner with a command.
 
-// State describes the commands. While the agent rejects the Runner they serve nobody, and count as down.
+// State returns the state of the command. It is reported as down while the agent refuses to attach the Runner.
 func (r *Runner) State() api.CommandState {
 	if err := r.rejected.Load(); err != nil {
 		state := r.pool.describeCommand()
@@ -118,18 +117,17 @@ func (r *Runner) State() api.CommandState {
 	return r.pool.report().CommandState
 }
 
-// Command returns the command that is to run.
 func (r *Runner) Command() Command { return r.pool.wanted() }
 
-// Update makes c the command, and reports whether that replaces the present one. With fresh, the
-// workers of an unchanged command are replaced too. A command that waits for a restart is tried at once.
+// Update changes the command to c, and reports whether the running command will be replaced. If fresh is true,
+// workers are replaced even if the command is unchanged. A command that is waiting to restart is started immediately.
 //
-// Workers are replaced one by one: an old one ends when a new one is ready and it has answered
-// its message. While the new command cannot run, the old one serves.
+// Workers are replaced one at a time: an old worker exits once it has answered its message and a new worker is ready.
+// The old command keeps serving while the new one cannot run.
 func (r *Runner) Update(c Command, fresh bool) (replaces bool) { return r.pool.update(c, fresh) }
 
-// Settled waits until the command of the last Update serves in all slots. It returns the first
-// failure of that command, which is tried again all the same.
+// Settled waits until the command from the last Update is serving in all slots. If the command fails first, Settled
+// returns that error, and the Runner keeps retrying.
 func (r *Runner) Settled(ctx context.Context) error {
 	if err := r.rejected.Load(); err != nil {
 		return *err

@@ -12,12 +12,12 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Script is a command that its caller starts directly, instead of for a message. It is stopped and logged like the
-// command of a handler.
+// Script is a command that the caller runs directly rather than for a message. It is stopped and logged in the same
+// way as a handler's command.
 type Script struct {
 	Line    string
-	Env     []string      // in addition to the environment of this process
-	Timeout time.Duration // for one run; 0: none
+	Env     []string      // added to the environment of this process
+	Timeout time.Duration // limit for one run; 0 means none
 
 	Log    func(line string) // receives standard error; may be called concurrently
 	Stdout io.Writer         // if nil, standard output goes to Log too

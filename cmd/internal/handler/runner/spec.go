@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Spec says which messages a Runner gets and how it handles them.
+// Spec describes which messages a Runner receives and how it handles them.
 type Spec struct {
 	Scope
 	Command
@@ -16,18 +16,18 @@ type Spec struct {
 // Scope selects messages.
 type Scope struct {
 	Topics     []string // patterns; none means all
-	Groups     []string // as "@workers"
-	Subscribes bool     // Topics are subscribed to; with a group there is one
-	Watch      bool     // the messages are copies, which do not count as handled
-	Limit      int      // messages in all; 0: no limit
+	Groups     []string // group names such as "@workers"
+	Subscribes bool     // subscribe to Topics; with a group, there is exactly one topic
+	Watch      bool     // receive copies, which do not count as handled
+	Limit      int      // total number of messages; 0 means no limit
 }
 
-// Equal reports whether both scopes get the same messages.
+// Equal reports whether both scopes select the same messages.
 func (s Scope) Equal(other Scope) bool {
 	return s.Subscribes == other.Subscribes && slices.Equal(s.Topics, other.Topics) && slices.Equal(s.Groups, other.Groups)
 }
 
-// String describes the scope for people.
+// String returns a human-readable description of the scope.
 func (s Scope) String() string {
 	if len(s.Topics) == 0 {
 		return "all topics" + s.InGroups()
@@ -39,7 +39,7 @@ func (s Scope) String() string {
 	return strings.Join(topics, ", ") + s.InGroups()
 }
 
-// InGroups names the groups at the end of a phrase. It is empty without groups.
+// InGroups returns a suffix such as " in @workers", or "" if there are no groups.
 func (s Scope) InGroups() string {
 	switch {
 	case len(s.Groups) == 0:
@@ -50,13 +50,13 @@ func (s Scope) InGroups() string {
 	return " in " + strings.Join(s.Groups, ", ")
 }
 
-// Command handles messages.
+// Command describes the command that handles messages.
 type Command struct {
-	Line          string        // for the shell; empty: messages are only printed
-	Worker        bool          // a process handles many messages, as lines of JSON; otherwise one
-	Parallel      int           // messages at a time
-	Timeout       time.Duration // for one message, from the moment that the command gets it; 0: none
-	AnswerTimeout time.Duration // for a worker's answer after the sender has given up
+	Line          string        // a shell command; if empty, messages are only printed
+	Worker        bool          // one process handles many messages, as JSON lines
+	Parallel      int           // number of messages handled concurrently
+	Timeout       time.Duration // limit for one message, from when the command receives it; 0 means none
+	AnswerTimeout time.Duration // how long a worker may take to answer after the sender has given up
 }
 
 // Defaults and limits of a Command.

@@ -10,45 +10,45 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// The pause before a restart doubles from minBackoff to maxBackoff. A command that stays in
-// service for maxBackoff starts over.
+// The restart backoff doubles from minBackoff to maxBackoff. It is reset when a command stays up for maxBackoff.
 const (
 	minBackoff = 100 * time.Millisecond
 	maxBackoff = 30 * time.Second
 )
 
-// minUptime is how long a worker that reads must stay up before it has come up, unless it answers
-// sooner. A wrapper such as "docker run -i" reads for a program that is about to fail.
+// minUptime is how long a worker must keep running after it reads the probe to count as up, unless it answers sooner.
+// A wrapper such as "docker run -i" reads its input even if the program inside is about to fail.
 const minUptime = time.Second
 
-// downAfter is the number of failures in a row after which a command that does come up counts as down.
+// downAfter is the number of consecutive failures after which a command counts as down, even though it starts
+// successfully.
 const downAfter = 4
 
-// maxFatalJobs bounds the stored jobs that are remembered for having ended a command.
+// maxFatalJobs limits the length of pool.fatalJobs.
 const maxFatalJobs = 256
 
-// startMode says how a start of a worker is seen to be over.
+// startMode selects how to detect that a worker has finished starting.
 type startMode struct {
-	probed   bool          // by the probe
-	loadTime time.Duration // otherwise by the time that the worker once took to read the probe
+	probed   bool          // wait until it reads the probe
+	loadTime time.Duration // otherwise wait this long, which is what an earlier start took
 }
 
-// outcome is what became of one start of a command.
+// outcome is the result of one start of a command.
 type outcome struct {
 	read     bool          // it became ready
-	loadTime time.Duration // until then
-	worked   bool          // it came up or began a message
-	job      string        // the stored job that it ended with, if any
-	err      error         // why it failed; nil after an orderly end
+	loadTime time.Duration // how long it took to become ready
+	worked   bool          // it came up or started a message
+	job      string        // the stored job that it was handling when it exited, if any
+	err      error         // why it failed; nil after a clean exit
 }
 
-// supervise keeps u in service until ctx ends.
+// supervise keeps u running until ctx is done.
 func (p *pool) supervise(ctx context.Context, u *unit) {
 	defer p.change(func() { p.remove(u) })
 	for mode := (startMode{probed: true}); ; {
 		o := p.serveOnce(ctx, u, mode)
-		// A worker that parses whatever one read returns dies of the probe, so it gets a start
-		// without one. If that comes to nothing too, the probe was not the cause.
+		// A worker that parses the result of each read separately crashes on the probe, so the next start omits it.
+		// If that start also fails, the probe was not the cause.
 		diedOfProbe := mode.probed && o.read && !o.worked
 		if !o.worked {
 			mode = startMode{probed: !diedOfProbe, loadTime: o.loadTime}
@@ -66,7 +66,7 @@ func (p *pool) supervise(ctx context.Context, u *unit) {
 		})
 		switch {
 		case isRetired || ctx.Err() != nil:
-			<-ctx.Done() // its last messages have their results
+			<-ctx.Done() // wait until its last messages have their results
 			return
 		case o.err == nil:
 			continue
@@ -84,7 +84,7 @@ func (p *pool) supervise(ctx context.Context, u *unit) {
 	}
 }
 
-// serveOnce starts the command and keeps it in service until it stops or ctx ends.
+// serveOnce starts the command and serves with it until it stops or ctx is done.
 func (p *pool) serveOnce(ctx context.Context, u *unit, mode startMode) outcome {
 	e, err := p.start(ctx, u.command, mode.probed)
 	if err != nil {
@@ -100,7 +100,7 @@ func (p *pool) serveOnce(ctx context.Context, u *unit, mode startMode) outcome {
 	o := outcome{read: true, loadTime: time.Since(began)}
 	p.change(func() {
 		u.executor = e
-		u.on(started) // unless it is a worker, it is never seen to start
+		u.on(started)
 		u.on(read)
 		if !u.command.Worker {
 			p.recordUp(u)
@@ -130,7 +130,7 @@ func (p *pool) serveOnce(ctx context.Context, u *unit, mode startMode) outcome {
 	return o
 }
 
-// outlasts waits for d, and returns false if e stops or ctx ends first.
+// outlasts reports whether e keeps running for d. It returns false early if e stops or ctx is done.
 func outlasts(ctx context.Context, e executor, d time.Duration) bool {
 	select {
 	case <-time.After(d):
@@ -161,10 +161,10 @@ func (p *pool) recordSuccess(u *unit) {
 	p.recordUp(u)
 }
 
-// recordFailureLocked takes u out of service and returns the pause before its next start.
+// recordFailureLocked takes u out of service and returns the delay before its next start.
 //
-// A stored job that ends a command counts only once. Otherwise the retries of one bad job would
-// take a sound command away from all other messages.
+// A stored job that crashes a command counts as only one failure. Otherwise the retries of one bad job would mark a
+// healthy command as down for all other messages.
 func (p *pool) recordFailureLocked(u *unit, o outcome) time.Duration {
 	switch {
 	case o.job == "":

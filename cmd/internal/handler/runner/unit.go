@@ -6,58 +6,58 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// unit is the part of a pool that is restarted together: one worker, or all slots of a command
-// that starts a process for each message. The pool's mutex guards it.
+// unit is the part of a pool that is restarted as a whole: one worker, or all slots of a command that starts a
+// process for each message. pool.mu guards it.
 type unit struct {
 	command    Command
 	generation int
 	end        context.CancelFunc
-	wake       chan struct{} // ends a pause
+	wake       chan struct{} // interrupts the restart backoff
 
 	state    state
-	executor executor // from the event read until its end
-	running  int      // messages
-	failures int      // in a row
+	executor executor // set from the read event until the executor ends
+	running  int      // number of messages in progress
+	failures int      // consecutive failures
 }
 
-// state says what a unit does, and how far its command is trusted. Workers and other commands have the same states.
+// state combines what a unit is doing with whether its command has proved to work. Workers and other commands use the
+// same states.
 type state uint8
 
 const (
-	checking state = iota // whether the command can run
+	checking state = iota // checking whether the command can run
 
 	// The command has not come up yet.
-	starting  // it runs, and has not read
-	proving   // it takes messages
-	faltering // it has ended, and waits for its next start
+	starting  // running, but has not read its input
+	proving   // accepting messages
+	faltering // exited, and waiting to restart
 
 	// The command has come up.
-	serving    // it takes messages
-	pausing    // it has ended, and waits for its next start
-	restarting // it runs, and has not read
+	serving    // accepting messages
+	pausing    // exited, and waiting to restart
+	restarting // running, but has not read its input
 
-	// The command cannot run or keeps ending, so messages are rejected.
-	down     // it waits for its next start
-	retrying // it runs, and has not read
+	// The command cannot run or keeps exiting, so messages are rejected.
+	down     // waiting to restart
+	retrying // running, but has not read its input
 
-	retired // it gets no further messages
+	retired // receives no more messages
 )
 
-// event is something that happens to a unit.
 type event uint8
 
 const (
-	started event = iota // the command runs
-	read                 // it can take messages
+	started event = iota // the command is running
+	read                 // it can accept messages
 	proved               // it has handled a message, or stayed up
-	ended                // in order, or by a failure that does not take it down
-	broke                // its start came to nothing, or it has failed too often in a row
-	updated              // a reload wants to see it come up again
+	ended                // it exited cleanly, or failed without going down
+	broke                // it failed to start, or failed too often in a row
+	updated              // after a reload, it must prove itself again
 	spared               // newer units have taken over
 )
 
-// transitions has the next state for each event. Other events change nothing, such as the success of a
-// message that is reported after the command has gone down.
+// transitions gives the next state for each state and event. Unlisted events are ignored, such as a success that is
+// reported after the command has gone down.
 var transitions = map[state]map[event]state{
 	checking:   {started: starting, broke: down, spared: retired},
 	starting:   {read: proving, proved: restarting, ended: faltering, broke: down, spared: retired},
@@ -88,7 +88,8 @@ func (u *unit) capacity() int {
 	return u.command.Parallel
 }
 
-// ready reports whether the unit takes messages, if it has room. An executor stops a moment before its unit learns of it.
+// ready reports whether the unit accepts messages, regardless of free capacity. It also checks the executor, which
+// stops slightly before the unit's state changes.
 func (u *unit) ready() bool {
 	return (u.state == proving || u.state == serving) && !await.IsClosed(u.executor.stopped())
 }

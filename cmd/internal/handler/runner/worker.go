@@ -16,12 +16,12 @@ import (
 )
 
 const (
-	maxAnswerLine = 6*api.MaxMessage + 64<<10 // JSON may spell one byte as six
-	workerExit    = 2 * time.Second           // for a worker to end after its input has, before SIGTERM
+	maxAnswerLine = 6*api.MaxMessage + 64<<10 // JSON escaping may expand one byte to six
+	workerExit    = 2 * time.Second           // time between closing a worker's input and sending SIGTERM
 )
 
-// worker is the executor with one long-lived process. That reads one message at a time as a line
-// of JSON, and writes one line in answer.
+// worker is an executor with one long-lived process, which reads each message as a JSON line and writes one line in
+// response.
 type worker struct {
 	answerTimeout time.Duration
 	log           func(line string)
@@ -29,13 +29,13 @@ type worker struct {
 	input         *input
 	stderrTail    stderrTail
 
-	life context.Context // ends when the process is to end, or has
+	life context.Context // done when the process has exited or is being stopped
 	kill context.CancelCauseFunc
 
 	awaited    atomic.Pointer[string] // id of the unanswered message
 	answers    chan answer            // holds the answer to that message
 	muted      atomic.Bool            // its output is not logged
-	cancelled  atomic.Bool            // it was stopped to cancel its message, which is not its failure
+	cancelled  atomic.Bool            // it was stopped to cancel a message, which does not count as a failure
 	retiring   chan struct{}
 	retireOnce sync.Once
 
@@ -43,16 +43,17 @@ type worker struct {
 	ready    bool
 	used     bool   // it has read a message
 	answered bool   // it has answered one
-	fatalJob string // the storedID of the message that it has read and not answered
+	fatalJob string // the storedID of the message that it read but did not answer
 
 	ended chan struct{}
-	exit  error // why it ended by itself; set before ended is closed
+	exit  error // why it exited; set before ended is closed
 }
 
-// errExited is the end of a worker with exit code 0.
+// errExited means that a worker exited with status 0.
 var errExited = errors.New("the worker exited (exit status 0)")
 
-// startWorker starts the process. With probe, the worker is ready when it reads; otherwise at once.
+// startWorker starts the process. If probe is true, the worker is ready once it reads its input; otherwise it is
+// ready immediately.
 func startWorker(c Command, env []string, probe bool, log, warn func(string)) (*worker, error) {
 	in, err := newInput(probe)
 	if err != nil {
@@ -78,7 +79,7 @@ func (w *worker) runProcess(line string, env []string) {
 	stderr := newLogWriter(w.log)
 	err := shell.Command{
 		Line: line, Env: env, Stdin: w.input.readEnd, Stdout: stdout, Stderr: io.MultiWriter(stderr, &w.stderrTail),
-		EndChildren: true, // they must not pile up over restarts
+		EndChildren: true, // children must not accumulate across restarts
 	}.Run(w.life)
 	stdout.flush()
 	stderr.flush()
@@ -99,8 +100,8 @@ func (w *worker) runProcess(line string, env []string) {
 	w.kill(err)
 }
 
-// readLine accepts a line of the worker's standard output. An answer that is not the awaited one
-// ends the worker, since its message would never get another.
+// readLine handles a line of the worker's standard output. A malformed or mismatched answer kills the worker, because
+// the pending message would otherwise never be answered.
 func (w *worker) readLine(line []byte) {
 	id := ""
 	if awaited := w.awaited.Load(); awaited != nil {
@@ -133,7 +134,6 @@ func (w *worker) stopped() <-chan struct{} { return w.life.Done() }
 
 func (w *worker) retire() { w.retireOnce.Do(func() { close(w.retiring) }) }
 
-// run passes m to the worker and waits for the answer.
 func (w *worker) run(ctx context.Context, m job) ([]byte, error) {
 	line, err := json.Marshal(m.JSON())
 	if err != nil {
@@ -144,7 +144,7 @@ func (w *worker) run(ctx context.Context, m job) ([]byte, error) {
 	if w.life.Err() != nil {
 		return nil, errUnseen
 	}
-	w.stderrTail.take() // those about other messages are not for this sender
+	w.stderrTail.take() // discard error output that belongs to earlier messages
 	w.awaited.Store(&m.ID)
 	written := w.input.write(append(line, '\n'))
 	a, answered := w.awaitAnswer(ctx, m.sender)
@@ -166,8 +166,8 @@ func (w *worker) run(ctx context.Context, m job) ([]byte, error) {
 	return a.reply, errors.Join(a.err, a.badReply)
 }
 
-// awaitAnswer waits for the answer or for the end of the process, which it brings about when ctx ends.
-// A worker outlives a sender that has given up, since its start may have been expensive.
+// awaitAnswer waits for the answer or for the process to exit. It kills the process if ctx is done. If the sender
+// gives up, the worker still gets answerTimeout to finish, because restarting it may be expensive.
 func (w *worker) awaitAnswer(ctx, sender context.Context) (a answer, answered bool) {
 	const flush = "does it flush its output after each line?"
 	defer context.AfterFunc(ctx, func() {
@@ -191,7 +191,7 @@ func (w *worker) awaitAnswer(ctx, sender context.Context) (a answer, answered bo
 			if w.answered {
 				w.kill(fmt.Errorf("the worker had not replied %s after the sender gave up; %s", display.Duration(w.answerTimeout), flush))
 			} else if w.life.Err() == nil {
-				// Behind "docker run -i" or ssh, its input is read while it is still starting.
+				// A wrapper such as "docker run -i" or ssh reads the input while the worker is still starting.
 				w.warn("the worker has not replied to its first message, whose sender gave up; unless it is still starting, " + flush)
 				retiring = w.retiring
 			}
@@ -202,15 +202,16 @@ func (w *worker) awaitAnswer(ctx, sender context.Context) (a answer, answered bo
 	}
 }
 
-// close ends the worker by the end of its input. One that is starting or does not end soon gets SIGTERM.
+// close shuts the worker down by closing its input. It sends SIGTERM if the worker is still starting or does not exit
+// within workerExit.
 func (w *worker) close() exitInfo {
 	stoppedItself := w.life.Err() != nil
-	w.mu.Lock() // a stopped worker's message has its result soon
+	w.mu.Lock() // run returns promptly once the worker is stopped
 	defer w.mu.Unlock()
 	if !w.ready {
 		w.kill(nil)
 	} else if !w.used && !stoppedItself {
-		w.muted.Store(w.input.probed) // it may take the probe for a last line, and complain
+		w.muted.Store(w.input.probed) // at EOF it may parse the probe as a line and log an error
 	}
 	w.input.closeWriteEnd()
 	timer := time.AfterFunc(workerExit, func() { w.kill(nil) })
