@@ -86,10 +86,10 @@ func TestNamesFollow(t *testing.T) {
 // connection is lost.
 func reaches(t *testing.T, from, to mangos.Socket, text string) {
 	t.Helper()
-	changed := make(chan struct{})
+	heard := make(chan struct{})
 	var saying sync.WaitGroup
 	saying.Go(func() {
-		for !isClosed(changed) {
+		for !isClosed(heard) {
 			if err := from.Send([]byte(text)); err != nil {
 				t.Error(err)
 				return
@@ -98,7 +98,7 @@ func reaches(t *testing.T, from, to mangos.Socket, text string) {
 		}
 	})
 	defer saying.Wait()
-	defer close(changed)
+	defer close(heard)
 	for {
 		m, err := to.Recv()
 		if err != nil {
@@ -382,16 +382,16 @@ func TestNamesJoined(t *testing.T) {
 		}
 	}
 	for j, to := range socks {
-		changed := make(map[string]int)
-		for changed["end 0"]+changed["end 1"]+changed["end 2"] < 2 {
+		heard := make(map[string]int)
+		for heard["end 0"]+heard["end 1"]+heard["end 2"] < 2 {
 			m, err := to.Recv()
 			if err != nil {
 				t.Fatal(err)
 			}
-			changed[string(m)]++
+			heard[string(m)]++
 		}
 		for i := range socks {
-			if n := changed[fmt.Sprint("once ", i)]; i != j && n != 1 || i == j && n != 0 {
+			if n := heard[fmt.Sprint("once ", i)]; i != j && n != 1 || i == j && n != 0 {
 				t.Errorf("%d hears %d times what %d says", j, n, i)
 			}
 		}

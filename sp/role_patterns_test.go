@@ -72,10 +72,10 @@ type end struct {
 	says []byte
 	want []byte
 
-	changed chan struct{} // closed when it has heard what it wants
-	once    sync.Once
-	over    chan struct{}
-	wg      sync.WaitGroup
+	heard chan struct{} // closed when it has heard what it wants
+	once  sync.Once
+	over  chan struct{}
+	wg    sync.WaitGroup
 
 	paused time.Duration // by the one goroutine that speaks
 }
@@ -87,7 +87,7 @@ func newEnd(t *testing.T, r role, says, want []byte) *end {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := &end{role: r, sock: s, t: t, says: says, want: want, changed: make(chan struct{}), over: make(chan struct{})}
+	e := &end{role: r, sock: s, t: t, says: says, want: want, heard: make(chan struct{}), over: make(chan struct{})}
 	t.Cleanup(e.close)
 	for _, queue := range []string{mangos.OptionWriteQLen, mangos.OptionReadQLen} {
 		_ = s.SetOption(queue, 4) // where there is one: 128 large messages for each of a crowd are a gigabyte
@@ -155,9 +155,9 @@ func (e *end) recv() bool {
 		return false
 	}
 	select {
-	case <-e.changed:
+	case <-e.heard:
 	default:
-		close(e.changed)
+		close(e.heard)
 	}
 	return true
 }
@@ -258,7 +258,7 @@ func (e *end) dial(scheme, addr string, options map[string]any) {
 func (e *end) waitHeard() {
 	e.t.Helper()
 	if e.hears {
-		testwait.Receive(e.t, e.name+" hears", e.changed)
+		testwait.Receive(e.t, e.name+" hears", e.heard)
 	}
 }
 
@@ -398,7 +398,7 @@ func TestPatternsReconnect(t *testing.T) {
 				}
 				listens.start()
 				if listens.hears {
-					testwait.Receive(t, fmt.Sprintf("life %d hears", life), listens.changed)
+					testwait.Receive(t, fmt.Sprintf("life %d hears", life), listens.heard)
 				} else {
 					dials.waitHeard()
 				}

@@ -84,8 +84,8 @@ func TestSurveyBeginsAsAConnectionEnds(t *testing.T) {
 // A survey that ends while a question is being handed to a connection waits to see what
 // becomes of it, and does not say that it was not sent when it was.
 func TestSurveyEndsWhileItAsks(t *testing.T) {
-	var changed atomic.Int32
-	r := respondAt(t, "tcp://127.0.0.1:0", func() []byte { changed.Add(1); return nil })
+	var heard atomic.Int32
+	r := respondAt(t, "tcp://127.0.0.1:0", func() []byte { heard.Add(1); return nil })
 	v, _, l := asking(t, r.URL())
 	private[sync.Mutex](l.out, "mu").Lock() // the question has to wait here
 	ctx, cancel := context.WithCancel(t.Context())
@@ -118,7 +118,7 @@ func TestSurveyEndsWhileItAsks(t *testing.T) {
 	private[sync.Mutex](l.out, "mu").Unlock()
 	<-surveys
 	<-ended
-	testwait.For(t, "it was asked", func() bool { return changed.Load() > 0 })
+	testwait.For(t, "it was asked", func() bool { return heard.Load() > 0 })
 	if m := sv.Missing(); len(m) != 1 || !errors.Is(m[0].Err, ErrNoAnswer) || errors.Is(m[0].Err, ErrNotSent) {
 		t.Errorf("missing %v", m)
 	}

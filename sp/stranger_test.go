@@ -39,7 +39,7 @@ type strangerConn struct {
 	mu      sync.Mutex
 	cond    sync.Cond
 	say     []byte
-	changed []byte
+	heard   []byte
 	hungUp  bool
 	isShut  bool // CloseWrite
 	closed  bool
@@ -79,7 +79,7 @@ func (c *strangerConn) Write(b []byte) (int, error) {
 	if c.closed || c.isShut {
 		return 0, net.ErrClosed
 	}
-	c.changed = append(c.changed, b...)
+	c.heard = append(c.heard, b...)
 	c.cond.Broadcast()
 	return len(b), nil
 }
@@ -179,15 +179,15 @@ func (v *strangerServer) meet(t *testing.T, say []byte, piece byte, greets bool,
 		say = append(theirs[:], say...)
 	}
 	var handled [][]byte
-	var changed []byte
+	var heard []byte
 	ends := len(say) >= wire.HeaderSize
 	if bytes.HasPrefix(say, theirs[:]) {
 		frames, broken := simpleFrames(say[wire.HeaderSize:], limit)
 		var replies []byte
 		handled, replies, ends = judge(frames, broken)
-		changed = append(ours[:], replies...)
+		heard = append(ours[:], replies...)
 	} else if ends || wire.IsTLS(say) {
-		changed = ours[:] // so that it knows who we are
+		heard = ours[:] // so that it knows who we are
 	}
 	v.mu.Lock()
 	v.handled = v.handled[:0]
@@ -202,8 +202,8 @@ func (v *strangerServer) meet(t *testing.T, say []byte, piece byte, greets bool,
 			t.Fatal("not cut off")
 		}
 	} else {
-		if !c.await(func() bool { return len(c.say) == 0 && (len(c.changed) >= len(changed) || len(say) < wire.HeaderSize) }) {
-			t.Fatalf("%d bytes of %d were answered", len(c.changed), len(changed))
+		if !c.await(func() bool { return len(c.say) == 0 && (len(c.heard) >= len(heard) || len(say) < wire.HeaderSize) }) {
+			t.Fatalf("%d bytes of %d were answered", len(c.heard), len(heard))
 		}
 		c.hangUp()
 		if !c.await(func() bool { return c.closed }) {
@@ -230,8 +230,8 @@ func (v *strangerServer) meet(t *testing.T, say []byte, piece byte, greets bool,
 		}
 	}
 	// Replies that are not yet written when the stranger breaks the rules are lost.
-	if ends && changed != nil && !bytes.HasPrefix(changed, c.changed) || !ends && !bytes.Equal(changed, c.changed) {
-		t.Fatalf("it heard % x, want % x", c.changed, changed)
+	if ends && heard != nil && !bytes.HasPrefix(heard, c.heard) || !ends && !bytes.Equal(heard, c.heard) {
+		t.Fatalf("it heard % x, want % x", c.heard, heard)
 	}
 }
 
@@ -376,7 +376,7 @@ func FuzzStrangerRequester(f *testing.F) {
 			err   error
 		}
 		results := make([]chan result, n)
-		changed := wire.HeaderSize
+		heard := wire.HeaderSize
 		for i := range n {
 			results[i] = make(chan result, 1)
 			body := []byte{'q', byte(i)}
@@ -384,8 +384,8 @@ func FuzzStrangerRequester(f *testing.F) {
 				reply, err := r.Request(t.Context(), body)
 				results[i] <- result{reply, err}
 			}()
-			changed += wire.LengthSize + wire.WordSize + len(body)
-			if !c.await(func() bool { return len(c.changed) >= changed }) {
+			heard += wire.LengthSize + wire.WordSize + len(body)
+			if !c.await(func() bool { return len(c.heard) >= heard }) {
 				t.Fatal("a request was not sent")
 			}
 		}
@@ -502,7 +502,7 @@ func FuzzStrangerPusher(f *testing.F) {
 			}
 		}
 		if _, broken := simpleFrames(say, strangerLimit); !broken {
-			if !c.await(func() bool { return len(c.say) == 0 && len(c.changed) == len(stream) }) {
+			if !c.await(func() bool { return len(c.say) == 0 && len(c.heard) == len(stream) }) {
 				t.Fatal("not all was read and written")
 			}
 			c.hangUp()
@@ -519,19 +519,19 @@ func FuzzStrangerPusher(f *testing.F) {
 			t.Errorf("%d bytes had %d allocated", len(say), got)
 		}
 		c.mu.Lock()
-		changed := c.changed
+		heard := c.heard
 		c.mu.Unlock()
-		if !bytes.HasPrefix(stream, changed) {
+		if !bytes.HasPrefix(stream, heard) {
 			t.Error("it heard what was not sent")
 		}
-		frames, _ := simpleFrames(changed[wire.HeaderSize:], strangerLimit)
+		frames, _ := simpleFrames(heard[wire.HeaderSize:], strangerLimit)
 		if len(frames)+len(unsent) != accepted {
 			t.Errorf("%d accepted, %d heard, %d unsent", accepted, len(frames), len(unsent))
 		}
 		for _, b := range unsent {
-			changed = append(changed[:len(changed):len(changed)], conntest.Frame(b)...)
+			heard = append(heard[:len(heard):len(heard)], conntest.Frame(b)...)
 		}
-		if len(frames)+len(unsent) > 0 && len(changed) == len(stream) && !bytes.Equal(changed, stream) {
+		if len(frames)+len(unsent) > 0 && len(heard) == len(stream) && !bytes.Equal(heard, stream) {
 			t.Error("unsent has other messages")
 		}
 		testwait.For(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= goroutines })

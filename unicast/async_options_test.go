@@ -70,7 +70,7 @@ func TestStartedIdempotentCallFindsTheNextInstance(t *testing.T) {
 	for _, to := range []string{"w1", "@workers"} {
 		compareWays(t, to, `"wait"`, with(always(wiring.CallOptions{Idempotent: true}), func(s *scene) completions {
 			result, _ := s.hold()
-			s.proxy.backoff()
+			s.proxy.pause()
 			go s.there.Close() // it waits for the next poll of a Starter, which must not give the sender time for a retry
 			synctest.Wait()
 			listen(s.t, grouped{s.w.node("w1")}, echo, unicast.Config{})

@@ -140,7 +140,7 @@ var stories = []struct {
 	}},
 	{"copy finds the answer", "wait", func(s *scene) completions {
 		result, _ := s.hold()
-		s.proxy.backoff()
+		s.proxy.pause()
 		close(s.let)
 		synctest.Wait()
 		s.proxy.kill()
@@ -167,7 +167,7 @@ var stories = []struct {
 	}},
 	{"receiver dies", "unknown", func(s *scene) completions {
 		result, _ := s.hold()
-		s.proxy.backoff()
+		s.proxy.pause()
 		go s.there.Close() // it waits for the next poll of a Starter, which must not give the sender time for a retry
 		synctest.Wait()
 		s.w.change("w1", func(p *place) { p.err = errFailed })

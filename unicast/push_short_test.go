@@ -164,7 +164,7 @@ func TestCarriedPushIsNotOvertaken(t *testing.T) {
 		for ; m.Stats().PushesQueued < 100; n++ {
 			push(t, m, fmt.Sprint(n%3), fmt.Sprintf("%4000d", n))
 			if time.Sleep(time.Millisecond); n == 10 {
-				way.backoff()
+				way.pause()
 			}
 		}
 		way.kill()
@@ -281,7 +281,7 @@ func wall(t *testing.T, d *directory) *walled {
 	w := &walled{d, make(map[string]*proxy)}
 	for _, service := range []string{unicast.ServiceRep, unicast.ServicePull} {
 		w.ways[service] = newProxy(t, tcp(d.w.url("node2", service)))
-		w.ways[service].backoff()
+		w.ways[service].pause()
 	}
 	return w
 }

@@ -61,8 +61,8 @@ func TestUnresponsivePeer(t *testing.T) {
 		if s := peerOf(m, "node2"); s.Connections != 2 || !s.Unresponsive.IsZero() {
 			t.Errorf("before: %+v", s)
 		}
-		rep.backoff()
-		pull.backoff()
+		rep.pause()
+		pull.pause()
 		testwait.For(t, "its connections are given up", func() bool { return m.Stats().Connections == 0 })
 		if s := m.Stats(); s.Unresponsive != 1 || s.Heartbeats == 0 || peerOf(m, "node2").Unresponsive.IsZero() {
 			t.Errorf("stats: %+v", s)
@@ -104,8 +104,8 @@ func TestUnresponsivePeerOfPushes(t *testing.T) {
 		}
 		testwait.Receive(t, "it comes", came)
 		testwait.For(t, "it is asked", func() bool { return m.Stats().Heartbeats > 0 })
-		rep.backoff()
-		pull.backoff()
+		rep.pause()
+		pull.pause()
 		testwait.For(t, "its connections are given up", func() bool { return m.Stats().Unresponsive > 0 })
 		const n = 3
 		pushed := make(chan error, 1)
@@ -145,8 +145,8 @@ func TestFrozenPeerIsNoticedUnderATrickle(t *testing.T) {
 		if err := cmp.Or(m.Push(t.Context(), "node2", "", nil), m.Send(t.Context(), "node2", "", nil)); err != nil {
 			t.Fatal(err)
 		}
-		rep.backoff()
-		pull.backoff()
+		rep.pause()
+		pull.pause()
 		for frozen := time.Now(); m.Stats().Unresponsive == 0; time.Sleep(10 * time.Millisecond) {
 			if time.Since(frozen) > 6600*time.Millisecond { // the monitor looks four times in a heartbeat
 				t.Fatal("not noticed within three heartbeats")
@@ -312,7 +312,7 @@ func TestSilentConnection(t *testing.T) {
 				t.Fatal(err)
 			}
 			p.lead(direct)
-			hole.backoff() // for the first connection
+			hole.pause() // for the first connection
 			testwait.For(t, "its connection is given up", func() bool { return m.Stats().SilentLinks+m.Stats().Unresponsive > 0 })
 			if err := m.Send(within(t), "node2", "", nil); err != nil {
 				t.Error(err)

@@ -151,8 +151,8 @@ type proxy struct {
 	paused chan struct{} // closed at resume; nil: not paused
 }
 
-// backoff holds back everything until resume, as a cut does.
-func (p *proxy) backoff() {
+// pause holds back everything until resume, as a cut does.
+func (p *proxy) pause() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.paused = make(chan struct{})

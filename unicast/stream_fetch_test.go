@@ -132,8 +132,8 @@ func TestStreamFromNodeThatCannotBeDialed(t *testing.T) {
 		w.change("node1", func(p *place) { p.services[unicast.ServiceRep] = "tcp://127.0.0.9:1" })
 		ctx, sent := t.Context(), bytes.Repeat([]byte("0123456"), 30_000)
 		s := openStream(t, m, "node2", "s")
-		for _, backoff := range []time.Duration{0, time.Minute} {
-			time.Sleep(backoff)
+		for _, pause := range []time.Duration{0, time.Minute} {
+			time.Sleep(pause)
 			began, got := time.Now(), make([]byte, len(sent))
 			s.Writer(ctx).Write(sent)
 			if _, err := io.ReadFull(s.Reader(within(t)), got); err != nil || !bytes.Equal(got, sent) || time.Since(began) > time.Second {
