@@ -22,7 +22,7 @@ const (
 	maxQueries = 16                     // unanswered at a time
 	queryGap   = 100 * time.Millisecond // between two queries to one node
 	spread     = 500 * time.Microsecond // per member, since all hear of a change at nearly the same time
-	maxPause   = 30 * time.Second       // between attempts that fail
+	maxBackoff = 30 * time.Second       // between attempts that fail
 )
 
 // Fetcher keeps the fetched services up to date, with one goroutine for each node whose services are behind.
@@ -81,11 +81,11 @@ func (f *Fetcher) Update(ctx context.Context, name string, r *roster.Record, mem
 }
 
 // run queries a node until its services are up to date. After a failure it uses streams, less and less often.
-func (f *Fetcher) run(ctx context.Context, name string, pause time.Duration) {
+func (f *Fetcher) run(ctx context.Context, name string, delay time.Duration) {
 	var a *Answer
 	var err error
-	backoff := await.Backoff{Min: f.Timeout(nil) / 4, Max: maxPause}
-	for await.Sleep(ctx, pause) {
+	backoff := await.Backoff{Min: f.Timeout(nil) / 4, Max: maxBackoff}
+	for await.Sleep(ctx, delay) {
 		owner := f.ownerIfBehind(ctx, name)
 		if owner == nil {
 			return
@@ -99,10 +99,10 @@ func (f *Fetcher) run(ctx context.Context, name string, pause time.Duration) {
 			// The fetch was ended, so the query does not count as lost.
 			return
 		}
-		pause = backoff.Next()
+		delay = backoff.Next()
 		err = f.Store(owner, a)
 		if err == nil {
-			pause = queryGap
+			delay = queryGap
 			backoff.Reset()
 		}
 	}

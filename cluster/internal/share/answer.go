@@ -24,14 +24,14 @@ func (c *channel) parseRequest(body []byte) (wire.Ask, error) {
 	return ask, err
 }
 
-// telling is a Tell, and the slices that precede it.
-type telling struct {
+// response is a Tell, and the slices that precede it.
+type response struct {
 	wire.Tell
 	size      int           // of Lacking, or of the slices
 	nextSlice func() []byte // nil if there are none
 }
 
-func refusal(status byte) telling { return telling{Tell: wire.Tell{Status: status}} }
+func refusal(status byte) response { return response{Tell: wire.Tell{Status: status}} }
 
 // answer queues the answer to an Ask. sh is nil if this node does not share the state.
 func (c *channel) answer(sh *Shared, ask wire.Ask) {
@@ -39,7 +39,7 @@ func (c *channel) answer(sh *Shared, ask wire.Ask) {
 	if sh != nil {
 		sh.sendTerms(c, sh.ledger.all()) // first, so that the Tell includes what they claim
 		if sh.checkKind(c) == nil {
-			tell = sh.tellWithinMemory(c, ask)
+			tell = sh.respondWithinMemory(c, ask)
 		}
 	}
 	if tell.nextSlice != nil {
@@ -48,15 +48,15 @@ func (c *channel) answer(sh *Shared, ask wire.Ask) {
 	c.send(ask.State, wire.FrameTell, tell.Head(), tell.Lacking)
 }
 
-// tellWithinMemory counts slices in full, since they keep what is overwritten while they wait.
-func (sh *Shared) tellWithinMemory(c *channel, ask wire.Ask) telling {
+// respondWithinMemory counts slices in full, since they keep what is overwritten while they wait.
+func (sh *Shared) respondWithinMemory(c *channel, ask wire.Ask) response {
 	if sh.isFilling() && !sh.isLeaving.Load() {
 		// The asker would get only a part of a first copy. A leaving node gives what it has.
 		return refusal(wire.TellBusy)
 	}
-	sh.telling.Lock() // or a crowd of joiners would make a snapshot each before any is counted
-	defer sh.telling.Unlock()
-	tell := sh.tell(ask, c.terms != nil)
+	sh.responding.Lock() // or a crowd of joiners would make a snapshot each before any is counted
+	defer sh.responding.Unlock()
+	tell := sh.respond(ask, c.terms != nil)
 	if tell.size > MaxMerged {
 		c.sharer.log.Warn("a shared state is too large to send; make it smaller", "state", sh.name, "size", tell.size, "limit", MaxMerged)
 		return refusal(wire.TellTooLarge)
@@ -67,8 +67,8 @@ func (sh *Shared) tellWithinMemory(c *channel, ask wire.Ask) telling {
 	return tell
 }
 
-// tell returns what an asker lacks. Status and digest are taken first, so that the bytes include what they claim.
-func (sh *Shared) tell(ask wire.Ask, takesSlices bool) telling {
+// respond returns what an asker lacks. Status and digest are taken first, so that the bytes include what they claim.
+func (sh *Shared) respond(ask wire.Ask, takesSlices bool) response {
 	tell := wire.Tell{Status: sh.statusFor(ask)}
 	m, ok := sh.measure()
 	if !ok || !sh.callers.Enter() {
@@ -83,7 +83,7 @@ func (sh *Shared) tell(ask wire.Ask, takesSlices bool) telling {
 	case takesSlices && sh.traits.Slices != nil:
 		total, next := sh.traits.Slices(ask.Summary, sliceSize)
 		if total > sliceSize {
-			return telling{Tell: tell, size: total, nextSlice: next}
+			return response{Tell: tell, size: total, nextSlice: next}
 		}
 		tell.Lacking = next()
 	case sh.differ != nil && len(ask.Summary) > 0:
@@ -91,5 +91,5 @@ func (sh *Shared) tell(ask wire.Ask, takesSlices bool) telling {
 	default:
 		tell.Lacking = sh.state.Snapshot()
 	}
-	return telling{Tell: tell, size: len(tell.Lacking)}
+	return response{Tell: tell, size: len(tell.Lacking)}
 }

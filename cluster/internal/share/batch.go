@@ -11,8 +11,8 @@ const (
 	batchSize = 16 << 10
 
 	// What a batch takes in memory beside the bytes of its changes: for itself, and for each change.
-	batchCost = 256
-	placeCost = 96
+	batchCost  = 256
+	changeCost = 96
 )
 
 // change is a change on its way. All links share it, so its bytes count once.
@@ -52,7 +52,7 @@ type batch struct {
 func (b *batch) isFull() bool { return b.size >= batchSize || len(b.changes) >= wire.MaxChanges }
 
 // cost returns the memory that b would take alone.
-func (b *batch) cost() int { return batchCost + placeCost*len(b.changes) + b.size }
+func (b *batch) cost() int { return batchCost + changeCost*len(b.changes) + b.size }
 
 func (b *batch) onWire() wire.Batch {
 	w := wire.Batch{State: b.state, Origin: b.origin, Span: b.span, Numbers: b.numbers}
@@ -75,7 +75,7 @@ func (p *spreader) emptyCopyLocked(b *batch, span uint64) *batch {
 
 func (p *spreader) releaseLocked(b *batch) {
 	for _, c := range b.changes {
-		p.letGoLocked(c)
+		p.unholdLocked(c)
 	}
 	p.memory.Release(batchCost)
 	p.open[b.serial]--
@@ -94,7 +94,7 @@ func (p *spreader) putLocked(b *batch, c *change) {
 func (p *spreader) replaceLocked(b *batch, index int, c *change) {
 	old := b.changes[index]
 	p.holdLocked(c)
-	p.letGoLocked(old)
+	p.unholdLocked(old)
 	b.changes[index] = c
 	b.size += len(c.bytes) - len(old.bytes)
 }
@@ -104,12 +104,12 @@ func (p *spreader) holdLocked(c *change) {
 		p.memory.Force(len(c.bytes) + len(c.key))
 	}
 	c.holders++
-	p.memory.Force(placeCost)
+	p.memory.Force(changeCost)
 }
 
-func (p *spreader) letGoLocked(c *change) {
+func (p *spreader) unholdLocked(c *change) {
 	c.holders--
-	p.memory.Release(placeCost)
+	p.memory.Release(changeCost)
 	if c.holders == 0 {
 		p.memory.Release(len(c.bytes) + len(c.key))
 	}

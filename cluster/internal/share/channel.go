@@ -27,14 +27,14 @@ type channel struct {
 	Conn
 	sharer *Sharer
 
-	isEarlier bool // the peer's release knows no parts and no offers; see learnRelease
+	isLegacy bool // the peer's release knows no parts and no offers; see detectRelease
 
 	// Only the reader uses this block.
 	arriving   assembly
-	terms      *wire.Terms // the peer's latest; nil if it has sent none
-	asking     *asking     // from this end's Ask on
-	hasRequest bool        // see parseRequest
-	answerSize int         // see reserveAnswer
+	terms      *wire.Terms   // the peer's latest; nil if it has sent none
+	pending    *pendingFetch // from this end's Ask on
+	hasRequest bool          // see parseRequest
+	answerSize int           // see reserveAnswer
 
 	mu  sync.Mutex
 	out []outgoing // bounded by those that call send
@@ -106,17 +106,17 @@ func (c *channel) run(ctx context.Context, handle func(kind byte, body []byte) e
 	defer context.AfterFunc(ctx, c.Control.Close)()
 	defer c.sharer.discard(&c.arriving)
 	defer c.releaseAnswer()
-	defer c.endAsking()
+	defer c.endFetch()
 	return c.Control.Run(control.Handler{
 		More: func(b []byte) []byte { return c.appendMore(ctx, b) },
 		Late: func() {},
 		Frame: func(kind byte, body []byte) error {
 			if kind == wire.FramePiece {
-				return c.sharer.keep(&c.arriving, body)
+				return c.sharer.addPiece(&c.arriving, body)
 			}
 			body = c.sharer.complete(&c.arriving, body)
-			if kind == wire.FrameSlice && c.asking != nil {
-				return c.takeSlice(ctx, body)
+			if kind == wire.FrameSlice && c.pending != nil {
+				return c.handleSlice(ctx, body)
 			}
 			if kind != wire.FrameTerms {
 				return handle(kind, body)
@@ -128,16 +128,16 @@ func (c *channel) run(ctx context.Context, handle func(kind byte, body []byte) e
 	})
 }
 
-// learnRelease reads the acceptor's first frame, before run. After an error the connection is closed.
-func (c *channel) learnRelease(ctx context.Context) error {
+// detectRelease reads the acceptor's first frame, before run. After an error the connection is closed.
+func (c *channel) detectRelease(ctx context.Context) error {
 	defer context.AfterFunc(ctx, c.Control.Close)()
 	kind, _, err := c.Control.Read()
 	if err != nil {
 		c.Control.Close()
 		return c.explain(ctx, err)
 	}
-	c.isEarlier = kind == wire.FrameHeartbeat
-	if c.isEarlier {
+	c.isLegacy = kind == wire.FrameHeartbeat
+	if c.isLegacy {
 		// An earlier release begins with a beat, which Run will not see and so cannot answer.
 		c.Control.Send(wire.FrameEcho, nil)
 	}

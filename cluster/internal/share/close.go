@@ -64,7 +64,7 @@ func (sh *Shared) handOverClosed(m measurement) {
 
 // keepHandingOver repeats the hand-over of a closed state while it fails. Drain reports the attempt that ends during it.
 func (sh *Shared) keepHandingOver(ctx context.Context) error {
-	pauses := await.Backoff{Min: 5 * time.Second, Max: 5 * time.Minute}
+	backoff := await.Backoff{Min: 5 * time.Second, Max: 5 * time.Minute}
 	for {
 		err := sh.handOver(ctx)
 		if err == nil || await.IsClosed(sh.sharer.draining) {
@@ -74,7 +74,7 @@ func (sh *Shared) keepHandingOver(ctx context.Context) error {
 		sh.mu.Lock()
 		sh.synced = false // the others go on meanwhile, so this copy must not end a joiner's wait
 		sh.mu.Unlock()
-		if !sh.awaitNextAttempt(ctx, pauses.Next()) {
+		if !sh.awaitNextAttempt(ctx, backoff.Next()) {
 			return err
 		}
 	}

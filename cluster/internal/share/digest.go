@@ -49,48 +49,48 @@ func (s *Sharer) beginComparing() { s.comparing.Do(func() { s.tasks.Start(s.comp
 // compareRegularly sends and takes digests until the Sharer closes.
 func (s *Sharer) compareRegularly() {
 	next := time.After(rand.N(s.interval))
-	var company <-chan struct{} // ends the wait of a node that is alone
-	var louder <-chan struct{}  // ends the long pause of quiet states
+	var membersChanged <-chan struct{} // ends the wait of a node that is alone
+	var activity <-chan struct{}       // ends the long pause of quiet states
 	var quietDue time.Time
-	shown := 0 // rounds that have found a peer
+	sent := 0 // rounds that have found a peer
 	for {
 		select {
 		case d := <-s.arrived:
-			s.takePacket(d)
+			s.handlePacket(d)
 			continue
-		case <-company:
-		case <-louder:
+		case <-membersChanged:
+		case <-activity:
 		case <-next:
 		case <-s.ctx.Done():
 			return
 		}
-		company = s.cluster.Changed()
-		louder = s.louder.Next()
-		withQuiet := shown < eagerRounds || !time.Now().Before(quietDue)
+		membersChanged = s.cluster.Changed()
+		activity = s.activity.Next()
+		withQuiet := sent < eagerRounds || !time.Now().Before(quietDue)
 		if withQuiet {
-			quietDue = time.Now().Add(s.cluster.IdleDelay(quietRounds * s.pause()))
+			quietDue = time.Now().Add(s.cluster.IdleDelay(quietRounds * s.roundDelay()))
 		}
-		if s.showAll(withQuiet) {
-			shown++
+		if s.sendAllReports(withQuiet) {
+			sent++
 		}
-		pause := s.pause()
-		if shown >= eagerRounds {
+		pause := s.roundDelay()
+		if sent >= eagerRounds {
 			pause = s.cluster.IdleDelay(pause)
 		}
 		switch {
 		case slices.ContainsFunc(s.all(), (*Shared).needsRounds):
 			// Rounds follow each other anyway, so no event needs to start one.
-			company, louder = nil, nil
+			membersChanged, activity = nil, nil
 		case !slices.ContainsFunc(s.all(), (*Shared).hasPeers):
 			// There is nobody to show anything to, until a member or a state changes.
 			next = nil
 			continue
-		case shown < eagerRounds:
+		case sent < eagerRounds:
 			// All states are quiet, but the peers may not list this node yet.
-			company, louder = nil, nil
+			membersChanged, activity = nil, nil
 		default:
 			// All states are quiet. Only a change of one ends the long pause.
-			company = nil
+			membersChanged = nil
 			pause = time.Until(quietDue)
 		}
 		next = time.After(pause)
@@ -112,7 +112,7 @@ func (sh *Shared) needsRounds() bool { return !IsReserved(sh.name) || !sh.isQuie
 
 func (sh *Shared) hasPeers() bool { return len(sh.peers()) > 0 }
 
-func (s *Sharer) takePacket(d wire.Digests) {
+func (s *Sharer) handlePacket(d wire.Digests) {
 	switch d.Purpose {
 	case wire.Regular, wire.Reply:
 		s.compare(d)
@@ -120,12 +120,12 @@ func (s *Sharer) takePacket(d wire.Digests) {
 		s.answerFarewell(d)
 	default:
 		// An answer to this node's farewell.
-		s.farewells.takeAnswers(d)
+		s.farewells.handleAnswers(d)
 	}
 }
 
-// pause returns the time to the next round. A leaf spares its link.
-func (s *Sharer) pause() time.Duration {
+// roundDelay returns the time to the next round. A leaf spares its link.
+func (s *Sharer) roundDelay() time.Duration {
 	if s.cluster.Self("").Leaf {
 		return pace.Jitter(2 * s.interval)
 	}
@@ -141,16 +141,16 @@ func (sh *Shared) isQuiet() bool {
 // CharterState is the name of that state.
 const CharterState = wire.ReservedState + "charter"
 
-// showAll shows each state to one of its writers, in as few packets as it easily can. It reports whether it has found any.
-func (s *Sharer) showAll(withQuiet bool) (found bool) {
-	unshown := make(map[*Shared]bool)
+// sendAllReports shows each state to one of its writers, in as few packets as it easily can. It reports whether it has found any.
+func (s *Sharer) sendAllReports(withQuiet bool) (found bool) {
+	unsent := make(map[*Shared]bool)
 	for _, sh := range s.all() {
 		sh.refreshSize()
 		if !sh.isFilling() && (withQuiet || !sh.isQuiet()) {
-			unshown[sh] = true
+			unsent[sh] = true
 		}
 	}
-	for first := range unshown { // in random order, and without those that are deleted meanwhile
+	for first := range unsent { // in random order, and without those that are deleted meanwhile
 		to, ok := first.peers().anyWriter()
 		if !ok {
 			continue
@@ -160,24 +160,24 @@ func (s *Sharer) showAll(withQuiet bool) (found bool) {
 			// So do all other writers. They show their digests to a member that writes, which finds the same
 			// differences. A reader has to ask, and does so seldom.
 			if withQuiet && !s.cluster.Self(first.name).Writes {
-				first.showTo(to)
+				first.reportTo(to)
 			}
 			continue
 		}
 		var reports []report
-		for sh := range unshown {
+		for sh := range unsent {
 			if sh.peers().hasWriter(to.Instance) {
 				reports = append(reports, sh.reportFor(to.Instance))
-				delete(unshown, sh)
+				delete(unsent, sh)
 			}
 		}
-		s.show(to.address(), reports, wire.Regular)
+		s.sendReports(to.address(), reports, wire.Regular)
 	}
 	return found
 }
 
-// show sends reports, in as many packets as they need.
-func (s *Sharer) show(to wire.Instance, reports []report, purpose wire.Purpose) {
+// sendReports sends reports, in as many packets as they need.
+func (s *Sharer) sendReports(to wire.Instance, reports []report, purpose wire.Purpose) {
 	for len(reports) > 0 {
 		d := wire.Digests{From: s.self, Purpose: purpose}
 		for len(reports) > 0 {
@@ -233,19 +233,19 @@ func (s *Sharer) compare(d wire.Digests) {
 	}
 	// A reply gets none, or two nodes that differ would never stop.
 	if d.Purpose == wire.Regular {
-		s.show(d.From, replies, wire.Reply)
-		s.show(d.From, questions, wire.Regular)
+		s.sendReports(d.From, replies, wire.Reply)
+		s.sendReports(d.From, questions, wire.Regular)
 	}
 }
 
-func (sh *Shared) showTo(peer Peer) {
-	sh.sharer.show(peer.address(), []report{sh.reportFor(peer.Instance)}, wire.Regular)
+func (sh *Shared) reportTo(peer Peer) {
+	sh.sharer.sendReports(peer.address(), []report{sh.reportFor(peer.Instance)}, wire.Regular)
 }
 
 // nudge shows the state to a few writers at once.
 func (sh *Shared) nudge() {
 	for _, peer := range sh.SomeWriters(nudges) {
-		sh.showTo(peer)
+		sh.reportTo(peer)
 	}
 }
 
@@ -254,6 +254,6 @@ func (sh *Shared) nudge() {
 func (sh *Shared) nudgeLeaves() {
 	leaves := sh.peers().leavesServedBy(sh.sharer.cluster.Self(sh.name))
 	for _, leaf := range leaves[:min(len(leaves), maxNudgedLeaves)] {
-		sh.showTo(leaf)
+		sh.reportTo(leaf)
 	}
 }

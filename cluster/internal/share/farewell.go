@@ -56,7 +56,7 @@ func (s *Sharer) flushFarewells() {
 	clear(f.unsent)
 	f.mu.Unlock()
 	for to, reports := range unsent {
-		s.show(to, reports, wire.Farewell)
+		s.sendReports(to, reports, wire.Farewell)
 	}
 }
 
@@ -80,7 +80,7 @@ func (s *Sharer) answerFarewell(d wire.Digests) {
 		answers[purpose] = append(answers[purpose], report{digest: &digest})
 	}
 	for purpose, reports := range answers {
-		s.show(d.From, reports, purpose)
+		s.sendReports(d.From, reports, purpose)
 	}
 }
 
@@ -98,8 +98,8 @@ func (sh *Shared) judgeFarewell(digest uint64, tally *wire.Tally) wire.Purpose {
 	return purpose
 }
 
-// takeAnswers does not wait. A search that misses an answer asks again.
-func (f *farewells) takeAnswers(d wire.Digests) {
+// handleAnswers does not wait. A search that misses an answer asks again.
+func (f *farewells) handleAnswers(d wire.Digests) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for s := range f.searches {

@@ -14,8 +14,8 @@ import (
 
 var errNotShared = errors.New("the peer does not share the state")
 
-// asking is a fetch that waits for its Tell.
-type asking struct {
+// pendingFetch is a fetch that waits for its Tell.
+type pendingFetch struct {
 	state     *Shared
 	version   uint64 // that the Ask describes
 	size      int    // of what has been merged
@@ -41,7 +41,7 @@ func (sh *Shared) Ask(ctx context.Context, peer Peer) (theirs []byte, same bool,
 	m, ok := sh.measure()
 	if ok && m.digest != tell.Digest {
 		// This node has something that the peer lacks. The digest makes the peer fetch it.
-		sh.showTo(peer)
+		sh.reportTo(peer)
 	}
 	return tell.Lacking, ok && m.digest == tell.Digest, nil
 }
@@ -87,17 +87,17 @@ func (sh *Shared) fetch(ctx context.Context, peer Peer) (fetched, error) {
 	if !ok {
 		return fetched{}, ErrClosed
 	}
-	c, endTurn, err := sh.dial(ctx, &sh.sharer.fetchTurns, peer)
+	c, release, err := sh.dial(ctx, &sh.sharer.fetchSlots, peer)
 	if err != nil {
 		return fetched{}, err
 	}
 	sh.sendAsk(c, peer.Instance, m)
 	answer, err := c.await(ctx, wire.FrameTell, nil)
-	endTurn()
+	release()
 	if err != nil {
 		return fetched{}, err
 	}
-	return sh.takeTell(ctx, c, peer.Instance, answer)
+	return sh.handleTell(ctx, c, peer.Instance, answer)
 }
 
 // maxFetches bounds the fetches from one peer. Each state has a connection of its own for that, and a joiner with
@@ -106,10 +106,10 @@ const maxFetches = 16
 
 // dial connects to a peer once one of its maxFetches slots is free. If the dial fails, the dials that wait for a slot
 // fail too, so an unreachable peer costs all states together the time of one dial.
-func (sh *Shared) dial(ctx context.Context, turns *await.KeyedSemaphore[uint64], peer Peer) (c *channel, endTurn func(), err error) {
+func (sh *Shared) dial(ctx context.Context, slots *await.KeyedSemaphore[uint64], peer Peer) (c *channel, release func(), err error) {
 	end := func(error) {}
 	if !IsReserved(sh.name) { // a revocation does not wait behind large states
-		if end, err = turns.Acquire(ctx, peer.Instance, maxFetches); err != nil {
+		if end, err = slots.Acquire(ctx, peer.Instance, maxFetches); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -131,51 +131,51 @@ func (sh *Shared) sendTerms(c *channel, counts []wire.Count) {
 
 func (sh *Shared) sendAsk(c *channel, teller uint64, m measurement) {
 	ask := wire.Ask{State: sh.name, From: sh.sharer.self.ID, Others: sh.peers().writersBesides(teller), Digest: m.digest}
-	c.asking = &asking{state: sh, version: m.version}
+	c.pending = &pendingFetch{state: sh, version: m.version}
 	sh.sendTerms(c, nil)
 	c.send(sh.name, wire.FrameAsk, ask.Head(), m.summary)
 }
 
 // merge goes on after a rejection, as a map does within one slice.
-func (a *asking) merge(b []byte, peer string) {
+func (a *pendingFetch) merge(b []byte, peer string) {
 	if len(b) > 0 {
 		a.size += len(b)
 		a.rejection = cmp.Or(a.rejection, a.state.merge(b, peer))
 	}
 }
 
-func (c *channel) takeSlice(ctx context.Context, slice []byte) error {
-	if c.asking.size > maxFrame {
+func (c *channel) handleSlice(ctx context.Context, slice []byte) error {
+	if c.pending.size > maxFrame {
 		return fmt.Errorf("the response is larger than %d bytes", maxFrame)
 	}
-	if err := c.checkWriter(ctx, c.asking.state.name); err != nil {
+	if err := c.checkWriter(ctx, c.pending.state.name); err != nil {
 		return err
 	}
-	if !c.asking.isSliced {
-		c.asking.isSliced = true
-		c.asking.state.slicedFetches.Add(1)
+	if !c.pending.isSliced {
+		c.pending.isSliced = true
+		c.pending.state.slicedFetches.Add(1)
 	}
-	c.asking.merge(slice, c.Peer)
+	c.pending.merge(slice, c.Peer)
 	return nil
 }
 
-// endAsking follows the end of a channel.
-func (c *channel) endAsking() {
-	if c.asking != nil && c.asking.isSliced {
-		c.asking.state.slicedFetches.Add(-1)
+// endFetch follows the end of a channel.
+func (c *channel) endFetch() {
+	if c.pending != nil && c.pending.isSliced {
+		c.pending.state.slicedFetches.Add(-1)
 	}
 }
 
 // isFilling reports whether a new state is amid its first copy. It then shows nothing, or peers would fetch that part back.
 func (sh *Shared) isFilling() bool { return sh.slicedFetches.Load() > 0 && !sh.isSynced() }
 
-// takeTell merges the answer to sendAsk.
-func (sh *Shared) takeTell(ctx context.Context, c *channel, teller uint64, body []byte) (fetched, error) {
+// handleTell merges the answer to sendAsk.
+func (sh *Shared) handleTell(ctx context.Context, c *channel, teller uint64, body []byte) (fetched, error) {
 	if err := c.checkWriter(ctx, sh.name); err != nil {
 		return fetched{}, err
 	}
 	parsed, err := wire.ParseTell(body)
-	tell := fetched{parsed, c.asking.size + len(parsed.Lacking)}
+	tell := fetched{parsed, c.pending.size + len(parsed.Lacking)}
 	if err != nil {
 		return tell, err
 	}
@@ -194,14 +194,14 @@ func (sh *Shared) takeTell(ctx context.Context, c *channel, teller uint64, body 
 	case wire.TellTooLarge:
 		return tell, fmt.Errorf("the peer's state is larger than %d bytes", MaxMerged)
 	}
-	c.asking.merge(tell.Lacking, c.Peer)
-	if err := c.asking.rejection; err != nil {
+	c.pending.merge(tell.Lacking, c.Peer)
+	if err := c.pending.rejection; err != nil {
 		return tell, err
 	}
 	if c.terms != nil {
 		sh.ledger.adopt(c.terms.Counts)
 	}
-	sh.noteIncluded(tell.Digest, c.asking.version)
+	sh.noteIncluded(tell.Digest, c.pending.version)
 	sh.noteMet()
 	if m, ok := sh.measure(); ok && m.digest == tell.Digest {
 		sh.noteEqual(m, teller)

@@ -45,7 +45,7 @@ func (p *spreader) send(sh *Shared, b *batch) {
 	self := p.sharer.self.ID
 	if !sh.hasPeers() {
 		// The node has not joined yet, or has lost all peers. Those that it meets have to fetch these changes.
-		sh.ledger.showAtOnce(self)
+		sh.ledger.reportImmediately(self)
 	}
 	p.route(b, arc{self, wholeRing})
 }

@@ -30,7 +30,7 @@ type arrival struct {
 
 // receive queues a peer's changes. Without memory for them it drops them, and the ledger shows that.
 func (sh *Shared) receive(b wire.Batch, peer string) {
-	a := arrival{Batch: b, peer: peer, at: time.Now(), cost: batchCost + placeCost*len(b.Changes)}
+	a := arrival{Batch: b, peer: peer, at: time.Now(), cost: batchCost + changeCost*len(b.Changes)}
 	for _, change := range b.Changes {
 		a.cost += len(change)
 	}
@@ -40,7 +40,7 @@ func (sh *Shared) receive(b wire.Batch, peer string) {
 	}
 }
 
-func (in *inbox) push(a arrival) (hasRoom bool) {
+func (in *inbox) push(a arrival) (ok bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if in.isClosed {

@@ -7,10 +7,10 @@ import "github.com/parley-mesh/parley/cluster/internal/wire"
 // A new value takes the place of the one that it overwrites. So it leaves no later than its number, and a key that
 // changes all the time is not pushed back for ever.
 type lane struct {
-	state   string
-	waiting []*batch // the oldest first
-	latest  map[route]*batch
-	places  map[routedKey]place
+	state     string
+	waiting   []*batch // the oldest first
+	latest    map[route]*batch
+	positions map[routedKey]position
 
 	sending *batch   // has left in part
 	rest    [][]byte // of its encoding
@@ -24,14 +24,14 @@ type routedKey struct {
 	key string
 }
 
-// place is where a change waits.
-type place struct {
+// position is where a change waits.
+type position struct {
 	batch *batch
 	index int
 }
 
 func newLane(state string) *lane {
-	return &lane{state: state, latest: make(map[route]*batch), places: make(map[routedKey]place)}
+	return &lane{state: state, latest: make(map[route]*batch), positions: make(map[routedKey]position)}
 }
 
 func (n *lane) isEmpty() bool { return n.sending == nil && len(n.waiting) == 0 }
@@ -52,12 +52,12 @@ func (p *spreader) enqueueLocked(n *lane, b *batch, span uint64) {
 			continue
 		}
 		key := routedKey{r, c.key}
-		if at, ok := n.places[key]; ok && at.batch.changes[at.index].rank < c.rank {
+		if at, ok := n.positions[key]; ok && at.batch.changes[at.index].rank < c.rank {
 			// An older value of the key still waits, and need not be sent.
 			p.replaceLocked(at.batch, at.index, c)
 			continue
 		}
-		n.places[key] = place{tail, len(tail.changes)}
+		n.positions[key] = position{tail, len(tail.changes)}
 		p.putLocked(tail, c)
 	}
 }
@@ -76,8 +76,8 @@ func (n *lane) dequeue() *batch {
 		delete(n.latest, r)
 	}
 	for _, c := range b.changes {
-		if key := (routedKey{r, c.key}); c.hasKey && n.places[key].batch == b {
-			delete(n.places, key)
+		if key := (routedKey{r, c.key}); c.hasKey && n.positions[key].batch == b {
+			delete(n.positions, key)
 		}
 	}
 	return b

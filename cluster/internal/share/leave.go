@@ -89,8 +89,8 @@ func (sh *Shared) offerToReaders(ctx context.Context) {
 	}
 }
 
-// handing is a hand-over that runs.
-type handing struct {
+// handover is a hand-over that runs.
+type handover struct {
 	state  string
 	cancel context.CancelCauseFunc
 	result chan error
@@ -98,16 +98,16 @@ type handing struct {
 
 func (s *Sharer) beginHandOverLocked(sh *Shared) {
 	ctx, cancel := context.WithCancelCause(s.ctx)
-	h := &handing{state: sh.name, cancel: cancel, result: make(chan error, 1)}
+	h := &handover{state: sh.name, cancel: cancel, result: make(chan error, 1)}
 	isStarted := s.tasks.Start(func() {
 		defer cancel(nil)
 		h.result <- sh.keepHandingOver(ctx)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.handings, h)
+		delete(s.handovers, h)
 	})
 	if isStarted {
-		s.handings[h] = true
+		s.handovers[h] = true
 	}
 }
 
@@ -127,25 +127,25 @@ func (s *Sharer) Drain(ctx context.Context) error {
 	for _, sh := range s.states {
 		s.beginHandOverLocked(sh)
 	}
-	handings := slices.Collect(maps.Keys(s.handings))
-	clear(s.handings)
+	handovers := slices.Collect(maps.Keys(s.handovers))
+	clear(s.handovers)
 	s.mu.Unlock()
 
 	overdue := make(chan struct{})
 	defer context.AfterFunc(ctx, func() {
-		for _, h := range handings {
+		for _, h := range handovers {
 			h.cancel(context.Cause(ctx))
 		}
 		time.AfterFunc(reportTime, func() { close(overdue) })
 	})()
 	var errs []error
-	for _, h := range handings {
+	for _, h := range handovers {
 		errs = append(errs, s.awaitHandOver(h, overdue))
 	}
 	return errors.Join(errs...)
 }
 
-func (s *Sharer) awaitHandOver(h *handing, overdue <-chan struct{}) error {
+func (s *Sharer) awaitHandOver(h *handover, overdue <-chan struct{}) error {
 	select {
 	case err := <-h.result:
 		return err

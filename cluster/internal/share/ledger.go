@@ -124,8 +124,8 @@ func (l *ledger) adopt(counts []wire.Count) {
 	}
 }
 
-// showAtOnce spares the changes of an origin their lateTime, since none of them is on its way.
-func (l *ledger) showAtOnce(origin uint64) {
+// reportImmediately spares the changes of an origin their lateTime, since none of them is on its way.
+func (l *ledger) reportImmediately(origin uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p := l.ofLocked(origin)

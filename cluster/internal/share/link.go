@@ -23,7 +23,7 @@ type link struct {
 	moved   time.Time // when it last got work after a pause, or an answer
 
 	lanes  map[string]*lane // those that are not empty, by state
-	turns  []*lane          // the same, the next first
+	ready  []*lane          // the same, the next first
 	window window.Window
 	flying []flight // the oldest first
 }
@@ -35,7 +35,7 @@ type flight struct {
 	completes *batch // or nil
 }
 
-func (l *link) isEmpty() bool { return len(l.turns) == 0 && len(l.flying) == 0 }
+func (l *link) isEmpty() bool { return len(l.ready) == 0 && len(l.flying) == 0 }
 
 // unanswered returns the link's batches.
 func (l *link) unanswered() (batches []*batch) {
@@ -44,7 +44,7 @@ func (l *link) unanswered() (batches []*batch) {
 			batches = append(batches, f.completes)
 		}
 	}
-	for _, n := range l.turns {
+	for _, n := range l.ready {
 		if n.sending != nil {
 			batches = append(batches, n.sending)
 		}
@@ -55,7 +55,7 @@ func (l *link) unanswered() (batches []*batch) {
 
 // backlog returns the memory of the batches that have not begun to leave.
 func (l *link) backlog() (bytes int) {
-	for _, n := range l.turns {
+	for _, n := range l.ready {
 		for _, b := range n.waiting {
 			bytes += b.cost()
 		}
@@ -81,7 +81,7 @@ func (p *spreader) deliverLocked(b *batch, h hop) {
 	if n == nil {
 		n = newLane(b.state)
 		l.lanes[b.state] = n
-		l.turns = append(l.turns, n)
+		l.ready = append(l.ready, n)
 	}
 	p.enqueueLocked(n, b, h.span)
 	l.fillWindowLocked()
@@ -89,22 +89,22 @@ func (p *spreader) deliverLocked(b *batch, h hop) {
 
 // fillWindowLocked sends frames while the window has room.
 func (l *link) fillWindowLocked() {
-	for l.channel != nil && len(l.turns) > 0 && l.window.HasCapacity() {
-		n := l.turns[0]
-		l.turns = l.turns[1:]
+	for l.channel != nil && len(l.ready) > 0 && l.window.HasCapacity() {
+		n := l.ready[0]
+		l.ready = l.ready[1:]
 		size, completed := l.sendNextLocked(n)
 		l.flying = append(l.flying, flight{n.state, l.window.Sent(size), completed})
 		if n.isEmpty() {
 			delete(l.lanes, n.state)
 		} else {
-			l.turns = append(l.turns, n)
+			l.ready = append(l.ready, n)
 		}
 	}
 }
 
 // sendNextLocked sends one frame of a lane.
 func (l *link) sendNextLocked(n *lane) (size int, completed *batch) {
-	if l.channel.isEarlier {
+	if l.channel.isLegacy {
 		// An earlier release takes only whole batches, without numbers.
 		completed = n.dequeue()
 		changes := completed.onWire().AsChanges()
@@ -156,7 +156,7 @@ func (p *spreader) serveLink(ctx context.Context, l *link) error {
 		return err
 	}
 	c := &channel{Conn: conn, sharer: p.sharer}
-	if err := c.learnRelease(ctx); err != nil {
+	if err := c.detectRelease(ctx); err != nil {
 		return err
 	}
 	p.mu.Lock()
@@ -219,7 +219,7 @@ func (p *spreader) endLocked(l *link) (unanswered []*batch) {
 		delete(p.links, l.peer.Instance)
 	}
 	unanswered = l.unanswered()
-	l.lanes, l.turns, l.flying = nil, nil, nil
+	l.lanes, l.ready, l.flying = nil, nil, nil
 	p.sharer.count(&p.sharer.stats.Dropped, len(unanswered))
 	return unanswered
 }

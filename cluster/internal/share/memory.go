@@ -63,9 +63,9 @@ var errNoMemory = errors.New("too many concurrent large transfers of shared stat
 // minPiece keeps the memory of an assembly near its size.
 const minPiece = 1 << 10
 
-// keep adds a piece that is not the last. One assembly at a time may overdraw the account, or a state that is larger
+// addPiece adds a piece that is not the last. One assembly at a time may overdraw the account, or a state that is larger
 // than the budget could never arrive.
-func (s *Sharer) keep(a *assembly, piece []byte) error {
+func (s *Sharer) addPiece(a *assembly, piece []byte) error {
 	if len(piece) < minPiece {
 		return fmt.Errorf("a piece has only %d bytes", len(piece))
 	}

@@ -15,16 +15,16 @@ var errDeclined = errors.New("the peer is also leaving, or does not share the st
 
 // offer returns nil once a peer that stays has all of the state. It calls answered when the peer first answers.
 func (sh *Shared) offer(ctx context.Context, peer Peer, answered func()) error {
-	c, endTurn, err := sh.dial(ctx, &sh.sharer.offerTurns, peer)
+	c, release, err := sh.dial(ctx, &sh.sharer.offerSlots, peer)
 	if err != nil {
 		return err
 	}
-	defer endTurn()
-	if err := c.learnRelease(ctx); err != nil {
+	defer release()
+	if err := c.detectRelease(ctx); err != nil {
 		return err
 	}
 	answered()
-	if c.isEarlier {
+	if c.isLegacy {
 		c.Control.Close()
 		return sh.pushTo(ctx, peer)
 	}
@@ -68,7 +68,7 @@ func (sh *Shared) pushTo(ctx context.Context, peer Peer) error {
 	if err != nil && peer.Writes { // a reader's answer is never taken
 		return err
 	}
-	ours := sh.tell(wire.Ask{Digest: tell.Digest}, false)
+	ours := sh.respond(wire.Ask{Digest: tell.Digest}, false)
 	if ours.Status == wire.TellNotShared {
 		return ErrClosed
 	}
@@ -76,11 +76,11 @@ func (sh *Shared) pushTo(ctx context.Context, peer Peer) error {
 		// The peer's state is equal.
 		return nil
 	}
-	c, endTurn, err := sh.dial(ctx, &sh.sharer.fetchTurns, peer)
+	c, release, err := sh.dial(ctx, &sh.sharer.fetchSlots, peer)
 	if err != nil {
 		return err
 	}
-	defer endTurn()
+	defer release()
 	changes := wire.Changes{State: sh.name, Origin: sh.sharer.self.ID, List: wire.AppendChange(nil, ours.Lacking)}
 	c.send(sh.name, wire.FrameChanges, changes.Head(), changes.List)
 	taken, err := c.await(ctx, wire.FrameTaken, nil)
@@ -90,16 +90,16 @@ func (sh *Shared) pushTo(ctx context.Context, peer Peer) error {
 	return err
 }
 
-// takenOffer is an offer for which this node has asked.
-type takenOffer struct {
+// acceptedOffer is an offer for which this node has asked.
+type acceptedOffer struct {
 	state    *Shared
 	from     uint64
 	endFetch func()
 }
 
-// takeOffer asks for what this node lacks of an offered state. It does so also while it leaves, for its disk and its
+// handleOffer asks for what this node lacks of an offered state. It does so also while it leaves, for its disk and its
 // own offers.
-func (in *inbound) takeOffer(body []byte) error {
+func (in *inbound) handleOffer(body []byte) error {
 	offer, err := in.parseRequest(body)
 	if err != nil {
 		return err
@@ -122,13 +122,13 @@ func (in *inbound) takeOffer(body []byte) error {
 		in.sendVerdict(sh, nil)
 		return nil
 	}
-	in.offer = &takenOffer{sh, offer.From, endFetch}
+	in.offer = &acceptedOffer{sh, offer.From, endFetch}
 	sh.sendAsk(in.channel, offer.From, m)
 	return nil
 }
 
-// takeOffered takes the Tell that takeOffer has asked for.
-func (in *inbound) takeOffered(body []byte) error {
+// handleOfferedTell takes the Tell that handleOffer has asked for.
+func (in *inbound) handleOfferedTell(body []byte) error {
 	offer := in.offer
 	if offer == nil {
 		return errUnasked
@@ -136,7 +136,7 @@ func (in *inbound) takeOffered(body []byte) error {
 	in.offer = nil
 	defer offer.endFetch()
 	sh := offer.state
-	tell, err := sh.takeTell(sh.ctx, in.channel, offer.from, body)
+	tell, err := sh.handleTell(sh.ctx, in.channel, offer.from, body)
 	if err == nil && tell.Status == wire.TellSynced {
 		// The leaving node had caught up, so this one has now.
 		sh.noteSync(true, nil)

@@ -13,7 +13,7 @@ const maxAccepted = 4096 // connections
 type inbound struct {
 	*channel
 	unfinished map[string]*unfinished // by state
-	offer      *takenOffer            // while this node waits for the Tell that follows it
+	offer      *acceptedOffer         // while this node waits for the Tell that follows it
 }
 
 // unfinished is a batch of which more parts will come.
@@ -51,9 +51,9 @@ func (in *inbound) handle(kind byte, body []byte) error {
 		}
 		in.answer(in.sharer.byName(ask.State), ask)
 	case wire.FrameOffer:
-		return in.takeOffer(body)
+		return in.handleOffer(body)
 	case wire.FrameTell:
-		return in.takeOffered(body)
+		return in.handleOfferedTell(body)
 	}
 	return nil
 }
@@ -97,7 +97,7 @@ func (in *inbound) keepPart(part wire.Part) error {
 			u.state.inbox.noteArriving(1)
 		}
 	}
-	return in.sharer.keep(&u.assembly, part.Bytes)
+	return in.sharer.addPiece(&u.assembly, part.Bytes)
 }
 
 // forget ends a state's unfinished batch.

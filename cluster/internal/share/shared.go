@@ -41,7 +41,7 @@ type Shared struct {
 
 	source        chan rumour    // holds the peer to ask next
 	changed       await.Notifier // of synced and fetching
-	telling       await.Mutex    // held while an answer is made
+	responding    await.Mutex    // held while an answer is made
 	isLeaving     atomic.Bool    // the state declines hand-overs
 	hasBrought    atomic.Bool    // see countBrought
 	isMeasuring   atomic.Bool    // see lastMeasurement
@@ -123,7 +123,7 @@ func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 	}
 	s.states[sh.id] = sh
 	s.beginComparing()
-	s.louder.Notify()
+	s.activity.Notify()
 	return sh, nil
 }
 
@@ -193,7 +193,7 @@ func (sh *Shared) noteChange(size int) {
 	defer sh.mu.Unlock()
 	sh.version++
 	sh.size = min(sh.size+size, MaxMerged)
-	sh.sharer.louder.Notify()
+	sh.sharer.activity.Notify()
 }
 
 // A ring of more than largeRing peers is kept for ringTimePerPeer each, even if the members change. During a mass start,

@@ -153,17 +153,17 @@ type Sharer struct {
 
 	comparing sync.Once         // starts compareRegularly
 	arrived   chan wire.Digests // digests that wait for it
-	louder    await.Notifier    // a state was added or has changed
+	activity  await.Notifier    // a state was added or has changed
 
 	spreader   spreader
 	farewells  farewells
-	fetchTurns await.KeyedSemaphore[uint64]
-	offerTurns await.KeyedSemaphore[uint64] // apart, since a peer answers an offer only after its own fetch
+	fetchSlots await.KeyedSemaphore[uint64]
+	offerSlots await.KeyedSemaphore[uint64] // apart, since a peer answers an offer only after its own fetch
 	accepted   atomic.Int64                 // connections
 
 	mu          sync.Mutex         // after spreader.mu
 	states      map[uint64]*Shared // by ID
-	handings    map[*handing]bool  // that Drain has not taken over
+	handovers   map[*handover]bool // that Drain has not taken over
 	budget      *budget.Budget
 	pieces      budget.Account
 	overdrawing *assembly // see keep
@@ -178,7 +178,7 @@ func New(cluster Cluster, self wire.Instance, interval time.Duration, log *ratel
 		cluster: cluster, self: self, interval: interval, log: log,
 		arrived:   make(chan wire.Digests, maxArrived),
 		draining:  make(chan struct{}),
-		handings:  make(map[*handing]bool),
+		handovers: make(map[*handover]bool),
 		farewells: farewells{searches: make(map[*search]bool), unsent: make(map[wire.Instance][]report)},
 		states:    make(map[uint64]*Shared),
 	}
