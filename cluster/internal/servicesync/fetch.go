@@ -1,7 +1,7 @@
-// Package servicesync copies the services that do not fit a node's metadata from their owner to its peers.
+// Package servicesync replicates the services that do not fit in a node's metadata from their owner to its peers.
 //
-// The metadata carries only their revision. A peer that wants a new one sends a service query ([Fetcher]). The owner
-// answers with the changes or with the whole set ([Own]), in a packet or over a stream.
+// The metadata carries only the services' revision. A peer that needs a newer revision sends a service query
+// ([Fetcher]). The owner answers with the changes or with the whole set ([Own]), in a packet or over a stream.
 package servicesync
 
 import (
@@ -19,37 +19,37 @@ import (
 )
 
 const (
-	maxQueries = 16                     // unanswered at a time
-	queryGap   = 100 * time.Millisecond // between two queries to one node
-	spread     = 500 * time.Microsecond // per member, since all hear of a change at nearly the same time
-	maxBackoff = 30 * time.Second       // between attempts that fail
+	maxQueries = 16                     // maximum concurrent queries
+	queryGap   = 100 * time.Millisecond // minimum interval between queries to one node
+	spread     = 500 * time.Microsecond // random delay per member, since all members learn of a change at nearly the same time
+	maxBackoff = 30 * time.Second       // maximum delay between failed attempts
 )
 
-// Fetcher keeps the fetched services up to date, with one goroutine for each node whose services are behind.
+// Fetcher keeps fetched services up to date. It runs one goroutine for each node whose services are outdated.
 type Fetcher struct {
-	Send    func(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) // fills in the sender
-	Store   func(owner *roster.Record, a *Answer) error                           // leads to Update; a is nil after a timeout
+	Send    func(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) // sends q after filling in the sender
+	Store   func(owner *roster.Record, a *Answer) error                           // stores an answer, and causes a call of Update; a is nil after a timeout
 	Spawn   func(func()) bool
-	Timeout func(owner *roster.Record) time.Duration // for the answer to a packet; four times as long after a stream. owner may be nil
+	Timeout func(owner *roster.Record) time.Duration // timeout for a packet query, multiplied by four for a stream; owner may be nil
 
-	answers sync.Map // chan *Answer, by the token of the query
+	answers sync.Map // maps each query's token to a chan *Answer
 	slots   chan struct{}
 
 	mu      sync.Mutex
-	fetches map[string]*fetch // by node name, however often the node restarts
+	fetches map[string]*fetch // by node name, so that restarts do not add entries
 }
 
 type fetch struct {
-	owner  *roster.Record // the latest; guarded by Fetcher.mu
-	due    time.Time      // when a repeated query, too, should have been answered; guarded by Fetcher.mu
+	owner  *roster.Record // the latest record; guarded by Fetcher.mu
+	due    time.Time      // deadline for an answer, allowing for one retry; guarded by Fetcher.mu
 	cancel context.CancelFunc
 }
 
 // Answer is an encoded codec.ServiceAnswer and, with certificates, its seal.
 type Answer struct{ Seal, Body []byte }
 
-// Update takes the current record of name, which may be nil. If its services are behind and wanted, they are fetched
-// within ctx, and Update returns when that is due.
+// Update reports the current record for name, which may be nil. If wanted is true and the services are outdated, it
+// starts a fetch that runs until ctx is done. It returns the time by which the fetch should complete.
 func (f *Fetcher) Update(ctx context.Context, name string, r *roster.Record, members int, wanted bool) (due time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -60,9 +60,9 @@ func (f *Fetcher) Update(ctx context.Context, name string, r *roster.Record, mem
 	due = time.Now().Add(delay + 2*f.Timeout(r))
 	if running := f.fetches[name]; running != nil {
 		if r.Alive() && r.Key == running.owner.Key {
-			// The same instance: the running fetch goes on, towards the latest revision.
+			// The instance is unchanged, so the running fetch continues toward the latest revision.
 			if !running.owner.Behind() {
-				// It had caught up, so the time for this revision begins now.
+				// The fetch had caught up, so set a new deadline for this revision.
 				running.due = due
 			}
 			running.owner = r
@@ -80,7 +80,7 @@ func (f *Fetcher) Update(ctx context.Context, name string, r *roster.Record, mem
 	return due
 }
 
-// run queries a node until its services are up to date. After a failure it uses streams, less and less often.
+// run queries a node until its services are up to date. After a failure, it switches to streams and backs off.
 func (f *Fetcher) run(ctx context.Context, name string, delay time.Duration) {
 	var a *Answer
 	var err error
@@ -92,11 +92,11 @@ func (f *Fetcher) run(ctx context.Context, name string, delay time.Duration) {
 		}
 		q := codec.ServiceQuery{Token: wire.RandomID(), Owner: owner.Instance, Since: owner.Fetched.Revision, Stream: err != nil}
 		if err != nil && a != nil {
-			q.Since = 0 // the changes did not fit
+			q.Since = 0 // the changes could not be applied, so request the whole set
 		}
 		a = f.query(ctx, owner, q)
 		if a == nil && ctx.Err() != nil {
-			// The fetch was ended, so the query does not count as lost.
+			// The fetch was cancelled, so the query does not count as lost.
 			return
 		}
 		delay = backoff.Next()
@@ -108,12 +108,13 @@ func (f *Fetcher) run(ctx context.Context, name string, delay time.Duration) {
 	}
 }
 
-// ownerIfBehind returns the latest record of name, or ends the fetch and returns nil.
+// ownerIfBehind returns the latest record for name if its services are outdated. Otherwise, it ends the fetch and
+// returns nil.
 func (f *Fetcher) ownerIfBehind(ctx context.Context, name string) *roster.Record {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if ctx.Err() != nil {
-		// Update has removed this fetch, or the node stops. The entry may be a successor's.
+		// Update has cancelled this fetch, or the node is stopping. The map entry may belong to a newer fetch.
 		return nil
 	}
 	running := f.fetches[name]
@@ -151,7 +152,8 @@ func (f *Fetcher) query(ctx context.Context, owner *roster.Record, q codec.Servi
 	}
 }
 
-// Deliver passes an answer to the query with that token, and reports whether one was waiting. It keeps the slices.
+// Deliver passes an answer to the query with the given token, and reports whether one was waiting. It retains the
+// slices.
 func (f *Fetcher) Deliver(token uint64, seal, body []byte) bool {
 	answered, ok := f.answers.LoadAndDelete(token)
 	if ok {
@@ -160,7 +162,7 @@ func (f *Fetcher) Deliver(token uint64, seal, body []byte) bool {
 	return ok
 }
 
-// Apply validates the answer against the record that the query was made for. It returns the new set and its changes.
+// Apply validates the answer against the record for which the query was made. It returns the new set and the changes.
 func (raw *Answer) Apply(owner *roster.Record) (set roster.Services, changes []codec.Service, err error) {
 	a, err := codec.ParseServiceAnswer(raw.Body)
 	switch {
@@ -173,7 +175,7 @@ func (raw *Answer) Apply(owner *roster.Record) (set roster.Services, changes []c
 	case a.Base != 0 && a.Base != owner.Fetched.Revision:
 		return set, nil, fmt.Errorf("the response is based on revision %d instead of %d", a.Base, owner.Fetched.Revision)
 	case a.Base != 0:
-		// The answer has only the changes since the fetched set.
+		// The answer contains only the changes since the fetched set.
 		set = owner.Fetched
 	}
 	if set, err = set.With(a.Revision, a.Services...); err == nil && set.Len() != a.Total {

@@ -8,16 +8,16 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// MaxChanges is how many revisions a peer may be behind and still get changes instead of the whole set.
+// MaxChanges is how many revisions a peer may be behind and still receive changes instead of the whole set.
 const MaxChanges = 1024
 
-// Own holds this node's services outside its metadata. A copy is a snapshot.
+// Own holds this node's services that are not in its metadata. A copy of an Own is an immutable snapshot.
 type Own struct {
 	roster.Services
-	changed []string // the service of each of the latest revisions
+	changed []string // name of the service changed by each recent revision
 }
 
-// Change returns o after the changes, each of which is a revision. The error is a *codec.LimitError.
+// Change returns o with the changes applied, each as a new revision. The error is a *codec.LimitError.
 func (o Own) Change(changes ...codec.Service) (_ Own, err error) {
 	o.Services, err = o.With(o.Revision+uint64(len(changes)), changes...)
 	for _, c := range changes {
@@ -27,7 +27,7 @@ func (o Own) Change(changes ...codec.Service) (_ Own, err error) {
 	return o, err
 }
 
-// Answer encodes the answer to q: the changes if they are known and shorter, else the whole set.
+// Answer encodes the answer to q. It contains the changes if they are known and shorter, and otherwise the whole set.
 func (o Own) Answer(q codec.ServiceQuery) ([]byte, error) {
 	visible, err := o.visibleTo(q.FromInstance)
 	if err != nil {
@@ -35,7 +35,7 @@ func (o Own) Answer(q codec.ServiceQuery) ([]byte, error) {
 	}
 	a := codec.ServiceAnswer{Token: q.Token, Owner: q.Owner, Base: q.Since, Revision: o.Revision, Total: visible.Len()}
 	if q.Since != 0 && q.Since <= o.Revision && o.Revision-q.Since <= uint64(len(o.changed)) {
-		// The asker has an earlier revision, and all changes since are still known.
+		// The requester has an earlier revision, and all later changes are still known.
 		names := o.changed[len(o.changed)-int(o.Revision-q.Since):]
 		for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 			a.Services = append(a.Services, codec.Service{Name: name, Endpoint: visible.Get(name)})
@@ -48,8 +48,8 @@ func (o Own) Answer(q codec.ServiceQuery) ([]byte, error) {
 	return a.Append(nil)
 }
 
-// visibleTo returns the services that an instance can decode. A release from before one port knows only the
-// endpoints of SP, and would reject the whole answer for any other.
+// visibleTo returns the services that an instance can decode. A release without single-port support knows only SP
+// endpoints, and would reject an answer that has any other.
 func (o Own) visibleTo(instance uint64) (roster.Services, error) {
 	if wire.HasOnePort(instance) {
 		return o.Services, nil

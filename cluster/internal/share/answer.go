@@ -6,12 +6,12 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// sliceSize is what an asker merges at a time, if the state has Traits.Slices.
+// sliceSize is how many bytes a requester merges at a time, if the state has Traits.Slices.
 const sliceSize = 64 << 10
 
 var errAskedTwice = errors.New("the peer sent two requests over one connection")
 
-// parseRequest decodes the one Ask or offer that a peer may send over a connection.
+// parseRequest decodes an Ask or an offer. A peer may send only one per connection.
 func (c *channel) parseRequest(body []byte) (wire.Ask, error) {
 	if c.hasRequest {
 		return wire.Ask{}, errAskedTwice
@@ -19,25 +19,25 @@ func (c *channel) parseRequest(body []byte) (wire.Ask, error) {
 	c.hasRequest = true
 	ask, err := wire.ParseAsk(body)
 	if err == nil {
-		_, err = c.Writes(ask.State) // all may read, while their certificate is valid
+		_, err = c.Writes(ask.State) // any peer with a valid certificate may read
 	}
 	return ask, err
 }
 
-// response is a Tell, and the slices that precede it.
+// response is a Tell, which answers an Ask, together with the slices that precede it.
 type response struct {
 	wire.Tell
-	size      int           // of Lacking, or of the slices
-	nextSlice func() []byte // nil if there are none
+	size      int           // size of Lacking, or of all slices
+	nextSlice func() []byte // nil if there are no slices
 }
 
 func refusal(status byte) response { return response{Tell: wire.Tell{Status: status}} }
 
-// answer queues the answer to an Ask. sh is nil if this node does not share the state.
+// answer queues the response to an Ask. sh is nil if this node does not share the state.
 func (c *channel) answer(sh *Shared, ask wire.Ask) {
 	tell := refusal(wire.TellNotShared)
 	if sh != nil {
-		sh.sendTerms(c, sh.ledger.all()) // first, so that the Tell includes what they claim
+		sh.sendTerms(c, sh.ledger.all()) // sent first, so that the Tell includes every change that the terms count
 		if sh.checkKind(c) == nil {
 			tell = sh.respondWithinMemory(c, ask)
 		}
@@ -48,13 +48,14 @@ func (c *channel) answer(sh *Shared, ask wire.Ask) {
 	c.send(ask.State, wire.FrameTell, tell.Head(), tell.Lacking)
 }
 
-// respondWithinMemory counts slices in full, since they keep what is overwritten while they wait.
+// respondWithinMemory is like respond, but refuses if the response is too large or no memory is available. Slices are
+// charged in full, because their snapshot retains data that is overwritten while they wait.
 func (sh *Shared) respondWithinMemory(c *channel, ask wire.Ask) response {
 	if sh.isFilling() && !sh.isLeaving.Load() {
-		// The asker would get only a part of a first copy. A leaving node gives what it has.
+		// This node has only part of its initial copy. A leaving node sends whatever it has.
 		return refusal(wire.TellBusy)
 	}
-	sh.responding.Lock() // or a crowd of joiners would make a snapshot each before any is counted
+	sh.responding.Lock() // otherwise many joining nodes could each trigger a snapshot before any is charged
 	defer sh.responding.Unlock()
 	tell := sh.respond(ask, c.terms != nil)
 	if tell.size > MaxMerged {
@@ -67,19 +68,20 @@ func (sh *Shared) respondWithinMemory(c *channel, ask wire.Ask) response {
 	return tell
 }
 
-// respond returns what an asker lacks. Status and digest are taken first, so that the bytes include what they claim.
+// respond returns the data that a requester lacks. It reads the status and the digest first, so that the data is at
+// least as recent as they are.
 func (sh *Shared) respond(ask wire.Ask, takesSlices bool) response {
 	tell := wire.Tell{Status: sh.statusFor(ask)}
 	m, ok := sh.measure()
 	if !ok || !sh.callers.Enter() {
-		// The state has been closed meanwhile.
+		// The state has been closed in the meantime.
 		return refusal(wire.TellNotShared)
 	}
 	defer sh.callers.Leave()
 	tell.Digest = m.digest
 	switch {
 	case ask.Digest == m.digest:
-		// The asker has the same state, and gets no bytes.
+		// The requester has the same state, so no data is needed.
 	case takesSlices && sh.traits.Slices != nil:
 		total, next := sh.traits.Slices(ask.Summary, sliceSize)
 		if total > sliceSize {

@@ -7,15 +7,15 @@ import (
 )
 
 const (
-	// batchSize is the size at which a batch takes no more changes.
+	// batchSize is the size at which a batch is full.
 	batchSize = 16 << 10
 
-	// What a batch takes in memory beside the bytes of its changes: for itself, and for each change.
+	// These constants are the memory overhead of a batch, and of each change in it.
 	batchCost  = 256
 	changeCost = 96
 )
 
-// change is a change on its way. All links share it, so its bytes count once.
+// change is a change in transit. All links share it, so its bytes are charged only once.
 type change struct {
 	bytes []byte
 
@@ -24,10 +24,10 @@ type change struct {
 	rank   uint64
 	hasKey bool
 
-	holders int // batches; guarded by spreader.mu
+	holders int // number of batches that hold it; guarded by spreader.mu
 }
 
-// newChange copies a change. sh is nil at a node that only passes it on.
+// newChange copies b into a change. sh is nil on a node that only forwards it.
 func newChange(sh *Shared, b []byte) *change {
 	c := &change{bytes: bytes.Clone(b)}
 	if sh != nil && sh.traits.Identify != nil {
@@ -36,22 +36,22 @@ func newChange(sh *Shared, b []byte) *change {
 	return c
 }
 
-// batch is some changes of one state and origin. It has one owner, who ends it with spreader.releaseLocked.
-// spreader.mu guards it.
+// batch is a group of changes with the same state and origin. It has a single owner, which must free it with
+// spreader.releaseLocked. spreader.mu guards it.
 type batch struct {
 	state   string
 	origin  uint64
 	numbers wire.Numbers
-	span    uint64 // in a link: of the arc that its peer passes the changes on to
-	serial  uint64 // the order in which batches came to this node; copies share it
+	span    uint64 // in a link, the length of the ring arc to which the peer forwards the changes
+	serial  uint64 // order of arrival at this node; shared by copies
 
 	changes []*change
-	size    int // their bytes
+	size    int // total size of the changes
 }
 
 func (b *batch) isFull() bool { return b.size >= batchSize || len(b.changes) >= wire.MaxChanges }
 
-// cost returns the memory that b would take alone.
+// cost returns the memory that b would use if it shared no changes.
 func (b *batch) cost() int { return batchCost + changeCost*len(b.changes) + b.size }
 
 func (b *batch) onWire() wire.Batch {

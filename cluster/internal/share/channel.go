@@ -11,44 +11,44 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// HeartbeatInterval is the time between the beats of both ends. Two and a half without a byte end a connection, and nothing else
-// does, however long a transfer takes.
+// HeartbeatInterval is the heartbeat interval of both ends. A connection times out only after 2.5 intervals without
+// data, no matter how long a transfer takes.
 const HeartbeatInterval = 4 * time.Second
 
 const (
 	pieceSize = 32 << 10
 
-	// maxFrame limits a whole frame: a state, and what precedes it.
+	// maxFrame limits a reassembled frame, which is a state plus its header.
 	maxFrame = MaxMerged + 1<<10
 )
 
-// channel carries frames of any size over a Conn.
+// channel carries frames of any size over a Conn, by splitting them into pieces.
 type channel struct {
 	Conn
 	sharer *Sharer
 
-	isLegacy bool // the peer's release knows no parts and no offers; see detectRelease
+	isLegacy bool // the peer's release supports neither parts nor offers; see detectRelease
 
 	// Only the reader uses this block.
 	arriving   assembly
-	terms      *wire.Terms   // the peer's latest; nil if it has sent none
-	pending    *pendingFetch // from this end's Ask on
+	terms      *wire.Terms   // the peer's latest terms; nil if it has sent none
+	pending    *pendingFetch // set once this end has sent an Ask
 	hasRequest bool          // see parseRequest
 	answerSize int           // see reserveAnswer
 
 	mu  sync.Mutex
-	out []outgoing // bounded by those that call send
+	out []outgoing // unbounded here; the callers of send limit it
 }
 
-// outgoing is what is left to write of a frame.
+// outgoing is the unwritten remainder of a frame.
 type outgoing struct {
 	state      string
 	kind       byte
 	head, body []byte
-	next       func() []byte // if not nil, it makes the bodies of further such frames, and then returns nil
+	next       func() []byte // if not nil, returns the bodies of further frames of this kind, and finally nil
 }
 
-// send queues a frame about a state, whose body is head and then body. It does not copy or change them.
+// send queues a frame for a state, whose content is head followed by body. It neither copies nor modifies them.
 func (c *channel) send(state string, kind byte, head, body []byte) {
 	c.queue(outgoing{state: state, kind: kind, head: head, body: body})
 }
@@ -60,7 +60,7 @@ func (c *channel) queue(frame outgoing) {
 	c.Control.Wake()
 }
 
-// appendMore is appendPieces, but waits for the Pass if there is nothing else to write.
+// appendMore is like appendPieces, but waits for the Permit if there is nothing else to write.
 func (c *channel) appendMore(ctx context.Context, b []byte) []byte {
 	for {
 		more, held := c.appendPieces(b)
@@ -74,7 +74,8 @@ func (c *channel) appendMore(ctx context.Context, b []byte) []byte {
 	}
 }
 
-// appendPieces appends about a piece's worth of the queued frames. It stops at one that needs the Pass.
+// appendPieces appends about pieceSize bytes of queued frames. It stops at a frame that needs a valid Permit, and
+// reports that as held.
 func (c *channel) appendPieces(b []byte) (_ []byte, held bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -101,7 +102,8 @@ func (c *channel) appendPieces(b []byte) (_ []byte, held bool) {
 	return b, false
 }
 
-// run passes each whole frame to handle, until that fails, the connection ends or ctx does. It closes the connection.
+// run passes each reassembled frame to handle, until handle fails, the connection closes or ctx is done. It closes
+// the connection.
 func (c *channel) run(ctx context.Context, handle func(kind byte, body []byte) error) error {
 	defer context.AfterFunc(ctx, c.Control.Close)()
 	defer c.sharer.discard(&c.arriving)
@@ -128,7 +130,8 @@ func (c *channel) run(ctx context.Context, handle func(kind byte, body []byte) e
 	})
 }
 
-// detectRelease reads the acceptor's first frame, before run. After an error the connection is closed.
+// detectRelease determines the peer's release from its first frame. It must be called before run. On error, it closes
+// the connection.
 func (c *channel) detectRelease(ctx context.Context) error {
 	defer context.AfterFunc(ctx, c.Control.Close)()
 	kind, _, err := c.Control.Read()
@@ -138,7 +141,7 @@ func (c *channel) detectRelease(ctx context.Context) error {
 	}
 	c.isLegacy = kind == wire.FrameHeartbeat
 	if c.isLegacy {
-		// An earlier release begins with a beat, which Run will not see and so cannot answer.
+		// An earlier release starts with a heartbeat, which Run will not see, so echo it here.
 		c.Control.Send(wire.FrameEcho, nil)
 	}
 	return nil
@@ -146,7 +149,8 @@ func (c *channel) detectRelease(ctx context.Context) error {
 
 var errArrived = errors.New("the awaited frame has arrived")
 
-// await is run until a frame of one kind arrives, whose body is not empty. If asked is not nil, the peer may ask first.
+// await runs the channel until a non-empty frame of the wanted kind arrives, and returns its body. If asked is not
+// nil, it handles an Ask that the peer sends first.
 func (c *channel) await(ctx context.Context, wanted byte, asked func(wire.Ask)) (answer []byte, err error) {
 	err = c.run(ctx, func(kind byte, body []byte) error {
 		if kind == wanted && len(body) > 0 {
@@ -168,7 +172,7 @@ func (c *channel) await(ctx context.Context, wanted byte, asked func(wire.Ask)) 
 	return answer, nil
 }
 
-// explain words the error that has ended a dialed connection.
+// explain returns the error to report for a dialed connection that failed.
 func (c *channel) explain(ctx context.Context, err error) error {
 	return cmp.Or(context.Cause(ctx), c.sharer.cluster.Explain(err))
 }

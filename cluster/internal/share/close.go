@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Close ends the sharing. Once it has returned, a user's state is not called again. Changes on their way go on, and so
-// does the hand-over.
+// Close stops sharing the state. After it returns, the user's State is never called again. Pending changes and the
+// handover continue in the background.
 func (sh *Shared) Close() {
 	if m, ok := sh.prepareHandOver(sh.ctx); ok {
 		sh.handOverClosed(m)
@@ -23,19 +23,20 @@ func (sh *Shared) Close() {
 	<-sh.ended
 }
 
-// closedState is a closed state, which takes no more changes.
+// closedState is a read-only State that ignores merges.
 type closedState func() []byte
 
 func (snapshot closedState) Snapshot() []byte { return snapshot() }
 func (closedState) Merge([]byte) error        { return nil }
 
-// closedCopy returns a stand-in for a state that is about to close. The caller is one of sh.callers.
+// closedCopy returns a read-only substitute for a state that is about to close. The caller must have entered
+// sh.callers.
 func (sh *Shared) closedCopy(m measurement) *Shared {
 	closed := sh.sharer.newShared(sh.name, closedState(sh.state.Snapshot), sh.traits)
 	if sh.traits.ReadableAfterClose {
 		closed.differ = sh.differ
 	} else {
-		// The user's state must not be called after Close, so the stand-in keeps a copy.
+		// The user's State must not be called after Close, so keep a snapshot.
 		snapshot := sh.state.Snapshot()
 		closed.state = closedState(func() []byte { return snapshot })
 	}
@@ -49,7 +50,7 @@ func (sh *Shared) closedCopy(m measurement) *Shared {
 	return closed
 }
 
-// handOverClosed begins a hand-over that goes on in the background. Drain takes it over.
+// handOverClosed starts handing over a closed state in the background. Drain waits for the result.
 func (sh *Shared) handOverClosed(m measurement) {
 	if sh.ctx.Err() != nil || !sh.callers.Enter() {
 		return
@@ -62,7 +63,8 @@ func (sh *Shared) handOverClosed(m measurement) {
 	s.beginHandOverLocked(closed)
 }
 
-// keepHandingOver repeats the hand-over of a closed state while it fails. Drain reports the attempt that ends during it.
+// keepHandingOver retries the handover of a state until it succeeds. Once Drain has started, it returns the result of
+// the current attempt.
 func (sh *Shared) keepHandingOver(ctx context.Context) error {
 	backoff := await.Backoff{Min: 5 * time.Second, Max: 5 * time.Minute}
 	for {
@@ -72,7 +74,7 @@ func (sh *Shared) keepHandingOver(ctx context.Context) error {
 		}
 		sh.sharer.log.Warn("cannot hand over a shared state that this node has closed; retrying for as long as the node runs", "err", err)
 		sh.mu.Lock()
-		sh.synced = false // the others go on meanwhile, so this copy must not end a joiner's wait
+		sh.synced = false // this copy is falling behind, so a joining node must not accept it as synced
 		sh.mu.Unlock()
 		if !sh.awaitNextAttempt(ctx, backoff.Next()) {
 			return err
@@ -80,7 +82,8 @@ func (sh *Shared) keepHandingOver(ctx context.Context) error {
 	}
 }
 
-// awaitNextAttempt pauses until a writer is listed, or Drain begins. It reports false if ctx ends first.
+// awaitNextAttempt waits at least pause and until a writer is listed, or until Drain starts. It returns false if ctx
+// is done first.
 func (sh *Shared) awaitNextAttempt(ctx context.Context, pause time.Duration) bool {
 	for {
 		select {

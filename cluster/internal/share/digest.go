@@ -9,32 +9,33 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// Digests go at the pace of memberlist's probes, in a packet of their own. In the probes themselves, earlier releases
-// would take them for damage; leaves have no probes; and the few nodes of a large cluster that share a state would
-// seldom probe each other.
+// Digests are sent at the rate of memberlist's probes, but in separate packets. Piggybacking them on probes would not
+// work: earlier releases would treat them as corrupt, leaves send no probes, and the few nodes that share a state in
+// a large cluster rarely probe each other.
 
 const (
-	// maxArrived bounds the packets of digests that wait. More are dropped, as by a network.
+	// maxArrived limits the queued digest packets. Further ones are dropped, as the network might do.
 	maxArrived = 256
 
-	// A quiet state is shown in the first eagerRounds that find a peer, since a peer answers only a joiner
-	// that it lists. After that it is shown once in quietRounds.
+	// A quiet state's digest is sent in the first eagerRounds rounds that find a peer, because a peer replies only
+	// once it lists this node. After that, it is sent once every quietRounds rounds.
 	eagerRounds = 10
 	quietRounds = 20
 
-	// nudges is the number of peers that a node shows its digest to when a repair has brought news. Those that lack
-	// the news fetch it and do the same, so it crosses a healed partition in a few steps.
+	// nudges is the number of peers to which a node sends its digest after a repair has fetched new data. Peers that
+	// lack the data fetch it and do the same, so it crosses a healed partition in a few steps.
 	nudges = 4
 
-	// maxNudgedLeaves bounds the leaves that then fetch from a member at the same moment. Further ones wait for their rounds.
+	// maxNudgedLeaves limits the leaves that then fetch from one member simultaneously. The others wait for their own
+	// rounds.
 	maxNudgedLeaves = 32
 )
 
-// HandleDigests takes the payload of a user message. It does not wait.
+// HandleDigests handles the payload of a wire.MsgDigests without blocking.
 func (s *Sharer) HandleDigests(payload []byte) error {
 	d, err := wire.ParseDigests(payload)
 	if err == nil && (d.Purpose > wire.Reply || len(s.reportsIn(d)) > 0) {
-		s.beginComparing() // a node without states must answer farewells too
+		s.beginComparing() // even a node without states must answer farewells
 		select {
 		case s.arrived <- d:
 		default:
@@ -46,13 +47,13 @@ func (s *Sharer) HandleDigests(payload []byte) error {
 
 func (s *Sharer) beginComparing() { s.comparing.Do(func() { s.tasks.Start(s.compareRegularly) }) }
 
-// compareRegularly sends and takes digests until the Sharer closes.
+// compareRegularly sends and compares digests until the Sharer closes.
 func (s *Sharer) compareRegularly() {
 	next := time.After(rand.N(s.interval))
-	var membersChanged <-chan struct{} // ends the wait of a node that is alone
-	var activity <-chan struct{}       // ends the long pause of quiet states
+	var membersChanged <-chan struct{} // wakes a node that has no peers
+	var activity <-chan struct{}       // interrupts the long interval of quiet states
 	var quietDue time.Time
-	sent := 0 // rounds that have found a peer
+	sent := 0 // number of rounds that found a peer
 	for {
 		select {
 		case d := <-s.arrived:
@@ -79,17 +80,17 @@ func (s *Sharer) compareRegularly() {
 		}
 		switch {
 		case slices.ContainsFunc(s.all(), (*Shared).needsRounds):
-			// Rounds follow each other anyway, so no event needs to start one.
+			// Rounds run regularly anyway, so no event needs to trigger one.
 			membersChanged, activity = nil, nil
 		case !slices.ContainsFunc(s.all(), (*Shared).hasPeers):
-			// There is nobody to show anything to, until a member or a state changes.
+			// There are no peers, so wait until a member or a state changes.
 			next = nil
 			continue
 		case sent < eagerRounds:
 			// All states are quiet, but the peers may not list this node yet.
 			membersChanged, activity = nil, nil
 		default:
-			// All states are quiet. Only a change of one ends the long pause.
+			// All states are quiet, so wait for the long interval or for a state to change.
 			membersChanged = nil
 			pause = time.Until(quietDue)
 		}
@@ -97,8 +98,8 @@ func (s *Sharer) compareRegularly() {
 	}
 }
 
-// Invalidate says that a reserved state may have changed without a write or merge. That outdates its cached digest,
-// by which the next round would still take it for quiet.
+// Invalidate reports that a reserved state may have changed without a write or merge. It discards the cached digests,
+// based on which the next round could wrongly treat the state as quiet.
 func (s *Sharer) Invalidate() {
 	for _, sh := range s.all() {
 		if IsReserved(sh.name) {
@@ -107,7 +108,8 @@ func (s *Sharer) Invalidate() {
 	}
 }
 
-// needsRounds holds for a user's state even without peers, since its owner may change its size without a word.
+// needsRounds reports whether the state needs regular digest rounds. A user's state always does, even without peers,
+// because its owner may change its size without notice.
 func (sh *Shared) needsRounds() bool { return !IsReserved(sh.name) || !sh.isQuiet() && sh.hasPeers() }
 
 func (sh *Shared) hasPeers() bool { return len(sh.peers()) > 0 }
@@ -119,12 +121,12 @@ func (s *Sharer) handlePacket(d wire.Digests) {
 	case wire.Farewell:
 		s.answerFarewell(d)
 	default:
-		// An answer to this node's farewell.
+		// The packet answers this node's farewell.
 		s.farewells.handleAnswers(d)
 	}
 }
 
-// roundDelay returns the time to the next round. A leaf spares its link.
+// roundDelay returns the time until the next round. A leaf uses twice the interval, to save bandwidth.
 func (s *Sharer) roundDelay() time.Duration {
 	if s.cluster.Self("").Leaf {
 		return pace.Jitter(2 * s.interval)
@@ -132,16 +134,17 @@ func (s *Sharer) roundDelay() time.Duration {
 	return pace.Jitter(s.interval)
 }
 
-// isQuiet reports whether a state is shown only now and then: a reserved one that is empty, and the charter. Every
-// node has that, and learns by other ways that it has missed a revocation.
+// isQuiet reports whether a state's digest is sent only occasionally. That applies to an empty reserved state, and to
+// the charter, since every node has other ways to detect a missed revocation.
 func (sh *Shared) isQuiet() bool {
 	return IsReserved(sh.name) && (sh.name == CharterState || sh.lastMeasurement().digest == 0)
 }
 
-// CharterState is the name of that state.
+// CharterState is the name of the reserved state that holds the charter.
 const CharterState = wire.ReservedState + "charter"
 
-// sendAllReports shows each state to one of its writers, in as few packets as it easily can. It reports whether it has found any.
+// sendAllReports sends a report on each state to one of its writers, combining reports into few packets. It returns
+// whether it found any writer.
 func (s *Sharer) sendAllReports(withQuiet bool) (found bool) {
 	unsent := make(map[*Shared]bool)
 	for _, sh := range s.all() {
@@ -150,15 +153,15 @@ func (s *Sharer) sendAllReports(withQuiet bool) (found bool) {
 			unsent[sh] = true
 		}
 	}
-	for first := range unsent { // in random order, and without those that are deleted meanwhile
+	for first := range unsent { // random order; skips the states that the loop has already deleted
 		to, ok := first.peers().anyWriter()
 		if !ok {
 			continue
 		}
 		found = true
 		if to.SavesPower {
-			// So do all other writers. They show their digests to a member that writes, which finds the same
-			// differences. A reader has to ask, and does so seldom.
+			// All other writers save power too. They send their digests to a writing member, which detects the same
+			// differences. A reader has to ask them, but does so rarely.
 			if withQuiet && !s.cluster.Self(first.name).Writes {
 				first.reportTo(to)
 			}
@@ -176,13 +179,13 @@ func (s *Sharer) sendAllReports(withQuiet bool) (found bool) {
 	return found
 }
 
-// sendReports sends reports, in as many packets as they need.
+// sendReports sends reports in as many packets as necessary.
 func (s *Sharer) sendReports(to wire.Instance, reports []report, purpose wire.Purpose) {
 	for len(reports) > 0 {
 		d := wire.Digests{From: s.self, Purpose: purpose}
 		for len(reports) > 0 {
 			more := reports[0].addedTo(d)
-			if more.Pairs() > wire.MaxDigests { // never with the first
+			if more.Pairs() > wire.MaxDigests { // never true for the first report
 				break
 			}
 			d, reports = more, reports[1:]
@@ -201,7 +204,8 @@ func (r report) addedTo(d wire.Digests) wire.Digests {
 	return d
 }
 
-// reportsIn returns what a packet says of this node's states. A digest beside a tally is only for earlier releases.
+// reportsIn returns a packet's reports on this node's states. A tally takes precedence over a digest, which then
+// exists only for earlier releases.
 func (s *Sharer) reportsIn(d wire.Digests) map[*Shared]report {
 	reports := make(map[*Shared]report)
 	for _, digest := range d.States {
@@ -214,7 +218,8 @@ func (s *Sharer) reportsIn(d wire.Digests) map[*Shared]report {
 	return reports
 }
 
-// compare acts on a peer's packet. Nobody knows which of two different states lacks something, so both are told.
+// compare handles a peer's reports. A mismatch does not show which side lacks data, so it replies to let the peer
+// check too.
 func (s *Sharer) compare(d wire.Digests) {
 	var replies, questions []report
 	for sh, theirs := range s.reportsIn(d) {
@@ -225,13 +230,14 @@ func (s *Sharer) compare(d wire.Digests) {
 		case theirs.tally != nil:
 			replies = append(replies, sh.compareTally(d.From, *theirs.tally))
 		case d.Purpose == wire.Regular && sh.counts() && !sh.isAtRest(d.From.ID):
-			// A peer that counts replies with its tally. Any other replies with its digest, which must then do.
+			// This node's digest is in flux, so ask for a tally. A peer that does not support tallies replies with
+			// its digest, which is then compared as usual.
 			questions = append(questions, report{digest: sh.digest(), tally: sh.tallyFor(d.From.ID)})
 		case sh.compareDigest(d.From, theirs.digest.Sum):
 			replies = append(replies, report{digest: sh.digest()})
 		}
 	}
-	// A reply gets none, or two nodes that differ would never stop.
+	// Never reply to a reply, or two nodes that differ would loop forever.
 	if d.Purpose == wire.Regular {
 		s.sendReports(d.From, replies, wire.Reply)
 		s.sendReports(d.From, questions, wire.Regular)
@@ -242,15 +248,15 @@ func (sh *Shared) reportTo(peer Peer) {
 	sh.sharer.sendReports(peer.address(), []report{sh.reportFor(peer.Instance)}, wire.Regular)
 }
 
-// nudge shows the state to a few writers at once.
+// nudge immediately sends a report on the state to a few writers.
 func (sh *Shared) nudge() {
 	for _, peer := range sh.SomeWriters(nudges) {
 		sh.reportTo(peer)
 	}
 }
 
-// nudgeLeaves shows the state to the leaves that get their changes from this node. They have missed what it has
-// missed, and would otherwise learn of that only in their own slow rounds.
+// nudgeLeaves sends a report to the leaves that receive their changes from this node. They missed whatever this node
+// missed, and would otherwise find out only in their own slower rounds.
 func (sh *Shared) nudgeLeaves() {
 	leaves := sh.peers().leavesServedBy(sh.sharer.cluster.Self(sh.name))
 	for _, leaf := range leaves[:min(len(leaves), maxNudgedLeaves)] {

@@ -9,17 +9,17 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A farewell is a packet that asks a writer whether it stays, and whether it has a state. Most stops need no more than
-// that one round trip, and the others learn where an offer is worth its connection.
+// A farewell is a packet in which a leaving node asks a writer whether it is staying and has a state. Most shutdowns
+// need only that one round trip. In the other cases, the answers show which peer is worth an offer.
 
-// farewells connects the searches for recipients with their packets.
+// farewells batches the farewell packets of all recipient searches, and routes the answers back to them.
 type farewells struct {
 	mu       sync.Mutex
 	searches map[*search]bool
 	unsent   map[wire.Instance][]report
 }
 
-// answer is what a writer has said to a farewell.
+// answer is a writer's response to a farewell.
 type answer struct {
 	from    wire.Instance
 	purpose wire.Purpose
@@ -36,13 +36,13 @@ func (f *farewells) listen(s *search) (stop func()) {
 	}
 }
 
-// sendFarewell lets the farewells of all states share their packets.
+// sendFarewell queues a farewell briefly, so that the farewells of all states can share packets.
 func (s *Sharer) sendFarewell(to Peer, r report) {
 	f := &s.farewells
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.unsent) == 0 {
-		// The first farewell starts the short wait for the others.
+		// The first farewell schedules the flush.
 		s.tasks.Start(s.flushFarewells)
 	}
 	f.unsent[to.address()] = append(f.unsent[to.address()], r)
@@ -60,7 +60,7 @@ func (s *Sharer) flushFarewells() {
 	}
 }
 
-// farewell describes what this node must not take with it.
+// farewell returns the report that describes the data that must survive this node's departure.
 func (sh *Shared) farewell(m measurement, writers ring) report {
 	r := report{digest: &wire.Digest{ID: sh.id, Sum: m.digest}}
 	if sh.counts() {
@@ -89,23 +89,23 @@ func (sh *Shared) judgeFarewell(digest uint64, tally *wire.Tally) wire.Purpose {
 	if sh.includes(digest) {
 		purpose = wire.Keeps
 	} else if tally != nil && sh.CaughtUp() && sh.ledger.includes(tally.Counts) {
-		// The digests differ, as those of a busy state do, but this node has every change that the tally counts.
+		// The digests differ, as is normal for a busy state, but this node has every change that the tally counts.
 		purpose = wire.Covers
 	}
-	if sh.isLeaving.Load() { // last, as in sendVerdict
+	if sh.isLeaving.Load() { // checked last, as in sendVerdict
 		return wire.Declines
 	}
 	return purpose
 }
 
-// handleAnswers does not wait. A search that misses an answer asks again.
+// handleAnswers passes answers to the matching searches without blocking. A search that misses an answer asks again.
 func (f *farewells) handleAnswers(d wire.Digests) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for s := range f.searches {
 		for _, digest := range d.States {
 			if digest != *s.farewell.digest {
-				// The answer is about another state, or another version of it.
+				// The answer concerns another state, or another version of it.
 				continue
 			}
 			select {

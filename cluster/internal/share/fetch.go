@@ -10,26 +10,28 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// A fetch is an Ask and its Tell. It has a connection of its own, so that changes do not wait behind the answer.
+// A fetch is a request (Ask) and its response (Tell). It uses a separate connection, so that changes are not delayed
+// behind the response.
 
 var errNotShared = errors.New("the peer does not share the state")
 
-// pendingFetch is a fetch that waits for its Tell.
+// pendingFetch is a fetch that is waiting for its Tell.
 type pendingFetch struct {
 	state     *Shared
-	version   uint64 // that the Ask describes
-	size      int    // of what has been merged
+	version   uint64 // the state version that the Ask describes
+	size      int    // bytes merged so far
 	isSliced  bool
-	rejection error // the first error of a merge
+	rejection error // the first merge error
 }
 
 // fetched is the result of a fetch.
 type fetched struct {
 	wire.Tell
-	size int // of Lacking, and of the slices before it
+	size int // size of Lacking, plus any preceding slices
 }
 
-// Ask merges what a peer has beyond this node. It returns that, or reports that the peer has the same state.
+// Ask fetches and merges the data that a peer has and this node lacks. It returns that data, and whether both now
+// have the same state.
 func (sh *Shared) Ask(ctx context.Context, peer Peer) (theirs []byte, same bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -40,13 +42,13 @@ func (sh *Shared) Ask(ctx context.Context, peer Peer) (theirs []byte, same bool,
 	}
 	m, ok := sh.measure()
 	if ok && m.digest != tell.Digest {
-		// This node has something that the peer lacks. The digest makes the peer fetch it.
+		// This node has data that the peer lacks. Sending the digest makes the peer fetch it.
 		sh.reportTo(peer)
 	}
 	return tell.Lacking, ok && m.digest == tell.Digest, nil
 }
 
-// ask is fetch for a state's own goroutine. Its error names the peer.
+// ask is like fetch, for use by the state's own goroutine. Its error includes the peer's name.
 func (sh *Shared) ask(peer Peer) (fetched, error) {
 	if err := sh.conflictWith(peer); err != nil {
 		return fetched{}, err
@@ -64,8 +66,8 @@ func (sh *Shared) ask(peer Peer) (fetched, error) {
 	return tell, err
 }
 
-// beginFetch waits until nothing else is fetched from an instance. Otherwise a successor that is catching up would
-// get the state a second time when it is offered.
+// beginFetch waits until no other fetch from the instance is in progress. Otherwise, a successor that is catching up
+// would receive the state a second time when it is offered.
 func (sh *Shared) beginFetch(instance uint64) (end func(), err error) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
@@ -81,9 +83,10 @@ func (sh *Shared) beginFetch(instance uint64) (end func(), err error) {
 	}, nil
 }
 
-// fetch merges what a peer has beyond this node. After a failed merge it returns the answer too.
+// fetch requests and merges the data that a peer has and this node lacks. It returns the response even if the merge
+// fails.
 func (sh *Shared) fetch(ctx context.Context, peer Peer) (fetched, error) {
-	m, ok := sh.measure() // not during the turn, for which other states wait
+	m, ok := sh.measure() // before taking a slot, for which other states may be waiting
 	if !ok {
 		return fetched{}, ErrClosed
 	}
@@ -100,15 +103,15 @@ func (sh *Shared) fetch(ctx context.Context, peer Peer) (fetched, error) {
 	return sh.handleTell(ctx, c, peer.Instance, answer)
 }
 
-// maxFetches bounds the fetches from one peer. Each state has a connection of its own for that, and a joiner with
-// hundreds of states would use up the handshakes that the peer allows, also those of other nodes.
+// maxFetches limits the concurrent fetches from one peer. Each fetch has its own connection, so a joining node with
+// hundreds of states would otherwise exhaust the peer's handshake slots, which other nodes need too.
 const maxFetches = 16
 
-// dial connects to a peer once one of its maxFetches slots is free. If the dial fails, the dials that wait for a slot
-// fail too, so an unreachable peer costs all states together the time of one dial.
+// dial connects to a peer once one of its maxFetches slots is free. If the dial fails, the dials waiting for a slot
+// fail too, so that an unreachable peer costs all states only one dial timeout.
 func (sh *Shared) dial(ctx context.Context, slots *await.KeyedSemaphore[uint64], peer Peer) (c *channel, release func(), err error) {
 	end := func(error) {}
-	if !IsReserved(sh.name) { // a revocation does not wait behind large states
+	if !IsReserved(sh.name) { // a revocation must not wait behind large states
 		if end, err = slots.Acquire(ctx, peer.Instance, maxFetches); err != nil {
 			return nil, nil, err
 		}
@@ -117,7 +120,7 @@ func (sh *Shared) dial(ctx context.Context, slots *await.KeyedSemaphore[uint64],
 	switch {
 	case err == nil:
 		return &channel{Conn: conn, sharer: sh.sharer}, func() { end(nil) }, nil
-	case ctx.Err() != nil: // that says nothing about the peer
+	case ctx.Err() != nil: // a cancellation is not the peer's fault
 		end(nil)
 	default:
 		end(err)
@@ -136,7 +139,7 @@ func (sh *Shared) sendAsk(c *channel, teller uint64, m measurement) {
 	c.send(sh.name, wire.FrameAsk, ask.Head(), m.summary)
 }
 
-// merge goes on after a rejection, as a map does within one slice.
+// merge merges b into the state. It continues after an error, as a map does within one slice.
 func (a *pendingFetch) merge(b []byte, peer string) {
 	if len(b) > 0 {
 		a.size += len(b)
@@ -159,17 +162,18 @@ func (c *channel) handleSlice(ctx context.Context, slice []byte) error {
 	return nil
 }
 
-// endFetch follows the end of a channel.
+// endFetch cleans up the pending fetch after the channel has closed.
 func (c *channel) endFetch() {
 	if c.pending != nil && c.pending.isSliced {
 		c.pending.state.slicedFetches.Add(-1)
 	}
 }
 
-// isFilling reports whether a new state is amid its first copy. It then shows nothing, or peers would fetch that part back.
+// isFilling reports whether a new state is still receiving its initial copy. It sends no reports during that time, or
+// peers would fetch the partial copy back.
 func (sh *Shared) isFilling() bool { return sh.slicedFetches.Load() > 0 && !sh.isSynced() }
 
-// handleTell merges the answer to sendAsk.
+// handleTell merges the response to sendAsk.
 func (sh *Shared) handleTell(ctx context.Context, c *channel, teller uint64, body []byte) (fetched, error) {
 	if err := c.checkWriter(ctx, sh.name); err != nil {
 		return fetched{}, err
@@ -180,7 +184,7 @@ func (sh *Shared) handleTell(ctx context.Context, c *channel, teller uint64, bod
 		return tell, err
 	}
 	if tell.Status == wire.TellNotShared && c.terms == nil {
-		// A peer without the state sends no terms, which checkKind could take for other options.
+		// A peer without the state sends no terms, which checkKind could mistake for different options.
 		return tell, errNotShared
 	}
 	if err := sh.checkKind(c); err != nil {

@@ -11,13 +11,13 @@ import (
 // has sent a batch within that time, so only a burst of changes is coalesced.
 const gatherTime = 5 * time.Millisecond
 
-// gathering has the changes that this node has made to a state, until they leave. spreader.mu guards it.
+// gathering collects this node's changes to a state until they are sent. spreader.mu guards it.
 type gathering struct {
-	batch  *batch // nil: there are none
-	number uint64 // of the last batch
+	batch  *batch // nil if there are no changes
+	number uint64 // sequence number of the last batch
 }
 
-// add spreads a change of this node. It copies the change, and does not wait.
+// add replicates a local change. It copies the change, and does not block.
 func (p *spreader) add(sh *Shared, bytes []byte) {
 	c := newChange(sh, bytes)
 	p.mu.Lock()
@@ -40,17 +40,17 @@ func (p *spreader) add(sh *Shared, bytes []byte) {
 	}
 }
 
-// send starts a batch of this node down the tree.
+// send sends a batch of local changes down the tree.
 func (p *spreader) send(sh *Shared, b *batch) {
 	self := p.sharer.self.ID
 	if !sh.hasPeers() {
-		// The node has not joined yet, or has lost all peers. Those that it meets have to fetch these changes.
+		// The node has not joined yet, or has lost all peers. Future peers must fetch these changes.
 		sh.ledger.reportImmediately(self)
 	}
 	p.route(b, arc{self, wholeRing})
 }
 
-// takeGatheredLocked numbers and returns a state's batch. p.mu is held.
+// takeGatheredLocked removes a state's gathered batch, assigns its sequence numbers, and returns it. p.mu is held.
 func (p *spreader) takeGatheredLocked(sh *Shared) *batch {
 	g := &sh.gathering
 	b := g.batch
@@ -60,8 +60,8 @@ func (p *spreader) takeGatheredLocked(sh *Shared) *batch {
 	return b
 }
 
-// nextNumbersLocked counts a batch of this node. All states draw from one series, so that one which is closed and shared
-// again repeats no number. p.mu is held.
+// nextNumbersLocked assigns sequence numbers to a local batch. All states share one sequence, so that a state that is
+// closed and shared again never repeats a number. p.mu is held.
 func (p *spreader) nextNumbersLocked(sh *Shared) wire.Numbers {
 	p.number++
 	numbers := wire.Numbers{From: sh.gathering.number, To: p.number}
@@ -70,14 +70,14 @@ func (p *spreader) nextNumbersLocked(sh *Shared) wire.Numbers {
 	return numbers
 }
 
-// countUnsent counts what a state has brought along as a change that all peers have missed.
+// countUnsent records a state's initial content as a change that all peers have missed.
 func (p *spreader) countUnsent(sh *Shared) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.nextNumbersLocked(sh)
 }
 
-// sendRegularly runs until gatherTime passes without a change that waits.
+// sendRegularly sends the gathered changes every gatherTime, and returns once there are none.
 func (p *spreader) sendRegularly() {
 	for again := true; again; {
 		p.sendGathered()

@@ -11,13 +11,14 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
-// inbox has the changes that wait for a state's Merge. Connections serve all states, so they never wait for it.
+// inbox queues incoming changes for a state's Merge method. A connection serves all states, so it must never block on
+// Merge.
 type inbox struct {
 	mu       sync.Mutex
 	changed  await.Notifier
-	waiting  []arrival // the first is being merged
+	waiting  []arrival // the first one is being merged
 	memory   budget.Account
-	arriving int // batches of which some parts have come
+	arriving int // number of partially received batches
 	isClosed bool
 }
 
@@ -28,7 +29,8 @@ type arrival struct {
 	cost int
 }
 
-// receive queues a peer's changes. Without memory for them it drops them, and the ledger shows that.
+// receive queues a peer's changes. If no memory is available, it drops them, and the gap in the ledger causes a later
+// fetch.
 func (sh *Shared) receive(b wire.Batch, peer string) {
 	a := arrival{Batch: b, peer: peer, at: time.Now(), cost: batchCost + changeCost*len(b.Changes)}
 	for _, change := range b.Changes {
@@ -44,7 +46,7 @@ func (in *inbox) push(a arrival) (ok bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if in.isClosed {
-		// Nobody needs the changes any more, so they do not count as dropped.
+		// The state is closed, so the changes do not count as dropped.
 		return true
 	}
 	if !in.memory.Take(a.cost) {
@@ -55,7 +57,7 @@ func (in *inbox) push(a arrival) (ok bool) {
 	return true
 }
 
-// mergeArrivals empties the inbox until the sharing ends.
+// mergeArrivals merges queued changes until the state is closed.
 func (sh *Shared) mergeArrivals() {
 	in := &sh.inbox
 	in.mu.Lock()
@@ -74,17 +76,18 @@ func (sh *Shared) mergeArrivals() {
 	in.memory.Release(in.memory.Held())
 }
 
-// mergeBatch reports whether the state has taken all changes. One that it rejects counts too: a fetch would not help.
+// mergeBatch merges a batch, and reports whether the state accepted all changes. The ledger records rejected changes
+// too, because fetching them again would not help.
 func (sh *Shared) mergeBatch(b wire.Batch, peer string) bool {
 	merged := 0
 	for _, change := range b.Changes {
-		if sh.merge(bytes.Clone(change), peer) == nil { // the state may keep it, and should not keep its whole frame
+		if sh.merge(bytes.Clone(change), peer) == nil { // clone, because the state may retain the slice, which would pin the whole frame
 			merged++
 		}
 	}
 	sh.sharer.count(&sh.sharer.stats.Received, merged)
 	if b.To == 0 {
-		// The batch has no numbers: it has come from or through an earlier release.
+		// The batch has no sequence numbers, because it came from or through an earlier release.
 		sh.stamp(&sh.lastUncounted)
 	} else {
 		sh.stamp(&sh.lastChange)
@@ -99,14 +102,14 @@ func (in *inbox) noteArriving(batches int) {
 	in.arriving += batches
 }
 
-// isBehind reports whether changes have begun to arrive, and take their time.
+// isBehind reports whether a batch is partially received, or has been waiting to be merged for settleTime.
 func (in *inbox) isBehind() bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	return in.arriving > 0 || len(in.waiting) > 0 && time.Since(in.waiting[0].at) >= settleTime
 }
 
-// awaitMerged gives the changes that wait up to lateTime.
+// awaitMerged waits up to lateTime for the queued changes to be merged.
 func (in *inbox) awaitMerged(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, lateTime)
 	defer cancel()

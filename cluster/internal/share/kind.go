@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// checkKind fails with ErrOtherOptions, and logs that, if the peer's state of this name is of another kind.
+// checkKind logs and returns ErrOtherOptions if the peer's state with this name is of a different kind.
 func (sh *Shared) checkKind(c *channel) error {
 	var err error
 	switch ours := sh.traits.Kind; {
@@ -27,16 +27,17 @@ func (sh *Shared) checkKind(c *channel) error {
 	return err
 }
 
-// conflict is the result of asking a peer whose state is of another kind.
+// conflict records that a peer's state is of a different kind.
 type conflict struct {
 	err error
 	at  time.Time
 }
 
-// conflictTime is how long such a peer is not asked again. One of an earlier release answers with all that it has.
+// conflictTime is how long such a peer is not asked again. Asking is expensive, because an earlier release responds
+// with its whole state.
 const conflictTime = time.Minute
 
-// noteConflict takes the result of asking a peer, and keeps it if that is a conflict.
+// noteConflict records the result of a fetch from peer if it is a conflict, and clears any earlier one.
 func (sh *Shared) noteConflict(peer Peer, err error) {
 	peers := sh.peers()
 	sh.mu.Lock()
@@ -59,7 +60,8 @@ func (sh *Shared) conflictWith(peer Peer) error {
 	return nil
 }
 
-// refusal returns the conflict that keeps the state from catching up, while its peer holds the name.
+// refusal returns the conflict that prevents the state from syncing, as long as the conflicting peer still shares the
+// state.
 func (sh *Shared) refusal() error {
 	peers := sh.peers()
 	sh.mu.Lock()

@@ -2,21 +2,21 @@ package share
 
 import "github.com/parley-mesh/parley/cluster/internal/wire"
 
-// lane has the batches of one state that wait in a link. spreader.mu guards it.
+// lane queues one state's batches in a link. spreader.mu guards it.
 //
-// A new value takes the place of the one that it overwrites. So it leaves no later than its number, and a key that
-// changes all the time is not pushed back for ever.
+// A new value replaces a queued one for the same key in place. It is therefore sent no later than its sequence
+// number, and a key that changes constantly is not postponed forever.
 type lane struct {
 	state     string
-	waiting   []*batch // the oldest first
+	waiting   []*batch // oldest first
 	latest    map[route]*batch
 	positions map[routedKey]position
 
-	sending *batch   // has left in part
-	rest    [][]byte // of its encoding
+	sending *batch   // the partially sent batch
+	rest    [][]byte // unsent part of its encoding
 }
 
-// route is what batches must have in common to exchange their changes.
+// route identifies the batches among which changes can be coalesced.
 type route struct{ origin, span uint64 }
 
 type routedKey struct {
@@ -24,7 +24,7 @@ type routedKey struct {
 	key string
 }
 
-// position is where a change waits.
+// position locates a queued change.
 type position struct {
 	batch *batch
 	index int
@@ -53,7 +53,7 @@ func (p *spreader) enqueueLocked(n *lane, b *batch, span uint64) {
 		}
 		key := routedKey{r, c.key}
 		if at, ok := n.positions[key]; ok && at.batch.changes[at.index].rank < c.rank {
-			// An older value of the key still waits, and need not be sent.
+			// An older value for the key is still queued, and need not be sent.
 			p.replaceLocked(at.batch, at.index, c)
 			continue
 		}
@@ -66,7 +66,7 @@ func (b *batch) canContinueWith(next *batch) bool {
 	return b.numbers.To == next.numbers.From && !b.isFull() && len(b.changes)+len(next.changes) <= wire.MaxChanges
 }
 
-// dequeue returns the oldest batch, which then no longer changes.
+// dequeue removes and returns the oldest batch, which is not modified afterward.
 func (n *lane) dequeue() *batch {
 	b := n.waiting[0]
 	n.waiting[0] = nil
@@ -83,7 +83,8 @@ func (n *lane) dequeue() *batch {
 	return b
 }
 
-// nextPart returns up to size bytes of a lane that is not empty, and with a last part the batch that it completes.
+// nextPart returns up to size bytes from a non-empty lane. If the part is the last of its batch, it also returns that
+// batch.
 func (n *lane) nextPart(size int) (part wire.Part, completed *batch) {
 	if n.sending == nil {
 		n.sending = n.dequeue()

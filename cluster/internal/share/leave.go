@@ -12,29 +12,30 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// endWriting waits for the writes under way, and makes later ones fail.
+// endWriting waits for writes in progress, and makes later ones fail.
 func (sh *Shared) endWriting() {
 	sh.writers.Close()
 	sh.writers.Wait()
 }
 
-// prepareHandOver ends the writing. It reports whether this node has something to hand over, and measures that.
+// prepareHandOver stops writes and measures the state. It reports whether there is anything to hand over.
 func (sh *Shared) prepareHandOver(ctx context.Context) (measurement, bool) {
 	sh.isLeaving.Store(true)
 	sh.endWriting()
 	sh.sharer.spreader.sendGathered()
 	if IsReserved(sh.name) || sh.traits.Transient || !sh.sharer.cluster.Self(sh.name).Writes {
-		// All nodes have a reserved state, a transient one ends with its owner, and nobody takes a reader's copy.
+		// Every node has the reserved states, a transient state disappears with its owner, and no node accepts a
+		// reader's copy.
 		return measurement{}, false
 	}
 	sh.inbox.awaitMerged(ctx)
-	sh.noteChange(0) // its owner may have changed it without a word
+	sh.noteChange(0) // the owner may have changed the state without notice
 	m, ok := sh.measure()
 	sh.countBrought(m)
 	return m, ok && m.digest != 0
 }
 
-// handOver sees to it that the state outlasts this node, as far as other nodes or a disk allow.
+// handOver tries to make the state outlive this node, on another node or on disk.
 func (sh *Shared) handOver(ctx context.Context) error {
 	m, ok := sh.prepareHandOver(ctx)
 	if !ok {
@@ -50,7 +51,7 @@ func (sh *Shared) handOver(ctx context.Context) error {
 	isLast := err == errNoRecipient || err == errLastMatchSilent
 	switch {
 	case sh.traits.Save == nil && isLast:
-		// More time would not have helped, so the stop does not fail.
+		// More time would not have helped, so the shutdown does not fail.
 		sh.sharer.log.Warn("a shared state may be lost when this node stops; use a data directory to persist maps", "state", sh.name, "reason", err)
 		return nil
 	case sh.traits.Save == nil:
@@ -60,7 +61,7 @@ func (sh *Shared) handOver(ctx context.Context) error {
 		return fmt.Errorf("the shared state %s may be lost: %w; and %w", sh.name, err, unsaved)
 	}
 	if isLast {
-		// The state is on disk, and no writer was there to take it.
+		// The state is on disk, and no writer was available to take it.
 		return nil
 	}
 	if errors.As(err, new(nonSharerError)) {
@@ -70,7 +71,7 @@ func (sh *Shared) handOver(ctx context.Context) error {
 	return fmt.Errorf("no other node has confirmed the shared state %s, so keep this node's data directory: %w", sh.name, err)
 }
 
-// offerToReaders lets the nodes that may not write catch up with the last one that may.
+// offerToReaders lets the read-only nodes catch up with this node, which is the last writer.
 func (sh *Shared) offerToReaders(ctx context.Context) {
 	var offers sync.WaitGroup
 	defer offers.Wait()
@@ -79,7 +80,7 @@ func (sh *Shared) offerToReaders(ctx context.Context) {
 		if peer.Writes {
 			continue
 		}
-		slots <- struct{}{} // each is given back soon after ctx has ended
+		slots <- struct{}{} // needs no select, because slots are released soon after ctx is done
 		offers.Go(func() {
 			defer func() { <-slots }()
 			if err := sh.offer(ctx, peer, func() {}); err != nil && !errors.Is(err, errDeclined) {
@@ -89,7 +90,7 @@ func (sh *Shared) offerToReaders(ctx context.Context) {
 	}
 }
 
-// handover is a hand-over that runs.
+// handover is a handover in progress.
 type handover struct {
 	state  string
 	cancel context.CancelCauseFunc
@@ -111,14 +112,15 @@ func (s *Sharer) beginHandOverLocked(sh *Shared) {
 	}
 }
 
-// Flush waits until the next nodes have taken the changes that are on their way, or cannot.
-// It reports false if ctx ends first.
+// Flush waits until the next hops have accepted all pending changes, or have failed. It returns false if ctx is done
+// first.
 func (s *Sharer) Flush(ctx context.Context) bool { return s.spreader.flush(ctx) }
 
-// reportTime is how long Drain outlasts its context for the errors of the states.
+// reportTime is how long Drain waits for the states' errors after its context is done.
 const reportTime = 10 * time.Millisecond
 
-// Drain ends all writing, and hands all states over at the same time. Its error names those that nobody has confirmed.
+// Drain stops all writes, and hands over all states concurrently. Its error lists the states that no peer has
+// confirmed.
 func (s *Sharer) Drain(ctx context.Context) error {
 	s.mu.Lock()
 	if !await.IsClosed(s.draining) {
@@ -155,15 +157,15 @@ func (s *Sharer) awaitHandOver(h *handover, overdue <-chan struct{}) error {
 	if len(h.result) > 0 {
 		return <-h.result
 	}
-	if IsReserved(h.state) { // it has only its writing to end
+	if IsReserved(h.state) { // a reserved state needs no handover
 		return nil
 	}
 	err := fmt.Errorf("the shared state %s has not been handed over, because its code or its disk is still busy", h.state)
-	s.log.Warn("shutdown is waiting for a shared state", "err", err) // and so does the error
+	s.log.Warn("shutdown is waiting for a shared state", "err", err) // log now, because the shutdown, and so the error, is blocked by the state
 	return err
 }
 
-// Close ends all states and connections, and waits for the goroutines.
+// Close closes all states and connections, and waits for the goroutines.
 func (s *Sharer) Close() {
 	s.cancel()
 	s.tasks.Close()

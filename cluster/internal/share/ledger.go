@@ -11,41 +11,45 @@ import (
 )
 
 const (
-	// lateTime is what a change gets to reach the others, after it has reached this node. Until then it is not shown.
+	// lateTime is how long a change may take to reach the other nodes after it has reached this one. Tallies omit it
+	// until then.
 	lateTime = time.Second
 
-	// A ledger keeps the counts of the maxGone origins that have gone last, since a partition may hide their changes
-	// for any time. It shows only the later half, so that no peer shows what another has forgotten.
+	// A ledger keeps the counts of the maxGone most recently departed origins, since a partition can hide their
+	// changes indefinitely. It reports only the newer half, so that no node reports an origin that its peers have
+	// forgotten.
 	maxGone = 256
 
-	// Such a count is shown like any other for freshTime after it has grown. Of the rest, a tally has goneShown.
+	// A departed origin's count is reported like any other for freshTime after it last grew. A tally includes
+	// goneShown of the older ones.
 	freshTime = time.Minute
 	goneShown = 4
 
-	// maxHoles bounds progress.beyond. What is dropped there counts as lost.
+	// maxHoles limits the ranges in progress.beyond. Ranges that are dropped count as lost.
 	maxHoles = 32
 )
 
-// ledger counts the changes that a state includes, by origin. It tells a late change from a lost one.
+// ledger records which changes a state includes, as sequence numbers per origin. It distinguishes a delayed change
+// from a lost one.
 type ledger struct {
 	mu      sync.Mutex
 	origins map[uint64]*progress
 }
 
-// progress is what a state has of one origin.
+// progress records the changes that a state has from one origin.
 type progress struct {
-	have   uint64         // all numbers up to this one
-	moved  time.Time      // when the last of them arrived, here or at the peer that it was fetched from
+	have   uint64         // the state has all numbers up to this one
+	moved  time.Time      // when the last of those arrived, here or at the peer from which it was fetched
 	grown  time.Time      // when have last grew
 	flowed time.Time      // when have last grew without a fetch
-	beyond []wire.Numbers // those behind holes, in order
+	beyond []wire.Numbers // received ranges after a gap, in order
 
-	settled   uint64 // what have was at least lateTime ago
+	settled   uint64 // the value of have at least lateTime ago
 	settling  uint64 // the next value of settled
 	settlesAt time.Time
 }
 
-// add records changes that were made here, or have come down the tree.
+// add records changes that were made locally or received through the tree.
 func (l *ledger) add(origin uint64, numbers wire.Numbers) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -55,7 +59,7 @@ func (l *ledger) add(origin uint64, numbers wire.Numbers) {
 	}
 }
 
-// ofLocked returns the progress of an origin. A full ledger does not keep it. l.mu is held.
+// ofLocked returns an origin's progress. If the ledger is full, a new origin's progress is not stored. l.mu is held.
 func (l *ledger) ofLocked(origin uint64) *progress {
 	if p := l.origins[origin]; p != nil {
 		return p
@@ -76,7 +80,7 @@ func (p *progress) advance(numbers wire.Numbers) bool {
 	p.settle()
 	p.insert(numbers)
 	if first := p.beyond[0]; first.From <= p.have {
-		// No hole is left before these numbers.
+		// No gap remains before this range.
 		p.have = max(p.have, first.To)
 		p.beyond = p.beyond[1:]
 	}
@@ -88,7 +92,7 @@ func (p *progress) advance(numbers wire.Numbers) bool {
 	return true
 }
 
-// insert adds numbers to p.beyond, and joins those that touch.
+// insert adds a range to p.beyond, and merges adjacent ranges.
 func (p *progress) insert(numbers wire.Numbers) {
 	p.beyond = append(p.beyond, numbers)
 	slices.SortFunc(p.beyond, func(a, b wire.Numbers) int { return cmp.Compare(a.From, b.From) })
@@ -111,8 +115,8 @@ func (p *progress) settle() {
 	}
 }
 
-// adopt records the counts of a state that this one has merged. They are shown at once, since others are likely to
-// have missed the same changes.
+// adopt records the counts of a fetched state. They are reported immediately, since other nodes are likely to have
+// missed the same changes.
 func (l *ledger) adopt(counts []wire.Count) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -124,7 +128,8 @@ func (l *ledger) adopt(counts []wire.Count) {
 	}
 }
 
-// reportImmediately spares the changes of an origin their lateTime, since none of them is on its way.
+// reportImmediately makes tallies include an origin's changes without waiting for lateTime, because none of them is
+// in transit.
 func (l *ledger) reportImmediately(origin uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -132,7 +137,7 @@ func (l *ledger) reportImmediately(origin uint64) {
 	p.settled, p.settling = p.have, p.have
 }
 
-// hasLost reports whether a peer's counts have changes that this state lacks, of an origin whose changes have
+// hasLost reports whether a peer's counts include changes that this state lacks, from an origin whose changes have
 // stopped arriving in order.
 func (l *ledger) hasLost(theirs []wire.Count) bool {
 	l.mu.Lock()
@@ -140,14 +145,14 @@ func (l *ledger) hasLost(theirs []wire.Count) bool {
 	return slices.ContainsFunc(theirs, func(c wire.Count) bool {
 		p := l.origins[c.Origin]
 		if p == nil {
-			// A full ledger could not record the origin after a fetch, and would fetch for ever.
+			// A full ledger could not record the origin after a fetch, and would fetch forever.
 			return c.Number > 0 && len(l.origins) < wire.MaxCounts
 		}
 		return c.Number > p.have && time.Since(p.flowed) >= lateTime
 	})
 }
 
-// all returns what the state includes now.
+// all returns the current counts of all origins.
 func (l *ledger) all() (counts []wire.Count) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -159,10 +164,10 @@ func (l *ledger) all() (counts []wire.Count) {
 	return counts
 }
 
-// maxShown is the number of counts that fit a packet beside their head and a digest.
+// maxShown is the number of counts that fit in a packet alongside their header and a digest.
 const maxShown = wire.MaxDigests - 2
 
-// sample returns some of what all peers should have by now.
+// sample returns a sample of the counts that all peers should have reached by now.
 func (l *ledger) sample(isLive func(origin uint64) bool) (counts []wire.Count) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -185,7 +190,7 @@ func (l *ledger) sample(isLive func(origin uint64) bool) (counts []wire.Count) {
 	return counts
 }
 
-// divideLocked returns the origins that may be shown, and forgets those beyond maxGone.
+// divideLocked splits the reportable origins into live and departed ones, and forgets departed ones beyond maxGone.
 func (l *ledger) divideLocked(isLive func(origin uint64) bool) (live, gone []uint64) {
 	for origin := range l.origins {
 		if isLive(origin) {
@@ -201,7 +206,7 @@ func (l *ledger) divideLocked(isLive func(origin uint64) bool) (live, gone []uin
 	return live, gone[:min(len(gone), maxGone/2)]
 }
 
-// pickLocked returns up to count origins: half are those that have grown last, and half random.
+// pickLocked returns up to count origins. Half are the most recently updated, and half are random.
 func (l *ledger) pickLocked(origins []uint64, count int) []uint64 {
 	if len(origins) <= count {
 		return origins
@@ -212,7 +217,8 @@ func (l *ledger) pickLocked(origins []uint64, count int) []uint64 {
 	return origins[:count]
 }
 
-// orphans returns the counts that no live origin answers for once self has left, as far as they fit a packet.
+// orphans returns the counts of self and of departed origins, which no live origin can supply once self has left. It
+// returns only as many as fit in a packet.
 func (l *ledger) orphans(self uint64, isLive func(origin uint64) bool) (counts []wire.Count) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -10,34 +10,35 @@ import (
 	"github.com/parley-mesh/parley/internal/net/window"
 )
 
-// idleTime is how long a link stays open after its last answer.
+// idleTime is how long a link stays open after its last acknowledgment.
 const idleTime = 30 * time.Second
 
-// link is the connection over which a peer gets changes. It writes only what the way can carry, so that the rest waits
-// in its lanes. Those take turns, and a long value of one state holds up no other. spreader.mu guards it.
+// link is the connection over which a peer receives changes. It writes only as much as its flow control window
+// allows, and queues the rest in one lane per state. Lanes are served round-robin, so a large value in one state does
+// not block the others. spreader.mu guards it.
 type link struct {
 	peer    Peer
 	cancel  context.CancelFunc
 	idle    *time.Timer
-	channel *channel  // nil while it is dialed
-	moved   time.Time // when it last got work after a pause, or an answer
+	channel *channel  // nil while dialing
+	moved   time.Time // time of the last progress: an acknowledgment, or new work after being idle
 
-	lanes  map[string]*lane // those that are not empty, by state
-	ready  []*lane          // the same, the next first
+	lanes  map[string]*lane // non-empty lanes, by state
+	ready  []*lane          // the same lanes, in round-robin order
 	window window.Window
-	flying []flight // the oldest first
+	flying []flight // unacknowledged frames, oldest first
 }
 
-// flight is a frame that has no answer yet.
+// flight is a frame that has not been acknowledged yet.
 type flight struct {
 	state     string
 	mark      window.Mark
-	completes *batch // or nil
+	completes *batch // the batch that this frame completes, or nil
 }
 
 func (l *link) isEmpty() bool { return len(l.ready) == 0 && len(l.flying) == 0 }
 
-// unanswered returns the link's batches.
+// unanswered returns all of the link's unacknowledged batches.
 func (l *link) unanswered() (batches []*batch) {
 	for _, f := range l.flying {
 		if f.completes != nil {
@@ -53,7 +54,7 @@ func (l *link) unanswered() (batches []*batch) {
 	return batches
 }
 
-// backlog returns the memory of the batches that have not begun to leave.
+// backlog returns the memory used by the batches that are still entirely unsent.
 func (l *link) backlog() (bytes int) {
 	for _, n := range l.ready {
 		for _, b := range n.waiting {
@@ -63,14 +64,15 @@ func (l *link) backlog() (bytes int) {
 	return bytes
 }
 
-// deliverLocked puts a copy of a batch into the link of a hop. p.mu is held.
+// deliverLocked queues a copy of a batch on the link to a hop. p.mu is held.
 func (p *spreader) deliverLocked(b *batch, h hop) {
 	l := p.links[h.to.Instance]
 	if l == nil && !p.hasFailedLocked(h.to, redialTime) {
 		l = p.startLinkLocked(h.to)
 	}
 	if l == nil {
-		// The peer's link has just failed, or the node stops. Digests show the peer what it has missed.
+		// The link to the peer failed recently, or the node is stopping. The peer will detect the gap through
+		// digests.
 		p.sharer.count(&p.sharer.stats.Dropped, 1)
 		return
 	}
@@ -87,7 +89,7 @@ func (p *spreader) deliverLocked(b *batch, h hop) {
 	l.fillWindowLocked()
 }
 
-// fillWindowLocked sends frames while the window has room.
+// fillWindowLocked sends frames while the window has capacity.
 func (l *link) fillWindowLocked() {
 	for l.channel != nil && len(l.ready) > 0 && l.window.HasCapacity() {
 		n := l.ready[0]
@@ -102,10 +104,10 @@ func (l *link) fillWindowLocked() {
 	}
 }
 
-// sendNextLocked sends one frame of a lane.
+// sendNextLocked sends one frame from a lane.
 func (l *link) sendNextLocked(n *lane) (size int, completed *batch) {
 	if l.channel.isLegacy {
-		// An earlier release takes only whole batches, without numbers.
+		// An earlier release accepts only whole batches, without sequence numbers.
 		completed = n.dequeue()
 		changes := completed.onWire().AsChanges()
 		l.channel.send(n.state, wire.FrameChanges, changes.Head(), changes.List)
@@ -129,7 +131,7 @@ func (p *spreader) startLinkLocked(to Peer) *link {
 	return l
 }
 
-// runLink serves a link until it ends. After a failure, the arcs behind its peer go to others.
+// runLink serves a link until it closes. It then reroutes the unacknowledged batches to the nodes behind the peer.
 func (p *spreader) runLink(ctx context.Context, l *link) {
 	err := p.serveLink(ctx, l)
 	failed := ctx.Err() == nil
@@ -171,13 +173,13 @@ var (
 	errRejected = errors.New(`the peer's policy has no "write" line for this node`)
 )
 
-// handleTaken takes the answer to a link's oldest frame.
+// handleTaken handles the acknowledgment of a link's oldest frame.
 func (p *spreader) handleTaken(l *link, kind byte, body []byte) error {
 	if kind != wire.FrameTaken || len(body) == 0 {
-		// A kind that a later release may send.
+		// Ignore frames that a later release may send.
 		return nil
 	}
-	if _, err := l.channel.Writes(""); err != nil { // a revoked peer gets no more
+	if _, err := l.channel.Writes(""); err != nil { // stop sending to a revoked peer
 		return err
 	}
 	p.mu.Lock()
@@ -211,7 +213,8 @@ func (p *spreader) endIfIdle(l *link) {
 	}
 }
 
-// endLocked closes a link, and returns its batches, which pass to the caller. It may be called again. p.mu is held.
+// endLocked closes a link, and transfers ownership of its batches to the caller. It may be called more than once.
+// p.mu is held.
 func (p *spreader) endLocked(l *link) (unanswered []*batch) {
 	l.cancel()
 	l.idle.Stop()

@@ -7,18 +7,18 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// measurement is a digest, and how long it holds.
+// measurement is a state's digest, together with its period of validity.
 type measurement struct {
 	digest  uint64
-	summary []byte // of a Differ
+	summary []byte // set for a Differ
 	version uint64
-	until   time.Time // its owner may change the state without a word, as by expiry
+	until   time.Time // expiry time, because the owner may change the state without notice
 }
 
-// measureTime is how long the digest of an unchanged state holds, for each MiB that it is made of.
+// measureTime is how long the digest of an unchanged state stays valid, per MiB of hashed data.
 const measureTime = 5 * time.Second
 
-// cached returns the last measurement, and whether it still holds.
+// cached returns the last measurement, and whether it is still valid.
 func (sh *Shared) cached() (measurement, bool) {
 	if sh.final != nil {
 		return *sh.final, true
@@ -28,8 +28,8 @@ func (sh *Shared) cached() (measurement, bool) {
 	return sh.measured, sh.measured.version == sh.version && time.Now().Before(sh.measured.until)
 }
 
-// lastMeasurement is measure for the goroutine that serves all states. It does not wait for a user's code, so its
-// result may be outdated. The next one is then under way.
+// lastMeasurement is a non-blocking measure, for the goroutine that serves all states. It never waits for user code,
+// so its result may be outdated, in which case it starts a new measurement in the background.
 func (sh *Shared) lastMeasurement() measurement {
 	if IsReserved(sh.name) {
 		sh.measure()
@@ -41,7 +41,7 @@ func (sh *Shared) lastMeasurement() measurement {
 	return m
 }
 
-// measure returns the state's digest. It reports false if the sharing has ended.
+// measure returns the state's digest. It returns false if the state has been closed.
 func (sh *Shared) measure() (measurement, bool) {
 	m, holds := sh.cached()
 	if holds {
@@ -67,7 +67,7 @@ func (sh *Shared) measure() (measurement, bool) {
 	return m, true
 }
 
-// describe returns the bytes that the digest is made of. The caller is one of sh.callers.
+// describe returns the bytes from which the digest is computed. The caller must have entered sh.callers.
 func (sh *Shared) describe() []byte {
 	if sh.differ != nil {
 		return sh.differ.Summary()
@@ -81,11 +81,11 @@ func (sh *Shared) currentVersion() uint64 {
 	return sh.version
 }
 
-// maxIncluded bounds Shared.included.
+// maxIncluded limits the length of Shared.included.
 const maxIncluded = 32
 
-// noteIncluded remembers the digest of a state that this one has been, or has merged. A peer that shows it has no news.
-// That does not hold if the state has forgotten something since a version.
+// noteIncluded records a digest that this state once had or has merged, so that a peer with that digest is known to
+// have nothing new. It does nothing if the state has dropped data after version since.
 func (sh *Shared) noteIncluded(digest, since uint64) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
@@ -103,7 +103,7 @@ func (sh *Shared) includes(digest uint64) bool {
 // lastMatch is the latest writer whose digest equaled this node's, which proves that it had the complete state.
 type lastMatch struct{ instance, digest uint64 }
 
-// noteEqual says that a writer has the state that was measured.
+// noteEqual records that a writer has the measured state.
 func (sh *Shared) noteEqual(m measurement, writer uint64) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
@@ -111,7 +111,7 @@ func (sh *Shared) noteEqual(m measurement, writer uint64) {
 	sh.lastAudit = time.Now()
 }
 
-// lastMatchOf returns the instance of a writer that has shown that it has a measured state, or 0.
+// lastMatchOf returns the instance of a writer that is known to have the measured state, or 0.
 func (sh *Shared) lastMatchOf(m measurement) uint64 {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()

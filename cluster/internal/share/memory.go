@@ -8,14 +8,15 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
-// Each of these bounds an account, which the node's budget may bound further.
+// These constants limit memory accounts. The node's budget may limit them further.
 const (
-	maxQueued  = 64 << 20      // the batches in all links; and those in one inbox
-	maxPieces  = 4 * maxFrame  // all that has arrived in part
-	maxAnswers = 2 * MaxMerged // the answers that are being written, but for those up to a piece
+	maxQueued  = 64 << 20      // batches in all links together, and separately in each inbox
+	maxPieces  = 4 * maxFrame  // all partially received frames
+	maxAnswers = 2 * MaxMerged // responses being written, except those that fit in one piece
 )
 
-// UseBudget puts all queues within a node's budget. It precedes the first state that is not reserved.
+// UseBudget charges all queues to a node's memory budget. It must be called before the first unreserved state is
+// added.
 func (s *Sharer) UseBudget(b *budget.Budget) {
 	s.spreader.mu.Lock()
 	defer s.spreader.mu.Unlock()
@@ -33,7 +34,8 @@ func moveAccount(from *budget.Account, to budget.Account) {
 	*from = to
 }
 
-// reserveAnswer reports whether there is memory for an answer. The channel holds it until it ends.
+// reserveAnswer reserves memory for a response, and reports whether it succeeded. The channel holds the memory until
+// it closes.
 func (c *channel) reserveAnswer(size int) bool {
 	s := c.sharer
 	s.mu.Lock()
@@ -52,7 +54,7 @@ func (c *channel) releaseAnswer() {
 	s.answers.Release(c.answerSize)
 }
 
-// assembly is a frame or a batch that has arrived in part.
+// assembly is a partially received frame or batch.
 type assembly struct {
 	pieces [][]byte
 	size   int
@@ -60,10 +62,10 @@ type assembly struct {
 
 var errNoMemory = errors.New("too many concurrent large transfers of shared states")
 
-// minPiece keeps the memory of an assembly near its size.
+// minPiece is the minimum size of a piece, which bounds an assembly's memory overhead.
 const minPiece = 1 << 10
 
-// addPiece adds a piece that is not the last. One assembly at a time may overdraw the account, or a state that is larger
+// addPiece adds a non-final piece to an assembly. One assembly at a time may overdraw the account, or a state larger
 // than the budget could never arrive.
 func (s *Sharer) addPiece(a *assembly, piece []byte) error {
 	if len(piece) < minPiece {
@@ -86,7 +88,7 @@ func (s *Sharer) addPiece(a *assembly, piece []byte) error {
 	return nil
 }
 
-// complete returns the whole, and empties the assembly.
+// complete returns the assembled data followed by last, and resets the assembly.
 func (s *Sharer) complete(a *assembly, last []byte) []byte {
 	if a.size == 0 {
 		return last

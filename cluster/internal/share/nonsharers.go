@@ -6,23 +6,24 @@ import (
 	"time"
 )
 
-// A non-sharer is a member that may write a state, and is not known to share it. It may be a successor whose gossip has
-// not arrived yet, so a search asks the non-sharers once it has no hopeful candidate.
+// A non-sharer is a member that may write a state, but is not known to share it. It may be a successor whose gossip
+// has not arrived yet, so a search asks the non-sharers once it has no promising candidate.
 const (
-	maxNonSharers = 64 // that get a farewell in one round
+	maxNonSharers = 64 // farewells sent to non-sharers per round
 
-	// NonSharers are asked for nonSharerTime, since one may be about to share the state. While one is silent, they are
-	// asked for silentNonSharerTime. It may be frozen or of an earlier release, so that fits into a usual grace.
+	// Non-sharers are asked for nonSharerTime, since one may be about to share the state. If one has not responded,
+	// they are asked for silentNonSharerTime. Such a node may be frozen or run an earlier release, so that time is
+	// kept within a typical shutdown timeout.
 	nonSharerTime       = time.Second
 	silentNonSharerTime = 3 * time.Second
 )
 
-// nonSharerError ends a search whose time ran out while it waited only for a non-sharer.
+// nonSharerError reports that a search timed out while it was waiting only for a non-sharer.
 type nonSharerError struct{ error }
 
 func (e nonSharerError) Unwrap() error { return e.error }
 
-// nonSharers returns them, the youngest first.
+// nonSharers returns the non-sharers, most recently started first.
 func (s *search) nonSharers() []Peer {
 	sharer := s.state.sharer
 	nonSharers := slices.DeleteFunc(sharer.members(), func(member Peer) bool {
@@ -44,7 +45,7 @@ func (s *search) askNonSharers() {
 	}
 }
 
-// silentNonSharer returns one that has not answered, and whose time for that is not over.
+// silentNonSharer returns a non-sharer that has not responded, unless silentNonSharerTime has passed.
 func (s *search) silentNonSharer() (Peer, bool) {
 	if time.Since(s.lastHope) >= silentNonSharerTime {
 		return Peer{}, false

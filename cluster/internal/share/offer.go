@@ -8,12 +8,14 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// An offer is a fetch that the teller begins. The peer asks for what it lacks, and then says whether it stays.
-// Equal digests would not do: those of a busy state never are, and two nodes that leave together would rely on each other.
+// An offer is a fetch that the sender initiates. The peer requests what it lacks, and then reports whether it is
+// staying. Comparing digests would not be enough: those of a busy state never match, and two nodes that leave
+// together would rely on each other.
 
 var errDeclined = errors.New("the peer is also leaving, or does not share the state")
 
-// offer returns nil once a peer that stays has all of the state. It calls answered when the peer first answers.
+// offer returns nil once the peer has the whole state and confirms that it is staying. It calls answered when the
+// peer first responds.
 func (sh *Shared) offer(ctx context.Context, peer Peer, answered func()) error {
 	c, release, err := sh.dial(ctx, &sh.sharer.offerSlots, peer)
 	if err != nil {
@@ -29,7 +31,8 @@ func (sh *Shared) offer(ctx context.Context, peer Peer, answered func()) error {
 		return sh.pushTo(ctx, peer)
 	}
 
-	// The channel beats while the last changes arrive, which the peer would otherwise fetch as well.
+	// Wait for the last changes to be delivered, or the peer would fetch them as well. Do so in the background, so
+	// that the channel keeps sending heartbeats.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	sh.sharer.tasks.Start(func() {
@@ -43,7 +46,7 @@ func (sh *Shared) offer(ctx context.Context, peer Peer, answered func()) error {
 		c.send(sh.name, wire.FrameOffer, wire.Ask{State: sh.name, From: sh.sharer.self.ID, Digest: m.digest}.Head(), nil)
 	})
 	verdict, err := c.await(ctx, wire.FrameVerdict, func(ask wire.Ask) {
-		ask.State = sh.name // whatever the peer says
+		ask.State = sh.name // ignore the state that the peer names
 		c.answer(sh, ask)
 	})
 	switch {
@@ -57,15 +60,15 @@ func (sh *Shared) offer(ctx context.Context, peer Peer, answered func()) error {
 	return fmt.Errorf("the peer responded with %.300q", verdict[1:])
 }
 
-// pushTo is offer for a peer of an earlier release. That gets a snapshot unless its state is equal, and cannot say
-// whether it stays.
+// pushTo implements offer for a peer of an earlier release. It sends a snapshot unless the peer's state is equal.
+// Such a peer cannot confirm that it is staying.
 func (sh *Shared) pushTo(ctx context.Context, peer Peer) error {
 	sh.sharer.spreader.awaitDelivery(ctx, sh.name, peer.Instance)
 	tell, err := sh.fetch(ctx, peer)
 	if errors.Is(err, errNotShared) || errors.Is(err, ErrOtherOptions) {
 		return errDeclined
 	}
-	if err != nil && peer.Writes { // a reader's answer is never taken
+	if err != nil && peer.Writes { // a reader's response is always rejected, which is not a failure
 		return err
 	}
 	ours := sh.respond(wire.Ask{Digest: tell.Digest}, false)
@@ -90,15 +93,15 @@ func (sh *Shared) pushTo(ctx context.Context, peer Peer) error {
 	return err
 }
 
-// acceptedOffer is an offer for which this node has asked.
+// acceptedOffer is an offer whose data this node has requested.
 type acceptedOffer struct {
 	state    *Shared
 	from     uint64
 	endFetch func()
 }
 
-// handleOffer asks for what this node lacks of an offered state. It does so also while it leaves, for its disk and its
-// own offers.
+// handleOffer requests the data that this node lacks from an offered state. It does so even while leaving, so that
+// the data reaches its disk and its own offers.
 func (in *inbound) handleOffer(body []byte) error {
 	offer, err := in.parseRequest(body)
 	if err != nil {
@@ -117,7 +120,7 @@ func (in *inbound) handleOffer(body []byte) error {
 	sh.inbox.awaitMerged(sh.ctx)
 	m, isOpen := sh.measure()
 	if !isOpen || sh.includes(offer.Digest) {
-		// There is nothing to fetch. sendVerdict tells a closed state from a complete one.
+		// There is nothing to fetch. sendVerdict distinguishes a closed state from a complete one.
 		endFetch()
 		in.sendVerdict(sh, nil)
 		return nil
@@ -127,7 +130,7 @@ func (in *inbound) handleOffer(body []byte) error {
 	return nil
 }
 
-// handleOfferedTell takes the Tell that handleOffer has asked for.
+// handleOfferedTell handles the Tell that handleOffer requested.
 func (in *inbound) handleOfferedTell(body []byte) error {
 	offer := in.offer
 	if offer == nil {
@@ -138,7 +141,7 @@ func (in *inbound) handleOfferedTell(body []byte) error {
 	sh := offer.state
 	tell, err := sh.handleTell(sh.ctx, in.channel, offer.from, body)
 	if err == nil && tell.Status == wire.TellSynced {
-		// The leaving node had caught up, so this one has now.
+		// The leaving node was synced, so this node now is too.
 		sh.noteSync(true, nil)
 	}
 	in.sendVerdict(sh, err)
@@ -146,7 +149,8 @@ func (in *inbound) handleOfferedTell(body []byte) error {
 	return nil
 }
 
-// sendVerdict follows the merge. If this node begins to leave after it, its own offer includes what it has got.
+// sendVerdict tells the offering node whether this node will keep the state. It must be called after the merge, so
+// that if this node starts leaving later, its own offer includes the data.
 func (in *inbound) sendVerdict(sh *Shared, err error) {
 	verdict := []byte{wire.VerdictKept}
 	switch {
