@@ -24,7 +24,7 @@ type client struct {
 	wg   sync.WaitGroup // the goroutines that serve the connection
 }
 
-func dial(ctx context.Context, url string, info wire.Protocol, headerRoom int, cfg Config) (*client, error) {
+func dial(ctx context.Context, url string, info wire.Protocol, maxHeader int, cfg Config) (*client, error) {
 	cfg, err := cfg.normalized()
 	if err != nil {
 		return nil, err
@@ -38,7 +38,7 @@ func dial(ctx context.Context, url string, info wire.Protocol, headerRoom int, c
 	}
 	c := &client{url: url, cfg: cfg, stats: new(counters), log: ratelog.New(cfg.Logger.With("addr", url)), done: make(chan struct{})}
 	register()
-	c.pipe, err = newSettings(cfg, info, cfg.MaxMessage+headerRoom, c.stats, c.log).connect(ctx, addr)
+	c.pipe, err = newSettings(cfg, info, cfg.MaxMessage+maxHeader, c.stats, c.log).connect(ctx, addr)
 	if err != nil {
 		return nil, callError("dial", url, err)
 	}

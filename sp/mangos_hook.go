@@ -114,7 +114,7 @@ func (h *hookSocket) attach(p *hookPipe) {
 		defer cancel()
 		isAdded := h.addWhenAsked(ctx, p, asked)
 		if !isAdded && ctx.Err() != nil {
-			h.s.reportCutOff(p.remote, "the pipe event hook did not return in time")
+			h.s.reportUnread(p.remote, "the pipe event hook did not return in time")
 		}
 		added <- isAdded
 	})

@@ -69,8 +69,8 @@ func (b *Bridge) Close() error { return errors.Join(b.Front.Close(), b.Back.Clos
 
 // sideKind describes how one side of a bridge forwards its messages.
 type sideKind struct {
-	info       wire.Protocol
-	headerRoom int
+	info      wire.Protocol
+	maxHeader int
 	// forward sends a message that this side received through the other side. It returns the reason if it dropped the
 	// message.
 	forward func(to *side, from *link, head, frame []byte) (dropped string)
@@ -107,10 +107,10 @@ type side struct {
 
 func (e *side) role() role {
 	r := role{
-		info: e.kind.info, headerRoom: e.kind.headerRoom, backPressure: true,
+		info: e.kind.info, maxHeader: e.kind.maxHeader, backPressure: true,
 		onConnect: e.assignID, read: eachFrame(e.read), onDisconnect: func(l *link) { e.byID.Delete(l.bridgeID) },
 	}
-	if e.kind.headerRoom == wire.MaxHops*wire.WordSize { // wait for the peer to close the connection once it has replied
+	if e.kind.maxHeader == wire.MaxHops*wire.WordSize { // wait for the peer to close the connection once it has replied
 		r.beforeRetire = func(ctx context.Context, _ *link) { <-ctx.Done() }
 	}
 	if e.kind.info == wire.Pair {

@@ -40,7 +40,7 @@ func NewPuller(handle func(ctx context.Context, in Inbound), cfg Config) (*Pulle
 	if err != nil {
 		return nil, err
 	}
-	s.backlog.handling, s.backlog.cutOff = context.WithCancelCause(s.ctx)
+	s.backlog.handling, s.backlog.cancelHandlers = context.WithCancelCause(s.ctx)
 	return &Puller{s}, nil
 }
 
@@ -70,7 +70,7 @@ func (l *link) readPushes(g *reading, handle func(context.Context, Inbound)) boo
 			continue
 		}
 		if !buffered && l.lingered.Load() {
-			l.s.cutOff.Add(1)
+			l.s.unreadConns.Add(1)
 			l.drop()
 			l.dropReady()
 			return true
@@ -83,7 +83,7 @@ func (l *link) readPushes(g *reading, handle func(context.Context, Inbound)) boo
 			if l.pullBacklog(in, handle) {
 				continue
 			}
-			l.s.cutOff.Add(1)
+			l.s.unreadConns.Add(1)
 			return true
 		}
 		g.pulling = true
@@ -112,16 +112,16 @@ func (l *link) linger() {
 // the reader first gets up to limit for that.
 func (l *link) stopPusher(limit time.Duration) {
 	if c, ok := l.pipe.conn.(*foreignConn); ok && !c.awaitQuiet(l.ctx, limit) {
-		l.s.reportCutOff(l.remote, "the peer did not pause; stop it first, or use tcp")
+		l.s.reportUnread(l.remote, "the peer did not pause; stop it first, or use tcp")
 	}
 	l.pipe.closeWrite()
 }
 
-// reportCutOff logs a connection that is closed before it was read to its end. A running Shutdown fails for it.
-func (s *Socket) reportCutOff(peer net.Addr, reason string) {
+// reportUnread logs a connection that is closed before it was read to its end. A running Shutdown fails for it.
+func (s *Socket) reportUnread(peer net.Addr, reason string) {
 	s.log.Warn("sp: connection closed, its unread messages are lost", "peer", peer, "reason", reason)
 	if s.isDraining() {
-		s.cutOff.Add(1)
+		s.unreadConns.Add(1)
 	}
 }
 
@@ -164,8 +164,8 @@ const (
 
 // backlog is the state of a puller for that shutdown.
 type backlog struct {
-	handling context.Context // of the handlers; once it has ended, messages are only counted
-	cutOff   context.CancelCauseFunc
+	handling       context.Context // of the handlers; once it has ended, messages are only counted
+	cancelHandlers context.CancelCauseFunc
 
 	isAwaited atomic.Bool  // the shutdown has begun
 	unhandled atomic.Int64 // messages that were cut off, or read after that
@@ -191,7 +191,7 @@ func (s *Socket) shutdownWithBacklog(ctx context.Context, countTime time.Duratio
 		left = s.countBacklog(links, countTime)
 	}
 	left.Messages += int(s.backlog.unhandled.Load())
-	left.Unread += int(s.cutOff.Load())
+	left.Unread += int(s.unreadConns.Load())
 	return left
 }
 
@@ -203,7 +203,7 @@ func (s *Socket) countBacklog(links []*link, countTime time.Duration) (left wiri
 			left.Messages++
 		}
 	}
-	s.backlog.cutOff(ErrClosed)
+	s.backlog.cancelHandlers(ErrClosed)
 	ctx, cancel := context.WithTimeout(context.Background(), countTime)
 	defer cancel()
 	awaitRead(ctx, links)
@@ -292,7 +292,7 @@ func (l *link) awaitSilence() {
 		silent = min(silent+backlogPoll, time.Since(l.in.LastRead()))
 		waited += backlogPoll
 		if waited > maxBacklogWait {
-			l.s.cutOff.Add(1)
+			l.s.unreadConns.Add(1)
 			return
 		}
 	}

@@ -194,10 +194,10 @@ func (p *Pusher) Shutdown(ctx context.Context) error {
 func (p *Pusher) closeGracefully(ctx context.Context) error {
 	p.beginShutdown()
 	links := p.snapshot()
-	var goodbyes sync.WaitGroup
-	defer goodbyes.Wait()
+	var finishing sync.WaitGroup
+	defer finishing.Wait()
 	for _, l := range links {
-		goodbyes.Go(func() { l.finishWriting(ctx) }) // the connection's end reports a failure
+		finishing.Go(func() { l.finishWriting(ctx) }) // the connection's end reports a failure
 	}
 	failed := 0
 	var cause error

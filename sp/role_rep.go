@@ -41,7 +41,7 @@ func NewReplier(handle func(context.Context, Inbound) []byte, cfg Config) (*Repl
 // answering is the role of a Replier or Respondent. A reply repeats its request's header.
 func answering(info wire.Protocol, handle handler) role {
 	return role{
-		info: info, headerRoom: wire.MaxHops * wire.WordSize, serves: true,
+		info: info, maxHeader: wire.MaxHops * wire.WordSize, serves: true,
 		read: func(l *link, g *reading) bool { return l.readRequests(g, handle) },
 		onFinished: func(l *link) {
 			if l.s.slots != nil {

@@ -27,15 +27,15 @@ func Idempotent() RequestOption { return Resend(1) }
 // Resend is like [Idempotent], but allows up to n retries.
 func Resend(n int) RequestOption { return RequestOption{resends: n} }
 
-// patientRounds is how often a request may be declined for each connection. After that it
+// maxDeclines is how often a request may be declined for each connection. After that it
 // waits in a provider's line, so that other requesters cannot starve it.
-const patientRounds = 6
+const maxDeclines = 6
 
 // NewRequester returns a Requester with no connections. It fails if cfg is invalid.
 func NewRequester(cfg Config) (*Requester, error) {
 	r := &Requester{}
 	s, err := newSocket(role{
-		info: wire.Req, headerRoom: wire.WordSize, backPressure: true,
+		info: wire.Req, maxHeader: wire.WordSize, backPressure: true,
 		shutdown: r.Shutdown, onShutdown: r.rotation.close,
 		onConnect: func(l *link) {
 			c := clientOf(l)
@@ -108,7 +108,7 @@ func (r *Requester) Do(ctx context.Context, x *Exchange, opts ...RequestOption) 
 			r.stats.resent.Add(1)
 		}
 		kind := plainRequest
-		if declined == 0 || declined < patientRounds*r.rotation.count() {
+		if declined == 0 || declined < maxDeclines*r.rotation.count() {
 			kind = declinableRequest
 		}
 		err = m.req.do(ctx, x, kind)

@@ -40,7 +40,7 @@ func NewSurveyor(cfg Config) (*Surveyor, error) {
 	v := &Surveyor{}
 	v.lastID.Store(rand.Uint32())
 	s, err := newSocket(role{
-		info: wire.Surveyor, headerRoom: wire.WordSize,
+		info: wire.Surveyor, maxHeader: wire.WordSize,
 		read:         eachFrame(v.read),
 		beforeRetire: v.awaitAnswers,
 		onShutdown:   func() { v.each(func(sv *Survey) { sv.end(ErrClosed) }) },
@@ -96,11 +96,11 @@ func (sv *Survey) listRespondents(s *Socket) {
 			sv.missing = append(sv.missing, Missing{Node: d.node, URL: d.url, Err: notSent(d.err)})
 			continue
 		}
-		sv.asked = append(sv.asked, &asked{d: d, node: d.node, url: d.url})
+		sv.asked = append(sv.asked, &expectedRespondent{d: d, node: d.node, url: d.url})
 	}
 	for _, l := range s.snapshot() {
 		if l.from == nil && l.ctx.Err() == nil {
-			sv.asked = append(sv.asked, &asked{conn: l, url: l.remote.String()})
+			sv.asked = append(sv.asked, &expectedRespondent{conn: l, url: l.remote.String()})
 		}
 	}
 }
@@ -158,15 +158,15 @@ type Survey struct {
 	cancel   context.CancelCauseFunc
 
 	mu      sync.Mutex
-	asked   []*asked // respondents that have not answered; none: the survey is over
-	answers []Answer // not yet taken
-	bytes   int      // of them
+	asked   []*expectedRespondent // respondents that have not answered; none: the survey is over
+	answers []Answer              // not yet taken
+	bytes   int                   // of them
 	missing []Missing
 	changed await.Notifier
 }
 
-// asked is an expected respondent.
-type asked struct {
+// expectedRespondent is an expected respondent.
+type expectedRespondent struct {
 	d         *dialing // nil: the connection came to a listener
 	conn      *link    // that one; else nil
 	node, url string
@@ -263,7 +263,7 @@ func (sv *Survey) review() (changed <-chan struct{}) {
 
 // askLocked queues the question for a, unless a connection has it or none accepts it now. An error means
 // that a will not answer. The caller holds mu.
-func (sv *Survey) askLocked(a *asked) error {
+func (sv *Survey) askLocked(a *expectedRespondent) error {
 	if a.l != nil && !await.IsClosed(a.l.done) || sv.ctx.Err() != nil {
 		return nil
 	}
@@ -313,14 +313,14 @@ func (sv *Survey) answer(l *link, body []byte) bool {
 
 // askedOverLocked returns the index of the respondent whose answer is due over l, or -1. The caller holds mu.
 func (sv *Survey) askedOverLocked(l *link) int {
-	return slices.IndexFunc(sv.asked, func(a *asked) bool { return a.l == l })
+	return slices.IndexFunc(sv.asked, func(a *expectedRespondent) bool { return a.l == l })
 }
 
 // giveUp marks the respondents as missing for which why, called under mu, has an error.
-func (sv *Survey) giveUp(why func(*asked) error) {
+func (sv *Survey) giveUp(why func(*expectedRespondent) error) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	sv.expectLocked(slices.DeleteFunc(sv.asked, func(a *asked) bool {
+	sv.expectLocked(slices.DeleteFunc(sv.asked, func(a *expectedRespondent) bool {
 		err := why(a)
 		if err != nil {
 			sv.missing = append(sv.missing, Missing{Node: a.node, URL: a.url, Err: err})
@@ -330,7 +330,7 @@ func (sv *Survey) giveUp(why func(*asked) error) {
 }
 
 // expectLocked sets the remaining respondents, and ends the survey when there are none. The caller holds mu.
-func (sv *Survey) expectLocked(rest []*asked) {
+func (sv *Survey) expectLocked(rest []*expectedRespondent) {
 	if sv.asked = rest; len(rest) == 0 {
 		sv.cancel(ErrClosed)
 		sv.v.surveys.Delete(sv.id)
@@ -342,7 +342,7 @@ func (sv *Survey) expectLocked(rest []*asked) {
 func (sv *Survey) end(cause error) {
 	sv.cancel(cause)
 	cause = await.Cause(sv.ctx)
-	sv.giveUp(func(a *asked) error {
+	sv.giveUp(func(a *expectedRespondent) error {
 		if a.l != nil {
 			return fmt.Errorf("%w: %w", ErrNoAnswer, cause)
 		}

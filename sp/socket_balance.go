@@ -43,7 +43,7 @@ type rotation struct {
 	mu       sync.Mutex
 	members  []*member
 	next     int                  // where the search for one begins
-	turns    queue.Queue[waiting] // in ticket order
+	waiters  queue.Queue[waiting] // in ticket order
 	tickets  uint64               // handed out
 	isClosed bool                 // callers are rejected
 	held     int                  // ended connections that have not yet requeued their messages; callers wait
@@ -86,13 +86,13 @@ func (t *rotation) take(ctx context.Context, deadline time.Time, cost int, ticke
 	if t.isClosed {
 		return nil, ErrClosed
 	}
-	if len(t.turns) == 0 && !t.isRequeuingLocked() {
+	if len(t.waiters) == 0 && !t.isRequeuingLocked() {
 		if m := t.pickLocked(cost); m != nil {
 			return m, nil
 		}
 	}
-	w := t.turns.Join(*ticket, waiting{cost: cost})
-	if t.turns.Await(w, &t.mu, deadline, ctx.Done(), t.closing.Next()) {
+	w := t.waiters.Join(*ticket, waiting{cost: cost})
+	if t.waiters.Await(w, &t.mu, deadline, ctx.Done(), t.closing.Next()) {
 		return w.Value.granted, nil
 	}
 	t.grantLocked()
@@ -114,7 +114,7 @@ func (t *rotation) pickLocked(cost int) *member {
 	for i := range t.members {
 		k := (t.next + i) % len(t.members)
 		m := t.members[k]
-		if !t.hasRoomLocked(m, cost) || m.distance() > near || best != nil && best.load <= m.load {
+		if !t.hasCapacityLocked(m, cost) || m.distance() > near || best != nil && best.load <= m.load {
 			continue
 		}
 		best, at = m, k
@@ -131,7 +131,7 @@ func (t *rotation) pickLocked(cost int) *member {
 	return best
 }
 
-func (t *rotation) hasRoomLocked(m *member, cost int) bool {
+func (t *rotation) hasCapacityLocked(m *member, cost int) bool {
 	return (m.load+cost <= m.limit || m.load == 0 && m.limit > 0) && !m.l.retired.Load()
 }
 
@@ -144,7 +144,7 @@ func (t *rotation) nearLocked(cost int) time.Duration {
 		if now.Sub(m.measured) > rttAge {
 			m.rtt, m.measured = m.l.pipe.rtt(), now
 		}
-		if t.hasRoomLocked(m, cost) {
+		if t.hasCapacityLocked(m, cost) {
 			nearest = min(nearest, m.distance())
 		}
 	}
@@ -181,12 +181,12 @@ func (t *rotation) grantLocked() {
 		t.requeued[0], t.requeued = nil, t.requeued[1:]
 		t.quiet.Notify()
 	}
-	for len(t.turns) > 0 && t.held == 0 && !t.isClosed {
-		w := &t.turns[0].Value
+	for len(t.waiters) > 0 && t.held == 0 && !t.isClosed {
+		w := &t.waiters[0].Value
 		if w.granted = t.pickLocked(w.cost); w.granted == nil {
 			return
 		}
-		t.turns.Grant()
+		t.waiters.Grant()
 	}
 }
 

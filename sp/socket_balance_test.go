@@ -82,7 +82,7 @@ func TestRotationWaits(t *testing.T) {
 	got := make(chan string, 4)
 	queue := func(name string, cost int) {
 		r.mu.Lock()
-		n := len(r.turns)
+		n := len(r.waiters)
 		r.mu.Unlock()
 		go func() {
 			if _, err := r.take(t.Context(), time.Time{}, cost, new(uint64)); err != nil {
@@ -92,7 +92,7 @@ func TestRotationWaits(t *testing.T) {
 		}()
 		for waits := false; !waits; {
 			r.mu.Lock()
-			waits = len(r.turns) > n
+			waits = len(r.waiters) > n
 			r.mu.Unlock()
 		}
 	}

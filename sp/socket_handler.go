@@ -381,14 +381,14 @@ func (r Later) Reply(head, body []byte, b *flush.Batch) {
 	case err != nil:
 		l.loseReply(err)
 	default:
-		r.awaitRoom(slices.Concat(head, body))
+		r.replyInBackground(slices.Concat(head, body))
 		return
 	}
 	r.Drop()
 }
 
-// awaitRoom sends reply in a goroutine, which counts as the request's handler.
-func (r Later) awaitRoom(reply []byte) {
+// replyInBackground sends reply in a goroutine, which counts as the request's handler.
+func (r Later) replyInBackground(reply []byte) {
 	r.link.charge(len(reply))
 	r.cost += len(reply)
 	go func() {

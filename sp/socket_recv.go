@@ -57,7 +57,7 @@ func newInbox() *inbox { return &inbox{ready: make(chan struct{}, 1)} }
 // receiving is a role with an inbox.
 func receiving(info wire.Protocol, in *inbox, accept accept) role {
 	return role{
-		info: info, headerRoom: roles[info.SelfName].headerRoom, sends: info != wire.Sub, ordered: true, onShutdown: in.close,
+		info: info, maxHeader: roles[info.SelfName].maxHeader, sends: info != wire.Sub, ordered: true, onShutdown: in.close,
 		read: func(l *link, _ *reading) bool {
 			ln := new(lane)
 			if l.from != nil {

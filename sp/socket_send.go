@@ -121,7 +121,7 @@ func (s *Socket) sendOne(gone, over <-chan struct{}, head []byte, parts ...[]byt
 // offerOne queues a message for the next connection that has room, if there is one.
 func (s *Socket) offerOne(head []byte, parts [][]byte) bool {
 	links := s.snapshot()
-	first := int(s.turn.Add(1) % uint64(max(len(links), 1)))
+	first := int(s.roundRobin.Add(1) % uint64(max(len(links), 1)))
 	for i := range links {
 		l := links[(first+i)%len(links)]
 		if l.retired.Load() {

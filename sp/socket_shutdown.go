@@ -51,7 +51,7 @@ func (s *Socket) shutdownLinks(ctx context.Context) error {
 		}
 	}
 	_ = s.Close()
-	if n := s.cutOff.Load(); n > 0 {
+	if n := s.unreadConns.Load(); n > 0 {
 		return callError("shutdown of", s.label(), fmt.Errorf("%w: %d peers sent more than could be handled within %v; the rest is lost", ErrConnectionLost, n, lingerTime))
 	}
 	return nil
