@@ -30,8 +30,8 @@ func NewPuller(handle func(ctx context.Context, in Inbound), cfg Config) (*Pulle
 	s, err := newSocket(role{
 		info: wire.Pull, serves: true, ordered: true, finishesHandshakes: true,
 		read: func(l *link, g *reading) bool { return l.readPushes(g, handle) },
-		beforeRetire: func(ctx context.Context, l *link) { // the Pusher ends it
-			if l.isReplaced() && l.successor.Load() == nil || l.from.isUndone() { // on a half close; it keeps its unwritten messages
+		beforeRetire: func(ctx context.Context, l *link) { // wait for the Pusher to close the connection
+			if l.isReplaced() && l.successor.Load() == nil || l.from.isUndone() { // a half-close stops the Pusher, which keeps its unwritten messages
 				l.stopPusher(retireTime)
 			}
 			<-ctx.Done()
@@ -44,8 +44,8 @@ func NewPuller(handle func(ctx context.Context, in Inbound), cfg Config) (*Pulle
 	return &Puller{s}, nil
 }
 
-// readPushes handles messages until the connection ends. The peer's half close is answered only after
-// the last message, so the peer's next connection cannot overtake this one.
+// readPushes handles messages until the connection closes. It responds to the peer's half-close only after the last
+// message, so that the peer's next connection cannot overtake this one.
 func (l *link) readPushes(g *reading, handle func(context.Context, Inbound)) bool {
 	in := Inbound{Remote: l.remote, Peer: l.pipe.peer.name, Node: l.pipe.peer.node, Done: l.done, run: g}
 	for {
@@ -95,7 +95,7 @@ func (l *link) readPushes(g *reading, handle func(context.Context, Inbound)) boo
 	}
 }
 
-// linger tells the peer to stop, and closes the connection if the peer does not.
+// linger signals the peer to stop sending, and closes the connection if the peer does not close it first.
 func (l *link) linger() {
 	if l.s.backlog.isAwaited.Load() {
 		l.awaitPeersQueue()
@@ -105,11 +105,11 @@ func (l *link) linger() {
 		l.stopPusher(lingerTime)
 		l.awaitIdle()
 	}
-	_ = l.pipe.conn.Close() // an interrupt does not reach a reader that waits inside crypto/tls
+	_ = l.pipe.conn.Close() // Interrupt cannot wake a reader that is blocked inside crypto/tls
 }
 
-// stopPusher half-closes the connection. A foreign transport can only close, which discards what is unread, so
-// the reader first gets up to limit for that.
+// stopPusher half-closes the connection. A foreign transport can only close completely, which discards unread
+// messages, so stopPusher first waits up to limit for them to be read.
 func (l *link) stopPusher(limit time.Duration) {
 	if c, ok := l.pipe.conn.(*foreignConn); ok && !c.awaitQuiet(l.ctx, limit) {
 		l.s.reportUnread(l.remote, "the peer did not pause; stop it first, or use tcp")
@@ -117,7 +117,8 @@ func (l *link) stopPusher(limit time.Duration) {
 	l.pipe.closeWrite()
 }
 
-// reportUnread logs a connection that is closed before it was read to its end. A running Shutdown fails for it.
+// reportUnread logs a connection that is closed before all its messages were read. It also makes a running Shutdown
+// fail.
 func (s *Socket) reportUnread(peer net.Addr, reason string) {
 	s.log.Warn("sp: connection closed, its unread messages are lost", "peer", peer, "reason", reason)
 	if s.isDraining() {
@@ -125,8 +126,8 @@ func (s *Socket) reportUnread(peer net.Addr, reason string) {
 	}
 }
 
-// awaitIdle gives the peer lingerTime. It then waits until the reader is idle, so that the reader can
-// tell a backlog from a silent peer.
+// awaitIdle gives the peer lingerTime to stop. It then waits until the reader is idle, so that the reader can
+// distinguish a backlog from a silent peer.
 func (l *link) awaitIdle() {
 	queue.Wait(l.ctx, nil, lingerTime)
 	l.lingered.Store(true)
@@ -154,34 +155,35 @@ func (p *Puller) Shutdown(ctx context.Context) error { return p.Socket.Shutdown(
 // called more than once, but not from a handler.
 func (p *Puller) Close() error { return p.Socket.Close() }
 
-// The code below has the shutdown of a mailbox's pullers, which handles or counts all that the peers have written.
+// The code below implements the shutdown of a Messenger's Pullers, which handles or counts every message that the
+// peers have written.
 
-// These end the connection of a peer that was told to stop and goes on writing.
+// These limits close the connection of a peer that keeps writing after it was told to stop.
 const (
-	maxBacklogBytes = 128 << 20        // half for its queue, and half for the kernels of both ends
-	maxBacklogWait  = 30 * time.Second // in all, for bytes to arrive
+	maxBacklogBytes = 128 << 20        // half for the peer's queue, and half for the kernel buffers of both ends
+	maxBacklogWait  = 30 * time.Second // total time spent waiting for data
 )
 
-// backlog is the state of a puller for that shutdown.
+// backlog holds a Puller's state for shutdownWithBacklog.
 type backlog struct {
-	handling       context.Context // of the handlers; once it has ended, messages are only counted
+	handling       context.Context // the handlers' context; once it is canceled, messages are only counted
 	cancelHandlers context.CancelCauseFunc
 
-	isAwaited atomic.Bool  // the shutdown has begun
-	unhandled atomic.Int64 // messages that were cut off, or read after that
+	isAwaited atomic.Bool  // the shutdown has started
+	unhandled atomic.Int64 // messages whose handlers were interrupted, or that were read afterward
 }
 
 func (s *Socket) shutdownWithBacklog(ctx context.Context, countTime time.Duration) (left wiring.Unhandled) {
-	var lingering sync.WaitGroup // ended by abort
+	var lingering sync.WaitGroup // abort makes these goroutines exit
 	defer lingering.Wait()
 	s.backlog.isAwaited.Store(true)
 	if s.isForNodes() {
-		s.LetGo(ctx) // until they have heard of the withdrawal
+		s.LetGo(ctx) // waits for the peers to learn of the withdrawal
 	}
 	s.stopReceiving()
 	links := s.snapshot()
 	for _, l := range links {
-		if l.lingers.CompareAndSwap(false, true) { // its reader may be in a handler
+		if l.lingers.CompareAndSwap(false, true) { // the reader cannot do this while it is in a handler
 			lingering.Go(l.linger)
 		}
 	}
@@ -195,11 +197,12 @@ func (s *Socket) shutdownWithBacklog(ctx context.Context, countTime time.Duratio
 	return left
 }
 
-// countBacklog cuts the handlers off and lets the readers count. It returns what they could not.
+// countBacklog cancels the handlers, and gives the readers countTime to count the remaining messages. It returns the
+// messages and connections that they could not count.
 func (s *Socket) countBacklog(links []*link, countTime time.Duration) (left wiring.Unhandled) {
 	defer s.abort()
 	for _, l := range links {
-		if l.busy.Load() && !l.inBacklog.Load() { // its reader has been in one handler since before the shutdown
+		if l.busy.Load() && !l.inBacklog.Load() { // the reader has been in one handler since before the shutdown
 			left.Messages++
 		}
 	}
@@ -215,7 +218,8 @@ func (s *Socket) countBacklog(links []*link, countTime time.Duration) (left wiri
 	return left
 }
 
-// awaitRead reports whether the connections were read to their ends before ctx ended or the socket closed.
+// awaitRead waits until all links have been read to the end. It returns false if ctx is done or the socket is closed
+// first.
 func awaitRead(ctx context.Context, links []*link) bool {
 	for _, l := range links {
 		select {
@@ -229,8 +233,8 @@ func awaitRead(ctx context.Context, links []*link) bool {
 	return true
 }
 
-// pullBacklog handles or counts a message, and reports whether to read on. The handler has a goroutine of its
-// own, so that the reader can count the rest although a handler ignores its context.
+// pullBacklog handles or counts a message, and reports whether to continue reading. The handler runs in a separate
+// goroutine, so that the reader can count the remaining messages even if the handler ignores its context.
 func (l *link) pullBacklog(in Inbound, handle func(context.Context, Inbound)) bool {
 	b := &l.s.backlog
 	l.inBacklog.Store(true)
@@ -258,14 +262,14 @@ func (l *link) pullBacklog(in Inbound, handle func(context.Context, Inbound)) bo
 	return l.backlogBytes.Load() <= maxBacklogBytes
 }
 
-// isForNodes tells a mailbox's own endpoints from its plain ones.
+// isForNodes reports whether s is a Messenger's endpoint for other nodes, rather than a plain endpoint.
 func (s *Socket) isForNodes() bool { return s.cfg.overlay.Budget != nil }
 
-// backlogPoll is how often a shutdown looks whether a reader is idle.
+// backlogPoll is how often a shutdown checks whether a reader is idle.
 const backlogPoll = lingerTime / 10
 
-// awaitPeersQueue waits while a node keeps the handler busy. A node that has heard of the withdrawal writes its
-// queue and ends the connection. If it were told to stop, it would lose that queue.
+// awaitPeersQueue waits for as long as the peer, if it is a node, keeps the handler busy. A node that has learned of
+// the withdrawal writes its queue and then closes the connection. If it were told to stop, it would lose that queue.
 func (l *link) awaitPeersQueue() {
 	for idle := 0; idle < 3 && l.s.isForNodes() && l.backlogBytes.Load() < maxBacklogBytes/2; idle++ {
 		select {
@@ -281,7 +285,7 @@ func (l *link) awaitPeersQueue() {
 	}
 }
 
-// awaitSilence returns when the connection has ended, or its reader has waited in vain for lingerTime.
+// awaitSilence waits until the connection closes, or its reader has received nothing for lingerTime.
 func (l *link) awaitSilence() {
 	var silent, waited time.Duration
 	for silent < lingerTime+4*l.pipe.rtt() && await.Sleep(l.ctx, backlogPoll) {

@@ -47,7 +47,7 @@ func NewPusher(cfg Config) (*Pusher, error) {
 		},
 		beforeRetire: func(_ context.Context, l *link) { p.rotation.remove(l.member) },
 		onDisconnect: func(l *link) {
-			p.rotation.hold() // until requeue
+			p.rotation.hold() // released by requeue
 			l.member.c.markEnded()
 			p.rotation.remove(l.member)
 		},
@@ -81,7 +81,7 @@ func (p *Pusher) send(ctx context.Context, parts ...[]byte) error {
 	if ctx.Err() != nil {
 		return notSent(await.Cause(ctx))
 	}
-	cost := wire.LengthSize + size // as its writer counts it
+	cost := wire.LengthSize + size // the size as the writer counts it
 	for {
 		m, err := p.rotation.take(ctx, time.Time{}, cost, new(uint64))
 		if err != nil {
@@ -95,11 +95,11 @@ func (p *Pusher) send(ctx context.Context, parts ...[]byte) error {
 		if ctx.Err() != nil {
 			return err
 		}
-		p.rotation.remove(m) // its connection has ended, or is about to
+		p.rotation.remove(m) // its connection is closed or closing
 	}
 }
 
-// waitError explains why no connection had room.
+// waitError adds to cause the reason why no connection could accept the message.
 func (p *Pusher) waitError(cause error) error {
 	if n := p.rotation.count(); n > 0 && !errors.Is(cause, ErrClosed) {
 		return fmt.Errorf("%w: the queues of %d connections are full", cause, n)
@@ -141,7 +141,7 @@ func (p *Pusher) drained(ctx context.Context) error {
 			select {
 			case <-ctx.Done():
 				return await.Cause(ctx)
-			case <-l.done: // and what it left goes elsewhere
+			case <-l.done: // its unwritten messages have moved to other connections
 			}
 		}
 		p.rotation.mu.Lock()
@@ -177,27 +177,27 @@ func (p *Pusher) Shutdown(ctx context.Context) error {
 	p.rotation.close()
 	if err := p.Drain(ctx); err != nil {
 		_ = p.Close()
-		if left, ok := err.(*DrainError); ok { // a write under way may have finished some
+		if left, ok := err.(*DrainError); ok { // a write in progress may have completed some messages
 			left.Messages, left.Bytes = p.stats.sendLost.Load(), p.stats.sendLostBytes.Load()
 		}
 		return err
 	}
 	err := p.closeGracefully(ctx)
 	_ = p.Close()
-	if lost := p.Drain(ctx); lost != nil { // of a concurrent Send
+	if lost := p.Drain(ctx); lost != nil { // messages from a concurrent Send
 		return lost
 	}
 	return err
 }
 
-// closeGracefully ends all connections in good order.
+// closeGracefully half-closes all connections, and waits for the peers to close them.
 func (p *Pusher) closeGracefully(ctx context.Context) error {
 	p.beginShutdown()
 	links := p.snapshot()
 	var finishing sync.WaitGroup
 	defer finishing.Wait()
 	for _, l := range links {
-		finishing.Go(func() { l.finishWriting(ctx) }) // the connection's end reports a failure
+		finishing.Go(func() { l.finishWriting(ctx) }) // any failure shows up in the connection's close cause
 	}
 	failed := 0
 	var cause error
@@ -207,7 +207,7 @@ func (p *Pusher) closeGracefully(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 		var err error
-		if !await.IsClosed(l.member.c.done) { // it may be, when ctx has ended, too
+		if !await.IsClosed(l.member.c.done) { // check again, because ctx may be done even though the connection has closed
 			err = await.Cause(ctx)
 		} else if err = l.pipe.closeCause(); errors.Is(err, wire.ErrPeerClosed) {
 			continue

@@ -38,7 +38,7 @@ func NewReplier(handle func(context.Context, Inbound) []byte, cfg Config) (*Repl
 	return &Replier{s}, nil
 }
 
-// answering is the role of a Replier or Respondent. A reply repeats its request's header.
+// answering returns the role of a Replier or Respondent. Each reply repeats the header of its request.
 func answering(info wire.Protocol, handle handler) role {
 	return role{
 		info: info, maxHeader: wire.MaxHops * wire.WordSize, serves: true,
@@ -55,8 +55,8 @@ func answering(info wire.Protocol, handle handler) role {
 
 type handler = func(context.Context, Inbound) []byte
 
-// readRequests dispatches requests until the connection ends or is interrupted. It returns false when
-// another goroutine has taken over.
+// readRequests dispatches requests until the connection closes or is interrupted. It returns false if another
+// goroutine has taken over reading.
 func (l *link) readRequests(g *reading, handle handler) bool {
 	var taken intake
 	defer taken.batch.Flush()
@@ -67,7 +67,7 @@ func (l *link) readRequests(g *reading, handle handler) bool {
 		}
 		if !l.in.Ready() {
 			taken.batch.Flush()
-			l.out.Flush() // the replies to all requests that came together leave together
+			l.out.Flush() // sends the replies to a batch of requests in one write
 		}
 		frame, own, err := l.in.Next()
 		if err != nil {
@@ -93,7 +93,7 @@ func (l *link) readRequests(g *reading, handle handler) bool {
 			return true
 		case taken.offer(l, header, body):
 		case l.slow.Load() > 0 || l.running.Load() > 0 || l.s.slots != nil:
-			l.out.Flush() // handleAsync may wait
+			l.out.Flush() // handleAsync may block
 			l.handleAsync(handle, frame, len(header), own)
 		case !l.handleInline(g, handle, header, body, own):
 			return false
@@ -101,15 +101,15 @@ func (l *link) readRequests(g *reading, handle handler) bool {
 	}
 }
 
-// handleInline runs the handler on the reading goroutine and defers the reply. It returns false when
-// another goroutine has taken over.
+// handleInline runs the handler on the reading goroutine, and queues the reply without flushing it. It returns false
+// if another goroutine has taken over reading.
 func (l *link) handleInline(g *reading, handle handler, header, body []byte, own bool) bool {
 	lent, scratch := l.in.Chunks()
 	if !l.several.Load() && l.in.Ready() {
 		l.several.Store(true)
 	}
 	l.size, g.size, g.readAt = len(body), len(body), l.in.ReadAt
-	g.turn = l.turn.Add(1) // from here on another goroutine may take over the reader
+	g.turn = l.turn.Add(1) // from here on, another goroutine may take over reading
 	if !l.watching.Load() {
 		l.startWatchdog()
 	}
@@ -144,15 +144,15 @@ func (l *link) handleInline(g *reading, handle handler, header, body []byte, own
 	return true
 }
 
-// handleAsync waits for the limits and runs the handler in a new goroutine.
+// handleAsync waits until the limits allow another request, and then runs the handler in a new goroutine.
 func (l *link) handleAsync(handle handler, frame []byte, header int, own bool) {
 	size := len(frame) - header
 	if own {
-		size = max(size, l.in.Capacity()) // of which a part may be unused
+		size = max(size, l.in.Capacity()) // charge the whole buffer, even if part of it is unused
 	}
 	slots := l.s.slots
 	declinable := slots != nil && l.takesNotices && binary.BigEndian.Uint32(frame)&declinableBit != 0
-	if declinable && slots.isFull() { // admit might wait
+	if declinable && slots.isFull() { // check first, because admit may block
 		slots.decline(l, frame)
 		return
 	}
@@ -199,8 +199,7 @@ func (l *link) handleAsync(handle handler, frame []byte, header int, own bool) {
 	})
 }
 
-// reply sends a reply. It waits while the queue is full, at most StallTimeout for a
-// peer that does not read.
+// reply sends a reply. It blocks while the queue is full, for at most StallTimeout if the peer is not reading.
 func (l *link) reply(u stream.Urgency, header, reply, tail []byte) {
 	if size := len(reply) + len(tail); size > l.s.cfg.MaxMessage {
 		l.s.stats.tooLarge.Add(1)
@@ -219,7 +218,7 @@ func (l *link) loseReply(err error) {
 	l.s.log.Debug("sp: reply lost", "peer", l.remote, "err", err)
 }
 
-// dropReady drops what was read and not handled.
+// dropReady drops the messages that have been read but not handled.
 func (l *link) dropReady() {
 	for l.in.Ready() {
 		if _, _, err := l.in.Next(); err != nil {

@@ -27,8 +27,8 @@ func Idempotent() RequestOption { return Resend(1) }
 // Resend is like [Idempotent], but allows up to n retries.
 func Resend(n int) RequestOption { return RequestOption{resends: n} }
 
-// maxDeclines is how often a request may be declined for each connection. After that it
-// waits in a provider's line, so that other requesters cannot starve it.
+// maxDeclines is how many times, per connection, a request may be declined. After that, it is queued on a provider,
+// so that other requesters cannot starve it.
 const maxDeclines = 6
 
 // NewRequester returns a Requester with no connections. It fails if cfg is invalid.
@@ -59,7 +59,7 @@ func NewRequester(cfg Config) (*Requester, error) {
 	return r, nil
 }
 
-// retire waits until l's outstanding requests are answered or l ends.
+// retire removes l from the rotation, and waits until its outstanding requests are answered or it closes.
 func (r *Requester) retire(_ context.Context, l *link) {
 	m := l.member
 	r.rotation.remove(m)
@@ -95,7 +95,7 @@ func (r *Requester) Do(ctx context.Context, x *Exchange, opts ...RequestOption) 
 	if ctx.Err() != nil {
 		return r.failed(nil, notSent(await.Cause(ctx)))
 	}
-	var lost error // of an attempt that its peer may have seen
+	var lost error // the error of an earlier attempt that the peer may have received
 	var ticket uint64
 	declined, losses, counted := 0, 0, 0
 	for {
@@ -134,16 +134,17 @@ func (r *Requester) Do(ctx context.Context, x *Exchange, opts ...RequestOption) 
 		default:
 			return r.failed(m, err)
 		}
-		r.rotation.remove(m) // its connection has ended, or is about to
+		r.rotation.remove(m) // its connection is closed or closing
 	}
 }
 
-// isLate reports whether a call failed because its context ended, or its deadline passed.
+// isLate reports whether a call failed because its context is done or its deadline has passed.
 func isLate(ctx context.Context, err error) bool {
 	return ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded)
 }
 
-// waitError explains why no connection had room. lost is the error of an earlier attempt, or nil.
+// waitError adds to cause the reason why no connection could accept the request. lost is the error of an earlier
+// attempt, or nil.
 func (r *Requester) waitError(cause, lost error) error {
 	switch n := r.rotation.count(); {
 	case n == 0 || errors.Is(cause, ErrClosed):
@@ -159,13 +160,12 @@ func (r *Requester) waitError(cause, lost error) error {
 	return notSent(cause)
 }
 
-// notResent is the error of a request that was lost and could not be sent again. It does
-// not match ErrNotSent.
+// notResent returns the error for a request that was lost and could not be resent. It does not match ErrNotSent.
 func notResent(lost, cause error) error {
 	return fmt.Errorf("%w; not sent again: %w", lost, cause)
 }
 
-// unconnected adds to cause why the socket has no connection.
+// unconnected adds to cause the reason why the socket has no connection.
 func (s *Socket) unconnected(cause error) error {
 	if errors.Is(cause, ErrClosed) {
 		return cause

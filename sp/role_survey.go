@@ -26,7 +26,7 @@ type Surveyor struct {
 	*Socket
 
 	lastID  atomic.Uint32
-	surveys sync.Map // the running *Survey by id
+	surveys sync.Map // maps IDs to the running *Survey values
 }
 
 // ErrNoAnswer means that a respondent was sent the question but had not answered when the survey finished.
@@ -105,7 +105,7 @@ func (sv *Survey) listRespondents(s *Socket) {
 	}
 }
 
-// each calls do with each survey that is under way.
+// each calls do for each running survey.
 func (v *Surveyor) each(do func(*Survey)) {
 	for _, sv := range v.surveys.Range {
 		do(sv.(*Survey))
@@ -124,7 +124,7 @@ func (v *Surveyor) read(l *link, frame []byte, _ bool) error {
 	return nil
 }
 
-// awaitAnswers waits until no survey expects an answer over l.
+// awaitAnswers waits until no survey expects an answer on l.
 func (v *Surveyor) awaitAnswers(ctx context.Context, l *link) {
 	v.each(func(sv *Survey) {
 		sv.mu.Lock()
@@ -154,26 +154,26 @@ type Survey struct {
 	id       uint32
 	question []byte
 	began    time.Time
-	ctx      context.Context // ends with the survey
+	ctx      context.Context // canceled when the survey finishes
 	cancel   context.CancelCauseFunc
 
 	mu      sync.Mutex
-	asked   []*expectedRespondent // respondents that have not answered; none: the survey is over
-	answers []Answer              // not yet taken
-	bytes   int                   // of them
+	asked   []*expectedRespondent // respondents that have not answered; empty once the survey has finished
+	answers []Answer              // answers that the caller has not read yet
+	bytes   int                   // total cost of answers
 	missing []Missing
 	changed await.Notifier
 }
 
-// expectedRespondent is an expected respondent.
+// An expectedRespondent is a respondent from which a survey is waiting for an answer.
 type expectedRespondent struct {
-	d         *dialing // nil: the connection came to a listener
-	conn      *link    // that one; else nil
+	d         *dialing // nil for an accepted connection
+	conn      *link    // set only for an accepted connection
 	node, url string
 
-	// Under the survey's mu.
-	l  *link  // whose writer has the question; nil: it is still to be asked
-	at uint64 // where the question ends in that stream
+	// Survey.mu guards these fields.
+	l  *link  // the link on which the question was queued; nil until then
+	at uint64 // the offset of the question's end in that link's stream
 }
 
 // Answer is one respondent's answer.
@@ -210,7 +210,7 @@ func (sv *Survey) Answers() iter.Seq[Answer] {
 	}
 }
 
-// take waits for the next answer. It returns false when there will be none.
+// take waits for the next answer. It returns false if there will be no more.
 func (sv *Survey) take() (a Answer, ok bool) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -240,7 +240,7 @@ func (sv *Survey) Close() error {
 	return nil
 }
 
-// follow reviews the survey whenever the socket's connections change, until it ends.
+// follow calls review whenever the socket's connections change, until the survey finishes.
 func (sv *Survey) follow(changed <-chan struct{}) {
 	for {
 		select {
@@ -253,16 +253,16 @@ func (sv *Survey) follow(changed <-chan struct{}) {
 	}
 }
 
-// review asks the respondents that can be asked, and gives up those that cannot answer any more.
-// It returns a channel that is closed when that is due again.
+// review sends the question to the respondents that have become reachable, and gives up on those that can no longer
+// answer. It returns a channel that is closed when another review is needed.
 func (sv *Survey) review() (changed <-chan struct{}) {
 	changed = sv.v.changed.Next()
 	sv.giveUp(sv.askLocked)
 	return changed
 }
 
-// askLocked queues the question for a, unless a connection has it or none accepts it now. An error means
-// that a will not answer. The caller holds mu.
+// askLocked queues the question for a, unless it is already queued or no connection can accept it. An error means
+// that a will never answer. The caller holds mu.
 func (sv *Survey) askLocked(a *expectedRespondent) error {
 	if a.l != nil && !await.IsClosed(a.l.done) || sv.ctx.Err() != nil {
 		return nil
@@ -290,12 +290,12 @@ func (sv *Survey) askLocked(a *expectedRespondent) error {
 	return nil
 }
 
-// answer queues the answer that came over l. It returns false for a late one.
+// answer queues an answer that arrived on l. It returns false if the answer is too late.
 func (sv *Survey) answer(l *link, body []byte) bool {
 	a := Answer{Body: append([]byte{}, body...), Remote: l.remote, Peer: l.pipe.peer.name, After: time.Since(sv.began)}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	// The last answer of an ended connection may exceed the limit.
+	// If the connection has closed, accept its last answer even beyond the limit.
 	if !sv.changed.Await(&sv.mu, l.ctx.Done(), sv.ctx.Done(), func() bool {
 		return sv.bytes == 0 || sv.bytes+len(body)+messageCost <= sv.v.cfg.QueueBytes
 	}) && sv.ctx.Err() != nil {
@@ -311,12 +311,13 @@ func (sv *Survey) answer(l *link, body []byte) bool {
 	return i >= 0
 }
 
-// askedOverLocked returns the index of the respondent whose answer is due over l, or -1. The caller holds mu.
+// askedOverLocked returns the index of the respondent whose answer is expected on l, or -1. The caller holds mu.
 func (sv *Survey) askedOverLocked(l *link) int {
 	return slices.IndexFunc(sv.asked, func(a *expectedRespondent) bool { return a.l == l })
 }
 
-// giveUp marks the respondents as missing for which why, called under mu, has an error.
+// giveUp calls why, with mu held, for each expected respondent, and marks the respondent as missing if it returns an
+// error.
 func (sv *Survey) giveUp(why func(*expectedRespondent) error) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -329,7 +330,7 @@ func (sv *Survey) giveUp(why func(*expectedRespondent) error) {
 	}))
 }
 
-// expectLocked sets the remaining respondents, and ends the survey when there are none. The caller holds mu.
+// expectLocked sets the remaining respondents, and finishes the survey if there are none. The caller holds mu.
 func (sv *Survey) expectLocked(rest []*expectedRespondent) {
 	if sv.asked = rest; len(rest) == 0 {
 		sv.cancel(ErrClosed)
@@ -338,7 +339,7 @@ func (sv *Survey) expectLocked(rest []*expectedRespondent) {
 	sv.changed.Notify()
 }
 
-// end ends the survey, because of ctx or cause, whichever came first.
+// end finishes the survey with cause, or with the cause of sv.ctx if that is already done.
 func (sv *Survey) end(cause error) {
 	sv.cancel(cause)
 	cause = await.Cause(sv.ctx)

@@ -28,26 +28,27 @@ const (
 	Nearest
 )
 
-// The tolerance of Nearest, and the lifetime of a measured round trip.
+// nearEnough is the tolerance of Nearest, and rttAge is how long a measured round-trip time is cached.
 const (
 	nearEnough = 200 * time.Microsecond
 	rttAge     = time.Second
 )
 
-// rotation distributes the load of a Requester (requests) or Pusher (bytes) over its connections.
+// A rotation load-balances across the connections of a Requester or Pusher. Load is measured in requests for a
+// Requester, and in bytes for a Pusher.
 type rotation struct {
 	s     *Socket
 	by    Balance
-	limit int // of the load of a connection
+	limit int // default load limit of each connection
 
 	mu       sync.Mutex
 	members  []*member
-	next     int                  // where the search for one begins
-	waiters  queue.Queue[waiting] // in ticket order
-	tickets  uint64               // handed out
+	next     int                  // index at which the next search starts
+	waiters  queue.Queue[waiting] // waiting callers, in ticket order
+	tickets  uint64               // number of tickets issued
 	isClosed bool                 // callers are rejected
-	held     int                  // ended connections that have not yet requeued their messages; callers wait
-	holds    uint64               // such connections, ever
+	held     int                  // closed connections that have not requeued their messages yet; callers wait for them
+	holds    uint64               // total number of calls to hold
 	requeued [][]byte             // see requeue
 	total    int                  // a Requester's load, including that of removed members
 	quiet    await.Notifier       // notified when held, requeued or a load becomes 0
@@ -58,24 +59,25 @@ type rotation struct {
 type member struct {
 	l    *link
 	c    *client
-	req  *RequestConn // of a Requester
-	push *PushConn    // of a Pusher
+	req  *RequestConn // set for a Requester
+	push *PushConn    // set for a Pusher
 
-	// Under the rotation's mu.
+	// rotation.mu guards these fields.
 	load     int
-	limit    int // of load; 0 while the peer declines requests
+	limit    int // the load limit; 0 while the peer is declining requests
 	rtt      time.Duration
 	measured time.Time
 }
 
-// waiting is a caller in line.
+// waiting is a caller that is queued for a connection.
 type waiting struct {
 	cost    int
 	granted *member
 }
 
-// take puts cost on a connection with room. It waits in line until ctx ends or a non-zero deadline passes.
-// The ticket, zero at first, keeps the position of a caller that comes back.
+// take picks a connection with capacity, and adds cost to its load. If there is none, it waits until ctx is done or a
+// nonzero deadline passes. *ticket must be zero on the first call, and preserves the caller's queue position on a
+// retry.
 func (t *rotation) take(ctx context.Context, deadline time.Time, cost int, ticket *uint64) (*member, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -102,8 +104,8 @@ func (t *rotation) take(ctx context.Context, deadline time.Time, cost int, ticke
 	return nil, await.Cause(ctx)
 }
 
-// pickLocked loads cost on the connection that is to have it; nil when none has room. The
-// caller holds mu.
+// pickLocked selects a connection by the balancing strategy and adds cost to its load. It returns nil if none has
+// capacity. The caller holds mu.
 func (t *rotation) pickLocked(cost int) *member {
 	near := time.Duration(math.MaxInt64)
 	if t.by == Nearest && len(t.members) > 1 {
@@ -135,8 +137,8 @@ func (t *rotation) hasCapacityLocked(m *member, cost int) bool {
 	return (m.load+cost <= m.limit || m.load == 0 && m.limit > 0) && !m.l.retired.Load()
 }
 
-// nearLocked is the round trip up to which a connection counts as one of the nearest that
-// have room.
+// nearLocked returns the highest round-trip time at which a connection counts as one of the nearest that have
+// capacity.
 func (t *rotation) nearLocked(cost int) time.Duration {
 	now := time.Now()
 	nearest := time.Duration(math.MaxInt64)
@@ -154,7 +156,7 @@ func (t *rotation) nearLocked(cost int) time.Duration {
 	return nearest + max(nearest/4, nearEnough)
 }
 
-// distance is the round trip, and very long when it is not known.
+// distance returns the round-trip time, or the maximum duration if it is unknown.
 func (m *member) distance() time.Duration {
 	if m.rtt == 0 {
 		return math.MaxInt64
@@ -162,7 +164,8 @@ func (m *member) distance() time.Duration {
 	return m.rtt
 }
 
-// grantLocked serves the requeued messages and then the line, while there is room. The caller holds mu.
+// grantLocked assigns connections to the requeued messages and then to the waiting callers, as far as capacity
+// allows. The caller holds mu.
 func (t *rotation) grantLocked() {
 	for t.held == 0 && len(t.requeued) > 0 {
 		cost := wire.LengthSize + len(t.requeued[0])
@@ -171,9 +174,9 @@ func (t *rotation) grantLocked() {
 			return
 		}
 		if ok, err := m.l.out.Offer(stream.Background, nil, t.requeued[0]); err != nil {
-			m.limit = 0 // its connection is ending
+			m.limit = 0 // its connection is closing
 			continue
-		} else if !ok { // until its next write
+		} else if !ok { // the writer is full, so retry after its next write
 			m.load -= cost
 			return
 		}
@@ -190,7 +193,7 @@ func (t *rotation) grantLocked() {
 	}
 }
 
-// unload takes load off a connection.
+// unload subtracts cost from the load of a connection.
 func (t *rotation) unload(m *member, cost int) {
 	t.mu.Lock()
 	m.load -= cost
@@ -202,7 +205,8 @@ func (t *rotation) unload(m *member, cost int) {
 	t.mu.Unlock()
 }
 
-// await calls ok under mu, whenever quiet is notified, until it returns true. The error is ctx's.
+// await calls ok with mu held, and again whenever quiet is notified, until it returns true. It fails only if ctx is
+// done.
 func (t *rotation) await(ctx context.Context, ok func() bool) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -212,7 +216,6 @@ func (t *rotation) await(ctx context.Context, ok func() bool) error {
 	return nil
 }
 
-// add takes a connection into the rotation.
 func (t *rotation) add(m *member) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -221,7 +224,7 @@ func (t *rotation) add(m *member) {
 	t.grantLocked()
 }
 
-// remove takes a connection out of the rotation, if it is in it.
+// remove removes a connection from the rotation, if it is present.
 func (t *rotation) remove(m *member) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -232,7 +235,7 @@ func (t *rotation) remove(m *member) {
 	}
 }
 
-// hold makes callers wait until the matching requeue.
+// hold makes callers wait until the matching call to requeue.
 func (t *rotation) hold() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -240,12 +243,12 @@ func (t *rotation) hold() {
 	t.holds++
 }
 
-// requeue takes the messages that an ended connection of a Pusher had not wholly written. They go
-// over other connections first. Nothing new is accepted meanwhile, which bounds them.
+// requeue accepts the messages that a closed Pusher connection had not completely written. They are sent on other
+// connections before any new message is accepted, which limits their number.
 func (t *rotation) requeue(unsent [][]byte) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.requeued = append(unsent, t.requeued...) // they may be the older ones
+	t.requeued = append(unsent, t.requeued...) // prepend, because these may be older
 	t.held--
 	t.quiet.Notify()
 	t.grantLocked()
@@ -253,7 +256,7 @@ func (t *rotation) requeue(unsent [][]byte) {
 
 func (t *rotation) isRequeuingLocked() bool { return t.held > 0 || len(t.requeued) > 0 }
 
-// close rejects the present and future callers.
+// close rejects all waiting and future callers.
 func (t *rotation) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -261,14 +264,13 @@ func (t *rotation) close() {
 	t.closing.Notify()
 }
 
-// count is how many connections there are.
 func (t *rotation) count() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return len(t.members)
 }
 
-// setLimit changes how much load a connection takes.
+// setLimit sets the load limit of a connection.
 func (t *rotation) setLimit(m *member, limit int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -276,7 +278,7 @@ func (t *rotation) setLimit(m *member, limit int) {
 	t.grantLocked()
 }
 
-// isLimited reports whether a peer takes less load than the rotation would give it.
+// isLimited reports whether any peer has lowered its load limit below the default.
 func (t *rotation) isLimited() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// redial spaces the attempts to connect. Each user has a copy.
+// redial is the backoff between connection attempts. Copy it before use.
 var redial = await.Backoff{Min: 100 * time.Millisecond, Max: 10 * time.Second}
 
 // dialing maintains the connection to one address, and reconnects with backoff until the socket no longer needs it.
@@ -20,17 +20,17 @@ type dialing struct {
 	s    *Socket
 	url  string
 	addr address
-	cfg  Config          // the socket's, or that with an identity
-	node string          // that offers what is followed; "" for Dial
+	cfg  Config          // the socket's Config, possibly with an identity added
+	node string          // the provider of the followed name; "" for Dial
 	of   *following      // nil for Dial
-	ctx  context.Context // ends when the address is dropped
+	ctx  context.Context // canceled when the address is dropped
 	end  context.CancelCauseFunc
 
-	lane lane // of a role that has an inbox
+	lane lane // used by roles that have an inbox
 
-	// Under the socket's mu.
-	link  *link // nil: no connection at present
-	err   error // of the last attempt, or what ended the last connection
+	// Socket.mu guards these fields.
+	link  *link // nil while disconnected
+	err   error // the error of the last attempt, or why the last connection closed
 	since time.Time
 }
 
@@ -52,7 +52,8 @@ func (s *Socket) Dial(url string) error {
 	return nil
 }
 
-// startDialing runs d until ctx ends. The caller holds endpoints, or is a following.
+// startDialing runs d in the background until ctx is done. The caller holds endpoints, or is the goroutine of a
+// following.
 func (s *Socket) startDialing(ctx context.Context, d *dialing) {
 	d.s, d.since = s, time.Now()
 	d.ctx, d.end = context.WithCancelCause(ctx)
@@ -63,12 +64,12 @@ func (s *Socket) startDialing(ctx context.Context, d *dialing) {
 	}
 	s.dialings[d] = struct{}{}
 	s.changed.Notify()
-	if d.err == nil { // else its address is no good
+	if d.err == nil { // an error means that the address is invalid
 		s.wg.Go(d.run)
 	}
 }
 
-// run dials until the address is dropped and its connection has ended.
+// run dials and redials until the address is dropped and its connection has closed.
 func (d *dialing) run() {
 	defer d.end(nil)
 	retry := redial
@@ -90,7 +91,7 @@ func (d *dialing) run() {
 		if late, ok := errors.AsType[*abandonedDial](err); ok { // so that abandoned dials do not pile up
 			d.await(late.done)
 		}
-		if last != nil && d.s.role.ordered { // else what it brought could be overtaken
+		if last != nil && d.s.role.ordered { // wait, or the next connection could overtake this one's messages
 			d.await(last.predecessor)
 			d.await(last.done)
 		}
@@ -121,8 +122,9 @@ func (d *dialing) connect(ctx context.Context, set *settings) (*link, error) {
 	return d.s.add(p, d)
 }
 
-// keepRenewed renews the connection next and its successors, until one ends or is retired without a
-// successor. It returns that one and the cause of its end, which is nil when it was retired.
+// keepRenewed replaces the connection next, and each of its successors, before its certificate expires. It returns
+// when a connection closes or is retired without a successor. The results are that connection and its close cause,
+// which is nil if it was retired.
 func (d *dialing) keepRenewed(next *link) (l *link, cause error) {
 	for next != nil {
 		if l, next = next, nil; d.awaitRenewal(l) {
@@ -132,14 +134,14 @@ func (d *dialing) keepRenewed(next *link) (l *link, cause error) {
 			l.retire()
 		} else {
 			<-l.ctx.Done()
-			_ = l.pipe.Close() // waits until the role has heard of the end
+			_ = l.pipe.Close() // waits until the role has been notified
 			cause = l.pipe.closeCause()
 		}
 	}
 	return l, cause
 }
 
-// await waits until a non-nil done is closed or the address is dropped.
+// await waits until done is closed or the address is dropped. It returns immediately if done is nil.
 func (d *dialing) await(done <-chan struct{}) {
 	if done != nil {
 		select {
@@ -160,14 +162,13 @@ func (d *dialing) setUnconnected(err error) {
 
 var errPeerDead = errors.New("the peer is dead")
 
-// takesLink reports whether a connection whose handshake has just ended is still of use.
+// takesLink reports whether a connection whose handshake has just finished is still needed.
 func (d *dialing) takesLink() bool {
 	cause := context.Cause(d.ctx)
 	return cause == nil || d.s.role.finishesHandshakes && cause != errPeerDead
 }
 
-// drop ends the dialing. It closes the connection at once if the peer is dead, and retires it
-// otherwise.
+// drop stops the dialing. It closes the connection immediately if the peer is dead, and otherwise retires it.
 func (d *dialing) drop(dead bool) {
 	if dead {
 		d.end(errPeerDead)
@@ -183,7 +184,7 @@ func (d *dialing) drop(dead bool) {
 	case dead:
 		for _, l := range d.s.snapshot() {
 			if l.from == d { // including predecessors
-				l.pipe.abort(d.retireCause()) // callers must not see ErrClosed
+				l.pipe.abort(d.retireCause()) // abort with a cause, so that callers do not see ErrClosed
 			}
 		}
 	case l != nil:
@@ -208,7 +209,7 @@ func (d *dialing) retireCause() error {
 	return errors.New("the provider has moved or restarted")
 }
 
-// current returns the connection, or else the error of the last attempt or connection.
+// current returns the current connection, or else the error of the last attempt or connection.
 func (d *dialing) current() (*link, error) {
 	d.s.mu.Lock()
 	defer d.s.mu.Unlock()

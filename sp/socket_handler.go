@@ -18,7 +18,7 @@ import (
 
 // handlerSlots enforces Config.Handling.
 type handlerSlots struct {
-	used chan struct{} // one element for each running handler
+	used chan struct{} // semaphore with one element for each running handler
 
 	mu       sync.Mutex
 	declined map[*link]struct{} // connections that are owed a noticeFree
@@ -35,7 +35,7 @@ func (h *handlerSlots) tryAcquire() bool {
 	}
 }
 
-// acquire waits in line for a slot. It drops the request and returns false when l ends first.
+// acquire waits for a slot. If l closes first, it drops the request and returns false.
 func (h *handlerSlots) acquire(l *link) bool {
 	select {
 	case h.used <- struct{}{}:
@@ -47,8 +47,8 @@ func (h *handlerSlots) acquire(l *link) bool {
 	}
 }
 
-// release frees a slot. It notifies the declined peers even when a waiting request takes the
-// slot: a request joins that line only after it was declined several times.
+// release frees a slot. It notifies the declined peers even if a waiting request takes the slot, because a Requester
+// queues its request here only after several declines.
 func (h *handlerSlots) release() {
 	<-h.used
 	h.notifyDeclined()
@@ -57,7 +57,7 @@ func (h *handlerSlots) release() {
 // decline rejects the request with the given header.
 func (h *handlerSlots) decline(l *link, header []byte) {
 	l.s.stats.declined.Add(1)
-	l.notify(noticeDeclined, header) // first, so that the noticeFree follows it
+	l.notify(noticeDeclined, header) // must precede the noticeFree
 	h.mu.Lock()
 	if h.declined == nil {
 		h.declined = make(map[*link]struct{})
@@ -69,7 +69,8 @@ func (h *handlerSlots) decline(l *link, header []byte) {
 	}
 }
 
-// notifyDeclined waits for no peer. Its notices are bounded, since each follows a noticeDeclined.
+// notifyDeclined sends a noticeFree to each declined peer without blocking. The notices bypass the queue limit, but
+// are bounded because each follows a noticeDeclined.
 func (h *handlerSlots) notifyDeclined() {
 	h.mu.Lock()
 	declined := h.declined
@@ -86,8 +87,8 @@ func (h *handlerSlots) forget(l *link) {
 	delete(h.declined, l)
 }
 
-// callHandler returns the handler's reply, or reports that the handler panicked. It releases
-// the request's slot before the reply is sent, so the peer's next request finds it free.
+// callHandler calls the handler, and returns its reply or reports that it panicked. It releases the request's slot
+// before the reply is sent, so that the peer's next request finds it free.
 func (l *link) callHandler(handle handler, in *Inbound) (reply []byte, panicked bool) {
 	panicked = true
 	defer func() {
@@ -101,7 +102,7 @@ func (l *link) callHandler(handle handler, in *Inbound) (reply []byte, panicked 
 	return handle(l.ctx, *in), false
 }
 
-// reportPanic counts and logs the result of recover, unless that is nil.
+// reportPanic counts and logs value, the result of recover, unless it is nil.
 func (set *settings) reportPanic(in string, peer net.Addr, value any) {
 	if value == nil {
 		return
@@ -110,37 +111,36 @@ func (set *settings) reportPanic(in string, peer net.Addr, value any) {
 	set.log.Error("sp: "+in+" panicked", "peer", peer, "panic", fmt.Sprint(value), "stack", string(debug.Stack()))
 }
 
-// inlineHandler is the state of a Replier's or Respondent's connection.
+// inlineHandler holds the request-handling state of a Replier's or Respondent's connection.
 //
-// One goroutine reads the connection and runs the handler in between, so a quick handler needs no
-// queue. When a watchdog finds the handler slow, another goroutine takes over the reading, and
-// further handlers get goroutines of their own. This is the leader/followers pattern, with a
-// change of leader only when it pays.
+// A single goroutine reads the connection and runs the handler inline, so a fast handler needs no queue. If a
+// watchdog finds that the handler is slow, another goroutine takes over reading, and further handlers run in separate
+// goroutines. This is the leader/followers pattern, except that the leader changes only when that is worthwhile.
 type inlineHandler struct {
-	departs      atomic.Bool // it ends as in a Shutdown
+	departs      atomic.Bool // the connection is being closed gracefully, as in Shutdown
 	hadRequest   bool
-	takesNotices bool          // set with the first request; see announceID
-	turn         atomic.Uint64 // odd while the reading goroutine runs the handler
-	size         int           // of that request, bytes
-	taking       sync.Mutex    // held while another goroutine takes over
+	takesNotices bool          // set by the first request; see announceID
+	turn         atomic.Uint64 // incremented before and after each inline handler, so odd while one is running
+	size         int           // size of the inline request, in bytes
+	taking       sync.Mutex    // held while another goroutine takes over reading
 	watching     atomic.Bool
-	several      atomic.Bool    // requests came together since the last check
-	seen         uint64         // turn at the last check
-	slow         atomic.Int32   // so many quick handlers in goroutines of their own, and they run here again
-	running      atomic.Int32   // handlers in goroutines of their own
-	owed         atomic.Int32   // replies; see Later
-	handlers     sync.WaitGroup // running and owed
-	slots        chan struct{}  // the same as running, to wait for
+	several      atomic.Bool    // several requests arrived together since the last check
+	seen         uint64         // the value of turn at the last check
+	slow         atomic.Int32   // number of fast handlers still needed before handlers run inline again
+	running      atomic.Int32   // handlers running in separate goroutines
+	owed         atomic.Int32   // asynchronous replies that are outstanding; see Later
+	handlers     sync.WaitGroup // counts both running and owed
+	slots        chan struct{}  // semaphore with one element for each of running
 
 	mu       sync.Mutex
-	watchdog *time.Timer   // nil: not yet needed
-	charged  int           // messages in total
-	idle     chan struct{} // closed when charged returns to 0; nil without a waiter
+	watchdog *time.Timer   // created on first use
+	charged  int           // number of messages charged to Socket.total
+	idle     chan struct{} // closed when charged returns to 0; nil if nothing is waiting
 }
 
-// A handler is slow after one to two periods of the watchdog. Handlers run inline again after
-// slowHandlers calls that are each shorter than quickHandler. The short period applies only while
-// several requests are outstanding, because a timer that is due soon slows every wait for the network.
+// A handler counts as slow after one to two watchdog periods. Handlers run inline again after slowHandlers calls that
+// each take less than quickHandler. The short period applies only while several requests are outstanding, because a
+// timer that is due soon slows down every wait for the network.
 const (
 	watchPeriod  = time.Millisecond
 	lonePeriod   = 10 * time.Millisecond
@@ -148,9 +148,8 @@ const (
 	slowHandlers = 64
 )
 
-// endTurn ends a turn. It reports whether the goroutine still is the one that reads. If
-// not, the other has taken over when it returns: what this one lets go of now must not
-// be what takeOver is at yet.
+// endTurn is called after an inline handler returns, and reports whether this goroutine is still the reader. If not,
+// it waits for takeOver to finish, so that the caller does not release anything that takeOver is still using.
 func (l *link) endTurn(g *reading) bool {
 	turn := g.turn
 	g.turn = 0
@@ -162,7 +161,7 @@ func (l *link) endTurn(g *reading) bool {
 	return false
 }
 
-// startWatchdog starts the checks unless they are running.
+// startWatchdog starts the watchdog unless it is already running.
 func (l *link) startWatchdog() {
 	if l.watching.CompareAndSwap(false, true) {
 		l.scheduleCheck()
@@ -191,8 +190,8 @@ func (l *link) stopWatchdog() {
 	}
 }
 
-// checkHandler is the watchdog: it runs from time to time while there are requests. When it finds
-// the reading goroutine in the same handler as before, it has another one read on.
+// checkHandler is the watchdog, which runs periodically while there are requests. If the reading goroutine is still
+// in the same handler as at the last check, it makes another goroutine take over reading.
 func (l *link) checkHandler() {
 	turn := l.turn.Load()
 	same := turn == l.seen
@@ -209,8 +208,8 @@ func (l *link) checkHandler() {
 	l.scheduleCheck()
 }
 
-// takeOver starts a new reading goroutine if the handler of turn is still running. It owns the reader
-// from winning the turn until it unlocks taking.
+// takeOver starts a new reading goroutine if the handler of the given turn is still running. It owns the reader from
+// the successful CompareAndSwap until it unlocks taking.
 func (l *link) takeOver(turn uint64) {
 	l.taking.Lock()
 	if !l.turn.CompareAndSwap(turn, turn+1) {
@@ -221,14 +220,13 @@ func (l *link) takeOver(turn uint64) {
 	l.handlers.Add(1)
 	l.admitRunning(l.size)
 	l.in.Split()
-	l.s.wg.Go(l.runReader) // before the old goroutine can end, so Close always has one to wait for
+	l.s.wg.Go(l.runReader) // start it before the old goroutine can exit, so that Close always has one to wait for
 	l.taking.Unlock()
-	l.out.Flush() // replies that are finished
+	l.out.Flush() // sends the replies that are already finished
 }
 
-// admit waits until a request of that size may be handled in a goroutine of its own.
-// False means that it will not be, because the server is ending; it is counted. Only
-// the reading goroutine calls it.
+// admit waits until a request of the given size may be handled in a separate goroutine. If the socket starts shutting
+// down, it counts the request as dropped and returns false. Only the reading goroutine calls it.
 func (l *link) admit(size int) bool {
 	select {
 	case l.slots <- struct{}{}:
@@ -251,8 +249,8 @@ func (l *link) admit(size int) bool {
 	return true
 }
 
-// chargeSocket takes the cost from what all links share, at once for a link of which nothing
-// is being handled.
+// chargeSocket acquires cost from the memory that all links share. A link with no requests in progress never has to
+// wait.
 func (l *link) chargeSocket(cost int) bool {
 	l.mu.Lock()
 	if l.charged == 0 {
@@ -279,10 +277,10 @@ func (l *link) chargeSocket(cost int) bool {
 	return true
 }
 
-// admitRunning is admit for a request that is being handled already, by a goroutine that is
-// left alone with it.
+// admitRunning is like admit, for an inline request that is already being handled when another goroutine takes over
+// reading. It does not block.
 func (l *link) admitRunning(size int) {
-	l.slots <- struct{}{} // all are free
+	l.slots <- struct{}{} // cannot block, because all slots are free
 	l.mu.Lock()
 	l.charged++
 	l.mu.Unlock()
@@ -292,13 +290,13 @@ func (l *link) admitRunning(size int) {
 	l.s.total.Take(handlerCost)
 }
 
-// charge adds to the size of a message being handled.
+// charge adds size to the memory accounted to a request in progress.
 func (l *link) charge(size int) {
 	l.credit.Take(size)
 	l.s.total.Take(size)
 }
 
-// releaseRequest ends what admit or admitRunning began, with all that was charged.
+// releaseRequest releases what admit or admitRunning acquired. size must include any later charges.
 func (l *link) releaseRequest(size int) {
 	l.mu.Lock()
 	if l.charged--; l.charged == 0 && l.idle != nil {
@@ -319,7 +317,8 @@ type intake struct {
 	batch flush.Batch
 }
 
-// offer reports whether Overlay.Intake has taken a request. If not, the batch is flushed, since a handler may wait.
+// offer passes a request to Overlay.Intake, and reports whether it was accepted. If not, offer flushes the batch,
+// because the handler may block.
 func (t *intake) offer(l *link, header, body []byte) bool {
 	take := l.s.cfg.overlay.Intake
 	if take == nil {
@@ -387,7 +386,8 @@ func (r Later) Reply(head, body []byte, b *flush.Batch) {
 	r.Drop()
 }
 
-// replyInBackground sends reply in a goroutine, which counts as the request's handler.
+// replyInBackground sends reply from a new goroutine, which waits for queue space and counts as the request's
+// handler.
 func (r Later) replyInBackground(reply []byte) {
 	r.link.charge(len(reply))
 	r.cost += len(reply)
