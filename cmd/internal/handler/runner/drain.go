@@ -23,7 +23,7 @@ const countTimeout = time.Second
 // notified.
 type unhandled struct {
 	running int
-	left    int
+	queued  int
 }
 
 // drain asks the agent to stop accepting messages, and waits until the agent ends the stream or the grace period
@@ -96,7 +96,7 @@ func (l *listener) noteLagged(missed int) {
 	l.mu.Lock()
 	cut := l.unhandled
 	if cut != nil {
-		cut.left += missed
+		cut.queued += missed
 	}
 	l.mu.Unlock()
 	if cut == nil {
@@ -109,7 +109,7 @@ func (l *listener) lossAtEnd() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c := l.unhandled
-	if c == nil || c.running+c.left == 0 || l.scope.Watch {
+	if c == nil || c.running+c.queued == 0 || l.scope.Watch {
 		return nil
 	}
 	var fates []string
@@ -119,10 +119,10 @@ func (l *listener) lossAtEnd() error {
 	case c.running > 0:
 		fates = append(fates, fmt.Sprintf("%d stopped while running", c.running))
 	}
-	if !l.scope.Subscribes && c.left > 0 {
-		fates = append(fates, fmt.Sprintf("%d kept for a minute for the next listener", c.left))
+	if !l.scope.Subscribes && c.queued > 0 {
+		fates = append(fates, fmt.Sprintf("%d kept for a minute for the next listener", c.queued))
 	}
 	text := fmt.Sprintf("--grace (%s) expired with %s not handled (%s); increase --grace to let them be handled",
-		display.Duration(l.cfg.Grace), display.Count(c.running+c.left, "message"), strings.Join(fates, ", "))
+		display.Duration(l.cfg.Grace), display.Count(c.running+c.queued, "message"), strings.Join(fates, ", "))
 	return api.NewFault(api.CodeInternal, "", text, nil)
 }

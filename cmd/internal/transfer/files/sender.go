@@ -64,8 +64,8 @@ type Result struct {
 
 // Pauses between attempts.
 const (
-	minPause = 200 * time.Millisecond
-	maxPause = 2 * time.Second
+	minBackoff = 200 * time.Millisecond
+	maxBackoff = 2 * time.Second
 )
 
 // transfer is the state of one Send.
@@ -83,7 +83,7 @@ func (s *Sender) Send(ctx context.Context, node string) (Result, error) { return
 // send is Send to one of so many nodes.
 func (s *Sender) send(ctx context.Context, node string, nodes int) (Result, error) {
 	t := &transfer{Sender: s, node: node, tracker: newTracker(node, nodes)}
-	pause := await.Backoff{Min: minPause, Max: maxPause}
+	pause := await.Backoff{Min: minBackoff, Max: maxBackoff}
 	var reported api.Code
 	var reportedAt time.Time
 	for {

@@ -184,7 +184,7 @@ func TestSendGivesUpWithoutProgress(t *testing.T) {
 		l := &link{breaks: []int64{300_000, -1}}
 		s, start := newSender(t, l), time.Now()
 		r, err := s.Send(t.Context(), "b")
-		if took := time.Since(start); err != errAway || !r.Started || took < s.Retry || took > s.Retry+maxPause {
+		if took := time.Since(start); err != errAway || !r.Started || took < s.Retry || took > s.Retry+maxBackoff {
 			t.Errorf("after %v: %+v, %v", took, r, err)
 		}
 		if want := []string{errAway.Reason, errAway.Reason}; !slices.Equal(l.reasons, want) {

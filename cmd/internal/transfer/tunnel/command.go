@@ -17,8 +17,8 @@ type command struct {
 	gone  chan struct{}
 }
 
-// question is a dial that waits for a command.
-type question struct {
+// dialRequest is a dial that waits for a command.
+type dialRequest struct {
 	answer chan dialed
 	closed chan struct{} // nobody waits any more
 }
@@ -32,9 +32,9 @@ func (c *command) String() string { return c.label }
 
 func (c *command) Dial(ctx context.Context) (End, error) {
 	call := api.PortCall{ID: rand.Text()} // no other caller of the agent can guess it
-	q := question{answer: make(chan dialed), closed: make(chan struct{})}
-	c.set.questions.Store(call.ID, q)
-	defer c.set.questions.Delete(call.ID)
+	q := dialRequest{answer: make(chan dialed), closed: make(chan struct{})}
+	c.set.dialRequests.Store(call.ID, q)
+	defer c.set.dialRequests.Delete(call.ID)
 	defer close(q.closed)
 	for asks := c.asks; ; {
 		select {
@@ -78,8 +78,8 @@ func (s *Set) Expose(ctx context.Context, offer api.Port) iter.Seq2[api.PortCall
 
 // Answer takes the result of the dial that a call has asked for. It closes a connection that comes too late.
 func (s *Set) Answer(id string, local End, err error) {
-	if found, ok := s.questions.Load(id); ok {
-		q := found.(question)
+	if found, ok := s.dialRequests.Load(id); ok {
+		q := found.(dialRequest)
 		select {
 		case q.answer <- dialed{local, err}:
 			return

@@ -32,12 +32,12 @@ var ErrControlClosed = errors.New("the control socket was closed")
 type framedEnd struct {
 	control net.Conn
 
-	in       *bufio.Reader
-	left     int        // of the data frame that is being read
-	hasEnded bool       // Read has returned io.EOF
-	told     *api.Fault // by the other side
+	in        *bufio.Reader
+	left      int        // of the data frame that is being read
+	hasEnded  bool       // Read has returned io.EOF
+	peerFault *api.Fault // by the other side
 
-	isTorn bool // a write has failed, perhaps within a frame
+	writeFailed bool // a write has failed, perhaps within a frame
 }
 
 func newFramedEnd(control net.Conn) *framedEnd {
@@ -75,8 +75,8 @@ func (f *framedEnd) readHead() error {
 	case frameFault:
 		var fault api.Fault
 		if json.NewDecoder(io.LimitReader(f.in, int64(size))).Decode(&fault) == nil {
-			f.told = api.NewFault(fault.Code, "", fault.Message, nil)
-			return f.told
+			f.peerFault = api.NewFault(fault.Code, "", fault.Message, nil)
+			return f.peerFault
 		}
 	}
 	return errors.New("received a malformed frame on the control socket")
@@ -96,7 +96,7 @@ func (f *framedEnd) Write(b []byte) (written int, _ error) {
 func (f *framedEnd) writeFrame(kind byte, content []byte) error {
 	frame := net.Buffers{binary.BigEndian.AppendUint16([]byte{kind}, uint16(len(content))), content}
 	if _, err := frame.WriteTo(f.control); err != nil {
-		f.isTorn = true
+		f.writeFailed = true
 		return ErrControlClosed
 	}
 	return nil
@@ -112,12 +112,12 @@ func (f *framedEnd) lost(error) error { return ErrControlClosed }
 
 func (f *framedEnd) interrupt() { _ = f.control.SetDeadline(past) }
 
-// lastWordTime is how long a fault waits for room in the control socket, or for its last bytes.
-const lastWordTime = 100 * time.Millisecond
+// faultTimeout is how long a fault waits for room in the control socket, or for its last bytes.
+const faultTimeout = 100 * time.Millisecond
 
 func (f *framedEnd) finish(_ context.Context, failure error) {
-	_ = f.control.SetDeadline(time.Now().Add(lastWordTime))
-	if fault, ok := errors.AsType[*api.Fault](failure); ok && !f.isTorn && fault != f.told {
+	_ = f.control.SetDeadline(time.Now().Add(faultTimeout))
+	if fault, ok := errors.AsType[*api.Fault](failure); ok && !f.writeFailed && fault != f.peerFault {
 		text, _ := json.Marshal(fault) // it cannot fail
 		_ = f.writeFrame(frameFault, text[:min(len(text), maxFrame)])
 	}

@@ -40,8 +40,8 @@ func Lend(ctx context.Context, control *net.UnixConn, local End) error {
 		return nil
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
-	case agent.told != nil:
-		return agent.told
+	case agent.peerFault != nil:
+		return agent.peerFault
 	}
 	return err
 }

@@ -36,8 +36,8 @@ type Set struct {
 	tasks  await.TaskGroup // all goroutines; Shutdown waits for them
 	cutOff atomic.Int32
 
-	ports     sync.Map // *port by name, those of commands too
-	questions sync.Map // question by the ID of its call
+	ports        sync.Map // *port by name, those of commands too
+	dialRequests sync.Map // question by the ID of its call
 
 	mu         sync.Mutex
 	specs      []Spec
