@@ -8,7 +8,7 @@ import (
 	"syscall"
 )
 
-// filledPipe returns the reading end of a pipe, and fails at once if body does not fit into one.
+// filledPipe returns the read end of a pipe that contains body. It fails without blocking if body does not fit.
 func filledPipe(body []byte) (*os.File, error) {
 	readEnd, writeEnd, err := os.Pipe()
 	if err != nil {

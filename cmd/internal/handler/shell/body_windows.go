@@ -5,5 +5,5 @@ import (
 	"os"
 )
 
-// filledPipe is not supported. The job object ends all programs of a command together with this process.
+// filledPipe is not needed on Windows, where the job object kills the command if this process dies.
 func filledPipe([]byte) (*os.File, error) { return nil, errors.ErrUnsupported }

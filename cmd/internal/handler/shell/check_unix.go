@@ -36,8 +36,8 @@ func Check(ctx context.Context, command string) error {
 	return err
 }
 
-// lacksProgram reports whether command begins with a word that is no executable file. It starts no
-// shell, so it says that of the shell's builtins too.
+// lacksProgram reports whether the first word of command is not an executable file. It does not start a shell, so it
+// also returns true for shell builtins.
 func lacksProgram(command string) bool {
 	word := firstWord.FindStringSubmatch(command)
 	if word == nil {
@@ -50,13 +50,14 @@ func lacksProgram(command string) bool {
 	return err != nil && !errors.Is(err, exec.ErrDot)
 }
 
-// whyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.
+// whyNotStarted explains the failure of a command whose program was missing. It returns nil if part of the command
+// may have run.
 func whyNotStarted(ctx context.Context, command string, failure error) error {
 	if !CannotExecute(failure) {
 		return nil
 	}
 	missing := Check(ctx, command)
-	if ctx.Err() != nil || errors.As(missing, new(*StartError)) { // that is the check's own
+	if ctx.Err() != nil || errors.As(missing, new(*StartError)) { // the check itself failed
 		return nil
 	}
 	return missing
@@ -88,10 +89,11 @@ func checkProgram(path string) error {
 	return nil
 }
 
-// shebang matches the first line of a script: the name that it gives to env, or else its interpreter.
+// shebang matches the first line of a script, and captures either the argument of env or the interpreter's path.
 var shebang = regexp.MustCompile(`^#![ \t]*(?:/usr/bin/env[ \t]+(\w[\w.+-]*)[ \t]*|(/[\w./+-]+)(?:[ \t].*)?)\n`)
 
-// missingInterpreter returns the interpreter that a script names in its head if that does not exist, or else "".
+// missingInterpreter returns the interpreter named in head, the start of a script, if it does not exist. Otherwise it
+// returns "".
 func missingInterpreter(head []byte) string {
 	match := shebang.FindStringSubmatch(string(head))
 	if match == nil {

@@ -15,14 +15,14 @@ import (
 // firstWord matches the program of a command line, quoted or bare, if cmd.exe takes it literally.
 var firstWord = regexp.MustCompile(`^\s*(?:"([^"]+)"|([\w.:\\-]+))(?:\s|$)`)
 
-// builtin matches a word that begins with a command of cmd.exe itself, as "echo." and "cd.." do.
-// Wine's cmd.exe takes even "set-up" for one.
+// builtin matches a word that starts with a cmd.exe builtin, such as "echo." or "cd..". Wine's cmd.exe even treats
+// "set-up" as a builtin.
 var builtin = regexp.MustCompile(`(?i)^(assoc|break|call|cd|chdir|cls|color|copy|date|del|dir|dpath|echo|endlocal|erase|exit|` +
 	`for|ftype|goto|if|keys|md|mkdir|mklink|more|move|path|pause|popd|prompt|pushd|rd|rem|ren|rename|rmdir|` +
 	`set|setlocal|shift|start|time|title|type|ver|verify|vol)\b`)
 
-// Check finds a missing program in a line that runs only one. cmd.exe cannot check the syntax of
-// a line without running it.
+// Check detects a missing program in a line that runs exactly one program. It cannot check the syntax, because
+// cmd.exe has no way to do that without running the line.
 func Check(_ context.Context, command string) error {
 	program := missingProgram(command)
 	if program == "" || !singleProgram.MatchString(command) {
@@ -55,8 +55,8 @@ func missingProgram(command string) string {
 	return program
 }
 
-// whyNotStarted explains the failure of a command that lacked its program. It returns nil if something may have run.
-// The exit code tells nothing, since a program that ran can return the same one.
+// whyNotStarted explains the failure of a command whose program was missing. It returns nil if part of the command
+// may have run. It ignores the exit code, because a program that did run can return any code.
 func whyNotStarted(ctx context.Context, command string, failure error) error {
 	if !errors.As(failure, new(*exec.ExitError)) {
 		return nil

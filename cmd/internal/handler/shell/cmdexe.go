@@ -6,15 +6,17 @@ import (
 	"unicode"
 )
 
-// cmd.exe puts the value of %NAME% into a line before it parses that line, so a sender's text could become a command.
-// No escape is safe everywhere, nor is !NAME!: a pipe, "call" and a batch file's arguments parse the result again.
-// So a line does not run with a value that has syntax. This file is built on all systems, for its tests.
+// cmd.exe expands %NAME% before it parses a line, so text from a sender could become a command. Neither escaping nor
+// !NAME! is safe everywhere, because pipes, "call" and batch file arguments parse the result again. Run therefore
+// refuses a line that would expand a value containing syntax.
+//
+// This file is built on all systems so that its tests run everywhere.
 const (
-	cmdSyntax     = `&|<>^"%!` // also between quotes, which a batch file may remove
+	cmdSyntax     = `&|<>^"%!` // unsafe even inside quotes, which a batch file may remove
 	cmdDelimiters = `(),;=`    // like white space, these can end the condition of an "if"
 )
 
-// checkExpansions rejects a line that expands a variable of env whose value cmd.exe would not take as text.
+// checkExpansions rejects a line that expands a variable from env whose value cmd.exe would interpret as syntax.
 func checkExpansions(line string, env []string) error {
 	for _, e := range expansionsIn(line) {
 		for _, variable := range env {
@@ -47,7 +49,8 @@ func (e expansion) check(value string) error {
 			return fmt.Errorf(problem+"put the variable in double quotes", e.name, r)
 		}
 	}
-	// A program takes \" for text. The later quotes would then be inverted, and split another value into arguments.
+	// Programs parse \" as a literal quote. That would invert all later quoting, and split another value into
+	// arguments.
 	if backslashes := len(value) - len(strings.TrimRight(value, `\`)); e.beforeQuote && backslashes%2 == 1 {
 		return fmt.Errorf("the command was not run: %s ends with a backslash, which would escape the quote after it; "+
 			"let the program read the variable from its environment", e.name)
@@ -55,7 +58,8 @@ func (e expansion) check(value string) error {
 	return nil
 }
 
-// expansionsIn takes each % and ! for the beginning of a name, since their pairing depends on which variables exist.
+// expansionsIn treats every % and ! as the start of a name, because how they pair up depends on which variables
+// exist.
 func expansionsIn(line string) (all []expansion) {
 	quoted, escaped := false, false
 	for i, r := range line {

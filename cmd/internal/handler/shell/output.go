@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// output is the pipe of a command's standard output or error. Its goroutine reads until the last
-// program that holds the pipe has ended, which can be long after the command.
+// output is the pipe for a command's standard output or standard error. Its goroutine reads until every process has
+// closed the pipe, which can be long after the command has exited.
 type output struct {
 	writeEnd *os.File
 	ended    chan struct{}
@@ -42,16 +42,15 @@ func (o *output) Write(p []byte) (int, error) {
 
 func (o *output) closeWriteEnd() { _ = o.writeEnd.Close() }
 
-// redirect sends all further output to sink.
 func (o *output) redirect(sink io.Writer) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.sink = sink
 }
 
-// awaitOutputs waits for the end of the outputs of a command that has exited. It gives up after
-// about a second, since a program in the background may hold them. The time is counted in ticks,
-// which a starved or stopped process does not get, so that it still reads all that was written.
+// awaitOutputs waits for EOF on the outputs of a command that has exited. It gives up after about a second, because a
+// background process may hold them open. It counts ticks rather than elapsed time, so that no output is lost if this
+// process is starved or suspended.
 func awaitOutputs(outputs ...*output) {
 	const tick = 10 * time.Millisecond
 	ticker := time.NewTicker(tick)

@@ -12,25 +12,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// endWithParent has the kernel kill a command when this process is gone, however it ended.
-// The programs that the command has started are not killed.
+// endWithParent makes the kernel kill the command when this process dies. The command's own children are not killed.
 func endWithParent(attr *syscall.SysProcAttr) { attr.Pdeathsig = syscall.SIGKILL }
 
-// resizePipe asks that an empty pipe hold size bytes. The kernel refuses a user whose pipes hold too much.
+// resizePipe tries to make an empty pipe hold size bytes. The kernel refuses if the user's pipes already use too much
+// memory.
 func resizePipe(pipe, size int) {
-	const largest = 1 << 20 // the default of fs.pipe-max-size, which would not bind root
+	const largest = 1 << 20 // the default of fs.pipe-max-size, which the kernel does not enforce for root
 	_, _ = unix.FcntlInt(uintptr(pipe), unix.F_SETPIPE_SZ, min(size, largest))
 }
 
-// processTable is the latest reading of /proc. Commands that are stopped together share one.
+// processTable caches the latest scan of /proc, so that commands that are stopped together share one scan.
 var processTable struct {
 	sync.Mutex
 	began time.Time
-	alive map[int]bool // by process group: whether a member has not exited
+	alive map[int]bool // by process group: whether any member is still running
 }
 
-// onlyZombies reports whether all members of a process group have exited. In a container whose
-// first process collects no orphans, they stay in their group for ever.
+// onlyZombies reports whether all members of a process group have exited. In a container whose init process does not
+// reap orphans, zombies stay in their group forever.
 func onlyZombies(group int) bool {
 	asked := time.Now()
 	processTable.Lock()

@@ -7,14 +7,14 @@ import (
 	"syscall"
 )
 
-// endWithParent does nothing: a command that outlives a killed parley sees the end of its
-// standard input, and an error when it writes.
+// endWithParent does nothing on this system. If parley is killed, the command sees EOF on its input and an error when
+// it writes.
 func endWithParent(*syscall.SysProcAttr) {}
 
 // resizePipe does nothing, since the system chooses the size.
 func resizePipe(int, int) {}
 
-// onlyZombies returns false, since the system collects orphans.
+// onlyZombies returns false, because init reaps orphans.
 func onlyZombies(int) bool { return false }
 
 func startChild(cmd *exec.Cmd) error { return cmd.Start() }

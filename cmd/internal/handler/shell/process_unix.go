@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// shellCommand has a process group of its own, so that all of the command can be signalled, and
-// Ctrl-C at a terminal reaches only this process.
+// shellCommand returns a command that runs line in a new process group. All its processes can then be signaled
+// together, and Ctrl-C at a terminal reaches only this process.
 func shellCommand(line string) *exec.Cmd {
 	cmd := exec.Command("sh", "-c", line)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -23,7 +23,7 @@ func shellCommand(line string) *exec.Cmd {
 // process is a started command with its process group.
 type process struct{ cmd *exec.Cmd }
 
-// running has each *process from start to release as a key.
+// running is the set of processes that have been started and not yet released.
 var running sync.Map
 
 func start(cmd *exec.Cmd) (*process, error) {
@@ -35,7 +35,6 @@ func start(cmd *exec.Cmd) (*process, error) {
 	return p, nil
 }
 
-// KillAll kills the running commands with their process groups, before this process exits without waiting for them.
 func KillAll() {
 	for p := range running.Range {
 		_ = syscall.Kill(-p.(*process).cmd.Process.Pid, syscall.SIGKILL)
@@ -46,8 +45,8 @@ func (p *process) wait() error { return waitChild(p.cmd) }
 
 func (p *process) release() { running.Delete(p) }
 
-// terminate ends the process group. It waits for the whole group, since the shell exits at SIGTERM
-// while the program that it started still cleans up.
+// terminate stops the process group. It waits for the whole group, because the shell exits on SIGTERM while its child
+// may still be cleaning up.
 func (p *process) terminate() {
 	group := p.cmd.Process.Pid
 	if syscall.Kill(-group, syscall.SIGTERM) != nil {

@@ -16,14 +16,14 @@ func shellCommand(line string) *exec.Cmd {
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		// cmd.exe does not undo the quoting of package exec. With /S it removes only the outer quotes.
 		CmdLine: `cmd /S /C "` + line + `"`,
-		// It must not start a program before it is in its job. In a group of its own it ignores
+		// Start suspended, so that it cannot create a process before it is in the job. A new process group ignores
 		// Ctrl-C at the console, so the agent's --grace applies.
 		CreationFlags: windows.CREATE_SUSPENDED | windows.CREATE_NEW_PROCESS_GROUP,
 	}
 	return cmd
 }
 
-// process is a started command with its job object. The job ends with this process.
+// process is a started command with its job object, which is killed if this process exits.
 type process struct {
 	cmd *exec.Cmd
 	job windows.Handle
@@ -55,13 +55,13 @@ func (p *process) wait() error { return p.cmd.Wait() }
 
 func (p *process) terminate() { _ = windows.TerminateJobObject(p.job, 1) }
 
-// release closes the job. As on Unix, a program that the command left in the background runs on.
+// release closes the job. As on Unix, background processes of the command keep running.
 func (p *process) release() {
 	_ = limitJob(p.job, 0)
 	_ = windows.CloseHandle(p.job)
 }
 
-// ntResumeProcess takes a process, where ResumeThread needs a handle that package os has closed.
+// ntResumeProcess is used because ResumeThread needs a thread handle, which package os has closed.
 var ntResumeProcess = windows.NewLazySystemDLL("ntdll.dll").NewProc("NtResumeProcess")
 
 // resumeIn puts a suspended process into job and lets it run.
@@ -84,7 +84,7 @@ func resumeIn(job windows.Handle, pid int) error {
 func limitJob(job windows.Handle, flags uint32) error {
 	limits := new(windows.JOBOBJECT_EXTENDED_LIMIT_INFORMATION)
 	limits.BasicLimitInformation.LimitFlags = flags
-	var pinned runtime.Pinner // the call takes the address as a number
+	var pinned runtime.Pinner // the call takes the address as a uintptr
 	pinned.Pin(limits)
 	defer pinned.Unpin()
 	_, err := windows.SetInformationJobObject(job, windows.JobObjectExtendedLimitInformation, uintptr(unsafe.Pointer(limits)), uint32(unsafe.Sizeof(*limits)))

@@ -10,15 +10,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// children are the processes that package exec waits for. The reaper leaves them
-// alone, or their exit codes would be lost.
+// children tracks the processes that package exec waits for. The reaper must skip them, or their exit codes would be
+// lost.
 var children = struct {
 	starting sync.RWMutex // read-locked from a fork until its pid is in pids
 	pids     sync.Map
 	ended    chan os.Signal
 }{ended: make(chan os.Signal, 1)}
 
-// startChild is cmd.Start. waitChild must follow if it succeeds.
+// startChild calls cmd.Start. If it succeeds, the caller must call waitChild.
 func startChild(cmd *exec.Cmd) error {
 	children.starting.RLock()
 	defer children.starting.RUnlock()
@@ -33,14 +33,14 @@ func waitChild(cmd *exec.Cmd) error {
 	err := cmd.Wait()
 	children.pids.CompareAndDelete(cmd.Process.Pid, cmd)
 	select {
-	case children.ended <- unix.SIGCHLD: // orphans may have been hidden behind this child
+	case children.ended <- unix.SIGCHLD: // waitid may have returned this child instead of an orphan
 	default:
 	}
 	return err
 }
 
-// ReapOrphans makes the first process of a container collect the orphans that it
-// inherits, which would otherwise stay zombies.
+// ReapOrphans starts reaping orphaned processes if this process is PID 1, as in a container. They would otherwise
+// remain zombies.
 func ReapOrphans() {
 	if os.Getpid() != 1 {
 		return
@@ -55,7 +55,7 @@ func ReapOrphans() {
 	}()
 }
 
-// reapOrphan collects the first zombie if it is an orphan, and reports whether it did.
+// reapOrphan reaps the first zombie if it is an orphan, and reports whether it did.
 func reapOrphan() bool {
 	children.starting.Lock()
 	defer children.starting.Unlock()
@@ -63,7 +63,7 @@ func reapOrphan() bool {
 	if unix.Waitid(unix.P_ALL, 0, &info, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) != nil {
 		return false
 	}
-	// Siginfo hides the union that begins with the pid. It follows three ints, aligned as a pointer.
+	// unix.Siginfo does not expose the PID. It follows three ints, at pointer alignment.
 	pid := int((*struct {
 		_   [3]int32
 		_   [0]uintptr

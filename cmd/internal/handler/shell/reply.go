@@ -17,8 +17,8 @@ func Output(ctx context.Context, line string, input []byte, limit int, env ...st
 	return Command{Line: line, Env: env, Body: input}.Output(ctx, limit)
 }
 
-// Output is Explain that also returns the standard output, which is not nil if the command succeeds. If the command
-// fails, it returns the output along with the error. A command that writes over limit bytes is stopped.
+// Output is like Explain, but also returns the standard output, which is non-nil on success and is also returned on
+// failure. A command that writes more than limit bytes is stopped.
 func (c Command) Output(ctx context.Context, limit int) ([]byte, error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
@@ -31,7 +31,7 @@ func (c Command) Output(ctx context.Context, limit int) ([]byte, error) {
 	return out.bytes, err
 }
 
-// OutputDroppedError means that a command has run to its end, and that its output was too large to return.
+// OutputDroppedError means that a command ran to completion but its output was too large to return.
 type OutputDroppedError struct {
 	Limit int   // in bytes
 	Err   error // why the command failed; nil if it succeeded
@@ -59,7 +59,7 @@ func (c Command) OutputIfSmall(ctx context.Context, limit int) ([]byte, error) {
 	return out.bytes, err
 }
 
-// Explain is Run with the end of standard error in the error of a command that fails.
+// Explain is like Run, but includes the end of standard error in the error of a failed command.
 func (c Command) Explain(ctx context.Context) error {
 	var stderr Tail
 	c.Stderr = tee(&stderr, c.Stderr)
@@ -97,11 +97,11 @@ func (b *limitedBuffer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// TailBytes is how much a Tail keeps.
+// TailBytes is the number of bytes that a Tail keeps.
 const TailBytes = 1024
 
-// Tail is a writer that keeps the end of its text, where programs name the cause of a failure.
-// The zero value is empty.
+// Tail is a writer that keeps only the end of its input, where programs usually state the cause of a failure. The
+// zero value is ready to use.
 type Tail struct {
 	bytes []byte
 	cut   bool
@@ -114,8 +114,7 @@ func (t *Tail) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// String returns the end as valid UTF-8. If text is missing, it begins with "…" and, where
-// possible, a whole line.
+// String returns the kept text as valid UTF-8. Truncated text starts with "…", followed by a whole line if possible.
 func (t *Tail) String() string {
 	text := strings.TrimSpace(strings.ToValidUTF8(string(t.bytes), "\uFFFD"))
 	if !t.cut {

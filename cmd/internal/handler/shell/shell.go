@@ -22,30 +22,30 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// KillAfter is the time that a command has to end after SIGTERM.
+// KillAfter is how long a command has to exit after SIGTERM.
 const KillAfter = 5 * time.Second
 
 // Command is a command line with its environment and standard streams.
 type Command struct {
 	Line string
-	Env  []string // in addition to the environment of this process, without its invitations
+	Env  []string // added to this process's environment, from which invitations are removed
 
 	// Body is the standard input, unless Stdin is set.
 	Body  []byte
 	Stdin *os.File
 
-	// Stdout and Stderr get the output until Run returns; nil discards it. Their errors are ignored.
+	// Stdout and Stderr receive the output until Run returns. A nil writer discards it, and write errors are ignored.
 	Stdout, Stderr io.Writer
 
-	// LateStderr gets what a program that the command left running writes to standard error after
-	// Run has returned. Its standard output is discarded. Both are read, or a write would kill it.
+	// LateStderr receives the standard error of background processes after Run has returned. Their standard output is
+	// discarded. Both pipes stay open, because writing to a closed pipe would kill those processes.
 	LateStderr io.Writer
 
-	// EndChildren also ends the programs that the command leaves running when it exits.
+	// EndChildren stops the processes that the command leaves running when it exits.
 	EndChildren bool
 }
 
-// StartError says why a command was not started. None of it has run.
+// StartError means that a command could not be started, so no part of it has run.
 type StartError struct {
 	Err     error
 	Missing bool // the program is absent or cannot be executed, so the next start would fail too
@@ -54,16 +54,17 @@ type StartError struct {
 func (e *StartError) Error() string { return e.Err.Error() }
 func (e *StartError) Unwrap() error { return e.Err }
 
-// Run runs the command and waits for it. When ctx ends first, Run ends the command and returns an
-// error that wraps the cause of ctx. Other errors are a *StartError or an *exec.ExitError.
-// On Windows, Run also fails if Line expands a variable of Env whose value has syntax of cmd.exe.
+// Run runs the command and waits for it to exit. If ctx is done first, Run stops the command and returns an error
+// that wraps the cause of ctx. Other errors are a *StartError or an *exec.ExitError. On Windows, Run also fails if
+// Line expands a variable from Env whose value contains cmd.exe syntax.
 func (c Command) Run(ctx context.Context) error {
 	if runtime.GOOS == "windows" {
 		if err := checkExpansions(c.Line, c.Env); err != nil {
-			return err // no StartError: the fault is the message's, and no later start would take it
+			return err // not a StartError: the message is at fault, so a retry would fail too
 		}
 	}
-	// A program that exists now may run, and be removed before it fails.
+	// Check for the program before running it. If it is only missing afterwards, it may have run and then been
+	// removed.
 	doomed := singleProgram.MatchString(c.Line) && lacksProgram(c.Line)
 	err := c.run(ctx)
 	if doomed {
@@ -87,14 +88,14 @@ func (c Command) run(ctx context.Context) error {
 	}
 	defer stderr.redirect(c.LateStderr)
 
-	// Linux ends the command with the thread that started it, so that thread is kept until then.
+	// Pdeathsig fires when the thread that started the command exits, so keep the thread alive.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd := shellCommand(c.Line)
 	cmd.Env = append(slices.DeleteFunc(os.Environ(), charter.HasInvitation), c.Env...)
 	stdin, releaseInput := c.input()
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, stdout.writeEnd, stderr.writeEnd
-	cmd.WaitDelay = time.Second // for a program in the background that keeps the input open
+	cmd.WaitDelay = time.Second // a background process may keep the input open
 	p, err := start(cmd)
 	releaseInput()
 	stdout.closeWriteEnd()
@@ -109,22 +110,23 @@ func (c Command) run(ctx context.Context) error {
 	return err
 }
 
-// input returns the standard input, and a function to call after the start. A body is in place
-// before then: if this process died while writing it, the command would take a part for the whole.
+// input returns the standard input, and a function to call once the command has started. The body is written to the
+// pipe in advance. Otherwise, if this process died during the write, the command would mistake a truncated body for a
+// complete one.
 func (c Command) input() (stdin io.Reader, release func()) {
 	if c.Stdin != nil {
 		return c.Stdin, func() {}
 	}
 	pipe, err := filledPipe(c.Body)
 	if err != nil {
-		// No pipe holds the body, so it is written while the command reads. A file would hold it,
-		// but some programs insist on a pipe, and /dev/stdin would reopen a file at its beginning.
+		// The body does not fit in a pipe, so it is written while the command reads. A temporary file is not an
+		// option: some programs require a pipe, and opening /dev/stdin would rewind a file.
 		return bytes.NewReader(c.Body), func() {}
 	}
 	return pipe, func() { _ = pipe.Close() }
 }
 
-// awaitExit waits until p exits, or ends it with ctx.
+// awaitExit waits for p to exit, and terminates it if ctx is done.
 func awaitExit(ctx context.Context, p *process, endChildren bool) error {
 	terminated := make(chan struct{})
 	keep := context.AfterFunc(ctx, func() {
@@ -145,7 +147,7 @@ func awaitExit(ctx context.Context, p *process, endChildren bool) error {
 	return err
 }
 
-// ExitCode returns the exit code of a command that failed by itself, and -1 for any other error.
+// ExitCode returns the exit code of a command that exited on its own, or -1 for any other error.
 func ExitCode(err error) int {
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		return exit.ExitCode()
@@ -153,7 +155,7 @@ func ExitCode(err error) int {
 	return -1
 }
 
-// ExitStatus is ExitCode as a shell reports it: for a command that a signal has killed, it is 128 plus the signal's number.
+// ExitStatus is like ExitCode, but returns 128 plus the signal number for a killed command, as a shell does.
 func ExitStatus(err error) int {
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
@@ -163,7 +165,7 @@ func ExitStatus(err error) int {
 	return ExitCode(err)
 }
 
-// CannotExecute reports whether a shell has ended as it does when it cannot execute a program.
+// CannotExecute reports whether the shell's exit code means that it could not execute a program.
 func CannotExecute(err error) bool { return ExitCode(err) == 126 || ExitCode(err) == 127 }
 
 // WasKilled reports whether a signal has killed the command, or the last program that its shell ran.

@@ -8,14 +8,14 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// fanout is how many members get a file at once.
+// fanout is the number of members that receive a file concurrently.
 const fanout = 4
 
 // GroupResult describes the transfers to the members of a group, by name.
 type GroupResult struct {
 	Copied    map[string]Done
 	Failed    map[string]api.Failure
-	Unreached map[string]api.Failure // no transfer was tried; see api.Missed
+	Unreached map[string]api.Failure // no transfer was attempted; see api.Missed
 }
 
 // SendToGroup sends the file to each member of a group. An error means that no transfer was tried.
@@ -50,7 +50,7 @@ func (s *Sender) SendToGroup(ctx context.Context, group string) (GroupResult, er
 	return all, nil
 }
 
-// Failure describes the error with which the transfer has ended.
+// Failure converts the error of a transfer to an api.Failure.
 func (r Result) Failure(err error) api.Failure {
 	f := api.Failure{Outcome: api.NotDelivered, Error: err.Error()}
 	if r.Started {

@@ -18,8 +18,8 @@ import (
 // Limits of partial files.
 const (
 	partRetention     = 7 * 24 * time.Hour // after the last write
-	fullDiskRetention = time.Hour          // the same, when a write has failed
-	minPartSize       = 64 << 10           // smaller ones are not kept, so that they cannot use up the inodes
+	fullDiskRetention = time.Hour          // replaces partRetention after a write has failed
+	minPartSize       = 64 << 10           // smaller files are not kept, so that they cannot exhaust the inodes
 	sweepInterval     = time.Hour
 )
 
@@ -41,8 +41,8 @@ func partID(node string, file Header) string {
 
 var errSuperseded = errors.New("a newer transfer of the same file has taken over")
 
-// claim makes the caller the only writer of a partial file. It cancels an earlier stream and waits
-// for its end: the sender has started again before that stream timed out.
+// claim makes the caller the only writer of a partial file. If the sender retried before its earlier stream timed
+// out, claim cancels that stream and waits for it to finish.
 func (r *Receiver) claim(ctx context.Context, cancel context.CancelCauseFunc, part string) (release func(), err error) {
 	w := &writer{cancel: cancel, done: make(chan struct{})}
 	for {
@@ -78,7 +78,7 @@ func (r *Receiver) discard(w fsutil.File, part string, err error) {
 		_ = r.disk.Remove(part)
 	}
 	if writeFailed {
-		r.sweepNow(fullDiskRetention) // the disk may be full: make room for the next attempt
+		r.sweepNow(fullDiskRetention) // the disk may be full, so free space for the next attempt
 	}
 }
 
@@ -121,9 +121,9 @@ func (r *Receiver) sweepNow(age time.Duration) {
 	}
 }
 
-// removeOld removes a partial file, unless it is being written or was within age.
+// removeOld removes a partial file unless it is in use or was written within age.
 func (r *Receiver) removeOld(part string, age time.Duration) (size int64, removed bool) {
-	r.mu.Lock() // so that no stream claims it meanwhile
+	r.mu.Lock() // prevents a concurrent claim
 	defer r.mu.Unlock()
 	info, err := os.Lstat(part)
 	if err != nil || r.busy[part] != nil || !info.Mode().IsRegular() || time.Since(info.ModTime()) < age {

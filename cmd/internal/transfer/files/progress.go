@@ -14,38 +14,38 @@ import (
 // Progress is the state of a transfer to one node.
 type Progress struct {
 	Node  string
-	Nodes int // that get the file, this one included
+	Nodes int // the total number of nodes that receive the file
 	Report
 
-	// Idle is the time since the transfer last moved.
+	// Idle is the time since the transfer last made progress.
 	Idle time.Duration
-	// Unconfirmed says that the receiver is of a release without Reports. Bytes then counts what the
-	// local agent has taken, which can be 2 MiB ahead.
+	// Unconfirmed is true if the receiver runs an older release that sends no Reports. Bytes then counts what the
+	// local agent has accepted, which can be 2 MiB ahead of the receiver.
 	Unconfirmed bool
 }
 
 const (
 	progressInterval = 200 * time.Millisecond // between two calls of Sender.Progress
-	idleNotice       = 10 * time.Second       // without progress, until Sender.Waiting is called
-	retryNotice      = 30 * time.Second       // until Sender.Retrying is called again for the same reason
+	idleNotice       = 10 * time.Second       // time without progress before Sender.Waiting is called
+	retryNotice      = 30 * time.Second       // time before Sender.Retrying is called again for the same reason
 	agentGrace       = 5 * time.Second        // for the local agent to report that it could not open a stream
 
-	// sleepGap exceeds every pause between two uses of a tracker while this process runs.
+	// sleepGap is the gap between two uses of a tracker that indicates that this process was suspended.
 	sleepGap = 5 * time.Second
 )
 
-// tracker follows a transfer through all its attempts. Its methods may be called concurrently.
+// tracker records the progress of a transfer across all attempts. It is safe for concurrent use.
 //
-// Its times leave out those in which this process was suspended, since the receiver is not to blame for them.
+// Its durations exclude time during which this process was suspended, which is not the receiver's fault.
 type tracker struct {
 	mu       sync.Mutex
 	now      Progress
 	moved    time.Time // when either side last reported work, such as checking a partial file
-	furthest int64     // the most bytes that the receiver has had
-	advanced time.Time // when that last grew; an attempt that only repeats work does not count
-	began    time.Time // when the attempt began, and again when its stream was opened
+	furthest int64     // the highest byte count that the receiver has reached
+	advanced time.Time // when furthest last grew
+	began    time.Time // when the attempt started, or when its stream was opened
 	open     bool      // the attempt has a stream
-	used     time.Time // see skipSleepLocked
+	used     time.Time // the last call of skipSleepLocked
 }
 
 func newTracker(node string, nodes int) *tracker {
@@ -53,7 +53,8 @@ func newTracker(node string, nodes int) *tracker {
 	return &tracker{now: Progress{Node: node, Nodes: nodes}, moved: now, advanced: now, began: now, used: now}
 }
 
-// skipSleepLocked advances the times by a suspension of this process, and returns the present. The caller holds mu.
+// skipSleepLocked shifts the recorded times forward if this process was suspended, and returns the current time. The
+// caller holds mu.
 func (t *tracker) skipSleepLocked() time.Time {
 	now := time.Now()
 	if gap := now.Sub(t.used); gap > sleepGap {
@@ -65,7 +66,6 @@ func (t *tracker) skipSleepLocked() time.Time {
 	return now
 }
 
-// begin starts an attempt.
 func (t *tracker) begin() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -83,7 +83,7 @@ func (t *tracker) opened() {
 	t.open = true
 }
 
-// phase reports whether the attempt has a stream, and for how long it has had one or has waited for one.
+// phase reports whether the attempt's stream is open, and how long the attempt has been in that state.
 func (t *tracker) phase() (open bool, age time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -91,7 +91,7 @@ func (t *tracker) phase() (open bool, age time.Duration) {
 	return t.open, now.Sub(t.began)
 }
 
-// note records work of either side.
+// note records progress by either side.
 func (t *tracker) note(r Report) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -108,8 +108,8 @@ func (t *tracker) setUnconfirmed() {
 	t.now.Unconfirmed = true
 }
 
-// end ends an attempt. It reports whether that has advanced the transfer, and the time since the last advance.
-// Without reports, bytes that the attempt has handed over may have moved until now.
+// end finishes an attempt. It returns whether the attempt advanced the transfer, and the time since the last advance.
+// If the receiver sends no reports, an attempt that sent new bytes is assumed to have advanced until now.
 func (t *tracker) end() (advanced bool, stuck time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -129,7 +129,7 @@ func (t *tracker) progress() Progress {
 	return p
 }
 
-// counter notes the bytes that are written to it as work of the sender.
+// counter is a writer that records the bytes written to it as progress.
 type counter struct {
 	tracker *tracker
 	report  Report
@@ -141,8 +141,8 @@ func (c *counter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// superviseOpening reports on an attempt that has no stream yet. It returns nil when it has one or ctx ends,
-// and a fault when the local agent does not answer.
+// superviseOpening monitors an attempt that has no stream yet. It returns nil when the stream opens or ctx is done,
+// and a fault if the local agent does not respond.
 func (t *transfer) superviseOpening(ctx context.Context) error {
 	told := false
 	for {
@@ -150,7 +150,7 @@ func (t *transfer) superviseOpening(ctx context.Context) error {
 		switch {
 		case open:
 			return nil
-		case (age-agentGrace)/2 > t.Timeout: // an agent that is joining takes up to Timeout for that, too
+		case (age-agentGrace)/2 > t.Timeout: // an agent that is still joining may take another Timeout
 			return api.NewFault(api.CodeUnreachable, "", "cp failed: the local agent does not respond, and may be stopped or overloaded; "+
 				"repeat the command to resume the transfer", nil)
 		case age >= idleNotice && !told && t.Waiting != nil:
@@ -163,8 +163,8 @@ func (t *transfer) superviseOpening(ctx context.Context) error {
 	}
 }
 
-// supervise reports on an attempt whose stream is open. It returns nil when ctx ends, and a fault
-// when the attempt has not moved for too long.
+// supervise monitors an attempt whose stream is open. It returns nil when ctx is done, and a fault if the attempt
+// makes no progress for too long.
 func (t *transfer) supervise(ctx context.Context) error {
 	told := false
 	for await.Sleep(ctx, progressInterval) {
@@ -172,7 +172,7 @@ func (t *transfer) supervise(ctx context.Context) error {
 		if t.Progress != nil {
 			t.Progress(p)
 		}
-		// Timeout is the least that an attempt gets, however short Retry is or much of it is used up.
+		// Each attempt gets at least Timeout, even if little or none of Retry remains.
 		_, age := t.tracker.phase()
 		idle := min(p.Idle, age)
 		switch {
@@ -188,7 +188,7 @@ func (t *transfer) supervise(ctx context.Context) error {
 	return nil
 }
 
-// whyIdle says what a transfer that does not move waits for.
+// whyIdle describes what a stalled transfer is waiting for.
 func whyIdle(p Progress) string {
 	node, idle := display.Word(p.Node), p.Idle.Truncate(time.Second)
 	switch {

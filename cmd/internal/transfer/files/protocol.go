@@ -23,7 +23,7 @@ const Topic = "parley/cp"
 
 // Header announces a transfer.
 type Header struct {
-	Name       string      `json:"name"`                  // at the receiver, without a path
+	Name       string      `json:"name"`                  // the name on the receiver, without a directory
 	Size       int64       `json:"size"`                  // in bytes
 	Modified   time.Time   `json:"modified"`              // with Name, Size and the sender, identifies a transfer to resume
 	Mode       fs.FileMode `json:"mode,omitempty"`        // permission bits; 0 means 0600
@@ -31,17 +31,16 @@ type Header struct {
 
 	// Receivers of earlier releases ignore these.
 	WantsReports bool `json:"wants_reports,omitempty"`
-	KeepTime     bool `json:"keep_time,omitempty"` // the file gets Modified as its time of modification
+	KeepTime     bool `json:"keep_time,omitempty"` // set the file's modification time to Modified
 }
 
-// Offset tells the sender where to resume.
 type Offset struct {
 	Offset  int64 `json:"offset"`            // bytes that the receiver already has
 	Compare bool  `json:"compare,omitempty"` // the receiver may have the whole file, and wants the checksum first
 	Reports bool  `json:"reports,omitempty"` // the receiver writes Reports
 }
 
-// Report says how far a step of the transfer is.
+// Report is the progress of one step of the transfer.
 type Report struct {
 	Step  Step  `json:"step"`
 	Bytes int64 `json:"bytes"` // from the beginning of the file
@@ -51,32 +50,32 @@ type Report struct {
 type Step string
 
 const (
-	StepWaiting  Step = ""         // for the receiver's first line
+	StepWaiting  Step = ""         // waiting for the receiver's first line
 	StepChecking Step = "checking" // hashing the bytes that the receiver already has
 	StepCopying  Step = "copying"
 )
 
-// reportLine tells a Report from the other lines.
+// reportLine wraps a Report, to distinguish it from other lines.
 type reportLine struct {
 	Report *Report `json:"report"`
 }
 
-// answer is any line of the receiver.
+// answer can hold any line that the receiver writes.
 type answer struct {
 	reportLine
 	Offset
 	Done
 }
 
-// Done says that the file is complete, verified and on disk.
+// Done confirms that the file is complete, verified and on disk.
 type Done struct {
 	Path   string `json:"path"`   // at the receiver
 	SHA256 string `json:"sha256"` // in hexadecimal
 
-	TimeKept bool `json:"time_kept,omitempty"` // the Header has KeepTime, and the file has that time
+	TimeKept bool `json:"time_kept,omitempty"` // the modification time was set as Header.KeepTime requested
 }
 
-// maxFileName leaves room for the additions to the name of a partial file.
+// maxFileName leaves space for the prefix and suffix of a partial file's name.
 const maxFileName = 180
 
 // Check rejects a negative size, and a name that is hidden, could leave the directory, or is
@@ -114,7 +113,7 @@ func brokenNameRule(name string, windows bool) string {
 	return ""
 }
 
-// WriteLine writes v as a line of JSON, in one piece.
+// WriteLine writes v as a JSON line in a single Write.
 func WriteLine(w io.Writer, v any) error {
 	var b bytes.Buffer
 	if err := json.NewEncoder(&b).Encode(v); err != nil {
@@ -146,7 +145,7 @@ func ReadLine(r *bufio.Reader, v any) error {
 	return errors.New("a line is longer than 4 KiB")
 }
 
-// contextReader is a reader that fails once ctx ends.
+// contextReader is a reader that fails once ctx is done.
 type contextReader struct {
 	ctx context.Context
 	r   io.Reader

@@ -35,7 +35,7 @@ type Receiver struct {
 	finished []finished // oldest first
 }
 
-// finished is a completed transfer. Its Done may have been lost.
+// finished records a completed transfer, in case the sender did not receive Done.
 type finished struct {
 	part string
 	file os.FileInfo
@@ -52,7 +52,7 @@ func NewReceiver(dir string, log *slog.Logger) (*Receiver, error) {
 		err = errors.New("it is not a directory")
 	}
 	if err == nil {
-		dir, err = filepath.Abs(dir) // senders are told where their files are
+		dir, err = filepath.Abs(dir)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the --files directory %s: %w", dir, err)
@@ -69,7 +69,7 @@ func (r *Receiver) HandleStream(ctx context.Context, s *unicast.Stream) error {
 	return r.serve(ctx, cancel, s.Node(), bufio.NewReader(s.Reader(ctx)), s.Writer(ctx))
 }
 
-// serve is the receiver's side of the protocol. cancel ends ctx, in and out.
+// serve runs the receiver's side of the protocol. cancel cancels ctx, which also interrupts in and out.
 func (r *Receiver) serve(ctx context.Context, cancel context.CancelCauseFunc, peer string, in *bufio.Reader, out io.Writer) error {
 	var file Header
 	if err := ReadLine(in, &file); err != nil {
@@ -112,7 +112,7 @@ func (r *Receiver) serve(ctx context.Context, cancel context.CancelCauseFunc, pe
 // receivedMode is the sender's mode, but never setuid, setgid, sticky or writable by all.
 func receivedMode(file Header) os.FileMode { return cmp.Or(file.Mode&0o775, 0o600) }
 
-// receivedTime is the time of modification for a file that is complete now.
+// receivedTime returns the modification time for a file that has just been completed.
 func receivedTime(file Header) time.Time {
 	if file.KeepTime {
 		return file.Modified
@@ -120,7 +120,7 @@ func receivedTime(file Header) time.Time {
 	return time.Now()
 }
 
-// timePrecision is that of the coarsest file system, FAT.
+// timePrecision is the timestamp resolution of FAT, the coarsest file system.
 const timePrecision = 2 * time.Second
 
 // hasTime reports whether the file at path was modified at t. A file system may clamp a time without an error.
@@ -129,10 +129,9 @@ func hasTime(path string, t time.Time) bool {
 	return err == nil && info.ModTime().Sub(t).Abs() <= timePrecision
 }
 
-// confirmExisting completes the transfer without its bytes if path already has them, as
-// when only the last answer of an earlier attempt was lost. Otherwise checksum is empty.
-// Only a file that came from the same transfer is compared, so that a sender cannot test
-// guesses about other files.
+// confirmExisting completes the transfer without copying if path already has the right content, for example because
+// an earlier Done was lost. Otherwise it returns an empty checksum. It only compares a file that came from the same
+// transfer, so that a sender cannot probe the contents of other files.
 func (r *Receiver) confirmExisting(ctx context.Context, in io.Reader, out io.Writer, file Header, part, path string) (checksum string, err error) {
 	if !file.CanCompare {
 		return "", nil
@@ -163,7 +162,6 @@ func (r *Receiver) confirmExisting(ctx context.Context, in io.Reader, out io.Wri
 	return hex.EncodeToString(sum.Sum(nil)), readChecksum(in, sum)
 }
 
-// remember notes that part became the file at path.
 func (r *Receiver) remember(part, path string) {
 	if info, err := os.Lstat(path); err == nil {
 		r.mu.Lock()
@@ -195,7 +193,7 @@ func readChecksum(in io.Reader, sum hash.Hash) error {
 
 // receive completes and syncs the partial file, and returns its checksum.
 func (r *Receiver) receive(ctx context.Context, in io.Reader, out io.Writer, file Header, part string) (checksum string, err error) {
-	_ = os.Chmod(part, 0o600) // an attempt that ended just before its rename may have left it read-only
+	_ = os.Chmod(part, 0o600) // an attempt that failed just before the rename may have left it read-only
 	w, err := r.disk.OpenFile(part, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return "", err
@@ -241,7 +239,7 @@ func (r *Receiver) receive(ctx context.Context, in io.Reader, out io.Writer, fil
 	return hex.EncodeToString(sum.Sum(nil)), nil
 }
 
-// resume hashes the existing bytes into sum, and leaves w at its end.
+// resume hashes the existing bytes into sum, and leaves w positioned at the end of the file.
 func resume(ctx context.Context, w fsutil.File, sum io.Writer, size int64) (offset int64, err error) {
 	info, err := w.Stat()
 	if err != nil {
@@ -250,7 +248,7 @@ func resume(ctx context.Context, w fsutil.File, sum io.Writer, size int64) (offs
 	if info.Size() > size {
 		return 0, w.Truncate(0)
 	}
-	return io.Copy(sum, contextReader{ctx, w}) // this may take minutes
+	return io.Copy(sum, contextReader{ctx, w})
 }
 
 func unexpected(err error) error {
@@ -260,7 +258,7 @@ func unexpected(err error) error {
 	return err
 }
 
-// withoutPaths takes this machine's paths out of an error that the sender will read.
+// withoutPaths removes local paths from an error that will be sent to the sender.
 func withoutPaths(err error) error {
 	if p, ok := errors.AsType[*os.PathError](err); ok {
 		return fmt.Errorf("%s on the receiver: %w", p.Op, p.Err)

@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// reportInterval is the shortest time between two Reports. They share a thin link with the file.
+// reportInterval is the minimum time between Reports, which may share a slow link with the file.
 const reportInterval = 500 * time.Millisecond
 
-// reporter counts the bytes of one step that are written to it, and tells the sender.
+// reporter counts the bytes written to it and reports them to the sender.
 type reporter struct {
-	sender io.Writer // nil: it wants no reports
+	sender io.Writer // nil if the sender wants no reports
 	report Report
 	last   time.Time
 }

@@ -28,19 +28,19 @@ type Agent interface {
 // Sender sends one file through an agent.
 type Sender struct {
 	Agent  Agent
-	Path   string // of the file on this machine
+	Path   string // the local file
 	Header Header
 
 	Wait    bool          // wait for the receiver to join, within Timeout
 	Timeout time.Duration // for opening a stream
-	Retry   time.Duration // a transfer is given up after this long without progress; time in which this process is suspended does not count
+	Retry   time.Duration // give up after this long without progress, not counting time suspended
 
 	// The callbacks may be nil. SendToGroup calls them concurrently.
 
-	// Retrying is called when an attempt has failed and another will follow: for each new reason, and
-	// every 30 seconds for the same one. left is what remains of Retry.
+	// Retrying is called when a failed attempt will be retried: once for each new reason, and every 30 seconds while
+	// the reason stays the same. left is what remains of Retry.
 	Retrying func(reason string, left time.Duration)
-	// Waiting is called when an attempt has shown no progress for ten seconds, and goes on.
+	// Waiting is called when an attempt has made no progress for ten seconds but continues.
 	Waiting func(reason string)
 	// Progress is called five times a second while a stream is open, and when the transfer has succeeded.
 	Progress func(Progress)
@@ -50,7 +50,7 @@ type Sender struct {
 func NewHeader(name string, info fs.FileInfo) Header {
 	h := Header{Name: name, Size: info.Size(), Modified: info.ModTime().UTC(), Mode: info.Mode().Perm(), CanCompare: true, WantsReports: true}
 	if runtime.GOOS == "windows" {
-		h.Mode = 0 // every file there claims to be readable by all
+		h.Mode = 0 // on Windows, every file appears world-readable
 	}
 	return h
 }
@@ -62,7 +62,7 @@ type Result struct {
 	Resumed int  // attempts after the first
 }
 
-// Pauses between attempts.
+// Limits of the backoff between attempts.
 const (
 	minBackoff = 200 * time.Millisecond
 	maxBackoff = 2 * time.Second
@@ -76,11 +76,11 @@ type transfer struct {
 	tracker *tracker
 }
 
-// Send returns nil when node has the file, verified and on disk. It resumes a transfer that has begun,
-// until there was no progress for s.Retry. Every error is an *api.Fault.
+// Send sends the file to node, and returns nil once it is verified and on disk there. An interrupted transfer is
+// resumed until it has made no progress for s.Retry. Every error is an *api.Fault.
 func (s *Sender) Send(ctx context.Context, node string) (Result, error) { return s.send(ctx, node, 1) }
 
-// send is Send to one of so many nodes.
+// send implements Send. nodes is the total number of recipients, for progress reports.
 func (s *Sender) send(ctx context.Context, node string, nodes int) (Result, error) {
 	t := &transfer{Sender: s, node: node, tracker: newTracker(node, nodes)}
 	pause := await.Backoff{Min: minBackoff, Max: maxBackoff}
@@ -119,7 +119,7 @@ func (t *transfer) reportDone() {
 	}
 }
 
-// retryable reports whether a failure can end by itself, as when a node restarts.
+// retryable reports whether a failure may be temporary, as when a node restarts.
 func retryable(code api.Code) bool {
 	switch code {
 	case api.CodeNoReply, api.CodeTimeout, api.CodeNodeFailed, api.CodeNodeLeft,
@@ -139,7 +139,7 @@ func (t *transfer) attempt(ctx context.Context) error {
 	outgoing, toReceiver := io.Pipe()
 	fromReceiver, incoming := io.Pipe()
 
-	// These goroutines end with the stream, and are waited for below.
+	// These goroutines exit when the stream ends, and are waited for below.
 	var helpers sync.WaitGroup
 	var exchangeErr, openErr, idleErr error
 	answers := &answers{lines: make(chan answer, maxAnswers)}
@@ -179,7 +179,7 @@ func (t *transfer) attempt(ctx context.Context) error {
 	cutOff := errors.Is(exchangeErr, errStreamEnded) || errors.Is(exchangeErr, io.ErrClosedPipe) || errors.Is(exchangeErr, io.ErrUnexpectedEOF)
 	switch {
 	case exchangeErr == nil:
-		return nil // the receiver has confirmed the file, whatever became of the stream after that
+		return nil // the receiver confirmed the file, so a later stream error does not matter
 	case !cutOff:
 		return api.NewFault(api.CodeUsage, "", "cannot send the file: "+exchangeErr.Error(), nil)
 	case openErr != nil:
@@ -192,16 +192,16 @@ func (t *transfer) attempt(ctx context.Context) error {
 	return api.NewFault(api.CodeNoReply, "", "the receiver closed the transfer early; see its log for details", exchangeErr)
 }
 
-// maxAnswers is how many lines a receiver writes beside its Reports: two Offsets and Done.
+// maxAnswers is the number of lines that a receiver writes apart from Reports: two Offsets and Done.
 const maxAnswers = 3
 
-// answers are the receiver's lines. They are read all the time, since Reports arrive while the sender writes.
+// answers reads the receiver's lines continuously, because Reports arrive while the sender is writing.
 type answers struct {
 	lines chan answer // without Reports; closed after err is set
 	err   error
 }
 
-// read runs until r ends.
+// read reads lines until r ends.
 func (a *answers) read(r io.Reader, t *tracker, size int64) {
 	lines := bufio.NewReader(r)
 	for a.err == nil {
@@ -218,7 +218,7 @@ func (a *answers) read(r io.Reader, t *tracker, size int64) {
 		}
 	}
 	close(a.lines)
-	_, _ = io.Copy(io.Discard, r) // the stream ends only when all of it was read
+	_, _ = io.Copy(io.Discard, r)
 }
 
 func (a *answers) next() (answer, error) {
@@ -254,7 +254,7 @@ func (t *transfer) exchange(ctx context.Context, w io.WriteCloser, answers *answ
 	if _, err := w.Write(sum.Sum(nil)); err != nil {
 		return err
 	}
-	_ = w.Close() // before the answer, so that the stream's end costs no further round trip
+	_ = w.Close() // close before reading the answer, to save a round trip
 
 	last, err := answers.next()
 	if err != nil {
@@ -267,7 +267,7 @@ func (t *transfer) exchange(ctx context.Context, w io.WriteCloser, answers *answ
 	return nil
 }
 
-// checking returns a writer to sum whose bytes count as progress, since hashing a large file takes minutes.
+// checking wraps sum so that hashed bytes count as progress, because hashing a large file takes minutes.
 func (t *transfer) checking(sum io.Writer) io.Writer {
 	return io.MultiWriter(sum, &counter{t.tracker, Report{Step: StepChecking}})
 }

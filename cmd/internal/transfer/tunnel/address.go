@@ -18,8 +18,8 @@ import (
 
 // Address is where a local program listens or connects: a TCP port, or a unix socket.
 type Address struct {
-	Path string // of a unix socket
-	Host string // "": loopback, in both families
+	Path string // set for a Unix socket
+	Host string // empty means loopback, both IPv4 and IPv6
 	Port uint16
 }
 
@@ -30,7 +30,7 @@ const (
 	addressForms = "use PORT, HOST:PORT, or the path of a Unix socket such as ./app.sock"
 )
 
-// ParseAddress reads PORT, HOST:PORT, or a path that has a slash or follows "unix:".
+// ParseAddress parses PORT, HOST:PORT, or a socket path, which must contain a slash or start with "unix:".
 func ParseAddress(text string) (Address, error) {
 	text = strings.TrimPrefix(strings.TrimSpace(text), "tcp://")
 	if path, ok := strings.CutPrefix(text, "unix:"); ok {
@@ -81,23 +81,25 @@ func (a Address) isFile() bool { return a.Path != "" && a.Path[0] != '@' && a.Pa
 
 func (a Address) at(host string) string { return net.JoinHostPort(host, strconv.Itoa(int(a.Port))) }
 
-// ReachTime is how long a program may take to accept a connection. It covers three lost SYNs, and ends
-// before the caller's node gives up.
+// ReachTime is how long a program may take to accept a connection. It allows for three lost SYNs, and expires before
+// the calling node's timeout.
 const ReachTime = 8 * time.Second
 
-// Reason says why a program was not reached. It stays the same error when it travels as text.
+// Reason is an error that explains why a program was not reached. It is a string so that it still compares equal
+// after being sent as text.
 type Reason string
 
 func (r Reason) Error() string { return string(r) }
 
 const (
-	// ErrNoFiles says nothing about the program.
+	// ErrNoFiles means that the dial failed locally, so the program may be healthy.
 	ErrNoFiles = Reason("the process that offers the port has too many open files; " + sockerr.RaiseFiles)
 
 	errSilent = Reason("it does not respond")
 )
 
-// Dial connects to the program at a. Its error is for the caller at another node, and so does not name a.
+// Dial connects to the program at a. The error is sent to a caller on another node, so it does not reveal the
+// address.
 func (a Address) Dial(ctx context.Context) (End, error) {
 	conn, err := a.dial(ctx)
 	if err == nil {
@@ -132,7 +134,7 @@ func (a Address) dial(ctx context.Context) (net.Conn, error) {
 	return conn, err
 }
 
-// dialUnix waits while the program's backlog is full, as a dial by TCP does.
+// dialUnix retries while the program's backlog is full, to match the behavior of TCP.
 func dialUnix(ctx context.Context, path string) (net.Conn, error) {
 	pause := await.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
 	for {
@@ -143,7 +145,8 @@ func dialUnix(ctx context.Context, path string) (net.Conn, error) {
 	}
 }
 
-// listen returns two listeners for a port on loopback, since programs differ in what they take "localhost" for.
+// listen opens the listeners for a. A loopback port gets both IPv4 and IPv6, because programs resolve "localhost"
+// differently.
 func (a Address) listen() ([]net.Listener, error) {
 	first, err := a.listenFirst()
 	if err != nil {
@@ -184,6 +187,6 @@ func removeIfStale(path string) {
 		_ = conn.Close()
 	}
 	if sockerr.Refused(err) {
-		_ = os.Remove(path) // or the listener fails
+		_ = os.Remove(path) // if this fails, Listen reports the error
 	}
 }

@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	// A few transfers at once are quicker with large buffers. Many are not, and would need much memory.
+	// Large buffers speed up a few concurrent transfers. With many transfers they only waste memory.
 	largeBuffer = 128 << 10
 	maxLarge    = 16
 

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// command is a "parley expose", which dials its program when the agent asks.
+// command represents a running "parley expose", which dials its program when the agent asks it to.
 type command struct {
 	set   *Set
 	label string
@@ -17,10 +17,10 @@ type command struct {
 	gone  chan struct{}
 }
 
-// dialRequest is a dial that waits for a command.
+// dialRequest is a dial that is waiting for the command's response.
 type dialRequest struct {
 	answer chan dialed
-	closed chan struct{} // nobody waits any more
+	closed chan struct{} // closed when Dial has returned
 }
 
 type dialed struct {
@@ -31,7 +31,7 @@ type dialed struct {
 func (c *command) String() string { return c.label }
 
 func (c *command) Dial(ctx context.Context) (End, error) {
-	call := api.PortCall{ID: rand.Text()} // no other caller of the agent can guess it
+	call := api.PortCall{ID: rand.Text()} // unguessable by other clients of the agent
 	q := dialRequest{answer: make(chan dialed), closed: make(chan struct{})}
 	c.set.dialRequests.Store(call.ID, q)
 	defer c.set.dialRequests.Delete(call.ID)
@@ -50,8 +50,8 @@ func (c *command) Dial(ctx context.Context) (End, error) {
 	}
 }
 
-// Expose offers the port of a command until ctx or the loop ends. It yields an empty call once the name is offered,
-// and then one for each connection that it needs. The command responds to those by [Set.Answer].
+// Expose offers a command's port until ctx is done or the iteration stops. It yields an empty call once the name is
+// offered, and then one call for each connection that the command must dial. The command responds with [Set.Answer].
 func (s *Set) Expose(ctx context.Context, offer api.Port) iter.Seq2[api.PortCall, error] {
 	return func(yield func(api.PortCall, error) bool) {
 		c := &command{set: s, label: offer.To, asks: make(chan api.PortCall), gone: make(chan struct{})}
@@ -76,7 +76,7 @@ func (s *Set) Expose(ctx context.Context, offer api.Port) iter.Seq2[api.PortCall
 	}
 }
 
-// Answer takes the result of the dial that a call has asked for. It closes a connection that comes too late.
+// Answer delivers the result of the dial for the call with that id. It closes a connection that arrives too late.
 func (s *Set) Answer(id string, local End, err error) {
 	if found, ok := s.dialRequests.Load(id); ok {
 		q := found.(dialRequest)
@@ -91,7 +91,7 @@ func (s *Set) Answer(id string, local End, err error) {
 	}
 }
 
-// Connect dials a port for a command, and then borrows the command's End. It returns when the two are joined.
+// Connect dials a remote port for a command, and then borrows the command's End. It returns once the two are joined.
 func (s *Set) Connect(ctx context.Context, to api.PortTarget, borrow func() (End, error)) error {
 	remote, err := s.node.Dial(ctx, to)
 	if err != nil {
@@ -100,9 +100,9 @@ func (s *Set) Connect(ctx context.Context, to api.PortTarget, borrow func() (End
 	local, err := borrow()
 	if err != nil {
 		remote.finish(ctx, err)
-		return nil // the command has gone
+		return nil // the command has exited
 	}
-	if !s.tasks.Start(func() { _ = s.join(local, remote) }) { // the command is told of a failure
+	if !s.tasks.Start(func() { _ = s.join(local, remote) }) { // join reports a failure to the command
 		remote.finish(ctx, errStopping)
 		local.finish(ctx, errStopping)
 	}

@@ -10,15 +10,15 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// Spec is a [[port]] of the configuration. With a Node it listens at Address for that node's port.
-// Without one it offers the program at Address under Name.
+// Spec is a [[port]] table of the configuration. If Node is set, the agent listens at Address and forwards to that
+// node's port. Otherwise it offers the program at Address under Name.
 type Spec struct {
 	api.PortTarget
 	Address Address
 	Groups  []string
 }
 
-// Replaces reports whether both need the same name or the same address to listen at.
+// Replaces reports whether s and other use the same port name or the same listen address.
 func (s Spec) Replaces(other Spec) bool {
 	if s.listens() {
 		return other.listens() && s.Address == other.Address
@@ -28,8 +28,8 @@ func (s Spec) Replaces(other Spec) bool {
 
 func (s Spec) listens() bool { return s.Node != "" }
 
-// Apply makes specs the configured ports, or keeps the old ones if one of them cannot be opened.
-// Names and addresses that stay are served throughout, and no open connection is affected.
+// Apply replaces the configured ports with specs. If one cannot be opened, it restores the old ports. Unchanged names
+// and addresses are served without interruption, and open connections are not affected.
 func (s *Set) Apply(specs []Spec) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -40,7 +40,7 @@ func (s *Set) Apply(specs []Spec) error {
 	return nil
 }
 
-// applyLocked closes first, since a new address may overlap an old one.
+// applyLocked closes removed ports before it opens new ones, because their addresses may overlap.
 func (s *Set) applyLocked(specs []Spec) (failures error) {
 	for _, old := range s.specs {
 		if !slices.ContainsFunc(specs, old.Replaces) {
@@ -107,12 +107,12 @@ func (s *Set) applyForwardLocked(spec Spec) error {
 	return nil
 }
 
-// forward is a Listener of the configuration.
+// forward is a configured Listener that forwards to a remote port.
 type forward struct {
 	set      *Set
 	listener *Listener
 	to       atomic.Pointer[api.PortTarget]
-	failure  atomic.Pointer[error] // of the latest dial
+	failure  atomic.Pointer[error] // result of the latest dial
 }
 
 func (f *forward) connect(ctx context.Context, local func() End) error {

@@ -14,18 +14,19 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// A unix socket cannot tell an orderly end from a killed process. So bytes between a command and its agent travel
-// in frames: a kind, the size in two bytes, and the content.
+// A Unix socket cannot distinguish a clean close from a killed process, so data between a command and its agent is
+// framed. A frame is a kind byte, a two-byte size, and the content.
 const (
 	frameData  = 'd'
-	frameEnd   = 'e' // of the sender's direction
+	frameEnd   = 'e' // the sender has half-closed
 	frameFault = 'f' // an api.Fault in JSON; the last frame
 
 	frameHead = 3
 	maxFrame  = math.MaxUint16
 )
 
-// ErrControlClosed means that the command or the agent at the other end of the control socket has gone without a word.
+// ErrControlClosed means that the command or agent at the other end of the control socket disconnected without giving
+// a reason.
 var ErrControlClosed = errors.New("the control socket was closed")
 
 // framedEnd is a control connection that carries frames.
@@ -33,11 +34,11 @@ type framedEnd struct {
 	control net.Conn
 
 	in        *bufio.Reader
-	left      int        // of the data frame that is being read
+	left      int        // unread bytes in the current data frame
 	hasEnded  bool       // Read has returned io.EOF
-	peerFault *api.Fault // by the other side
+	peerFault *api.Fault // the fault that the other side sent
 
-	writeFailed bool // a write has failed, perhaps within a frame
+	writeFailed bool // possibly in the middle of a frame
 }
 
 func newFramedEnd(control net.Conn) *framedEnd {
@@ -58,7 +59,7 @@ func (f *framedEnd) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// readHead begins a data frame, or returns the error that another frame stands for.
+// readHead reads a frame header. It returns nil for a data frame, and the corresponding error for any other frame.
 func (f *framedEnd) readHead() error {
 	var head [frameHead]byte
 	if _, err := io.ReadFull(f.in, head[:]); err != nil {
@@ -112,16 +113,16 @@ func (f *framedEnd) lost(error) error { return ErrControlClosed }
 
 func (f *framedEnd) interrupt() { _ = f.control.SetDeadline(past) }
 
-// faultTimeout is how long a fault waits for room in the control socket, or for its last bytes.
+// faultTimeout limits how long finish waits to write or read a fault frame.
 const faultTimeout = 100 * time.Millisecond
 
 func (f *framedEnd) finish(_ context.Context, failure error) {
 	_ = f.control.SetDeadline(time.Now().Add(faultTimeout))
 	if fault, ok := errors.AsType[*api.Fault](failure); ok && !f.writeFailed && fault != f.peerFault {
-		text, _ := json.Marshal(fault) // it cannot fail
+		text, _ := json.Marshal(fault)
 		_ = f.writeFrame(frameFault, text[:min(len(text), maxFrame)])
 	}
-	if f.hasEnded && failure == ErrControlClosed { // no Read has looked for the reason
+	if f.hasEnded && failure == ErrControlClosed { // Read has stopped at EOF, so look for a fault frame here
 		_ = f.readHead()
 	}
 	_ = f.control.Close()

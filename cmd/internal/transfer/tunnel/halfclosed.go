@@ -7,11 +7,11 @@ import (
 	"github.com/parley-mesh/parley/internal/net/tcp"
 )
 
-// Nothing reads an End that has ended its direction. If it then goes away, only a write shows that,
-// and the program at the other End may never make one.
+// After an End has half-closed, nothing reads from it. If it then disconnects, only a write reveals that, and the
+// program at the other End may never write.
 
-// awaitEndOrLoss waits for the remaining direction. It returns an error if the receiver goes away first, but not
-// while the last bytes of that receiver wait for a slow reader.
+// awaitEndOrLoss waits for the remaining direction to finish, probing the receiver periodically. It returns an error
+// if the receiver disconnects, unless the receiver's final bytes are still waiting for a slow reader.
 func (f *flow) awaitEndOrLoss() error {
 	pauses := await.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 	for {
@@ -26,7 +26,7 @@ func (f *flow) awaitEndOrLoss() error {
 	}
 }
 
-// probe makes a write that sends nothing.
+// probe detects a lost connection with a zero-length write.
 func probe(e End) error {
 	if wire := e.wire(); wire != nil {
 		if _, err := wire.Write(nil); err != nil {
