@@ -143,8 +143,8 @@ func (p *port) reach(ctx context.Context, within time.Duration) (End, error) {
 }
 
 const (
-	checkTime  = 2 * time.Second // as for a silent port of another node
-	checkPause = time.Second     // after a dial that has succeeded
+	checkTimeout  = 2 * time.Second // as for a silent port of another node
+	checkInterval = time.Second     // after a dial that has succeeded
 )
 
 // check brings down up to date. Programs log or even punish a connection without a request, so one that
@@ -158,12 +158,12 @@ func (p *port) check(ctx context.Context, fresh bool) {
 		return
 	}
 	p.mu.Lock()
-	isDue := p.tried.Before(asked) && (p.down != "" || fresh && time.Since(p.tried) > checkPause)
+	isDue := p.tried.Before(asked) && (p.down != "" || fresh && time.Since(p.tried) > checkInterval)
 	p.mu.Unlock()
 	if !isDue {
 		return
 	}
-	if local, err := p.reach(ctx, checkTime); err == nil {
+	if local, err := p.reach(ctx, checkTimeout); err == nil {
 		local.finish(ctx, nil)
 	}
 }

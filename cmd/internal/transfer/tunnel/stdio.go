@@ -31,7 +31,7 @@ func Stdio(in io.Reader, out io.Writer, typed bool) End {
 	go s.readInput(in)
 	var output *io.PipeReader
 	output, s.out = io.Pipe()
-	go s.writeOutput(closingAlone(out, in), output)
+	go s.writeOutput(halfCloser(out, in), output)
 	return s
 }
 

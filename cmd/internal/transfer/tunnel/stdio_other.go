@@ -4,4 +4,4 @@ package tunnel
 
 import "io"
 
-func closingAlone(out io.Writer, _ io.Reader) io.Writer { return out }
+func halfCloser(out io.Writer, _ io.Reader) io.Writer { return out }

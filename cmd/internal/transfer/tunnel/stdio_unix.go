@@ -8,8 +8,8 @@ import (
 	"syscall"
 )
 
-// closingAlone returns out such that its reader sees Close while in is open. Under inetd or socat both are one socket.
-func closingAlone(out io.Writer, in io.Reader) io.Writer {
+// halfCloser returns out such that its reader sees Close while in is open. Under inetd or socat both are one socket.
+func halfCloser(out io.Writer, in io.Reader) io.Writer {
 	output, _ := out.(*os.File)
 	input, _ := in.(*os.File)
 	ofOutput, _ := output.Stat() // nil after an error, which is the same as no file
