@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// writeTar writes a compressed tar archive that has the files in the directory top.
+// writeTar writes a compressed tar archive with files under the directory top.
 func writeTar(target, top string, files []file, modified time.Time) error {
 	var b bytes.Buffer
 	archive := tar.NewWriter(&b)
@@ -29,7 +29,7 @@ func writeTar(target, top string, files []file, modified time.Time) error {
 	return os.WriteFile(target, compress(b.Bytes()), 0o644)
 }
 
-// writeZip writes a zip archive that has the files in the directory top.
+// writeZip writes a zip archive with files under the directory top.
 func writeZip(target, top string, files []file, modified time.Time) error {
 	var b bytes.Buffer
 	archive := zip.NewWriter(&b)
@@ -53,8 +53,8 @@ func writeZip(target, top string, files []file, modified time.Time) error {
 // compress returns data in the gzip format, without a name or a time.
 func compress(data []byte) []byte {
 	var b bytes.Buffer
-	w, _ := gzip.NewWriterLevel(&b, gzip.BestCompression) // as Debian asks; only an invalid level fails
-	_, _ = w.Write(data)                                  // a buffer does not fail
+	w, _ := gzip.NewWriterLevel(&b, gzip.BestCompression) // Debian policy requires this level
+	_, _ = w.Write(data)
 	_ = w.Close()
 	return b.Bytes()
 }

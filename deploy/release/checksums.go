@@ -14,7 +14,7 @@ const checksums = "SHA256SUMS"
 // releaseFile matches the names of the archives and packages of any version.
 var releaseFile = regexp.MustCompile(`^parley_\d.*_(linux|darwin|windows)_\w+\.(tar\.gz|zip|deb|rpm)$`)
 
-// prepareOutput makes the directory, and removes the files of a previous release from it. Other files stay.
+// prepareOutput creates dir and removes any previous release from it. It keeps other files.
 func prepareOutput(dir string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
@@ -34,7 +34,7 @@ func prepareOutput(dir string) error {
 	return nil
 }
 
-// writeChecksums lists the release in dir as "sha256sum -c" reads it, and prints the paths of all its files.
+// writeChecksums writes SHA256SUMS for the release in dir, and prints the paths of the release files.
 func writeChecksums(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {

@@ -16,14 +16,14 @@ import (
 
 const program = "./cmd/parley"
 
-// file is one file of an archive. Its name has slashes.
+// file is one file of an archive. Its name is slash-separated.
 type file struct {
 	name string
 	mode fs.FileMode
 	data []byte
 }
 
-// armVersion is that of linux/arm. It includes the first Raspberry Pi and the Zero.
+// armVersion is GOARM for linux/arm. Version 6 supports the first Raspberry Pi and the Zero.
 const armVersion = "6"
 
 // env returns the variables that make Go build a static program for any processor of p.
@@ -114,7 +114,8 @@ func thirdPartyLicenses(p platform) ([]byte, error) {
 // commandHeading matches the heading of a command in the manual page of the whole program.
 var commandHeading = regexp.MustCompile(`(?m)^\.SH PARLEY (.+)$`)
 
-// generateManual builds the program for this machine, and has it print its manual pages and completion scripts.
+// generateManual builds the program for this machine, and runs it to generate the manual pages and completion
+// scripts.
 func generateManual(src source, work string) ([]file, error) {
 	parley, err := compile(src, platform{runtime.GOOS, runtime.GOARCH}, work)
 	if err != nil {
@@ -136,7 +137,7 @@ func generateManual(src source, work string) ([]file, error) {
 
 	for _, c := range []struct{ shell, name, end string }{
 		{"bash", "parley.bash", ""},
-		{"zsh", "_parley", "_parley \"$@\"\n"}, // zsh loads this file at the first Tab, which must complete, too
+		{"zsh", "_parley", "_parley \"$@\"\n"}, // zsh loads this file on the first Tab, and must complete that one too
 		{"fish", "parley.fish", ""},
 		{"powershell", "parley.ps1", ""},
 	} {

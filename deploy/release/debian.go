@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// maintainer must have an address. The project has no mailbox, so it is one that RFC 2606 reserves as invalid.
+// maintainer needs an email address. The project has none, so it uses a domain that RFC 2606 reserves as invalid.
 const maintainer = "The Parley authors <no-mailbox@parley.invalid>"
 
 const debianCopyright = `Parley, from https://github.com/parley-mesh/parley
@@ -31,7 +31,7 @@ const lintianOverrides = `# The program is built without cgo, so that one file r
 parley: statically-linked-binary *usr/bin/parley*
 `
 
-// debianFiles returns the files that Debian's policy asks of a package, under their absolute paths.
+// debianFiles returns the files that Debian policy requires, with absolute paths.
 func debianFiles(src source) []file {
 	version := strings.Replace(src.version, "-", "~", 1) // as nfpm writes a pre-release
 	changelog := fmt.Appendf(nil, debianChangelog, version, maintainer, src.time.Format(time.RFC1123Z))

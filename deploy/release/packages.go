@@ -13,7 +13,7 @@ import (
 // Later versions need a newer Go than go.mod does.
 const nfpm = "github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.46.3"
 
-// packageSpec has everything about the packages but their files.
+// packageSpec is the nfpm configuration, without the list of files.
 const packageSpec = "deploy/release/nfpm.yaml"
 
 // entry is one file or directory in nfpm's list "contents".
@@ -26,7 +26,7 @@ type entry struct {
 	} `json:"file_info"`
 }
 
-// installedAt says where the packages put the files of the archive that are not documents or manual pages.
+// installedAt maps archive files to their installed paths, except for documents and manual pages.
 var installedAt = map[string]string{
 	"parley":                        "/usr/bin/parley",
 	"deploy/systemd/agent.toml":     configFile,
@@ -40,10 +40,10 @@ const (
 	documents  = "/usr/share/doc/parley"
 )
 
-// installed returns f as a package of the given format has it, under its absolute path.
+// installed returns f as it is installed by a package of the given format.
 func installed(f file, format string) file {
 	switch {
-	case path.IsAbs(f.name): // it is made for this format
+	case path.IsAbs(f.name): // already specific to this format
 	case installedAt[f.name] != "":
 		f.name = installedAt[f.name]
 	case f.name == "completions/_parley" && format == "deb":

@@ -9,19 +9,18 @@ import (
 	"time"
 )
 
-// source names what is released.
 type source struct {
 	version  string // without the v of a tag
 	commit   string
-	time     time.Time // of the commit
-	modified bool      // a tracked file differs from the commit
+	time     time.Time
+	modified bool // a tracked file differs from the commit
 }
 
-// versionPattern accepts what Go, deb and rpm all take as a version.
+// versionPattern matches the versions that are valid for Go, deb and rpm alike.
 var versionPattern = regexp.MustCompile(`^\d+\.\d+\.\d+(-[0-9A-Za-z]+(\.[0-9A-Za-z]+)*)?$`)
 
-// describeSource asks git about the clone in dir. Without a given version, an unchanged checkout of a tag
-// has the tag's version. Anything else is a snapshot, which package managers sort after the last tag.
+// describeSource describes the git clone in dir. If version is empty, a clean checkout of a tag gets the tag's
+// version. Anything else gets a snapshot version, which package managers sort after the last tag.
 func describeSource(dir, version string) (source, error) {
 	git := func(args ...string) (string, error) {
 		out, err := output(nil, "git", append([]string{"-C", dir}, args...)...)
@@ -42,7 +41,7 @@ func describeSource(dir, version string) (source, error) {
 	}
 	src := source{commit: commit, time: time.Unix(unix, 0).UTC(), modified: changes != ""}
 
-	// git describe fails where there is no such tag, which is no error here.
+	// git describe fails if there is no such tag, which is expected.
 	lastTag, _ := git("describe", "--tags", "--match=v[0-9]*", "--abbrev=0")
 	exactTag, _ := git("describe", "--tags", "--match=v[0-9]*", "--exact-match")
 	src.version = strings.TrimPrefix(cmp.Or(version, lastTag, "0.0.0"), "v")

@@ -9,16 +9,16 @@ import (
 	"time"
 )
 
-// End is one end of a connection. Read returns io.EOF only after an orderly end.
+// End is one end of a connection. Read returns io.EOF only after a clean close.
 type End interface {
 	io.ReadWriter
 
-	// closeWrite passes an orderly end on.
+	// closeWrite half-closes the End.
 	closeWrite() error
 	// interrupt makes all reads and writes fail.
 	interrupt()
-	// finish closes the End. After a failure its reader gets the bytes that were written, unless ctx
-	// has ended, and then an error.
+	// finish closes the End. If failure is not nil, the peer receives the bytes that were already written, unless ctx
+	// is done, and then an error.
 	finish(ctx context.Context, failure error)
 
 	// poller returns a Read that fails with os.ErrDeadlineExceeded instead of blocking, or nil if the End has none.
@@ -29,11 +29,11 @@ type End interface {
 	lost(error) error
 }
 
-// stallTime is how long the last bytes of a broken connection wait for a reader that takes none.
+// stallTime is how long the last bytes of a broken connection wait for a reader that makes no progress.
 const stallTime = 30 * time.Second
 
-// Join copies between two ends until both directions have ended, one end has failed, or ctx ends.
-// It closes both, and returns the first failure.
+// Join copies data between a and b until both directions reach EOF, one End fails, or ctx is done. It closes both
+// Ends, and returns the first failure.
 func Join(ctx context.Context, a, b End) error {
 	j := &joint{a: a, b: b}
 	interrupted := make(chan struct{})
@@ -68,8 +68,8 @@ func (j *joint) interrupt() {
 	j.b.interrupt()
 }
 
-// run copies one direction. An end that takes no more may have sent something that is still to be read, as a
-// server does that rejects an upload. So a failed write lets the opposite direction finish.
+// run copies one direction. After a failed write, it lets the opposite direction finish, because an End that stops
+// reading may still have sent data, as when a server rejects an upload.
 func (j *joint) run(f, opposite *flow) {
 	readErr, writeErr := f.copy()
 	close(f.done)
@@ -93,7 +93,7 @@ func (j *joint) run(f, opposite *flow) {
 type flow struct {
 	to, from End
 	hasMoved atomic.Bool
-	hasEnded atomic.Bool // from has ended in order
+	hasEnded atomic.Bool // from returned io.EOF
 	done     chan struct{}
 }
 

@@ -11,17 +11,19 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
-// A command sends one byte, with its socket attached if it can. The agent answers with one of these.
+// To lend its End, a command sends one byte, with its socket attached if possible. The agent responds with one of
+// these bytes.
 const (
-	// The agent copies from and to the socket itself, while the control connection lasts.
-	// One frame on that tells how the connection has ended.
+	// socketTaken means that the agent uses the socket directly for as long as the control connection is open. One
+	// final frame on the control connection reports the result.
 	socketTaken = 't'
 
-	// There was no socket, as for standard input, on Windows, or through a forwarded control socket.
+	// sendFrames means that no socket arrived, so the data must be sent in frames. This applies to standard input, to
+	// Windows, and to a forwarded control socket.
 	sendFrames = 'f'
 )
 
-// Lend joins local to the connection that the agent has for control, and is otherwise like [Join].
+// Lend is like [Join], but joins local to the agent's connection at the other end of control.
 func Lend(ctx context.Context, control *net.UnixConn, local End) error {
 	agent := newFramedEnd(control)
 	stop := context.AfterFunc(ctx, agent.interrupt)
@@ -29,11 +31,11 @@ func Lend(ctx context.Context, control *net.UnixConn, local End) error {
 	own, _ := local.(*socketEnd)
 	var err error
 	if offer(control, own) == socketTaken && own != nil {
-		_ = own.conn.Close() // not before, or macOS would discard the socket on its way
+		_ = own.conn.Close() // closing any earlier makes macOS discard the socket in transit
 		err = agent.readHead()
 		_ = control.Close()
 	} else {
-		err = Join(ctx, local, agent) // it also finds a broken control connection
+		err = Join(ctx, local, agent) // Join also detects a broken control connection
 	}
 	switch {
 	case err == nil || err == io.EOF:
@@ -46,7 +48,7 @@ func Lend(ctx context.Context, control *net.UnixConn, local End) error {
 	return err
 }
 
-// offer sends the first byte, and returns the agent's answer, or 0. own may be nil.
+// offer sends the first byte and returns the agent's response, or 0 on failure. own may be nil.
 func offer(control *net.UnixConn, own *socketEnd) byte {
 	if own == nil || socket.Lend(control, own.conn) != nil {
 		_, _ = control.Write([]byte{0})
@@ -56,30 +58,30 @@ func offer(control *net.UnixConn, own *socketEnd) byte {
 	return answer[0]
 }
 
-// Borrow returns the End that a command lends over control. It owns control.
+// Borrow returns the End that a command lends over control. It takes ownership of control.
 func Borrow(ctx context.Context, control *net.UnixConn) (End, error) {
 	command := newFramedEnd(control)
 	stop := context.AfterFunc(ctx, command.interrupt)
 	defer stop()
 	conn, err := socket.Borrow(control)
 	if errors.Is(err, socket.ErrNoDescriptor) {
-		_, _ = control.Write([]byte{sendFrames}) // a command that has gone shows at the first Read
+		_, _ = control.Write([]byte{sendFrames}) // a write error resurfaces in the first Read
 		return command, nil
 	}
 	if err != nil {
 		_ = control.Close()
 		return nil, err
 	}
-	_, _ = control.Write([]byte{socketTaken}) // likewise
+	_, _ = control.Write([]byte{socketTaken}) // the watcher detects a broken connection
 	b := &borrowedEnd{socketEnd: newSocketEnd(conn), command: command}
-	b.watcher.Go(func() { // finish ends it, and waits
+	b.watcher.Go(func() { // finish stops this goroutine and waits for it
 		_, _ = control.Read(make([]byte, 1))
 		_ = conn.Close()
 	})
 	return b, nil
 }
 
-// borrowedEnd is the socket of a command. It is closed when that command ends.
+// borrowedEnd is a socket that a command has lent. It is closed when that command exits.
 type borrowedEnd struct {
 	*socketEnd
 	command *framedEnd
@@ -88,7 +90,7 @@ type borrowedEnd struct {
 
 func (b *borrowedEnd) finish(ctx context.Context, failure error) {
 	b.socketEnd.finish(ctx, failure)
-	if !errors.As(failure, new(*api.Fault)) { // the local program knows what it has done itself
+	if !errors.As(failure, new(*api.Fault)) { // only remote failures are reported to the command
 		_ = b.command.closeWrite()
 	}
 	b.command.finish(ctx, failure)

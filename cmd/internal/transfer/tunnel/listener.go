@@ -14,19 +14,20 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
-// maxConnections limits the connections of one Listener to what a node takes from one caller. Further ones are reset.
+// maxConnections limits a Listener to the number of connections that a node accepts from one caller. Additional
+// connections are reset.
 const maxConnections = 4096
 
-// Connect connects to a port of another node, and then calls local. It joins the two as [Join] does.
+// Connect dials a port of another node, calls local to get the local End, and joins the two with [Join].
 type Connect func(ctx context.Context, local func() End) error
 
-// Listener is a local address whose connections go to a port of another node.
+// Listener accepts local connections and forwards them to a port of another node.
 type Listener struct {
 	sockets []net.Listener
 	open    atomic.Int32
 }
 
-// Listen binds a. Its error is a fault.
+// Listen binds a. It returns an *api.Fault on failure.
 func Listen(a Address) (*Listener, error) {
 	sockets, err := a.listen()
 	if err == nil {
@@ -39,18 +40,17 @@ func Listen(a Address) (*Listener, error) {
 	return nil, api.NewFault(api.CodeUsage, "", fmt.Sprintf("%v; %s", err, advice), err)
 }
 
-// Addr returns the address that was bound.
 func (l *Listener) Addr() net.Addr { return l.sockets[0].Addr() }
 
-// Close frees the address, and leaves the accepted connections open.
+// Close stops listening. Accepted connections stay open.
 func (l *Listener) Close() {
 	for _, socket := range l.sockets {
 		_ = socket.Close()
 	}
 }
 
-// Serve connects each program that comes. It returns after Close when all connections have ended, or when ctx ends.
-// A program only sees a reset, so report is told why a connection has failed.
+// Serve calls connect for each accepted connection. It returns when ctx is done, or after Close once all connections
+// have ended. It passes connection failures to report, because the local program only sees a reset.
 func (l *Listener) Serve(ctx context.Context, connect Connect, report func(error)) {
 	defer context.AfterFunc(ctx, l.Close)()
 	var all sync.WaitGroup
@@ -71,7 +71,8 @@ func (l *Listener) Serve(ctx context.Context, connect Connect, report func(error
 	}
 }
 
-// accept returns the next connection, or nil once socket is closed. It outlasts a lack of file descriptors.
+// accept returns the next connection, or nil once socket is closed. It retries after errors such as running out of
+// file descriptors.
 func accept(ctx context.Context, socket net.Listener, report func(error)) net.Conn {
 	pause := await.Backoff{Min: 10 * time.Millisecond, Max: time.Second}
 	for {
@@ -99,7 +100,7 @@ func (l *Listener) carry(ctx context.Context, local End, connect Connect) error 
 	return connect.With(ctx, local)
 }
 
-// With connects an End that exists already, and closes it in any case.
+// With connects an existing End, and always closes it.
 func (connect Connect) With(ctx context.Context, local End) error {
 	isJoined := false
 	err := connect(ctx, func() End {

@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/netconn"
 )
 
-// program is what stands behind a port: an Address, or a command that dials one.
+// program is the backend of a port: an Address, or a command that dials one.
 type program interface {
 	Dial(ctx context.Context) (End, error)
 	String() string
@@ -26,14 +26,14 @@ type port struct {
 	set      *Set
 	name     string
 	listener net.Listener
-	closed   chan struct{} // when it takes no more connections
+	closed   chan struct{} // closed when the port stops accepting connections
 	open     atomic.Int32
-	checking chan struct{} // has a token while check runs
+	checking chan struct{} // semaphore held by check
 
 	mu      sync.Mutex
 	program program
 	groups  []string
-	exit    func()    // from those groups
+	exit    func()    // leaves those groups
 	down    string    // why the latest dial of the program failed
 	tried   time.Time // when that dial ended
 }
@@ -62,7 +62,8 @@ func (s *Set) expose(name string, groups []string, behind program) (*port, error
 	return p, nil
 }
 
-// change applies to further connections. The node stays in the groups that the port keeps.
+// change sets the groups and the backend for future connections. It enters the new groups before leaving the old
+// ones, so the node stays in any that are unchanged.
 func (p *port) change(groups []string, behind program) error {
 	exit, err := p.set.node.Enter(groups)
 	if err != nil {
@@ -105,20 +106,20 @@ func (p *port) answer(conn net.Conn) {
 	local, err := p.reach(s.ctx, ReachTime)
 	if err != nil {
 		s.log.Warn("rejected a connection to a port", "port", p.name, "to", p.describe().To, "peer", peer, "err", err)
-		_ = friend.Of(conn.(*netconn.Conn)).Answer(err) // the caller may have gone
+		_ = friend.Of(conn.(*netconn.Conn)).Answer(err) // the caller may have disconnected
 		_ = conn.Close()
 		return
 	}
 	p.open.Add(1)
 	defer p.open.Add(-1)
 	s.log.Info("accepted a connection", "port", p.name, "peer", peer)
-	_ = friend.Of(conn.(*netconn.Conn)).Answer(nil) // join finds a caller that has gone
+	_ = friend.Of(conn.(*netconn.Conn)).Answer(nil) // join detects a caller that has disconnected
 	if err := s.join(local, Remote(conn)); err != nil {
 		s.log.Debug("a connection was interrupted", "port", p.name, "peer", peer, "err", err)
 	}
 }
 
-// reach dials the program, and notes whether it is down. The error is then a *wiring.DownError.
+// reach dials the program and records whether it is down, in which case it returns a *wiring.PortDownError.
 func (p *port) reach(ctx context.Context, within time.Duration) (End, error) {
 	p.mu.Lock()
 	behind := p.program
@@ -143,12 +144,12 @@ func (p *port) reach(ctx context.Context, within time.Duration) (End, error) {
 }
 
 const (
-	checkTimeout  = 2 * time.Second // as for a silent port of another node
-	checkInterval = time.Second     // after a dial that has succeeded
+	checkTimeout  = 2 * time.Second // dial timeout for a health check
+	checkInterval = time.Second     // minimum interval between checks of a healthy program
 )
 
-// check brings down up to date. Programs log or even punish a connection without a request, so one that
-// is not known to be down is tried only with fresh.
+// check updates p.down by dialing the program. Programs may log or penalize empty connections, so a program that is
+// not known to be down is dialed only if fresh is true.
 func (p *port) check(ctx context.Context, fresh bool) {
 	asked := time.Now()
 	select {

@@ -62,8 +62,8 @@ func (r remoteEnd) finish(ctx context.Context, failure error) {
 	}
 }
 
-// awaitReader waits while a live peer has not taken the last bytes. Once it is closed, the connection
-// would give up a reader that pauses, such as a pager.
+// awaitReader waits until the peer has received all pending bytes or is lost. Closing earlier would time out a reader
+// that pauses, such as a pager.
 func (r remoteEnd) awaitReader(ctx context.Context) {
 	pause := await.Backoff{Min: time.Millisecond, Max: time.Second}
 	for hasPending(r) && pause.Sleep(ctx) {

@@ -17,27 +17,27 @@ import (
 	"github.com/parley-mesh/parley/netconn"
 )
 
-// Node is what a Set needs of its agent. The errors of its functions are faults.
+// Node is the part of the agent that a Set uses. Its functions return *api.Fault errors.
 type Node struct {
 	Net   *netconn.Network
 	Dial  func(ctx context.Context, to api.PortTarget) (End, error)
 	Enter func(groups []string) (exit func(), err error)
 	Log   *slog.Logger
 
-	SocketGroup *socket.Group // may connect to the unix sockets at which ports listen; nil: none
+	SocketGroup *socket.Group // the group that may connect to the listening Unix sockets, if any
 }
 
-// Set has the ports of an agent, and their connections. All methods may be called concurrently.
+// Set holds an agent's ports and their connections. It is safe for concurrent use.
 type Set struct {
 	node   Node
 	log    *ratelog.Log
-	ctx    context.Context // of all connections
+	ctx    context.Context // parent context of all connections
 	cancel context.CancelCauseFunc
 	tasks  await.TaskGroup // all goroutines; Shutdown waits for them
 	cutOff atomic.Int32
 
-	ports        sync.Map // *port by name, those of commands too
-	dialRequests sync.Map // question by the ID of its call
+	ports        sync.Map // *port by name, including the ports of commands
+	dialRequests sync.Map // dialRequest by call ID
 
 	mu         sync.Mutex
 	specs      []Spec
@@ -47,7 +47,6 @@ type Set struct {
 
 var errStopping = api.Stopping("", netconn.ErrClosed)
 
-// NewSet returns a Set without ports.
 func NewSet(node Node) *Set {
 	s := &Set{
 		node: node, log: ratelog.NewLimited(node.Log, 60, time.Minute),
@@ -65,18 +64,18 @@ func (s *Set) join(local, remote End) error {
 	return err
 }
 
-// Shutdown takes no further connections, and waits for the open ones. It resets those that outlast ctx,
-// and returns their number. It may be called again.
+// Shutdown stops accepting connections and waits for the open ones to finish. When ctx is done, it resets the
+// remaining connections and returns their number. It may be called more than once.
 func (s *Set) Shutdown(ctx context.Context) (cutOff int) {
 	s.tasks.Close()
 	s.node.Net.StopListening()
-	_ = s.Apply(nil) // it only closes
+	_ = s.Apply(nil)
 	defer context.AfterFunc(ctx, func() { s.cancel(errStopping) })()
 	s.tasks.Wait()
 	return int(s.cutOff.Swap(0))
 }
 
-// List describes the ports and the listeners of the configuration, and the ports of commands.
+// List returns the configured ports and listeners, and the ports that commands expose.
 func (s *Set) List() (all []api.Port) {
 	for _, p := range s.ports.Range {
 		all = append(all, p.(*port).describe())
@@ -90,7 +89,8 @@ func (s *Set) List() (all []api.Port) {
 	return all
 }
 
-// Check lists the offered ports for a report. It first tries the programs that were down, and with fresh all.
+// Check returns the offered ports for a status report. It first redials the programs that were down, or all programs
+// if fresh is true.
 func (s *Set) Check(ctx context.Context, fresh bool) (all []wiring.ExposedPort) {
 	var checks sync.WaitGroup
 	for _, p := range s.ports.Range {

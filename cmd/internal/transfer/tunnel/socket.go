@@ -12,17 +12,16 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// past is a deadline that has passed.
 var past = time.Unix(1, 0)
 
 // socketEnd is the connection to a local program.
 type socketEnd struct {
-	io.ReadWriter // conn, or a *nonblock.Conn of it
+	io.ReadWriter // conn, possibly wrapped in a *nonblock.Conn
 	conn          net.Conn
 }
 
-// Socket returns the End for a TCP or unix connection. The program at a TCP connection sees any end but an
-// orderly one as a reset, even if this process is killed. So it cannot take a part for the whole.
+// Socket returns the End for a TCP or Unix connection. Over TCP, anything other than a clean close appears as a
+// reset, even if this process is killed, so the program cannot mistake truncated data for complete data.
 func Socket(conn net.Conn) End { return newSocketEnd(conn) }
 
 func newSocketEnd(conn net.Conn) *socketEnd {
@@ -45,13 +44,13 @@ func (s *socketEnd) lost(err error) error { return err }
 
 func (s *socketEnd) setLinger(seconds int) {
 	if conn, ok := s.conn.(*net.TCPConn); ok {
-		_ = conn.SetLinger(seconds) // a broken socket shows at the next call
+		_ = conn.SetLinger(seconds) // the next read or write detects a broken socket
 	}
 }
 
 func (s *socketEnd) closeWrite() error {
 	s.setLinger(-1)
-	_ = underlay.CloseWrite(s.conn) // it fails for a program that has closed already
+	_ = underlay.CloseWrite(s.conn) // fails if the program has already closed
 	return nil
 }
 
@@ -66,7 +65,7 @@ func (s *socketEnd) finish(ctx context.Context, failure error) {
 	_ = s.conn.Close()
 }
 
-// awaitDelivery waits until the program's host has the bytes that were written, which a reset would drop.
+// awaitDelivery waits until the written bytes are acknowledged, because a reset would discard them.
 func (s *socketEnd) awaitDelivery(ctx context.Context) {
 	pause := await.Backoff{Min: time.Millisecond, Max: 250 * time.Millisecond}
 	pending, moved := 0, time.Now()

@@ -8,19 +8,20 @@ import (
 
 const smallRead = 512
 
-// source reads an End. Most connections are idle, so it waits with a small buffer.
+// source reads from an End. Most connections are idle, so it blocks with a small buffer and takes a pooled one only
+// while data is flowing.
 type source struct {
 	from  io.Reader
 	poll  func([]byte) (int, error) // may be nil
 	small [smallRead]byte
-	taken []byte // while bytes keep coming
+	taken []byte // the pooled buffer, or nil
 }
 
 func sourceOf(from End) *source {
 	return &source{from: from, poll: from.poller()}
 }
 
-// next returns bytes that are valid until the next call. There may be none.
+// next returns the next bytes, possibly none. They are valid until the next call.
 func (s *source) next() ([]byte, error) {
 	switch {
 	case s.poll == nil:
@@ -36,14 +37,14 @@ func (s *source) next() ([]byte, error) {
 	return s.fill(copy(s.taken, s.small[:]))
 }
 
-// fill adds what has arrived to the first n bytes of the taken buffer.
+// fill reads the available data into s.taken after its first n bytes, without blocking.
 func (s *source) fill(n int) (_ []byte, err error) {
 	for err == nil && n < len(s.taken) {
 		var more int
 		more, err = s.poll(s.taken[n:])
 		n += more
 	}
-	if errors.Is(err, os.ErrDeadlineExceeded) { // an interrupt shows again when it waits
+	if errors.Is(err, os.ErrDeadlineExceeded) { // an interrupt resurfaces in the next blocking read
 		err = nil
 	}
 	if n == 0 {
@@ -52,7 +53,8 @@ func (s *source) fill(n int) (_ []byte, err error) {
 	return s.taken[:n], err
 }
 
-// nextUnpolled expects more after each read that was not small.
+// nextUnpolled implements next for an End without a poller. It keeps the pooled buffer for as long as reads are
+// large.
 func (s *source) nextUnpolled() ([]byte, error) {
 	b := s.taken
 	if b == nil {

@@ -7,23 +7,23 @@ import (
 	"net"
 )
 
-// stdioEnd is the standard input and output of a command. Calls on those cannot be interrupted, so two goroutines
-// make them. One that is blocked there ends with the process.
+// stdioEnd is a command's standard input and output. Calls on them cannot be interrupted, so they run in two
+// goroutines, which may stay blocked until the process exits.
 type stdioEnd struct {
 	in    *io.PipeReader
-	feed  *io.PipeWriter // of in
+	feed  *io.PipeWriter // the write side of in
 	out   *io.PipeWriter
 	typed bool
 
 	written  chan struct{} // closed when the output has ended
-	writeErr error         // set before that
+	writeErr error         // set before written is closed
 
 	interrupted context.Context
 	cancel      context.CancelFunc
 }
 
-// Stdio returns the End for standard input and output. An orderly end of the peer closes out, if that is an io.Closer.
-// It also ends an input that a person types.
+// Stdio returns the End for standard input and output. When the peer closes cleanly, out is closed if it is an
+// io.Closer. If typed is true, the input comes from a terminal and ends at that point too.
 func Stdio(in io.Reader, out io.Writer, typed bool) End {
 	s := &stdioEnd{typed: typed, written: make(chan struct{})}
 	s.interrupted, s.cancel = context.WithCancel(context.Background())
@@ -76,7 +76,7 @@ func (s *stdioEnd) closeWrite() error {
 	}
 }
 
-// interrupt leaves standard output open. ssh would otherwise end this command before it has said why.
+// interrupt leaves standard output open, because ssh would otherwise kill this command before it reports the error.
 func (s *stdioEnd) interrupt() {
 	s.cancel()
 	_ = s.in.Close()

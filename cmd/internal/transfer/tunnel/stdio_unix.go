@@ -8,11 +8,12 @@ import (
 	"syscall"
 )
 
-// halfCloser returns out such that its reader sees Close while in is open. Under inetd or socat both are one socket.
+// halfCloser wraps out so that its reader sees EOF on Close even if in stays open. Under inetd or socat, both are the
+// same socket.
 func halfCloser(out io.Writer, in io.Reader) io.Writer {
 	output, _ := out.(*os.File)
 	input, _ := in.(*os.File)
-	ofOutput, _ := output.Stat() // nil after an error, which is the same as no file
+	ofOutput, _ := output.Stat() // nil on error, which SameFile treats as different
 	ofInput, _ := input.Stat()
 	if os.SameFile(ofOutput, ofInput) && ofOutput.Mode().Type() == os.ModeSocket {
 		return sharedSocket{output}
@@ -23,12 +24,12 @@ func halfCloser(out io.Writer, in io.Reader) io.Writer {
 type sharedSocket struct{ *os.File }
 
 func (s sharedSocket) Close() error {
-	raw, err := s.SyscallConn() // unlike Fd, it holds the descriptor should the file's owner close it meanwhile
+	raw, err := s.SyscallConn() // unlike Fd, this is safe against a concurrent Close
 	if err != nil {
 		return err
 	}
 	err = raw.Control(func(fd uintptr) {
-		_ = syscall.Shutdown(int(fd), syscall.SHUT_WR) // it fails for a reader that has closed already
+		_ = syscall.Shutdown(int(fd), syscall.SHUT_WR) // fails if the reader has already closed
 	})
 	if err != nil {
 		return err
