@@ -229,7 +229,7 @@ func (s *Sharer) compare(d wire.Digests) {
 		switch {
 		case theirs.tally != nil:
 			replies = append(replies, sh.compareTally(d.From, *theirs.tally))
-		case d.Purpose == wire.Regular && sh.counts() && !sh.isAtRest(d.From.ID):
+		case d.Purpose == wire.Regular && sh.usesTallies() && !sh.isAtRest(d.From.ID):
 			// This node's digest is in flux, so ask for a tally. A peer that does not support tallies replies with
 			// its digest, which is then compared as usual.
 			questions = append(questions, report{digest: sh.digest(), tally: sh.tallyFor(d.From.ID)})

@@ -63,7 +63,7 @@ func (s *Sharer) flushFarewells() {
 // farewell returns the report that describes the data that must survive this node's departure.
 func (sh *Shared) farewell(m measurement, writers ring) report {
 	r := report{digest: &wire.Digest{ID: sh.id, Sum: m.digest}}
-	if sh.counts() {
+	if sh.usesTallies() {
 		r.tally = &wire.Tally{ID: sh.id, Counts: sh.ledger.orphans(sh.sharer.self.ID, writers.hasWriter)}
 	}
 	return r

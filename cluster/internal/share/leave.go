@@ -31,7 +31,7 @@ func (sh *Shared) prepareHandOver(ctx context.Context) (measurement, bool) {
 	sh.inbox.awaitMerged(ctx)
 	sh.noteChange(0) // the owner may have changed the state without notice
 	m, ok := sh.measure()
-	sh.countBrought(m)
+	sh.countInitialData(m)
 	return m, ok && m.digest != 0
 }
 

@@ -36,7 +36,7 @@ func (sh *Shared) lastMeasurement() measurement {
 	}
 	m, holds := sh.cached()
 	if !holds {
-		sh.callAside(&sh.isMeasuring, func() { sh.measure() })
+		sh.callAsync(&sh.isMeasuring, func() { sh.measure() })
 	}
 	return m
 }

@@ -47,7 +47,7 @@ func (s *search) askNonSharers() {
 
 // silentNonSharer returns a non-sharer that has not responded, unless silentNonSharerTime has passed.
 func (s *search) silentNonSharer() (Peer, bool) {
-	if time.Since(s.lastHope) >= silentNonSharerTime {
+	if time.Since(s.lastViable) >= silentNonSharerTime {
 		return Peer{}, false
 	}
 	for _, peer := range s.nonSharers() {
@@ -59,7 +59,7 @@ func (s *search) silentNonSharer() (Peer, bool) {
 }
 
 func (s *search) awaitsNonSharers() bool {
-	if time.Since(s.lastHope) < nonSharerTime {
+	if time.Since(s.lastViable) < nonSharerTime {
 		return len(s.nonSharers()) > 0
 	}
 	_, ok := s.silentNonSharer()

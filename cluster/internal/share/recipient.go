@@ -42,7 +42,7 @@ type search struct {
 	results   chan offerResult
 
 	begun, lastOffer time.Time
-	lastHope         time.Time    // of the last round that had a hopeful candidate
+	lastViable       time.Time    // of the last round that had a hopeful candidate
 	candidates       []*candidate // in the order of preference
 	byInstance       map[uint64]*candidate
 
@@ -53,28 +53,28 @@ type search struct {
 // candidate is a writer that has been listed during a search.
 type candidate struct {
 	Peer
-	stance  stance
+	status  candidateStatus
 	isAlive bool
 
 	nextFarewell time.Time
-	pauses       await.Backoff // between farewells
+	backoff      await.Backoff // between farewells
 
 	cancel      context.CancelFunc // of its running offer; nil if it has none
 	err         error              // of the last offer that has failed
 	first, last time.Time          // when offers have failed
 }
 
-// stance is what is known of a candidate. It only ever rises.
-type stance int
+// candidateStatus is what is known of a candidate. It only ever rises.
+type candidateStatus int
 
 const (
-	silent   stance = iota // it is frozen, out of reach, or of an earlier release
-	lacking                // it answers
-	covering               // it has caught up, and has all counted changes that no other live writer has made
-	declined               // it leaves too, or does not share the state
+	silent   candidateStatus = iota // it is frozen, out of reach, or of an earlier release
+	lacking                         // it answers
+	covering                        // it has caught up, and has all counted changes that no other live writer has made
+	declined                        // it leaves too, or does not share the state
 )
 
-var stanceOf = map[wire.Purpose]stance{wire.Lacks: lacking, wire.Covers: covering, wire.Declines: declined}
+var statusOf = map[wire.Purpose]candidateStatus{wire.Lacks: lacking, wire.Covers: covering, wire.Declines: declined}
 
 type offerResult struct {
 	candidate *candidate
@@ -88,7 +88,7 @@ func (sh *Shared) findRecipient(ctx context.Context, m measurement) error {
 	writers := sh.peers()
 	s := &search{
 		state: sh, writers: writers, farewell: sh.farewell(m, writers),
-		lastMatch: sh.lastMatchOf(m), begun: time.Now(), lastHope: time.Now(),
+		lastMatch: sh.lastMatchOf(m), begun: time.Now(), lastViable: time.Now(),
 		answers:         make(chan answer, maxFarewells),
 		results:         make(chan offerResult),
 		byInstance:      make(map[uint64]*candidate),
@@ -103,7 +103,7 @@ func (sh *Shared) findRecipient(ctx context.Context, m measurement) error {
 		s.offerToNext(ctx)
 		select {
 		case a := <-s.answers:
-			if s.takeAnswer(a) {
+			if s.handleAnswer(a) {
 				return nil
 			}
 		case r := <-s.results:
@@ -122,8 +122,8 @@ func (sh *Shared) findRecipient(ctx context.Context, m measurement) error {
 	return s.outcome(ctx)
 }
 
-// takeAnswer reports whether a writer keeps the state.
-func (s *search) takeAnswer(a answer) bool {
+// handleAnswer reports whether a writer keeps the state.
+func (s *search) handleAnswer(a answer) bool {
 	peer, ok := s.state.sharer.cluster.Find(s.state.name, a.from)
 	if !ok || !peer.Writes {
 		return false
@@ -132,7 +132,7 @@ func (s *search) takeAnswer(a answer) bool {
 		s.nonSharersHeard[peer.Instance] = true
 		return false
 	}
-	s.candidateOf(peer).raise(stanceOf[a.purpose])
+	s.candidateOf(peer).raise(statusOf[a.purpose])
 	return a.purpose == wire.Keeps
 }
 
@@ -140,7 +140,7 @@ func (s *search) candidateOf(peer Peer) *candidate {
 	if c := s.byInstance[peer.Instance]; c != nil {
 		return c
 	}
-	c := &candidate{Peer: peer, isAlive: true, pauses: await.Backoff{Min: offerTime, Max: 10 * time.Second}}
+	c := &candidate{Peer: peer, isAlive: true, backoff: await.Backoff{Min: offerTime, Max: 10 * time.Second}}
 	s.byInstance[peer.Instance] = c
 	if peer.Instance == s.lastMatch {
 		// The writer that last had all of the state probably needs no transfer.
@@ -151,8 +151,8 @@ func (s *search) candidateOf(peer Peer) *candidate {
 	return c
 }
 
-// followMembers adds the writers that have appeared, and gives up those that have left or closed the state.
-func (s *search) followMembers() {
+// updateCandidates adds the writers that have appeared, and gives up those that have left or closed the state.
+func (s *search) updateCandidates() {
 	cluster, peers := s.state.sharer.cluster, s.state.peers()
 	for _, peer := range peers.writers() {
 		s.candidateOf(peer).isAlive = true
@@ -162,7 +162,7 @@ func (s *search) followMembers() {
 			continue
 		}
 		_, c.isAlive = cluster.Find(s.state.name, c.address())
-		if cluster.HasLeft(c.Peer) || c.isAlive && c.stance == silent {
+		if cluster.HasLeft(c.Peer) || c.isAlive && c.status == silent {
 			// It has left, or is alive and no longer lists the state. One that has answered may be ahead of its gossip.
 			c.raise(declined)
 		}
@@ -171,24 +171,24 @@ func (s *search) followMembers() {
 
 // beginRound sends up to width farewells.
 func (s *search) beginRound(width int) {
-	s.followMembers()
+	s.updateCandidates()
 	for _, c := range s.candidates {
-		if width > 0 && c.isHopeful() && !time.Now().Before(c.nextFarewell) {
+		if width > 0 && c.isViable() && !time.Now().Before(c.nextFarewell) {
 			width--
-			c.nextFarewell = time.Now().Add(c.pauses.Next())
+			c.nextFarewell = time.Now().Add(c.backoff.Next())
 			s.state.sharer.sendFarewell(c.Peer, s.farewell)
 		}
 	}
-	if slices.ContainsFunc(s.candidates, (*candidate).isHopeful) {
-		s.lastHope = time.Now()
+	if slices.ContainsFunc(s.candidates, (*candidate).isViable) {
+		s.lastViable = time.Now()
 		return
 	}
 	s.askNonSharers()
 }
 
-func (c *candidate) raise(to stance) {
-	c.stance = max(c.stance, to)
-	if c.stance == declined && c.cancel != nil {
+func (c *candidate) raise(to candidateStatus) {
+	c.status = max(c.status, to)
+	if c.status == declined && c.cancel != nil {
 		c.cancel()
 	}
 }
@@ -204,9 +204,9 @@ func (c *candidate) noteFailure(err error) {
 	}
 }
 
-// isHopeful reports whether a candidate may yet keep the state.
-func (c *candidate) isHopeful() bool {
-	if c.stance == declined {
+// isViable reports whether a candidate may yet keep the state.
+func (c *candidate) isViable() bool {
+	if c.status == declined {
 		return false
 	}
 	return c.cancel != nil || c.last.Sub(c.first) < giveUpTime && c.isAlive
@@ -214,11 +214,11 @@ func (c *candidate) isHopeful() bool {
 
 // offerToNext begins an offer, if one is due. Silent writers first get the time to answer.
 func (s *search) offerToNext(ctx context.Context) {
-	c, running := s.nextOf(func(c *candidate) bool { return c.stance != silent })
+	c, running := s.nextOf(func(c *candidate) bool { return c.status != silent })
 	isDue := running == 0 || time.Since(s.lastOffer) >= offerTime
 	if c == nil {
 		// No writer that has answered is free for an offer.
-		c, running = s.nextOf(func(c *candidate) bool { return c.stance == silent })
+		c, running = s.nextOf(func(c *candidate) bool { return c.status == silent })
 		isDue = min(time.Since(s.begun), time.Since(s.lastOffer)) >= offerTime
 	}
 	if c == nil || !isDue || running >= maxOffers {
@@ -243,7 +243,7 @@ func sendWithin[T any](ctx context.Context, to chan<- T, value T) {
 // nextOf returns the matching candidate that should get the next offer, or nil, and the number that have one.
 func (s *search) nextOf(matches func(*candidate) bool) (next *candidate, running int) {
 	for _, c := range s.candidates {
-		if !matches(c) || !c.isHopeful() {
+		if !matches(c) || !c.isViable() {
 			continue
 		}
 		if c.cancel != nil {
@@ -259,10 +259,10 @@ func (s *search) isOver() bool {
 	if time.Since(s.begun) >= silenceTime && s.isCutOffFromLastMatch() {
 		return true
 	}
-	if slices.ContainsFunc(s.candidates, (*candidate).isHopeful) {
+	if slices.ContainsFunc(s.candidates, (*candidate).isViable) {
 		return false
 	}
-	if s.followMembers(); slices.ContainsFunc(s.candidates, (*candidate).isHopeful) {
+	if s.updateCandidates(); slices.ContainsFunc(s.candidates, (*candidate).isViable) {
 		// A writer has appeared since the last round.
 		return false
 	}
@@ -272,13 +272,13 @@ func (s *search) isOver() bool {
 // isCutOffFromLastMatch reports whether a writer that had the state cannot be reached, and no other that stays answers.
 func (s *search) isCutOffFromLastMatch() bool {
 	lastMatch := s.byInstance[s.lastMatch]
-	if lastMatch == nil || lastMatch.stance != silent || lastMatch.err == nil {
+	if lastMatch == nil || lastMatch.status != silent || lastMatch.err == nil {
 		return false
 	}
 	return !slices.ContainsFunc(s.candidates, (*candidate).stays)
 }
 
-func (c *candidate) stays() bool { return c.stance == lacking || c.stance == covering }
+func (c *candidate) stays() bool { return c.status == lacking || c.status == covering }
 
 // doOriginsStay reports whether all writers whose changes the farewell leaves out have said that they stay.
 // To be listed is not enough: one may just have handed its state to this node, or have been killed.
@@ -291,10 +291,10 @@ func (s *search) doOriginsStay() bool {
 
 // outcome is the result of a search in which no writer has confirmed every byte. It names the most promising one.
 func (s *search) outcome(ctx context.Context) error {
-	s.followMembers()
+	s.updateCandidates()
 	var best *candidate
 	for _, c := range s.candidates {
-		if c.stance != declined && (best == nil || c.stance > best.stance) {
+		if c.status != declined && (best == nil || c.status > best.status) {
 			best = c
 		}
 	}
@@ -310,12 +310,12 @@ func (s *search) outcome(ctx context.Context) error {
 		return errLastMatchSilent
 	case best.err != nil:
 		return fmt.Errorf("offer it to %s: %w", best.Name, best.err)
-	case best.stance == covering && s.doOriginsStay():
+	case best.status == covering && s.doOriginsStay():
 		// That writer has what only this node could give, and gets the rest from the writers that stay.
 		return nil
 	case ctx.Err() == nil:
 		return fmt.Errorf("%s has failed in the meantime", best.Name)
-	case best.stance != silent:
+	case best.status != silent:
 		return fmt.Errorf("%s was still fetching it (allow more time): %w", best.Name, context.Cause(ctx))
 	}
 	return unanswered(ctx, best.Peer)

@@ -24,10 +24,10 @@ const (
 	futileRounds = 10
 )
 
-// rumour says that a peer may have news.
-type rumour struct {
-	peer  Peer
-	holds func() bool // whether that is still so
+// repairHint says that a peer may have news.
+type repairHint struct {
+	peer    Peer
+	isValid func() bool // whether that is still so
 }
 
 // suggest names a peer to ask, in place of one that waits. Only compareRegularly calls it.
@@ -37,25 +37,25 @@ func (sh *Shared) suggest(from wire.Instance, holds func() bool) {
 		return
 	}
 	select {
-	case <-sh.source:
+	case <-sh.hints:
 	default:
 	}
-	sh.source <- rumour{peer, holds}
+	sh.hints <- repairHint{peer, holds}
 }
 
-// keepEqual catches up, and then repairs the state until the sharing ends.
-func (sh *Shared) keepEqual() {
+// syncLoop catches up, and then repairs the state until the sharing ends.
+func (sh *Shared) syncLoop() {
 	sh.catchUp()
 	if m, ok := sh.measure(); ok && m.digest != 0 && !IsReserved(sh.name) {
-		sh.countBrought(m)
+		sh.countInitialData(m)
 		sh.nudge() // for what this node has brought along
 	}
 	sh.repairUntil(nil)
 }
 
-// countBrought gives the data that a state began with a number, once, unless a peer is known to have it.
-func (sh *Shared) countBrought(m measurement) {
-	if sh.hasBrought.Swap(false) && sh.lastMatchOf(m) == 0 {
+// countInitialData gives the data that a state began with a number, once, unless a peer is known to have it.
+func (sh *Shared) countInitialData(m measurement) {
+	if sh.hasInitialData.Swap(false) && sh.lastMatchOf(m) == 0 {
 		sh.sharer.spreader.countUnsent(sh)
 	}
 }
@@ -64,18 +64,18 @@ func (sh *Shared) countBrought(m measurement) {
 func (sh *Shared) repairUntil(stop <-chan struct{}) {
 	rate := pace.Rate{Every: sh.sharer.interval, Burst: repairBurst}
 	for {
-		source := sh.source
-		if sh.resting != nil {
+		source := sh.hints
+		if sh.repairDelay != nil {
 			// During the pause after a repair, the latest rumour waits in the channel.
 			source = nil
 		}
 		select {
 		case r := <-source:
 			if sh.repairs.Allow("", rate) && await.Sleep(sh.ctx, settleTime) {
-				sh.resting = time.After(sh.repair(r))
+				sh.repairDelay = time.After(sh.repair(r))
 			}
-		case <-sh.resting:
-			sh.resting = nil
+		case <-sh.repairDelay:
+			sh.repairDelay = nil
 		case <-stop:
 			return
 		case <-sh.ctx.Done():
@@ -85,10 +85,10 @@ func (sh *Shared) repairUntil(stop <-chan struct{}) {
 }
 
 // repair fetches what a peer has beyond this node, and returns the pause before the next repair.
-func (sh *Shared) repair(r rumour) time.Duration {
+func (sh *Shared) repair(r repairHint) time.Duration {
 	s := sh.sharer
 	before, ok := sh.measure()
-	if !ok || !r.holds() {
+	if !ok || !r.isValid() {
 		// The state is closed, or the change was only late and has arrived.
 		return 0
 	}
@@ -107,7 +107,7 @@ func (sh *Shared) repair(r rumour) time.Duration {
 	if tell.size == 0 {
 		return 0
 	}
-	if sh.isErratic() {
+	if sh.isNondeterministic() {
 		s.log.Warn("two snapshots of an unchanged shared state differ, so nodes keep fetching it; make Snapshot deterministic by sorting its output", "state", sh.name)
 		return pause + futileRounds*s.interval
 	}
@@ -119,8 +119,8 @@ func (sh *Shared) repair(r rumour) time.Duration {
 	return pause
 }
 
-// isErratic reports whether the state describes itself differently each time, as one does that ranges over a map.
-func (sh *Shared) isErratic() bool {
+// isNondeterministic reports whether the state describes itself differently each time, as one does that ranges over a map.
+func (sh *Shared) isNondeterministic() bool {
 	if !sh.callers.Enter() {
 		return false
 	}

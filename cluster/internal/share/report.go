@@ -26,8 +26,8 @@ func (sh *Shared) stamp(field *time.Time) {
 	*field = time.Now()
 }
 
-// counts reports whether the ledger knows of all recent changes. Reserved states are small and urgent, and do without it.
-func (sh *Shared) counts() bool {
+// usesTallies reports whether the ledger knows of all recent changes. Reserved states are small and urgent, and do without it.
+func (sh *Shared) usesTallies() bool {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	return !IsReserved(sh.name) && time.Since(sh.lastUncounted) >= uncountedTime
@@ -38,14 +38,14 @@ func (sh *Shared) isAtRest(peer uint64) bool {
 	sh.mu.Lock()
 	hasChanged := time.Since(sh.lastChange) < lateTime
 	sh.mu.Unlock()
-	if hasChanged || sh.slicedFetches.Load() > 0 || sh.inbox.isBehind() || len(sh.sharer.spreader.underWay(sh.name, peer)) > 0 {
+	if hasChanged || sh.slicedFetches.Load() > 0 || sh.inbox.isBehind() || len(sh.sharer.spreader.inTransit(sh.name, peer)) > 0 {
 		return false
 	}
 	return sh.lastMeasurement().version == sh.currentVersion()
 }
 
 func (sh *Shared) reportFor(peer uint64) report {
-	if sh.counts() && !sh.isAtRest(peer) {
+	if sh.usesTallies() && !sh.isAtRest(peer) {
 		return report{tally: sh.tallyFor(peer)}
 	}
 	return report{digest: sh.digest()}
@@ -60,7 +60,7 @@ func (sh *Shared) tallyFor(peer uint64) *wire.Tally {
 	peers := sh.peers()
 	counts := sh.ledger.sample(func(origin uint64) bool { return origin == sh.sharer.self.ID || peers.hasWriter(origin) })
 	counts = slices.DeleteFunc(counts, func(c wire.Count) bool { return c.Origin == peer })
-	underWay := sh.sharer.spreader.underWay(sh.name, peer)
+	underWay := sh.sharer.spreader.inTransit(sh.name, peer)
 	for i, c := range counts {
 		if before, ok := underWay[c.Origin]; ok {
 			counts[i].Number = min(c.Number, before)
@@ -76,7 +76,7 @@ func (sh *Shared) compareTally(from wire.Instance, theirs wire.Tally) report {
 	} else if sh.isAuditDue() {
 		sh.suggest(from, sh.isAuditDue)
 	}
-	if !sh.counts() {
+	if !sh.usesTallies() {
 		return report{digest: sh.digest()}
 	}
 	return report{tally: sh.tallyFor(from.ID)}

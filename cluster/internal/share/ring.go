@@ -90,20 +90,20 @@ func (r ring) leavesServedBy(node Peer) (leaves []Peer) {
 // writers returns the peers that may write, in random order. Leaves follow the members, since their links may be
 // thin, and those that rest come last.
 func (r ring) writers() []Peer {
-	var members, leaves, resting []Peer
+	var members, leaves, powerSaving []Peer
 	for _, i := range rand.Perm(len(r)) {
 		switch p := r[i]; {
 		case !p.Writes:
 			// A reader.
 		case p.SavesPower:
-			resting = append(resting, p)
+			powerSaving = append(powerSaving, p)
 		case p.Leaf:
 			leaves = append(leaves, p)
 		default:
 			members = append(members, p)
 		}
 	}
-	return slices.Concat(members, leaves, resting)
+	return slices.Concat(members, leaves, powerSaving)
 }
 
 // anyWriter returns what writers would return first. It shuffles the ring only if no member writes.

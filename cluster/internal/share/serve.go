@@ -41,9 +41,9 @@ func (s *Sharer) Serve(conn Conn) error {
 func (in *inbound) handle(kind byte, body []byte) error {
 	switch kind {
 	case wire.FramePart:
-		return in.takePart(body)
+		return in.handlePart(body)
 	case wire.FrameChanges:
-		return in.takeChanges(body)
+		return in.handleChanges(body)
 	case wire.FrameAsk:
 		ask, err := in.parseRequest(body)
 		if err != nil {
@@ -67,12 +67,12 @@ func (in *inbound) end() {
 	}
 }
 
-func (in *inbound) takePart(body []byte) error {
+func (in *inbound) handlePart(body []byte) error {
 	part, err := wire.ParsePart(body)
 	if err != nil {
 		return err
 	}
-	return in.takeIfAllowed(part.State, func() error {
+	return in.acceptIfAllowed(part.State, func() error {
 		if part.More {
 			return in.keepPart(part)
 		}
@@ -82,7 +82,7 @@ func (in *inbound) takePart(body []byte) error {
 		}
 		b, err := wire.ParseBatch(part.State, part.Bytes)
 		if err == nil {
-			in.takeBatch(b)
+			in.handleBatch(b)
 		}
 		return err
 	})
@@ -110,34 +110,34 @@ func (in *inbound) forget(state string) {
 	}
 }
 
-// takeChanges takes the changes of an earlier release, which have no numbers.
-func (in *inbound) takeChanges(body []byte) error {
+// handleChanges takes the changes of an earlier release, which have no numbers.
+func (in *inbound) handleChanges(body []byte) error {
 	changes, err := wire.ParseChanges(body)
 	if err != nil {
 		return err
 	}
-	return in.takeIfAllowed(changes.State, func() error {
+	return in.acceptIfAllowed(changes.State, func() error {
 		b := wire.Batch{State: changes.State, Origin: changes.Origin, Span: changes.Span}
 		for change := range changes.All() {
 			if len(b.Changes) == wire.MaxChanges {
-				in.takeBatch(b)
+				in.handleBatch(b)
 				b.Changes = nil
 			}
 			b.Changes = append(b.Changes, change)
 		}
-		in.takeBatch(b)
+		in.handleBatch(b)
 		return nil
 	})
 }
 
-// takeIfAllowed calls take if the peer may write a state, and answers the frame.
-func (in *inbound) takeIfAllowed(state string, take func() error) error {
+// acceptIfAllowed calls take if the peer may write a state, and answers the frame.
+func (in *inbound) acceptIfAllowed(state string, take func() error) error {
 	s := in.sharer
 	err := in.checkWriter(s.ctx, state)
 	if errors.Is(err, errNoWriteLine) {
 		s.count(&s.stats.Rejected, 1)
 		s.log.Warn(`rejected a shared state change: the policy has no "write" line for the peer`, "state", state, "peer", in.Peer)
-		return in.sayTaken(0)
+		return in.sendTaken(0)
 	}
 	if err != nil {
 		return err
@@ -145,18 +145,18 @@ func (in *inbound) takeIfAllowed(state string, take func() error) error {
 	if err := take(); err != nil {
 		return err
 	}
-	return in.sayTaken(1)
+	return in.sendTaken(1)
 }
 
-func (in *inbound) sayTaken(taken byte) error {
+func (in *inbound) sendTaken(taken byte) error {
 	if !in.Control.Send(wire.FrameTaken, []byte{taken}) {
 		return errors.New("the peer is not reading its responses")
 	}
 	return nil
 }
 
-// takeBatch gives changes to their state, and passes them on. A node passes on also what it does not share.
-func (in *inbound) takeBatch(b wire.Batch) {
+// handleBatch gives changes to their state, and passes them on. A node passes on also what it does not share.
+func (in *inbound) handleBatch(b wire.Batch) {
 	sh := in.sharer.byName(b.State)
 	if IsReserved(b.State) {
 		// The merge comes first, since anybody may send it, and a revocation changes the tree.

@@ -39,23 +39,23 @@ type Shared struct {
 	writers await.TaskGroup // the calls of Write
 	callers await.TaskGroup // all others that call state
 
-	source        chan rumour    // holds the peer to ask next
-	changed       await.Notifier // of synced and fetching
-	responding    await.Mutex    // held while an answer is made
-	isLeaving     atomic.Bool    // the state declines hand-overs
-	hasBrought    atomic.Bool    // see countBrought
-	isMeasuring   atomic.Bool    // see lastMeasurement
-	isSizing      atomic.Bool    // see refreshSize
-	slicedFetches atomic.Int32   // those that have merged a part of their answer
-	final         *measurement   // of the copy of a closed state
+	hints          chan repairHint // holds the peer to ask next
+	changed        await.Notifier  // of synced and fetching
+	responding     await.Mutex     // held while an answer is made
+	isLeaving      atomic.Bool     // the state declines hand-overs
+	hasInitialData atomic.Bool     // see countInitialData
+	isMeasuring    atomic.Bool     // see lastMeasurement
+	isSizing       atomic.Bool     // see refreshSize
+	slicedFetches  atomic.Int32    // those that have merged a part of their answer
+	final          *measurement    // of the copy of a closed state
 
 	gathering gathering
 	inbox     inbox
 	ledger    *ledger
 
-	// Only keepEqual uses this block.
-	repairs pace.Limiter
-	resting <-chan time.Time // ends the pause after a repair; nil outside it
+	// Only syncLoop uses this block.
+	repairs     pace.Limiter
+	repairDelay <-chan time.Time // ends the pause after a repair; nil outside it
 
 	mu        sync.Mutex
 	ring      ring
@@ -84,7 +84,7 @@ func (s *Sharer) newShared(name string, state State, traits Traits) *Shared {
 	sh := &Shared{
 		sharer: s, name: name, id: wire.DigestOf([]byte(name)), state: state, traits: traits,
 		ended:     make(chan struct{}),
-		source:    make(chan rumour, 1),
+		hints:     make(chan repairHint, 1),
 		conflicts: make(map[uint64]conflict),
 		ledger:    new(ledger),
 		fetching:  make(map[uint64]bool),
@@ -105,7 +105,7 @@ func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 		}
 	}
 	first, _ := sh.measure()
-	sh.hasBrought.Store(first.digest != 0)
+	sh.hasInitialData.Store(first.digest != 0)
 	sh.lastAudit = time.Now()
 
 	s.mu.Lock()
@@ -118,7 +118,7 @@ func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 	}
 	sh.ctx, sh.cancel = context.WithCancel(s.ctx)
 	sh.inbox.memory = s.budget.Account(maxQueued)
-	if !s.tasks.Start(sh.keepEqual) || !s.tasks.Start(sh.mergeArrivals) || !s.tasks.Start(sh.tend) {
+	if !s.tasks.Start(sh.syncLoop) || !s.tasks.Start(sh.mergeArrivals) || !s.tasks.Start(sh.run) {
 		return nil, ErrClosed
 	}
 	s.states[sh.id] = sh
@@ -155,7 +155,7 @@ func (sh *Shared) Write(apply func() ([]byte, error)) error {
 // Send merges a change and spreads it. Errors: *codec.LimitError, those of Write and of the state's Merge.
 func (sh *Shared) Send(change []byte) error {
 	return sh.Write(func() ([]byte, error) {
-		if err := sh.checkRoom(len(change)); err != nil {
+		if err := sh.checkCapacity(len(change)); err != nil {
 			return nil, err
 		}
 		return change, sh.state.Merge(change)
@@ -178,8 +178,8 @@ func (sh *Shared) merge(b []byte, from string) error {
 	return err
 }
 
-// callAside runs f, which calls the state, in a goroutine of its own, unless the last one with that flag still runs.
-func (sh *Shared) callAside(isRunning *atomic.Bool, f func()) {
+// callAsync runs f, which calls the state, in a goroutine of its own, unless the last one with that flag still runs.
+func (sh *Shared) callAsync(isRunning *atomic.Bool, f func()) {
 	if isRunning.CompareAndSwap(false, true) {
 		sh.callers.Start(func() {
 			defer isRunning.Store(false)

@@ -6,9 +6,9 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// checkRoom fails if the state and so many more bytes exceed MaxState. It takes a snapshot only when all that was
+// checkCapacity fails if the state and so many more bytes exceed MaxState. It takes a snapshot only when all that was
 // merged since the last one could have filled the state.
-func (sh *Shared) checkRoom(more int) error {
+func (sh *Shared) checkCapacity(more int) error {
 	sh.mu.Lock()
 	estimate := sh.size
 	sh.mu.Unlock()
@@ -45,7 +45,7 @@ func (sh *Shared) refreshSize() {
 	isLarge := sh.snapshotSize > MaxState/2 // an alarm must end also if its owner shrinks it without a word
 	sh.mu.Unlock()
 	if sh.traits.Size == nil && (mayHaveGrown && age >= sizeTime || isLarge && age >= 6*sizeTime) {
-		sh.callAside(&sh.isSizing, func() { sh.takeSize() })
+		sh.callAsync(&sh.isSizing, func() { sh.takeSize() })
 	}
 }
 

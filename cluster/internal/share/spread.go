@@ -19,9 +19,9 @@ const (
 	// minBacklog is what may wait in a link however little memory there is, in bytes.
 	minBacklog = 4 * batchSize
 
-	// After a link has failed, its peer is not dialed for redialTime, and not asked to forward for doubtTime.
-	redialTime = time.Second
-	doubtTime  = 15 * time.Second
+	// After a link has failed, its peer is not dialed for redialTime, and not asked to forward for suspectTime.
+	redialTime  = time.Second
+	suspectTime = 15 * time.Second
 )
 
 // spreader sends the changes of all states down their trees.
@@ -107,7 +107,7 @@ func (p *spreader) route(b *batch, a arc) {
 
 // forwardsLocked reports whether a peer is fit to pass changes on. p.mu is held.
 func (p *spreader) forwardsLocked(peer Peer) bool {
-	return peer.canForward() && !p.hasFailedLocked(peer, doubtTime)
+	return peer.canForward() && !p.hasFailedLocked(peer, suspectTime)
 }
 
 // hasFailedLocked reports whether the link to a peer has failed within that time. p.mu is held.
@@ -118,7 +118,7 @@ func (p *spreader) hasFailedLocked(peer Peer, within time.Duration) bool {
 
 // noteFailureLocked follows the failure of the link to a peer. p.mu is held.
 func (p *spreader) noteFailureLocked(peer Peer) {
-	maps.DeleteFunc(p.failed, func(_ uint64, at time.Time) bool { return time.Since(at) >= doubtTime })
+	maps.DeleteFunc(p.failed, func(_ uint64, at time.Time) bool { return time.Since(at) >= suspectTime })
 	p.failed[peer.Instance] = time.Now()
 }
 
@@ -147,8 +147,8 @@ func (p *spreader) shedForLocked(bytes int) {
 	}
 }
 
-// underWay has the origins whose changes of a state are moving towards a peer, and for each the number before them.
-func (p *spreader) underWay(state string, peer uint64) map[uint64]uint64 {
+// inTransit has the origins whose changes of a state are moving towards a peer, and for each the number before them.
+func (p *spreader) inTransit(state string, peer uint64) map[uint64]uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := p.links[peer]
@@ -166,9 +166,9 @@ func (p *spreader) underWay(state string, peer uint64) map[uint64]uint64 {
 
 // awaitDelivery waits while changes that this node has made to a state are under way to a peer.
 func (p *spreader) awaitDelivery(ctx context.Context, state string, peer uint64) {
-	pauses := await.Backoff{Min: time.Millisecond, Max: settleTime} // a link says nothing when it gets stuck
+	backoff := await.Backoff{Min: time.Millisecond, Max: settleTime} // a link says nothing when it gets stuck
 	for {
-		if _, ok := p.underWay(state, peer)[p.sharer.self.ID]; !ok || !pauses.Sleep(ctx) {
+		if _, ok := p.inTransit(state, peer)[p.sharer.self.ID]; !ok || !backoff.Sleep(ctx) {
 			return
 		}
 	}

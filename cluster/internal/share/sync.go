@@ -98,7 +98,7 @@ const askedAgain = 3
 // catchUp asks writers until the state is synced, or the sharing ends. That may take long, so it repairs meanwhile.
 func (sh *Shared) catchUp() {
 	asked := make(map[uint64]bool) // by instance: whether it had the state
-	pauses := await.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
+	backoff := await.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 	for !sh.isSynced() && sh.ctx.Err() == nil {
 		members := sh.sharer.cluster.Changed()
 		var err error
@@ -107,7 +107,7 @@ func (sh *Shared) catchUp() {
 		}
 		switch {
 		case err != nil:
-			pause, end := context.WithTimeout(sh.ctx, pauses.Next())
+			pause, end := context.WithTimeout(sh.ctx, backoff.Next())
 			sh.repairUntil(pause.Done())
 			end()
 			forgetSome(asked, askedAgain)

@@ -53,8 +53,8 @@ func (sh *Shared) Recheck() {
 	sh.lastAudit = time.Time{}
 }
 
-// tend runs Traits.Run, and ends the calls of the state when the sharing ends.
-func (sh *Shared) tend() {
+// run runs Traits.Run, and ends the calls of the state when the sharing ends.
+func (sh *Shared) run() {
 	defer close(sh.ended)
 	ctx, cancel := context.WithCancel(context.Background())
 	context.AfterFunc(sh.ctx, func() {

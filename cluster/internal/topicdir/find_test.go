@@ -53,7 +53,7 @@ func TestMemberWaitsForEveryLiveHome(t *testing.T) {
 		var limits []time.Duration
 		for _, asked := range rapid.SliceOfN(rapid.SampledFrom([]time.Duration{patience, 3 * patience, time.Hour}), 1, 3).Draw(t, "patience") {
 			searches = append(searches, n.find(wiring.TopicQuery{Timeout: asked}))
-			limits = append(limits, min(asked, maxPatience))
+			limits = append(limits, min(asked, maxSearchTimeout))
 		}
 		// The first search has its own barrier, and the others share the second.
 		for round := range min(2, len(searches)) {
@@ -68,7 +68,7 @@ func TestMemberWaitsForEveryLiveHome(t *testing.T) {
 				l.toClient(wire.FrameBarrier, (barriers[round] + 100).Append(nil)) // a home cannot pass future barriers
 			}
 		}
-		time.Sleep(maxPatience)
+		time.Sleep(maxSearchTimeout)
 		settle()
 		for i, s := range searches {
 			want := limits[i]

@@ -88,7 +88,7 @@ func (f *fleet) subscribe(t *rapid.T) {
 	}
 	maps.Copy(u.pastPatterns, u.patterns)
 	u.DeclarePatterns(u.revision, maps.Clone(u.patterns))
-	u.subscribing = u.find(wiring.TopicQuery{Patterns: slices.Sorted(maps.Keys(u.patterns)), Timeout: maxPatience})
+	u.subscribing = u.find(wiring.TopicQuery{Patterns: slices.Sorted(maps.Keys(u.patterns)), Timeout: maxSearchTimeout})
 }
 
 func (f *fleet) publish(t *rapid.T) {
@@ -100,7 +100,7 @@ func (f *fleet) publish(t *rapid.T) {
 		lease = observerLease
 	}
 	u.DeclareTopics(slices.Clone(u.topics), lease)
-	u.publishing, u.toldByEnd = u.find(wiring.TopicQuery{Timeout: maxPatience}), nil
+	u.publishing, u.toldByEnd = u.find(wiring.TopicQuery{Timeout: maxSearchTimeout}), nil
 }
 
 // deliver moves frames on the links of a random subset, so that the others fall behind.
@@ -204,7 +204,7 @@ func (f *fleet) checkSearch(t *rapid.T, asker *user, pattern string) {
 			want.Publishers = append(want.Publishers, p.self)
 		}
 	}
-	s := asker.find(wiring.TopicQuery{Patterns: []string{pattern}, Timeout: maxPatience})
+	s := asker.find(wiring.TopicQuery{Patterns: []string{pattern}, Timeout: maxSearchTimeout})
 	f.drain()
 	if !s.isComplete() || !slices.Equal(namesOf(s.result.Publishers), namesOf(want.Publishers)) || s.result.Lease != want.Lease {
 		t.Fatalf("the search for %s got %+v, want %+v", pattern, *s, want)
