@@ -12,45 +12,46 @@ import (
 )
 
 const (
-	// Each roundTime, farewells go to four times as many writers, up to maxFarewells.
+	// Every roundTime, a search sends farewells to four times as many writers as before, up to maxFarewells.
 	roundTime    = 200 * time.Millisecond
 	maxFarewells = 256
 
-	// Offers begin offerTime apart. Up to maxOffers run to writers that have answered, and as many to silent ones.
-	// A writer whose offers fail gets further ones for giveUpTime.
+	// Offers start offerTime apart. Up to maxOffers run concurrently to writers that have responded, and as many to
+	// writers that have not. Failed offers to a writer are retried for giveUpTime.
 	offerTime  = 500 * time.Millisecond
 	maxOffers  = 3
 	giveUpTime = 30 * time.Second
 
-	// silenceTime is how long no writer must have answered before this node takes itself for cut off.
+	// silenceTime is how long no writer must have responded before this node assumes that it is partitioned.
 	silenceTime = 2 * time.Second
 )
 
-// The results of a search that loses nothing which more time could have saved.
+// These errors end a search for which more time would not have helped.
 var (
 	errNoRecipient     = errors.New("no other node with write access remains")
 	errLastMatchSilent = errors.New("no writer responds, but one had the complete state when it last responded")
 )
 
-// search looks for a recipient: a writer that has all of a state, and stays. Only findRecipient's goroutine changes it.
+// search looks for a recipient, which is a writer that has the whole state and is staying in the cluster. Only
+// findRecipient's goroutine modifies it.
 type search struct {
 	state     *Shared
-	writers   ring // when the farewell was made
+	writers   ring // the peers at the time the farewell was built
 	farewell  report
 	lastMatch uint64 // see Shared.lastMatchOf
 	answers   chan answer
 	results   chan offerResult
 
 	begun, lastOffer time.Time
-	lastViable       time.Time    // of the last round that had a hopeful candidate
-	candidates       []*candidate // in the order of preference
+	lastViable       time.Time    // time of the last round that had a viable candidate
+	candidates       []*candidate // in order of preference
 	byInstance       map[uint64]*candidate
 
 	nonSharersAsked int
 	nonSharersHeard map[uint64]bool // by instance
 }
 
-// candidate is a writer that has been listed during a search.
+// candidate is a writer that was listed at some point during a search.
 type candidate struct {
 	Peer
 	status  candidateStatus
@@ -59,19 +60,19 @@ type candidate struct {
 	nextFarewell time.Time
 	backoff      await.Backoff // between farewells
 
-	cancel      context.CancelFunc // of its running offer; nil if it has none
-	err         error              // of the last offer that has failed
-	first, last time.Time          // when offers have failed
+	cancel      context.CancelFunc // cancels the running offer; nil if there is none
+	err         error              // error of the last failed offer
+	first, last time.Time          // times of the first and last failed offer
 }
 
-// candidateStatus is what is known of a candidate. It only ever rises.
+// candidateStatus is what a search knows about a candidate. It only increases.
 type candidateStatus int
 
 const (
-	silent   candidateStatus = iota // it is frozen, out of reach, or of an earlier release
-	lacking                         // it answers
-	covering                        // it has caught up, and has all counted changes that no other live writer has made
-	declined                        // it leaves too, or does not share the state
+	silent   candidateStatus = iota // has not responded: frozen, unreachable, or running an earlier release
+	lacking                         // has responded, but lacks data
+	covering                        // is synced, and has every counted change that no other live writer made
+	declined                        // is also leaving, or does not share the state
 )
 
 var statusOf = map[wire.Purpose]candidateStatus{wire.Lacks: lacking, wire.Covers: covering, wire.Declines: declined}
@@ -81,7 +82,8 @@ type offerResult struct {
 	err       error
 }
 
-// findRecipient returns nil once a writer has kept the state. Errors: errNoRecipient, errLastMatchSilent, or why none has.
+// findRecipient returns nil once a writer has confirmed that it keeps the state. Otherwise, it returns
+// errNoRecipient, errLastMatchSilent, or the reason why no writer confirmed.
 func (sh *Shared) findRecipient(ctx context.Context, m measurement) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -122,13 +124,13 @@ func (sh *Shared) findRecipient(ctx context.Context, m measurement) error {
 	return s.outcome(ctx)
 }
 
-// handleAnswer reports whether a writer keeps the state.
+// handleAnswer applies an answer to a farewell, and reports whether its sender keeps the state.
 func (s *search) handleAnswer(a answer) bool {
 	peer, ok := s.state.sharer.cluster.Find(s.state.name, a.from)
 	if !ok || !peer.Writes {
 		return false
 	}
-	if a.purpose == wire.Declines && s.byInstance[peer.Instance] == nil { // a non-sharer, which may yet share the state
+	if a.purpose == wire.Declines && s.byInstance[peer.Instance] == nil { // a non-sharer, which may still start sharing the state
 		s.nonSharersHeard[peer.Instance] = true
 		return false
 	}
@@ -143,7 +145,7 @@ func (s *search) candidateOf(peer Peer) *candidate {
 	c := &candidate{Peer: peer, isAlive: true, backoff: await.Backoff{Min: offerTime, Max: 10 * time.Second}}
 	s.byInstance[peer.Instance] = c
 	if peer.Instance == s.lastMatch {
-		// The writer that last had all of the state probably needs no transfer.
+		// Prefer the writer that last had the whole state, because it probably needs no transfer.
 		s.candidates = slices.Insert(s.candidates, 0, c)
 	} else {
 		s.candidates = append(s.candidates, c)
@@ -151,7 +153,7 @@ func (s *search) candidateOf(peer Peer) *candidate {
 	return c
 }
 
-// updateCandidates adds the writers that have appeared, and gives up those that have left or closed the state.
+// updateCandidates adds new writers, and gives up on those that have left or closed the state.
 func (s *search) updateCandidates() {
 	cluster, peers := s.state.sharer.cluster, s.state.peers()
 	for _, peer := range peers.writers() {
@@ -163,7 +165,8 @@ func (s *search) updateCandidates() {
 		}
 		_, c.isAlive = cluster.Find(s.state.name, c.address())
 		if cluster.HasLeft(c.Peer) || c.isAlive && c.status == silent {
-			// It has left, or is alive and no longer lists the state. One that has answered may be ahead of its gossip.
+			// The candidate has left, or no longer advertises the state. The latter is ignored if it has responded,
+			// since its gossip may be lagging.
 			c.raise(declined)
 		}
 	}
@@ -204,7 +207,7 @@ func (c *candidate) noteFailure(err error) {
 	}
 }
 
-// isViable reports whether a candidate may yet keep the state.
+// isViable reports whether a candidate may still become the recipient.
 func (c *candidate) isViable() bool {
 	if c.status == declined {
 		return false
@@ -212,12 +215,12 @@ func (c *candidate) isViable() bool {
 	return c.cancel != nil || c.last.Sub(c.first) < giveUpTime && c.isAlive
 }
 
-// offerToNext begins an offer, if one is due. Silent writers first get the time to answer.
+// offerToNext starts an offer if one is due. Writers that have not responded are first given time to do so.
 func (s *search) offerToNext(ctx context.Context) {
 	c, running := s.nextOf(func(c *candidate) bool { return c.status != silent })
 	isDue := running == 0 || time.Since(s.lastOffer) >= offerTime
 	if c == nil {
-		// No writer that has answered is free for an offer.
+		// No writer that has responded is available for an offer.
 		c, running = s.nextOf(func(c *candidate) bool { return c.status == silent })
 		isDue = min(time.Since(s.begun), time.Since(s.lastOffer)) >= offerTime
 	}
@@ -226,7 +229,7 @@ func (s *search) offerToNext(ctx context.Context) {
 	}
 	offering, cancel := context.WithCancel(ctx)
 	c.cancel, s.lastOffer = cancel, time.Now()
-	s.state.sharer.tasks.Start(func() { // it fails only when ctx ends too
+	s.state.sharer.tasks.Start(func() { // Start fails only during shutdown, which also cancels ctx
 		defer cancel()
 		err := s.state.offer(offering, c.Peer, func() { sendWithin(ctx, s.answers, answer{c.address(), wire.Lacks}) })
 		sendWithin(ctx, s.results, offerResult{c, err})
@@ -240,7 +243,8 @@ func sendWithin[T any](ctx context.Context, to chan<- T, value T) {
 	}
 }
 
-// nextOf returns the matching candidate that should get the next offer, or nil, and the number that have one.
+// nextOf returns the matching candidate that should get the next offer, or nil, and the number of matching candidates
+// with a running offer.
 func (s *search) nextOf(matches func(*candidate) bool) (next *candidate, running int) {
 	for _, c := range s.candidates {
 		if !matches(c) || !c.isViable() {
@@ -269,7 +273,8 @@ func (s *search) isOver() bool {
 	return !s.awaitsNonSharers()
 }
 
-// isCutOffFromLastMatch reports whether a writer that had the state cannot be reached, and no other that stays answers.
+// isCutOffFromLastMatch reports whether the writer that last had the state is unreachable, and no other writer has
+// responded that it is staying.
 func (s *search) isCutOffFromLastMatch() bool {
 	lastMatch := s.byInstance[s.lastMatch]
 	if lastMatch == nil || lastMatch.status != silent || lastMatch.err == nil {
@@ -280,8 +285,8 @@ func (s *search) isCutOffFromLastMatch() bool {
 
 func (c *candidate) stays() bool { return c.status == lacking || c.status == covering }
 
-// doOriginsStay reports whether all writers whose changes the farewell leaves out have said that they stay.
-// To be listed is not enough: one may just have handed its state to this node, or have been killed.
+// doOriginsStay reports whether every writer whose changes the farewell omits has confirmed that it is staying. Being
+// listed is not enough, because a writer may just have handed its state to this node, or been killed.
 func (s *search) doOriginsStay() bool {
 	return !slices.ContainsFunc(s.state.ledger.all(), func(count wire.Count) bool {
 		c := s.byInstance[count.Origin]
@@ -289,7 +294,8 @@ func (s *search) doOriginsStay() bool {
 	})
 }
 
-// outcome is the result of a search in which no writer has confirmed every byte. It names the most promising one.
+// outcome returns the result of a search in which no writer confirmed the whole state. An error names the most
+// promising writer.
 func (s *search) outcome(ctx context.Context) error {
 	s.updateCandidates()
 	var best *candidate
@@ -299,7 +305,7 @@ func (s *search) outcome(ctx context.Context) error {
 		}
 	}
 	if nonSharer, ok := s.silentNonSharer(); ok && best == nil && ctx.Err() != nil {
-		// Time has run out while a member that may be a successor was still silent.
+		// Time ran out before a possible successor responded.
 		return nonSharerError{unanswered(ctx, nonSharer)}
 	}
 	switch {
@@ -311,7 +317,8 @@ func (s *search) outcome(ctx context.Context) error {
 	case best.err != nil:
 		return fmt.Errorf("offer it to %s: %w", best.Name, best.err)
 	case best.status == covering && s.doOriginsStay():
-		// That writer has what only this node could give, and gets the rest from the writers that stay.
+		// That writer has everything that only this node could provide, and will get the rest from the remaining
+		// writers.
 		return nil
 	case ctx.Err() == nil:
 		return fmt.Errorf("%s has failed in the meantime", best.Name)

@@ -11,26 +11,26 @@ import (
 )
 
 const (
-	// settleTime is what a change on its way gets before a different digest counts.
+	// settleTime is how long a change in transit gets to arrive before a digest mismatch triggers a repair.
 	settleTime = 100 * time.Millisecond
 
-	// repairBurst is the number of repairs that may follow each other at once. After that there is one an interval.
+	// repairBurst is the number of repairs that may run back to back. After that, the limit is one per interval.
 	repairBurst = 8
 
-	// repairTime is the pause after a repair for each MiB that it took.
+	// repairTime is the delay after a repair, per MiB transferred.
 	repairTime = 250 * time.Millisecond
 
-	// futileRounds is the pause, in intervals, after a repair that will not make digests equal.
+	// futileRounds is the delay, in intervals, after a repair that cannot make the digests equal.
 	futileRounds = 10
 )
 
-// repairHint says that a peer may have news.
+// repairHint indicates that a peer may have data that this node lacks.
 type repairHint struct {
 	peer    Peer
-	isValid func() bool // whether that is still so
+	isValid func() bool // reports whether the hint still applies
 }
 
-// suggest names a peer to ask, in place of one that waits. Only compareRegularly calls it.
+// suggest queues a repair from a peer, replacing any queued hint. Only compareRegularly may call it.
 func (sh *Shared) suggest(from wire.Instance, holds func() bool) {
 	peer, ok := sh.sharer.cluster.Find(sh.name, from)
 	if !ok || !peer.Writes || sh.conflictWith(peer) != nil {
@@ -43,30 +43,31 @@ func (sh *Shared) suggest(from wire.Instance, holds func() bool) {
 	sh.hints <- repairHint{peer, holds}
 }
 
-// syncLoop catches up, and then repairs the state until the sharing ends.
+// syncLoop performs the initial sync, and then repairs the state until it is closed.
 func (sh *Shared) syncLoop() {
 	sh.catchUp()
 	if m, ok := sh.measure(); ok && m.digest != 0 && !IsReserved(sh.name) {
 		sh.countInitialData(m)
-		sh.nudge() // for what this node has brought along
+		sh.nudge() // let peers fetch this node's initial data
 	}
 	sh.repairUntil(nil)
 }
 
-// countInitialData gives the data that a state began with a number, once, unless a peer is known to have it.
+// countInitialData assigns a sequence number to the data that the state started with, unless a peer is known to have
+// it. Only the first call has an effect.
 func (sh *Shared) countInitialData(m measurement) {
 	if sh.hasInitialData.Swap(false) && sh.lastMatchOf(m) == 0 {
 		sh.sharer.spreader.countUnsent(sh)
 	}
 }
 
-// repairUntil follows rumours until stop is closed or the sharing ends. A repair that is under way is finished.
+// repairUntil acts on repair hints until stop is closed or the state is closed. It finishes a repair in progress.
 func (sh *Shared) repairUntil(stop <-chan struct{}) {
 	rate := pace.Rate{Every: sh.sharer.interval, Burst: repairBurst}
 	for {
 		source := sh.hints
 		if sh.repairDelay != nil {
-			// During the pause after a repair, the latest rumour waits in the channel.
+			// During the delay after a repair, the latest hint waits in the channel.
 			source = nil
 		}
 		select {
@@ -84,12 +85,12 @@ func (sh *Shared) repairUntil(stop <-chan struct{}) {
 	}
 }
 
-// repair fetches what a peer has beyond this node, and returns the pause before the next repair.
+// repair fetches the data that a peer has and this node lacks, and returns the delay before the next repair.
 func (sh *Shared) repair(r repairHint) time.Duration {
 	s := sh.sharer
 	before, ok := sh.measure()
 	if !ok || !r.isValid() {
-		// The state is closed, or the change was only late and has arrived.
+		// The state is closed, or the change was only delayed and has now arrived.
 		return 0
 	}
 	tell, err := sh.ask(r.peer)
@@ -98,7 +99,7 @@ func (sh *Shared) repair(r repairHint) time.Duration {
 	pause := repairTime * time.Duration(tell.size) >> 20
 	if err != nil {
 		s.log.Debug("cannot repair a shared state", "state", sh.name, "err", err)
-		if tell.size > 0 && !errors.Is(err, ErrOtherOptions) { // the state has rejected it, and will do so again
+		if tell.size > 0 && !errors.Is(err, ErrOtherOptions) { // the state rejected the data, and would do so again
 			pause += futileRounds * s.interval
 		}
 		return pause
@@ -112,14 +113,15 @@ func (sh *Shared) repair(r repairHint) time.Duration {
 		return pause + futileRounds*s.interval
 	}
 	if after, ok := sh.measure(); ok && after.digest != before.digest {
-		// The repair has brought news, which other peers may lack too.
+		// The repair fetched new data, which other peers may lack too.
 		sh.nudge()
 		sh.nudgeLeaves()
 	}
 	return pause
 }
 
-// isNondeterministic reports whether the state describes itself differently each time, as one does that ranges over a map.
+// isNondeterministic reports whether an unchanged state encodes differently each time, for example because it ranges
+// over a Go map.
 func (sh *Shared) isNondeterministic() bool {
 	if !sh.callers.Enter() {
 		return false
@@ -127,7 +129,7 @@ func (sh *Shared) isNondeterministic() bool {
 	defer sh.callers.Leave()
 	version := sh.currentVersion()
 	last := sh.describe()
-	for range 2 { // its owner may just have changed it, but hardly twice
+	for range 2 { // the owner may have just changed the state once, but is unlikely to do so twice
 		next := sh.describe()
 		if bytes.Equal(next, last) {
 			return false
@@ -137,13 +139,13 @@ func (sh *Shared) isNondeterministic() bool {
 	return sh.currentVersion() == version
 }
 
-// An audit is a fetch without a sign of loss. A state that never rests compares no digests, and counts do not show a
-// change that was never sent, or could not be merged. An audit is due after minAuditTime and the time in which
-// auditRate pays for the whole state, or after maxAuditTime.
+// An audit is a periodic fetch without any sign of loss. It is needed because a constantly changing state never
+// compares digests, and tallies do not reveal a change that was never sent or could not be merged. An audit is due
+// after minAuditTime plus the time to transfer the state at auditRate, but at most after maxAuditTime.
 const (
 	minAuditTime = 2 * time.Minute
 	maxAuditTime = 15 * time.Minute
-	auditRate    = 100 // bytes a second
+	auditRate    = 100 // bytes per second
 )
 
 func (sh *Shared) isAuditDue() bool {

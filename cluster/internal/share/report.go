@@ -7,33 +7,37 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// While changes are on their way, the digests of two nodes differ although nothing is lost. So a state shows its digest
-// only at rest, and otherwise a tally of its ledger.
+// While changes are in transit, two nodes' digests differ even though nothing is lost. A state therefore reports its
+// digest only when it is at rest, and otherwise a tally, which is a sample of the counts in its ledger.
 
-// uncountedTime is how long a state shows only digests after a change without a number, as earlier releases send.
+// uncountedTime is how long a state reports only digests after receiving a change without a sequence number, as
+// earlier releases send.
 const uncountedTime = time.Minute
 
-// report is what a node shows of one state. It has a digest, a tally, or both if it asks a peer whether that counts.
+// report is what a node sends about one state: a digest, a tally, or both if it does not know whether the peer uses
+// tallies.
 type report struct {
 	digest *wire.Digest
 	tally  *wire.Tally
 }
 
-// stamp sets a time in sh to now.
+// stamp sets one of sh's time fields to the current time.
 func (sh *Shared) stamp(field *time.Time) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	*field = time.Now()
 }
 
-// usesTallies reports whether the ledger knows of all recent changes. Reserved states are small and urgent, and do without it.
+// usesTallies reports whether the ledger covers all recent changes. Reserved states are small and urgent, so they
+// always use digests.
 func (sh *Shared) usesTallies() bool {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	return !IsReserved(sh.name) && time.Since(sh.lastUncounted) >= uncountedTime
 }
 
-// isAtRest reports whether a peer should have the digest that this node knows, unless one of them has lost something.
+// isAtRest reports whether no changes are in transit, so that the peer's digest should equal this node's unless
+// something was lost.
 func (sh *Shared) isAtRest(peer uint64) bool {
 	sh.mu.Lock()
 	hasChanged := time.Since(sh.lastChange) < lateTime
@@ -55,7 +59,8 @@ func (sh *Shared) digest() *wire.Digest {
 	return &wire.Digest{ID: sh.id, Sum: sh.lastMeasurement().digest}
 }
 
-// tallyFor leaves out the peer's own changes, and those that this node is still sending to it.
+// tallyFor returns the tally to send to a peer. It omits the peer's own changes, and changes that this node is still
+// sending to it.
 func (sh *Shared) tallyFor(peer uint64) *wire.Tally {
 	peers := sh.peers()
 	counts := sh.ledger.sample(func(origin uint64) bool { return origin == sh.sharer.self.ID || peers.hasWriter(origin) })
@@ -69,7 +74,7 @@ func (sh *Shared) tallyFor(peer uint64) *wire.Tally {
 	return &wire.Tally{ID: sh.id, Counts: counts}
 }
 
-// compareTally acts on a peer's tally, and returns the reply.
+// compareTally handles a peer's tally, and returns the reply.
 func (sh *Shared) compareTally(from wire.Instance, theirs wire.Tally) report {
 	if sh.ledger.hasLost(theirs.Counts) {
 		sh.suggest(from, func() bool { return !sh.inbox.isBehind() && sh.ledger.hasLost(theirs.Counts) || sh.isAuditDue() })
@@ -82,16 +87,16 @@ func (sh *Shared) compareTally(from wire.Instance, theirs wire.Tally) report {
 	return report{tally: sh.tallyFor(from.ID)}
 }
 
-// compareDigest acts on a peer's digest, and reports whether it differs.
+// compareDigest handles a peer's digest, and reports whether it differs from this node's.
 func (sh *Shared) compareDigest(from wire.Instance, theirs uint64) bool {
 	if m := sh.lastMeasurement(); m.digest == theirs {
-		// The digest shows that the peer shares the state. Asking the ring would rebuild it for each new leaf.
+		// The digest shows that the peer shares the state. Avoid the ring, which would be rebuilt for each new leaf.
 		if peer, ok := sh.sharer.cluster.Find(sh.name, from); ok && peer.Writes {
 			sh.noteEqual(m, from.ID)
 		}
 		return false
 	}
-	// A digest that this state includes is that of a peer which lags. The reply makes that peer fetch.
+	// If this state includes the digest, the peer is the one lagging, and the reply makes it fetch.
 	if !sh.includes(theirs) {
 		sh.suggest(from, func() bool { return !sh.includes(theirs) && (!sh.inbox.isBehind() || sh.isAuditDue()) })
 	}

@@ -7,17 +7,18 @@ import (
 	"slices"
 )
 
-// The instances of a state stand on a ring, each at its random number. Whoever has a change is responsible for an arc
-// of it. It cuts the arc into pieces, and hands each to the first instance in it. So nodes need not agree on the
-// members, and each sends to the same few peers, wherever a change began.
+// The instances that share a state form a ring, ordered by their random instance IDs. A node that has a change is
+// responsible for an arc of the ring. It splits the arc into pieces, and delegates each to the first instance in it.
+// Nodes therefore need not agree on the member list, and each sends to the same few peers regardless of a change's
+// origin.
 
-// fanout is the number of pieces. A change reaches 72 nodes in two steps, and 4,680 in four.
+// fanout is the number of pieces per arc. A change reaches 72 nodes in two hops, and 4,680 in four.
 const fanout = 8
 
-// wholeRing is the span of an arc that has all instances but the one that it begins at.
+// wholeRing is the span of an arc that contains every instance except its starting point.
 const wholeRing = math.MaxUint64
 
-// ring has peers in the order of their numbers. It is never changed.
+// ring is an immutable list of peers, sorted by instance ID.
 type ring []Peer
 
 func newRing(peers []Peer) ring {
@@ -25,10 +26,10 @@ func newRing(peers []Peer) ring {
 	return peers
 }
 
-// arc has the numbers above from, up to from+span.
+// arc is the range of instance IDs above from, up to and including from+span.
 type arc struct{ from, span uint64 }
 
-// within returns the peers in an arc, in its order.
+// within returns the peers in an arc, in ring order.
 func (r ring) within(a arc) (peers []Peer) {
 	first, _ := slices.BinarySearchFunc(r, a.from+1, func(p Peer, at uint64) int { return cmp.Compare(p.Instance, at) })
 	for i := range r {
@@ -41,13 +42,13 @@ func (r ring) within(a arc) (peers []Peer) {
 	return peers
 }
 
-// hop is a peer, and the span of the arc behind it that it is responsible for.
+// hop is a peer, together with the span of the arc after it for which it is responsible.
 type hop struct {
 	to   Peer
 	span uint64
 }
 
-// split returns the hops that cover the peers of an arc. Those that precede the first one that forwards get a hop each.
+// split returns the hops that cover an arc's peers. Peers before the first forwarder each get their own hop.
 func split(a arc, peers []Peer, forwards func(Peer) bool) (hops []hop) {
 	var forwarders []Peer
 	for _, p := range peers {
@@ -68,10 +69,11 @@ func split(a arc, peers []Peer, forwards func(Peer) bool) (hops []hop) {
 	return hops
 }
 
-// canForward reports whether a peer may have an arc behind it. Only changes from a writer count, and a leaf spares its link.
+// canForward reports whether a peer may forward changes. Nodes accept changes only from writers, and leaves are
+// excluded to save their bandwidth.
 func (p Peer) canForward() bool { return p.Writes && !p.Leaf }
 
-// leavesServedBy returns the leaves between a node and the next one that can forward. A node that cannot serves none.
+// leavesServedBy returns the leaves between node and the next forwarder. It returns none if node cannot forward.
 func (r ring) leavesServedBy(node Peer) (leaves []Peer) {
 	if !node.canForward() {
 		return nil
@@ -87,14 +89,14 @@ func (r ring) leavesServedBy(node Peer) (leaves []Peer) {
 	return leaves
 }
 
-// writers returns the peers that may write, in random order. Leaves follow the members, since their links may be
-// thin, and those that rest come last.
+// writers returns the peers that may write, in random order within three groups: members, then leaves, whose links
+// may be slow, and then leaves that save power.
 func (r ring) writers() []Peer {
 	var members, leaves, powerSaving []Peer
 	for _, i := range rand.Perm(len(r)) {
 		switch p := r[i]; {
 		case !p.Writes:
-			// A reader.
+			// Skip readers.
 		case p.SavesPower:
 			powerSaving = append(powerSaving, p)
 		case p.Leaf:
@@ -106,14 +108,15 @@ func (r ring) writers() []Peer {
 	return slices.Concat(members, leaves, powerSaving)
 }
 
-// anyWriter returns what writers would return first. It shuffles the ring only if no member writes.
+// anyWriter returns a random writer from the first non-empty group of writers. It shuffles the ring only if no member
+// writes.
 func (r ring) anyWriter() (Peer, bool) {
 	for range min(len(r), 4) {
 		if p := r[rand.N(len(r))]; p.Writes && !p.Leaf {
 			return p, true
 		}
 	}
-	// Among thousands of leaves, those draws miss the few members.
+	// Random picks can miss a few members among thousands of leaves.
 	var members []Peer
 	for _, p := range r {
 		if p.Writes && !p.Leaf {
@@ -129,7 +132,7 @@ func (r ring) anyWriter() (Peer, bool) {
 	return Peer{}, false
 }
 
-// writersBesides counts the peers that may write, without one instance.
+// writersBesides returns the number of writers other than instance.
 func (r ring) writersBesides(instance uint64) (count uint32) {
 	for _, p := range r {
 		if p.Writes && p.Instance != instance {

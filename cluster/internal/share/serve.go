@@ -9,20 +9,20 @@ import (
 
 const maxAccepted = 4096 // connections
 
-// inbound is a connection that a peer has dialed. Only its reader uses it.
+// inbound is a connection that a peer has dialed. Only its reader goroutine uses it.
 type inbound struct {
 	*channel
 	unfinished map[string]*unfinished // by state
-	offer      *acceptedOffer         // while this node waits for the Tell that follows it
+	offer      *acceptedOffer         // set while this node waits for the offered data
 }
 
-// unfinished is a batch of which more parts will come.
+// unfinished is a partially received batch.
 type unfinished struct {
 	assembly
-	state *Shared // nil if this node does not share it
+	state *Shared // nil if this node does not share the state
 }
 
-// Serve serves a connection that a peer has dialed, until it ends.
+// Serve serves an inbound connection until it closes.
 func (s *Sharer) Serve(conn Conn) error {
 	if !s.tasks.Enter() {
 		return nil
@@ -100,7 +100,7 @@ func (in *inbound) keepPart(part wire.Part) error {
 	return in.sharer.addPiece(&u.assembly, part.Bytes)
 }
 
-// forget ends a state's unfinished batch.
+// forget discards a state's unfinished batch.
 func (in *inbound) forget(state string) {
 	u := in.unfinished[state]
 	delete(in.unfinished, state)
@@ -110,7 +110,7 @@ func (in *inbound) forget(state string) {
 	}
 }
 
-// handleChanges takes the changes of an earlier release, which have no numbers.
+// handleChanges handles changes from an earlier release, which have no sequence numbers.
 func (in *inbound) handleChanges(body []byte) error {
 	changes, err := wire.ParseChanges(body)
 	if err != nil {
@@ -130,7 +130,7 @@ func (in *inbound) handleChanges(body []byte) error {
 	})
 }
 
-// acceptIfAllowed calls take if the peer may write a state, and answers the frame.
+// acceptIfAllowed calls take if the peer may write the state, and acknowledges or rejects the frame.
 func (in *inbound) acceptIfAllowed(state string, take func() error) error {
 	s := in.sharer
 	err := in.checkWriter(s.ctx, state)
@@ -155,11 +155,12 @@ func (in *inbound) sendTaken(taken byte) error {
 	return nil
 }
 
-// handleBatch gives changes to their state, and passes them on. A node passes on also what it does not share.
+// handleBatch passes changes to their state, and forwards them. A node also forwards changes to states that it does
+// not share.
 func (in *inbound) handleBatch(b wire.Batch) {
 	sh := in.sharer.byName(b.State)
 	if IsReserved(b.State) {
-		// The merge comes first, since anybody may send it, and a revocation changes the tree.
+		// Merge before forwarding, because any node may send these changes, and a revocation alters the tree.
 		if sh != nil && sh.mergeBatch(b, in.Peer) {
 			in.sharer.spreader.forward(sh, b)
 		}

@@ -30,24 +30,24 @@ type Shared struct {
 	name   string
 	id     uint64
 	state  State
-	differ Differ // nil if state is none
+	differ Differ // nil if state is not a Differ
 	traits Traits
-	ended  chan struct{} // closed when tend has returned
+	ended  chan struct{} // closed when run has returned
 
-	ctx     context.Context // ends with Close, or with the Sharer
+	ctx     context.Context // cancelled when the state or the Sharer is closed
 	cancel  context.CancelFunc
-	writers await.TaskGroup // the calls of Write
-	callers await.TaskGroup // all others that call state
+	writers await.TaskGroup // calls of Write in progress
+	callers await.TaskGroup // all other calls into state
 
-	hints          chan repairHint // holds the peer to ask next
-	changed        await.Notifier  // of synced and fetching
-	responding     await.Mutex     // held while an answer is made
-	isLeaving      atomic.Bool     // the state declines hand-overs
+	hints          chan repairHint // holds the next repair hint
+	changed        await.Notifier  // notified when synced or fetching changes
+	responding     await.Mutex     // held while a response is built
+	isLeaving      atomic.Bool     // the state declines handovers
 	hasInitialData atomic.Bool     // see countInitialData
 	isMeasuring    atomic.Bool     // see lastMeasurement
 	isSizing       atomic.Bool     // see refreshSize
-	slicedFetches  atomic.Int32    // those that have merged a part of their answer
-	final          *measurement    // of the copy of a closed state
+	slicedFetches  atomic.Int32    // number of fetches that have merged part of their response
+	final          *measurement    // set on the copy of a closed state
 
 	gathering gathering
 	inbox     inbox
@@ -55,29 +55,29 @@ type Shared struct {
 
 	// Only syncLoop uses this block.
 	repairs     pace.Limiter
-	repairDelay <-chan time.Time // ends the pause after a repair; nil outside it
+	repairDelay <-chan time.Time // fires when the delay after a repair ends; nil otherwise
 
 	mu        sync.Mutex
 	ring      ring
 	ringBuilt time.Time
-	outdated  <-chan struct{} // closed when ring is
-	version   uint64          // counts the changes that this package knows of
-	forgotten uint64          // the version of the last NoteForgotten
+	outdated  <-chan struct{} // closed when ring becomes outdated
+	version   uint64          // incremented on each known change
+	forgotten uint64          // version at the last NoteForgotten
 	measured  measurement
-	size      int      // of the snapshot at most
-	included  []uint64 // digests of states that this one includes, the latest last
-	met       bool     // it has merged the copy of a peer
+	size      int      // upper bound on the snapshot size
+	included  []uint64 // digests of states that this one includes, oldest first
+	met       bool     // a peer's copy has been merged
 	synced    bool
-	syncErr   error               // why it is not
+	syncErr   error               // why the state is not synced
 	fetching  map[uint64]bool     // see beginFetch
 	conflicts map[uint64]conflict // by instance
 	lastMatch lastMatch
-	lastAudit time.Time // when the state was last known to include a peer's
+	lastAudit time.Time // when the state was last known to include a peer's copy
 
-	snapshotSize  int       // of the last snapshot
-	sized         time.Time // when it was taken
-	lastChange    time.Time // when one was made here, or arrived with a number
-	lastUncounted time.Time // when one arrived without
+	snapshotSize  int       // size of the last snapshot
+	sized         time.Time // time of the last snapshot
+	lastChange    time.Time // time of the last local change, or of the last numbered one from a peer
+	lastUncounted time.Time // time of the last change without a sequence number
 }
 
 func (s *Sharer) newShared(name string, state State, traits Traits) *Shared {
@@ -89,17 +89,17 @@ func (s *Sharer) newShared(name string, state State, traits Traits) *Shared {
 		ledger:    new(ledger),
 		fetching:  make(map[uint64]bool),
 
-		// A reserved state makes no first fetch. Most are empty, and the digests of the first rounds find those that differ.
+		// A reserved state skips the initial fetch. Most are empty, and the first digest rounds find any differences.
 		synced: IsReserved(name),
 	}
 	sh.differ, _ = state.(Differ)
 	return sh
 }
 
-// Add begins to share a state. Errors: ErrShared, ErrClosed, *codec.LimitError.
+// Add starts sharing a state. It may return ErrShared, ErrClosed or a *codec.LimitError.
 func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 	sh := s.newShared(name, state, traits)
-	if traits.Size == nil { // a map keeps its own limits
+	if traits.Size == nil { // a map enforces its own limits
 		if size := sh.takeSize(); size > MaxState {
 			return nil, &codec.LimitError{What: "state", Size: size, Limit: MaxState}
 		}
@@ -127,12 +127,12 @@ func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 	return sh, nil
 }
 
-// Done returns a channel that is closed when the sharing ends.
+// Done returns a channel that is closed when the state is closed.
 func (sh *Shared) Done() <-chan struct{} { return sh.ctx.Done() }
 
-// Write runs apply, which changes the state and returns the change, and spreads that unless it is nil.
+// Write calls apply, which modifies the state and returns the change, and replicates that change unless it is nil.
 //
-// Errors: ErrMayNotWrite, ErrClosed, and that of apply.
+// It returns ErrMayNotWrite, ErrClosed, or the error from apply.
 func (sh *Shared) Write(apply func() ([]byte, error)) error {
 	if sh.ctx.Err() != nil || !sh.writers.Enter() {
 		return ErrClosed
@@ -152,7 +152,8 @@ func (sh *Shared) Write(apply func() ([]byte, error)) error {
 	return nil
 }
 
-// Send merges a change and spreads it. Errors: *codec.LimitError, those of Write and of the state's Merge.
+// Send merges a change and replicates it. It returns a *codec.LimitError, or an error from Write or the state's
+// Merge.
 func (sh *Shared) Send(change []byte) error {
 	return sh.Write(func() ([]byte, error) {
 		if err := sh.checkCapacity(len(change)); err != nil {
@@ -162,14 +163,14 @@ func (sh *Shared) Send(change []byte) error {
 	})
 }
 
-// merge applies bytes of a peer.
+// merge applies data from a peer.
 func (sh *Shared) merge(b []byte, from string) error {
 	if !sh.callers.Enter() {
 		return ErrClosed
 	}
 	defer sh.callers.Leave()
 	err := sh.state.Merge(b)
-	sh.noteChange(len(b)) // a failed merge may have applied a part
+	sh.noteChange(len(b)) // a failed merge may have been partially applied
 	if err != nil {
 		s := sh.sharer
 		s.count(&s.stats.Rejected, 1)
@@ -178,7 +179,8 @@ func (sh *Shared) merge(b []byte, from string) error {
 	return err
 }
 
-// callAsync runs f, which calls the state, in a goroutine of its own, unless the last one with that flag still runs.
+// callAsync runs f, which calls into the state, in a new goroutine, unless the previous call with the same flag is
+// still running.
 func (sh *Shared) callAsync(isRunning *atomic.Bool, f func()) {
 	if isRunning.CompareAndSwap(false, true) {
 		sh.callers.Start(func() {
@@ -196,8 +198,9 @@ func (sh *Shared) noteChange(size int) {
 	sh.sharer.activity.Notify()
 }
 
-// A ring of more than largeRing peers is kept for ringTimePerPeer each, even if the members change. During a mass start,
-// every arrival would otherwise rebuild it. The digests cover a peer that misses a change in that time.
+// A ring of more than largeRing peers is cached for ringTimePerPeer per peer, even if the members change. During a
+// mass start, every join would otherwise rebuild it. A peer that misses a change in that time catches up through
+// digests.
 const (
 	largeRing       = 256
 	ringTimePerPeer = 50 * time.Microsecond
@@ -220,7 +223,7 @@ func (sh *Shared) peers() ring {
 	return r
 }
 
-// SomeWriters returns up to count random peers that may write the state, and leaves only for lack of others.
+// SomeWriters returns up to count random writers. It includes leaves only if there are too few members.
 func (sh *Shared) SomeWriters(count int) []Peer {
 	writers := sh.peers().writers()
 	return writers[:min(len(writers), count)]

@@ -1,19 +1,22 @@
-// Package share keeps named states equal among the nodes that share them. It never looks into a state.
+// Package share replicates named states among the nodes that share them. It treats each state as opaque data.
 //
-// Gossip would be the obvious way, but a large cluster gossips only a few changes a second, and needs them for joins
-// and failures. So there are three other ways:
+// It does not use gossip, because a large cluster can gossip only a few changes per second, and needs that capacity
+// for joins and failures. Instead, it uses three mechanisms:
+//   - Each change is sent down a tree of connections (spread.go). gather.go, ring.go and link.go are the sending
+//     side, and serve.go and inbox.go the receiving side.
+//   - Digest packets to random peers detect what the tree missed (digest.go). report.go and ledger.go distinguish
+//     delayed changes from lost ones.
+//   - After a mismatch, the node fetches what it lacks from that peer (repair.go, fetch.go). sync.go does the same
+//     for a new state.
 //
-//	spread.go  a change goes down a tree of connections: through gather.go, ring.go, link.go with its lanes,
-//	           and at the other end serve.go and inbox.go
-//	digest.go  a packet to a random peer finds what the tree has missed; report.go and ledger.go tell late from lost
-//	repair.go  the node then fetches what it lacks from that peer (fetch.go); sync.go does so for a new state
+// leave.go and close.go hand a state over so that no data is lost when a node stops. recipient.go finds a peer for
+// it, using farewell.go and offer.go. channel.go has the code common to all connections, and memory.go limits their
+// memory.
 //
-// leave.go and close.go see to it that a node takes nothing with it: recipient.go asks peers by farewell.go and offer.go.
-// channel.go has what the ends of all connections have in common, and memory.go their bounds.
+// User code runs only on goroutines and connections that belong to its own state.
 //
-// A user's code runs only on goroutines and connections that belong to its state.
-//
-// Nothing is signed. A node takes bytes only from a peer that may write the state, which could as well make them up.
+// Changes are not signed. A node accepts data only from peers that may write the state, which could just as well
+// create that data themselves.
 package share
 
 import (
@@ -35,14 +38,15 @@ import (
 )
 
 const (
-	// MaxState is the size at which a state takes no more changes from this node.
+	// MaxState is the size at which a state stops accepting local changes.
 	MaxState = 16 << 20
 
-	// MaxMerged is the size up to which a state still travels. The parts of a partition may each have filled theirs.
+	// MaxMerged is the maximum size of a state that can be transferred. It exceeds MaxState because each side of a
+	// partition may have filled its copy.
 	MaxMerged = 4 * MaxState
 )
 
-// Errors of a Sharer and its states.
+// These errors are returned by a Sharer and its states.
 var (
 	ErrClosed       = errors.New("the state is closed")
 	ErrShared       = errors.New("this node already shares a state of that name")
@@ -50,33 +54,33 @@ var (
 	ErrMayNotWrite  = errors.New(`the policy does not let this node write it; add a "write" line for it on all nodes`)
 )
 
-// Peer is another live instance, as one state sees it.
+// Peer is another live instance, with its permissions for one state.
 type Peer struct {
 	Name       string
 	Instance   uint64
 	Epoch      uint64
 	Leaf       bool
-	SavesPower bool // it is known to be a leaf that saves power
-	Writes     bool // this node's policy lets it write the state
+	SavesPower bool // the peer is known to be a leaf that saves power
+	Writes     bool // this node's policy lets the peer write the state
 }
 
 func (p Peer) address() wire.Instance { return wire.Instance{Name: p.Name, ID: p.Instance} }
 
-// Conn is an authenticated control connection behind its FrameShare.
+// Conn is an authenticated control connection whose opening FrameShare has been exchanged.
 type Conn struct {
 	Control *control.Conn
-	Peer    string // for messages
+	Peer    string // the peer's name, for messages
 
 	// Writes reports whether the peer may write a state. It fails once the peer's certificate is invalid.
 	Writes func(state string) (bool, error)
 
-	// Permit holds up the states that are not reserved. It may be nil.
+	// Permit blocks the traffic of unreserved states while this node may have missed a revocation. It may be nil.
 	Permit *gate.Permit
 }
 
 var errNoWriteLine = errors.New(`the policy has no "write" line for the sender`)
 
-// checkWriter returns nil once a state may be taken from the peer.
+// checkWriter waits for the Permit if necessary, and returns an error unless the peer may write the state.
 func (c Conn) checkWriter(ctx context.Context, state string) error {
 	if !IsReserved(state) {
 		if err := c.Permit.Await(ctx); err != nil {
@@ -90,39 +94,40 @@ func (c Conn) checkWriter(ctx context.Context, state string) error {
 	return err
 }
 
-// Cluster is what a Sharer needs of its node. No method is called under a lock of this package.
+// Cluster is the Sharer's interface to its node. No method is called while this package holds a lock.
 type Cluster interface {
 	// Self returns this node.
 	Self(state string) Peer
 
-	// Changed returns a channel that is closed at the next change of a member, of the policy, or of IsJoining.
+	// Changed returns a channel that is closed when a member, the policy, or the result of IsJoining next changes.
 	Changed() <-chan struct{}
 
-	// Peers returns the other live members that share a state, and perhaps a few that do not.
+	// Peers returns the other live nodes that share a state, possibly with a few false positives.
 	Peers(state string) []Peer
 
-	// Find returns a live instance, whatever it shares. An observer does not write: nobody can ask it.
+	// Find returns a live instance, whether or not it shares the state. It does not find observers, which cannot be
+	// fetched from.
 	Find(state string, who wire.Instance) (Peer, bool)
 
-	// HasLeft reports whether a peer has said goodbye.
+	// HasLeft reports whether a peer has left gracefully.
 	HasLeft(peer Peer) bool
 
-	// NoteNotShared reports that a peer which Peers has returned does not share the state after all.
+	// NoteNotShared reports that a peer returned by Peers does not actually share the state.
 	NoteNotShared(state string, peer Peer)
 
-	// IsJoining reports whether the node has yet to learn which nodes share a state.
+	// IsJoining reports whether the node does not know yet which nodes share a state.
 	IsJoining(state string) bool
 
-	// IdleDelay lengthens a pause if this node saves power.
+	// IdleDelay returns least, or a longer delay if this node saves power.
 	IdleDelay(least time.Duration) time.Duration
 
-	// Dial connects to a peer. It has a time limit of its own.
+	// Dial connects to a peer. It applies its own timeout.
 	Dial(ctx context.Context, to Peer) (Conn, error)
 
-	// Explain puts the error that has ended a dialed connection into an operator's words.
+	// Explain converts the error from a dialed connection into one that an operator can act on.
 	Explain(err error) error
 
-	// SendPacket sends a user message that may get lost.
+	// SendPacket sends a best-effort user message.
 	SendPacket(to wire.Instance, msg []byte)
 }
 
@@ -140,11 +145,11 @@ type Stats struct {
 	RepairBytes uint64
 }
 
-// Sharer has all shared states of a node.
+// Sharer replicates all of a node's shared states.
 type Sharer struct {
 	cluster  Cluster
 	self     wire.Instance
-	interval time.Duration // between two rounds of digests
+	interval time.Duration // time between digest rounds
 	log      *ratelog.Log
 
 	ctx    context.Context
@@ -152,27 +157,27 @@ type Sharer struct {
 	tasks  await.TaskGroup
 
 	comparing sync.Once         // starts compareRegularly
-	arrived   chan wire.Digests // digests that wait for it
-	activity  await.Notifier    // a state was added or has changed
+	arrived   chan wire.Digests // digests queued for compareRegularly
+	activity  await.Notifier    // notified when a state is added or changes
 
 	spreader   spreader
 	farewells  farewells
 	fetchSlots await.KeyedSemaphore[uint64]
-	offerSlots await.KeyedSemaphore[uint64] // apart, since a peer answers an offer only after its own fetch
-	accepted   atomic.Int64                 // connections
+	offerSlots await.KeyedSemaphore[uint64] // separate from fetchSlots, because a peer answers an offer only after its own fetch
+	accepted   atomic.Int64                 // number of inbound connections
 
-	mu          sync.Mutex         // after spreader.mu
+	mu          sync.Mutex         // taken after spreader.mu
 	states      map[uint64]*Shared // by ID
-	handovers   map[*handover]bool // that Drain has not taken over
+	handovers   map[*handover]bool // handovers that Drain is not waiting for yet
 	budget      *budget.Budget
 	pieces      budget.Account
-	overdrawing *assembly // see keep
+	overdrawing *assembly // see addPiece
 	answers     budget.Account
 	draining    chan struct{} // closed by Drain
 	stats       Stats
 }
 
-// New returns a Sharer without states, which has no goroutines yet.
+// New returns a Sharer without states. It starts no goroutines.
 func New(cluster Cluster, self wire.Instance, interval time.Duration, log *ratelog.Log) *Sharer {
 	s := &Sharer{
 		cluster: cluster, self: self, interval: interval, log: log,
@@ -198,11 +203,11 @@ func (s *Sharer) Names() (names []string) {
 	return names
 }
 
-// IsReserved reports whether a state is one of Parley's own. All nodes share it and may pass it on, so its Merge
-// must verify what it gets.
+// IsReserved reports whether a state is internal to Parley. All nodes share such a state and may send it, so its
+// Merge must verify the data.
 func IsReserved(state string) bool { return strings.HasPrefix(state, wire.ReservedState) }
 
-// Stats returns the present figures.
+// Stats returns the current statistics.
 func (s *Sharer) Stats() Stats {
 	s.mu.Lock()
 	stats := s.stats
@@ -219,7 +224,7 @@ func (s *Sharer) count(counter *uint64, n int) {
 	*counter += uint64(n)
 }
 
-// Largest returns the size of the largest state that is not reserved. It waits for no user's code.
+// Largest returns the size of the largest unreserved state. It does not block on user code.
 func (s *Sharer) Largest() (size int) {
 	for _, sh := range s.all() {
 		if !IsReserved(sh.name) {
@@ -229,7 +234,7 @@ func (s *Sharer) Largest() (size int) {
 	return size
 }
 
-// members returns the other live members, whatever they share.
+// members returns the other live nodes, regardless of which states they share.
 func (s *Sharer) members() []Peer { return s.cluster.Peers(wire.ReservedState) }
 
 func (s *Sharer) all() []*Shared {
@@ -238,12 +243,10 @@ func (s *Sharer) all() []*Shared {
 	return slices.Collect(maps.Values(s.states))
 }
 
-// byID returns a state, or nil.
 func (s *Sharer) byID(id uint64) *Shared {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.states[id]
 }
 
-// byName returns a state, or nil.
 func (s *Sharer) byName(name string) *Shared { return s.byID(wire.DigestOf([]byte(name))) }

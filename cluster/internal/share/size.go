@@ -6,8 +6,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// checkCapacity fails if the state and so many more bytes exceed MaxState. It takes a snapshot only when all that was
-// merged since the last one could have filled the state.
+// checkCapacity returns an error if adding more bytes would make the state exceed MaxState. It takes a snapshot only
+// if the data merged since the last one could have filled the state.
 func (sh *Shared) checkCapacity(more int) error {
 	sh.mu.Lock()
 	estimate := sh.size
@@ -21,7 +21,7 @@ func (sh *Shared) checkCapacity(more int) error {
 	return nil
 }
 
-// takeSize returns the size of a new snapshot. The caller is one of sh.writers or sh.callers.
+// takeSize takes a snapshot and returns its size. The caller must have entered sh.writers or sh.callers.
 func (sh *Shared) takeSize() int {
 	sh.mu.Lock()
 	estimate := sh.size
@@ -29,20 +29,20 @@ func (sh *Shared) takeSize() int {
 	size := len(sh.state.Snapshot())
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	sh.size = max(size, size+sh.size-estimate) // with what was merged meanwhile
+	sh.size = max(size, size+sh.size-estimate) // include anything merged in the meantime
 	sh.snapshotSize, sh.sized = size, time.Now()
 	return size
 }
 
-// sizeTime is the least time between two snapshots that are taken only for their size.
+// sizeTime is the minimum interval between snapshots that are taken only to measure the size.
 const sizeTime = 10 * time.Second
 
-// refreshSize keeps knownSize up to date. It does not wait.
+// refreshSize updates knownSize in the background if it may be outdated.
 func (sh *Shared) refreshSize() {
 	sh.mu.Lock()
 	age := time.Since(sh.sized)
 	mayHaveGrown := sh.size != sh.snapshotSize
-	isLarge := sh.snapshotSize > MaxState/2 // an alarm must end also if its owner shrinks it without a word
+	isLarge := sh.snapshotSize > MaxState/2 // recheck large states, so that an alarm clears if the owner shrinks one without notice
 	sh.mu.Unlock()
 	if sh.traits.Size == nil && (mayHaveGrown && age >= sizeTime || isLarge && age >= 6*sizeTime) {
 		sh.callAsync(&sh.isSizing, func() { sh.takeSize() })

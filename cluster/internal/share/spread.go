@@ -13,13 +13,13 @@ import (
 )
 
 const (
-	// stuckTime is how long a link may be without an answer while its changes still count as under way.
+	// stuckTime is how long a link may go without an acknowledgment before its changes no longer count as in transit.
 	stuckTime = 3 * time.Second
 
-	// minBacklog is what may wait in a link however little memory there is, in bytes.
+	// minBacklog is the number of bytes that a link may always queue, even if memory is short.
 	minBacklog = 4 * batchSize
 
-	// After a link has failed, its peer is not dialed for redialTime, and not asked to forward for suspectTime.
+	// After a link fails, its peer is not dialed for redialTime, and is not used as a forwarder for suspectTime.
 	redialTime  = time.Second
 	suspectTime = 15 * time.Second
 )
@@ -29,13 +29,13 @@ type spreader struct {
 	sharer *Sharer
 
 	mu        sync.Mutex
-	gathered  map[*Shared]bool // the states whose gathering has a batch
-	gathering bool             // sendRegularly runs
+	gathered  map[*Shared]bool // states that have a gathered batch
+	gathering bool             // sendRegularly is running
 	number    uint64           // see nextNumbersLocked
-	serial    uint64           // of the latest batch
-	open      map[uint64]int   // the number of batches, by serial
-	memory    budget.Account   // that they take
-	settled   await.Notifier   // one was released
+	serial    uint64           // serial of the latest batch
+	open      map[uint64]int   // number of live copies of each batch, by serial
+	memory    budget.Account   // memory used by the batches
+	settled   await.Notifier   // notified when a batch is released
 	links     map[uint64]*link // by instance
 	failed    map[uint64]time.Time
 }
@@ -54,7 +54,7 @@ func (p *spreader) load() (links, queued int) {
 	return len(p.links), p.memory.Held()
 }
 
-// forward passes a peer's changes on to the arc that they name. sh is nil if this node does not share their state.
+// forward forwards a peer's changes to the arc that they specify. sh is nil if this node does not share their state.
 func (p *spreader) forward(sh *Shared, arrived wire.Batch) {
 	a := arc{p.sharer.self.ID, arrived.Span}
 	if len(p.receivers(arrived.State, arrived.Origin, a)) == 0 {
@@ -87,7 +87,7 @@ func (p *spreader) receivers(state string, origin uint64, a arc) []Peer {
 	return slices.DeleteFunc(all.within(a), func(peer Peer) bool { return peer.Instance == origin })
 }
 
-// route hands a batch to the links that cover an arc, and releases it.
+// route queues a batch on the links that cover an arc, and releases it.
 func (p *spreader) route(b *batch, a arc) {
 	s := p.sharer
 	peers := p.receivers(b.state, b.origin, a)
@@ -96,7 +96,7 @@ func (p *spreader) route(b *batch, a arc) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	hops := split(a, peers, p.forwardsLocked)
-	if i := slices.IndexFunc(peers, p.forwardsLocked); ownOfLeaf && i >= 0 { // its link carries a change only once
+	if i := slices.IndexFunc(peers, p.forwardsLocked); ownOfLeaf && i >= 0 { // a leaf sends each change only once, and delegates the whole ring
 		hops = []hop{{to: peers[i], span: wholeRing}}
 	}
 	for _, h := range hops {
@@ -105,27 +105,27 @@ func (p *spreader) route(b *batch, a arc) {
 	p.releaseLocked(b)
 }
 
-// forwardsLocked reports whether a peer is fit to pass changes on. p.mu is held.
+// forwardsLocked reports whether a peer can currently be used as a forwarder. p.mu is held.
 func (p *spreader) forwardsLocked(peer Peer) bool {
 	return peer.canForward() && !p.hasFailedLocked(peer, suspectTime)
 }
 
-// hasFailedLocked reports whether the link to a peer has failed within that time. p.mu is held.
+// hasFailedLocked reports whether the link to a peer failed within the given duration. p.mu is held.
 func (p *spreader) hasFailedLocked(peer Peer, within time.Duration) bool {
 	at, ok := p.failed[peer.Instance]
 	return ok && time.Since(at) < within
 }
 
-// noteFailureLocked follows the failure of the link to a peer. p.mu is held.
+// noteFailureLocked records that the link to a peer failed. p.mu is held.
 func (p *spreader) noteFailureLocked(peer Peer) {
 	maps.DeleteFunc(p.failed, func(_ uint64, at time.Time) bool { return time.Since(at) >= suspectTime })
 	p.failed[peer.Instance] = time.Now()
 }
 
-// shedForLocked ends the links that are furthest behind, until there is memory for a batch with so many more bytes.
-// Their peers fetch what they have missed. p.mu is held.
+// shedForLocked closes the links with the largest backlogs until there is memory for a batch of the given size. Their
+// peers will fetch what they missed. p.mu is held.
 func (p *spreader) shedForLocked(bytes int) {
-	const spare = 64 << 10 // more than an account reserves ahead, so that the budget is asked
+	const spare = 64 << 10 // more than an account reserves in advance, so that the shared budget is consulted
 	for !p.memory.Fits(bytes + spare) {
 		var slowest *link
 		most := minBacklog
@@ -147,7 +147,8 @@ func (p *spreader) shedForLocked(bytes int) {
 	}
 }
 
-// inTransit has the origins whose changes of a state are moving towards a peer, and for each the number before them.
+// inTransit returns the origins whose changes to a state are being sent to a peer. It maps each to the last sequence
+// number before those changes.
 func (p *spreader) inTransit(state string, peer uint64) map[uint64]uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -164,9 +165,9 @@ func (p *spreader) inTransit(state string, peer uint64) map[uint64]uint64 {
 	return before
 }
 
-// awaitDelivery waits while changes that this node has made to a state are under way to a peer.
+// awaitDelivery waits until no local changes to a state are in transit to a peer.
 func (p *spreader) awaitDelivery(ctx context.Context, state string, peer uint64) {
-	backoff := await.Backoff{Min: time.Millisecond, Max: settleTime} // a link says nothing when it gets stuck
+	backoff := await.Backoff{Min: time.Millisecond, Max: settleTime} // poll, because nothing signals that a link is stuck
 	for {
 		if _, ok := p.inTransit(state, peer)[p.sharer.self.ID]; !ok || !backoff.Sleep(ctx) {
 			return
@@ -174,8 +175,8 @@ func (p *spreader) awaitDelivery(ctx context.Context, state string, peer uint64)
 	}
 }
 
-// flush waits until the batches that are on their way have been taken by the next nodes, or cannot be.
-// It reports false if ctx ends first.
+// flush waits until the next hops have accepted all pending batches, or have failed. It returns false if ctx is done
+// first.
 func (p *spreader) flush(ctx context.Context) bool {
 	p.sendGathered()
 	p.mu.Lock()

@@ -15,10 +15,11 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// A state is synced when it includes that of a synced peer. Where none is, as at the start of a cluster, it is synced
-// when it includes those of all writers: any one of them may be the only one with the data. A node may not know all
-// writers yet, so it also waits while one of them knows more, or is still joining. The one that knows most never
-// waits, and the others then catch up with it. Being alone syncs nothing: the node may yet meet a cluster.
+// A state is synced once it includes the state of a synced peer. If no peer is synced, as in a new cluster, it is
+// synced once it includes the states of all writers, since any one of them may be the only one with the data. A node
+// may not know all writers yet, so it also waits while one of them knows more writers or is still joining. The node
+// that knows the most never waits, and the others then sync from it. A node that is alone does not become synced,
+// because it may still join a cluster.
 
 var (
 	errJoining  = errors.New("the node has not joined yet")
@@ -28,7 +29,7 @@ var (
 
 // Synced waits until the state is synced, or this node has joined and is its only writer.
 //
-// Errors: ErrClosed, ErrOtherOptions, or the cause of ctx and what was missing.
+// It returns ErrClosed, ErrOtherOptions, or the cause of ctx together with what was missing.
 func (sh *Shared) Synced(ctx context.Context) error {
 	for {
 		members, progress := sh.sharer.cluster.Changed(), sh.changed.Next()
@@ -71,7 +72,7 @@ func (sh *Shared) whyUnsynced() error {
 	return nil
 }
 
-// CaughtUp reports whether Synced has nothing to wait for, and not just for lack of peers.
+// CaughtUp reports whether Synced would succeed and this node has merged a peer's copy.
 func (sh *Shared) CaughtUp() bool {
 	sh.mu.Lock()
 	met := sh.met
@@ -91,13 +92,14 @@ func (sh *Shared) isSynced() bool {
 	return sh.synced
 }
 
-// askedAgain is the number of writers that are asked again after a failure. They may have caught up meanwhile, through
-// a writer that this node cannot reach. To ask all would cost a large cluster too much.
+// askedAgain is the number of writers that are asked again after a failure. They may have synced in the meantime,
+// through a writer that this node cannot reach. Asking all of them would be too expensive in a large cluster.
 const askedAgain = 3
 
-// catchUp asks writers until the state is synced, or the sharing ends. That may take long, so it repairs meanwhile.
+// catchUp fetches from writers until the state is synced or closed. That may take long, so it also performs repairs
+// while it waits.
 func (sh *Shared) catchUp() {
-	asked := make(map[uint64]bool) // by instance: whether it had the state
+	asked := make(map[uint64]bool) // by instance, whether the writer had the state
 	backoff := await.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 	for !sh.isSynced() && sh.ctx.Err() == nil {
 		members := sh.sharer.cluster.Changed()
@@ -112,14 +114,14 @@ func (sh *Shared) catchUp() {
 			end()
 			forgetSome(asked, askedAgain)
 		case !sh.isSynced():
-			// The node is still joining, or no writer has the state. Only a change of the members can help.
+			// The node is still joining, or no writer has the state. Only a membership change can help.
 			sh.repairUntil(members)
-			clear(asked) // those without the state may have it now
+			clear(asked) // writers that lacked the state may have it now
 		}
 	}
 }
 
-// forgetSome deletes up to count random answers.
+// forgetSome deletes up to count random entries from asked.
 func forgetSome(asked map[uint64]bool, count int) {
 	instances := slices.Collect(maps.Keys(asked))
 	for _, i := range rand.Perm(len(instances))[:min(count, len(instances))] {
@@ -127,9 +129,10 @@ func forgetSome(asked map[uint64]bool, count int) {
 	}
 }
 
-// askWriters asks the writers that have not answered yet, until the state is synced. It returns the last failure.
+// askWriters fetches from the writers that have not responded yet, until the state is synced. It returns the last
+// failure.
 func (sh *Shared) askWriters(asked map[uint64]bool) (failure error) {
-	for failure == nil && sh.ctx.Err() == nil { // again for those that have appeared meanwhile
+	for failure == nil && sh.ctx.Err() == nil { // repeat for writers that appeared in the meantime
 		writers := sh.unaskedWriters(asked)
 		if len(writers) == 0 {
 			sh.concludeFrom(asked)
@@ -145,7 +148,7 @@ func (sh *Shared) askWriters(asked map[uint64]bool) (failure error) {
 			case sh.ctx.Err() != nil:
 				return nil
 			case errors.Is(err, errNotShared):
-				// The filter in its record has matched by chance, or it has closed the state.
+				// The peer's Bloom filter gave a false positive, or the peer has closed the state.
 				asked[peer.Instance] = false
 				sh.sharer.cluster.NoteNotShared(sh.name, peer)
 			case errors.Is(err, ErrOtherOptions):
@@ -157,11 +160,11 @@ func (sh *Shared) askWriters(asked map[uint64]bool) (failure error) {
 				sh.noteSync(true, nil)
 				return nil
 			default:
-				// It has not caught up either, and this node now includes its copy.
+				// The peer is not synced either, but this node now includes its copy.
 				asked[peer.Instance] = true
 			}
 		}
-		if conflict != nil { // only now, so that one node with a typo does not refuse all that join the others
+		if conflict != nil { // reported last, so that one misconfigured node does not block syncing from the others
 			sh.noteSync(false, errRefused)
 			return conflict
 		}
@@ -169,8 +172,8 @@ func (sh *Shared) askWriters(asked map[uint64]bool) (failure error) {
 	return failure
 }
 
-// unaskedWriters returns the writers to ask, in random order. The second is the oldest, which is the likeliest to be
-// synced. As the first, it would be asked by all joiners.
+// unaskedWriters returns the writers to ask, in random order. The oldest writer, which is most likely to be synced,
+// comes second, because in first place it would be asked by every joining node.
 func (sh *Shared) unaskedWriters(asked map[uint64]bool) []Peer {
 	writers := slices.DeleteFunc(sh.peers().writers(), func(p Peer) bool {
 		_, done := asked[p.Instance]
@@ -184,21 +187,21 @@ func (sh *Shared) unaskedWriters(asked map[uint64]bool) []Peer {
 	return writers
 }
 
-// concludeFrom follows the answers of all writers, none of which was synced.
+// concludeFrom decides the sync status after all writers have responded and none was synced.
 func (sh *Shared) concludeFrom(asked map[uint64]bool) {
 	anyHadIt := slices.Contains(slices.Collect(maps.Values(asked)), true)
 	switch {
 	case len(asked) == 0 || sh.sharer.cluster.IsJoining(sh.name):
 		// No other writer is known, or a join may bring more of them.
 	case anyHadIt || sh.sharer.cluster.Self(sh.name).Writes:
-		// A new cluster: this node includes the copies of all writers.
+		// The cluster is new, and this node now includes the copies of all writers.
 		sh.noteSync(true, nil)
 	default:
 		sh.noteSync(false, errNoWriter)
 	}
 }
 
-// statusFor tells an asker how far this node's state can be relied on.
+// statusFor returns the sync status to report to a requester.
 func (sh *Shared) statusFor(ask wire.Ask) byte {
 	switch {
 	case sh.isSynced():

@@ -5,39 +5,42 @@ import (
 	"time"
 )
 
-// Traits are what Parley knows of a state of its own making. A user's state has none. All fields are optional.
+// Traits describe optional capabilities of the states that Parley itself implements. A user's state has none.
 type Traits struct {
-	// Kind names an option that all holders must agree on, in words that follow "with". Earlier releases know none.
+	// Kind describes an option on which all nodes must agree, as a phrase for error messages. Earlier releases
+	// support only the empty kind.
 	Kind string
 
-	// Transient says that every part of the state has an owner, and ends with it. So nothing is handed over.
+	// Transient means that every part of the state disappears with its owner, so nothing is handed over.
 	Transient bool
 
-	// ReadableAfterClose says that the state may still be read after Close, so that its hand-over needs no copy.
+	// ReadableAfterClose means that the state may still be read after Close, so its handover needs no copy.
 	ReadableAfterClose bool
 
-	// Identify returns what a change writes. Among the changes of one origin and key, that of the highest rank makes
-	// the others needless. It takes no lock, and reports false for all but a well-formed change of one key.
+	// Identify returns the key that a change writes. Among changes with the same origin and key, the highest rank
+	// supersedes the others. Identify must not take a lock, and returns false for anything but a well-formed change
+	// to one key.
 	Identify func(change []byte) (key string, rank uint64, ok bool)
 
-	// Slices is Differ.Diff in slices of about size bytes, each of which can be merged alone. So neither end of a fetch
-	// holds the whole beside its state. next makes a slice in place of the last, or returns nil at the end. It may be
-	// called after Close. total is the length of the whole. If that is at most size, it is one slice.
+	// Slices is like Differ.Diff, but produces slices of about size bytes that can be merged separately, so that
+	// neither end of a fetch holds the whole diff in memory. next returns the next slice, overwriting the previous
+	// one, or nil at the end. It may be called after Close. total is the length of the whole diff, which is a single
+	// slice if it is at most size.
 	Slices func(summary []byte, size int) (total int, next func() []byte)
 
-	// Size returns the bytes that count towards MaxState, at little cost.
+	// Size cheaply returns the number of bytes that count toward MaxState.
 	Size func() int
 
-	// Save puts the state on disk, before the node leaves.
+	// Save writes the state to disk before the node leaves.
 	Save func() error
 
-	// Run tends the state in a goroutine of its own. Its context ends after the last write and merge, and the end of
-	// the sharing waits for it.
+	// Run performs the state's background work in its own goroutine. Its context is cancelled after the last write
+	// and merge, and Close waits for it to return.
 	Run func(ctx context.Context, sh *Shared)
 }
 
-// NoteForgotten says that the state's summary has changed without a write or merge, as by expiry. The state then no
-// longer includes all that it has been.
+// NoteForgotten reports that the state's summary has changed without a write or merge, for example through expiry.
+// The state then no longer includes its own earlier versions.
 func (sh *Shared) NoteForgotten() {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
@@ -45,7 +48,7 @@ func (sh *Shared) NoteForgotten() {
 	sh.included, sh.forgotten = nil, sh.version
 }
 
-// Recheck says that the state may lack something although no change was lost. It soon fetches from a peer.
+// Recheck reports that the state may lack data even though no change was lost. It causes a fetch from a peer soon.
 func (sh *Shared) Recheck() {
 	sh.NoteForgotten()
 	sh.mu.Lock()
@@ -53,7 +56,8 @@ func (sh *Shared) Recheck() {
 	sh.lastAudit = time.Time{}
 }
 
-// run runs Traits.Run, and ends the calls of the state when the sharing ends.
+// run calls Traits.Run. When the state is closed, it waits for all calls into the state and then cancels Run's
+// context.
 func (sh *Shared) run() {
 	defer close(sh.ended)
 	ctx, cancel := context.WithCancel(context.Background())
