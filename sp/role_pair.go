@@ -150,7 +150,7 @@ func (p *Peer) send(ctx context.Context, parts [][]byte) error {
 	if err := p.checkSend(parts); err != nil {
 		return err
 	}
-	if ctx.Err() == nil && p.sendOne(ctx.Done(), p.draining, firstHop, constant(parts)...) {
+	if ctx.Err() == nil && p.sendOne(ctx.Done(), p.draining, firstHop, immutable(parts)...) {
 		return nil
 	}
 	return notSent(causeOrClosed(ctx))

@@ -32,7 +32,7 @@ func NewPuller(handle func(ctx context.Context, in Inbound), cfg Config) (*Pulle
 		read: func(l *link, g *reading) bool { return l.readPushes(g, handle) },
 		beforeRetire: func(ctx context.Context, l *link) { // wait for the Pusher to close the connection
 			if l.isReplaced() && l.successor.Load() == nil || l.from.isUndone() { // a half-close stops the Pusher, which keeps its unwritten messages
-				l.stopPusher(retireTime)
+				l.stopPusher(retireTimeout)
 			}
 			<-ctx.Done()
 		},

@@ -170,7 +170,7 @@ func (s *Socket) unconnected(cause error) error {
 	if errors.Is(cause, ErrClosed) {
 		return cause
 	}
-	why := s.obstacle()
+	why := s.missingReason()
 	if why == "" {
 		why = " (no connection)"
 	}

@@ -143,15 +143,15 @@ func (l *link) end() {
 	l.s.changed.Notify()
 }
 
-// retireTime bounds the remaining work of a retired connection, except for a Requester's outstanding
+// retireTimeout bounds the remaining work of a retired connection, except for a Requester's outstanding
 // requests.
-const retireTime = 10 * time.Second
+const retireTimeout = 10 * time.Second
 
 // retire stops new messages on the connection, and closes it when its work is done.
 func (l *link) retire() {
 	l.retired.Store(true)
 	l.s.wg.Go(func() {
-		ctx, cancel := l.retireContext(retireTime)
+		ctx, cancel := l.retireContext(retireTimeout)
 		defer cancel()
 		switch {
 		case l.s.role.beforeRetire != nil:

@@ -111,7 +111,7 @@ func (s *Socket) WaitConnected(ctx context.Context, n int) error {
 	case err == nil:
 		return nil
 	case err != ErrClosed:
-		err = fmt.Errorf("%d of %d connections: %w%s", have, n, err, s.obstacle())
+		err = fmt.Errorf("%d of %d connections: %w%s", have, n, err, s.missingReason())
 	}
 	return callError("wait for peers of", s.label(), err)
 }
@@ -144,8 +144,8 @@ func (s *Socket) await(ctx context.Context, ok func() bool) error {
 	return await.Cause(ctx)
 }
 
-// obstacle returns the reason for missing connections, in parentheses, or "".
-func (s *Socket) obstacle() string {
+// missingReason returns the reason for missing connections, in parentheses, or "".
+func (s *Socket) missingReason() string {
 	for _, p := range s.Peers() {
 		if p.Err != nil {
 			who := cmp.Or(p.URL, p.Node)

@@ -21,7 +21,7 @@ type inbox struct {
 	ready    chan struct{} // wakes one waiting receiver
 
 	mu      sync.Mutex
-	turns   []*lane                // those with messages, as a ring
+	active  []*lane                // those with messages, as a ring
 	next    int                    // index into turns
 	waiting int                    // receivers
 	spare   []received             // empty, larger than what an empty lane keeps, for the next lane
@@ -76,8 +76,8 @@ func (in *inbox) newSocket(r role, cfg Config) (_ *Socket, err error) {
 	return in.s, err
 }
 
-// weigh returns the cost of a body in the budgets.
-func weigh(body []byte) int { return cap(body) + messageCost }
+// costOf returns the cost of a body in the budgets.
+func costOf(body []byte) int { return cap(body) + messageCost }
 
 // Recv blocks until the next message arrives or ctx is done. Concurrent callers receive different messages. Each
 // connection's messages are returned in order, and connections are served round-robin.
@@ -87,7 +87,7 @@ func weigh(body []byte) int { return cap(body) + messageCost }
 func (in *inbox) Recv(ctx context.Context) (Message, error) {
 	in.mu.Lock()
 	for ctx.Err() == nil && !in.s.isDraining() {
-		if len(in.turns) > 0 {
+		if len(in.active) > 0 {
 			m := in.takeLocked()
 			in.unlock()
 			return m, nil
@@ -108,7 +108,7 @@ func (in *inbox) Recv(ctx context.Context) (Message, error) {
 
 // unlock unlocks mu, and wakes one receiver if messages remain.
 func (in *inbox) unlock() {
-	wake := len(in.turns) > 0 && in.waiting > 0
+	wake := len(in.active) > 0 && in.waiting > 0
 	if in.mu.Unlock(); wake {
 		select {
 		case in.ready <- struct{}{}:
@@ -119,20 +119,20 @@ func (in *inbox) unlock() {
 
 // takeLocked removes the first message of the lane whose turn it is. The caller holds mu.
 func (in *inbox) takeLocked() Message {
-	if in.next >= len(in.turns) {
+	if in.next >= len(in.active) {
 		in.next = 0
 	}
-	ln := in.turns[in.next]
+	ln := in.active[in.next]
 	r := ln.messages[ln.head]
 	ln.messages[ln.head] = received{}
 	ln.head++
 	empty := ln.head == len(ln.messages)
-	if r.from.freed += weigh(r.body); empty || ln.messages[ln.head].from != r.from || r.from.freed >= in.batchLimit() {
+	if r.from.freed += costOf(r.body); empty || ln.messages[ln.head].from != r.from || r.from.freed >= in.batchLimit() {
 		in.releaseLocked(r.from, 0)
 	}
 	if !empty {
 		in.next++
-	} else if in.turns = slices.Delete(in.turns, in.next, in.next+1); cap(ln.messages) > keptSlots {
+	} else if in.active = slices.Delete(in.active, in.next, in.next+1); cap(ln.messages) > keptSlots {
 		in.spare, *ln = ln.messages[:0], lane{}
 	}
 	m := r.from.Message
@@ -155,7 +155,7 @@ func (in *inbox) releaseLocked(from *sender, n int) {
 func (in *inbox) put(l *link, bodies [][]byte) {
 	n := 0
 	for _, b := range bodies {
-		n += weigh(b)
+		n += costOf(b)
 	}
 	if n == 0 {
 		return
@@ -190,9 +190,9 @@ func (in *inbox) add(from *sender, bodies [][]byte) bool {
 	for _, b := range bodies {
 		if in.wanted != nil && !in.wanted(b) {
 			in.s.stats.filtered.Add(1)
-			in.releaseLocked(from, weigh(b))
+			in.releaseLocked(from, costOf(b))
 		} else if ln.messages = append(ln.messages, received{b, from}); len(ln.messages) == 1 {
-			in.turns, in.next = slices.Insert(in.turns, in.next, ln), in.next+1 // its turn is last
+			in.active, in.next = slices.Insert(in.active, in.next, ln), in.next+1 // its turn is last
 		}
 	}
 	return true
@@ -236,7 +236,7 @@ func (in *inbox) read(l *link, accept accept) bool {
 		} else if body != nil {
 			body = l.ownBody(body, own)
 			batch = append(batch, body)
-			weight += weigh(body)
+			weight += costOf(body)
 		}
 		if weight < limit && l.in.Ready() {
 			continue
@@ -275,13 +275,13 @@ func (in *inbox) close() {
 
 // dropLocked drops what is not wanted, and returns how many messages. The caller holds mu.
 func (in *inbox) dropLocked(unwanted func(body []byte) bool) (n int) {
-	in.next, in.turns = 0, slices.DeleteFunc(in.turns, func(ln *lane) bool {
+	in.next, in.active = 0, slices.DeleteFunc(in.active, func(ln *lane) bool {
 		*ln = lane{messages: slices.DeleteFunc(ln.messages[ln.head:], func(r received) bool {
 			if !unwanted(r.body) {
 				return false
 			}
 			n++
-			in.releaseLocked(r.from, weigh(r.body))
+			in.releaseLocked(r.from, costOf(r.body))
 			return true
 		})}
 		return len(ln.messages) == 0

@@ -61,7 +61,7 @@ func (in *inbox) takeAll(t *testing.T, n int) (got []string) {
 		}
 		got = append(got, string(m.Body))
 	}
-	if len(in.turns) > 0 {
+	if len(in.active) > 0 {
 		t.Fatal("there is more")
 	}
 	return got

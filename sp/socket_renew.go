@@ -17,15 +17,15 @@ import (
 // errAged ends a connection that was retired before one of its certificates expires.
 var errAged = errors.New("retired to renew its certificates")
 
-// renewLeast is the shortest life of a connection before it is renewed.
-const renewLeast = time.Second
+// minRenewInterval is the shortest life of a connection before it is renewed.
+const minRenewInterval = time.Second
 
 // renewal returns when the dialer should replace a connection made now, and until when it may
 // wait for the successor. A connection ends with the first of its two certificates, unless an issuer has renewed that.
 // Renewal begins when about half of that time is over, with jitter so that a cluster does not renew at once.
 func renewal(own, peer *x509.Certificate) (from, until time.Time) {
 	left := min(time.Until(own.NotAfter), time.Until(peer.NotAfter))
-	wait := max(left/2, renewLeast)
+	wait := max(left/2, minRenewInterval)
 	return time.Now().Add(wait - rand.N(wait/4)), time.Now().Add(left - left/8)
 }
 

@@ -78,7 +78,7 @@ func (s *Socket) publish(op string, head []byte, parts [][]byte) error {
 // sendAll queues a message for all connections that have room, but for one. The parts are
 // the caller's again when it returns.
 func (s *Socket) sendAll(but *link, head []byte, parts ...[]byte) {
-	links, heard, u := s.snapshot(), false, stream.Streaming
+	links, hasPeer, u := s.snapshot(), false, stream.Streaming
 	if len(links) > 1 {
 		u = stream.Background // so that one peer's system call does not delay the others
 	}
@@ -86,15 +86,15 @@ func (s *Socket) sendAll(but *link, head []byte, parts ...[]byte) {
 		if l == but || l.retired.Load() {
 			continue
 		}
-		if !heard {
-			heard = true
-			parts = constant(parts)
+		if !hasPeer {
+			hasPeer = true
+			parts = immutable(parts)
 		}
 		if ok, err := l.out.Offer(u, head, parts...); !ok && err == nil {
 			s.skip(l)
 		}
 	}
-	if !heard && but == nil {
+	if !hasPeer && but == nil {
 		s.stats.unheard.Add(1)
 	}
 }
@@ -103,12 +103,12 @@ func (s *Socket) sendAll(but *link, head []byte, parts ...[]byte) {
 // one until either channel is closed; then it returns false. The parts must be constant.
 func (s *Socket) sendOne(gone, over <-chan struct{}, head []byte, parts ...[]byte) bool {
 	for !s.offerOne(head, parts) {
-		heard := s.changed.Next()
+		changed := s.changed.Next()
 		if s.offerOne(head, parts) {
 			return true
 		}
 		select {
-		case <-heard:
+		case <-changed:
 		case <-gone:
 			return false
 		case <-over:
@@ -152,9 +152,9 @@ func (s *Socket) checkSend(parts [][]byte) error {
 	return nil
 }
 
-// constant returns parts that the caller will not change: large ones are copied, once
+// immutable returns parts that the caller will not change: large ones are copied, once
 // for all connections.
-func constant(parts [][]byte) [][]byte {
+func immutable(parts [][]byte) [][]byte {
 	if !slices.ContainsFunc(parts, isLarge) {
 		return parts
 	}

@@ -79,8 +79,8 @@ func (s *Socket) StopListening() {
 	}
 }
 
-// goodbyeTime is the time for followers to learn of a withdrawal. Gossip takes about a second.
-const goodbyeTime = 2 * time.Second
+// withdrawalTimeout is the time for followers to learn of a withdrawal. Gossip takes about a second.
+const withdrawalTimeout = 2 * time.Second
 
 // LetGo calls [Socket.StopListening] and waits for the accepted connections to close. It waits for at most two
 // seconds or half of the time remaining in ctx, and returns early if the socket is closed.
@@ -90,10 +90,10 @@ const goodbyeTime = 2 * time.Second
 func (s *Socket) LetGo(ctx context.Context) {
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()
-	ctx, cancel = context.WithTimeout(ctx, goodbyeTime)
+	ctx, cancel = context.WithTimeout(ctx, withdrawalTimeout)
 	defer cancel()
 	for s.StopListening(); slices.ContainsFunc(s.listening(), (*listener).isUsed) && ctx.Err() == nil && !s.isClosing(); {
-		queue.Wait(ctx, s.closing, goodbyeTime/200)
+		queue.Wait(ctx, s.closing, withdrawalTimeout/200)
 	}
 }
 

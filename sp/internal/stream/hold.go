@@ -11,22 +11,22 @@ import (
 // The Pass is looked at for each system call, not for each message.
 
 // Hold makes the messages of a TLS connection depend on pass. Call it before NewReader and NewWriter.
-func Hold(conn net.Conn, pass *gate.Permit) {
+func Hold(conn net.Conn, permit *gate.Permit) {
 	if c, ok := conn.(*tlsConn); ok {
-		c.pass = pass
+		c.permit = permit
 	}
 }
 
 // hold is what a Reader or Writer needs to wait for the Pass. The zero value holds nothing.
 type hold struct {
-	pass    *gate.Permit
+	permit  *gate.Permit
 	closing chan struct{} // closed with the connection
 }
 
-// awaitPass returns nil once the Pass is valid.
-func (h hold) awaitPass(interrupts <-chan struct{}) error {
+// awaitPermit returns nil once the Pass is valid.
+func (h hold) awaitPermit(interrupts <-chan struct{}) error {
 	for {
-		retry, err := h.pass.Renew()
+		retry, err := h.permit.Renew()
 		if retry == nil {
 			return err
 		}
@@ -44,10 +44,10 @@ func (h hold) awaitPass(interrupts <-chan struct{}) error {
 func (r *Reader) release() error {
 	r.held = true
 	for {
-		if retry, _ := r.hold.pass.Renew(); retry != nil && r.interrupted.Load() {
+		if retry, _ := r.hold.permit.Renew(); retry != nil && r.interrupted.Load() {
 			return ErrInterrupted
 		}
-		if err := r.hold.awaitPass(r.interrupts); err != ErrInterrupted {
+		if err := r.hold.awaitPermit(r.interrupts); err != ErrInterrupted {
 			r.held = err != nil
 			r.due = time.Time{} // the wait is no stall of the peer
 			return err
@@ -57,7 +57,7 @@ func (r *Reader) release() error {
 
 // release waits until bytes may be written.
 func (w *Writer) release() error {
-	err := w.sealer.conn.awaitPass(nil)
+	err := w.sealer.conn.awaitPermit(nil)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.endStallLocked() // the wait is no stall of the peer

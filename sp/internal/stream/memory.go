@@ -31,17 +31,17 @@ func PutChunk(c *Chunk) { chunks.Put(c) }
 type body struct{ b []byte }
 
 const (
-	bodyRoom    = 8 << 10
-	bodyClasses = 10
+	bodyHeaderSpace = 8 << 10
+	bodyClasses     = 10
 )
 
 // bodies are memory without an owner, by class, as chunks are.
 var bodies [bodyClasses]sync.Pool
 
 // bodyClass is the smallest class that holds n bytes.
-func bodyClass(n int) int { return bits.Len(uint(max(0, n-bodyRoom-1)) / ChunkSize) }
+func bodyClass(n int) int { return bits.Len(uint(max(0, n-bodyHeaderSpace-1)) / ChunkSize) }
 
-func bodySize(class int) int { return ChunkSize<<class + bodyRoom }
+func bodySize(class int) int { return ChunkSize<<class + bodyHeaderSpace }
 
 // getBody returns memory for a message that is said to have n bytes: for all of it
 // when there is some, and else for the first ChunkSize.

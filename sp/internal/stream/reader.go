@@ -269,7 +269,7 @@ func (r *Reader) read() (int, error) {
 		r.ReadAt = time.Now()
 		r.lastRead.Store(int64(r.ReadAt.Sub(r.begun)))
 	}
-	if n > 0 && !r.hold.pass.IsValid() {
+	if n > 0 && !r.hold.permit.IsValid() {
 		if err := r.release(); err != nil {
 			return n, err
 		}

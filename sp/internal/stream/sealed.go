@@ -111,7 +111,7 @@ func (s *sealer) write(fd uintptr) bool {
 	h := &s.conn.under.held
 	for {
 		s.vector[0] = h.unwritten()
-		if len(s.vector[0]) == 0 || s.wait && !s.conn.pass.IsValid() { // the process may have slept in the wait
+		if len(s.vector[0]) == 0 || s.wait && !s.conn.permit.IsValid() { // the process may have slept in the wait
 			return true
 		}
 		n, err := nonblock.WriteVector(int(fd), s.vector[:])

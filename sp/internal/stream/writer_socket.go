@@ -128,7 +128,7 @@ func (w *Writer) writeSealed(all bool) error {
 			w.mu.Unlock()
 			return nil
 		}
-		if !w.sealer.conn.pass.IsValid() {
+		if !w.sealer.conn.permit.IsValid() {
 			w.mu.Unlock()
 			if !all {
 				return nil // the Writer's goroutine takes over

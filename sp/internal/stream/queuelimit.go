@@ -2,20 +2,20 @@ package stream
 
 import "github.com/parley-mesh/parley/internal/limit/budget"
 
-// roomStep is the unit in which a Writer's queue takes memory from a budget. The first step is free, so a
+// memoryStep is the unit in which a Writer's queue takes memory from a budget. The first step is free, so a
 // connection with little traffic never touches the budget.
-const roomStep = 64 << 10
+const memoryStep = 64 << 10
 
-// room is how many bytes a Writer may queue. Writer.mu guards it.
-type room struct {
+// queueLimit is how many bytes a Writer may queue. Writer.mu guards it.
+type queueLimit struct {
 	limit   int // never more
-	allowed int // at present; with a budget, roomStep and what account holds
+	allowed int // at present; with a budget, memoryStep and what account holds
 	account budget.Account
 }
 
 // Share makes the queue take its memory from b. Call it before the first message.
 func (w *Writer) Share(b *budget.Budget) {
-	w.account, w.allowed = b.Account(0), min(w.limit, roomStep)
+	w.account, w.allowed = b.Account(0), min(w.limit, memoryStep)
 }
 
 // fitsLocked reports whether size more bytes may be queued. An empty queue admits any message. The caller holds mu.
@@ -29,7 +29,7 @@ func (w *Writer) growLocked(total int) bool {
 	if total > w.limit || w.err != nil {
 		return false
 	}
-	more := min(total+roomStep, w.limit) - w.allowed
+	more := min(total+memoryStep, w.limit) - w.allowed
 	if !w.account.Take(more) {
 		return false
 	}
@@ -41,7 +41,7 @@ func (w *Writer) growLocked(total int) bool {
 func (w *Writer) shrinkLocked() {
 	spare := w.account.Held()
 	if queued := w.queuedLocked() + w.reserved; queued > 0 && w.err == nil {
-		spare = min(spare, w.allowed-queued-2*roomStep)
+		spare = min(spare, w.allowed-queued-2*memoryStep)
 	}
 	if spare > 0 {
 		w.account.Release(spare)
