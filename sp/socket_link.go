@@ -15,77 +15,77 @@ import (
 )
 
 const (
-	messageCost = 256      // bytes charged for a queued message, beside its body
+	messageCost = 256      // bytes charged for a queued message, in addition to its body
 	handlerCost = 16 << 10 // bytes charged for a handler's goroutine
 )
 
-// link is one connection of a Socket. It adds the reading goroutine, the receive budget and the role's state to a pipe,
-// which only moves messages.
+// A link is one connection of a Socket. It wraps a pipe, which only transfers messages, and adds the reading
+// goroutine, the receive budget and the role's state.
 type link struct {
 	s      *Socket
-	from   *dialing  // nil: it came to a listener
-	since  time.Time // it is one
+	from   *dialing  // nil for an accepted connection
+	since  time.Time // when the link was created
 	pipe   *pipe
 	in     *stream.Reader
 	out    *stream.Writer
 	remote net.Addr
-	ctx    context.Context // ends when the connection breaks, or with the socket's
+	ctx    context.Context // canceled when the connection breaks or the socket is closed
 	cancel context.CancelCauseFunc
-	read   chan struct{} // closed when the reader has ended
-	done   chan struct{} // closed when the reader and all handlers have ended
+	read   chan struct{} // closed when the reader has finished
+	done   chan struct{} // closed when the reader and all handlers have finished
 
-	// freeSlot, if not nil, releases the listener's slot. The link keeps that until its handlers
-	// have ended, or else a peer could pile up running handlers by reconnecting.
+	// freeSlot, if not nil, releases the listener's slot. The link keeps the slot until its handlers have returned,
+	// or a peer could accumulate running handlers by reconnecting.
 	freeSlot func()
 
 	session atomic.Value // see Inbound.Session
-	retired atomic.Bool  // it gets no new messages
+	retired atomic.Bool  // no new messages are sent on the link
 
-	skipped       atomic.Uint64 // messages that were not queued for it, there was no room
-	unsentCounted bool          // its unwritten messages are counted or kept; under the socket's mu
-	sender        *sender       // of a role that has an inbox; of the reading goroutine
-	member        *member       // of a Requester or Pusher
-	bridgeID      uint32        // of a Bridge: routes answers back to it
+	skipped       atomic.Uint64 // messages that were skipped because its queue was full
+	unsentCounted bool          // its unwritten messages have been counted or saved; guarded by Socket.mu
+	sender        *sender       // for roles with an inbox; owned by the reading goroutine
+	member        *member       // for a Requester or Pusher
+	bridgeID      uint32        // for a Bridge, the ID that routes replies back to this link
 
-	// Of a Pusher or Puller that renews a connection; see queueBehind.
-	predecessor <-chan struct{} // done of the connection that this one replaces
+	// These fields are used by a Pusher or Puller that renews a connection; see queueBehind.
+	predecessor <-chan struct{} // the done channel of the connection that this one replaces
 	successor   atomic.Pointer[link]
 
-	// Of a Puller.
+	// These fields are used by a Puller.
 	busy     atomic.Bool // the reading goroutine is handling messages
-	lingers  atomic.Bool // the peer was told to stop
-	lingered atomic.Bool // it had its time
+	lingers  atomic.Bool // the peer has been told to stop
+	lingered atomic.Bool // the peer's time to stop has expired
 
-	inBacklog    atomic.Bool  // its messages go to pullBacklog
-	backlogBytes atomic.Int64 // that were read since lingers was set
+	inBacklog    atomic.Bool  // messages are handled by pullBacklog
+	backlogBytes atomic.Int64 // bytes read since lingers was set
 
-	credit *await.ByteSemaphore // bytes of received messages
+	credit *await.ByteSemaphore // limits the memory of received messages
 	inlineHandler
 
 	element *list.Element // in Socket.links
 }
 
-// reading is the state of a goroutine that reads a connection or runs a handler.
+// reading holds the state of a goroutine that reads a connection or runs a handler.
 type reading struct {
 	link    *link
-	own     bool      // the message has memory of its own
-	turn    uint64    // of the handler that it runs; 0: none, or a Puller's
-	size    int       // of that request, bytes
-	readAt  time.Time // of that request
-	header  []byte    // of the request at Overlay.Intake
-	pulling bool      // in a Puller's handler
-	taken   bool      // by Inbound.Take
-	tail    []byte    // by Inbound.Attach
+	own     bool      // the message has a separate buffer
+	turn    uint64    // the link's turn for the running inline handler; 0 if there is none, or for a Puller
+	size    int       // size of the current request, in bytes
+	readAt  time.Time // when the current request was read
+	header  []byte    // header of the request that is passed to Overlay.Intake
+	pulling bool      // a Puller's handler is running
+	taken   bool      // set by Inbound.Take
+	tail    []byte    // set by Inbound.Attach
 }
 
-// runReader is the reading goroutine. read returns true when there is no more to read, and
-// false when another goroutine reads on, which then brings the link to its end. A
-// handler may end its goroutine (runtime.Goexit); then another one reads on.
+// runReader is the reading goroutine. The role's read function returns true when there is nothing more to read, and
+// this goroutine then closes the link. It returns false if another goroutine has taken over. If a handler calls
+// runtime.Goexit, runReader starts a replacement.
 func (l *link) runReader() {
 	g := &reading{link: l}
 	returned, last := false, false
 	defer func() {
-		if g.pulling { // recovered here, so that a message costs no defer
+		if g.pulling { // recovering here avoids a defer for each message
 			l.pipe.set.reportPanic("handler", l.remote, recover())
 		}
 		switch {
@@ -93,24 +93,24 @@ func (l *link) runReader() {
 			l.end()
 		case returned:
 		case g.turn == 0 || l.endTurn(g):
-			l.out.Flush() // replies to what came before it
+			l.out.Flush() // sends the replies to earlier requests
 			if g.taken {
 				l.in.Keep()
 			}
 			l.s.wg.Go(l.runReader)
-		default: // it was left alone with its handler
+		default: // another goroutine has already taken over reading
 			l.releaseRequest(g.size)
 			l.handlers.Done()
 		}
 	}()
-	if l.predecessor != nil && l.s.role.serves { // its messages are handled first
+	if l.predecessor != nil && l.s.role.serves { // the predecessor's messages must be handled first
 		<-l.predecessor
 	}
 	last = l.s.role.read(l, g)
 	returned = true
 }
 
-// end brings the link to its end, after the last message was read.
+// end closes the link and releases its resources after the last message has been read.
 func (l *link) end() {
 	close(l.read)
 	var departed sync.WaitGroup
@@ -118,7 +118,7 @@ func (l *link) end() {
 		l.in.Resume()
 		departed.Go(func() {
 			l.closeGracefully()
-			_ = l.pipe.conn.Close() // an interrupt does not reach a reader that waits inside crypto/tls
+			_ = l.pipe.conn.Close() // Interrupt cannot wake a reader that is blocked inside crypto/tls
 		})
 		l.dropUntilEnd()
 	}
@@ -129,7 +129,7 @@ func (l *link) end() {
 		l.s.role.onFinished(l)
 	}
 	if l.s.role.sends {
-		l.s.countUnsent(l) // first: Shutdown counts only the links still listed
+		l.s.countUnsent(l) // must precede the removal, because Shutdown counts only the listed links
 	}
 	l.stopWatchdog()
 	l.s.mu.Lock()
@@ -143,8 +143,7 @@ func (l *link) end() {
 	l.s.changed.Notify()
 }
 
-// retireTimeout bounds the remaining work of a retired connection, except for a Requester's outstanding
-// requests.
+// retireTimeout limits the remaining work on a retired connection, except for a Requester's outstanding requests.
 const retireTimeout = 10 * time.Second
 
 // retire stops new messages on the connection, and closes it when its work is done.
@@ -156,8 +155,8 @@ func (l *link) retire() {
 		switch {
 		case l.s.role.beforeRetire != nil:
 			l.s.role.beforeRetire(ctx, l)
-		case l.s.role.serves: // the peer ends it, when it has its replies
-			if l.from.isUndone() { // but the peer cannot know that
+		case l.s.role.serves: // the peer closes the connection once it has its replies
+			if l.from.isUndone() { // the peer does not know about a local Hangup or Unfollow
 				l.departs.Store(true)
 				l.in.Interrupt()
 			}
@@ -172,11 +171,12 @@ func (l *link) retire() {
 	})
 }
 
-// isReplaced reports whether a retired connection has a successor, with newer certificates.
+// isReplaced reports whether a retired connection is being renewed, rather than its address being dropped.
 func (l *link) isReplaced() bool { return l.from.ctx.Err() == nil }
 
-// retireContext ends limit after the address is dropped. A renewed connection has until its
-// certificates expire, because the peer may have a backlog. A Shutdown has its own deadline.
+// retireContext returns a context that is canceled limit after the link's address is dropped. The limit does not
+// apply to a renewed connection, whose peer may have a backlog and has until the certificates expire, or during
+// Shutdown, which has its own deadline.
 func (l *link) retireContext(limit time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	stop := context.AfterFunc(l.from.ctx, func() {
@@ -187,8 +187,8 @@ func (l *link) retireContext(limit time.Duration) (context.Context, context.Canc
 	return ctx, func() { stop(); cancel() }
 }
 
-// closeGracefully waits for the handlers, writes their replies and half-closes. The caller keeps
-// reading meanwhile: closing with unread bytes would reset the connection and lose the last replies.
+// closeGracefully waits for the handlers, writes their replies and half-closes the connection. The caller must keep
+// reading concurrently, because closing with unread data would reset the connection and lose the last replies.
 func (l *link) closeGracefully() {
 	l.handlers.Wait()
 	if l.finishWriting(l.ctx) {
@@ -196,10 +196,10 @@ func (l *link) closeGracefully() {
 	}
 }
 
-// finishWriting writes the queued messages and half-closes. It returns false if ctx or the
-// connection ends first.
+// finishWriting writes the queued messages and half-closes the connection. It returns false if ctx is done or the
+// connection closes first.
 func (l *link) finishWriting(ctx context.Context) bool {
-	l.out.StopAccepting() // else a waiting sender could queue a message that is never written
+	l.out.StopAccepting() // otherwise, a blocked sender could queue a message that is never written
 	if l.out.Drain(ctx) != nil {
 		return false
 	}
@@ -207,14 +207,14 @@ func (l *link) finishWriting(ctx context.Context) bool {
 	return true
 }
 
-// dropUntilEnd drops what arrives, until the connection ends.
+// dropUntilEnd discards incoming messages until the connection closes.
 func (l *link) dropUntilEnd() {
 	for {
 		_, _, err := l.in.Next()
 		switch {
 		case err == nil:
 			l.drop()
-		case errors.Is(err, stream.ErrInterrupted): // that may have been the one that began all this
+		case errors.Is(err, stream.ErrInterrupted): // may be left over from the interrupt that started the shutdown
 			l.in.Resume()
 		default:
 			return
@@ -222,7 +222,7 @@ func (l *link) dropUntilEnd() {
 	}
 }
 
-// name returns the node, if known, and the address, for errors.
+// name describes the link in errors, by its address and, if known, its node.
 func (l *link) name() string {
 	switch {
 	case l.from == nil:
@@ -233,7 +233,8 @@ func (l *link) name() string {
 	return l.from.url
 }
 
-// eachFrame returns a role's read that calls handle for each message. An error ends the connection.
+// eachFrame returns a role.read function that calls handle for each message. An error from handle closes the
+// connection.
 func eachFrame(handle func(l *link, frame []byte, own bool) error) func(*link, *reading) bool {
 	return func(l *link, _ *reading) bool {
 		for {
@@ -249,7 +250,7 @@ func eachFrame(handle func(l *link, frame []byte, own bool) error) func(*link, *
 	}
 }
 
-// readFailed ends the reading: the connection did.
+// readFailed fails the pipe with a read error, unless the read was only interrupted.
 func (l *link) readFailed(err error) {
 	if !errors.Is(err, stream.ErrInterrupted) {
 		_ = l.pipe.fail(err)
@@ -262,7 +263,7 @@ func (l *link) drop() {
 	l.s.log.Warn("sp: message dropped, the endpoint is closing", "peer", l.remote)
 }
 
-// handling is the number of messages being handled.
+// handling returns the number of messages being handled.
 func (l *link) handling() int {
 	n := int(l.running.Load() + l.owed.Load())
 	if l.busy.Load() || l.turn.Load()%2 == 1 {
@@ -277,7 +278,8 @@ func stop(t *time.Timer) {
 	}
 }
 
-// cutHops returns the body behind a hop count, or nil if that is over limit.
+// cutHops strips the hop count from frame and returns the body. It drops the message and returns nil if the count
+// exceeds limit.
 func (l *link) cutHops(frame []byte, limit int) ([]byte, error) {
 	if hops, body, err := wire.SplitHops(frame); hops <= limit {
 		return body, err

@@ -6,12 +6,13 @@ import (
 	"sync/atomic"
 )
 
-// linkSet holds a socket's links. Adding or removing one takes constant time, because a collector can lose thousands
-// of connections together. Senders read the set for each message, which takes no lock while it is unchanged.
+// linkSet holds a socket's links. Adding or removing one takes constant time, because a busy server can lose
+// thousands of connections together. Senders read the set for each message, which takes no lock while the set is
+// unchanged.
 type linkSet struct {
 	cached atomic.Pointer[[]*link] // nil after a change
 
-	mu    sync.Mutex // taken after all other locks
+	mu    sync.Mutex // acquired after all other locks
 	links list.List
 }
 

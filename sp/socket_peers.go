@@ -66,7 +66,7 @@ func (s *Socket) Peers() []PeerInfo {
 	return peers
 }
 
-// overdueNodes returns the nodes that may offer a followed name and are not known as its providers.
+// overdueNodes returns the nodes that may offer a followed name, but whose services could not be fetched in time.
 func (s *Socket) overdueNodes() (nodes []PeerInfo) {
 	s.mu.Lock()
 	followings := slices.Clone(s.followings)
@@ -131,7 +131,8 @@ func (s *Socket) awaitDirectories(ctx context.Context) error {
 	return nil
 }
 
-// await calls ok under mu, after each change, until it returns true. The error is ctx's or ErrClosed.
+// await calls ok with mu held, and again after each change, until it returns true. It fails with the cause of ctx or
+// with ErrClosed.
 func (s *Socket) await(ctx context.Context, ok func() bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -144,7 +145,7 @@ func (s *Socket) await(ctx context.Context, ok func() bool) error {
 	return await.Cause(ctx)
 }
 
-// missingReason returns the reason for missing connections, in parentheses, or "".
+// missingReason returns why connections are missing, in parentheses, or "".
 func (s *Socket) missingReason() string {
 	for _, p := range s.Peers() {
 		if p.Err != nil {
@@ -175,7 +176,7 @@ func (f *following) hasProvidersLocked() bool {
 	return false
 }
 
-// errUnoffered describes a name without a provider.
+// errUnoffered returns the error for a name that has no provider.
 func (f *following) errUnoffered() error {
 	if f.node != "" {
 		return errors.New(f.node + " does not offer " + f.service)
@@ -183,7 +184,7 @@ func (f *following) errUnoffered() error {
 	return errors.New("no node offers " + f.service)
 }
 
-// label names the socket in errors.
+// label returns the address or name that identifies the socket in errors.
 func (s *Socket) label() string {
 	if url := s.URL(); url != "" {
 		return url

@@ -11,27 +11,28 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// inbox holds the messages that wait for Recv. Each peer has a lane, and the lanes take turns.
+// An inbox holds the messages that are waiting for Recv. Each peer has a separate queue, called a lane, and Recv
+// serves the lanes round-robin.
 //
-// A reader acquires room from the connection's budget and the socket's before it adds to its lane. It
-// does not read while it waits. Recv releases the room in batches.
+// A reader acquires memory from the connection's budget and the socket's budget before it adds to its lane, and does
+// not read while it waits for that. Recv releases the memory in batches.
 type inbox struct {
 	s        *Socket
 	sendOnly atomic.Bool
 	ready    chan struct{} // wakes one waiting receiver
 
 	mu      sync.Mutex
-	active  []*lane                // those with messages, as a ring
-	next    int                    // index into turns
-	waiting int                    // receivers
-	spare   []received             // empty, larger than what an empty lane keeps, for the next lane
-	wanted  func(body []byte) bool // nil, or asked again what was accepted a while ago
+	active  []*lane                // ring of the lanes that have messages
+	next    int                    // index into active
+	waiting int                    // number of blocked receivers
+	spare   []received             // a large empty slice that the next lane can reuse
+	wanted  func(body []byte) bool // if not nil, rechecks messages that were accepted before a filter changed
 }
 
-// lane holds the messages of one connection, and of the later ones to the same peer.
+// A lane holds the messages from one connection, and from later connections to the same address.
 type lane struct {
 	messages []received
-	head     int // the first that Recv has not returned
+	head     int // index of the first message that Recv has not returned
 }
 
 type received struct {
@@ -39,22 +40,21 @@ type received struct {
 	from *sender
 }
 
-// sender is what the inbox keeps of a connection. It may outlive the connection.
+// A sender holds what the inbox needs to know about a connection. It may outlive the connection.
 type sender struct {
-	Message // without a body
+	Message // template without a body
 	lane    *lane
-	credit  *await.ByteSemaphore // the connection's
-	freed   int                  // bytes that have left the lane and are not yet released
+	credit  *await.ByteSemaphore // the connection's budget
+	freed   int                  // bytes that have left the lane but have not been released yet
 }
 
-// keptSlots is for how many bodies an empty lane keeps its slice. The inbox keeps one larger
-// slice for all of them, since a stream whose receiver catches up now and then would need a
-// new one each time.
+// keptSlots is the largest slice capacity that an empty lane keeps. The inbox keeps one larger slice for all lanes,
+// because a receiver that periodically catches up with a stream would otherwise cause a new allocation each time.
 const keptSlots = 1024
 
 func newInbox() *inbox { return &inbox{ready: make(chan struct{}, 1)} }
 
-// receiving is a role with an inbox.
+// receiving returns a role that receives into the inbox in.
 func receiving(info wire.Protocol, in *inbox, accept accept) role {
 	return role{
 		info: info, maxHeader: roles[info.SelfName].maxHeader, sends: info != wire.Sub, ordered: true, onShutdown: in.close,
@@ -70,13 +70,13 @@ func receiving(info wire.Protocol, in *inbox, accept accept) role {
 	}
 }
 
-// newSocket makes the socket that receives into in.
+// newSocket creates the socket that receives into in.
 func (in *inbox) newSocket(r role, cfg Config) (_ *Socket, err error) {
 	in.s, err = newSocket(r, cfg)
 	return in.s, err
 }
 
-// costOf returns the cost of a body in the budgets.
+// costOf returns the number of bytes that a body counts toward the budgets.
 func costOf(body []byte) int { return cap(body) + messageCost }
 
 // Recv blocks until the next message arrives or ctx is done. Concurrent callers receive different messages. Each
@@ -117,7 +117,7 @@ func (in *inbox) unlock() {
 	}
 }
 
-// takeLocked removes the first message of the lane whose turn it is. The caller holds mu.
+// takeLocked removes and returns the first message of the next lane. The caller holds mu.
 func (in *inbox) takeLocked() Message {
 	if in.next >= len(in.active) {
 		in.next = 0
@@ -140,18 +140,19 @@ func (in *inbox) takeLocked() Message {
 	return m
 }
 
-// batchLimit is how many bytes a reader gathers before it hands them over, and Recv releases at once.
+// batchLimit returns how many bytes a reader collects before it adds them to the inbox, and how many Recv releases
+// together.
 func (in *inbox) batchLimit() int { return min(stream.ChunkSize, in.s.cfg.QueueBytes/4) }
 
-// releaseLocked returns n bytes, and those freed before, to both budgets. The caller holds mu.
+// releaseLocked returns n bytes, plus from.freed, to both budgets. The caller holds mu.
 func (in *inbox) releaseLocked(from *sender, n int) {
 	in.s.total.Release(n + from.freed)
 	from.credit.Release(n + from.freed)
 	from.freed = 0
 }
 
-// put adds a batch as soon as it fits. A connection that ends meanwhile may exceed its own budget,
-// but not the socket's: then the batch is dropped.
+// put adds a batch to the inbox, waiting until it fits. If the connection closes during the wait, the batch may
+// exceed the connection's budget, but is dropped if it exceeds the socket's.
 func (in *inbox) put(l *link, bodies [][]byte) {
 	n := 0
 	for _, b := range bodies {
@@ -192,19 +193,19 @@ func (in *inbox) add(from *sender, bodies [][]byte) bool {
 			in.s.stats.filtered.Add(1)
 			in.releaseLocked(from, costOf(b))
 		} else if ln.messages = append(ln.messages, received{b, from}); len(ln.messages) == 1 {
-			in.active, in.next = slices.Insert(in.active, in.next, ln), in.next+1 // its turn is last
+			in.active, in.next = slices.Insert(in.active, in.next, ln), in.next+1 // the lane is served last
 		}
 	}
 	return true
 }
 
-// accept returns the body of a frame, or nil if the frame is not for the inbox. An error ends the
+// An accept function returns the body of a frame, or nil if the frame is not for the inbox. An error closes the
 // connection.
 type accept func(l *link, frame []byte) (body []byte, err error)
 
 func acceptAll(_ *link, frame []byte) ([]byte, error) { return frame, nil }
 
-// open directs the messages of l to ln. An earlier connection of that lane must have finished.
+// open directs the messages of l to ln. Any earlier connection that used ln must have finished.
 func (in *inbox) open(l *link, ln *lane) {
 	peer := &l.pipe.peer
 	l.sender = &sender{Message{Source: Source{newOrigin(l)}, Remote: l.remote, Peer: peer.name, Node: peer.node}, ln, l.credit, 0}
@@ -217,7 +218,7 @@ func (in *inbox) read(l *link, accept accept) bool {
 	weight := 0
 	for {
 		if l.s.isDraining() {
-			in.put(l, batch) // which counts it as dropped
+			in.put(l, batch) // put counts the batch as dropped
 			l.dropReady()
 			return true
 		}
@@ -247,8 +248,8 @@ func (in *inbox) read(l *link, accept accept) bool {
 	}
 }
 
-// ownBody is a body that the receiver may keep: what the reader has, when little of its
-// memory would be wasted, or a copy.
+// ownBody returns a body that the receiver may retain. It takes over the reader's buffer if that wastes little
+// memory, and otherwise copies.
 func (l *link) ownBody(body []byte, own bool) []byte {
 	if own && l.in.Capacity() <= len(body)+len(body)/2 {
 		l.in.Keep()
@@ -259,7 +260,7 @@ func (l *link) ownBody(body []byte, own bool) []byte {
 	return b
 }
 
-// ended invalidates the Source of a finished connection.
+// ended invalidates the Source of a closed connection.
 func (in *inbox) ended(l *link) { l.sender.Source.from.end(l) }
 
 // close drops the waiting messages and all later ones.
@@ -273,7 +274,7 @@ func (in *inbox) close() {
 	}
 }
 
-// dropLocked drops what is not wanted, and returns how many messages. The caller holds mu.
+// dropLocked drops the messages for which unwanted returns true, and returns their number. The caller holds mu.
 func (in *inbox) dropLocked(unwanted func(body []byte) bool) (n int) {
 	in.next, in.active = 0, slices.DeleteFunc(in.active, func(ln *lane) bool {
 		*ln = lane{messages: slices.DeleteFunc(ln.messages[ln.head:], func(r received) bool {

@@ -14,22 +14,23 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// errAged ends a connection that was retired before one of its certificates expires.
+// errAged is the close cause of a connection that was retired because one of its certificates is about to expire.
 var errAged = errors.New("retired to renew its certificates")
 
-// minRenewInterval is the shortest life of a connection before it is renewed.
+// minRenewInterval is the minimum lifetime of a connection before it is renewed.
 const minRenewInterval = time.Second
 
-// renewal returns when the dialer should replace a connection made now, and until when it may
-// wait for the successor. A connection ends with the first of its two certificates, unless an issuer has renewed that.
-// Renewal begins when about half of that time is over, with jitter so that a cluster does not renew at once.
+// renewal returns when the dialer should start replacing a new connection, and until when it may wait for the
+// replacement. A connection closes when the first of its two certificates expires, unless an issuer has renewed that
+// certificate. Renewal starts after about half of the remaining time, with jitter so that a whole cluster does not
+// renew simultaneously.
 func renewal(own, peer *x509.Certificate) (from, until time.Time) {
 	left := min(time.Until(own.NotAfter), time.Until(peer.NotAfter))
 	wait := max(left/2, minRenewInterval)
 	return time.Now().Add(wait - rand.N(wait/4)), time.Now().Add(left - left/8)
 }
 
-// awaitRenewal waits until l is due for renewal, and returns false when l ends first.
+// awaitRenewal waits until l is due for renewal. It returns false if l closes or its address is dropped first.
 func (d *dialing) awaitRenewal(l *link) bool {
 	if l.predecessor != nil { // one renewal at a time
 		select {
@@ -38,7 +39,7 @@ func (d *dialing) awaitRenewal(l *link) bool {
 		}
 	}
 	var renew time.Time
-	if d.s.role.beforeRetire != nil { // other roles cannot finish their work on a connection
+	if d.s.role.beforeRetire != nil { // other roles cannot finish their work on an old connection
 		renew = l.pipe.peer.renew
 	}
 	select {
@@ -48,10 +49,10 @@ func (d *dialing) awaitRenewal(l *link) bool {
 	return l.ctx.Err() == nil && d.ctx.Err() == nil
 }
 
-// dialSuccessor makes the connection that replaces l, which stays in use meanwhile.
+// dialSuccessor dials the connection that replaces l, which stays in use until then.
 //
-// It returns nil when l has ended or has to be retired first: with errNoSuccession, or shortly
-// before the certificates expire, because l may hold the listener's last slot.
+// It returns nil if l has closed, or must be retired without a successor. That happens after errNoSuccession, and
+// shortly before the certificates expire, because l may hold the listener's last slot.
 func (d *dialing) dialSuccessor(l *link) *link {
 	ctx, cancel := context.WithDeadline(d.ctx, l.pipe.peer.renewBy)
 	defer cancel()
@@ -71,16 +72,16 @@ func (d *dialing) dialSuccessor(l *link) *link {
 	}
 }
 
-// succession is the ALPN protocol with which a Puller renews a connection. Before its SP header
-// it sends the id of the old connection, and the Pusher switches from that to the new one.
-// Any other listener would spread its messages over both, and their order would be lost.
+// succession is the ALPN protocol with which a Puller renews a connection. The Puller sends the ID of the old
+// connection before its SP header, and the Pusher switches from that connection to the new one. A listener without
+// this protocol would spread its messages over both connections, which would break their order.
 const succession = "parley-succession"
 
 var errNoSuccession = errors.New("the listener cannot switch connections")
 
 const connectionIDSize = 16
 
-// id returns a secret that only the two ends of the connection know, or nil.
+// id returns a secret ID that only the two ends of the connection know, or nil without TLS.
 func (p *peerInfo) id() (id []byte) {
 	if p.tls != nil {
 		id, _ = p.tls.ExportKeyingMaterial("EXPERIMENTAL "+succession, nil, connectionIDSize)
@@ -88,7 +89,8 @@ func (p *peerInfo) id() (id []byte) {
 	return id
 }
 
-// offerSuccession adds the protocol to set.TLS, unless the program has protocols of its own.
+// offerSuccession adds the succession protocol to set.TLS, unless the application has configured its own ALPN
+// protocols.
 func (set *settings) offerSuccession() {
 	if len(set.TLS.NextProtos) == 0 {
 		set.TLS = set.TLS.Clone()
@@ -96,8 +98,8 @@ func (set *settings) offerSuccession() {
 	}
 }
 
-// namePredecessor is the step of a handshake after TLS. For a listener it returns the id that
-// the dialer sent, if any.
+// namePredecessor exchanges the ID of the replaced connection after the TLS handshake. On a listener, it returns the
+// ID that the dialer sent, if any.
 func (set *settings) namePredecessor(conn net.Conn, protocol string, dialed bool) (id []byte, err error) {
 	switch {
 	case protocol == succession && dialed:
@@ -126,12 +128,12 @@ func (s *Socket) predecessorOfLocked(l *link) *link {
 	return nil
 }
 
-// queueBehind lets a Pusher's new connection l accept messages at once, and write them when
-// old has ended. The peer has handled old's messages by then, so none is overtaken.
+// queueBehind makes a Pusher's new connection l accept messages immediately, but write them only once old has closed.
+// The peer has handled the messages on old by then, so the order is preserved.
 func (p *Pusher) queueBehind(old, l *link) {
 	l.out.Suspend()
 	p.wg.Go(func() {
-		if l.from == nil { // no dialing retires it
+		if l.from == nil { // an accepted connection has no dialing that would retire old
 			p.rotation.remove(old.member)
 			old.finishWriting(old.ctx)
 		}
@@ -140,8 +142,8 @@ func (p *Pusher) queueBehind(old, l *link) {
 	})
 }
 
-// closeSuccessor ends the connection that queues behind l, if there is one, and waits until
-// its messages are requeued. The messages that l did not write can then go before them.
+// closeSuccessor aborts the connection that is queued behind l, if any, and waits until its messages are requeued.
+// The unwritten messages of l can then be requeued ahead of them.
 func (l *link) closeSuccessor() {
 	if next := l.successor.Load(); next != nil {
 		next.pipe.abort(l.pipe.closeCause())

@@ -10,10 +10,11 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/stream"
 )
 
-// The roles without a rotation send through these methods: to all connections, or to the next with room.
+// This file implements sending for the roles that have no rotation: either to all connections, or to the next one
+// with queue space.
 
-// countUnsent counts, once, the messages that an ended connection has not written.
-// The connection's end and a Shutdown whose context has ended both call it.
+// countUnsent counts the unwritten messages of a closed connection, at most once. It is called both when the
+// connection closes and when Shutdown times out.
 func (s *Socket) countUnsent(l *link) {
 	s.countLost(&s.mu, func() (messages, bytes int) {
 		if l.unsentCounted {
@@ -24,8 +25,8 @@ func (s *Socket) countUnsent(l *link) {
 	})
 }
 
-// countLost counts and logs the messages that take removes. take runs under mu, so that
-// Shutdown sees the sum even when a connection's end has taken the messages first.
+// countLost counts and logs the messages that take removes. It calls take and updates the counters with mu held, so
+// that Shutdown sees the total even if a closing connection has taken the messages first.
 func (s *Socket) countLost(mu *sync.Mutex, take func() (messages, bytes int)) {
 	mu.Lock()
 	messages, bytes := take()
@@ -37,7 +38,7 @@ func (s *Socket) countLost(mu *sync.Mutex, take func() (messages, bytes int)) {
 	}
 }
 
-// loseAll is countLost for the messages that were kept for a connection that will not come.
+// loseAll counts as lost the messages that were saved for a next connection, and clears them.
 func (s *Socket) loseAll(mu *sync.Mutex, kept *[][]byte) {
 	s.countLost(mu, func() (messages, bytes int) {
 		messages, bytes, *kept = len(*kept), stream.SizeOf(*kept), nil
@@ -45,11 +46,11 @@ func (s *Socket) loseAll(mu *sync.Mutex, kept *[][]byte) {
 	})
 }
 
-// shutdownSender is shutdownLinks with a report of unwritten messages.
+// shutdownSender is like shutdownLinks, but also reports unwritten messages.
 func (s *Socket) shutdownSender(ctx context.Context) error {
 	messages, bytes := s.stats.sendLost.Load(), s.stats.sendLostBytes.Load()
 	err := s.shutdownLinks(ctx)
-	for _, l := range s.snapshot() { // left over when ctx has ended
+	for _, l := range s.snapshot() { // links remain only if ctx is done
 		s.countUnsent(l)
 	}
 	if s.role.loseKept != nil {
@@ -66,7 +67,7 @@ func (s *Socket) shutdownSender(ctx context.Context) error {
 	return &DrainError{URL: s.label(), Messages: messages, Bytes: bytes, Err: cause}
 }
 
-// publish is a role's Send to all peers.
+// publish implements Send for the roles that send to all peers.
 func (s *Socket) publish(op string, head []byte, parts [][]byte) error {
 	err := s.checkSend(parts)
 	if err == nil {
@@ -75,8 +76,7 @@ func (s *Socket) publish(op string, head []byte, parts [][]byte) error {
 	return s.wrapCall(op, err)
 }
 
-// sendAll queues a message for all connections that have room, but for one. The parts are
-// the caller's again when it returns.
+// sendAll queues a message on every connection that has space, except but. The caller may reuse parts afterward.
 func (s *Socket) sendAll(but *link, head []byte, parts ...[]byte) {
 	links, hasPeer, u := s.snapshot(), false, stream.Streaming
 	if len(links) > 1 {
@@ -99,8 +99,8 @@ func (s *Socket) sendAll(but *link, head []byte, parts ...[]byte) {
 	}
 }
 
-// sendOne queues a message for the next connection in turn that has room, and waits for
-// one until either channel is closed; then it returns false. The parts must be constant.
+// sendOne queues a message on the next connection, round-robin, that has space. It waits for one if necessary, and
+// returns false if either channel is closed first. The parts must never be modified; see immutable.
 func (s *Socket) sendOne(gone, over <-chan struct{}, head []byte, parts ...[]byte) bool {
 	for !s.offerOne(head, parts) {
 		changed := s.changed.Next()
@@ -118,7 +118,7 @@ func (s *Socket) sendOne(gone, over <-chan struct{}, head []byte, parts ...[]byt
 	return true
 }
 
-// offerOne queues a message for the next connection that has room, if there is one.
+// offerOne queues a message on the next connection that has space, and reports whether there was one.
 func (s *Socket) offerOne(head []byte, parts [][]byte) bool {
 	links := s.snapshot()
 	first := int(s.roundRobin.Add(1) % uint64(max(len(links), 1)))
@@ -141,7 +141,7 @@ func (s *Socket) skip(l *link) {
 	s.log.Warn("sp: message not sent to a slow peer, its queue is full", "peer", l.remote)
 }
 
-// checkSend rejects a message that is too large or too late.
+// checkSend returns an error if the message is too large or the socket is shutting down.
 func (s *Socket) checkSend(parts [][]byte) error {
 	if err := s.stats.checkSize(stream.SizeOf(parts), s.cfg.MaxMessage); err != nil {
 		return err
@@ -152,8 +152,8 @@ func (s *Socket) checkSend(parts [][]byte) error {
 	return nil
 }
 
-// immutable returns parts that the caller will not change: large ones are copied, once
-// for all connections.
+// immutable returns parts that are safe to queue. It copies the large ones once, for all connections; the writer
+// copies small ones itself.
 func immutable(parts [][]byte) [][]byte {
 	if !slices.ContainsFunc(parts, isLarge) {
 		return parts
@@ -169,7 +169,7 @@ func immutable(parts [][]byte) [][]byte {
 
 func isLarge(part []byte) bool { return len(part) > stream.InPlace }
 
-// single is role.full of a pair.
+// single implements role.full for a Pair.
 func (s *Socket) single() error {
 	if len(s.snapshot()) > 0 {
 		return errors.New("the pair socket already has a peer")

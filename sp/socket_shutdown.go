@@ -29,7 +29,7 @@ func (s *Socket) Shutdown(ctx context.Context) error {
 // shutdownLinks is the part of Shutdown that the roles share.
 func (s *Socket) shutdownLinks(ctx context.Context) error {
 	if s.role.serves && s.withdraw(s.listening) {
-		s.LetGo(ctx) // until the followers have heard of it
+		s.LetGo(ctx) // waits for the followers to learn of the withdrawal
 	}
 	s.stopReceiving()
 	if !s.awaitHandshakes(ctx) && !s.isClosing() {
@@ -57,11 +57,11 @@ func (s *Socket) shutdownLinks(ctx context.Context) error {
 	return nil
 }
 
-// stopReceiving stops dialing and accepting, and tells the readers.
+// stopReceiving stops dialing and accepting, and interrupts the readers.
 func (s *Socket) stopReceiving() {
 	s.beginDraining()
 	for _, l := range s.snapshot() {
-		l.in.Interrupt() // a reader that waits would take one more message
+		l.in.Interrupt() // a blocked reader would otherwise accept one more message
 	}
 	s.closeListeners()
 }
@@ -79,7 +79,7 @@ func (s *Socket) StopListening() {
 	}
 }
 
-// withdrawalTimeout is the time for followers to learn of a withdrawal. Gossip takes about a second.
+// withdrawalTimeout is how long to wait for followers to learn of a withdrawal. Gossip takes about a second.
 const withdrawalTimeout = 2 * time.Second
 
 // LetGo calls [Socket.StopListening] and waits for the accepted connections to close. It waits for at most two
@@ -97,8 +97,7 @@ func (s *Socket) LetGo(ctx context.Context) {
 	}
 }
 
-// goUnlessDraining starts a goroutine that Close waits for. It returns false once the shutdown has
-// begun.
+// goUnlessDraining starts a goroutine that Close waits for. It returns false instead if the shutdown has started.
 func (s *Socket) goUnlessDraining(f func()) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -109,7 +108,7 @@ func (s *Socket) goUnlessDraining(f func()) bool {
 	return true
 }
 
-// beginShutdown stops dialing, accepting and new messages.
+// beginShutdown stops dialing, stops accepting connections, and rejects new messages.
 func (s *Socket) beginShutdown() {
 	s.beginDraining()
 	s.closeListeners()
@@ -129,13 +128,13 @@ func (s *Socket) beginDraining() {
 }
 
 func (s *Socket) closeListeners() {
-	s.withdraw(s.listening) // waits for a Listen that is under way
+	s.withdraw(s.listening) // also waits for any Listen in progress
 	for _, l := range s.listening() {
 		l.close()
 	}
 }
 
-// abort ends everything, and waits for all but the links.
+// abort closes the listeners and connections immediately, without waiting for the links' goroutines.
 func (s *Socket) abort() {
 	s.closeOnce.Do(func() {
 		s.mu.Lock() // see register
@@ -161,17 +160,18 @@ func (s *Socket) Close() error {
 	return nil
 }
 
-// The code below lets a socket that stops finish the connections whose peers may have its header, and so may be sending.
+// The code below lets a socket that is shutting down finish the handshakes whose peers may already have its header,
+// and so may be sending.
 
-// connectLingering is like connect, but a handshake that has begun goes on for a while after ctx ends.
+// connectLingering is like connect, but lets a handshake in progress continue for a while after ctx is done.
 func (d *dialing) connectLingering(ctx context.Context, set *settings) (*link, error) {
-	d.s.countFinishing(1) // before the look at ctx, so that a Shutdown cannot miss it
+	d.s.countFinishing(1) // must precede the check of ctx, so that Shutdown cannot miss this dial
 	defer d.s.countFinishing(-1)
 	if ctx.Err() != nil {
 		return nil, await.Cause(ctx)
 	}
 	connecting := ctx
-	if d.addr.foreign { // its transport exchanges the headers
+	if d.addr.foreign { // a foreign transport exchanges the headers during the dial
 		longer, cancel := d.s.lingerAfter(ctx, lingerTime)
 		defer cancel()
 		connecting = longer
@@ -187,7 +187,7 @@ func (d *dialing) connectLingering(ctx context.Context, set *settings) (*link, e
 		return nil, err
 	}
 	l, err := d.s.add(p, d)
-	if err == nil && d.ctx.Err() != nil && !d.s.isDraining() { // drop may have come too early for it
+	if err == nil && d.ctx.Err() != nil && !d.s.isDraining() { // drop may have run before the link was added
 		l.retire()
 	}
 	return l, err
@@ -200,15 +200,16 @@ func (s *Socket) countFinishing(change int) {
 	s.changed.Notify()
 }
 
-// awaitHandshakes waits for the handshakes of role.finishesHandshakes. It returns false if ctx ends or the socket closes first.
+// awaitHandshakes waits for the handshakes in progress; see role.finishesHandshakes. It returns false if ctx is done
+// or the socket is closed first.
 func (s *Socket) awaitHandshakes(ctx context.Context) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.changed.Await(&s.mu, ctx.Done(), s.closing, func() bool { return s.finishing == 0 })
 }
 
-// lingerAfter returns a context for making a link of a connection whose peer may be sending already.
-// Once ctx has ended, it lasts until the delay is over or the socket closes.
+// lingerAfter returns a context that is canceled delay after ctx is done, or earlier if the socket is then closed. It
+// is used to finish setting up a connection whose peer may already be sending.
 func (s *Socket) lingerAfter(ctx context.Context, delay time.Duration) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {

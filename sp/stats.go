@@ -46,7 +46,7 @@ type Stats struct {
 	Declined uint64 // Replier, Requester: requests declined because of Config.Handling
 }
 
-// counters is the part of Stats that only grows.
+// counters holds the cumulative fields of Stats.
 type counters struct {
 	dialed, dialFailures               atomic.Uint64
 	accepted, refused, handshakeFailed atomic.Uint64

@@ -16,29 +16,29 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// The schemes of TCP addresses as users write them.
+// These are the schemes of TCP addresses as users write them.
 const (
 	schemeTCP    = "tcp"
 	schemeTLSTCP = "tls+tcp"
 )
 
-// maxURL is longer than any tls+tcp://host:port can be: a DNS name has 253 bytes.
+// maxURL exceeds the length of any valid tls+tcp://host:port, because a DNS name has at most 253 bytes.
 const maxURL = 300
 
-// address is a URL that was understood.
+// An address is a parsed URL.
 type address struct {
-	scheme  string // in mangos' registry
-	rest    string // host:port as package net wants it; with foreign, what came after ://
-	family  string // "4" or "6" for one IP version only
-	foreign bool   // of another mangos transport
+	scheme  string // the name in mangos' registry
+	rest    string // host:port for package net; for a foreign address, everything after ://
+	family  string // "4" or "6" to use only that IP version
+	foreign bool   // the address belongs to another mangos transport
 }
 
-// inner is the address as mangos knows it.
+// inner returns the address in the form that mangos expects.
 func (a address) inner() string { return a.scheme + "://" + a.rest }
 
-// parseURL checks an address. A listener may omit the host, or write *, and give port 0. Addresses
-// also arrive by gossip, so with a TLS configuration none may lead to plain TCP. Other schemes belong
-// to imported mangos transports.
+// parseURL parses and validates an address. A listener may use an empty host or *, and port 0. If tlsConfig is set,
+// plaintext schemes are rejected, because addresses can also arrive by gossip. Schemes other than TCP belong to
+// imported mangos transports.
 func parseURL(url string, listen bool, tlsConfig *tls.Config) (address, error) {
 	bad := func(reason string) (address, error) { return address{}, badURL(url, reason) }
 	scheme, rest, ok := strings.Cut(url, "://")
@@ -67,12 +67,12 @@ func parseURL(url string, listen bool, tlsConfig *tls.Config) (address, error) {
 		return bad("scheme " + scheme + " is for mangos sockets; use " + strings.TrimPrefix(scheme, "parley+"))
 	default:
 		switch transport.GetTransport(scheme).(type) {
-		case *names: // it makes more connections than one
+		case *names: // a name can lead to more than one connection
 			return bad("scheme " + scheme + " is for mangos sockets")
 		case nil:
 			return bad("scheme " + strconv.Quote(scheme) + " is not supported; use one of " + knownSchemes())
 		}
-		if scheme == "ws" && tlsConfig != nil { // it would take it, and no notice of it
+		if scheme == "ws" && tlsConfig != nil { // mangos would accept the TLS configuration and ignore it
 			return bad("Config.TLS is set, but ws is not encrypted; use wss")
 		}
 		return address{scheme: scheme, rest: rest, foreign: true}, nil
@@ -94,7 +94,8 @@ func parseURL(url string, listen bool, tlsConfig *tls.Config) (address, error) {
 // maxIPCPath is the longest path of a unix socket, in bytes.
 const maxIPCPath = len(syscall.RawSockaddrUnix{}.Path) - 1
 
-// resolveAlias translates NNG's other names of a scheme, unless the program has registered one itself.
+// resolveAlias translates NNG's alternative names for a scheme, unless the application has registered a transport
+// under that name.
 func resolveAlias(alias string) (scheme, family string) {
 	if transport.GetTransport(alias) == nil {
 		switch alias {
@@ -107,7 +108,7 @@ func resolveAlias(alias string) (scheme, family string) {
 	return alias, ""
 }
 
-// knownSchemes lists the usual schemes that are available. mangos cannot list its registry.
+// knownSchemes lists those of the common schemes that are available, because mangos cannot enumerate its registry.
 func knownSchemes() string {
 	known := []string{schemeTCP, schemeTLSTCP}
 	for _, s := range []string{"inproc", "ipc", "ws", "wss"} {
@@ -167,8 +168,9 @@ func (cfg Config) scheme() string {
 	return schemeTCP
 }
 
-// parseOffered is parseURL for the endpoint of a member. A member can advertise any URL, so one of another
-// transport, such as ws://, says neither that SP is spoken there nor that the member can be authenticated.
+// parseOffered is like parseURL, for an endpoint that a cluster member advertises. It accepts only tcp and tls+tcp. A
+// member can advertise any URL, and one such as ws:// implies neither that it speaks SP nor that it can be
+// authenticated.
 func parseOffered(url string, tlsConfig *tls.Config) (address, error) {
 	addr, err := parseURL(url, false, tlsConfig)
 	if (err != nil || addr.foreign) && !(codec.Endpoint{URL: url}).IsSP() {

@@ -1,4 +1,4 @@
-// Package queue provides the ordered wait list and the deadline helpers of sockets.
+// Package queue provides an ordered queue of waiting goroutines, and deadline helpers, for package sp.
 package queue
 
 import (
@@ -11,14 +11,14 @@ import (
 // Queue is a list of waiting goroutines, guarded by its owner's mutex. The zero value is empty.
 type Queue[T any] []*Waiter[T]
 
-// Waiter is one position in a Line.
+// A Waiter is one entry in a Queue.
 type Waiter[T any] struct {
 	Value   T
 	rank    uint64
 	granted chan struct{}
 }
 
-// Join adds a waiter behind all those of the same or a lower rank.
+// Join adds a waiter behind all others with the same or a lower rank.
 func (l *Queue[T]) Join(rank uint64, value T) *Waiter[T] {
 	w, at := &Waiter[T]{value, rank, make(chan struct{})}, len(*l)
 	for at > 0 && (*l)[at-1].rank > rank {
@@ -28,8 +28,9 @@ func (l *Queue[T]) Join(rank uint64, value T) *Waiter[T] {
 	return w
 }
 
-// Await unlocks mu until w is granted, a non-zero deadline passes or a stop channel is closed.
-// It reports whether w was granted. If not, w has left, and the waiters behind it may be grantable.
+// Await releases mu and blocks until w is granted, a nonzero deadline passes or a stop channel is closed. It then
+// reacquires mu, and reports whether w was granted. If not, w has been removed, and the caller may be able to grant
+// the waiters behind it.
 func (l *Queue[T]) Await(w *Waiter[T], mu *sync.Mutex, deadline time.Time, stop1, stop2 <-chan struct{}) bool {
 	mu.Unlock()
 	select {
@@ -52,7 +53,7 @@ func (l *Queue[T]) Grant() {
 	*l = slices.Delete(*l, 0, 1)
 }
 
-// Wait waits until ctx ends, done is closed or limit has passed.
+// Wait blocks until ctx is done, done is closed or limit has passed.
 func Wait(ctx context.Context, done <-chan struct{}, limit time.Duration) {
 	select {
 	case <-ctx.Done():

@@ -1,6 +1,6 @@
-// Package stream moves length-prefixed messages over one connection, plain or TLS: a [Reader]
-// in, a [Writer] out. Both move many small messages in one system call, and hold memory only while
-// bytes are under way. The package knows neither roles nor mangos.
+// Package stream reads and writes length-prefixed messages on one connection, with or without TLS. [Reader] and
+// [Writer] both transfer many small messages per system call, and hold buffers only while data is in transit. The
+// package does not depend on socket roles or on mangos.
 package stream
 
 import "sync/atomic"

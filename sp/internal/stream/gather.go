@@ -6,21 +6,23 @@ import (
 	"time"
 )
 
-// A flood to several peers keeps a CPU busy with writes, each of which costs as much as hundreds of small
-// messages. The writers therefore pause between writes, to batch more messages. docs/internals/benchmarks.md has the rates.
+// Sending a flood of messages to several peers keeps a CPU busy with write calls, each of which costs as much as
+// hundreds of small messages. The writers therefore pause between writes in order to batch more messages.
+// docs/internals/benchmarks.md has the rates.
 const (
-	floodWrites  = 4 // in a row, each with more queued meanwhile
+	floodWrites  = 4 // consecutive writes after each of which more data was queued
 	floodWriters = 3
 	floodQueue   = 4 << 20 // a smaller queue could overflow during the pause
 	gatherTime   = time.Millisecond
 
-	// A sender that queues little during a pause may be waiting for replies. Its writer then skips pauses for this long.
+	// A sender that queues little during a pause may be waiting for replies, so its writer then skips pauses for this
+	// long.
 	gatherBackoff = 10 * gatherTime
 )
 
-var gatherers atomic.Int32 // the writers of this process that are in gather
+var gatherers atomic.Int32 // number of writers in this process that are in gather
 
-// gather lets a stream's next batch grow, and gives other connections their turn.
+// gather yields or pauses between writes, so that the next batch can grow and other connections can run.
 func (w *Writer) gather(writes int) {
 	defer gatherers.Add(-1)
 	flood := gatherers.Add(1) >= floodWriters && writes >= floodWrites && w.limit >= floodQueue

@@ -7,23 +7,23 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/gate"
 )
 
-// While the Pass of a connection is not valid, its Writer gives the kernel nothing, and its Reader keeps what arrives.
-// The Pass is looked at for each system call, not for each message.
+// While a connection's permit is not valid, its Writer passes nothing to the kernel, and its Reader withholds the
+// data that arrives. The permit is checked once per system call, not per message.
 
-// Hold makes the messages of a TLS connection depend on pass. Call it before NewReader and NewWriter.
+// Hold makes the traffic of a TLS connection depend on permit. Call it before NewReader and NewWriter.
 func Hold(conn net.Conn, permit *gate.Permit) {
 	if c, ok := conn.(*tlsConn); ok {
 		c.permit = permit
 	}
 }
 
-// hold is what a Reader or Writer needs to wait for the Pass. The zero value holds nothing.
+// hold has what a Reader or Writer needs to wait for the permit. The zero value never blocks.
 type hold struct {
 	permit  *gate.Permit
-	closing chan struct{} // closed with the connection
+	closing chan struct{} // closed when the connection is closed
 }
 
-// awaitPermit returns nil once the Pass is valid.
+// awaitPermit blocks until the permit is valid, and then returns nil.
 func (h hold) awaitPermit(interrupts <-chan struct{}) error {
 	for {
 		retry, err := h.permit.Renew()
@@ -40,7 +40,7 @@ func (h hold) awaitPermit(interrupts <-chan struct{}) error {
 	}
 }
 
-// release waits until the bytes that were read may be used.
+// release waits until the permit allows the data that was read to be used.
 func (r *Reader) release() error {
 	r.held = true
 	for {
@@ -49,17 +49,17 @@ func (r *Reader) release() error {
 		}
 		if err := r.hold.awaitPermit(r.interrupts); err != ErrInterrupted {
 			r.held = err != nil
-			r.due = time.Time{} // the wait is no stall of the peer
+			r.due = time.Time{} // the wait must not count as a stall by the peer
 			return err
 		}
 	}
 }
 
-// release waits until bytes may be written.
+// release waits until the permit allows writing.
 func (w *Writer) release() error {
 	err := w.sealer.conn.awaitPermit(nil)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.endStallLocked() // the wait is no stall of the peer
+	w.endStallLocked() // the wait must not count as a stall by the peer
 	return err
 }

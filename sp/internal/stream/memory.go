@@ -5,19 +5,17 @@ import (
 	"sync"
 )
 
-// ChunkSize is the unit of all buffering, in bytes: one system call moves about that
-// much.
+// ChunkSize is the unit of all buffering, in bytes. One system call transfers about that much.
 const ChunkSize = 64 << 10
 
-// InPlace is the largest message that is read and written by way of chunks. A larger
-// one is not copied: it goes from, and comes into, memory of its own.
+// InPlace is the size of the largest message that is read and written through chunks. A larger message is not copied:
+// it is written from the caller's memory, and read into a separate buffer.
 const InPlace = 16 << 10
 
 // Chunk is a pooled buffer.
 type Chunk [ChunkSize]byte
 
-// chunks are memory without an owner: connections have some of it only while bytes
-// are on their way, so that an idle one costs none.
+// chunks pools the unused chunks. A connection holds chunks only while data is in transit, so an idle one uses none.
 var chunks = sync.Pool{New: func() any { return new(Chunk) }}
 
 // GetChunk takes a chunk from the pool.
@@ -26,8 +24,8 @@ func GetChunk() *Chunk { return chunks.Get().(*Chunk) }
 // PutChunk returns a chunk to the pool.
 func PutChunk(c *Chunk) { chunks.Put(c) }
 
-// body is the memory of one large message. Its sizes are ChunkSize doubled again and
-// again, each with some room for headers.
+// A body is the buffer for one large message. Its size class is ChunkSize times a power of two, plus space for
+// headers.
 type body struct{ b []byte }
 
 const (
@@ -35,16 +33,16 @@ const (
 	bodyClasses     = 10
 )
 
-// bodies are memory without an owner, by class, as chunks are.
+// bodies pools the unused buffers by size class.
 var bodies [bodyClasses]sync.Pool
 
-// bodyClass is the smallest class that holds n bytes.
+// bodyClass returns the smallest size class that holds n bytes.
 func bodyClass(n int) int { return bits.Len(uint(max(0, n-bodyHeaderSpace-1)) / ChunkSize) }
 
 func bodySize(class int) int { return ChunkSize<<class + bodyHeaderSpace }
 
-// getBody returns memory for a message that is said to have n bytes: for all of it
-// when there is some, and else for the first ChunkSize.
+// getBody returns a buffer for a message that claims to have n bytes. It returns a pooled buffer of that size if one
+// is available, and otherwise one of the smallest class.
 func getBody(n int) *body {
 	if b, ok := bodies[bodyClass(n)].Get().(*body); ok {
 		return b
@@ -55,8 +53,8 @@ func getBody(n int) *body {
 	return &body{make([]byte, bodySize(0))}
 }
 
-// growBody returns memory of twice the size, for a message of n bytes of at most limit,
-// with what old has.
+// growBody replaces old with a buffer of the next size class, and copies its contents. n is the size of the message,
+// and limit is the maximum message size.
 func growBody(old *body, n, limit int) *body {
 	class := min(bodyClass(n), bodyClass(cap(old.b))+1)
 	b, ok := bodies[class].Get().(*body)
@@ -68,7 +66,7 @@ func growBody(old *body, n, limit int) *body {
 	return b
 }
 
-// putBody gives memory back. What was capped at a limit serves a smaller class.
+// putBody returns a buffer to the pool. A buffer whose size was capped at a limit goes to a smaller class.
 func putBody(b *body) {
 	b.b = b.b[:cap(b.b)]
 	for class := bodyClasses - 1; class >= 0; class-- {

@@ -6,11 +6,11 @@ import (
 	"github.com/parley-mesh/parley/internal/net/nonblock"
 )
 
-// poller retries a read briefly before its goroutine parks, because a wake-up takes longer than a
-// quick answer. It polls only while messages come one at a time. Each miss lowers the score, and at
-// zero it skips pollSkip reads.
+// A poller busy-polls briefly before its goroutine parks, because a wakeup takes longer than a fast reply. It polls
+// only while messages arrive one at a time. Each miss lowers the score, and at zero the poller skips the next
+// pollSkip reads.
 type poller struct {
-	limit time.Duration // 0: off
+	limit time.Duration // 0 disables polling
 	score int
 	skip  int
 }
@@ -20,7 +20,7 @@ const (
 	pollSkip  = 200
 )
 
-// try polls for r, and reports whether something was read or went wrong.
+// try polls the socket for r, and reports whether a read returned data or an error.
 func (p *poller) try(r *Reader, fd uintptr) bool {
 	if r.burst > 1 {
 		return false

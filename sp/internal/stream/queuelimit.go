@@ -2,18 +2,18 @@ package stream
 
 import "github.com/parley-mesh/parley/internal/limit/budget"
 
-// memoryStep is the unit in which a Writer's queue takes memory from a budget. The first step is free, so a
-// connection with little traffic never touches the budget.
+// memoryStep is the unit in which a Writer's queue acquires memory from a budget. The first step is free, so a
+// connection with little traffic never uses the budget.
 const memoryStep = 64 << 10
 
-// queueLimit is how many bytes a Writer may queue. Writer.mu guards it.
+// queueLimit tracks how many bytes a Writer may queue. Writer.mu guards it.
 type queueLimit struct {
-	limit   int // never more
-	allowed int // at present; with a budget, memoryStep and what account holds
+	limit   int // the hard limit
+	allowed int // the current limit; with a budget, memoryStep plus what account holds
 	account budget.Account
 }
 
-// Share makes the queue take its memory from b. Call it before the first message.
+// Share makes the queue acquire its memory from b. Call it before the first message.
 func (w *Writer) Share(b *budget.Budget) {
 	w.account, w.allowed = b.Account(0), min(w.limit, memoryStep)
 }
@@ -24,7 +24,7 @@ func (w *Writer) fitsLocked(size int) bool {
 	return queued == 0 || queued+size <= w.allowed || w.growLocked(queued+size)
 }
 
-// growLocked takes memory for a queue of total bytes, if limit and budget allow that.
+// growLocked acquires memory for a queue of total bytes, and reports whether the limit and the budget allowed that.
 func (w *Writer) growLocked(total int) bool {
 	if total > w.limit || w.err != nil {
 		return false

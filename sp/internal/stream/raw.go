@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/nonblock"
 )
 
-// RawConn returns non-blocking access to a TCP connection, also below TLS. It is nil for other
-// connections and other systems than Linux, where all reads and writes go by way of net.Conn.
+// RawConn returns non-blocking access to a TCP connection, including one underneath TLS. It returns nil for other
+// connections and on systems other than Linux, where all I/O goes through net.Conn.
 func RawConn(conn net.Conn) syscall.RawConn {
 	c, ok := Underlying(conn).(*net.TCPConn)
 	if !ok || !nonblock.Supported {

@@ -15,53 +15,53 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Reader splits a connection's bytes into messages. Small messages are returned in place, from a
-// pooled chunk. A large one gets its own memory, which grows as bytes arrive, because its length is
-// only a claim.
+// A Reader splits a connection's byte stream into messages. Small messages are returned in place, from a pooled
+// chunk. A large message gets a separate buffer, which grows only as data arrives, because the announced length
+// cannot be trusted.
 //
 // One goroutine at a time may use a Reader. Interrupt and LastRead are safe from any goroutine.
 type Reader struct {
 	conn  net.Conn
-	raw   syscall.RawConn // nil: only conn.Read
-	tls   *tlsConn        // nil: without TLS, or only conn.Read
-	max   int             // of a message, bytes
+	raw   syscall.RawConn // if nil, reads use conn.Read
+	tls   *tlsConn        // nil without TLS, or if raw is nil
+	max   int             // maximum message size in bytes
 	stall time.Duration
 	step  int // bytes that must arrive within stall
 	stats *Counters
 
 	inPlace     int // the largest message that is returned in chunk
 	chunk       *Chunk
-	scratch     *Chunk    // for replies, of a handler that works on what is in chunk
-	r, w        int       // the bytes of it that are not consumed
-	large       *body     // where the last large message is
-	want        int       // size of the large message that is being read; 0: none is
-	have        int       // read of it
-	wasLarge    bool      // the message before this was
-	midway      bool      // a message has begun
-	since       int       // bytes of it that came since the stall deadline was chosen
-	due         time.Time // the stall deadline; zero: not chosen
-	hasDeadline bool      // the connection has a deadline
-	messages    uint64    // consumed and not yet counted
+	scratch     *Chunk    // reply buffer for a handler whose request is in chunk
+	r, w        int       // chunk[r:w] holds the unconsumed data
+	large       *body     // buffer of the last large message
+	want        int       // size of the large message being read, or 0
+	have        int       // bytes of that message read so far
+	wasLarge    bool      // the previous message was large
+	midway      bool      // part of a message has been read
+	since       int       // bytes of that message received since the stall deadline was set
+	due         time.Time // the stall deadline; zero if not set
+	hasDeadline bool      // a read deadline is set on the connection
+	messages    uint64    // consumed but not yet added to stats
 	burst       int       // messages consumed since the last system call
 	bytes       uint64
-	into        []byte   // the target of the next read; nil: the chunk
-	first       [64]byte // where a plain connection waits without a chunk
-	n           int      // the result of the last read, with err
+	into        []byte   // destination of the next read; nil for the chunk
+	first       [64]byte // lets conn.Read block without holding a chunk
+	n           int      // n and err are the result of the last read
 	err         error
 	tryRead     func(uintptr) bool
 	poll        poller
-	deadline    sync.Mutex // of interrupted and of the connection's deadline together
+	deadline    sync.Mutex // guards interrupted together with the connection's read deadline
 	interrupted atomic.Bool
 	begun       time.Time
-	lastRead    atomic.Int64 // when something was read last, in nanoseconds after begun
-	ReadAt      time.Time    // the same, for the reading goroutine
+	lastRead    atomic.Int64 // time of the last read, in nanoseconds after begun
+	ReadAt      time.Time    // time of the last read; only for the reading goroutine
 
 	hold       hold
-	held       bool          // bytes have arrived that wait for the Pass
-	interrupts chan struct{} // ends that wait
+	held       bool          // received data is waiting for the permit
+	interrupts chan struct{} // interrupts the wait for the permit
 }
 
-// ErrInterrupted is the error of Next after Interrupt.
+// ErrInterrupted is returned by Next after Interrupt.
 var ErrInterrupted = errors.New("interrupted")
 
 // NewReader returns a reader of messages up to limit bytes. raw may be nil.
@@ -78,15 +78,15 @@ func NewReader(conn net.Conn, raw syscall.RawConn, limit int, stall, poll time.D
 	return r
 }
 
-// Next waits for the next message, which is valid until the following call. If own is true, the
-// message has its own memory, which Keep can take.
+// Next waits for the next message, which is valid until the following call. If own is true, the message has a
+// separate buffer, which the caller can take with Keep.
 func (r *Reader) Next() (message []byte, own bool, err error) {
 	if r.held {
 		if err := r.release(); err != nil {
 			return nil, false, err
 		}
 	}
-	if r.want > 0 { // an interrupt came in the middle of it
+	if r.want > 0 { // resume a large message after an interrupt
 		return r.finishLarge()
 	}
 	for r.w-r.r < wire.LengthSize {
@@ -128,7 +128,7 @@ func (r *Reader) count(n int) {
 	}
 }
 
-// flushCounters adds what was consumed to the counters, which all connections share.
+// flushCounters adds the consumed messages to the counters that all connections share.
 func (r *Reader) flushCounters() {
 	if r.messages > 0 {
 		r.stats.MessagesIn.Add(r.messages)
@@ -137,11 +137,12 @@ func (r *Reader) flushCounters() {
 	}
 }
 
-// Widen returns messages of up to half a chunk in place from now on, so one system call reads several of them.
-// That pays for a user who takes no message's memory.
+// Widen makes Next return messages of up to half a chunk in place, so that one system call can read several of them.
+// This benefits callers that never take over a message's buffer.
 func (r *Reader) Widen() { r.inPlace = ChunkSize/2 - wire.LengthSize }
 
-// Ready reports whether Next would not have to wait for a small message.
+// Ready reports whether Next can return without blocking, because a complete small message or an invalid length is
+// buffered.
 func (r *Reader) Ready() bool {
 	if r.held || r.w-r.r < wire.LengthSize {
 		return false
@@ -150,31 +151,30 @@ func (r *Reader) Ready() bool {
 	return size <= uint64(r.w-r.r-wire.LengthSize) || size > uint64(r.max)
 }
 
-// Capacity is the size of the memory that Keep would give.
+// Capacity returns the size of the buffer that Keep would transfer.
 func (r *Reader) Capacity() int { return cap(r.large.b) }
 
-// Keep gives the memory of the message that Next returned last to the caller; it must
-// be the message's own.
+// Keep transfers the buffer of the last message to the caller. Next must have returned own == true for that message.
 func (r *Reader) Keep() { r.large = nil }
 
-// TakeBuffer is Keep for a caller that may return the memory.
+// TakeBuffer is like Keep, but lets the caller return the buffer to the pool.
 func (r *Reader) TakeBuffer() (b PooledBuffer) {
 	b.large, r.large = r.large, nil
 	return b
 }
 
-// PooledBuffer is the memory of a large message. The zero value has none.
+// A PooledBuffer is the buffer of a large message. The zero value holds none.
 type PooledBuffer struct{ large *body }
 
-// Release gives the memory back for other messages. Call it at most once.
+// Release returns the buffer to the pool. Call it at most once.
 func (b PooledBuffer) Release() {
 	if b.large != nil {
 		putBody(b.large)
 	}
 }
 
-// Split continues in new memory and leaves the last message and the scratch chunk to their user, which
-// must return the results of Chunks to the pool.
+// Split makes r continue with new buffers, so that another goroutine can read while a handler still uses the last
+// message and the scratch chunk. That handler's goroutine must return the results of Chunks to the pool.
 func (r *Reader) Split() (left *Chunk) {
 	left, r.large, r.scratch = r.chunk, nil, nil
 	if left != nil {
@@ -185,7 +185,7 @@ func (r *Reader) Split() (left *Chunk) {
 	return left
 }
 
-// beginLarge starts reading a message of n bytes into its own memory.
+// beginLarge starts reading a message of n bytes into a separate buffer.
 func (r *Reader) beginLarge(n int) {
 	if r.large != nil && cap(r.large.b) < n {
 		putBody(r.large)
@@ -199,7 +199,8 @@ func (r *Reader) beginLarge(n int) {
 	r.midway, r.wasLarge = true, true
 }
 
-// readAhead is how much is read beyond a large message. It saves a system call for the next length.
+// readAhead is how many bytes are read beyond the end of a large message, which saves a system call for the next
+// length.
 const readAhead = 1 << 10
 
 // finishLarge reads the remainder of a large message.
@@ -225,7 +226,7 @@ func (r *Reader) finishLarge() (message []byte, own bool, err error) {
 	return r.large.b[:n:n], true, nil
 }
 
-// fill brings more bytes into the chunk.
+// fill reads more data into the chunk.
 func (r *Reader) fill() error {
 	r.flushCounters()
 	switch {
@@ -240,7 +241,7 @@ func (r *Reader) fill() error {
 	return err
 }
 
-// endError is the error of a stream that ends in the middle of a message.
+// endError converts io.EOF to io.ErrUnexpectedEOF if the stream ended in the middle of a message.
 func (r *Reader) endError(err error) error {
 	r.flushCounters()
 	if r.midway && errors.Is(err, io.EOF) {
@@ -249,9 +250,9 @@ func (r *Reader) endError(err error) error {
 	return err
 }
 
-// read waits for bytes. Within a message, each step must arrive within the stall timeout.
+// read waits for data. In the middle of a message, each r.step bytes must arrive within the stall timeout.
 func (r *Reader) read() (int, error) {
-	if r.hasDeadline { // it may have passed during a handler
+	if r.hasDeadline { // the old deadline may have expired during a handler
 		r.setDeadline(time.Time{})
 	}
 	if r.raw == nil {
@@ -277,7 +278,7 @@ func (r *Reader) read() (int, error) {
 	switch {
 	case err == nil && n == 0:
 		return 0, io.EOF
-	case err == io.EOF && n > 0: // as with TLS 1.2; the next read repeats it
+	case err == io.EOF && n > 0: // happens with TLS 1.2; the next read returns io.EOF again
 		return n, nil
 	case errors.Is(err, os.ErrDeadlineExceeded) && r.interrupted.Load():
 		return n, ErrInterrupted
@@ -285,7 +286,7 @@ func (r *Reader) read() (int, error) {
 	return n, err
 }
 
-// target is where the next bytes go.
+// target returns the buffer for the next read.
 func (r *Reader) target() []byte {
 	if r.into != nil {
 		return r.into
@@ -294,13 +295,13 @@ func (r *Reader) target() []byte {
 		r.chunk = GetChunk()
 	}
 	end := ChunkSize
-	if r.wasLarge { // the next may be large too, and its bytes in the chunk must be copied
+	if r.wasLarge { // read little, because the next message may be large too, and its part in the chunk must be copied
 		end = min(end, r.w+readAhead)
 	}
 	return r.chunk[r.w:end]
 }
 
-// readRaw reads as a callback of RawConn.Read. It returns false to wait for the socket.
+// readRaw is the callback for RawConn.Read. It returns false to wait until the socket is readable.
 func (r *Reader) readRaw(fd uintptr) bool {
 	if r.readNow(fd); !nonblock.WouldBlock(r.err) {
 		return true
@@ -323,7 +324,7 @@ func (r *Reader) readNow(fd uintptr) {
 	}
 }
 
-// readPlain is read by way of conn.
+// readPlain reads through conn.Read.
 func (r *Reader) readPlain() {
 	r.ReleaseBuffers()
 	if r.midway {
@@ -339,7 +340,7 @@ func (r *Reader) readPlain() {
 	r.n, r.err = r.conn.Read(r.target())
 }
 
-// ReleaseBuffers gives memory back before a wait. The last message is not valid any more.
+// ReleaseBuffers returns the unused buffers to their pools before a wait. It invalidates the last message.
 func (r *Reader) ReleaseBuffers() {
 	if r.chunk != nil && r.r == r.w {
 		PutChunk(r.chunk)
@@ -374,7 +375,7 @@ func (r *Reader) setDeadline(t time.Time) {
 // longAgo is a deadline that has passed.
 var longAgo = time.Unix(1, 0)
 
-// Interrupt ends every wait for bytes until Resume.
+// Interrupt makes current and future waits for data fail with ErrInterrupted, until Resume is called.
 func (r *Reader) Interrupt() {
 	r.deadline.Lock()
 	defer r.deadline.Unlock()
@@ -398,14 +399,15 @@ func (r *Reader) Resume() {
 // LastRead returns when the last byte arrived.
 func (r *Reader) LastRead() time.Time { return r.begun.Add(time.Duration(r.lastRead.Load())) }
 
-// Close releases the memory, including that of the last message.
+// Close releases all buffers, including that of the last message.
 func (r *Reader) Close() {
 	r.flushCounters()
 	r.want, r.r, r.w = 0, 0, 0
 	r.ReleaseBuffers()
 }
 
-// NextIf stores the next message, if that has arrived, is small and begins with head.
+// NextIf consumes the next message and stores it in *message, if it has already arrived, is small and begins with
+// head. It reports whether it did.
 func (r *Reader) NextIf(head [2]byte, message *[]byte) bool {
 	if r.held || r.w-r.r < wire.LengthSize+len(head) {
 		return false

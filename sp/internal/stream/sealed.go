@@ -11,35 +11,34 @@ import (
 	"github.com/parley-mesh/parley/internal/net/nonblock"
 )
 
-// TLS is written in two steps: crypto/tls seals records into memory without blocking, and one system
-// call writes them. So a caller can write a lone message itself, as without TLS. For reading,
-// crypto/tls gets a non-blocking socket, so a Reader can release its memory before it waits.
+// TLS data is written in two steps: crypto/tls encrypts (seals) records into memory without blocking, and a single
+// system call then writes them. A caller can therefore write a single message itself, as it does without TLS. For
+// reading, crypto/tls gets a non-blocking socket, so that a Reader can release its buffers before it waits.
 
 const (
-	// maxRecord is how much one record of TLS holds.
+	// maxRecord is the maximum plaintext size of a TLS record.
 	maxRecord = 16 << 10
 
-	// maxSealed is how much is sealed before any of it is written: a large message with what
-	// is in front of it. It fits into a body, sealed.
+	// maxSealed is the most data that is sealed before any of it is written: enough for a large message and its
+	// headers. The sealed result fits in a pooled body.
 	maxSealed = ChunkSize + 1<<10
 
-	// recordOverhead is by how much at most the record of a message is longer than that, when no
-	// other came with it.
+	// recordOverhead is the maximum amount by which a single TLS record is longer than its plaintext.
 	recordOverhead = 32
 )
 
-// sealer is the writer's side of a TLS connection. One goroutine at a time uses it.
+// A sealer is the writing side of a TLS connection. Only one goroutine at a time may use it.
 type sealer struct {
 	conn    *tlsConn
-	raw     syscall.RawConn // of the connection under it; nil: its Write, which waits
-	records []record        // sealed and not wholly written
+	raw     syscall.RawConn // the underlying connection; if nil, writes use the blocking net.Conn.Write
+	records []record        // sealed but not completely written
 	wait    bool
 	vector  [1][]byte
 	err     error
 	sink    func(uintptr) bool
 }
 
-// record is a TLS record of size plain bytes. end is its offset in the ciphertext.
+// A record is a TLS record with size bytes of plaintext. end is the offset of its end in the ciphertext.
 type record struct {
 	size int
 	end  uint64
@@ -52,11 +51,10 @@ func newSealer(conn *tlsConn, raw syscall.RawConn) *sealer {
 	return s
 }
 
-// isIdle reports whether the kernel has accepted all.
+// isIdle reports whether the kernel has accepted all sealed data.
 func (s *sealer) isIdle() bool { return len(s.conn.under.held.unwritten()) == 0 }
 
-// seal makes records of v, whose memory is not used after it. They have to be flushed before
-// the next ones are made.
+// seal encrypts v into records, and does not retain v. The records must be flushed before seal is called again.
 func (s *sealer) seal(v [][]byte) error {
 	h := &s.conn.under.held
 	h.set(true)
@@ -72,8 +70,8 @@ func (s *sealer) seal(v [][]byte) error {
 	return nil
 }
 
-// flush writes the sealed records; without wait, as far as the kernel accepts them now. It returns the
-// plain bytes of the wholly written records, since the peer can read no others.
+// flush writes the sealed records. Unless wait is set, it writes only what the kernel accepts immediately. It returns
+// the plaintext size of the completely written records, because the peer cannot read a partial one.
 func (s *sealer) flush(wait bool) (n int, err error) {
 	u := s.conn.under
 	s.wait = wait
@@ -84,8 +82,8 @@ func (s *sealer) flush(wait bool) (n int, err error) {
 		err = s.err
 	}
 	u.writing.Add(-1)
-	u.broken.Store(err != nil)       // a write that goes on after its deadline mends it
-	taken, done := u.held.written, 0 // only this goroutine advances it
+	u.broken.Store(err != nil)       // cleared if a later write succeeds after a timeout
+	taken, done := u.held.written, 0 // only this goroutine advances written
 	for ; done < len(s.records) && s.records[done].end <= taken; done++ {
 		n += s.records[done].size
 	}
@@ -93,7 +91,7 @@ func (s *sealer) flush(wait bool) (n int, err error) {
 	return n, err
 }
 
-// writePlain writes all by way of the connection under it.
+// writePlain writes all sealed data with blocking writes on the underlying connection.
 func (s *sealer) writePlain() error {
 	u := s.conn.under
 	for b := u.held.unwritten(); len(b) > 0; b = u.held.unwritten() {
@@ -106,12 +104,12 @@ func (s *sealer) writePlain() error {
 	return nil
 }
 
-// write is the callback of RawConn.Write. It returns false to wait for the socket.
+// write is the callback for RawConn.Write. It returns false to wait until the socket is writable.
 func (s *sealer) write(fd uintptr) bool {
 	h := &s.conn.under.held
 	for {
 		s.vector[0] = h.unwritten()
-		if len(s.vector[0]) == 0 || s.wait && !s.conn.permit.IsValid() { // the process may have slept in the wait
+		if len(s.vector[0]) == 0 || s.wait && !s.conn.permit.IsValid() { // the permit can expire during the wait, for example in a suspend
 			return true
 		}
 		n, err := nonblock.WriteVector(int(fd), s.vector[:])
@@ -126,8 +124,8 @@ func (s *sealer) write(fd uintptr) bool {
 	}
 }
 
-// readInto is nonblock.Read by way of TLS: it returns what one system call brought, as far
-// as that is whole records; EAGAIN when nothing is.
+// readInto is like nonblock.Read, through TLS. It returns the plaintext of the complete records that one system call
+// delivered, or EAGAIN if there are none.
 func (c *tlsConn) readInto(fd int, b []byte) (n int, err error) {
 	if err, c.pendingErr = c.pendingErr, nil; err != nil {
 		return 0, err
@@ -144,14 +142,15 @@ func (c *tlsConn) readInto(fd int, b []byte) (n int, err error) {
 	u.now, u.dry = false, false
 	if n > 0 {
 		if !nonblock.WouldBlock(err) {
-			c.pendingErr = err // crypto/tls does not repeat every error
+			c.pendingErr = err // crypto/tls does not return every error a second time
 		}
 		err = nil
 	}
 	return n, err
 }
 
-// readNow has EAGAIN for crypto/tls, which takes that for a pause.
+// readNow reads from the socket without blocking. It returns EAGAIN if there is no data, which crypto/tls treats as
+// temporary.
 func (u *underTLS) readNow(b []byte) (int, error) {
 	if u.dry {
 		return 0, syscall.EAGAIN
@@ -164,11 +163,11 @@ func (u *underTLS) readNow(b []byte) (int, error) {
 	return n, err
 }
 
-// errUnread is the end of a connection whose peer wants an answer, and reads none.
+// errUnread closes a connection whose peer requests control records but does not read them.
 var errUnread = errors.New("the peer requests key updates but does not read")
 
-// writeControl writes the control records of crypto/tls, such as KeyUpdate replies. crypto/tls holds
-// its write lock meanwhile, so a record that does not fit ends the connection.
+// writeControl writes a control record of crypto/tls, such as a KeyUpdate reply. It must not block, because
+// crypto/tls holds its write lock, so a record that does not fit closes the connection.
 func (u *underTLS) writeControl(b []byte) (n int, err error) {
 	failed := u.raw.Write(func(fd uintptr) bool {
 		n, err = nonblock.WriteVector(int(fd), [][]byte{b})
@@ -189,9 +188,9 @@ type ciphertext struct {
 	mu      sync.Mutex
 	isOpen  bool
 	body    *body
-	b       []byte // in body, unless that is too small
-	at      int    // so much of b was taken
-	written uint64 // so much ever
+	b       []byte // the data; stored in body unless it has outgrown it
+	at      int    // bytes of b that have been written
+	written uint64 // total bytes written
 }
 
 func (h *ciphertext) set(open bool) {
@@ -200,7 +199,8 @@ func (h *ciphertext) set(open bool) {
 	h.mu.Unlock()
 }
 
-// keep queues b if a sealer is at work, if earlier bytes wait, or always.
+// keep queues b if a sealer is running, if earlier data is still queued, or if always is set. It reports whether it
+// took responsibility for b.
 func (h *ciphertext) keep(b []byte, always bool) (kept bool, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -212,13 +212,13 @@ func (h *ciphertext) keep(b []byte, always bool) (kept bool, err error) {
 		h.b = h.body.b[:0]
 	}
 	if !h.isOpen && len(h.b)+len(b) > cap(h.body.b) {
-		return true, errUnread // it could ask for ever
+		return true, errUnread // bounds the control records that a peer can request
 	}
 	h.b = append(h.b, b...)
 	return true, nil
 }
 
-// end is where it ends, counted from the connection's beginning.
+// end returns the offset of the end of the queued data, counted from the start of the connection.
 func (h *ciphertext) end() uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -7,17 +7,17 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// segment is a piece of memory to write.
+// A segment is a contiguous piece of queued data.
 type segment struct {
 	buf    []byte
-	chunk  *Chunk // goes back when the segment is done
-	frames int    // messages that end in it
-	more   bool   // it continues the message that the one before it begins
-	lent   bool   // the memory belongs to a waiting caller
+	chunk  *Chunk // returned to the pool when the segment has been written
+	frames int    // number of messages that end in this segment
+	more   bool   // the segment continues a message from the previous one
+	lent   bool   // buf belongs to a caller that is waiting for the write
 }
 
-// addLocked appends a message to segments. Large parts are not copied; lent reports that the caller must
-// wait for them, which constant parts do not require. The caller holds mu.
+// addLocked appends a message to the queue. It does not copy large parts if it can avoid that. lent reports that the
+// caller must wait until they are written, which is unnecessary if constant is set. The caller holds mu.
 func (w *Writer) addLocked(size int, head []byte, parts [][]byte, constant bool) (lent bool) {
 	w.frames++
 	w.accepted += uint64(size)
@@ -56,7 +56,7 @@ func (w *Writer) addLocked(size int, head []byte, parts [][]byte, constant bool)
 	return lent
 }
 
-// spaceLocked is room for n bytes at the end of the tail chunk.
+// spaceLocked returns an empty slice with capacity n at the end of the tail chunk.
 func (w *Writer) spaceLocked(n int) []byte {
 	if w.tail != nil && w.tailUsed+n > ChunkSize {
 		w.dropTailLocked()
@@ -70,20 +70,21 @@ func (w *Writer) spaceLocked(n int) []byte {
 	return w.tail[w.tailUsed : w.tailUsed : w.tailUsed+n]
 }
 
-// warmTailLocked clears the tail's next n bytes, and up to 4 KiB more in a stream of messages.
-// The chunk is usually in another CPU's cache. Fetching it line by line stalls every unlock,
-// which was a third of the cost of a small message.
+// warmTailLocked prefetches the next n bytes of the tail by clearing them, plus up to 4 KiB more during a stream of
+// messages. The chunk is usually in another CPU's cache, and fetching it one cache line at a time stalls every
+// unlock, which accounts for a third of the cost of a small message.
 func (w *Writer) warmTailLocked(n int) {
 	end := min(ChunkSize, w.tailUsed+n+min(w.tailUsed, 4<<10))
 	clear(w.tail[w.tailWarm:end])
 	w.tailWarm = end
 }
 
-// extendLocked takes b, which space gave, into the queue, with the messages that end in it.
+// extendLocked adds b, which must come from spaceLocked, to the queue. frames is the number of messages that end in
+// b.
 func (w *Writer) extendLocked(b []byte, frames int) {
 	n := len(w.segments)
 	last := w.popped + int64(n) - 1
-	if n > 0 && w.tailLast == last && !w.segments[n-1].more { // see advance
+	if n > 0 && w.tailLast == last && !w.segments[n-1].more { // see advanceLocked
 		s := &w.segments[n-1]
 		s.buf = s.buf[:len(s.buf)+len(b)]
 		s.frames += frames
@@ -95,7 +96,7 @@ func (w *Writer) extendLocked(b []byte, frames int) {
 	w.tailUsed += len(b)
 }
 
-// dropTailLocked gives the tail chunk to the segment that uses it last.
+// dropTailLocked passes ownership of the tail chunk to the last segment that uses it.
 func (w *Writer) dropTailLocked() {
 	if i := w.tailLast - w.popped; i >= 0 && w.tailLast >= 0 {
 		w.segments[i].chunk = w.tail
@@ -105,8 +106,8 @@ func (w *Writer) dropTailLocked() {
 	w.tail = nil
 }
 
-// advanceLocked records n written bytes, removes the wholly written segments and wakes the waiters. The
-// caller holds mu.
+// advanceLocked records n written bytes, removes the completely written segments and wakes the waiters. The caller
+// holds mu.
 func (w *Writer) advanceLocked(n int) {
 	w.written += uint64(n)
 	w.partial += n
@@ -114,7 +115,7 @@ func (w *Writer) advanceLocked(n int) {
 	for i, rest := 0, w.partial; i < len(w.segments) && rest >= len(w.segments[i].buf); i++ {
 		rest -= len(w.segments[i].buf)
 		if i+1 < len(w.segments) && w.segments[i+1].more {
-			continue // a message goes as a whole
+			continue // the segments of one message are removed together
 		}
 		done, w.partial = i+1, rest
 	}
@@ -143,14 +144,14 @@ func (w *Writer) advanceLocked(n int) {
 	w.wakeLocked()
 }
 
-// Pending returns the number and size of the messages that are not wholly written.
+// Pending returns the number and size of the messages that have not been completely written.
 func (w *Writer) Pending() (messages, bytes int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.frames == 0 {
 		return 0, 0
 	}
-	// Only the first segment can hold messages that are wholly written; see advance.
+	// Only the first segment can contain completely written messages; see advanceLocked.
 	first, done := w.segments[0].buf, 0
 	for messages = w.frames; ; messages-- {
 		end := done + wire.LengthSize + int(binary.BigEndian.Uint64(first[done:]))
@@ -161,8 +162,8 @@ func (w *Writer) Pending() (messages, bytes int) {
 	}
 }
 
-// Unsent returns the messages that were not wholly written, in order, and forgets
-// them. The writer must have ended, and Wait have returned.
+// Unsent removes and returns, in order, the messages that were not completely written. The Writer must be closed, and
+// Wait must have returned.
 func (w *Writer) Unsent() (messages [][]byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -175,7 +176,7 @@ func (w *Writer) Unsent() (messages [][]byte) {
 		from := at + wire.LengthSize
 		if at = from + int(binary.BigEndian.Uint64(all[at:])); at > w.partial {
 			messages = append(messages, all[from:at:at])
-		} else { // advance counts only whole segments
+		} else { // advanceLocked counts only complete segments, so count this message here
 			w.stats.MessagesOut.Add(1)
 			w.stats.BytesOut.Add(uint64(at - from))
 		}
