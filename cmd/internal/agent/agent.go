@@ -67,7 +67,7 @@ type Agent struct {
 	ctx     context.Context // ends when the agent begins to stop
 	cancel  context.CancelFunc
 	ready   chan struct{} // closed when the join at the start is over
-	hasMet  atomic.Bool   // another node was seen in the member list
+	sawPeer atomic.Bool   // another node was seen in the member list
 	drains  atomic.Int32  // in progress; see Drain
 	stopped atomic.Bool   // or is stopping
 	left    chan struct{} // closed when the node has ended

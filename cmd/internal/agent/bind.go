@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// filePort has the port that a node took because the default one was in use. Its peers remember that one.
-const filePort = "port"
+// portFile has the port that a node took because the default one was in use. Its peers remember that one.
+const portFile = "port"
 
 // defaultBind returns the address of a node whose user has chosen none.
 func (cfg Config) defaultBind(port int) string {
@@ -27,10 +27,10 @@ func (cfg Config) defaultBind(port int) string {
 
 // defaultPort returns the port to try first.
 func (cfg Config) defaultPort() int {
-	if !cfg.keepsPort() {
+	if !cfg.persistsPort() {
 		return cluster.DefaultPort
 	}
-	path := filepath.Join(cfg.Cluster.DataDir, filePort)
+	path := filepath.Join(cfg.Cluster.DataDir, portFile)
 	text, _ := fsutil.ReadRegular(path, 64) // as if there were none
 	port, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 16)
 	if err != nil {
@@ -40,8 +40,8 @@ func (cfg Config) defaultPort() int {
 	return int(port)
 }
 
-// keepsPort is false for a node without seeds, which others expect at the default port.
-func (cfg Config) keepsPort() bool {
+// persistsPort is false for a node without seeds, which others expect at the default port.
+func (cfg Config) persistsPort() bool {
 	return cfg.Cluster.DataDir != "" && (cfg.Invited || len(cfg.Join)+len(cfg.Cluster.RetryJoin) > 0)
 }
 
@@ -55,13 +55,13 @@ func (cfg Config) isOnlySeed(port int) bool {
 	return len(cfg.Join) > 0 && !slices.ContainsFunc(cfg.Join, isElsewhere)
 }
 
-// keepPort lets the nodes of one machine find each other, in whichever order they start again.
-func (a *Agent) keepPort() {
-	if !a.cfg.keepsPort() || a.cfg.Cluster.Advertise != "" {
+// savePort lets the nodes of one machine find each other, in whichever order they start again.
+func (a *Agent) savePort() {
+	if !a.cfg.persistsPort() || a.cfg.Cluster.Advertise != "" {
 		return
 	}
 	_, port, _ := net.SplitHostPort(a.Cluster.Addr())
-	if err := fsutil.WriteFile(filepath.Join(a.cfg.Cluster.DataDir, filePort), 0o600, []byte(port+"\n")); err != nil {
+	if err := fsutil.WriteFile(filepath.Join(a.cfg.Cluster.DataDir, portFile), 0o600, []byte(port+"\n")); err != nil {
 		a.log.Warn("the next start will use another port", "err", err)
 	}
 }

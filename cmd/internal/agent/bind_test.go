@@ -35,7 +35,7 @@ func TestAgentLeavesThePortToItsOnlySeed(t *testing.T) {
 
 func TestAgentWithDataDirectoryKeepsItsPort(t *testing.T) {
 	cfg := Config{Cluster: cluster.Config{DataDir: t.TempDir()}, Notice: func(string, ...any) {}}
-	if err := os.WriteFile(filepath.Join(cfg.Cluster.DataDir, filePort), []byte("7950\r\n"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(cfg.Cluster.DataDir, portFile), []byte("7950\r\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if port := cfg.defaultPort(); port != cluster.DefaultPort {

@@ -28,8 +28,8 @@ type leases struct {
 }
 
 type lease struct {
-	session string
-	ended   chan struct{} // closed when the session has replaced it
+	session  string
+	replaced chan struct{} // closed when the session has replaced it
 }
 
 // Offer makes this node offer o until ctx ends.
@@ -54,7 +54,7 @@ func (a *Agent) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, 
 		}
 		select {
 		case <-ctx.Done():
-		case <-l.ended:
+		case <-l.replaced:
 			yield(api.Provider{}, api.NewFault(api.CodeCanceled, "", "the same process now offers "+display.Word(o.Service)+" at another address", nil))
 		case <-a.ctx.Done():
 			yield(api.Provider{}, api.Stopping("", hub.ErrStopping))
@@ -88,9 +88,9 @@ func (a *Agent) lease(o api.Offer) (*lease, error) {
 		return nil, err
 	}
 	if old != nil {
-		close(old.ended)
+		close(old.replaced)
 	}
-	l := &lease{session: o.Session, ended: make(chan struct{})}
+	l := &lease{session: o.Session, replaced: make(chan struct{})}
 	a.leases.held[o.Service] = l
 	return l, nil
 }

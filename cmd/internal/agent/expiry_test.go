@@ -29,7 +29,7 @@ func TestEndingNamesItsCause(t *testing.T) {
 		"never renewed":        {-9999, -1, status.Trust{Renews: true, Overdue: true}, "parley ca issuer", false},
 	} {
 		cert := &x509.Certificate{NotBefore: in(c.from), NotAfter: in(c.until)}
-		got, err := endingOf("node1", cert, &c.trust, now).text, checkValidity("node1", cert, &c.trust, now)
+		got, err := expiryWarningFor("node1", cert, &c.trust, now).text, checkValidity("node1", cert, &c.trust, now)
 		if !strings.Contains(got, c.want) || (got == "") != (c.want == "") || (err == nil) != c.ready {
 			t.Errorf("%s: %q, %v", name, got, err)
 		}

@@ -51,7 +51,7 @@ func (c failedCall) explainLookup() *api.Fault {
 	case errors.Is(err, cluster.ErrFailed):
 		return c.because(api.CodeNodeFailed, "it has failed"+ago(err), api.Advise("check its machine and its log, or wait for it with %s", api.OptionWait))
 	case errors.Is(err, cluster.ErrUnproven):
-		return c.because(api.CodeRefused, unproven(err), c.own.adviseUnproven(to.Node, err))
+		return c.because(api.CodeRefused, unprovenReason(err), c.own.adviseUnproven(to.Node, err))
 	case errors.As(err, new(wiring.HomeLookup)) && to.Node == "":
 		why, next := explainFleetFetch("this node")
 		return c.because(api.CodeTimeout, why, next)
@@ -110,8 +110,8 @@ func adviseUnknown(to api.SendOptions) api.Advice {
 	return api.Advise("the handler may have run, so check %s before you retry", api.HandlerLog(display.Word(to.Node)))
 }
 
-// unproven says why a node's certificate is no longer accepted.
-func unproven(err error) string {
+// unprovenReason says why a node's certificate is no longer accepted.
+func unprovenReason(err error) string {
 	var lookup *cluster.LookupError
 	if errors.As(err, &lookup) {
 		return lookup.Reason()

@@ -44,7 +44,7 @@ func explainJoin(ctx context.Context, err error) (code api.Code, why, next strin
 		why = strings.Join(texts, "; ")
 	}
 	code, next = api.CodeNoReply, "check the address and --cluster, and that a node is running there"
-	if namesObstacle(err) {
+	if isBlockedByMiddlebox(err) {
 		next = "then try again"
 	}
 	switch {
@@ -75,8 +75,8 @@ func explainJoin(ctx context.Context, err error) (code api.Code, why, next strin
 	return code, why, next
 }
 
-// namesObstacle reports whether err says what is in the way to a seed, and what to do about it.
-func namesObstacle(err error) bool {
+// isBlockedByMiddlebox reports whether err says what is in the way to a seed, and what to do about it.
+func isBlockedByMiddlebox(err error) bool {
 	return middlebox.Recognized(err) || errors.As(err, new(*proxy.Error))
 }
 

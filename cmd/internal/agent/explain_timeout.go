@@ -24,7 +24,7 @@ func (c failedCall) explainTimeout(ctx context.Context) *api.Fault {
 		if op == "ping" {
 			return c.because(api.CodeTimeout, "no response before the timeout", api.Advise("the node may be stopped, busy or unreachable. %s shows when the cluster detects a failure", api.Command("members")))
 		}
-		if outcomeOf(err) == api.NotDelivered && !isOnly(err, context.DeadlineExceeded) {
+		if outcomeOf(err) == api.NotDelivered && !causeIsExactly(err, context.DeadlineExceeded) {
 			return c.because(api.CodeTimeout, timeoutReason(err), adviseUnreachable())
 		}
 		return c.because(api.CodeTimeout, "no response before the timeout", api.Advise("check that the node is reachable with %s. Its handler may need a longer %s", api.Command("ping"), api.OptionTimeout))
@@ -45,8 +45,8 @@ func adviseUnreachable() api.Advice {
 	return api.Advise("the node may have just crashed or be unreachable, for example behind a firewall. Run %s to find out", api.Command("doctor"))
 }
 
-// isOnly reports whether the cause of err is target and nothing beside it.
-func isOnly(err, target error) bool {
+// causeIsExactly reports whether the cause of err is target and nothing beside it.
+func causeIsExactly(err, target error) bool {
 	var ue *unicast.Error
 	return errors.As(err, &ue) && ue.Err == target
 }

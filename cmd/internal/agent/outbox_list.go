@@ -110,7 +110,7 @@ func (a *Agent) absence(node string) string {
 	case errors.Is(err, cluster.ErrFailed):
 		return "it has failed" + ago(err)
 	case errors.Is(err, cluster.ErrUnproven):
-		return unproven(err)
+		return unprovenReason(err)
 	case errors.Is(err, cluster.ErrNoService):
 		return "it is alive but does not accept messages"
 	}

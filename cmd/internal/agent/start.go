@@ -76,7 +76,7 @@ func open(cfg Config) (*Agent, error) {
 		cfg.Notice("port %d %s, so this node uses another one; use --bind to choose a port", port, why)
 		cfg.Cluster.Bind = cfg.defaultBind(0)
 		if a, err = newAgent(cfg, ports); err == nil {
-			a.keepPort()
+			a.savePort()
 		}
 	}
 	if err != nil {
