@@ -48,31 +48,31 @@ type Agent struct {
 	readyFile     readyFile
 	systemd       *supervisor
 
-	reloading sync.Mutex                 // one reload at a time, and none before the start is over
-	reloaded  atomic.Pointer[api.Reload] // the latest
+	reloading sync.Mutex                 // serializes reloads, and blocks them until startup has finished
+	reloaded  atomic.Pointer[api.Reload] // result of the latest reload
 
-	tagsMu   sync.Mutex     // one change of tags at a time
-	watchers sync.WaitGroup // end with ctx
+	tagsMu   sync.Mutex     // serializes changes to the tags
+	watchers sync.WaitGroup // goroutines that exit when ctx is cancelled
 
 	localOutbox  sharedoutbox.Store   // nil without a data directory
 	sharedOutbox sharedoutbox.Store   // nil without Config.OutboxAt
 	hosted       *hostedOutbox        // nil unless this agent is the single host of the shared outbox
-	replica      *replica.Server      // nil unless it is one of several servers
-	outboxClient *sharedoutbox.Client // nil on a single host
+	replica      *replica.Server      // nil unless this agent is a server of a replicated outbox
+	outboxClient *sharedoutbox.Client // nil if this agent is the single host of the shared outbox
 	topicChecks  topicChecks
 
 	leases    leases
 	selfCheck selfCheck
 
-	ctx     context.Context // ends when the agent begins to stop
+	ctx     context.Context // cancelled when shutdown begins
 	cancel  context.CancelFunc
-	ready   chan struct{} // closed when the join at the start is over
-	sawPeer atomic.Bool   // another node was seen in the member list
-	drains  atomic.Int32  // in progress; see Drain
-	stopped atomic.Bool   // or is stopping
-	left    chan struct{} // closed when the node has ended
-	done    chan struct{} // closed when everything has
-	err     error         // why it ended; set before left is closed
+	ready   chan struct{} // closed when the initial join attempt has finished
+	sawPeer atomic.Bool   // set once the member list has contained another node
+	drains  atomic.Int32  // number of Drain calls in progress
+	stopped atomic.Bool   // set when shutdown begins
+	left    chan struct{} // closed when the node has shut down
+	done    chan struct{} // closed when the whole agent has shut down
+	err     error         // why the node shut down; set before left is closed
 }
 
 // Forget removes members that have left or failed from this agent's list and returns their names.
@@ -113,7 +113,6 @@ func (a *Agent) Tags(_ context.Context, change api.TagChange) (map[string]string
 	return tags, nil
 }
 
-// replaceTags replaces all tags of the node.
 func (a *Agent) replaceTags(tags map[string]string) error {
 	a.tagsMu.Lock()
 	defer a.tagsMu.Unlock()
@@ -132,12 +131,12 @@ func (a *Agent) tags() map[string]string {
 	return tags
 }
 
-// Events yields the changes of the cluster. While it runs, the agent fetches the services of all members,
-// and each answer is an event.
+// Events yields cluster events. While the iteration runs, the agent fetches the services of all members, and each
+// response produces an event.
 func (a *Agent) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	both, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(a.ctx, cancel)
-	release, _ := a.trackAll(both) // first, or each fetched leaf would seem to join; an error ends the events too
+	release, _ := a.trackAll(both) // before subscribing, or each fetched leaf would appear to join; on error the events stop too
 	context.AfterFunc(both, release)
 	events := a.Cluster.Events(both)
 	noWait, expire := context.WithCancel(ctx)
@@ -165,7 +164,8 @@ func (a *Agent) Self() (name, instance string) {
 	return a.Cluster.Name(), strconv.FormatUint(a.Cluster.Instance(), 16)
 }
 
-// SharedOutbox implements server.Backend. It includes the cluster's name, because node names repeat across clusters.
+// SharedOutbox implements server.Backend. The result includes the cluster's name, because node names repeat across
+// clusters.
 func (a *Agent) SharedOutbox() string {
 	if a.cfg.OutboxAt == "" {
 		return ""
@@ -179,17 +179,15 @@ func (a *Agent) SharedOutbox() string {
 // LinkIsFull implements server.Backend.
 func (a *Agent) LinkIsFull(node string) bool { return a.Mail.LinkIsFull(node) }
 
-// Listen attaches a listener.
 func (a *Agent) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return a.hub.Listen(ctx, a.Cluster.Name(), opts)
 }
 
-// Subscribe attaches a subscriber.
 func (a *Agent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return a.hub.Subscribe(ctx, a.Cluster.Name(), opts)
 }
 
-// Answer records a listener's answer. An answer that comes too late is no error.
+// Answer records a listener's answer. A late answer is not an error.
 func (a *Agent) Answer(_ context.Context, listenerID string, seq uint64, ans api.Answer) error {
 	a.hub.Answer(listenerID, seq, ans)
 	return nil
@@ -200,7 +198,6 @@ func (a *Agent) Report(_ context.Context, listenerID string, r api.ListenerRepor
 	return a.hub.Report(listenerID, r)
 }
 
-// Info describes the agent.
 func (a *Agent) Info(ctx context.Context) (api.Info, error) {
 	me, _ := a.Cluster.Member(a.Cluster.Name())
 	m := a.member(me)

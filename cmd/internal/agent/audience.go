@@ -17,14 +17,14 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Audience lists the nodes that a query is for. to.Node is its target, or empty for all nodes.
+// Audience lists the nodes that a query addresses. to.Node is the query's target, or empty for all nodes.
 func (n *Node) Audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	to = to.ForAudience()
 	err := codec.ValidTopic(to.Topic)
 	if protocol.IsReserved(to.Topic) {
 		err = fmt.Errorf("topic %q: %w", to.Topic, unicast.ErrReservedTopic)
 	}
-	if err != nil { // it would fail at every node in the same way
+	if err != nil { // every node would reject the query with the same error
 		return api.Audience{}, fault(ctx, senderOf(n.Cluster), api.KindRequest, to, err)
 	}
 	target, err := queries.ParseTarget(cmp.Or(to.Node, queries.AllNodes))
@@ -48,7 +48,6 @@ func (n *Node) Audience(ctx context.Context, to api.SendOptions) (api.Audience, 
 	return a, nil
 }
 
-// audienceFault explains why a query has no audience.
 func (n *Node) audienceFault(ctx context.Context, to api.SendOptions, err error) *api.Fault {
 	failed := func(code api.Code, cause string) *api.Fault {
 		return api.Failed(code, api.NotDelivered, "request to "+api.Query{SendOptions: to}.Target(), cause, api.Advise("see %s", api.Command("members")), err)
@@ -65,8 +64,8 @@ func (n *Node) audienceFault(ctx context.Context, to api.SendOptions, err error)
 	return fault(ctx, senderOf(n.Cluster), api.KindRequest, to, err)
 }
 
-// queryState passes on a caller's request on protocol.TopicQuery. Its caller quotes the error, which therefore has only
-// the cause.
+// queryState forwards a client's request on protocol.TopicQuery. The client wraps the error in its own message, so
+// the error contains only the cause.
 func (n *Node) queryState(ctx context.Context, d api.Delivery) ([]byte, error) {
 	state, err := friend.Of(n.parts).QueryState(ctx, d.Node, d.Body)
 	switch {
@@ -81,7 +80,7 @@ func (n *Node) queryState(ctx context.Context, d api.Delivery) ([]byte, error) {
 
 // Audience waits for the target as Deliver does.
 func (c *Temporary) Audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
-	target, _ := queries.ParseTarget(to.Node) // Node.Audience reports an invalid one
+	target, _ := queries.ParseTarget(to.Node) // Node.Audience reports an invalid target
 	if target.Group != "" {
 		c.awaitNewTarget(ctx, to)
 	}

@@ -13,10 +13,11 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// portFile has the port that a node took because the default one was in use. Its peers remember that one.
+// portFile, in the data directory, stores the port that a node chose because the default port was in use. The node
+// reuses it because its peers remember that address.
 const portFile = "port"
 
-// defaultBind returns the address of a node whose user has chosen none.
+// defaultBind returns the address to bind if the user has not specified one.
 func (cfg Config) defaultBind(port int) string {
 	host := "127.0.0.1"
 	if cfg.Invited {
@@ -31,7 +32,7 @@ func (cfg Config) defaultPort() int {
 		return cluster.DefaultPort
 	}
 	path := filepath.Join(cfg.Cluster.DataDir, portFile)
-	text, _ := fsutil.ReadRegular(path, 64) // as if there were none
+	text, _ := fsutil.ReadRegular(path, 64) // an unreadable file counts as missing
 	port, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 16)
 	if err != nil {
 		return cluster.DefaultPort
@@ -40,7 +41,8 @@ func (cfg Config) defaultPort() int {
 	return int(port)
 }
 
-// persistsPort is false for a node without seeds, which others expect at the default port.
+// persistsPort reports whether the node reuses its port across restarts. A node without seeds does not, because other
+// nodes expect it at the default port.
 func (cfg Config) persistsPort() bool {
 	return cfg.Cluster.DataDir != "" && (cfg.Invited || len(cfg.Join)+len(cfg.Cluster.RetryJoin) > 0)
 }
@@ -55,7 +57,7 @@ func (cfg Config) isOnlySeed(port int) bool {
 	return len(cfg.Join) > 0 && !slices.ContainsFunc(cfg.Join, isElsewhere)
 }
 
-// savePort lets the nodes of one machine find each other, in whichever order they start again.
+// savePort stores the node's port, so that nodes on one machine find each other in whatever order they restart.
 func (a *Agent) savePort() {
 	if !a.cfg.persistsPort() || a.cfg.Cluster.Advertise != "" {
 		return
@@ -66,7 +68,7 @@ func (a *Agent) savePort() {
 	}
 }
 
-// ExpectedAddr returns where other nodes will reach an agent that has not started.
+// ExpectedAddr predicts the address that an agent started with cfg will advertise.
 func (cfg Config) ExpectedAddr() (string, error) {
 	host, port := splitAddr(cmp.Or(cfg.Cluster.Bind, cfg.defaultBind(cluster.DefaultPort)), strconv.Itoa(cluster.DefaultPort))
 	if cfg.Cluster.Advertise != "" {
@@ -75,7 +77,7 @@ func (cfg Config) ExpectedAddr() (string, error) {
 	if host != "" && !net.ParseIP(host).IsUnspecified() {
 		return net.JoinHostPort(host, port), nil
 	}
-	// A node that answers nobody chooses among the interfaces as the agent will.
+	// Start a temporary hidden node, which picks the same network interface as the agent will.
 	probe, err := cluster.Start(cluster.Config{Name: cfg.Cluster.Name, Bind: net.JoinHostPort(host, "0"), Hidden: true, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return "", StartFault(cfg.Cluster, err)

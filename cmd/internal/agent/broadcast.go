@@ -20,7 +20,7 @@ func (n *Node) broadcast(ctx context.Context, d api.Delivery) (api.Receipt, erro
 			return api.Receipt{}, fault(ctx, senderOf(n.Cluster), "broadcast", d.SendOptions, err)
 		}
 		if n.tracker().IsCutOff() {
-			return api.Receipt{}, nil // only homes forward the message, even to the neighbors
+			return api.Receipt{}, nil // only homes forward gossip, even to this leaf's neighbors
 		}
 		return api.Receipt{Members: n.countOthers(ctx)}, nil
 	case d.Node == "":
@@ -47,7 +47,7 @@ func (n *Node) Recipients(ctx context.Context, to api.SendOptions) (api.Recipien
 
 // receipt converts the result of a reliable broadcast.
 func (n *Node) receipt(ctx context.Context, to api.SendOptions, receipt broadcast.Receipt, err error) (api.Receipt, error) {
-	// api.Delivery.Check finds these two errors in the receipt.
+	// These two errors are dropped because api.Delivery.Check derives them from the receipt.
 	if err != nil && !errors.As(err, new(*broadcast.PartialError)) && !errors.Is(err, broadcast.ErrAlone) {
 		return api.Receipt{}, fault(ctx, senderOf(n.Cluster), "broadcast", to, err)
 	}
@@ -60,8 +60,8 @@ func (n *Node) receipt(ctx context.Context, to api.SendOptions, receipt broadcas
 	}, nil
 }
 
-// unreached is failures for Receipt.Unreached. A member that shut down during the call gets the code of one that left
-// before it, so that --alive ignores both.
+// unreached converts errors for Receipt.Unreached. A member that shut down during the call gets the same code as one
+// that left earlier, so that --alive ignores both.
 func (n *Node) unreached(ctx context.Context, topic string, errs map[string]error) map[string]api.Failure {
 	all := n.failures(ctx, topic, errs)
 	for name, failure := range all {
@@ -76,7 +76,7 @@ func (n *Node) unreached(ctx context.Context, topic string, errs map[string]erro
 	return all
 }
 
-// failures describes the errors of a broadcast, by member.
+// failures converts the per-member errors of a broadcast to receipt entries.
 func (n *Node) failures(ctx context.Context, topic string, errs map[string]error) map[string]api.Failure {
 	if len(errs) == 0 {
 		return nil
@@ -88,14 +88,13 @@ func (n *Node) failures(ctx context.Context, topic string, errs map[string]error
 		case errors.Is(err, broadcast.ErrListedDown):
 			f = explainPeerText(api.CodeNodeFailed, err.Error(), api.Advice{}, err)
 		case api.IsTarget(name):
-			f = explainPeerText(api.CodeNoReply, err.Error(), api.Advice{}, err) // released clients treat any other code as a node that is down
+			f = explainPeerText(api.CodeNoReply, err.Error(), api.Advice{}, err) // clients of older releases take any other code to mean that a node is down
 		}
 		all[name] = failureOf(f, outcomeOf(err))
 	}
 	return all
 }
 
-// failureOf returns the entry of a receipt for a fault of explain.
 func failureOf(f *api.Fault, outcome string) api.Failure {
 	failure := api.Failure{Error: f.Why(), Outcome: outcome, Code: f.Code, Denied: f.Denied}
 	if f.Suggestion != "" {

@@ -25,22 +25,22 @@ import (
 // Config describes an Agent.
 type Config struct {
 	Cluster   cluster.Config // membership; Logger is required, and an empty Bind means a port on loopback
-	Mail      unicast.Config // ports of the mailbox
+	Mail      unicast.Config // ports for direct messages
 	Outbox    outbox.Config  // retries of stored messages
 	OutboxAt  string         // the host or servers of the shared outbox; empty: group jobs use the local outbox
 	Join      []string       // seeds, of which one must answer
-	HostNamed bool           // Cluster.Name is that of the host, not the user's choice
+	HostNamed bool           // Cluster.Name defaulted to the host name
 	Invited   bool           // the identity comes from an invitation, so an empty Bind means all interfaces
-	Insecure  bool           // allow other machines to reach it without an identity
-	Groups    []string       // that the node is in while it runs, as "@workers"
-	Version   string         // of the program
+	Insecure  bool           // allow connections from other machines even without an identity
+	Groups    []string       // groups to be a member of, such as "@workers"
+	Version   string         // program version
 
 	Socket       string            // path of the control socket; empty: the default for the node's name
-	SocketGroup  *socket.Group     // whose members may send and receive through it; nil: none
-	HTTP         server.HTTPConfig // of the gateway; without Addr there is none
-	Monitor      string            // address of the monitor; empty: there is none
+	SocketGroup  *socket.Group     // OS group whose members may send and receive through the socket, or nil
+	HTTP         server.HTTPConfig // HTTP gateway; disabled if Addr is empty
+	Monitor      string            // address of the monitor; disabled if empty
 	MonitorHosts []string          // host names that the monitor accepts
-	ReadyFile    string            // empty: there is none
+	ReadyFile    string            // optional
 	Files        string            // directory for received files; empty: files are rejected
 
 	EventHandlers []eventhandler.Spec
@@ -49,22 +49,22 @@ type Config struct {
 	Ports    []tunnel.Spec
 	Maps     []mapset.Spec
 	Print    hub.Print               // which messages the agent prints when they have no listener
-	Output   func(api.Message) error // prints one; never called concurrently
+	Output   func(api.Message) error // prints a message; never called concurrently
 
-	// Grace is the time for running handlers and for leaving the cluster. Default 5 s, and 40 s
-	// while the agent has Handlers.
+	// Grace is the shutdown timeout, which covers running handlers and leaving the cluster. The default is 5 s, or 40
+	// s while the agent has Handlers.
 	Grace time.Duration
 
-	// Reread reads the configuration file again. It is nil if there is none.
+	// Reread reloads the configuration file. It is nil if the agent has no such file.
 	Reread   func() (Settings, error)
-	LogLevel *slog.LevelVar // of Cluster.Logger; required with Reread
+	LogLevel *slog.LevelVar // level of Cluster.Logger; required with Reread
 
-	// RereadTokens reads the gateway's token file again. It is nil if there is none.
+	// RereadTokens reloads the gateway's token file. It is nil if the agent has no such file.
 	RereadTokens func() (_ server.Tokens, warnings []string, _ error)
 
-	Notice  func(format string, args ...any) // writes a note for people; required
-	Started func(api.Info)                   // optional; called when the node runs, before its handlers do
-	Joined  func(api.Info)                   // optional; called when the seeds were tried, before the agent is ready
+	Notice  func(format string, args ...any) // prints a note for the user; required
+	Started func(api.Info)                   // optional; called after the node starts and before its handlers start
+	Joined  func(api.Info)                   // optional; called after the initial join attempt, before the agent is ready
 }
 
 // Settings are the part of a Config that a reload changes.
@@ -73,16 +73,16 @@ type Settings struct {
 	Ports    []tunnel.Spec
 	Maps     []mapset.Spec
 	LogLevel slog.Level
-	Tags     map[string]string // nil: the file does not decide them
+	Tags     map[string]string // nil if the file does not control the tags
 
 	EventHandlers []eventhandler.Spec
 
-	NeedRestart []string // other keys that have changed
+	NeedRestart []string // changed keys that a reload cannot apply
 	Warnings    []string // about values that are valid, but probably mistakes
 }
 
-// Check returns the fault that Start would return for a wrong setting. It is the first step of
-// Start, binds no port and changes no file.
+// Check returns the fault that Start would return for an invalid setting. It binds no port and changes no file. Start
+// calls it first.
 func (cfg Config) Check() error {
 	if err := cmp.Or(socket.CheckPath(cfg.socketPath()), cfg.checkNode(), cfg.checkOutboxAt()); err != nil {
 		return StartFault(cfg.Cluster, err)
@@ -105,7 +105,7 @@ func (cfg Config) socketPath() string {
 }
 
 func (cfg Config) checkNode() error {
-	if cfg.Cluster.Security == nil && cfg.Invited { // the identity that a leaf needs is still to be made
+	if cfg.Cluster.Security == nil && cfg.Invited { // leaf settings require an identity, which enrollment has yet to create
 		cfg.Cluster.Leaf = cluster.LeafAuto
 		cfg.Cluster.Proxy = ""
 		cfg.Cluster.SavePower = false
@@ -123,7 +123,7 @@ func (cfg Config) checkNode() error {
 	return cfg.Cluster.Check()
 }
 
-// checkReadyFile accepts a file whose directory exists, or is one that Start creates.
+// checkReadyFile verifies that the ready file's directory exists or will be created by Start.
 func (cfg Config) checkReadyFile() error {
 	if cfg.ReadyFile == "" {
 		return nil
@@ -141,15 +141,15 @@ func (cfg Config) checkReadyFile() error {
 	return readyFileFault(cfg.ReadyFile, err)
 }
 
-// contains reports whether path is dir or lies in it.
+// contains reports whether path is dir or is inside dir.
 func contains(dir, path string) bool {
-	dir, _ = filepath.Abs(dir) // an empty result is related to nothing
+	dir, _ = filepath.Abs(dir) // on error, dir is empty and Rel fails
 	path, _ = filepath.Abs(path)
 	relative, err := filepath.Rel(dir, path)
 	return err == nil && filepath.IsLocal(relative)
 }
 
-// Warnings returns the protections that would not work, as far as the settings and files show them.
+// Warnings lists the security problems that are evident from the settings and the identity's files.
 func (cfg Config) Warnings() (all []string) {
 	if cfg.Cluster.Security != nil {
 		for _, w := range cfg.Cluster.Security.Identity.Warnings() {

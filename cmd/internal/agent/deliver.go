@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Deliver is Node.Deliver with an outbox.
+// Deliver is like Node.Deliver, but also supports api.KindOutbox.
 func (a *Agent) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err error) {
 	if d.Kind != api.KindOutbox {
 		return a.Node.Deliver(ctx, d)
@@ -22,9 +22,9 @@ func (a *Agent) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err 
 	return r, err
 }
 
-// Deliver sends a message. Every entry point of the program ends here.
+// Deliver sends a message. It is the common path for all of the program's entry points.
 func (n *Node) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err error) {
-	ctx = codec.WithHeaders(ctx, d.Headers) // where the library takes them from
+	ctx = codec.WithHeaders(ctx, d.Headers) // the library reads headers from the context
 	if d.Kind == api.KindRequest && d.Topic == protocol.TopicQuery {
 		r.Reply, err = n.queryState(ctx, d)
 		return r, err
@@ -55,7 +55,7 @@ func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, 
 	if err != nil {
 		return r, err
 	}
-	var trace *tracer // nil records nothing
+	var trace *tracer // a nil tracer records nothing
 	if d.Trace {
 		trace = n.startTrace(ctx, d.SendOptions)
 	}
@@ -85,7 +85,8 @@ func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, 
 	return r, nil
 }
 
-// awaitReceiver is await for a message. It returns the time of the first attempt.
+// awaitReceiver calls await unless the fast path has already made an attempt. It returns the time of the first
+// attempt.
 func (n *Node) awaitReceiver(ctx context.Context, op string, d *api.Delivery, service string) (time.Time, error) {
 	if d.First != nil {
 		return d.First.Started(), nil
@@ -114,8 +115,8 @@ func callOptions(to api.SendOptions, member *string) (all []unicast.CallOption) 
 	return all
 }
 
-// push queues a message for the peer, unless the peer says that the topic has no listener.
-// A listener that ended within the last second may go unnoticed.
+// push queues a message for the peer, unless the peer reports that the topic has no listener. A listener that exited
+// within the last second may go unnoticed.
 func (n *Node) push(ctx context.Context, to api.SendOptions, body []byte) error {
 	to, err := n.resolveOwner(ctx, to)
 	if err != nil {

@@ -15,7 +15,7 @@ type backend struct {
 
 var _ server.Backend = backend{}
 
-// newBackend resolves those dependencies. The agent's node must have started.
+// newBackend must be called after the agent's node has started.
 func newBackend(a *Agent) backend {
 	return backend{
 		Agent:       a,

@@ -15,16 +15,17 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Page returns the handler of the live page.
+// Page returns the HTTP handler of the live status page.
 func (a *Agent) Page() http.Handler {
 	return doctor.Page(func(ctx context.Context, q doctor.Query) doctor.View {
-		release, _ := a.trackAll(ctx) // the error is that of ctx, so nobody reads the view
+		release, _ := a.trackAll(ctx) // it fails only if ctx is done, and then the view is discarded
 		defer release()
 		return a.examiner.Examine(ctx, q)
 	})
 }
 
-// listensTo reports whether a send to topic would be handled now, or else a topic that it may be a typo of.
+// listensTo reports whether a send to topic would be handled now. If not, near is a similar topic that has a
+// listener, if any.
 func (a *Agent) listensTo(topic string) (ok bool, near string) {
 	missing := a.hub.Check(api.KindSend, "", topic)
 	if missing == nil {
@@ -45,7 +46,7 @@ func (n *Node) Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
 		return doctor.View{}, err
 	}
 	view := n.examiner.Examine(ctx, q)
-	// A node that cannot join is no member, yet it may have findings.
+	// A node that cannot join is not listed as a member, but there may still be findings about it.
 	if _, listed := n.Cluster.Member(q.Node); q.Node != "" && !listed && len(view.Findings) == 0 {
 		return view, n.checkAlive("examine", q.Node)
 	}
@@ -83,7 +84,7 @@ func (n *Node) checkAlive(action, node string) error {
 	return api.NewFault(code, "", fmt.Sprintf(`cannot %s %s: %s; "parley members" lists the nodes`, action, display.Word(node), lookup.Reason()), err)
 }
 
-// RoundTrip asks one node what its probes of another have measured.
+// RoundTrip returns the round-trip time that one node's probes have measured to another.
 func (n *Node) RoundTrip(ctx context.Context, between api.Pair) (status.Link, error) {
 	from, to := cmp.Or(between.From, n.Cluster.Name()), between.To
 	if err := cmp.Or(n.checkAlive("measure from", from), n.checkAlive("measure to", to)); err != nil {

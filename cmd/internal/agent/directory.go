@@ -20,8 +20,8 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// leases are the services that other processes offer through the agent. A lease ends with
-// the call that took it, so a process that dies leaves none behind.
+// leases tracks the services that other processes advertise through the agent. A lease lasts as long as its Offer
+// call, so a crashed process leaves nothing advertised.
 type leases struct {
 	mu   sync.Mutex
 	held map[string]*lease // by service
@@ -29,13 +29,13 @@ type leases struct {
 
 type lease struct {
 	session  string
-	replaced chan struct{} // closed when the session has replaced it
+	replaced chan struct{} // closed when a new offer from the same session replaces this one
 }
 
-// Offer makes this node offer o until ctx ends.
+// Offer advertises o on this node until ctx is done.
 func (a *Agent) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, error] {
 	return func(yield func(api.Provider, error) bool) {
-		if o.Shared { // first, so that no peer finds the name before its way
+		if o.Shared { // before advertising, so that the service is reachable as soon as a peer sees it
 			defer a.share(o.Endpoint)()
 		}
 		l, err := a.lease(o)
@@ -62,16 +62,16 @@ func (a *Agent) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, 
 	}
 }
 
-// share lets the port of an endpoint be reached through the gossip port, until stop is called.
+// share makes an endpoint's port reachable through the gossip port until stop is called.
 func (a *Agent) share(endpoint string) (stop func()) {
 	port, err := strconv.ParseUint(endpoint[strings.LastIndexByte(endpoint, ':')+1:], 10, 16)
 	if err != nil {
-		return func() {} // Advertise rejects it
+		return func() {} // Advertise will reject the endpoint
 	}
 	return a.Cluster.SharePort(uint16(port))
 }
 
-// Router returns the node's ways to other nodes, which the control socket lends to other processes.
+// Router returns the node's router, which other processes use through the control socket to reach other nodes.
 func (a *Agent) Router() underlay.Router { return a.Cluster.Router() }
 
 // lease advertises o, unless another process offers the service on this node.
@@ -104,7 +104,7 @@ func (a *Agent) release(service string, l *lease) {
 	}
 	delete(a.leases.held, service)
 	if a.ctx.Err() == nil {
-		_ = a.Cluster.Withdraw(service) // the node has ended
+		_ = a.Cluster.Withdraw(service) // fails only if the node has shut down
 	}
 }
 
@@ -134,7 +134,7 @@ func (a *Agent) Providers(ctx context.Context, service string) iter.Seq2[api.Pro
 	}
 }
 
-// Lookup says where node offers service.
+// Lookup returns the endpoint at which node offers service.
 func (a *Agent) Lookup(ctx context.Context, node, service string) (api.Provider, error) {
 	e, err := await.Fetched(ctx, a.Cluster, node, func() (cluster.Endpoint, error) { return a.Cluster.Lookup(node, service) })
 	if err == nil {
@@ -151,14 +151,12 @@ func provider(e cluster.Endpoint) api.Provider {
 	return api.Provider{URL: e.URL, Instance: strconv.FormatUint(e.Instance, 16)}
 }
 
-// takenError says that a service is offered already.
 type takenError struct{ node, url string }
 
 func (e *takenError) Error() string {
 	return fmt.Sprintf("%s already offers it at %s", display.Word(e.node), display.Word(e.url))
 }
 
-// offerFault explains why o could not be offered.
 func offerFault(o api.Offer, err error) *api.Fault {
 	var (
 		taken *takenError

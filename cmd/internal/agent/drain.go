@@ -75,7 +75,7 @@ func (a *Agent) emptyOutboxes(ctx context.Context, report func(api.OutboxContent
 	if err != nil {
 		return a.drainFault(ctx, a.OutboxContents())
 	}
-	// report blocks if the command is suspended, and that must not extend the refusal.
+	// report can block if the client process is suspended, so resume accepting jobs as soon as ctx is done.
 	keepRefusing := context.AfterFunc(ctx, resume)
 
 	b := a.OutboxContents()
@@ -84,7 +84,7 @@ func (a *Agent) emptyOutboxes(ctx context.Context, report func(api.OutboxContent
 		await.Sleep(ctx, drainInterval)
 		b = a.OutboxContents()
 	}
-	// Without dead letters, not even a retry can add a message after this count.
+	// New jobs are refused and there are no dead letters to retry, so the outboxes will stay empty.
 	if b.Undelivered()+b.Dead == 0 && b.Disabled == "" && keepRefusing() {
 		return nil
 	}
@@ -92,7 +92,8 @@ func (a *Agent) emptyOutboxes(ctx context.Context, report func(api.OutboxContent
 	return a.drainFault(ctx, b)
 }
 
-// refuseJobs makes the agent unready and its outboxes refuse new messages, until resume is first called.
+// refuseJobs marks the agent as not ready and makes its outboxes refuse new messages until resume is called. Repeated
+// calls of resume have no effect.
 func (a *Agent) refuseJobs(ctx context.Context) (resume func(), err error) {
 	var resumePuts []func()
 	a.drains.Add(1)
@@ -113,10 +114,10 @@ func (a *Agent) refuseJobs(ctx context.Context) (resume func(), err error) {
 	return resume, nil
 }
 
-// drainFault explains why a drain has ended with the backlog b.
+// drainFault explains why a drain failed, leaving b in the outboxes.
 func (a *Agent) drainFault(ctx context.Context, b api.OutboxContents) *api.Fault {
 	name := display.Word(a.Cluster.Name())
-	b.Results = 0 // they do not block a drain
+	b.Results = 0 // stored results do not block a drain
 	var holding string
 	if counts := b.Counts(); counts != "" {
 		holding = " with " + counts + " in the outbox"

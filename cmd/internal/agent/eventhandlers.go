@@ -23,7 +23,7 @@ type eventHandlerSet struct {
 	failures atomic.Uint64 // failed runs, including those of handlers that a reload has removed
 
 	mu       sync.Mutex
-	current  []*eventHandler // in the order of the file; replaced, never changed
+	current  []*eventHandler // in configuration file order; copy-on-write
 	retiring []*eventHandler // removed by a reload; their last run may still be in progress
 	stopped  bool
 }
@@ -57,8 +57,8 @@ func (s *eventHandlerSet) check(ctx context.Context, specs []eventhandler.Spec) 
 	return nil
 }
 
-// apply makes specs the agent's event handlers, and adds the changes to the counts in result. It does not run an
-// unchanged command again, because that command may be the caller of the reload.
+// apply replaces the event handlers with specs and adds the changes to the counts in result. It does not rerun an
+// unchanged command, because that command may have triggered the reload.
 func (s *eventHandlerSet) apply(specs []eventhandler.Spec, result *api.Reload) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -92,7 +92,8 @@ func (s *eventHandlerSet) apply(specs []eventhandler.Spec, result *api.Reload) {
 	result.Unchanged += len(specs) - started
 }
 
-// start starts an event handler. Its first run waits for the predecessors, which may write the same files.
+// start starts an event handler. Its first run waits for the predecessors to exit, because they may write the same
+// files.
 func (s *eventHandlerSet) start(spec eventhandler.Spec, predecessors []*eventHandler) *eventHandler {
 	log := s.agent.cfg.Cluster.Logger.With("event-handler", spec.Line)
 	script := runner.Script{
@@ -121,7 +122,6 @@ func (s *eventHandlerSet) list() []*eventHandler {
 	return s.current
 }
 
-// describe returns the states of the event handlers.
 func (s *eventHandlerSet) describe() (all []api.EventHandler) {
 	for _, h := range s.list() {
 		all = append(all, api.EventHandler{Command: h.spec.Line, EventHandlerState: h.State()})
@@ -130,7 +130,7 @@ func (s *eventHandlerSet) describe() (all []api.EventHandler) {
 }
 
 // failing describes the failing event handlers for status reports. It omits the errors, because a shell's error
-// quotes the command line, and no topic limits who may read them.
+// quotes the command line and no topic policy restricts who may read this part of a report.
 func (s *eventHandlerSet) failing() (all []status.Handler) {
 	for i, h := range s.list() {
 		state := h.State()
@@ -156,7 +156,7 @@ func (s *eventHandlerSet) drain() {
 	}
 }
 
-// wait waits until all commands have exited. It must follow drain.
+// wait waits until all commands have exited. Call drain first.
 func (s *eventHandlerSet) wait() { s.tasks.Wait() }
 
 // membership is the agent as an eventhandler.Source. Unlike Agent.Events and Agent.Members, it does not fetch the

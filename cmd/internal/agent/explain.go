@@ -17,7 +17,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// fault returns the fault for the error of op: what was tried on which node, its outcome, the cause and the advice.
+// fault converts the error of operation op to a fault that states the operation, its target, the outcome, the cause
+// and advice.
 func fault(ctx context.Context, own sender, op string, to api.SendOptions, err error) *api.Fault {
 	what := op
 	if to.Node != "" {
@@ -27,7 +28,7 @@ func fault(ctx context.Context, own sender, op string, to api.SendOptions, err e
 		what, to.Node = what+" (member "+display.Word(member)+")", member
 	}
 	f := explain(ctx, own, op, to, err)
-	if op == "ping" { // it has no message, and therefore no outcome
+	if op == "ping" { // a ping carries no message, so it has no delivery outcome
 		return f.Prefixed(what + " failed: ")
 	}
 	f.Outcome = outcomeOf(err)
@@ -40,7 +41,7 @@ func fault(ctx context.Context, own sender, op string, to api.SendOptions, err e
 	return f.Prefixed(fmt.Sprintf(wiretext.Failed, what, f.Outcome))
 }
 
-// outcomeOf is what is known about a message whose call returned err.
+// outcomeOf returns the delivery outcome of a call that failed with err.
 func outcomeOf(err error) string {
 	var ue *unicast.Error
 	if errors.As(err, &ue) {
@@ -49,8 +50,9 @@ func outcomeOf(err error) string {
 	return api.NotDelivered
 }
 
-// failedCall is a call whose error is to be explained. An error can match several causes, so the order of its methods,
-// and of the cases in each, matters. A method returns nil if none of its cases applies.
+// A failedCall holds the context needed to explain a call's error. An error can match several causes, so the order in
+// which explain calls the methods matters, as does the order of the cases in each. A method returns nil if none of
+// its cases applies.
 type failedCall struct {
 	own sender
 	op  string
@@ -58,7 +60,7 @@ type failedCall struct {
 	err error
 }
 
-// explain classifies err. The fault has no outcome, and does not say what was tried.
+// explain classifies err. Unlike fault, it omits the operation and the outcome.
 func explain(ctx context.Context, own sender, op string, to api.SendOptions, err error) *api.Fault {
 	c := failedCall{own, op, to, err}
 	for _, step := range []func() *api.Fault{c.explainUsage, c.explainGroup, c.explainLookup, c.explainRejection} {
@@ -72,7 +74,7 @@ func explain(ctx context.Context, own sender, op string, to api.SendOptions, err
 	return c.explainOther()
 }
 
-// because returns the call's fault with that cause, which may quote the receiver.
+// because returns a fault with the given cause, which may contain text from the receiver.
 func (c failedCall) because(code api.Code, cause string, advice api.Advice) *api.Fault {
 	f := explainPeerText(code, cause, advice, c.err)
 	f.Denied = isDenial(c.err)
@@ -84,7 +86,6 @@ func isDenial(err error) bool {
 	return errors.Is(err, unicast.ErrForbidden) || errors.As(err, new(wiring.ExcludedMemberError))
 }
 
-// explainUsage explains a call that is invalid.
 func (c failedCall) explainUsage() *api.Fault {
 	var (
 		limit *codec.LimitError
@@ -119,7 +120,7 @@ func (c failedCall) explainOther() *api.Fault {
 	return c.because(api.CodeInternal, c.err.Error(), api.Advise("see the agent's log for details"))
 }
 
-// causeOf returns the cause of a call's error, or else err.
+// causeOf unwraps a *unicast.Error, and returns any other error unchanged.
 func causeOf(err error) error {
 	if call, ok := errors.AsType[*unicast.Error](err); ok {
 		return call.Err
@@ -127,7 +128,7 @@ func causeOf(err error) error {
 	return err
 }
 
-// reason is the cause of err without the words that the sentence already has.
+// reason returns the text of err without the operation, target and outcome, which fault adds.
 func reason(err error) string {
 	if cause := causeOf(err); cause != nil {
 		return atHost(err) + cause.Error()
@@ -135,7 +136,7 @@ func reason(err error) string {
 	return err.Error()
 }
 
-// atHost returns the words that say at which host a call has failed with err, or "".
+// atHost returns the prefix "at HOST: " if err identifies the remote host, and "" otherwise.
 func atHost(err error) string {
 	if call, ok := errors.AsType[*unicast.Error](err); ok && hostOf(call.URL) != "" {
 		return "at " + hostOf(call.URL) + ": "
@@ -143,8 +144,8 @@ func atHost(err error) string {
 	return ""
 }
 
-// hostOf returns the host of a mailbox, or "". The port of its URL would mislead whoever looks at a firewall:
-// the dial goes to the gossip port.
+// hostOf returns the host of a mailbox URL, or "". It omits the port, which would mislead somebody checking a
+// firewall, because connections go to the gossip port.
 func hostOf(mailbox string) string {
 	u, err := url.Parse(mailbox)
 	if err != nil {

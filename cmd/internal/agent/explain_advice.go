@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// sender is what the advice for a failed call depends on: this node's name, and how its cluster is run.
+// sender holds the facts about this node that the advice for a failed call depends on.
 type sender struct {
 	name               string
 	hasCharter         bool
@@ -28,9 +28,9 @@ func senderOf(node *cluster.Node) sender {
 	return s
 }
 
-// advisePolicy names the policy line that would allow the call.
+// advisePolicy suggests the policy line that would allow the call.
 func (s sender) advisePolicy(op string, to api.SendOptions) api.Advice {
-	switch op { // these operations are not named after their kind
+	switch op { // the policy uses other names for these operations
 	case pipeCommand(to):
 		op = "stream"
 	case opDryRun:
@@ -43,7 +43,7 @@ func (s sender) advisePolicy(op string, to api.SendOptions) api.Advice {
 	return api.Advise(`to allow it, add the line "node:%s %s %s" to the "policy" file in that node's identity directory`, s.name, op, to.Topic)
 }
 
-// adviseOffer names the rule that would let this node connect to a port whose name is reserved.
+// adviseOffer suggests the policy rule that would let this node connect to a port whose name is reserved.
 func (s sender) adviseOffer(reserved *wiring.ReservedListenerError) api.Advice {
 	if s.hasPublishedPolicy {
 		return api.Advise(`to allow it, add the line %q to the policy with %s, and to this node's local "policy" file if it has one`,
@@ -52,7 +52,7 @@ func (s sender) adviseOffer(reserved *wiring.ReservedListenerError) api.Advice {
 	return api.Advise(`to allow it, add the line %q to the "policy" file in this node's identity directory`, reserved.Rule())
 }
 
-// adviseUnproven is for a member whose certificate is no longer valid.
+// adviseUnproven returns advice about a member whose certificate is no longer valid.
 func (s sender) adviseUnproven(node string, err error) api.Advice {
 	switch {
 	case errors.Is(err, charter.ErrCAExpired):
@@ -65,7 +65,7 @@ func (s sender) adviseUnproven(node string, err error) api.Advice {
 	return api.Advise("to admit a new machine with that name, run %s", api.Command("ca invite "+display.Word(node)))
 }
 
-// adviseIdentity is for a handshake that either side has ended.
+// adviseIdentity returns advice about a handshake that either side rejected.
 func (s sender) adviseIdentity() api.Advice {
 	if s.hasCharter {
 		return api.Advise("run %s to see whose certificate is at fault, and %s to see who is revoked", api.Command("doctor"), api.Command("ca list"))

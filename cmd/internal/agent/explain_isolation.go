@@ -8,8 +8,8 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// explainIsolation says why this node is cut off from its cluster, if that is why a lookup failed with err.
-// The receiver may well be alive then. Otherwise why is empty.
+// explainIsolation explains a lookup that failed because this node is cut off from its cluster, in which case the
+// receiver may be alive. For any other error, why is empty.
 func explainIsolation(err error) (why string, next api.Advice) {
 	switch r := refusal(err); {
 	case r.Node != "" && errors.Is(err, cluster.ErrFailed):
@@ -30,7 +30,7 @@ const whyCutOff = "this node is a leaf that cannot reach any home"
 
 func adviseCutOff() api.Advice { return api.Advise("check this machine's network and the members") }
 
-// refusal returns a peer's rejection of this node. Nodes listed as failed may be alive then.
+// refusal returns the details if a peer has rejected this node. In that case, nodes listed as failed may be alive.
 func refusal(err error) cluster.Refusal {
 	if lookup, ok := errors.AsType[*cluster.LookupError](err); ok {
 		return lookup.Refusal
@@ -38,7 +38,7 @@ func refusal(err error) cluster.Refusal {
 	return cluster.Refusal{}
 }
 
-// lacksHome reports whether a leaf that has no home lists a node as failed, or cannot look up a node or group.
+// lacksHome reports whether a lookup failed because this node is a leaf without a home.
 func lacksHome(err error) bool {
 	lookup, ok := errors.AsType[*cluster.LookupError](err)
 	return ok && lookup.NoHome

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// explainGroup explains a call that no member of a group could take, or whose receiver was shutting down.
+// explainGroup explains a call that no member of a group could accept, or whose receiver was shutting down.
 func (c failedCall) explainGroup() *api.Fault {
 	to, err := c.to, c.err
 	switch {
@@ -90,7 +90,7 @@ func (c failedCall) explainEmptyGroup() *api.Fault {
 	}
 	why, next := cluster.ErrEmptyGroup.Error(), api.Advise("%s lists the groups", api.Command("groups"))
 	if lookup, ok := errors.AsType[*cluster.LookupError](c.err); ok {
-		why = lookup.Err.Error() // it may name the policy
+		why = lookup.Err.Error() // the text may mention the policy
 		if suggest.Tags(lookup.Node) != nil {
 			next := api.Advise("a group selects by one tag, so everything after the first = is its value (%s shows the tags)", api.Command("members"))
 			return c.because(api.CodeEmptyGroup, why, next).Suggesting(similar(c.err))
@@ -105,12 +105,12 @@ func (c failedCall) explainEmptyGroup() *api.Fault {
 	return c.because(api.CodeEmptyGroup, why, next).Suggesting(similar(c.err))
 }
 
-// adviseUnknown is the advice for a message whose receiver went away without replying.
+// adviseUnknown returns the advice for a message whose receiver left or failed without replying.
 func adviseUnknown(to api.SendOptions) api.Advice {
 	return api.Advise("the handler may have run, so check %s before you retry", api.HandlerLog(display.Word(to.Node)))
 }
 
-// unprovenReason says why a node's certificate is no longer accepted.
+// unprovenReason returns why a node's certificate is no longer accepted.
 func unprovenReason(err error) string {
 	var lookup *cluster.LookupError
 	if errors.As(err, &lookup) {
@@ -119,7 +119,7 @@ func unprovenReason(err error) string {
 	return err.Error()
 }
 
-// similar returns the suggestion of the nodes or groups that were probably meant, or "".
+// similar returns a "did you mean" suggestion for a failed lookup, or "".
 func similar(err error) string {
 	var lookup *cluster.LookupError
 	if !errors.As(err, &lookup) {
@@ -128,7 +128,7 @@ func similar(err error) string {
 	return api.DidYouMean(lookup.Similar...)
 }
 
-// ago says how long a node has been gone.
+// ago returns a suffix such as " (5s ago)" for a node that has left or failed, or "".
 func ago(err error) string {
 	var lookup *cluster.LookupError
 	if errors.As(err, &lookup) && !lookup.Since.IsZero() {

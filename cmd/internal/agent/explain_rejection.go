@@ -60,7 +60,8 @@ func (c failedCall) explainNoListener() *api.Fault {
 	return c.because(api.CodeNoListener, why, api.Advise("%s, or choose another %s%s", listen, api.OptionTopic, api.MixUp{}))
 }
 
-// noListenerReason returns the receiver's own text if that names the topic, since it may name near topics, too.
+// noListenerReason prefers the receiver's text if that mentions the topic, because the text may also suggest similar
+// topics.
 func noListenerReason(topic string, err error) string {
 	if text := causeOf(err).Error(); peerNamesTopic(text) {
 		return text

@@ -27,7 +27,7 @@ func joinFault(ctx context.Context, seeds []string, err error) *api.Fault {
 	return api.NewFault(code, "", fmt.Sprintf("join via %s failed: %s", cmp.Or(strings.Join(seeds, ", "), "the remembered members"), display.Clauses(why, next)), err)
 }
 
-// explainJoin is explain for an error of cluster.Node.Join.
+// explainJoin classifies an error from cluster.Node.Join, and returns the cause and advice.
 func explainJoin(ctx context.Context, err error) (code api.Code, why, next string) {
 	var (
 		join *cluster.JoinError
@@ -75,7 +75,7 @@ func explainJoin(ctx context.Context, err error) (code api.Code, why, next strin
 	return code, why, next
 }
 
-// isBlockedByMiddlebox reports whether err says what is in the way to a seed, and what to do about it.
+// isBlockedByMiddlebox reports whether err comes from a middlebox or proxy. Such errors include their own advice.
 func isBlockedByMiddlebox(err error) bool {
 	return middlebox.Recognized(err) || errors.As(err, new(*proxy.Error))
 }
@@ -89,7 +89,6 @@ func dialFault(ctx context.Context, seeds []string, err error) *api.Fault {
 	return api.NewFault(code, api.NotDelivered, fmt.Sprintf("join via %s failed (%s): %s", strings.Join(seeds, ", "), api.NotDelivered, display.Clauses(why, next)), err)
 }
 
-// tagFault explains why tags were rejected.
 func tagFault(err error) *api.Fault {
 	var limit *codec.LimitError
 	if errors.As(err, &limit) {
@@ -108,7 +107,7 @@ func StartFault(cfg cluster.Config, err error) *api.Fault {
 	return startFault("the agent "+display.Word(cfg.Name)+" could not start: ", err)
 }
 
-// startFault begins its sentence with what.
+// startFault is like StartFault, with what as the message's prefix.
 func startFault(what string, err error) *api.Fault {
 	var (
 		live *socket.LiveError
@@ -144,7 +143,7 @@ func startFault(what string, err error) *api.Fault {
 	return api.NewFault(api.CodeInternal, "", what+err.Error(), err)
 }
 
-// flagOf is the flag that sets a field of cluster.Config.
+// flagOf returns the name of the flag that sets a field of cluster.Config.
 func flagOf(field string) string {
 	switch field {
 	case "Tags":

@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// explainTimeout explains a call whose time has run out.
 func (c failedCall) explainTimeout(ctx context.Context) *api.Fault {
 	op, err := c.op, c.err
 	switch {
@@ -32,7 +31,8 @@ func (c failedCall) explainTimeout(ctx context.Context) *api.Fault {
 	return nil
 }
 
-// timeoutReason is reason for a call that could not connect before its deadline, without Go's wording for that.
+// timeoutReason is like reason for a call that could not connect in time, but avoids the text "context deadline
+// exceeded".
 func timeoutReason(err error) string {
 	wait, ok := errors.AsType[*wiring.InterruptedError](err)
 	if !ok || wait.Cause != context.DeadlineExceeded {
@@ -45,7 +45,7 @@ func adviseUnreachable() api.Advice {
 	return api.Advise("the node may have just crashed or be unreachable, for example behind a firewall. Run %s to find out", api.Command("doctor"))
 }
 
-// causeIsExactly reports whether the cause of err is target and nothing beside it.
+// causeIsExactly reports whether the cause of err is target itself, rather than an error that wraps target.
 func causeIsExactly(err, target error) bool {
 	var ue *unicast.Error
 	return errors.As(err, &ue) && ue.Err == target

@@ -23,12 +23,12 @@ func (a *Agent) StartCall(ctx context.Context, c *unicast.Call, d *api.Delivery,
 	if d.Kind == api.KindRequest {
 		kind = codec.KindRequest
 	}
-	// d.Wait matters only after a failure, which Deliver takes over.
+	// d.Wait is ignored here because it matters only after a failure, which Deliver handles.
 	options := wiring.CallOptions{TTL: d.TTL, Key: d.Key, Idempotent: d.Idempotent}
 	return friend.Of(a.Mail).Start(withHeaders(ctx, d.Headers), c, kind, d.Node, d.Topic, d.Body, timeout, options, then, b)
 }
 
-// withHeaders is codec.WithHeaders for a context that has none. It spares a message without headers the allocation.
+// withHeaders is like codec.WithHeaders, but avoids the allocation if h is empty. ctx must not carry headers.
 func withHeaders(ctx context.Context, h codec.Headers) context.Context {
 	if h.IsZero() {
 		return ctx
@@ -48,7 +48,8 @@ func (a *Agent) PushQuiet(ctx context.Context, node, topic string, h codec.Heade
 	return true, nil
 }
 
-// PublishQuiet implements session.FastPath. It leaves to Deliver a message that was not published at all.
+// PublishQuiet implements session.FastPath. If the message was not published at all, done is false and the caller
+// falls back to Deliver.
 func (a *Agent) PublishQuiet(ctx context.Context, topic string, h codec.Headers, body []byte) (done bool, err error) {
 	if !a.hasJoined() {
 		return false, nil
