@@ -131,15 +131,15 @@ func (c *tlsConn) readInto(fd int, b []byte) (n int, err error) {
 		return 0, err
 	}
 	u := c.under
-	u.fd, u.now, u.got = fd, true, 0
+	u.fd, u.nonblocking, u.got = fd, true, 0
 	n, err = c.Read(b)
-	u.dry = true
+	u.bufferedOnly = true
 	for n < len(b) && err == nil && u.got > n+recordOverhead {
 		var k int
 		k, err = c.Read(b[n:])
 		n += k
 	}
-	u.now, u.dry = false, false
+	u.nonblocking, u.bufferedOnly = false, false
 	if n > 0 {
 		if !nonblock.WouldBlock(err) {
 			c.pendingErr = err // crypto/tls does not return every error a second time
@@ -152,7 +152,7 @@ func (c *tlsConn) readInto(fd int, b []byte) (n int, err error) {
 // readNow reads from the socket without blocking. It returns EAGAIN if there is no data, which crypto/tls treats as
 // temporary.
 func (u *underTLS) readNow(b []byte) (int, error) {
-	if u.dry {
+	if u.bufferedOnly {
 		return 0, syscall.EAGAIN
 	}
 	n, err := nonblock.Read(u.fd, b)

@@ -67,9 +67,9 @@ func (w *Writer) beginStepLocked() {
 	}
 }
 
-// kernelSawAStep reports whether the peer has taken a step although the write deadline has passed, and then
+// extendIfAcknowledged reports whether the peer has taken a step although the write deadline has passed, and then
 // begins the next. The kernel wakes a writer only after hundreds of KiB, which on a thin link takes longer.
-func (w *Writer) kernelSawAStep() bool {
+func (w *Writer) extendIfAcknowledged() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	overdue := !w.wholeDue.IsZero() && !time.Now().Before(w.wholeDue)

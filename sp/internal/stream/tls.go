@@ -17,9 +17,9 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// closeNotifyTime bounds what a close may spend on telling a TLS peer that this was
+// closeNotifyTimeout bounds what a close may spend on telling a TLS peer that this was
 // all; what is in its way is a peer that does not read.
-const closeNotifyTime = 100 * time.Millisecond
+const closeNotifyTimeout = 100 * time.Millisecond
 
 // ErrTruncated is the end of a TLS connection without close_notify. Any host on the path can cause it,
 // so it is no orderly end.
@@ -123,7 +123,7 @@ func (c *tlsConn) CloseWrite() error {
 	if c.closed {
 		return net.ErrClosed
 	}
-	c.under.patient.Store(true)
+	c.under.mayBlock.Store(true)
 	c.finishing.Go(func() { _ = c.Conn.CloseWrite() })
 	return nil
 }
@@ -145,9 +145,9 @@ func (c *tlsConn) Close() error {
 		return err
 	}
 	if c.under.raw == nil {
-		c.under.patient.Store(true)
+		c.under.mayBlock.Store(true)
 	}
-	late := time.AfterFunc(closeNotifyTime, func() { _ = c.under.Conn.Close() })
+	late := time.AfterFunc(closeNotifyTimeout, func() { _ = c.under.Conn.Close() })
 	err := c.Conn.Close()
 	late.Stop()
 	_ = c.under.Conn.Close() // crypto/tls does not when it was called by two at once
@@ -158,24 +158,24 @@ func (c *tlsConn) Close() error {
 // underTLS is the connection under a TLS connection.
 type underTLS struct {
 	net.Conn
-	ended   atomic.Bool     // EOF was read, with or without close_notify
-	broken  atomic.Bool     // a write failed
-	unread  atomic.Bool     // with errUnread
-	writing atomic.Int32    // writes under way
-	patient atomic.Bool     // close_notify may wait for the peer
-	held    ciphertext      // sealed and not yet written
-	sealed  bool            // a sealer writes
-	raw     syscall.RawConn // its
+	ended    atomic.Bool     // EOF was read, with or without close_notify
+	broken   atomic.Bool     // a write failed
+	unread   atomic.Bool     // with errUnread
+	writing  atomic.Int32    // writes under way
+	mayBlock atomic.Bool     // close_notify may wait for the peer
+	held     ciphertext      // sealed and not yet written
+	sealed   bool            // a sealer writes
+	raw      syscall.RawConn // its
 
 	// Of the goroutine that reads, see tlsConn.readInto.
-	now bool // it does not wait
-	dry bool // it makes no system call
-	fd  int
-	got int // bytes
+	nonblocking  bool // it does not wait
+	bufferedOnly bool // it makes no system call
+	fd           int
+	got          int // bytes
 }
 
 func (u *underTLS) Read(b []byte) (n int, err error) {
-	if u.now {
+	if u.nonblocking {
 		n, err = u.readNow(b)
 	} else {
 		n, err = u.Conn.Read(b)
@@ -187,7 +187,7 @@ func (u *underTLS) Read(b []byte) (n int, err error) {
 }
 
 func (u *underTLS) Write(b []byte) (int, error) {
-	control := u.sealed && !u.patient.Load()
+	control := u.sealed && !u.mayBlock.Load()
 	kept, err := u.held.keep(b, control && u.raw == nil) // without non-blocking writes it leaves with the next message
 	n := len(b)
 	if !kept {
@@ -210,7 +210,7 @@ func (u *underTLS) Write(b []byte) (int, error) {
 
 // SetWriteDeadline keeps crypto/tls from giving up a close_notify after 5 s.
 func (u *underTLS) SetWriteDeadline(t time.Time) error {
-	if u.patient.Load() {
+	if u.mayBlock.Load() {
 		return nil
 	}
 	return u.Conn.SetWriteDeadline(t)

@@ -57,7 +57,7 @@ func TestTLSConnCloseDoesNotWait(t *testing.T) {
 		before func(c *tlsConn, wg *sync.WaitGroup)
 		atMost time.Duration
 	}{
-		"nothing under way": {func(*tlsConn, *sync.WaitGroup) {}, closeNotifyTime},
+		"nothing under way": {func(*tlsConn, *sync.WaitGroup) {}, closeNotifyTimeout},
 		"a write": {func(c *tlsConn, wg *sync.WaitGroup) {
 			wg.Go(func() {
 				if _, err := c.Write(make([]byte, 100000)); err == nil {

@@ -25,8 +25,8 @@ func (w *Writer) wakeLocked() {
 	}
 }
 
-// waitForRoomLocked waits until size bytes fit. The caller holds mu, before and after.
-func (w *Writer) waitForRoomLocked(ctx context.Context, deadline time.Time, size int) error {
+// waitForSpaceLocked waits until size bytes fit. The caller holds mu, before and after.
+func (w *Writer) waitForSpaceLocked(ctx context.Context, deadline time.Time, size int) error {
 	claim := w.claims.Join(0, size)
 	w.beginIfIdleLocked(Streaming) // deferred messages may occupy the room
 	w.wakeLocked()
@@ -45,17 +45,17 @@ func (w *Writer) awaitWrittenLocked(at uint64, deadline time.Time, stop <-chan s
 	}
 }
 
-// lendTime is how long a sender waits for its memory before it is copied. As long as
+// lendTimeout is how long a sender waits for its memory before it is copied. As long as
 // the peer reads it is back much sooner.
-const lendTime = 5 * time.Millisecond
+const lendTimeout = 5 * time.Millisecond
 
 // Reclaim waits until the stream is written up to at. After patience it copies the lent memory instead.
-func (w *Writer) Reclaim(at uint64, patience time.Duration) {
+func (w *Writer) Reclaim(at uint64, timeout time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.written < at && patience > 0 {
+	if w.written < at && timeout > 0 {
 		w.beginIfIdleLocked(Immediate)
-		w.awaitWrittenLocked(at, time.Now().Add(patience), nil)
+		w.awaitWrittenLocked(at, time.Now().Add(timeout), nil)
 	}
 	for w.written < at && w.inCall {
 		w.returned.Wait()

@@ -35,8 +35,8 @@ const (
 	Deferred
 )
 
-// pause is the idle time after which a stream's next message counts as a lone one.
-const pause = 100 * time.Microsecond
+// streamGap is the idle time after which a stream's next message counts as a lone one.
+const streamGap = 100 * time.Microsecond
 
 // lastLone is when the process last wrote a lone message, counted from epoch. Without it a sender
 // to many peers would never batch: writing to the others makes each stream pause.
@@ -120,7 +120,7 @@ func NewWriter(conn net.Conn, raw syscall.RawConn, limit int, stall time.Duratio
 func (w *Writer) Send(ctx context.Context, deadline time.Time, u Urgency, head []byte, parts ...[]byte) (at uint64, err error) {
 	at, lent, err := w.Lend(ctx, deadline, u, head, parts...)
 	if lent {
-		w.Reclaim(at, lendTime)
+		w.Reclaim(at, lendTimeout)
 	}
 	return at, err
 }
@@ -130,7 +130,7 @@ func (w *Writer) Lend(ctx context.Context, deadline time.Time, u Urgency, head [
 	size := wire.LengthSize + len(head) + SizeOf(parts)
 	w.mu.Lock()
 	if len(w.claims) > 0 || !w.fitsLocked(size) {
-		if err := w.waitForRoomLocked(ctx, deadline, size); err != nil {
+		if err := w.waitForSpaceLocked(ctx, deadline, size); err != nil {
 			w.mu.Unlock()
 			return 0, false, err
 		}
@@ -252,7 +252,7 @@ func (w *Writer) beginLocked(u Urgency) {
 	switch u {
 	case Streaming:
 		w.streams = true
-		if now := time.Since(epoch); now-w.idleSince < pause || now-time.Duration(lastLone.Load()) < pause/10 {
+		if now := time.Since(epoch); now-w.idleSince < streamGap || now-time.Duration(lastLone.Load()) < streamGap/10 {
 			w.spawnLocked()
 			return
 		}

@@ -20,7 +20,7 @@ func (w *Writer) flusher() {
 	defer w.wg.Done()
 	runtime.Gosched() // others may have more to add
 	err := w.writeQueue()
-	for errors.Is(err, os.ErrDeadlineExceeded) && w.kernelSawAStep() {
+	for errors.Is(err, os.ErrDeadlineExceeded) && w.extendIfAcknowledged() {
 		err = w.writeQueue()
 	}
 	w.mu.Lock()
