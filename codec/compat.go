@@ -56,7 +56,7 @@ func ParseRelayAnswer(b []byte) (result RelayResult, rest []byte, err error) {
 	return RelayResult(n), rest, err
 }
 
-// parseMark takes off the first byte, which is from 1 to most.
+// parseMark splits off the first byte of b, which must be between 1 and most.
 func parseMark(b []byte, what string, most byte) (byte, []byte, error) {
 	if len(b) == 0 {
 		return 0, nil, &FormatError{What: what, Err: ErrTruncated}

@@ -39,9 +39,9 @@ func (e Endpoint) IsSP() bool {
 	return strings.HasPrefix(e.URL, ":") || strings.HasPrefix(e.URL, "tcp://") || strings.HasPrefix(e.URL, "tls+tcp://")
 }
 
-// endpointParts is "scheme://authority/rest" taken apart, but not validated.
+// endpointParts holds the unvalidated parts of "scheme://authority/rest".
 type endpointParts struct {
-	isURL     bool // it has "://"
+	isURL     bool // the endpoint contains "://"
 	scheme    string
 	authority string // host and port
 	host      string // without brackets
@@ -106,7 +106,8 @@ func ValidEndpoint(s string) error {
 	return err
 }
 
-// validSPEndpoint is ValidEndpoint for metadata. An earlier release rejects a member whose metadata has another form.
+// validSPEndpoint is like ValidEndpoint, but accepts only the SP forms. Older releases reject a member whose metadata
+// contains any other form.
 func validSPEndpoint(s string) error {
 	if err := ValidEndpoint(s); err != nil || (Endpoint{URL: s}).IsSP() {
 		return err
@@ -114,7 +115,7 @@ func validSPEndpoint(s string) error {
 	return &NameError{What: "endpoint", Value: s, Reason: "cannot be sent in metadata", Allowed: spEndpointAllowed}
 }
 
-// maskCredentials overwrites all between the scheme and the last '@', since a password may contain any delimiter.
+// maskCredentials masks everything between the scheme and the last '@', because a password may contain any delimiter.
 func maskCredentials(s string) string {
 	end := strings.LastIndexByte(s, '@')
 	if end < 0 {
@@ -127,7 +128,7 @@ func maskCredentials(s string) string {
 	return s[:start] + strings.Repeat("*", end-start) + s[end:]
 }
 
-// endpointFault returns what is wrong with s, or "".
+// endpointFault returns the reason why s is not a valid endpoint, or "".
 func endpointFault(s string) string {
 	if len(s) > MaxURL {
 		return lengthReason(s)
@@ -224,7 +225,8 @@ func isScheme(s string) bool {
 	return consistsOf(s, lowerLetters+decimals+"+-.") && consistsOf(s[:1], lowerLetters)
 }
 
-// isDNSName demands that the last label begins with a letter, since resolvers read 0x7f.1 as an address.
+// isDNSName reports whether s is a valid DNS name. The last label must start with a letter, because resolvers
+// interpret a name such as 0x7f.1 as an IP address.
 func isDNSName(s string) bool {
 	var last string
 	for label := range strings.SplitSeq(strings.TrimSuffix(s, "."), ".") {
@@ -236,7 +238,7 @@ func isDNSName(s string) bool {
 	return consistsOf(last[:1], letters)
 }
 
-// ownPort reads ":PORT" in its only spelling, without leading zeros.
+// ownPort parses an endpoint of the form ":PORT". It rejects leading zeros, so that each port has only one spelling.
 func ownPort(s string) (uint16, bool) {
 	if len(s) < 2 || s[0] != ':' || s[1] < '1' || s[1] > '9' {
 		return 0, false
@@ -245,7 +247,8 @@ func ownPort(s string) (uint16, bool) {
 	return uint16(port), err == nil
 }
 
-// url reads an endpoint of n bytes that valid accepts. A bare port travels as a number instead.
+// url reads an endpoint of n bytes and checks it with valid. It rejects a bare port, which must be encoded as a
+// number.
 func (r *reader) url(n uint64, valid func(string) error) string {
 	endpoint := string(r.bytes(n))
 	if _, own := ownPort(endpoint); own {

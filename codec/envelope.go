@@ -56,7 +56,7 @@ func (e *Envelope) AppendHead(dst []byte) ([]byte, error) {
 // HeadWriter speeds up Envelope.AppendHead for a series of envelopes: it does not validate
 // unchanged names and topics again. The zero value is ready for use by one goroutine at a time.
 type HeadWriter struct {
-	kind            Kind // 0: there was none
+	kind            Kind // 0 until an envelope has been validated
 	from, to, topic string
 }
 
@@ -73,7 +73,7 @@ func (w *HeadWriter) Append(dst []byte, e *Envelope) ([]byte, error) {
 	return e.appendHead(dst, 0), nil
 }
 
-// appendHead leaves room for n more bytes. The envelope has been checked.
+// appendHead appends the header of e, which must be valid, and reserves capacity for n more bytes.
 func (e *Envelope) appendHead(dst []byte, n int) []byte {
 	if !e.Headers.IsZero() {
 		dst = e.Headers.Append(append(dst, envelopeMagic, headersVersion))
@@ -149,7 +149,7 @@ func ParseEnvelope(b []byte, maxBody int) (Envelope, error) {
 	if err := cmp.Or(r.err, checkBody(body, maxBody), checkLength("envelope", len(b), uint64(len(b)-len(r.b))+size+uint64(body))); err != nil {
 		return Envelope{}, err
 	}
-	texts := string(r.bytes(size)) // one allocation for all
+	texts := string(r.bytes(size)) // one allocation for all strings
 	next := func(n uint64) (text string) { text, texts = texts[:n], texts[n:]; return text }
 	e.From, e.To, e.Topic, x.Key, x.Job.Group, x.Job.Topic = next(from), next(to), next(topic), next(key), next(group), next(jobTopic)
 	if e.Body = r.rest(); extended && x.none() {
@@ -176,7 +176,7 @@ func EnvelopeID(b []byte) (id ID, ok bool) {
 	return ID(b[4:20]), true
 }
 
-// check holds both directions to the same rules.
+// check validates e. Encoding and decoding both use it, so that they apply the same rules.
 func (e *Envelope) check() error {
 	if !e.Kind.known() {
 		return &FormatError{What: "envelope", Field: "kind",
@@ -184,12 +184,12 @@ func (e *Envelope) check() error {
 	}
 	to := e.To
 	if to == "" && e.Kind.forAll() {
-		to = e.From // it needs no receiver
+		to = e.From // a broadcast needs no receiver
 	}
 	return cmp.Or(ValidName(e.From), ValidName(to), ValidTopic(e.Topic), e.checkContent())
 }
 
-// checkContent checks all but the addressing.
+// checkContent validates everything except the kind, the names and the topic.
 func (e *Envelope) checkContent() error {
 	if len(e.Body) > MaxBody {
 		return &LimitError{What: "body", Size: len(e.Body), Limit: MaxBody}
@@ -197,7 +197,8 @@ func (e *Envelope) checkContent() error {
 	return e.Extras.check(e.Kind)
 }
 
-// checkPreamble tells our messages from foreign ones and from other versions.
+// checkPreamble checks the magic byte and the version. It returns foreign if b is not in a Parley format, and a
+// *VersionError for an unsupported version.
 func checkPreamble(b []byte, magic byte, what string, foreign error) error {
 	if len(b) < 2 || b[0] != magic || b[1] >= versionEnd {
 		return foreign

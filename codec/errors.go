@@ -81,7 +81,7 @@ type NameError struct {
 	Reason  string // what is wrong with it
 	Allowed string // a description of the valid values
 
-	limit int // bytes; 0 when the length is not at fault
+	limit int // the length limit in bytes; 0 if the value is not too long
 }
 
 func (e *NameError) Error() string {
@@ -95,7 +95,7 @@ func (e *NameError) Unwrap() error {
 	return &LimitError{What: e.What, Size: len(e.Value), Limit: e.limit}
 }
 
-// quote makes a stranger's text fit for a log line.
+// quote quotes and truncates untrusted text so that it is safe to log.
 func quote(s string) string {
 	const most = 64
 	if len(s) > most {
@@ -104,7 +104,7 @@ func quote(s string) string {
 	return strconv.QuoteToASCII(s)
 }
 
-// checkLength compares a message's length with what its header asks for.
+// checkLength compares the length of a message with the length that its header specifies.
 func checkLength(what string, have int, want uint64) error {
 	switch {
 	case uint64(have) < want:

@@ -39,12 +39,12 @@ const (
 	flagAccept = 2
 )
 
-// none is whether version 1 can say it.
+// none reports whether x is empty, so that the envelope can use version 1.
 func (x *Extras) none() bool {
 	return !x.Resent && !x.Accept && x.Key == "" && x.TTL == 0 && x.Age == 0 && x.Job.Group == ""
 }
 
-// size is what they add to an envelope, in bytes.
+// size returns the number of bytes that x adds to an envelope.
 func (x *Extras) size() int {
 	if x.none() {
 		return 0
@@ -59,7 +59,7 @@ func ValidKey(s string) error {
 		"0 to 64 bytes of UTF-8 without control characters")
 }
 
-// check holds both directions to the same rules.
+// check validates x for an envelope of the given kind. Encoding and decoding both use it.
 func (x *Extras) check(kind Kind) error {
 	if x.none() {
 		return nil

@@ -2,37 +2,37 @@ package stream
 
 import "time"
 
-// The units of the stall timeout.
+// These sizes, in bytes, define the progress that the stall timeout requires.
 const (
-	StallStep = 64 << 10  // must move within one timeout
-	WholeStep = 1 << 20   // of all that waits; each gives it another StallTimeout in all
-	SlowStep  = maxRecord // StallStep for a slow peer; less could not be seen through TLS
+	StallStep = 64 << 10  // must be transferred within each timeout
+	WholeStep = 1 << 20   // each WholeStep in the queue adds one timeout to the deadline for the whole queue
+	SlowStep  = maxRecord // replaces StallStep for a slow peer; smaller progress is not visible through TLS
 )
 
-// stallWatch is the state of a Writer's stall timeout. Writer.mu guards it.
+// stallWatch holds the state of a Writer's stall timeout. Writer.mu guards it.
 type stallWatch struct {
-	stall time.Duration // how long the peer may take no step; 0: for ever
-	step  uint64        // bytes
+	stall time.Duration // time allowed for each step; 0 disables the timeout
+	step  uint64        // bytes that the peer must accept in each step
 
 	// Acknowledged, if not nil, returns how many bytes the peer's kernel has acknowledged.
 	Acknowledged func() uint64
 
-	stalling  bool      // a deadline is set
-	stallAt   uint64    // the offset at which the present step began
-	stallAcks uint64    // Acknowledged at that time
-	stallDue  time.Time // the end of that step
-	wholeAt   uint64    // all up to here must be written
-	wholeDue  time.Time // until then; zero for a slow peer
+	stalling  bool      // a write deadline is set
+	stallAt   uint64    // the offset at which the current step started
+	stallAcks uint64    // the result of Acknowledged at that time
+	stallDue  time.Time // deadline for the current step
+	wholeAt   uint64    // the offset that must be reached by wholeDue
+	wholeDue  time.Time // zero for a slow peer
 }
 
-// AllowSlowPeer asks no more of the peer than to take a SlowStep in each timeout. Call it before the first message.
+// AllowSlowPeer requires the peer to read only SlowStep bytes per timeout. Call it before the first message.
 func (w *Writer) AllowSlowPeer() { w.step = SlowStep }
 
-// AllowSlowPeer asks no more of the peer than to send a SlowStep in each timeout. Call it before Next.
+// AllowSlowPeer requires the peer to send only SlowStep bytes per timeout. Call it before Next.
 func (r *Reader) AllowSlowPeer() { r.step = SlowStep }
 
-// watchStallLocked sets the write deadline: the earlier of that for the next step and that for the
-// whole queue. The caller holds mu.
+// watchStallLocked sets the write deadline to the earlier of the deadlines for the current step and for the whole
+// queue. The caller holds mu.
 func (w *Writer) watchStallLocked() {
 	if w.stall == 0 {
 		return
@@ -67,8 +67,9 @@ func (w *Writer) beginStepLocked() {
 	}
 }
 
-// extendIfAcknowledged reports whether the peer has taken a step although the write deadline has passed, and then
-// begins the next. The kernel wakes a writer only after hundreds of KiB, which on a thin link takes longer.
+// extendIfAcknowledged is called when the write deadline has expired. If the peer has acknowledged a full step
+// anyway, it starts the next step and returns true. This is needed because the kernel wakes a writer only after
+// hundreds of KiB, which can exceed the timeout on a slow link.
 func (w *Writer) extendIfAcknowledged() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

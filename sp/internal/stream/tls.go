@@ -17,15 +17,14 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// closeNotifyTimeout bounds what a close may spend on telling a TLS peer that this was
-// all; what is in its way is a peer that does not read.
+// closeNotifyTimeout limits how long Close may spend sending close_notify, which blocks if the peer is not reading.
 const closeNotifyTimeout = 100 * time.Millisecond
 
-// ErrTruncated is the end of a TLS connection without close_notify. Any host on the path can cause it,
-// so it is no orderly end.
+// ErrTruncated means that a TLS connection was closed without close_notify. Any host on the path can cause that, so
+// it does not count as a graceful close.
 var ErrTruncated = errors.New("connection truncated: closed without a TLS close_notify")
 
-// HasCertificate reports whether cfg can serve a listener.
+// HasCertificate reports whether cfg has a certificate for a listener.
 func HasCertificate(cfg *tls.Config) bool {
 	return len(cfg.Certificates) > 0 || cfg.GetCertificate != nil || cfg.GetConfigForClient != nil
 }
@@ -34,7 +33,7 @@ func HasCertificate(cfg *tls.Config) bool {
 // applies to the results of GetConfigForClient.
 func PrepareTLS(cfg *tls.Config) *tls.Config {
 	cfg = cfg.Clone()
-	cfg.DynamicRecordSizingDisabled = true // the sealer relies on one record for each write
+	cfg.DynamicRecordSizingDisabled = true // the sealer relies on each write producing one record
 	if cfg.MinVersion == 0 {
 		cfg.MinVersion = tls.VersionTLS13
 	}
@@ -50,7 +49,7 @@ func PrepareTLS(cfg *tls.Config) *tls.Config {
 	return cfg
 }
 
-// ClientTLS returns cfg with the host of a dialed hostport as the default ServerName.
+// ClientTLS returns cfg with ServerName defaulting to the host of hostport.
 func ClientTLS(cfg *tls.Config, hostport string) *tls.Config {
 	if host, _, err := net.SplitHostPort(hostport); err == nil && cfg.ServerName == "" && !cfg.InsecureSkipVerify {
 		cfg = cfg.Clone()
@@ -59,8 +58,8 @@ func ClientTLS(cfg *tls.Config, hostport string) *tls.Config {
 	return cfg
 }
 
-// StartTLS runs the TLS handshake. The caller sets conn's deadline and closes it after an error. A dialer gets
-// tcp.ErrOverloaded if the listener has called tcp.ReportOverload.
+// StartTLS runs the TLS handshake. The caller must set a deadline on conn, and close conn after an error. A dialer
+// gets tcp.ErrOverloaded if the listener has called tcp.ReportOverload.
 func StartTLS(conn net.Conn, cfg *tls.Config, dialed bool) (*tlsConn, *tls.ConnectionState, error) {
 	detector := &tcp.OverloadDetector{Conn: conn}
 	under := &underTLS{Conn: detector}
@@ -81,7 +80,7 @@ func StartTLS(conn net.Conn, cfg *tls.Config, dialed bool) (*tlsConn, *tls.Conne
 	return c, &state, nil
 }
 
-// tlsError separates a failed negotiation from a lost connection.
+// tlsError distinguishes a failed TLS negotiation from a lost connection.
 func tlsError(err error) error {
 	_, network := errors.AsType[*net.OpError](err)
 	if network || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
@@ -90,33 +89,33 @@ func tlsError(err error) error {
 	return fmt.Errorf("%w: %w", wire.ErrTLS, err)
 }
 
-// tlsConn is a TLS connection whose ends are quick and honest: closing never waits for
-// a peer that does not read, and an end that the peer did not announce is an error.
+// A tlsConn is a TLS connection with stricter close semantics: closing never blocks on a peer that is not reading,
+// and a close without close_notify is an error.
 type tlsConn struct {
 	*tls.Conn
 	under *underTLS
 	hold
 
-	pendingErr error // of a read that brought something first; of the goroutine that reads
+	pendingErr error // error from a read that also returned data; owned by the reading goroutine
 
 	mu        sync.Mutex
 	closed    bool
-	finishing sync.WaitGroup // CloseWrite
+	finishing sync.WaitGroup // the goroutine started by CloseWrite
 }
 
-// Read reads. io.EOF means that the peer said that this was all.
+// Read implements net.Conn. It returns io.EOF only if the peer sent close_notify.
 func (c *tlsConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	switch {
 	case err == io.EOF && c.under.ended.Load():
 		err = ErrTruncated
-	case err != nil && !nonblock.WouldBlock(err) && c.under.unread.Load(): // which crypto/tls takes for a forgery
+	case err != nil && !nonblock.WouldBlock(err) && c.under.unread.Load(): // crypto/tls would report this as a forged record
 		err = errUnread
 	}
 	return n, err
 }
 
-// CloseWrite sends close_notify in a goroutine that ends with the connection.
+// CloseWrite sends close_notify from a goroutine, which exits at the latest when the connection is closed.
 func (c *tlsConn) CloseWrite() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -128,7 +127,7 @@ func (c *tlsConn) CloseWrite() error {
 	return nil
 }
 
-// Close ends the connection at once, with close_notify if the peer is reading.
+// Close closes the connection promptly. It sends close_notify only if the peer is reading.
 func (c *tlsConn) Close() error {
 	c.mu.Lock()
 	first := !c.closed
@@ -139,7 +138,7 @@ func (c *tlsConn) Close() error {
 	}
 	close(c.closing)
 	if c.under.writing.Load() > 0 || c.under.broken.Load() {
-		// close_notify would not fit, and crypto/tls would wait.
+		// close_notify would not fit in the socket buffer, and crypto/tls would block.
 		err := c.under.Conn.Close()
 		c.finishing.Wait()
 		return err
@@ -150,28 +149,28 @@ func (c *tlsConn) Close() error {
 	late := time.AfterFunc(closeNotifyTimeout, func() { _ = c.under.Conn.Close() })
 	err := c.Conn.Close()
 	late.Stop()
-	_ = c.under.Conn.Close() // crypto/tls does not when it was called by two at once
+	_ = c.under.Conn.Close() // crypto/tls skips this if it is called concurrently
 	c.finishing.Wait()
 	return err
 }
 
-// underTLS is the connection under a TLS connection.
+// underTLS is the transport that crypto/tls reads from and writes to.
 type underTLS struct {
 	net.Conn
 	ended    atomic.Bool     // EOF was read, with or without close_notify
-	broken   atomic.Bool     // a write failed
-	unread   atomic.Bool     // with errUnread
-	writing  atomic.Int32    // writes under way
-	mayBlock atomic.Bool     // close_notify may wait for the peer
-	held     ciphertext      // sealed and not yet written
-	sealed   bool            // a sealer writes
-	raw      syscall.RawConn // its
+	broken   atomic.Bool     // a write has failed
+	unread   atomic.Bool     // a write has failed with errUnread
+	writing  atomic.Int32    // number of writes in progress
+	mayBlock atomic.Bool     // writing close_notify may block
+	held     ciphertext      // sealed data that has not been written yet
+	sealed   bool            // a sealer handles the writes
+	raw      syscall.RawConn // the sealer's raw connection
 
-	// Of the goroutine that reads, see tlsConn.readInto.
-	nonblocking  bool // it does not wait
-	bufferedOnly bool // it makes no system call
+	// Only the reading goroutine uses these fields; see tlsConn.readInto.
+	nonblocking  bool // reads must not block
+	bufferedOnly bool // reads return EAGAIN without a system call
 	fd           int
-	got          int // bytes
+	got          int // bytes read from the socket during this readInto
 }
 
 func (u *underTLS) Read(b []byte) (n int, err error) {
@@ -188,7 +187,7 @@ func (u *underTLS) Read(b []byte) (n int, err error) {
 
 func (u *underTLS) Write(b []byte) (int, error) {
 	control := u.sealed && !u.mayBlock.Load()
-	kept, err := u.held.keep(b, control && u.raw == nil) // without non-blocking writes it leaves with the next message
+	kept, err := u.held.keep(b, control && u.raw == nil) // without non-blocking writes, a control record is sent with the next message
 	n := len(b)
 	if !kept {
 		u.writing.Add(1)
@@ -208,7 +207,7 @@ func (u *underTLS) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// SetWriteDeadline keeps crypto/tls from giving up a close_notify after 5 s.
+// SetWriteDeadline ignores the 5 s deadline that crypto/tls sets for close_notify, if that write may block.
 func (u *underTLS) SetWriteDeadline(t time.Time) error {
 	if u.mayBlock.Load() {
 		return nil

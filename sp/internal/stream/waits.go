@@ -25,10 +25,11 @@ func (w *Writer) wakeLocked() {
 	}
 }
 
-// waitForSpaceLocked waits until size bytes fit. The caller holds mu, before and after.
+// waitForSpaceLocked waits until size more bytes fit in the queue. The caller holds mu, which is released during the
+// wait.
 func (w *Writer) waitForSpaceLocked(ctx context.Context, deadline time.Time, size int) error {
 	claim := w.claims.Join(0, size)
-	w.beginIfIdleLocked(Streaming) // deferred messages may occupy the room
+	w.beginIfIdleLocked(Streaming) // deferred messages may be what fills the queue
 	w.wakeLocked()
 	if !w.claims.Await(claim, &w.mu, deadline, ctx.Done(), nil) {
 		w.wakeLocked()
@@ -38,18 +39,20 @@ func (w *Writer) waitForSpaceLocked(ctx context.Context, deadline time.Time, siz
 	return nil
 }
 
-// awaitWrittenLocked waits until the stream is written up to at, or the writer ends. The caller holds mu.
+// awaitWrittenLocked waits until the stream is written up to the offset at, or the Writer is closed. The caller holds
+// mu.
 func (w *Writer) awaitWrittenLocked(at uint64, deadline time.Time, stop <-chan struct{}) {
 	if w.written < at && w.err == nil {
 		w.waits.Await(w.waits.Join(at, at), &w.mu, deadline, stop, nil)
 	}
 }
 
-// lendTimeout is how long a sender waits for its memory before it is copied. As long as
-// the peer reads it is back much sooner.
+// lendTimeout is how long a sender waits for its buffer to be written before the buffer is copied. While the peer is
+// reading, the write finishes much sooner.
 const lendTimeout = 5 * time.Millisecond
 
-// Reclaim waits until the stream is written up to at. After patience it copies the lent memory instead.
+// Reclaim returns once the Writer no longer uses the lent memory before the offset at. It waits up to timeout for
+// that memory to be written, and otherwise copies it.
 func (w *Writer) Reclaim(at uint64, timeout time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -63,7 +66,7 @@ func (w *Writer) Reclaim(at uint64, timeout time.Duration) {
 	if w.written >= at {
 		return
 	}
-	// Other callers' parts are copied too; this is rare.
+	// This also copies the parts lent by other callers, but it is rare.
 	for i := range w.segments {
 		if s := &w.segments[i]; s.lent {
 			s.buf, s.lent = slices.Clone(s.buf), false
@@ -71,16 +74,16 @@ func (w *Writer) Reclaim(at uint64, timeout time.Duration) {
 	}
 }
 
-// awaitCallLocked waits until no system call uses memory of segments. None waits for the
-// socket. The caller holds mu.
+// awaitCallLocked waits until no system call is using the memory of segments. Such calls never block on the socket.
+// The caller holds mu.
 func (w *Writer) awaitCallLocked() {
 	for w.inCall {
 		w.returned.Wait()
 	}
 }
 
-// Drain waits until everything accepted so far is written. Otherwise the error is
-// ctx's, or what ended the writer.
+// Drain waits until everything accepted so far is written. It fails with the cause of ctx, or with the error that
+// closed the Writer.
 func (w *Writer) Drain(ctx context.Context) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -96,8 +99,8 @@ func (w *Writer) Drain(ctx context.Context) error {
 	return await.Cause(ctx)
 }
 
-// IsWritten reports whether the stream is written up to at. The writer must have
-// ended, and Wait have returned.
+// IsWritten reports whether the stream is written up to the offset at. The Writer must be closed, and Wait must have
+// returned.
 func (w *Writer) IsWritten(at uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -120,7 +123,7 @@ func (w *Writer) Resume() {
 	w.Flush()
 }
 
-// SendOverLimit queues a small message without waiting for room, unless the connection is ending.
+// SendOverLimit queues a small message even if the queue is full, unless the connection is closing.
 func (w *Writer) SendOverLimit(message []byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -133,7 +136,8 @@ func (w *Writer) SendOverLimit(message []byte) {
 	}
 }
 
-// OfferSmall is Offer for a streaming message that fits a chunk, at the least cost.
+// OfferSmall is a faster Offer for a Streaming message of up to InPlace bytes. If counted is set, the message is
+// included in Offered.
 func (w *Writer) OfferSmall(head [2]byte, body []byte, counted bool) bool {
 	size := wire.LengthSize + len(head) + len(body)
 	if size > InPlace {

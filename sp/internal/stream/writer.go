@@ -17,82 +17,82 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Urgency selects how a message leaves an idle Writer.
+// Urgency selects how a message is written if the Writer is idle.
 type Urgency int
 
 const (
-	// Immediate: the caller writes it. For a lone request.
+	// Immediate makes the caller write the message. It is meant for a single request.
 	Immediate Urgency = iota
-	// Coalesced: the caller lets other goroutines run first, which may add theirs, and
-	// writes it all. For the first of several requests.
+	// Coalesced makes the caller yield first, so that other goroutines can add their messages, and then write them
+	// all. It is meant for the first of several requests.
 	Coalesced
-	// Streaming: a goroutine writes it, while the caller adds more; but at once after a
-	// pause. For a stream.
+	// Streaming has a separate goroutine write the message while the caller adds more. After an idle period, the
+	// caller writes it immediately instead.
 	Streaming
-	// Background: a goroutine writes it, while the caller serves other connections.
+	// Background has a separate goroutine write the message while the caller serves other connections.
 	Background
-	// Deferred: the caller will Flush.
+	// Deferred only queues the message. The caller must call Flush.
 	Deferred
 )
 
-// streamGap is the idle time after which a stream's next message counts as a lone one.
+// streamGap is the idle time after which the next Streaming message is written immediately.
 const streamGap = 100 * time.Microsecond
 
-// lastLone is when the process last wrote a lone message, counted from epoch. Without it a sender
-// to many peers would never batch: writing to the others makes each stream pause.
+// lastLone is when any Writer in the process last wrote a Streaming message immediately, relative to epoch. Without
+// it, a sender with many peers would never batch, because writing to the other peers makes each stream look idle.
 var (
 	lastLone atomic.Int64
 	epoch    = time.Now()
 )
 
-// Writer sends a connection's messages in order, each once. It keeps the messages that were not wholly
-// written when the connection ends. It is safe for concurrent use.
+// A Writer sends a connection's messages in order, each at most once. When the connection closes, it keeps the
+// messages that were not completely written. It is safe for concurrent use.
 //
-// One goroutine at a time writes (busy). That is the caller that found the Writer idle, which never
-// waits for the socket, or the Writer's own goroutine. Messages queued during a system call leave
-// together in the next.
+// Only one goroutine writes at a time, as indicated by busy. It is either the caller that found the Writer idle,
+// which never blocks on the socket, or a goroutine that the Writer starts. Messages that are queued during one system
+// call are written together in the next.
 //
-// Offsets count from the connection's first byte. A message is written when written has reached its
-// end.
+// Offsets count from the first byte of the connection. A message counts as written when the field written has reached
+// its end.
 type Writer struct {
 	conn      net.Conn
-	raw       syscall.RawConn // nil: only the blocking conn.Write
-	sealer    *sealer         // nil: without TLS
+	raw       syscall.RawConn // if nil, writes use the blocking conn.Write
+	sealer    *sealer         // nil without TLS
 	onError   func(error)     // called with the socket's first error
 	stats     *Counters
-	sink      func(uintptr) bool // write what the socket takes now
-	drainer   func(uintptr) bool // write all
+	sink      func(uintptr) bool // RawConn callback that writes what the socket accepts immediately
+	drainer   func(uintptr) bool // RawConn callback that writes the whole queue
 	goFlush   func()
 	OnWritten func(n int) // called without mu after n bytes were written
 
-	// Collecting defers Immediate and Together messages. The goroutine that sets it must Flush.
+	// Collecting defers Immediate and Coalesced messages. The goroutine that sets it must call Flush.
 	Collecting atomic.Bool
 
 	mu           sync.Mutex
-	segments     []segment // not wholly written, as far as messages go
-	partial      int       // bytes of them that are
-	accepted     uint64    // end of the stream
-	written      uint64    // the offset that the kernel has accepted
-	frames       int       // in segments, finished ones included
+	segments     []segment // the queued data; a segment stays until its messages are completely written
+	partial      int       // bytes of segments that have been written
+	accepted     uint64    // offset of the end of the queued data
+	written      uint64    // offset up to which the kernel has accepted the data
+	frames       int       // number of messages in segments, including written ones
 	busy         bool
-	inCall       bool // a system call uses memory of segments
+	inCall       bool // a system call is using the memory of segments
 	returned     sync.Cond
-	tail         *Chunk // being filled
+	tail         *Chunk // the chunk being filled
 	tailUsed     int
 	tailWarm     int   // see warmTailLocked
-	tailLast     int64 // segment that uses the tail last, counted as popped is; -1: none
-	popped       int64 // segments, ever
-	callErr      error // of a system call
+	tailLast     int64 // absolute index (including popped) of the last segment that uses tail, or -1
+	popped       int64 // total number of segments removed
+	callErr      error // error from a system call
 	err          error
-	isShut       bool                // nothing more is accepted
-	claims       queue.Queue[int]    // for room
-	reserved     int                 // bytes of room granted and not yet used
-	rejectedSize int                 // bytes for which there was no room; 0: there was
-	OnCapacity   func()              // nil, or called under mu when a rejected offer would fit
-	waits        queue.Queue[uint64] // for written, in order
-	idleSince    time.Duration       // when the queue of a writer that streams was last empty
-	noPauseUntil time.Time           // see gather; only the goroutine that writes uses it
-	streams      bool                // a Streaming message was sent
+	isShut       bool                // set by StopAccepting
+	claims       queue.Queue[int]    // senders waiting for queue space
+	reserved     int                 // bytes of queue space granted but not yet used
+	rejectedSize int                 // size of the smallest offer that was rejected for lack of space, or 0
+	OnCapacity   func()              // if not nil, called with mu held when a rejected offer would fit
+	waits        queue.Queue[uint64] // goroutines waiting for written to reach an offset, in order
+	idleSince    time.Duration       // when the queue last became empty; updated only if streams is set
+	noPauseUntil time.Time           // see gather; only the writing goroutine uses it
+	streams      bool                // a Streaming message has been sent
 	stallWatch
 	queueLimit
 	vector [nonblock.MaxVector][]byte
@@ -114,9 +114,8 @@ func NewWriter(conn net.Conn, raw syscall.RawConn, limit int, stall time.Duratio
 	return w
 }
 
-// Send hands over one message: the parts, one after the other, which are the caller's
-// again when it returns. It waits for room until ctx ends, or deadline when that is not
-// zero; nil means that the message is in the stream and at is where it ends.
+// Send queues head and parts, concatenated, as one message, and returns the offset of its end. The caller may reuse
+// them when Send returns. If the queue is full, Send waits until ctx is done or a nonzero deadline passes.
 func (w *Writer) Send(ctx context.Context, deadline time.Time, u Urgency, head []byte, parts ...[]byte) (at uint64, err error) {
 	at, lent, err := w.Lend(ctx, deadline, u, head, parts...)
 	if lent {
@@ -125,7 +124,7 @@ func (w *Writer) Send(ctx context.Context, deadline time.Time, u Urgency, head [
 	return at, err
 }
 
-// Lend is Send, but if it reports lent, the parts are in use until Reclaim.
+// Lend is like Send, but if lent is true, the caller must not reuse parts until it has called Reclaim.
 func (w *Writer) Lend(ctx context.Context, deadline time.Time, u Urgency, head []byte, parts ...[]byte) (at uint64, lent bool, err error) {
 	size := wire.LengthSize + len(head) + SizeOf(parts)
 	w.mu.Lock()
@@ -137,14 +136,14 @@ func (w *Writer) Lend(ctx context.Context, deadline time.Time, u Urgency, head [
 	}
 	if w.err != nil || w.isShut {
 		err := cmp.Or(w.err, ErrClosing)
-		w.wakeLocked() // room that was granted to it
+		w.wakeLocked() // passes on any space that was granted to this call
 		w.mu.Unlock()
 		return 0, false, err
 	}
 	lent = w.addLocked(size, head, parts, false)
 	at = w.accepted
 	if lent && u > Coalesced {
-		u = Immediate // the caller waits for it
+		u = Immediate // the caller is waiting for the write
 	}
 	if !w.busy && (u > Coalesced || !w.Collecting.Load()) {
 		w.beginLocked(u)
@@ -153,14 +152,14 @@ func (w *Writer) Lend(ctx context.Context, deadline time.Time, u Urgency, head [
 	return at, lent, nil
 }
 
-// Offer is Send without waiting, and reports whether there was room. Large parts are not copied and
-// must never change. An error means that the Writer has ended or is shut.
+// Offer is a non-blocking Send, and reports whether the message fit. Large parts are not copied, and must never be
+// modified. An error means that the Writer is closed or no longer accepts messages.
 func (w *Writer) Offer(u Urgency, head []byte, parts ...[]byte) (ok bool, err error) {
 	at, err := w.OfferAt(u, head, parts...)
 	return at != 0, err
 }
 
-// OfferAt is Offer, and at is where the message ends in the stream; 0: there was no room.
+// OfferAt is like Offer, but returns the offset of the message's end, or 0 if it did not fit.
 func (w *Writer) OfferAt(u Urgency, head []byte, parts ...[]byte) (at uint64, err error) {
 	size := wire.LengthSize + len(head) + SizeOf(parts)
 	w.mu.Lock()
@@ -182,7 +181,7 @@ func (w *Writer) OfferAt(u Urgency, head []byte, parts ...[]byte) (at uint64, er
 	return at, nil
 }
 
-// TryLend is Lend of a Deferred message, if that needs no waiting. at is 0 if nothing was queued.
+// TryLend is a non-blocking Lend of a Deferred message. at is 0 if nothing was queued.
 func (w *Writer) TryLend(id, head, body []byte) (at uint64, lent bool) {
 	size := wire.LengthSize + len(id) + len(head) + len(body)
 	w.mu.Lock()
@@ -194,7 +193,7 @@ func (w *Writer) TryLend(id, head, body []byte) (at uint64, lent bool) {
 	return w.accepted, lent
 }
 
-// OfferCopy is Offer of a Deferred message whose parts are the caller's again when it returns.
+// OfferCopy is like Offer for a Deferred message, but copies the parts, so the caller may reuse them.
 func (w *Writer) OfferCopy(id, head, body []byte) (ok bool, err error) {
 	size := wire.LengthSize + len(id) + len(head) + len(body)
 	w.mu.Lock()
@@ -211,14 +210,14 @@ func (w *Writer) OfferCopy(id, head, body []byte) (ok bool, err error) {
 	return true, nil
 }
 
-// addCallLocked is add for a request or reply. Its head is always copied, so it may be on the caller's stack.
+// addCallLocked calls addLocked for a request or reply. It always copies id and head, so they may be on the caller's
+// stack.
 func (w *Writer) addCallLocked(size int, id, head, body []byte, constant bool) (lent bool) {
 	var memory [256]byte
 	return w.addLocked(size, append(append(memory[:0], id...), head...), [][]byte{body}, constant)
 }
 
-// Restore queues another Writer's unsent messages as Deferred. They exceed the limit by one message at
-// most.
+// Restore queues another Writer's unsent messages as Deferred. They exceed the limit by at most one message.
 func (w *Writer) Restore(messages [][]byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -229,7 +228,7 @@ func (w *Writer) Restore(messages [][]byte) {
 
 func (w *Writer) queuedLocked() int { return int(w.accepted - w.written) }
 
-// Offsets returns how far the stream is written, and where it ends.
+// Offsets returns the offsets of the end of the written data and of the queued data.
 func (w *Writer) Offsets() (written, end uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -242,8 +241,8 @@ func (w *Writer) beginLocked(u Urgency) {
 		return
 	}
 	w.busy = true
-	// Each record of TLS costs, so it is worth a wait to have more messages in it.
-	// A Flush has its batch complete, and another goroutine would only delay it.
+	// Each TLS record has overhead, so let a goroutine collect more messages first. A Flush already has its whole
+	// batch, which a goroutine would only delay.
 	several := w.sealer != nil && (u == Coalesced || u != Immediate && w.frames > 1)
 	if w.raw == nil || u == Background || several {
 		w.spawnLocked()
@@ -302,10 +301,10 @@ func (w *Writer) beginIfIdleLocked(u Urgency) {
 	}
 }
 
-// becomeIdleLocked ends the writing. The caller holds mu.
+// becomeIdleLocked clears busy, and releases the buffers of an empty queue. The caller holds mu.
 func (w *Writer) becomeIdleLocked() {
 	w.busy = false
-	if w.streams { // the clock costs as much as all of this
+	if w.streams { // avoid reading the clock otherwise, which costs as much as the rest of this
 		w.idleSince = time.Since(epoch)
 	}
 	w.endStallLocked()
@@ -318,8 +317,8 @@ func (w *Writer) becomeIdleLocked() {
 	}
 }
 
-// failLocked ends the Writer if there is an error, calling onError before it wakes the waiters. It must not
-// run inside a RawConn callback, which closing waits for. The caller holds mu and has set busy.
+// failLocked fails the Writer if there is an error, and calls onError before it wakes the waiters. It must not run
+// inside a RawConn callback, because closing the connection waits for those. The caller holds mu and has set busy.
 func (w *Writer) failLocked(err error) {
 	if err = cmp.Or(err, w.callErr); err == nil || w.err != nil {
 		return
@@ -332,7 +331,7 @@ func (w *Writer) failLocked(err error) {
 	w.wakeLocked()
 }
 
-// Close ends the Writer without writing the queue. The caller then closes the connection and calls
+// Close fails the Writer with err, without writing the queue. The caller must then close the connection and call
 // Wait.
 func (w *Writer) Close(err error) {
 	w.mu.Lock()
@@ -343,10 +342,10 @@ func (w *Writer) Close(err error) {
 	w.mu.Unlock()
 }
 
-// Wait waits for the goroutine of a closed Writer.
+// Wait waits for the goroutine of a closed Writer to exit.
 func (w *Writer) Wait() { w.wg.Wait() }
 
-// ErrClosing is the error of Send after Shut.
+// ErrClosing is returned by Send after StopAccepting.
 var ErrClosing = errors.New("the connection is closing")
 
 // StopAccepting rejects further messages. Queued ones are still written.

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/nonblock"
 )
 
-// spawnLocked starts the writer's goroutine, which ends when the queue is empty or the connection fails.
+// spawnLocked starts the writing goroutine, which exits when the queue is empty or the connection fails.
 func (w *Writer) spawnLocked() {
 	w.wg.Add(1)
 	go w.goFlush()
@@ -18,7 +18,7 @@ func (w *Writer) spawnLocked() {
 
 func (w *Writer) flusher() {
 	defer w.wg.Done()
-	runtime.Gosched() // others may have more to add
+	runtime.Gosched() // lets other goroutines add more messages
 	err := w.writeQueue()
 	for errors.Is(err, os.ErrDeadlineExceeded) && w.extendIfAcknowledged() {
 		err = w.writeQueue()
@@ -42,7 +42,8 @@ func (w *Writer) writeQueue() error {
 	return w.writePlain()
 }
 
-// writeAll writes the queue as a callback of RawConn.Write. It returns false to wait for the socket.
+// writeAll is the RawConn.Write callback that writes the whole queue. It returns false to wait until the socket is
+// writable.
 func (w *Writer) writeAll(fd uintptr) bool {
 	for writes := 1; ; writes++ {
 		full := w.write(fd)
@@ -95,7 +96,7 @@ func (w *Writer) write(fd uintptr) (full bool) {
 	return full
 }
 
-// nextLocked returns the next unwritten bytes, at most limit. The caller holds mu.
+// nextLocked returns up to limit of the next unwritten bytes. The caller holds mu.
 func (w *Writer) nextLocked(limit int) (v [][]byte, total int) {
 	v = w.vector[:0]
 	skip := w.partial
@@ -131,7 +132,7 @@ func (w *Writer) writeSealed(all bool) error {
 		if !w.sealer.conn.permit.IsValid() {
 			w.mu.Unlock()
 			if !all {
-				return nil // the Writer's goroutine takes over
+				return nil // leave the wait to the writing goroutine
 			}
 			if err := w.release(); err != nil {
 				return err
@@ -152,7 +153,7 @@ func (w *Writer) writeSealed(all bool) error {
 			w.returned.Broadcast()
 			clear(v)
 		}
-		w.inCall = err == nil && !wait // a caller's, for which wait does not wait
+		w.inCall = err == nil && !wait // a caller's non-blocking write, which Wait does not cover
 		w.mu.Unlock()
 		if err != nil {
 			return err
@@ -162,7 +163,7 @@ func (w *Writer) writeSealed(all bool) error {
 		w.inCall = false
 		w.returned.Broadcast()
 		w.advanceLocked(n)
-		if wait && err == nil && w.stalling { // the next call may not wait, and would fail all the same
+		if wait && err == nil && w.stalling { // an expired deadline would also fail the next non-blocking write
 			_ = w.conn.SetWriteDeadline(time.Time{})
 		}
 		w.mu.Unlock()
@@ -173,7 +174,7 @@ func (w *Writer) writeSealed(all bool) error {
 	}
 }
 
-// writePlain writes all by way of conn.
+// writePlain writes the whole queue through conn.Write.
 func (w *Writer) writePlain() error {
 	for {
 		w.mu.Lock()

@@ -7,7 +7,7 @@ import (
 	"net"
 )
 
-// Package sp exports and documents these.
+// Package sp exports and documents these errors.
 var (
 	ErrHandshake = errors.New("SP handshake failed")
 	ErrIdentity  = errors.New("identity not proven")
@@ -15,7 +15,7 @@ var (
 	ErrMalformed = errors.New("malformed SP message")
 )
 
-// ErrTLS is ErrHandshake where it is the certificates that do not agree, or TLS itself.
+// ErrTLS reports a failed TLS negotiation or a rejected certificate. It matches both ErrHandshake and ErrIdentity.
 var ErrTLS error = tlsFailure{}
 
 type tlsFailure struct{}
@@ -24,18 +24,19 @@ func (tlsFailure) Error() string { return ErrHandshake.Error() }
 
 func (tlsFailure) Is(target error) bool { return target == ErrHandshake || target == ErrIdentity }
 
-// The two ways in which a peer closes a connection.
+// These errors report that the peer closed the connection.
 var (
 	ErrPeerClosed = errors.New("closed by the peer")
 	ErrTruncated  = errors.New("closed by the peer in the middle of a message")
 )
 
-// Oversized returns an ErrOversized with both sizes.
+// Oversized returns an error that wraps ErrOversized and reports the size and the limit.
 func Oversized(size uint64, limit int) error {
 	return fmt.Errorf("%w: %d bytes, the limit is %d bytes", ErrOversized, size, limit)
 }
 
-// NetError removes the addresses that package net adds to err, and names the two kinds of EOF.
+// NetError removes the addresses that package net adds to err, and converts the two EOF errors to ErrPeerClosed and
+// ErrTruncated.
 func NetError(err error) error {
 	switch {
 	case errors.Is(err, io.ErrUnexpectedEOF):
@@ -49,8 +50,8 @@ func NetError(err error) error {
 	return err
 }
 
-// HandshakeError is NetError, except that a peer's TLS alert matches ErrTLS. With TLS 1.3 the alert
-// may arrive after the local handshake has succeeded.
+// HandshakeError is like NetError, but converts a TLS alert from the peer to ErrTLS. With TLS 1.3, the alert may
+// arrive after the local handshake has succeeded.
 func HandshakeError(err error) error {
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" {
 		return fmt.Errorf("%w: refused by the peer: %w", ErrTLS, op.Err)

@@ -7,20 +7,21 @@ import (
 	"github.com/parley-mesh/parley/internal/net/tcp"
 )
 
-// A full listener of package unicast answers a dialer's header with a refusal instead of its own header: the header of
-// protocolRefusal, a length (1), and that much text. Earlier releases report a protocol mismatch, and dial again.
+// When a listener of package unicast is full, it answers a dialer's header with a refusal instead of its own header.
+// A refusal consists of the header for protocolRefusal, a one-byte length, and that many bytes of text. Older
+// releases report it as a protocol mismatch, and dial again.
 const protocolRefusal = 0xfff1
 
 const maxRefusalText = 255
 
-// Refusal returns the bytes of a refusal.
+// Refusal returns the encoding of a refusal with the given reason.
 func Refusal(reason string) []byte {
 	reason = reason[:min(len(reason), maxRefusalText)]
 	header := Header(protocolRefusal)
 	return append(append(header[:], byte(len(reason))), reason...)
 }
 
-// readRefusal reads what follows the header of a refusal, and returns a *tcp.FullError unless the read fails.
+// readRefusal reads the rest of a refusal after its header. It returns a *tcp.FullError unless the read fails.
 func readRefusal(c io.Reader) error {
 	var size [1]byte
 	if _, err := io.ReadFull(c, size[:]); err != nil {

@@ -1,4 +1,5 @@
-// Package wire has the bytes of SP: protocols, the handshake header, message headers, and their errors.
+// Package wire implements the SP wire format: protocol numbers, the handshake header, message headers, and the
+// related errors.
 package wire
 
 import (
@@ -7,7 +8,7 @@ import (
 	"io"
 )
 
-// The twelve protocols.
+// These are the twelve supported protocols.
 var (
 	Req        = Protocol{Self: 0x30, Peer: 0x31, SelfName: "req", PeerName: "rep"}
 	Rep        = Protocol{Self: 0x31, Peer: 0x30, SelfName: "rep", PeerName: "req"}
@@ -23,17 +24,18 @@ var (
 	Pull       = Protocol{Self: 0x51, Peer: 0x50, SelfName: "pull", PeerName: "push"}
 )
 
-// Tunnel is no protocol of SP. After this header a connection between two nodes carries bare bytes.
+// Tunnel is a Parley extension, not an SP protocol. After its header, a connection between two nodes carries raw
+// bytes.
 var Tunnel = Protocol{Self: 0xfff0, Peer: 0xfff0, SelfName: "tunnel", PeerName: "tunnel"}
 
-// Protocol names the two sides of an SP pattern. It converts to and from the ProtocolInfo of mangos.
+// A Protocol identifies the two sides of an SP pattern. It is convertible to and from mangos.ProtocolInfo.
 type Protocol struct {
 	Self, Peer         uint16
 	SelfName, PeerName string
 }
 
-// HeaderSize is the length of what both sides of an SP connection send first:
-// zero, 'S', 'P', version zero, the sender's protocol (16 bits), 16 bits of zero.
+// HeaderSize is the size of the handshake header that both sides of an SP connection send first. It consists of a
+// zero byte, 'S', 'P', the version 0, the sender's protocol (16 bits), and 16 zero bits.
 const HeaderSize = 8
 
 // Header returns the handshake header of a protocol.
@@ -58,11 +60,12 @@ func ReadHeader(c io.Reader, info Protocol) error {
 	return err
 }
 
-// ReadHeaderOrTunnel is ReadHeader. If tunnels are allowed, it also accepts and reports the header of Tunnel.
+// ReadHeaderOrTunnel is like ReadHeader, but if allowed is set, it also accepts the header of Tunnel and reports
+// that.
 func ReadHeaderOrTunnel(c io.Reader, info Protocol, allowed bool) (tunnel bool, err error) {
 	var b [HeaderSize]byte
 	if n, err := io.ReadFull(c, b[:]); err != nil {
-		if IsTLS(b[:n]) { // an alert is shorter than a header
+		if IsTLS(b[:n]) { // a TLS alert is shorter than a header
 			return false, errSpeaksTLS
 		}
 		return false, HandshakeError(err)
@@ -78,8 +81,7 @@ func ReadHeaderOrTunnel(c io.Reader, info Protocol, allowed bool) (tunnel bool, 
 
 var errSpeaksTLS = fmt.Errorf("%w: the peer speaks TLS (use tls+tcp)", ErrHandshake)
 
-// IsTLS reports whether a stream that begins so is TLS: a record of an alert or of a
-// handshake.
+// IsTLS reports whether b is the start of a TLS alert or handshake record.
 func IsTLS(b []byte) bool { return len(b) > 2 && (b[0] == 0x15 || b[0] == 0x16) && b[1] == 3 }
 
 func checkHeader(b [HeaderSize]byte, info Protocol) error {
@@ -101,17 +103,15 @@ func checkHeader(b [HeaderSize]byte, info Protocol) error {
 // LengthSize is the size of the big-endian length before each message.
 const LengthSize = 8
 
-// Requests and replies begin with 32-bit words: the ids of the pipes a request
-// came by, when devices forwarded it, and at last the request's own id, which has
-// its highest bit set. A reply carries the same words back.
+// Requests and replies start with a header of 32-bit words. It has one pipe ID for each device that forwarded the
+// request, followed by the request's ID, which has its highest bit set. A reply carries the same words back.
 const (
 	WordSize = 4
-	MaxHops  = 8 // words; a request that has more runs in a circle
+	MaxHops  = 8 // maximum number of words; more indicate a routing loop
 	IDBit    = 0x80
 )
 
-// SplitRequest separates the words of a request from its body. The header is nil
-// when there are too many of them.
+// SplitRequest splits a request into its header and body. The header is nil if it has more than MaxHops words.
 func SplitRequest(frame []byte) (header, body []byte, err error) {
 	for n := WordSize; n <= MaxHops*WordSize; n += WordSize {
 		if len(frame) < n {
@@ -124,9 +124,8 @@ func SplitRequest(frame []byte) (header, body []byte, err error) {
 	return nil, nil, nil
 }
 
-// STAR and PAIR v1 messages begin with a hop count: three zero bytes and the number.
-
-// SplitHops separates the hop count from the body.
+// SplitHops splits a STAR or PAIR v1 message into its hop count and body. The hop count is encoded as three zero
+// bytes and the number.
 func SplitHops(frame []byte) (hops int, body []byte, err error) {
 	if len(frame) < WordSize || frame[0] != 0 || frame[1] != 0 || frame[2] != 0 {
 		return 0, nil, fmt.Errorf("%w: %d bytes without a hop count", ErrMalformed, len(frame))
